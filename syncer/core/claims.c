@@ -47,14 +47,27 @@ static double usual_weight(const struct sy_account *account)
 
 #define CLEARLY_MORE 1.5 /* So many times the speed that counts is worth a line in the log. */
 
-/* A large machine among small ones looks like a liar who pretends to be one. Only the job's owner can know. */
-static void tell_of_speed(struct sy_core *core, uint32_t learner)
+/* Pushes from a slow link or after an outage have large norms, too, but their learner trains no faster. */
+static bool outpaces_another(const struct sy_core *core, const struct sy_member *member)
 {
+    for (uint32_t m = 0; m < core->slots; m++) {
+        double other = sy_is_training(&core->members[m]) ? core->members[m].tokens_per_second : 0;
+        if (other > 0 && member->tokens_per_second > CLEARLY_MORE * other) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* A large machine among small ones looks like a liar who pretends to be one. Only the job's owner can know. */
+static void tell_of_speed(struct sy_core *core, const struct sy_member *member)
+{
+    uint32_t learner = member->learner;
     const struct sy_guard_learner *who = &core->guard.learners[learner];
     enum dl_trust trust = core->spec->sync.trust;
     double counts = sy_guard_speed(who, trust);
     if (trust == DL_TRUST_KNOWN && !core->accounts[learner].is_told_of &&
-        sy_guard_speed(who, DL_TRUST_FULL) > CLEARLY_MORE * counts) {
+        sy_guard_speed(who, DL_TRUST_FULL) > CLEARLY_MORE * counts && outpaces_another(core, member)) {
         core->accounts[learner].is_told_of = true;
         sy_queue_note(core, true,
                       "learner=%u seems more than %.0f times as fast as the others, and counts as that at most: if you "
@@ -63,10 +76,10 @@ static void tell_of_speed(struct sy_core *core, uint32_t learner)
     }
 }
 
-void sy_claims_merged(struct sy_core *core, uint32_t learner, const struct dl_push_facts *facts)
+void sy_claims_merged(struct sy_core *core, const struct sy_member *member, const struct dl_push_facts *facts)
 {
-    tell_of_speed(core, learner);
-    struct sy_account *account = &core->accounts[learner];
+    tell_of_speed(core, member);
+    struct sy_account *account = &core->accounts[member->learner];
     account->weighed = DL_MIN(account->weighed + 1, (uint32_t)WEIGHED_MAX);
     account->lightness += (1 / weight_of(facts) - account->lightness) / account->weighed;
 }

@@ -138,7 +138,8 @@ void sy_judge_merged(struct sy_core *core, uint32_t local)
     sy_guard_remember(&core->guard, local, core->candidates, core->candidate_count);
     for (uint32_t i = 0; i < core->candidate_count; i++) {
         const struct sy_candidate *push = &core->candidates[i];
-        sy_claims_merged(core, push->learner, &core->members[push->member].parts[local].push);
+        const struct sy_member *member = &core->members[push->member];
+        sy_claims_merged(core, member, &member->parts[local].push);
         sy_admission_merged(core, push->learner);
         steps = DL_MAX(steps, push->steps);
     }

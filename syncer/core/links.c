@@ -153,6 +153,7 @@ void sy_links_tune(struct sy_core *core)
     (void)follow(&core->work.step_seconds, step_seconds > 0 ? step_seconds : ASSUMED_STEP_SECONDS);
     core->retune_ns = core->now_ns + sy_ns(RETUNE_SECONDS);
     core->work.fragments = core->fragments;
+    core->work.sync_seconds = sy_warm_sync_seconds(core);
     core->work.interval = interval;
     core->work.quorum = core->quorum;
     (void)plan_group(core, false);

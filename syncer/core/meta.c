@@ -133,8 +133,7 @@ static double steps_seconds(struct sy_core *core, const struct sy_member *member
                             const struct dl_wire_meta *meta)
 {
     double seconds = sy_seconds(core->now_ns - from->at_ns);
-    if (!sy_warm_blocks(core) || member->warm_steps == 0 || member->warm_wait < 0 ||
-        meta->waited_ns < from->waited_ns) {
+    if (!sy_is_warming(core) || member->warm_steps == 0 || member->warm_wait < 0 || meta->waited_ns < from->waited_ns) {
         return seconds;
     }
     double waited = fmin((double)(meta->waited_ns - from->waited_ns) / SY_NS, seconds);

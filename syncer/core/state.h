@@ -460,7 +460,7 @@ void sy_count_tokens(struct sy_core *core, struct sy_member *member, uint64_t to
 uint64_t sy_count_steps(struct sy_core *core, struct sy_member *member, uint64_t step);
 uint64_t sy_tokens_believable(const struct sy_core *core, const struct sy_member *member);
 /* A push of this learner is merged. */
-void sy_claims_merged(struct sy_core *core, uint32_t learner, const struct dl_push_facts *facts);
+void sy_claims_merged(struct sy_core *core, const struct sy_member *member, const struct dl_push_facts *facts);
 /* What a push weighs beside the usual ones of the others, by its training: sy_claims_sort_weights first, which returns
  * `count` and uses the core's scratch array. */
 uint32_t sy_claims_sort_weights(const struct sy_core *core);
@@ -483,7 +483,8 @@ uint32_t sy_warm_target(const struct sy_core *core);   /* The interval that warm
 uint32_t sy_warm_interval(const struct sy_core *core); /* The one in force. */
 /* Seconds a step that the member will wait for syncs, once there are no more of them than their cost allows. */
 double sy_warm_wait(struct sy_core *core, const struct sy_member *member);
-void sy_warm_look(struct sy_core *core); /* Whether warm-up is over. */
+double sy_warm_sync_seconds(const struct sy_core *core); /* For sy_workload. */
+void sy_warm_look(struct sy_core *core);                 /* Whether warm-up is over. */
 void sy_warm_run(struct sy_core *core);
 bool sy_warm_awaits(struct sy_core *core, uint32_t local);
 struct sy_limits sy_warm_limits(struct sy_core *core, const struct sy_member *member);

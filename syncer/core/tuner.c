@@ -51,7 +51,10 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     struct sy_link_plan plan = {.up = sync->compression, .down = sync->broadcast_compression, .stride = 1};
     double share = sync->warmup.wait_share;
     double wait = transfer_steps(work, plan.up, up) + transfer_steps(work, plan.down, down);
-    plan.overlaps_warmup = wait * (1 - share) > share * sync->interval;
+    /* Waiting gives the lower loss only while it affords about as many syncs as overlapping does. */
+    double measured = work->sync_seconds / work->step_seconds;
+    plan.overlaps_warmup = wait * (1 - share) > share * sync->interval ||
+                           measured * (1 - share) > share * DL_MAX(sync->warmup.interval, CYCLE_STEPS + 1u);
     /* A link that easily carries whole versions after warm-up gets them throughout, and needs no mirror. */
     if (sync->tuned.broadcast_compression &&
         transfer_steps(work, plan.down, down) > LOAD_FINE * DL_MAX(sync->interval, interval)) {
@@ -71,9 +74,12 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     plan.steps = plan.busy_steps / LOAD_MAX;
     plan.is_too_slow = plan.steps > (sync->tuned.interval ? SY_SLOWEST_INTERVALS : 1 / LOAD_MAX) * sync->interval;
     if (plan.overlaps_warmup) {
-        /* Snapshots and updates stall the trainer, too, so waitShare also limits how far the interval is shortened. */
+        /* Snapshots and updates stall the trainer, too, so waitShare also limits how far the interval is shortened.
+         * So does the load on the syncer, which was measured with whole versions. */
         double stall = work->fragments * link->exchange_seconds / work->step_seconds;
-        plan.steps = fmax(fmax(plan.steps, CYCLE_STEPS + plan.delay_steps), fmin(stall / share, sync->interval));
+        double load = plan.down == sync->broadcast_compression ? measured : 0;
+        double affordable = fmin(fmax(stall / share, load / LOAD_FINE), sync->interval);
+        plan.steps = fmax(fmax(plan.steps, CYCLE_STEPS + plan.delay_steps), affordable);
     }
     plan.steps = fmin(plan.steps, INTERVAL_MAX);
     return plan;

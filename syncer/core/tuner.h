@@ -16,7 +16,8 @@ struct sy_workload {
     uint64_t elements;        /* Padded, over all fragments. */
     uint64_t buffer_elements; /* The part of them in fragments that hold buffers. */
     double step_seconds;
-    uint32_t interval; /* sync.interval, or that of the current warm-up stage. */
+    double sync_seconds; /* How long learners wait for a warm-up sync of all fragments. 0: unknown. */
+    uint32_t interval;   /* sync.interval, or that of the current warm-up stage. */
     uint32_t quorum;
 };
 

@@ -9,8 +9,8 @@
  *     interval takes at the median's speed. One whose steps do not fit runs on its own, as after the warm-up: what it
  *     has is merged when it comes.
  *   - Where a sync costs much beside a step, there are fewer of them: see sy_warm_interval.
- *   - Nobody waits on a slow link. If such a link sets the pace (tuner.h), the stages only shorten the interval of
- *     ordinary rounds.
+ *   - Nobody waits on a slow link. If such a link sets the pace, or if waiting affords few syncs (tuner.h), the stages
+ *     only shorten the interval of ordinary rounds.
  * A learner that has not reported for the stall bound is not waited for either, and a round that is open for longer
  * than that closes on the plain quorum. */
 #include <math.h>
@@ -22,6 +22,7 @@
 #define STALL_STEPS 4.0 /* The stall bound in the median's steps: each ends with a report ... */
 #define STALL_MIN_SECONDS 0.05    /* ... and its least. */
 #define STALL_UNKNOWN_SECONDS 2.0 /* Until somebody has reported a step. */
+#define COSTS_MIN 3               /* Syncs that are measured before the tuner may end the waiting. */
 
 /* Over when the furthest learner has done these steps, or when there have been as many rounds as that takes. The
  * rounds are what a restart leaves: then learners start at step 0, and do not warm up again. */
@@ -87,20 +88,33 @@ static double steps_for(struct sy_core *core, double cost)
     return step > 0 && cost > 0 ? cost * (1 - share) / (share * step) : 0;
 }
 
-/* The least interval at which syncs take no more than their share. Their cost is the median of the last few: on a busy
- * machine some syncs are slow by chance, and merges that are cheap are not to become rare for that. */
-static uint32_t interval_that_pays(struct sy_core *core)
+/* The median of the last few: on a busy machine some syncs are slow by chance, and merges that are cheap are not to
+ * become rare for that. Needs at least one. */
+static double median_cost(const struct sy_core *core)
 {
     uint32_t count = (uint32_t)DL_MIN(core->warm_costs_made, (uint64_t)SY_WARM_COSTS);
-    if (count == 0) {
-        return 1;
-    }
     double sorted[SY_WARM_COSTS];
     for (uint32_t i = 0; i < count; i++) {
         sorted[i] = core->warm_costs[i];
     }
     (void)sy_median(sorted, count, true); /* Sorts them. */
-    return (uint32_t)fmin(ceil(steps_for(core, sorted[(count - 1) / 2])), core->spec->sync.interval);
+    return sorted[(count - 1) / 2];
+}
+
+/* The least interval at which syncs take no more than their share. */
+static uint32_t interval_that_pays(struct sy_core *core)
+{
+    if (core->warm_costs_made == 0) {
+        return 1;
+    }
+    return (uint32_t)fmin(ceil(steps_for(core, median_cost(core))), core->spec->sync.interval);
+}
+
+/* Older learners lose the steps that overlap an exchange, so with one of them the cost is no reason to overlap. */
+double sy_warm_sync_seconds(const struct sy_core *core)
+{
+    bool is_known = sy_is_warming(core) && core->warm_costs_made >= (sy_warm_blocks(core) ? COSTS_MIN : 1);
+    return is_known && sy_members_adaptive(core) >= sy_members_training(core) ? median_cost(core) : 0;
 }
 
 /* The first costs say less, so the interval at most doubles with each. */
@@ -112,6 +126,9 @@ static uint32_t interval_by_cost(struct sy_core *core)
 
 double sy_warm_wait(struct sy_core *core, const struct sy_member *member)
 {
+    if (!sy_warm_blocks(core)) {
+        return 0;
+    }
     /* The wait is that of the last sync. If syncs stay that costly, the interval will follow. */
     double last = core->warm_costs[(core->warm_costs_made + SY_WARM_COSTS - 1) % SY_WARM_COSTS];
     double foreseen = fmin(steps_for(core, last), core->spec->sync.interval);
@@ -138,6 +155,7 @@ static void take_cost(struct sy_core *core)
     }
     if (least_ns != UINT64_MAX && !in_vain) {
         core->warm_costs[core->warm_costs_made++ % SY_WARM_COSTS] = sy_seconds((int64_t)least_ns);
+        core->retune_ns = 0;
     }
 }
 

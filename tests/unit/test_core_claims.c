@@ -1,6 +1,7 @@
 /* What learners say they have trained counts as far as it can be true (syncer/core/claims.c): nobody can end the job,
  * move the learning rate or open rounds for the others by a claim. */
 #include "common/mem.h"
+#include "syncer/core/state.h"
 #include "tests/unit/core_rig.h"
 
 #define LEARNERS 8
@@ -208,6 +209,16 @@ static void test_long_service_ends_no_job(void)
     }
 }
 
+static void test_large_pushes_at_the_usual_speed_raise_no_warning(void)
+{
+    struct rig *rig = start(4);
+    CU_ASSERT_EQUAL(train_and_merge(rig, 200, 1, 1), 0);
+    rig->core->guard.learners[3].reach = 8; /* As after an outage. */
+    CU_ASSERT_EQUAL(train_and_merge(rig, 50, 1, 1), 0);
+    CU_ASSERT_EQUAL(train_and_merge(rig, 200, 64, 8), 1);
+    rig_free(rig);
+}
+
 /* Learner 3 looks as fast as a push can say: long, of many steps, and of so few tokens that it weighs next to nothing.
  * So it moves no model, and nobody contradicts it. Then it claims a thousand steps at a time. */
 static void test_weightless_pushes_earn_no_speed(void)
@@ -359,6 +370,7 @@ UNIT_MAIN("core_claims", {"liars count for no more than others", test_liars_coun
           {"a lone learner counts in full after a restart", test_a_lone_learner_counts_in_full_after_a_restart},
           {"a hiccup ends no job", test_a_hiccup_ends_no_job},
           {"long service ends no job", test_long_service_ends_no_job},
+          {"large pushes at the usual speed", test_large_pushes_at_the_usual_speed_raise_no_warning},
           {"weightless pushes earn no speed", test_weightless_pushes_earn_no_speed},
           {"what is shown is that of most", test_what_is_shown_is_that_of_most},
           {"a fast learner makes nobody slow", test_a_fast_learner_makes_nobody_slow})

@@ -251,6 +251,39 @@ static void test_tuner_respects_quorum_memory_and_buffers(void)
     dl_spec_free(spec);
 }
 
+static void test_warmup_overlaps_when_waiting_affords_few_syncs(void)
+{
+    static const struct {
+        const char *sync;
+        double sync_seconds;
+        bool overlaps;
+        uint32_t interval;
+    } rows[] = {{"", 0.2, false, 1},
+                {"", 0.25, true, 3},
+                {"", 2, true, 8},
+                {"", 100, true, 24},
+                {"warmup: {waitShare: 1}", 100, false, 1},
+                {"warmup: {interval: 8}", 0.4, false, 1}};
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        struct dl_spec *spec = parse(rows[i].sync);
+        const struct sy_workload work = {
+            .fragments = 24, .step_seconds = 1, .sync_seconds = rows[i].sync_seconds, .interval = 1};
+        struct sy_link_plan plan;
+        struct sy_tuning tuning = sy_tune(&spec->sync, &work, &(struct sy_link){0}, 1, &plan);
+        CU_ASSERT(tuning.overlaps_warmup == rows[i].overlaps && tuning.interval == rows[i].interval);
+        dl_spec_free(spec);
+    }
+    /* At 1 Gbit/s a sync costs over a fifth of a step. An older learner keeps the job waiting. */
+    for (uint64_t old_learners = 0; old_learners < 2; old_learners++) {
+        struct job job = start("", old_learners);
+        limit(&job, LEARNERS, 1000, 1000);
+        run_until(&job, 100);
+        CU_ASSERT_EQUAL(job.view.phase, SY_WARMUP);
+        CU_ASSERT_EQUAL(job.view.tuning.overlaps_warmup, old_learners == 0);
+        CU_ASSERT(finish(&job) > (old_learners == 0 ? 0.998 : 0.9));
+    }
+}
+
 /* Transfers of 0.1 s, once a second, from a sender whose clock is far off and drifts. Every 30th meets a pause. */
 static void test_meter_ignores_clocks_idle_time_and_pauses(void)
 {
@@ -271,4 +304,5 @@ UNIT_MAIN("slow_links", {"any link", test_work_is_merged_at_full_pace_on_any_lin
           {"old learner", test_overwritten_steps_of_an_old_learner_count_as_lost},
           {"too slow", test_a_link_that_is_too_slow_is_told_what_it_needs},
           {"tuner", test_tuner_respects_quorum_memory_and_buffers},
+          {"overlapped warm-up", test_warmup_overlaps_when_waiting_affords_few_syncs},
           {"meter", test_meter_ignores_clocks_idle_time_and_pauses})
