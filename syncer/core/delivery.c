@@ -4,8 +4,8 @@
 
 #define DELIVERY_MARGIN 2.0
 
-/* A learner pauses once it has a final pull for every fragment. It forgets a pull when it reconnects or has its push
- * returned, and has none for a round that it missed. Those get a final pull that asks for nothing. */
+/* A learner stays paused while it has a final pull for every fragment. It forgets a pull when it reconnects or has its
+ * push returned, and has none for a round that it missed. Those get a final pull that asks for nothing. */
 void sy_delivery_pause(struct sy_core *core, uint32_t local)
 {
     for (uint32_t m = 0; m < core->slots; m++) {

@@ -60,10 +60,21 @@ void wk_adaptive_describe(const struct wk_fragment *fragment, const struct dl_wi
              dl_spec_enum_name("sync.compression", update->codec));
 }
 
+/* Further steps would be lost for the fragments whose last round has begun. The others need one only if they have
+ * nothing to push, or if the syncer rejects what they have. */
 bool wk_adaptive_is_finished(const struct wk_link *link)
 {
-    for (uint32_t p = 0; p < wk_fragment_count(link); p++) {
-        if (!link->fragments[p].is_final) {
+    for (uint32_t shard = 0; shard < link->shards; shard++) {
+        bool is_ending = false;
+        WK_FOR_SHARD(link, shard, p)
+        {
+            const struct wk_fragment *fragment = &link->fragments[p];
+            if (!fragment->is_final && (fragment->steps == 0 || link->refused > 0)) {
+                return false;
+            }
+            is_ending |= fragment->is_final;
+        }
+        if (!is_ending) {
             return false;
         }
     }

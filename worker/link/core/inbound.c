@@ -450,11 +450,12 @@ int64_t wk_stop_deadline(const struct wk_link *link, int64_t now_ns)
 /* --- chunks that come in ----------------------------------------------------------------------------------------- */
 
 /* At a join and at the end all fragments come at once, and the process that relays for a sharded model has no room for
- * them. Input pauses only while the trainer is applying, so a long step never keeps the syncer waiting. */
+ * them. Input pauses only while the trainer is exchanging, so a long step never keeps the syncer waiting. */
 bool wk_link_pauses_input(struct wk_link *link, int64_t now_ns)
 {
     uint64_t backlog = 0;
-    for (uint32_t p = 0; link->is_sharded && link->work == WK_STEP_APPLY && p < wk_fragment_count(link); p++) {
+    bool is_exchanging = link->work == WK_STEP_APPLY || link->work == WK_STEP_SNAPSHOT;
+    for (uint32_t p = 0; link->is_sharded && is_exchanging && p < wk_fragment_count(link); p++) {
         for (uint32_t i = 0; i < WK_SLOTS; i++) {
             const struct wk_slot *slot = &link->fragments[p].slots[i];
             backlog += slot->state == WK_SLOT_COMPLETE ? slot->update.bytes : 0;

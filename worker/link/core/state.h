@@ -324,7 +324,7 @@ void wk_adaptive_plan_apply(struct wk_link *link, const struct dl_wire_update *u
 /* Describes that decision for the tape. */
 void wk_adaptive_describe(const struct wk_fragment *fragment, const struct dl_wire_update *update,
                           char text[DL_TAPE_TEXT_MAX]);
-/* Whether the last round of every fragment has what it needs from this learner. */
+/* Whether the last rounds have begun and need no further step from this learner. */
 bool wk_adaptive_is_finished(const struct wk_link *link);
 /* deferred.c */
 /* Whether the work on this fragment's push, or on its update, may go on while the trainer takes further steps. */
