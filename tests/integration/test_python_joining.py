@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
 """A joiner gets the optimizer state in windows, from a donor that keeps training and is sharded differently.
 Ranks on two hosts find each other. Runs in network namespaces of its own."""
+import concurrent.futures
 import ctypes
 import functools
 import os
+import queue
 import socket
 import time
 
@@ -17,7 +19,7 @@ from lib.torch_jobs import LOSSLESS, Job, diloco, shard, torch
 # isort: split
 from torch.distributed.tensor.parallel import ColwiseParallel, parallelize_module
 
-from diloco import _state_files, _training_state, _unexchanged
+from diloco import _control, _state_files, _training_state, _unexchanged
 
 SHAPES = [(301, 67), (2,), (40, 3, 5), (97, 101)]
 CLONE_NEWUTS = 0x04000000
@@ -101,5 +103,35 @@ def test_tensor_parallel_ranks_on_two_hosts(build):
         check(seen["tokens"] == 10 * seen["step"], f"{seen}")
 
 
+def test_control_connections_admit_only_the_learners_ranks(_build):
+    offers = queue.Queue()
+
+    def offer(own):
+        with socket.create_connection(own[0]) as stranger:
+            stranger.sendall(_control.GREETING.pack(bytes(16), 1))
+        socket.create_connection(own[0]).close()
+        for _ in range(2):
+            offers.put([own])
+
+    def connect(rank):
+        return _control.Control(rank, 3, "127.0.0.1", 60, offer if rank == 0 else lambda _: offers.get(timeout=60))
+
+    with concurrent.futures.ThreadPoolExecutor(3) as pool:
+        controls = list(pool.map(connect, range(3)))
+        gathered = list(pool.map(lambda rank: controls[rank].gather(b"%d" % rank), (2, 0, 1)))
+        check(gathered == [b"012"] * 3, f"{gathered}")
+        long_message = os.urandom(16 << 20)
+        received = pool.map(_control.Control.receive, controls[1:])
+        controls[0].send(long_message)
+        check(list(received) == [[long_message]] * 2, "a message longer than the sockets' buffers was damaged")
+    del controls[1]
+    try:
+        controls[0].receive()
+    except ConnectionError:
+        return
+    check(False, "rank 0 did not notice that a rank has ended")
+
+
 if __name__ == "__main__":
-    main([test_state_is_streamed_between_shardings, test_tensor_parallel_ranks_on_two_hosts])
+    main([test_state_is_streamed_between_shardings, test_tensor_parallel_ranks_on_two_hosts,
+          test_control_connections_admit_only_the_learners_ranks])

@@ -55,9 +55,9 @@ class Feed:
         """Return the tokens of the learner's step, given this rank's. Call on every rank."""
         if self._ranks.size == 1:
             return tokens * self._data_parallel
-        counts = self._ranks.gather(torch.tensor([tokens], device="cpu"))
+        counts = self._ranks.gather_numbers(tokens)
         # Under model parallelism several ranks see the same batch, and which ones is not known here.
-        return int(counts.sum() if self._data_parallel == self._ranks.size else counts[0] * self._data_parallel)
+        return int(sum(counts) if self._data_parallel == self._ranks.size else counts[0] * self._data_parallel)
 
     def fill(self) -> None:
         """Call on every rank after a step."""

@@ -35,6 +35,17 @@ def gloo_interface(members: Sequence[int]) -> Iterator[None]:
         del os.environ[VARIABLE]
 
 
+def gloo_address() -> str:
+    """Return the address at which Gloo listens, inside `gloo_interface`."""
+    interfaces, name = _interfaces(), os.environ.get(VARIABLE, "").partition(",")[0]
+    addresses = [address for address, owner in interfaces.items() if owner == name]
+    for family, address in _resolve("" if name else socket.gethostname()):
+        with contextlib.suppress(OSError), socket.socket(family) as probe:
+            probe.bind((address, 0))
+            addresses.append(address)
+    return next(iter(addresses), "127.0.0.1")
+
+
 def nccl_interface(setting: str, names: Sequence[str]) -> str | None:
     """Return the first of `names` that a value of NCCL_SOCKET_IFNAME asks for. An exclusion list (^) asks for none."""
     wanted = [] if setting.startswith("^") else [word for word in setting.lstrip("=").split(",") if word]

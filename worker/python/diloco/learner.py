@@ -202,8 +202,8 @@ class Learner(Member):
         """The leader's loss; in a pipeline that of the last rank that has one."""
         if not self._has_stages:
             return self._loss.number(loss) if self.ranks.is_leader else math.nan
-        losses = self.ranks.gather(torch.tensor([self._loss.number(loss)], dtype=torch.float32, device="cpu"))
-        return next((number for number in reversed(losses.flatten().tolist()) if not math.isnan(number)), math.nan)
+        losses = self.ranks.gather_numbers(self._loss.number(loss))
+        return next((number for number in reversed(losses) if not math.isnan(number)), math.nan)
 
     def _finish(self):
         """Training has ended: saves what a resumed job and the export need."""

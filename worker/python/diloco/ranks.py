@@ -1,14 +1,15 @@
 """The processes of one learner: the first one, the leader, decides, and the others do the same in the same order.
 
-Only the leader is connected to the job's syncers. Between two steps it tells the others what happens now, over a group
-of their own on the processors (Gloo), so that no accelerator waits for it. A learner trains with all its processes or
-not at all: when one is gone, or hangs, the others notice it here and end, too.
+Only the leader is connected to the job's syncers. Between two steps it tells the others what happens now, over
+connections of their own between the hosts, so that no accelerator waits for it. A learner trains with all its processes
+or not at all: when one is gone, or hangs, the others notice it here and end, too.
 
 The end of a process is noticed at once. For one that hangs the others wait as long as in the program's own
 collectives (the timeout of init_process_group). The leader may have to wait longer for the job; meanwhile it
 says that it is well."""
 from __future__ import annotations
 
+import array
 import contextlib
 import ctypes
 import os
@@ -19,19 +20,18 @@ import weakref
 import torch
 import torch.distributed as dist
 
-from ._network import gloo_interface
+from ._control import Control
+from ._network import gloo_address, gloo_interface
 from .library import Error, Info
 
 # What the leader may order. PLAN and TASK name a fragment; RESULT and FAILED end a call.
 PLAN, READ, WRITE, RESULT, FAILED, PATIENCE, TASK = range(7)
-INLINE_BYTES = 64
 PARAMETERS_TAG = 1  # Optimizer state may be in flight between the same ranks.
 
 
 class Order(ctypes.Structure):
-    """What the leader says, the same size each time. `more` bytes are `inline`, or follow in another message."""
-    _fields_ = [("kind", ctypes.c_uint32), ("state", ctypes.c_uint32), ("number", ctypes.c_int32),
-                ("more", ctypes.c_uint64), ("info", Info), ("inline", ctypes.c_uint8 * INLINE_BYTES)]
+    """What the leader says. More bytes may follow in the same message."""
+    _fields_ = [("kind", ctypes.c_uint32), ("state", ctypes.c_uint32), ("number", ctypes.c_int32), ("info", Info)]
 
 
 class Ranks:
@@ -52,22 +52,24 @@ class Ranks:
             return
         self.members = list(range(self.size)) if group is None else dist.get_process_group_ranks(group)
         self._patience = timeout_of(group)
-        self._orders = self._new_group(group is None)
-        self._values = self._new_group(group is None)  # Values may be on their way while orders go on.
+        self._connect(group is None)
         self._order = Order()
-        self._bytes = torch.frombuffer(self._order, dtype=torch.uint8)
         self._ordering, self._are_listening = threading.Lock(), False
         if self.is_leader:
             seconds = self._patience.total_seconds() / 4
             threading.Thread(target=_keep_patient, args=(weakref.ref(self), seconds), daemon=True).start()
 
-    def _new_group(self, are_all):
+    def _connect(self, are_all):
         """All processes of torch.distributed make a group together, unless it is for some of them."""
         few = {} if are_all else {"ranks": self.members, "use_local_synchronization": True}
         try:
             with gloo_interface(self.members):
-                return dist.new_group(backend="gloo", timeout=self._patience, **few)
-        except RuntimeError as error:
+                self._tables = dist.new_group(backend="gloo", timeout=self._patience, **few)
+                # Values may be on their way on another thread while the ranks gather something.
+                self._values = dist.new_group(backend="gloo", timeout=self._patience, **few)
+                self._control = Control(self.rank, self.size, gloo_address(), self._patience.total_seconds(),
+                                        self.gather_objects)
+        except (RuntimeError, OSError) as error:
             raise Error("the ranks of this learner cannot connect over Gloo. If they are on several hosts, set "
                         f"GLOO_SOCKET_IFNAME to the network interface between them, such as eth0 ({error})") from error
 
@@ -80,31 +82,23 @@ class Ranks:
         """Names what is known when a process of this learner is gone."""
         try:
             yield
-        except RuntimeError as error:
+        except (RuntimeError, OSError) as error:
             reason = str(error).splitlines()[0]
             raise Error(f"process {self.rank} of {self.size} of this learner cannot {what}: another one has ended or is "
                         f"stuck, so this one ends, too. The other's output says why. ({reason})") from error
-
-    def _broadcast(self, tensor, group):
-        with self._together("hear from the first one" if self.rank else "reach the others"):
-            dist.broadcast(tensor, self.members[0], group=group)
 
     def order(self, kind, number=0, info=None, more=b"", state=False):
         """The leader tells the others what to do; without others it does nothing. `state`: with the optimiser's state,
         not with the parameters."""
         if self.size == 1:
             return
-        with self._ordering:
+        with self._ordering, self._together("reach the others"):
             if kind == PATIENCE and not self._are_listening:
                 return
-            self._order.kind, self._order.number, self._order.more = kind, number, len(more)
-            self._order.state = state
+            self._order.kind, self._order.number, self._order.state = kind, number, state
             if info is not None:
                 self._order.info = info
-            ctypes.memmove(self._order.inline, more, min(len(more), INLINE_BYTES))
-            self._broadcast(self._bytes, self._orders)
-            if len(more) > INLINE_BYTES:
-                self._broadcast(torch.frombuffer(bytearray(more), dtype=torch.uint8), self._orders)
+            self._control.send(bytes(self._order) + more)
             self._are_listening = kind not in (RESULT, FAILED)
 
     def begin(self):
@@ -113,17 +107,15 @@ class Ranks:
 
     def hear(self):
         """What the leader orders: (kind, number, info, more, state)."""
-        self._broadcast(self._bytes, self._orders)
-        more = bytes(self._order.inline)[:self._order.more]
-        if self._order.more > INLINE_BYTES:
-            more = bytearray(self._order.more)
-            self._broadcast(torch.frombuffer(more, dtype=torch.uint8), self._orders)
-        info = Info.from_buffer_copy(self._order.info)
-        return self._order.kind, self._order.number, info, bytes(more), bool(self._order.state)
+        with self._together("hear from the first one"):
+            message, = self._control.receive()
+        order = Order.from_buffer_copy(message)
+        return order.kind, order.number, order.info, message[ctypes.sizeof(Order):], bool(order.state)
 
     def share(self, tensor):
         """The leader's tensor, to all: each process gives one of the same size."""
-        self._broadcast(tensor, self._values)
+        with self._together("hear from the first one" if self.rank else "reach the others"):
+            dist.broadcast(tensor, self.members[0], group=self._values)
 
     def send(self, tensor, to=0, tag=0):
         """Begins to send to a process; `wait` for what it returns."""
@@ -160,8 +152,15 @@ class Ranks:
             return tensor[None]
         everybody = [torch.empty_like(tensor) for _ in range(self.size)]
         with self._together("hear from the others"):
-            dist.all_gather(everybody, tensor, group=self._orders)
+            dist.all_gather(everybody, tensor, group=self._tables)
         return torch.stack(everybody)
+
+    def gather_numbers(self, number):
+        """Return every rank's number as a float. Cheaper than `gather`, but not for use between orders."""
+        if self.size == 1:
+            return [float(number)]
+        with self._together("hear from the others"):
+            return array.array("d", self._control.gather(array.array("d", [number]).tobytes())).tolist()
 
     def to_leader(self, data, source):
         """Returns at the leader the bytes `data` of process `source`, which are not empty. All processes call it."""
@@ -183,7 +182,7 @@ class Ranks:
             return [thing]
         everybody = [None] * self.size
         with self._together("compare its model with the others'"):
-            dist.all_gather_object(everybody, thing, group=self._orders)
+            dist.all_gather_object(everybody, thing, group=self._tables)
         return everybody
 
 
