@@ -2,8 +2,8 @@
 """Measures what the exchange costs a large sharded learner, beside an earlier version of this project and torchft.
 
 A Transformer is sharded by FSDP2 over four CPU ranks, with gradients and AdamW state. A sleep replaces the GPU's
-compute, and weights move by synthetic steps. Settings are the defaults, without the warm-up, in which learners wait by
-design. Figures go to build/results/large.json:
+compute, and weights move by synthetic steps. The job has no `sync` settings. Stalls are timed after its warm-up, in
+which learners may wait by design. Figures go to build/results/large.json:
 
     stall_over_copy      time from the first rank's call of learner.step to the last one's return, per exchange, over
                          the time in which all ranks copy their shard of a fragment out and back
@@ -37,7 +37,9 @@ from torch.distributed.fsdp import fully_shard
 
 RANKS, LAYERS, FRAGMENTS, WORDS = 4, 24, 24, 16384
 SIZES = {"40m": (352, 0.15), "400m": (1152, 0.8)}  # The model's width, and the seconds of a step.
-MEASURED = slice(8, 8 + FRAGMENTS)  # Steps after the exchange has filled its buffers.
+STEPS, STEP_TOKENS = 256, 1024
+SETTLING = 8  # Steps in which the exchange fills its buffers.
+MEASURED = slice(STEPS * 5 // 8 + SETTLING, STEPS * 5 // 8 + SETTLING + FRAGMENTS)  # The warm-up takes 5/8 of a job.
 TICK = 2.0 ** -12  # Each step adds it to the first element of every shard.
 EARLIER = "17278d8"
 METHODS = ("current", EARLIER, "torchft")
@@ -110,12 +112,13 @@ def train(tree, width, pause):
         gradients, steps, updates = [torch.empty_like(shard).uniform_(-1e-3, 1e-3) for shard in own], [], []
         while learner.ended is None:
             due = time.monotonic() + pause
+            time.sleep(pause / 4)  # The synthetic update must not take a core from ranks that are still in the call.
             for i, (shard, gradient) in enumerate(zip(own, gradients)):
                 shard[0] += TICK
                 if (i + len(steps)) % FRAGMENTS == 0:  # Keeps the outer gradients dense.
                     shard[1:] += gradient[1:]
             time.sleep(max(due - time.monotonic(), 0))
-            steps.append(timed(lambda: learner.step(tokens=1)))
+            steps.append(timed(lambda: learner.step(tokens=STEP_TOKENS // RANKS)))
             updates.append(learner.info.updates_applied)
         check(learner.has_result, learner.ended)
     return {"copies": copies, "steps": steps[MEASURED], "exchanges": sum(updates[MEASURED]), "peak": peak(os.getpid()),
@@ -143,14 +146,15 @@ def peak(pid):
 
 def measure(tree, build, width, pause):
     """Returns {figure: (value, unit, ratio or None)}."""
-    job = WarmJob(build, learners=1)
-    job.job["spec"]["sync"] = {"warmup": {"steps": 0}}
+    job = WarmJob(build, STEPS * STEP_TOKENS, learners=1)
+    job.job["spec"]["sync"] = {}
+    job.job["spec"]["training"].update(batchSequences=1, model={"sequenceLength": STEP_TOKENS})
     job.job_file.write_text(json.dumps(job.job))
     with job:
         job.fork_learner("donor", 0, functools.partial(train, tree, width, pause), RANKS)
         pids, peaks = [job.processes[f"donor.{rank}"].pid for rank in range(RANKS)], []
         for step in (MEASURED.start, MEASURED.stop):
-            job.until(lambda step=step: job.learner(0)["step"] > step, f"step {step}")
+            job.until(lambda step=step: job.learner(0)["step"] > step, f"step {step}", 600)
             peaks.append([*map(peak, pids)])
         job.fork_learner("joiner", 1, functools.partial(join, tree, width))
         if job.result("joiner.0", 600) != 0:
@@ -158,7 +162,6 @@ def measure(tree, build, width, pause):
             print(f"the donor of {EARLIER} timed out, as it does on a busy machine: its memory is a lower bound")
         peaks.append([*map(peak, pids)])
         syncer = peak(job.processes["syncer-0"].pid)
-        job.post("/finish")
         ranks = [job.result(f"donor.{rank}", 600) for rank in range(RANKS)]
     wall, cpu = (1000 * total / ranks[0]["exchanges"] for total in seconds([rank["steps"] for rank in ranks]))
     copy_wall, copy_cpu = (1000 * total / FRAGMENTS for total in seconds([rank["copies"] for rank in ranks]))
@@ -186,13 +189,13 @@ def train_with_torchft(width, pause):
     inner = torch.optim.SGD([nn.Parameter(torch.zeros(1))])  # Its step runs only torchft's hooks.
     with DiLoCo(manager, parts, inner, [torch.optim.SGD(part.parameters(), lr=1) for part in parts],
                 sync_every=FRAGMENTS, pin_memory=False):
-        for _ in range(MEASURED.stop):
+        for _ in range(SETTLING + FRAGMENTS):
             time.sleep(pause)
             steps.append(timed(inner.step))
     check(manager.current_step() == len(steps), f"torchft committed {manager.current_step()} exchanges")
     distributed.barrier()
     manager.shutdown(wait=False)
-    return {"copies": copies, "steps": steps[MEASURED]}
+    return {"copies": copies, "steps": steps[SETTLING:]}
 
 
 def measure_torchft(build, width, pause):

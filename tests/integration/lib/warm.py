@@ -85,11 +85,11 @@ class WarmJob(Ensemble):
         self.fork("call", function)
         return self.result("call", seconds)
 
-    def until(self, condition, what):
+    def until(self, condition, what, seconds=120):
         """Waits for a condition, and fails at once if a process ends with an error."""
         def holds():
             failed = [name for name, process in self.processes.items() if (process.poll() or 0) > 0]
             assert not failed, f"{failed} failed before {what}"
             return condition()
 
-        return self.wait(holds, 120, what, every=0.1)
+        return self.wait(holds, seconds, what, every=0.1)
