@@ -51,6 +51,8 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := all
 .DELETE_ON_ERROR:
+# Tests start hundreds of Python processes, which should not compile the same modules each time.
+unexport PYTHONDONTWRITEBYTECODE
 
 SAN ?=
 DEBUG ?=
@@ -191,10 +193,12 @@ $(call program_name,$(1)): $(call objects,$(1)) $(ARCHIVES)
 endef
 $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 
+# There are some 300 test programs, and gold links each in a third of the time.
+TEST_LINKER := $(if $(shell command -v ld.gold),-fuse-ld=gold)
 define test_binary
 	@mkdir -p $(@D)
 	@echo "  LD   $@"
-	$(Q)$(CC) $(LDFLAGS_ALL) -o $@ $< -Wl,--as-needed -Wl,--start-group $(ARCHIVES) -Wl,--end-group $(LIBS) -lcunit
+	$(Q)$(CC) $(LDFLAGS_ALL) $(TEST_LINKER) -o $@ $< -Wl,--as-needed -Wl,--start-group $(ARCHIVES) -Wl,--end-group $(LIBS) -lcunit
 endef
 define fuzz_binary
 	@mkdir -p $(@D)

@@ -3,7 +3,7 @@
 # pytorch.sh [PACKAGE...]
 #
 # Debian's own PyTorch is too old for sharded models. So there is an environment below build/venv-compat, made from PyPI
-# when it is missing and kept between runs (5.6 GB, about two minutes: PyPI's PyTorch for Linux brings CUDA's
+# when it is missing and kept between runs (5.6 GB, over a minute: PyPI's PyTorch for Linux brings CUDA's
 # libraries). PYTORCH=PATH names another Python that has them. Further packages are installed beside it, in
 # build/venv-FIRST, so that others do not get their dependencies.
 set -euo pipefail
@@ -27,7 +27,9 @@ if ! has_all "$python"; then
     echo "making $venv (${packages[*]} from PyPI)" >&2
     rm -rf "$venv"
     python3 -m venv "$venv" >&2
-    "$venv/bin/pip" install --quiet --no-cache-dir "${packages[@]}" >&2
+    # Compiling all modules takes as long as installing them, and few are ever imported.
+    "$venv/bin/pip" install --quiet --no-cache-dir --no-compile "${packages[@]}" >&2
+    PYTHONDONTWRITEBYTECODE='' "$python" -c 'import torch._dynamo, torch.distributed.fsdp, torch.distributed.run' >&2
 fi
 if [ $# -gt 0 ]; then
     more=$PWD/build/venv-${1%%=*}
