@@ -141,7 +141,7 @@ spec:
                     minimum: 1
                     maximum: 9.2e+18
                   unit:
-                    description: "What tokenBudget and the job's progress count. samples: items such as images; needs your own trainer."
+                    description: "What tokenBudget and the job's progress count. samples: items such as images; needs a custom trainer."
                     type: string
                     enum:
                     - tokens
@@ -356,7 +356,7 @@ spec:
                     default: {}
                     properties:
                       paths:
-                        description: "Files, folders (recursive) and glob patterns, read in this order as one stream. Relative paths start at the manifest's folder."
+                        description: "Files, folders (recursive) and glob patterns, read in this order as one stream. Relative paths start at the manifest's folder (/data on Kubernetes)."
                         type: array
                         maxItems: 4096
                         x-kubernetes-list-type: atomic
@@ -624,7 +624,7 @@ spec:
                         maximum: 1024
                         default: "75%"
                       waitShare:
-                        description: "Fraction of time that learners may wait for merges during warm-up. Syncs are skipped to stay within it; 1: none are skipped."
+                        description: "Fraction of time that learners may wait for merges during warm-up. To stay within it, syncs are skipped or overlap training; 1: always wait."
                         type: number
                         format: double
                         allOf:
@@ -731,7 +731,7 @@ spec:
                         minimum: 0
                         maximum: 1000
                       normLimit:
-                        description: "An outer gradient is rejected if its L2 norm exceeds this multiple of the fragment's typical norm."
+                        description: "Outer gradients above this multiple of the typical L2 norm are clipped, and rejected if that persists."
                         x-kubernetes-preserve-unknown-fields: true
                         pattern: '^(0|[1-9][0-9]{0,15})(\.[0-9]{1,16})?$'
                         maxProperties: 0

@@ -68,7 +68,7 @@ static void print_question(const struct sim_question *question)
 static void print_table(const struct sim_answer *answer)
 {
     bool has_price = sim_price_a_day(answer) > 0;
-    printf("%-22s %8s %8s %8s %8s %7s %15s%s\n", "form", "learners", "goodput", "uptime", "waiting", "merged",
+    printf("%-22s %8s %8s %8s %8s %7s %15s%s\n", "method", "learners", "goodput", "uptime", "waiting", "merged",
            "a learner sends", has_price ? "  a useful hour" : "");
     for (uint32_t i = 0; i < answer->count; i++) {
         const struct sim_row *row = &answer->rows[i];

@@ -30,9 +30,7 @@
 static const char help[] =
     "usage: diloco-operator [options]\n"
     "\n"
-    "Keeps the DecoupledDiLoCoJobs of a cluster as their specs say: in a pod with its service account, elsewhere with "
-    "a\n"
-    "kubeconfig.\n"
+    "Reconciles a cluster's DecoupledDiLoCoJobs: in a pod with its service account, elsewhere with a kubeconfig.\n"
     "\n"
     "  --namespaces A,B         serve jobs in these namespaces only (default: all)\n"
     "  --syncer-image IMAGE     image of syncers (default diloco-syncer:" DL_VERSION ")\n"

@@ -27,7 +27,7 @@
 #define PROGRESS_NS (2 * DL_NS_PER_SECOND)
 
 static const char help[] =
-    "diloco replay: executes a recorded run again, in one process, and compares every version with the tape\n"
+    "diloco replay: replays a run of the built-in trainer in one process, and compares every version with the tape\n"
     "\n"
     "  diloco replay RUN [options]           RUN: a run folder, or the state folder of every shard\n"
     "\n"
@@ -39,8 +39,7 @@ static const char help[] =
     "  --json              the result as JSON\n"
     "  --quiet             no progress\n"
     "\n"
-    "Exit codes: 0 all versions are the same to the bit, 1 a difference was found, 2 the run cannot be executed "
-    "again.\n";
+    "Exit codes: 0 all versions are bit-identical, 1 a difference was found, 2 the run cannot be replayed.\n";
 
 struct arguments {
     struct sim_replay_options options;

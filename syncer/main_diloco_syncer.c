@@ -37,7 +37,7 @@ static const char help[] =
     "  --tls-cert FILE      the same with a custom certificate (PEM), and\n"
     "  --tls-key FILE       its key; renewed files are reloaded\n"
     "  --tls-ca FILE        with TLS: clients must present a certificate from this CA\n"
-    "  --health-listen H:P  a second port with /healthz /readyz /metrics /status in plain HTTP\n"
+    "  --health-listen H:P  plain HTTP port for probes, status, metrics, checkpoints, history and signed orders\n"
     "  --threads N          threads for merging, and up to 4 for receiving pushes (default: one per CPU)\n"
     "  --push-bytes-max N   memory limit for pushes, in bytes (default: enough for all learners)\n"
     "  --log-level LEVEL    debug, info (default), warn or error\n"

@@ -220,8 +220,8 @@ static void on_trust(const struct advice *a)
     }
     if (quorum < TRUST_QUORUM_MIN) {
         advise(a, "spec.sync.trust",
-               " open: with a quorum of %u a liar can be alone in a round, or half of it; use sync.quorum %u, and more "
-               "than twice the liars that you expect",
+               " open: with a quorum of %u an attacker can be alone in a round, or half of it; use sync.quorum %u, and "
+               "more than twice the attackers that you expect",
                quorum, TRUST_QUORUM_MIN);
     }
 }

@@ -62,7 +62,7 @@ static const struct section {
     {"training.", "training", "The training budget and general settings."},
     {"training.model.", "training.model", "The built-in transformer. Jobs with a custom trainer can omit it."},
     {"training.data.", "training.data", "[Data](data.md) for the built-in trainer."},
-    {"training.innerOptimizer.", "training.innerOptimizer", "AdamW settings of the built-in trainer."},
+    {"training.innerOptimizer.", "training.innerOptimizer", "Optimizer settings of the built-in trainer."},
     {"sync.", "sync",
      "How learners and syncers exchange the model. [Operations](operations.md#settings-that-matter-first) "
      "says which fields to look at first."},

@@ -78,7 +78,7 @@ const struct dl_field dl_spec_fields[] = {
     U64("training.tokenBudget", training.token_budget, NULL, 1, DL_FIELD_REQUIRED | DL_FIELD_SUFFIXED,
         "Total tokens to train on, over all learners. The job succeeds when they are used up."),
     ENUM("training.unit", training.unit, units, "tokens", FROZEN | DL_FIELD_ADDED,
-         "What tokenBudget and the job's progress count. samples: items such as images; needs your own trainer."),
+         "What tokenBudget and the job's progress count. samples: items such as images; needs a custom trainer."),
     U64("training.roundBudget", training.round_budget, "0", 0, 0,
         "Rounds that a syncer merges before the job ends; 0: no limit."),
     U64("training.seed", training.seed, "1", 0, FROZEN, "Random seed for the initial weights and the data order."),
@@ -122,7 +122,7 @@ const struct dl_field dl_spec_fields[] = {
 
     {"training.data.paths", DL_FIELD_PATHS, AT(training.data.paths), 0, NULL, NULL, 0, DL_SPEC_PATHS_MAX, 0,
      "Files, folders (recursive) and glob patterns, read in this order as one stream. Relative paths start at the "
-     "manifest's folder."},
+     "manifest's folder (/data on Kubernetes)."},
     ENUM("training.data.format", training.data.format, formats, "auto", 0,
          "text; jsonl (one JSON object per line); uint16 or uint32 token IDs; bytes (raw); auto: detected from the "
          "content, then the file name. All but bytes may be compressed (gzip, dictzip, zstd, xz)."),
@@ -182,8 +182,8 @@ const struct dl_field dl_spec_fields[] = {
     COUNT("sync.warmup.quorum", sync.warmup.quorum, "75%",
           "Quorum during warm-up; a percentage is of the connected learners."),
     F64("sync.warmup.waitShare", sync.warmup.wait_share, "0.05", 0.001, 1, PLAIN,
-        "Fraction of time that learners may wait for merges during warm-up. Syncs are skipped to stay within it; 1: "
-        "none are skipped."),
+        "Fraction of time that learners may wait for merges during warm-up. To stay within it, syncs are skipped or "
+        "overlap training; 1: always wait."),
     COUNT("sync.quorum", sync.quorum, "1",
           "Number of learners whose outer gradients a round needs, or a percentage of learners.replicas."),
     ENUM("sync.grace.mode", sync.grace.mode, graces, "adaptive", 0,
@@ -212,7 +212,7 @@ const struct dl_field dl_spec_fields[] = {
         "Pushes more than this many versions old are rejected as stale_base. Omitted: old pushes are scaled down "
         "instead; the limit is 8 for learners that overwrite."),
     F64("sync.merge.normLimit", sync.merge.norm_limit, "20", 1, 1e9, 0,
-        "An outer gradient is rejected if its L2 norm exceeds this multiple of the fragment's typical norm."),
+        "Outer gradients above this multiple of the typical L2 norm are clipped, and rejected if that persists."),
     ENUM("sync.outerOptimizer.type", sync.outer.type, outers, "sgd", FROZEN,
          "Optimizer that applies the merged outer gradient."),
     F64("sync.outerOptimizer.learningRate", sync.outer.learning_rate, "1", 1e-6, 10, 0,

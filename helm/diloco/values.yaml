@@ -22,7 +22,7 @@ crds:
   install: true
   keep: true
 
-# Namespaces whose jobs are served; empty: all. With a list, rights are given in those namespaces only.
+# Namespaces whose jobs are served; empty: all. With a list, RBAC permissions are granted in those namespaces only.
 watchNamespaces: []
 
 # Schedulers that jobs may name as gang.scheduler: kubernetes, volcano, coscheduling. The operator gets the right to make PodGroups of
@@ -101,7 +101,7 @@ metrics:
   prometheusRule:     # alerts on what both show
     enabled: false
     labels: {}
-  grafanaBoards:      # a board for a job and one for the operator, which Grafana's sidecar finds by their label
+  grafanaBoards:      # a dashboard for a job and one for the operator, which Grafana's sidecar finds by their label
     enabled: false
     labels: {grafana_dashboard: "1"}
     annotations: {}   # for example {grafana_folder: Training}

@@ -64,7 +64,7 @@ static const char help[] =
     "  diloco revoke RUN|ddj/JOB SITE        revoke a site's invitations\n"
     "  diloco join FILE [-- PROGRAM ARGS]    add learners on this machine to a remote job\n"
     "  diloco token [RUN] --learner N        create an access token\n"
-    "  diloco ban RUN LEARNER                disconnect a learner and revoke its token\n"
+    "  diloco ban RUN|ddj/JOB LEARNER        disconnect a learner and revoke its token\n"
     "  diloco version                        print the version\n"
     "\n"
     "RUN is a run folder; where it is optional, the default is the newest one in ./runs. ddj/JOB is a job in a\n"

@@ -291,7 +291,7 @@ static void test_warnings_name_numbers_that_would_do(void)
         {"  sync: {quorum: 2}\n  learners: {replicas: 4}\n", "learners.min 1 is below sync.quorum 2"},
         {"  sync: {merge: {stalenessMax: 0}}\n", "stalenessMax 0: what misses its round is lost"},
         {"  sync: {trust: open, quorum: 2}\n  learners: {replicas: 4}\n",
-         "trust open: with a quorum of 2 a liar can be alone"},
+         "trust open: with a quorum of 2 an attacker can be alone"},
         {"  learners: {max: 4, replicas: 2, pools: [{name: a, replicas: 2, scavenge: {max: 6}}]}\n",
          "learners.max 4: the pools would take 6 learners"},
         {"  sync: {quorum: 3}\n  learners: {replicas: 3}\n", "use 2 or less"},

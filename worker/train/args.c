@@ -43,10 +43,10 @@ static const struct option_of options[] = {
     {"uid", TEXT, CONNECTED, 0, AT(uid), 0, 0,
      "UID", "unique name of this process; default: derived from host and process id", DL_ENV_UID},
     {"incarnation", UNSIGNED_64, CONNECTED, 0, AT(incarnation), 0, 0,
-     "N", "which start of this learner it is: a later one takes the place of an earlier one at once; default: not counted",
+     "N", "start count of this learner: a higher one replaces a lower one at once; default: not counted",
      DL_ENV_INCARNATION},
     {"serve-listen", TEXT, WK_LEARN, 0, AT(serve_listen), 0, 0,
-     "ADDRESS", "address:port where joiners may fetch this learner's state (with the token), or off; default: the "
+     "ADDRESS", "address:port where joiners may fetch this learner's state, or off; default: the "
      "address by which it reaches the syncer, a free port", DL_ENV_SERVE_LISTEN},
     {"serve-address", TEXT, WK_LEARN, 0, AT(serve_address), 0, 0,
      "HOST", "host or host:port to advertise to peers", DL_ENV_SERVE_ADDRESS},
@@ -88,9 +88,9 @@ static const struct {
     const char *help;
 } commands[] = {
     {"learn", WK_LEARN, "trains as a learner of a job until the job is over"},
-    {"evaluate", WK_EVALUATE, "measures the global model's validation loss as it grows, and exports it at the end"},
+    {"evaluate", WK_EVALUATE, "measures the global model's validation loss during training, and exports it at the end"},
     {"generate", WK_GENERATE, "generates text with exported weights"},
-    {"data", WK_DATA, "opens a job's data as a learner does, and says what they are, or what is wrong, as JSON"},
+    {"data", WK_DATA, "validates a job's data and describes it as JSON"},
 };
 
 void wk_args_help(FILE *out, enum wk_command command)
