@@ -89,10 +89,13 @@ static double steps_for(struct sy_core *core, double cost)
 }
 
 /* The median of the last few: on a busy machine some syncs are slow by chance, and merges that are cheap are not to
- * become rare for that. Needs at least one. */
+ * become rare for that. It is 0 before the first sync. */
 static double median_cost(const struct sy_core *core)
 {
     uint32_t count = (uint32_t)DL_MIN(core->warm_costs_made, (uint64_t)SY_WARM_COSTS);
+    if (count == 0) {
+        return 0;
+    }
     double sorted[SY_WARM_COSTS];
     for (uint32_t i = 0; i < count; i++) {
         sorted[i] = core->warm_costs[i];
@@ -104,10 +107,7 @@ static double median_cost(const struct sy_core *core)
 /* The least interval at which syncs take no more than their share. */
 static uint32_t interval_that_pays(struct sy_core *core)
 {
-    if (core->warm_costs_made == 0) {
-        return 1;
-    }
-    return (uint32_t)fmin(ceil(steps_for(core, median_cost(core))), core->spec->sync.interval);
+    return (uint32_t)fmin(fmax(ceil(steps_for(core, median_cost(core))), 1), core->spec->sync.interval);
 }
 
 /* Older learners lose the steps that overlap an exchange, so with one of them the cost is no reason to overlap. */
