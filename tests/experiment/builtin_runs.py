@@ -58,7 +58,7 @@ class Learners:
 
     def start(self, learner: int) -> None:
         pace = self.mode.pace * (4 if self.mode.slow and learner == self.count - 1 else 1)
-        self.ensemble.start_learner(learner, extra=["--step-seconds", pace])
+        self.ensemble.start_learner(learner, extra=["--step-seconds", 0 if self.mode.together else pace])
 
     def start_in_pytorch(self, learner: int) -> None:
         e = self.ensemble

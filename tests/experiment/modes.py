@@ -31,14 +31,16 @@ class Mode:
     muon: bool = False
     sync: dict[str, Any] = dataclasses.field(default_factory=dict)
     variants: tuple[dict[str, Any], ...] = ({},)  # Further sync settings, of which the search picks one.
-    rate: float = 0.01  # Where the learning-rate search starts.
+    rate: float = 0.006  # Where the learning-rate search starts.
     rate_of: str | None = None  # Takes that mode's learning rate instead of searching.
     runs_of: str | None = None  # Only compares that mode's runs with another baseline.
     traffic_of: str | None = None  # Gets the interval at which it sends at least that mode's bytes.
     weights_of: str | None = None  # Fine-tunes that mode's result on other text.
     example: str | None = None  # A key of pytorch_runs.TASKS, in place of the built-in trainer.
     in_pytorch: int = 0  # This many learners are llama.py.
-    pace: float = 0  # Minimum seconds per step.
+    # Minimum seconds per step, which two cores can keep for all learners. Without it the scheduler lets one learner
+    # take almost twice its share of the steps, and the result is no longer that of equal machines.
+    pace: float = 0.025
     slow: bool = False  # The last learner takes four times `pace`.
     kills: int = 0
     scavengers: int = 0  # Extra learners that come and go.
@@ -72,37 +74,36 @@ def variation(text: str, against: str = "data_parallel", **settings: Any) -> Mod
 
 MODES = {
     **pair("data_parallel", "default", "AdamW"),
-    "decoupled_muon": Mode("Decoupled, Muon", muon=True, rate=0.025),
-    "data_parallel_muon": Mode("Data-parallel, Muon", together=True, muon=True, rate=0.025),
-    "quarter_warmup": variation("AdamW, `waitShare: 0.25`", sync={"warmup": {"waitShare": 0.25}}),
+    "decoupled_muon": Mode("Decoupled, Muon", muon=True, rate=0.04),
+    "data_parallel_muon": Mode("Data-parallel, Muon", together=True, muon=True, rate=0.04),
     "full_warmup": variation("AdamW, `waitShare: 1`", sync={"warmup": {"waitShare": 1}}),
-    **pair("data_parallel_m8", "default_m8", "AdamW, 8 learners", learners=8),
+    **pair("data_parallel_m8", "default_m8", "AdamW, 8 learners", learners=8, pace=0.05),
     "decoupled_muon_m8": Mode("Decoupled, Muon, 8 learners", ("data_parallel_m8",), learners=8, muon=True,
-                              rate=0.025),
+                              rate=0.04, pace=0.05),
     "data_parallel_muon_m8": Mode("Data-parallel, Muon, 8 learners", ("data_parallel_m8",), learners=8, together=True,
-                                  muon=True, rate=0.025),
+                                  muon=True, rate=0.04),
     "diloco": Mode("DiLoCo, Nesterov", sync=dict(SYNCHRONOUS, fragments=1, overlap=0), variants=NESTEROV,
-                   traffic_of="default", rate=0.006),
+                   traffic_of="default", rate=0.004, pace=0),
     "streaming": Mode("Streaming DiLoCo, Nesterov", sync=dict(SYNCHRONOUS, fragments=8, overlap=1, applyAlpha=0.5),
-                      variants=NESTEROV, traffic_of="default", rate=0.006),
+                      variants=NESTEROV, traffic_of="default", rate=0.004, pace=0),
     "equal_traffic": Mode("Decoupled, against the better of those two", ("diloco", "streaming"), runs_of="default"),
     "finetuned_data_parallel": Mode("Fine-tuned from the data-parallel result", (), together=True, steps=100,
-                                    weights_of="data_parallel"),
+                                    weights_of="data_parallel", rate=0.016),
     "finetuned": Mode("Fine-tuned from the decoupled result", ("finetuned_data_parallel",), together=True, steps=100,
-                      weights_of="default"),
-    **pair("data_parallel_large", "default_large", "ten times the parameters", model=LARGE, rate=0.004),
-    **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400, rate=0.006),
-    **pair("moe_data_parallel", "moe_decoupled", "mixture of experts", example="moe", steps=300, rate=0.006),
-    **pair("vision_data_parallel", "vision_decoupled", "ViT", example="vit", steps=300, rate=0.004),
-    **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300),
+                      weights_of="default", rate=0.016),
+    **pair("data_parallel_large", "default_large", "ten times the parameters", model=LARGE, rate=0.0025, pace=0.1),
+    **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400),
+    **pair("moe_data_parallel", "moe_decoupled", "mixture of experts", example="moe", steps=300, rate=0.004, pace=0.08),
+    **pair("vision_data_parallel", "vision_decoupled", "ViT", example="vit", steps=300, rate=0.004, pace=0.04),
+    **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, rate=0.01, pace=0.05),
     **pair("lora_data_parallel", "lora_decoupled", "SmolLM2-135M with LoRA", example="lora", steps=60, learners=2,
            rate=0.001),
-    "paced": variation("steps of 0.5 s", pace=0.5),
-    "scavenging_100": variation("100 % more learners at times", "paced", pace=0.5, scavengers=4),
-    "scavenging_300": variation("300 % more learners at times", "paced", pace=0.5, scavengers=12),
-    "decoupled_slow": variation("one learner four times slower", "paced", pace=0.5, slow=True),
-    "pytorch": variation("all learners in PyTorch", "paced", pace=0.5, in_pytorch=4),
-    "half_pytorch": variation("two of four learners in PyTorch", "paced", pace=0.5, in_pytorch=2),
+    "paced": variation("steps of 0.2 s", pace=0.2),
+    "scavenging_100": variation("100 % more learners at times", "paced", pace=0.2, scavengers=4),
+    "scavenging_300": variation("300 % more learners at times", "paced", pace=0.2, scavengers=12),
+    "decoupled_slow": variation("one learner four times slower", "paced", pace=0.2, slow=True),
+    "pytorch": variation("all learners in PyTorch", "paced", pace=0.2, in_pytorch=4),
+    "half_pytorch": variation("two of four learners in PyTorch", "paced", pace=0.2, in_pytorch=2),
     "decoupled_killed": variation("a learner killed three times", kills=3),
     "decoupled_cold": variation("no sync warm-up", sync={"warmup": {"steps": 0}}),
     "decoupled_int2": variation("2 bits, interval 4, no sync warm-up", sync={

@@ -7,6 +7,7 @@ import json
 import multiprocessing
 import pathlib
 import sys
+import time
 from typing import Any
 
 from lib.warm import WarmJob  # Before torch.
@@ -27,6 +28,21 @@ TASKS = {
 }
 
 
+def paced(learner: Any, seconds: float) -> Any:
+    """Pad the time between two calls of `learner.step` with sleep."""
+    step, began = learner.step, time.monotonic()
+
+    def padded_step(*arguments: Any, **options: Any) -> bool:
+        nonlocal began
+        time.sleep(max(began + seconds - time.monotonic(), 0))
+        goes_on = step(*arguments, **options)
+        began = time.monotonic()
+        return goes_on
+
+    learner.step = padded_step
+    return learner
+
+
 def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, Any]:
     """Return the example's validation figures with the syncer's counts. `job` gives seed, rate, length and sync."""
     script, arguments, batch, item_tokens = TASKS[mode.example]
@@ -43,7 +59,7 @@ def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, 
             """A learner that starts early would take more steps than data-parallel training gets."""
             result["parameters"] = sum(weight.numel() for weight in model.parameters() if weight.requires_grad)
             ready.wait(limit)
-            return join(model, **options)
+            return paced(join(model, **options), 0 if mode.together else mode.pace)
 
         diloco.Learner = join_together
         return example.main([*arguments, f"--batch={batch * mode.learners // processes}", f"--steps={steps}",
