@@ -13,7 +13,7 @@ spec:
     quorum: 2
     timeoutSeconds: 15       # a learner that vanished without a word counts as lost after this
   syncer:
-    storage: {size: 20Gi}    # syncers stay off spot nodes by themselves
+    storage: {size: 20Gi}    # syncers avoid spot nodes automatically
   learners:
     min: 2
     max: 16
