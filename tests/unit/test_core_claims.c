@@ -212,6 +212,8 @@ static void test_long_service_ends_no_job(void)
 static void test_large_pushes_at_the_usual_speed_raise_no_warning(void)
 {
     struct rig *rig = start(4);
+    rig->spec->sync.grace.mode = DL_GRACE_FIXED; /* Rounds wait for everybody. */
+    rig->spec->sync.grace.max_seconds = 5;
     CU_ASSERT_EQUAL(train_and_merge(rig, 200, 1, 1), 0);
     rig->core->guard.learners[3].reach = 8; /* As after an outage. */
     CU_ASSERT_EQUAL(train_and_merge(rig, 50, 1, 1), 0);
