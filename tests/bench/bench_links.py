@@ -40,11 +40,11 @@ class Size:
     jobs_at_once: int
 
 
-# A small job needs half a core. More of them at once would measure the machine instead of the links.
-SMALL = Size("small", {"width": 48, "layers": 2, "heads": 2, "sequenceLength": 64}, 8, 0.006, 0.15, 600, 2)
-LONG = dataclasses.replace(SMALL, name="long", steps=1600)
+# A small job needs an eighth to a third of a core. More of them at once would measure the machine instead of the links.
+SMALL = Size("small", {"width": 48, "layers": 2, "heads": 2, "sequenceLength": 64}, 8, 0.006, 0.15, 600, 4)
+LONG = dataclasses.replace(SMALL, name="long", steps=1600, jobs_at_once=6)
 LIGHT = dataclasses.replace(SMALL, name="light", batch=1)  # For rows whose loss does not matter.
-LARGE = Size("large", {"width": 256, "layers": 8, "heads": 4, "sequenceLength": 16}, 1, 0.0003, 0.5, 150, 1)
+LARGE = Size("large", {"width": 256, "layers": 8, "heads": 4, "sequenceLength": 16}, 1, 0.0003, 0.5, 150, 2)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -83,9 +83,9 @@ ROWS = {
     "overwrite_3m": Row(LIGHT, [link(3)] * 4, sync=OVERWRITE),
     "overwrite_700k": Row(LIGHT, [link(0.7)] * 4, sync=OVERWRITE),
     "overwrite_350k": Row(LIGHT, [link(0.35)] * 4, sync=OVERWRITE),
-    "long": Row(LONG, [None] * 4),
+    "long": Row(LONG, [None] * 4, 3),
     "cut": Row(LONG, half(link(0.7)), changes=((50, link(0.7, loss=1)), (170, link(0.7)))),
-    "narrow_44k": Row(LONG, [link(0.044)] * 4),
+    "narrow_49k": Row(LONG, [link(0.049)] * 4, 3),
     "narrow_22k": Row(LONG, [link(0.022)] * 4),
 }
 MAIN_ROWS = [name for name in ROWS if name.startswith(("small", "large"))]
