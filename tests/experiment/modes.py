@@ -15,6 +15,7 @@ SMALL = {"width": 48, "layers": 2, "heads": 3, "sequenceLength": 64}
 LARGE = {"width": 128, "layers": 3, "heads": 4, "sequenceLength": 64, "ffnWidth": 384}  # Ten times the parameters.
 
 SYNCHRONOUS = {"mode": "synchronous", "quorum": "100%", "merge": {"method": "mean"}}
+FULL_WARMUP = {"warmup": {"waitShare": 1}}
 NESTEROV = tuple({"outerOptimizer": {"type": "nesterov", "learningRate": rate, "momentum": momentum}}
                  for rate, momentum in ((1, 0.5), (0.7, 0.8), (0.7, 0.9)))
 
@@ -76,7 +77,7 @@ MODES = {
     **pair("data_parallel", "default", "AdamW"),
     "decoupled_muon": Mode("Decoupled, Muon", muon=True, rate=0.04),
     "data_parallel_muon": Mode("Data-parallel, Muon", together=True, muon=True, rate=0.04),
-    "full_warmup": variation("AdamW, `waitShare: 1`", sync={"warmup": {"waitShare": 1}}),
+    "full_warmup": variation("AdamW, `waitShare: 1`", sync=FULL_WARMUP),
     **pair("data_parallel_m8", "default_m8", "AdamW, 8 learners", learners=8, pace=0.05),
     "decoupled_muon_m8": Mode("Decoupled, Muon, 8 learners", ("data_parallel_m8",), learners=8, muon=True,
                               rate=0.04, pace=0.05),
@@ -94,7 +95,11 @@ MODES = {
     **pair("data_parallel_large", "default_large", "ten times the parameters", model=LARGE, rate=0.0025, pace=0.1),
     **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400),
     **pair("moe_data_parallel", "moe_decoupled", "mixture of experts", example="moe", steps=300, rate=0.004, pace=0.08),
+    "moe_full_warmup": Mode("Decoupled, mixture of experts, `waitShare: 1`", ("moe_data_parallel",), example="moe",
+                            steps=300, rate_of="moe_decoupled", pace=0.08, sync=FULL_WARMUP),
     **pair("vision_data_parallel", "vision_decoupled", "ViT", example="vit", steps=300, rate=0.004, pace=0.04),
+    "vision_full_warmup": Mode("Decoupled, ViT, `waitShare: 1`", ("vision_data_parallel",), example="vit", steps=300,
+                               rate_of="vision_decoupled", pace=0.04, sync=FULL_WARMUP),
     **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, rate=0.01, pace=0.05),
     **pair("lora_data_parallel", "lora_decoupled", "SmolLM2-135M with LoRA", example="lora", steps=60, learners=2,
            rate=0.001),
