@@ -23,7 +23,7 @@ from figures import note  # noqa: E402
 from lib.ensemble import Ensemble, manifest  # noqa: E402
 
 WIDTH, LAYERS, VOCABULARY, LENGTH, BATCH = 768, 12, 16384, 64, 2
-PROCESSES, FRAGMENTS, INTERVAL = 2, 24, 48
+PROCESSES, FRAGMENTS, INTERVAL = 2, 24, 120  # An exchange spreads over three steps, and some must be idle.
 
 
 def train(out, meet, steps):
