@@ -55,7 +55,8 @@ unit_programs=$!
 lane 5 lint lint-selftest
 in_order integration
 wait "$unit_programs"
-in_order unit unit-address unit-thread
+lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.
+in_order unit unit-thread
 wait
 
 echo "== all of it took $((SECONDS / 60)) min $((SECONDS % 60)) s"
