@@ -66,6 +66,8 @@ static void hang_up(struct dl_serve *serve, struct connection *connection)
         set_timer(serve, false);
     }
     serve->out_bytes -= counted(connection->out.size);
+    /* close() removes it from the epoll set only if no child process holds a copy, as one does until its exec. */
+    (void)epoll_ctl(serve->epoll_fd, EPOLL_CTL_DEL, connection->fd, NULL);
     close(connection->fd);
     dl_buf_release(&connection->out);
     free(connection);

@@ -39,6 +39,7 @@ CHANGE_NODES = {"test_disruptions", "test_gangs", "test_healing", "test_scaling"
 OTHERS_AT_ONCE = 2
 INTERRUPTED = threading.Event()
 REPORT = re.compile(r"ERROR: (?:Address|Leak|Thread)Sanitizer|runtime error: |AddressSanitizer:DEADLYSIGNAL")
+REPORT_LINES = 25  # Enough for the stacks of the access and the free.
 
 
 def run_test(test, log_dir, environment):
@@ -101,7 +102,8 @@ def search_logs(log_dir, whole):
         text = log.read_text(encoding="utf-8", errors="replace")
         shutil.copyfile(log, kept / log.name)
         for match in REPORT.finditer(text):
-            reports.append(f"{log.name}: {text[match.start():match.start() + 200].splitlines()[0]}")
+            lines = text[match.start():].splitlines()[:REPORT_LINES]
+            reports.append("\n    ".join([f"{log.name}:", *lines]))
     containers = [log.name.rsplit("_", 2)[1] for log in logs]
     counts = {name: containers.count(name) for name in ("operator", "syncer", "learner")}
     for report in reports:

@@ -7,6 +7,7 @@
 #include <string.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
+#include <sys/wait.h>
 
 #include "common/clock.h"
 #include "common/mem.h"
@@ -281,8 +282,37 @@ static void test_descriptors_run_out(void)
     dl_serve_free(rig.serve);
 }
 
+/* A child process holds copies of all descriptors until it calls exec, so close() alone does not end their events. */
+static void test_a_closed_connection_has_no_events(void)
+{
+    struct rig rig;
+    struct dl_buf answer;
+    int hold[2];
+    open_rig(&rig);
+    int fd = dial(&rig);
+    turn(&rig, 20000); /* Accepts. */
+    CU_ASSERT_EQUAL_FATAL(pipe2(hold, O_CLOEXEC), 0);
+    pid_t child = fork();
+    CU_ASSERT_FATAL(child >= 0);
+    if (child == 0) {
+        char byte;
+        close(fd);
+        close(hold[1]);
+        _exit((int)read(hold[0], &byte, 1));
+    }
+    CU_ASSERT_TRUE(converse(&rig, fd, "GET /healthz HTTP/1.1\r\n\r\n", &answer));
+    struct pollfd events = {.fd = dl_serve_fd(rig.serve), .events = POLLIN};
+    CU_ASSERT_EQUAL(poll(&events, 1, 200), 0);
+    close(hold[0]);
+    close(hold[1]);
+    CU_ASSERT_EQUAL(waitpid(child, NULL, 0), child);
+    dl_buf_release(&answer);
+    dl_serve_free(rig.serve);
+}
+
 UNIT_MAIN("serve", {"requests are answered", test_requests_are_answered},
           {"answers that take time", test_answers_that_take_time},
           {"silent connections keep nobody out", test_silent_connections_keep_nobody_out},
           {"unread answers keep nobody out", test_unread_answers_keep_nobody_out},
-          {"descriptors run out", test_descriptors_run_out})
+          {"descriptors run out", test_descriptors_run_out},
+          {"a closed connection has no events", test_a_closed_connection_has_no_events})
