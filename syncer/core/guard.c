@@ -326,11 +326,20 @@ static bool speaks(const struct sy_guard *guard, const struct sy_candidate *push
     return push->direction != NULL && push->finding == SY_GUARD_FINE && !guard->learners[push->learner].distrusted;
 }
 
-static void take_sample(struct sy_guard_learner *who, double agreement)
+/* With more fragments than steps between syncs, several pushes come from the same batches and share their noise. They
+ * count as one sample together. The others' steps decide that, so a learner cannot slow down its own detection. */
+static double sample_weight(const struct sy_guard *guard, const struct sy_candidate *push)
 {
+    return push->peer_steps > 0 ? fmin((double)push->peer_steps / guard->fragment_count, 1) : 1;
+}
+
+static void take_sample(struct sy_guard *guard, const struct sy_candidate *push)
+{
+    struct sy_guard_learner *who = &guard->learners[push->learner];
+    double weight = who->samples < SAMPLES_MAX ? 1 : sample_weight(guard, push);
     who->samples = DL_MIN(who->samples + 1, (uint32_t)SAMPLES_MAX);
-    double rate = fmax(1.0 / who->samples, 1 / MEAN_OVER);
-    double off = agreement - who->agreement;
+    double rate = weight * fmax(1.0 / who->samples, 1 / MEAN_OVER);
+    double off = push->agreement - who->agreement;
     who->agreement += rate * off;
     who->variance = (1 - rate) * (who->variance + rate * off * off);
 }
@@ -492,7 +501,7 @@ static void judge_direction(struct sy_guard *guard, uint32_t fragment, struct sy
     (is_open ? vote : compare)(guard, fragment, pushes, count);
     for (uint32_t i = 0; i < count; i++) {
         if (pushes[i].is_compared && !pushes[i].is_known) {
-            take_sample(&guard->learners[pushes[i].learner], pushes[i].agreement);
+            take_sample(guard, &pushes[i]);
             look_back(guard, &guard->fragments[fragment], &pushes[i]);
         }
     }

@@ -24,16 +24,21 @@ static struct world {
     double trimmed[LEARNERS];
 } world;
 
-static void start(uint32_t learners)
+static void start_with(uint32_t learners, uint32_t fragments)
 {
     struct dl_err err;
     sy_guard_release(&world.guard);
     memset(&world, 0, sizeof world);
     dl_rng_init(&world.rng, 5, 0);
-    CU_ASSERT_EQUAL_FATAL(sy_guard_init(&world.guard, 2, 7, &err), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(sy_guard_init(&world.guard, fragments, 7, &err), DL_OK);
     for (uint32_t i = 0; i < learners; i++) {
         world.is_present[i] = true;
     }
+}
+
+static void start(uint32_t learners)
+{
+    start_with(learners, 2);
 }
 
 static double noise(void)
@@ -141,6 +146,32 @@ static void test_a_slow_learner_is_heard_to_the_end(void)
         close_round(LEARNERS);
     }
     CU_ASSERT_EQUAL(world.refused[LEARNERS - 1], 0);
+}
+
+/* Syncs all fragments after each of `steps` steps. The last learner has `shared` in common with the others. */
+static void sync_every_step(uint32_t learners, double shared, uint32_t steps)
+{
+    for (uint32_t r = 0; r < steps * world.guard.fragment_count; r++) {
+        for (uint32_t id = 0; id < learners; id++) {
+            push(id, id, id + 1 < learners ? 0.5 : shared, usual_norm(), 1);
+            world.pushes[id].peer_steps = 1;
+        }
+        close_round(learners);
+    }
+}
+
+/* In the warm-up, one unusual batch is in the pushes of all fragments. That is one piece of evidence. */
+static void test_an_unusual_batch_counts_once(void)
+{
+    start_with(4, 24);
+    for (uint32_t i = 0; i < 5; i++) {
+        sync_every_step(4, 0.5, 10);
+        sync_every_step(4, -0.3, 1);
+    }
+    CU_ASSERT_EQUAL(world.refused[3], 0);
+    sync_every_step(4, -0.5, 16);
+    CU_ASSERT_TRUE(world.guard.learners[3].distrusted);
+    CU_ASSERT_EQUAL(world.refused[0] + world.refused[1] + world.refused[2], 0);
 }
 
 static void test_who_pulls_the_other_way_is_refused(void)
@@ -515,6 +546,7 @@ static void test_directions_are_those_of_the_pushes(void)
 UNIT_MAIN("guard", {"a settled loss", test_learners_of_a_settled_loss_lose_nothing},
           {"healthy learners lose nothing", test_healthy_learners_lose_nothing},
           {"a slow learner is heard to the end", test_a_slow_learner_is_heard_to_the_end},
+          {"an unusual batch counts once", test_an_unusual_batch_counts_once},
           {"who pulls the other way is refused", test_who_pulls_the_other_way_is_refused},
           {"liars who agree do not win open training", test_liars_who_agree_do_not_win_open_training},
           {"who turns round loses its standing", test_who_turns_round_loses_its_standing},
