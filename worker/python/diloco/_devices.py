@@ -26,6 +26,7 @@ POLL_SECONDS, COPY_SECONDS_MAX = 0.0005, 1800.0
 class _Buffer:
     memory: torch.Tensor
     count: int
+    address: int
     is_taken: bool = False
     ticket: int = 0  # The last copy that reads it.
 
@@ -57,7 +58,8 @@ class Device:
         buffer = next((one for one in free if need <= one.count <= 2 * need), None)
         if buffer is None:
             need += need // 16  # Fragments differ a little in size.
-            buffer = _Buffer(self._allocate(need * (4 if dtype == torch.float32 else 1)).view(dtype), need)
+            memory = self._allocate(need * (4 if dtype == torch.float32 else 1)).view(dtype)
+            buffer = _Buffer(memory, need, memory.data_ptr())
             self._buffers = [*(kept for kept in self._buffers if kept not in free[:-SPARES]), buffer]
         buffer.is_taken = True
         return buffer.memory[:count]
@@ -70,7 +72,7 @@ class Device:
         """Give memory back. It is reused once the copies that have begun are complete."""
         addresses = [tensor.data_ptr() for tensor in tensors]
         for buffer in self._buffers:
-            if buffer.memory.data_ptr() in addresses:
+            if buffer.address in addresses:
                 buffer.ticket = self._ticket
                 buffer.is_taken = False
 

@@ -12,6 +12,7 @@ import torch
 
 from . import _codec, library, shards
 from ._relay import split_message
+from ._spans import CutStrips, Spans
 from ._strips import Share, Strip
 from .parameters import Exchanged
 
@@ -27,6 +28,7 @@ class Fragment:
         self.base = torch.empty(share.count, dtype=torch.float32, device=device or "cpu")
         self.has_base = False
         self.has_buffers = any(tensors[cut.tensor].is_buffer for cut, _ in share.cuts)
+        self._spans = Spans(share, tensors, boxes)
         self._encode = _codec.native_encode if device is None else _codec.encode
         self._decode = _codec.native_decode if device is None else _codec.decode
 
@@ -73,14 +75,25 @@ class Fragment:
 
     def read(self, out: torch.Tensor) -> None:
         """Copy the parameters into a flat array."""
-        for _, strips, own in self._cuts(refreshes=True):
+        spans, places, others = self._spans.views(out)
+        _copy_each(places, spans)
+        for _, strips, own in self._cuts(others, refreshes=True):
             dense = own.contiguous()
             for strip in strips:
                 strip.of_flat(out).copy_(strip.of_cut(dense))
 
     def write(self, task: library.Task, base: torch.Tensor, anchor: torch.Tensor, is_training: bool) -> None:
         """Change the parameters in place. `is_training`: another step follows."""
-        for cut, strips, own in self._cuts(refreshes=bool(task.flags & (library.REBASE | library.MIX))):
+        if task.flags & library.MIX:
+            others = self.share.cuts
+        elif task.flags & library.REBASE:
+            spans, corrections, others = self._spans.views(anchor)
+            if spans:
+                torch._foreach_add_(spans, corrections)
+        else:
+            spans, merged, others = self._spans.views(base)
+            _copy_each(spans, merged)
+        for cut, strips, own in self._cuts(others, refreshes=bool(task.flags & (library.REBASE | library.MIX))):
             entry, dense = self._tensors[cut.tensor], own.contiguous()
             for strip in strips:
                 _apply(task, entry.role, strip, strip.of_cut(dense), base, anchor)
@@ -91,8 +104,9 @@ class Fragment:
             if entry.mirror is not None:
                 entry.mirror.apply(functools.partial(self._view, cut), is_training)
 
-    def _cuts(self, refreshes: bool) -> Iterator[tuple[shards.Cut, list[Strip], torch.Tensor]]:
-        for cut, strips in self.share.cuts:
+    def _cuts(self, cuts: Sequence[CutStrips],
+              refreshes: bool) -> Iterator[tuple[shards.Cut, list[Strip], torch.Tensor]]:
+        for cut, strips in cuts:
             entry = self._tensors[cut.tensor]
             if refreshes and entry.mirror is not None:
                 entry.mirror.refresh(functools.partial(self._view, cut))
@@ -100,6 +114,14 @@ class Fragment:
 
     def _view(self, cut: shards.Cut, tensor: torch.Tensor) -> torch.Tensor:
         return self._boxes[cut.tensor].view(shards.local(tensor), cut.inner)
+
+
+def _copy_each(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
+    if targets and hasattr(torch, "_foreach_copy_"):  # From PyTorch 2.1 on.
+        torch._foreach_copy_(targets, sources)
+    else:
+        for target, source in zip(targets, sources):
+            target.copy_(source)
 
 
 def _apply(task: library.Task, role: int, strip: Strip, own: torch.Tensor, base: torch.Tensor,

@@ -37,7 +37,7 @@ class _Flight:
     """A fragment, and the memory that its exchange holds from one task to the next."""
     fragment: Fragment
     relay: _relay.Leader | _relay.Follower
-    tensors: set[int]  # Those with a part in the fragment, on any rank.
+    float8: list[Exchanged]  # DTensors with a part in the fragment, on any rank, which may have a float8 scale.
     job: int = 0  # Its last job on the transfer thread.
     push: tuple[int, torch.Tensor] | None = None  # Codec and message.
     staged: torch.Tensor | None = None  # In host memory: the anchor, or the update if the device decodes it.
@@ -122,7 +122,9 @@ class ShardExchange:
         self.device.floats_max = max(self.device.floats_max, shares[rank].count)
         home = self.device.device if self.on_device else None
         relay = _relay.Follower(self._ranks, shares[rank]) if rank else _relay.Leader(self._ranks, [*shares.values()])
-        return _Flight(Fragment(shares[rank], self.tensors, held.boxes[rank], home), relay, set(numbers[::3]))
+        entries = [self.tensors[index] for index in set(numbers[::3])]
+        return _Flight(Fragment(shares[rank], self.tensors, held.boxes[rank], home), relay,
+                       [entry for entry in entries if hasattr(entry.in_model, "_local_tensor")])
 
     def _begin(self, task: Task, flight: _Flight) -> int:
         self.transfers.finish(flight.job)
@@ -207,8 +209,8 @@ class ShardExchange:
             base = device.upload(base)
         reshard(self._sharded)
         fragment.write(task, base, anchor, self.is_training)
-        for index in flight.tensors:
-            _forget_float8_scale(self.tensors[index].in_model)
+        for entry in flight.float8:
+            _forget_float8_scale(entry.in_model)
         device.publish(self._sharded)
         if staged is not None:
             device.release(staged, anchor)

@@ -21,6 +21,7 @@ from . import shards
 from ._codec import BLOCK
 
 PHASES_MAX = 32  # Rows that begin at more different offsets within a block are all loose.
+KEPT_PLACES_MAX = 1 << 16  # Indices of more loose elements are computed for each exchange, to save memory.
 Run = tuple[int, int, int]  # Tensor, first element, number of elements.
 
 
@@ -122,10 +123,12 @@ class LooseBlocks:
                                  for first, width in rows]).unique()
         self._rows = [(torch.searchsorted(self.blocks, first // BLOCK) * BLOCK + first % BLOCK, width)
                       for first, width in rows]
+        are_few = sum(share.loose_count for share in shares) <= KEPT_PLACES_MAX
+        self._places = [_ranges(*row) for row in self._rows] if are_few else None
 
     def places(self, rank: int) -> torch.Tensor:
         """Return the index in these blocks of each loose element of a rank."""
-        return _ranges(*self._rows[rank])
+        return _ranges(*self._rows[rank]) if self._places is None else self._places[rank]
 
 
 def _rows(strips: Sequence[Strip]) -> tuple[torch.Tensor, torch.Tensor]:

@@ -41,8 +41,9 @@ class Transfers:
 
     def wait(self, number: int) -> None:
         """Wait for the jobs up to `number`. Each job has a time limit of its own."""
-        with self._changed:
-            self._changed.wait_for(lambda: self._finished >= number)
+        if self._finished < number:
+            with self._changed:
+                self._changed.wait_for(lambda: self._finished >= number)
         self.check()
 
     def finish(self, number: int | None = None) -> None:
