@@ -9,6 +9,8 @@
 #include "sim/plan/advice.h"
 
 #define NEVER_SECONDS 1e15
+#define SLOWER_LINK 0.95 /* TCP may get this share of a link's nominal rate, or less. */
+#define SHARE_TOLERANCE 0.05
 
 static enum dl_rc make_plan(struct sim_question *question, struct dl_err *err)
 {
@@ -39,6 +41,32 @@ static enum dl_rc make_plan(struct sim_question *question, struct dl_err *err)
     return sim_question_make(question, err);
 }
 
+/* Without tuning, the share collapses within a few percent of the bandwidth that the job needs. */
+static enum dl_rc print_margin(const struct sim_question *question, double merged, struct dl_err *err)
+{
+    struct sim_plan slower = question->plan;
+    struct sim_result result;
+    for (uint32_t i = 0; i < slower.pool_count; i++) {
+        slower.pools[i].link_bits *= SLOWER_LINK;
+        slower.pools[i].site_bits *= SLOWER_LINK;
+    }
+    enum dl_rc rc = sim_plan_run(&slower, SIM_DECOUPLED, question->learners[0], &result, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    bool collapses = result.merged < merged - SHARE_TOLERANCE;
+    if (collapses) {
+        printf("%-22s the link is full: with %.0f %% less bandwidth the share is %.0f %%\n", "accuracy",
+               100 * (1 - SLOWER_LINK), 100 * result.merged);
+    } else if (merged < DL_MERGED_SHARE_LOW) {
+        printf("%-22s rough: overloaded links make the share erratic\n", "accuracy");
+    }
+    if (collapses || merged < DL_MERGED_SHARE_LOW) {
+        printf("%-22s leave the sync settings out, so that they are tuned to the links\n", "exchange");
+    }
+    return DL_OK;
+}
+
 enum dl_rc sim_share_print(struct sim_question *question, struct dl_err *err)
 {
     struct sim_result result;
@@ -54,11 +82,9 @@ enum dl_rc sim_share_print(struct sim_question *question, struct dl_err *err)
     } else {
         printf("%-22s %.0f %% predicted after warm-up\n", "merged share", 100 * result.merged);
     }
-    if (advice.is_tuned) {
-        printf("%-22s interval %u: %s\n", "exchange", advice.interval, advice.reason);
-    } else if (result.merged < DL_MERGED_SHARE_LOW) {
-        printf("%-22s rough: overloaded links make the share erratic\n", "accuracy");
-        printf("%-22s leave the sync settings out, so that they are tuned to the links\n", "exchange");
+    if (!advice.is_tuned) {
+        return print_margin(question, result.merged, err);
     }
+    printf("%-22s interval %u: %s\n", "exchange", advice.interval, advice.reason);
     return DL_OK;
 }

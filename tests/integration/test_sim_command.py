@@ -175,8 +175,22 @@ def test_random_plans_are_answered(build):
     check(answered >= 9 and used == options, f"{answered} plans were answered, without {options - used}")
 
 
+def test_a_nearly_full_link_is_named(build):
+    """This job needs about 0.7 Mbit/s. Just above that the prediction is high, but TCP may not reach the rate."""
+    with tempfile.TemporaryDirectory() as folder:
+        job = pathlib.Path(folder) / "job.json"
+        job.write_text(json.dumps({
+            "apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "full"},
+            "spec": {"sync": {"apply": "overwrite"}, "learners": {"replicas": 4}, "training": {
+                "tokenBudget": 153600, "batchSequences": 1, "data": {"paths": ["text"]},
+                "model": {"width": 48, "layers": 2, "heads": 2, "sequenceLength": 64}}}}))
+        for link, is_full in (("3M", False), ("0.72M", True)):
+            out = sim(build, job, "--share", "--step", "0.15s", "--link", link, "--latency", "12ms")
+            check(out.returncode == 0 and ("the link is full" in out.stdout) == is_full, f"{link}: {out.stdout}{out.stderr}")
+
+
 if __name__ == "__main__":
     main([test_many_failures_ask_for_many_learners, test_a_job_says_what_is_exchanged, test_a_finished_run_is_predicted,
           test_a_plan_file_has_pools, test_what_cannot_be_is_named, test_methods_without_progress,
           test_learners_do_not_shrink_by_default, test_capacity_files_as_saved, test_random_plans_are_answered,
-          test_rounds_of_all_shards_are_counted])
+          test_rounds_of_all_shards_are_counted, test_a_nearly_full_link_is_named])
