@@ -8,6 +8,7 @@
  * is not in these figures: it is reported apart. CPU is that of the network thread alone, or of the raw TCP loop.
  *
  * All sockets have the same options (common/net/socket.h). */
+#include <glob.h>
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <pthread.h>
@@ -49,10 +50,36 @@ static double cpu_of(int who)
     return seconds_of(usage.ru_utime) + seconds_of(usage.ru_stime);
 }
 
-/* CPU time of all threads but the calling one. */
-static double cpu_of_others(void)
+static const char *read_line(const char *folder, const char *name, char text[64])
 {
-    return cpu_of(RUSAGE_SELF) - cpu_of(RUSAGE_THREAD);
+    char path[128];
+    snprintf(path, sizeof path, "%s/%s", folder, name);
+    FILE *file = fopen(path, "r");
+    bool is_read = file != NULL && fgets(text, 64, file) != NULL;
+    if (file != NULL) {
+        fclose(file);
+    }
+    return is_read ? text : "";
+}
+
+/* CPU time of the library's network thread, without that of the thread that encodes in the background. */
+static double cpu_of_network(void)
+{
+    glob_t threads = {0};
+    double ns = -1;
+    (void)glob("/proc/self/task/*", 0, NULL, &threads);
+    for (size_t i = 0; i < threads.gl_pathc; i++) {
+        char text[64];
+        if (strcmp(read_line(threads.gl_pathv[i], "comm", text), "diloco-net\n") == 0) {
+            ns = strtod(read_line(threads.gl_pathv[i], "schedstat", text), NULL);
+        }
+    }
+    globfree(&threads);
+    if (ns <= 0) {
+        fputs("bench: /proc has no CPU time of the thread diloco-net\n", stderr);
+        exit(1);
+    }
+    return ns * 1e-9;
 }
 
 /* --- the other end
@@ -410,13 +437,13 @@ static struct cost push(uint16_t port, const char *ca_file, int result)
     struct diloco_error error;
     struct diloco *d = join(port, ca_file, DILOCO_LEARNER, &info);
     uint64_t before = info.bytes_sent;
-    double cpu = cpu_of_others();
+    double cpu = cpu_of_network();
     while (info.pushes_total < ROUNDS * TENSORS) {
         must(diloco_step(d, 1, 0, &info, &error), &error);
         pause_ms(2);
     }
     double gb = (double)(info.bytes_sent - before) * 1e-9;
-    double cpu_per_gb = (cpu_of_others() - cpu) / gb;
+    double cpu_per_gb = (cpu_of_network() - cpu) / gb;
     must(diloco_leave(d, 0, 10, "done", &error), &error);
     diloco_close(d);
     return (struct cost){(double)RAW_BYTES * 1e-9 / result_of(result), cpu_per_gb};
@@ -435,11 +462,11 @@ static struct cost broadcast(uint16_t port, const char *ca_file, int result)
         if (before == 0 && info.bytes_received - joined > RAW_BYTES / 2) {
             /* From here on all memory has been used before. */
             before = info.bytes_received;
-            cpu = cpu_of_others();
+            cpu = cpu_of_network();
         }
     }
     double gb = (double)(info.bytes_received - before) * 1e-9;
-    double cpu_per_gb = (cpu_of_others() - cpu) / gb;
+    double cpu_per_gb = (cpu_of_network() - cpu) / gb;
     must(diloco_leave(d, 0, 10, "done", &error), &error);
     diloco_close(d);
     return (struct cost){(double)RAW_BYTES * 1e-9 / result_of(result), cpu_per_gb};

@@ -31,6 +31,7 @@ static void *background_main(void *argument)
 {
     struct wk_background *background = argument;
     struct wk_hub *hub = background->hub;
+    (void)pthread_setname_np(pthread_self(), "diloco-codec");
     pthread_mutex_lock(&hub->lock);
     while (background->count > 0 || !background->stops) {
         if (background->count > 0) {

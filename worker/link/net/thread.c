@@ -125,6 +125,7 @@ static void wait_for_input(struct wk_net *net, int64_t now_ns, int64_t deadline_
 static void *net_main(void *argument)
 {
     struct wk_net *net = argument;
+    (void)pthread_setname_np(pthread_self(), "diloco-net");
     for (;;) {
         int64_t now_ns = dl_now_ns();
         int64_t deadline_ns = serve(net, now_ns);
