@@ -137,7 +137,10 @@ class Held:
 
 def local(tensor):
     """This rank's part of a DTensor or a Held; any other tensor as it is."""
-    return tensor.to_local() if hasattr(tensor, "to_local") else tensor
+    if not hasattr(tensor, "to_local"):
+        return tensor
+    own = None if torch.is_grad_enabled() else getattr(tensor, "_local_tensor", None)  # Saves making a view of it.
+    return tensor.to_local() if own is None else own
 
 
 def chunk(start, size, parts, index):
