@@ -327,7 +327,7 @@ static bool speaks(const struct sy_guard *guard, const struct sy_candidate *push
 }
 
 /* With more fragments than steps between syncs, several pushes come from the same batches and share their noise. They
- * count as one sample together. The others' steps decide that, so a learner cannot slow down its own detection. */
+ * count as one sample together. The learners' median step count decides that, which a minority cannot lower. */
 static double sample_weight(const struct sy_guard *guard, const struct sy_candidate *push)
 {
     return push->peer_steps > 0 ? fmin((double)push->peer_steps / guard->fragment_count, 1) : 1;

@@ -50,6 +50,7 @@ static double cpu_of(int who)
     return seconds_of(usage.ru_utime) + seconds_of(usage.ru_stime);
 }
 
+/* dl_file_read cannot read these files, because /proc reports their size as 0. */
 static const char *read_line(const char *folder, const char *name, char text[64])
 {
     char path[128];
