@@ -25,8 +25,9 @@ from lib import shaped, wan
 from lib.ensemble import Ensemble, check, manifest
 
 LEARNERS = 4
-# A bf16 ring all-reduce sends, and receives, 2 (n - 1) / n times the model at every step.
-RING_BYTES = 2 * 2 * 2 * (LEARNERS - 1) / LEARNERS
+# In a bf16 ring all-reduce, each learner sends 2 (n - 1) / n times the model at every step. What it receives is what
+# its neighbor sent, so counting that too would count every byte twice.
+RING_BYTES = 2 * 2 * (LEARNERS - 1) / LEARNERS
 
 
 @dataclasses.dataclass(frozen=True)

@@ -8,6 +8,7 @@ import os
 import pathlib
 import re
 import shlex
+import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
@@ -108,6 +109,7 @@ def test_readme_and_pytorch_guide(build: str) -> None:
     check(commands(page)[0] == commands(guide)[0], "the pages print different commands")
     run = prepare(build, page, commands(page)[0])
     (run.folder / "train.py").write_text(SCRIPT_HEAD + loop)
+    subprocess.run([sys.executable, run.folder / "train.py"], check=True, timeout=180)  # It also ends outside a job.
     with run:
         run.exit(180)
         report = run.report()
