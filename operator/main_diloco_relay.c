@@ -106,13 +106,13 @@ static void reload(struct relay *relay)
 }
 
 /* A shard that has ended soon stops answering, so its last view stays valid. */
-static const struct op_job_status *view_of(const struct relay *relay, uint32_t shard)
+static const struct dl_job_status *view_of(const struct relay *relay, uint32_t shard)
 {
     if (relay->poller == NULL) {
         return NULL;
     }
-    const struct op_job_status *last = op_poller_view(relay->poller, shard, dl_now_ns(), true);
-    return op_poller_view(relay->poller, shard, dl_now_ns(), last != NULL && last->result != OP_STATUS_RESULT_NONE);
+    const struct dl_job_status *last = op_poller_view(relay->poller, shard, dl_now_ns(), true);
+    return op_poller_view(relay->poller, shard, dl_now_ns(), last != NULL && last->result != DL_STATUS_RESULT_NONE);
 }
 
 static void poll_home(struct relay *relay, int64_t now_ns)
@@ -136,24 +136,24 @@ static void poll_home(struct relay *relay, int64_t now_ns)
 /* NULL: no memory. */
 static char *status_text(const struct relay *relay)
 {
-    const struct op_job_status *views[DL_SPEC_SHARDS_MAX] = {NULL};
-    struct op_job_status status;
+    const struct dl_job_status *views[DL_SPEC_SHARDS_MAX] = {NULL};
+    struct dl_job_status status;
     struct dl_err err;
     for (uint32_t i = 0; i < relay->shards; i++) {
         views[i] = view_of(relay, i);
     }
-    op_status_init(&status);
-    if (op_status_combine(views, relay->shards, &status, &err) != DL_OK) {
+    dl_status_init(&status);
+    if (dl_status_combine(views, relay->shards, &status, &err) != DL_OK) {
         return NULL;
     }
-    status.result = relay->poller != NULL ? op_poller_result(relay->poller) : OP_STATUS_RESULT_NONE;
+    status.result = relay->poller != NULL ? op_poller_result(relay->poller) : DL_STATUS_RESULT_NONE;
     struct dl_json_out out;
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
-    op_status_put(&status, &out);
+    dl_status_put(&status, &out);
     op_guest_put(&relay->guest, &out);
     dl_json_object_end(&out);
-    op_status_release(&status);
+    dl_status_release(&status);
     return dl_json_finish(&out);
 }
 

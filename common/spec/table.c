@@ -10,7 +10,7 @@
 
 /* In the order of the enums in spec.h. */
 static const char *const formats[] = {"auto", "text", "jsonl", "bytes", "uint16", "uint32", NULL};
-static const char *const units[] = {"tokens", "samples", NULL};
+const char *const dl_unit_names[] = {"tokens", "samples", NULL};
 static const char *const inners[] = {"adamw", "muon", NULL};
 static const char *const layouts[] = {"balanced", "strided", "layer", "tensor", NULL};
 static const char *const modes[] = {"decoupled", "synchronous", NULL};
@@ -77,7 +77,7 @@ const struct dl_field dl_spec_fields[] = {
 
     U64("training.tokenBudget", training.token_budget, NULL, 1, DL_FIELD_REQUIRED | DL_FIELD_SUFFIXED,
         "Total tokens to train on, over all learners. The job succeeds when they are used up."),
-    ENUM("training.unit", training.unit, units, "tokens", FROZEN | DL_FIELD_ADDED,
+    ENUM("training.unit", training.unit, dl_unit_names, "tokens", FROZEN | DL_FIELD_ADDED,
          "What tokenBudget and the job's progress count. samples: items such as images; needs a custom trainer."),
     U64("training.roundBudget", training.round_budget, "0", 0, 0,
         "Rounds that a syncer merges before the job ends; 0: no limit."),

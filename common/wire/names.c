@@ -9,26 +9,27 @@ const char *dl_wire_type_name(enum dl_wire_type type)
     return format == NULL ? "unknown" : format->name;
 }
 
+const char *const dl_verdict_names[DL_VERDICT_COUNT + 1] = {
+    [DL_VERDICT_ACCEPTED] = "accepted",
+    [DL_VERDICT_LATE] = "late",
+    [DL_VERDICT_DUPLICATE] = "duplicate",
+    [DL_VERDICT_STALE_BASE] = "stale_base",
+    [DL_VERDICT_NOT_FINITE] = "not_finite",
+    [DL_VERDICT_NORM] = "norm",
+    [DL_VERDICT_CHECKSUM] = "checksum",
+    [DL_VERDICT_MALFORMED] = "malformed",
+    [DL_VERDICT_UNKNOWN_ROUND] = "unknown_round",
+    [DL_VERDICT_LAYOUT_MISMATCH] = "layout_mismatch",
+    [DL_VERDICT_BELOW_QUORUM] = "below_quorum",
+    [DL_VERDICT_ABORTED] = "aborted",
+    [DL_VERDICT_NOTHING] = "nothing",
+    [DL_VERDICT_LEASE_LOST] = "lease_lost",
+    [DL_VERDICT_DIRECTION] = "direction",
+};
+
 const char *dl_verdict_name(enum dl_verdict verdict)
 {
-    static const char *const names[DL_VERDICT_COUNT] = {
-        [DL_VERDICT_ACCEPTED] = "accepted",
-        [DL_VERDICT_LATE] = "late",
-        [DL_VERDICT_DUPLICATE] = "duplicate",
-        [DL_VERDICT_STALE_BASE] = "stale_base",
-        [DL_VERDICT_NOT_FINITE] = "not_finite",
-        [DL_VERDICT_NORM] = "norm",
-        [DL_VERDICT_CHECKSUM] = "checksum",
-        [DL_VERDICT_MALFORMED] = "malformed",
-        [DL_VERDICT_UNKNOWN_ROUND] = "unknown_round",
-        [DL_VERDICT_LAYOUT_MISMATCH] = "layout_mismatch",
-        [DL_VERDICT_BELOW_QUORUM] = "below_quorum",
-        [DL_VERDICT_ABORTED] = "aborted",
-        [DL_VERDICT_NOTHING] = "nothing",
-        [DL_VERDICT_LEASE_LOST] = "lease_lost",
-        [DL_VERDICT_DIRECTION] = "direction",
-    };
-    return (unsigned)verdict < DL_VERDICT_COUNT ? names[verdict] : "unknown";
+    return (unsigned)verdict < DL_VERDICT_COUNT ? dl_verdict_names[verdict] : "unknown";
 }
 
 bool dl_refusal_is_temporary(enum dl_refusal code)

@@ -127,7 +127,8 @@ enum dl_verdict {
     DL_VERDICT_DIRECTION = 14,    /* This learner's pushes pull against the others', or nowhere. */
     DL_VERDICT_COUNT
 };
-const char *dl_verdict_name(enum dl_verdict verdict); /* "accepted", "late", "stale_base", ... */
+extern const char *const dl_verdict_names[DL_VERDICT_COUNT + 1]; /* Ends with NULL. */
+const char *dl_verdict_name(enum dl_verdict verdict);            /* "accepted", "late", "stale_base", ... */
 
 enum dl_refusal { /* Why a HELLO was refused. */
                   DL_REFUSE_VERSION = 1,

@@ -15,7 +15,7 @@ void op_chaos_record_begin(struct op_chaos_record *record, int64_t now_ns)
 }
 
 void op_chaos_record_add(struct op_chaos_record *record, const struct op_chaos_action *action, bool is_of_syncer,
-                         uint32_t id, const struct op_job_status *status, int64_t now_ns)
+                         uint32_t id, const struct dl_job_status *status, int64_t now_ns)
 {
     record->kinds[action->type].count++;
     bool stands_still = action->type == OP_CHAOS_PAUSE || action->type == OP_CHAOS_SLOW;
@@ -24,7 +24,7 @@ void op_chaos_record_add(struct op_chaos_record *record, const struct op_chaos_a
         return;
     }
     struct op_disturbance *disturbance = &record->disturbances[record->count++];
-    const struct op_learner_status *learner = is_of_syncer ? NULL : op_status_learner(status, id);
+    const struct dl_learner_status *learner = is_of_syncer ? NULL : dl_status_learner(status, id);
     *disturbance = (struct op_disturbance){
         .type = action->type,
         .is_of_syncer = is_of_syncer,
@@ -43,7 +43,7 @@ void op_chaos_record_add(struct op_chaos_record *record, const struct op_chaos_a
 
 /* Whether this is the learner as it is after the disturbance: a new process, or a new connection of the old one. Where
  * there are several shards no status says which connection it is. */
-static bool is_after(const struct op_disturbance *disturbance, const struct op_learner_status *learner)
+static bool is_after(const struct op_disturbance *disturbance, const struct dl_learner_status *learner)
 {
     bool is_same = strcmp(disturbance->uid, learner->uid) == 0;
     switch (disturbance->type) {
@@ -63,9 +63,9 @@ static bool is_after(const struct op_disturbance *disturbance, const struct op_l
 }
 
 /* A syncer works again when one more round is merged, by all shards together. */
-static bool syncer_works(struct op_disturbance *disturbance, const struct op_job_status *status, int64_t now_ns)
+static bool syncer_works(struct op_disturbance *disturbance, const struct dl_job_status *status, int64_t now_ns)
 {
-    bool is_whole = status->phase != OP_STATUS_UNREACHABLE && status->shards_heard == status->shards;
+    bool is_whole = status->phase != DL_STATUS_UNREACHABLE && status->shards_heard == status->shards;
     bool is_restart = disturbance->type == OP_CHAOS_KILL_SYNCER || disturbance->type == OP_CHAOS_NODE;
     if (!is_whole || (is_restart && status->uptime_seconds >= (double)(now_ns - disturbance->end_ns) * 1e-9)) {
         return false; /* It is away, or what it said before is still being shown. */
@@ -77,10 +77,10 @@ static bool syncer_works(struct op_disturbance *disturbance, const struct op_job
     return status->round > disturbance->round;
 }
 
-static bool learner_works(struct op_disturbance *disturbance, const struct op_job_status *status)
+static bool learner_works(struct op_disturbance *disturbance, const struct dl_job_status *status)
 {
-    const struct op_learner_status *learner = op_status_learner(status, disturbance->id);
-    if (learner == NULL || learner->link != OP_LINK_CONNECTED || !is_after(disturbance, learner)) {
+    const struct dl_learner_status *learner = dl_status_learner(status, disturbance->id);
+    if (learner == NULL || learner->link != DL_LINK_CONNECTED || !is_after(disturbance, learner)) {
         return false;
     }
     if (!disturbance->is_there) {
@@ -101,9 +101,9 @@ static bool is_syncer_struck(const struct op_chaos_record *record)
 }
 
 /* Tokens are counted as learners report steps. While a syncer is away learners train on, but nobody says so. */
-static void watch_steps(struct op_chaos_record *record, const struct op_job_status *status, int64_t now_ns)
+static void watch_steps(struct op_chaos_record *record, const struct dl_job_status *status, int64_t now_ns)
 {
-    if (status->phase == OP_STATUS_UNREACHABLE || is_syncer_struck(record)) {
+    if (status->phase == DL_STATUS_UNREACHABLE || is_syncer_struck(record)) {
         record->stepped_ns = 0;
         return;
     }
@@ -116,7 +116,7 @@ static void watch_steps(struct op_chaos_record *record, const struct op_job_stat
     }
 }
 
-static void take_times(struct op_chaos_record *record, const struct op_job_status *status)
+static void take_times(struct op_chaos_record *record, const struct dl_job_status *status)
 {
     record->last = (struct op_chaos_times){.computed = status->computed_seconds,
                                            .possible = status->possible_seconds,
@@ -130,14 +130,14 @@ static void take_times(struct op_chaos_record *record, const struct op_job_statu
     record->validation = status->validation_last.known ? status->validation_last : record->validation;
 }
 
-const struct op_disturbance *op_chaos_record_status(struct op_chaos_record *record, const struct op_job_status *status,
+const struct op_disturbance *op_chaos_record_status(struct op_chaos_record *record, const struct dl_job_status *status,
                                                     int64_t now_ns)
 {
-    bool goes_on = record->end_ns == 0 && status->phase < OP_STATUS_FINISHING;
-    if (goes_on && status->phase >= OP_STATUS_WARMUP) {
+    bool goes_on = record->end_ns == 0 && status->phase < DL_STATUS_FINISHING;
+    if (goes_on && status->phase >= DL_STATUS_WARMUP) {
         watch_steps(record, status, now_ns);
     }
-    if (goes_on && status->phase != OP_STATUS_UNREACHABLE) {
+    if (goes_on && status->phase != DL_STATUS_UNREACHABLE) {
         take_times(record, status);
     }
     for (uint32_t i = 0; i < record->count; i++) {

@@ -6,8 +6,8 @@
 #ifndef OP_LOCAL_CHAOS_RECORD_H
 #define OP_LOCAL_CHAOS_RECORD_H
 
+#include "common/status/status.h"
 #include "operator/chaos/chaos.h"
-#include "operator/reconcile/status.h"
 
 #define OP_CHAOS_RECORDED_MAX 1024 /* Later ones are counted only. */
 
@@ -47,7 +47,7 @@ struct op_chaos_record {
     int64_t stepped_ns;       /* When a step was seen last; 0: not known. */
     double still_seconds_max; /* The longest time without one. */
     uint32_t learners;        /* Wanted. */
-    struct op_validation validation;
+    struct dl_validation validation;
     double beside_loss;     /* What an undisturbed run had reached after as many tokens; NaN: not known. */
     double beside_overhead; /* Share of the time in which its learners did not compute; NaN: not known. */
 };
@@ -56,10 +56,10 @@ void op_chaos_record_begin(struct op_chaos_record *record, int64_t now_ns);
 
 /* A learner or a syncer is being disturbed. `status` is the last one known. */
 void op_chaos_record_add(struct op_chaos_record *record, const struct op_chaos_action *action, bool is_of_syncer,
-                         uint32_t id, const struct op_job_status *status, int64_t now_ns);
+                         uint32_t id, const struct dl_job_status *status, int64_t now_ns);
 
 /* Takes note of a status. Returns a disturbance whose victim is seen to work again, or NULL: call it until then. */
-const struct op_disturbance *op_chaos_record_status(struct op_chaos_record *record, const struct op_job_status *status,
+const struct op_disturbance *op_chaos_record_status(struct op_chaos_record *record, const struct dl_job_status *status,
                                                     int64_t now_ns);
 
 /* Whether everything that was struck works again. */

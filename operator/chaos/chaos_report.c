@@ -158,7 +158,7 @@ static void put_disturbances(const struct op_chaos_record *record, struct dl_jso
 static void put_measures(const struct op_chaos_record *record, struct dl_json_out *out)
 {
     double goodput = op_chaos_goodput(record), overhead = op_chaos_overhead(record);
-    const struct op_validation *validation = &record->validation;
+    const struct dl_validation *validation = &record->validation;
     bool has_beside = validation->known && isfinite(record->beside_loss);
     dl_json_array_begin(out, "measures");
     op_measure_put(out, "goodput", goodput, "of the learners' time", "goodput without failures",

@@ -344,8 +344,8 @@ static enum dl_rc view_of_object(const cJSON *job, const char *why, struct op_vi
     const cJSON *status = cJSON_GetObjectItemCaseSensitive(job, "status");
     const cJSON *syncer = cJSON_GetObjectItemCaseSensitive(status, "syncer");
     const cJSON *learners = cJSON_GetObjectItemCaseSensitive(status, "learners");
-    struct op_job_status said;
-    op_status_init(&said);
+    struct dl_job_status said;
+    dl_status_init(&said);
     said.round = dl_json_u64(syncer, "round", 0);
     said.step = dl_json_u64(syncer, "step", 0);
     said.tokens = dl_json_u64(syncer, "tokens", 0);
@@ -353,7 +353,7 @@ static enum dl_rc view_of_object(const cJSON *job, const char *why, struct op_vi
     const char *loss = dl_json_text(syncer, "loss", "");
     said.loss = loss[0] != 0 ? strtod(loss, NULL) : said.loss;
     enum dl_rc rc = op_view_from_status(view, &said, err);
-    op_status_release(&said);
+    dl_status_release(&said);
     if (rc != DL_OK) {
         return rc;
     }
@@ -366,20 +366,20 @@ static enum dl_rc view_of_object(const cJSON *job, const char *why, struct op_vi
     return DL_OK;
 }
 
-static enum dl_rc combine(const struct answer *answers, uint32_t shards, struct op_job_status *out, struct dl_err *err)
+static enum dl_rc combine(const struct answer *answers, uint32_t shards, struct dl_job_status *out, struct dl_err *err)
 {
-    struct op_job_status views[DL_SPEC_SHARDS_MAX];
-    const struct op_job_status *heard[DL_SPEC_SHARDS_MAX] = {NULL};
+    struct dl_job_status views[DL_SPEC_SHARDS_MAX];
+    const struct dl_job_status *heard[DL_SPEC_SHARDS_MAX] = {NULL};
     for (uint32_t i = 0; i < shards; i++) {
-        op_status_init(&views[i]);
+        dl_status_init(&views[i]);
         struct dl_err ignored;
         bool is_heard =
-            answers[i].rc == DL_OK && op_status_parse(answers[i].text, answers[i].size, &views[i], &ignored) == DL_OK;
+            answers[i].rc == DL_OK && dl_status_parse(answers[i].text, answers[i].size, &views[i], &ignored) == DL_OK;
         heard[i] = is_heard ? &views[i] : NULL;
     }
-    enum dl_rc rc = op_status_combine(heard, shards, out, err);
+    enum dl_rc rc = dl_status_combine(heard, shards, out, err);
     for (uint32_t i = 0; i < shards; i++) {
-        op_status_release(&views[i]);
+        dl_status_release(&views[i]);
     }
     return rc;
 }
@@ -393,8 +393,8 @@ enum dl_rc op_cluster_read(struct op_cluster *cluster, struct op_view *view, str
     }
     uint32_t shards = op_cluster_shards(job);
     DL_AUTO_FREE struct answer *answers = calloc(shards, sizeof *answers);
-    struct op_job_status combined;
-    op_status_init(&combined);
+    struct dl_job_status combined;
+    dl_status_init(&combined);
     if (answers == NULL) {
         rc = dl_err_set(err, DL_ENOMEM, "no memory");
     } else {
@@ -410,7 +410,7 @@ enum dl_rc op_cluster_read(struct op_cluster *cluster, struct op_view *view, str
     for (uint32_t i = 0; answers != NULL && i < shards; i++) {
         free(answers[i].text);
     }
-    op_status_release(&combined);
+    dl_status_release(&combined);
     cJSON_Delete(job);
     return rc;
 }

@@ -135,18 +135,18 @@ static enum dl_rc view_from_poller(struct op_poller *poller, uint32_t count, str
             op_poller_wait(poller, NULL, 0, 50);
         }
     }
-    const struct op_job_status *shards[DL_SPEC_SHARDS_MAX];
+    const struct dl_job_status *shards[DL_SPEC_SHARDS_MAX];
     for (uint32_t i = 0; i < count; i++) {
         shards[i] = op_poller_view(poller, i, dl_now_ns(), false);
     }
-    struct op_job_status combined;
-    op_status_init(&combined);
-    enum dl_rc rc = op_status_combine(shards, count, &combined, err);
+    struct dl_job_status combined;
+    dl_status_init(&combined);
+    enum dl_rc rc = dl_status_combine(shards, count, &combined, err);
     if (rc == DL_OK && combined.shards_heard == 0) {
         rc = dl_err_set(err, DL_ENET, "no syncer answers: %s", op_poller_error(poller, 0));
     }
     rc = rc == DL_OK ? op_view_from_status(view, &combined, err) : rc;
-    op_status_release(&combined);
+    dl_status_release(&combined);
     return rc;
 }
 

@@ -66,7 +66,7 @@ struct op_shard {
 struct op_poll {
     uint32_t pending;
     bool is_late;                /* Some shard had ended before it was asked. */
-    struct op_job_status *views; /* One for each shard. */
+    struct dl_job_status *views; /* One for each shard. */
     bool *is_heard;
 };
 
@@ -131,7 +131,7 @@ struct op_job {
     int64_t poll_due_ns, heard_ns;
     uint32_t poll_failures; /* Polls in a row that no shard answered. */
     char poll_error[200];   /* Why the last of them failed. */
-    struct op_job_status view;
+    struct dl_job_status view;
     int64_t order_due_ns; /* When the syncers are next told to end the job. */
 
     /* The last words of a failed pod: of one that no restart can help, else of the one that failed last. */

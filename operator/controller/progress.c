@@ -25,7 +25,7 @@
 static void poll_free(struct op_poll *poll, uint32_t shards)
 {
     for (uint32_t i = 0; poll != NULL && i < shards; i++) {
-        op_status_release(&poll->views[i]);
+        dl_status_release(&poll->views[i]);
     }
     if (poll != NULL) {
         free(poll->views);
@@ -45,7 +45,7 @@ static uint32_t count_ended(const struct op_job *job)
 {
     uint32_t ended = 0;
     for (uint32_t i = 0; i < job->wanted.shards; i++) {
-        ended += job->shards[i].result != OP_STATUS_RESULT_NONE ? 1 : 0;
+        ended += job->shards[i].result != DL_STATUS_RESULT_NONE ? 1 : 0;
     }
     return ended;
 }
@@ -63,7 +63,7 @@ static struct op_poll *poll_new(uint32_t shards)
             return NULL;
         }
         for (uint32_t i = 0; i < shards; i++) {
-            op_status_init(&poll->views[i]);
+            dl_status_init(&poll->views[i]);
         }
     }
     return poll;
@@ -136,13 +136,13 @@ void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_n
     }
 }
 
-static void take_shard(struct op_job *job, uint32_t shard, const struct op_job_status *view)
+static void take_shard(struct op_job *job, uint32_t shard, const struct dl_job_status *view)
 {
     struct op_shard *own = &job->shards[shard];
-    if (view->result != OP_STATUS_RESULT_NONE) {
+    if (view->result != DL_STATUS_RESULT_NONE) {
         own->result = view->result;
     }
-    own->is_finishing = view->phase >= OP_STATUS_FINISHING;
+    own->is_finishing = view->phase >= DL_STATUS_FINISHING;
 }
 
 /* A quorum in percent, and goodput, are of the learners wanted now; a syncer reads the job only when it starts. */
@@ -150,8 +150,8 @@ static void tell_scale(struct op_controller *c, struct op_job *job, int64_t now_
 {
     bool goes_on = job->wanted.wish == OP_WISH_NONE && !job->wanted.suspend;
     for (uint32_t i = 0; i < job->poll_shards && goes_on; i++) {
-        const struct op_job_status *view = &job->poll->views[i];
-        bool takes_it = job->poll->is_heard[i] && view->phase < OP_STATUS_FINISHING;
+        const struct dl_job_status *view = &job->poll->views[i];
+        bool takes_it = job->poll->is_heard[i] && view->phase < DL_STATUS_FINISHING;
         if (takes_it && view->learners_wanted != job->replicas) {
             char order[32];
             snprintf(order, sizeof order, "scale?learners=%u", job->replicas);
@@ -163,7 +163,7 @@ static void tell_scale(struct op_controller *c, struct op_job *job, int64_t now_
 
 static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns)
 {
-    const struct op_job_status *views[DL_SPEC_SHARDS_MAX];
+    const struct dl_job_status *views[DL_SPEC_SHARDS_MAX];
     struct op_poll *poll = job->poll;
     struct dl_err err;
     uint32_t heard = 0;
@@ -174,7 +174,7 @@ static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns
     job->poll_failures = heard > 0 ? 0 : job->poll_failures + 1;
     if (heard > 0 && poll->is_late) {
         job->heard_ns = now_ns; /* Once a shard has ended, the view from before stays. */
-    } else if (heard > 0 && op_status_combine(views, job->poll_shards, &job->view, &err) == DL_OK) {
+    } else if (heard > 0 && dl_status_combine(views, job->poll_shards, &job->view, &err) == DL_OK) {
         job->heard_ns = now_ns;
         free(job->view.fragments); /* The operator does not read the fragments. */
         job->view.fragments = NULL;
@@ -188,12 +188,12 @@ static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns
     op_controller_wake(c, job->key, job->poll_due_ns);
 }
 
-static enum dl_rc read_answer(struct op_job *job, const struct op_result *result, struct op_job_status *view,
+static enum dl_rc read_answer(struct op_job *job, const struct op_result *result, struct dl_job_status *view,
                               struct dl_err *err)
 {
     cJSON *tree = NULL;
     enum dl_rc rc = dl_json_parse(result->body, result->size, &tree, err);
-    rc = rc == DL_OK ? op_status_parse_tree(tree, view, err) : rc;
+    rc = rc == DL_OK ? dl_status_parse_tree(tree, view, err) : rc;
     if (rc == DL_OK && job->guest != NULL) {
         op_guest_read(job->guest, tree);
     }
@@ -234,8 +234,8 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, struct
     for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
         const struct op_pod *pod = &bucket->pods[i]->pod;
         int result =
-            pod->kind == OP_SYNCER && pod->has_ended ? op_status_result_parse(pod->last_word) : OP_STATUS_RESULT_NONE;
-        if (result != OP_STATUS_RESULT_NONE && pod->id < job->wanted.shards) {
+            pod->kind == OP_SYNCER && pod->has_ended ? dl_status_result_parse(pod->last_word) : DL_STATUS_RESULT_NONE;
+        if (result != DL_STATUS_RESULT_NONE && pod->id < job->wanted.shards) {
             job->shards[pod->id].result = result;
         }
     }
@@ -246,7 +246,7 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, struct
         const struct op_shard *shard = &job->shards[i];
         out->finishing = out->finishing || shard->is_finishing || shard->result == DL_STOP_SUCCEEDED;
         out->succeeded = out->succeeded || shard->result == DL_STOP_SUCCEEDED;
-        all = all && shard->result != OP_STATUS_RESULT_NONE;
+        all = all && shard->result != DL_STATUS_RESULT_NONE;
         worst = DL_MAX(worst, shard->result);
     }
     out->result = all || worst == DL_STOP_FAILED ? worst : -1; /* One failed shard spoils the model. */

@@ -36,7 +36,7 @@ static void job_free(struct op_job *job)
 {
     op_progress_forget(job);
     op_planner_free(job->planner);
-    op_status_release(&job->view);
+    dl_status_release(&job->view);
     if (job->guest != NULL) {
         op_guest_release(job->guest);
         free(job->guest);
@@ -187,16 +187,16 @@ static void read_status(struct op_job *job, const cJSON *status)
 static void reset_progress(struct op_job *job)
 {
     for (uint32_t i = 0; i < DL_SPEC_SHARDS_MAX; i++) {
-        job->shards[i] = (struct op_shard){.result = OP_STATUS_RESULT_NONE};
+        job->shards[i] = (struct op_shard){.result = DL_STATUS_RESULT_NONE};
     }
-    op_status_init(&job->view);
+    dl_status_init(&job->view);
 }
 
 /* The start time stays, so an edit does not get a job past its activeDeadlineSeconds. */
 void op_store_reopen(struct op_job *job)
 {
     op_planner_free(dl_take(job->planner));
-    op_status_release(&job->view);
+    dl_status_release(&job->view);
     reset_progress(job);
     job->is_settled = job->is_last_word_final = false;
     job->completed_ns = job->heard_ns = 0;

@@ -40,7 +40,7 @@ bool op_turn_parse(struct turn *t)
 
 /* --- what is there --- */
 
-static const struct op_learner_status *learner_of(const struct op_job *job, const struct op_pod *pod)
+static const struct dl_learner_status *learner_of(const struct op_job *job, const struct op_pod *pod)
 {
     uint32_t id = pod->id + (job->guest != NULL ? job->guest->first_learner : 0);
     for (uint32_t i = 0; i < job->view.learner_count && pod->kind == OP_LEARNER; i++) {
@@ -383,7 +383,7 @@ static void write_status(struct turn *t, const struct op_facts *facts)
 /* Describes how the job ended. For a failure it quotes the pod that caused it, since its log is gone by then. */
 static void describe_end(struct turn *t)
 {
-    const struct op_job_status *view = &t->job->view;
+    const struct dl_job_status *view = &t->job->view;
     char *text = t->plan.message;
     size_t size = sizeof t->plan.message;
     if (is_over(t->plan.phase) && view->shards_heard > 0) {
@@ -456,7 +456,7 @@ static void clean_up(struct turn *t)
     struct op_job *job = t->job;
     op_planner_free(job->planner); /* A job that is over needs no plan any more. */
     job->planner = NULL;
-    op_status_release(&job->view);
+    dl_status_release(&job->view);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         if (t->bucket->pods[i]->pod.kind != OP_SYNCER) {
             op_act_delete_pod(t->c, job, t->bucket->pods[i], false);

@@ -332,8 +332,8 @@ uint32_t op_children_observe(struct op_supervisor *s)
             .end = child->end,
             .code = child->code,
         };
-        const struct op_learner_status *seen =
-            child->kind == OP_LEARNER ? op_status_learner(&s->view->status, child->id) : NULL;
+        const struct dl_learner_status *seen =
+            child->kind == OP_LEARNER ? dl_status_learner(&s->view->status, child->id) : NULL;
         if (seen != NULL && strcmp(seen->uid, child->uid) == 0) {
             instance->behind = seen->behind;
             instance->tokens_per_second = seen->tokens_per_second;

@@ -180,7 +180,7 @@ static void take_final_loss(struct op_supervisor *s)
     if (op_evaluations_read(s->dir.path, &points, &count)) {
         const struct op_view_point *last = &points[count - 1];
         s->record->validation =
-            (struct op_validation){.known = true, .loss = last->loss, .tokens = last->tokens, .round = last->round};
+            (struct dl_validation){.known = true, .loss = last->loss, .tokens = last->tokens, .round = last->round};
     }
 }
 

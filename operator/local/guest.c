@@ -120,7 +120,7 @@ void op_guest_describe(const struct op_supervisor *s, struct op_environment *env
 
 /* --- following the job -------------------------------------------------------------------------------------------- */
 
-static bool has_model(const struct op_job_status *status)
+static bool has_model(const struct dl_job_status *status)
 {
     bool has = status->shards_heard == status->shards && status->fragment_count > 0;
     for (uint32_t i = 0; has && i < status->fragment_count; i++) {
@@ -135,7 +135,7 @@ static bool report_downloads(struct op_supervisor *s)
     bool is_joining = false;
     for (uint32_t id = s->first_id; id < s->first_id + s->replicas; id++) {
         struct op_child *child = op_children_find(s, OP_LEARNER, id);
-        const struct op_learner_status *seen = &s->tallies[id].current;
+        const struct dl_learner_status *seen = &s->tallies[id].current;
         bool is_connected = child != NULL && child->is_connected;
         is_joining = is_joining || !is_connected || seen->download < 1;
         uint32_t tenths =

@@ -80,7 +80,7 @@ static uint64_t merged_of(const struct op_tally *tally)
 
 static void write_figures(FILE *out, const struct op_supervisor *s, const struct summary *summary)
 {
-    const struct op_job_status *status = &s->view->status;
+    const struct dl_job_status *status = &s->view->status;
     char wall[32], parameters[32], tokens[32], rate[32], moved_in[32], moved_out[32];
     op_format_seconds(summary->wall_seconds, wall, sizeof wall);
     op_format_count((double)summary->estimate.parameters, parameters, sizeof parameters);
@@ -133,7 +133,7 @@ static void write_learners(FILE *out, const struct op_supervisor *s)
             continue;
         }
         char share[16];
-        op_format_share(op_status_learner_share(&s->view->status, id), share, sizeof share);
+        op_format_share(dl_status_learner_share(&s->view->status, id), share, sizeof share);
         fprintf(out, "| %u | %u | %u | %u | %llu | %llu | %.0f | %llu | %s |\n", id, tally->starts, tally->disruptions,
                 tally->crashes, (unsigned long long)steps_of(tally), (unsigned long long)tokens_of(tally),
                 tally->tokens_per_second, (unsigned long long)merged_of(tally), share);
@@ -287,7 +287,7 @@ static void put_learners(struct dl_json_out *out, const struct op_supervisor *s)
         dl_json_put_u64(out, "steps", steps_of(tally));
         dl_json_put_u64(out, "tokens", tokens_of(tally));
         dl_json_put_u64(out, "pushesMerged", merged_of(tally));
-        dl_json_put_double(out, "mergedShare", op_status_learner_share(&s->view->status, id));
+        dl_json_put_double(out, "mergedShare", dl_status_learner_share(&s->view->status, id));
         dl_json_object_end(out);
     }
     dl_json_array_end(out);
@@ -335,7 +335,7 @@ static char *report_json(const struct op_supervisor *s, const struct summary *su
     put_learners(&out, s);
     put_drills(&out, s);
     dl_json_object_begin(&out, "status");
-    op_status_put(&s->view->status, &out);
+    dl_status_put(&s->view->status, &out);
     dl_json_object_end(&out);
     dl_json_object_end(&out);
     return dl_json_finish(&out);

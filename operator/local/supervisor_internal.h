@@ -61,7 +61,7 @@ struct op_tally { /* What one learner id did over all its incarnations. */
     double tokens_per_second;       /* As last seen while it trained. */
     bool is_given_up;
     bool ended_itself; /* Its last incarnation ended with 0, though nobody had asked it to. */
-    struct op_learner_status current;
+    struct dl_learner_status current;
 };
 
 struct op_drill { /* A learner killed on purpose, and what that did to the others. */

@@ -13,25 +13,25 @@
 
 /* --- what each learner did --- */
 
-static void note_remote(struct op_supervisor *s, const struct op_learner_status *before,
-                        const struct op_learner_status *now)
+static void note_remote(struct op_supervisor *s, const struct dl_learner_status *before,
+                        const struct dl_learner_status *now)
 {
     char who[32];
-    bool is_connected = now->link == OP_LINK_CONNECTED;
-    if (s->gateway == NULL || !now->is_remote || is_connected == (before->link == OP_LINK_CONNECTED)) {
+    bool is_connected = now->link == DL_LINK_CONNECTED;
+    if (s->gateway == NULL || !now->is_remote || is_connected == (before->link == DL_LINK_CONNECTED)) {
         return;
     }
     snprintf(who, sizeof who, "learner-%u", now->learner);
     op_events_add(&s->events, s->now_ns, "remote", who, "of site %s: %s", is_connected ? now->site : before->site,
-                  op_learner_link_name(now->link));
+                  dl_learner_link_name(now->link));
     op_children_trust(s);
 }
 
 static void tally_learners(struct op_supervisor *s)
 {
-    const struct op_job_status *status = &s->view->status;
+    const struct dl_job_status *status = &s->view->status;
     for (uint32_t i = 0; i < status->learner_count; i++) {
-        const struct op_learner_status *learner = &status->learners[i];
+        const struct dl_learner_status *learner = &status->learners[i];
         bool is_newest = i == 0 || status->learners[i - 1].learner != learner->learner;
         if (!is_newest || learner->learner >= DL_SPEC_LEARNERS_MAX) {
             continue;
@@ -79,13 +79,13 @@ static void connect_learners(struct op_supervisor *s)
         if (!child->is_used || child->kind != OP_LEARNER || child->state == OP_ENDED) {
             continue;
         }
-        const struct op_learner_status *seen = op_status_learner(&s->view->status, child->id);
+        const struct dl_learner_status *seen = dl_status_learner(&s->view->status, child->id);
         if (seen != NULL && seen->state_from > 0 && !child->has_state && strcmp(seen->uid, child->uid) == 0) {
             child->has_state = true;
             op_events_add(&s->events, s->now_ns, "recovered", child->name, "took over the state of learner %u",
                           seen->state_from - 1);
         }
-        bool is_connected = seen != NULL && seen->link == OP_LINK_CONNECTED && strcmp(seen->uid, child->uid) == 0;
+        bool is_connected = seen != NULL && seen->link == DL_LINK_CONNECTED && strcmp(seen->uid, child->uid) == 0;
         if (is_connected == child->is_connected) {
             continue;
         }
@@ -123,8 +123,8 @@ static void follow_progress(struct op_supervisor *s)
 {
     int result = DL_STOP_SUCCEEDED;
     for (uint32_t i = 0; i < s->spec->syncer.shards; i++) {
-        const struct op_job_status *last = op_poller_view(s->poller, i, s->now_ns, true);
-        int own = last == NULL || last->result == OP_STATUS_RESULT_NONE ? -1 : last->result;
+        const struct dl_job_status *last = op_poller_view(s->poller, i, s->now_ns, true);
+        int own = last == NULL || last->result == DL_STATUS_RESULT_NONE ? -1 : last->result;
         s->progress.succeeded = s->progress.succeeded || own == DL_STOP_SUCCEEDED;
         result = own < 0 || result < 0 ? -1 : DL_MAX(result, own);
         if (own == DL_STOP_FAILED) { /* One failed shard spoils the model, whatever the others report. */
@@ -133,9 +133,9 @@ static void follow_progress(struct op_supervisor *s)
         }
     }
     s->progress.result = s->progress.result >= 0 ? s->progress.result : result;
-    enum op_status_phase phase = s->view->status.phase;
+    enum dl_status_phase phase = s->view->status.phase;
     bool is_spent = s->options->join == NULL && s->view->progress >= 1;
-    bool is_last = phase == OP_STATUS_FINISHING || phase == OP_STATUS_ENDED || is_spent;
+    bool is_last = phase == DL_STATUS_FINISHING || phase == DL_STATUS_ENDED || is_spent;
     s->progress.finishing = s->progress.finishing || is_last;
 }
 
@@ -147,7 +147,7 @@ static void tell_scale(struct op_supervisor *s)
     snprintf(command, sizeof command, "scale?learners=%u", s->replicas);
     bool goes_on = s->wanted.wish == OP_WISH_NONE && !s->progress.finishing && s->progress.result < 0;
     for (uint32_t i = 0; i < s->spec->syncer.shards && goes_on; i++) {
-        const struct op_job_status *shard = op_poller_view(s->poller, i, s->now_ns, false);
+        const struct dl_job_status *shard = op_poller_view(s->poller, i, s->now_ns, false);
         if (shard != NULL && shard->learners_wanted != s->replicas) {
             op_poller_command(s->poller, i, command, s->now_ns);
         }
@@ -169,11 +169,11 @@ static void note_warning(struct op_supervisor *s)
     }
 }
 
-static double rate_of_job(const struct op_job_status *status)
+static double rate_of_job(const struct dl_job_status *status)
 {
     double tokens_per_second = 0;
     for (uint32_t i = 0; i < status->learner_count; i++) {
-        tokens_per_second += status->learners[i].link == OP_LINK_CONNECTED ? status->learners[i].tokens_per_second : 0;
+        tokens_per_second += status->learners[i].link == DL_LINK_CONNECTED ? status->learners[i].tokens_per_second : 0;
     }
     return tokens_per_second;
 }
@@ -182,7 +182,7 @@ static double rate_of_job(const struct op_job_status *status)
  * for it the run goes on without. */
 static void note_figures(struct op_supervisor *s, bool is_evaluated)
 {
-    const struct op_job_status *status = &s->view->status;
+    const struct dl_job_status *status = &s->view->status;
     if (status->tokens == 0 || (s->now_ns < s->board.due_ns && !is_evaluated)) {
         return;
     }
@@ -212,27 +212,27 @@ static void note_figures(struct op_supervisor *s, bool is_evaluated)
 
 void op_watch_status(struct op_supervisor *s)
 {
-    const struct op_job_status *shards[DL_SPEC_SHARDS_MAX];
+    const struct dl_job_status *shards[DL_SPEC_SHARDS_MAX];
     struct dl_err err;
     for (uint32_t i = 0; i < s->spec->syncer.shards; i++) {
         /* At the end shards leave one after the other: their last words stand. */
         shards[i] = op_poller_view(s->poller, i, s->now_ns, s->progress.finishing || s->plan.phase == OP_JOB_FINISHING);
     }
     bool had_any = s->view->status.shards_heard > 0;
-    struct op_job_status combined;
-    op_status_init(&combined);
-    if (op_status_combine(shards, s->spec->syncer.shards, &combined, &err) != DL_OK) {
+    struct dl_job_status combined;
+    dl_status_init(&combined);
+    if (dl_status_combine(shards, s->spec->syncer.shards, &combined, &err) != DL_OK) {
         return; /* No memory: the last view stands. */
     }
     s->has_heard_all_shards = s->has_heard_all_shards || combined.shards_heard == s->spec->syncer.shards;
     if (combined.shards_heard == 0 && had_any) {
         /* Keeps the figures on show while syncers restart; only says so. */
-        s->view->status.phase = OP_STATUS_UNREACHABLE;
+        s->view->status.phase = DL_STATUS_UNREACHABLE;
         s->view->status.connected = 0;
         snprintf(s->view->status.message, sizeof s->view->status.message, "no syncer answers");
-        op_status_release(&combined);
+        dl_status_release(&combined);
     } else {
-        op_status_release(&s->view->status);
+        dl_status_release(&s->view->status);
         s->view->status = combined;
         tally_learners(s);
         op_pace_sample(s->pace, &s->view->status, s->now_ns);
@@ -328,15 +328,15 @@ static void fill_phase(struct op_supervisor *s)
     struct op_view *view = s->view;
     bool has_syncers = view->status.shards_heard > 0;
     if (s->plan.phase == OP_JOB_RUNNING && has_syncers) {
-        snprintf(view->phase, sizeof view->phase, "%s", op_status_phase_name(view->status.phase));
-        const struct op_job_status *status = &view->status;
+        snprintf(view->phase, sizeof view->phase, "%s", dl_status_phase_name(view->status.phase));
+        const struct dl_job_status *status = &view->status;
         snprintf(view->message, sizeof view->message, "%s",
                  status->warning[0] != 0 ? status->warning : status->message);
     } else {
         snprintf(view->phase, sizeof view->phase, "%s",
                  s->plan.phase == OP_JOB_RUNNING || s->plan.phase == OP_JOB_PENDING ? "Starting"
                                                                                     : op_job_phase_name(s->plan.phase));
-        bool says_why = s->plan.phase == OP_JOB_SUCCEEDED && has_syncers && view->status.phase == OP_STATUS_ENDED;
+        bool says_why = s->plan.phase == OP_JOB_SUCCEEDED && has_syncers && view->status.phase == DL_STATUS_ENDED;
         const char *planned = s->plan.reason == OP_REASON_SUSPENDED ? "until the job answers again" : s->plan.message;
         snprintf(view->message, sizeof view->message, "%s", says_why ? view->status.message : planned);
     }
@@ -350,7 +350,7 @@ static void fill_phase(struct op_supervisor *s)
 /* For an id without a process of ours. The syncers also list the learners of the run before a resume. */
 static bool is_started_by_hand(const struct op_tally *tally)
 {
-    return tally->starts == 0 && (tally->current.link == OP_LINK_CONNECTED || tally->tokens_per_second > 0);
+    return tally->starts == 0 && (tally->current.link == DL_LINK_CONNECTED || tally->tokens_per_second > 0);
 }
 
 void op_watch_view(struct op_supervisor *s)

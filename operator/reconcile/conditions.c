@@ -145,7 +145,7 @@ static struct verdict of_ready(const struct op_facts *facts, enum op_job_phase p
 
 static struct verdict of_progressing(const struct op_facts *facts, enum op_job_phase phase)
 {
-    const struct op_job_status *view = facts->view;
+    const struct dl_job_status *view = facts->view;
     if (!is_running(phase)) {
         return not_running(phase, facts);
     }
@@ -162,8 +162,8 @@ static struct verdict of_progressing(const struct op_facts *facts, enum op_job_p
     if (has_stopped_merging(facts)) {
         return verdict(OP_FALSE, DL_DEGRADED_STALLED, "%s", view->warning);
     }
-    bool is_training = view->phase >= OP_STATUS_WARMUP;
-    return verdict(OP_TRUE, op_status_phase_name(view->phase), "%s", is_training ? "rounds are merged" : view->message);
+    bool is_training = view->phase >= DL_STATUS_WARMUP;
+    return verdict(OP_TRUE, dl_status_phase_name(view->phase), "%s", is_training ? "rounds are merged" : view->message);
 }
 
 static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phase phase)
@@ -306,7 +306,7 @@ static void put_sites(const struct dl_sites *sites, struct dl_json_out *out)
 
 static void put_syncer(const struct op_facts *facts, struct dl_json_out *out)
 {
-    const struct op_job_status *view = facts->view;
+    const struct dl_job_status *view = facts->view;
     char quorum[32];
     dl_json_object_begin(out, "syncer");
     dl_json_put_u64(out, "readyShards", facts->plan->syncers_ready);

@@ -11,9 +11,9 @@
 #include <cjson/cJSON.h>
 
 #include "common/spec/job_names.h"
+#include "common/status/status.h"
 #include "operator/reconcile/plan.h"
 #include "operator/reconcile/pod.h"
-#include "operator/reconcile/status.h"
 
 #define OP_CONDITION_REASON_MAX 48
 #define OP_CONDITION_MESSAGE_MAX 384
@@ -55,7 +55,7 @@ struct op_facts {
     const char *job;
     const struct op_wanted *wanted;
     const struct op_plan *plan;
-    const struct op_job_status *view; /* What the syncers say; NULL: they were not heard. */
+    const struct dl_job_status *view; /* What the syncers say; NULL: they were not heard. */
     const struct op_problem *problem; /* NULL or empty: none. */
     const char *saved_state;          /* For status.controllerState; NULL removes it. */
     const char *url;                  /* Where invited learners connect; NULL: nowhere. */

@@ -429,7 +429,7 @@ static bool is_lost(const struct op_pod *pod, const struct op_pod_context *conte
 {
     bool is_silent = pod->phase == OP_POD_UNKNOWN || strcmp(pod->reason, "NodeLost") == 0 ||
                      (context->node != NULL && !context->node->is_ready && pod->node[0] != 0);
-    bool is_heard = context->learner != NULL && context->learner->link == OP_LINK_CONNECTED;
+    bool is_heard = context->learner != NULL && context->learner->link == DL_LINK_CONNECTED;
     if (!is_silent || (context->syncers_heard && is_heard)) {
         return false;
     }
@@ -489,9 +489,9 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .pods = pod->pods,
     };
     set_end(pod, out);
-    const struct op_learner_status *learner = context->learner;
+    const struct dl_learner_status *learner = context->learner;
     if (learner != NULL) {
-        out->connected = learner->link == OP_LINK_CONNECTED;
+        out->connected = learner->link == DL_LINK_CONNECTED;
         out->behind = learner->behind;
         out->tokens_per_second = learner->tokens_per_second;
     }

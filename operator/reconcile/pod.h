@@ -10,9 +10,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "common/status/status.h"
 #include "operator/reconcile/labels.h"
 #include "operator/reconcile/plan.h"
-#include "operator/reconcile/status.h"
 
 #define OP_POD_UID_MAX 40
 #define OP_POD_REASON_MAX 48
@@ -87,7 +87,7 @@ extern const uint32_t op_spot_label_count;
  * they were heard recently. */
 struct op_pod_context {
     const struct op_node *node;
-    const struct op_learner_status *learner;
+    const struct dl_learner_status *learner;
     bool syncers_heard;
     uint32_t pool; /* Index into op_wanted.pools. */
 };

@@ -28,7 +28,7 @@ struct shard {
     int64_t next_ns;
     char *body;
     size_t body_used, body_capacity;
-    struct op_job_status status;
+    struct dl_job_status status;
     bool has_status;
     bool is_refused;
     bool trusts_ca; /* A remote job is verified by a CA, and not by its pinned key. */
@@ -98,7 +98,7 @@ static CURL *new_request(struct shard *shard)
 
 static bool prepare(struct shard *shard)
 {
-    op_status_init(&shard->status);
+    dl_status_init(&shard->status);
     shard->easy = new_request(shard);
     shard->command.easy = new_request(shard);
     return shard->easy != NULL && shard->command.easy != NULL &&
@@ -149,7 +149,7 @@ void op_poller_free(struct op_poller *poller)
         curl_easy_cleanup(shard->easy);
         curl_easy_cleanup(shard->command.easy);
         free(shard->body);
-        op_status_release(&shard->status);
+        dl_status_release(&shard->status);
     }
     free(poller->shards);
     curl_slist_free_all(poller->headers);
@@ -302,7 +302,7 @@ enum dl_rc op_poller_put(struct op_poller *poller, uint32_t index, const char *t
                          struct dl_err *err)
 {
     struct shard *shard = &poller->shards[index];
-    enum dl_rc rc = op_status_parse(text, size, &shard->status, err);
+    enum dl_rc rc = dl_status_parse(text, size, &shard->status, err);
     if (rc == DL_OK) {
         shard->has_status = true;
         shard->heard_ns = now_ns;
@@ -378,7 +378,7 @@ static void take_answer(struct op_poller *poller, struct shard *shard, CURLcode 
     if (!check_response(shard, code)) {
         return;
     }
-    if (op_status_parse(shard->body, shard->body_used, &shard->status, &err) != DL_OK) {
+    if (dl_status_parse(shard->body, shard->body_used, &shard->status, &err) != DL_OK) {
         snprintf(shard->last_error, sizeof shard->last_error, "%.*s", (int)sizeof shard->last_error - 1, err.text);
     } else {
         shard->has_status = true;
@@ -417,12 +417,12 @@ char *op_poller_fetch(struct op_poller *poller, uint32_t index, const char *page
 
 int op_poller_result(const struct op_poller *poller)
 {
-    int result = OP_STATUS_RESULT_NONE;
+    int result = DL_STATUS_RESULT_NONE;
     for (uint32_t i = 0; i < poller->shard_count; i++) {
         const struct shard *shard = &poller->shards[i];
-        int own = shard->has_status ? shard->status.result : OP_STATUS_RESULT_NONE;
-        if (own == OP_STATUS_RESULT_NONE && shard->last_error[0] == 0) {
-            return OP_STATUS_RESULT_NONE;
+        int own = shard->has_status ? shard->status.result : DL_STATUS_RESULT_NONE;
+        if (own == DL_STATUS_RESULT_NONE && shard->last_error[0] == 0) {
+            return DL_STATUS_RESULT_NONE;
         }
         result = DL_MAX(result, own);
     }
@@ -482,7 +482,7 @@ void op_poller_wait(struct op_poller *poller, struct curl_waitfd *fds, unsigned 
     curl_multi_poll(poller->multi, fds, count, timeout_ms, NULL);
 }
 
-const struct op_job_status *op_poller_view(const struct op_poller *poller, uint32_t index, int64_t now_ns,
+const struct dl_job_status *op_poller_view(const struct op_poller *poller, uint32_t index, int64_t now_ns,
                                            bool even_old)
 {
     const struct shard *shard = &poller->shards[index];

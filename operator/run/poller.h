@@ -12,7 +12,7 @@
 
 #include "common/auth/invitation.h"
 #include "common/err.h"
-#include "operator/reconcile/status.h"
+#include "common/status/status.h"
 
 #define OP_POLLER_FRESH_NS INT64_C(2000000000) /* An answer older than this counts as none. */
 #define OP_POLLER_TIMEOUT_MS 2000
@@ -62,10 +62,10 @@ void op_poller_wait(struct op_poller *poller, struct curl_waitfd *fds, unsigned 
 
 /* A shard's view when it is fresh, or its last one when `even_old`; NULL when there is none. Borrowed until the next
  * turn. */
-const struct op_job_status *op_poller_view(const struct op_poller *poller, uint32_t shard, int64_t now_ns,
+const struct dl_job_status *op_poller_view(const struct op_poller *poller, uint32_t shard, int64_t now_ns,
                                            bool even_old);
 
-/* The result of a remote job, or OP_STATUS_RESULT_NONE. Shards exit one by one, so the result of those that were heard
+/* The result of a remote job, or DL_STATUS_RESULT_NONE. Shards exit one by one, so the result of those that were heard
  * also stands for those that are gone. */
 int op_poller_result(const struct op_poller *poller);
 

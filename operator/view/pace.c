@@ -11,15 +11,15 @@ static uint64_t oldest(const struct op_pace *pace)
     return pace->taken > OP_PACE_SAMPLES ? pace->taken - OP_PACE_SAMPLES : 0;
 }
 
-void op_pace_sample(struct op_pace *pace, const struct op_job_status *status, int64_t now_ns)
+void op_pace_sample(struct op_pace *pace, const struct dl_job_status *status, int64_t now_ns)
 {
     uint64_t slot = pace->taken % OP_PACE_SAMPLES;
     pace->at_ns[slot] = now_ns;
     memset(pace->entries[slot], 0, sizeof pace->entries[slot]);
     for (uint32_t i = status->learner_count;
          i-- > 0;) { /* Backwards: the newest incarnation of an id is written last. */
-        const struct op_learner_status *learner = &status->learners[i];
-        if (learner->learner < OP_PACE_LEARNERS_MAX && learner->link == OP_LINK_CONNECTED) {
+        const struct dl_learner_status *learner = &status->learners[i];
+        if (learner->learner < OP_PACE_LEARNERS_MAX && learner->link == DL_LINK_CONNECTED) {
             pace->entries[slot][learner->learner] = (struct op_pace_entry){
                 .step = learner->step, .who = dl_hash64(learner->uid, strlen(learner->uid), 0) | 1};
         }

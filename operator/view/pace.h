@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "operator/reconcile/status.h"
+#include "common/status/status.h"
 
 #define OP_PACE_SAMPLES 512
 #define OP_PACE_LEARNERS_MAX 64 /* Learner ids beyond are not measured. */
@@ -23,7 +23,7 @@ struct op_pace {
     struct op_pace_entry entries[OP_PACE_SAMPLES][OP_PACE_LEARNERS_MAX];
 };
 
-void op_pace_sample(struct op_pace *pace, const struct op_job_status *status, int64_t now_ns);
+void op_pace_sample(struct op_pace *pace, const struct dl_job_status *status, int64_t now_ns);
 
 /* Steps a second of one learner between two times, from the first to the last moment in the window at which its step
  * was seen to change, so that windows need not fit step boundaries. False: it was not the same connected process all

@@ -131,7 +131,7 @@ static double seconds_left(const struct op_view *view)
 
 void op_render_line(const struct op_view *view, char *out, size_t out_bytes)
 {
-    const struct op_job_status *status = &view->status;
+    const struct dl_job_status *status = &view->status;
     char elapsed[32], left[32], rate[32], validation[64] = "", loss[32] = "-";
     op_format_seconds(view->seconds, elapsed, sizeof elapsed);
     op_format_seconds(seconds_left(view), left, sizeof left);
@@ -255,7 +255,7 @@ static void paint_message(struct painter *p)
 static void paint_head(struct painter *p)
 {
     const struct op_view *view = p->view;
-    const struct op_job_status *status = &view->status;
+    const struct dl_job_status *status = &view->status;
     begin_line(p);
     style(p, BOLD);
     put(p, "%s", view->job);
@@ -335,7 +335,7 @@ static void paint_validation(struct painter *p)
 /* Says where the sequences are that were ever leased out. */
 static void paint_data(struct painter *p)
 {
-    const struct op_data_status *data = &p->view->status.data;
+    const struct dl_data_status *data = &p->view->status.data;
     if (!data->known || data->positions == 0) {
         return;
     }
@@ -358,7 +358,7 @@ static void paint_data(struct painter *p)
 
 static void paint_tuning(struct painter *p)
 {
-    const struct op_tuning_status *tuning = &p->view->status.tuning;
+    const struct dl_tuning_status *tuning = &p->view->status.tuning;
     if (tuning->interval > 0 && p->frame->line_count + 1 < p->options->height) {
         begin_line(p);
         put(p, "sync interval %u, overlap %u, compression %s up, %s down", tuning->interval, tuning->overlap,
@@ -367,12 +367,12 @@ static void paint_tuning(struct painter *p)
     }
 }
 
-static bool is_measured(const struct op_network_status *network)
+static bool is_measured(const struct dl_network_status *network)
 {
     return network->up_bytes_per_second > 0 || network->down_bytes_per_second > 0;
 }
 
-static bool has_links(const struct op_job_status *status)
+static bool has_links(const struct dl_job_status *status)
 {
     bool has = false;
     for (uint32_t i = 0; i < status->learner_count; i++) {
@@ -381,7 +381,7 @@ static bool has_links(const struct op_job_status *status)
     return has;
 }
 
-static void paint_link(struct painter *p, const struct op_network_status *network)
+static void paint_link(struct painter *p, const struct dl_network_status *network)
 {
     char up[32], down[32];
     op_format_count(if_measured(8 * network->up_bytes_per_second), up, sizeof up);
@@ -390,11 +390,11 @@ static void paint_link(struct painter *p, const struct op_network_status *networ
 }
 
 /* Whether learners belong to different places: else it would be the same word in each line. */
-static bool has_places(const struct op_job_status *status)
+static bool has_places(const struct dl_job_status *status)
 {
     bool has = false;
     for (uint32_t i = 1; i < status->learner_count; i++) {
-        const struct op_learner_status *one = &status->learners[i - 1], *other = &status->learners[i];
+        const struct dl_learner_status *one = &status->learners[i - 1], *other = &status->learners[i];
         has = has || strcmp(one->pool, other->pool) != 0 || strcmp(one->site, other->site) != 0;
     }
     return has;
@@ -415,8 +415,8 @@ static void paint_learner(struct painter *p, const struct op_view_learner *learn
     style(p, PLAIN);
     put(p, " %8llu %9s %8s %7llu %7llu %9u", (unsigned long long)learner->step, rate, loss,
         (unsigned long long)learner->behind, (unsigned long long)learner->merged, learner->restarts);
-    paint_share(p, op_status_learner_share(&p->view->status, learner->learner), 7);
-    const struct op_learner_status *known = op_status_learner(&p->view->status, learner->learner);
+    paint_share(p, dl_status_learner_share(&p->view->status, learner->learner), 7);
+    const struct dl_learner_status *known = dl_status_learner(&p->view->status, learner->learner);
     if (known != NULL && has_links(&p->view->status)) {
         paint_link(p, &known->network);
     }

@@ -15,15 +15,15 @@ static uint32_t stage_of(const struct dl_warmup *plan, uint64_t step)
     return stage;
 }
 
-void op_stages_sample(struct op_stages *stages, const struct op_job_status *status, int64_t now_ns)
+void op_stages_sample(struct op_stages *stages, const struct dl_job_status *status, int64_t now_ns)
 {
     uint32_t stage = stage_of(&stages->plan, status->step), count = 0;
     if (stages->plan.count == 0 || stages->is_over) {
         return;
     }
     for (uint32_t i = 0; i < status->learner_count; i++) {
-        const struct op_learner_status *learner = &status->learners[i];
-        if (learner->link != OP_LINK_CONNECTED || learner->learner >= OP_PACE_LEARNERS_MAX || learner->step == 0) {
+        const struct dl_learner_status *learner = &status->learners[i];
+        if (learner->link != DL_LINK_CONNECTED || learner->learner >= OP_PACE_LEARNERS_MAX || learner->step == 0) {
             continue;
         }
         uint64_t who = dl_hash64(learner->uid, strlen(learner->uid), 0) | 1;

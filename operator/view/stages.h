@@ -23,7 +23,7 @@ struct op_stages {
     } entries[OP_STAGES_MAX][OP_PACE_LEARNERS_MAX];
 };
 
-void op_stages_sample(struct op_stages *stages, const struct op_job_status *status, int64_t now_ns);
+void op_stages_sample(struct op_stages *stages, const struct dl_job_status *status, int64_t now_ns);
 
 /* The least ratio of a stage's rate to that after the warm-up. False: there was no warm-up, or too little was seen. */
 bool op_stages_least(const struct op_stages *stages, double *ratio);

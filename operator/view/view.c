@@ -14,7 +14,7 @@ enum dl_rc op_view_new(struct op_view **out, struct dl_err *err)
     if (view == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory for the view of a run");
     }
-    op_status_init(&view->status);
+    dl_status_init(&view->status);
     view->progress = NAN;
     *out = view;
     return DL_OK;
@@ -23,12 +23,12 @@ enum dl_rc op_view_new(struct op_view **out, struct dl_err *err)
 void op_view_free(struct op_view *view)
 {
     if (view != NULL) {
-        op_status_release(&view->status);
+        dl_status_release(&view->status);
         free(view);
     }
 }
 
-bool op_view_add_point(struct op_view *view, const struct op_validation *validation, double seconds)
+bool op_view_add_point(struct op_view *view, const struct dl_validation *validation, double seconds)
 {
     if (!validation->known) {
         return false;
@@ -132,7 +132,7 @@ char *op_view_to_json(const struct op_view *view)
     struct dl_json_out out;
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
-    op_status_put(&view->status, &out);
+    dl_status_put(&view->status, &out);
     put_run(view, &out);
     dl_json_object_end(&out);
     return dl_json_finish(&out);
@@ -193,7 +193,7 @@ static void read_run(struct op_view *view, const cJSON *run)
     }
 }
 
-void op_view_add_learner(struct op_view *view, const struct op_learner_status *from)
+void op_view_add_learner(struct op_view *view, const struct dl_learner_status *from)
 {
     if (view->learner_count == OP_VIEW_LEARNERS_MAX) {
         return;
@@ -206,21 +206,21 @@ void op_view_add_learner(struct op_view *view, const struct op_learner_status *f
         .tokens = from->tokens,
         .behind = from->behind,
         .merged = from->pushes_merged,
-        .tokens_per_second = from->link == OP_LINK_CONNECTED ? from->tokens_per_second : 0,
+        .tokens_per_second = from->link == DL_LINK_CONNECTED ? from->tokens_per_second : 0,
         .loss = from->loss,
     };
-    snprintf(learner->state, sizeof learner->state, "%s", op_learner_link_name(from->link));
+    snprintf(learner->state, sizeof learner->state, "%s", dl_learner_link_name(from->link));
     view->tokens_per_second += learner->tokens_per_second;
 }
 
 /* Fills learners from the status alone. */
 static void learners_from_status(struct op_view *view)
 {
-    const struct op_job_status *status = &view->status;
+    const struct dl_job_status *status = &view->status;
     view->learner_count = 0;
     view->tokens_per_second = 0;
     for (uint32_t i = 0; i < status->learner_count && view->learner_count < OP_VIEW_LEARNERS_MAX; i++) {
-        const struct op_learner_status *from = &status->learners[i];
+        const struct dl_learner_status *from = &status->learners[i];
         if (i > 0 && status->learners[i - 1].learner == from->learner) {
             view->learners[view->learner_count - 1].restarts++;
             continue; /* An older incarnation. */
@@ -234,18 +234,18 @@ enum dl_rc op_view_from_json(struct op_view *view, const char *text, size_t size
     cJSON *tree = NULL;
     enum dl_rc rc = dl_json_parse(text, size, &tree, err);
     if (rc == DL_OK) {
-        rc = op_status_parse_tree(tree, &view->status, err);
+        rc = dl_status_parse_tree(tree, &view->status, err);
     }
     const cJSON *run = rc == DL_OK ? cJSON_GetObjectItemCaseSensitive(tree, "run") : NULL;
     if (run != NULL) {
         read_run(view, run);
     } else if (rc == DL_OK) {
-        const struct op_job_status *status = &view->status;
+        const struct dl_job_status *status = &view->status;
         snprintf(view->job, sizeof view->job, "%s", status->job);
-        snprintf(view->phase, sizeof view->phase, "%s", op_status_phase_name(status->phase));
+        snprintf(view->phase, sizeof view->phase, "%s", dl_status_phase_name(status->phase));
         snprintf(view->message, sizeof view->message, "%s",
                  status->warning[0] != 0 ? status->warning : status->message);
-        view->is_over = status->phase == OP_STATUS_ENDED;
+        view->is_over = status->phase == DL_STATUS_ENDED;
         view->seconds = status->uptime_seconds;
         view->progress =
             status->token_budget > 0 ? fmin(1, (double)status->tokens / (double)status->token_budget) : NAN;
@@ -258,12 +258,12 @@ enum dl_rc op_view_from_json(struct op_view *view, const char *text, size_t size
     return rc;
 }
 
-enum dl_rc op_view_from_status(struct op_view *view, const struct op_job_status *status, struct dl_err *err)
+enum dl_rc op_view_from_status(struct op_view *view, const struct dl_job_status *status, struct dl_err *err)
 {
     struct dl_json_out out;
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
-    op_status_put(status, &out);
+    dl_status_put(status, &out);
     dl_json_object_end(&out);
     DL_AUTO_FREE char *text = dl_json_finish(&out);
     return text != NULL ? op_view_from_json(view, text, strlen(text), err) : dl_err_set(err, DL_ENOMEM, "no memory");

@@ -11,7 +11,7 @@
 #include <stdint.h>
 
 #include "common/err.h"
-#include "operator/reconcile/status.h"
+#include "common/status/status.h"
 #include "operator/run/events.h"
 
 #define OP_VIEW_LEARNERS_MAX DL_SPEC_LEARNERS_MAX
@@ -43,7 +43,7 @@ struct op_view {
     double seconds;           /* Since the run began. */
     double progress;          /* Share of the budget, 0 to 1; NaN without one. */
     double tokens_per_second; /* All learners together. */
-    struct op_job_status status;
+    struct dl_job_status status;
     uint32_t learner_count, point_count, event_count;
     struct op_view_learner learners[OP_VIEW_LEARNERS_MAX];
     struct op_view_point points[OP_VIEW_POINTS_MAX];
@@ -54,10 +54,10 @@ DL_MUST_CHECK enum dl_rc op_view_new(struct op_view **out, struct dl_err *err);
 void op_view_free(struct op_view *view); /* NULL is fine. */
 
 /* Adds a validation loss unless it is the last one again. True when it is new. */
-bool op_view_add_point(struct op_view *view, const struct op_validation *validation, double seconds);
+bool op_view_add_point(struct op_view *view, const struct dl_validation *validation, double seconds);
 
 /* Appends a row for a learner that only the syncers know, such as one started by hand. */
-void op_view_add_learner(struct op_view *view, const struct op_learner_status *from);
+void op_view_add_learner(struct op_view *view, const struct dl_learner_status *from);
 
 /* What was read is the last that a supervisor wrote which is gone: nothing of the run works any more. */
 void op_view_interrupt(struct op_view *view);
@@ -69,7 +69,7 @@ char *op_view_to_json(const struct op_view *view);
 DL_MUST_CHECK enum dl_rc op_view_from_json(struct op_view *view, const char *text, size_t size, struct dl_err *err);
 
 /* Makes a view from what the syncers say alone. */
-DL_MUST_CHECK enum dl_rc op_view_from_status(struct op_view *view, const struct op_job_status *status,
+DL_MUST_CHECK enum dl_rc op_view_from_status(struct op_view *view, const struct dl_job_status *status,
                                              struct dl_err *err);
 
 #endif

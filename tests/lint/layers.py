@@ -16,6 +16,7 @@ MAY = {
     "common/net": (BASE, "common/hash"),
     "common/os": (BASE,),
     "common/page": (BASE,),
+    "common/status": (BASE, "common/spec", "common/text", "common/wire"),
     "common/text": (BASE,),
     "syncer": ("common", "syncer"),
     "syncer/core": ("common", "syncer/merge"),
@@ -63,7 +64,8 @@ ORDER = {
     ],
 }
 # Cores decide and do no I/O: they include none of these headers.
-PURE = ("syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core", "operator/reconcile", "sim")
+PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
+        "operator/reconcile", "sim")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}
 

@@ -142,18 +142,18 @@ static void test_chosen_kinds_and_a_folder_with_commas(void)
 /* --- the record --- */
 
 struct job { /* Two learners and a syncer, as a status shows them. */
-    struct op_learner_status learners[2];
-    struct op_job_status status;
+    struct dl_learner_status learners[2];
+    struct dl_job_status status;
 };
 
 static void make_job(struct job *job)
 {
     *job =
-        (struct job){.learners = {{.learner = 0, .uid = "a", .admission = 1, .link = OP_LINK_CONNECTED, .step = 10},
-                                  {.learner = 1, .uid = "b", .admission = 2, .link = OP_LINK_CONNECTED, .step = 10}}};
-    job->status = (struct op_job_status){.shards = 1,
+        (struct job){.learners = {{.learner = 0, .uid = "a", .admission = 1, .link = DL_LINK_CONNECTED, .step = 10},
+                                  {.learner = 1, .uid = "b", .admission = 2, .link = DL_LINK_CONNECTED, .step = 10}}};
+    job->status = (struct dl_job_status){.shards = 1,
                                          .shards_heard = 1,
-                                         .phase = OP_STATUS_TRAINING,
+                                         .phase = DL_STATUS_TRAINING,
                                          .round = 5,
                                          .tokens = 100,
                                          .uptime_seconds = 50,
@@ -177,9 +177,9 @@ static void test_a_killed_learner_is_back_when_its_replacement_steps(void)
     strike(&record, &job, OP_CHAOS_KILL, S);
     job.learners[0].step = 11; /* The last word of the old process. */
     CU_ASSERT_PTR_NULL(op_chaos_record_status(&record, &job.status, S + S / 10));
-    job.learners[0].link = OP_LINK_LOST;
+    job.learners[0].link = DL_LINK_LOST;
     CU_ASSERT_PTR_NULL(op_chaos_record_status(&record, &job.status, 2 * S));
-    job.learners[0] = (struct op_learner_status){.uid = "a2", .admission = 3, .link = OP_LINK_CONNECTED, .step = 12};
+    job.learners[0] = (struct dl_learner_status){.uid = "a2", .admission = 3, .link = DL_LINK_CONNECTED, .step = 12};
     CU_ASSERT_PTR_NULL(op_chaos_record_status(&record, &job.status, 3 * S)); /* It has joined. */
     CU_ASSERT_FALSE(op_chaos_record_is_quiet(&record));
     job.learners[0].step = 13;

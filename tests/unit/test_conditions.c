@@ -14,7 +14,7 @@
 struct scene {
     struct op_wanted wanted;
     struct op_plan plan;
-    struct op_job_status view;
+    struct dl_job_status view;
     struct op_problem problem;
     struct op_facts facts;
 };
@@ -22,8 +22,8 @@ struct scene {
 static void scene_init(struct scene *s)
 {
     memset(s, 0, sizeof *s);
-    op_status_init(&s->view);
-    s->view.phase = OP_STATUS_TRAINING;
+    dl_status_init(&s->view);
+    s->view.phase = DL_STATUS_TRAINING;
     s->view.quorum_have = 4;
     s->view.quorum_need = 2;
     s->view.step = 120;
@@ -75,7 +75,7 @@ static void below_minimum(struct scene *s)
 static void below_quorum(struct scene *s)
 {
     s->plan.connected = s->view.quorum_have = 1;
-    s->view.phase = OP_STATUS_WAITING_FOR_QUORUM;
+    s->view.phase = DL_STATUS_WAITING_FOR_QUORUM;
 }
 static void one_given_up(struct scene *s)
 {

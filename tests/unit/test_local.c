@@ -29,12 +29,12 @@
 static void pace_sample(struct op_pace *pace, int64_t now, const uint64_t *steps, const char *const *uids,
                         uint32_t count)
 {
-    struct op_learner_status learners[8] = {{0}};
-    struct op_job_status status = {.learners = learners, .learner_count = count};
+    struct dl_learner_status learners[8] = {{0}};
+    struct dl_job_status status = {.learners = learners, .learner_count = count};
     for (uint32_t i = 0; i < count; i++) {
         learners[i].learner = i;
         learners[i].step = steps[i];
-        learners[i].link = uids[i] != NULL ? OP_LINK_CONNECTED : OP_LINK_LOST;
+        learners[i].link = uids[i] != NULL ? DL_LINK_CONNECTED : DL_LINK_LOST;
         snprintf(learners[i].uid, sizeof learners[i].uid, "%s", uids[i] != NULL ? uids[i] : "x");
     }
     op_pace_sample(pace, &status, now);
@@ -160,7 +160,7 @@ static struct op_view *full_view(uint32_t learners)
     }
     view->event_count = OP_VIEW_EVENTS_MAX;
     for (uint32_t i = 0; i < 20; i++) {
-        struct op_validation validation = {.known = true, .loss = 5 - 0.1 * i, .tokens = 10 * i, .round = i};
+        struct dl_validation validation = {.known = true, .loss = 5 - 0.1 * i, .tokens = 10 * i, .round = i};
         CU_ASSERT(op_view_add_point(view, &validation, i));
         CU_ASSERT_FALSE(op_view_add_point(view, &validation, i)); /* The same again. */
     }
@@ -245,7 +245,7 @@ static void test_frame_shows_what_matters(void)
 
 static void test_frame_shows_the_merged_share_of_all_shards(void)
 {
-    struct op_job_status shards[2], all;
+    struct dl_job_status shards[2], all;
     for (int i = 0; i < 2; i++) {
         char text[640];
         snprintf(text, sizeof text,
@@ -254,11 +254,11 @@ static void test_frame_shows_the_merged_share_of_all_shards(void)
                  "\"learners\":[{\"tokensMerged\":%d,\"tokensLost\":%d,\"link\":{\"upBytesPerSecond\":%d}}]}",
                  100 - 40 * i, 40 * i, i == 1 ? "LowMergedShare" : "", 0, i, 24 + 24 * i, 50 - 40 * i, 40 * i,
                  2000 - 1000 * i);
-        op_status_init(&shards[i]);
-        CU_ASSERT_EQUAL_FATAL(op_status_parse(text, strlen(text), &shards[i], NULL), DL_OK);
+        dl_status_init(&shards[i]);
+        CU_ASSERT_EQUAL_FATAL(dl_status_parse(text, strlen(text), &shards[i], NULL), DL_OK);
     }
-    op_status_init(&all);
-    CU_ASSERT_EQUAL_FATAL(op_status_combine((const struct op_job_status *[]){&shards[0], &shards[1]}, 2, &all, NULL),
+    dl_status_init(&all);
+    CU_ASSERT_EQUAL_FATAL(dl_status_combine((const struct dl_job_status *[]){&shards[0], &shards[1]}, 2, &all, NULL),
                           DL_OK);
     struct op_frame *frame = new_frame();
     struct op_view *view = full_view(0);
@@ -268,9 +268,9 @@ static void test_frame_shows_the_merged_share_of_all_shards(void)
     CU_ASSERT(frame_has(frame, "60 %     8.00k"));
     CU_ASSERT(frame_has(frame, "remedy 1"));
     CU_ASSERT(frame_has(frame, "sync interval 48"));
-    op_status_release(&shards[0]);
-    op_status_release(&shards[1]);
-    op_status_release(&all);
+    dl_status_release(&shards[0]);
+    dl_status_release(&shards[1]);
+    dl_status_release(&all);
     op_view_free(view);
     free(frame);
 }
@@ -305,7 +305,7 @@ static void test_view_keeps_first_and_last_of_many_points(void)
     struct op_view *view = NULL;
     CU_ASSERT_EQUAL_FATAL(op_view_new(&view, NULL), DL_OK);
     for (uint32_t i = 0; i < 10 * OP_VIEW_POINTS_MAX; i++) {
-        struct op_validation validation = {.known = true, .loss = i, .tokens = i, .round = i};
+        struct dl_validation validation = {.known = true, .loss = i, .tokens = i, .round = i};
         CU_ASSERT_FATAL(op_view_add_point(view, &validation, i));
         CU_ASSERT_FATAL(view->point_count <= OP_VIEW_POINTS_MAX);
         CU_ASSERT_EQUAL(view->points[0].tokens, 0);
@@ -562,9 +562,9 @@ static void test_stages_of_the_warmup(void)
     static struct op_stages stages;
     stages =
         (struct op_stages){.plan = {.count = 2, .stages = {{.end = 100, .interval = 4}, {.end = 200, .interval = 8}}}};
-    struct op_learner_status learners[2] = {{.learner = 0, .uid = "a", .link = OP_LINK_CONNECTED},
-                                            {.learner = 1, .uid = "b", .link = OP_LINK_CONNECTED}};
-    struct op_job_status status = {.learner_count = 2, .learners = learners};
+    struct dl_learner_status learners[2] = {{.learner = 0, .uid = "a", .link = DL_LINK_CONNECTED},
+                                            {.learner = 1, .uid = "b", .link = DL_LINK_CONNECTED}};
+    struct dl_job_status status = {.learner_count = 2, .learners = learners};
     double step = 0, ratio = 0;
     CU_ASSERT_FALSE(op_stages_least(&stages, &ratio));
     for (int64_t tick = 0; tick < 200; tick++) {
@@ -574,7 +574,7 @@ static void test_stages_of_the_warmup(void)
     }
     CU_ASSERT_TRUE(op_stages_least(&stages, &ratio));
     CU_ASSERT_DOUBLE_EQUAL(ratio, 0.8, 0.02);
-    learners[1].link = OP_LINK_LOST;
+    learners[1].link = DL_LINK_LOST;
     for (int64_t tick = 200; tick < 400; tick++) {
         status.step = learners[0].step = (uint64_t)(step += 5);
         op_stages_sample(&stages, &status, tick * S / 4);

@@ -75,7 +75,7 @@ static uint32_t observe(struct cluster *c, struct op_instance *out)
         if (!sight->exists) {
             continue;
         }
-        struct op_learner_status learner = {.link = cluster_runs(c, p) ? OP_LINK_CONNECTED : OP_LINK_LOST};
+        struct dl_learner_status learner = {.link = cluster_runs(c, p) ? DL_LINK_CONNECTED : DL_LINK_LOST};
         uint32_t node = c->pods[p].node;
         struct op_pod_context context = {.node = node != 0 && sight->pod.node[0] != 0 ? &c->nodes[node - 1].seen : NULL,
                                          .learner = sight->pod.is_up && sight->pod.kind == OP_LEARNER ? &learner : NULL,

@@ -139,7 +139,7 @@ static void test_pods(void)
         struct op_instance got;
         bool ok = read_pod(row->metadata, row->spec, row->status, &pod);
         struct op_node node = {.is_ready = row->node != NODE_SILENT, .is_vanishing = row->node == NODE_VANISHING};
-        struct op_learner_status learner = {.link = row->connected ? OP_LINK_CONNECTED : OP_LINK_LOST, .behind = 4};
+        struct dl_learner_status learner = {.link = row->connected ? DL_LINK_CONNECTED : DL_LINK_LOST, .behind = 4};
         op_pod_instance(&pod,
                         &(struct op_pod_context){.node = row->node == NODE_UNKNOWN ? NULL : &node,
                                                  .learner = &learner,

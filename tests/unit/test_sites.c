@@ -1,8 +1,8 @@
 /* Remote sites: grants and their orders, leases of learner ids, invitation files, and the core's choice of donors. */
 #include "common/auth/invitation.h"
 #include "common/mem.h"
-#include "common/site_status.h"
 #include "common/spec/shared.h"
+#include "common/status/sites.h"
 #include "syncer/server/seats.h"
 #include "tests/unit/core_rig.h"
 #include "tests/unit/unit.h"

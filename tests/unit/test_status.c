@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "operator/reconcile/status.h"
+#include "common/status/status.h"
 #include "tests/unit/unit.h"
 
 /* --- JSON --- */
@@ -115,49 +115,49 @@ static const char shard_1[] =
     "\"times\":{\"wait\":0.25,\"total\":2.5},\"graceSeconds\":0.5,\"bytesIn\":10,\"bytesOut\":20,\"residentBytes\":30,"
     "\"uptimeSeconds\":50,\"result\":\"succeeded\"}";
 
-static struct op_job_status parsed(const char *text)
+static struct dl_job_status parsed(const char *text)
 {
-    struct op_job_status status;
-    op_status_init(&status);
+    struct dl_job_status status;
+    dl_status_init(&status);
     struct dl_err err = {.text = ""};
-    CU_ASSERT_EQUAL_FATAL(op_status_parse(text, strlen(text), &status, &err), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(dl_status_parse(text, strlen(text), &status, &err), DL_OK);
     return status;
 }
 
-static struct op_job_status combined(const struct op_job_status *a, const struct op_job_status *b)
+static struct dl_job_status combined(const struct dl_job_status *a, const struct dl_job_status *b)
 {
-    struct op_job_status all;
-    op_status_init(&all);
-    const struct op_job_status *shards[] = {a, b};
-    CU_ASSERT_EQUAL_FATAL(op_status_combine(shards, b == NULL && a->shards == 1 ? 1 : 2, &all, NULL), DL_OK);
+    struct dl_job_status all;
+    dl_status_init(&all);
+    const struct dl_job_status *shards[] = {a, b};
+    CU_ASSERT_EQUAL_FATAL(dl_status_combine(shards, b == NULL && a->shards == 1 ? 1 : 2, &all, NULL), DL_OK);
     return all;
 }
 
 static void test_parse(void)
 {
-    struct op_job_status status = parsed(shard_0);
+    struct dl_job_status status = parsed(shard_0);
     CU_ASSERT_STRING_EQUAL(status.job, "demo");
-    CU_ASSERT_EQUAL(status.phase, OP_STATUS_TRAINING);
+    CU_ASSERT_EQUAL(status.phase, DL_STATUS_TRAINING);
     CU_ASSERT(status.tokens == UINT64_C(9007199254740993));
     CU_ASSERT_EQUAL(status.learner_count, 3);
     /* Ascending ids, newest admission first. */
     CU_ASSERT_STRING_EQUAL(status.learners[0].uid, "a2");
     CU_ASSERT_STRING_EQUAL(status.learners[1].uid, "a");
-    CU_ASSERT_STRING_EQUAL(op_status_learner(&status, 0)->uid, "a2");
-    CU_ASSERT_PTR_NULL(op_status_learner(&status, 7));
+    CU_ASSERT_STRING_EQUAL(dl_status_learner(&status, 0)->uid, "a2");
+    CU_ASSERT_PTR_NULL(dl_status_learner(&status, 7));
     CU_ASSERT(isnan(status.learners[0].loss));
     CU_ASSERT_EQUAL(status.fragments[0].fragment, 0);
     CU_ASSERT(status.fragments[0].open);
     CU_ASSERT_EQUAL(status.verdicts[DL_VERDICT_LATE], 1);
     CU_ASSERT_EQUAL(status.leaves[2], 1);
-    CU_ASSERT_EQUAL(status.result, OP_STATUS_RESULT_NONE);
-    op_status_release(&status);
+    CU_ASSERT_EQUAL(status.result, DL_STATUS_RESULT_NONE);
+    dl_status_release(&status);
     struct dl_err err;
-    CU_ASSERT_EQUAL(op_status_parse("{\"job\":\"x\"}", 11, &status, &err), DL_EINVAL);
-    CU_ASSERT_EQUAL(op_status_parse("[]", 2, &status, &err), DL_EINVAL);
+    CU_ASSERT_EQUAL(dl_status_parse("{\"job\":\"x\"}", 11, &status, &err), DL_EINVAL);
+    CU_ASSERT_EQUAL(dl_status_parse("[]", 2, &status, &err), DL_EINVAL);
 }
 
-static void check_rules(const struct op_job_status *all)
+static void check_rules(const struct dl_job_status *all)
 {
     CU_ASSERT_EQUAL(all->shards, 2);
     CU_ASSERT_EQUAL(all->shards_heard, 2);
@@ -183,7 +183,7 @@ static void check_rules(const struct op_job_status *all)
     CU_ASSERT_EQUAL(all->waiting_others, 0.25); /* The other shard says nothing of it. */
     CU_ASSERT_EQUAL(all->waiting_merges, 0.125);
     CU_ASSERT_EQUAL(all->uptime_seconds, 50);
-    CU_ASSERT_EQUAL(all->phase, OP_STATUS_WAITING_FOR_QUORUM);
+    CU_ASSERT_EQUAL(all->phase, DL_STATUS_WAITING_FOR_QUORUM);
     CU_ASSERT_STRING_EQUAL(all->message, "0/1 learners");
     /* mean by fragments: (2 x 100 + 1 x 40) / 3 */
     CU_ASSERT_EQUAL(all->tokens_merged, 80);
@@ -193,77 +193,77 @@ static void check_rules(const struct op_job_status *all)
     CU_ASSERT_EQUAL(all->data.queued, 100);
     CU_ASSERT_EQUAL(all->validation_first.loss, 5.5);
     CU_ASSERT_EQUAL(all->validation_last.loss, 3.4);
-    CU_ASSERT_EQUAL(all->result, OP_STATUS_RESULT_NONE); /* Only one shard has one. */
+    CU_ASSERT_EQUAL(all->result, DL_STATUS_RESULT_NONE); /* Only one shard has one. */
     /* learners */
     CU_ASSERT_EQUAL(all->learner_count, 3);
-    const struct op_learner_status *one = op_status_learner(all, 1);
-    CU_ASSERT_EQUAL(one->link, OP_LINK_CONNECTED);
+    const struct dl_learner_status *one = dl_status_learner(all, 1);
+    CU_ASSERT_EQUAL(one->link, DL_LINK_CONNECTED);
     CU_ASSERT_EQUAL(one->step, 41);
     CU_ASSERT_EQUAL(one->loss, 2.3);
     CU_ASSERT_EQUAL(one->behind, 3);
     CU_ASSERT_EQUAL(one->pushes_merged, 6);
     CU_ASSERT_EQUAL(one->heard_seconds_ago, 0.1);
-    CU_ASSERT_EQUAL(op_status_learner(all, 0)->link, OP_LINK_LOST); /* Connected to one shard of two only. */
-    CU_ASSERT_STRING_EQUAL(op_status_learner(all, 0)->uid, "a2");
+    CU_ASSERT_EQUAL(dl_status_learner(all, 0)->link, DL_LINK_LOST); /* Connected to one shard of two only. */
+    CU_ASSERT_STRING_EQUAL(dl_status_learner(all, 0)->uid, "a2");
 }
 
 static void test_combine_rules_in_any_order(void)
 {
-    struct op_job_status a = parsed(shard_0), b = parsed(shard_1);
-    struct op_job_status ab = combined(&a, &b), ba = combined(&b, &a);
+    struct dl_job_status a = parsed(shard_0), b = parsed(shard_1);
+    struct dl_job_status ab = combined(&a, &b), ba = combined(&b, &a);
     check_rules(&ab);
     check_rules(&ba);
-    op_status_release(&ab);
-    op_status_release(&ba);
-    op_status_release(&a);
-    op_status_release(&b);
+    dl_status_release(&ab);
+    dl_status_release(&ba);
+    dl_status_release(&a);
+    dl_status_release(&b);
 }
 
 static void test_combine_results(void)
 {
-    struct op_job_status a = parsed(shard_0), b = parsed(shard_1);
+    struct dl_job_status a = parsed(shard_0), b = parsed(shard_1);
     static const int rows[][3] = {
         {0, 0, 0}, {0, 1, 1}, {1, 0, 1}, {3, 0, 3}, {2, 1, 2}, {-1, 0, -1}, {0, -1, -1}, {3, -1, -1},
     };
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         a.result = rows[i][0];
         b.result = rows[i][1];
-        struct op_job_status all = combined(&a, &b);
+        struct dl_job_status all = combined(&a, &b);
         CU_ASSERT_EQUAL(all.result, rows[i][2]);
-        op_status_release(&all);
+        dl_status_release(&all);
     }
-    CU_ASSERT_STRING_EQUAL(op_status_result_name(2), "timeout");
-    CU_ASSERT_PTR_NULL(op_status_result_name(-1));
-    CU_ASSERT_EQUAL(op_status_result_parse("failed"), 3);
-    op_status_release(&a);
-    op_status_release(&b);
+    CU_ASSERT_STRING_EQUAL(dl_status_result_name(2), "timeout");
+    CU_ASSERT_PTR_NULL(dl_status_result_name(-1));
+    CU_ASSERT_EQUAL(dl_status_result_parse("failed"), 3);
+    dl_status_release(&a);
+    dl_status_release(&b);
 }
 
 static void test_combine_with_a_shard_that_does_not_answer(void)
 {
-    struct op_job_status a = parsed(shard_0);
-    struct op_job_status all = combined(&a, NULL);
-    CU_ASSERT_EQUAL(all.phase, OP_STATUS_UNREACHABLE);
+    struct dl_job_status a = parsed(shard_0);
+    struct dl_job_status all = combined(&a, NULL);
+    CU_ASSERT_EQUAL(all.phase, DL_STATUS_UNREACHABLE);
     CU_ASSERT_EQUAL(all.shards_heard, 1);
     CU_ASSERT_EQUAL(all.round, 10);
     CU_ASSERT_STRING_EQUAL(all.message, "1 of 2 syncers answer");
-    CU_ASSERT_EQUAL(all.result, OP_STATUS_RESULT_NONE);
-    op_status_release(&all);
-    op_status_release(&a);
-    const struct op_job_status *nobody[] = {NULL};
-    CU_ASSERT_EQUAL(op_status_combine(nobody, 1, &all, NULL), DL_OK);
-    CU_ASSERT_EQUAL(all.phase, OP_STATUS_UNREACHABLE);
+    CU_ASSERT_EQUAL(all.result, DL_STATUS_RESULT_NONE);
+    dl_status_release(&all);
+    dl_status_release(&a);
+    const struct dl_job_status *nobody[] = {NULL};
+    CU_ASSERT_EQUAL(dl_status_combine(nobody, 1, &all, NULL), DL_OK);
+    CU_ASSERT_EQUAL(all.phase, DL_STATUS_UNREACHABLE);
     CU_ASSERT_EQUAL(all.shards_heard, 0);
     CU_ASSERT(isnan(all.loss));
-    op_status_release(&all);
+    dl_status_release(&all);
 }
 
-static char *written(const struct op_job_status *status)
+static char *written(const struct dl_job_status *status)
 {
     struct dl_json_out out;
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
-    op_status_put(status, &out);
+    dl_status_put(status, &out);
     dl_json_object_end(&out);
     char *text = dl_json_finish(&out);
     CU_ASSERT_PTR_NOT_NULL_FATAL(text);
@@ -273,22 +273,22 @@ static char *written(const struct op_job_status *status)
 /* One shard alone is the job; and what is written reads back as the same. */
 static void test_one_shard_is_itself_and_round_trips(void)
 {
-    struct op_job_status a = parsed(shard_0);
+    struct dl_job_status a = parsed(shard_0);
     a.shards = 1;
     a.result = 1;
-    struct op_job_status all = combined(&a, NULL);
+    struct dl_job_status all = combined(&a, NULL);
     char *before = written(&a), *after = written(&all);
     CU_ASSERT_STRING_EQUAL(before, after);
-    struct op_job_status again = parsed(after);
+    struct dl_job_status again = parsed(after);
     char *third = written(&again);
     CU_ASSERT_STRING_EQUAL(after, third);
     CU_ASSERT_EQUAL(again.result, 1);
     free(before);
     free(after);
     free(third);
-    op_status_release(&a);
-    op_status_release(&all);
-    op_status_release(&again);
+    dl_status_release(&a);
+    dl_status_release(&all);
+    dl_status_release(&again);
 }
 
 static void test_a_process_that_came_back_is_listed_once(void)
@@ -297,12 +297,12 @@ static void test_a_process_that_came_back_is_listed_once(void)
                                "{\"learner\":0,\"uid\":\"pod\",\"admission\":1,\"state\":\"lost\",\"step\":5},"
                                "{\"learner\":0,\"uid\":\"other\",\"admission\":2,\"state\":\"left\",\"step\":6},"
                                "{\"learner\":0,\"uid\":\"pod\",\"admission\":3,\"state\":\"connected\",\"step\":7}]}";
-    struct op_job_status a = parsed(text), all = combined(&a, NULL);
+    struct dl_job_status a = parsed(text), all = combined(&a, NULL);
     CU_ASSERT_EQUAL(all.learner_count, 2);
     CU_ASSERT_EQUAL(all.learners[0].step, 7);
     CU_ASSERT_EQUAL(all.learners[1].step, 6);
-    op_status_release(&a);
-    op_status_release(&all);
+    dl_status_release(&a);
+    dl_status_release(&all);
 }
 
 UNIT_MAIN("status", {"JSON keeps integers exact", test_json_keeps_integers_exact}, {"JSON refuses", test_json_refuses},

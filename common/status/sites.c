@@ -1,5 +1,5 @@
 /* Sums learners and shards into one row per site, and converts the rows to and from JSON. */
-#include "common/site_status.h"
+#include "common/status/sites.h"
 
 #include <string.h>
 

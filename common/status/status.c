@@ -1,5 +1,5 @@
-/* Reads and writes the /status of a syncer, or of a whole job, as struct op_job_status. */
-#include "operator/reconcile/status.h"
+/* Reads and writes the /status of a syncer, or of a whole job, as struct dl_job_status. */
+#include "common/status/status.h"
 
 #include <math.h>
 #include <stdio.h>
@@ -10,60 +10,60 @@
 #include "common/merged_share.h"
 #include "common/spec/unit.h"
 
-static const char *const leave_names[OP_LEAVE_KINDS] = {"goodbye", "preempted", "lost", "superseded", "protocol"};
-static const char *const time_names[OP_TIME_KINDS] = {"wait", "transfer", "grace", "merge", "commit", "total"};
+static const char *const leave_names[DL_LEAVE_KINDS] = {"goodbye", "preempted", "lost", "superseded", "protocol"};
+static const char *const time_names[DL_TIME_KINDS] = {"wait", "transfer", "grace", "merge", "commit", "total"};
 
-static const char *const phase_names[OP_STATUS_PHASE_COUNT] = {
+static const char *const phase_names[DL_STATUS_PHASE_COUNT] = {
     "Unreachable", "WaitingForLearners", "Seeding", "WaitingForQuorum", "Warmup", "Training", "Finishing", "Ended",
 };
 static const char *const link_names[] = {"banned", "left", "lost", "connected"};
 static const char *const result_names[] = {"succeeded", "requested", "timeout", "failed"};
 
-const char *op_status_phase_name(enum op_status_phase phase)
+const char *dl_status_phase_name(enum dl_status_phase phase)
 {
     return phase_names[phase];
 }
 
-const char *op_learner_link_name(enum op_learner_link link)
+const char *dl_learner_link_name(enum dl_learner_link link)
 {
     return link_names[link];
 }
 
-const char *op_status_result_name(int result)
+const char *dl_status_result_name(int result)
 {
     return result >= 0 && result < (int)DL_COUNT_OF(result_names) ? result_names[result] : NULL;
 }
 
-int op_status_result_parse(const char *name)
+int dl_status_result_parse(const char *name)
 {
     for (int i = 0; name != NULL && i < (int)DL_COUNT_OF(result_names); i++) {
         if (strcmp(name, result_names[i]) == 0) {
             return i;
         }
     }
-    return OP_STATUS_RESULT_NONE;
+    return DL_STATUS_RESULT_NONE;
 }
 
-void op_status_init(struct op_job_status *status)
+void dl_status_init(struct dl_job_status *status)
 {
-    *status = (struct op_job_status){.loss = NAN,
+    *status = (struct dl_job_status){.loss = NAN,
                                      .goodput = NAN,
                                      .tokens_lost = NAN,
                                      .waiting_others = NAN,
                                      .waiting_merges = NAN,
-                                     .result = OP_STATUS_RESULT_NONE,
+                                     .result = DL_STATUS_RESULT_NONE,
                                      .message = "no syncer has answered yet"};
 }
 
-void op_status_release(struct op_job_status *status)
+void dl_status_release(struct dl_job_status *status)
 {
     free(status->learners);
     free(status->fragments);
     free(status->sites.items);
-    op_status_init(status);
+    dl_status_init(status);
 }
 
-const struct op_learner_status *op_status_learner(const struct op_job_status *status, uint32_t learner)
+const struct dl_learner_status *dl_status_learner(const struct dl_job_status *status, uint32_t learner)
 {
     for (uint32_t i = 0; i < status->learner_count; i++) {
         if (status->learners[i].learner == learner) {
@@ -73,7 +73,7 @@ const struct op_learner_status *op_status_learner(const struct op_job_status *st
     return NULL;
 }
 
-double op_status_learner_share(const struct op_job_status *status, uint32_t learner)
+double dl_status_learner_share(const struct dl_job_status *status, uint32_t learner)
 {
     double merged = 0, lost = 0;
     for (uint32_t i = 0; i < status->learner_count; i++) {
@@ -87,9 +87,9 @@ double op_status_learner_share(const struct op_job_status *status, uint32_t lear
 
 /* --- reading --- */
 
-static struct op_network_status network_parse(const cJSON *item)
+static struct dl_network_status network_parse(const cJSON *item)
 {
-    struct op_network_status network = {.up_bytes_per_second = dl_json_double(item, "upBytesPerSecond", 0),
+    struct dl_network_status network = {.up_bytes_per_second = dl_json_double(item, "upBytesPerSecond", 0),
                                         .down_bytes_per_second = dl_json_double(item, "downBytesPerSecond", 0),
                                         .needed_bytes_per_second = dl_json_double(item, "neededBytesPerSecond", 0),
                                         .rtt_seconds = dl_json_double(item, "rttSeconds", 0),
@@ -98,9 +98,9 @@ static struct op_network_status network_parse(const cJSON *item)
     return network;
 }
 
-static struct op_tuning_status tuning_parse(const cJSON *item)
+static struct dl_tuning_status tuning_parse(const cJSON *item)
 {
-    struct op_tuning_status tuning = {.interval = dl_json_u32(item, "interval", 0),
+    struct dl_tuning_status tuning = {.interval = dl_json_u32(item, "interval", 0),
                                       .overlap = dl_json_u32(item, "overlap", 0)};
     snprintf(tuning.compression, sizeof tuning.compression, "%s", dl_json_text(item, "compression", ""));
     snprintf(tuning.broadcast_compression, sizeof tuning.broadcast_compression, "%s",
@@ -108,29 +108,29 @@ static struct op_tuning_status tuning_parse(const cJSON *item)
     return tuning;
 }
 
-static enum op_status_phase phase_parse(const char *name)
+static enum dl_status_phase phase_parse(const char *name)
 {
-    for (int i = 0; name != NULL && i < OP_STATUS_PHASE_COUNT; i++) {
+    for (int i = 0; name != NULL && i < DL_STATUS_PHASE_COUNT; i++) {
         if (strcmp(name, phase_names[i]) == 0) {
-            return (enum op_status_phase)i;
+            return (enum dl_status_phase)i;
         }
     }
-    return OP_STATUS_UNREACHABLE;
+    return DL_STATUS_UNREACHABLE;
 }
 
-static enum op_learner_link link_parse(const char *name)
+static enum dl_learner_link link_parse(const char *name)
 {
     for (int i = 0; name != NULL && i < (int)DL_COUNT_OF(link_names); i++) {
         if (strcmp(name, link_names[i]) == 0) {
-            return (enum op_learner_link)i;
+            return (enum dl_learner_link)i;
         }
     }
-    return OP_LINK_LEFT;
+    return DL_LINK_LEFT;
 }
 
-static struct op_validation validation_parse(const cJSON *item)
+static struct dl_validation validation_parse(const cJSON *item)
 {
-    struct op_validation validation = {.loss = dl_json_double(item, "loss", NAN)};
+    struct dl_validation validation = {.loss = dl_json_double(item, "loss", NAN)};
     validation.known = isfinite(validation.loss);
     validation.tokens = dl_json_u64(item, "tokens", 0);
     validation.round = dl_json_u64(item, "round", 0);
@@ -139,7 +139,7 @@ static struct op_validation validation_parse(const cJSON *item)
 
 static int compare_learners(const void *left, const void *right)
 {
-    const struct op_learner_status *a = left, *b = right;
+    const struct dl_learner_status *a = left, *b = right;
     if (a->learner != b->learner) {
         return a->learner < b->learner ? -1 : 1;
     }
@@ -148,7 +148,7 @@ static int compare_learners(const void *left, const void *right)
 
 static int compare_fragments(const void *left, const void *right)
 {
-    const struct op_fragment_status *a = left, *b = right;
+    const struct dl_fragment_status *a = left, *b = right;
     return a->fragment == b->fragment ? 0 : (a->fragment < b->fragment ? -1 : 1);
 }
 
@@ -158,16 +158,16 @@ static uint32_t array_size(const cJSON *array, uint32_t most)
     return DL_MIN((uint32_t)size, most);
 }
 
-static bool learners_parse(const cJSON *array, struct op_job_status *status)
+static bool learners_parse(const cJSON *array, struct dl_job_status *status)
 {
-    uint32_t count = array_size(array, OP_STATUS_LEARNERS_MAX);
+    uint32_t count = array_size(array, DL_STATUS_LEARNERS_MAX);
     status->learners = calloc(count + 1, sizeof *status->learners);
     if (status->learners == NULL) {
         return false;
     }
     const cJSON *item = cJSON_IsArray(array) ? array->child : NULL;
     for (uint32_t i = 0; i < count && item != NULL; i++, item = item->next) {
-        struct op_learner_status *learner = &status->learners[i];
+        struct dl_learner_status *learner = &status->learners[i];
         learner->learner = dl_json_u32(item, "learner", 0);
         snprintf(learner->uid, sizeof learner->uid, "%s", dl_json_text(item, "uid", ""));
         snprintf(learner->pool, sizeof learner->pool, "%s", dl_json_text(item, "pool", ""));
@@ -196,7 +196,7 @@ static bool learners_parse(const cJSON *array, struct op_job_status *status)
     return true;
 }
 
-static bool fragments_parse(const cJSON *array, struct op_job_status *status)
+static bool fragments_parse(const cJSON *array, struct dl_job_status *status)
 {
     uint32_t count = array_size(array, DL_SPEC_FRAGMENTS_MAX);
     status->fragments = calloc(count + 1, sizeof *status->fragments);
@@ -205,7 +205,7 @@ static bool fragments_parse(const cJSON *array, struct op_job_status *status)
     }
     const cJSON *item = cJSON_IsArray(array) ? array->child : NULL;
     for (uint32_t i = 0; i < count && item != NULL; i++, item = item->next) {
-        status->fragments[i] = (struct op_fragment_status){
+        status->fragments[i] = (struct dl_fragment_status){
             .fragment = dl_json_u32(item, "fragment", 0),
             .version = dl_json_u64(item, "version", 0),
             .round = dl_json_u64(item, "round", 0),
@@ -220,18 +220,18 @@ static bool fragments_parse(const cJSON *array, struct op_job_status *status)
     return true;
 }
 
-static void counters_parse(const cJSON *tree, struct op_job_status *status)
+static void counters_parse(const cJSON *tree, struct dl_job_status *status)
 {
     const cJSON *verdicts = cJSON_GetObjectItemCaseSensitive(tree, "verdicts");
     for (int i = 0; i < DL_VERDICT_COUNT; i++) {
         status->verdicts[i] = dl_json_u64(verdicts, dl_verdict_name((enum dl_verdict)i), 0);
     }
     const cJSON *leaves = cJSON_GetObjectItemCaseSensitive(tree, "leaves");
-    for (int i = 0; i < OP_LEAVE_KINDS; i++) {
+    for (int i = 0; i < DL_LEAVE_KINDS; i++) {
         status->leaves[i] = dl_json_u64(leaves, leave_names[i], 0);
     }
     const cJSON *times = cJSON_GetObjectItemCaseSensitive(tree, "times");
-    for (int i = 0; i < OP_TIME_KINDS; i++) {
+    for (int i = 0; i < DL_TIME_KINDS; i++) {
         status->times[i] = dl_json_double(times, time_names[i], 0);
     }
     status->joins = dl_json_u64(tree, "joins", 0);
@@ -244,9 +244,9 @@ static void counters_parse(const cJSON *tree, struct op_job_status *status)
     status->uptime_seconds = dl_json_double(tree, "uptimeSeconds", 0);
 }
 
-static struct op_data_status data_parse(const cJSON *tree)
+static struct dl_data_status data_parse(const cJSON *tree)
 {
-    return (struct op_data_status){.known = tree != NULL,
+    return (struct dl_data_status){.known = tree != NULL,
                                    .positions = dl_json_u64(tree, "positions", 0),
                                    .span = dl_json_u64(tree, "span", 0),
                                    .counted = dl_json_u64(tree, "counted", 0),
@@ -254,13 +254,13 @@ static struct op_data_status data_parse(const cJSON *tree)
                                    .queued = dl_json_u64(tree, "queued", 0)};
 }
 
-enum dl_rc op_status_parse_tree(const cJSON *tree, struct op_job_status *out, struct dl_err *err)
+enum dl_rc dl_status_parse_tree(const cJSON *tree, struct dl_job_status *out, struct dl_err *err)
 {
     if (dl_json_text(tree, "phase", NULL) == NULL) {
         return dl_err_set(err, DL_EINVAL, "this is not a syncer's status: no member 'phase'");
     }
-    struct op_job_status status;
-    op_status_init(&status);
+    struct dl_job_status status;
+    dl_status_init(&status);
     snprintf(status.job, sizeof status.job, "%s", dl_json_text(tree, "job", ""));
     status.shard = dl_json_u32(tree, "shard", 0);
     status.shards = dl_json_u32(tree, "shards", 1);
@@ -293,35 +293,35 @@ enum dl_rc op_status_parse_tree(const cJSON *tree, struct op_job_status *out, st
     status.validation_first = validation_parse(cJSON_GetObjectItemCaseSensitive(validation, "first"));
     status.validation_last = validation_parse(cJSON_GetObjectItemCaseSensitive(validation, "last"));
     status.data = data_parse(cJSON_GetObjectItemCaseSensitive(tree, "data"));
-    status.result = op_status_result_parse(dl_json_text(tree, "result", NULL));
+    status.result = dl_status_result_parse(dl_json_text(tree, "result", NULL));
     counters_parse(tree, &status);
     status.remote = dl_json_u32(tree, "remote", 0);
     if (!learners_parse(cJSON_GetObjectItemCaseSensitive(tree, "learners"), &status) ||
         !dl_sites_parse(&status.sites, cJSON_GetObjectItemCaseSensitive(tree, "sites")) ||
         !fragments_parse(cJSON_GetObjectItemCaseSensitive(tree, "fragments"), &status)) {
-        op_status_release(&status);
+        dl_status_release(&status);
         return dl_err_set(err, DL_ENOMEM, "no memory for the status of job %s", dl_json_text(tree, "job", ""));
     }
-    op_status_release(out);
+    dl_status_release(out);
     *out = status;
     return DL_OK;
 }
 
-enum dl_rc op_status_parse(const char *text, size_t size, struct op_job_status *out, struct dl_err *err)
+enum dl_rc dl_status_parse(const char *text, size_t size, struct dl_job_status *out, struct dl_err *err)
 {
     cJSON *tree = NULL;
     enum dl_rc rc = dl_json_parse(text, size, &tree, err);
     if (rc != DL_OK) {
         return rc;
     }
-    rc = op_status_parse_tree(tree, out, err);
+    rc = dl_status_parse_tree(tree, out, err);
     cJSON_Delete(tree);
     return rc;
 }
 
 /* --- writing --- */
 
-static void put_validation(const char *key, const struct op_validation *validation, struct dl_json_out *out)
+static void put_validation(const char *key, const struct dl_validation *validation, struct dl_json_out *out)
 {
     dl_json_object_begin(out, key);
     dl_json_put_double(out, "loss", validation->loss);
@@ -337,7 +337,7 @@ static void put_work(double tokens_merged, double tokens_lost, struct dl_json_ou
     dl_json_put_double(out, "mergedShare", dl_merged_share(tokens_merged, tokens_lost));
 }
 
-static void put_network(const struct op_network_status *network, struct dl_json_out *out)
+static void put_network(const struct dl_network_status *network, struct dl_json_out *out)
 {
     dl_json_object_begin(out, "link");
     dl_json_put_double(out, "upBytesPerSecond", network->up_bytes_per_second);
@@ -349,7 +349,7 @@ static void put_network(const struct op_network_status *network, struct dl_json_
     dl_json_object_end(out);
 }
 
-static void put_tuning(const struct op_tuning_status *tuning, struct dl_json_out *out)
+static void put_tuning(const struct dl_tuning_status *tuning, struct dl_json_out *out)
 {
     if (tuning->interval == 0) {
         return;
@@ -362,18 +362,18 @@ static void put_tuning(const struct op_tuning_status *tuning, struct dl_json_out
     dl_json_object_end(out);
 }
 
-static void put_learners(const struct op_job_status *status, struct dl_json_out *out)
+static void put_learners(const struct dl_job_status *status, struct dl_json_out *out)
 {
     dl_json_array_begin(out, "learners");
     for (uint32_t i = 0; i < status->learner_count; i++) {
-        const struct op_learner_status *learner = &status->learners[i];
+        const struct dl_learner_status *learner = &status->learners[i];
         dl_json_object_begin(out, NULL);
         dl_json_put_u64(out, "learner", learner->learner);
         dl_json_put_text(out, "uid", learner->uid);
         dl_json_put_text(out, "pool", learner->pool[0] == 0 ? NULL : learner->pool);
         dl_json_put_text(out, "site", learner->site[0] == 0 ? NULL : learner->site);
         dl_json_put_u64(out, "admission", learner->admission);
-        dl_json_put_text(out, "state", op_learner_link_name(learner->link));
+        dl_json_put_text(out, "state", dl_learner_link_name(learner->link));
         dl_json_put_u64(out, "step", learner->step);
         dl_json_put_u64(out, "tokens", learner->tokens);
         dl_json_put_double(out, "tokensPerSecond", learner->tokens_per_second);
@@ -396,7 +396,7 @@ static void put_learners(const struct op_job_status *status, struct dl_json_out 
     dl_json_array_end(out);
 }
 
-static void put_counters(const struct op_job_status *status, struct dl_json_out *out)
+static void put_counters(const struct dl_job_status *status, struct dl_json_out *out)
 {
     dl_json_object_begin(out, "verdicts");
     for (int i = 0; i < DL_VERDICT_COUNT; i++) {
@@ -405,13 +405,13 @@ static void put_counters(const struct op_job_status *status, struct dl_json_out 
     dl_json_object_end(out);
     dl_json_put_u64(out, "joins", status->joins);
     dl_json_object_begin(out, "leaves");
-    for (int i = 0; i < OP_LEAVE_KINDS; i++) {
+    for (int i = 0; i < DL_LEAVE_KINDS; i++) {
         dl_json_put_u64(out, leave_names[i], status->leaves[i]);
     }
     dl_json_object_end(out);
     dl_json_put_u64(out, "refusals", status->refusals);
     dl_json_object_begin(out, "times");
-    for (int i = 0; i < OP_TIME_KINDS; i++) {
+    for (int i = 0; i < DL_TIME_KINDS; i++) {
         dl_json_put_double(out, time_names[i], status->times[i]);
     }
     dl_json_object_end(out);
@@ -423,12 +423,12 @@ static void put_counters(const struct op_job_status *status, struct dl_json_out 
     dl_json_put_double(out, "uptimeSeconds", status->uptime_seconds);
 }
 
-void op_status_put(const struct op_job_status *status, struct dl_json_out *out)
+void dl_status_put(const struct dl_job_status *status, struct dl_json_out *out)
 {
     dl_json_put_text(out, "job", status->job);
     dl_json_put_u64(out, "shards", status->shards);
     dl_json_put_u64(out, "shardsHeard", status->shards_heard);
-    dl_json_put_text(out, "phase", op_status_phase_name(status->phase));
+    dl_json_put_text(out, "phase", dl_status_phase_name(status->phase));
     dl_json_put_text(out, "message", status->message);
     if (status->warning[0] != 0) {
         dl_json_put_text(out, "warning", status->warning);
@@ -479,7 +479,7 @@ void op_status_put(const struct op_job_status *status, struct dl_json_out *out)
     dl_sites_put(&status->sites, "sites", out);
     dl_json_array_begin(out, "fragments");
     for (uint32_t i = 0; i < status->fragment_count; i++) {
-        const struct op_fragment_status *fragment = &status->fragments[i];
+        const struct dl_fragment_status *fragment = &status->fragments[i];
         dl_json_object_begin(out, NULL);
         dl_json_put_u64(out, "fragment", fragment->fragment);
         dl_json_put_u64(out, "version", fragment->version);
@@ -492,7 +492,7 @@ void op_status_put(const struct op_job_status *status, struct dl_json_out *out)
     }
     dl_json_array_end(out);
     put_counters(status, out);
-    if (status->result != OP_STATUS_RESULT_NONE) {
-        dl_json_put_text(out, "result", op_status_result_name(status->result));
+    if (status->result != DL_STATUS_RESULT_NONE) {
+        dl_json_put_text(out, "result", dl_status_result_name(status->result));
     }
 }

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "operator/reconcile/status.h"
+#include "common/status/status.h"
 
 static double least(double a, double b)
 {
@@ -15,10 +15,10 @@ static double least(double a, double b)
 /* The job has succeeded only when all shards have. The enum's order is the order of harm. */
 static int worse_result(int a, int b)
 {
-    return a == OP_STATUS_RESULT_NONE || b == OP_STATUS_RESULT_NONE ? OP_STATUS_RESULT_NONE : DL_MAX(a, b);
+    return a == DL_STATUS_RESULT_NONE || b == DL_STATUS_RESULT_NONE ? DL_STATUS_RESULT_NONE : DL_MAX(a, b);
 }
 
-static void combine_scalars(struct op_job_status *all, const struct op_job_status *one, bool is_first)
+static void combine_scalars(struct dl_job_status *all, const struct dl_job_status *one, bool is_first)
 {
     if (is_first) {
         snprintf(all->job, sizeof all->job, "%s", one->job);
@@ -55,13 +55,13 @@ static void combine_scalars(struct op_job_status *all, const struct op_job_statu
     for (int i = 0; i < DL_VERDICT_COUNT; i++) {
         all->verdicts[i] += one->verdicts[i];
     }
-    for (int i = 0; i < OP_LEAVE_KINDS; i++) {
+    for (int i = 0; i < DL_LEAVE_KINDS; i++) {
         all->leaves[i] = DL_MAX(all->leaves[i], one->leaves[i]);
     }
-    for (int i = 0; i < OP_TIME_KINDS; i++) {
+    for (int i = 0; i < DL_TIME_KINDS; i++) {
         all->times[i] = DL_MAX(all->times[i], one->times[i]);
     }
-    const struct op_validation *first = &one->validation_first, *last = &one->validation_last;
+    const struct dl_validation *first = &one->validation_first, *last = &one->validation_last;
     if (first->known && (!all->validation_first.known || first->tokens < all->validation_first.tokens)) {
         all->validation_first = *first;
     }
@@ -71,7 +71,7 @@ static void combine_scalars(struct op_job_status *all, const struct op_job_statu
 }
 
 /* Takes over what is no sum or extreme by itself from the shard that decides. Ties go to the lower shard number. */
-static void combine_choices(struct op_job_status *all, const struct op_job_status *one, bool is_first)
+static void combine_choices(struct dl_job_status *all, const struct dl_job_status *one, bool is_first)
 {
     bool knows_more = one->tokens > all->tokens || (isnan(all->loss) && !isnan(one->loss));
     if (is_first || one->phase < all->phase || (one->phase == all->phase && knows_more)) {
@@ -90,7 +90,7 @@ static void combine_choices(struct op_job_status *all, const struct op_job_statu
     all->data = one->data.known ? one->data : all->data;
 }
 
-static void combine_learner(struct op_learner_status *all, const struct op_learner_status *one)
+static void combine_learner(struct dl_learner_status *all, const struct dl_learner_status *one)
 {
     all->link = DL_MIN(all->link, one->link);
     if (one->step > all->step) {
@@ -116,9 +116,9 @@ static void combine_learner(struct op_learner_status *all, const struct op_learn
 }
 
 /* A process that came back under the same uid is listed several times by one shard, newest admission first. */
-static bool is_superseded(const struct op_learner_status *entries, uint32_t index)
+static bool is_superseded(const struct dl_learner_status *entries, uint32_t index)
 {
-    const struct op_learner_status *entry = &entries[index];
+    const struct dl_learner_status *entry = &entries[index];
     for (uint32_t i = index; i > 0 && entries[i - 1].learner == entry->learner; i--) {
         if (strcmp(entries[i - 1].uid, entry->uid) == 0) {
             return true;
@@ -128,11 +128,11 @@ static bool is_superseded(const struct op_learner_status *entries, uint32_t inde
 }
 
 /* Merges the lists of learners into one entry for each pair of learner id and uid. */
-static void combine_learners(struct op_job_status *all, const struct op_job_status *one)
+static void combine_learners(struct dl_job_status *all, const struct dl_job_status *one)
 {
     uint32_t before = all->learner_count;
     for (uint32_t i = 0; i < one->learner_count; i++) {
-        const struct op_learner_status *entry = &one->learners[i];
+        const struct dl_learner_status *entry = &one->learners[i];
         if (is_superseded(one->learners, i)) {
             continue;
         }
@@ -152,7 +152,7 @@ static void combine_learners(struct op_job_status *all, const struct op_job_stat
 /* Puts a connected incarnation before those that are gone, and then the one of which more shards know. */
 static int compare_combined(const void *left, const void *right)
 {
-    const struct op_learner_status *a = left, *b = right;
+    const struct dl_learner_status *a = left, *b = right;
     if (a->learner != b->learner) {
         return a->learner < b->learner ? -1 : 1;
     }
@@ -170,26 +170,26 @@ static int compare_combined(const void *left, const void *right)
 
 static int compare_fragments(const void *left, const void *right)
 {
-    const struct op_fragment_status *a = left, *b = right;
+    const struct dl_fragment_status *a = left, *b = right;
     return a->fragment == b->fragment ? 0 : (a->fragment < b->fragment ? -1 : 1);
 }
 
 /* A learner that some shards count as connected and others do not list is not yet, or no longer,
  * part of the ensemble. */
-static void mark_partly_connected(struct op_job_status *all)
+static void mark_partly_connected(struct dl_job_status *all)
 {
     for (uint32_t i = 0; i < all->learner_count; i++) {
-        if (all->learners[i].link == OP_LINK_CONNECTED && all->learners[i].shards < all->shards_heard) {
-            all->learners[i].link = OP_LINK_LOST;
+        if (all->learners[i].link == DL_LINK_CONNECTED && all->learners[i].shards < all->shards_heard) {
+            all->learners[i].link = DL_LINK_LOST;
         }
     }
 }
 
-enum dl_rc op_status_combine(const struct op_job_status *const *shards, uint32_t count, struct op_job_status *out,
+enum dl_rc dl_status_combine(const struct dl_job_status *const *shards, uint32_t count, struct dl_job_status *out,
                              struct dl_err *err)
 {
-    struct op_job_status all;
-    op_status_init(&all);
+    struct dl_job_status all;
+    dl_status_init(&all);
     all.shards = count;
     size_t learners = 0, fragments = 0;
     bool has_sites = true;
@@ -201,12 +201,12 @@ enum dl_rc op_status_combine(const struct op_job_status *const *shards, uint32_t
     all.learners = calloc(learners + 1, sizeof *all.learners);
     all.fragments = calloc(fragments + 1, sizeof *all.fragments);
     if (all.learners == NULL || all.fragments == NULL || !has_sites) {
-        op_status_release(&all);
+        dl_status_release(&all);
         return dl_err_set(err, DL_ENOMEM, "no memory to combine the status of %u shards", count);
     }
     double weight = 0, lost = 0;
     for (uint32_t i = 0; i < count; i++) {
-        const struct op_job_status *one = shards[i];
+        const struct dl_job_status *one = shards[i];
         if (one == NULL) {
             continue;
         }
@@ -227,11 +227,11 @@ enum dl_rc op_status_combine(const struct op_job_status *const *shards, uint32_t
     qsort(all.learners, all.learner_count, sizeof *all.learners, compare_combined);
     qsort(all.fragments, all.fragment_count, sizeof *all.fragments, compare_fragments);
     if (all.shards_heard > 0 && all.shards_heard < count) {
-        all.result = OP_STATUS_RESULT_NONE;
-        all.phase = OP_STATUS_UNREACHABLE;
+        all.result = DL_STATUS_RESULT_NONE;
+        all.phase = DL_STATUS_UNREACHABLE;
         snprintf(all.message, sizeof all.message, "%u of %u syncers answer", all.shards_heard, count);
     }
-    op_status_release(out);
+    dl_status_release(out);
     *out = all;
     return DL_OK;
 }
