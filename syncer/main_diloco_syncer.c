@@ -15,6 +15,7 @@
 #include "common/os/file.h"
 #include "common/spec/recorded.h"
 #include "common/spec/spec.h"
+#include "common/status/status.h"
 #include "common/tape_db.h"
 #include "common/version.h"
 #include "syncer/merge/pool.h"
@@ -286,7 +287,7 @@ int main(int argc, char **argv)
     if (rc != DL_OK) {
         dl_error("the syncer cannot go on error=\"%s\"", err.text);
     } else if (!end.is_saved) {
-        leave_result(arguments.result_file, sy_stop_result_name(end.result), "");
+        leave_result(arguments.result_file, dl_status_result_name((int)end.result), "");
     }
     code = exit_code(rc, &end);
     const char *refusal = sy_backup_refusal(arguments.options.backup);

@@ -1,4 +1,5 @@
-/* Combines the views of several syncer shards into one of the job, by the rules that stand in status.h. */
+/* Combines the views of several syncer shards into one of the job, by the rules in fields.c and those here, which
+ * choose between whole records. */
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,60 +8,14 @@
 #include "common/mem.h"
 #include "common/status/status.h"
 
-static double least(double a, double b)
-{
-    return isnan(a) ? b : (isnan(b) ? a : DL_MIN(a, b));
-}
-
 /* The job has succeeded only when all shards have. The enum's order is the order of harm. */
 static int worse_result(int a, int b)
 {
     return a == DL_STATUS_RESULT_NONE || b == DL_STATUS_RESULT_NONE ? DL_STATUS_RESULT_NONE : DL_MAX(a, b);
 }
 
-static void combine_scalars(struct dl_job_status *all, const struct dl_job_status *one, bool is_first)
+static void combine_validations(struct dl_job_status *all, const struct dl_job_status *one)
 {
-    if (is_first) {
-        snprintf(all->job, sizeof all->job, "%s", one->job);
-        all->connected = one->connected;
-        all->quorum_have = one->quorum_have;
-        all->uptime_seconds = one->uptime_seconds;
-        all->result = one->result;
-        all->unit = one->unit;
-        all->token_budget = one->token_budget;
-    }
-    all->round += one->round;
-    all->step = DL_MAX(all->step, one->step);
-    all->token_budget = DL_MAX(all->token_budget, one->token_budget);
-    all->connected = DL_MIN(all->connected, one->connected);
-    all->quorum_have = DL_MIN(all->quorum_have, one->quorum_have);
-    all->remote = is_first ? one->remote : DL_MIN(all->remote, one->remote);
-    all->quorum_need = DL_MAX(all->quorum_need, one->quorum_need);
-    all->learners_wanted = DL_MAX(all->learners_wanted, one->learners_wanted);
-    all->goodput = least(all->goodput, one->goodput);
-    all->computed_seconds = DL_MAX(all->computed_seconds, one->computed_seconds);
-    all->possible_seconds = DL_MAX(all->possible_seconds, one->possible_seconds);
-    all->waiting_others =
-        fmax(all->waiting_others, one->waiting_others); /* Learners tell every shard of all their waits. */
-    all->waiting_merges = fmax(all->waiting_merges, one->waiting_merges);
-    all->joins = DL_MAX(all->joins, one->joins);
-    all->refusals = DL_MAX(all->refusals, one->refusals);
-    all->grace_seconds = DL_MAX(all->grace_seconds, one->grace_seconds);
-    all->bytes_in += one->bytes_in;
-    all->bytes_out += one->bytes_out;
-    all->parameters = DL_MAX(all->parameters, one->parameters);
-    all->resident_bytes += one->resident_bytes;
-    all->uptime_seconds = DL_MIN(all->uptime_seconds, one->uptime_seconds);
-    all->result = worse_result(all->result, one->result);
-    for (int i = 0; i < DL_VERDICT_COUNT; i++) {
-        all->verdicts[i] += one->verdicts[i];
-    }
-    for (int i = 0; i < DL_LEAVE_KINDS; i++) {
-        all->leaves[i] = DL_MAX(all->leaves[i], one->leaves[i]);
-    }
-    for (int i = 0; i < DL_TIME_KINDS; i++) {
-        all->times[i] = DL_MAX(all->times[i], one->times[i]);
-    }
     const struct dl_validation *first = &one->validation_first, *last = &one->validation_last;
     if (first->known && (!all->validation_first.known || first->tokens < all->validation_first.tokens)) {
         all->validation_first = *first;
@@ -70,49 +25,35 @@ static void combine_scalars(struct dl_job_status *all, const struct dl_job_statu
     }
 }
 
-/* Takes over what is no sum or extreme by itself from the shard that decides. Ties go to the lower shard number. */
-static void combine_choices(struct dl_job_status *all, const struct dl_job_status *one, bool is_first)
+/* The loss, and the message of equal phases, come from the shard that has heard of the most tokens. Ties go to the
+ * lower shard number. Means are weighted by the shards' numbers of fragments. */
+static void combine_job(struct dl_job_status *all, const struct dl_job_status *one)
 {
     bool knows_more = one->tokens > all->tokens || (isnan(all->loss) && !isnan(one->loss));
-    if (is_first || one->phase < all->phase || (one->phase == all->phase && knows_more)) {
-        snprintf(all->message, sizeof all->message, "%s", one->message);
+    if (one->phase < all->phase || (one->phase == all->phase && knows_more)) {
+        memcpy(all->message, one->message, sizeof all->message);
     }
     if (all->warning[0] == 0 || (all->degraded[0] == 0 && one->degraded[0] != 0)) {
         memcpy(all->degraded, one->degraded, sizeof all->degraded);
-        snprintf(all->warning, sizeof all->warning, "%s", one->warning);
+        memcpy(all->warning, one->warning, sizeof all->warning);
     }
-    all->phase = is_first ? one->phase : DL_MIN(all->phase, one->phase);
-    if ((is_first || knows_more) && !isnan(one->loss)) {
-        all->loss = one->loss;
-    }
-    all->tokens = DL_MAX(all->tokens, one->tokens);
+    all->loss = knows_more && !isnan(one->loss) ? one->loss : all->loss;
     all->tuning = one->tuning.interval > all->tuning.interval ? one->tuning : all->tuning;
-    all->data = one->data.known ? one->data : all->data;
+    all->data = one->data.known ? one->data : all->data; /* Only shard 0 keeps the ledger. */
+    all->result = worse_result(all->result, one->result);
+    combine_validations(all, one);
+    dl_record_combine(&dl_job_record, all, one,
+                      (double)one->fragment_count / DL_MAX(all->fragment_count + one->fragment_count, 1u));
 }
 
+/* The link is that with the slowest measured uplink. */
 static void combine_learner(struct dl_learner_status *all, const struct dl_learner_status *one)
 {
-    all->link = DL_MIN(all->link, one->link);
-    if (one->step > all->step) {
-        all->step = one->step;
-        all->loss = one->loss;
-    }
-    all->admission = 0;
-    all->tokens = DL_MAX(all->tokens, one->tokens);
-    all->tokens_per_second = DL_MAX(all->tokens_per_second, one->tokens_per_second);
-    all->step_seconds = DL_MAX(all->step_seconds, one->step_seconds);
-    all->behind = DL_MAX(all->behind, one->behind);
-    all->heard_seconds_ago = DL_MIN(all->heard_seconds_ago, one->heard_seconds_ago);
-    all->waited_seconds = DL_MAX(all->waited_seconds, one->waited_seconds);
-    all->pushes_merged += one->pushes_merged;
-    all->state_from = DL_MAX(all->state_from, one->state_from);
-    all->shards += one->shards;
-    double weight = (double)one->shards / DL_MAX(all->shards, 1u);
-    all->tokens_merged += weight * (one->tokens_merged - all->tokens_merged);
-    all->tokens_lost += weight * (one->tokens_lost - all->tokens_lost);
-    all->download += weight * (one->download - all->download);
     double uplink = one->network.up_bytes_per_second, slowest = all->network.up_bytes_per_second;
     all->network = uplink > 0 && (slowest <= 0 || uplink < slowest) ? one->network : all->network;
+    all->loss = one->step > all->step ? one->loss : all->loss;
+    all->admission = 0;
+    dl_record_combine(&dl_learner_record, all, one, (double)one->shards / DL_MAX(all->shards + one->shards, 1u));
 }
 
 /* A process that came back under the same uid is listed several times by one shard, newest admission first. */
@@ -149,31 +90,6 @@ static void combine_learners(struct dl_job_status *all, const struct dl_job_stat
     }
 }
 
-/* Puts a connected incarnation before those that are gone, and then the one of which more shards know. */
-static int compare_combined(const void *left, const void *right)
-{
-    const struct dl_learner_status *a = left, *b = right;
-    if (a->learner != b->learner) {
-        return a->learner < b->learner ? -1 : 1;
-    }
-    if (a->admission != b->admission) {
-        return a->admission > b->admission ? -1 : 1;
-    }
-    if (a->link != b->link) {
-        return a->link > b->link ? -1 : 1;
-    }
-    if (a->heard_seconds_ago < b->heard_seconds_ago || a->heard_seconds_ago > b->heard_seconds_ago) {
-        return a->heard_seconds_ago < b->heard_seconds_ago ? -1 : 1;
-    }
-    return strcmp(a->uid, b->uid);
-}
-
-static int compare_fragments(const void *left, const void *right)
-{
-    const struct dl_fragment_status *a = left, *b = right;
-    return a->fragment == b->fragment ? 0 : (a->fragment < b->fragment ? -1 : 1);
-}
-
 /* A learner that some shards count as connected and others do not list is not yet, or no longer,
  * part of the ensemble. */
 static void mark_partly_connected(struct dl_job_status *all)
@@ -188,44 +104,45 @@ static void mark_partly_connected(struct dl_job_status *all)
 enum dl_rc dl_status_combine(const struct dl_job_status *const *shards, uint32_t count, struct dl_job_status *out,
                              struct dl_err *err)
 {
-    struct dl_job_status all;
-    dl_status_init(&all);
-    all.shards = count;
+    const struct dl_job_status *first = NULL;
     size_t learners = 0, fragments = 0;
-    bool has_sites = true;
-    for (uint32_t i = 0; i < count; i++) {
-        has_sites = has_sites && (shards[i] == NULL || dl_sites_combine(&all.sites, &shards[i]->sites));
+    for (uint32_t i = count; i-- > 0;) {
+        first = shards[i] != NULL ? shards[i] : first;
         learners += shards[i] != NULL ? shards[i]->learner_count : 0;
         fragments += shards[i] != NULL ? shards[i]->fragment_count : 0;
     }
+    struct dl_job_status all;
+    dl_status_init(&all);
+    all = first != NULL ? *first : all;
+    all.shards = count;
+    all.shard = all.shards_heard = all.learner_count = all.fragment_count = 0;
+    all.sites = (struct dl_sites){0};
     all.learners = calloc(learners + 1, sizeof *all.learners);
     all.fragments = calloc(fragments + 1, sizeof *all.fragments);
-    if (all.learners == NULL || all.fragments == NULL || !has_sites) {
-        dl_status_release(&all);
-        return dl_err_set(err, DL_ENOMEM, "no memory to combine the status of %u shards", count);
-    }
-    double weight = 0, lost = 0;
-    for (uint32_t i = 0; i < count; i++) {
+    bool has_memory = all.learners != NULL && all.fragments != NULL;
+    for (uint32_t i = 0; has_memory && i < count; i++) {
         const struct dl_job_status *one = shards[i];
         if (one == NULL) {
             continue;
         }
-        bool is_first = all.shards_heard == 0;
-        combine_choices(&all, one, is_first);
-        combine_scalars(&all, one, is_first);
+        if (all.shards_heard++ > 0) {
+            combine_job(&all, one);
+        }
         combine_learners(&all, one);
         memcpy(all.fragments + all.fragment_count, one->fragments, one->fragment_count * sizeof *one->fragments);
         all.fragment_count += one->fragment_count;
-        all.tokens_merged += one->tokens_merged * (double)one->fragment_count;
-        lost += one->tokens_lost * (double)one->fragment_count;
-        weight += (double)one->fragment_count;
-        all.shards_heard++;
+        has_memory = dl_sites_combine(&all.sites, &one->sites);
     }
-    all.tokens_merged = weight > 0 ? all.tokens_merged / weight : 0;
-    all.tokens_lost = weight > 0 ? lost / weight : NAN;
+    if (!has_memory) {
+        dl_status_release(&all);
+        return dl_err_set(err, DL_ENOMEM, "no memory to combine the status of %u shards", count);
+    }
+    if (all.fragment_count == 0) { /* There is nothing to take the mean of. */
+        all.tokens_merged = 0;
+        all.tokens_lost = NAN;
+    }
     mark_partly_connected(&all);
-    qsort(all.learners, all.learner_count, sizeof *all.learners, compare_combined);
-    qsort(all.fragments, all.fragment_count, sizeof *all.fragments, compare_fragments);
+    dl_status_sort(&all);
     if (all.shards_heard > 0 && all.shards_heard < count) {
         all.result = DL_STATUS_RESULT_NONE;
         all.phase = DL_STATUS_UNREACHABLE;

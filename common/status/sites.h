@@ -2,7 +2,7 @@
 #ifndef DL_COMMON_SITE_STATUS_H
 #define DL_COMMON_SITE_STATUS_H
 
-#include "common/text/json.h"
+#include "common/text/record.h"
 
 #define DL_SITES_MAX 512
 
@@ -25,8 +25,7 @@ struct dl_sites { /* Zeroed: empty. The owner frees `items`. */
 /* Each returns false without memory. Sites beyond DL_SITES_MAX are left out. */
 bool dl_sites_add(struct dl_sites *sites, const struct dl_site *part);       /* Adds a learner or an invitation. */
 bool dl_sites_combine(struct dl_sites *sites, const struct dl_sites *shard); /* Adds another shard's view. */
-bool dl_sites_parse(struct dl_sites *sites, const cJSON *array);
 
-void dl_sites_put(const struct dl_sites *sites, const char *key, struct dl_json_out *out);
+extern const struct dl_record_field dl_site_record;
 
 #endif

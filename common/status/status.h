@@ -1,22 +1,10 @@
-/* dl_status: one view of a job, put together from the /status of each of its syncer shards.
+/* dl_status: what a syncer shard reports at /status, and the view of a whole job that is combined from all shards.
  *
- * A shard reports on its own fragments only, yet every learner is connected to every shard. So each number has a rule
- * by which the shards' values are combined. One shard's view combined with nothing is itself, and the order of shards
- * does not matter.
+ * A shard reports on its own fragments only, yet every learner is connected to every shard. So each field has a rule
+ * by which the shards' values combine, in the table of fields.c. One shard's view combined with nothing is itself, and
+ * the order of shards does not matter. Shards that do not answer are left out: `shards_heard` of `shards` did.
  *
- *   sum           rounds merged, verdicts, bytes in and out, resident bytes, a learner's merged pushes, fragments
- *   maximum       step, tokens, learners wanted, joins, leaves, refusals, grace window, needed quorum, times,
- *                 those of goodput, and how far a learner is behind and has waited: the slowest shard decides the pace
- *   minimum       connected learners and pushes at hand (a learner counts once every shard has it), goodput, uptime,
- *                 phase: the job is only as far as its least advanced shard
- *   mean          merged and lost tokens; the job's are weighted by the shards' numbers of fragments
- *   slowest       a learner's link (the lowest uplink), and the tuning (the longest interval)
- *   most tokens   loss, and the message of equal phases, are those of the shard that has heard of the most tokens
- *   validation    the first loss is the one measured at the fewest tokens, the last the one at the most
- *   data          from shard 0 alone, which keeps the ledger
- *   result        there once every shard has one; the worst of failed, timeout, requested, succeeded
- *
- * Shards that do not answer are left out and counted: `shards_heard` of `shards` did.
+ * To add a field, add a member here, a row in fields.c and its value in syncer/server/status.c.
  *
  * Pure; any thread. */
 #ifndef DL_COMMON_STATUS_STATUS_H
@@ -29,7 +17,7 @@
 #include "common/err.h"
 #include "common/spec/spec.h"
 #include "common/status/sites.h"
-#include "common/text/json.h"
+#include "common/text/record.h"
 #include "common/wire/wire.h"
 
 #define DL_STATUS_LEARNERS_MAX 4096 /* Entries kept; a shard also lists learners that left. */
@@ -54,11 +42,13 @@ enum dl_learner_link { DL_LINK_BANNED, DL_LINK_LEFT, DL_LINK_LOST, DL_LINK_CONNE
 const char *dl_learner_link_name(enum dl_learner_link link);
 
 #define DL_STATUS_WORD_MAX 24
+#define DL_STATUS_WARNING_MAX (DL_ERR_TEXT_MAX + 64) /* An error and the words that introduce it. */
+enum { DL_LEAVE_KINDS = 5, DL_TIME_KINDS = 6, DL_STAGES = 6 };
 
 struct dl_network_status { /* A learner's link to a syncer. 0 or empty: not measured. */
     double up_bytes_per_second, down_bytes_per_second, needed_bytes_per_second, rtt_seconds;
     uint32_t interval;
-    char codec[DL_STATUS_WORD_MAX];
+    char codec[DL_STATUS_WORD_MAX], down_codec[DL_STATUS_WORD_MAX];
 };
 
 struct dl_tuning_status {       /* The exchange settings in force. */
@@ -76,7 +66,11 @@ struct dl_learner_status {
     double tokens_per_second, step_seconds, loss; /* Loss NaN: unknown. */
     uint64_t behind;                              /* Versions yet to be applied, the most over fragments. */
     double heard_seconds_ago, waited_seconds;
-    uint64_t pushes_merged;
+    uint64_t pushes_merged, pushes_refused;
+    uint32_t refused; /* Pushes in a row that were refused for their content. */
+    char refused_as[DL_STATUS_WORD_MAX];
+    double agreement; /* Mean cosine between its pushes and those of the others; 0: unknown. */
+    bool serves;      /* It offers its state to joiners. */
     double tokens_merged, tokens_lost;
     struct dl_network_status network;
     bool is_remote;      /* It joined by invitation. */
@@ -90,12 +84,14 @@ struct dl_fragment_status {
     uint64_t version, round;
     bool open;
     uint32_t have, need, asked;
+    double seconds[DL_STAGES]; /* Its last round, by stage. */
 };
 
 struct dl_validation {
     bool known;
     double loss;
     uint64_t tokens, round;
+    char parameter_hash[DL_STATUS_WORD_MAX];
 };
 
 struct dl_data_status { /* The job's data, in sequences. */
@@ -104,16 +100,20 @@ struct dl_data_status { /* The job's data, in sequences. */
     uint64_t span; /* Positions in each part of a stream; 0: positions are sequences. */
 };
 
-enum { DL_LEAVE_KINDS = 5, DL_TIME_KINDS = 6 };
+struct dl_spread { /* The seconds that a stage took in recent rounds. */
+    bool known;
+    double min, median, max;
+};
 
 struct dl_job_status {
     char job[DL_SPEC_NAME_MAX];
     uint32_t shard; /* Says which one, where this is a single shard's view. */
     uint32_t shards, shards_heard;
+    uint64_t epoch;
     enum dl_status_phase phase;
     char message[DL_WIRE_TEXT_MAX];
-    char warning[DL_WIRE_TEXT_MAX];    /* What is wrong although the job goes on; empty: nothing. */
-    char degraded[DL_STATUS_WORD_MAX]; /* The condition reason, if the warning means that training is lost. */
+    char warning[DL_STATUS_WARNING_MAX]; /* What is wrong although the job goes on; empty: nothing. */
+    char degraded[DL_STATUS_WORD_MAX];   /* The condition reason, if the warning means that training is lost. */
     uint64_t round, step, tokens, token_budget;
     enum dl_budget_unit unit;
     double tokens_merged, tokens_lost; /* Lost NaN: the syncer does not report it. */
@@ -123,16 +123,17 @@ struct dl_job_status {
     /* Shares of the learners' time spent waiting, for others to come as far and for merges; NaN: unknown. */
     double waiting_others, waiting_merges;
     uint32_t quorum_have, quorum_need;
-    uint32_t learners_wanted, connected;
+    uint32_t learners_wanted, connected, evaluators;
     uint32_t remote; /* The connected learners that joined by invitation. `learners_wanted` excludes them. */
     struct dl_sites sites;
     struct dl_validation validation_first, validation_last;
     struct dl_data_status data;
     uint64_t verdicts[DL_VERDICT_COUNT];
-    uint64_t joins, leaves[DL_LEAVE_KINDS], refusals;
-    double times[DL_TIME_KINDS]; /* Seconds. The names of leaves and times are in status.c. */
+    uint64_t joins, leaves[DL_LEAVE_KINDS], recoveries, refusals;
+    double times[DL_TIME_KINDS]; /* Seconds. The names of leaves and times are in fields.c. */
+    struct dl_spread recent[DL_STAGES];
     double grace_seconds;
-    uint64_t bytes_in, bytes_out, resident_bytes;
+    uint64_t bytes_in, bytes_out, push_bytes, store_bytes, resident_bytes;
     uint64_t parameters; /* Size of the whole model; 0 until a learner has joined. */
     double uptime_seconds;
     int result; /* enum dl_stop_result, or DL_STATUS_RESULT_NONE. */
@@ -140,6 +141,10 @@ struct dl_job_status {
     struct dl_learner_status *learners;   /* Ascending learner id; within one, newest admission first. */
     struct dl_fragment_status *fragments; /* Ascending. */
 };
+
+extern const struct dl_record_field dl_job_record, dl_learner_record, dl_fragment_record; /* Without their arrays. */
+extern const char *const dl_status_phase_names[], *const dl_status_link_names[], *const dl_status_result_names[];
+extern const char *const dl_stage_names[DL_STAGES + 1];
 
 void dl_status_init(struct dl_job_status *status);    /* Nothing heard yet. */
 void dl_status_release(struct dl_job_status *status); /* Frees what it holds and makes it as after init. */
@@ -154,6 +159,8 @@ DL_MUST_CHECK enum dl_rc dl_status_parse_tree(const cJSON *tree, struct dl_job_s
 DL_MUST_CHECK enum dl_rc dl_status_combine(const struct dl_job_status *const *shards, uint32_t count,
                                            struct dl_job_status *out, struct dl_err *err);
 
+void dl_status_sort(struct dl_job_status *status); /* Puts learners and fragments in the order given above. */
+
 /* Newest entry of a learner id, or NULL. Borrowed. */
 const struct dl_learner_status *dl_status_learner(const struct dl_job_status *status, uint32_t learner);
 
@@ -162,6 +169,7 @@ double dl_status_learner_share(const struct dl_job_status *status, uint32_t lear
 
 /* Writes the members of the view into an object that `out` has open, in the names of /status. */
 void dl_status_put(const struct dl_job_status *status, struct dl_json_out *out);
+void dl_status_put_as(const struct dl_job_status *status, enum dl_record_form form, struct dl_json_out *out);
 
 /* "succeeded", "requested", "timeout", "failed" and back; DL_STATUS_RESULT_NONE for anything else. */
 const char *dl_status_result_name(int result);

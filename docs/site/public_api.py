@@ -129,12 +129,24 @@ def _labels(code: str) -> list[str]:
     return list(dict.fromkeys(labels))
 
 
+def _joined(literals: str) -> str:
+    return "".join(ast.literal_eval(part) for part in re.findall(C_STRING, literals))
+
+
+def _status_metrics(root: Path) -> list[Metric]:
+    table = (root / "common/status/fields.c").read_text(encoding="utf-8")
+    rows = re.findall(rf'(LEARNER_)?METRIC(?:\("(\w+)",|_BY\("(\w+)", "(\w+)",)\s*((?:{C_STRING}\s*)+)', table)
+    return [Metric(name or labelled, "counter" if (name or labelled).endswith("_total") else "gauge",
+                   ["learner", "pool", "site"] if learner else [label] * bool(label), _joined(text))
+            for learner, name, labelled, label, text, *_ in rows]
+
+
 def metrics(component: Path) -> list[Metric]:
     """Return the metrics that the C sources below a folder define, including those that appear only at times."""
     kinds = "counter|gauge|histogram"
     definition = re.compile(rf'(?:(?P<helper>{kinds})\(\s*\w+,|dl_metrics_family\(\s*\w+,|(?P<row>\{{))\s*'
                             rf'"(?P<name>[a-z]+_[a-z0-9_]+)",\s*(?:"(?P<type>{kinds})",\s*)?(?P<help>(?:{C_STRING}\s*)+)')
-    found = []
+    found = _status_metrics(component.parent) if component.name == "syncer" else []
     for path in component.rglob("*.c"):
         source = path.read_text(encoding="utf-8")
         for match in definition.finditer(source if "dl_metrics_family" in source else ""):
@@ -142,6 +154,5 @@ def metrics(component: Path) -> list[Metric]:
             families = source[match.end():].split("dl_metrics_family")
             samples = "" if match["helper"] else families[1 if match["row"] else 0].split("\n}\n")[0]
             kind = match["helper"] or match["type"] or re.findall(kinds, samples)[0]
-            text = "".join(ast.literal_eval(part) for part in re.findall(C_STRING, match["help"]))
-            found.append(Metric(match["name"], kind, _labels(samples), text))
+            found.append(Metric(match["name"], kind, _labels(samples), _joined(match["help"])))
     return sorted(found, key=lambda metric: metric.name)

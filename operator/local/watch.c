@@ -330,7 +330,7 @@ static void fill_phase(struct op_supervisor *s)
     if (s->plan.phase == OP_JOB_RUNNING && has_syncers) {
         snprintf(view->phase, sizeof view->phase, "%s", dl_status_phase_name(view->status.phase));
         const struct dl_job_status *status = &view->status;
-        snprintf(view->message, sizeof view->message, "%s",
+        snprintf(view->message, sizeof view->message, "%.*s", DL_WIRE_TEXT_MAX - 1,
                  status->warning[0] != 0 ? status->warning : status->message);
     } else {
         snprintf(view->phase, sizeof view->phase, "%s",

@@ -356,9 +356,9 @@ static void put_message(const struct op_facts *facts, struct dl_json_out *out)
     } else if (phase == OP_JOB_SUSPENDING) {
         snprintf(text, sizeof text, "%u pods are still there", facts->active);
     } else if (phase == OP_JOB_RUNNING && loses_work(facts)) {
-        snprintf(text, sizeof text, "%s", facts->view->warning);
+        snprintf(text, sizeof text, "%.320s", facts->view->warning);
     } else {
-        snprintf(text, sizeof text, "%s", plan_message(facts));
+        snprintf(text, sizeof text, "%.320s", plan_message(facts));
     }
     dl_json_put_text(out, "message", text);
 }

@@ -68,64 +68,32 @@ void op_view_interrupt(struct op_view *view)
     }
 }
 
-/* --- writing --- */
+/* clang-format off */
+#define DL_RECORD struct op_view
+static const struct dl_record_field run_record = DL_TABLE(
+    DL_VALUE("job", job), DL_VALUE("dir", dir), DL_VALUE("phase", phase), DL_VALUE("message", message),
+    DL_VALUE("over", is_over), DL_VALUE("seconds", seconds), DL_VALUE("progress", progress, .preset = NAN),
+    DL_VALUE("tokensPerSecond", tokens_per_second));
+#undef DL_RECORD
 
-static void put_run_learners(const struct op_view *view, struct dl_json_out *out)
-{
-    dl_json_array_begin(out, "learners");
-    for (uint32_t i = 0; i < view->learner_count; i++) {
-        const struct op_view_learner *learner = &view->learners[i];
-        dl_json_object_begin(out, NULL);
-        dl_json_put_u64(out, "learner", learner->learner);
-        dl_json_put_u64(out, "incarnation", learner->incarnation);
-        dl_json_put_u64(out, "restarts", learner->restarts);
-        dl_json_put_i64(out, "pid", learner->pid);
-        dl_json_put_text(out, "state", learner->state);
-        dl_json_put_u64(out, "step", learner->step);
-        dl_json_put_u64(out, "tokens", learner->tokens);
-        dl_json_put_u64(out, "behind", learner->behind);
-        dl_json_put_u64(out, "merged", learner->merged);
-        dl_json_put_double(out, "tokensPerSecond", learner->tokens_per_second);
-        dl_json_put_double(out, "loss", learner->loss);
-        dl_json_object_end(out);
-    }
-    dl_json_array_end(out);
-}
+#define DL_RECORD struct op_view_learner
+static const struct dl_record_field learner_record = DL_TABLE(
+    DL_VALUE("learner", learner), DL_VALUE("incarnation", incarnation), DL_VALUE("restarts", restarts),
+    DL_VALUE("pid", pid), DL_VALUE("state", state), DL_VALUE("step", step), DL_VALUE("tokens", tokens),
+    DL_VALUE("behind", behind), DL_VALUE("merged", merged), DL_VALUE("tokensPerSecond", tokens_per_second),
+    DL_VALUE("loss", loss, .preset = NAN));
+#undef DL_RECORD
 
-static void put_run(const struct op_view *view, struct dl_json_out *out)
-{
-    dl_json_object_begin(out, "run");
-    dl_json_put_text(out, "job", view->job);
-    dl_json_put_text(out, "dir", view->dir);
-    dl_json_put_text(out, "phase", view->phase);
-    dl_json_put_text(out, "message", view->message);
-    dl_json_put_bool(out, "over", view->is_over);
-    dl_json_put_double(out, "seconds", view->seconds);
-    dl_json_put_double(out, "progress", view->progress);
-    dl_json_put_double(out, "tokensPerSecond", view->tokens_per_second);
-    put_run_learners(view, out);
-    dl_json_array_begin(out, "validations");
-    for (uint32_t i = 0; i < view->point_count; i++) {
-        dl_json_object_begin(out, NULL);
-        dl_json_put_double(out, "seconds", view->points[i].seconds);
-        dl_json_put_u64(out, "tokens", view->points[i].tokens);
-        dl_json_put_u64(out, "round", view->points[i].round);
-        dl_json_put_double(out, "loss", view->points[i].loss);
-        dl_json_object_end(out);
-    }
-    dl_json_array_end(out);
-    dl_json_array_begin(out, "events");
-    for (uint32_t i = 0; i < view->event_count; i++) {
-        dl_json_object_begin(out, NULL);
-        dl_json_put_double(out, "seconds", view->events[i].seconds);
-        dl_json_put_text(out, "event", view->events[i].kind);
-        dl_json_put_text(out, "who", view->events[i].who);
-        dl_json_put_text(out, "text", view->events[i].text);
-        dl_json_object_end(out);
-    }
-    dl_json_array_end(out);
-    dl_json_object_end(out);
-}
+#define DL_RECORD struct op_view_point
+static const struct dl_record_field point_record = DL_TABLE(
+    DL_VALUE("seconds", seconds), DL_VALUE("tokens", tokens), DL_VALUE("round", round),
+    DL_VALUE("loss", loss, .preset = NAN));
+#undef DL_RECORD
+
+#define DL_RECORD struct op_event
+static const struct dl_record_field event_record = DL_TABLE(
+    DL_VALUE("seconds", seconds), DL_VALUE("event", kind), DL_VALUE("who", who), DL_VALUE("text", text));
+/* clang-format on */
 
 char *op_view_to_json(const struct op_view *view)
 {
@@ -133,64 +101,22 @@ char *op_view_to_json(const struct op_view *view)
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
     dl_status_put(&view->status, &out);
-    put_run(view, &out);
+    dl_json_object_begin(&out, "run");
+    dl_record_put(&run_record, view, DL_FORM_JOB, &out);
+    dl_record_put_array(&learner_record, "learners", view->learners, view->learner_count, DL_FORM_JOB, &out);
+    dl_record_put_array(&point_record, "validations", view->points, view->point_count, DL_FORM_JOB, &out);
+    dl_record_put_array(&event_record, "events", view->events, view->event_count, DL_FORM_JOB, &out);
+    dl_json_object_end(&out);
     dl_json_object_end(&out);
     return dl_json_finish(&out);
 }
 
-/* --- reading --- */
-
-static const cJSON *first_of(const cJSON *object, const char *key)
-{
-    const cJSON *array = cJSON_GetObjectItemCaseSensitive(object, key);
-    return cJSON_IsArray(array) ? array->child : NULL;
-}
-
 static void read_run(struct op_view *view, const cJSON *run)
 {
-    snprintf(view->job, sizeof view->job, "%s", dl_json_text(run, "job", ""));
-    snprintf(view->dir, sizeof view->dir, "%s", dl_json_text(run, "dir", ""));
-    snprintf(view->phase, sizeof view->phase, "%s", dl_json_text(run, "phase", ""));
-    snprintf(view->message, sizeof view->message, "%s", dl_json_text(run, "message", ""));
-    view->is_over = dl_json_bool(run, "over", false);
-    view->seconds = dl_json_double(run, "seconds", 0);
-    view->progress = dl_json_double(run, "progress", NAN);
-    view->tokens_per_second = dl_json_double(run, "tokensPerSecond", 0);
-    view->learner_count = view->point_count = view->event_count = 0;
-    for (const cJSON *it = first_of(run, "learners"); it != NULL && view->learner_count < OP_VIEW_LEARNERS_MAX;
-         it = it->next) {
-        struct op_view_learner *learner = &view->learners[view->learner_count++];
-        *learner = (struct op_view_learner){
-            .learner = dl_json_u32(it, "learner", 0),
-            .incarnation = dl_json_u64(it, "incarnation", 0),
-            .restarts = dl_json_u32(it, "restarts", 0),
-            .pid = (int32_t)dl_json_u32(it, "pid", 0),
-            .step = dl_json_u64(it, "step", 0),
-            .tokens = dl_json_u64(it, "tokens", 0),
-            .behind = dl_json_u64(it, "behind", 0),
-            .merged = dl_json_u64(it, "merged", 0),
-            .tokens_per_second = dl_json_double(it, "tokensPerSecond", 0),
-            .loss = dl_json_double(it, "loss", NAN),
-        };
-        snprintf(learner->state, sizeof learner->state, "%s", dl_json_text(it, "state", ""));
-    }
-    for (const cJSON *it = first_of(run, "validations"); it != NULL && view->point_count < OP_VIEW_POINTS_MAX;
-         it = it->next) {
-        view->points[view->point_count++] = (struct op_view_point){
-            .seconds = dl_json_double(it, "seconds", 0),
-            .tokens = dl_json_u64(it, "tokens", 0),
-            .round = dl_json_u64(it, "round", 0),
-            .loss = dl_json_double(it, "loss", NAN),
-        };
-    }
-    for (const cJSON *it = first_of(run, "events"); it != NULL && view->event_count < OP_VIEW_EVENTS_MAX;
-         it = it->next) {
-        struct op_event *event = &view->events[view->event_count++];
-        *event = (struct op_event){.seconds = dl_json_double(it, "seconds", 0)};
-        snprintf(event->kind, sizeof event->kind, "%s", dl_json_text(it, "event", ""));
-        snprintf(event->who, sizeof event->who, "%s", dl_json_text(it, "who", ""));
-        snprintf(event->text, sizeof event->text, "%s", dl_json_text(it, "text", ""));
-    }
+    dl_record_parse(&run_record, run, view);
+    view->learner_count = dl_record_parse_array(&learner_record, run, "learners", view->learners, OP_VIEW_LEARNERS_MAX);
+    view->point_count = dl_record_parse_array(&point_record, run, "validations", view->points, OP_VIEW_POINTS_MAX);
+    view->event_count = dl_record_parse_array(&event_record, run, "events", view->events, OP_VIEW_EVENTS_MAX);
 }
 
 void op_view_add_learner(struct op_view *view, const struct dl_learner_status *from)
@@ -243,7 +169,7 @@ enum dl_rc op_view_from_json(struct op_view *view, const char *text, size_t size
         const struct dl_job_status *status = &view->status;
         snprintf(view->job, sizeof view->job, "%s", status->job);
         snprintf(view->phase, sizeof view->phase, "%s", dl_status_phase_name(status->phase));
-        snprintf(view->message, sizeof view->message, "%s",
+        snprintf(view->message, sizeof view->message, "%.*s", DL_WIRE_TEXT_MAX - 1,
                  status->warning[0] != 0 ? status->warning : status->message);
         view->is_over = status->phase == DL_STATUS_ENDED;
         view->seconds = status->uptime_seconds;

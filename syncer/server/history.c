@@ -268,7 +268,9 @@ static char *make_text(struct sy_server *server, double since)
     dl_json_put_time(&out, "endsAt", view.phase == SY_ENDED ? (double)NAN : end_of(server, &view));
     sy_history_write(server->history, since, &out);
     sy_checkpoints_write(server, &out);
-    sy_sites_put(server, "sites", &out);
+    struct dl_sites sites = sy_sites_rows(server);
+    dl_record_put_array(&dl_site_record, "sites", sites.items, sites.count, DL_FORM_SHARD, &out);
+    free(sites.items);
     dl_json_object_end(&out);
     return dl_json_finish(&out);
 }

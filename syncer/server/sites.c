@@ -7,7 +7,6 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/spec/shared.h"
-#include "common/status/sites.h"
 #include "syncer/server/files.h"
 #include "syncer/server/process.h"
 #include "syncer/server/seats.h"
@@ -207,7 +206,7 @@ static bool add_learners(const struct sy_server *server, struct dl_sites *sites)
     return is_whole;
 }
 
-void sy_sites_put(const struct sy_server *server, const char *key, struct dl_json_out *out)
+struct dl_sites sy_sites_rows(const struct sy_server *server)
 {
     const struct dl_grants *grants = &server->sites->grants;
     struct dl_sites sites = {0};
@@ -220,6 +219,5 @@ void sy_sites_put(const struct sy_server *server, const char *key, struct dl_jso
     if (!is_whole || (sites.count == 1 && !sites.items[0].is_remote)) {
         sites.count = 0;
     }
-    dl_sites_put(&sites, key, out);
-    free(sites.items);
+    return sites;
 }

@@ -3,7 +3,7 @@
 #ifndef SY_SERVER_SITES_H
 #define SY_SERVER_SITES_H
 
-#include "common/text/json.h"
+#include "common/status/sites.h"
 #include "syncer/server/seats.h"
 
 #define SY_INVITATIONS_PATH "/invitations" /* GET with ?order=, on both ports. */
@@ -26,7 +26,7 @@ uint32_t sy_sites_connected(const struct sy_server *server); /* Remote learners.
 /* Whether a remote site still has to learn that the job has ended. */
 bool sy_sites_await_end(const struct sy_server *server);
 
-/* Writes the array of sites, which is empty for a job without any. */
-void sy_sites_put(const struct sy_server *server, const char *key, struct dl_json_out *out);
+/* Returns one row per site, and none for a job without sites. The caller frees `items`. */
+struct dl_sites sy_sites_rows(const struct sy_server *server);
 
 #endif

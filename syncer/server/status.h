@@ -2,11 +2,13 @@
 #ifndef SY_SERVER_STATUS_H
 #define SY_SERVER_STATUS_H
 
+#include "common/status/status.h"
 #include "syncer/server/process.h"
 
+/* False: no memory. Otherwise the caller releases `status`. */
+bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status);
 char *sy_status_json(struct sy_server *server); /* The caller frees the text. NULL: no memory. */
 /* Writes the status to status.json in the state folder, since a process that is gone cannot be asked how it ended. */
 void sy_server_leave_status(struct sy_server *server);
-uint64_t sy_resident_bytes(void);
 
 #endif

@@ -7,12 +7,6 @@
 
 #include "common/mem.h"
 
-const char *sy_stage_name(enum sy_stage stage)
-{
-    static const char *const names[SY_STAGE_COUNT] = {"wait", "transfer", "merge", "commit", "held", "broadcast"};
-    return names[stage];
-}
-
 static void add(struct sy_server *server, struct sy_held_fragment *fragment, enum sy_stage stage, int64_t ns)
 {
     struct sy_recent *recent = &server->recent[stage];
@@ -75,7 +69,7 @@ static int compare(const void *a, const void *b)
     return (*left > *right) - (*left < *right);
 }
 
-bool sy_times_recent(const struct sy_server *server, enum sy_stage stage, struct sy_spread *out)
+bool sy_times_recent(const struct sy_server *server, enum sy_stage stage, struct dl_spread *out)
 {
     const struct sy_recent *recent = &server->recent[stage];
     size_t count = DL_MIN(recent->count, SY_RECENT_ROUNDS);
@@ -85,6 +79,6 @@ bool sy_times_recent(const struct sy_server *server, enum sy_stage stage, struct
     }
     memcpy(sorted, recent->seconds, count * sizeof sorted[0]);
     qsort(sorted, count, sizeof sorted[0], compare);
-    *out = (struct sy_spread){.min = sorted[0], .median = sorted[count / 2], .max = sorted[count - 1]};
+    *out = (struct dl_spread){.min = sorted[0], .median = sorted[count / 2], .max = sorted[count - 1]};
     return true;
 }

@@ -21,7 +21,7 @@ PLANTED = (
     ("worker/link/diloco.h", r"DILOCO_MISSED = 3", "DILOCO_MISSED = 9", "DILOCO_MISSED: value"),
     ("worker/python/diloco/evaluator.py", r"def report\(self,", "def report(self, extra,", "now includes extra"),
     ("worker/python/diloco/learner.py", r"\bdata_parallel\b", "replicas", "keywords lost data_parallel"),
-    ("syncer/server/metrics.c", r'"verdict"', '"outcome"', "labels lost verdict"),
+    ("common/status/fields.c", r'"verdict"', '"outcome"', "labels lost verdict"),
     ("crds/decoupleddilocojobs.yaml", r"- int4", "- int3", "enum lost int4"),
     ("crds/decoupleddilocojobs.yaml", r"maximum: 512\b", "maximum: 511", "layers: maximum"),
     ("helm/diloco/values.yaml", r"watchNamespaces:", "namespaces:", "watchNamespaces: default is gone"),
@@ -43,7 +43,7 @@ def test_earlier_interfaces_hold(build):
 def test_planted_breaks_are_found(build):
     with tempfile.TemporaryDirectory() as folder:
         tree = Path(folder)
-        for part in ("worker", "syncer", "crds", "helm"):
+        for part in ("common", "worker", "syncer", "crds", "helm"):
             shutil.copytree(ROOT / part, tree / part)
         for name, pattern, replacement, _ in PLANTED:
             (tree / name).write_text(re.sub(pattern, replacement, (tree / name).read_text()))

@@ -305,9 +305,44 @@ static void test_a_process_that_came_back_is_listed_once(void)
     dl_status_release(&all);
 }
 
+/* Both forms are public, so members that only one of them has must stay that way. */
+static void test_a_shard_and_the_job_write_their_own_members(void)
+{
+    struct dl_job_status status = parsed("{\"phase\":\"Training\",\"epoch\":5,\"loss\":0.123456789,"
+                                         "\"recent\":{\"merge\":{\"max\":0}},\"learners\":[{\"learner\":3}]}");
+    struct dl_json_out out;
+    dl_json_out_init(&out);
+    dl_json_object_begin(&out, NULL);
+    dl_status_put_as(&status, DL_FORM_SHARD, &out);
+    dl_json_object_end(&out);
+    char *shard = dl_json_finish(&out), *job = written(&status);
+    static const struct {
+        const char *text;
+        bool in_shard, in_job;
+    } rows[] = {{"\"epoch\":5", true, false},
+                {"\"loss\":0.123457,", true, false},
+                {"\"recent\":{\"merge\":{\"min\":0,\"median\":0,\"max\":0}}", true, false},
+                {"\"loss\":0.123456789,", false, true},
+                {"\"shardsHeard\":1", false, true},
+                {"\"pool\":null,\"site\":null,\"remote\":false,\"download\":1", false, true},
+                {"\"mergedShare\":null", true, true},
+                {"\"validation\"", false, false},
+                {"\"data\"", false, false},
+                {"\"stateFrom\"", false, false},
+                {"\"result\"", false, false}};
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        CU_ASSERT_EQUAL(strstr(shard, rows[i].text) != NULL, rows[i].in_shard);
+        CU_ASSERT_EQUAL(strstr(job, rows[i].text) != NULL, rows[i].in_job);
+    }
+    free(shard);
+    free(job);
+    dl_status_release(&status);
+}
+
 UNIT_MAIN("status", {"JSON keeps integers exact", test_json_keeps_integers_exact}, {"JSON refuses", test_json_refuses},
           {"JSON writes what it reads", test_json_writes_what_it_reads}, {"parse", test_parse},
           {"combine, in any order", test_combine_rules_in_any_order}, {"combine results", test_combine_results},
           {"a shard that does not answer", test_combine_with_a_shard_that_does_not_answer},
           {"one shard is itself", test_one_shard_is_itself_and_round_trips},
+          {"a shard and the job write their own members", test_a_shard_and_the_job_write_their_own_members},
           {"a process that came back", test_a_process_that_came_back_is_listed_once})
