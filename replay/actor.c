@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/spec/settings.h"
 #include "common/spec/table.h"
 #include "common/tensor/mirror.h"
 #include "worker/link/core/link.h"
@@ -96,14 +97,31 @@ static enum dl_rc join(struct sim_actor *actor, struct dl_err *err)
     return DL_OK;
 }
 
-/* Finds the job with which the process was started; its entry `start` has the job's hash. */
+/* The newest job in the tape whose trainer settings have this digest, or NULL. */
+static const struct dl_spec *spec_with_settings(const struct sim_record *record, uint64_t digest)
+{
+    for (uint32_t i = record->spec_count; i-- > 0;) {
+        if (dl_settings_digest(record->specs[i].spec, DL_SETTINGS_TRAINER) == digest) {
+            return record->specs[i].spec;
+        }
+    }
+    return NULL;
+}
+
+/* Finds the job with which the process was started. Its entry `start` has the hash of its manifest, and the digest of
+ * its settings for when that manifest was not the syncer's, as at a remote site. */
 static const struct dl_spec *find_spec(const struct sim_record *record, const struct sim_incarnation_record *who)
 {
+    static const char key[] = " settings=";
     bool found;
     for (uint32_t i = 0; i < who->count; i++) {
-        if (strcmp(who->entries[i].kind, "start") == 0 && who->entries[i].text != NULL &&
-            strncmp(who->entries[i].text, "spec=", 5) == 0) {
-            return sim_record_spec_by_hash(record, strtoull(who->entries[i].text + 5, NULL, 16), &found);
+        const char *text = who->entries[i].text;
+        if (strcmp(who->entries[i].kind, "start") == 0 && text != NULL && strncmp(text, "spec=", 5) == 0) {
+            const struct dl_spec *spec = sim_record_spec_by_hash(record, strtoull(text + 5, NULL, 16), &found);
+            const char *digest = found ? NULL : strstr(text, key);
+            const struct dl_spec *alike =
+                digest != NULL ? spec_with_settings(record, strtoull(digest + strlen(key), NULL, 16)) : NULL;
+            return alike != NULL ? alike : spec;
         }
     }
     return sim_record_spec_by_hash(record, 0, &found);
@@ -498,6 +516,17 @@ static enum dl_rc schedule(struct sim_actor *actor, const struct sim_entry *entr
     return DL_OK;
 }
 
+static enum dl_rc settings(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)
+{
+    const struct dl_spec *spec = spec_with_settings(actor->record, entry->a);
+    if (spec == NULL || spec->training.inner.type != actor->spec->training.inner.type) {
+        return unable(actor, err, "no job in the tape has these settings");
+    }
+    wk_trainer_set_optimizer(actor->trainer, &spec->training.inner);
+    wk_link_tape(actor->link, "settings", DL_TAPE_NO_FRAGMENT, entry->a, 0, 0, NULL);
+    return DL_OK;
+}
+
 static enum dl_rc state(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)
 {
     uint32_t peer = sim_record_peer(actor->record, entry);
@@ -555,8 +584,9 @@ static enum dl_rc uncounted(struct sim_actor *actor, const struct sim_entry *ent
 static const struct {
     const char *kind;
     enum dl_rc (*perform)(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err);
-} kinds[] = {{"apply", apply},       {"snapshot", snapshot}, {"start", start}, {"before", before},
-             {"schedule", schedule}, {"data", data},         {"state", state}, {"uncounted", uncounted}};
+} kinds[] = {{"apply", apply},   {"snapshot", snapshot},   {"start", start},
+             {"before", before}, {"schedule", schedule},   {"data", data},
+             {"state", state},   {"uncounted", uncounted}, {"settings", settings}};
 
 /* Compares the entry that the link has just recorded with the tape's. */
 static enum dl_rc compare(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)

@@ -92,6 +92,7 @@ static const struct dl_wire_field welcome_fields[] = {
 
 static const struct dl_wire_field welcome_options[] = {
     U32(welcome, features, 0, UINT32_MAX),
+    TEXT(welcome, settings),
 };
 
 static const struct dl_wire_field refuse_fields[] = {
@@ -295,7 +296,8 @@ static const struct dl_wire_format formats[] = {
 };
 
 /* The longest message that is not HELLO must fit: a full list of fragments and a text. */
-static_assert(DL_SPEC_FRAGMENTS_MAX * DL_WIRE_FRAGMENT_BYTES + DL_WIRE_HISTORY_MAX + DL_WIRE_TEXT_MAX + 256 <=
+static_assert(DL_SPEC_FRAGMENTS_MAX * DL_WIRE_FRAGMENT_BYTES + DL_WIRE_HISTORY_MAX + DL_SETTINGS_BYTES +
+                      DL_WIRE_TEXT_MAX + 256 <=
                   DL_WIRE_CONTROL_PAYLOAD_MAX,
               "a control payload holds every fragment");
 static_assert(DL_WIRE_TAPE_MAX * (48 + DL_TAPE_KIND_MAX + DL_TAPE_TEXT_MAX) + DL_WIRE_UID_MAX + 256 <=

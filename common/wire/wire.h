@@ -52,6 +52,7 @@
 #include "common/auth/ticket.h"
 #include "common/err.h"
 #include "common/hash/content.h"
+#include "common/spec/settings.h"
 #include "common/spec/spec.h"
 
 #define DL_WIRE_SUBPROTOCOL "diloco.v1"
@@ -80,7 +81,8 @@
 /* HELLO lists the features that a learner supports, and WELCOME those that the connection uses. */
 #define DL_FEATURE_OPTIONS 1u  /* Optional fields. */
 #define DL_FEATURE_ADAPTIVE 2u /* The adaptive exchange of docs/protocol.md. */
-#define DL_FEATURES (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE)
+#define DL_FEATURE_SETTINGS 4u /* The learner takes the job's settings from WELCOME. */
+#define DL_FEATURES (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -238,7 +240,8 @@ struct dl_wire_welcome {
     uint32_t fragment_count;             /* This shard's fragments with their current versions. */
     struct dl_wire_fragment fragments[DL_SPEC_FRAGMENTS_MAX];
     /* Optional fields. */
-    uint32_t features; /* DL_FEATURE_* */
+    uint32_t features;                /* DL_FEATURE_* */
+    char settings[DL_SETTINGS_BYTES]; /* Shard 0: the job's, as in common/spec/settings.h. */
 };
 
 struct dl_wire_refuse {

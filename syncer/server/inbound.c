@@ -53,6 +53,9 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
     welcome->layout = (uint8_t)server->spec->sync.layout;
     welcome->layout_hash = conn->is_weights_only ? server->layout->weights_hash : server->layout->hash;
     memcpy(welcome->data_before, server->data_before, sizeof welcome->data_before);
+    if (welcome->shard == 0 && (welcome->features & DL_FEATURE_SETTINGS) != 0) {
+        dl_settings_write(server->spec, welcome->settings);
+    }
     dl_ticket_key(server->options->token, hello->uid, hello->nonce, welcome->serve_key);
     conn->state = SY_CONN_JOINED;
     conn->member = member;

@@ -54,7 +54,7 @@ def start_liar(ensemble, liar, learner, pace, count):
         return (lambda: None), (lambda: None)
     if liar == "rate":
         honest, ensemble.job_file = ensemble.job_file, spoiled(ensemble)
-        ensemble.start_learner(learner, extra=pace)
+        ensemble.start_learner(learner, extra=(*pace, "--settings", "manifest"))
         ensemble.job_file = honest
         return (lambda: None), (lambda: None)
     if liar == "negated":

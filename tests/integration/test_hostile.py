@@ -257,7 +257,7 @@ def test_a_diverged_learner_changes_nothing(build):
                 e.job_file = e.folder / "diverged.json"
                 e.job["spec"]["training"]["innerOptimizer"]["learningRate"] = 10
                 e.job_file.write_text(json.dumps(e.job))
-            e.start_learner(n, extra=("--step-seconds", 0.01))
+            e.start_learner(n, extra=("--step-seconds", 0.01, "--settings", "manifest"))
         e.job_file = honest
         e.start_evaluator()
         e.wait(lambda: "pushes of learner 2 are refused" in e.status().get("warning", ""), 60, "a warning")

@@ -47,7 +47,7 @@ def test_a_learner_that_loses_its_work_is_named_everywhere(build: str) -> None:
         (run.folder / "broken.json").write_text(json.dumps(job))
         address = (run.dir / "ports" / "shard-0").read_text().split()[0]
         command = [f"{run.diloco}-worker", "learn", "--job", "broken.json", "--endpoints", f"ws://{address}",
-                   "--token-file", str(run.dir / "token"), "--step-seconds", "0.02"]
+                   "--token-file", str(run.dir / "token"), "--step-seconds", "0.02", "--settings", "manifest"]
 
         def metrics() -> str:
             with urllib.request.urlopen(f"http://{address}/metrics", timeout=30) as answer:

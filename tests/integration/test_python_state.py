@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
 """Optimizers and learning-rate schedules continue after a stop or a kill, and unsupported setups are refused."""
+import ctypes
+import fcntl
 import functools
 import json
 import math
@@ -223,6 +225,29 @@ def test_a_rollback_ignores_the_position_of_a_learner_that_left_early(_build):
         check(files.load_position(100) == {"tokens": 100, "final": False}, "optimizer state of the abandoned steps")
 
 
+def test_the_optimizer_file_of_an_earlier_stop_is_not_loaded(_build):
+    def train(learner, tokens, stops=False):
+        files = _state_files.StateFiles(folder, learner, [("optional/rest", 8)])
+        files.save_position(dict, tokens)
+        if stops and files.save_optimizers(lambda chunk: ctypes.memmove(chunk.bytes, b"%8d" % tokens, 8)):
+            files.save_position(dict, tokens, is_final=True)
+        os.utime(folder / f"learner-{learner}.json", (tokens, tokens))
+        return files
+
+    with tempfile.TemporaryDirectory() as name:
+        folder = pathlib.Path(name)
+        absent = train(1, 1000, stops=True)
+        check(absent.load_position(1000)["final"], "the state of the last stop")
+        train(0, 1010)
+        check(not absent.load_position(1010)["final"], "learner 0 has trained since, and was killed")
+        with open(next(folder.glob("*.lock")), "wb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            waiting = train(0, 1020, stops=True)
+        check(not waiting.load_position(1020)["final"], "the learner that was writing the file was killed")
+        train(1, 1019, stops=True)
+        check(waiting.load_position(1020)["final"], "the learner that was writing the file has finished")
+
+
 def test_unsupported_setups_are_named(build):
     def attempts():
         torch.distributed.init_process_group("gloo")
@@ -239,18 +264,59 @@ def test_unsupported_setups_are_named(build):
         check(job.status()["learners"] == [], "nobody has joined")
 
 
-def test_the_join_timeout_is_the_manifests(build):
-    def evaluate():
-        os.environ.update(DILOCO_JOB_FILE="job.json", DILOCO_LEARNER="")
+def test_the_join_timeout_is_the_jobs(build):
+    """The syncer tells it, and the manifest stands in while no syncer answers."""
+    def evaluate(**environment):
+        os.environ.update(DILOCO_LEARNER="", **environment)
         return refusal(lambda: diloco.Evaluator(linear()))
 
     with Job(build, joinTimeoutSeconds=1) as job:
         message = job.train(evaluate)
-        check("within 1 s" in message, message)
+        check("within 1 s, 1 of 1 shards" in message, message)
+        job.signal("syncer-0", signal.SIGSTOP)
+        message = job.train(functools.partial(evaluate, DILOCO_JOB_FILE="job.json"), "unanswered")
+        check("within 1 s, 0 of 1 shards" in message, message)
+
+
+def test_settings_come_from_the_syncer(build):
+    """No learner has a manifest. The job's trust changes while the first one trains."""
+    def until_open():
+        model = shard(linear())
+        optimizer = torch.optim.AdamW(model.parameters(), lr=0.5)
+        with diloco.Learner(model, optimizer=optimizer) as learner:
+            seen = [learner.settings["sync.trust"], learner.settings["training.innerOptimizer.learningRate"]]
+            while learner.step(tokens=4):
+                take_step(model, optimizer)
+                time.sleep(0.01)
+            return [*seen, learner.settings["sync.trust"]]
+
+    def joiner():
+        model = linear()
+        with diloco.Learner(model, optimizer=torch.optim.AdamW(model.parameters(), lr=0.001)) as learner:
+            return learner.info.recovered_from, learner.steps
+
+    with Job(build, learners=2) as job:
+        job.fork_learner("first", 0, until_open, 2)
+        job.until(lambda: job.learner(0)["pushesMerged"] > 1, "merges")
+        job.fork_learner("known", 1, joiner)
+        peer, steps = job.result("known.0")
+        check(peer == 0 and steps > 0, f"a trusted peer's position is taken over: {peer}, {steps}")
+        job.signal("syncer-0", signal.SIGTERM)
+        job.wait_exit("syncer-0", 60, code=None)
+        job.job["spec"]["sync"]["trust"] = "open"
+        job.job_file.write_text(json.dumps(job.job))
+        job.start_syncers()
+        job.until(lambda: job.learner(0)["state"] == "connected", "the learner after the edit")
+        job.fork_learner("open", 1, joiner)
+        check(list(job.result("open.0")) == [0, 0], f"an untrusted peer's position is ignored: {job.result('open.0')}")
+        job.stop_job()
+        for rank in range(2):
+            check(job.result(f"first.{rank}") == ["known", 0.001, "open"], f"rank {rank}: {job.result(f'first.{rank}')}")
 
 
 if __name__ == "__main__":
     main([test_optimizers_survive_a_stop, test_saved_state_fits_another_sharding,
           test_the_schedule_continues_after_a_kill, test_containers_and_limits, test_unsupported_setups_are_named,
-          test_the_join_timeout_is_the_manifests, test_a_script_that_ends_early_keeps_its_state,
+          test_the_join_timeout_is_the_jobs, test_a_script_that_ends_early_keeps_its_state,
+          test_settings_come_from_the_syncer, test_the_optimizer_file_of_an_earlier_stop_is_not_loaded,
           test_a_rollback_ignores_the_position_of_a_learner_that_left_early])

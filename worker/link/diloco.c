@@ -153,13 +153,25 @@ static enum dl_rc finish_copies(struct diloco *d, struct dl_err *err)
     return fault == NULL ? DL_OK : fault->rc;
 }
 
-/* The join timeout counts from the last progress of the first state. Lock held. */
-static int64_t extend_join(const struct diloco *d, int64_t until_ns)
+/* The join timeout counts from the last progress of the first state, or from when the job's own replaced the assumed
+ * one. Lock held. */
+static int64_t extend_join(struct diloco *d, int64_t now_ns, int64_t until_ns)
 {
+    if (d->phase != WK_PHASE_OPEN) {
+        return until_ns;
+    }
+    size_t length;
+    const char *text =
+        d->has_own_join_timeout ? NULL : wk_link_setting(d->hub.link, "sync.joinTimeoutSeconds", &length);
+    /* The whole seconds, since strtod would depend on the caller's locale. */
+    double told = text != NULL ? DL_MIN((double)strtoul(text, NULL, 10), WK_TIMEOUT_MAX_S) : 0;
+    if (told > 0 && told != d->join_timeout_seconds) {
+        d->join_timeout_seconds = told;
+        until_ns = now_ns + (int64_t)told * DL_NS_PER_SECOND;
+    }
     struct wk_link_view view;
     wk_link_view(d->hub.link, &view);
-    int64_t timeout_ns = (int64_t)(d->join_timeout_seconds * (double)DL_NS_PER_SECOND);
-    return d->phase == WK_PHASE_OPEN ? DL_MAX(until_ns, view.progress_ns + timeout_ns) : until_ns;
+    return DL_MAX(until_ns, view.progress_ns + (int64_t)(d->join_timeout_seconds * (double)DL_NS_PER_SECOND));
 }
 
 /* Does what the link says until it says GO or DONE, or until the time is up (DL_ETIMEOUT). Lock held. */
@@ -193,7 +205,7 @@ static enum dl_rc boundary(struct diloco *d, int64_t until_ns, bool *done, struc
         }
         case WK_STEP_YIELD: wait_until(hub, now_ns + YIELD_NS); break;
         case WK_STEP_WAIT:
-            until_ns = extend_join(d, until_ns);
+            until_ns = extend_join(d, now_ns, until_ns);
             if (now_ns >= until_ns) {
                 return DL_ETIMEOUT;
             }
@@ -285,6 +297,7 @@ static void fill_info(struct diloco *d, struct diloco_info *into)
         .learners = view.learners,
         .step_tokens = view.step_tokens,
         .refused = view.refused,
+        .settings_changes = view.settings_changes,
         .connected_shards = view.connected,
         .shards = view.shards,
         .updates_applied = (uint32_t)(view.updates_applied - d->updates_before),
@@ -442,6 +455,21 @@ int diloco_data_before(struct diloco *d, char *out, uint32_t size, struct diloco
     pthread_mutex_unlock(&d->hub.lock);
     return length < (int)size ? DILOCO_CONTINUE
                               : wk_set_error(error, DILOCO_EINVAL, "data before: %d bytes are needed", length + 1);
+}
+
+int diloco_setting(struct diloco *d, const char *path, char *out, uint32_t size, struct diloco_error *error)
+{
+    static_assert(DILOCO_SETTINGS_MAX == DL_SETTINGS_BYTES, "the public limit is that of the wire");
+    if (d == NULL || out == NULL || size == 0 || d->net == NULL) {
+        return wk_set_error(error, DILOCO_EINVAL, "setting: room for the text is needed, after diloco_join");
+    }
+    size_t length = 0;
+    pthread_mutex_lock(&d->hub.lock);
+    const char *value = wk_link_setting(d->hub.link, path, &length);
+    snprintf(out, size, "%.*s", (int)length, value != NULL ? value : "");
+    pthread_mutex_unlock(&d->hub.lock);
+    return length < size ? DILOCO_CONTINUE
+                         : wk_set_error(error, DILOCO_EINVAL, "setting: %zu bytes are needed", length + 1);
 }
 
 int diloco_note(struct diloco *d, const char *kind, uint64_t a, uint64_t b, uint64_t c, const char *text,

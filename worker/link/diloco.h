@@ -86,8 +86,8 @@ struct diloco_options {
     const char *uid; /* Name of this process, no other's: a pod's UID, say. NULL: one is made of host and process id. */
     enum diloco_role role;
     double
-        /* 0: 1800. Where no syncer answers at all diloco_join ends after 120 s, unless `incarnation` says
-         * that somebody starts and ends this process. */
+        /* 0: the job's sync.joinTimeoutSeconds. Where no syncer answers at all diloco_join ends after 120 s, unless
+         * `incarnation` says that somebody starts and ends this process. */
         join_timeout_seconds;
     const char *trainer; /* What computes, e.g. "mine 1.2 torch 2.1 cuda": in the tape, for replay. NULL: not said. */
     void (*log)(void *context, int level, const char *line); /* level 0 debug .. 3 error; from the library's threads. */
@@ -103,6 +103,8 @@ struct diloco_options {
     uint64_t incarnation;
     uint32_t info_size; /* sizeof(struct diloco_info): lets that struct grow, too. 0: as it was in version 0.1.0. */
     uint32_t reserved;  /* 0 */
+    /* Stands in for the job's sync.joinTimeoutSeconds until a syncer has told it. 0: 1800. */
+    double assumed_join_timeout_seconds;
 };
 
 struct diloco_info {        /* After a step or a join. */
@@ -126,6 +128,7 @@ struct diloco_info {        /* After a step or a join. */
     /* Pushes in a row that the syncer refused for what was in them: longer than any of the others', against them, or
      * not finite. After some 16, what this learner has is of no use: begin anew, by diloco_close and a new handle. */
     uint32_t refused;
+    uint32_t settings_changes; /* Grows when the job's owner has changed its settings: call diloco_setting again. */
 };
 
 DILOCO_API int diloco_open(const struct diloco_options *options, struct diloco **out, struct diloco_error *error);
@@ -267,6 +270,14 @@ DILOCO_API int diloco_describe_data(struct diloco *d, const char *words, struct 
  * with `taken=N` (positions that were handed out) and `left=FIRST+COUNT,..` (which of them count for nothing),
  * ended by a semicolon. */
 DILOCO_API int diloco_data_before(struct diloco *d, char *out, uint32_t size, struct diloco_error *error);
+
+#define DILOCO_SETTINGS_MAX 8192
+
+/* After diloco_join: the current value of a number, boolean or enum under `training` or `sync` in the job's manifest,
+ * such as "0.0001" for "training.innerOptimizer.learningRate". Prefer it to the file DILOCO_JOB_FILE, which may be from
+ * before an edit. A `path` of NULL gives all of them as PATH=VALUE, separated by spaces, in at most DILOCO_SETTINGS_MAX
+ * bytes. `out` is empty if there is no such setting, or the syncer is too old to tell. */
+DILOCO_API int diloco_setting(struct diloco *d, const char *path, char *out, uint32_t size, struct diloco_error *error);
 
 /* Declares optimiser state that a learner which joins later should take over, such as AdamW's moments and its step
  * count: any bytes. Optional, before diloco_join; every learner declares the same parts in the same order. `data` stays

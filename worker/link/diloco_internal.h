@@ -23,7 +23,8 @@ struct diloco {
     uint64_t incarnation;
     uint32_t info_size; /* Size of the caller's struct diloco_info, which may be an older one. */
     double join_timeout_seconds;
-    uint32_t batch; /* Sequences in a step; 0: no data is leased. */
+    bool has_own_join_timeout; /* Otherwise the job's replaces it. */
+    uint32_t batch;            /* Sequences in a step; 0: no data is leased. */
     struct wk_hub hub;
     struct wk_net *net;
     struct wk_recovery recovery;

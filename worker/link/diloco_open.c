@@ -157,7 +157,8 @@ static int fill(struct diloco *d, const struct diloco_options *options, struct d
     d->incarnation = incarnation_of(options);
     d->info_size = options->info_size == 0 ? INFO_FIRST_BYTES : DL_MIN(options->info_size, sizeof(struct diloco_info));
     d->role = options->role;
-    double timeout = options->join_timeout_seconds;
+    d->has_own_join_timeout = options->join_timeout_seconds > 0;
+    double timeout = d->has_own_join_timeout ? options->join_timeout_seconds : options->assumed_join_timeout_seconds;
     d->join_timeout_seconds = timeout > 0 ? DL_MIN(timeout, WK_TIMEOUT_MAX_S) : JOIN_TIMEOUT_DEFAULT_S;
     d->hub.log = options->log;
     d->hub.log_context = options->log_context;

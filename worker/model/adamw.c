@@ -234,6 +234,12 @@ enum dl_rc wk_adamw_step(struct wk_adamw *adamw, struct wk_adamw_stats *stats, s
     return DL_OK;
 }
 
+void wk_adamw_set_spec(struct wk_adamw *adamw, const struct dl_inner_spec *spec)
+{
+    assert(spec->type == adamw->spec.type);
+    adamw->spec = *spec;
+}
+
 void wk_adamw_set_rate(struct wk_adamw *adamw, double rate)
 {
     adamw->set_rate = rate;

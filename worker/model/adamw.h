@@ -47,6 +47,9 @@ double wk_adamw_rate(const struct dl_inner_spec *spec, uint64_t step);
  * it back to the count of updates. */
 void wk_adamw_set_rate(struct wk_adamw *adamw, double rate);
 
+/* Replaces the hyperparameters, but not the type, and keeps the moments. */
+void wk_adamw_set_spec(struct wk_adamw *adamw, const struct dl_inner_spec *spec);
+
 /* State, for checkpoints and for a joining peer: arrays in the order of `tensors`, borrowed, writable between steps. */
 uint64_t wk_adamw_steps(const struct wk_adamw *adamw); /* Updates done. */
 void wk_adamw_set_steps(struct wk_adamw *adamw, uint64_t steps);

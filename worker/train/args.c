@@ -12,7 +12,7 @@
 #include "common/env.h"
 #include "common/mem.h"
 
-enum kind { TEXT, UNSIGNED, UNSIGNED_64, LEARNER, NUMBER, LEVEL };
+enum kind { TEXT, UNSIGNED, UNSIGNED_64, LEARNER, NUMBER, LEVEL, SETTINGS };
 
 #define CONNECTED (WK_LEARN | WK_EVALUATE)
 #define ALL (CONNECTED | WK_GENERATE | WK_DATA)
@@ -62,6 +62,8 @@ static const struct option_of options[] = {
     {"tls-key", TEXT, CONNECTED, 0, AT(tls_key), 0, 0, "FILE", "PEM file with its key", DL_ENV_KEY_FILE},
     {"step-seconds", NUMBER, WK_LEARN, 0, AT(step_seconds), 0, 86400,
      "S", "minimum duration of an inner step, to pace a learner; default: 0", DL_ENV_STEP_SECONDS},
+    {"settings", SETTINGS, WK_LEARN, 0, AT(own_settings), 0, 0,
+     "FROM", "where batch size and optimizer settings come from: syncer or manifest; default: syncer", NULL},
     {"grace-seconds", NUMBER, CONNECTED, 0, AT(grace_seconds), 0.1, 3600,
      "S", "after SIGTERM or SIGINT the process has ended within S; default: 10", NULL},
     {"weights", TEXT, WK_GENERATE, WK_GENERATE, AT(weights), 0, 0,
@@ -156,6 +158,11 @@ static enum dl_rc take(const struct option_of *o, const char *text, struct wk_ar
         *(const char **)at = text;
         return DL_OK;
     case LEVEL: return dl_log_level_parse(text, at, err);
+    case SETTINGS:
+        *(bool *)at = strcmp(text, "manifest") == 0;
+        return *(bool *)at || strcmp(text, "syncer") == 0
+                   ? DL_OK
+                   : dl_err_set(err, DL_EINVAL, "--%s '%s': give syncer or manifest", o->name, text);
     case UNSIGNED_64: {
         char *end;
         errno = 0;

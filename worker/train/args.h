@@ -19,6 +19,7 @@ enum wk_command {
 struct wk_args { /* Texts are borrowed from argv. */
     enum wk_command command;
     bool help, version;
+    bool own_settings; /* The manifest's trainer settings stay, where the job's differ. */
     const char *job, *endpoints, *token_file, *uid, *tls_ca, *tls_cert, *tls_key;
     const char *serve_listen, *serve_address;
     const char *export_folder;

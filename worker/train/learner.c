@@ -12,6 +12,7 @@
 #include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/spec/settings.h"
 #include "common/wire/wire.h"
 #include "worker/train/session.h"
 #include "worker/train/stop.h"
@@ -34,6 +35,8 @@ struct progress { /* Since the last line of the log. */
 struct learner {
     uint32_t refused_max;
     bool begins_anew;
+    char *settings;            /* The job's, as last heard. They outlive a new beginning. */
+    uint32_t settings_changes; /* As in `info`, when they were read. */
     struct wk_session session;
     struct wk_trainer *trainer;
     struct diloco_info info;
@@ -96,9 +99,39 @@ static void note_start(struct learner *l)
     struct wk_dataset_view data;
     wk_dataset_view(wk_trainer_dataset(l->trainer), &data);
     uint64_t hash = dl_spec_to_json(l->session.spec, &spec, &err) == DL_OK ? dl_hash64(spec, strlen(spec), 0) : 0;
-    snprintf(text, sizeof text, "spec=%016" PRIx64 " sequences=%" PRIu64 " step_tokens=%" PRIu64 " budget=%" PRIu64,
-             hash, data.training_sequences, l->info.step_tokens, l->info.token_budget);
+    snprintf(text, sizeof text,
+             "spec=%016" PRIx64 " sequences=%" PRIu64 " step_tokens=%" PRIu64 " budget=%" PRIu64
+             " settings=%016" PRIx64,
+             hash, data.training_sequences, l->info.step_tokens, l->info.token_budget,
+             dl_settings_digest(l->session.spec, DL_SETTINGS_TRAINER));
     note(l, "start", l->info.learner, l->info.tokens_all, l->info.ensemble_step, text);
+}
+
+/* Replaces the manifest's settings by the job's current ones. Sets `begins_anew` if they need another trainer. */
+static enum dl_rc follow_settings(struct learner *l, struct dl_err *err)
+{
+    struct dl_spec *own = l->session.spec, job = *own;
+    l->settings_changes = l->info.settings_changes;
+    if (l->session.args->own_settings ||
+        diloco_setting(l->session.diloco, NULL, l->settings, DL_SETTINGS_BYTES, NULL) != DILOCO_CONTINUE) {
+        return DL_OK;
+    }
+    enum dl_rc rc = dl_settings_apply(l->settings, DL_SETTINGS_TRAINER, &job, err);
+    uint64_t digest = dl_settings_digest(&job, DL_SETTINGS_TRAINER);
+    if (rc != DL_OK || digest == dl_settings_digest(own, DL_SETTINGS_TRAINER)) {
+        return rc;
+    }
+    l->begins_anew = dl_settings_digest(&job, DL_SETTINGS_SHAPE) != dl_settings_digest(own, DL_SETTINGS_SHAPE);
+    dl_info("%s the job's settings peak_rate=%g batch_sequences=%u", l->begins_anew ? "restarting with" : "taking",
+            job.training.inner.learning_rate, job.training.batch_sequences);
+    if (!l->begins_anew) {
+        own->training.inner = job.training.inner;
+        wk_trainer_set_optimizer(l->trainer, &job.training.inner);
+    }
+    if (!l->begins_anew && l->info.step > 0) { /* Earlier changes are in the entry `start`. */
+        note(l, "settings", digest, 0, 0, NULL);
+    }
+    return DL_OK;
 }
 
 static enum dl_rc prepare(struct learner *l, struct dl_err *err)
@@ -110,7 +143,8 @@ static enum dl_rc prepare(struct learner *l, struct dl_err *err)
         return dl_err_set(err, DL_EINVAL, "--learner %d: ids are below spec.learners.max %u", l->session.args->learner,
                           spec->learners.max);
     }
-    enum dl_rc rc = wk_trainer_plan(spec, threads, &bytes, err);
+    enum dl_rc rc = dl_settings_apply(l->settings, DL_SETTINGS_TRAINER, l->session.spec, err);
+    rc = rc == DL_OK ? wk_trainer_plan(spec, threads, &bytes, err) : rc;
     if (rc == DL_OK) {
         rc = wk_trainer_new(spec, threads, &l->trainer, err);
     }
@@ -232,6 +266,11 @@ static enum dl_exit train(struct learner *l)
                     " rate=%.3g loss=%.4f",
                     l->info.refused, l->info.step, step.learning_rate, step.loss);
             l->begins_anew = true;
+            l->refused_max = DL_MIN(2 * l->refused_max, (uint32_t)REFUSED_MOST);
+        } else if (l->info.settings_changes != l->settings_changes && follow_settings(l, &err) != DL_OK) {
+            return give_up("training", &err);
+        }
+        if (l->begins_anew) {
             return DL_EXIT_OK;
         }
     }
@@ -252,6 +291,12 @@ static enum dl_exit run(struct learner *l)
     if (code != DILOCO_CONTINUE) {
         return ended(code, &error);
     }
+    if (follow_settings(l, &err) != DL_OK) {
+        return give_up("start", &err);
+    }
+    if (l->begins_anew) {
+        return DL_EXIT_OK;
+    }
     if (l->info.recovered_from >= 0 && !wk_trainer_take_state(l->trainer)) {
         dl_warn(
             "the optimiser state of learner %d is thrown away, since no gradients can have made it: beginning with a "
@@ -271,14 +316,16 @@ static enum dl_exit run(struct learner *l)
 enum dl_exit wk_learn(const struct wk_args *args)
 {
     enum dl_exit code = DL_EXIT_OK;
-    bool again = true;
-    for (uint32_t refused_max = REFUSED_MAX; again; refused_max = DL_MIN(2 * refused_max, (uint32_t)REFUSED_MOST)) {
-        struct learner l = {.refused_max = refused_max};
+    char settings[DL_SETTINGS_BYTES] = "";
+    uint32_t refused_max = REFUSED_MAX;
+    for (bool again = true; again;) {
+        struct learner l = {.refused_max = refused_max, .settings = settings};
         struct dl_err err;
         code = wk_session_load(&l.session, args, &err) != DL_OK ? give_up("start", &err) : run(&l);
         wk_session_close(&l.session); /* Before the tensors go that it works on. */
         wk_trainer_free(l.trainer);
         again = l.begins_anew;
+        refused_max = l.refused_max;
     }
     return code;
 }

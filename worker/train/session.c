@@ -87,7 +87,7 @@ int wk_session_join(struct wk_session *session, enum diloco_role role, struct wk
         .incarnation = args->incarnation,
         .info_size = sizeof *info,
         .role = role,
-        .join_timeout_seconds = session->spec->sync.join_timeout_seconds,
+        .assumed_join_timeout_seconds = session->spec->sync.join_timeout_seconds,
         .trainer = trainer,
         .log = log_line,
         .serve_listen = args->serve_listen,

@@ -302,6 +302,12 @@ bool wk_trainer_take_state(struct wk_trainer *trainer)
     return trainer->took_state;
 }
 
+void wk_trainer_set_optimizer(struct wk_trainer *trainer, const struct dl_inner_spec *inner)
+{
+    trainer->schedule.inner = *inner;
+    wk_adamw_set_spec(trainer->adamw, inner);
+}
+
 bool wk_trainer_hear(struct wk_trainer *trainer, const struct wk_progress *progress)
 {
     return wk_schedule_hear(&trainer->schedule, progress);
@@ -327,7 +333,7 @@ static enum dl_rc skip(struct wk_trainer *trainer, struct wk_trainer_step *step,
         return dl_err_set(err, DL_ECORRUPT,
                           "%u steps in a row were not finite: training has diverged; lower "
                           "spec.training.innerOptimizer.learningRate (%g) or set clipNorm (%.200s)",
-                          trainer->bad_in_row, trainer->spec->training.inner.learning_rate, cause.text);
+                          trainer->bad_in_row, trainer->schedule.inner.learning_rate, cause.text);
     }
     step->skipped = true;
     step->loss = NAN;

@@ -81,6 +81,9 @@ void wk_trainer_state(struct wk_trainer *trainer, uint32_t index, struct wk_trai
  * that it was thrown away, and a new one begins. */
 bool wk_trainer_take_state(struct wk_trainer *trainer);
 
+/* Continues with other hyperparameters, of the same type of optimizer. */
+void wk_trainer_set_optimizer(struct wk_trainer *trainer, const struct dl_inner_spec *inner);
+
 /* See wk_schedule_hear. */
 bool wk_trainer_hear(struct wk_trainer *trainer, const struct wk_progress *progress);
 uint64_t wk_trainer_place(const struct wk_trainer *trainer);   /* In the schedule, tokens of all. */

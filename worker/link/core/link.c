@@ -358,6 +358,7 @@ void wk_link_view(const struct wk_link *link, struct wk_link_view *view)
         .learners = link->learners,
         .step_tokens = link->step_tokens,
         .refused = link->refused,
+        .settings_changes = link->settings_changes,
         .updates_applied = link->updates_applied,
         .pushes_sent = link->pushes_sent,
         .progress_ns = link->progress_ns,

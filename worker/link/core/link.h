@@ -289,7 +289,11 @@ struct wk_link_view {
     uint64_t verdicts[DL_VERDICT_COUNT]; /* Counts of the syncers' verdicts on this learner's pushes. */
     bool is_ending;                      /* The job's end, or this learner's, was announced. */
     uint32_t refused;                    /* Pushes in a row that were refused for what was in them. */
+    uint32_t settings_changes;           /* Times that a WELCOME brought other settings than the one before. */
 };
+/* The value of one of the job's settings (common/spec/settings.h), which is `*length` bytes long and not terminated;
+ * all of them for a `path` of NULL. NULL: no syncer has told it. */
+const char *wk_link_setting(const struct wk_link *link, const char *path, size_t *length);
 /* What WELCOME says was trained on before the job's data were changed; empty: nothing. */
 const char *wk_link_data_before(const struct wk_link *link);
 void wk_link_view(const struct wk_link *link, struct wk_link_view *view);

@@ -247,6 +247,8 @@ struct wk_link {
     char data_identity[DL_WIRE_DATA_MAX];
     char pool[DL_SPEC_NAME_MAX], site[DL_SPEC_NAME_MAX];
     char data_before[DL_WIRE_HISTORY_MAX];
+    char settings[DL_SETTINGS_BYTES]; /* From shard 0's last WELCOME. */
+    uint32_t settings_changes;
     struct wk_data data;
 
     struct dl_wire_marker marker; /* The newest heard of, and where this learner was then; id 0: none. */

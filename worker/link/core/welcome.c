@@ -86,6 +86,10 @@ static void take_settings(struct wk_link *link, struct wk_conn *conn, const stru
     if (welcome->data_before[0] != 0) { /* Shard 0's to say. */
         memcpy(link->data_before, welcome->data_before, sizeof link->data_before);
     }
+    if (welcome->settings[0] != 0 && strcmp(link->settings, welcome->settings) != 0) {
+        link->settings_changes += link->settings[0] != 0 ? 1 : 0;
+        memcpy(link->settings, welcome->settings, sizeof link->settings);
+    }
     conn->features = welcome->features;
     conn->report_due = wk_is_adaptive(conn);
     conn->heartbeat_ms = welcome->heartbeat_ms;
@@ -93,6 +97,24 @@ static void take_settings(struct wk_link *link, struct wk_conn *conn, const stru
     conn->awaits_pull = welcome->pull_within_steps != DL_UNBOUNDED && link->role == DL_ROLE_LEARNER;
     conn->pull_by = link->step + welcome->pull_within_steps;
     conn->pull_wait_ms = DL_MIN(welcome->wait_ms, (uint32_t)WK_WAIT_MS_MAX);
+}
+
+const char *wk_link_setting(const struct wk_link *link, const char *path, size_t *length)
+{
+    if (path == NULL) {
+        *length = strlen(link->settings);
+        return *length > 0 ? link->settings : NULL;
+    }
+    size_t key = strlen(path);
+    for (const char *word = link->settings; *word != 0; word += strspn(word, " ")) {
+        size_t size = strcspn(word, " ");
+        if (size > key && strncmp(word, path, key) == 0 && word[key] == '=') {
+            *length = size - key - 1;
+            return word + key + 1;
+        }
+        word += size;
+    }
+    return NULL;
 }
 
 void wk_on_welcome(struct wk_link *link, int64_t now_ns, uint32_t shard, const struct dl_wire_welcome *welcome)

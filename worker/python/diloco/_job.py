@@ -1,4 +1,4 @@
-"""What a process knows about its job from the environment: the manifest's settings, and where to keep files."""
+"""What a process knows about its job: the settings from its manifest or its syncer, and where to keep files."""
 from __future__ import annotations
 
 import contextlib
@@ -12,22 +12,39 @@ from typing import Any, BinaryIO
 from .library import Error
 
 
-def _setting(section: str, name: str, default: Any) -> Any:
-    """Return a field of the manifest; `default` without a JSON manifest in DILOCO_JOB_FILE."""
+def _flatten(section: dict[str, Any], prefix: str) -> Iterator[tuple[str, Any]]:
+    for name, value in section.items():
+        if isinstance(value, dict):
+            yield from _flatten(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
+
+
+def manifest_settings() -> dict[str, Any]:
+    """Return `training` and `sync` of a JSON manifest in DILOCO_JOB_FILE, by path. They may be out of date, so they only
+    stand in until the syncer has told the job's."""
     try:
-        return json.loads(pathlib.Path(os.environ["DILOCO_JOB_FILE"]).read_bytes())["spec"][section][name]
-    except (KeyError, TypeError, ValueError, OSError):
-        return default
+        spec = json.loads(pathlib.Path(os.environ["DILOCO_JOB_FILE"]).read_bytes())["spec"]
+        return {"sync.trust": "known", **dict(_flatten({name: spec.get(name, {}) for name in ("training", "sync")}, ""))}
+    except (KeyError, TypeError, ValueError, AttributeError, OSError):
+        return {}
 
 
-def sync_setting(name: str, default: Any) -> Any:
-    """Return a field of the manifest's `sync` section."""
-    return _setting("sync", name, default)
+def parse_settings(words: bytes) -> dict[str, Any]:
+    """Return the settings that diloco_setting has listed, by path."""
+    settings: dict[str, Any] = {}
+    for path, _, value in (word.partition("=") for word in words.decode(errors="replace").split()):
+        if "." in path:
+            try:
+                settings[path] = json.loads(value)
+            except ValueError:
+                settings[path] = value
+    return settings
 
 
-def require_tokens(callback: str) -> None:
+def require_tokens(callback: str, settings: dict[str, Any]) -> None:
     """Raise if the job counts samples. By default callbacks count a batch's elements, which for images are pixels."""
-    if _setting("training", "unit", "tokens") == "samples":
+    if settings.get("training.unit") == "samples":
         raise Error("the job has training.unit: samples, so say how many a batch has: "
                     f"diloco.{callback}(tokens=lambda batch: len(batch['labels']))")
 

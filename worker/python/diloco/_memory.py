@@ -59,7 +59,7 @@ def host_memory_left() -> int:
 
 
 def _demands(exchange: ShardExchange, ranks: Ranks) -> list[Demand]:
-    share = FRAGMENTS_IN_FLIGHT / _job.sync_setting("fragments", FRAGMENTS_DEFAULT)
+    share = FRAGMENTS_IN_FLIGHT / _job.manifest_settings().get("sync.fragments", FRAGMENTS_DEFAULT)
     shard = 4 * sum(box.count for box in exchange.holdings.boxes[ranks.rank])
     relayed = 4 * sum(entry.tensor.numel() for entry in exchange.tensors) if ranks.is_leader else 0
     host, cgroup, device = socket.gethostname(), pathlib.Path("/proc/self/cgroup"), exchange.device.device

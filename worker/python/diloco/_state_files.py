@@ -1,7 +1,8 @@
 """Training state on disk, for a learner that has no peer to ask. Only the first rank of a learner uses it.
 
 Each learner keeps its position (step count, schedule, scalers) in a small file as it trains. The optimizers' tensors
-are large, so one learner writes them when training ends in an orderly way, unsharded and as float32."""
+are large, so one learner writes them when training ends in an orderly way, unsharded and as float32. A position names
+the optimizer file that existed while its learner was still training, which is therefore out of date."""
 from __future__ import annotations
 
 import contextlib
@@ -38,16 +39,29 @@ class StateFiles:
         self._optimizers = folder / f"optimizers-{hashlib.sha256(repr(parts).encode()).hexdigest()[:16]}.bin"
         self._sizes = [size for _, size in parts]
         self._due, self._cost, self._has_warned = 0.0, 0.0, False
+        self._outdated = self._optimizers_id()
+
+    def _optimizers_id(self) -> str | None:
+        """Identify the optimizer file by the checksum of its last part, which has the step count."""
+        try:
+            with open(self._optimizers, "rb") as file:
+                file.seek(-4, os.SEEK_END)
+                return file.read().hex()
+        except OSError:
+            return None
 
     def save_position(self, capture: Callable[[], dict[str, Any]], tokens: int, is_final: bool = False) -> None:
-        """Save the position if that is due. `is_final`: the saved optimizer state belongs to it."""
+        """Save the position if that is due. `is_final`: this or another learner saves its optimizer state now."""
         began = time.monotonic()
         if began < self._due and not is_final:
             return
+        if not is_final:
+            self._outdated = self._optimizers_id()
         partial = self._position.with_suffix(".partial")
         try:
             partial.parent.mkdir(parents=True, exist_ok=True)
-            partial.write_text(json.dumps({**capture(), "tokens": tokens, "final": is_final}))
+            partial.write_text(json.dumps({**capture(), "tokens": tokens, "final": is_final,
+                                           "outdated": self._outdated}))
             os.replace(partial, self._position)
         except OSError as error:
             if not self._has_warned:
@@ -70,9 +84,14 @@ class StateFiles:
         if not found:
             return None
         saved_ns, is_final, newest = max(found.values(), key=lambda entry: entry[0])
+        outdated = newest.pop("outdated", None)
         if saved_ns < ahead_ns:  # After a rollback, what remains may be the file of a learner that left long before.
             return {**newest, "final": False} if newest["tokens"] * AHEAD_MAX >= tokens else None
-        return {**newest, "final": is_final or (self._position in found and found[self._position][1])}
+        is_final = is_final or (self._position in found and found[self._position][1])
+        if is_final and outdated is not None and outdated == self._optimizers_id():
+            log.warning("the optimizer state in %s is from an earlier stop, so it is not loaded", self._optimizers)
+            is_final = False
+        return {**newest, "final": is_final}
 
     def save_optimizers(self, read: Callable[[StateRange], object]) -> bool:
         """Write each part, which `read` provides in chunks, with its CRC-32. Return whether that worked."""

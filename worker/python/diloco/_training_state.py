@@ -143,11 +143,14 @@ class TrainingState:
                 packed = zlib.compress(b"{}")
             ctypes.memmove(address, packed.ljust(size, b"\0"), size)
 
-    def collect(self, info: Info) -> bytes:
+    def collect(self, info: Info, settings: dict[str, Any]) -> bytes:
         """After joining, add from files what no peer has given. Return the argument for `begin`."""
         self._raise_failure()
         has_tensors = info.recovered_from >= 0
-        is_trusted = not has_tensors or _job.sync_setting("trust", "known") != "open"
+        is_trusted = not has_tensors or settings.get("sync.trust", "open") != "open"
+        if has_tensors and "sync.trust" not in settings:
+            log.warning("the peer's schedule is ignored, since the job's sync.trust is unknown: upgrade the syncers, or "
+                        "let DILOCO_JOB_FILE name the job's manifest as JSON")
         if (folder := _job.training_state_folder()) is not None:
             self._files = StateFiles(folder, info.learner, self.parts)
         if self._files is not None and not self._rest and info.tokens_all > 0:

@@ -13,7 +13,7 @@ import torch
 import transformers
 
 from . import _loaders, _trainer_folders, chance
-from ._job import require_tokens
+from ._job import manifest_settings, require_tokens
 from ._description import exported_config
 from ._fsdp1 import is_flattened
 from ._stream import Stream
@@ -45,7 +45,7 @@ class TrainerCallback(transformers.TrainerCallback):
     def __init__(self, share_data=True, *, tokens=None, stream=None, **others):
         self.learner = None
         if tokens is None:
-            require_tokens("TrainerCallback")
+            require_tokens("TrainerCallback", manifest_settings())
         self._share_data, self._count, self._stream, self._others = share_data, tokens, stream or {}, others
         self._tokens, self._losses = 0, []  # Those of the step that is being computed.
         self._trainer = self._schedule = None
@@ -76,6 +76,8 @@ class TrainerCallback(transformers.TrainerCallback):
             "data": self._data(args, train_dataloader), "data_parallel": _data_parallel(trainer),
             "optimizer": optimizer, "scheduler": False if self._schedule.drives_rate else None,
             "tokenizer": processing_class, **self._others})
+        if self._count is None:
+            require_tokens("TrainerCallback", self.learner.settings)
         if not self._share_data:
             reorder = _reorder_stream if _loaders.is_stream(train_dataloader) else _reorder
             reorder(train_dataloader, self.learner.info)

@@ -18,6 +18,7 @@ LEARNER, EVALUATOR = 0, 1  # enum diloco_role
 WEIGHT, EMBEDDING, BUFFER, DISCRETE = range(4)  # enum diloco_tensor_role
 COPIED, COPYING = 0, 1  # enum diloco_copy
 PUSH, STAGE, APPLY, READ_BASE, RESTORE = range(5)  # enum diloco_task_kind
+SETTINGS_MAX = 8192  # DILOCO_SETTINGS_MAX
 OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX = 1, 2, 4, 8, 16  # enum diloco_task_flag
 
 log = logging.getLogger("diloco")
@@ -57,7 +58,7 @@ class Options(ctypes.Structure):
                 ("role", ctypes.c_int), ("join_timeout_seconds", ctypes.c_double), ("trainer", ctypes.c_char_p),
                 ("log", Log), ("log_context", ctypes.c_void_p), ("serve_listen", ctypes.c_char_p),
                 ("serve_address", ctypes.c_char_p), ("incarnation", ctypes.c_uint64), ("info_size", ctypes.c_uint32),
-                ("reserved", ctypes.c_uint32)]
+                ("reserved", ctypes.c_uint32), ("assumed_join_timeout_seconds", ctypes.c_double)]
 
 
 class Info(ctypes.Structure):
@@ -69,7 +70,7 @@ class Info(ctypes.Structure):
                 ("pushes_total", ctypes.c_uint64), ("last_round", ctypes.c_uint64), ("bytes_sent", ctypes.c_uint64),
                 ("bytes_received", ctypes.c_uint64), ("waited_seconds", ctypes.c_double),
                 ("recovered_from", ctypes.c_int32), ("recovered_step", ctypes.c_uint64),
-                ("step_tokens", ctypes.c_uint64), ("refused", ctypes.c_uint32)]
+                ("step_tokens", ctypes.c_uint64), ("refused", ctypes.c_uint32), ("settings_changes", ctypes.c_uint32)]
 
 
 class ErrorText(ctypes.Structure):
@@ -152,6 +153,7 @@ FUNCTIONS = {
     "diloco_join": [HANDLE, INFO, ERROR],
     "diloco_data": [HANDLE, U64, ctypes.POINTER(Range), ERROR],
     "diloco_data_before": [HANDLE, TEXT, U32, ERROR],
+    "diloco_setting": [HANDLE, TEXT, TEXT, U32, ERROR],
     "diloco_note": [HANDLE, TEXT, U64, U64, U64, TEXT, ERROR],
     "diloco_is_ending": [HANDLE],
     "diloco_trained": [HANDLE, U64, ERROR],
@@ -259,6 +261,12 @@ class Link:
         if result < 0:
             raise ERRORS.get(result, Error)(self.text())
         return result
+
+    def settings(self) -> bytes:
+        """Return the job's settings as PATH=VALUE words; nothing if the syncer is too old to tell them."""
+        words = ctypes.create_string_buffer(SETTINGS_MAX)
+        self._check(self.library.diloco_setting(self.handle, None, words, len(words), ErrorText()))
+        return words.value
 
     def text(self):
         """What the last result was said to mean."""

@@ -10,7 +10,7 @@ try:
 except ImportError:  # Its older name.
     import pytorch_lightning as pl
 
-from ._job import require_tokens
+from ._job import manifest_settings, require_tokens
 from .data import Sampler
 from .learner import Learner
 from .library import Error, in_job
@@ -39,7 +39,7 @@ class LightningCallback(pl.Callback):
     def __init__(self, data=None, tokens=count_tokens, **others):
         self.learner = None
         if tokens is count_tokens:
-            require_tokens("LightningCallback")
+            require_tokens("LightningCallback", manifest_settings())
         self._data, self._count, self._others = data, tokens, others
         self._tokens, self._losses, self._steps = 0, [], 0
 
@@ -57,6 +57,8 @@ class LightningCallback(pl.Callback):
         checkpoints.restore_optimizers_and_schedulers()
         checkpoints.restore_optimizers_and_schedulers = lambda: None
         self.learner = Learner(trainer.strategy.model, data=data, **{"optimizer": trainer.optimizers, **self._others})
+        if self._count is count_tokens:
+            require_tokens("LightningCallback", self.learner.settings)
         # After estimated_stepping_batches the loader has been started already, outside the job's order.
         trainer.fit_loop._combined_loader = None
 

@@ -52,6 +52,8 @@ class Member:
         self.info, self.ended = library.Info(), None  # `ended` says why the job is over, once it is.
         self.in_job = library.in_job()
         self.has_result = not self.in_job  # Whether the model is what training was for, and worth saving.
+        # The job's current numbers, booleans and enums under `training` and `sync`, by paths such as "sync.trust".
+        self.settings = {}
         self._link = self._exchange = self._state = self._description = None
         if not self.in_job:
             return
@@ -80,7 +82,7 @@ class Member:
                 _memory.check(self._exchange, self.ranks)
                 self._join_any_version(functools.partial(self._join, model, role, data, tokenizer), choose)
                 if is_learner:
-                    collected = self._same(lambda: (library.CONTINUE, self._state.collect(self.info)))[1]
+                    collected = self._same(lambda: (library.CONTINUE, self._state.collect(self.info, self.settings)))[1]
                     self._state.begin(collected, self.info)
         except BaseException:
             self.close()
@@ -117,12 +119,17 @@ class Member:
                 self._open(tensors, role, data, described)
         with _interruptible():
             self._call("join")
+        self._read_settings()
+
+    def _read_settings(self) -> None:
+        words = self._same(lambda: (library.CONTINUE, self._link.settings()))[1]
+        self.settings = _job.parse_settings(words) or _job.manifest_settings()
 
     def _open(self, tensors, role, data, described):
         device = self._exchange.device.device.type
         trainer, frozen = f"torch {torch.__version__} {device} x{self.ranks.size}", self._unexchanged.word
         options = library.job_options(role, trainer[:TRAINER_MAX - len(frozen)] + frozen)
-        options.join_timeout_seconds = _job.sync_setting("joinTimeoutSeconds", 0)
+        options.assumed_join_timeout_seconds = _job.manifest_settings().get("sync.joinTimeoutSeconds", 0)
         self._link = library.Link(options)
         self._shards, state, guarded = self._exchange.callbacks(), self._state, self._exchange.guarded
         self._link.call("use_shards", self._shards)
@@ -163,7 +170,10 @@ class Member:
             result = work()
             return result, b"" if result == library.CONTINUE else self._link.text().encode()
 
+        changes = self.info.settings_changes
         result, text = self._same(tell)
+        if self.info.settings_changes != changes:
+            self._read_settings()
         if result != library.CONTINUE:
             if self.ended is None and self.ranks.is_leader:
                 library.log.info("over: %s", text.decode())
