@@ -91,7 +91,11 @@ CFLAGS_ALL += $(addprefix -isystem ,$(wildcard /usr/include/openblas)) $(CFLAGS)
 # Numeric kernels: worth -O3, and still without contraction or reassociation, so that bits agree between machines.
 KERNEL_CFLAGS := $(if $(SAN)$(DEBUG)$(FUZZ),,-O3)
 
-LIBS := -lwebsockets -lcurl -lyaml -lcjson -lopenblas -lsqlite3 -lssl -lcrypto -lz -lzstd -llzma -lm
+# Debian 12 packages llhttp only as sources, which are compiled in. Other systems have a library.
+LLHTTP_SRC := $(if $(wildcard /usr/include/llhttp.h),,$(wildcard /usr/share/llhttp/*.c))
+LLHTTP_CFLAGS := $(if $(LLHTTP_SRC),-isystem /usr/share/include/llhttp)
+LLHTTP_LIBS := $(if $(LLHTTP_SRC),,-lllhttp)
+LIBS := -lwebsockets -lcurl -lyaml -lcjson -lopenblas -lsqlite3 -lssl -lcrypto -lz -lzstd -llzma -lm $(LLHTTP_LIBS)
 
 # A component is all sources below its folder; main_*.c are programs.
 sources = $(shell find $(1) -name '*.c' ! -name 'main_*.c' 2>/dev/null | LC_ALL=C sort)
@@ -157,13 +161,21 @@ $(BUILD)/obj/%.o: %.c $(BUILD)/flags
 	@echo "  CC   $<"
 	$(Q)$(CC) $(CFLAGS_ALL) $(OPTIMIZE) -MMD -MP -c -o $@ $<
 
+LLHTTP_OBJECTS := $(patsubst /usr/share/%.c,$(BUILD)/obj/%.o,$(LLHTTP_SRC))
+$(BUILD)/lib/common.a $(BUILD)/lib/libdiloco.a: $(LLHTTP_OBJECTS)
+$(BUILD)/obj/common/net/http.o: CFLAGS_ALL += $(LLHTTP_CFLAGS)
+$(LLHTTP_OBJECTS): $(BUILD)/obj/%.o: /usr/share/%.c $(BUILD)/flags
+	@mkdir -p $(@D)
+	@echo "  CC   $<"
+	$(Q)$(CC) $(CFLAGS_ALL) $(LLHTTP_CFLAGS) -w -c -o $@ $<
+
 $(BUILD)/obj/common/page/page.o: common/page/index.html # It holds the file.
 
 # Every source with the flags that it is compiled with here.
 compile-commands:
 	@{ echo '['; separator=; for file in $(foreach c,$(COMPONENTS),$(SRC_$(c))) $(PROGRAM_SRC) $(UNIT_SRC) $(FUZZ_SRC) $(BENCH_SRC) $(TOOL_SRC); do \
 	  printf '%s{"directory": "%s", "file": "%s", "command": "%s"}' "$$separator" '$(CURDIR)' "$$file" \
-	    '$(CC) $(CFLAGS_ALL) -c '"$$file"; separator=$$',\n'; done; echo; echo ']'; } > compile_commands.json
+	    '$(CC) $(CFLAGS_ALL) $(LLHTTP_CFLAGS) -c '"$$file"; separator=$$',\n'; done; echo; echo ']'; } > compile_commands.json
 
 define archive_rule
 $(BUILD)/lib/$(1).a: $(call objects,$(SRC_$(1)))
@@ -182,7 +194,7 @@ $(BUILD)/lib/libdiloco.a: $(call objects,$(LIB_SRC))
 $(BUILD)/lib/libdiloco.so: $(call objects,$(call sources,worker/link)) $(BUILD)/lib/common.a worker/link/libdiloco.map
 	@mkdir -p $(@D)
 	$(Q)$(CC) -shared $(LDFLAGS_ALL) -Wl,--version-script=worker/link/libdiloco.map -Wl,-soname,libdiloco.so.0 -o $@ \
-	  $(filter %.o %.a,$^) -lssl -lcrypto -lm
+	  $(filter %.o %.a,$^) -lssl -lcrypto -lm $(LLHTTP_LIBS)
 	$(Q)ln -sf libdiloco.so $@.0 # Under the name that programs load, so that they also start with this folder.
 
 define program_rule

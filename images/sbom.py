@@ -9,6 +9,7 @@ import subprocess
 import urllib.parse
 
 MADE_BY = {"/etc/ssl/certs/ca-certificates.crt": "ca-certificates"}  # Files that a package makes when it is installed.
+COMPILED_IN = ["/usr/share/llhttp/llhttp.c"]  # Sources of a package that are part of our programs.
 
 
 def ask(*command):
@@ -58,6 +59,8 @@ def make(program, version, paths):
     owned, packages = owners(paths), {}
     for path, package in owned.items():
         packages.setdefault(package, []).append(path)
+    for package in owners(COMPILED_IN).values():
+        packages.setdefault(package, [])
     others = [{"type": "file", "bom-ref": path, "name": path, "hashes": digest(path)} for path in sorted(set(paths) - set(owned))]
     components = [*describe(packages), *others]
     name = pathlib.Path(program).name

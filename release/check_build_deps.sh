@@ -9,7 +9,7 @@ lack() { # lack WHAT APT-PACKAGE DNF-PACKAGE
 }
 
 compiles() { # compiles HEADER CONDITION
-    "${compiler[@]}" -isystem /usr/include/openblas -E -x c - &> /dev/null << END
+    "${compiler[@]}" -isystem /usr/include/openblas -isystem /usr/share/include/llhttp -E -x c - &> /dev/null << END
 #include <$1>
 #if !($2)
 #error too old
@@ -26,6 +26,7 @@ stdio.h          libc6-dev            glibc-devel
 cblas.h          libopenblas-dev      openblas-devel
 cjson/cJSON.h    libcjson-dev         cjson-devel
 curl/curl.h      libcurl4-openssl-dev libcurl-devel       7.85 LIBCURL_VERSION_NUM >= 0x075500
+llhttp.h         node-llhttp          llhttp-devel        8.1  LLHTTP_VERSION_MAJOR * 100 + LLHTTP_VERSION_MINOR >= 801
 lws_config.h     libwebsockets-dev    libwebsockets-devel 4.1  LWS_LIBRARY_VERSION_NUMBER >= 4001000
 lzma.h           liblzma-dev          xz-devel
 openssl/ssl.h    libssl-dev           openssl-devel       3.0  OPENSSL_VERSION_MAJOR >= 3

@@ -34,7 +34,8 @@ install: all
 	ln -sf libdiloco.so.0 $(INSTALL_ROOT)/lib/libdiloco.so
 	install -D -m 644 -t $(INSTALL_ROOT)/include worker/link/diloco.h
 	install -D -m 644 release/diloco.pc.in $(INSTALL_ROOT)/lib/pkgconfig/diloco.pc
-	sed -i "s/@VERSION@/$$(cut -s -d '"' -f 2 common/version.h)/" $(INSTALL_ROOT)/lib/pkgconfig/diloco.pc
+	sed -i "s/@VERSION@/$$(cut -s -d '"' -f 2 common/version.h)/; s/@LLHTTP_LIBS@/$(LLHTTP_LIBS)/" \
+	  $(INSTALL_ROOT)/lib/pkgconfig/diloco.pc
 	install -D -m 644 release/completion.bash $(INSTALL_ROOT)/share/bash-completion/completions/diloco
 	ln -sf diloco $(INSTALL_ROOT)/share/bash-completion/completions/kubectl-diloco
 	@[ -n "$(DESTDIR)" ] || ldconfig 2> /dev/null || true # So that programs find libdiloco.so at once.

@@ -23,7 +23,7 @@ collect_licenses() {
         return
     fi
     cp -rL /usr/share/common-licenses "$work/licenses/"
-    ldd build/release/bin/* | awk '$2 == "=>" { print "*/" $1 }' | sort -u | xargs dpkg-query --search |
+    { ldd build/release/bin/* | awk '$2 == "=>" { print "*/" $1 }'; echo '*/llhttp.h'; } | sort -u | xargs dpkg-query --search |
         cut -d : -f 1 | sort -u | while read -r package; do
         cp "/usr/share/doc/$package/copyright" "$work/licenses/$package.txt" || echo "wheel: no license for $package"
     done

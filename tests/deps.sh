@@ -14,6 +14,7 @@ build libcurl4-openssl-dev   HTTP client: status of syncers, Kubernetes API
 build libyaml-dev            job manifests
 build libcjson-dev           JSON: status, manifests, safetensors headers
 build libwebsockets-dev      WebSocket and HTTP server of the syncer
+build node-llhttp            C sources of the HTTP parser llhttp
 build libcap-dev             header that libwebsockets' header asks for
 build libopenblas-dev        matrix products of the built-in trainer
 build libsqlite3-dev         round commits and event tape

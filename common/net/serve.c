@@ -29,9 +29,9 @@ struct connection {
     int fd;
     enum state state;
     int64_t deadline_ns;
-    bool is_head;     /* The request is HEAD: the answer has no body. */
-    const char *path; /* In `head`, once the request is complete. */
-    char head[DL_SERVE_HEAD_MAX + 1];
+    bool is_head;                 /* The request is HEAD: the answer has no body. */
+    char path[DL_SERVE_HEAD_MAX]; /* Followed by the query. */
+    char head[DL_SERVE_HEAD_MAX];
     size_t head_size;
     struct dl_buf out; /* The whole answer. */
     size_t sent;
@@ -142,30 +142,20 @@ static bool wait_for_answer(const struct dl_serve *serve, struct connection *con
     return epoll_ctl(serve->epoll_fd, EPOLL_CTL_MOD, connection->fd, &event) == 0;
 }
 
-/* Answers "GET /path?query HTTP/1.1". */
-static bool answer_head(struct dl_serve *serve, struct connection *connection)
+static bool answer_head(struct dl_serve *serve, struct connection *connection, const struct dl_http_head *head)
 {
-    char *method_end = strchr(connection->head, ' ');
-    char *line_end = strpbrk(connection->head, "\r\n");
-    if (method_end == NULL || line_end == NULL || method_end > line_end || method_end[1] != '/') {
-        return refuse(serve, connection, 400);
-    }
-    *method_end = 0;
-    char *path = method_end + 1;
-    char *path_end = path + strcspn(path, " ?\r\n");
-    const char *query = *path_end == '?' ? path_end + 1 : "";
-    path_end[*path_end == '?' ? 1 + strcspn(path_end + 1, " \r\n") : 0] = 0;
-    *path_end = 0;
-    connection->path = path;
-    connection->is_head = strcmp(connection->head, "HEAD") == 0;
-    if (!connection->is_head && strcmp(connection->head, "GET") != 0) {
+    connection->is_head = strcmp(head->method, "HEAD") == 0;
+    if (!connection->is_head && strcmp(head->method, "GET") != 0) {
         return refuse(serve, connection, 405);
     }
+    char *query = connection->path;
+    snprintf(connection->path, sizeof connection->path, "%.*s", (int)head->target_bytes, head->target);
+    const char *path = strsep(&query, "?");
     struct dl_answer answer = {.status = 200,
                                .content_type = "text/plain; charset=utf-8",
                                .headers = "",
-                               .query = query,
-                               .asked_with = line_end + 1};
+                               .query = query != NULL ? query : "",
+                               .request = head};
     dl_buf_init(&answer.body, DL_SERVE_BODY_MAX);
     bool is_answered = serve->handler(serve->context, path, &answer);
     bool goes_on = !is_answered         ? wait_for_answer(serve, connection)
@@ -174,24 +164,6 @@ static bool answer_head(struct dl_serve *serve, struct connection *connection)
                                                      answer.headers, answer.body.data, answer.body.size);
     dl_buf_release(&answer.body);
     return goes_on;
-}
-
-void dl_serve_header(const struct dl_answer *answer, const char *name, char *out, size_t size)
-{
-    size_t length = strlen(name);
-    out[0] = 0;
-    for (const char *line = answer->asked_with; line != NULL && *line != 0; line = strchr(line, '\n')) {
-        line += strspn(line, "\r\n");
-        if (strncasecmp(line, name, length) == 0 && line[length] == ':') {
-            const char *value = line + length + 1 + strspn(line + length + 1, " \t");
-            size_t value_length = strcspn(value, "\r\n");
-            if (value_length < size) {
-                memcpy(out, value, value_length);
-                out[value_length] = 0;
-            }
-            return;
-        }
-    }
 }
 
 /* Returns false when the connection is over. */
@@ -203,11 +175,13 @@ static bool read_head(struct dl_serve *serve, struct connection *connection)
         return got < 0 && (errno == EAGAIN || errno == EINTR);
     }
     connection->head_size += (size_t)got;
-    connection->head[connection->head_size] = 0;
-    if (strstr(connection->head, "\r\n\r\n") != NULL || strstr(connection->head, "\n\n") != NULL) {
-        return answer_head(serve, connection);
+    struct dl_http_head head;
+    enum dl_rc rc = dl_http_parse(DL_HTTP_REQUEST, connection->head, connection->head_size, &head);
+    if (rc == DL_AGAIN) {
+        return connection->head_size < DL_SERVE_HEAD_MAX || refuse(serve, connection, 431);
     }
-    return connection->head_size < DL_SERVE_HEAD_MAX || refuse(serve, connection, 431);
+    return rc == DL_OK && head.target[0] == '/' ? answer_head(serve, connection, &head)
+                                                : refuse(serve, connection, 400);
 }
 
 static void on_connection(struct dl_serve *serve, struct connection *connection)

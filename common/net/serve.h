@@ -10,6 +10,7 @@
 #define DL_COMMON_SERVE_H
 
 #include "common/buf.h"
+#include "common/net/http.h"
 
 #define DL_SERVE_CONNECTIONS_MAX 128
 #define DL_SERVE_HEAD_MAX 8192 /* Bytes of a request's head. */
@@ -24,12 +25,9 @@ struct dl_answer {
     const char *content_type; /* "text/plain; charset=utf-8" at first; a constant. */
     const char *headers; /* More lines of the head, each with "\r\n"; "" at first. They stay until it is answered. */
     struct dl_buf body;  /* Empty at first; the server's. */
-    /* The request, for the handler to read: what is behind the `?` of its address ("": nothing), and its headers. */
-    const char *query, *asked_with;
+    const char *query;   /* What follows the `?` of the request's target; "": nothing. */
+    const struct dl_http_head *request;
 };
-
-/* Copies the value of a request's header; "" when it is missing or does not fit. */
-void dl_serve_header(const struct dl_answer *answer, const char *name, char *out, size_t size);
 
 /* Answers a request for `path` (without its query), within dl_serve_turn. Returns false when the answer takes time: the
  * owner then calls dl_serve_finish. */

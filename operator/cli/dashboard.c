@@ -160,7 +160,7 @@ static void answer_runs(const struct op_dashboard *dashboard, struct dl_answer *
 static bool is_allowed(const struct op_dashboard *dashboard, const struct dl_answer *answer)
 {
     char given[TOKEN_TEXT + 8], wanted[TOKEN_TEXT + 8];
-    dl_serve_header(answer, "Authorization", given, sizeof given);
+    dl_http_header(answer->request, "Authorization", given, sizeof given);
     snprintf(wanted, sizeof wanted, "Bearer %s", dashboard->token);
     return strlen(given) == strlen(wanted) && CRYPTO_memcmp(given, wanted, strlen(wanted)) == 0;
 }

@@ -91,18 +91,20 @@ static void handle(struct connection *connection)
     struct sy_gateway *gateway = connection->gateway;
     struct sy_side *client = &connection->client, *shard = &connection->shard;
     struct sy_request request;
+    struct dl_http_head response;
     struct dl_err answer;
     unsigned status = sy_request_route(client->bytes, gateway->secret, dl_credential_now(), &request, &answer);
     if (status != 0) {
         respond(client, status, answer.text);
-    } else if (!ask_shard(gateway, &request, shard)) {
+    } else if (!ask_shard(gateway, &request, shard) ||
+               dl_http_parse(DL_HTTP_RESPONSE, shard->bytes, shard->size, &response) != DL_OK) {
         respond(client, 503, "the syncer is not running");
     } else {
-        if (sy_side_is_upgraded(shard)) {
+        if (response.status == DL_HTTP_SWITCHING) {
             stop_counting(connection); /* The shard limits the WebSockets of each token. */
         }
         atomic_fetch_add(&gateway->forwarding, 1);
-        sy_relay(client, shard);
+        sy_relay(client, shard, &response);
         sy_side_finish(client);
         atomic_fetch_sub(&gateway->forwarding, 1);
         return;

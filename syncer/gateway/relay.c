@@ -93,7 +93,7 @@ bool sy_side_read_head(struct sy_side *side)
 {
     do {
         fill(side, SY_REQUEST_HEAD_MAX);
-        if (strstr(side->bytes, "\r\n\r\n") != NULL) {
+        if (dl_http_head_bytes(side->bytes, side->size) > 0) {
             return true;
         }
     } while (!side->has_ended && side->size < SY_REQUEST_HEAD_MAX && await(side, NULL));
@@ -222,14 +222,11 @@ static void relay_websocket(struct sy_side *client, struct sy_side *shard)
 }
 
 /* The connection ends after one response. A proxy in front could otherwise reuse it for another client's request. */
-static void relay_response(struct sy_side *client, struct sy_side *shard)
+static void relay_response(struct sy_side *client, struct sy_side *shard, const struct dl_http_head *head)
 {
     static const char closing[] = "\r\nConnection: close";
-    char length[24] = "0";
-    const char *end = strstr(shard->bytes, "\r\n\r\n");
-    (void)sy_request_header(shard->bytes, "Content-Length", length, sizeof length);
-    uint64_t left = strlen("\r\n\r\n") + strtoull(length, NULL, 10);
-    shard->sent = (size_t)(end - shard->bytes);
+    uint64_t left = strlen("\r\n\r\n") + head->length;
+    shard->sent = head->bytes - strlen("\r\n\r\n");
     client->deadline_ns = shard->deadline_ns = dl_now_ns() + RESPONSE_NS;
     bool is_open = sy_side_write(client, shard->bytes, shard->sent) && sy_side_write(client, closing, strlen(closing));
     while (is_open && left > 0) {
@@ -242,17 +239,11 @@ static void relay_response(struct sy_side *client, struct sy_side *shard)
     }
 }
 
-bool sy_side_is_upgraded(const struct sy_side *shard)
+void sy_relay(struct sy_side *client, struct sy_side *shard, const struct dl_http_head *head)
 {
-    static const char upgraded[] = "HTTP/1.1 101 ";
-    return strncmp(shard->bytes, upgraded, strlen(upgraded)) == 0;
-}
-
-void sy_relay(struct sy_side *client, struct sy_side *shard)
-{
-    if (sy_side_is_upgraded(shard)) {
+    if (head->status == DL_HTTP_SWITCHING) {
         relay_websocket(client, shard);
     } else {
-        relay_response(client, shard);
+        relay_response(client, shard, head);
     }
 }

@@ -8,6 +8,7 @@
 #include <stdint.h>
 
 #include "common/auth/server_key.h"
+#include "common/net/http.h"
 
 #define SY_SIDE_BYTES 65536
 
@@ -29,13 +30,12 @@ bool sy_side_connect(struct sy_side *shard, const char *host, const char *port, 
                      const struct dl_expected_server *expected);
 /* Reads until `bytes`, which is then zero-terminated, holds an HTTP head. */
 bool sy_side_read_head(struct sy_side *side);
-bool sy_side_is_upgraded(const struct sy_side *shard); /* Whether that head accepts a WebSocket. */
 bool sy_side_write(struct sy_side *side, const char *bytes, size_t size);
 /* Waits briefly for the peer to close, because closing with unread input would discard unsent output. */
 void sy_side_finish(struct sy_side *side);
 void sy_side_close(struct sy_side *side);
 
 /* Forwards the response whose head the shard has sent. After an upgrade it copies both ways until one side ends. */
-void sy_relay(struct sy_side *client, struct sy_side *shard);
+void sy_relay(struct sy_side *client, struct sy_side *shard, const struct dl_http_head *head);
 
 #endif

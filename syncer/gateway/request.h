@@ -15,10 +15,7 @@ struct sy_request {
 
 /* Returns 0 if the request is to be forwarded. Otherwise returns the HTTP status to answer, with the body in
  * `answer->text`. `now`: seconds since 1970. */
-unsigned sy_request_route(const char *head, const char *secret, uint64_t now, struct sy_request *out,
+unsigned sy_request_route(const char *text, const char *secret, uint64_t now, struct sy_request *out,
                           struct dl_err *answer);
-
-/* Copies a header's value. False: it is missing, too long or not printable ASCII. */
-bool sy_request_header(const char *head, const char *name, char *out, size_t size);
 
 #endif

@@ -1,12 +1,52 @@
-/* Heads of HTTP messages that a learner reads: a syncer's answer to its upgrade, a joiner's request for its state, and
- * a peer's answer to such a request. The first byte says which. */
+/* The HTTP head parser and its users. Every input goes to the parser itself, to the gateway and to the proxy client.
+ * Its first byte also makes it a syncer's answer to an upgrade, a joiner's request for state, or a peer's answer. */
 #include "common/auth/ticket.h"
+#include "syncer/gateway/request.h"
 #include "tests/fuzz/fuzz.h"
+#include "worker/link/net/proxy.h"
 #include "worker/link/net/upgrade.h"
 #include "worker/link/peers/serve_http.h"
 
 #define KEY "a key"
+#define SECRET "fuzz-secret"
 #define NOW 1000
+
+static void read_head(enum dl_http_kind kind, const char *text, size_t size)
+{
+    struct dl_http_head head;
+    char value[32];
+    if (dl_http_parse(kind, text, size, &head) == DL_OK) {
+        FUZZ_CHECK(head.bytes <= size && dl_http_head_bytes(text, head.bytes - 1) == 0);
+        FUZZ_CHECK(head.target_bytes == 0 || (head.target > text && head.target + head.target_bytes < text + size));
+        FUZZ_CHECK(dl_http_header(&head, "Upgrade", value, sizeof value) || value[0] == 0);
+        FUZZ_CHECK(strpbrk(value, "\r\n") == NULL);
+    }
+}
+
+/* Puts a header after the first line. Returns the new size, or 0 if it does not fit. */
+static size_t authorize(const char *text, size_t size, const char *token, char *out, size_t room)
+{
+    const char *end = memmem(text, size, "\r\n", 2);
+    size_t line = end == NULL ? 0 : (size_t)(end - text);
+    int used = snprintf(out, room, "%.*s\r\nAuthorization: Bearer %s%.*s", (int)line, text, token, (int)(size - line),
+                        text + line);
+    return used > 0 && (size_t)used < room ? (size_t)used : 0;
+}
+
+/* Whatever a client with a token sends, the shard gets exactly one well-formed GET without a body. */
+static void read_at_gateway(const char *text, size_t size)
+{
+    char authorized[SY_REQUEST_HEAD_MAX];
+    struct sy_request request;
+    struct dl_http_head head;
+    struct dl_err err;
+    if (authorize(text, size, SECRET, authorized, sizeof authorized) > 0 &&
+        sy_request_route(authorized, SECRET, NOW, &request, &err) == 0) {
+        FUZZ_CHECK(dl_http_parse(DL_HTTP_REQUEST, request.forward, strlen(request.forward), &head) == DL_OK);
+        FUZZ_CHECK(head.bytes == strlen(request.forward) && strcmp(head.method, "GET") == 0);
+        FUZZ_CHECK(!head.has_length && !head.has_encoding);
+    }
+}
 
 static void read_upgrade(const char *text, size_t size)
 {
@@ -29,13 +69,10 @@ static void read_request(const char *text, size_t size)
 {
     char head[2 * WK_HTTP_HEAD_MAX], ticket[DL_TICKET_BYTES];
     struct wk_http_request request = {0};
-    const char *end = memmem(text, size, "\r\n", 2);
-    size_t line = end == NULL ? 0 : (size_t)(end - text);
     dl_ticket_make(KEY, 7, NOW, ticket);
-    int used = snprintf(head, sizeof head, "%.*s\r\nAuthorization: Bearer %s%.*s", (int)line, text, ticket,
-                        (int)(size - line), text + line);
-    if (wk_http_request_parse(text, size, KEY, NOW, &request) != 200 && used > 0 && (size_t)used < sizeof head &&
-        wk_http_request_parse(head, (size_t)used, KEY, NOW, &request) == 200) {
+    size_t used = authorize(text, size, ticket, head, sizeof head);
+    if (wk_http_request_parse(text, size, KEY, NOW, &request) != 200 &&
+        wk_http_request_parse(head, used, KEY, NOW, &request) == 200) {
         FUZZ_CHECK(!request.ranged || request.first <= request.last);
     }
 }
@@ -47,11 +84,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     const char *text = (const char *)data + 1;
     size--;
+    read_head(DL_HTTP_REQUEST, text, size);
+    read_head(DL_HTTP_RESPONSE, text, size);
+    read_at_gateway(text, size);
+    (void)!wk_proxy_answer(&(struct wk_proxy){0}, text, size, &(struct dl_err){0});
     if (data[0] % 3 == 0) {
         read_upgrade(text, size);
         return 0;
     }
-    size_t head = wk_http_head_bytes(text, size);
+    size_t head = dl_http_head_bytes(text, size);
     FUZZ_CHECK(head <= size);
     if (head == 0 || head > WK_HTTP_HEAD_MAX) {
         return 0;

@@ -55,7 +55,7 @@ export tidy_passed=${XDG_CACHE_HOME:-$HOME/.cache}/diloco-tidy
 tidy_one() {
     # tidy_one FILE ARGUMENT...: the arguments go to clang-tidy. `--`: flags stand here, there is no
     # database to look for.
-    local file=$1 flags=(-std=gnu11 -I. -Iworker/link -D_GNU_SOURCE) key
+    local file=$1 flags=(-std=gnu11 -I. -Iworker/link -isystem /usr/share/include/llhttp -D_GNU_SOURCE) key
     shift
     key=$({ echo "$tidy_version" "$@"; cat "$tidy_config"; gcc "${flags[@]}" -E -C -dD "$file" 2> /dev/null; } | sha256sum | cut -d ' ' -f 1)
     if [ -e "$tidy_passed/$key" ]; then

@@ -540,7 +540,7 @@ static int ask(struct rig_peer *peer, const char *request, char *answer, size_t 
         have += (size_t)got;
         answer[have] = 0;
         struct wk_http_answer parsed;
-        size_t head = wk_http_head_bytes(answer, have);
+        size_t head = dl_http_head_bytes(answer, have);
         if (head > 0 && wk_http_answer_parse(answer, head, &parsed) && have - head >= parsed.length) {
             break;
         }
@@ -594,7 +594,7 @@ static void fetch_manifest(struct rig_peer *peer, struct wk_manifest *manifest)
     static char answer[65536];
     CU_ASSERT_EQUAL_FATAL(ask(peer, "GET /v1/state HTTP/1.1\r\n" ALLOWED "\r\n", answer, sizeof answer), 200);
     struct wk_http_answer parsed;
-    size_t head = wk_http_head_bytes(answer, sizeof answer);
+    size_t head = dl_http_head_bytes(answer, sizeof answer);
     CU_ASSERT_FATAL(wk_http_answer_parse(answer, head, &parsed));
     struct dl_err err;
     CU_ASSERT_EQUAL_FATAL(wk_manifest_decode((uint8_t *)answer + head, parsed.length, manifest, &err), DL_OK);
@@ -631,7 +631,7 @@ static void test_ranges(void)
                  (unsigned long long)manifest.id, (unsigned long long)cases[i].first, last);
         CU_ASSERT_EQUAL(ask(&a, request, answer, sizeof answer), cases[i].status);
         if (cases[i].status == 206 && cases[i].first == states) {
-            const char *body = answer + wk_http_head_bytes(answer, sizeof answer);
+            const char *body = answer + dl_http_head_bytes(answer, sizeof answer);
             CU_ASSERT(unit_same_bits(body, a.model.states[0], 100));
         }
     }
@@ -655,7 +655,7 @@ static void test_the_optional_part_is_negotiated(void)
              (unsigned long long)manifest.id);
     CU_ASSERT_EQUAL(ask(&a, request, answer, sizeof answer), 206);
     struct wk_http_answer parsed;
-    CU_ASSERT_FATAL(wk_http_answer_parse(answer, wk_http_head_bytes(answer, sizeof answer), &parsed));
+    CU_ASSERT_FATAL(wk_http_answer_parse(answer, dl_http_head_bytes(answer, sizeof answer), &parsed));
     CU_ASSERT_EQUAL(parsed.total, wk_manifest_total(&manifest));
     wk_manifest_release(&manifest);
 

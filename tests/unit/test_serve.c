@@ -32,8 +32,8 @@ static bool handle(void *context, const char *path, struct dl_answer *answer)
         }
     } else if (strcmp(path, "/echo") == 0) {
         char value[16], missing[16];
-        dl_serve_header(answer, "X-Asked", value, sizeof value);
-        dl_serve_header(answer, "X-Ask", missing, sizeof missing);
+        dl_http_header(answer->request, "X-Asked", value, sizeof value);
+        dl_http_header(answer->request, "X-Ask", missing, sizeof missing);
         answer->headers = "X-Said: yes\r\n";
         dl_buf_printf(&answer->body, "%s|%s|%s", answer->query, value, missing);
     } else if (strcmp(path, "/later") == 0) {
@@ -120,7 +120,7 @@ static void test_requests_are_answered(void)
     } rows[] = {
         {"GET /healthz?verbose HTTP/1.1\r\nHost: x\r\n\r\n", "HTTP/1.1 200 OK\r\n", "\r\n\r\nok\n", 1},
         {"GET /echo?a=1&b HTTP/1.1\r\nHost: x\r\nx-asked:  this \r\n\r\n", "HTTP/1.1 200 OK\r\n",
-         "X-Said: yes\r\n\r\na=1&b|this |", 1},
+         "X-Said: yes\r\n\r\na=1&b|this|", 1},
         {"GET /echo HTTP/1.1\r\nX-Asked: longer than there is room\r\n\r\n", "HTTP/1.1 200 OK\r\n", "\r\n\r\n||", 1},
         {"HEAD /healthz HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\n", "\r\n\r\n", 1},
         {"GET /nothing HTTP/1.1\r\n\r\n", "HTTP/1.1 404 Not Found\r\n", "\r\n\r\n", 1},

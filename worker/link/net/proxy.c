@@ -11,8 +11,7 @@
 #include <strings.h>
 
 #include "common/mem.h"
-
-#define ANSWER_END "\r\n\r\n"
+#include "common/net/http.h"
 
 /* --- who is reached directly --- */
 
@@ -134,15 +133,15 @@ enum dl_rc wk_proxy_request(const struct wk_proxy *proxy, const char *host, cons
 
 enum dl_rc wk_proxy_answer(const struct wk_proxy *proxy, const char *bytes, size_t size, struct dl_err *err)
 {
-    const char *end = memmem(bytes, size, ANSWER_END, strlen(ANSWER_END));
-    if (end == NULL) {
+    struct dl_http_head head;
+    if (dl_http_parse(DL_HTTP_RESPONSE, bytes, size, &head) == DL_AGAIN) {
         return DL_AGAIN;
     }
-    const char *line_end = memchr(bytes, '\r', size);
-    const char *space = memchr(bytes, ' ', (size_t)(line_end - bytes));
-    if (space != NULL && strncmp(bytes, "HTTP/1.", 7) == 0 && space[1] == '2') {
+    if (head.status / 100 == 2) { /* The headers of an accepted tunnel do not matter, even if they are malformed. */
         return DL_OK;
     }
-    return dl_err_set(err, DL_ENET, "proxy %s:%s refuses: %.*s", proxy->host, proxy->port,
-                      (int)DL_MIN(line_end - bytes, 100), bytes);
+    char line[101];
+    snprintf(line, sizeof line, "%.*s", (int)DL_MIN(head.bytes, sizeof line - 1), bytes);
+    return dl_err_set(err, DL_ENET, "proxy %s:%s refuses: %.*s", proxy->host, proxy->port, (int)strcspn(line, "\r\n"),
+                      line);
 }

@@ -5,11 +5,10 @@
 #include <openssl/evp.h>
 #include <openssl/sha.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 
 #include "common/mem.h"
+#include "common/net/http.h"
 
 /* --- upgrade ----------------------------------------------------------------------------------------------------- */
 
@@ -54,76 +53,24 @@ enum dl_rc wk_ws_request(const char *host, const char *port, const char *path, c
     return DL_OK;
 }
 
-/* The value of header `name`, without the spaces around it; its length, or -1 when there is none. */
-static long header_value(const char *head, size_t size, const char *name, const char **value)
-{
-    size_t name_length = strlen(name);
-    const char *end = head + size;
-    for (const char *line = memchr(head, '\n', size); line != NULL && line + 1 < end;
-         line = memchr(line, '\n', (size_t)(end - line))) {
-        line++;
-        if ((size_t)(end - line) <= name_length || strncasecmp(line, name, name_length) != 0 ||
-            line[name_length] != ':') {
-            continue;
-        }
-        const char *start = line + name_length + 1;
-        const char *stop = memchr(start, '\n', (size_t)(end - start));
-        stop = stop == NULL ? end : stop;
-        while (start < stop && (*start == ' ' || *start == '\t')) {
-            start++;
-        }
-        while (stop > start && (stop[-1] == ' ' || stop[-1] == '\t' || stop[-1] == '\r')) {
-            stop--;
-        }
-        *value = start;
-        return (long)(stop - start);
-    }
-    return -1;
-}
-
-static bool header_is(const char *head, size_t size, const char *name, const char *expected)
-{
-    const char *value;
-    long length = header_value(head, size, name, &value);
-    return length == (long)strlen(expected) && strncasecmp(value, expected, (size_t)length) == 0;
-}
-
-/* Connection: may list several tokens. */
-static bool header_has_token(const char *head, size_t size, const char *name, const char *token)
-{
-    const char *value;
-    long length = header_value(head, size, name, &value);
-    size_t token_length = strlen(token);
-    for (long i = 0; i + (long)token_length <= length; i++) {
-        bool begins = i == 0 || value[i - 1] == ',' || value[i - 1] == ' ';
-        char after = i + (long)token_length == length ? ',' : value[i + (long)token_length];
-        if (begins && (after == ',' || after == ' ') && strncasecmp(value + i, token, token_length) == 0) {
-            return true;
-        }
-    }
-    return false;
-}
-
-static enum dl_rc check_accepted(const char *head, size_t size, const char *key, struct dl_err *err)
+static enum dl_rc check_accepted(const struct dl_http_head *head, const char *key, struct dl_err *err)
 {
     char joined[128];
     snprintf(joined, sizeof joined, "%s258EAFA5-E914-47DA-95CA-C5AB0DC85B11", key);
     unsigned char digest[SHA_DIGEST_LENGTH];
-    char expected[32];
+    char expected[32], value[32];
     SHA1((const unsigned char *)joined, strlen(joined), digest);
     EVP_EncodeBlock((unsigned char *)expected, digest, sizeof digest);
-    const char *value;
-    long length = header_value(head, size, "Sec-WebSocket-Accept", &value);
-    if (length != (long)strlen(expected) || memcmp(value, expected, (size_t)length) != 0) {
+    if (!dl_http_header(head, "Sec-WebSocket-Accept", value, sizeof value) || strcmp(value, expected) != 0) {
         return dl_err_set(err, DL_EPROTO, "upgrade: the answer does not belong to this request (Sec-WebSocket-Accept)");
     }
-    if (!header_is(head, size, "Upgrade", "websocket") || !header_has_token(head, size, "Connection", "upgrade")) {
+    if (!dl_http_header_is(head, "Upgrade", "websocket") || !head->upgrades) {
         return dl_err_set(err, DL_EPROTO, "upgrade: status 101 without Upgrade: websocket");
     }
-    if (!header_is(head, size, "Sec-WebSocket-Protocol", DL_WIRE_SUBPROTOCOL)) {
+    if (!dl_http_header_is(head, "Sec-WebSocket-Protocol", DL_WIRE_SUBPROTOCOL)) {
         return dl_err_set(err, DL_EPROTO, "upgrade: the server does not speak %s", DL_WIRE_SUBPROTOCOL);
     }
-    if (header_value(head, size, "Sec-WebSocket-Extensions", &value) >= 0) {
+    if (dl_http_header(head, "Sec-WebSocket-Extensions", value, sizeof value)) {
         return dl_err_set(err, DL_EPROTO, "upgrade: the server chose an extension that was not offered");
     }
     return DL_OK;
@@ -154,15 +101,11 @@ static const char *meaning(unsigned status)
     }
 }
 
-static enum dl_rc refused(const char *bytes, size_t head_size, size_t size, bool closed, unsigned status,
-                          struct dl_err *err)
+static enum dl_rc refused(const struct dl_http_head *head, size_t size, bool closed, struct dl_err *err)
 {
-    const char *value;
-    const char *body = bytes + head_size;
-    size_t body_size = size - head_size, announced = SIZE_MAX;
-    if (header_value(bytes, head_size, "Content-Length", &value) > 0) {
-        announced = strtoul(value, NULL, 10);
-    }
+    unsigned status = head->status;
+    const char *body = head->text + head->bytes;
+    size_t body_size = size - head->bytes, announced = head->has_length ? head->length : SIZE_MAX;
     bool line_is_there = memchr(body, '\n', body_size) != NULL || body_size >= 200 || body_size >= announced;
     if (!line_is_there && !closed) {
         return DL_AGAIN;
@@ -179,38 +122,27 @@ static enum dl_rc refused(const char *bytes, size_t head_size, size_t size, bool
 enum dl_rc wk_ws_response(const char *bytes, size_t size, bool closed, const char *key, size_t *used,
                           struct dl_err *err)
 {
-    const char *end = memmem(bytes, DL_MIN(size, (size_t)WK_WS_RESPONSE_MAX), "\r\n\r\n", 4);
-    if (end == NULL) {
-        if (size >= WK_WS_RESPONSE_MAX) {
-            return dl_err_set(err, DL_EPROTO, "upgrade: the answer's header is longer than %d bytes",
-                              WK_WS_RESPONSE_MAX);
-        }
-        if (size >= 5 && memcmp(bytes, "HTTP/", 5) != 0) {
-            return dl_err_set(err, DL_EPROTO, "upgrade: the answer is not HTTP");
-        }
-        return closed ? dl_err_set(err, DL_ENET, "the server closed the connection before it answered") : DL_AGAIN;
+    struct dl_http_head head;
+    enum dl_rc rc = dl_http_parse(DL_HTTP_RESPONSE, bytes, DL_MIN(size, (size_t)WK_WS_RESPONSE_MAX), &head);
+    if (rc == DL_AGAIN && size >= WK_WS_RESPONSE_MAX) {
+        return dl_err_set(err, DL_EPROTO, "upgrade: the answer's header is longer than %d bytes", WK_WS_RESPONSE_MAX);
     }
-    size_t head_size = (size_t)(end - bytes) + 4;
-    unsigned status = 0;
-    bool is_http = head_size >= 16 && (memcmp(bytes, "HTTP/1.1 ", 9) == 0 || memcmp(bytes, "HTTP/1.0 ", 9) == 0);
-    for (size_t i = 9; is_http && i < 12; i++) {
-        is_http = bytes[i] >= '0' && bytes[i] <= '9';
-        status = status * 10 + (unsigned)(bytes[i] - '0');
-    }
-    if (!is_http) {
+    if (rc == DL_EPROTO || (size >= 5 && memcmp(bytes, "HTTP/", 5) != 0)) {
         return dl_err_set(err, DL_EPROTO, "upgrade: the answer is not HTTP");
     }
-    if (status != 101) {
-        return refused(bytes, head_size, size, closed, status, err);
+    if (rc == DL_AGAIN) {
+        return closed ? dl_err_set(err, DL_ENET, "the server closed the connection before it answered") : DL_AGAIN;
     }
-    enum dl_rc rc = check_accepted(bytes, head_size, key, err);
+    rc = head.status == DL_HTTP_SWITCHING ? check_accepted(&head, key, err) : refused(&head, size, closed, err);
     if (rc == DL_OK) {
-        *used = head_size;
+        *used = head.bytes;
     }
     return rc;
 }
 
-bool wk_ws_offers_options(const char *head, size_t size)
+bool wk_ws_offers_options(const char *bytes, size_t size)
 {
-    return header_is(head, size, DL_WIRE_OPTIONS_HEADER, "1");
+    struct dl_http_head head;
+    return dl_http_parse(DL_HTTP_RESPONSE, bytes, size, &head) == DL_OK &&
+           dl_http_header_is(&head, DL_WIRE_OPTIONS_HEADER, "1");
 }

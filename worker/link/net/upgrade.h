@@ -32,7 +32,7 @@ DL_MUST_CHECK enum dl_rc wk_ws_request(const char *host, const char *port, const
 DL_MUST_CHECK enum dl_rc wk_ws_response(const char *bytes, size_t size, bool closed, const char *key, size_t *used,
                                         struct dl_err *err);
 
-/* Whether the accepted answer, the first `size` bytes of `head`, offers optional fields (common/wire/wire.h). */
-bool wk_ws_offers_options(const char *head, size_t size);
+/* Whether the accepted answer, which is `size` bytes long, offers optional fields (common/wire/wire.h). */
+bool wk_ws_offers_options(const char *bytes, size_t size);
 
 #endif

@@ -10,6 +10,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/net/listen.h"
 
 #define TURN_BYTES (16u << 20) /* Taken in one call at most, so that the caller hears of time passing. */
 
@@ -32,23 +33,6 @@ void wk_get_close(struct wk_get *get)
     get->state = WK_GET_IDLE;
 }
 
-static enum dl_rc split_address(const char *address, char *host, size_t host_bytes, char *port, size_t port_bytes,
-                                struct dl_err *err)
-{
-    const char *colon = strrchr(address, ':');
-    const char *from = address[0] == '[' ? address + 1 : address;
-    const char *to = colon != NULL && colon > from && colon[-1] == ']' ? colon - 1 : colon;
-    size_t digits = colon == NULL ? 0 : strspn(colon + 1, "0123456789");
-    if (colon == NULL || to <= from || (size_t)(to - from) >= host_bytes || digits == 0 || digits >= port_bytes ||
-        colon[1 + digits] != 0 || strpbrk(address, " \t\r\n/@") != NULL) {
-        return dl_err_set(err, DL_EINVAL, "a peer's address \"%.100s\" is none", address);
-    }
-    memcpy(host, from, (size_t)(to - from));
-    host[to - from] = 0;
-    memcpy(port, colon + 1, digits + 1);
-    return DL_OK;
-}
-
 static enum dl_rc start_connection(struct wk_get *get, struct dl_err *err)
 {
     wk_get_close(get);
@@ -61,15 +45,15 @@ enum dl_rc wk_get_begin(struct wk_get *get, const char *address, const char *pat
                         int64_t patience_ns, wk_get_place *place, wk_get_progress *progress, void *context,
                         struct dl_err *err)
 {
-    char host[sizeof get->host], port[sizeof get->port], range[80] = "";
-    enum dl_rc rc = split_address(address, host, sizeof host, port, sizeof port, err);
-    if (rc != DL_OK) {
-        return rc;
+    char range[80] = "";
+    struct dl_address peer;
+    if (!dl_address_split(address, &peer) || peer.host[0] == 0 || peer.port[0] == 0) {
+        return dl_err_set(err, DL_EINVAL, "a peer's address \"%.100s\" is none", address);
     }
-    bool open =
-        get->state == WK_GET_DONE && !get->answer.close && strcmp(host, get->host) == 0 && strcmp(port, get->port) == 0;
-    memcpy(get->host, host, sizeof host);
-    memcpy(get->port, port, sizeof port);
+    bool open = get->state == WK_GET_DONE && !get->answer.close && strcmp(peer.host, get->host) == 0 &&
+                strcmp(peer.port, get->port) == 0;
+    memcpy(get->host, peer.host, sizeof get->host);
+    memcpy(get->port, peer.port, sizeof get->port);
     get->ranged = count > 0;
     get->first = first;
     get->count = count;
@@ -200,7 +184,7 @@ static enum dl_rc read_head(struct wk_get *get, struct dl_err *err)
     }
     get->progress_ns = dl_now_ns();
     get->head_have += got;
-    size_t bytes = wk_http_head_bytes(get->head, get->head_have);
+    size_t bytes = dl_http_head_bytes(get->head, get->head_have);
     if (bytes == 0) {
         return get->head_have < sizeof get->head ? DL_AGAIN : dl_err_set(err, DL_EPROTO, "its answer has no end");
     }

@@ -295,7 +295,7 @@ static void read_request(struct wk_serve *serve, struct client *client, int64_t 
     }
     client->in_have += got;
     client->since_ns = now_ns;
-    size_t head = wk_http_head_bytes(client->in, client->in_have);
+    size_t head = dl_http_head_bytes(client->in, client->in_have);
     if (head == 0) {
         if (client->in_have == sizeof client->in) {
             wk_client_refuse(client, 400, "the request is too long");
@@ -524,18 +524,7 @@ static enum dl_rc begin(struct wk_serve *serve, int connected_fd, struct dl_err 
         (own.ss_family != AF_INET && own.ss_family != AF_INET6)) {
         return dl_err_set(err, DL_ENET, "serve state: the connection to the syncer has no address");
     }
-    enum dl_rc rc = DL_OK;
-    if (serve->listen_fd < 0) {
-        struct sockaddr_storage any_port = own;
-        if (own.ss_family == AF_INET) {
-            ((struct sockaddr_in *)&any_port)->sin_port = 0;
-        } else {
-            ((struct sockaddr_in6 *)&any_port)->sin6_port = 0;
-        }
-        rc = wk_serve_listen_at((struct sockaddr *)&any_port, size, &serve->listen_fd, err);
-    }
-    rc = rc == DL_OK ? wk_serve_tell(serve->listen_fd, serve->address, (struct sockaddr *)&own, size, serve->told, err)
-                     : rc;
+    enum dl_rc rc = wk_serve_tell(&serve->listen_fd, serve->address, (struct sockaddr *)&own, size, serve->told, err);
     return rc == DL_OK ? start_thread(serve, err) : rc;
 }
 

@@ -1,212 +1,110 @@
-/* Reads the heads of HTTP requests and answers. */
+/* Interprets the heads of the state server's requests and answers. */
 #include "worker/link/peers/serve_http.h"
 
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 
 #include "common/auth/ticket.h"
 
 #define DIGITS_MAX 18
+#define ID_DIGITS 16
+#define BEARER "Bearer "
+#define VALUE_MAX 80
 
-size_t wk_http_head_bytes(const char *text, size_t size)
+/* Each take_ function advances `*at` over what it names, or returns false. */
+static bool take_text(const char **at, const char *text)
 {
-    const char *end = memmem(text, size, "\r\n\r\n", 4);
-    return end == NULL ? 0 : (size_t)(end - text) + 4;
+    bool matches = strncmp(*at, text, strlen(text)) == 0;
+    *at += matches ? strlen(text) : 0;
+    return matches;
 }
 
-struct line {
-    const char *at;
-    size_t size;
-};
-
-/* The next line of a complete head, without its end; false: the empty one that ends it. */
-static bool next_line(const char **at, const char *end, struct line *line)
+static bool take_number(const char **at, uint64_t *value)
 {
-    const char *stop = memmem(*at, (size_t)(end - *at), "\r\n", 2);
-    if (stop == NULL || stop == *at) {
-        return false;
-    }
-    *line = (struct line){.at = *at, .size = (size_t)(stop - *at)};
-    *at = stop + 2;
-    return true;
-}
-
-/* Whether the line is the field `name`; `*value` is then its value without surrounding blanks. */
-static bool is_field(const struct line *line, const char *name, struct line *value)
-{
-    size_t length = strlen(name);
-    if (line->size <= length || line->at[length] != ':' || strncasecmp(line->at, name, length) != 0) {
-        return false;
-    }
-    *value = (struct line){.at = line->at + length + 1, .size = line->size - length - 1};
-    while (value->size > 0 && (value->at[0] == ' ' || value->at[0] == '\t')) {
-        value->at++;
-        value->size--;
-    }
-    while (value->size > 0 && (value->at[value->size - 1] == ' ' || value->at[value->size - 1] == '\t')) {
-        value->size--;
-    }
-    return true;
-}
-
-static bool is_text(const struct line *line, const char *text)
-{
-    return line->size == strlen(text) && strncasecmp(line->at, text, line->size) == 0;
-}
-
-/* Takes decimal digits from the front; false: there is none, or there are too many. */
-static bool take_number(struct line *from, uint64_t *value)
-{
-    size_t digits = 0;
-    *value = 0;
-    while (digits < from->size && digits <= DIGITS_MAX && from->at[digits] >= '0' && from->at[digits] <= '9') {
-        *value = *value * 10 + (uint64_t)(from->at[digits++] - '0');
-    }
-    from->at += digits;
-    from->size -= digits;
+    size_t digits = strspn(*at, "0123456789");
+    *value = strtoull(*at, NULL, 10);
+    *at += digits;
     return digits > 0 && digits <= DIGITS_MAX;
 }
 
-static bool take_text(struct line *from, const char *text)
+static bool take_id(const char **at, uint64_t *id)
 {
-    size_t length = strlen(text);
-    if (from->size < length || memcmp(from->at, text, length) != 0) {
+    size_t digits = strspn(*at, "0123456789abcdef");
+    *id = strtoull(*at, NULL, 16);
+    *at += digits;
+    return digits == ID_DIGITS;
+}
+
+static bool parse_target(const struct dl_http_head *head, struct wk_http_request *out)
+{
+    char target[VALUE_MAX]; /* One that is cut here is too long to be valid. */
+    const char *at = target;
+    snprintf(target, sizeof target, "%.*s", (int)head->target_bytes, head->target);
+    if (!take_text(&at, "/v1/state")) {
         return false;
     }
-    from->at += length;
-    from->size -= length;
-    return true;
-}
-
-static bool take_id(struct line *from, uint64_t *id)
-{
-    *id = 0;
-    if (from->size < 16) {
+    out->manifest = !take_text(&at, "/");
+    if (!out->manifest && !take_id(&at, &out->id)) {
         return false;
     }
-    for (size_t i = 0; i < 16; i++) {
-        char c = from->at[i];
-        bool digit = c >= '0' && c <= '9', letter = c >= 'a' && c <= 'f';
-        if (!digit && !letter) {
-            return false;
-        }
-        *id = *id << 4 | (uint64_t)(digit ? c - '0' : c - 'a' + 10);
-    }
-    from->at += 16;
-    from->size -= 16;
-    return true;
+    out->is_window = !out->manifest && take_text(&at, "/");
+    return (!out->is_window || take_number(&at, &out->window)) && *at == 0;
 }
 
-static int parse_request_line(struct line line, struct wk_http_request *out)
+static bool parse_range(const char *at, struct wk_http_request *out)
 {
-    if (!take_text(&line, "GET ")) {
-        return 405;
-    }
-    if (!take_text(&line, "/v1/state")) {
-        return 404;
-    }
-    out->manifest = !take_text(&line, "/");
-    if (!out->manifest && !take_id(&line, &out->id)) {
-        return 404;
-    }
-    out->is_window = !out->manifest && take_text(&line, "/");
-    if (out->is_window && !take_number(&line, &out->window)) {
-        return 404;
-    }
-    if (line.size > 0 && line.at[0] != ' ') {
-        return 404;
-    }
-    return is_text(&line, " HTTP/1.1") ? 200 : 400;
-}
-
-static bool parse_range(struct line value, struct wk_http_request *out)
-{
-    out->ranged = true;
     out->last = UINT64_MAX;
-    if (!take_text(&value, "bytes=") || !take_number(&value, &out->first) || !take_text(&value, "-")) {
+    if (!take_text(&at, "bytes=") || !take_number(&at, &out->first) || !take_text(&at, "-")) {
         return false;
     }
-    out->open = value.size == 0;
-    return out->open || (take_number(&value, &out->last) && value.size == 0 && out->last >= out->first);
+    out->open = *at == 0;
+    return out->open || (take_number(&at, &out->last) && *at == 0 && out->last >= out->first);
 }
 
-/* `*until`: when the ticket ceases to begin a transfer. `*joiner`: whom it is for. */
-static bool takes_ticket(struct line value, const char *key, uint64_t *until, uint64_t *joiner)
+int wk_http_request_parse(const char *text, size_t size, const char *key, uint64_t now, struct wk_http_request *out)
 {
-    char ticket[DL_TICKET_BYTES];
-    if (!take_text(&value, "Bearer ") || value.size >= sizeof ticket) {
-        return false;
-    }
-    memcpy(ticket, value.at, value.size);
-    ticket[value.size] = 0;
-    *joiner = dl_ticket_joiner(ticket);
-    return dl_ticket_check(key, ticket, until);
-}
-
-int wk_http_request_parse(const char *head, size_t size, const char *key, uint64_t now, struct wk_http_request *out)
-{
-    const char *at = head, *end = head + size;
-    struct line line, value;
+    struct dl_http_head head;
+    char authorization[sizeof BEARER - 1 + DL_TICKET_BYTES], range[VALUE_MAX];
+    const char *ticket = authorization;
+    uint64_t until = 0; /* When the ticket ceases to begin a transfer. */
     *out = (struct wk_http_request){0};
-    if (!next_line(&at, end, &line)) {
-        return 400;
+    if (dl_http_parse(DL_HTTP_REQUEST, text, size, &head) != DL_OK || head.length > 0 || head.has_encoding) {
+        return 400; /* A body has no place here. */
     }
-    struct line request = line;
-    bool allowed = false, range_is_wrong = false;
-    uint64_t until = 0;
-    while (next_line(&at, end, &line)) {
-        if (is_field(&line, "Authorization", &value)) {
-            allowed = takes_ticket(value, key, &until, &out->joiner);
-        } else if (is_field(&line, "Range", &value)) {
-            range_is_wrong = !parse_range(value, out);
-        } else if (is_field(&line, WK_HTTP_OPTIONS, &value)) {
-            out->takes_optional = is_text(&value, "1");
-        } else if (is_field(&line, WK_HTTP_WINDOWS, &value)) {
-            out->takes_windows = is_text(&value, "1");
-        } else if (is_field(&line, "Connection", &value)) {
-            out->close = is_text(&value, "close");
-        } else if (is_field(&line, "Content-Length", &value) ? !is_text(&value, "0")
-                                                             : is_field(&line, "Transfer-Encoding", &value)) {
-            return 400; /* A body has no place here. */
-        }
-    }
-    if (!allowed) {
+    out->close = head.closes;
+    if (!dl_http_header(&head, "Authorization", authorization, sizeof authorization) || !take_text(&ticket, BEARER) ||
+        !dl_ticket_check(key, ticket, &until)) {
         return 401; /* Before anything that would say what is there. */
     }
-    int status = parse_request_line(request, out);
+    out->joiner = dl_ticket_joiner(ticket);
+    out->takes_optional = dl_http_header_is(&head, WK_HTTP_OPTIONS, "1");
+    out->takes_windows = dl_http_header_is(&head, WK_HTTP_WINDOWS, "1");
+    out->ranged = dl_http_header(&head, "Range", range, sizeof range);
+    int status = strcmp(head.method, "GET") != 0 ? 405 : !parse_target(&head, out) ? 404 : !head.is_1_1 ? 400 : 200;
     if (status == 200 && out->manifest && now > until) {
         return 401; /* A transfer begins with the manifest. One that has begun may take as long as it needs. */
     }
     if (status == 200 && out->is_window && now > until + WK_HTTP_STREAM_SECONDS) {
         return 401; /* Unlike a snapshot, windows are always current. */
     }
-    return status == 200 && range_is_wrong ? 416 : status;
+    return status == 200 && out->ranged && !parse_range(range, out) ? 416 : status;
 }
 
-bool wk_http_answer_parse(const char *head, size_t size, struct wk_http_answer *out)
+bool wk_http_answer_parse(const char *text, size_t size, struct wk_http_answer *out)
 {
-    const char *at = head, *end = head + size;
-    struct line line, value;
-    uint64_t status = 0, last = 0;
-    bool has_length = false, has_range = false;
-    *out = (struct wk_http_answer){0};
-    if (!next_line(&at, end, &line) || !take_text(&line, "HTTP/1.1 ") || !take_number(&line, &status) || status > 999) {
+    struct dl_http_head head;
+    char range[VALUE_MAX];
+    const char *at = range;
+    uint64_t last = 0;
+    if (dl_http_parse(DL_HTTP_RESPONSE, text, size, &head) != DL_OK || !head.is_1_1 || !head.has_length ||
+        head.has_encoding) {
         return false;
     }
-    out->status = (int)status;
-    while (next_line(&at, end, &line)) {
-        if (is_field(&line, "Content-Length", &value)) {
-            has_length = take_number(&value, &out->length) && value.size == 0;
-        } else if (is_field(&line, "Content-Range", &value)) {
-            has_range = take_text(&value, "bytes ") && take_number(&value, &out->first) && take_text(&value, "-") &&
-                        take_number(&value, &last) && take_text(&value, "/") && take_number(&value, &out->total) &&
-                        value.size == 0;
-        } else if (is_field(&line, "Connection", &value)) {
-            out->close = is_text(&value, "close");
-        } else if (is_field(&line, "Transfer-Encoding", &value)) {
-            return false;
-        }
-    }
-    bool fits = has_range && last >= out->first && last < out->total && last - out->first + 1 == out->length;
-    return has_length && (out->status != 206 || fits);
+    *out = (struct wk_http_answer){.status = (int)head.status, .length = head.length, .close = head.closes};
+    return head.status != 206 ||
+           (dl_http_header(&head, "Content-Range", range, sizeof range) && take_text(&at, "bytes ") &&
+            take_number(&at, &out->first) && take_text(&at, "-") && take_number(&at, &last) && take_text(&at, "/") &&
+            take_number(&at, &out->total) && *at == 0 && last >= out->first && last < out->total &&
+            last - out->first + 1 == out->length);
 }

@@ -12,9 +12,7 @@
 #ifndef DL_WORKER_LINK_PEERS_SERVE_HTTP_H
 #define DL_WORKER_LINK_PEERS_SERVE_HTTP_H
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
+#include "common/net/http.h"
 
 #define WK_HTTP_HEAD_MAX 4096 /* Bytes of a request's or an answer's head. */
 #define WK_HTTP_OPTIONS "Diloco-Options"
@@ -34,12 +32,9 @@ struct wk_http_request {
     uint64_t joiner;     /* Whom its ticket is for. */
 };
 
-/* Bytes of the head that `text` begins with, its empty line included; 0: it is not complete yet. */
-size_t wk_http_head_bytes(const char *text, size_t size);
-
 /* Reads a head of `size` bytes. 200: `*out` says what is wanted; otherwise the status to refuse it with. `key` checks
  * the ticket that the request shows (common/auth/ticket.h); `now` is in seconds since 1970. */
-int wk_http_request_parse(const char *head, size_t size, const char *key, uint64_t now, struct wk_http_request *out);
+int wk_http_request_parse(const char *text, size_t size, const char *key, uint64_t now, struct wk_http_request *out);
 
 struct wk_http_answer {
     int status;
@@ -49,6 +44,6 @@ struct wk_http_answer {
 };
 
 /* Reads an answer's head. False: it is none that this client can use. */
-bool wk_http_answer_parse(const char *head, size_t size, struct wk_http_answer *out);
+bool wk_http_answer_parse(const char *text, size_t size, struct wk_http_answer *out);
 
 #endif
