@@ -67,6 +67,7 @@ static void run(struct scan *scan)
     if (memchr(scan->head.text, '\r', scan->head.bytes) == NULL) { /* Typed by hand: all lines end with a bare LF. */
 #if LLHTTP_VERSION_MAJOR * 100 + LLHTTP_VERSION_MINOR >= 901
         llhttp_set_lenient_optional_cr_before_lf(&parser, 1);
+        llhttp_set_lenient_optional_lf_after_cr(&parser, 1); /* The request line needs this, too. */
 #else
         llhttp_set_lenient_headers(&parser, 1);
 #endif
