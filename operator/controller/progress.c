@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "common/auth/curl_trust.h"
 #include "common/clock.h"
+#include "common/curl.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "operator/controller/internal.h"
@@ -258,7 +258,6 @@ struct op_order {
     LIST_ENTRY(op_order) all;
     struct op_controller *controller;
     struct op_transfer transfer;
-    struct curl_slist *headers;
     char url[URL_MAX];
 };
 
@@ -266,7 +265,6 @@ static void order_free(struct op_order *order)
 {
     op_transfer_remove(order->controller->loop, &order->transfer);
     curl_easy_cleanup(order->transfer.easy);
-    curl_slist_free_all(order->headers);
     LIST_REMOVE(order, all);
     free(order);
 }
@@ -285,43 +283,20 @@ static void order_done(void *context, CURLcode code, int64_t now_ns)
     order_free(order);
 }
 
-static size_t ignore(char *bytes, size_t size, size_t count, void *context)
-{
-    (void)bytes;
-    (void)context;
-    return size * count;
-}
-
-static bool prepare(struct op_order *order, const char *token)
-{
-    char header[DL_SECRET_BYTES_MAX + 32];
-    CURL *easy = order->transfer.easy;
-    snprintf(header, sizeof header, "Authorization: Bearer %s", token);
-    order->headers = curl_slist_append(NULL, header);
-    return order->headers != NULL && curl_easy_setopt(easy, CURLOPT_URL, order->url) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_HTTPHEADER, order->headers) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_POSTFIELDS, "") == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_WRITEFUNCTION, ignore) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_TIMEOUT_MS, ORDER_TIMEOUT_MS) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_NOSIGNAL, 1L) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_PROTOCOLS_STR, "https") == CURLE_OK && dl_curl_trust(easy, token);
-}
-
 static void send_order(struct op_controller *c, const struct op_pod *pod, const char *name, const char *token)
 {
     struct dl_err err = {.text = "no memory"};
     struct op_order *order = calloc(1, sizeof *order);
-    CURL *easy = order != NULL ? curl_easy_init() : NULL;
-    if (easy == NULL) {
-        free(order);
+    if (order == NULL) {
         return;
     }
+    write_url("https", pod, c->options.order_port != 0 ? c->options.order_port : OP_SYNCER_PORT, name, order->url);
+    CURL *easy = dl_curl_new(
+        &(struct dl_curl_options){.url = order->url, .token = token, .timeout_ms = ORDER_TIMEOUT_MS, .is_post = true});
     order->controller = c;
     order->transfer = (struct op_transfer){.easy = easy, .done = order_done, .context = order};
     LIST_INSERT_HEAD(&c->orders, order, all);
-    write_url("https", pod, c->options.order_port != 0 ? c->options.order_port : OP_SYNCER_PORT, name, order->url);
-    if (!prepare(order, token) || op_transfer_add(c->loop, &order->transfer, &err) != DL_OK) {
+    if (easy == NULL || !dl_curl_trust(easy, token) || op_transfer_add(c->loop, &order->transfer, &err) != DL_OK) {
         dl_warn("order not sent url=%s error=\"%s\"", order->url, err.text);
         order_free(order);
     }

@@ -11,7 +11,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "common/auth/curl_trust.h"
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
@@ -256,13 +255,12 @@ enum dl_rc op_auth_apply(const struct op_auth *auth, CURL *easy, struct curl_sli
 {
     const struct op_config *config = auth->config;
     long verify = config->insecure_skip_tls_verify ? 0L : 1L;
-    bool is_set =
-        curl_easy_setopt(easy, CURLOPT_SSL_VERIFYPEER, verify) == CURLE_OK &&
-        curl_easy_setopt(easy, CURLOPT_SSL_VERIFYHOST, verify * 2) == CURLE_OK &&
-        (auth->ca.text == NULL ? dl_curl_trust_system(easy) : set_blob(easy, CURLOPT_CAINFO_BLOB, auth->ca.text)) &&
-        (auth->cert.text == NULL || set_blob(easy, CURLOPT_SSLCERT_BLOB, auth->cert.text)) &&
-        (auth->key.text == NULL || set_blob(easy, CURLOPT_SSLKEY_BLOB, auth->key.text)) &&
-        (config->proxy_url == NULL || curl_easy_setopt(easy, CURLOPT_PROXY, config->proxy_url) == CURLE_OK) &&
-        set_authorization(auth, easy, headers);
+    bool is_set = curl_easy_setopt(easy, CURLOPT_SSL_VERIFYPEER, verify) == CURLE_OK &&
+                  curl_easy_setopt(easy, CURLOPT_SSL_VERIFYHOST, verify * 2) == CURLE_OK &&
+                  (auth->ca.text == NULL || set_blob(easy, CURLOPT_CAINFO_BLOB, auth->ca.text)) &&
+                  (auth->cert.text == NULL || set_blob(easy, CURLOPT_SSLCERT_BLOB, auth->cert.text)) &&
+                  (auth->key.text == NULL || set_blob(easy, CURLOPT_SSLKEY_BLOB, auth->key.text)) &&
+                  (config->proxy_url == NULL || curl_easy_setopt(easy, CURLOPT_PROXY, config->proxy_url) == CURLE_OK) &&
+                  set_authorization(auth, easy, headers);
     return is_set ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the credentials of a request");
 }

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "common/clock.h"
+#include "common/curl.h"
 #include "common/mem.h"
 #include "operator/kube/client_internal.h"
 
@@ -59,14 +60,11 @@ static bool set_common(struct op_call *call, CURL *easy)
 {
     return curl_easy_setopt(easy, CURLOPT_WRITEFUNCTION, on_bytes) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_WRITEDATA, call) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_ERRORBUFFER, call->curl_error) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_CONNECTTIMEOUT_MS, CONNECT_TIMEOUT_MS) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_TCP_KEEPALIVE, 1L) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_TCP_KEEPIDLE, KEEP_IDLE_S) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_TCP_KEEPINTVL, KEEP_EVERY_S) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_NOSIGNAL, 1L) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_PROTOCOLS_STR, "http,https") == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_USERAGENT, call->client->user_agent) == CURLE_OK &&
            add_header(call, "Accept", "application/json") && add_header(call, "Expect", "");
 }
@@ -79,8 +77,7 @@ static enum dl_rc prepare(struct op_call *call, CURL *easy, struct dl_err *err)
         return dl_err_set(err, DL_ENOMEM, "no memory for a request");
     }
     if (call->is_foreign) {
-        bool is_set = curl_easy_setopt(easy, CURLOPT_URL, call->path) == CURLE_OK &&
-                      curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK;
+        bool is_set = curl_easy_setopt(easy, CURLOPT_URL, call->path) == CURLE_OK;
         return is_set ? DL_OK : dl_err_set(err, DL_EINVAL, "not a URL: %.120s", call->path);
     }
     DL_AUTO_FREE char *url = NULL;
@@ -99,7 +96,8 @@ enum dl_rc op_call_launch(struct op_call *call, struct dl_err *err)
     dl_buf_clear(&call->answer);
     call->is_too_large = false;
     call->curl_error[0] = 0;
-    CURL *easy = call->transfer.easy = curl_easy_init();
+    CURL *easy = call->transfer.easy =
+        dl_curl_new(&(struct dl_curl_options){.uses_proxy = !call->is_foreign, .error = call->curl_error});
     enum dl_rc rc = easy == NULL ? dl_err_set(err, DL_ENOMEM, "no memory for a request") : prepare(call, easy, err);
     if (rc == DL_OK && curl_easy_setopt(easy, CURLOPT_HTTPHEADER, call->headers) != CURLE_OK) {
         rc = dl_err_set(err, DL_ENOMEM, "no memory for a request");

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "common/auth/curl_trust.h"
+#include "common/curl.h"
 #include "common/mem.h"
 
 #define INTERVAL_DEFAULT_NS INT64_C(250000000)
@@ -26,8 +26,7 @@ struct shard {
     char base[480]; /* "" until the address is known. */
     bool is_busy;
     int64_t next_ns;
-    char *body;
-    size_t body_used, body_capacity;
+    struct dl_buf body;
     struct dl_job_status status;
     bool has_status;
     bool is_refused;
@@ -40,58 +39,20 @@ struct shard {
 struct op_poller {
     CURLM *multi;
     uint32_t shard_count;
-    const char *scheme;         /* For addresses without one. */
-    struct curl_slist *headers; /* Sent with commands. */
+    const char *scheme; /* For addresses without one. */
     int64_t interval_ns;
     struct shard *shards;
     char page[PAGE_BYTES];
     char site_token[DL_SECRET_BYTES_MAX]; /* Empty unless the job is remote. */
 };
 
-static size_t on_body(char *bytes, size_t size, size_t count, void *context)
+static CURL *new_request(struct shard *shard, struct dl_curl_options options)
 {
-    struct shard *shard = context;
-    size_t length = size * count;
-    if (shard->body_used + length > DL_JSON_BYTES_MAX) {
-        return 0; /* Ends the transfer with an error. */
-    }
-    if (shard->body_used + length > shard->body_capacity) {
-        size_t capacity = DL_MAX(shard->body_capacity * 2, shard->body_used + length + 4096);
-        char *body = realloc(shard->body, capacity);
-        if (body == NULL) {
-            return 0;
-        }
-        shard->body = body;
-        shard->body_capacity = capacity;
-    }
-    memcpy(shard->body + shard->body_used, bytes, length);
-    shard->body_used += length;
-    return length;
-}
-
-static size_t ignore_body(char *bytes, size_t size, size_t count, void *context)
-{
-    (void)bytes;
-    (void)context;
-    return size * count;
-}
-
-static CURL *new_request(struct shard *shard)
-{
-    CURL *easy = curl_easy_init();
-    if (easy == NULL) {
-        return NULL;
-    }
-    bool is_set = curl_easy_setopt(easy, CURLOPT_PRIVATE, shard) == CURLE_OK &&
-                  curl_easy_setopt(easy, CURLOPT_TIMEOUT_MS, (long)OP_POLLER_TIMEOUT_MS) == CURLE_OK &&
-                  curl_easy_setopt(easy, CURLOPT_CONNECTTIMEOUT_MS, (long)OP_POLLER_TIMEOUT_MS) == CURLE_OK &&
-                  curl_easy_setopt(easy, CURLOPT_NOSIGNAL, 1L) == CURLE_OK &&
-                  curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK &&
-                  curl_easy_setopt(easy, CURLOPT_FAILONERROR, 1L) == CURLE_OK && dl_curl_trust_system(easy) &&
-                  curl_easy_setopt(easy, CURLOPT_PROTOCOLS_STR, "http,https") == CURLE_OK;
-    if (!is_set) {
-        curl_easy_cleanup(easy);
-        return NULL;
+    options.timeout_ms = OP_POLLER_TIMEOUT_MS;
+    CURL *easy = dl_curl_new(&options);
+    if (easy != NULL) { /* Neither option allocates. */
+        curl_easy_setopt(easy, CURLOPT_PRIVATE, shard);
+        curl_easy_setopt(easy, CURLOPT_FAILONERROR, 1L);
     }
     return easy;
 }
@@ -99,15 +60,10 @@ static CURL *new_request(struct shard *shard)
 static bool prepare(struct shard *shard)
 {
     dl_status_init(&shard->status);
-    shard->easy = new_request(shard);
-    shard->command.easy = new_request(shard);
-    return shard->easy != NULL && shard->command.easy != NULL &&
-           curl_easy_setopt(shard->easy, CURLOPT_WRITEFUNCTION, on_body) == CURLE_OK &&
-           curl_easy_setopt(shard->easy, CURLOPT_WRITEDATA, shard) == CURLE_OK &&
-           curl_easy_setopt(shard->easy, CURLOPT_ERRORBUFFER, shard->error) == CURLE_OK &&
-           curl_easy_setopt(shard->command.easy, CURLOPT_WRITEFUNCTION, ignore_body) == CURLE_OK &&
-           curl_easy_setopt(shard->command.easy, CURLOPT_POST, 1L) == CURLE_OK &&
-           curl_easy_setopt(shard->command.easy, CURLOPT_POSTFIELDSIZE, 0L) == CURLE_OK;
+    dl_buf_init(&shard->body, DL_JSON_BYTES_MAX);
+    shard->easy = new_request(shard, (struct dl_curl_options){.body = &shard->body, .error = shard->error});
+    shard->command.easy = new_request(shard, (struct dl_curl_options){.is_post = true});
+    return shard->easy != NULL && shard->command.easy != NULL;
 }
 
 enum dl_rc op_poller_new(uint32_t shards, struct op_poller **out, struct dl_err *err)
@@ -148,11 +104,10 @@ void op_poller_free(struct op_poller *poller)
         }
         curl_easy_cleanup(shard->easy);
         curl_easy_cleanup(shard->command.easy);
-        free(shard->body);
+        dl_buf_release(&shard->body);
         dl_status_release(&shard->status);
     }
     free(poller->shards);
-    curl_slist_free_all(poller->headers);
     if (poller->multi != NULL) {
         curl_multi_cleanup(poller->multi);
     }
@@ -208,26 +163,13 @@ enum dl_rc op_poller_set_address(struct op_poller *poller, uint32_t index, const
     return DL_OK;
 }
 
-static enum dl_rc make_header(struct op_poller *poller, const char *token, struct dl_err *err)
-{
-    char header[512];
-    int needed = snprintf(header, sizeof header, "Authorization: Bearer %s", token);
-    if (needed < 0 || (size_t)needed >= sizeof header) {
-        return dl_err_set(err, DL_EINVAL, "the job's token is longer than %zu bytes", sizeof header - 32);
-    }
-    poller->headers = curl_slist_append(NULL, header);
-    return poller->headers != NULL ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the job's token");
-}
-
 enum dl_rc op_poller_identify(struct op_poller *poller, const char *token, struct dl_err *err)
 {
-    enum dl_rc rc = make_header(poller, token, err);
-    bool is_set = rc == DL_OK;
+    bool is_set = true;
     for (uint32_t i = 0; is_set && i < poller->shard_count; i++) {
-        CURL *easy = poller->shards[i].easy;
-        is_set = curl_easy_setopt(easy, CURLOPT_HTTPHEADER, poller->headers) == CURLE_OK && dl_curl_trust(easy, token);
+        is_set = dl_curl_set_token(poller->shards[i].easy, token) && dl_curl_trust(poller->shards[i].easy, token);
     }
-    return is_set || rc != DL_OK ? rc : dl_err_set(err, DL_ENOMEM, "no memory for the job's token");
+    return is_set ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the job's token");
 }
 
 static bool prepare_remote(CURL *easy, const struct dl_invitation *invitation)
@@ -235,7 +177,6 @@ static bool prepare_remote(CURL *easy, const struct dl_invitation *invitation)
     struct curl_blob ca = {invitation->ca, invitation->ca != NULL ? strlen(invitation->ca) : 0, CURL_BLOB_COPY};
     bool is_loopback = strstr(invitation->url, "//127.") != NULL || strstr(invitation->url, "//localhost:") != NULL;
     return curl_easy_setopt(easy, CURLOPT_TIMEOUT_MS, REMOTE_TIMEOUT_MS) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_CONNECTTIMEOUT_MS, REMOTE_TIMEOUT_MS) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_FAILONERROR, 0L) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_PROXY, is_loopback ? "" : NULL) == CURLE_OK &&
            (ca.data == NULL || curl_easy_setopt(easy, CURLOPT_CAINFO_BLOB, &ca) == CURLE_OK);
@@ -269,13 +210,9 @@ void op_poller_set_page(struct op_poller *poller, const char *page)
 
 enum dl_rc op_poller_set_token(struct op_poller *poller, const char *token, struct dl_err *err)
 {
-    enum dl_rc rc = make_header(poller, token, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
     bool is_set = true;
     for (uint32_t i = 0; is_set && i < poller->shard_count; i++) {
-        is_set = curl_easy_setopt(poller->shards[i].command.easy, CURLOPT_HTTPHEADER, poller->headers) == CURLE_OK;
+        is_set = dl_curl_set_token(poller->shards[i].command.easy, token);
     }
     return is_set ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the job's token");
 }
@@ -342,14 +279,19 @@ static bool switch_trust(const struct op_poller *poller, struct shard *shard, CU
     return false;
 }
 
+static const char *body_of(const struct shard *shard)
+{
+    return shard->body.size > 0 ? shard->body.data : "";
+}
+
 /* Returns whether the request succeeded, and otherwise notes why not. */
 static bool check_response(struct shard *shard, CURLcode code)
 {
+    const char *body = body_of(shard);
     long status = 0;
     int length = 0; /* The printable start of a plain-text body. */
     (void)curl_easy_getinfo(shard->easy, CURLINFO_RESPONSE_CODE, &status);
-    while ((size_t)length < DL_MIN(shard->body_used, (size_t)CURL_ERROR_SIZE - 32) && shard->body[length] >= ' ' &&
-           shard->body[length] <= '~' && shard->body[0] != '<') {
+    while (length < CURL_ERROR_SIZE - 32 && body[length] >= ' ' && body[length] <= '~' && body[0] != '<') {
         length++;
     }
     shard->is_refused = code == CURLE_OK && length > 0 && (status == 401 || status == 409);
@@ -358,7 +300,7 @@ static bool check_response(struct shard *shard, CURLcode code)
         snprintf(shard->last_error, sizeof shard->last_error, "%s",
                  shard->error[0] != 0 ? shard->error : curl_easy_strerror(code));
     } else if (status != 200 && length > 0) {
-        snprintf(shard->last_error, sizeof shard->last_error, "%.*s", length, shard->body);
+        snprintf(shard->last_error, sizeof shard->last_error, "%.*s", length, body);
     } else if (status != 200) {
         snprintf(shard->last_error, sizeof shard->last_error, "HTTP status %ld", status);
     }
@@ -378,7 +320,7 @@ static void take_answer(struct op_poller *poller, struct shard *shard, CURLcode 
     if (!check_response(shard, code)) {
         return;
     }
-    if (dl_status_parse(shard->body, shard->body_used, &shard->status, &err) != DL_OK) {
+    if (dl_status_parse(body_of(shard), shard->body.size, &shard->status, &err) != DL_OK) {
         snprintf(shard->last_error, sizeof shard->last_error, "%.*s", (int)sizeof shard->last_error - 1, err.text);
     } else {
         shard->has_status = true;
@@ -390,7 +332,7 @@ static bool begin_request(struct shard *shard, const char *page)
 {
     char url[sizeof shard->base + PAGE_BYTES];
     snprintf(url, sizeof url, "%s/%s", shard->base, page);
-    shard->body_used = 0;
+    dl_buf_clear(&shard->body);
     shard->error[0] = 0;
     return curl_easy_setopt(shard->easy, CURLOPT_URL, url) == CURLE_OK;
 }
@@ -412,7 +354,7 @@ char *op_poller_fetch(struct op_poller *poller, uint32_t index, const char *page
     do {
         code = begin_request(shard, page) ? curl_easy_perform(shard->easy) : CURLE_OUT_OF_MEMORY;
     } while (switch_trust(poller, shard, code));
-    return check_response(shard, code) ? strndup(shard->body != NULL ? shard->body : "", shard->body_used) : NULL;
+    return check_response(shard, code) ? strdup(body_of(shard)) : NULL;
 }
 
 int op_poller_result(const struct op_poller *poller)
