@@ -33,6 +33,9 @@
 #define DL_ENV_GATEWAY_LISTEN "DILOCO_GATEWAY_LISTEN" /* HOST:PORT of its gateway for remote sites. */
 #define DL_ENV_GATEWAY_SHARDS "DILOCO_GATEWAY_SHARDS" /* Where the gateway finds the shards, as in DL_ENV_ENDPOINTS. */
 
+/* "owned" or "shared": what an export does if its folder holds another run's (export_folder.h). Not a flag either. */
+#define DL_ENV_EXPORT_FOLDER "DILOCO_EXPORT_FOLDER"
+
 /* Folder in which workers of a run on one machine share what is costly to find out (worker/data/cache.h). */
 #define DL_ENV_CACHE "DILOCO_CACHE_DIR"
 

@@ -6,11 +6,23 @@
 #define DL_WARNING_UPLOAD "checkpoint upload failed: "
 #define DL_WARNING_RESTORED "restored from the bucket: "
 
+/* How far the upload before a planned stop is, in the order in which one shard's state overrides another's. */
+enum dl_final_upload {
+    DL_FINAL_UPLOAD_NONE, /* The job has no bucket. */
+    DL_FINAL_UPLOAD_DONE,
+    DL_FINAL_UPLOAD_DUE, /* Nobody has asked for it. */
+    DL_FINAL_UPLOAD_RUNNING,
+    DL_FINAL_UPLOAD_FAILED,
+};
+
 /* The first line of the result file of a syncer that has no state to start from. The second line explains it. */
 #define DL_RESULT_STATE_LOST "state-lost"
 #define DL_RESULT_RESTORE_FAILED "restore-failed"
 
 /* Part of the error of an export from a volume that has no version of any fragment. */
 #define DL_EXPORT_NO_WEIGHTS "the syncer holds no weights yet"
+
+/* Begins the message of an export that went to a subfolder. The subfolder follows. */
+#define DL_EXPORT_BESIDE "another run's finished weights were kept, so this run's are in "
 
 #endif

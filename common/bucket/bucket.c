@@ -8,10 +8,12 @@
 #include "common/bucket/rclone.h"
 #include "common/bucket/url.h"
 #include "common/clock.h"
+#include "common/export_folder.h"
 
 #define REQUEST_NS (300 * DL_NS_PER_SECOND)
 #define TRANSFER_NS (24 * 3600 * DL_NS_PER_SECOND) /* rclone itself gives up much sooner on a stalled connection. */
 #define FINAL "final"
+#define FINAL_LISTING_BYTES_MAX (4u << 20)
 #define MODEL_FILE "/model.safetensors"
 #define MODEL_INDEX "/model.safetensors.index.json"
 
@@ -36,9 +38,13 @@ enum dl_rc dl_bucket_init(struct dl_bucket *bucket, const char *url, const char 
 {
     *bucket = (struct dl_bucket){.endpoint = endpoint};
     snprintf(bucket->url, sizeof bucket->url, "%s", url);
-    return dl_bucket_url_to_remote(url, bucket->remote, sizeof bucket->remote)
-               ? DL_OK
-               : dl_err_set(err, DL_EINVAL, "'%.100s' is not a bucket URL: use " DL_BUCKET_URL_FORMS, url);
+    if (!dl_bucket_url_to_remote(url, bucket->remote, sizeof bucket->remote)) {
+        return dl_err_set(err, DL_EINVAL, "'%.100s' is not a bucket URL: use " DL_BUCKET_URL_FORMS, url);
+    }
+    const char *path = strchr(bucket->remote + 1, ':') + 1;
+    path += strspn(path, "/");
+    bucket->root_size = (size_t)(path - bucket->remote) + strcspn(path, "/");
+    return DL_OK;
 }
 
 enum dl_rc dl_bucket_init_job(struct dl_bucket *bucket, const struct dl_spec *spec, struct dl_err *err)
@@ -52,7 +58,26 @@ enum dl_rc dl_bucket_init_job(struct dl_bucket *bucket, const struct dl_spec *sp
         length--;
     }
     snprintf(url, sizeof url, "%.*s/%s", length, spec->bucket.url, spec->name);
-    return dl_bucket_init(bucket, url, spec->bucket.endpoint, err);
+    enum dl_rc rc = dl_bucket_init(bucket, url, spec->bucket.endpoint, err);
+    if (rc == DL_OK && bucket->remote[bucket->root_size] == 0) { /* rclone://REMOTE: the job's folder is made there. */
+        bucket->root_size -= strlen(spec->name);
+    }
+    return rc;
+}
+
+enum dl_rc dl_bucket_check_exists(const struct dl_bucket *bucket, struct dl_err *err)
+{
+    /* Object stores list a missing folder as empty. Only if they do not is the root listed, which credentials that are
+     * limited to a prefix may not do. */
+    struct location root;
+    snprintf(root.text, sizeof root.text, "%.*s", (int)bucket->root_size, bucket->remote);
+    enum dl_rc rc = dl_rclone_run(bucket, (const char *const[]){"lsf", bucket->remote, NULL}, REQUEST_NS, NULL, err);
+    if (rc == DL_ENOTFOUND) {
+        rc = dl_rclone_run(bucket, (const char *const[]){"lsf", root.text, NULL}, REQUEST_NS, NULL, err);
+    }
+    return rc != DL_ENOTFOUND
+               ? rc
+               : dl_err_set(err, rc, "the bucket of %s does not exist: correct bucket.url, or create it", bucket->url);
 }
 
 enum dl_rc dl_bucket_list(const struct dl_bucket *bucket, const char *path, struct dl_buf *out, struct dl_err *err)
@@ -78,6 +103,35 @@ enum dl_rc dl_bucket_download(const struct dl_bucket *bucket, const char *path, 
     return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
 }
 
+enum dl_rc dl_bucket_put(const struct dl_bucket *bucket, const char *file, const char *path, struct dl_err *err)
+{
+    struct location from, to;
+    const char *const words[] = {"copyto", "--ignore-times", local(file, "", &from), remote(bucket, path, &to), NULL};
+    return dl_rclone_run(bucket, words, REQUEST_NS, NULL, err);
+}
+
+enum dl_rc dl_bucket_get(const struct dl_bucket *bucket, const char *path, const char *file, struct dl_err *err)
+{
+    struct location from, to;
+    const char *const words[] = {"copyto", "--ignore-times", remote(bucket, path, &from), local(file, "", &to), NULL};
+    return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
+}
+
+enum dl_rc dl_bucket_read(const struct dl_bucket *bucket, const char *path, struct dl_buf *out, struct dl_err *err)
+{
+    struct location at;
+    enum dl_rc rc =
+        dl_rclone_run(bucket, (const char *const[]){"cat", remote(bucket, path, &at), NULL}, REQUEST_NS, out, err);
+    return rc == DL_ENOTFOUND && out->size == 0 ? DL_OK : rc;
+}
+
+enum dl_rc dl_bucket_move(const struct dl_bucket *bucket, const char *from, const char *to, struct dl_err *err)
+{
+    struct location source, target;
+    const char *const words[] = {"moveto", remote(bucket, from, &source), remote(bucket, to, &target), NULL};
+    return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
+}
+
 enum dl_rc dl_bucket_touch(const struct dl_bucket *bucket, const char *path, struct dl_err *err)
 {
     struct location at;
@@ -93,25 +147,115 @@ enum dl_rc dl_bucket_delete(const struct dl_bucket *bucket, const char *path, co
     return rc == DL_ENOTFOUND ? DL_OK : rc;
 }
 
-static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folder, struct dl_err *err)
+/* --- final weights --- */
+
+/* Copies the listing's next name that is not in a subfolder, and returns the rest. NULL: there is none. */
+static const char *next_file(const char *listing, char name[NAME_MAX + 1])
 {
-    struct location source, target;
-    const char *from = local(folder, "", &source), *to = remote(bucket, FINAL, &target);
-    const char *const parts[] = {"copy",      "--exclude",      MODEL_FILE, "--exclude", MODEL_INDEX,
-                                 "--exclude", "/lost+found/**", from,       to,          NULL};
-    const char *const entry[] = {"copy", "--include", MODEL_FILE, "--include", MODEL_INDEX, from, to, NULL};
-    /* The index of an earlier upload would name a mix of old and new files. */
-    enum dl_rc rc = dl_bucket_delete(bucket, FINAL, MODEL_INDEX, err);
-    rc = rc == DL_OK ? dl_rclone_run(bucket, parts, TRANSFER_NS, NULL, err) : rc;
-    rc = rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;
-    return rc == DL_OK ? DL_OK : dl_err_wrap(err, "uploading to %s/" FINAL, bucket->url);
+    while (listing != NULL && *listing != 0) {
+        size_t length = strcspn(listing, "\n");
+        snprintf(name, NAME_MAX + 1, "%.*s", (int)length, listing);
+        listing += length + strspn(listing + length, "\n");
+        if (strchr(name, '/') == NULL) {
+            return listing;
+        }
+    }
+    return NULL;
 }
 
-enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, const char *folder, struct dl_err *err)
+/* Describes what final/ holds. An empty folder counts as `run`'s, and weights without a label as finished. */
+static enum dl_rc inspect_final(const struct dl_bucket *bucket, const char *listing, uint64_t run,
+                                struct dl_export_label *found, struct dl_err *err)
 {
+    char name[NAME_MAX + 1];
+    bool has_weights = false;
+    while ((listing = next_file(listing, name)) != NULL) {
+        has_weights = has_weights || dl_export_is_weights(name);
+    }
+    struct dl_buf text;
+    dl_buf_init(&text, DL_EXPORT_LABEL_BYTES_MAX);
+    enum dl_rc rc = dl_bucket_read(bucket, FINAL "/" DL_EXPORT_LABEL, &text, err);
+    if (text.size == 0 || !dl_export_label_parse(text.data, found)) {
+        *found = (struct dl_export_label){.run = has_weights ? UINT64_MAX : run, .is_finished = true};
+    }
+    found->is_finished = found->is_finished && has_weights;
+    dl_buf_release(&text);
+    return rc;
+}
+
+static enum dl_rc move_to_subfolder(const struct dl_bucket *bucket, const char *name, uint64_t run, struct dl_err *err)
+{
+    char from[PATH_MAX], to[PATH_MAX], subfolder[DL_EXPORT_SUBFOLDER_MAX];
+    snprintf(from, sizeof from, FINAL "/%s", name);
+    snprintf(to, sizeof to, FINAL "/%s/%s", dl_export_subfolder(run, subfolder), name);
+    return dl_bucket_move(bucket, from, to, err);
+}
+
+/* The label moves last, so that the next upload completes an interrupted move. */
+static enum dl_rc move_aside(const struct dl_bucket *bucket, const char *listing, uint64_t run, struct dl_err *err)
+{
+    char name[NAME_MAX + 1];
+    enum dl_rc rc = DL_OK;
+    while (rc == DL_OK && (listing = next_file(listing, name)) != NULL) {
+        rc = strcmp(name, DL_EXPORT_LABEL) != 0 ? move_to_subfolder(bucket, name, run, err) : DL_OK;
+    }
+    return rc == DL_OK ? move_to_subfolder(bucket, DL_EXPORT_LABEL, run, err) : rc;
+}
+
+static enum dl_rc make_room(const struct dl_bucket *bucket, uint64_t run, bool *is_subfolder, struct dl_err *err)
+{
+    struct dl_export_label found = {0};
+    struct dl_buf listing;
+    dl_buf_init(&listing, FINAL_LISTING_BYTES_MAX);
+    enum dl_rc rc = dl_bucket_check_exists(bucket, err);
+    rc = rc == DL_OK ? dl_bucket_list(bucket, FINAL, &listing, err) : rc;
+    rc = rc == DL_OK ? inspect_final(bucket, listing.data, run, &found, err) : rc;
+    enum dl_export_step step = dl_export_decide(&found, run, DL_EXPORT_SHARED);
+    *is_subfolder = step == DL_EXPORT_USE_SUBFOLDER;
+    rc = rc == DL_OK && step == DL_EXPORT_MOVE_THEIRS ? move_aside(bucket, listing.data, found.run, err) : rc;
+    dl_buf_release(&listing);
+    return rc;
+}
+
+static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folder, const char *path, struct dl_err *err)
+{
+    struct location source, target;
+    const char *from = local(folder, "", &source), *to = remote(bucket, path, &target);
+    const char *const label[] = {"copy", "--include=/" DL_EXPORT_LABEL, from, to, NULL};
+    const char *const parts[] = {"copy",
+                                 "--exclude=" MODEL_FILE,
+                                 "--exclude=" MODEL_INDEX,
+                                 "--exclude=/lost+found/**",
+                                 "--exclude=/" DL_EXPORT_SUBFOLDER "*/**",
+                                 from,
+                                 to,
+                                 NULL};
+    const char *const entry[] = {"copy", "--include", MODEL_FILE, "--include", MODEL_INDEX, from, to, NULL};
+    /* The index of an earlier upload would name a mix of old and new files. */
+    enum dl_rc rc = dl_bucket_delete(bucket, path, MODEL_INDEX, err);
+    rc = rc == DL_OK ? dl_rclone_run(bucket, label, REQUEST_NS, NULL, err) : rc;
+    rc = rc == DL_OK ? dl_rclone_run(bucket, parts, TRANSFER_NS, NULL, err) : rc;
+    return rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;
+}
+
+enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, const char *folder, struct dl_bucket_final *out,
+                                  struct dl_err *err)
+{
+    char subfolder[DL_EXPORT_SUBFOLDER_MAX], path[sizeof FINAL + DL_EXPORT_SUBFOLDER_MAX] = FINAL;
     struct dl_bucket bucket;
+    struct dl_export_label label;
+    uint64_t run = dl_export_label_read(folder, &label) ? label.run : 0;
     enum dl_rc rc = dl_bucket_init_job(&bucket, spec, err);
-    return rc == DL_OK ? upload_model(&bucket, folder, err) : rc;
+    if (rc != DL_OK) {
+        return rc;
+    }
+    rc = make_room(&bucket, run, &out->is_subfolder, err);
+    if (rc == DL_OK && out->is_subfolder) {
+        snprintf(path, sizeof path, FINAL "/%s", dl_export_subfolder(run, subfolder));
+    }
+    snprintf(out->url, sizeof out->url, "%s/%s", bucket.url, path);
+    rc = rc == DL_OK ? upload_model(&bucket, folder, path, err) : rc;
+    return rc == DL_OK ? DL_OK : dl_err_wrap(err, "uploading to %s", out->url);
 }
 
 enum dl_rc dl_bucket_download_model(const struct dl_bucket *bucket, const char *folder, struct dl_err *err)

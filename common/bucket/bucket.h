@@ -13,6 +13,7 @@
 struct dl_bucket {
     char url[DL_BUCKET_PATH_MAX];        /* For messages. */
     char remote[DL_BUCKET_PATH_MAX];     /* The same in rclone's notation. */
+    size_t root_size;                    /* The length of the part of `remote` that must exist beforehand. */
     const char *endpoint;                /* Borrowed; "" means the provider's own. */
     bool (*is_cancelled)(void *context); /* Polled while rclone runs. NULL: a blocked SIGINT or SIGTERM cancels. */
     void *context;
@@ -23,6 +24,9 @@ DL_MUST_CHECK enum dl_rc dl_bucket_init(struct dl_bucket *bucket, const char *ur
                                         struct dl_err *err);
 DL_MUST_CHECK enum dl_rc dl_bucket_init_job(struct dl_bucket *bucket, const struct dl_spec *spec, struct dl_err *err);
 
+/* DL_ENOTFOUND if the bucket or container does not exist; for rclone://, the first folder of the URL. */
+DL_MUST_CHECK enum dl_rc dl_bucket_check_exists(const struct dl_bucket *bucket, struct dl_err *err);
+
 /* Lists the files in `path` and its direct subfolders, one per line. A missing folder is empty. */
 DL_MUST_CHECK enum dl_rc dl_bucket_list(const struct dl_bucket *bucket, const char *path, struct dl_buf *out,
                                         struct dl_err *err);
@@ -30,15 +34,30 @@ DL_MUST_CHECK enum dl_rc dl_bucket_upload(const struct dl_bucket *bucket, const 
                                           struct dl_err *err);
 DL_MUST_CHECK enum dl_rc dl_bucket_download(const struct dl_bucket *bucket, const char *path, const char *folder,
                                             struct dl_err *err);
+/* Copies one file in either direction, whatever is at the target. */
+DL_MUST_CHECK enum dl_rc dl_bucket_put(const struct dl_bucket *bucket, const char *file, const char *path,
+                                       struct dl_err *err);
+DL_MUST_CHECK enum dl_rc dl_bucket_get(const struct dl_bucket *bucket, const char *path, const char *file,
+                                       struct dl_err *err);
+/* Appends a small object to `out`. A missing one is empty. */
+DL_MUST_CHECK enum dl_rc dl_bucket_read(const struct dl_bucket *bucket, const char *path, struct dl_buf *out,
+                                        struct dl_err *err);
+DL_MUST_CHECK enum dl_rc dl_bucket_move(const struct dl_bucket *bucket, const char *from, const char *to,
+                                        struct dl_err *err);
 /* Creates an empty object. */
 DL_MUST_CHECK enum dl_rc dl_bucket_touch(const struct dl_bucket *bucket, const char *path, struct dl_err *err);
 /* Deletes the files below `path` that match an rclone filter pattern. It is no error if there are none. */
 DL_MUST_CHECK enum dl_rc dl_bucket_delete(const struct dl_bucket *bucket, const char *path, const char *pattern,
                                           struct dl_err *err);
 
-/* Uploads an exported model to the job's final/. The file that readers open first goes last, so an interrupted upload
- * cannot be mistaken for a model. */
-DL_MUST_CHECK enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, const char *folder, struct dl_err *err);
+struct dl_bucket_final { /* Where an upload went. */
+    bool is_subfolder;
+    char url[DL_BUCKET_PATH_MAX + 64];
+};
+/* Uploads an exported model to the job's final/, which is shared between runs (common/export_folder.h). The file that
+ * readers open first goes last, so an interrupted upload cannot be mistaken for a model. */
+DL_MUST_CHECK enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, const char *folder,
+                                                struct dl_bucket_final *out, struct dl_err *err);
 /* Downloads the model that the bucket's URL itself names: a .safetensors file or a folder in Hugging Face layout. */
 DL_MUST_CHECK enum dl_rc dl_bucket_download_model(const struct dl_bucket *bucket, const char *folder,
                                                   struct dl_err *err);

@@ -17,6 +17,7 @@
 #include "common/err.h"
 #include "common/spec/spec.h"
 #include "common/status/sites.h"
+#include "common/storage_notices.h"
 #include "common/text/record.h"
 #include "common/wire/wire.h"
 
@@ -136,6 +137,7 @@ struct dl_job_status {
     uint64_t bytes_in, bytes_out, push_bytes, store_bytes, resident_bytes;
     uint64_t parameters; /* Size of the whole model; 0 until a learner has joined. */
     double uptime_seconds;
+    enum dl_final_upload final_upload;
     int result; /* enum dl_stop_result, or DL_STATUS_RESULT_NONE. */
     uint32_t learner_count, fragment_count;
     struct dl_learner_status *learners;   /* Ascending learner id; within one, newest admission first. */

@@ -93,6 +93,7 @@ static const struct dl_wire_field welcome_fields[] = {
 static const struct dl_wire_field welcome_options[] = {
     U32(welcome, features, 0, UINT32_MAX),
     TEXT(welcome, settings),
+    U64(welcome, run, 0, UINT64_MAX),
 };
 
 static const struct dl_wire_field refuse_fields[] = {

@@ -242,6 +242,7 @@ struct dl_wire_welcome {
     /* Optional fields. */
     uint32_t features;                /* DL_FEATURE_* */
     char settings[DL_SETTINGS_BYTES]; /* Shard 0: the job's, as in common/spec/settings.h. */
+    uint64_t run;                     /* Shard 0: the run's id, as in common/lineage.h. */
 };
 
 struct dl_wire_refuse {

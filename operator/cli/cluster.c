@@ -335,6 +335,36 @@ enum dl_rc op_cluster_ban(struct op_cluster *cluster, bool is_evaluator, uint32_
     return rc;
 }
 
+enum dl_rc op_cluster_command(struct op_cluster *cluster, uint32_t shard, struct dl_command command, char **response,
+                              struct dl_err *err)
+{
+    char secret[DL_SECRET_BYTES_MAX], order[DL_COMMAND_BYTES], page[DL_COMMAND_BYTES + 32];
+    DL_AUTO_FREE char *text = NULL;
+    enum dl_rc rc = op_cluster_secret(cluster, secret, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    command.expires = dl_credential_now() + ORDER_SECONDS;
+    bool is_signed = dl_command_sign(secret, &command, order);
+    OPENSSL_cleanse(secret, sizeof secret);
+    if (!is_signed) {
+        return dl_err_set(err, DL_EINVAL, "a name has only the characters A-Z a-z 0-9 . _ -");
+    }
+    snprintf(page, sizeof page, DL_COMMAND_PAGE "?order=%s", order);
+    if (op_cluster_ask_shard(cluster, shard, page, &text, err) != DL_OK) {
+        return dl_err_wrap(err, "syncer %u is not running, or its image is too old for this command", shard);
+    }
+    char *body = NULL;
+    unsigned long status = strtoul(text, &body, 10);
+    body += strspn(body, " ");
+    if (status / 100 != 2) {
+        return dl_err_set(err, DL_EINVAL, "shard %u says: %.*s", shard, (int)strcspn(body, "\n"), body);
+    }
+    memmove(text, body, strlen(body) + 1);
+    *response = dl_take(text);
+    return DL_OK;
+}
+
 /* --- what it means --- */
 
 /* Fills the view from the status that the operator wrote last. `why` says why the syncers did not answer; it is shown
@@ -485,12 +515,19 @@ enum dl_rc op_cluster_end_pod(struct op_cluster *cluster, const char *name, stru
 
 enum dl_rc op_cluster_create_pod(struct op_cluster *cluster, const char *name, const char *text, struct dl_err *err)
 {
+    DL_AUTO_FREE char *created = NULL;
+    return op_cluster_create(cluster, &op_res_pods, name, text, &created, err);
+}
+
+enum dl_rc op_cluster_create(struct op_cluster *cluster, const struct op_resource *resource, const char *name,
+                             const char *text, char **created, struct dl_err *err)
+{
     struct answer answer = {.rc = DL_AGAIN};
     uint64_t id = 0;
-    const struct op_ref ref = {.resource = &op_res_pods, .namespace = cluster->namespace, .name = name};
+    const struct op_ref ref = {.resource = resource, .namespace = cluster->namespace, .name = name};
     struct op_reply_to to = {.done = on_answer, .context = &answer, .id = &id};
     enum dl_rc rc = settle(cluster, op_api_create(cluster->client, &ref, text, to, err), &answer, &id, err);
-    free(answer.text);
+    *created = answer.text;
     return rc;
 }
 

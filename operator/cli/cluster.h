@@ -5,6 +5,7 @@
 #ifndef OP_CLI_CLUSTER_H
 #define OP_CLI_CLUSTER_H
 
+#include "common/auth/command.h"
 #include "common/auth/credential.h"
 #include "common/buf.h"
 #include "operator/kube/config.h"
@@ -77,12 +78,20 @@ DL_MUST_CHECK enum dl_rc op_cluster_create_pod(struct op_cluster *cluster, const
 DL_MUST_CHECK enum dl_rc op_cluster_log(struct op_cluster *cluster, const char *pod, const char *container, char **text,
                                         struct dl_err *err);
 DL_MUST_CHECK enum dl_rc op_cluster_end_pod(struct op_cluster *cluster, const char *name, struct dl_err *err);
+/* Creates an object from JSON text. The caller frees `*created`, the server's version of it. */
+DL_MUST_CHECK enum dl_rc op_cluster_create(struct op_cluster *cluster, const struct op_resource *resource,
+                                           const char *name, const char *text, char **created, struct dl_err *err);
 /* Writes an event of the job. Without the right to do so nothing happens. */
 void op_cluster_note(struct op_cluster *cluster, const char *text);
 
 /* Reads the job's secret, from which all its tokens are made. That takes the right to get the Secret. */
 DL_MUST_CHECK enum dl_rc op_cluster_secret(struct op_cluster *cluster, char out[DL_SECRET_BYTES_MAX],
                                            struct dl_err *err);
+
+/* Signs a command and has one shard run it. The caller frees the response. Takes the right to get the Secret, too.
+ * DL_EINVAL: the syncer refused it. */
+DL_MUST_CHECK enum dl_rc op_cluster_command(struct op_cluster *cluster, uint32_t shard, struct dl_command command,
+                                            char **response, struct dl_err *err);
 
 /* Has all syncers of the job cut off a learner, or the evaluator, and refuse its token from now on. Takes the right to
  * get the Secret, too. On failure some may have done it: ask again. */

@@ -9,10 +9,12 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/spec/spec.h"
+#include "common/text/json.h"
 #include "common/text/url.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/download.h"
 #include "operator/cli/options.h"
+#include "operator/cli/rollback.h"
 #include "operator/run/checkpoints.h"
 #include "operator/run/exporter.h"
 #include "operator/run/rundir.h"
@@ -21,16 +23,19 @@
 #define WAIT_SECONDS 60 /* For a checkpoint to be durable in every shard. */
 #define PATH_BYTES_MAX 768
 #define POLL_NS (50 * DL_NS_PER_MS)
+#define UPLOAD_SECONDS 3600
 
 static const char checkpoint_help[] =
-    "usage: diloco checkpoint [RUN] [--name NAME | --list | --remove ID]\n"
+    "usage: diloco checkpoint [RUN|ddj/JOB] [--name NAME | --list | --remove ID]\n"
     "\n"
-    "Create a checkpoint of a local run while it trains. It is consistent across shards and is kept until you\n"
-    "remove it. The syncers also create checkpoints automatically.\n"
+    "Create a checkpoint of a run while it trains. It is consistent across shards and is kept until you remove\n"
+    "it. The syncers also create checkpoints automatically. For a job in a cluster, the command waits until the\n"
+    "checkpoint is in the job's bucket, and you need permission to get its Secret and pods/proxy.\n"
     "\n"
     "  --name NAME   name the new checkpoint\n"
-    "  --list        list the checkpoints, newest first; also works after the run has ended\n"
-    "  --remove ID   remove a checkpoint, by id or name, while the run is active";
+    "  --list        list the checkpoints, newest first; also works after a local run has ended\n"
+    "  --remove ID   remove a checkpoint, by id or name, while the run is active\n"
+    "\n" OP_CLUSTER_HELP;
 static const char export_help[] =
     "usage: diloco export [RUN|ddj/JOB] --out DIR [--checkpoint ID]\n"
     "\n"
@@ -84,21 +89,64 @@ static int export_or_fail(const char *command, const struct op_rundir *dir, cons
 
 /* --- making one --------------------------------------------------------------------------------------------------- */
 
+struct target { /* The syncers of a local run, or with `cluster` those of a job. */
+    const struct op_rundir *dir;
+    struct op_cluster *cluster;
+    uint32_t shards;
+};
+
+static enum dl_rc list(const struct target *target, uint32_t shard, char **text, struct dl_err *err)
+{
+    return target->cluster != NULL ? op_cluster_ask_shard(target->cluster, shard, "checkpoints", text, err)
+                                   : op_shard_ask(target->dir, shard, false, "/checkpoints", text, err);
+}
+
+static enum dl_rc command(const struct target *target, uint32_t shard, const char *verb, const char *id,
+                          const char *name, char **answer, struct dl_err *err)
+{
+    struct dl_command wanted = {0};
+    struct dl_buf path;
+    dl_buf_init(&path, PATH_BYTES_MAX);
+    dl_buf_printf(&path, "/%s?id=%s&name=", verb, id);
+    dl_url_encode(&path, name);
+    snprintf(wanted.verb, sizeof wanted.verb, "%s", verb);
+    snprintf(wanted.id, sizeof wanted.id, "%.47s", id);
+    snprintf(wanted.name, sizeof wanted.name, "%s", name);
+    enum dl_rc rc;
+    if (path.failed || (target->cluster != NULL && strlen(name) >= sizeof wanted.name)) {
+        rc = dl_err_set(err, DL_EINVAL, "--name '%.40s...' is too long", name);
+    } else if (target->cluster != NULL) {
+        rc = op_cluster_command(target->cluster, shard, wanted, answer, err);
+    } else {
+        rc = op_shard_ask(target->dir, shard, true, path.data, answer, err);
+    }
+    dl_buf_release(&path);
+    return rc;
+}
+
+static const cJSON *find(const cJSON *root, const char *id)
+{
+    const cJSON *one;
+    cJSON_ArrayForEach(one, cJSON_GetObjectItem(root, "checkpoints"))
+    {
+        if (strcmp(dl_json_text(one, "id", ""), id) == 0) {
+            return one;
+        }
+    }
+    return NULL;
+}
+
 /* Whether the shard has it durable; DL_EINVAL: it has given it up. */
-static enum dl_rc look(const struct op_rundir *dir, uint32_t shard, const char *id, bool *is_saved, bool *is_complete,
+static enum dl_rc look(const struct target *target, uint32_t shard, const char *id, bool *is_saved, bool *is_complete,
                        struct dl_err *err)
 {
     DL_AUTO_FREE char *text = NULL;
-    enum dl_rc rc = op_shard_ask(dir, shard, false, "/checkpoints", &text, err);
+    enum dl_rc rc = list(target, shard, &text, err);
     if (rc != DL_OK) {
         return rc;
     }
     cJSON *root = cJSON_Parse(text);
-    const char *state = NULL;
-    for (cJSON *one = cJSON_GetArrayItem(cJSON_GetObjectItem(root, "checkpoints"), 0); one != NULL; one = one->next) {
-        const char *its = cJSON_GetStringValue(cJSON_GetObjectItem(one, "id"));
-        state = its != NULL && strcmp(its, id) == 0 ? cJSON_GetStringValue(cJSON_GetObjectItem(one, "state")) : state;
-    }
+    const char *state = dl_json_text(find(root, id), "state", NULL);
     *is_saved = *is_saved && state != NULL && strcmp(state, "saving") != 0;
     *is_complete = *is_complete && state != NULL && strcmp(state, "complete") == 0;
     rc = state != NULL ? DL_OK
@@ -108,14 +156,14 @@ static enum dl_rc look(const struct op_rundir *dir, uint32_t shard, const char *
 }
 
 /* Durable everywhere; with its learners when they answer soon. */
-static enum dl_rc await(const struct op_rundir *dir, uint32_t shards, const char *id, struct dl_err *err)
+static enum dl_rc await(const struct target *target, const char *id, struct dl_err *err)
 {
     int64_t begin_ns = dl_now_ns();
     for (;;) {
         bool is_saved = true, is_complete = true;
         enum dl_rc rc = DL_OK;
-        for (uint32_t s = 0; rc == DL_OK && s < shards; s++) {
-            rc = look(dir, s, id, &is_saved, &is_complete, err);
+        for (uint32_t s = 0; rc == DL_OK && s < target->shards; s++) {
+            rc = look(target, s, id, &is_saved, &is_complete, err);
         }
         int64_t waited_ns = dl_now_ns() - begin_ns;
         if (rc != DL_OK || is_complete || (is_saved && waited_ns >= WAIT_SECONDS / 6 * DL_NS_PER_SECOND)) {
@@ -129,50 +177,83 @@ static enum dl_rc await(const struct op_rundir *dir, uint32_t shards, const char
     }
 }
 
-/* Asks shard 0, which assigns the id and checks the name. */
-static enum dl_rc begin(const struct op_rundir *dir, const char *name, char **answer, struct dl_err *err)
+/* Returns at once for a job without a bucket. */
+static enum dl_rc await_upload(const struct target *target, const char *id, struct dl_err *err)
 {
-    struct dl_buf path;
-    dl_buf_init(&path, PATH_BYTES_MAX);
-    dl_buf_puts(&path, "/checkpoint?name=");
-    dl_url_encode(&path, name);
-    enum dl_rc rc = path.failed ? dl_err_set(err, DL_EINVAL, "--name '%.40s...' is too long", name)
-                                : op_shard_ask(dir, 0, true, path.data, answer, err);
-    dl_buf_release(&path);
-    return rc;
+    enum dl_rc rc = DL_AGAIN;
+    for (int seconds = 0; rc == DL_AGAIN && seconds < UPLOAD_SECONDS; seconds++) {
+        DL_AUTO_FREE char *text = NULL;
+        sleep(seconds > 0 ? 1 : 0);
+        rc = list(target, 0, &text, err);
+        cJSON *root = rc == DL_OK ? cJSON_Parse(text) : NULL;
+        const char *error = dl_json_text(root, "uploadError", NULL);
+        if (error != NULL && dl_json_bool(find(root, id), "uploaded", false)) {
+            puts("uploaded to the bucket");
+        } else if (error != NULL) {
+            rc = error[0] == 0 ? DL_AGAIN : dl_err_set(err, DL_EIO, "the upload failed and is retried: %s", error);
+        }
+        cJSON_Delete(root);
+    }
+    return rc == DL_AGAIN ? dl_err_set(err, DL_ETIMEOUT, "the upload is still running after %d s", UPLOAD_SECONDS) : rc;
 }
 
-static enum dl_rc make(const struct op_rundir *dir, const char *name, char id[OP_CHECKPOINT_ID_BYTES],
+/* Shard 0 assigns the id and checks the name. */
+static enum dl_rc make(const struct target *target, const char *name, char id[OP_CHECKPOINT_ID_BYTES],
                        struct dl_err *err)
 {
-    char path[256];
     DL_AUTO_FREE char *answer = NULL;
-    enum dl_rc rc = begin(dir, name, &answer, err);
+    enum dl_rc rc = command(target, 0, "checkpoint", "", name, &answer, err);
     if (rc != DL_OK) {
         return rc;
     }
     snprintf(id, OP_CHECKPOINT_ID_BYTES, "%.*s", (int)strcspn(answer, "\r\n"), answer);
-    uint32_t shards = op_shards_count(dir);
-    snprintf(path, sizeof path, "/checkpoint?id=%s", id);
-    for (uint32_t s = 1; rc == DL_OK && s < shards; s++) {
+    for (uint32_t s = 1; rc == DL_OK && s < target->shards; s++) {
         DL_AUTO_FREE char *ignored = NULL;
-        rc = op_shard_ask(dir, s, true, path, &ignored, err); /* It may have heard from a learner already. */
+        rc = command(target, s, "checkpoint", id, "", &ignored, err); /* It may have heard from a learner already. */
     }
-    return rc == DL_OK ? await(dir, shards, id, err) : rc;
+    return rc == DL_OK ? await(target, id, err) : rc;
 }
 
-static enum dl_rc drop(const struct op_rundir *dir, const char *wanted, struct dl_err *err)
+static enum dl_rc drop(const struct target *target, const char *wanted, struct dl_err *err)
 {
-    char path[256], id[OP_CHECKPOINT_ID_BYTES];
-    DL_AUTO_FREE char *list = NULL;
-    enum dl_rc rc = op_shard_ask(dir, 0, false, "/checkpoints", &list, err);
-    rc = rc == DL_OK ? op_checkpoint_find(list, wanted, id, err) : rc;
-    snprintf(path, sizeof path, "/unpin?id=%.64s", rc == DL_OK ? id : "");
-    for (uint32_t s = 0; rc == DL_OK && s < op_shards_count(dir); s++) {
+    char id[OP_CHECKPOINT_ID_BYTES];
+    DL_AUTO_FREE char *text = NULL;
+    enum dl_rc rc = list(target, 0, &text, err);
+    rc = rc == DL_OK ? op_checkpoint_find(text, wanted, id, err) : rc;
+    for (uint32_t s = 0; rc == DL_OK && s < target->shards; s++) {
         DL_AUTO_FREE char *ignored = NULL;
-        rc = op_shard_ask(dir, s, true, path, &ignored, err);
+        rc = command(target, s, "unpin", id, "", &ignored, err);
     }
     return rc;
+}
+
+static enum dl_rc make_or_drop(const struct target *target, const struct arguments *arguments, struct dl_err *err)
+{
+    char id[OP_CHECKPOINT_ID_BYTES] = "";
+    enum dl_rc rc = arguments->remove != NULL ? drop(target, arguments->remove, err)
+                                              : make(target, arguments->name == NULL ? "" : arguments->name, id, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    printf(id[0] != 0 ? "checkpoint %s\n" : "removed%s\n", id);
+    fflush(stdout);
+    return id[0] != 0 && target->cluster != NULL ? await_upload(target, id, err) : DL_OK;
+}
+
+static int checkpoint_in_cluster(const struct arguments *arguments, const char *job)
+{
+    struct target target = {0};
+    struct dl_err err = {.text = ""};
+    cJSON *object = NULL;
+    enum dl_rc rc = op_cluster_open_at(&arguments->place, job, &target.cluster, &err);
+    rc = rc == DL_OK ? op_cluster_job(target.cluster, &object, &err) : rc;
+    target.shards = op_cluster_shards(object);
+    cJSON_Delete(object);
+    if (rc == DL_OK) {
+        rc = arguments->is_list ? op_rollback_list(target.cluster, &err) : make_or_drop(&target, arguments, &err);
+    }
+    op_cluster_close(target.cluster);
+    return rc == DL_OK ? DL_EXIT_OK : op_cli_fail("checkpoint", &err);
 }
 
 int op_cmd_checkpoint(int argc, char **argv)
@@ -188,24 +269,19 @@ int op_cmd_checkpoint(int argc, char **argv)
         puts(checkpoint_help);
         return DL_EXIT_OK;
     }
-    if (op_cluster_job_name(arguments.run) != NULL || op_cluster_place_check(&arguments.place, NULL, &err) != DL_OK) {
-        return op_cli_usage("checkpoint", "this command is for local runs; use `diloco rollback ddj/JOB --list`");
+    const char *job = op_cli_job(arguments.run);
+    if (job != NULL) {
+        return checkpoint_in_cluster(&arguments, job);
     }
-    enum dl_rc rc = op_rundir_open(arguments.run, &dir, &err);
-    if (rc == DL_OK && arguments.is_list) {
-        return export_or_fail("checkpoint", &dir, (const char *const[]){"--list", NULL});
-    }
-    char id[OP_CHECKPOINT_ID_BYTES] = "";
-    if (rc == DL_OK && arguments.remove != NULL) {
-        rc = drop(&dir, arguments.remove, &err);
-    } else if (rc == DL_OK) {
-        rc = make(&dir, arguments.name == NULL ? "" : arguments.name, id, &err);
-    }
-    if (rc != DL_OK) {
+    if (op_cluster_place_check(&arguments.place, NULL, &err) != DL_OK ||
+        op_rundir_open(arguments.run, &dir, &err) != DL_OK) {
         return op_cli_fail("checkpoint", &err);
     }
-    printf(id[0] != 0 ? "checkpoint %s\n" : "removed%s\n", id);
-    return DL_EXIT_OK;
+    if (arguments.is_list) {
+        return export_or_fail("checkpoint", &dir, (const char *const[]){"--list", NULL});
+    }
+    const struct target target = {.dir = &dir, .shards = op_shards_count(&dir)};
+    return make_or_drop(&target, &arguments, &err) == DL_OK ? DL_EXIT_OK : op_cli_fail("checkpoint", &err);
 }
 
 static int export_from_cluster(const struct arguments *arguments, const char *job)
@@ -241,12 +317,13 @@ int op_cmd_export(int argc, char **argv)
     }
     /* While the run goes on, "now" is a cut of its own; at rest, whatever is there is one. */
     char id[OP_CHECKPOINT_ID_BYTES] = "";
-    bool is_own = arguments.checkpoint == NULL && make(&dir, "", id, &err) == DL_OK;
+    const struct target target = {.dir = &dir, .shards = op_shards_count(&dir)};
+    bool is_own = arguments.checkpoint == NULL && make(&target, "", id, &err) == DL_OK;
     const char *checkpoint = is_own ? id : arguments.checkpoint;
     int code = export_or_fail(
         "export", &dir,
         (const char *const[]){"--out", arguments.out, checkpoint != NULL ? "--checkpoint" : NULL, checkpoint, NULL});
-    if (is_own && drop(&dir, id, &err) != DL_OK) {
+    if (is_own && drop(&target, id, &err) != DL_OK) {
         fprintf(stderr, "diloco export: checkpoint %s stays: %s\n", id, err.text);
     }
     return code;

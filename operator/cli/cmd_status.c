@@ -386,16 +386,49 @@ int op_cmd_kill(int argc, char **argv)
 }
 
 static const char stop_help[] =
-    "usage: diloco stop RUN\n"
+    "usage: diloco stop RUN|ddj/JOB\n"
     "\n"
-    "Stop a run gracefully: merge once more, export the weights and write the report. It can be resumed.";
+    "Stop a run gracefully: merge once more, upload a checkpoint if it has a bucket, and export the weights. It can\n"
+    "be resumed. For a job in a cluster, you need permission to get its Secret and pods/proxy.\n"
+    "\n" OP_CLUSTER_HELP;
+
+static int stop_job(const struct op_cluster_place *place, const char *job)
+{
+    struct op_cluster *cluster = NULL;
+    struct dl_err err = {.text = ""};
+    cJSON *object = NULL;
+    enum dl_rc rc = op_cluster_open_at(place, job, &cluster, &err);
+    rc = rc == DL_OK ? op_cluster_job(cluster, &object, &err) : rc;
+    for (uint32_t shard = 0; rc == DL_OK && shard < op_cluster_shards(object); shard++) {
+        DL_AUTO_FREE char *response = NULL;
+        rc = op_cluster_command(cluster, shard, (struct dl_command){.verb = "stop"}, &response, &err);
+    }
+    cJSON_Delete(object);
+    op_cluster_close(cluster);
+    if (rc != DL_OK) {
+        return op_cli_fail("stop", &err);
+    }
+    printf("job %s is stopping; its weights are safe once its phase is Stopped\n", job);
+    return DL_EXIT_OK;
+}
 
 int op_cmd_stop(int argc, char **argv)
 {
-    if (wants_help(argc, argv, stop_help)) {
+    struct op_cluster_place place = {0};
+    struct dl_err err;
+    int found = op_cluster_getopt(argc, argv, (const struct option[]){{NULL, 0, NULL, 0}}, &place);
+    if (found == 'h') {
+        puts(stop_help);
         return DL_EXIT_OK;
     }
-    return argc == 2 ? tell("stop", argv[1], "stop") : op_cli_usage("stop", "name a run");
+    if (found != -1 || optind + 1 != argc) {
+        return op_cli_usage("stop", "name a run");
+    }
+    const char *job = op_cli_job(argv[optind]);
+    if (op_cluster_place_check(&place, job, &err) != DL_OK) {
+        return op_cli_fail("stop", &err);
+    }
+    return job != NULL ? stop_job(&place, job) : tell("stop", argv[optind], "stop");
 }
 
 /* --- generate --- */

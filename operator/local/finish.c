@@ -6,9 +6,11 @@
 
 #include "common/bucket/bucket.h"
 #include "common/clock.h"
+#include "common/env.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/storage_notices.h"
 #include "operator/local/supervisor_internal.h"
 #include "operator/process/process.h"
 #include "operator/run/exporter.h"
@@ -100,6 +102,7 @@ static bool export_weights(const struct op_supervisor *s)
     char out[OP_PATH_MAX];
     struct dl_err err = {.text = ""};
     op_rundir_path(&s->dir, "final", out);
+    setenv(DL_ENV_EXPORT_FOLDER, "owned", 1);
     int code = op_export_run(&s->dir, (const char *const[]){"--out", out, NULL}, &err);
     if (code != DL_EXIT_OK) {
         fprintf(stderr, "diloco run: the weights are not written%s%s; `diloco export %s --out DIR` does it later\n",
@@ -111,14 +114,18 @@ static bool export_weights(const struct op_supervisor *s)
 static bool upload_weights(const struct op_supervisor *s)
 {
     char folder[OP_PATH_MAX];
+    struct dl_bucket_final made;
     struct dl_err err;
     op_rundir_path(&s->dir, "final", folder);
     printf("uploading the weights to %s\n", s->spec->bucket.url);
     fflush(stdout);
-    if (dl_bucket_upload_final(s->spec, folder, &err) != DL_OK) {
+    if (dl_bucket_upload_final(s->spec, folder, &made, &err) != DL_OK) {
         fprintf(stderr, "diloco run: %s\nThe weights are in %s; `diloco run --resume %s` retries the upload.\n",
                 err.text, folder, s->dir.path);
         return false;
+    }
+    if (made.is_subfolder) {
+        printf(DL_EXPORT_BESIDE "%s\n", made.url);
     }
     return true;
 }

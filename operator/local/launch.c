@@ -144,6 +144,8 @@ static void describe_job(const struct op_supervisor *s, const struct op_child *c
             op_environment_set(environment, DL_ENV_SITE, "%s", pool->site);
         }
         op_environment_set(environment, DL_ENV_THREADS, "%u", s->threads);
+    } else {
+        op_environment_set(environment, DL_ENV_EXPORT_FOLDER, "owned");
     }
     if (s->options->join != NULL) {
         op_guest_describe(s, environment);

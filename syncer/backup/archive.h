@@ -6,7 +6,9 @@
 
 #include "common/bucket/bucket.h"
 #include "syncer/backup/catalog.h"
+#include "syncer/backup/writer.h"
 
+#define SY_RESTORED_FILE "restored"          /* Exists in a state folder that was rebuilt from a bucket. */
 #define SY_ARCHIVE_SCRATCH "snapshot-bucket" /* The subfolder of the state folder that transfers go through. */
 
 struct sy_archive {
@@ -14,11 +16,16 @@ struct sy_archive {
     const char *state_dir;
     uint32_t shard;
     struct dl_bucket bucket;
+    struct sy_writer writer;
     struct sy_catalog catalog; /* As of the last sy_archive_list. */
+    uint64_t foreign;          /* A checkpoint without a named writer that turned out to be another run's. */
 };
 
 /* Call this before any other function. DL_EINVAL: the checkpoints have another number of shards. */
 DL_MUST_CHECK enum dl_rc sy_archive_list(struct sy_archive *archive, struct dl_err *err);
+/* The same for a shard that has state, which also finds out which checkpoints are in its lineage. DL_ECONFLICT: the
+ * newest one is not. */
+DL_MUST_CHECK enum dl_rc sy_archive_list_own(struct sy_archive *archive, struct dl_err *err);
 DL_MUST_CHECK enum dl_rc sy_archive_mark(const struct sy_archive *archive, uint64_t id, const char *mark,
                                          struct dl_err *err);
 /* Uploads this shard's part of a checkpoint. */

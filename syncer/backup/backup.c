@@ -7,7 +7,6 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/folder.h"
-#include "common/storage_notices.h"
 #include "syncer/backup/restore.h"
 #include "syncer/backup/uploader.h"
 #include "syncer/export/serve.h"
@@ -43,6 +42,12 @@ enum dl_rc sy_backup_new(const struct sy_backup_options *options, struct sy_back
     backup->archive.shard = options->shard;
     enum dl_rc rc = has_bucket ? dl_bucket_init_job(&backup->archive.bucket, options->spec, err) : DL_OK;
     if (rc == DL_OK) {
+        struct sy_archive *archive = &backup->archive;
+        sy_writer_init(&archive->writer, &archive->bucket, options->spec, options->shard, options->state_dir,
+                       options->secret);
+        archive->catalog.shard = options->shard;
+        archive->catalog.shards = options->spec->syncer.shards;
+        archive->catalog.job = archive->writer.own.job;
         *out = dl_take(backup);
     }
     return rc;
@@ -70,7 +75,8 @@ static enum dl_rc delete_partial_uploads(const struct sy_archive *archive, struc
 {
     enum dl_rc rc = DL_OK;
     for (uint32_t i = 0; rc == DL_OK && archive->shard == 0 && i < archive->catalog.count; i++) {
-        rc = sy_archive_delete(archive, archive->catalog.entries[i].id, err);
+        const struct sy_catalog_entry *entry = &archive->catalog.entries[i];
+        rc = sy_catalog_is_ours(&archive->catalog, entry) ? sy_archive_delete(archive, entry->id, err) : DL_OK;
     }
     return rc;
 }
@@ -105,11 +111,6 @@ const char *sy_backup_refusal(const struct sy_backup *backup)
     return backup != NULL ? backup->refusal : NULL;
 }
 
-bool sy_backup_is_restored(const struct sy_backup *backup)
-{
-    return backup != NULL && !is_missing(backup, SY_RESTORED_FILE);
-}
-
 enum dl_rc sy_backup_start(struct sy_backup *backup, struct dl_err *err)
 {
     char scratch[PATH_MAX];
@@ -130,6 +131,30 @@ enum dl_rc sy_backup_start(struct sy_backup *backup, struct dl_err *err)
                                                    .shard = options->shard};
     enum dl_rc rc = serve.listen != NULL ? sy_export_server_start(&serve, &backup->server, err) : DL_OK;
     return rc == DL_OK && backup->has_bucket ? sy_uploader_start(&backup->archive, &backup->uploader, err) : rc;
+}
+
+void sy_backup_begin_final(struct sy_backup *backup, uint64_t checkpoint)
+{
+    if (backup != NULL && backup->uploader != NULL) {
+        sy_uploader_set_final(backup->uploader, true, checkpoint);
+    }
+}
+
+void sy_backup_cancel_final(struct sy_backup *backup)
+{
+    if (backup != NULL && backup->uploader != NULL) {
+        sy_uploader_set_final(backup->uploader, false, 0);
+    }
+}
+
+enum dl_final_upload sy_backup_final(const struct sy_backup *backup, uint64_t *checkpoint)
+{
+    struct sy_uploader_status status = {.final = DL_FINAL_UPLOAD_NONE};
+    if (backup != NULL && backup->uploader != NULL) {
+        sy_uploader_status(backup->uploader, &status);
+    }
+    *checkpoint = status.final_checkpoint;
+    return status.final;
 }
 
 void sy_backup_set_disk_short(struct sy_backup *backup, bool is_short)
@@ -158,6 +183,18 @@ const char *sy_backup_warning(struct sy_backup *backup)
                  DL_WARNING_RESTORED "shard %u had no state and resumed from %s", backup->options.shard,
                  sy_catalog_folder(backup->restored, path));
     }
+    return backup->warning;
+}
+
+const char *sy_backup_progress(struct sy_backup *backup, uint64_t *complete)
+{
+    struct sy_uploader_status status;
+    if (backup == NULL || backup->uploader == NULL) {
+        return NULL;
+    }
+    sy_uploader_status(backup->uploader, &status);
+    *complete = status.complete;
+    snprintf(backup->warning, sizeof backup->warning, "%s", status.error);
     return backup->warning;
 }
 

@@ -6,6 +6,7 @@
 #define SY_BACKUP_BACKUP_H
 
 #include "common/spec/spec.h"
+#include "common/storage_notices.h"
 #include "common/text/metrics.h"
 
 struct sy_backup; /* Opaque. */
@@ -29,16 +30,23 @@ void sy_backup_free(struct sy_backup *backup);
  * syncer must not start with it. sy_backup_refusal then returns a DL_RESULT_* of common/storage_notices.h. */
 DL_MUST_CHECK enum dl_rc sy_backup_prepare(struct sy_backup *backup, struct dl_err *err);
 const char *sy_backup_refusal(const struct sy_backup *backup);
-/* Whether the state folder was ever rebuilt from the bucket. */
-bool sy_backup_is_restored(const struct sy_backup *backup);
 
 /* Call once the store is open. Starts the uploader and the export server. */
 DL_MUST_CHECK enum dl_rc sy_backup_start(struct sy_backup *backup, struct dl_err *err);
+
+/* The upload before a planned stop; see sy_uploader_set_final. The last function returns DL_FINAL_UPLOAD_NONE without
+ * a bucket, and in `*checkpoint` the id that shard 0 has announced, or 0. */
+void sy_backup_begin_final(struct sy_backup *backup, uint64_t checkpoint);
+void sy_backup_cancel_final(struct sy_backup *backup);
+enum dl_final_upload sy_backup_final(const struct sy_backup *backup, uint64_t *checkpoint);
 
 /* Tells whether automatic checkpoints are skipped for lack of disk space, which leaves the bucket behind. */
 void sy_backup_set_disk_short(struct sy_backup *backup, bool is_short);
 /* Returns the warning for /status, or "". It is valid until the next call. */
 const char *sy_backup_warning(struct sy_backup *backup);
+/* Returns the last upload's error or "", valid until the next call of either function, and the newest complete
+ * checkpoint in the bucket. NULL: there is no bucket. */
+const char *sy_backup_progress(struct sy_backup *backup, uint64_t *complete);
 void sy_backup_metrics(const struct sy_backup *backup, struct dl_metrics *metrics);
 
 #endif

@@ -24,6 +24,12 @@ const char *sy_catalog_path(const struct sy_catalog *catalog, uint64_t id, uint3
     return out;
 }
 
+const char *sy_catalog_started(uint64_t job, uint64_t opening, char out[SY_CATALOG_MARK_MAX])
+{
+    snprintf(out, SY_CATALOG_MARK_MAX, ".%" PRIx64 "-%" PRIu64 SY_MARK_STARTED, job, opening);
+    return out;
+}
+
 /* Finds or inserts an entry. Returns NULL if the catalog is full of newer ones. */
 static struct sy_catalog_entry *entry_of(struct sy_catalog *catalog, uint64_t id)
 {
@@ -45,10 +51,10 @@ static struct sy_catalog_entry *entry_of(struct sy_catalog *catalog, uint64_t id
 
 static void add_path(struct sy_catalog *catalog, const char *path)
 {
-    char canonical[SY_CATALOG_PATH_MAX], mark[16];
-    uint64_t epoch = 0, number = 0;
+    char canonical[SY_CATALOG_PATH_MAX], mark[SY_CATALOG_MARK_MAX], started[SY_CATALOG_MARK_MAX];
+    uint64_t epoch = 0, number = 0, job = 0, opening = 0;
     uint32_t shard = 0, shards = 0;
-    int fields = sscanf(path, SY_CATALOG_FOLDER "/%12" SCNu64 ".%7" SCNu64 "/shard-%2" SCNu32 "-of-%2" SCNu32 "%15s",
+    int fields = sscanf(path, SY_CATALOG_FOLDER "/%12" SCNu64 ".%7" SCNu64 "/shard-%2" SCNu32 "-of-%2" SCNu32 "%47s",
                         &epoch, &number, &shard, &shards, mark);
     if (fields != 5 || epoch == 0 || shard >= shards) {
         return;
@@ -56,71 +62,119 @@ static void add_path(struct sy_catalog *catalog, const char *path)
     catalog->is_foreign = catalog->is_foreign || shards != catalog->shards;
     uint64_t id = epoch << SY_CHECKPOINT_COUNTER_BITS | number;
     bool is_done = strcmp(mark, SY_MARK_DONE) == 0, is_skipped = strcmp(mark, SY_MARK_SKIPPED) == 0;
-    bool is_marker = (is_done || is_skipped || strcmp(mark, SY_MARK_STARTED) == 0) &&
+    bool names_writer = sscanf(mark, ".%16" SCNx64 "-%19" SCNu64, &job, &opening) == 2 &&
+                        strcmp(mark, sy_catalog_started(job, opening, started)) == 0;
+    bool is_marker = (is_done || is_skipped || names_writer || strcmp(mark, SY_MARK_STARTED) == 0) &&
                      strcmp(path, sy_catalog_path(catalog, id, shard, mark, canonical)) == 0;
     struct sy_catalog_entry *entry = is_marker ? entry_of(catalog, id) : NULL;
     if (entry != NULL) {
         entry->done |= (uint64_t)is_done << shard;
         entry->is_skipped = entry->is_skipped || is_skipped;
     }
+    if (entry != NULL && names_writer) {
+        entry->is_mixed = entry->is_mixed || (job != 0 && entry->job != 0 && job != entry->job);
+        entry->job = job != 0 ? job : entry->job;
+        entry->opening = shard == catalog->shard ? DL_MAX(entry->opening, opening) : entry->opening;
+    }
 }
 
-void sy_catalog_parse(const char *listing, uint32_t shards, struct sy_catalog *out)
+void sy_catalog_parse(const char *listing, struct sy_catalog *catalog)
 {
-    out->shards = shards;
-    out->count = 0;
-    out->is_foreign = false;
+    catalog->count = 0;
+    catalog->is_foreign = false;
     while (*listing != 0) {
         char path[SY_CATALOG_PATH_MAX];
         size_t length = strcspn(listing, "\n");
         snprintf(path, sizeof path, SY_CATALOG_FOLDER "/%.*s", (int)length, listing);
-        add_path(out, path);
+        add_path(catalog, path);
         listing += length + strspn(listing + length, "\n");
     }
 }
 
-static bool is_complete(const struct sy_catalog *catalog, const struct sy_catalog_entry *entry)
+bool sy_catalog_is_complete(const struct sy_catalog *catalog, const struct sy_catalog_entry *entry)
 {
-    return (uint32_t)__builtin_popcountll(entry->done) == catalog->shards;
+    return (uint32_t)__builtin_popcountll(entry->done) == catalog->shards && !entry->is_mixed;
+}
+
+static bool is_of_other_job(const struct sy_catalog *catalog, const struct sy_catalog_entry *entry)
+{
+    return entry->is_mixed || (entry->job != 0 && entry->job != catalog->job);
+}
+
+bool sy_catalog_is_ours(const struct sy_catalog *catalog, const struct sy_catalog_entry *entry)
+{
+    return entry->is_in_lineage || (!sy_catalog_is_complete(catalog, entry) && !is_of_other_job(catalog, entry));
+}
+
+static const struct sy_catalog_entry *newest_complete(const struct sy_catalog *catalog)
+{
+    for (uint32_t i = 0; i < catalog->count; i++) {
+        if (sy_catalog_is_complete(catalog, &catalog->entries[i])) {
+            return &catalog->entries[i];
+        }
+    }
+    return NULL;
 }
 
 uint64_t sy_catalog_complete(const struct sy_catalog *catalog)
 {
-    for (uint32_t i = 0; i < catalog->count; i++) {
-        if (is_complete(catalog, &catalog->entries[i])) {
-            return catalog->entries[i].id;
+    const struct sy_catalog_entry *entry = newest_complete(catalog);
+    return entry != NULL ? entry->id : 0;
+}
+
+bool sy_catalog_is_taken(const struct sy_catalog *catalog)
+{
+    const struct sy_catalog_entry *entry = newest_complete(catalog);
+    return entry != NULL && !entry->is_in_lineage;
+}
+
+static bool is_newest_of_its_job(const struct sy_catalog *catalog, const struct sy_catalog_entry *entry)
+{
+    for (const struct sy_catalog_entry *newer = catalog->entries; newer < entry; newer++) {
+        if (newer->job == entry->job && sy_catalog_is_complete(catalog, newer)) {
+            return false;
         }
     }
-    return 0;
+    return true;
 }
 
 uint64_t sy_catalog_expired(const struct sy_catalog *catalog, uint32_t keep)
 {
     uint32_t newer_complete = 0;
-    for (uint32_t i = 0; i < catalog->count; i++) {
-        bool complete = is_complete(catalog, &catalog->entries[i]);
-        if (newer_complete >= (complete ? keep : 1)) {
-            return catalog->entries[i].id;
+    for (const struct sy_catalog_entry *entry = catalog->entries; entry < catalog->entries + catalog->count; entry++) {
+        if (!sy_catalog_is_ours(catalog, entry)) {
+            continue;
         }
-        newer_complete += complete ? 1 : 0;
+        bool is_complete = sy_catalog_is_complete(catalog, entry);
+        if (is_complete ? newer_complete >= keep && !is_newest_of_its_job(catalog, entry) : newer_complete > 0) {
+            return entry->id;
+        }
+        newer_complete += is_complete ? 1 : 0;
     }
     return 0;
 }
 
-enum sy_catalog_step sy_catalog_next(const struct sy_catalog *catalog, uint32_t shard, const uint64_t *local,
-                                     uint32_t local_count, uint64_t *id)
+enum sy_catalog_step sy_catalog_next(const struct sy_catalog *catalog, const uint64_t *local, uint32_t local_count,
+                                     uint64_t *id)
 {
     const struct sy_catalog_entry *open = NULL;
-    for (uint32_t i = 0; i < catalog->count && !is_complete(catalog, &catalog->entries[i]); i++) {
-        open = catalog->entries[i].is_skipped ? open : &catalog->entries[i];
-    }
     uint64_t newest = local_count > 0 ? local[0] : 0;
+    bool is_new = newest > sy_catalog_complete(catalog);
+    for (uint32_t i = 0; i < catalog->count && !sy_catalog_is_complete(catalog, &catalog->entries[i]); i++) {
+        const struct sy_catalog_entry *entry = &catalog->entries[i];
+        if (is_of_other_job(catalog, entry)) { /* An abandoned upload only blocks its own id. */
+            is_new = is_new && newest != entry->id;
+        } else {
+            is_new = is_new && newest > entry->id;
+            open = entry->is_skipped ? open : entry;
+        }
+    }
     if (open == NULL) {
         *id = newest;
-        return newest > (catalog->count > 0 ? catalog->entries[0].id : 0) ? SY_CATALOG_UPLOAD : SY_CATALOG_IDLE;
+        return is_new ? SY_CATALOG_UPLOAD : SY_CATALOG_IDLE;
     }
     *id = open->id;
-    if ((open->done >> shard & 1) != 0) {
+    if ((open->done >> catalog->shard & 1) != 0) {
         return SY_CATALOG_WAIT;
     }
     for (uint32_t i = 0; i < local_count; i++) {

@@ -6,16 +6,20 @@
 #include <fcntl.h>
 #include <string.h>
 
+#include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/os/atomic_file.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
 #include "common/tape_db.h"
 #include "syncer/store/store.h"
 
 /* Checkpoint ids start with the epoch and must never repeat. The lost volume may have seen restarts that the bucket
- * knows nothing of, so a restored shard skips ahead. */
+ * knows nothing of, so a restored shard skips ahead. The gap also marks the start of a new run (common/lineage.h). */
 #define EPOCH_GAP 100
+#define WATCH_US 1000000
+#define REFUSED_FILE "bucket-refused" /* Holds the URL at which this state folder met a live run of another job. */
 
 static enum dl_rc skip_epochs(const struct sy_archive *archive, const struct dl_tape_db *tape, struct dl_err *err)
 {
@@ -116,11 +120,53 @@ static enum dl_rc install(const char *folder, const char *state_dir, struct dl_e
     return rc == DL_OK ? dl_path_sync(state_dir, err) : rc;
 }
 
+static bool was_refused(const struct sy_archive *archive, const char *path)
+{
+    DL_AUTO_FREE char *url = NULL;
+    struct dl_err ignored;
+    size_t size = 0;
+    return dl_file_read(path, DL_BUCKET_PATH_MAX, &url, &size, &ignored) == DL_OK &&
+           strcmp(url, archive->bucket.url) == 0;
+}
+
+/* Waits until the bucket's last writer is known to be gone. A job that was refused once stays refused, or its retries
+ * would take the bucket over as soon as the other run is suspended or restarts. */
+static enum dl_rc await_writer(struct sy_archive *archive, struct dl_err *err)
+{
+    char path[PATH_MAX];
+    struct sy_writer *writer = &archive->writer;
+    const char *url = archive->bucket.url;
+    dl_path_join(archive->state_dir, REFUSED_FILE, path);
+    if (!was_refused(archive, path)) {
+        enum dl_rc rc = sy_writer_look(writer, err);
+        if (rc == DL_AGAIN) {
+            dl_info("waiting to see if another run is writing to=%s seconds=%.0f", url,
+                    (double)writer->seen.term_ns / 1e9);
+        }
+        for (; rc == DL_AGAIN; rc = sy_writer_look(writer, err)) {
+            usleep(WATCH_US);
+        }
+        if (rc != DL_ECONFLICT || writer->seen.job == writer->own.job) {
+            return rc;
+        }
+        if (dl_make_folders(archive->state_dir, 0750) != 0 ||
+            dl_atomic_file_put(path, url, strlen(url), err) != DL_OK) {
+            dl_warn("the refusal could not be recorded file=%s", path);
+        }
+    }
+    return dl_err_set(err, DL_ECONFLICT,
+                      "another run was writing to %s when this job started: change bucket.url or the job's name. To "
+                      "move that run, suspend or stop it, and then create this job anew",
+                      url);
+}
+
 enum dl_rc sy_restore(struct sy_archive *archive, uint64_t *id, struct dl_err *err)
 {
     char folder[PATH_MAX], path[SY_CATALOG_PATH_MAX];
-    if (sy_archive_list(archive, err) != DL_OK) {
-        return dl_err_wrap(err, "looking for checkpoints in %s", archive->bucket.url);
+    enum dl_rc rc = await_writer(archive, err);
+    rc = rc == DL_OK ? sy_archive_list(archive, err) : rc;
+    if (rc != DL_OK) {
+        return rc == DL_ECONFLICT ? rc : dl_err_wrap(err, "looking for checkpoints in %s", archive->bucket.url);
     }
     *id = sy_catalog_complete(&archive->catalog);
     if (*id == 0) {
@@ -128,7 +174,7 @@ enum dl_rc sy_restore(struct sy_archive *archive, uint64_t *id, struct dl_err *e
     }
     dl_info("restoring from=%s/%s", archive->bucket.url,
             sy_catalog_path(&archive->catalog, *id, archive->shard, "", path));
-    enum dl_rc rc = dl_folder_reset(dl_path_join(archive->state_dir, SY_ARCHIVE_SCRATCH, folder), err);
+    rc = dl_folder_reset(dl_path_join(archive->state_dir, SY_ARCHIVE_SCRATCH, folder), err);
     rc = rc == DL_OK ? dl_bucket_download(&archive->bucket, path, folder, err) : rc;
     rc = rc == DL_OK ? roll_back(archive, folder, *id, err) : rc;
     rc = rc == DL_OK ? install(folder, archive->state_dir, err) : rc;

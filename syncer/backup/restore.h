@@ -4,10 +4,9 @@
 
 #include "syncer/backup/archive.h"
 
-#define SY_RESTORED_FILE "restored" /* Exists in a state folder that was rebuilt from a bucket. */
-
 /* The state folder must have no tape.db, and has none after a failure or a crash. `*id` gets the checkpoint, or 0 if
- * the bucket has none. DL_EINVAL: it belongs to a different job. DL_ECORRUPT: it is damaged. */
+ * the bucket has none. DL_EINVAL: it belongs to a different job. DL_ECORRUPT: it is damaged. DL_ECONFLICT: another
+ * run is writing to the bucket. DL_ENOTFOUND: there is no such bucket. */
 DL_MUST_CHECK enum dl_rc sy_restore(struct sy_archive *archive, uint64_t *id, struct dl_err *err);
 
 #endif

@@ -4,14 +4,23 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "common/lineage.h"
 #include "common/log.h"
 #include "common/mem.h"
-#include "common/tape_db.h"
 #include "syncer/export/export.h"
 
 #define SLEEP_US 100000
 #define PAUSE_MIN_NS DL_NS_PER_SECOND
 #define PAUSE_MAX_NS (30 * DL_NS_PER_SECOND)
+#define PAUSE_FINAL_NS (300 * DL_NS_PER_MS)
+#define RELEASE_NS (5 * DL_NS_PER_SECOND) /* Well within a pod's grace period. */
+#define SLOWEST_SHARD 3                   /* Another shard's upload may take this many times as long as ours. */
+
+struct request {
+    uint64_t number;
+    bool is_final;
+    uint64_t checkpoint;
+};
 
 struct sy_uploader {
     struct sy_archive *archive;
@@ -19,26 +28,61 @@ struct sy_uploader {
     atomic_bool is_stopping;
     uint64_t local[SY_EXPORT_CHECKPOINTS_MAX]; /* The shard's checkpoints, newest first. */
     uint32_t local_count;
-    uint64_t initial;  /* The newest of them when the thread started. */
-    uint64_t settled;  /* The newest of them when there was last nothing to do. */
-    uint64_t uploaded; /* The newest one that this process has tried to upload. */
-    uint64_t complete; /* The newest complete one in the bucket. */
+    uint64_t settled;       /* The newest of them when there was last nothing to do; UINT64_MAX: look again. */
+    struct request request; /* The one that is being served. */
+    int64_t progress_ns;    /* When it came, or the last upload ended. */
+    int64_t upload_ns;      /* How long that upload took. */
+    int64_t lease_deadline_ns;
     struct sy_uploader_status status;
     pthread_mutex_t lock;
+    struct request wanted;               /* Guarded by `lock`. */
     struct sy_uploader_status published; /* Guarded by `lock`. */
 };
 
-static bool is_stopping(void *context)
+/* Cancels a request for the lease. Its release comes after the stop, and has only its deadline. */
+static bool is_lease_cancelled(void *context)
 {
     const struct sy_uploader *uploader = context;
-    return uploader->is_stopping;
+    return dl_now_ns() >= uploader->lease_deadline_ns ||
+           (uploader->is_stopping && !uploader->archive->writer.own.is_released);
 }
 
-static void publish(struct sy_uploader *uploader)
+/* Polled while the thread sleeps or waits for rclone, so the lease is renewed during long uploads too. */
+static bool is_interrupted(void *context)
+{
+    struct sy_uploader *uploader = context;
+    struct sy_writer *writer = &uploader->archive->writer;
+    uploader->lease_deadline_ns = dl_now_ns() + writer->own.term_ns;
+    bool is_lost = !uploader->is_stopping && !sy_writer_renew(writer);
+    uploader->lease_deadline_ns = INT64_MAX;
+    uploader->settled = is_lost ? UINT64_MAX : uploader->settled;
+    return is_lost || uploader->is_stopping;
+}
+
+/* Publishes the status, unless a newer request has outdated it. Returns whether one has. */
+static bool publish(struct sy_uploader *uploader)
 {
     pthread_mutex_lock(&uploader->lock);
-    uploader->published = uploader->status;
+    bool is_outdated = uploader->wanted.number != uploader->request.number;
+    if (!is_outdated) {
+        uploader->published = uploader->status;
+    }
     pthread_mutex_unlock(&uploader->lock);
+    return is_outdated;
+}
+
+static void take_request(struct sy_uploader *uploader)
+{
+    pthread_mutex_lock(&uploader->lock);
+    struct request wanted = uploader->wanted;
+    pthread_mutex_unlock(&uploader->lock);
+    if (wanted.number != uploader->request.number) {
+        uploader->request = wanted;
+        uploader->status.final = wanted.is_final ? DL_FINAL_UPLOAD_RUNNING : DL_FINAL_UPLOAD_DUE;
+        uploader->status.final_checkpoint = uploader->archive->writer.own.final = wanted.checkpoint;
+        uploader->progress_ns = dl_now_ns();
+        uploader->settled = UINT64_MAX;
+    }
 }
 
 static enum dl_rc list_local(struct sy_uploader *uploader, struct dl_err *err)
@@ -56,27 +100,30 @@ static enum dl_rc list_local(struct sy_uploader *uploader, struct dl_err *err)
     return rc;
 }
 
-/* Reads both lists of checkpoints. The local one comes last, since listing the bucket may take a while. */
+/* Reads the lease and both lists of checkpoints. The local one comes last, since listing the bucket may take a while.
+ * The lineage is checked before the lease is taken, so that a stray run does not lock the owner out. */
 static enum dl_rc refresh(struct sy_uploader *uploader, struct dl_err *err)
 {
+    struct sy_writer *writer = &uploader->archive->writer;
     if (uploader->status.behind_since_ns == 0) {
         uploader->status.behind_since_ns = dl_now_ns();
         publish(uploader);
     }
-    enum dl_rc rc = sy_archive_list(uploader->archive, err);
+    enum dl_rc rc = sy_writer_look(writer, err);
+    rc = rc == DL_OK ? sy_archive_list_own(uploader->archive, err) : rc;
+    rc = rc == DL_OK ? sy_writer_take(writer, err) : rc;
     rc = rc == DL_OK ? list_local(uploader, err) : rc;
     if (rc != DL_OK) {
         return rc;
     }
-    uint64_t complete = sy_catalog_complete(&uploader->archive->catalog), newest = uploader->local[0];
-    if (newest > DL_MAX(uploader->initial, uploader->uploaded) && complete >= newest) {
-        return dl_err_set(err, DL_ECONFLICT, "%s holds newer checkpoints of another run: change bucket.url",
-                          uploader->archive->bucket.url);
+    if (uploader->request.is_final && writer->shard != 0) {
+        uploader->status.final_checkpoint = writer->seen.final;
     }
-    if (complete != uploader->complete || complete >= newest) {
+    uint64_t complete = sy_catalog_complete(&uploader->archive->catalog), newest = uploader->local[0];
+    if (complete != uploader->status.complete || complete >= newest) {
         uploader->status.behind_since_ns = complete >= newest ? 0 : dl_now_ns();
     }
-    uploader->complete = complete;
+    uploader->status.complete = complete;
     return DL_OK;
 }
 
@@ -90,36 +137,66 @@ static enum dl_rc prune(struct sy_archive *archive, struct dl_err *err)
             break;
         }
         rc = sy_archive_delete(archive, id, err);
-        rc = rc == DL_OK ? sy_archive_list(archive, err) : rc;
+        rc = rc == DL_OK ? sy_archive_list_own(archive, err) : rc;
     }
     return rc == DL_OK ? DL_OK : dl_err_wrap(err, "deleting old checkpoints");
 }
 
-/* Takes one step. DL_AGAIN: it is the turn of other shards. */
-static enum dl_rc step(struct sy_uploader *uploader, struct dl_err *err)
+static enum dl_rc upload(struct sy_uploader *uploader, uint64_t id, struct dl_err *err)
 {
-    struct sy_archive *archive = uploader->archive;
-    enum dl_rc rc = list_local(uploader, err);
-    if (rc != DL_OK || (uploader->local[0] == uploader->settled && uploader->status.error[0] == 0)) {
-        return rc;
-    }
-    rc = refresh(uploader, err);
+    int64_t begun_ns = dl_now_ns();
+    enum dl_rc rc = sy_archive_upload(uploader->archive, id, err);
+    uploader->status.uploads += rc == DL_OK ? 1 : 0;
+    uploader->progress_ns = dl_now_ns();
+    uploader->upload_ns = uploader->progress_ns - begun_ns;
+    return rc;
+}
+
+/* DL_AGAIN: it is the turn of other shards, or the lease is not ours yet. */
+static enum dl_rc advance(struct sy_uploader *uploader, struct dl_err *err)
+{
+    uint64_t id = 0;
+    enum dl_rc rc = refresh(uploader, err);
     if (rc != DL_OK) {
         return rc;
     }
-    uint64_t id = 0;
-    switch (sy_catalog_next(&archive->catalog, archive->shard, uploader->local, uploader->local_count, &id)) {
+    switch (sy_catalog_next(&uploader->archive->catalog, uploader->local, uploader->local_count, &id)) {
     case SY_CATALOG_IDLE: uploader->settled = uploader->local[0]; break;
     case SY_CATALOG_WAIT: return DL_AGAIN;
-    case SY_CATALOG_SKIP: rc = sy_archive_mark(archive, id, SY_MARK_SKIPPED, err); break;
-    case SY_CATALOG_UPLOAD:
-        uploader->uploaded = DL_MAX(uploader->uploaded, id);
-        rc = sy_archive_upload(archive, id, err);
-        uploader->status.uploads += rc == DL_OK ? 1 : 0;
-        break;
+    case SY_CATALOG_SKIP: return sy_archive_mark(uploader->archive, id, SY_MARK_SKIPPED, err);
+    case SY_CATALOG_UPLOAD: return upload(uploader, id, err);
     }
+    return DL_OK;
+}
+
+/* Decides whether the final upload is over after a step that returned `rc`. Returns `rc`, or a timeout. */
+static enum dl_rc judge_final(struct sy_uploader *uploader, enum dl_rc rc, struct dl_err *err)
+{
+    const struct sy_archive *archive = uploader->archive;
+    struct sy_uploader_status *status = &uploader->status;
+    int64_t patience_ns = 2 * archive->writer.own.term_ns + (int64_t)(archive->spec->sync.finish_seconds * 1e9) +
+                          SLOWEST_SHARD * uploader->upload_ns;
+    if (rc >= 0 && status->final_checkpoint != 0 && uploader->status.complete >= status->final_checkpoint) {
+        status->final = DL_FINAL_UPLOAD_DONE;
+    } else if (rc >= 0 && dl_now_ns() - uploader->progress_ns > patience_ns) {
+        rc = dl_err_set(err, DL_ETIMEOUT, "the last checkpoint did not become complete: see the other shards' logs");
+    }
+    status->final = rc < 0 ? DL_FINAL_UPLOAD_FAILED : status->final;
+    return rc;
+}
+
+static enum dl_rc step(struct sy_uploader *uploader, struct dl_err *err)
+{
+    take_request(uploader);
+    bool is_final = uploader->status.final == DL_FINAL_UPLOAD_RUNNING;
+    enum dl_rc rc = list_local(uploader, err);
+    if (rc == DL_OK && uploader->local[0] == uploader->settled && uploader->status.error[0] == 0 && !is_final) {
+        return DL_OK;
+    }
+    rc = rc == DL_OK ? advance(uploader, err) : rc;
+    rc = is_final ? judge_final(uploader, rc, err) : rc;
     /* Pruning comes second, so that credentials which may not delete still get checkpoints uploaded. */
-    return rc == DL_OK ? prune(archive, err) : rc;
+    return rc == DL_OK ? prune(uploader->archive, err) : rc;
 }
 
 static void *run(void *argument)
@@ -135,12 +212,15 @@ static void *run(void *argument)
             dl_warn("checkpoint upload failed and will be retried error=\"%s\"", err.text);
         }
         snprintf(uploader->status.error, sizeof uploader->status.error, "%s", has_failed ? err.text : "");
-        publish(uploader);
         pause_ns = rc == DL_OK ? PAUSE_MIN_NS : DL_MIN(pause_ns * 3 / 2, PAUSE_MAX_NS);
-        for (int64_t until_ns = dl_now_ns() + pause_ns; !uploader->is_stopping && dl_now_ns() < until_ns;) {
+        bool is_final = uploader->status.final == DL_FINAL_UPLOAD_RUNNING;
+        int64_t until_ns = dl_now_ns() + (is_final ? PAUSE_FINAL_NS : pause_ns);
+        while (!publish(uploader) && !is_interrupted(uploader) && dl_now_ns() < until_ns) {
             usleep(SLEEP_US);
         }
     }
+    uploader->lease_deadline_ns = dl_now_ns() + RELEASE_NS;
+    sy_writer_release(&uploader->archive->writer);
     return NULL;
 }
 
@@ -151,13 +231,19 @@ enum dl_rc sy_uploader_start(struct sy_archive *archive, struct sy_uploader **ou
         return dl_err_set(err, DL_ENOMEM, "starting the uploader: no memory");
     }
     uploader->archive = archive;
-    enum dl_rc rc = list_local(uploader, err);
+    uploader->settled = UINT64_MAX;
+    uploader->lease_deadline_ns = INT64_MAX;
+    uploader->status.final = uploader->published.final = DL_FINAL_UPLOAD_DUE;
+    struct dl_tape_db tape;
+    enum dl_rc rc = dl_tape_db_open(&tape, archive->state_dir, err);
+    rc = rc == DL_OK ? dl_lineage_latest(&tape, &archive->writer.own.opening, err) : rc;
+    dl_tape_db_close(&tape);
     if (rc != DL_OK) {
         return rc;
     }
-    uploader->initial = uploader->local[0];
-    archive->bucket.is_cancelled = is_stopping;
-    archive->bucket.context = uploader;
+    archive->bucket.is_cancelled = is_interrupted;
+    archive->writer.bucket.is_cancelled = is_lease_cancelled;
+    archive->bucket.context = archive->writer.bucket.context = uploader;
     pthread_mutex_init(&uploader->lock, NULL);
     int error = pthread_create(&uploader->thread, NULL, run, uploader);
     if (error != 0) {
@@ -171,6 +257,15 @@ void sy_uploader_status(struct sy_uploader *uploader, struct sy_uploader_status 
 {
     pthread_mutex_lock(&uploader->lock);
     *out = uploader->published;
+    pthread_mutex_unlock(&uploader->lock);
+}
+
+void sy_uploader_set_final(struct sy_uploader *uploader, bool is_wanted, uint64_t checkpoint)
+{
+    pthread_mutex_lock(&uploader->lock);
+    uploader->wanted = (struct request){uploader->wanted.number + 1, is_wanted, checkpoint};
+    uploader->published.final = is_wanted ? DL_FINAL_UPLOAD_RUNNING : DL_FINAL_UPLOAD_DUE;
+    uploader->published.final_checkpoint = checkpoint;
     pthread_mutex_unlock(&uploader->lock);
 }
 

@@ -5,20 +5,27 @@
 #ifndef SY_BACKUP_UPLOADER_H
 #define SY_BACKUP_UPLOADER_H
 
+#include "common/storage_notices.h"
 #include "syncer/backup/archive.h"
 
 struct sy_uploader; /* Opaque. */
 
 struct sy_uploader_status {
     uint64_t uploads, failures;
-    int64_t behind_since_ns;     /* Since when a checkpoint has been waiting for the bucket (monotonic); 0: none is. */
+    uint64_t complete;       /* The newest complete checkpoint in the bucket. */
+    int64_t behind_since_ns; /* Since when a checkpoint has been waiting for the bucket (monotonic); 0: none is. */
+    enum dl_final_upload final;
+    uint64_t final_checkpoint;   /* The id that shard 0 has announced for it; 0: none yet. */
     char error[DL_ERR_TEXT_MAX]; /* Empty if the last attempt succeeded. */
 };
 
 /* The thread owns `archive` until it is stopped, and inherits the caller's signal mask. */
 DL_MUST_CHECK enum dl_rc sy_uploader_start(struct sy_archive *archive, struct sy_uploader **out, struct dl_err *err);
 void sy_uploader_status(struct sy_uploader *uploader, struct sy_uploader_status *out); /* Any thread. */
-/* Cancels a running upload; the next process continues it. NULL is fine. */
+/* Begins or cancels the upload before a planned stop, which fails at the first error. Shard 0 names a durable
+ * checkpoint and announces it in the lease. The others pass 0, and take the checkpoint once their status names it. */
+void sy_uploader_set_final(struct sy_uploader *uploader, bool is_wanted, uint64_t checkpoint);
+/* Cancels a running upload, which the next process continues, and releases the lease. NULL is fine. */
 void sy_uploader_stop(struct sy_uploader *uploader);
 
 #endif

@@ -52,7 +52,7 @@ enum dl_rc sy_core_new(const struct sy_core_config *config, struct sy_core **out
     core->spec = spec;
     core->shard = config->shard;
     core->epoch = config->epoch;
-    core->is_from_backup = config->is_from_backup;
+    core->was_rolled_back = config->was_rolled_back;
     core->first_state_ns = config->first_state_ns;
     core->learners_max = DL_MAX(spec->learners.max, 1u);
     core->slots = 2 * core->learners_max + 2 * SY_CORE_EVALUATORS_MAX + SY_CORE_SLOTS_SPARE;

@@ -108,7 +108,7 @@ struct sy_core_config {
     const struct dl_spec *spec; /* Borrowed for the core's life. */
     uint32_t shard;             /* Holds the fragments p with p mod shards == shard. */
     uint64_t epoch;             /* Incarnation of this syncer process. */
-    bool is_from_backup;        /* The state was restored from a bucket, so learners may be older than it. */
+    bool was_rolled_back;       /* A rollback or a restore has discarded training that learners may still hold. */
     /* Chooses the elements that directions are sketched by, where none was restored: random, and told to nobody. */
     uint64_t seed;
     /* In a job of three learners or more, the first state waits so long for a second learner: the first one may have

@@ -382,6 +382,19 @@ static void drop_predecessors(struct sy_core *core, uint32_t m)
     }
 }
 
+/* A rollback forgets all processes, so an unknown one that has trained comes from the discarded history. Its tokens are
+ * either in the checkpoint's total or undone, and its local progress must not reach the model. */
+static void discard_undone_work(const struct sy_core *core, struct sy_member *member, const struct dl_wire_hello *hello)
+{
+    if (!core->was_rolled_back || hello->tokens == 0) {
+        return;
+    }
+    member->tokens = member->undone_tokens = hello->tokens;
+    for (uint32_t i = 0; i < core->fragments; i++) {
+        member->parts[i].must_reset = true;
+    }
+}
+
 static void fill_slot(struct sy_core *core, uint32_t m, const struct dl_wire_hello *hello, uint32_t learner)
 {
     struct sy_member *member = &core->members[m];
@@ -402,14 +415,13 @@ static void fill_slot(struct sy_core *core, uint32_t m, const struct dl_wire_hel
         .reported_ns = -1,
         .joined_ns = core->now_ns,
         .step = hello->step,
-        /* The tokens of a learner that outlived the volume are either in the restored total or lost. */
-        .tokens = core->is_from_backup ? hello->tokens : 0,
         .counted_step = DL_MIN(hello->step, core->step),
         .parts = parts,
     };
     memcpy(member->uid, hello->uid, sizeof member->uid);
     member->uid[sizeof member->uid - 1] = 0;
     if (member->role == DL_ROLE_LEARNER) {
+        discard_undone_work(core, member, hello);
         sy_claims_join(core, member);
         drop_predecessors(core, m);
     }

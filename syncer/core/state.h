@@ -158,6 +158,7 @@ struct sy_member {
     uint32_t holder;         /* Its number as a holder of leases; SY_NO_HOLDER: none. */
     uint64_t delivery;       /* The admission in which it was promised the exact final versions. */
     uint64_t offline_tokens; /* Trained without a connection. */
+    uint64_t undone_tokens;  /* The part of `tokens` that it trained before a rollback. */
     int64_t link_warning_ns; /* When the log may warn about its link again. */
     struct dl_meter up;
     struct sy_link link; /* The measurements that `plan` is based on. */
@@ -240,7 +241,7 @@ struct sy_core {
     const struct dl_spec *spec;
     uint32_t shard;
     uint64_t epoch;
-    bool is_from_backup;
+    bool was_rolled_back;
     int64_t now_ns;     /* Time of the latest event. */
     int64_t settled_ns; /* The time when all that was due had been seen to. */
     bool started;

@@ -65,7 +65,8 @@ void sy_work_of_member(const struct sy_core *core, uint32_t m, struct sy_member_
         merged += member->parts[i].merged_tokens;
     }
     view->tokens_merged = DL_MIN(merged / core->fragments, member->tokens);
-    view->tokens_lost = minus(member->tokens, (merged + pending_tokens(core, m)) / core->fragments);
+    view->tokens_lost =
+        minus(member->tokens, member->undone_tokens + (merged + pending_tokens(core, m)) / core->fragments);
     /* A rejected learner's tokens do not count for the job (claims.c), but it has lost them all the same. */
     if (core->guard.learners[member->learner].refused > 0) {
         view->tokens_lost += minus(member->claimed_tokens, member->tokens);

@@ -2,15 +2,14 @@
 #include "syncer/export/export.h"
 
 #include <assert.h>
-#include <errno.h>
 #include <inttypes.h>
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "common/buf.h"
+#include "common/lineage.h"
 #include "common/mem.h"
-#include "common/os/file.h"
 #include "common/os/machine.h"
 #include "common/spec/model_config.h"
 #include "common/tape_db.h"
@@ -36,6 +35,7 @@ struct job {
     const struct sy_export_options *options;
     struct dl_tape_db tapes[DL_SPEC_SHARDS_MAX];
     char name[DL_SPEC_NAME_MAX];
+    const char *out; /* The folder that has been claimed for the export. */
     struct dl_layout *layout;
     struct part parts[DL_SPEC_FRAGMENTS_MAX];
 };
@@ -375,10 +375,7 @@ static enum dl_rc write_weights(const struct job *job, const float *const *tenso
     snprintf(name, sizeof name, "%s", job->name);
     const struct dl_safetensors_pair metadata[] = {
         {format, pt}, {job_key, name}, {versions, clock}, {checkpoint_key, checkpoint}};
-    if (dl_make_folders(job->options->out, 0755) != 0) {
-        return dl_err_errno(err, DL_EIO, errno, "making the folder %s", job->options->out);
-    }
-    const char *out = job->options->out;
+    const char *out = job->out;
     uint64_t bytes_max =
         job->options->file_bytes_max != 0 ? job->options->file_bytes_max : DL_SAFETENSORS_FILE_BYTES_MAX;
     uint32_t pairs = checkpoint[0] != 0 ? 4 : 3;
@@ -402,13 +399,46 @@ static enum dl_rc write_weights(const struct job *job, const float *const *tenso
 static enum dl_rc write_config(const struct job *job, bool *is_there, struct dl_err *err)
 {
     char path[PATH_BYTES];
-    snprintf(path, sizeof path, "%s/config.json", job->options->out);
+    snprintf(path, sizeof path, "%s/config.json", job->out);
     struct dl_spec *spec = NULL;
     enum dl_rc rc = dl_tape_db_job(&job->tapes[0], &spec, err);
     if (rc == DL_OK && dl_model_config_fits(&spec->training.model, job->layout->tensors, job->layout->tensor_count)) {
         rc = dl_model_config_write(&spec->training.model, path, err);
     }
     *is_there = access(path, F_OK) == 0;
+    dl_spec_free(spec);
+    return rc;
+}
+
+/* Describes the checkpoint `id`, or the newest versions. The run stays unknown for the snapshots of older syncers,
+ * which lack both `epochs` and `totals`. */
+static enum dl_rc make_label(const struct job *job, uint64_t id, struct dl_export_label *label, struct dl_err *err)
+{
+    const struct dl_tape_db *tape = &job->tapes[0];
+    DL_AUTO_QUERY *row = NULL;
+    struct dl_spec *spec = NULL;
+    *label = (struct dl_export_label){0};
+    memcpy(label->job, job->name, sizeof label->job);
+    if (sqlite3_table_column_metadata(tape->db, NULL, "epochs", NULL, NULL, NULL, NULL, NULL, NULL) == SQLITE_ERROR) {
+        return DL_OK;
+    }
+    enum dl_rc rc = dl_lineage_run(tape, &label->run, err);
+    if (rc == DL_OK) {
+        rc = dl_tape_db_query(
+            tape,
+            "SELECT coalesce(c.tokens, t.tokens), coalesce(c.rounds_merged, t.rounds_merged) FROM (SELECT 1)"
+            " LEFT JOIN totals t LEFT JOIN checkpoints c ON c.id = ?",
+            &row, err);
+    }
+    rc = rc == DL_OK ? dl_tape_db_job(tape, &spec, err) : rc;
+    if (rc == DL_OK) {
+        sqlite3_bind_int64(row, 1, (sqlite3_int64)id);
+        rc = sqlite3_step(row) == SQLITE_ROW ? DL_OK : dl_tape_db_fail(tape, "the totals", err);
+        label->tokens = (uint64_t)sqlite3_column_int64(row, 0);
+        uint64_t tokens_max = spec->training.token_budget, rounds_max = spec->training.round_budget;
+        label->is_finished = (tokens_max > 0 && label->tokens >= tokens_max) ||
+                             (rounds_max > 0 && (uint64_t)sqlite3_column_int64(row, 1) >= rounds_max);
+    }
     dl_spec_free(spec);
     return rc;
 }
@@ -422,7 +452,7 @@ static enum dl_rc export_job(struct job *job, uint64_t id, char *checkpoint, str
         return dl_err_set(err, DL_ENOMEM, "no memory for %" PRIu64 " parameters", job->layout->padded_elements_max);
     }
     struct sy_tensors tensors;
-    enum dl_rc rc = sy_tensors_init(job->layout, dl_machine_memory() / 4 * 3, job->options->out, &tensors, err);
+    enum dl_rc rc = sy_tensors_init(job->layout, dl_machine_memory() / 4 * 3, job->out, &tensors, err);
     rc = rc == DL_OK ? read_all(job, id, tensors.values, fragment, err) : rc;
     if (rc == DL_OK) {
         out->clock = clock_text(job);
@@ -446,8 +476,13 @@ enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_
         free(job);
         return rc != DL_OK ? rc : dl_err_set(err, DL_ENOMEM, "exporting: no memory");
     }
+    struct dl_export_label label;
     rc = open_job(job, options, err);
+    rc = rc == DL_OK ? make_label(job, id, &label, err) : rc;
+    rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, options->policy, out->folder, err) : rc;
+    job->out = out->folder;
     rc = rc == DL_OK ? export_job(job, id, checkpoint, out, err) : rc;
+    rc = rc == DL_OK ? dl_export_label_write(out->folder, &label, err) : rc;
     close_all(job);
     free(job);
     return rc;

@@ -10,6 +10,7 @@
 #include <stdint.h>
 
 #include "common/err.h"
+#include "common/export_folder.h"
 #include "common/spec/spec.h"
 #include "common/tensor/layout.h"
 
@@ -31,8 +32,9 @@ struct sy_export_options {
     /* Its id ("3.1"), its name, its versions ("v7.7.6"), or "good": the newest with a low validation loss. NULL:
      * the newest versions. */
     const char *checkpoint;
-    const char *out;         /* Folder that gets the weights and config.json; created when it is missing. */
-    uint64_t file_bytes_max; /* A larger model is written as several files; 0: DL_SAFETENSORS_FILE_BYTES_MAX. */
+    const char *out;              /* Folder that gets the weights and config.json; created when it is missing. */
+    enum dl_export_policy policy; /* What happens if `out` holds another run's export. */
+    uint64_t file_bytes_max;      /* A larger model is written as several files; 0: DL_SAFETENSORS_FILE_BYTES_MAX. */
     /* Optional: puts each file into its state folder just before it is read. */
     enum dl_rc (*provide)(void *context, const struct sy_export_file *file, struct dl_err *err);
     void *context;
@@ -65,13 +67,15 @@ DL_MUST_CHECK enum dl_rc sy_export_find(const struct sy_export_options *options,
                                         char name[SY_EXPORT_TEXT_MAX], struct dl_err *err);
 
 struct sy_exported {
-    char *clock;     /* The versions as text, "v7.7.6"; the caller's to free, also after an error. */
-    uint32_t files;  /* 1: model.safetensors; more: several, and model.safetensors.index.json. */
-    bool has_config; /* config.json is there, too: the job's model's, or what its trainer had put there. */
+    char folder[PATH_MAX]; /* `out`, or this run's subfolder of it. */
+    char *clock;           /* The versions as text, "v7.7.6"; the caller's to free, also after an error. */
+    uint32_t files;        /* 1: model.safetensors; more: several, and model.safetensors.index.json. */
+    bool has_config;       /* config.json is there, too: the job's model's, or what its trainer had put there. */
 };
 
 /* Writes the weights to OUT as the library transformers opens them. Their metadata name job, checkpoint and versions.
- * DL_ENOTFOUND: no such checkpoint, or no state. DL_ECORRUPT: the text names the damaged file. */
+ * DL_ENOTFOUND: no such checkpoint, or no state. DL_ECORRUPT: the text names the damaged file. DL_EEXISTS: OUT holds
+ * another run's weights. */
 DL_MUST_CHECK enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_exported *out,
                                            struct dl_err *err);
 /* Prints where the weights are. */

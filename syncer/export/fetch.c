@@ -3,6 +3,7 @@
 
 #include <curl/curl.h>
 #include <errno.h>
+#include <inttypes.h>
 #include <string.h>
 #include <sys/random.h>
 
@@ -11,6 +12,7 @@
 #include "common/os/file.h"
 #include "common/os/folder.h"
 #include "common/os/stop_signals.h"
+#include "common/text/time_text.h"
 #include "syncer/export/transfer.h"
 
 #define TRIES 7
@@ -167,6 +169,7 @@ static enum dl_rc export_snapshots(struct fetch *fetch, struct sy_exported *out,
     struct sy_export_options export = {.dir_count = fetch->options->shards,
                                        .checkpoint = fetch->checkpoint[0] != 0 ? fetch->checkpoint : NULL,
                                        .out = fetch->options->out,
+                                       .policy = fetch->options->policy,
                                        .provide = download_fragment,
                                        .context = fetch};
     enum dl_rc rc = DL_OK;
@@ -180,18 +183,26 @@ static enum dl_rc export_snapshots(struct fetch *fetch, struct sy_exported *out,
     return rc == DL_OK ? sy_export_weights(&export, out, err) : rc;
 }
 
+static struct fetch *fetch_new(const struct sy_fetch_options *options)
+{
+    struct fetch *fetch = calloc(1, sizeof *fetch);
+    if (fetch != NULL) {
+        fetch->options = options;
+        fetch->chunk_size = SY_TRANSFER_CHUNK_MAX;
+        fetch->started_ns = dl_now_ns();
+        dl_buf_init(&fetch->body, SY_TRANSFER_BODY_MAX);
+        dl_path_join(options->out, ".diloco-download", fetch->scratch);
+    }
+    return fetch;
+}
+
 enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_exported *out, struct dl_err *err)
 {
     *out = (struct sy_exported){0};
-    DL_AUTO_FREE struct fetch *fetch = calloc(1, sizeof *fetch);
+    DL_AUTO_FREE struct fetch *fetch = fetch_new(options);
     if (fetch == NULL || getrandom(&fetch->session, sizeof fetch->session, 0) < 0) {
         return dl_err_errno(err, DL_ENOMEM, errno, "starting the export");
     }
-    fetch->options = options;
-    fetch->chunk_size = SY_TRANSFER_CHUNK_MAX;
-    fetch->started_ns = dl_now_ns();
-    dl_buf_init(&fetch->body, SY_TRANSFER_BODY_MAX);
-    dl_path_join(options->out, ".diloco-download", fetch->scratch);
     enum dl_rc rc = open_snapshots(fetch, err);
     if (rc == DL_OK && dl_make_folders(options->out, 0755) != 0) {
         rc = dl_err_errno(err, dl_file_rc(errno), errno, "creating %s", options->out);
@@ -202,6 +213,82 @@ enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_ex
         (void)ask_once(fetch, s, &(struct sy_transfer_request){.verb = SY_TRANSFER_CLOSE}, &ignored);
     }
     dl_folder_remove(fetch->scratch);
+    dl_buf_release(&fetch->body);
+    return rc;
+}
+
+/* --- finished exports --- */
+
+/* Leaves the names of the files in `files`, each followed by a zero. */
+static enum dl_rc list_export(struct fetch *fetch, struct dl_buf *files, bool *has_label, struct dl_err *err)
+{
+    bool has_weights = false;
+    struct sy_transfer_request request = {.verb = SY_TRANSFER_OPEN, .size = CHUNK_MIN};
+    enum dl_rc rc = ask(fetch, 0, "", &request, err);
+    char *rest = rc == DL_OK && fetch->body.size > 0 ? fetch->body.data : NULL;
+    for (char *name; (name = strsep(&rest, "\n")) != NULL;) {
+        uint64_t run = 0;
+        if (name[0] != 0 && sy_transfer_is_name(name)) {
+            dl_buf_append(files, name, strlen(name) + 1);
+            has_weights = has_weights || dl_export_is_weights(name);
+            *has_label = *has_label || strcmp(name, DL_EXPORT_LABEL) == 0;
+        } else if (sscanf(name, DL_EXPORT_SUBFOLDER "%19" SCNu64, &run) == 1) {
+            char when[DL_TIME_TEXT_MAX];
+            fprintf(stderr, "there is also an export of the run that began at %s: --run %" PRIu64 "\n",
+                    dl_time_text((int64_t)(run & INT64_MAX), 0, when), run);
+        }
+    }
+    if (rc == DL_OK && files->failed) {
+        return dl_err_set(err, DL_ENOMEM, "no memory for the list of files");
+    }
+    return rc == DL_OK && !has_weights ? dl_err_set(err, DL_ENOTFOUND, "the folder holds no weights") : rc;
+}
+
+/* The files replace those of an earlier download only once all of them are here. */
+static enum dl_rc download_export(struct fetch *fetch, const struct dl_buf *files, struct dl_err *err)
+{
+    char from[PATH_MAX], to[PATH_MAX];
+    const char *end = files->data + files->size;
+    enum dl_rc rc = DL_OK;
+    for (const char *name = files->data; rc == DL_OK && name < end; name += strlen(name) + 1) {
+        fprintf(stderr, "downloading %s\n", name);
+        rc = download(fetch, 0, name, UINT64_MAX, from, err);
+    }
+    for (const char *name = files->data; rc == DL_OK && name < end; name += strlen(name) + 1) {
+        rc = dl_path_sync(dl_path_join(fetch->scratch, name, from), err);
+        if (rc == DL_OK && rename(from, dl_path_join(fetch->options->out, name, to)) != 0) {
+            rc = dl_err_errno(err, dl_file_rc(errno), errno, "writing %s", to);
+        }
+    }
+    return rc;
+}
+
+enum dl_rc sy_fetch_export(const struct sy_fetch_options *options, const char *job, uint64_t run, struct dl_err *err)
+{
+    char path[PATH_MAX];
+    struct dl_export_label label = {0};
+    struct dl_buf files;
+    bool has_label = false;
+    DL_AUTO_FREE struct fetch *fetch = fetch_new(options);
+    if (fetch == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "starting the download: no memory");
+    }
+    fetch->session = run;
+    memcpy(fetch->dirs[0], fetch->scratch, PATH_MAX);
+    dl_buf_init(&files, CHUNK_MIN);
+    enum dl_rc rc = list_export(fetch, &files, &has_label, err);
+    if (rc == DL_OK && dl_make_folders(options->out, 0755) != 0) {
+        rc = dl_err_errno(err, dl_file_rc(errno), errno, "creating %s", options->out);
+    }
+    rc = rc == DL_OK ? dl_folder_reset(fetch->scratch, err) : rc;
+    rc = rc == DL_OK && has_label ? download(fetch, 0, DL_EXPORT_LABEL, DL_EXPORT_LABEL_BYTES_MAX, path, err) : rc;
+    if (!dl_export_label_read(fetch->scratch, &label)) {
+        snprintf(label.job, sizeof label.job, "%s", job);
+    }
+    rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, DL_EXPORT_EXCLUSIVE, path, err) : rc;
+    rc = rc == DL_OK ? download_export(fetch, &files, err) : rc;
+    dl_folder_remove(fetch->scratch);
+    dl_buf_release(&files);
     dl_buf_release(&fetch->body);
     return rc;
 }

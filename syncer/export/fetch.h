@@ -20,6 +20,7 @@ struct sy_fetch_options {
     const char *secret;
     const char *checkpoint; /* An id, a name or "good"; NULL: the newest versions. */
     const char *out;
+    enum dl_export_policy policy;
     sy_fetch_get_fn *get;
     void *context;
 };
@@ -28,5 +29,11 @@ struct sy_fetch_options {
  * sy_export_weights. */
 DL_MUST_CHECK enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_exported *out,
                                           struct dl_err *err);
+
+/* Copies a finished export from a server of exports (`shards` is 1): that of `run`, or with 0 the one in the top
+ * folder. It names the other runs there on standard error. DL_ENOTFOUND: there are no weights. DL_EEXISTS: `out`
+ * holds another run's. */
+DL_MUST_CHECK enum dl_rc sy_fetch_export(const struct sy_fetch_options *options, const char *job, uint64_t run,
+                                         struct dl_err *err);
 
 #endif

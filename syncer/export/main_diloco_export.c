@@ -1,5 +1,6 @@
 /* diloco-export: the program that writes a job's weights, lists its checkpoints or takes it back to one, from the state
  * folders of its shards. */
+#include <fcntl.h>
 #include <getopt.h>
 #include <inttypes.h>
 #include <limits.h>
@@ -13,6 +14,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/stop_signals.h"
+#include "common/storage_notices.h"
 #include "common/text/time_text.h"
 #include "common/version.h"
 #include "syncer/export/fetch.h"
@@ -20,11 +22,13 @@
 #include "syncer/export/serve.h"
 
 #define SERVE_POLL_US 100000
+#define TERMINATION_LOG "/dev/termination-log" /* Kubernetes copies it into the pod's status. */
 
 static const char help[] =
     "usage: diloco-export --state-dir DIR [--state-dir DIR ...] --out DIR [--checkpoint ID]\n"
     "       diloco-export --state-dir DIR [--state-dir DIR ...] --list | --roll-back ID [--check]\n"
     "       diloco-export --state-dir DIR --shard S/N --token-file FILE --serve HOST:PORT\n"
+    "       diloco-export --exports DIR --token-file FILE --serve HOST:PORT\n"
     "       diloco-export --from HOST:PORT [--from HOST:PORT ...] --token-file FILE --out DIR [--checkpoint ID]\n"
     "\n"
     "Export a job's weights as safetensors in Hugging Face layout, list its checkpoints, or roll it back.\n"
@@ -32,7 +36,7 @@ static const char help[] =
     "\n"
     "  --state-dir DIR    a shard's state folder; repeat it for each shard, in order\n"
     "  --from HOST:PORT   read a shard from its export server instead; repeat it for each shard, in order\n"
-    "  --out DIR          output folder; created if missing\n"
+    "  --out DIR          output folder; created if missing, and refused if it holds another run's weights\n"
     "  --checkpoint ID    a checkpoint's id, name or versions (see --list), or `good` for the newest one with a low\n"
     "                     validation loss (default: the newest versions)\n"
     "  --upload JOB       also upload the output to the bucket that this job file names\n"
@@ -43,6 +47,7 @@ static const char help[] =
     "  --shard S/N        the folder holds shard S (from 0) of N, and the others are on other machines;\n"
     "                     --check all of them before you roll one back\n"
     "  --serve HOST:PORT  run an export server for the folder, until SIGTERM or an hour without requests\n"
+    "  --exports DIR      serve the exports in this folder instead of a shard's state\n"
     "  --token-file FILE  the job's secret, for --serve and --from\n"
     "\n"
     "Exit status: 0 success, 1 failure, 2 invalid arguments or nothing found.\n";
@@ -51,7 +56,7 @@ struct arguments {
     struct sy_export_options options;
     const char *servers[DL_SPEC_SHARDS_MAX];
     uint32_t server_count;
-    const char *back_to, *listen, *token_file, *upload;
+    const char *back_to, *listen, *token_file, *upload, *exports;
     bool is_list, is_check;
     char secret[DL_SECRET_BYTES_MAX];
 };
@@ -59,7 +64,7 @@ struct arguments {
 static int complain(const struct dl_err *err)
 {
     fprintf(stderr, "diloco-export: %s\n", err->text);
-    return err->rc == DL_ENOTFOUND || err->rc == DL_EINVAL ? DL_EXIT_USAGE : DL_EXIT_FAILED;
+    return err->rc == DL_ENOTFOUND || err->rc == DL_EINVAL || err->rc == DL_EEXISTS ? DL_EXIT_USAGE : DL_EXIT_FAILED;
 }
 
 static int usage(const char *text)
@@ -100,11 +105,25 @@ static int list(const struct sy_export_options *options)
     return DL_EXIT_OK;
 }
 
+/* Tells the user, and the operator if this is a pod, that the weights are not at their usual place. */
+static void report_subfolder(const char *place)
+{
+    DL_AUTO_FD int log = open(TERMINATION_LOG, O_WRONLY | O_APPEND | O_CLOEXEC);
+    fprintf(stderr, DL_EXPORT_BESIDE "%s\n", place);
+    if (log >= 0) {
+        dprintf(log, DL_EXPORT_BESIDE "%s\n", place);
+    }
+}
+
 static enum dl_rc upload(const char *job_file, const char *folder, struct dl_err *err)
 {
     struct dl_spec *spec = NULL;
+    struct dl_bucket_final made;
     enum dl_rc rc = dl_spec_load(job_file, &spec, NULL, err);
-    rc = rc == DL_OK ? dl_bucket_upload_final(spec, folder, err) : rc;
+    rc = rc == DL_OK ? dl_bucket_upload_final(spec, folder, &made, err) : rc;
+    if (rc == DL_OK && made.is_subfolder) {
+        report_subfolder(made.url);
+    }
     dl_spec_free(spec);
     return rc;
 }
@@ -116,14 +135,18 @@ static int export(struct arguments *arguments)
                                            .secret = arguments->secret,
                                            .checkpoint = options->checkpoint,
                                            .out = options->out,
+                                           .policy = options->policy,
                                            .get = sy_fetch_get_direct,
                                            .context = arguments->servers};
     struct sy_exported made;
     struct dl_err err;
     enum dl_rc rc = fetch.shards > 0 ? sy_fetch_weights(&fetch, &made, &err) : sy_export_weights(options, &made, &err);
     if (rc == DL_OK) {
-        sy_exported_print(&made, options->out);
-        rc = arguments->upload != NULL ? upload(arguments->upload, options->out, &err) : DL_OK;
+        sy_exported_print(&made, made.folder);
+        if (strcmp(made.folder, options->out) != 0) {
+            report_subfolder(made.folder);
+        }
+        rc = arguments->upload != NULL ? upload(arguments->upload, made.folder, &err) : DL_OK;
     }
     free(made.clock);
     return rc == DL_OK ? DL_EXIT_OK : complain(&err);
@@ -136,6 +159,7 @@ static int serve(const struct arguments *arguments)
     snprintf(name, sizeof name, "reader-%s", gethostname(host, sizeof host) == 0 ? host : "");
     const struct sy_export_server_options options = {.listen = arguments->listen,
                                                      .state_dir = arguments->options.dirs[0],
+                                                     .exports = arguments->exports,
                                                      .secret = arguments->secret,
                                                      .name = name,
                                                      .shard = arguments->options.first_shard};
@@ -176,6 +200,12 @@ static const char *find_conflict(const struct arguments *arguments)
     const struct sy_export_options *options = &arguments->options;
     bool is_rollback = arguments->back_to != NULL, is_server = arguments->listen != NULL;
     bool is_export = options->out != NULL, is_remote = arguments->server_count > 0;
+    if (arguments->exports != NULL) {
+        bool has_more = options->dir_count > 0 || is_remote || is_export || is_rollback || arguments->is_list;
+        return is_server && arguments->token_file != NULL && !has_more
+                   ? NULL
+                   : "--exports goes with --serve and --token-file only";
+    }
     if ((options->dir_count > 0) == is_remote || arguments->is_list + is_rollback + is_server + is_export != 1) {
         return "either --state-dir or --from is needed, and one of --out, --list, --roll-back and --serve";
     }
@@ -195,7 +225,22 @@ static const char *find_conflict(const struct arguments *arguments)
 /* Returns -1 to continue, or the exit status. */
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    enum { STATE = 256, CHECKPOINT, OUT, LIST, ROLL_BACK, CHECK, SHARD, FROM, SERVE, TOKEN, UPLOAD, HELP, VERSION };
+    enum {
+        STATE = 256,
+        CHECKPOINT,
+        OUT,
+        LIST,
+        ROLL_BACK,
+        CHECK,
+        SHARD,
+        FROM,
+        SERVE,
+        TOKEN,
+        UPLOAD,
+        EXPORTS,
+        HELP,
+        VERSION
+    };
     static const struct option names[] = {
         {"state-dir", required_argument, NULL, STATE},
         {"checkpoint", required_argument, NULL, CHECKPOINT},
@@ -208,6 +253,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         {"serve", required_argument, NULL, SERVE},
         {"token-file", required_argument, NULL, TOKEN},
         {"upload", required_argument, NULL, UPLOAD},
+        {"exports", required_argument, NULL, EXPORTS},
         {"help", no_argument, NULL, HELP},
         {"version", no_argument, NULL, VERSION},
         {NULL, 0, NULL, 0},
@@ -231,6 +277,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         case SERVE: out->listen = optarg; break;
         case TOKEN: out->token_file = optarg; break;
         case UPLOAD: out->upload = optarg; break;
+        case EXPORTS: out->exports = optarg; break;
         case CHECKPOINT: options->checkpoint = optarg; break;
         case OUT: options->out = optarg; break;
         case LIST: out->is_list = true; break;
@@ -258,6 +305,7 @@ int main(int argc, char **argv)
     if (code >= 0) {
         return code;
     }
+    arguments.options.policy = dl_export_policy_of_environment();
     if (arguments.token_file != NULL) {
         if (dl_secret_read(arguments.token_file, arguments.secret, &err) != DL_OK) {
             return complain(&err);

@@ -1,16 +1,19 @@
 /* Answers export requests from snapshots of a state folder (see serve.h). */
 #include "syncer/export/serve.h"
 
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/net/serve.h"
+#include "common/os/file.h"
 #include "common/os/folder.h"
 #include "syncer/export/export.h"
 #include "syncer/export/snapshot.h"
@@ -83,11 +86,11 @@ static enum dl_rc open_session(const struct sy_export_server_options *options,
     return DL_OK;
 }
 
-static enum dl_rc read_chunk(const struct session *session, const struct sy_transfer_request *request, char *payload,
-                             size_t *size, struct dl_err *err)
+static enum dl_rc read_chunk(const char *folder, const struct sy_transfer_request *request, char *payload, size_t *size,
+                             struct dl_err *err)
 {
     char path[PATH_MAX];
-    DL_AUTO_FD int fd = open(dl_path_join(session->folder, request->name, path), O_RDONLY | O_CLOEXEC);
+    DL_AUTO_FD int fd = open(dl_path_join(folder, request->name, path), O_RDONLY | O_CLOEXEC);
     ssize_t got = fd >= 0 ? pread(fd, payload, request->size, (off_t)request->offset) : -1;
     if (got < 0) {
         return dl_err_errno(err, DL_EIO, errno, "reading %s", path);
@@ -96,9 +99,41 @@ static enum dl_rc read_chunk(const struct session *session, const struct sy_tran
     return DL_OK;
 }
 
+static enum dl_rc list_folder(const char *folder, char *payload, size_t room, size_t *size, struct dl_err *err)
+{
+    DIR *listing = opendir(folder);
+    if (listing == NULL) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "reading %s", folder);
+    }
+    for (const struct dirent *entry; *size < room && (entry = readdir(listing)) != NULL;) {
+        struct stat info;
+        if (entry->d_name[0] != '.' && sy_transfer_is_name(entry->d_name) &&
+            fstatat(dirfd(listing), entry->d_name, &info, 0) == 0) {
+            *size += (size_t)snprintf(payload + *size, room - *size, "%s%s\n", entry->d_name,
+                                      S_ISDIR(info.st_mode) ? "/" : "");
+        }
+    }
+    closedir(listing);
+    return *size < room ? DL_OK : dl_err_set(err, DL_EINVAL, "%s has too many files", folder);
+}
+
+static enum dl_rc handle_exports(const char *exports, const struct sy_transfer_request *request, char *payload,
+                                 size_t *size, struct dl_err *err)
+{
+    char name[DL_EXPORT_SUBFOLDER_MAX], path[PATH_MAX];
+    const char *folder =
+        request->session != 0 ? dl_path_join(exports, dl_export_subfolder(request->session, name), path) : exports;
+    return request->verb == SY_TRANSFER_READ ? read_chunk(folder, request, payload, size, err)
+                                             : list_folder(folder, payload, request->size, size, err);
+}
+
 static enum dl_rc handle(struct sy_export_server *server, const struct sy_transfer_request *request, char *payload,
                          size_t *size, struct dl_err *err)
 {
+    if (server->options.exports != NULL) {
+        server->used_ns = dl_now_ns();
+        return handle_exports(server->options.exports, request, payload, size, err);
+    }
     struct session *session = find_slot(server, request->session);
     if (!session->is_open || session->id != request->session) {
         enum dl_rc rc = request->verb == SY_TRANSFER_OPEN
@@ -111,7 +146,7 @@ static enum dl_rc handle(struct sy_export_server *server, const struct sy_transf
     server->used_ns = session->used_ns = dl_now_ns();
     switch (request->verb) {
     case SY_TRANSFER_OPEN: *size = (size_t)snprintf(payload, SY_EXPORT_TEXT_MAX, "%s", session->checkpoint); break;
-    case SY_TRANSFER_READ: return read_chunk(session, request, payload, size, err);
+    case SY_TRANSFER_READ: return read_chunk(session->folder, request, payload, size, err);
     case SY_TRANSFER_CLOSE: close_session(session); break;
     }
     return DL_OK;
@@ -172,7 +207,7 @@ enum dl_rc sy_export_server_start(const struct sy_export_server_options *options
     }
     server->options = *options;
     server->used_ns = dl_now_ns();
-    for (int i = 0; i < SESSIONS_MAX; i++) {
+    for (int i = 0; options->exports == NULL && i < SESSIONS_MAX; i++) {
         char name[NAME_MAX + 1];
         snprintf(name, sizeof name, "snapshot-%s-%d", options->name, i);
         dl_folder_remove(dl_path_join(options->state_dir, name, server->sessions[i].folder)); /* Left by a crash. */

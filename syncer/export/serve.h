@@ -15,7 +15,8 @@ struct sy_export_server; /* Opaque. */
 struct sy_export_server_options { /* The strings must outlive the server. */
     const char *listen;           /* HOST:PORT */
     const char *state_dir, *secret;
-    const char *name; /* Keeps its snapshots apart from those of another server on the same folder. */
+    const char *name;    /* Keeps its snapshots apart from those of another server on the same folder. */
+    const char *exports; /* If set, it serves the exports in this folder and has no state folder. */
     uint32_t shard;
 };
 

@@ -29,7 +29,8 @@ static enum dl_rc execute(const struct dl_tape_db *tape, struct dl_err *err, con
 /* Copies the small tables that an export reads, and leaves the copy attached as `copy` with no commits yet. */
 static enum dl_rc copy_metadata(const struct dl_tape_db *tape, const char *path, struct dl_err *err)
 {
-    static const char *const tables[] = {"meta", "layout", "specs", "checkpoints", "checkpoint_fragments"};
+    static const char *const tables[] = {
+        "meta", "epochs", "totals", "layout", "specs", "checkpoints", "checkpoint_fragments"};
     int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0640); /* This connection may not create databases. */
     if (fd < 0) {
         return dl_err_errno(err, dl_file_rc(errno), errno, "creating %s", path);

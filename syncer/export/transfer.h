@@ -26,6 +26,8 @@ enum sy_transfer_verb {
     SY_TRANSFER_CLOSE, /* Removes the snapshot. */
 };
 
+/* A server of finished exports has no sessions. There `session` is the run whose subfolder is meant, or 0 for the top
+ * folder, and OPEN returns up to `size` bytes of its listing: a name per line, with "/" after those of subfolders. */
 struct sy_transfer_request {
     enum sy_transfer_verb verb;
     uint64_t session; /* Chosen at random by the client. Every request may be repeated. */

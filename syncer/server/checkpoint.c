@@ -310,10 +310,11 @@ void sy_checkpoints_tick(struct sy_server *server, const struct sy_core_view *vi
     if (server->options->shard != 0 || server->spec->syncer.checkpoint_seconds <= 0 || !is_training) {
         return;
     }
+    /* After a rollback there are fewer rounds than in the newest checkpoint, which a restore would bring back. */
     if (all->due_ns == 0) {
-        all->due_ns = server->now_ns + interval_ns(server);
+        bool is_undone = all->count > 0 && view->rounds_merged < all->list[all->count - 1].rounds_merged;
+        all->due_ns = server->now_ns + (is_undone ? 0 : interval_ns(server));
     }
-    /* After a rollback there are fewer rounds than in the newest checkpoint. */
     bool has_news = all->count == 0 || view->rounds_merged != all->list[all->count - 1].rounds_merged;
     if (server->now_ns < all->due_ns || !has_news) {
         return;
@@ -453,7 +454,7 @@ static enum dl_rc check_begin(struct sy_server *server, const char *name, uint64
     if (server->checkpoints->count == SY_CHECKPOINTS_MAX) {
         return dl_err_set(err, DL_EINVAL, "there are %d checkpoints already: remove some", SY_CHECKPOINTS_MAX);
     }
-    return server->leaving || server->ended ? dl_err_set(err, DL_EINVAL, "the syncer is about to leave") : DL_OK;
+    return DL_OK;
 }
 
 static enum dl_rc begin(struct sy_server *server, const char *name, bool is_automatic, uint64_t *id, struct dl_err *err)
@@ -475,7 +476,33 @@ static enum dl_rc begin(struct sy_server *server, const char *name, bool is_auto
 
 enum dl_rc sy_checkpoint_begin(struct sy_server *server, const char *name, uint64_t *id, struct dl_err *err)
 {
-    return begin(server, name, false, id, err);
+    return server->leaving || server->ended ? dl_err_set(err, DL_EINVAL, "the syncer is about to leave")
+                                            : begin(server, name, false, id, err);
+}
+
+enum dl_rc sy_checkpoint_begin_final(struct sy_server *server, const struct sy_core_view *view, uint64_t *id,
+                                     struct dl_err *err)
+{
+    const struct sy_checkpoints *all = server->checkpoints;
+    const struct sy_store_checkpoint *newest = all->count > 0 ? &all->list[all->count - 1] : NULL;
+    /* Equal tokens mean that the other shards have nothing new either. */
+    bool is_current = newest != NULL && newest->tokens == view->tokens;
+    for (uint32_t i = 0; is_current && i < server->fragment_count; i++) {
+        is_current = newest->fragments[i].version == server->fragments[i].frames->version;
+    }
+    if (*id == 0 && is_current) {
+        *id = newest->id;
+    }
+    return find(server->checkpoints, *id) != NULL ? DL_OK : begin(server, "", true, id, err);
+}
+
+enum dl_rc sy_checkpoint_await(const struct sy_server *server, uint64_t id)
+{
+    const struct sy_store_checkpoint *found = find(server->checkpoints, id);
+    if (found == NULL) {
+        return DL_ENOTFOUND;
+    }
+    return server->checkpoints->durable[found - server->checkpoints->list] ? DL_OK : DL_AGAIN;
 }
 
 enum dl_rc sy_checkpoint_remove(struct sy_server *server, uint64_t id, struct dl_err *err)
@@ -522,6 +549,11 @@ char *sy_checkpoints_json(struct sy_server *server)
     const struct sy_checkpoints *all = server->checkpoints;
     cJSON *root = cJSON_CreateObject();
     cJSON *array = root == NULL ? NULL : cJSON_AddArrayToObject(root, "checkpoints");
+    uint64_t uploaded = 0;
+    const char *upload_error = sy_backup_progress(server->options->backup, &uploaded);
+    if (array != NULL && upload_error != NULL) {
+        cJSON_AddStringToObject(root, "uploadError", upload_error);
+    }
     for (uint32_t i = 0; array != NULL && i < all->count; i++) {
         const struct sy_store_checkpoint *one = &all->list[i];
         cJSON *object = cJSON_CreateObject();
@@ -535,6 +567,9 @@ char *sy_checkpoints_json(struct sy_server *server)
         add_u64(object, "round", one->rounds_merged);
         add_u64(object, "tokens", one->tokens);
         cJSON_AddBoolToObject(object, "automatic", one->is_automatic);
+        if (upload_error != NULL) { /* True also if the uploads skipped it for a later one. */
+            cJSON_AddBoolToObject(object, "uploaded", one->id <= uploaded);
+        }
         if (!isnan(one->loss)) {
             cJSON_AddNumberToObject(object, "loss", one->loss);
         }

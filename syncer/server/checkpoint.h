@@ -27,6 +27,11 @@ void sy_checkpoint_task_done(struct sy_server *server, struct sy_task *task);
  * DL_EINVAL: it cannot be made now, or its name is no good. */
 DL_MUST_CHECK enum dl_rc sy_checkpoint_begin(struct sy_server *server, const char *name, uint64_t *id,
                                              struct dl_err *err);
+/* The same for a planned stop, also after the job's end. Shard 0 returns its newest checkpoint if that is current. */
+DL_MUST_CHECK enum dl_rc sy_checkpoint_begin_final(struct sy_server *server, const struct sy_core_view *view,
+                                                   uint64_t *id, struct dl_err *err);
+/* DL_OK once the checkpoint is durable, DL_AGAIN until then, and DL_ENOTFOUND if it was not kept. */
+enum dl_rc sy_checkpoint_await(const struct sy_server *server, uint64_t id);
 DL_MUST_CHECK enum dl_rc sy_checkpoint_remove(struct sy_server *server, uint64_t id, struct dl_err *err);
 char *sy_checkpoints_json(struct sy_server *server); /* The caller frees the text. NULL: no memory. */
 /* Adds the array `checkpoints` to the object that is open, as the history has it. */

@@ -2,6 +2,7 @@
 #include "syncer/server/ending.h"
 
 #include "common/clock.h"
+#include "syncer/server/final_upload.h"
 #include "syncer/server/history.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/sites.h"
@@ -38,16 +39,21 @@ void sy_server_leave(struct sy_server *server)
     sy_server_actions(server);
 }
 
-/* Tells whether the loop is to end. Either the job has ended, all connections are closed, and no learner that was just
- * lost may still come back; or the process was asked to end and has saved everything. Requests over HTTP (perhaps the
- * one to end) are still answered. Each wait has a bound. */
+/* Tells whether the loop is to end. Either the job has ended, all connections are closed, no learner that was just lost
+ * may still come back, and the last checkpoint is in the bucket; or the process was asked to end and has saved
+ * everything. Requests over HTTP (perhaps the one to end) are still answered. Each wait has a bound. */
 bool sy_server_is_over(struct sy_server *server)
 {
     int64_t now_ns = dl_now_ns();
     if (server->ended) {
         bool is_left = server->conn_count == 0 && !sy_core_awaits_late(server->core, now_ns) &&
                        !sy_past_is_watched(server, server->ended_ns, now_ns) && !sy_sites_await_end(server);
-        return is_left || now_ns >= server->end_deadline_ns;
+        bool is_due = is_left || now_ns >= server->end_deadline_ns;
+        bool uploads = server->leave_deadline_ns == 0 && server->end.result != DL_STOP_FAILED;
+        if (is_due && uploads) {
+            sy_final_upload_request(server);
+        }
+        return is_due && (!uploads || sy_final_upload_state(server) != DL_FINAL_UPLOAD_RUNNING);
     }
     if (server->leaving && server->saved_ns == 0 && server->tasks_pending == 0 && sy_core_is_drained(server->core)) {
         server->saved_ns = now_ns;

@@ -2,7 +2,8 @@
  * state, and however busy the network thread is. Status and metrics are made by the network thread, on demand.
  *
  * On Kubernetes this port is the only one that a person reaches through the API server. So `diloco ban` sends its order
- * here: GET /ban?order=ORDER, signed with the job's secret. Orders for invitations come the same way. */
+ * here: GET /ban?order=ORDER, signed with the job's secret. Orders for invitations come the same way, and so do
+ * the commands of common/auth/command.h. */
 #include "syncer/server/health.h"
 
 #include <errno.h>
@@ -19,6 +20,7 @@
 #include "common/mem.h"
 #include "common/net/serve.h"
 #include "syncer/server/access.h"
+#include "syncer/server/http.h"
 #include "syncer/server/pages.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/sites.h"
@@ -27,6 +29,8 @@
 #define HANGS_NS (60 * DL_NS_PER_SECOND)
 
 #define BAN_PATH "/ban"
+#define COMMAND_PATH "/" DL_COMMAND_PAGE
+#define COMMAND_BIT (2u << SY_PAGES)
 #define ORDER_QUERY "order="
 #define ORDERS_BIT (1u << SY_PAGES) /* In `wanted` and `made_bits`, beside the pages. */
 #define ORDERS_MAX 16               /* At a time. */
@@ -53,8 +57,11 @@ struct sy_health {
     unsigned made_bits;   /* Pages that were made; without memory for it, `made` is NULL. Guarded by `lock`. */
     struct order orders[ORDERS_MAX]; /* On their way to the network thread; guarded by `lock`. */
     uint32_t order_count;
-    bool is_banned;    /* The last bans are stored. */
-    char *invitations; /* The response to the last orders for invitations. Guarded by `lock`. */
+    bool is_banned;            /* The last bans are stored. */
+    char *invitations;         /* The response to the last orders for invitations. Guarded by `lock`. */
+    bool has_command;          /* One at a time, since all waiting requests get the same response. Health thread. */
+    struct dl_command command; /* Written before COMMAND_BIT is set in `wanted`. */
+    char *response;            /* The response to it. Guarded by `lock`. */
 };
 
 static bool read_order(const char *secret, const char *query, struct order *order)
@@ -66,6 +73,14 @@ static bool read_order(const char *secret, const char *query, struct order *orde
     return order->is_ban
                ? dl_ban_check(secret, text, dl_credential_now(), &order->ban) && order->ban.id < DL_SPEC_LEARNERS_MAX
                : dl_grant_order_check(secret, text, dl_credential_now(), &order->grant);
+}
+
+static void refuse_order(bool is_signed, struct dl_answer *answer)
+{
+    answer->status = is_signed ? 503 : 403;
+    dl_buf_puts(&answer->body, is_signed
+                                   ? "not now: try again\n"
+                                   : "this is no order of somebody who has the job's secret, or it has expired\n");
 }
 
 /* Returns true when the request is answered: it is no order, or cannot be carried out now. */
@@ -84,10 +99,35 @@ static bool take_order(struct sy_health *health, struct lws_context *loop, bool 
         lws_cancel_service(loop);
         return false;
     }
-    answer->status = is_order ? 503 : 403;
-    dl_buf_puts(&answer->body, is_order ? "not now: try again\n"
-                                        : "this is no order of somebody who has the job's secret, or it has expired\n");
+    refuse_order(is_order, answer);
     return true;
+}
+
+/* Like take_order. */
+static bool take_command(struct sy_health *health, struct lws_context *loop, struct dl_answer *answer)
+{
+    struct dl_command command;
+    bool is_signed =
+        strncmp(answer->query, ORDER_QUERY, strlen(ORDER_QUERY)) == 0 &&
+        dl_command_verify(health->secret, answer->query + strlen(ORDER_QUERY), dl_credential_now(), &command);
+    if (!is_signed || loop == NULL || health->has_command) {
+        refuse_order(is_signed, answer);
+        return true;
+    }
+    health->has_command = true;
+    health->command = command;
+    atomic_fetch_or(&health->wanted, COMMAND_BIT);
+    lws_cancel_service(loop);
+    return false;
+}
+
+static void run_command(struct sy_server *server, struct sy_health *health)
+{
+    char *response = sy_http_run_signed(server, &health->command);
+    pthread_mutex_lock(&health->lock);
+    health->response = response;
+    health->made_bits |= COMMAND_BIT;
+    pthread_mutex_unlock(&health->lock);
 }
 
 static void carry_out_orders(struct sy_server *server, struct sy_health *health)
@@ -133,6 +173,9 @@ static bool on_request(void *context, const char *path, struct dl_answer *answer
     if (strcmp(path, BAN_PATH) == 0 || strcmp(path, SY_INVITATIONS_PATH) == 0) {
         return take_order(health, loop, strcmp(path, BAN_PATH) == 0, answer);
     }
+    if (strcmp(path, COMMAND_PATH) == 0) {
+        return take_command(health, loop, answer);
+    }
     if (strcmp(path, "/healthz") == 0) {
         bool hangs = loop != NULL && dl_now_ns() - atomic_load(&health->turned_ns) > HANGS_NS;
         answer->status = hangs ? 503 : 200;
@@ -155,6 +198,7 @@ static void send_pages(struct sy_health *health)
     unsigned bits = health->made_bits;
     bool is_banned = health->is_banned;
     DL_AUTO_FREE char *invitations = dl_take(health->invitations);
+    DL_AUTO_FREE char *response = dl_take(health->response);
     health->made_bits = 0;
     memcpy(made, health->made, sizeof made);
     memset(health->made, 0, sizeof health->made);
@@ -164,6 +208,10 @@ static void send_pages(struct sy_health *health)
             dl_serve_finish(health->serve, sy_pages[page].path, sy_pages[page].type, made[page]);
         }
         free(made[page]);
+    }
+    if ((bits & COMMAND_BIT) != 0) {
+        dl_serve_finish(health->serve, COMMAND_PATH, "text/plain; charset=utf-8", response);
+        health->has_command = false;
     }
     if ((bits & ORDERS_BIT) != 0) {
         dl_serve_finish(health->serve, SY_INVITATIONS_PATH, "application/json", invitations);
@@ -238,6 +286,9 @@ void sy_health_turn(struct sy_server *server)
         return;
     }
     server->now_ns = dl_now_ns();
+    if ((wanted & COMMAND_BIT) != 0) {
+        run_command(server, health);
+    }
     if ((wanted & ORDERS_BIT) != 0) {
         carry_out_orders(server, health);
     }

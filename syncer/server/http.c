@@ -12,6 +12,7 @@
 #include "syncer/server/access.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/ending.h"
+#include "syncer/server/final_upload.h"
 #include "syncer/server/history.h"
 #include "syncer/server/pages.h"
 #include "syncer/server/rounds.h"
@@ -331,6 +332,16 @@ static struct reply drain(struct sy_server *server, const struct sy_http_session
     return accepted("saving: this process ends, the job does not\n");
 }
 
+static struct reply upload(struct sy_server *server, const struct sy_http_session *session)
+{
+    struct dl_err err;
+    (void)session;
+    sy_final_upload_request(server);
+    return sy_final_upload_state(server) != DL_FINAL_UPLOAD_NONE
+               ? accepted("uploading: see finalUpload in /status\n")
+               : refused(dl_err_set(&err, DL_EINVAL, "the job has no bucket"), &err);
+}
+
 static struct reply scale(struct sy_server *server, const struct sy_http_session *session)
 {
     struct dl_err err;
@@ -395,17 +406,38 @@ static const struct sy_http_command {
     const char *path;
     struct reply (*run)(struct sy_server *server, const struct sy_http_session *session);
 } commands[] = {
-    {"/stop", stop},   {"/finish", finish}, {"/drain", drain}, {"/scale", scale}, {"/checkpoint", checkpoint},
-    {"/unpin", unpin}, {"/ban", ban},
+    {"/stop", stop},   {"/finish", finish}, {"/drain", drain},   {"/scale", scale}, {"/checkpoint", checkpoint},
+    {"/unpin", unpin}, {"/ban", ban},       {"/upload", upload},
 };
 
-static int run_command(struct sy_server *server, struct lws *wsi, struct sy_http_session *session)
+static struct reply execute(struct sy_server *server, const struct sy_http_command *command,
+                            const struct sy_http_session *session)
 {
-    const struct sy_http_command *command = dl_take(session->command);
     dl_info("command over http path=%s id=%s name=%s", command->path, session->id, session->name);
     struct reply reply = command->run(server, session);
     free(dl_take(server->checkpoints_text)); /* Whoever asks next sees what the command has changed. */
+    return reply;
+}
+
+static int run_command(struct sy_server *server, struct lws *wsi, struct sy_http_session *session)
+{
+    struct reply reply = execute(server, dl_take(session->command), session);
     return answer(wsi, session, reply.status, "text/plain; charset=utf-8", reply.body);
+}
+
+char *sy_http_run_signed(struct sy_server *server, const struct dl_command *command)
+{
+    struct sy_http_session session = {0};
+    struct reply reply = {HTTP_STATUS_NOT_FOUND, NULL};
+    char *text = NULL;
+    snprintf(session.id, sizeof session.id, "%s", command->id);
+    snprintf(session.name, sizeof session.name, "%s", command->name);
+    for (size_t i = 0; i < DL_COUNT_OF(commands); i++) {
+        reply = strcmp(command->verb, commands[i].path + 1) == 0 ? execute(server, &commands[i], &session) : reply;
+    }
+    int length = asprintf(&text, "%u %s", reply.status, reply.body != NULL ? reply.body : "");
+    free(reply.body);
+    return length < 0 ? NULL : text;
 }
 
 /* Returns the status to refuse a command with, 0 when it may be run. */
@@ -432,7 +464,7 @@ static int on_post(struct sy_server *server, struct lws *wsi, struct sy_http_ses
     }
     if (session->command == NULL) {
         return answer_text(wsi, session, HTTP_STATUS_NOT_FOUND,
-                           "POST is for /stop /finish /drain /scale /checkpoint /unpin /ban\n");
+                           "POST is for /stop /finish /drain /scale /checkpoint /unpin /ban /upload\n");
     }
     const char *reason = NULL;
     unsigned status = deny_command(server, wsi, &err, &reason);

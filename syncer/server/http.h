@@ -2,6 +2,7 @@
 #ifndef SY_SERVER_HTTP_H
 #define SY_SERVER_HTTP_H
 
+#include "common/auth/command.h"
 #include "syncer/server/process.h"
 
 struct sy_http_session { /* The state of an HTTP request. libwebsockets keeps one per connection, zeroed at first. */
@@ -18,6 +19,8 @@ struct sy_http_session { /* The state of an HTTP request. libwebsockets keeps on
 void sy_visitor_came(struct sy_server *server, struct lws *wsi);
 /* The connection has become a WebSocket, or is closed. */
 void sy_visitor_gone(struct sy_server *server, struct lws *wsi);
+/* Runs a command that came signed. Returns its status, a space and its response, which the caller frees; or NULL. */
+char *sy_http_run_signed(struct sy_server *server, const struct dl_command *command);
 int sy_http_callback(struct lws *wsi, enum lws_callback_reasons reason, void *user, void *in, size_t size);
 
 #endif

@@ -52,6 +52,7 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
     welcome->fragments_total = server->spec->sync.fragments;
     welcome->layout = (uint8_t)server->spec->sync.layout;
     welcome->layout_hash = conn->is_weights_only ? server->layout->weights_hash : server->layout->hash;
+    welcome->run = server->options->shard == 0 ? server->run : 0;
     memcpy(welcome->data_before, server->data_before, sizeof welcome->data_before);
     if (welcome->shard == 0 && (welcome->features & DL_FEATURE_SETTINGS) != 0) {
         dl_settings_write(server->spec, welcome->settings);

@@ -103,6 +103,14 @@ struct sy_server {
     uint32_t fragment_count; /* Fragments of this shard; local index i is fragment shard + i x shards. */
     struct sy_held_fragment *fragments;
     uint64_t epoch;
+    uint64_t run; /* The run's id (common/lineage.h); 0 without a state folder. */
+    struct sy_final_upload {
+        bool is_requested, has_begun;
+        bool was_ended;               /* The job had ended when it was requested. */
+        uint64_t joins;               /* The job's count at that time. */
+        uint64_t checkpoint;          /* 0: not taken yet. */
+        enum dl_final_upload outcome; /* Set if the uploader is not needed to tell. */
+    } final_upload;
     int64_t started_ns;
     int64_t now_ns;          /* Read once per callback. */
     struct sy_saved_member { /* Which counters of a member were last given to the store; one entry per member. */

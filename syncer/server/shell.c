@@ -19,6 +19,7 @@
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/ending.h"
+#include "syncer/server/final_upload.h"
 #include "syncer/server/health.h"
 #include "syncer/server/history.h"
 #include "syncer/server/http.h"
@@ -264,6 +265,7 @@ static void on_tick(lws_sorted_usec_list_t *timer)
         }
         sy_server_check_end(server, &view);
         sy_checkpoints_tick(server, &view);
+        sy_final_upload_tick(server, &view);
         sy_past_tick(server, &view);
         sy_tls_tick(server);
         server->conns_due_ns = server->now_ns + DL_MIN(TICK_NS, (int64_t)(server->spec->sync.heartbeat_seconds * 5e8));

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "common/clock.h"
+#include "common/lineage.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/machine.h"
@@ -161,6 +162,16 @@ static enum dl_rc open_store(struct sy_server *server, struct dl_err *err)
     return rc;
 }
 
+static enum dl_rc read_lineage(struct sy_server *server, bool *was_rolled_back, struct dl_err *err)
+{
+    struct dl_tape_db tape;
+    enum dl_rc rc = dl_tape_db_open(&tape, server->options->state_dir, err);
+    rc = rc == DL_OK ? dl_lineage_run(&tape, &server->run, err) : rc;
+    rc = rc == DL_OK ? dl_lineage_was_rolled_back(&tape, was_rolled_back, err) : rc;
+    dl_tape_db_close(&tape);
+    return rc;
+}
+
 static enum dl_rc open_tables(struct sy_server *server, struct dl_err *err)
 {
     const struct dl_spec *spec = server->spec;
@@ -196,11 +207,13 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
         return dl_err_set(err, DL_EINVAL, "--shard %u: the job's %u fragments leave it none; use fewer shards",
                           options->shard, server->spec->sync.fragments);
     }
+    bool was_rolled_back = false;
     enum dl_rc rc = open_store(server, err);
+    rc = rc == DL_OK && server->store != NULL ? read_lineage(server, &was_rolled_back, err) : rc;
     if (rc == DL_OK) {
         struct sy_core_config config = {
             .spec = server->spec, .shard = options->shard, .epoch = server->epoch, .first_state_ns = FIRST_STATE_NS};
-        config.is_from_backup = sy_backup_is_restored(options->backup);
+        config.was_rolled_back = was_rolled_back;
         ssize_t got = getrandom(&config.seed, sizeof config.seed, 0);
         assert(got == (ssize_t)sizeof config.seed);
         rc = sy_core_new(&config, &server->core, err);

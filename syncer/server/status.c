@@ -14,6 +14,7 @@
 #include "common/text/utf8.h"
 #include "syncer/server/access.h"
 #include "syncer/server/files.h"
+#include "syncer/server/final_upload.h"
 #include "syncer/server/sites.h"
 #include "syncer/server/times.h"
 
@@ -178,6 +179,7 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
         .resident_bytes = resident_bytes(),
         .parameters = server->layout != NULL ? server->layout->elements : 0,
         .uptime_seconds = (double)(server->now_ns - server->started_ns) / 1e9,
+        .final_upload = sy_final_upload_state(server),
         .result = view->phase == SY_ENDED ? (int)view->stop_result : DL_STATUS_RESULT_NONE,
     };
 }

@@ -403,8 +403,8 @@ DL_MUST_CHECK enum dl_rc sy_store_check_checkpoint(struct sy_store *store, uint6
                                                    uint32_t shards, struct dl_err *err);
 /* Takes the job back to a checkpoint. Each of the shard's fragments gets a new version with the checkpoint's parameters
  * and optimiser state, and progress is counted from the checkpoint on. In the ledger only those data count that the
- * checkpoint's versions have seen; the rest goes back to the queue, whoever holds it. So no learner process may go on.
- * The tape keeps everything.
+ * checkpoint's versions have seen; the rest goes back to the queue, whoever holds it. Learner processes are forgotten,
+ * and the tape keeps everything.
  *
  * When the call fails, repeating it finishes or undoes what was written. DL_ENOTFOUND, DL_ECORRUPT; others as
  * for sy_store_commit. */

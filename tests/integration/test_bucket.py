@@ -62,7 +62,7 @@ def export(e, *options, code=0):
     if code != 0:
         return done.stderr
     check(local or "(100%)" in done.stderr, f"no progress: {done.stderr}")
-    check(sorted(os.listdir(out)) == ["config.json", "model.safetensors"], os.listdir(out))
+    check(sorted(os.listdir(out)) == ["config.json", "lineage.json", "model.safetensors"], os.listdir(out))
     return tensor_data(out)
 
 
@@ -140,6 +140,8 @@ def test_interrupted_damaged_and_foreign_checkpoints_are_not_restored(build):
         e.start_syncer()
         check(s3.complete(1) == [folder] and export(e) == weights, "the interrupted upload counted")
 
+        e.signal("syncer-0", signal.SIGTERM)
+        e.wait_exit("syncer-0", 30, code=5)
         wider = endless(1, bucket=s3.spec())
         wider["spec"]["training"]["model"]["width"] = 64
         check_refusal(build, wider, "different job")

@@ -56,7 +56,7 @@ ORDER = {
     "syncer/server": [
         "server", "keep", "seats", "conn_state", "process",
         "timer", "files", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
-        "checkpoint", "history",
+        "checkpoint", "final_upload", "history",
         "conn", "weights_only", "quantize", "transmit", "access", "admission", "watchdog",
         "inbound", "rounds", "reader", "ending",
         "status", "metrics", "pages", "http", "health",

@@ -1,5 +1,6 @@
 /* Tests the parts of backup and export that need no server: bucket URLs, the catalog's decisions, and the messages of a
  * transfer. */
+#include "common/auth/command.h"
 #include "common/bucket/url.h"
 #include "common/hash/rng.h"
 #include "common/mem.h"
@@ -13,6 +14,21 @@
 #define ID(epoch, number) ((uint64_t)(epoch) << SY_CHECKPOINT_COUNTER_BITS | (number))
 
 static struct sy_catalog catalog;
+
+enum { OUR_JOB = 0xa, OUR_OPENING = 7 };
+
+/* Checkpoints that name no writer count as proven to be ours. */
+static void parse(const char *listing, uint32_t shards)
+{
+    catalog.shard = 0;
+    catalog.shards = shards;
+    catalog.job = OUR_JOB;
+    sy_catalog_parse(listing, &catalog);
+    for (struct sy_catalog_entry *entry = catalog.entries; entry < catalog.entries + catalog.count; entry++) {
+        entry->is_in_lineage = entry->opening == OUR_OPENING || entry->job == 0;
+        entry->job = entry->job != 0 ? entry->job : OUR_JOB;
+    }
+}
 
 static void test_urls(void)
 {
@@ -35,18 +51,65 @@ static void test_urls(void)
 
 static void test_complete_and_expired(void)
 {
-    sy_catalog_parse("1.11/shard-0-of-2.done\n1.11/shard-1-of-2.done\n1.9/shard-0-of-2.done\n1.9/shard-1-of-2.done\n"
-                     "2.1/shard-0-of-2.done\n2.1/shard-1-of-2.started\n2.1/shard-1-of-2.done.partial\n"
-                     "02.1/shard-1-of-2.done\n2.1/shard-2-of-2.done\nnotes.txt\n\n1.3/shard-0-of-2.started",
-                     2, &catalog);
+    parse("1.11/shard-0-of-2.done\n1.11/shard-1-of-2.done\n1.9/shard-0-of-2.done\n1.9/shard-1-of-2.done\n"
+          "2.1/shard-0-of-2.done\n2.1/shard-1-of-2.started\n2.1/shard-1-of-2.done.partial\n"
+          "02.1/shard-1-of-2.done\n2.1/shard-2-of-2.done\nnotes.txt\n\n1.3/shard-0-of-2.started",
+          2);
     CU_ASSERT(catalog.count == 4 && !catalog.is_foreign);
     CU_ASSERT_EQUAL(sy_catalog_complete(&catalog), ID(1, 11));
     CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 1), ID(1, 9));
     CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 5), ID(1, 3));
-    sy_catalog_parse("1.1/shard-0-of-2.done\n1.3/shard-1-of-2.done\n", 2, &catalog);
+    parse("1.1/shard-0-of-2.done\n1.3/shard-1-of-2.done\n", 2);
     CU_ASSERT(sy_catalog_complete(&catalog) == 0 && sy_catalog_expired(&catalog, 1) == 0);
-    sy_catalog_parse("1.1/shard-0-of-2.done\n", 1, &catalog);
+    parse("1.1/shard-0-of-2.done\n", 1);
     CU_ASSERT(catalog.is_foreign && sy_catalog_complete(&catalog) == 0);
+}
+
+#define STARTED(id, writer) id "/shard-0-of-1." writer ".started\n"
+#define DONE(id, writer) STARTED(id, writer) id "/shard-0-of-1.done\n"
+
+static enum sy_catalog_step next(uint64_t local)
+{
+    uint64_t id = 0;
+    return sy_catalog_next(&catalog, &local, 1, &id);
+}
+
+static void test_other_runs(void)
+{
+    parse(DONE("1.1", "b-9") DONE("1.3", "b-9"), 1);
+    CU_ASSERT(sy_catalog_is_taken(&catalog) && sy_catalog_expired(&catalog, 1) == 0);
+    parse(DONE("1.1", "a-9"), 1); /* The same secret, but another state folder. */
+    CU_ASSERT(sy_catalog_is_taken(&catalog));
+    parse(DONE("1.1", "b-9") STARTED("1.3", "b-9") DONE("2.5", "a-7") DONE("2.7", "a-7"), 1);
+    CU_ASSERT(!sy_catalog_is_taken(&catalog) && sy_catalog_expired(&catalog, 2) == 0);
+    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 1), ID(2, 5));
+
+    parse(DONE("1.1", "b-7") DONE("1.3", "b-7") DONE("102.5", "a-7"), 1); /* We were restored from 1.3. */
+    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 1), ID(1, 1));
+    parse(DONE("1.3", "b-7") DONE("102.5", "a-7"), 1);
+    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 1), 0);
+
+    parse(STARTED("5.1", "b-9"), 1);
+    CU_ASSERT(!sy_catalog_is_taken(&catalog) && next(ID(1, 1)) == SY_CATALOG_UPLOAD);
+    CU_ASSERT_EQUAL(next(ID(5, 1)), SY_CATALOG_IDLE);
+    parse("1.1/shard-0-of-2.a-7.started\n1.1/shard-0-of-2.done\n1.1/shard-1-of-2.b-9.started\n1.1/shard-1-of-2.done",
+          2);
+    CU_ASSERT_EQUAL(sy_catalog_complete(&catalog), 0);
+}
+
+static void test_commands(void)
+{
+    char text[DL_COMMAND_BYTES];
+    struct dl_command got, sent = {.verb = "checkpoint", .name = "before-1.0", .expires = 100};
+    CU_ASSERT_FATAL(dl_command_sign("secret", &sent, text) && dl_command_verify("secret", text, 99, &got));
+    CU_ASSERT(strcmp(got.verb, sent.verb) == 0 && got.id[0] == 0 && strcmp(got.name, sent.name) == 0);
+    CU_ASSERT(!dl_command_verify("secret", text, 100, &got) && !dl_command_verify("other", text, 99, &got));
+    for (size_t i = 0; text[i] != 0; i++) {
+        text[i] ^= 1;
+        CU_ASSERT_FALSE(dl_command_verify("secret", text, 99, &got));
+        text[i] ^= 1;
+    }
+    CU_ASSERT_FALSE(dl_command_sign("secret", &(struct dl_command){.verb = "checkpoint", .name = "a&b"}, text));
 }
 
 enum { SHARDS = 4, CHECKPOINT_TICKS = 10, UPLOAD_TICKS_MAX = 80, TICKS = 1500 };
@@ -55,7 +118,7 @@ static void put_marker(struct dl_buf *listing, uint64_t id, uint32_t shard, cons
 {
     char path[SY_CATALOG_PATH_MAX];
     dl_buf_printf(listing, "%s\n", sy_catalog_path(&catalog, id, shard, mark, path) + sizeof SY_CATALOG_FOLDER);
-    sy_catalog_parse(listing->data, SHARDS, &catalog);
+    parse(listing->data, SHARDS);
 }
 
 /* Uploads take up to eight checkpoint intervals, shards keep two checkpoints, and some uploads fail in the first half.
@@ -67,7 +130,7 @@ static uint64_t simulate(uint64_t seed)
     uint64_t uploading[SHARDS] = {0}, busy_until[SHARDS] = {0};
     dl_rng_init(&rng, seed, 0);
     dl_buf_init(&listing, 1 << 20);
-    sy_catalog_parse("", SHARDS, &catalog);
+    parse("", SHARDS);
     for (uint64_t now = 2 * (uint64_t)CHECKPOINT_TICKS; now < TICKS; now++) {
         for (uint32_t s = 0; s < SHARDS; s++) {
             if (now < busy_until[s]) {
@@ -77,7 +140,8 @@ static uint64_t simulate(uint64_t seed)
                 put_marker(&listing, uploading[s], s, SY_MARK_DONE);
             }
             uint64_t newest = ID(1, (now - s) / CHECKPOINT_TICKS), id = 0;
-            enum sy_catalog_step step = sy_catalog_next(&catalog, s, (const uint64_t[]){newest, newest - 1}, 2, &id);
+            catalog.shard = s;
+            enum sy_catalog_step step = sy_catalog_next(&catalog, (const uint64_t[]){newest, newest - 1}, 2, &id);
             uploading[s] = step == SY_CATALOG_UPLOAD ? id : 0;
             busy_until[s] = now + 1 + dl_rng_below(&rng, uploading[s] != 0 ? UPLOAD_TICKS_MAX : CHECKPOINT_TICKS / 2);
             if (step == SY_CATALOG_UPLOAD || step == SY_CATALOG_SKIP) {
@@ -169,6 +233,7 @@ static void test_scratch_file(void)
 
 UNIT_MAIN("backup", {"bucket URLs become rclone paths", test_urls},
           {"only checkpoints that every shard finished count", test_complete_and_expired},
+          {"a run prunes only its own lineage", test_other_runs}, {"commands need the job's secret", test_commands},
           {"shards with slow uploads complete the same checkpoints", test_slow_shards_agree},
           {"requests need the job's secret", test_requests}, {"responses are encrypted and verified", test_responses},
           {"a model larger than memory uses a scratch file", test_scratch_file})

@@ -296,6 +296,7 @@ static void fill_info(struct diloco *d, struct diloco_info *into)
         .token_budget = view.token_budget,
         .learners = view.learners,
         .step_tokens = view.step_tokens,
+        .run = view.run,
         .refused = view.refused,
         .settings_changes = view.settings_changes,
         .connected_shards = view.connected,

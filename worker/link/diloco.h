@@ -129,6 +129,8 @@ struct diloco_info {        /* After a step or a join. */
      * not finite. After some 16, what this learner has is of no use: begin anew, by diloco_close and a new handle. */
     uint32_t refused;
     uint32_t settings_changes; /* Grows when the job's owner has changed its settings: call diloco_setting again. */
+    /* Tells this run from others of the same job name, and changes with a restore from a bucket. 0: unknown. */
+    uint64_t run;
 };
 
 DILOCO_API int diloco_open(const struct diloco_options *options, struct diloco **out, struct diloco_error *error);

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "common/clock.h"
+#include "common/export_folder.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/file.h"
@@ -44,6 +45,7 @@ struct evaluator {
     double sequence_seconds; /* Processor time for one sequence; 0: not known yet. */
     double last_seconds;     /* Processor time of the last evaluation. */
     bool has_evaluated;
+    char folder[PATH_MAX];      /* The export folder, or this run's subfolder of it. */
     uint64_t evaluated_updates; /* updates_total at the last evaluation. */
 };
 
@@ -129,13 +131,37 @@ static enum dl_rc prepare(struct evaluator *e, struct dl_err *err)
     return DL_OK;
 }
 
+/* --- exporting --- */
+
+static struct dl_export_label label_of(const struct evaluator *e, bool is_finished)
+{
+    struct dl_export_label label = {.run = e->info.run, .tokens = e->info.tokens_all, .is_finished = is_finished};
+    snprintf(label.job, sizeof label.job, "%s", e->session.spec->name);
+    return label;
+}
+
+static enum dl_rc claim_folder(struct evaluator *e, struct dl_err *err)
+{
+    const struct dl_export_label label = label_of(e, false);
+    return dl_export_folder_claim(e->session.args->export_folder, &label, dl_export_policy_of_environment(), e->folder,
+                                  err);
+}
+
+static enum dl_rc export_weights(struct evaluator *e, bool is_finished, struct dl_err *err)
+{
+    const struct dl_export_label label = label_of(e, is_finished);
+    enum dl_rc rc = claim_folder(e, err); /* Again, because a restore may have begun a new run. */
+    rc = rc == DL_OK ? wk_model_export(e->model, e->folder, err) : rc;
+    return rc == DL_OK ? dl_export_label_write(e->folder, &label, err) : rc;
+}
+
 /* --- evaluating --- */
 
 /* One JSON object a line. A line that cannot be written is no reason to stop following the model. */
 static void record(const struct evaluator *e, double loss)
 {
     char path[4096];
-    int length = snprintf(path, sizeof path, "%s/" RECORD, e->session.args->export_folder);
+    int length = snprintf(path, sizeof path, "%s/" RECORD, e->folder);
     DL_AUTO_FILE FILE *file = length < (int)sizeof path ? fopen(path, "ae") : NULL;
     double seconds = (double)(dl_now_ns() - e->start_ns) / (double)DL_NS_PER_SECOND;
     if (file == NULL ||
@@ -257,14 +283,14 @@ static enum dl_exit finish(struct evaluator *e, int code, const struct diloco_er
             return wk_exit_of_diloco(code);
         }
     }
-    if (wk_model_export(e->model, e->session.args->export_folder, &err) != DL_OK) {
+    bool is_over = code == DILOCO_DONE || code == DILOCO_MISSED;
+    if (export_weights(e, is_over, &err) != DL_OK) {
         return give_up("export", &err);
     }
-    dl_info("exported folder=%s round=%" PRIu64, e->session.args->export_folder, e->info.last_round);
+    dl_info("exported folder=%s round=%" PRIu64, e->folder, e->info.last_round);
     /* Only now: the weights are safe, whatever ends this process meanwhile. */
     wk_model_set_patience(e->model, NULL, NULL);
     double flops = wk_model_step_flops(e->model, e->sequences) / 3;
-    bool is_over = code == DILOCO_DONE || code == DILOCO_MISSED;
     if (is_over || (code == DILOCO_STOPPED && flops <= STOPPED_FLOPS)) {
         wk_stop_at_once(true);
         (void)evaluate(e, LAST_SECONDS, &err);
@@ -289,6 +315,9 @@ static enum dl_exit run(struct evaluator *e)
         /* Nothing was received, so that there is nothing to measure or export. */
         dl_log(code > 0 ? DL_LOG_INFO : DL_LOG_ERROR, "over: %s", error.text);
         return wk_exit_of_diloco(code);
+    }
+    if (claim_folder(e, &err) != DL_OK) {
+        return give_up("start", &err);
     }
     wk_model_set_patience(e->model, wk_session_is_over, &e->session);
     dl_info("joined round=%" PRIu64 " tokens_all=%" PRIu64, e->info.last_round, e->info.tokens_all);

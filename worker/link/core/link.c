@@ -357,6 +357,7 @@ void wk_link_view(const struct wk_link *link, struct wk_link_view *view)
         .token_budget = link->token_budget,
         .learners = link->learners,
         .step_tokens = link->step_tokens,
+        .run = link->run,
         .refused = link->refused,
         .settings_changes = link->settings_changes,
         .updates_applied = link->updates_applied,

@@ -278,7 +278,7 @@ void wk_link_outcome(const struct wk_link *link, struct wk_outcome *outcome);
 struct wk_link_view {
     uint32_t learner, shards, connected;
     uint64_t step, tokens;
-    uint64_t ensemble_step, tokens_all, token_budget, step_tokens;
+    uint64_t ensemble_step, tokens_all, token_budget, step_tokens, run;
     uint32_t learners;
     uint64_t updates_applied, pushes_sent;
     int64_t progress_ns; /* When the first state last moved in either direction; 0: never. */

@@ -253,7 +253,7 @@ struct wk_link {
 
     struct dl_wire_marker marker; /* The newest heard of, and where this learner was then; id 0: none. */
 
-    uint64_t ensemble_step, tokens_all, token_budget, step_tokens;
+    uint64_t ensemble_step, tokens_all, token_budget, step_tokens, run;
     uint64_t lost_tokens; /* `tokens` when a connection was last lost. */
     uint32_t learners;
     uint64_t updates_applied, pushes_sent, push_order, last_round, reconnects;

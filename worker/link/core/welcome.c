@@ -82,6 +82,7 @@ static void take_settings(struct wk_link *link, struct wk_conn *conn, const stru
     link->token_budget = welcome->token_budget;
     link->learners = welcome->learners;
     link->step_tokens = welcome->step_tokens;
+    link->run = welcome->shard == 0 ? welcome->run : link->run;
     memcpy(link->serve_key, welcome->serve_key, sizeof link->serve_key);
     if (welcome->data_before[0] != 0) { /* Shard 0's to say. */
         memcpy(link->data_before, welcome->data_before, sizeof link->data_before);

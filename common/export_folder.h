@@ -1,0 +1,53 @@
+/* dl_export_folder: keeps one run's export from replacing another's.
+ *
+ * Every export has a label, lineage.json, that names its run (lineage.h). A writer reads the label first, and the
+ * policy says what happens if it is another run's. The functions that take a folder do I/O; any thread. */
+#ifndef DL_COMMON_EXPORT_FOLDER_H
+#define DL_COMMON_EXPORT_FOLDER_H
+
+#include <limits.h>
+
+#include "common/spec/spec.h"
+
+#define DL_EXPORT_LABEL "lineage.json"
+#define DL_EXPORT_LABEL_BYTES_MAX 4096
+#define DL_EXPORT_SUBFOLDER "run-" /* Followed by the id of the run whose export it holds. */
+#define DL_EXPORT_SUBFOLDER_MAX 32
+
+struct dl_export_label {
+    char job[DL_SPEC_NAME_MAX];
+    uint64_t run; /* 0: unknown, because the syncer is older or has no state folder. */
+    uint64_t tokens;
+    bool is_finished; /* The weights have had the job's whole budget. */
+};
+
+enum dl_export_policy {
+    DL_EXPORT_EXCLUSIVE, /* A folder that a user chose: another run's weights are an error. */
+    DL_EXPORT_OWNED,     /* The run's own folder: another run's export moves into a subfolder. */
+    DL_EXPORT_SHARED,    /* A volume or bucket: the same, but a finished export stays, and ours takes the subfolder. */
+};
+/* The policy that DL_ENV_EXPORT_FOLDER selects. */
+enum dl_export_policy dl_export_policy_of_environment(void);
+
+enum dl_export_step { DL_EXPORT_WRITE, DL_EXPORT_MOVE_THEIRS, DL_EXPORT_USE_SUBFOLDER, DL_EXPORT_REFUSE };
+/* Decides how `run` exports to a place that holds the export `found`. Pure. */
+enum dl_export_step dl_export_decide(const struct dl_export_label *found, uint64_t run, enum dl_export_policy policy);
+
+/* Whether a file name is that of exported weights. */
+bool dl_export_is_weights(const char *name);
+const char *dl_export_subfolder(uint64_t run, char out[DL_EXPORT_SUBFOLDER_MAX]); /* Returns `out`. */
+
+/* Returns false if `text` is not a label. */
+bool dl_export_label_parse(const char *text, struct dl_export_label *out);
+/* Returns false if the folder has no valid label. */
+bool dl_export_label_read(const char *folder, struct dl_export_label *out);
+/* Call after the weights are written. An unknown run gets no label. */
+DL_MUST_CHECK enum dl_rc dl_export_label_write(const char *folder, const struct dl_export_label *label,
+                                               struct dl_err *err);
+
+/* Prepares `folder` for an export of the label's run, and returns in `out` the existing folder to write to.
+ * DL_EEXISTS: the policy refuses, and nothing was changed. */
+DL_MUST_CHECK enum dl_rc dl_export_folder_claim(const char *folder, const struct dl_export_label *label,
+                                                enum dl_export_policy policy, char out[PATH_MAX], struct dl_err *err);
+
+#endif
