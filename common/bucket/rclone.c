@@ -13,6 +13,7 @@
 #include <sys/syscall.h>
 #include <sys/wait.h>
 
+#include "common/bucket/secret.h"
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/stop_signals.h"
@@ -23,6 +24,7 @@
 #define LOG_TAIL_BYTES 2048
 #define SETTING_BYTES 320
 #define COMPUTED_SETTINGS 3
+#define SECRET_BYTES_MAX ((size_t)2 << 20) /* A Secret holds at most 1 MiB. */
 enum { EXIT_NO_FOLDER = 3, EXIT_NO_FILE = 4, EXIT_NO_PROGRAM = 127 };
 
 /* These are environment variables rather than flags, so that users can override them and older versions of rclone
@@ -49,35 +51,47 @@ struct child {
     int input, output, log;
 };
 
-static void set_default(const char **environment, const char *setting)
+/* Returns the place of the variable that `setting` names, which is the end if it is missing. */
+static const char **find(const char **environment, const char *setting)
 {
     size_t i = 0, name_size = strcspn(setting, "=") + 1;
     while (environment[i] != NULL && strncmp(environment[i], setting, name_size) != 0) {
         i++;
     }
-    environment[i] = environment[i] != NULL ? environment[i] : setting;
+    return &environment[i];
 }
 
-static const char **make_environment(const struct dl_bucket *bucket, struct child *child)
+static void set_default(const char **environment, const char *setting)
 {
-    size_t count = 0;
+    const char **place = find(environment, setting);
+    *place = *place != NULL ? *place : setting;
+}
+
+/* The result points into `secret`. */
+static const char **make_environment(const struct dl_bucket *bucket, struct child *child, struct dl_buf *secret)
+{
+    size_t count = 0, secrets = dl_bucket_secret_read(secret);
     while (environ[count] != NULL) {
         count++;
     }
-    const char **environment = calloc(count + DL_COUNT_OF(defaults) + COMPUTED_SETTINGS + 1, sizeof *environment);
+    size_t capacity = count + secrets + DL_COUNT_OF(defaults) + COMPUTED_SETTINGS + 1;
+    const char **environment = secret->failed ? NULL : calloc(capacity, sizeof *environment);
     if (environment == NULL) {
         return NULL;
     }
     memcpy(environment, environ, count * sizeof *environment);
+    for (const char *setting = secret->data; secrets > 0; secrets--, setting += strlen(setting) + 1) {
+        *find(environment, setting) = setting;
+    }
     for (size_t i = 0; i < DL_COUNT_OF(defaults); i++) {
         set_default(environment, defaults[i]);
     }
     if (strncmp(bucket->remote, ":s3:", strlen(":s3:")) != 0) {
         return environment; /* The settings below would override those of a configured remote. */
     }
-    const char *region = getenv("AWS_REGION");
+    const char *region = *find(environment, "AWS_REGION=");
     snprintf(child->endpoint, sizeof child->endpoint, "RCLONE_S3_ENDPOINT=%s", bucket->endpoint);
-    snprintf(child->region, sizeof child->region, "RCLONE_S3_REGION=%s", region != NULL ? region : "");
+    snprintf(child->region, sizeof child->region, "RCLONE_S3_REGION=%s", region != NULL ? strchr(region, '=') + 1 : "");
     set_default(environment, child->endpoint);
     set_default(environment, child->region);
     set_default(environment, bucket->endpoint[0] != 0 ? "RCLONE_S3_PROVIDER=Other" : "RCLONE_S3_PROVIDER=AWS");
@@ -108,7 +122,9 @@ static pid_t spawn(const struct dl_bucket *bucket, const char *const *words, int
         child.argv[i + 1] = words[i];
     }
     DL_AUTO_FD int input = open("/dev/null", O_RDONLY | O_CLOEXEC);
-    DL_AUTO_FREE const char **environment = make_environment(bucket, &child);
+    __attribute__((cleanup(dl_buf_release))) struct dl_buf secret;
+    dl_buf_init(&secret, SECRET_BYTES_MAX);
+    DL_AUTO_FREE const char **environment = make_environment(bucket, &child, &secret);
     DL_AUTO_FREE char *stack = malloc(CHILD_STACK_BYTES);
     if (input < 0 || environment == NULL || stack == NULL) {
         return -1;

@@ -8,6 +8,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/stop_signals.h"
+#include "operator/reconcile/admission.h"
 #include "operator/reconcile/export_pod.h"
 #include "syncer/export/fetch.h"
 
@@ -49,19 +50,30 @@ static enum dl_rc look_at(struct op_cluster *cluster, const char *name, struct s
     return rc == DL_ENOTFOUND ? DL_OK : rc;
 }
 
+static enum dl_rc create_pod(const struct download *download, const struct op_download_pod *pod, const char *set,
+                             struct dl_err *err)
+{
+    DL_AUTO_FREE char *text = NULL;
+    enum dl_rc rc = op_render_download_pod(pod, set, &text, err);
+    return rc == DL_OK ? op_cluster_create_pod(download->cluster, pod->name, text, err) : rc;
+}
+
 static enum dl_rc create_reader(const struct download *download, uint32_t shard, const char *node, struct dl_err *err)
 {
     char name[OP_CHILD_NAME_MAX];
-    DL_AUTO_FREE char *set = NULL, *text = NULL;
-    const struct op_download_pod pod = {.job = download->job,
-                                        .name = download->sources[shard].pod,
-                                        .node = node,
-                                        .shard = shard,
-                                        .shards = download->shards};
+    DL_AUTO_FREE char *set = NULL;
+    struct op_download_pod pod = {.job = download->job,
+                                  .name = download->sources[shard].pod,
+                                  .node = node,
+                                  .shard = shard,
+                                  .shards = download->shards};
     op_owned_name(OP_OWNED_SET, download->job, "", name);
     enum dl_rc rc = op_cluster_get_text(download->cluster, &op_res_stateful_sets, name, &set, err);
-    rc = rc == DL_OK ? op_render_download_pod(&pod, set, &text, err) : rc;
-    rc = rc == DL_OK ? op_cluster_create_pod(download->cluster, pod.name, text, err) : rc;
+    rc = rc == DL_OK ? create_pod(download, &pod, set, err) : rc;
+    if (rc == DL_EDENIED && op_range_violations(err->text) != 0) {
+        pod.keeps_resources = true;
+        rc = create_pod(download, &pod, set, err);
+    }
     if (rc == DL_OK) {
         fprintf(stderr, "started pod %s to read the volume of shard %u\n", pod.name, shard);
     }

@@ -11,6 +11,7 @@
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "operator/controller/internal.h"
+#include "operator/reconcile/admission.h"
 
 #define PART_BACKOFF_FIRST_NS OP_SECOND
 #define PART_BACKOFF_MAX_NS (60 * OP_SECOND)
@@ -149,6 +150,46 @@ void op_act_hold_set(struct op_controller *c, struct op_job *job)
     settle(action, op_api_merge_patch(c->client, &ref, text, reply_to(action), &err), &err);
 }
 
+void op_act_wake_set(struct op_controller *c, struct op_job *job)
+{
+    char text[128];
+    struct dl_err err;
+    struct op_action *action = op_action_new(c, job, OP_ACTION_WAKE_SET);
+    if (action == NULL) {
+        return;
+    }
+    snprintf(text, sizeof text, "{\"metadata\":{\"annotations\":{\"" OP_ANNOTATION_ADMITTED "\":\"%" PRId64 "\"}}}",
+             dl_wall_ns() / OP_SECOND);
+    op_owned_name(OP_OWNED_SET, job->name, job->uid, action->name);
+    struct op_ref ref = {.resource = &op_res_stateful_sets, .namespace = job->namespace, .name = action->name};
+    settle(action, op_api_merge_patch(c->client, &ref, text, reply_to(action), &err), &err);
+}
+
+bool op_act_dry_run(struct op_controller *c, struct op_job *job, const char *pod)
+{
+    struct dl_err err;
+    struct op_action *action = op_action_new(c, job, OP_ACTION_DRY_RUN);
+    if (action == NULL) {
+        return false;
+    }
+    action->known_violations = job->syncer_violations;
+    settle(action, op_api_dry_run_pod(c->client, job->namespace, pod, reply_to(action), &err), &err);
+    return true;
+}
+
+bool op_act_read_route(struct op_controller *c, struct op_job *job)
+{
+    struct dl_err err;
+    struct op_action *action = op_action_new(c, job, OP_ACTION_ROUTE);
+    if (action == NULL) {
+        return false;
+    }
+    op_owned_name(OP_OWNED_ROUTE, job->name, job->uid, action->name);
+    struct op_ref ref = {.resource = &op_res_http_routes, .namespace = job->namespace, .name = action->name};
+    settle(action, op_api_get(c->client, &ref, reply_to(action), &err), &err);
+    return true;
+}
+
 void op_act_resize(struct op_controller *c, struct op_job *job, const char *claim, const char *size)
 {
     char text[128];
@@ -176,6 +217,7 @@ void op_act_start(struct op_controller *c, struct op_job *job, const struct op_c
     }
     action->change = *change;
     action->rank = pod->rank;
+    action->known_violations = job->worker_violations;
     op_pod_name(job->name, pod, action->name);
     struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
     settle(action, op_api_create(c->client, &ref, text, reply_to(action), &err), &err);
@@ -186,6 +228,7 @@ void op_act_export_pod(struct op_controller *c, struct op_job *job, const char *
     struct dl_err err;
     struct op_action *action = op_action_new(c, job, OP_ACTION_EXPORT_POD);
     if (action != NULL) {
+        action->known_violations = job->export_violations;
         snprintf(action->name, sizeof action->name, "%s", name);
         struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
         settle(action, op_api_create(c->client, &ref, text, reply_to(action), &err), &err);
@@ -359,12 +402,26 @@ static const char *text_of(const struct op_result *result)
     return result->message[0] != 0 ? result->message : result->err.text;
 }
 
-/* A claim that cannot grow, or is larger than wanted, is still usable and must not block the job. syncers.c reports
- * a failed expansion and retries it. */
+void op_act_problem(const struct op_result *result, const char *what, struct op_problem *out)
+{
+    op_problem_of_refusal(refusal_of(result), what, text_of(result), out);
+}
+
+/* Records what a LimitRange objects to. True: the rejected pod was rendered without knowing that, so the next may fit. */
+static bool learn_violations(const struct op_action *action, const struct op_result *result, uint32_t *violations)
+{
+    uint32_t found = result->rc == DL_EDENIED ? op_range_violations(result->message) : 0;
+    *violations |= found;
+    return (found & ~action->known_violations) != 0;
+}
+
+/* A claim that cannot grow, is larger than wanted, or has the class of an earlier job, is still usable and must not
+ * block the job. syncers.c reports a failed expansion and retries it. */
 static bool is_resize_refusal(const struct op_job *job, const struct op_result *result)
 {
     bool is_refused = result->rc == DL_EDENIED || result->rc == DL_EINVAL;
-    return is_refused && (job->resize.is_needed || strstr(result->message, "can not be less than") != NULL);
+    return is_refused && (job->resize.is_needed || strstr(result->message, "can not be less than") != NULL ||
+                          strstr(result->message, "spec is immutable") != NULL);
 }
 
 static void after_owned(struct op_controller *c, struct op_job *job, const struct op_action *action,
@@ -380,6 +437,9 @@ static void after_owned(struct op_controller *c, struct op_job *job, const struc
     bool is_deletion = action->digest == OP_OWNED_DELETED;
     bool is_done = result->rc == DL_OK || (owned == OP_OWNED_TOKEN && result->rc == DL_EEXISTS) ||
                    (is_deletion && result->rc == DL_ENOTFOUND);
+    if (owned == OP_OWNED_TOKEN && result->rc == DL_OK) {
+        op_token_on_created(c, job);
+    }
     if (is_done && owned >= OP_OWNED_PUBLIC) {
         job->expose.existing = (job->expose.existing & ~(1u << owned)) | (is_deletion ? 0 : 1u << owned);
     }
@@ -509,9 +569,11 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         /* Nobody knows whether the pod was created: the watch will tell, or it is asked for again after a while. */
         return;
     }
-    char what[OP_CHILD_NAME_MAX + 8];
-    snprintf(what, sizeof what, "Pod %s", action->name);
-    op_problem_of_refusal(refusal_of(result), what, text_of(result), &job->pod_problem);
+    if (!learn_violations(action, result, &job->worker_violations)) {
+        char what[OP_CHILD_NAME_MAX + 8];
+        snprintf(what, sizeof what, "Pod %s", action->name);
+        op_act_problem(result, what, &job->pod_problem);
+    }
     on_start_refused(c, job, change);
 }
 
@@ -520,7 +582,8 @@ static void after_export_pod(struct op_controller *c, struct op_job *job, const 
 {
     char key[OP_KEY_MAX];
     bool is_ours = op_key_write(key, job->namespace, action->name) && op_map_get(&c->export_pods, key) != NULL;
-    if (result->rc != DL_OK && !(result->rc == DL_EEXISTS && is_ours)) {
+    if (result->rc != DL_OK && !(result->rc == DL_EEXISTS && is_ours) &&
+        !learn_violations(action, result, &job->export_violations)) {
         op_problem_of_refusal(refusal_of(result), action->name, text_of(result), &job->export_problem);
         job->export_due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
     }
@@ -610,6 +673,11 @@ static void on_answer(struct op_action *action, const struct op_result *result)
     switch (action->type) {
     case OP_ACTION_OWNED: after_owned(c, job, action, result); return;
     case OP_ACTION_RESIZE: op_syncers_on_resized(c, job, action->name, result); return;
+    case OP_ACTION_DRY_RUN:
+        op_admission_on_answer(c, job, learn_violations(action, result, &job->syncer_violations) ? NULL : result);
+        return;
+    case OP_ACTION_WAKE_SET: return; /* Without it the StatefulSet only takes longer. */
+    case OP_ACTION_ROUTE: op_expose_on_route(c, job, result); return;
     case OP_ACTION_GROUP: after_group(c, job, action, result); return;
     case OP_ACTION_GROUP_OWNER: return; /* Without it the group stays until the job is deleted. */
     case OP_ACTION_POD: after_start(c, job, action, result); return;

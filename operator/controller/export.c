@@ -48,7 +48,10 @@ static void create_pod(struct turn *t, uint32_t index, const struct op_pod *cons
     char name[OP_CHILD_NAME_MAX];
     struct dl_err err;
     DL_AUTO_FREE char *text = NULL;
-    const struct op_render render = {.spec = t->spec, .job_uid = job->uid, .options = &t->c->options.render};
+    const struct op_render render = {.spec = t->spec,
+                                     .job_uid = job->uid,
+                                     .options = &t->c->options.render,
+                                     .range_violations = job->syncer_violations | job->export_violations};
     op_export_pod_name(job->name, index, job->wanted.shards, name);
     job->export_due_ns = t->now_ns + POLL_NS;
     if (op_render_export_pod(&render, index, (uint64_t)job->generation, pods, &text, &err) == DL_OK) {

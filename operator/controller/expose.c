@@ -7,6 +7,8 @@
 #include "common/mem.h"
 #include "operator/controller/turn.h"
 
+#define ROUTE_DOUBLINGS_MAX 6u /* The route is read after 1, 2, 4 ... 64 seconds. */
+
 static const char *address_of(const cJSON *service)
 {
     const cJSON *spec = cJSON_GetObjectItemCaseSensitive(service, "spec");
@@ -51,10 +53,78 @@ void op_turn_unexpose(struct turn *t, enum op_owned owned)
     }
 }
 
+/* Returns the condition with which a Gateway rejects the current generation of a route, or NULL. */
+static const cJSON *rejection_of(const cJSON *route)
+{
+    uint64_t generation = dl_json_u64(cJSON_GetObjectItemCaseSensitive(route, "metadata"), "generation", 0);
+    const cJSON *status = cJSON_GetObjectItemCaseSensitive(route, "status"), *parent, *condition;
+    cJSON_ArrayForEach(parent, cJSON_GetObjectItemCaseSensitive(status, "parents"))
+    {
+        cJSON_ArrayForEach(condition, cJSON_GetObjectItemCaseSensitive(parent, "conditions"))
+        {
+            const char *type = dl_json_text(condition, "type", "");
+            if ((strcmp(type, "Accepted") == 0 || strcmp(type, "ResolvedRefs") == 0) &&
+                strcmp(dl_json_text(condition, "status", ""), "False") == 0 &&
+                dl_json_u64(condition, "observedGeneration", generation) == generation) {
+                return condition;
+            }
+        }
+    }
+    return NULL;
+}
+
+void op_expose_on_route(struct op_controller *c, struct op_job *job, const struct op_result *result)
+{
+    cJSON *route = NULL;
+    struct dl_err err;
+    if (result->rc == DL_OK && dl_json_parse(result->body, result->size, &route, &err) == DL_OK) {
+        const cJSON *rejection = rejection_of(route);
+        job->expose.route_problem.reason[0] = 0;
+        if (rejection != NULL) {
+            op_problem_set(&job->expose.route_problem, "ExposeFailed",
+                           "the Gateway rejects HTTPRoute %s%s: %.48s: %.140s (check spec.syncer.expose, and that "
+                           "the Gateway's allowedRoutes admit this namespace)",
+                           job->name, op_owned_kinds[OP_OWNED_ROUTE].suffix, dl_json_text(rejection, "reason", ""),
+                           dl_json_text(rejection, "message", ""));
+        }
+    } else {
+        dl_warn("route status not read job=%s error=\"%s\"", job->key,
+                result->rc == DL_OK ? err.text : result->err.text);
+    }
+    cJSON_Delete(route);
+    job->expose.route_due_ns =
+        op_loop_now_ns(c->loop) + (OP_SECOND << DL_MIN(job->expose.route_reads, ROUTE_DOUBLINGS_MAX));
+    job->expose.route_reads++;
+    op_controller_wake(c, job->key, 0);
+}
+
+/* Routes are polled, because most clusters have no Gateway API to watch. */
+void op_turn_check_route(struct turn *t)
+{
+    struct op_job *job = t->job;
+    if (!op_turn_exposes(t, OP_OWNED_ROUTE) || job->owned_done[OP_OWNED_ROUTE] == 0) {
+        job->expose.route_problem.reason[0] = 0;
+        return;
+    }
+    if (t->now_ns >= job->expose.route_due_ns) {
+        job->expose.route_due_ns = INT64_MAX;
+        if (!op_act_read_route(t->c, job)) {
+            job->expose.route_due_ns = t->now_ns + OP_SECOND;
+        }
+    }
+    if (job->expose.route_due_ns != INT64_MAX) {
+        op_controller_wake(t->c, job->key, job->expose.route_due_ns);
+    }
+}
+
 bool op_turn_write_url(struct turn *t, char out[OP_URL_MAX])
 {
     const struct op_job *job = t->job;
     if (!op_turn_exposes(t, OP_OWNED_PUBLIC)) {
+        return false;
+    }
+    if (job->expose.route_problem.reason[0] != 0) {
+        t->problem = t->problem.reason[0] != 0 ? t->problem : job->expose.route_problem;
         return false;
     }
     const char *address = op_map_get(&t->c->addresses, job->key);

@@ -5,7 +5,7 @@
  *   pods.c        the plan carried out             syncers.c their StatefulSet, claims and nodes
  *   saved.c       what survives a restart          export.c  the final export
  *   progress.c    the syncers' status and orders   token.c   the key of the jobs' tokens
- *   expose.c      the public address */
+ *   expose.c      the public address               admission.c syncers that cannot be created */
 #ifndef OP_CONTROLLER_INTERNAL_H
 #define OP_CONTROLLER_INTERNAL_H
 
@@ -23,7 +23,8 @@
 #include "operator/reconcile/guest.h"
 #include "operator/reconcile/pod.h"
 
-#define OP_KEY_MAX 340                       /* "namespace/name" with the terminating zero. */
+#define OP_KEY_MAX 340 /* "namespace/name" with the terminating zero. */
+#define OP_KEY_ID_MAX 17
 #define OP_SETTLE_NS INT64_C(3000000)        /* Changes that come within this time are looked at together. */
 #define OP_ASK_AGAIN_NS INT64_C(10000000000) /* A deletion that shows no effect for so long is sent again. */
 #define OP_RESYNC_NS INT64_C(1800000000000)  /* All objects that a job owns are applied again after this time. */
@@ -42,10 +43,12 @@ struct op_held_pod {
     struct op_bucket *bucket;
     uint32_t index; /* Its place in the bucket. */
     struct op_pod pod;
-    int64_t deleted_ns; /* When its deletion was asked for; 0: it was not. */
-    int64_t token_ns;   /* When its token is next sent to the server; INT64_MAX: it is there, or on its way. */
-    bool is_forced;     /* That deletion does not wait for the kubelet. */
-    bool is_told;       /* An event has said that somebody else takes it away. */
+    int64_t deleted_ns;     /* When its deletion was asked for; 0: it was not. */
+    int64_t token_ns;       /* When its token is next sent to the server; INT64_MAX: it is there, or on its way. */
+    bool is_forced;         /* That deletion does not wait for the kubelet. */
+    bool is_resized;        /* A syncer: its claim was checked against the spec's size. */
+    uint32_t restarts_told; /* Restarts in place that were there when it was last looked at. */
+    bool is_told;           /* An event has said that somebody else takes it away. */
 };
 
 /* The pods of one job. They are found by the job's uid, since they may be seen before the job is. */
@@ -79,6 +82,16 @@ struct op_resize {
     struct op_problem problem;
 };
 
+/* Dry runs of a syncer's pod while the StatefulSet has too few. All zero while it has enough. */
+struct op_admission {
+    int64_t due_ns;     /* Monotonic; INT64_MAX: an answer is awaited. */
+    int64_t generation; /* The job's, at the last one. */
+    uint32_t attempts;
+    bool holds_starts; /* One exceeded a quota, so other pods must not take what becomes free. */
+    bool needs_quota;  /* The last one would fit if other pods left. */
+    struct op_problem problem;
+};
+
 struct op_job {
     char key[OP_KEY_MAX];
     char namespace[DL_SPEC_NAME_MAX], name[DL_SPEC_NAME_MAX], uid[OP_POD_UID_MAX];
@@ -104,13 +117,22 @@ struct op_job {
     char *saved_state; /* status.controllerState of an earlier process, until the planner has loaded it. */
     struct op_syncer_set set;
     struct op_resize resize;
-    uint64_t parameters; /* The model's size as the syncers reported it; 0: unknown. */
+    struct op_admission admission;
+    /* What a LimitRange has objected to in each kind of pod (reconcile/admission.h). */
+    uint32_t worker_violations, syncer_violations, export_violations;
+    uint64_t pool_digests[DL_SPEC_POOLS_MAX];
+    char key_id[OP_KEY_ID_MAX]; /* Identifies the signing key that the job's secret was derived from; "": unknown. */
+    int64_t key_generation;     /* The generation in which a secret of another key was last looked for. */
+    uint64_t parameters;        /* The model's size as the syncers reported it; 0: unknown. */
     struct op_problem size_problem;
     struct op_guest *guest; /* NULL: the job has no invitation. */
     struct {
         enum dl_expose_type type;
         char host[DL_SPEC_TEXT_MAX];
-        uint32_t existing; /* A bit for each of its owned objects that was created and not deleted. */
+        uint32_t existing;    /* A bit for each of its owned objects that was created and not deleted. */
+        int64_t route_due_ns; /* Monotonic; when the HTTPRoute's status is next read. INT64_MAX: it is being read. */
+        uint32_t route_reads; /* Since the spec changed. */
+        struct op_problem route_problem;
     } expose;
 
     /* What the owned objects were last rendered from; 0: render them again. */
@@ -139,6 +161,7 @@ struct op_job {
     bool is_last_word_final;
 
     bool has_trained;         /* A round has been merged, so the volumes hold something worth keeping. */
+    bool has_volumes;         /* A syncer was scheduled, so its storage class can provide volumes. */
     bool has_started_syncers; /* So rounds may have been merged without the operator seeing them. */
     int64_t export_due_ns;    /* Monotonic; no export pod is created earlier. */
     struct op_problem export_problem;
@@ -159,6 +182,9 @@ struct op_job {
 enum op_action_type {
     OP_ACTION_OWNED,
     OP_ACTION_RESIZE,
+    OP_ACTION_DRY_RUN,
+    OP_ACTION_WAKE_SET,
+    OP_ACTION_ROUTE,       /* Reads the HTTPRoute. */
     OP_ACTION_GROUP,       /* Creates a learner's PodGroup; its pods follow. */
     OP_ACTION_GROUP_OWNER, /* Hands a PodGroup over to the learner's first pod. */
     OP_ACTION_POD,
@@ -184,8 +210,9 @@ struct op_action {
     enum op_owned owned;
     uint64_t digest;
     struct op_change change;
-    const char *version; /* Tried for a PodGroup. */
-    uint32_t rank;       /* The created pod's place among those of its learner. */
+    const char *version;       /* Tried for a PodGroup. */
+    uint32_t rank;             /* The created pod's place among those of its learner. */
+    uint32_t known_violations; /* Those of a LimitRange that the pod was rendered with. */
     uint32_t shard;
     enum op_job_phase phase; /* The phase in the status that is being written. */
     char problem[OP_CONDITION_REASON_MAX];
@@ -261,7 +288,12 @@ void op_syncers_on_set_gone(struct op_controller *c, const char *namespace, cons
 void op_syncers_on_resized(struct op_controller *c, struct op_job *job, const char *claim,
                            const struct op_result *result);
 
-/* expose.c. `service` NULL: it is gone. */
+/* admission.c. `result` NULL: the pod will be rendered differently from now on, so the answer is void. */
+void op_admission_on_answer(struct op_controller *c, struct op_job *job, const struct op_result *result);
+
+/* expose.c */
+void op_expose_on_route(struct op_controller *c, struct op_job *job, const struct op_result *result);
+/* `service` NULL: it is gone. */
 void op_expose_on_service(struct op_controller *c, const char *namespace, const char *name, const cJSON *service);
 
 /* export.c */
@@ -279,6 +311,13 @@ void op_saved_load(struct op_job *job);
 void op_act_owned(struct op_controller *c, struct op_job *job, enum op_owned owned, const char *text, uint64_t digest);
 /* Switches the StatefulSet to the strategy OnDelete. */
 void op_act_hold_set(struct op_controller *c, struct op_job *job);
+/* Touches the StatefulSet, so that its controller does not wait out the backoff of its failed attempts. */
+void op_act_wake_set(struct op_controller *c, struct op_job *job);
+/* These two return false if they could not send or report anything, for lack of memory. */
+bool op_act_dry_run(struct op_controller *c, struct op_job *job, const char *pod);
+bool op_act_read_route(struct op_controller *c, struct op_job *job);
+/* Words the answer that rejects the object `what`. */
+void op_act_problem(const struct op_result *result, const char *what, struct op_problem *out);
 void op_act_resize(struct op_controller *c, struct op_job *job, const char *claim, const char *size);
 void op_act_start(struct op_controller *c, struct op_job *job, const struct op_change *change,
                   const struct op_pod_id *pod, const char *text);
@@ -321,6 +360,10 @@ bool op_token_of_job(struct op_controller *c, const char *job_uid, char out[OP_T
 /* Writes a credential of the job. False: there is no key yet, or no memory. */
 bool op_token_credential(struct op_controller *c, const char *job_uid, const struct dl_credential *credential,
                          char out[DL_SECRET_BYTES_MAX]);
+/* The job's Secret was missing and has been created. */
+void op_token_on_created(struct op_controller *c, struct op_job *job);
+/* Whether the job's Secret was derived from another key than the operator's. */
+bool op_token_check_key(struct op_controller *c, struct op_job *job);
 void op_token_on_answer(struct op_controller *c, enum op_action_type type, const struct op_result *result);
 
 #endif

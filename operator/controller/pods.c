@@ -32,8 +32,11 @@ static bool start_pod(struct turn *t, const struct op_change *change, const stru
     DL_AUTO_FREE char *text = NULL;
     bool is_rendered = false;
     if (op_turn_parse(t)) {
-        struct op_render render = {
-            .spec = t->spec, .job_uid = t->job->uid, .options = &t->c->options.render, .guest = t->job->guest};
+        struct op_render render = {.spec = t->spec,
+                                   .job_uid = t->job->uid,
+                                   .options = &t->c->options.render,
+                                   .guest = t->job->guest,
+                                   .range_violations = t->job->worker_violations};
         uint32_t pool = change->kind == OP_EVALUATOR ? 0 : change->pool;
         const char *avoided[OP_SUSPECT_NODES_MAX];
         bool can_avoid = change->avoids_nodes && render.options->platform != OP_PLATFORM_AUTOPILOT;
@@ -151,6 +154,21 @@ static void tell_leaving(const struct turn *t)
     }
 }
 
+/* A container that the kubelet restarts in place, such as a hung learner's, would leave no trace in the job. */
+static void tell_restarts(const struct turn *t)
+{
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        struct op_held_pod *held = t->bucket->pods[i];
+        const struct op_pod *pod = &held->pod;
+        if (pod->restarts > held->restarts_told && pod->has_ended && op_end_is_crash(OP_END_EXIT, pod->code)) {
+            char text[OP_CONDITION_MESSAGE_MAX];
+            op_turn_write_end(held, text, sizeof text);
+            op_act_event(t->c, t->job, true, "Restarted", "Restart", "%s", text);
+        }
+        held->restarts_told = pod->restarts;
+    }
+}
+
 /* Gives each pod of learners and the evaluator that waits to start a token of its own. The pod comes first, so that its
  * Secret can be deleted with it; the kubelet waits for the Secret. One that an earlier operator has created stays. */
 static void give_tokens(struct turn *t)
@@ -200,6 +218,7 @@ void op_turn_carry_out(struct turn *t)
         give_tokens(t);
     }
     tell_leaving(t);
+    tell_restarts(t);
     for (uint32_t i = 0; i < t->plan.change_count; i++) {
         const struct op_change *change = &t->plan.changes[i];
         switch (change->type) {

@@ -18,6 +18,8 @@ char *op_saved_write(const struct op_job *job)
     dl_json_object_begin(&out, NULL);
     op_planner_save(job->planner, &job->wanted, &out);
     dl_json_put_u64(&out, "parameters", job->parameters);
+    dl_json_put_text(&out, "keyId", job->key_id);
+    dl_json_put_u64(&out, "limitRange", job->syncer_violations);
     for (int owned = OP_OWNED_PUBLIC; owned < OP_OWNED_COUNT; owned++) {
         if ((job->expose.existing & 1u << owned) != 0) {
             dl_json_put_bool(&out, op_owned_kinds[owned].kind, true);
@@ -51,6 +53,8 @@ void op_saved_load(struct op_job *job)
     }
     op_planner_restore(job->planner, &job->wanted, saved);
     job->view.parameters = dl_json_u64(saved, "parameters", 0); /* A syncer that runs out of memory cannot tell us. */
+    snprintf(job->key_id, sizeof job->key_id, "%s", dl_json_text(saved, "keyId", ""));
+    job->syncer_violations = dl_json_u32(saved, "limitRange", 0);
     for (int owned = OP_OWNED_PUBLIC; owned < OP_OWNED_COUNT; owned++) {
         job->expose.existing |= dl_json_bool(saved, op_owned_kinds[owned].kind, false) ? 1u << owned : 0;
     }

@@ -87,7 +87,11 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     job->wanted.syncers_by_set = true;
     job->wanted.incarnation_base = job->incarnation_base;
     struct op_render render = {.spec = spec, .job_uid = job->uid, .options = &c->options.render};
-    op_syncer_set_on_spec(&job->set, job->generation, op_syncer_template_digest(&render));
+    uint64_t template_digest = op_syncer_template_digest(&render);
+    if (template_digest != job->set.template_digest) {
+        job->syncer_violations = 0; /* They may have been the previous template's. */
+    }
+    op_syncer_set_on_spec(&job->set, job->generation, template_digest);
     job->wanted.generation = crash_digest(spec, job->set.template_digest);
     op_problem_of_syncer_size(spec, job->parameters, &job->size_problem);
     job->has_evaluator = op_spec_has_evaluator(spec);
@@ -95,6 +99,7 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     job->wanted.evaluator_is_optional = true; /* The weights come from the syncers' volumes. */
     job->has_gangs = op_spec_has_gangs(spec);
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
+        job->pool_digests[i] = op_pool_digest(&render, i);
         job->gangs[i].pods = spec->learners.pools[i].pods_per_learner;
         job->gangs[i].scheduler = spec->learners.pools[i].gang.scheduler;
     }
@@ -104,6 +109,8 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     job->wanted.limits.linger_ns = job->has_evaluator ? 0 : OP_TRAINER_LINGER_NS;
     job->wanted.limits.retry_ns = OP_CLUSTER_RETRY_NS;
     job->expose.type = spec->syncer.expose.type;
+    job->expose.route_reads = 0;
+    job->expose.route_due_ns = 0;
     memcpy(job->expose.host, spec->syncer.expose.host, sizeof job->expose.host);
     job->replicas = spec->learners.replicas;
     job->learners_min = spec->learners.min;
@@ -388,6 +395,7 @@ void op_store_on_pod(struct op_controller *c, const struct op_object *object)
         held->key = copy;
         held->name = copy + strlen(object->namespace) + 1;
         held->pod = pod;
+        held->restarts_told = pod.restarts;
         const char *job_name = dl_json_text(member(member(object->json, "metadata"), "labels"), OP_LABEL_JOB, "");
         if (!bucket_add(c, held, object->namespace, job_name)) {
             pod_free(held);

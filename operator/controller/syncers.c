@@ -10,6 +10,7 @@
 #include "operator/reconcile/storage_problem.h"
 
 #define RESIZE_RETRY_NS (60 * OP_SECOND)
+#define OUTDATED_NS (10 * OP_SECOND) /* The watch may show a pod of a new revision before the revision itself. */
 
 void op_syncers_on_set(struct op_controller *c, const struct op_object *object)
 {
@@ -27,11 +28,11 @@ void op_syncers_on_set(struct op_controller *c, const struct op_object *object)
             return;
         }
     }
-    bool rolled = set->rolls;
+    const struct op_observed_set before = *set;
     op_observed_set_read(object->json, set);
     const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(object->json, "metadata");
     const char *job = dl_json_text(cJSON_GetObjectItemCaseSensitive(metadata, "labels"), OP_LABEL_JOB, "");
-    if (rolled != set->rolls && op_key_write(key, object->namespace, job)) {
+    if ((before.rolls != set->rolls || before.revision != set->revision) && op_key_write(key, object->namespace, job)) {
         op_controller_wake(c, key, 0);
     }
 }
@@ -72,6 +73,31 @@ void op_syncers_on_resized(struct op_controller *c, struct op_job *job, const ch
         resize->problem.reason[0] = 0;
     }
     op_controller_wake(c, job->key, 0);
+}
+
+/* A lost claim is created again from the immutable claim template, at its first size. It can be expanded once it is
+ * bound, which it is when its pod has a node. */
+static void notice_new_claim(struct turn *t, struct op_held_pod *held)
+{
+    if (held->pod.kind == OP_SYNCER && held->pod.node[0] != 0 && !held->is_resized) {
+        held->is_resized = true;
+        t->job->resize.generation = t->job->resize.is_needed ? 0 : t->job->resize.generation;
+    }
+}
+
+/* A StatefulSet leaves such a pod with the strategy OnDelete, and while a rolling update waits for another shard. */
+static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
+{
+    const struct op_observed_set *set = t->job->set.observed;
+    if (held->pod.kind != OP_SYNCER || set == NULL || !op_pod_is_outdated(&held->pod, set->revision)) {
+        return;
+    }
+    int64_t left_ns = held->pod.created_ns + OUTDATED_NS - t->wall_ns;
+    if (left_ns > 0) {
+        op_controller_wake(t->c, t->job->key, t->now_ns + left_ns);
+    } else {
+        op_act_delete_pod(t->c, t->job, held, false);
+    }
 }
 
 static void resize_claims(struct turn *t)
@@ -148,10 +174,12 @@ void op_turn_maintain_syncers(struct turn *t)
         job->parameters = job->view.parameters;
         op_problem_of_syncer_size(t->spec, job->parameters, &job->size_problem);
     }
-    resize_claims(t);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        notice_new_claim(t, t->bucket->pods[i]);
+        replace_if_outdated(t, t->bucket->pods[i]);
         op_turn_free_stranded(t, t->bucket->pods[i]);
     }
+    resize_claims(t);
 }
 
 void op_turn_find_syncer_problem(struct turn *t)

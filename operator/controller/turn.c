@@ -76,6 +76,7 @@ static void observe(const struct turn *t, struct op_instance *instances)
             .syncers_heard = is_heard(t),
             .pool = op_wanted_pool_index(&t->job->wanted, pod->pool),
         };
+        context.template_digest = t->job->pool_digests[context.pool];
         op_pod_instance(pod, &context, &instances[i]);
         if (t->job->guest != NULL && t->bucket->pods[i]->deleted_ns == 0) {
             op_guest_observe(t->job->guest, pod, instances[i].connected);
@@ -83,7 +84,9 @@ static void observe(const struct turn *t, struct op_instance *instances)
         if (pod->kind == OP_SYNCER && (pod->is_up || (pod->has_ended && !pod->has_failed_init))) {
             t->job->has_started_syncers = true;
         }
+        t->job->has_volumes = t->job->has_volumes || (pod->kind == OP_SYNCER && pod->node[0] != 0);
     }
+    t->job->has_volumes = t->job->has_volumes || t->job->has_started_syncers;
 }
 
 /* Whether another pod of the same learner ended before this one, whose end then says little. */
@@ -131,8 +134,11 @@ static bool wants_owned(const struct turn *t, enum op_owned owned)
     if (guest != NULL && (owned == OP_OWNED_TOKEN || owned == OP_OWNED_EXPORT_POLICY || owned == OP_OWNED_SPEC)) {
         return owned == OP_OWNED_SPEC && guest->manifest != NULL;
     }
-    return (owned != OP_OWNED_OUTPUT || t->job->has_evaluator || t->is_exporting) &&
-           (owned != OP_OWNED_PEERS || t->job->has_gangs);
+    if (owned == OP_OWNED_OUTPUT) {
+        /* This claim outlives the job. With a class that cannot bind, it would block the corrected job too. */
+        return (t->job->has_evaluator && t->job->has_volumes) || t->is_exporting;
+    }
+    return owned != OP_OWNED_PEERS || t->job->has_gangs;
 }
 
 static void send_owned(struct turn *t, enum op_owned owned)
@@ -158,7 +164,8 @@ static void send_owned(struct turn *t, enum op_owned owned)
                                .options = &t->c->options.render,
                                .set = &job->set,
                                .guest = job->guest,
-                               .has_trained = job->has_trained};
+                               .has_trained = job->has_trained,
+                               .range_violations = job->syncer_violations};
     if (op_render_owned(&render, owned, token, t->plan.syncers_wanted, &text, &err) != DL_OK) {
         op_problem_set(&job->spec_problem, "InvalidSpec", "%s", err.text); /* It stays until the spec changes. */
         return;
@@ -173,7 +180,8 @@ static void send_owned(struct turn *t, enum op_owned owned)
 
 static uint64_t objects_hash(const struct turn *t)
 {
-    const uint32_t inputs[] = {t->plan.syncers_wanted, t->job->has_trained, t->is_exporting};
+    const uint32_t inputs[] = {t->plan.syncers_wanted, t->job->has_trained, t->is_exporting, t->job->has_volumes,
+                               t->job->syncer_violations};
     uint64_t hash = dl_hash64(inputs, sizeof inputs, t->job->manifest_hash);
     const char *home = t->job->guest != NULL ? t->job->guest->manifest : NULL;
     return (home != NULL ? dl_hash64(home, strlen(home), hash) : hash) | 1;
@@ -247,8 +255,18 @@ static void keep_parts(struct turn *t)
 static void find_problem(struct turn *t)
 {
     struct op_job *job = t->job;
+    if (t->has_other_key) {
+        char secret[OP_CHILD_NAME_MAX];
+        op_owned_name(OP_OWNED_TOKEN, job->name, job->uid, secret);
+        op_problem_set(&t->problem, "KeyChanged",
+                       "the operator's signing key has changed, so no new learner can join. Restore the key and "
+                       "restart the operator. Or suspend the job, wait until it is Suspended, run `kubectl delete "
+                       "secret %s` and resume it; that voids its invitations",
+                       secret);
+        return;
+    }
     const struct op_problem *refused[] = {&job->spec_problem, &t->c->key_problem, &job->owned_problem,
-                                          &job->pod_problem};
+                                          &job->admission.problem, &job->pod_problem};
     for (size_t i = 0; i < DL_COUNT_OF(refused); i++) {
         if (refused[i]->reason[0] != 0) {
             t->problem = *refused[i];
@@ -515,9 +533,14 @@ static bool plan(struct turn *t)
     job->wanted.capacity_changes = t->c->capacity_changes;
     /* Learners need the token and the spec. Their syncers' addresses are DNS names, known before
      * anybody listens there. */
-    bool has_token = job->guest != NULL || job->owned_done[OP_OWNED_TOKEN] != 0;
-    job->wanted.endpoints_known = has_token && job->owned_done[OP_OWNED_SPEC] != 0 && !waits_for_set(t);
+    t->has_other_key = job->guest == NULL && op_token_check_key(t->c, job);
+    bool has_token = job->guest != NULL || (job->owned_done[OP_OWNED_TOKEN] != 0 && !t->has_other_key);
+    bool lacks_syncers = count_syncers(t) < job->wanted.shards;
+    job->wanted.endpoints_known = has_token && job->owned_done[OP_OWNED_SPEC] != 0 && !waits_for_set(t) &&
+                                  !(lacks_syncers && job->admission.holds_starts);
     t->wanted = job->wanted;
+    t->wanted.needs_quota = lacks_syncers && job->admission.needs_quota;
+    t->wanted.evaluator = job->wanted.evaluator && job->owned_done[OP_OWNED_OUTPUT] != 0; /* It mounts that claim. */
     if (job->guest != NULL) {
         op_guest_restrict(job->guest, &t->wanted);
     } else if (is_heard(t)) {
@@ -573,6 +596,8 @@ static void turn_of_job(struct turn *t)
     op_turn_find_set(t);
     op_turn_maintain_syncers(t);
     keep_parts(t);
+    op_turn_check_admission(t, count_syncers(t));
+    op_turn_check_route(t);
     op_turn_carry_out(t);
     say(t);
     tell_advice(t);

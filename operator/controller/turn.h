@@ -14,6 +14,7 @@ struct turn {
     struct dl_spec *spec; /* Parsed only when something has to be rendered; NULL until then. */
     struct op_problem problem;
     bool is_exporting;
+    bool has_other_key; /* The job's secret was derived from a signing key that the operator no longer has. */
 };
 
 /* Parses the job's spec, once in a turn. False: it cannot be parsed, and the job's status says why. */
@@ -22,7 +23,8 @@ bool op_turn_parse(struct turn *t);
 /* syncers.c */
 /* Looks up the job's StatefulSet for this turn. */
 void op_turn_find_set(struct turn *t);
-/* Expands claims, checks the syncers' size against the model, and frees syncers from nodes that are shut down. */
+/* Expands claims, checks the syncers' size against the model, and replaces syncers that are on nodes which are shut
+ * down, or cannot start from an outdated template. */
 void op_turn_maintain_syncers(struct turn *t);
 /* Sets `t->problem` if a syncer is down because of its node or its size. */
 void op_turn_find_syncer_problem(struct turn *t);
@@ -31,13 +33,20 @@ void op_turn_free_stranded(struct turn *t, struct op_held_pod *held);
 /* Sets `t->problem` and returns true if such a pod is on a node that does not respond. */
 bool op_turn_note_stranded(struct turn *t, const struct op_held_pod *held);
 
+/* admission.c */
+/* Looks for the cause while the job's `syncers` pods are fewer than planned. */
+void op_turn_check_admission(struct turn *t, uint32_t syncers);
+
 /* expose.c */
 #define OP_URL_MAX (DL_SPEC_TEXT_MAX + 16)
 /* Whether the job needs this object to be reachable from outside. */
 bool op_turn_exposes(const struct turn *t, enum op_owned owned);
 /* Deletes such an object if it exists. */
 void op_turn_unexpose(struct turn *t, enum op_owned owned);
-/* False: the job has no public address. Sets `t->problem` while a load balancer is pending. */
+/* Reads the status of the job's HTTPRoute now and then. */
+void op_turn_check_route(struct turn *t);
+/* False: the job has no public address. Sets `t->problem` while a load balancer is pending, or a Gateway
+ * rejects the route. */
 bool op_turn_write_url(struct turn *t, char out[OP_URL_MAX]);
 
 /* export.c */

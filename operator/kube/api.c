@@ -76,6 +76,16 @@ enum dl_rc op_api_create(struct op_client *client, const struct op_ref *ref, con
     return send_to(client, &path, request, text, to, err);
 }
 
+enum dl_rc op_api_dry_run_pod(struct op_client *client, const char *namespace, const char *text, struct op_reply_to to,
+                              struct dl_err *err)
+{
+    struct op_path path;
+    op_path_init(&path);
+    op_path_collection(&path, &op_res_pods, namespace);
+    op_path_query(&path, "dryRun", "All");
+    return send_to(client, &path, (struct op_request){.method = "POST"}, text, to, err);
+}
+
 enum dl_rc op_api_apply(struct op_client *client, const struct op_ref *ref, const char *text, struct op_reply_to to,
                         struct dl_err *err)
 {

@@ -30,6 +30,10 @@ DL_MUST_CHECK enum dl_rc op_api_get(struct op_client *client, const struct op_re
 DL_MUST_CHECK enum dl_rc op_api_create(struct op_client *client, const struct op_ref *ref, const char *text,
                                        struct op_reply_to to, struct dl_err *err);
 
+/* Runs a pod through validation and admission, including quotas, without creating it. */
+DL_MUST_CHECK enum dl_rc op_api_dry_run_pod(struct op_client *client, const char *namespace, const char *text,
+                                            struct op_reply_to to, struct dl_err *err);
+
 /* Server-side apply with force: creates or changes; only the fields in `text` are ours. `text` must carry
  * apiVersion, kind, metadata.name. With "status" as subresource it applies the status. Repeatable. */
 DL_MUST_CHECK enum dl_rc op_api_apply(struct op_client *client, const struct op_ref *ref, const char *text,

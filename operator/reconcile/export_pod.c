@@ -110,6 +110,22 @@ static cJSON *convert_template(cJSON *pod, const char *name, const char *image)
     return container;
 }
 
+static void remove_mounts(cJSON *container, const char *volume)
+{
+    cJSON *mounts = op_tree_array(container, "volumeMounts");
+    for (cJSON *mount; (mount = op_tree_named(mounts, volume)) != NULL;) {
+        cJSON_Delete(cJSON_DetachItemViaPointer(mounts, mount));
+    }
+}
+
+/* A reader streams files and must fit beside the writer or a syncer. Quotas may require the limits. */
+static void shrink_reader(cJSON *container)
+{
+    op_tree_set(container, "resources",
+                cJSON_Parse("{\"requests\":{\"cpu\":\"50m\",\"memory\":\"64Mi\"},"
+                            "\"limits\":{\"cpu\":\"500m\",\"memory\":\"512Mi\"}}"));
+}
+
 static void make_reader(cJSON *spec, cJSON *container, const char *job, uint32_t shard, uint32_t shards)
 {
     char text[OP_CHILD_NAME_MAX];
@@ -120,10 +136,9 @@ static void make_reader(cJSON *spec, cJSON *container, const char *job, uint32_t
     add_option(container, "--state-dir", STATE_FOLDER);
     add_option(container, "--serve", OP_EXPORT_LISTEN);
     cJSON_DeleteItemFromObjectCaseSensitive(container, "envFrom"); /* It needs no bucket credentials. */
-    /* It streams files and must fit beside the writer or a syncer. Quotas may require the limits. */
-    op_tree_set(container, "resources",
-                cJSON_Parse("{\"requests\":{\"cpu\":\"50m\",\"memory\":\"64Mi\"},"
-                            "\"limits\":{\"cpu\":\"500m\",\"memory\":\"512Mi\"}}"));
+    remove_mounts(container, BUCKET_VOLUME);
+    cJSON *volumes = op_tree_array(spec, "volumes");
+    cJSON_Delete(cJSON_DetachItemViaPointer(volumes, op_tree_named(volumes, BUCKET_VOLUME)));
 }
 
 /* The evaluator was the first to use the output volume, which may tie the volume to a learner's node or zone. */
@@ -144,10 +159,7 @@ static void make_writer(const struct op_render *render, const struct op_pod *con
                         cJSON *container)
 {
     char text[OP_CHILD_NAME_MAX];
-    cJSON *mounts = op_tree_array(container, "volumeMounts");
-    for (cJSON *mount; (mount = op_tree_named(mounts, "state")) != NULL;) {
-        cJSON_Delete(cJSON_DetachItemViaPointer(mounts, mount));
-    }
+    remove_mounts(container, "state");
     op_owned_name(OP_OWNED_OUTPUT, render->spec->name, render->job_uid, text);
     add_claim(spec, "diloco-output", text);
     op_render_mount(container, "diloco-output", OP_OUTPUT_PATH, false);
@@ -187,6 +199,9 @@ enum dl_rc op_render_export_pod(const struct op_render *render, uint32_t index, 
         op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_INCARNATION, number);
         if (index < shards) {
             make_reader(op_tree_object(pod, "spec"), container, render->spec->name, index, shards);
+            if (render->range_violations == 0) {
+                shrink_reader(container);
+            }
         } else {
             make_writer(render, readers, op_tree_object(pod, "spec"), container);
         }
@@ -206,6 +221,9 @@ enum dl_rc op_render_download_pod(const struct op_download_pod *pod, const char 
                 cJSON_DetachItemFromObjectCaseSensitive(op_tree_object(tree, "metadata"), "ownerReferences"));
     op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_MANAGED_BY, "kubectl-diloco");
     make_reader(op_tree_object(root, "spec"), container, pod->job, pod->shard, pod->shards);
+    if (!pod->keeps_resources) {
+        shrink_reader(container);
+    }
     if (pod->node[0] != 0) {
         op_tree_text(op_tree_object(root, "spec"), "nodeName", pod->node);
     }

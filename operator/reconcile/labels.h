@@ -24,8 +24,9 @@
     "diloco.dev/rank" /* A learner's pod: its place among those of its learner; 0 where it is alone. */
 #define OP_LABEL_PODS "diloco.dev/pods" /* The number of its learner's pods, where there are several. */
 #define OP_ANNOTATION_SPEC "diloco.dev/spec-hash"
-#define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash" /* On the StatefulSet; see syncer_set.h. */
+#define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash" /* On the StatefulSet (syncer_set.h), and on pods. */
 #define OP_ANNOTATION_GENERATION "diloco.dev/job-generation"
+#define OP_ANNOTATION_ADMITTED "diloco.dev/admitted-at" /* On the StatefulSet: when a rejected pod became admissible. */
 #define OP_ANNOTATION_AVOIDS "diloco.dev/avoided-nodes" /* On a learner's pod: how many nodes its affinity excludes. */
 #define OP_COMPONENT_EXPORT "export"                    /* See export_pod.h. */
 #define OP_APP_NAME "diloco"

@@ -194,6 +194,26 @@ uint64_t op_spec_digest(const struct dl_spec *spec)
     return spec_text(spec, true, &text, &err) == DL_OK ? dl_hash64(text, strlen(text), 0) : 0;
 }
 
+enum dl_rc op_render_syncer_pod(const struct op_render *render, char **out, struct dl_err *err)
+{
+    char name[OP_CHILD_NAME_MAX];
+    cJSON *root = cJSON_CreateObject();
+    enum dl_rc rc = op_render_syncer_template(render, root, err);
+    op_tree_text(root, "apiVersion", "v1");
+    op_tree_text(root, "kind", "Pod");
+    snprintf(name, sizeof name, "%s-syncer-dry-run", render->spec->name);
+    op_tree_text(op_tree_object(root, "metadata"), "name", name);
+    op_render_owner(render, op_tree_object(root, "metadata"));
+    if (render->spec->invitation[0] == 0) {
+        op_state_claim_name(render->spec->name, 0, name);
+        cJSON *volume = op_render_volume(op_tree_object(root, "spec"), "state");
+        op_tree_text(op_tree_object(volume, "persistentVolumeClaim"), "claimName", name);
+    }
+    *out = rc == DL_OK ? cJSON_PrintUnformatted(root) : NULL;
+    cJSON_Delete(root);
+    return rc == DL_OK && *out == NULL ? dl_err_set(err, DL_ENOMEM, "no memory for a syncer's pod") : rc;
+}
+
 uint64_t op_syncer_template_digest(const struct op_render *render)
 {
     struct dl_err err;
@@ -343,6 +363,7 @@ static void render_budget(const struct op_render *render, cJSON *root)
     cJSON *spec = op_tree_object(root, "spec");
     op_tree_number(spec, "maxUnavailable",
                    1); /* With more, a drain could stop all rounds; with none, no node could be drained. */
+    op_tree_text(spec, "unhealthyPodEvictionPolicy", "AlwaysAllow"); /* An unready syncer has nothing to protect. */
     pod_selector(render, op_tree_object(spec, "selector"), "syncer");
 }
 

@@ -63,6 +63,7 @@ struct op_render {
     uint32_t avoided_count;
     const struct op_guest *guest; /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
     bool has_trained;             /* For OP_OWNED_SPEC: a round has been merged. */
+    uint32_t range_violations;    /* What a LimitRange has objected to in such pods (admission.h). */
 };
 
 /* Renders an owned object as JSON. Only OP_OWNED_TOKEN reads `token`, only OP_OWNED_SET reads `syncers`, its replicas.
@@ -73,6 +74,12 @@ DL_MUST_CHECK enum dl_rc op_render_owned(const struct op_render *render, enum op
 /* Renders a pod of a learner, or the evaluator's. `pool` is an index into spec->learners.pools. */
 DL_MUST_CHECK enum dl_rc op_render_pod(const struct op_render *render, const struct op_pod_id *pod, uint32_t pool,
                                        char **out, struct dl_err *err);
+
+/* A digest of what a user may have to correct if the pods of this pool cannot start. */
+uint64_t op_pool_digest(const struct op_render *render, uint32_t pool);
+
+/* Renders a pod like those of the syncers' StatefulSet, for a dry run. */
+DL_MUST_CHECK enum dl_rc op_render_syncer_pod(const struct op_render *render, char **out, struct dl_err *err);
 
 /* Renders the Secret with the token of a learner's pod or the evaluator's. It has the name of the pod, which mounts it,
  * and is deleted with it. */

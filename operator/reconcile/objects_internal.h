@@ -11,6 +11,8 @@
 #define TOKEN_FOLDER "/etc/diloco/token"
 #define JOB_FILE "/etc/diloco/job/job.json"
 #define TOKEN_FILE "/etc/diloco/token/token"
+#define BUCKET_VOLUME "diloco-bucket"
+#define BUCKET_FOLDER "/etc/diloco/bucket"
 #define STATE_FOLDER "/var/lib/diloco"
 #define OP_TRAINED_KEY "trained" /* In the ConfigMap, once an empty volume means that state was lost. */
 
@@ -52,7 +54,7 @@ cJSON *op_render_mount(cJSON *container, const char *volume, const char *path, b
 
 /* objects_storage.c. `policy` is the spec of a NetworkPolicy. */
 void op_render_bucket_secret(const struct op_render *render, cJSON *container);
-void op_render_syncer_storage(const struct op_render *render, cJSON *container);
+void op_render_syncer_storage(const struct op_render *render, cJSON *spec, cJSON *container);
 void op_render_storage_rules(const struct op_render *render, cJSON *policy);
 void op_render_export_policy(const struct op_render *render, cJSON *policy);
 /* Removes a policy's egress rules, so that those of the namespace decide. */

@@ -8,8 +8,10 @@
 #include "common/auth/invitation.h"
 #include "common/bucket/url.h"
 #include "common/env.h"
+#include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/spec/model_config.h"
+#include "operator/reconcile/admission.h"
 #include "operator/reconcile/guest.h"
 #include "operator/reconcile/objects_internal.h"
 #include "operator/reconcile/resources.h"
@@ -17,6 +19,7 @@
 #define USER_ID 65532    /* The unprivileged user that the images run as. */
 #define GRACE_SECONDS 15 /* The shortest notice that GKE gives. */
 #define GONE_SECONDS 30  /* How long a pod stays bound to a node that is not ready or unreachable. */
+#define DNS_NAME_MAX 253
 #define ENDPOINTS_MAX (DL_SPEC_SHARDS_MAX * 200)
 #define VALUE_OF(variable) ("$(" variable ")") /* As the kubelet replaces it in arguments. */
 
@@ -98,6 +101,22 @@ bool op_spec_has_gangs(const struct dl_spec *spec)
     return has;
 }
 
+uint64_t op_pool_digest(const struct op_render *render, uint32_t pool)
+{
+    const struct dl_pool_spec *from = &render->spec->learners.pools[pool];
+    cJSON *tree = cJSON_Parse(from->template_json);
+    const cJSON *container = op_tree_named(member(member(tree, "spec"), "containers"), "learner");
+    const char *texts[] = {from->template_json, from->gang.queue, from->gang.topology_key, render->options->pull_policy,
+                           member(container, "image") == NULL ? render->options->worker_image : NULL};
+    const uint32_t numbers[] = {from->pods_per_learner, (uint32_t)from->gang.scheduler};
+    uint64_t digest = dl_hash64(numbers, sizeof numbers, 0);
+    for (size_t i = 0; i < DL_COUNT_OF(texts); i++) {
+        digest = texts[i] != NULL ? dl_hash64(texts[i], strlen(texts[i]), digest) : digest;
+    }
+    cJSON_Delete(tree);
+    return digest;
+}
+
 /* --- containers --- */
 
 /* Returns the container `name` and puts it first in the list; makes it when the template has none. */
@@ -172,8 +191,11 @@ static void complete_container(const struct op_render *render, cJSON *container,
     op_tree_text_if_missing(container, "terminationMessagePolicy", "FallbackToLogsOnError");
     secure_container(container, is_own_image);
     cJSON *requests = op_tree_object(op_tree_object(container, "resources"), "requests");
-    if (member(member(container, "resources"), "limits") == NULL) {
+    bool has_limits = member(member(container, "resources"), "limits") != NULL;
+    if (!has_limits && (render->range_violations & OP_RANGE_CPU_TOO_SMALL) == 0) {
         op_tree_text_if_missing(requests, "cpu", "100m");
+    }
+    if (!has_limits && (render->range_violations & OP_RANGE_MEMORY_TOO_SMALL) == 0) {
         op_tree_text_if_missing(requests, "memory", "64Mi");
     }
     op_render_mount(container, "diloco-job", JOB_FOLDER, true);
@@ -264,16 +286,23 @@ static void complete_pod(const struct op_render *render, cJSON *spec, const char
 
 /* --- syncers --- */
 
-/* Sets `variable` to the addresses of the job's syncers. */
+/* Sets `variable` to the addresses of the job's syncers. A resolver first appends the pod's own namespace domain, and
+ * glibc gives up if the result is too long. The name then leaves out what that domain supplies. */
 static void add_endpoints(const struct op_render *render, cJSON *container, const char *variable)
 {
     DL_AUTO_FREE char *endpoints = calloc(1, ENDPOINTS_MAX);
     char service[OP_CHILD_NAME_MAX];
     op_owned_name(OP_OWNED_SERVICE, render->spec->name, render->job_uid, service);
+    const char *namespace = render->spec->namespace_name;
     size_t used = 0;
     for (uint32_t i = 0; endpoints != NULL && i < render->spec->syncer.shards; i++) {
-        used += (size_t)snprintf(endpoints + used, ENDPOINTS_MAX - used, "%swss://%s-%u.%s.%s.svc:%d", i > 0 ? "," : "",
-                                 service, i, service, render->spec->namespace_name, OP_SYNCER_PORT);
+        char host[3 * OP_CHILD_NAME_MAX];
+        int relative = snprintf(host, sizeof host, "%s-%u.%s", service, i, service);
+        if (snprintf(NULL, 0, "%s.%s.svc.%s.svc.cluster.local", host, namespace, namespace) <= DNS_NAME_MAX) {
+            snprintf(host + relative, sizeof host - (size_t)relative, ".%s.svc", namespace);
+        }
+        used += (size_t)snprintf(endpoints + used, ENDPOINTS_MAX - used, "%swss://%s:%d", i > 0 ? "," : "", host,
+                                 OP_SYNCER_PORT);
     }
     op_render_variable(container, variable, endpoints, NULL);
 }
@@ -304,7 +333,7 @@ static void request_syncer_memory(const struct dl_spec *spec, cJSON *container)
     op_tree_text(op_tree_object(op_tree_object(container, "resources"), "requests"), "memory", amount);
 }
 
-static void run_syncer(const struct op_render *render, cJSON *container)
+static void run_syncer(const struct op_render *render, cJSON *spec, cJSON *container)
 {
     static const char *const arguments[] = {
         "--job",       JOB_FILE,          "--shard",       VALUE_OF(DL_ENV_SHARD), "--listen",
@@ -315,7 +344,7 @@ static void run_syncer(const struct op_render *render, cJSON *container)
     op_render_variable(container, DL_ENV_SHARD, NULL, "metadata.labels['apps.kubernetes.io/pod-index']");
     set_arguments(container, arguments, (int)DL_COUNT_OF(arguments));
     op_render_mount(container, "state", STATE_FOLDER, false);
-    op_render_syncer_storage(render, container);
+    op_render_syncer_storage(render, spec, container);
     if (render->spec->syncer.expose.type != DL_EXPOSE_NONE) {
         op_render_variable(container, DL_ENV_GATEWAY_LISTEN, OP_GATEWAY_LISTEN, NULL);
         add_endpoints(render, container, DL_ENV_GATEWAY_SHARDS);
@@ -334,12 +363,14 @@ static void add_syncer_container(const struct op_render *render, cJSON *spec)
 {
     cJSON *container = own_container(spec, "syncer");
     int template_variables = cJSON_GetArraySize(member(container, "env"));
-    request_syncer_memory(render->spec, container);
+    if ((render->range_violations & OP_RANGE_MEMORY_TOO_SMALL) == 0) {
+        request_syncer_memory(render->spec, container);
+    }
     complete_container(render, container, render->options->syncer_image, true);
     if (render->spec->invitation[0] != 0) {
         run_relay(spec, container);
     } else {
-        run_syncer(render, container);
+        run_syncer(render, spec, container);
     }
     cJSON *ports = op_tree_array(container, "ports");
     static const struct {
@@ -551,6 +582,9 @@ static cJSON *render_pod(const struct op_render *render, const struct op_pod_id 
     /* Without this, the autoscaler never evicts a pod whose owner is a custom resource. */
     op_tree_text_if_missing(op_tree_object(metadata, "annotations"), "cluster-autoscaler.kubernetes.io/safe-to-evict",
                             "true");
+    char digest[24];
+    snprintf(digest, sizeof digest, "%016" PRIx64, op_pool_digest(render, pool));
+    op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_TEMPLATE, digest);
     op_tree_text(metadata, "name", name);
     op_tree_text(metadata, "namespace", render->spec->namespace_name);
     op_render_owner(render, metadata);

@@ -1,4 +1,5 @@
 /* Adds what buckets and exports need to a job's pods and network policies. */
+#include "common/bucket/secret.h"
 #include "common/env.h"
 #include "operator/reconcile/objects_internal.h"
 
@@ -10,13 +11,34 @@ void op_render_bucket_secret(const struct op_render *render, cJSON *container)
     }
 }
 
-void op_render_syncer_storage(const struct op_render *render, cJSON *container)
+/* The environment is fixed when a container starts, but the kubelet keeps a mounted Secret current. The template's
+ * variables override the Secret's, so they are named. Older images know only the environment. */
+static void mount_bucket_secret(const struct op_render *render, cJSON *spec, cJSON *container)
 {
+    cJSON *secret = op_tree_object(op_render_volume(spec, BUCKET_VOLUME), "secret");
+    op_tree_text(secret, "secretName", render->spec->bucket.secret_name);
+    op_tree_number(secret, "defaultMode", 0440);
+    op_render_mount(container, BUCKET_VOLUME, BUCKET_FOLDER, true);
+    struct dl_buf names;
+    dl_buf_init(&names, DL_SPEC_BYTES_MAX);
+    const cJSON *variable;
+    cJSON_ArrayForEach(variable, op_tree_array(container, "env"))
+    {
+        dl_buf_printf(&names, ",%s", dl_json_text(variable, "name", ""));
+    }
+    op_render_variable(container, DL_ENV_BUCKET_SECRET, BUCKET_FOLDER, NULL);
+    op_render_variable(container, DL_ENV_BUCKET_OVERRIDES, names.size > 0 ? names.data + 1 : "", NULL);
+    dl_buf_release(&names);
+}
+
+void op_render_syncer_storage(const struct op_render *render, cJSON *spec, cJSON *container)
+{
+    if (render->spec->bucket.url[0] != 0 && render->spec->bucket.secret_name[0] != 0) {
+        op_render_bucket_secret(render, container);
+        mount_bucket_secret(render, spec, container);
+    }
     op_render_variable(container, DL_ENV_EXPORT_LISTEN, OP_EXPORT_LISTEN, NULL);
     op_render_variable(container, DL_ENV_STATE_MARKER, JOB_FOLDER "/" OP_TRAINED_KEY, NULL);
-    if (render->spec->bucket.url[0] != 0) {
-        op_render_bucket_secret(render, container);
-    }
 }
 
 static cJSON *add_export_rule(cJSON *rules)

@@ -125,6 +125,16 @@ bool op_planner_add(struct op_planner *planner, enum op_change_type type, const 
     return true;
 }
 
+bool op_planner_withdraw(struct op_planner *planner, struct op_slot *slot, enum op_reason reason)
+{
+    if (!op_planner_add(planner, OP_STOP, slot, slot->incarnation, reason)) {
+        return false;
+    }
+    slot->counted = slot->incarnation;
+    slot->reason = OP_REASON_REPLACEMENT;
+    return true;
+}
+
 void op_planner_wake(struct op_planner *planner, int64_t at_ns)
 {
     planner->plan->next_ns = DL_MIN(planner->plan->next_ns, at_ns);
@@ -265,13 +275,24 @@ static bool is_exported(const struct op_planner *planner)
            slot->last_code == DL_EXIT_OK;
 }
 
+static void replace_if_outdated(struct op_planner *planner, struct op_slot *slot)
+{
+    const struct op_instance *current = slot->current;
+    if (current != NULL && current->is_outdated && current->state != OP_TERMINATING && !slot->leaving &&
+        !slot->given_up) {
+        (void)op_planner_withdraw(planner, slot, OP_REASON_REPLACEMENT);
+    }
+}
+
 static void run(struct op_planner *planner)
 {
     const struct op_wanted *wanted = planner->wanted;
+    bool may_start = wanted->endpoints_known && !wanted->needs_quota;
     planner->plan->syncers_wanted = wanted->shards;
     op_planner_heal(planner);
     op_planner_scavenge(planner);
     op_planner_scale(planner);
+    op_planner_free_quota(planner);
     for (uint32_t i = 0; i < wanted->shards && i < planner->syncer_count; i++) {
         planner->syncers[i].exists = true;
         if (!wanted->syncers_by_set && is_startable(planner, &planner->syncers[i])) {
@@ -281,21 +302,23 @@ static void run(struct op_planner *planner)
     uint32_t taken = places_taken(planner);
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
+        replace_if_outdated(planner, slot);
         if (slot->leaving) {
             op_planner_ask_or_kill(planner, slot, OP_REASON_SCALE_DOWN);
         } else if (slot->given_up) {
             op_planner_ask_or_kill(planner, slot, slot->reason);
-        } else if (wanted->endpoints_known && !op_planner_is_last(planner) && taken < wanted->learners_max &&
+        } else if (may_start && !op_planner_is_last(planner) && taken < wanted->learners_max &&
                    is_startable(planner, slot)) {
             start(planner, slot);
             taken++;
         }
     }
     planner->evaluator.exists = wanted->evaluator;
+    replace_if_outdated(planner, &planner->evaluator);
     if (planner->evaluator.given_up) {
         op_planner_ask_or_kill(planner, &planner->evaluator, planner->evaluator.reason);
     }
-    if (wanted->endpoints_known && !is_exported(planner) && is_startable(planner, &planner->evaluator)) {
+    if (may_start && !is_exported(planner) && is_startable(planner, &planner->evaluator)) {
         start(planner, &planner->evaluator);
     }
 }

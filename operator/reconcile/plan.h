@@ -29,6 +29,9 @@
  *   Gangs        A learner of several pods is one instance: it runs when all its pods run. When one of them fails, is
  *                taken away or is lost, the others are removed, too, and a new incarnation starts. When some find room
  *                and others do not for `gang_pending_ns`, all are withdrawn, and the learner tries again later.
+ *   Templates    An instance that has never run is replaced when its template changes. One that runs is left alone.
+ *   Quota        While a syncer lacks quota nothing else starts, and the evaluator and the learners are withdrawn one
+ *                at a time, in the order of a scale-down.
  *   End          The syncers report that the job has ended. Then nothing is started any more; everything is given
  *                `finish_ns` to end by itself, then asked, then killed.
  *
@@ -94,6 +97,7 @@ struct op_instance {
     uint32_t pods;     /* A learner's pods; 0 and 1 mean the same. */
     const char *node;  /* Borrowed; NULL: none. For an ended gang, the node of the pod that failed first. */
     bool avoids_nodes; /* It was started with some nodes excluded. */
+    bool is_outdated;  /* It has never run, and its template has changed since it was created. */
     bool is_rejected;  /* With OP_ENDED: its node could not provide its devices. */
     /* op_instances_join sets these, for learners of several pods. */
     uint32_t pods_seen, pods_up, pods_placed; /* Those observed; those not ended; those that have a node. */
@@ -150,6 +154,7 @@ struct op_wanted {
     int64_t started_ns;   /* Start of the job; 0: the planner's first call. */
     int64_t deadline_ns;  /* Bound of the job's life from its start; 0: none. */
     bool endpoints_known; /* Learners have somewhere to connect to. */
+    bool needs_quota;     /* A syncer cannot be created until other pods leave. */
     enum op_stop_wish wish;
     uint64_t incarnation_base; /* First incarnations are above it: an earlier planner may have given the lower ones. */
     /* Nodes added, freed or removed so far. A change ends the backoff of scavenging pools. */

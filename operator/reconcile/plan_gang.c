@@ -123,6 +123,7 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.ready = sum.ready && pod->ready;
         sum.connected = sum.connected || pod->connected; /* One process of a learner talks to the syncers. */
         sum.may_return = sum.may_return || pod->may_return;
+        sum.is_outdated = sum.is_outdated || pod->is_outdated;
         sum.disrupted = sum.disrupted || pod->disrupted;
         sum.unschedulable = sum.unschedulable || (pod->state == OP_PENDING && pod->unschedulable);
         sum.behind = DL_MAX(sum.behind, pod->behind);

@@ -61,7 +61,9 @@ struct op_planner {
     bool had_remote;  /* Invited learners have joined. They may be cut off now and return later. */
     int64_t started_ns;
     uint64_t generation, capacity_changes;
-    bool is_suspended; /* The job is suspended, so every end is wanted. */
+    int64_t withdrawn_ns; /* When the last instance that gave its quota to a syncer was gone. */
+    bool is_withdrawing;  /* Some instance was still leaving at the previous call. */
+    bool is_suspended;    /* The job is suspended, so every end is wanted. */
     bool is_ending;
     bool ask_syncers; /* The planner has to tell the syncers that the job ends. */
     bool at_once;     /* There is nothing to wait for: everyone is asked to stop now. */
@@ -85,6 +87,8 @@ struct op_slot *op_planner_slot(struct op_planner *planner, enum op_kind kind,
                                 uint32_t id); /* NULL: there is no such slot. */
 bool op_planner_add(struct op_planner *planner, enum op_change_type type, const struct op_slot *slot,
                     uint64_t incarnation, enum op_reason reason); /* False: the plan is full. */
+/* Stops the slot's newest incarnation, whose end then costs no backoff. False: the plan is full. */
+bool op_planner_withdraw(struct op_planner *planner, struct op_slot *slot, enum op_reason reason);
 void op_planner_wake(struct op_planner *planner, int64_t at_ns);
 void op_planner_end(struct op_planner *planner, enum op_job_phase outcome, enum op_reason reason);
 
@@ -123,5 +127,7 @@ void op_planner_heal(struct op_planner *planner);
 /* plan_pools.c */
 void op_planner_scavenge(struct op_planner *planner);
 void op_planner_scale(struct op_planner *planner);
+/* Withdraws one more instance if a syncer needs its quota. */
+void op_planner_free_quota(struct op_planner *planner);
 
 #endif

@@ -87,10 +87,8 @@ static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot
     const struct op_instance *current = slot->current;
     if (current != NULL && current->avoids_nodes && current->state == OP_PENDING && current->unschedulable &&
         !slot->leaving && is_due(planner, current->since_ns + ELSEWHERE_NS) &&
-        op_planner_add(planner, OP_STOP, slot, slot->incarnation, OP_REASON_UNSCHEDULABLE)) {
+        op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
         slot->takes_any_node = true;
-        slot->counted = slot->incarnation; /* This end costs no backoff. */
-        slot->reason = OP_REASON_REPLACEMENT;
     }
 }
 

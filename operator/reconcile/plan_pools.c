@@ -6,6 +6,8 @@
 #include "operator/reconcile/plan_internal.h"
 
 #define SCAVENGE_BACKOFF_DOUBLINGS_MAX 6 /* 64 times the cooldown. */
+/* After a pod is gone, its quota has to be released and the syncer's admission checked again. */
+#define QUOTA_SETTLE_NS INT64_C(6000000000)
 
 static bool is_member(const struct op_slot *slot, uint32_t pool)
 {
@@ -232,6 +234,41 @@ void op_planner_scale(struct op_planner *planner)
         while (members < desired && add_member(planner, pool)) {
             members++;
         }
+    }
+}
+
+static bool is_stopping(const struct op_slot *slot)
+{
+    return slot->current != NULL ? slot->current->state == OP_TERMINATING : slot->alive > 0;
+}
+
+void op_planner_free_quota(struct op_planner *planner)
+{
+    if (!planner->wanted->needs_quota) {
+        planner->is_withdrawing = false;
+        return;
+    }
+    bool is_withdrawing = is_stopping(&planner->evaluator);
+    struct op_slot *victim = NULL;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        struct op_slot *slot = &planner->learners[i];
+        is_withdrawing = is_withdrawing || is_stopping(slot);
+        if (slot->current != NULL && (victim == NULL || goes_before(slot, victim))) {
+            victim = slot;
+        }
+    }
+    victim = planner->evaluator.current != NULL ? &planner->evaluator : victim;
+    if (planner->is_withdrawing && !is_withdrawing) {
+        planner->withdrawn_ns = planner->now_ns;
+    }
+    planner->is_withdrawing = is_withdrawing;
+    if (is_withdrawing || victim == NULL) {
+        return;
+    }
+    if (planner->now_ns < planner->withdrawn_ns + QUOTA_SETTLE_NS) {
+        op_planner_wake(planner, planner->withdrawn_ns + QUOTA_SETTLE_NS);
+    } else if (op_planner_withdraw(planner, victim, OP_REASON_SCALE_DOWN)) {
+        planner->is_withdrawing = true;
     }
 }
 

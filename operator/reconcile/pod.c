@@ -290,8 +290,23 @@ bool op_pod_read(const cJSON *object, struct op_pod *out)
     if (!read_identity(member(object, "metadata"), out)) {
         return false;
     }
+    const cJSON *metadata = member(object, "metadata");
+    out->template_digest = out->kind == OP_SYNCER
+                               ? op_revision_digest(text_of(member(metadata, "labels"), "controller-revision-hash"))
+                               : strtoull(text_of(member(metadata, "annotations"), OP_ANNOTATION_TEMPLATE), NULL, 16);
     op_pod_read_state(object, out);
     return true;
+}
+
+uint64_t op_revision_digest(const char *revision)
+{
+    return revision[0] != 0 ? dl_hash64(revision, strlen(revision), 0) : 0;
+}
+
+bool op_pod_is_outdated(const struct op_pod *pod, uint64_t template_digest)
+{
+    bool is_known = pod->template_digest != 0 && template_digest != 0;
+    return is_known && pod->template_digest != template_digest && pod->phase == OP_POD_PENDING && !pod->is_up;
 }
 
 /* --- nodes --- */
@@ -485,6 +500,7 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .may_return = is_beyond_restarts(pod) || (pod->is_done && pod->phase == OP_POD_RUNNING),
         .node = pod->node,
         .avoids_nodes = pod->avoids_nodes,
+        .is_outdated = pod->kind != OP_SYNCER && op_pod_is_outdated(pod, context->template_digest),
         .is_rejected = strcmp(pod->reason, "UnexpectedAdmissionError") == 0,
         .pods = pod->pods,
     };

@@ -23,9 +23,10 @@ enum op_pod_phase { OP_POD_PENDING, OP_POD_RUNNING, OP_POD_SUCCEEDED, OP_POD_FAI
 
 struct op_pod {
     enum op_kind kind;
-    uint32_t id;          /* A learner's id, a syncer's shard. */
-    uint64_t incarnation; /* 1 for a syncer. */
-    uint32_t rank, pods;  /* As in struct op_pod_id. */
+    uint32_t id;              /* A learner's id, a syncer's shard. */
+    uint64_t incarnation;     /* 1 for a syncer. */
+    uint64_t template_digest; /* What it was rendered from: op_pool_digest, or a syncer's revision. 0: unknown. */
+    uint32_t rank, pods;      /* As in struct op_pod_id. */
     char uid[OP_POD_UID_MAX], job_uid[OP_POD_UID_MAX];
     char pool[DL_SPEC_NAME_MAX];
     char node[OP_NODE_NAME_MAX]; /* Empty: not placed. */
@@ -54,6 +55,10 @@ struct op_pod {
 
 /* Reads a Pod. False: it does not belong to a job, or its labels make no sense. */
 bool op_pod_read(const cJSON *object, struct op_pod *out);
+/* Whether a pod that has never run was rendered from another template than this one. */
+bool op_pod_is_outdated(const struct op_pod *pod, uint64_t template_digest);
+/* The `template_digest` of a StatefulSet's pods of this revision; 0 for "". */
+uint64_t op_revision_digest(const char *revision);
 /* Reads all but the identity, from any Pod, into fields that the caller has zeroed. */
 void op_pod_read_state(const cJSON *object, struct op_pod *out);
 
@@ -89,7 +94,8 @@ struct op_pod_context {
     const struct op_node *node;
     const struct dl_learner_status *learner;
     bool syncers_heard;
-    uint32_t pool; /* Index into op_wanted.pools. */
+    uint32_t pool;            /* Index into op_wanted.pools. */
+    uint64_t template_digest; /* Of that pool, for a learner or the evaluator. */
 };
 void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *context, struct op_instance *out);
 

@@ -8,6 +8,7 @@
 
 #include "common/text/json.h"
 #include "operator/reconcile/objects_internal.h"
+#include "operator/reconcile/pod.h"
 
 static const cJSON *nested(const cJSON *object, const char *outer, const char *inner)
 {
@@ -22,6 +23,7 @@ void op_observed_set_read(const cJSON *object, struct op_observed_set *out)
     const cJSON *claim = cJSON_GetObjectItemCaseSensitive(template, "spec");
     out->template_digest = strtoull(dl_json_text(annotations, OP_ANNOTATION_TEMPLATE, "0"), NULL, 16);
     out->generation = strtoll(dl_json_text(annotations, OP_ANNOTATION_GENERATION, "0"), NULL, 10);
+    out->revision = op_revision_digest(dl_json_text(status, "updateRevision", ""));
     out->rolls = strcmp(dl_json_text(nested(object, "spec", "updateStrategy"), "type", ""), "OnDelete") != 0;
     out->is_rolling = out->rolls && strcmp(dl_json_text(status, "currentRevision", ""),
                                            dl_json_text(status, "updateRevision", "")) != 0;

@@ -18,8 +18,9 @@
 struct op_observed_set {
     uint64_t template_digest; /* This and `generation` are 0 if an older operator wrote it. */
     int64_t generation;
-    bool rolls;      /* Its strategy is RollingUpdate. */
-    bool is_rolling; /* A rolling update is unfinished. */
+    uint64_t revision; /* op_revision_digest of the template that new pods get. */
+    bool rolls;        /* Its strategy is RollingUpdate. */
+    bool is_rolling;   /* A rolling update is unfinished. */
     char job_uid[40], size[32], storage_class[254];
 };
 void op_observed_set_read(const cJSON *object, struct op_observed_set *out);

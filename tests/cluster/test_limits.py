@@ -155,7 +155,7 @@ def a_hostile_template_is_refused_and_the_job_says_why(config, build):
             found = set(kubectl("get", "pods,statefulsets", "-n", SPACE, "-o", "name").stdout.split())
             check(not {name for name in found if "learner-learner" in name or "syncer-syncer" in name}, f"what was made: {found}")
 
-            # What honest jobs consist of is taken: learners of one pod and of two, one that scavenges, an evaluator.
+            # What honest jobs consist of is taken: learners of one pod and of two, and one that scavenges.
             honest = kube.job("honest", replicas=3, pools=[
                 {"name": "steady", "replicas": 1, "template": kube.pod_template()},
                 {"name": "gang", "replicas": 1, "podsPerLearner": 2, "template": {"spec": {"containers": [
@@ -163,7 +163,7 @@ def a_hostile_template_is_refused_and_the_job_says_why(config, build):
                 {"name": "spot", "replicas": 1, "scavenge": {"max": 2}, "template": kube.pod_template()}])
             honest["metadata"]["namespace"] = SPACE
             kube.apply(honest)
-            wanted = {"honest-learner-0-1", "honest-learner-1-1-0", "honest-learner-1-1-1", "honest-learner-2-1", "syncer-evaluator-1"}
+            wanted = {"honest-learner-0-1", "honest-learner-1-1-0", "honest-learner-1-1-1", "honest-learner-2-1"}
             wait(f"pods {wanted}", 120, lambda: wanted <= {name.split("/")[1] for name in kubectl(
                 "get", "pods", "-n", SPACE, "-o", "name").stdout.split()})
         except Failed:

@@ -553,6 +553,10 @@ static inline struct fake_outcome fake_do(struct fake_api *api, const struct fak
             return name == NULL ? (struct fake_outcome){422, NULL, "Invalid"}
                                 : (struct fake_outcome){409, NULL, "AlreadyExists"};
         }
+        if (strstr(request->query, "dryRun=All") != NULL) {
+            cJSON_Delete(body);
+            return (struct fake_outcome){201, strdup(request->body), NULL};
+        }
         cJSON_DeleteItemFromObjectCaseSensitive(body, "status");
         return fake_object_outcome(201, fake_create(api, &target, body));
     }

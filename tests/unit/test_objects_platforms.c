@@ -165,7 +165,41 @@ static void test_syncers_are_sized_for_the_model(void)
     dl_spec_free(spec);
 }
 
-UNIT_MAIN("objects_platforms", {"one pod with eight GPUs", test_one_pod_with_eight_gpus},
+static void test_syncer_names_leave_room_for_the_search_domain(void)
+{
+    struct dl_spec *spec = parse(POOL("", TRAINER("")));
+    snprintf(spec->name, sizeof spec->name, "%045d", 0);
+    for (int length = 61; length <= 63; length++) {
+        snprintf(spec->namespace_name, sizeof spec->namespace_name, "%0*d", length, 0);
+        cJSON *pod = pod_of(spec, OP_LEARNER, 0);
+        const char *url = dl_json_text(with(at(pod, "spec.containers.0.env"), "name", "DILOCO_ENDPOINTS"), "value", "");
+        size_t host = strlen(url) - strlen("wss://:7000");
+        CU_ASSERT(host + (size_t)length + strlen("..svc.cluster.local") <= 253);
+        CU_ASSERT_PTR_NOT_NULL(strstr(url, length == 61 ? "0.svc:7000" : "0-syncer:7000"));
+        cJSON_Delete(pod);
+    }
+    dl_spec_free(spec);
+}
+
+static void test_bucket_secret_is_mounted(void)
+{
+    struct dl_spec *spec = parse(POOL(
+        "", TRAINER("")) "  bucket: {url: 's3://runs', secretName: keys}\n"
+                         "  syncer: {template: {spec: {containers: [{name: syncer, env: [{name: AWS_REGION}]}]}}}\n");
+    cJSON *set = part_of(spec, OP_OWNED_SET, 1);
+    const cJSON *pod = at(set, "spec.template.spec"), *variables = at(pod, "containers.0.env");
+    CU_ASSERT(is_text(with(at(pod, "volumes"), "name", "diloco-bucket"), "secret.secretName", "keys"));
+    CU_ASSERT(is_text(with(at(pod, "containers.0.volumeMounts"), "name", "diloco-bucket"), "mountPath",
+                      dl_json_text(with(variables, "name", "DILOCO_BUCKET_SECRET_DIR"), "value", "")));
+    CU_ASSERT(is_text(with(variables, "name", "DILOCO_BUCKET_OVERRIDES"), "value", "AWS_REGION,DILOCO_SHARD"));
+    cJSON_Delete(set);
+    dl_spec_free(spec);
+}
+
+UNIT_MAIN("objects_platforms",
+          {"syncer names leave room for the search domain", test_syncer_names_leave_room_for_the_search_domain},
+          {"the bucket's Secret is mounted", test_bucket_secret_is_mounted},
+          {"one pod with eight GPUs", test_one_pod_with_eight_gpus},
           {"variables follow what they refer to", test_variables_follow_what_they_refer_to},
           {"a Volcano group has priority and resources", test_volcano_group},
           {"avoided nodes restrict every term", test_avoided_nodes_restrict_every_term},

@@ -184,7 +184,31 @@ static void test_only_node_is_used_and_the_learner_retried(void)
     world_release(&w);
 }
 
-UNIT_MAIN("plan_healing", {"scavenged learners survive a restart", test_scavenged_learners_stay},
+static void test_quota_is_freed_one_instance_at_a_time(void)
+{
+    struct world w;
+    world_init(&w, 1, 3, 3);
+    world_step(&w);
+    world_get(&w, OP_LEARNER, 1)->ready = false;
+    w.wanted.needs_quota = true;
+    const struct op_instance order[] = {{.kind = OP_EVALUATOR}, {.kind = OP_LEARNER, .id = 1}};
+    for (size_t i = 0; i < DL_COUNT_OF(order); i++) {
+        pass(&w, 6);
+        CU_ASSERT(w.stops == 1 && world_get(&w, order[i].kind, order[i].id)->state == OP_TERMINATING);
+        pass(&w, 60); /* Its quota is not free before it is gone. */
+        CU_ASSERT_EQUAL(w.stops, 0);
+        world_end(&w, order[i].kind, order[i].id, OP_END_EXIT, 0);
+        pass(&w, 1);
+        CU_ASSERT(w.stops == 0 && w.starts == 0 && w.plan.next_ns == w.now + 6 * S);
+    }
+    w.wanted.needs_quota = false;
+    pass(&w, 0);
+    CU_ASSERT(w.stops == 0 && w.starts == 2);
+    world_release(&w);
+}
+
+UNIT_MAIN("plan_healing", {"quota is freed one instance at a time", test_quota_is_freed_one_instance_at_a_time},
+          {"scavenged learners survive a restart", test_scavenged_learners_stay},
           {"scavenging leaves other pools their replicas", test_scavenging_leaves_other_pools_their_replicas},
           {"a restart picks no second victim", test_restart_during_a_scale_down_picks_no_second_victim},
           {"an ended job is not started again", test_ended_job_is_not_started_again},

@@ -1,0 +1,25 @@
+/* op_admission: reads why a LimitRange or a ResourceQuota rejected a pod. The API server reports that only as text.
+ * Going by its answer needs no permission to read these objects, and no copy of their rules.
+ *
+ * Pure; any thread. */
+#ifndef OP_RECONCILE_ADMISSION_H
+#define OP_RECONCILE_ADMISSION_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+/* What a LimitRange objects to. A default request that is too small is omitted from then on, so that the LimitRange
+ * supplies its own, which is larger. */
+enum op_range_violation {
+    OP_RANGE_CPU_TOO_SMALL = 1,
+    OP_RANGE_MEMORY_TOO_SMALL = 2,
+    OP_RANGE_ANY = 4,
+};
+
+/* Returns a set of enum op_range_violation; 0: no LimitRange wrote this message. */
+uint32_t op_range_violations(const char *message);
+
+/* Whether a message "exceeded quota" is about a pod that would fit if other pods left. */
+bool op_quota_can_fit(const char *message);
+
+#endif

@@ -1,0 +1,53 @@
+/* Tests that each run of rclone gets the current content of a mounted Secret. A script stands in for rclone. */
+#include <sys/stat.h>
+
+#include "common/bucket/bucket.h"
+#include "common/bucket/secret.h"
+#include "common/os/folder.h"
+#include "tests/unit/unit.h"
+
+static char folder[PATH_MAX];
+
+static void write_file(const char *name, const char *text)
+{
+    char path[PATH_MAX];
+    FILE *file = fopen(dl_path_join(folder, name, path), "we");
+    CU_ASSERT_FATAL(file != NULL && fputs(text, file) >= 0 && fclose(file) == 0 && chmod(path, 0700) == 0);
+}
+
+static bool rclone_sees(const char *expected)
+{
+    struct dl_bucket bucket;
+    struct dl_err err;
+    struct dl_buf out;
+    dl_buf_init(&out, 1024);
+    bool is_same = dl_bucket_init(&bucket, "s3://runs", "http://127.0.0.1:1", &err) == DL_OK &&
+                   dl_bucket_list(&bucket, "x", &out, &err) == DL_OK && strcmp(out.data, expected) == 0;
+    dl_buf_release(&out);
+    return is_same;
+}
+
+static void test_rotated_keys_reach_the_next_transfer(void)
+{
+    char path[PATH_MAX];
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary(P_tmpdir, folder, &err), DL_OK);
+    write_file("rclone", "#!/bin/sh\necho \"$AWS_ACCESS_KEY_ID $RCLONE_S3_REGION $RCLONE_RETRIES\"\n");
+    setenv("PATH", folder, 1);
+    setenv("AWS_ACCESS_KEY_ID", "first", 1);
+    setenv("AWS_REGION", "north", 1);
+    setenv(DL_ENV_BUCKET_SECRET, dl_path_join(folder, "secret", path), 1);
+    CU_ASSERT(rclone_sees("first north 2\n"));
+
+    CU_ASSERT_FATAL(mkdir(path, 0700) == 0 && mkdir(dl_path_join(folder, "secret/..1", path), 0700) == 0);
+    CU_ASSERT_EQUAL_FATAL(symlink("..1", dl_path_join(folder, "secret/..data", path)), 0);
+    write_file("secret/..1/AWS_ACCESS_KEY_ID", "second");
+    write_file("secret/..1/AWS_REGION", "south");
+    write_file("secret/..1/RCLONE_RETRIES", "9");
+    CU_ASSERT(rclone_sees("second south 9\n"));
+    setenv(DL_ENV_BUCKET_OVERRIDES, "AWS,AWS_REGION", 1);
+    CU_ASSERT(rclone_sees("second north 9\n"));
+    dl_folder_remove(folder);
+}
+
+UNIT_MAIN("bucket_secret", {"rotated keys reach the next transfer", test_rotated_keys_reach_the_next_transfer})
