@@ -31,11 +31,11 @@ void sy_work_merged(struct sy_core *core, uint32_t local, const struct sy_partic
     part->last_merged_tokens = who->facts.tokens;
 }
 
-/* Tokens that a later round may still merge, summed over the fragments. */
+/* Tokens that a later round may still merge, summed over the fragments. While merging has stopped, none is in sight. */
 static uint64_t pending_tokens(const struct sy_core *core, uint32_t m)
 {
     const struct sy_member *member = &core->members[m];
-    if (core->phase == SY_ENDED || !(member->connected || sy_member_may_return(core, m))) {
+    if (core->phase == SY_ENDED || core->stall.is_reported || !(member->connected || sy_member_may_return(core, m))) {
         return 0;
     }
     uint64_t sum = 0;

@@ -56,6 +56,20 @@ static void test_a_stall_is_reported_while_it_lasts(void)
     rig_free(rig);
 }
 
+static void test_the_merged_share_falls_while_nothing_merges(void)
+{
+    struct rig *rig = start(1);
+    train(rig, 500, 1);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_lost, 0);
+    for (int step = 0; step < 700; step++) { /* The learner answers no pull. */
+        rig_tick(rig, rig->step_ns);
+        rig_step(rig, 0);
+    }
+    CU_ASSERT_TRUE(says_stalled(rig));
+    CU_ASSERT(rig_view(rig).tokens_lost >= 700 * RIG_STEP_TOKENS);
+    rig_free(rig);
+}
+
 static void test_a_stalled_job_fails_also_after_a_restart(void)
 {
     static uint8_t guard[SY_GUARD_FRAGMENT_BYTES];
@@ -92,6 +106,8 @@ static void test_a_learner_that_never_comes_blocks_nothing(void)
     rig_free(rig);
 }
 
-UNIT_MAIN("core_stall", {"a learner that never comes blocks nothing", test_a_learner_that_never_comes_blocks_nothing},
+UNIT_MAIN("core_stall",
+          {"the merged share falls while nothing merges", test_the_merged_share_falls_while_nothing_merges},
+          {"a learner that never comes blocks nothing", test_a_learner_that_never_comes_blocks_nothing},
           {"a stall is reported while it lasts", test_a_stall_is_reported_while_it_lasts},
           {"a stalled job fails also after a restart", test_a_stalled_job_fails_also_after_a_restart})
