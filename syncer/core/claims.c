@@ -4,6 +4,9 @@
  * its merged pushes have earned it. Those have to weigh as much as that speed says: a push of next to no tokens moves
  * no model, however long it is, so it proves nothing. What is true but comes early counts a little later.
  *
+ * A peer that stalls or slows down takes nothing back from the others: it keeps the speed that it has shown. A single
+ * peer is no majority, so beside one, merged pushes earn tokens as well, however slow that peer is or says it is.
+ *
  * The account belongs to the learner id. A process that joins under it goes on with what is left of it, so nobody gains
  * anything by leaving and joining again. */
 #include <math.h>
@@ -43,45 +46,6 @@ static double weight_of(const struct dl_push_facts *facts)
 static double usual_weight(const struct sy_account *account)
 {
     return account->weighed > 0 ? 1 / account->lightness : 0;
-}
-
-#define CLEARLY_MORE 1.5 /* So many times the speed that counts is worth a line in the log. */
-
-/* Pushes from a slow link or after an outage have large norms, too, but their learner trains no faster. */
-static bool outpaces_another(const struct sy_core *core, const struct sy_member *member)
-{
-    for (uint32_t m = 0; m < core->slots; m++) {
-        double other = sy_is_training(&core->members[m]) ? core->members[m].tokens_per_second : 0;
-        if (other > 0 && member->tokens_per_second > CLEARLY_MORE * other) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* A large machine among small ones looks like a liar who pretends to be one. Only the job's owner can know. */
-static void tell_of_speed(struct sy_core *core, const struct sy_member *member)
-{
-    uint32_t learner = member->learner;
-    const struct sy_guard_learner *who = &core->guard.learners[learner];
-    enum dl_trust trust = core->spec->sync.trust;
-    double counts = sy_guard_speed(who, trust);
-    if (trust == DL_TRUST_KNOWN && !core->accounts[learner].is_told_of &&
-        sy_guard_speed(who, DL_TRUST_FULL) > CLEARLY_MORE * counts && outpaces_another(core, member)) {
-        core->accounts[learner].is_told_of = true;
-        sy_queue_note(core, true,
-                      "learner=%u seems more than %.0f times as fast as the others, and counts as that at most: if you "
-                      "know the machine set sync.trust to full",
-                      learner, counts);
-    }
-}
-
-void sy_claims_merged(struct sy_core *core, const struct sy_member *member, const struct dl_push_facts *facts)
-{
-    tell_of_speed(core, member);
-    struct sy_account *account = &core->accounts[member->learner];
-    account->weighed = DL_MIN(account->weighed + 1, (uint32_t)WEIGHED_MAX);
-    account->lightness += (1 / weight_of(facts) - account->lightness) / account->weighed;
 }
 
 uint32_t sy_claims_sort_weights(const struct sy_core *core)
@@ -134,15 +98,16 @@ double sy_claims_speed(const struct sy_core *core, uint32_t learner)
 /* A learner's speed of the moment counts for all the time since somebody else has joined. So it is no more than so many
  * times what it has made on average: two reports that are read at once look like a very fast step. */
 #define PEAK 2.0
-#define SPARE_STEPS 32.0 /* One that stops soon after it has begun does not stop those that go on. */
+#define SPARE_STEPS 32.0    /* One that stops soon after it has begun does not stop those that go on. */
+#define AVERAGE_SECONDS 5.0 /* An average over less says as little as the speed of the moment. */
 
 static double per_second(const struct sy_core *core, const struct sy_member *member, enum sy_claim_kind kind)
 {
     const struct sy_account *account = &core->accounts[member->learner];
     double steps = member->step_seconds > 0 ? 1 / member->step_seconds : 0, now = member->tokens_per_second;
-    double seconds = sy_seconds(core->now_ns - account->since_ns);
+    double seconds = sy_seconds(account->counted_ns - account->since_ns);
     double speed = kind == SY_CLAIM_STEPS ? steps : now;
-    if (core->finishing && seconds > 0) { /* A learner that pauses at the end says nothing about the others' speed. */
+    if (seconds >= AVERAGE_SECONDS || (core->finishing && seconds > 0)) { /* Learners pause at the end. */
         speed = fmax(speed, (double)account->counted[kind] / seconds);
     }
     double spare = SPARE_STEPS / fmax((double)account->counted[SY_CLAIM_STEPS], 1);
@@ -202,6 +167,7 @@ static uint64_t left(const struct sy_core *core, const struct sy_member *member,
     double rate = sy_claims_speed(core, member->learner) * usual_per_second(core, others, kind);
     double most = (double)at_once(core, kind) + rate * sy_seconds(core->now_ns - account->since_ns);
     double counted = (double)account->counted[kind];
+    most += kind == SY_CLAIM_TOKENS ? account->earned : 0;
     return most > counted ? (uint64_t)fmin(most - counted, 1e18) : 0;
 }
 
@@ -229,7 +195,9 @@ static uint64_t count(struct sy_core *core, struct sy_member *member, enum sy_cl
     }
     more = DL_MIN(more, most);
     *counted += more;
-    core->accounts[member->learner].counted[kind] += more;
+    struct sy_account *account = &core->accounts[member->learner];
+    account->counted[kind] += more;
+    account->counted_ns = more > 0 ? core->now_ns : account->counted_ns;
     return more;
 }
 
@@ -248,6 +216,63 @@ uint64_t sy_count_steps(struct sy_core *core, struct sy_member *member, uint64_t
     core->step = DL_MAX(core->step, member->counted_step);
     return more;
 }
+
+/* --- what a merged push earns ------------------------------------------------------------------------------------- */
+
+#define CLEARLY_MORE 1.5 /* So many times the speed that counts is worth a line in the log. */
+/* A push vouches for at most so many sync intervals of steps like its peer's. A liar with one peer therefore has to
+ * get an eighth of the job's pushes past the guard to spend the budget. */
+#define EARNED_INTERVALS 8.0
+#define EARNED_INTERVALS_FULL 64.0 /* With sync.trust full. */
+
+static void earn(struct sy_core *core, const struct sy_member *member, const struct dl_push_facts *facts)
+{
+    double step_tokens = 0;
+    for (uint32_t m = 0; m < core->slots; m++) {
+        const struct sy_member *other = &core->members[m];
+        if (other != member && sy_is_learner(other)) {
+            step_tokens = fmax(step_tokens, (double)other->step_tokens);
+        }
+    }
+    step_tokens = fmax(step_tokens > 0 ? step_tokens : (double)member->step_tokens, of_a_step(core, SY_CLAIM_TOKENS));
+    double intervals = core->spec->sync.trust == DL_TRUST_FULL ? EARNED_INTERVALS_FULL : EARNED_INTERVALS;
+    double tokens = fmin((double)facts->tokens, intervals * sy_steady_interval(core) * step_tokens);
+    core->accounts[member->learner].earned +=
+        tokens / core->fragments; /* Each fragment's push covers the same steps. */
+}
+
+/* A large machine among small ones looks like a liar who pretends to be one. Only the job's owner can know. Large norms
+ * alone do not show speed: pushes from a slow link or after an outage have them too. */
+static void tell_of_speed(struct sy_core *core, const struct sy_member *member, const struct others *others)
+{
+    uint32_t learner = member->learner;
+    const struct sy_guard_learner *who = &core->guard.learners[learner];
+    enum dl_trust trust = core->spec->sync.trust;
+    double counts = sy_guard_speed(who, trust);
+    bool outpaces = others->more > 0 && member->tokens_per_second > counts * others->more;
+    if (trust == DL_TRUST_KNOWN && !core->accounts[learner].is_told_of && outpaces &&
+        sy_guard_speed(who, DL_TRUST_FULL) > CLEARLY_MORE * counts) {
+        core->accounts[learner].is_told_of = true;
+        sy_queue_note(core, true,
+                      "learner=%u seems more than %.0f times as fast as the others, and counts as that at most: if you "
+                      "know the machine set sync.trust to full",
+                      learner, counts);
+    }
+}
+
+void sy_claims_merged(struct sy_core *core, const struct sy_member *member, const struct dl_push_facts *facts)
+{
+    struct others others = look_at_others(core, member, SY_CLAIM_TOKENS);
+    tell_of_speed(core, member, &others);
+    if (others.count <= 1 && core->spec->sync.trust != DL_TRUST_OPEN) {
+        earn(core, member, facts);
+    }
+    struct sy_account *account = &core->accounts[member->learner];
+    account->weighed = DL_MIN(account->weighed + 1, (uint32_t)WEIGHED_MAX);
+    account->lightness += (1 / weight_of(facts) - account->lightness) / account->weighed;
+}
+
+/* --- accounts ----------------------------------------------------------------------------------------------------- */
 
 void sy_claims_join(struct sy_core *core, const struct sy_member *member)
 {

@@ -172,6 +172,8 @@ struct sy_account { /* What was believed of a learner id, over all its processes
     bool is_open;
     int64_t since_ns;
     uint64_t counted[SY_CLAIM_KINDS];
+    int64_t counted_ns; /* When `counted` last grew. */
+    double earned;      /* Tokens that merged pushes have vouched for while it had at most one peer. */
     /* Mean of 1 / weight over so many of its last merged pushes, at most WEIGHED_MAX. */
     uint32_t weighed;
     double lightness;

@@ -364,7 +364,82 @@ static void test_a_lone_learner_counts_in_full_after_a_restart(void)
     rig_free(rig);
 }
 
-UNIT_MAIN("core_claims", {"liars count for no more than others", test_liars_count_for_no_more_than_others},
+struct uneven {
+    uint32_t learners;
+    uint32_t full_steps; /* The others take so many steps beside learner 0, */
+    uint32_t every;      /* and then one in so many; 0: none. */
+    uint64_t claims;     /* Learner 0 reports so many steps for each. */
+    enum dl_trust trust;
+};
+
+/* Only learner 0 pushes. Returns the tokens that count of its 4000 steps, in steps. */
+static double count_beside_slow_peers(const struct uneven *job, bool *is_told)
+{
+    struct rig *rig = start(job->learners);
+    rig->spec->sync.trust = job->trust;
+    uint64_t others = 0;
+    for (uint32_t i = 0; i < 4000; i++) {
+        const int64_t step_ns = rig->step_ns;
+        rig->now_ns += step_ns;
+        bool is_slow = i >= job->full_steps;
+        rig->step_ns = step_ns * (is_slow ? job->every : 1);
+        for (uint32_t m = 1; m < job->learners; m++) {
+            sy_core_on_heard(rig->core, rig->now_ns, m);
+            if (!is_slow || (job->every > 0 && (i + 1) % job->every == 0)) {
+                claim(rig, m, 1);
+                others++;
+            }
+        }
+        rig->step_ns = step_ns;
+        claim(rig, 0, job->claims);
+        for (uint32_t p = 0; p < rig->spec->sync.fragments; p++) {
+            struct sy_fragment_view view;
+            sy_core_fragment(rig->core, p, &view);
+            if (view.round_open) {
+                rig->core->guard.learners[0].reach = 8; /* The pushes of a learner that is left alone look large. */
+                (void)rig_push(rig, 0, p, view.open_round, 1);
+                *is_told = *is_told || rig_warns(rig, "times as fast");
+                rig_tick(rig, 0);
+                rig_commit(rig, p);
+                rig_apply(rig, 0, p);
+            }
+        }
+    }
+    double counted = (double)rig_view(rig).tokens / RIG_STEP_TOKENS - (double)others;
+    rig_free(rig);
+    return counted;
+}
+
+static void test_stalled_and_slow_peers_cost_no_tokens(void)
+{
+    static const struct uneven jobs[] = {
+        {2, 40, 0, 1, DL_TRUST_KNOWN}, {4, 40, 0, 1, DL_TRUST_KNOWN},  {2, 1, 0, 1, DL_TRUST_KNOWN},
+        {2, 0, 0, 1, DL_TRUST_KNOWN},  {2, 0, 100, 1, DL_TRUST_KNOWN}, {4, 2000, 100, 1, DL_TRUST_KNOWN},
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(jobs); i++) {
+        bool is_told = false;
+        double counted = count_beside_slow_peers(&jobs[i], &is_told);
+        CU_ASSERT_DOUBLE_EQUAL(counted, 4000, 0.5);
+        CU_ASSERT(!is_told || jobs[i].every == 100);
+    }
+}
+
+static void test_a_liar_gains_little_from_slow_peers(void)
+{
+    bool is_told = false;
+    /* Stalled peers keep their speed, at most 8 times of which counts. */
+    double counted = count_beside_slow_peers(&(struct uneven){4, 400, 0, 1000, DL_TRUST_KNOWN}, &is_told);
+    CU_ASSERT(counted <= 8 * 4000 + AT_ONCE);
+    /* Beside one peer it has to deliver: at most one push per fragment and step here, which earns 8 intervals of 8. */
+    counted = count_beside_slow_peers(&(struct uneven){2, 4000, 0, 1000, DL_TRUST_KNOWN}, &is_told);
+    CU_ASSERT(counted <= (8 + 8 * 8) * 4000 + AT_ONCE);
+    counted = count_beside_slow_peers(&(struct uneven){2, 4000, 0, 1000, DL_TRUST_OPEN}, &is_told);
+    CU_ASSERT(counted <= 2 * 4000 + AT_ONCE);
+}
+
+UNIT_MAIN("core_claims", {"stalled and slow peers cost no tokens", test_stalled_and_slow_peers_cost_no_tokens},
+          {"a liar gains little from slow peers", test_a_liar_gains_little_from_slow_peers},
+          {"liars count for no more than others", test_liars_count_for_no_more_than_others},
           {"the first to report", test_the_first_to_report_is_not_believed_everything},
           {"joining anew earns nothing", test_joining_anew_earns_nothing},
           {"a learner that was away counts in full", test_a_learner_that_was_away_counts_in_full},
