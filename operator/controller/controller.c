@@ -266,6 +266,33 @@ void op_controller_free(struct op_controller *c)
     free(c);
 }
 
+static bool is_degraded(const struct op_job *job)
+{
+    return job->conditions.items[DL_CONDITION_DEGRADED].status == OP_TRUE;
+}
+
+static bool has_lost_a_syncer(const struct op_job *job)
+{
+    return job->has_started_syncers && (job->phase == OP_JOB_RUNNING || job->phase == OP_JOB_PENDING) &&
+           strcmp(job->conditions.items[DL_CONDITION_READY].reason, "WaitingForSyncers") == 0;
+}
+
+/* Only jobs in trouble have a series. The label `namespace` would be overwritten with the operator's own. */
+static void write_troubled(const struct op_controller *c, struct dl_metrics *metrics,
+                           bool (*is_troubled)(const struct op_job *job))
+{
+    size_t place = 0;
+    const char *key;
+    void *value;
+    while (op_map_next(&c->jobs, &place, &key, &value)) {
+        const struct op_job *job = value;
+        if (is_troubled(job)) {
+            dl_metrics_value(metrics, 1, "job_namespace", job->namespace, "diloco_job", job->name, "reason",
+                             job->conditions.items[DL_CONDITION_DEGRADED].reason, (char *)NULL);
+        }
+    }
+}
+
 void op_controller_metrics(const struct op_controller *c, struct dl_metrics *metrics)
 {
     uint64_t phases[DL_JOB_PHASE_COUNT] = {0};
@@ -280,6 +307,11 @@ void op_controller_metrics(const struct op_controller *c, struct dl_metrics *met
     for (int i = 0; i < DL_JOB_PHASE_COUNT; i++) {
         dl_metrics_value(metrics, (double)phases[i], "phase", op_job_phase_name((enum op_job_phase)i), (char *)NULL);
     }
+    dl_metrics_family(metrics, "diloco_job_degraded", "gauge", "1 for each job whose condition Degraded is True.");
+    write_troubled(c, metrics, is_degraded);
+    dl_metrics_family(metrics, "diloco_job_syncer_down", "gauge",
+                      "1 for each job that has run and now lacks a syncer.");
+    write_troubled(c, metrics, has_lost_a_syncer);
     dl_metrics_family(metrics, "diloco_pods", "gauge", "Pods of jobs.");
     dl_metrics_value(metrics, (double)c->pods.count, (char *)NULL);
     op_reconcile_metrics_write(&c->counts, metrics);

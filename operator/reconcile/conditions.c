@@ -319,9 +319,15 @@ static void put_syncer(const struct op_facts *facts, struct dl_json_out *out)
         put_number_text(out, "loss", view->loss, 4);
         put_number_text(out, "validationLoss", view->validation_last.known ? view->validation_last.loss : NAN, 4);
         put_number_text(out, "goodput", view->goodput, 3);
-        put_number_text(out, "mergedShare", dl_merged_share(view->tokens_merged, view->tokens_lost), 3);
         snprintf(quorum, sizeof quorum, "%u/%u", view->quorum_have, view->quorum_need);
         dl_json_put_text(out, "quorum", quorum);
+    }
+    /* Without its syncer nothing is merged, so the last share would mislead. */
+    bool should_merge = facts->plan->phase == OP_JOB_RUNNING || facts->plan->phase == OP_JOB_PENDING;
+    if (should_merge && facts->plan->syncers_ready < facts->wanted->shards) {
+        dl_json_put_text(out, "mergedShare", NULL);
+    } else if (view != NULL) {
+        put_number_text(out, "mergedShare", dl_merged_share(view->tokens_merged, view->tokens_lost), 3);
     }
     dl_json_object_end(out);
 }

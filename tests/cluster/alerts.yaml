@@ -17,6 +17,19 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, namespace: team, pod: a-syncer-0, diloco_job: a}
       exp_annotations: {summary: 'Job team/a has fewer learners than its quorum; kubectl describe ddj says why.'}
+- name: a syncer's node dies, and another syncer only restarts
+  interval: 1m
+  input_series:
+  - {series: 'diloco_job_syncer_down{job_namespace="team",diloco_job="a",reason="SyncersNotReady"}', values: '_x10 1x2 stale'}
+  - {series: 'diloco_job_syncer_down{job_namespace="team",diloco_job="a",reason="SyncerNodeLost"}', values: '_x13 1x20'}
+  - {series: 'diloco_job_syncer_down{job_namespace="team",diloco_job="b",reason="SyncersNotReady"}', values: '_x10 1x1 stale'}
+  alert_rule_test:
+  - {eval_time: 14m, alertname: DilocoSyncerDown, exp_alerts: []}
+  - eval_time: 16m
+    alertname: DilocoSyncerDown
+    exp_alerts:
+    - exp_labels: {severity: critical, job_namespace: team, diloco_job: a}
+      exp_annotations: {summary: 'A syncer of job team/a is down; kubectl describe ddj says why. Needs metrics.serviceMonitor.'}
 - name: nothing is merged
   interval: 1m
   input_series:

@@ -96,10 +96,34 @@ def named_by_rules(rendered):
     """Alerts are about metrics that the programs have."""
     names = set(re.findall(r"\b((?:diloco|leader_election)_\w+)", " ".join(re.findall(r"expr: (.*)", rendered))))
     names -= {"diloco_job"}
-    sources = " ".join(path.read_text(encoding="utf-8") for folder in ("operator", "syncer") for path in (ROOT / folder).rglob("*.c"))
+    sources = " ".join(path.read_text(encoding="utf-8") for folder in ("common", "operator", "syncer")
+                       for path in (ROOT / folder).rglob("*.c"))
     for name in sorted(names):
         expect(f'"{name}"' in sources, f"an alert is about {name}, which no program has")
     expect(len(names) >= 5, f"alerts about {names} only")
+
+
+def degraded_reasons():
+    """Those that the reference lists, which must include every one that the operator's sources name."""
+    text = (ROOT / "docs" / "kubernetes-reference.md").read_text(encoding="utf-8")
+    cells = re.findall(r"^\|([^|]*)\|", text.split("### Problems")[1].split("###")[0], re.M)
+    reasons = set(re.findall(r"`(\w+)`", " ".join(cells) + re.search(r"^\| `Degraded` \|([^|]*)", text, re.M).group(1)))
+    sources = " ".join(path.read_text(encoding="utf-8") for path in (ROOT / "operator").rglob("*.c"))
+    named = set(re.findall(r'op_problem_set\(\s*[^,]+,\s*"(\w+)"', sources))
+    expect(len(named) >= 15 and named <= reasons, f"reasons that the reference lacks: {named - reasons}")
+    return sorted(reasons)
+
+
+def every_reason_alerts():
+    """A promtool test with one job for each reason. Waiting in a queue is the only one that needs nobody."""
+    reasons = degraded_reasons()
+    return {"rule_files": ["rules.yaml"], "tests": [{
+        "interval": "1m",
+        "input_series": [{"series": f'diloco_job_degraded{{diloco_job="{reason}",reason="{reason}"}}', "values": "1x20"}
+                         for reason in reasons],
+        "promql_expr_test": [{"expr": 'count by (diloco_job) (ALERTS{alertstate="firing",diloco_job!=""})', "eval_time": "16m",
+                              "exp_samples": [{"labels": f'{{diloco_job="{reason}"}}', "value": 1}
+                                              for reason in reasons if reason != "Queued"]}]}]}
 
 
 def alerts_fire(rendered):
@@ -108,7 +132,8 @@ def alerts_fire(rendered):
     with tempfile.TemporaryDirectory() as folder:
         pathlib.Path(folder, "rules.yaml").write_text(textwrap.dedent(rules), encoding="utf-8")
         shutil.copy(pathlib.Path(__file__).with_name("alerts.yaml"), folder)
-        done = run("promtool", "test", "rules", f"{folder}/alerts.yaml")
+        pathlib.Path(folder, "reasons.yaml").write_text(json.dumps(every_reason_alerts()), encoding="utf-8")
+        done = run("promtool", "test", "rules", f"{folder}/alerts.yaml", f"{folder}/reasons.yaml")
     expect(done.returncode == 0, f"alerts: {done.stdout}{done.stderr}")
 
 

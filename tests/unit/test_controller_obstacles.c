@@ -205,6 +205,34 @@ static void test_a_restart_in_place_is_an_event(void)
     world_stop(&w);
 }
 
+static bool has_metric(struct world *w, const char *series)
+{
+    struct dl_metrics metrics;
+    struct dl_buf out;
+    dl_buf_init(&out, 1 << 20);
+    dl_metrics_begin(&metrics, &out);
+    op_controller_metrics(w->controller, &metrics);
+    DL_AUTO_FREE char *text = dl_buf_take(&out);
+    return text != NULL && strstr(text, series) != NULL;
+}
+
+static void test_a_dead_syncer_is_visible(void)
+{
+    struct world w;
+    run_job(&w, CUSTOM("x", ""));
+    w.syncer_says = "{\"phase\":\"Training\",\"fragments\":[{}],\"tokensMerged\":5,\"tokensLost\":0}";
+    UNTIL(&w, contains(&w, JOB, "\"mergedShare\":\"1.000\""));
+    CU_ASSERT_FALSE(has_metric(&w, "diloco_job_syncer_down{"));
+    fake_api_put(w.rig.api, "/api/v1/nodes/n1", "{}");
+    fake_api_patch(w.rig.api, SYNCER, "{\"status\":{\"conditions\":[]}}");
+    UNTIL(&w, says(&w, "Degraded", "True/SyncerNodeLost"));
+    CU_ASSERT(has_metric(&w, "diloco_job_syncer_down{job_namespace=\"a\",diloco_job=\"demo\""));
+    CU_ASSERT(
+        has_metric(&w, "diloco_job_degraded{job_namespace=\"a\",diloco_job=\"demo\",reason=\"SyncerNodeLost\"} 1"));
+    CU_ASSERT_FALSE(contains(&w, JOB, "\"mergedShare\":\"1.000\""));
+    world_stop(&w);
+}
+
 UNIT_MAIN("controller_obstacles", {"admission messages are understood", test_admission_messages},
           {"a learner gives its quota to the syncer", test_a_learner_gives_its_quota_to_the_syncer},
           {"default requests yield to a LimitRange", test_default_requests_yield_to_a_limit_range},
@@ -214,4 +242,5 @@ UNIT_MAIN("controller_obstacles", {"admission messages are understood", test_adm
           {"no output claim before the class has worked", test_no_output_claim_before_the_class_has_worked},
           {"a changed key is named, with a way out", test_a_changed_key_is_named_with_a_way_out},
           {"a rejected route is not published", test_a_rejected_route_is_not_published},
+          {"a dead syncer is visible", test_a_dead_syncer_is_visible},
           {"a restart in place is an event", test_a_restart_in_place_is_an_event})

@@ -55,6 +55,19 @@ spec:
       labels: {severity: warning}
       annotations:
         summary: No operator works; what ends is not replaced. Needs metrics.serviceMonitor.
+    # A dead syncer exports nothing, so these two use the operator's view. A changing reason does not restart them.
+    - alert: DilocoSyncerDown
+      expr: max by (job_namespace, diloco_job) (diloco_job_syncer_down)
+      for: 5m
+      labels: {severity: critical}
+      annotations:
+        summary: {{ "A syncer of job {{ $labels.job_namespace }}/{{ $labels.diloco_job }} is down; kubectl describe ddj says why. Needs metrics.serviceMonitor." | quote }}
+    - alert: DilocoJobDegraded
+      expr: max by (job_namespace, diloco_job) (diloco_job_degraded{reason!="Queued"})
+      for: 15m
+      labels: {severity: warning}
+      annotations:
+        summary: {{ "Job {{ $labels.job_namespace }}/{{ $labels.diloco_job }} is Degraded; kubectl describe ddj says why. Needs metrics.serviceMonitor." | quote }}
     - alert: DilocoJobBelowQuorum
       expr: (diloco_quorum_have < diloco_quorum_need) unless on(namespace, pod) (diloco_phase{phase=~"Ended|Finishing"} == 1)
       for: 15m
