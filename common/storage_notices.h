@@ -14,6 +14,7 @@ enum dl_final_upload {
     DL_FINAL_UPLOAD_RUNNING,
     DL_FINAL_UPLOAD_FAILED,
 };
+#define DL_UPLOAD_MISSED "the last checkpoint was not uploaded"
 
 /* The first line of the result file of a syncer that has no state to start from. The second line explains it. */
 #define DL_RESULT_STATE_LOST "state-lost"

@@ -37,31 +37,36 @@ static const char checkpoint_help[] =
     "  --remove ID   remove a checkpoint, by id or name, while the run is active\n"
     "\n" OP_CLUSTER_HELP;
 static const char export_help[] =
-    "usage: diloco export [RUN|ddj/JOB] --out DIR [--checkpoint ID]\n"
+    "usage: diloco export [RUN|ddj/JOB] --out DIR [--checkpoint ID | --run ID]\n"
     "\n"
     "Export the merged weights as safetensors in Hugging Face layout. This works in every phase and does not\n"
     "pause training. For a job in a cluster, you need permission to get its Secret, pods and pods/proxy, and,\n"
-    "if its syncers are not running, to get its StatefulSet and to create and delete pods.\n"
+    "if its syncers are not running, to get its StatefulSet and to create and delete pods. After a job is deleted,\n"
+    "the command copies the final weights from its output claim; for that you must also get the claim and create\n"
+    "a Secret.\n"
     "\n"
-    "  --out DIR         output folder; created if missing\n"
+    "  --out DIR         output folder; created if missing, and refused if it holds another run's weights\n"
     "  --checkpoint ID   a checkpoint's id, name or vector clock, or `good` (default: the current weights)\n"
+    "  --run ID          copy an export from the output claim, even if the job exists: `first` for the one in its\n"
+    "                    top folder, or the ID of a subfolder run-ID\n"
     "\n" OP_CLUSTER_HELP;
 
 struct arguments {
-    const char *run, *name, *remove, *out, *checkpoint;
+    const char *run, *name, *remove, *out, *checkpoint, *run_id;
     struct op_cluster_place place;
     bool is_list, is_help;
 };
 
 static bool parse(int argc, char **argv, struct arguments *out)
 {
-    enum { NAME = 256, LIST, REMOVE, OUT, CHECKPOINT };
+    enum { NAME = 256, LIST, REMOVE, OUT, CHECKPOINT, RUN };
     static const struct option options[] = {
         {"name", required_argument, NULL, NAME},
         {"list", no_argument, NULL, LIST},
         {"remove", required_argument, NULL, REMOVE},
         {"out", required_argument, NULL, OUT},
         {"checkpoint", required_argument, NULL, CHECKPOINT},
+        {"run", required_argument, NULL, RUN},
         {NULL, 0, NULL, 0},
     };
     *out = (struct arguments){.name = NULL};
@@ -72,6 +77,7 @@ static bool parse(int argc, char **argv, struct arguments *out)
         case REMOVE: out->remove = optarg; break;
         case OUT: out->out = optarg; break;
         case CHECKPOINT: out->checkpoint = optarg; break;
+        case RUN: out->run_id = optarg; break;
         case 'h': out->is_help = true; return true;
         default: return false;
         }
@@ -262,7 +268,7 @@ int op_cmd_checkpoint(int argc, char **argv)
     struct op_rundir dir;
     struct dl_err err = {.text = ""};
     if (!parse(argc, argv, &arguments) || arguments.out != NULL || arguments.checkpoint != NULL ||
-        (arguments.name != NULL) + arguments.is_list + (arguments.remove != NULL) > 1) {
+        arguments.run_id != NULL || (arguments.name != NULL) + arguments.is_list + (arguments.remove != NULL) > 1) {
         return op_cli_usage("checkpoint", "name one run, and --name, --list or --remove");
     }
     if (arguments.is_help) {
@@ -288,8 +294,18 @@ static int export_from_cluster(const struct arguments *arguments, const char *jo
 {
     struct op_cluster *cluster = NULL;
     struct dl_err err = {.text = ""};
+    const char *id = arguments->run_id != NULL ? arguments->run_id : "first";
+    char *end = NULL;
+    const struct op_download_options options = {.job = job,
+                                                .checkpoint = arguments->checkpoint,
+                                                .folder = arguments->out,
+                                                .is_from_claim = arguments->run_id != NULL,
+                                                .run = strtoull(id, &end, 10)};
+    if (strcmp(id, "first") != 0 && (*end != 0 || options.run == 0)) {
+        return op_cli_usage("export", "--run '%s': use `first`, or the number of a subfolder", id);
+    }
     enum dl_rc rc = op_cluster_open_at(&arguments->place, job, &cluster, &err);
-    rc = rc == DL_OK ? op_download(cluster, job, arguments->checkpoint, arguments->out, &err) : rc;
+    rc = rc == DL_OK ? op_download(cluster, &options, &err) : rc;
     op_cluster_close(cluster);
     return rc == DL_OK ? DL_EXIT_OK : op_cli_fail("export", &err);
 }
@@ -308,6 +324,9 @@ int op_cmd_export(int argc, char **argv)
         return DL_EXIT_OK;
     }
     const char *job = op_cli_job(arguments.run);
+    if (arguments.run_id != NULL && (job == NULL || arguments.checkpoint != NULL)) {
+        return op_cli_usage("export", "--run goes with ddj/JOB, and not with --checkpoint");
+    }
     if (job != NULL) {
         return export_from_cluster(&arguments, job);
     }

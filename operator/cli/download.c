@@ -1,7 +1,9 @@
 /* Finds or starts a pod that serves each shard, and exports from them (see download.h). */
 #include "operator/cli/download.h"
 
+#include <inttypes.h>
 #include <string.h>
+#include <sys/random.h>
 
 #include "common/clock.h"
 #include "common/env.h"
@@ -20,6 +22,7 @@ struct download {
     struct op_cluster *cluster;
     const char *job;
     uint32_t shards;
+    const char *image, *secret; /* Set if the job is gone, for the reader of its output claim. */
     struct source {
         char pod[OP_CHILD_NAME_MAX];
         bool is_ours;
@@ -50,9 +53,32 @@ static enum dl_rc look_at(struct op_cluster *cluster, const char *name, struct s
     return rc == DL_ENOTFOUND ? DL_OK : rc;
 }
 
+/* The pod owns its Secret, which therefore goes with it. */
+static enum dl_rc create_output_reader(const struct download *download, const struct op_download_pod *pod,
+                                       struct dl_err *err)
+{
+    DL_AUTO_FREE char *text = NULL, *created = NULL, *secret = NULL, *stored = NULL;
+    DL_AUTO_FREE struct dl_spec *spec = calloc(1, sizeof *spec);
+    if (spec == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "no memory");
+    }
+    snprintf(spec->name, sizeof spec->name, "%s", download->job);
+    enum dl_rc rc = op_render_output_reader(pod, download->image, &text, err);
+    rc = rc == DL_OK ? op_cluster_create(download->cluster, &op_res_pods, pod->name, text, &created, err) : rc;
+    cJSON *tree = rc == DL_OK ? cJSON_Parse(created) : NULL;
+    const char *uid = dl_json_text(cJSON_GetObjectItemCaseSensitive(tree, "metadata"), "uid", "");
+    const struct op_render render = {.spec = spec, .job_uid = ""};
+    rc = rc == DL_OK ? op_render_credential(&render, pod->name, uid, download->secret, &secret, err) : rc;
+    cJSON_Delete(tree);
+    return rc == DL_OK ? op_cluster_create(download->cluster, &op_res_secrets, pod->name, secret, &stored, err) : rc;
+}
+
 static enum dl_rc create_pod(const struct download *download, const struct op_download_pod *pod, const char *set,
                              struct dl_err *err)
 {
+    if (download->image != NULL) {
+        return create_output_reader(download, pod, err);
+    }
     DL_AUTO_FREE char *text = NULL;
     enum dl_rc rc = op_render_download_pod(pod, set, &text, err);
     return rc == DL_OK ? op_cluster_create_pod(download->cluster, pod->name, text, err) : rc;
@@ -68,14 +94,16 @@ static enum dl_rc create_reader(const struct download *download, uint32_t shard,
                                   .shard = shard,
                                   .shards = download->shards};
     op_owned_name(OP_OWNED_SET, download->job, "", name);
-    enum dl_rc rc = op_cluster_get_text(download->cluster, &op_res_stateful_sets, name, &set, err);
+    enum dl_rc rc = download->image == NULL
+                        ? op_cluster_get_text(download->cluster, &op_res_stateful_sets, name, &set, err)
+                        : DL_OK;
     rc = rc == DL_OK ? create_pod(download, &pod, set, err) : rc;
     if (rc == DL_EDENIED && op_range_violations(err->text) != 0) {
         pod.keeps_resources = true;
         rc = create_pod(download, &pod, set, err);
     }
     if (rc == DL_OK) {
-        fprintf(stderr, "started pod %s to read the volume of shard %u\n", pod.name, shard);
+        fprintf(stderr, "started pod %s to read the volume\n", pod.name);
     }
     return rc;
 }
@@ -83,7 +111,7 @@ static enum dl_rc create_reader(const struct download *download, uint32_t shard,
 static enum dl_rc explain_end(const struct download *download, const char *name, const struct op_pod *pod,
                               struct dl_err *err)
 {
-    if (pod->code != DL_EXIT_USAGE) {
+    if (pod->code != DL_EXIT_USAGE || download->image != NULL) {
         return dl_err_set(err, DL_EIO, "pod %s ended: %s", name, pod->message);
     }
     return dl_err_set(err, DL_EIO,
@@ -98,7 +126,6 @@ static enum dl_rc start_reader(struct download *download, uint32_t shard, const 
     struct source *source = &download->sources[shard];
     char told[OP_POD_MESSAGE_MAX] = "";
     bool is_created = false;
-    snprintf(source->pod, sizeof source->pod, "%s-download-%u", download->job, shard);
     source->is_ours = true;
     for (int64_t until_ns = dl_now_ns() + START_NS; dl_now_ns() < until_ns; usleep(POLL_US)) {
         struct sighting seen;
@@ -138,6 +165,7 @@ static enum dl_rc find_source(struct download *download, uint32_t shard, struct 
     if (rc != DL_OK || reader.serves) {
         return rc;
     }
+    snprintf(source->pod, sizeof source->pod, "%s-download-%u", download->job, shard);
     return start_reader(download, shard, syncer.exists ? syncer.pod.node : reader.pod.node, err);
 }
 
@@ -180,22 +208,73 @@ static enum dl_rc attempt(struct download *download, const struct sy_fetch_optio
     return rc;
 }
 
-enum dl_rc op_download(struct op_cluster *cluster, const char *job, const char *checkpoint, const char *folder,
-                       struct dl_err *err)
+/* Finds the image that can read the job's output claim. Leaves `err` as it is if there is no such claim. */
+static enum dl_rc find_output(struct op_cluster *cluster, const char *job, cJSON **claim, const char **image,
+                              struct dl_err *err)
+{
+    char name[OP_CHILD_NAME_MAX];
+    struct dl_err own;
+    op_owned_name(OP_OWNED_OUTPUT, job, "", name);
+    enum dl_rc rc = op_cluster_get(cluster, &op_res_claims, name, claim, &own);
+    if (rc != DL_OK) {
+        *err = rc == DL_ENOTFOUND && err->rc == DL_ENOTFOUND ? *err : own;
+        return rc;
+    }
+    const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(*claim, "metadata");
+    *image = dl_json_text(cJSON_GetObjectItemCaseSensitive(metadata, "annotations"), OP_ANNOTATION_EXPORT_IMAGE, NULL);
+    return *image != NULL ? DL_OK
+                          : dl_err_set(err, DL_EINVAL,
+                                       "an earlier version made the claim %s, so name a current syncer image to read "
+                                       "it: kubectl annotate pvc %s " OP_ANNOTATION_EXPORT_IMAGE "=IMAGE",
+                                       name, name);
+}
+
+static enum dl_rc download_output(struct op_cluster *cluster, const struct op_download_options *options,
+                                  struct dl_err *err)
+{
+    uint64_t random[4];
+    char secret[DL_SECRET_BYTES_MAX];
+    cJSON *claim = NULL;
+    struct download download = {.cluster = cluster, .job = options->job, .shards = 1, .secret = secret};
+    if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random) {
+        return dl_err_set(err, DL_EIO, "no random numbers for a secret");
+    }
+    snprintf(secret, sizeof secret, "%016" PRIx64 "%016" PRIx64 "%016" PRIx64, random[0], random[1], random[2]);
+    snprintf(download.sources[0].pod, sizeof download.sources[0].pod, "%s-download-%06" PRIx64, options->job,
+             random[3] & 0xffffff);
+    const struct sy_fetch_options fetch = {
+        .shards = 1, .secret = secret, .out = options->folder, .get = get, .context = &download};
+    dl_stop_signals_block();
+    enum dl_rc rc = find_output(cluster, options->job, &claim, &download.image, err);
+    rc = rc == DL_OK ? start_reader(&download, 0, "", err) : rc;
+    rc = rc == DL_OK ? sy_fetch_export(&fetch, options->job, options->run, err) : rc;
+    if (rc == DL_OK) {
+        puts(options->folder);
+    }
+    delete_readers(&download);
+    cJSON_Delete(claim);
+    explicit_bzero(secret, sizeof secret);
+    return rc;
+}
+
+enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_options *options, struct dl_err *err)
 {
     cJSON *object = NULL;
     char secret[DL_SECRET_BYTES_MAX];
     enum dl_rc rc = op_cluster_job(cluster, &object, err);
-    struct download download = {.cluster = cluster, .job = job, .shards = op_cluster_shards(object)};
+    struct download download = {.cluster = cluster, .job = options->job, .shards = op_cluster_shards(object)};
     cJSON_Delete(object);
+    if ((rc == DL_ENOTFOUND && options->checkpoint == NULL) || (rc == DL_OK && options->is_from_claim)) {
+        return download_output(cluster, options, err);
+    }
     rc = rc == DL_OK ? op_cluster_secret(cluster, secret, err) : rc;
     if (rc != DL_OK) {
         return rc;
     }
     const struct sy_fetch_options fetch = {.shards = download.shards,
                                            .secret = secret,
-                                           .checkpoint = checkpoint,
-                                           .out = folder,
+                                           .checkpoint = options->checkpoint,
+                                           .out = options->folder,
                                            .get = get,
                                            .context = &download};
     dl_stop_signals_block();

@@ -1,15 +1,23 @@
 /* op_download: `diloco export` for a job in a cluster, in any phase.
  *
  * It reads each shard through the API server's proxy: from its syncer if that is ready, and otherwise from a reader pod
- * on its volume (operator/reconcile/export_pod.h). It never changes the job. One thread. */
+ * on its volume (operator/reconcile/export_pod.h). Once the job is gone, a reader on its output claim serves
+ * the final weights. It never changes the job. One thread. */
 #ifndef OP_CLI_DOWNLOAD_H
 #define OP_CLI_DOWNLOAD_H
 
 #include "operator/cli/cluster.h"
 
-/* Writes the weights to `folder` and prints progress. `checkpoint` may be NULL. Blocks SIGINT and SIGTERM, so that its
- * pods are deleted after an interruption too. */
-DL_MUST_CHECK enum dl_rc op_download(struct op_cluster *cluster, const char *job, const char *checkpoint,
-                                     const char *folder, struct dl_err *err);
+struct op_download_options {
+    const char *job, *folder;
+    const char *checkpoint; /* NULL: the newest versions. */
+    bool is_from_claim;     /* Copies a finished export from the output claim, as is done when the job is gone. */
+    uint64_t run;           /* That export's subfolder; 0: the top folder. */
+};
+
+/* Writes the weights to the folder, and prints progress. Blocks SIGINT and SIGTERM, so that its pods are deleted after
+ * an interruption too. */
+DL_MUST_CHECK enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_options *options,
+                                     struct dl_err *err);
 
 #endif

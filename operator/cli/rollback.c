@@ -162,10 +162,8 @@ static enum dl_rc look_at_job(struct turn *t, struct dl_err *err)
     if (member(metadata, "deletionTimestamp") != NULL) {
         rc = dl_err_set(err, DL_EINVAL, "job %s is being deleted", t->job);
     } else if (op_cluster_is_over(phase) && strcmp(phase, "Failed") != 0) { /* Suspending reopens a Failed job. */
-        rc = dl_err_set(err, DL_EINVAL,
-                        "job %s is over (%s) and does not go on; a new job can begin with its weights "
-                        "(training.initialWeights)",
-                        t->job, phase);
+        rc = dl_err_set(err, DL_EINVAL, "job %s is over (%s): set spec.suspend and raise its budget first", t->job,
+                        phase);
     }
     cJSON_Delete(job);
     return rc;

@@ -95,6 +95,10 @@ bool op_turn_export(struct turn *t)
     const struct op_pod *writer = pods[shards];
     if (writer != NULL && writer->has_ended && !writer->is_leaving &&
         (writer->code == 0 || has_found_nothing(t, writer))) {
+        if (job->export_note[0] == 0 && strstr(writer->message, DL_EXPORT_BESIDE) != NULL) {
+            snprintf(job->export_note, sizeof job->export_note, "%s", writer->message);
+            op_act_event(t->c, job, true, "ExportedToSubfolder", "Export", "%s", job->export_note);
+        }
         return true;
     }
     bool may_create = t->now_ns >= job->export_due_ns;

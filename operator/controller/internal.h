@@ -60,9 +60,16 @@ struct op_bucket {
 };
 
 /* One syncer, as it was last heard. */
+#define OP_SILENT_POLLS 4 /* So many polls of ready syncers fail, in some 30 s, before that is a problem. */
+
 struct op_shard {
     int result; /* enum dl_stop_result; once known it stays. */
     bool is_finishing;
+    enum dl_final_upload upload; /* For a job with a bucket; DL_FINAL_UPLOAD_NONE: not heard yet. */
+};
+
+struct op_budget { /* 0: no limit. */
+    uint64_t tokens, rounds;
 };
 
 /* One request for the status of all shards. */
@@ -165,7 +172,11 @@ struct op_job {
     bool has_started_syncers; /* So rounds may have been merged without the operator seeing them. */
     int64_t export_due_ns;    /* Monotonic; no export pod is created earlier. */
     struct op_problem export_problem;
-    int64_t ended_generation; /* The generation in which the job ended. A later one resumes a Failed job. */
+    struct op_budget budget;
+    struct op_budget trained_budget; /* The last one that it trained toward. A higher one continues a finished job. */
+    bool has_bucket;
+    char export_note[OP_POD_MESSAGE_MAX]; /* Where the weights went, if not to their usual place. */
+    int64_t ended_generation;             /* The generation in which the job ended. A later one resumes a Failed job. */
 
     struct op_conditions conditions;
     int64_t started_ns, completed_ns; /* Wall clock, as in the status. */
@@ -305,6 +316,9 @@ bool op_export_on_pod(struct op_controller *c, const char *key, const struct op_
 char *op_saved_write(const struct op_job *job);
 /* Loads `job->saved_state`, if there is one, into the job and its new planner. */
 void op_saved_load(struct op_job *job);
+char *op_saved_write_end(const struct op_job *job); /* What a job that is over still needs. */
+/* Call once a new job's spec is read. Without a record, the current budget counts. */
+void op_saved_load_budget(struct op_job *job);
 
 /* act.c. A request that cannot be sent is treated like one that was answered with an error. */
 /* Applies an owned object, or deletes it if `digest` is OP_OWNED_DELETED. */

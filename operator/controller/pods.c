@@ -227,6 +227,7 @@ void op_turn_carry_out(struct turn *t)
         case OP_KILL: /* The kubelet kills it after the grace period. */
         case OP_FORGET: remove_pods(t, change); break;
         case OP_STOP_JOB: op_progress_order(t->c, t->job, "stop", t->now_ns); break;
+        case OP_UPLOAD: op_progress_order(t->c, t->job, "upload", t->now_ns); break;
         case OP_FINISH_JOB: op_progress_order(t->c, t->job, "finish", t->now_ns); break;
         }
     }

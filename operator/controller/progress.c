@@ -50,6 +50,15 @@ static uint32_t count_ended(const struct op_job *job)
     return ended;
 }
 
+static bool is_uploading(const struct op_job *job)
+{
+    bool is = false;
+    for (uint32_t i = 0; i < job->wanted.shards; i++) {
+        is = is || job->shards[i].upload == DL_FINAL_UPLOAD_DUE || job->shards[i].upload == DL_FINAL_UPLOAD_RUNNING;
+    }
+    return is;
+}
+
 static struct op_poll *poll_new(uint32_t shards)
 {
     struct op_poll *poll = calloc(1, sizeof *poll);
@@ -107,7 +116,8 @@ void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_n
 {
     const struct op_bucket *bucket = op_store_bucket(c, job->uid);
     uint32_t ended = count_ended(job);
-    if (job->poll != NULL || bucket == NULL || now_ns < job->poll_due_ns || ended == job->wanted.shards) {
+    if (job->poll != NULL || bucket == NULL || now_ns < job->poll_due_ns ||
+        (ended == job->wanted.shards && !is_uploading(job))) {
         return;
     }
     for (uint32_t i = 0; i < bucket->count; i++) {
@@ -142,6 +152,9 @@ static void take_shard(struct op_job *job, uint32_t shard, const struct dl_job_s
     if (view->result != DL_STATUS_RESULT_NONE) {
         own->result = view->result;
     }
+    /* An older syncer uploads nothing at a stop. */
+    bool is_older = job->has_bucket && view->final_upload == DL_FINAL_UPLOAD_NONE;
+    own->upload = is_older ? DL_FINAL_UPLOAD_FAILED : job->has_bucket ? view->final_upload : DL_FINAL_UPLOAD_NONE;
     own->is_finishing = view->phase >= DL_STATUS_FINISHING;
 }
 
@@ -227,6 +240,27 @@ void op_progress_on_answer(struct op_controller *c, struct op_job *job, const st
     }
 }
 
+/* A shard whose process has ended the job is through with its upload, and one that does not answer cannot make it. */
+static enum dl_final_upload read_upload(const struct op_job *job, const struct op_bucket *bucket)
+{
+    uint32_t answering = 0, exited = 0;
+    enum dl_final_upload all = DL_FINAL_UPLOAD_DONE;
+    for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
+        const struct op_pod *pod = &bucket->pods[i]->pod;
+        if (pod->kind != OP_SYNCER || pod->id >= job->wanted.shards) {
+            continue;
+        }
+        enum dl_final_upload upload = job->shards[pod->id].upload;
+        if (pod->has_ended && dl_status_result_parse(pod->last_word) != DL_STATUS_RESULT_NONE) {
+            exited++;
+        } else if (is_reachable(bucket->pods[i], job) && job->poll_failures < OP_SILENT_POLLS) {
+            answering++;
+            all = DL_MAX(all, upload == DL_FINAL_UPLOAD_NONE ? DL_FINAL_UPLOAD_DUE : upload);
+        }
+    }
+    return answering + exited == job->wanted.shards ? all : DL_FINAL_UPLOAD_FAILED;
+}
+
 /* Reads the result of the job: from the termination message of syncers that have ended, from the
  * status of the others. */
 void op_progress_read(struct op_job *job, const struct op_bucket *bucket, struct op_progress *out)
@@ -240,6 +274,8 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, struct
         }
     }
     *out = (struct op_progress){.result = -1};
+    bool has_state = job->has_started_syncers && job->has_bucket;
+    out->upload = has_state ? read_upload(job, bucket) : DL_FINAL_UPLOAD_NONE;
     int worst = DL_STOP_SUCCEEDED;
     bool all = true;
     for (uint32_t i = 0; i < job->wanted.shards; i++) {

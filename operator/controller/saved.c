@@ -8,6 +8,34 @@
 #include "common/mem.h"
 #include "operator/controller/internal.h"
 
+static void put_budget(const struct op_job *job, struct dl_json_out *out)
+{
+    dl_json_put_u64(out, "tokenBudget", job->trained_budget.tokens);
+    dl_json_put_u64(out, "roundBudget", job->trained_budget.rounds);
+}
+
+char *op_saved_write_end(const struct op_job *job)
+{
+    struct dl_json_out out;
+    dl_json_out_init(&out);
+    dl_json_object_begin(&out, NULL);
+    put_budget(job, &out);
+    dl_json_object_end(&out);
+    return dl_json_finish(&out);
+}
+
+void op_saved_load_budget(struct op_job *job)
+{
+    struct dl_err ignored;
+    cJSON *saved = NULL;
+    if (job->saved_state != NULL) {
+        (void)!dl_json_parse(job->saved_state, strlen(job->saved_state), &saved, &ignored);
+    }
+    job->trained_budget = (struct op_budget){.tokens = dl_json_u64(saved, "tokenBudget", job->budget.tokens),
+                                             .rounds = dl_json_u64(saved, "roundBudget", job->budget.rounds)};
+    cJSON_Delete(saved);
+}
+
 char *op_saved_write(const struct op_job *job)
 {
     if (job->planner == NULL) { /* The spec has been invalid since this process started. */
@@ -17,6 +45,7 @@ char *op_saved_write(const struct op_job *job)
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
     op_planner_save(job->planner, &job->wanted, &out);
+    put_budget(job, &out);
     dl_json_put_u64(&out, "parameters", job->parameters);
     dl_json_put_text(&out, "keyId", job->key_id);
     dl_json_put_u64(&out, "limitRange", job->syncer_violations);

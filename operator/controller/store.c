@@ -114,6 +114,8 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     memcpy(job->expose.host, spec->syncer.expose.host, sizeof job->expose.host);
     job->replicas = spec->learners.replicas;
     job->learners_min = spec->learners.min;
+    job->budget = (struct op_budget){.tokens = spec->training.token_budget, .rounds = spec->training.round_budget};
+    job->has_bucket = spec->bucket.url[0] != 0 && spec->invitation[0] == 0;
     job->ttl_seconds = spec->ttl_seconds_after_finished;
 }
 
@@ -199,7 +201,7 @@ static void reset_progress(struct op_job *job)
     dl_status_init(&job->view);
 }
 
-/* The start time stays, so an edit does not get a job past its activeDeadlineSeconds. */
+/* A Failed job keeps its start time, so an edit does not get it past its activeDeadlineSeconds. */
 void op_store_reopen(struct op_job *job)
 {
     op_planner_free(dl_take(job->planner));
@@ -207,7 +209,9 @@ void op_store_reopen(struct op_job *job)
     reset_progress(job);
     job->is_settled = job->is_last_word_final = false;
     job->completed_ns = job->heard_ns = 0;
-    job->last_words[0] = job->pod_problem.reason[0] = 0;
+    job->started_ns = job->phase == OP_JOB_FAILED ? job->started_ns : 0;
+    job->trained_budget = job->budget;
+    job->export_note[0] = job->last_words[0] = job->pod_problem.reason[0] = 0;
     job->wanted.incarnation_base = job->incarnation_base = incarnation_base(job);
 }
 
@@ -259,6 +263,9 @@ void op_store_on_job(struct op_controller *c, const struct op_object *object)
     if (is_new || job->generation != generation) {
         job->generation = generation;
         read_spec(c, job, object);
+    }
+    if (is_new) {
+        op_saved_load_budget(job);
     }
     job->is_leaving = is_leaving;
     op_controller_wake(c, key, 0);

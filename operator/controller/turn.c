@@ -19,8 +19,7 @@
 /* A StatefulSet that has not created its pods after this time meets an obstacle. */
 #define SET_SLOW_NS (10 * OP_SECOND)
 #define SYNCERS_FIRST_NS                                                                                               \
-    (2 * OP_SECOND)    /* Learners' pods wait this long at most for the StatefulSet to create the syncers'. */
-#define SILENT_POLLS 4 /* So many polls of ready syncers fail, in some 30 s, before that is a problem. */
+    (2 * OP_SECOND) /* Learners' pods wait this long at most for the StatefulSet to create the syncers'. */
 
 static bool is_over(enum op_job_phase phase)
 {
@@ -298,7 +297,7 @@ static void find_problem(struct turn *t)
                        "(kubectl describe statefulset %s-syncer)",
                        job->name, syncers, t->plan.syncers_wanted, job->name);
     }
-    bool is_silent = job->poll_failures >= SILENT_POLLS && !is_heard(t) && t->plan.syncers_wanted > 0 &&
+    bool is_silent = job->poll_failures >= OP_SILENT_POLLS && !is_heard(t) && t->plan.syncers_wanted > 0 &&
                      t->plan.syncers_ready == t->plan.syncers_wanted;
     if (t->problem.reason[0] == 0 && is_silent) {
         op_problem_set(
@@ -408,6 +407,15 @@ static void describe_end(struct turn *t)
         snprintf(text, size, "%s after %" PRIu64 " tokens, %" PRIu64 " rounds, step %" PRIu64,
                  op_reason_name(t->plan.reason), view->tokens, view->round, view->step);
     }
+    bool is_missed = false;
+    for (uint32_t i = 0; i < t->job->wanted.shards; i++) {
+        is_missed = is_missed || t->job->shards[i].upload == DL_FINAL_UPLOAD_FAILED;
+    }
+    const char *note = t->job->export_note[0] != 0 ? t->job->export_note : is_missed ? DL_UPLOAD_MISSED : NULL;
+    if (note != NULL && is_over(t->plan.phase) && t->plan.phase != OP_JOB_FAILED) {
+        size_t used = strlen(text);
+        snprintf(text + used, size - used, "; %s", note);
+    }
     if (t->plan.phase == OP_JOB_FAILED && t->plan.reason != OP_REASON_DEADLINE_EXCEEDED && t->job->last_words[0] != 0) {
         size_t used = strlen(text);
         snprintf(text + used, size - used, ": %s", t->job->last_words);
@@ -445,7 +453,7 @@ static void say(struct turn *t)
         job->ended_generation = job->generation;
     }
     facts.completed_ns = is_over(phase) ? job->completed_ns : 0;
-    DL_AUTO_FREE char *saved = is_over(phase) ? NULL : op_saved_write(job);
+    DL_AUTO_FREE char *saved = is_over(phase) ? op_saved_write_end(job) : op_saved_write(job);
     facts.saved_state = saved;
     write_status(t, &facts);
 }
@@ -554,7 +562,28 @@ static bool plan(struct turn *t)
         op_guest_infer_end(job->guest, &progress);
     }
     op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
+    if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !is_over(t->plan.phase)) {
+        job->trained_budget = job->budget;
+    }
     return true;
+}
+
+static bool is_raised(uint64_t before, uint64_t now)
+{
+    return before != 0 && (now == 0 || now > before);
+}
+
+/* Whether the spec asks a job that is over to go on. An edit of a finished job's TTL, say, does not. */
+static bool is_continued(const struct op_job *job)
+{
+    bool is_edited = job->generation > job->ended_generation;
+    if (job->phase == OP_JOB_FAILED) {
+        return is_edited;
+    }
+    bool has_more = is_raised(job->trained_budget.tokens, job->budget.tokens) ||
+                    is_raised(job->trained_budget.rounds, job->budget.rounds);
+    bool is_wanted = job->phase == OP_JOB_STOPPED ? is_edited && (has_more || job->wanted.suspend) : has_more;
+    return is_wanted && job->guest == NULL && job->spec_problem.reason[0] == 0;
 }
 
 static void turn_of_job(struct turn *t)
@@ -563,8 +592,7 @@ static void turn_of_job(struct turn *t)
     if (job->is_leaving) {
         return;
     }
-    if (job->is_settled && job->phase == OP_JOB_FAILED && job->generation > job->ended_generation &&
-        !job->is_deleting) {
+    if (job->is_settled && !job->is_deleting && is_continued(job)) {
         op_act_event(t->c, job, false, "Resumed", "Reconcile", "the spec changed, so the job resumes from its state");
         op_store_reopen(job);
     }

@@ -143,6 +143,26 @@ static void command_syncers(struct op_supervisor *s, const char *command, enum o
     }
 }
 
+static void ask_for_upload(struct op_supervisor *s)
+{
+    for (uint32_t shard = 0; shard < s->spec->syncer.shards; shard++) {
+        (void)op_poller_command(s->poller, shard, "upload", s->now_ns);
+    }
+}
+
+/* A syncer that has exited is not waited for. */
+static enum dl_final_upload observe_upload(struct op_supervisor *s)
+{
+    enum dl_final_upload all = DL_FINAL_UPLOAD_NONE;
+    for (uint32_t shard = 0; s->options->join == NULL && shard < s->spec->syncer.shards; shard++) {
+        const struct dl_job_status *last = op_poller_view(s->poller, shard, s->now_ns, true);
+        if (last != NULL && op_children_find(s, OP_SYNCER, shard) != NULL) {
+            all = DL_MAX(all, last->final_upload);
+        }
+    }
+    return all;
+}
+
 void op_children_apply(struct op_supervisor *s)
 {
     for (uint32_t i = 0; i < s->plan.change_count; i++) {
@@ -154,6 +174,7 @@ void op_children_apply(struct op_supervisor *s)
         case OP_KILL: kill_child(s, child); break;
         case OP_STOP_JOB: command_syncers(s, "stop", change->reason); break;
         case OP_FINISH_JOB: command_syncers(s, "finish", change->reason); break;
+        case OP_UPLOAD: ask_for_upload(s); break;
         case OP_FORGET:
             if (child != NULL) {
                 child->is_used = false;
@@ -313,6 +334,7 @@ void op_children_reap(struct op_supervisor *s)
 uint32_t op_children_observe(struct op_supervisor *s)
 {
     uint32_t count = 0;
+    s->progress.upload = observe_upload(s);
     for (uint32_t i = 0; i < s->child_capacity; i++) {
         const struct op_child *child = &s->children[i];
         if (!child->is_used) {

@@ -155,6 +155,15 @@ static void explain_failure(const struct op_supervisor *s)
     fprintf(stderr, "  logs: %s/logs/\n", s->dir.path);
 }
 
+static void explain_upload(const struct op_supervisor *s)
+{
+    const struct dl_job_status *last = op_poller_view(s->poller, 0, s->now_ns, true);
+    if (last != NULL && last->final_upload > DL_FINAL_UPLOAD_DONE) {
+        fprintf(stderr, "diloco run: " DL_UPLOAD_MISSED ", so keep %s%s%s\n", s->dir.path,
+                last->warning[0] != 0 ? ": " : "", last->warning);
+    }
+}
+
 void op_finish(struct op_supervisor *s)
 {
     DL_AUTO_FREE char *sample = NULL;
@@ -175,6 +184,8 @@ void op_finish(struct op_supervisor *s)
     }
     if (s->plan.phase == OP_JOB_FAILED) {
         explain_failure(s);
+    } else {
+        explain_upload(s);
     }
     if (sample != NULL) {
         printf("\nsample:\n%s\n", sample);

@@ -160,9 +160,7 @@ static void make_writer(const struct op_render *render, const struct op_pod *con
 {
     char text[OP_CHILD_NAME_MAX];
     remove_mounts(container, "state");
-    op_owned_name(OP_OWNED_OUTPUT, render->spec->name, render->job_uid, text);
-    add_claim(spec, "diloco-output", text);
-    op_render_mount(container, "diloco-output", OP_OUTPUT_PATH, false);
+    op_render_output(render->spec->name, spec, container, false);
     add_option(container, "--out", OP_OUTPUT_PATH);
     for (uint32_t s = 0; s < render->spec->syncer.shards; s++) {
         const char *address = readers[s]->address;
@@ -229,5 +227,38 @@ enum dl_rc op_render_download_pod(const struct op_download_pod *pod, const char 
     }
     enum dl_rc rc = print(root, out, err);
     cJSON_Delete(tree);
+    return rc;
+}
+
+/* Nothing else of the job is left to copy from. The image names its own unprivileged user. */
+static const char output_reader[] =
+    "{\"apiVersion\":\"v1\",\"kind\":\"Pod\","
+    "\"metadata\":{\"labels\":{\"" OP_LABEL_MANAGED_BY "\":\"kubectl-diloco\",\"sidecar.istio.io/inject\":\"false\"},"
+    "\"annotations\":{\"linkerd.io/inject\":\"disabled\"}},"
+    "\"spec\":{\"restartPolicy\":\"Never\",\"automountServiceAccountToken\":false,"
+    "\"tolerations\":[{\"operator\":\"Exists\",\"effect\":\"NoSchedule\"}],"
+    "\"securityContext\":{\"runAsNonRoot\":true,\"seccompProfile\":{\"type\":\"RuntimeDefault\"}},"
+    "\"containers\":[{\"name\":\"" OP_COMPONENT_EXPORT "\",\"command\":[\"/usr/bin/diloco-export\"],"
+    "\"imagePullPolicy\":\"IfNotPresent\",\"terminationMessagePolicy\":\"FallbackToLogsOnError\","
+    "\"securityContext\":{\"allowPrivilegeEscalation\":false,\"readOnlyRootFilesystem\":true,"
+    "\"capabilities\":{\"drop\":[\"ALL\"]}}}]}}";
+
+enum dl_rc op_render_output_reader(const struct op_download_pod *pod, const char *image, char **out, struct dl_err *err)
+{
+    cJSON *root = cJSON_Parse(output_reader), *spec = op_tree_object(root, "spec");
+    cJSON *container = op_tree_named(op_tree_array(spec, "containers"), OP_COMPONENT_EXPORT);
+    op_tree_text(op_tree_object(root, "metadata"), "name", pod->name);
+    op_tree_text(container, "image", image);
+    op_render_output(pod->job, spec, container, true);
+    op_tree_text(op_tree_object(op_render_volume(spec, "diloco-token"), "secret"), "secretName", pod->name);
+    op_render_mount(container, "diloco-token", TOKEN_FOLDER, true);
+    add_option(container, "--exports", OP_OUTPUT_PATH);
+    add_option(container, "--token-file", TOKEN_FILE);
+    add_option(container, "--serve", OP_EXPORT_LISTEN);
+    if (!pod->keeps_resources) {
+        shrink_reader(container);
+    }
+    enum dl_rc rc = print(root, out, err);
+    cJSON_Delete(root);
     return rc;
 }

@@ -14,7 +14,8 @@
 #include "operator/reconcile/objects.h"
 #include "operator/reconcile/pod.h"
 
-/* On the syncers' StatefulSet: the image of export pods, where it is not to be taken from the pod template. */
+/* On the syncers' StatefulSet: the image of export pods, where it is not to be taken from the pod template. On the
+ * output claim: an image that can read it after the job is gone. */
 #define OP_ANNOTATION_EXPORT_IMAGE "diloco.dev/export-image"
 
 /* Returns the image of a job's export pods, or NULL if they keep the syncers' image. */
@@ -40,6 +41,10 @@ struct op_download_pod { /* A reader that `diloco export` starts, and that the o
 /* `set` is the syncers' StatefulSet as JSON. The caller frees `*out`. */
 DL_MUST_CHECK enum dl_rc op_render_download_pod(const struct op_download_pod *pod, const char *set, char **out,
                                                 struct dl_err *err);
+
+/* The reader of a deleted job's output claim. Its token is in a Secret of the pod's name. */
+DL_MUST_CHECK enum dl_rc op_render_output_reader(const struct op_download_pod *pod, const char *image, char **out,
+                                                 struct dl_err *err);
 
 enum op_export_step { OP_EXPORT_KEEP, OP_EXPORT_CREATE, OP_EXPORT_DELETE };
 #define OP_EXPORT_RETRY_NS INT64_C(20000000000) /* A failed pod stays this long before it is replaced. */

@@ -427,7 +427,10 @@ static enum dl_rc render(const struct op_render *how, enum op_owned owned, const
     case OP_OWNED_SET: return render_set(how, root, syncers, err);
     case OP_OWNED_BUDGET: render_budget(how, root); return DL_OK;
     case OP_OWNED_POLICY: render_policy(how, root); return DL_OK;
-    case OP_OWNED_OUTPUT: claim(how, op_tree_object(root, "spec")); return DL_OK;
+    case OP_OWNED_OUTPUT:
+        op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_EXPORT_IMAGE, how->options->syncer_image);
+        claim(how, op_tree_object(root, "spec"));
+        return DL_OK;
     case OP_OWNED_PEERS: render_peers(how, root); return DL_OK;
     case OP_OWNED_EXPORT_POLICY: op_render_export_policy(how, op_tree_object(root, "spec")); return DL_OK;
     case OP_OWNED_PUBLIC: op_render_public_service(how, root); return DL_OK;

@@ -81,4 +81,7 @@ void op_render_learner_placement(const struct op_render *render, const struct op
 /* Renders the pod template of the syncers' StatefulSet. */
 DL_MUST_CHECK enum dl_rc op_render_syncer_template(const struct op_render *render, cJSON *into, struct dl_err *err);
 
+/* Mounts the output claim, which all jobs of this name share. */
+void op_render_output(const char *job, cJSON *spec, cJSON *container, bool is_read_only);
+
 #endif

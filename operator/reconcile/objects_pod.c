@@ -515,10 +515,7 @@ static void turn_into_evaluator(const struct op_render *render, cJSON *spec)
         drop_accelerators(init);
     }
     cJSON_DeleteItemFromObjectCaseSensitive(spec, "resourceClaims");
-    char name[OP_CHILD_NAME_MAX];
-    op_owned_name(OP_OWNED_OUTPUT, render->spec->name, render->job_uid, name);
-    op_tree_text(op_tree_object(op_render_volume(spec, "diloco-output"), "persistentVolumeClaim"), "claimName", name);
-    op_render_mount(container, "diloco-output", OP_OUTPUT_PATH, false);
+    op_render_output(render->spec->name, spec, container, false);
 }
 
 static void complete_worker(const struct op_render *render, cJSON *root, const struct op_pod_id *pod, uint32_t pool)

@@ -41,6 +41,15 @@ void op_render_syncer_storage(const struct op_render *render, cJSON *spec, cJSON
     op_render_variable(container, DL_ENV_STATE_MARKER, JOB_FOLDER "/" OP_TRAINED_KEY, NULL);
 }
 
+void op_render_output(const char *job, cJSON *spec, cJSON *container, bool is_read_only)
+{
+    char name[OP_CHILD_NAME_MAX];
+    op_owned_name(OP_OWNED_OUTPUT, job, "", name);
+    op_tree_text(op_tree_object(op_render_volume(spec, "diloco-output"), "persistentVolumeClaim"), "claimName", name);
+    op_render_mount(container, "diloco-output", OP_OUTPUT_PATH, is_read_only);
+    op_render_variable(container, DL_ENV_EXPORT_FOLDER, "shared", NULL);
+}
+
 static cJSON *add_export_rule(cJSON *rules)
 {
     cJSON *rule = op_tree_append(rules), *port = op_tree_append(op_tree_array(rule, "ports"));

@@ -289,6 +289,8 @@ static void run(struct op_planner *planner)
     const struct op_wanted *wanted = planner->wanted;
     bool may_start = wanted->endpoints_known && !wanted->needs_quota;
     planner->plan->syncers_wanted = wanted->shards;
+    planner->upload_since_ns = 0;
+    planner->is_upload_over = planner->is_upload_missed = false;
     op_planner_heal(planner);
     op_planner_scavenge(planner);
     op_planner_scale(planner);
@@ -375,7 +377,10 @@ static void describe(struct op_planner *planner, struct op_plan *plan)
         plan->phase = up > 0 ? OP_JOB_SUSPENDING : OP_JOB_SUSPENDED;
         plan->reason = OP_REASON_SUSPENDED;
         snprintf(plan->message, sizeof plan->message, "%s",
-                 planner->wanted->keeps_syncers ? "learners are paused" : "suspended as asked");
+                 planner->wanted->keeps_syncers ? "learners are paused"
+                 : plan->is_uploading           ? "uploading the last checkpoint"
+                 : planner->is_upload_missed    ? "suspended, but " DL_UPLOAD_MISSED ", so keep the volumes"
+                                                : "suspended as asked");
     } else if (plan->syncers_ready < planner->wanted->shards) {
         plan->phase = plan->running > 0 && planner->had_syncers ? OP_JOB_RUNNING : OP_JOB_PENDING;
         plan->reason = OP_REASON_WAITING;

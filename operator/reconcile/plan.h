@@ -44,6 +44,7 @@
 
 #include "common/err.h"
 #include "common/spec/spec.h"
+#include "common/storage_notices.h"
 #include "common/text/json.h"
 
 #define OP_PLAN_CHANGES_MAX 128 /* A plan with more to do gives the rest at the next call, which is then due at once. */
@@ -172,9 +173,10 @@ uint32_t op_wanted_pool_index(const struct op_wanted *wanted, const char *name);
 
 /* What the syncers say of the job as a whole. */
 struct op_progress {
-    bool finishing; /* The budget is reached: learners are not replaced any more. */
-    int result;     /* enum dl_stop_result once the job has ended, else -1. */
-    bool succeeded; /* Some shard has ended with success: so will the others, once they are told. */
+    bool finishing;              /* The budget is reached: learners are not replaced any more. */
+    int result;                  /* enum dl_stop_result once the job has ended, else -1. */
+    bool succeeded;              /* Some shard has ended with success: so will the others, once they are told. */
+    enum dl_final_upload upload; /* Of all shards together. */
 };
 
 enum op_reason {
@@ -219,6 +221,7 @@ enum op_change_type {
     OP_FORGET,     /* The planner has taken note of its end: remove what is left of it. */
     OP_STOP_JOB,   /* Ask the syncers to end the job (they tell the learners). Names no instance. */
     OP_FINISH_JOB, /* One shard has succeeded: tell the other syncers to finish as well. */
+    OP_UPLOAD,     /* Ask the syncers for a last checkpoint in the bucket. */
 };
 
 struct op_change {
@@ -239,6 +242,7 @@ struct op_plan {
     enum op_job_phase phase;
     enum op_reason reason;
     char message[OP_PLAN_TEXT_MAX];
+    bool is_uploading; /* The syncers stay for their last upload. */
     uint32_t desired, running, connected, starting, terminating, waiting, given_up; /* Numbers of learners. */
     uint32_t crash_looping; /* Learners that are down after repeated crashes and will be tried again. */
     uint32_t given_up_id;   /* One of those given up, and why. */

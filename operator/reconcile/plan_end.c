@@ -8,6 +8,7 @@
 /* Learners keep running without their syncers on purpose. Once the job has ended they are asked to
  * stop after this time. */
 #define ORPHANED_LEARNERS_NS (3 * SECOND)
+#define UPLOAD_NS (3600 * SECOND) /* Syncers give up by themselves; this only bounds one that hangs. */
 
 static void end_by_result(struct op_planner *planner, int result)
 {
@@ -203,6 +204,29 @@ static int64_t next_of(int64_t now_ns, int64_t a_ns, int64_t b_ns)
     return now_ns < first_ns ? first_ns : DL_MAX(last_ns, now_ns + SECOND);
 }
 
+/* Whether the syncers have to stay for their last upload. With `asks`, they are told to begin it. */
+static bool waits_for_upload(struct op_planner *planner, bool asks)
+{
+    enum dl_final_upload upload = planner->progress->upload;
+    bool is_pending = upload == DL_FINAL_UPLOAD_DUE || upload == DL_FINAL_UPLOAD_RUNNING;
+    bool has_syncer = false;
+    for (uint32_t i = 0; i < planner->syncer_count; i++) {
+        const struct op_instance *current = planner->syncers[i].current;
+        has_syncer = has_syncer || (current != NULL && current->state != OP_TERMINATING);
+    }
+    planner->upload_since_ns = planner->upload_since_ns != 0 ? planner->upload_since_ns : planner->now_ns;
+    if (!is_pending || !has_syncer || planner->now_ns >= planner->upload_since_ns + UPLOAD_NS) {
+        return false;
+    }
+    if (asks) {
+        struct op_slot everyone = {.kind = OP_SYNCER};
+        op_planner_add(planner, OP_UPLOAD, &everyone, 0, OP_REASON_NONE);
+    }
+    planner->plan->is_uploading = true;
+    op_planner_wake(planner, planner->now_ns + SECOND);
+    return true;
+}
+
 void op_planner_tear_down(struct op_planner *planner)
 {
     const struct op_limits *limits = &planner->wanted->limits;
@@ -235,6 +259,10 @@ void op_planner_tear_down(struct op_planner *planner)
         op_planner_ask_or_kill(planner, &planner->evaluator, planner->outcome_reason);
     }
     bool is_syncers_turn = (learners == 0 && !evaluator) || planner->now_ns >= ask_ns;
+    bool has_result = planner->progress->result >= 0; /* Before that, the last rounds are still to be merged. */
+    if (is_syncers_turn && !planner->at_once && !kill && (has_result || planner->now_ns < ask_ns)) {
+        is_syncers_turn = !waits_for_upload(planner, has_result);
+    }
     planner->plan->syncers_wanted = is_syncers_turn ? 0 : planner->wanted->shards;
     for (uint32_t i = 0; i < planner->syncer_count; i++) {
         if (is_syncers_turn) {
@@ -263,6 +291,11 @@ void op_planner_suspend(struct op_planner *planner)
     }
     op_planner_ask_or_kill(planner, &planner->evaluator, OP_REASON_SUSPENDED);
     bool stops_syncers = training == 0 && !planner->wanted->keeps_syncers;
+    if (stops_syncers && !planner->is_upload_over) {
+        enum dl_final_upload upload = planner->progress->upload;
+        planner->is_upload_over = stops_syncers = !waits_for_upload(planner, true);
+        planner->is_upload_missed = stops_syncers && upload != DL_FINAL_UPLOAD_NONE && upload != DL_FINAL_UPLOAD_DONE;
+    }
     planner->plan->syncers_wanted = stops_syncers ? 0 : planner->wanted->shards;
     for (uint32_t i = 0; i < planner->syncer_count && stops_syncers; i++) {
         op_planner_ask_or_kill(planner, &planner->syncers[i], OP_REASON_SUSPENDED);

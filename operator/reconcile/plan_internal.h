@@ -61,9 +61,12 @@ struct op_planner {
     bool had_remote;  /* Invited learners have joined. They may be cut off now and return later. */
     int64_t started_ns;
     uint64_t generation, capacity_changes;
-    int64_t withdrawn_ns; /* When the last instance that gave its quota to a syncer was gone. */
-    bool is_withdrawing;  /* Some instance was still leaving at the previous call. */
-    bool is_suspended;    /* The job is suspended, so every end is wanted. */
+    int64_t withdrawn_ns;    /* When the last instance that gave its quota to a syncer was gone. */
+    bool is_withdrawing;     /* Some instance was still leaving at the previous call. */
+    bool is_suspended;       /* The job is suspended, so every end is wanted. */
+    int64_t upload_since_ns; /* Since when the syncers are kept for their last upload; 0: they are not. */
+    bool is_upload_over;     /* The syncers of a suspended job were let go. */
+    bool is_upload_missed;   /* The bucket then lacked their last checkpoint. */
     bool is_ending;
     bool ask_syncers; /* The planner has to tell the syncers that the job ends. */
     bool at_once;     /* There is nothing to wait for: everyone is asked to stop now. */

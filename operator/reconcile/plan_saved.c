@@ -57,6 +57,9 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
     dl_json_put_bool(out, "hadSyncers", planner->had_syncers);
     dl_json_put_bool(out, "hadRemote", planner->had_remote);
     dl_json_put_bool(out, "suspended", planner->is_suspended);
+    if (planner->is_upload_over) {
+        dl_json_put_bool(out, "uploadMissed", planner->is_upload_missed);
+    }
     save_scavenging(planner, wanted, out);
     save_slots(planner->syncers, planner->syncer_count, OP_SYNCER, wanted, out);
     save_slots(planner->learners, planner->learner_count, OP_LEARNER, wanted, out);
@@ -139,6 +142,8 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     planner->had_syncers = dl_json_bool(saved, "hadSyncers", false);
     planner->had_remote = dl_json_bool(saved, "hadRemote", false);
     planner->is_suspended = dl_json_bool(saved, "suspended", false);
+    planner->is_upload_over = cJSON_HasObjectItem(saved, "uploadMissed");
+    planner->is_upload_missed = dl_json_bool(saved, "uploadMissed", false);
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
         const cJSON *pool = cJSON_GetObjectItemCaseSensitive(pools, wanted->pools[i].name);
         planner->scavenging[i] = (struct op_scavenging){

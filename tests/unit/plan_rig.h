@@ -19,9 +19,9 @@ struct world {
     uint32_t count;
     int64_t now;
     struct op_plan plan;
-    uint32_t starts, stops, kills, stop_jobs, finish_jobs; /* Counts of the last step. */
-    bool by_hand;                                          /* Started instances stay OP_STARTING. */
-    bool is_loading;                                       /* Learners that are started do not join yet. */
+    uint32_t starts, stops, kills, stop_jobs, finish_jobs, uploads; /* Counts of the last step. */
+    bool by_hand;                                                   /* Started instances stay OP_STARTING. */
+    bool is_loading;                                                /* Learners that are started do not join yet. */
 };
 
 static inline struct op_limits test_limits(void)
@@ -111,7 +111,8 @@ static inline void world_remove(struct world *w, const struct op_change *change)
 
 static inline void world_apply(struct world *w, const struct op_change *change)
 {
-    if (change->type == OP_STOP_JOB || change->type == OP_FINISH_JOB) {
+    if (change->type == OP_STOP_JOB || change->type == OP_FINISH_JOB || change->type == OP_UPLOAD) {
+        w->uploads += change->type == OP_UPLOAD ? 1 : 0;
         w->stop_jobs += change->type == OP_STOP_JOB ? 1 : 0;
         w->finish_jobs += change->type == OP_FINISH_JOB ? 1 : 0;
         return;
@@ -153,7 +154,7 @@ static inline void world_apply(struct world *w, const struct op_change *change)
 /* Plans and applies, until nothing is started any more. */
 static inline void world_step(struct world *w)
 {
-    w->starts = w->stops = w->kills = w->stop_jobs = w->finish_jobs = 0;
+    w->starts = w->stops = w->kills = w->stop_jobs = w->finish_jobs = w->uploads = 0;
     uint32_t before = 0;
     for (int i = 0; i < 100; i++) {
         before = w->starts;

@@ -195,6 +195,47 @@ static void test_failed_job_resumes(void)
     }
 }
 
+static void test_raised_budget_continues_a_finished_job(void)
+{
+    for (int is_restarted = 0; is_restarted < 2; is_restarted++) {
+        struct world w;
+        start_training(&w, CUSTOM_LEARNER);
+        w.writer_status = POD_ENDED("Succeeded", "\"exitCode\":0,\"message\":\"" DL_EXPORT_BESIDE "/output/run-7\"");
+        w.syncer_says = succeeded;
+        w.workers_leave = true;
+        UNTIL(&w, says(&w, "phase", "Succeeded") && fake_api_count(w.rig.api, PODS, NULL) == 0);
+        CU_ASSERT(contains(&w, JOB, "are in /output/run-7") && contains(&w, OUTPUT, "syncer:1"));
+        fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"ttlSecondsAfterFinished\":600}}");
+        let_pass(&w, DL_NS_PER_SECOND / 4);
+        CU_ASSERT(says(&w, "phase", "Succeeded") && fake_api_count(w.rig.api, PODS, NULL) == 0);
+        w.syncer_says = training;
+        w.workers_leave = false;
+        fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"training\":{\"tokenBudget\":2000000000}}}");
+        if (is_restarted) {
+            restart_operator(&w);
+        }
+        UNTIL(&w, says(&w, "phase", "Running") && count_pods(&w, "learner") == 1);
+        CU_ASSERT(says(&w, "completionTime", ""));
+        world_stop(&w);
+    }
+}
+
+static void test_suspension_waits_for_the_upload(void)
+{
+    struct world w;
+    start_training(&w, "\"bucket\":{\"url\":\"s3://b\"}," CUSTOM_LEARNER);
+    w.syncer_says = "{\"phase\":\"Training\",\"round\":4,\"finalUpload\":\"running\"}";
+    UNTIL(&w, contains(&w, JOB, "\"round\":4"));
+    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"suspend\":true}}");
+    UNTIL(&w, count_pods(&w, "learner") == 0 && contains(&w, JOB, "uploading the last checkpoint"));
+    restart_operator(&w);
+    let_pass(&w, DL_NS_PER_SECOND / 4);
+    CU_ASSERT_EQUAL(count_pods(&w, "syncer"), 1);
+    w.syncer_says = "{\"phase\":\"Training\",\"round\":4,\"finalUpload\":\"done\"}";
+    UNTIL(&w, says(&w, "phase", "Suspended") && contains(&w, JOB, "suspended as asked"));
+    world_stop(&w);
+}
+
 static void test_failed_job_exports_before_it_expires(void)
 {
     struct world w;
@@ -267,6 +308,8 @@ static void test_export_steps(void)
 }
 
 UNIT_MAIN("controller_storage",
+          {"a raised budget continues a finished job", test_raised_budget_continues_a_finished_job},
+          {"a suspension waits for the upload", test_suspension_waits_for_the_upload},
           {"a job neither succeeds nor expires before its export", test_success_waits_for_the_export},
           {"a job succeeds without its evaluator", test_success_needs_no_evaluator},
           {"a job with older syncers exports with the operator's image", test_export_image_after_an_upgrade},

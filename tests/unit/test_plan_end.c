@@ -1,6 +1,7 @@
 /* Tests the planner at the end of a job: in which order who leaves, deadlines, suspension. */
 #include <signal.h>
 
+#include "common/wire/wire.h"
 #include "tests/unit/plan_rig.h"
 
 /* --- the job's end --- */
@@ -277,6 +278,61 @@ static void test_suspend_and_resume(void)
     world_release(&w);
 }
 
+static void test_suspension_waits_for_the_upload(void)
+{
+    static const struct {
+        enum dl_final_upload outcome;
+        int64_t after_ns;
+        bool is_missed;
+    } rows[] = {
+        {DL_FINAL_UPLOAD_DONE, S, false}, {DL_FINAL_UPLOAD_FAILED, S, true}, {DL_FINAL_UPLOAD_RUNNING, 3600 * S, true}};
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        struct world w;
+        world_init(&w, 1, 1, 4);
+        w.wanted.evaluator = false;
+        w.progress.upload = DL_FINAL_UPLOAD_DUE;
+        world_step(&w);
+        w.wanted.suspend = true;
+        world_step(&w);
+        CU_ASSERT_EQUAL(w.uploads, 0); /* The learner may still push. */
+        world_end(&w, OP_LEARNER, 0, OP_END_EXIT, 0);
+        world_step(&w);
+        CU_ASSERT(w.uploads > 0 && w.plan.syncers_wanted == 1 && world_get(&w, OP_SYNCER, 0)->state == OP_RUNNING);
+        w.progress.upload = rows[i].outcome;
+        w.now += rows[i].after_ns;
+        world_step(&w);
+        CU_ASSERT_EQUAL(world_get(&w, OP_SYNCER, 0)->state, OP_TERMINATING);
+        world_end(&w, OP_SYNCER, 0, OP_END_EXIT, 0);
+        char *saved = planner_save(w.planner, &w.wanted);
+        planner_restart(&w.planner, &w.wanted, saved);
+        free(saved);
+        w.progress.upload = DL_FINAL_UPLOAD_FAILED; /* No syncer answers any more. */
+        world_step(&w);
+        CU_ASSERT_EQUAL(w.plan.phase, OP_JOB_SUSPENDED);
+        CU_ASSERT_EQUAL(strstr(w.plan.message, DL_UPLOAD_MISSED) != NULL, rows[i].is_missed);
+        world_release(&w);
+    }
+}
+
+static void test_the_end_waits_for_the_upload(void)
+{
+    struct world w;
+    world_init(&w, 1, 1, 4);
+    w.wanted.evaluator = false;
+    world_step(&w);
+    w.progress =
+        (struct op_progress){.result = DL_STOP_REQUESTED, .finishing = true, .upload = DL_FINAL_UPLOAD_RUNNING};
+    world_end(&w, OP_LEARNER, 0, OP_END_EXIT, 0);
+    world_step(&w);
+    w.now += 10 * w.wanted.limits.finish_ns;
+    world_step(&w);
+    CU_ASSERT(w.plan.syncers_wanted == 1 && world_get(&w, OP_SYNCER, 0)->state == OP_RUNNING);
+    w.progress.upload = DL_FINAL_UPLOAD_DONE;
+    world_step(&w);
+    CU_ASSERT_EQUAL(world_get(&w, OP_SYNCER, 0)->state, OP_TERMINATING);
+    world_release(&w);
+}
+
 /* A job that was resumed has its whole time again. */
 static void test_deadline_counts_from_the_newest_start(void)
 {
@@ -297,7 +353,9 @@ static void test_deadline_counts_from_the_newest_start(void)
     world_release(&w);
 }
 
-UNIT_MAIN("plan_end", {"results", test_results}, {"finishing", test_finishing_syncers_may_go_one_after_the_other},
+UNIT_MAIN("plan_end", {"a suspension waits for the upload", test_suspension_waits_for_the_upload},
+          {"the end waits for the upload", test_the_end_waits_for_the_upload}, {"results", test_results},
+          {"finishing", test_finishing_syncers_may_go_one_after_the_other},
           {"a shard's success is told to the others", test_a_shards_success_is_told_to_the_others},
           {"stop, deadline, bounds", test_stop_wish_deadline_and_their_bounds}, {"kill", test_kill_wish_kills_at_once},
           {"learners without syncers", test_learners_without_syncers_do_not_linger},

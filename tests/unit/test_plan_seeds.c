@@ -216,7 +216,8 @@ static void check_count(struct cluster *c)
     }
 }
 
-static const char *const change_names[] = {"start", "stop", "kill", "forget", "stop the job of", "finish the job of"};
+static const char *const change_names[] = {
+    "start", "stop", "kill", "forget", "stop the job of", "finish the job of", "upload the state of"};
 
 static void plan(struct cluster *c)
 {

@@ -170,6 +170,7 @@ enum dl_exit wk_exit_of_rc(enum dl_rc rc)
     case DL_OK: return DL_EXIT_OK;
     case DL_EINVAL:
     case DL_ENOTFOUND:
+    case DL_EEXISTS:
     case DL_EDENIED:
     case DL_EUNSUPPORTED:
     case DL_EPROTO: return DL_EXIT_USAGE;
@@ -178,7 +179,6 @@ enum dl_exit wk_exit_of_rc(enum dl_rc rc)
     case DL_ENOMEM:
     case DL_EIO:
     case DL_ENET:
-    case DL_EEXISTS:
     case DL_ECONFLICT:
     case DL_EGONE:
     case DL_ECORRUPT:
