@@ -407,7 +407,7 @@ void op_act_problem(const struct op_result *result, const char *what, struct op_
     op_problem_of_refusal(refusal_of(result), what, text_of(result), out);
 }
 
-/* Records what a LimitRange objects to. True: the rejected pod was rendered without knowing that, so the next may fit. */
+/* Records what a LimitRange objects to. True: the pod was rendered without knowing that, so the next may fit. */
 static bool learn_violations(const struct op_action *action, const struct op_result *result, uint32_t *violations)
 {
     uint32_t found = result->rc == DL_EDENIED ? op_range_violations(result->message) : 0;

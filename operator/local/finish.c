@@ -44,6 +44,8 @@ int op_finish_code(const struct op_supervisor *s)
     case OP_REASON_EVALUATOR_FAILED:
     case OP_REASON_GANG_BROKEN:
     case OP_REASON_WAITING:
+    case OP_REASON_TEMPLATE_CHANGED:
+    case OP_REASON_SYNCER_NEEDS_QUOTA:
     case OP_REASON_COUNT: break;
     }
     return DL_EXIT_FAILED;

@@ -30,9 +30,9 @@ const struct op_limits op_limits_default = {
 
 static const char *const kind_names[] = {"syncer", "learner", "evaluator"};
 static const char *const reason_names[OP_REASON_COUNT] = {
-    "None",      "Wanted",    "Replacement",   "ScaleDown",        "Unschedulable", "NodeLost",
-    "Suspended", "Completed", "StopRequested", "DeadlineExceeded", "TimedOut",      "SyncerFailed",
-    "BadInput",  "Refused",   "CrashLoop",     "EvaluatorFailed",  "GangBroken",    "Waiting",
+    "None",      "Wanted",          "Replacement",      "ScaleDown", "Unschedulable",   "NodeLost",         "Suspended",
+    "Completed", "StopRequested",   "DeadlineExceeded", "TimedOut",  "SyncerFailed",    "BadInput",         "Refused",
+    "CrashLoop", "EvaluatorFailed", "GangBroken",       "Waiting",   "TemplateChanged", "SyncerNeedsQuota",
 };
 static_assert(OP_JOB_FAILED + 1 == DL_JOB_PHASE_COUNT, "each phase has a name");
 
@@ -280,7 +280,7 @@ static void replace_if_outdated(struct op_planner *planner, struct op_slot *slot
     const struct op_instance *current = slot->current;
     if (current != NULL && current->is_outdated && current->state != OP_TERMINATING && !slot->leaving &&
         !slot->given_up) {
-        (void)op_planner_withdraw(planner, slot, OP_REASON_REPLACEMENT);
+        (void)op_planner_withdraw(planner, slot, OP_REASON_TEMPLATE_CHANGED);
     }
 }
 

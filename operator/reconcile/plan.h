@@ -198,6 +198,8 @@ enum op_reason {
     OP_REASON_EVALUATOR_FAILED, /* The job ended but its weights were not exported. */
     OP_REASON_GANG_BROKEN,      /* Another pod of the same learner is gone. */
     OP_REASON_WAITING,          /* For learners, syncers, a backoff. */
+    OP_REASON_TEMPLATE_CHANGED,
+    OP_REASON_SYNCER_NEEDS_QUOTA,
     OP_REASON_COUNT
 };
 const char *op_reason_name(enum op_reason reason); /* "ScaleDown", ...: for conditions and events. */

@@ -267,7 +267,7 @@ void op_planner_free_quota(struct op_planner *planner)
     }
     if (planner->now_ns < planner->withdrawn_ns + QUOTA_SETTLE_NS) {
         op_planner_wake(planner, planner->withdrawn_ns + QUOTA_SETTLE_NS);
-    } else if (op_planner_withdraw(planner, victim, OP_REASON_SCALE_DOWN)) {
+    } else if (op_planner_withdraw(planner, victim, OP_REASON_SYNCER_NEEDS_QUOTA)) {
         planner->is_withdrawing = true;
     }
 }

@@ -95,7 +95,7 @@ struct op_pod_context {
     const struct dl_learner_status *learner;
     bool syncers_heard;
     uint32_t pool;            /* Index into op_wanted.pools. */
-    uint64_t template_digest; /* Of that pool, for a learner or the evaluator. */
+    uint64_t template_digest; /* That pool's, for a learner or the evaluator. */
 };
 void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *context, struct op_instance *out);
 
