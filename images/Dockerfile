@@ -16,6 +16,8 @@ COPY replay replay
 COPY forecast forecast
 RUN make -j"$(nproc)" programs && mkdir /out && install -s build/release/bin/diloco* /out/
 
+FROM rclone/rclone:1.73.3 AS rclone
+
 FROM debian:12-slim AS base
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/* && \
     groupadd -g 65532 diloco && useradd -u 65532 -g 65532 -M -d / -s /usr/sbin/nologin diloco
@@ -29,14 +31,16 @@ ENTRYPOINT ["/usr/bin/diloco-operator"]
 
 FROM base AS syncer
 RUN apt-get update && apt-get install -y --no-install-recommends libwebsockets17 libcjson1 libyaml-0-2 libsqlite3-0 libssl3 zlib1g \
-    libxxhash0 libcurl4 rclone && rm -rf /var/lib/apt/lists/*
+    libxxhash0 libcurl4 && rm -rf /var/lib/apt/lists/*
+COPY --from=rclone /usr/local/bin/rclone /usr/bin/
 COPY --from=build /out/diloco-syncer /out/diloco-export /out/diloco-relay /usr/bin/
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/diloco-syncer"]
 
 FROM base AS worker
 RUN apt-get update && apt-get install -y --no-install-recommends libopenblas0-pthread libwebsockets17 libcjson1 libyaml-0-2 libssl3 \
-    zlib1g libzstd1 liblzma5 libxxhash0 libcurl4 libsqlite3-0 rclone && rm -rf /var/lib/apt/lists/*
+    zlib1g libzstd1 liblzma5 libxxhash0 libcurl4 libsqlite3-0 && rm -rf /var/lib/apt/lists/*
+COPY --from=rclone /usr/local/bin/rclone /usr/bin/
 COPY --from=build /out/diloco-worker /usr/bin/
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/diloco-worker"]

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Builds the container images of the programs as OCI archives, without a container engine, registry or network.
+"""Builds the container images of the programs as OCI archives, without a container engine or registry.
 
     images/build_oci.py --build build/release [--prefix localhost] [--tag dev] [--out build/release/images]
 
@@ -8,7 +8,7 @@ image layout: one layer with the shared libraries that all of them need (found b
 therefore has to be of the same kind as the programs), one layer with the program. `ctr images import`, `podman
 load`, `skopeo copy oci-archive:` and `crane push` take it. The image runs as uid 65532 with a read-only root.
 OUT/<program>.cdx.json says which packages its files come from (sbom.py).
-Equal inputs give equal bytes.
+Equal inputs give equal bytes. Only the first run needs the network, for rclone (rclone.sh).
 
     images/build_oci.py --single OUT.tar NAME:TAG PATH=FILE... -- ENTRYPOINT...    an image of given files, for tests
 
@@ -23,7 +23,6 @@ import os
 import pathlib
 import platform
 import re
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -33,6 +32,7 @@ import sbom
 PROGRAMS = ("diloco-operator", "diloco-syncer", "diloco-worker")
 BESIDE = {"diloco-syncer": ("diloco-export", "diloco-relay")}  # Pods made from the syncers' template run these.
 WITH_RCLONE = ("diloco-syncer", "diloco-worker")  # For buckets, and for initial weights in one.
+RCLONE = "/usr/bin/rclone"
 UID = 65532
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar+gzip"
@@ -76,6 +76,14 @@ def libraries(program):
 def version(program):
     """The last word of `PROGRAM --version`."""
     return subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout.split()[-1]
+
+
+def current_rclone() -> str:
+    """Return the path of a statically linked rclone, which is fetched on first use."""
+    found = subprocess.run([pathlib.Path(__file__).with_name("rclone.sh")], stdout=subprocess.PIPE, text=True, check=False)
+    if found.returncode != 0 or libraries(found.stdout.strip()):
+        fail("images/rclone.sh did not provide a static rclone; it needs micromamba, or python3-venv and PyPI")
+    return found.stdout.strip()
 
 
 class Layer:
@@ -188,9 +196,10 @@ def build_programs(args):
         return Packed(layer, comment)
 
     base = packed(common, "libraries that all programs share", True)
-    rclone = shutil.which("rclone", path="/usr/bin") or fail("the images need /usr/bin/rclone: apt-get install rclone")
-    rclone_files = {rclone} | (libraries(rclone) - common)
-    rclone_layer = packed(rclone_files, "rclone", False)
+    rclone = current_rclone()
+    rclone_files = Layer()
+    rclone_files.file(RCLONE, rclone)
+    rclone_layer = Packed(rclone_files, "rclone")
     sanitized = any("libasan" in path or "libubsan" in path for path in common)
     for name, path in programs.items():
         own = Layer()
@@ -201,11 +210,11 @@ def build_programs(args):
             layers.append(packed(needed[name] - common, f"libraries of {name}", False))
         if name in WITH_RCLONE:
             layers.insert(1, rclone_layer)
-            needed[name] |= rclone_files
         layers.append(Packed(own, name))
         write_image(out / f"{name}.tar", f"{args.prefix}/{name}:{args.tag}", layers, [f"/usr/bin/{name}"],
                     SANITIZER_ENVIRONMENT if sanitized else (), title=name)
-        bill = sbom.make(path, version(path), needed[name] | ({AUTHORITIES} if os.path.exists(AUTHORITIES) else set()))
+        bill = sbom.make(path, version(path), needed[name] | ({AUTHORITIES} if os.path.exists(AUTHORITIES) else set()),
+                         [sbom.rclone(rclone, RCLONE)] if name in WITH_RCLONE else [])
         (out / f"{name}.cdx.json").write_text(json.dumps(bill, indent=1) + "\n", encoding="utf-8")
 
 

@@ -51,8 +51,17 @@ def describe(packages):
                               *({"name": "file", "value": path} for path in sorted(files))]}
 
 
-def make(program, version, paths):
-    """`program`: the path of our own program; `paths`: all files of the image that others have made."""
+def rclone(source: str, path: str) -> dict[str, object]:
+    """Return the component of the rclone at `source`, which the image has at `path`."""
+    version = subprocess.check_output([source, "version"], text=True).split()[1].removesuffix("-DEV")
+    purl = f"pkg:golang/github.com/rclone/rclone@{version}"
+    return {"type": "application", "bom-ref": purl, "name": "rclone", "version": version, "purl": purl,
+            "properties": [{"name": "file", "value": path}]}
+
+
+def make(program, version, paths, more=()):
+    """`program`: the path of our own program; `paths`: the files of the image that others have made, except those of the
+    components `more`."""
     def digest(path):
         return [{"alg": "SHA-256", "content": hashlib.sha256(pathlib.Path(path).read_bytes()).hexdigest()}]
 
@@ -62,7 +71,7 @@ def make(program, version, paths):
     for package in owners(COMPILED_IN).values():
         packages.setdefault(package, [])
     others = [{"type": "file", "bom-ref": path, "name": path, "hashes": digest(path)} for path in sorted(set(paths) - set(owned))]
-    components = [*describe(packages), *others]
+    components = [*describe(packages), *others, *more]
     name = pathlib.Path(program).name
     return {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
             "metadata": {"component": {"type": "application", "bom-ref": name, "name": name, "version": version, "hashes": digest(program)}},

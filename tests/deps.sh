@@ -48,7 +48,6 @@ page chromium                tests of the live page, and its pictures
 page fonts-inter             letters in those pictures
 cluster etcd-server         state of the test cluster
 cluster containerd          runs its containers
-cluster rclone              object storage client in the images
 cluster runc                starts them
 cluster containernetworking-plugins  their network
 cluster iptables            their services

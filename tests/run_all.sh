@@ -13,7 +13,7 @@ run() { make --no-print-directory -j"$(nproc)" "$@"; }
 perform() {
     case $1 in
         pytorch) tests/pytorch.sh ;;
-        tools) tests/s3_server.sh && tests/cluster/build_tools.sh ;;
+        tools) images/rclone.sh && tests/cluster/build_tools.sh ;;
         build) run all ;;
         build-address) run SAN=address programs ;;
         build-unit) run unit-programs && run SAN=address unit-programs && run SAN=thread unit-programs ;;

@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <poll.h>
 #include <sched.h>
 #include <signal.h>
@@ -23,7 +24,7 @@
 #define CHILD_STACK_BYTES ((size_t)256 * 1024)
 #define LOG_TAIL_BYTES 2048
 #define SETTING_BYTES 320
-#define COMPUTED_SETTINGS 3
+#define COMPUTED_SETTINGS 7
 #define SECRET_BYTES_MAX ((size_t)2 << 20) /* A Secret holds at most 1 MiB. */
 enum { EXIT_NO_FOLDER = 3, EXIT_NO_FILE = 4, EXIT_NO_PROGRAM = 127 };
 
@@ -31,8 +32,6 @@ enum { EXIT_NO_FOLDER = 3, EXIT_NO_FILE = 4, EXIT_NO_PROGRAM = 127 };
  * ignore those that they do not know. */
 static const char *const defaults[] = {
     "RCLONE_S3_ENV_AUTH=true",
-    "RCLONE_GCS_ENV_AUTH=true",
-    "RCLONE_AZUREBLOB_ENV_AUTH=true",
     "RCLONE_S3_NO_CHECK_BUCKET=true", /* Needs no permission to create buckets, and a typo creates none. */
     "RCLONE_GCS_NO_CHECK_BUCKET=true",
     "RCLONE_GCS_BUCKET_POLICY_ONLY=true",
@@ -44,10 +43,24 @@ static const char *const defaults[] = {
     "RCLONE_TRANSFERS=2", /* Each transfer buffers tens of megabytes within the syncer's memory limit. */
 };
 
+/* With these backends, env_auth takes the place of other credentials. So it is the default only without any. */
+static const struct {
+    const char *remote, *setting;
+    const char *credentials[12];
+} identities[] = {
+    {":gcs:", "RCLONE_GCS_ENV_AUTH=true", {"RCLONE_GCS_TOKEN=", "RCLONE_GCS_ACCESS_TOKEN="}},
+    {":azureblob:",
+     "RCLONE_AZUREBLOB_ENV_AUTH=true",
+     {"RCLONE_AZUREBLOB_KEY=", "RCLONE_AZUREBLOB_SAS_URL=", "RCLONE_AZUREBLOB_CONNECTION_STRING=",
+      "RCLONE_AZUREBLOB_CLIENT_ID=", "RCLONE_AZUREBLOB_SERVICE_PRINCIPAL_FILE=", "RCLONE_AZUREBLOB_USE_MSI=",
+      "RCLONE_AZUREBLOB_USE_AZ=", "RCLONE_AZUREBLOB_USE_EMULATOR="}},
+};
+
 struct child {
     const char *argv[DL_RCLONE_WORDS_MAX + 2];
     const char **environment;
     char endpoint[SETTING_BYTES], region[SETTING_BYTES];
+    char ca_cert[SETTING_BYTES + PATH_MAX], cert_file[SETTING_BYTES + PATH_MAX];
     int input, output, log;
 };
 
@@ -65,6 +78,49 @@ static void set_default(const char **environment, const char *setting)
 {
     const char **place = find(environment, setting);
     *place = *place != NULL ? *place : setting;
+}
+
+/* Empty if the variable is missing. `name` ends with "=". */
+static const char *value_of(const char **environment, const char *name)
+{
+    const char *setting = *find(environment, name);
+    return setting != NULL ? setting + strlen(name) : "";
+}
+
+static bool is_backend(const struct dl_bucket *bucket, const char *remote)
+{
+    return strncmp(bucket->remote, remote, strlen(remote)) == 0;
+}
+
+static void set_identity(const struct dl_bucket *bucket, const char **environment)
+{
+    for (size_t i = 0; i < DL_COUNT_OF(identities); i++) {
+        bool is_needed = is_backend(bucket, identities[i].remote);
+        for (const char *const *name = identities[i].credentials; *name != NULL; name++) {
+            const char *value = value_of(environment, *name);
+            is_needed = is_needed && (value[0] == 0 || strcmp(value, "false") == 0);
+        }
+        if (is_needed) {
+            set_default(environment, identities[i].setting);
+        }
+    }
+}
+
+/* Amazon's SDK fails if AWS_CA_BUNDLE is set, since it cannot configure rclone's HTTP client. So the bundle goes to
+ * rclone for s3:// URLs, and to Go's own trust store for configured remotes and for identity services. */
+static void move_ca_bundle(const struct dl_bucket *bucket, const char **environment, struct child *child)
+{
+    const char *bundle = value_of(environment, "AWS_CA_BUNDLE=");
+    if (bundle[0] == 0 || (bucket->remote[0] == ':' && !is_backend(bucket, ":s3:"))) {
+        return;
+    }
+    snprintf(child->ca_cert, sizeof child->ca_cert, "RCLONE_CA_CERT=%s", bundle);
+    snprintf(child->cert_file, sizeof child->cert_file, "SSL_CERT_FILE=%s", bundle);
+    *find(environment, "AWS_CA_BUNDLE=") = "AWS_CA_BUNDLE=";
+    set_default(environment, child->cert_file);
+    if (is_backend(bucket, ":s3:")) {
+        set_default(environment, child->ca_cert);
+    }
 }
 
 /* The result points into `secret`. */
@@ -86,15 +142,20 @@ static const char **make_environment(const struct dl_bucket *bucket, struct chil
     for (size_t i = 0; i < DL_COUNT_OF(defaults); i++) {
         set_default(environment, defaults[i]);
     }
-    if (strncmp(bucket->remote, ":s3:", strlen(":s3:")) != 0) {
+    set_identity(bucket, environment);
+    move_ca_bundle(bucket, environment, child);
+    if (!is_backend(bucket, ":s3:")) {
         return environment; /* The settings below would override those of a configured remote. */
     }
-    const char *region = *find(environment, "AWS_REGION=");
     snprintf(child->endpoint, sizeof child->endpoint, "RCLONE_S3_ENDPOINT=%s", bucket->endpoint);
-    snprintf(child->region, sizeof child->region, "RCLONE_S3_REGION=%s", region != NULL ? strchr(region, '=') + 1 : "");
+    snprintf(child->region, sizeof child->region, "RCLONE_S3_REGION=%s", value_of(environment, "AWS_REGION="));
     set_default(environment, child->endpoint);
     set_default(environment, child->region);
     set_default(environment, bucket->endpoint[0] != 0 ? "RCLONE_S3_PROVIDER=Other" : "RCLONE_S3_PROVIDER=AWS");
+    /* In a bucket that KMS encrypts by default, an ETag looks like an MD5 sum but is none, and rclone would take every
+     * transfer for corrupt. The service still verifies each upload's Content-MD5, and checkpoints have own hashes. */
+    set_default(environment, "RCLONE_IGNORE_CHECKSUM=true");
+    set_default(environment, "RCLONE_S3_USE_MULTIPART_ETAG=false");
     return environment;
 }
 

@@ -38,6 +38,7 @@ def check_that_it_starts(root, name):
              f"exec chroot {'--userspec=65532:65532' if is_root else ''} {root} {program} --version"
     done = subprocess.run(["unshare", "-m" if is_root else "-rm", "sh", "-c", script], capture_output=True, text=True, check=False)
     check(done.returncode == 0 and done.stdout.startswith(name), f"{program}: {done.returncode} {done.stdout}{done.stderr}")
+    return done.stdout
 
 
 def test_images_run_and_account_for_every_file(build):
@@ -50,6 +51,10 @@ def test_images_run_and_account_for_every_file(build):
             check(config["User"] == "65532:65532", f"{image.name} runs as {config['User']}")
             check(config["Entrypoint"] == [f"/usr/bin/{image.stem}"], f"{image.name} starts {config['Entrypoint']}")
             programs = {image.stem, *(["diloco-export", "diloco-relay"] if image.stem == "diloco-syncer" else [])}
+            if image.stem != "diloco-operator":
+                version = check_that_it_starts(image.with_suffix(""), "rclone").split()[1].removesuffix("-DEV")
+                check(f"FROM rclone/rclone:{version.removeprefix('v')} " in (ROOT / "images/Dockerfile").read_text(),
+                      f"{image.name} has rclone {version}, and the Dockerfile another one")
             for program in programs:
                 check_that_it_starts(image.with_suffix(""), program)
             writable = [name for name, mode in files.items() if mode & (stat.S_IWOTH | stat.S_ISUID | stat.S_ISGID)]
