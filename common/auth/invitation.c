@@ -73,6 +73,24 @@ static bool add(cJSON *object, const char *key, const char *text)
     return cJSON_AddStringToObject(object, key, text) != NULL;
 }
 
+/* Takes `json`, which cJSON has laid out with tabs. Without literal spaces and quote marks in its strings, a reader may
+ * drop all those that a mail program has added or changed. */
+static char *escape_spaces(char *json)
+{
+    struct dl_buf text;
+    dl_buf_init(&text, 8 * (size_t)DL_INVITATION_BYTES_MAX);
+    for (const char *at = json; at != NULL && *at != 0; at++) {
+        if (*at == ' ' || *at == '>') {
+            dl_buf_printf(&text, "\\u%04x", (unsigned)*at);
+        } else {
+            dl_buf_append(&text, at, 1);
+        }
+    }
+    bool has_text = json != NULL;
+    free(json);
+    return has_text ? dl_buf_take(&text) : NULL;
+}
+
 char *dl_invitation_text(const struct dl_invitation *invitation)
 {
     char sum[DL_MAC_BYTES], name[2 * DL_INVITATION_NAME_MAX], fields[1024];
@@ -93,7 +111,7 @@ char *dl_invitation_text(const struct dl_invitation *invitation)
                add(data, DL_INVITATION_KEY_TOKEN, invitation->token) &&
                add(data, DL_INVITATION_KEY_JOB, invitation->manifest) &&
                (invitation->ca == NULL || add(data, DL_INVITATION_KEY_CA, invitation->ca));
-    char *text = is_whole ? cJSON_Print(root) : NULL;
+    char *text = is_whole ? escape_spaces(cJSON_Print(root)) : NULL;
     cJSON_Delete(root);
     return text;
 }
@@ -177,10 +195,9 @@ enum dl_rc dl_invitation_from_parts(const struct dl_invitation_parts *parts, str
     return rc;
 }
 
-enum dl_rc dl_invitation_parse(const char *text, size_t size, struct dl_invitation *out, struct dl_err *err)
+static enum dl_rc parse_secret(const char *text, struct dl_invitation *out, struct dl_err *err)
 {
-    DL_AUTO_FREE char *terminated = size <= DL_INVITATION_BYTES_MAX ? strndup(text, size) : NULL;
-    cJSON *root = cJSON_Parse(terminated);
+    cJSON *root = cJSON_Parse(text);
     if (root == NULL) {
         return damaged(err, "it is truncated or not JSON");
     }
@@ -191,5 +208,46 @@ enum dl_rc dl_invitation_parse(const char *text, size_t size, struct dl_invitati
                                               .ca = text_of(data, DL_INVITATION_KEY_CA)};
     enum dl_rc rc = dl_invitation_from_parts(&parts, out, err);
     cJSON_Delete(root);
+    return rc;
+}
+
+/* What a repair puts in place of a space and of a line break. */
+struct repair {
+    const char *space, *line_break;
+};
+
+/* Undoes a mail program's changes: text around the file, quote marks, no-break spaces and wrapped lines. `out` has room
+ * for `text`. */
+static void unwrap(const char *text, struct repair repair, char *out)
+{
+    static const char no_break_space[] = "\xc2\xa0";
+    for (const char *at = text + strcspn(text, "{"); *at != 0; at++) {
+        if (*at == '\n') {
+            out = stpcpy(out, repair.line_break);
+            while (at[1] == '>') {
+                at += at[2] == ' ' ? 2 : 1;
+            }
+        } else if (*at == ' ' || *at == '\t' || strncmp(at, no_break_space, strlen(no_break_space)) == 0) {
+            out = stpcpy(out, repair.space);
+            at += *at == no_break_space[0] ? 1 : 0;
+        } else if (*at != '\r') {
+            *out++ = *at;
+        }
+    }
+    *out = 0;
+}
+
+enum dl_rc dl_invitation_parse(const char *text, size_t size, struct dl_invitation *out, struct dl_err *err)
+{
+    /* The first suits every file that we write. Older ones have spaces in their strings, so it matters whether lines
+     * were cut anywhere or at spaces. The checksum tells which repair is right. */
+    static const struct repair repairs[] = {{"", ""}, {" ", ""}, {" ", " "}};
+    DL_AUTO_FREE char *terminated = size <= DL_INVITATION_BYTES_MAX ? strndup(text, size) : NULL;
+    DL_AUTO_FREE char *repaired = terminated != NULL ? strdup(terminated) : NULL;
+    enum dl_rc rc = parse_secret(terminated, out, err);
+    for (size_t i = 0; i < DL_COUNT_OF(repairs) && rc == DL_EINVAL && repaired != NULL; i++) {
+        unwrap(terminated, repairs[i], repaired);
+        rc = parse_secret(repaired, out, err);
+    }
     return rc;
 }

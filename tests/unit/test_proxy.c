@@ -39,6 +39,8 @@ static void test_the_environment_names_it(void)
     setenv("http_proxy", "plain", 1);
     check("far.example.org", true, "me:se@cret@gate.example.org:3128");
     check("far.example.org", false, "plain:80");
+    setenv("https_proxy", "http://dom%5Cann:p%40ss%2f%3A%25%zz%00%4@gate:1", 1);
+    check("far.example.org", true, "dom\\ann:p@ss/:%%zz%00%4@gate:1");
     setenv("http_proxy", "socks5://gate:1080", 1);
     struct wk_proxy proxy;
     struct dl_err err = {.text = ""};

@@ -1,5 +1,6 @@
 /* Remote sites: grants and their orders, leases of learner ids, invitation files, and the core's choice of donors. */
 #include "common/auth/invitation.h"
+#include "common/buf.h"
 #include "common/mem.h"
 #include "common/spec/shared.h"
 #include "common/status/sites.h"
@@ -92,6 +93,68 @@ static void test_urls(void)
     for (size_t i = 0; i < DL_COUNT_OF(wrong); i++) {
         CU_ASSERT_EQUAL(dl_invitation_url(wrong[i], url, &error), DL_EINVAL);
     }
+}
+
+/* Imitates a mail program: lines are cut anywhere or at spaces, and get a prefix; tabs become no-break spaces. */
+static char *mailed(const char *text, size_t width, bool at_spaces, const char *line_break)
+{
+    struct dl_buf mail;
+    dl_buf_init(&mail, DL_INVITATION_BYTES_MAX);
+    dl_buf_printf(&mail, "\xef\xbb\xbfHere it is:%s", line_break);
+    for (size_t column = 0; *text != 0; text++, column++) {
+        bool is_cut = *text == '\n' || (column >= width && (!at_spaces || *text == ' '));
+        dl_buf_puts(&mail, is_cut ? line_break : "");
+        column = is_cut ? 0 : column;
+        if (*text == '\t') {
+            dl_buf_puts(&mail, "\xc2\xa0");
+        } else if (*text != '\n' && !(is_cut && at_spaces)) {
+            dl_buf_append(&mail, text, 1);
+        }
+    }
+    dl_buf_printf(&mail, "%sRegards", line_break);
+    return dl_buf_take(&mail);
+}
+
+/* Earlier versions wrote spaces as they are. */
+static void unescape_spaces(char *text)
+{
+    for (char *at; (at = strstr(text, "\\u0020")) != NULL;) {
+        *at = ' ';
+        memmove(at + 1, at + 6, strlen(at + 6) + 1);
+    }
+}
+
+static void test_mailed_invitations(void)
+{
+    static const char *const line_breaks[] = {"\n", "\r\n", "\r\n> ", "\n>> ", " \r\n  "};
+    char manifest[] = "{\"paths\": [\"/my data/\xc3\xa4 text\", \"b\"],\n \"more\": \"than one word\"}";
+    char ca[] = "-----BEGIN CERTIFICATE-----\nAAAA\n";
+    const struct dl_invitation sent = {.job = "a",
+                                       .site = "lab",
+                                       .url = "https://a:1",
+                                       .token = "t.site.500",
+                                       .shards = 1,
+                                       .first_learner = 500,
+                                       .learners = 1,
+                                       .expires = NOW,
+                                       .manifest = manifest,
+                                       .ca = ca};
+    DL_AUTO_FREE char *text = dl_invitation_text(&sent);
+    for (size_t is_older = 0; is_older < 2; is_older++, unescape_spaces(text)) {
+        for (size_t i = 0; i < 2 * (DL_COUNT_OF(line_breaks) - is_older); i++) {
+            for (size_t width = 30; width < 100; width++) {
+                struct dl_invitation got = {0};
+                DL_AUTO_FREE char *mail = mailed(text, width, i % 2 == 1, line_breaks[i / 2]);
+                CU_ASSERT_EQUAL_FATAL(dl_invitation_parse(mail, strlen(mail), &got, &error), DL_OK);
+                CU_ASSERT(strcmp(got.manifest, manifest) == 0 && strcmp(got.ca, ca) == 0);
+                CU_ASSERT_STRING_EQUAL(got.url, sent.url);
+                dl_invitation_release(&got);
+            }
+        }
+    }
+    struct dl_invitation got;
+    *strstr(text, "data/") = 'x';
+    CU_ASSERT_EQUAL(dl_invitation_parse(text, strlen(text), &got, &error), DL_EINVAL);
 }
 
 static void test_shared_job(void)
@@ -189,7 +252,8 @@ static void test_remote_joiner_gets_one_copy(void)
 
 UNIT_MAIN("sites", {"grants never overlap, and a revocation is final", test_grants},
           {"a changed or old order is refused", test_orders}, {"machines share an invitation's ids", test_seats},
-          {"URLs are completed or refused", test_urls}, {"sites see no templates or buckets", test_shared_job},
+          {"URLs are completed or refused", test_urls}, {"an invitation survives a mail", test_mailed_invitations},
+          {"sites see no templates or buckets", test_shared_job},
           {"learners and shards add up to sites", test_site_rows},
           {"donors are of the same site, and the quorum counts remote learners", test_donors_and_quorum},
           {"a remote joiner is sent each fragment once", test_remote_joiner_gets_one_copy})

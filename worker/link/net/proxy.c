@@ -12,6 +12,7 @@
 
 #include "common/mem.h"
 #include "common/net/http.h"
+#include "common/text/url.h"
 
 /* --- who is reached directly --- */
 
@@ -103,6 +104,7 @@ enum dl_rc wk_proxy_find(const char *host, bool tls, struct wk_proxy *out, struc
             host, (int)DL_MIN(scheme != NULL ? (size_t)(scheme - text) : 0, (size_t)16), text, host);
     }
     snprintf(out->login, sizeof out->login, "%.*s", (int)login, login_end != NULL ? login_end - login : "");
+    dl_url_decode(out->login);
     snprintf(out->host, sizeof out->host, "%.*s", (int)length, at);
     snprintf(out->port, sizeof out->port, "%.*s", (int)port, port > 0 ? colon + 1 : "");
     if (port == 0) {
