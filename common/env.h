@@ -30,6 +30,7 @@
 /* A syncer's settings that are not flags, because a job may pin an older image, which would reject them. */
 #define DL_ENV_EXPORT_LISTEN "DILOCO_EXPORT_LISTEN" /* HOST:PORT on which it serves its weights for export. */
 #define DL_ENV_STATE_MARKER "DILOCO_STATE_MARKER"   /* A file outside the state folder that exists once it had state. */
+#define DL_ENV_CUSTOM_TRAINER "DILOCO_CUSTOM_TRAINER" /* Set if the job's own learners run a program of the user's. */
 #define DL_ENV_GATEWAY_LISTEN "DILOCO_GATEWAY_LISTEN" /* HOST:PORT of its gateway for remote sites. */
 #define DL_ENV_GATEWAY_SHARDS "DILOCO_GATEWAY_SHARDS" /* Where the gateway finds the shards, as in DL_ENV_ENDPOINTS. */
 

@@ -221,6 +221,7 @@ static enum dl_rc prepare(struct arguments *arguments, char token[DL_SECRET_BYTE
     arguments->options.shard = (uint32_t)shard;
     arguments->options.threads = (uint32_t)threads;
     arguments->options.token = token;
+    arguments->options.has_custom_trainer = getenv(DL_ENV_CUSTOM_TRAINER) != NULL;
     arguments->options.gateway_listen = getenv(DL_ENV_GATEWAY_LISTEN);
     arguments->options.gateway_shards = getenv(DL_ENV_GATEWAY_SHARDS);
     const struct sy_backup_options backup = {.spec = *spec,

@@ -253,6 +253,9 @@ enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_
     if (child->kind == OP_SYNCER) {
         syncer_command(s, child, &command);
         op_environment_set(&environment, DL_ENV_STATE_MARKER, "%s/shard-%u.started", s->dir.path, child->id);
+        if (trainer != NULL) {
+            op_environment_set(&environment, DL_ENV_CUSTOM_TRAINER, "1");
+        }
     } else {
         describe_job(s, child, &environment);
         worker_command(s, child, &command);

@@ -61,6 +61,12 @@ static bool has_stored_version(const struct sy_core *core)
     return false;
 }
 
+/* A syncer that was started by hand can only tell from a manifest that the built-in trainer could not run. */
+static bool is_custom_job(const struct sy_core *core, const struct sy_application *application)
+{
+    return application->is_custom_job || (core->admission.has_custom && core->spec->training.data.paths.count == 0);
+}
+
 /* --- the vote --- */
 
 static bool is_abandoned(const struct sy_core *core, const struct sy_ballot *ballot)
@@ -109,8 +115,7 @@ static enum outcome decide(struct sy_core *core, enum sy_subject subject, const 
         return LOSES;
     }
     bool is_free = is_abandoned(core, ballot);
-    if ((is_tensors && sy_hello_is_built_in(hello)) ||
-        (is_learner && (is_free || challenge(core, ballot, hello->learner, value)))) {
+    if (is_learner && (is_free || challenge(core, ballot, hello->learner, value))) {
         return REPLACES;
     }
     /* In a split job the side of learner 0 wins, so the result stays open until it has taken one. */
@@ -229,6 +234,11 @@ enum dl_rc sy_core_on_application(struct sy_core *core, const struct sy_applicat
     if (check_manifest(core, application, refuse) != DL_OK) {
         return DL_EDENIED;
     }
+    if (sy_hello_is_built_in(hello) && is_custom_job(core, application) && !has_stored_version(core)) {
+        return deny(refuse, DL_REFUSE_BUSY,
+                    "this job has its own training program, which has not provided the initial weights yet: run that "
+                    "program here, unless the built-in trainer is meant to follow it");
+    }
     /* A process that is refused on one subject must not change another. */
     uint64_t values[SY_SUBJECTS];
     enum outcome outcomes[SY_SUBJECTS];
@@ -250,7 +260,8 @@ enum dl_rc sy_core_on_application(struct sy_core *core, const struct sy_applicat
     if (hello->role != DL_ROLE_LEARNER) {
         return DL_OK;
     }
-    if (sy_hello_is_built_in(hello) && !core->admission.is_built_in) {
+    core->admission.has_custom = core->admission.has_custom || !sy_hello_is_built_in(hello);
+    if (sy_hello_is_built_in(hello) && !core->admission.is_built_in && !is_custom_job(core, application)) {
         core->admission.is_built_in = true;
         /* Initial weights that are on their way have not been compared with the manifest. */
         ruling->dismissal =

@@ -1,7 +1,8 @@
 /* Admission: decides whether a process has the job's tensors, frozen weights and data.
  *
  * The manifest decides what it can: the data revision and, for the built-in trainer, tensors, seed and sequence length.
- * For everything else the first learner's value is provisional. Until it is settled, another value replaces it when
+ * In a custom trainer's job, built-in learners wait until its initial weights are stored. Otherwise the first
+ * learner's value is provisional. Until it is settled, another value replaces it when
  *
  *   - nobody who supports it is connected, and no work was merged with it;
  *   - more learner ids bring the other value, or the job is split in half and learner 0 brings it; or
@@ -37,6 +38,7 @@ struct sy_admission {
     struct sy_ballot ballots[SY_SUBJECTS];
     char data[DL_WIRE_DATA_MAX];
     bool is_built_in; /* A built-in learner has come, so the manifest determines the initial weights. */
+    bool has_custom;  /* Another kind of learner has come. */
 };
 
 struct sy_application {
@@ -44,6 +46,7 @@ struct sy_application {
     uint64_t layout_hash;
     const char *layout_difference;   /* How its tensors differ from the job's, for the refusal; may be NULL. */
     const char *manifest_difference; /* Built-in trainer: how they differ from the manifest's; NULL if they do not. */
+    bool is_custom_job;              /* The job has its own training program, and did not start this process. */
 };
 
 /* What the shell must do before it passes an accepted HELLO to sy_core_on_hello. */

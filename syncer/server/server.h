@@ -38,7 +38,8 @@ struct sy_server_options {
     const char *health_listen; /* The same for a second port with plain HTTP only; NULL: none. */
     /* Where the gateway for remote sites listens (NULL: nowhere), and where it finds the shards. */
     const char *gateway_listen, *gateway_shards;
-    const char *token; /* The job's secret. */
+    const char *token;       /* The job's secret. */
+    bool has_custom_trainer; /* The job's own learners run a program of the user's. */
     /* Reading status, metrics and checkpoints takes a credential, too, and the health port has probes only. */
     bool is_private;
     const char *state_dir;          /* NULL or "": versions are kept in memory only. */

@@ -9,6 +9,7 @@ enum { RIGHT = 0, TENSORS = 1, FROZEN = 2, DATA = 4, SEED = 8, BUILT_IN = 16 }; 
 enum { ADMITTED = 0, LEARNERS = 8, LAYOUT = 70, SEEDS = 300 };
 
 static uint32_t members[LEARNERS]; /* By learner id; SY_NO_MEMBER: not connected. */
+static bool is_custom_job;
 
 static struct rig *start(uint32_t wanted, enum dl_trust trust)
 {
@@ -16,6 +17,7 @@ static struct rig *start(uint32_t wanted, enum dl_trust trust)
     rig->spec->learners.replicas = wanted;
     rig->spec->sync.trust = trust;
     memset(members, 0xff, sizeof members);
+    is_custom_job = false;
     return rig_start(rig);
 }
 
@@ -35,7 +37,8 @@ static int apply(struct rig *rig, uint32_t id, unsigned kind)
     snprintf(hello.trainer, sizeof hello.trainer, "%s frozen=f%u", (kind & BUILT_IN) != 0 ? "builtin" : "torch",
              kind & FROZEN);
     snprintf(hello.data, sizeof hello.data, "files=%u sequence=128 seed=%u", kind & DATA, 1 + (kind & SEED));
-    const struct sy_application application = {.hello = &hello, .layout_hash = LAYOUT + (kind & TENSORS)};
+    const struct sy_application application = {
+        .hello = &hello, .layout_hash = LAYOUT + (kind & TENSORS), .is_custom_job = is_custom_job};
     struct sy_ruling ruling;
     if (sy_core_on_application(rig->core, &application, &ruling, &rig->refuse) != DL_OK) {
         return rig->refuse.code;
@@ -120,6 +123,39 @@ static void test_the_manifest_decides_the_seed(void)
     rig_free(rig);
 }
 
+static void test_a_built_in_learner_does_not_take_over_a_custom_job(void)
+{
+    for (unsigned row = 0; row < 8; row++) {
+        struct rig *rig = start(3, (row & 1) != 0 ? DL_TRUST_OPEN : DL_TRUST_KNOWN);
+        unsigned intruder = BUILT_IN | ((row & 2) != 0 ? TENSORS : RIGHT);
+        is_custom_job = (row & 4) != 0;
+        rig->spec->training.data.paths.count = is_custom_job ? 1 : 0;
+        CU_ASSERT(!is_custom_job || apply(rig, 2, intruder) == DL_REFUSE_BUSY); /* Not even by coming first. */
+        CU_ASSERT_EQUAL(apply(rig, 0, RIGHT), ADMITTED);
+        CU_ASSERT_EQUAL(apply(rig, 2, intruder), DL_REFUSE_BUSY);
+        CU_ASSERT_PTR_NOT_NULL(strstr(rig->refuse.text, "its own training program"));
+        rig_seed(rig, 1);
+        CU_ASSERT_EQUAL(apply(rig, 2, intruder), (row & 2) != 0 ? DL_REFUSE_LAYOUT : ADMITTED);
+        CU_ASSERT_FALSE(sy_core_expects_drawn_weights(rig->core, members[0]));
+        rig_free(rig);
+    }
+}
+
+static void test_a_built_in_learner_has_one_vote(void)
+{
+    char path[] = "text", *paths[] = {path};
+    struct rig *rig = start(3, DL_TRUST_KNOWN);
+    struct dl_path_list before = rig->spec->training.data.paths;
+    rig->spec->training.data.paths = (struct dl_path_list){.count = 1, .items = paths};
+    CU_ASSERT_EQUAL(apply(rig, 1, TENSORS), ADMITTED);
+    CU_ASSERT_EQUAL(apply(rig, 0, BUILT_IN), DL_REFUSE_BUSY);
+    CU_ASSERT_NOT_EQUAL(members[1], SY_NO_MEMBER);
+    CU_ASSERT_EQUAL(apply(rig, 2, BUILT_IN), ADMITTED);
+    CU_ASSERT(members[1] == SY_NO_MEMBER && sy_core_expects_drawn_weights(rig->core, members[2]));
+    rig->spec->training.data.paths = before;
+    rig_free(rig);
+}
+
 static void test_a_learner_that_left_without_training_decides_nothing(void)
 {
     struct rig *rig = start(1, DL_TRUST_KNOWN);
@@ -154,6 +190,9 @@ static void test_merged_work_settles_the_job(void)
 
 UNIT_MAIN("core_admission", {"the order of arrival does not matter", test_the_order_of_arrival_does_not_matter},
           {"the manifest decides the seed", test_the_manifest_decides_the_seed},
+          {"a built-in learner does not take over a custom job",
+           test_a_built_in_learner_does_not_take_over_a_custom_job},
+          {"a built-in learner has one vote", test_a_built_in_learner_has_one_vote},
           {"a learner that left without training decides nothing",
            test_a_learner_that_left_without_training_decides_nothing},
           {"merged work settles the job", test_merged_work_settles_the_job})
