@@ -13,14 +13,11 @@
 #include "common/os/stop_signals.h"
 #include "common/version.h"
 #include "operator/kube/serve.h"
-#include "operator/reconcile/guest.h"
-#include "operator/run/poller.h"
+#include "operator/run/home.h"
 
 #define TURN_MS 100
 #define RELOAD_NS DL_NS_PER_SECOND
 #define POLL_NS (2 * DL_NS_PER_SECOND)
-/* In units of sync.timeoutSeconds. Long enough for a syncer to be rescheduled, which learners train through. */
-#define SILENT_TIMEOUTS 8
 
 static const char help[] =
     "usage: diloco-relay FOLDER ADDRESS\n"
@@ -34,37 +31,43 @@ struct relay {
     const char *folder;
     uint64_t seen_digest, loaded_digest; /* Digests of the invitation's files. */
     struct op_guest guest;
-    struct op_poller *poller; /* NULL: there is no valid invitation. */
-    uint32_t shards;
-    int64_t heard_ns, silence_max_ns;
+    struct op_home home; /* Its poller and spec are owned, and NULL without a valid invitation. */
+    int result;
 };
 
-static void set_state(struct relay *relay, enum op_home_state state, const char *error)
+static void follow(struct relay *relay, const struct op_home_news *news)
 {
-    if (state != relay->guest.state) {
-        dl_info("home %s job=%s error=\"%s\"", op_home_state_name(state), relay->guest.job, error);
+    enum op_home_state before = relay->guest.state;
+    relay->result = op_guest_follow(&relay->guest, news, dl_now_ns());
+    if (relay->guest.state != before) {
+        dl_info("home %s job=%s error=\"%s\"", op_home_state_name(relay->guest.state), relay->guest.job,
+                relay->guest.error);
     }
-    relay->guest.state = state;
-    snprintf(relay->guest.error, sizeof relay->guest.error, "%s", error);
+}
+
+static void unload(struct relay *relay)
+{
+    op_poller_free(relay->home.poller);
+    dl_spec_free(relay->home.spec);
+    relay->home = (struct op_home){0};
+    op_guest_release(&relay->guest);
 }
 
 static enum dl_rc load(struct relay *relay, const struct dl_invitation_parts *parts, struct dl_err *err)
 {
     struct dl_invitation invitation = {0};
-    struct dl_spec *spec = NULL;
-    op_poller_free(dl_take(relay->poller));
-    op_guest_release(&relay->guest);
+    struct op_home *home = &relay->home;
+    unload(relay);
     enum dl_rc rc = dl_invitation_from_parts(parts, &invitation, err);
     if (rc != DL_OK) {
         return rc;
     }
-    rc = dl_spec_parse_stored(invitation.manifest, strlen(invitation.manifest), "the invitation", &spec, err);
-    rc = rc == DL_OK ? op_poller_new_remote(&invitation, &relay->poller, err) : rc;
+    rc = dl_spec_parse_stored(invitation.manifest, strlen(invitation.manifest), "the invitation", &home->spec, err);
+    rc = rc == DL_OK ? op_poller_new_remote(&invitation, &home->poller, err) : rc;
     if (rc == DL_OK) {
-        op_poller_set_interval(relay->poller, POLL_NS);
-        relay->shards = invitation.shards;
-        relay->heard_ns = dl_now_ns();
-        relay->silence_max_ns = (int64_t)(SILENT_TIMEOUTS * spec->sync.timeout_seconds * (double)DL_NS_PER_SECOND);
+        op_poller_set_interval(home->poller, POLL_NS);
+        home->spec->syncer.shards = invitation.shards;
+        relay->result = DL_STATUS_RESULT_NONE;
         relay->guest = (struct op_guest){.endpoints = dl_invitation_endpoints(&invitation),
                                          .first_learner = invitation.first_learner,
                                          .learners = invitation.learners,
@@ -72,7 +75,6 @@ static enum dl_rc load(struct relay *relay, const struct dl_invitation_parts *pa
         relay->guest.manifest = dl_take(invitation.manifest);
         snprintf(relay->guest.job, sizeof relay->guest.job, "%s", invitation.job);
     }
-    dl_spec_free(spec);
     dl_invitation_release(&invitation);
     return rc;
 }
@@ -96,7 +98,9 @@ static void reload(struct relay *relay)
             .invitation = texts[0], .token = texts[1], .manifest = texts[2], .ca = texts[3]};
         relay->loaded_digest = digest;
         if (load(relay, &parts, &err) != DL_OK) {
-            set_state(relay, OP_HOME_REFUSED, err.text);
+            struct op_home_news news = {.is_refused = true, .result = DL_STATUS_RESULT_NONE};
+            snprintf(news.error, sizeof news.error, "%.*s", (int)sizeof news.error - 1, err.text);
+            follow(relay, &news);
         }
     }
     relay->seen_digest = digest;
@@ -105,32 +109,29 @@ static void reload(struct relay *relay)
     }
 }
 
-/* A shard that has ended soon stops answering, so its last view stays valid. */
+/* A shard that has ended soon stops answering, so its last view stays valid. A stopped home has no view, since the
+ * operator would end this job with it. */
 static const struct dl_job_status *view_of(const struct relay *relay, uint32_t shard)
 {
-    if (relay->poller == NULL) {
+    const struct dl_job_status *last = op_poller_view(relay->home.poller, shard, dl_now_ns(), true);
+    if (last == NULL || last->result == DL_STOP_REQUESTED) {
         return NULL;
     }
-    const struct dl_job_status *last = op_poller_view(relay->poller, shard, dl_now_ns(), true);
-    return op_poller_view(relay->poller, shard, dl_now_ns(), last != NULL && last->result != DL_STATUS_RESULT_NONE);
+    return op_poller_view(relay->home.poller, shard, dl_now_ns(), last->result != DL_STATUS_RESULT_NONE);
 }
 
 static void poll_home(struct relay *relay, int64_t now_ns)
 {
-    op_poller_turn(relay->poller, now_ns);
-    for (uint32_t i = 0; i < relay->shards; i++) {
-        if (op_poller_is_refused(relay->poller, i)) {
-            set_state(relay, OP_HOME_REFUSED, op_poller_error(relay->poller, i));
-            return;
-        }
-        relay->heard_ns = view_of(relay, i) != NULL ? now_ns : relay->heard_ns;
+    struct op_home_news news;
+    struct dl_err err;
+    char *manifest = NULL;
+    op_poller_turn(relay->home.poller, now_ns);
+    if (op_home_refresh(&relay->home, now_ns) && dl_spec_to_json(relay->home.spec, &manifest, &err) == DL_OK) {
+        free(relay->guest.manifest);
+        relay->guest.manifest = manifest;
     }
-    if (relay->heard_ns == now_ns) {
-        set_state(relay, OP_HOME_CONNECTED, "");
-    } else {
-        bool is_long = now_ns - relay->heard_ns > relay->silence_max_ns;
-        set_state(relay, is_long ? OP_HOME_UNREACHABLE : OP_HOME_UNKNOWN, op_poller_error(relay->poller, 0));
-    }
+    op_home_news(&relay->home, now_ns, &news);
+    follow(relay, &news);
 }
 
 /* NULL: no memory. */
@@ -139,14 +140,15 @@ static char *status_text(const struct relay *relay)
     const struct dl_job_status *views[DL_SPEC_SHARDS_MAX] = {NULL};
     struct dl_job_status status;
     struct dl_err err;
-    for (uint32_t i = 0; i < relay->shards; i++) {
+    uint32_t shards = relay->home.poller != NULL ? relay->home.spec->syncer.shards : 0;
+    for (uint32_t i = 0; i < shards; i++) {
         views[i] = view_of(relay, i);
     }
     dl_status_init(&status);
-    if (dl_status_combine(views, relay->shards, &status, &err) != DL_OK) {
+    if (dl_status_combine(views, shards, &status, &err) != DL_OK) {
         return NULL;
     }
-    status.result = relay->poller != NULL ? op_poller_result(relay->poller) : DL_STATUS_RESULT_NONE;
+    status.result = relay->result;
     struct dl_json_out out;
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
@@ -177,7 +179,7 @@ int main(int argc, char **argv)
         fputs(strcmp(argv[1], "--help") == 0 ? help : "diloco-relay " DL_VERSION "\n", stdout);
         return DL_EXIT_OK;
     }
-    struct relay relay = {.folder = argv[1]};
+    struct relay relay = {.folder = argv[1], .result = DL_STATUS_RESULT_NONE};
     struct op_loop *loop = NULL;
     struct op_serve *serve = NULL;
     struct dl_err err = {.text = "give a folder and an address (see --help)"};
@@ -193,12 +195,11 @@ int main(int argc, char **argv)
         if (dl_now_ns() >= reload_ns) {
             reload(&relay);
             reload_ns = dl_now_ns() + RELOAD_NS;
-        } else if (relay.poller != NULL) {
+        } else if (relay.home.poller != NULL) {
             poll_home(&relay, dl_now_ns());
         }
     }
-    op_poller_free(relay.poller);
-    op_guest_release(&relay.guest);
+    unload(&relay);
     op_serve_free(serve);
     op_loop_free(loop);
     return DL_EXIT_SAVED; /* The operator would take 0 for the end of the job. */

@@ -108,6 +108,7 @@ static bool apply_word(const char *key, const char *value, unsigned groups, stru
 
 enum dl_rc dl_settings_apply(const char *text, unsigned groups, struct dl_spec *spec, struct dl_err *err)
 {
+    enum dl_rc rc = DL_OK;
     while (*text != 0) {
         char word[WORD_BYTES];
         size_t length = strcspn(text, " \n");
@@ -119,13 +120,13 @@ enum dl_rc dl_settings_apply(const char *text, unsigned groups, struct dl_spec *
         }
         *value++ = 0;
         if (length >= sizeof word || !apply_word(word, value, groups, spec)) {
-            return dl_err_set(err, DL_EUNSUPPORTED,
-                              "the job has a setting that this version cannot follow (%s=%s): ask its owner which "
-                              "version of diloco to install",
-                              word, value);
+            rc = dl_err_set(err, DL_EUNSUPPORTED,
+                            "the job has a setting that this version cannot follow (%s=%s): ask its owner which "
+                            "version of diloco to install",
+                            word, value);
         }
     }
-    return DL_OK;
+    return rc;
 }
 
 uint64_t dl_settings_digest(const struct dl_spec *spec, unsigned groups)

@@ -24,8 +24,8 @@ enum dl_settings_group {
 
 void dl_settings_write(const struct dl_spec *spec, char out[DL_SETTINGS_BYTES]);
 
-/* Copies the settings of `groups` from `text` into `spec`. DL_EUNSUPPORTED: this version cannot follow one of them, and
- * `spec` is partly changed. */
+/* Copies the settings of `groups` from `text` into `spec`. DL_EUNSUPPORTED: this version cannot follow one of them; the
+ * others are copied. */
 DL_MUST_CHECK enum dl_rc dl_settings_apply(const char *text, unsigned groups, struct dl_spec *spec, struct dl_err *err);
 
 /* Equal for jobs with the same settings in `groups`, also in later versions. */

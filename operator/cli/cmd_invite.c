@@ -236,6 +236,9 @@ static enum dl_rc invite(const struct arguments *arguments, const struct job *jo
            "Send the file as you would a password. The site runs: diloco join %s [-- PROGRAM ARGS...]\n",
            path, grant.site, grant.learners, grant.learners == 1 ? "" : "s", invitation.url, expiry_of(&grant, until),
            basename(path));
+    if (arguments->url == NULL && job->cluster == NULL) {
+        puts("That is this machine's own address. If the site reaches it by another one, add --url to either command.");
+    }
     if (learners->replicas + grant.learners > learners->max) {
         fprintf(stderr, "warning: learners.max is %u and the job has %u learners of its own, so not all can join\n",
                 learners->max, learners->replicas);

@@ -23,7 +23,7 @@ static const char help[] =
     "  --nproc N                processes per learner, with the environment variables that torchrun sets\n"
     "  --dir RUN                folder for logs (default: the next free runs/<job>-<n>); may be used again\n"
     "  --url URL                the job's address, if it differs from the invitation's\n"
-    "  --wait TIME              give up when the job becomes unreachable for this long (default: 1h)\n"
+    "  --wait TIME              give up when the job is unreachable or stopped for this long (default: 1h)\n"
     "  --no-tty                 print plain lines instead of the live view\n"
     "\n"
     "With the built-in trainer (each may be repeated):\n"
@@ -187,7 +187,7 @@ int op_cmd_join(int argc, char **argv)
     struct op_trainer trainer = {0};
     enum dl_rc rc = read_invitation(&arguments, &spec, &err);
     rc = rc == DL_OK ? op_programs_find(NULL, &programs, &err) : rc;
-    arguments.run.spec = spec;
+    arguments.run.spec = arguments.join.spec = spec;
     arguments.run.programs = &programs;
     arguments.run.join = &arguments.join;
     if (rc == DL_OK && arguments.program != NULL) {

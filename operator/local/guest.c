@@ -6,6 +6,7 @@
 #include "common/auth/grants.h"
 #include "common/clock.h"
 #include "common/env.h"
+#include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "operator/local/supervisor_internal.h"
@@ -17,32 +18,21 @@
 /* Status requests share the link with training. */
 #define POLL_NS (4 * DL_NS_PER_SECOND)
 #define POLL_BUSY_NS DL_NS_PER_SECOND
-#define SUSPEND_TIMEOUTS 20 /* Learners stop after this many sync.timeoutSeconds without the job. */
+#define SETTLE_NS (30 * DL_NS_PER_SECOND) /* After an interruption, older views of the learners may last this long. */
 
 static const char *page(const struct op_supervisor *s, const char *name, uint32_t learners, char out[PAGE_BYTES])
 {
     snprintf(out, PAGE_BYTES, "%s?holder=%" PRIu64 "&learners=%u&first=%u", name, s->guest.holder, learners,
-             s->first_id);
+             s->guest.has_ids ? s->first_id : 0);
     return out;
 }
 
 static enum dl_rc unreachable(const struct op_supervisor *s, const char *why, struct dl_err *err)
 {
     return dl_err_set(err, DL_ETIMEOUT,
-                      "job %s is unreachable at %s (%s): check your firewall and https_proxy, and ask its owner "
-                      "whether it is running at that address",
+                      "job %s is unreachable at %s: pass --url if this site knows it by another address, or check the "
+                      "firewall, https_proxy and that the job runs (%s)",
                       s->spec->name, s->options->join->invitation.url, why);
-}
-
-/* DL_EGONE: refused. DL_ETIMEOUT: unreachable. */
-static enum dl_rc ask(struct op_supervisor *s, const char *path, char **text, struct dl_err *err)
-{
-    *text = op_poller_fetch(s->poller, 0, path);
-    if (*text != NULL) {
-        return DL_OK;
-    }
-    const char *why = op_poller_error(s->poller, 0);
-    return op_poller_is_refused(s->poller, 0) ? dl_err_set(err, DL_EGONE, "%s", why) : unreachable(s, why, err);
 }
 
 /* --- joining ------------------------------------------------------------------------------------------------------ */
@@ -64,23 +54,28 @@ static bool choose_holder(struct op_supervisor *s)
     return text != NULL;
 }
 
+/* Call while no learner runs, since the ids may change. DL_EGONE: refused or full. DL_ETIMEOUT: unreachable. */
 static enum dl_rc lease_ids(struct op_supervisor *s, struct dl_err *err)
 {
     const struct op_join *join = s->options->join;
     char path[PAGE_BYTES];
-    DL_AUTO_FREE char *text = NULL;
     if (dl_credential_now() >= join->invitation.expires) {
         return dl_err_set(err, DL_EGONE, DL_INVITATION_EXPIRED);
     }
-    enum dl_rc rc = ask(s, page(s, "seats", join->learners, path), &text, err);
-    if (rc != DL_OK) {
-        return rc;
+    DL_AUTO_FREE char *text = op_poller_fetch(s->poller, 0, page(s, "seats", join->learners, path));
+    if (text == NULL) {
+        const char *why = op_poller_error(s->poller, 0);
+        return op_poller_is_refused(s->poller, 0) ? dl_err_set(err, DL_EGONE, "%s", why) : unreachable(s, why, err);
     }
     unsigned long first = strtoul(text, NULL, 10);
     if (first < DL_GRANT_IDS_FIRST || first > DL_GRANT_IDS_MAX - join->learners) {
         return unreachable(s, "another kind of server answers", err);
     }
     s->first_id = (uint32_t)first;
+    s->life = DL_MAX(s->life + 1, (uint32_t)dl_credential_now()); /* Orders the starts of an id across machines. */
+    s->guest.has_ids = true;
+    s->guest.may_be_displaced = false;
+    s->guest.full = (struct dl_err){0};
     op_poller_set_page(s->poller, page(s, "status", join->learners, path));
     return DL_OK;
 }
@@ -91,10 +86,11 @@ enum dl_rc op_guest_open(struct op_supervisor *s, struct dl_err *err)
     char holder[24];
     bool is_again = choose_holder(s);
     snprintf(holder, sizeof holder, "%" PRIu64 "\n", s->guest.holder);
-    s->life = (uint32_t)dl_credential_now(); /* Orders the starts of a learner id across machines. */
+    s->first_id = invitation->first_learner;
     enum dl_rc rc = op_poller_new_remote(invitation, &s->poller, err);
     rc = rc == DL_OK ? lease_ids(s, err) : rc;
-    s->guest.heard_ns = dl_now_ns();
+    rc = rc == DL_ETIMEOUT ? DL_OK : rc; /* The job may not have started yet. */
+    s->guest.home = (struct op_home){.poller = s->poller, .spec = s->options->join->spec};
     if (rc == DL_OK) {
         rc = is_again ? op_rundir_open(s->options->dir, &s->dir, err)
                       : op_rundir_create(s->options->dir, s->spec->name, 0, &s->dir, err);
@@ -149,24 +145,117 @@ static bool report_downloads(struct op_supervisor *s)
     return is_joining;
 }
 
-static void follow_contact(struct op_supervisor *s)
+/* While this machine was asleep or cut off, its lease may have run out, and another one may have taken its ids. The job
+ * then refuses the renewal, or the learners, whichever comes first. Both lead to a new lease. */
+static void check_lease(struct op_supervisor *s, const struct op_home_news *news, bool was_away)
 {
-    const char *why = "";
-    for (uint32_t shard = 0; shard < s->spec->syncer.shards; shard++) {
-        const char *error = op_poller_error(s->poller, shard);
-        why = error[0] != 0 ? error : why;
-        if (op_poller_is_refused(s->poller, shard)) {
-            dl_err_set(&s->guest.end, DL_EGONE, "%s", error);
-            return;
-        }
+    uint32_t connected = 0;
+    bool has_failed = false;
+    const struct dl_job_status *view = op_poller_view(s->poller, 0, s->now_ns, false);
+    for (uint32_t i = 0; i < s->child_capacity; i++) {
+        const struct op_child *child = &s->children[i];
+        connected += child->is_used && child->is_connected ? 1 : 0;
+        /* A program of the user's own reports a refusal with any exit code, but only a live job can have refused. */
+        bool has_exited = child->is_used && child->state == OP_ENDED && child->end == OP_END_EXIT;
+        has_failed =
+            has_failed || (has_exited && (child->code == DL_EXIT_REFUSED || (child->code != 0 && view != NULL)));
     }
-    s->guest.heard_ns = why[0] == 0 ? s->now_ns : s->guest.heard_ns;
-    double silent_seconds = (double)(s->now_ns - s->guest.heard_ns) * 1e-9;
-    s->wanted.suspend = !s->progress.finishing && silent_seconds > SUSPEND_TIMEOUTS * s->spec->sync.timeout_seconds;
-    if (why[0] != 0 && s->progress.finishing && s->plan.running == 0 && s->tallies[s->first_id].ended_itself) {
-        s->progress.result = s->view->progress >= 1 ? DL_STOP_SUCCEEDED : DL_STOP_REQUESTED; /* The end was missed. */
-    } else if (silent_seconds > s->options->join->wait_seconds) {
-        (void)unreachable(s, why, &s->guest.end);
+    if (was_away || view == NULL) {
+        s->guest.may_be_displaced = true;
+        s->guest.away_ns = s->now_ns;
+    } else if (connected == s->replicas && s->now_ns - s->guest.away_ns > SETTLE_NS) {
+        s->guest.may_be_displaced = false;
+    }
+    if (s->guest.has_ids && (news->is_full || (has_failed && s->guest.may_be_displaced))) {
+        op_events_add(&s->events, s->now_ns, "note", "",
+                      "this machine has lost its learner ids, and asks for new ones");
+        s->guest.has_ids = false;
+        s->wanted.generation++;
+        op_poller_set_page(s->poller, "status");
+    }
+}
+
+static bool has_children(const struct op_supervisor *s)
+{
+    bool has = false;
+    for (uint32_t i = 0; i < s->child_capacity; i++) {
+        has = has || s->children[i].is_used;
+    }
+    return has;
+}
+
+/* Without ids the job is of no use to this machine, so it counts as silent. */
+static void renew_lease(struct op_supervisor *s, struct op_home_news *news)
+{
+    bool is_open = news->is_heard && !news->is_refused && news->result < 0;
+    if (!s->guest.has_ids && is_open && !has_children(s) && s->now_ns >= s->guest.lease_due_ns) {
+        s->guest.lease_due_ns = s->now_ns + POLL_NS;
+        (void)!lease_ids(s, &s->guest.full);
+    }
+    news->is_heard = news->is_heard && s->guest.has_ids;
+}
+
+/* Says why this machine is waiting. It is also the error once --wait has passed. */
+static void explain_wait(const struct op_supervisor *s, struct dl_err *why)
+{
+    const struct op_guest *policy = &s->guest.policy;
+    if (policy->is_stopped) {
+        dl_err_set(why, DL_AGAIN, "job %s was stopped by its owner", s->spec->name);
+    } else if (s->guest.full.rc != DL_OK && (policy->error[0] == 0 || op_poller_is_refused(s->poller, 0))) {
+        *why = s->guest.full;
+    } else if (policy->error[0] != 0 && !op_poller_is_refused(s->poller, 0)) {
+        (void)unreachable(s, policy->error, why);
+    } else {
+        *why = (struct dl_err){0}; /* An answer is on its way. */
+    }
+}
+
+static void wait_for_home(struct op_supervisor *s)
+{
+    struct dl_err why = {0};
+    char limit[32];
+    if (s->guest.policy.state != OP_HOME_CONNECTED) {
+        explain_wait(s, &why);
+    }
+    if (why.rc != DL_OK && why.rc != s->guest.waits_for) {
+        op_format_seconds(s->options->join->wait_seconds, limit, sizeof limit);
+        op_events_add(&s->events, s->now_ns, "warning", "", "waiting up to %s: %s", limit, why.text);
+    }
+    s->guest.waits_for = why.rc != DL_OK || s->guest.policy.state == OP_HOME_CONNECTED ? why.rc : s->guest.waits_for;
+    if (why.rc == DL_OK || (double)s->guest.policy.silent_ns * 1e-9 < s->options->join->wait_seconds) {
+        return;
+    }
+    if (s->guest.policy.is_stopped) {
+        s->progress.result = DL_STOP_REQUESTED;
+    } else {
+        s->guest.end = why;
+    }
+}
+
+static void follow_home(struct op_supervisor *s)
+{
+    struct op_guest *policy = &s->guest.policy;
+    struct op_home_news news;
+    struct dl_err err;
+    if (op_home_refresh(&s->guest.home, s->now_ns) && op_supervisor_write_job(s, &err) != DL_OK) {
+        op_events_add(&s->events, s->now_ns, "warning", "", "job.json keeps its old settings: %s", err.text);
+    }
+    int64_t wall_ns = dl_wall_ns(); /* The monotonic clock stands still while a machine sleeps. */
+    op_home_news(&s->guest.home, s->now_ns, &news);
+    check_lease(s, &news, policy->followed_ns != 0 && wall_ns - policy->followed_ns > POLL_NS);
+    renew_lease(s, &news);
+    s->progress.result = op_guest_follow(policy, &news, wall_ns);
+    const struct dl_job_status *last = op_poller_view(s->poller, 0, s->now_ns, true);
+    s->progress.finishing =
+        last != NULL && !policy->is_stopped && (last->phase == DL_STATUS_FINISHING || last->phase == DL_STATUS_ENDED);
+    policy->has_finished = s->plan.running == 0 && s->tallies[s->first_id].ended_itself;
+    op_guest_infer_end(policy, &s->progress);
+    if (s->progress.result > DL_STOP_REQUESTED && last != NULL) {
+        snprintf(s->failure, sizeof s->failure, "%s", last->message);
+    } else if (policy->state == OP_HOME_REFUSED) {
+        dl_err_set(&s->guest.end, DL_EGONE, "%s", policy->error);
+    } else if (s->progress.result < 0) {
+        wait_for_home(s);
     }
 }
 
@@ -184,12 +273,13 @@ void op_guest_turn(struct op_supervisor *s)
 {
     bool is_busy = report_downloads(s) || s->progress.finishing;
     op_poller_set_interval(s->poller, is_busy ? POLL_BUSY_NS : POLL_NS);
-    s->wanted.endpoints_known = !s->options->join->needs_model || has_model(&s->view->status);
-    s->progress.result = DL_MAX(s->progress.result, op_poller_result(s->poller));
     if (s->progress.result < 0 && s->wanted.wish == OP_WISH_NONE) {
-        follow_contact(s);
+        follow_home(s);
         s->wanted.wish = s->guest.end.rc != DL_OK ? OP_WISH_STOP : OP_WISH_NONE;
     }
+    s->wanted.suspend = !s->guest.has_ids || op_guest_is_paused(&s->guest.policy);
+    s->wanted.endpoints_known =
+        s->guest.policy.state == OP_HOME_CONNECTED && (!s->options->join->needs_model || has_model(&s->view->status));
     if (s->wanted.wish == OP_WISH_STOP) {
         op_children_stop_all(s); /* No syncer will tell them, since the job goes on. */
     }
@@ -200,7 +290,7 @@ void op_guest_turn(struct op_supervisor *s)
 void op_guest_leave(struct op_supervisor *s)
 {
     char path[PAGE_BYTES];
-    bool goes_on = s->first_id != 0 && s->wanted.wish != OP_WISH_KILL;
+    bool goes_on = s->guest.has_ids && s->wanted.wish != OP_WISH_KILL;
     for (uint32_t shard = 0; goes_on && shard < s->spec->syncer.shards; shard++) {
         bool is_up = op_poller_error(s->poller, shard)[0] == 0;
         DL_AUTO_FREE char *text = is_up ? op_poller_fetch(s->poller, shard, page(s, "seats", 0, path)) : NULL;
@@ -211,8 +301,10 @@ void op_guest_leave(struct op_supervisor *s)
 enum dl_rc op_guest_finish(struct op_supervisor *s, struct dl_err *err)
 {
     op_guest_leave(s);
-    if (s->progress.result < 0 && op_poller_is_refused(s->poller, 0)) { /* The learners may have noticed first. */
-        return dl_err_set(err, DL_EGONE, "%s", op_poller_error(s->poller, 0));
+    struct op_home_news news;
+    op_home_news(&s->guest.home, s->now_ns, &news);
+    if (s->progress.result < 0 && news.is_refused) { /* The learners may have noticed first. */
+        return dl_err_set(err, DL_EGONE, "%s", news.error);
     }
     if (s->guest.end.rc != DL_OK) {
         *err = s->guest.end;

@@ -71,7 +71,7 @@ static enum dl_rc open_signals(struct op_supervisor *s, struct dl_err *err)
     return s->signal_fd < 0 ? dl_err_errno(err, DL_EIO, errno, "open a signalfd") : DL_OK;
 }
 
-static enum dl_rc write_job(struct op_supervisor *s, struct dl_err *err)
+enum dl_rc op_supervisor_write_job(struct op_supervisor *s, struct dl_err *err)
 {
     char *json = NULL;
     enum dl_rc rc = dl_spec_to_json(s->spec, &json, err);
@@ -242,7 +242,7 @@ static enum dl_rc set_up(struct op_supervisor *s, struct dl_err *err)
         op_trainer_warnings_reset(s);
     }
     rc = rc == DL_OK && options->join == NULL ? prepare_syncers(s, err) : rc;
-    rc = rc == DL_OK ? write_job(s, err) : rc;
+    rc = rc == DL_OK ? op_supervisor_write_job(s, err) : rc;
     rc = rc == DL_OK && options->trainer != NULL ? prepare_trainer(s, err) : rc;
     rc = rc == DL_OK ? op_control_open(&s->control, &s->dir, err) : rc;
     if (rc != DL_OK) {
@@ -535,9 +535,7 @@ static void turn(struct op_supervisor *s)
     op_supervisor_read_signals(s);
     op_children_reap(s);
     op_control_turn(&s->control, s->now_ns, answer, s);
-    if (s->options->join != NULL) {
-        op_guest_turn(s);
-    } else {
+    if (s->options->join == NULL) {
         op_children_find_ports(s);
         tell_page(s);
         bool is_busy = s->first_step_ns == 0 || s->progress.finishing || s->chaos.count > 0 || s->is_disturbed;
@@ -545,6 +543,9 @@ static void turn(struct op_supervisor *s)
     }
     if (op_poller_turn(s->poller, s->now_ns) && (s->options->join == NULL || !op_guest_awaits_shards(s))) {
         op_watch_status(s);
+    }
+    if (s->options->join != NULL) {
+        op_guest_turn(s);
     }
     op_trainer_warnings_show(s);
     op_disturb_turn(s);

@@ -11,7 +11,7 @@
 #include "operator/reconcile/plan.h"
 #include "operator/run/control.h"
 #include "operator/run/events.h"
-#include "operator/run/poller.h"
+#include "operator/run/home.h"
 #include "operator/view/pace.h"
 #include "operator/view/stages.h"
 #include "operator/view/tensorboard.h"
@@ -140,10 +140,19 @@ struct op_supervisor {
     uint32_t first_id;          /* The job's id of the planner's learner 0. Only `diloco join` sets it. */
     struct {
         uint64_t holder; /* Identifies this machine's lease of learner ids. */
-        int64_t heard_ns;
-        struct dl_err end; /* Why this machine has to leave, if it does. */
+        bool has_ids;
+        bool may_be_displaced; /* Contact was lost, and not all learners have been seen connected since. */
+        int64_t away_ns, lease_due_ns;
+        enum dl_rc waits_for; /* The kind of the last warning about a wait. */
+        struct op_home home;
+        struct op_guest policy;
+        struct dl_err full; /* Why the last request for ids failed. */
+        struct dl_err end;  /* Why this machine has to leave, if it does. */
     } guest;
 };
+
+/* supervisor.c */
+DL_MUST_CHECK enum dl_rc op_supervisor_write_job(struct op_supervisor *s, struct dl_err *err);
 
 /* guest.c: `diloco join`. */
 DL_MUST_CHECK enum dl_rc op_guest_open(struct op_supervisor *s, struct dl_err *err); /* The poller, ids and folder. */

@@ -134,8 +134,7 @@ static void follow_progress(struct op_supervisor *s)
     }
     s->progress.result = s->progress.result >= 0 ? s->progress.result : result;
     enum dl_status_phase phase = s->view->status.phase;
-    bool is_spent = s->options->join == NULL && s->view->progress >= 1;
-    bool is_last = phase == DL_STATUS_FINISHING || phase == DL_STATUS_ENDED || is_spent;
+    bool is_last = phase == DL_STATUS_FINISHING || phase == DL_STATUS_ENDED || s->view->progress >= 1;
     s->progress.finishing = s->progress.finishing || is_last;
 }
 
@@ -256,7 +255,9 @@ void op_watch_status(struct op_supervisor *s)
     }
     note_figures(s, is_evaluated);
     note_warning(s);
-    follow_progress(s);
+    if (s->options->join == NULL) { /* A remote job's end is for op_guest_turn to judge. */
+        follow_progress(s);
+    }
     op_disturb_status(s);
 }
 

@@ -1,17 +1,40 @@
-/* Writes and reads what a relay reports, and decides what that means for a guest's learners (see guest.h). */
+/* Decides what a home's state means for a site's learners, and writes and reads what a relay reports (see guest.h). */
 #include "operator/reconcile/guest.h"
 
 #include <stdio.h>
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/wire/wire.h"
 #include "operator/reconcile/objects.h"
+
+#define AWAKE_GAP_NS INT64_C(20000000000) /* Longer than any request that holds up the caller. */
 
 static const char *const state_names[] = {"unknown", "connected", "unreachable", "refused"};
 
 const char *op_home_state_name(enum op_home_state state)
 {
     return state_names[state];
+}
+
+int op_guest_follow(struct op_guest *guest, const struct op_home_news *news, int64_t now_ns)
+{
+    int64_t gap_ns = guest->followed_ns != 0 ? now_ns - guest->followed_ns : 0;
+    guest->followed_ns = now_ns;
+    guest->is_stopped = news->result == DL_STOP_REQUESTED;
+    guest->is_spent = news->is_spent;
+    bool has_ended = news->result >= 0 && !guest->is_stopped;
+    if (has_ended || (news->is_heard && !news->is_refused && !guest->is_stopped)) {
+        guest->state = OP_HOME_CONNECTED;
+        guest->silent_ns = 0;
+        guest->error[0] = 0;
+        return has_ended ? news->result : -1;
+    }
+    guest->silent_ns += gap_ns > 0 && gap_ns <= AWAKE_GAP_NS ? gap_ns : 0;
+    bool is_long = (double)guest->silent_ns * 1e-9 > OP_GUEST_PAUSE_TIMEOUTS * news->timeout_seconds;
+    guest->state = news->is_refused ? OP_HOME_REFUSED : is_long ? OP_HOME_UNREACHABLE : OP_HOME_UNKNOWN;
+    snprintf(guest->error, sizeof guest->error, "%s", news->error);
+    return -1;
 }
 
 void op_guest_release(struct op_guest *guest)
@@ -25,6 +48,8 @@ void op_guest_put(const struct op_guest *guest, struct dl_json_out *out)
     dl_json_object_begin(out, "relay");
     dl_json_put_text(out, "home", state_names[guest->state]);
     dl_json_put_text(out, "error", guest->error);
+    dl_json_put_bool(out, "stopped", guest->is_stopped);
+    dl_json_put_bool(out, "budgetSpent", guest->is_spent);
     dl_json_put_text(out, "job", guest->job);
     dl_json_put_text(out, "endpoints", guest->endpoints);
     dl_json_put_text(out, "manifest", guest->manifest);
@@ -58,6 +83,8 @@ void op_guest_read(struct op_guest *guest, const cJSON *status)
     }
     if (state != OP_HOME_UNKNOWN || !op_guest_is_paused(guest)) {
         guest->state = state;
+        guest->is_stopped = dl_json_bool(relay, "stopped", false);
+        guest->is_spent = dl_json_bool(relay, "budgetSpent", false);
         snprintf(guest->job, sizeof guest->job, "%s", dl_json_text(relay, "job", ""));
         snprintf(guest->error, sizeof guest->error, "%s", dl_json_text(relay, "error", ""));
     }
@@ -93,7 +120,8 @@ void op_guest_observe(struct op_guest *guest, const struct op_pod *pod, bool is_
 
 void op_guest_infer_end(const struct op_guest *guest, struct op_progress *progress)
 {
-    if (guest->has_finished && guest->state == OP_HOME_UNREACHABLE && progress->result < 0) {
+    bool is_silent = guest->state == OP_HOME_UNKNOWN || guest->state == OP_HOME_UNREACHABLE;
+    if (guest->has_finished && guest->is_spent && is_silent && !guest->is_stopped && progress->result < 0) {
         progress->result = DL_STOP_SUCCEEDED;
     }
 }
@@ -103,6 +131,9 @@ void op_guest_problem(const struct op_guest *guest, struct op_problem *problem)
     if (guest->state == OP_HOME_REFUSED) {
         op_problem_set(problem, "InvitationRefused", "%s (learners resume when you apply a valid invitation)",
                        guest->error);
+    } else if (guest->state == OP_HOME_UNREACHABLE && guest->is_stopped) {
+        op_problem_set(problem, "HomeUnreachable", "job %s was stopped by its owner (learners resume when it does)",
+                       guest->job);
     } else if (guest->state == OP_HOME_UNREACHABLE) {
         op_problem_set(problem, "HomeUnreachable",
                        "job %s is suspended, over or unreachable: %s (learners resume when it answers)", guest->job,

@@ -1,4 +1,12 @@
-/* op_guest: the state of a job with spec.invitation, whose learners train a job elsewhere, called its home.
+/* op_guest: how a site follows the job that has invited it, called its home. `diloco join` and jobs with
+ * spec.invitation share this policy:
+ *
+ *     The home                          The site's learners
+ *     answers                           run, and are replaced
+ *     is silent, or was stopped         run on for OP_GUEST_PAUSE_TIMEOUTS, but none starts; then they are stopped
+ *     answers again                     start again
+ *     refuses the invitation            are stopped
+ *     has succeeded or failed           end with that result
  *
  * The operator neither reads Secrets nor connects to hosts that users name. So a guest's StatefulSet runs diloco-relay
  * in place of a syncer. The relay mounts the invitation and serves the home's /status with one more member, `relay`,
@@ -9,6 +17,9 @@
 #define OP_RECONCILE_GUEST_H
 
 #include "operator/reconcile/conditions.h"
+
+/* In units of sync.timeoutSeconds. Long enough for a syncer to be rescheduled, which learners train through. */
+#define OP_GUEST_PAUSE_TIMEOUTS 20
 
 enum op_home_state {
     OP_HOME_UNKNOWN, /* No answer for a short time: learners keep running, but none starts. */
@@ -26,7 +37,25 @@ struct op_guest {
     uint32_t first_learner, learners;
     bool has_ca;
     bool has_finished; /* A learner has exited with 0 unasked, and none has been connected since. */
+    bool is_stopped;   /* The home's last word was that its owner has stopped it. It can be resumed. */
+    bool is_spent;     /* Its budget was used up when it last answered. */
+    int64_t silent_ns; /* For how long it has not answered, while this machine was awake. */
+    int64_t followed_ns;
 };
+
+struct op_home_news { /* The outcome of the latest requests. */
+    bool is_heard;    /* All shards have answered. */
+    bool is_refused;  /* The invitation is no longer valid. */
+    bool is_full;     /* Other machines have the learner ids that this one asked for. */
+    bool is_spent;
+    int result; /* enum dl_stop_result; negative: the job goes on. */
+    double timeout_seconds;
+    char error[OP_CONDITION_MESSAGE_MAX];
+};
+
+/* Call at least every few seconds; longer gaps count as this machine's sleep. Returns the site's result, which is
+ * negative unless the home has ended for good. */
+int op_guest_follow(struct op_guest *guest, const struct op_home_news *news, int64_t now_ns);
 
 void op_guest_release(struct op_guest *guest);
 
@@ -40,7 +69,7 @@ bool op_guest_is_paused(const struct op_guest *guest);
 /* Restricts `wanted`, as made from the spec, to what the invitation and the home allow. */
 void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted);
 /* A home answers only briefly after its end, so the relay can miss the result. Learners are told as well and exit with
- * 0. If the home then stays silent, this sets `progress` to success. */
+ * 0, but so they do after a stop. This sets `progress` to success if the silent home had also used up its budget. */
 void op_guest_infer_end(const struct op_guest *guest, struct op_progress *progress);
 /* Call before that for each pod that the operator has not deleted. */
 void op_guest_observe(struct op_guest *guest, const struct op_pod *pod, bool is_connected);

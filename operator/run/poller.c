@@ -12,6 +12,7 @@
 #define COMMAND_INTERVAL_NS INT64_C(200000000) /* Between two tries. */
 #define REMOTE_TIMEOUT_MS 15000L
 #define PAGE_BYTES 128
+#define PROXY_BYTES_MAX 4096
 
 struct command { /* A POST to a shard. */
     CURL *easy;
@@ -30,6 +31,7 @@ struct shard {
     struct dl_job_status status;
     bool has_status;
     bool is_refused;
+    long http_status;
     bool trusts_ca; /* A remote job is verified by a CA, and not by its pinned key. */
     int64_t heard_ns;
     char error[CURL_ERROR_SIZE];
@@ -172,13 +174,32 @@ enum dl_rc op_poller_identify(struct op_poller *poller, const char *token, struc
     return is_set ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the job's token");
 }
 
+/* libcurl would take the rest of a password with a literal @ for the proxy's name. Learners accept it, so escape it. */
+static bool use_proxy(CURL *easy)
+{
+    static const char *const names[] = {"https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"};
+    const char *proxy = NULL;
+    for (size_t i = 0; i < DL_COUNT_OF(names) && (proxy == NULL || proxy[0] == 0); i++) {
+        proxy = getenv(names[i]);
+    }
+    struct dl_buf escaped;
+    dl_buf_init(&escaped, PROXY_BYTES_MAX);
+    for (const char *at = proxy; at != NULL && *at != 0; at++) {
+        bool is_in_login = *at == '@' && strchr(at + 1, '@') != NULL;
+        dl_buf_append(&escaped, is_in_login ? "%40" : at, is_in_login ? strlen("%40") : 1);
+    }
+    bool is_set = !escaped.failed && curl_easy_setopt(easy, CURLOPT_PROXY, escaped.data) == CURLE_OK;
+    dl_buf_release(&escaped);
+    return is_set;
+}
+
 static bool prepare_remote(CURL *easy, const struct dl_invitation *invitation)
 {
     struct curl_blob ca = {invitation->ca, invitation->ca != NULL ? strlen(invitation->ca) : 0, CURL_BLOB_COPY};
     bool is_loopback = strstr(invitation->url, "//127.") != NULL || strstr(invitation->url, "//localhost:") != NULL;
     return curl_easy_setopt(easy, CURLOPT_TIMEOUT_MS, REMOTE_TIMEOUT_MS) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_FAILONERROR, 0L) == CURLE_OK &&
-           curl_easy_setopt(easy, CURLOPT_PROXY, is_loopback ? "" : NULL) == CURLE_OK &&
+           (is_loopback ? curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK : use_proxy(easy)) &&
            (ca.data == NULL || curl_easy_setopt(easy, CURLOPT_CAINFO_BLOB, &ca) == CURLE_OK);
 }
 
@@ -295,6 +316,7 @@ static bool check_response(struct shard *shard, CURLcode code)
         length++;
     }
     shard->is_refused = code == CURLE_OK && length > 0 && (status == 401 || status == 409);
+    shard->http_status = code == CURLE_OK ? status : 0;
     shard->last_error[0] = 0;
     if (code != CURLE_OK) {
         snprintf(shard->last_error, sizeof shard->last_error, "%s",
@@ -374,6 +396,11 @@ int op_poller_result(const struct op_poller *poller)
 bool op_poller_is_refused(const struct op_poller *poller, uint32_t index)
 {
     return poller->shards[index].is_refused;
+}
+
+long op_poller_http_status(const struct op_poller *poller, uint32_t index)
+{
+    return poller->shards[index].http_status;
 }
 
 bool op_poller_turn(struct op_poller *poller, int64_t now_ns)

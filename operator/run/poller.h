@@ -73,6 +73,7 @@ int op_poller_result(const struct op_poller *poller);
 const char *op_poller_error(const struct op_poller *poller, uint32_t shard);
 /* Whether a remote job refused that request for good: the invitation is expired, revoked, unknown or full. */
 bool op_poller_is_refused(const struct op_poller *poller, uint32_t shard);
+long op_poller_http_status(const struct op_poller *poller, uint32_t shard); /* 0: it got no response. */
 
 /* What is polled instead of "status", such as "status?holder=1". */
 void op_poller_set_page(struct op_poller *poller, const char *page);

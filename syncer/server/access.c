@@ -11,6 +11,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
+#include "syncer/core/admission.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/sites.h"
 
@@ -108,6 +109,11 @@ static bool admit_site(const struct sy_conn *conn, struct dl_wire_hello *hello, 
     }
     if (grant->serial < conn->server->generations[DL_ROLE_LEARNER][hello->learner].first) {
         return refuse(refuse_with, "learner %d was banned: ask for a new invitation", hello->learner);
+    }
+    if ((hello->features & DL_FEATURE_SETTINGS) == 0 &&
+        sy_sites_is_outdated(conn->server, grant, sy_hello_is_built_in(hello))) {
+        return refuse(refuse_with, "the job's settings have changed, and this learner is too old to follow them: "
+                                   "upgrade diloco, or ask the job's owner for a new invitation");
     }
     snprintf(hello->site, sizeof hello->site, "%s", grant->site);
     return true;

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/spec/settings.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/history.h"
 #include "syncer/server/metrics.h"
@@ -38,12 +39,20 @@ static char *checkpoints_page(struct sy_server *server)
     return text == NULL ? NULL : strdup(text);
 }
 
+static char *settings_page(struct sy_server *server)
+{
+    char text[DL_SETTINGS_BYTES];
+    dl_settings_write(server->spec, text);
+    return strdup(text);
+}
+
 const struct sy_page sy_pages[SY_PAGES] = {
     {"/status", "application/json", false, sy_status_page},
     {"/metrics", "text/plain; version=0.0.4; charset=utf-8", false, metrics_page},
     {"/checkpoints", "application/json", false, checkpoints_page},
     {"/history", "application/json", true, sy_past_whole},
     {"/history-recent", "application/json", true, sy_past_recent},
+    {"/settings", "text/plain", true, settings_page},
 };
 
 int sy_page_find(const char *path)

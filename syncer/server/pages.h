@@ -7,7 +7,7 @@
 #define SY_STATUS_CACHE_NS (250 * INT64_C(1000000))
 
 /* What the syncer tells about itself over HTTP. */
-enum { SY_PAGES = 5 };
+enum { SY_PAGES = 6 };
 struct sy_page {
     const char *path, *type;
     bool is_guarded;                         /* It takes a credential even where the others do not. */

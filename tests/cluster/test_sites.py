@@ -77,7 +77,7 @@ def submit_guest(guest: Namespace, invitation: pathlib.Path) -> None:
 
 
 def await_pause(guest: Namespace, reason: str) -> None:
-    wait(reason, 120, lambda: guest.phase(GUEST) == "Suspended" and guest.condition(GUEST, "Degraded")[1] == reason)
+    wait(reason, 180, lambda: guest.phase(GUEST) == "Suspended" and guest.condition(GUEST, "Degraded")[1] == reason)
     check(not guest.learners(GUEST, living=False), "learners are left")
 
 

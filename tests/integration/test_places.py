@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Places that are not like a laptop: a file system without locks, a limit on the size of files, a network that is left
 through a proxy alone. What is wrong is said where the job is checked already, and what passes is waited for."""
+import base64
 import contextlib
 import os
 import pathlib
@@ -59,8 +60,8 @@ def test_limit_on_file_size(build):
         e.signal("learner-0", signal.SIGTERM)
 
 
-def tunnels(server, target, asked):
-    """An HTTP proxy that knows CONNECT alone, and leads to `target` whatever it is asked for."""
+def tunnels(server, target, asked, login=None):
+    """An HTTP proxy that knows CONNECT alone, and leads to `target` whatever it is asked for. `login`: USER:PASSWORD."""
     def pump(source, sink):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
@@ -74,6 +75,10 @@ def tunnels(server, target, asked):
         while b"\r\n\r\n" not in head:
             head += client.recv(4096)
         asked.append(head.split(b"\r\n")[0].decode())
+        if login is not None and b"Basic " + base64.b64encode(login.encode()) + b"\r\n" not in head:
+            client.sendall(b"HTTP/1.1 407 Proxy Authentication Required\r\nContent-Length: 0\r\n\r\n")
+            client.close()
+            return
         syncer = socket.create_connection(target)
         client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
         threading.Thread(target=pump, args=(client, syncer), daemon=True).start()

@@ -134,7 +134,8 @@ def test_errors_are_named(build):
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))
             url = f"127.0.0.1:{closed.getsockname()[1]}"
-            check("unreachable" in home.ask("join", "lab.invitation", "--url", url, code=UNREACHABLE), "unreachable")
+            said = home.ask("join", "lab.invitation", "--url", url, "--wait", "1s", "--dir", "lost", code=UNREACHABLE)
+            check("unreachable" in said and "--url" in said, said)
         check("--data" in home.ask("join", "lab.invitation", "--data", "missing", code=INVALID), "missing data")
         check("--out" in home.ask("invite", "run", "--site", "lab", code=INVALID), "an invitation was overwritten")
         check("no invitation" in home.ask("revoke", "run", "other", code=INVALID), "an unknown site")
@@ -186,7 +187,8 @@ def test_nginx_terminates_tls_and_is_reloaded(build):
         nginx, address = start_nginx(home)
         home.invite("lab", "--url", address, "--ca", "cert.pem")
         home.invite("no-ca", "--url", address)
-        check("certificate" in home.ask("join", "no-ca.invitation", code=UNREACHABLE), "an unknown CA was trusted")
+        said = home.ask("join", "no-ca.invitation", "--wait", "1s", code=UNREACHABLE)
+        check("certificate" in said, "an unknown CA was trusted")
         home.join("lab")
         home.await_merge(500)
         before = home.learner(500)
@@ -201,15 +203,17 @@ def test_connect_proxy_and_own_program(build):
     with Home(build, job(replicas=0)) as home, socket.create_server(("127.0.0.1", 0)) as proxy:
         home.listen("--", *PROGRAM)
         asked = []
-        threading.Thread(target=tunnels, args=(proxy, tuple(home.address.split(":")), asked), daemon=True).start()
-        home.invite("lab", "--url", "https://job.invalid")
+        target, at = tuple(home.address.split(":")), f"127.0.0.1:{proxy.getsockname()[1]}"
+        threading.Thread(target=tunnels, args=(proxy, target, asked, "ann:p@ss"), daemon=True).start()
+        home.invite("lab", "--learners", 2, "--url", "https://job.invalid")
         check("program.py" not in home.read("lab.invitation"), "the invitation names a command")
-        home.join("lab", "--nproc", "2", "--", *PROGRAM,
-                  prefix=["env", f"https_proxy=http://127.0.0.1:{proxy.getsockname()[1]}"])
+        home.join("lab", "--nproc", "2", "--", *PROGRAM, prefix=["env", f"https_proxy=http://ann:p%40ss@{at}"])
         home.await_merge(500)
+        home.join("lab", "--", *PROGRAM, name="unescaped", prefix=["env", f"https_proxy=http://ann:p@ss@{at}"])
+        home.await_merge(501)
         check(set(asked) == {"CONNECT job.invalid:443 HTTP/1.1"}, f"the proxy was asked {asked}")
         check("WORLD_SIZE=2" in home.read("lab/logs/learner-500.log"), "--nproc had no effect")
-        home.finish("lab")
+        home.finish("lab", "unescaped")
         check(any((home.folder / "run/final").glob("*.safetensors")), "a job of remote learners exported nothing")
 
 

@@ -67,8 +67,10 @@ static void test_remote_learners_count(void)
     world_stop(&w);
 }
 
-#define RELAY(status, home)                                                                                            \
-    "{" status ",\"parameters\":7000000000,\"relay\":{\"home\":\"" home "\",\"error\":\"because\",\"job\":\"big\","    \
+#define RELAY(status, home) RELAY_WITH(status, home, "")
+#define RELAY_WITH(status, home, more)                                                                                 \
+    "{" status ",\"parameters\":7000000000,\"relay\":{" more "\"home\":\"" home                                        \
+    "\",\"error\":\"because\",\"job\":\"big\","                                                                        \
     "\"endpoints\":\"wss://h:443/shards/0\",\"firstLearner\":500,\"learners\":2,\"hasCa\":true,\"manifest\":\""        \
     "{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: big},"                               \
     " spec: {training: {tokenBudget: 424242, data: {paths: [/theirs]}}}}\"}}"
@@ -129,7 +131,12 @@ static void test_guest_misses_the_result(void)
     put_job(&w, "\"invitation\":\"big-lab\"");
     UNTIL(&w, count_if(&w, EVENTS, is_event, "Replaced") > 0);
     CU_ASSERT(says(&w, "Succeeded", "False/NotFinished"));
-    w.syncer_says = RELAY(TRAINING, "unreachable");
+    w.syncer_says = RELAY(TRAINING, "unreachable"); /* Learners also exit with 0 when the home is stopped. */
+    UNTIL(&w, says(&w, "phase", "Suspended"));
+    w.syncer_says = RELAY_WITH(TRAINING, "unreachable", "\"budgetSpent\":true,\"stopped\":true,");
+    UNTIL(&w, contains(&w, JOB, "job big was stopped by its owner"));
+    CU_ASSERT(says(&w, "phase", "Suspended"));
+    w.syncer_says = RELAY_WITH(TRAINING, "unreachable", "\"budgetSpent\":true,");
     UNTIL(&w, says(&w, "phase", "Succeeded"));
     world_stop(&w);
 }
@@ -138,5 +145,5 @@ UNIT_MAIN("controller_sites",
           {"a job is published as its spec says, until it succeeds", test_exposure_follows_the_spec},
           {"a rejected Ingress is named and blocks no training", test_rejected_exposure},
           {"remote learners count towards min and max", test_remote_learners_count},
-          {"a guest whose learners finish succeeds once its home is gone", test_guest_misses_the_result},
+          {"a guest whose home is gone succeeds only if the budget was used", test_guest_misses_the_result},
           {"a guest starts, pauses, resumes and ends with its home", test_guest_follows_its_home})

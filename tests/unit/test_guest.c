@@ -1,0 +1,84 @@
+/* Tests, in virtual time, the policy by which sites follow a remote job (operator/reconcile/guest.h). */
+#include "common/wire/wire.h"
+#include "operator/reconcile/guest.h"
+#include "tests/unit/unit.h"
+
+#define SECOND INT64_C(1000000000)
+#define PAUSE_SECONDS (OP_GUEST_PAUSE_TIMEOUTS * 15)
+
+static const struct op_home_news answers = {.is_heard = true, .result = -1, .timeout_seconds = 15};
+static const struct op_home_news silent = {.result = -1, .timeout_seconds = 15, .error = "no route"};
+static const struct op_home_news stopped = {.is_heard = true, .result = DL_STOP_REQUESTED, .timeout_seconds = 15};
+
+static struct op_guest guest;
+static int64_t now;
+
+static void begin(void)
+{
+    guest = (struct op_guest){0};
+    now = SECOND;
+    CU_ASSERT(op_guest_follow(&guest, &answers, now) < 0 && guest.state == OP_HOME_CONNECTED);
+}
+
+/* Returns the state after so many seconds of the same news, none of which ends the site. */
+static enum op_home_state after(int seconds, const struct op_home_news *news)
+{
+    for (int i = 0; i < seconds; i++) {
+        now += SECOND;
+        CU_ASSERT(op_guest_follow(&guest, news, now) < 0);
+    }
+    return guest.state;
+}
+
+static void test_silence_and_stops_pause_until_an_answer(void)
+{
+    for (int is_stop = 0; is_stop < 2; is_stop++) {
+        begin();
+        CU_ASSERT_EQUAL(after(PAUSE_SECONDS - 1, is_stop ? &stopped : &silent), OP_HOME_UNKNOWN);
+        CU_ASSERT_EQUAL(after(2, is_stop ? &stopped : &silent), OP_HOME_UNREACHABLE);
+        CU_ASSERT(op_guest_is_paused(&guest) && guest.is_stopped == (is_stop != 0));
+        CU_ASSERT(after(1, &answers) == OP_HOME_CONNECTED && !guest.is_stopped);
+        CU_ASSERT_EQUAL(after(1, &silent), OP_HOME_UNKNOWN);
+    }
+}
+
+static void test_own_sleep_and_clock_steps_are_not_silence(void)
+{
+    begin();
+    now += 8 * 3600 * SECOND;
+    CU_ASSERT_EQUAL(after(5, &silent), OP_HOME_UNKNOWN);
+    now -= 3600 * SECOND;
+    CU_ASSERT_EQUAL(after(5, &silent), OP_HOME_UNKNOWN);
+    CU_ASSERT_EQUAL(guest.silent_ns, 8 * SECOND);
+}
+
+static void test_other_results_and_refusals_count_at_once(void)
+{
+    static const int results[] = {DL_STOP_SUCCEEDED, DL_STOP_TIMEOUT, DL_STOP_FAILED};
+    for (size_t i = 0; i < sizeof results / sizeof results[0]; i++) {
+        begin();
+        CU_ASSERT_EQUAL(op_guest_follow(&guest, &(struct op_home_news){.result = results[i]}, now), results[i]);
+    }
+    struct op_home_news refusal = answers;
+    refusal.is_refused = true;
+    CU_ASSERT_EQUAL(after(1, &refusal), OP_HOME_REFUSED);
+}
+
+static void test_a_missed_end_needs_a_used_budget(void)
+{
+    for (unsigned row = 0; row < 16; row++) {
+        struct op_home_news news = (row & 1) != 0 ? stopped : (row & 8) != 0 ? answers : silent;
+        struct op_progress progress = {.result = -1};
+        news.is_spent = (row & 2) != 0;
+        begin();
+        guest.has_finished = (row & 4) != 0;
+        (void)after(1, &news);
+        op_guest_infer_end(&guest, &progress);
+        CU_ASSERT_EQUAL(progress.result, row == (2 | 4) ? DL_STOP_SUCCEEDED : -1);
+    }
+}
+
+UNIT_MAIN("guest", {"silence and stops pause a site until an answer", test_silence_and_stops_pause_until_an_answer},
+          {"its own sleep and clock steps are not silence", test_own_sleep_and_clock_steps_are_not_silence},
+          {"other results and refusals count at once", test_other_results_and_refusals_count_at_once},
+          {"a missed end needs a used budget", test_a_missed_end_needs_a_used_budget})
