@@ -80,7 +80,8 @@ def version(program):
 
 def current_rclone() -> str:
     """Return the path of a statically linked rclone, which is fetched on first use."""
-    found = subprocess.run([pathlib.Path(__file__).with_name("rclone.sh")], stdout=subprocess.PIPE, text=True, check=False)
+    script = pathlib.Path(__file__).with_name("rclone.sh")
+    found = subprocess.run([script], stdout=subprocess.PIPE, text=True, check=False)
     if found.returncode != 0 or libraries(found.stdout.strip()):
         fail("images/rclone.sh did not provide a static rclone; it needs micromamba, or python3-venv and PyPI")
     return found.stdout.strip()

@@ -60,8 +60,8 @@ def rclone(source: str, path: str) -> dict[str, object]:
 
 
 def make(program, version, paths, more=()):
-    """`program`: the path of our own program; `paths`: the files of the image that others have made, except those of the
-    components `more`."""
+    """`program`: the path of our own program; `paths`: the files of the image that others have made, except those of
+    the components `more`."""
     def digest(path):
         return [{"alg": "SHA-256", "content": hashlib.sha256(pathlib.Path(path).read_bytes()).hexdigest()}]
 

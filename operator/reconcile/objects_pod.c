@@ -348,6 +348,9 @@ static void run_syncer(const struct op_render *render, cJSON *spec, cJSON *conta
     if (render->spec->syncer.expose.type != DL_EXPOSE_NONE) {
         op_render_variable(container, DL_ENV_GATEWAY_LISTEN, OP_GATEWAY_LISTEN, NULL);
         add_endpoints(render, container, DL_ENV_GATEWAY_SHARDS);
+        if (!op_spec_has_evaluator(render->spec)) {
+            op_render_variable(container, DL_ENV_CUSTOM_TRAINER, "1", NULL);
+        }
     }
 }
 

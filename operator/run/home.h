@@ -10,7 +10,7 @@ struct op_home {
     struct op_poller *poller; /* Borrowed; from op_poller_new_remote. */
     struct dl_spec *spec;     /* Borrowed; the invitation's job, whose settings are replaced by the current ones. */
     uint64_t epoch;           /* The start of shard 0 that they are from; 0: they are the invitation's. */
-    uint32_t revision;        /* Of the job's data, if it differs from the invitation's; otherwise 0. */
+    uint32_t revision;        /* The job's data revision if it is not the invitation's; otherwise 0. */
 };
 
 /* Fetches the job's settings, and waits for them, unless they are current. Returns whether `spec` has changed. */

@@ -61,7 +61,7 @@ def test_limit_on_file_size(build):
 
 
 def tunnels(server, target, asked, login=None):
-    """An HTTP proxy that knows CONNECT alone, and leads to `target` whatever it is asked for. `login`: USER:PASSWORD."""
+    """An HTTP proxy that knows CONNECT alone, and leads to `target` whatever it is asked for."""
     def pump(source, sink):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):

@@ -311,7 +311,8 @@ def test_settings_come_from_the_syncer(build):
         check(list(job.result("open.0")) == [0, 0], f"an untrusted peer's position is ignored: {job.result('open.0')}")
         job.stop_job()
         for rank in range(2):
-            check(job.result(f"first.{rank}") == ["known", 0.001, "open"], f"rank {rank}: {job.result(f'first.{rank}')}")
+            seen = job.result(f"first.{rank}")
+            check(seen == ["known", 0.001, "open"], f"rank {rank}: {seen}")
 
 
 if __name__ == "__main__":

@@ -43,7 +43,8 @@ class Kms(Handler):
 
     def serve(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        if self.command == "PUT" and body and not {"content-md5", "x-amz-sdk-checksum-algorithm"} & set(map(str.lower, self.headers)):
+        has_checksum = "Content-MD5" in self.headers or "X-Amz-Sdk-Checksum-Algorithm" in self.headers
+        if self.command == "PUT" and body and not has_checksum:
             self.server.unverified.append(self.path)
         with contextlib.closing(http.client.HTTPConnection(self.server.target)) as upstream:
             upstream.request(self.command, self.path, body, dict(self.headers))
@@ -53,8 +54,10 @@ class Kms(Handler):
         self.send_response_only(response.status)
         for name, value in response.getheaders():
             if name.lower() not in ("content-length", "transfer-encoding"):
-                self.send_header(name, scramble(value) if name.lower() == "etag" and "partNumber" not in self.path else value)
-        self.send_header("Content-Length", response.getheader("Content-Length", "0") if self.command == "HEAD" else str(len(content)))
+                is_objects_etag = name.lower() == "etag" and "partNumber" not in self.path
+                self.send_header(name, scramble(value) if is_objects_etag else value)
+        length = response.getheader("Content-Length", "0") if self.command == "HEAD" else str(len(content))
+        self.send_header("Content-Length", length)
         self.end_headers()
         self.wfile.write(content)
 
@@ -91,7 +94,8 @@ def test_a_private_ca_and_kms(build):
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(s3.folder / "ca.pem", s3.folder / "key.pem")
         # The weights are uploaded in parts, whose ETag rclone checks with this provider as with Amazon.
-        settings = {"AWS_CA_BUNDLE": str(s3.folder / "ca.pem"), "RCLONE_S3_UPLOAD_CUTOFF": "64k", "RCLONE_S3_PROVIDER": "Minio"}
+        settings = {"AWS_CA_BUNDLE": str(s3.folder / "ca.pem"), "RCLONE_S3_UPLOAD_CUTOFF": "64k",
+                    "RCLONE_S3_PROVIDER": "Minio"}
         with serving(Kms, tls, target=s3.address, unverified=[]) as kms:
             for name, rclone in (("debian", "/usr/bin/rclone"), ("current", s3.program)):
                 bucket = {"url": f"s3://runs/{name}", "endpoint": f"https://127.0.0.1:{kms.server_port}"}
@@ -111,9 +115,9 @@ def test_an_azure_account_key_is_used(build):
     only the environment, or the mock as its proxy."""
     with S3() as s3, serving(Azure, asked=[]) as azure:
         url = f"http://127.0.0.1:{azure.server_port}"
-        settings = {"RCLONE_AZUREBLOB_ACCOUNT": "test", "RCLONE_AZUREBLOB_KEY": "dGVzdC1rZXk=", "RCLONE_AZUREBLOB_ENDPOINT": url,
-                    "AZURE_TOKEN_CREDENTIALS": "EnvironmentCredential", "HTTP_PROXY": url, "HTTPS_PROXY": url,
-                    "NO_PROXY": "", "no_proxy": ""}
+        settings = {"RCLONE_AZUREBLOB_ACCOUNT": "test", "RCLONE_AZUREBLOB_KEY": "dGVzdC1rZXk=",
+                    "RCLONE_AZUREBLOB_ENDPOINT": url, "AZURE_TOKEN_CREDENTIALS": "EnvironmentCredential",
+                    "HTTP_PROXY": url, "HTTPS_PROXY": url, "NO_PROXY": "", "no_proxy": ""}
         with mock.patch.dict(os.environ, settings, PATH=path_with(s3.program)), \
                 Run(build, manifest(TEXT, bucket={"url": "az://runs/team"})):
             first = wait(lambda: azure.asked[:1], 30, "a request")[0]
@@ -124,17 +128,20 @@ def test_identities_are_defaults_only_without_credentials(build):
     """A stand-in for rclone writes down its environment."""
     rows = [("az://runs/a", {"RCLONE_AZUREBLOB_ACCOUNT": "test"}, ["AZUREBLOB"]),
             ("az://runs/a", {"RCLONE_AZUREBLOB_SAS_URL": "https://127.0.0.1:1/?sig=test"}, []),
-            ("gs://runs/a", {}, ["GCS"]), ("gs://runs/a", {"RCLONE_GCS_ACCESS_TOKEN": "test"}, []), ("rclone://own/a", {}, [])]
+            ("gs://runs/a", {}, ["GCS"]), ("gs://runs/a", {"RCLONE_GCS_ACCESS_TOKEN": "test"}, []),
+            ("rclone://own/a", {}, [])]
     with S3() as s3:
         stand_in, seen = s3.folder / "rclone", s3.folder / "seen"
         stand_in.write_text(f"#!/bin/sh\nenv > {seen}.partial && mv {seen}.partial {seen}\nexec sleep 60\n")
         stand_in.chmod(0o755)
         for url, settings, expected in rows:
-            with mock.patch.dict(os.environ, settings, PATH=path_with(stand_in)), Run(build, manifest(TEXT, bucket={"url": url})):
+            with mock.patch.dict(os.environ, settings, PATH=path_with(stand_in)), \
+                    Run(build, manifest(TEXT, bucket={"url": url})):
                 found = re.findall(r"RCLONE_(GCS|AZUREBLOB)_ENV_AUTH=true", wait(seen.read_text, 30, "rclone"))
             check(found == expected, f"{url} with {settings}: env_auth for {found}")
             seen.unlink()
 
 
 if __name__ == "__main__":
-    main([test_a_private_ca_and_kms, test_an_azure_account_key_is_used, test_identities_are_defaults_only_without_credentials])
+    main([test_a_private_ca_and_kms, test_an_azure_account_key_is_used,
+          test_identities_are_defaults_only_without_credentials])

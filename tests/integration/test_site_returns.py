@@ -75,7 +75,8 @@ def test_sites_follow_a_stop_and_an_edit(build):
         resume(home, data={"revision": 2})
         for name in ("lab", "early"):
             home.await_exit(name, REFUSED, "ask the job's owner for the new data and a new invitation")
-        wait(lambda: relay()["relay"]["home"] == "refused" and "revision 2" in relay()["relay"]["error"], 30, "a refusal")
+        wait(lambda: relay()["relay"]["home"] == "refused", 30, "the relay's refusal")
+        check("revision 2" in relay()["relay"]["error"], relay()["relay"]["error"])
 
 
 def signal_machine(home, name, number):

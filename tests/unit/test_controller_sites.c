@@ -20,6 +20,11 @@ static void test_exposure_follows_the_spec(void)
     UNTIL(&w, contains(&w, SERVICE, "\"port\":80,\"targetPort\":7003") && contains(&w, POLICY, "\"port\":7003") &&
                   contains(&w, SET, "DILOCO_GATEWAY_SHARDS") && is_there(&w, JOB_FILE));
     CU_ASSERT_FALSE(contains(&w, JOB_FILE, "expose")); /* Older learners would reject the field. */
+    CU_ASSERT_FALSE(contains(&w, SET, "DILOCO_CUSTOM_TRAINER"));
+    fake_api_patch(w.rig.api, JOB,
+                   EDIT("\"learners\":{\"pools\":[{\"name\":\"default\",\"template\":{\"spec\":{\"containers\":"
+                        "[{\"name\":\"learner\",\"command\":[\"train\"]}]}}}]}"));
+    UNTIL(&w, contains(&w, SET, "DILOCO_CUSTOM_TRAINER"));
 
     op_controller_free(w.controller);
     fake_api_patch(w.rig.api, JOB, EDIT(EXPOSE("\"type\":\"Gateway\",\"gateway\":\"infra/edge\"")));

@@ -21,11 +21,12 @@ def _flatten(section: dict[str, Any], prefix: str) -> Iterator[tuple[str, Any]]:
 
 
 def manifest_settings() -> dict[str, Any]:
-    """Return `training` and `sync` of a JSON manifest in DILOCO_JOB_FILE, by path. They may be out of date, so they only
-    stand in until the syncer has told the job's."""
+    """Return `training` and `sync` of a JSON manifest in DILOCO_JOB_FILE, by path. They may be out of date, so they
+    only stand in until the syncer has told the job's."""
     try:
         spec = json.loads(pathlib.Path(os.environ["DILOCO_JOB_FILE"]).read_bytes())["spec"]
-        return {"sync.trust": "known", **dict(_flatten({name: spec.get(name, {}) for name in ("training", "sync")}, ""))}
+        sections = {name: spec.get(name, {}) for name in ("training", "sync")}
+        return {"sync.trust": "known", **dict(_flatten(sections, ""))}
     except (KeyError, TypeError, ValueError, AttributeError, OSError):
         return {}
 

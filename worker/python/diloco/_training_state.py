@@ -149,8 +149,8 @@ class TrainingState:
         has_tensors = info.recovered_from >= 0
         is_trusted = not has_tensors or settings.get("sync.trust", "open") != "open"
         if has_tensors and "sync.trust" not in settings:
-            log.warning("the peer's schedule is ignored, since the job's sync.trust is unknown: upgrade the syncers, or "
-                        "let DILOCO_JOB_FILE name the job's manifest as JSON")
+            log.warning("the peer's schedule is ignored, since the job's sync.trust is unknown: upgrade the syncers, "
+                        "or let DILOCO_JOB_FILE name the job's manifest as JSON")
         if (folder := _job.training_state_folder()) is not None:
             self._files = StateFiles(folder, info.learner, self.parts)
         if self._files is not None and not self._rest and info.tokens_all > 0:
