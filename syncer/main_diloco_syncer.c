@@ -264,6 +264,26 @@ static void leave_result(const char *path, const char *word, const char *detail)
     }
 }
 
+/* The operator may have last heard this syncer long before the end, as after an outage. The caller frees the text. A
+ * failed job has none, because the operator quotes the last line as its error. */
+static char *write_totals(const struct sy_server_end *end)
+{
+    if (getenv(DL_ENV_RESULT_TOTALS) == NULL || end->result == DL_STOP_FAILED || end->result == DL_STOP_TIMEOUT) {
+        return NULL;
+    }
+    struct dl_json_out out;
+    dl_json_out_init(&out);
+    dl_json_object_begin(&out, NULL);
+    dl_json_put_u64(&out, "tokens", end->tokens);
+    dl_json_put_u64(&out, "step", end->step);
+    dl_json_put_u64(&out, "round", end->rounds);
+    dl_json_put_u64(&out, "tokensMerged", end->tokens_merged);
+    dl_json_put_u64(&out, "tokensLost", end->tokens_lost);
+    dl_json_put_double(&out, "loss", end->loss);
+    dl_json_object_end(&out);
+    return dl_json_finish(&out);
+}
+
 int main(int argc, char **argv)
 {
     struct arguments arguments = {0};
@@ -288,7 +308,8 @@ int main(int argc, char **argv)
     if (rc != DL_OK) {
         dl_error("the syncer cannot go on error=\"%s\"", err.text);
     } else if (!end.is_saved) {
-        leave_result(arguments.result_file, dl_status_result_name((int)end.result), "");
+        DL_AUTO_FREE char *totals = write_totals(&end);
+        leave_result(arguments.result_file, dl_status_result_name((int)end.result), totals != NULL ? totals : "");
     }
     code = exit_code(rc, &end);
     const char *refusal = sy_backup_refusal(arguments.options.backup);

@@ -65,6 +65,7 @@ struct op_bucket {
 struct op_shard {
     int result; /* enum dl_stop_result; once known it stays. */
     bool is_finishing;
+    uint64_t final_round;        /* From its termination message; 0: unknown. */
     enum dl_final_upload upload; /* For a job with a bucket; DL_FINAL_UPLOAD_NONE: not heard yet. */
 };
 
@@ -360,7 +361,7 @@ void op_act_event(struct op_controller *c, const struct op_job *job, bool is_war
 void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_ns);
 void op_progress_on_answer(struct op_controller *c, struct op_job *job, const struct op_action *action,
                            const struct op_result *result);
-void op_progress_read(struct op_job *job, const struct op_bucket *bucket, struct op_progress *out);
+void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_t now_ns, struct op_progress *out);
 /* Tells all syncers to end the job: "stop" or "finish". */
 void op_progress_order(struct op_controller *c, struct op_job *job, const char *order, int64_t now_ns);
 void op_progress_forget(struct op_job *job); /* Cancels the requests under way. */

@@ -261,9 +261,38 @@ static enum dl_final_upload read_upload(const struct op_job *job, const struct o
     return answering + exited == job->wanted.shards ? all : DL_FINAL_UPLOAD_FAILED;
 }
 
+/* A syncer may end between two polls, so its termination message has the final totals. One that is started again
+ * afterwards trains nothing and repeats them without a loss. */
+static void take_totals(struct op_job *job, const struct op_pod *pod, int64_t now_ns)
+{
+    struct dl_job_status *view = &job->view;
+    cJSON *totals = NULL;
+    struct dl_err err;
+    if (job->shards[pod->id].final_round != 0 ||
+        dl_json_parse(pod->message, strlen(pod->message), &totals, &err) != DL_OK) {
+        return;
+    }
+    job->shards[pod->id].final_round = dl_json_u64(totals, "round", 0);
+    uint64_t rounds = 0;
+    for (uint32_t i = 0; i < job->wanted.shards; i++) {
+        rounds += job->shards[i].final_round;
+    }
+    view->round = DL_MAX(view->round, rounds);
+    if (dl_json_u64(totals, "tokens", 0) > view->tokens) {
+        view->tokens = dl_json_u64(totals, "tokens", 0);
+        view->step = dl_json_u64(totals, "step", view->step);
+        view->tokens_merged = dl_json_double(totals, "tokensMerged", view->tokens_merged);
+        view->tokens_lost = dl_json_double(totals, "tokensLost", view->tokens_lost);
+        view->loss = dl_json_double(totals, "loss", view->loss);
+        view->shards_heard = DL_MAX(view->shards_heard, 1u);
+        job->heard_ns = now_ns;
+    }
+    cJSON_Delete(totals);
+}
+
 /* Reads the result of the job: from the termination message of syncers that have ended, from the
  * status of the others. */
-void op_progress_read(struct op_job *job, const struct op_bucket *bucket, struct op_progress *out)
+void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_t now_ns, struct op_progress *out)
 {
     for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
         const struct op_pod *pod = &bucket->pods[i]->pod;
@@ -271,6 +300,7 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, struct
             pod->kind == OP_SYNCER && pod->has_ended ? dl_status_result_parse(pod->last_word) : DL_STATUS_RESULT_NONE;
         if (result != DL_STATUS_RESULT_NONE && pod->id < job->wanted.shards) {
             job->shards[pod->id].result = result;
+            take_totals(job, pod, now_ns);
         }
     }
     *out = (struct op_progress){.result = -1};

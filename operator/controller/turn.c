@@ -557,7 +557,7 @@ static bool plan(struct turn *t)
     observe(t, instances);
     count = op_instances_join(instances, count, t->wall_ns);
     note_last_words(t);
-    op_progress_read(job, t->bucket, &progress);
+    op_progress_read(job, t->bucket, t->now_ns, &progress);
     if (job->guest != NULL) {
         op_guest_infer_end(job->guest, &progress);
     }

@@ -345,6 +345,7 @@ static void run_syncer(const struct op_render *render, cJSON *spec, cJSON *conta
     set_arguments(container, arguments, (int)DL_COUNT_OF(arguments));
     op_render_mount(container, "state", STATE_FOLDER, false);
     op_render_syncer_storage(render, spec, container);
+    op_render_variable(container, DL_ENV_RESULT_TOTALS, "1", NULL);
     if (render->spec->syncer.expose.type != DL_EXPOSE_NONE) {
         op_render_variable(container, DL_ENV_GATEWAY_LISTEN, OP_GATEWAY_LISTEN, NULL);
         add_endpoints(render, container, DL_ENV_GATEWAY_SHARDS);

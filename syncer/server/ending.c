@@ -14,7 +14,13 @@ void sy_server_check_end(struct sy_server *server, const struct sy_core_view *vi
 {
     if (!server->ended && view->phase == SY_ENDED) {
         server->ended = true;
-        server->end.result = view->stop_result;
+        server->end = (struct sy_server_end){.result = view->stop_result,
+                                             .tokens = view->tokens,
+                                             .step = view->step,
+                                             .rounds = view->rounds_merged,
+                                             .tokens_merged = view->tokens_merged,
+                                             .tokens_lost = view->tokens_lost,
+                                             .loss = (double)view->loss};
         server->ended_ns = server->now_ns;
         server->end_deadline_ns = server->now_ns + (int64_t)(server->spec->sync.finish_seconds * 1e9);
     }

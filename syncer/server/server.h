@@ -54,6 +54,8 @@ struct sy_server_options {
 struct sy_server_end {
     bool is_saved;              /* The process was asked to end and has saved everything; the job is not over. */
     enum dl_stop_result result; /* How the job ended, when it is over. */
+    uint64_t tokens, step, rounds, tokens_merged, tokens_lost; /* At that moment. */
+    double loss;
 };
 
 /* Runs until the job ends or the process is asked to end. DL_EINVAL: the arguments, the address (in use, or not of this

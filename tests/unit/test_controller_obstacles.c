@@ -233,6 +233,20 @@ static void test_a_dead_syncer_is_visible(void)
     world_stop(&w);
 }
 
+static void test_the_final_status_has_totals_that_no_poll_saw(void)
+{
+    struct world w;
+    run_job(&w, CUSTOM("x", ""));
+    w.syncer_says = NULL;
+    w.workers_leave = true;
+    fake_api_patch(w.rig.api, SYNCER,
+                   "{\"status\":{\"containerStatuses\":[{\"state\":{\"terminated\":{\"exitCode\":0,\"message\":"
+                   "\"succeeded\\n{\\\"tokens\\\":1024,\\\"step\\\":64,\\\"round\\\":7,\\\"loss\\\":1.25}\"}}}]}}");
+    UNTIL(&w, says(&w, "message", "Completed after 1024 tokens, 7 rounds, step 64"));
+    CU_ASSERT(contains(&w, JOB, "\"tokens\":1024") && contains(&w, JOB, "\"loss\":\"1.2500\""));
+    world_stop(&w);
+}
+
 UNIT_MAIN("controller_obstacles", {"admission messages are understood", test_admission_messages},
           {"a learner gives its quota to the syncer", test_a_learner_gives_its_quota_to_the_syncer},
           {"default requests yield to a LimitRange", test_default_requests_yield_to_a_limit_range},
@@ -243,4 +257,5 @@ UNIT_MAIN("controller_obstacles", {"admission messages are understood", test_adm
           {"a changed key is named, with a way out", test_a_changed_key_is_named_with_a_way_out},
           {"a rejected route is not published", test_a_rejected_route_is_not_published},
           {"a dead syncer is visible", test_a_dead_syncer_is_visible},
+          {"the final status has totals that no poll saw", test_the_final_status_has_totals_that_no_poll_saw},
           {"a restart in place is an event", test_a_restart_in_place_is_an_event})
