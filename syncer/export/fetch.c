@@ -1,13 +1,13 @@
 /* Downloads snapshots from export servers and turns them into a model folder (see fetch.h). */
 #include "syncer/export/fetch.h"
 
-#include <curl/curl.h>
 #include <errno.h>
 #include <inttypes.h>
 #include <string.h>
 #include <sys/random.h>
 
 #include "common/clock.h"
+#include "common/curl.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
@@ -20,7 +20,7 @@
 #define CHUNK_MIN (128u << 10)
 #define METADATA_BYTES_MAX (UINT64_C(1) << 30)
 #define VALID_SECONDS 900 /* Clocks may differ by this much. */
-#define TIMEOUT_SECONDS 30L
+#define TIMEOUT_MS 30000L
 #define PROGRESS_NS (2 * DL_NS_PER_SECOND)
 
 struct fetch {
@@ -35,33 +35,15 @@ struct fetch {
     char scratch[PATH_MAX], last_fragment[PATH_MAX], dirs[DL_SPEC_SHARDS_MAX][PATH_MAX];
 };
 
-static size_t append(char *bytes, size_t size, size_t count, void *context)
-{
-    struct dl_buf *body = context;
-    dl_buf_append(body, bytes, size * count);
-    return body->failed ? 0 : size * count;
-}
-
 enum dl_rc sy_fetch_get_direct(void *context, uint32_t shard, const char *page, struct dl_buf *body, struct dl_err *err)
 {
     const char *address = ((const char *const *)context)[shard];
     char url[1024];
     long status = 0;
-    CURL *easy = curl_easy_init();
-    if (easy == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "no memory for a request");
-    }
     snprintf(url, sizeof url, "http://%s/%s", address, page);
-    curl_easy_setopt(easy, CURLOPT_URL, url);
-    curl_easy_setopt(easy, CURLOPT_PROXY, ""); /* A proxy in the environment is meant for the bucket. */
-    curl_easy_setopt(easy, CURLOPT_TIMEOUT, TIMEOUT_SECONDS);
-    curl_easy_setopt(easy, CURLOPT_WRITEFUNCTION, append);
-    curl_easy_setopt(easy, CURLOPT_WRITEDATA, body);
-    CURLcode code = curl_easy_perform(easy);
-    curl_easy_getinfo(easy, CURLINFO_RESPONSE_CODE, &status);
-    curl_easy_cleanup(easy);
-    if (code != CURLE_OK) {
-        return dl_err_set(err, DL_ENET, "%s: %s", address, curl_easy_strerror(code));
+    struct dl_curl_options request = {.url = url, .timeout_ms = TIMEOUT_MS, .body = body};
+    if (dl_curl_perform(request, NULL, &status, err) != DL_OK) {
+        return dl_err_wrap(err, "%s", address);
     }
     return status == 200 ? DL_OK
                          : dl_err_set(err, status < 500 ? DL_EDENIED : DL_ENET, "%s answered %ld: %.200s", address,
