@@ -16,6 +16,8 @@ from transformers import GPT2LMHeadModel
 
 from diloco import _description, _unexchanged
 
+RESNET = "hf-hub:timm/resnet18.a1_in1k@491b427b45c94c7fb0e78b5474cc919aff584bbf"
+
 
 def fit(model, loss_of, rate=0.01, decay_steps=float("inf"), **arguments):
     """Trains to the job's end, and saves the final state dict as UID.pt."""
@@ -231,7 +233,7 @@ def test_fine_tuning_resnet18(build):
 
     def pretrained():
         torch.manual_seed(0)
-        model = timm.create_model("hf-hub:timm/resnet18.a1_in1k", pretrained=True, num_classes=4)
+        model = timm.create_model(RESNET, pretrained=True, num_classes=4)
         model.layer4.requires_grad_(False)
         return model
 

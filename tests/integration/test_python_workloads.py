@@ -32,10 +32,11 @@ def write_images(folder):
 
 
 def test_experts(build):
-    with WarmJob(build, tokens=100 * 128, mode="synchronous", quorum=2) as job:
+    with WarmJob(build, tokens=400 * 128, mode="synchronous", quorum=2) as job:
         corpus(job.folder / TEXT)
-        result = train(job, lambda: moe.main(["--text", TEXT, "--batch=1"]))
-        check(result["loss"] < 3 and result["expert_load_min"] < 1 < result["expert_load_max"], result)
+        result = train(job, lambda: moe.main(["--text", TEXT, "--batch=1", "--rate=0.003"]))
+        # A router that has collapsed onto two of the eight experts has loads of 0 and 4.
+        check(result["loss"] < 3 and 0.1 < result["expert_load_min"] < 1 < result["expert_load_max"] < 3, result)
 
 
 def test_images_are_counted_as_samples(build):
