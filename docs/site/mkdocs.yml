@@ -56,11 +56,13 @@ nav: # reference.py generates docs/reference.
   - docs/reference/metrics.md
   - docs/protocol.md
   - docs/tape.md
+  - docs/results.md
   - docs/quality.md
-  - docs/performance.md
+  - docs/environment.md
   - CHANGELOG.md
 - Contributing:
   - CONTRIBUTING.md
   - tests/README.md
+  - tests/bench/README.md
   - tests/cluster/README.md
   - images/README.md

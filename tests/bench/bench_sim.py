@@ -29,6 +29,9 @@ PUBLISHED = {  # Learners: goodput, uptime.
     16: ((99, 98, 96, 93, 86), (100, 100, 100, 100, 99)),
 }
 FITTED = ("--step", "8.5s", "--return", "68s", "--rescale", "12.3s", "--quiet-pauses", "--elastic", "--mtbi", "1y")
+SPOT = ("--chips", "16k", "--mtbi", "100d", "--return", "20min", "--learners", "16,64")  # As in docs/failures.md.
+FORMS = {"Decoupled DiLoCo": "decoupled", "Streaming DiLoCo": "streaming", "DiLoCo": "diloco", "data-parallel": "data_parallel",
+         "fault-tolerant DP": "fault_tolerant", "elastic data-parallel": "elastic"}
 SLICES = 84
 DAYS = 30
 RANDOM_PLANS = 60
@@ -45,6 +48,12 @@ def simulate(build, chips):
     rows = json.loads(subprocess.run(command, capture_output=True, text=True, check=True).stdout)["forms"]
     seconds = resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime - before
     return {row["learners"] if row["form"] == "Decoupled DiLoCo" else row["form"]: row for row in rows}, seconds
+
+
+def spot_goodput(build):
+    done = subprocess.run([build / "bin" / "diloco-sim", *SPOT, "--json"], capture_output=True, text=True, check=True)
+    return [{"name": f"spot_goodput_{FORMS[row['form']]}_{row['learners']}", "value": row["goodput"], "unit": "of the time"}
+            for row in json.loads(done.stdout)["forms"]]
 
 
 def cpu_seconds(build, plan):
@@ -64,7 +73,7 @@ def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
     build = parser.parse_args().build.resolve()
-    lines = []
+    lines = spot_goodput(build)
     for column, chips in enumerate(CHIPS):
         rows, seconds = simulate(build, chips)
         for who, published in PUBLISHED.items():

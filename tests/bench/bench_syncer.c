@@ -1,7 +1,7 @@
 /* bench_syncer: whole outer rounds through a real diloco-syncer, beside yardsticks in the same run.
  *
  *     syncer [PROGRAM [cost | rounds]]
- *     syncer --round int4 bf16 [ROUNDS]      such rounds only, for a profiler (docs/performance.md)
+ *     syncer --round int4 bf16 [ROUNDS]      such rounds only, for a profiler (README.md)
  *
  * First, what a round costs the syncer's process: CPU of network thread, merge and encoding, a GB moved in either
  * direction; the yardstick is what one end of a plain TCP connection takes for a GB. Then, how long a round of 8
@@ -296,7 +296,7 @@ static uint32_t thread_seconds(pid_t pid, uint32_t most, double seconds[], char 
     return count;
 }
 
-/* One kind of round, `rounds` times: CPU seconds a round by thread. For a profiler, too: docs/performance.md. */
+/* One kind of round, `rounds` times: CPU seconds a round by thread. For a profiler, too: README.md. */
 static void look_at_round(const char *compression, const char *broadcast, uint64_t rounds)
 {
     enum { most = 64 };

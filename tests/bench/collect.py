@@ -2,24 +2,21 @@
 """After the benchmarks: one file of all figures, the goals that are met, missed or without a figure,
 and what has changed.
 
-    collect.py FOLDER [--baseline FILE] [--write] [--only NAME...] [--document FILE]
+    collect.py FOLDER [--baseline FILE] [--write] [--only NAME...]
 
 FOLDER holds one JSON file a benchmark; bench.json is made of them. --baseline compares with the figures stored
 there: ratios with ratios, since they hold on any machine, and absolute figures only where the processor is the
-same. --write stores this run as the baseline instead, and puts its table between the marks in --document. Never
-fails because of a figure."""
+same. --write stores this run's figures in the baseline instead. Never fails because of a figure."""
 import argparse
 import datetime
 import json
 import os
 import pathlib
 import platform
+import subprocess
 import sys
 
 WORSE = 1.2  # Marked from here on.
-MARK = "<!-- figures: make bench-baseline -->"
-MARK_END = "<!-- end of figures -->"
-OWN_PAGES = ("large_", "links_", "sites_")  # These figures are published beside their feature.
 
 # Every named figure and its goal, the only place where they stand: a bound for its ratio, and what the ratio is.
 GOALS = {}
@@ -171,24 +168,6 @@ def compare(chosen, figures, baseline):
     return worse
 
 
-def table(baseline):
-    """The named figures, for the documentation."""
-    where = baseline["machine"]
-    lines = [f"Taken on {baseline['date']} on {where['cpu']}, {where['cores']} cores.", "",
-             "| figure | value (min to max) | ratio | goal | what the ratio is |", "| --- | --- | --- | --- | --- |"]
-    for name, (sense, bound, what) in GOALS.items():
-        entry = baseline["figures"].get(name)
-        value, ratio = "not measured", ""
-        if entry is not None:
-            low, high = entry.get("min", entry["value"]), entry.get("max", entry["value"])
-            spread = "" if low == high else f" ({low:.3g} to {high:.3g})"
-            value = f"{entry['value']:.3g}{spread} {entry['unit']}"
-            ratio = "" if entry.get("ratio") is None else f"{entry['ratio']:.3g}"
-        if not name.startswith(OWN_PAGES):
-            lines.append(f"| `{name}` | {value} | {ratio} | {'≥' if sense == '>=' else '≤'} {bound:g} | {what} |")
-    return "\n".join(lines)
-
-
 def write_document(path, text, mark, mark_end):
     """Puts the text between the marks of a document."""
     document = path.read_text(encoding="utf-8")
@@ -199,13 +178,17 @@ def write_document(path, text, mark, mark_end):
     path.write_text(f"{before}{mark}\n\n{text}\n\n{mark_end}{after}", encoding="utf-8")
 
 
-def store(figures, path, document):
+def store(figures, path):
+    """Figures of benchmarks that did not run stay, unless they are from another machine."""
     date = datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%d")
-    baseline = {"date": date, "machine": machine(), "figures": {name: figures[name] for name in sorted(figures)}}
+    commit = subprocess.run(["git", "rev-parse", "--short=7", "HEAD"], cwd=pathlib.Path(__file__).parent,
+                            capture_output=True, text=True, check=False).stdout.strip() or "unknown"
+    old = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
+    kept = old["figures"] if old.get("machine") == machine() else {}
+    kept |= {name: {**entry, "commit": commit} for name, entry in figures.items()}
+    baseline = {"date": date, "machine": machine(), "figures": dict(sorted(kept.items()))}
     path.write_text(json.dumps(baseline, indent=1) + "\n", encoding="utf-8")
-    print(f"baseline: {len(figures)} figures in {path}")
-    if document is not None:
-        write_document(document, table(baseline), MARK, MARK_END)
+    print(f"baseline: {len(figures)} new figures in {path}")
 
 
 def main():
@@ -214,7 +197,7 @@ def main():
     parser.add_argument("--baseline", type=pathlib.Path)
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--only", nargs="*", default=[])
-    parser.add_argument("--document", type=pathlib.Path)
+    parser.add_argument("--document", help=argparse.SUPPRESS)
     options = parser.parse_args()
     figures, origin = read_figures(options.folder)
     if not figures:
@@ -222,10 +205,10 @@ def main():
     path = options.folder / "bench.json"
     path.write_text(json.dumps(list(figures.values()), indent=1) + "\n", encoding="utf-8")
     print(f"\n{len(figures)} figures in {path}")
+    chosen = {n: e for n, e in figures.items() if not options.only or origin[n].split("_")[0] in options.only}
     if options.write:
-        store(figures, options.baseline, options.document)
+        store(chosen, options.baseline)
     elif options.baseline is not None and options.baseline.exists():
-        chosen = {n: e for n, e in figures.items() if not options.only or origin[n].split("_")[0] in options.only}
         compare(chosen, figures, json.loads(options.baseline.read_text(encoding="utf-8")))
     judge_goals(figures)
 

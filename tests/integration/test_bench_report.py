@@ -1,7 +1,10 @@
 #!/usr/bin/env python3
-"""tests/bench/collect.py: what it marks as worse, which goals it calls missed, and that a figure never fails it."""
+"""tests/bench/collect.py: what it marks as worse, which goals it calls missed, and that a figure never fails it.
+tests/bench/results_page.py: that the README and the results page cannot differ from the result files."""
 import json
 import pathlib
+import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -9,7 +12,8 @@ import tempfile
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.ensemble import check, main, stretched  # noqa: E402
 
-COLLECT = pathlib.Path(__file__).resolve().parent.parent / "bench" / "collect.py"
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+COLLECT = ROOT / "tests" / "bench" / "collect.py"
 
 
 def figure(name, value, unit, ratio=None, ratio_to="yardstick"):
@@ -73,18 +77,37 @@ def test_another_machine_compares_ratios_only(build):
         check("WORSE" in lines["push_cpu"] and "only ratios" in text, text)
 
 
-def test_without_a_baseline_and_with_a_document(build):
+def test_a_new_baseline_keeps_the_figures_that_did_not_run(build):
     with tempfile.TemporaryDirectory() as folder:
         bench = Bench(folder)
-        document = bench.folder / "text.md"
-        document.write_text("before\n<!-- figures: make bench-baseline -->\nold\n<!-- end of figures -->\nafter\n")
         _, text = bench.collect(OLD)
         check("now/baseline" not in text and "goals:" in text, "there is nothing to compare with")
-        bench.collect(OLD, "--write", "--document", document)
-        written = document.read_text()
-        check(written.startswith("before\n") and written.endswith("after\n") and "\nold\n" not in written, written)
-        check("| `push_cpu` | 0.4 CPU s/GB | 1 | ≤ 1.3 |" in written and "| `fairness_64` | not measured |" in written, written)
+        bench.collect(OLD, "--write")
+        bench.collect(NEW[:1], "--write")
+        stored = json.loads(bench.baseline.read_text())["figures"]
+        check(stored["push_cpu"]["value"] == 0.1 and stored["round_f32"]["value"] == 500, stored)
+        check(all(entry["commit"] for entry in stored.values()), stored)
+
+
+def test_a_figure_that_differs_from_the_results_is_found(build):
+    def results(*arguments):
+        return subprocess.run([sys.executable, COLLECT.with_name("results_page.py"), tree, *arguments], capture_output=True,
+                              text=True, timeout=stretched(30), check=False)
+
+    with tempfile.TemporaryDirectory() as folder:
+        tree = pathlib.Path(folder)
+        for part in ("docs", "tests/bench", "tests/experiment"):
+            shutil.copytree(ROOT / part, tree / part)
+        shutil.copy(ROOT / "README.md", tree)
+        check(results("--check").returncode == 0, "the results are stale: run make results")
+        for page in (tree / "README.md", tree / "docs/results.md"):
+            right = page.read_text()
+            page.write_text(re.sub(r"[\d.]+ times", "999 times", right, count=1))
+            done = results("--check")
+            check(done.returncode == 1 and page.name in done.stderr and page.read_text() != right, done.stderr)
+            check(results().returncode == 0 and page.read_text() == right, f"{page.name} was not restored")
 
 
 if __name__ == "__main__":
-    main([test_worse_and_missed, test_another_machine_compares_ratios_only, test_without_a_baseline_and_with_a_document])
+    main([test_worse_and_missed, test_another_machine_compares_ratios_only, test_a_new_baseline_keeps_the_figures_that_did_not_run,
+          test_a_figure_that_differs_from_the_results_is_found])

@@ -1,0 +1,274 @@
+#!/usr/bin/env python3
+"""Generates docs/results.md, its plots and the README's results from the result files.
+
+    results_page.py [--check] [ROOT]
+
+Speed, traffic and goodput come from tests/bench/baseline.json, and loss from tests/experiment/results.json.
+With --check nothing is written, and the exit status says whether any file differs from what would be."""
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import html
+import json
+import pathlib
+import re
+import sys
+import textwrap
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+README_BLOCK = re.compile(r"(?<=<!-- results: make results -->\n).*(?=<!-- end of results -->)", re.S)
+METHODS = {"decoupled_64": "Decoupled DiLoCo, 64 learners", "decoupled_16": "Decoupled DiLoCo, 16 learners",
+           "elastic_1": "Elastic data-parallel", "fault_tolerant_64": "Fault-tolerant data-parallel, 64 replicas",
+           "diloco_64": "DiLoCo, 64 learners", "streaming_64": "Streaming DiLoCo, 64 learners",
+           "data_parallel_1": "Data-parallel"}
+LINKS = {  # A row of bench_links.py: the run, its links, and its seeds.
+    "small_two_175k": ("68 k, 600 steps of 0.15 s", "two at 175 kbit/s", 3),
+    "small_four_700k": ("", "four at 700 kbit/s", 3),
+    "small_four_175k": ("", "four at 175 kbit/s", 3),
+    "drop": ("", "four that drop from 1,750 to 175 kbit/s", 1),
+    "asymmetric": ("", "four at 175 kbit/s up, 1,750 down", 1),
+    "lossy": ("", "four at 700 kbit/s, 1 % packet loss", 1),
+    "minority_44k": ("", "two at 44 kbit/s", 1),
+    "narrow_49k": ("68 k, 1,600 steps of 0.15 s", "four at 49 kbit/s", 3),
+    "narrow_22k": ("", "four at 22 kbit/s", 1),
+    "cut": ("", "two at 700 kbit/s, cut for half of the run", 1),
+    "large_two_100m": ("6.5 M, 150 steps of 0.5 s", "two at 100 Mbit/s", 1),
+    "large_two_20m": ("", "two at 20 Mbit/s", 1),
+    "large_two_5m": ("", "two at 5 Mbit/s", 1),
+}
+LOSS_ROWS = ("default", "default_m8", "default_large", "default_long", "default_10k", "low_traffic", "faults",
+             "moe_decoupled", "vision_decoupled", "resnet_decoupled", "full_finetune", "lora_decoupled")
+
+
+@dataclasses.dataclass
+class Section:
+    name: str  # Names the plot.
+    title: str
+    headline: str  # Also goes into the README.
+    axis: str
+    bars: list[tuple[str, float, bool]]  # Label, value, and whether it is this project.
+    blocks: list[str]
+
+
+class Figures:
+    """The stored benchmark figures. It remembers which were read, to say where they come from."""
+
+    def __init__(self, path: pathlib.Path) -> None:
+        self.stored = json.loads(path.read_text(encoding="utf-8"))
+        self.commits: set[str] = set()
+
+    def has(self, name: str) -> bool:
+        return name in self.stored["figures"]
+
+    def __call__(self, name: str, key: str = "value") -> Any:
+        if not self.has(name):
+            sys.exit(f"results: no figure {name} in baseline.json; run its benchmark with make bench-baseline")
+        self.commits.add(self.stored["figures"][name]["commit"])
+        return self.stored["figures"][name][key]
+
+    def ranged(self, name: str, form: str) -> str:
+        return f"{self(name):{form}} ({self(name, 'min'):{form}} to {self(name, 'max'):{form}}) {self(name, 'unit')}"
+
+    def source(self, benchmarks: str) -> str:
+        commits = ", ".join(f"`{commit}`" for commit in sorted(self.commits))
+        machine, self.commits = self.stored["machine"], set()
+        return f'Command: `make bench ONLY="{benchmarks}"`, at {commits}, on {machine["cores"]} {machine["cpu"]} cores.'
+
+
+def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    return "\n".join(f"| {' | '.join(map(str, row))} |" for row in (head, ["---"] * len(head), *rows))
+
+
+def percent(share: float, digits: int = 0) -> str:
+    return f"{100 * share:.{digits}f} %"
+
+
+def failures(figure: Figures) -> Section:
+    goodput = {name: figure(f"spot_goodput_{name}") for name in METHODS}
+    return Section(
+        "failures", "What preemptions cost",
+        f"**Preemptions.** In a simulation of 16,000 accelerators that each fail every 100 days, 64 learners spend "
+        f"{percent(goodput['decoupled_64'])} of the time training. Elastic data-parallel training reaches "
+        f"{percent(goodput['elastic_1'])}, and plain data-parallel {percent(goodput['data_parallel_1'])}.",
+        "Simulated goodput, in percent",
+        [(METHODS[name], 100 * value, name.startswith("decoupled")) for name, value in goodput.items()],
+        ["The simulation assumes 7 B parameters, steps of 10 s, and 20 minutes to replace a machine. "
+         "[The cost of failures](failures.md) describes its model. These figures are from real processes:",
+         table(["Event", "Result"], [
+             ["From killing a syncer of 100 M parameters to its next round", f"{figure('restart_to_round'):.1f} s"],
+             ["A joiner's first merged push, over the transfer time of its 1 GiB of state at 1 Gbit/s",
+              f"{figure('recovery_first_push'):.2f}"],
+             ["The other learners' round rate meanwhile, on shared cores", percent(figure("recovery_others_rate"))],
+             ["A remote site's time to its first step, over its link's time for the model in float32",
+              f"{figure('sites_join_ratio'):.2f}"],
+             ["Merged share of a site that was cut off for 20 s", percent(figure("sites_merged_min"))],
+             ["`diloco revoke`, until the site has stopped", f"{figure('sites_revoke_seconds'):.1f} s"]]),
+         "The three sites train 0.8 M parameters over emulated links of 1 to 5 Mbit/s; each row shows the worst. "
+         + figure.source("sim durable recovery sites")])
+
+
+def gap(row: dict[str, Any]) -> str:
+    return f"{percent(abs(row['ratio'] - 1), 1)} {'above' if row['ratio'] > 1 else 'below'}"
+
+
+def loss(path: pathlib.Path) -> Section:
+    title, more = "What loss to expect", "[Quality](quality.md) has the method, the hardware and all rows."
+    if not path.exists():
+        return Section("loss", title, "**Loss.** At equal tokens, a 68 k-parameter text model ends 4.7 % above the "
+                       "loss of data-parallel AdamW with four learners, and 7 % above with eight. A whole run of 400 "
+                       "steps on fast links moves 2.5 times fewer bytes than a bf16 ring all-reduce.", "", [], [more])
+    rows = {row["name"].removeprefix("val_loss_"): row for row in json.loads(path.read_text(encoding="utf-8"))}
+
+    def cells(row: dict[str, Any]) -> list[object]:
+        baseline = rows[row["ratio_to"].removeprefix("val_loss_")]
+        ratios = [run["loss"] / baseline["value"] for run in row["runs"]]
+        spread = f" ({min(ratios):.3f} to {max(ratios):.3f})" if len(ratios) > 1 else ""
+        return [row["method"], len(ratios), f"{row['ratio']:.3f}{spread}", baseline["method"],
+                f"{row['traffic_saving']:.1f}"]
+
+    shown = [rows[name] for name in LOSS_ROWS if name in rows]
+    others = [f"{gap(rows[name])} {text}" for name, text in
+              (("default_m8", "with eight"), ("default_long", "in 2,400 steps")) if name in rows]
+    return Section(
+        "loss", title,
+        f"**Loss.** At equal tokens, a 68 k-parameter text model ends {gap(rows['default'])} the loss of tuned "
+        f"data-parallel AdamW with {', '.join(['four learners in 400 steps', *others])}. On fast links, the first of "
+        f"these runs moves {rows['default']['traffic_saving']:.1f} times fewer bytes than a bf16 ring all-reduce.",
+        "Validation loss, in percent of the baseline's",
+        [("Baseline", 100, False), *((row["method"], 100 * row["ratio"], True) for row in shown)],
+        [table(["Run", "Seeds", "Loss ratio: mean (range)", "Baseline", "Traffic saving, whole run"],
+               map(cells, shown)),
+         f"Command: `make experiment-long`. {more}"])
+
+
+def bandwidth(figure: Figures) -> Section:
+    def cells(name: str) -> list[object]:
+        merged, pace, loss_ratio = (figure(f"links_{name}_{key}", "ratio") for key in ("merged", "pace", "loss"))
+        saving = f"{figure(f'links_{name}_saving'):.0f}" if figure.has(f"links_{name}_saving") else ""
+        return [*LINKS[name], f"{round(100 * merged, 1):g} %", f"{pace:.2f}", f"{loss_ratio:.3f}", saving]
+
+    ours, torchft, ddp = (figure(f"links_seconds_{name}") for name in ("diloco", "torchft", "ddp"))
+    return Section(
+        "bandwidth", "What bandwidth a job needs",
+        f"**Slow links.** At an emulated 700 kbit/s, an 87 k-parameter model reached DDP's loss "
+        f"{figure('links_speedup_ddp'):.0f} times sooner than DDP in bf16, and {figure('links_speedup_torchft'):.1f} "
+        f"times sooner than torchft, which sent float32. At 49 kbit/s, the middle of a run moved "
+        f"{figure('links_narrow_49k_saving'):.0f} times fewer bytes than a bf16 ring all-reduce, for "
+        f"{percent(figure('links_narrow_49k_loss', 'ratio') - 1, 1)} more loss than on unlimited links.",
+        "Seconds until four learners at 700 kbit/s reach DDP's loss",
+        [("Decoupled DiLoCo", ours, True), ("torchft 0.2.0, streaming DiLoCo in float32", torchft, False),
+         ("PyTorch DDP, bf16 all-reduce over Gloo", ddp, False)],
+        ["Each method in the plot ran once, with steps of 0.15 s; torchft got the best of ten settings. The target is "
+         "DDP's validation loss after 200 steps.",
+         "In the table, four learners train without `sync` settings. Round trips take 24 ms, or 80 ms for the larger "
+         "model. Steps are padded with sleep. Loss and pace (steps per second) are relative to unlimited links. Merged "
+         "share and pace are the worst learner's. Traffic includes headers, and is counted from 50 to 90 % of the run, "
+         "so it leaves out the warm-up and the final transfer. "
+         "[Slow links](slow-links.md) has the rule for other sizes.",
+         table(["Parameters and run", "Links", "Seeds", "Merged", "Pace", "Loss", "Traffic saving"], map(cells, LINKS)),
+         "One seed varies by about 1 % in loss. A ratio below 1 probably comes from slow learners joining late, which "
+         "leaves the fast ones more consecutive steps. " + figure.source("links")])
+
+
+def overhead(figure: Figures) -> Section:
+    small, large, torchft = (figure(f"large_stall_over_copy{which}") for which in ("_40m", "", "_torchft"))
+    return Section(
+        "overhead", "What the overhead is",
+        f"**Overhead.** With 400 M parameters on four CPU ranks and a sleep for compute, an exchange stalls training "
+        f"for {large:.0f} ms, and torchft's for {torchft:.0f} ms.",
+        "Milliseconds that one exchange stalls a learner",
+        [("Decoupled DiLoCo, 40 M parameters", small, True), ("Decoupled DiLoCo, 400 M parameters", large, True),
+         ("torchft 0.2.0, 400 M parameters", torchft, False)],
+        ["The plot is from one run with FSDP2 and AdamW, in which each step exchanges one of 24 fragments. The stall "
+         "is all of `learner.step`. torchft has one replica, so it transfers nothing. "
+         "[Capacity planning](capacity-planning.md) extrapolates to larger models.",
+         table(["Figure", "Result (range)", "Compared with"], [
+             ["Peak memory of rank 0 in that run", f"{figure('large_rank0_memory', 'ratio'):.2f} times",
+              "the other ranks"],
+             ["Peak memory while serving a joiner", f"{figure('large_donor_memory', 'ratio'):.2f} times",
+              "the usual peak"],
+             ["Steps that reach the final weights", percent(figure("large_steps_kept"), 1), ""],
+             ["Peak memory of the syncer", f"{figure('large_syncer_memory'):.1f} GB", ""],
+             ["`learner.step` with nothing due, 100 M parameters", figure.ranged("idle_step_overhead", ".1f"),
+              f"{figure('pytorch_step'):,.0f} ms for the training step"],
+             ["A round of 8 learners with 100 MB each, in float32", figure.ranged("round_f32", ".0f"),
+              f"{figure('gloo_all_reduce'):.0f} ms for Gloo's all-reduce"],
+             ["The same with int4 up and bf16 down", figure.ranged("round_int4", ".0f"),
+              f"{figure('gloo_outer'):.0f} ms for a float32 outer step over Gloo"],
+             ["Encoding and sending a push over TLS", figure.ranged("push_cpu_tls", ".2f"),
+              f"{figure('push_cpu'):.2f} without TLS"],
+             ["Receiving an update over TLS", figure.ranged("broadcast_cpu_tls", ".2f"),
+              f"{figure('broadcast_cpu'):.2f} without TLS"],
+             ["The built-in trainer, 50 M parameters", figure.ranged("trainer_50m_2t", ".0f"),
+              f"{figure('pytorch_compiled_50m_2t'):.0f} with `torch.compile`"]]),
+         "All processes share the cores and use loopback, so a round's arithmetic cannot overlap its transfers. "
+         + figure.source("large pytorch syncer transport trainer")])
+
+
+def plot(section: Section) -> str:
+    """Return a bar chart in SVG. Its scale starts at 0."""
+    left, width, step, most = 440, 260, 26, max(value for _, value, _ in section.bars)
+    height = 44 + step * len(section.bars)
+    parts = [f'<svg xmlns="http://www.w3.org/2000/svg" width="760" height="{height}" font-family="sans-serif" '
+             'font-size="13" fill="#1f2328">', '<rect width="100%" height="100%" fill="#fff"/>',
+             f'<text x="380" y="22" text-anchor="middle" font-weight="bold">{html.escape(section.axis)}</text>']
+    for row, (label, value, is_ours) in enumerate(section.bars):
+        top, length = 36 + step * row, width * value / most
+        parts += [f'<text x="{left - 8}" y="{top + 14}" text-anchor="end">{html.escape(label)}</text>',
+                  f'<rect x="{left}" y="{top}" width="{length:.0f}" height="19" '
+                  f'fill="{"#0969da" if is_ours else "#8c959f"}"/>',
+                  f'<text x="{left + length + 6:.0f}" y="{top + 14}">{round(value, 1):g}</text>']
+    return "\n".join([*parts, "</svg>\n"])
+
+
+def image(section: Section, folder: str) -> str:
+    return f"![{section.axis}]({folder}/{section.name}.svg)"
+
+
+def wrapped(text: str, indent: str = "") -> str:
+    if text.startswith("|"):
+        return text
+    return textwrap.fill(text, 140, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+
+
+def generate(root: pathlib.Path) -> dict[str, str]:
+    """Return the text of each generated file."""
+    figure = Figures(root / "tests/bench/baseline.json")
+    failure_costs, link_needs = failures(figure), bandwidth(figure)
+    sections = [failure_costs, loss(root / "tests/experiment/results.json"), link_needs, overhead(figure)]
+    page = ["# Results", "<!-- Generated by `make results`; edit tests/bench/results_page.py instead. -->",
+            "All models here are small and run on CPUs. A traffic saving is the bytes of a bf16 ring all-reduce at "
+            "every step over the job's bytes, with each byte counted once. Speed and slow links were measured with "
+            "the outer optimizer `sgd`. The [benchmarks](../tests/bench/README.md) have more figures."]
+    bullets = []
+    for section in sections:
+        page += [f"## {section.title}", section.headline.partition("** ")[2],
+                 *([image(section, "results")] if section.bars else []), *section.blocks]
+        link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
+        bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
+    block = "\n".join(["", image(link_needs, "docs/results"), "", *bullets, "", ""])
+    readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
+    if count != 1:
+        sys.exit("results: README.md lacks the marks around its results")
+    return {"README.md": readme, "docs/results.md": "\n\n".join(map(wrapped, page)) + "\n",
+            **{f"docs/results/{section.name}.svg": plot(section) for section in sections if section.bars}}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("root", nargs="?", type=pathlib.Path, default=pathlib.Path(__file__).resolve().parents[2])
+    parser.add_argument("--check", action="store_true")
+    options = parser.parse_args()
+    stale = {options.root / name: text for name, text in generate(options.root).items()
+             if not (options.root / name).exists() or (options.root / name).read_text(encoding="utf-8") != text}
+    if options.check and stale:
+        sys.exit(f"results: {', '.join(path.name for path in stale)} differ from the result files; run make results")
+    for path, text in stale.items():
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()
