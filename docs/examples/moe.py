@@ -27,7 +27,7 @@ class Balancer:
         _logits, _weights, chosen = outputs
         self.counts = torch.bincount(chosen.flatten(), minlength=EXPERTS).float()
         if router.training:
-            router.e_score_correction_bias += BIAS_RATE * (self.counts.mean() - self.counts).sign()
+            router.get_buffer("e_score_correction_bias").add_(BIAS_RATE * (self.counts.mean() - self.counts).sign())
 
 
 def main(arguments: list[str] | None = None) -> dict[str, float]:

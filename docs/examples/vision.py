@@ -28,12 +28,13 @@ def images(folder: pathlib.Path, part: str) -> TensorDataset:
 
 
 def make_model(kind: str) -> torch.nn.Module:
+    labels = {number: str(number) for number in range(CLASSES)}
     if kind == "vit":
         return ViTForImageClassification(ViTConfig(
-            image_size=SIDE, patch_size=7, num_channels=1, num_labels=CLASSES, hidden_size=48, intermediate_size=96,
+            image_size=SIDE, patch_size=7, num_channels=1, id2label=labels, hidden_size=48, intermediate_size=96,
             num_hidden_layers=2, num_attention_heads=2))
     return ResNetForImageClassification(ResNetConfig(
-        num_channels=1, num_labels=CLASSES, embedding_size=16, hidden_sizes=[16, 32], depths=[1, 1],
+        num_channels=1, id2label=labels, embedding_size=16, hidden_sizes=[16, 32], depths=[1, 1],
         layer_type="basic"))
 
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The gates of `make lint`: lint.sh [GATE...] (default: all). Environment: LINT_ROOT (default: the repository),
-# LINT_FILES (only these files, for the gates that look at files).
+# LINT_FILES (only these files, for the gates that look at files),
+# LINT_DEEP=1 (the static analyzer's full search, and PyTorch's types for mypy).
 set -u
 here=$(cd "$(dirname "$0")" && pwd)
 root=${LINT_ROOT:-$(cd "$here/../.." && pwd)}
@@ -31,6 +32,7 @@ gate_format() {
 gate_layers() { python3 "$here/layers.py" "$root"; }
 gate_banned() { python3 "$here/banned.py" "$root"; }
 gate_documents() { python3 "$here/documents.py" "$root"; }
+gate_results() { python3 "$here/../bench/results_page.py" --check "$root"; }
 gate_words() { python3 "$here/words.py" "$root"; }
 gate_headers() { # Each header compiles alone; the public one also as C++.
     local failed=0 count=0 header
@@ -57,11 +59,15 @@ tidy_one() {
     # database to look for.
     local file=$1 flags=(-std=gnu11 -I. -Iworker/link -isystem /usr/share/include/llhttp -D_GNU_SOURCE) key
     shift
-    key=$({ echo "$tidy_version" "$@"; cat "$tidy_config"; gcc "${flags[@]}" -E -C -dD "$file" 2> /dev/null; } | sha256sum | cut -d ' ' -f 1)
+    # A ninth of the analyzer's default budget per function reaches as many blocks, in a third of the time.
+    local budget=(-Xclang -analyzer-config -Xclang max-nodes=25000)
+    [ -z "${LINT_DEEP:-}" ] || budget=()
+    key=$({ echo "$tidy_version" "$@" "${budget[@]}"; cat "$tidy_config"; gcc "${flags[@]}" -E -C -dD "$file" 2> /dev/null; } | sha256sum | cut -d ' ' -f 1)
     if [ -e "$tidy_passed/$key" ]; then
         touch "$tidy_passed/$key"
     else
-        clang-tidy --quiet --warnings-as-errors='*' --config-file="$tidy_config" "$@" "$file" -- "${flags[@]}" && touch "$tidy_passed/$key"
+        clang-tidy --quiet --warnings-as-errors='*' --config-file="$tidy_config" "$@" "$file" -- "${flags[@]}" "${budget[@]}" &&
+            touch "$tidy_passed/$key"
     fi
 }
 export -f tidy_one
@@ -103,12 +109,17 @@ gate_ruff() {
     python_linters && new_files '*.py' | xargs -r "$linters/ruff" check --no-cache --output-format concise --config "$here/ruff.toml"
 }
 gate_mypy() {
-    python_linters && new_files '*.py' | grep -v '^tests/' | xargs -r "$linters/mypy" --config-file "$here/mypy.ini"
+    local python options=(--config-file "$here/mypy.ini")
+    if [ -n "${LINT_DEEP:-}" ]; then
+        python=$("$here/../pytorch.sh") || return
+        options+=(--python-executable "$python")
+    fi
+    python_linters && new_files '*.py' | grep -v '^tests/' | xargs -r "$linters/mypy" "${options[@]}"
 }
 gate_shellcheck() { { new_files '*.sh'; new_files '*.bash'; } | xargs -r shellcheck --external-sources; }
 
 gates=("$@")
-[ ${#gates[@]} -gt 0 ] || gates=(format layers banned documents words headers shell ruff mypy shellcheck cppcheck tidy)
+[ ${#gates[@]} -gt 0 ] || gates=(format layers banned documents results words headers shell ruff mypy shellcheck cppcheck tidy)
 status=0
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT

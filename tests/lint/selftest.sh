@@ -98,6 +98,10 @@ for fault in 'See [x](nowhere.md).' 'See [x](#nowhere).' 'See `syncer/nowhere.c`
     expect RED "documents: $fault" gate documents
 done
 rm "$copy/docs/planted.md"
+expect GREEN "results without a fault" gate results
+sed -i -E 's/[0-9.]+ times/999 times/' "$copy/README.md"
+expect RED "results: a figure in the README differs" gate results
+cp README.md "$copy/"
 opening='/* Shows that a file whose words are in order passes. */'
 words() { # words GREEN|RED WHAT TEXT: a file of tests/ with this text
     printf '%s\n' "$3" > "$copy/tests/planted.c"
