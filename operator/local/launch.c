@@ -253,7 +253,7 @@ enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_
     if (child->kind == OP_SYNCER) {
         syncer_command(s, child, &command);
         op_environment_set(&environment, DL_ENV_STATE_MARKER, "%s/shard-%u.started", s->dir.path, child->id);
-        if (trainer != NULL) {
+        if (s->options->trainer != NULL) {
             op_environment_set(&environment, DL_ENV_CUSTOM_TRAINER, "1");
         }
     } else {

@@ -61,10 +61,10 @@ static bool has_stored_version(const struct sy_core *core)
     return false;
 }
 
-/* A syncer that was started by hand can only tell from a manifest that the built-in trainer could not run. */
-static bool is_custom_job(const struct sy_core *core, const struct sy_application *application)
+/* What a syncer can tell by itself: the built-in trainer could not run its manifest, and another one has come. */
+static bool is_custom_job(const struct sy_core *core)
 {
-    return application->is_custom_job || (core->admission.has_custom && core->spec->training.data.paths.count == 0);
+    return core->admission.has_custom && core->spec->training.data.paths.count == 0;
 }
 
 /* --- the vote --- */
@@ -227,6 +227,17 @@ static enum dl_rc deny_mismatch(const struct sy_core *core, const struct sy_appl
 
 /* --- events --- */
 
+enum dl_rc sy_core_check_custom_job(const struct sy_core *core, const struct dl_wire_hello *hello,
+                                    struct dl_wire_refuse *refuse)
+{
+    if (!sy_hello_is_built_in(hello) || has_stored_version(core)) {
+        return DL_OK;
+    }
+    return deny(refuse, DL_REFUSE_BUSY,
+                "this job has its own training program, which has not provided the initial weights yet: run that "
+                "program here, unless the built-in trainer is meant to follow it");
+}
+
 enum dl_rc sy_core_on_application(struct sy_core *core, const struct sy_application *application,
                                   struct sy_ruling *ruling, struct dl_wire_refuse *refuse)
 {
@@ -234,10 +245,8 @@ enum dl_rc sy_core_on_application(struct sy_core *core, const struct sy_applicat
     if (check_manifest(core, application, refuse) != DL_OK) {
         return DL_EDENIED;
     }
-    if (sy_hello_is_built_in(hello) && is_custom_job(core, application) && !has_stored_version(core)) {
-        return deny(refuse, DL_REFUSE_BUSY,
-                    "this job has its own training program, which has not provided the initial weights yet: run that "
-                    "program here, unless the built-in trainer is meant to follow it");
+    if (is_custom_job(core) && sy_core_check_custom_job(core, hello, refuse) != DL_OK) {
+        return DL_EDENIED;
     }
     /* A process that is refused on one subject must not change another. */
     uint64_t values[SY_SUBJECTS];
@@ -261,7 +270,7 @@ enum dl_rc sy_core_on_application(struct sy_core *core, const struct sy_applicat
         return DL_OK;
     }
     core->admission.has_custom = core->admission.has_custom || !sy_hello_is_built_in(hello);
-    if (sy_hello_is_built_in(hello) && !core->admission.is_built_in && !is_custom_job(core, application)) {
+    if (sy_hello_is_built_in(hello) && !core->admission.is_built_in && !is_custom_job(core)) {
         core->admission.is_built_in = true;
         /* Initial weights that are on their way have not been compared with the manifest. */
         ruling->dismissal =

@@ -46,7 +46,6 @@ struct sy_application {
     uint64_t layout_hash;
     const char *layout_difference;   /* How its tensors differ from the job's, for the refusal; may be NULL. */
     const char *manifest_difference; /* Built-in trainer: how they differ from the manifest's; NULL if they do not. */
-    bool is_custom_job;              /* The job has its own training program, and did not start this process. */
 };
 
 /* What the shell must do before it passes an accepted HELLO to sy_core_on_hello. */
@@ -57,6 +56,9 @@ struct sy_ruling {
 };
 
 bool sy_hello_is_built_in(const struct dl_wire_hello *hello);
+/* Call first for a process that joins a custom trainer's job from outside. DL_EDENIED: it has to wait. */
+DL_MUST_CHECK enum dl_rc sy_core_check_custom_job(const struct sy_core *core, const struct dl_wire_hello *hello,
+                                                  struct dl_wire_refuse *refuse);
 /* DL_OK: the applicant's values are the job's, possibly as of now. DL_EDENIED: `refuse` says why not. */
 DL_MUST_CHECK enum dl_rc sy_core_on_application(struct sy_core *core, const struct sy_application *application,
                                                 struct sy_ruling *ruling, struct dl_wire_refuse *refuse);

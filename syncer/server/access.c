@@ -122,6 +122,11 @@ static bool admit_site(const struct sy_conn *conn, struct dl_wire_hello *hello, 
 bool sy_access_hello(const struct sy_conn *conn, struct dl_wire_hello *hello, struct dl_wire_refuse *refuse_with)
 {
     const struct dl_credential *own = &conn->credential;
+    /* The job's own processes are exempt, since its program may be a wrapper around the built-in trainer. */
+    if (conn->server->options->has_custom_trainer && !is_member(own) &&
+        sy_core_check_custom_job(conn->server->core, hello, refuse_with) != DL_OK) {
+        return false;
+    }
     if (own->holder == DL_HOLDER_SITE) {
         return admit_site(conn, hello, refuse_with);
     }

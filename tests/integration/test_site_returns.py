@@ -10,7 +10,7 @@ import sys
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 from lib.ensemble import check, main, merge, wait  # noqa: E402
 from lib.sites import Home  # noqa: E402
-from test_sites import REFUSED, free_address, get, job, refusal_of  # noqa: E402
+from test_sites import PROGRAM, REFUSED, free_address, get, job, refusal_of  # noqa: E402
 
 STOPPED = 5
 
@@ -79,6 +79,19 @@ def test_sites_follow_a_stop_and_an_edit(build):
         check("revision 2" in relay()["relay"]["error"], relay()["relay"]["error"])
 
 
+def test_a_site_without_the_program_does_not_found_the_job(build):
+    """Its owner forgot to name the program, and the manifest happens to have data for the built-in trainer."""
+    with Home(build, job(replicas=0)) as home:
+        home.listen("--", *PROGRAM)
+        home.invite("lab", "--learners", 2)
+        home.join("lab", name="forgetful")
+        wait(lambda: "has its own training program" in home.read("forgetful/logs/learner-500.log"), 60, "the advice")
+        home.join("lab", "--", *PROGRAM)
+        home.await_merge(501)
+        home.await_exit("forgetful", REFUSED, "tensor")
+        home.finish("lab")
+
+
 def signal_machine(home, name, number):
     pid = home.processes[name].pid
     for one in (pid, *map(int, pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text().split())):
@@ -124,4 +137,4 @@ def test_a_machine_that_slept_waits_for_a_free_id(build):
 
 if __name__ == "__main__":
     main([test_sites_follow_a_stop_and_an_edit, test_a_machine_that_slept_gets_other_ids,
-          test_a_machine_that_slept_waits_for_a_free_id])
+          test_a_machine_that_slept_waits_for_a_free_id, test_a_site_without_the_program_does_not_found_the_job])
