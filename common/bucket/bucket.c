@@ -221,7 +221,7 @@ static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folde
 {
     struct location source, target;
     const char *from = local(folder, "", &source), *to = remote(bucket, path, &target);
-    const char *const label[] = {"copy", "--include=/" DL_EXPORT_LABEL, from, to, NULL};
+    const char *const label[] = {"copy", ("--include=/" DL_EXPORT_LABEL), from, to, NULL};
     const char *const parts[] = {"copy",
                                  "--exclude=" MODEL_FILE,
                                  "--exclude=" MODEL_INDEX,

@@ -176,7 +176,7 @@ struct op_progress {
     bool finishing;              /* The budget is reached: learners are not replaced any more. */
     int result;                  /* enum dl_stop_result once the job has ended, else -1. */
     bool succeeded;              /* Some shard has ended with success: so will the others, once they are told. */
-    enum dl_final_upload upload; /* Of all shards together. */
+    enum dl_final_upload upload; /* The shards' states combined. */
 };
 
 enum op_reason {

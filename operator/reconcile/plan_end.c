@@ -214,8 +214,10 @@ static bool waits_for_upload(struct op_planner *planner, bool asks)
         const struct op_instance *current = planner->syncers[i].current;
         has_syncer = has_syncer || (current != NULL && current->state != OP_TERMINATING);
     }
-    planner->upload_since_ns = planner->upload_since_ns != 0 ? planner->upload_since_ns : planner->now_ns;
-    if (!is_pending || !has_syncer || planner->now_ns >= planner->upload_since_ns + UPLOAD_NS) {
+    planner->upload_since_ns = planner->upload_since_ns != 0 && asks ? planner->upload_since_ns : planner->now_ns;
+    /* A syncer that does not begin may never get the request, for example after a change of the signing key. */
+    int64_t limit_ns = upload == DL_FINAL_UPLOAD_DUE ? planner->wanted->limits.finish_ns : UPLOAD_NS;
+    if (!is_pending || !has_syncer || planner->now_ns >= planner->upload_since_ns + limit_ns) {
         return false;
     }
     if (asks) {

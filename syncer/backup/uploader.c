@@ -226,6 +226,13 @@ static void *run(void *argument)
 
 enum dl_rc sy_uploader_start(struct sy_archive *archive, struct sy_uploader **out, struct dl_err *err)
 {
+    struct dl_tape_db tape;
+    enum dl_rc rc = dl_tape_db_open(&tape, archive->state_dir, err);
+    rc = rc == DL_OK ? dl_lineage_latest(&tape, &archive->writer.own.opening, err) : rc;
+    dl_tape_db_close(&tape);
+    if (rc != DL_OK) {
+        return rc;
+    }
     DL_AUTO_FREE struct sy_uploader *uploader = calloc(1, sizeof *uploader);
     if (uploader == NULL) {
         return dl_err_set(err, DL_ENOMEM, "starting the uploader: no memory");
@@ -234,13 +241,6 @@ enum dl_rc sy_uploader_start(struct sy_archive *archive, struct sy_uploader **ou
     uploader->settled = UINT64_MAX;
     uploader->lease_deadline_ns = INT64_MAX;
     uploader->status.final = uploader->published.final = DL_FINAL_UPLOAD_DUE;
-    struct dl_tape_db tape;
-    enum dl_rc rc = dl_tape_db_open(&tape, archive->state_dir, err);
-    rc = rc == DL_OK ? dl_lineage_latest(&tape, &archive->writer.own.opening, err) : rc;
-    dl_tape_db_close(&tape);
-    if (rc != DL_OK) {
-        return rc;
-    }
     archive->bucket.is_cancelled = is_interrupted;
     archive->writer.bucket.is_cancelled = is_lease_cancelled;
     archive->bucket.context = archive->writer.bucket.context = uploader;

@@ -284,8 +284,10 @@ static void test_suspension_waits_for_the_upload(void)
         enum dl_final_upload outcome;
         int64_t after_ns;
         bool is_missed;
-    } rows[] = {
-        {DL_FINAL_UPLOAD_DONE, S, false}, {DL_FINAL_UPLOAD_FAILED, S, true}, {DL_FINAL_UPLOAD_RUNNING, 3600 * S, true}};
+    } rows[] = {{DL_FINAL_UPLOAD_DONE, S, false},
+                {DL_FINAL_UPLOAD_FAILED, S, true},
+                {DL_FINAL_UPLOAD_DUE, 20 * S, true},
+                {DL_FINAL_UPLOAD_RUNNING, 3600 * S, true}};
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         struct world w;
         world_init(&w, 1, 1, 4);
