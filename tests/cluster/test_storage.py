@@ -7,6 +7,7 @@ import os
 import pathlib
 import re
 import shutil
+import sqlite3
 import sys
 import tempfile
 
@@ -145,25 +146,45 @@ def s3_server():
 def a_job_finishes_from_the_bucket_in_a_new_namespace():
     with s3_server() as (endpoint, files):
 
-        def submit(namespace, **spec):
-            bucket = {"url": "s3://runs", "endpoint": endpoint, "secretName": "keys", "keep": 100}
+        def submit(namespace, url="s3://runs", **spec):
+            bucket = {"url": url, "endpoint": endpoint, "secretName": "keys", "keep": 100}
             namespace.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys"}, "stringData": KEYS})
             namespace.apply(kube.job(JOB, replicas=1, shards=2, bucket=bucket, **spec))
 
-        def checkpoints():
-            return sum(len(list(folder.glob("*.done"))) == 2 for folder in files.glob(f"{JOB}/checkpoints/*"))
+        def checkpoint(namespace):
+            said = kube.run(BUILD / "bin" / "diloco", "checkpoint", f"ddj/{JOB}", "-n", namespace.name).stdout
+            markers = list(files.glob(f"{JOB}/checkpoints/{said.split()[1]}/*.done"))
+            check("uploaded" in said and len(markers) == 2, f"the checkpoint is not in the bucket: {said}")
+
+        def await_refusal(namespace, text):
+            await_problem(namespace, "RestoreFailed")
+            wait(text, 120, lambda: text in namespace.condition(JOB, "Degraded")[2], every=1)
+            check(progress(namespace, "round") == 0, "the refused job trained")
 
         with Namespace("doomed") as namespace:
-            submit(namespace, training=ENDLESS, syncer={"checkpointSeconds": 5}, pools=custom_pools())
+            submit(namespace, training=ENDLESS, pools=custom_pools())
+            await_rounds(namespace)
+            checkpoint(namespace)
+            with Namespace("twin") as twin:
+                submit(twin, "s3://rusn", training=ENDLESS, pools=custom_pools())
+                await_refusal(twin, "does not exist")
+                submit(twin, training=ENDLESS, pools=custom_pools())
+                await_refusal(twin, "another run was writing")
+            checkpoint(namespace)
+            await_rounds(namespace)
             wait("the model has learned", 120, lambda: namespace.page(JOB)["tokens"] > 12000)
-            early = checkpoints()
-            wait("later checkpoints in the bucket", 120, lambda: checkpoints() > early + 1)
-            budget = namespace.page(JOB)["tokens"] + 60000
+            volumes = [volume_of(namespace, f"state-{JOB}-syncer-{shard}") for shard in range(2)]
+            patch(namespace, suspend=True)
+            await_phase(namespace, "Suspended")
+            check(namespace.job(JOB)["status"]["message"] == "suspended as asked", namespace.job(JOB)["status"])
+            with contextlib.closing(sqlite3.connect(f"file:{volumes[0]}/tape.db?mode=ro", uri=True)) as tape:
+                (suspended,) = tape.execute("SELECT tokens FROM totals").fetchone()
+            budget = suspended + 60000
         with Namespace("reborn") as namespace:
             pools = [{"name": "fast", "replicas": 1, "template": kube.pod_template(step_seconds=0)}]
             submit(namespace, training={"tokenBudget": budget}, pools=pools)
             tokens = restored_tokens(namespace)
-            check(0 < tokens < budget, f"restored {tokens} of {budget} tokens")
+            check(tokens == suspended, f"restored {tokens} of the {suspended} tokens at the suspension")
             await_phase(namespace, "Succeeded")
             final = weights_in([volume_of(namespace, f"state-{JOB}-syncer-{shard}") for shard in range(2)])
             check((files / JOB / "final" / "model.safetensors").read_bytes() == final, "the bucket has other weights")
@@ -177,7 +198,7 @@ def a_job_finishes_from_the_bucket_in_a_new_namespace():
 if __name__ == "__main__":
     if not kube.OWN_CLUSTER:
         sys.exit("these scenarios need the test cluster on this machine, whose volumes they read")
-    release = Release.serving("failing", "losing", "doomed", "reborn")
+    release = Release.serving("failing", "losing", "doomed", "twin", "reborn")
     release.install()
     try:
         kube.main(
