@@ -438,7 +438,7 @@ static void after_owned(struct op_controller *c, struct op_job *job, const struc
     bool is_done = result->rc == DL_OK || (owned == OP_OWNED_TOKEN && result->rc == DL_EEXISTS) ||
                    (is_deletion && result->rc == DL_ENOTFOUND);
     if (owned == OP_OWNED_TOKEN && result->rc == DL_OK) {
-        op_token_on_created(c, job);
+        op_token_on_created(job);
     }
     if (is_done && owned >= OP_OWNED_PUBLIC) {
         job->expose.existing = (job->expose.existing & ~(1u << owned)) | (is_deletion ? 0 : 1u << owned);

@@ -376,7 +376,7 @@ bool op_token_of_job(struct op_controller *c, const char *job_uid, char out[OP_T
 bool op_token_credential(struct op_controller *c, const char *job_uid, const struct dl_credential *credential,
                          char out[DL_SECRET_BYTES_MAX]);
 /* The job's Secret was missing and has been created. */
-void op_token_on_created(struct op_controller *c, struct op_job *job);
+void op_token_on_created(struct op_job *job);
 /* Whether the job's Secret was derived from another key than the operator's. */
 bool op_token_check_key(struct op_controller *c, struct op_job *job);
 void op_token_on_answer(struct op_controller *c, enum op_action_type type, const struct op_result *result);

@@ -146,15 +146,11 @@ bool op_token_of_job(struct op_controller *c, const char *job_uid, char out[OP_T
     return true;
 }
 
-void op_token_on_created(struct op_controller *c, struct op_job *job)
+void op_token_on_created(struct op_job *job)
 {
-    const struct op_bucket *bucket = op_store_bucket(c, job->uid);
-    for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
-        if (bucket->pods[i]->pod.is_up) {
-            return; /* It still uses the previous secret. */
-        }
+    if (job->key_generation == job->generation) { /* Otherwise pods may still be using the previous secret. */
+        job->key_id[0] = 0;
     }
-    job->key_id[0] = 0;
 }
 
 /* The operator may not read a job's Secret, so the job's status records which key it came from. */
@@ -169,7 +165,8 @@ bool op_token_check_key(struct op_controller *c, struct op_job *job)
         memcpy(job->key_id, id, OP_KEY_ID_MAX);
     }
     bool is_other = strcmp(job->key_id, id) != 0;
-    if (is_other && job->key_generation != job->generation && op_store_bucket(c, job->uid) == NULL) {
+    bool resumes = !job->wanted.suspend && op_store_bucket(c, job->uid) == NULL;
+    if (is_other && resumes && job->key_generation != job->generation) {
         job->key_generation = job->generation; /* The Secret may have been deleted while the job was suspended. */
         job->owned_done[OP_OWNED_TOKEN] = job->objects_hash = 0;
     }
