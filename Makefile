@@ -141,7 +141,8 @@ $(BUILD)/flags: FORCE
 	@echo '$(CODE_FLAGS)' | cmp -s - $@ || echo '$(CODE_FLAGS)' > $@
 
 # Kernels are named by their folder.
-$(BUILD)/obj/syncer/merge/%.o $(BUILD)/obj/common/tensor/codec%.o $(BUILD)/obj/worker/model/%.o: OPTIMIZE := $(KERNEL_CFLAGS)
+$(BUILD)/obj/syncer/merge/%.o $(BUILD)/obj/common/tensor/codec%.o $(BUILD)/obj/worker/model/%.o \
+  $(BUILD)/obj/worker/link/core/product%.o: OPTIMIZE := $(KERNEL_CFLAGS)
 
 # Most unit tests run for less time than it takes to optimize them. The exceptions compute references or simulate.
 OPTIMIZED_TESTS := adamw blas gemm kernels ledger merge merge_bits model model_steps plan_seeds

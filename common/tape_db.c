@@ -148,7 +148,8 @@ static enum dl_rc check_layout(const struct dl_tape_db *tape, const struct dl_sy
         return rc;
     }
     uint32_t fragments = (uint32_t)sqlite3_column_int(row, 0);
-    if (fragments == sync->fragments && sqlite3_column_int(row, 1) == (int)sync->layout) {
+    bool has_kind = sync->tuned.layout || sqlite3_column_int(row, 1) == (int)sync->layout;
+    if (has_kind && (fragments == sync->fragments || (sync->tuned.layout && sync->tuned.fragments))) {
         return DL_OK;
     }
     return dl_err_set(err, DL_EINVAL,

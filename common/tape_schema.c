@@ -102,6 +102,10 @@ static const char trace_aliases[] =
     "CREATE TRIGGER traced_insert AFTER INSERT" COPY_TO_TRACED
     "CREATE TRIGGER traced_update AFTER UPDATE OF recorded" COPY_TO_TRACED;
 
+static const char momentum_columns[] = "ALTER TABLE commits ADD COLUMN boost REAL NOT NULL DEFAULT 0;"
+                                       "ALTER TABLE commits ADD COLUMN gain REAL NOT NULL DEFAULT 0;"
+                                       "ALTER TABLE commits ADD COLUMN decay REAL NOT NULL DEFAULT 0;";
+
 static const struct migration {
     int schema; /* The migration runs on databases below this schema. */
     const char *sql;
@@ -118,6 +122,7 @@ static const struct migration {
      "SELECT count(*) FROM pragma_table_info('participants') WHERE name = 'trimmed'"},
     {5, trace_aliases, NULL},
     {5, "ALTER TABLE participants ADD COLUMN skips_buffers INTEGER NOT NULL DEFAULT 0", NULL},
+    {6, momentum_columns, NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */

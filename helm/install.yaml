@@ -189,7 +189,15 @@ spec:
               message: "spec.sync.compression is fixed once the job exists; make a new job instead"
             - rule: "(has(self.sync.broadcastCompression) ? self.sync.broadcastCompression : 'none') == (has(oldSelf.sync.broadcastCompression) ? oldSelf.sync.broadcastCompression : 'none')"
               message: "spec.sync.broadcastCompression is fixed once the job exists; make a new job instead"
-            - rule: "self.syncer.shards <= self.sync.fragments"
+            - rule: "!has(self.sync.outerOptimizer.type) || (has(oldSelf.sync.outerOptimizer.type) && self.sync.outerOptimizer.type == oldSelf.sync.outerOptimizer.type)"
+              message: "spec.sync.outerOptimizer.type is fixed once the job exists; make a new job instead"
+            - rule: "!has(self.sync.merge.method) || (has(oldSelf.sync.merge.method) && self.sync.merge.method == oldSelf.sync.merge.method)"
+              message: "spec.sync.merge.method is fixed once the job exists; make a new job instead"
+            - rule: "!has(self.sync.fragments) || (has(oldSelf.sync.fragments) && self.sync.fragments == oldSelf.sync.fragments)"
+              message: "spec.sync.fragments is fixed once the job exists; make a new job instead"
+            - rule: "!has(self.sync.layout) || (has(oldSelf.sync.layout) && self.sync.layout == oldSelf.sync.layout)"
+              message: "spec.sync.layout is fixed once the job exists; make a new job instead"
+            - rule: "self.syncer.shards <= (has(self.sync.fragments) ? self.sync.fragments : 24)"
               message: "syncer.shards must not exceed sync.fragments"
             - rule: "self.syncer.port == 0 || self.syncer.port + self.syncer.shards <= 65536"
               message: "syncer.port + syncer.shards must not end beyond 65535"
@@ -660,24 +668,22 @@ spec:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
                   fragments:
-                    description: "Number of fragments that the model is partitioned into. They are exchanged in turn."
+                    description: "Number of fragments that the model is partitioned into. They are exchanged in turn. Omitted: 24, or fewer for a small model."
                     type: integer
                     format: int64
                     minimum: 1
                     maximum: 512
-                    default: 24
                     x-kubernetes-validations:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
                   layout:
-                    description: "How tensors are assigned to fragments."
+                    description: "How tensors are assigned to fragments. Omitted: tensor for a small model, else balanced."
                     type: string
                     enum:
                     - balanced
                     - strided
                     - layer
                     - tensor
-                    default: balanced
                     x-kubernetes-validations:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
@@ -795,12 +801,11 @@ spec:
                     default: {}
                     properties:
                       method:
-                        description: "How outer gradients are merged. mean: weighted mean. rda (radial-directional averaging): averages norms and directions separately, so the update does not shrink when learners disagree."
+                        description: "How outer gradients are merged. mean: weighted mean. rda (radial-directional averaging): averages norms and directions separately, so the update does not shrink when learners disagree. Omitted: mean with the default outer optimizer, else rda."
                         type: string
                         enum:
                         - mean
                         - rda
-                        default: rda
                         x-kubernetes-validations:
                         - rule: "self == oldSelf"
                           message: "fixed once the job exists; make a new job instead"
@@ -858,14 +863,13 @@ spec:
                     default: {}
                     properties:
                       type:
-                        description: "Optimizer that applies the merged outer gradient."
+                        description: "Optimizer that applies the merged outer gradient. Omitted: learners orthogonalize their outer gradients and the syncer adds a scheduled momentum; but sgd with merge.method rda, and where learners overwrite."
                         type: string
                         enum:
                         - nesterov
                         - sgd
                         - adamw
                         - lion
-                        default: sgd
                         x-kubernetes-validations:
                         - rule: "self == oldSelf"
                           message: "fixed once the job exists; make a new job instead"

@@ -60,8 +60,8 @@ static void make_welcome(struct sim_actor *actor, uint32_t shard)
     welcome->admission = welcome->epoch = 1;
     welcome->shard = shard;
     welcome->shards = actor->record->shards;
-    welcome->fragments_total = sync->fragments;
-    welcome->layout = (uint8_t)sync->layout;
+    welcome->fragments_total = actor->record->layout->fragment_count;
+    welcome->layout = (uint8_t)actor->record->layout->kind;
     welcome->layout_hash = actor->record->layout->hash;
     welcome->compression = (uint8_t)dl_sync_push_codec(sync);
     welcome->broadcast_compression = (uint8_t)dl_sync_version_codec(sync);
@@ -380,9 +380,13 @@ static enum dl_rc snapshot(struct sim_actor *actor, const struct sim_entry *entr
                                                    .update_within_steps = DL_UNBOUNDED,
                                                    .tape_acked = view.tape_made};
     if (entry->text != NULL) {
-        actor->message.as.pull.flags = DL_PULL_ADAPTIVE;
+        char codec[DL_TAPE_TEXT_MAX];
+        size_t length = strcspn(entry->text, " ");
+        bool is_orthogonal = strcmp(entry->text + length, WK_TAPE_ORTHOGONAL) == 0;
+        snprintf(codec, sizeof codec, "%.*s", is_orthogonal ? (int)length : DL_TAPE_TEXT_MAX - 1, entry->text);
+        actor->message.as.pull.flags = DL_PULL_ADAPTIVE | (is_orthogonal ? DL_PULL_ORTHOGONAL : 0);
         actor->message.as.pull.min_base = entry->a;
-        if (!read_codec(entry->text, &actor->message.as.pull.codec)) {
+        if (!read_codec(codec, &actor->message.as.pull.codec)) {
             return unable(actor, err, "the push has a codec that this program does not know");
         }
     }
@@ -506,6 +510,15 @@ static enum dl_rc start(struct sim_actor *actor, const struct sim_entry *entry, 
     return DL_OK;
 }
 
+static enum dl_rc scale(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)
+{
+    if (entry->a > 100 || !wk_trainer_scale(actor->trainer, (uint32_t)entry->a)) {
+        return unable(actor, err, "the step scale would not change so here");
+    }
+    wk_link_tape(actor->link, "scale", DL_TAPE_NO_FRAGMENT, entry->a, 0, 0, NULL);
+    return DL_OK;
+}
+
 static enum dl_rc schedule(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)
 {
     struct wk_progress progress = {.tokens_all = entry->b, .budget = entry->c};
@@ -584,9 +597,9 @@ static enum dl_rc uncounted(struct sim_actor *actor, const struct sim_entry *ent
 static const struct {
     const char *kind;
     enum dl_rc (*perform)(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err);
-} kinds[] = {{"apply", apply},   {"snapshot", snapshot},   {"start", start},
-             {"before", before}, {"schedule", schedule},   {"data", data},
-             {"state", state},   {"uncounted", uncounted}, {"settings", settings}};
+} kinds[] = {{"apply", apply},       {"snapshot", snapshot}, {"start", start}, {"before", before},
+             {"schedule", schedule}, {"data", data},         {"state", state}, {"uncounted", uncounted},
+             {"settings", settings}, {"scale", scale}};
 
 /* Compares the entry that the link has just recorded with the tape's. */
 static enum dl_rc compare(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)

@@ -144,7 +144,8 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
                                      .push_count = commit->push_count,
                                      .theta = before->values,
                                      .theta_out = after->values,
-                                     .outer = &outer};
+                                     .outer = &outer,
+                                     .momentum = commit->momentum};
     struct sy_merge_stats stats;
     struct dl_err why;
     if (sy_merge_run(replay->merge, sync, &job, &stats, &why) != DL_OK) {

@@ -13,6 +13,7 @@
 #include "common/spec/spec.h"
 #include "common/tensor/layout.h"
 #include "common/wire/wire.h"
+#include "syncer/merge/momentum.h"
 
 #define SIM_PATH_MAX 1024
 #define SIM_NO_ENTRY UINT32_MAX
@@ -67,6 +68,7 @@ struct sim_commit { /* A row of table `commits`: a version of a fragment. */
     int64_t wall_ns;
     char *file; /* NULL: the file is not kept any more. */
     bool recovered;
+    struct sy_momentum momentum;
     bool wanted; /* The replay makes this version again. */
     uint32_t first_push, push_count;
 };

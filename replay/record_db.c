@@ -245,23 +245,30 @@ static enum dl_rc read_pushes(struct tape *tape, struct sim_commit *commit, sqli
     "SELECT learner, uid, nonce, step, base_version, steps, tokens, weight, norm, " added                              \
     " FROM participants WHERE fragment = ? AND version = ? ORDER BY learner, admission"
 
+#define COMMITS_WITH(added)                                                                                            \
+    "SELECT fragment, version, round, epoch, wall_ns, hash, CASE kept WHEN 1 THEN file ELSE '' END, recovered, " added \
+    " FROM commits ORDER BY fragment, version"
+
 static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
 {
     struct sim_record *record = tape->record;
     DL_AUTO_QUERY *row = NULL, *pushes = NULL, *column = NULL;
-    /* Older tapes lack the last column, or the last two. */
+    /* Older tapes lack the last column, or the last two, and those of the momentum. */
     static const char *const queries[] = {PUSHES_WITH("0, 0"), PUSHES_WITH("trimmed, 0"),
                                           PUSHES_WITH("trimmed, skips_buffers")};
-    enum dl_rc rc = dl_tape_db_query(
-        &tape->db, "SELECT count(*) FROM pragma_table_info('participants') WHERE name IN ('trimmed', 'skips_buffers')",
-        &column, err);
+    enum dl_rc rc = dl_tape_db_query(&tape->db,
+                                     "SELECT count(*), (SELECT count(*) FROM pragma_table_info('commits')"
+                                     " WHERE name = 'gain') FROM pragma_table_info('participants')"
+                                     " WHERE name IN ('trimmed', 'skips_buffers')",
+                                     &column, err);
     if (rc != DL_OK) {
         return rc;
     }
-    const char *query = queries[sqlite3_step(column) == SQLITE_ROW ? DL_MIN(u32(column, 0), 2u) : 0];
-    rc = dl_tape_db_query(&tape->db,
-                          "SELECT fragment, version, round, epoch, wall_ns, hash, CASE kept WHEN 1 THEN file ELSE ''"
-                          " END, recovered FROM commits ORDER BY fragment, version",
+    if (sqlite3_step(column) != SQLITE_ROW) {
+        return dl_tape_db_fail(&tape->db, "the tables' columns", err);
+    }
+    const char *query = queries[DL_MIN(u32(column, 0), 2u)];
+    rc = dl_tape_db_query(&tape->db, u32(column, 1) > 0 ? COMMITS_WITH("boost, gain, decay") : COMMITS_WITH("0, 0, 0"),
                           &row, err);
     if (rc == DL_OK) {
         rc = dl_tape_db_query(&tape->db, query, &pushes, err);
@@ -284,7 +291,10 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
                                       .wall_ns = sqlite3_column_int64(row, 4),
                                       .hash = hex(row, 5),
                                       .file = text(row, 6)[0] == 0 ? NULL : strdup(text(row, 6)),
-                                      .recovered = sqlite3_column_int(row, 7) != 0};
+                                      .recovered = sqlite3_column_int(row, 7) != 0,
+                                      .momentum = {.boost = sqlite3_column_double(row, 8),
+                                                   .gain = sqlite3_column_double(row, 9),
+                                                   .decay = sqlite3_column_double(row, 10)}};
         if (record->version_count[fragment]++ == 0) {
             record->first_commit[fragment] = record->commit_count - 1;
         }

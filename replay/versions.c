@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "replay/state.h"
 #include "syncer/store/store.h"
 
@@ -55,7 +56,7 @@ enum dl_rc sim_replay_new_version(struct sim_replay *replay, uint32_t index, con
 {
     struct sim_version *version = &replay->versions[index];
     uint64_t elements = sim_replay_padded(replay, replay->record->commits[index].fragment);
-    uint32_t arrays = sy_outer_arrays(sync->outer.type);
+    uint32_t arrays = dl_outer_arrays(sync);
     version->values = take_array(replay, elements);
     version->first = arrays > 0 ? take_array(replay, elements) : NULL;
     version->second = arrays > 1 ? take_array(replay, elements) : NULL;
@@ -73,7 +74,7 @@ enum dl_rc sim_replay_load(struct sim_replay *replay, uint32_t index, struct dl_
     struct sim_version *version = &replay->versions[index];
     const struct dl_sync_spec *sync = &sim_record_spec(replay->record, commit->shard, commit->epoch)->sync;
     uint64_t bytes = sim_replay_padded(replay, commit->fragment) * sizeof(float);
-    uint64_t state_bytes = sy_outer_arrays(sync->outer.type) * bytes + SY_OUTER_TRAILER_BYTES;
+    uint64_t state_bytes = dl_outer_arrays(sync) * bytes + SY_OUTER_TRAILER_BYTES;
     if (commit->file == NULL) {
         return dl_err_set(err, DL_ENOTFOUND, "fragment %u, version %" PRIu64 ": its file is not kept", commit->fragment,
                           commit->version);

@@ -18,6 +18,9 @@
 #define SYNC_OF(object, name, preset) "(has(" object ".sync." name ") ? " object ".sync." name " : " preset ")"
 #define SYNC(name, preset) SYNC_OF("self", name, preset)
 #define SAME(name, preset) SYNC(name, preset) " == " SYNC_OF("oldSelf", name, preset)
+/* A field that decides the merge rule cannot be added or changed. It may be removed: the syncers have recorded it. */
+#define KEPT(name)                                                                                                     \
+    "!has(self.sync." name ") || (has(oldSelf.sync." name ") && self.sync." name " == oldSelf.sync." name ")"
 #define IS_FIXED(name) "spec.sync." name " is fixed once the job exists; make a new job instead"
 #define TOKENS_ONLY "the built-in trainer counts tokens: remove unit, or data.paths if you use your own trainer"
 
@@ -67,7 +70,11 @@ const struct dl_rule dl_spec_rules[] = {
     {"spec", SAME("apply", "'overwrite'"), IS_FIXED("apply")},
     {"spec", SAME("compression", "'int8'"), IS_FIXED("compression")},
     {"spec", SAME("broadcastCompression", "'none'"), IS_FIXED("broadcastCompression")},
-    {"spec", "self.syncer.shards <= self.sync.fragments", "syncer.shards must not exceed sync.fragments"},
+    {"spec", KEPT("outerOptimizer.type"), IS_FIXED("outerOptimizer.type")},
+    {"spec", KEPT("merge.method"), IS_FIXED("merge.method")},
+    {"spec", KEPT("fragments"), IS_FIXED("fragments")},
+    {"spec", KEPT("layout"), IS_FIXED("layout")},
+    {"spec", "self.syncer.shards <= " SYNC("fragments", "24"), "syncer.shards must not exceed sync.fragments"},
     {"spec", "self.syncer.port == 0 || self.syncer.port + self.syncer.shards <= 65536",
      "syncer.port + syncer.shards must not end beyond 65535"},
     {"spec", "self.bucket.url == '' || self.bucket.url.matches('" DL_BUCKET_URL_PATTERN "')",

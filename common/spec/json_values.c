@@ -5,6 +5,7 @@
 #include "common/buf.h"
 #include "common/mem.h"
 #include "common/spec/internal.h"
+#include "common/spec/rule.h"
 
 #define PLACE(type) ((const type *)(const void *)((const char *)base + field->offset))
 
@@ -93,9 +94,12 @@ enum dl_rc dl_spec_to_json(const struct dl_spec *spec, char **out, struct dl_err
 {
     struct dl_buf buf;
     dl_buf_init(&buf, DL_SPEC_BYTES_MAX);
-    dl_buf_printf(
-        &buf, "{\"apiVersion\":\"%s\",\"kind\":\"%s\",\"metadata\":{\"name\":\"%s\",\"namespace\":\"%s\"},\"spec\":{",
-        DL_SPEC_API_VERSION, DL_SPEC_KIND, spec->name, spec->namespace_name);
+    dl_buf_printf(&buf, "{\"apiVersion\":\"%s\",\"kind\":\"%s\",\"metadata\":{\"name\":\"%s\",\"namespace\":\"%s\"",
+                  DL_SPEC_API_VERSION, DL_SPEC_KIND, spec->name, spec->namespace_name);
+    if (spec->sync.rule >= DL_RULE_ORTHOGONAL) { /* The JSON of older jobs must not change, or their pods restart. */
+        dl_buf_printf(&buf, ",\"annotations\":{\"" DL_RULE_ANNOTATION "\":\"%d\"}", (int)spec->sync.rule);
+    }
+    dl_buf_puts(&buf, "},\"spec\":{");
     write_fields(dl_spec_fields, dl_spec_field_count, spec, &buf);
     /* The learners' fields are the table's last, so that the pools can be put beside them. */
     if (!buf.failed && buf.size > 0 && buf.data[buf.size - 1] == '}') {

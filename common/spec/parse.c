@@ -7,6 +7,7 @@
 
 #include "common/mem.h"
 #include "common/spec/internal.h"
+#include "common/spec/rule.h"
 
 struct reader {
     const char *origin;
@@ -370,7 +371,11 @@ enum dl_rc dl_spec_read(const struct dl_node *root, const char *origin, const st
         struct dl_spec_warnings ignored = {.count = 0};
         warnings = warnings != NULL ? warnings : &ignored;
         warnings->count = 0;
-        rc = dl_spec_check(r.spec, was_seen(&r, "learners.replicas"), warnings, err);
+        const struct dl_node *rule =
+            dl_node_get(dl_node_get(dl_node_get(root, "metadata"), "annotations"), DL_RULE_ANNOTATION);
+        rc =
+            dl_rule_resolve(r.spec, rule != NULL && rule->kind == DL_NODE_SCALAR ? rule->text : NULL, how->before, err);
+        rc = rc == DL_OK ? dl_spec_check(r.spec, was_seen(&r, "learners.replicas"), warnings, err) : rc;
         if (rc != DL_OK) {
             rc = dl_err_wrap(err, "%s", origin);
         }

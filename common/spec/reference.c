@@ -47,7 +47,7 @@ static void row(const struct dl_field *field, struct dl_buf *out)
                   has_preset ? "`" : "",
                   has_preset                   ? field->preset
                   : is_required                ? "required"
-                  : dl_field_is_tunable(field) ? "[automatic](slow-links.md)"
+                  : dl_field_is_tunable(field) ? "automatic"
                                                : "",
                   has_preset ? "`" : "");
     allowed(field, out);

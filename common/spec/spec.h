@@ -43,6 +43,13 @@ enum dl_trust { DL_TRUST_KNOWN, DL_TRUST_OPEN, DL_TRUST_FULL };
 enum dl_merge_method { DL_MERGE_MEAN, DL_MERGE_RDA };
 enum dl_weighting { DL_WEIGHT_TOKENS, DL_WEIGHT_EQUAL };
 enum dl_outer_type { DL_OUTER_NESTEROV, DL_OUTER_SGD, DL_OUTER_ADAMW, DL_OUTER_LION };
+enum dl_merge_rule {                    /* Stored with jobs: never renumber. See rule.h. */
+                     DL_RULE_PLAIN = 1, /* sync.merge.method and sync.outerOptimizer as they are written. */
+                     DL_RULE_IDLE_EXPERTS =
+                         2, /* The same, but RDA yields to the mean in experts that most learners did not train. */
+                     DL_RULE_ORTHOGONAL =
+                         3, /* The mean of orthogonalized outer gradients, with a scheduled momentum. */
+};
 /* Wire values: never renumber. */
 enum dl_codec { DL_CODEC_NONE, DL_CODEC_BF16, DL_CODEC_INT8, DL_CODEC_INT4, DL_CODEC_INT2 };
 enum dl_apply_mode { DL_APPLY_OVERWRITE, DL_APPLY_REBASE };
@@ -147,9 +154,11 @@ struct dl_sync_spec {
     double timeout_seconds;      /* No frame for so long: the connection counts as lost. */
     double join_timeout_seconds; /* A learner's wait for its first state. */
     double finish_seconds;       /* At the end: bound of the last merges. */
+    enum dl_merge_rule rule;     /* No field of the manifest: dl_rule_resolve sets it. */
     /* Fields that the manifest leaves to the syncer (syncer/core/tuner.h). They hold the values for fast links. */
     struct dl_sync_tuned {
         bool interval, overlap, compression, broadcast_compression, apply, staleness_max;
+        bool outer, method, fragments, layout; /* These are left to DL_RULE_ORTHOGONAL, and false with other rules. */
     } tuned;
 };
 

@@ -167,8 +167,10 @@ const struct dl_field dl_spec_fields[] = {
          "decoupled: learners do not wait for merges, except during the sync warm-up. synchronous: all wait for each "
          "other, as in data-parallel training and DiLoCo."),
     U32("sync.fragments", sync.fragments, "24", 1, DL_SPEC_FRAGMENTS_MAX, FROZEN,
-        "Number of fragments that the model is partitioned into. They are exchanged in turn."),
-    ENUM("sync.layout", sync.layout, layouts, "balanced", FROZEN, "How tensors are assigned to fragments."),
+        "Number of fragments that the model is partitioned into. They are exchanged in turn. Omitted: 24, or fewer "
+        "for a small model."),
+    ENUM("sync.layout", sync.layout, layouts, "balanced", FROZEN,
+         "How tensors are assigned to fragments. Omitted: tensor for a small model, else balanced."),
     U32("sync.interval", sync.interval, "24", 1, 1 << 20, FROZEN,
         "Training steps between two exchanges of the same fragment. Omitted: 24, or as slow links require."),
     U32("sync.overlap", sync.overlap, "2", 0, 1 << 20, FROZEN,
@@ -201,7 +203,8 @@ const struct dl_field dl_spec_fields[] = {
          "times as fast as the others, for a large machine among small ones."),
     ENUM("sync.merge.method", sync.merge.method, methods, "rda", FROZEN,
          "How outer gradients are merged. mean: weighted mean. rda (radial-directional averaging): averages norms and "
-         "directions separately, so the update does not shrink when learners disagree."),
+         "directions separately, so the update does not shrink when learners disagree. Omitted: mean with the default "
+         "outer optimizer, else rda."),
     ENUM("sync.merge.embedding", sync.merge.embedding, embedding_methods, "average", FROZEN,
          "Merge method for embeddings and the output head; average is the weighted mean."),
     ENUM("sync.merge.weighting", sync.merge.weighting, weightings, "tokens", 0,
@@ -214,7 +217,8 @@ const struct dl_field dl_spec_fields[] = {
     F64("sync.merge.normLimit", sync.merge.norm_limit, "20", 1, 1e9, 0,
         "Outer gradients above this multiple of the typical L2 norm are clipped, and rejected if that persists."),
     ENUM("sync.outerOptimizer.type", sync.outer.type, outers, "sgd", FROZEN,
-         "Optimizer that applies the merged outer gradient."),
+         "Optimizer that applies the merged outer gradient. Omitted: learners orthogonalize their outer gradients and "
+         "the syncer adds a scheduled momentum; but sgd with merge.method rda, and where learners overwrite."),
     F64("sync.outerOptimizer.learningRate", sync.outer.learning_rate, "1", 1e-6, 10, 0,
         "Outer learning rate; sgd with 1 applies the merged outer gradient unchanged."),
     F64("sync.outerOptimizer.momentum", sync.outer.momentum, "0.9", 0, 0.9999, 0,

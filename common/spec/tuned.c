@@ -15,6 +15,10 @@ static const struct {
     {"sync.broadcastCompression", offsetof(struct dl_sync_tuned, broadcast_compression)},
     {"sync.apply", offsetof(struct dl_sync_tuned, apply)},
     {"sync.merge.stalenessMax", offsetof(struct dl_sync_tuned, staleness_max)},
+    {"sync.outerOptimizer.type", offsetof(struct dl_sync_tuned, outer)},
+    {"sync.merge.method", offsetof(struct dl_sync_tuned, method)},
+    {"sync.fragments", offsetof(struct dl_sync_tuned, fragments)},
+    {"sync.layout", offsetof(struct dl_sync_tuned, layout)},
 };
 
 static size_t flag_offset(const struct dl_field *field)

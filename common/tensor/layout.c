@@ -14,6 +14,7 @@
 #define SPLIT_MAX 32       /* Smallest piece for the sake of balance: 1/32 of the mean fragment. */
 /* Smaller buffers stay whole, so that a merge takes all of a table of indices from the same learner. */
 #define BUFFER_PIECE_MIN (UINT64_C(1) << 16)
+#define SMALL_TENSOR_MAX (UINT64_C(1) << 20) /* A model is small if none of its weights has more elements. */
 
 struct piece {
     const struct dl_tensor *tensors; /* The whole table: sorting needs names. */
@@ -400,6 +401,7 @@ static enum dl_rc assemble(const struct dl_tensor *tensors, uint32_t tensor_coun
     if (layout == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory for a layout of %u slices", cut->count);
     }
+    layout->kind = kind;
     fill_slices(layout, cut);
     enum dl_rc rc = hash_layout(layout, kind, err);
     if (rc != DL_OK) {
@@ -502,6 +504,26 @@ enum dl_rc dl_layout_new(const struct dl_tensor *tensors, uint32_t tensor_count,
                         : lay_out(tensors, tensor_count, fragment_count, kind, out, err);
     dl_layout_free(prefix);
     return rc;
+}
+
+enum dl_rc dl_layout_for_job(const struct dl_sync_spec *sync, const struct dl_tensor *tensors, uint32_t tensor_count,
+                             uint32_t fragments_min, struct dl_layout **out, struct dl_err *err)
+{
+    uint32_t weights = 0, fragments = sync->fragments;
+    uint64_t elements = 0, largest = 0;
+    for (uint32_t i = 0; i < tensor_count; i++) {
+        if (!dl_tensor_is_buffer(&tensors[i])) { /* Learners that exchange no buffers must get the same choice. */
+            weights++;
+            elements += dl_tensor_elements(&tensors[i]);
+            largest = DL_MAX(largest, dl_tensor_elements(&tensors[i]));
+        }
+    }
+    bool is_small = sync->tuned.layout && largest > 0 && largest <= SMALL_TENSOR_MAX;
+    if (is_small && sync->tuned.fragments) {
+        fragments = (uint32_t)DL_MIN(DL_MAX(elements / largest, (uint64_t)fragments_min), (uint64_t)fragments);
+    }
+    enum dl_layout_kind kind = is_small && weights >= fragments ? DL_LAYOUT_TENSOR : sync->layout;
+    return dl_layout_new(tensors, tensor_count, fragments, kind, out, err);
 }
 
 void dl_layout_free(struct dl_layout *layout)

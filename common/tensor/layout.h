@@ -39,6 +39,8 @@ struct dl_tensor {
     uint64_t shape[DL_TENSOR_RANK_MAX]; /* Row-major; every extent >= 1. */
     enum dl_tensor_role role;
     uint32_t layer; /* Depth, for layouts `layer` and `strided`: 0 embedding, 1..n blocks, n+1 head; 0 when unknown. */
+    /* The tensor is a stack of so many experts' matrices; 0: it is not. Only learners know this: it is not encoded. */
+    uint32_t experts;
 };
 
 struct dl_slice {
@@ -57,6 +59,7 @@ struct dl_fragment {
 };
 
 struct dl_layout {
+    enum dl_layout_kind kind;
     uint32_t tensor_count, slice_count, fragment_count;
     struct dl_tensor *tensors; /* In the caller's order. */
     struct dl_slice *slices;   /* Grouped by fragment; within one by (is a buffer, tensor, offset). */
@@ -75,6 +78,13 @@ static inline bool dl_tensor_is_buffer(const struct dl_tensor *tensor)
     return tensor->role == DL_TENSOR_BUFFER || tensor->role == DL_TENSOR_DISCRETE;
 }
 
+/* Whether DL_RULE_ORTHOGONAL orthogonalizes the tensor: a weight with several rows and columns, but no embedding. */
+static inline bool dl_tensor_is_matrix(const struct dl_tensor *tensor)
+{
+    return tensor->role == DL_TENSOR_WEIGHT && tensor->rank >= 2 && tensor->shape[0] > 1 &&
+           dl_tensor_elements(tensor) > tensor->shape[0];
+}
+
 /* DL_OK when every tensor is valid and names are unique; DL_EINVAL names the first that is not. */
 DL_MUST_CHECK enum dl_rc dl_tensors_check(const struct dl_tensor *tensors, uint32_t tensor_count, struct dl_err *err);
 
@@ -89,6 +99,17 @@ DL_MUST_CHECK enum dl_rc dl_tensors_check(const struct dl_tensor *tensors, uint3
  * releases. */
 DL_MUST_CHECK enum dl_rc dl_layout_new(const struct dl_tensor *tensors, uint32_t tensor_count, uint32_t fragment_count,
                                        enum dl_layout_kind kind, struct dl_layout **out, struct dl_err *err);
+/* The layout that a job with these settings gives `tensors`. Matrices orthogonalize better whole. So if the job leaves
+ * that open, a small model gets the kind `tensor`, and only as many fragments as it fills, but `fragments_min` at least.
+ * Older learners follow both choices. */
+DL_MUST_CHECK enum dl_rc dl_layout_for_job(const struct dl_sync_spec *sync, const struct dl_tensor *tensors,
+                                           uint32_t tensor_count, uint32_t fragments_min, struct dl_layout **out,
+                                           struct dl_err *err);
+/* How many of the layout's fragments a shard holds: shard, shard + shards, ... */
+static inline uint32_t dl_layout_shard_fragments(const struct dl_layout *layout, uint32_t shard, uint32_t shards)
+{
+    return (layout->fragment_count - shard + shards - 1) / shards;
+}
 void dl_layout_free(struct dl_layout *layout); /* NULL is fine. */
 
 /* DL_OK when both have equal hashes; else DL_EINVAL, the text naming the first tensor that differs and how. */

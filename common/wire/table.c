@@ -111,7 +111,8 @@ static const struct dl_wire_field pull_fields[] = {
     COUNTER(pull, round),
     FRAGMENT(pull),
     COUNTER(pull, version),
-    U32(pull, flags, 0, DL_PULL_SEED | DL_PULL_WARMUP | DL_PULL_FINAL | DL_PULL_MISSED | DL_PULL_ADAPTIVE),
+    U32(pull, flags, 0,
+        DL_PULL_SEED | DL_PULL_WARMUP | DL_PULL_FINAL | DL_PULL_MISSED | DL_PULL_ADAPTIVE | DL_PULL_ORTHOGONAL),
     U32(pull, pull_within_steps, 0, DL_UNBOUNDED),
     U32(pull, update_within_steps, 0, DL_UNBOUNDED),
     U32(pull, wait_ms, 0, UINT32_MAX),
@@ -121,6 +122,7 @@ static const struct dl_wire_field pull_fields[] = {
 static const struct dl_wire_field pull_options[] = {
     U8(pull, codec, 0, DL_CODEC_INT2),
     COUNTER(pull, min_base),
+    U8(pull, step_scale, 0, 100),
 };
 
 static const struct dl_wire_field push_fields[] = {
@@ -140,6 +142,7 @@ static const struct dl_wire_field push_fields[] = {
 
 static const struct dl_wire_field push_options[] = {
     COUNTER(push, sent_ns),
+    U8(push, step_scale, 0, 100),
 };
 
 static const struct dl_wire_field push_none_fields[] = {

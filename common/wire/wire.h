@@ -79,10 +79,11 @@
 #define DL_WIRE_OPTIONS_HEADER "Diloco-Options" /* With the value "1". */
 
 /* HELLO lists the features that a learner supports, and WELCOME those that the connection uses. */
-#define DL_FEATURE_OPTIONS 1u  /* Optional fields. */
-#define DL_FEATURE_ADAPTIVE 2u /* The adaptive exchange of docs/protocol.md. */
-#define DL_FEATURE_SETTINGS 4u /* The learner takes the job's settings from WELCOME. */
-#define DL_FEATURES (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS)
+#define DL_FEATURE_OPTIONS 1u    /* Optional fields. */
+#define DL_FEATURE_ADAPTIVE 2u   /* The adaptive exchange of docs/protocol.md. */
+#define DL_FEATURE_SETTINGS 4u   /* The learner takes the job's settings from WELCOME. */
+#define DL_FEATURE_ORTHOGONAL 8u /* The learner follows DL_PULL_ORTHOGONAL. */
+#define DL_FEATURES (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -153,11 +154,12 @@ bool dl_refusal_is_temporary(enum dl_refusal code);
 
 enum dl_stop_result { DL_STOP_SUCCEEDED = 0, DL_STOP_REQUESTED = 1, DL_STOP_TIMEOUT = 2, DL_STOP_FAILED = 3 };
 
-#define DL_PULL_SEED 1u      /* Push the values themselves (codec none), not a delta: the first state of the job. */
-#define DL_PULL_WARMUP 2u    /* A round of interval warm-up. */
-#define DL_PULL_FINAL 4u     /* The last round of this fragment. */
-#define DL_PULL_MISSED 8u    /* A push that missed an earlier round will do, and is better than to come late again. */
-#define DL_PULL_ADAPTIVE 16u /* The rules of the adaptive exchange apply, with `codec` and `min_base`. */
+#define DL_PULL_SEED 1u        /* Push the values themselves (codec none), not a delta: the first state of the job. */
+#define DL_PULL_WARMUP 2u      /* A round of interval warm-up. */
+#define DL_PULL_FINAL 4u       /* The last round of this fragment. */
+#define DL_PULL_MISSED 8u      /* A push that missed an earlier round will do, and is better than to come late again. */
+#define DL_PULL_ADAPTIVE 16u   /* The rules of the adaptive exchange apply, with `codec` and `min_base`. */
+#define DL_PULL_ORTHOGONAL 32u /* With DL_PULL_ADAPTIVE: orthogonalize the matrices of the push. */
 
 #define DL_UPDATE_REBASE 1u /* Keep the local progress, except for the push that was sent: it has been merged. */
 #define DL_UPDATE_RESET 2u  /* Discard the local progress. May repeat the version that the learner holds. */
@@ -278,8 +280,9 @@ struct dl_wire_pull {
     uint32_t pull_within_steps, update_within_steps, wait_ms;
     uint64_t tape_acked; /* As in WELCOME. */
     /* Optional fields. */
-    uint8_t codec;     /* enum dl_codec of the push. */
-    uint64_t min_base; /* Take the snapshot once this version is applied. 0: the pull only ends a wait. */
+    uint8_t codec;      /* enum dl_codec of the push. */
+    uint64_t min_base;  /* Take the snapshot once this version is applied. 0: the pull only ends a wait. */
+    uint8_t step_scale; /* The learner should multiply its learning rate by so many percent; 0: nothing is asked. */
 };
 
 /* What a learner says of a push. The same facts go with it from the message through core and merge
@@ -303,7 +306,8 @@ struct dl_wire_push {
     uint64_t bytes; /* Encoded size, all chunks together. */
     uint64_t tape;  /* What the snapshot depends on was sent in TAPEs up to this position. */
     /* Optional fields. */
-    uint64_t sent_ns; /* The sender's clock, for dl_meter. */
+    uint64_t sent_ns;   /* The sender's clock, for dl_meter. */
+    uint8_t step_scale; /* The percent of its learning rate that the trainer applies; 0: all of it. */
 };
 
 struct dl_wire_push_none {

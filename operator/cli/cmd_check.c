@@ -18,6 +18,12 @@
 
 #define DATA_LINES_MAX 8 /* Names of data that are listed. */
 
+/* A small model gets fewer fragments (dl_layout_for_job). */
+static const char *up_to(const struct dl_spec *spec)
+{
+    return spec->sync.tuned.fragments ? "up to " : "";
+}
+
 static void print_bytes(const char *what, uint64_t bytes)
 {
     printf("%-22s %.1f MiB\n", what, (double)bytes / (1024.0 * 1024.0));
@@ -61,8 +67,9 @@ static void print_foreign(const struct dl_spec *spec)
     printf("%-22s %s\n%-22s %s\n", "job", spec->name, "model",
            "that of a trainer of your own: its sizes are not known here");
     print_learners(spec);
-    printf("%-22s %s %s; %u fragment%s, every %u step%s\n", "budget", budget, dl_unit_name(spec->training.unit),
-           spec->sync.fragments, plural(spec->sync.fragments), spec->sync.interval, plural(spec->sync.interval));
+    printf("%-22s %s %s; %s%u fragment%s, every %u step%s\n", "budget", budget, dl_unit_name(spec->training.unit),
+           up_to(spec), spec->sync.fragments, plural(spec->sync.fragments), spec->sync.interval,
+           plural(spec->sync.interval));
     uint32_t steps = dl_warmup_steps(spec);
     if (dl_warmup_is_measured(spec)) {
         printf("%-22s 3/8 of each learner's steps, at most %u; the size of a step is measured\n", "interval warm-up",
@@ -96,9 +103,10 @@ static void print_summary(const struct dl_spec *spec)
     printf("%-22s %llu a learner, %llu over all\n", "tokens a step", (unsigned long long)estimate.tokens_per_step,
            (unsigned long long)estimate.tokens_per_learner_step_all);
     if (training->token_budget > 0) {
-        printf("%-22s %s tokens: %llu steps a learner, about %llu rounds (%u fragment%s, every %u step%s)\n", "budget",
-               budget, (unsigned long long)estimate.steps_per_learner, (unsigned long long)estimate.rounds,
-               spec->sync.fragments, plural(spec->sync.fragments), spec->sync.interval, plural(spec->sync.interval));
+        printf("%-22s %s tokens: %llu steps a learner, %s %llu rounds (%s%u fragment%s, every %u step%s)\n", "budget",
+               budget, (unsigned long long)estimate.steps_per_learner, spec->sync.tuned.fragments ? "up to" : "about",
+               (unsigned long long)estimate.rounds, up_to(spec), spec->sync.fragments, plural(spec->sync.fragments),
+               spec->sync.interval, plural(spec->sync.interval));
         print_warmup(spec, &estimate);
     }
     print_bytes("memory a learner", estimate.learner_bytes);

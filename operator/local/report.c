@@ -103,8 +103,9 @@ static void write_figures(FILE *out, const struct op_supervisor *s, const struct
     }
     fprintf(out, "| learners | %u wanted at the end, quorum %u, %llu joins (of learners and the evaluator) |\n",
             s->replicas, status->quorum_need, (unsigned long long)status->joins);
-    fprintf(out, "| rounds merged | %llu on %u syncer shard%s, %u fragments |\n", (unsigned long long)status->round,
-            s->spec->syncer.shards, s->spec->syncer.shards == 1 ? "" : "s", s->spec->sync.fragments);
+    fprintf(out, "| rounds merged | %llu on %u syncer shard%s, %s%u fragments |\n", (unsigned long long)status->round,
+            s->spec->syncer.shards, s->spec->syncer.shards == 1 ? "" : "s",
+            s->spec->sync.tuned.fragments ? "up to " : "", s->spec->sync.fragments);
     if (isfinite(status->goodput)) {
         fprintf(out, "| goodput (learner time spent computing, of learners.replicas) | %.1f %% |\n",
                 100 * status->goodput);

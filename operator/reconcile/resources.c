@@ -9,6 +9,7 @@
 
 #include "common/mem.h"
 #include "common/spec/model_config.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/tensor/layout.h"
 #include "operator/reconcile/objects_internal.h"
@@ -101,12 +102,10 @@ void op_pod_requests(const cJSON *pod_spec, uint32_t pods, cJSON *out)
 
 struct op_syncer_needs op_syncer_needs(const struct dl_spec *spec, uint64_t parameters, uint32_t learners)
 {
-    static const uint64_t optimizer_arrays[] = {
-        [DL_OUTER_NESTEROV] = 1, [DL_OUTER_SGD] = 0, [DL_OUTER_ADAMW] = 2, [DL_OUTER_LION] = 1};
     uint64_t fragments = DL_MAX(spec->sync.fragments, 1u), shards = DL_MAX(spec->syncer.shards, 1u);
     uint64_t fragment_elements = (parameters / fragments + DL_BLOCK - 1) / DL_BLOCK * DL_BLOCK;
     uint64_t shard_elements = (fragments + shards - 1) / shards * fragment_elements;
-    uint64_t state_bytes = shard_elements * sizeof(float) * (1 + optimizer_arrays[spec->sync.outer.type]);
+    uint64_t state_bytes = shard_elements * sizeof(float) * (1 + dl_outer_arrays(&spec->sync));
     return (struct op_syncer_needs){
         .memory_bytes = state_bytes + dl_codec_bytes(spec->sync.broadcast_compression, shard_elements) +
                         learners * dl_codec_bytes(spec->sync.compression, fragment_elements) +

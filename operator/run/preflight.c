@@ -16,6 +16,7 @@
 #include "common/mem.h"
 #include "common/os/disk.h"
 #include "common/os/machine.h"
+#include "common/spec/rule.h"
 #include "common/tensor/safetensors.h"
 #include "operator/run/estimate.h"
 
@@ -140,11 +141,9 @@ static enum dl_rc check_ports(const struct dl_spec *spec, struct dl_err *err)
 /* Two versions of the model with the outer optimiser's state, and the weights at the end. */
 static uint64_t disk_bytes_least(const struct dl_spec *spec)
 {
-    static const uint64_t moments[] = {
-        [DL_OUTER_NESTEROV] = 1, [DL_OUTER_SGD] = 0, [DL_OUTER_ADAMW] = 2, [DL_OUTER_LION] = 1};
     struct op_estimate estimate;
     op_estimate_make(spec, &estimate);
-    return estimate.parameters * sizeof(float) * (2 * (1 + moments[spec->sync.outer.type]) + 1);
+    return estimate.parameters * sizeof(float) * (2 * (1 + dl_outer_arrays(&spec->sync)) + 1);
 }
 
 /* Where a limit is too low no program ends: its writes fail, it waits, and the run would stand still. */

@@ -12,7 +12,7 @@
 #define SY_ARCHIVE_SCRATCH "snapshot-bucket" /* The subfolder of the state folder that transfers go through. */
 
 struct sy_archive {
-    const struct dl_spec *spec;
+    struct dl_spec *spec;
     const char *state_dir;
     uint32_t shard;
     struct dl_bucket bucket;

@@ -12,7 +12,7 @@
 struct sy_backup; /* Opaque. */
 
 struct sy_backup_options { /* What the pointers name must outlive the object. */
-    const struct dl_spec *spec;
+    struct dl_spec *spec;  /* A restore gives it the stored job's merge rule (dl_rule_adopt). */
     uint32_t shard;
     const char *state_dir, *secret;
     const char *export_listen; /* HOST:PORT of the export server; NULL: none. */

@@ -12,6 +12,7 @@
 #include "common/os/atomic_file.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
+#include "common/spec/rule.h"
 #include "common/tape_db.h"
 #include "syncer/store/store.h"
 
@@ -44,7 +45,8 @@ static enum dl_rc adopt_tape(const struct sy_archive *archive, const char *folde
     if (rc == DL_OK) {
         /* This path may differ between machines, and a restored job does not read it. */
         memcpy(stored->training.initial_weights, archive->spec->training.initial_weights, DL_SPEC_WEIGHTS_MAX);
-        if (dl_spec_check_frozen(stored, archive->spec, err) != DL_OK) {
+        if (dl_rule_adopt(archive->spec, stored, err) != DL_OK ||
+            dl_spec_check_frozen(stored, archive->spec, err) != DL_OK) {
             rc = dl_err_wrap(err, "it belongs to a different job, so use another job name or bucket.url");
         }
     }

@@ -14,6 +14,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "syncer/core/momentum.h"
 #include "syncer/core/state.h"
 
 size_t sy_queue_capacity(const struct sy_core *core)
@@ -97,6 +98,7 @@ bool sy_core_next_action(struct sy_core *core, struct sy_action *action)
                                                 .flags = queued->flags,
                                                 .codec = queued->codec,
                                                 .min_base = queued->tokens,
+                                                .step_scale = sy_core_step_scale(core, queued->member),
                                                 .pull_within_steps = queued->pull_within_steps,
                                                 .update_within_steps = queued->update_within_steps,
                                                 .wait_ms = queued->wait_ms};

@@ -11,6 +11,9 @@
 
 void sy_core_set_layout(struct sy_core *core, const struct dl_layout *layout, uint64_t mirror_bytes_max)
 {
+    assert(layout->fragment_count <= core->spec->sync.fragments);
+    core->fragments = dl_layout_shard_fragments(layout, core->shard, core->spec->syncer.shards);
+    core->guard.fragment_count = core->fragments;
     core->work.elements = core->work.buffer_elements = 0;
     for (uint32_t i = 0; i < core->fragments; i++) {
         const struct dl_fragment *fragment = &layout->fragments[sy_fragment_index(core, i)];
@@ -21,6 +24,10 @@ void sy_core_set_layout(struct sy_core *core, const struct dl_layout *layout, ui
         core->rounds[i].has_buffers = has_buffers;
         core->work.elements += fragment->padded_elements;
         core->work.buffer_elements += has_buffers ? fragment->padded_elements : 0;
+    }
+    core->has_matrices = false;
+    for (uint32_t i = 0; i < layout->tensor_count; i++) {
+        core->has_matrices |= dl_tensor_is_matrix(&layout->tensors[i]);
     }
     core->mirrors_max = mirror_bytes_max / DL_MAX(core->work.elements * sizeof(float), UINT64_C(1));
 }

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "syncer/core/momentum.h"
 #include "syncer/core/state.h"
 
 #define SLOWER 1.5   /* A learner whose steps take so many times as long as those of who sets the pace is slow. */
@@ -111,6 +112,7 @@ void sy_round_ask(struct sy_core *core, uint32_t local, uint32_t member)
     bool nobody_waits = !seed && limits.update_within_steps == DL_UNBOUNDED;
     bool adaptive = !seed && sy_is_adaptive(&core->members[member]);
     bool missed = !adaptive && nobody_waits && is_missed_wanted(round, &core->members[member], part);
+    bool orthogonal = adaptive && !core->finishing && sy_core_orthogonalizes(core, member);
     bool only_releases = sy_part_has_push(part);
     if (!only_releases) {
         part->state = SY_PART_ASKED;
@@ -127,7 +129,7 @@ void sy_round_ask(struct sy_core *core, uint32_t local, uint32_t member)
                        .version = round->version,
                        .flags = (uint8_t)((seed ? DL_PULL_SEED : 0) | (round->warmup ? DL_PULL_WARMUP : 0) |
                                           (round->final ? DL_PULL_FINAL : 0) | (missed ? DL_PULL_MISSED : 0) |
-                                          (adaptive ? DL_PULL_ADAPTIVE : 0)),
+                                          (adaptive ? DL_PULL_ADAPTIVE : 0) | (orthogonal ? DL_PULL_ORTHOGONAL : 0)),
                        .codec = (uint8_t)(adaptive ? sy_round_codec(round, core->members[member].plan.up) : 0),
                        .tokens = adaptive && !only_releases ? DL_MAX(part->min_base, UINT64_C(1)) : 0,
                        .pull_within_steps = seed ? DL_UNBOUNDED : limits.pull_within_steps,

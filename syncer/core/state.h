@@ -110,6 +110,7 @@ struct sy_member {
     char uid[DL_WIRE_UID_MAX];
     char pool[DL_SPEC_NAME_MAX], site[DL_SPEC_NAME_MAX]; /* As it says. */
     uint64_t nonce, incarnation;
+    uint8_t step_scale;              /* As its last push said. */
     uint32_t features;               /* DL_FEATURE_* in use on its connection. */
     uint64_t rival_nonce;            /* Who wanted its place last, */
     int64_t rival_ns;                /* and since when. */
@@ -287,6 +288,8 @@ struct sy_core {
     uint32_t warm_measured_steps; /* 0: not measured. */
 
     struct sy_tuning tuning;
+    bool has_matrices;  /* Momentum on a model without any, whose pushes are never orthogonalized, would overshoot. */
+    uint8_t step_scale; /* See sy_core_step_scale; 0: not known yet. */
     struct sy_workload work;
     struct sy_link *links; /* learners.max each: the tuner's input and output. */
     struct sy_link_plan *plans;
@@ -362,7 +365,8 @@ static inline uint32_t sy_fragment_index(const struct sy_core *core, uint32_t lo
 /* UINT32_MAX: not of this shard. */
 static inline uint32_t sy_fragment_local(const struct sy_core *core, uint32_t fragment)
 {
-    bool ours = fragment < core->spec->sync.fragments && fragment % core->spec->syncer.shards == core->shard;
+    bool ours =
+        fragment / core->spec->syncer.shards < core->fragments && fragment % core->spec->syncer.shards == core->shard;
     return ours ? fragment / core->spec->syncer.shards : UINT32_MAX;
 }
 static inline bool sy_is_learner(const struct sy_member *member)

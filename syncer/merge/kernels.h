@@ -17,6 +17,7 @@ struct sy_outer_factors {
     float beta2, one_less_beta2;
     float root_correction; /* adamw: 1 / sqrt(1 - beta2^t). */
     float epsilon;
+    float boost, release, decay; /* Of struct sy_momentum; `release` is gain * (1 - decay). */
 };
 
 /* sums = sums + (sum over m of factors[m] * decoded(sources[m])), added in this order; without `adds` the sums start at
@@ -36,6 +37,7 @@ typedef void (*sy_outer_fn)(const struct sy_outer_factors *factors, float gain, 
 struct sy_merge_kernels {
     sy_accumulate_fn accumulate[5]; /* Indexed by enum dl_codec. */
     sy_outer_fn outer[4];           /* Indexed by enum dl_outer_type. */
+    sy_outer_fn scheduled;          /* The step of DL_RULE_ORTHOGONAL. */
     /* Copies to memory without filling the caches; `to` is aligned to 64 bytes. Other threads see the
      * result after `fence`. */
     void (*stream)(float *to, const float *from, size_t blocks);

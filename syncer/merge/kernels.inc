@@ -276,6 +276,23 @@ static void outer_sgd(const struct sy_outer_factors *f, float gain, const float 
     }
 }
 
+static void outer_scheduled(const struct sy_outer_factors *f, float gain, const float *restrict theta,
+                            float *restrict values, float *restrict first, float *restrict second, size_t blocks)
+{
+    (void)second;
+    float rate = f->rate;
+    float keep = f->keep;
+    float direct = 1 + f->boost;
+    float release = f->release;
+    float decay = f->decay;
+    for (size_t i = 0; i < blocks * DL_BLOCK; i++) {
+        float gradient = gain * values[i];
+        float buffer = first[i] + gradient;
+        first[i] = decay * buffer;
+        values[i] = keep * theta[i] - rate * (direct * gradient + release * buffer);
+    }
+}
+
 static void outer_adamw(const struct sy_outer_factors *f, float gain, const float *restrict theta,
                         float *restrict values, float *restrict first, float *restrict second, size_t blocks)
 {
@@ -333,6 +350,7 @@ static void fence(void)
 const struct sy_merge_kernels KERNELS = {
     .accumulate = {accumulate_none, accumulate_bf16, accumulate_int8, accumulate_int4, accumulate_int2},
     .outer = {outer_nesterov, outer_sgd, outer_adamw, outer_lion},
+    .scheduled = outer_scheduled,
     .stream = stream,
     .fence = fence,
 };

@@ -18,6 +18,7 @@
 
 #include "common/isa.h"
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "syncer/merge/buffers.h"
 #include "syncer/merge/kernels.h"
@@ -364,12 +365,6 @@ static double radius_of(const struct sy_merge_job *job, uint32_t slice, double l
     return sum;
 }
 
-/* Jobs of version 0.1 keep plain RDA, so that their tapes still verify. They were stored with every field set. */
-static bool detects_idle(const struct dl_sync_tuned *tuned)
-{
-    return tuned->interval || tuned->overlap || tuned->compression || tuned->broadcast_compression || tuned->apply;
-}
-
 static double idle_weight(const struct sy_merge_job *job, uint32_t slice, double limit)
 {
     double largest = 0, idle = 0;
@@ -397,9 +392,9 @@ static void plan_slices(struct sy_merge *merge, const struct dl_sync_spec *sync,
         enum dl_merge_method method = role == DL_TENSOR_EMBEDDING ? sync->merge.embedding : sync->merge.method;
         struct slice_plan *plan = &merge->slices[s];
         double limit = limit_of(merge, sync, job, s);
-        bool is_expert = strstr(merge->layout->tensors[slice->tensor].name, "expert") != NULL;
-        bool is_rarely_used =
-            is_expert && detects_idle(&sync->tuned) && idle_weight(job, s, limit) > IDLE_WEIGHT * weight_sum;
+        bool is_rarely_used = sync->rule == DL_RULE_IDLE_EXPERTS &&
+                              strstr(merge->layout->tensors[slice->tensor].name, "expert") != NULL &&
+                              idle_weight(job, s, limit) > IDLE_WEIGHT * weight_sum;
         *plan = (struct slice_plan){.slice = slice,
                                     .first_tile = tile,
                                     .tile_count = tiles_of(slice),
@@ -489,8 +484,9 @@ static double power(double base, uint64_t exponent)
     return result;
 }
 
-static struct sy_outer_factors outer_factors(const struct dl_sync_spec *sync, uint64_t step_number)
+static struct sy_outer_factors outer_factors(const struct dl_sync_spec *sync, const struct sy_merge_job *job)
 {
+    uint64_t step_number = job->outer->steps + 1;
     double rate = sync->outer.learning_rate;
     double beta1 = sync->outer.momentum;
     double beta2 = sync->outer.beta2;
@@ -501,6 +497,9 @@ static struct sy_outer_factors outer_factors(const struct dl_sync_spec *sync, ui
                                        .beta2 = (float)beta2,
                                        .one_less_beta2 = (float)(1 - beta2),
                                        .root_correction = 1,
+                                       .boost = (float)job->momentum.boost,
+                                       .release = (float)(job->momentum.gain * (1 - job->momentum.decay)),
+                                       .decay = (float)job->momentum.decay,
                                        .epsilon = (float)sync->outer.epsilon};
     if (sync->outer.type == DL_OUTER_ADAMW) {
         factors.rate = (float)(rate / (1 - power(beta1, step_number)));
@@ -546,7 +545,7 @@ enum dl_rc sy_merge_run(struct sy_merge *merge, const struct dl_sync_spec *sync,
     assert(job->push_count >= 1 && job->push_count <= merge->pushes_max);
     assert(((uintptr_t)job->theta_out | (uintptr_t)job->theta | (uintptr_t)job->scratch) % 64 == 0);
     assert(job->piece_elements % DL_BLOCK == 0 && job->gap_elements % 16 == 0);
-    uint32_t arrays = sy_outer_arrays(sync->outer.type);
+    uint32_t arrays = dl_outer_arrays(sync);
     assert((arrays < 1 || job->outer->first != NULL) && (arrays < 2 || job->outer->second != NULL));
     const struct dl_fragment *fragment = &merge->layout->fragments[job->fragment];
     double weight_sum;
@@ -561,11 +560,11 @@ enum dl_rc sy_merge_run(struct sy_merge *merge, const struct dl_sync_spec *sync,
     struct run run = {.merge = merge,
                       .job = job,
                       .kernels = kernels(),
-                      .outer_factors = outer_factors(sync, job->outer->steps + 1),
+                      .outer_factors = outer_factors(sync, job),
                       .directions = job->theta_out == job->theta ? job->scratch : job->theta_out,
                       .slice_count = fragment->slice_count,
                       .streams = fragment->padded_elements >= STREAM_ELEMENTS_MIN};
-    run.outer = run.kernels->outer[sync->outer.type];
+    run.outer = sync->rule == DL_RULE_ORTHOGONAL ? run.kernels->scheduled : run.kernels->outer[sync->outer.type];
     bool any_rda = false;
     for (uint32_t s = 0; s < fragment->slice_count; s++) {
         any_rda = any_rda || merge->slices[s].is_rda;
@@ -587,18 +586,6 @@ enum dl_rc sy_merge_run(struct sy_merge *merge, const struct dl_sync_spec *sync,
 }
 
 /* --- allocation --------------------------------------------------------------------------------------------------- */
-
-uint32_t sy_outer_arrays(enum dl_outer_type type)
-{
-    switch (type) {
-    case DL_OUTER_SGD: return 0;
-    case DL_OUTER_NESTEROV:
-    case DL_OUTER_LION: return 1;
-    case DL_OUTER_ADAMW: return 2;
-    }
-    assert(!"unknown outer optimiser");
-    return 0;
-}
 
 enum dl_rc sy_merge_new(const struct dl_layout *layout, struct sy_pool *pool, uint32_t pushes_max,
                         struct sy_merge **out, struct dl_err *err)

@@ -11,8 +11,10 @@
  * length that they would have if all agreed) it uses the mean. With a single learner both give x itself.
  *
  * RDA gives every direction the same say, however small its norm. An expert that one learner trained, while weight
- * decay alone moved it in the others, would then mostly decay. So a slice of a tensor with "expert" in its name uses
- * the mean if many pushes are idle in it.
+ * decay alone moved it in the others, would then mostly decay. So with DL_RULE_IDLE_EXPERTS, a slice of a tensor with
+ * "expert" in its name uses the mean if many pushes are idle in it.
+ *
+ * DL_RULE_ORTHOGONAL merges by the mean, and steps with the momentum of momentum.h.
  *
  * Buffers are merged by other rules: see buffers.h.
  *
@@ -34,6 +36,7 @@
 #include "common/spec/spec.h"
 #include "common/tensor/layout.h"
 #include "common/wire/wire.h"
+#include "syncer/merge/momentum.h"
 #include "syncer/merge/pool.h"
 
 /* The mean direction of M unrelated differences has a length of about 1 / sqrt(M), which is 0.03 for 1024 of them.
@@ -59,16 +62,13 @@ struct sy_push {
 /* The outer optimiser's arrays of one fragment: padded_elements each, zero at first, NULL where the
  * optimiser has none. */
 struct sy_outer_state {
-    float *first;   /* nesterov: the momentum; adamw and lion: the first moment. */
+    float *first;   /* The momentum; adamw and lion: the first moment. */
     float *second;  /* adamw: the second moment. */
     uint64_t steps; /* Steps taken so far; adamw needs them to correct the bias of its moments. */
 };
 
 /* The state is stored as `first`, `second`, and then so many bytes, which begin with `steps` (little-endian). */
 #define SY_OUTER_TRAILER_BYTES 64
-
-/* Returns how many of the two arrays an optimiser needs: sgd 0, nesterov and lion 1, adamw 2. */
-uint32_t sy_outer_arrays(enum dl_outer_type type);
 
 /* One merge. */
 struct sy_merge_job {
@@ -82,6 +82,7 @@ struct sy_merge_job {
      * `gap_elements` (a multiple of 16) between them, which are not touched. 0: they lie in one piece. */
     uint64_t piece_elements, gap_elements;
     struct sy_outer_state *outer; /* Updated in place. */
+    struct sy_momentum momentum;  /* For DL_RULE_ORTHOGONAL. */
     /* Called once for each part of theta_out as soon as it is final and still in the cache: `blocks` blocks from
      * element `offset` on. Any thread of the pool may call it, several at the same time. May be NULL. */
     void (*emit)(void *context, uint64_t offset, const float *values, size_t blocks);

@@ -25,7 +25,7 @@ static enum dl_rc compare_with_manifest(const struct dl_spec *spec, const struct
     }
     dl_model_tensors(&spec->training.model, tensors);
     struct dl_layout *ours = NULL;
-    enum dl_rc rc = dl_layout_new(tensors, count, spec->sync.fragments, spec->sync.layout, &ours, err);
+    enum dl_rc rc = dl_layout_for_job(&spec->sync, tensors, count, theirs->fragment_count, &ours, err);
     rc = rc == DL_OK ? dl_layout_compare(ours, theirs, err) : rc;
     dl_layout_free(ours);
     return rc;
@@ -99,8 +99,8 @@ static bool adds_description(const struct sy_server *server, const struct dl_wir
 static enum dl_rc keep_tensors(struct sy_server *server, const struct dl_wire_hello *hello, struct dl_layout **theirs,
                                bool describes_job, struct dl_err *err)
 {
-    const struct sy_store_layout table = {.kind = server->spec->sync.layout,
-                                          .fragments = server->spec->sync.fragments,
+    const struct sy_store_layout table = {.kind = (*theirs)->kind,
+                                          .fragments = (*theirs)->fragment_count,
                                           .hash = (*theirs)->hash,
                                           .tensors = hello->tensors,
                                           .tensors_bytes = hello->tensors_bytes};
@@ -145,7 +145,9 @@ bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, s
     struct dl_layout *theirs = NULL;
     struct sy_ruling ruling;
     struct dl_err err;
-    enum dl_rc rc = sy_server_build_layout(server, hello->tensors, hello->tensors_bytes, &theirs, &err);
+    /* Rounds may be under way for provisional tensors, so the number of fragments never falls again. */
+    uint32_t fragments_min = server->layout != NULL ? server->layout->fragment_count : 1;
+    enum dl_rc rc = sy_server_build_layout(server, hello->tensors, hello->tensors_bytes, fragments_min, &theirs, &err);
     bool may_be_adopted = rc == DL_OK && (server->layout == NULL ||
                                           (server->layout->elements < theirs->elements && !is_layout_in_use(server)));
     rc = may_be_adopted ? sy_server_check_memory(server, theirs, &err) : rc;

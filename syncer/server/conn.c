@@ -18,12 +18,12 @@
 struct sy_conn *sy_conn_new(struct sy_server *server, struct lws *wsi)
 {
     struct sy_conn *conn = dl_alloc_aligned(sizeof *conn);
-    bool *wanted = calloc(server->fragment_count, sizeof *wanted);
-    bool *offered = calloc(server->fragment_count, sizeof *offered);
-    bool *lacked = calloc(server->fragment_count, sizeof *lacked);
-    struct sy_frames **parked = calloc(server->fragment_count, sizeof(struct sy_frames *));
+    bool *wanted = calloc(server->fragments_max, sizeof *wanted);
+    bool *offered = calloc(server->fragments_max, sizeof *offered);
+    bool *lacked = calloc(server->fragments_max, sizeof *lacked);
+    struct sy_frames **parked = calloc(server->fragments_max, sizeof(struct sy_frames *));
     /* Room for one push per fragment, and for one of an earlier round whose chunks are still being dropped. */
-    uint32_t transfers_max = 2 * server->fragment_count + 2;
+    uint32_t transfers_max = 2 * server->fragments_max + 2;
     struct sy_transfer *transfers = calloc(transfers_max, sizeof *transfers);
     if (conn == NULL || wanted == NULL || offered == NULL || lacked == NULL || parked == NULL || transfers == NULL) {
         free(conn);

@@ -49,8 +49,8 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
         before->member = SY_NO_MEMBER; /* The core's slot is used by the new connection now. */
         sy_conn_end(before, -1, LWS_CLOSE_STATUS_NORMAL, "the same process has connected again");
     }
-    welcome->fragments_total = server->spec->sync.fragments;
-    welcome->layout = (uint8_t)server->spec->sync.layout;
+    welcome->fragments_total = server->layout->fragment_count;
+    welcome->layout = (uint8_t)server->layout->kind;
     welcome->layout_hash = conn->is_weights_only ? server->layout->weights_hash : server->layout->hash;
     welcome->run = server->options->shard == 0 ? server->run : 0;
     memcpy(welcome->data_before, server->data_before, sizeof welcome->data_before);

@@ -12,14 +12,14 @@
 #include "common/mem.h"
 #include "common/os/machine.h"
 #include "common/spec/model_config.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "syncer/core/admission.h"
-#include "syncer/merge/merge.h"
 #include "syncer/server/incoming.h"
 
 /* Makes the layout from a tensor table, as a HELLO or the state folder has it. */
 enum dl_rc sy_server_build_layout(const struct sy_server *server, const uint8_t *tensors, size_t bytes,
-                                  struct dl_layout **out, struct dl_err *err)
+                                  uint32_t fragments_min, struct dl_layout **out, struct dl_err *err)
 {
     struct dl_tensor *table = NULL;
     uint32_t count = 0;
@@ -27,7 +27,7 @@ enum dl_rc sy_server_build_layout(const struct sy_server *server, const uint8_t 
     if (rc != DL_OK) {
         return dl_err_wrap(err, "the tensor table");
     }
-    rc = dl_layout_new(table, count, server->spec->sync.fragments, server->spec->sync.layout, out, err);
+    rc = dl_layout_for_job(&server->spec->sync, table, count, fragments_min, out, err);
     free(table);
     return rc;
 }
@@ -64,12 +64,11 @@ enum dl_rc sy_server_check_memory(const struct sy_server *server, const struct d
     const struct dl_sync_spec *sync = &server->spec->sync;
     enum dl_codec codec = dl_sync_version_codec(sync);
     uint64_t elements = 0, left = dl_machine_memory();
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        elements += layout->fragments[server->fragments[i].fragment].padded_elements;
+    for (uint32_t p = server->options->shard; p < layout->fragment_count; p += server->spec->syncer.shards) {
+        elements += layout->fragments[p].padded_elements;
     }
-    uint64_t needed =
-        sizeof(float) * ((1 + sy_outer_arrays(sync->outer.type)) * elements + layout->padded_elements_max) +
-        (codec == DL_CODEC_NONE ? 0 : dl_codec_bytes(codec, elements));
+    uint64_t needed = sizeof(float) * ((1 + dl_outer_arrays(sync)) * elements + layout->padded_elements_max) +
+                      (codec == DL_CODEC_NONE ? 0 : dl_codec_bytes(codec, elements));
     if (needed <= left) {
         return DL_OK;
     }
@@ -90,6 +89,7 @@ enum dl_rc sy_server_use_layout(struct sy_server *server, struct dl_layout *layo
     }
     dl_layout_free(server->layout);
     server->layout = layout;
+    server->fragment_count = dl_layout_shard_fragments(layout, server->options->shard, server->spec->syncer.shards);
     server->push_bytes_max = push_limit(server);
     sy_core_set_layout(server->core, layout, mirror_limit(server));
     dl_info("layout tensors=%u parameters=%" PRIu64 " fragments=%u largest=%" PRIu64 " hash=%016" PRIx64

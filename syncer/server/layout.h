@@ -6,7 +6,7 @@
 
 /* Makes the layout from a tensor table. DL_EPROTO: it is no tensor table. */
 DL_MUST_CHECK enum dl_rc sy_server_build_layout(const struct sy_server *server, const uint8_t *tensors, size_t bytes,
-                                                struct dl_layout **out, struct dl_err *err);
+                                                uint32_t fragments_min, struct dl_layout **out, struct dl_err *err);
 /* Uses `layout` from now on, and owns it. */
 DL_MUST_CHECK enum dl_rc sy_server_use_layout(struct sy_server *server, struct dl_layout *layout, struct dl_err *err);
 /* DL_ENOMEM: this shard of the layout cannot fit into the memory that the machine and the cgroup leave. */

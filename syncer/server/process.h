@@ -101,6 +101,7 @@ struct sy_server {
     char refusal[64 + 32 + DL_WIRE_TEXT_MAX]; /* Who was refused last for other tensors or data, and why. */
     int64_t refusal_ns;
     uint32_t fragment_count; /* Fragments of this shard; local index i is fragment shard + i x shards. */
+    uint32_t fragments_max;  /* What tables have room for. The layout of a small model has fewer. */
     struct sy_held_fragment *fragments;
     uint64_t epoch;
     uint64_t run; /* The run's id (common/lineage.h); 0 without a state folder. */
@@ -208,7 +209,8 @@ static inline uint32_t sy_local_index(const struct sy_server *server, uint32_t f
 }
 static inline bool sy_is_ours(const struct sy_server *server, uint32_t fragment)
 {
-    return fragment % server->spec->syncer.shards == server->options->shard && fragment < server->spec->sync.fragments;
+    return fragment % server->spec->syncer.shards == server->options->shard &&
+           fragment / server->spec->syncer.shards < server->fragment_count;
 }
 
 /* NULL: the member is not connected. */

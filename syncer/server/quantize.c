@@ -24,13 +24,13 @@ static struct sy_mirror *mirror_of(struct sy_server *server, uint32_t member, co
         return NULL;
     }
     if (server->mirrors == NULL) {
-        server->mirrors = calloc((size_t)server->members_max * server->fragment_count, sizeof *server->mirrors);
+        server->mirrors = calloc((size_t)server->members_max * server->fragments_max, sizeof *server->mirrors);
     }
     if (server->mirrors == NULL) {
         return NULL;
     }
     struct sy_mirror *mirror =
-        &server->mirrors[(size_t)member * server->fragment_count + sy_local_index(server, frames->fragment)];
+        &server->mirrors[(size_t)member * server->fragments_max + sy_local_index(server, frames->fragment)];
     if (mirror->values == NULL) {
         mirror->values = dl_alloc_large(frames->padded_elements * sizeof(float));
     }
@@ -85,7 +85,7 @@ void sy_mirrors_trim(struct sy_server *server)
         const struct sy_conn *conn = sy_conn_of_member(server, m);
         bool is_wanted = sy_core_has_mirror(server->core, m);
         for (uint32_t i = 0; i < server->fragment_count && !is_wanted; i++) {
-            struct sy_mirror *mirror = &server->mirrors[(size_t)m * server->fragment_count + i];
+            struct sy_mirror *mirror = &server->mirrors[(size_t)m * server->fragments_max + i];
             if (conn == NULL || conn->sending == NULL || conn->mirror != mirror) {
                 free(mirror->values);
                 *mirror = (struct sy_mirror){0};
@@ -96,7 +96,7 @@ void sy_mirrors_trim(struct sy_server *server)
 
 void sy_mirrors_free(struct sy_server *server)
 {
-    for (size_t i = 0; server->mirrors != NULL && i < (size_t)server->members_max * server->fragment_count; i++) {
+    for (size_t i = 0; server->mirrors != NULL && i < (size_t)server->members_max * server->fragments_max; i++) {
         free(server->mirrors[i].values);
     }
     free(dl_take(server->mirrors));

@@ -14,6 +14,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
+#include "syncer/core/momentum.h"
 #include "syncer/merge/buffers.h"
 #include "syncer/server/access.h"
 #include "syncer/server/checkpoint.h"
@@ -104,6 +105,7 @@ static void merge(struct sy_server *server, const struct sy_action *action)
     if (task == NULL) {
         return;
     }
+    task->momentum = sy_core_momentum(server->core, action->fragment);
     struct sy_held_fragment *state = &server->fragments[task->local];
     for (uint32_t i = 0; i < count; i++) {
         const struct sy_participant *from = &participants[i];

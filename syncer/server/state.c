@@ -34,7 +34,7 @@ static enum dl_rc restore_layout(struct sy_server *server, struct dl_err *err)
         return DL_OK;
     }
     struct dl_layout *layout = NULL;
-    enum dl_rc rc = sy_server_build_layout(server, kept.tensors, kept.tensors_bytes, &layout, err);
+    enum dl_rc rc = sy_server_build_layout(server, kept.tensors, kept.tensors_bytes, kept.fragments, &layout, err);
     if (rc != DL_OK) {
         return dl_err_wrap(err, "state folder %s", server->options->state_dir);
     }
@@ -178,6 +178,7 @@ static enum dl_rc open_tables(struct sy_server *server, struct dl_err *err)
     for (uint32_t p = server->options->shard; p < spec->sync.fragments; p += spec->syncer.shards) {
         server->fragment_count++;
     }
+    server->fragments_max = server->fragment_count;
     server->members_max = sy_core_members(server->core);
     server->conns_max = server->members_max + SY_CONNECTIONS_SPARE;
     server->fragments = calloc(server->fragment_count, sizeof *server->fragments);

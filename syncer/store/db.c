@@ -372,7 +372,8 @@ static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_com
                                const struct sy_store_written *written, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?)", &statement, err);
+    enum dl_rc rc =
+        prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?)", &statement, err);
     if (rc == DL_OK) {
         bind_u64(statement, 1, commit->fragment);
         bind_u64(statement, 2, commit->version);
@@ -382,6 +383,9 @@ static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_com
         bind_hex(statement, 6, written->hash);
         bind_text(statement, 7, written->file);
         sqlite3_bind_int(statement, 8, commit->recovered ? 1 : 0);
+        sqlite3_bind_double(statement, 9, commit->momentum.boost);
+        sqlite3_bind_double(statement, 10, commit->momentum.gain);
+        sqlite3_bind_double(statement, 11, commit->momentum.decay);
         rc = run(store, statement, "writing the commit", err);
     }
     return rc;

@@ -54,6 +54,7 @@
 #include "common/tensor/layout.h"
 #include "common/wire/wire.h"
 #include "syncer/core/ledger.h"
+#include "syncer/core/momentum.h"
 
 #define SY_STORE_BLOCK_BYTES 4096
 #define SY_STORE_COMMITS_MAX 64 /* Fragments in one commit. */
@@ -174,6 +175,7 @@ struct sy_store_commit {
     uint64_t state_bytes;
     const struct sy_store_participant *participants;
     uint32_t participant_count;
+    struct sy_momentum momentum;
     /* What the core has learnt about pushes of this fragment, and behind it what it has learnt about learners
      * (sy_core_guard_save). NULL: what was committed before stays. */
     const uint8_t *guard;

@@ -31,6 +31,7 @@ static struct sy_store_commit describe(const struct sy_pipeline *pipeline, const
                                     .state_bytes = current->state_bytes,
                                     .participants = task->participants,
                                     .participant_count = task->input_count,
+                                    .momentum = task->momentum,
                                     .guard = task->guard,
                                     .guard_bytes = task->guard_bytes,
                                     .guard_learners_bytes = task->guard_learners_bytes,

@@ -5,12 +5,13 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "syncer/versions/internal.h"
 
 uint32_t sy_pipeline_arrays(const struct sy_pipeline *pipeline)
 {
-    return sy_outer_arrays(pipeline->options.spec->sync.outer.type);
+    return dl_outer_arrays(&pipeline->options.spec->sync);
 }
 
 /* The optimiser's state as the merge wants it: pointers into the bytes that are stored. */
@@ -117,6 +118,7 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
                                        .piece_elements = sy_frames_piece_elements(task->making),
                                        .gap_elements = sy_frames_gap_elements(task->making),
                                        .outer = &outer,
+                                       .momentum = task->momentum,
                                        .emit = values != NULL ? NULL : encode_tile,
                                        .ready = tell_ready,
                                        .context = task};

@@ -2,6 +2,7 @@
  * merge.c and commit.c. */
 #include "syncer/versions/pipeline.h"
 
+#include <assert.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -183,13 +184,15 @@ enum dl_rc sy_pipeline_set_layout(struct sy_pipeline *pipeline, const struct dl_
 {
     free_fragments(pipeline);
     pipeline->layout = layout;
+    uint32_t count = dl_layout_shard_fragments(layout, pipeline->options.shard, pipeline->options.spec->syncer.shards);
+    assert(count <= pipeline->options.fragment_count);
     uint64_t padded_max = 0;
     bool complete = true, in_frames = dl_sync_version_codec(&pipeline->options.spec->sync) == DL_CODEC_NONE;
-    for (uint32_t i = 0; i < pipeline->options.fragment_count; i++) {
+    for (uint32_t i = 0; i < count; i++) {
         uint32_t fragment = pipeline->options.shard + i * pipeline->options.spec->syncer.shards;
         padded_max = DL_MAX(padded_max, layout->fragments[fragment].padded_elements);
     }
-    for (uint32_t i = 0; i < pipeline->options.fragment_count; i++) {
+    for (uint32_t i = 0; i < count; i++) {
         struct sy_fragment_state *current = &pipeline->fragments[i];
         uint32_t fragment = pipeline->options.shard + i * pipeline->options.spec->syncer.shards;
         current->padded = layout->fragments[fragment].padded_elements;
@@ -202,8 +205,8 @@ enum dl_rc sy_pipeline_set_layout(struct sy_pipeline *pipeline, const struct dl_
     pipeline->spare = in_frames ? NULL : dl_alloc_aligned(padded_max * sizeof(float));
     if (!complete || (!in_frames && pipeline->spare == NULL)) {
         free_fragments(pipeline);
-        return dl_err_set(err, DL_ENOMEM, "no memory for %u fragments of up to %" PRIu64 " parameters",
-                          pipeline->options.fragment_count, padded_max);
+        return dl_err_set(err, DL_ENOMEM, "no memory for %u fragments of up to %" PRIu64 " parameters", count,
+                          padded_max);
     }
     return sy_merge_new(layout, pipeline->pool, pipeline->inputs_max, &pipeline->merge, err);
 }

@@ -73,6 +73,7 @@ struct sy_task {
     struct sy_ledger_changes ledger; /* Its arrays are freed with the task. */
     uint32_t input_count;
     struct sy_task_push *inputs; /* In ascending order of learner ids. */
+    struct sy_momentum momentum;
     struct sy_store_totals totals;
     struct sy_store_member *members; /* Learners' counters that are committed with the round; freed with the task. */
     uint32_t member_count;
@@ -113,7 +114,7 @@ struct sy_task {
 struct sy_pipeline_options {
     const struct dl_spec *spec;
     uint32_t shard;
-    uint32_t fragment_count; /* Fragments of this shard. */
+    uint32_t fragment_count; /* Fragments of this shard, at most: a layout may have fewer. */
     uint32_t threads;
     struct sy_store *store; /* NULL: nothing is durable. */
     struct sy_buffers *buffers;

@@ -28,7 +28,7 @@ MANIFEST = {
         "training": {"tokenBudget": 10**8, "batchSequences": 2, "threads": 1, "evaluationSeconds": 0.3,
                      "model": {"width": 8, "layers": 1, "heads": 2, "sequenceLength": 16},
                      "innerOptimizer": {"warmupSteps": 1}, "data": {"paths": [TEXT], "validationSequences": 4}},
-        "sync": {"fragments": 2, "warmup": {"steps": 4}, "outerOptimizer": {"type": "nesterov", "momentum": 0.5}},
+        "sync": {"fragments": 2, "warmup": {"steps": 4}},
         "syncer": {"shards": SHARDS, "keepPushes": True},
         "learners": {"replicas": 2},
     },

@@ -2,6 +2,7 @@
 #include <math.h>
 
 #include "common/hash/hash.h"
+#include "common/spec/rule.h"
 #include "syncer/merge/buffers.h"
 #include "tests/unit/merge_world.h"
 
@@ -371,10 +372,10 @@ static void test_outer_optimisers(void)
         check_optimiser(&world, (enum dl_outer_type)type, 0);
         check_optimiser(&world, (enum dl_outer_type)type, 0.1);
     }
-    CU_ASSERT_EQUAL(sy_outer_arrays(DL_OUTER_SGD), 0);
-    CU_ASSERT_EQUAL(sy_outer_arrays(DL_OUTER_NESTEROV), 1);
-    CU_ASSERT_EQUAL(sy_outer_arrays(DL_OUTER_LION), 1);
-    CU_ASSERT_EQUAL(sy_outer_arrays(DL_OUTER_ADAMW), 2);
+    CU_ASSERT_EQUAL(dl_outer_arrays(&(struct dl_sync_spec){.outer.type = DL_OUTER_SGD}), 0);
+    CU_ASSERT_EQUAL(dl_outer_arrays(&(struct dl_sync_spec){.outer.type = DL_OUTER_NESTEROV}), 1);
+    CU_ASSERT_EQUAL(dl_outer_arrays(&(struct dl_sync_spec){.outer.type = DL_OUTER_LION}), 1);
+    CU_ASSERT_EQUAL(dl_outer_arrays(&(struct dl_sync_spec){.outer.type = DL_OUTER_ADAMW}), 2);
     world_release(&world);
 }
 

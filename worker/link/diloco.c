@@ -298,6 +298,7 @@ static void fill_info(struct diloco *d, struct diloco_info *into)
         .step_tokens = view.step_tokens,
         .run = view.run,
         .refused = view.refused,
+        .step_scale = view.step_scale / 100.0,
         .settings_changes = view.settings_changes,
         .connected_shards = view.connected,
         .shards = view.shards,
@@ -366,6 +367,7 @@ static enum dl_rc make_link(struct diloco *d, struct dl_err *err)
         .recover = d->role == DILOCO_LEARNER && hub->token != NULL,
         .keep_missed = true,
         .is_sharded = d->shards.begin != NULL,
+        .is_plain = d->shards.begin != NULL && (d->shards.abilities & DILOCO_ORTHOGONALIZES) == 0,
         .absent_ms = d->incarnation == 0 ? ABSENT_MS : 0,
     };
     enum dl_rc rc = wk_link_new(&config, &hub->link, err);

@@ -22,7 +22,8 @@
  * (sync.broadcastCompression: none 4, bf16 2) and c in a push (sync.compression: none 4, bf16 2, int8 1, int4 1/2): b N
  * for what the next pushes are the difference to, and (2 b + 2 c) F for a fragment in flight, several where several
  * are. The first learner of a job takes 8 F more until it has joined, and diloco_use_memory 8 F. A fragment of 2^20
- * parameters or more is encoded and decoded in the background, which takes 4 F each.
+ * parameters or more is encoded and decoded in the background, which takes 4 F each. Orthogonalizing a push takes
+ * up to 12 F for a moment, and 2 F until its update.
  *
  * Thread rule: all calls on one handle from one thread at a time. The library installs no signal handler, starts one
  * thread a handle for the network, one for that background work and one at low priority that serves its state to
@@ -131,6 +132,9 @@ struct diloco_info {        /* After a step or a join. */
     uint32_t settings_changes; /* Grows when the job's owner has changed its settings: call diloco_setting again. */
     /* Tells this run from others of the same job name, and changes with a restore from a bucket. 0: unknown. */
     uint64_t run;
+    /* In long runs the job asks for smaller inner steps, and makes up for them with its momentum. A trainer that
+     * multiplies its learning rate by this factor, at most 1, says so with diloco_scale_steps. Optional. */
+    double step_scale;
 };
 
 DILOCO_API int diloco_open(const struct diloco_options *options, struct diloco **out, struct diloco_error *error);
@@ -227,6 +231,20 @@ struct diloco_task {
      * blocks. NULL for APPLY and RESTORE. */
     void *bytes;
     uint64_t size;
+    /* PUSH, with DILOCO_ORTHOGONALIZES. If it is not 0, the matrices of base - parameters are orthogonalized before they
+     * are encoded (diloco_orthogonalize). In these tensors, DILOCO_TASK_MERGED then subtracts the difference as it was
+     * before that, in place of decode(push). */
+    uint32_t side;
+};
+
+/* Orthogonalizes `count` row-major matrices in host memory in place, and keeps their L2 norms. Several are the experts
+ * of one layer. `side` is a task's. A matrix is a DILOCO_WEIGHT with several rows and columns, or the block of it that
+ * a process holds; a convolution counts as [outputs, the rest]. Needs no handle; any thread. */
+DILOCO_API int diloco_orthogonalize(float *values, uint64_t count, uint64_t rows, uint64_t columns, uint32_t side,
+                                    struct diloco_error *error);
+
+enum diloco_shards_ability {
+    DILOCO_ORTHOGONALIZES = 1, /* `begin` follows a task's `side`. Without it, this learner's pushes get no momentum. */
 };
 
 /* For a model that is too large for one process. The trainer keeps the base copy and does the arithmetic wherever its
@@ -240,6 +258,7 @@ struct diloco_shards {
     void *context;
     int (*begin)(void *context, const struct diloco_task *task);
     int (*wait)(void *context, uint32_t fragment);
+    uint64_t abilities; /* A set of enum diloco_shards_ability. */
 };
 
 /* Says, before the first diloco_register, that the functions of `shards` (copied) handle the tensors, which are
@@ -251,6 +270,10 @@ DILOCO_API int diloco_use_shards(struct diloco *d, const struct diloco_shards *s
  * holds its parts. `layer`: depth, 0 when unknown. Every learner registers the same tensors in the same order. */
 DILOCO_API int diloco_register(struct diloco *d, const char *name, float *data, int rank, const uint64_t *shape,
                                enum diloco_tensor_role role, uint32_t layer, struct diloco_error *error);
+
+/* Says, before diloco_join, that a registered weight fuses the matrices of so many experts along its first dimension.
+ * Each is then orthogonalized by itself. Optional; experts with tensors of their own need no declaration. */
+DILOCO_API int diloco_declare_experts(struct diloco *d, const char *name, uint32_t experts, struct diloco_error *error);
 
 /* Says, before diloco_join, how an export turns the registered tensors into the trainer's model: tied names, dtypes,
  * configuration files. common/tensor/description.h has the format. At most 16 MiB, which are sent with every connection
@@ -360,6 +383,9 @@ DILOCO_API int diloco_shuffled(uint64_t seed, uint64_t items, uint64_t first, ui
  * NaN when unknown. Applies updates that have arrived, answers pulls with a snapshot. Returns enum diloco_result. */
 DILOCO_API int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_info *info,
                            struct diloco_error *error);
+
+/* Says, after diloco_join, that the trainer multiplies its learning rate by `scale` from now on: info.step_scale, or 1. */
+DILOCO_API int diloco_scale_steps(struct diloco *d, double scale, struct diloco_error *error);
 
 /* After DILOCO_DONE or DILOCO_STOPPED: writes the job's final parameters into the tensors again. */
 DILOCO_API int diloco_restore(struct diloco *d, struct diloco_error *error);

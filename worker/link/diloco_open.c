@@ -24,6 +24,7 @@
 #define OPTIONS_FIRST_BYTES offsetof(struct diloco_options, incarnation)
 #define STRUCT_BYTES_MAX 4096
 #define MEMORY_FIRST_BYTES (offsetof(struct diloco_memory, release) + sizeof(void (*)(void *, void *)))
+#define SHARDS_FIRST_BYTES offsetof(struct diloco_shards, abilities)
 #define INFO_FIRST_BYTES (offsetof(struct diloco_info, recovered_step) + sizeof(uint64_t))
 
 int wk_set_error(struct diloco_error *error, int code, const char *fmt, ...)
@@ -267,7 +268,7 @@ int diloco_use_shards(struct diloco *d, const struct diloco_shards *shards, stru
     if (d == NULL || shards == NULL || d->net != NULL || d->tensor_count > 0) {
         return wk_set_error(error, DILOCO_EINVAL, "use shards: call it before the first diloco_register");
     }
-    if (!take_struct(shards, shards->struct_size, sizeof taken, &taken, sizeof taken) || taken.begin == NULL ||
+    if (!take_struct(shards, shards->struct_size, SHARDS_FIRST_BYTES, &taken, sizeof taken) || taken.begin == NULL ||
         taken.wait == NULL) {
         return wk_set_error(error, DILOCO_EINVAL, "use shards: set begin, wait, and struct_size to %zu", sizeof taken);
     }

@@ -39,6 +39,7 @@ struct wk_trainer {
     struct wk_history history;
     struct wk_data_stream stream;
     struct wk_schedule schedule;
+    uint32_t scale_percent;     /* Of the schedule's rate. */
     uint32_t *tokens, *targets; /* [batch_sequences][sequence_length] */
     bool started;
     uint32_t fed; /* Sequences of the batch that are there. */
@@ -110,6 +111,7 @@ static enum dl_rc fill(struct wk_trainer *trainer, uint32_t threads, struct dl_e
     if (rc != DL_OK) {
         return rc;
     }
+    trainer->scale_percent = 100;
     wk_schedule_init(&trainer->schedule, training, trainer->spec->learners.replicas);
     rc = wk_adamw_new(&trainer->schedule.inner, wk_model_tensors(trainer->model), wk_model_tensor_count(trainer->model),
                       wk_model_parameters(trainer->model), wk_model_gradients(trainer->model),
@@ -246,6 +248,7 @@ void wk_trainer_start(struct wk_trainer *trainer, const struct wk_progress *prog
 {
     assert(!trainer->started);
     wk_data_stream_init(&trainer->stream, trainer->dataset, trainer->spec->training.seed, &trainer->history);
+    trainer->scale_percent = 100;
     wk_schedule_join(&trainer->schedule, progress);
     if (trainer->took_state) {
         wk_schedule_skip_ramp(&trainer->schedule);
@@ -308,6 +311,13 @@ void wk_trainer_set_optimizer(struct wk_trainer *trainer, const struct dl_inner_
     wk_adamw_set_spec(trainer->adamw, inner);
 }
 
+bool wk_trainer_scale(struct wk_trainer *trainer, uint32_t percent)
+{
+    bool changes = percent != trainer->scale_percent;
+    trainer->scale_percent = percent;
+    return changes;
+}
+
 bool wk_trainer_hear(struct wk_trainer *trainer, const struct wk_progress *progress)
 {
     return wk_schedule_hear(&trainer->schedule, progress);
@@ -354,7 +364,7 @@ enum dl_rc wk_trainer_step(struct wk_trainer *trainer, struct wk_trainer_step *s
         return rc == DL_AGAIN ? rc : skip(trainer, step, err);
     }
     struct wk_adamw_stats stats;
-    wk_adamw_set_rate(trainer->adamw, step->learning_rate);
+    wk_adamw_set_rate(trainer->adamw, step->learning_rate * (trainer->scale_percent / 100.0));
     if (wk_adamw_step(trainer->adamw, &stats, err) != DL_OK) {
         return skip(trainer, step, err);
     }

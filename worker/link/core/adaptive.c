@@ -13,6 +13,9 @@ void wk_adaptive_on_pull(struct wk_link *link, const struct dl_wire_pull *pull)
 {
     struct wk_fragment *fragment = &link->fragments[pull->fragment];
     link->conns[wk_shard_of(link, pull->fragment)].awaits_pull = false;
+    if (wk_shard_of(link, pull->fragment) == 0) { /* Shards may estimate the run's length differently. */
+        link->scale_asked = pull->step_scale;
+    }
     fragment->is_final = (pull->flags & DL_PULL_FINAL) != 0;
     bool is_answered = fragment->push.pending && fragment->push.head.facts.base_version >= pull->min_base;
     if (pull->min_base > 0 && !is_answered) {
@@ -20,6 +23,11 @@ void wk_adaptive_on_pull(struct wk_link *link, const struct dl_wire_pull *pull)
         fragment->pulled = true;
         fragment->none_due = false;
     }
+}
+
+void wk_link_on_step_scale(struct wk_link *link, uint8_t percent)
+{
+    link->scale_applied = percent < 100 ? percent : 0;
 }
 
 void wk_adaptive_on_result(struct wk_link *link, const struct dl_wire_result *result)

@@ -22,6 +22,7 @@ struct piece {
     size_t offset; /* Elements from the fragment's start. */
     size_t count, blocks;
     enum dl_tensor_role role;
+    bool is_matrix;
 };
 
 typedef void piece_function(void *context, const struct piece *piece);
@@ -44,6 +45,7 @@ static void for_each_piece(const struct wk_stage *stage, uint32_t p, float *valu
                 .count = count,
                 .blocks = (count + DL_BLOCK - 1) / DL_BLOCK,
                 .role = layout->tensors[slice->tensor].role,
+                .is_matrix = dl_tensor_is_matrix(&layout->tensors[slice->tensor]),
             };
             function(context, &piece);
         }
@@ -139,7 +141,11 @@ static void decode_operands(const struct wk_apply *apply, const struct piece *pi
         out->base = values_of(apply->base, piece, out->room[0]);
         out->fresh = values_of(apply->update, piece, out->room[1]);
     }
-    out->merged = apply->rebase ? values_of(apply->push, piece, out->room[2]) : zeros;
+    /* An orthogonalized push stands for all the progress that it was made from. Feeding its quantization error back
+     * would raise the loss, because the next push would amplify that noise. */
+    const struct dl_encoded original = {.codec = WK_ORIGINAL_CODEC, .bytes = apply->original};
+    struct dl_encoded push = piece->is_matrix && apply->original != NULL ? original : apply->push;
+    out->merged = apply->rebase ? values_of(push, piece, out->room[2]) : zeros;
 }
 
 /* Here and below, inner loops of a constant length let the compiler vectorize. */

@@ -8,10 +8,14 @@
 #include "common/tensor/codec.h"
 #include "worker/link/core/stage.h"
 
+/* Its rounding error stays in the parameters and goes into the next push. */
+#define WK_ORIGINAL_CODEC DL_CODEC_BF16
+
 struct wk_apply {
     struct dl_encoded update, base, push;
-    float *copy;       /* The base copy, when a quantized update changes it in place. */
-    float *correction; /* What rebasing adds to the weights, if it was computed beforehand. */
+    const uint8_t *original; /* If the push was orthogonalized: the outer gradient before that, in WK_ORIGINAL_CODEC. */
+    float *copy;             /* The base copy, when a quantized update changes it in place. */
+    float *correction;       /* What rebasing adds to the weights, if it was computed beforehand. */
     bool rebase, is_difference;
     float alpha;
 };

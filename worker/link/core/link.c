@@ -70,6 +70,7 @@ enum dl_rc wk_link_new(const struct wk_link_config *config, struct wk_link **out
     link->data.wait_until_ns = -1;
     link->loss = NAN;
     link->is_sharded = config->is_sharded;
+    link->is_plain = config->is_plain;
     link->keep_missed = config->keep_missed && config->role == DL_ROLE_LEARNER;
     link->recover.state = config->recover && config->role == DL_ROLE_LEARNER ? WK_RECOVER_ASKING : WK_RECOVER_OFF;
     link->recover.since_ns = link->recover.welcomed_ns = INT64_MAX;
@@ -359,6 +360,7 @@ void wk_link_view(const struct wk_link *link, struct wk_link_view *view)
         .step_tokens = link->step_tokens,
         .run = link->run,
         .refused = link->refused,
+        .step_scale = link->scale_asked > 0 ? link->scale_asked : 100,
         .settings_changes = link->settings_changes,
         .updates_applied = link->updates_applied,
         .pushes_sent = link->pushes_sent,

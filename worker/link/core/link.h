@@ -72,6 +72,7 @@ struct wk_link_config {
      * what the tape says. */
     bool keep_missed;
     bool is_sharded; /* The trainer keeps the base copy, so every seed needs WK_STEP_SEED. */
+    bool is_plain;   /* The trainer encodes its pushes itself, and cannot orthogonalize them. */
 };
 
 DL_MUST_CHECK enum dl_rc wk_link_new(const struct wk_link_config *config, struct wk_link **out, struct dl_err *err);
@@ -167,10 +168,13 @@ enum wk_step_type {
     WK_STEP_DONE,     /* Over: see wk_link_outcome. */
 };
 
+#define WK_TAPE_ORTHOGONAL " orthogonal" /* Follows the codec in the tape's entry of such a snapshot. */
+
 struct wk_step {
     enum wk_step_type type;
     uint32_t fragment, slot;
     enum dl_codec codec; /* APPLY: of the update. SNAPSHOT: to encode with. */
+    uint32_t side;       /* SNAPSHOT, ENCODE: orthogonalize in blocks of this size (orthogonal.h); 0: do not. */
     bool later;          /* SNAPSHOT, ENCODE, APPLY: the work may go on over this boundary. */
     bool staged;         /* APPLY: the update was staged in the background; only the parameters remain to be changed. */
     float alpha;         /* APPLY: parameters <- alpha * parameters + (1 - alpha) * new. */
@@ -184,6 +188,8 @@ struct wk_step {
 
 /* A boundary: one more step of `tokens` tokens is done. */
 void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, float loss);
+/* The trainer multiplies its learning rate by so many percent from now on. */
+void wk_link_on_step_scale(struct wk_link *link, uint8_t percent);
 /* A boundary without a step: while joining, and an evaluator's. */
 void wk_link_on_poll(struct wk_link *link, int64_t now_ns);
 void wk_link_next_step(struct wk_link *link, int64_t now_ns, struct wk_step *step);
@@ -288,6 +294,7 @@ struct wk_link_view {
     uint64_t tape_made, tape_lost;       /* Entries of the tape; given up for lack of room. */
     uint64_t verdicts[DL_VERDICT_COUNT]; /* Counts of the syncers' verdicts on this learner's pushes. */
     bool is_ending;                      /* The job's end, or this learner's, was announced. */
+    uint8_t step_scale;                  /* The percent of its learning rate that the job asks the trainer to apply. */
     uint32_t refused;                    /* Pushes in a row that were refused for what was in them. */
     uint32_t settings_changes;           /* Times that a WELCOME brought other settings than the one before. */
 };

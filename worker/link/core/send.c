@@ -44,7 +44,7 @@ static void make_hello(struct wk_link *link, uint32_t shard)
         out->version = wk_version_held(&link->fragments[p]);
         hello->quantized |= holds_quantized(&link->fragments[p]);
     }
-    hello->features = DL_FEATURES;
+    hello->features = link->is_plain ? DL_FEATURES & ~DL_FEATURE_ORTHOGONAL : DL_FEATURES;
     hello->tensors = link->tensors_wire;
     hello->tensors_bytes = link->tensors_bytes;
 }

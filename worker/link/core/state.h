@@ -78,6 +78,7 @@ struct wk_push {
     bool missed;     /* SNAPSHOT: its round is over already. */
     bool adaptive;   /* It answers a pull with DL_PULL_ADAPTIVE. */
     bool pending;    /* It is adaptive, and neither its rejection nor the loss of the connection has ended it. */
+    uint32_t side;   /* As in struct wk_step. */
     uint64_t offset; /* Bytes sent. */
     uint64_t order;  /* First come, first sent. */
     /* The round that the snapshot was taken for, as the tape names it. `head.round` is a later one when the push missed
@@ -215,7 +216,7 @@ struct wk_link {
 
     struct dl_layout *layout;
     bool prepared; /* The shell holds the base copy. */
-    bool keep_missed, is_sharded;
+    bool keep_missed, is_sharded, is_plain;
     bool joined;
     enum dl_codec compression;
     enum dl_apply_mode apply;
@@ -258,7 +259,8 @@ struct wk_link {
     uint32_t learners;
     uint64_t updates_applied, pushes_sent, push_order, last_round, reconnects;
     uint64_t verdicts[DL_VERDICT_COUNT];
-    uint32_t refused; /* In a row, for what was in them. */
+    uint8_t scale_asked, scale_applied; /* The step scale in percent, as on the wire. */
+    uint32_t refused;                   /* In a row, for what was in them. */
 
     struct dl_wire_evaluation evaluations[WK_EVALUATIONS_MAX];
     uint64_t evaluations_made;

@@ -3,10 +3,12 @@
  * boundary waits. */
 #include <assert.h>
 #include <stddef.h>
+#include <stdio.h>
 
 #include "common/mem.h"
 #include "common/spec/table.h"
 #include "common/tensor/codec.h"
+#include "worker/link/core/orthogonal.h"
 #include "worker/link/core/state.h"
 
 void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, float loss)
@@ -104,15 +106,18 @@ static void begin_snapshot(struct wk_link *link, uint32_t p, uint64_t round, boo
         .missed = missed,
         .adaptive = adaptive,
         .pending = adaptive,
+        .side = adaptive && (fragment->pull.flags & DL_PULL_ORTHOGONAL) != 0 ? wk_orthogonal_side(fragment->tokens) : 0,
         .head = {.round = round,
                  .fragment = p,
                  .facts = wk_push_facts(link, p, fragment->version),
                  .codec = (uint8_t)codec,
+                 .step_scale = link->scale_applied,
                  .bytes = dl_codec_bytes(codec, link->layout->fragments[p].padded_elements)},
     };
     step->type = WK_STEP_SNAPSHOT;
     step->fragment = p;
     step->codec = codec;
+    step->side = fragment->push.side;
 }
 
 /* The copy under way is encoded at the next boundary; earlier when an update comes, for that changes the base copy. */
@@ -128,6 +133,7 @@ static bool next_encode(struct wk_link *link, struct wk_step *step)
             step->type = WK_STEP_ENCODE;
             step->fragment = p;
             step->codec = (enum dl_codec)fragment->push.head.codec;
+            step->side = fragment->push.side;
             return true;
         }
     }
@@ -351,8 +357,11 @@ static void note_snapshot(struct wk_link *link, uint32_t p)
 {
     struct wk_push *push = &link->fragments[p].push;
     const struct dl_wire_push *head = &push->head;
+    char form[DL_TAPE_TEXT_MAX];
+    snprintf(form, sizeof form, "%s%s", dl_spec_enum_name("sync.compression", head->codec),
+             push->side > 0 ? WK_TAPE_ORTHOGONAL : "");
     wk_link_tape(link, "snapshot", p, head->facts.base_version, head->round, head->facts.steps,
-                 push->adaptive ? dl_spec_enum_name("sync.compression", head->codec) : NULL);
+                 push->adaptive ? form : NULL);
     push->snapshot_round = head->round;
     push->head.tape = link->tape.made;
 }

@@ -10,6 +10,7 @@
 #include "common/mem.h"
 #include "common/tensor/mirror.h"
 #include "worker/link/core/arithmetic.h"
+#include "worker/link/core/orthogonal.h"
 #include "worker/link/core/tasks.h"
 
 struct base {
@@ -19,7 +20,8 @@ struct base {
     uint64_t hash;     /* The hash of its values then, with `hashes_updates`. */
 };
 
-#define SPARES 3 /* Buffers that were used, and are kept for the next fragment. */
+#define ORTHOGONAL_COST 16 /* An orthogonalized push is at least so many times the work of a plain one. */
+#define SPARES 3           /* Buffers that were used, and are kept for the next fragment. */
 
 struct wk_store {
     struct wk_stage stage; /* The trainer's tensors. */
@@ -29,8 +31,9 @@ struct wk_store {
     struct wk_memory slots[DL_SPEC_FRAGMENTS_MAX * WK_SLOTS];
     struct dl_content *contents[DL_SPEC_FRAGMENTS_MAX * WK_SLOTS];
     struct wk_memory pushes[DL_SPEC_FRAGMENTS_MAX];
-    bool seeds[DL_SPEC_FRAGMENTS_MAX];               /* What lies in the push buffer is the base copy's values. */
-    struct wk_memory scratch[DL_SPEC_FRAGMENTS_MAX]; /* A deferred push's snapshot, or an update's correction. */
+    struct wk_memory originals[DL_SPEC_FRAGMENTS_MAX]; /* Of orthogonalized pushes, until their update is applied. */
+    bool seeds[DL_SPEC_FRAGMENTS_MAX];                 /* What lies in the push buffer is the base copy's values. */
+    struct wk_memory scratch[DL_SPEC_FRAGMENTS_MAX];   /* A deferred push's snapshot, or an update's correction. */
     uint64_t defer_elements_min;
     bool has_deferred;           /* The last push or update was left for wk_store_complete. */
     struct diloco_shards shards; /* `begin` is NULL: the base copy is here. */
@@ -117,6 +120,7 @@ void wk_store_free(struct wk_store *store)
     for (uint32_t p = 0; p < DL_SPEC_FRAGMENTS_MAX; p++) {
         free(store->bases[p].memory.bytes);
         free(store->pushes[p].bytes);
+        free(store->originals[p].bytes);
         free(store->scratch[p].bytes);
         for (uint32_t i = 0; i < WK_SLOTS; i++) {
             free(store->slots[p * WK_SLOTS + i].bytes);
@@ -332,6 +336,7 @@ static struct wk_apply operands_of(struct wk_store *store, const struct wk_step 
         .update = {.codec = step->codec, .bytes = slot_of(store, step)->bytes},
         .base = base_of(store, step->fragment),
         .push = {.codec = step->push_codec, .bytes = store->pushes[step->fragment].bytes},
+        .original = store->originals[step->fragment].bytes,
         .correction = step->staged ? floats_of(&store->scratch[step->fragment]) : NULL,
         .rebase = step->rebase,
         .alpha = step->alpha,
@@ -417,7 +422,8 @@ static bool apply_to_shards(struct wk_store *store, const struct wk_step *step, 
 static bool defers(struct wk_store *store, const struct wk_step *step)
 {
     uint32_t p = step->fragment;
-    return step->later && store->layout->fragments[p].padded_elements >= store->defer_elements_min &&
+    uint64_t least = store->defer_elements_min / (step->side > 0 ? ORTHOGONAL_COST : 1);
+    return step->later && store->layout->fragments[p].padded_elements >= least &&
            take_memory(store, &store->scratch[p], store->layout->padded_elements_max * sizeof(float)) != NULL;
 }
 
@@ -432,6 +438,7 @@ void wk_store_apply(struct wk_store *store, const struct wk_step *step)
         const struct wk_step now = step->staged ? as_staged(step) : *step;
         apply_here(store, &now);
     }
+    put_away(store, &store->originals[step->fragment]);
     put_away(store, &store->scratch[step->fragment]);
     put_away(store, slot);
 }
@@ -459,6 +466,31 @@ void wk_store_restore(struct wk_store *store)
 
 /* --- pushes ------------------------------------------------------------------------------------------------------ */
 
+/* Encodes base - `values` into the push's memory, orthogonalized if the step says so. */
+static enum dl_rc encode_here(struct wk_store *store, const struct wk_step *step, float *values, struct dl_err *err)
+{
+    uint32_t p = step->fragment;
+    if (step->side == 0) {
+        put_away(store, &store->originals[p]);
+        wk_fragment_encode(&store->stage, p, values, base_of(store, p), step->codec, store->pushes[p].bytes);
+        return DL_OK;
+    }
+    uint64_t elements = store->layout->fragments[p].padded_elements;
+    uint64_t bytes = (elements + wk_fragment_orthogonal_scratch(store->layout, p, step->side)) * sizeof(float);
+    struct wk_memory gradient = {.bytes = NULL};
+    if (take_memory(store, &store->originals[p], dl_codec_bytes(WK_ORIGINAL_CODEC, elements)) == NULL ||
+        take_memory(store, &gradient, bytes) == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "push fragment %u: no memory for %llu bytes to orthogonalize it", p,
+                          (unsigned long long)bytes);
+    }
+    wk_fragment_encode(&store->stage, p, values, base_of(store, p), DL_CODEC_NONE, gradient.bytes);
+    dl_codec_encode(WK_ORIGINAL_CODEC, floats_of(&gradient), elements / DL_BLOCK, store->originals[p].bytes);
+    wk_fragment_orthogonalize(store->layout, p, floats_of(&gradient), step->side, floats_of(&gradient) + elements);
+    dl_codec_encode(step->codec, floats_of(&gradient), elements / DL_BLOCK, store->pushes[p].bytes);
+    put_away(store, &gradient);
+    return DL_OK;
+}
+
 static enum dl_rc encode(struct wk_store *store, const struct wk_step *step, float *values, struct dl_err *err)
 {
     uint32_t p = step->fragment;
@@ -473,11 +505,10 @@ static enum dl_rc encode(struct wk_store *store, const struct wk_step *step, flo
         return fault_of(store, err);
     }
     store->has_deferred = defers(store, step);
-    if (store->has_deferred) {
-        wk_fragment_copy(&store->stage, p, values, floats_of(&store->scratch[p]));
-    } else {
-        wk_fragment_encode(&store->stage, p, values, base_of(store, p), step->codec, out);
+    if (!store->has_deferred) {
+        return encode_here(store, step, values, err);
     }
+    wk_fragment_copy(&store->stage, p, values, floats_of(&store->scratch[p]));
     return DL_OK;
 }
 
@@ -519,9 +550,9 @@ enum dl_rc wk_store_complete(struct wk_store *store, const struct wk_step *step,
         return stage_update(store, step, err);
     }
     struct wk_memory *snapshot = &store->scratch[p];
-    wk_fragment_encode(&store->stage, p, floats_of(snapshot), base_of(store, p), step->codec, store->pushes[p].bytes);
+    enum dl_rc rc = encode_here(store, step, floats_of(snapshot), err);
     put_away(store, snapshot);
-    return DL_OK;
+    return rc;
 }
 
 uint64_t wk_store_hash(const struct wk_store *store)

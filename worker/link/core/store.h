@@ -4,7 +4,7 @@
  * Memory beside the caller's tensors, for a model of N parameters, updates of b and pushes of c bytes a
  * parameter: the base copy, b N, which is the last update of each fragment as it came; and for the fragments in
  * flight, of F parameters at most, b F for an update, c F for a push until its round is over, 8 F of staging
- * memory (stage.h). A first learner sends its values as 4 F a fragment, few at a time. Buffers go from one
+ * memory (stage.h). An orthogonalized push takes 2 F more until its update, and 4 F and the iteration's scratch memory while it is encoded. A first learner sends its values as 4 F a fragment, few at a time. Buffers go from one
  * fragment to the next, and a few are kept.
  *
  * Thread rule: what a function touches is named by fragment and slot, and the link hands each of them to one thread at

@@ -30,6 +30,7 @@ bool wk_tasks_begin(const struct diloco_shards *shards, struct wk_stage *stage, 
         .pieces = stage->pieces,
         .bytes = bytes,
         .size = bytes == NULL ? 0 : dl_codec_bytes(step->codec, fragment->padded_elements),
+        .side = kind == DILOCO_TASK_PUSH ? step->side : 0,
     };
     int answer = shards->begin(shards->context, &task);
     bool is_under_way = overlaps && answer == DILOCO_COPYING;

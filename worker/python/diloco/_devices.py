@@ -58,7 +58,7 @@ class Device:
         buffer = next((one for one in free if need <= one.count <= 2 * need), None)
         if buffer is None:
             need += need // 16  # Fragments differ a little in size.
-            memory = self._allocate(need * (4 if dtype == torch.float32 else 1)).view(dtype)
+            memory = self._allocate(need * torch.empty(0, dtype=dtype).element_size()).view(dtype)
             buffer = _Buffer(memory, need, memory.data_ptr())
             self._buffers = [*(kept for kept in self._buffers if kept not in free[:-SPARES]), buffer]
         buffer.is_taken = True

@@ -7,16 +7,25 @@ from __future__ import annotations
 import ctypes
 import functools
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 import torch
 
 from . import _codec, library, shards
+from ._orthogonal import Matrices
 from ._relay import split_message
 from ._spans import CutStrips, Spans
 from ._strips import Share, Strip
 from .parameters import Exchanged
 
 HOST_CHUNK_BLOCKS = 512  # Decoded values stay in the cache until they are added.
+
+
+class Push(NamedTuple):
+    """What a rank keeps of a push until its update. `original` is the outer gradient before it was orthogonalized."""
+    codec: int
+    message: torch.Tensor
+    original: torch.Tensor | None = None
 
 
 class Fragment:
@@ -28,7 +37,7 @@ class Fragment:
         self.base = torch.empty(share.count, dtype=torch.float32, device=device or "cpu")
         self.has_base = False
         self.has_buffers = any(tensors[cut.tensor].is_buffer for cut, _ in share.cuts)
-        self._spans = Spans(share, tensors, boxes)
+        self._spans, self._matrices = Spans(share, tensors, boxes), Matrices(share, tensors)
         self._encode = _codec.native_encode if device is None else _codec.encode
         self._decode = _codec.native_decode if device is None else _codec.decode
 
@@ -37,17 +46,27 @@ class Fragment:
         self._encode(codec, values[:self.share.whole_count], encoded)
         loose.copy_(values[self.share.whole_count:])
 
-    def stage(self, task: library.Task, update: torch.Tensor, push: tuple[int, torch.Tensor] | None,
-              anchor: torch.Tensor) -> None:
+    def subtract(self, base: torch.Tensor, values: torch.Tensor, side: int, original: torch.Tensor | None) -> None:
+        """Turn parameters into their outer gradient. If `original` is given, it gets that, and `values` gets it
+        orthogonalized."""
+        torch.sub(base, values, out=values)
+        if original is not None:
+            original.copy_(values)
+            self._matrices.orthogonalize(values, side)
+
+    def stage(self, task: library.Task, update: torch.Tensor, push: Push | None, anchor: torch.Tensor) -> None:
         """Advance the base copy by the message `update`, and fill `anchor` for `write`. For weights that are rebased it
-        gets base - anchor, so that `write` needs one pass. `push` is the codec and message of the last push."""
+        gets base - anchor, so that `write` needs one pass."""
         whole = self.share.whole_count
         encoded, loose = split_message(self.share, task.codec, update)
         fresh, pushed = loose.view(2, self.share.loose_count)
         if task.flags & library.MERGED:
             assert push is not None
-            self._decode(push[0], split_message(self.share, *push)[0], anchor[:whole])
+            self._decode(push.codec, split_message(self.share, push.codec, push.message)[0], anchor[:whole])
             anchor[whole:] = pushed
+            if push.original is not None:
+                for strip in self._matrices.strips:
+                    strip.of_flat(anchor).copy_(strip.of_flat(push.original))
             torch.sub(self.base, anchor, out=anchor)
         elif task.flags & library.REBASE:
             anchor.copy_(self.base)

@@ -7,7 +7,10 @@ overlaps the following steps:
     base on the device  enqueues copy, encode, download        gathers the push
                         enqueues upload, decode, add           scatters the update, before that
     base on the host    copies the parameters                  encodes and gathers
-                        adds the correction                    scatters and decodes, before that"""
+                        adds the correction                    scatters and decodes, before that
+
+A push is orthogonalized just before it is encoded. An accelerator always does that itself, even if the base copy has
+to be uploaded for it, because the host would take longer than the interval."""
 from __future__ import annotations
 
 import array
@@ -19,7 +22,7 @@ from typing import Any
 import torch
 
 from . import _devices, _relay, library
-from ._fragment import Fragment
+from ._fragment import Fragment, Push
 from ._strips import Share
 from ._transfers import Transfers
 from .holdings import Holdings
@@ -29,6 +32,7 @@ from .ranks import PLAN, TASK, Ranks
 from .shards import local
 
 OVERLAP_ELEMENTS_MIN = 1 << 18  # One CPU process finishes a smaller fragment faster than it hands it over.
+ORTHOGONAL_COST = 16  # An orthogonalized push is at least so many times the work of a plain one.
 Job = Callable[[], None]
 
 
@@ -39,7 +43,7 @@ class _Flight:
     relay: _relay.Leader | _relay.Follower
     float8: list[Exchanged]  # DTensors with a part in the fragment, on any rank, which may have a float8 scale.
     job: int = 0  # Its last job on the transfer thread.
-    push: tuple[int, torch.Tensor] | None = None  # Codec and message.
+    push: Push | None = None
     staged: torch.Tensor | None = None  # In host memory: the anchor, or the update if the device decodes it.
 
 
@@ -62,6 +66,7 @@ class ShardExchange:
     def callbacks(self) -> library.Shards:
         """Return the argument of diloco_use_shards, which must live as long as the link."""
         return library.Shards(struct_size=ctypes.sizeof(library.Shards), wait=library.Wait(self.guarded(self._wait)),
+                              abilities=library.ORTHOGONALIZES,
                               begin=library.Begin(self.guarded(lambda task: self.lead(task.contents))))
 
     def guarded(self, function: Callable[..., int]) -> Callable[..., int]:
@@ -131,7 +136,8 @@ class ShardExchange:
         if task.kind in (library.APPLY, library.RESTORE):
             self._write(task, flight)
             return library.COPIED
-        if self._ranks.size == 1 and self.device.is_host and flight.fragment.share.count < OVERLAP_ELEMENTS_MIN:
+        least = OVERLAP_ELEMENTS_MIN // (ORTHOGONAL_COST if task.side else 1)
+        if self._ranks.size == 1 and self.device.is_host and flight.fragment.share.count < least:
             task.flags &= ~library.OVERLAPS
         memory = (ctypes.c_uint8 * task.size).from_address(task.bytes) if self._ranks.is_leader else bytearray(1)
         data = torch.frombuffer(memory, dtype=torch.uint8)
@@ -146,10 +152,6 @@ class ShardExchange:
     def _send(self, task: Task, flight: _Flight, data: torch.Tensor) -> Job:
         """Take a snapshot, and return the job that turns it into `data`. The job holds no temporary device memory."""
         fragment, device, is_push = flight.fragment, self.device, task.kind == library.PUSH
-
-        def encode(values: torch.Tensor, message: torch.Tensor) -> None:
-            fragment.encode(task.codec, torch.sub(fragment.base, values, out=values) if is_push else values, message)
-
         values = device.scratch(fragment.share.count)
         if is_push or not fragment.has_base:
             if fragment.has_buffers:
@@ -157,24 +159,31 @@ class ShardExchange:
             fragment.read(values)
         else:
             values.copy_(fragment.base)
+        original = device.scratch(len(values), torch.bfloat16) if task.side else None
+        is_early = self.on_device or (original is not None and not device.is_host)
+        if is_push and is_early:
+            fragment.subtract(fragment.base if self.on_device else device.upload(fragment.base), values, task.side, original)
         size = _relay.message_bytes(fragment.share, task.codec)
         if self.on_device:
             kept = device.scratch(size, torch.uint8)
-            encode(values, kept)
+            fragment.encode(task.codec, values, kept)
             device.release(values)
             message = arriving = device.download(kept)
         else:
             message = kept = device.host(size, torch.uint8)
             arriving = values if device.is_host else device.download(values)
+            original = original if original is None or device.is_host else device.download(original)
         if is_push:
             self._forget_push(flight)
-            flight.push = task.codec, kept
+            flight.push = Push(task.codec, kept, original)
         ticket, spent = device.ticket(), [arriving] if is_push else [arriving, kept]
 
         def job() -> None:
             device.wait(ticket)
+            if is_push and not is_early:
+                fragment.subtract(fragment.base, arriving, task.side, original)
             if not self.on_device:
-                encode(arriving, message)
+                fragment.encode(task.codec, arriving, message)
             flight.relay.gather(task.codec, message, data, is_push)
             device.release(*spent)
         return job
@@ -219,7 +228,7 @@ class ShardExchange:
 
     def _forget_push(self, flight: _Flight) -> None:
         if flight.push is not None:
-            self.device.release(flight.push[1])
+            self.device.release(*(kept for kept in flight.push[1:] if kept is not None))
         flight.push = None
 
 

@@ -10,10 +10,11 @@ import threading
 
 import torch
 
-from . import _fsdp1, _stages, chance, library, parameters
+from . import _fsdp1, _objects, _stages, chance, library, parameters
 from ._feed import Feed
 from ._progress import Progress
 from ._shard_exchange import reshard
+from ._step_scale import StepScale
 from .member import Member, on_host
 
 GOODBYE_SECONDS = 5.0  # What the job has asked for is sent first. Clusters give 30 seconds or more.
@@ -110,7 +111,8 @@ class Learner(Member):
     data           the DataLoader that training reads, or its diloco.Sampler or diloco.Stream: the job trains on each
                    item once before any comes again
     optimizer      one, or several in any container. Their state comes from a running learner, a part at each of
-                   its steps, or from the file that was saved when the job was stopped
+                   its steps, or from the file that was saved when the job was stopped. In long runs they step
+                   at a share of their rate, which the job's momentum makes up for
     scheduler      the learning-rate schedulers that continue where the job is; default: those that drive the model's
                    parameters; False: schedulers and rates are left alone
     scaler         the gradient scalers; default: the script's GradScaler, if it has exactly one
@@ -119,20 +121,22 @@ class Learner(Member):
     masters        {name: tensor}: the float32 copies of parameters that have a lower precision
     buffers        names of non-persistent buffers and frozen parameters that are averaged like persistent buffers
     embeddings     names of the input embeddings and the output head; default: found by the types of modules
+    experts        {name: count} for parameters that fuse several experts along their first dimension; default: those
+                   with three dimensions, except convolutions
     data_parallel  how many processes train on data of their own; default: found for FSDP and DDP, else 1"""
 
-    _notice = _loading = None  # There is one from joining on.
+    _notice = _loading = _scale = None  # There is one from joining on.
     _steps_after_end = 0
 
     def __init__(self, model, *, data=None, optimizer=None, group=None, masters=None, buffers=(), embeddings=None,
-                 data_parallel=None, scheduler=None, scaler=None, tokenizer=None):
+                 data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None):
         model = _stages.as_module(model)
         self._shares = data_parallel or (data_parallel_size(model) if hasattr(model, "modules") else 1)
         self._data = data = Feed(data if library.in_job() else None, self._shares)
         try:
             super().__init__(model, library.LEARNER, group=group, data=data, optimizer=optimizer, masters=masters,
                              buffers=buffers, embeddings=embeddings, scheduler=scheduler, scaler=scaler,
-                             tokenizer=tokenizer)
+                             experts=experts, tokenizer=tokenizer)
         except library.Refused as error:
             if "other data than the job's" not in str(error):
                 raise
@@ -143,6 +147,9 @@ class Learner(Member):
         if self.in_job and self.ended is None:
             self._exchange.is_training = True
             self._notice = Notice()
+            self._scale, self._scale_told = StepScale(_objects.flatten(optimizer, "optimizer"), [
+                (entry.tensor, entry.in_model) for entry in self._exchange.tensors
+                if not entry.is_buffer and not entry.is_absent]), 1.0
             chance.diverge(self.info.learner, self.info.tokens_all)  # One that comes again draws others than before.
             self._refuse_loading(model)
             data.begin(self, model)
@@ -178,8 +185,10 @@ class Learner(Member):
             number = self._loss_of_all_ranks(loss)
             tokens = self._data.tokens_of_all_ranks(int(tokens))
             self._state.stepped(tokens, self.info)
+            scale = self._scale.applied()
             with self._exchange.transfers.held():
-                self._lead(lambda: self._step(tokens, number, used))
+                self._lead(lambda: self._step(tokens, number, used, scale))
+            self._scale.follow(self.info.step_scale if self.ended is None else 1.0)
             self._exchange.transfers.check()
             self._progress.step(tokens, self.info.tokens_all)
             if self.ended is not None:
@@ -230,6 +239,8 @@ class Learner(Member):
     def close(self):
         """Leaves the job and frees everything; happens by itself when the program ends."""
         self._may_load()
+        if self._scale is not None:
+            self._scale.close()
         if self._notice is not None and self.ended is None:
             self.ended = "left before the job's end"
             self._notice.end()
@@ -279,7 +290,10 @@ class Learner(Member):
                                 "not exchange it. Wrap, resize and unfreeze the model before; what is trained only later "
                                 "may be frozen again after that call")
 
-    def _step(self, tokens, loss, used):
+    def _step(self, tokens, loss, used, scale):
+        if scale != self._scale_told:
+            self._link.call("scale_steps", scale)
+            self._scale_told = scale
         if used > 0:
             self._link.call("trained", used)
         result = self._link.call("step", tokens, loss, self.info)

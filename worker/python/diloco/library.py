@@ -20,6 +20,7 @@ COPIED, COPYING = 0, 1  # enum diloco_copy
 PUSH, STAGE, APPLY, READ_BASE, RESTORE = range(5)  # enum diloco_task_kind
 SETTINGS_MAX = 8192  # DILOCO_SETTINGS_MAX
 OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX = 1, 2, 4, 8, 16  # enum diloco_task_flag
+ORTHOGONALIZES = 1  # enum diloco_shards_ability
 
 log = logging.getLogger("diloco")
 LEVELS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)  # By libdiloco's number for them.
@@ -70,7 +71,8 @@ class Info(ctypes.Structure):
                 ("pushes_total", ctypes.c_uint64), ("last_round", ctypes.c_uint64), ("bytes_sent", ctypes.c_uint64),
                 ("bytes_received", ctypes.c_uint64), ("waited_seconds", ctypes.c_double),
                 ("recovered_from", ctypes.c_int32), ("recovered_step", ctypes.c_uint64),
-                ("step_tokens", ctypes.c_uint64), ("refused", ctypes.c_uint32), ("settings_changes", ctypes.c_uint32)]
+                ("step_tokens", ctypes.c_uint64), ("refused", ctypes.c_uint32), ("settings_changes", ctypes.c_uint32),
+                ("run", ctypes.c_uint64), ("step_scale", ctypes.c_double)]
 
 
 class ErrorText(ctypes.Structure):
@@ -122,7 +124,8 @@ class Task(ctypes.Structure):
     """struct diloco_task"""
     _fields_ = [("kind", ctypes.c_uint32), ("flags", ctypes.c_uint32), ("fragment", ctypes.c_uint32),
                 ("codec", ctypes.c_uint32), ("alpha", ctypes.c_float), ("piece_count", ctypes.c_uint32),
-                ("pieces", ctypes.POINTER(Piece)), ("bytes", ctypes.c_void_p), ("size", ctypes.c_uint64)]
+                ("pieces", ctypes.POINTER(Piece)), ("bytes", ctypes.c_void_p), ("size", ctypes.c_uint64),
+                ("side", ctypes.c_uint32)]
 
 
 Begin = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.POINTER(Task))
@@ -132,7 +135,7 @@ Wait = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint32)
 class Shards(ctypes.Structure):
     """struct diloco_shards"""
     _fields_ = [("struct_size", ctypes.c_uint32), ("reserved", ctypes.c_uint32), ("context", ctypes.c_void_p),
-                ("begin", Begin), ("wait", Wait)]
+                ("begin", Begin), ("wait", Wait), ("abilities", ctypes.c_uint64)]
 
 
 HANDLE, TEXT, U32, U64 = ctypes.c_void_p, ctypes.c_char_p, ctypes.c_uint32, ctypes.c_uint64
@@ -145,6 +148,8 @@ FUNCTIONS = {
     "diloco_encode": [ctypes.c_int, ctypes.c_void_p, U64, ctypes.c_void_p, ERROR],
     "diloco_decode": [ctypes.c_int, ctypes.c_void_p, U64, ctypes.c_void_p, ERROR],
     "diloco_register": [HANDLE, TEXT, ctypes.c_void_p, ctypes.c_int, ctypes.POINTER(U64), ctypes.c_int, U32, ERROR],
+    "diloco_declare_experts": [HANDLE, TEXT, U32, ERROR],
+    "diloco_orthogonalize": [ctypes.c_void_p, U64, U64, U64, U32, ERROR],
     "diloco_describe_model": [HANDLE, TEXT, U64, ERROR],
     "diloco_lease_data": [HANDLE, U32, ERROR],
     "diloco_describe_data": [HANDLE, TEXT, ERROR],
@@ -159,6 +164,7 @@ FUNCTIONS = {
     "diloco_trained": [HANDLE, U64, ERROR],
     "diloco_shuffled": [U64, U64, U64, U64, ctypes.POINTER(U64), ERROR],
     "diloco_step": [HANDLE, U64, ctypes.c_float, INFO, ERROR],
+    "diloco_scale_steps": [HANDLE, ctypes.c_double, ERROR],
     "diloco_poll": [HANDLE, ctypes.c_double, INFO, ERROR],
     "diloco_report": [HANDLE, ctypes.c_double, U32, ERROR],
     "diloco_restore": [HANDLE, ERROR],

@@ -142,6 +142,8 @@ class Member:
             shape = parameters.registered_shape(entry.tensor)
             self._link.call("register", entry.name.encode(), None, len(shape), (library.U64 * len(shape))(*shape),
                             entry.role, entry.layer)
+            if entry.experts:
+                self._link.call("declare_experts", entry.name.encode(), entry.experts)
         self._link.call("describe_model", described, len(described))
         if self._state is not None:
             self._state.register(self._link)

@@ -37,6 +37,13 @@ class Exchanged:
     is_buffer: bool = False  # Merged as a statistic, not as a weight.
     is_discrete: bool = False  # A buffer of integers or flags.
     is_absent: bool = False  # Only other processes of the learner hold it.
+    experts: int = 0  # It is a stack of so many experts' matrices, along its first dimension.
+
+    @property
+    def is_matrix(self) -> bool:
+        """Whether its outer gradient is orthogonalized; dl_tensor_is_matrix decides the same."""
+        shape = registered_shape(self.tensor)
+        return self.role == library.WEIGHT and shape[0] > 1 and math.prod(shape[1:]) > 1
 
     @property
     def in_model(self):
@@ -110,6 +117,15 @@ def embeddings_of(model, union):
     return [*words, *list(heads)[-1:]]
 
 
+def experts_of(model: torch.nn.Module, named: dict[str, torch.Tensor]) -> dict[str, int]:
+    """The number of experts in each of the `named` parameters that has three dimensions and is no convolution."""
+    bare = bare_names(model)
+    convolutions = {bare(f"{prefix}.weight" if prefix else "weight") for prefix, module in model.named_modules()
+                    if hasattr(module, "kernel_size")}
+    return {name: tensor.shape[0] for name, tensor in named.items()
+            if len(tensor.shape) == 3 and min(tensor.shape) > 1 and name not in convolutions}
+
+
 def in_order_of_use(tensors):
     """The order in which the built-in trainer has a Llama's tensors, so that both train in one ensemble: transformers
     names the norms of a block last. Tensors of other models stay where they are."""
@@ -170,12 +186,14 @@ def is_dense(tensor):
         tensor.is_meta or tensor.is_quantized or hasattr(tensor, "__tensor_flatten__"))
 
 
-def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True, in_place=(), ranks=None):
+def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True, in_place=(), ranks=None,
+              experts=None):
     """The tensors that the ensemble shares, in the order of the model.
 
     masters     {name: tensor}: float32 copies of parameters that have a lower precision, as the optimiser keeps them
     buffers     names of non-persistent buffers and frozen parameters that are averaged too
     embeddings  names of the input embeddings and the output head; default: found by the types of modules
+    experts     {name: count} for parameters that fuse several experts; default: see experts_of
     all_buffers False: only the named buffers, which gives the layout of version 0.1
     in_place    ids of parameters that have no master weights anywhere, and so may have 16 bits
     ranks       all of them call this together, and get the tensors of all
@@ -194,9 +212,11 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
     heads = special if special is not None else {
         names[id(everything[name])] for name in embeddings_of(model, union) if name in everything}
     named = {name: everything[name] for name in names.values() if everything[name].requires_grad}
+    stacks = experts_of(model, named) if experts is None else {bare(name): count for name, count in experts.items()}
     averaged = _buffers(model, wanted, all_buffers)
     known = set(union(dict.fromkeys([*named, *(entry.name for entry in averaged)])))
-    for what, names in (("masters", set(masters)), ("buffers", wanted), ("embeddings", special or set())):
+    for what, names in (("masters", set(masters)), ("buffers", wanted), ("embeddings", special or set()),
+                        ("experts", set(stacks))):
         if names - known:
             raise Error(f"{what}: the model has no {min(names - known)} that is trained or averaged")
     tensors = []
@@ -222,7 +242,8 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
             raise Error(f"{name} has no values yet (device meta): initialise the model first")
         if master is not None and master.shape != tensor.shape:
             raise Error(f"{name}: its master has the shape {tuple(master.shape)}, not {tuple(tensor.shape)}")
-        tensors.append(Exchanged(name, values, None if master is None else tensor, name in heads, mirror=mirror))
+        tensors.append(Exchanged(name, values, None if master is None else tensor, name in heads, mirror=mirror,
+                                 experts=0 if name in heads else stacks.get(name, 0)))
     tensors = _with_absent(tensors, union)
     if not tensors:
         raise Error("the model has no parameter that is trained (requires_grad)")
@@ -233,7 +254,7 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
 
 def _with_absent(tensors, union):
     """`tensors` together with those that only other processes hold, in the order of the whole model."""
-    mine, flags = {entry.name: entry for entry in tensors}, ("is_embedding", "is_buffer", "is_discrete")
+    mine, flags = {entry.name: entry for entry in tensors}, ("is_embedding", "is_buffer", "is_discrete", "experts")
     described = union({entry.name: (tuple(entry.tensor.shape), {flag: getattr(entry, flag) for flag in flags})
                        for entry in tensors})
     return [mine.get(name) or Exchanged(name, Held(torch.empty(0), shape, Box((0,), (0,))), is_absent=True, **kind)

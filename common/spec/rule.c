@@ -1,0 +1,71 @@
+/* Chooses a job's merge rule (rule.h). */
+#include "common/spec/rule.h"
+
+#include <stdlib.h>
+
+static bool leaves_merge_open(const struct dl_sync_spec *sync)
+{
+    return dl_sync_is_adaptive(sync) && sync->tuned.outer &&
+           (sync->tuned.method || sync->merge.method == DL_MERGE_MEAN);
+}
+
+/* Jobs with an earlier rule carry no annotation. Those of the first were stored with every field set. */
+static enum dl_merge_rule earlier_rule(const struct dl_sync_tuned *tuned)
+{
+    bool omits =
+        tuned->interval || tuned->overlap || tuned->compression || tuned->broadcast_compression || tuned->apply;
+    return omits ? DL_RULE_IDLE_EXPERTS : DL_RULE_PLAIN;
+}
+
+enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before,
+                           struct dl_err *err)
+{
+    struct dl_sync_spec *sync = &spec->sync;
+    if (annotation != NULL && strtoul(annotation, NULL, 10) != DL_RULE_ORTHOGONAL) {
+        return dl_err_set(err, DL_EINVAL,
+                          "metadata.annotations: " DL_RULE_ANNOTATION " is '%.20s', but this program knows only %d: "
+                          "use the version that created the job",
+                          annotation, DL_RULE_ORTHOGONAL);
+    }
+    bool is_orthogonal = leaves_merge_open(sync);
+    if (before != NULL && is_orthogonal != (before->sync.rule == DL_RULE_ORTHOGONAL)) {
+        return dl_err_set(err, DL_EINVAL,
+                          "spec.sync: the merge rule cannot change once the job exists: put outerOptimizer.type, "
+                          "merge.method, mode and apply back, or start a new run");
+    }
+    if (!is_orthogonal) {
+        sync->rule = before != NULL ? before->sync.rule : earlier_rule(&sync->tuned);
+        sync->tuned.outer = sync->tuned.method = sync->tuned.fragments = sync->tuned.layout = false;
+        return DL_OK;
+    }
+    sync->rule = DL_RULE_ORTHOGONAL;
+    sync->merge.method = DL_MERGE_MEAN;
+    /* Shards must agree on the count whichever learner reaches them first, and a budget of rounds depends on it. */
+    sync->tuned.fragments &= spec->syncer.shards == 1 && spec->training.round_budget == 0;
+    return DL_OK;
+}
+
+enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, struct dl_err *err)
+{
+    struct dl_sync_spec *sync = &spec->sync;
+    const struct dl_sync_spec *kept = &stored->sync;
+    sync->outer.type = sync->tuned.outer ? kept->outer.type : sync->outer.type;
+    sync->merge.method = sync->tuned.method ? kept->merge.method : sync->merge.method;
+    sync->fragments = sync->tuned.fragments ? kept->fragments : sync->fragments;
+    sync->layout = sync->tuned.layout ? kept->layout : sync->layout;
+    sync->tuned.outer &= kept->tuned.outer;
+    sync->tuned.fragments &= kept->tuned.fragments;
+    sync->tuned.layout &= kept->tuned.layout;
+    return dl_rule_resolve(spec, NULL, stored, err);
+}
+
+uint32_t dl_outer_arrays(const struct dl_sync_spec *sync)
+{
+    switch (sync->outer.type) {
+    case DL_OUTER_SGD: return sync->rule == DL_RULE_ORTHOGONAL ? 1 : 0;
+    case DL_OUTER_NESTEROV:
+    case DL_OUTER_LION: return 1;
+    case DL_OUTER_ADAMW: break;
+    }
+    return 2;
+}

@@ -1,0 +1,24 @@
+/* dl_merge_rule: which merge rule a job uses, and the settings that follow from it (docs/algorithm.md).
+ *
+ * A job keeps its rule for life, so that its stored state fits and its tape still verifies. dl_spec_to_json records the
+ * rule as an annotation, because older learners reject unknown fields. Pure; any thread. */
+#ifndef DL_COMMON_SPEC_RULE_H
+#define DL_COMMON_SPEC_RULE_H
+
+#include "common/spec/spec.h"
+
+#define DL_RULE_ANNOTATION "diloco.dev/merge-rule"
+
+/* Sets spec->sync.rule and the fields that the manifest leaves to it. `annotation` is the value of DL_RULE_ANNOTATION,
+ * and `before` the job that is resumed; both may be NULL. DL_EINVAL: the rule is unknown or would change. */
+DL_MUST_CHECK enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before,
+                                         struct dl_err *err);
+
+/* Gives a job that is restored from a backup the rule and the fragments of the `stored` one, as far as its manifest
+ * leaves them open. DL_EINVAL: the manifest asks for another rule. */
+DL_MUST_CHECK enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, struct dl_err *err);
+
+/* The number of float32 arrays of outer optimizer state beside the parameters: 0 to 2. */
+uint32_t dl_outer_arrays(const struct dl_sync_spec *sync);
+
+#endif

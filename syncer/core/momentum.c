@@ -1,0 +1,71 @@
+/* Describes a closed round to the momentum's schedule (syncer/merge/momentum.h). */
+#include "syncer/core/momentum.h"
+
+#include "common/mem.h"
+#include "syncer/core/state.h"
+
+bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t m)
+{
+    const struct sy_member *member = &core->members[m];
+    return core->spec->sync.rule == DL_RULE_ORTHOGONAL && core->has_matrices && sy_is_adaptive(member) &&
+           (member->features & DL_FEATURE_ORTHOGONAL) != 0;
+}
+
+static double progress_of(const struct sy_core *core)
+{
+    const struct dl_training_spec *training = &core->spec->training;
+    double rounds = (double)core->rounds_merged * core->spec->syncer.shards;
+    return fmax(training->token_budget > 0 ? (double)core->tokens / (double)training->token_budget : 0,
+                training->round_budget > 0 ? rounds / (double)training->round_budget : 0);
+}
+
+/* The steps that each learner takes for so many tokens. Its own step count begins anew when it is replaced. */
+static double steps_for(const struct sy_core *core, uint64_t tokens)
+{
+    return (double)tokens / (fmax(sy_usual_step_tokens(core), 1) * DL_MAX(core->wanted, 1u));
+}
+
+uint8_t sy_core_step_scale(struct sy_core *core, uint32_t m)
+{
+    if (!sy_core_orthogonalizes(core, m)) {
+        return 0;
+    }
+    if (core->step_scale == 0 && sy_usual_step_tokens(core) >= 1) {
+        const struct dl_spec *spec = core->spec;
+        double by_rounds = (double)spec->training.round_budget / spec->sync.fragments * spec->sync.interval;
+        core->step_scale = sy_step_scale_percent(
+            fmin(steps_for(core, spec->training.token_budget), by_rounds > 0 ? by_rounds : INFINITY));
+    }
+    return core->step_scale;
+}
+
+/* A learner cannot claim a lower scale than the job's, which would raise the gain. */
+static double scale_of(const struct sy_core *core, const struct sy_member *member)
+{
+    return member->step_scale == 0 || core->step_scale == 0 ? 1 : DL_MAX(member->step_scale, core->step_scale) / 100.0;
+}
+
+struct sy_momentum sy_core_momentum(const struct sy_core *core, uint32_t fragment)
+{
+    const struct sy_round *round = &core->rounds[sy_fragment_local(core, fragment)];
+    double weight = 0, squares = 0, orthogonal = 0, scale = 0;
+    for (uint32_t k = 0; k < round->participant_count; k++) {
+        const struct sy_participant *who = &round->participants[k];
+        weight += who->weight;
+        squares += who->weight * who->weight;
+        scale += who->weight * scale_of(core, &core->members[who->member]);
+        orthogonal += sy_core_orthogonalizes(core, who->member) ? who->weight : 0;
+    }
+    if (core->spec->sync.rule != DL_RULE_ORTHOGONAL || core->finishing || !(squares > 0 && isfinite(squares))) {
+        return (struct sy_momentum){0};
+    }
+    /* The interval in force stands for the pushes' steps, which a learner could misreport to flush the momentum. */
+    uint32_t steps = sy_warm_blocks(core) ? sy_warm_interval(core) : core->tuning.interval;
+    return sy_momentum_schedule(&(struct sy_momentum_round){.merges = round->version,
+                                                            .learners = weight * weight / squares,
+                                                            .orthogonal = orthogonal / weight,
+                                                            .step_scale = scale / weight,
+                                                            .steps = steps,
+                                                            .elapsed_steps = steps_for(core, core->tokens),
+                                                            .progress = progress_of(core)});
+}

@@ -1,0 +1,34 @@
+/* sy_momentum: the outer step of DL_RULE_ORTHOGONAL, and its schedule. With g the mean of a round's pushes:
+ *
+ *     u = m + g,    m = decay * u,    G = G - (1 + boost) * g - gain * (1 - decay) * u
+ *
+ * So each outer gradient is applied 1 + boost times at once, and `gain` times more over the following rounds.
+ * docs/algorithm.md explains the schedule. The tape has each round's three numbers, so replay does not depend on it.
+ *
+ * Pure; any thread. */
+#ifndef DL_SYNCER_MERGE_MOMENTUM_H
+#define DL_SYNCER_MERGE_MOMENTUM_H
+
+#include <stdint.h>
+
+struct sy_momentum { /* All zero: a plain step. */
+    double boost, gain, decay;
+};
+
+struct sy_momentum_round { /* What the schedule depends on. */
+    uint64_t merges;       /* Of this fragment, including this one. */
+    double learners;       /* The effective number in the round: (sum of weights)^2 / sum of squared weights. */
+    double orthogonal;     /* The share of the round's weight whose pushes are orthogonalized. */
+    double step_scale;     /* What its learners multiplied their learning rate by: the weighted mean. */
+    double steps;          /* That its pushes cover. */
+    double elapsed_steps;  /* That a learner has taken since the job began. */
+    double progress;       /* The share of the budget that is used. */
+};
+
+struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round);
+
+/* What learners should multiply their learning rate by in a run of so many steps, in percent. The gain makes up for it.
+ * Long runs end lower that way, because learners that take smaller steps stray less from the model between merges. */
+uint8_t sy_step_scale_percent(double run_steps);
+
+#endif
