@@ -20,16 +20,17 @@ def options_parser(batch: int, rate: float) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser()
     parser.add_argument("--batch", type=int, default=batch, help="items per step")
     parser.add_argument("--rate", type=float, default=rate, help="peak learning rate")
+    parser.add_argument("--floor", type=float, default=0.1, help="final learning rate, as a share of the peak")
     parser.add_argument("--steps", type=int, default=300, help="length of a run without a job")
     parser.add_argument("--seed", type=int, default=1)
     return parser
 
 
-def schedule(progress: float) -> float:
-    """Return the share of the peak learning rate: linear warm-up, then cosine decay to a tenth."""
+def schedule(progress: float, floor: float) -> float:
+    """Return the share of the peak learning rate: linear warm-up, then cosine decay to `floor`."""
     if progress < WARMUP:
         return max(progress / WARMUP, 0.03)
-    return 0.55 + 0.45 * math.cos(math.pi * (progress - WARMUP) / (1 - WARMUP))
+    return floor + (1 - floor) * (1 + math.cos(math.pi * (progress - WARMUP) / (1 - WARMUP))) / 2
 
 
 def train(model: torch.nn.Module, data: Dataset, options: argparse.Namespace,
@@ -46,7 +47,7 @@ def train(model: torch.nn.Module, data: Dataset, options: argparse.Namespace,
     learner = diloco.Learner(model, data=loader, optimizer=optimizer, scheduler=False)
     for batch in itertools.chain.from_iterable(itertools.repeat(loader)):
         progress = learner.progress if learner.in_job else learner.steps / options.steps
-        optimizer.param_groups[0]["lr"] = options.rate * schedule(progress)
+        optimizer.param_groups[0]["lr"] = options.rate * schedule(progress, options.floor)
         loss, size = forward(batch)
         loss.backward()
         torch.nn.utils.clip_grad_norm_(trained, 1.0)

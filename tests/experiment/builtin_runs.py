@@ -57,7 +57,7 @@ class Learners:
             self.start(learner)
 
     def start(self, learner: int) -> None:
-        pace = self.mode.pace * (4 if self.mode.slow and learner == self.count - 1 else 1)
+        pace = self.mode.pace * (self.mode.slowdown if learner == self.count - 1 else 1)
         self.ensemble.start_learner(learner, extra=["--step-seconds", 0 if self.mode.together else pace])
 
     def start_in_pytorch(self, learner: int) -> None:

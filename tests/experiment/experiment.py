@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
 """Compares the validation loss of decoupled and data-parallel training at equal tokens, with the real programs.
 
-Each method gets the same learning-rate search on the first seed, and the other seeds use the best rate. Every run is
-appended to --runs when it ends, and --resume skips those. report.py turns --out into the table of docs/quality.md.
+Data-parallel training gets a search of its learning rate and decay on the first seed. Its other seeds, and decoupled
+training, use the best values. Every run is appended to --runs when it ends, and --resume skips those. report.py turns
+--out into the table of docs/quality.md.
 """
 from __future__ import annotations
 
 import argparse
+import functools
 import hashlib
 import json
 import os
@@ -21,11 +23,10 @@ TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(TESTS / "integration"))
 import builtin_runs
 from lib.ensemble import merge
-from modes import MODES, PLANS, RATES, job_of
+from modes import FLOORS, MODES, PLANS, RATES, job_of
 
 Run = dict[str, Any]
-KEY = ("mode", "steps", "seed", "rate", "changes")
-SYNC_BYTES = 4 + 260 / 256  # Per parameter and learner, with the default codecs: float32 down and int8 up.
+KEY = ("mode", "steps", "seed", "rate", "floor", "changes")
 
 
 def key_of(run: Run) -> str:
@@ -40,15 +41,19 @@ def best_of(runs: list[Run]) -> Run:
     return min(runs, key=lambda run: run["loss"])
 
 
-def search_rate(train: Callable[[float], Run], start: float) -> list[Run]:
-    """Walk along RATES until both neighbors of the best rate are worse, and return all runs."""
-    tried = {start: train(start)}
+def search_schedule(train: Callable[[float, float], Run], rate: float, floor: float) -> list[Run]:
+    """Walk along RATES and FLOORS until all neighbors of the best run are worse, and return all runs."""
+    tried = {(rate, floor): train(rate, floor)}
     while True:
-        index = RATES.index(best_of(list(tried.values()))["rate"])
-        untried = [rate for rate in RATES[max(index - 1, 0):index + 2] if rate not in tried]
+        rate, floor = min(tried, key=lambda point: tried[point]["loss"])
+        i, j = RATES.index(rate), FLOORS.index(floor)
+        if i in (0, len(RATES) - 1):
+            raise SystemExit(f"the best learning rate, {rate:g}, is at the edge of the search: extend RATES in modes.py")
+        neighbors = [(RATES[i + 1], floor), (RATES[i - 1], floor), *((rate, one) for one in FLOORS[max(j - 1, 0):j + 2])]
+        untried = [point for point in neighbors if point not in tried]
         if not untried:
             return list(tried.values())
-        tried[untried[0]] = train(untried[0])
+        tried[untried[0]] = train(*untried[0])
 
 
 class Experiment:
@@ -63,19 +68,15 @@ class Experiment:
     def weights(self, run: Run) -> pathlib.Path:
         return self.options.runs.resolve().with_suffix(".weights") / key_of(run)
 
-    def train(self, name: str, seed: int, rate: float, sync: dict[str, Any]) -> Run:
+    def train(self, name: str, seed: int, rate: float, floor: float) -> Run:
         mode, options = MODES[name], self.options
         changes = json.loads(options.set)
-        if mode.together:
+        if mode.together and not mode.outer_step:
             changes.pop("sync", None)
-        merge(changes, {"sync": sync} if sync else {})
-        run = {"mode": name, "steps": options.steps or mode.steps, "seed": seed, "rate": rate, "changes": changes}
-        job = job_of(mode, run["steps"], seed, rate)
+        run = {"mode": name, "steps": options.steps or mode.steps, "seed": seed, "rate": rate, "floor": floor,
+               "changes": changes}
+        job = job_of(mode, run["steps"], seed, rate, floor)
         merge(job["spec"], changes)
-        if mode.weights_of:
-            pretrained = self.runs(mode.weights_of, seed)[-1]
-            job["spec"]["training"]["initialWeights"] = str(self.weights(pretrained))
-            run["changes"] = changes | {"pretrained": key_of(pretrained)}
         for earlier in map(json.loads, options.runs.read_text().splitlines()):
             if key_of(earlier) == key_of(run):
                 return earlier
@@ -85,50 +86,43 @@ class Experiment:
             run |= pytorch_runs.run(options.build, mode, job, options.limit)
         else:
             run |= builtin_runs.run(options.build, mode, job, options.limit, self.weights(run))
-        run |= {"searched": sync, "cpu_seconds": sum(os.times()[:4]) - cpu_before, "load": os.getloadavg()[0]}
+        run |= {"cpu_seconds": sum(os.times()[:4]) - cpu_before, "load": os.getloadavg()[0]}
         with options.runs.open("a") as out:
             out.write(json.dumps(run) + "\n")
-        print(f"  {name} seed {seed} rate {rate:g}: {run['loss']:.4f}, {run['cpu_seconds']:.0f} CPU s", flush=True)
+        print(f"  {name} seed {seed} rate {rate:g} floor {floor:g}: {run['loss']:.4f}, {run['cpu_seconds']:.0f} CPU s",
+              flush=True)
         return run
 
     def search(self, name: str) -> list[Run]:
-        """Return the first seed's runs: the learning rates for each variant of the mode."""
-        mode, sync, tried = MODES[name], {}, []
-        rates = self.options.rates
-        if mode.rate_of and not rates:
-            rates = [best_of(self.search(mode.rate_of))["rate"]]
-        if mode.traffic_of:
-            other = best_of(self.search(mode.traffic_of))
-            syncs = other["bytes"] / (other["parameters"] * SYNC_BYTES * mode.learners)
-            sync = {"interval": max(int(other["steps"] / syncs), mode.sync["overlap"] + 1)}
-        for variant in mode.variants:
-            def train(rate: float, settings: dict[str, Any] = sync | variant) -> Run:
-                return self.train(name, 1, rate, settings)
-
-            tried += map(train, rates) if rates else search_rate(train, mode.rate)
-        return tried
+        """Return the first seed's runs."""
+        mode = MODES[name]
+        if self.options.rates:
+            return [self.train(name, 1, rate, mode.floor) for rate in self.options.rates]
+        if mode.rate_of:
+            best = best_of(self.search(mode.rate_of))
+            return [self.train(name, 1, best["rate"], best["floor"])]
+        return search_schedule(functools.partial(self.train, name, 1), mode.rate, mode.floor)
 
     def runs(self, name: str, seeds: int) -> list[Run]:
         best = best_of(self.search(name))
-        return [self.train(name, seed, best["rate"], best["searched"]) for seed in range(1, seeds + 1)]
+        return [self.train(name, seed, best["rate"], best["floor"]) for seed in range(1, seeds + 1)]
 
     def row(self, name: str, seeds: int) -> dict[str, Any]:
         """Return a figure of experiment.json. Its ratio compares equal seeds."""
         mode = MODES[name]
-        baselines = [self.row(other, seeds) for other in mode.against]
-        runs = self.runs(mode.runs_of or name, seeds)
+        baseline = self.row(mode.against, seeds) if mode.against else None
+        runs = self.runs(name, seeds)
         losses = [run["loss"] for run in runs]
         # Data-parallel training is charged a bf16 ring all-reduce in every step.
         all_reduce = 4 * (mode.learners - 1) * runs[0]["parameters"] * runs[0]["steps"]
         row = {"name": f"val_loss_{name}", "value": mean(runs, "loss"), "unit": "nats", "method": mode.text,
-               "spread": max(losses) - min(losses), "rate": runs[0]["rate"], "runs": runs,
+               "spread": max(losses) - min(losses), "rate": runs[0]["rate"], "floor": runs[0]["floor"], "runs": runs,
+               "traffic_saving": 1 if mode.together else all_reduce / mean(runs, "bytes"),
                "bytes_per_token": (all_reduce if mode.together else mean(runs, "bytes")) / mean(runs, "tokens"),
                "syncs": runs[0]["steps"] if mode.together else mean(runs, "syncs"),
-               "tried": [{key: run[key] for key in ("rate", "searched", "loss")}
-                         for run in self.search(mode.runs_of or name)]}
+               "tried": [{key: run[key] for key in ("rate", "floor", "loss")} for run in self.search(name)]}
         row |= {key: mean(runs, key) for key in ("accuracy", "expert_load_min", "expert_load_max") if key in runs[0]}
-        if baselines:
-            baseline = min(baselines, key=lambda other: other["value"])
+        if baseline:
             row |= {"ratio_to": baseline["name"], "ratio": row["value"] / baseline["value"]}
             if mode.scavengers:
                 row["time_ratio"] = mean(runs, "seconds") / mean(baseline["runs"], "seconds")

@@ -25,6 +25,7 @@ TASKS = {
     "vit": ("vision", ["vit"], 16, 1),
     "resnet": ("vision", ["resnet"], 16, 1),
     "lora": ("lora", ["HuggingFaceTB/SmolLM2-135M-Instruct", TEXT], 2, 64),
+    "finetune": ("full_finetune", ["distilbert/distilgpt2", TEXT], 1, 64),
 }
 
 
@@ -63,7 +64,8 @@ def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, 
 
         diloco.Learner = join_together
         return example.main([*arguments, f"--batch={batch * mode.learners // processes}", f"--steps={steps}",
-                             f"--rate={rate}", f"--seed={training['seed']}"]) | result
+                             f"--rate={rate}", f"--floor={training['innerOptimizer']['minLearningRateRatio']}",
+                             f"--seed={training['seed']}"]) | result
 
     ensemble = WarmJob(build, tokens, processes)
     ensemble.job["spec"]["sync"] = job["spec"]["sync"]  # Without the settings that tests get.
