@@ -30,10 +30,10 @@
 #   make test-cluster      tests on a local two-node Kubernetes cluster (root), or on KUBECONFIG's
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
 #   make test-cluster-long  real Kueue and Karpenter, and jobs that end badly (root; needs Go)
-#   make test-long         long simulations, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
+#   make test-long         long simulations, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      train with the wheel in a minimal Debian root, and after an install from git (root)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
-#   make test-compat       load exported weights in transformers
+#   make test-compat       load exported weights in transformers, and train with torchtitan
 #   make sim               seeded simulations (SEEDS=100000)
 #   make sim-selftest      check that the simulations find planted faults and cover every transition
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
@@ -41,6 +41,7 @@
 # Measure; results go to build/results
 #   make bench             benchmarks (ONLY="merge start"; chaos, torchft, links and large run only when named)
 #   make bench-baseline    run the benchmarks and store the results as the baseline
+#   make results           regenerate docs/results.md and the README's results from the result files
 #   make bench-deps        install PyTorch for the comparisons (5.6 GB)
 #   make bench-operator    1,000 jobs and 10,000 pods on a real API server (root; YARDSTICK=1 adds a Go controller)
 #   make experiment        model quality at equal tokens; experiment-long takes hours and can be resumed
@@ -124,7 +125,7 @@ INTEGRATION := $(sort $(wildcard tests/integration/test_*.py tests/integration/t
 ARCHIVES := $(foreach c,$(COMPONENTS),$(if $(SRC_$(c)),$(BUILD)/lib/$(c).a))
 
 .PHONY: all programs library help deps demo demo-pytorch demo-sites test test-quick test-long unit unit-programs integration fuzz sanitize compile-commands sim sim-selftest test-compat bench bench-baseline bench-deps experiment experiment-guard experiment-long lint lint-selftest manifests \
-  bench-operator images test-cluster demo-cluster docs pictures release wheel test-upgrade install clean FORCE
+  bench-operator results images test-cluster demo-cluster docs pictures release wheel test-upgrade install clean FORCE
 all: programs library
 programs: $(PROGRAMS)
 library: $(BUILD)/lib/libdiloco.a $(BUILD)/lib/libdiloco.so
@@ -296,6 +297,7 @@ test:
 # Kubernetes' own gang scheduling needs a newer release than conda-forge has, so this builds one from source.
 test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
+	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@DILOCO_CLUSTER_SOURCE=1 $(MAKE) --no-print-directory test-cluster
 
 test-quick:
@@ -331,8 +333,10 @@ lint-selftest:
 # The environment is made by the test itself when it is missing.
 test-compat bench-deps:
 	@tests/deps.sh build test
-	@$(MAKE) --no-print-directory -j$$(nproc) $(TOOL_BIN)
+	@$(MAKE) --no-print-directory -j$$(nproc) programs library $(TOOL_BIN)
 	@tests/compat/test_transformers.sh --build $(BUILD)
+	@$(if $(filter test-compat,$@),python=$$(tests/pytorch.sh torchtitan==0.4.0) && \
+	  "$$python" tests/compat/test_torchtitan.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
 BENCH_SCRIPTS := recovery warmup pytorch sim plan chaos page torchft links large sites
@@ -347,7 +351,10 @@ bench bench-baseline:
 	@tests/bench/steadiness.py
 	@tests/bench/run.sh $(BUILD) $(BENCH_WANTED)
 	@/usr/bin/python3 tests/bench/collect.py build/results --baseline tests/bench/baseline.json --only $(ONLY) \
-	  $(if $(filter %-baseline,$@)$(filter write,$(BASELINE)),--write --document docs/performance.md)
+	  $(if $(filter %-baseline,$@)$(filter write,$(BASELINE)),--write && tests/bench/results_page.py)
+
+results:
+	@tests/bench/results_page.py
 
 bench-operator:
 	@tests/deps.sh build test cluster

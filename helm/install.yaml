@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 value: -10
 preemptionPolicy: Never
@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
     pod-security.kubernetes.io/enforce: restricted
 ---
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   podSelector:
@@ -75,7 +75,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   maxUnavailable: 1
@@ -96,7 +96,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 automountServiceAccountToken: false
 ---
@@ -110,7 +110,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   group: diloco.dev
@@ -1343,7 +1343,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 rules:
   - apiGroups: [diloco.dev]
@@ -1386,7 +1386,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [""]
@@ -1402,7 +1402,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -1420,7 +1420,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -1437,7 +1437,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-jobs}
 subjects:
@@ -1455,7 +1455,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-nodes}
 subjects:
@@ -1474,7 +1474,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -1502,7 +1502,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: diloco-operator-lease}
 subjects:
@@ -1521,7 +1521,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   selector:
@@ -1541,7 +1541,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   replicas: 2
@@ -1556,7 +1556,7 @@ spec:
         app.kubernetes.io/name: diloco
         app.kubernetes.io/instance: diloco
         app.kubernetes.io/component: operator
-        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/version: "0.2.0"
         app.kubernetes.io/part-of: diloco
       annotations:
         kubectl.kubernetes.io/default-container: operator
@@ -1572,7 +1572,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: diloco-operator:0.1.0
+        image: diloco-operator:0.2.0
         imagePullPolicy: IfNotPresent
         args:
         - --leader-elect
@@ -1580,8 +1580,8 @@ spec:
         - --lease-name=diloco-operator
         - --metrics-listen=:8080
         - --health-listen=:8081
-        - --syncer-image=diloco-syncer:0.1.0
-        - --worker-image=diloco-worker:0.1.0
+        - --syncer-image=diloco-syncer:0.2.0
+        - --worker-image=diloco-worker:0.2.0
         - --image-pull-policy=IfNotPresent
         - --scavenge-priority-class=diloco-scavenged
         - --qps=50
@@ -1635,7 +1635,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 ---
 # Source: diloco/templates/podpolicy.yaml
@@ -1647,7 +1647,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1699,7 +1699,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1759,7 +1759,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-objects
@@ -1774,7 +1774,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-pods

@@ -39,7 +39,3 @@ install: all
 	install -D -m 644 release/completion.bash $(INSTALL_ROOT)/share/bash-completion/completions/diloco
 	ln -sf diloco $(INSTALL_ROOT)/share/bash-completion/completions/kubectl-diloco
 	@[ -n "$(DESTDIR)" ] || ldconfig 2> /dev/null || true # So that programs find libdiloco.so at once.
-
-.PHONY: results
-results:
-	@tests/bench/results_page.py

@@ -47,6 +47,11 @@ def main():
     wrong = [name for name in PLACES if versions(name) != {version}]
     if wrong:
         sys.exit(f"version: {SOURCE} says {version}, but not {', '.join(wrong)}: run release/version.py {version}")
+    protocol, schema = (re.search(rf"#define {name} (\d+)", (ROOT / header).read_text(encoding="utf-8"))[1] for name, header in
+                        (("DL_WIRE_VERSION", "common/wire/wire.h"), ("DL_TAPE_SCHEMA", "common/tape_schema.h")))
+    row = f"| {version} | This one | {protocol} | {schema} |"
+    if row not in (ROOT / "docs/compatibility.md").read_text(encoding="utf-8"):
+        sys.exit(f"version: the table of versions in docs/compatibility.md lacks the row {row}")
     print(version)
 
 

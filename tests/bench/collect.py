@@ -197,7 +197,6 @@ def main():
     parser.add_argument("--baseline", type=pathlib.Path)
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--only", nargs="*", default=[])
-    parser.add_argument("--document", help=argparse.SUPPRESS)
     options = parser.parse_args()
     figures, origin = read_figures(options.folder)
     if not figures:
