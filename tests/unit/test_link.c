@@ -190,9 +190,9 @@ static void test_a_learner_that_was_away_at_the_end_ends(void)
     wk_link_on_disconnected(link_, now, 0, "gone");
     int64_t lost_ns = now;
     uint32_t steps = 1;
-    while (train() == WK_STEP_GO) {
+    for (enum wk_step_type type = train(); type != WK_STEP_DONE; steps++) {
         now += 10 * SECOND;
-        steps++;
+        type = type == WK_STEP_GO ? train() : boundary();
         CU_ASSERT_FATAL(steps < 1000);
     }
     struct wk_link_view view;

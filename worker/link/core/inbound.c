@@ -58,7 +58,6 @@ void wk_conn_lose(struct wk_link *link, int64_t now_ns, uint32_t shard, const ch
     int64_t pause_ns = backoff_ns(link, conn->attempts);
     if (was_ready) {
         conn->lost_ns = now_ns;
-        link->lost_tokens = link->tokens;
         link->reconnects++;
     }
     if (was_ready || (conn->attempts & (conn->attempts - 1)) == 0) {
@@ -279,6 +278,7 @@ static void heard_of_ensemble(struct wk_link *link, uint64_t step, uint64_t toke
 {
     link->ensemble_step = DL_MAX(link->ensemble_step, step);
     link->tokens_all = DL_MAX(link->tokens_all, tokens);
+    link->heard_tokens = link->tokens;
 }
 
 void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, const struct dl_wire_message *message)
@@ -342,8 +342,14 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
     }
 }
 
-/* With no syncer to be reached a learner trains on, however long that takes. But when the others must have spent the
- * job's tokens by now, if they went on as this one did, nobody will come back. */
+bool wk_budget_is_spent(const struct wk_link *link)
+{
+    uint64_t since = (link->tokens - link->heard_tokens) * DL_MAX(link->learners, 1u);
+    return link->joined && link->token_budget > 0 && link->tokens_all + since >= link->token_budget;
+}
+
+/* The job may have ended without this learner, or its syncers may be down and still need the learner's work. Only a
+ * supervisor can tell, so a learner that has one waits until it is stopped. */
 static bool must_be_over(const struct wk_link *link, int64_t now_ns)
 {
     int64_t lost_ns = INT64_MIN;
@@ -353,9 +359,7 @@ static bool must_be_over(const struct wk_link *link, int64_t now_ns)
         }
         lost_ns = DL_MAX(lost_ns, link->conns[i].lost_ns);
     }
-    uint64_t since = (link->tokens - link->lost_tokens) * DL_MAX(link->learners, 1u);
-    return link->joined && link->token_budget > 0 && now_ns - lost_ns >= WK_AWAY_MS * WK_NS_PER_MS &&
-           link->tokens_all + since >= link->token_budget;
+    return link->incarnation == 0 && wk_budget_is_spent(link) && now_ns - lost_ns >= WK_AWAY_MS * WK_NS_PER_MS;
 }
 
 static enum dl_stop_result stop_result(const struct wk_link *link)

@@ -255,7 +255,8 @@ struct wk_link {
     struct dl_wire_marker marker; /* The newest heard of, and where this learner was then; id 0: none. */
 
     uint64_t ensemble_step, tokens_all, token_budget, step_tokens, run;
-    uint64_t lost_tokens; /* `tokens` when a connection was last lost. */
+    uint64_t heard_tokens; /* `tokens` when a syncer last reported `tokens_all`. */
+    bool is_paused;        /* By wk_budget_is_spent, during an outage. */
     uint32_t learners;
     uint64_t updates_applied, pushes_sent, push_order, last_round, reconnects;
     uint64_t verdicts[DL_VERDICT_COUNT];
@@ -362,6 +363,8 @@ bool wk_recover_is_over(const struct wk_link *link);
 /* Before the base copy is made: a peer is asked first, since it takes as long for its snapshot. False:
  * nobody is to be asked. */
 bool wk_recover_goes_first(struct wk_link *link, int64_t now_ns, struct wk_step *step);
+/* Whether the job's budget is spent by now, if every learner has gone on like this one since the last report. */
+bool wk_budget_is_spent(const struct wk_link *link);
 bool wk_stop_reached(struct wk_link *link, int64_t now_ns);
 int64_t wk_stop_deadline(const struct wk_link *link, int64_t now_ns);
 /* Whether the trainer stands at a boundary until some shard's next PULL. */

@@ -11,6 +11,9 @@
 #include "worker/link/core/orthogonal.h"
 #include "worker/link/core/state.h"
 
+#define SILENT_HEARTBEATS 3 /* A frozen machine closes no connection. */
+#define PAUSE_STEPS 50      /* A paused learner takes one step in the time of so many. */
+
 void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, float loss)
 {
     assert(link->joined);
@@ -451,6 +454,33 @@ static bool still_waits(struct wk_link *link, int64_t now_ns, uint32_t wait_ms, 
     return true;
 }
 
+static bool has_silent_shard(const struct wk_link *link, int64_t now_ns)
+{
+    for (uint32_t i = 0; i < link->shards; i++) {
+        const struct wk_conn *conn = &link->conns[i];
+        int64_t silence_ns = SILENT_HEARTBEATS * (int64_t)conn->heartbeat_ms * WK_NS_PER_MS;
+        if (!conn->stopped && (conn->state != WK_CONN_READY || now_ns - conn->heard_ns > silence_ns)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* During an outage, steps beyond the budget could not count. Like the pause at the end, this returns now and then. */
+static void pause_if_spent(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
+{
+    bool pauses = link->role == DL_ROLE_LEARNER && wk_budget_is_spent(link) && has_silent_shard(link, now_ns);
+    if (pauses && !link->is_paused) {
+        wk_note(link, 2, "training pauses until the syncers answer, since the job's %llu tokens must have been trained",
+                (unsigned long long)link->token_budget);
+    }
+    link->is_paused = pauses;
+    uint64_t wait_ms = DL_MAX(PAUSE_STEPS * link->step_ns / WK_NS_PER_MS, link->conns[0].timeout_ms);
+    if (pauses) {
+        (void)still_waits(link, now_ns, (uint32_t)DL_MIN(wait_ms, WK_WAIT_MS_MAX), &pauses, until_ns);
+    }
+}
+
 /* Whether this boundary must wait, and until when at most. */
 static bool must_wait(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
 {
@@ -477,6 +507,7 @@ static bool must_wait(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
         /* Waits for STOP, but returns now and then, so that the trainer sees signals and its collectives stay alive. */
         (void)still_waits(link, now_ns, link->conns[0].timeout_ms, &is_finished, until_ns);
     }
+    pause_if_spent(link, now_ns, until_ns);
     return *until_ns >= 0;
 }
 

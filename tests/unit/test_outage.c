@@ -1,0 +1,50 @@
+/* Tests in virtual time that a long outage of a syncer neither wastes training nor loses it. */
+#include "common/mem.h"
+#include "sim/world.h"
+#include "tests/unit/unit.h"
+
+#define SECOND INT64_C(1000000000)
+#define BUDGET 150000
+#define STEP_TOKENS 128
+
+static void run_outage(uint32_t shards)
+{
+    char text[512];
+    int size = snprintf(text, sizeof text,
+                        "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: sim}\nspec:\n"
+                        "  training: {tokenBudget: %d, batchSequences: 4, model: {sequenceLength: 32}}\n"
+                        "  learners: {replicas: 2, max: 2}\n  syncer: {shards: %u}\n  sync: {warmup: {steps: 0}}\n",
+                        BUDGET, shards);
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, (size_t)size, "sim", &spec, NULL, &err), DL_OK);
+    struct sim_config config = {.seed = 1, .spec = spec, .step_tokens = STEP_TOKENS};
+    sim_faults_none(&config.faults);
+    config.faults.step_seconds = 0.5;    /* The job would take five minutes. */
+    config.faults.restart_seconds = 1e6; /* Otherwise the syncer restarts by itself, earlier than asked. */
+    struct sim_world *world = NULL;
+    bool over = false;
+    CU_ASSERT_EQUAL_FATAL(sim_world_new(&config, &world, &err), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(sim_world_run(world, 30 * SECOND, &over, &err), DL_OK);
+    sim_world_crash(world, 0, 900);
+    CU_ASSERT_EQUAL_FATAL(sim_world_run(world, 900 * SECOND, &over, &err), DL_OK);
+    CU_ASSERT_PTR_NULL(sim_world_core(world, 0));
+    CU_ASSERT_EQUAL_FATAL(sim_world_run(world, 1100 * SECOND, &over, &err), DL_OK);
+    struct sy_core_view view;
+    sy_core_view(sim_world_core(world, 0), sim_world_now(world), &view);
+    CU_ASSERT(view.phase == SY_ENDED && view.stop_result == DL_STOP_SUCCEEDED);
+    CU_ASSERT(view.tokens >= BUDGET && view.tokens <= BUDGET + BUDGET / 10);
+    /* Once one shard has succeeded, another is told to finish and does not wait for its learners to reconnect. */
+    CU_ASSERT(shards > 1 || view.tokens_merged >= BUDGET);
+    sim_world_free(world);
+    dl_spec_free(spec);
+}
+
+static void test_learners_pause_at_the_budget_and_keep_their_work(void)
+{
+    run_outage(1);
+    run_outage(2);
+}
+
+UNIT_MAIN("outage",
+          {"learners pause at the budget and keep their work", test_learners_pause_at_the_budget_and_keep_their_work})
