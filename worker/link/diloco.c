@@ -210,7 +210,9 @@ static enum dl_rc boundary(struct diloco *d, int64_t until_ns, bool *done, struc
                 return DL_ETIMEOUT;
             }
             if (!wk_recovery_boundary(&d->recovery, hub)) {
+                d->watchdog.waits_for_job = true;
                 wait_until(hub, DL_MIN(step.until_ns, until_ns));
+                d->watchdog.waits_for_job = false;
             }
             break;
         case WK_STEP_GO:
@@ -222,12 +224,19 @@ static enum dl_rc boundary(struct diloco *d, int64_t until_ns, bool *done, struc
     }
 }
 
+/* No further step is expected. Lock held. */
+static void set_over(struct diloco *d)
+{
+    d->phase = WK_PHASE_OVER;
+    d->watchdog.stops = true;
+}
+
 /* Work on the tensors has failed: they are in an unknown state, so the handle is of no use any more. Lock held. */
 static int fail(struct diloco *d, const struct dl_err *err, struct diloco_error *error)
 {
     wk_background_drain(&d->background);
     wk_link_on_failed(d->hub.link);
-    d->phase = WK_PHASE_OVER;
+    set_over(d);
     wk_set_error(&d->failure, err->rc == DL_EIO ? DILOCO_ECOPY : DILOCO_ENOMEM, "%s", err->text);
     return wk_set_error(error, d->failure.code, "%s", d->failure.text);
 }
@@ -256,7 +265,7 @@ static int end_of(struct diloco *d, struct diloco_error *error)
     }
     struct wk_outcome outcome;
     wk_link_outcome(d->hub.link, &outcome);
-    d->phase = WK_PHASE_OVER;
+    set_over(d);
     switch (outcome.end) {
     case WK_END_SUCCEEDED: return wk_set_error(error, DILOCO_DONE, "%s", outcome.text);
     case WK_END_STOPPED: return wk_set_error(error, DILOCO_STOPPED, "%s", outcome.text);
@@ -411,6 +420,9 @@ int diloco_join(struct diloco *d, struct diloco_info *info, struct diloco_error 
     } else if (code == DILOCO_CONTINUE) {
         d->phase = WK_PHASE_JOINED;
         wk_recovery_joined(&d->recovery, &d->hub);
+        if (d->role == DILOCO_LEARNER) {
+            wk_watchdog_start(&d->watchdog, &d->hub);
+        }
     }
     pthread_mutex_unlock(&d->hub.lock);
     return code;
@@ -428,11 +440,35 @@ int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_inf
         fill_info(d, info);
         code = end_of(d, error);
     } else {
+        d->watchdog.trainer = gettid();
         wk_link_on_step(d->hub.link, dl_now_ns(), tokens, loss);
         code = finish_call(d, INT64_MAX, info, error);
     }
     pthread_mutex_unlock(&d->hub.lock);
     return code;
+}
+
+int diloco_pause(struct diloco *d, double seconds, struct diloco_error *error)
+{
+    if (d == NULL || d->phase == WK_PHASE_OPEN || d->role != DILOCO_LEARNER || !(seconds >= 0)) {
+        return wk_set_error(error, DILOCO_EINVAL, "pause: 0 or more seconds, for a learner that has joined");
+    }
+    struct wk_link_view view;
+    pthread_mutex_lock(&d->hub.lock);
+    wk_link_view(d->hub.link, &view);
+    wk_hang_declare(&d->watchdog.hang, view.step, (int64_t)(DL_MIN(seconds, WK_TIMEOUT_MAX_S) * 1e9));
+    pthread_mutex_unlock(&d->hub.lock);
+    return DILOCO_CONTINUE;
+}
+
+int diloco_waits_for_device(struct diloco *d, int waits)
+{
+    if (d != NULL) {
+        pthread_mutex_lock(&d->hub.lock);
+        d->watchdog.waits_for_device = waits != 0;
+        pthread_mutex_unlock(&d->hub.lock);
+    }
+    return 0;
 }
 
 int diloco_restore(struct diloco *d, struct diloco_error *error)
@@ -637,7 +673,7 @@ int diloco_leave(struct diloco *d, int preempted, double timeout_seconds, const 
         code = wk_set_error(error, DILOCO_ETIMEOUT, "leave job %s: not everything was sent within %g s", d->job,
                             timeout_seconds);
     }
-    d->phase = WK_PHASE_OVER;
+    set_over(d);
     d->said_goodbye = true;
     pthread_mutex_unlock(&d->hub.lock);
     return code;
@@ -654,6 +690,7 @@ void diloco_close(struct diloco *d)
     }
     struct wk_hub *hub = &d->hub;
     wk_background_release(&d->background);
+    wk_watchdog_stop(&d->watchdog);
     wk_net_stop(d->net);
     wk_recovery_release(&d->recovery);
     wk_link_free(hub->link);

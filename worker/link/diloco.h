@@ -25,9 +25,12 @@
  * parameters or more is encoded and decoded in the background, which takes 4 F each. Orthogonalizing a push takes
  * up to 12 F for a moment, and 2 F until its update.
  *
- * Thread rule: all calls on one handle from one thread at a time. The library installs no signal handler, starts one
- * thread a handle for the network, one for that background work and one at low priority that serves its state to
- * joiners, and never prints (pass `log` to see what it has to say). */
+ * A learner that is hung, and whose `incarnation` says that somebody restarts it, prints its stack to standard error
+ * and exits with code 4 (struct diloco_watchdog). Otherwise the library installs no signal handler and never prints
+ * (pass `log` to see what it has to say).
+ *
+ * Thread rule: all calls on one handle from one thread at a time. Each handle starts a thread for the network, one for
+ * that background work, one that detects hangs, and one at low priority that serves its state to joiners. */
 #ifndef DILOCO_H
 #define DILOCO_H
 
@@ -405,6 +408,25 @@ DILOCO_API int diloco_report(struct diloco *d, double loss, uint32_t sequences, 
 /* 1 once every syncer has announced the end of the job, or this learner's: the next diloco_step or diloco_poll says
  * which. For long computations whose result nobody wants any more then. Cheap; from any thread, after diloco_join. */
 DILOCO_API int diloco_is_ending(struct diloco *d);
+
+/* A learner is hung when it takes no step, computes nothing and does no I/O for DILOCO_HANG_SECONDS (default 90; 0: no
+ * limit), and for four times as long as it ever did before. */
+struct diloco_watchdog {
+    uint32_t struct_size; /* sizeof(struct diloco_watchdog) */
+    int32_t stack_signal; /* A signal whose handler prints the stacks, on any thread. 0: print the native one. */
+    double min_seconds;   /* No exit before this, such as the time for which this process may wait for other ranks. */
+};
+/* Optional, before diloco_join. */
+DILOCO_API int diloco_configure_watchdog(struct diloco *d, const struct diloco_watchdog *watchdog,
+                                         struct diloco_error *error);
+
+/* Declares that the next diloco_step may come up to `seconds` later than usual, without this being a hang. 0 ends the
+ * pause. For learners, after diloco_join. */
+DILOCO_API int diloco_pause(struct diloco *d, double seconds, struct diloco_error *error);
+
+/* Says whether the trainer is blocked on its accelerator, whose driver spins: CPU time is then no sign of progress.
+ * Optional; from any thread. Returns 0. */
+DILOCO_API int diloco_waits_for_device(struct diloco *d, int waits);
 
 /* A notice of preemption came: says goodbye within `timeout_seconds`, sending what a pull asked for first. Optional. */
 DILOCO_API int diloco_leave(struct diloco *d, int preempted, double timeout_seconds, const char *why,

@@ -7,6 +7,7 @@
 #include "worker/link/diloco.h"
 #include "worker/link/net/thread.h"
 #include "worker/link/peers/recovery.h"
+#include "worker/link/watchdog.h"
 
 #define WK_TIMEOUT_MAX_S (30.0 * 86400)
 
@@ -39,6 +40,7 @@ struct diloco {
     struct diloco_memory memory; /* `read` is NULL: tensors are registered as memory. */
     struct diloco_shards shards; /* `begin` is NULL: the library keeps the base copy. */
     struct wk_background background;
+    struct wk_watchdog watchdog;
     struct diloco_error failure; /* What ended this handle, for every later call; code 0: nothing failed. */
 };
 

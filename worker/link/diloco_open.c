@@ -2,6 +2,7 @@
 #include <assert.h>
 #include <errno.h>
 #include <limits.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
@@ -163,6 +164,10 @@ static int fill(struct diloco *d, const struct diloco_options *options, struct d
     d->join_timeout_seconds = timeout > 0 ? DL_MIN(timeout, WK_TIMEOUT_MAX_S) : JOIN_TIMEOUT_DEFAULT_S;
     d->hub.log = options->log;
     d->hub.log_context = options->log_context;
+    d->watchdog = (struct wk_watchdog){.exits = d->incarnation != 0, .job = d->job};
+    if (code == DILOCO_CONTINUE && wk_watchdog_init(&d->watchdog, &err) != DL_OK) {
+        code = wk_from_err(error, &err);
+    }
     struct wk_recovery_options serve = {options->serve_listen, options->serve_address};
     if (code == DILOCO_CONTINUE && d->role == DILOCO_LEARNER &&
         wk_recovery_serve(&d->recovery, &d->hub, &serve, &err) != DL_OK) {
@@ -259,6 +264,22 @@ int diloco_use_memory(struct diloco *d, const struct diloco_memory *memory, stru
             "only together");
     }
     d->memory = taken;
+    return DILOCO_CONTINUE;
+}
+
+int diloco_configure_watchdog(struct diloco *d, const struct diloco_watchdog *watchdog, struct diloco_error *error)
+{
+    struct diloco_watchdog taken;
+    if (d == NULL || watchdog == NULL || d->net != NULL ||
+        !take_struct(watchdog, watchdog->struct_size, sizeof taken, &taken, sizeof taken)) {
+        return wk_set_error(error, DILOCO_EINVAL, "configure watchdog: a struct_size is needed, before diloco_join");
+    }
+    if (taken.stack_signal < 0 || taken.stack_signal > SIGRTMAX || !(taken.min_seconds >= 0)) {
+        return wk_set_error(error, DILOCO_EINVAL, "configure watchdog: no signal %d, or min_seconds %g is negative",
+                            taken.stack_signal, taken.min_seconds);
+    }
+    d->watchdog.stack_signal = taken.stack_signal;
+    d->watchdog.hang.min_ns = (int64_t)(DL_MIN(taken.min_seconds, WK_TIMEOUT_MAX_S) * 1e9);
     return DILOCO_CONTINUE;
 }
 

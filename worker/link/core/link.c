@@ -135,6 +135,11 @@ void wk_note(struct wk_link *link, int level, const char *fmt, ...)
     }
 }
 
+void wk_link_warn(struct wk_link *link, const char *text)
+{
+    wk_note(link, 2, "%s", text);
+}
+
 bool wk_link_next_note(struct wk_link *link, int *level, char text[DL_ERR_TEXT_MAX])
 {
     if (link->notes_taken == link->notes_made) {

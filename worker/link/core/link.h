@@ -29,8 +29,8 @@
 #define WK_GREETING_MS 30000          /* From the start of connecting to WELCOME. */
 #define WK_DEFAULT_HEARTBEAT_MS 10000 /* Until WELCOME says otherwise. */
 #define WK_DEFAULT_TIMEOUT_MS 60000
-/* A learner that has not reached any syncer for so long ends when the others must have spent the
- * job's tokens meanwhile. */
+/* A learner that nobody supervises, and that has not reached any syncer for so long, ends if the others must have spent
+ * the job's tokens meanwhile. */
 #define WK_AWAY_MS 300000
 #define WK_WAIT_MS_MAX 600000 /* No wait at a boundary is longer, whatever a syncer asks for. */
 #define WK_SEEDS_MAX 2        /* Base copies that a first learner makes for a shard before it has sent them. */
@@ -309,6 +309,8 @@ const char *wk_link_trouble(const struct wk_link *link);
 /* A fragment's state as META would carry it. */
 void wk_link_fragment(const struct wk_link *link, uint32_t fragment, struct dl_wire_fragment *out);
 
+/* Queues a warning for the log. */
+void wk_link_warn(struct wk_link *link, const char *text);
 /* Takes the oldest line for the log; false when there is none. Level as in common/log.h. */
 bool wk_link_next_note(struct wk_link *link, int *level, char text[DL_ERR_TEXT_MAX]);
 

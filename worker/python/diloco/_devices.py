@@ -1,7 +1,8 @@
 """Temporary memory of the exchange, and copies between a rank's device and the host.
 
 Only the training thread calls into the device's runtime: a CUDA call on another thread would break a graph capture in
-the next step. The transfer thread may use `wait` and `release`."""
+the next step. The transfer thread may use `wait` and `release`. Only a copy or a call that is seconds late makes
+another thread ask the runtime, and a capture does not begin before the device has caught up."""
 from __future__ import annotations
 
 import contextlib
@@ -9,7 +10,7 @@ import dataclasses
 import mmap
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -19,7 +20,7 @@ from .library import Error
 DEVICE_SHARE_MAX = 0.1  # The base copy stays on a GPU if it takes at most this share of its memory.
 SPARES = 3  # Free host buffers that are kept when none of them fits.
 SMALL_BYTES = 1 << 16
-POLL_SECONDS, COPY_SECONDS_MAX = 0.0005, 1800.0
+POLL_SECONDS, CHECK_SECONDS, COPY_SECONDS_MAX = 0.0005, 2.0, 1800.0
 
 
 @dataclasses.dataclass(eq=False)
@@ -89,11 +90,18 @@ class Device:
         return self._ticket
 
     def wait(self, ticket: int) -> None:
-        deadline = time.monotonic() + COPY_SECONDS_MAX
+        begun = checked = time.monotonic()
         while self._done() < ticket:
-            if time.monotonic() > deadline:
+            if (now := time.monotonic()) > checked + CHECK_SECONDS:
+                checked = now
+                self._check()
+            if now > begun + COPY_SECONDS_MAX:
                 raise Error(f"a copy from {self.device} has not finished in {COPY_SECONDS_MAX:.0f} s: the device hangs")
             time.sleep(POLL_SECONDS)
+
+    def busy_check(self) -> Callable[[], bool] | None:
+        """Return a function for any thread that tells whether the device has unfinished work, if that can be known."""
+        return None
 
     def publish(self, sharded: Sequence[Any]) -> None:
         """Make the next all-gather of these FSDP2 modules wait for the parameters that were just written. After
@@ -122,6 +130,9 @@ class Device:
     def _done(self) -> int:
         return self._ticket
 
+    def _check(self) -> None:
+        """Raise the device's error. After one, its copies never finish."""
+
 
 class Cuda(Device):
     """Copies on a stream of its own. Each copy is followed by one of its ticket into pinned memory, where the transfer
@@ -148,6 +159,15 @@ class Cuda(Device):
         out.record_stream(current)
         return out
 
+    def busy_check(self) -> Callable[[], bool] | None:
+        stream = torch.cuda.current_stream(self.device)
+
+        def is_busy() -> bool:
+            with contextlib.suppress(RuntimeError):
+                return not stream.query()
+            return True  # After an error nothing finishes.
+        return is_busy
+
     @contextlib.contextmanager
     def _copying(self) -> Iterator[None]:
         with torch.cuda.stream(self._stream):
@@ -163,6 +183,9 @@ class Cuda(Device):
 
     def _done(self) -> int:
         return int(self._arrived)
+
+    def _check(self) -> None:
+        self._stream.query()
 
 
 def device_of(tensors: Sequence[torch.Tensor]) -> Device:

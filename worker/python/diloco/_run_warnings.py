@@ -13,8 +13,9 @@ def forward(record: logging.LogRecord) -> bool:
     """Append a warning unless another learner already has. This is a logging filter that lets every record pass: a
     handler would switch off Python's default output to stderr."""
     run = os.environ.get("DILOCO_RUN")
-    # libdiloco's own lines are about connections, which `diloco run` reports by itself.
-    if run and record.levelno >= logging.WARNING and record.module != "library":
+    # libdiloco's other lines are about connections, which `diloco run` reports by itself.
+    is_shown = record.module != "library" or "may be hung" in record.getMessage()
+    if run and record.levelno >= logging.WARNING and is_shown:
         line = " ".join(record.getMessage().split()).encode(errors="replace") + b"\n"
         with contextlib.suppress(OSError), open(os.path.join(run, "logs", "warnings.txt"), "a+b") as file:
             fcntl.flock(file, fcntl.LOCK_EX)

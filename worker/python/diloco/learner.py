@@ -207,6 +207,23 @@ class Learner(Member):
             self._undo_step()
         return self.ended is None
 
+    @contextlib.contextmanager
+    def paused(self, seconds=math.inf):
+        """Declare that the block may wait for up to `seconds`, so that this learner is not restarted as hung.
+
+        Needed only for waits of over a minute without computation or I/O, such as for a remote evaluation."""
+        if not seconds >= 0:
+            raise ValueError(f"paused() needs 0 or more seconds, not {seconds}")
+        self._declare_pause(seconds)
+        try:
+            yield
+        finally:
+            self._declare_pause(0)
+
+    def _declare_pause(self, seconds):
+        if self._link is not None and self.ended is None:
+            self._link.call("pause", seconds)
+
     def _loss_of_all_ranks(self, loss):
         """The leader's loss; in a pipeline that of the last rank that has one."""
         if not self._has_stages:

@@ -138,6 +138,11 @@ class Shards(ctypes.Structure):
                 ("begin", Begin), ("wait", Wait), ("abilities", ctypes.c_uint64)]
 
 
+class Watchdog(ctypes.Structure):
+    """struct diloco_watchdog"""
+    _fields_ = [("struct_size", ctypes.c_uint32), ("stack_signal", ctypes.c_int32), ("min_seconds", ctypes.c_double)]
+
+
 HANDLE, TEXT, U32, U64 = ctypes.c_void_p, ctypes.c_char_p, ctypes.c_uint32, ctypes.c_uint64
 INFO, ERROR = ctypes.POINTER(Info), ctypes.POINTER(ErrorText)
 # What each function takes. All return an int; the last argument of those that can fail is the error.
@@ -165,6 +170,9 @@ FUNCTIONS = {
     "diloco_shuffled": [U64, U64, U64, U64, ctypes.POINTER(U64), ERROR],
     "diloco_step": [HANDLE, U64, ctypes.c_float, INFO, ERROR],
     "diloco_scale_steps": [HANDLE, ctypes.c_double, ERROR],
+    "diloco_configure_watchdog": [HANDLE, ctypes.POINTER(Watchdog), ERROR],
+    "diloco_pause": [HANDLE, ctypes.c_double, ERROR],
+    "diloco_waits_for_device": [HANDLE, ctypes.c_int],
     "diloco_poll": [HANDLE, ctypes.c_double, INFO, ERROR],
     "diloco_report": [HANDLE, ctypes.c_double, U32, ERROR],
     "diloco_restore": [HANDLE, ERROR],

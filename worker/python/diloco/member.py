@@ -16,6 +16,7 @@ from ._description import Description
 from ._shard_exchange import ShardExchange, reshard
 from ._training_state import TrainingState
 from ._unexchanged import Unexchanged
+from ._watchdog import Watchdog
 from .library import Error
 from .ranks import FAILED, PATIENCE, READ, RESULT, WRITE, Ranks
 
@@ -54,7 +55,7 @@ class Member:
         self.has_result = not self.in_job  # Whether the model is what training was for, and worth saving.
         # The job's current numbers, booleans and enums under `training` and `sync`, by paths such as "sync.trust".
         self.settings = {}
-        self._link = self._exchange = self._state = self._description = None
+        self._link = self._watchdog = self._exchange = self._state = self._description = None
         if not self.in_job:
             return
         model = _stages.as_module(model)
@@ -98,8 +99,7 @@ class Member:
             is_old_syncer = "tensor table" in str(refusal)
             if not is_old_syncer and not (has_buffers and "tensor" in str(refusal)):
                 raise
-            if self._link is not None:
-                self._link.close()
+            self._close_link()
             self._exchange = ShardExchange(choose(all_buffers=False), self.ranks, self._sharded)
             try:
                 join(describes=not is_old_syncer)
@@ -133,6 +133,8 @@ class Member:
         self._link = library.Link(options)
         self._shards, state, guarded = self._exchange.callbacks(), self._state, self._exchange.guarded
         self._link.call("use_shards", self._shards)
+        if role == library.LEARNER:
+            self._watchdog = Watchdog(self._link, self.ranks.timeout_seconds, self._exchange.device.busy_check())
         self._memory = library.Memory(
             struct_size=ctypes.sizeof(library.Memory),
             read_state=library.State(guarded(lambda *part: state.lead_state(READ, *part))),
@@ -225,6 +227,11 @@ class Member:
             self._state.close()
         if self._exchange is not None:
             self._exchange.close()
+        self._close_link()
+
+    def _close_link(self):
+        if self._watchdog is not None:
+            self._watchdog.close()
         if self._link is not None:
             self._link.close()
 

@@ -74,6 +74,11 @@ class Ranks:
                         f"GLOO_SOCKET_IFNAME to the network interface between them, such as eth0 ({error})") from error
 
     @property
+    def timeout_seconds(self):
+        """How long this process waits for the others in the program's collectives; 0 if it is alone."""
+        return self._patience.total_seconds() if self.size > 1 else 0.0
+
+    @property
     def is_leader(self):
         return self.rank == 0
 
