@@ -298,6 +298,7 @@ test:
 test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
+	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)
 	@DILOCO_CLUSTER_SOURCE=1 $(MAKE) --no-print-directory test-cluster
 
 test-quick:

@@ -100,8 +100,8 @@ DL_MUST_CHECK enum dl_rc dl_tensors_check(const struct dl_tensor *tensors, uint3
 DL_MUST_CHECK enum dl_rc dl_layout_new(const struct dl_tensor *tensors, uint32_t tensor_count, uint32_t fragment_count,
                                        enum dl_layout_kind kind, struct dl_layout **out, struct dl_err *err);
 /* The layout that a job with these settings gives `tensors`. Matrices orthogonalize better whole. So if the job leaves
- * that open, a small model gets the kind `tensor`, and only as many fragments as it fills, but `fragments_min` at least.
- * Older learners follow both choices. */
+ * that open, a small model gets the kind `tensor`, and only as many fragments as it fills, but `fragments_min` at
+ * least. Older learners follow both choices. */
 DL_MUST_CHECK enum dl_rc dl_layout_for_job(const struct dl_sync_spec *sync, const struct dl_tensor *tensors,
                                            uint32_t tensor_count, uint32_t fragments_min, struct dl_layout **out,
                                            struct dl_err *err);

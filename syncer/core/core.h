@@ -120,8 +120,8 @@ struct sy_core_config {
 DL_MUST_CHECK enum dl_rc sy_core_new(const struct sy_core_config *config, struct sy_core **out, struct dl_err *err);
 void sy_core_free(struct sy_core *core);
 
-/* Says what is exchanged, and how much memory all mirrors (common/tensor/mirror.h) together may take. The layout may have
- * fewer fragments than the spec, but once a member has joined not fewer than the last one. */
+/* Says what is exchanged, and how much memory all mirrors (common/tensor/mirror.h) together may take. The layout may
+ * have fewer fragments than the spec, but once a member has joined not fewer than the last one. */
 void sy_core_set_layout(struct sy_core *core, const struct dl_layout *layout, uint64_t mirror_bytes_max);
 
 struct sy_core_totals { /* Counters over the whole job. */

@@ -17,7 +17,7 @@ struct sy_outer_factors {
     float beta2, one_less_beta2;
     float root_correction; /* adamw: 1 / sqrt(1 - beta2^t). */
     float epsilon;
-    float boost, release, decay; /* Of struct sy_momentum; `release` is gain * (1 - decay). */
+    float boost, release, decay; /* See struct sy_momentum; `release` is gain * (1 - decay). */
 };
 
 /* sums = sums + (sum over m of factors[m] * decoded(sources[m])), added in this order; without `adds` the sums start at

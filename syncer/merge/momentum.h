@@ -16,7 +16,7 @@ struct sy_momentum { /* All zero: a plain step. */
 };
 
 struct sy_momentum_round { /* What the schedule depends on. */
-    uint64_t merges;       /* Of this fragment, including this one. */
+    uint64_t merges;       /* Merges of this fragment, including this one. */
     double learners;       /* The effective number in the round: (sum of weights)^2 / sum of squared weights. */
     double orthogonal;     /* The share of the round's weight whose pushes are orthogonalized. */
     double step_scale;     /* What its learners multiplied their learning rate by: the weighted mean. */

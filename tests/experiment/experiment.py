@@ -48,8 +48,9 @@ def search_schedule(train: Callable[[float, float], Run], rate: float, floor: fl
         rate, floor = min(tried, key=lambda point: tried[point]["loss"])
         i, j = RATES.index(rate), FLOORS.index(floor)
         if i in (0, len(RATES) - 1):
-            raise SystemExit(f"the best learning rate, {rate:g}, is at the edge of the search: extend RATES in modes.py")
-        neighbors = [(RATES[i + 1], floor), (RATES[i - 1], floor), *((rate, one) for one in FLOORS[max(j - 1, 0):j + 2])]
+            raise SystemExit(f"the best learning rate, {rate:g}, is at the edge: extend RATES in modes.py")
+        neighbors = [(RATES[i + 1], floor), (RATES[i - 1], floor)]
+        neighbors += [(rate, one) for one in FLOORS[max(j - 1, 0):j + 2]]
         untried = [point for point in neighbors if point not in tried]
         if not untried:
             return list(tried.values())

@@ -132,7 +132,9 @@ class Sharded:
             parts = [part.to(DEVICE, copy=True, memory_format=torch.channels_last if part.dim() == 4
                              else torch.contiguous_format) for part in self.parts(rank, self.whole)]
             entries = [types.SimpleNamespace(tensor=part, in_model=part, role=role, is_buffer=role != library.WEIGHT,
-                                             mirror=None, follower=None) for part, role in zip(parts, self.roles)]
+                                             mirror=None, follower=None, experts=0,
+                                             is_matrix=role == library.WEIGHT and part.dim() > 1)
+                       for part, role in zip(parts, self.roles)]
             held = types.SimpleNamespace(shapes=shapes, boxes=self.boxes, owns=owns)
             with mock.patch.object(_shard_exchange, "Holdings", return_value=held):
                 self.ranks.append(_shard_exchange.ShardExchange(entries, Wire(rank, len(owns), queues)))
@@ -207,6 +209,48 @@ def test_any_sharding_gives_the_bits_of_whole_tensors(build):
                 raise AssertionError(f"seed {seed}: {error!r}") from error
 
 
+def check_orthogonalized_push(seed):
+    """Each block is pushed orthogonalized, and the update takes the original difference out of the parameters."""
+    torch.manual_seed(seed)
+    model = Sharded(random.Random(seed))
+    reference, exchanges = WholeFragment(model.runs, model.roles), model.ranks
+    start = reference.encode(0, reference.read(model.whole))
+    model.run(make_task(model.runs, STAGE, start))
+    reference.stage(0, (0, start), None)
+    reference.apply(0, 0, model.whole)
+    model.run(make_task(model.runs, APPLY, start))
+    delta, push = reference.delta(model.whole), torch.empty_like(start)
+    model.run(make_task(model.runs, PUSH, push, side=128))
+    sent, consumed = reference.decode(0, push), delta.clone()
+    for tensor, _, here, _ in reference.places:
+        if exchanges[0].tensors[tensor].is_matrix:
+            cosine = torch.cosine_similarity(sent[here], delta[here], dim=0)
+            check(0.7 < cosine < 1 - 1e-5 or len(model.whole[tensor]) < 6, f"tensor {tensor}: cosine {cosine}")
+            check(abs(sent[here].norm() / delta[here].norm() - 1) < 1e-3, f"tensor {tensor} has another norm")
+            consumed[here] = delta[here].bfloat16().float()
+        else:
+            check(same_bits(sent[here], delta[here]), f"tensor {tensor} is no matrix, but was changed")
+    model.run(make_task(model.runs, STAGE, start, flags=REBASE | MERGED))
+    reference.stage(REBASE | MERGED, (0, start), (0, reference.encode(0, consumed)))
+    reference.apply(REBASE | MERGED, 0, model.whole)
+    model.run(make_task(model.runs, APPLY, start, flags=REBASE | MERGED))
+    for exchange in exchanges:
+        exchange.close()
+        check(not any(buffer.is_taken for buffer in exchange.device._buffers), "a buffer was not released")
+
+
+def test_any_sharding_orthogonalizes_and_rebases_on_the_original(build):
+    use_library(build)
+    for seed in range(8):
+        with mock.patch.dict(os.environ, DILOCO_BASE_COPY=("host", "device")[seed % 2]):
+            check_orthogonalized_push(seed)
+    with accelerator(), mock.patch.object(_devices, "device_of", stand_in), \
+            mock.patch.dict(globals(), DEVICE=torch.device("cpu")):
+        for seed, place in enumerate(("host", "device"), 100):
+            with mock.patch.dict(os.environ, DILOCO_BASE_COPY=place):
+                check_orthogonalized_push(seed)
+
+
 def stand_in(_tensors):
     device = _devices.Cuda(DEVICE)
     device.is_host = False
@@ -270,5 +314,6 @@ def test_a_loss_on_an_accelerator_is_read_a_step_later(_build):
 
 if __name__ == "__main__":
     main([test_tensor_codecs_give_the_bits_of_the_library, test_only_the_edges_of_a_shard_are_loose,
-          test_any_sharding_gives_the_bits_of_whole_tensors, test_values_on_an_accelerator,
+          test_any_sharding_gives_the_bits_of_whole_tensors,
+          test_any_sharding_orthogonalizes_and_rebases_on_the_original, test_values_on_an_accelerator,
           test_what_depends_on_a_parameter_follows_its_update, test_a_loss_on_an_accelerator_is_read_a_step_later])

@@ -372,6 +372,21 @@ def test_two_bits_both_ways(build):
         check(replay(e, "--verify-only")["replayMismatches"] == 0, "the kept pushes give other versions")
 
 
+def test_the_default_rule_with_a_small_model(build):
+    """The syncer chooses fewer fragments, and finds them again after a restart."""
+    spec = job()
+    del spec["spec"]["sync"]["fragments"]
+    with Ensemble(build, spec) as e:
+        record(e, 2, ["kill", "restart"], every_rounds=10, rounds=60, seed=2)
+        result = replay(e)
+        made = rows(e, "select count(*) from commits where round > 0")[0][0]
+        check(result["replayMismatches"] == 0 and result["replayedRounds"] == made, f"{result}, {made} rounds")
+        check(rows(e, "select kind, fragments < 24 from layout") == [(3, 1)], "tensors are split")
+        check(rows(e, "select distinct a from entries where kind = 'scale'") == [(40,)], "the steps were not scaled")
+        check(rows(e, "select 1 from entries where text = 'int8 orthogonal'"), "no push was orthogonalized")
+        check(rows(e, "select max(gain) from commits")[0][0] > 3, "the momentum does not make up for the scale")
+
+
 def test_forms_that_wait(build):
     """Synchronous rounds after interval warm-up, AdamW as the outer optimiser, alpha."""
     spec = job(sync={"mode": "synchronous", "applyAlpha": 0.25, "interval": 4, "fragments": 2,
@@ -396,4 +411,4 @@ def test_work_in_the_background(build):
 if __name__ == "__main__":
     main([test_faulty_run_replays_to_the_bit, test_two_shards_rebase_and_bf16, test_forms_that_wait,
           test_two_bits_both_ways, test_from_a_checkpoint, test_what_cannot_be_executed_says_why,
-          test_work_in_the_background])
+          test_work_in_the_background, test_the_default_rule_with_a_small_model])

@@ -17,7 +17,7 @@ static void expect(bool is_tuned, enum dl_trust trust, float decay, double first
     world.sync.merge.method = DL_MERGE_RDA;
     world.sync.outer.type = DL_OUTER_SGD;
     world.sync.outer.learning_rate = 1;
-    world.sync.tuned.apply = is_tuned;
+    world.sync.rule = is_tuned ? DL_RULE_IDLE_EXPERTS : DL_RULE_PLAIN;
     world.sync.trust = trust;
     world.job.push_count = PUSHES;
     memset(world.theta, 0, world.padded * sizeof(float));

@@ -25,7 +25,7 @@ static void test_defaults(void)
     CU_ASSERT_STRING_EQUAL(spec->namespace_name, "default");
     CU_ASSERT_EQUAL(spec->sync.fragments, 24);
     CU_ASSERT_EQUAL(spec->sync.interval, 24);
-    CU_ASSERT_EQUAL(spec->sync.merge.method, DL_MERGE_RDA);
+    CU_ASSERT_EQUAL(spec->sync.merge.method, DL_MERGE_MEAN);
     CU_ASSERT_EQUAL(spec->sync.merge.embedding, DL_MERGE_MEAN);
     CU_ASSERT_EQUAL(spec->sync.compression, DL_CODEC_INT8);
     CU_ASSERT_EQUAL(spec->training.model.kv_heads, spec->training.model.heads);

@@ -106,11 +106,17 @@ static void fill_transfers(enum dl_wire_type type, bool high, uint64_t counter)
     uint32_t fragment = high ? DL_SPEC_FRAGMENTS_MAX - 1 : 0, u32 = high ? UINT32_MAX : 0;
     uint64_t u64 = high ? UINT64_MAX : 0, bytes = high ? DL_TENSOR_ELEMENTS_MAX * 4 : 1;
     if (type == DL_WIRE_PULL) {
-        sent.as.pull = (struct dl_wire_pull){counter, fragment, counter, high ? 7 : 0, u32, u32, u32, counter, 0, 0};
+        sent.as.pull = (struct dl_wire_pull){counter, fragment, counter, high ? 7 : 0, u32, u32, u32, counter, 0, 0, 0};
     } else if (type == DL_WIRE_PUSH) {
-        sent.as.push = (struct dl_wire_push){
-            u64,   counter, fragment, {counter, counter, u32, counter, counter, counter}, high ? DL_CODEC_INT4 : 0,
-            bytes, counter, 0};
+        sent.as.push = (struct dl_wire_push){u64,
+                                             counter,
+                                             fragment,
+                                             {counter, counter, u32, counter, counter, counter},
+                                             high ? DL_CODEC_INT4 : 0,
+                                             bytes,
+                                             counter,
+                                             0,
+                                             0};
     } else if (type == DL_WIRE_PUSH_NONE) {
         sent.as.push_none = (struct dl_wire_push_none){counter, fragment, high ? DL_VERDICT_COUNT - 1 : 0};
     } else if (type == DL_WIRE_RESULT) {
@@ -457,7 +463,7 @@ static void test_encoder_refuses_what_a_decoder_would(void)
     sent.as.welcome.apply_alpha = NAN;
     expect_not_encoded("apply_alpha");
     fill(DL_WIRE_PULL, true);
-    sent.as.pull.flags = 32;
+    sent.as.pull.flags = 64;
     expect_not_encoded("flags");
     fill(DL_WIRE_UPDATE, false);
     sent.as.update.version = 0;

@@ -234,9 +234,9 @@ struct diloco_task {
      * blocks. NULL for APPLY and RESTORE. */
     void *bytes;
     uint64_t size;
-    /* PUSH, with DILOCO_ORTHOGONALIZES. If it is not 0, the matrices of base - parameters are orthogonalized before they
-     * are encoded (diloco_orthogonalize). In these tensors, DILOCO_TASK_MERGED then subtracts the difference as it was
-     * before that, in place of decode(push). */
+    /* PUSH, with DILOCO_ORTHOGONALIZES. If it is not 0, the matrices of base - parameters are orthogonalized before
+     * they are encoded (diloco_orthogonalize). In these tensors, DILOCO_TASK_MERGED then subtracts the difference as it
+     * was before that, in place of decode(push). */
     uint32_t side;
 };
 
@@ -387,7 +387,8 @@ DILOCO_API int diloco_shuffled(uint64_t seed, uint64_t items, uint64_t first, ui
 DILOCO_API int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_info *info,
                            struct diloco_error *error);
 
-/* Says, after diloco_join, that the trainer multiplies its learning rate by `scale` from now on: info.step_scale, or 1. */
+/* Says, after diloco_join, that the trainer multiplies its learning rate by `scale` from now on:
+ * info.step_scale, or 1. */
 DILOCO_API int diloco_scale_steps(struct diloco *d, double scale, struct diloco_error *error);
 
 /* After DILOCO_DONE or DILOCO_STOPPED: writes the job's final parameters into the tensors again. */

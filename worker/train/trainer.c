@@ -39,7 +39,7 @@ struct wk_trainer {
     struct wk_history history;
     struct wk_data_stream stream;
     struct wk_schedule schedule;
-    uint32_t scale_percent;     /* Of the schedule's rate. */
+    uint32_t scale_percent;     /* The share of the schedule's rate that is applied. */
     uint32_t *tokens, *targets; /* [batch_sequences][sequence_length] */
     bool started;
     uint32_t fed; /* Sequences of the batch that are there. */

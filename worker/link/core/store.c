@@ -31,7 +31,7 @@ struct wk_store {
     struct wk_memory slots[DL_SPEC_FRAGMENTS_MAX * WK_SLOTS];
     struct dl_content *contents[DL_SPEC_FRAGMENTS_MAX * WK_SLOTS];
     struct wk_memory pushes[DL_SPEC_FRAGMENTS_MAX];
-    struct wk_memory originals[DL_SPEC_FRAGMENTS_MAX]; /* Of orthogonalized pushes, until their update is applied. */
+    struct wk_memory originals[DL_SPEC_FRAGMENTS_MAX]; /* See wk_apply.original. */
     bool seeds[DL_SPEC_FRAGMENTS_MAX];                 /* What lies in the push buffer is the base copy's values. */
     struct wk_memory scratch[DL_SPEC_FRAGMENTS_MAX];   /* A deferred push's snapshot, or an update's correction. */
     uint64_t defer_elements_min;

@@ -1,11 +1,12 @@
 /* wk_store: the memory behind a link, and the arithmetic between the caller's tensors and fragments. The tensors are in
  * host memory, or the trainer copies them (stage.h); the arithmetic is the same, and so are the bits.
  *
- * Memory beside the caller's tensors, for a model of N parameters, updates of b and pushes of c bytes a
- * parameter: the base copy, b N, which is the last update of each fragment as it came; and for the fragments in
- * flight, of F parameters at most, b F for an update, c F for a push until its round is over, 8 F of staging
- * memory (stage.h). An orthogonalized push takes 2 F more until its update, and 4 F and the iteration's scratch memory while it is encoded. A first learner sends its values as 4 F a fragment, few at a time. Buffers go from one
- * fragment to the next, and a few are kept.
+ * Memory beside the caller's tensors, for a model of N parameters, updates of b and pushes of c bytes a parameter:
+ * the base copy, b N, which is the last update of each fragment as it came; and for the fragments in flight, of F
+ * parameters at most, b F for an update, c F for a push until its round is over, 8 F of staging memory (stage.h).
+ * An orthogonalized push takes 2 F more until its update, and 4 F and the iteration's scratch memory while it is
+ * encoded. A first learner sends its values as 4 F a fragment, few at a time. Buffers go from one fragment to the
+ * next, and a few are kept.
  *
  * Thread rule: what a function touches is named by fragment and slot, and the link hands each of them to one thread at
  * a time; wk_store_slot and wk_store_push are the network thread's, wk_store_complete is the background thread's,

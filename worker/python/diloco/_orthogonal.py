@@ -35,7 +35,8 @@ class Matrices:
         cuts = [(cut, strips) for cut, strips in share.cuts if tensors[cut.tensor].is_matrix]
         self.strips = [strip for _, strips in cuts for strip in strips]
         # A copy that another rank pushes is never sent, so it needs no work.
-        self._cuts = [(strips, list(_stacks(cut.inner, tensors[cut.tensor]))) for cut, strips in cuts if strips[0].is_owned]
+        self._cuts = [(strips, list(_stacks(cut.inner, tensors[cut.tensor])))
+                      for cut, strips in cuts if strips[0].is_owned]
 
     def orthogonalize(self, flat: torch.Tensor, side: int) -> None:
         """Change the rank's array `flat` in place. `side` is that of struct diloco_task."""

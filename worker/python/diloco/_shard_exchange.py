@@ -162,7 +162,8 @@ class ShardExchange:
         original = device.scratch(len(values), torch.bfloat16) if task.side else None
         is_early = self.on_device or (original is not None and not device.is_host)
         if is_push and is_early:
-            fragment.subtract(fragment.base if self.on_device else device.upload(fragment.base), values, task.side, original)
+            base = fragment.base if self.on_device else device.upload(fragment.base)
+            fragment.subtract(base, values, task.side, original)
         size = _relay.message_bytes(fragment.share, task.codec)
         if self.on_device:
             kept = device.scratch(size, torch.uint8)

@@ -83,7 +83,8 @@ class StepScale:
         for hooks in self._hooks:
             hooks.reset()
             hooks.silent_steps += 1
-        return max((hooks.applied if hooks.silent_steps <= SILENT_STEPS_MAX else 1.0 for hooks in self._hooks), default=1.0)
+        return max((hooks.applied if hooks.silent_steps <= SILENT_STEPS_MAX else 1.0 for hooks in self._hooks),
+                   default=1.0)
 
     def follow(self, scale: float) -> None:
         for hooks in self._hooks:

@@ -1,0 +1,103 @@
+#!/usr/bin/env python3
+"""The Python package's part of the default merge rule: the iteration on a device, experts, and the step scale."""
+import os
+import pathlib
+import sqlite3
+import types
+
+from lib.ensemble import check, main
+from lib.warm import WarmJob
+
+# isort: split
+import torch
+
+import diloco
+from diloco import _orthogonal, library, parameters, shards
+from diloco._step_scale import SILENT_STEPS_MAX, StepScale
+
+
+def test_tensor_operations_agree_with_the_library(build):
+    os.environ["DILOCO_LIBRARY"] = str(pathlib.Path(build).resolve() / "lib" / "libdiloco.so")
+    torch.manual_seed(0)
+    for shape in ((1, 20, 50), (1, 50, 20), (1, 70, 45), (4, 12, 30), (1, 1, 9)):
+        ours = torch.randn(shape) * torch.logspace(0, -1, shape[2])
+        ours[1:2] *= 0.01  # An idle expert, and one that is zero.
+        ours[2:3] = 0
+        theirs = ours.clone()
+        _orthogonal.orthogonalize(ours, 32)
+        library.call("orthogonalize", theirs.data_ptr(), *shape, 32)
+        check(torch.allclose(ours, theirs, atol=1e-3), f"{shape}: {(ours - theirs).abs().max()}")
+
+
+def test_fused_experts_are_found_and_divided(_build):
+    model = torch.nn.ModuleDict({"mix": torch.nn.Conv1d(4, 4, 3), "layer": torch.nn.ParameterDict({
+        "fused": torch.zeros(4, 6, 10), "stacked": torch.zeros(24, 10), "positions": torch.zeros(1, 5, 10)})})
+    found = {entry.name: entry.experts for entry in parameters.exchanged(model) if entry.experts}
+    check(found == {"layer.fused": 4}, found)
+    found = {entry.name: entry.experts for entry in parameters.exchanged(model, experts={"layer.stacked": 4})}
+    check(found["layer.stacked"] == 4 and found["layer.fused"] == 0, found)
+
+    def stacks(shape, start, size):
+        entry = types.SimpleNamespace(tensor=torch.empty(shape), experts=4)
+        return [tuple(vars(stack).values()) for stack in _orthogonal._stacks(shards.Box(start, size), entry)]
+
+    check(stacks((4, 6, 10), (2, 0, 0), (2, 6, 10)) == [(0, 2, 6, 10)], "sharded by experts")
+    check(stacks((4, 6, 10), (0, 3, 0), (4, 3, 10)) == [(0, 4, 3, 10)], "sharded within each expert")
+    check(stacks((24, 10), (4, 0), (17, 10)) == [(0, 1, 2, 10), (20, 2, 6, 10), (140, 1, 3, 10)], "sharded by rows")
+    check(stacks((4, 6, 10), (35,), (90,)) == [(5, 1, 2, 10), (25, 1, 6, 10)], "flattened")
+
+
+class Derived(torch.optim.SGD):
+    def step(self, closure=None):
+        return super().step(closure)
+
+
+def test_only_the_step_itself_sees_the_scaled_rate(_build):
+    torch.optim.SGD([torch.zeros(1)], lr=1)  # Now the base class's step has the hooks, too.
+    for kind in (torch.optim.SGD, Derived):
+        weight, seen = torch.nn.Parameter(torch.zeros(1)), []
+        optimizer = kind([weight], lr=0.5)
+        scale, weight.grad = StepScale([optimizer], [(weight,)]), torch.ones(1)
+        scale.follow(0.5)
+        check(scale.applied() == 1, "the scale is claimed before a step had it")
+        optimizer.step()
+        optimizer.step(lambda group=optimizer.param_groups[0], seen=seen: seen.append(group["lr"]))
+        check(weight.item() == -0.5 and seen == [0.5] and optimizer.param_groups[0]["lr"] == 0.5, f"{weight}, {seen}")
+        claims = [scale.applied() for _ in range(SILENT_STEPS_MAX + 1)]
+        check(claims[0] == 0.5 and claims[-1] == 1, f"steps that bypass the hooks: {claims}")
+        scale.close()
+        optimizer.step()
+        check(weight.item() == -1, "a closed learner still scales")
+    partial = StepScale([optimizer], [(weight,), (torch.zeros(1),)])
+    partial.follow(0.5)
+    optimizer.step()
+    check(weight.item() == -1.5 and partial.applied() == 1, "an optimizer that trains a part of the model was scaled")
+
+
+def test_a_long_job_scales_the_steps_and_raises_the_gain(build):
+    def train(passes_optimizer):
+        model = torch.nn.Linear(8, 8)
+        optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
+        learner = diloco.Learner(model, optimizer=optimizer if passes_optimizer else None)
+        while learner.info.updates_total < 20:
+            before, model.bias.grad = model.bias[0].item(), torch.ones(8)
+            model.weight.grad = torch.randn(8, 8)
+            optimizer.step()
+            moved = before - model.bias[0].item()
+            learner.step(1)
+        return moved
+
+    gains = []
+    for passes_optimizer, expected in ((True, 0.004), (False, 0.01)):
+        with WarmJob(build, learners=1) as job:
+            job.fork_learner("learner", 0, lambda passes=passes_optimizer: train(passes))
+            moved = job.result("learner.0")
+            check(abs(moved / expected - 1) < 0.05, f"a step moved the bias by {moved}")
+            with sqlite3.connect(job.folder / "state-0" / "tape.db") as tape:
+                gains += tape.execute("SELECT gain FROM commits WHERE version = 18").fetchone()
+    check(1.25 <= gains[1] <= 1.65 and 1.25 <= 0.4 * gains[0] <= 1.65, f"gains with and without scaled steps: {gains}")
+
+
+if __name__ == "__main__":
+    main([test_a_long_job_scales_the_steps_and_raises_the_gain, test_tensor_operations_agree_with_the_library,
+          test_fused_experts_are_found_and_divided, test_only_the_step_itself_sees_the_scaled_rate])

@@ -1,0 +1,143 @@
+/* Tests the default merge rule: who gets it, its layouts, its outer step and the momentum's schedule. */
+#include <math.h>
+#include <stdio.h>
+
+#include "common/spec/rule.h"
+#include "tests/unit/merge_world.h"
+
+static struct dl_spec *job(const char *metadata, const char *sync, struct dl_err *err)
+{
+    char text[512];
+    snprintf(text, sizeof text,
+             "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: a%s}\n"
+             "spec: {training: {tokenBudget: 100000}, sync: {%s}}\n",
+             metadata, sync);
+    struct dl_spec *spec = NULL;
+    return dl_spec_parse(text, strlen(text), "test", &spec, NULL, err) == DL_OK ? spec : NULL;
+}
+
+static void test_explicit_fields_win(void)
+{
+    static const struct {
+        const char *sync;
+        enum dl_merge_rule rule;
+    } cases[] = {
+        {"", DL_RULE_ORTHOGONAL},
+        {"interval: 96, compression: int2, merge: {method: mean}", DL_RULE_ORTHOGONAL},
+        {"outerOptimizer: {type: sgd}", DL_RULE_IDLE_EXPERTS},
+        {"merge: {method: rda}", DL_RULE_IDLE_EXPERTS},
+        {"mode: synchronous", DL_RULE_IDLE_EXPERTS},
+        {"interval: 24, overlap: 2, apply: overwrite, compression: int8, broadcastCompression: none", DL_RULE_PLAIN}};
+    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
+        struct dl_err err;
+        struct dl_spec *spec = must(job("", cases[i].sync, &err)), *again = NULL;
+        DL_AUTO_FREE char *json = NULL;
+        CU_ASSERT_EQUAL_FATAL(dl_spec_to_json(spec, &json, &err), DL_OK);
+        CU_ASSERT_EQUAL_FATAL(dl_spec_parse(json, strlen(json), "again", &again, NULL, &err), DL_OK);
+        bool is_new = cases[i].rule == DL_RULE_ORTHOGONAL;
+        CU_ASSERT(spec->sync.rule == cases[i].rule && again->sync.rule == cases[i].rule);
+        CU_ASSERT_EQUAL(strstr(json, DL_RULE_ANNOTATION) != NULL, is_new);
+        CU_ASSERT_EQUAL(strstr(json, "\"type\":\"sgd\"") == NULL, is_new);
+        CU_ASSERT_EQUAL(dl_outer_arrays(&spec->sync), is_new ? 1 : 0);
+        dl_spec_free(spec);
+        dl_spec_free(again);
+    }
+}
+
+static void test_a_later_rule_is_refused(void)
+{
+    struct dl_err err;
+    CU_ASSERT_PTR_NULL(job(", annotations: {" DL_RULE_ANNOTATION ": '4'}", "", &err));
+    CU_ASSERT_PTR_NOT_NULL(strstr(err.text, "use the version that created the job"));
+}
+
+static void test_a_restored_job_keeps_its_rule(void)
+{
+    struct dl_err err;
+    struct dl_spec *old = must(job("", "outerOptimizer: {type: sgd}", &err)), *new = must(job("", "", &err));
+    struct dl_spec *restored = must(job("", "", &err));
+    CU_ASSERT_EQUAL(dl_rule_adopt(restored, old, &err), DL_OK);
+    CU_ASSERT(restored->sync.rule == DL_RULE_IDLE_EXPERTS && restored->sync.merge.method == DL_MERGE_RDA);
+    CU_ASSERT(!restored->sync.tuned.layout && !restored->sync.tuned.fragments);
+    CU_ASSERT_EQUAL(dl_spec_check_frozen(old, restored, &err), DL_OK);
+    CU_ASSERT_EQUAL(dl_rule_adopt(old, new, &err), DL_EINVAL);
+    dl_spec_free(old);
+    dl_spec_free(new);
+    dl_spec_free(restored);
+}
+
+static void check_layout(const char *sync, uint64_t rows, uint32_t least, enum dl_layout_kind kind, uint32_t fragments)
+{
+    struct dl_tensor model[SLICES];
+    memcpy(model, tensors, sizeof model);
+    model[SLICES - 1].shape[0] = rows;
+    struct dl_err err;
+    struct dl_spec *spec = must(job("", sync, &err));
+    struct dl_layout *layout = NULL;
+    CU_ASSERT_EQUAL_FATAL(dl_layout_for_job(&spec->sync, model, SLICES, least, &layout, &err), DL_OK);
+    CU_ASSERT(layout->kind == kind && layout->fragment_count == fragments);
+    dl_layout_free(layout);
+    dl_spec_free(spec);
+}
+
+static void test_small_tensors_stay_whole(void)
+{
+    check_layout("", 10, 1, DL_LAYOUT_TENSOR, 2);
+    check_layout("", 10, 4, DL_LAYOUT_TENSOR, 4);
+    check_layout("fragments: 5", 10, 1, DL_LAYOUT_TENSOR, 5);
+    check_layout("fragments: 6", 10, 1, DL_LAYOUT_BALANCED, 6);
+    check_layout("", 2000, 1, DL_LAYOUT_BALANCED, 24);
+    check_layout("layout: balanced", 10, 1, DL_LAYOUT_BALANCED, 24);
+    check_layout("outerOptimizer: {type: sgd}", 10, 1, DL_LAYOUT_BALANCED, 24);
+}
+
+static void test_a_push_is_applied_as_often_as_the_gains_say(void)
+{
+    struct world world;
+    world_init(&world);
+    world.sync.rule = DL_RULE_ORTHOGONAL;
+    world.job.momentum = (struct sy_momentum){.boost = 0.25, .gain = 3, .decay = 0.5};
+    fill_pushes(&world, 1, DL_CODEC_NONE);
+    double push = (double)world.deltas[0][5];
+    for (int round = 0; round < 30; round++) {
+        CU_ASSERT_EQUAL_FATAL(sy_merge_run(world.merge, &world.sync, &world.job, &world.stats, NULL), DL_OK);
+        CU_ASSERT_DOUBLE_EQUAL((double)world.theta_out[5] / -push, 1.25 + 3 * (1 - pow(0.5, round + 1)), 1e-5);
+        memcpy(world.theta, world.theta_out, world.padded * sizeof(float));
+        set_push(&world, 0, DL_CODEC_NONE, 1, world.scratch); /* Zeros from now on. */
+    }
+    world_release(&world);
+}
+
+static void test_the_schedule(void)
+{
+    const struct sy_momentum_round usual = {.merges = 100,
+                                            .learners = 4,
+                                            .orthogonal = 1,
+                                            .step_scale = 1,
+                                            .steps = 24,
+                                            .elapsed_steps = 2700,
+                                            .progress = 0.5};
+    struct sy_momentum step = sy_momentum_schedule(&usual);
+    CU_ASSERT_DOUBLE_EQUAL(step.gain, 3.3, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.boost, (sqrt(2) - 1) / 10, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.decay, exp(-24.0 / 106), 1e-9);
+    struct sy_momentum_round cases[] = {usual, usual, usual, usual, usual};
+    static const double gains[] = {0, 0, 3.3 / 12, 3.3 / 0.4, 6.6};
+    cases[0].orthogonal = 0; /* Older learners: momentum on their plain pushes would overshoot. */
+    cases[1].progress = 1.01;
+    cases[2].merges = 1;
+    cases[3].step_scale = 0.4;
+    cases[4].learners = 1000;
+    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
+        CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule(&cases[i]).gain, gains[i], 1e-9);
+    }
+    CU_ASSERT(sy_step_scale_percent(400) == 100 && sy_step_scale_percent(6400) == 50);
+    CU_ASSERT_EQUAL(sy_step_scale_percent(1e12), 40);
+}
+
+UNIT_MAIN("rule", {"explicit fields win", test_explicit_fields_win},
+          {"a later rule is refused", test_a_later_rule_is_refused},
+          {"a restored job keeps its rule", test_a_restored_job_keeps_its_rule},
+          {"small tensors stay whole", test_small_tensors_stay_whole},
+          {"a push is applied as often as the gains say", test_a_push_is_applied_as_often_as_the_gains_say},
+          {"the schedule", test_the_schedule})
