@@ -8,7 +8,7 @@ Eight learners train a small network on English text, round by round, in one pro
 nothing, and each row gives the same figures again. A round has at least `quorum` pushes, by chance more, and those of
 all liars. Each row is held against the same training without the liars. --slow puts N honest learners on slow links:
 they push every --span rounds, as in syncer/core/late.c. With --late-liars the liars pretend to be one round late.
-Needs numpy, gcc and dict-gcide."""
+Needs numpy, dict-gcide and a build."""
 import argparse
 import ctypes
 import gzip
@@ -19,6 +19,7 @@ import subprocess
 import tempfile
 
 import numpy as np
+import product
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 LEARNERS, STEPS, ROUNDS, BATCH = 8, 12, 40, 32
@@ -28,6 +29,7 @@ SHAPES = {"embedding": (LETTERS, WIDTH), "first": (CONTEXT * WIDTH, HIDDEN), "bi
 FRAGMENTS = [["embedding", "first"], ["bias", "last", "last_bias"]]
 SKETCH = 512
 FULL_INTERVALS = 4  # SY_SLOWEST_INTERVALS
+MATRICES = ["first"]  # The other two are an embedding and an output head.
 TRUSTS = ["known", "open", "full"]  # enum dl_trust
 
 
@@ -109,13 +111,12 @@ ATTACKS = ["huge", "long", "flip", "flip19", "zeros", "drift", "pull", "lean", "
 
 
 def merge(pushes, name, trust):
-    """As syncer/merge/merge.c: lengths and directions apart."""
+    """As syncer/merge/merge.c: the weighted mean of the clipped pushes."""
     weights = np.array([push.weight for push, _ in pushes])
     norms = np.array([length(delta[name]) * (1 - push.trimmed) for push, delta in pushes])
     if trust == "open":
         norms = np.minimum(norms, np.sort(norms)[(len(norms) - 1) // 2])
-    mean = sum(w * delta[name] / max(length(delta[name]), 1e-30) for w, (_, delta) in zip(weights, pushes))
-    return mean / max(length(mean), 1e-30) * float(norms @ weights / weights.sum())
+    return sum(w * norm * delta[name] / max(length(delta[name]), 1e-30) for w, norm, (_, delta) in zip(weights / weights.sum(), norms, pushes))
 
 
 def judge(guard, fragment, deltas, first, trust, speeds, spans, late):
@@ -146,6 +147,7 @@ def train(guard, text, options, attack, liars, quorum, trust, seed):
     first = [length(np.concatenate([theta[name].reshape(-1) for name in names])) for names in FRAGMENTS]
     moments = [{name: [0.0, 0.0] for name in SHAPES} for _ in range(LEARNERS)]
     outer, merged, step = {}, 0, 0
+    buffers = {name: np.zeros(shape) for name, shape in SHAPES.items()}
     guard.liars_start(len(FRAGMENTS))
     for number in range(rounds):
         deltas = []
@@ -162,7 +164,7 @@ def train(guard, text, options, attack, liars, quorum, trust, seed):
                     m[0], m[1] = 0.9 * m[0] + 0.1 * g, 0.99 * m[1] + 0.01 * g * g
                     model[name] = (model[name] - rate * (m[0] / (1 - 0.9**now)) / (np.sqrt(m[1] / (1 - 0.99**now)) + 1e-8)).astype(np.float32)
             if (number + n) % spans[n] == 0:
-                deltas.append((n, {name: base[name] - model[name] for name in SHAPES}))
+                deltas.append((n, {name: (product.orthogonalized if name in MATRICES else np.asarray)(base[name] - model[name]) for name in SHAPES}))
             else:
                 unpushed[n] = base, model
         step += STEPS
@@ -175,7 +177,10 @@ def train(guard, text, options, attack, liars, quorum, trust, seed):
             merged += sum(push.learner >= honest for push, _ in heard)
             for name in names if heard else []:
                 outer[name] = merge(heard, name, trust).astype(np.float32)
-                theta[name] = theta[name] - outer[name]
+                weights = np.array([push.weight for push, _ in heard])
+                momentum = product.schedule(merges=number + 1, learners=weights.sum()**2 / (weights @ weights), orthogonal=1, step_scale=1,
+                                            steps=STEPS, elapsed_steps=step, progress=(number + 1) / rounds)
+                theta[name] = theta[name] - product.outer_step(outer[name], buffers[name], momentum)
     window = text[np.arange(4_100_000, 4_130_000, 7)[:, None] + np.arange(CONTEXT + 1)]
     return (loss_of(theta, window[:, :-1], window[:, -1]), merged / max(liars * rounds * len(FRAGMENTS), 1),
             statistics.mean(slow_merged or [1]))
