@@ -21,8 +21,6 @@ spec:
     overlap: 2
     warmup: {steps: 300, interval: 4}  # Shorter than by default, so that most of the demo runs without waiting.
     quorum: 1
-    merge: {method: rda}
-    outerOptimizer: {type: sgd, learningRate: 1}
     compression: int8
     heartbeatSeconds: 1
     timeoutSeconds: 5

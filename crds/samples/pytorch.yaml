@@ -13,7 +13,6 @@ spec:
     interval: 48
     overlap: 4
     quorum: 2
-    outerOptimizer: {type: nesterov, learningRate: "0.7", momentum: "0.9"}
     joinTimeoutSeconds: 3600
   syncer:
     shards: 2
