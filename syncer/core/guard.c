@@ -15,6 +15,7 @@
  * changes from one to the next. */
 #define LENGTH_LIMIT 1.5
 #define LENGTH_LIMIT_YOUNG 4.0
+#define LENGTH_LIMIT_LATE 3.0
 #define PUSHES_EACH 4
 #define SHARED_CHANGE 1.25 /* The vote overrides a history that differs by this factor; less is noise. */
 #define DORMANT 0.05       /* A fragment is dormant below this share of the most active fragment's norm. */
@@ -250,6 +251,23 @@ static enum sy_norm_class clip(const struct sy_guard *guard, const struct baseli
     return scale > 0 && push->norm > norm_limit * scale ? SY_NORM_OUTLIER : is_large ? SY_NORM_LARGE : SY_NORM_NORMAL;
 }
 
+/* With the mean and momentum, a long push steers the model. One learner in eight that claimed ever more steps and
+ * repeated the last merge tripled the loss. So weight times length is limited to that of a long push of the median
+ * learner, or twice that if the push is late. What is believed of the learner's speed and tokens does not change. */
+static void clip_for_momentum(const struct sy_guard *guard, const struct baseline *base, struct sy_candidate *push)
+{
+    if (base->usual.norm <= 0 || base->is_alone) {
+        return;
+    }
+    double typical = fmax(base->usual.norm, explained(base->usual, push->peer_steps));
+    double most = typical * (base->is_young ? LENGTH_LIMIT_YOUNG : push->is_late ? LENGTH_LIMIT_LATE : LENGTH_LIMIT);
+    most /= fmin(fmax(push->share, 1), WEIGHT_MAX);
+    if (push->norm > most) {
+        most = fmax(most, LENGTH_LIMIT * fmax(base->burst, waking_norm(guard, base, push->first_norm)));
+        push->trimmed = fmax(push->trimmed, 1 - most / push->norm);
+    }
+}
+
 /* Somebody has to be the first to push after a shared change. So an outlier of a size that training can produce is only
  * clipped until the others outvote it. That gives an attacker nothing: it could send the clipped push itself. */
 static void judge_length(struct sy_guard *guard, uint32_t fragment, struct sy_candidate *pushes, uint32_t count,
@@ -266,6 +284,9 @@ static void judge_length(struct sy_guard *guard, uint32_t fragment, struct sy_ca
     state->peak = fmax(state->peak, base.usual.norm);
     for (uint32_t i = 0; i < count; i++) {
         enum sy_norm_class norm_class = clip(guard, &base, sync->merge.norm_limit, &pushes[i]);
+        if (sync->rule == DL_RULE_ORTHOGONAL && sync->trust != DL_TRUST_FULL) {
+            clip_for_momentum(guard, &base, &pushes[i]);
+        }
         pushes[i].is_outlier = norm_class == SY_NORM_OUTLIER;
         if (!pushes[i].is_known) {
             sy_vote_classify(guard, fragment, pushes[i].learner, norm_class);

@@ -18,6 +18,7 @@ static struct world {
     bool is_present[DL_SPEC_LEARNERS_MAX];
     enum dl_trust trust;
     enum dl_weighting weighting;
+    enum dl_merge_rule rule;
     struct sy_direction directions[LEARNERS];
     struct sy_candidate pushes[LEARNERS];
     uint32_t refused[LEARNERS], merged[LEARNERS];
@@ -60,7 +61,8 @@ static void push(uint32_t at, uint32_t learner, double shared, double norm, uint
 
 static void close_round(uint32_t count)
 {
-    const struct dl_sync_spec sync = {.trust = world.trust, .merge = {.norm_limit = 20, .weighting = world.weighting}};
+    const struct dl_sync_spec sync = {
+        .trust = world.trust, .rule = world.rule, .merge = {.norm_limit = 20, .weighting = world.weighting}};
     sy_guard_judge(&world.guard, 0, world.pushes, count, world.is_present, &sync);
     uint32_t left = 0;
     for (uint32_t i = 0; i < count; i++) {
@@ -543,6 +545,31 @@ static void test_directions_are_those_of_the_pushes(void)
     sy_guard_release(&world.guard);
 }
 
+/* Returns how long a push is merged that claims four times the others' steps, and is three times as long as theirs. */
+static double merged_length_of_a_fast_push(enum dl_merge_rule rule, enum dl_trust trust)
+{
+    start(4);
+    world.rule = rule;
+    world.trust = trust;
+    for (int round = 0; round < 10; round++) {
+        for (uint32_t i = 0; i < 4; i++) {
+            bool is_fast = round == 9 && i == 3;
+            push(i, i, 0.5, is_fast ? 3 : 1, is_fast ? 4 * STEPS : STEPS);
+            world.pushes[i].share = is_fast ? 4 : 1;
+        }
+        close_round(4);
+    }
+    CU_ASSERT(world.merged[3] == 10 && world.trimmed[0] == 0);
+    return 3 * (1 - world.trimmed[3]);
+}
+
+static void test_claimed_steps_do_not_steer_the_momentum(void)
+{
+    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_KNOWN), 1, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_FULL), 3, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_IDLE_EXPERTS, DL_TRUST_KNOWN), 3, 1e-9);
+}
+
 UNIT_MAIN("guard", {"a settled loss", test_learners_of_a_settled_loss_lose_nothing},
           {"healthy learners lose nothing", test_healthy_learners_lose_nothing},
           {"a slow learner is heard to the end", test_a_slow_learner_is_heard_to_the_end},
@@ -563,6 +590,7 @@ UNIT_MAIN("guard", {"a settled loss", test_learners_of_a_settled_loss_lose_nothi
           {"an outlier is clipped until it is outvoted", test_an_outlier_is_clipped_until_it_is_outvoted},
           {"a burst that most learners have had is not clipped",
            test_a_burst_that_most_learners_have_had_is_not_clipped},
+          {"claimed steps do not steer the momentum", test_claimed_steps_do_not_steer_the_momentum},
           {"missing learners count for a while", test_missing_learners_count_for_a_while},
           {"a late push need not agree", test_a_late_push_need_not_agree},
           {"a fragment without votes restores", test_a_fragment_without_votes_restores},
