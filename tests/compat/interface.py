@@ -23,7 +23,8 @@ import public_api
 from ensemble import TEXT, Ensemble, manifest
 from stored_run import call
 
-GROWING_STRUCTS = ("diloco_options", "diloco_info", "diloco_memory")  # Callers pass their sizes.
+# Callers pass the sizes of these, except for a task, which the library allocates and passes one at a time.
+GROWING_STRUCTS = ("diloco_options", "diloco_info", "diloco_memory", "diloco_shards", "diloco_task")
 PAGES = ("/", "/healthz", "/readyz", "/status", "/metrics", "/checkpoints", "/history", "/history-recent", "/runs")
 ACTIONS = ("/scale?learners=2", "/checkpoint?name=kept", "/unpin?id=9.9", "/ban?learner=7")
 ENDINGS = ("/stop", "/finish", "/drain")

@@ -143,7 +143,8 @@ def test_back_to_a_checkpoint(build):
         run.process.wait(stretched(10))
         wait(lambda: not run.pids(), 10, "the end of all processes")
         counted = balance(run)["counted"]
-        check("no checkpoint" in run.ask("run", "--resume", "run", "--checkpoint", "bad", code=2), "to one that is not there")
+        refusal = run.ask("run", "--resume", "run", "--checkpoint", "bad", code=2)
+        check("no checkpoint" in refusal, f"to one that is not there: {refusal}")
         check("name it with --resume" in run.ask("run", "job.json", "--checkpoint", "good", code=2), "without a run")
         check(balance(run)["counted"] == counted, "a refusal has changed the ledger")
         run.ask("export", "run", "--checkpoint", "good", "--out", "cut")

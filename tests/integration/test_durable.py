@@ -24,7 +24,8 @@ PACED = ["--step-seconds", "0.02"]
 
 
 def job(**spec):
-    return manifest(TEXT, training={"tokenBudget": 10**9, "evaluationSeconds": 0}, sync={"interval": 4, "overlap": 1, **spec},
+    """Fragments of equal size, so that a reused file has exactly the length that its header implies."""
+    return manifest(TEXT, training={"tokenBudget": 10**9, "evaluationSeconds": 0}, sync={"interval": 4, "overlap": 1, "layout": "balanced", **spec},
                     learners={"replicas": 4, "max": 8})
 
 

@@ -93,7 +93,8 @@ def overlapping(seed):
 
 
 def test_steps_during_an_exchange_are_kept(build):
-    with Job(build, learners=1, fragments=2, interval=8, compression="none", broadcastCompression="none") as job:
+    with Job(build, learners=1, fragments=2, interval=8, compression="none", broadcastCompression="none",
+             outerOptimizer={"type": "sgd"}) as job:
         job.train(functools.partial(overlapping, SEEDS[0]))
 
 

@@ -20,8 +20,9 @@ PARAMETERS = 15  # That learners exchange of the model in torch_learner.py; its 
 
 
 def job(tokens, **sync):
-    """A job whose trainers bring model and data."""
-    made = manifest("unused", "torch", training={"tokenBudget": tokens}, sync={"fragments": 4, "interval": 8, **sync})
+    """A job whose trainers bring model and data. Its pushes are plain, so that the Witness can predict every bit."""
+    made = manifest("unused", "torch", training={"tokenBudget": tokens},
+                    sync={"fragments": 4, "interval": 8, "outerOptimizer": {"type": "sgd"}, **sync})
     for key in ("model", "data"):
         del made["spec"]["training"][key]
     return made

@@ -13,8 +13,8 @@
 static enum dl_rc print_hashes(const struct dl_spec *spec, struct wk_model *model, struct dl_err *err)
 {
     struct dl_layout *layout = NULL;
-    enum dl_rc rc = dl_layout_new(wk_model_tensors(model), wk_model_tensor_count(model), spec->sync.fragments,
-                                  spec->sync.layout, &layout, err);
+    enum dl_rc rc =
+        dl_layout_for_job(&spec->sync, wk_model_tensors(model), wk_model_tensor_count(model), 1, &layout, err);
     if (rc != DL_OK) {
         return rc;
     }
