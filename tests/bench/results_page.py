@@ -115,10 +115,6 @@ def gap(row: dict[str, Any]) -> str:
 
 def loss(path: pathlib.Path) -> Section:
     title, more = "What loss to expect", "[Quality](quality.md) has the method, the hardware and all rows."
-    if not path.exists():
-        return Section("loss", title, "**Loss.** At equal tokens, a 68 k-parameter text model ends 4.7 % above the "
-                       "loss of data-parallel AdamW with four learners, and 7 % above with eight. A whole run of 400 "
-                       "steps on fast links moves 2.5 times fewer bytes than a bf16 ring all-reduce.", "", [], [more])
     rows = {row["name"].removeprefix("val_loss_"): row for row in json.loads(path.read_text(encoding="utf-8"))}
 
     def cells(row: dict[str, Any]) -> list[object]:
@@ -130,7 +126,8 @@ def loss(path: pathlib.Path) -> Section:
 
     shown = [rows[name] for name in LOSS_ROWS if name in rows]
     others = [f"{gap(rows[name])} {text}" for name, text in
-              (("default_m8", "with eight"), ("default_long", "in 2,400 steps")) if name in rows]
+              (("default_m8", "with eight"), ("default_long", "in 2,400 steps"),
+               ("default_10k", "in 10,000")) if name in rows]
     return Section(
         "loss", title,
         f"**Loss.** At equal tokens, a 68 k-parameter text model ends {gap(rows['default'])} the loss of tuned "
