@@ -315,10 +315,13 @@ def changes(checker, api):
     if status != 201:
         raise AssertionError(f"cannot make a job: {made}")
     # Defaults are the parser's.
-    if made["spec"]["sync"]["fragments"] != 24 or made["spec"]["syncer"]["storage"]["size"] != "20Gi":
+    if made["spec"]["sync"]["mode"] != "decoupled" or made["spec"]["syncer"]["storage"]["size"] != "20Gi":
         checker.faults.append(f"defaults are not filled in: {made['spec']}")
     if {"interval", "overlap", "compression", "broadcastCompression", "apply"} & set(made["spec"]["sync"]):
         checker.faults.append(f"a default would turn tuning off: {made['spec']['sync']}")
+    sync = made["spec"]["sync"]
+    if {"fragments", "layout"} & set(sync) or "method" in sync.get("merge", {}) or "type" in sync.get("outerOptimizer", {}):
+        checker.faults.append(f"a default would override the job's merge rule: {sync}")
     if "replicas" in made["spec"]["learners"]:
         checker.faults.append("learners.replicas has a default, which would hide the sum over the pools")
     for name, patch, field in CHANGES:

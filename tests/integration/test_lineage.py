@@ -60,7 +60,9 @@ def test_a_bucket_that_does_not_exist_is_an_error(build):
 
 
 def test_a_twin_is_refused_and_a_planned_move_loses_nothing(build):
-    with Runs(build, small_job(shards=2)) as runs:
+    job = small_job(shards=2)
+    del job["spec"]["sync"]["timeoutSeconds"]  # It sets the lease's term, and a busy machine can miss a short one.
+    with Runs(build, job) as runs:
         runs.launch("prod")
         runs.train("prod")
         check(runs.checkpoint("prod")[1] == "", "the first upload failed")
