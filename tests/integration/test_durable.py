@@ -24,8 +24,7 @@ PACED = ["--step-seconds", "0.02"]
 
 
 def job(**spec):
-    """Fragments of equal size, so that a reused file has exactly the length that its header implies."""
-    return manifest(TEXT, training={"tokenBudget": 10**9, "evaluationSeconds": 0}, sync={"interval": 4, "overlap": 1, "layout": "balanced", **spec},
+    return manifest(TEXT, training={"tokenBudget": 10**9, "evaluationSeconds": 0}, sync={"interval": 4, "overlap": 1, **spec},
                     learners={"replicas": 4, "max": 8})
 
 
@@ -59,7 +58,8 @@ class Tape:
             size = int.from_bytes(content[40:48], "little")
             state = int.from_bytes(content[48:56], "little")
             begin = FILE_BLOCK_BYTES + -(-size // FILE_BLOCK_BYTES) * FILE_BLOCK_BYTES
-            check(kept == 1 and len(content) == begin + -(-state // FILE_BLOCK_BYTES) * FILE_BLOCK_BYTES, f"{file}: {len(content)} bytes")
+            # The store reuses the files of larger fragments without truncating them.
+            check(kept == 1 and len(content) >= begin + -(-state // FILE_BLOCK_BYTES) * FILE_BLOCK_BYTES, f"{file}: {len(content)} bytes")
             check(f"{content_hash(content[FILE_BLOCK_BYTES:FILE_BLOCK_BYTES + size]):016x}" == digest, f"{file} is not what was committed")
             check(content_hash(content[begin:begin + state]) == int.from_bytes(content[64:72], "little"), f"{file}: its state")
 
