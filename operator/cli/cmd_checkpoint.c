@@ -183,6 +183,15 @@ static enum dl_rc await(const struct target *target, const char *id, struct dl_e
     }
 }
 
+static void report_upload(const char *id, const char *newest)
+{
+    if (strcmp(id, newest) == 0) {
+        puts("uploaded to the bucket");
+    } else {
+        printf("the later checkpoint %s was uploaded to the bucket, which may lack %s\n", newest, id);
+    }
+}
+
 /* Returns at once for a job without a bucket. */
 static enum dl_rc await_upload(const struct target *target, const char *id, struct dl_err *err)
 {
@@ -194,7 +203,7 @@ static enum dl_rc await_upload(const struct target *target, const char *id, stru
         cJSON *root = rc == DL_OK ? cJSON_Parse(text) : NULL;
         const char *error = dl_json_text(root, "uploadError", NULL);
         if (error != NULL && dl_json_bool(find(root, id), "uploaded", false)) {
-            puts("uploaded to the bucket");
+            report_upload(id, dl_json_text(root, "newestUploaded", id));
         } else if (error != NULL) {
             rc = error[0] == 0 ? DL_AGAIN : dl_err_set(err, DL_EIO, "the upload failed and is retried: %s", error);
         }

@@ -552,7 +552,10 @@ char *sy_checkpoints_json(struct sy_server *server)
     uint64_t uploaded = 0;
     const char *upload_error = sy_backup_progress(server->options->backup, &uploaded);
     if (array != NULL && upload_error != NULL) {
+        char newest[SY_CHECKPOINT_ID_MAX];
+        sy_checkpoint_id_text(uploaded, newest);
         cJSON_AddStringToObject(root, "uploadError", upload_error);
+        cJSON_AddStringToObject(root, "newestUploaded", uploaded != 0 ? newest : "");
     }
     for (uint32_t i = 0; array != NULL && i < all->count; i++) {
         const struct sy_store_checkpoint *one = &all->list[i];

@@ -153,7 +153,8 @@ def a_job_finishes_from_the_bucket_in_a_new_namespace():
 
         def checkpoint(namespace):
             said = kube.run(BUILD / "bin" / "diloco", "checkpoint", f"ddj/{JOB}", "-n", namespace.name).stdout
-            markers = list(files.glob(f"{JOB}/checkpoints/{said.split()[1]}/*.done"))
+            named = re.findall(r"checkpoint ([\d.]+)", said)[-1]  # A later one, if the uploads fell behind.
+            markers = list(files.glob(f"{JOB}/checkpoints/{named}/*.done"))
             check("uploaded" in said and len(markers) == 2, f"the checkpoint is not in the bucket: {said}")
 
         def await_refusal(namespace, text):

@@ -69,7 +69,9 @@ def test_a_twin_is_refused_and_a_planned_move_loses_nothing(build):
         runs.launch("twin")
         runs.await_exit("twin", 2, "another run was writing")
         runs.train("prod")
-        check(runs.checkpoint("prod")[1] == "", "the twin locked the original out")
+        number, error = runs.checkpoint("prod")
+        check(error == "", "the twin locked the original out")
+        check(runs.page("prod", "/checkpoints")["newestUploaded"] == number, "another checkpoint is named as uploaded")
         runs.train("prod", 10)
         runs.stop("prod")
         (last,) = {marker.parent for marker in runs.bucket().glob("checkpoints/*/*.done")}
