@@ -189,7 +189,7 @@ def test_an_earlier_run_keeps_its_bucket_and_its_invitation(build):
         tokens, old = runs.tokens("run"), set(runs.bucket().glob("checkpoints/*"))
         runs.launch("run", "--listen", "127.0.0.1:0")
         runs.train("run")
-        runs.join("lab", "--url", f"https://{runs.read('run/ports/gateway')}", "--data", TEXT)
+        runs.join("lab", "--url", f"https://{runs.read('run/ports/gateway')}", "--data", TEXT, "--wait", "0s")
         runs.await_merge(500)
         runs.stop("run")
         runs.await_exit("lab", STOPPED)
