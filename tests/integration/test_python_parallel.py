@@ -186,7 +186,7 @@ def test_tensors_that_only_look_like_copies(build):
 
 
 def count_steps(values, step, info):
-    """Adds 1 per step. With one learner no merge changes that sum, whenever it is applied."""
+    """Adds 1 per step. With one learner and no outer momentum, no merge changes that sum, whenever it is applied."""
     values.zero_()
     while info().updates_total < 8:
         values += 1
@@ -212,7 +212,7 @@ def test_no_step_is_lost_in_the_background(build):
         link.close()
 
     for learner, ranks in ((lambda: sharded("host"), 2), (lambda: sharded("device"), 2), (through_the_c_interface, 1)):
-        with Job(build, learners=1, interval=4) as job:
+        with Job(build, learners=1, interval=4, outerOptimizer={"type": "sgd"}) as job:
             job.train(learner, ranks=ranks)
 
 

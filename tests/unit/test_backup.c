@@ -100,7 +100,7 @@ static void test_other_runs(void)
 static void test_commands(void)
 {
     char text[DL_COMMAND_BYTES];
-    struct dl_command got, sent = {.verb = "checkpoint", .name = "before-1.0", .expires = 100};
+    struct dl_command got = {0}, sent = {.verb = "checkpoint", .name = "before-1.0", .expires = 100};
     CU_ASSERT_FATAL(dl_command_sign("secret", &sent, text) && dl_command_verify("secret", text, 99, &got));
     CU_ASSERT(strcmp(got.verb, sent.verb) == 0 && got.id[0] == 0 && strcmp(got.name, sent.name) == 0);
     CU_ASSERT(!dl_command_verify("secret", text, 100, &got) && !dl_command_verify("other", text, 99, &got));

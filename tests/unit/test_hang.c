@@ -135,8 +135,10 @@ static void test_activity_includes_children(void)
     const struct wk_activity before = wk_activity_read(gettid());
     CU_ASSERT(before.is_known && before.is_runnable && !wk_activity_read(0).is_known);
     pid_t child = fork();
-    while (child == 0) {
-        getppid();
+    if (child == 0) {
+        for (;;) {
+            getppid();
+        }
     }
     CU_ASSERT_FATAL(child > 0);
     struct wk_activity after;

@@ -31,6 +31,8 @@ MANIFEST = {
     "spec": {"training": {"tokenBudget": 10**12}, "learners": {"replicas": 2},
              "sync": {"fragments": learners.FRAGMENTS, "interval": learners.FRAGMENTS, "warmup": {"steps": 0},
                       "trust": "full", "timeoutSeconds": 120,
+                      # The expected weights are sums of steps, which the default outer step does not preserve.
+                      "outerOptimizer": {"type": "sgd"},
                       # The codecs of a fast link, which a busy machine might not be taken for.
                       "compression": "int8", "broadcastCompression": "none"}},
 }
