@@ -15,7 +15,7 @@
  * changes from one to the next. */
 #define LENGTH_LIMIT 1.5
 #define LENGTH_LIMIT_YOUNG 4.0
-#define LENGTH_LIMIT_LATE 3.0
+#define LENGTH_LIMIT_LATE (4 * LENGTH_LIMIT) /* Missing a round doubles both the weight and the length. */
 #define PUSHES_EACH 4
 #define SHARED_CHANGE 1.25 /* The vote overrides a history that differs by this factor; less is noise. */
 #define DORMANT 0.05       /* A fragment is dormant below this share of the most active fragment's norm. */
@@ -253,7 +253,7 @@ static enum sy_norm_class clip(const struct sy_guard *guard, const struct baseli
 
 /* With the mean and momentum, a long push steers the model. One learner in eight that claimed ever more steps and
  * repeated the last merge tripled the loss. So weight times length is limited to that of a long push of the median
- * learner, or twice that if the push is late. What is believed of the learner's speed and tokens does not change. */
+ * learner, or more if the push is late. What is believed of the learner's speed and tokens does not change. */
 static void clip_for_momentum(const struct sy_guard *guard, const struct baseline *base, struct sy_candidate *push)
 {
     if (base->usual.norm <= 0 || base->is_alone) {
