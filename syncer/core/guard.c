@@ -15,7 +15,8 @@
  * changes from one to the next. */
 #define LENGTH_LIMIT 1.5
 #define LENGTH_LIMIT_YOUNG 4.0
-#define LENGTH_LIMIT_LATE (4 * LENGTH_LIMIT) /* Missing a round doubles both the weight and the length. */
+#define LENGTH_LIMIT_LATE 3.0
+#define LENGTH_LIMIT_MISSED (4 * LENGTH_LIMIT) /* Missing a round doubles both the weight and the length. */
 #define PUSHES_EACH 4
 #define SHARED_CHANGE 1.25 /* The vote overrides a history that differs by this factor; less is noise. */
 #define DORMANT 0.05       /* A fragment is dormant below this share of the most active fragment's norm. */
@@ -260,7 +261,8 @@ static void clip_for_momentum(const struct sy_guard *guard, const struct baselin
         return;
     }
     double typical = fmax(base->usual.norm, explained(base->usual, push->peer_steps));
-    double most = typical * (base->is_young ? LENGTH_LIMIT_YOUNG : push->is_late ? LENGTH_LIMIT_LATE : LENGTH_LIMIT);
+    double limit = !push->is_late ? LENGTH_LIMIT : push->has_missed ? LENGTH_LIMIT_MISSED : LENGTH_LIMIT_LATE;
+    double most = typical * (base->is_young ? fmax(LENGTH_LIMIT_YOUNG, limit) : limit);
     most /= fmin(fmax(push->share, 1), WEIGHT_MAX);
     if (push->norm > most) {
         most = fmax(most, LENGTH_LIMIT * fmax(base->burst, waking_norm(guard, base, push->first_norm)));

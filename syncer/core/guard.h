@@ -102,7 +102,8 @@ struct sy_candidate { /* A push of a round that is about to close. */
     double first_norm;                    /* Length of the fragment's first values; 0: unknown. */
     const struct sy_direction *direction; /* NULL: not measured. */
     bool is_known;                        /* It was judged before, and waits for others since. */
-    bool is_late; /* Its base is several versions old, so it need not agree with fresh pushes. */
+    bool is_late;    /* Its base is several versions old, so it need not agree with fresh pushes. */
+    bool has_missed; /* The fragment's previous round merged nothing of this learner. */
     /* The judgement. */
     enum sy_guard_finding { SY_GUARD_FINE, SY_GUARD_TOO_LONG, SY_GUARD_AGAINST } finding;
     double believed;  /* Steps that it is believed to have made. */

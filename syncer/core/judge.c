@@ -37,6 +37,7 @@ static struct sy_candidate candidate_of(const struct sy_core *core, uint32_t loc
                                  .first_norm = round->first_norm,
                                  .direction = part->direction,
                                  .is_late = part->push.base_version + late_versions <= round->version,
+                                 .has_missed = part->merged_into < round->version,
                                  .is_known = part->judged};
 }
 

@@ -35,7 +35,7 @@ TRUSTS = ["known", "open", "full"]  # enum dl_trust
 
 class Push(ctypes.Structure):
     _fields_ = [("learner", ctypes.c_uint32), ("is_heard", ctypes.c_uint32), ("steps", ctypes.c_uint32),
-                ("is_late", ctypes.c_uint32), ("norm", ctypes.c_double), ("weight", ctypes.c_double),
+                ("is_late", ctypes.c_uint32), ("has_missed", ctypes.c_uint32), ("norm", ctypes.c_double), ("weight", ctypes.c_double),
                 ("trimmed", ctypes.c_double), ("direction", ctypes.c_int8 * SKETCH)]
 
 
@@ -127,7 +127,7 @@ def judge(guard, fragment, deltas, first, trust, speeds, spans, late):
         flat = np.concatenate([delta[name].reshape(-1) for name in FRAGMENTS[fragment]]).astype(np.float64)
         places = [k * len(flat) // SKETCH for k in range(SKETCH)]
         push.learner, push.norm, push.weight, push.steps = learner, length(flat), speeds[learner], int(STEPS * speeds[learner])
-        push.steps, push.is_late = push.steps * spans[learner], learner in late
+        push.steps, push.is_late, push.has_missed = push.steps * spans[learner], learner in late, spans[learner] > 1
         push.direction[:] = np.clip(np.rint(flat[places] * (32 / max(length(flat[places]) / SKETCH**0.5, 1e-30))), -127, 127).astype(int).tolist()
     guard.liars_judge(fragment, TRUSTS.index(trust), LEARNERS, STEPS, first, pushes, len(deltas))
     for push in pushes:

@@ -17,7 +17,7 @@ int liars_start(uint32_t fragments)
 }
 
 struct liars_push { /* As liars.py fills it. */
-    uint32_t learner, is_heard, steps, is_late;
+    uint32_t learner, is_heard, steps, is_late, has_missed;
     double norm, weight, trimmed;
     struct sy_direction direction;
 };
@@ -39,6 +39,7 @@ void liars_judge(uint32_t fragment, uint32_t trust, uint32_t learners, uint32_t 
                                               .steps = pushes[i].steps,
                                               .peer_steps = steps,
                                               .is_late = pushes[i].is_late != 0,
+                                              .has_missed = pushes[i].has_missed != 0,
                                               .norm = pushes[i].norm,
                                               .weight = pushes[i].weight,
                                               .share = pushes[i].weight, /* That of the others is 1. */

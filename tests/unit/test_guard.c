@@ -546,7 +546,7 @@ static void test_directions_are_those_of_the_pushes(void)
 }
 
 /* Returns how long a push is merged that claims four times the others' steps, and is three times as long as theirs. */
-static double merged_length_of_a_fast_push(enum dl_merge_rule rule, enum dl_trust trust)
+static double merged_length_of_a_fast_push(enum dl_merge_rule rule, enum dl_trust trust, bool is_late, bool has_missed)
 {
     start(4);
     world.rule = rule;
@@ -556,6 +556,8 @@ static double merged_length_of_a_fast_push(enum dl_merge_rule rule, enum dl_trus
             bool is_fast = round == 9 && i == 3;
             push(i, i, 0.5, is_fast ? 3 : 1, is_fast ? 4 * STEPS : STEPS);
             world.pushes[i].share = is_fast ? 4 : 1;
+            world.pushes[i].is_late = is_fast && is_late;
+            world.pushes[i].has_missed = is_fast && has_missed;
         }
         close_round(4);
     }
@@ -565,9 +567,12 @@ static double merged_length_of_a_fast_push(enum dl_merge_rule rule, enum dl_trus
 
 static void test_claimed_steps_do_not_steer_the_momentum(void)
 {
-    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_KNOWN), 1, 1e-9);
-    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_FULL), 3, 1e-9);
-    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_IDLE_EXPERTS, DL_TRUST_KNOWN), 3, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_KNOWN, false, false), 1, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_FULL, false, false), 3, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(merged_length_of_a_fast_push(DL_RULE_IDLE_EXPERTS, DL_TRUST_KNOWN, false, false), 3, 1e-9);
+    /* Claiming an old base in every round does not earn the allowance of a missed round. */
+    CU_ASSERT(merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_KNOWN, true, false) <
+              merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_KNOWN, true, true));
 }
 
 UNIT_MAIN("guard", {"a settled loss", test_learners_of_a_settled_loss_lose_nothing},
