@@ -252,9 +252,9 @@ static enum sy_norm_class clip(const struct sy_guard *guard, const struct baseli
     return scale > 0 && push->norm > norm_limit * scale ? SY_NORM_OUTLIER : is_large ? SY_NORM_LARGE : SY_NORM_NORMAL;
 }
 
-/* With the mean and momentum, a long push steers the model. One learner in eight that claimed ever more steps and
- * repeated the last merge tripled the loss. So weight times length is limited to that of a long push of the median
- * learner, or more if the push is late. What is believed of the learner's speed and tokens does not change. */
+/* Outer momentum amplifies a push that repeats the last merge, and a learner can raise both its weight and its allowed
+ * L2 norm by claiming more steps. So their product is limited to a multiple of the median learner's norm. A late push
+ * gets a larger multiple, and the largest only if its learner missed a round, which a learner cannot merely claim. */
 static void clip_for_momentum(const struct sy_guard *guard, const struct baseline *base, struct sy_candidate *push)
 {
     if (base->usual.norm <= 0 || base->is_alone) {
