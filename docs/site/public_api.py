@@ -48,8 +48,9 @@ class Metric:
 
 def python_modules(root: Path) -> dict[str, ast.Module]:
     """Parse the package; public modules come last."""
-    paths = sorted((root / "worker/python/diloco").glob("*.py"))
-    return {path.stem: ast.parse(path.read_text(encoding="utf-8")) for path in paths}
+    package = root / "worker/python/diloco"
+    return {path.relative_to(package).with_suffix("").as_posix(): ast.parse(path.read_text(encoding="utf-8"))
+            for path in sorted(package.rglob("*.py"))}
 
 
 def _exported_names(init: ast.Module) -> list[str]:

@@ -1,4 +1,4 @@
-/* diloco selftest: hands over to the Python package, which runs the test (worker/python/diloco/_selftest.py). */
+/* diloco selftest: hands over to the Python package, which runs the test (worker/python/diloco/_selftest). */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>

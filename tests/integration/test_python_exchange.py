@@ -22,7 +22,8 @@ from lib.whole_fragment import WholeFragment, same_bits
 # isort: split
 import torch
 
-from diloco import _codec, _devices, _shard_exchange, _strips, library, parameters, ranks, shards
+from diloco import library, parameters, ranks, shards
+from diloco._exchange import codec as _codec, devices, shard_exchange, strips
 from diloco.learner import LateLoss
 from diloco.library import APPLY, DIFFERENCE, MERGED, MIX, OVERLAPS, PUSH, READ_BASE, REBASE, RESTORE, STAGE
 
@@ -85,7 +86,7 @@ def test_tensor_codecs_give_the_bits_of_the_library(build):
 
 def test_only_the_edges_of_a_shard_are_loose(_build):
     for start, size, most in (((100, 0), (300, 11008), 0), ((0, 1376), (4096, 1376), 4096 * 352)):
-        share = _strips.Share([(0, 0, 4096 * 11008)], [(4096, 11008)], [shards.Box(start, size)], [True])
+        share = strips.Share([(0, 0, 4096 * 11008)], [(4096, 11008)], [shards.Box(start, size)], [True])
         check(share.loose_count <= most and len(share.whole) == 1, f"{size}: {share.loose_count} loose")
 
 
@@ -136,8 +137,8 @@ class Sharded:
                                              is_matrix=role == library.WEIGHT and part.dim() > 1)
                        for part, role in zip(parts, self.roles)]
             held = types.SimpleNamespace(shapes=shapes, boxes=self.boxes, owns=owns)
-            with mock.patch.object(_shard_exchange, "Holdings", return_value=held):
-                self.ranks.append(_shard_exchange.ShardExchange(entries, Wire(rank, len(owns), queues)))
+            with mock.patch.object(shard_exchange, "Holdings", return_value=held):
+                self.ranks.append(shard_exchange.ShardExchange(entries, Wire(rank, len(owns), queues)))
 
     def parts(self, rank, tensors):
         return [shards.whole(tensor.shape).view(tensor, box) for tensor, box in zip(tensors, self.boxes[rank])]
@@ -244,7 +245,7 @@ def test_any_sharding_orthogonalizes_and_rebases_on_the_original(build):
     for seed in range(8):
         with mock.patch.dict(os.environ, DILOCO_BASE_COPY=("host", "device")[seed % 2]):
             check_orthogonalized_push(seed)
-    with accelerator(), mock.patch.object(_devices, "device_of", stand_in), \
+    with accelerator(), mock.patch.object(devices, "device_of", stand_in), \
             mock.patch.dict(globals(), DEVICE=torch.device("cpu")):
         for seed, place in enumerate(("host", "device"), 100):
             with mock.patch.dict(os.environ, DILOCO_BASE_COPY=place):
@@ -252,7 +253,7 @@ def test_any_sharding_orthogonalizes_and_rebases_on_the_original(build):
 
 
 def stand_in(_tensors):
-    device = _devices.Cuda(DEVICE)
+    device = devices.Cuda(DEVICE)
     device.is_host = False
     return device
 
@@ -260,7 +261,7 @@ def stand_in(_tensors):
 def test_values_on_an_accelerator(build):
     """They cross on a stream of their own, which waits for the step. The transfer thread makes no CUDA call."""
     use_library(build)
-    with accelerator(), mock.patch.object(_devices, "device_of", stand_in), \
+    with accelerator(), mock.patch.object(devices, "device_of", stand_in), \
             mock.patch.dict(globals(), DEVICE=torch.device("cpu")):
         for seed, place in enumerate(("host", "device"), 100):
             with mock.patch.dict(os.environ, DILOCO_BASE_COPY=place):
@@ -283,7 +284,7 @@ def test_what_depends_on_a_parameter_follows_its_update(build):
     model = torch.nn.Linear(4, 3, bias=False, dtype=torch.bfloat16)
     master, place, module = model.weight.detach().float(), model.weight.data_ptr(), mock.Mock()
     model.weight._local_tensor = types.SimpleNamespace(_precomputed_scale=1.0)
-    exchange = _shard_exchange.ShardExchange(parameters.exchanged(model, {"weight": master}), ranks.Ranks(), [module])
+    exchange = shard_exchange.ShardExchange(parameters.exchanged(model, {"weight": master}), ranks.Ranks(), [module])
     exchange.device.is_host = False
     data = torch.arange(256.0).view(torch.uint8)
     for kind in (STAGE, APPLY):

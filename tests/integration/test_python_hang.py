@@ -9,7 +9,9 @@ from lib.ensemble import check, main
 from lib.torch_jobs import Job, diloco, torch
 
 # isort: split
-from diloco import _devices, _watchdog, member
+from diloco import member
+from diloco._exchange import devices
+from diloco._runtime import watchdog
 
 LIMIT = 2  # Seconds. An overloaded machine does not trip it, because waiting for a CPU counts as activity.
 EXIT_HUNG = 4
@@ -71,8 +73,8 @@ def test_a_spinning_wait_for_the_device_is_a_hang(build):
             libc.pthread_spin_lock(ctypes.byref(lock))
 
     def script():
-        _watchdog.POLL_SECONDS = 0.1
-        _devices.Device.busy_check = lambda _device: lambda: True
+        watchdog.POLL_SECONDS = 0.1
+        devices.Device.busy_check = lambda _device: lambda: True
         learner = start()
         spin(2 * LIMIT)  # An evaluation also keeps the device busy, but it returns to Python.
         learner.step(tokens=1)
@@ -91,8 +93,8 @@ def test_a_device_error_ends_the_wait_for_a_copy(build):
 
     def script():
         learner = start()
-        _devices.CHECK_SECONDS = 0.1
-        _devices.Device._done, _devices.Device._check = lambda _device: -1, fail
+        devices.CHECK_SECONDS = 0.1
+        devices.Device._done, devices.Device._check = lambda _device: -1, fail
         try:
             while learner.step(tokens=1):
                 pass

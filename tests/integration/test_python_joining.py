@@ -19,7 +19,9 @@ from lib.torch_jobs import LOSSLESS, Job, diloco, shard, torch
 # isort: split
 from torch.distributed.tensor.parallel import ColwiseParallel, parallelize_module
 
-from diloco import _control, _state_files, _training_state, _unexchanged
+from diloco._model import unexchanged
+from diloco._runtime import control
+from diloco._state import state_files, training_state
 
 SHAPES = [(301, 67), (2,), (40, 3, 5), (97, 101)]
 CLONE_NEWUTS = 0x04000000
@@ -40,7 +42,7 @@ class Stamping(torch.optim.Optimizer):
 
 def learn(is_donor):
     """Returns the steps that the state came from."""
-    _training_state.WINDOW_BYTES, _state_files.CHUNK_BYTES = 32 << 10, 36 << 10
+    training_state.WINDOW_BYTES, state_files.CHUNK_BYTES = 32 << 10, 36 << 10
     model = torch.nn.Module()
     for i, shape in enumerate(SHAPES):
         positions = torch.arange(torch.Size(shape).numel()).view(shape)
@@ -49,7 +51,7 @@ def learn(is_donor):
     optimizer, steps = Stamping(model.parameters()), set()
     with diloco.Learner(model, optimizer=optimizer) as learner:
         for state in optimizer.state.values():
-            stamp, position = (_unexchanged.whole(state[key]).flatten() for key in ("stamp", "position"))
+            stamp, position = (unexchanged.whole(state[key]).flatten() for key in ("stamp", "position"))
             check(torch.equal(position - stamp, torch.arange(len(stamp))), "an element's values are from two steps")
             check(state["step"] == stamp[0], f"the count {state['step']} belongs to step {stamp[0]}")
             steps.update(stamp.tolist())
@@ -108,20 +110,20 @@ def test_control_connections_admit_only_the_learners_ranks(_build):
 
     def offer(own):
         with socket.create_connection(own[0]) as stranger:
-            stranger.sendall(_control.GREETING.pack(bytes(16), 1))
+            stranger.sendall(control.GREETING.pack(bytes(16), 1))
         socket.create_connection(own[0]).close()
         for _ in range(2):
             offers.put([own])
 
     def connect(rank):
-        return _control.Control(rank, 3, "127.0.0.1", 60, offer if rank == 0 else lambda _: offers.get(timeout=60))
+        return control.Control(rank, 3, "127.0.0.1", 60, offer if rank == 0 else lambda _: offers.get(timeout=60))
 
     with concurrent.futures.ThreadPoolExecutor(3) as pool:
         controls = list(pool.map(connect, range(3)))
         gathered = list(pool.map(lambda rank: controls[rank].gather(b"%d" % rank), (2, 0, 1)))
         check(gathered == [b"012"] * 3, f"{gathered}")
         long_message = os.urandom(16 << 20)
-        received = pool.map(_control.Control.receive, controls[1:])
+        received = pool.map(control.Control.receive, controls[1:])
         controls[0].send(long_message)
         check(list(received) == [[long_message]] * 2, "a message longer than the sockets' buffers was damaged")
     del controls[1]

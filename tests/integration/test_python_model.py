@@ -14,7 +14,7 @@ import transformers
 from torch import nn
 from transformers import GPT2LMHeadModel
 
-from diloco import _description, _unexchanged
+from diloco._model import description, unexchanged
 
 RESNET = "hf-hub:timm/resnet18.a1_in1k@491b427b45c94c7fb0e78b5474cc919aff584bbf"
 
@@ -30,7 +30,7 @@ def fit(model, loss_of, rate=0.01, decay_steps=float("inf"), **arguments):
             optimizer.zero_grad()
             time.sleep(0.003)
             learner.step(tokens=1)
-    state = {name: _unexchanged.whole(tensor) for name, tensor in model.state_dict().items()}
+    state = {name: unexchanged.whole(tensor) for name, tensor in model.state_dict().items()}
     if learner.ranks.is_leader:
         torch.save(state, f"{os.environ['DILOCO_UID']}.pt")
 
@@ -99,7 +99,7 @@ def test_frozen_weights_on_both_sides_of_the_limit(build):
     """The syncer keeps small ones. Larger ones are reported as missing, unless the learner's file has them."""
     for extra in (0, 1):
         with Job(build, 8, learners=1, **LOSSLESS) as job:
-            size = _description.SENT_MIN // 4 + extra
+            size = description.SENT_MIN // 4 + extra
             job.train(lambda size=size: fit(shard(normalized(size)), regression), ranks=2)
             is_missing = "frozen" not in job.export()
             check(is_missing == ("lacks 1 frozen" in job.export_log) == bool(extra), job.export_log)
@@ -117,12 +117,12 @@ def test_other_frozen_weights_are_refused(build):
         job.until(lambda: job.status()["round"] > 3, "some rounds")
         job.fork_learner("other", 1, other)
         check("frozen weights" in job.result("other.0"), job.result("other.0"))
-    for size in (_unexchanged.ROW - 1, _unexchanged.CHUNK, _unexchanged.CHUNK + 1):
+    for size in (unexchanged.ROW - 1, unexchanged.CHUNK, unexchanged.CHUNK + 1):
         values = torch.rand(size)
-        before = _unexchanged.digest(values)
-        check(before == _unexchanged.digest(values.bfloat16()) != _unexchanged.digest(values.flip(0)), f"{size}")
+        before = unexchanged.digest(values)
+        check(before == unexchanged.digest(values.bfloat16()) != unexchanged.digest(values.flip(0)), f"{size}")
         values[-1] += 1
-        check(before != _unexchanged.digest(values), f"the last of {size} elements")
+        check(before != unexchanged.digest(values), f"the last of {size} elements")
 
 
 def test_tensors_that_change_outside_the_exchange(build):

@@ -18,7 +18,7 @@ from lib.torch_learner import Model  # noqa: E402
 
 import diloco  # noqa: E402
 from diloco import chance, library, optimizer, parameters, ranks  # noqa: E402
-from diloco._optimizer_state import OptimizerState  # noqa: E402
+from diloco._state.optimizer_state import OptimizerState  # noqa: E402
 from diloco.learner import Notice  # noqa: E402
 
 

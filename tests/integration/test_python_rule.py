@@ -12,8 +12,9 @@ from lib.warm import WarmJob
 import torch
 
 import diloco
-from diloco import _orthogonal, library, parameters, shards
-from diloco._step_scale import SILENT_STEPS_MAX, StepScale
+from diloco import library, parameters, shards
+from diloco._exchange import orthogonal
+from diloco._state.step_scale import SILENT_STEPS_MAX, StepScale
 
 
 def test_tensor_operations_agree_with_the_library(build):
@@ -24,7 +25,7 @@ def test_tensor_operations_agree_with_the_library(build):
         ours[1:2] *= 0.01  # An idle expert, and one that is zero.
         ours[2:3] = 0
         theirs = ours.clone()
-        _orthogonal.orthogonalize(ours, 32)
+        orthogonal.orthogonalize(ours, 32)
         library.call("orthogonalize", theirs.data_ptr(), *shape, 32)
         check(torch.allclose(ours, theirs, atol=1e-3), f"{shape}: {(ours - theirs).abs().max()}")
 
@@ -39,7 +40,7 @@ def test_fused_experts_are_found_and_divided(_build):
 
     def stacks(shape, start, size):
         entry = types.SimpleNamespace(tensor=torch.empty(shape), experts=4)
-        return [tuple(vars(stack).values()) for stack in _orthogonal._stacks(shards.Box(start, size), entry)]
+        return [tuple(vars(stack).values()) for stack in orthogonal._stacks(shards.Box(start, size), entry)]
 
     check(stacks((4, 6, 10), (2, 0, 0), (2, 6, 10)) == [(0, 2, 6, 10)], "sharded by experts")
     check(stacks((4, 6, 10), (0, 3, 0), (4, 3, 10)) == [(0, 4, 3, 10)], "sharded within each expert")

@@ -12,7 +12,9 @@ from lib.ensemble import check, main, stretched
 from lib.torch_jobs import Job, diloco, refusal, shard, torch
 
 # isort: split
-from diloco import _codec, _memory, _selftest, _selftest_learners, library
+from diloco import _selftest, library
+from diloco._exchange import codec, memory
+from diloco._selftest import learners
 
 SMALL = ["--parameters", "0.1"]
 
@@ -40,14 +42,14 @@ def lose_a_step(learner, tokens, step=diloco.Learner.step):
 
 def test_faults_and_bad_arguments_are_reported(build):
     def run(syncer, fault, arguments):
-        _selftest_learners.STEP_SECONDS = 0.01
+        learners.STEP_SECONDS = 0.01
         if fault:
             setattr(*fault)
         sys.exit(_selftest.main([str(syncer), "--device", "cpu", "--nproc", "1", *SMALL, *arguments]))
 
-    rows = [((_codec, "SMALLEST", 1.0), [], 1, "FAILED codecs"),
+    rows = [((codec, "SMALLEST", 1.0), [], 1, "FAILED codecs"),
             ((diloco.Learner, "step", lose_a_step), [], 1, "1.00 steps off"),
-            ((_codec, "encode", None), [], 1, "ended with status 1"),
+            ((codec, "encode", None), [], 1, "ended with status 1"),
             (None, ["--device", "abacus"], 2, "no device of type 'abacus'"),
             (None, ["--nproc", "0"], 2, "--nproc must be")]
     with Job(build) as job:
@@ -60,8 +62,8 @@ def test_faults_and_bad_arguments_are_reported(build):
 def test_a_learner_that_does_not_fit_is_told(build):
     def attempts():
         model = shard(torch.nn.Linear(500, 500, bias=False))  # Each of the two ranks holds 0.5 MB.
-        check(_memory.host_memory_left() > 1 << 20, "the real figure")
-        with mock.patch.object(_memory, "host_memory_left", side_effect=[999_999, 1_000_000]):
+        check(memory.host_memory_left() > 1 << 20, "the real figure")
+        with mock.patch.object(memory, "host_memory_left", side_effect=[999_999, 1_000_000]):
             message = refusal(lambda: diloco.Learner(model))
             diloco.Learner(model).close()
         return message

@@ -19,7 +19,9 @@ from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, refusal, shard, t
 # isort: split
 from torch.optim import lr_scheduler
 
-from diloco import _network, _objects, _state_files, _training_state, _unexchanged
+from diloco._model import unexchanged
+from diloco._runtime import network
+from diloco._state import objects, state_files, training_state
 
 
 class Counting(torch.optim.Optimizer):
@@ -60,7 +62,7 @@ def until_stopped(make):
         for i, optimizer in enumerate(optimizers):
             state[f"{i}"] = torch.tensor([getattr(optimizer, "count", 0), optimizer.param_groups[0].get("step", 0)])
             for index, values in optimizer.state_dict()["state"].items():
-                state.update({f"{i}/{index}/{key}": _unexchanged.whole(torch.as_tensor(values[key])) for key in values})
+                state.update({f"{i}/{index}/{key}": unexchanged.whole(torch.as_tensor(values[key])) for key in values})
         torch.save(state, f"{os.environ['DILOCO_UID']}.{os.environ.get('RANK', 0)}.{when}")
 
     with diloco.Learner(model, optimizer=types.SimpleNamespace(optimizers=optimizers)) as learner:
@@ -136,7 +138,7 @@ def cosine(step):
 def scheduled(style, steps, peak=0.1):
     """Returns the rate that each step has applied, or is killed after `steps` if its name is "killed"."""
     model, rates, scheduler = torch.nn.Linear(1, 1, bias=False), [], None
-    _state_files.INTERVAL_MIN, _state_files.TIME_SHARE = 0, math.inf  # These steps take no time.
+    state_files.INTERVAL_MIN, state_files.TIME_SHARE = 0, math.inf  # These steps take no time.
     optimizer = torch.optim.SGD(model.parameters(), lr=peak)
     if style in ("ordinary", "not passed", "hands off"):
         scheduler = lr_scheduler.CosineAnnealingLR(optimizer, 100)
@@ -202,22 +204,22 @@ def test_containers_and_limits(_build):
     wrap = types.SimpleNamespace
     for container in ((one, [other, one]), {"a": one, "b": wrap(optimizer=other)}, iter([one, other]),
                       wrap(muon=one, adam=other)):
-        check(_objects.flatten(container, "optimizer") == [one, other], f"{container}")
-    check("optimizer= got a str" in refusal(lambda: _objects.flatten(["adam"], "optimizer")), "no optimizer")
-    longest = "x" * _training_state.NAME_MAX
-    names = _training_state._part_names([longest, longest, longest + "x"])
+        check(objects.flatten(container, "optimizer") == [one, other], f"{container}")
+    check("optimizer= got a str" in refusal(lambda: objects.flatten(["adam"], "optimizer")), "no optimizer")
+    longest = "x" * training_state.NAME_MAX
+    names = training_state._part_names([longest, longest, longest + "x"])
     check(names[0] == longest and len(set(names)) == 3 and max(map(len, names)) == len(longest), f"{names}")
-    for size, expected in ((_objects.ELEMENTS_MAX, 1), (_objects.ELEMENTS_MAX + 1, 0)):
-        check(_objects.merged(torch.zeros(size), _objects.plain(torch.ones(size)))[0] == expected, f"{size} elements")
+    for size, expected in ((objects.ELEMENTS_MAX, 1), (objects.ELEMENTS_MAX + 1, 0)):
+        check(objects.merged(torch.zeros(size), objects.plain(torch.ones(size)))[0] == expected, f"{size} elements")
     for setting, expected in (("", None), ("ib,eth", "eth10"), ("=eth1", "eth1"), ("^lo", None)):
-        check(_network.nccl_interface(setting, ["lo", "eth10", "eth1"]) == expected, setting)
+        check(network.nccl_interface(setting, ["lo", "eth10", "eth1"]) == expected, setting)
 
 
 def test_a_rollback_ignores_the_position_of_a_learner_that_left_early(_build):
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         for learner, tokens in enumerate((100, 900)):
-            files = _state_files.StateFiles(folder, learner, [])
+            files = state_files.StateFiles(folder, learner, [])
             files.save_position(dict, tokens, is_final=True)
             os.utime(folder / f"learner-{learner}.json", (tokens, tokens))
         check(files.load_position(900) == {"tokens": 900, "final": True}, "a resume continues from the newest")
@@ -227,7 +229,7 @@ def test_a_rollback_ignores_the_position_of_a_learner_that_left_early(_build):
 
 def test_the_optimizer_file_of_an_earlier_stop_is_not_loaded(_build):
     def train(learner, tokens, stops=False):
-        files = _state_files.StateFiles(folder, learner, [("optional/rest", 8)])
+        files = state_files.StateFiles(folder, learner, [("optional/rest", 8)])
         files.save_position(dict, tokens)
         if stops and files.save_optimizers(lambda chunk: ctypes.memmove(chunk.bytes, b"%8d" % tokens, 8)):
             files.save_position(dict, tokens, is_final=True)

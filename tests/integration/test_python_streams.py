@@ -23,7 +23,7 @@ from torch.utils.data import DataLoader, IterableDataset, get_worker_info
 from torchdata.stateful_dataloader import StatefulDataLoader
 
 import diloco
-from diloco._stream_reader import SPAN
+from diloco._data.stream_reader import SPAN
 from diloco.ranks import Ranks
 from lib.ensemble import check, main
 from lib.ledger import ledger

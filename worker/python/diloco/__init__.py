@@ -7,9 +7,11 @@
 
 Learner and Evaluator say the rest."""
 import importlib
+import sys
 
-from . import _run_warnings, last_words, library
-from ._stream import Stream
+from . import _moved, last_words, library
+from ._data.stream import Stream
+from ._runtime import run_warnings as _run_warnings
 from .data import Sampler
 from .evaluator import Evaluator
 from .learner import Learner
@@ -17,6 +19,7 @@ from .library import Error, JobAbsent, JobFailed, Refused, in_job
 
 __all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Stream"]
 
+sys.meta_path.append(_moved.Finder())
 if in_job():
     last_words.keep()
 library.log.addFilter(_run_warnings.forward)

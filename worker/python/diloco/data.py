@@ -14,8 +14,9 @@ import dataclasses
 import torch
 from torch.utils.data import DataLoader
 
-from . import _fingerprint, _loaders, library
-from ._stream import Stream
+from . import library
+from ._data import fingerprint, loaders
+from ._data.stream import Stream
 
 _VARIABLE_ADVICE = ("If batches vary in size, let every rank build all of them from one order and keep its own share, "
                     "as accelerator.prepare(loader) does, and pass the loader as data")
@@ -78,12 +79,12 @@ class Sampler(torch.utils.data.Sampler):
         a stream has no sampler, and gives a diloco.Stream."""
         if isinstance(data, (cls, Stream)):
             return data
-        if _loaders.is_stream(data):
+        if loaders.is_stream(data):
             return Stream(data, accumulate=accumulate)
         if not isinstance(data, DataLoader):
             raise TypeError(f"data is a {type(data).__name__}: a DataLoader or a diloco.Sampler is needed. Wrap "
                             "a dataset in a DataLoader, and a generator function in an IterableDataset")
-        slot = _loaders.SamplerSlot(data)
+        slot = loaders.SamplerSlot(data)
         if not isinstance(slot.sampler, cls):
             order = slot.order()
             size, pool = slot.measure()
@@ -95,7 +96,7 @@ class Sampler(torch.utils.data.Sampler):
         if slot.is_custom and slot.sampler.ranks == 1:
             slot.sampler._varies = True
         if library.in_job():
-            _loaders.ignore_saved_position(data)
+            loaders.ignore_saved_position(data)
         return slot.sampler
 
     def __len__(self):
@@ -123,7 +124,7 @@ class Sampler(torch.utils.data.Sampler):
     def identity(self):
         """Words by which a learner with other data is recognised."""
         order = f"seed={self.seed}" if self.shuffle else "order=kept"
-        return f"items={self.items} {order}{_fingerprint.of_items(self.dataset, self.items)}"
+        return f"items={self.items} {order}{fingerprint.of_items(self.dataset, self.items)}"
 
     def begin(self, take, is_shared):
         """The learner has joined. `take(count)` returns so many positions that are its own, as a list of (first,

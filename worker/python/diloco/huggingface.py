@@ -12,12 +12,14 @@ from collections.abc import Mapping
 import torch
 import transformers
 
-from . import _loaders, _trainer_folders, chance
-from ._job import manifest_settings, require_tokens
-from ._description import exported_config
-from ._fsdp1 import is_flattened
-from ._stream import Stream
-from ._trainer_schedule import Schedule
+from . import chance
+from ._data import loaders
+from ._data.stream import Stream
+from ._model.description import exported_config
+from ._model.fsdp1 import is_flattened
+from ._runtime.job import manifest_settings, require_tokens
+from ._trainers import trainer_folders
+from ._trainers.trainer_schedule import Schedule
 from .data import Sampler
 from .learner import Learner
 from .library import Error, in_job, log
@@ -79,7 +81,7 @@ class TrainerCallback(transformers.TrainerCallback):
         if self._count is None:
             require_tokens("TrainerCallback", self.learner.settings)
         if not self._share_data:
-            reorder = _reorder_stream if _loaders.is_stream(train_dataloader) else _reorder
+            reorder = _reorder_stream if loaders.is_stream(train_dataloader) else _reorder
             reorder(train_dataloader, self.learner.info)
         self._tokens, self._losses, self._is_training = 0, [], True
 
@@ -117,7 +119,7 @@ class TrainerCallback(transformers.TrainerCallback):
         that compute the loss in their own way."""
         self._trainer, self._script_steps = trainer, trainer.args.max_steps
         self._script_scheduler = None if trainer._created_lr_scheduler else trainer.lr_scheduler
-        _trainer_folders.separate(trainer)
+        trainer_folders.separate(trainer)
         training_step = trainer.training_step
 
         def counted_step(model, inputs, *arguments, **options):
@@ -158,7 +160,7 @@ class TrainerCallback(transformers.TrainerCallback):
     def _data(self, args, loader):
         if not self._share_data:
             return None
-        if not _loaders.is_stream(loader):
+        if not loaders.is_stream(loader):
             return Sampler.of(loader, args.gradient_accumulation_steps)
         stream = Stream(loader, accumulate=args.gradient_accumulation_steps, **self._stream)
         stream.epoch_batches = sys.maxsize  # The Trainer would spin through ENDLESS empty steps after a stream's end.
@@ -236,9 +238,9 @@ def _save_at_once(part, folder):
 def _reorder_stream(loader, info):
     """A stream cannot be shuffled as a whole, so each of N learners takes every Nth batch first, and the others in
     later passes. That is only safe for Hugging Face streams, which are known to be repeatable."""
-    loader = _loaders.unwrap(loader)
+    loader = loaders.unwrap(loader)
     dataset, batches = loader.dataset, type(loader).__iter__
-    stride = max(1, info.learners) if _loaders.is_a(dataset, "datasets", "IterableDataset") else 1
+    stride = max(1, info.learners) if loaders.is_a(dataset, "datasets", "IterableDataset") else 1
 
     def iterate(_):
         for epoch in itertools.count():  # As in TrainerCallback._data, the Trainer must not see an end.
@@ -252,7 +254,7 @@ def _reorder_stream(loader, info):
             if is_empty:
                 raise Error("the stream has ended before the job: let it start over, or lower training.tokenBudget")
 
-    _loaders.override(loader, __iter__=iterate)
+    loaders.override(loader, __iter__=iterate)
 
 
 def _reorder(loader, info):

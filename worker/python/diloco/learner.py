@@ -10,11 +10,13 @@ import threading
 
 import torch
 
-from . import _fsdp1, _objects, _stages, chance, library, parameters
-from ._feed import Feed
-from ._progress import Progress
-from ._shard_exchange import reshard
-from ._step_scale import StepScale
+from . import chance, library, parameters
+from ._data.feed import Feed
+from ._exchange.shard_exchange import reshard
+from ._model import fsdp1, stages
+from ._runtime.progress import Progress
+from ._state import objects
+from ._state.step_scale import StepScale
 from .member import Member, on_host
 
 GOODBYE_SECONDS = 5.0  # What the job has asked for is sent first. Clusters give 30 seconds or more.
@@ -130,7 +132,7 @@ class Learner(Member):
 
     def __init__(self, model, *, data=None, optimizer=None, group=None, masters=None, buffers=(), embeddings=None,
                  data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None):
-        model = _stages.as_module(model)
+        model = stages.as_module(model)
         self._shares = data_parallel or (data_parallel_size(model) if hasattr(model, "modules") else 1)
         self._data = data = Feed(data if library.in_job() else None, self._shares)
         try:
@@ -147,7 +149,7 @@ class Learner(Member):
         if self.in_job and self.ended is None:
             self._exchange.is_training = True
             self._notice = Notice()
-            self._scale, self._scale_told = StepScale(_objects.flatten(optimizer, "optimizer"), [
+            self._scale, self._scale_told = StepScale(objects.flatten(optimizer, "optimizer"), [
                 (entry.tensor, entry.in_model) for entry in self._exchange.tensors
                 if not entry.is_buffer and not entry.is_absent]), 1.0
             chance.diverge(self.info.learner, self.info.tokens_all)  # One that comes again draws others than before.
@@ -324,7 +326,7 @@ class Learner(Member):
 
 def data_parallel_size(model):
     """How many processes train on data of their own, as DDP and FSDP2 know it. FSDP2 has no public way to tell."""
-    if units := _fsdp1.units(model):
+    if units := fsdp1.units(model):
         return max(unit.data_parallel for unit in units)
     is_sharded = False
     for module in model.modules():

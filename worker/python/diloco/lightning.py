@@ -10,7 +10,7 @@ try:
 except ImportError:  # Its older name.
     import pytorch_lightning as pl
 
-from ._job import manifest_settings, require_tokens
+from ._runtime.job import manifest_settings, require_tokens
 from .data import Sampler
 from .learner import Learner
 from .library import Error, in_job

@@ -11,12 +11,16 @@ import weakref
 
 import torch
 
-from . import _fsdp1, _job, _memory, _objects, _stages, _unsupported, library, parameters
-from ._description import Description
-from ._shard_exchange import ShardExchange, reshard
-from ._training_state import TrainingState
-from ._unexchanged import Unexchanged
-from ._watchdog import Watchdog
+from . import library, parameters
+from ._exchange import memory
+from ._exchange.shard_exchange import ShardExchange, reshard
+from ._model import fsdp1, stages, unsupported
+from ._model.description import Description
+from ._model.unexchanged import Unexchanged
+from ._runtime import job
+from ._runtime.watchdog import Watchdog
+from ._state import objects
+from ._state.training_state import TrainingState
 from .library import Error
 from .ranks import FAILED, PATIENCE, READ, RESULT, WRITE, Ranks
 
@@ -58,29 +62,29 @@ class Member:
         self._link = self._watchdog = self._exchange = self._state = self._description = None
         if not self.in_job:
             return
-        model = _stages.as_module(model)
-        _unsupported.check_parallelism(model, optimizer)
+        model = stages.as_module(model)
+        unsupported.check_parallelism(model, optimizer)
         self._sharded = [module for module in model.modules()
-                         if hasattr(module, "reshard") and hasattr(module, "unshard")] + _fsdp1.units(model)
+                         if hasattr(module, "reshard") and hasattr(module, "unshard")] + fsdp1.units(model)
         reshard(self._sharded)
         self.ranks, self._thread = Ranks(group), threading.get_ident()
         atexit.register(_close, weakref.ref(self))  # So that the others know at once when the program ends early.
         if data is not None:
             data.prepare(self.ranks)
-        optimizers = _objects.flatten(optimizer, "optimizer")
+        optimizers = objects.flatten(optimizer, "optimizer")
         is_learner = role == library.LEARNER
-        in_place = _unsupported.updated_in_place(optimizers) if is_learner else set(map(id, model.parameters()))
+        in_place = unsupported.updated_in_place(optimizers) if is_learner else set(map(id, model.parameters()))
         choose = functools.partial(parameters.exchanged, model, in_place=in_place, ranks=self.ranks, **which)
         try:
             with on_host():
-                tensors = choose(all_buffers=_job.exchanges_buffers())
-                _stages.check_pipeline(model, {id(entry.in_model): entry.name for entry in tensors}, self.ranks)
+                tensors = choose(all_buffers=job.exchanges_buffers())
+                stages.check_pipeline(model, {id(entry.in_model): entry.name for entry in tensors}, self.ranks)
                 self._has_stages = self.ranks.any(any(entry.is_absent for entry in tensors))
                 self._exchange = ShardExchange(tensors, self.ranks, self._sharded)
                 if is_learner:
-                    _unsupported.check_optimizers(optimizers, tensors)
+                    unsupported.check_optimizers(optimizers, tensors)
                     self._state = TrainingState(tensors, self.ranks, optimizers, scheduler, scaler)
-                _memory.check(self._exchange, self.ranks)
+                memory.check(self._exchange, self.ranks)
                 self._join_any_version(functools.partial(self._join, model, role, data, tokenizer), choose)
                 if is_learner:
                     collected = self._same(lambda: (library.CONTINUE, self._state.collect(self.info, self.settings)))[1]
@@ -123,13 +127,13 @@ class Member:
 
     def _read_settings(self) -> None:
         words = self._same(lambda: (library.CONTINUE, self._link.settings()))[1]
-        self.settings = _job.parse_settings(words) or _job.manifest_settings()
+        self.settings = job.parse_settings(words) or job.manifest_settings()
 
     def _open(self, tensors, role, data, described):
         device = self._exchange.device.device.type
         trainer, frozen = f"torch {torch.__version__} {device} x{self.ranks.size}", self._unexchanged.word
         options = library.job_options(role, trainer[:TRAINER_MAX - len(frozen)] + frozen)
-        options.assumed_join_timeout_seconds = _job.manifest_settings().get("sync.joinTimeoutSeconds", 0)
+        options.assumed_join_timeout_seconds = job.manifest_settings().get("sync.joinTimeoutSeconds", 0)
         self._link = library.Link(options)
         self._shards, state, guarded = self._exchange.callbacks(), self._state, self._exchange.guarded
         self._link.call("use_shards", self._shards)

@@ -10,8 +10,9 @@ import re
 
 import torch
 
-from . import _fsdp1, _stages, library
-from ._mirrors import BufferMirror, ParameterMirror
+from . import library
+from ._model import fsdp1, stages
+from ._model.mirrors import BufferMirror, ParameterMirror
 from .library import Error
 from .shards import Box, Held, local
 
@@ -80,16 +81,16 @@ def bare_names(model):
         for prefix in sorted(wrappers, key=len, reverse=True):  # Inner ones first: outer prefixes stay valid.
             if name.startswith(prefix + "module."):
                 name = prefix + name[len(prefix) + len("module."):]
-        return WRAPPED.sub("", name.partition(".")[2] if isinstance(model, _stages.Stages) else name)
+        return WRAPPED.sub("", name.partition(".")[2] if isinstance(model, stages.Stages) else name)
 
     return bare
 
 
 def named_parameters(model):
     """{bare name: parameter}, with tied ones under each of their names. Those inside FSDP1 are shards.Held."""
-    bare, flattened, found = bare_names(model), _fsdp1.originals(model), {}
+    bare, flattened, found = bare_names(model), fsdp1.originals(model), {}
     for prefix, module in model.named_modules(remove_duplicate=False):
-        plain = {key: own for key, own in module._parameters.items() if own is not None and not _fsdp1.is_flattened(own)}
+        plain = {key: own for key, own in module._parameters.items() if own is not None and not fsdp1.is_flattened(own)}
         for key, own in {**flattened.get(module, {}), **plain}.items():
             name = bare(f"{prefix}.{key}" if prefix else key)
             if found.setdefault(name, own) is not own:
@@ -205,7 +206,7 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
     special = None if embeddings is None else {bare(name) for name in embeddings}
 
     def union(mine):
-        return mine if ranks is None else {name: value for name, (_, value) in _stages.union(ranks, mine).items()}
+        return mine if ranks is None else {name: value for name, (_, value) in stages.union(ranks, mine).items()}
 
     everything = named_parameters(model)
     names = first_names(everything)

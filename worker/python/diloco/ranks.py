@@ -20,8 +20,8 @@ import weakref
 import torch
 import torch.distributed as dist
 
-from ._control import Control
-from ._network import gloo_address, gloo_interface
+from ._runtime.control import Control
+from ._runtime.network import gloo_address, gloo_interface
 from .library import Error, Info
 
 # What the leader may order. PLAN and TASK name a fragment; RESULT and FAILED end a call.

@@ -1,0 +1,132 @@
+"""Connects a Learner to its data: a Sampler, a Stream, or data that the script reads by itself."""
+from __future__ import annotations
+
+import contextlib
+from typing import Any
+
+import torch
+
+from ..data import Sampler
+from ..ranks import Ranks
+from . import fingerprint
+from .leases import Leases
+from .stream import Stream
+
+_FINGERPRINT_STEPS = 8
+
+
+class Feed:
+    """The calls that a Learner makes, in their order."""
+
+    def __init__(self, data: Any, data_parallel: int) -> None:
+        self._source = None if data is None else Sampler.of(data)
+        self._data_parallel = data_parallel
+        self._inputs: _FirstInputs | None = None
+
+    def prepare(self, ranks: Ranks) -> None:
+        """Call on every rank before joining."""
+        self._ranks = ranks
+        if isinstance(self._source, Stream):
+            self._source.prepare(ranks, self._data_parallel)
+
+    def register(self, link: Any) -> None:
+        """Call on rank 0 before joining."""
+        if self._source is not None:
+            link.call("lease_data", self._source.lease_step)
+            link.call("describe_data", self._source.identity().encode())
+
+    def begin(self, learner: Any, model: torch.nn.Module) -> None:
+        """Call on every rank after joining."""
+        has_ranks = learner.ranks.size > 1
+        if isinstance(self._source, Stream):
+            self._source.begin(Leases(learner, has_ranks and not self._source.only_leader_reads))
+        elif self._source is not None:
+            self._source.begin(Leases(learner, has_ranks).take, has_ranks)
+        elif learner.ranks.is_leader:
+            self._inputs = _FirstInputs(model, learner._link)
+
+    def trained(self) -> int:
+        """Return how many positions the step that has just ended has used."""
+        if self._inputs is not None and not self._inputs.step():
+            self._inputs = None
+        return 0 if self._source is None else int(self._source.trained())
+
+    def tokens_of_all_ranks(self, tokens: int) -> int:
+        """Return the tokens of the learner's step, given this rank's. Call on every rank."""
+        if self._ranks.size == 1:
+            return tokens * self._data_parallel
+        counts = self._ranks.gather_numbers(tokens)
+        # Under model parallelism several ranks see the same batch, and which ones is not known here.
+        return int(sum(counts) if self._data_parallel == self._ranks.size else counts[0] * self._data_parallel)
+
+    def fill(self) -> None:
+        """Call on every rank after a step."""
+        if isinstance(self._source, Sampler):
+            self._source.fill()
+
+    def end(self) -> None:
+        """Call when the learner has left the job."""
+        if isinstance(self._source, Stream):
+            self._source.end()
+        if self._inputs is not None:
+            self._inputs.remove()
+            self._inputs = None
+
+
+class _FirstInputs:
+    """Sends the syncer a digest of the model's inputs in the first steps, so that it can warn of identical batches."""
+
+    def __init__(self, model: torch.nn.Module, link: Any) -> None:
+        self._link, self._steps = link, 0
+        self._digests: list[str] = []
+        self._hooks = [_InputHook(self).register(module) for module in _entry_points(model)]
+
+    def see(self, inputs: list[Any]) -> None:
+        if len(self._digests) <= self._steps:  # Later calls of a step may get activations, which dropout changes.
+            self._digests.append(fingerprint.digest(inputs))
+
+    def step(self) -> bool:
+        """Note the end of a step. Return whether more steps are needed."""
+        self._steps += 1
+        if self._steps < _FINGERPRINT_STEPS:
+            return True
+        self.remove()
+        if len(set(self._digests)) > 1:  # Constant digests mean that the batch is not visible in the arguments.
+            self._link.call("note", b"batches", int(fingerprint.digest(self._digests), 16) >> 2, 0, 0, None)
+        return False
+
+    def remove(self) -> None:
+        for hook in self._hooks:
+            hook.remove()
+
+
+class _InputHook:
+    """A forward pre-hook that does nothing in compiled code, or in a copy of the model."""
+
+    def __init__(self, inputs: _FirstInputs | None = None) -> None:
+        self._inputs = inputs
+
+    def register(self, module: torch.nn.Module) -> Any:
+        if int(torch.__version__.split(".")[0]) < 2:
+            return module.register_forward_pre_hook(self)
+        return module.register_forward_pre_hook(self, with_kwargs=True)
+
+    def __call__(self, _module: torch.nn.Module, *arguments: Any) -> None:
+        if not _is_compiling() and self._inputs is not None and torch.is_grad_enabled():
+            with contextlib.suppress(RuntimeError):  # Tensors inside vmap or a tracer have no values to read.
+                self._inputs.see(list(arguments))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _InputHook, ()
+
+
+_is_compiling = getattr(getattr(torch, "compiler", None), "is_compiling", lambda: False)
+
+
+def _entry_points(model: torch.nn.Module) -> list[torch.nn.Module]:
+    """Return the modules that a script may call with a batch: the model, and its children if it is a container."""
+    if isinstance(model, torch.jit.ScriptModule):  # These take no hooks.
+        return []
+    if type(model).forward is torch.nn.Module.forward or hasattr(model, "training_step"):
+        return [model, *(module for child in model.children() for module in _entry_points(child))]
+    return [model]

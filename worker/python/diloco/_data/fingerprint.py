@@ -1,0 +1,62 @@
+"""Digests of items and batches, by which learners find out whether they read the same data."""
+from __future__ import annotations
+
+import ctypes
+import hashlib
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import torch
+
+from .. import chance
+
+_ITEM_READS = 8  # Three items that are flipped at random look constant over this many reads once in 2^21 starts.
+
+
+def digest(value: object) -> str:
+    """Return 16 hex digits for nested tensors, arrays and plain values. Other objects count by their type."""
+    result = hashlib.sha256()
+    for chunk in _chunks(value, Mapping):
+        result.update(chunk)
+    return result.hexdigest()[:16]
+
+
+def of_items(dataset: Any, items: int) -> str:
+    """Return the `content` word of a dataset's identity, or nothing if reading an item involves randomness.
+
+    Stored runs hold this word, so its value for a given dataset must never change.
+    """
+    digests = set()
+    for seed in range(_ITEM_READS):
+        with chance.seeded(seed):
+            probes = [dataset[index] for index in sorted({0, items // 2, items - 1})]
+        digests.add(hashlib.sha256(b"".join(chunk for item in probes for chunk in _chunks(item, dict))).hexdigest())
+        if len(digests) > 1:
+            return ""
+    return f" content={digests.pop()[:16]}"
+
+
+def _chunks(value: Any, mappings: Any) -> Iterator[bytes]:
+    if isinstance(value, torch.Tensor) and value.layout == torch.strided and not value.is_nested:
+        value = value.to_local() if hasattr(value, "to_local") else value
+        yield f"{value.dtype}{tuple(value.shape)}".encode()
+        flat = value.detach().cpu().flatten().clone(memory_format=torch.contiguous_format)
+        yield ctypes.string_at(flat.data_ptr(), flat.numel() * flat.element_size())
+    elif isinstance(value, mappings):
+        for key in sorted(value, key=str):
+            yield from _chunks((str(key), value[key]), mappings)
+    elif isinstance(value, (list, tuple)):
+        yield f"[{len(value)}".encode()
+        for part in value:
+            yield from _chunks(part, mappings)
+    elif hasattr(value, "tobytes"):
+        if not hasattr(value, "dtype"):  # A PIL image.
+            yield value.tobytes()
+        elif value.dtype.hasobject:  # The bytes would be addresses.
+            yield from _chunks(value.tolist(), mappings)
+        else:
+            yield f"{value.dtype}{value.shape}".encode() + value.tobytes()
+    elif isinstance(value, (str, bytes, int, float, bool, type(None))):
+        yield repr(value).encode() + b","
+    else:
+        yield type(value).__name__.encode()

@@ -1,0 +1,97 @@
+"""Takes ledger positions from libdiloco on rank 0 and passes them to the learner's other ranks."""
+from __future__ import annotations
+
+import ctypes
+import json
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from .. import library
+
+_WAIT_SECONDS = 5.0  # For a lease that has been requested; as long as libdiloco waits for the first one.
+_POLL_SECONDS = 0.002
+_HISTORY_BYTES = 4096
+
+
+class Leases:
+    """The data calls of one learner. With `is_collective`, all its ranks must make each call together."""
+
+    def __init__(self, learner: Any, is_collective: bool) -> None:
+        self._owner = weakref.ref(learner)  # A learner leaves the job when the script drops it.
+        self._thread = threading.get_ident() if is_collective else None
+        self.learner: int = learner.info.learner
+        self.learners: int = max(1, learner.info.learners)
+        self._after_end = 0
+
+    @property
+    def are_granted(self) -> bool:
+        """Whether a lease can be expected. Once the budget is spent, the syncer leases only whole parts."""
+        owner = self._owner()
+        return owner is not None and owner.progress < 1
+
+    def is_ending(self) -> bool:
+        """Return whether the syncers have announced the end, so that no further step is merged."""
+        return bool(self._run(lambda link: link.library.diloco_is_ending(link.handle)))
+
+    def take(self, count: int) -> list[tuple[int, int]]:
+        """Return `count` positions as (first, count) runs. Never waits: without a lease they are unleased ones."""
+        def work(link: library.Link) -> list[tuple[int, int]]:
+            runs, missing = [], count
+            while missing > 0:
+                given = _data(link, missing)
+                runs.append((given.first, given.count))
+                missing -= given.count
+            return runs
+
+        owner = self._owner()
+        if owner is None or owner.ended is not None:  # The script may still iterate, for example to evaluate.
+            self._after_end += count
+            return [(self._after_end - count, count)]
+        return list(self._run(work))
+
+    def next_position(self, wait: bool) -> tuple[int | None, int]:
+        """Return the next leased position or None, and how many positions were used up to get it."""
+        def work(link: library.Link) -> tuple[int | None, int]:
+            deadline, count = time.monotonic() + (_WAIT_SECONDS if wait else 0), 1
+            while not (given := _data(link, 1)).lease:
+                if time.monotonic() >= deadline or link.library.diloco_is_ending(link.handle):
+                    return None, count
+                time.sleep(_POLL_SECONDS)
+                count += 1
+            return given.first, count
+
+        position, count = self._run(work)
+        return position, count
+
+    def skip(self, count: int) -> int:
+        """Use up the last `count` positions of the current lease, and return `count`."""
+        if count > 0 and self._run(lambda link: _data(link, count).count) != count:
+            raise library.Error("the syncer does not lease whole parts of a stream: upgrade it to this version")
+        return count
+
+    def history(self) -> str:
+        """Return a text that changes with every revision of the job's data."""
+        def work(link: library.Link) -> str:
+            text = ctypes.create_string_buffer(_HISTORY_BYTES)
+            link.call("data_before", text, len(text))
+            return text.value.decode(errors="replace")
+
+        return str(self._run(work))
+
+    def _run(self, work: Callable[[library.Link], Any]) -> Any:
+        owner: Any = self._owner()
+        if self._thread is None:
+            return work(owner._link)
+        if self._thread != threading.get_ident():
+            raise library.Error("a learner with several ranks must read its stream in the training thread: prefetch "
+                                "with the DataLoader's num_workers instead of a thread")
+        return json.loads(owner._same(lambda: (library.CONTINUE, json.dumps(work(owner._link)).encode()))[1])
+
+
+def _data(link: library.Link, count: int) -> library.Range:
+    given = library.Range()
+    link.call("data", count, given)
+    return given

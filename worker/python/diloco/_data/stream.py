@@ -1,0 +1,217 @@
+"""Puts a streamed dataset on the job's ledger. One position is one batch of every rank that reads."""
+from __future__ import annotations
+
+import collections
+import dataclasses
+import os
+import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+import torch
+
+from .. import chance, library
+from ..ranks import Ranks
+from . import fingerprint, loaders
+from .bookmarks import Bookmarks
+from .stream_parts import Parts, clone, has_state
+from .stream_reader import END, SPAN, Reader
+
+if TYPE_CHECKING:
+    from .leases import Leases
+
+EXCLUSIVE_PARTS_MIN = 16  # With fewer, some learners would start the next pass while much of this one is unread.
+_BOOKMARK_STEPS = 32
+_KEPT_BATCHES = 16  # Untrained batches that stay in memory in case the loop is left and entered again.
+
+
+@dataclasses.dataclass
+class _Batch:
+    position: int
+    taken: int  # Positions that count with this batch, including empty ones before it.
+    epoch: int
+    value: Any  # END if it has to be read again.
+
+
+class Stream:
+    """Share a streamed dataset between the learners of a job.
+
+    `diloco.Learner(model, data=loader)` creates one with the defaults. Create it yourself to set an option, pass it as
+    `data`, and keep iterating over `loader`. Outside a job the loader is left alone.
+
+    A replacement resumes quickly if the dataset has shards (Hugging Face, WebDataset, or your own `num_shards` and
+    `shard(num_shards, index)`) or a `state_dict()`. Any other stream is reread up to the position.
+
+    Args:
+        loader: A DataLoader over an IterableDataset, a WebLoader, or an IterableDataset that the loop reads directly.
+        accumulate: Batches per optimizer step. It sizes leases; the actual number is measured.
+        parts: The most groups to split the shards into. Shuffle buffers only mix within a group. By default each
+            group has one shard per worker.
+        seed: Seeds the order of the groups and the stream's random numbers. The same on every learner.
+        bookmarks: A folder for this run that outlives the learners. Default: `bookmarks` in the folder of `diloco run`.
+
+    Raises:
+        TypeError: If the loader does not read an IterableDataset.
+        ValueError: If `accumulate` or `parts` is below 1.
+    """
+
+    def __init__(self, loader: Any, *, accumulate: int = 1, parts: int | None = None, seed: int = 0,
+                 bookmarks: str | os.PathLike[str] | None = None) -> None:
+        if not loaders.is_stream(loader):
+            raise TypeError(f"this {type(loader).__name__} does not read an IterableDataset: pass it to diloco.Learner "
+                            "as data, without diloco.Stream")
+        if accumulate < 1 or (parts is not None and parts < 1):
+            raise ValueError(f"accumulate={accumulate}, parts={parts}: both must be at least 1")
+        run = os.environ.get("DILOCO_RUN")
+        self._folder = bookmarks or (os.path.join(run, "bookmarks") if run else None)
+        self._loader, self._count, self._seed = loaders.unwrap(loader), parts or sys.maxsize, seed
+        dispatched = loaders.dispatched_batches(loader)
+        self.only_leader_reads = dispatched > 0
+        self.lease_step = self._step_batches = accumulate * max(dispatched, 1)
+        self._parts = Parts(clone(self._loader))
+        self.epoch_batches = self._parts.epoch_batches()  # None: an iteration ends with the job's pass over the data.
+        self._leases: Leases | None = None
+        self._pending: collections.deque[_Batch] = collections.deque()  # Yielded, and not counted as trained yet.
+        self._again: collections.deque[_Batch] = collections.deque()  # To be yielded before anything new.
+        self._drawn = self._first_drawn = self._steps = self._lookahead = self._epoch = 0
+        self._is_iterating = self._has_iterated = self._was_leased = False
+
+    # --- for Learner ---
+
+    def prepare(self, ranks: Ranks, data_parallel: int) -> None:
+        """Agree with the other ranks on how the stream is split. All ranks call this before joining."""
+        self._ranks = None if self.only_leader_reads or ranks.size == 1 else ranks
+        self._reads = ranks.is_leader or not self.only_leader_reads
+        self._parts.ranks = ranks.size if self._ranks else 1
+        self._count = self._least(min(self._count, self._parts.most()))
+        # Ranks that the script seeded alike, as in tensor parallelism, keep drawing the same random numbers.
+        seeds = ranks.gather_objects(torch.initial_seed()) if self._ranks else [torch.initial_seed()]
+        rank_seed = chance.mixed(self._seed, seeds.index(torch.initial_seed()))
+        self._reader = Reader(self._parts, self._count, self._seed, rank_seed)
+        self._content = self._parts.content()
+        if self._content is None and self._count == 1 and self._reads:
+            self._content = self._probe()
+        # Ranks can only lend each other batches if none of them needs the same batch as another.
+        if self._count >= EXCLUSIVE_PARTS_MIN and (self._ranks is None or data_parallel == ranks.size):
+            self._reader.is_exclusive, self._reader.pool = True, self._ranks
+
+    def identity(self) -> str:
+        """Return the words that must be equal on all learners for a position to mean the same batch."""
+        parts = self._parts
+        return (f"parts={self._count} batch_size={parts.batch_size} num_workers={parts.workers} ranks={parts.ranks} "
+                f"seed={self._seed}" + (f" content={self._content}" if self._content else "")
+                + (f" span={SPAN}" if self._reader.is_exclusive else ""))
+
+    def begin(self, leases: Leases) -> None:
+        """Take over the loader's iteration, once the learner has joined."""
+        if self._reader.is_exclusive and leases.learners > self._count:
+            raise library.Error(f"the stream has {self._count} parts, too few for {leases.learners} learners: write "
+                                "more shards, lower num_workers, or let learners share the parts with "
+                                f"diloco.Stream(loader, parts={EXCLUSIVE_PARTS_MIN - 1})")
+        if not self._reads:
+            return
+        key = (self.identity(), os.environ.get("DILOCO_JOB"), leases.history(), self._ranks.rank if self._ranks else 0)
+        self._reader.bookmarks = Bookmarks(self._folder, fingerprint.digest(key))
+        self._reader.bookmark_every = _BOOKMARK_STEPS * self.lease_step
+        self._leases, self._was_leased = leases, True
+        methods: dict[str, Any] = {"__iter__": lambda _: self._iterate()}
+        if has_state(self._loader):  # The ledger holds the position, so checkpoints need not.
+            methods.update(state_dict=lambda _: {}, load_state_dict=lambda _, _state: None)
+        self._loader_class = type(self._loader)
+        loaders.override(self._loader, **methods)
+
+    def end(self) -> None:
+        """Give the loader its own behavior back."""
+        if self._leases is not None:
+            self._loader.__class__ = self._loader_class
+            self._leases = None
+            self._reader.close()
+
+    def trained(self) -> int:
+        """Return how many positions the step has used.
+
+        Accelerate, Lightning and many loops fetch ahead. The first step of an iteration then draws more batches than
+        the second, and the difference stays untrained until the iteration ends.
+        """
+        if self._leases is None:
+            return 0
+        if not self._has_iterated:
+            raise library.Error("this step's batch did not come from the job's data: create the loader's iterator "
+                                "after diloco.Learner(model, data=loader), and pass the loader that the loop reads")
+        drawn, self._drawn, self._steps = self._drawn, 0, self._steps + 1
+        if self._steps == 1:
+            self._first_drawn = drawn
+        elif self._steps == 2 and self._is_iterating and drawn > 0:
+            self._step_batches, self._lookahead = drawn, max(0, self._first_drawn - drawn)
+        is_steady = self._steps > 1 and self._is_iterating
+        count = len(self._pending) - self._lookahead if is_steady else min(self._step_batches, len(self._pending))
+        return sum(self._pending.popleft().taken for _ in range(count))
+
+    # --- inside ---
+
+    def _least(self, number: int) -> int:
+        return int(self._ranks.gather(torch.tensor([number], device="cpu")).min()) if self._ranks else number
+
+    def _probe(self) -> str | None:
+        """Return a digest of the first batch, if reading it twice gives the same."""
+        first, second = (fingerprint.digest(self._reader.read(0)) for _ in range(2))
+        if first == second:
+            return first
+        library.log.warning("the stream starts with a different batch each time. Random augmentation is harmless, but "
+                            "if its order varies, learners will repeat some items and miss others: seed it in __iter__")
+        return None
+
+    def _iterate(self) -> Iterator[Any]:
+        if self._is_iterating:  # The previous loop was left early. What it fetched ahead comes first.
+            self._again.extendleft(reversed(self._pending))
+            self._pending.clear()
+        self._is_iterating = self._has_iterated = True
+        self._drawn, self._steps, epoch = len(self._pending), 0, None
+        for _ in range(self.epoch_batches or sys.maxsize):
+            if self._leases is None:
+                break
+            batch = self._again.popleft() if self._again else self._take(self._leases)
+            epoch = batch.epoch if epoch is None else epoch
+            if self.epoch_batches is None and batch.epoch > epoch:
+                self._again.appendleft(batch)
+                break
+            value = self._reader.read(batch.position) if batch.value is END else batch.value
+            self._pending.append(batch)
+            if len(self._pending) > _KEPT_BATCHES:
+                self._pending[-_KEPT_BATCHES - 1].value = END
+            self._drawn += 1
+            yield value
+        self._is_iterating = False
+
+    def _take(self, leases: Leases) -> _Batch:
+        """Take positions from the ledger until one holds a batch."""
+        taken = empty_parts = 0
+        while True:
+            expects_lease = self._was_leased and (self._reader.is_exclusive or leases.are_granted)
+            leased, count = leases.next_position(wait=expects_lease)
+            position = self._unleased(leases, empty_parts > 0) if leased is None else leased
+            self._was_leased, taken = leased is not None, taken + count
+            value = self._reader.read(position)
+            if value is not END:
+                if leased is not None:
+                    self._epoch = self._least(self._reader.epoch)
+                return _Batch(position, taken, self._epoch, value)
+            if leased is not None:
+                taken += leases.skip(SPAN - 1 - position % SPAN)
+            empty_parts += 1
+            self._reader.check_empty(empty_parts)
+
+    def _unleased(self, leases: Leases, part_has_ended: bool) -> int:
+        """Choose a position without the syncer, so that learners still train on different batches."""
+        if self._was_leased and self._reader.is_exclusive and leases.is_ending():
+            return self._reader.place.part * SPAN  # This step is discarded, so it is not worth fetching new files.
+        if self._was_leased and leases.are_granted:
+            library.log.warning("no data lease arrived in time, so this learner trains on batches that others may "
+                                "repeat. If the syncer is up, leases are too short: raise training.data.leaseSequences,"
+                                " or group small shards with diloco.Stream(loader, parts=N)")
+        position = self._reader.place.position
+        if not self._reader.is_exclusive:
+            return position + (leases.learner - position) % leases.learners
+        if self._was_leased or part_has_ended:
+            return int(chance.mixed(leases.learner, position) % (1 << 24)) * SPAN
+        return position

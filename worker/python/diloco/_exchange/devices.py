@@ -1,0 +1,194 @@
+"""Temporary memory of the exchange, and copies between a rank's device and the host.
+
+Only the training thread calls into the device's runtime: a CUDA call on another thread would break a graph capture in
+the next step. The transfer thread may use `wait` and `release`. Only a copy or a call that is seconds late makes
+another thread ask the runtime, and a capture does not begin before the device has caught up."""
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import mmap
+import os
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import torch
+
+from ..library import Error
+
+DEVICE_SHARE_MAX = 0.1  # The base copy stays on a GPU if it takes at most this share of its memory.
+SPARES = 3  # Free host buffers that are kept when none of them fits.
+SMALL_BYTES = 1 << 16
+POLL_SECONDS, CHECK_SECONDS, COPY_SECONDS_MAX = 0.0005, 2.0, 1800.0
+
+
+@dataclasses.dataclass(eq=False)
+class _Buffer:
+    memory: torch.Tensor
+    count: int
+    address: int
+    is_taken: bool = False
+    ticket: int = 0  # The last copy that reads it.
+
+
+class Device:
+    """The CPU, or any device with blocking copies. Host buffers are reused, since new pages cost more than a copy."""
+
+    def __init__(self, device: torch.device) -> None:
+        self.device, self.is_host = device, device.type == "cpu"
+        self._buffers: list[_Buffer] = []
+        self.floats_max = 0  # Every float32 buffer holds so many, so that it serves any fragment.
+        self._ticket = 0  # Counts the asynchronous copies that have begun.
+
+    def keeps_base(self, size: int) -> bool:
+        """Return whether a base copy of `size` bytes, and the arithmetic on it, belong on the device."""
+        place = os.environ.get("DILOCO_BASE_COPY", "")
+        if place not in ("", "device", "host"):
+            raise Error(f"DILOCO_BASE_COPY is {place!r}: set it to device or host, or leave it unset")
+        return place == "device" if place else self._has_room(size)
+
+    def host(self, count: int, dtype: torch.dtype = torch.float32) -> torch.Tensor:
+        """Return host memory, until `release`."""
+        if count == 0:
+            return torch.empty(0, dtype=dtype, device="cpu")
+        done = self._done()
+        free = [one for one in self._buffers if one.memory.dtype == dtype and not one.is_taken and one.ticket <= done]
+        need = max(count, self.floats_max if dtype == torch.float32 else SMALL_BYTES)
+        # A push is kept until its update, so it must not occupy a much larger buffer.
+        buffer = next((one for one in free if need <= one.count <= 2 * need), None)
+        if buffer is None:
+            need += need // 16  # Fragments differ a little in size.
+            memory = self._allocate(need * torch.empty(0, dtype=dtype).element_size()).view(dtype)
+            buffer = _Buffer(memory, need, memory.data_ptr())
+            self._buffers = [*(kept for kept in self._buffers if kept not in free[:-SPARES]), buffer]
+        buffer.is_taken = True
+        return buffer.memory[:count]
+
+    def scratch(self, count: int, dtype: torch.dtype = torch.float32) -> torch.Tensor:
+        """Return memory on the device, until `release`."""
+        return self.host(count, dtype) if self.is_host else torch.empty(count, dtype=dtype, device=self.device)
+
+    def release(self, *tensors: torch.Tensor) -> None:
+        """Give memory back. It is reused once the copies that have begun are complete."""
+        addresses = [tensor.data_ptr() for tensor in tensors]
+        for buffer in self._buffers:
+            if buffer.address in addresses:
+                buffer.ticket = self._ticket
+                buffer.is_taken = False
+
+    def download(self, tensor: torch.Tensor) -> torch.Tensor:
+        """Begin to copy a flat tensor to the host. Use `ticket` and `wait` before reading it, and release it."""
+        return self.host(len(tensor), tensor.dtype).copy_(tensor)
+
+    def upload(self, tensor: torch.Tensor) -> torch.Tensor:
+        """Return a tensor on the device, for the operations that are enqueued from now on."""
+        return tensor.to(self.device)
+
+    def ticket(self) -> int:
+        """Return a number that stands for all copies that have begun."""
+        return self._ticket
+
+    def wait(self, ticket: int) -> None:
+        begun = checked = time.monotonic()
+        while self._done() < ticket:
+            if (now := time.monotonic()) > checked + CHECK_SECONDS:
+                checked = now
+                self._check()
+            if now > begun + COPY_SECONDS_MAX:
+                raise Error(f"a copy from {self.device} has not finished in {COPY_SECONDS_MAX:.0f} s: the device hangs")
+            time.sleep(POLL_SECONDS)
+
+    def busy_check(self) -> Callable[[], bool] | None:
+        """Return a function for any thread that tells whether the device has unfinished work, if that can be known."""
+        return None
+
+    def publish(self, sharded: Sequence[Any]) -> None:
+        """Make the next all-gather of these FSDP2 modules wait for the parameters that were just written. After
+        set_post_optim_event, it waits only for that event, which the script recorded before."""
+        sharded = [] if self.is_host else [module for module in sharded if hasattr(module, "set_post_optim_event")]
+        if not sharded:
+            return
+        runtime = getattr(torch, self.device.type)
+        try:
+            contexts = {id(state._comm_ctx): state._comm_ctx for state in (one._get_fsdp_state() for one in sharded)}
+            for context in contexts.values():
+                for stream in (context.all_gather_copy_in_stream, context.all_gather_stream):
+                    stream.wait_stream(runtime.current_stream(self.device))
+        except AttributeError:  # The streams are private, and do not exist before the first forward pass.
+            runtime.synchronize(self.device)
+
+    def _allocate(self, size: int) -> torch.Tensor:
+        memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)  # Unlike heap memory, it returns to the system.
+        with contextlib.suppress(OSError):
+            memory.madvise(mmap.MADV_HUGEPAGE)
+        return torch.frombuffer(memory, dtype=torch.uint8)
+
+    def _has_room(self, _size: int) -> bool:
+        return False
+
+    def _done(self) -> int:
+        return self._ticket
+
+    def _check(self) -> None:
+        """Raise the device's error. After one, its copies never finish."""
+
+
+class Cuda(Device):
+    """Copies on a stream of its own. Each copy is followed by one of its ticket into pinned memory, where the transfer
+    thread sees it without a CUDA call."""
+
+    def __init__(self, device: torch.device) -> None:
+        super().__init__(device)
+        self._stream = torch.cuda.Stream(device)
+        self._arrived = torch.empty(1, dtype=torch.int64, device="cpu", pin_memory=True).zero_()
+
+    def download(self, tensor: torch.Tensor) -> torch.Tensor:
+        out = self.host(len(tensor), tensor.dtype)
+        self._stream.wait_stream(torch.cuda.current_stream(self.device))
+        with self._copying():
+            out.copy_(tensor, non_blocking=True)
+        tensor.record_stream(self._stream)
+        return out
+
+    def upload(self, tensor: torch.Tensor) -> torch.Tensor:
+        with self._copying():
+            out = torch.empty_like(tensor, device=self.device).copy_(tensor, non_blocking=True)
+        current = torch.cuda.current_stream(self.device)
+        current.wait_stream(self._stream)
+        out.record_stream(current)
+        return out
+
+    def busy_check(self) -> Callable[[], bool] | None:
+        stream = torch.cuda.current_stream(self.device)
+
+        def is_busy() -> bool:
+            with contextlib.suppress(RuntimeError):
+                return not stream.query()
+            return True  # After an error nothing finishes.
+        return is_busy
+
+    @contextlib.contextmanager
+    def _copying(self) -> Iterator[None]:
+        with torch.cuda.stream(self._stream):
+            yield
+            self._ticket += 1
+            self._arrived.copy_(torch.full((1,), self._ticket, device=self.device), non_blocking=True)
+
+    def _allocate(self, size: int) -> torch.Tensor:
+        return torch.empty(size, dtype=torch.uint8, device="cpu", pin_memory=True)
+
+    def _has_room(self, size: int) -> bool:
+        return bool(size <= DEVICE_SHARE_MAX * torch.cuda.get_device_properties(self.device).total_memory)
+
+    def _done(self) -> int:
+        return int(self._arrived)
+
+    def _check(self) -> None:
+        self._stream.query()
+
+
+def device_of(tensors: Sequence[torch.Tensor]) -> Device:
+    """Return the first accelerator that holds one of the tensors, or else the CPU."""
+    device = max((tensor.device for tensor in tensors), key=lambda device: device.type != "cpu")
+    return Cuda(device) if device.type == "cuda" else Device(device)

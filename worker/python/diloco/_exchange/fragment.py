@@ -1,0 +1,162 @@
+"""One rank's part of a fragment: its base copy, and the arithmetic of diloco_task in worker/link/diloco.h.
+
+The results have the same bits as those of worker/link/core/arithmetic.c. There is no residual array: what a push did
+not carry stays in parameters - base. Only `read` and `write` touch the model."""
+from __future__ import annotations
+
+import ctypes
+import functools
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import torch
+
+from .. import library, shards
+from ..parameters import Exchanged
+from . import codec as _codec
+from .orthogonal import Matrices
+from .relay import split_message
+from .spans import CutStrips, Spans
+from .strips import Share, Strip
+
+HOST_CHUNK_BLOCKS = 512  # Decoded values stay in the cache until they are added.
+
+
+class Push(NamedTuple):
+    """What a rank keeps of a push until its update. `original` is the outer gradient before it was orthogonalized."""
+    codec: int
+    message: torch.Tensor
+    original: torch.Tensor | None = None
+
+
+class Fragment:
+    """`share` of `tensors`, of which this rank holds `boxes`. The base copy is on `device`; None is host memory."""
+
+    def __init__(self, share: Share, tensors: Sequence[Exchanged], boxes: Sequence[shards.Box],
+                 device: torch.device | None) -> None:
+        self.share, self._tensors, self._boxes = share, tensors, boxes
+        self.base = torch.empty(share.count, dtype=torch.float32, device=device or "cpu")
+        self.has_base = False
+        self.has_buffers = any(tensors[cut.tensor].is_buffer for cut, _ in share.cuts)
+        self._spans, self._matrices = Spans(share, tensors, boxes), Matrices(share, tensors)
+        self._encode = _codec.native_encode if device is None else _codec.encode
+        self._decode = _codec.native_decode if device is None else _codec.decode
+
+    def encode(self, codec: int, values: torch.Tensor, message: torch.Tensor) -> None:
+        encoded, loose = split_message(self.share, codec, message)
+        self._encode(codec, values[:self.share.whole_count], encoded)
+        loose.copy_(values[self.share.whole_count:])
+
+    def subtract(self, base: torch.Tensor, values: torch.Tensor, side: int, original: torch.Tensor | None) -> None:
+        """Turn parameters into their outer gradient. If `original` is given, it gets that, and `values` gets it
+        orthogonalized."""
+        torch.sub(base, values, out=values)
+        if original is not None:
+            original.copy_(values)
+            self._matrices.orthogonalize(values, side)
+
+    def stage(self, task: library.Task, update: torch.Tensor, push: Push | None, anchor: torch.Tensor) -> None:
+        """Advance the base copy by the message `update`, and fill `anchor` for `write`. For weights that are rebased it
+        gets base - anchor, so that `write` needs one pass."""
+        whole = self.share.whole_count
+        encoded, loose = split_message(self.share, task.codec, update)
+        fresh, pushed = loose.view(2, self.share.loose_count)
+        if task.flags & library.MERGED:
+            assert push is not None
+            self._decode(push.codec, split_message(self.share, push.codec, push.message)[0], anchor[:whole])
+            anchor[whole:] = pushed
+            if push.original is not None:
+                for strip in self._matrices.strips:
+                    strip.of_flat(anchor).copy_(strip.of_flat(push.original))
+            torch.sub(self.base, anchor, out=anchor)
+        elif task.flags & library.REBASE:
+            anchor.copy_(self.base)
+        if task.flags & library.DIFFERENCE:
+            self._add(task.codec, encoded)
+            self.base[whole:].add_(fresh)
+        else:
+            self._decode(task.codec, encoded, self.base[:whole])
+            self.base[whole:] = fresh
+        self.has_base = True
+        if task.flags & library.REBASE and not self.has_buffers:
+            torch.sub(self.base, anchor, out=anchor)
+        elif task.flags & library.REBASE:
+            for cut, strips in self.share.cuts:
+                for strip in () if self._tensors[cut.tensor].is_buffer else strips:
+                    torch.sub(strip.of_flat(self.base), strip.of_flat(anchor), out=strip.of_flat(anchor))
+
+    def _add(self, codec: int, encoded: torch.Tensor) -> None:
+        blocks = HOST_CHUNK_BLOCKS if self.base.device.type == "cpu" else _codec.CHUNK_BLOCKS
+        parts = self.base[:self.share.whole_count].split(blocks * _codec.BLOCK)
+        decoded = torch.empty_like(parts[0])
+        for part, data in zip(parts, encoded.split(blocks * _codec.BLOCK_BYTES[codec])):
+            self._decode(codec, data, decoded[:len(part)])
+            part.add_(decoded[:len(part)])
+
+    def read(self, out: torch.Tensor) -> None:
+        """Copy the parameters into a flat array."""
+        spans, places, others = self._spans.views(out)
+        _copy_each(places, spans)
+        for _, strips, own in self._cuts(others, refreshes=True):
+            dense = own.contiguous()
+            for strip in strips:
+                strip.of_flat(out).copy_(strip.of_cut(dense))
+
+    def write(self, task: library.Task, base: torch.Tensor, anchor: torch.Tensor, is_training: bool) -> None:
+        """Change the parameters in place. `is_training`: another step follows."""
+        if task.flags & library.MIX:
+            others = self.share.cuts
+        elif task.flags & library.REBASE:
+            spans, corrections, others = self._spans.views(anchor)
+            if spans:
+                torch._foreach_add_(spans, corrections)
+        else:
+            spans, merged, others = self._spans.views(base)
+            _copy_each(spans, merged)
+        for cut, strips, own in self._cuts(others, refreshes=bool(task.flags & (library.REBASE | library.MIX))):
+            entry, dense = self._tensors[cut.tensor], own.contiguous()
+            for strip in strips:
+                _apply(task, entry.role, strip, strip.of_cut(dense), base, anchor)
+            if dense is not own:
+                own.copy_(dense)
+            if entry.follower is not None:
+                self._view(cut, entry.follower).copy_(own)
+            if entry.mirror is not None:
+                entry.mirror.apply(functools.partial(self._view, cut), is_training)
+
+    def _cuts(self, cuts: Sequence[CutStrips],
+              refreshes: bool) -> Iterator[tuple[shards.Cut, list[Strip], torch.Tensor]]:
+        for cut, strips in cuts:
+            entry = self._tensors[cut.tensor]
+            if refreshes and entry.mirror is not None:
+                entry.mirror.refresh(functools.partial(self._view, cut))
+            yield cut, strips, self._view(cut, entry.tensor)
+
+    def _view(self, cut: shards.Cut, tensor: torch.Tensor) -> torch.Tensor:
+        return self._boxes[cut.tensor].view(shards.local(tensor), cut.inner)
+
+
+def _copy_each(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
+    if targets and hasattr(torch, "_foreach_copy_"):  # From PyTorch 2.1 on.
+        torch._foreach_copy_(targets, sources)
+    else:
+        for target, source in zip(targets, sources):
+            target.copy_(source)
+
+
+def _apply(task: library.Task, role: int, strip: Strip, own: torch.Tensor, base: torch.Tensor,
+           anchor: torch.Tensor) -> None:
+    def of(flat: torch.Tensor) -> torch.Tensor:
+        return strip.of_flat(flat).to(own.device)
+
+    if task.flags & library.MIX:
+        target = of(base) + (own - of(anchor)) if task.flags & library.MERGED else of(base)
+        own.mul_(task.alpha).add_(target * ctypes.c_float(1 - task.alpha).value)
+    elif not task.flags & library.REBASE or role == library.DISCRETE:
+        own.copy_(of(base))
+    elif role == library.BUFFER:
+        fresh = of(base)
+        rebased = fresh + (own - of(anchor))
+        own.copy_(torch.where(rebased.isfinite(), rebased.clamp(own.minimum(fresh), own.maximum(fresh)), fresh))
+    else:
+        own.add_(of(anchor))

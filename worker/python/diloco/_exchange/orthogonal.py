@@ -1,0 +1,106 @@
+"""Orthogonalizes the matrices in one rank's part of an outer gradient, as worker/link/core/orthogonal.h describes.
+
+Each rank works on the blocks that it holds, so no rank talks to another. Host memory is handled by the library, with
+the built-in trainer's bits. An accelerator runs the same iteration as tensor operations, none of which reads a result
+on the host."""
+from __future__ import annotations
+
+import dataclasses
+import math
+from collections.abc import Iterator, Sequence
+
+import torch
+
+from .. import library, shards
+from ..parameters import Exchanged
+from .strips import Share, Strip
+
+LINEAR, CUBIC, QUINTIC, ITERATIONS = 3.4445, -4.775, 2.0315, 5
+IDLE_NORM, NORM_MIN = 0.1, 1e-30
+
+
+@dataclasses.dataclass(frozen=True)
+class Stack:
+    """`count` matrices that follow each other from `offset` of a cut's row-major array on."""
+    offset: int
+    count: int
+    rows: int
+    columns: int
+
+
+class Matrices:
+    """The matrices in a rank's `share` of `tensors`. `strips` are all parts of such tensors."""
+
+    def __init__(self, share: Share, tensors: Sequence[Exchanged]) -> None:
+        cuts = [(cut, strips) for cut, strips in share.cuts if tensors[cut.tensor].is_matrix]
+        self.strips = [strip for _, strips in cuts for strip in strips]
+        # A copy that another rank pushes is never sent, so it needs no work.
+        self._cuts = [(strips, list(_stacks(cut.inner, tensors[cut.tensor])))
+                      for cut, strips in cuts if strips[0].is_owned]
+
+    def orthogonalize(self, flat: torch.Tensor, side: int) -> None:
+        """Change the rank's array `flat` in place. `side` is that of struct diloco_task."""
+        for strips, stacks in self._cuts:
+            is_dense = len(strips) == 1
+            dense = flat.narrow(0, strips[0].offset, strips[0].count) if is_dense else _gather(strips, flat)
+            for stack in stacks:
+                if flat.device.type == "cpu":
+                    library.call("orthogonalize", dense.data_ptr() + 4 * stack.offset, stack.count, stack.rows,
+                                 stack.columns, side)
+                else:
+                    values = dense.narrow(0, stack.offset, stack.count * stack.rows * stack.columns)
+                    orthogonalize(values.view(stack.count, stack.rows, stack.columns), side)
+            for strip in () if is_dense else strips:
+                strip.of_flat(flat).copy_(strip.of_cut(dense))
+
+
+def orthogonalize(matrices: torch.Tensor, side: int) -> None:
+    """Do what diloco_orthogonalize does to a stack of matrices, on any device."""
+    _, rows, columns = matrices.shape
+    norms = matrices.norm(dim=(1, 2), keepdim=True)
+    is_idle = norms < IDLE_NORM * norms.amax()
+    for block in matrices.tensor_split(1 if columns <= side else -(-rows // side), dim=1):
+        if min(block.shape[1:]) < 2:
+            continue
+        wide = block.mT if block.shape[1] > columns else block
+        norm = wide.norm(dim=(1, 2), keepdim=True)
+        x = (wide / norm).to(_product_type(matrices.device))
+        for _ in range(ITERATIONS):
+            gram = x @ x.mT
+            x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=CUBIC, alpha=QUINTIC), x, beta=LINEAR)
+        x = x.float()
+        x *= norm / x.norm(dim=(1, 2), keepdim=True)
+        wide.copy_(torch.where(is_idle | ~((norm > NORM_MIN) & norm.isfinite()), wide, x))
+
+
+def _product_type(device: torch.device) -> torch.dtype:
+    """The iteration tolerates bfloat16, which GPUs multiply many times faster from Ampere on."""
+    is_fast = device.type == "cuda" and torch.cuda.get_device_capability(device)[0] >= 8
+    return torch.bfloat16 if is_fast else torch.float32
+
+
+def _gather(strips: Sequence[Strip], flat: torch.Tensor) -> torch.Tensor:
+    dense = flat.new_empty(sum(strip.count for strip in strips))
+    for strip in strips:
+        strip.of_cut(dense).copy_(strip.of_flat(flat))
+    return dense
+
+
+def _stacks(box: shards.Box, entry: Exchanged) -> Iterator[Stack]:
+    """Yield the complete rows in a box of a tensor, divided where an expert ends."""
+    shape = tuple(entry.tensor.shape)
+    if len(box.size) == 1:  # FSDP1 holds a run of the flattened tensor.
+        columns = shape[-1] if entry.experts else math.prod(shape[1:])
+        first, end = -(-box.start[0] // columns), (box.start[0] + box.count) // columns
+        offset, all_rows = first * columns - box.start[0], math.prod(shape) // columns
+    else:  # The rank's columns are a matrix of their own.
+        columns = box.size[-1] if entry.experts else math.prod(box.size[1:])
+        inner = math.prod(box.size[1:]) // columns
+        first, end, offset, all_rows = box.start[0] * inner, (box.start[0] + box.size[0]) * inner, 0, shape[0] * inner
+    per_matrix = all_rows // max(entry.experts, 1)
+    while first < end:
+        count, rows = (end - first) // per_matrix, per_matrix
+        if first % per_matrix or not count:
+            count, rows = 1, min(end - first, per_matrix - first % per_matrix)
+        yield Stack(offset, count, rows, columns)
+        first, offset = first + count * rows, offset + count * rows * columns

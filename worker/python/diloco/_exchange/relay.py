@@ -1,0 +1,100 @@
+"""Moves the encoded bytes of one fragment between rank 0, which has them in libdiloco's memory, and all ranks.
+
+A rank's *message* holds its whole blocks, encoded, and then its loose elements as float32 (strips.py). Everything here
+is in host memory and blocks, so it usually runs on the transfer thread. All ranks make the same calls in order."""
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import torch
+
+from ..ranks import Ranks
+from .codec import BLOCK, BLOCK_BYTES, native_decode, native_encode
+from .strips import LooseBlocks, Share
+
+
+def message_bytes(share: Share, codec: int, loose_arrays: int = 1) -> int:
+    """Return the size of a message. An update has a second array of loose elements: the decoded push."""
+    return share.whole_count // BLOCK * BLOCK_BYTES[codec] + 4 * loose_arrays * share.loose_count
+
+
+def split_message(share: Share, codec: int, message: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    """Return views of the encoded blocks and of the loose values."""
+    size = message_bytes(share, codec, 0)
+    return message[:size], message[size:].view(torch.float32)
+
+
+def _parts(share: Share, codec: int, message: torch.Tensor, only_owned: bool) -> list[torch.Tensor]:
+    """Return the views of a message that travel, one transfer each."""
+    loose = split_message(share, codec, message)[1]
+    whole = [strip.of_message(message, BLOCK_BYTES[codec]) for strip in share.whole if strip.is_owned or not only_owned]
+    return [*whole, loose[:share.owned_loose_count] if only_owned else loose]
+
+
+class Follower:
+    """The side of a rank other than 0, which has no `fragment`."""
+
+    def __init__(self, ranks: Ranks, share: Share) -> None:
+        self._ranks, self._share = ranks, share
+
+    def gather(self, codec: int, message: torch.Tensor, _fragment: torch.Tensor, _is_push: bool) -> None:
+        self._ranks.send_all(_parts(self._share, codec, message, only_owned=True), 0)
+
+    def scatter(self, codec: int, message: torch.Tensor, _fragment: torch.Tensor) -> None:
+        self._ranks.receive_all(_parts(self._share, codec, message, only_owned=False), 0)
+
+    def confirm(self) -> None:
+        self._ranks.send_all([torch.zeros(1, dtype=torch.uint8, device="cpu")], 0)
+
+
+class Leader:
+    """The side of rank 0. It serves one rank at a time, so its temporary memory is one message at most."""
+
+    def __init__(self, ranks: Ranks, shares: Sequence[Share]) -> None:
+        self._ranks, self._shares, self._loose = ranks, shares, LooseBlocks(shares)
+        self._push: tuple[int, torch.Tensor] | None = None  # The codec and the loose blocks of the last push.
+
+    def gather(self, codec: int, message: torch.Tensor, fragment: torch.Tensor, is_push: bool) -> None:
+        """Assemble `fragment` from the messages of all ranks."""
+        values, block_bytes = self._zeros(), BLOCK_BYTES[codec]
+        for rank, share in enumerate(self._shares):
+            loose = values.new_empty(share.owned_loose_count)
+            parts = [*(strip.of_fragment(fragment, block_bytes) for strip in share.whole if strip.is_owned), loose]
+            if rank > 0:
+                self._ranks.receive_all(parts, rank)
+            else:
+                for part, own in zip(parts, _parts(share, codec, message, only_owned=True)):
+                    part.copy_(own)
+            if len(loose):
+                values.index_copy_(0, self._loose.places(rank)[:len(loose)], loose)
+        encoded = fragment.new_empty(len(self._loose.blocks), block_bytes)
+        native_encode(codec, values, encoded)
+        fragment.view(-1, block_bytes).index_copy_(0, self._loose.blocks, encoded)
+        if is_push:
+            self._push = codec, encoded
+
+    def scatter(self, codec: int, message: torch.Tensor, fragment: torch.Tensor) -> None:
+        """Fill the messages of all ranks from the update `fragment`."""
+        values, pushed, block_bytes = self._zeros(), self._zeros(), BLOCK_BYTES[codec]
+        native_decode(codec, fragment.view(-1, block_bytes).index_select(0, self._loose.blocks), values)
+        if self._push is not None:
+            native_decode(*self._push, pushed)
+        self._push = None
+        for rank, share in enumerate(self._shares):
+            parts = [strip.of_fragment(fragment, block_bytes) for strip in share.whole]
+            if share.loose:
+                places = self._loose.places(rank)
+                parts.append(torch.cat([values[places], pushed[places]]))
+            if rank > 0:
+                self._ranks.send_all(parts, rank)
+            else:
+                for part, own in zip(parts, _parts(share, codec, message, only_owned=False)):
+                    own.copy_(part)
+
+    def confirm(self) -> None:
+        """Wait until all ranks have come this far."""
+        for rank in range(1, len(self._shares)):
+            self._ranks.receive_all([torch.zeros(1, dtype=torch.uint8, device="cpu")], rank)
+
+    def _zeros(self) -> torch.Tensor:
+        return torch.zeros(len(self._loose.blocks) * BLOCK, dtype=torch.float32, device="cpu")

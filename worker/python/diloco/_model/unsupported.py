@@ -1,0 +1,49 @@
+"""Rejects, before training, the setups in which merged updates would not reach the weights that are trained."""
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+
+from ..library import Error, log
+from ..parameters import Exchanged
+
+
+def _is_from(package: str, thing: object) -> bool:
+    return any(kind.__module__.partition(".")[0] == package for kind in type(thing).__mro__)
+
+
+def check_parallelism(model: torch.nn.Module, optimizer: Any) -> None:
+    """Raise an Error that names the library, if the model is distributed in a way that is not supported."""
+    if not isinstance(model, torch.nn.Module):
+        raise Error(f"the model is a {type(model).__name__}: pass a torch.nn.Module, several in a ModuleList, or "
+                    "a rank's pipeline stages as a list of modules")
+    # ZeRO marks the parameters that it manages, which shows it even when the engine is not passed.
+    if any(_is_from("deepspeed", thing) for thing in (model, optimizer) if not _is_plain_optimizer(thing)) or any(
+            hasattr(tensor, "ds_id") or hasattr(tensor, "_hp_mapping") for tensor in model.parameters()):
+        raise Error("DeepSpeed is not supported: ZeRO keeps its own copy of the weights and would overwrite every "
+                    "merged update. Use FSDP2 (fully_shard, or fsdp_version: 2 in Accelerate) or DDP")
+
+
+def _is_plain_optimizer(thing: object) -> bool:
+    return isinstance(thing, torch.optim.Optimizer) and not hasattr(thing, "optimizer")
+
+
+def updated_in_place(optimizers: list[Any]) -> set[int]:
+    """Return the ids of the tensors that optimizers update directly, and not from master weights of their own."""
+    return {id(tensor) for optimizer in optimizers if not getattr(optimizer, "master_weights", False)
+            for group in optimizer.param_groups for tensor in group["params"]}
+
+
+def check_optimizers(optimizers: list[Any], tensors: list[Exchanged]) -> None:
+    """Raise an Error if the optimizers train only tensors that are not exchanged; warn if they train some."""
+    known = {id(tensor) for entry in tensors for tensor in (entry.tensor, entry.in_model)}
+    held = [tensor for optimizer in optimizers for group in optimizer.param_groups for tensor in group["params"]]
+    foreign = [tensor for tensor in held if tensor.requires_grad and id(tensor) not in known]
+    if held and not any(id(tensor) in known for tensor in held):
+        raise Error("the optimizer holds none of the model's parameters, so merged updates would not reach what it "
+                    "trains. Create it after sharding the model, or pass its float32 copies as masters={name: tensor}")
+    if foreign:
+        log.warning("the optimizer trains %d tensors outside the model (the first has shape %s), which are neither "
+                    "exchanged nor exported: pass all trained modules in one torch.nn.ModuleDict",
+                    len(foreign), tuple(foreign[0].shape))

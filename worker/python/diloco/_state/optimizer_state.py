@@ -1,0 +1,193 @@
+"""The state of one optimizer, in the form in which it is handed over: tensors of fixed sizes, and JSON for the rest.
+
+An optimizer creates its state in its first step, but a joiner has to declare the sizes before it joins. So a new
+optimizer takes a probing step that changes no parameter, and is reset afterwards unless state has arrived."""
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import torch
+
+from ..library import log
+from ..parameters import Exchanged
+from ..ranks import Ranks
+from ..shards import Box, Held, box_of, local
+from . import objects
+
+TINY = 1e-30  # A learning rate that changes no parameter. Some optimizers divide by the rate.
+SCHEDULED = ("params", "param_names", "lr", "initial_lr")  # Keys of a group that are not this module's to restore.
+
+
+class StateTensor:
+    """One tensor of the state, as all ranks know it. `boxes` has the part of each rank that holds one."""
+
+    def __init__(self, optimizer: Any, entry: Exchanged, key: str, shape: tuple[int, ...],
+                 boxes: dict[int, Box]) -> None:
+        self.name, self.parameter = f"{type(optimizer).__name__}/{key}/{entry.name}", entry.name
+        self.shape, self.boxes = shape, boxes
+        self.senders = set({box: rank for rank, box in reversed(boxes.items())}.values())  # The first with each box.
+        self.is_replicated = False  # Every rank holds all of it.
+        self._optimizer, self._owner, self._key = optimizer, _owner(optimizer, entry), key
+        self._entry = entry
+        value = _part(entry, optimizer.state.get(self._owner, {}).get(key))
+        self._local_shape = () if value is None else local(value).shape
+
+    @property
+    def local(self) -> torch.Tensor:
+        """This rank's part. It is looked up on every use: optimizers replace their tensors, and have none for a
+        parameter that never had a gradient."""
+        value = self._optimizer.state.get(self._owner, {}).get(self._key)
+        found: torch.Tensor = (local(_part(self._entry, value)) if isinstance(value, torch.Tensor)
+                               else torch.zeros(self._local_shape, device="cpu"))
+        return found
+
+    @property
+    def is_complete(self) -> bool:
+        return bool(sum(self.boxes[rank].count for rank in self.senders) == math.prod(self.shape))
+
+
+def _owner(optimizer: Any, entry: Exchanged) -> Any:
+    """Return the key of the entry's state in this rank's optimizer: its master, its parameter, or None."""
+    if isinstance(entry.live, Held) and entry.live.box.count == 0:
+        return None  # It gets no gradient here, so its step count stands still.
+    return next((owner for owner in (entry.tensor, entry.in_model) if optimizer.state.get(owner)), None)
+
+
+def _part(entry: Exchanged, value: Any) -> Any:
+    """Return the entry's part of a value of the state. Under FSDP1, moments are flat like their parameter."""
+    is_flat = isinstance(entry.live, Held) and isinstance(value, torch.Tensor) and value.shape == entry.in_model.shape
+    return entry.live.like(value) if is_flat else value
+
+
+def _is_scalar(value: Any) -> bool:
+    return value is None or isinstance(value, (bool, int, float, str))
+
+
+class OptimizerState:
+    """The state that `optimizer` keeps for the exchanged `tensors`. All ranks create it together."""
+
+    def __init__(self, optimizer: Any, tensors: list[Exchanged], ranks: Ranks) -> None:
+        self.optimizer, self._is_new = optimizer, not any(optimizer.state.values())
+        self._origin = self._settings()
+        kind = type(optimizer).__name__
+        if kind == "ZeroRedundancyOptimizer":
+            reason = "each rank keeps a part of it outside DTensors"
+        else:
+            reason = self._probe() if self._is_new else ""
+        self._owners = {entry.name: owner for entry in tensors if (owner := _owner(optimizer, entry)) is not None}
+        self._names = [entry.name for entry in tensors if not entry.is_buffer]
+        self.tensors: list[StateTensor] = []
+        obstacle = self._find_tensors(tensors, ranks)
+        reason = reason or obstacle
+        self.is_shared = not ranks.any(bool(reason))
+        if not self.is_shared:
+            log.warning("the state of %s is neither handed to joiners nor saved, so it starts fresh after a "
+                        "restart: %s", kind, reason or "another rank reports why")
+            self.reset()
+
+    def capture(self) -> dict[str, Any]:
+        """Return what is not in `tensors`, as JSON data."""
+        states = {name: self.optimizer.state.get(owner) for name, owner in self._owners.items()}
+        scalars = {name: {key: value for key, value in state.items() if _is_scalar(value)} if state else None
+                   for name, state in states.items()}
+        return {"origin": self._origin, "settings": self._settings(),
+                "scalars": [scalars.get(name, {}) for name in self._names]}
+
+    def restore(self, captured: dict[str, Any], with_settings: bool) -> None:
+        """Complete the state after `tensors` were written. A setting that the script has changed since is kept."""
+        for name, scalars in zip(self._names, captured["scalars"]):
+            if (owner := self._owners.get(name)) is None:
+                continue
+            if scalars is None:
+                self.optimizer.state.pop(owner, None)
+            else:
+                self.optimizer.state[owner].update(scalars)
+        if not with_settings:
+            return
+        for holder, own, origin, now in zip(self._holders(), self._origin, captured["origin"], captured["settings"]):
+            holder.update({key: objects.merged(holder.get(key), value) for key, value in now.items()
+                           if own.get(key) == origin.get(key) != value})
+
+    def reset(self, is_damaged: bool = False) -> None:
+        """Let the optimizer start as it would without a job. `is_damaged`: `tensors` were partly overwritten."""
+        if is_damaged or (self._is_new and not self._starts_at_zero()):
+            self.optimizer.state.clear()
+        elif self._is_new:
+            for state in self.optimizer.state.values():
+                if "step" in state:
+                    state["step"] *= 0
+
+    def _find_tensors(self, entries: list[Exchanged], ranks: Ranks) -> str:
+        """Fill `tensors` with those of all ranks. Return why the state cannot be handed over, or an empty string."""
+        mine, with_scalars, obstacle = {}, set(), ""
+        for index, entry in enumerate(entries):
+            for key, value in self.optimizer.state.get(self._owners.get(entry.name), {}).items():
+                if isinstance(value, torch.Tensor) and value.numel() > 0 and not value.is_complex():
+                    part = _part(entry, value)
+                    mine[index, key, tuple(part.shape)] = box_of(entry.name, part)
+                elif _is_scalar(value):
+                    with_scalars.add(entry.name)
+                else:
+                    obstacle = f"it keeps {key} of {entry.name} as {type(value).__name__}"
+        found = ranks.gather_objects((mine, with_scalars)) if ranks.size > 1 else [(mine, with_scalars)]
+        for place in sorted({place for theirs, _ in found for place in theirs}):
+            boxes = {rank: theirs[place] for rank, (theirs, _) in enumerate(found) if place in theirs}
+            tensor = StateTensor(self.optimizer, entries[place[0]], place[1], place[2], boxes)
+            tensor.is_replicated = len(boxes) == ranks.size and len(tensor.senders) == 1
+            if not tensor.is_complete or (self.tensors and self.tensors[-1].name == tensor.name):
+                obstacle = f"the parts that its ranks hold of {tensor.name} do not add up to one tensor"
+            self.tensors.append(tensor)
+        if remote := with_scalars - found[0][1]:  # Only the leader captures scalars.
+            obstacle = f"it keeps Python numbers for {min(remote)}, which the first rank does not hold"
+        return obstacle
+
+    def _starts_at_zero(self) -> bool:
+        """Return whether the probed state, with its step count zeroed, acts exactly like no state."""
+        return (self.is_shared and type(self.optimizer).__module__.startswith("torch.optim.")
+                and not any(group.get("dampening") for group in self.optimizer.param_groups)
+                and not any(isinstance(value, torch.Tensor) and local(value).any()
+                            for state in self.optimizer.state.values() for key, value in state.items()
+                            if key != "step"))
+
+    def _holders(self) -> list[dict[str, Any]]:
+        return [vars(self.optimizer), *self.optimizer.param_groups]
+
+    def _settings(self) -> list[dict[str, Any]]:
+        """Return the optimizer's scalar attributes and the options of its groups. Some count their steps there."""
+        attributes = {key: value for key, value in vars(self.optimizer).items() if isinstance(value, (int, float))}
+        return [attributes, *({key: objects.plain(value) for key, value in group.items() if key not in SCHEDULED}
+                              for group in self.optimizer.param_groups)]
+
+    def _probe(self) -> str:
+        """Take a step with zero gradients. Return why that failed, or an empty string."""
+        groups = self.optimizer.param_groups
+        before = [dict(holder) for holder in self._holders()]
+        gradients = {tensor: tensor.grad for group in groups for tensor in group["params"] if tensor.requires_grad}
+        for group in groups:
+            if group.get("lr") is not None:
+                group["lr"] = group["lr"] * 0 + TINY
+            if "weight_decay" in group:
+                group["weight_decay"] = 0.0
+        for tensor in gradients:
+            zeros = torch.zeros_like(tensor)
+            tensor.grad = zeros.to_sparse(1) if isinstance(self.optimizer, torch.optim.SparseAdam) else zeros
+        values = {tensor: local(tensor.detach()).to("cpu", copy=True) for tensor in gradients if self._may_move(tensor)}
+        try:
+            self.optimizer.step()
+        except Exception as error:  # Optimizers raise anything when they miss a closure or a mode.
+            return f"it cannot take a step on its own ({error})"
+        finally:
+            for tensor, gradient in gradients.items():
+                tensor.grad = gradient
+            for tensor, value in values.items():
+                local(tensor.detach()).copy_(value)
+            for holder, content in zip(self._holders(), before):
+                holder.clear()
+                holder.update(content)
+        return ""
+
+    def _may_move(self, tensor: torch.Tensor) -> bool:
+        """Return whether probing could change a parameter: an unknown optimizer may divide by the gradient's norm,
+        and epsilon vanishes in float16."""
+        return tensor.dtype == torch.float16 or not type(self.optimizer).__module__.startswith("torch.optim.")

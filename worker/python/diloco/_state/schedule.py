@@ -1,0 +1,189 @@
+"""Continues the learning-rate schedule in a process that joins a job under way.
+
+There are three cases. If the script is configured like the one whose state it got, the schedulers load that state. If
+it was changed, say to a lower peak rate, its own schedulers are stepped to the same position. Without any state the
+position is estimated from the job's tokens, and the rate is zero for the one or two steps that this takes."""
+from __future__ import annotations
+
+import hashlib
+import warnings
+from typing import Any
+
+import torch
+from torch.optim import lr_scheduler
+
+from ..library import log
+from . import objects
+
+REPLAY_MAX = 10_000_000  # Scheduler steps.
+SETTLED_STEPS = 50  # Earlier in a run, a warm-up can double the rate from one step to the next.
+WATCHED_STEPS = 2  # Enough to see a scheduler move, whether the script steps it before or after the learner.
+
+# Older versions of PyTorch lack these names.
+_Scheduler = getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRScheduler
+_uncompiled = torch.compiler.disable if hasattr(torch, "compiler") else lambda function: function
+
+
+def _position(scheduler: Any) -> int:
+    if isinstance(scheduler, lr_scheduler.ChainedScheduler):
+        return _position(scheduler._schedulers[0])
+    return int(getattr(scheduler, "last_epoch", 0))
+
+
+def _hold_at_end(scheduler: Any) -> None:
+    """OneCycleLR raises past its last step, which a fast learner reaches before the job ends."""
+    if isinstance(scheduler, lr_scheduler.OneCycleLR):
+        scheduler.last_epoch = min(scheduler.last_epoch, scheduler.total_steps - 2)
+
+
+def _find(parameters: set[int]) -> list[Any]:
+    """Return the outermost schedulers that drive any of these parameters, in an order that all learners share."""
+    found = [scheduler for scheduler in objects.instances(_Scheduler)
+             if any(id(tensor) in parameters
+                    for group in getattr(getattr(scheduler, "optimizer", None), "param_groups", ())
+                    for tensor in group["params"])]
+    nested = {id(part) for scheduler in found for value in vars(scheduler).values()
+              for part in (value if isinstance(value, (list, tuple)) else [value])}
+    return sorted((scheduler for scheduler in found if id(scheduler) not in nested), key=lambda scheduler: (
+        [tuple(tensor.shape) for group in scheduler.optimizer.param_groups for tensor in group["params"]],
+        repr(objects.plain(scheduler.state_dict()))))
+
+
+class Schedule:
+    """The rates of `optimizers`, and the schedulers that are `given` or else found for the ids in `parameters`."""
+
+    def __init__(self, optimizers: list[Any], given: Any, parameters: set[int]) -> None:
+        self._optimizers, self._parameters = optimizers, parameters
+        self._given = objects.flatten(given, "scheduler")
+        self._schedulers: list[Any] = []
+        self._origin = ""  # A digest of the configuration, once the schedulers are known.
+        self._received: dict[str, Any] | None = None
+        self._is_late = self._is_pending = False
+        self._start: list[int] = []
+        self._held: list[Any] = []
+        self._hooks: list[Any] = []
+        self._steps = 0
+        self._attach(is_last_chance=False)
+
+    def begin(self, received: dict[str, Any] | None, is_late: bool) -> None:
+        """Continue from what another process has captured. `is_late`: the job has trained already."""
+        self._received, self._is_late, self._is_pending = received, is_late, received is not None
+        if received is not None and received["origin"] == self._origin:
+            self._continue()
+        if self._origin and not is_late and not self._is_pending:
+            return
+        for optimizer in self._optimizers:
+            if hasattr(optimizer, "_optimizer_step_pre_hooks"):
+                self._hooks += [optimizer.register_step_pre_hook(_uncompiled(self._before_step)),
+                                optimizer.register_step_post_hook(_uncompiled(self._after_step))]
+
+    def capture(self) -> dict[str, Any] | None:
+        """Return the state as JSON data; None while this process does not know the position itself."""
+        if self._is_estimating or self._is_pending or not self._origin:
+            return self._received
+        return {"origin": self._origin, "positions": [_position(scheduler) for scheduler in self._schedulers],
+                "rates": self._rates(), "states": self._states()}
+
+    def stepped(self, steps: int) -> None:
+        """Note a training step. `steps` is how many a learner has made that was there from the start."""
+        self._steps += 1
+        if self._steps <= WATCHED_STEPS:
+            self._continue()
+            if self._is_estimating:
+                self._estimate(steps)
+            if not self._is_estimating:
+                self.close()
+        elif self._steps == WATCHED_STEPS + 1 and steps > SETTLED_STEPS:
+            self._warn_of_restart()
+        for scheduler in self._schedulers:
+            _hold_at_end(scheduler)
+
+    def close(self) -> None:
+        while self._hooks:
+            self._hooks.pop().remove()
+
+    @property
+    def _is_estimating(self) -> bool:
+        return self._is_late and self._received is None and bool(self._schedulers)
+
+    def _groups(self) -> list[dict[str, Any]]:
+        return [group for optimizer in self._optimizers for group in optimizer.param_groups
+                if group.get("lr") is not None]
+
+    def _rates(self) -> list[float]:
+        return [float(group["lr"]) for group in self._groups()]
+
+    def _states(self) -> list[Any]:
+        return [objects.plain(scheduler.state_dict()) for scheduler in self._schedulers]
+
+    def _attach(self, is_last_chance: bool) -> None:
+        """Find the schedulers. A script may create them after the learner, so the last chance is its first step."""
+        if self._origin:
+            return
+        found = self._given or _find(self._parameters)
+        driven = objects.flatten([getattr(scheduler, "optimizer", None) for scheduler in found], "optimizer")
+        if is_last_chance or self._given or (found and set(map(id, self._optimizers)) <= set(map(id, driven))):
+            self._schedulers, self._optimizers = found, objects.flatten([self._optimizers, driven], "optimizer")
+            self._start = [_position(scheduler) for scheduler in found]
+            self._origin = hashlib.sha256(repr((self._rates(), self._states())).encode()).hexdigest()
+
+    def _continue(self) -> None:
+        self._attach(is_last_chance=True)
+        if not self._is_pending or self._received is None:
+            return
+        self._is_pending = False
+        if self._received["origin"] == self._origin:
+            for scheduler, state in zip(self._schedulers, self._received["states"]):
+                scheduler.load_state_dict(objects.merged(scheduler.state_dict(), state))
+            for group, rate in zip(self._groups(), self._received["rates"]):
+                group["lr"] = objects.merged(group["lr"], rate)
+        elif len(self._received["positions"]) == len(self._schedulers):
+            self._replay(self._received["positions"])
+        else:
+            self._received = None
+
+    def _replay(self, positions: list[int]) -> None:
+        missing = [(scheduler, position - _position(scheduler))
+                   for scheduler, position in zip(self._schedulers, positions)
+                   if not isinstance(scheduler, lr_scheduler.ReduceLROnPlateau)]
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # PyTorch expects a step of the optimizer first.
+            for done in range(min(max((count for _, count in missing), default=0), REPLAY_MAX)):
+                for scheduler, count in missing:
+                    if done < count:
+                        scheduler.step()
+                        _hold_at_end(scheduler)
+
+    def _estimate(self, steps: int) -> None:
+        moves = [0 if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau) else _position(scheduler) - start
+                 for scheduler, start in zip(self._schedulers, self._start)]
+        if not any(moves) and self._steps < WATCHED_STEPS:
+            return
+        self._is_late = False
+        self._replay([move * steps for move in moves])
+        if not all(moves):
+            log.warning("the learning rate scheduler %s starts over at about step %d: it does not advance with every "
+                        "step, and no learner or file has its state. Set DILOCO_STATE_DIR to a folder that survives "
+                        "restarts, or compute the rate from learner.progress",
+                        type(self._schedulers[moves.index(0)]).__name__, steps)
+
+    def _warn_of_restart(self) -> None:
+        if self._schedulers or self._received is None:
+            return
+        for now, before in zip(self._rates(), self._received["rates"]):
+            if not before / 2 <= now <= before * 2:
+                log.warning("the learning rate is %.3g, but the job had reached %.3g. If the script computes it from "
+                            "a loop counter, use learner.steps or learner.progress instead", now, before)
+                return
+
+    def _before_step(self, *_: Any) -> None:
+        self._continue()
+        if self._is_estimating and not self._held:
+            self._held = [group["lr"] for group in self._groups()]
+            for group in self._groups():
+                group["lr"] = group["lr"] * 0
+
+    def _after_step(self, *_: Any) -> None:
+        for group, rate in zip(self._groups(), self._held):
+            group["lr"] = rate
+        self._held = []

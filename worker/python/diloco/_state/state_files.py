@@ -1,0 +1,129 @@
+"""Training state on disk, for a learner that has no peer to ask. Only the first rank of a learner uses it.
+
+Each learner keeps its position (step count, schedule, scalers) in a small file as it trains. The optimizers' tensors
+are large, so one learner writes them when training ends in an orderly way, unsharded and as float32. A position names
+the optimizer file that existed while its learner was still training, which is therefore out of date."""
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import hashlib
+import json
+import os
+import pathlib
+import time
+import zlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from .._runtime import job
+from ..library import StateRange, log
+
+INTERVAL_MIN = 0.1  # Seconds between two saves of the position.
+TIME_SHARE = 0.005  # On a slow file system the interval grows, so that saving takes this share of the time.
+CHUNK_BYTES = 32 << 20  # The last part, which cannot be divided, is always smaller than a chunk.
+AHEAD_MAX = 1.05  # A position further ahead of the job's tokens than this is from before a rollback.
+
+
+def _chunks(part: int, size: int) -> Iterator[tuple[StateRange, ctypes.Array[ctypes.c_char]]]:
+    for offset in range(0, size, CHUNK_BYTES):
+        data = ctypes.create_string_buffer(min(CHUNK_BYTES, size - offset))
+        yield StateRange(state=part, offset=offset, size=len(data), bytes=ctypes.addressof(data)), data
+
+
+class StateFiles:
+    """The files of learner number `learner`. `parts` has the name and size in bytes of each part of the state."""
+
+    def __init__(self, folder: pathlib.Path, learner: int, parts: list[tuple[str, int]]) -> None:
+        self._position = folder / f"learner-{learner}.json"
+        self._optimizers = folder / f"optimizers-{hashlib.sha256(repr(parts).encode()).hexdigest()[:16]}.bin"
+        self._sizes = [size for _, size in parts]
+        self._due, self._cost, self._has_warned = 0.0, 0.0, False
+        self._outdated = self._optimizers_id()
+
+    def _optimizers_id(self) -> str | None:
+        """Identify the optimizer file by the checksum of its last part, which has the step count."""
+        try:
+            with open(self._optimizers, "rb") as file:
+                file.seek(-4, os.SEEK_END)
+                return file.read().hex()
+        except OSError:
+            return None
+
+    def save_position(self, capture: Callable[[], dict[str, Any]], tokens: int, is_final: bool = False) -> None:
+        """Save the position if that is due. `is_final`: this or another learner saves its optimizer state now."""
+        began = time.monotonic()
+        if began < self._due and not is_final:
+            return
+        if not is_final:
+            self._outdated = self._optimizers_id()
+        partial = self._position.with_suffix(".partial")
+        try:
+            partial.parent.mkdir(parents=True, exist_ok=True)
+            partial.write_text(json.dumps({**capture(), "tokens": tokens, "final": is_final,
+                                           "outdated": self._outdated}))
+            os.replace(partial, self._position)
+        except OSError as error:
+            if not self._has_warned:
+                log.warning("cannot save the learning rate schedule in %s: %s", partial.parent, error)
+            self._has_warned = True
+        cost = time.monotonic() - began
+        self._due = began + max(INTERVAL_MIN, min(cost, self._cost) / TIME_SHARE)  # One slow write is no trend.
+        self._cost = cost
+
+    def load_position(self, tokens: int) -> dict[str, Any] | None:
+        """Return the newest position of any learner that fits a job which has trained `tokens`."""
+        found, ahead_ns = {}, 0
+        for path in self._position.parent.glob("learner-*.json"):
+            with contextlib.suppress(OSError, ValueError, KeyError, TypeError):  # A crash may have cut it short.
+                position = json.loads(path.read_bytes())
+                if position["tokens"] <= tokens * AHEAD_MAX:
+                    found[path] = (path.stat().st_mtime_ns, position["final"], position)
+                else:
+                    ahead_ns = max(ahead_ns, path.stat().st_mtime_ns)
+        if not found:
+            return None
+        saved_ns, is_final, newest = max(found.values(), key=lambda entry: entry[0])
+        outdated = newest.pop("outdated", None)
+        if saved_ns < ahead_ns:  # After a rollback, what remains may be the file of a learner that left long before.
+            return {**newest, "final": False} if newest["tokens"] * AHEAD_MAX >= tokens else None
+        is_final = is_final or (self._position in found and found[self._position][1])
+        if is_final and outdated is not None and outdated == self._optimizers_id():
+            log.warning("the optimizer state in %s is from an earlier stop, so it is not loaded", self._optimizers)
+            is_final = False
+        return {**newest, "final": is_final}
+
+    def save_optimizers(self, read: Callable[[StateRange], object]) -> bool:
+        """Write each part, which `read` provides in chunks, with its CRC-32. Return whether that worked."""
+        try:
+            with job.replacing(self._optimizers) as file:
+                if file is None:
+                    return True
+                for part, size in enumerate(self._sizes):
+                    crc = 0
+                    for chunk, data in _chunks(part, size):
+                        read(chunk)
+                        file.write(data)
+                        crc = zlib.crc32(data, crc)
+                    file.write(crc.to_bytes(4, "little"))
+        except OSError as error:
+            log.warning("cannot save the optimizer state in %s, so it will start fresh: %s", self._optimizers, error)
+            return False
+        return True
+
+    def load_optimizers(self, write: Callable[[StateRange], object]) -> bool:
+        """Pass each saved part to `write` in chunks. Return whether all were there and intact."""
+        try:
+            with open(self._optimizers, "rb") as file:
+                for part, size in enumerate(self._sizes):
+                    crc = 0
+                    for chunk, data in _chunks(part, size):
+                        is_whole, crc = file.readinto(data) == chunk.size, zlib.crc32(data, crc)
+                        is_last = chunk.offset + chunk.size == size
+                        if not is_whole or (is_last and file.read(4) != crc.to_bytes(4, "little")):
+                            raise OSError(f"part {part} is damaged")
+                        write(chunk)
+        except OSError as error:
+            log.warning("cannot load the optimizer state from %s, so it starts fresh: %s", self._optimizers, error)
+            return False
+        return True

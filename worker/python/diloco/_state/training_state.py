@@ -1,0 +1,229 @@
+"""Everything besides the model that a learner needs to continue training: optimizers, schedule, scalers, step count.
+
+libdiloco moves it between learners as parts of fixed sizes: one for each optimizer tensor, and a last one with all the
+rest as compressed JSON. A learner that gets nothing from a peer looks for saved files."""
+from __future__ import annotations
+
+import ctypes
+import functools
+import hashlib
+import json
+import math
+import zlib
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from .. import library
+from .._runtime import job
+from ..library import Error, Info, log
+from ..optimizer import examine
+from ..parameters import Exchanged
+from ..ranks import READ, WRITE, Ranks
+from . import objects
+from .optimizer_state import OptimizerState
+from .schedule import Schedule
+from .state_exchange import StateExchange
+from .state_files import StateFiles
+
+REST_BYTES, REST_BYTES_PER_TENSOR = 1 << 15, 16  # The size of the last part.
+JSON_BYTES_MAX = 1 << 26
+WINDOW_BYTES = 0  # libdiloco chooses how much of the state is handed over per step.
+NAME_MAX = 159  # libdiloco's limit for the name of a part.
+
+
+def _part_names(names: list[str]) -> list[str]:
+    """Make names unique and short enough. Others stay as they are, since older learners use them too."""
+    unique: dict[str, None] = {}
+    for name in names:
+        fits = name not in unique and len(name) <= NAME_MAX and " " not in name
+        unique[name if fits else hashlib.sha256(f"{len(unique)}{name}".encode()).hexdigest()] = None
+    return list(unique)
+
+
+def _find_scalers() -> list[Any]:
+    """Return the script's gradient scaler. Several cannot be told apart, and have to be passed."""
+    kind = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler
+    found = [scaler for scaler in objects.instances(kind) if scaler.is_enabled()]
+    return found if len(found) == 1 else []
+
+
+class TrainingState:
+    """The training state of one learner. All ranks call its methods together, except where the leader is named."""
+
+    def __init__(self, tensors: list[Exchanged], ranks: Ranks, optimizers: list[Any], scheduler: Any,
+                 scaler: Any) -> None:
+        self.steps = 0
+        self._ranks = ranks
+        order = {id(tensor): i for i, entry in enumerate(tensors) for tensor in (entry.in_model, entry.tensor)}
+        optimizers = sorted(optimizers, key=lambda optimizer: min(  # A set has another order in every process.
+            order.get(id(tensor), len(order)) for group in optimizer.param_groups for tensor in group["params"]))
+        self._schedule = None if scheduler is False else Schedule(optimizers, scheduler, set(order))
+        self._scalers = _find_scalers() if scaler is None else objects.flatten(scaler, "scaler")
+        self._awaits_scaler = scaler is None and not self._scalers  # The script may create it after the learner.
+        if ranks.gather(torch.tensor([len(optimizers)])).unique().numel() > 1:
+            log.warning("the ranks of this learner have different numbers of optimizers, so their state is neither "
+                        "handed to joiners nor saved. Use one optimizer for all stages of a rank")
+            optimizers = []
+        states = [OptimizerState(optimizer, tensors, ranks) for optimizer in optimizers]
+        self._optimizers = [state for state in states if state.is_shared]
+        shared = [entry for state in self._optimizers for entry in state.tensors]
+        self.exchange = StateExchange(shared, ranks)
+        self.parts = list(zip(_part_names([entry.name for entry in shared]),
+                              (4 * math.prod(entry.shape) for entry in shared)))
+        numbers = {entry.name: i for i, entry in enumerate(tensors)}
+        self._groups = [*(numbers[entry.parameter] for entry in shared), len(tensors)]
+        self.parts.append(("optional/rest", REST_BYTES + REST_BYTES_PER_TENSOR * len(shared)))
+        self._rest: dict[str, Any] = {}  # What has arrived.
+        self._is_touched = self._has_stepped = self._is_closed = False
+        self._failure: BaseException | None = None
+        self._files: StateFiles | None = None
+
+    # --- the leader ---
+
+    def register(self, link: library.Link) -> None:
+        """Declare the parts to libdiloco, and how it streams them."""
+        for name, size in self.parts:
+            link.call("register_state", name.encode(), None, size)
+        self._stream = library.StateStream(  # libdiloco borrows the functions.
+            struct_size=ctypes.sizeof(library.StateStream), window_bytes=WINDOW_BYTES,
+            groups=(library.U32 * len(self._groups))(*self._groups),
+            read=library.StateCopy(lambda _, ranges, count: self._guard(self._copy, READ, ranges[:count])),
+            finish=library.StateFinish(lambda _: self._guard(self.exchange.finish)),
+            write=library.StateCopy(lambda _, ranges, count: self._guard(self._copy, WRITE, ranges[:count])))
+        link.call("stream_state", self._stream)
+
+    def _guard(self, function: Callable[..., None], *arguments: Any) -> int:
+        """Run a callback of libdiloco. An exception cannot pass through C, so it waits for `_raise_failure`."""
+        if self._is_closed or self._failure is not None:
+            return -1
+        try:
+            function(*arguments)
+        except BaseException as error:
+            self._failure = error
+            return -1
+        return 0
+
+    def _raise_failure(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+
+    def lead_state(self, kind: int, part: int, address: int | None) -> int:
+        """Copy a whole part to (READ) or from (WRITE) an address. Writing without one discards what has arrived."""
+        if address:
+            self._copy_now(kind, library.StateRange(state=part, size=self.parts[part][1], bytes=address))
+        else:
+            self._rest = {}  # `begin` resets the tensors.
+        return 0
+
+    def _copy_now(self, kind: int, piece: library.StateRange) -> None:
+        self._copy(kind, [piece])
+        self.exchange.finish()
+
+    def _copy(self, kind: int, ranges: list[library.StateRange]) -> None:
+        if ranges and ranges[-1].state == len(self.parts) - 1:
+            *ranges, rest = ranges
+            self._copy_rest(kind, rest.bytes, rest.size)
+        if ranges:
+            self._is_touched |= kind == WRITE
+            self.exchange.lead(kind, [(piece.state, piece.offset // 4, piece.size // 4) for piece in ranges],
+                               [library.floats(piece.bytes, piece.size // 4) for piece in ranges])
+
+    def _copy_rest(self, kind: int, address: int, size: int) -> None:
+        if kind == WRITE:
+            try:
+                packed = ctypes.string_at(address, size)
+                self._rest = dict(json.loads(zlib.decompressobj().decompress(packed, JSON_BYTES_MAX)))
+            except (zlib.error, ValueError, TypeError) as error:
+                log.warning("the schedule and scaler state that arrived cannot be read and is ignored: %s", error)
+        else:
+            rest = {**self._position(), "optimizers": [state.capture() for state in self._optimizers]}
+            packed = zlib.compress(json.dumps(rest).encode())
+            if len(packed) > size:
+                log.warning("scheduler and scaler state of %d bytes is not handed over: at most %d", len(packed), size)
+                packed = zlib.compress(b"{}")
+            ctypes.memmove(address, packed.ljust(size, b"\0"), size)
+
+    def collect(self, info: Info, settings: dict[str, Any]) -> bytes:
+        """After joining, add from files what no peer has given. Return the argument for `begin`."""
+        self._raise_failure()
+        has_tensors = info.recovered_from >= 0
+        is_trusted = not has_tensors or settings.get("sync.trust", "open") != "open"
+        if has_tensors and "sync.trust" not in settings:
+            log.warning("the peer's schedule is ignored, since the job's sync.trust is unknown: upgrade the syncers, "
+                        "or let DILOCO_JOB_FILE name the job's manifest as JSON")
+        if (folder := job.training_state_folder()) is not None:
+            self._files = StateFiles(folder, info.learner, self.parts)
+        if self._files is not None and not self._rest and info.tokens_all > 0:
+            position = self._files.load_position(info.tokens_all) or {}
+            if position.get("final") and self._optimizers and not has_tensors:
+                has_tensors = self._files.load_optimizers(functools.partial(self._copy_now, WRITE))
+            self._rest.update(position)
+        if folder is None and len(self.parts) > 1 and not has_tensors and info.tokens_all > 0:
+            log.warning("the optimizer state starts fresh, since no running learner provided it. To keep it when all "
+                        "learners stop, set DILOCO_STATE_DIR to a folder on a persistent volume")
+        if not is_trusted:  # An untrusted peer must not choose this learner's rate.
+            self._rest = {"optimizers": self._rest.get("optimizers", [])}
+        return json.dumps([self._rest, has_tensors, self._is_touched, is_trusted]).encode()
+
+    def save(self, info: Info) -> None:
+        """Save everything, because training ends."""
+        if self._files is None or not self._has_stepped:
+            return
+        if not self._optimizers or self._files.save_optimizers(functools.partial(self._copy_now, READ)):
+            self._files.save_position(self._position, info.tokens_all, is_final=True)
+
+    def _position(self) -> dict[str, Any]:
+        return {"steps": self.steps, "schedule": self._schedule and self._schedule.capture(),
+                "scalers": [objects.plain(scaler.state_dict()) for scaler in self._scalers]}
+
+    # --- all ranks ---
+
+    def begin(self, collected: bytes, info: Info) -> None:
+        """Continue from what the leader has collected."""
+        self._rest, has_tensors, is_touched, is_trusted = json.loads(collected)
+        try:
+            self.steps = int(self._rest.get("steps", 0))
+            for state, captured in zip(self._optimizers if has_tensors else (), self._rest.get("optimizers", ())):
+                state.restore(captured, with_settings=is_trusted)
+            self._load_scalers()
+            if self._schedule is not None:
+                self._schedule.begin(self._rest.get("schedule"), is_late=info.tokens_all > 0)
+        except (KeyError, TypeError, ValueError, AttributeError) as error:
+            raise Error(f"the training state from a peer or file does not fit this script ({error!r}): give all "
+                        "learners the same optimizers, schedulers and scalers") from error
+        for state in self._optimizers:
+            if not has_tensors:
+                state.reset(is_damaged=is_touched)
+            elif self._ranks.any(any(entry.local.isnan().any() for entry in state.tensors)):
+                log.warning("the state of %s contains NaN and starts fresh", type(state.optimizer).__name__)
+                state.reset(is_damaged=True)
+            elif info.recovered_from >= 0:
+                examine(state.optimizer, self._ranks, info.recovered_from)
+
+    def stepped(self, tokens: int, info: Info) -> None:
+        """Note a step in which all ranks together have trained `tokens`."""
+        self._raise_failure()
+        if not self._has_stepped:
+            self._has_stepped = True
+            if self.steps == 0 and info.tokens_all > 0:
+                self.steps = info.tokens_all // (tokens * max(info.learners, 1)) if tokens > 0 else 0
+            if self._awaits_scaler:
+                self._scalers = _find_scalers()
+                self._load_scalers()
+        self.steps += 1
+        if self._schedule is not None:
+            self._schedule.stepped(self.steps)
+        if self._files is not None:
+            self._files.save_position(self._position, info.tokens_all)
+
+    def close(self) -> None:
+        self._is_closed = True
+        self.exchange.close()
+        if self._schedule is not None:
+            self._schedule.close()
+
+    def _load_scalers(self) -> None:
+        for scaler, state in zip(self._scalers, self._rest.get("scalers", ())):
+            scaler.load_state_dict(objects.merged(scaler.state_dict(), state))

@@ -1,0 +1,1 @@
+"""Support for the callbacks in huggingface.py and lightning.py."""
