@@ -1,6 +1,7 @@
 /* Manifest text to a tree of nodes, over libyaml's events; aliases become copies of what they name. */
 #include "common/text/yaml.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 #include <yaml.h>
@@ -292,6 +293,7 @@ static enum dl_rc merge_map(struct builder *b, struct dl_node *map, const struct
         tail = &(*tail)->next;
     }
     for (const struct dl_node *field = source->first; field != NULL; field = field->next) {
+        assert(field->key != NULL);
         const struct dl_node *own = dl_node_get(map, field->key);
         if (own != NULL && position(map, own) < merge->before) {
             return dl_err_set(b->err, DL_EINVAL,
