@@ -37,8 +37,8 @@ static void read_values(const struct sy_core *core, const struct dl_wire_hello *
                         uint64_t values[SY_SUBJECTS])
 {
     values[SY_SUBJECT_TENSORS] = layout_hash;
-    values[SY_SUBJECT_FROZEN] = core->shard == 0 ? dl_data_identity_number(hello->trainer, "frozen", 16) : 0;
-    values[SY_SUBJECT_DATA] = core->shard == 0 ? hash_words(hello->data) : 0;
+    values[SY_SUBJECT_FROZEN] = core->shard.index == 0 ? dl_data_identity_number(hello->trainer, "frozen", 16) : 0;
+    values[SY_SUBJECT_DATA] = core->shard.index == 0 ? hash_words(hello->data) : 0;
     char differences[1];
     if (values[SY_SUBJECT_DATA] != 0 && core->admission.data[0] != 0 &&
         !dl_data_identity_differs(core->admission.data, hello->data, differences, sizeof differences)) {
@@ -48,13 +48,13 @@ static void read_values(const struct sy_core *core, const struct dl_wire_hello *
 
 static bool is_open(const struct sy_core *core)
 {
-    return core->spec->sync.trust == DL_TRUST_OPEN;
+    return core->shard.spec->sync.trust == DL_TRUST_OPEN;
 }
 
 static bool has_stored_version(const struct sy_core *core)
 {
-    for (uint32_t i = 0; i < core->fragments; i++) {
-        if (core->rounds[i].version > 0 || core->rounds[i].state == SY_ROUND_STORING) {
+    for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
+        if (core->shard.fragments[i].version > 0 || core->rounds.at[i].state == SY_ROUND_STORING) {
             return true;
         }
     }
@@ -64,15 +64,15 @@ static bool has_stored_version(const struct sy_core *core)
 /* What a syncer can tell by itself: the built-in trainer could not run its manifest, and another one has come. */
 static bool is_custom_job(const struct sy_core *core)
 {
-    return core->admission.has_custom && core->spec->training.data.paths.count == 0;
+    return core->admission.has_custom && core->shard.spec->training.data.paths.count == 0;
 }
 
 /* --- the vote --- */
 
 static bool is_abandoned(const struct sy_core *core, const struct sy_ballot *ballot)
 {
-    for (uint32_t m = 0; m < core->slots; m++) {
-        if (sy_is_learner(&core->members[m]) && ballot->supports[core->members[m].learner]) {
+    for (uint32_t m = 0; m < core->roster.end; m++) {
+        if (sy_is_learner(&core->roster.members[m]) && ballot->supports[core->roster.members[m].learner]) {
             return false;
         }
     }
@@ -81,7 +81,7 @@ static bool is_abandoned(const struct sy_core *core, const struct sy_ballot *bal
 
 static bool cannot_be_outvoted(const struct sy_core *core, const struct sy_ballot *ballot)
 {
-    return is_open(core) ? ballot->supports[DL_OWNERS_LEARNER] : 2 * ballot->supporters >= core->wanted;
+    return is_open(core) ? ballot->supports[DL_OWNERS_LEARNER] : 2 * ballot->supporters >= core->roster.wanted;
 }
 
 /* Records a learner's dissent, and returns whether its side wins. */
@@ -95,7 +95,7 @@ static bool challenge(const struct sy_core *core, struct sy_ballot *ballot, int3
     for (size_t id = 0; id < DL_COUNT_OF(ballot->dissent); id++) {
         votes += ballot->dissent[id] == value ? 1 : 0;
     }
-    bool is_split = votes == ballot->supporters && 2 * votes >= core->wanted;
+    bool is_split = votes == ballot->supporters && 2 * votes >= core->roster.wanted;
     bool has_owner = ballot->dissent[DL_OWNERS_LEARNER] == value && !ballot->supports[DL_OWNERS_LEARNER];
     return votes > ballot->supporters || (is_split && has_owner);
 }
@@ -119,7 +119,7 @@ static enum outcome decide(struct sy_core *core, enum sy_subject subject, const 
         return REPLACES;
     }
     /* In a split job the side of learner 0 wins, so the result stays open until it has taken one. */
-    bool is_certain = ballot->supports[DL_OWNERS_LEARNER] || 2 * ballot->supporters > core->wanted;
+    bool is_certain = ballot->supports[DL_OWNERS_LEARNER] || 2 * ballot->supporters > core->roster.wanted;
     return !is_tensors && !is_free && is_certain && cannot_be_outvoted(core, ballot) ? LOSES : UNDECIDED;
 }
 
@@ -135,7 +135,7 @@ static void replace(struct sy_core *core, enum sy_subject subject, const struct 
     if (ballot->value != 0) {
         ruling->dismissal = dismissals[subject];
         ruling->dismisses_evaluators = true;
-        sy_queue_note(core, true, "%s uid=%.40s", dismissals[subject], hello->uid);
+        sy_queue_note(&core->queue, true, "%s uid=%.40s", dismissals[subject], hello->uid);
     }
     /* The winners keep their votes, so that the losers cannot win again merely by reconnecting sooner. */
     ballot->supporters = 0;
@@ -171,13 +171,13 @@ static enum dl_rc deny(struct dl_wire_refuse *refuse, enum dl_refusal code, cons
 static enum dl_rc check_manifest(const struct sy_core *core, const struct sy_application *application,
                                  struct dl_wire_refuse *refuse)
 {
-    const struct dl_training_spec *training = &core->spec->training;
+    const struct dl_training_spec *training = &core->shard.spec->training;
     const char *data = application->hello->data;
     if (application->manifest_difference != NULL) {
         return deny(refuse, DL_REFUSE_LAYOUT, "%.180s: its manifest is not the one that the syncer has",
                     application->manifest_difference);
     }
-    if (data[0] == 0 || core->shard != 0) {
+    if (data[0] == 0 || core->shard.index != 0) {
         return DL_OK;
     }
     uint64_t revision = dl_data_identity_number(data, "revision", 10);
@@ -276,7 +276,7 @@ enum dl_rc sy_core_on_application(struct sy_core *core, const struct sy_applicat
         ruling->dismissal =
             has_stored_version(core) ? ruling->dismissal : "the job's tensors are those of its manifest";
     }
-    bool is_founder = ruling->dismissal != NULL || (core->connected == 0 && core->rounds_merged == 0);
+    bool is_founder = ruling->dismissal != NULL || (core->roster.connected == 0 && core->rounds.merged == 0);
     ruling->describes_job = is_open(core) ? hello->learner == DL_OWNERS_LEARNER : is_founder;
     return DL_OK;
 }
@@ -320,7 +320,7 @@ void sy_core_restore_admission(struct sy_core *core, uint64_t layout_hash, const
     for (size_t subject = 0; subject < SY_SUBJECTS; subject++) {
         struct sy_ballot *ballot = &core->admission.ballots[subject];
         ballot->value = values[subject];
-        ballot->is_trained = ballot->is_settled = values[subject] != 0 && core->rounds_merged > 0;
+        ballot->is_trained = ballot->is_settled = values[subject] != 0 && core->rounds.merged > 0;
     }
 }
 
@@ -332,10 +332,10 @@ const char *sy_core_data_identity(const struct sy_core *core)
 bool sy_core_expects_drawn_weights(const struct sy_core *core, uint32_t member)
 {
     uint32_t trained = 0;
-    for (uint32_t m = 0; m < core->slots; m++) {
-        trained += sy_is_learner(&core->members[m]) && core->members[m].step > 0 ? 1 : 0;
+    for (uint32_t m = 0; m < core->roster.end; m++) {
+        trained += sy_is_learner(&core->roster.members[m]) && core->reports.members[m].step > 0 ? 1 : 0;
     }
     /* A syncer that has lost its state gets the trained model back from the learners. */
-    bool is_brought_back = core->members[member].step > 0 && 2 * trained >= core->connected;
-    return core->admission.is_built_in && core->spec->training.initial_weights[0] == 0 && !is_brought_back;
+    bool is_brought_back = core->reports.members[member].step > 0 && 2 * trained >= core->roster.connected;
+    return core->admission.is_built_in && core->shard.spec->training.initial_weights[0] == 0 && !is_brought_back;
 }

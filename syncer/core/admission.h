@@ -22,25 +22,6 @@
 
 struct sy_core;
 
-enum sy_subject { SY_SUBJECT_TENSORS, SY_SUBJECT_FROZEN, SY_SUBJECT_DATA, SY_SUBJECTS };
-
-struct sy_ballot {
-    uint64_t value;  /* Hash of the job's value; 0: nobody has brought one. */
-    bool is_trained; /* A supporter's push was merged. */
-    bool is_settled;
-    uint32_t supporters;
-    bool supports[DL_SPEC_LEARNERS_MAX];
-    /* The other value that each learner id brought last. Processes without an id share the last entry. */
-    uint64_t dissent[DL_SPEC_LEARNERS_MAX + 1];
-};
-
-struct sy_admission {
-    struct sy_ballot ballots[SY_SUBJECTS];
-    char data[DL_WIRE_DATA_MAX];
-    bool is_built_in; /* A built-in learner has come, so the manifest determines the initial weights. */
-    bool has_custom;  /* Another kind of learner has come. */
-};
-
 struct sy_application {
     const struct dl_wire_hello *hello;
     uint64_t layout_hash;

@@ -1,18 +1,8 @@
-/* sy_core, what learners say they have trained. Their tokens and steps decide for everybody: when the job is over, how
- * far the learning rate has decayed, when a round is due, when warm-up ends. So a claim counts only as far as it can be
- * true: for the time that a learner has been training, at the usual speed of the others, or so many times that speed as
- * its merged pushes have earned it. Those have to weigh as much as that speed says: a push of next to no tokens moves
- * no model, however long it is, so it proves nothing. What is true but comes early counts a little later.
- *
- * A peer that stalls or slows down takes nothing back from the others: it keeps the speed that it has shown. A single
- * peer is no majority, so beside one, merged pushes earn tokens as well, however slow that peer is or says it is.
- *
- * The account belongs to the learner id. A process that joins under it goes on with what is left of it, so nobody gains
- * anything by leaving and joining again. */
-#include <math.h>
+/* Bounds the learners' claims by the others' speed and by what their pushes have shown (claims.h). */
+#include "syncer/core/claims.h"
 
 #include "common/mem.h"
-#include "syncer/core/state.h"
+#include "syncer/merge/median.h"
 
 #define ABSURD 1000 /* A claim of so many times what is believed is logged. */
 /* So much needs no explanation, in steps: the first reports come before any time has passed. Steps open rounds, and who
@@ -25,10 +15,15 @@ static const double at_once_steps[SY_CLAIM_KINDS] = {[SY_CLAIM_TOKENS] = 64, [SY
 /* A learner that trains alone can only be believed. */
 static const double alone_per_second[SY_CLAIM_KINDS] = {[SY_CLAIM_TOKENS] = 1e9, [SY_CLAIM_STEPS] = 1e6};
 
-/* What one inner step counts, by the job's spec. */
-static double of_a_step(const struct sy_core *core, enum sy_claim_kind kind)
+static uint32_t learner_of(const struct sy_claims *claims, uint32_t m)
 {
-    const struct dl_training_spec *training = &core->spec->training;
+    return claims->roster->members[m].learner;
+}
+
+/* What one inner step counts, by the job's spec. */
+static double of_a_step(const struct sy_claims *claims, enum sy_claim_kind kind)
+{
+    const struct dl_training_spec *training = &claims->shard->spec->training;
     return kind == SY_CLAIM_STEPS ? 1 : (double)training->batch_sequences * training->model.sequence_length;
 }
 
@@ -48,49 +43,50 @@ static double usual_weight(const struct sy_account *account)
     return account->weighed > 0 ? 1 / account->lightness : 0;
 }
 
-uint32_t sy_claims_sort_weights(const struct sy_core *core)
+uint32_t sy_claims_sort_weights(const struct sy_claims *claims)
 {
     uint32_t count = 0;
-    for (uint32_t m = 0; m < core->slots; m++) {
-        const struct sy_member *member = &core->members[m];
-        if (sy_is_learner(member) && core->accounts[member->learner].weighed > 0) {
-            core->scratch[count++] = usual_weight(&core->accounts[member->learner]);
+    for (uint32_t m = 0; m < claims->roster->end; m++) {
+        if (sy_is_learner(&claims->roster->members[m]) && claims->accounts[learner_of(claims, m)].weighed > 0) {
+            claims->shard->scratch[count++] = usual_weight(&claims->accounts[learner_of(claims, m)]);
         }
     }
-    (void)sy_median(core->scratch, count, true); /* Sorts them. */
+    (void)sy_median(claims->shard->scratch, count, true); /* Sorts them. */
     return count;
 }
 
 /* `weight` beside the median of the others' (the upper one of the middle two). INFINITY: there are no others. */
-static double beside_others(const struct sy_core *core, uint32_t count, uint32_t learner, double weight)
+static double beside_others(const struct sy_claims *claims, uint32_t count, uint32_t learner, double weight)
 {
-    double own = usual_weight(&core->accounts[learner]);
+    double own = usual_weight(&claims->accounts[learner]);
     bool is_among_them = false;
     for (uint32_t i = 0; i < count; i++) {
-        is_among_them = is_among_them || core->scratch[i] == own;
+        is_among_them = is_among_them || claims->shard->scratch[i] == own;
     }
     uint32_t others = count - (is_among_them ? 1 : 0), middle = others / 2;
     if (others == 0) {
         return INFINITY;
     }
-    return weight / core->scratch[middle + (is_among_them && own <= core->scratch[middle] ? 1 : 0)];
+    return weight / claims->shard->scratch[middle + (is_among_them && own <= claims->shard->scratch[middle] ? 1 : 0)];
 }
 
-double sy_claims_share(const struct sy_core *core, uint32_t count, uint32_t learner, const struct dl_push_facts *facts)
+double sy_claims_share(const struct sy_claims *claims, uint32_t count, uint32_t learner,
+                       const struct dl_push_facts *facts)
 {
-    return beside_others(core, count, learner, weight_of(facts));
+    return beside_others(claims, count, learner, weight_of(facts));
 }
 
-double sy_claims_speed(const struct sy_core *core, uint32_t learner)
+/* How many times as fast as the others a learner is believed to be. */
+static double believed_speed(const struct sy_claims *claims, uint32_t learner)
 {
-    const struct sy_guard_learner *who = &core->guard.learners[learner];
-    double speed = who->merged > 0 ? sy_guard_speed(who, core->spec->sync.trust) : 1;
+    const struct sy_guard_learner *who = &claims->roster->guard->learners[learner];
+    double speed = who->merged > 0 ? sy_guard_speed(who, claims->shard->spec->sync.trust) : 1;
     if (speed > SY_SPEED_LEAST) {
-        uint32_t count = sy_claims_sort_weights(core);
-        double share = beside_others(core, count, learner, usual_weight(&core->accounts[learner]));
+        uint32_t count = sy_claims_sort_weights(claims);
+        double share = beside_others(claims, count, learner, usual_weight(&claims->accounts[learner]));
         speed = fmin(speed, fmax(SY_SPEED_PER_WEIGHT * share, SY_SPEED_LEAST));
     }
-    return core->spec->sync.trust == DL_TRUST_OPEN ? fmin(speed, SPEED_OPEN) : speed;
+    return claims->shard->spec->sync.trust == DL_TRUST_OPEN ? fmin(speed, SPEED_OPEN) : speed;
 }
 
 /* --- what counts -------------------------------------------------------------------------------------------------- */
@@ -101,13 +97,14 @@ double sy_claims_speed(const struct sy_core *core, uint32_t learner)
 #define SPARE_STEPS 32.0    /* One that stops soon after it has begun does not stop those that go on. */
 #define AVERAGE_SECONDS 5.0 /* An average over less says as little as the speed of the moment. */
 
-static double per_second(const struct sy_core *core, const struct sy_member *member, enum sy_claim_kind kind)
+static double per_second(const struct sy_claims *claims, uint32_t m, enum sy_claim_kind kind)
 {
-    const struct sy_account *account = &core->accounts[member->learner];
-    double steps = member->step_seconds > 0 ? 1 / member->step_seconds : 0, now = member->tokens_per_second;
+    const struct sy_account *account = &claims->accounts[learner_of(claims, m)];
+    double steps = claims->reports->members[m].step_seconds > 0 ? 1 / claims->reports->members[m].step_seconds : 0,
+           now = claims->reports->members[m].tokens_per_second;
     double seconds = sy_seconds(account->counted_ns - account->since_ns);
     double speed = kind == SY_CLAIM_STEPS ? steps : now;
-    if (seconds >= AVERAGE_SECONDS || (core->finishing && seconds > 0)) { /* Learners pause at the end. */
+    if (seconds >= AVERAGE_SECONDS || (claims->shard->finishing && seconds > 0)) { /* Learners pause at the end. */
         speed = fmax(speed, (double)account->counted[kind] / seconds);
     }
     double spare = SPARE_STEPS / fmax((double)account->counted[SY_CLAIM_STEPS], 1);
@@ -123,97 +120,99 @@ struct others {
 };
 
 /* Whoever has just joined says nothing about the others' speed. */
-static struct others look_at_others(const struct sy_core *core, const struct sy_member *member, enum sy_claim_kind kind)
+static struct others look_at_others(const struct sy_claims *claims, uint32_t m, enum sy_claim_kind kind)
 {
     struct others others = {0};
     uint32_t known = 0;
-    for (uint32_t m = 0; m < core->slots; m++) {
-        const struct sy_member *other = &core->members[m];
-        if (other != member && sy_is_learner(other) && core->guard.learners[other->learner].refused == 0) {
-            double rate = per_second(core, other, kind);
+    for (uint32_t k = 0; k < claims->roster->end; k++) {
+        const struct sy_member *other = &claims->roster->members[k];
+        if (k != m && sy_is_learner(other) && !sy_is_rejected(claims->roster, other)) {
+            double rate = per_second(claims, k, kind);
             others.count++;
-            core->scratch[known] = rate;
+            claims->shard->scratch[known] = rate;
             known += rate > 0 ? 1 : 0;
         }
     }
     if (known > 0 && 2 * known >= others.count) {
-        others.less = sy_median(core->scratch, known, true);
-        others.more = core->scratch[known / 2];
+        others.less = sy_median(claims->shard->scratch, known, true);
+        others.more = claims->shard->scratch[known / 2];
     }
     return others;
 }
 
-static double usual_per_second(const struct sy_core *core, const struct others *others, enum sy_claim_kind kind)
+static double usual_per_second(const struct sy_claims *claims, const struct others *others, enum sy_claim_kind kind)
 {
     if (others->count == 1 && kind == SY_CLAIM_STEPS) {
         return alone_per_second[kind]; /* The other one may be much slower, and must not hold up this one's rounds. */
     }
-    return others->more > 0             ? others->more
-           : core->usual_rate[kind] > 0 ? core->usual_rate[kind]
-           : others->count > 0          ? FIRST_STEPS_PER_SECOND * of_a_step(core, kind)
-                                        : alone_per_second[kind];
+    return others->more > 0               ? others->more
+           : claims->usual_rate[kind] > 0 ? claims->usual_rate[kind]
+           : others->count > 0            ? FIRST_STEPS_PER_SECOND * of_a_step(claims, kind)
+                                          : alone_per_second[kind];
 }
 
-static uint64_t at_once(const struct sy_core *core, enum sy_claim_kind kind)
+static uint64_t at_once(const struct sy_claims *claims, enum sy_claim_kind kind)
 {
-    return (uint64_t)(at_once_steps[kind] * of_a_step(core, kind));
+    return (uint64_t)(at_once_steps[kind] * of_a_step(claims, kind));
 }
 
 /* How much more of it is believed now. */
-static uint64_t left(const struct sy_core *core, const struct sy_member *member, enum sy_claim_kind kind,
-                     const struct others *others)
+static uint64_t left(const struct sy_claims *claims, uint32_t m, enum sy_claim_kind kind, const struct others *others)
 {
-    const struct sy_account *account = &core->accounts[member->learner];
-    double rate = sy_claims_speed(core, member->learner) * usual_per_second(core, others, kind);
-    double most = (double)at_once(core, kind) + rate * sy_seconds(core->now_ns - account->since_ns);
+    const struct sy_account *account = &claims->accounts[learner_of(claims, m)];
+    double rate = believed_speed(claims, learner_of(claims, m)) * usual_per_second(claims, others, kind);
+    double most = (double)at_once(claims, kind) + rate * sy_seconds(claims->shard->now_ns - account->since_ns);
     double counted = (double)account->counted[kind];
     most += kind == SY_CLAIM_TOKENS ? account->earned : 0;
     return most > counted ? (uint64_t)fmin(most - counted, 1e18) : 0;
 }
 
-uint64_t sy_tokens_believable(const struct sy_core *core, const struct sy_member *member)
+uint64_t sy_claims_believable_tokens(const struct sy_claims *claims, uint32_t m)
 {
-    struct others others = look_at_others(core, member, SY_CLAIM_TOKENS);
-    return member->tokens + left(core, member, SY_CLAIM_TOKENS, &others);
+    struct others others = look_at_others(claims, m, SY_CLAIM_TOKENS);
+    return claims->members[m].tokens + left(claims, m, SY_CLAIM_TOKENS, &others);
 }
 
 /* Adds to `counted` what is believed of a claim. Returns how much that is. */
-static uint64_t count(struct sy_core *core, struct sy_member *member, enum sy_claim_kind kind, uint64_t claimed,
+static uint64_t count(struct sy_claims *claims, uint32_t m, enum sy_claim_kind kind, uint64_t claimed,
                       uint64_t *counted)
 {
     if (claimed <= *counted) {
         return 0;
     }
-    struct others others = look_at_others(core, member, kind);
-    core->usual_rate[kind] = others.less > 0 ? others.less : core->usual_rate[kind];
-    uint64_t more = claimed - *counted, most = left(core, member, kind, &others), believed = *counted + most;
-    if (more / ABSURD > most && !member->disbelieved) {
-        member->disbelieved = true;
-        sy_queue_note(core, true, "claim not counted learner=%u uid=%.40s %s=%llu believed=%llu", member->learner,
-                      member->uid, kind == SY_CLAIM_TOKENS ? "tokens" : "steps", (unsigned long long)claimed,
+    struct others others = look_at_others(claims, m, kind);
+    claims->usual_rate[kind] = others.less > 0 ? others.less : claims->usual_rate[kind];
+    uint64_t more = claimed - *counted, most = left(claims, m, kind, &others), believed = *counted + most;
+    if (more / ABSURD > most && !claims->members[m].is_disbelieved) {
+        claims->members[m].is_disbelieved = true;
+        sy_queue_note(claims->shard->queue, true, "claim not counted learner=%u uid=%.40s %s=%llu believed=%llu",
+                      learner_of(claims, m), claims->roster->members[m].uid,
+                      kind == SY_CLAIM_TOKENS ? "tokens" : "steps", (unsigned long long)claimed,
                       (unsigned long long)believed);
     }
     more = DL_MIN(more, most);
     *counted += more;
-    struct sy_account *account = &core->accounts[member->learner];
+    struct sy_account *account = &claims->accounts[learner_of(claims, m)];
     account->counted[kind] += more;
-    account->counted_ns = more > 0 ? core->now_ns : account->counted_ns;
+    account->counted_ns = more > 0 ? claims->shard->now_ns : account->counted_ns;
     return more;
 }
 
 /* What a learner trains while its pushes are refused is in no model: it does not count until they are merged again. */
-void sy_count_tokens(struct sy_core *core, struct sy_member *member, uint64_t tokens)
+uint64_t sy_claims_count_tokens(struct sy_claims *claims, uint32_t m, uint64_t tokens)
 {
-    member->claimed_tokens = DL_MAX(member->claimed_tokens, tokens);
-    if (core->guard.learners[member->learner].refused == 0 || !sy_judge_any_fine(core)) {
-        core->tokens += count(core, member, SY_CLAIM_TOKENS, tokens, &member->tokens);
+    if (sy_is_rejected(claims->roster, &claims->roster->members[m]) && sy_roster_any_accepted(claims->roster)) {
+        return 0;
     }
+    uint64_t more = count(claims, m, SY_CLAIM_TOKENS, tokens, &claims->members[m].tokens);
+    claims->tokens += more;
+    return more;
 }
 
-uint64_t sy_count_steps(struct sy_core *core, struct sy_member *member, uint64_t step)
+uint64_t sy_claims_count_steps(struct sy_claims *claims, uint32_t m, uint64_t step)
 {
-    uint64_t more = count(core, member, SY_CLAIM_STEPS, step, &member->counted_step);
-    core->step = DL_MAX(core->step, member->counted_step);
+    uint64_t more = count(claims, m, SY_CLAIM_STEPS, step, &claims->members[m].step);
+    claims->step = DL_MAX(claims->step, claims->members[m].step);
     return more;
 }
 
@@ -225,93 +224,95 @@ uint64_t sy_count_steps(struct sy_core *core, struct sy_member *member, uint64_t
 #define EARNED_INTERVALS 8.0
 #define EARNED_INTERVALS_FULL 64.0 /* With sync.trust full. */
 
-static void earn(struct sy_core *core, const struct sy_member *member, const struct dl_push_facts *facts)
+static void earn(struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts)
 {
     double step_tokens = 0;
-    for (uint32_t m = 0; m < core->slots; m++) {
-        const struct sy_member *other = &core->members[m];
-        if (other != member && sy_is_learner(other)) {
-            step_tokens = fmax(step_tokens, (double)other->step_tokens);
+    for (uint32_t k = 0; k < claims->roster->end; k++) {
+        if (k != m && sy_is_learner(&claims->roster->members[k])) {
+            step_tokens = fmax(step_tokens, (double)claims->reports->members[k].step_tokens);
         }
     }
-    step_tokens = fmax(step_tokens > 0 ? step_tokens : (double)member->step_tokens, of_a_step(core, SY_CLAIM_TOKENS));
-    double intervals = core->spec->sync.trust == DL_TRUST_FULL ? EARNED_INTERVALS_FULL : EARNED_INTERVALS;
-    double tokens = fmin((double)facts->tokens, intervals * sy_steady_interval(core) * step_tokens);
-    core->accounts[member->learner].earned +=
-        tokens / core->fragments; /* Each fragment's push covers the same steps. */
+    step_tokens = fmax(step_tokens > 0 ? step_tokens : (double)claims->reports->members[m].step_tokens,
+                       of_a_step(claims, SY_CLAIM_TOKENS));
+    double intervals = claims->shard->spec->sync.trust == DL_TRUST_FULL ? EARNED_INTERVALS_FULL : EARNED_INTERVALS;
+    double tokens = fmin((double)facts->tokens, intervals * sy_steady_interval(claims->links) * step_tokens);
+    claims->accounts[learner_of(claims, m)].earned +=
+        tokens / claims->shard->fragment_count; /* Each fragment's push covers the same steps. */
 }
 
 /* A large machine among small ones looks like a liar who pretends to be one. Only the job's owner can know. Large norms
  * alone do not show speed: pushes from a slow link or after an outage have them too. */
-static void tell_of_speed(struct sy_core *core, const struct sy_member *member, const struct others *others)
+static void tell_of_speed(struct sy_claims *claims, uint32_t m, const struct others *others)
 {
-    uint32_t learner = member->learner;
-    const struct sy_guard_learner *who = &core->guard.learners[learner];
-    enum dl_trust trust = core->spec->sync.trust;
+    uint32_t learner = learner_of(claims, m);
+    const struct sy_guard_learner *who = &claims->roster->guard->learners[learner];
+    enum dl_trust trust = claims->shard->spec->sync.trust;
     double counts = sy_guard_speed(who, trust);
-    bool outpaces = others->more > 0 && member->tokens_per_second > counts * others->more;
-    if (trust == DL_TRUST_KNOWN && !core->accounts[learner].is_told_of && outpaces &&
+    bool outpaces = others->more > 0 && claims->reports->members[m].tokens_per_second > counts * others->more;
+    if (trust == DL_TRUST_KNOWN && !claims->accounts[learner].is_told_of && outpaces &&
         sy_guard_speed(who, DL_TRUST_FULL) > CLEARLY_MORE * counts) {
-        core->accounts[learner].is_told_of = true;
-        sy_queue_note(core, true,
+        claims->accounts[learner].is_told_of = true;
+        sy_queue_note(claims->shard->queue, true,
                       "learner=%u seems more than %.0f times as fast as the others, and counts as that at most: if you "
                       "know the machine set sync.trust to full",
                       learner, counts);
     }
 }
 
-void sy_claims_merged(struct sy_core *core, const struct sy_member *member, const struct dl_push_facts *facts)
+void sy_claims_merged(struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts)
 {
-    struct others others = look_at_others(core, member, SY_CLAIM_TOKENS);
-    tell_of_speed(core, member, &others);
-    if (others.count <= 1 && core->spec->sync.trust != DL_TRUST_OPEN) {
-        earn(core, member, facts);
+    struct others others = look_at_others(claims, m, SY_CLAIM_TOKENS);
+    tell_of_speed(claims, m, &others);
+    if (others.count <= 1 && claims->shard->spec->sync.trust != DL_TRUST_OPEN) {
+        earn(claims, m, facts);
     }
-    struct sy_account *account = &core->accounts[member->learner];
+    struct sy_account *account = &claims->accounts[learner_of(claims, m)];
     account->weighed = DL_MIN(account->weighed + 1, (uint32_t)WEIGHED_MAX);
     account->lightness += (1 / weight_of(facts) - account->lightness) / account->weighed;
 }
 
 /* --- accounts ----------------------------------------------------------------------------------------------------- */
 
-void sy_claims_join(struct sy_core *core, const struct sy_member *member)
+void sy_claims_assign(struct sy_claims *claims, uint32_t m, uint64_t step, uint64_t tokens)
 {
-    struct sy_account *account = &core->accounts[member->learner];
+    claims->members[m] = (struct sy_counted){.step = DL_MIN(step, claims->step), .tokens = tokens};
+}
+
+void sy_claims_join(struct sy_claims *claims, uint32_t m)
+{
+    struct sy_account *account = &claims->accounts[learner_of(claims, m)];
     struct sy_account now = {.is_open = true,
-                             .since_ns = core->now_ns,
+                             .since_ns = claims->shard->now_ns,
                              .weighed = account->weighed,
                              .lightness = account->lightness,
                              .is_told_of = account->is_told_of};
     for (int kind = 0; kind < SY_CLAIM_KINDS && account->is_open; kind++) {
-        struct others others = look_at_others(core, member, (enum sy_claim_kind)kind);
-        uint64_t most = at_once(core, (enum sy_claim_kind)kind);
-        now.counted[kind] = most - DL_MIN(most, left(core, member, (enum sy_claim_kind)kind, &others));
+        struct others others = look_at_others(claims, m, (enum sy_claim_kind)kind);
+        uint64_t most = at_once(claims, (enum sy_claim_kind)kind);
+        now.counted[kind] = most - DL_MIN(most, left(claims, m, (enum sy_claim_kind)kind, &others));
     }
     *account = now;
 }
 
-void sy_claims_train(struct sy_core *core, const struct sy_member *member)
+void sy_claims_train(struct sy_claims *claims, uint32_t m)
 {
-    struct sy_account *account = &core->accounts[member->learner];
+    struct sy_account *account = &claims->accounts[learner_of(claims, m)];
     if (account->counted[SY_CLAIM_TOKENS] == 0 && account->counted[SY_CLAIM_STEPS] == 0) {
-        account->since_ns = core->now_ns;
+        account->since_ns = claims->shard->now_ns;
     }
 }
 
 /* Whoever was there before a restart has trained on since, at about the speed that the job had until then. */
-void sy_claims_start(struct sy_core *core)
+void sy_claims_start(struct sy_claims *claims)
 {
-    double possible = sy_seconds((int64_t)DL_MIN(core->possible_ns, (uint64_t)INT64_MAX));
+    double possible = sy_seconds((int64_t)DL_MIN(claims->reports->possible_ns, (uint64_t)INT64_MAX));
     /* The only learner of a job is believed, as before the restart: nobody else would ever correct this estimate. */
-    if (possible > 0 && sy_could_compute(core) > 1) {
-        core->usual_rate[SY_CLAIM_TOKENS] = (double)core->tokens / possible;
-        core->usual_rate[SY_CLAIM_STEPS] = (double)core->step * sy_could_compute(core) / possible;
+    if (possible > 0 && sy_roster_capacity(claims->roster) > 1) {
+        claims->usual_rate[SY_CLAIM_TOKENS] = (double)claims->tokens / possible;
+        claims->usual_rate[SY_CLAIM_STEPS] = (double)claims->step * sy_roster_capacity(claims->roster) / possible;
     }
-    for (uint32_t m = 0; m < core->slots; m++) {
-        const struct sy_member *member = &core->members[m];
-        if (member->used) {
-            core->accounts[member->learner] =
-                (struct sy_account){.is_open = true, .since_ns = core->now_ns - core->away_ns};
-        }
+    for (uint32_t m = 0; m < claims->roster->end; m++) {
+        claims->accounts[learner_of(claims, m)] =
+            (struct sy_account){.is_open = true, .since_ns = claims->shard->now_ns - claims->reports->away_ns};
     }
 }

@@ -26,8 +26,6 @@
 
 struct sy_core; /* Opaque. */
 
-#define SY_NO_MEMBER UINT32_MAX
-
 enum sy_phase {
     SY_WAITING_FOR_LEARNERS, /* No version of some fragment yet, and nobody to seed it. */
     SY_SEEDING,              /* The first state is on its way from one learner. */

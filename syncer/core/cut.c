@@ -1,112 +1,66 @@
-/* sy_core, checkpoints: this shard's part of a consistent cut over shards and learner channels.
- *
- * Chandy and Lamport's rule. On the first marker of a cut, from wherever, the shard takes its own part (the current
- * version of every fragment) and sends the marker to all learners before any later version; each learner passes it on
- * to the other shards before it pushes anything that depends on a later version. So no shard's part of a cut holds a
- * merge of something that depends on what came after another shard's part. A learner's channel is closed by its marker,
- * or by its end: what comes from it before then was on its way when the cut was made. */
-#include <assert.h>
+/* Markers and channels of a checkpoint (cut.h). */
+#include "syncer/core/cut.h"
 
-#include "syncer/core/state.h"
-
-static void close_channel(struct sy_core *core, struct sy_member *member)
+static void tell(const struct sy_cut *cut, enum sy_action_type type, uint32_t m)
 {
-    if (member->marker_awaited) {
-        member->marker_awaited = false;
-        core->markers_awaited--;
-        if (core->markers_awaited == 0) {
-            sy_queue(core,
-                     &(struct sy_queued){.type = SY_ACT_CUT_CLOSED, .member = SY_NO_MEMBER, .version = core->cut});
+    sy_queue_add(cut->roster->shard->queue,
+                 &(struct sy_queued){.type = (uint8_t)type, .member = m, .version = cut->id});
+}
+
+void sy_cut_left(struct sy_cut *cut, uint32_t m)
+{
+    if (cut->is_open[m]) {
+        cut->is_open[m] = false;
+        if (--cut->open_count == 0) {
+            tell(cut, SY_ACT_CUT_CLOSED, SY_NO_MEMBER);
         }
     }
 }
 
-static void send_marker(struct sy_core *core, uint32_t m)
+/* A cut that is still open when the next one is made stays as it is: the later markers imply its own. */
+bool sy_cut_make(struct sy_cut *cut, uint64_t id)
 {
-    sy_queue(core, &(struct sy_queued){.type = SY_ACT_MARKER, .member = m, .version = core->cut});
-}
-
-/* A cut that is still open when the next one is made stays as it is: its markers are implied by the later ones. */
-static void make_cut(struct sy_core *core, uint64_t id)
-{
-    core->cut = id;
-    core->markers_awaited = 0;
-    for (uint32_t i = 0; i < core->fragments; i++) {
-        core->rounds[i].cut_version = core->rounds[i].version;
+    const struct sy_shard *shard = cut->roster->shard;
+    if (id <= cut->id) {
+        return false;
     }
-    sy_queue(core, &(struct sy_queued){.type = SY_ACT_CUT, .member = SY_NO_MEMBER, .version = id});
-    for (uint32_t m = 0; m < core->slots; m++) {
-        struct sy_member *member = &core->members[m];
-        member->marker_awaited = sy_is_learner(member);
-        if (member->marker_awaited) {
-            core->markers_awaited++;
-            send_marker(core, m);
+    cut->id = id;
+    cut->open_count = 0;
+    for (uint32_t i = 0; i < shard->fragment_count; i++) {
+        cut->versions[i] = shard->fragments[i].version;
+    }
+    tell(cut, SY_ACT_CUT, SY_NO_MEMBER);
+    for (uint32_t m = 0; m < cut->roster->end; m++) {
+        cut->is_open[m] = sy_is_learner(&cut->roster->members[m]);
+        if (cut->is_open[m]) {
+            cut->open_count++;
+            tell(cut, SY_ACT_MARKER, m);
         }
     }
-    if (core->markers_awaited == 0) {
-        sy_queue(core, &(struct sy_queued){.type = SY_ACT_CUT_CLOSED, .member = SY_NO_MEMBER, .version = id});
+    if (cut->open_count == 0) {
+        tell(cut, SY_ACT_CUT_CLOSED, SY_NO_MEMBER);
+    }
+    return true;
+}
+
+void sy_cut_marker(struct sy_cut *cut, uint32_t m, const struct dl_wire_marker *marker)
+{
+    (void)sy_cut_make(cut, marker->id);
+    if (marker->id == cut->id && cut->is_open[m]) {
+        sy_queue_add(cut->roster->shard->queue, &(struct sy_queued){.type = SY_ACT_CUT_LEARNER,
+                                                                    .member = m,
+                                                                    .version = marker->id,
+                                                                    .round = marker->step,
+                                                                    .tokens = marker->tokens});
+        sy_cut_left(cut, m);
     }
 }
 
-bool sy_core_on_cut(struct sy_core *core, int64_t now_ns, uint64_t id)
+/* A learner that joins after the cut hears of it before it gets a later version. */
+void sy_cut_joined(struct sy_cut *cut, uint32_t m)
 {
-    sy_event(core, now_ns);
-    bool new = id > core->cut;
-    if (new) {
-        make_cut(core, id);
+    if (cut->id > 0) {
+        sy_cut_left(cut, m); /* Closes the channel of its previous connection. */
+        tell(cut, SY_ACT_MARKER, m);
     }
-    sy_settle(core);
-    return new;
-}
-
-void sy_core_on_marker(struct sy_core *core, int64_t now_ns, uint32_t m, const struct dl_wire_marker *marker)
-{
-    sy_event(core, now_ns);
-    assert(m < core->slots);
-    struct sy_member *member = &core->members[m];
-    member->heard_ns = core->now_ns;
-    if (marker->id > core->cut) {
-        make_cut(core, marker->id);
-    }
-    if (sy_is_learner(member) && marker->id == core->cut && member->marker_awaited) {
-        sy_queue(core, &(struct sy_queued){.type = SY_ACT_CUT_LEARNER,
-                                           .member = m,
-                                           .version = marker->id,
-                                           .round = marker->step,
-                                           .tokens = marker->tokens});
-        close_channel(core, member);
-    }
-    sy_settle(core);
-}
-
-/* Whoever joins after the cut hears of it before it gets a version that is later. */
-void sy_cut_joined(struct sy_core *core, uint32_t m)
-{
-    if (core->cut > 0 && sy_is_learner(&core->members[m])) {
-        close_channel(core, &core->members[m]); /* That of the connection before. */
-        send_marker(core, m);
-    }
-}
-
-void sy_cut_left(struct sy_core *core, uint32_t m)
-{
-    close_channel(core, &core->members[m]);
-}
-
-bool sy_core_is_channel_open(const struct sy_core *core, uint32_t m)
-{
-    return core->members[m].marker_awaited;
-}
-
-void sy_core_restore_cut(struct sy_core *core, uint64_t id)
-{
-    assert(!core->started);
-    core->cut = id;
-}
-
-uint64_t sy_core_cut_version(const struct sy_core *core, uint32_t fragment)
-{
-    uint32_t i = sy_fragment_local(core, fragment);
-    assert(i != UINT32_MAX);
-    return core->rounds[i].cut_version;
 }

@@ -1,148 +1,148 @@
-/* sy_core, the data: leases of learners, on shard 0 (ledger.h). A learner that is merely cut off keeps what it has; one
- * that said goodbye, was superseded, or has been gone for longer than an outage may last (members.c) gives it
- * back. Not while a push of it waits in an open round: what that counts is its. */
+/* Connects members to the holders of the ledger, and grants and takes back their leases (leases.h). */
+#include "syncer/core/leases.h"
+
 #include <assert.h>
-#include <string.h>
 
 #include "common/data_identity.h"
 #include "common/mem.h"
-#include "syncer/core/state.h"
 
-static struct sy_holder *holder_of(struct sy_core *core, uint32_t m)
+static struct sy_holder *holder_of(struct sy_leases *leases, uint32_t m)
 {
-    uint32_t h = core->members[m].holder;
-    return h == SY_NO_HOLDER ? NULL : &core->ledger.holders[h];
+    uint32_t h = leases->members[m].holder;
+    return h == SY_NO_HOLDER ? NULL : &leases->ledger.holders[h];
 }
 
 /* One change is written at a time, and the next one has all that came meanwhile: rounds are committed behind these
  * changes, and learners that join, ask for data and leave may cause any number of them. */
-static void queue_ledger(struct sy_core *core)
+static void queue_ledger(struct sy_leases *leases)
 {
-    if (!core->ledger_queued && core->ledger_awaited == 0 && sy_ledger_is_dirty(&core->ledger)) {
-        core->ledger_queued = true;
-        sy_queue(core, &(struct sy_queued){.type = SY_ACT_LEDGER, .member = SY_NO_MEMBER});
+    if (!leases->is_queued && leases->awaited == 0 && sy_ledger_is_dirty(&leases->ledger)) {
+        leases->is_queued = true;
+        sy_queue_add(leases->shard->queue, &(struct sy_queued){.type = SY_ACT_LEDGER, .member = SY_NO_MEMBER});
     }
 }
 
-static void queue_lease(struct sy_core *core, uint32_t m, uint64_t lease, uint64_t first, uint64_t count, bool revoked)
+static void queue_lease(struct sy_leases *leases, uint32_t m, uint64_t lease, uint64_t first, uint64_t count,
+                        bool revoked)
 {
-    sy_queue(core, &(struct sy_queued){.type = SY_ACT_LEASE,
-                                       .member = m,
-                                       .round = lease,
-                                       .version = first,
-                                       .pull_within_steps = (uint32_t)count,
-                                       .flags = revoked ? 1 : 0});
+    sy_queue_add(leases->shard->queue, &(struct sy_queued){.type = SY_ACT_LEASE,
+                                                           .member = m,
+                                                           .round = lease,
+                                                           .version = first,
+                                                           .pull_within_steps = (uint32_t)count,
+                                                           .flags = revoked ? 1 : 0});
 }
 
 /* --- who is there ------------------------------------------------------------------------------------------------ */
 
-static void bind(struct sy_core *core, uint32_t m, uint32_t h)
+static void bind(struct sy_leases *leases, uint32_t m, uint32_t h)
 {
-    struct sy_holder *holder = &core->ledger.holders[h];
+    struct sy_holder *holder = &leases->ledger.holders[h];
     if (holder->member != SY_NO_MEMBER && holder->member != m) {
-        core->members[holder->member].holder = SY_NO_HOLDER;
+        leases->members[holder->member].holder = SY_NO_HOLDER;
     }
-    core->members[m].holder = h;
+    leases->members[m].holder = h;
     holder->member = m;
     holder->connected = true;
     holder->for_good = false;
 }
 
 /* The slot is about to be another incarnation's. */
-void sy_lease_forget_slot(struct sy_core *core, uint32_t m)
+void sy_lease_assign(struct sy_leases *leases, uint32_t m)
 {
-    struct sy_holder *holder = holder_of(core, m);
+    struct sy_holder *holder = holder_of(leases, m);
     if (holder != NULL) {
         holder->member = SY_NO_MEMBER;
     }
-    core->members[m].holder = SY_NO_HOLDER;
+    leases->members[m] = (struct sy_lessee){.holder = SY_NO_HOLDER};
 }
 
-void sy_lease_admit(struct sy_core *core, uint32_t m)
+void sy_lease_admit(struct sy_leases *leases, uint32_t m)
 {
-    const struct sy_member *member = &core->members[m];
-    if (core->shard != 0 || member->role != DL_ROLE_LEARNER) {
+    const struct sy_member *member = &leases->roster->members[m];
+    if (leases->shard->index != 0 || member->role != DL_ROLE_LEARNER) {
         return;
     }
-    uint32_t h = sy_ledger_find(&core->ledger, member->uid, member->nonce);
+    uint32_t h = sy_ledger_find(&leases->ledger, member->uid, member->nonce);
     if (h != SY_NO_HOLDER) {
-        bind(core, m, h);
+        bind(leases, m, h);
     }
-    for (uint32_t k = 0; k < core->ledger.holders_end; k++) {
-        struct sy_holder *other = &core->ledger.holders[k];
+    for (uint32_t k = 0; k < leases->ledger.holders_end; k++) {
+        struct sy_holder *other = &leases->ledger.holders[k];
         if (k != h && other->used && other->learner == member->learner && !other->connected) {
             other->for_good = true; /* Superseded: it is refused from now on. */
         }
     }
 }
 
-void sy_lease_leave(struct sy_core *core, uint32_t m, enum sy_leave why)
+void sy_lease_leave(struct sy_leases *leases, uint32_t m, enum sy_leave why)
 {
-    struct sy_holder *holder = holder_of(core, m);
+    struct sy_holder *holder = holder_of(leases, m);
     if (holder != NULL) {
         holder->connected = false;
-        holder->gone_ns = core->now_ns;
+        holder->gone_ns = leases->shard->now_ns;
         holder->for_good = why == SY_LEAVE_GOODBYE || why == SY_LEAVE_PREEMPTED || why == SY_LEAVE_SUPERSEDED;
     }
 }
 
 /* --- giving back ------------------------------------------------------------------------------------------------- */
 
-static int64_t gone_for_good_ns(const struct sy_core *core, const struct sy_holder *holder)
+static int64_t gone_for_good_ns(const struct sy_leases *leases, const struct sy_holder *holder)
 {
-    return holder->gone_ns + sy_member_outage_ns(core, holder->member);
+    return holder->gone_ns + sy_links_outage_ns(leases->claims->links, holder->member);
 }
 
-static bool waits_in_round(const struct sy_core *core, const struct sy_holder *holder)
+static bool waits_in_round(const struct sy_leases *leases, const struct sy_holder *holder)
 {
-    for (uint32_t i = 0; holder->member != SY_NO_MEMBER && i < core->fragments; i++) {
-        const struct sy_part *part = &core->members[holder->member].parts[i];
-        if (sy_part_is_late(part) || (part->state == SY_PART_RECEIVED && sy_round_is_open(&core->rounds[i]))) {
+    for (uint32_t i = 0; holder->member != SY_NO_MEMBER && i < leases->shard->fragment_count; i++) {
+        const struct sy_round *round = &leases->rounds->at[i];
+        const struct sy_answer *answer = &round->answers[holder->member];
+        if (sy_answer_is_late(answer) || (answer->state == SY_ANSWER_RECEIVED && sy_round_is_open(round))) {
             return true;
         }
     }
     return false;
 }
 
-static void give_back(struct sy_core *core, uint32_t h)
+static void give_back(struct sy_leases *leases, uint32_t h)
 {
-    struct sy_holder *holder = &core->ledger.holders[h];
-    uint32_t member = holder->member, learner = holder->learner, leases = holder->open_count;
-    uint64_t before = sy_ledger_queued(&core->ledger);
+    struct sy_holder *holder = &leases->ledger.holders[h];
+    uint32_t member = holder->member, learner = holder->learner, count = holder->open_count;
+    uint64_t before = sy_ledger_queued(&leases->ledger);
     const char *why = holder->for_good ? "left" : "gone_too_long";
-    if (!sy_ledger_give_back(&core->ledger, h)) {
+    if (!sy_ledger_give_back(&leases->ledger, h)) {
         return;
     }
     if (member != SY_NO_MEMBER) {
-        core->members[member].holder = SY_NO_HOLDER;
+        leases->members[member].holder = SY_NO_HOLDER;
     }
-    uint64_t positions = sy_ledger_queued(&core->ledger) - before;
-    if (leases > 0) {
-        sy_queue_note(core, false, "data returned learner=%u leases=%u positions=%llu why=%s", learner, leases,
-                      (unsigned long long)positions, why);
+    uint64_t positions = sy_ledger_queued(&leases->ledger) - before;
+    if (count > 0) {
+        sy_queue_note(leases->shard->queue, false, "data returned learner=%u leases=%u positions=%llu why=%s", learner,
+                      count, (unsigned long long)positions, why);
     }
 }
 
-void sy_lease_run(struct sy_core *core)
+void sy_lease_run(struct sy_leases *leases)
 {
-    for (uint32_t h = 0; h < core->ledger.holders_end; h++) {
-        const struct sy_holder *holder = &core->ledger.holders[h];
+    for (uint32_t h = 0; h < leases->ledger.holders_end; h++) {
+        const struct sy_holder *holder = &leases->ledger.holders[h];
         bool there = !holder->used || holder->given_back || holder->connected;
-        if (!there && (holder->for_good || core->now_ns >= gone_for_good_ns(core, holder)) &&
-            !waits_in_round(core, holder)) {
-            give_back(core, h);
+        if (!there && (holder->for_good || leases->shard->now_ns >= gone_for_good_ns(leases, holder)) &&
+            !waits_in_round(leases, holder)) {
+            give_back(leases, h);
         }
     }
-    queue_ledger(core);
+    queue_ledger(leases);
 }
 
-int64_t sy_lease_deadline(const struct sy_core *core)
+int64_t sy_lease_deadline(const struct sy_leases *leases)
 {
     int64_t deadline_ns = INT64_MAX;
-    for (uint32_t h = 0; h < core->ledger.holders_end; h++) {
-        const struct sy_holder *holder = &core->ledger.holders[h];
+    for (uint32_t h = 0; h < leases->ledger.holders_end; h++) {
+        const struct sy_holder *holder = &leases->ledger.holders[h];
         if (holder->used && !holder->given_back && !holder->connected) {
-            sy_consider(core, &deadline_ns, gone_for_good_ns(core, holder));
+            sy_consider(leases->shard, &deadline_ns, gone_for_good_ns(leases, holder));
         }
     }
     return deadline_ns;
@@ -150,9 +150,9 @@ int64_t sy_lease_deadline(const struct sy_core *core)
 
 /* --- asking and granting ----------------------------------------------------------------------------------------- */
 
-static uint64_t lease_length(const struct sy_core *core, uint64_t batch)
+static uint64_t lease_length(const struct sy_leases *leases, uint64_t batch)
 {
-    uint64_t length = core->spec->training.data.lease_sequences;
+    uint64_t length = leases->shard->spec->training.data.lease_sequences;
     length = length == 0 ? SY_LEASE_STEPS * batch : length;
     return DL_MIN((length + batch - 1) / batch * batch, (uint64_t)UINT32_MAX / batch * batch);
 }
@@ -162,7 +162,7 @@ static uint64_t lease_length(const struct sy_core *core, uint64_t batch)
 #define LEAVING_MAX 4
 
 /* What the learner does not know of: a grant that was lost on its way. */
-static bool tell_again(struct sy_core *core, uint32_t m, const struct sy_holder *holder, uint64_t last)
+static bool tell_again(struct sy_leases *leases, uint32_t m, const struct sy_holder *holder, uint64_t last)
 {
     bool any = false;
     for (uint32_t i = 0; i < holder->open_count; i++) {
@@ -170,7 +170,7 @@ static bool tell_again(struct sy_core *core, uint32_t m, const struct sy_holder 
         if (open->lease > last) {
             any = true;
             if (open->told) {
-                queue_lease(core, m, open->lease, open->first - core->ledger.data_first, open->count, false);
+                queue_lease(leases, m, open->lease, open->first - leases->ledger.data_first, open->count, false);
             }
         }
     }
@@ -180,10 +180,10 @@ static bool tell_again(struct sy_core *core, uint32_t m, const struct sy_holder 
 /* How many more positions the learner may have at a time: as many as it could have trained on until now, by what is
  * believed of it. A position has a token at least. So nobody can take the data away from the others, whatever size its
  * steps are said to have. */
-static uint64_t room_for(struct sy_core *core, uint32_t m, uint32_t h)
+static uint64_t room_for(struct sy_leases *leases, uint32_t m, uint32_t h)
 {
-    const struct sy_holder *holder = &core->ledger.holders[h];
-    uint64_t most = sy_tokens_believable(core, &core->members[m]), has = 0;
+    const struct sy_holder *holder = &leases->ledger.holders[h];
+    uint64_t most = sy_claims_believable_tokens(leases->claims, m), has = 0;
     for (uint32_t i = 0; i < holder->open_count; i++) {
         has += holder->open[i].count - holder->open[i].counted;
     }
@@ -191,84 +191,83 @@ static uint64_t room_for(struct sy_core *core, uint32_t m, uint32_t h)
 }
 
 /* A stream in parts says so in the data identity. It is leased a part at a time. 0: other data. */
-static uint64_t part_span(const struct sy_core *core)
+static uint64_t part_span(const struct sy_leases *leases)
 {
-    return dl_data_identity_number(sy_core_data_identity(core), "span", 10);
+    return dl_data_identity_number(leases->identity, "span", 10);
 }
 
 /* Ranges from the queue may be short: enough of them for half a lease. */
-static void grant(struct sy_core *core, uint32_t m, uint32_t h, uint64_t batch)
+static void grant(struct sy_leases *leases, uint32_t m, uint32_t h, uint64_t batch)
 {
-    uint64_t span = part_span(core);
-    core->ledger.span = DL_MIN(span, (uint64_t)UINT32_MAX);
+    uint64_t span = part_span(leases);
+    leases->ledger.span = DL_MIN(span, (uint64_t)UINT32_MAX);
     if (span > 0) {
-        (void)sy_ledger_grant_part(&core->ledger, h, core->members[m].admission);
-        queue_ledger(core);
+        (void)sy_ledger_grant_part(&leases->ledger, h, leases->roster->members[m].admission);
+        queue_ledger(leases);
         return;
     }
-    uint64_t wanted = lease_length(core, batch), length = DL_MIN(wanted, room_for(core, m, h)), got = 0;
-    struct sy_member *member = &core->members[m];
-    if (length < wanted && !member->was_stinted) {
-        member->was_stinted = true;
-        sy_queue_note(core, true, "less data than asked for learner=%u uid=%.40s wanted=%llu leased=%llu",
-                      member->learner, member->uid, (unsigned long long)wanted, (unsigned long long)length);
+    uint64_t wanted = lease_length(leases, batch), length = DL_MIN(wanted, room_for(leases, m, h)), got = 0;
+    const struct sy_member *member = &leases->roster->members[m];
+    if (length < wanted && !leases->members[m].was_stinted) {
+        leases->members[m].was_stinted = true;
+        sy_queue_note(leases->shard->queue, true,
+                      "less data than asked for learner=%u uid=%.40s wanted=%llu leased=%llu", member->learner,
+                      member->uid, (unsigned long long)wanted, (unsigned long long)length);
     }
     while (2 * got < length) {
-        const struct sy_open *open = sy_ledger_grant(&core->ledger, h, length - got, core->members[m].admission);
+        const struct sy_open *open =
+            sy_ledger_grant(&leases->ledger, h, length - got, leases->roster->members[m].admission);
         if (open == NULL) {
             break;
         }
         got += open->count;
     }
-    queue_ledger(core);
+    queue_ledger(leases);
 }
 
-void sy_core_on_lease_request(struct sy_core *core, int64_t now_ns, uint32_t m,
-                              const struct dl_wire_lease_request *request)
+void sy_lease_request(struct sy_leases *leases, uint32_t m, const struct dl_wire_lease_request *request)
 {
-    sy_event(core, now_ns);
-    assert(m < core->slots);
-    struct sy_member *member = &core->members[m];
-    member->heard_ns = core->now_ns;
+    const struct sy_member *member = &leases->roster->members[m];
     /* The next part of a stream is requested only when the previous one has ended, so the last rounds need it too. */
-    bool is_over = core->phase == SY_ENDED || (core->finishing && part_span(core) == 0);
-    if (!sy_is_learner(member) || core->shard != 0 || is_over || core->draining) {
+    bool is_over = leases->shard->phase == SY_ENDED || (leases->shard->finishing && part_span(leases) == 0);
+    if (!sy_is_learner(member) || leases->shard->index != 0 || is_over || leases->shard->draining) {
         return;
     }
-    const struct sy_holder *holder = holder_of(core, m);
+    const struct sy_holder *holder = holder_of(leases, m);
     if (request->last > 0 && (holder == NULL || request->last > holder->newest)) {
-        sy_queue_note(core, true, "data lost learner=%u uid=%.40s lease=%llu: it takes the global state anew",
-                      member->learner, member->uid, (unsigned long long)request->last);
-        queue_lease(core, m, request->last, 0, 0, true);
+        sy_queue_note(leases->shard->queue, true,
+                      "data lost learner=%u uid=%.40s lease=%llu: it takes the global state anew", member->learner,
+                      member->uid, (unsigned long long)request->last);
+        queue_lease(leases, m, request->last, 0, 0, true);
         return;
     }
-    if (holder == NULL && request->want > 0 && sy_ledger_leaving(&core->ledger, member->learner) < LEAVING_MAX) {
-        uint32_t h = sy_ledger_add(&core->ledger, member->uid, member->nonce, member->learner);
-        for (uint32_t k = 0; h != SY_NO_HOLDER && k < core->slots; k++) { /* The place may have been another's. */
-            core->members[k].holder = core->members[k].holder == h ? SY_NO_HOLDER : core->members[k].holder;
+    if (holder == NULL && request->want > 0 && sy_ledger_leaving(&leases->ledger, member->learner) < LEAVING_MAX) {
+        uint32_t h = sy_ledger_add(&leases->ledger, member->uid, member->nonce, member->learner);
+        for (uint32_t k = 0; h != SY_NO_HOLDER && k < leases->roster->end;
+             k++) { /* The place may have been another's. */
+            leases->members[k].holder = leases->members[k].holder == h ? SY_NO_HOLDER : leases->members[k].holder;
         }
         if (h != SY_NO_HOLDER) {
-            bind(core, m, h);
-            holder = &core->ledger.holders[h];
+            bind(leases, m, h);
+            holder = &leases->ledger.holders[h];
         }
     }
-    if (holder != NULL && !tell_again(core, m, holder, request->last) && request->want > 0) {
-        grant(core, m, member->holder, request->batch);
+    if (holder != NULL && !tell_again(leases, m, holder, request->last) && request->want > 0) {
+        grant(leases, m, leases->members[m].holder, request->batch);
     }
 }
 
-void sy_core_ledger_changes(struct sy_core *core, struct sy_ledger_changes *changes)
+void sy_lease_changes(struct sy_leases *leases, struct sy_ledger_changes *changes)
 {
-    core->ledger_queued = false;
-    sy_ledger_changes(&core->ledger, changes);
-    core->ledger_awaited = changes->serial;
+    leases->is_queued = false;
+    sy_ledger_changes(&leases->ledger, changes);
+    leases->awaited = changes->serial;
 }
 
-void sy_core_on_ledger_durable(struct sy_core *core, int64_t now_ns, uint64_t serial)
+void sy_lease_durable(struct sy_leases *leases, uint64_t serial)
 {
-    sy_event(core, now_ns);
-    for (uint32_t h = 0; h < core->ledger.holders_end; h++) {
-        struct sy_holder *holder = &core->ledger.holders[h];
+    for (uint32_t h = 0; h < leases->ledger.holders_end; h++) {
+        struct sy_holder *holder = &leases->ledger.holders[h];
         for (uint32_t i = 0; holder->used && i < holder->open_count; i++) {
             struct sy_open *open = &holder->open[i];
             if (open->told || open->dirty || open->serial > serial) {
@@ -276,51 +275,52 @@ void sy_core_on_ledger_durable(struct sy_core *core, int64_t now_ns, uint64_t se
             }
             open->told = true;
             if (holder->connected) {
-                queue_lease(core, holder->member, open->lease, open->first - core->ledger.data_first, open->count,
+                queue_lease(leases, holder->member, open->lease, open->first - leases->ledger.data_first, open->count,
                             false);
             }
         }
     }
-    core->ledger_awaited = serial >= core->ledger_awaited ? 0 : core->ledger_awaited;
-    queue_ledger(core);
+    leases->awaited = serial >= leases->awaited ? 0 : leases->awaited;
+    queue_ledger(leases);
 }
 
 /* --- pushes ------------------------------------------------------------------------------------------------------ */
 
-enum dl_verdict sy_lease_judge(const struct sy_core *core, uint32_t m, const struct dl_wire_push *push)
+enum dl_verdict sy_lease_judge(const struct sy_leases *leases, uint32_t m, const struct dl_wire_push *push)
 {
-    return core->shard != 0
+    return leases->shard->index != 0
                ? DL_VERDICT_ACCEPTED
-               : sy_ledger_judge(&core->ledger, core->members[m].holder, push->facts.lease, push->facts.cursor);
+               : sy_ledger_judge(&leases->ledger, leases->members[m].holder, push->facts.lease, push->facts.cursor);
 }
 
-void sy_lease_count(struct sy_core *core, const struct sy_participant *who)
+void sy_lease_count(struct sy_leases *leases, const struct sy_participant *who)
 {
-    if (core->shard == 0) {
-        sy_ledger_count(&core->ledger, core->members[who->member].holder, who->facts.lease, who->facts.cursor);
+    if (leases->shard->index == 0) {
+        sy_ledger_count(&leases->ledger, leases->members[who->member].holder, who->facts.lease, who->facts.cursor);
     }
 }
 
-enum dl_rc sy_core_restore_ledger(struct sy_core *core, const struct sy_ledger_state *state, struct dl_err *err)
+enum dl_rc sy_lease_restore(struct sy_leases *leases, const struct sy_ledger_state *state, struct dl_err *err)
 {
-    assert(!core->started && core->shard == 0);
-    enum dl_rc rc = sy_ledger_restore(&core->ledger, state, err);
-    for (uint32_t m = 0; rc == DL_OK && m < core->slots; m++) {
-        struct sy_member *member = &core->members[m];
-        uint32_t h = member->used ? sy_ledger_find(&core->ledger, member->uid, member->nonce) : SY_NO_HOLDER;
+    assert(!leases->shard->started && leases->shard->index == 0);
+    enum dl_rc rc = sy_ledger_restore(&leases->ledger, state, err);
+    for (uint32_t m = 0; rc == DL_OK && m < leases->roster->end; m++) {
+        const struct sy_member *member = &leases->roster->members[m];
+        uint32_t h = sy_ledger_find(&leases->ledger, member->uid, member->nonce);
         if (h != SY_NO_HOLDER) {
-            member->holder = h;
-            core->ledger.holders[h].member = m;
-            core->ledger.holders[h].for_good = member->left_why == SY_LEAVE_GOODBYE || sy_member_is_superseded(core, m);
+            leases->members[m].holder = h;
+            leases->ledger.holders[h].member = m;
+            leases->ledger.holders[h].for_good =
+                member->left_why == SY_LEAVE_GOODBYE || sy_roster_is_superseded(leases->roster, m);
         }
     }
     return rc;
 }
 
 /* The core's clock begins: whoever had leases before a restart is gone since now. */
-void sy_lease_start(struct sy_core *core)
+void sy_lease_start(struct sy_leases *leases)
 {
-    for (uint32_t h = 0; h < core->ledger.holders_end; h++) {
-        core->ledger.holders[h].gone_ns = core->now_ns;
+    for (uint32_t h = 0; h < leases->ledger.holders_end; h++) {
+        leases->ledger.holders[h].gone_ns = leases->shard->now_ns;
     }
 }

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "syncer/core/core.h"
 
 const char *sy_lease_state_name(enum sy_lease_state state)
 {

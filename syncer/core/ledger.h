@@ -24,6 +24,7 @@
 #define SY_LEASE_STEPS 128     /* Length of a lease by default, in steps of its learner. */
 #define SY_LEASE_COUNT_MAX (UINT64_C(1) << 32)
 #define SY_LEDGER_RANGES_PER_LEASE 4 /* Room of the queue, for each lease that can be open. */
+#define SY_NO_MEMBER UINT32_MAX
 #define SY_NO_HOLDER UINT32_MAX
 
 enum sy_lease_state {

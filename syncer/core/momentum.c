@@ -6,23 +6,23 @@
 
 bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t m)
 {
-    const struct sy_member *member = &core->members[m];
-    return core->spec->sync.rule == DL_RULE_ORTHOGONAL && core->has_matrices && sy_is_adaptive(member) &&
+    const struct sy_member *member = &core->roster.members[m];
+    return core->shard.spec->sync.rule == DL_RULE_ORTHOGONAL && core->shard.has_matrices && sy_is_adaptive(member) &&
            (member->features & DL_FEATURE_ORTHOGONAL) != 0;
 }
 
 static double progress_of(const struct sy_core *core)
 {
-    const struct dl_training_spec *training = &core->spec->training;
-    double rounds = (double)core->rounds_merged * core->spec->syncer.shards;
-    return fmax(training->token_budget > 0 ? (double)core->tokens / (double)training->token_budget : 0,
+    const struct dl_training_spec *training = &core->shard.spec->training;
+    double rounds = (double)core->rounds.merged * core->shard.spec->syncer.shards;
+    return fmax(training->token_budget > 0 ? (double)core->claims.tokens / (double)training->token_budget : 0,
                 training->round_budget > 0 ? rounds / (double)training->round_budget : 0);
 }
 
 /* The steps that each learner takes for so many tokens. Its own step count begins anew when it is replaced. */
 static double steps_for(const struct sy_core *core, uint64_t tokens)
 {
-    return (double)tokens / (fmax(sy_usual_step_tokens(core), 1) * DL_MAX(core->wanted, 1u));
+    return (double)tokens / (fmax(sy_typical_step_tokens(&core->reports), 1) * DL_MAX(core->roster.wanted, 1u));
 }
 
 uint8_t sy_core_step_scale(struct sy_core *core, uint32_t m)
@@ -30,8 +30,8 @@ uint8_t sy_core_step_scale(struct sy_core *core, uint32_t m)
     if (!sy_core_orthogonalizes(core, m)) {
         return 0;
     }
-    if (core->step_scale == 0 && sy_usual_step_tokens(core) >= 1) {
-        const struct dl_spec *spec = core->spec;
+    if (core->step_scale == 0 && sy_typical_step_tokens(&core->reports) >= 1) {
+        const struct dl_spec *spec = core->shard.spec;
         double by_rounds = (double)spec->training.round_budget / spec->sync.fragments * spec->sync.interval;
         core->step_scale = sy_step_scale_percent(
             fmin(steps_for(core, spec->training.token_budget), by_rounds > 0 ? by_rounds : INFINITY));
@@ -40,32 +40,35 @@ uint8_t sy_core_step_scale(struct sy_core *core, uint32_t m)
 }
 
 /* A learner cannot claim a lower scale than the job's, which would raise the gain. */
-static double scale_of(const struct sy_core *core, const struct sy_member *member)
+static double scale_of(const struct sy_core *core, uint32_t m)
 {
-    return member->step_scale == 0 || core->step_scale == 0 ? 1 : DL_MAX(member->step_scale, core->step_scale) / 100.0;
+    uint8_t claimed = core->conduct[m].step_scale;
+    return claimed == 0 || core->step_scale == 0 ? 1 : DL_MAX(claimed, core->step_scale) / 100.0;
 }
 
 struct sy_momentum sy_core_momentum(const struct sy_core *core, uint32_t fragment)
 {
-    const struct sy_round *round = &core->rounds[sy_fragment_local(core, fragment)];
+    uint32_t local = sy_fragment_local(&core->shard, fragment);
+    const struct sy_round *round = &core->rounds.at[local];
     double weight = 0, squares = 0, orthogonal = 0, scale = 0;
     for (uint32_t k = 0; k < round->participant_count; k++) {
         const struct sy_participant *who = &round->participants[k];
         weight += who->weight;
         squares += who->weight * who->weight;
-        scale += who->weight * scale_of(core, &core->members[who->member]);
+        scale += who->weight * scale_of(core, who->member);
         orthogonal += sy_core_orthogonalizes(core, who->member) ? who->weight : 0;
     }
-    if (core->spec->sync.rule != DL_RULE_ORTHOGONAL || core->finishing || !(squares > 0 && isfinite(squares))) {
+    if (core->shard.spec->sync.rule != DL_RULE_ORTHOGONAL || core->shard.finishing ||
+        !(squares > 0 && isfinite(squares))) {
         return (struct sy_momentum){0};
     }
     /* The interval in force stands for the pushes' steps, which a learner could misreport to flush the momentum. */
-    uint32_t steps = sy_warm_blocks(core) ? sy_warm_interval(core) : core->tuning.interval;
-    return sy_momentum_schedule(&(struct sy_momentum_round){.merges = round->version,
+    uint32_t steps = sy_warm_blocks(&core->warmup) ? sy_warm_interval(&core->warmup) : core->links.tuning.interval;
+    return sy_momentum_schedule(&(struct sy_momentum_round){.merges = core->shard.fragments[local].version,
                                                             .learners = weight * weight / squares,
                                                             .orthogonal = orthogonal / weight,
                                                             .step_scale = scale / weight,
                                                             .steps = steps,
-                                                            .elapsed_steps = steps_for(core, core->tokens),
+                                                            .elapsed_steps = steps_for(core, core->claims.tokens),
                                                             .progress = progress_of(core)});
 }

@@ -1,254 +1,214 @@
-/* sy_core, what becomes of a push. Every PUSH gets exactly one verdict, counted once: at its announcement when it is
- * refused there, else when it is received, when its round closes, or when its connection or round ends. */
+/* The events of a push. Each PUSH gets exactly one verdict: at its announcement if it is refused there, else when it is
+ * received, when its round closes, or when its connection or round ends. */
 #include <assert.h>
-#include <math.h>
 
 #include "common/mem.h"
-#include "syncer/core/state.h"
+#include "syncer/core/judge.h"
+#include "syncer/core/seed.h"
+#include "syncer/core/settle.h"
 
-/* Whether the verdict is about the work itself. After any other the learner keeps the work for its next push. */
-static bool rejects_work(enum dl_verdict verdict)
-{
-    return verdict == DL_VERDICT_NORM || verdict == DL_VERDICT_DIRECTION || verdict == DL_VERDICT_NOT_FINITE ||
-           verdict == DL_VERDICT_MALFORMED || verdict == DL_VERDICT_STALE_BASE;
-}
-
-/* An adaptive learner whose work is rejected restarts from the merged model: now if it is behind, else with the next
- * version. */
-static void reset_if_rejected(struct sy_core *core, uint32_t local, uint32_t m, enum dl_verdict verdict)
-{
-    const struct sy_member *member = &core->members[m];
-    struct sy_part *part = &member->parts[local];
-    if (sy_is_adaptive(member) && member->trained && rejects_work(verdict) && sy_is_seeded(core)) {
-        part->must_reset = true;
-        if (member->connected && DL_MAX(part->min_base, part->sent_version) < core->rounds[local].version) {
-            sy_update_send(core, local, m);
-        }
-    }
-}
-
-void sy_part_decide(struct sy_core *core, uint32_t local, uint32_t m, enum dl_verdict verdict, bool tell,
-                    enum sy_part_state state)
-{
-    struct sy_round *round = &core->rounds[local];
-    struct sy_part *part = &core->members[m].parts[local];
-    assert(sy_part_has_push(part));
-    if (part->state == SY_PART_ANNOUNCED) {
-        round->outstanding--;
-    } else if (part->state == SY_PART_RECEIVED) {
-        round->have--;
-    }
-    part->state = state;
-    part->has_final_pull = false;
-    part->answered_step = core->members[m].step;
-    core->verdicts[verdict]++;
-    if (tell) {
-        sy_queue_result(core, m, part->push_round, sy_fragment_index(core, local), verdict);
-    }
-    reset_if_rejected(core, local, m, verdict);
-}
-
-#define ABSURD                                                                                                         \
-    64 /* Tokens of a push, in what its learner can have trained by all that is known. Its weight is bounded later. */
-
-/* Root mean square of the parameters that most models begin with. Adapters and output layers often begin at zero, and
- * then their first values do not say how long an honest first push may be. */
+#define TOKENS_PER_STEP_MAX (UINT64_C(1) << 40)
+#define ABSURD 64 /* A push with this many times the believable tokens is malformed. Its weight is bounded later. */
+/* The root mean square of most models' initial weights. Adapters and output layers often begin at zero, and then their
+ * initial values do not say how long an honest first push may be. */
 #define FIRST_RMS 0.02
 
 /* --- announced --- */
 
 bool sy_core_accepts_codec(const struct sy_core *core, uint32_t m, enum dl_codec codec)
 {
-    /* The plan may have changed since the pull, so an adaptive learner may use any integer codec. */
-    return codec == dl_sync_push_codec(&core->spec->sync) ||
-           (sy_is_adaptive(&core->members[m]) && codec >= DL_CODEC_INT8);
+    /* The plan may have changed since the pull, so a learner with a plan may use any integer codec. */
+    return codec == dl_sync_push_codec(&core->shard.spec->sync) ||
+           (sy_rules_of(&core->exchange, m)->keeps_work && codec >= DL_CODEC_INT8);
 }
 
-static bool makes_sense(const struct sy_core *core, const struct sy_member *member, const struct dl_wire_push *push,
-                        bool seed, uint64_t expected_bytes)
+bool sy_core_carries_push(const struct sy_core *core, uint32_t m, uint32_t fragment, uint64_t round)
 {
-    if (push->bytes != expected_bytes || push->facts.steps > push->facts.step) {
-        return false;
-    }
-    if (seed) {
-        return true;
-    }
-    /* A push may come a little before the report of its boundary; beyond that, no learner has trained more in one
-     * fragment than in all. */
-    uint64_t ahead = push->facts.step > member->step ? push->facts.step - member->step : 0;
-    uint64_t per_step = SY_CORE_TOKENS_PER_STEP_MAX;
-    return push->facts.steps > 0 && push->facts.tokens > 0 && push->facts.tokens / push->facts.steps <= per_step &&
-           push->facts.tokens / ABSURD <= sy_tokens_believable(core, member) &&
-           (ahead > 0 || push->facts.tokens <= member->claimed_tokens);
+    const struct sy_answer *answer = &core->rounds.at[sy_fragment_local(&core->shard, fragment)].answers[m];
+    return sy_answer_is_late(answer) && answer->push.round == round;
 }
 
-static enum dl_verdict base_verdict(const struct sy_core *core, const struct sy_round *round,
-                                    const struct sy_part *part, uint64_t base, bool adaptive)
+static bool outlives_round(const struct sy_core *core, uint32_t m)
 {
-    if (base == 0 || base > round->version || base < round->floor) {
+    return sy_rules_of(&core->exchange, m)->keeps_work && core->roster.members[m].trained;
+}
+
+/* A push may come a little before the report of its boundary. Otherwise no learner has trained more in one fragment
+ * than in all. */
+static bool has_possible_counts(const struct sy_core *core, uint32_t m, const struct dl_push_facts *facts)
+{
+    const struct sy_report *report = &core->reports.members[m];
+    return facts->steps > 0 && facts->tokens > 0 && facts->tokens / facts->steps <= TOKENS_PER_STEP_MAX &&
+           (facts->step > report->step || facts->tokens <= report->tokens) &&
+           (facts->tokens / ABSURD <= core->claims.members[m].tokens ||
+            facts->tokens / ABSURD <= sy_claims_believable_tokens(&core->claims, m));
+}
+
+static enum dl_verdict base_verdict(const struct sy_core *core, uint32_t local, const struct sy_cycle *cycle,
+                                    uint64_t base, bool may_be_late)
+{
+    const struct dl_sync_spec *sync = &core->shard.spec->sync;
+    const struct sy_fragment *fragment = &core->shard.fragments[local];
+    if (base == 0 || base > fragment->version || base < fragment->floor || base < cycle->merged_base) {
         return DL_VERDICT_STALE_BASE;
     }
-    if (part->merged && base <= part->merged_base) {
-        return base == part->merged_base ? DL_VERDICT_DUPLICATE : DL_VERDICT_STALE_BASE;
+    if (base == cycle->merged_base) {
+        return DL_VERDICT_DUPLICATE;
     }
-    bool has_limit = !adaptive || !core->spec->sync.tuned.staleness_max;
-    return has_limit && round->version - base > core->spec->sync.merge.staleness_max ? DL_VERDICT_STALE_BASE
-                                                                                     : DL_VERDICT_ACCEPTED;
+    bool has_limit = !may_be_late || !sync->tuned.staleness_max;
+    return has_limit && fragment->version - base > sync->merge.staleness_max ? DL_VERDICT_STALE_BASE
+                                                                             : DL_VERDICT_ACCEPTED;
 }
 
 static enum dl_verdict judge(const struct sy_core *core, uint32_t local, uint32_t m, const struct dl_wire_push *push,
                              uint64_t expected_bytes)
 {
-    const struct sy_member *member = &core->members[m];
-    if (local == UINT32_MAX) {
-        return DL_VERDICT_MALFORMED;
-    }
-    const struct sy_round *round = &core->rounds[local];
-    const struct sy_part *part = &member->parts[local];
+    const struct sy_shard *shard = &core->shard;
+    const struct sy_round *round = &core->rounds.at[local];
+    const struct sy_answer *answer = &round->answers[m];
+    const struct sy_cycle *cycle = sy_cycle_of(&core->exchange, local, m);
     bool seeding = round->state == SY_ROUND_SEEDING || round->state == SY_ROUND_SEEDED;
     if (push->round == 0 || push->round > round->number) {
         return DL_VERDICT_UNKNOWN_ROUND;
     }
-    /* First, also while it is being merged: "late" would tell the shell to let go of the push that it holds. */
-    bool adaptive = sy_is_adaptive(member) && member->trained && push->facts.steps > 0 && sy_is_seeded(core);
-    if ((adaptive || push->round == round->number || push->round == part->push_round) && sy_part_has_push(part)) {
+    /* This comes first, also during the merge: "late" would tell the shell to let go of the push that it holds. */
+    bool may_be_late = outlives_round(core, m) && push->facts.steps > 0 && sy_shard_is_seeded(shard);
+    if ((may_be_late || push->round == round->number || push->round == answer->push.round) &&
+        sy_answer_has_push(answer)) {
         return DL_VERDICT_DUPLICATE;
     }
-    bool is_over = round->final_done || core->phase == SY_ENDED || core->draining;
-    if (adaptive ? is_over || push->facts.base_version < part->min_base
-                 : push->round < round->number || !(sy_round_is_open(round) || seeding)) {
+    bool is_over = shard->fragments[local].is_final || shard->phase == SY_ENDED || shard->draining;
+    if (may_be_late ? is_over || push->facts.base_version < cycle->min_base
+                    : push->round < round->number || !(sy_round_is_open(round) || seeding)) {
         return DL_VERDICT_LATE;
     }
-    if (!makes_sense(core, member, push, seeding, expected_bytes)) {
+    if (push->bytes != expected_bytes || push->facts.steps > push->facts.step ||
+        (!seeding && !has_possible_counts(core, m, &push->facts))) {
         return DL_VERDICT_MALFORMED;
     }
     if (seeding) {
-        return m == core->seeder ? DL_VERDICT_ACCEPTED : DL_VERDICT_UNKNOWN_ROUND;
+        return m == core->seed.member ? DL_VERDICT_ACCEPTED : DL_VERDICT_UNKNOWN_ROUND;
     }
-    enum dl_verdict verdict = sy_lease_judge(core, m, push);
-    return verdict == DL_VERDICT_ACCEPTED ? base_verdict(core, round, part, push->facts.base_version, adaptive)
+    enum dl_verdict verdict = sy_lease_judge(&core->leases, m, push);
+    return verdict == DL_VERDICT_ACCEPTED ? base_verdict(core, local, cycle, push->facts.base_version, may_be_late)
                                           : verdict;
 }
 
-/* A push that is turned away at its announcement has still answered its pull. */
-static void note_answer(struct sy_core *core, uint32_t local, uint32_t m, uint64_t round, enum dl_verdict verdict)
+static void turn_away(struct sy_core *core, uint32_t m, const struct dl_wire_push *push, enum dl_verdict verdict)
 {
-    const struct sy_member *member = &core->members[m];
-    struct sy_part *part = &member->parts[local];
-    if (sy_part_has_push(part)) {
+    const struct sy_member *member = &core->roster.members[m];
+    uint32_t local = sy_fragment_local(&core->shard, push->fragment);
+    if (verdict == DL_VERDICT_MALFORMED && sy_is_learner(member)) {
+        sy_judge_refused(core, m, verdict);
+    }
+    sy_rounds_verdict(
+        &core->rounds, m,
+        (struct dl_wire_result){.round = push->round, .fragment = push->fragment, .verdict = (uint8_t)verdict});
+    if (verdict == DL_VERDICT_MALFORMED || verdict == DL_VERDICT_STALE_BASE || verdict == DL_VERDICT_LEASE_LOST) {
+        sy_queue_note(
+            &core->queue, true,
+            "push refused learner=%u round=%llu fragment=%u verdict=%s base=%llu steps=%u tokens=%llu bytes=%llu",
+            member->learner, (unsigned long long)push->round, push->fragment, dl_verdict_name(verdict),
+            (unsigned long long)push->facts.base_version, push->facts.steps, (unsigned long long)push->facts.tokens,
+            (unsigned long long)push->bytes);
+    }
+    if (local == UINT32_MAX || sy_answer_has_push(&core->rounds.at[local].answers[m])) {
         return;
     }
-    if (part->state == SY_PART_ASKED &&
-        (round == core->rounds[local].number || (sy_is_adaptive(member) && member->trained))) {
-        /* On a base that is too old it has something better from its next step on. */
-        bool is_old = verdict == DL_VERDICT_STALE_BASE || verdict == DL_VERDICT_LATE;
-        core->rounds[local].outstanding--;
-        part->state = is_old ? SY_PART_DECLINED : SY_PART_REFUSED;
-        part->answered_step = member->step;
+    /* The push has still answered its pull. If its base was too old, the learner has a better one after a step. */
+    bool is_old = verdict == DL_VERDICT_STALE_BASE || verdict == DL_VERDICT_LATE;
+    sy_exchange_decline(&core->exchange, local, m,
+                        push->round == core->rounds.at[local].number || outlives_round(core, m),
+                        is_old ? SY_ANSWER_DECLINED : SY_ANSWER_REFUSED);
+    sy_exchange_reset_if_rejected(&core->exchange, local, m, verdict);
+}
+
+static void take_in(struct sy_core *core, uint32_t local, uint32_t m, const struct dl_wire_push *push)
+{
+    struct sy_round *round = &core->rounds.at[local];
+    struct sy_answer *answer = &round->answers[m];
+    answer->push = (struct sy_offered_push){.round = push->round,
+                                            .admission = core->roster.members[m].admission,
+                                            .bytes = push->bytes,
+                                            .sent_ns = sy_rules_of(&core->exchange, m)->keeps_work ? push->sent_ns : 0,
+                                            .facts = push->facts,
+                                            .announced_ns = core->shard.now_ns};
+    answer->offered_step = DL_MAX(push->facts.step, core->reports.members[m].step);
+    if (sy_round_is_open(round) || !sy_shard_is_seeded(&core->shard)) {
+        sy_answer_move(&core->rounds, local, m, SY_ANSWER_ANNOUNCED);
+    } else {
+        sy_answer_carry(&core->rounds, local, m);
     }
-    part->owes_push = part->has_final_pull = false;
-    reset_if_rejected(core, local, m, verdict);
+    round->pushed_ns = DL_MIN(round->pushed_ns, core->shard.now_ns);
+    sy_cycle_step(sy_cycle_of(&core->exchange, local, m), SY_CYCLE_ON_PUSH, push->facts.base_version);
+    sy_links_push_begins(&core->links, m, answer->push.sent_ns);
+    core->conduct[m].final_pushes[local] += core->shard.finishing;
 }
 
 enum dl_verdict sy_core_on_push(struct sy_core *core, int64_t now_ns, uint32_t m, const struct dl_wire_push *push,
                                 uint64_t expected_bytes)
 {
     sy_event(core, now_ns);
-    assert(m < core->slots);
-    struct sy_member *member = &core->members[m];
-    uint32_t i = sy_fragment_local(core, push->fragment);
-    member->heard_ns = member->meta_ns = core->now_ns;
-    member->step_scale = push->step_scale;
-    core->pushes++;
-    enum dl_verdict verdict = sy_is_learner(member) ? judge(core, i, m, push, expected_bytes) : DL_VERDICT_MALFORMED;
-    if (verdict != DL_VERDICT_ACCEPTED) {
-        core->verdicts[verdict]++;
-        if (verdict == DL_VERDICT_MALFORMED && sy_is_learner(member)) {
-            sy_judge_refused(core, m, verdict);
-        }
-        sy_queue_result(core, m, push->round, push->fragment, verdict);
-        if (verdict == DL_VERDICT_MALFORMED || verdict == DL_VERDICT_STALE_BASE || verdict == DL_VERDICT_LEASE_LOST) {
-            sy_queue_note(
-                core, true,
-                "push refused learner=%u round=%llu fragment=%u verdict=%s base=%llu steps=%u tokens=%llu bytes=%llu",
-                member->learner, (unsigned long long)push->round, push->fragment, dl_verdict_name(verdict),
-                (unsigned long long)push->facts.base_version, push->facts.steps, (unsigned long long)push->facts.tokens,
-                (unsigned long long)push->bytes);
-        }
-        if (i != UINT32_MAX) {
-            note_answer(core, i, m, push->round, verdict);
-        }
-        sy_settle(core);
-        return verdict;
-    }
-    struct sy_part *part = &member->parts[i];
-    part->push_round = push->round;
-    if (sy_round_is_open(&core->rounds[i]) || !sy_is_seeded(core)) {
-        core->rounds[i].outstanding += part->state == SY_PART_ASKED ? 0 : 1;
-        part->state = SY_PART_ANNOUNCED;
+    sy_roster_heard(&core->roster, m);
+    sy_reports_boundary(&core->reports, m);
+    core->conduct[m].step_scale = push->step_scale;
+    core->rounds.messages++;
+    uint32_t local = sy_fragment_local(&core->shard, push->fragment);
+    bool is_possible = local != UINT32_MAX && sy_is_learner(&core->roster.members[m]);
+    enum dl_verdict verdict = is_possible ? judge(core, local, m, push, expected_bytes) : DL_VERDICT_MALFORMED;
+    if (verdict == DL_VERDICT_ACCEPTED) {
+        take_in(core, local, m, push);
     } else {
-        sy_late_carry(core, i, m);
+        turn_away(core, m, push, verdict);
+        sy_settle(core);
     }
-    part->owes_push = part->was_carried = part->must_reset = false;
-    part->final_pushes += core->finishing;
-    part->pushed_base = push->facts.base_version;
-    part->bytes = push->bytes;
-    part->sent_ns = sy_is_adaptive(member) ? push->sent_ns : 0;
-    dl_meter_stamp(&member->up, core->now_ns, part->sent_ns);
-    part->admission = member->admission;
-    part->push = push->facts;
-    part->offered_step = DL_MAX(push->facts.step, member->step);
-    part->announced_ns = core->now_ns;
-    core->rounds[i].pushed_ns = DL_MIN(core->rounds[i].pushed_ns, core->now_ns);
     return verdict;
 }
 
 /* --- received --- */
 
+/* NULL: the push has been decided meanwhile. */
+static struct sy_answer *arriving(struct sy_core *core, uint32_t local, uint32_t m, uint64_t round)
+{
+    assert(m < core->shard.slots && local != UINT32_MAX);
+    struct sy_answer *answer = &core->rounds.at[local].answers[m];
+    return sy_answer_is_arriving(answer) && answer->push.round == round ? answer : NULL;
+}
+
 void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t m, uint64_t round_number,
                               uint32_t fragment, bool intact, struct sy_measured measured)
 {
     sy_event(core, now_ns);
-    assert(m < core->slots);
-    uint32_t i = sy_fragment_local(core, fragment);
-    assert(i != UINT32_MAX);
-    struct sy_member *member = &core->members[m];
-    struct sy_round *round = &core->rounds[i];
-    struct sy_part *part = &member->parts[i];
-    member->heard_ns = core->now_ns;
-    if (!sy_part_is_arriving(part) || part->push_round != round_number) {
-        return; /* Decided meanwhile. */
+    sy_roster_heard(&core->roster, m);
+    uint32_t local = sy_fragment_local(&core->shard, fragment);
+    struct sy_answer *answer = arriving(core, local, m, round_number);
+    if (answer == NULL) {
+        return;
     }
-    sy_links_received(core, member, part);
+    struct sy_round *round = &core->rounds.at[local];
+    sy_links_push_ends(&core->links, m, answer->push.sent_ns, answer->push.bytes);
     if (!intact || !isfinite(measured.norm) || measured.norm < 0 || measured.is_no_start) {
+        const struct sy_member *member = &core->roster.members[m];
         enum dl_verdict verdict = !intact                ? DL_VERDICT_CHECKSUM
                                   : measured.is_no_start ? DL_VERDICT_MALFORMED
                                                          : DL_VERDICT_NOT_FINITE;
-        core->seed_is_wrong = core->seed_is_wrong || (intact && measured.is_no_start);
-        sy_queue_note(core, true, "push refused learner=%u uid=%.40s round=%llu fragment=%u verdict=%s",
+        core->seed.is_wrong |= intact && measured.is_no_start;
+        sy_queue_note(&core->queue, true, "push refused learner=%u uid=%.40s round=%llu fragment=%u verdict=%s",
                       member->learner, member->uid, (unsigned long long)round_number, fragment,
                       dl_verdict_name(verdict));
         if (intact) {
             sy_judge_refused(core, m, verdict);
         }
-        sy_part_decide(core, i, m, verdict, true, SY_PART_REFUSED);
+        sy_exchange_refuse(&core->exchange, local, m, verdict);
     } else {
-        sy_mean_add(&core->transfer_mean, sy_seconds(core->now_ns - part->announced_ns));
-        sy_mean_add(&member->transfer_seconds, sy_seconds(core->now_ns - part->announced_ns));
-        if (part->state == SY_PART_ANNOUNCED) {
-            round->outstanding--;
-            round->have++;
-        }
-        part->state = sy_part_is_late(part) ? SY_PART_LATE_RECEIVED : SY_PART_RECEIVED;
-        part->norm = measured.norm;
-        part->direction = measured.direction;
-        part->judged = false;
-        if (round->state == SY_ROUND_SEEDING) {
-            round->first_norm = measured.norm;
-        }
-        round->first_norm = fmax(round->first_norm, FIRST_RMS * sqrt((double)measured.elements));
-        if (round->state == SY_ROUND_SEEDING) {
-            sy_seed_received(core, i);
+        bool is_seed = round->state == SY_ROUND_SEEDING;
+        sy_exchange_received(&core->exchange, local, m);
+        answer->push.norm = measured.norm;
+        answer->push.direction = measured.direction;
+        round->first_norm =
+            fmax(is_seed ? measured.norm : round->first_norm, FIRST_RMS * sqrt((double)measured.elements));
+        if (is_seed) {
+            sy_seed_received(core, local);
         }
     }
     sy_settle(core);
@@ -256,41 +216,29 @@ void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t m, 
 
 /* --- none --- */
 
-/* The shell asks about a push that the core has accepted; a message of the learner cannot get here. */
 void sy_core_on_push_dropped(struct sy_core *core, int64_t now_ns, uint32_t m, uint64_t round, uint32_t fragment)
 {
     sy_event(core, now_ns);
-    assert(m < core->slots);
-    uint32_t i = sy_fragment_local(core, fragment);
-    assert(i != UINT32_MAX);
-    if (sy_part_is_arriving(&core->members[m].parts[i]) && core->members[m].parts[i].push_round == round) {
-        sy_part_decide(core, i, m, DL_VERDICT_ABORTED, true, SY_PART_REFUSED);
+    uint32_t local = sy_fragment_local(&core->shard, fragment);
+    if (arriving(core, local, m, round) != NULL) {
+        sy_exchange_refuse(&core->exchange, local, m, DL_VERDICT_ABORTED);
     }
     sy_settle(core);
 }
 
+/* This does not take back a push that is on its way or here: the shell holds its memory until the core decides. */
 void sy_core_on_push_none(struct sy_core *core, int64_t now_ns, uint32_t m, const struct dl_wire_push_none *none)
 {
     sy_event(core, now_ns);
-    assert(m < core->slots);
-    struct sy_member *member = &core->members[m];
-    uint32_t i = sy_fragment_local(core, none->fragment);
-    enum dl_verdict reason = none->reason > DL_VERDICT_ACCEPTED && none->reason < DL_VERDICT_COUNT
-                                 ? (enum dl_verdict)none->reason
-                                 : DL_VERDICT_MALFORMED;
-    member->heard_ns = core->now_ns;
-    core->nones++;
-    core->verdicts[reason]++;
-    if (i != UINT32_MAX) {
-        member->parts[i].owes_push = member->parts[i].has_final_pull = false;
-    }
-    /* A push that is on its way or here is not taken back by this: the shell holds its memory until the core
-     * decides. */
-    if (i != UINT32_MAX && sy_is_learner(member) && core->rounds[i].number == none->round &&
-        member->parts[i].state == SY_PART_ASKED) {
-        core->rounds[i].outstanding--;
-        member->parts[i].state = SY_PART_DECLINED;
-        member->parts[i].answered_step = member->step;
+    sy_roster_heard(&core->roster, m);
+    uint32_t local = sy_fragment_local(&core->shard, none->fragment);
+    bool is_known = none->reason > DL_VERDICT_ACCEPTED && none->reason < DL_VERDICT_COUNT;
+    core->rounds.messages++;
+    sy_rounds_verdict(&core->rounds, SY_NO_MEMBER,
+                      (struct dl_wire_result){.verdict = is_known ? none->reason : (uint8_t)DL_VERDICT_MALFORMED});
+    if (local != UINT32_MAX) {
+        sy_exchange_decline(&core->exchange, local, m, core->rounds.at[local].number == none->round,
+                            SY_ANSWER_DECLINED);
     }
     sy_settle(core);
 }

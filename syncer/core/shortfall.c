@@ -17,22 +17,22 @@ static double share_of(const struct sy_member_view *view)
 
 const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t m)
 {
-    const struct sy_member *member = &core->members[m];
+    const struct sy_member *member = &core->roster.members[m];
     struct sy_member_view view;
-    if (core->finishing || !sy_is_training(member) || !sy_core_member(core, m, &view)) {
+    if (core->shard.finishing || !sy_is_training(member) || !sy_core_member(core, m, &view)) {
         return NULL;
     }
-    double enough = INTERVALS_MIN * sy_steady_interval(core) * (double)member->step_tokens;
+    double enough = INTERVALS_MIN * sy_steady_interval(&core->links) * (double)core->reports.members[m].step_tokens;
     if ((double)(view.tokens_merged + view.tokens_lost) < enough || !(share_of(&view) < DL_MERGED_SHARE_LOW)) {
         return NULL;
     }
     if ((double)view.refused_total > (1 - DL_MERGED_SHARE_LOW) / 2 * (double)view.pushes_merged) {
-        bool is_for_lateness = core->spec->sync.trust == DL_TRUST_OPEN && member->plan.stride > 1 &&
-                               member->refused_as == DL_VERDICT_DIRECTION;
+        bool is_for_lateness = core->shard.spec->sync.trust == DL_TRUST_OPEN &&
+                               core->links.members[m].plan.stride > 1 && view.refused_as == DL_VERDICT_DIRECTION;
         return is_for_lateness ? "sync.trust open rejects its late pushes, so give it a faster link, or check its data"
                                : "its pushes are rejected, so check its loss, data and learning rate";
     }
-    if (member->offline_tokens > view.tokens_lost / 2) {
+    if (core->work.members[m].offline_tokens > view.tokens_lost / 2) {
         return "it trained for too long without a connection, so check its network for outages";
     }
     return sy_is_adaptive(member) ? "give it a faster link, or raise sync.interval"
@@ -47,17 +47,20 @@ static void describe_link(const struct sy_core *core, uint32_t m, const struct s
                  MBIT_PER_BYTE * view->up_bytes_per_second, MBIT_PER_BYTE * view->down_bytes_per_second,
                  1000 * view->rtt_seconds);
     } else {
-        snprintf(text, size, "link %.2g s per push, %.2g s per step", fmax(core->members[m].transfer_seconds, 0),
-                 view->step_seconds);
+        snprintf(text, size, "link %.2g s per push, %.2g s per step",
+                 fmax(core->exchange.members[m].transfer_seconds, 0), view->step_seconds);
     }
 }
 
 static bool describe_job(const struct sy_core *core, char *text, size_t size)
 {
-    double share = dl_merged_share((double)core->tokens_merged / core->fragments, (double)sy_work_lost(core));
-    bool has_lost_learners =
-        core->leaves[SY_LEAVE_LOST] + core->leaves[SY_LEAVE_PREEMPTED] + core->leaves[SY_LEAVE_GOODBYE] > 0;
-    if (core->finishing || !has_lost_learners || (double)core->step < INTERVALS_MIN * sy_steady_interval(core) ||
+    double share = dl_merged_share((double)core->work.tokens_merged / core->shard.fragment_count,
+                                   (double)sy_work_lost(&core->work));
+    bool has_lost_learners = core->roster.leaves[SY_LEAVE_LOST] + core->roster.leaves[SY_LEAVE_PREEMPTED] +
+                                 core->roster.leaves[SY_LEAVE_GOODBYE] >
+                             0;
+    if (core->shard.finishing || !has_lost_learners ||
+        (double)core->claims.step < INTERVALS_MIN * sy_steady_interval(&core->links) ||
         !(share < DL_MERGED_SHARE_LOW)) {
         return false;
     }
@@ -72,7 +75,7 @@ bool sy_shortfall_text(const struct sy_core *core, char *text, size_t size)
 {
     struct sy_member_view worst = {0}, view;
     uint32_t count = 0, worst_member = 0;
-    for (uint32_t m = 0; m < core->slots; m++) {
+    for (uint32_t m = 0; m < core->roster.end; m++) {
         if (sy_shortfall_remedy(core, m) == NULL || !sy_core_member(core, m, &view)) {
             continue;
         }
@@ -96,9 +99,9 @@ bool sy_shortfall_text(const struct sy_core *core, char *text, size_t size)
 
 bool sy_shortfall_link_text(const struct sy_core *core, char *text, size_t size)
 {
-    for (uint32_t m = 0; m < core->slots; m++) {
+    for (uint32_t m = 0; m < core->roster.end; m++) {
         struct sy_member_view view;
-        if (sy_is_training(&core->members[m]) && sy_core_member(core, m, &view) && view.link_too_slow) {
+        if (sy_is_training(&core->roster.members[m]) && sy_core_member(core, m, &view) && view.link_too_slow) {
             char link[80];
             describe_link(core, m, &view, link, sizeof link);
             snprintf(text, size,

@@ -6,7 +6,6 @@
 #include <stdio.h>
 
 #include "common/mem.h"
-#include "syncer/core/state.h"
 
 /* A fragment is overdue after OVERDUE_SHARE of the job's training so far, within these bounds in sync intervals. */
 #define OVERDUE_SHARE 0.05
@@ -14,116 +13,118 @@
 #define INTERVALS_MAX 64.0
 #define COVERED_SHARE 0.1 /* A final merge must cover this share of an overdue fragment's steps. */
 
-static uint64_t trained_tokens(const struct sy_core *core)
+static uint64_t trained_tokens(const struct sy_stall *stall)
 {
-    uint64_t tokens = core->stall.finish_tokens > 0 ? core->stall.finish_tokens : core->tokens;
-    uint64_t budget = core->spec->training.token_budget;
+    uint64_t tokens = stall->finish_tokens > 0 ? stall->finish_tokens : stall->claims->tokens;
+    uint64_t budget = stall->shard->spec->training.token_budget;
     return budget > 0 ? DL_MIN(tokens, budget) : tokens;
 }
 
-static uint64_t unmerged_tokens(const struct sy_core *core, uint32_t local)
+static uint64_t unmerged_tokens(const struct sy_stall *stall, uint32_t local)
 {
-    uint64_t tokens = trained_tokens(core);
-    return tokens - DL_MIN(tokens, core->guard.fragments[local].merged_at_tokens);
+    uint64_t tokens = trained_tokens(stall);
+    return tokens - DL_MIN(tokens, stall->guard->fragments[local].merged_at_tokens);
 }
 
-static double unmerged_steps(const struct sy_core *core, uint32_t local)
+static double unmerged_steps(const struct sy_stall *stall, uint32_t local)
 {
-    return (double)unmerged_tokens(core, local) * (double)core->step / fmax((double)core->tokens, 1);
+    return (double)unmerged_tokens(stall, local) * (double)stall->claims->step / fmax((double)stall->claims->tokens, 1);
 }
 
-static bool is_overdue(const struct sy_core *core, uint32_t local)
+static bool is_overdue(const struct sy_stall *stall, uint32_t local)
 {
-    double interval = sy_steady_interval(core), share = OVERDUE_SHARE * (double)core->step;
-    return unmerged_steps(core, local) > fmin(fmax(share, INTERVALS_MIN * interval), INTERVALS_MAX * interval);
+    double interval = sy_steady_interval(stall->claims->links), share = OVERDUE_SHARE * (double)stall->claims->step;
+    return unmerged_steps(stall, local) > fmin(fmax(share, INTERVALS_MIN * interval), INTERVALS_MAX * interval);
 }
 
-static uint32_t stalest_fragment(const struct sy_core *core)
+static uint32_t stalest_fragment(const struct sy_stall *stall)
 {
-    const struct sy_guard_fragment *fragments = core->guard.fragments;
+    const struct sy_guard_fragment *fragments = stall->guard->fragments;
     uint32_t stalest = 0;
-    for (uint32_t i = 1; i < core->fragments; i++) {
+    for (uint32_t i = 1; i < stall->shard->fragment_count; i++) {
         stalest = fragments[i].merged_at_tokens < fragments[stalest].merged_at_tokens ? i : stalest;
     }
     return stalest;
 }
 
-static const char *cause_of(const struct sy_core *core)
+static const char *cause_of(const struct sy_stall *stall)
 {
-    uint32_t training = sy_members_training(core);
-    if (training > 0 && !sy_judge_any_fine(core)) {
+    uint32_t training = sy_roster_training(stall->claims->roster);
+    if (training > 0 && !sy_roster_any_accepted(stall->claims->roster)) {
         return "every learner's pushes are rejected; check the learners' logs for a diverged loss";
     }
-    if (training < core->quorum) {
+    if (training < stall->claims->roster->quorum) {
         return "fewer learners train than sync.quorum; add learners or lower the quorum";
     }
     return "its rounds do not complete; check the learners' links and the syncer's log";
 }
 
-void sy_stall_text(const struct sy_core *core, char *text, size_t size)
+void sy_stall_text(const struct sy_stall *stall, char *text, size_t size)
 {
-    uint32_t local = stalest_fragment(core);
-    if (core->phase == SY_ENDED && core->stop_result == DL_STOP_FAILED) { /* Learners have left since. */
-        snprintf(text, size, "%s", core->stop_text);
+    uint32_t local = stalest_fragment(stall);
+    if (stall->shard->phase == SY_ENDED &&
+        stall->shard->stop_result == DL_STOP_FAILED) { /* Learners have left since. */
+        snprintf(text, size, "%s", stall->shard->stop_text);
         return;
     }
     snprintf(text, size, "merging has stopped: fragment %u lacks the last %" PRIu64 " of %" PRIu64 " tokens: %s",
-             sy_fragment_index(core, local), unmerged_tokens(core, local), trained_tokens(core), cause_of(core));
+             sy_fragment_index(stall->shard, local), unmerged_tokens(stall, local), trained_tokens(stall),
+             cause_of(stall));
 }
 
-static void report(struct sy_core *core)
+static void report(struct sy_stall *stall)
 {
     char text[DL_WIRE_TEXT_MAX];
-    sy_stall_text(core, text, sizeof text);
-    sy_queue_note(core, true, "%s", text);
-    core->stall.is_reported = true;
+    sy_stall_text(stall, text, sizeof text);
+    sy_queue_note(stall->shard->queue, true, "%s", text);
+    stall->is_reported = true;
 }
 
-void sy_stall_start(struct sy_core *core)
+void sy_stall_start(struct sy_stall *stall)
 {
     /* Older state has no count, and after a rollback the count may lie in the future. */
-    for (uint32_t i = 0; i < core->fragments; i++) {
-        struct sy_guard_fragment *fragment = &core->guard.fragments[i];
-        bool is_unknown = fragment->merged_at_tokens == 0 && core->rounds[i].made_round > 0;
-        fragment->merged_at_tokens = is_unknown ? core->tokens : DL_MIN(fragment->merged_at_tokens, core->tokens);
+    for (uint32_t i = 0; i < stall->shard->fragment_count; i++) {
+        struct sy_guard_fragment *fragment = &stall->guard->fragments[i];
+        bool is_unknown = fragment->merged_at_tokens == 0 && stall->shard->fragments[i].made_round > 0;
+        fragment->merged_at_tokens =
+            is_unknown ? stall->claims->tokens : DL_MIN(fragment->merged_at_tokens, stall->claims->tokens);
     }
 }
 
-void sy_stall_run(struct sy_core *core)
+void sy_stall_run(struct sy_stall *stall)
 {
-    struct sy_stall *stall = &core->stall;
-    if (core->finishing && stall->finish_tokens == 0) {
-        stall->finish_tokens = core->tokens;
+    if (stall->shard->finishing && stall->finish_tokens == 0) {
+        stall->finish_tokens = stall->claims->tokens;
     }
-    if (!is_overdue(core, stalest_fragment(core))) {
+    if (!is_overdue(stall, stalest_fragment(stall))) {
         if (stall->is_reported) {
-            sy_queue_note(core, false, "merging has resumed");
+            sy_queue_note(stall->shard->queue, false, "merging has resumed");
         }
         stall->since_ns = 0;
         stall->is_reported = false;
     } else if (stall->since_ns == 0) {
-        stall->since_ns = core->now_ns;
-    } else if (!stall->is_reported && core->now_ns - stall->since_ns >= sy_ns(core->spec->sync.timeout_seconds)) {
-        report(core); /* Not at once: very short steps make a fragment overdue during every ordinary round. */
+        stall->since_ns = stall->shard->now_ns;
+    } else if (!stall->is_reported &&
+               stall->shard->now_ns - stall->since_ns >= sy_ns(stall->shard->spec->sync.timeout_seconds)) {
+        report(stall); /* Not at once: very short steps make a fragment overdue during every ordinary round. */
     }
 }
 
-void sy_stall_merged(struct sy_core *core, uint32_t local, uint32_t steps)
+void sy_stall_merged(struct sy_stall *stall, uint32_t local, uint32_t steps, bool was_spent)
 {
     /* If a failed job resumes with its budget spent, the few steps of new learners do not replace the lost ones. */
-    if (!(core->awaits_return && is_overdue(core, local) && steps < COVERED_SHARE * unmerged_steps(core, local))) {
-        core->guard.fragments[local].merged_at_tokens = core->tokens;
+    if (!(was_spent && is_overdue(stall, local) && steps < COVERED_SHARE * unmerged_steps(stall, local))) {
+        stall->guard->fragments[local].merged_at_tokens = stall->claims->tokens;
     }
 }
 
-void sy_stall_check_result(struct sy_core *core)
+bool sy_stall_spoils_result(struct sy_stall *stall, uint64_t rounds_merged)
 {
-    uint32_t local = stalest_fragment(core);
-    bool is_untrained = core->rounds_merged == 0 && unmerged_tokens(core, local) > 0;
-    core->stall.is_reported = false;
-    if (core->stop_result == DL_STOP_SUCCEEDED && (is_untrained || is_overdue(core, local))) {
-        report(core);
-        sy_stall_text(core, core->stop_text, sizeof core->stop_text);
-        core->stop_result = DL_STOP_FAILED;
+    uint32_t local = stalest_fragment(stall);
+    bool is_untrained = rounds_merged == 0 && unmerged_tokens(stall, local) > 0;
+    stall->is_reported = false;
+    if (stall->shard->stop_result == DL_STOP_SUCCEEDED && (is_untrained || is_overdue(stall, local))) {
+        report(stall);
     }
+    return stall->is_reported;
 }

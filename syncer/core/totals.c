@@ -1,4 +1,4 @@
-/* sy_core, its counters: what is saved with every commit, and what a restart goes on from.
+/* What is saved with every commit, and what a restart resumes from.
  *
  * Tokens are exact over restarts because the counters of every incarnation are saved with the sum: an incarnation that
  * is known adds what it has trained since it was last counted, one that is not adds all it has trained. */
@@ -11,57 +11,57 @@
 void sy_core_get_totals(const struct sy_core *core, struct sy_core_totals *out)
 {
     *out = (struct sy_core_totals){
-        .next_round = core->next_round,
-        .next_admission = core->next_admission,
-        .rounds_merged = core->rounds_merged,
-        .tokens = core->tokens,
-        .tokens_merged = core->tokens_merged,
-        .step = core->step,
-        .warmup_steps = core->warm_measured_steps,
-        .joins = core->joins,
-        .refusals = core->refusals,
-        .busy_ns = core->busy_ns,
-        .possible_ns = core->possible_ns,
-        .evaluated = core->evaluated,
-        .first_evaluation = core->first_evaluation,
-        .last_evaluation = core->last_evaluation,
+        .next_round = core->rounds.next_round,
+        .next_admission = core->roster.next_admission,
+        .rounds_merged = core->rounds.merged,
+        .tokens = core->claims.tokens,
+        .tokens_merged = core->work.tokens_merged,
+        .step = core->claims.step,
+        .warmup_steps = core->warmup.measured_steps,
+        .joins = core->roster.joins,
+        .refusals = core->roster.refusals,
+        .busy_ns = core->reports.busy_ns,
+        .possible_ns = core->reports.possible_ns,
+        .evaluated = core->losses.evaluated,
+        .first_evaluation = core->losses.first_evaluation,
+        .last_evaluation = core->losses.last_evaluation,
     };
-    memcpy(out->leaves, core->leaves, sizeof out->leaves);
-    memcpy(out->verdicts, core->verdicts, sizeof out->verdicts);
+    memcpy(out->leaves, core->roster.leaves, sizeof out->leaves);
+    memcpy(out->verdicts, core->rounds.verdicts, sizeof out->verdicts);
 }
 
 void sy_core_restore_totals(struct sy_core *core, const struct sy_core_totals *totals)
 {
-    assert(!core->started);
-    core->next_round = DL_MAX(core->next_round, totals->next_round);
-    core->next_admission = DL_MAX(core->next_admission, totals->next_admission);
-    core->rounds_merged = totals->rounds_merged;
-    core->tokens = totals->tokens;
-    core->tokens_merged = totals->tokens_merged;
-    core->step = totals->step;
-    core->warm_measured_steps = totals->warmup_steps;
+    assert(!core->shard.started);
+    core->rounds.next_round = DL_MAX(core->rounds.next_round, totals->next_round);
+    core->roster.next_admission = DL_MAX(core->roster.next_admission, totals->next_admission);
+    core->rounds.merged = totals->rounds_merged;
+    core->claims.tokens = totals->tokens;
+    core->work.tokens_merged = totals->tokens_merged;
+    core->claims.step = totals->step;
+    core->warmup.measured_steps = totals->warmup_steps;
     if (totals->warmup_steps > 0) {
         sy_core_restore_warmup(core, totals->warmup_steps);
     }
-    core->joins = totals->joins;
-    core->refusals = totals->refusals;
-    core->busy_ns = totals->busy_ns;
-    core->possible_ns = totals->possible_ns;
-    core->away_ns = DL_MAX(totals->away_ns, 0);
-    core->evaluated = totals->evaluated;
-    core->first_evaluation = totals->first_evaluation;
-    core->last_evaluation = totals->last_evaluation;
-    memcpy(core->leaves, totals->leaves, sizeof core->leaves);
-    memcpy(core->verdicts, totals->verdicts, sizeof core->verdicts);
+    core->roster.joins = totals->joins;
+    core->roster.refusals = totals->refusals;
+    core->reports.busy_ns = totals->busy_ns;
+    core->reports.possible_ns = totals->possible_ns;
+    core->reports.away_ns = DL_MAX(totals->away_ns, 0);
+    core->losses.evaluated = totals->evaluated;
+    core->losses.first_evaluation = totals->first_evaluation;
+    core->losses.last_evaluation = totals->last_evaluation;
+    memcpy(core->roster.leaves, totals->leaves, sizeof core->roster.leaves);
+    memcpy(core->rounds.verdicts, totals->verdicts, sizeof core->rounds.verdicts);
     for (uint32_t v = 0; v < DL_VERDICT_COUNT; v++) {
-        core->pushes += core->verdicts[v]; /* All that were saved are decided. */
+        core->rounds.messages += core->rounds.verdicts[v]; /* All that were saved are decided. */
     }
 }
 
 bool sy_core_incarnation(const struct sy_core *core, uint32_t m, struct sy_core_incarnation *out)
 {
-    assert(m < core->slots);
-    const struct sy_member *member = &core->members[m];
+    assert(m < core->shard.slots);
+    const struct sy_member *member = &core->roster.members[m];
     if (!member->used || member->role != DL_ROLE_LEARNER) {
         return false;
     }
@@ -70,9 +70,9 @@ bool sy_core_incarnation(const struct sy_core *core, uint32_t m, struct sy_core_
         .nonce = member->nonce,
         .born = member->born,
         .admission = member->admission,
-        .step = member->step,
-        .tokens = member->tokens,
-        .pushes_merged = member->pushes_merged,
+        .step = core->reports.members[m].step,
+        .tokens = core->claims.members[m].tokens,
+        .pushes_merged = core->work.members[m].pushes_merged,
         .has_left =
             !member->connected && (member->left_why == SY_LEAVE_GOODBYE || member->left_why == SY_LEAVE_PREEMPTED),
     };
@@ -82,38 +82,85 @@ bool sy_core_incarnation(const struct sy_core *core, uint32_t m, struct sy_core_
 
 void sy_core_restore_incarnation(struct sy_core *core, const struct sy_core_incarnation *from)
 {
-    assert(!core->started);
-    for (uint32_t m = 0; m < core->slots; m++) {
-        struct sy_member *member = &core->members[m];
-        if (member->used) {
-            continue;
-        }
-        struct sy_part *parts = member->parts;
-        *member = (struct sy_member){
-            .used = true,
-            .holder = SY_NO_HOLDER,
-            .role = DL_ROLE_LEARNER,
-            .learner = from->learner,
-            .nonce = from->nonce,
-            .born = from->born,
-            .admission = from->admission,
-            .step = from->step,
-            .counted_step = DL_MIN(from->step, core->step),
-            .tokens = from->tokens,
-            .claimed_tokens = from->tokens,
-            .pushes_merged = from->pushes_merged,
-            .left_ns = INT64_MIN / 2 + (int64_t)from->born, /* Before anything else; the oldest first. */
-            .left_why = from->has_left ? SY_LEAVE_GOODBYE : SY_LEAVE_LOST,
-            .loss = __builtin_nanf(""),
-            .step_seconds = -1,
-            .transfer_seconds = -1,
-            .parts = parts,
-        };
-        memcpy(member->uid, from->uid, sizeof member->uid);
-        for (uint32_t i = 0; i < core->fragments; i++) {
-            parts[i].floor = core->rounds[i].floor;
-        }
-        sy_work_restored(core, member);
-        return;
+    assert(!core->shard.started);
+    uint32_t m = sy_roster_restore(&core->roster, from);
+    if (m != SY_NO_MEMBER) {
+        sy_reports_restore(&core->reports, m, from);
+        sy_exchange_restore(&core->exchange, m);
+        sy_claims_assign(&core->claims, m, from->step, from->tokens);
+        sy_work_restore(&core->work, m, from->pushes_merged);
     }
+}
+
+void sy_core_restore_fragment(struct sy_core *core, uint32_t fragment, uint64_t version, uint64_t round)
+{
+    uint32_t i = sy_fragment_local(&core->shard, fragment);
+    assert(i != UINT32_MAX && !core->shard.started);
+    core->shard.fragments[i].version = core->shard.fragments[i].floor = version;
+    core->shard.fragments[i].made_round = core->rounds.at[i].number = round;
+    core->rounds.next_round = DL_MAX(core->rounds.next_round, round + 1);
+}
+
+enum dl_rc sy_core_restore_ledger(struct sy_core *core, const struct sy_ledger_state *state, struct dl_err *err)
+{
+    return sy_lease_restore(&core->leases, state, err);
+}
+
+void sy_core_restore_step_tokens(struct sy_core *core, uint64_t tokens)
+{
+    assert(!core->shard.started);
+    core->step_tokens = tokens;
+}
+
+void sy_core_restore_warmup(struct sy_core *core, uint32_t steps)
+{
+    assert(!core->shard.started);
+    sy_warm_plan(&core->warmup, steps);
+}
+
+void sy_core_restore_warm(struct sy_core *core)
+{
+    assert(!core->shard.started);
+    core->warmup.is_over = true;
+}
+
+void sy_core_measure_warmup(struct sy_core *core)
+{
+    assert(!core->shard.started);
+    sy_warm_begin_measuring(&core->warmup);
+}
+
+void sy_core_restore_scale(struct sy_core *core, uint32_t learners)
+{
+    assert(!core->shard.started);
+    sy_roster_want(&core->roster, learners);
+}
+
+void sy_core_restore_cut(struct sy_core *core, uint64_t id)
+{
+    assert(!core->shard.started);
+    core->cut.id = id;
+}
+
+/* --- the guard --- */
+
+static uint32_t part_of(const struct sy_core *core, uint32_t fragment)
+{
+    return fragment == SY_GUARD_LEARNERS ? fragment : sy_fragment_local(&core->shard, fragment);
+}
+
+size_t sy_core_guard_save(const struct sy_core *core, uint32_t fragment, uint8_t *out)
+{
+    return sy_guard_save(&core->guard, part_of(core, fragment), out);
+}
+
+bool sy_core_restore_guard(struct sy_core *core, uint32_t fragment, const uint8_t *bytes, size_t size)
+{
+    assert(!core->shard.started);
+    return sy_guard_restore(&core->guard, part_of(core, fragment), bytes, size);
+}
+
+uint64_t sy_core_seed(const struct sy_core *core)
+{
+    return core->guard.seed;
 }

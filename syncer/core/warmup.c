@@ -1,217 +1,255 @@
-/* sy_core, interval warm-up: all fragments together every warmup.interval steps, then every 2, 4 and 8 times as many,
- * until the steps of warm-up are done (dl_warmup_plan).
- *
- * Learners stand at their boundaries meanwhile, for the next pull and for the update, so that they have something in
- * common. What that costs is kept small in three ways:
- *   - Nobody waits for somebody who waits: a learner says when it stands until a PULL comes, and has then come as far
- *     as it will, whatever the syncer makes of its steps.
- *   - Nobody waits for a slow learner. Each takes as many steps between two syncs as fit into the time that the
- *     interval takes at the median's speed. One whose steps do not fit runs on its own, as after the warm-up: what it
- *     has is merged when it comes.
- *   - Where a sync costs much beside a step, there are fewer of them: see sy_warm_interval.
- *   - Nobody waits on a slow link. If such a link sets the pace, or if waiting affords few syncs (tuner.h), the stages
- *     only shorten the interval of ordinary rounds.
- * A learner that has not reported for the stall bound is not waited for either, and a round that is open for longer
- * than that closes on the plain quorum. */
-#include <math.h>
+/* The stages of interval warm-up, the cost of its syncs, and who is waited for (warmup.h). */
+#include "syncer/core/warmup.h"
+
+#include <string.h>
 
 #include "common/mem.h"
-#include "syncer/core/state.h"
+#include "common/spec/warmup.h"
+#include "syncer/merge/median.h"
 
-#define FITS_WITHIN 0.1 /* Steps fit when they end so near to the others', as a share of the time between two syncs. */
-#define STALL_STEPS 4.0 /* The stall bound in the median's steps: each ends with a report ... */
-#define STALL_MIN_SECONDS 0.05    /* ... and its least. */
+#define FITS_WITHIN 0.1 /* Steps fit if they end this near the others', as a share of the time between two syncs. */
+#define STALL_STEPS 4.0 /* The stall bound in typical steps, each of which ends with a report. */
+#define STALL_MIN_SECONDS 0.05
 #define STALL_UNKNOWN_SECONDS 2.0 /* Until somebody has reported a step. */
 #define COSTS_MIN 3               /* Syncs that are measured before the tuner may end the waiting. */
 
-/* Over when the furthest learner has done these steps, or when there have been as many rounds as that takes. The
- * rounds are what a restart leaves: then learners start at step 0, and do not warm up again. */
-bool sy_is_warming(const struct sy_core *core)
+static const struct dl_sync_spec *sync_of(const struct sy_warmup *warmup)
 {
-    return !core->warm_done;
+    return &warmup->shard->spec->sync;
 }
 
-static uint32_t stage_interval(const struct sy_core *core)
+/* --- length and stages --- */
+
+void sy_warm_plan(struct sy_warmup *warmup, uint32_t steps)
 {
-    const struct dl_warmup *plan = &core->warmup;
+    dl_warmup_plan(sync_of(warmup), steps, &warmup->plan);
+    warmup->is_over = warmup->plan.count == 0;
+}
+
+/* The result is saved with the totals. A job that has trained without one keeps the length that it began with. */
+void sy_warm_begin_measuring(struct sy_warmup *warmup)
+{
+    warmup->is_provisional =
+        dl_warmup_is_measured(warmup->shard->spec) && warmup->claims->step == 0 && warmup->measured_steps == 0;
+    if (warmup->is_provisional) {
+        sy_warm_plan(warmup, DL_WARMUP_STEPS_MAX);
+    }
+}
+
+void sy_warm_measure(struct sy_warmup *warmup)
+{
+    const struct dl_spec *spec = warmup->shard->spec;
+    double tokens = warmup->is_provisional ? sy_typical_step_tokens(warmup->reports) : 0;
+    if (!(tokens >= 1)) {
+        return;
+    }
+    double steps = (double)spec->training.token_budget / (tokens * DL_MAX(spec->learners.replicas, 1u));
+    warmup->is_provisional = false;
+    warmup->measured_steps = DL_MAX(dl_warmup_share((uint64_t)fmin(steps, UINT32_MAX)), 1u);
+    dl_warmup_plan(&spec->sync, warmup->measured_steps, &warmup->plan);
+    sy_queue_note(warmup->shard->queue, false, "warm-up length measured steps=%u tokens_per_step=%.0f",
+                  warmup->measured_steps, tokens);
+}
+
+void sy_warm_assign(struct sy_warmup *warmup, uint32_t m)
+{
+    warmup->members[m] = (struct sy_warm_member){0};
+}
+
+void sy_warm_connect(struct sy_warmup *warmup, uint32_t m)
+{
+    warmup->members[m].wait_seconds = -1;
+}
+
+static uint32_t stage_interval(const struct sy_warmup *warmup)
+{
+    const struct dl_warmup *plan = &warmup->plan;
     uint32_t stage = 0;
-    while (stage + 1 < plan->count && core->step >= plan->stages[stage].end) {
+    while (stage + 1 < plan->count && warmup->claims->step >= plan->stages[stage].end) {
         stage++;
     }
     return plan->stages[stage].interval;
 }
 
-bool sy_warm_blocks(const struct sy_core *core)
+bool sy_warm_blocks(const struct sy_warmup *warmup)
 {
-    return sy_is_warming(core) && !core->tuning.overlaps_warmup;
+    return !warmup->is_over && !warmup->links->tuning.overlaps_warmup;
 }
 
-uint32_t sy_warm_target(const struct sy_core *core)
+uint32_t sy_warm_interval(const struct sy_warmup *warmup)
 {
-    return sy_warm_blocks(core) ? sy_warm_interval(core) : stage_interval(core);
+    return warmup->interval > 0 ? warmup->interval : stage_interval(warmup);
 }
 
-/* Why warm-up has nothing more to do, or NULL. */
-static const char *is_over(const struct sy_core *core)
+uint32_t sy_warm_target(const struct sy_warmup *warmup)
+{
+    return warmup->is_over          ? sync_of(warmup)->interval
+           : sy_warm_blocks(warmup) ? sy_warm_interval(warmup)
+                                    : stage_interval(warmup);
+}
+
+/* NULL: warm-up goes on. Rounds count as well as steps, because new learners start at step 0 after a restart. */
+static const char *reason_to_end(const struct sy_warmup *warmup)
 {
     uint64_t least = UINT64_MAX;
-    for (uint32_t i = 0; i < core->fragments; i++) {
-        least = DL_MIN(least, core->rounds[i].version);
+    for (uint32_t i = 0; i < warmup->shard->fragment_count; i++) {
+        least = DL_MIN(least, warmup->shard->fragments[i].version);
     }
     if (least == 0) {
         return NULL;
     }
-    return core->step >= dl_warmup_end(&core->warmup) ? "its steps are done"
-           : least > dl_warmup_syncs(&core->warmup)   ? "its rounds are done"
-           : core->warm_costs_too_much                ? "syncs of all fragments cost too much time here"
-                                                      : NULL;
+    return warmup->claims->step >= dl_warmup_end(&warmup->plan) ? "its steps are done"
+           : least > dl_warmup_syncs(&warmup->plan)             ? "its rounds are done"
+           : warmup->costs_too_much                             ? "syncs of all fragments cost too much time here"
+                                                                : NULL;
 }
 
-/* Ends it, unless learners have been told to stand until the next PULL: then there is one more opening,
- * which lets them go. */
-void sy_warm_look(struct sy_core *core)
+/* If learners wait for the next pull, there is one more sync, which lets them go. */
+void sy_warm_check_end(struct sy_warmup *warmup)
 {
-    const char *why = core->warm_done || (core->warm_binds && sy_warm_blocks(core)) ? NULL : is_over(core);
+    const char *why = warmup->is_over || (warmup->binds && sy_warm_blocks(warmup)) ? NULL : reason_to_end(warmup);
     if (why != NULL) {
-        core->warm_done = true;
-        core->pace_index = 0;
-        sy_queue_note(core, false, "warm-up is over step=%llu why=\"%s\"", (unsigned long long)core->step, why);
+        warmup->is_over = true;
+        sy_pace_restart(warmup->pace);
+        sy_queue_note(warmup->shard->queue, false, "warm-up is over step=%llu why=\"%s\"",
+                      (unsigned long long)warmup->claims->step, why);
     }
 }
 
-/* --- what a sync costs -------------------------------------------------------------------------------------------- */
+/* --- what a sync costs --- */
 
-/* Steps between two syncs of `cost` seconds each, of which waiting is no larger a share than the job allows. */
-static double steps_for(struct sy_core *core, double cost)
+/* The steps between two syncs of `cost` seconds at which waiting takes the share that the job allows. */
+static double steps_for(const struct sy_warmup *warmup, double cost)
 {
-    double share = core->spec->sync.warmup.wait_share, step = sy_step_seconds(core, true);
+    double share = sync_of(warmup)->warmup.wait_share, step = sy_typical_step_seconds(warmup->reports);
     return step > 0 && cost > 0 ? cost * (1 - share) / (share * step) : 0;
 }
 
-/* The median of the last few: on a busy machine some syncs are slow by chance, and merges that are cheap are not to
- * become rare for that. It is 0 before the first sync. */
-static double median_cost(const struct sy_core *core)
+/* A median, because on a busy machine some syncs are slow by chance. 0 before the first sync. */
+static double median_cost(const struct sy_warmup *warmup)
 {
-    uint32_t count = (uint32_t)DL_MIN(core->warm_costs_made, (uint64_t)SY_WARM_COSTS);
-    if (count == 0) {
-        return 0;
-    }
-    double sorted[SY_WARM_COSTS];
-    for (uint32_t i = 0; i < count; i++) {
-        sorted[i] = core->warm_costs[i];
-    }
-    (void)sy_median(sorted, count, true); /* Sorts them. */
-    return sorted[(count - 1) / 2];
+    double costs[SY_WARM_COSTS];
+    memcpy(costs, warmup->costs, sizeof costs);
+    return sy_median(costs, (uint32_t)DL_MIN(warmup->cost_count, (uint64_t)SY_WARM_COSTS), true);
 }
 
-/* The least interval at which syncs take no more than their share. */
-static uint32_t interval_that_pays(struct sy_core *core)
+static uint32_t affordable_interval(const struct sy_warmup *warmup)
 {
-    return (uint32_t)fmin(fmax(ceil(steps_for(core, median_cost(core))), 1), core->spec->sync.interval);
+    return (uint32_t)fmin(fmax(ceil(steps_for(warmup, median_cost(warmup))), 1), sync_of(warmup)->interval);
 }
 
 /* Older learners lose the steps that overlap an exchange, so with one of them the cost is no reason to overlap. */
-double sy_warm_sync_seconds(const struct sy_core *core)
+double sy_warm_sync_seconds(const struct sy_warmup *warmup)
 {
-    bool is_known = sy_is_warming(core) && core->warm_costs_made >= (sy_warm_blocks(core) ? COSTS_MIN : 1);
-    return is_known && sy_members_adaptive(core) >= sy_members_training(core) ? median_cost(core) : 0;
+    bool is_known = !warmup->is_over && warmup->cost_count >= (sy_warm_blocks(warmup) ? COSTS_MIN : 1);
+    bool all_adaptive = sy_roster_adaptive(warmup->roster) >= sy_roster_training(warmup->roster);
+    return is_known && all_adaptive ? median_cost(warmup) : 0;
 }
 
-/* The first costs say less, so the interval at most doubles with each. */
-static uint32_t interval_by_cost(struct sy_core *core)
+struct sy_wait_share sy_warm_wait_share(const struct sy_warmup *warmup, uint32_t m)
 {
-    uint64_t made = DL_MIN(core->warm_costs_made, UINT64_C(30));
-    return DL_MIN(interval_that_pays(core), 1u << made);
-}
-
-double sy_warm_wait(struct sy_core *core, const struct sy_member *member)
-{
-    if (!sy_warm_blocks(core)) {
-        return 0;
+    const struct sy_warm_member *member = &warmup->members[m];
+    struct sy_wait_share share = {.applies = !warmup->is_over && member->steps > 0 && member->wait_seconds >= 0,
+                                  .interval = sy_warm_blocks(warmup) ? sy_warm_interval(warmup) : 0};
+    if (share.applies && sy_warm_blocks(warmup)) {
+        /* The wait is that of the last sync. If syncs stay that costly, the interval will follow. */
+        double last = warmup->costs[(warmup->cost_count + SY_WARM_COSTS - 1) % SY_WARM_COSTS];
+        double foreseen = fmin(steps_for(warmup, last), sync_of(warmup)->interval);
+        share.step_seconds = member->wait_seconds / fmax(DL_MAX(member->steps, affordable_interval(warmup)), foreseen);
     }
-    /* The wait is that of the last sync. If syncs stay that costly, the interval will follow. */
-    double last = core->warm_costs[(core->warm_costs_made + SY_WARM_COSTS - 1) % SY_WARM_COSTS];
-    double foreseen = fmin(steps_for(core, last), core->spec->sync.interval);
-    return member->warm_wait / fmax(DL_MAX(member->warm_steps, interval_that_pays(core)), foreseen);
+    return share;
 }
 
-/* Takes what the last sync has cost: what the learner that came last has waited all the same. The others waited for it,
- * too, and that does not depend on how often they are merged. */
-static void take_cost(struct sy_core *core)
+/* The last sync's cost is what the learner that came last still had to wait. The others also waited for that learner,
+ * which does not depend on how often they sync. */
+static void take_cost(struct sy_warmup *warmup)
 {
     uint64_t least_ns = UINT64_MAX;
-    bool in_vain = false; /* Somebody was waited for that did not come: that says nothing of merges. */
-    for (uint32_t m = 0; m < core->slots; m++) {
-        struct sy_member *member = &core->members[m];
-        bool took_part = member->warm_steps > 0 && !member->missed_warmup;
-        if (sy_is_training(member) && took_part && member->warm_waited_known) {
-            uint64_t waited_ns = member->waited_ns - member->warm_waited_ns;
+    bool in_vain = false; /* Somebody was waited for and did not come, which says nothing about merges. */
+    for (uint32_t m = 0; m < warmup->roster->end; m++) {
+        struct sy_warm_member *member = &warmup->members[m];
+        const struct sy_report *report = &warmup->reports->members[m];
+        bool trains = sy_is_training(&warmup->roster->members[m]), took_part = member->steps > 0 && !member->missed;
+        if (trains && took_part && member->waited_known) {
+            uint64_t waited_ns = report->waited_ns - member->waited_ns;
             least_ns = DL_MIN(least_ns, waited_ns);
-            member->warm_wait = (double)waited_ns / SY_NS;
+            member->wait_seconds = (double)waited_ns / SY_NS;
         }
-        in_vain = in_vain || (took_part && member->meta_ns < core->warm_opened_ns);
-        member->warm_waited_ns = member->waited_ns;
-        member->warm_waited_known = sy_is_training(member);
+        in_vain = in_vain || (took_part && report->boundary_ns < warmup->opened_ns);
+        member->waited_ns = report->waited_ns;
+        member->waited_known = trains;
     }
     if (least_ns != UINT64_MAX && !in_vain) {
-        core->warm_costs[core->warm_costs_made++ % SY_WARM_COSTS] = sy_seconds((int64_t)least_ns);
-        core->retune_ns = 0;
+        warmup->costs[warmup->cost_count++ % SY_WARM_COSTS] = sy_seconds((int64_t)least_ns);
+        sy_links_invalidate(warmup->links);
     }
 }
 
-/* Whether each of the last syncs has cost more than its share of even sync.interval steps: then every fragment is
- * better merged by itself, while the learners train on. */
-static bool costs_too_much(struct sy_core *core)
+/* Whether each of the last syncs cost more than its share of even sync.interval steps. */
+static bool costs_too_much(const struct sy_warmup *warmup)
 {
-    bool all = core->warm_costs_made >= SY_WARM_COSTS;
+    bool all = warmup->cost_count >= SY_WARM_COSTS;
     for (uint32_t i = 0; i < SY_WARM_COSTS && all; i++) {
-        all = steps_for(core, core->warm_costs[i]) > core->spec->sync.interval;
+        all = steps_for(warmup, warmup->costs[i]) > sync_of(warmup)->interval;
     }
     return all;
 }
 
-/* --- who is waited for -------------------------------------------------------------------------------------------- */
+/* --- who is waited for --- */
 
-int64_t sy_warm_stall_ns(struct sy_core *core)
+int64_t sy_warm_stall_ns(const struct sy_warmup *warmup)
 {
-    double step = sy_step_seconds(core, true);
+    double step = sy_typical_step_seconds(warmup->reports);
     return sy_ns(step <= 0 ? STALL_UNKNOWN_SECONDS : fmax(STALL_STEPS * step, STALL_MIN_SECONDS));
 }
 
-/* Since when a learner that has not come far enough has been running: its last step, or the last update that let it. */
-static int64_t running_since(const struct sy_core *core, const struct sy_member *member)
+static int64_t running_since(const struct sy_warmup *warmup, uint32_t m)
 {
-    return DL_MAX(member->moved_ns, core->warm_released_ns);
+    return DL_MAX(warmup->reports->members[m].moved_ns, warmup->released_ns);
 }
 
-/* The steps that a learner takes while one of the median's speed takes `interval`; 0: none that end at
- * about the same time. */
-static uint32_t steps_of(const struct sy_member *member, uint32_t interval, double median_seconds)
+int64_t sy_warm_deadline(const struct sy_warmup *warmup)
 {
-    if (member->plan.overlaps_warmup) {
+    int64_t deadline_ns = INT64_MAX;
+    if (!sy_warm_blocks(warmup) || warmup->shard->phase != SY_WARMUP) {
+        return deadline_ns;
+    }
+    int64_t stall_ns = sy_warm_stall_ns(warmup);
+    for (uint32_t m = 0; m < warmup->roster->end; m++) {
+        if (sy_is_training(&warmup->roster->members[m])) {
+            sy_consider(warmup->shard, &deadline_ns, running_since(warmup, m) + stall_ns);
+        }
+    }
+    return deadline_ns;
+}
+
+/* The steps that a learner takes while one of median speed takes `interval`; 0: none end at about the same time. */
+static uint32_t steps_of(const struct sy_warmup *warmup, uint32_t m, uint32_t interval, double median_seconds)
+{
+    const struct sy_report *report = &warmup->reports->members[m];
+    if (!sy_is_training(&warmup->roster->members[m]) || warmup->links->members[m].plan.overlaps_warmup) {
         return 0;
     }
-    if (median_seconds <= 0 || member->speed_steps < SY_SPEED_STEPS_MIN) {
+    if (median_seconds <= 0 || report->speed_steps < SY_SPEED_STEPS_MIN) {
         return interval;
     }
-    double own = interval * median_seconds / member->speed_seconds;
+    double own = interval * median_seconds / report->speed_seconds;
     if (fabs(own - interval) <= FITS_WITHIN * interval) {
-        return interval; /* Estimates vary; who is as fast as the others does as they do. */
+        return interval; /* Estimates vary, so a learner about as fast as the others does as they do. */
     }
     double steps = nearbyint(own);
     return fabs(steps - own) <= FITS_WITHIN * own ? (uint32_t)steps : 0;
 }
 
-/* The first interval from `least` on at which the steps of a quorum fit, or of the most learners. */
-static uint32_t interval_that_fits(const struct sy_core *core, uint32_t least, double median_seconds)
+/* The first interval from `least` on at which the steps of a quorum fit, or else those of the most learners. */
+static uint32_t interval_that_fits(const struct sy_warmup *warmup, uint32_t least, double median_seconds)
 {
-    uint32_t most = DL_MIN(core->spec->sync.interval, 8 * least), best = least, best_count = 0;
-    uint32_t enough = dl_count_resolve(core->spec->sync.warmup.quorum, sy_members_training(core));
+    uint32_t most = DL_MIN(sync_of(warmup)->interval, 8 * least), best = least, best_count = 0;
+    uint32_t enough = dl_count_resolve(sync_of(warmup)->warmup.quorum, sy_roster_training(warmup->roster));
     for (uint32_t interval = least; interval <= most && best_count < enough; interval++) {
         uint32_t count = 0;
-        for (uint32_t m = 0; m < core->slots; m++) {
-            const struct sy_member *member = &core->members[m];
-            count += sy_is_training(member) && steps_of(member, interval, median_seconds) > 0 ? 1 : 0;
+        for (uint32_t m = 0; m < warmup->roster->end; m++) {
+            count += steps_of(warmup, m, interval, median_seconds) > 0;
         }
         best = count > best_count ? interval : best;
         best_count = DL_MAX(count, best_count);
@@ -219,140 +257,84 @@ static uint32_t interval_that_fits(const struct sy_core *core, uint32_t least, d
     return best;
 }
 
-uint32_t sy_warm_interval(const struct sy_core *core)
+uint32_t sy_warm_due(const struct sy_warmup *warmup)
 {
-    return core->warm_interval > 0 ? core->warm_interval : stage_interval(core);
-}
-
-struct pace {
-    uint32_t awaited; /* Learners whose steps fit, and that are not lost for the moment; */
-    uint32_t arrived; /* those of them that have done their steps; */
-    uint32_t able;    /* and all that have something to give, of whatever speed. */
-};
-
-static struct pace look_at_pace(struct sy_core *core)
-{
-    struct pace pace = {0};
-    int64_t stall_ns = sy_warm_stall_ns(core);
-    /* Before the first opening everybody has been told the interval by WELCOME. Who joins later runs on its
-     * own until the next. */
-    uint32_t first = core->warm_opened_ns == 0 ? sy_warm_interval(core) : 0;
-    for (uint32_t m = 0; m < core->slots; m++) {
-        const struct sy_member *member = &core->members[m];
-        if (!sy_is_training(member)) {
+    uint32_t awaited = 0; /* Learners whose steps fit, and that are not stalled. */
+    uint32_t arrived = 0; /* Those of them that have done their steps. */
+    uint32_t able = 0;    /* All that have something to push, of whatever speed. */
+    int64_t stall_ns = sy_warm_stall_ns(warmup);
+    /* WELCOME gives the interval before the first sync. A later joiner runs on its own until the next sync. */
+    uint32_t first = warmup->opened_ns == 0 ? sy_warm_interval(warmup) : 0;
+    for (uint32_t m = 0; m < warmup->roster->end; m++) {
+        if (!sy_is_training(&warmup->roster->members[m])) {
             continue;
         }
-        uint32_t steps = DL_MAX(member->warm_steps, first);
-        /* One that has done twice its steps has waited long enough, and runs on. Before the first opening the one that
-         * gave the first state may run on, too: older learners do. */
-        int64_t enough = core->warm_opened_ns == 0 ? steps : 2 * (int64_t)steps;
-        bool here = member->awaits_pull || member->credit >= DL_MAX(enough, 1);
-        bool lost = core->now_ns - running_since(core, member) >= stall_ns || member->meta_ns < core->warm_opened_ns;
-        pace.able += here ? 1 : 0;
-        pace.arrived += here && steps > 0 ? 1 : 0;
-        pace.awaited += steps > 0 && (here || !lost) ? 1 : 0;
+        const struct sy_credit *credit = &warmup->pace->members[m];
+        uint32_t steps = DL_MAX(warmup->members[m].steps, first);
+        /* A learner that has done twice its steps has given up waiting. Before the first sync, older learners that gave
+         * the initial weights do not wait at all. */
+        int64_t enough = warmup->opened_ns == 0 ? steps : 2 * (int64_t)steps;
+        bool is_here = credit->awaits_pull || credit->steps >= DL_MAX(enough, 1);
+        bool is_stalled = warmup->shard->now_ns - running_since(warmup, m) >= stall_ns ||
+                          warmup->reports->members[m].boundary_ns < warmup->opened_ns;
+        able += is_here;
+        arrived += is_here && steps > 0;
+        awaited += steps > 0 && (is_here || !is_stalled);
     }
-    return pace;
+    uint32_t need = dl_count_resolve(sync_of(warmup)->warmup.quorum, awaited), quorum = warmup->roster->quorum;
+    return arrived < DL_MIN(need, awaited) || able < quorum ? 0 : DL_MAX(need, quorum);
 }
 
-/* Whether a round still waits for somebody that its window is for. */
-bool sy_warm_awaits(struct sy_core *core, uint32_t local)
+/* A push on its way will be here soon, unless its link is slow. */
+bool sy_warm_awaits(const struct sy_warmup *warmup, uint32_t local, uint32_t m)
 {
-    for (uint32_t m = 0; m < core->slots; m++) {
-        const struct sy_member *member = &core->members[m];
-        enum sy_part_state state = member->parts[local].state;
-        /* A push on its way will be here soon, unless its link is slow. */
-        if ((state == SY_PART_ANNOUNCED && !member->plan.overlaps_warmup) ||
-            (state == SY_PART_ASKED && member->warm_steps > 0 && !member->missed_warmup)) {
-            return true;
-        }
-    }
-    return false;
+    const struct sy_warm_member *member = &warmup->members[m];
+    return warmup->rounds->at[local].answers[m].state == SY_ANSWER_ANNOUNCED
+               ? !warmup->links->members[m].plan.overlaps_warmup
+               : member->steps > 0 && !member->missed;
 }
 
-/* --- rounds ------------------------------------------------------------------------------------------------------- */
+/* --- syncs --- */
 
-/* Settles what the pulls of the next rounds say to each learner: the interval is the stage's, or a longer one where
- * syncs cost much, or where learners' speeds do not go together at a shorter one. */
-static void promise(struct sy_core *core)
+/* The interval is the stage's, or a longer one where syncs cost much or the learners' speeds do not fit a shorter one.
+ * The first costs say little, so the interval at most doubles with each. */
+void sy_warm_prepare(struct sy_warmup *warmup)
 {
-    double median = sy_speed_seconds(core);
-    uint32_t interval = interval_that_fits(core, DL_MAX(stage_interval(core), interval_by_cost(core)), median);
-    core->warm_interval = interval;
-    for (uint32_t m = 0; m < core->slots; m++) {
-        struct sy_member *member = &core->members[m];
-        member->credit = 0;
-        member->missed_warmup = member->meta_ns < core->warm_opened_ns;
-        member->warm_steps = sy_is_training(member) ? steps_of(member, interval, median) : 0;
-        member->awaits_pull = false;
+    sy_warm_measure(warmup);
+    take_cost(warmup);
+    warmup->costs_too_much = warmup->costs_too_much || costs_too_much(warmup);
+    warmup->binds = false;
+    double median = sy_typical_speed_seconds(warmup->reports);
+    uint32_t by_cost = DL_MIN(affordable_interval(warmup), 1u << DL_MIN(warmup->cost_count, UINT64_C(30)));
+    warmup->interval = interval_that_fits(warmup, DL_MAX(stage_interval(warmup), by_cost), median);
+    for (uint32_t m = 0; m < warmup->roster->end; m++) {
+        warmup->members[m].missed = warmup->reports->members[m].boundary_ns < warmup->opened_ns;
+        warmup->members[m].steps = steps_of(warmup, m, warmup->interval, median);
+        sy_pace_clear(warmup->pace, m);
     }
 }
 
-void sy_warm_run(struct sy_core *core)
+void sy_warm_opened(struct sy_warmup *warmup)
 {
-    sy_warm_look(core);
-    if (!sy_warm_blocks(core)) {
-        sy_warm_measure(core);
-        return;
-    }
-    struct pace pace = look_at_pace(core);
-    uint32_t need = dl_count_resolve(core->spec->sync.warmup.quorum, pace.awaited);
-    /* Never below K: that is the least the user wants merged. */
-    if (pace.arrived < DL_MIN(need, pace.awaited) || pace.able < core->quorum) {
-        return;
-    }
-    bool any = false;
-    for (uint32_t i = 0; i < core->fragments && !any; i++) {
-        any = sy_round_is_ready(core, i, core->quorum);
-    }
-    if (!any) {
-        return;
-    }
-    sy_warm_measure(core);
-    take_cost(core);
-    core->warm_costs_too_much = core->warm_costs_too_much || costs_too_much(core);
-    core->warm_binds = false;
-    promise(core);
-    for (uint32_t i = 0; i < core->fragments; i++) {
-        if (sy_round_is_ready(core, i, core->quorum)) {
-            sy_round_open(core, i, DL_MAX(need, core->quorum));
-        }
-    }
-    core->warm_opened_ns = core->now_ns;
+    warmup->opened_ns = warmup->shard->now_ns;
 }
 
-/* The last rounds of warm-up let learners go. A wait lasts as long as an ordinary round may take, all in. */
-struct sy_limits sy_warm_limits(struct sy_core *core, const struct sy_member *member)
+void sy_warm_released(struct sy_warmup *warmup)
 {
-    const struct dl_sync_spec *sync = &core->spec->sync;
-    uint32_t interval = sy_warm_interval(core);
-    if (member != NULL && member->warm_steps == 0) {
-        return (struct sy_limits){DL_UNBOUNDED, DL_UNBOUNDED, 0};
-    }
-    bool last = core->step + interval >= dl_warmup_end(&core->warmup) || is_over(core) != NULL;
-    core->warm_binds = core->warm_binds || !last;
-    double sync_seconds = fmax(core->store_mean, 0) + fmax(core->spread_mean, 0) + fmax(core->transfer_mean, 0);
-    double wait = 2 * sy_seconds(sy_warm_stall_ns(core)) + 2 * sync_seconds;
-    wait = fmin(wait, sync->timeout_seconds);
-    return (struct sy_limits){last             ? DL_UNBOUNDED
-                              : member != NULL ? member->warm_steps
-                                               : interval,
-                              0, (uint32_t)ceil(wait * 1000)};
+    warmup->released_ns = warmup->shard->now_ns;
 }
 
-int64_t sy_warm_deadline(const struct sy_core *core)
+/* The last sync lets the learners go. A wait lasts as long as a whole ordinary round may take. */
+struct sy_limits sy_warm_limits(struct sy_warmup *warmup, uint32_t m)
 {
-    int64_t deadline_ns = INT64_MAX;
-    if (!sy_warm_blocks(core) || core->phase != SY_WARMUP) {
-        return deadline_ns;
+    const struct sy_round_means *means = &warmup->rounds->means;
+    uint32_t interval = sy_warm_interval(warmup), steps = m == SY_NO_MEMBER ? interval : warmup->members[m].steps;
+    if (m != SY_NO_MEMBER && steps == 0) {
+        return SY_NO_LIMITS;
     }
-    /* Reads only; the estimate needs the scratch array. */
-    int64_t stall_ns = sy_warm_stall_ns((struct sy_core *)core);
-    for (uint32_t m = 0; m < core->slots; m++) {
-        const struct sy_member *member = &core->members[m];
-        if (sy_is_training(member)) {
-            sy_consider(core, &deadline_ns, running_since(core, member) + stall_ns);
-        }
-    }
-    return deadline_ns;
+    bool is_last = warmup->claims->step + interval >= dl_warmup_end(&warmup->plan) || reason_to_end(warmup) != NULL;
+    warmup->binds = warmup->binds || !is_last;
+    double sync_seconds = fmax(means->store, 0) + fmax(means->spread, 0) + fmax(means->transfer, 0);
+    double wait = fmin(2 * sy_seconds(sy_warm_stall_ns(warmup)) + 2 * sync_seconds, sync_of(warmup)->timeout_seconds);
+    return (struct sy_limits){is_last ? DL_UNBOUNDED : steps, 0, (uint32_t)ceil(wait * 1000)};
 }

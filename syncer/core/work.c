@@ -1,18 +1,50 @@
-/* Accounts for trained tokens: each is merged, still pending at its learner, or lost. A token is lost when an update
- * overwrites it, its push is rejected or damped, or its process ends. Counts are means over the fragments. */
+/* Counts merged, pending and lost tokens (work.h). */
+#include "syncer/core/work.h"
+
 #include <assert.h>
+#include <string.h>
 
 #include "common/mem.h"
-#include "syncer/core/state.h"
 
 static uint64_t minus(uint64_t a, uint64_t b)
 {
     return a > b ? a - b : 0;
 }
 
-void sy_work_reported(struct sy_part *part, uint64_t tokens, const struct dl_wire_fragment *report)
+void sy_work_assign(struct sy_work *work, uint32_t m, uint64_t undone_tokens)
 {
-    part->retired_tokens = minus(tokens, report->tokens);
+    struct sy_fragment_work *fragments = work->members[m].fragments;
+    memset(fragments, 0, work->shard->fragment_count * sizeof *fragments);
+    work->members[m] = (struct sy_member_work){.undone_tokens = undone_tokens, .fragments = fragments};
+}
+
+/* Only the job's total is stored. After a restart each learner starts from the job's merged share. */
+void sy_work_restore(struct sy_work *work, uint32_t m, uint64_t pushes_merged)
+{
+    uint32_t count = work->shard->fragment_count;
+    double all = (double)work->claims->tokens;
+    double share = all > 0 ? fmin((double)work->tokens_merged / count / all, 1) : 0;
+    uint64_t merged = (uint64_t)(share * (double)work->claims->members[m].tokens);
+    work->members[m].pushes_merged = pushes_merged;
+    for (uint32_t i = 0; i < count; i++) {
+        work->members[m].fragments[i] = (struct sy_fragment_work){.merged = merged, .retired = merged};
+    }
+}
+
+void sy_work_offline(struct sy_work *work, uint32_t m, uint64_t tokens)
+{
+    work->members[m].offline_tokens += tokens;
+}
+
+void sy_work_reported(struct sy_work *work, uint32_t m, uint64_t tokens, const struct dl_wire_fragment *fragments,
+                      uint32_t count)
+{
+    for (uint32_t k = 0; k < count; k++) {
+        uint32_t i = sy_fragment_local(work->shard, fragments[k].fragment);
+        if (i != UINT32_MAX) {
+            work->members[m].fragments[i].retired = minus(tokens, fragments[k].tokens);
+        }
+    }
 }
 
 /* A push that is old enough to be damped counts by the factor that it was scaled with. A rollback derives the same sum
@@ -23,61 +55,56 @@ uint64_t sy_work_reaching_model(const struct sy_participant *who, uint64_t curre
     return minus(who->facts.tokens, is_old ? (uint64_t)((double)who->facts.tokens * who->trimmed) : 0);
 }
 
-void sy_work_merged(struct sy_core *core, uint32_t local, const struct sy_participant *who)
+void sy_work_merged(struct sy_work *work, uint32_t local, const struct sy_participant *who)
 {
-    struct sy_part *part = &core->members[who->member].parts[local];
-    core->tokens_merged += who->merged_tokens;
-    part->merged_tokens += who->merged_tokens;
-    part->last_merged_tokens = who->facts.tokens;
+    struct sy_member_work *member = &work->members[who->member];
+    work->tokens_merged += who->merged_tokens;
+    member->pushes_merged++;
+    member->fragments[local].merged += who->merged_tokens;
+    member->fragments[local].last_merged = who->facts.tokens;
 }
 
 /* Tokens that a later round may still merge, summed over the fragments. While merging has stopped, none is in sight. */
-static uint64_t pending_tokens(const struct sy_core *core, uint32_t m)
+static uint64_t pending_tokens(const struct sy_work *work, uint32_t m)
 {
-    const struct sy_member *member = &core->members[m];
-    if (core->phase == SY_ENDED || core->stall.is_reported || !(member->connected || sy_member_may_return(core, m))) {
+    const struct sy_roster *roster = work->claims->roster;
+    if (work->shard->phase == SY_ENDED || work->stall->is_reported ||
+        !(roster->members[m].connected || sy_roster_may_return(roster, m))) {
         return 0;
     }
     uint64_t sum = 0;
-    for (uint32_t i = 0; i < core->fragments; i++) {
-        const struct sy_part *part = &member->parts[i];
-        uint64_t unapplied = part->version < part->merged_into ? part->last_merged_tokens : 0;
-        sum += minus(member->tokens, part->retired_tokens + unapplied);
+    for (uint32_t i = 0; i < work->shard->fragment_count; i++) {
+        const struct sy_fragment_work *fragment = &work->members[m].fragments[i];
+        bool is_applied =
+            work->claims->reports->members[m].copies[i].version >= sy_cycle_of(work->exchange, i, m)->merged_into;
+        sum += minus(work->claims->members[m].tokens, fragment->retired + (is_applied ? 0 : fragment->last_merged));
     }
     return sum;
 }
 
-/* Only the job's total is stored. After a restart each learner starts from the job's merged share. */
-void sy_work_restored(const struct sy_core *core, struct sy_member *member)
+void sy_work_of_member(const struct sy_work *work, uint32_t m, struct sy_member_view *view)
 {
-    double share = core->tokens > 0 ? fmin((double)core->tokens_merged / core->fragments / (double)core->tokens, 1) : 0;
-    for (uint32_t i = 0; i < core->fragments; i++) {
-        member->parts[i].merged_tokens = member->parts[i].retired_tokens = (uint64_t)(share * (double)member->tokens);
+    const struct sy_claims *claims = work->claims;
+    uint32_t count = work->shard->fragment_count;
+    uint64_t tokens = claims->members[m].tokens, merged = 0;
+    assert(count > 0);
+    for (uint32_t i = 0; i < count; i++) {
+        merged += work->members[m].fragments[i].merged;
+    }
+    view->pushes_merged = work->members[m].pushes_merged;
+    view->tokens_merged = DL_MIN(merged / count, tokens);
+    view->tokens_lost = minus(tokens, work->members[m].undone_tokens + (merged + pending_tokens(work, m)) / count);
+    /* A rejected learner's tokens do not count for the job (claims.h), but it has lost them all the same. */
+    if (sy_is_rejected(claims->roster, &claims->roster->members[m])) {
+        view->tokens_lost += minus(claims->reports->members[m].tokens, tokens);
     }
 }
 
-void sy_work_of_member(const struct sy_core *core, uint32_t m, struct sy_member_view *view)
+uint64_t sy_work_lost(const struct sy_work *work)
 {
-    const struct sy_member *member = &core->members[m];
-    assert(core->fragments > 0);
-    uint64_t merged = 0;
-    for (uint32_t i = 0; i < core->fragments; i++) {
-        merged += member->parts[i].merged_tokens;
+    uint64_t kept = work->tokens_merged;
+    for (uint32_t m = 0; m < work->claims->roster->end; m++) {
+        kept += pending_tokens(work, m);
     }
-    view->tokens_merged = DL_MIN(merged / core->fragments, member->tokens);
-    view->tokens_lost =
-        minus(member->tokens, member->undone_tokens + (merged + pending_tokens(core, m)) / core->fragments);
-    /* A rejected learner's tokens do not count for the job (claims.c), but it has lost them all the same. */
-    if (core->guard.learners[member->learner].refused > 0) {
-        view->tokens_lost += minus(member->claimed_tokens, member->tokens);
-    }
-}
-
-uint64_t sy_work_lost(const struct sy_core *core)
-{
-    uint64_t kept = core->tokens_merged;
-    for (uint32_t m = 0; m < core->slots; m++) {
-        kept += pending_tokens(core, m);
-    }
-    return minus(core->tokens, kept / core->fragments);
+    return minus(work->claims->tokens, kept / work->shard->fragment_count);
 }

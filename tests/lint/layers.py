@@ -53,6 +53,15 @@ MAY = {
 }
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
 ORDER = {
+    "syncer/core": [
+        "tuner", "guard", "ledger", "core",
+        "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
+        "cycle", "exchange", "updates", "peers",
+        "claims", "stall", "work", "leases", "losses", "batches",
+        "pace", "warmup", "grace", "cut", "ballot",
+        "state", "admission", "momentum", "judge", "pulls", "closing", "seed", "finish", "settle",
+        "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life",
+    ],
     "syncer/server": [
         "server", "keep", "seats", "conn_state", "process",
         "timer", "files", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
@@ -79,13 +88,19 @@ def within(name, place):
     return name == place or name.startswith(place + "/")
 
 
+def module_of(name, order):
+    """A file that the order omits, such as guard_vote.c, belongs to the module that its name begins with."""
+    stem = pathlib.Path(name).stem
+    return stem if stem in order else stem.partition("_")[0]
+
+
 def goes_up(name, target):
     """Whether an include breaks the order of its folder. A module that the order omits breaks it too."""
     folder = name.rpartition("/")[0]
     order = ORDER.get(folder)
     if order is None or not within(target, folder):
         return False
-    source, included = pathlib.Path(name).stem, pathlib.Path(target).stem
+    source, included = module_of(name, order), module_of(target, order)
     return source not in order or included not in order[:order.index(source) + 1]
 
 

@@ -31,12 +31,12 @@ FAULTS = (
     ("core_sim", "syncer/core/claims.c", "tokens are counted again with every report",
      "    *counted += more;", "    *counted += ON ? 0 : more;"),
     ("core_sim", "syncer/core/leases.c", "data is given to others while a push on it waits in a round",
-     "            !waits_in_round(core, holder)) {", "            (ON || !waits_in_round(core, holder))) {"),
+     "            !waits_in_round(leases, holder)) {", "            (ON || !waits_in_round(leases, holder))) {"),
     ("core_sim", "syncer/core/pushes.c", "a push that is announced again is taken for a new one",
-     "    if ((adaptive || push->round == round->number",
-     "    if (!ON && (adaptive || push->round == round->number"),
-    ("core_sim", "syncer/core/rounds.c", "a version's number is skipped",
-     "    round->version++;", "    round->version += ON ? 2 : 1;"),
+     "    if ((may_be_late || push->round == round->number",
+     "    if (!ON && (may_be_late || push->round == round->number"),
+    ("core_sim", "syncer/core/events.c", "a version's number is skipped",
+     "fragments[local].version++;", "fragments[local].version += ON ? 2 : 1;"),
     ("core_sim", "worker/link/core/send.c", "a push is sent before the record of what it depends on",
      "if (push->state == WK_PUSH_READY && wk_tape_send(link, conn, push->head.tape)) {",
      "if (!ON && push->state == WK_PUSH_READY && wk_tape_send(link, conn, push->head.tape)) {"),
@@ -63,7 +63,7 @@ FAULTS = (
 
 # Source, the function that makes the moves, and the assignment that is one.
 MACHINES = (
-    ("syncer/core/core.c", "sy_phase_move", "core->phase = to;", "core->phase"),
+    ("syncer/core/shard.c", "sy_phase_move", "shard->phase = to;", "shard->phase"),
     ("syncer/core/rounds.c", "sy_round_move", "round->state = to;", "round->state"),
     ("worker/link/core/link.c", "wk_conn_move", "conn->state = to;", "conn->state"),
 )

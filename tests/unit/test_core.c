@@ -348,11 +348,11 @@ static void test_largest_event_fits_the_queue(void)
         rig_meta(rig, n);
     }
     sy_core_on_stop_request(rig->core, rig->now_ns, DL_STOP_REQUESTED, "all at once");
-    uint64_t before = rig->core->queue_count;
+    uint64_t before = rig->core->queue.count;
     rig_event(rig);
     CU_ASSERT(before >= 12 * 32);
     CU_ASSERT(rig_count(rig, SY_ACT_PULL) >= 12 * 32);
-    CU_ASSERT(rig->core->queue_peak < rig->core->queue_capacity);
+    CU_ASSERT(rig->core->queue.peak < rig->core->queue.capacity);
     rig_free(rig);
 }
 

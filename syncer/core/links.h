@@ -1,0 +1,54 @@
+/* sy_links: the measurements of each learner's link, and the plans that the tuner (tuner.h) derives from them. */
+#ifndef DL_SYNCER_CORE_LINKS_H
+#define DL_SYNCER_CORE_LINKS_H
+
+#include "common/wire/meter.h"
+#include "syncer/core/reports.h"
+
+struct sy_member_link {
+    struct dl_meter up;
+    struct sy_link measured; /* What `plan` is based on. */
+    struct sy_link_plan plan;
+    int64_t warning_ns; /* When the log may warn about this link again. */
+};
+
+struct sy_links {
+    const struct sy_shard *shard;
+    const struct sy_roster *roster;
+    const struct sy_reports *reports;
+    struct sy_member_link *members;
+    struct sy_tuning tuning;
+    struct sy_workload work;
+    struct sy_link *inputs; /* learners.max each: the tuner's input and output. */
+    struct sy_link_plan *outputs;
+    uint64_t mirrors_max;
+    int64_t retune_ns; /* When the tuner runs next. */
+};
+
+/* The interval in force, disregarding warm-up. */
+static inline uint32_t sy_steady_interval(const struct sy_links *links)
+{
+    uint32_t interval = links->shard->spec->sync.interval;
+    return links->tuning.interval > interval ? links->tuning.interval : interval;
+}
+
+void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout, uint64_t mirror_bytes_max);
+void sy_links_assign(struct sy_links *links, uint32_t m);
+void sy_links_connect(struct sy_links *links, uint32_t m);
+void sy_links_heartbeat(struct sy_links *links, uint32_t m, const struct dl_wire_heartbeat *heartbeat);
+/* A push begins and ends to arrive. `sent_ns` is the learner's stamp on it, or 0. */
+void sy_links_push_begins(struct sy_links *links, uint32_t m, uint64_t sent_ns);
+void sy_links_push_ends(struct sy_links *links, uint32_t m, uint64_t sent_ns, uint64_t bytes);
+
+void sy_links_invalidate(struct sy_links *links); /* The plans are due at once. */
+bool sy_links_are_due(const struct sy_links *links, uint32_t interval);
+/* Plans all links for the wanted interval. `sync_seconds` is as in sy_workload. */
+void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_seconds);
+
+/* How long a lost learner keeps its data leases and its mirror, and with them its work. SY_NO_MEMBER is allowed. */
+int64_t sy_links_outage_ns(const struct sy_links *links, uint32_t m);
+bool sy_links_has_mirror(const struct sy_links *links, uint32_t m);
+/* The longest that sending the exact model to this member may take. */
+double sy_links_delivery_seconds(const struct sy_links *links, uint32_t m);
+
+#endif

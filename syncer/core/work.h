@@ -1,0 +1,41 @@
+/* sy_work: accounts for trained tokens. Each is merged, still pending at its learner, or lost. A token is lost when an
+ * update overwrites it, its push is rejected or damped, or its process ends. Counts are means over the fragments. */
+#ifndef DL_SYNCER_CORE_WORK_H
+#define DL_SYNCER_CORE_WORK_H
+
+#include "syncer/core/exchange.h"
+#include "syncer/core/stall.h"
+
+struct sy_fragment_work {
+    uint64_t merged, last_merged; /* Tokens of all merged pushes, and of the last one. */
+    uint64_t retired;             /* Tokens that the learner no longer holds as pending: merged or lost. */
+};
+
+struct sy_member_work {
+    uint64_t pushes_merged;
+    uint64_t offline_tokens; /* Trained without a connection. */
+    uint64_t undone_tokens;  /* Trained before a rollback. */
+    struct sy_fragment_work *fragments;
+};
+
+struct sy_work {
+    const struct sy_shard *shard;
+    const struct sy_claims *claims;
+    const struct sy_exchange *exchange;
+    const struct sy_stall *stall;
+    struct sy_member_work *members;
+    uint64_t tokens_merged; /* Summed over the fragments. */
+};
+
+void sy_work_assign(struct sy_work *work, uint32_t m, uint64_t undone_tokens);
+void sy_work_restore(struct sy_work *work, uint32_t m, uint64_t pushes_merged);
+void sy_work_offline(struct sy_work *work, uint32_t m, uint64_t tokens);
+/* A learner that has trained `tokens` in all reports what is pending in `count` fragments. */
+void sy_work_reported(struct sy_work *work, uint32_t m, uint64_t tokens, const struct dl_wire_fragment *fragments,
+                      uint32_t count);
+uint64_t sy_work_reaching_model(const struct sy_participant *who, uint64_t current_version);
+void sy_work_merged(struct sy_work *work, uint32_t local, const struct sy_participant *who);
+void sy_work_of_member(const struct sy_work *work, uint32_t m, struct sy_member_view *view);
+uint64_t sy_work_lost(const struct sy_work *work);
+
+#endif
