@@ -1,7 +1,7 @@
 /* Tests which verdict the syncer's core gives to each push, and why; among them the bound on a push's length against
  * the others'. */
 #include "common/mem.h"
-#include "syncer/core/state.h"
+#include "syncer/merge/median.h"
 #include "tests/unit/core_rig.h"
 
 /* Each verdict of an announcement, by what is wrong with it. */
