@@ -49,7 +49,9 @@
 /* Where nobody agrees with anybody, pushes are noise around a loss that has settled: each takes back a little of what
  * the last ones did, at a mean cosine of -0.04 to -0.08. Only what is clearly below that pulls the other way. */
 #define SETTLED (-0.1)
-#define HARDLY_ANY 0.05
+/* Learners that push in the same rounds still agree up to this much then, because they take back the same noise. The
+ * threshold rises only beyond it, and without a jump, or an honest learner that is out of step would be rejected. */
+#define PLATEAU 0.1
 #define SUPPORT_MIN 32 /* With fewer nonzero elements to compare with, a cosine is mostly chance. */
 
 enum dl_rc sy_guard_init(struct sy_guard *guard, uint32_t fragments, uint64_t seed, struct dl_err *err)
@@ -470,7 +472,7 @@ static double agreement_needed(const struct sy_guard *guard, const bool *is_pres
         }
     }
     double usual = sy_median(values, count, true);
-    return usual > HARDLY_ANY ? share * usual : SETTLED;
+    return fmin(share * usual, SETTLED + fmax(usual - PLATEAU, 0));
 }
 
 /* Learners with data of their own each pull towards their own optimum, so near the common one every push opposes the

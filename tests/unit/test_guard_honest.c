@@ -11,6 +11,7 @@
 #include "tests/unit/unit.h"
 
 enum { LEARNERS_MAX = 8, FRAGMENTS = 3, STEPS = 24, ROUNDS = 240, CURVATURES = 8, NOISES = 1 << 16, LATE_ROUNDS = 12 };
+enum { RESTART_ROUND = 20 }; /* On the plateau, learner 2 is out of step from then on. */
 
 enum change {
     COSINE,
@@ -28,7 +29,8 @@ enum change {
     TINY,
     OVERSHOOT,
     OWN_DATA,
-    CHANGES
+    CHANGES,
+    PLATEAU = CHANGES
 };
 static const char *const names[CHANGES] = {"cosine",     "WSD",       "cyclic",     "step",      "restarts",
                                            "batch size", "data mix",  "unfreezing", "experts",   "2 bits",
@@ -42,6 +44,7 @@ static float noises[NOISES + SY_DIRECTION];
 static struct job {
     enum change change;
     uint32_t learners, round;
+    double plateau_rate;
     struct dl_sync_spec sync;
     struct dl_rng rng;
     struct sy_guard guard;
@@ -66,6 +69,9 @@ static bool happens(double probability)
 /* The learning rate, relative to its peak. */
 static double rate_of(uint32_t fragment)
 {
+    if (job.change == PLATEAU) {
+        return job.plateau_rate;
+    }
     double t = (job.round + 0.5) / ROUNDS, warm_up = fmin(t / 0.05, 1), cycle = fmod(4 * t, 1);
     const double rates[CHANGES] = {
         [COSINE] = warm_up * (1 + cos(M_PI * t)) / 2,
@@ -140,7 +146,8 @@ static uint32_t collect(uint32_t fragment, double attendance, struct sy_candidat
     uint32_t punctual = job.learners - (job.change == LATE && job.learners > 1 ? 1 : 0), count = 0;
     uint32_t first = (uint32_t)dl_rng_below(&job.rng, punctual);
     for (uint32_t id = 0; id < punctual; id++) {
-        if (id == first || happens(attendance)) {
+        bool is_its_turn = job.round < RESTART_ROUND || (id == 2) == (job.round % 2 == 1);
+        if (job.change == PLATEAU ? is_its_turn : id == first || happens(attendance)) {
             pushes[count++] = train(fragment, id, job.model[fragment], STEPS);
         }
     }
@@ -201,13 +208,18 @@ static void run_job(enum change change, uint32_t learners, enum dl_trust trust, 
     sy_guard_release(&job.guard);
 }
 
-static void test_honest_learners_keep_their_pushes(void)
+static void draw_noises(void)
 {
-    static const uint32_t sizes[] = {2, 3, 4, 8};
     dl_rng_init(&job.rng, 1, 0);
     for (size_t i = 0; i < DL_COUNT_OF(noises); i++) {
         noises[i] = dl_rng_normal(&job.rng);
     }
+}
+
+static void test_honest_learners_keep_their_pushes(void)
+{
+    static const uint32_t sizes[] = {2, 3, 4, 8};
+    draw_noises();
     for (enum change change = COSINE; change < CHANGES; change++) {
         struct tally alone = {0}, all = {0};
         run_job(change, 1, DL_TRUST_KNOWN, 1, &alone);
@@ -224,4 +236,40 @@ static void test_honest_learners_keep_their_pushes(void)
     }
 }
 
-UNIT_MAIN("guard_honest", {"honest learners keep their pushes", test_honest_learners_keep_their_pushes})
+/* On a plateau, pushes from the same base agree a little, because they undo the same noise. A learner that is
+ * restarted may fall out of step with the others. Its pushes then undo a little of theirs. Returns the longest
+ * series of rejections. */
+static uint32_t run_plateau(double rate, uint64_t seed, struct tally *tally)
+{
+    struct dl_err err;
+    uint32_t longest = 0;
+    job = (struct job){.change = PLATEAU, .learners = 3, .sync = {.trust = DL_TRUST_KNOWN, .merge.norm_limit = 20}};
+    job.plateau_rate = rate;
+    memset(job.is_present, true, job.learners);
+    dl_rng_init(&job.rng, seed, PLATEAU);
+    CU_ASSERT_EQUAL_FATAL(sy_guard_init(&job.guard, FRAGMENTS, 1, &err), DL_OK);
+    for (job.round = 0; job.round < ROUNDS; job.round++) {
+        for (uint32_t fragment = 0; fragment < FRAGMENTS; fragment++) {
+            run_round(fragment, 1, tally);
+            longest = DL_MAX(longest, job.guard.learners[2].refused);
+        }
+    }
+    sy_guard_release(&job.guard);
+    return longest;
+}
+
+static void test_learner_out_of_step_survives_a_plateau(void)
+{
+    struct tally tally = {0};
+    uint32_t longest = 0;
+    draw_noises();
+    for (uint64_t seed = 1; seed <= 20; seed++) { /* Its mean cosine is down to -0.08, as in real runs. */
+        uint32_t series = run_plateau(10 * (double)seed, seed, &tally);
+        longest = DL_MAX(longest, series);
+    }
+    printf("plateau    %4.0f of %5.0f pushes rejected, at most %u in a row\n", tally.rejected, tally.pushes, longest);
+    CU_ASSERT_EQUAL(tally.rejected, 0);
+}
+
+UNIT_MAIN("guard_honest", {"honest learners keep their pushes", test_honest_learners_keep_their_pushes},
+          {"a learner that is out of step survives a plateau", test_learner_out_of_step_survives_a_plateau})
