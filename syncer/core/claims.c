@@ -161,9 +161,9 @@ static uint64_t left(const struct sy_claims *claims, uint32_t m, enum sy_claim_k
 {
     const struct sy_account *account = &claims->accounts[learner_of(claims, m)];
     double rate = believed_speed(claims, learner_of(claims, m)) * usual_per_second(claims, others, kind);
-    double most = (double)at_once(claims, kind) + rate * sy_seconds(claims->shard->now_ns - account->since_ns);
+    double by_time = rate * sy_seconds(claims->shard->now_ns - account->since_ns);
+    double most = (double)at_once(claims, kind) + fmax(by_time, kind == SY_CLAIM_TOKENS ? account->earned : 0);
     double counted = (double)account->counted[kind];
-    most += kind == SY_CLAIM_TOKENS ? account->earned : 0;
     return most > counted ? (uint64_t)fmin(most - counted, 1e18) : 0;
 }
 
@@ -220,8 +220,8 @@ uint64_t sy_claims_count_steps(struct sy_claims *claims, uint32_t m, uint64_t st
 
 #define CLEARLY_MORE 1.5 /* So many times the speed that counts is worth a line in the log. */
 /* A push vouches for at most so many sync intervals of steps like its peer's. A liar with one peer therefore has to
- * get an eighth of the job's pushes past the guard to spend the budget. */
-#define EARNED_INTERVALS 8.0
+ * get half of the job's pushes past the guard to spend the budget. */
+#define EARNED_INTERVALS 2.0
 #define EARNED_INTERVALS_FULL 64.0 /* With sync.trust full. */
 
 static void earn(struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts)
@@ -236,8 +236,10 @@ static void earn(struct sy_claims *claims, uint32_t m, const struct dl_push_fact
                        of_a_step(claims, SY_CLAIM_TOKENS));
     double intervals = claims->shard->spec->sync.trust == DL_TRUST_FULL ? EARNED_INTERVALS_FULL : EARNED_INTERVALS;
     double tokens = fmin((double)facts->tokens, intervals * sy_steady_interval(claims->links) * step_tokens);
-    claims->accounts[learner_of(claims, m)].earned +=
-        tokens / claims->shard->fragment_count; /* Each fragment's push covers the same steps. */
+    /* It starts from what counts already, so a learner gets the larger of the two allowances and not their sum. */
+    struct sy_account *account = &claims->accounts[learner_of(claims, m)];
+    double counted = (double)account->counted[SY_CLAIM_TOKENS] - (double)at_once(claims, SY_CLAIM_TOKENS);
+    account->earned = fmax(account->earned, counted) + tokens / claims->shard->fragment_count; /* They share steps. */
 }
 
 /* A large machine among small ones looks like a liar who pretends to be one. Only the job's owner can know. Large norms

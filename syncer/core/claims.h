@@ -5,7 +5,7 @@
  * times the factor that its merged pushes have earned. A true claim that comes early counts a little later.
  *
  * A peer that stalls or slows down takes nothing back from the others: it keeps the speed that it has shown. A single
- * peer is no majority, so beside one, merged pushes earn tokens as well, however slow that peer is or says it is.
+ * peer is no majority, so beside one, merged pushes can vouch for tokens instead, however slow that peer seems.
  *
  * An account belongs to a learner id and passes to its next process, so leaving and joining again gains nothing. */
 #ifndef DL_SYNCER_CORE_CLAIMS_H

@@ -430,9 +430,9 @@ static void test_a_liar_gains_little_from_slow_peers(void)
     /* Stalled peers keep their speed, at most 8 times of which counts. */
     double counted = count_beside_slow_peers(&(struct uneven){4, 400, 0, 1000, DL_TRUST_KNOWN}, &is_told);
     CU_ASSERT(counted <= 8 * 4000 + AT_ONCE);
-    /* Beside one peer it has to deliver: at most one push per fragment and step here, which earns 8 intervals of 8. */
+    /* Beside one peer it has to deliver: at most one push per fragment and step here, which earns 2 intervals of 8. */
     counted = count_beside_slow_peers(&(struct uneven){2, 4000, 0, 1000, DL_TRUST_KNOWN}, &is_told);
-    CU_ASSERT(counted <= (8 + 8 * 8) * 4000 + AT_ONCE);
+    CU_ASSERT(counted <= 2 * 8 * 4000 + AT_ONCE);
     counted = count_beside_slow_peers(&(struct uneven){2, 4000, 0, 1000, DL_TRUST_OPEN}, &is_told);
     CU_ASSERT(counted <= 2 * 4000 + AT_ONCE);
 }
