@@ -432,7 +432,8 @@ static void print_new_events(struct op_supervisor *s)
         }
         char at[32];
         op_format_seconds(event->seconds, at, sizeof at);
-        printf("%7s  %s%s%s\n", at, event->who, event->who[0] != 0 ? " " : "", event->text);
+        printf("%7s  %s%s%s%s\n", at, strcmp(event->kind, "warning") == 0 ? "warning: " : "", event->who,
+               event->who[0] != 0 ? " " : "", event->text);
         flush_output(s);
     }
 }

@@ -14,6 +14,7 @@ def test_warnings_reach_the_terminal_once(build):
         wait(lambda: "remedy" in run.text(), 30, "the end of the long warning")
         shown = "".join(event["text"] for event in run.events() if event["event"] == "warning")
         check(shown == "first [2J" + "long " * 80 + " remedy", shown)
+        check("warning: first" in run.text(), run.text())
 
 
 if __name__ == "__main__":
