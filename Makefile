@@ -316,7 +316,7 @@ fuzz: $(call chosen,$(FUZZ_BIN))
 endif
 
 SEEDS ?= 100000
-sim sim-selftest: $(BUILD)/unit/core_sim $(BUILD)/unit/plan_seeds
+sim sim-selftest: $(BUILD)/unit/core_sim $(BUILD)/unit/failover_sim $(BUILD)/unit/plan_seeds
 	@tests/sim/$(if $(filter sim,$@),seeds.py --seeds $(SEEDS),selftest.py) --build $(BUILD)
 
 sanitize:

@@ -34,6 +34,10 @@
 #define DL_ENV_RESULT_TOTALS "DILOCO_RESULT_TOTALS" /* If set, --result-file gets a second line with totals as JSON. */
 #define DL_ENV_GATEWAY_LISTEN "DILOCO_GATEWAY_LISTEN" /* HOST:PORT of its gateway for remote sites. */
 #define DL_ENV_GATEWAY_SHARDS "DILOCO_GATEWAY_SHARDS" /* Where the gateway finds the shards, as in DL_ENV_ENDPOINTS. */
+/* Each shard's term, by commas. If it is set, syncers prepare for a failover (syncer/failover/election.h). */
+#define DL_ENV_TERMS "DILOCO_TERMS"
+#define DL_ENV_BUCKET_LEASE "DILOCO_BUCKET_LEASE_SECONDS"
+#define DL_ENV_VOLUME_BYTES "DILOCO_VOLUME_BYTES" /* The size to which the operator expands a new state volume. */
 
 /* "owned" or "shared": what an export does if its folder holds another run's (export_folder.h). Not a flag either. */
 #define DL_ENV_EXPORT_FOLDER "DILOCO_EXPORT_FOLDER"

@@ -20,12 +20,13 @@ static enum dl_rc query_number(const struct dl_tape_db *tape, const char *sql, u
     return DL_OK;
 }
 
-/* Epochs are consecutive, except that a restore skips some. */
+/* Epochs are consecutive, except that a restore skips some. A failover does too, so it records the run. */
 enum dl_rc dl_lineage_run(const struct dl_tape_db *tape, uint64_t *out, struct dl_err *err)
 {
     return query_number(tape,
-                        "SELECT (SELECT opened_ns FROM epochs WHERE epoch - 1 NOT IN (SELECT epoch FROM epochs)"
-                        " ORDER BY epoch DESC LIMIT 1)",
+                        "SELECT coalesce((SELECT CAST(value AS INTEGER) FROM meta WHERE key = 'run'),"
+                        " (SELECT opened_ns FROM epochs WHERE epoch - 1 NOT IN (SELECT epoch FROM epochs)"
+                        " ORDER BY epoch DESC LIMIT 1))",
                         0, out, err);
 }
 
@@ -45,8 +46,10 @@ enum dl_rc dl_lineage_includes(const struct dl_tape_db *tape, uint64_t opening, 
 enum dl_rc dl_lineage_was_rolled_back(const struct dl_tape_db *tape, bool *out, struct dl_err *err)
 {
     uint64_t found = 0;
-    enum dl_rc rc =
-        query_number(tape, "SELECT EXISTS(SELECT 1 FROM events WHERE kind = 'rolled_back')", 0, &found, err);
+    enum dl_rc rc = query_number(tape,
+                                 "SELECT EXISTS(SELECT 1 FROM events WHERE kind = 'rolled_back')"
+                                 " OR EXISTS(SELECT 1 FROM meta WHERE key = 'rolled_back')",
+                                 0, &found, err);
     *out = found != 0;
     return rc;
 }

@@ -5,6 +5,7 @@
 /* Prefixes of the `warning` in /status. */
 #define DL_WARNING_UPLOAD "checkpoint upload failed: "
 #define DL_WARNING_RESTORED "restored from the bucket: "
+#define DL_WARNING_FAILOVER "failed over: "
 
 /* How far the upload before a planned stop is, in the order in which one shard's state overrides another's. */
 enum dl_final_upload {

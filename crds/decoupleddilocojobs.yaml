@@ -940,6 +940,14 @@ spec:
                         description: "Lets a syncer start with an empty volume after its state was lost. Training continues from the weights of running learners, or from scratch if there are none."
                         type: boolean
                         default: false
+                  failover:
+                    description: "Whether the operator replaces a syncer whose node is lost, which deletes its volume. Auto: only in jobs created with version 0.2.0 or later."
+                    type: string
+                    enum:
+                    - Auto
+                    - Always
+                    - Never
+                    default: Auto
                   checkpointSeconds:
                     description: "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Five are kept; 0: disabled."
                     type: number

@@ -1049,6 +1049,14 @@ spec:
                         description: "Lets a syncer start with an empty volume after its state was lost. Training continues from the weights of running learners, or from scratch if there are none."
                         type: boolean
                         default: false
+                  failover:
+                    description: "Whether the operator replaces a syncer whose node is lost, which deletes its volume. Auto: only in jobs created with version 0.2.0 or later."
+                    type: string
+                    enum:
+                    - Auto
+                    - Always
+                    - Never
+                    default: Auto
                   checkpointSeconds:
                     description: "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Five are kept; 0: disabled."
                     type: number
@@ -1360,7 +1368,7 @@ rules:
     verbs: [list, watch, create, patch]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [create, patch]
+    verbs: [create, patch, delete]
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
@@ -1670,6 +1678,10 @@ spec:
     reason: Forbidden
   - expression: "oldObject == null || 'diloco.dev/job' in oldObject.metadata.?labels.orValue({})"
     message: the operator may only change and delete what belongs to a job
+    reason: Forbidden
+  # A failover deletes a syncer's claim. The claims with results must stay.
+  - expression: "object != null || request.resource.resource != 'persistentvolumeclaims' || oldObject.metadata.?labels['diloco.dev/role'].orValue('') == 'syncer'"
+    message: the operator may only delete the claims of syncers
     reason: Forbidden
   # What belongs to a job goes with it. Results stay; what a StatefulSet has made goes with that, and a pod's Secret with the pod.
   - expression: "object == null || request.resource.resource == 'persistentvolumeclaims' || object.metadata.?ownerReferences.orValue([]).exists(o, o.kind in ['DecoupledDiLoCoJob', 'StatefulSet', 'Pod'])"

@@ -11,6 +11,9 @@
 
 static struct sim_clock *clock_of(struct sim_world *world, uint32_t fragment, uint64_t version)
 {
+    if (world->has_failed_over) {
+        return NULL;
+    }
     while (version >= world->clock_capacity[fragment]) {
         uint64_t capacity = DL_MAX(2 * world->clock_capacity[fragment], UINT64_C(64));
         struct sim_clock *grown = realloc(world->clocks[fragment], capacity * sizeof *grown);

@@ -98,7 +98,7 @@ static bool has_trained_on(const struct sim_incarnation *who, uint64_t lease, ui
 
 static uint64_t high_water(const struct sim_data *data)
 {
-    uint64_t end = 0;
+    uint64_t end = data->imported_positions;
     for (uint32_t i = 0; i < data->lease_count; i++) {
         end = DL_MAX(end, data->leases[i].first + data->leases[i].count);
     }
@@ -271,7 +271,9 @@ void sim_data_durable(struct sim_world *world, uint32_t shard)
         return;
     }
     syncer->ledger_jobs = job->next;
-    write_changes(world, job);
+    if (!syncer->is_replaced) {
+        write_changes(world, job);
+    }
     sy_core_on_ledger_durable(syncer->core, world->now_ns, job->changes.serial);
     free_job(job);
     sim_syncer_settle(world, shard);
@@ -344,7 +346,8 @@ void sim_data_restore(struct sim_world *world, uint32_t shard)
                                     .ranges = data->ranges,
                                     .range_count = data->range_count,
                                     .next_lease = data->lease_count + 1,
-                                    .positions = high_water(data)};
+                                    .positions = high_water(data),
+                                    .counted = data->imported_counted};
     for (uint32_t i = 0; i < data->lease_count; i++) {
         state.counted += data->leases[i].counted;
     }
@@ -352,6 +355,41 @@ void sim_data_restore(struct sim_world *world, uint32_t shard)
     if (sy_core_restore_ledger(world->syncers[0].core, &state, &err) != DL_OK) {
         sim_fail(world, "%s", err.text);
     }
+}
+
+/* Leases that the record leaves out keep only their number and holder, as if they had been empty. */
+void sim_data_import(struct sim_world *world, const struct sy_ledger_state *state)
+{
+    struct sim_data *data = &world->data;
+    uint32_t count = (uint32_t)DL_MAX(state->next_lease, 1) - 1;
+    free(data->ranges);
+    data->ranges = copy(state->ranges, state->range_count, sizeof *state->ranges);
+    if (data->ranges == NULL || !grow_leases(data, count) || !grow_positions(data, state->positions + 1)) {
+        sim_fail(world, "no memory for the data");
+        return;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        uint64_t nonce = i < data->lease_count ? data->leases[i].nonce : 0;
+        data->leases[i] = (struct sy_lease){.lease = i + 1, .state = SY_LEASE_COUNTED, .nonce = nonce};
+    }
+    for (uint64_t g = 0; g < data->position_capacity; g++) {
+        data->counted_by[g] = g < state->positions ? UINT32_MAX : 0;
+    }
+    data->lease_count = count;
+    data->range_count = state->range_count;
+    data->imported_positions = state->positions;
+    data->imported_counted = state->counted;
+    for (uint32_t i = 0; i < state->lease_count; i++) {
+        const struct sy_lease *lease = &state->leases[i];
+        data->leases[lease->lease - 1] = *lease;
+        data->imported_counted -= lease->counted;
+        memset(data->counted_by + lease->first + lease->counted, 0,
+               (lease->count - lease->counted) * sizeof *data->counted_by);
+    }
+    for (uint32_t i = 0; i < state->range_count; i++) {
+        memset(data->counted_by + state->ranges[i].first, 0, state->ranges[i].count * sizeof *data->counted_by);
+    }
+    check(world);
 }
 
 void sim_data_release(struct sim_world *world)

@@ -97,6 +97,7 @@ static void applied(struct sim_world *world, uint32_t n, const struct wk_step *s
     struct dl_wire_fragment now;
     wk_link_fragment(learner->link, step->fragment, &now);
     sim_tape_done(world, n, "apply", step->fragment, now.version);
+    sim_failover_on_applied(world, n, step->fragment, now.version);
     learner->base_content[step->fragment] = learner->slot_content[step->fragment][step->slot];
     world->counts.versions_applied++;
     world->counts.differences += step->is_difference;
@@ -273,6 +274,7 @@ void sim_learner_start(struct sim_world *world, uint32_t n)
     learner->source = UINT64_MAX;
     learner->ahead_count = 0;
     memset(learner->copies, 0, sizeof learner->copies);
+    memset(learner->newest, 0, sizeof learner->newest);
     learner->trainer_ns = learner->tick_ns = INT64_MAX;
     for (uint32_t s = 0; s < SIM_SHARDS_MAX; s++) {
         learner->conns[s] = SIM_NONE;
@@ -345,10 +347,10 @@ void sim_learner_connected(struct sim_world *world, uint32_t c)
 {
     struct sim_conn *conn = world->conns[c];
     struct sim_learner *learner = &world->learners[conn->learner];
-    struct sim_syncer *syncer = &world->syncers[conn->shard];
     if (!learner->alive || learner->conns[conn->shard] != c) {
         return;
     }
+    const struct sim_syncer *syncer = sim_failover_route(world, conn->learner, conn->shard);
     if (!syncer->alive || world->now_ns < learner->isolated_until_ns) {
         learner->conns[conn->shard] = SIM_NONE;
         wk_link_on_disconnected(learner->link, world->now_ns, conn->shard, "refused");

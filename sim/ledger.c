@@ -53,21 +53,41 @@ void sim_ledger_merge(struct sim_world *world, uint32_t fragment, uint64_t nonce
     }
 }
 
-void sim_ledger_content(struct sim_world *world, uint32_t fragment, uint64_t version, uint64_t content, bool is_new)
+static uint64_t *content_of(struct sim_world *world, uint32_t fragment, uint64_t version)
 {
     while (version >= world->content_capacity[fragment]) {
         uint64_t capacity = DL_MAX(2 * world->content_capacity[fragment], UINT64_C(64));
         uint64_t *grown = realloc(world->contents[fragment], capacity * sizeof *grown);
         if (grown == NULL) {
             sim_fail(world, "no memory for the ledger");
-            return;
+            return NULL;
         }
         memset(grown + world->content_capacity[fragment], 0,
                (capacity - world->content_capacity[fragment]) * sizeof *grown);
         world->contents[fragment] = grown;
         world->content_capacity[fragment] = capacity;
     }
-    uint64_t *known = &world->contents[fragment][version];
+    return &world->contents[fragment][version];
+}
+
+void sim_ledger_take_over(struct sim_world *world, uint32_t fragment, uint64_t version)
+{
+    uint64_t *known = content_of(world, fragment, version);
+    if (known != NULL) { /* An earlier attempt may have stored versions, but has sent none. */
+        memset(known, 0, (world->content_capacity[fragment] - version) * sizeof *known);
+        known[-1] = 1;
+    }
+    for (uint32_t i = 0; i < world->incarnation_count; i++) {
+        world->incarnations[i].merged_tokens[fragment] = 0;
+    }
+}
+
+void sim_ledger_content(struct sim_world *world, uint32_t fragment, uint64_t version, uint64_t content, bool is_new)
+{
+    uint64_t *known = content_of(world, fragment, version);
+    if (known == NULL) {
+        return;
+    }
     if (is_new && (*known != 0 || (version > 1 && known[-1] == 0))) {
         sim_fail(world, "fragment %u: version %llu made %s", fragment, (unsigned long long)version,
                  *known != 0 ? "twice" : "before the one below it");

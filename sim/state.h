@@ -3,6 +3,7 @@
  *     conn.c     connections: delay, order, loss
  *     learner.c  the shell of a wk_link: network side and trainer
  *     syncer*.c  the shell of a sy_core: pushes, merges, commits, broadcasts (syncer.h: what those sources share)
+ *     failover.c a replacement syncer, and the old one beside it
  *     fetch.c    a joiner's fetching of a peer's state
  *     transmit.c what a syncer sends
  *     cut.c      checkpoints: what versions depend on
@@ -16,6 +17,7 @@
 #include "common/wire/wire.h"
 #include "sim/queue.h"
 #include "sim/world.h"
+#include "syncer/failover/election.h"
 #include "worker/link/core/link.h"
 #include "worker/link/core/recover.h"
 
@@ -72,6 +74,7 @@ struct sim_conn {
     /* The syncer's end. */
     uint32_t member;
     uint64_t nonce;
+    struct sy_offer offer;
     struct sim_packet **queue; /* Control messages to go out. */
     uint32_t queue_count, queue_capacity;
     bool wanted[SIM_FRAGMENTS_MAX];
@@ -136,7 +139,8 @@ struct sim_learner {
     uint32_t conns[SIM_SHARDS_MAX];
     uint64_t slot_content[SIM_FRAGMENTS_MAX][WK_SLOTS];
     uint64_t base_content[SIM_FRAGMENTS_MAX];
-    struct { /* A peer's state, while joining. */
+    uint64_t newest[SIM_FRAGMENTS_MAX]; /* The highest version that this process has applied. */
+    struct {                            /* A peer's state, while joining. */
         bool under_way, told;
         struct dl_wire_peer peer;
         uint64_t generation; /* The peer's process. */
@@ -190,6 +194,17 @@ struct sim_syncer {
     struct sim_ledger_job *ledger_jobs, *ledger_last;
     struct sim_cut cut, durable_cut; /* A cut is durable with the next version at the latest. */
     uint64_t cuts_begun;
+    uint32_t term;
+    bool is_electing, is_replaced;
+    struct sy_core_takeover takeover; /* For this process only. */
+};
+
+struct sim_failover {
+    bool is_provisional; /* The replacement has no weights yet. */
+    struct sy_election election;
+    const struct sim_record *record; /* The newest one that was handed in. */
+    struct sim_syncer replaced;
+    struct sim_outage outage;
 };
 
 struct sim_delivery {
@@ -227,7 +242,8 @@ struct sim_data {
     uint32_t range_count;
     uint32_t *counted_by; /* By position: incarnation + 1, or 0. */
     uint64_t position_capacity;
-    uint8_t *seen; /* Scratch of the check, by position. */
+    uint64_t imported_positions, imported_counted; /* At the last failover; the latter are in no lease. */
+    uint8_t *seen;                                 /* Scratch of the check, by position. */
 };
 
 struct sim_world {
@@ -241,6 +257,9 @@ struct sim_world {
     struct dl_layout *layout;
     struct sim_learner learners[SIM_LEARNERS_MAX];
     struct sim_syncer syncers[SIM_SHARDS_MAX];
+    struct sim_failover failovers[SIM_SHARDS_MAX];
+    bool has_failed_over;
+    struct sim_record *records; /* Newest first. */
     struct sim_conn **conns;
     uint32_t conn_count, conn_capacity;
     struct sim_incarnation *incarnations;
@@ -303,6 +322,7 @@ void sim_fetch_release(struct sim_learner *learner);
 
 /* syncer.c */
 void sim_syncer_start(struct sim_world *world, uint32_t shard);
+void sim_syncer_release(struct sim_syncer *syncer);
 void sim_syncer_finish(struct sim_world *world, uint32_t shard); /* A stop request. */
 /* The process is gone, saved or not, and comes back. */
 void sim_syncer_crash(struct sim_world *world, uint32_t shard);
@@ -319,6 +339,19 @@ void sim_syncer_lost(struct sim_world *world, uint32_t conn);
 /* True when the disk has come to this ticket. */
 bool sim_syncer_writes(struct sim_world *world, uint32_t shard, uint64_t ticket);
 void sim_syncer_settle(struct sim_world *world, uint32_t shard); /* After an event of its core. */
+
+/* failover.c */
+void sim_failover_replicate(struct sim_world *world, uint32_t conn); /* Sends a new record. */
+void sim_failover_configure(struct sim_world *world, uint32_t shard, struct sy_core_config *config);
+void sim_failover_on_message(struct sim_world *world, uint32_t conn, const struct dl_wire_message *message);
+bool sim_failover_decide(struct sim_world *world, uint32_t shard); /* True: another process has taken its place. */
+void sim_failover_on_durable(struct sim_world *world, uint32_t shard);
+struct sim_syncer *sim_failover_route(struct sim_world *world, uint32_t n, uint32_t shard); /* For a new connection. */
+/* The shard whose replaced syncer the event is for, or SIM_NONE. Swap it in before the event, and out afterwards. */
+uint32_t sim_failover_owner(const struct sim_world *world, const struct sim_event *event);
+void sim_failover_swap(struct sim_world *world, uint32_t shard);
+void sim_failover_on_applied(struct sim_world *world, uint32_t n, uint32_t fragment, uint64_t version);
+void sim_failover_release(struct sim_world *world);
 
 /* cut.c */
 void sim_cut_begin_version(struct sim_world *world, uint32_t fragment, uint64_t version);
@@ -337,6 +370,7 @@ void sim_data_write(struct sim_world *world, uint32_t shard);
 void sim_data_durable(struct sim_world *world, uint32_t shard);
 void sim_data_count(struct sim_world *world, uint64_t nonce, const struct dl_wire_push *push);
 void sim_data_restore(struct sim_world *world, uint32_t shard);
+void sim_data_import(struct sim_world *world, const struct sy_ledger_state *state); /* Replaces what is on disk. */
 void sim_data_forget_jobs(struct sim_syncer *syncer);
 void sim_data_release(struct sim_world *world);
 
@@ -345,6 +379,8 @@ uint32_t sim_ledger_incarnation(struct sim_world *world, uint64_t nonce);
 struct sim_incarnation *sim_ledger_find(struct sim_world *world, uint64_t nonce); /* NULL: nobody. */
 void sim_ledger_merge(struct sim_world *world, uint32_t fragment, uint64_t nonce, const struct dl_wire_push *push);
 void sim_ledger_content(struct sim_world *world, uint32_t fragment, uint64_t version, uint64_t content, bool is_new);
+/* The fragment continues at `version`, and what was merged into it before may be lost. */
+void sim_ledger_take_over(struct sim_world *world, uint32_t fragment, uint64_t version);
 
 /* tape.c: what learners deliver to the event tape, held against what they did. */
 void sim_tape_done(struct sim_world *world, uint32_t n, const char *kind, uint32_t fragment, uint64_t a);

@@ -89,6 +89,7 @@ static void carry_out(struct sim_world *world, uint32_t shard, const struct sy_a
     case SY_ACT_LEDGER: sim_data_write(world, shard); break;
     case SY_ACT_LEASE:
         if (conn != NULL) {
+            sim_failover_replicate(world, c);
             world->scratch.type = DL_WIRE_LEASE;
             world->scratch.as.lease = action->as.lease;
             sim_transmit(world, c, &world->scratch);
@@ -153,6 +154,7 @@ void sim_syncer_start(struct sim_world *world, uint32_t shard)
     }
     struct dl_err err;
     struct sy_core_config config = {.spec = world->config.spec, .shard = shard, .epoch = ++syncer->epoch};
+    sim_failover_configure(world, shard, &config);
     if (sy_core_new(&config, &syncer->core, &err) != DL_OK) {
         sim_fail(world, "%s", err.text);
         return;
@@ -182,7 +184,9 @@ void sim_syncer_start(struct sim_world *world, uint32_t shard)
         syncer->incarnations = calloc(sy_core_members(syncer->core), sizeof *syncer->incarnations);
     }
     syncer->tickets = syncer->written = 0;
-    sim_data_restore(world, shard);
+    if (!syncer->is_electing) {
+        sim_data_restore(world, shard);
+    }
     free(syncer->member_conns);
     syncer->member_conns = malloc(sy_core_members(syncer->core) * sizeof *syncer->member_conns);
     for (uint32_t m = 0; syncer->member_conns != NULL && m < sy_core_members(syncer->core); m++) {
@@ -199,8 +203,23 @@ void sim_syncer_start(struct sim_world *world, uint32_t shard)
     sim_at_random(world, world->faults.pause_mean_seconds, SIM_FAULT_PAUSE, shard, syncer->epoch);
 }
 
+void sim_syncer_release(struct sim_syncer *syncer)
+{
+    sy_core_free(syncer->core);
+    free(syncer->member_conns);
+    free(syncer->incarnations);
+    sim_data_forget_jobs(syncer);
+    for (uint32_t i = 0; i < SIM_FRAGMENTS_MAX; i++) {
+        sim_held_drop_until(syncer, i, UINT64_MAX);
+    }
+    *syncer = (struct sim_syncer){0};
+}
+
 void sim_syncer_finish(struct sim_world *world, uint32_t shard)
 {
+    if (world->syncers[shard].is_electing) {
+        return;
+    }
     sy_core_on_stop_request(world->syncers[shard].core, world->now_ns, DL_STOP_SUCCEEDED, "another shard has finished");
     sim_syncer_settle(world, shard);
 }
@@ -213,7 +232,7 @@ void sim_syncer_crash(struct sim_world *world, uint32_t shard)
         return;
     }
     for (uint32_t c = 0; c < world->conn_count; c++) {
-        if (world->conns[c]->shard == shard) {
+        if (world->conns[c]->shard == shard && world->conns[c]->epoch == syncer->epoch) {
             sim_conn_close(world, c, false);
         }
     }
@@ -225,6 +244,7 @@ void sim_syncer_crash(struct sim_world *world, uint32_t shard)
     sy_core_free(dl_take(syncer->core));
     syncer->alive = false;
     syncer->paused_until_ns = 0;
+    syncer->takeover = (struct sy_core_takeover){0};
     int64_t at_ns = world->now_ns + sim_ns(sim_uniform(&world->rng, 0, world->faults.restart_seconds));
     sim_at(world, at_ns, SIM_START_SYNCER, shard, 0, 0, NULL);
 }
@@ -265,9 +285,13 @@ void sim_syncer_beat(struct sim_world *world, uint32_t shard)
 {
     struct sim_syncer *syncer = &world->syncers[shard];
     struct sy_core_view view;
+    if (sim_failover_decide(world, shard)) {
+        return;
+    }
     sy_core_view(syncer->core, world->now_ns, &view);
     for (uint32_t m = 0; m < sy_core_members(syncer->core); m++) {
         if (conn_of(world, shard, m) != NULL) {
+            sim_failover_replicate(world, syncer->member_conns[m]);
             world->scratch.type = DL_WIRE_HEARTBEAT;
             world->scratch.as.heartbeat = (struct dl_wire_heartbeat){
                 .step = view.step, .tokens = view.tokens, .sent_ns = (uint64_t)world->now_ns};

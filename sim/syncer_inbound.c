@@ -220,7 +220,9 @@ void sim_syncer_packet(struct sim_world *world, uint32_t c, const struct sim_pac
     }
     sim_conn_arrived(world, c, true, packet);
     const struct dl_wire_message *message = packet->chunk ? NULL : sim_packet_decode(world, packet);
-    if (conn->member == SY_NO_MEMBER) {
+    if (syncer->is_electing && message != NULL) {
+        sim_failover_on_message(world, c, message);
+    } else if (conn->member == SY_NO_MEMBER) {
         if (message != NULL && message->type == DL_WIRE_HELLO) {
             if ((world->config.old_learners >> conn->learner & 1) != 0) {
                 world->scratch.as.hello.features = 0;

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "common/hash/hash.h"
+#include "common/mem.h"
 #include "sim/syncer.h"
 
 /* --- held pushes --- */
@@ -44,7 +45,7 @@ void sim_syncer_make(struct sim_world *world, uint32_t shard, const struct sy_ac
     struct sim_syncer *syncer = &world->syncers[shard];
     uint32_t local = sim_local_of(world, action->fragment);
     uint64_t parts[3] = {syncer->durable[local].content, action->round, seed ? 1 : 2};
-    if (action->version != syncer->durable[local].version + 1) {
+    if (action->version != DL_MAX(syncer->durable[local].version + 1, syncer->takeover.first_version)) {
         sim_fail(world, "fragment %u: asked to make version %llu on top of %llu", action->fragment,
                  (unsigned long long)action->version, (unsigned long long)syncer->durable[local].version);
     }
@@ -148,9 +149,12 @@ void sim_syncer_durable(struct sim_world *world, uint32_t shard, uint32_t local)
     }
     sim_ledger_content(world, fragment, syncer->durable[local].version, syncer->durable[local].content, true);
     check_first_state(world, shard);
+    if (!syncer->is_replaced) {
+        sim_failover_on_durable(world, shard);
+    }
     const struct sy_participant *participants = NULL;
     uint32_t count = sy_core_participants(syncer->core, fragment, &participants);
-    for (uint32_t k = 0; k < count; k++) {
+    for (uint32_t k = 0; k < count && !syncer->is_replaced; k++) {
         const struct sim_held *held = *sim_held_find(syncer, local, participants[k].round, participants[k].member);
         if (held == NULL) {
             sim_fail(world, "fragment %u: a push was let go of while it was merged", fragment);

@@ -92,6 +92,10 @@ static void take_entry(struct sim_world *world, uint32_t shard, struct sim_incar
 void sim_tape_take(struct sim_world *world, uint32_t shard, uint64_t nonce, const struct dl_wire_tape *tape)
 {
     struct sim_incarnation *by = sim_ledger_find(world, nonce), *who = sim_ledger_find(world, tape->nonce);
+    if (world->has_failed_over && by != NULL) {
+        by->received[shard] = DL_MAX(by->received[shard], tape->position + tape->count - 1);
+        return;
+    }
     if (by == NULL || who == NULL || tape->position > by->received[shard] + 1) {
         sim_fail(world, "tape: position %llu of %s comes after %llu", (unsigned long long)tape->position, tape->uid,
                  by == NULL ? 0 : (unsigned long long)by->received[shard]);
@@ -108,6 +112,9 @@ void sim_tape_take(struct sim_world *world, uint32_t shard, uint64_t nonce, cons
 void sim_tape_announced(struct sim_world *world, uint32_t shard, uint64_t nonce, const struct dl_wire_push *push)
 {
     const struct sim_incarnation *who = sim_ledger_find(world, nonce);
+    if (world->has_failed_over) {
+        return;
+    }
     if (who == NULL || push->tape > who->received[shard]) {
         sim_fail(world, "fragment %u: a push came before what it depends on", push->fragment);
         return;
@@ -142,6 +149,9 @@ void sim_tape_durable(struct sim_world *world, uint32_t shard)
 void sim_tape_merged(struct sim_world *world, uint32_t shard, uint64_t nonce, const struct dl_wire_push *push)
 {
     const struct sim_incarnation *who = sim_ledger_find(world, nonce);
+    if (world->has_failed_over) {
+        return;
+    }
     if (who == NULL || who->received_durably[shard] < push->tape) {
         sim_fail(world, "fragment %u: merged a push of which the tape does not hold everything", push->fragment);
         return;

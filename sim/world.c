@@ -121,19 +121,9 @@ void sim_world_free(struct sim_world *world)
         sim_fetch_release(&world->learners[n]);
     }
     for (uint32_t s = 0; s < SIM_SHARDS_MAX; s++) {
-        struct sim_syncer *syncer = &world->syncers[s];
-        sy_core_free(syncer->core);
-        free(syncer->member_conns);
-        free(syncer->incarnations);
-        sim_data_forget_jobs(syncer);
-        for (uint32_t i = 0; i < SIM_FRAGMENTS_MAX; i++) {
-            while (syncer->held[i] != NULL) {
-                struct sim_held *next = syncer->held[i]->next;
-                free(syncer->held[i]);
-                syncer->held[i] = next;
-            }
-        }
+        sim_syncer_release(&world->syncers[s]);
     }
+    sim_failover_release(world);
     for (uint32_t c = 0; c < world->conn_count; c++) {
         for (uint32_t k = 0; k < world->conns[c]->queue_count; k++) {
             free(world->conns[c]->queue[k]);
@@ -453,8 +443,11 @@ enum dl_rc sim_world_run(struct sim_world *world, int64_t until_ns, bool *over, 
         struct sim_event event;
         (void)sim_queue_take(&world->queue, &event);
         world->now_ns = DL_MAX(world->now_ns, event.at_ns);
+        uint32_t replaced = sim_failover_owner(world, &event);
+        sim_failover_swap(world, replaced);
         int64_t held_ns = held_until(world, &event);
         if (held_ns > world->now_ns) {
+            sim_failover_swap(world, replaced);
             if (sim_queue_defer(&world->queue, &event, held_ns, err) != DL_OK) {
                 return err->rc;
             }
@@ -465,6 +458,7 @@ enum dl_rc sim_world_run(struct sim_world *world, int64_t until_ns, bool *over, 
             world->counts.events++;
             dispatch(world, &event);
         }
+        sim_failover_swap(world, replaced);
         free(event.payload);
         *over = everyone_is_done(world);
     }

@@ -13,7 +13,9 @@
  *   - no shard counts more tokens than were trained, over any number of restarts, or fewer than it had saved;
  *   - a position of the job's data is counted at most once, only for an incarnation that trained on it, and every
  *     position below the high-water mark is counted, leased or queued;
- *   - a checkpoint is a consistent cut.
+ *   - a checkpoint is a consistent cut;
+ *   - a learner never goes back to the versions of a syncer that has been replaced.
+ * A failover loses the tape and the checkpoints, so those are not checked afterwards.
  *
  * One thread. Errors: DL_ECORRUPT with the text of what does not hold and the virtual time. */
 #ifndef DL_SIM_WORLD_H
@@ -38,6 +40,7 @@ struct sim_config {
         *spec; /* Borrowed. Its learners.replicas is the number of learners, learners.max at least that. */
     struct sim_faults faults;
     bool is_prediction;    /* Nobody looks for mistakes: invariants are not checked, which takes half of the time. */
+    bool may_fail_over;    /* Syncers send failover records. */
     uint64_t step_tokens;  /* A learner trains on so many a step. */
     double copy_share;     /* Snapshots whose parameters are copied while the trainer goes on. */
     uint64_t old_learners; /* Bit n: learner n speaks protocol 6 without any feature. */
@@ -76,6 +79,15 @@ void sim_world_isolate(struct sim_world *world, uint32_t learner, double seconds
 /* A syncer's process: kill -9; it starts again after a while. */
 void sim_world_crash(struct sim_world *world, uint32_t shard, double restart_seconds);
 
+struct sim_outage {          /* What becomes of a syncer that is replaced. */
+    double frozen_seconds;   /* It stands still at first, */
+    double lifetime_seconds; /* and then runs until so long after the failover. */
+    uint64_t partition;      /* Bit n: learner n reaches only the old syncer meanwhile. */
+    double stale_share;      /* Connections of the other learners that go to the old address. */
+};
+/* Starts a replacement syncer with an empty disk, as the operator does. */
+void sim_world_fail_over(struct sim_world *world, uint32_t shard, const struct sim_outage *outage);
+
 /* Its steps take so many times what others' do. */
 void sim_world_set_speed(struct sim_world *world, uint32_t learner, double factor);
 /* Its link is slow: each chunk takes so much longer to go out, either way, and arrives when it is out. */
@@ -103,10 +115,11 @@ struct sim_counts { /* What really happened. */
     uint64_t connects, merges, seeds, versions_applied, cuts_made, recorded, recoveries, fragments_recovered;
     uint64_t tapes_adopted, pushes_merged, stale_merged; /* The last counts merged pushes on an older base. */
     uint64_t sequences, unleased, leases, returns, counted;
-    uint64_t carried, differences; /* Late pushes kept for the next round; quantized differences applied. */
-    uint64_t bytes;                /* Sent in both directions. */
-    uint64_t copies;               /* Snapshots whose parameters were copied while the trainer went on. */
-    uint64_t ahead;                /* Steps that trained on data taken before the step before them. */
+    uint64_t carried, differences;    /* Late pushes kept for the next round; quantized differences applied. */
+    uint64_t bytes;                   /* Sent in both directions. */
+    uint64_t copies;                  /* Snapshots whose parameters were copied while the trainer went on. */
+    uint64_t takeovers, stale_routes; /* The latter are connections to a replaced syncer that runs. */
+    uint64_t ahead;                   /* Steps that trained on data taken before the step before them. */
 };
 const struct sim_counts *sim_world_counts(const struct sim_world *world);
 

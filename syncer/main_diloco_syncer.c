@@ -17,6 +17,7 @@
 #include "common/spec/spec.h"
 #include "common/status/status.h"
 #include "common/tape_db.h"
+#include "common/terms.h"
 #include "common/version.h"
 #include "syncer/merge/pool.h"
 #include "syncer/server/server.h"
@@ -184,6 +185,29 @@ static enum dl_rc load_job(struct arguments *arguments, uint32_t shard, struct d
     return rc;
 }
 
+static enum dl_rc prepare_backup(struct sy_server_options *options, struct dl_err *err)
+{
+    const char *lease = getenv(DL_ENV_BUCKET_LEASE), *volume = getenv(DL_ENV_VOLUME_BYTES);
+    uint64_t lease_seconds = SY_BUCKET_LEASE_SECONDS, volume_bytes = 0;
+    if (lease != NULL && (parse_number("", lease, SY_BUCKET_LEASE_SECONDS_MAX, &lease_seconds, err) != DL_OK ||
+                          lease_seconds < SY_BUCKET_LEASE_SECONDS_MIN)) {
+        return dl_err_set(err, DL_EINVAL, DL_ENV_BUCKET_LEASE " '%.20s': write a whole number from %d to %d", lease,
+                          SY_BUCKET_LEASE_SECONDS_MIN, SY_BUCKET_LEASE_SECONDS_MAX);
+    }
+    enum dl_rc rc = volume != NULL ? parse_number(DL_ENV_VOLUME_BYTES, volume, UINT64_MAX, &volume_bytes, err) : DL_OK;
+    const struct sy_backup_options backup = {.spec = options->spec,
+                                             .shard = options->shard,
+                                             .state_dir = options->state_dir,
+                                             .secret = options->token,
+                                             .export_listen = getenv(DL_ENV_EXPORT_LISTEN),
+                                             .state_marker = getenv(DL_ENV_STATE_MARKER),
+                                             .lease_seconds = (uint32_t)lease_seconds,
+                                             .volume_bytes = volume_bytes,
+                                             .has_term = options->has_term,
+                                             .term = options->term};
+    return rc == DL_OK ? sy_backup_new(&backup, &options->backup, err) : rc;
+}
+
 static enum dl_rc prepare(struct arguments *arguments, char token[DL_SECRET_BYTES_MAX], struct dl_spec **spec,
                           struct dl_err *err)
 {
@@ -208,6 +232,11 @@ static enum dl_rc prepare(struct arguments *arguments, char token[DL_SECRET_BYTE
         rc = dl_err_set(err, DL_EINVAL, "%s holds somebody's token: the syncer needs the secret that it was made from",
                         arguments->token_file);
     }
+    const char *terms = getenv(DL_ENV_TERMS);
+    arguments->options.has_term = terms != NULL;
+    if (rc == DL_OK && terms != NULL && !dl_terms_read(terms, (uint32_t)shard, &arguments->options.term)) {
+        rc = dl_err_set(err, DL_EINVAL, DL_ENV_TERMS " is '%.60s': write one number per shard, such as 0,0", terms);
+    }
     if (rc == DL_OK) {
         rc = load_job(arguments, (uint32_t)shard, spec, err);
     }
@@ -224,13 +253,7 @@ static enum dl_rc prepare(struct arguments *arguments, char token[DL_SECRET_BYTE
     arguments->options.has_custom_trainer = getenv(DL_ENV_CUSTOM_TRAINER) != NULL;
     arguments->options.gateway_listen = getenv(DL_ENV_GATEWAY_LISTEN);
     arguments->options.gateway_shards = getenv(DL_ENV_GATEWAY_SHARDS);
-    const struct sy_backup_options backup = {.spec = *spec,
-                                             .shard = (uint32_t)shard,
-                                             .state_dir = arguments->options.state_dir,
-                                             .secret = token,
-                                             .export_listen = getenv(DL_ENV_EXPORT_LISTEN),
-                                             .state_marker = getenv(DL_ENV_STATE_MARKER)};
-    return sy_backup_new(&backup, &arguments->options.backup, err);
+    return prepare_backup(&arguments->options, err);
 }
 
 static int exit_code(enum dl_rc rc, const struct sy_server_end *end)

@@ -211,6 +211,8 @@ enum dl_expose_type {
     DL_EXPOSE_CLUSTER_IP,
 };
 
+enum dl_failover_mode { DL_FAILOVER_AUTO, DL_FAILOVER_ALWAYS, DL_FAILOVER_NEVER };
+
 struct dl_expose_spec { /* How learners outside the cluster reach the syncers. */
     enum dl_expose_type type;
     char host[DL_SPEC_TEXT_MAX], class_name[DL_SPEC_TEXT_MAX], tls_secret_name[DL_SPEC_TEXT_MAX];
@@ -235,6 +237,7 @@ struct dl_spec {
         double checkpoint_seconds; /* Most time between two checkpoints that nobody asked for; 0: none. */
         bool keep_pushes;          /* Every merged push stays beside the versions, for replay of the merges alone. */
         uint16_t port;             /* First port on one machine; 0: any free one. In a cluster: the Service's. */
+        enum dl_failover_mode failover;
         char *template_json;
         struct dl_expose_spec expose;
     } syncer;

@@ -22,6 +22,7 @@ static const char *const weightings[] = {"tokens", "equal", NULL};
 static const char *const outers[] = {"nesterov", "sgd", "adamw", "lion", NULL};
 static const char *const codecs[] = {"none", "bf16", "int8", "int4", "int2", NULL};
 static const char *const gangs[] = {"none", "kubernetes", "volcano", "coscheduling", "kueue", NULL};
+static const char *const failovers[] = {"Auto", "Always", "Never", NULL};
 static const char *const exposures[] = {"None", "LoadBalancer", "Ingress", "Gateway", "ClusterIP", NULL};
 static const char *const applies[] = {"overwrite", "rebase", NULL};
 
@@ -254,6 +255,9 @@ const struct dl_field dl_spec_fields[] = {
     {"syncer.storage.allowEmpty", DL_FIELD_BOOL, AT(syncer.allow_empty), 0, NULL, "false", 0, 1, DL_FIELD_ADDED,
      "Lets a syncer start with an empty volume after its state was lost. Training continues from the weights of "
      "running learners, or from scratch if there are none."},
+    ENUM("syncer.failover", syncer.failover, failovers, "Auto", DL_FIELD_ADDED,
+         "Whether the operator replaces a syncer whose node is lost, which deletes its volume. Auto: only in jobs "
+         "created with version 0.2.0 or later."),
     F64("syncer.checkpointSeconds", syncer.checkpoint_seconds, "3600", 0, 1e6, PLAIN,
         "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Five are kept; 0: "
         "disabled."),

@@ -105,6 +105,10 @@ const struct dl_record_field dl_job_record = DL_TABLE(
         DL_VALUE("span", data.span, OPTIONAL),
         DL_VALUE("leased", data.leased),
         DL_VALUE("queued", data.queued)), OPTIONAL),
+    DL_GROUP("failover", DL_FIELDS(
+        KNOWN(failover.known),
+        DL_VALUE("term", failover.term),
+        DL_VALUE("hasCheckpoint", failover.has_checkpoint)), SHARD_ONLY, OPTIONAL),
     DL_VALUE("verdicts", verdicts[0], .keys = dl_verdict_names, SUM,
              METRIC_BY("diloco_pushes_total", "verdict", "Pushes by verdict.")),
     DL_VALUE("joins", joins, LARGEST, METRIC("diloco_joins_total", "Learners and evaluators that joined.")),
@@ -136,6 +140,7 @@ const struct dl_record_field dl_learner_record = DL_TABLE(
     DL_VALUE("pool", pool, SPARSE),
     DL_VALUE("site", site, SPARSE),
     DL_VALUE("remote", is_remote, SPARSE),
+    DL_VALUE("standby", is_standby, SHARD_ONLY, SPARSE),
     DL_VALUE("download", download, MEAN, .preset = 1, SPARSE),
     DL_VALUE("admission", admission),
     DL_TYPED("state", link, ENUM, .names = dl_status_link_names, .preset = DL_LINK_LEFT, SMALLEST),

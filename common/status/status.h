@@ -75,6 +75,7 @@ struct dl_learner_status {
     double tokens_merged, tokens_lost;
     struct dl_network_status network;
     bool is_remote;      /* It joined by invitation. */
+    bool is_standby;     /* A replacement syncer could start from its base copy. */
     double download;     /* The share of the model that it has been sent; 1 once it trains. */
     uint32_t state_from; /* Learner whose state it took over, plus 1; 0: nobody's. */
     uint32_t shards;     /* Shards that list it. */
@@ -99,6 +100,12 @@ struct dl_data_status { /* The job's data, in sequences. */
     bool known;
     uint64_t positions, counted, leased, queued;
     uint64_t span; /* Positions in each part of a stream; 0: positions are sequences. */
+};
+
+struct dl_failover_status { /* Known if the shard prepares for a failover. */
+    bool known;
+    uint32_t term;
+    bool has_checkpoint; /* The bucket has a complete checkpoint. */
 };
 
 struct dl_spread { /* The seconds that a stage took in recent rounds. */
@@ -129,6 +136,7 @@ struct dl_job_status {
     struct dl_sites sites;
     struct dl_validation validation_first, validation_last;
     struct dl_data_status data;
+    struct dl_failover_status failover;
     uint64_t verdicts[DL_VERDICT_COUNT];
     uint64_t joins, leaves[DL_LEAVE_KINDS], recoveries, refusals;
     double times[DL_TIME_KINDS]; /* Seconds. The names of leaves and times are in fields.c. */

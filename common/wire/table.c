@@ -94,6 +94,7 @@ static const struct dl_wire_field welcome_options[] = {
     U32(welcome, features, 0, UINT32_MAX),
     TEXT(welcome, settings),
     U64(welcome, run, 0, UINT64_MAX),
+    U32(welcome, term, 0, UINT32_MAX),
 };
 
 static const struct dl_wire_field refuse_fields[] = {
@@ -274,6 +275,12 @@ static const struct dl_wire_field recovered_fields[] = {
     COUNTER(recovered, ns),
 };
 
+static const struct dl_wire_field record_fields[] = {
+    U32(record, size, 0, DL_WIRE_RECORD_MAX),
+    U32(record, offset, 0, DL_WIRE_RECORD_MAX),
+    TEXT(record, text),
+};
+
 static const struct dl_wire_format formats[] = {
     [DL_WIRE_HELLO] = {"hello", hello_fields, DL_COUNT_OF(hello_fields), DL_WIRE_HELLO_PAYLOAD_MAX, hello_options,
                        DL_COUNT_OF(hello_options)},
@@ -297,6 +304,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_PEERS] = CONTROL("peers", peers_fields),
     [DL_WIRE_HELD] = CONTROL("held", held_fields),
     [DL_WIRE_RECOVERED] = CONTROL("recovered", recovered_fields),
+    [DL_WIRE_RECORD] = CONTROL("record", record_fields),
 };
 
 /* The longest message that is not HELLO must fit: a full list of fragments and a text. */

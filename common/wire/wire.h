@@ -35,6 +35,7 @@
  *                                 <-     UPDATE + CHUNKs, to all
  *     EVALUATION (evaluators)     ->
  *     MARKER                      <->    MARKER (a checkpoint's cut, before anything that depends on what follows it)
+ *                                 <-     RECORD (kept for a replacement syncer, which asks for it before any WELCOME)
  *     HEARTBEAT                   <->    HEARTBEAT
  *     GOODBYE                     ->  or <-  STOP
  * Nothing has to be sent again after a reconnect: counters of a fragment grow until an update of it is applied, so the
@@ -72,9 +73,11 @@
 #define DL_TAPE_KIND_MAX 16
 #define DL_TAPE_TEXT_MAX 128
 #define DL_TAPE_NO_FRAGMENT UINT32_MAX
-#define DL_WIRE_BATCH_MAX (1u << 24) /* Sequences in one inner step. */
-#define DL_WIRE_ADDRESS_MAX 128      /* host:port, [address]:port */
-#define DL_WIRE_PEERS_MAX 4          /* Named in one PEERS. */
+#define DL_WIRE_BATCH_MAX (1u << 24)    /* Sequences in one inner step. */
+#define DL_WIRE_ADDRESS_MAX 128         /* host:port, [address]:port */
+#define DL_WIRE_PEERS_MAX 4             /* Named in one PEERS. */
+#define DL_WIRE_RECORD_PART_MAX 8192    /* Characters in one RECORD, with the terminating zero. */
+#define DL_WIRE_RECORD_MAX (768u << 10) /* Characters in a whole failover record. */
 
 #define DL_WIRE_OPTIONS_HEADER "Diloco-Options" /* With the value "1". */
 
@@ -83,7 +86,9 @@
 #define DL_FEATURE_ADAPTIVE 2u   /* The adaptive exchange of docs/protocol.md. */
 #define DL_FEATURE_SETTINGS 4u   /* The learner takes the job's settings from WELCOME. */
 #define DL_FEATURE_ORTHOGONAL 8u /* The learner follows DL_PULL_ORTHOGONAL. */
-#define DL_FEATURES (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL)
+#define DL_FEATURE_FAILOVER 16u  /* The learner keeps RECORDs, and refuses a syncer of an earlier term. */
+#define DL_FEATURES                                                                                                    \
+    (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -107,6 +112,7 @@ enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_PEERS = 19,
                     DL_WIRE_HELD = 20,
                     DL_WIRE_RECOVERED = 21,
+                    DL_WIRE_RECORD = 22,
 };
 
 enum dl_role { DL_ROLE_LEARNER = 0, DL_ROLE_EVALUATOR = 1 }; /* Evaluators observe: never pulled, never in a quorum. */
@@ -245,6 +251,7 @@ struct dl_wire_welcome {
     uint32_t features;                /* DL_FEATURE_* */
     char settings[DL_SETTINGS_BYTES]; /* Shard 0: the job's, as in common/spec/settings.h. */
     uint64_t run;                     /* Shard 0: the run's id, as in common/lineage.h. */
+    uint32_t term;                    /* The fencing token: it grows with every failover of this shard. */
 };
 
 struct dl_wire_refuse {
@@ -436,6 +443,13 @@ struct dl_wire_recovered {
     uint64_t ns;    /* How long that took. */
 };
 
+/* A part of a shard's failover record (syncer/failover/record.h), which is opaque to learners. Parts come in order.
+ * With `size` 0, a replacement syncer asks for the record, or a learner answers that it has none. */
+struct dl_wire_record {
+    uint32_t size, offset; /* Characters in the whole record, and before this part. */
+    char text[DL_WIRE_RECORD_PART_MAX];
+};
+
 struct dl_wire_header {
     enum dl_wire_type type;
     uint32_t payload_bytes;
@@ -466,6 +480,7 @@ struct dl_wire_message {
         struct dl_wire_peers peers;
         struct dl_wire_held held;
         struct dl_wire_recovered recovered;
+        struct dl_wire_record record;
     } as;
 };
 

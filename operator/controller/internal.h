@@ -5,7 +5,8 @@
  *   pods.c        the plan carried out             syncers.c their StatefulSet, claims and nodes
  *   saved.c       what survives a restart          export.c  the final export
  *   progress.c    the syncers' status and orders   token.c   the key of the jobs' tokens
- *   expose.c      the public address               admission.c syncers that cannot be created */
+ *   expose.c      the public address               admission.c syncers that cannot be created
+ *   failover.c    syncers whose node is lost */
 #ifndef OP_CONTROLLER_INTERNAL_H
 #define OP_CONTROLLER_INTERNAL_H
 
@@ -20,6 +21,7 @@
 #include "operator/kube/reconcile_metrics.h"
 #include "operator/kube/reflector.h"
 #include "operator/reconcile/conditions.h"
+#include "operator/reconcile/failover.h"
 #include "operator/reconcile/guest.h"
 #include "operator/reconcile/pod.h"
 
@@ -49,6 +51,11 @@ struct op_held_pod {
     bool is_resized;        /* A syncer: its claim was checked against the spec's size. */
     uint32_t restarts_told; /* Restarts in place that were there when it was last looked at. */
     bool is_told;           /* An event has said that somebody else takes it away. */
+    /* A syncer: when it last answered a poll (or was first seen), and how far its failover is. */
+    int64_t heard_ns;
+    uint32_t unanswered;
+    enum op_failover_step failover;
+    enum { OP_CLAIM_KEPT, OP_CLAIM_DELETING, OP_CLAIM_DELETED } claim;
 };
 
 /* The pods of one job. They are found by the job's uid, since they may be seen before the job is. */
@@ -100,6 +107,15 @@ struct op_admission {
     struct op_problem problem;
 };
 
+struct op_failover {
+    enum dl_failover_mode mode;
+    bool is_default; /* The job was created under an operator that knows failover, so Auto turns it on. */
+    int64_t learner_patience_ns;
+    int64_t retry_ns; /* Monotonic; no claim is deleted earlier. */
+    struct op_problem refusal;
+    struct op_failover_shard shards[DL_SPEC_SHARDS_MAX];
+};
+
 struct op_job {
     char key[OP_KEY_MAX];
     char namespace[DL_SPEC_NAME_MAX], name[DL_SPEC_NAME_MAX], uid[OP_POD_UID_MAX];
@@ -126,6 +142,7 @@ struct op_job {
     struct op_syncer_set set;
     struct op_resize resize;
     struct op_admission admission;
+    struct op_failover failover;
     /* What a LimitRange has objected to in each kind of pod (reconcile/admission.h). */
     uint32_t worker_violations, syncer_violations, export_violations;
     uint64_t pool_digests[DL_SPEC_POOLS_MAX];
@@ -203,6 +220,7 @@ enum op_action_type {
     OP_ACTION_EXPORT_POD,
     OP_ACTION_TOKEN,
     OP_ACTION_DELETE,
+    OP_ACTION_DELETE_CLAIM,
     OP_ACTION_STATUS,
     OP_ACTION_FILL,
     OP_ACTION_END, /* Deletes the job after its ttl. */
@@ -300,6 +318,12 @@ void op_syncers_on_set_gone(struct op_controller *c, const char *namespace, cons
 void op_syncers_on_resized(struct op_controller *c, struct op_job *job, const char *claim,
                            const struct op_result *result);
 
+/* failover.c */
+/* `view` NULL: the shard did not answer. */
+void op_failover_on_poll(struct op_controller *c, struct op_job *job, uint32_t shard, const struct dl_job_status *view);
+void op_failover_on_claim_deleted(struct op_controller *c, struct op_job *job, const char *pod,
+                                  const struct op_result *result);
+
 /* admission.c. `result` NULL: the pod will be rendered differently from now on, so the answer is void. */
 void op_admission_on_answer(struct op_controller *c, struct op_job *job, const struct op_result *result);
 
@@ -318,8 +342,9 @@ char *op_saved_write(const struct op_job *job);
 /* Loads `job->saved_state`, if there is one, into the job and its new planner. */
 void op_saved_load(struct op_job *job);
 char *op_saved_write_end(const struct op_job *job); /* What a job that is over still needs. */
-/* Call once a new job's spec is read. Without a record, the current budget counts. */
-void op_saved_load_budget(struct op_job *job);
+/* Loads what op_saved_write_end writes. Call once a new job's spec is read. Without a record, the current budget
+ * counts. */
+void op_saved_load_lasting(struct op_job *job);
 
 /* act.c. A request that cannot be sent is treated like one that was answered with an error. */
 /* Applies an owned object, or deletes it if `digest` is OP_OWNED_DELETED. */
@@ -346,6 +371,8 @@ void op_act_export_pod(struct op_controller *c, struct op_job *job, const char *
 void op_act_token(struct op_controller *c, struct op_job *job, struct op_held_pod *pod, const char *text);
 /* `is_stuck`: it would not heed a signal, so it gets no time to end in order. */
 void op_act_delete_pod(struct op_controller *c, struct op_job *job, struct op_held_pod *pod, bool is_stuck);
+/* Deletes the claim that this syncer uses. */
+void op_act_delete_claim(struct op_controller *c, struct op_job *job, struct op_held_pod *pod);
 void op_act_status(struct op_controller *c, struct op_job *job, const char *text, enum op_job_phase phase,
                    const char *problem, uint64_t digest);
 void op_act_fill_replicas(struct op_controller *c, struct op_job *job);

@@ -1,4 +1,5 @@
 /* Carries out what was planned for a job: starts learners and the evaluator, deletes pods, and tells why by events. */
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -212,6 +213,13 @@ static void remove_pods(struct turn *t, const struct op_change *change)
     }
 }
 
+static void order_finish(const struct turn *t)
+{
+    char order[48];
+    snprintf(order, sizeof order, "finish?tokens=%" PRIu64, t->job->view.tokens);
+    op_progress_order(t->c, t->job, order, t->now_ns);
+}
+
 void op_turn_carry_out(struct turn *t)
 {
     if (t->job->guest == NULL) {
@@ -228,7 +236,7 @@ void op_turn_carry_out(struct turn *t)
         case OP_FORGET: remove_pods(t, change); break;
         case OP_STOP_JOB: op_progress_order(t->c, t->job, "stop", t->now_ns); break;
         case OP_UPLOAD: op_progress_order(t->c, t->job, "upload", t->now_ns); break;
-        case OP_FINISH_JOB: op_progress_order(t->c, t->job, "finish", t->now_ns); break;
+        case OP_FINISH_JOB: order_finish(t); break;
         }
     }
 }

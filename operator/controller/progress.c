@@ -230,6 +230,7 @@ void op_progress_on_answer(struct op_controller *c, struct op_job *job, const st
             dl_warn("status not understood job=%s shard=%u error=\"%s\"", job->key, action->shard, err.text);
         }
     }
+    op_failover_on_poll(c, job, action->shard, poll->is_heard[action->shard] ? &poll->views[action->shard] : NULL);
     if (result->rc != DL_OK) {
         bool is_said = result->message[0] != 0;
         snprintf(job->poll_error, sizeof job->poll_error, "%.*s", (int)sizeof job->poll_error - 1,

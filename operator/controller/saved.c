@@ -8,8 +8,14 @@
 #include "common/mem.h"
 #include "operator/controller/internal.h"
 
-static void put_budget(const struct op_job *job, struct dl_json_out *out)
+static void put_lasting(const struct op_job *job, struct dl_json_out *out)
 {
+    dl_json_put_bool(out, "failoverByDefault", job->failover.is_default);
+    dl_json_array_begin(out, "failover");
+    for (uint32_t i = 0; i < job->wanted.shards; i++) {
+        op_failover_save(&job->failover.shards[i], out);
+    }
+    dl_json_array_end(out);
     dl_json_put_u64(out, "tokenBudget", job->trained_budget.tokens);
     dl_json_put_u64(out, "roundBudget", job->trained_budget.rounds);
 }
@@ -19,12 +25,12 @@ char *op_saved_write_end(const struct op_job *job)
     struct dl_json_out out;
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
-    put_budget(job, &out);
+    put_lasting(job, &out);
     dl_json_object_end(&out);
     return dl_json_finish(&out);
 }
 
-void op_saved_load_budget(struct op_job *job)
+void op_saved_load_lasting(struct op_job *job)
 {
     struct dl_err ignored;
     cJSON *saved = NULL;
@@ -33,6 +39,11 @@ void op_saved_load_budget(struct op_job *job)
     }
     job->trained_budget = (struct op_budget){.tokens = dl_json_u64(saved, "tokenBudget", job->budget.tokens),
                                              .rounds = dl_json_u64(saved, "roundBudget", job->budget.rounds)};
+    job->failover.is_default = dl_json_bool(saved, "failoverByDefault", !job->has_phase);
+    for (int i = 0; i < DL_SPEC_SHARDS_MAX; i++) {
+        const cJSON *shard = cJSON_GetArrayItem(cJSON_GetObjectItemCaseSensitive(saved, "failover"), i);
+        op_failover_restore(&job->failover.shards[i], shard);
+    }
     cJSON_Delete(saved);
 }
 
@@ -45,7 +56,7 @@ char *op_saved_write(const struct op_job *job)
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
     op_planner_save(job->planner, &job->wanted, &out);
-    put_budget(job, &out);
+    put_lasting(job, &out);
     dl_json_put_u64(&out, "parameters", job->parameters);
     dl_json_put_text(&out, "keyId", job->key_id);
     dl_json_put_u64(&out, "limitRange", job->syncer_violations);

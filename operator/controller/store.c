@@ -117,6 +117,8 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     job->budget = (struct op_budget){.tokens = spec->training.token_budget, .rounds = spec->training.round_budget};
     job->has_bucket = spec->bucket.url[0] != 0 && spec->invitation[0] == 0;
     job->ttl_seconds = spec->ttl_seconds_after_finished;
+    job->failover.mode = spec->syncer.failover;
+    job->failover.learner_patience_ns = (int64_t)(spec->sync.join_timeout_seconds * 1e9);
 }
 
 /* Returns a number above every incarnation that an earlier process may have given, whose pods may be gone. A learner
@@ -265,7 +267,7 @@ void op_store_on_job(struct op_controller *c, const struct op_object *object)
         read_spec(c, job, object);
     }
     if (is_new) {
-        op_saved_load_budget(job);
+        op_saved_load_lasting(job);
     }
     job->is_leaving = is_leaving;
     op_controller_wake(c, key, 0);

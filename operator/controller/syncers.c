@@ -32,7 +32,9 @@ void op_syncers_on_set(struct op_controller *c, const struct op_object *object)
     op_observed_set_read(object->json, set);
     const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(object->json, "metadata");
     const char *job = dl_json_text(cJSON_GetObjectItemCaseSensitive(metadata, "labels"), OP_LABEL_JOB, "");
-    if ((before.rolls != set->rolls || before.revision != set->revision) && op_key_write(key, object->namespace, job)) {
+    bool has_changed =
+        before.rolls != set->rolls || before.revision != set->revision || before.is_observed != set->is_observed;
+    if (has_changed && op_key_write(key, object->namespace, job)) {
         op_controller_wake(c, key, 0);
     }
 }
@@ -89,7 +91,8 @@ static void notice_new_claim(struct turn *t, struct op_held_pod *held)
 static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
 {
     const struct op_observed_set *set = t->job->set.observed;
-    if (held->pod.kind != OP_SYNCER || set == NULL || !op_pod_is_outdated(&held->pod, set->revision)) {
+    if (held->pod.kind != OP_SYNCER || set == NULL || held->failover >= OP_FAILOVER_RAISE_TERM ||
+        !op_pod_is_outdated(&held->pod, set->revision)) {
         return;
     }
     int64_t left_ns = held->pod.created_ns + OUTDATED_NS - t->wall_ns;
@@ -138,7 +141,7 @@ static void resize_claims(struct turn *t)
     op_act_resize(t->c, job, claim, size);
 }
 
-/* Force-deleting a syncer is safe only when its machine is known to be off. A node that is merely unreachable may
+/* A syncer may only move with its volume when its machine is known to be off. A node that is merely unreachable may
  * still run it, and two syncers must never write one state. */
 void op_turn_free_stranded(struct turn *t, struct op_held_pod *held)
 {
@@ -160,9 +163,13 @@ bool op_turn_note_stranded(struct turn *t, const struct op_held_pod *held)
         return false;
     }
     op_problem_set(&t->problem, "SyncerNodeLost",
-                   "pod %s is on a node that does not respond. Once the machine is certainly off, run: kubectl "
+                   "pod %s is on a node that does not respond%s. Once the machine is certainly off, run: kubectl "
                    "taint node %s node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
-                   held->name, held->pod.node);
+                   held->name,
+                   held->failover == OP_FAILOVER_NO_SOURCE ? ", and only its volume has the weights"
+                   : held->failover == OP_FAILOVER_WATCH   ? ", and will be failed over if it stays silent"
+                                                           : "",
+                   held->pod.node);
     return true;
 }
 
@@ -174,6 +181,7 @@ void op_turn_maintain_syncers(struct turn *t)
         job->parameters = job->view.parameters;
         op_problem_of_syncer_size(t->spec, job->parameters, &job->size_problem);
     }
+    op_turn_fail_over(t);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         notice_new_claim(t, t->bucket->pods[i]);
         replace_if_outdated(t, t->bucket->pods[i]);
@@ -190,7 +198,7 @@ void op_turn_find_syncer_problem(struct turn *t)
         if (pod->kind != OP_SYNCER) {
             continue;
         }
-        if (op_turn_note_stranded(t, held)) {
+        if (op_turn_note_failover(t, held) || op_turn_note_stranded(t, held)) {
             return;
         }
         const char *missing_state = op_missing_state_reason(pod);

@@ -182,6 +182,7 @@ static uint64_t objects_hash(const struct turn *t)
     const uint32_t inputs[] = {t->plan.syncers_wanted, t->job->has_trained, t->is_exporting, t->job->has_volumes,
                                t->job->syncer_violations};
     uint64_t hash = dl_hash64(inputs, sizeof inputs, t->job->manifest_hash);
+    hash = dl_hash64(t->job->set.terms, strlen(t->job->set.terms), hash);
     const char *home = t->job->guest != NULL ? t->job->guest->manifest : NULL;
     return (home != NULL ? dl_hash64(home, strlen(home), hash) : hash) | 1;
 }

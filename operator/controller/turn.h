@@ -33,6 +33,12 @@ void op_turn_free_stranded(struct turn *t, struct op_held_pod *held);
 /* Sets `t->problem` and returns true if such a pod is on a node that does not respond. */
 bool op_turn_note_stranded(struct turn *t, const struct op_held_pod *held);
 
+/* failover.c */
+/* Takes the next step for each syncer that is lost, and updates the terms that the StatefulSet is rendered with. */
+void op_turn_fail_over(struct turn *t);
+/* Sets `t->problem` and returns true if this syncer is being replaced. */
+bool op_turn_note_failover(struct turn *t, const struct op_held_pod *held);
+
 /* admission.c */
 /* Looks for the cause while the job's `syncers` pods are fewer than planned. */
 void op_turn_check_admission(struct turn *t, uint32_t syncers);

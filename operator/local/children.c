@@ -137,10 +137,22 @@ static void command_syncers(struct op_supervisor *s, const char *command, enum o
         if (child->is_used && child->kind == OP_SYNCER && child->state == OP_RUNNING &&
             op_poller_command(s->poller, child->id, command, s->now_ns) && !child->was_told) {
             child->was_told = true;
-            op_events_add(&s->events, s->now_ns, "stop", child->name, "told to %s the job (%s)", command,
-                          op_reason_name(reason));
+            op_events_add(&s->events, s->now_ns, "stop", child->name, "told to %.*s the job (%s)",
+                          (int)strcspn(command, "?"), command, op_reason_name(reason));
         }
     }
+}
+
+static void ask_to_finish(struct op_supervisor *s, enum op_reason reason)
+{
+    char command[48];
+    uint64_t tokens = 0;
+    for (uint32_t shard = 0; shard < s->spec->syncer.shards; shard++) {
+        const struct dl_job_status *last = op_poller_view(s->poller, shard, s->now_ns, true);
+        tokens = last != NULL ? DL_MAX(tokens, last->tokens) : tokens;
+    }
+    snprintf(command, sizeof command, "finish?tokens=%llu", (unsigned long long)tokens);
+    command_syncers(s, command, reason);
 }
 
 static void ask_for_upload(struct op_supervisor *s)
@@ -173,7 +185,7 @@ void op_children_apply(struct op_supervisor *s)
         case OP_STOP: stop(s, child, change->reason); break;
         case OP_KILL: kill_child(s, child); break;
         case OP_STOP_JOB: command_syncers(s, "stop", change->reason); break;
-        case OP_FINISH_JOB: command_syncers(s, "finish", change->reason); break;
+        case OP_FINISH_JOB: ask_to_finish(s, change->reason); break;
         case OP_UPLOAD: ask_for_upload(s); break;
         case OP_FORGET:
             if (child != NULL) {

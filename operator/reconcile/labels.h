@@ -25,6 +25,7 @@
 #define OP_LABEL_PODS "diloco.dev/pods" /* The number of its learner's pods, where there are several. */
 #define OP_ANNOTATION_SPEC "diloco.dev/spec-hash"
 #define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash" /* On the StatefulSet (syncer_set.h), and on pods. */
+#define OP_ANNOTATION_TERMS "diloco.dev/terms"            /* On syncers' pods: see common/terms.h. */
 #define OP_ANNOTATION_GENERATION "diloco.dev/job-generation"
 #define OP_ANNOTATION_ADMITTED "diloco.dev/admitted-at" /* On the StatefulSet: when a rejected pod became admissible. */
 #define OP_ANNOTATION_AVOIDS "diloco.dev/avoided-nodes" /* On a learner's pod: how many nodes its affinity excludes. */

@@ -169,6 +169,8 @@ static enum dl_rc spec_text(const struct dl_spec *spec, bool is_digest, char **o
     }
     if (is_digest) {
         copy->learners = (struct dl_learners_spec){.max = 1, .replicas = 1, .min = 1};
+    } else {
+        copy->syncer.failover = DL_FAILOVER_AUTO; /* Older images do not know the field. Syncers get terms instead. */
     }
     /* The copy shares its other lists with the job's spec; only these two are its own. */
     struct dl_path_list paths = {0}, validation_paths = {0};
@@ -348,14 +350,15 @@ static enum dl_rc render_set(const struct op_render *render, cJSON *root, uint32
     op_tree_text(state, "kind", "PersistentVolumeClaim");
     op_tree_text(op_tree_object(state, "metadata"), "name", "state");
     claim(render, op_tree_object(state, "spec"));
-    if (render->set != NULL) {
+    enum dl_rc rc = op_render_syncer_template(render, op_tree_object(spec, "template"), err);
+    if (rc == DL_OK && render->set != NULL) {
         op_syncer_set_render(render->set, root, op_tree_object(state, "spec"));
     }
     if (op_export_image(render) != NULL) {
         cJSON *annotations = op_tree_object(op_tree_object(root, "metadata"), "annotations");
         op_tree_text(annotations, OP_ANNOTATION_EXPORT_IMAGE, op_export_image(render));
     }
-    return op_render_syncer_template(render, op_tree_object(spec, "template"), err);
+    return rc;
 }
 
 static void render_budget(const struct op_render *render, cJSON *root)

@@ -8,6 +8,7 @@
 
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "common/terms.h"
 #include "common/text/time_text.h"
 
 /* --- reading --- */
@@ -248,7 +249,11 @@ static void read_placement(const cJSON *status, struct op_pod *out)
     }
     out->is_unschedulable = true;
     out->since_ns = dl_time_or_zero(text_of(scheduled, "lastTransitionTime"));
-    copy(out->message, sizeof out->message, text_of(scheduled, "message"));
+    const char *message = text_of(scheduled, "message");
+    copy(out->message, sizeof out->message, message);
+    /* The scheduler has used both wordings. */
+    out->is_far_from_volume = strstr(message, "volume node affinity conflict") != NULL ||
+                              strstr(message, "didn't match PersistentVolume's node affinity") != NULL;
 }
 
 void op_pod_read_state(const cJSON *object, struct op_pod *out)
@@ -294,6 +299,8 @@ bool op_pod_read(const cJSON *object, struct op_pod *out)
     out->template_digest = out->kind == OP_SYNCER
                                ? op_revision_digest(text_of(member(metadata, "labels"), "controller-revision-hash"))
                                : strtoull(text_of(member(metadata, "annotations"), OP_ANNOTATION_TEMPLATE), NULL, 16);
+    out->has_term = out->kind == OP_SYNCER &&
+                    dl_terms_read(text_of(member(metadata, "annotations"), OP_ANNOTATION_TERMS), out->id, &out->term);
     op_pod_read_state(object, out);
     return true;
 }

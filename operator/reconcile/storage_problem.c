@@ -21,6 +21,9 @@ const char *op_warning_reason(const char *warning)
     if (strncmp(warning, DL_WARNING_UPLOAD, strlen(DL_WARNING_UPLOAD)) == 0) {
         return "BucketUnavailable";
     }
+    if (strncmp(warning, DL_WARNING_FAILOVER, strlen(DL_WARNING_FAILOVER)) == 0) {
+        return "FailedOver";
+    }
     return strncmp(warning, DL_WARNING_RESTORED, strlen(DL_WARNING_RESTORED)) == 0 ? "StateRestored"
                                                                                    : "TrainingTrouble";
 }

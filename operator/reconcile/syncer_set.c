@@ -6,9 +6,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/env.h"
 #include "common/text/json.h"
 #include "operator/reconcile/objects_internal.h"
 #include "operator/reconcile/pod.h"
+#include "operator/reconcile/resources.h"
 
 static const cJSON *nested(const cJSON *object, const char *outer, const char *inner)
 {
@@ -27,6 +29,11 @@ void op_observed_set_read(const cJSON *object, struct op_observed_set *out)
     out->rolls = strcmp(dl_json_text(nested(object, "spec", "updateStrategy"), "type", ""), "OnDelete") != 0;
     out->is_rolling = out->rolls && strcmp(dl_json_text(status, "currentRevision", ""),
                                            dl_json_text(status, "updateRevision", "")) != 0;
+    out->is_observed = dl_json_u64(status, "observedGeneration", 0) >=
+                       dl_json_u64(cJSON_GetObjectItemCaseSensitive(object, "metadata"), "generation", 0);
+    snprintf(
+        out->terms, sizeof out->terms, "%s",
+        dl_json_text(nested(nested(object, "spec", "template"), "metadata", "annotations"), OP_ANNOTATION_TERMS, ""));
     snprintf(out->job_uid, sizeof out->job_uid, "%s",
              dl_json_text(nested(object, "metadata", "labels"), OP_LABEL_JOB_UID, ""));
     snprintf(out->size, sizeof out->size, "%s", dl_json_text(nested(claim, "resources", "requests"), "storage", ""));
@@ -47,14 +54,32 @@ void op_syncer_set_on_spec(struct op_syncer_set *set, int64_t generation, uint64
 bool op_syncer_set_rolls(const struct op_syncer_set *set)
 {
     const struct op_observed_set *observed = set->observed;
-    if (observed == NULL || observed->is_rolling || set->is_edited) {
+    if (observed == NULL || observed->is_rolling) {
         return true;
     }
     if (observed->template_digest == set->template_digest) {
-        return observed->rolls;
+        return observed->rolls && strcmp(observed->terms, set->terms) == 0;
     }
-    /* The job may have been edited while no operator was running. */
-    return set->first_generation != (observed->generation != 0 ? observed->generation : set->reported_generation);
+    /* The job may also have been edited while no operator was running. */
+    return set->is_edited ||
+           set->first_generation != (observed->generation != 0 ? observed->generation : set->reported_generation);
+}
+
+/* Adds what is not part of the template's digest. */
+static void complete_template(const struct op_syncer_set *set, const cJSON *claim, cJSON *template)
+{
+    cJSON *container = op_tree_named(op_tree_array(op_tree_object(template, "spec"), "containers"), "syncer");
+    if (set->terms[0] != 0) {
+        op_tree_text(op_tree_object(op_tree_object(template, "metadata"), "annotations"), OP_ANNOTATION_TERMS,
+                     set->terms);
+        op_render_variable(container, DL_ENV_TERMS, set->terms, NULL);
+    }
+    double bytes = op_quantity(dl_json_text(nested(claim, "resources", "requests"), "storage", "0"));
+    if (claim != NULL && set->observed != NULL && bytes > op_quantity(set->observed->size)) {
+        char number[32];
+        snprintf(number, sizeof number, "%.0f", bytes);
+        op_render_variable(container, DL_ENV_VOLUME_BYTES, number, NULL);
+    }
 }
 
 void op_syncer_set_render(const struct op_syncer_set *set, cJSON *root, cJSON *claim)
@@ -66,6 +91,7 @@ void op_syncer_set_render(const struct op_syncer_set *set, cJSON *root, cJSON *c
     snprintf(number, sizeof number, "%" PRId64, set->generation);
     op_tree_text(annotations, OP_ANNOTATION_GENERATION, number);
 
+    complete_template(set, claim, op_tree_object(op_tree_object(root, "spec"), "template"));
     bool rolls = op_syncer_set_rolls(set);
     cJSON *strategy = op_tree_object(op_tree_object(root, "spec"), "updateStrategy");
     op_tree_text(strategy, "type", rolls ? "RollingUpdate" : "OnDelete");

@@ -4,6 +4,8 @@
  * StatefulSet therefore records the job generation and the template that it was last applied for. A template that
  * changes without an edit is applied with the strategy OnDelete: running pods stay, and replacements get the new one.
  *
+ * A failover changes the terms in the template, and must not restart the other shards either.
+ *
  * Claim templates are immutable, so they are applied as they exist. The controller resizes the claims themselves.
  *
  * Pure; owned by one thread. */
@@ -14,6 +16,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "common/terms.h"
+
 /* What the operator keeps of an existing StatefulSet. */
 struct op_observed_set {
     uint64_t template_digest; /* This and `generation` are 0 if an older operator wrote it. */
@@ -21,6 +25,8 @@ struct op_observed_set {
     uint64_t revision; /* op_revision_digest of the template that new pods get. */
     bool rolls;        /* Its strategy is RollingUpdate. */
     bool is_rolling;   /* A rolling update is unfinished. */
+    bool is_observed;  /* Its controller has seen this version of it. */
+    char terms[DL_TERMS_TEXT_MAX];
     char job_uid[40], size[32], storage_class[254];
 };
 void op_observed_set_read(const cJSON *object, struct op_observed_set *out);
@@ -29,9 +35,10 @@ struct op_syncer_set {
     const struct op_observed_set *observed; /* Borrowed; NULL: there is no StatefulSet. */
     uint64_t template_digest;               /* For the current spec. */
     int64_t generation;
-    int64_t first_generation;    /* The job's generation when this process first saw it, */
-    int64_t reported_generation; /* and its status.observedGeneration at that time. */
-    bool is_edited;              /* This process has seen an edit change the template. */
+    int64_t first_generation;      /* The job's generation when this process first saw it, */
+    int64_t reported_generation;   /* and its status.observedGeneration at that time. */
+    bool is_edited;                /* This process has seen an edit change the template. */
+    char terms[DL_TERMS_TEXT_MAX]; /* Empty: the syncers have none. They are not part of `template_digest`. */
 };
 
 /* Call for every generation of the job, with its op_syncer_template_digest. */
@@ -40,7 +47,7 @@ void op_syncer_set_on_spec(struct op_syncer_set *set, int64_t generation, uint64
 /* Whether pods with an outdated template should restart. */
 bool op_syncer_set_rolls(const struct op_syncer_set *set);
 
-/* Completes a rendered StatefulSet. `claim` is the spec of its claim template. */
+/* Completes a StatefulSet whose pod template is rendered. `claim` is the spec of its claim template. */
 void op_syncer_set_render(const struct op_syncer_set *set, cJSON *root, cJSON *claim);
 
 #endif

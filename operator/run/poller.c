@@ -16,7 +16,7 @@
 
 struct command { /* A POST to a shard. */
     CURL *easy;
-    char name[32]; /* "": none wanted. */
+    char name[48]; /* "": none wanted. */
     bool is_busy, is_accepted;
     int64_t next_ns;
 };

@@ -67,7 +67,9 @@ enum dl_rc sy_archive_list_own(struct sy_archive *archive, struct dl_err *err)
     rc = rc == DL_OK ? dl_tape_db_open(&tape, archive->state_dir, err) : rc;
     for (uint32_t i = 0; rc == DL_OK && i < catalog->count; i++) {
         struct sy_catalog_entry *entry = &catalog->entries[i];
-        if (entry->opening != 0) {
+        if (archive->writer.own.term > 0 && entry->job == catalog->job) {
+            entry->is_in_lineage = true; /* The failover record may be older than the lost syncer's last restart. */
+        } else if (entry->opening != 0) {
             rc = dl_lineage_includes(&tape, entry->opening, &entry->is_in_lineage, err);
         } else if (sy_catalog_is_complete(catalog, entry) && entry->id > archive->foreign) {
             rc = adopt(archive, &tape, entry, err);
@@ -102,6 +104,7 @@ enum dl_rc sy_archive_upload(const struct sy_archive *archive, uint64_t id, stru
     enum dl_rc rc = sy_snapshot_make(&snapshot, err);
     rc = rc == DL_OK ? sy_archive_mark(archive, id, started, err) : rc;
     rc = rc == DL_OK ? dl_bucket_upload(&archive->bucket, folder, path, err) : rc;
+    rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc; /* The upload may have taken long. */
     rc = rc == DL_OK ? sy_archive_mark(archive, id, SY_MARK_DONE, err) : rc;
     dl_folder_remove(folder);
     if (rc == DL_OK) {
@@ -116,7 +119,7 @@ enum dl_rc sy_archive_delete(const struct sy_archive *archive, uint64_t id, stru
     /* The checkpoint stops being complete before it loses a file, and stays in the catalog until it has none. */
     static const char *const patterns[] = {"/shard-*" SY_MARK_DONE, "/shard-*/**", "/shard-*"};
     char path[SY_CATALOG_PATH_MAX];
-    enum dl_rc rc = DL_OK;
+    enum dl_rc rc = sy_writer_fence(&archive->writer, err);
     for (size_t i = 0; rc == DL_OK && i < DL_COUNT_OF(patterns); i++) {
         rc = dl_bucket_delete(&archive->bucket, sy_catalog_folder(id, path), patterns[i], err);
     }

@@ -15,6 +15,7 @@ struct sy_archive {
     struct dl_spec *spec;
     const char *state_dir;
     uint32_t shard;
+    uint64_t volume_bytes; /* See struct sy_backup_options. */
     struct dl_bucket bucket;
     struct sy_writer writer;
     struct sy_catalog catalog; /* As of the last sy_archive_list. */

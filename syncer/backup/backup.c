@@ -40,11 +40,14 @@ enum dl_rc sy_backup_new(const struct sy_backup_options *options, struct sy_back
     backup->archive.spec = options->spec;
     backup->archive.state_dir = options->state_dir;
     backup->archive.shard = options->shard;
+    backup->archive.volume_bytes = options->volume_bytes;
     enum dl_rc rc = has_bucket ? dl_bucket_init_job(&backup->archive.bucket, options->spec, err) : DL_OK;
     if (rc == DL_OK) {
         struct sy_archive *archive = &backup->archive;
-        sy_writer_init(&archive->writer, &archive->bucket, options->spec, options->shard, options->state_dir,
+        sy_writer_init(&archive->writer, &archive->bucket, options->lease_seconds, options->shard, options->state_dir,
                        options->secret);
+        archive->writer.has_term = options->has_term;
+        archive->writer.own.term = options->term;
         archive->catalog.shard = options->shard;
         archive->catalog.shards = options->spec->syncer.shards;
         archive->catalog.job = archive->writer.own.job;
@@ -81,15 +84,28 @@ static enum dl_rc delete_partial_uploads(const struct sy_archive *archive, struc
     return rc;
 }
 
+bool sy_backup_is_lost(const struct sy_backup *backup)
+{
+    const char *marker = backup != NULL ? backup->options.state_marker : NULL;
+    return marker != NULL && is_missing(backup, "tape.db") && access(marker, F_OK) == 0;
+}
+
+enum dl_rc sy_backup_restore(struct sy_backup *backup, struct dl_err *err)
+{
+    enum dl_rc rc = backup->has_bucket ? sy_restore(&backup->archive, &backup->restored, err) : DL_OK;
+    backup->refusal = rc != DL_OK ? DL_RESULT_RESTORE_FAILED : NULL;
+    return rc;
+}
+
 enum dl_rc sy_backup_prepare(struct sy_backup *backup, struct dl_err *err)
 {
     if (backup == NULL || !is_missing(backup, "tape.db")) {
         return DL_OK;
     }
     const struct sy_backup_options *options = &backup->options;
-    enum dl_rc rc = backup->has_bucket ? sy_restore(&backup->archive, &backup->restored, err) : DL_OK;
+    enum dl_rc rc = sy_backup_restore(backup, err);
     bool is_empty = rc == DL_OK && backup->restored == 0;
-    bool is_lost = is_empty && options->state_marker != NULL && access(options->state_marker, F_OK) == 0;
+    bool is_lost = is_empty && sy_backup_is_lost(backup);
     if (is_lost && !options->spec->syncer.allow_empty) {
         backup->refusal = DL_RESULT_STATE_LOST;
         return dl_err_set(err, DL_ENOTFOUND,

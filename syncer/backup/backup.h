@@ -9,6 +9,10 @@
 #include "common/storage_notices.h"
 #include "common/text/metrics.h"
 
+#define SY_BUCKET_LEASE_SECONDS 45
+#define SY_BUCKET_LEASE_SECONDS_MIN 3
+#define SY_BUCKET_LEASE_SECONDS_MAX 90
+
 struct sy_backup; /* Opaque. */
 
 struct sy_backup_options { /* What the pointers name must outlive the object. */
@@ -19,12 +23,21 @@ struct sy_backup_options { /* What the pointers name must outlive the object. */
     /* An empty folder looks the same on the first start and after a loss. This file, which is kept elsewhere, exists
      * once the shard has had state. The syncer creates it if it can; on a cluster the operator does. NULL: none. */
     const char *state_marker;
+    uint32_t lease_seconds; /* The length of the lease on the bucket folder. */
+    uint64_t volume_bytes;  /* A restore waits for a while until the volume has grown to this size. */
+    bool has_term;          /* The shard may be failed over, */
+    uint32_t term;          /* and this is its fencing token. */
 };
 
 /* `*out` stays NULL for a syncer without a state folder. DL_EINVAL: such a syncer's job names a bucket. */
 DL_MUST_CHECK enum dl_rc sy_backup_new(const struct sy_backup_options *options, struct sy_backup **out,
                                        struct dl_err *err);
 void sy_backup_free(struct sy_backup *backup);
+
+/* Whether the state folder is empty although the shard has had state. */
+bool sy_backup_is_lost(const struct sy_backup *backup);
+/* Fills a lost state folder with the bucket's newest checkpoint, if there is one. `backup` must not be NULL. */
+DL_MUST_CHECK enum dl_rc sy_backup_restore(struct sy_backup *backup, struct dl_err *err);
 
 /* Call before the store is opened, with SIGINT and SIGTERM blocked. Restores an empty state folder, and fails if the
  * syncer must not start with it. sy_backup_refusal then returns a DL_RESULT_* of common/storage_notices.h. */

@@ -4,7 +4,9 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <string.h>
+#include <sys/statvfs.h>
 
 #include "common/clock.h"
 #include "common/log.h"
@@ -16,10 +18,9 @@
 #include "common/tape_db.h"
 #include "syncer/store/store.h"
 
-/* Checkpoint ids start with the epoch and must never repeat. The lost volume may have seen restarts that the bucket
- * knows nothing of, so a restored shard skips ahead. The gap also marks the start of a new run (common/lineage.h). */
-#define EPOCH_GAP 100
 #define WATCH_US 1000000
+#define EXPANSION_NS (180 * DL_NS_PER_SECOND)
+#define USABLE_SHARE 0.85             /* A file system keeps some of its volume for itself. */
 #define REFUSED_FILE "bucket-refused" /* Holds the URL at which this state folder met a live run of another job. */
 
 static enum dl_rc skip_epochs(const struct sy_archive *archive, const struct dl_tape_db *tape, struct dl_err *err)
@@ -31,8 +32,11 @@ static enum dl_rc skip_epochs(const struct sy_archive *archive, const struct dl_
         return rc;
     }
     sqlite3_bind_int64(update, 1, (sqlite3_int64)(archive->catalog.entries[0].id >> SY_CHECKPOINT_COUNTER_BITS));
-    sqlite3_bind_int(update, 2, EPOCH_GAP);
-    return sqlite3_step(update) == SQLITE_DONE ? DL_OK : dl_tape_db_fail(tape, "the epoch", err);
+    sqlite3_bind_int(update, 2, SY_STORE_EPOCH_GAP);
+    bool is_done =
+        sqlite3_step(update) == SQLITE_DONE &&
+        sqlite3_exec(sqlite3_db_handle(update), "DELETE FROM meta WHERE key = 'run'", NULL, NULL, NULL) == SQLITE_OK;
+    return is_done ? DL_OK : dl_tape_db_fail(tape, "the epoch", err);
 }
 
 static enum dl_rc adopt_tape(const struct sy_archive *archive, const char *folder, struct dl_layout **layout,
@@ -143,7 +147,7 @@ static enum dl_rc await_writer(struct sy_archive *archive, struct dl_err *err)
         enum dl_rc rc = sy_writer_look(writer, err);
         if (rc == DL_AGAIN) {
             dl_info("waiting to see if another run is writing to=%s seconds=%.0f", url,
-                    (double)writer->seen.term_ns / 1e9);
+                    (double)writer->seen.duration_ns / 1e9);
         }
         for (; rc == DL_AGAIN; rc = sy_writer_look(writer, err)) {
             usleep(WATCH_US);
@@ -162,6 +166,25 @@ static enum dl_rc await_writer(struct sy_archive *archive, struct dl_err *err)
                       url);
 }
 
+static bool is_too_small(const struct sy_archive *archive)
+{
+    struct statvfs volume;
+    return statvfs(archive->state_dir, &volume) == 0 &&
+           (double)volume.f_blocks * (double)volume.f_frsize < USABLE_SHARE * (double)archive->volume_bytes;
+}
+
+/* A new claim has the size that the job began with, and can only be expanded once its pod is scheduled. If its storage
+ * class cannot do that, the checkpoint may still fit. */
+static void await_expansion(const struct sy_archive *archive)
+{
+    if (is_too_small(archive)) {
+        dl_info("waiting for the volume to be expanded bytes=%" PRIu64, archive->volume_bytes);
+    }
+    for (int64_t until_ns = dl_now_ns() + EXPANSION_NS; is_too_small(archive) && dl_now_ns() < until_ns;) {
+        usleep(WATCH_US);
+    }
+}
+
 enum dl_rc sy_restore(struct sy_archive *archive, uint64_t *id, struct dl_err *err)
 {
     char folder[PATH_MAX], path[SY_CATALOG_PATH_MAX];
@@ -174,6 +197,7 @@ enum dl_rc sy_restore(struct sy_archive *archive, uint64_t *id, struct dl_err *e
     if (*id == 0) {
         return DL_OK;
     }
+    await_expansion(archive);
     dl_info("restoring from=%s/%s", archive->bucket.url,
             sy_catalog_path(&archive->catalog, *id, archive->shard, "", path));
     rc = dl_folder_reset(dl_path_join(archive->state_dir, SY_ARCHIVE_SCRATCH, folder), err);

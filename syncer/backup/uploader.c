@@ -52,7 +52,7 @@ static bool is_interrupted(void *context)
 {
     struct sy_uploader *uploader = context;
     struct sy_writer *writer = &uploader->archive->writer;
-    uploader->lease_deadline_ns = dl_now_ns() + writer->own.term_ns;
+    uploader->lease_deadline_ns = dl_now_ns() + writer->own.duration_ns;
     bool is_lost = !uploader->is_stopping && !sy_writer_renew(writer);
     uploader->lease_deadline_ns = INT64_MAX;
     uploader->settled = is_lost ? UINT64_MAX : uploader->settled;
@@ -174,9 +174,12 @@ static enum dl_rc judge_final(struct sy_uploader *uploader, enum dl_rc rc, struc
 {
     const struct sy_archive *archive = uploader->archive;
     struct sy_uploader_status *status = &uploader->status;
-    int64_t patience_ns = 2 * archive->writer.own.term_ns + (int64_t)(archive->spec->sync.finish_seconds * 1e9) +
+    int64_t patience_ns = 2 * archive->writer.own.duration_ns + (int64_t)(archive->spec->sync.finish_seconds * 1e9) +
                           SLOWEST_SHARD * uploader->upload_ns;
-    if (rc >= 0 && status->final_checkpoint != 0 && uploader->status.complete >= status->final_checkpoint) {
+    bool is_complete = status->final_checkpoint != 0 && status->complete >= status->final_checkpoint;
+    /* Only a step that succeeds prunes, and the process may end as soon as the upload is done. */
+    bool is_pruned = rc == DL_OK || (rc == DL_AGAIN && archive->shard != 0);
+    if (is_complete && is_pruned) {
         status->final = DL_FINAL_UPLOAD_DONE;
     } else if (rc >= 0 && dl_now_ns() - uploader->progress_ns > patience_ns) {
         rc = dl_err_set(err, DL_ETIMEOUT, "the last checkpoint did not become complete: see the other shards' logs");

@@ -1,6 +1,7 @@
 /* Reads, takes, renews and releases the lease on a bucket folder (see writer.h). */
 #include "syncer/backup/writer.h"
 
+#include <inttypes.h>
 #include <string.h>
 
 #include "common/auth/credential.h"
@@ -8,45 +9,47 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
+#include "common/os/file.h"
 #include "common/os/folder.h"
 #include "common/text/json.h"
+#include "syncer/backup/backup.h"
 
 #define LEASE "writer.json"
 #define LEASE_BYTES_MAX 4096
-#define RENEWALS_PER_TERM 3
-#define RENEWAL_MIN_NS DL_NS_PER_SECOND
-#define RENEWAL_MAX_NS (30 * DL_NS_PER_SECOND)
+#define RENEWALS_PER_LEASE 3
+#define DURATION_MAX_NS (SY_BUCKET_LEASE_SECONDS_MAX * DL_NS_PER_SECOND)
 #define CLOCK_SKEW_NS (300 * DL_NS_PER_SECOND) /* A lease that expired longer ago than this need not be watched. */
 
-void sy_writer_init(struct sy_writer *writer, const struct dl_bucket *bucket, const struct dl_spec *spec,
-                    uint32_t shard, const char *state_dir, const char *secret)
+void sy_writer_init(struct sy_writer *writer, const struct dl_bucket *bucket, uint32_t lease_seconds, uint32_t shard,
+                    const char *state_dir, const char *secret)
 {
     char mac[DL_MAC_BYTES];
     dl_mac(secret, "diloco bucket writer", mac);
     mac[15] = 0; /* 60 bits. */
-    int64_t renewal_ns = DL_MIN(DL_MAX((int64_t)(spec->sync.timeout_seconds * 1e9), RENEWAL_MIN_NS), RENEWAL_MAX_NS);
-    *writer =
-        (struct sy_writer){.bucket = *bucket,
-                           .state_dir = state_dir,
-                           .shard = shard,
-                           .own = {.job = strtoull(mac, NULL, 16) | 1, .term_ns = RENEWALS_PER_TERM * renewal_ns}};
+    *writer = (struct sy_writer){
+        .bucket = *bucket,
+        .state_dir = state_dir,
+        .shard = shard,
+        .own = {.job = strtoull(mac, NULL, 16) | 1, .duration_ns = lease_seconds * DL_NS_PER_SECOND}};
 }
 
 /* A damaged object counts as no lease. Its holder, if there is one, writes it again. */
-static enum dl_rc read_record(const struct sy_writer *writer, struct sy_writer_record *out, struct dl_err *err)
+static enum dl_rc read_record(const struct sy_writer *writer, const char *name, struct sy_writer_record *out,
+                              struct dl_err *err)
 {
     struct dl_buf text;
     struct dl_err ignored;
     cJSON *root = NULL;
     dl_buf_init(&text, LEASE_BYTES_MAX);
-    enum dl_rc rc = dl_bucket_read(&writer->bucket, LEASE, &text, err);
+    enum dl_rc rc = dl_bucket_read(&writer->bucket, name, &text, err);
     *out = (struct sy_writer_record){0};
     if (rc == DL_OK && text.size > 0 && dl_json_parse(text.data, text.size, &root, &ignored) == DL_OK) {
-        uint64_t term_ns = DL_MIN(dl_json_u64(root, "termNs", 0), (uint64_t)(RENEWALS_PER_TERM * RENEWAL_MAX_NS));
+        uint64_t duration_ns = DL_MIN(dl_json_u64(root, "termNs", 0), (uint64_t)DURATION_MAX_NS);
         *out = (struct sy_writer_record){.job = dl_json_u64(root, "job", 0),
                                          .opening = dl_json_u64(root, "opening", 0),
+                                         .term = dl_json_u32(root, "term", 0),
                                          .written_ns = (int64_t)(dl_json_u64(root, "writtenNs", 0) & INT64_MAX),
-                                         .term_ns = (int64_t)term_ns,
+                                         .duration_ns = (int64_t)duration_ns,
                                          .final = dl_json_u64(root, "final", 0),
                                          .is_released = dl_json_bool(root, "released", false)};
     }
@@ -55,18 +58,17 @@ static enum dl_rc read_record(const struct sy_writer *writer, struct sy_writer_r
     return rc;
 }
 
-static enum dl_rc write_record(struct sy_writer *writer, struct dl_err *err)
+static enum dl_rc write_record(const struct sy_writer *writer, const char *name, struct dl_err *err)
 {
     char path[PATH_MAX];
     struct dl_json_out out;
-    writer->own.written_ns = dl_wall_ns();
-    writer->due_ns = dl_now_ns() + writer->own.term_ns / RENEWALS_PER_TERM;
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
     dl_json_put_u64(&out, "job", writer->own.job);
     dl_json_put_u64(&out, "opening", writer->own.opening);
+    dl_json_put_u64(&out, "term", writer->own.term);
     dl_json_put_i64(&out, "writtenNs", writer->own.written_ns);
-    dl_json_put_i64(&out, "termNs", writer->own.term_ns);
+    dl_json_put_i64(&out, "termNs", writer->own.duration_ns);
     dl_json_put_u64(&out, "final", writer->own.final);
     dl_json_put_bool(&out, "released", writer->own.is_released);
     dl_json_object_end(&out);
@@ -74,16 +76,47 @@ static enum dl_rc write_record(struct sy_writer *writer, struct dl_err *err)
     if (text == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory for the bucket's lease");
     }
+    (void)!dl_make_folders(writer->state_dir, 0750); /* A restore fences first. The write reports a failure. */
     enum dl_rc rc = dl_atomic_file_put(dl_path_join(writer->state_dir, LEASE, path), text, strlen(text), err);
-    rc = rc == DL_OK ? dl_bucket_put(&writer->bucket, path, LEASE, err) : rc;
+    rc = rc == DL_OK ? dl_bucket_put(&writer->bucket, path, name, err) : rc;
     unlink(path);
     return rc;
+}
+
+static enum dl_rc write_lease(struct sy_writer *writer, struct dl_err *err)
+{
+    writer->own.written_ns = dl_wall_ns();
+    writer->due_ns = dl_now_ns() + writer->own.duration_ns / RENEWALS_PER_LEASE;
+    return write_record(writer, LEASE, err);
+}
+
+enum dl_rc sy_writer_fence(const struct sy_writer *writer, struct dl_err *err)
+{
+    char name[64];
+    struct sy_writer_record fence;
+    if (!writer->has_term) {
+        return DL_OK;
+    }
+    /* Terms count within one job, and each job has its own objects, so that a stray one changes nothing. */
+    snprintf(name, sizeof name, "terms/%" PRIx64 "-%u.json", writer->own.job, writer->shard);
+    enum dl_rc rc = read_record(writer, name, &fence, err);
+    if (rc == DL_OK && fence.term > writer->own.term) {
+        return dl_err_set(err, DL_ECONFLICT, "this syncer has been replaced: its term is %u, and %s is at term %u",
+                          writer->own.term, writer->bucket.url, fence.term);
+    }
+    if (rc != DL_OK || fence.term == writer->own.term) {
+        return rc;
+    }
+    rc = dl_bucket_check_exists(&writer->bucket, err);
+    return rc == DL_OK ? write_record(writer, name, err) : rc;
 }
 
 enum dl_rc sy_writer_look(struct sy_writer *writer, struct dl_err *err)
 {
     struct sy_writer_record record, before = writer->seen;
-    enum dl_rc rc = read_record(writer, &record, err);
+    enum dl_rc rc = sy_writer_fence(writer, err);
+    writer->is_held = writer->is_held && rc != DL_ECONFLICT;
+    rc = rc == DL_OK ? read_record(writer, LEASE, &record, err) : rc;
     if (rc != DL_OK) {
         return rc;
     }
@@ -97,8 +130,9 @@ enum dl_rc sy_writer_look(struct sy_writer *writer, struct dl_err *err)
     if (record.job == 0) {
         return dl_bucket_check_exists(&writer->bucket, err);
     }
-    bool has_expired = dl_now_ns() - writer->seen_since_ns > record.term_ns ||
-                       dl_wall_ns() - record.written_ns > record.term_ns + CLOCK_SKEW_NS;
+    bool is_replaced = writer->shard == 0 && record.job == writer->own.job && record.term < writer->own.term;
+    bool has_expired = is_replaced || dl_now_ns() - writer->seen_since_ns > record.duration_ns ||
+                       dl_wall_ns() - record.written_ns > record.duration_ns + CLOCK_SKEW_NS;
     writer->is_contested =
         !is_ours && !record.is_released && !has_expired && (writer->is_contested || (has_changed && before.job != 0));
     if (writer->is_contested) {
@@ -114,7 +148,7 @@ enum dl_rc sy_writer_take(struct sy_writer *writer, struct dl_err *err)
         return writer->seen.job == writer->own.job ? DL_OK : DL_AGAIN;
     }
     bool is_current = writer->is_held && writer->seen.job != 0 && writer->seen.final == writer->own.final;
-    enum dl_rc rc = is_current ? DL_OK : write_record(writer, err);
+    enum dl_rc rc = is_current ? DL_OK : write_lease(writer, err);
     writer->is_held = writer->is_held || rc == DL_OK;
     return rc;
 }
@@ -126,9 +160,9 @@ bool sy_writer_renew(struct sy_writer *writer)
         return true;
     }
     enum dl_rc rc = sy_writer_look(writer, &err);
-    rc = rc == DL_OK && writer->is_held ? write_record(writer, &err) : rc;
+    rc = rc == DL_OK && writer->is_held ? write_lease(writer, &err) : rc;
     if (rc < 0) {
-        writer->due_ns = dl_now_ns() + writer->own.term_ns / RENEWALS_PER_TERM;
+        writer->due_ns = dl_now_ns() + writer->own.duration_ns / RENEWALS_PER_LEASE;
         dl_warn("the bucket's lease was not renewed error=\"%s\"", err.text);
     }
     return writer->is_held;

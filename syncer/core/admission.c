@@ -337,5 +337,6 @@ bool sy_core_expects_drawn_weights(const struct sy_core *core, uint32_t member)
     }
     /* A syncer that has lost its state gets the trained model back from the learners. */
     bool is_brought_back = core->reports.members[member].step > 0 && 2 * trained >= core->roster.connected;
+    is_brought_back = is_brought_back || sy_shard_is_taking_over(&core->shard);
     return core->admission.is_built_in && core->shard.spec->training.initial_weights[0] == 0 && !is_brought_back;
 }

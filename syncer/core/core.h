@@ -102,6 +102,13 @@ struct sy_action {
     char text[DL_WIRE_TEXT_MAX];
 };
 
+/* A replacement syncer continues from a learner's weights (syncer/failover/election.h). All zero: this is none. */
+struct sy_core_takeover {
+    uint64_t first_version; /* The version that those weights get. */
+    uint64_t seeder_nonce;  /* The elected learner. If it does not come, another one that has weights will do. */
+    int64_t away_ns;        /* The age of the totals that will be restored. */
+};
+
 struct sy_core_config {
     const struct dl_spec *spec; /* Borrowed for the core's life. */
     uint32_t shard;             /* Holds the fragments p with p mod shards == shard. */
@@ -112,6 +119,8 @@ struct sy_core_config {
     /* In a job of three learners or more, the first state waits so long for a second learner: the first one may have
      * brought other tensors, and nothing can be changed once it is stored. */
     int64_t first_state_ns;
+    uint32_t term; /* The shard's fencing token. */
+    struct sy_core_takeover takeover;
 };
 
 /* A core with no versions, no members. `members_max` = learners.max + some evaluators, from the spec. */
@@ -178,6 +187,8 @@ uint64_t sy_core_seed(const struct sy_core *core); /* The seed of directions. */
 /* Shard 0 only, after the incarnations: the ledger of the data as it is durable (ledger.h). DL_ECORRUPT, DL_ENOMEM. */
 DL_MUST_CHECK enum dl_rc sy_core_restore_ledger(struct sy_core *core, const struct sy_ledger_state *state,
                                                 struct dl_err *err);
+/* See sy_ledger_export. */
+bool sy_core_export_ledger(const struct sy_core *core, struct sy_ledger_state *out);
 
 /* --- events
  * ------------------------------------------------------------------------------------------------------------- A
@@ -263,6 +274,8 @@ void sy_core_on_scale(struct sy_core *core, int64_t now_ns, uint32_t learners);
 /* Ask everyone to stop: SUCCEEDED and REQUESTED merge once more first (bounded by
  * sync.finishSeconds), FAILED at once. */
 void sy_core_on_stop_request(struct sy_core *core, int64_t now_ns, enum dl_stop_result result, const char *text);
+/* Tells how many tokens another shard has counted. This one fails if it has missed many of them. */
+void sy_core_set_job_tokens(struct sy_core *core, uint64_t tokens);
 /* After the end: whether somebody may still come for the last versions, as a learner that was lost shortly before. */
 bool sy_core_awaits_late(const struct sy_core *core, int64_t now_ns);
 /* A checkpoint is wanted (or another shard has begun one): false when there was this cut, or a later one, already. */

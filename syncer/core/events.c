@@ -213,6 +213,11 @@ void sy_core_on_stop_request(struct sy_core *core, int64_t now_ns, enum dl_stop_
     sy_settle(core);
 }
 
+void sy_core_set_job_tokens(struct sy_core *core, uint64_t tokens)
+{
+    core->stall.job_tokens = tokens;
+}
+
 void sy_core_on_progress(struct sy_core *core, int64_t now_ns, uint32_t m, uint32_t fragment)
 {
     uint32_t local = sy_fragment_local(&core->shard, fragment);

@@ -82,6 +82,9 @@ void sy_finish_begin(struct sy_core *core, enum dl_stop_result result, const cha
     if (core->shard.phase == SY_ENDED || (core->shard.finishing && !overrides)) {
         return;
     }
+    if (result != DL_STOP_FAILED && sy_shard_is_taking_over(&core->shard)) {
+        return; /* The weights would leave with the learners. Budgets are checked again, and requests are repeated. */
+    }
     sy_seed_left(core, core->seed.member);
     core->shard.finishing = true;
     core->finish.awaits_return =

@@ -123,8 +123,28 @@ static void give_back(struct sy_leases *leases, uint32_t h)
     }
 }
 
+/* A learner discards its weights together with a lost lease, so it is not told while a takeover needs them. */
+static void tell_lost(struct sy_leases *leases, uint32_t m)
+{
+    const struct sy_member *member = &leases->roster->members[m];
+    uint64_t *lost = &leases->members[m].lost_lease;
+    if (*lost == 0 || sy_shard_is_taking_over(leases->shard)) {
+        return;
+    }
+    if (member->connected) {
+        sy_queue_note(leases->shard->queue, true,
+                      "data lost learner=%u uid=%.40s lease=%llu: it takes the global state anew", member->learner,
+                      member->uid, (unsigned long long)*lost);
+        queue_lease(leases, m, *lost, 0, 0, true);
+    }
+    *lost = 0;
+}
+
 void sy_lease_run(struct sy_leases *leases)
 {
+    for (uint32_t m = 0; leases->shard->first_version != 0 && m < leases->roster->end; m++) {
+        tell_lost(leases, m);
+    }
     for (uint32_t h = 0; h < leases->ledger.holders_end; h++) {
         const struct sy_holder *holder = &leases->ledger.holders[h];
         bool there = !holder->used || holder->given_back || holder->connected;
@@ -235,10 +255,8 @@ void sy_lease_request(struct sy_leases *leases, uint32_t m, const struct dl_wire
     }
     const struct sy_holder *holder = holder_of(leases, m);
     if (request->last > 0 && (holder == NULL || request->last > holder->newest)) {
-        sy_queue_note(leases->shard->queue, true,
-                      "data lost learner=%u uid=%.40s lease=%llu: it takes the global state anew", member->learner,
-                      member->uid, (unsigned long long)request->last);
-        queue_lease(leases, m, request->last, 0, 0, true);
+        leases->members[m].lost_lease = request->last;
+        tell_lost(leases, m);
         return;
     }
     if (holder == NULL && request->want > 0 && sy_ledger_leaving(&leases->ledger, member->learner) < LEAVING_MAX) {

@@ -8,8 +8,9 @@
 #include "syncer/core/rounds.h"
 
 struct sy_lessee {
-    uint32_t holder;  /* Its number in the ledger; SY_NO_HOLDER: none. */
-    bool was_stinted; /* The log has said that it got less data than it asked for. */
+    uint64_t lost_lease; /* It is yet to be told that this lease is revoked; 0: none. */
+    uint32_t holder;     /* Its number in the ledger; SY_NO_HOLDER: none. */
+    bool was_stinted;    /* The log has said that it got less data than it asked for. */
 };
 
 struct sy_leases {

@@ -370,6 +370,34 @@ void sy_ledger_changes(struct sy_ledger *ledger, struct sy_ledger_changes *chang
     ledger->queue_changed = false;
 }
 
+bool sy_ledger_export(const struct sy_ledger *ledger, struct sy_ledger_state *out)
+{
+    *out = (struct sy_ledger_state){
+        .leases = calloc((size_t)ledger->holders_end * (SY_LEASES_PER_HOLDER + 1) + 1, sizeof *out->leases),
+        .ranges = calloc(ledger->queue_count + 1, sizeof *out->ranges),
+        .range_count = ledger->queue_count,
+        .dropped = ledger->dropped,
+        .data_first = ledger->data_first,
+        .next_lease = ledger->next_lease,
+        .positions = ledger->positions,
+        .counted = ledger->counted};
+    if (out->leases == NULL || out->ranges == NULL) {
+        return false;
+    }
+    memcpy(out->ranges, ledger->queue, ledger->queue_count * sizeof *out->ranges);
+    for (const struct sy_holder *holder = ledger->holders; holder < ledger->holders + ledger->holders_end; holder++) {
+        bool is_held = holder->used && !holder->given_back;
+        if (is_held && holder->done > 0 && holder->uid[0] != 0) {
+            const struct sy_open done = {.lease = holder->done, .state = SY_LEASE_COUNTED};
+            describe(holder, &done, &out->leases[out->lease_count++]);
+        }
+        for (uint32_t i = 0; is_held && i < holder->open_count; i++) {
+            describe(holder, &holder->open[i], &out->leases[out->lease_count++]);
+        }
+    }
+    return true;
+}
+
 /* --- views ------------------------------------------------------------------------------------------------------- */
 
 uint64_t sy_ledger_leased(const struct sy_ledger *ledger)

@@ -9,7 +9,7 @@
  * An incarnation uses its leases in the order of their numbers. A grant must be durable before anybody hears of it
  * (sy_ledger_changes, sy_ledger_on_durable).
  *
- * Pure; no allocation but in sy_ledger_init and sy_ledger_restore. Owned by the core's thread. Layer: syncer/core; the
+ * Pure; no allocation but in sy_ledger_init, _restore and _export. Owned by the core's thread. Layer: syncer/core; the
  * types of the record are also the store's. */
 #ifndef DL_SYNCER_LEDGER_H
 #define DL_SYNCER_LEDGER_H
@@ -111,6 +111,10 @@ void sy_ledger_release(struct sy_ledger *ledger);
 /* Once, before anything else. DL_ECORRUPT: the state does not balance; the text says where. */
 DL_MUST_CHECK enum dl_rc sy_ledger_restore(struct sy_ledger *ledger, const struct sy_ledger_state *state,
                                            struct dl_err *err);
+
+/* The inverse, with changes that are not durable yet. Besides the held leases it lists, without their positions, the
+ * ones that each holder completed last. The caller frees the arrays, also after false, which means no memory. */
+bool sy_ledger_export(const struct sy_ledger *ledger, struct sy_ledger_state *out);
 
 /* SY_NO_HOLDER: unknown; no place is free. A place is taken from one that has nothing and has been gone for longest. */
 uint32_t sy_ledger_find(const struct sy_ledger *ledger, const char *uid, uint64_t nonce);

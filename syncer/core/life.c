@@ -111,7 +111,12 @@ static void configure(struct sy_core *core, const struct sy_core_config *config)
     core->epoch = config->epoch;
     core->was_rolled_back = config->was_rolled_back;
     core->step_tokens = dl_step_tokens(&spec->training, spec->learners.replicas);
-    core->seed = (struct sy_seed){.member = SY_NO_MEMBER, .wait_ns = config->first_state_ns};
+    core->term = config->term;
+    core->shard.first_version = config->takeover.first_version;
+    core->reports.away_ns = DL_MAX(config->takeover.away_ns, 0);
+    core->seed = (struct sy_seed){.member = SY_NO_MEMBER,
+                                  .elected_nonce = config->takeover.seeder_nonce,
+                                  .wait_ns = core->shard.first_version == 0 ? config->first_state_ns : 0};
     core->finish = (struct sy_finish){.soft_ns = INT64_MAX, .hard_ns = INT64_MAX};
     core->roster.learners_max = DL_MAX(spec->learners.max, 1u);
     core->shard.spec = spec;

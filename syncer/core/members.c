@@ -125,6 +125,7 @@ static void fill_welcome(struct sy_core *core, const struct sy_member *member, s
     welcome->admission = member->admission;
     welcome->features = member->features;
     welcome->epoch = core->epoch;
+    welcome->term = core->term;
     welcome->shard = shard->index;
     welcome->shards = shard->spec->syncer.shards;
     welcome->compression = (uint8_t)dl_sync_push_codec(sync);
@@ -143,8 +144,9 @@ static void fill_welcome(struct sy_core *core, const struct sy_member *member, s
     welcome->wait_ms = limits.wait_ms;
     welcome->fragment_count = shard->fragment_count;
     for (uint32_t i = 0; i < shard->fragment_count; i++) {
-        welcome->fragments[i] =
-            (struct dl_wire_fragment){.fragment = sy_fragment_index(shard, i), .version = shard->fragments[i].version};
+        /* A learner discards versions that are newer than this, and a takeover needs them. */
+        uint64_t version = DL_MAX(shard->fragments[i].version, shard->first_version);
+        welcome->fragments[i] = (struct dl_wire_fragment){.fragment = sy_fragment_index(shard, i), .version = version};
     }
 }
 

@@ -7,7 +7,9 @@
  *
  * Once it is stored the job's tensors and its beginning are settled. So in a job of three learners or more the first
  * one does not settle them alone: its state waits a little until a second learner has joined with the same tensors.
- * With sync.trust open that would help little, and learner 0 settles them, which belongs to the job's owner. */
+ * With sync.trust open that would help little, and learner 0 settles them, which belongs to the job's owner.
+ *
+ * After a failover the same steps fetch the trained weights, from a learner that has them. */
 #include "syncer/core/seed.h"
 
 #include "common/mem.h"
@@ -40,13 +42,30 @@ static bool is_open(const struct sy_core *core)
     return core->shard.spec->sync.trust == DL_TRUST_OPEN;
 }
 
+static int64_t elected_until_ns(const struct sy_core *core)
+{
+    return core->shard.started_ns + sy_ns(core->shard.spec->sync.timeout_seconds);
+}
+
+static bool may_seed(const struct sy_core *core, uint32_t m)
+{
+    const struct sy_member *member = &core->roster.members[m];
+    if (core->shard.first_version == 0) {
+        return sy_is_learner(member) && (!is_open(core) || member->learner == DL_OWNERS_LEARNER);
+    }
+    bool awaits_elected = core->seed.generation == 0 && core->shard.now_ns < elected_until_ns(core);
+    return sy_is_training(member) && !core->exchange.members[m].cycles[0].must_reset &&
+           !(is_open(core) && core->roster.is_remote[member->learner]) &&
+           (!awaits_elected || member->nonce == core->seed.elected_nonce);
+}
+
 /* The next in order of admission, so that everyone has a turn. */
 static uint32_t candidate(const struct sy_core *core)
 {
     uint32_t first = SY_NO_MEMBER, next = SY_NO_MEMBER;
     for (uint32_t m = 0; m < core->roster.end; m++) {
         const struct sy_member *member = &core->roster.members[m];
-        if (!sy_is_learner(member) || (is_open(core) && member->learner != DL_OWNERS_LEARNER)) {
+        if (!may_seed(core, m)) {
             continue;
         }
         if (first == SY_NO_MEMBER || member->admission < core->roster.members[first].admission) {
@@ -126,7 +145,8 @@ static void store(struct sy_core *core, uint32_t local)
                                                    .member = core->seed.member,
                                                    .fragment = sy_fragment_index(&core->shard, local),
                                                    .round = round->number,
-                                                   .version = core->shard.fragments[local].version + 1});
+                                                   .version = DL_MAX(core->shard.fragments[local].version + 1,
+                                                                     core->shard.first_version)});
 }
 
 void sy_seed_received(struct sy_core *core, uint32_t local)
@@ -136,10 +156,23 @@ void sy_seed_received(struct sy_core *core, uint32_t local)
     sy_round_move(&core->rounds.at[local], SY_ROUND_SEEDED);
 }
 
+/* Pushes on the lost syncer's versions must not be merged: the new weights may contain them already. */
+static void skip_versions(struct sy_core *core, uint32_t local)
+{
+    struct sy_fragment *fragment = &core->shard.fragments[local];
+    fragment->floor = fragment->version = DL_MAX(fragment->version, core->shard.first_version);
+    for (uint32_t m = 0; m < core->roster.end; m++) {
+        sy_cycle_of(&core->exchange, local, m)->floor = fragment->floor;
+    }
+}
+
 void sy_seed_stored(struct sy_core *core, uint32_t local)
 {
     core->seed.progress_ns = core->shard.now_ns;
     core->shard.fragments[local].made_round = 0;
+    if (core->shard.first_version != 0) {
+        skip_versions(core, local);
+    }
     clear_answers(core, local);
     sy_round_move(&core->rounds.at[local], SY_ROUND_IDLE);
     /* Nobody hears of the weights before they are complete: another seeder must not receive parts of this one's. */
@@ -231,6 +264,9 @@ void sy_seed_run(struct sy_core *core)
 int64_t sy_seed_deadline(const struct sy_core *core)
 {
     int64_t deadline_ns = INT64_MAX;
+    if (sy_shard_is_taking_over(&core->shard)) {
+        sy_consider(&core->shard, &deadline_ns, elected_until_ns(core));
+    }
     if (core->seed.member == SY_NO_MEMBER) {
         return deadline_ns;
     }

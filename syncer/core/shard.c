@@ -31,6 +31,11 @@ bool sy_shard_is_seeded(const struct sy_shard *shard)
     return true;
 }
 
+bool sy_shard_is_taking_over(const struct sy_shard *shard)
+{
+    return shard->first_version != 0 && !sy_shard_is_seeded(shard);
+}
+
 const char *sy_phase_name(enum sy_phase phase)
 {
     switch (phase) {

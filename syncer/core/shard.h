@@ -23,6 +23,7 @@ struct sy_shard {
     uint32_t index;
     uint32_t fragment_count;
     struct sy_fragment fragments[DL_SPEC_FRAGMENTS_MAX];
+    uint64_t first_version; /* See struct sy_core_takeover. */
     bool has_matrices;
     uint32_t slots; /* The length of all arrays by member. */
 
@@ -72,7 +73,8 @@ static inline void sy_mean_add(double *mean, double sample)
 }
 
 void sy_shard_set_layout(struct sy_shard *shard, const struct dl_layout *layout);
-bool sy_shard_is_seeded(const struct sy_shard *shard); /* Every fragment has a version. */
+bool sy_shard_is_seeded(const struct sy_shard *shard);      /* Every fragment has a version. */
+bool sy_shard_is_taking_over(const struct sy_shard *shard); /* Only learners have the trained weights so far. */
 void sy_phase_move(struct sy_shard *shard, enum sy_phase to);
 /* Lowers a deadline to `at_ns`, unless that time has already been handled. */
 void sy_consider(const struct sy_shard *shard, int64_t *deadline_ns, int64_t at_ns);

@@ -11,11 +11,21 @@
 #define OVERDUE_SHARE 0.05
 #define INTERVALS_MIN 8.0
 #define INTERVALS_MAX 64.0
+#define COUNTED_SHARE 0.9
 #define COVERED_SHARE 0.1 /* A final merge must cover this share of an overdue fragment's steps. */
+
+/* A shard that was down while learners trained and left has not counted their tokens. Small differences between the
+ * shards' counts add up in a long job, so they only matter if this process has merged nothing. */
+static bool has_missed_training(const struct sy_stall *stall)
+{
+    double least = (stall->has_merged ? COUNTED_SHARE : 1) * (double)stall->job_tokens;
+    return (double)stall->claims->tokens < least;
+}
 
 static uint64_t trained_tokens(const struct sy_stall *stall)
 {
     uint64_t tokens = stall->finish_tokens > 0 ? stall->finish_tokens : stall->claims->tokens;
+    tokens = has_missed_training(stall) ? stall->job_tokens : tokens;
     uint64_t budget = stall->shard->spec->training.token_budget;
     return budget > 0 ? DL_MIN(tokens, budget) : tokens;
 }
@@ -50,6 +60,9 @@ static uint32_t stalest_fragment(const struct sy_stall *stall)
 static const char *cause_of(const struct sy_stall *stall)
 {
     uint32_t training = sy_roster_training(stall->claims->roster);
+    if (has_missed_training(stall)) {
+        return "this shard was down while the others trained; roll back to a checkpoint, or raise the budget";
+    }
     if (training > 0 && !sy_roster_any_accepted(stall->claims->roster)) {
         return "every learner's pushes are rejected; check the learners' logs for a diverged loss";
     }
@@ -82,10 +95,11 @@ static void report(struct sy_stall *stall)
 
 void sy_stall_start(struct sy_stall *stall)
 {
-    /* Older state has no count, and after a rollback the count may lie in the future. */
+    /* Older state and a takeover have no count, and after a rollback the count may lie in the future. */
     for (uint32_t i = 0; i < stall->shard->fragment_count; i++) {
         struct sy_guard_fragment *fragment = &stall->guard->fragments[i];
-        bool is_unknown = fragment->merged_at_tokens == 0 && stall->shard->fragments[i].made_round > 0;
+        bool is_trained = stall->shard->fragments[i].made_round > 0 || stall->shard->first_version != 0;
+        bool is_unknown = fragment->merged_at_tokens == 0 && is_trained;
         fragment->merged_at_tokens =
             is_unknown ? stall->claims->tokens : DL_MIN(fragment->merged_at_tokens, stall->claims->tokens);
     }
@@ -112,6 +126,7 @@ void sy_stall_run(struct sy_stall *stall)
 
 void sy_stall_merged(struct sy_stall *stall, uint32_t local, uint32_t steps, bool was_spent)
 {
+    stall->has_merged = true;
     /* If a failed job resumes with its budget spent, the few steps of new learners do not replace the lost ones. */
     if (!(was_spent && is_overdue(stall, local) && steps < COVERED_SHARE * unmerged_steps(stall, local))) {
         stall->guard->fragments[local].merged_at_tokens = stall->claims->tokens;

@@ -13,6 +13,8 @@ struct sy_stall {
     int64_t since_ns;       /* When a fragment became overdue; 0: none is. */
     bool is_reported;       /* It has been overdue for long enough to warn. */
     uint64_t finish_tokens; /* The job's tokens when it began to finish; 0: it has not. */
+    uint64_t job_tokens;    /* As a shard that has finished counted them; 0: unknown. */
+    bool has_merged;        /* In this process. */
 };
 
 void sy_stall_start(struct sy_stall *stall); /* At the first event. */

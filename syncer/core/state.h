@@ -23,6 +23,7 @@ struct sy_seed {                                 /* See seed.c. */
     uint32_t member;                             /* Whose initial weights are being pulled, or SY_NO_MEMBER. */
     uint64_t generation;                         /* Counts the seeders. */
     uint64_t generations[DL_SPEC_FRAGMENTS_MAX]; /* The one that made each version or is storing it; 0: none. */
+    uint64_t elected_nonce;                      /* In a takeover. */
     uint32_t last_member;
     uint64_t last_born, last_admission;
     int64_t progress_ns;
@@ -39,6 +40,7 @@ struct sy_finish {      /* See finish.c. */
 
 struct sy_core {
     uint64_t epoch;
+    uint32_t term;
     bool was_rolled_back;
     uint64_t step_tokens; /* Tokens of one step of all learners, as the job began. */
     uint8_t step_scale;   /* See sy_core_step_scale; 0: not known yet. */

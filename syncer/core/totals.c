@@ -47,7 +47,7 @@ void sy_core_restore_totals(struct sy_core *core, const struct sy_core_totals *t
     core->roster.refusals = totals->refusals;
     core->reports.busy_ns = totals->busy_ns;
     core->reports.possible_ns = totals->possible_ns;
-    core->reports.away_ns = DL_MAX(totals->away_ns, 0);
+    core->reports.away_ns = DL_MAX(totals->away_ns, core->reports.away_ns);
     core->losses.evaluated = totals->evaluated;
     core->losses.first_evaluation = totals->first_evaluation;
     core->losses.last_evaluation = totals->last_evaluation;
@@ -104,6 +104,11 @@ void sy_core_restore_fragment(struct sy_core *core, uint32_t fragment, uint64_t 
 enum dl_rc sy_core_restore_ledger(struct sy_core *core, const struct sy_ledger_state *state, struct dl_err *err)
 {
     return sy_lease_restore(&core->leases, state, err);
+}
+
+bool sy_core_export_ledger(const struct sy_core *core, struct sy_ledger_state *out)
+{
+    return sy_ledger_export(&core->leases.ledger, out);
 }
 
 void sy_core_restore_step_tokens(struct sy_core *core, uint64_t tokens)

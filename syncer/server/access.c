@@ -10,13 +10,13 @@
 
 #include "common/log.h"
 #include "common/mem.h"
-#include "common/os/atomic_file.h"
 #include "syncer/core/admission.h"
+#include "syncer/failover/import.h"
 #include "syncer/server/conn.h"
+#include "syncer/server/files.h"
 #include "syncer/server/sites.h"
 
 #define SCHEME "Bearer "
-#define FILE_NAME "generations"
 #define ROW_MAX 96
 /* Connections that one credential may have open: the old one and the new one of a process that connects again, and as
  * many of the process that takes its place. */
@@ -54,6 +54,9 @@ static const struct dl_grant *grant_of(const struct sy_server *server, const str
 
 const char *sy_access_withdrawn(const struct sy_server *server, const struct dl_credential *credential)
 {
+    if (server->is_electing) { /* Bans and invitations are not known yet, and nobody is admitted. */
+        return NULL;
+    }
     if (credential->holder == DL_HOLDER_SITE) {
         const struct dl_grant *grant = grant_of(server, credential);
         return grant == NULL       ? "the job has no record of the invitation: ask its owner for a new one"
@@ -73,7 +76,7 @@ const char *sy_access_upgrade(const struct sy_server *server, const struct dl_cr
     if (credential->holder == DL_HOLDER_OWNER) {
         return NULL;
     }
-    if (grant == NULL && !is_member(credential)) {
+    if (grant == NULL && !is_member(credential) && !(server->is_electing && credential->holder == DL_HOLDER_SITE)) {
         return "this token is for commands and for reading, not for joining";
     }
     for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
@@ -189,30 +192,20 @@ void sy_access_joined(struct sy_conn *conn, const struct dl_wire_hello *hello)
     }
 }
 
-static enum dl_rc write_file(const struct sy_server *server, struct dl_err *err)
+char *sy_access_text(const struct sy_server *server)
 {
-    char path[PATH_MAX];
-    struct dl_atomic_file file;
-    snprintf(path, sizeof path, "%s/" FILE_NAME, server->options->state_dir);
-    enum dl_rc rc = dl_atomic_file_open(&file, path, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    for (uint32_t i = 0; rc == DL_OK && i < SY_ROLES * DL_SPEC_LEARNERS_MAX; i++) {
-        char line[ROW_MAX];
+    struct dl_buf text;
+    dl_buf_init(&text, (size_t)SY_ROLES * DL_SPEC_LEARNERS_MAX * ROW_MAX);
+    dl_buf_puts(&text, "");
+    for (uint32_t i = 0; i < SY_ROLES * DL_SPEC_LEARNERS_MAX; i++) {
         uint32_t role = i / DL_SPEC_LEARNERS_MAX, id = i % DL_SPEC_LEARNERS_MAX;
         const struct sy_generations *known = &server->generations[role][id];
         if (known->newest > 0 || known->first > 0) {
-            int length = snprintf(line, sizeof line, "%s %" PRIu32 " %" PRIu64 " %" PRIu64 "\n", roles[role], id,
-                                  known->newest, known->first);
-            rc = dl_atomic_file_write(&file, line, (size_t)length, err);
+            dl_buf_printf(&text, "%s %" PRIu32 " %" PRIu64 " %" PRIu64 "\n", roles[role], id, known->newest,
+                          known->first);
         }
     }
-    if (rc == DL_OK) {
-        return dl_atomic_file_commit(&file, err);
-    }
-    dl_atomic_file_abandon(&file);
-    return rc;
+    return dl_buf_take(&text);
 }
 
 enum dl_rc sy_access_save(struct sy_server *server, struct dl_err *err)
@@ -220,7 +213,9 @@ enum dl_rc sy_access_save(struct sy_server *server, struct dl_err *err)
     if (!server->generations_changed || server->store == NULL) {
         return DL_OK;
     }
-    enum dl_rc rc = write_file(server, err);
+    DL_AUTO_FREE char *text = sy_access_text(server);
+    enum dl_rc rc = text != NULL ? sy_server_write_file(server->options->state_dir, SY_GENERATIONS_FILE, text, err)
+                                 : dl_err_set(err, DL_ENOMEM, "no memory to save the bans");
     server->generations_changed = rc != DL_OK;
     return rc;
 }
@@ -228,7 +223,7 @@ enum dl_rc sy_access_save(struct sy_server *server, struct dl_err *err)
 enum dl_rc sy_access_restore(struct sy_server *server, struct dl_err *err)
 {
     char path[PATH_MAX], line[ROW_MAX], role[64];
-    snprintf(path, sizeof path, "%s/" FILE_NAME, server->options->state_dir);
+    snprintf(path, sizeof path, "%s/" SY_GENERATIONS_FILE, server->options->state_dir);
     DL_AUTO_FILE FILE *file = fopen(path, "re");
     if (file == NULL) {
         return errno == ENOENT ? DL_OK : dl_err_errno(err, DL_EIO, errno, "reading %s", path);
@@ -254,6 +249,7 @@ enum dl_rc sy_access_ban(struct sy_server *server, enum dl_role role, uint32_t i
     uint64_t last = generation == SY_GENERATION_NOW ? DL_MAX(known->newest, dl_generation_now()) : generation;
     known->first = DL_MAX(known->first, last + 1);
     server->generations_changed = true;
+    server->access_changes++;
     dl_warn("token banned %s=%u generation=%" PRIu64, roles[role], id, last);
     for (struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
         if (conn->state == SY_CONN_JOINED && conn->role == role && conn->learner == id &&

@@ -31,5 +31,7 @@ DL_MUST_CHECK enum dl_rc sy_access_ban(struct sy_server *server, enum dl_role ro
 /* Writes what has changed to the state folder. */
 DL_MUST_CHECK enum dl_rc sy_access_save(struct sy_server *server, struct dl_err *err);
 DL_MUST_CHECK enum dl_rc sy_access_restore(struct sy_server *server, struct dl_err *err);
+/* Returns what sy_access_save writes. The caller frees it. NULL: no memory. */
+char *sy_access_text(const struct sy_server *server);
 
 #endif

@@ -167,6 +167,7 @@ void sy_conn_closed(struct sy_conn *conn)
     }
     server->conn_count--;
     free(conn->transfers);
+    dl_buf_release(&conn->failover.arriving);
     free(conn->wanted);
     free(conn->offered);
     free(conn->lacked);

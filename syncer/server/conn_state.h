@@ -5,8 +5,10 @@
 #include <libwebsockets.h>
 
 #include "common/auth/credential.h"
+#include "common/buf.h"
 #include "common/wire/ws.h"
 #include "syncer/core/core.h"
+#include "syncer/failover/election.h"
 #include "syncer/net/intake.h"
 #include "syncer/net/receive.h"
 #include "syncer/versions/frames.h"
@@ -15,6 +17,7 @@ struct sy_server;
 
 enum sy_conn_state {
     SY_CONN_OPEN, /* The peer has not sent its HELLO yet. */
+    SY_CONN_HELD, /* Its HELLO has come during an election, and gets no answer (takeover.h). */
     SY_CONN_JOINED,
     SY_CONN_CLOSING, /* Nothing is read any more, and the connection is closed once what is queued is out. */
 };
@@ -40,6 +43,13 @@ struct sy_left {
     size_t bytes;             /* 0: nothing is left. */
     struct sy_frames *frames; /* Owner of the bytes; NULL when `copy` is. */
     uint8_t *copy;            /* The bytes themselves, when no frames own them. */
+};
+
+struct sy_conn_failover {
+    struct sy_offer offer;  /* What its HELLO said. */
+    uint64_t serial;        /* The newest record that it was sent; 0: none. */
+    bool is_asked;          /* It is to hand in its record, */
+    struct dl_buf arriving; /* of which so much has come. */
 };
 
 struct sy_conn {
@@ -110,6 +120,7 @@ struct sy_conn {
     int64_t heartbeat_ns; /* When the last one was due. */
     char tuned[96];       /* The settings that the tape last recorded for it. */
     int64_t evaluated_ns; /* When its last evaluation came. */
+    struct sy_conn_failover failover;
     uint16_t close_code;
     char close_text[120];
 };

@@ -6,6 +6,7 @@
 #include "syncer/server/history.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/sites.h"
+#include "syncer/server/takeover.h"
 
 #define ANSWER_NS DL_NS_PER_SECOND /* How long the process waits at its end until HTTP answers are out. */
 
@@ -51,6 +52,10 @@ void sy_server_leave(struct sy_server *server)
 bool sy_server_is_over(struct sy_server *server)
 {
     int64_t now_ns = dl_now_ns();
+    if (server->is_electing) {
+        server->end.is_saved = server->leaving;
+        return server->leaving || sy_takeover_is_decided(server->takeover, now_ns);
+    }
     if (server->ended) {
         bool is_left = server->conn_count == 0 && !sy_core_awaits_late(server->core, now_ns) &&
                        !sy_past_is_watched(server, server->ended_ns, now_ns) && !sy_sites_await_end(server);

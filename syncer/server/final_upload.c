@@ -34,16 +34,6 @@ void sy_final_upload_request(struct sy_server *server)
     }
 }
 
-static bool has_weights(const struct sy_server *server)
-{
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        if (server->fragments[i].frames == NULL) {
-            return false;
-        }
-    }
-    return true;
-}
-
 /* Returns DL_OK once this shard's part is durable. */
 static enum dl_rc take_checkpoint(struct sy_server *server, const struct sy_core_view *view, struct dl_err *err)
 {
@@ -79,7 +69,7 @@ void sy_final_upload_tick(struct sy_server *server, const struct sy_core_view *v
     if (sy_final_upload_state(server) != DL_FINAL_UPLOAD_RUNNING || view->phase == SY_FINISHING) {
         return;
     }
-    if (!has_weights(server)) {
+    if (!sy_has_weights(server)) {
         upload->outcome = DL_FINAL_UPLOAD_DONE;
         return;
     }

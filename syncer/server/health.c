@@ -180,7 +180,10 @@ static bool on_request(void *context, const char *path, struct dl_answer *answer
         bool hangs = loop != NULL && dl_now_ns() - atomic_load(&health->turned_ns) > HANGS_NS;
         answer->status = hangs ? 503 : 200;
         dl_buf_puts(&answer->body, hangs ? "the network thread hangs\n" : "ok\n");
-    } else if (page >= 0 || strcmp(path, "/readyz") == 0) {
+    } else if (page >= 0) { /* During an election the syncer is ready, because learners must reach it. */
+        answer->status = 503;
+        dl_buf_puts(&answer->body, unready != NULL ? unready : "not now: try again\n");
+    } else if (strcmp(path, "/readyz") == 0) {
         answer->status = unready != NULL ? 503 : 200;
         dl_buf_puts(&answer->body, unready != NULL ? unready : "ready\n");
     } else {
@@ -280,7 +283,7 @@ void sy_health_turn(struct sy_server *server)
     }
     atomic_store(&health->turned_ns, dl_now_ns());
     atomic_store(&health->unready, sy_unready_text(server));
-    atomic_store(&health->context, server->context);
+    atomic_store(&health->context, server->is_electing ? NULL : server->context);
     unsigned wanted = atomic_exchange(&health->wanted, 0);
     if (wanted == 0) {
         return;

@@ -247,6 +247,9 @@ static int get(struct sy_server *server, struct lws *wsi, struct sy_http_session
         return answer_text(wsi, session, unready == NULL ? HTTP_STATUS_OK : HTTP_STATUS_SERVICE_UNAVAILABLE,
                            unready == NULL ? "ready\n" : unready);
     }
+    if (server->is_electing) {
+        return answer_text(wsi, session, HTTP_STATUS_SERVICE_UNAVAILABLE, SY_ELECTING_TEXT);
+    }
     if (strcmp(path, "/") == 0) { /* The live page holds no data: its scripts show a credential when they ask. */
         return answer_with_policy(wsi, session, HTTP_STATUS_OK, DL_PAGE_TYPE, server->page_policy,
                                   strdup(dl_page_html));
@@ -319,7 +322,7 @@ static struct reply stop(struct sy_server *server, const struct sy_http_session 
 
 static struct reply finish(struct sy_server *server, const struct sy_http_session *session)
 {
-    (void)session;
+    sy_core_set_job_tokens(server->core, session->tokens);
     sy_core_on_stop_request(server->core, server->now_ns, DL_STOP_SUCCEEDED, "another shard has finished");
     sy_server_actions(server);
     return accepted("finishing: fragments are merged once more\n");
@@ -444,6 +447,10 @@ char *sy_http_run_signed(struct sy_server *server, const struct dl_command *comm
 static unsigned deny_command(const struct sy_server *server, struct lws *wsi, struct dl_err *err, const char **reason)
 {
     struct dl_credential credential;
+    if (server->is_electing) {
+        *reason = SY_ELECTING_TEXT;
+        return HTTP_STATUS_SERVICE_UNAVAILABLE;
+    }
     if (sy_access_check(server, wsi, &credential, err) != DL_OK) {
         *reason = err->text;
         return HTTP_STATUS_UNAUTHORIZED;
@@ -480,6 +487,7 @@ static int on_post(struct sy_server *server, struct lws *wsi, struct sy_http_ses
     take_argument(wsi, "learner=", session->learner, sizeof session->learner);
     take_argument(wsi, "evaluator=", session->evaluator, sizeof session->evaluator);
     take_argument(wsi, "generation=", session->generation, sizeof session->generation);
+    session->tokens = number_argument(wsi, "tokens=", UINT64_MAX);
     lws_hdr_copy(wsi, length, sizeof length, WSI_TOKEN_HTTP_CONTENT_LENGTH);
     return strtoull(length, NULL, 10) > 0 ? 0 : run_command(server, wsi, session); /* A body is read but not used. */
 }

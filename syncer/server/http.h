@@ -11,7 +11,8 @@ struct sy_http_session { /* The state of an HTTP request. libwebsockets keeps on
     char *body;
     size_t size, sent;
     const struct sy_http_command *command; /* The command of a POST whose body is still coming. */
-    char id[64], name[72], learners[16];   /* Arguments of the command. */
+    uint64_t tokens;
+    char id[64], name[72], learners[16]; /* Arguments of the command. */
     char learner[16], evaluator[16], generation[24];
 };
 

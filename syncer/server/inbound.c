@@ -19,6 +19,7 @@
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/layout.h"
+#include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
 #include "syncer/server/transmit.h"
 #include "syncer/server/weights_only.h"
@@ -122,6 +123,11 @@ static void on_hello(struct sy_conn *conn, const struct dl_wire_hello *received)
     struct dl_wire_refuse refuse = {0};
     static struct dl_wire_hello hello; /* Static because it is large. Only the network thread uses it. */
     hello = *received;
+    conn->failover.offer = sy_offer_of(server->spec, &hello, conn->credential.holder == DL_HOLDER_SITE);
+    if (server->is_electing) {
+        sy_takeover_on_hello(conn, &hello);
+        return;
+    }
     if (!sy_access_hello(conn, &hello, &refuse)) {
         refuse_other(conn, &hello, &refuse);
         return;
@@ -309,6 +315,8 @@ static enum dl_rc admit(void *context, enum dl_wire_type type, struct dl_err *er
     const struct sy_conn *conn = context;
     switch (type) {
     case DL_WIRE_HELLO: return conn->state == SY_CONN_OPEN ? DL_OK : dl_err_set(err, DL_EPROTO, "a second hello");
+    case DL_WIRE_RECORD:
+        return conn->failover.is_asked ? DL_OK : dl_err_set(err, DL_EPROTO, "a record that nobody asked for");
     case DL_WIRE_META:
     case DL_WIRE_PUSH:
     case DL_WIRE_PUSH_NONE:
@@ -412,6 +420,7 @@ static enum dl_rc control(void *context, const struct dl_wire_message *message, 
     struct sy_server *server = conn->server;
     switch (message->type) {
     case DL_WIRE_HELLO: on_hello(conn, &message->as.hello); return DL_OK;
+    case DL_WIRE_RECORD: return sy_takeover_on_record(conn, &message->as.record, err);
     case DL_WIRE_META:
     case DL_WIRE_PUSH:
     case DL_WIRE_PUSH_NONE:

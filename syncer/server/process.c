@@ -8,6 +8,16 @@ uint32_t sy_server_threads(const struct sy_server_options *options)
     return options->threads != 0 ? options->threads : dl_machine_processors();
 }
 
+bool sy_has_weights(const struct sy_server *server)
+{
+    for (uint32_t i = 0; i < server->fragment_count; i++) {
+        if (server->fragments[i].frames == NULL) {
+            return false;
+        }
+    }
+    return true;
+}
+
 struct sy_conn *sy_conn_of_member(struct sy_server *server, uint32_t member)
 {
     return member < server->members_max ? server->member_conns[member] : NULL;

@@ -20,6 +20,7 @@
 #include "syncer/store/store.h"
 #include "syncer/versions/pipeline.h"
 
+#define SY_ELECTING_TEXT "taking over from a lost syncer: try again\n"
 #define SY_NOTE_KINDS_MAX 48 /* The core has some 30. */
 #define SY_ROLES 2           /* Learners and evaluators: enum dl_role. */
 
@@ -104,7 +105,11 @@ struct sy_server {
     uint32_t fragments_max;  /* What tables have room for. The layout of a small model has fewer. */
     struct sy_held_fragment *fragments;
     uint64_t epoch;
-    uint64_t run; /* The run's id (common/lineage.h); 0 without a state folder. */
+    uint64_t run;                       /* The run's id (common/lineage.h); 0 without a state folder. */
+    bool is_electing;                   /* It only holds the election of a takeover. */
+    struct sy_takeover *takeover;       /* NULL: this process does not replace a lost syncer. */
+    struct sy_replication *replication; /* NULL: the shard has no term. */
+    uint64_t access_changes;            /* Bans and changes of invitations since this process started. */
     struct sy_final_upload {
         bool is_requested, has_begun;
         bool was_ended;               /* The job had ended when it was requested. */
@@ -213,6 +218,8 @@ static inline bool sy_is_ours(const struct sy_server *server, uint32_t fragment)
            fragment / server->spec->syncer.shards < server->fragment_count;
 }
 
+/* Whether every fragment has a durable version. */
+bool sy_has_weights(const struct sy_server *server);
 /* NULL: the member is not connected. */
 struct sy_conn *sy_conn_of_member(struct sy_server *server, uint32_t member);
 /* Threads for a merge, and for receiving; at least 1. */

@@ -21,6 +21,8 @@
 #include "syncer/server/conn.h"
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
+#include "syncer/server/replicate.h"
+#include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
 #include "syncer/server/timer.h"
 #include "syncer/server/times.h"
@@ -184,6 +186,9 @@ static void take_done(struct sy_server *server, struct sy_task *task)
     sy_frames_drop(state->frames);
     state->frames = task->frames != NULL ? dl_take(task->frames) : dl_take(state->held);
     state->frames->is_held = false;
+    if (task->seed) {
+        sy_takeover_on_seed(server, task->inputs[0].who.uid);
+    }
     drop_round(server, task->local, task->round);
     server->counters.commits++;
     sy_times_merged(server, task);
@@ -329,6 +334,7 @@ static void send_lease(const struct sy_action *action, struct sy_conn *conn)
     if (conn != NULL) {
         struct dl_wire_message message = {.type = DL_WIRE_LEASE};
         message.as.lease = action->as.lease;
+        sy_replicate_lease(conn);
         sy_conn_send(conn, &message);
     }
 }

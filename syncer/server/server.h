@@ -12,7 +12,7 @@
  *
  *   GET /healthz /readyz /metrics /status /checkpoints
  *   POST /stop         ends the job
- *   POST /finish       ends it as a success, because another shard has finished
+ *   POST /finish       ends it as a success, because another shard has finished after ?tokens=N
  *   POST /drain        saves and ends the process, like SIGTERM
  *   POST /checkpoint   makes a checkpoint; /unpin removes one
  *   POST /ban          makes a learner's credential useless
@@ -31,8 +31,11 @@
 #include "syncer/backup/backup.h"
 
 struct sy_server_options {
-    const struct dl_spec *spec; /* These options, the texts included, must live until sy_server_run returns. */
+    /* These options, the texts included, must live until sy_server_run returns. A takeover sets the merge rule. */
+    struct dl_spec *spec;
     uint32_t shard;
+    bool has_term;             /* The shard may be failed over, */
+    uint32_t term;             /* and this counts how often it has been (syncer/failover/election.h). */
     struct sy_backup *backup;  /* NULL: no bucket and no export server. */
     const char *listen;        /* HOST:PORT or [IPv6]:PORT. HOST `*` is all interfaces, PORT 0 any free port. */
     const char *health_listen; /* The same for a second port with plain HTTP only; NULL: none. */

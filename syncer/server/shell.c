@@ -26,10 +26,12 @@
 #include "syncer/server/process.h"
 #include "syncer/server/quantize.h"
 #include "syncer/server/reader.h"
+#include "syncer/server/replicate.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/state.h"
 #include "syncer/server/status.h"
+#include "syncer/server/takeover.h"
 #include "syncer/server/timer.h"
 #include "syncer/server/tls.h"
 #include "syncer/server/totals.h"
@@ -267,6 +269,11 @@ static void on_tick(lws_sorted_usec_list_t *timer)
         sy_checkpoints_tick(server, &view);
         sy_final_upload_tick(server, &view);
         sy_past_tick(server, &view);
+        sy_replicate_tick(server, &view);
+        if (!server->leaving && sy_takeover_is_stuck(server)) {
+            dl_warn("the learners with weights have left during the takeover, which begins anew after a restart");
+            sy_server_leave(server);
+        }
         sy_tls_tick(server);
         server->conns_due_ns = server->now_ns + DL_MIN(TICK_NS, (int64_t)(server->spec->sync.heartbeat_seconds * 5e8));
         sy_server_actions(server);
@@ -484,7 +491,8 @@ static void release(struct sy_server *server, bool has_run)
     sy_gateway_stop(server->gateway, server->ended ? (int64_t)(server->spec->sync.finish_seconds * 1e9) : 0);
 }
 
-enum dl_rc sy_server_run(const struct sy_server_options *options, struct sy_server_end *end, struct dl_err *err)
+static enum dl_rc serve(const struct sy_server_options *options, struct sy_takeover *takeover, bool is_electing,
+                        struct sy_server_end *end, struct dl_err *err)
 {
     struct sy_server *server = calloc(1, sizeof *server);
     if (server == NULL) {
@@ -492,6 +500,8 @@ enum dl_rc sy_server_run(const struct sy_server_options *options, struct sy_serv
     }
     server->options = options;
     server->spec = options->spec;
+    server->takeover = takeover;
+    server->is_electing = is_electing;
     server->run_actions = sy_server_actions;
     server->on_tick = on_tick;
     server->listen_fd = server->signal_fd = -1;
@@ -512,5 +522,22 @@ enum dl_rc sy_server_run(const struct sy_server_options *options, struct sy_serv
     }
     release(server, has_run);
     free(server);
+    return rc;
+}
+
+enum dl_rc sy_server_run(const struct sy_server_options *options, struct sy_server_end *end, struct dl_err *err)
+{
+    struct sy_takeover *takeover = NULL;
+    enum dl_rc rc = sy_takeover_new(options, &takeover, err);
+    end->is_saved = false;
+    if (takeover != NULL) {
+        struct sy_server_options stateless = *options;
+        stateless.state_dir = NULL;
+        stateless.backup = NULL;
+        rc = serve(&stateless, takeover, true, end, err);
+        rc = rc == DL_OK && !end->is_saved ? sy_takeover_import(takeover, err) : rc;
+    }
+    rc = rc == DL_OK && !end->is_saved ? serve(options, takeover, false, end, err) : rc;
+    sy_takeover_free(takeover);
     return rc;
 }

@@ -10,11 +10,11 @@
 #include "common/spec/settings.h"
 #include "common/spec/shared.h"
 #include "common/tape_db.h"
+#include "syncer/failover/import.h"
 #include "syncer/server/files.h"
 #include "syncer/server/process.h"
 #include "syncer/server/seats.h"
 
-#define FILE_NAME "invitations"
 #define HOME "home"                     /* The site of learners that name none. */
 #define POLL_NS (20 * DL_NS_PER_SECOND) /* A running site asks for the status at least this often. */
 #define FLUSH_NS DL_NS_PER_SECOND       /* Lets the last response pass the gateway. */
@@ -82,7 +82,7 @@ enum dl_rc sy_sites_open(struct sy_server *server, struct dl_err *err)
     if (server->store == NULL) {
         return DL_OK;
     }
-    snprintf(path, sizeof path, "%s/" FILE_NAME, server->options->state_dir);
+    snprintf(path, sizeof path, "%s/" SY_INVITATIONS_FILE, server->options->state_dir);
     enum dl_rc rc = dl_file_read(path, DL_JSON_BYTES_MAX, &text, &size, err);
     rc = rc == DL_OK ? dl_grants_parse(text, &server->sites->grants, err) : rc;
     if (rc != DL_OK) {
@@ -115,7 +115,8 @@ static enum dl_rc save(const struct sy_server *server, struct dl_err *err)
     if (text == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory to save the invitations");
     }
-    return server->store != NULL ? sy_server_write_file(server->options->state_dir, FILE_NAME, text, err) : DL_OK;
+    return server->store != NULL ? sy_server_write_file(server->options->state_dir, SY_INVITATIONS_FILE, text, err)
+                                 : DL_OK;
 }
 
 void sy_sites_order(struct sy_server *server, const struct dl_grant *grant)
@@ -125,6 +126,7 @@ void sy_sites_order(struct sy_server *server, const struct dl_grant *grant)
         return;
     }
     sites->last_order = (struct dl_err){0};
+    server->access_changes++;
     if (dl_grants_put(&sites->grants, grant, dl_credential_now(), &sites->last_order) != DL_OK ||
         save(server, &sites->last_order) != DL_OK) {
         dl_error("invitation not stored site=%s error=\"%s\"", grant->site, sites->last_order.text);

@@ -22,7 +22,9 @@
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/layout.h"
+#include "syncer/server/replicate.h"
 #include "syncer/server/sites.h"
+#include "syncer/server/takeover.h"
 #include "syncer/server/totals.h"
 
 #define FIRST_STATE_NS (10 * DL_NS_PER_SECOND)
@@ -140,7 +142,9 @@ static enum dl_rc open_store(struct sy_server *server, struct dl_err *err)
         /* No epoch is stored that could be counted on. The clock serves as well, since learners only need to tell one
          * process from the next. */
         server->epoch = (uint64_t)(dl_wall_ns() / DL_NS_PER_MS);
-        dl_warn("no state folder: versions are kept in memory only, and a restart begins the job anew");
+        if (!server->is_electing) {
+            dl_warn("no state folder: versions are kept in memory only, and a restart begins the job anew");
+        }
         return DL_OK;
     }
     DL_AUTO_FREE char *spec = NULL;
@@ -215,6 +219,8 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
         struct sy_core_config config = {
             .spec = server->spec, .shard = options->shard, .epoch = server->epoch, .first_state_ns = FIRST_STATE_NS};
         config.was_rolled_back = was_rolled_back;
+        config.term = options->term;
+        sy_takeover_configure(server, &config);
         ssize_t got = getrandom(&config.seed, sizeof config.seed, 0);
         assert(got == (ssize_t)sizeof config.seed);
         rc = sy_core_new(&config, &server->core, err);
@@ -252,6 +258,7 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
     }
     rc = rc == DL_OK ? sy_sites_open(server, err) : rc;
     rc = rc == DL_OK ? sy_past_open(server, err) : rc;
+    rc = rc == DL_OK ? sy_replicate_open(server, err) : rc;
     return rc;
 }
 
@@ -264,6 +271,7 @@ void sy_server_close_state(struct sy_server *server)
         sy_frames_drop(server->fragments[i].frames);
         sy_frames_drop(server->fragments[i].held);
     }
+    sy_replicate_close(server);
     sy_past_close(server);
     sy_sites_close(server);
     sy_checkpoints_close(server);

@@ -15,7 +15,9 @@
 #include "syncer/server/access.h"
 #include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
+#include "syncer/server/replicate.h"
 #include "syncer/server/sites.h"
+#include "syncer/server/takeover.h"
 #include "syncer/server/times.h"
 
 #define REFUSAL_SHOWN_NS (60 * DL_NS_PER_SECOND)
@@ -94,6 +96,7 @@ static void add_learner(const struct sy_server *server, uint32_t member, const s
                     .rtt_seconds = view->rtt_seconds,
                     .interval = view->interval},
         .is_remote = dl_grants_of_learner(sy_sites_grants(server), view->learner) != NULL,
+        .is_standby = conn != NULL && view->trains && sy_replicate_is_standby(conn),
         .download = !view->trains && conn != NULL ? download_share(server, conn) : 1,
         .state_from = (uint32_t)(view->recovered_from + 1),
     };
@@ -187,9 +190,11 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
 static const char *warning_of(const struct sy_server *server, const struct sy_core_view *view)
 {
     bool is_refusing = server->refusal[0] != 0 && server->now_ns - server->refusal_ns < REFUSAL_SHOWN_NS;
+    const char *of_backup = sy_backup_warning(server->options->backup);
     return view->warning[0] != 0 ? view->warning
            : is_refusing         ? server->refusal
-                                 : sy_backup_warning(server->options->backup);
+           : of_backup[0] != 0   ? of_backup
+                                 : sy_takeover_warning(server);
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)
@@ -208,6 +213,12 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     if (view.evaluated) {
         status->validation_first = validation_of(&view.first_evaluation);
         status->validation_last = validation_of(&view.last_evaluation);
+    }
+    if (server->replication != NULL) {
+        uint64_t uploaded = 0;
+        (void)sy_backup_progress(server->options->backup, &uploaded);
+        status->failover =
+            (struct dl_failover_status){.known = true, .term = server->options->term, .has_checkpoint = uploaded != 0};
     }
     if (server->options->shard == 0) { /* It keeps the ledger for all shards. */
         status->data = (struct dl_data_status){.known = true,

@@ -59,6 +59,33 @@ static bool has_changed(const struct sy_saved_member *saved, const struct sy_cor
            saved->step != now->step || saved->merged != now->pushes_merged || saved->has_left != now->has_left;
 }
 
+static struct sy_store_member member_of(const struct sy_core_incarnation *from)
+{
+    struct sy_store_member member = {.nonce = from->nonce,
+                                     .learner = from->learner,
+                                     .born = from->born,
+                                     .admission = from->admission,
+                                     .step = from->step,
+                                     .tokens = from->tokens,
+                                     .pushes_merged = from->pushes_merged,
+                                     .has_left = from->has_left};
+    memcpy(member.uid, from->uid, sizeof member.uid);
+    return member;
+}
+
+uint32_t sy_server_present_members(const struct sy_server *server, struct sy_store_member **out)
+{
+    uint32_t count = 0;
+    *out = calloc(server->members_max, sizeof **out);
+    for (uint32_t m = 0; *out != NULL && m < server->members_max; m++) {
+        struct sy_core_incarnation now;
+        if (sy_core_incarnation(server->core, m, &now) && !now.has_left) {
+            (*out)[count++] = member_of(&now);
+        }
+    }
+    return count;
+}
+
 uint32_t sy_server_changed_members(struct sy_server *server, struct sy_store_member **out)
 {
     struct sy_store_member *members = calloc(server->members_max, sizeof *members);
@@ -74,16 +101,7 @@ uint32_t sy_server_changed_members(struct sy_server *server, struct sy_store_mem
         if (!has_changed(saved, &now)) {
             continue;
         }
-        struct sy_store_member *to = &members[count++];
-        *to = (struct sy_store_member){.nonce = now.nonce,
-                                       .learner = now.learner,
-                                       .born = now.born,
-                                       .admission = now.admission,
-                                       .step = now.step,
-                                       .tokens = now.tokens,
-                                       .pushes_merged = now.pushes_merged,
-                                       .has_left = now.has_left};
-        memcpy(to->uid, now.uid, sizeof to->uid);
+        members[count++] = member_of(&now);
         *saved = (struct sy_saved_member){.born = now.born,
                                           .admission = now.admission,
                                           .tokens = now.tokens,

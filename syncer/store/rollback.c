@@ -204,7 +204,8 @@ static enum dl_rc note_surviving(struct sy_store *store, const struct sy_store_c
 static const char ledger_sql[] =
     "CREATE TEMP TABLE IF NOT EXISTS kept(lease INTEGER PRIMARY KEY, counted INTEGER);"
     "DELETE FROM temp.kept;"
-    "INSERT INTO temp.kept SELECT lease, CASE WHEN counted = count AND EXISTS(SELECT 1 FROM temp.seen s WHERE"
+    "INSERT INTO temp.kept SELECT lease, CASE WHEN uid = '' THEN counted" /* It was counted before a failover. */
+    " WHEN counted = count AND EXISTS(SELECT 1 FROM temp.seen s WHERE"
     " s.uid = l.uid AND s.nonce = l.nonce AND s.lease > l.lease) THEN count ELSE min(counted, coalesce((SELECT "
     "max(cursor)"
     " FROM temp.seen s WHERE s.uid = l.uid AND s.nonce = l.nonce AND s.lease = l.lease), 0)) END FROM leases l;"
@@ -221,7 +222,9 @@ static enum dl_rc read_sums(struct sy_store *store, struct sy_store_totals *tota
     AUTO_STATEMENT *statement = NULL;
     enum dl_rc rc = prepare(store,
                             "SELECT coalesce(sum(p.tokens - CAST(p.tokens * p.trimmed AS INTEGER)"
-                            " * (p.version - p.base_version > 4)), 0), coalesce(max(p.step), 0) FROM temp.surviving s"
+                            " * (p.version - p.base_version > 4)), 0)"
+                            " + coalesce((SELECT value FROM meta WHERE key = 'merged_before'), 0),"
+                            " coalesce(max(p.step), 0) FROM temp.surviving s"
                             " JOIN participants p ON p.fragment = s.fragment AND p.version BETWEEN s.low AND s.high",
                             &statement, err);
     if (rc == DL_OK && sqlite3_step(statement) != SQLITE_ROW) {

@@ -75,6 +75,9 @@ static inline bool sy_checkpoint_is_automatic(uint64_t id)
 {
     return (id & 1) != 0;
 }
+/* Checkpoint ids must never repeat, and a lost volume may have seen restarts that nobody knows of. So its successor
+ * skips this many epochs. The gap also marks the start of a new run (common/lineage.h). */
+#define SY_STORE_EPOCH_GAP 100
 #define SY_STORE_NO_INCARNATION UINT32_MAX
 /* Admission numbers must grow over restarts without a write for each of them. So each epoch has a range of its own,
  * which begins at (epoch - 1) times this, plus 1. */
@@ -347,6 +350,19 @@ DL_MUST_CHECK enum dl_rc sy_store_read_history(struct sy_store *store, uint32_t 
  * lease that they completed last, the queue, and the sums. The caller frees the arrays of `*state`. */
 DL_MUST_CHECK enum dl_rc sy_store_read_ledger(struct sy_store *store, uint32_t holders, struct sy_ledger_state *state,
                                               struct dl_err *err);
+
+struct sy_store_origin { /* What a replacement syncer's folder inherits besides totals, members and open leases. */
+    const char *json;    /* From sy_store_export_origin; NULL: unknown. */
+    const char *data;    /* The identity of the current data. */
+    uint64_t run;        /* 0: a new run begins. */
+    uint64_t epoch;      /* The next opening comes after this one. */
+    uint64_t next_lease, positions;
+};
+/* Returns a JSON text, which the caller frees. It stays valid until the folder is opened again. */
+DL_MUST_CHECK enum dl_rc sy_store_export_origin(struct sy_store *store, char **out, struct dl_err *err);
+/* For a new folder, after its totals and ledger were written. The store must be closed afterwards. */
+DL_MUST_CHECK enum dl_rc sy_store_import_origin(struct sy_store *store, const struct sy_store_origin *origin,
+                                                struct dl_err *err);
 
 /* Notes an event for the tape, e.g. ("join", 3, 17, uid, step, ""). It waits in memory for the next commit or close. */
 void sy_store_note(struct sy_store *store, const char *kind, uint32_t learner, uint64_t admission, const char *uid,

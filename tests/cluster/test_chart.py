@@ -199,11 +199,12 @@ def taken_by_the_server():
 
 
 ALLOWED = ["create secrets", "list pods", "watch pods", "delete pods", "create pods", "watch statefulsets.apps",
-           "patch statefulsets.apps", "create persistentvolumeclaims", "patch services", "patch configmaps",
+           "patch statefulsets.apps", "create persistentvolumeclaims", "delete persistentvolumeclaims",
+           "patch services", "patch configmaps",
            "create networkpolicies.networking.k8s.io", "create poddisruptionbudgets.policy", "create events.events.k8s.io",
            "patch decoupleddilocojobs.diloco.dev/status", "delete decoupleddilocojobs.diloco.dev"]
 FORBIDDEN = ["get configmaps", "get secrets", "list secrets", "watch secrets", "patch secrets", "update secrets", "delete secrets", "create pods/exec",
-             "get pods/proxy", "create deployments.apps", "delete persistentvolumeclaims", "create serviceaccounts/token",
+             "get pods/proxy", "create deployments.apps", "create serviceaccounts/token",
              "create clusterroles.rbac.authorization.k8s.io", "patch nodes", "delete nodes", "impersonate users",
              "delete services", "create ingresses.networking.k8s.io", "create httproutes.gateway.networking.k8s.io"]
 

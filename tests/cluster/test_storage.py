@@ -149,9 +149,7 @@ def a_job_finishes_from_the_bucket_in_a_new_namespace():
         def submit(namespace, url="s3://runs", **spec):
             bucket = {"url": url, "endpoint": endpoint, "secretName": "keys", "keep": 100}
             namespace.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys"}, "stringData": KEYS})
-            job = kube.job(JOB, replicas=1, shards=2, bucket=bucket, **spec)
-            del job["spec"]["sync"]["timeoutSeconds"]  # It sets the lease's term, and a busy machine misses short ones.
-            namespace.apply(job)
+            namespace.apply(kube.job(JOB, replicas=1, shards=2, bucket=bucket, **spec))
 
         def checkpoint(namespace):
             said = kube.run(BUILD / "bin" / "diloco", "checkpoint", f"ddj/{JOB}", "-n", namespace.name).stdout

@@ -60,9 +60,7 @@ def test_a_bucket_that_does_not_exist_is_an_error(build):
 
 
 def test_a_twin_is_refused_and_a_planned_move_loses_nothing(build):
-    job = small_job(shards=2)
-    del job["spec"]["sync"]["timeoutSeconds"]  # It sets the lease's term, and a busy machine can miss a short one.
-    with Runs(build, job) as runs:
+    with Runs(build, small_job(shards=2), lease_seconds=45) as runs:
         runs.launch("prod")
         runs.train("prod")
         check(runs.checkpoint("prod")[1] == "", "the first upload failed")
@@ -179,7 +177,7 @@ def stored(build):
     fixtures = sorted(FIXTURES.glob("bucket-*.tar.xz"))
     check(fixtures, "there is no fixture")
     for fixture in fixtures:
-        with Runs(build, small_job(SHARDS)) as runs:
+        with Runs(build, small_job(SHARDS), lease_seconds=45) as runs:
             unpack(fixture, runs.folder)
             yield runs
 

@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
 """Checks with real processes that a job admits the right learners and reports what reached its model."""
 import json
+import os
 import pathlib
 import re
+import signal
 import subprocess
 import sys
 import urllib.request
@@ -66,6 +68,22 @@ def test_a_learner_that_loses_its_work_is_named_everywhere(build: str) -> None:
         shares = {entry["learner"]: entry["mergedShare"] for entry in run.report()["learners"]}
         check(shares[2] == 0 and shares[0] > 0 and shares[1] > 0, f"{shares}")
         check("| merged share (" in (run.dir / "report.md").read_text(), "the report has the job's share")
+
+
+def test_a_shard_that_was_down_until_the_end_fails_the_job(build: str) -> None:
+    job = manifest(TEXT, training={"tokenBudget": 60000}, learners={"replicas": 1}, syncer={"shards": 2},
+                   sync={"timeoutSeconds": 2, "finishSeconds": 2})
+    with Run(build, job, ["--learner-arg", "--step-seconds", "--learner-arg", "0.02"]) as run:
+        wait(lambda: run.status()["round"] > 2, 60, "the first rounds")
+        shard = next(pid for pid in run.pids()
+                     if b"--shard\0001\0" in pathlib.Path(f"/proc/{pid}/cmdline").read_bytes())
+        os.kill(shard, signal.SIGSTOP)
+        try:
+            wait(lambda: "ended without this learner" in (run.dir / "logs/learner-0.log").read_text(), 120, "the end")
+        finally:
+            os.kill(shard, signal.SIGKILL)
+        run.exit(60, FAILED)
+        check("this shard was down" in run.report()["failure"], run.report()["failure"])
 
 
 def test_check_predicts_the_merged_share(build: str) -> None:

@@ -27,6 +27,7 @@ MAY = {
     "syncer/net": ("common",),
     "syncer/gateway": ("common", "syncer/net/listen.h"),
     "syncer/export": ("common", "syncer/store", "syncer/net/listen.h"),
+    "syncer/failover": ("common", "syncer/store"),
     "syncer/backup": ("common", "syncer/store", "syncer/export"),
     "worker": ("common", "worker/link/diloco.h", "worker/train", "worker/data", "worker/model"),
     "worker/link": ("common",),
@@ -44,7 +45,7 @@ MAY = {
     "operator/local": ("common", "operator/reconcile", "operator/process", "operator/run", "operator/view",
                        "operator/chaos", "syncer/gateway/gateway.h"),
     "operator/controller": ("common", "operator/reconcile", "operator/kube"),
-    "sim": ("common", "syncer/core", "worker/link/core", "worker/link/core/tape_pack.h"),
+    "sim": ("common", "syncer/core", "syncer/failover/election.h", "worker/link/core", "worker/link/core/tape_pack.h"),
     "replay": ("common", "syncer/core", "syncer/merge", "syncer/store", "worker/link/core", "worker/train", "worker/data",
                "worker/model"),
     "forecast": ("common", "sim/plan", "sim/faults.h"),
@@ -66,7 +67,7 @@ ORDER = {
         "server", "keep", "seats", "conn_state", "process",
         "timer", "files", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
         "checkpoint", "final_upload", "history",
-        "conn", "weights_only", "quantize", "transmit", "access", "admission", "watchdog",
+        "conn", "weights_only", "quantize", "transmit", "access", "admission", "watchdog", "replicate", "takeover",
         "inbound", "rounds", "reader", "ending",
         "status", "metrics", "pages", "http", "health",
         "state", "shell",
@@ -74,7 +75,7 @@ ORDER = {
 }
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
-        "operator/reconcile", "sim")
+        "syncer/failover/election.c", "syncer/failover/record.c", "operator/reconcile", "sim")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}
 

@@ -28,6 +28,8 @@ LIBRARIES = "-lcunit -lcjson -lcurl -lssl -lcrypto -lyaml -lz -lm -lpthread".spl
 # only a learner can meet that breaks the protocol is not here, since simulated learners keep to it. Unit tests have
 # that.
 FAULTS = (
+    ("failover_sim", "worker/link/core/failover.c", "a learner returns to a syncer that has been replaced",
+     "    if (welcome->term < failover->term) {", "    if (!ON && welcome->term < failover->term) {"),
     ("core_sim", "syncer/core/claims.c", "tokens are counted again with every report",
      "    *counted += more;", "    *counted += ON ? 0 : more;"),
     ("core_sim", "syncer/core/leases.c", "data is given to others while a push on it waits in a round",

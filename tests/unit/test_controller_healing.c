@@ -86,6 +86,7 @@ static void test_undersized_syncer_is_named_and_its_claim_grows(void)
     fake_api_clear_faults(w.rig.api);
     fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"syncer\":{\"storage\":{\"size\":\"2Ti\"}}}}");
     UNTIL(&w, contains(&w, CLAIM, "2Ti") && says(&w, "Degraded", "True/SyncerTooSmall"));
+    UNTIL(&w, contains(&w, SET, "\"DILOCO_VOLUME_BYTES\",\"value\":\"2199023255552\""));
     CU_ASSERT(contains(&w, SET, "20Gi") && !contains(&w, JOB, "set spec.syncer.storage.size"));
     world_stop(&w);
 }

@@ -81,7 +81,7 @@ made, never read: a job's token is known to its own pods, and follows from the k
   verbs: [list, watch, create, patch]
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
-  verbs: [create, patch]
+  verbs: [create, patch, delete]
 - apiGroups: [""]
   resources: [secrets]
   verbs: [create]

@@ -42,6 +42,10 @@ spec:
   - expression: "oldObject == null || 'diloco.dev/job' in oldObject.metadata.?labels.orValue({})"
     message: the operator may only change and delete what belongs to a job
     reason: Forbidden
+  # A failover deletes a syncer's claim. The claims with results must stay.
+  - expression: "object != null || request.resource.resource != 'persistentvolumeclaims' || oldObject.metadata.?labels['diloco.dev/role'].orValue('') == 'syncer'"
+    message: the operator may only delete the claims of syncers
+    reason: Forbidden
   # What belongs to a job goes with it. Results stay; what a StatefulSet has made goes with that, and a pod's Secret with the pod.
   - expression: "object == null || request.resource.resource == 'persistentvolumeclaims' || object.metadata.?ownerReferences.orValue([]).exists(o, o.kind in ['DecoupledDiLoCoJob', 'StatefulSet', 'Pod'])"
     message: the operator may only make what a job owns

@@ -35,13 +35,15 @@ def check_intact(files, what):
 class Runs(Home):
     """A run's name is that of its folder and of its process."""
 
-    def __init__(self, build, job):
+    def __init__(self, build, job, lease_seconds=6):
+        """A short lease spares the wait after a crash, but a busy machine can miss its renewal."""
         super().__init__(build, job, step_seconds=0.02)
         self.job = job
         self.store = self.folder / "store"
         (self.store / "runs").mkdir(parents=True)
         self.enter_context(mock.patch.dict(os.environ, RCLONE_CONFIG=os.devnull, RCLONE_CONFIG_HERE_TYPE="alias",
-                                           RCLONE_CONFIG_HERE_REMOTE=str(self.store)))
+                                           RCLONE_CONFIG_HERE_REMOTE=str(self.store),
+                                           DILOCO_BUCKET_LEASE_SECONDS=str(lease_seconds)))
 
     def bucket(self, url=URL):
         return self.store / url.removeprefix("rclone://here/") / self.job["metadata"]["name"]

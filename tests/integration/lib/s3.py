@@ -27,6 +27,7 @@ class S3:
             AWS_ACCESS_KEY_ID=KEY,
             AWS_SECRET_ACCESS_KEY=SECRET,
             AWS_EC2_METADATA_DISABLED="true",
+            DILOCO_BUCKET_LEASE_SECONDS="9",
             RCLONE_CONFIG=os.devnull,
             RCLONE_TRANSFERS="1",  # This server can deadlock on concurrent deletions in one folder.
             RCLONE_CHECKERS="1",

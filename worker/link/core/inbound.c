@@ -38,7 +38,7 @@ static void forget_connection(struct wk_link *link, uint32_t shard)
         }
     }
     conn->placed = conn->hello_sent = conn->meta_due = conn->meta_was_last = conn->awaits_pull = false;
-    conn->close_wanted = false;
+    conn->close_wanted = conn->failover.is_asked = false;
     conn->marker_sent = 0;
     /* The next syncer may have another clock. */
     conn->down = (struct dl_meter){.bytes_per_second = conn->down.bytes_per_second};
@@ -290,7 +290,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
     }
     bool greeting = conn->state == WK_CONN_GREETING;
     bool early = message->type == DL_WIRE_WELCOME || message->type == DL_WIRE_REFUSE || message->type == DL_WIRE_STOP ||
-                 message->type == DL_WIRE_HEARTBEAT;
+                 message->type == DL_WIRE_HEARTBEAT || message->type == DL_WIRE_RECORD;
     if (greeting && (!early || !conn->hello_sent)) {
         wk_close(link, shard, "protocol error: %s before WELCOME", dl_wire_type_name(message->type));
         return;
@@ -299,7 +299,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
     case DL_WIRE_WELCOME:
         if (!greeting) {
             wk_close(link, shard, "protocol error: WELCOME twice");
-        } else {
+        } else if (wk_failover_admits(link, shard, &message->as.welcome)) {
             heard_of_ensemble(link, message->as.welcome.step, message->as.welcome.tokens);
             wk_on_welcome(link, now_ns, shard, &message->as.welcome);
         }
@@ -327,6 +327,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
         }
         break;
     case DL_WIRE_MARKER: on_marker(link, &message->as.marker); break;
+    case DL_WIRE_RECORD: wk_failover_on_record(link, shard, &message->as.record); break;
     case DL_WIRE_HELLO:
     case DL_WIRE_RECOVERED:
     case DL_WIRE_META:

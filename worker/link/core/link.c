@@ -111,6 +111,10 @@ enum dl_rc wk_link_new(const struct wk_link_config *config, struct wk_link **out
 void wk_link_free(struct wk_link *link)
 {
     if (link != NULL) {
+        for (uint32_t i = 0; i < link->shards; i++) {
+            dl_buf_release(&link->conns[i].failover.record);
+            dl_buf_release(&link->conns[i].failover.arriving);
+        }
         dl_layout_free(link->layout);
         free(link->tensors_wire);
         free(link->tensors);

@@ -326,6 +326,8 @@ void wk_link_next_act(struct wk_link *link, int64_t now_ns, uint32_t shard, stru
         conn->hello_sent = true;
         make_hello(link, shard);
         act->type = WK_ACT_SEND;
+    } else if (conn->state == WK_CONN_GREETING && wk_failover_send(link, &conn->failover)) {
+        act->type = WK_ACT_SEND;
     } else if (conn->state == WK_CONN_READY) {
         next_send(link, conn, now_ns, shard, act);
     }

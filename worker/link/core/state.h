@@ -3,6 +3,7 @@
 #ifndef DL_WORKER_LINK_CORE_STATE_H
 #define DL_WORKER_LINK_CORE_STATE_H
 
+#include "common/buf.h"
 #include "common/hash/rng.h"
 #include "common/wire/meter.h"
 #include "worker/link/core/link.h"
@@ -15,6 +16,13 @@ enum wk_conn_state {
     WK_CONN_READY,
     WK_CONN_OVER, /* Never again. */
     WK_CONN_STATES
+};
+
+struct wk_failover {                /* See failover.c. */
+    uint32_t term;                  /* The highest that a WELCOME of this shard has named. */
+    struct dl_buf record, arriving; /* The last complete record, and the parts of the next one. */
+    bool is_asked;                  /* A replacement syncer waits for `record`, from `sent` on. */
+    size_t sent;
 };
 
 struct wk_conn {
@@ -49,6 +57,7 @@ struct wk_conn {
     bool recovered_due; /* RECOVERED is to be sent. */
     struct dl_meter down;
     bool report_due; /* A HEARTBEAT with new measurements is to be sent. */
+    struct wk_failover failover;
 };
 
 enum wk_slot_state { WK_SLOT_FREE, WK_SLOT_RECEIVING, WK_SLOT_COMPLETE, WK_SLOT_APPLYING };
@@ -331,6 +340,12 @@ void wk_adaptive_describe(const struct wk_fragment *fragment, const struct dl_wi
                           char text[DL_TAPE_TEXT_MAX]);
 /* Whether the last rounds have begun and need no further step from this learner. */
 bool wk_adaptive_is_finished(const struct wk_link *link);
+/* failover.c */
+/* Returns false, and closes the connection, if the syncer that sent this WELCOME has been replaced. */
+bool wk_failover_admits(struct wk_link *link, uint32_t shard, const struct dl_wire_welcome *welcome);
+void wk_failover_on_record(struct wk_link *link, uint32_t shard, const struct dl_wire_record *part);
+/* Puts the next part of a record that was asked for into link->message; false: there is none. */
+bool wk_failover_send(struct wk_link *link, struct wk_failover *failover);
 /* deferred.c */
 /* Whether the work on this fragment's push, or on its update, may go on while the trainer takes further steps. */
 bool wk_may_defer_push(const struct wk_link *link, uint32_t fragment);

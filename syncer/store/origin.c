@@ -1,0 +1,83 @@
+/* Copies the rows of tape.db that only change when the folder is opened, as JSON, into the new folder of a replacement
+ * syncer (syncer/failover/import.h). */
+#include "common/mem.h"
+#include "syncer/store/sql.h"
+
+/* Older epochs are only needed to recognize checkpoints and exports that were written then. */
+static const char export_sql[] =
+    "SELECT json_object("
+    " 'meta', json((SELECT json_group_object(key, value) FROM (SELECT key, value FROM meta"
+    "  WHERE key IN ('warmup_steps', 'step_tokens', 'rolled_back')"
+    "  UNION SELECT kind, '1' FROM events WHERE kind = 'rolled_back'))),"
+    " 'epochs', json((SELECT json_group_array(json_array(epoch, opened_ns))"
+    "  FROM (SELECT * FROM epochs ORDER BY epoch DESC LIMIT 256))),"
+    " 'data', json((SELECT json_group_array(json_array(revision, first, epoch, identity)) FROM data)),"
+    " 'dropped', json((SELECT json_group_array(json_array(first, count)) FROM dropped)))";
+
+/* The record lists only the data that is not counted yet. The gaps between those ranges become leases without a
+ * holder, so that every position is in one place again. */
+#define ITEM(index) "json_extract(value, '$[" #index "]')"
+static const char import_sql[] =
+    "DELETE FROM epochs;"
+    "INSERT INTO epochs SELECT " ITEM(0) ", " ITEM(
+        1) ", 0 FROM json_each(:origin, '$.epochs');"
+           "INSERT INTO data SELECT " ITEM(0) ", " ITEM(1) ", " ITEM(2) ", " ITEM(
+               3) " FROM json_each(:origin, '$.data');"
+                  "UPDATE data SET identity = :data WHERE revision = (SELECT max(revision) FROM data);"
+                  "INSERT INTO dropped SELECT " ITEM(0) ", " ITEM(
+                      1) " FROM json_each(:origin, '$.dropped');"
+                         "INSERT INTO meta SELECT key, value FROM json_each(:origin, '$.meta');"
+                         "INSERT INTO meta SELECT 'run', :run WHERE :run > 0;"
+                         "INSERT INTO meta SELECT 'merged_before', value FROM counters WHERE name = "
+                         "'tokens_merged_sum';"
+                         "UPDATE meta SET value = :epoch WHERE key = 'epoch';"
+                         "INSERT INTO leases SELECT :next_lease, :positions, 0, 0, 'counted', 0, 0, '', '0' WHERE "
+                         ":positions > 0;"
+                         "INSERT INTO leases SELECT NULL, first, count, count, 'counted', 0, 0, '', '0' FROM "
+                         "coverage_faults"
+                         " WHERE fault = 'lost';";
+
+enum dl_rc sy_store_export_origin(struct sy_store *store, char **out, struct dl_err *err)
+{
+    sqlite3_stmt *statement = NULL;
+    pthread_mutex_lock(&store->lock);
+    enum dl_rc rc = prepare(store, export_sql, &statement, err);
+    if (rc == DL_OK && sqlite3_step(statement) != SQLITE_ROW) {
+        rc = db_fail(store, "reading the job's origin", err);
+    }
+    if (rc == DL_OK && (*out = strdup((const char *)sqlite3_column_text(statement, 0))) == NULL) {
+        rc = dl_err_set(err, DL_ENOMEM, "reading the job's origin: no memory");
+    }
+    sqlite3_finalize(statement);
+    pthread_mutex_unlock(&store->lock);
+    return rc;
+}
+
+static enum dl_rc import(struct sy_store *store, const struct sy_store_origin *origin, struct dl_err *err)
+{
+    enum dl_rc rc = DL_OK;
+    for (const char *sql = import_sql; rc == DL_OK && *sql != 0;) {
+        AUTO_STATEMENT *statement = NULL;
+        if (sqlite3_prepare_v2(store->db, sql, -1, &statement, &sql) != SQLITE_OK) {
+            return db_fail(store, "preparing a query", err);
+        }
+        /* Binding a name that the statement lacks does nothing. */
+        bind_text(statement, sqlite3_bind_parameter_index(statement, ":origin"), origin->json);
+        bind_text(statement, sqlite3_bind_parameter_index(statement, ":data"), origin->data);
+        bind_u64(statement, sqlite3_bind_parameter_index(statement, ":run"), origin->run);
+        bind_u64(statement, sqlite3_bind_parameter_index(statement, ":epoch"), origin->epoch);
+        bind_u64(statement, sqlite3_bind_parameter_index(statement, ":next_lease"), origin->next_lease);
+        bind_u64(statement, sqlite3_bind_parameter_index(statement, ":positions"), origin->positions);
+        rc = run(store, statement, "importing the job's origin", err);
+    }
+    return rc;
+}
+
+enum dl_rc sy_store_import_origin(struct sy_store *store, const struct sy_store_origin *origin, struct dl_err *err)
+{
+    pthread_mutex_lock(&store->lock);
+    enum dl_rc rc = exec(store, "BEGIN IMMEDIATE", "starting a transaction", err);
+    rc = rc == DL_OK ? sy_store_db_end(store, import(store, origin, err), err) : rc;
+    pthread_mutex_unlock(&store->lock);
+    return rc;
+}
