@@ -52,6 +52,7 @@
 /* Learners that push in the same rounds still agree up to this much then, because they take back the same noise. The
  * threshold rises only beyond it, and without a jump, or an honest learner that is out of step would be rejected. */
 #define PLATEAU 0.1
+#define HARDLY_ANY 0.05
 #define SUPPORT_MIN 32 /* With fewer nonzero elements to compare with, a cosine is mostly chance. */
 
 enum dl_rc sy_guard_init(struct sy_guard *guard, uint32_t fragments, uint64_t seed, struct dl_err *err)
@@ -461,7 +462,7 @@ static void vote(const struct sy_guard *guard, uint32_t fragment, struct sy_cand
     }
 }
 
-static double agreement_needed(const struct sy_guard *guard, const bool *is_present, double share)
+static double usual_agreement(const struct sy_guard *guard, const bool *is_present)
 {
     double values[SY_GUARD_PUSHES * 4];
     uint32_t count = 0;
@@ -471,7 +472,17 @@ static double agreement_needed(const struct sy_guard *guard, const bool *is_pres
             values[count++] = who->agreement;
         }
     }
-    double usual = sy_median(values, count, true);
+    return sy_median(values, count, true);
+}
+
+/* A plateau excuses no learner that was distrusted before it, or one that pushes noise would only have to wait. Nor
+ * does it with sync.trust open, where several liars can lower the usual agreement until it looks like one. */
+static double agreement_needed(double usual, bool is_open, bool is_distrusted)
+{
+    double share = is_open ? AGREEMENT_SHARE_OPEN : AGREEMENT_SHARE;
+    if (is_open || is_distrusted) {
+        return usual > HARDLY_ANY ? share * usual : SETTLED;
+    }
     return fmin(share * usual, SETTLED + fmax(usual - PLATEAU, 0));
 }
 
@@ -530,13 +541,13 @@ static void judge_direction(struct sy_guard *guard, uint32_t fragment, struct sy
             look_back(guard, &guard->fragments[fragment], &pushes[i]);
         }
     }
-    double needed = agreement_needed(guard, is_present, is_open ? AGREEMENT_SHARE_OPEN : AGREEMENT_SHARE);
-    needed = fmin(needed, shared_disagreement(guard, is_present));
+    double usual = usual_agreement(guard, is_present), shared = shared_disagreement(guard, is_present);
     for (uint32_t i = 0; i < count; i++) {
         struct sy_guard_learner *who = &guard->learners[pushes[i].learner];
         double error = sqrt(fmax(who->variance, VARIANCE_MIN) / DL_MAX(who->samples, 1u));
         bool is_slow = is_much_slower(&pushes[i]) || (pushes[i].is_late && !is_open);
         double margin = CERTAINTY * error * (!who->distrusted ? 1 : is_slow ? 0.5 : 0);
+        double needed = fmin(agreement_needed(usual, is_open, who->distrusted), shared);
         double least = is_slow ? fmin(needed, SETTLED) : needed;
         who->distrusted = who->samples >= SAMPLES_MIN && who->agreement + margin < least;
     }
