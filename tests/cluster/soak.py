@@ -1,15 +1,19 @@
-"""Runs a scavenging job through random preemptions, drains, operator restarts and chart syncs: `make soak-cluster`.
+"""Runs a scavenging job through random preemptions, drains, hung learners, frozen syncer nodes, operator restarts and
+chart syncs: `make soak-cluster`.
 
-After each disruption the job must return to full size and merge rounds without help, keep every committed round, and
-keep every pod that was not hit. The variables DISRUPTIONS (50) and SEED (1) choose the schedule.
+After each disruption the job must return to full size and merge rounds without help, keep every committed round of a
+volume that survives, and keep every pod that was not hit. The variables DISRUPTIONS (50) and SEED (1) choose the
+schedule, which begins with one of each kind.
 """
 import collections
 import contextlib
+import ctypes
 import json
 import os
 import random
 import sqlite3
 import sys
+from collections.abc import Iterator
 from typing import Any
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
@@ -17,10 +21,22 @@ from lib import kube
 from lib.gitops import RenderedRelease
 from lib.kube import RESOURCE, Namespace, check, kubectl, uid, wait
 from lib.settings import NODES, VOLUMES_DIR
+from test_disruptions import processes
 
 JOB = "soak"
 SLOTS_PER_NODE = 2
 LEARNERS = SLOTS_PER_NODE * len(NODES)
+SYNCER = f"{JOB}-syncer-0"
+PTRACE_SEIZE, PTRACE_INTERRUPT = 0x4206, 0x4207
+
+
+@contextlib.contextmanager
+def cordoned(node: str) -> Iterator[None]:
+    kubectl("cordon", node)
+    try:
+        yield
+    finally:
+        kubectl("uncordon", node)
 
 
 class Soak:
@@ -34,6 +50,7 @@ class Soak:
     def submit(self) -> None:
         template = kube.pod_template(cpu="50m")
         template["spec"]["containers"][0]["resources"]["limits"][RESOURCE] = "1"
+        template["spec"]["containers"][0]["env"].append({"name": "DILOCO_HANG_SECONDS", "value": "30"})
         scavenge = {"max": LEARNERS, "pendingSeconds": 5, "cooldownSeconds": 2}
         self.namespace.apply(kube.job(JOB, replicas=1, training={"tokenBudget": 10**9}, pools=[
             {"name": "spot", "replicas": 1, "scavenge": scavenge, "template": template}]))
@@ -66,6 +83,52 @@ class Soak:
             kubectl("drain", node, "--delete-emptydir-data", "--pod-selector=app.kubernetes.io/part-of=diloco")
         finally:
             kubectl("uncordon", node)
+        return victims
+
+    def hung_learner(self) -> set[str]:
+        """Stop the training thread of a learner. Its other threads go on, so it stays connected."""
+        pod = self.random.choice(list(self.namespace.running(JOB).values()))
+        thread, = processes(pod, "learner")
+        libc = ctypes.CDLL(None, use_errno=True)
+        for request in (PTRACE_SEIZE, PTRACE_INTERRUPT):
+            check(libc.ptrace(request, thread, None, None) == 0, f"ptrace: {os.strerror(ctypes.get_errno())}")
+
+        def has_exited() -> bool:
+            ended, status = os.waitpid(thread, os.WNOHANG)  # Its parent only learns of the exit after its tracer.
+            return ended != 0 and not os.WIFSTOPPED(status)
+
+        wait("the hung learner exits", 120, has_exited, every=1)
+        wait("the syncer misses it", 60, lambda: not self.is_whole() or kube.restarts(
+            self.namespace.get("pod", pod["metadata"]["name"]) or pod) > kube.restarts(pod))
+        return {uid(pod)}
+
+    def move_syncer_to_second_node(self) -> None:
+        """Only that node may be frozen, and an operator has to survive on the first one."""
+        with cordoned(NODES[1]):
+            if all(pod["spec"].get("nodeName") != NODES[0] for pod in self.release.pods()):
+                self.release.restart()
+        if self.namespace.get("pod", SYNCER)["spec"]["nodeName"] != NODES[1]:
+            with cordoned(NODES[0]):
+                self.namespace.kubectl("delete", "pod", SYNCER)
+                wait("the syncer moves", 90, lambda: kube.ready(self.namespace.get("pod", SYNCER) or {"status": {}}))
+            self.recover()
+        wait("the operator knows a standby", 60,
+             lambda: "witness0" in self.namespace.job(JOB)["status"]["controllerState"])
+
+    def frozen_syncer_node(self) -> set[str]:
+        victims = {uid(self.namespace.get("pod", SYNCER))}
+        self.move_syncer_to_second_node()
+        victims |= self.pods(NODES[1])
+        before = self.namespace.page(JOB)
+        self.count_new_commits()
+        with kube.node_stopped():
+            patience = 180 + (15 << min(before["failover"]["term"], 6))  # The operator waits longer each time.
+            wait("the syncer is replaced", patience, lambda: uid(self.namespace.get("pod", SYNCER) or {
+                "metadata": {"uid": ""}}) not in {"", *victims}, every=2)
+            wait("it merges rounds", 180, lambda: self.namespace.page(JOB)["round"] > before["round"] + 8, every=2)
+            victims |= self.pods() - self.pods(NODES[0])  # Replacements that waited for room may be withdrawn.
+        check(self.namespace.page(JOB)["tokens"] > before["tokens"], "the token count went back")
+        self.commits = set()
         return victims
 
     def operator_restart(self) -> set[str]:
@@ -111,8 +174,10 @@ class Soak:
         self.submit()
         self.recover()
         tally: collections.Counter[str] = collections.Counter()
+        kinds = (self.hung_learner, self.frozen_syncer_node, self.preemption, self.drain, self.operator_restart,
+                 self.chart_sync)
         for number in range(1, disruptions + 1):
-            disrupt = self.random.choice((self.preemption, self.drain, self.operator_restart, self.chart_sync))
+            disrupt = kinds[number - 1] if number <= len(kinds) else self.random.choices(kinds, (2, 1, 3, 3, 3, 3))[0]
             print(f"  {number}/{disruptions} {disrupt.__name__} after {len(self.commits)} commits", flush=True)
             survivors = self.pods() - disrupt()
             self.recover()
@@ -120,7 +185,7 @@ class Soak:
             check(not lost, f"healthy pods were deleted: {lost}")
             tally[disrupt.__name__] += 1
         self.finish()
-        print(f"  {dict(tally)}; all {len(self.commits)} commits kept")
+        print(f"  {dict(tally)}; all {len(self.commits)} commits of the last volume kept")
 
 
 def soak() -> None:
