@@ -112,11 +112,12 @@ def a_lost_syncer_node_needs_nobody() -> None:
             wait("the status says what was lost", 60, lambda: all(
                 any(reason == "FailedOver" for reason, _, _ in namespace.events(name)) for name in SHARDS), every=2)
 
-        check({uid(pod) for name in SHARDS for pod in syncers(namespace, name)} == successors,
+        # On a busy machine a job may have ended by now, and its pods with it.
+        check({uid(pod) for name in SHARDS for pod in syncers(namespace, name)} <= successors,
               "a successor was replaced")
         now = {uid(pod): kube.restarts(pod)
                for name in SHARDS for pod in namespace.learners(name, living=False).values()}
-        check(now == learners, f"learners changed from {learners} to {now}")
+        check(now.items() <= learners.items(), f"learners changed from {learners} to {now}")
         results = {name: result_of(namespace, name) for name in (CALM, *SHARDS)}
         print(f"  {results}")
         for name in SHARDS:

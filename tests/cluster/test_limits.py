@@ -132,6 +132,12 @@ def a_stolen_account_is_of_little_use(config):
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "foreign"}, "spec": container()}))
     said = kubectl(f"--kubeconfig={config}", "delete", "pod", "foreign", "-n", OTHER, "--wait=false", ok=False).stderr
     check("change and delete" in said, f"another's pod is deleted: {said}")
+    kubectl("create", "-n", OTHER, "-f", "-", text=json.dumps({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "x-output", "labels": {"diloco.dev/job": "x"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}))
+    said = kubectl(f"--kubeconfig={config}", "delete", "pvc", "x-output", "-n", OTHER, "--wait=false", ok=False).stderr
+    check("claims of syncers" in said, f"a job's results are deleted: {said}")
 
 
 def a_hostile_template_is_refused_and_the_job_says_why(config, build):

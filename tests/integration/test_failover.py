@@ -32,18 +32,23 @@ def query(folder: pathlib.Path, sql: str) -> Any:
 class Job:
     """Two shards and two learners. They reach shard 0 through a relay, which stands for its DNS name."""
 
-    def __init__(self, e: Ensemble) -> None:
+    def __init__(self, e: Ensemble, has_records: bool) -> None:
         self.e = e
         self.volume = e.folder / "new-volume"
         self.bucket = e.folder / "store" / URL.removeprefix("rclone://here/") / "test"
         self.bucket.mkdir(parents=True)
         for shard in range(2):
-            self.start_shard(shard, 0)
+            if has_records:
+                self.start_shard(shard, 0)
+            else:
+                e.start_syncer(shard)
+                (e.folder / f"had-{shard}").touch()
         self.old_address = e.addresses[0]
         self.relay = Relay(self.old_address)
         for learner in range(2):
             e.start_learner(learner, e.endpoints([self.relay.address, e.addresses[1]]), extra=("--step-seconds", 0.03))
-        wait(lambda: sum(one.get("standby", 0) for one in e.status()["learners"]) == 2, 60, "two standbys")
+        ready = "standby" if has_records else "pushesMerged"
+        wait(lambda: sum(bool(one.get(ready)) for one in e.status()["learners"]) == 2, 60, "both learners")
 
     def start_shard(self, shard: int, term: int) -> None:
         with mock.patch.dict(os.environ, DILOCO_TERMS=f"{term},0", DILOCO_STATE_MARKER=f"{self.e.folder}/had-{shard}"):
@@ -90,7 +95,7 @@ class Job:
 
 
 @contextlib.contextmanager
-def running(build: str) -> Iterator[Job]:
+def running(build: str, has_records: bool = True) -> Iterator[Job]:
     spec = manifest("", training={"tokenBudget": 10**9, "model": {"width": 16, "layers": 1}}, bucket={"url": URL},
                     syncer={"shards": 2, "checkpointSeconds": 0}, sync={"timeoutSeconds": 30, "finishSeconds": 5})
     with Ensemble(build, spec) as e, mock.patch.dict(
@@ -98,9 +103,16 @@ def running(build: str) -> Iterator[Job]:
             RCLONE_CONFIG_HERE_REMOTE=str(e.folder / "store")):
         spec["spec"]["training"]["data"]["paths"] = [str(e.folder / TEXT)]
         e.job_file.write_text(json.dumps(spec))
-        job = Job(e)
+        job = Job(e, has_records)
         with contextlib.closing(job.relay):
             yield job
+
+
+def check_weights_carried_over(job: Job, before: Any) -> None:
+    first = query(job.volume, "SELECT hash FROM commits WHERE fragment = 0 ORDER BY version")
+    source = query(job.e.folder / "state-0",
+                   f"SELECT max(version) FROM commits WHERE fragment = 0 AND hash = '{first}'")
+    check((source or 0) > before["fragments"][0]["version"] / 2, f"the replacement began with version {source}")
 
 
 def check_old_syncer_changes_nothing(job: Job) -> None:
@@ -135,7 +147,7 @@ def test_a_replacement_continues_and_the_old_syncer_is_fenced(build: str) -> Non
         check_old_syncer_changes_nothing(job)
         checkpoint = job.upload()
         last = job.train()
-        check(last["loss"] < before["loss"] * 1.2, f"the loss went from {before['loss']} to {last['loss']}")
+        check_weights_carried_over(job, before)
         trained = sum(one["tokens"] for one in last["learners"])
         check(abs(last["tokens"] - trained) <= 0.02 * trained, f"{last['tokens']} of {trained} tokens are counted")
         check("data lost" not in e.log("syncer-0"), "a learner lost its data")
@@ -148,6 +160,18 @@ def test_a_replacement_continues_and_the_old_syncer_is_fenced(build: str) -> Non
         check(query(job.volume, "SELECT sum(counted) FROM leases") >= before["data"]["counted"]
               and query(job.volume, "SELECT tokens_merged FROM totals") >= before["tokensMerged"],
               "the rollback undid training from before the failover")
+
+
+def test_learners_without_a_record_bring_only_the_weights(build: str) -> None:
+    with running(build, has_records=False) as job:
+        before = job.train(40)
+        job.freeze()
+        job.take_over()
+        after = job.train(12)
+        check("bans and invitations" in after["warning"], after["warning"])
+        job.e.signal("old", signal.SIGCONT)
+        check_weights_carried_over(job, before)
+        check(query(job.volume, "SELECT count(*) FROM coverage_faults") == 0, "the ledger does not balance")
 
 
 def test_without_learners_the_replacement_restores_from_the_bucket(build: str) -> None:
