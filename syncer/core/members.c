@@ -70,6 +70,9 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
     sy_exchange_assign(&core->exchange, m, undone_tokens > 0);
     sy_claims_assign(&core->claims, m, hello->step, undone_tokens);
     sy_work_assign(&core->work, m, undone_tokens);
+    if (is_learner && core->shard.first_version != 0) {
+        sy_work_unrecorded(&core->work, m, hello->tokens - undone_tokens);
+    }
     sy_lease_assign(&core->leases, m);
     sy_pace_clear(&core->pace, m);
     sy_warm_assign(&core->warmup, m);

@@ -31,6 +31,12 @@ void sy_work_restore(struct sy_work *work, uint32_t m, uint64_t pushes_merged)
     }
 }
 
+void sy_work_unrecorded(struct sy_work *work, uint32_t m, uint64_t tokens)
+{
+    work->members[m].undone_tokens += tokens;
+    work->unrecorded_tokens += tokens;
+}
+
 void sy_work_offline(struct sy_work *work, uint32_t m, uint64_t tokens)
 {
     work->members[m].offline_tokens += tokens;
@@ -106,5 +112,5 @@ uint64_t sy_work_lost(const struct sy_work *work)
     for (uint32_t m = 0; m < work->claims->roster->end; m++) {
         kept += pending_tokens(work, m);
     }
-    return minus(work->claims->tokens, kept / work->shard->fragment_count);
+    return minus(minus(work->claims->tokens, work->unrecorded_tokens), kept / work->shard->fragment_count);
 }

@@ -14,7 +14,7 @@ struct sy_fragment_work {
 struct sy_member_work {
     uint64_t pushes_merged;
     uint64_t offline_tokens; /* Trained without a connection. */
-    uint64_t undone_tokens;  /* Trained before a rollback. */
+    uint64_t undone_tokens;  /* Trained before a rollback, or unrecorded. */
     struct sy_fragment_work *fragments;
 };
 
@@ -25,10 +25,13 @@ struct sy_work {
     const struct sy_stall *stall;
     struct sy_member_work *members;
     uint64_t tokens_merged; /* Summed over the fragments. */
+    uint64_t unrecorded_tokens;
 };
 
 void sy_work_assign(struct sy_work *work, uint32_t m, uint64_t undone_tokens);
 void sy_work_restore(struct sy_work *work, uint32_t m, uint64_t pushes_merged);
+/* The learner trained so many tokens under a lost syncer that left no record of it. They do not count as lost. */
+void sy_work_unrecorded(struct sy_work *work, uint32_t m, uint64_t tokens);
 void sy_work_offline(struct sy_work *work, uint32_t m, uint64_t tokens);
 /* A learner that has trained `tokens` in all reports what is pending in `count` fragments. */
 void sy_work_reported(struct sy_work *work, uint32_t m, uint64_t tokens, const struct dl_wire_fragment *fragments,
