@@ -9,6 +9,8 @@
 /* Values of "degraded" in /status, which become reasons of the condition Degraded. */
 #define DL_DEGRADED_STALLED "MergingStopped"
 #define DL_DEGRADED_LOW_SHARE "LowMergedShare"
+#define DL_DEGRADED_DISK "SyncerDiskTooSlow"
+#define DL_DEGRADED_CPU "SyncerCPUTooSlow"
 
 /* Tokens that still wait for their round are neither merged nor lost. NaN: unknown. */
 static inline double dl_merged_share(double tokens_merged, double tokens_lost)

@@ -50,7 +50,15 @@ enum dl_rc dl_tape_db_open(struct dl_tape_db *tape, const char *folder, struct d
         return dl_err_set(err, DL_ENOTFOUND, "%s holds no state of a syncer (tape.db is empty)", folder);
     }
     enum dl_rc rc = dl_tape_schema_check(schema, folder, err);
-    return rc == DL_OK && schema < DL_TAPE_SCHEMA_READABLE ? switch_to_migrated_copy(tape, err) : rc;
+    rc = rc == DL_OK && schema < DL_TAPE_SCHEMA_READABLE ? switch_to_migrated_copy(tape, err) : rc;
+    /* Older tapes were never pruned. */
+    if (rc == DL_OK &&
+        sqlite3_table_column_metadata(tape->db, "main", "pruned", NULL, NULL, NULL, NULL, NULL, NULL) != SQLITE_OK &&
+        sqlite3_exec(tape->db, "CREATE TEMP TABLE pruned(fragment, version, tokens, step)", NULL, NULL, NULL) !=
+            SQLITE_OK) {
+        return dl_tape_db_fail(tape, "the schema", err);
+    }
+    return rc;
 }
 
 void dl_tape_db_close(struct dl_tape_db *tape)

@@ -106,6 +106,19 @@ static const char momentum_columns[] = "ALTER TABLE commits ADD COLUMN boost REA
                                        "ALTER TABLE commits ADD COLUMN gain REAL NOT NULL DEFAULT 0;"
                                        "ALTER TABLE commits ADD COLUMN decay REAL NOT NULL DEFAULT 0;";
 
+static const char delta_columns[] = "ALTER TABLE commits ADD COLUMN codec INTEGER NOT NULL DEFAULT 0;"
+                                    "ALTER TABLE commits ADD COLUMN delta TEXT NOT NULL DEFAULT '';"
+                                    "ALTER TABLE commits ADD COLUMN drops_residual INTEGER NOT NULL DEFAULT 0;"
+                                    "CREATE INDEX commits_kept_deltas ON commits(delta) WHERE kept = 1;";
+
+/* Only a folder that is being created has no epoch yet. */
+static const char pruned_tables[] =
+    "CREATE TABLE pruned(fragment INTEGER NOT NULL, version INTEGER NOT NULL, tokens INTEGER NOT NULL,"
+    " step INTEGER NOT NULL, PRIMARY KEY(fragment, version)) WITHOUT ROWID;"
+    "CREATE TABLE pruned_leases(fragment INTEGER NOT NULL, version INTEGER NOT NULL, uid TEXT NOT NULL,"
+    " nonce TEXT NOT NULL, lease INTEGER NOT NULL, cursor INTEGER NOT NULL);"
+    "INSERT INTO meta SELECT 'keeps_history', EXISTS(SELECT 1 FROM epochs);";
+
 static const struct migration {
     int schema; /* The migration runs on databases below this schema. */
     const char *sql;
@@ -123,6 +136,8 @@ static const struct migration {
     {5, trace_aliases, NULL},
     {5, "ALTER TABLE participants ADD COLUMN skips_buffers INTEGER NOT NULL DEFAULT 0", NULL},
     {6, momentum_columns, NULL},
+    {7, delta_columns, NULL},
+    {7, pruned_tables, NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */

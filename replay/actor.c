@@ -192,7 +192,7 @@ void sim_actor_free(struct sim_actor *actor)
 /* --- applying updates --------------------------------------------------------------------------------------------- */
 
 /* Puts an encoded update into the link's memory, as the learner's network thread did. */
-static enum dl_rc receive(struct sim_actor *actor, uint32_t shard, const float *values, struct dl_err *err)
+static enum dl_rc receive(struct sim_actor *actor, uint32_t shard, const struct sim_update *version, struct dl_err *err)
 {
     const struct dl_wire_update *update = &actor->message.as.update;
     struct wk_spot spot;
@@ -207,10 +207,15 @@ static enum dl_rc receive(struct sim_actor *actor, uint32_t shard, const float *
         if (slot == NULL) {
             return dl_err_set(err, DL_ENOMEM, "replay: no memory for an update");
         }
-        if (at == 0) {
+        if (at == 0 && (update->flags & DL_UPDATE_EXACT) != 0) {
+            if (version->delta.bytes == NULL || version->delta.codec != update->codec) {
+                return unable(actor, err, "the version was not made of such a delta");
+            }
+            memcpy(slot, version->delta.bytes, update->bytes);
+        } else if (at == 0) {
             /* The syncer's mirror had the same bits as the learner's base copy. */
             const void *mirror = update->base_version != 0 ? wk_store_push(actor->store, update->fragment, true) : NULL;
-            dl_mirror_encode((enum dl_codec)update->codec, values, mirror,
+            dl_mirror_encode((enum dl_codec)update->codec, version->values, mirror,
                              actor->record->layout->fragments[update->fragment].padded_elements / DL_BLOCK, slot);
         }
         at += chunk;
@@ -238,21 +243,21 @@ static bool read_form(const struct sim_actor *actor, const char *text, struct dl
     }
     struct dl_wire_fragment held;
     wk_link_fragment(actor->link, update->fragment, &held);
-    bool is_quantized = form[1] == '+' || form[1] == '~';
-    update->base_version = form[1] == '+' ? held.version : 0;
+    bool is_difference = form[1] == '+' || form[1] == '=', is_quantized = is_difference || form[1] == '~';
+    update->base_version = is_difference ? held.version : 0;
     update->flags = strncmp(text, "rebase ", 7) == 0 ? DL_UPDATE_REBASE : DL_UPDATE_RESET;
-    update->flags |= is_quantized ? DL_UPDATE_QUANTIZED : 0;
+    update->flags |= (is_quantized ? DL_UPDATE_QUANTIZED : 0) | (form[1] == '=' ? DL_UPDATE_EXACT : 0);
     return read_codec(form + 1 + is_quantized, &update->codec);
 }
 
 static enum dl_rc apply(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)
 {
     const struct dl_layout *layout = actor->record->layout;
-    const float *values = NULL;
+    struct sim_update version = {0};
     if (entry->fragment >= layout->fragment_count) {
         return unable(actor, err, "there is no such fragment");
     }
-    enum dl_rc rc = actor->host->version(actor->host->context, entry->fragment, entry->a, &values, err);
+    enum dl_rc rc = actor->host->version(actor->host->context, entry->fragment, entry->a, &version, err);
     if (rc != DL_OK) {
         return rc;
     }
@@ -268,7 +273,7 @@ static enum dl_rc apply(struct sim_actor *actor, const struct sim_entry *entry, 
         return unable(actor, err, "the update has a form that this program does not know");
     }
     update->bytes = dl_codec_bytes((enum dl_codec)update->codec, layout->fragments[entry->fragment].padded_elements);
-    rc = receive(actor, entry->fragment % actor->record->shards, values, err);
+    rc = receive(actor, entry->fragment % actor->record->shards, &version, err);
     if (rc != DL_OK) {
         return rc;
     }

@@ -8,18 +8,25 @@
 #ifndef DL_REPLAY_ACTOR_H
 #define DL_REPLAY_ACTOR_H
 
+#include "common/tensor/codec.h"
 #include "common/wire/wire.h"
 #include "replay/difference.h"
 #include "replay/record.h"
 
 struct sim_actor; /* Opaque. */
 
+struct sim_update {
+    const float *values;
+    struct dl_encoded delta; /* That made the version; no bytes if there is none. */
+};
+
 /* What an actor needs from the replay. */
 struct sim_actor_host {
     void *context;
     /* Returns the values of a version as the syncer had them, borrowed until the next call. DL_ECONFLICT: a difference
      * was found on the way to it. */
-    enum dl_rc (*version)(void *context, uint32_t fragment, uint64_t version, const float **values, struct dl_err *err);
+    enum dl_rc (*version)(void *context, uint32_t fragment, uint64_t version, struct sim_update *out,
+                          struct dl_err *err);
     /* The actor has applied the version and does not need it any more. */
     void (*done_with)(void *context, uint32_t fragment, uint64_t version);
     /* Executes a peer until the record holds its optimiser state after `step` of its steps. */

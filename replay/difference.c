@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "syncer/store/store.h"
 
 enum dl_rc sim_differs(struct sim_difference *difference, const struct sim_commit *commit, const char *tape,
                        const char *replay, struct dl_err *err, const char *fmt, ...)
@@ -58,12 +57,11 @@ enum dl_rc sim_values_differ(struct sim_difference *difference, const struct sim
                              const struct sim_commit *commit, const float *values, uint64_t hash, struct dl_err *err)
 {
     uint64_t bytes = record->layout->fragments[commit->fragment].padded_elements * sizeof(float);
-    DL_AUTO_FREE float *kept = commit->file == NULL ? NULL : malloc(bytes);
+    DL_AUTO_FREE float *kept = commit->is_kept ? malloc(bytes) : NULL;
     struct dl_err ignored;
     const struct dl_slice *slice = NULL;
     uint64_t index = 0;
-    if (kept != NULL && sy_store_read_file(record->folders[commit->shard], commit->file, commit->fragment,
-                                           commit->version, kept, bytes, NULL, 0, &ignored) == DL_OK) {
+    if (kept != NULL && sim_record_load(record, commit, kept, NULL, 0, &ignored) == DL_OK) {
         (void)find_value(record->layout, commit->fragment, kept, values, &slice, &index);
     }
     char tape[SIM_VALUE_MAX], replay[SIM_VALUE_MAX];

@@ -7,6 +7,7 @@
 
 #include "common/hash/content.h"
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "replay/state.h"
 #include "syncer/merge/buffers.h"
@@ -118,6 +119,17 @@ static enum dl_rc prepare_input(struct sim_replay *replay, const struct sim_comm
     return DL_OK;
 }
 
+struct delta {
+    enum dl_codec codec;
+    uint8_t *bytes;
+};
+
+static void keep_delta(void *context, uint64_t offset, const uint8_t *encoded, size_t blocks)
+{
+    const struct delta *delta = context;
+    memcpy(delta->bytes + dl_codec_bytes(delta->codec, offset), encoded, blocks * dl_codec_block_bytes(delta->codec));
+}
+
 static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *commit, const struct dl_sync_spec *sync,
                             struct dl_err *err)
 {
@@ -129,6 +141,11 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
     for (uint32_t i = 0; rc == DL_OK && i < commit->push_count; i++) {
         rc = prepare_input(replay, commit, sync, i, err);
     }
+    rc = rc == DL_OK ? sim_replay_carry_residual(replay, index, err) : rc;
+    if (rc == DL_OK && commit->codec != DL_CODEC_NONE) {
+        after->delta = malloc(dl_codec_bytes(commit->codec, bytes / sizeof(float)));
+        rc = after->delta == NULL ? dl_err_set(err, DL_ENOMEM, "replay: no memory for a delta") : DL_OK;
+    }
     if (rc != DL_OK) {
         return rc;
     }
@@ -138,14 +155,19 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
     if (after->second != NULL) {
         memcpy(after->second, before->second, bytes);
     }
-    struct sy_outer_state outer = {.first = after->first, .second = after->second, .steps = before->outer_steps};
+    struct sy_outer_state outer = {
+        .first = after->first, .second = after->second, .residual = after->residual, .steps = before->outer_steps};
+    struct delta delta = {commit->codec, after->delta};
     const struct sy_merge_job job = {.fragment = commit->fragment,
                                      .pushes = replay->inputs,
                                      .push_count = commit->push_count,
                                      .theta = before->values,
                                      .theta_out = after->values,
                                      .outer = &outer,
-                                     .momentum = commit->momentum};
+                                     .momentum = commit->momentum,
+                                     .stream = sy_stream_step_of(sync, commit->momentum, commit->codec),
+                                     .emit_delta = keep_delta,
+                                     .context = &delta};
     struct sy_merge_stats stats;
     struct dl_err why;
     if (sy_merge_run(replay->merge, sync, &job, &stats, &why) != DL_OK) {
@@ -169,7 +191,11 @@ static enum dl_rc make_merged(struct sim_replay *replay, const struct sim_commit
 {
     const struct dl_sync_spec *sync = &sim_record_spec(replay->record, commit->shard, commit->epoch)->sync;
     const struct sim_commit *before = sim_record_commit(replay->record, commit->fragment, commit->version - 1);
-    if (before == NULL || commit->push_count == 0) {
+    bool may_be_quantized =
+        dl_sync_streams(sync) && replay->record->layout->fragments[commit->fragment].padded_weights ==
+                                     sim_replay_padded(replay, commit->fragment);
+    if (before == NULL || commit->push_count == 0 || commit->codec == DL_CODEC_BF16 ||
+        (commit->codec != DL_CODEC_NONE && !may_be_quantized)) {
         return dl_err_set(err, DL_EINVAL, "fragment %u, version %" PRIu64 ": the tape does not say what it was made of",
                           commit->fragment, commit->version);
     }

@@ -297,9 +297,6 @@ void sim_record_free(struct sim_record *record)
     for (uint32_t i = 0; i < record->push_count; i++) {
         free(record->pushes[i].encoded);
     }
-    for (uint32_t i = 0; i < record->commit_count; i++) {
-        free(record->commits[i].file);
-    }
     for (uint32_t i = 0; i < record->spec_count; i++) {
         dl_spec_free(record->specs[i].spec);
     }

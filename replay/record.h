@@ -66,7 +66,8 @@ struct sim_commit { /* A row of table `commits`: a version of a fragment. */
     uint32_t shard, fragment;
     uint64_t version, round, epoch, hash;
     int64_t wall_ns;
-    char *file; /* NULL: the file is not kept any more. */
+    bool is_kept;        /* Its files still exist. */
+    enum dl_codec codec; /* The codec of its delta; DL_CODEC_NONE: its step was exact. */
     bool recovered;
     struct sy_momentum momentum;
     bool wanted; /* The replay makes this version again. */
@@ -119,6 +120,10 @@ DL_MUST_CHECK enum dl_rc sim_record_plan(struct sim_record *record, struct dl_er
 struct sim_capture *sim_record_capture(const struct sim_record *record, uint32_t incarnation, uint64_t step);
 /* Finds the process that a `state` entry names. SIM_NO_INCARNATION: it is not on the tape. */
 uint32_t sim_record_peer(const struct sim_record *record, const struct sim_entry *entry);
+
+/* Reads a kept version from its state folder. `state` may be NULL, with 0 bytes. */
+DL_MUST_CHECK enum dl_rc sim_record_load(const struct sim_record *record, const struct sim_commit *commit,
+                                         float *values, void *state, uint64_t state_bytes, struct dl_err *err);
 
 /* NULL: the tape has no such version. */
 const struct sim_commit *sim_record_commit(const struct sim_record *record, uint32_t fragment, uint64_t version);

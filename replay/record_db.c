@@ -11,7 +11,7 @@
 #include "common/mem.h"
 #include "common/spec/recorded.h"
 #include "common/tape_db.h"
-#include "syncer/store/store.h"
+#include "syncer/store/chain.h"
 
 /* The tape that is being read. */
 struct tape {
@@ -246,19 +246,22 @@ static enum dl_rc read_pushes(struct tape *tape, struct sim_commit *commit, sqli
     " FROM participants WHERE fragment = ? AND version = ? ORDER BY learner, admission"
 
 #define COMMITS_WITH(added)                                                                                            \
-    "SELECT fragment, version, round, epoch, wall_ns, hash, CASE kept WHEN 1 THEN file ELSE '' END, recovered, " added \
-    " FROM commits ORDER BY fragment, version"
+    "SELECT fragment, version, round, epoch, wall_ns, hash, kept, recovered, " added                                   \
+    " FROM commits c WHERE version > coalesce((SELECT max(version) FROM pruned WHERE fragment = c.fragment), 0)"       \
+    " ORDER BY fragment, version"
 
 static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
 {
     struct sim_record *record = tape->record;
     DL_AUTO_QUERY *row = NULL, *pushes = NULL, *column = NULL;
-    /* Older tapes lack the last column, or the last two, and those of the momentum. */
+    /* Older tapes lack the last column, or the last two, and those of the momentum and the delta. */
+    static const char *const commits[] = {COMMITS_WITH("0, 0, 0, 0, 0"), COMMITS_WITH("boost, gain, decay, 0, 0"),
+                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual")};
     static const char *const queries[] = {PUSHES_WITH("0, 0"), PUSHES_WITH("trimmed, 0"),
                                           PUSHES_WITH("trimmed, skips_buffers")};
     enum dl_rc rc = dl_tape_db_query(&tape->db,
                                      "SELECT count(*), (SELECT count(*) FROM pragma_table_info('commits')"
-                                     " WHERE name = 'gain') FROM pragma_table_info('participants')"
+                                     " WHERE name IN ('gain', 'codec')) FROM pragma_table_info('participants')"
                                      " WHERE name IN ('trimmed', 'skips_buffers')",
                                      &column, err);
     if (rc != DL_OK) {
@@ -268,8 +271,7 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
         return dl_tape_db_fail(&tape->db, "the tables' columns", err);
     }
     const char *query = queries[DL_MIN(u32(column, 0), 2u)];
-    rc = dl_tape_db_query(&tape->db, u32(column, 1) > 0 ? COMMITS_WITH("boost, gain, decay") : COMMITS_WITH("0, 0, 0"),
-                          &row, err);
+    rc = dl_tape_db_query(&tape->db, commits[DL_MIN(u32(column, 1), 2u)], &row, err);
     if (rc == DL_OK) {
         rc = dl_tape_db_query(&tape->db, query, &pushes, err);
     }
@@ -290,11 +292,13 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
                                       .epoch = u64(row, 3),
                                       .wall_ns = sqlite3_column_int64(row, 4),
                                       .hash = hex(row, 5),
-                                      .file = text(row, 6)[0] == 0 ? NULL : strdup(text(row, 6)),
+                                      .is_kept = u32(row, 6) != 0,
+                                      .codec = (enum dl_codec)DL_MIN(u32(row, 11), (uint32_t)DL_CODEC_INT2),
                                       .recovered = sqlite3_column_int(row, 7) != 0,
                                       .momentum = {.boost = sqlite3_column_double(row, 8),
                                                    .gain = sqlite3_column_double(row, 9),
-                                                   .decay = sqlite3_column_double(row, 10)}};
+                                                   .decay = sqlite3_column_double(row, 10),
+                                                   .drops_residual = u32(row, 12) != 0}};
         if (record->version_count[fragment]++ == 0) {
             record->first_commit[fragment] = record->commit_count - 1;
         }
@@ -343,6 +347,25 @@ enum dl_rc sim_record_read(struct sim_record *record, const char *folder, struct
     }
     dl_tape_db_close(&tape.db);
     free(tape.incarnations);
+    return rc;
+}
+
+enum dl_rc sim_record_load(const struct sim_record *record, const struct sim_commit *commit, float *values, void *state,
+                           uint64_t state_bytes, struct dl_err *err)
+{
+    struct dl_tape_db tape;
+    struct sy_chain_target target = {.fragment = commit->fragment,
+                                     .version = commit->version,
+                                     .parameters = values,
+                                     .parameters_bytes =
+                                         record->layout->fragments[commit->fragment].padded_elements * sizeof(float),
+                                     .state = state,
+                                     .state_bytes = state_bytes};
+    enum dl_rc rc = dl_tape_db_open(&tape, record->folders[commit->shard], err);
+    if (rc == DL_OK) {
+        rc = sy_chain_read(&(struct sy_chain_source){.db = tape.db, .dir = tape.folder}, &target, err);
+    }
+    dl_tape_db_close(&tape);
     return rc;
 }
 
@@ -407,7 +430,9 @@ enum dl_rc sim_record_checkpoint(struct sim_record *record, const char *name, ui
     }
     for (uint32_t f = 0; f < record->layout->fragment_count; f++) {
         if (sim_record_commit(record, f, versions[f]) == NULL) {
-            return dl_err_set(err, DL_ENOTFOUND, "there is no checkpoint %s (fragment %u is not in it)", name, f);
+            return dl_err_set(err, DL_ENOTFOUND, "%s %s (fragment %u is not in it)",
+                              versions[f] == 0 ? "there is no checkpoint" : "the tape was pruned beyond checkpoint",
+                              name, f);
         }
     }
     return DL_OK;

@@ -21,7 +21,7 @@ static void choose(struct sim_replay *replay)
 
 /* --- what learners ask for ---------------------------------------------------------------------------------------- */
 
-static enum dl_rc give_version(void *context, uint32_t fragment, uint64_t number, const float **values,
+static enum dl_rc give_version(void *context, uint32_t fragment, uint64_t number, struct sim_update *out,
                                struct dl_err *err)
 {
     struct sim_replay *replay = context;
@@ -40,7 +40,8 @@ static enum dl_rc give_version(void *context, uint32_t fragment, uint64_t number
             number, fragment);
     }
     enum dl_rc rc = sim_replay_make(replay, sim_replay_index(replay, commit), err);
-    *values = replay->versions[sim_replay_index(replay, commit)].values;
+    const struct sim_version *version = &replay->versions[sim_replay_index(replay, commit)];
+    *out = (struct sim_update){.values = version->values, .delta = {commit->codec, version->delta}};
     return rc;
 }
 
@@ -125,6 +126,15 @@ static void count_uses(struct sim_replay *replay)
 static enum dl_rc open_replay(struct sim_replay *replay, struct dl_err *err)
 {
     const struct sim_record *record = replay->record;
+    for (uint32_t f = 0; replay->options->from == NULL && f < record->layout->fragment_count; f++) {
+        const struct sim_commit *first = &record->commits[record->first_commit[f]];
+        if (first->round > 0) {
+            return dl_err_set(err, DL_EINVAL,
+                              "the tape begins at round %" PRIu64 ", so replay --from a checkpoint."
+                              " With syncer.keepPushes, a tape is never pruned",
+                              first->round);
+        }
+    }
     for (uint32_t i = 0; i < record->commit_count; i++) {
         replay->inputs_max = DL_MAX(replay->inputs_max, record->commits[i].push_count);
     }
@@ -153,6 +163,8 @@ static void close_replay(struct sim_replay *replay)
         free(replay->versions[i].values);
         free(replay->versions[i].first);
         free(replay->versions[i].second);
+        free(replay->versions[i].residual);
+        free(replay->versions[i].delta);
     }
     sy_merge_free(replay->merge);
     sy_pool_free(replay->pool);

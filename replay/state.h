@@ -11,7 +11,8 @@
 #include "syncer/merge/merge.h"
 
 struct sim_version { /* The version that the commit of the same index made. */
-    float *values, *first, *second;
+    float *values, *first, *second, *residual;
+    uint8_t *delta; /* The encoded step that made it, if that was quantized. */
     uint64_t outer_steps;
     /* How many learners still have to apply it, plus one if the next version is still to be made. */
     uint32_t uses;
@@ -58,6 +59,8 @@ void sim_replay_drop_unused(struct sim_replay *replay, uint32_t index);
 void sim_replay_use(struct sim_replay *replay, uint32_t index, bool state);
 /* Reads a version from its file. DL_ENOTFOUND: the file is not kept any more. */
 DL_MUST_CHECK enum dl_rc sim_replay_load(struct sim_replay *replay, uint32_t index, struct dl_err *err);
+/* Gives a new version the residual that the syncer had before it made it. */
+DL_MUST_CHECK enum dl_rc sim_replay_carry_residual(struct sim_replay *replay, uint32_t index, struct dl_err *err);
 /* Reads the pushes that the syncer kept into the record. DL_ENOTFOUND: they were not kept, or are damaged. */
 DL_MUST_CHECK enum dl_rc sim_replay_read_pushes(struct sim_replay *replay, const struct sim_commit *commit,
                                                 struct dl_err *err);

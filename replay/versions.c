@@ -36,10 +36,12 @@ void sim_replay_drop_unused(struct sim_replay *replay, uint32_t index)
     uint64_t elements = sim_replay_padded(replay, replay->record->commits[index].fragment);
     if (version->made && version->uses == 0) {
         give_array(replay, &version->values, elements);
+        free(dl_take(version->delta));
     }
     if (version->made && version->state_uses == 0) {
         give_array(replay, &version->first, elements);
         give_array(replay, &version->second, elements);
+        give_array(replay, &version->residual, elements);
     }
 }
 
@@ -75,7 +77,7 @@ enum dl_rc sim_replay_load(struct sim_replay *replay, uint32_t index, struct dl_
     const struct dl_sync_spec *sync = &sim_record_spec(replay->record, commit->shard, commit->epoch)->sync;
     uint64_t bytes = sim_replay_padded(replay, commit->fragment) * sizeof(float);
     uint64_t state_bytes = dl_outer_arrays(sync) * bytes + SY_OUTER_TRAILER_BYTES;
-    if (commit->file == NULL) {
+    if (!commit->is_kept) {
         return dl_err_set(err, DL_ENOTFOUND, "fragment %u, version %" PRIu64 ": its file is not kept", commit->fragment,
                           commit->version);
     }
@@ -85,8 +87,7 @@ enum dl_rc sim_replay_load(struct sim_replay *replay, uint32_t index, struct dl_
     }
     enum dl_rc rc = sim_replay_new_version(replay, index, sync, err);
     if (rc == DL_OK) {
-        rc = sy_store_read_file(replay->record->folders[commit->shard], commit->file, commit->fragment, commit->version,
-                                version->values, bytes, state, state_bytes, err);
+        rc = sim_record_load(replay->record, commit, version->values, state, state_bytes, err);
     }
     if (rc != DL_OK) {
         return rc;
@@ -99,6 +100,46 @@ enum dl_rc sim_replay_load(struct sim_replay *replay, uint32_t index, struct dl_
     }
     memcpy(&version->outer_steps, state + state_bytes - SY_OUTER_TRAILER_BYTES, sizeof version->outer_steps);
     return DL_OK;
+}
+
+static enum dl_rc read_residual(const struct sim_replay *replay, const struct sim_commit *commit, float *residual,
+                                struct dl_err *err)
+{
+    DL_AUTO_FREE struct sy_store_kept_push *kept = NULL;
+    uint32_t count = 0;
+    uint64_t bytes = sim_replay_padded(replay, commit->fragment) * sizeof(float);
+    enum dl_rc rc = sy_store_read_pushes(replay->record->folders[commit->shard], commit->fragment, commit->version,
+                                         &kept, &count, err);
+    if (rc != DL_OK || count == 0 || kept[count - 1].codec != SY_STORE_KEPT_RESIDUAL ||
+        kept[count - 1].bytes != bytes) {
+        return dl_err_set(err, replay->options->verify_only ? DL_ENOTFOUND : DL_EINVAL,
+                          "fragment %u, version %" PRIu64 ": its quantization error is only kept with "
+                          "syncer.keepPushes. Replay from the start, without --from",
+                          commit->fragment, commit->version);
+    }
+    memcpy(residual, kept[count - 1].encoded, bytes);
+    return DL_OK;
+}
+
+/* A syncer begins without a residual, and one whose merge fails keeps what it has. */
+enum dl_rc sim_replay_carry_residual(struct sim_replay *replay, uint32_t index, struct dl_err *err)
+{
+    const struct sim_commit *commit = &replay->record->commits[index], *before = commit - 1;
+    const float *source = replay->versions[index - 1].residual;
+    uint64_t elements = sim_replay_padded(replay, commit->fragment);
+    bool is_carried = before->epoch == commit->epoch && !commit->momentum.drops_residual &&
+                      (source != NULL || before->codec != DL_CODEC_NONE);
+    if (!is_carried && commit->codec == DL_CODEC_NONE) {
+        return DL_OK;
+    }
+    float *residual = replay->versions[index].residual = take_array(replay, elements);
+    if (residual == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "replay: no memory for a version of %" PRIu64 " parameters", elements);
+    }
+    if (is_carried && source != NULL) {
+        memcpy(residual, source, elements * sizeof *residual);
+    }
+    return is_carried && source == NULL ? read_residual(replay, before, residual, err) : DL_OK;
 }
 
 enum dl_rc sim_replay_read_pushes(struct sim_replay *replay, const struct sim_commit *commit, struct dl_err *err)
@@ -119,7 +160,7 @@ enum dl_rc sim_replay_read_pushes(struct sim_replay *replay, const struct sim_co
         if (!replay->options->verify_only && !who->left_out) {
             continue; /* The push is computed, not read. */
         }
-        while (k < count && kept[k].nonce != nonce) {
+        while (k < count && (kept[k].nonce != nonce || kept[k].codec == SY_STORE_KEPT_RESIDUAL)) {
             k++;
         }
         push->encoded = k < count ? malloc(kept[k].bytes) : NULL;

@@ -390,7 +390,8 @@ static void take_chunk(struct sim_world *world, uint32_t c, const struct sim_pac
     if (place != WK_PLACE_STORE) {
         return; /* Nobody needs the chunk any more, or the link is about to close the connection. */
     }
-    if (packet->base_copy != 0 && packet->base_copy != learner->copies[spot.fragment]) {
+    bool is_delta = !spot.has_hash && packet->copy == 0; /* It needs an exact base, which is no copy. */
+    if ((packet->base_copy != 0 || is_delta) && packet->base_copy != learner->copies[spot.fragment]) {
         sim_fail(world, "learner %u, fragment %u: a difference for another copy", conn->learner, spot.fragment);
     }
     learner->slot_copies[spot.fragment][spot.slot] = packet->copy;

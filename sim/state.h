@@ -155,6 +155,7 @@ struct sim_learner {
 };
 
 struct sim_durable {
+    enum dl_codec codec; /* The codec of its delta. */
     uint64_t version, round, content;
     uint64_t seeder; /* The learner whose parameters became the first state. */
     uint64_t cut;    /* The last one taken before it was begun: durable before it. */
@@ -176,6 +177,7 @@ struct sim_syncer {
     int64_t paused_until_ns, tick_ns;
     uint32_t fragments;
     struct sim_durable durable[SIM_FRAGMENTS_MAX];
+    struct sim_durable deltas[SIM_FRAGMENTS_MAX][SY_STREAM_KEPT_MAX];
     struct sim_durable current[SIM_FRAGMENTS_MAX]; /* What is told: as of the last on_committed. */
     struct sim_durable making[SIM_FRAGMENTS_MAX];
     struct sim_held *held[SIM_FRAGMENTS_MAX];

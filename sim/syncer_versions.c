@@ -49,10 +49,12 @@ void sim_syncer_make(struct sim_world *world, uint32_t shard, const struct sy_ac
         sim_fail(world, "fragment %u: asked to make version %llu on top of %llu", action->fragment,
                  (unsigned long long)action->version, (unsigned long long)syncer->durable[local].version);
     }
-    syncer->making[local] = (struct sim_durable){.version = action->version,
-                                                 .round = seed ? 0 : action->round,
-                                                 .cut = syncer->cut.id,
-                                                 .content = dl_hash64(parts, sizeof parts, 0)};
+    syncer->making[local] =
+        (struct sim_durable){.version = action->version,
+                             .round = seed ? 0 : action->round,
+                             .codec = seed ? DL_CODEC_NONE : sy_core_delta_codec(syncer->core, action->fragment),
+                             .cut = syncer->cut.id,
+                             .content = dl_hash64(parts, sizeof parts, 0)};
     if (seed) {
         const struct sim_held *held = *sim_held_find(syncer, local, action->round, action->member);
         if (held == NULL || !held->complete) {
@@ -184,6 +186,8 @@ void sim_syncer_committed(struct sim_world *world, uint32_t shard, uint32_t loca
     syncer->current[local] = syncer->durable[local];
     sim_held_drop_until(syncer, local, view.open_round);
     syncer->unheard -= syncer->durable[local].round > 0 ? 1 : 0;
+    syncer->deltas[local][syncer->durable[local].version % SY_STREAM_KEPT_MAX] = syncer->durable[local];
+    sy_core_on_delta(syncer->core, fragment, syncer->durable[local].codec);
     sy_core_on_committed(syncer->core, world->now_ns, fragment, syncer->merge_ns[local], syncer->commit_ns[local]);
     sim_syncer_settle(world, shard);
 }

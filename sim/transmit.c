@@ -36,6 +36,21 @@ void sim_transmit(struct sim_world *world, uint32_t c, const struct dl_wire_mess
     sim_transmit_soon(world, c);
 }
 
+static void take_delta(struct sim_world *world, struct sim_conn *conn, uint32_t local, struct dl_wire_update *update)
+{
+    const struct sim_syncer *syncer = &world->syncers[conn->shard];
+    const struct sim_durable *delta = &syncer->deltas[local][update->version % SY_STREAM_KEPT_MAX];
+    if (delta->version != update->version || delta->codec == DL_CODEC_NONE ||
+        delta->version + sy_core_deltas_kept(syncer->core, update->fragment) <= syncer->current[local].version) {
+        sim_fail(world, "fragment %u: the delta of version %llu is not kept", update->fragment,
+                 (unsigned long long)update->version);
+    }
+    update->round = delta->round;
+    update->codec = (uint8_t)delta->codec;
+    conn->sending_version = delta->version;
+    conn->sending_content = delta->content;
+}
+
 static void begin_update(struct sim_world *world, uint32_t c, uint32_t local)
 {
     struct sim_conn *conn = world->conns[c];
@@ -62,11 +77,14 @@ static void begin_update(struct sim_world *world, uint32_t c, uint32_t local)
         conn->sending = SIM_NONE;
         return;
     }
+    if ((update->flags & DL_UPDATE_EXACT) != 0) {
+        take_delta(world, conn, local, update);
+    }
     conn->sending_codec = (enum dl_codec)update->codec;
     conn->sending_bytes = update->bytes =
         dl_codec_bytes(conn->sending_codec, world->layout->fragments[fragment].padded_elements);
-    conn->sending_base_copy = update->base_version != 0 ? mirror->copy : 0;
-    conn->sending_copy = (update->flags & DL_UPDATE_QUANTIZED) != 0 ? (uint64_t)c << 32 | conn->transfers : 0;
+    conn->sending_base_copy = update->base_version != 0 && dl_wire_update_is_lossy(update) ? mirror->copy : 0;
+    conn->sending_copy = dl_wire_update_is_lossy(update) ? (uint64_t)c << 32 | conn->transfers : 0;
     *mirror = (struct sim_mirror){conn->epoch, conn->sending_copy != 0 ? update->version : 0, conn->sending_copy};
     sim_conn_down(world, c, sim_packet_encode(world, message));
 }

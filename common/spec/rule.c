@@ -59,6 +59,12 @@ enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, str
     return dl_rule_resolve(spec, NULL, stored, err);
 }
 
+bool dl_sync_streams(const struct dl_sync_spec *sync)
+{
+    return sync->rule == DL_RULE_ORTHOGONAL && sync->outer.weight_decay == 0 && sync->outer.learning_rate > 0 &&
+           (sync->tuned.broadcast_compression || sync->broadcast_compression >= DL_CODEC_INT8);
+}
+
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync)
 {
     switch (sync->outer.type) {

@@ -18,6 +18,10 @@ DL_MUST_CHECK enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annot
  * leaves them open. DL_EINVAL: the manifest asks for another rule. */
 DL_MUST_CHECK enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, struct dl_err *err);
 
+/* Whether versions are made of quantized deltas (syncer/merge/stream.h). Pinning the updates to a float codec, or an
+ * outer weight decay, keeps them exact. */
+bool dl_sync_streams(const struct dl_sync_spec *sync);
+
 /* The number of float32 arrays of outer optimizer state beside the parameters: 0 to 2. */
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync);
 

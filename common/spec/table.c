@@ -229,10 +229,10 @@ const struct dl_field dl_spec_fields[] = {
     F64("sync.outerOptimizer.epsilon", sync.outer.epsilon, "1e-8", 1e-16, 1, 0, "Epsilon of AdamW."),
     F64("sync.outerOptimizer.weightDecay", sync.outer.weight_decay, "0", 0, 10, 0, "Weight decay at each merge."),
     ENUM("sync.compression", sync.compression, codecs, "int8", FROZEN,
-         "Quantization of outer gradients. Omitted: int8, or int4 or int2 for a learner on a slow link."),
+         "Quantization of outer gradients. Omitted: chosen for each learner, usually int4."),
     ENUM("sync.broadcastCompression", sync.broadcast_compression, codecs, "none", FROZEN,
-         "Codec of updates; the integer codecs send quantized differences. Omitted: none, or an integer codec for a "
-         "learner on a slow link."),
+         "Codec of updates; the integer codecs send quantized differences. Omitted: chosen by the syncer, "
+         "usually int4."),
     ENUM("sync.apply", sync.apply, applies, "overwrite", FROZEN,
          "What an update does with local progress since the last push. overwrite: discards it; rebase: keeps it. "
          "Omitted: rebase, but overwrite in synchronous mode or with applyAlpha. Overwriting turns tuning off."),

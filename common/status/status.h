@@ -55,6 +55,7 @@ struct dl_network_status { /* A learner's link to a syncer. 0 or empty: not meas
 struct dl_tuning_status {       /* The exchange settings in force. */
     uint32_t interval, overlap; /* Interval 0: unknown. */
     char compression[DL_STATUS_WORD_MAX], broadcast_compression[DL_STATUS_WORD_MAX];
+    char limit[DL_STATUS_WORD_MAX]; /* What lengthens the interval: link, disk or cpu. Empty: nothing does. */
 };
 
 struct dl_learner_status {

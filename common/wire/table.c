@@ -170,7 +170,7 @@ static const struct dl_wire_field update_fields[] = {
 };
 
 static const struct dl_wire_field update_options[] = {
-    U8(update, flags, 0, DL_UPDATE_REBASE | DL_UPDATE_RESET | DL_UPDATE_QUANTIZED),
+    U8(update, flags, 0, DL_UPDATE_REBASE | DL_UPDATE_RESET | DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT),
     COUNTER(update, base_version),
     COUNTER(update, sent_ns),
 };

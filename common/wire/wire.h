@@ -87,8 +87,10 @@
 #define DL_FEATURE_SETTINGS 4u   /* The learner takes the job's settings from WELCOME. */
 #define DL_FEATURE_ORTHOGONAL 8u /* The learner follows DL_PULL_ORTHOGONAL. */
 #define DL_FEATURE_FAILOVER 16u  /* The learner keeps RECORDs, and refuses a syncer of an earlier term. */
+#define DL_FEATURE_STREAM 32u    /* The learner follows DL_UPDATE_EXACT. */
 #define DL_FEATURES                                                                                                    \
-    (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER)
+    (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER |    \
+     DL_FEATURE_STREAM)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -171,6 +173,7 @@ enum dl_stop_result { DL_STOP_SUCCEEDED = 0, DL_STOP_REQUESTED = 1, DL_STOP_TIME
 #define DL_UPDATE_RESET 2u  /* Discard the local progress. May repeat the version that the learner holds. */
 /* The bytes approximate the version and are encoded while they are sent, so there is no content hash. */
 #define DL_UPDATE_QUANTIZED 4u
+#define DL_UPDATE_EXACT 8u /* With DL_UPDATE_QUANTIZED: a delta that turns the exact base into the exact version. */
 
 #define DL_UNBOUNDED UINT32_MAX
 
@@ -345,6 +348,12 @@ struct dl_wire_update {
     uint64_t base_version; /* The bytes are a difference, to be added to the learner's copy of this version. */
     uint64_t sent_ns;      /* The sender's clock, for dl_meter. */
 };
+
+/* Whether the receiver is left with a copy that only approximates the version. */
+static inline bool dl_wire_update_is_lossy(const struct dl_wire_update *update)
+{
+    return (update->flags & (DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT)) == DL_UPDATE_QUANTIZED;
+}
 
 struct dl_wire_evaluation {
     uint64_t round;  /* Highest round among the versions evaluated. */

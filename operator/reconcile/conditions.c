@@ -88,6 +88,18 @@ static bool has_stopped_merging(const struct op_facts *facts)
     return loses_work(facts) && strcmp(facts->view->degraded, DL_DEGRADED_STALLED) == 0;
 }
 
+/* Only known words become reasons, since the API server refuses a status with a malformed one. */
+static const char *degraded_reason(const struct op_facts *facts)
+{
+    static const char *const reasons[] = {DL_DEGRADED_STALLED, DL_DEGRADED_DISK, DL_DEGRADED_CPU};
+    for (size_t i = 0; i < DL_COUNT_OF(reasons); i++) {
+        if (strcmp(facts->view->degraded, reasons[i]) == 0) {
+            return reasons[i];
+        }
+    }
+    return DL_DEGRADED_LOW_SHARE;
+}
+
 static const char *plan_message(const struct op_facts *facts)
 {
     if (facts->plan->reason != OP_REASON_SYNCER_FAILED) {
@@ -190,8 +202,7 @@ static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phas
                        plan->connected + facts->wanted->remote_learners, facts->learners_min);
     }
     if (loses_work(facts)) {
-        return verdict(OP_TRUE, has_stopped_merging(facts) ? DL_DEGRADED_STALLED : DL_DEGRADED_LOW_SHARE, "%s",
-                       facts->view->warning);
+        return verdict(OP_TRUE, degraded_reason(facts), "%s", facts->view->warning);
     }
     if (plan->given_up > 0) {
         return verdict(OP_TRUE, "LearnersGivenUp", "%u not started again, such as learner %u (%s)", plan->given_up,

@@ -363,6 +363,9 @@ static void paint_tuning(struct painter *p)
         begin_line(p);
         put(p, "sync interval %u, overlap %u, compression %s up, %s down", tuning->interval, tuning->overlap,
             tuning->compression, tuning->broadcast_compression);
+        if (tuning->limit[0] != 0) {
+            put(p, ", limited by %s", tuning->limit);
+        }
         end_line(p);
     }
 }

@@ -38,9 +38,9 @@ struct sy_claims {
     const struct sy_links *links;
     struct sy_counted *members;
     struct sy_account accounts[DL_SPEC_LEARNERS_MAX];
-    double usual_rate[SY_CLAIM_KINDS]; /* Of one learner per second, as last known; 0: unknown. */
-    uint64_t step;                     /* Of the furthest learner. */
-    uint64_t tokens;                   /* Of all incarnations. */
+    double usual_rate[SY_CLAIM_KINDS]; /* One learner's last known rate per second; 0: unknown. */
+    uint64_t step;                     /* The furthest learner's. */
+    uint64_t tokens;                   /* Summed over all incarnations. */
 };
 
 /* A slot gets another incarnation. Its first `tokens` are counted already, or must never be. */

@@ -22,9 +22,12 @@
 #include "common/wire/wire.h"
 #include "syncer/core/guard.h"
 #include "syncer/core/ledger.h"
+#include "syncer/core/load.h"
 #include "syncer/core/tuner.h"
 
 struct sy_core; /* Opaque. */
+
+#define SY_STREAM_KEPT_MAX 16 /* Deltas of one fragment. */
 
 enum sy_phase {
     SY_WAITING_FOR_LEARNERS, /* No version of some fragment yet, and nobody to seed it. */
@@ -242,6 +245,15 @@ void sy_core_on_lease_request(struct sy_core *core, int64_t now_ns, uint32_t mem
 void sy_core_ledger_changes(struct sy_core *core, struct sy_ledger_changes *changes);
 void sy_core_on_ledger_durable(struct sy_core *core, int64_t now_ns, uint64_t serial);
 
+/* The codec in which a MERGE is to quantize its step (syncer/merge/stream.h); DL_CODEC_NONE: it is exact. */
+enum dl_codec sy_core_delta_codec(const struct sy_core *core, uint32_t fragment);
+/* Call before sy_core_on_committed if the version was made of a delta. After that call, the shell keeps the deltas of
+ * the newest sy_core_deltas_kept versions. */
+void sy_core_on_delta(struct sy_core *core, uint32_t fragment, enum dl_codec codec);
+uint32_t sy_core_deltas_kept(const struct sy_core *core, uint32_t fragment);
+/* Measurements of the syncer's own disk and CPU (load.h). */
+void sy_core_on_write(struct sy_core *core, uint64_t bytes, int64_t ns);
+void sy_core_on_cpu(struct sy_core *core, struct sy_cpu_use use);
 /* A MERGE or SEED_STORE is done and durable. `merge_ns` how long the merge took, `commit_ns` the commit. */
 void sy_core_on_committed(struct sy_core *core, int64_t now_ns, uint32_t fragment, int64_t merge_ns, int64_t commit_ns);
 /* The commit could not be made (disk full): the round stays merged in memory and the shell will try again; nothing is
@@ -259,7 +271,8 @@ bool sy_core_holds_back(const struct sy_core *core, uint32_t member, uint32_t fr
 bool sy_core_may_send_early(const struct sy_core *core, uint32_t member, uint32_t fragment);
 /* Call just before an UPDATE is sent. `update` describes the whole version, and gets the flags, codec and base for this
  * member; the caller then sets its size. `mirrored` is the version in the member's mirror, or 0. Returns false when
- * the update is no longer wanted. Queues no actions. */
+ * the update is no longer wanted. With DL_UPDATE_EXACT it is the kept delta of `update->version`,
+ * which may be older. Queues no actions. */
 bool sy_core_plan_update(struct sy_core *core, int64_t now_ns, uint32_t member, uint64_t mirrored,
                          struct dl_wire_update *update);
 /* Whether the shell is to keep a mirror of the member's base copy. */

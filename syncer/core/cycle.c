@@ -16,7 +16,8 @@ void sy_cycle_step(struct sy_cycle *cycle, enum sy_cycle_event event, uint64_t v
         cycle->state = SY_CYCLE_TRAINING;
         cycle->min_base = cycle->sent_version = version;
         cycle->pushed_base = cycle->pushed_base == version ? version : 0;
-        cycle->is_withdrawn = cycle->has_final_pull = false;
+        cycle->is_announced = version > 0;
+        cycle->is_withdrawn = cycle->is_catching_up = cycle->has_final_pull = false;
         break;
     case SY_CYCLE_ON_PULL: cycle->state = SY_CYCLE_PULLED; break;
     case SY_CYCLE_ON_DECLINE:
@@ -38,7 +39,7 @@ void sy_cycle_step(struct sy_cycle *cycle, enum sy_cycle_event event, uint64_t v
     case SY_CYCLE_ON_DUE:
         cycle->state = SY_CYCLE_UPDATING;
         cycle->min_base = version;
-        cycle->is_withdrawn = false;
+        cycle->is_withdrawn = cycle->is_catching_up = false;
         break;
     case SY_CYCLE_ON_WITHDRAW:
         leave(cycle, SY_CYCLE_UPDATING);
@@ -46,11 +47,16 @@ void sy_cycle_step(struct sy_cycle *cycle, enum sy_cycle_event event, uint64_t v
         cycle->is_withdrawn = true;
         break;
     case SY_CYCLE_ON_SEND:
+    case SY_CYCLE_ON_SEND_STEP:
     case SY_CYCLE_ON_SEND_LOSSY:
         leave(cycle, SY_CYCLE_UPDATING);
         cycle->sent_version = version;
+        cycle->is_announced = false;
+        cycle->pushed_base = cycle->pushed_base < version ? cycle->pushed_base : 0; /* That copy is being replaced. */
+        cycle->is_catching_up = event == SY_CYCLE_ON_SEND_STEP;
         cycle->is_quantized = event == SY_CYCLE_ON_SEND_LOSSY;
-        cycle->last_quantized = DL_MAX(cycle->last_quantized, cycle->is_quantized ? version : 0);
+        cycle->mirrored = cycle->is_quantized ? version : 0;
+        cycle->last_quantized = DL_MAX(cycle->last_quantized, cycle->mirrored);
         break;
     }
 }

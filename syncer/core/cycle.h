@@ -30,6 +30,7 @@ enum sy_cycle_event {                        /* `version` of sy_cycle_step is wh
                       SY_CYCLE_ON_DUE,       /* The current version. */
                       SY_CYCLE_ON_WITHDRAW,  /* The due update is cancelled in favor of the one that was sent. */
                       SY_CYCLE_ON_SEND,      /* The version of an exact update. */
+                      SY_CYCLE_ON_SEND_STEP, /* The version of a delta that further ones will follow. */
                       SY_CYCLE_ON_SEND_LOSSY /* The version of an update that only approximates it. */
 };
 
@@ -38,6 +39,8 @@ struct sy_cycle {
     bool must_reset;         /* The next update discards the learner's local progress. */
     bool is_quantized;       /* The learner's copy only approximates `sent_version`. */
     bool is_withdrawn;       /* The update that the shell has queued must not be sent. */
+    bool is_announced;       /* `sent_version` is from HELLO, which also names versions that are not applied yet. */
+    bool is_catching_up;     /* The next delta is due when the learner reports `sent_version`. */
     bool has_final_pull;     /* The learner knows that further steps on this fragment will not be merged. */
     uint64_t floor;          /* The fragment's version when this process first met the member. */
     uint64_t min_base;       /* The learner holds this version or a later one, or an update to it is due. */
@@ -46,6 +49,7 @@ struct sy_cycle {
     uint64_t merged_into;    /* The version that holds that push. */
     uint64_t sent_version;   /* The last update that began to be sent. */
     uint64_t last_quantized; /* The learner's copy of any later version is exact. */
+    uint64_t mirrored;       /* What this process was last sent from a mirror, which may have served another one. */
 };
 
 void sy_cycle_step(struct sy_cycle *cycle, enum sy_cycle_event event, uint64_t version);

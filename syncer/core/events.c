@@ -90,12 +90,40 @@ uint32_t sy_core_participants(const struct sy_core *core, uint32_t fragment, con
     return core->rounds.at[local].participant_count;
 }
 
+enum dl_codec sy_core_delta_codec(const struct sy_core *core, uint32_t fragment)
+{
+    return sy_stream_codec(&core->exchange, sy_fragment_local(&core->shard, fragment));
+}
+
+void sy_core_on_delta(struct sy_core *core, uint32_t fragment, enum dl_codec codec)
+{
+    core->exchange.streams[sy_fragment_local(&core->shard, fragment)].made = codec;
+}
+
+uint32_t sy_core_deltas_kept(const struct sy_core *core, uint32_t fragment)
+{
+    return core->exchange.streams[sy_fragment_local(&core->shard, fragment)].count;
+}
+
+void sy_core_on_write(struct sy_core *core, uint64_t bytes, int64_t ns)
+{
+    sy_load_write(&core->links.load, bytes, ns);
+}
+
+void sy_core_on_cpu(struct sy_core *core, struct sy_cpu_use use)
+{
+    uint32_t interval_max = (uint32_t)(SY_SLOWEST_INTERVALS * core->shard.spec->sync.interval);
+    sy_load_cpu(&core->links.load, use, core->links.tuning.interval, interval_max);
+}
+
 void sy_core_on_committed(struct sy_core *core, int64_t now_ns, uint32_t fragment, int64_t merge_ns, int64_t commit_ns)
 {
     sy_event(core, now_ns);
     uint32_t local = sy_fragment_local(&core->shard, fragment);
     struct sy_round *round = committing(core, local);
     core->shard.fragments[local].version++;
+    sy_stream_committed(&core->exchange, local, core->exchange.streams[local].made);
+    core->exchange.streams[local].made = DL_CODEC_NONE;
     round->committed_ns = core->shard.now_ns;
     round->delayed = false;
     if (round->state == SY_ROUND_STORING) {

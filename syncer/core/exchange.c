@@ -18,8 +18,14 @@ bool sy_exchange_boundary_is_near(const struct sy_exchange *exchange, uint32_t l
 
 bool sy_exchange_gets_quantized(const struct sy_exchange *exchange, uint32_t m)
 {
-    return exchange->links->members[m].plan.down != dl_sync_version_codec(&exchange->shard->spec->sync) &&
+    const struct sy_link_plan *plan = &exchange->links->members[m].plan;
+    return plan->down != dl_sync_version_codec(&exchange->shard->spec->sync) && !plan->on_stream &&
            sy_rules_of(exchange, m)->keeps_work;
+}
+
+bool sy_exchange_is_slow(const struct sy_exchange *exchange, uint32_t m)
+{
+    return exchange->links->members[m].plan.is_slow || sy_exchange_gets_quantized(exchange, m);
 }
 
 /* --- members --- */
@@ -65,7 +71,7 @@ void sy_exchange_replan(struct sy_exchange *exchange)
 {
     for (uint32_t m = 0; m < exchange->roster->end; m++) {
         const struct sy_member *member = &exchange->roster->members[m];
-        bool is_slow_joiner = sy_is_learner(member) && !member->trained && sy_exchange_gets_quantized(exchange, m);
+        bool is_slow_joiner = sy_is_learner(member) && !member->trained && sy_exchange_is_slow(exchange, m);
         for (uint32_t i = 0; is_slow_joiner && i < exchange->shard->fragment_count; i++) {
             struct sy_cycle *cycle = sy_cycle_of(exchange, i, m);
             if (sy_cycle_may_push(cycle) && cycle->sent_version < cycle->min_base) {

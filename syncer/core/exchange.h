@@ -16,6 +16,12 @@ struct sy_partner {
     uint64_t delivery;       /* The admission in which it was promised the exact final versions. */
 };
 
+struct sy_stream { /* The deltas of one fragment that the shell keeps: those of the newest `count` versions. */
+    uint32_t count;
+    enum dl_codec made;                       /* The codec of the delta that is being committed. */
+    uint16_t block_bytes[SY_STREAM_KEPT_MAX]; /* By version, modulo the length. */
+};
+
 struct sy_exchange {
     const struct sy_shard *shard;
     const struct sy_roster *roster;
@@ -23,6 +29,7 @@ struct sy_exchange {
     const struct sy_links *links;
     struct sy_rounds *rounds;
     struct sy_partner *members;
+    struct sy_stream streams[DL_SPEC_FRAGMENTS_MAX];
 };
 
 typedef bool sy_exchange_test(const struct sy_exchange *exchange, uint32_t local, uint32_t m);
@@ -66,7 +73,8 @@ static inline struct sy_cycle *sy_cycle_of(const struct sy_exchange *exchange, u
 
 /* Whether the learner's next step boundary may come before the round's deadline. */
 bool sy_exchange_boundary_is_near(const struct sy_exchange *exchange, uint32_t local, uint32_t m);
-bool sy_exchange_gets_quantized(const struct sy_exchange *exchange, uint32_t m);
+bool sy_exchange_gets_quantized(const struct sy_exchange *exchange, uint32_t m); /* It only approximates versions. */
+bool sy_exchange_is_slow(const struct sy_exchange *exchange, uint32_t m);        /* Whole versions take it long. */
 
 /* --- members --- */
 void sy_exchange_assign(struct sy_exchange *exchange, uint32_t m, bool must_reset);
@@ -90,6 +98,13 @@ void sy_exchange_received(struct sy_exchange *exchange, uint32_t local, uint32_t
 /* The round closes: accepts what is received, and carries or drops what is on its way. */
 void sy_exchange_close(struct sy_exchange *exchange, uint32_t local);
 void sy_exchange_abandon_late(struct sy_exchange *exchange, uint32_t local); /* No further round will open. */
+
+/* --- the update stream (stream.c) --- */
+enum dl_codec sy_stream_codec(const struct sy_exchange *exchange, uint32_t local); /* For the closed round. */
+void sy_stream_committed(struct sy_exchange *exchange, uint32_t local, enum dl_codec codec);
+/* The version on which the member is to get the next delta; 0: it needs another form of update. */
+uint64_t sy_stream_base(const struct sy_exchange *exchange, uint32_t local, uint32_t m);
+void sy_stream_reported(struct sy_exchange *exchange, uint32_t local, uint32_t m); /* It has a newer version. */
 
 /* --- updates (updates.c) --- */
 void sy_update_send(struct sy_exchange *exchange, uint32_t local, uint32_t m);

@@ -37,8 +37,9 @@ static bool can_push(const struct sy_exchange *exchange, uint32_t local, uint32_
 
 static bool is_worth_asking(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
 {
-    return !sy_answer_has_push(answer_of(exchange, local, m)) &&
-           sy_cycle_of(exchange, local, m)->state != SY_CYCLE_PULLED && has_turn(exchange, local, m);
+    const struct sy_cycle *cycle = sy_cycle_of(exchange, local, m);
+    return !sy_answer_has_push(answer_of(exchange, local, m)) && cycle->state != SY_CYCLE_PULLED &&
+           !cycle->is_catching_up && has_turn(exchange, local, m);
 }
 
 static bool awaits_pull(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
@@ -69,7 +70,8 @@ static bool wants_version(const struct sy_exchange *exchange, uint32_t local, ui
 
 static bool may_send_early(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
 {
-    return answer_of(exchange, local, m)->state == SY_ANSWER_RECEIVED && !sy_exchange_gets_quantized(exchange, m);
+    return answer_of(exchange, local, m)->state == SY_ANSWER_RECEIVED && !sy_exchange_gets_quantized(exchange, m) &&
+           (!plan_of(exchange, m)->on_stream || sy_stream_codec(exchange, local) == DL_CODEC_NONE);
 }
 
 static bool is_up_to_date(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
@@ -117,10 +119,19 @@ static bool plan_update(struct sy_exchange *exchange, uint32_t m, uint64_t mirro
         return false;
     }
     /* The learner's push proves that it holds what the mirror holds. */
-    bool has_base =
-        cycle->is_quantized && mirrored != 0 && mirrored == cycle->pushed_base && mirrored == cycle->sent_version;
+    bool has_base = cycle->is_quantized && mirrored != 0 && mirrored == cycle->mirrored &&
+                    mirrored == cycle->pushed_base && mirrored == cycle->sent_version;
     bool is_lossy = sy_exchange_gets_quantized(exchange, m) && is_durable && !is_last;
     update->flags = cycle->must_reset || is_last ? DL_UPDATE_RESET : DL_UPDATE_REBASE;
+    uint64_t base = is_durable ? sy_stream_base(exchange, local, m) : 0;
+    if (base != 0) {
+        update->flags |= DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT;
+        update->base_version = base;
+        update->version = base + 1;
+        sy_cycle_step(cycle, update->version < fragment->version ? SY_CYCLE_ON_SEND_STEP : SY_CYCLE_ON_SEND,
+                      update->version);
+        return true;
+    }
     sy_cycle_step(cycle, is_lossy ? SY_CYCLE_ON_SEND_LOSSY : SY_CYCLE_ON_SEND, update->version);
     if (!is_lossy) {
         return true;

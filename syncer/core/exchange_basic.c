@@ -37,7 +37,7 @@ static bool awaits_pull(const struct sy_exchange *exchange, uint32_t local, uint
 }
 
 /* Whether a learner that offers missed pushes should try a fresh one instead, which costs the missed one. That happens
- * after 4, 8, 16, 32, 48, ... rounds, so a learner that was late by chance is soon back and a slow link loses little. */
+ * after 4, 8, 16, 32, 48, ... rounds, so one that was late by chance is soon back and a slow link loses little. */
 static bool is_trial(uint32_t missed)
 {
     return missed > MISSED_ROUNDS && (missed % TRIED_EVERY == 0 || (missed & (missed - 1)) == 0);

@@ -35,6 +35,7 @@ static void end(struct sy_core *core)
         sy_exchange_abandon_late(&core->exchange, i);
     }
     sy_seed_left(core, core->seed.member);
+    sy_enter_phase(core, SY_ENDED);
     for (uint32_t m = 0; m < core->roster.end; m++) {
         if (core->roster.members[m].connected) {
             sy_updates_finish(&core->exchange, m);
@@ -43,7 +44,6 @@ static void end(struct sy_core *core)
     }
     core->finish.ended_ns = core->shard.now_ns;
     core->finish.soft_ns = core->finish.hard_ns = INT64_MAX;
-    sy_enter_phase(core, SY_ENDED);
 }
 
 static bool nothing_to_merge(const struct sy_core *core)

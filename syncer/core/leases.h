@@ -18,7 +18,7 @@ struct sy_leases {
     const struct sy_roster *roster;
     const struct sy_claims *claims;
     const struct sy_rounds *rounds;
-    const char *identity; /* Of the job's data. */
+    const char *identity; /* Describes the job's data. */
     struct sy_lessee *members;
     struct sy_ledger ledger; /* Empty except on shard 0. */
     bool is_queued;          /* A LEDGER action waits. */

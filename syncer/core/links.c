@@ -2,6 +2,7 @@
 #include "syncer/core/links.h"
 
 #include "common/mem.h"
+#include "common/spec/rule.h"
 
 #define RETUNE_SECONDS 1.0
 #define WARNING_SECONDS 3600.0
@@ -11,6 +12,7 @@
 #define OUTAGE_INTERVALS 20.0      /* Damping leaves a fifth of the work after an outage of this length. */
 #define OUTAGE_SECONDS_MAX 21600.0 /* Limits what a claimed step time can achieve. */
 #define DELIVERY_MARGIN 2.0
+#define MIRRORS_MAX 4 /* Where the update stream can serve all further learners. */
 
 void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout, uint64_t mirror_bytes_max)
 {
@@ -22,6 +24,9 @@ void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout,
         links->work.buffer_elements += shard->fragments[i].has_buffers ? elements : 0;
     }
     links->mirrors_max = mirror_bytes_max / DL_MAX(links->work.elements * sizeof(float), UINT64_C(1));
+    if (dl_sync_streams(&shard->spec->sync) && links->work.buffer_elements < links->work.elements / 4) {
+        links->mirrors_max = DL_MIN(links->mirrors_max, (uint64_t)MIRRORS_MAX);
+    }
 }
 
 void sy_links_assign(struct sy_links *links, uint32_t m)
@@ -36,6 +41,8 @@ void sy_links_connect(struct sy_links *links, uint32_t m)
     if (plan->stride == 0 || !sy_is_adaptive(&links->roster->members[m])) {
         *plan = (struct sy_link_plan){.up = dl_sync_push_codec(sync), .down = dl_sync_version_codec(sync), .stride = 1};
     }
+    links->members[m].measured.may_stream = (links->roster->members[m].features & DL_FEATURE_STREAM) != 0;
+    plan->on_stream &= links->members[m].measured.may_stream;
     sy_links_invalidate(links);
 }
 
@@ -51,6 +58,9 @@ static bool follow(double *planned, double measured)
 static void take_rate(struct sy_links *links, double *planned, double measured)
 {
     bool is_first = *planned == 0;
+    if (links->load.is_cpu_short && (is_first || measured < *planned)) {
+        return;
+    }
     if (follow(planned, measured) && is_first) {
         sy_links_invalidate(links);
     }
@@ -95,7 +105,7 @@ int64_t sy_links_outage_ns(const struct sy_links *links, uint32_t m)
 bool sy_links_has_mirror(const struct sy_links *links, uint32_t m)
 {
     const struct sy_member *member = &links->roster->members[m];
-    return links->members[m].plan.down > DL_CODEC_BF16 &&
+    return links->members[m].plan.down > DL_CODEC_BF16 && !links->members[m].plan.on_stream &&
            (member->connected || (links->shard->now_ns - member->left_ns < sy_links_outage_ns(links, m) &&
                                   sy_roster_may_return(links->roster, m)));
 }
@@ -147,6 +157,23 @@ static double assumed_rate(const struct sy_links *links)
     return rate;
 }
 
+/* Denies a mirror to the links that come too late for one. Returns whether there are any. */
+static bool ration_mirrors(struct sy_links *links, const uint32_t *members, uint32_t count, uint64_t mirrors)
+{
+    bool is_denied = false;
+    for (uint32_t k = 0; k < count; k++) {
+        const struct sy_link_plan *plan = &links->outputs[k];
+        if (sy_links_has_mirror(links, members[k]) || !sy_is_adaptive(&links->roster->members[members[k]])) {
+            continue;
+        }
+        if (plan->down > DL_CODEC_BF16 && !plan->on_stream && mirrors++ >= links->mirrors_max) {
+            links->inputs[k].may_mirror = false;
+            is_denied = true;
+        }
+    }
+    return is_denied;
+}
+
 /* Plans the learners that train, which set the job's pace, or those that are still joining. */
 static struct sy_tuning plan_group(struct sy_links *links, bool trained)
 {
@@ -162,20 +189,23 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
         if (sy_is_learner(&roster->members[m]) && roster->members[m].trained == trained) {
             struct sy_link *input = &links->inputs[count];
             *input = links->members[m].measured;
-            input->may_mirror = mirrors < links->mirrors_max || sy_links_has_mirror(links, m);
+            /* A learner that is on the stream stays there, since a mirror would begin with a whole fragment. */
+            const struct sy_link_plan *plan = &links->members[m].plan;
+            bool is_settled = trained && plan->on_stream && plan->is_slow;
+            input->may_mirror = (mirrors < links->mirrors_max && !is_settled) || sy_links_has_mirror(links, m);
             input->down_bytes_per_second = measured_rate(input) == 0 ? assumed : input->down_bytes_per_second;
             members[count++] = m;
         }
     }
     struct sy_tuning tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
+    if (ration_mirrors(links, members, count, mirrors)) {
+        tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
+    }
     for (uint32_t k = 0; k < count; k++) {
         struct sy_link_plan *plan = &links->outputs[k];
         if (!sy_is_adaptive(&roster->members[members[k]])) {
             tuning.overlap = sync->overlap; /* This learner loses the steps that it takes meanwhile. */
             continue;
-        }
-        if (plan->down > DL_CODEC_BF16 && !sy_links_has_mirror(links, members[k]) && mirrors++ >= links->mirrors_max) {
-            plan->down = DL_CODEC_BF16;
         }
         adopt_plan(links, members[k], plan);
     }
@@ -203,6 +233,8 @@ void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_second
     links->work.sync_seconds = sync_seconds;
     links->work.interval = interval;
     links->work.quorum = links->roster->quorum;
+    links->work.cpu_interval = links->load.cpu_interval;
+    (void)follow(&links->work.disk_bytes_per_second, sy_load_disk_rate(&links->load));
     (void)plan_group(links, false);
     links->tuning = plan_group(links, true);
 }

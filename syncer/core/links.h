@@ -3,6 +3,7 @@
 #define DL_SYNCER_CORE_LINKS_H
 
 #include "common/wire/meter.h"
+#include "syncer/core/load.h"
 #include "syncer/core/reports.h"
 
 struct sy_member_link {
@@ -19,6 +20,7 @@ struct sy_links {
     struct sy_member_link *members;
     struct sy_tuning tuning;
     struct sy_workload work;
+    struct sy_load load;
     struct sy_link *inputs; /* learners.max each: the tuner's input and output. */
     struct sy_link_plan *outputs;
     uint64_t mirrors_max;

@@ -212,6 +212,7 @@ static bool take_copies(struct sy_core *core, uint32_t m, const struct dl_wire_m
         if (sy_reports_copy(&core->reports, m, i, &meta->fragments[k])) {
             is_newer = true;
             sy_finish_progress(core, i, m);
+            sy_stream_reported(&core->exchange, i, m);
         }
         sy_rounds_applied(&core->rounds, i, meta->fragments[k].version);
     }

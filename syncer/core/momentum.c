@@ -46,9 +46,8 @@ static double scale_of(const struct sy_core *core, uint32_t m)
     return claimed == 0 || core->step_scale == 0 ? 1 : DL_MAX(claimed, core->step_scale) / 100.0;
 }
 
-struct sy_momentum sy_core_momentum(const struct sy_core *core, uint32_t fragment)
+static struct sy_momentum schedule(const struct sy_core *core, uint32_t local)
 {
-    uint32_t local = sy_fragment_local(&core->shard, fragment);
     const struct sy_round *round = &core->rounds.at[local];
     double weight = 0, squares = 0, orthogonal = 0, scale = 0;
     for (uint32_t k = 0; k < round->participant_count; k++) {
@@ -71,4 +70,12 @@ struct sy_momentum sy_core_momentum(const struct sy_core *core, uint32_t fragmen
                                                             .steps = steps,
                                                             .elapsed_steps = steps_for(core, core->claims.tokens),
                                                             .progress = progress_of(core)});
+}
+
+struct sy_momentum sy_core_momentum(const struct sy_core *core, uint32_t fragment)
+{
+    uint32_t local = sy_fragment_local(&core->shard, fragment);
+    struct sy_momentum momentum = schedule(core, local);
+    momentum.drops_residual = core->cut.id > 0 && core->cut.versions[local] == core->shard.fragments[local].version;
+    return momentum;
 }

@@ -50,7 +50,7 @@ struct sy_answer {
 
 struct sy_round {
     enum sy_round_state state;
-    uint64_t number;            /* Of the round under way, or of the last one. */
+    uint64_t number;            /* The round under way, or the last one. */
     uint64_t order;             /* Grows with every opening, so the smallest is due next. */
     uint32_t have, outstanding; /* Answers that are received, and that are asked or announced. */
     uint32_t asked, need;

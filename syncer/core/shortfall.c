@@ -35,6 +35,10 @@ const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t m)
     if (core->work.members[m].offline_tokens > view.tokens_lost / 2) {
         return "it trained for too long without a connection, so check its network for outages";
     }
+    if (core->links.tuning.limit > SY_LIMIT_LINK) {
+        return core->links.tuning.limit == SY_LIMIT_DISK ? "give the syncer a faster volume"
+                                                         : "give the syncer more CPU";
+    }
     return sy_is_adaptive(member) ? "give it a faster link, or raise sync.interval"
                                   : "raise sync.interval, or leave the sync settings out so that they are tuned";
 }
@@ -111,4 +115,26 @@ bool sy_shortfall_link_text(const struct sy_core *core, char *text, size_t size)
         }
     }
     return false;
+}
+
+const char *sy_shortfall_syncer_text(const struct sy_core *core, char *text, size_t size)
+{
+    const struct sy_links *links = &core->links;
+    const struct dl_sync_spec *sync = &core->shard.spec->sync;
+    if (!links->tuning.is_overloaded || core->shard.finishing) {
+        return NULL;
+    }
+    if (links->tuning.limit == SY_LIMIT_DISK) {
+        snprintf(text, size,
+                 "the syncer's disk cannot carry the job: it writes %.3g MB/s and needs %.3g for sync.interval %u; "
+                 "use a faster volume, or more syncer.shards",
+                 links->work.disk_bytes_per_second / 1e6, sy_tune_needed_disk(sync, &links->work) / 1e6,
+                 sync->interval);
+        return DL_DEGRADED_DISK;
+    }
+    snprintf(text, size,
+             "the syncer's CPU cannot carry the job: it gets %.2g cores and needs about %.2g for sync.interval %u; "
+             "raise its CPU request, or syncer.shards",
+             links->load.cores, links->load.cores * links->work.cpu_interval / sync->interval, sync->interval);
+    return DL_DEGRADED_CPU;
 }

@@ -12,5 +12,7 @@ const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t member);
 bool sy_shortfall_text(const struct sy_core *core, char *text, size_t size);
 /* The same for a link that cannot carry the job. Its work is merged too rarely, although none is lost. */
 bool sy_shortfall_link_text(const struct sy_core *core, char *text, size_t size);
+/* The same for the syncer's own disk or CPU. Returns DL_DEGRADED_DISK, DL_DEGRADED_CPU or NULL. */
+const char *sy_shortfall_syncer_text(const struct sy_core *core, char *text, size_t size);
 
 #endif

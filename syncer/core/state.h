@@ -1,5 +1,5 @@
-/* The composition of sy_core. The modules that it includes own their state and know nothing of the whole. The files that
- * include this header coordinate them; syncer/README.md gives the order of all. */
+/* The composition of sy_core. The modules that it includes own their state and know nothing of the whole. The files
+ * that include this header coordinate them; syncer/README.md gives the order of all. */
 #ifndef DL_SYNCER_CORE_STATE_H
 #define DL_SYNCER_CORE_STATE_H
 
@@ -20,7 +20,7 @@ struct sy_conduct { /* How a member's pushes have fared. */
 };
 
 struct sy_seed {                                 /* See seed.c. */
-    uint32_t member;                             /* Whose initial weights are being pulled, or SY_NO_MEMBER. */
+    uint32_t member;                             /* The source of the initial weights, or SY_NO_MEMBER. */
     uint64_t generation;                         /* Counts the seeders. */
     uint64_t generations[DL_SPEC_FRAGMENTS_MAX]; /* The one that made each version or is storing it; 0: none. */
     uint64_t elected_nonce;                      /* In a takeover. */

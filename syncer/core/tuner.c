@@ -6,6 +6,7 @@
 #include <math.h>
 
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/wire/meter.h"
 #include "syncer/merge/median.h"
@@ -14,6 +15,9 @@
 #define LOAD_FINE 0.25    /* A finer codec is used while it fills no more than this. */
 #define NOISE_SECONDS 0.5 /* If the whole shard crosses a link faster, the measurement is mostly scheduling noise. */
 #define CYCLE_STEPS 3     /* Pull, push and update each wait for a step boundary. */
+#define LOAD_STREAM 0.6   /* Without a mirror, a learner needs the rest to catch up on deltas that it has missed. */
+#define LOAD_DISK 0.75    /* Snapshots get the rest. */
+#define INT4_STEPS 8      /* At shorter intervals 2 bits are enough, because the next round soon corrects them. */
 #define SIMILAR 1.5
 #define INTERVAL_MAX 4096
 
@@ -43,47 +47,123 @@ static enum dl_codec choose_codec(const struct sy_workload *work, double rate, d
                                                                                : DL_CODEC_INT2;
 }
 
+/* --- the update stream and the disk --- */
+
+/* Fragments with buffers are not quantized. */
+static double stream_bytes(const struct sy_workload *work, enum dl_codec codec)
+{
+    return transfer_bytes(work, codec) + (double)(dl_codec_bytes(DL_CODEC_NONE, work->buffer_elements) -
+                                                  dl_codec_bytes(sy_buffer_codec(codec), work->buffer_elements));
+}
+
+/* Written for one round of every fragment, over the share of the disk that it may fill. */
+static double disk_bytes(const struct dl_sync_spec *sync, const struct sy_workload *work, enum dl_codec codec)
+{
+    uint64_t whole = dl_sync_streams(sync) ? work->buffer_elements : work->elements;
+    return (double)(dl_codec_bytes(codec, work->elements - whole) +
+                    (1 + dl_outer_arrays(sync)) * whole * sizeof(float)) /
+           LOAD_DISK;
+}
+
+static double disk_steps(const struct dl_sync_spec *sync, const struct sy_workload *work, enum dl_codec codec)
+{
+    double rate = work->disk_bytes_per_second;
+    return rate > 0 ? fmin(disk_bytes(sync, work, codec) / rate / work->step_seconds, INTERVAL_MAX) : 0;
+}
+
+/* Fast links are metered, too. So even they get no more bits than the loss needs. */
+static enum dl_codec metered_codec(uint32_t interval)
+{
+    return interval >= INT4_STEPS ? DL_CODEC_INT4 : DL_CODEC_INT2;
+}
+
+static enum dl_codec stream_codec(const struct dl_sync_spec *sync, const struct sy_workload *work, enum dl_codec wanted,
+                                  uint32_t interval)
+{
+    return !sync->tuned.broadcast_compression          ? sync->broadcast_compression
+           : disk_steps(sync, work, wanted) > interval ? DL_CODEC_INT2
+                                                       : wanted;
+}
+
+/* --- one link --- */
+
+static double down_steps_of(const struct sy_workload *work, const struct sy_link_plan *plan, double rate)
+{
+    return plan->on_stream && rate > 0 ? stream_bytes(work, plan->down) / rate / work->step_seconds
+                                       : transfer_steps(work, plan->down, rate);
+}
+
+/* The form of updates that a link gets if it easily carries them after warm-up. It then keeps that form throughout. */
+static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const struct sy_workload *work,
+                                      const struct sy_link *link, uint32_t interval, double down)
+{
+    struct sy_link_plan plan = {.up = sync->compression, .down = sync->broadcast_compression, .stride = 1};
+    struct sy_link_plan stream = {.down = stream_codec(sync, work, DL_CODEC_INT4, UINT32_MAX), .on_stream = true};
+    if (dl_sync_streams(sync) && link->may_stream &&
+        down_steps_of(work, &stream, down) <= LOAD_FINE * DL_MAX(sync->interval, interval)) {
+        plan.on_stream = true;
+        plan.down = stream_codec(sync, work, metered_codec(interval), interval);
+        plan.up = sync->tuned.compression ? metered_codec(interval) : plan.up;
+    }
+    return plan;
+}
+
+/* A mirror lets one update make up for any number of rounds, which suits a full link best. But there are few. */
+static void plan_slow_updates(const struct dl_sync_spec *sync, const struct sy_workload *work,
+                              const struct sy_link *link, uint32_t interval, double down, struct sy_link_plan *plan)
+{
+    if (sync->tuned.broadcast_compression &&
+        transfer_steps(work, plan->down, down) > LOAD_FINE * DL_MAX(sync->interval, interval)) {
+        plan->down = choose_codec(work, down, interval);
+        plan->is_slow = true;
+    }
+    if (plan->down > DL_CODEC_BF16 && !link->may_mirror) {
+        plan->on_stream = dl_sync_streams(sync) && link->may_stream;
+        plan->down = plan->on_stream ? stream_codec(sync, work, DL_CODEC_INT2, interval) : DL_CODEC_BF16;
+        plan->is_slow = true;
+    }
+}
+
 static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const struct sy_workload *work,
                                      const struct sy_link *link, uint32_t interval)
 {
     double up = limiting_rate(work, link->up_bytes_per_second, link->down_bytes_per_second);
     double down = limiting_rate(work, link->down_bytes_per_second, link->up_bytes_per_second);
-    struct sy_link_plan plan = {.up = sync->compression, .down = sync->broadcast_compression, .stride = 1};
+    struct sy_link_plan plan = plain_plan(sync, work, link, interval, down);
     double share = sync->warmup.wait_share;
-    double wait = transfer_steps(work, plan.up, up) + transfer_steps(work, plan.down, down);
+    double wait = transfer_steps(work, plan.up, up) + down_steps_of(work, &plan, down);
+    double disk = disk_steps(sync, work, stream_codec(sync, work, metered_codec(interval), interval));
     /* Waiting gives the lower loss only while it affords about as many syncs as overlapping does. */
     double measured = work->sync_seconds / work->step_seconds;
-    plan.overlaps_warmup = wait * (1 - share) > share * sync->interval ||
-                           measured * (1 - share) > share * DL_MAX(sync->warmup.interval, CYCLE_STEPS + 1u);
-    /* A link that easily carries whole versions after warm-up gets them throughout, and needs no mirror. */
-    if (sync->tuned.broadcast_compression &&
-        transfer_steps(work, plan.down, down) > LOAD_FINE * DL_MAX(sync->interval, interval)) {
-        plan.down = choose_codec(work, down, interval);
+    plan.overlaps_warmup =
+        wait * (1 - share) > share * sync->interval ||
+        fmax(measured, LOAD_DISK * disk) * (1 - share) > share * DL_MAX(sync->warmup.interval, CYCLE_STEPS + 1u);
+    if (!plan.on_stream) {
+        plan_slow_updates(sync, work, link, interval, down, &plan);
     }
-    if (plan.down > DL_CODEC_BF16 && !link->may_mirror) {
-        plan.down = DL_CODEC_BF16;
-    }
-    double down_steps = transfer_steps(work, plan.down, down);
+    double down_steps = down_steps_of(work, &plan, down);
     if (sync->tuned.compression) {
-        plan.up =
-            choose_codec(work, up, plan.overlaps_warmup ? fmax(interval, CYCLE_STEPS + down_steps) : sync->interval);
+        double steps = plan.overlaps_warmup ? fmax(interval, CYCLE_STEPS + down_steps) : sync->interval;
+        plan.up = DL_MAX(plan.up, choose_codec(work, up, steps));
     }
     double up_steps = transfer_steps(work, plan.up, up);
     plan.delay_steps = link->rtt_seconds / work->step_seconds + (up_steps + down_steps) / work->fragments;
-    plan.busy_steps = fmin(fmax(up_steps, down_steps), INTERVAL_MAX);
+    plan.busy_steps = fmin(fmax(up_steps, down_steps * (plan.on_stream ? LOAD_MAX / LOAD_STREAM : 1)), INTERVAL_MAX);
     plan.steps = plan.busy_steps / LOAD_MAX;
     plan.is_too_slow = plan.steps > (sync->tuned.interval ? SY_SLOWEST_INTERVALS : 1 / LOAD_MAX) * sync->interval;
     if (plan.overlaps_warmup) {
         /* Snapshots and updates stall the trainer, too, so waitShare also limits how far the interval is shortened.
-         * So does the load on the syncer, which was measured with whole versions. */
+         * So does the measured cost of a sync, unless a slow link or disk explains it. */
         double stall = work->fragments * link->exchange_seconds / work->step_seconds;
-        double load = plan.down == sync->broadcast_compression ? measured : 0;
+        double load = plan.is_slow ? 0 : fmax(measured - 2 * disk, 0);
         double affordable = fmin(fmax(stall / share, load / LOAD_FINE), sync->interval);
         plan.steps = fmax(fmax(plan.steps, CYCLE_STEPS + plan.delay_steps), affordable);
     }
     plan.steps = fmin(plan.steps, INTERVAL_MAX);
     return plan;
 }
+
+/* --- the job --- */
 
 /* Plans every link for `interval`, and returns the plan that sets the pace: the median link's, or a slower one's if the
  * quorum needs it. Among similar links the slowest is taken, which is better than having it skip every other round. */
@@ -111,25 +191,49 @@ static struct sy_link_plan plan_links(const struct dl_sync_spec *sync, const str
     return plans[index];
 }
 
+/* The coarsest codec that a link on the stream needs. Mirrors quantize once more, so for them it stays fine. */
+static enum dl_codec choose_stream(const struct dl_sync_spec *sync, const struct sy_workload *work,
+                                   const struct sy_link_plan *pace, const struct sy_link_plan *plans, uint32_t count,
+                                   uint32_t interval)
+{
+    enum dl_codec wanted = pace->on_stream ? metered_codec(interval) : DL_CODEC_INT8;
+    for (uint32_t i = 0; i < count; i++) {
+        wanted = plans[i].on_stream ? DL_MAX(wanted, plans[i].is_slow ? DL_CODEC_INT2 : DL_CODEC_INT4) : wanted;
+    }
+    return stream_codec(sync, work, wanted, interval);
+}
+
 struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_workload *work, const struct sy_link *links,
                          uint32_t count, struct sy_link_plan *plans)
 {
     assert(count <= DL_SPEC_LEARNERS_MAX && (count == 0 || work->step_seconds > 0));
-    struct sy_tuning tuning = {sync->interval, sync->overlap, sync->compression, sync->broadcast_compression, false};
+    struct sy_tuning tuning = {.interval = sync->interval,
+                               .overlap = sync->overlap,
+                               .compression = sync->compression,
+                               .broadcast_compression = sync->broadcast_compression,
+                               .stream = DL_MAX(sync->broadcast_compression, DL_CODEC_INT8)};
     if (count == 0) {
         return tuning;
     }
     uint32_t wanted = work->interval, half = (sync->interval + 1) / 2;
     struct sy_link_plan pace = plan_links(sync, work, wanted, links, count, plans);
-    if (sync->tuned.interval && pace.down != sync->broadcast_compression && wanted > half) {
+    if (sync->tuned.interval && pace.is_slow && wanted > half) {
         /* Bytes that quantization saves go into a shorter interval, which makes up for the sparser warm-up. */
         wanted = half;
         pace = plan_links(sync, work, wanted, links, count, plans);
     }
-    uint32_t carried = DL_MAX(wanted, (uint32_t)ceil(pace.steps));
+    tuning.stream = choose_stream(sync, work, &pace, plans, count, wanted);
+    double disk = disk_steps(sync, work, tuning.stream), link = pace.busy_steps / LOAD_MAX;
+    double own = fmax(disk, work->cpu_interval);
+    uint32_t carried = DL_MAX(wanted, (uint32_t)ceil(fmax(pace.steps, own)));
+    tuning.limit = fmax(link, own) <= wanted ? SY_LIMIT_NONE
+                   : link > own              ? SY_LIMIT_LINK
+                   : own == disk             ? SY_LIMIT_DISK
+                                             : SY_LIMIT_CPU;
+    tuning.is_overloaded = tuning.limit > SY_LIMIT_LINK && own > sync->interval;
     tuning.interval = sync->tuned.interval ? carried : DL_MIN(carried, sync->interval);
     tuning.compression = pace.up;
-    tuning.broadcast_compression = pace.down;
+    tuning.broadcast_compression = pace.on_stream ? tuning.stream : pace.down;
     tuning.overlaps_warmup = pace.overlaps_warmup;
     double delay = pace.delay_steps;
     for (uint32_t i = 0; i < count; i++) {
@@ -138,6 +242,7 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
         } else if (plans[i].busy_steps > carried) { /* A slightly slower link uses its reserve instead. */
             plans[i].stride = (uint32_t)ceil(plans[i].busy_steps / LOAD_MAX / carried);
         }
+        plans[i].down = plans[i].on_stream ? tuning.stream : plans[i].down;
         /* Rounds wait for slower links, too, as long as that delays the others' updates only a little. */
         if (plans[i].delay_steps <= tuning.interval / 4.0) {
             delay = fmax(delay, plans[i].delay_steps);
@@ -154,4 +259,10 @@ double sy_tune_needed_bandwidth(const struct dl_sync_spec *sync, const struct sy
     double up = transfer_bytes(work, sync->tuned.compression ? DL_CODEC_INT2 : sync->compression);
     double down = transfer_bytes(work, sync->tuned.broadcast_compression ? DL_CODEC_INT2 : sync->broadcast_compression);
     return fmax(up, down) / (LOAD_MAX * sync->interval * work->step_seconds);
+}
+
+double sy_tune_needed_disk(const struct dl_sync_spec *sync, const struct sy_workload *work)
+{
+    enum dl_codec codec = sync->tuned.broadcast_compression ? DL_CODEC_INT2 : sync->broadcast_compression;
+    return disk_bytes(sync, work, codec) / (sync->interval * work->step_seconds);
 }

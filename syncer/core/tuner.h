@@ -19,18 +19,23 @@ struct sy_workload {
     double sync_seconds; /* How long learners wait for a warm-up sync of all fragments. 0: unknown. */
     uint32_t interval;   /* sync.interval, or that of the current warm-up stage. */
     uint32_t quorum;
+    double disk_bytes_per_second; /* 0: unlimited. */
+    double cpu_interval;          /* The shortest interval that the syncer's CPU carries. */
 };
 
 struct sy_link {
     double up_bytes_per_second, down_bytes_per_second; /* 0: assumed to equal the other, or else to be unlimited. */
     double rtt_seconds;
     double exchange_seconds; /* Training-thread time for one exchange of one fragment. */
+    bool may_stream;         /* The learner can follow the update stream. */
     bool may_mirror;         /* The syncer has memory for a mirror of this learner's base copy. */
 };
 
 struct sy_link_plan {
     enum dl_codec up, down; /* An integer codec down means quantized differences. */
     uint32_t stride;        /* The learner takes part in every stride-th round of a fragment. */
+    bool on_stream;         /* It gets the deltas that all share, and needs no mirror. */
+    bool is_slow;           /* The link, not the spec, has decided the codec of its updates. */
     bool overlaps_warmup;   /* Waiting for warm-up rounds would cost it too much. */
     bool is_too_slow;       /* The link cannot carry the job. */
     double busy_steps;      /* Time that one exchange of all fragments fills the busier direction. */
@@ -38,7 +43,12 @@ struct sy_link_plan {
     double delay_steps;     /* Round trip and transfer time of one exchange. */
 };
 
+enum sy_limit { SY_LIMIT_NONE, SY_LIMIT_LINK, SY_LIMIT_DISK, SY_LIMIT_CPU };
+
 struct sy_tuning {
+    enum sy_limit limit;  /* What makes the interval longer than wanted. */
+    bool is_overloaded;   /* The syncer's disk or CPU, whichever is the limit, cannot even carry sync.interval. */
+    enum dl_codec stream; /* The codec of the update stream, in a job that has one. */
     uint32_t interval, overlap;
     enum dl_codec compression, broadcast_compression; /* The codecs of the link that sets the pace. */
     bool overlaps_warmup;                             /* Warm-up shortens the interval, but nobody waits. */
@@ -50,6 +60,9 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
 
 /* Bandwidth in bytes per second that carries sync.interval with the smallest codecs that the manifest allows. */
 double sy_tune_needed_bandwidth(const struct dl_sync_spec *sync, const struct sy_workload *work);
+
+/* The same for the syncer's disk. */
+double sy_tune_needed_disk(const struct dl_sync_spec *sync, const struct sy_workload *work);
 
 /* Buffers are statistics and counters, which coarse quantization would corrupt. Their fragments use 8 bits or more. */
 static inline enum dl_codec sy_buffer_codec(enum dl_codec codec)

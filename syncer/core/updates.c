@@ -1,5 +1,5 @@
-/* Makes updates due (exchange.h). At the end, adaptive learners pause, and those with quantized copies receive the exact
- * model. On a slow link that takes minutes, so both have to outlast a lost connection. */
+/* Makes updates due (exchange.h). At the end, adaptive learners pause, and those with quantized copies receive the
+ * exact model. On a slow link that takes minutes, so both have to outlast a lost connection. */
 #include "syncer/core/exchange.h"
 
 void sy_update_send(struct sy_exchange *exchange, uint32_t local, uint32_t m)
@@ -19,12 +19,13 @@ void sy_updates_committed(struct sy_exchange *exchange, uint32_t local)
     for (uint32_t m = 0; m < exchange->roster->end; m++) {
         const struct sy_member *member = &exchange->roster->members[m];
         struct sy_cycle *cycle = sy_cycle_of(exchange, local, m);
-        bool is_slow = sy_exchange_gets_quantized(exchange, m);
         /* Until its link is measured, a remote joiner must not lose time on second copies either. */
-        bool has_enough = (is_slow || exchange->roster->is_remote[member->learner]) && cycle->sent_version > 0;
+        bool has_enough = (sy_exchange_is_slow(exchange, m) || exchange->roster->is_remote[member->learner]) &&
+                          cycle->sent_version > 0;
         bool is_joining = fragment->made_round == 0 || (!member->trained && !has_enough);
         /* On a slow link the exact final version would hold up the other fragments' last rounds, so it waits. */
-        bool is_merged = cycle->merged_into == fragment->version && !(is_slow && fragment->is_final);
+        bool is_merged =
+            cycle->merged_into == fragment->version && !(sy_exchange_gets_quantized(exchange, m) && fragment->is_final);
         if (sy_is_learner(member) && !sy_answer_is_late(&exchange->rounds->at[local].answers[m]) &&
             (is_joining || is_merged || cycle->must_reset)) {
             sy_cycle_step(cycle, SY_CYCLE_ON_DUE, fragment->version);
@@ -40,7 +41,8 @@ void sy_updates_finish(struct sy_exchange *exchange, uint32_t m)
     }
     for (uint32_t i = 0; i < shard->fragment_count; i++) {
         const struct sy_cycle *cycle = sy_cycle_of(exchange, i, m);
-        if (cycle->is_quantized || cycle->sent_version != shard->fragments[i].version) {
+        bool follows = cycle->is_catching_up && shard->phase != SY_ENDED;
+        if (cycle->is_quantized || (cycle->sent_version != shard->fragments[i].version && !follows)) {
             sy_update_send(exchange, i, m);
         }
     }
@@ -73,7 +75,8 @@ static bool lacks_result(const struct sy_exchange *exchange, uint32_t m)
 {
     for (uint32_t i = 0; i < exchange->shard->fragment_count && sy_rules_of(exchange, m)->keeps_work; i++) {
         bool is_behind = exchange->reports->members[m].copies[i].version != exchange->shard->fragments[i].version;
-        if (sy_cycle_of(exchange, i, m)->is_quantized || (exchange->members[m].delivery != 0 && is_behind)) {
+        bool takes_long = exchange->members[m].delivery != 0 || exchange->links->members[m].plan.is_slow;
+        if (sy_cycle_of(exchange, i, m)->is_quantized || (takes_long && is_behind)) {
             return true;
         }
     }

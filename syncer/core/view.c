@@ -198,12 +198,13 @@ static const char *describe_trouble(const struct sy_core *core, char *text, size
     }
     describe_training(core, text, size);
     char shortfall[DL_WIRE_TEXT_MAX];
-    bool is_low = sy_shortfall_text(core, shortfall, sizeof shortfall);
-    if (is_low || sy_shortfall_link_text(core, shortfall, sizeof shortfall)) {
+    const char *reason = sy_shortfall_syncer_text(core, shortfall, sizeof shortfall);
+    reason = reason == NULL && sy_shortfall_text(core, shortfall, sizeof shortfall) ? DL_DEGRADED_LOW_SHARE : reason;
+    if (reason != NULL || sy_shortfall_link_text(core, shortfall, sizeof shortfall)) {
         size_t at = strlen(text);
         snprintf(text + at, size - at, "%s%s", at > 0 ? "; " : "", shortfall);
     }
-    return is_low ? DL_DEGRADED_LOW_SHARE : NULL;
+    return reason;
 }
 
 void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_view *view)

@@ -17,18 +17,13 @@
 #include "common/tensor/safetensors.h"
 #include "syncer/export/described.h"
 #include "syncer/export/tensors.h"
-#include "syncer/store/store.h"
+#include "syncer/store/chain.h"
 
 #define PATH_BYTES 4096
 #define TRIES 20 /* How often the newest versions are looked up again when one was replaced while it was read. */
 #define CLOCK_BYTES_MAX (DL_SPEC_FRAGMENTS_MAX * 24)
 #define GOOD_SHARE 0.05 /* A checkpoint is good if its loss is at most this share above the lowest one. */
 #define COUNTER_BITS 20 /* As in SY_CHECKPOINT_COUNTER_BITS: how a checkpoint's id is made. */
-
-struct part { /* The version of a fragment that is to be read. */
-    uint64_t version;
-    char file[96];
-};
 
 /* An export that is under way. */
 struct job {
@@ -37,7 +32,8 @@ struct job {
     char name[DL_SPEC_NAME_MAX];
     const char *out; /* The folder that has been claimed for the export. */
     struct dl_layout *layout;
-    struct part parts[DL_SPEC_FRAGMENTS_MAX];
+    uint64_t versions[DL_SPEC_FRAGMENTS_MAX]; /* To be read; 0: the fragment has none. */
+    uint64_t total_bytes;                     /* The size of their files. */
 };
 
 /* --- the shards' databases ---------------------------------------------------------------------------------------- */
@@ -168,8 +164,8 @@ static char *clock_text(const struct job *job)
     dl_buf_init(&text, CLOCK_BYTES_MAX);
     for (uint32_t p = 0; p < job->layout->fragment_count; p++) {
         dl_buf_puts(&text, p == 0 ? "v" : ".");
-        if (job->parts[p].version > 0) {
-            dl_buf_printf(&text, "%" PRIu64, job->parts[p].version);
+        if (job->versions[p] > 0) {
+            dl_buf_printf(&text, "%" PRIu64, job->versions[p]);
         } else {
             dl_buf_puts(&text, "?");
         }
@@ -177,31 +173,28 @@ static char *clock_text(const struct job *job)
     return dl_buf_take(&text);
 }
 
-/* Finds the files of a checkpoint, or of the newest versions (`id` 0). */
+/* Finds the versions of a checkpoint, or the newest ones (`id` 0). */
 static enum dl_rc read_parts(struct job *job, uint64_t id, struct dl_err *err)
 {
-    memset(job->parts, 0, sizeof job->parts);
+    memset(job->versions, 0, sizeof job->versions);
     enum dl_rc rc = DL_OK;
     for (uint32_t s = 0; rc == DL_OK && s < job->options->dir_count; s++) {
         DL_AUTO_QUERY *statement = NULL;
-        rc = id == 0
-                 ? dl_tape_db_query(&job->tapes[s],
-                                    "SELECT fragment, max(version), file FROM commits WHERE kept = 1 GROUP BY fragment",
-                                    &statement, err)
-                 : dl_tape_db_query(
-                       &job->tapes[s],
-                       "SELECT c.fragment, c.version, c.file FROM checkpoint_fragments p JOIN commits c"
-                       " ON c.fragment = p.fragment AND c.version = p.version AND c.kept = 1 WHERE p.id = ?",
-                       &statement, err);
+        rc = id == 0 ? dl_tape_db_query(&job->tapes[s],
+                                        "SELECT fragment, max(version) FROM commits WHERE kept = 1 GROUP BY fragment",
+                                        &statement, err)
+                     : dl_tape_db_query(
+                           &job->tapes[s],
+                           "SELECT c.fragment, c.version FROM checkpoint_fragments p JOIN commits c"
+                           " ON c.fragment = p.fragment AND c.version = p.version AND c.kept = 1 WHERE p.id = ?",
+                           &statement, err);
         if (rc == DL_OK && id != 0) {
             sqlite3_bind_int64(statement, 1, (sqlite3_int64)id);
         }
         while (rc == DL_OK && sqlite3_step(statement) == SQLITE_ROW) {
             uint32_t fragment = (uint32_t)sqlite3_column_int(statement, 0);
             if (fragment < job->layout->fragment_count) {
-                job->parts[fragment].version = (uint64_t)sqlite3_column_int64(statement, 1);
-                snprintf(job->parts[fragment].file, sizeof job->parts[0].file, "%s",
-                         (const char *)sqlite3_column_text(statement, 2));
+                job->versions[fragment] = (uint64_t)sqlite3_column_int64(statement, 1);
             }
         }
     }
@@ -322,30 +315,46 @@ enum dl_rc sy_export_find(const struct sy_export_options *options, bool whole, u
 
 /* --- weights ------------------------------------------------------------------------------------------------------ */
 
-static enum dl_rc provide_file(const struct job *job, uint32_t p, struct dl_err *err)
+static enum dl_rc provide_file(void *context, uint32_t p, const struct sy_chain_link *link, struct dl_err *err)
 {
-    struct sy_export_file file = {.shard = p % job->options->dir_count, .name = job->parts[p].file};
-    for (uint32_t i = 0; i < job->layout->fragment_count; i++) {
-        uint64_t bytes = SY_STORE_BLOCK_BYTES + job->layout->fragments[i].padded_elements * sizeof(float);
-        file.bytes = i == p ? bytes : file.bytes;
-        file.total_bytes += bytes;
-    }
+    const struct job *job = context;
+    const struct sy_export_file file = {.shard = p % job->options->dir_count,
+                                        .name = link->file,
+                                        .bytes = sy_chain_link_bytes(link, job->layout->fragments[p].padded_elements),
+                                        .total_bytes = job->total_bytes};
     return job->options->provide(job->options->context, &file, err);
+}
+
+/* A missing chain is reported when its fragment is read. */
+static void count_bytes(struct job *job)
+{
+    job->total_bytes = 0;
+    for (uint32_t p = 0; p < job->layout->fragment_count; p++) {
+        SY_AUTO_CHAIN chain = {0};
+        struct dl_err ignored;
+        (void)!sy_chain_find(job->tapes[p % job->options->dir_count].db, p, job->versions[p], 0, &chain, &ignored);
+        for (uint32_t i = 0; i < chain.count; i++) {
+            job->total_bytes += sy_chain_link_bytes(&chain.links[i], job->layout->fragments[p].padded_elements);
+        }
+    }
 }
 
 static enum dl_rc read_fragment(struct job *job, uint32_t p, float *fragment, struct dl_err *err)
 {
-    const struct part *part = &job->parts[p];
-    if (part->version == 0) {
-        return dl_err_set(err, DL_ENOTFOUND, "%s has no version of fragment %u to export",
-                          job->options->dirs[p % job->options->dir_count], p);
+    uint32_t shard = p % job->options->dir_count;
+    if (job->versions[p] == 0) {
+        return dl_err_set(err, DL_ENOTFOUND, "%s has no version of fragment %u to export", job->options->dirs[shard],
+                          p);
     }
-    enum dl_rc rc = job->options->provide != NULL ? provide_file(job, p, err) : DL_OK;
-    if (rc != DL_OK) {
-        return rc;
-    }
-    return sy_store_read_file(job->options->dirs[p % job->options->dir_count], part->file, p, part->version, fragment,
-                              job->layout->fragments[p].padded_elements * sizeof(float), NULL, 0, err);
+    const struct sy_chain_source source = {.db = job->tapes[shard].db,
+                                           .dir = job->options->dirs[shard],
+                                           .provide = job->options->provide != NULL ? provide_file : NULL,
+                                           .context = job};
+    struct sy_chain_target target = {.fragment = p,
+                                     .version = job->versions[p],
+                                     .parameters = fragment,
+                                     .parameters_bytes = job->layout->fragments[p].padded_elements * sizeof(float)};
+    return sy_chain_read(&source, &target, err);
 }
 
 static enum dl_rc read_all(struct job *job, uint64_t id, float *const *tensors, float *fragment, struct dl_err *err)
@@ -353,6 +362,7 @@ static enum dl_rc read_all(struct job *job, uint64_t id, float *const *tensors, 
     enum dl_rc rc = DL_OK;
     for (int tries = 0; tries < TRIES; tries++) {
         rc = read_parts(job, id, err);
+        count_bytes(job);
         for (uint32_t p = 0; rc == DL_OK && p < job->layout->fragment_count; p++) {
             rc = read_fragment(job, p, fragment, err);
             if (rc == DL_OK) {

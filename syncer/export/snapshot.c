@@ -10,6 +10,7 @@
 #include "common/os/folder.h"
 #include "common/storage_notices.h"
 #include "common/tape_db.h"
+#include "syncer/store/chain.h"
 
 #define LINK_TRIES 50
 #define COPY_BYTES ((size_t)1 << 30)
@@ -64,7 +65,6 @@ static enum dl_rc link_or_copy(const char *from, const char *to, struct dl_err *
 struct version {
     uint32_t fragment;
     long long number;
-    char file[NAME_MAX + 1];
 };
 
 /* Finds the wanted version of the shard's first fragment at or after `from`. DL_AGAIN: there is no such fragment. */
@@ -74,7 +74,7 @@ static enum dl_rc find_version(const struct dl_tape_db *tape, uint64_t checkpoin
     DL_AUTO_QUERY *row = NULL;
     enum dl_rc rc = dl_tape_db_query(
         tape,
-        "SELECT fragment, version, file FROM main.commits INDEXED BY commits_kept_versions"
+        "SELECT fragment, version FROM main.commits INDEXED BY commits_kept_versions"
         " WHERE kept = 1 AND fragment >= ?1 AND (?2 = 0 OR (fragment, version) IN"
         " (SELECT fragment, version FROM copy.checkpoint_fragments WHERE id = ?2)) ORDER BY fragment, version DESC",
         &row, err);
@@ -89,27 +89,41 @@ static enum dl_rc find_version(const struct dl_tape_db *tape, uint64_t checkpoin
     }
     out->fragment = (uint32_t)sqlite3_column_int(row, 0);
     out->number = sqlite3_column_int64(row, 1);
-    snprintf(out->file, sizeof out->file, "%s", (const char *)sqlite3_column_text(row, 2));
     return DL_OK;
 }
 
 /* The store overwrites the file of a version that it has dropped, unless the file has a second link. So the link is
  * safe if the version is still kept afterwards, which copying its row checks. DL_ENOTFOUND: it came too late. */
-static enum dl_rc add_version(const struct dl_tape_db *tape, const char *out, const struct version *version,
-                              struct dl_err *err)
+static enum dl_rc add_link(const struct dl_tape_db *tape, const char *out, uint32_t fragment,
+                           const struct sy_chain_link *link, struct dl_err *err)
 {
     char from[PATH_MAX], to[PATH_MAX];
-    enum dl_rc rc =
-        link_or_copy(dl_path_join(tape->folder, version->file, from), dl_path_join(out, version->file, to), err);
+    long long version = (long long)link->version;
+    enum dl_rc rc = link_or_copy(dl_path_join(tape->folder, link->file, from), dl_path_join(out, link->file, to), err);
     if (rc == DL_OK) {
         rc = execute(tape, err,
                      "INSERT OR REPLACE INTO copy.commits SELECT * FROM main.commits"
                      " WHERE fragment = %u AND version = %lld AND kept = 1",
-                     version->fragment, version->number);
+                     fragment, version);
     }
     if (rc == DL_OK && sqlite3_changes(tape->db) == 0) {
         unlink(to);
-        return dl_err_set(err, DL_ENOTFOUND, "fragment %u changes faster than it can be copied", version->fragment);
+        return dl_err_set(err, DL_ENOTFOUND, "fragment %u changes faster than it can be copied", fragment);
+    }
+    if (rc == DL_OK && link->codec != DL_CODEC_NONE) { /* It may have got a whole file since, which is not linked. */
+        rc = execute(tape, err, "UPDATE copy.commits SET file = '' WHERE fragment = %u AND version = %lld", fragment,
+                     version);
+    }
+    return rc;
+}
+
+static enum dl_rc add_version(const struct dl_tape_db *tape, const char *out, const struct version *version,
+                              struct dl_err *err)
+{
+    SY_AUTO_CHAIN chain = {0};
+    enum dl_rc rc = sy_chain_find(tape->db, version->fragment, (uint64_t)version->number, 0, &chain, err);
+    for (uint32_t i = 0; rc == DL_OK && i < chain.count; i++) {
+        rc = add_link(tape, out, version->fragment, &chain.links[i], err);
     }
     return rc;
 }

@@ -192,9 +192,29 @@ static void clear_gap(float *array, const struct tile *part)
     }
 }
 
+/* Learners add the delta to their padding, too. Zeroing ours would let theirs drift away. */
+static void step_quantized(const struct run *run, const struct tile *part, float *values)
+{
+    const struct sy_merge_job *job = run->job;
+    uint8_t delta[TILE_BLOCKS * (DL_BLOCK + sizeof(float))];
+    assert(!part->plan->is_buffer && part->plan->gain == 1);
+    clear_gap(values, part);
+    sy_stream_encode(&job->stream,
+                     &(struct sy_stream_arrays){.theta = job->theta + place(run, part->offset),
+                                                .momentum = job->outer->first + part->offset,
+                                                .residual = job->outer->residual + part->offset,
+                                                .blocks = part->blocks},
+                     values, delta);
+    job->emit_delta(job->context, part->offset, delta, part->blocks);
+}
+
 /* Takes the outer step. `values` holds the gradient (without the gain) at first, and then the new Theta. */
 static void step(const struct run *run, const struct tile *part, float *values)
 {
+    if (run->job->stream.codec != DL_CODEC_NONE) {
+        step_quantized(run, part, values);
+        return;
+    }
     const struct sy_outer_state *outer = run->job->outer;
     float *first = at_or_null(outer->first, part->offset);
     float *second = at_or_null(outer->second, part->offset);
@@ -220,7 +240,7 @@ static void merge_and_step(const struct run *run, const struct tile *tile)
     _Alignas(64) float values[TILE];
     const struct sy_outer_state *outer = run->job->outer;
     const float *ahead[SY_AHEAD] = {run->job->theta + place(run, tile->offset), at_or_null(outer->first, tile->offset),
-                                    at_or_null(outer->second, tile->offset)};
+                                    at_or_null(outer->second != NULL ? outer->second : outer->residual, tile->offset)};
     sum_pushes(run, tile, values, ahead);
     run->merge->partials[tile->index] = sum_squares(values, tile->blocks);
     for (struct tile rest = *tile; rest.blocks > 0;) {

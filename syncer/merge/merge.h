@@ -38,6 +38,7 @@
 #include "common/wire/wire.h"
 #include "syncer/merge/momentum.h"
 #include "syncer/merge/pool.h"
+#include "syncer/merge/stream.h"
 
 /* The mean direction of M unrelated differences has a length of about 1 / sqrt(M), which is 0.03 for 1024 of them.
  * Where they cancel out, rounding leaves about sqrt(M) * 2^-24, which is 2e-6. This limit lies between the two. */
@@ -62,9 +63,10 @@ struct sy_push {
 /* The outer optimiser's arrays of one fragment: padded_elements each, zero at first, NULL where the
  * optimiser has none. */
 struct sy_outer_state {
-    float *first;   /* The momentum; adamw and lion: the first moment. */
-    float *second;  /* adamw: the second moment. */
-    uint64_t steps; /* Steps taken so far; adamw needs them to correct the bias of its moments. */
+    float *first;    /* The momentum; adamw and lion: the first moment. */
+    float *second;   /* adamw: the second moment. */
+    float *residual; /* For a quantized step (stream.h). It is not stored. */
+    uint64_t steps;  /* Steps taken so far; adamw needs them to correct the bias of its moments. */
 };
 
 /* The state is stored as `first`, `second`, and then so many bytes, which begin with `steps` (little-endian). */
@@ -83,6 +85,10 @@ struct sy_merge_job {
     uint64_t piece_elements, gap_elements;
     struct sy_outer_state *outer; /* Updated in place. */
     struct sy_momentum momentum;  /* For DL_RULE_ORTHOGONAL. */
+    /* With an integer codec the step is quantized, and `emit_delta` gets its encoded blocks as `emit` gets values. The
+     * fragment must have no buffers, and its padding is then stepped like parameters without a gradient. */
+    struct sy_stream_step stream;
+    void (*emit_delta)(void *context, uint64_t offset, const uint8_t *encoded, size_t blocks);
     /* Called once for each part of theta_out as soon as it is final and still in the cache: `blocks` blocks from
      * element `offset` on. Any thread of the pool may call it, several at the same time. May be NULL. */
     void (*emit)(void *context, uint64_t offset, const float *values, size_t blocks);
@@ -90,7 +96,7 @@ struct sy_merge_job {
      * final, visible and emitted. The number grows up to padded_elements. Any thread of the pool may call it, one
      * at a time. May be NULL. */
     void (*ready)(void *context, uint64_t elements);
-    void *context; /* Passed to both functions. */
+    void *context; /* Passed to these functions. */
 };
 
 struct sy_merge_stats {

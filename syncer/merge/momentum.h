@@ -9,10 +9,12 @@
 #ifndef DL_SYNCER_MERGE_MOMENTUM_H
 #define DL_SYNCER_MERGE_MOMENTUM_H
 
+#include <stdbool.h>
 #include <stdint.h>
 
 struct sy_momentum { /* All zero: a plain step. */
     double boost, gain, decay;
+    bool drops_residual; /* The step follows a checkpoint, which has no residual (stream.h), and so can be replayed. */
 };
 
 struct sy_momentum_round { /* What the schedule depends on. */

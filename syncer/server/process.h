@@ -56,12 +56,13 @@ struct sy_recent {
 
 /* A fragment of this shard, as the network thread sees it. */
 struct sy_held_fragment {
-    uint32_t fragment;          /* Index in the layout. */
-    struct sy_frames *frames;   /* Newest committed version; NULL: none yet. */
-    struct sy_frames *held;     /* The version after `frames`, which is being committed; NULL: none. */
-    struct sy_incoming *pushes; /* Pushes of all rounds that are not merged yet. */
-    bool busy;                  /* The pipeline has a round of the fragment. */
-    uint64_t pull_round;        /* The round that was last pulled. */
+    uint32_t fragment;        /* Index in the layout. */
+    struct sy_frames *frames; /* Newest committed version; NULL: none yet. */
+    struct sy_frames *held;   /* The version after `frames`, which is being committed; NULL: none. */
+    struct sy_frames *deltas[SY_STREAM_KEPT_MAX]; /* By version, modulo the length. */
+    struct sy_incoming *pushes;                   /* Pushes of all rounds that are not merged yet. */
+    bool busy;                                    /* The pipeline has a round of the fragment. */
+    uint64_t pull_round;                          /* The round that was last pulled. */
     /* When the round was pulled, its first push was announced, and it was closed. */
     int64_t pull_ns, arrival_ns, closed_ns;
     /* When the sending of `frames` could begin, and when its last byte so far was sent; 0: not yet. */
@@ -188,6 +189,10 @@ struct sy_server {
     uint64_t heartbeat_tokens; /* The token count that the last heartbeat carried. */
     int64_t heartbeat_due_ns, summary_due_ns, conns_due_ns;
     uint64_t summary_rounds;
+    struct sy_cpu_sample { /* See cpu.c. */
+        int64_t at_ns, network_ns, process_ns;
+        int64_t merge_ns; /* Spent merging since then. */
+    } cpu;
     struct sy_counters counters;
     struct sy_traffic {
         uint64_t bytes_in, bytes_out;

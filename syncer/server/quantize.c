@@ -3,6 +3,7 @@
  * pace of the link. Mirrors are not stored: after a restart a learner gets each fragment whole once. */
 #include "syncer/server/quantize.h"
 
+#include <assert.h>
 #include <stdlib.h>
 
 #include "common/mem.h"
@@ -37,13 +38,32 @@ static struct sy_mirror *mirror_of(struct sy_server *server, uint32_t member, co
     return mirror->values != NULL ? mirror : NULL;
 }
 
-bool sy_quantize_begin(struct sy_conn *conn, const struct sy_frames *frames, struct dl_wire_update *update)
+void sy_deltas_keep(struct sy_held_fragment *fragment, uint32_t count)
+{
+    for (uint32_t i = 0; i < SY_STREAM_KEPT_MAX; i++) {
+        if (fragment->deltas[i] != NULL && fragment->deltas[i]->version + count <= fragment->frames->version) {
+            sy_frames_drop(dl_take(fragment->deltas[i]));
+        }
+    }
+}
+
+struct sy_frames *sy_quantize_begin(struct sy_conn *conn, struct sy_frames *frames, struct dl_wire_update *update)
 {
     struct sy_server *server = conn->server;
     struct sy_mirror *mirror = mirror_of(server, conn->member, frames);
     if (!sy_core_plan_update(server->core, server->now_ns, conn->member, mirror != NULL ? mirror->version : 0,
                              update)) {
-        return false;
+        return NULL;
+    }
+    if ((update->flags & DL_UPDATE_EXACT) != 0) {
+        frames =
+            server->fragments[sy_local_index(server, frames->fragment)].deltas[update->version % SY_STREAM_KEPT_MAX];
+        assert(frames != NULL && frames->version == update->version);
+        update->transfer = frames->transfer;
+        update->round = frames->round;
+        update->participants = frames->participants;
+        update->codec = (uint8_t)frames->codec;
+        update->content_hash = 0;
     }
     if (mirror != NULL) {
         mirror->version = 0;
@@ -51,7 +71,7 @@ bool sy_quantize_begin(struct sy_conn *conn, const struct sy_frames *frames, str
     update->bytes = dl_codec_bytes((enum dl_codec)update->codec, frames->padded_elements);
     conn->update = *update;
     conn->mirror = mirror;
-    return true;
+    return frames;
 }
 
 uint8_t *sy_quantize_chunk(struct sy_conn *conn, size_t *size, bool *is_last)

@@ -21,6 +21,7 @@
 #include "syncer/server/conn.h"
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
+#include "syncer/server/quantize.h"
 #include "syncer/server/replicate.h"
 #include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
@@ -108,6 +109,7 @@ static void merge(struct sy_server *server, const struct sy_action *action)
         return;
     }
     task->momentum = sy_core_momentum(server->core, action->fragment);
+    task->delta_codec = sy_core_delta_codec(server->core, action->fragment);
     struct sy_held_fragment *state = &server->fragments[task->local];
     for (uint32_t i = 0; i < count; i++) {
         const struct sy_participant *from = &participants[i];
@@ -207,7 +209,17 @@ static void take_done(struct sy_server *server, struct sy_task *task)
         dl_warn("round changed nothing round=%" PRIu64 " fragment=%u error=\"%s\"", task->round, task->fragment,
                 task->error.text);
     }
+    server->cpu.merge_ns += task->merge_ns;
+    if (task->written_bytes > 0) {
+        sy_core_on_write(server->core, task->written_bytes, task->write_ns);
+    }
+    sy_deltas_keep(state, SY_STREAM_KEPT_MAX);
+    if (task->delta != NULL) {
+        sy_core_on_delta(server->core, task->fragment, task->delta->codec);
+        state->deltas[task->version % SY_STREAM_KEPT_MAX] = dl_take(task->delta);
+    }
     sy_core_on_committed(server->core, server->now_ns, task->fragment, task->merge_ns, task->commit_ns);
+    sy_deltas_keep(state, sy_core_deltas_kept(server->core, task->fragment));
 }
 
 /* A version is encoded but not durable: connections may send all but its last chunk. The core is not told yet. */

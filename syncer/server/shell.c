@@ -18,6 +18,7 @@
 #include "syncer/server/access.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
+#include "syncer/server/cpu.h"
 #include "syncer/server/ending.h"
 #include "syncer/server/final_upload.h"
 #include "syncer/server/health.h"
@@ -275,6 +276,7 @@ static void on_tick(lws_sorted_usec_list_t *timer)
             sy_server_leave(server);
         }
         sy_tls_tick(server);
+        sy_cpu_tick(server);
         server->conns_due_ns = server->now_ns + DL_MIN(TICK_NS, (int64_t)(server->spec->sync.heartbeat_seconds * 5e8));
         sy_server_actions(server);
     }

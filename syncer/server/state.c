@@ -22,6 +22,7 @@
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/layout.h"
+#include "syncer/server/quantize.h"
 #include "syncer/server/replicate.h"
 #include "syncer/server/sites.h"
 #include "syncer/server/takeover.h"
@@ -157,6 +158,7 @@ static enum dl_rc open_store(struct sy_server *server, struct dl_err *err)
         .job = server->spec->name,
         .shard = options->shard,
         .spec = spec,
+        .window_bytes = server->spec->syncer.keep_pushes ? 0 : SY_STORE_WINDOW_BYTES,
         .warmup_steps = dl_warmup_steps(server->spec),
         .step_tokens = dl_step_tokens(&server->spec->training, server->spec->learners.replicas)};
     rc = sy_store_open(&store, &server->store, err);
@@ -268,6 +270,7 @@ void sy_server_close_state(struct sy_server *server)
         while (server->fragments[i].pushes != NULL) {
             sy_incoming_drop(server, server->fragments[i].pushes);
         }
+        sy_deltas_keep(&server->fragments[i], 0);
         sy_frames_drop(server->fragments[i].frames);
         sy_frames_drop(server->fragments[i].held);
     }

@@ -206,6 +206,8 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     SET_TEXT(status->message, view.message);
     SET_TEXT(status->warning, warning_of(server, &view));
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
+    static const char *const limits[] = {"", "link", "disk", "cpu"};
+    SET_TEXT(status->tuning.limit, limits[view.tuning.limit]);
     SET_TEXT(status->tuning.compression, codec_name(view.tuning.compression));
     SET_TEXT(status->tuning.broadcast_compression, codec_name(view.tuning.broadcast_compression));
     memcpy(status->verdicts, view.verdicts, sizeof status->verdicts);

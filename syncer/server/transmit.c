@@ -106,7 +106,7 @@ void sy_conn_send_last(struct sy_conn *conn, const struct dl_wire_message *messa
 
 static bool sends_quantized(const struct sy_conn *conn)
 {
-    return (conn->update.flags & DL_UPDATE_QUANTIZED) != 0;
+    return dl_wire_update_is_lossy(&conn->update);
 }
 
 void sy_conn_want(struct sy_conn *conn, uint32_t local)
@@ -212,7 +212,8 @@ static void begin_update(struct sy_conn *conn)
                                                 .bytes = frames->bytes,
                                                 .content_hash = frames->content_hash,
                                                 .participants = frames->participants};
-    if (sy_quantize_begin(conn, frames, &message.as.update)) {
+    frames = sy_quantize_begin(conn, frames, &message.as.update);
+    if (frames != NULL) {
         sy_weights_only_announce(conn, frames, &message.as.update);
         conn->sending = sy_frames_keep(frames);
         conn->sending_chunk = 0;

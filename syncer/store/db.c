@@ -28,7 +28,7 @@ enum dl_rc sy_store_db_open(struct sy_store *store, const char *vfs, struct dl_e
     sqlite3_busy_timeout(store->db, BUSY_MS);
     enum dl_rc rc = exec(store, "PRAGMA journal_mode = WAL", "switching to a write-ahead log", err);
     if (rc == DL_OK) {
-        rc = exec(store, "PRAGMA synchronous = FULL", "setting synchronous", err);
+        rc = exec(store, "PRAGMA synchronous = FULL; PRAGMA temp_store = MEMORY", "setting synchronous", err);
     }
     return rc;
 }
@@ -125,6 +125,15 @@ static enum dl_rc keep_schedule(struct sy_store *store, struct dl_err *err)
     return rc == DL_OK ? keep_first(store, "step_tokens", &store->step_tokens, err) : rc;
 }
 
+/* An upgrade must not delete history that an earlier release promised to keep. */
+static enum dl_rc limit_window(struct sy_store *store, struct dl_err *err)
+{
+    char text[24] = "";
+    enum dl_rc rc = read_meta(store, "keeps_history", text, sizeof text, err);
+    store->window_bytes = strcmp(text, "1") == 0 ? 0 : store->window_bytes;
+    return rc;
+}
+
 static enum dl_rc read_layout(struct sy_store *store, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
@@ -181,9 +190,8 @@ static enum dl_rc begin_epoch_in_transaction(struct sy_store *store, struct dl_e
         snprintf(text, sizeof text, "%" PRIu32, store->shard);
         rc = claim(store, "shard", text, err);
     }
-    if (rc == DL_OK) {
-        rc = raise_epoch(store, err);
-    }
+    rc = rc == DL_OK ? raise_epoch(store, err) : rc;
+    rc = rc == DL_OK ? limit_window(store, err) : rc;
     if (rc == DL_OK) {
         rc = keep_schedule(store, err);
     }
@@ -307,42 +315,82 @@ static enum dl_rc write_events(struct sy_store *store, struct dl_err *err)
     return rc;
 }
 
-/* Runs an UPDATE or DELETE that returns names of files. The database does not name them any more; once the transaction
- * is durable they can be removed. */
+static void note_dropped(struct sy_store *store, const char *file)
+{
+    if (store->dropped_count == store->dropped_capacity) {
+        uint32_t capacity = DL_MAX(2 * store->dropped_capacity, 16u);
+        void *grown = realloc(store->dropped, (size_t)capacity * SY_STORE_FILE_MAX);
+        store->dropped = grown != NULL ? grown : store->dropped;
+        store->dropped_capacity = grown != NULL ? capacity : store->dropped_capacity;
+    }
+    if (file != NULL && file[0] != '\0' && store->dropped_count < store->dropped_capacity) {
+        snprintf(store->dropped[store->dropped_count++], SY_STORE_FILE_MAX, "%s", file);
+    }
+}
+
+/* Runs an UPDATE or DELETE that returns `file` and `delta`. The database does not name them any more; once the
+ * transaction is durable they can be removed. */
 static enum dl_rc drop_files(struct sy_store *store, sqlite3_stmt *statement, struct dl_err *err)
 {
     int code = sqlite3_step(statement);
-    while (code == SQLITE_ROW) {
-        if (store->dropped_count < DL_COUNT_OF(store->dropped)) {
-            snprintf(store->dropped[store->dropped_count++], SY_STORE_FILE_MAX, "%s",
-                     (const char *)sqlite3_column_text(statement, 0));
-        }
-        code = sqlite3_step(statement);
+    for (; code == SQLITE_ROW; code = sqlite3_step(statement)) {
+        note_dropped(store, (const char *)sqlite3_column_text(statement, 0));
+        note_dropped(store, (const char *)sqlite3_column_text(statement, 1));
     }
     return code == SQLITE_DONE ? DL_OK : db_fail(store, "dropping old versions", err);
 }
 
-/* Keeps a fragment's newest versions, and those that belong to checkpoints. */
+/* A version goes when SY_STORE_KEEP later ones are whole, unless a checkpoint's chain passes through it. */
 enum dl_rc sy_store_db_drop_old(struct sy_store *store, uint32_t fragment, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
-#define DROP_FROM "UPDATE commits SET kept = 0 WHERE "
-#define DROP_WHAT                                                                                                      \
-    " kept = 1 AND version NOT IN (SELECT version FROM commits newer WHERE newer.fragment = commits.fragment"          \
-    "  ORDER BY version DESC LIMIT ?2)"                                                                                \
-    " AND NOT EXISTS (SELECT 1 FROM checkpoint_fragments pinned WHERE pinned.fragment = commits.fragment"              \
-    "  AND pinned.version = commits.version) RETURNING file"
-    bool every = fragment == SY_STORE_EVERY_FRAGMENT;
-    enum dl_rc rc =
-        prepare(store, every ? DROP_FROM DROP_WHAT : DROP_FROM "fragment = ?1 AND" DROP_WHAT, &statement, err);
+#define LATER_WHOLE                                                                                                    \
+    " FROM commits later INDEXED BY commits_kept_versions WHERE later.kept = 1 AND later.fragment = commits.fragment"  \
+    " AND later.version > commits.version AND later.file <> ''"
+    enum dl_rc rc = prepare(store,
+                            "UPDATE commits INDEXED BY commits_kept_versions SET kept = 0"
+                            " WHERE kept = 1 AND fragment BETWEEN ?1 AND ?2 AND (SELECT count(*)" LATER_WHOLE ") >= ?3"
+                            " AND NOT EXISTS (SELECT 1 FROM checkpoint_fragments pinned"
+                            "  WHERE pinned.fragment = commits.fragment AND pinned.version >= commits.version"
+                            "  AND pinned.version < (SELECT min(later.version)" LATER_WHOLE "))"
+                            " RETURNING file, delta",
+                            &statement, err);
     if (rc == DL_OK) {
-        if (!every) {
-            bind_u64(statement, 1, fragment);
-        }
-        bind_u64(statement, 2, SY_STORE_KEEP);
+        bind_u64(statement, 1, fragment == SY_STORE_EVERY_FRAGMENT ? 0 : fragment);
+        bind_u64(statement, 2, fragment);
+        bind_u64(statement, 3, SY_STORE_KEEP);
         rc = drop_files(store, statement, err);
     }
     return rc;
+}
+
+static enum dl_rc snapshot_in_transaction(struct sy_store *store, const struct sy_store_content *content,
+                                          const char *file, struct dl_err *err)
+{
+    AUTO_STATEMENT *statement = NULL;
+    enum dl_rc rc = sy_store_db_check_epoch(store, err);
+    if (rc == DL_OK) {
+        rc = prepare(store, "UPDATE commits SET file = ? WHERE fragment = ? AND version = ? AND kept = 1 AND file = ''",
+                     &statement, err);
+    }
+    if (rc != DL_OK) {
+        return rc;
+    }
+    bind_text(statement, 1, file);
+    bind_u64(statement, 2, content->fragment);
+    bind_u64(statement, 3, content->version);
+    rc = run(store, statement, "writing a snapshot", err);
+    if (rc == DL_OK && sqlite3_changes(store->db) == 0) {
+        note_dropped(store, file);
+    }
+    return rc == DL_OK ? sy_store_db_drop_old(store, content->fragment, err) : rc;
+}
+
+enum dl_rc sy_store_db_snapshot(struct sy_store *store, const struct sy_store_content *content, const char *file,
+                                struct dl_err *err)
+{
+    enum dl_rc rc = exec(store, "BEGIN IMMEDIATE", "starting a transaction", err);
+    return rc == DL_OK ? sy_store_db_end(store, snapshot_in_transaction(store, content, file, err), err) : rc;
 }
 
 /* When a version is committed again it has a new file, and the first one is removed. */
@@ -350,7 +398,7 @@ static enum dl_rc drop_replaced(struct sy_store *store, const struct sy_store_co
 {
     AUTO_STATEMENT *statement = NULL;
     enum dl_rc rc =
-        prepare(store, "DELETE FROM commits WHERE fragment = ? AND version = ? RETURNING file", &statement, err);
+        prepare(store, "DELETE FROM commits WHERE fragment = ? AND version = ? RETURNING file, delta", &statement, err);
     if (rc == DL_OK) {
         bind_u64(statement, 1, commit->fragment);
         bind_u64(statement, 2, commit->version);
@@ -372,8 +420,8 @@ static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_com
                                const struct sy_store_written *written, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc =
-        prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?)", &statement, err);
+    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?)",
+                            &statement, err);
     if (rc == DL_OK) {
         bind_u64(statement, 1, commit->fragment);
         bind_u64(statement, 2, commit->version);
@@ -381,11 +429,14 @@ static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_com
         bind_u64(statement, 4, store->epoch);
         sqlite3_bind_int64(statement, 5, dl_wall_ns());
         bind_hex(statement, 6, written->hash);
-        bind_text(statement, 7, written->file);
+        bind_text(statement, 7, written->codec == DL_CODEC_NONE ? written->file : "");
         sqlite3_bind_int(statement, 8, commit->recovered ? 1 : 0);
         sqlite3_bind_double(statement, 9, commit->momentum.boost);
         sqlite3_bind_double(statement, 10, commit->momentum.gain);
         sqlite3_bind_double(statement, 11, commit->momentum.decay);
+        bind_u64(statement, 12, written->codec);
+        bind_text(statement, 13, written->codec == DL_CODEC_NONE ? "" : written->file);
+        bind_u64(statement, 14, commit->momentum.drops_residual);
         rc = run(store, statement, "writing the commit", err);
     }
     return rc;
@@ -444,7 +495,7 @@ static enum dl_rc commit_one(struct sy_store *store, const struct sy_store_commi
     if (rc == DL_OK) {
         rc = write_commit(store, commit, written, err);
     }
-    if (rc == DL_OK) {
+    if (rc == DL_OK && written->codec == DL_CODEC_NONE) {
         rc = sy_store_db_drop_old(store, commit->fragment, err);
     }
     if (rc == DL_OK) {
@@ -536,14 +587,14 @@ enum dl_rc sy_store_db_save(struct sy_store *store, const struct sy_store_totals
 }
 
 enum dl_rc sy_store_db_version(struct sy_store *store, uint32_t fragment, uint32_t skip, struct sy_store_version *out,
-                               char file[SY_STORE_FILE_MAX], struct dl_err *err)
+                               struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
     enum dl_rc rc =
         prepare(store,
-                "SELECT version, round, hash, CASE kept WHEN 1 THEN file ELSE '' END,"
+                "SELECT version, round, hash,"
                 " (SELECT count(*) FROM participants p WHERE p.fragment = c.fragment AND p.version = c.version)"
-                " FROM commits c WHERE fragment = ? ORDER BY version DESC LIMIT 1 OFFSET ?",
+                " FROM commits c WHERE fragment = ? AND kept = 1 ORDER BY version DESC LIMIT 1 OFFSET ?",
                 &statement, err);
     if (rc != DL_OK) {
         return rc;
@@ -560,8 +611,7 @@ enum dl_rc sy_store_db_version(struct sy_store *store, uint32_t fragment, uint32
     *out = (struct sy_store_version){.version = column_u64(statement, 0),
                                      .round = column_u64(statement, 1),
                                      .hash = column_hex(statement, 2),
-                                     .participants = (uint32_t)sqlite3_column_int(statement, 4)};
-    snprintf(file, SY_STORE_FILE_MAX, "%s", (const char *)sqlite3_column_text(statement, 3));
+                                     .participants = (uint32_t)sqlite3_column_int(statement, 3)};
     return DL_OK;
 }
 
@@ -569,7 +619,10 @@ bool sy_store_db_names(struct sy_store *store, const char *file)
 {
     AUTO_STATEMENT *statement = NULL;
     struct dl_err err;
-    if (prepare(store, "SELECT 1 FROM commits WHERE file = ? AND kept = 1", &statement, &err) != DL_OK) {
+    if (prepare(store,
+                "SELECT 1 FROM commits WHERE file = ?1 AND kept = 1"
+                " UNION ALL SELECT 1 FROM commits WHERE delta = ?1 AND kept = 1",
+                &statement, &err) != DL_OK) {
         return true; /* When in doubt, keep the file. */
     }
     bind_text(statement, 1, file);

@@ -36,13 +36,25 @@ struct sy_store_draft {
     size_t staged;
 };
 
+static bool is_delta(const struct sy_store_draft *draft)
+{
+    return draft->content.step.codec != DL_CODEC_NONE;
+}
+
+/* Small deltas would be mostly padding. */
+static uint64_t padded(const struct sy_store_draft *draft, uint64_t bytes)
+{
+    return is_delta(draft) ? bytes : sy_store_whole_blocks(bytes);
+}
+
 /* Not every file system can write past its cache: some refuse it here, others at the first write. */
 static int open_file(struct sy_store_draft *draft)
 {
     const int flags = O_WRONLY | O_CLOEXEC | (draft->is_new ? O_CREAT | O_EXCL : 0);
     const struct sy_store_ops *ops = draft->store->ops;
     sy_store_file_path(draft->store, draft->file, draft->path);
-    draft->is_direct = draft->content.parameters_bytes + draft->content.state_bytes >= DIRECT_BYTES_MIN;
+    draft->is_direct =
+        !is_delta(draft) && draft->content.parameters_bytes + draft->content.state_bytes >= DIRECT_BYTES_MIN;
     int fd = ops->open(draft->path, draft->is_direct ? flags | O_DIRECT : flags, 0640);
     if (fd < 0 && errno == EINVAL && draft->is_direct) {
         draft->is_direct = false;
@@ -56,8 +68,7 @@ static int open_file(struct sy_store_draft *draft)
 static int find_file(struct sy_store_draft *draft)
 {
     const struct sy_store_content *content = &draft->content;
-    uint64_t bytes = SY_STORE_BLOCK_BYTES + sy_store_whole_blocks(content->parameters_bytes) +
-                     sy_store_whole_blocks(content->state_bytes);
+    uint64_t bytes = draft->offset + padded(draft, content->parameters_bytes) + padded(draft, content->state_bytes);
     draft->is_new = !sy_store_spares_take(draft->store, bytes, draft->file);
     int fd = draft->is_new ? -1 : open_file(draft);
     if (fd < 0) {
@@ -83,7 +94,7 @@ enum dl_rc sy_store_begin(struct sy_store *store, const struct sy_store_content 
     draft->has_hash = false;
     draft->content = *content;
     draft->stage = stage;
-    draft->offset = SY_STORE_BLOCK_BYTES;
+    draft->offset = padded(draft, SY_STORE_HEADER_BYTES);
     dl_content_begin(&draft->parameters_hash);
     dl_content_begin(&draft->state_hash);
     draft->fd = find_file(draft);
@@ -131,7 +142,12 @@ static enum dl_rc write_at(struct sy_store_draft *draft, const uint8_t *bytes, u
 
 static enum dl_rc write_next(struct sy_store_draft *draft, const uint8_t *bytes, uint64_t size, struct dl_err *err)
 {
-    enum dl_rc rc = write_at(draft, bytes, size, draft->offset, err);
+    /* A new file reads as zeros where nothing was written, which saves writing an optimizer's initial state. The last
+     * block gives the file its length. */
+    bool is_zero =
+        draft->is_new && size > SY_STORE_BLOCK_BYTES && bytes[0] == 0 && memcmp(bytes, bytes + 1, size - 1) == 0;
+    uint64_t hole = is_zero ? size - SY_STORE_BLOCK_BYTES : 0;
+    enum dl_rc rc = write_at(draft, bytes + hole, size - hole, draft->offset + hole, err);
     draft->offset += size;
     return rc;
 }
@@ -139,7 +155,7 @@ static enum dl_rc write_next(struct sy_store_draft *draft, const uint8_t *bytes,
 /* Fills the staged bytes up to whole blocks with zeros, and writes them. */
 static enum dl_rc flush(struct sy_store_draft *draft, struct dl_err *err)
 {
-    size_t whole = sy_store_whole_blocks(draft->staged);
+    size_t whole = padded(draft, draft->staged);
     memset(draft->stage + draft->staged, 0, whole - draft->staged);
     draft->staged = 0;
     return write_next(draft, draft->stage, whole, err);
@@ -206,7 +222,7 @@ enum dl_rc sy_store_draft_seal(struct sy_store_draft *draft, struct dl_err *err)
     uint8_t *header = draft->stage;
     memset(header, 0, SY_STORE_BLOCK_BYTES);
     memcpy(header, sy_store_magic, sizeof sy_store_magic);
-    dl_le_put(header + 8, SY_STORE_FORMAT, 4);
+    dl_le_put(header + 8, is_delta(draft) ? SY_STORE_DELTA_FORMAT : SY_STORE_FORMAT, 4);
     dl_le_put(header + 12, content->fragment, 4);
     dl_le_put(header + 16, content->version, 8);
     dl_le_put(header + 24, content->round, 8);
@@ -215,8 +231,11 @@ enum dl_rc sy_store_draft_seal(struct sy_store_draft *draft, struct dl_err *err)
     dl_le_put(header + 48, content->state_bytes, 8);
     dl_le_put(header + 56, sy_store_parameters_hash(draft), 8);
     dl_le_put(header + 64, dl_content_result(&draft->state_hash), 8);
+    const float factors[] = {content->step.scale, content->step.release, content->step.decay};
+    dl_le_put(header + SY_STORE_STEP_AT, content->step.codec, 4);
+    memcpy(header + SY_STORE_STEP_AT + 4, factors, sizeof factors);
     dl_le_put(header + SY_STORE_HASH_AT, dl_hash64(header, SY_STORE_HASH_AT, 0), 8);
-    return write_at(draft, header, SY_STORE_BLOCK_BYTES, 0, err);
+    return write_at(draft, header, padded(draft, SY_STORE_HEADER_BYTES), 0, err);
 }
 
 /* When a sync has failed nobody knows what the page cache holds. A new attempt must write a new file from memory. */
@@ -241,6 +260,7 @@ void sy_store_draft_release(struct sy_store_draft *draft, struct sy_store_writte
 {
     memcpy(written->file, draft->file, sizeof written->file);
     written->hash = sy_store_parameters_hash(draft);
+    written->codec = draft->content.step.codec;
     close(draft->fd);
     free(draft->stage);
     free(draft);

@@ -53,12 +53,12 @@ void sy_store_file_path(const struct sy_store *store, const char *name, char out
 
 /* Reads `size` bytes. A file that is too short counts as damaged, and an older version can replace it; an error of
  * the disk does not. */
-static enum dl_rc read_all(struct sy_store *store, int fd, void *bytes, uint64_t size, const char *path,
+static enum dl_rc read_all(const struct sy_store_folder *folder, int fd, void *bytes, uint64_t size, const char *path,
                            struct dl_err *err)
 {
     uint8_t *at = bytes;
     while (size > 0) {
-        ssize_t got = store->ops->read(fd, at, (size_t)DL_MIN(size, READ_BYTES_MAX));
+        ssize_t got = folder->ops->read(fd, at, (size_t)DL_MIN(size, READ_BYTES_MAX));
         if (got < 0 && errno == EINTR) {
             continue;
         }
@@ -84,106 +84,132 @@ static enum dl_rc skip_to_block(int fd, const char *path, struct dl_err *err)
     return at >= 0 ? DL_OK : dl_err_errno(err, DL_EIO, errno, "reading %s", path);
 }
 
-static enum dl_rc check_header(const uint8_t *header, uint32_t fragment, uint64_t version, uint64_t parameters_bytes,
-                               uint64_t state_bytes, const char *path, struct dl_err *err)
+struct opened {
+    char path[SY_STORE_PATH_MAX];
+    int fd; /* Stands after the header. */
+    uint8_t header[SY_STORE_HEADER_BYTES];
+};
+
+static void close_opened(struct opened *file)
 {
+    if (file->fd >= 0) {
+        close(file->fd);
+    }
+}
+#define AUTO_OPENED __attribute__((cleanup(close_opened))) struct opened
+
+static enum dl_rc open_link(const struct sy_store_folder *folder, uint32_t fragment, const struct sy_chain_link *link,
+                            struct opened *file, struct dl_err *err)
+{
+    const char *path = file->path;
+    const uint8_t *header = file->header;
+    snprintf(file->path, sizeof file->path, "%.*s/%s", SY_STORE_DIR_MAX - 1, folder->dir, link->file);
+    file->fd = folder->ops->open(path, O_RDONLY | O_CLOEXEC, 0);
+    if (file->fd < 0) {
+        return dl_err_errno(err, errno == ENOENT ? DL_ECORRUPT : DL_EIO, errno, "opening %s", path);
+    }
+    enum dl_rc rc = read_all(folder, file->fd, file->header, SY_STORE_HEADER_BYTES, path, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
     if (memcmp(header, sy_store_magic, sizeof sy_store_magic) != 0 ||
         dl_le_get(header + SY_STORE_HASH_AT, 8) != dl_hash64(header, SY_STORE_HASH_AT, 0)) {
         return dl_err_set(err, DL_ECORRUPT, "%s: the header is damaged", path);
     }
-    if (dl_le_u32(header + 8) != SY_STORE_FORMAT) {
-        return dl_err_set(err, DL_EUNSUPPORTED, "%s has format %" PRIu32 ", this program reads %d", path,
-                          dl_le_u32(header + 8), SY_STORE_FORMAT);
+    uint32_t format = dl_le_u32(header + 8);
+    if (format != SY_STORE_FORMAT && format != SY_STORE_DELTA_FORMAT) {
+        return dl_err_set(err, DL_EUNSUPPORTED, "%s has format %" PRIu32 ", this program reads %d and %d", path, format,
+                          SY_STORE_FORMAT, SY_STORE_DELTA_FORMAT);
     }
-    if (dl_le_u32(header + 12) != fragment || dl_le_get(header + 16, 8) != version) {
+    if (dl_le_u32(header + 12) != fragment || dl_le_get(header + 16, 8) != link->version ||
+        dl_le_u32(header + SY_STORE_STEP_AT) != link->codec) {
         return dl_err_set(err, DL_ECORRUPT, "%s holds fragment %" PRIu32 " version %" PRIu64 ", not what its name says",
                           path, dl_le_u32(header + 12), dl_le_get(header + 16, 8));
-    }
-    if (dl_le_get(header + 40, 8) != parameters_bytes ||
-        (dl_le_get(header + 48, 8) != state_bytes && state_bytes > 0)) {
-        /* The header is intact, so it is the job that has changed. */
-        return dl_err_set(err, DL_EINVAL,
-                          "%s holds %" PRIu64 "+%" PRIu64 " bytes, the job asks for %" PRIu64 "+%" PRIu64
-                          " (was sync.outerOptimizer changed?)",
-                          path, dl_le_get(header + 40, 8), dl_le_get(header + 48, 8), parameters_bytes, state_bytes);
     }
     return DL_OK;
 }
 
-/* Opens the file and reads its header; `*fd` is then behind it. The caller closes `*fd`, whatever is returned. */
-static enum dl_rc open_header(struct sy_store *store, const char *path, int *fd, uint8_t header[SY_STORE_HEADER_BYTES],
+/* The header is intact, so if the sizes differ it is the job that has changed. */
+static enum dl_rc check_sizes(const struct opened *file, uint64_t parameters_bytes, uint64_t state_bytes,
                               struct dl_err *err)
 {
-    *fd = store->ops->open(path, O_RDONLY | O_CLOEXEC, 0);
-    if (*fd < 0) {
-        return dl_err_errno(err, errno == ENOENT ? DL_ECORRUPT : DL_EIO, errno, "opening %s", path);
+    uint64_t parameters = dl_le_get(file->header + 40, 8), state = dl_le_get(file->header + 48, 8);
+    if (parameters == parameters_bytes && (state == state_bytes || state_bytes == 0)) {
+        return DL_OK;
     }
-    return read_all(store, *fd, header, SY_STORE_HEADER_BYTES, path, err);
+    return dl_err_set(err, DL_EINVAL,
+                      "%s holds %" PRIu64 "+%" PRIu64 " bytes, the job asks for %" PRIu64 "+%" PRIu64
+                      " (was sync.outerOptimizer changed?)",
+                      file->path, parameters, state, parameters_bytes, state_bytes);
 }
 
-enum dl_rc sy_store_file_state_bytes(struct sy_store *store, const char *name, uint32_t fragment, uint64_t version,
-                                     uint64_t parameters_bytes, uint64_t *state_bytes, struct dl_err *err)
+enum dl_rc sy_store_file_state_bytes(const struct sy_store_folder *folder, const struct sy_chain_link *link,
+                                     struct sy_chain_target *target, struct dl_err *err)
 {
-    char path[SY_STORE_PATH_MAX];
-    uint8_t header[SY_STORE_HEADER_BYTES];
-    DL_AUTO_FD int fd = -1;
-    sy_store_file_path(store, name, path);
-    enum dl_rc rc = open_header(store, path, &fd, header, err);
-    if (rc == DL_OK) {
-        rc = check_header(header, fragment, version, parameters_bytes, 0, path, err);
-    }
-    if (rc == DL_OK) {
-        *state_bytes = dl_le_get(header + 48, 8);
-    }
+    AUTO_OPENED file = {.fd = -1};
+    enum dl_rc rc = open_link(folder, target->fragment, link, &file, err);
+    rc = rc == DL_OK ? check_sizes(&file, target->parameters_bytes, 0, err) : rc;
+    target->state_bytes = rc == DL_OK ? dl_le_get(file.header + 48, 8) : 0;
     return rc;
 }
 
-enum dl_rc sy_store_file_read(struct sy_store *store, const char *name, uint32_t fragment, uint64_t version,
-                              void *parameters, uint64_t parameters_bytes, void *state, uint64_t state_bytes,
-                              struct dl_err *err)
+enum dl_rc sy_store_file_read(const struct sy_store_folder *folder, const struct sy_chain_link *link,
+                              struct sy_chain_target *target, struct dl_err *err)
 {
-    char path[SY_STORE_PATH_MAX];
-    uint8_t header[SY_STORE_HEADER_BYTES];
-    DL_AUTO_FD int fd = -1;
-    sy_store_file_path(store, name, path);
-    enum dl_rc rc = open_header(store, path, &fd, header, err);
-    if (rc == DL_OK) {
-        rc = check_header(header, fragment, version, parameters_bytes, state_bytes, path, err);
-    }
-    if (rc == DL_OK) {
-        rc = skip_to_block(fd, path, err);
-    }
-    if (rc == DL_OK) {
-        rc = read_all(store, fd, parameters, parameters_bytes, path, err);
-    }
-    if (rc == DL_OK && state != NULL) {
-        rc = skip_to_block(fd, path, err);
-    }
-    if (rc == DL_OK && state != NULL) {
-        rc = read_all(store, fd, state, state_bytes, path, err);
+    AUTO_OPENED file = {.fd = -1};
+    const char *path = file.path;
+    enum dl_rc rc = open_link(folder, target->fragment, link, &file, err);
+    rc = rc == DL_OK ? check_sizes(&file, target->parameters_bytes, target->state_bytes, err) : rc;
+    rc = rc == DL_OK ? skip_to_block(file.fd, path, err) : rc;
+    rc = rc == DL_OK ? read_all(folder, file.fd, target->parameters, target->parameters_bytes, path, err) : rc;
+    if (rc == DL_OK && target->state != NULL) {
+        rc = skip_to_block(file.fd, path, err);
+        rc = rc == DL_OK ? read_all(folder, file.fd, target->state, target->state_bytes, path, err) : rc;
     }
     if (rc != DL_OK) {
         return rc;
     }
-    if (dl_content_hash(parameters, parameters_bytes) != dl_le_get(header + 56, 8)) {
+    if (dl_content_hash(target->parameters, target->parameters_bytes) != dl_le_get(file.header + 56, 8)) {
         return dl_err_set(err, DL_ECORRUPT, "%s: the parameters do not match their checksum", path);
     }
-    if (state != NULL && dl_content_hash(state, state_bytes) != dl_le_get(header + 64, 8)) {
+    if (target->state != NULL &&
+        dl_content_hash(target->state, target->state_bytes) != dl_le_get(file.header + 64, 8)) {
         return dl_err_set(err, DL_ECORRUPT, "%s: the optimiser state does not match its checksum", path);
     }
     return DL_OK;
 }
 
-enum dl_rc sy_store_read_file(const char *dir, const char *file, uint32_t fragment, uint64_t version, void *parameters,
-                              uint64_t parameters_bytes, void *state, uint64_t state_bytes, struct dl_err *err)
+/* The state of a job with deltas is its momentum, followed by the count of its steps. */
+enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struct sy_chain_link *link,
+                               struct sy_chain_target *target, uint64_t *hash, struct dl_err *err)
 {
-    DL_AUTO_FREE struct sy_store *store = calloc(1, sizeof *store);
-    if (store == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "reading %s/%s: no memory", dir, file);
+    AUTO_OPENED file = {.fd = -1};
+    uint64_t elements = target->parameters_bytes / sizeof(float), bytes = dl_codec_bytes(link->codec, elements);
+    DL_AUTO_FREE uint8_t *delta = malloc(bytes);
+    if (delta == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "reading %s/%s: no memory", folder->dir, link->file);
     }
-    snprintf(store->dir, sizeof store->dir, "%s", dir);
-    store->ops = &sy_store_ops_real;
-    return sy_store_file_read(store, file, fragment, version, parameters, parameters_bytes, state, state_bytes, err);
+    enum dl_rc rc = open_link(folder, target->fragment, link, &file, err);
+    rc = rc == DL_OK ? check_sizes(&file, 0, bytes, err) : rc;
+    rc = rc == DL_OK ? read_all(folder, file.fd, delta, bytes, file.path, err) : rc;
+    if (rc != DL_OK) {
+        return rc;
+    }
+    bool has_momentum = target->state_bytes >= target->parameters_bytes + sizeof(uint64_t);
+    if (dl_content_hash(delta, bytes) != dl_le_get(file.header + 64, 8) || (target->state != NULL && !has_momentum)) {
+        return dl_err_set(err, DL_ECORRUPT, "%s: the delta does not match its checksum", file.path);
+    }
+    float factors[3];
+    memcpy(factors, file.header + SY_STORE_STEP_AT + 4, sizeof factors);
+    const struct sy_stream_step step = {link->codec, factors[0], factors[1], factors[2]};
+    sy_stream_apply(&step, delta, elements / DL_BLOCK, target->parameters, target->state);
+    if (target->state != NULL) {
+        uint8_t *steps = (uint8_t *)target->state + target->parameters_bytes;
+        dl_le_put(steps, dl_le_get(steps, 8) + 1, 8);
+    }
+    target->delta_bytes += bytes;
+    *hash = dl_le_get(file.header + 56, 8);
+    return DL_OK;
 }
 
 void sy_store_file_remove(struct sy_store *store, const char *name)
@@ -228,7 +254,9 @@ bool sy_store_spares_take(struct sy_store *store, uint64_t bytes, char out[SY_ST
     pthread_mutex_lock(&store->spares_lock);
     for (uint32_t i = 0; i < store->spare_count; i++) {
         uint64_t has = store->spares[i].bytes;
-        best = has >= bytes && (best == UINT32_MAX || has < store->spares[best].bytes) ? i : best;
+        bool fits =
+            has >= bytes && (bytes == 0 || has <= 2 * bytes); /* A delta must not hold on to a whole file's room. */
+        best = fits && (best == UINT32_MAX || has < store->spares[best].bytes) ? i : best;
     }
     if (best != UINT32_MAX) {
         memcpy(out, store->spares[best].file, SY_STORE_FILE_MAX);

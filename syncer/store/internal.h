@@ -7,12 +7,12 @@
 #include <pthread.h>
 #include <sqlite3.h>
 
+#include "syncer/store/chain.h"
 #include "syncer/store/store.h"
 
 #define SY_STORE_DIR_MAX 1024 /* Bytes of the folder's path. */
-#define SY_STORE_FILE_MAX 96  /* Bytes of a file's name. */
 #define SY_STORE_PATH_MAX (SY_STORE_DIR_MAX + SY_STORE_FILE_MAX + 8)
-#define SY_STORE_SPARES 8                    /* About as many versions as are written at the same time. */
+#define SY_STORE_SPARES 32                   /* A snapshot frees some dozen deltas at once. */
 #define SY_STORE_SPARE_BYTES_MAX (64u << 20) /* Writing a larger one takes so long that it is not worth the room. */
 
 struct sy_store_event {
@@ -77,16 +77,17 @@ struct sy_store {
     pthread_mutex_t spares_lock; /* Guards the next two; never held while the disk works. */
     uint32_t spare_count;
     struct sy_store_spare spares[SY_STORE_SPARES];
-    /* Files that no version needs any more, to be removed. More than a few are there only after a crash between a
-     * commit and the removal; those that find no room here go at the next opening. */
-    char dropped[2 * SY_STORE_COMMITS_MAX][SY_STORE_FILE_MAX];
-    uint32_t dropped_count;
+    /* Files that no version needs any more, to be removed. Those that find no memory here go at the next opening. */
+    char (*dropped)[SY_STORE_FILE_MAX];
+    uint32_t dropped_count, dropped_capacity;
     /* After an I/O error nobody knows whether the transaction has reached the disk. The files that it names are kept
      * until a later transaction has. */
     char doubtful[SY_STORE_COMMITS_MAX][SY_STORE_FILE_MAX];
     uint32_t doubtful_count;
     struct sy_store_tapes tapes; /* Under events_lock, except for `writing` and its blocks. */
     const char *spec;            /* The job as JSON; only set while the folder is being opened. */
+    uint64_t window_bytes;       /* 0: the tape is not pruned. */
+    uint64_t prune_above_bytes;
     uint32_t warmup_steps;
     uint64_t step_tokens;
     uint32_t event_count;
@@ -99,7 +100,8 @@ struct sy_store {
 
 struct sy_store_written { /* What is known of a version's file that is complete and durable. */
     char file[SY_STORE_FILE_MAX];
-    uint64_t hash; /* Hash of the parameters. */
+    uint64_t hash;       /* Hash of the parameters. */
+    enum dl_codec codec; /* A delta's; DL_CODEC_NONE for a whole file. */
 };
 
 /* Everything has been appended: writes the header. Afterwards the file has to be synced. */
@@ -115,6 +117,8 @@ DL_MUST_CHECK enum dl_rc sy_store_sync_dir(struct sy_store *store, struct dl_err
 /* --- file.c ------------------------------------------------------------------------------------------------------- */
 
 #define SY_STORE_FORMAT 3
+#define SY_STORE_DELTA_FORMAT 4
+#define SY_STORE_STEP_AT 72
 #define SY_STORE_HEADER_BYTES 128
 #define SY_STORE_HASH_AT (SY_STORE_HEADER_BYTES - 8)
 extern const char sy_store_magic[8];
@@ -131,14 +135,20 @@ void sy_store_file_name(struct sy_store *store, char out[SY_STORE_FILE_MAX]);
 void sy_store_file_path(const struct sy_store *store, const char *name, char out[SY_STORE_PATH_MAX]);
 /* A full disk is DL_EFULL, any other error DL_EIO. */
 enum dl_rc sy_store_rc_of_errno(int error);
-/* Reads and checks a version's file. DL_ECORRUPT: it is missing, too short, or a checksum or field is wrong; the text
- * names it. DL_EINVAL: the file is good, but its sizes are not those that the job needs. */
-DL_MUST_CHECK enum dl_rc sy_store_file_read(struct sy_store *store, const char *name, uint32_t fragment,
-                                            uint64_t version, void *parameters, uint64_t parameters_bytes, void *state,
-                                            uint64_t state_bytes, struct dl_err *err);
-/* Reads from a file's header how large the optimiser's state is. Errors as above. */
-DL_MUST_CHECK enum dl_rc sy_store_file_state_bytes(struct sy_store *store, const char *name, uint32_t fragment,
-                                                   uint64_t version, uint64_t parameters_bytes, uint64_t *state_bytes,
+struct sy_store_folder {
+    const char *dir;
+    const struct sy_store_ops *ops;
+};
+/* Reads and checks a whole file. DL_ECORRUPT: it is missing, too short, or a checksum or field is wrong; the text names
+ * it. DL_EINVAL: the file is good, but its sizes are not those that the job needs. */
+DL_MUST_CHECK enum dl_rc sy_store_file_read(const struct sy_store_folder *folder, const struct sy_chain_link *link,
+                                            struct sy_chain_target *target, struct dl_err *err);
+/* Advances `target` by a delta's file, and returns the hash that the parameters should then have. Errors as above. */
+DL_MUST_CHECK enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struct sy_chain_link *link,
+                                             struct sy_chain_target *target, uint64_t *hash, struct dl_err *err);
+/* Sets `target->state_bytes` from a whole file's header. Errors as above. */
+DL_MUST_CHECK enum dl_rc sy_store_file_state_bytes(const struct sy_store_folder *folder,
+                                                   const struct sy_chain_link *link, struct sy_chain_target *target,
                                                    struct dl_err *err);
 void sy_store_file_remove(struct sy_store *store, const char *name);
 /* Keeps a file of this process, which a durable transaction has given up, for the next draft; or removes it. To create
@@ -184,18 +194,28 @@ DL_MUST_CHECK enum dl_rc sy_store_db_save(struct sy_store *store, const struct s
 DL_MUST_CHECK enum dl_rc sy_store_db_end(struct sy_store *store, enum dl_rc rc, struct dl_err *err);
 /* Part of a transaction. DL_ECONFLICT: a later process has opened the store. */
 DL_MUST_CHECK enum dl_rc sy_store_db_check_epoch(struct sy_store *store, struct dl_err *err);
-/* Finds the newest commit of a fragment, or with `skip` an older one. `file` gets its name, "" when it is not kept any
- * more. DL_ENOTFOUND. */
+/* Finds the newest kept version of a fragment, or with `skip` an older one. DL_ENOTFOUND. */
 DL_MUST_CHECK enum dl_rc sy_store_db_version(struct sy_store *store, uint32_t fragment, uint32_t skip,
-                                             struct sy_store_version *out, char file[SY_STORE_FILE_MAX],
-                                             struct dl_err *err);
+                                             struct sy_store_version *out, struct dl_err *err);
+/* Names a version's whole file in one transaction. Afterwards store->dropped names the files that can be removed. */
+DL_MUST_CHECK enum dl_rc sy_store_db_snapshot(struct sy_store *store, const struct sy_store_content *content,
+                                              const char *file, struct dl_err *err);
 /* Part of a transaction. Gives up versions that are too old to be kept; store->dropped then names their files. */
 #define SY_STORE_EVERY_FRAGMENT UINT32_MAX
 DL_MUST_CHECK enum dl_rc sy_store_db_drop_old(struct sy_store *store, uint32_t fragment, struct dl_err *err);
+/* Reads a version, with the lock held. In store.c. */
+DL_MUST_CHECK enum dl_rc sy_store_read(struct sy_store *store, struct sy_chain_target *target, struct dl_err *err);
 /* Removes these files, once the transaction is durable. In store.c. */
 void sy_store_remove_dropped(struct sy_store *store);
 /* Whether the database names `file` as one that is kept. */
 bool sy_store_db_names(struct sy_store *store, const char *file);
+
+/* --- prune.c ------------------------------------------------------------------------------------------------------ */
+
+/* The tokens of a row of `participants`. Damped pushes count in part, as in syncer/core/work.c. */
+#define SY_STORE_COUNTED_TOKENS "tokens - CAST(tokens * trimmed AS INTEGER) * (version - base_version > 4)"
+/* One short transaction, if the tape has outgrown its window. */
+DL_MUST_CHECK enum dl_rc sy_store_prune(struct sy_store *store, struct dl_err *err);
 
 /* --- ledger.c: each function is a part of a transaction ----------------------------------------------------------- */
 

@@ -112,19 +112,6 @@ enum dl_rc sy_store_write_ledger(struct sy_store *store, const struct sy_ledger_
 
 /* --- reading ----------------------------------------------------------------------------------------------------- */
 
-static enum dl_rc read_number(struct sy_store *store, const char *sql, uint64_t *out, struct dl_err *err)
-{
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, sql, &statement, err);
-    if (rc == DL_OK && sqlite3_step(statement) != SQLITE_ROW) {
-        rc = db_fail(store, "reading the ledger", err);
-    }
-    if (rc == DL_OK) {
-        *out = column_u64(statement, 0);
-    }
-    return rc;
-}
-
 static void read_lease(sqlite3_stmt *statement, struct sy_lease *lease)
 {
     *lease = (struct sy_lease){.lease = column_u64(statement, 0),

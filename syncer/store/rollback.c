@@ -10,16 +10,14 @@
 #include "syncer/store/sql.h"
 
 struct pinned { /* A version that belongs to the checkpoint, read into memory. */
-    uint64_t version, round;
-    char file[SY_STORE_FILE_MAX];
-    uint8_t *parameters, *state;
-    uint64_t parameters_bytes, state_bytes;
+    uint64_t round;
+    struct sy_chain_target content;
 };
 
 static void release(struct pinned *pinned)
 {
-    free(dl_take(pinned->parameters));
-    free(dl_take(pinned->state));
+    free(dl_take(pinned->content.parameters));
+    free(dl_take(pinned->content.state));
 }
 #define AUTO_PINNED __attribute__((cleanup(release))) struct pinned
 
@@ -30,7 +28,7 @@ static enum dl_rc look_up(struct sy_store *store, uint64_t id, uint32_t fragment
 {
     AUTO_STATEMENT *statement = NULL;
     enum dl_rc rc = prepare(store,
-                            "SELECT c.version, c.round, c.file FROM checkpoint_fragments p JOIN commits c"
+                            "SELECT c.version, c.round FROM checkpoint_fragments p JOIN commits c"
                             " ON c.fragment = p.fragment AND c.version = p.version AND c.kept = 1"
                             " WHERE p.id = ? AND p.fragment = ?",
                             &statement, err);
@@ -43,31 +41,32 @@ static enum dl_rc look_up(struct sy_store *store, uint64_t id, uint32_t fragment
         return dl_err_set(err, DL_ENOTFOUND, "%s: the checkpoint has no version of fragment %" PRIu32, store->dir,
                           fragment);
     }
-    *out = (struct pinned){.version = column_u64(statement, 0), .round = column_u64(statement, 1)};
-    snprintf(out->file, sizeof out->file, "%s", (const char *)sqlite3_column_text(statement, 2));
+    *out = (struct pinned){.round = column_u64(statement, 1),
+                           .content = {.fragment = fragment, .version = column_u64(statement, 0)}};
     return DL_OK;
 }
 
 static enum dl_rc read_pinned(struct sy_store *store, uint64_t id, const struct dl_layout *layout, uint32_t fragment,
                               struct pinned *out, struct dl_err *err)
 {
+    SY_AUTO_CHAIN chain = {0};
+    struct sy_chain_target *content = &out->content;
     enum dl_rc rc = look_up(store, id, fragment, out, err);
+    rc = rc == DL_OK ? sy_chain_find(store->db, fragment, content->version, 0, &chain, err) : rc;
     if (rc != DL_OK) {
         return rc;
     }
-    out->parameters_bytes = layout->fragments[fragment].padded_elements * sizeof(float);
-    rc = sy_store_file_state_bytes(store, out->file, fragment, out->version, out->parameters_bytes, &out->state_bytes,
-                                   err);
+    content->parameters_bytes = layout->fragments[fragment].padded_elements * sizeof(float);
+    rc = sy_store_file_state_bytes(&(struct sy_store_folder){store->dir, store->ops}, chain.links, content, err);
     if (rc != DL_OK) {
         return rc;
     }
-    out->parameters = dl_alloc_aligned(out->parameters_bytes);
-    out->state = dl_alloc_aligned(DL_MAX(out->state_bytes, UINT64_C(1)));
-    if (out->parameters == NULL || out->state == NULL) {
+    content->parameters = dl_alloc_aligned(content->parameters_bytes);
+    content->state = dl_alloc_aligned(DL_MAX(content->state_bytes, UINT64_C(1)));
+    if (content->parameters == NULL || content->state == NULL) {
         return dl_err_set(err, DL_ENOMEM, "rolling back: no memory for fragment %" PRIu32, fragment);
     }
-    return sy_store_file_read(store, out->file, fragment, out->version, out->parameters, out->parameters_bytes,
-                              out->state, out->state_bytes, err);
+    return sy_store_read(store, content, err);
 }
 
 enum dl_rc sy_store_check_checkpoint(struct sy_store *store, uint64_t id, const struct dl_layout *layout,
@@ -89,21 +88,20 @@ static enum dl_rc revive(struct sy_store *store, uint64_t id, const struct dl_la
 {
     AUTO_PINNED pinned = {0};
     struct sy_store_version newest = {0};
-    char file[SY_STORE_FILE_MAX];
     pthread_mutex_lock(&store->lock);
     enum dl_rc rc = read_pinned(store, id, layout, fragment, &pinned, err);
-    rc = rc == DL_OK ? sy_store_db_version(store, fragment, 0, &newest, file, err) : rc;
+    rc = rc == DL_OK ? sy_store_db_version(store, fragment, 0, &newest, err) : rc;
     pthread_mutex_unlock(&store->lock);
-    if (rc != DL_OK || newest.version == pinned.version) {
+    if (rc != DL_OK || newest.version == pinned.content.version) {
         return rc; /* The checkpoint's version is still the newest one. */
     }
     const struct sy_store_commit again = {.fragment = fragment,
                                           .version = newest.version + 1,
                                           .round = pinned.round,
-                                          .parameters = pinned.parameters,
-                                          .parameters_bytes = pinned.parameters_bytes,
-                                          .state = pinned.state,
-                                          .state_bytes = pinned.state_bytes,
+                                          .parameters = pinned.content.parameters,
+                                          .parameters_bytes = pinned.content.parameters_bytes,
+                                          .state = pinned.content.state,
+                                          .state_bytes = pinned.content.state_bytes,
                                           .totals = store->totals,
                                           .recovered = true};
     rc = sy_store_commit(store, &again, 1, err);
@@ -174,6 +172,8 @@ static enum dl_rc note_history(struct sy_store *store, uint32_t fragment, uint64
     return rc;
 }
 
+#define SURVIVING(table) " FROM temp.surviving JOIN " table " USING(fragment) WHERE version BETWEEN low AND high"
+
 /* Notes the history of all the checkpoint's versions in `surviving`, and which data their pushes had seen in `seen`. */
 static enum dl_rc note_surviving(struct sy_store *store, const struct sy_store_checkpoint *to, struct dl_err *err)
 {
@@ -186,12 +186,15 @@ static enum dl_rc note_surviving(struct sy_store *store, const struct sy_store_c
         rc = note_history(store, to->fragments[i].fragment, to->fragments[i].version, err);
     }
     if (rc == DL_OK) {
-        rc =
-            exec(store,
-                 "INSERT INTO temp.seen SELECT uid, nonce, lease, max(cursor) FROM temp.surviving s JOIN participants p"
-                 " ON p.fragment = s.fragment AND p.version BETWEEN s.low AND s.high WHERE lease > 0 GROUP BY 1, 2, 3;"
-                 "CREATE INDEX IF NOT EXISTS temp.seen_by ON seen(uid, nonce, lease);",
-                 "noting what survives", err);
+        rc = exec(store,
+                  "INSERT INTO temp.seen SELECT uid, nonce, lease, max(cursor) FROM ("
+                  " SELECT uid, nonce, lease, cursor" SURVIVING(
+                      "participants") " UNION ALL"
+                                      " SELECT uid, nonce, lease, cursor" SURVIVING(
+                                          "pruned_leases") ") WHERE lease > 0 GROUP BY 1, 2, 3;"
+                                                           "CREATE INDEX IF NOT EXISTS temp.seen_by ON seen(uid, "
+                                                           "nonce, lease);",
+                  "noting what survives", err);
     }
     return rc;
 }
@@ -216,17 +219,14 @@ static const char ledger_sql[] =
     "UPDATE leases SET counted = (SELECT k.counted FROM temp.kept k WHERE k.lease = leases.lease);"
     "UPDATE leases SET state = CASE WHEN counted = count THEN 'counted' ELSE 'returned' END;";
 
-/* Damped pushes count in part, as in syncer/core/work.c. */
 static enum dl_rc read_sums(struct sy_store *store, struct sy_store_totals *totals, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store,
-                            "SELECT coalesce(sum(p.tokens - CAST(p.tokens * p.trimmed AS INTEGER)"
-                            " * (p.version - p.base_version > 4)), 0)"
-                            " + coalesce((SELECT value FROM meta WHERE key = 'merged_before'), 0),"
-                            " coalesce(max(p.step), 0) FROM temp.surviving s"
-                            " JOIN participants p ON p.fragment = s.fragment AND p.version BETWEEN s.low AND s.high",
-                            &statement, err);
+    static const char sql[] =
+        "SELECT coalesce(sum(tokens), 0) + coalesce((SELECT value FROM meta WHERE key = 'merged_before'), 0),"
+        " coalesce(max(step), 0) FROM (SELECT " SY_STORE_COUNTED_TOKENS
+        " AS tokens, step" SURVIVING("participants") " UNION ALL SELECT tokens, step" SURVIVING("pruned") ")";
+    enum dl_rc rc = prepare(store, sql, &statement, err);
     if (rc == DL_OK && sqlite3_step(statement) != SQLITE_ROW) {
         rc = db_fail(store, "summing what survives", err);
     }

@@ -94,4 +94,17 @@ static inline enum dl_rc run(struct sy_store *store, sqlite3_stmt *statement, co
     return rc;
 }
 
+static inline enum dl_rc read_number(struct sy_store *store, const char *sql, uint64_t *out, struct dl_err *err)
+{
+    AUTO_STATEMENT *statement = NULL;
+    enum dl_rc rc = prepare(store, sql, &statement, err);
+    if (rc == DL_OK && sqlite3_step(statement) != SQLITE_ROW) {
+        rc = db_fail(store, "reading a sum", err);
+    }
+    if (rc == DL_OK) {
+        *out = column_u64(statement, 0);
+    }
+    return rc;
+}
+
 #endif

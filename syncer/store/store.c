@@ -8,9 +8,11 @@
 #include <inttypes.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 
 #include "common/clock.h"
 #include "common/hash/hash.h"
+#include "common/log.h"
 #include "common/mem.h"
 #include "common/os/disk.h"
 #include "common/tape_db.h"
@@ -86,6 +88,9 @@ enum dl_rc sy_store_open(const struct sy_store_options *options, struct sy_store
     store->spec = options->spec;
     store->warmup_steps = options->warmup_steps;
     store->step_tokens = options->step_tokens;
+    struct statvfs volume;
+    bool has_size = statvfs(options->dir, &volume) == 0 && volume.f_blocks > 0;
+    store->window_bytes = DL_MIN(options->window_bytes, has_size ? volume.f_blocks * volume.f_frsize / 8 : UINT64_MAX);
     store->ops = options->ops != NULL ? options->ops : &sy_store_ops_real;
     rc = options->is_read_only ? open_for_reading(store, err) : open_for_writing(store, options->vfs, err);
     if (rc != DL_OK) {
@@ -117,6 +122,7 @@ void sy_store_close(struct sy_store *store)
     pthread_mutex_destroy(&store->events_lock);
     pthread_mutex_destroy(&store->spares_lock);
     free(store->tensors);
+    free(store->dropped);
     free(store);
 }
 
@@ -169,9 +175,8 @@ enum dl_rc sy_store_set_layout(struct sy_store *store, const struct sy_store_lay
 
 enum dl_rc sy_store_newest(struct sy_store *store, uint32_t fragment, struct sy_store_version *out, struct dl_err *err)
 {
-    char file[SY_STORE_FILE_MAX];
     pthread_mutex_lock(&store->lock);
-    enum dl_rc rc = sy_store_db_version(store, fragment, 0, out, file, err);
+    enum dl_rc rc = sy_store_db_version(store, fragment, 0, out, err);
     pthread_mutex_unlock(&store->lock);
     return rc;
 }
@@ -182,8 +187,7 @@ static enum dl_rc check_versions(struct sy_store *store, const struct sy_store_c
 {
     for (uint32_t i = 0; i < count; i++) {
         struct sy_store_version newest = {0};
-        char file[SY_STORE_FILE_MAX];
-        enum dl_rc rc = sy_store_db_version(store, commits[i].fragment, 0, &newest, file, err);
+        enum dl_rc rc = sy_store_db_version(store, commits[i].fragment, 0, &newest, err);
         if (rc != DL_OK && rc != DL_ENOTFOUND) {
             return rc;
         }
@@ -278,6 +282,23 @@ static void settle_files(struct sy_store *store, const struct sy_store_written *
     forget_doubtful(store);
 }
 
+/* Keeps or removes new files, by the result of the transaction that was to name them. */
+static void settle_transaction(struct sy_store *store, enum dl_rc rc, const struct sy_store_written *written,
+                               uint32_t count)
+{
+    /* Without the transaction these files are still needed. */
+    store->dropped_count = rc == DL_OK ? store->dropped_count : 0;
+    if (rc == DL_OK) {
+        settle_files(store, written, count);
+    } else if (rc == DL_EFULL || rc == DL_ECONFLICT) {
+        for (uint32_t i = 0; i < count; i++) {
+            sy_store_file_remove(store, written[i].file);
+        }
+    } else {
+        keep_doubtful(store, written, count);
+    }
+}
+
 /* Commits versions, and takes their drafts. The files that are not needed any more stay in store->dropped, since the
  * disk takes a while to remove large ones. */
 static enum dl_rc commit_locked(struct sy_store *store, const struct sy_store_commit *commits, uint32_t count,
@@ -304,17 +325,7 @@ static enum dl_rc commit_locked(struct sy_store *store, const struct sy_store_co
         return rc;
     }
     rc = sy_store_db_commit(store, commits, written, count, err);
-    /* Without the transaction these files are still needed. */
-    store->dropped_count = rc == DL_OK ? store->dropped_count : 0;
-    if (rc == DL_OK) {
-        settle_files(store, written, count);
-    } else if (rc == DL_EFULL || rc == DL_ECONFLICT) {
-        for (uint32_t i = 0; i < count; i++) {
-            sy_store_file_remove(store, written[i].file);
-        }
-    } else {
-        keep_doubtful(store, written, count);
-    }
+    settle_transaction(store, rc, written, count);
     return rc;
 }
 
@@ -337,10 +348,34 @@ enum dl_rc sy_store_commit(struct sy_store *store, const struct sy_store_commit 
                                     commits[count - 1].fragment);
 }
 
+enum dl_rc sy_store_commit_snapshot(struct sy_store *store, struct sy_store_draft *draft, struct dl_err *err)
+{
+    const struct sy_store_content content = *sy_store_draft_content(draft);
+    enum dl_rc rc = write_files(
+        store, &(struct sy_store_commit){.fragment = content.fragment, .version = content.version}, 1, &draft, err);
+    if (rc != DL_OK) {
+        sy_store_abandon(draft);
+        return rc;
+    }
+    struct sy_store_written written;
+    sy_store_draft_release(draft, &written);
+    pthread_mutex_lock(&store->lock);
+    sy_store_remove_dropped(store);
+    rc = sy_store_db_snapshot(store, &content, written.file, err);
+    settle_transaction(store, rc, &written, 1);
+    sy_store_remove_dropped(store);
+    pthread_mutex_unlock(&store->lock);
+    return rc;
+}
+
 void sy_store_tidy(struct sy_store *store)
 {
     pthread_mutex_lock(&store->lock);
     sy_store_remove_dropped(store);
+    struct dl_err err;
+    if (sy_store_prune(store, &err) != DL_OK) {
+        dl_warn("the tape was not pruned: %s", err.text);
+    }
     pthread_mutex_unlock(&store->lock);
 }
 
@@ -353,60 +388,56 @@ enum dl_rc sy_store_save(struct sy_store *store, const struct sy_store_totals *t
     return rc == DL_OK ? DL_OK : dl_err_wrap(err, "saving counters");
 }
 
-/* Loads the version before a damaged one, and commits it again under a new number. */
-static enum dl_rc load_older(struct sy_store *store, uint32_t fragment, void *parameters, uint64_t parameters_bytes,
-                             void *state, uint64_t state_bytes, struct sy_store_version *newest, struct dl_err *err)
+enum dl_rc sy_store_read(struct sy_store *store, struct sy_chain_target *target, struct dl_err *err)
 {
-    for (uint32_t skip = 1; skip < SY_STORE_KEEP; skip++) {
-        struct sy_store_version older;
-        char file[SY_STORE_FILE_MAX];
-        struct dl_err fault;
-        enum dl_rc rc = sy_store_db_version(store, fragment, skip, &older, file, &fault);
-        if (rc == DL_OK) {
-            rc = sy_store_file_read(store, file, fragment, older.version, parameters, parameters_bytes, state,
-                                    state_bytes, &fault);
-        }
-        if (rc != DL_OK) {
+    return sy_chain_read(&(struct sy_chain_source){.db = store->db, .dir = store->dir, .ops = store->ops}, target, err);
+}
+
+/* Loads the last intact version before a damaged one, and commits it again under a new number. Older ones than the
+ * first gap are only kept for checkpoints, and going back that far is the user's decision. */
+static enum dl_rc load_older(struct sy_store *store, struct sy_chain_target *target, struct sy_store_version *newest,
+                             struct dl_err *err)
+{
+    struct sy_store_version older;
+    struct dl_err fault;
+    for (uint32_t skip = 1; sy_store_db_version(store, target->fragment, skip, &older, &fault) == DL_OK &&
+                            older.version + skip == newest->version;
+         skip++) {
+        target->version = older.version;
+        if (sy_store_read(store, target, &fault) != DL_OK) {
             continue;
         }
-        struct sy_store_commit again = {.fragment = fragment,
+        struct sy_store_commit again = {.fragment = target->fragment,
                                         .version = newest->version + 1,
                                         .round = older.round,
-                                        .parameters = parameters,
-                                        .parameters_bytes = parameters_bytes,
-                                        .state = state,
-                                        .state_bytes = state_bytes,
+                                        .parameters = target->parameters,
+                                        .parameters_bytes = target->parameters_bytes,
+                                        .state = target->state,
+                                        .state_bytes = target->state_bytes,
                                         .totals = store->totals,
                                         .recovered = true};
-        rc = commit_locked(store, &again, 1, err);
+        enum dl_rc rc = commit_locked(store, &again, 1, err);
         sy_store_remove_dropped(store);
-        if (rc == DL_OK) {
-            *newest = older;
-            newest->version = again.version;
-            newest->participants = 0;
-        }
+        *newest = (struct sy_store_version){.version = again.version, .round = older.round, .hash = older.hash};
         return rc;
     }
     return dl_err_wrap(err,
                        "no good copy of fragment %" PRIu32 " is left (restore %s from a copy, or start anew with an "
                        "empty one)",
-                       fragment, store->dir);
+                       target->fragment, store->dir);
 }
 
-static enum dl_rc load_locked(struct sy_store *store, uint32_t fragment, void *parameters, uint64_t parameters_bytes,
-                              void *state, uint64_t state_bytes, struct sy_store_version *out, char *damage,
-                              struct dl_err *err)
+static enum dl_rc load_locked(struct sy_store *store, struct sy_chain_target *target, struct sy_store_version *out,
+                              char *damage, struct dl_err *err)
 {
-    struct sy_store_version newest;
-    char file[SY_STORE_FILE_MAX];
-    enum dl_rc rc = sy_store_db_version(store, fragment, 0, &newest, file, err);
-    if (rc == DL_OK) {
-        rc = sy_store_file_read(store, file, fragment, newest.version, parameters, parameters_bytes, state, state_bytes,
-                                err);
-    }
+    struct sy_store_version newest = {0};
+    enum dl_rc rc = sy_store_db_version(store, target->fragment, 0, &newest, err);
+    target->version = newest.version;
+    rc = rc == DL_OK ? sy_store_read(store, target, err) : rc;
+    newest.delta_bytes = target->delta_bytes;
     if (rc == DL_ECORRUPT) {
         snprintf(damage, DL_ERR_TEXT_MAX, "%s", err->text);
-        rc = load_older(store, fragment, parameters, parameters_bytes, state, state_bytes, &newest, err);
+        rc = load_older(store, target, &newest, err);
     }
     if (rc == DL_OK) {
         *out = newest;
@@ -418,9 +449,14 @@ enum dl_rc sy_store_load(struct sy_store *store, uint32_t fragment, void *parame
                          void *state, uint64_t state_bytes, struct sy_store_version *out, char *damage,
                          struct dl_err *err)
 {
+    struct sy_chain_target target = {.fragment = fragment,
+                                     .parameters = parameters,
+                                     .parameters_bytes = parameters_bytes,
+                                     .state = state,
+                                     .state_bytes = state_bytes};
     damage[0] = '\0';
     pthread_mutex_lock(&store->lock);
-    enum dl_rc rc = load_locked(store, fragment, parameters, parameters_bytes, state, state_bytes, out, damage, err);
+    enum dl_rc rc = load_locked(store, &target, out, damage, err);
     pthread_mutex_unlock(&store->lock);
     return rc;
 }

@@ -7,7 +7,8 @@
  * them and the folder, and then commits one transaction that names them. What the database names is complete. What it
  * does not name never happened, and is removed at the next opening. A file is written again, under the same name, only
  * once a durable transaction has given it up. Several fragments can be committed at once, all or none, since syncing is
- * most of the cost. Each fragment keeps its last SY_STORE_KEEP files, and those that a checkpoint pins.
+ * most of the cost. Each fragment keeps its last SY_STORE_KEEP whole files and all deltas since the older one, and
+ * what checkpoints need (chain.h).
  *
  * A paused syncer must not commit over its successor. So each opening durably raises a number, the epoch, and each
  * commit checks that it is still the newest (if not: DL_ECONFLICT, the process must end).
@@ -31,8 +32,8 @@
  *   checkpoint.c    checkpoints, checkpoint_fragments           checkpoints, and the versions that they pin
  *                   checkpoint_losses                           their validation losses, as far as they are known
  *                   checkpoint_learners, checkpoint_channels    where learners were, and pushes that were on their way
+ *   prune.c         pruned, pruned_leases  sums of the participants that have left the window
  *
- * The tables commits, participants, events and entries grow with the job (some hundred bytes per round and learner).
  * Old members are pruned, and a checkpoint's rows go with it.
  *
  * A version's file has three parts: header, parameters, state. Each is padded with zeros to whole blocks of
@@ -40,6 +41,10 @@
  * a file may be begun while its content is still being computed (sy_store_begin). It has 128 bytes, little-endian:
  * magic "DLCSTATE", format u32, fragment u32, version u64, round u64, epoch u64, bytes of parameters u64, bytes of
  * state u64, dl_content_hash of parameters u64 and of state u64, zeros, XXH3 of all header bytes before it u64.
+ *
+ * A delta's file has format 4: that header and the encoded delta, without padding. The delta takes the place of the
+ * state, the parameters have 0 bytes but their hash, and after the hashes come codec u32 and the three float32 of
+ * sy_stream_step.
  *
  * Any thread may call these functions; calls are serialised inside. Does I/O. */
 #ifndef SY_STORE_STORE_H
@@ -55,12 +60,15 @@
 #include "common/wire/wire.h"
 #include "syncer/core/ledger.h"
 #include "syncer/core/momentum.h"
+#include "syncer/merge/stream.h"
 
 #define SY_STORE_BLOCK_BYTES 4096
 #define SY_STORE_COMMITS_MAX 64 /* Fragments in one commit. */
-#define SY_STORE_KEEP 2         /* Newest versions of a fragment whose files are kept. */
-#define SY_STORE_LEAVES 5       /* Ways to leave, as in enum sy_leave. */
+#define SY_STORE_KEEP 2         /* Whole files of a fragment that are kept, with the deltas since. */
+#define SY_STORE_WINDOW_BYTES (64u << 20)
+#define SY_STORE_LEAVES 5 /* Ways to leave, as in enum sy_leave. */
 #define SY_STORE_NAME_MAX 64
+#define SY_STORE_FILE_MAX 96      /* Bytes of a file's name. */
 #define SY_STORE_MEMBERS_MAX 4096 /* Rows in `members`; older ones are deleted. */
 /* Events that can be noted between two commits; further ones are only counted. */
 #define SY_STORE_EVENTS_MAX 1024
@@ -110,6 +118,9 @@ struct sy_store_options {
     uint32_t warmup_steps;
     /* As dl_step_tokens gives it. The value of the first opening stays valid for good. */
     uint64_t step_tokens;
+    /* How large tape.db may grow before its oldest history is pruned; at most an eighth of the volume is used. 0, and
+     * in a folder that was created with a schema below 7: it is never pruned. */
+    uint64_t window_bytes;
     /* Only for sy_store_check_checkpoint: the folder is not migrated and no epoch begins. */
     bool is_read_only;
     const struct sy_store_ops *ops; /* NULL: the real ones. */
@@ -162,6 +173,7 @@ struct sy_store_content { /* What a file that is begun will hold. */
     uint32_t fragment;
     uint64_t version, round;
     uint64_t parameters_bytes, state_bytes;
+    struct sy_stream_step step; /* With a codec, the file holds no parameters, and a delta as its state. */
     bool hash_is_given; /* The parameters' hash is not computed from what is appended; sy_store_give_hash tells it. */
 };
 
@@ -235,6 +247,7 @@ struct sy_store_version { /* What the database says of a fragment's newest versi
     uint64_t version, round;
     uint64_t hash;
     uint32_t participants;
+    uint64_t delta_bytes; /* sy_store_load: read on top of a whole file. */
 };
 
 struct sy_store_layout { /* How the model is cut into fragments. `tensors` is valid until the store is closed. */
@@ -276,7 +289,7 @@ DL_MUST_CHECK enum dl_rc sy_store_newest(struct sy_store *store, uint32_t fragme
                                          struct dl_err *err);
 /* Reads a fragment's newest version into the caller's arrays, whose sizes must be those that were committed.
  *
- * When the newest file is damaged, the version before it is read and committed again under the newest number + 1, so
+ * When the newest version is damaged, the last intact one is read and committed again under the newest number + 1, so
  * that one number never has two contents. `*out` is the version that was read, and `damage` (DL_ERR_TEXT_MAX bytes,
  * otherwise empty) says which file is damaged, and how.
  *
@@ -314,6 +327,10 @@ void sy_store_abandon(struct sy_store_draft *draft); /* Removes the file. NULL i
  * more are removed by sy_store_tidy, or by the next commit. */
 DL_MUST_CHECK enum dl_rc sy_store_commit(struct sy_store *store, const struct sy_store_commit *commits, uint32_t count,
                                          struct dl_err *err);
+
+/* Adds a whole file to a version that was committed as a delta, so that older ones can go. Takes the draft. */
+DL_MUST_CHECK enum dl_rc sy_store_commit_snapshot(struct sy_store *store, struct sy_store_draft *draft,
+                                                  struct dl_err *err);
 
 /* Removes files that are not kept any more. For large files this takes the disk a while, so call it
  * when nobody waits. */
@@ -382,6 +399,7 @@ uint64_t sy_store_recorded(struct sy_store *store, uint32_t incarnation);
  * there is no memory. */
 bool sy_store_tape(struct sy_store *store, uint32_t incarnation, const struct dl_wire_tape *tape);
 
+#define SY_STORE_KEPT_RESIDUAL 255 /* As a codec: no push, but the float32 residual that a quantized step left. */
 /* A merged push as it was received. `encoded` is borrowed. */
 struct sy_store_kept_push {
     uint64_t nonce; /* Tells which learner process it is from. */
@@ -399,12 +417,6 @@ DL_MUST_CHECK enum dl_rc sy_store_keep_pushes(struct sy_store *store, uint32_t f
  * DL_ENOTFOUND, DL_ECORRUPT. */
 DL_MUST_CHECK enum dl_rc sy_store_read_pushes(const char *dir, uint32_t fragment, uint64_t version,
                                               struct sy_store_kept_push **out, uint32_t *count, struct dl_err *err);
-
-/* Reads the file of a version without opening the folder as a store. The sizes must be those that were committed. With
- * `state` NULL and 0 bytes the state is not read. Errors are as for sy_store_load. */
-DL_MUST_CHECK enum dl_rc sy_store_read_file(const char *dir, const char *file, uint32_t fragment, uint64_t version,
-                                            void *parameters, uint64_t parameters_bytes, void *state,
-                                            uint64_t state_bytes, struct dl_err *err);
 
 /* Makes a checkpoint of these versions, which keeps them until it is unpinned. DL_ENOTFOUND: one of them is not kept
  * any more. Repeating the call succeeds. */

@@ -12,7 +12,7 @@
 
 #define RETRY_NS_MIN (250 * DL_NS_PER_MS)
 #define RETRY_NS_MAX (15 * DL_NS_PER_SECOND)
-#define BATCH_BYTES_MAX (16u << 20)     /* Parameters in one commit of several fragments. */
+#define BATCH_BYTES_MAX (16u << 20)     /* In one commit of several fragments. */
 #define PIECE_BYTES (UINT64_C(4) << 20) /* Written at once of a version that is still being merged. */
 
 /* What the store is told of a round. */
@@ -70,6 +70,7 @@ static void report_delay(struct sy_pipeline *pipeline, const struct sy_task *tas
 /* Saves the round's pushes beside the version, for a later replay. */
 static enum dl_rc keep_pushes(struct sy_pipeline *pipeline, const struct sy_task *task, struct dl_err *err)
 {
+    const struct sy_fragment_state *current = &pipeline->fragments[task->local];
     DL_AUTO_FREE struct sy_store_kept_push *pushes = calloc(task->input_count + 1, sizeof *pushes);
     if (pushes == NULL) {
         /* Treated as an I/O error, so that it is tried again. */
@@ -77,13 +78,16 @@ static enum dl_rc keep_pushes(struct sy_pipeline *pipeline, const struct sy_task
     }
     for (uint32_t i = 0; i < task->input_count; i++) {
         const struct sy_task_push *input = &task->inputs[i];
-        pushes[i] =
-            (struct sy_store_kept_push){.nonce = input->who.nonce,
-                                        .codec = (uint32_t)input->codec,
-                                        .bytes = dl_codec_bytes(input->codec, pipeline->fragments[task->local].padded),
-                                        .encoded = input->encoded};
+        pushes[i] = (struct sy_store_kept_push){.nonce = input->who.nonce,
+                                                .codec = (uint32_t)input->codec,
+                                                .bytes = dl_codec_bytes(input->codec, current->padded),
+                                                .encoded = input->encoded};
     }
-    return sy_store_keep_pushes(pipeline->options.store, task->fragment, task->version, pushes, task->input_count, err);
+    pushes[task->input_count] = (struct sy_store_kept_push){.codec = SY_STORE_KEPT_RESIDUAL,
+                                                            .bytes = current->padded * sizeof(float),
+                                                            .encoded = (const uint8_t *)current->residual};
+    return sy_store_keep_pushes(pipeline->options.store, task->fragment, task->version, pushes,
+                                task->input_count + (current->residual != NULL), err);
 }
 
 /* Waits until `bytes` bytes of the task's parameters are final, or all of them. Returns how many are. */
@@ -176,21 +180,57 @@ static enum dl_rc write_draft(struct sy_pipeline *pipeline, struct sy_task *task
     return rc;
 }
 
+static enum dl_rc write_delta(struct sy_pipeline *pipeline, const struct sy_task *task, struct sy_store_draft **out,
+                              struct dl_err *err)
+{
+    const struct sy_store_content content = {
+        .fragment = task->fragment,
+        .version = task->version,
+        .round = task->round,
+        .step = sy_stream_step_of(&pipeline->options.spec->sync, task->momentum, task->delta_codec),
+        .state_bytes = task->delta->bytes,
+        .hash_is_given = true};
+    enum dl_rc rc = sy_store_begin(pipeline->options.store, &content, out, err);
+    for (uint64_t done = 0, size = 0; rc == DL_OK && done < task->delta->bytes; done += size) {
+        const uint8_t *piece = sy_frames_data(task->delta, done, &size);
+        rc = sy_store_append(*out, piece, size, err);
+    }
+    if (rc == DL_OK) {
+        sy_store_give_hash(*out, task->parameters_hash);
+    } else {
+        sy_store_abandon(dl_take(*out));
+    }
+    return rc;
+}
+
+/* The state of the initial weights is zero, and is not written. */
+static uint64_t bytes_of(const struct sy_pipeline *pipeline, const struct sy_task *task)
+{
+    const struct sy_fragment_state *current = &pipeline->fragments[task->local];
+    return task->delta != NULL ? task->delta->bytes
+                               : current->padded * sizeof(float) + (task->seed ? 0 : current->state_bytes);
+}
+
 static enum dl_rc commit_versions(struct sy_pipeline *pipeline, struct sy_task *batch, struct dl_err *err)
 {
     struct sy_store_commit commits[SY_STORE_COMMITS_MAX];
     uint32_t count = 0;
     enum dl_rc rc = DL_OK;
+    int64_t begun_ns = dl_now_ns();
+    batch->written_bytes = 0;
     for (struct sy_task *task = batch; task != NULL && rc == DL_OK; task = task->next) {
         struct sy_store_draft *draft = NULL;
-        rc = write_draft(pipeline, task, &draft, err);
+        rc = task->delta != NULL ? write_delta(pipeline, task, &draft, err) : write_draft(pipeline, task, &draft, err);
+        batch->written_bytes += bytes_of(pipeline, task);
         if (rc == DL_OK) {
             commits[count++] = describe(pipeline, task, draft);
             rc = pipeline->options.spec->syncer.keep_pushes ? keep_pushes(pipeline, task, err) : DL_OK;
         }
     }
     if (rc == DL_OK) {
-        return sy_store_commit(pipeline->options.store, commits, count, err);
+        rc = sy_store_commit(pipeline->options.store, commits, count, err);
+        batch->write_ns = dl_now_ns() - begun_ns;
+        return rc;
     }
     while (count > 0) {
         sy_store_abandon(commits[--count].draft);
@@ -212,6 +252,7 @@ static enum dl_rc commit_at_last(struct sy_pipeline *pipeline, struct sy_task *b
     }
     enum dl_rc rc = commit_now(pipeline, batch, err);
     for (int64_t wait = RETRY_NS_MIN; rc == DL_EFULL || rc == DL_EIO; wait = DL_MIN(2 * wait, RETRY_NS_MAX)) {
+        sy_snapshot_cancel(pipeline); /* Its room is better used for the commit. */
         for (const struct sy_task *task = batch; task != NULL; task = task->next) {
             report_delay(pipeline, task, err);
         }
@@ -230,6 +271,9 @@ static void finish(struct sy_pipeline *pipeline, struct sy_task *task, enum dl_r
         int64_t now = dl_now_ns();
         task->commit_ns = pipeline->options.store == NULL ? 0 : now - task->made_ns;
         wait_for_encoding(pipeline, task);
+        if (rc == DL_OK && pipeline->options.store != NULL) {
+            sy_snapshot_committed(pipeline, task);
+        }
         task->held_ns = dl_now_ns() - task->made_ns;
     }
     task->report = rc == DL_OK ? SY_TASK_DONE : SY_TASK_FAILED;
@@ -282,7 +326,7 @@ static struct sy_task *take_batch(struct sy_pipeline *pipeline)
     for (uint32_t count = 0; pipeline->commits.first != NULL && count < SY_STORE_COMMITS_MAX; count++) {
         const struct sy_task *next = pipeline->commits.first;
         bool is_alone = !sy_task_is_round(next) || next->streams || pipeline->options.store == NULL;
-        uint64_t more = sy_task_is_round(next) ? pipeline->fragments[next->local].padded * sizeof(float) : 0;
+        uint64_t more = is_alone ? 0 : bytes_of(pipeline, next);
         if (count > 0 && (is_alone || bytes + more > BATCH_BYTES_MAX)) {
             break;
         }
@@ -300,13 +344,17 @@ void *sy_pipeline_run_commits(void *context)
     struct sy_pipeline *pipeline = context;
     pthread_mutex_lock(&pipeline->lock);
     while (!pipeline->stop) {
-        struct sy_task *batch = take_batch(pipeline);
-        if (batch == NULL) {
+        struct sy_task *batch = pipeline->snapshot.owed_bytes > 0 ? NULL : take_batch(pipeline);
+        if (batch == NULL && pipeline->snapshot.frames == NULL) {
             pthread_cond_wait(&pipeline->moved, &pipeline->lock);
             continue;
         }
         pthread_mutex_unlock(&pipeline->lock);
-        do_batch(pipeline, batch);
+        if (batch != NULL) {
+            do_batch(pipeline, batch);
+        } else {
+            sy_snapshot_advance(pipeline);
+        }
         pthread_mutex_lock(&pipeline->lock);
     }
     pthread_mutex_unlock(&pipeline->lock);

@@ -19,6 +19,11 @@
 static_assert(DL_WIRE_CHUNK_DATA_MAX % DL_LEAF_BYTES == 0, "chunks are whole leaves");
 static_assert(LWS_PRE + HEAD_BYTES <= LINE_BYTES, "a frame's head fits before its data");
 
+static bool is_delta(const struct sy_frames *frames)
+{
+    return frames->codec >= DL_CODEC_INT8;
+}
+
 static uint32_t data_of(const struct sy_frames *frames, uint32_t index)
 {
     uint64_t offset = (uint64_t)index * frames->chunk_bytes;
@@ -34,6 +39,13 @@ uint8_t *sy_frames_chunk(const struct sy_frames *frames, uint32_t index, size_t 
 {
     *size = HEAD_BYTES + data_of(frames, index);
     return data_at(frames, index) - HEAD_BYTES;
+}
+
+uint8_t *sy_frames_data(const struct sy_frames *frames, uint64_t offset, uint64_t *size)
+{
+    uint32_t index = (uint32_t)(offset / frames->chunk_bytes), within = (uint32_t)(offset % frames->chunk_bytes);
+    *size = data_of(frames, index) - within;
+    return data_at(frames, index) + within;
 }
 
 enum dl_rc sy_frames_new(const struct sy_frames_options *options, uint64_t padded_elements, struct sy_buffers *buffers,
@@ -52,7 +64,9 @@ enum dl_rc sy_frames_new(const struct sy_frames_options *options, uint64_t padde
     frames->transfer = options->version * DL_SPEC_FRAGMENTS_MAX + options->fragment;
     frames->padded_elements = padded_elements;
     frames->bytes = dl_codec_bytes(options->codec, padded_elements);
-    frames->chunk_bytes = (uint32_t)DL_MIN(frames->bytes, dl_wire_chunk_data_bytes(options->codec));
+    uint64_t chunk_bytes = is_delta(frames) ? DL_WIRE_QUANTIZED_BLOCKS * dl_codec_block_bytes(options->codec)
+                                            : dl_wire_chunk_data_bytes(options->codec);
+    frames->chunk_bytes = (uint32_t)DL_MIN(frames->bytes, chunk_bytes);
     frames->chunk_elements = frames->chunk_bytes / dl_codec_block_bytes(frames->codec) * DL_BLOCK;
     frames->chunk_count = (uint32_t)((frames->bytes + frames->chunk_bytes - 1) / frames->chunk_bytes);
     size_t unit = frames->codec == DL_CODEC_NONE && frames->chunk_count > 1 ? PAGE_BYTES : LINE_BYTES;
@@ -102,6 +116,15 @@ void sy_frames_put(struct sy_frames *frames, uint64_t offset, const float *value
     }
 }
 
+void sy_frames_put_encoded(struct sy_frames *frames, uint64_t offset, const uint8_t *encoded, size_t blocks)
+{
+    uint64_t first = dl_codec_bytes(frames->codec, offset), bytes = blocks * dl_codec_block_bytes(frames->codec);
+    for (uint64_t done = 0, room = 0; done < bytes; done += room) {
+        uint8_t *to = sy_frames_data(frames, first + done, &room);
+        memcpy(to, encoded + done, DL_MIN(room, bytes - done));
+    }
+}
+
 void sy_frames_seal(struct sy_frames *frames, uint64_t elements)
 {
     struct dl_leaves leaves;
@@ -115,9 +138,11 @@ void sy_frames_seal(struct sy_frames *frames, uint64_t elements)
         dl_leaves_begin(&leaves);
         dl_leaves_add(&leaves, data, size);
         dl_wire_chunk_end(&leaves, data - HEAD_BYTES);
-        dl_content_add_leaves(&frames->content, &leaves);
+        if (!is_delta(frames)) {
+            dl_content_add_leaves(&frames->content, &leaves);
+        }
     }
-    if (all) {
+    if (all && !is_delta(frames)) {
         frames->content_hash = dl_content_result(&frames->content);
     }
 }

@@ -12,6 +12,8 @@
  * in pieces of `piece_elements` with gaps of `gap_elements` between them. A gap is a whole page, so that a disk can
  * take the data directly. With other codecs sy_frames_put encodes values into the frames.
  *
+ * Frames with an integer codec hold the delta that made the version (syncer/merge/stream.h), and no content hash.
+ *
  * A version that is not durable yet is marked `is_held`: all but its last chunk may be sent. So nobody can use it, or
  * know all of it, while it can still be lost.
  *
@@ -76,6 +78,7 @@ uint64_t sy_frames_gap_elements(const struct sy_frames *frames);
 /* Encodes `blocks` blocks of values as elements `offset` and following. Threads may encode different
  * blocks at the same time. */
 void sy_frames_put(struct sy_frames *frames, uint64_t offset, const float *values, size_t blocks);
+void sy_frames_put_encoded(struct sy_frames *frames, uint64_t offset, const uint8_t *encoded, size_t blocks);
 
 /* Tells that the first `elements` values are in place. Completes the chunks that are full: headers, checksums, content
  * hash (final with the last chunk). One call at a time, with growing `elements`. */
@@ -90,6 +93,8 @@ void sy_frames_fill(struct sy_frames *frames, const float *values, uint64_t piec
 struct sy_frames *sy_frames_keep(struct sy_frames *frames);
 void sy_frames_drop(struct sy_frames *frames); /* NULL is fine. */
 
+/* Returns the encoded data from byte `offset` on; `*size` bytes of them lie in one piece. */
+uint8_t *sy_frames_data(const struct sy_frames *frames, uint64_t offset, uint64_t *size);
 /* Returns the frame of chunk `index`, `*size` bytes long, with LWS_PRE bytes of room before it. */
 uint8_t *sy_frames_chunk(const struct sy_frames *frames, uint32_t index, size_t *size);
 

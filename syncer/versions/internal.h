@@ -20,7 +20,19 @@ struct sy_fragment_state { /* What the pipeline holds of one fragment between tw
      * that the store gets. */
     uint8_t *state;
     uint64_t state_bytes;
-    uint64_t padded; /* Elements of `theta`, padded to whole blocks. */
+    float *residual;      /* The error of quantized steps; NULL before the first. */
+    uint64_t delta_bytes; /* Stored since the last whole version. Belongs to the commit thread. */
+    uint64_t padded;      /* Elements of `theta`, padded to whole blocks. */
+};
+
+struct sy_pending_snapshot { /* A version that the commit thread writes whole while it is idle. */
+    uint32_t local;
+    struct sy_frames *frames; /* NULL: there is none. */
+    uint8_t *state;           /* A copy of the optimizer's state as of that version. */
+    struct sy_store_draft *draft;
+    uint64_t piece_bytes, written_bytes;
+    uint64_t covered_bytes; /* The deltas that it replaces. */
+    uint64_t owed_bytes;    /* To be written before the next commit. */
 };
 
 struct sy_task_queue {
@@ -40,6 +52,7 @@ struct sy_pipeline {
     float *spare; /* Where the next version is made; NULL when broadcasts are float32. */
     uint32_t inputs_max;
     struct sy_push *pushes; /* Input of the merge under way: room for `inputs_max`. */
+    struct sy_pending_snapshot snapshot;
     /* All threads share what follows, under `lock`. */
     pthread_mutex_t lock;
     pthread_cond_t submitted; /* Wakes the merge thread: a task was submitted, or `stop` is set. */
@@ -71,6 +84,12 @@ static inline uint64_t sy_task_made_by(const struct sy_task *task)
 {
     return task->seed ? 0 : task->round;
 }
+
+/* --- snapshot.c: on the commit thread, without the lock --- */
+/* Call when a round is durable, before the fragment's next one can begin. */
+void sy_snapshot_committed(struct sy_pipeline *pipeline, const struct sy_task *task);
+void sy_snapshot_advance(struct sy_pipeline *pipeline); /* Writes one piece of the pending snapshot. */
+void sy_snapshot_cancel(struct sy_pipeline *pipeline);
 
 /* --- merge.c, commit.c: what the two threads run ------------------------------------------------------------------ */
 void *sy_pipeline_run_merges(void *pipeline);

@@ -21,6 +21,7 @@ static struct sy_outer_state outer_of(const struct sy_pipeline *pipeline, const 
     uint64_t array_bytes = current->padded * sizeof(float);
     outer.first = sy_pipeline_arrays(pipeline) > 0 ? (float *)(void *)current->state : NULL;
     outer.second = sy_pipeline_arrays(pipeline) > 1 ? (float *)(void *)(current->state + array_bytes) : NULL;
+    outer.residual = current->residual;
     memcpy(&outer.steps, current->state + sy_pipeline_arrays(pipeline) * array_bytes, sizeof outer.steps);
     return outer;
 }
@@ -77,12 +78,21 @@ static void encode_tile(void *context, uint64_t offset, const float *values, siz
     sy_frames_put(task->making, offset, values, blocks);
 }
 
+static void keep_delta(void *context, uint64_t offset, const uint8_t *encoded, size_t blocks)
+{
+    const struct sy_task *task = context;
+    sy_frames_put_encoded(task->delta, offset, encoded, blocks);
+}
+
 /* The merge calls it when the first `elements` parameters are final: seals their frames, and lets the commit
  * thread write them. */
 static void tell_ready(void *context, uint64_t elements)
 {
     struct sy_task *task = context;
     sy_frames_seal(task->making, elements);
+    if (task->delta != NULL) {
+        sy_frames_seal(task->delta, elements);
+    }
     if (task->streams) {
         pthread_mutex_lock(&task->pipeline->lock);
         task->ready_bytes = elements * sizeof(float);
@@ -110,23 +120,27 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
     }
     struct sy_outer_state outer = outer_of(pipeline, current);
     float *values = sy_frames_values(task->making);
-    const struct sy_merge_job merge = {.fragment = task->fragment,
-                                       .pushes = pipeline->pushes,
-                                       .push_count = task->input_count,
-                                       .theta = current->theta,
-                                       .theta_out = values != NULL ? values : pipeline->spare,
-                                       .piece_elements = sy_frames_piece_elements(task->making),
-                                       .gap_elements = sy_frames_gap_elements(task->making),
-                                       .outer = &outer,
-                                       .momentum = task->momentum,
-                                       .emit = values != NULL ? NULL : encode_tile,
-                                       .ready = tell_ready,
-                                       .context = task};
+    const struct sy_merge_job merge = {
+        .fragment = task->fragment,
+        .pushes = pipeline->pushes,
+        .push_count = task->input_count,
+        .theta = current->theta,
+        .theta_out = values != NULL ? values : pipeline->spare,
+        .piece_elements = sy_frames_piece_elements(task->making),
+        .gap_elements = sy_frames_gap_elements(task->making),
+        .outer = &outer,
+        .momentum = task->momentum,
+        .stream = sy_stream_step_of(&pipeline->options.spec->sync, task->momentum, task->delta_codec),
+        .emit_delta = keep_delta,
+        .emit = values != NULL ? NULL : encode_tile,
+        .ready = tell_ready,
+        .context = task};
     enum dl_rc rc = sy_merge_run(pipeline->merge, &pipeline->options.spec->sync, &merge, &task->stats, &task->error);
     if (rc == DL_OK) {
         keep_steps(pipeline, current, outer.steps);
         take_new_version(pipeline, current, task->making);
     } else {
+        sy_frames_drop(dl_take(task->delta));
         take_old(pipeline, task, current);
     }
 }
@@ -192,22 +206,42 @@ static void publish_frames(struct sy_pipeline *pipeline, struct sy_task *task)
     }
 }
 
+static enum dl_rc allocate_version(struct sy_pipeline *pipeline, struct sy_task *task)
+{
+    struct sy_fragment_state *current = &pipeline->fragments[task->local];
+    struct sy_frames_options options = {.fragment = task->fragment,
+                                        .version = task->version,
+                                        .round = sy_task_made_by(task),
+                                        .participants = task->seed ? 0 : task->input_count,
+                                        .codec = dl_sync_version_codec(&pipeline->options.spec->sync)};
+    enum dl_rc rc = sy_frames_new(&options, current->padded, pipeline->options.buffers, &task->making, &task->error);
+    if (current->residual != NULL && task->momentum.drops_residual) {
+        memset(current->residual, 0, current->padded * sizeof(float));
+    }
+    if (rc != DL_OK || task->delta_codec == DL_CODEC_NONE) {
+        return rc;
+    }
+    current->residual =
+        current->residual != NULL ? current->residual : dl_alloc_aligned(current->padded * sizeof(float));
+    if (current->residual == NULL) {
+        return dl_err_set(&task->error, DL_ENOMEM, "a new version of fragment %u: no memory", task->fragment);
+    }
+    options.codec = task->delta_codec;
+    return sy_frames_new(&options, current->padded, pipeline->options.buffers, &task->delta, &task->error);
+}
+
 static void do_round(struct sy_pipeline *pipeline, struct sy_task *task)
 {
     const struct sy_fragment_state *current = &pipeline->fragments[task->local];
-    const struct sy_frames_options options = {.fragment = task->fragment,
-                                              .version = task->version,
-                                              .round = sy_task_made_by(task),
-                                              .participants = task->seed ? 0 : task->input_count,
-                                              .codec = dl_sync_version_codec(&pipeline->options.spec->sync)};
     task->pipeline = pipeline;
-    if (sy_frames_new(&options, current->padded, pipeline->options.buffers, &task->making, &task->error) != DL_OK) {
+    if (allocate_version(pipeline, task) != DL_OK) {
         task->report = SY_TASK_FAILED;
         sy_pipeline_post(pipeline, task);
         return;
     }
     float *values = sy_frames_values(task->making);
-    task->streams = pipeline->options.store != NULL && current->padded * sizeof(float) >= SY_TASK_STREAM_BYTES_MIN;
+    task->streams = pipeline->options.store != NULL && task->delta == NULL &&
+                    current->padded * sizeof(float) >= SY_TASK_STREAM_BYTES_MIN;
     task->parameters = values != NULL ? values : pipeline->spare;
     task->piece_bytes = sy_frames_piece_elements(task->making) * sizeof(float);
     task->gap_bytes = sy_frames_gap_elements(task->making) * sizeof(float);

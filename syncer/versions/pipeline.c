@@ -79,6 +79,7 @@ void sy_task_free(struct sy_task *task)
     if (task != NULL) {
         sy_frames_drop(task->frames);
         sy_frames_drop(task->making);
+        sy_frames_drop(task->delta);
         free(task->inputs);
         free((void *)(uintptr_t)task->ledger.leases);
         free((void *)(uintptr_t)task->ledger.ranges);
@@ -175,6 +176,7 @@ static void free_fragments(struct sy_pipeline *pipeline)
         }
         sy_frames_drop(pipeline->fragments[i].frames);
         free(pipeline->fragments[i].state);
+        free(pipeline->fragments[i].residual);
         pipeline->fragments[i] = (struct sy_fragment_state){0};
     }
     free(dl_take(pipeline->spare));
@@ -220,6 +222,7 @@ static enum dl_rc restore_into(struct sy_pipeline *pipeline, struct sy_fragment_
     if (rc != DL_OK) {
         return rc;
     }
+    current->delta_bytes = version.delta_bytes;
     const struct sy_frames_options options = {.fragment = fragment,
                                               .version = version.version,
                                               .round = version.round,
@@ -291,6 +294,7 @@ void sy_pipeline_stop(struct sy_pipeline *pipeline)
     if (pipeline->committing) {
         pthread_join(pipeline->commit_thread, NULL);
     }
+    sy_snapshot_cancel(pipeline);
     drop_queue(&pipeline->queue);
     drop_queue(&pipeline->commits);
     drop_queue(&pipeline->results);

@@ -10,6 +10,8 @@
  * Small writes to the store (a change of the ledger, a part of a checkpoint) are tasks, too, and go through without a
  * merge. Commits are made in the order of the tasks; small ones that wait are made together.
  *
+ * Of a version that was made of a delta, only that is committed. Whole snapshots follow while the disk is idle.
+ *
  * Two things shorten the time until learners have a new version. The commit thread writes a large version to its file
  * while it is still being merged. And a version of several chunks is handed out before it is durable, so that all but
  * its last chunk can be sent meanwhile.
@@ -74,6 +76,7 @@ struct sy_task {
     uint32_t input_count;
     struct sy_task_push *inputs; /* In ascending order of learner ids. */
     struct sy_momentum momentum;
+    enum dl_codec delta_codec; /* DL_CODEC_NONE: the step is exact, and the version is stored whole. */
     struct sy_store_totals totals;
     struct sy_store_member *members; /* Learners' counters that are committed with the round; freed with the task. */
     uint32_t member_count;
@@ -102,6 +105,9 @@ struct sy_task {
     /* The result, for the submitter. */
     enum sy_task_report report;
     struct sy_frames *frames;
+    struct sy_frames *delta; /* NULL: the version was not made of one. */
+    uint64_t written_bytes;  /* The size of the commit that this task was the first in, */
+    int64_t write_ns;        /* and how long it took. */
     struct sy_merge_stats stats;
     int64_t merge_ns;  /* Includes encoding and hashing. */
     int64_t commit_ns; /* From the end of the merge until the version was durable; 0 without a store. */

@@ -55,6 +55,7 @@ class Row:
     seeds: int = 1
     changes: tuple = ()  # Pairs of seconds since the start and the new shape of all limited links.
     sync: dict = dataclasses.field(default_factory=dict)
+    syncer_prefix: tuple = ()
 
 
 def link(mbit, rtt_ms=24, loss=0):
@@ -114,7 +115,7 @@ def train(build, row, seed):
     with contextlib.ExitStack() as stack:
         hosts = [shape and stack.enter_context(wan.Host(shape)) for shape in row.links]
         job = stack.enter_context(Ensemble(build, job_of(size, seed, row.sync), text=False))
-        job.start_syncer(listen=f"{wan.HUB}:0")
+        job.start_syncer(listen=f"{wan.HUB}:0", prefix=row.syncer_prefix)
         for number, host in enumerate(hosts):
             job.start_learner(number, extra=["--step-seconds", size.step_seconds], prefix=host.prefix if host else ())
         evaluator, began = job.start_evaluator(), time.monotonic()
@@ -138,8 +139,11 @@ def train(build, row, seed):
         if predicted := predictions(job, row):
             print(f"merged {share:.3f}, predicted {predicted}: {row.links[-1]} {row.sync}", flush=True)
             figures["misprediction"] = max(100 * abs(one - share) for one in predicted)
+        parameters = figures["parameters"] = count_parameters(final / "model.safetensors")
         if all(hosts):
-            figures["saving"] = traffic_saving(samples, size, count_parameters(final / "model.safetensors"))
+            figures["saving"] = traffic_saving(samples, size, parameters)
+            figures["whole_saving"] = (RING_BYTES * parameters * size.steps * LEARNERS /
+                                       sum(sum(host.bytes.values()) for host in hosts))
         return figures
 
 
@@ -228,10 +232,10 @@ def figures_of(rows):
         return {**choose((figure(name, key) for name in names), key=lambda line: line["ratio"]), "name": title}
 
     units = {"loss": "nats", "merged": "of tokens", "pace": "1/s", "saving": "times", "waited": "of time",
-             "misprediction": "points"}
+             "misprediction": "points", "whole_saving": "times"}
     references = {"merged": "trained tokens", "saving": "ring all-reduce", "waited": "step time",
-                  "misprediction": "a percentage point"}
-    lines = [figure(name, key) for name in rows for key in rows[name]]
+                  "misprediction": "a percentage point", "whole_saving": "ring all-reduce"}
+    lines = [figure(name, key) for name in rows for key in rows[name] if key in units]
     if all(name in rows for name in MAIN_ROWS):
         lines += [headline("links_merged_min", min, "merged", MAIN_ROWS),
                   headline("links_pace", min, "pace", MAIN_ROWS),

@@ -7,7 +7,8 @@
 Eight learners train a small network on English text, round by round, in one process: so that a busy machine changes
 nothing, and each row gives the same figures again. A round has at least `quorum` pushes, by chance more, and those of
 all liars. Each row is held against the same training without the liars. --slow puts N honest learners on slow links:
-they push every --span rounds, as in syncer/core/exchange_adaptive.c. With --late-liars the liars pretend to be one round late.
+they push every --span rounds, as in syncer/core/exchange_adaptive.c. With --late-liars the liars pretend to be one
+round late.
 Needs numpy, dict-gcide and a build."""
 import argparse
 import ctypes

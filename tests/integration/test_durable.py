@@ -37,8 +37,8 @@ class Tape:
             for file in folder.glob("tape.db*"):
                 shutil.copy(file, copy)
             with sqlite3.connect(f"{copy}/tape.db") as db:
-                self.commits = {(f, v): (h, file, kept) for f, v, h, file, kept in
-                                db.execute("SELECT fragment, version, hash, file, kept FROM commits")}
+                self.commits = {(f, v): rest for f, v, *rest in
+                                db.execute("SELECT fragment, version, hash, file, delta, kept FROM commits")}
                 self.totals = db.execute("SELECT rounds_merged, tokens, tokens_merged FROM totals").fetchone() or (0, 0, 0)
                 self.twice = db.execute("SELECT count(*) FROM (SELECT 1 FROM participants GROUP BY uid, nonce, fragment,"
                                         " base_version HAVING count(*) > 1)").fetchone()[0]
@@ -53,7 +53,13 @@ class Tape:
     def check_files(self):
         """Outer state equal to the bit to the last committed hash: parameters and their optimiser state."""
         for fragment, version in self.newest.items():
-            digest, file, kept = self.commits[fragment, version]
+            digest, file, delta, kept = self.commits[fragment, version]
+            while not file:
+                content = (self.folder / delta).read_bytes()
+                size, of_result, of_delta = (int.from_bytes(content[at:at + 8], "little") for at in (48, 56, 64))
+                check(kept == 1 and f"{of_result:016x}" == digest and content_hash(content[128:128 + size]) == of_delta, delta)
+                version -= 1
+                digest, file, delta, kept = self.commits[fragment, version]
             content = (self.folder / file).read_bytes()
             size = int.from_bytes(content[40:48], "little")
             state = int.from_bytes(content[48:56], "little")

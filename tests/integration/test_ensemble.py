@@ -85,10 +85,9 @@ def test_finishes_by_budget(build):
                  if count and name not in ("accepted", "late", "nothing")}
         check(not wrong, f"pushes came to nothing: {wrong}")
 
-        newest = {}
-        for r in tape.rounds:
-            newest[r.fragment] = r.hash
-        exported = fragments_of(build, e, final)
+        subprocess.run([e.bin / "diloco-export", "--state-dir", e.folder / "state-0", "--out", e.folder / "stored"],
+                       check=True, timeout=stretched(30))
+        exported, newest = fragments_of(build, e, final), fragments_of(build, e, e.folder / "stored")
         check(exported == newest, f"exported weights {exported} are not the syncer's {newest}")
 
 

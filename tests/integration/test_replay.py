@@ -382,8 +382,9 @@ def test_the_default_rule_with_a_small_model(build):
         made = rows(e, "select count(*) from commits where round > 0")[0][0]
         check(result["replayMismatches"] == 0 and result["replayedRounds"] == made, f"{result}, {made} rounds")
         check(rows(e, "select kind, fragments < 24 from layout") == [(3, 1)], "tensors are split")
-        check(rows(e, "select distinct a from entries where kind = 'scale'") == [(40,)], "the steps were not scaled")
-        check(rows(e, "select 1 from entries where text = 'int8 orthogonal'"), "no push was orthogonalized")
+        scales = rows(e, "select distinct a from entries where kind = 'scale'")
+        check(scales == [(40,)], f"the steps were scaled to {scales} percent")
+        check(rows(e, "select 1 from entries where text like 'int_ orthogonal'"), "no push was orthogonalized")
         check(rows(e, "select max(gain) from commits")[0][0] > 3, "the momentum does not make up for the scale")
 
 

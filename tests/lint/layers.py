@@ -22,7 +22,7 @@ MAY = {
     "syncer/core": ("common", "syncer/merge"),
     "syncer/merge": ("common",),
     "syncer/history": ("common",),
-    "syncer/store": ("common", "syncer/core"),
+    "syncer/store": ("common", "syncer/core", "syncer/merge/stream.h"),
     "syncer/versions": ("common", "syncer/core", "syncer/merge", "syncer/store"),
     "syncer/net": ("common",),
     "syncer/gateway": ("common", "syncer/net/listen.h"),
@@ -55,9 +55,9 @@ MAY = {
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
 ORDER = {
     "syncer/core": [
-        "tuner", "guard", "ledger", "core",
+        "tuner", "load", "guard", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
-        "cycle", "exchange", "updates", "peers",
+        "cycle", "exchange", "updates", "stream", "peers",
         "claims", "stall", "work", "leases", "losses", "batches",
         "pace", "warmup", "grace", "cut", "ballot",
         "state", "admission", "momentum", "judge", "pulls", "closing", "seed", "finish", "settle",
@@ -65,7 +65,7 @@ ORDER = {
     ],
     "syncer/server": [
         "server", "keep", "seats", "conn_state", "process",
-        "timer", "files", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
+        "timer", "cpu", "files", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
         "checkpoint", "final_upload", "history",
         "conn", "weights_only", "quantize", "transmit", "access", "admission", "watchdog", "replicate", "takeover",
         "inbound", "rounds", "reader", "ending",

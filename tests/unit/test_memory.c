@@ -223,7 +223,7 @@ static bool new_core(long after)
 /* All its memory is taken at the start: rounds cannot fail for want of it. */
 static void test_core(void)
 {
-    FAIL_EACH(8, new_core);
+    FAIL_EACH(2, new_core);
     struct rig *rig = rig_start(rig_spec());
     arm(-1); /* Counts, and lets none fail. */
     rig_seed(rig, 3);

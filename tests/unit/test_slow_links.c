@@ -112,11 +112,13 @@ static void test_work_is_merged_at_full_pace_on_any_link(void)
         printf("waited %.3f and %.3f, merged ", waited_share(&job, 0), waited_share(&job, 3));
         CU_ASSERT(waited_share(&job, 0) < 0.06 && waited_share(&job, 3) < 0.06);
         double narrow = fmin(rows[i].up, rows[i].down) * MBIT;
-        CU_ASSERT_DOUBLE_EQUAL(fmin(slow->up_bytes_per_second, slow->down_bytes_per_second), narrow, 0.4 * narrow);
+        double measured = fmin(slow->up_bytes_per_second, slow->down_bytes_per_second);
+        /* The transfers are too short to fill a link that is far faster than they need. */
+        CU_ASSERT(measured > 0.6 * fmin(narrow, 50 * MBIT) && measured < 1.4 * narrow);
         CU_ASSERT_DOUBLE_EQUAL(slow->rtt_seconds, 0.045, 0.015);
         CU_ASSERT(job.view.tokens_lost < job.view.tokens / 200 && !slow->link_too_slow);
         if (rows[i].slow < LEARNERS) { /* The others do not notice. */
-            CU_ASSERT(fast->interval == 24 && fast->codec == DL_CODEC_INT8 && fast->down_codec == DL_CODEC_NONE);
+            CU_ASSERT(fast->interval == 24 && fast->codec == DL_CODEC_INT4 && fast->down_codec == DL_CODEC_INT4);
         }
         CU_ASSERT(finish(&job) > 0.96);
     }
@@ -134,7 +136,7 @@ static void test_settings_follow_a_link_that_changes(void)
     CU_ASSERT(job.view.tuning.compression == DL_CODEC_INT2 && job.view.tuning.broadcast_compression == DL_CODEC_INT2);
     limit(&job, LEARNERS, 0, 0);
     run_until(&job, 400);
-    CU_ASSERT(job.view.tuning.interval == 24 && job.view.tuning.broadcast_compression == DL_CODEC_NONE);
+    CU_ASSERT(job.view.tuning.interval == 24 && job.view.tuning.broadcast_compression == DL_CODEC_INT4);
     CU_ASSERT(finish(&job) > 0.98);
 }
 

@@ -3,6 +3,7 @@
 #include "common/hash/content.h"
 #include "common/hash/hash.h"
 #include "common/le.h"
+#include "syncer/store/internal.h"
 #include "tests/unit/store_rig.h"
 
 #define LARGE                                                                                                          \
@@ -295,7 +296,7 @@ static void test_torn_file_is_named(void)
 static void test_other_formats(void)
 {
     struct dl_err err;
-    for (uint32_t format = 2; format <= 4; format += 2) {
+    for (uint32_t format = 2; format <= 5; format += 3) {
         new_dir();
         fill(2, 7);
         uint8_t header[128] = {0};
@@ -316,9 +317,11 @@ static void test_other_formats(void)
         CU_ASSERT_EQUAL(fclose(file), 0);
         static float got[ELEMENTS];
         static uint8_t got_state[STATE_BYTES];
-        CU_ASSERT_EQUAL(
-            sy_store_read_file(dir, "fragment-old.bin", 2, 7, got, sizeof got, got_state, sizeof got_state, &err),
-            DL_EUNSUPPORTED);
+        struct sy_chain_target target = {2, 7, got, got_state, sizeof got, sizeof got_state, 0};
+        CU_ASSERT_EQUAL(sy_store_file_read(&(struct sy_store_folder){dir, &sy_store_ops_real},
+                                           &(struct sy_chain_link){7, DL_CODEC_NONE, "fragment-old.bin"}, &target,
+                                           &err),
+                        DL_EUNSUPPORTED);
         CU_ASSERT_PTR_NOT_NULL(strstr(err.text, "fragment-old.bin has format"));
         remove_dir();
     }

@@ -829,7 +829,7 @@ spec:
                         maximum: 10
                         default: 0
                   compression:
-                    description: "Quantization of outer gradients. Omitted: int8, or int4 or int2 for a learner on a slow link."
+                    description: "Quantization of outer gradients. Omitted: chosen for each learner, usually int4."
                     type: string
                     enum:
                     - none
@@ -841,7 +841,7 @@ spec:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
                   broadcastCompression:
-                    description: "Codec of updates; the integer codecs send quantized differences. Omitted: none, or an integer codec for a learner on a slow link."
+                    description: "Codec of updates; the integer codecs send quantized differences. Omitted: chosen by the syncer, usually int4."
                     type: string
                     enum:
                     - none

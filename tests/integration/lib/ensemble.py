@@ -143,7 +143,7 @@ class Ensemble:
         self.processes[name] = process
         return process
 
-    def start_syncer(self, shard=0, listen=None, timeout=15, extra=()):
+    def start_syncer(self, shard=0, listen=None, timeout=15, extra=(), prefix=()):
         """Starts shard `shard`; started again after its end it gets the same port."""
         port_file = self.folder / f"port-{shard}"
         if listen is None:
@@ -153,7 +153,7 @@ class Ensemble:
         state.mkdir(exist_ok=True)
         starts = self.log(f"syncer-{shard}").count(" listening ")
         process = self.start(f"syncer-{shard}", [
-            self.bin / "diloco-syncer", "--job", self.job_file, "--shard", shard, "--listen", listen, "--token-file",
+            *prefix, self.bin / "diloco-syncer", "--job", self.job_file, "--shard", shard, "--listen", listen, "--token-file",
             self.token_file, "--state-dir", state, "--port-file", port_file, *extra])
         self.wait(lambda: port_file.exists() and self.log(f"syncer-{shard}").count(" listening ") > starts or process.poll() is not None,
                   timeout, f"port of syncer {shard}")  # Its log has the health port's.

@@ -13,7 +13,8 @@ void wk_adaptive_on_pull(struct wk_link *link, const struct dl_wire_pull *pull)
 {
     struct wk_fragment *fragment = &link->fragments[pull->fragment];
     link->conns[wk_shard_of(link, pull->fragment)].awaits_pull = false;
-    if (wk_shard_of(link, pull->fragment) == 0) { /* Shards may estimate the run's length differently. */
+    /* Shards may estimate the run's length differently, and one that has just restarted has no estimate. */
+    if (wk_shard_of(link, pull->fragment) == 0 && pull->step_scale > 0) {
         link->scale_asked = pull->step_scale;
     }
     fragment->is_final = (pull->flags & DL_PULL_FINAL) != 0;
@@ -63,7 +64,8 @@ void wk_adaptive_plan_apply(struct wk_link *link, const struct dl_wire_update *u
 void wk_adaptive_describe(const struct wk_fragment *fragment, const struct dl_wire_update *update,
                           char text[DL_TAPE_TEXT_MAX])
 {
-    const char *form = update->base_version != 0 ? "+" : (update->flags & DL_UPDATE_QUANTIZED) != 0 ? "~" : "";
+    bool is_lossy = dl_wire_update_is_lossy(update);
+    const char *form = update->base_version != 0 ? (is_lossy ? "+" : "=") : (is_lossy ? "~" : "");
     snprintf(text, DL_TAPE_TEXT_MAX, "%s %s%s", fragment->keeps ? "rebase" : "reset", form,
              dl_spec_enum_name("sync.compression", update->codec));
 }

@@ -144,8 +144,8 @@ static void on_update(struct wk_link *link, uint32_t shard, const struct dl_wire
     }
     dl_meter_stamp(&link->conns[shard].down, link->conns[shard].heard_ns, update->sent_ns);
     uint64_t held = wk_version_held(fragment);
-    if (update->base_version != 0 &&
-        (update->base_version != held || held != fragment->version || !fragment->quantized)) {
+    if (update->base_version != 0 && (update->base_version != held || held != fragment->version ||
+                                      fragment->quantized != dl_wire_update_is_lossy(update))) {
         fragment->version = 0; /* The next HELLO asks for the whole fragment. */
         wk_close(link, shard,
                  "protocol error: update of fragment %u is a difference from version %llu, which is not held",

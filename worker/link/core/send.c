@@ -11,7 +11,7 @@ static bool holds_quantized(const struct wk_fragment *fragment)
     bool any = fragment->quantized;
     for (uint32_t i = 0; i < WK_SLOTS; i++) {
         const struct wk_slot *slot = &fragment->slots[i];
-        any = any || (slot->state != WK_SLOT_FREE && (slot->update.flags & DL_UPDATE_QUANTIZED) != 0);
+        any = any || (slot->state != WK_SLOT_FREE && dl_wire_update_is_lossy(&slot->update));
     }
     return any;
 }

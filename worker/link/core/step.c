@@ -258,7 +258,7 @@ void wk_link_on_applied(struct wk_link *link, uint32_t p)
     fragment->applied_step = link->step;
     fragment->adopted = true;
     fragment->seeded = fragment->reported = false;
-    fragment->quantized = (update->flags & DL_UPDATE_QUANTIZED) != 0;
+    fragment->quantized = dl_wire_update_is_lossy(update);
     slot->state = WK_SLOT_FREE;
     slot->forgotten = false;
     link->updates_applied++;

@@ -1,0 +1,44 @@
+/* Estimates the disk's bandwidth from commits, and sheds load while the CPU is saturated (load.h). */
+#include "syncer/core/load.h"
+
+#include <math.h>
+
+#include "common/mem.h"
+
+/* A small write that ends this soon shows the disk's latency, not its bandwidth. */
+#define QUICK_NS 50000000
+#define SMALL_BYTES (1u << 20)
+#define DEMAND_IDLE 0.6
+#define DEMAND_SHORT 0.75
+#define DEMAND_SATURATED 0.9
+#define SATURATIONS_MIN 3 /* Joins and checkpoints cause short bursts. */
+#define SHED 1.25
+#define RECOVER 1.1
+
+void sy_load_write(struct sy_load *load, uint64_t bytes, int64_t ns)
+{
+    bool is_quick = ns <= 0 || (ns < QUICK_NS && bytes < SMALL_BYTES);
+    load->write_rates[load->writes++ % SY_LOAD_WRITES] = is_quick ? INFINITY : (double)bytes * 1e9 / (double)ns;
+}
+
+/* The best of the last writes, because any of them may have been delayed by something else. */
+double sy_load_disk_rate(const struct sy_load *load)
+{
+    double best = 0;
+    for (uint32_t i = 0; i < SY_LOAD_WRITES; i++) {
+        best = fmax(best, load->write_rates[i]);
+    }
+    return isfinite(best) ? best : 0;
+}
+
+void sy_load_cpu(struct sy_load *load, struct sy_cpu_use use, uint32_t interval, uint32_t interval_max)
+{
+    load->is_cpu_short = use.demand >= DEMAND_SHORT;
+    load->saturations = use.demand >= DEMAND_SATURATED ? load->saturations + 1 : 0;
+    if (load->saturations >= SATURATIONS_MIN) {
+        load->cpu_interval = fmin(SHED * fmax(load->cpu_interval, interval), interval_max);
+        load->cores = use.cores;
+    } else if (use.demand < DEMAND_IDLE) {
+        load->cpu_interval = load->cpu_interval < RECOVER ? 0 : load->cpu_interval / RECOVER;
+    }
+}

@@ -1,0 +1,31 @@
+/* sy_load: how much the syncer's own disk and CPU can carry, so that neither is mistaken for the learners' links.
+ * Pure; it depends on no other module. */
+#ifndef DL_SYNCER_CORE_LOAD_H
+#define DL_SYNCER_CORE_LOAD_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#define SY_LOAD_WRITES 8
+
+struct sy_cpu_use { /* Over about a second. */
+    /* The share of the time in which the busiest thread had work, whether or not it got a core for it. */
+    double demand;
+    double cores; /* What the process got. */
+};
+
+struct sy_load {
+    double write_rates[SY_LOAD_WRITES]; /* In bytes per second. */
+    uint64_t writes;
+    bool is_cpu_short;    /* Transfers wait for the syncer, so their times say nothing about links. */
+    uint32_t saturations; /* Samples in a row. */
+    double cpu_interval;  /* The shortest interval that the CPU carries; 0: any. */
+    double cores;         /* At the last saturation. */
+};
+
+void sy_load_write(struct sy_load *load, uint64_t bytes, int64_t ns);
+double sy_load_disk_rate(const struct sy_load *load); /* In bytes per second; 0: unlimited. */
+/* `interval` is the one in force. Load is shed by lengthening it, up to `interval_max`. */
+void sy_load_cpu(struct sy_load *load, struct sy_cpu_use use, uint32_t interval, uint32_t interval_max);
+
+#endif

@@ -1,0 +1,82 @@
+/* The update stream (exchange.h): which codec a round's delta has, which deltas the shell keeps, and who gets them.
+ *
+ * All learners on the stream hold exact versions, so they share each delta's frames. One that has missed rounds gets
+ * the kept deltas one after the other, each once it has reported the one before. */
+#include "common/mem.h"
+#include "common/spec/rule.h"
+#include "common/tensor/codec.h"
+#include "syncer/core/exchange.h"
+
+/* A chain takes a step per delta, so on a fast link a whole version is better than one of more than this share of the
+ * interval. */
+#define CHAIN_SHARE 3
+
+/* Buffers are statistics and counters, which must stay exact. The last step is finer, since nothing corrects it. */
+enum dl_codec sy_stream_codec(const struct sy_exchange *exchange, uint32_t local)
+{
+    if (!dl_sync_streams(&exchange->shard->spec->sync) || exchange->shard->fragments[local].has_buffers) {
+        return DL_CODEC_NONE;
+    }
+    return exchange->rounds->at[local].final ? DL_CODEC_INT8 : exchange->links->tuning.stream;
+}
+
+/* The version that a member on the stream holds exactly, or will once its update has arrived; 0: none. */
+static uint64_t exact_version(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
+{
+    const struct sy_cycle *cycle = sy_cycle_of(exchange, local, m);
+    uint64_t version = cycle->sent_version; /* There is none if it came from a peer. */
+    version = version > 0 ? version : exchange->reports->members[m].copies[local].version;
+    bool is_known = !cycle->is_quantized && !cycle->must_reset && version >= cycle->floor;
+    return is_known && exchange->links->members[m].plan.on_stream ? version : 0;
+}
+
+void sy_stream_committed(struct sy_exchange *exchange, uint32_t local, enum dl_codec codec)
+{
+    struct sy_stream *stream = &exchange->streams[local];
+    uint64_t version = exchange->shard->fragments[local].version, oldest = version - 1;
+    if (codec == DL_CODEC_NONE) {
+        stream->count = 0;
+        return;
+    }
+    for (uint32_t m = 0; m < exchange->roster->end; m++) {
+        uint64_t held = exact_version(exchange, local, m);
+        bool can_follow = held > 0 && held + stream->count + 1 >= version;
+        if (can_follow && held < oldest &&
+            (exchange->roster->members[m].connected || sy_roster_may_return(exchange->roster, m))) {
+            oldest = held;
+        }
+    }
+    /* Beyond the size of a whole version, that is cheaper to send. */
+    stream->block_bytes[version % SY_STREAM_KEPT_MAX] = (uint16_t)dl_codec_block_bytes(codec);
+    size_t bytes = 0;
+    for (stream->count = 0; stream->count < DL_MIN(version - oldest, (uint64_t)SY_STREAM_KEPT_MAX); stream->count++) {
+        bytes += stream->block_bytes[(version - stream->count) % SY_STREAM_KEPT_MAX];
+        if (bytes > dl_codec_block_bytes(DL_CODEC_NONE)) {
+            break;
+        }
+    }
+}
+
+uint64_t sy_stream_base(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
+{
+    const struct sy_fragment *fragment = &exchange->shard->fragments[local];
+    uint64_t held = exact_version(exchange, local, m), missing = fragment->version - held;
+    const struct sy_cycle *cycle = sy_cycle_of(exchange, local, m);
+    bool is_applied = held == cycle->pushed_base ||
+                      (held == exchange->reports->members[m].copies[local].version && !cycle->is_announced);
+    if (held == 0 || held >= fragment->version || missing > exchange->streams[local].count || !is_applied) {
+        return 0;
+    }
+    bool is_worth_it =
+        exchange->links->members[m].plan.is_slow || missing * CHAIN_SHARE <= exchange->links->work.interval;
+    /* After STOP nobody would send the rest of a chain. */
+    return missing == 1 || (is_worth_it && exchange->shard->phase != SY_ENDED) ? held : 0;
+}
+
+void sy_stream_reported(struct sy_exchange *exchange, uint32_t local, uint32_t m)
+{
+    const struct sy_cycle *cycle = sy_cycle_of(exchange, local, m);
+    if (cycle->is_catching_up && exchange->reports->members[m].copies[local].version == cycle->sent_version) {
+        sy_update_send(exchange, local, m);
+    }
+}

@@ -1,0 +1,73 @@
+/* The quantized outer step (stream.h). It goes block by block, so that each array is read once. */
+#include "syncer/merge/stream.h"
+
+#include "common/mem.h"
+
+#define BATCH_BLOCKS 4
+#define BATCH (BATCH_BLOCKS * DL_BLOCK)
+
+/* The loops have no sums, so every vector width gives the same bits. */
+#if defined(__x86_64__) && !defined(__SANITIZE_THREAD__) && !defined(__clang__)
+#define WIDEST __attribute__((target_clones("avx512f", "avx2", "default")))
+#else
+#define WIDEST
+#endif
+
+struct sy_stream_step sy_stream_step_of(const struct dl_sync_spec *sync, struct sy_momentum momentum,
+                                        enum dl_codec codec)
+{
+    double rate = sync->outer.learning_rate, release = momentum.gain * (1 - momentum.decay);
+    return (struct sy_stream_step){.codec = codec,
+                                   .scale = (float)(rate * (1 + momentum.boost + release)),
+                                   .release = (float)(rate * release),
+                                   .decay = (float)momentum.decay};
+}
+
+static inline float taken_gradient(struct sy_stream_step step, float delta, float momentum)
+{
+    return (delta + step.release * momentum) * (-1 / step.scale);
+}
+
+WIDEST static void propose(struct sy_stream_step step, size_t count, const float *restrict momentum,
+                           float *restrict residual, float *restrict values)
+{
+    for (size_t i = 0; i < count; i++) {
+        residual[i] += values[i];
+        values[i] = -(step.scale * residual[i] + step.release * momentum[i]);
+    }
+}
+
+WIDEST static void settle(struct sy_stream_step step, size_t count, const float *restrict theta,
+                          float *restrict momentum, float *restrict residual, float *restrict values)
+{
+    for (size_t i = 0; i < count; i++) {
+        float taken = taken_gradient(step, values[i], momentum[i]);
+        residual[i] -= taken;
+        momentum[i] = step.decay * (momentum[i] + taken);
+        values[i] += theta[i];
+    }
+}
+
+void sy_stream_encode(const struct sy_stream_step *step, const struct sy_stream_arrays *arrays, float *values,
+                      uint8_t *delta)
+{
+    size_t count = arrays->blocks * DL_BLOCK;
+    propose(*step, count, arrays->momentum, arrays->residual, values);
+    dl_codec_encode(step->codec, values, arrays->blocks, delta);
+    dl_codec_decode(step->codec, delta, arrays->blocks, values);
+    settle(*step, count, arrays->theta, arrays->momentum, arrays->residual, values);
+}
+
+void sy_stream_apply(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,
+                     float *momentum)
+{
+    dl_codec_decode_add(step->codec, delta, blocks, theta);
+    for (size_t first = 0; momentum != NULL && first < blocks; first += BATCH_BLOCKS) {
+        float values[BATCH], *at = momentum + first * DL_BLOCK;
+        size_t here = DL_MIN(blocks - first, (size_t)BATCH_BLOCKS);
+        dl_codec_decode(step->codec, delta + first * dl_codec_block_bytes(step->codec), here, values);
+        for (size_t i = 0; i < here * DL_BLOCK; i++) {
+            at[i] = step->decay * (at[i] + taken_gradient(*step, values[i], at[i]));
+        }
+    }
+}

@@ -1,0 +1,39 @@
+/* sy_stream: the outer step of DL_RULE_ORTHOGONAL, quantized. Each version is its predecessor plus one encoded delta,
+ * which learners and the disk receive alike, and which gives all of them the same bits.
+ *
+ * With the outer gradient g, the momentum m and the residual e:
+ *
+ *     delta = Q(-(scale * (g + e) + release * m))       the step, quantized
+ *     taken = -(delta + release * m) / scale            the gradient that gives exactly this step
+ *     e    <- g + e - taken                             error feedback
+ *     m    <- decay * (m + taken)
+ *
+ * So the parameters and the momentum follow from the deltas alone, and only `e` is lost with the process.
+ * Pure; any thread; no allocation. */
+#ifndef DL_SYNCER_MERGE_STREAM_H
+#define DL_SYNCER_MERGE_STREAM_H
+
+#include "common/tensor/codec.h"
+#include "syncer/merge/momentum.h"
+
+struct sy_stream_step {
+    enum dl_codec codec; /* An integer codec. DL_CODEC_NONE: the version is not made of a delta. */
+    float scale, release, decay;
+};
+
+struct sy_stream_arrays { /* The same `blocks` blocks of each. */
+    const float *theta;
+    float *momentum, *residual;
+    size_t blocks;
+};
+
+struct sy_stream_step sy_stream_step_of(const struct dl_sync_spec *sync, struct sy_momentum momentum,
+                                        enum dl_codec codec);
+/* Takes the step. `values` holds the outer gradient, and then the new parameters. */
+void sy_stream_encode(const struct sy_stream_step *step, const struct sy_stream_arrays *arrays, float *values,
+                      uint8_t *delta);
+/* Repeats the step from its delta. `momentum` may be NULL. */
+void sy_stream_apply(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,
+                     float *momentum);
+
+#endif

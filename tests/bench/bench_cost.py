@@ -1,0 +1,138 @@
+#!/usr/bin/env python3
+"""Measures what a job with default settings asks of its syncer's disk, memory and network: bench_cost.py [PART...]
+
+`disk` and `traffic` train the small model of bench_links.py. The other parts use learners that sleep instead of
+computing. Figures go to build/results/cost.json."""
+import argparse
+import concurrent.futures
+import contextlib
+import dataclasses
+import pathlib
+import re
+import resource
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from typing import Any
+
+HERE = pathlib.Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent / "integration"))
+import bench_links as links  # noqa: E402
+from figures import note  # noqa: E402
+from lib import shaped, wan  # noqa: E402
+from lib.ensemble import Ensemble, check, manifest  # noqa: E402
+
+Figures = list[dict[str, Any]]
+SMALL_PARAMETERS = 70_000
+SEEDS = 3
+
+
+def figure(name: str, value: float, unit: str, reference: float, of: str) -> dict[str, Any]:
+    return {"name": f"cost_{name}", "value": value, "unit": unit, "ratio": value / reference, "ratio_to": of}
+
+
+def limited(build: pathlib.Path, **rates: float) -> tuple[str, ...]:
+    """The prefix of a command whose disk or connections limits.c slows down."""
+    return ("env", f"LD_PRELOAD={build.resolve()}/limits.so",
+            *(f"{name.upper()}_BYTES_PER_SECOND={rate}" for name, rate in rates.items()))
+
+
+def compare(build: pathlib.Path, *rows: links.Row) -> list[dict[str, float]]:
+    """Trains the rows side by side, and returns the means over their seeds."""
+    with concurrent.futures.ThreadPoolExecutor(len(rows) * SEEDS) as pool:
+        runs = [[pool.submit(links.train, build, row, 1 + seed) for seed in range(SEEDS)] for row in rows]
+    results = [[run.result() for run in seeds] for seeds in runs]
+    print(*results, sep="\n", flush=True)
+    return [{key: statistics.mean(one[key] for one in seeds) for key in seeds[0]} for seeds in results]
+
+
+def disk(build: pathlib.Path) -> Figures:
+    row = links.Row(links.SMALL, [None] * links.LEARNERS)
+    rate = 0.03 * SMALL_PARAMETERS / links.SMALL.step_seconds
+    fast, slow = compare(build, row, dataclasses.replace(row, syncer_prefix=limited(build, disk=rate)))
+    check(abs(fast["parameters"] / SMALL_PARAMETERS - 1) < 0.05, f"the model has {fast['parameters']} parameters")
+    return [figure(f"disk_{key}", slow[key], unit, fast[key], "an unlimited disk")
+            for key, unit in [("merged", "of tokens"), ("pace", "1/s"), ("loss", "nats")]]
+
+
+def traffic(build: pathlib.Path) -> Figures:
+    size = dataclasses.replace(links.SMALL, steps=2400)
+    ours, exact = compare(build, links.Row(size, [links.link(1000, rtt_ms=1)] * links.LEARNERS), links.Row(
+        size, [None] * links.LEARNERS, sync={"compression": "none", "broadcastCompression": "none"}))
+    return [figure("traffic_whole_run", ours["whole_saving"], "times", 1, "ring all-reduce"),
+            figure("traffic_loss", ours["loss"], "nats", exact["loss"], "float32")]
+
+
+@contextlib.contextmanager
+def sleepers(build: pathlib.Path, count: int, parameters: int, step_seconds: float,
+             prefix: tuple[str, ...] = ()) -> Iterator[Ensemble]:
+    """A job in which all learners have taken a step."""
+    job = manifest("unused")
+    job["spec"].update(training={"tokenBudget": "1T"}, sync={}, learners={"replicas": count, "max": count})
+    with Ensemble(build, job, text=False) as e:
+        e.start_syncer(prefix=prefix)
+        e.start("learners", [*prefix, "env", "DILOCO_JOB=test", f"DILOCO_ENDPOINTS={e.endpoints()}",
+                             f"DILOCO_TOKEN={e.token}", build / "tools/sleepers", count, parameters, step_seconds])
+        e.wait(lambda: sum(one["step"] > 0 for one in e.status()["learners"]) == count, 120, "all learners", every=2)
+        yield e
+
+
+def report(e: Ensemble) -> dict[str, Any]:
+    status: dict[str, Any] = e.status()
+    print({key: status.get(key) for key in ("round", "step", "mergedShare", "tuning", "warning")}, flush=True)
+    return status
+
+
+def memory(build: pathlib.Path) -> Figures:
+    def peak(count: int) -> float:
+        with sleepers(build, count, 10**7, 2, limited(build, link=2e6 / 8)) as e:
+            time.sleep(120)
+            check(report(e)["round"] > 24, "too few rounds")
+            text = pathlib.Path(f"/proc/{e.processes['syncer-0'].pid}/status").read_text()
+            return int(re.findall(r"VmHWM:\s*(\d+)", text)[0]) / 1024
+
+    few = peak(4)
+    return [figure("memory_64", peak(64), "MiB", few, "4 learners")]
+
+
+def crowd(build: pathlib.Path) -> Figures:
+    with sleepers(build, 1000, 24_000, 2) as e:
+        time.sleep(150)
+        status = report(e)
+        check(status["tokensMerged"] > status["tokens"] / 2, "most work still waits for its round")
+        return [figure("merged_1000", status["mergedShare"], "of tokens", 1, "trained tokens")]
+
+
+def tape(build: pathlib.Path) -> Figures:
+    def bytes_after(e: Ensemble, rounds: int) -> float:
+        e.wait(lambda: e.status()["round"] >= rounds, 1800, f"{rounds} rounds", every=1)
+        report(e)
+        return int(subprocess.run(["du", "-sk", e.folder / "state-0"], stdout=subprocess.PIPE,
+                                  check=False).stdout.split()[0]) / 1024  # It fails if a file has just gone.
+
+    with sleepers(build, 8, 6144, 0.001) as e:
+        half = bytes_after(e, 100_000)
+        return [figure("tape_growth", bytes_after(e, 200_000), "MiB", half, "after 100,000 rounds")]
+
+
+def main() -> None:
+    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, tape)}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
+    parser.add_argument("parts", nargs="*", default=list(parts), help=f"of {', '.join(parts)}")
+    options = parser.parse_args()
+    if unknown := set(options.parts) - set(parts):
+        parser.error(f"no such part: {', '.join(unknown)}")
+    subprocess.run(["cc", "-D_GNU_SOURCE", "-shared", "-fPIC", "-O1", "-o", options.build / "limits.so",
+                    HERE / "limits.c"], check=True)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    shaped.enter()
+    wan.prepare_hub()
+    for name in options.parts:
+        note(options.build, "cost", parts[name](options.build))
+
+
+if __name__ == "__main__":
+    main()

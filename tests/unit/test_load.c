@@ -1,0 +1,71 @@
+/* Tests that the tuner tells the syncer's disk and CPU from the learners' links. */
+#include "common/spec/spec.h"
+#include "syncer/core/load.h"
+#include "syncer/core/tuner.h"
+#include "tests/unit/unit.h"
+
+#define SECOND INT64_C(1000000000)
+
+static void test_the_limit_is_named(void)
+{
+    static const char text[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: a}\n"
+                               "spec: {training: {tokenBudget: 1G}}\n";
+    static const struct {
+        double link, disk, cpu_interval;
+        enum sy_limit limit;
+        enum dl_codec stream;
+        uint32_t interval;
+    } rows[] = {{0, 0, 0, SY_LIMIT_NONE, DL_CODEC_INT4, 24},    {0, 125e6, 0, SY_LIMIT_NONE, DL_CODEC_INT4, 24},
+                {0, 20e6, 0, SY_LIMIT_NONE, DL_CODEC_INT2, 24}, {0, 5e6, 0, SY_LIMIT_DISK, DL_CODEC_INT2, 77},
+                {0, 0, 40, SY_LIMIT_CPU, DL_CODEC_INT4, 40},    {5e6, 125e6, 0, SY_LIMIT_LINK, DL_CODEC_INT2, 96}};
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, sizeof text - 1, "job", &spec, NULL, &err), DL_OK);
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        struct sy_workload work = {.fragments = 24, .elements = 1u << 30, .step_seconds = 1, .interval = 24};
+        work.disk_bytes_per_second = rows[i].disk;
+        work.cpu_interval = rows[i].cpu_interval;
+        const struct sy_link link = {.down_bytes_per_second = rows[i].link, .may_stream = true};
+        struct sy_link_plan plan;
+        struct sy_tuning tuning = sy_tune(&spec->sync, &work, &link, 1, &plan);
+        CU_ASSERT(tuning.limit == rows[i].limit && tuning.stream == rows[i].stream);
+        CU_ASSERT_EQUAL(tuning.interval, rows[i].interval);
+        CU_ASSERT_EQUAL(tuning.is_overloaded, rows[i].limit > SY_LIMIT_LINK);
+        CU_ASSERT(plan.on_stream && plan.is_slow == (rows[i].link > 0));
+        work.disk_bytes_per_second = 1.001 * sy_tune_needed_disk(&spec->sync, &work);
+        CU_ASSERT_NOT_EQUAL(sy_tune(&spec->sync, &work, &link, 1, &plan).limit, SY_LIMIT_DISK);
+    }
+    dl_spec_free(spec);
+}
+
+static void test_one_delayed_write_is_no_slow_disk(void)
+{
+    struct sy_load load = {0};
+    for (int i = 0; i < SY_LOAD_WRITES; i++) {
+        sy_load_write(&load, 1000, SECOND / 100);
+    }
+    sy_load_write(&load, 1000, SECOND);
+    CU_ASSERT_EQUAL(sy_load_disk_rate(&load), 0);
+    for (int i = 0; i < SY_LOAD_WRITES; i++) {
+        sy_load_write(&load, 1000, SECOND / 2);
+    }
+    CU_ASSERT_EQUAL(sy_load_disk_rate(&load), 2000);
+}
+
+static void test_load_is_shed_and_taken_up_again(void)
+{
+    struct sy_load load = {0};
+    for (int second = 0; second < 60; second++) {
+        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 1, .cores = 0.5}, 24, 96);
+        CU_ASSERT(load.is_cpu_short && (load.cpu_interval > 24) == (second >= 2));
+    }
+    CU_ASSERT_EQUAL(load.cpu_interval, 96);
+    for (int second = 0; second < 60; second++) {
+        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 0.1, .cores = 0.1}, 24, 96);
+    }
+    CU_ASSERT(!load.is_cpu_short && load.cpu_interval == 0);
+}
+
+UNIT_MAIN("load", {"the limit is named", test_the_limit_is_named},
+          {"one delayed write is no slow disk", test_one_delayed_write_is_no_slow_disk},
+          {"load is shed and taken up again", test_load_is_shed_and_taken_up_again})
