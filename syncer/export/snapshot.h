@@ -2,7 +2,8 @@
  * version.
  *
  * A snapshot is itself a state folder: a copy of tape.db, and hard links to the files of one version of each
- * fragment (copies, on file systems without hard links). Making it takes no lock that a commit waits for. Does I/O; any thread. */
+ * fragment (copies, on file systems without hard links). Making it takes no lock that a commit waits for.
+ * Does I/O; any thread. */
 #ifndef SY_EXPORT_SNAPSHOT_H
 #define SY_EXPORT_SNAPSHOT_H
 

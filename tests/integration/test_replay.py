@@ -174,7 +174,7 @@ def check_altered_value(e):
     """One parameter of a version whose file is kept, with all checksums right: tensor, element and
     both values are named."""
     round_, fragment, version, name = rows(e, "select round, fragment, version, file from commits where kept = 1"
-                                              " order by round desc limit 1")[0]
+                                              " and file <> '' order by round desc limit 1")[0]
     folder = copies(e, "value")[0]
     data = bytearray((folder / name).read_bytes())
     count = struct.unpack_from("<Q", data, 40)[0] // 4
@@ -356,17 +356,22 @@ def test_two_shards_rebase_and_bf16(build):
 
 
 def test_two_bits_both_ways(build):
+    check_two_bits(build, {}, {"rebase =int2": 10})
+    check_two_bits(build, {"outerOptimizer": {"type": "sgd"}}, {"rebase +int2": 10, "rebase ~int8": 0})
+
+
+def check_two_bits(build, rule, more_than):
     """Replay derives each difference from the learner's copy, so it also proves that the syncer's mirror equals it.
     A fragment has several chunks, and without a grace window many pushes are carried into the next round."""
     spec = job(training={"batchSequences": 1, "model": {"width": 160, "sequenceLength": 8}}, syncer={"keepPushes": True},
-               sync={"fragments": 2, "compression": "int2", "broadcastCompression": "int2", "grace": {"mode": "none"}})
+               sync={"fragments": 2, "compression": "int2", "broadcastCompression": "int2", "grace": {"mode": "none"}, **rule})
     with Ensemble(build, spec) as e:
         record(e, 2, ["kill", "cut", "cut", "restart"], every_rounds=6, rounds=50, seed=7)
         result = replay(e)
         made = rows(e, "select count(*) from commits where round > 0")[0][0]
         check(result["replayMismatches"] == 0 and result["replayedRounds"] == made, f"{result}, {made} rounds")
         forms = dict(rows(e, "select text, count(*) from entries where kind = 'apply' group by 1"))
-        check(forms["rebase +int2"] > 10 and forms["rebase ~int8"] > 0, f"forms of updates: {forms}")
+        check(all(forms.get(form, 0) > count for form, count in more_than.items()), f"forms of updates: {forms}")
         check(rows(e, "select 1 from participants where base_version between 1 and version - 2"), "no push was late")
         check(rows(e, "select 1 from events where kind = 'tuned' and text like '%up=int2 down=int2'"), "no tuning event")
         check(replay(e, "--verify-only")["replayMismatches"] == 0, "the kept pushes give other versions")
