@@ -7,8 +7,10 @@
 #include "syncer/core/roster.h"
 
 struct sy_first_batches {
-    uint64_t digest; /* 0: not reported. */
-    bool repeats;
+    /* The slot's last report. It outlives its process, since a restarted learner may get the same slot. */
+    uint64_t digest, nonce;
+    uint32_t learner;
+    bool has_reported, repeats;
     uint32_t repeated_learner; /* Who reported the same digest before. */
 };
 
@@ -17,6 +19,7 @@ struct sy_batches {
     struct sy_first_batches *members;
 };
 
+void sy_batches_assign(struct sy_batches *batches, uint32_t m);
 void sy_batches_report(struct sy_batches *batches, uint32_t m, uint64_t digest);
 void sy_batches_warning(const struct sy_batches *batches, char *text, size_t size); /* Fills `text` if it is empty. */
 

@@ -77,7 +77,7 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
     sy_pace_clear(&core->pace, m);
     sy_warm_assign(&core->warmup, m);
     core->peers.members[m] = (struct sy_peer){0};
-    core->batches.members[m] = (struct sy_first_batches){0};
+    sy_batches_assign(&core->batches, m);
     core->conduct[m] = (struct sy_conduct){0};
     if (!is_learner) {
         return;

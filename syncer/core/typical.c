@@ -70,8 +70,8 @@ static bool is_typical_loss(double loss, double typical)
     return !isfinite(typical) || (loss <= OUTLIER * typical + LOSS_NOISE && loss >= typical / OUTLIER - LOSS_NOISE);
 }
 
-/* Learners that leave when the job ends still count, unlike those that were lost earlier. */
-float sy_mean_loss(const struct sy_reports *reports)
+/* Averages over the connected learners and those that have just said goodbye, or `with_lost` just left in any way. */
+static float mean_loss(const struct sy_reports *reports, bool with_lost)
 {
     const struct sy_roster *roster = reports->roster;
     double typical = sy_typical_loss(reports), most = fmax(OUTLIER * sy_typical_step_tokens(reports), 1);
@@ -83,12 +83,20 @@ float sy_mean_loss(const struct sy_reports *reports)
     for (uint32_t m = 0; m < roster->end; m++) {
         const struct sy_member *member = &roster->members[m];
         double loss = (double)reports->members[m].loss;
-        if (isfinite(loss) && (member->connected || newest_ns - member->heard_ns < LOSS_COUNTS_NS) &&
-            is_typical_loss(loss, typical)) {
+        bool is_recent =
+            newest_ns - member->heard_ns < LOSS_COUNTS_NS && (with_lost || member->left_why == SY_LEAVE_GOODBYE);
+        if (isfinite(loss) && (member->connected || is_recent) && is_typical_loss(loss, typical)) {
             double weight = fmin((double)DL_MAX(reports->members[m].step_tokens, UINT64_C(1)), most);
             sum += weight * loss;
             weights += weight;
         }
     }
     return weights > 0 ? (float)(sum / weights) : NAN;
+}
+
+/* A lost learner's last loss is out of date. It would show as a spike when the others leave at the end of a job. */
+float sy_mean_loss(const struct sy_reports *reports)
+{
+    float loss = mean_loss(reports, false);
+    return isnan(loss) ? mean_loss(reports, true) : loss;
 }

@@ -159,8 +159,12 @@ static void describe(const struct sy_core *core, char *text, size_t size)
                  core->roster.members[core->seed.member].learner, stored(core), core->shard.fragment_count);
         break;
     case SY_WARMUP:
-        snprintf(text, size, "warm-up step %llu of %llu", (unsigned long long)core->claims.step,
-                 (unsigned long long)dl_warmup_end(&core->warmup.plan));
+        if (core->warmup.is_provisional) {
+            snprintf(text, size, "warm-up, whose length is measured at the first sync");
+        } else {
+            snprintf(text, size, "warm-up step %llu of %llu", (unsigned long long)core->claims.step,
+                     (unsigned long long)dl_warmup_end(&core->warmup.plan));
+        }
         break;
     case SY_FINISHING: snprintf(text, size, "%.200s; last rounds left: %u", core->shard.stop_text, left); break;
     case SY_ENDED: snprintf(text, size, "%s", core->shard.stop_text); break;

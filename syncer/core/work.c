@@ -88,6 +88,15 @@ static uint64_t pending_tokens(const struct sy_work *work, uint32_t m)
     return sum;
 }
 
+/* A rejected learner's tokens do not count for the job (claims.h), but they are lost all the same. */
+static uint64_t rejected_tokens(const struct sy_claims *claims, uint32_t m)
+{
+    const struct sy_member *member = &claims->roster->members[m];
+    return member->used && member->role == DL_ROLE_LEARNER && sy_is_rejected(claims->roster, member)
+               ? minus(claims->reports->members[m].tokens, claims->members[m].tokens)
+               : 0;
+}
+
 void sy_work_of_member(const struct sy_work *work, uint32_t m, struct sy_member_view *view)
 {
     const struct sy_claims *claims = work->claims;
@@ -100,17 +109,15 @@ void sy_work_of_member(const struct sy_work *work, uint32_t m, struct sy_member_
     view->pushes_merged = work->members[m].pushes_merged;
     view->tokens_merged = DL_MIN(merged / count, tokens);
     view->tokens_lost = minus(tokens, work->members[m].undone_tokens + (merged + pending_tokens(work, m)) / count);
-    /* A rejected learner's tokens do not count for the job (claims.h), but it has lost them all the same. */
-    if (sy_is_rejected(claims->roster, &claims->roster->members[m])) {
-        view->tokens_lost += minus(claims->reports->members[m].tokens, tokens);
-    }
+    view->tokens_lost += rejected_tokens(claims, m);
 }
 
 uint64_t sy_work_lost(const struct sy_work *work)
 {
-    uint64_t kept = work->tokens_merged;
+    uint64_t kept = work->tokens_merged, rejected = 0;
     for (uint32_t m = 0; m < work->claims->roster->end; m++) {
         kept += pending_tokens(work, m);
+        rejected += rejected_tokens(work->claims, m);
     }
-    return minus(minus(work->claims->tokens, work->unrecorded_tokens), kept / work->shard->fragment_count);
+    return minus(minus(work->claims->tokens, work->unrecorded_tokens), kept / work->shard->fragment_count) + rejected;
 }

@@ -280,11 +280,11 @@ def test_learners_share_a_plain_stream(build):
 
 def test_identical_batches_are_reported(build):
     """Without data=, a shuffled loader differs between learners, and a loader with its own generator does not."""
-    def start(number, seed):
+    def start(number, seed, name="learner"):
         def make():
             return DataLoader(range(999), BATCH, shuffle=True, generator=seed and torch.Generator().manual_seed(seed))
 
-        job.fork_learner(f"learner-{number}", number, lambda: train_on_numbers(make, on_ledger=False))
+        job.fork_learner(f"{name}-{number}", number, lambda: train_on_numbers(make, on_ledger=False))
         job.until(lambda: job.learner(number)["step"] > 40, "its first steps")
 
     with WarmJob(build, learners=4) as job:
@@ -293,6 +293,12 @@ def test_identical_batches_are_reported(build):
         check("identical" not in job.get("/status"), "a false alarm")
         start(3, 7)
         job.until(lambda: "learners 2 and 3 train on identical batches" in job.get("/status"), "the warning")
+    with WarmJob(build, learners=1) as job:
+        start(0, 7)
+        job.signal("learner-0.0", signal.SIGKILL)
+        job.until(lambda: job.status()["connected"] == 0, "the loss of the learner")
+        start(0, 7, "again")
+        job.until(lambda: "learner 0 trains on the same batches again" in job.get("/status"), "the second warning")
 
 
 if __name__ == "__main__":

@@ -672,7 +672,7 @@ static void test_a_learner_ahead_of_the_syncer_is_sent_its_version(void)
     rig_free(rig);
 }
 
-/* At a job's end its learners leave one by one. What the loss was must not be told by one that was lost long before. */
+/* At a job's end its learners leave one by one. What the loss was must not be told by one that was lost before. */
 static void test_the_last_loss_is_of_those_who_were_there(void)
 {
     struct rig *rig = rig_spec();
@@ -684,11 +684,9 @@ static void test_the_last_loss_is_of_those_who_were_there(void)
     CU_ASSERT_TRUE(rig_view(rig).loss > 2);
     sy_core_on_leave(rig->core, rig->now_ns, 2, SY_LEAVE_LOST);
     rig_event(rig);
-    for (int i = 0; i < 10; i++) {
-        rig->now_ns += 1000000000;
-        rig_step(rig, 0);
-        rig_step(rig, 1);
-    }
+    rig->now_ns += 1000000000;
+    rig_step(rig, 0);
+    rig_step(rig, 1);
     CU_ASSERT_EQUAL(rig_view(rig).loss, 2.0f);
     for (uint32_t m = 0; m < 2; m++) {
         sy_core_on_leave(rig->core, rig->now_ns, m, SY_LEAVE_GOODBYE);

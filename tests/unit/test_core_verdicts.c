@@ -200,6 +200,10 @@ static void test_absurd_norm_is_refused_counted_and_named(void)
     CU_ASSERT_EQUAL_FATAL(sy_core_participants(rig->core, pull.fragment, &who), 3);
     CU_ASSERT_EQUAL(who[2].learner, 3);
     CU_ASSERT_EQUAL(rig_view(rig).verdicts[DL_VERDICT_NORM], 1);
+    struct sy_core_view before = rig_view(rig);
+    rig_step(rig, 2); /* What a rejected learner trains does not count for the budget, but it is lost work. */
+    CU_ASSERT_EQUAL(rig_view(rig).tokens, before.tokens);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_lost, before.tokens_lost + RIG_STEP_TOKENS);
     rig_free(rig);
 }
 
