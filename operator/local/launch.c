@@ -162,7 +162,7 @@ bool op_launch_devices(const struct op_supervisor *s, const struct op_child *chi
     /* An evaluator gets a GPU that the learners leave free, if there is one. */
     uint32_t each = child->kind == OP_LEARNER ? ranks : 1;
     uint32_t number = child->kind == OP_LEARNER ? child->id - s->first_id : s->replicas * ranks;
-    const char *visible = getenv(OP_DEVICES_VARIABLE);
+    const char *visible = getenv(op_devices_variable());
     if (visible == NULL) {
         return op_devices_choose(s->devices, each, number, out);
     }
@@ -176,7 +176,7 @@ static void advise_trainer(const struct op_supervisor *s, const struct op_child 
 {
     char devices[OP_DEVICES_TEXT_MAX];
     if (op_launch_devices(s, child, devices)) {
-        op_environment_set(environment, OP_DEVICES_VARIABLE, "%s", devices);
+        op_environment_set(environment, op_devices_variable(), "%s", devices);
     }
     char library[OP_PATH_MAX];
     const char *worker = s->options->programs->worker, *slash = strrchr(worker, '/');

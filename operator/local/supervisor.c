@@ -172,6 +172,9 @@ static enum dl_rc prepare_trainer(struct op_supervisor *s, struct dl_err *err)
 {
     char run[OP_PATH_MAX + 16];
     s->devices = op_devices_count(OP_DEVICES_FOLDER);
+    if (s->devices == 0) {
+        s->devices = op_devices_count_amd(OP_DEVICES_FOLDER, OP_DEVICES_DRM_FOLDER, getenv("ROCR_VISIBLE_DEVICES"));
+    }
     snprintf(run, sizeof run, DL_ENV_RUN "=%s", s->dir.path);
     enum dl_rc rc = op_trainer_save(s->options->trainer, &s->dir, err);
     return rc == DL_OK ? op_strays_guard((const char *const[]){run, NULL}, &s->guard_fd, err) : rc;

@@ -2,8 +2,11 @@
 #include "operator/process/devices.h"
 
 #include <dirent.h>
+#include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "common/mem.h"
 
@@ -23,6 +26,50 @@ uint32_t op_devices_count(const char *folder)
         closedir(entries);
     }
     return DL_MIN(count, (uint32_t)OP_DEVICES_MAX);
+}
+
+static bool is_amd(const char *drm, const char *node)
+{
+    char path[PATH_MAX], vendor[8] = "";
+    snprintf(path, sizeof path, "%s/%s/device/vendor", drm, node);
+    FILE *file = fopen(path, "re");
+    if (file == NULL) {
+        return false;
+    }
+    bool matches = fgets(vendor, sizeof vendor, file) != NULL && strncmp(vendor, "0x1002", 6) == 0;
+    fclose(file);
+    return matches;
+}
+
+uint32_t op_devices_count_amd(const char *folder, const char *drm, const char *rocr)
+{
+    char path[PATH_MAX];
+    uint32_t count = 0;
+    snprintf(path, sizeof path, "%s/kfd", folder);
+    if (access(path, F_OK) != 0) {
+        return 0;
+    }
+    if (rocr != NULL) {
+        for (const char *at = rocr; *at != 0; at += *at == ',') {
+            at += strcspn(at, ",");
+            count++;
+        }
+        return DL_MIN(count, (uint32_t)OP_DEVICES_MAX);
+    }
+    snprintf(path, sizeof path, "%s/dri", folder);
+    DIR *entries = opendir(path);
+    for (struct dirent *entry; entries != NULL && (entry = readdir(entries)) != NULL;) {
+        count += strncmp(entry->d_name, "renderD", 7) == 0 && is_amd(drm, entry->d_name) ? 1 : 0;
+    }
+    if (entries != NULL) {
+        closedir(entries);
+    }
+    return DL_MIN(count, (uint32_t)OP_DEVICES_MAX);
+}
+
+const char *op_devices_variable(void)
+{
+    return getenv(OP_DEVICES_HIP_VARIABLE) != NULL ? OP_DEVICES_HIP_VARIABLE : OP_DEVICES_VARIABLE;
 }
 
 bool op_devices_choose(uint32_t devices, uint32_t each, uint32_t number, char out[OP_DEVICES_TEXT_MAX])

@@ -94,6 +94,29 @@ static void test_learners_are_spread_over_gpus(void)
     CU_ASSERT(!op_devices_choose_among("", 1, 0, among) && !op_devices_choose_among("-1", 1, 0, among));
 }
 
+static void test_amd_gpus_are_counted(void)
+{
+    static const char *const vendors[] = {"0x1002\n", "0x8086\n", "0x1002\n"};
+    CU_ASSERT_FATAL(mkdir("amd", 0777) == 0 && mkdir("amd/dri", 0777) == 0);
+    for (size_t i = 0; i < DL_COUNT_OF(vendors); i++) { /* One folder stands for the nodes and their attributes. */
+        char path[64];
+        snprintf(path, sizeof path, "amd/dri/renderD%zu", 128 + i);
+        CU_ASSERT_EQUAL(mkdir(path, 0777), 0);
+        snprintf(path, sizeof path, "amd/dri/renderD%zu/device", 128 + i);
+        CU_ASSERT_EQUAL(mkdir(path, 0777), 0);
+        snprintf(path, sizeof path, "amd/dri/renderD%zu/device/vendor", 128 + i);
+        FILE *file = fopen(path, "we");
+        CU_ASSERT_FATAL(file != NULL);
+        fputs(vendors[i], file);
+        fclose(file);
+    }
+    CU_ASSERT_EQUAL(op_devices_count_amd("amd", "amd/dri", NULL), 0); /* Graphics only. */
+    make_file("amd/kfd", 0666);
+    CU_ASSERT_EQUAL(op_devices_count_amd("amd", "amd/dri", NULL), 2);
+    CU_ASSERT_EQUAL(op_devices_count_amd("amd", "amd/dri", "4,5,GPU-1f"), 3);
+    CU_ASSERT_EQUAL(op_devices_count_amd("amd", "amd/dri", ""), 0);
+}
+
 /* --- command lines --- */
 
 static void test_programs_are_found_as_a_shell_finds_them(void)
@@ -200,6 +223,7 @@ int main(void)
         {"only processes with all items are killed", test_only_processes_with_all_items_are_killed},
         {"users' choices stay and the job's are set", test_users_choices_stay_and_the_jobs_are_set},
         {"learners are spread over GPUs", test_learners_are_spread_over_gpus},
+        {"AMD GPUs are counted", test_amd_gpus_are_counted},
         {"command lines are kept with the run", test_command_lines_are_kept_with_the_run},
         {"programs are found as a shell finds them", test_programs_are_found_as_a_shell_finds_them},
     };
