@@ -100,6 +100,23 @@ void sy_tape_leave(struct sy_conn *conn)
     conn->incarnation = SY_STORE_NO_INCARNATION;
 }
 
+/* A script that stops early asks the job to finish. One learner must not end the work of many, so most have to ask. */
+static void count_vote(struct sy_conn *voter)
+{
+    struct sy_server *server = voter->server;
+    uint32_t learners = 0, votes = 0;
+    voter->asks_to_finish = true;
+    for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+        if (conn->member != SY_NO_MEMBER && conn->role == DL_ROLE_LEARNER) {
+            learners++;
+            votes += conn->asks_to_finish ? 1 : 0;
+        }
+    }
+    if (2 * votes > learners) {
+        sy_core_on_stop_request(server->core, server->now_ns, DL_STOP_SUCCEEDED, "the learners have stopped early");
+    }
+}
+
 enum dl_rc sy_tape_take(struct sy_conn *conn, const struct dl_wire_tape *tape, struct dl_err *err)
 {
     struct sy_server *server = conn->server;
@@ -122,6 +139,8 @@ enum dl_rc sy_tape_take(struct sy_conn *conn, const struct dl_wire_tape *tape, s
     for (uint32_t i = 0; is_own && i < tape->count; i++) {
         if (strcmp(tape->entries[i].kind, "batches") == 0) {
             sy_core_on_batches(server->core, conn->member, tape->entries[i].a);
+        } else if (strcmp(tape->entries[i].kind, "finish") == 0) {
+            count_vote(conn);
         }
     }
     conn->tape_received = DL_MAX(conn->tape_received, tape->position + tape->count - 1);
