@@ -9,7 +9,7 @@ run() { make --no-print-directory -j"$(nproc)" "$@" || status=1; }
 run all
 CHANGED=1 run unit
 CASE=runs_to_the_end run integration ONLY=run
-tests/lint/lint.sh format layers banned documents results words shell ruff mypy shellcheck || status=1
+LINT_QUICK=1 tests/lint/lint.sh format layers banned documents results words shell ruff mypy shellcheck || status=1
 changed=$({ git diff --name-only --diff-filter=d HEAD; git ls-files --others --exclude-standard; } | grep '\.c$')
 if [ -n "$changed" ]; then
     LINT_FILES=$(tr '\n' ' ' <<< "$changed") tests/lint/lint.sh cppcheck tidy || status=1

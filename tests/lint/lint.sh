@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The gates of `make lint`: lint.sh [GATE...] (default: all). Environment: LINT_ROOT (default: the repository),
 # LINT_FILES (only these files, for the gates that look at files),
-# LINT_DEEP=1 (the static analyzer's full search, and PyTorch's types for mypy).
+# LINT_DEEP=1 (the static analyzer's full search), LINT_QUICK=1 (mypy without PyTorch's types).
 set -u
 here=$(cd "$(dirname "$0")" && pwd)
 root=${LINT_ROOT:-$(cd "$here/../.." && pwd)}
@@ -110,7 +110,7 @@ gate_ruff() {
 }
 gate_mypy() {
     local python options=(--config-file "$here/mypy.ini")
-    if [ -n "${LINT_DEEP:-}" ]; then
+    if [ -z "${LINT_QUICK:-}" ]; then
         python=$("$here/../pytorch.sh") || return
         options+=(--python-executable "$python")
     fi

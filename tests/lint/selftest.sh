@@ -124,7 +124,7 @@ planted_script() { # planted_script GATE FILE TEXT: runs the gate on a tree that
     rm -rf "$copy/build/scripts"/{tests,worker}
     mkdir -p "$copy/build/scripts/$(dirname "$2")"
     printf '%b\n' "$3" > "$copy/build/scripts/$2"
-    LINT_ROOT=$copy/build/scripts "$here/lint.sh" "$1"
+    LINT_QUICK=1 LINT_ROOT=$copy/build/scripts "$here/lint.sh" "$1"
 }
 expect GREEN "ruff without a fault" planted_script ruff tests/planted.py 'print(1)'
 expect RED "ruff: unused import in a new test" planted_script ruff tests/planted.py 'import os'
