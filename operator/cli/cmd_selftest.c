@@ -16,7 +16,7 @@ static const char help[] =
     "usage: diloco selftest [options]\n"
     "\n"
     "Check the PyTorch exchange on this machine's accelerators, in about a minute. Runs a small job on loopback,\n"
-    "compares codecs, weights and optimizer state with known values, and measures how long training stalls.\n"
+    "compares codecs, orthogonalization, weights and optimizer state with known values, and measures the stall.\n"
     "\n"
     "  --device TYPE    cuda, xpu, cpu, ... (default: PyTorch's accelerator, or cpu if there is none)\n"
     "  --nproc N        ranks that share the model with FSDP2 (default: one per device; 2 on cpu)\n"

@@ -18,7 +18,7 @@ from lib.ledger import check_balance  # noqa: E402
 import PIL.Image  # noqa: E402
 import torch  # noqa: E402
 import torch._dynamo  # noqa: E402  (Every optimizer imports it.)
-from torch.utils.data import DataLoader, DistributedSampler, RandomSampler, WeightedRandomSampler  # noqa: E402
+from torch.utils.data import DataLoader, DistributedSampler, RandomSampler  # noqa: E402
 from torchdata.stateful_dataloader import StatefulDataLoader  # noqa: E402
 
 import diloco  # noqa: E402
@@ -37,6 +37,7 @@ def job(build):
 def start(e, name, learner, processes=1, items=ITEMS):
     """Starts a learner whose uid is its name, and whose loader reads ahead."""
     def loader():
+        os.environ["DILOCO_JOB_FILE"] = str(e.job_file)
         order = {"sampler": DistributedSampler(range(items))} if processes > 1 else {"shuffle": True}
         return DataLoader(range(items), 2, num_workers=2, **order)
 
@@ -177,8 +178,6 @@ def test_batches_of_any_size_are_counted(build):
         check(error <= 16, f"batch_size={told}, {workers} workers: the count is off by {error} items")
     for loader in (StatefulDataLoader(items, 4, shuffle=True, num_workers=1), DataLoader(items, None, shuffle=True)):
         check(two_passes(loader, on_ledger(build, loader)) == 0, f"{type(loader).__name__} is not counted exactly")
-    raises(lambda: diloco.Sampler.of(DataLoader(items, batch_sampler=[[0, 1]])), "draw indices from a diloco.Sampler")
-    raises(lambda: diloco.Sampler.of(DataLoader(items, sampler=WeightedRandomSampler([1], 1))), "share_data=False")
 
 
 class Augmented(list):

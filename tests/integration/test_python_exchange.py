@@ -1,17 +1,15 @@
 #!/usr/bin/env python3
 """The per-rank exchange of the Python package against the C codec and the formulas on whole tensors, bit for bit.
 
-Ranks are threads. DEVICE=cuda runs the tests on that device; without it, a stand-in for streams runs the CUDA path."""
+Ranks are threads. DEVICE=cuda runs the tests on that device; test_python_cuda.py runs some on a simulated one."""
 import collections
 import concurrent.futures
-import contextlib
 import itertools
 import math
 import os
 import pathlib
 import queue
 import random
-import threading
 import types
 from unittest import mock
 
@@ -23,8 +21,7 @@ from lib.whole_fragment import WholeFragment, same_bits
 import torch
 
 from diloco import library, parameters, ranks, shards
-from diloco._exchange import codec as _codec, devices, shard_exchange, strips
-from diloco.learner import LateLoss
+from diloco._exchange import codec as _codec, relay, shard_exchange, strips
 from diloco.library import APPLY, DIFFERENCE, MERGED, MIX, OVERLAPS, PUSH, READ_BASE, REBASE, RESTORE, STAGE
 
 DEVICE = torch.device(os.environ.get("DEVICE", "cpu"))
@@ -33,31 +30,6 @@ SHAPES = [(5,), (2000,), (9, 1024), (11, 1376), (37, 1031), (3, 5, 1100), (4, 6,
 
 def use_library(build):
     os.environ["DILOCO_LIBRARY"] = str(pathlib.Path(build).resolve() / "lib" / "libdiloco.so")
-
-
-class Stream:
-    """Stands in for a stream or an event of CUDA: notes what was asked of it."""
-
-    def __init__(self, *_):
-        self.calls = []
-
-    def __getattr__(self, name):
-        if name.startswith("__"):
-            raise AttributeError(name)
-        check(threading.current_thread().name != "diloco-transfer", f"the transfer thread calls CUDA: {name}")
-        return lambda *_: (self.calls.append(name), self)[1]
-
-
-@contextlib.contextmanager
-def accelerator():
-    """Lets code for CUDA run on the processor."""
-    empty, full = torch.empty, torch.full
-    with mock.patch.multiple(torch.cuda, Stream=Stream, Event=Stream, current_stream=Stream,
-                             stream=lambda _: contextlib.nullcontext()), \
-            mock.patch.object(torch.Tensor, "record_stream", lambda *_: None), \
-            mock.patch.object(torch, "empty", lambda *size, pin_memory=False, **named: empty(*size, **named)), \
-            mock.patch.object(torch, "full", lambda *size, pin_memory=False, **named: full(*size, **named)):
-        yield
 
 
 def test_tensor_codecs_give_the_bits_of_the_library(build):
@@ -112,15 +84,15 @@ class Wire(ranks.Ranks):
 class Sharded:
     """Random tensors, sharded at random over a mesh of ranks, and one fragment of them."""
 
-    def __init__(self, rng):
-        shapes, mesh = rng.sample(SHAPES, 4), (rng.randint(1, 3), rng.randint(1, 2))
+    def __init__(self, rng, mesh=None, sharded_share=0.8):
+        shapes, mesh = rng.sample(SHAPES, 4), mesh or (rng.randint(1, 3), rng.randint(1, 2))
         self.whole = [torch.randn(shape) for shape in shapes]
         self.roles = [rng.choice([library.WEIGHT] * 4 + [library.BUFFER, library.DISCRETE]) for _ in shapes]
         self.runs, self.boxes = [], collections.defaultdict(list)
         for i, shape in enumerate(shapes):
             first = rng.randrange(math.prod(shape[:-1])) // 2 * shape[-1]
             self.runs.append((i, first, math.prod(shape) - first))
-            cuts = [(axis, rng.randrange(len(shape))) for axis in range(2) if rng.random() < 0.8]
+            cuts = [(axis, rng.randrange(len(shape))) for axis in range(2) if rng.random() < sharded_share]
             for rank, place in enumerate(itertools.product(*map(range, mesh))):
                 start, size = [0] * len(shape), list(shape)
                 for axis, d in cuts:
@@ -136,7 +108,8 @@ class Sharded:
                                              mirror=None, follower=None, experts=0,
                                              is_matrix=role == library.WEIGHT and part.dim() > 1)
                        for part, role in zip(parts, self.roles)]
-            held = types.SimpleNamespace(shapes=shapes, boxes=self.boxes, owns=owns)
+            held = types.SimpleNamespace(shapes=shapes, boxes=self.boxes, owns=owns, replicas=[
+                [other for other in self.boxes if self.boxes[other] == boxes] for boxes in self.boxes.values()])
             with mock.patch.object(shard_exchange, "Holdings", return_value=held):
                 self.ranks.append(shard_exchange.ShardExchange(entries, Wire(rank, len(owns), queues)))
 
@@ -245,47 +218,29 @@ def test_any_sharding_orthogonalizes_and_rebases_on_the_original(build):
     for seed in range(8):
         with mock.patch.dict(os.environ, DILOCO_BASE_COPY=("host", "device")[seed % 2]):
             check_orthogonalized_push(seed)
-    with accelerator(), mock.patch.object(devices, "device_of", stand_in), \
-            mock.patch.dict(globals(), DEVICE=torch.device("cpu")):
-        for seed, place in enumerate(("host", "device"), 100):
-            with mock.patch.dict(os.environ, DILOCO_BASE_COPY=place):
-                check_orthogonalized_push(seed)
 
 
-def stand_in(_tensors):
-    device = devices.Cuda(DEVICE)
-    device.is_host = False
-    return device
-
-
-def test_values_on_an_accelerator(build):
-    """They cross on a stream of their own, which waits for the step. The transfer thread makes no CUDA call."""
+def test_rank_0_sends_an_update_once_to_its_replicas(build):
     use_library(build)
-    with accelerator(), mock.patch.object(devices, "device_of", stand_in), \
-            mock.patch.dict(globals(), DEVICE=torch.device("cpu")):
-        for seed, place in enumerate(("host", "device"), 100):
-            with mock.patch.dict(os.environ, DILOCO_BASE_COPY=place):
-                device = compare_with_whole_tensors(seed).ranks[0].device
-            check("wait_stream" in device._stream.calls, f"{device._stream.calls}")
-        device = stand_in([])
-        busy = device.download(torch.zeros(99))
-        device._arrived -= 1  # The copy is still under way.
-        device.release(busy)
-        check(device.host(99).data_ptr() != busy.data_ptr(), "a buffer is reused during its copy")
-        device._arrived += 1
-        check(device.host(99).data_ptr() == busy.data_ptr(), "and not afterwards")
-        device.release(update := device.host(4 * 10**5, torch.uint8))
-        check(device.host(10**5, torch.uint8).data_ptr() != update.data_ptr(), "a push takes an update's buffer")
+    model = Sharded(random.Random(0), mesh=(4, 2), sharded_share=0)
+    reference, leader, sent = WholeFragment(model.runs, model.roles), model.ranks[0]._ranks, []
+    update, send = reference.encode(0, reference.read(model.whole)), leader.send
+    leader.send = lambda tensor, *others: (sent.append(tensor.nbytes), send(tensor, *others))[1]
+    with mock.patch.object(relay, "CHAIN_PIECE_BYTES", 4000):
+        model.run(make_task(model.runs, STAGE, update))
+    reference.stage(0, (0, update), None)
+    reference.apply(0, 0, model.whole)
+    model.run(make_task(model.runs, APPLY, update))
+    check(0.9 < sum(sent) / len(update) < 2, f"{sum(sent)} bytes for an update of {len(update)}")
 
 
 def test_what_depends_on_a_parameter_follows_its_update(build):
-    """The 16-bit parameter of a master, its precomputed float8 scale, and FSDP2's whole tensors and streams."""
+    """The 16-bit parameter of a master, its precomputed float8 scale, and FSDP2's whole tensors."""
     use_library(build)
     model = torch.nn.Linear(4, 3, bias=False, dtype=torch.bfloat16)
     master, place, module = model.weight.detach().float(), model.weight.data_ptr(), mock.Mock()
     model.weight._local_tensor = types.SimpleNamespace(_precomputed_scale=1.0)
     exchange = shard_exchange.ShardExchange(parameters.exchanged(model, {"weight": master}), ranks.Ranks(), [module])
-    exchange.device.is_host = False
     data = torch.arange(256.0).view(torch.uint8)
     for kind in (STAGE, APPLY):
         exchange.lead(make_task([(0, 0, 12)], kind, data))
@@ -293,28 +248,10 @@ def test_what_depends_on_a_parameter_follows_its_update(build):
     check(model.weight.data_ptr() == place, "written in place")
     check(model.weight._local_tensor._precomputed_scale is None, "the float8 scale is out of date")
     module.reshard.assert_called_once()
-    module._get_fsdp_state()._comm_ctx.all_gather_copy_in_stream.wait_stream.assert_called_once()
-
-
-def test_a_loss_on_an_accelerator_is_read_a_step_later(_build):
-    """So that nobody waits for the step that has just begun."""
-    class OnDevice:
-        """A tensor that says that it is on an accelerator."""
-        def __init__(self, value):
-            self.value, self.device = torch.tensor(value), torch.device("cuda")
-
-        def reshape(self, *_):
-            return self.value.reshape(1)
-
-    with accelerator():
-        late = LateLoss()
-        read = [late.later(OnDevice(value)) for value in (3.0, 2.0, 1.0)]
-    check(read[0] != read[0] and read[1:] == [3.0, 2.0], f"{read}")
-    check(LateLoss().number(torch.tensor(4.0)) == 4.0 and LateLoss().number(5) == 5.0, "on the processor it is there at once")
 
 
 if __name__ == "__main__":
     main([test_tensor_codecs_give_the_bits_of_the_library, test_only_the_edges_of_a_shard_are_loose,
           test_any_sharding_gives_the_bits_of_whole_tensors,
-          test_any_sharding_orthogonalizes_and_rebases_on_the_original, test_values_on_an_accelerator,
-          test_what_depends_on_a_parameter_follows_its_update, test_a_loss_on_an_accelerator_is_read_a_step_later])
+          test_any_sharding_orthogonalizes_and_rebases_on_the_original, test_rank_0_sends_an_update_once_to_its_replicas,
+          test_what_depends_on_a_parameter_follows_its_update])

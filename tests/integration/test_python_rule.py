@@ -28,6 +28,12 @@ def test_tensor_operations_agree_with_the_library(build):
         orthogonal.orthogonalize(ours, 32)
         library.call("orthogonalize", theirs.data_ptr(), *shape, 32)
         check(torch.allclose(ours, theirs, atol=1e-3), f"{shape}: {(ours - theirs).abs().max()}")
+    for scale in (1e-33, 1e-25, 1e25, 1e31):  # Both leave the first and the last alone.
+        ours = torch.randn(1, 20, 50) * scale
+        theirs = ours.clone()
+        orthogonal.orthogonalize(ours, 32)
+        library.call("orthogonalize", theirs.data_ptr(), 1, 20, 50, 32)
+        check(torch.allclose(ours / scale, theirs / scale, atol=1e-3), f"values of about {scale}")
 
 
 def test_fused_experts_are_found_and_divided(_build):

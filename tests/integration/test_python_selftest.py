@@ -34,10 +34,10 @@ def test_the_command_passes(build):
     check(status == 1 and "DILOCO_PYTHON" in text, text)
 
 
-def lose_a_step(learner, tokens, step=diloco.Learner.step):
+def lose_a_step(learner, tokens, loss, step=diloco.Learner.step):
     if learner.steps == 3:
-        step(learner, tokens)
-    return step(learner, tokens)
+        step(learner, tokens, loss)
+    return step(learner, tokens, loss)
 
 
 def test_faults_and_bad_arguments_are_reported(build):

@@ -35,7 +35,7 @@ def train(build, loop, steps, processes=1):
         check(one["ended"] == "the job has succeeded", f"{name}: {one['ended']}")
         check(one["tokens"] > 0.8 * steps * STEP and one["updates"] > 4, f"{name}: {one['tokens']} tokens, {one['updates']} updates")
         check(one["losses"][-1] < 1.5, f"{name} ends with a loss of {one['losses'][-1]}; it begins at 3.5")
-    made = sum(one["steps"] for one in seen)  # A step of several processes has as many batches.
+    made = sum(len(one["reported"]) for one in seen)  # A step of several processes has as many batches.
     check(steps <= made < 1.2 * steps, f"{made} batches were trained on, with a budget of {steps}")
     check(all(one["sums"] == seen[0]["sums"] for one in seen), "the learners end with different parameters")
     return seen
@@ -58,7 +58,8 @@ def test_trainer_of_several_processes(build):
     seen = train(build, with_huggingface, 300, processes=2)
     check(seen[1]["steps"] == seen[2]["steps"] > 20, f"{seen[1]['steps']} and {seen[2]['steps']} steps")
     for one in seen:
-        check(math.isclose(sum(one["reported"][:5]) / 5, one["losses"][0], rel_tol=1e-3),
+        first = 5 - (one["steps"] - len(one["reported"])) % 5  # A late joiner counts from the job's step.
+        check(math.isclose(sum(one["reported"][:first]) / first, one["losses"][0], rel_tol=1e-3),
               f"the job hears {one['reported'][:5]}, the Trainer logs {one['losses'][0]}")
 
 

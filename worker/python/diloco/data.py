@@ -2,24 +2,29 @@
 
 The syncer leases positions 0, 1, 2, ... to learners, and counts those that were trained on. What a lost learner had not
 trained on goes to others. A `Sampler` turns the positions that this learner may use into indices of its dataset:
-position g is item g mod N of shuffle number g / N, on every learner.
+position g is item g mod N of pass number g / N in the loader's own order (_data/order.py), on every learner.
 
 A DataLoader reads ahead, so positions are taken ahead of the step that trains on them. At each step the learner says
 how many that one has used. The leader takes them for all ranks of a learner, and each rank picks its share."""
 from __future__ import annotations
 
 import collections
+import contextlib
 import dataclasses
+import re
+import sys
 
 import torch
 from torch.utils.data import DataLoader
 
 from . import library
 from ._data import fingerprint, loaders
+from ._data.order import JobOrder, ScriptOrder, TorchOrder
 from ._data.stream import Stream
 
 _VARIABLE_ADVICE = ("If batches vary in size, let every rank build all of them from one order and keep its own share, "
                     "as accelerator.prepare(loader) does, and pass the loader as data")
+_UNREAD_STEPS_MAX = 16  # Steps after the loop over the loader was left.
 
 
 @dataclasses.dataclass
@@ -30,6 +35,7 @@ class _Iteration:
     drawn: int
     end: int
     drawn_at_step: int | None = None  # None until a step has trained on this iteration.
+    steps_since_left: int | None = None  # None unless the loop was left early; negative while its batches may last.
 
 
 class Sampler(torch.utils.data.Sampler):
@@ -39,7 +45,7 @@ class Sampler(torch.utils.data.Sampler):
         loader = DataLoader(dataset, batch_size=8, sampler=sampler, num_workers=4)
         learner = diloco.Learner(model, data=sampler)
 
-    For a loader with an ordinary sampler `diloco.Learner(model, data=loader)` does the same. Without a job it gives
+    `diloco.Learner(model, data=loader)` does the same in the loader's own order. Without a job it gives
     the shuffled dataset, each time in another order.
 
     dataset      anything with a length, the same on every learner of the job
@@ -64,8 +70,12 @@ class Sampler(torch.utils.data.Sampler):
             raise ValueError(f"{self.items} items, batch_size={batch_size}, accumulate={accumulate}, rank {rank} of "
                              f"{ranks}: at least one of each is needed")
         self.dataset, self.shuffle, self.seed, self.ranks, self.rank = dataset, shuffle, seed, ranks, rank
-        self.sequences = batch_size * accumulate * ranks  # In one step of the learner, all ranks together.
-        self._ahead = (-(-ahead // accumulate) + 1) * self.sequences
+        self._order, self._word = JobOrder(self.items, seed if shuffle else None), None
+        self._batch_items, self._ahead_batches = batch_size * ranks, ahead
+        self._set_accumulation(accumulate)
+        self._slot = self._original = None  # Where this stands in a loader, and for which sampler.
+        self._whole_steps, self._drops_last = True, False  # How an iteration ends.
+        self._learners = 1  # So many share one iteration's worth of positions.
         self._take, self._is_shared = None, False  # No job.
         self._runs = collections.deque()  # (offset, first position, count) of what was taken, in order.
         self._taken = self._trained = 0  # Items of this learner so far; offsets count in the same way.
@@ -75,8 +85,13 @@ class Sampler(torch.utils.data.Sampler):
 
     @classmethod
     def of(cls, data, accumulate=1):
-        """The sampler behind `data`: itself, or the one that from now on gives a DataLoader its order. A loader over
-        a stream has no sampler, and gives a diloco.Stream."""
+        """The sampler behind `data`: itself, or the one that from now on leases positions in a DataLoader's order. A
+        loader over a stream has no sampler, and gives a diloco.Stream."""
+        return cls._of(data, accumulate, ends_steps=accumulate == 1)
+
+    @classmethod
+    def _of(cls, data, accumulate, ends_steps, batches=None):
+        """`ends_steps`: the loop takes a step after its last batch. `batches`: it reads so many of each pass."""
         if isinstance(data, (cls, Stream)):
             return data
         if loaders.is_stream(data):
@@ -86,13 +101,22 @@ class Sampler(torch.utils.data.Sampler):
                             "a dataset in a DataLoader, and a generator function in an IterableDataset")
         slot = loaders.SamplerSlot(data)
         if not isinstance(slot.sampler, cls):
-            order = slot.order()
-            size, pool = slot.measure()
+            size = slot.size * max(slot.processes, 1)
+            order, ranks, rank = slot.order(None if batches is None or slot.is_custom else batches * size)
             ahead = data.num_workers * (data.prefetch_factor or 0) + 2
             if slot.is_custom:  # Later batches may hold more items than the first.
-                ahead = 4 * ahead + pool // size
-            slot.sampler = cls(data.dataset, size * max(slot.processes, 1), accumulate=accumulate, ahead=ahead, **order)
-            slot.sampler.lease_step = max(slot.sampler.sequences, pool // 8)
+                ahead = 4 * ahead + slot.pool // slot.size
+            own = cls(data.dataset, size, accumulate=accumulate, shuffle=order.is_shuffle, ranks=ranks, rank=rank,
+                      ahead=ahead)
+            if not library.in_job() and not isinstance(order, JobOrder):
+                return own
+            own._order, own._slot, own._original, own._drops_last = order, slot, slot.sampler, slot.drops_last
+            # Only rank 0 draws from a dispatched loader, so the others would not notice a short step.
+            own._whole_steps = not ends_steps or slot.is_custom or loaders.dispatched_batches(data) > 1
+            own.lease_step = max(own.sequences, slot.pool // 8)
+            if not slot.drawn_as_items:  # Accelerate and others look at these attributes of a batch sampler.
+                vars(own).update({key: getattr(slot.sampler, key, None) for key in ("batch_size", "drop_last")})
+            slot.sampler = own
         if slot.is_custom and slot.sampler.ranks == 1:
             slot.sampler._varies = True
         if library.in_job():
@@ -100,21 +124,35 @@ class Sampler(torch.utils.data.Sampler):
         return slot.sampler
 
     def __len__(self):
-        return max(1, self.items // self.sequences) * self.sequences // self.ranks
+        items = self._iteration_items()
+        if items is None:
+            raise TypeError(f"{type(self._original).__name__} has no length")
+        return items // self.ranks
 
     def __iter__(self):
         begin, last = self._trained, self._iteration
-        if self._varies and last is not None and last.drawn == last.end and last.drawn_at_step is not None:
-            begin = max(begin, last.end)  # The last pass was trained to its end, even if the count lags.
-        iteration = _Iteration(begin, begin, begin + len(self) * self.ranks)
-        if self._take is None:
-            self._trained = iteration.end  # The next iteration is another pass.
-        for offset in range(begin, iteration.end, self.sequences):
-            self._check_pace(begin, offset)
-            for index in self._indices(offset)[self.rank::self.ranks]:
-                iteration.drawn += self.ranks
-                self._iteration = iteration
-                yield index
+        if last is not None and last.drawn_at_step is not None:
+            is_complete = self._varies and last.drawn == last.end  # Then only the count lags.
+            if is_complete or (self._drops_last and not self._whole_steps and last.end - begin < self._batch_items):
+                begin = max(begin, last.end)
+        iteration = _Iteration(begin, begin, sys.maxsize)
+        try:
+            while (offset := iteration.drawn) < iteration.end:
+                self._check_pace(begin, offset)
+                if iteration.end == sys.maxsize:  # Passes may differ in length, so this one has to be drawn first.
+                    self._indices(offset, 1)
+                    items = self._iteration_items()
+                    iteration.end = sys.maxsize if items is None else max(begin + items, offset + self.ranks)
+                    if self._take is None and items is not None:
+                        self._trained = iteration.end  # The next iteration is another pass.
+                count = min(self.sequences, iteration.end - offset)
+                for index in self._indices(offset, count)[self.rank::self.ranks]:
+                    iteration.drawn += self.ranks
+                    self._iteration = iteration
+                    yield index
+        finally:
+            if iteration.drawn < iteration.end:
+                iteration.steps_since_left = (begin - iteration.drawn) // self.sequences
 
     def set_epoch(self, epoch):
         """Does nothing, since each pass over the data has an order of its own. Loops for DistributedSampler call it."""
@@ -123,8 +161,71 @@ class Sampler(torch.utils.data.Sampler):
 
     def identity(self):
         """Words by which a learner with other data is recognised."""
-        order = f"seed={self.seed}" if self.shuffle else "order=kept"
-        return f"items={self.items} {order}{fingerprint.of_items(self.dataset, self.items)}"
+        content = ""
+        # A script's sampler may use other keys than numbers.
+        with contextlib.suppress(*((Exception,) if isinstance(self._order, ScriptOrder) else ())):
+            content = fingerprint.of_items(self.dataset, self.items)
+        return f"items={self.items} {self._word or self._order.word}{content}"
+
+    def _prepare(self, gather):
+        """Names the script's order. All ranks call this together; `gather` returns each one's argument."""
+        if isinstance(self._order, ScriptOrder) and not self._order.word:
+            self._name(self._order, gather)
+
+    def _name(self, order, gather):
+        seeds = gather(torch.initial_seed())
+        # Ranks that cut their shares from one draw need equal random numbers, however the script has seeded them.
+        if not self._slot.processes and not isinstance(self._original, torch.utils.data.DistributedSampler):
+            order.seed = seeds.index(torch.initial_seed())
+        digests, lengths = zip(*gather((order.digest(), order.length)))
+        if len(set(lengths)) > 1:
+            raise library.Error(f"{type(self._original).__name__} has the lengths {list(lengths)} on the ranks of this "
+                                "learner, which would run out of batches at different steps: make them equal")
+        order.word = "order=own" + fingerprint.digest(list(dict.fromkeys(digests)))
+
+    def _adopt(self, refusal, gather):
+        """Returns whether this learner can join again, after the job has refused it for its order alone.
+
+        One shuffle is as good as another, so the job's takes over. Any other sampler stays the script's."""
+        found = re.search(r"other data than the job's: ((?:(?:seed|order) \S+, here \S+; )+)put ", refusal)
+        job = re.search(r"(seed|order) (?!none,)(\S+),", found[1]) if found else None
+        if job is None or self._word is not None or not re.search(r"torch|own", found[1]):
+            return False
+        self._word, length = f"{job[1]}={job[2]}", self._order.length
+        if self._order.is_shuffle and (job[1] == "seed" or job[2].startswith("torch")):
+            kind = JobOrder if job[1] == "seed" else TorchOrder
+            self._order = kind(self.items, int(job[2].removeprefix("torch")))
+            self._order.length = length
+            return True
+        if self._slot is not None and job[2].startswith("own"):
+            self._name(self._slot.spare, gather)
+        if self._slot is not None and self._slot.spare.word == self._word and self.ranks == 1:
+            self._order = self._slot.spare
+        else:
+            library.log.warning("this learner's sampler gives another order than the job's, so learners may repeat "
+                                "each other's items: give the sampler the same seed on all learners")
+        return True
+
+    def _detach(self):
+        """Gives the loader its own sampler back."""
+        self._slot.sampler = self._original
+
+    def _share_passes(self, learners):
+        """Shortens an iteration to this learner's share of a pass, so that its epochs are the job's."""
+        self._learners, self._whole_steps = learners, self._whole_steps or learners > 1
+
+    def _set_accumulation(self, accumulate):
+        self.sequences = self._batch_items * accumulate  # In one step of the learner, all ranks together.
+        self._ahead = (-(-self._ahead_batches // accumulate) + 1) * self.sequences
+
+    def _check_read(self):
+        """Raises if the step that has just ended has trained on something else."""
+        iteration = self._iteration
+        if iteration is not None and iteration.steps_since_left is not None:
+            iteration.steps_since_left += 1
+        if iteration is None or (iteration.steps_since_left or 0) > _UNREAD_STEPS_MAX:
+            raise library.Error("this step's batch did not come from the job's data: pass the loader that the loop "
+                                "reads as data=, and create its iterator after diloco.Learner")
 
     def begin(self, take, is_shared):
         """The learner has joined. `take(count)` returns so many positions that are its own, as a list of (first,
@@ -156,17 +257,34 @@ class Sampler(torch.utils.data.Sampler):
 
         The ranks of a learner must agree on the count, so they measure it only if all draw the same items."""
         iteration = self._iteration
-        if iteration is None or (self._is_shared and not self._varies):
+        if iteration is None:
             return self.sequences
         before, iteration.drawn_at_step = iteration.drawn_at_step, iteration.drawn
+        skipped = max(0, iteration.begin - self._trained)
+        if self._is_shared and not self._varies:
+            left = iteration.end - self._trained - skipped
+            return skipped + (left if 0 < left < self.sequences else self.sequences)
         if before is None:
-            count = max(0, iteration.begin - self._trained) + self.sequences
+            count = skipped + self.sequences
         elif iteration.drawn == iteration.end:
             count = max(iteration.drawn - before, self.sequences)
         else:
             count = iteration.drawn - before
             self._varies = self._varies or count != self.sequences
         return max(0, min(count, iteration.drawn - self._trained))
+
+    def _iteration_items(self):
+        """How many positions one iteration takes on all ranks together; None while that is not known."""
+        items = self._order.length
+        if items is None:
+            return None
+        if self._learners > 1:
+            return -(-items // (self.sequences * self._learners)) * self.sequences
+        if self._whole_steps or (self._drops_last and items < self._batch_items):
+            return max(1, items // self.sequences) * self.sequences
+        if self._drops_last and isinstance(self._order, JobOrder) and self._order.is_shuffle:
+            return items - items % self._batch_items  # The next iteration begins with the rest.
+        return items
 
     def _check_pace(self, begin, offset):
         """Raises when the ranks of a learner use fewer items in a step than they have declared."""
@@ -179,11 +297,11 @@ class Sampler(torch.utils.data.Sampler):
             self._runs.append((self._taken, first, count))
             self._taken += count
 
-    def _indices(self, offset):
-        """The items of the step that begins at `offset`."""
+    def _indices(self, offset, wanted):
+        """So many items from `offset` on."""
         if self._take is None:
-            return self._items_at(offset, self.sequences)
-        while self._taken < offset + self.sequences:
+            return self._order.at(offset, wanted)
+        while self._taken < offset + wanted:
             if self._is_shared:
                 raise RuntimeError(f"the loader reads more than {self._ahead // self.sequences - 1} steps ahead: give "
                                    "diloco.Sampler a larger `ahead`, at least num_workers * prefetch_factor; or say how "
@@ -194,13 +312,8 @@ class Sampler(torch.utils.data.Sampler):
         for begin, first, count in self._runs:
             skip = offset + len(indices) - begin
             if 0 <= skip < count:
-                indices += self._items_at(first + skip, min(count - skip, self.sequences - len(indices)))
-            if len(indices) == self.sequences:
+                indices += self._order.at(first + skip, min(count - skip, wanted - len(indices)))
+            if len(indices) == wanted:
                 return indices
         raise RuntimeError(f"the items of a step that was made already are asked for again (item {offset}): does an "
                            "old iterator of the DataLoader still run?")
-
-    def _items_at(self, first, count):
-        if self.shuffle:
-            return library.shuffled(self.seed, self.items, first, count)
-        return [position % self.items for position in range(first, first + count)]

@@ -5,9 +5,8 @@ import contextlib
 import inspect
 import itertools
 import os
+import pathlib
 import sys
-import tempfile
-from collections.abc import Mapping
 
 import torch
 import transformers
@@ -15,16 +14,16 @@ import transformers
 from . import chance
 from ._data import loaders
 from ._data.stream import Stream
+from ._model import pretrained
 from ._model.description import exported_config
-from ._model.fsdp1 import is_flattened
-from ._runtime.job import manifest_settings, require_tokens
+from ._runtime.job import manifest_settings, planned_learners, require_tokens
+from ._trainers import tokens as counting
 from ._trainers import trainer_folders
-from ._trainers.trainer_schedule import Schedule
+from ._trainers.driver import Driver
+from ._trainers.plan import Plan
+from ._trainers.trainer_schedule import Lengths, Schedule
 from .data import Sampler
-from .learner import Learner
 from .library import Error, in_job, log
-
-ENDLESS = 10**9  # Steps that no learner makes.
 
 
 class TrainerCallback(transformers.TrainerCallback):
@@ -32,7 +31,8 @@ class TrainerCallback(transformers.TrainerCallback):
 
     Without DILOCO_JOB in the environment it does nothing. In a job
 
-    - training begins with the ensemble's parameters and ends with the job, whatever max_steps and num_train_epochs say
+    - training begins with the ensemble's parameters and ends with the job, whose length the Trainer shows
+    - early stopping ends the job
     - the Trainer's data are the job's: the ensemble trains on each item once before any comes again
     - the Trainer's learning rate follows the ensemble's progress, so a learner that joins late has that of the others
     - output_dir gets a folder for each learner
@@ -40,7 +40,7 @@ class TrainerCallback(transformers.TrainerCallback):
 
     share_data   False: the job does not assign data. Each learner reads a dataset or a Hugging Face stream in an order
                  of its own. Any other stream is read as it is, so it has to differ between learners
-    tokens       function: how many tokens a batch has; default: the elements of the model's main input
+    tokens       function: how many tokens a batch has; default: the elements of all its token inputs
     stream       options for diloco.Stream, as a dict
     others       as for diloco.Learner"""
 
@@ -50,7 +50,7 @@ class TrainerCallback(transformers.TrainerCallback):
             require_tokens("TrainerCallback", manifest_settings())
         self._share_data, self._count, self._stream, self._others = share_data, tokens, stream or {}, others
         self._tokens, self._losses = 0, []  # Those of the step that is being computed.
-        self._trainer = self._schedule = None
+        self._trainer = self._schedule = self._driver = self._plan = self._source = None
         self._is_training = False
 
     # --- the Trainer's events, in their order ---
@@ -58,7 +58,6 @@ class TrainerCallback(transformers.TrainerCallback):
     def on_init_end(self, args, state, control, **kwargs):
         if in_job():
             self._attach(_calling_trainer())
-            args.max_steps = ENDLESS
 
     def on_train_begin(self, args, state, control, model=None, train_dataloader=None, optimizer=None, lr_scheduler=None,
                        processing_class=None, **kwargs):
@@ -70,43 +69,53 @@ class TrainerCallback(transformers.TrainerCallback):
             log.warning("diloco.TrainerCallback was added after Trainer(...), so this learner leaves when its own "
                         "epochs are over. Pass it in callbacks=[...] to train to the end of the job")
         _check_options(trainer)
-        if self.learner is not None:  # auto_find_batch_size starts over after running out of memory.
-            self.learner.close()
+        if self._driver is not None:  # auto_find_batch_size starts over after running out of memory.
+            self._driver.close()
+        if self._plan is None:
+            self._plan, self._source = Plan(state.max_steps), self._data(args, train_dataloader)
         args.ignore_data_skip = True  # The job knows what was trained on before a checkpoint.
-        self._schedule = Schedule(trainer, self._script_steps, lr_scheduler is not self._script_scheduler)
-        self.learner = Learner(model, **{
-            "data": self._data(args, train_dataloader), "data_parallel": _data_parallel(trainer),
+        is_trainers = lr_scheduler is not self._script_scheduler
+        self._schedule = Schedule(trainer, self._plan, is_trainers)
+        self._driver = Driver(model, self._plan, trainer.callback_handler.callbacks, **{
+            "data": self._source, "data_parallel": _data_parallel(trainer),
             "optimizer": optimizer, "scheduler": False if self._schedule.drives_rate else None,
             "tokenizer": processing_class, **self._others})
+        self.learner = self._driver.learner
+        if is_trainers and not self._schedule.drives_rate:
+            self._driver.warn_of_length()
         if self._count is None:
             require_tokens("TrainerCallback", self.learner.settings)
         if not self._share_data:
             reorder = _reorder_stream if loaders.is_stream(train_dataloader) else _reorder
             reorder(train_dataloader, self.learner.info)
         self._tokens, self._losses, self._is_training = 0, [], True
+        self._lengths.continue_at(self._driver.first_step)
+        self._follow(state)
 
     def on_pre_optimizer_step(self, args, state, control, optimizer=None, **kwargs):
         if not self._is_training:
             return
         if self.learner.ended is not None:
             optimizer.zero_grad()  # The job was over when this learner came: its final parameters stay as they are.
-        elif not self._schedule.has_begun:
-            self._schedule.begin(self.learner, self._tokens)
+        elif self.learner._progress.own == 0:
+            self._plan.measure(self.learner._data.tokens_of_all_ranks(self._tokens))
+            self._follow(state)
 
     def on_step_end(self, args, state, control, model=None, processing_class=None, **kwargs):
         if not self._is_training:
             return
         loss = self._trainer.accelerator.reduce(sum(self._losses), "mean") if self._losses else None
-        goes_on = self.learner.step(self._tokens, loss)
+        goes_on, was_last = self._driver.step(self._tokens, loss), state.global_step >= state.max_steps
         self._tokens, self._losses = 0, []
-        if self._schedule.has_begun:
-            self._schedule.step()
-        if goes_on:
-            return
-        control.should_training_stop = True
-        control.should_save = args.save_strategy != "no"
-        control.should_evaluate |= args.eval_strategy == "steps" and self.learner.has_result
-        self._finish(state, model, processing_class)  # Before load_best_model_at_end replaces the final parameters.
+        self._follow(state)
+        if not goes_on:
+            control.should_training_stop = True
+            control.should_save |= args.save_strategy != "no"
+            control.should_evaluate |= args.eval_strategy == "steps" and self.learner.has_result
+            self._finish(state, model, processing_class)  # Before load_best_model_at_end replaces the final parameters.
+        elif was_last:  # The Trainer has taken this step for its last, so it decides again.
+            control.should_training_stop = control.should_save = control.should_evaluate = False
+            transformers.DefaultFlowCallback().on_step_end(args, state, control)
 
     def on_train_end(self, args, state, control, model=None, processing_class=None, **kwargs):
         if self._is_training:
@@ -114,12 +123,67 @@ class TrainerCallback(transformers.TrainerCallback):
 
     # --- inside ---
 
+    def _follow(self, state):
+        self._lengths.expose(self._plan.total(state.global_step))
+        self._schedule.follow()
+
     def _attach(self, trainer):
-        """No event carries a step's batch or loss, so they are taken from training_step. That also covers subclasses
-        that compute the loss in their own way."""
-        self._trainer, self._script_steps = trainer, trainer.args.max_steps
+        self._trainer, self._lengths, self._plan = trainer, Lengths(trainer), None
         self._script_scheduler = None if trainer._created_lr_scheduler else trainer.lr_scheduler
         trainer_folders.separate(trainer)
+        self._wrap_lengths(trainer)
+        self._wrap_events(trainer)
+        self._wrap_step(trainer)
+
+    def _wrap_lengths(self, trainer):
+        """The Trainer computes its length once, before it builds the scheduler or calls any callback."""
+        compute, write_log = trainer.set_initial_training_values, trainer.log
+
+        def initial_values(args, loader, *arguments, **options):
+            self._lengths.restore()
+            self._source = self._data(args, loader)
+            if isinstance(self._source, Sampler):
+                self._source._share_passes(planned_learners())
+            batch = counting.estimate(loader, self._source, self._count or self._inputs)
+
+            def make(steps, epoch_steps):
+                if batch is None:
+                    return Plan(steps)
+                batches = len(loader) / epoch_steps if epoch_steps else args.gradient_accumulation_steps
+                return Plan(steps, batch.tokens * batches * _data_parallel(trainer), batch.error)
+
+            self._plan, values = self._lengths.plan(lambda: compute(args, loader, *arguments, **options), make)
+            return values
+
+        def corrected_log(logs, *arguments, **options):
+            self._lengths.correct_speed(logs)
+            return write_log(logs, *arguments, **options)
+
+        trainer.set_initial_training_values, trainer.log = initial_values, corrected_log
+
+    def _wrap_events(self, trainer):
+        """Other callbacks may come before this one and read the state, or after it and stop the training."""
+        call_event = trainer.callback_handler.call_event
+
+        def call(event, args, state, control, **options):
+            if event == "on_train_begin" and self._plan is not None:
+                self._lengths.expose(self._plan.length)
+            elif event == "on_step_end" and self._is_training:
+                self._lengths.correct_epoch()
+            control = call_event(event, args, state, control, **options)
+            # A stop in the middle of a step takes effect at its end.
+            is_between_steps = event in ("on_step_end", "on_log", "on_evaluate", "on_save", "on_epoch_end")
+            if self._is_training and control.should_training_stop and is_between_steps:
+                control.should_training_stop = self._driver.stop()
+                if self.learner.ended is not None:
+                    self._finish(state, trainer.model, trainer.processing_class)
+            return control
+
+        trainer.callback_handler.call_event = call
+
+    def _wrap_step(self, trainer):
+        """No event carries a step's batch or loss, so they are taken from training_step. That also covers subclasses
+        that compute the loss in their own way."""
         training_step = trainer.training_step
 
         def counted_step(model, inputs, *arguments, **options):
@@ -132,13 +196,20 @@ class TrainerCallback(transformers.TrainerCallback):
 
         trainer.training_step = counted_step
 
+    def _inputs(self, batch):
+        """The elements of the batch's token inputs. A decoder's inputs are derived from the labels unless given."""
+        model = self._trainer.model
+        name = getattr(model, "main_input_name", "input_ids")
+        has_decoder = name == "input_ids" and getattr(getattr(model, "config", None), "is_encoder_decoder", False)
+        is_derived = has_decoder and not counting.inputs(batch, "decoder_input_ids")
+        return counting.inputs(batch, name) + (counting.inputs(batch, "labels") if is_derived else 0)
+
     @contextlib.contextmanager
     def _counting(self, batch):
         """Counts the tokens of `batch`. If it does not show them, as when a trainer generates its samples from prompts,
         those that reach the model are counted."""
         model = self._trainer.model
-        name = getattr(model, "main_input_name", "input_ids")
-        tokens = self._count(batch) if self._count else _elements(batch, name)
+        tokens = (self._count or self._inputs)(batch)
         if self._count or tokens:
             self._tokens += tokens
             yield
@@ -147,11 +218,11 @@ class TrainerCallback(transformers.TrainerCallback):
 
         def see(_model, arguments, options):
             if torch.is_grad_enabled():
-                calls.append(_elements(options, name) or _first_tensor([*arguments, *options.values()]))
+                calls.append(self._inputs([*arguments, options]) or counting.first_tensor([*arguments, options]))
 
         with model.register_forward_pre_hook(see, with_kwargs=True):
             yield
-        tokens = sum(calls) or _first_tensor(batch.values() if isinstance(batch, Mapping) else batch)
+        tokens = sum(calls) or counting.first_tensor(batch)
         if not tokens:
             raise Error("cannot count the tokens of a batch, so the job would never end: say how, with "
                         "diloco.TrainerCallback(tokens=lambda batch: ...)")
@@ -161,16 +232,19 @@ class TrainerCallback(transformers.TrainerCallback):
         if not self._share_data:
             return None
         if not loaders.is_stream(loader):
-            return Sampler.of(loader, args.gradient_accumulation_steps)
+            return Sampler._of(loader, args.gradient_accumulation_steps, ends_steps=True)
         stream = Stream(loader, accumulate=args.gradient_accumulation_steps, **self._stream)
-        stream.epoch_batches = sys.maxsize  # The Trainer would spin through ENDLESS empty steps after a stream's end.
+        stream.epoch_batches = sys.maxsize  # The Trainer would spin through empty steps after a stream's end.
         return stream
 
     def _finish(self, state, model, processing_class):
         self._is_training = False
-        self.learner.close()
+        self._driver.close()
+        if self.learner.has_result:
+            self._lengths.expose(max(state.global_step, 1))
         run = os.environ.get("DILOCO_RUN")
-        if run and state.is_world_process_zero and self.learner.has_result:
+        # The learner has saved a model with a format of its own.
+        if run and state.is_world_process_zero and self.learner.has_result and not pretrained.has_own_format(model):
             save(model, processing_class, run)
 
 
@@ -199,40 +273,19 @@ def _data_parallel(trainer):
     return trainer.get_total_train_batch_size(args) // (trainer._train_batch_size * args.gradient_accumulation_steps)
 
 
-def _elements(batch, name):
-    return _first_tensor([batch.get(name)]) if isinstance(batch, Mapping) else 0
-
-
-def _first_tensor(values):
-    """The number of elements in the first tensor among `values`, or 0."""
-    return next((value.numel() for value in values if isinstance(value, torch.Tensor) and value.dim() > 0), 0)
-
-
 def save(model, processing_class, run):
     """Makes the run's folder `final` one that from_pretrained opens. The syncers bring the weights that were trained.
     Where others are frozen, those alone would open as a model that is random for the rest: an adapter (PEFT) is saved
     as such, and any other model as a whole, in `whole`."""
-    is_whole = all(parameter.requires_grad for parameter in model.parameters())
-    is_adapter = hasattr(model, "peft_config")
-    if not is_whole and any(hasattr(tensor, "placements") or is_flattened(tensor) for tensor in model.parameters()):
-        if is_adapter:
-            log.warning("a sharded adapter is not saved in PEFT's format: call trainer.save_model() after training")
+    if pretrained.has_own_format(model):
+        pretrained.save_own_format(model, processing_class, run)
         return
-    folder = os.path.join(run, "final" if is_whole or is_adapter else "whole")
-    for part in (exported_config(model) if is_whole else model, processing_class):
-        if hasattr(part, "save_pretrained"):
-            _save_at_once(part, folder)
-
-
-def _save_at_once(part, folder):
-    """All learners save the same at the same time, so each file is put in place when it is complete."""
-    with tempfile.TemporaryDirectory(dir=os.path.dirname(folder)) as own:
-        part.save_pretrained(own)
-        for place, _, names in os.walk(own):
-            target = os.path.normpath(os.path.join(folder, os.path.relpath(place, own)))
-            os.makedirs(target, exist_ok=True)
-            for name in names:
-                os.replace(os.path.join(place, name), os.path.join(target, name))
+    is_whole = all(parameter.requires_grad for parameter in model.parameters())
+    if is_whole or not pretrained.is_sharded(model):
+        folder = pathlib.Path(run, "final" if is_whole or hasattr(model, "peft_config") else "whole")
+        config = exported_config(model) if pretrained.is_transformers(model) else None
+        for part in (config if is_whole else model, processing_class):
+            pretrained.save_part(part, folder)
 
 
 def _reorder_stream(loader, info):
@@ -263,5 +316,5 @@ def _reorder(loader, info):
     while hasattr(batches, "batch_sampler"):
         batches = batches.batch_sampler
     sampler = getattr(batches, "sampler", None)
-    if hasattr(sampler, "initial_seed"):
+    if hasattr(sampler, "initial_seed") and (info.learner or info.tokens_all):
         sampler.initial_seed = chance.mixed(sampler.initial_seed, info.learner, info.tokens_all) >> 1

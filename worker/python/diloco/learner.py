@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 import threading
+import time
 
 import torch
 
@@ -15,7 +16,7 @@ from ._data.feed import Feed
 from ._exchange.shard_exchange import reshard
 from ._model import fsdp1, stages
 from ._runtime.progress import Progress
-from ._state import objects
+from ._state.optimizer_watch import OptimizerWatch
 from ._state.step_scale import StepScale
 from .member import Member, on_host
 
@@ -24,6 +25,9 @@ GOODBYE_SECONDS = 5.0  # What the job has asked for is sent first. Clusters give
 # are. After a resume, some are refused until the optimiser has found its pace again.
 REFUSED_MAX, REFUSED_MOST = 16, 512
 COPIES_CHECKED_AT = 4  # A step at which the rate is above zero, and merges have not yet moved the weights far.
+# A learner that has nothing left to train waits so long for the job to begin its end, and so long for the end itself.
+IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
+VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
 LOOKS_EVERY = 64  # Steps between two looks whether the model still has the parameters that are exchanged.
 
 
@@ -104,7 +108,7 @@ class Learner(Member):
     learner has trained again and again, as after a NaN, `step` raises an Error, so that it is started anew.
 
     Give it the model as it is trained: wrapped, resized, unfrozen, and with a checkpoint loaded if there is one. Random
-    numbers (torch, random, NumPy) are other ones for each learner from then on, also where the program sets a seed.
+    numbers (torch, random, NumPy) differ between learners from then on, also where the program sets a seed.
 
     When the job has ended, every learner holds the same final parameters, and `has_result` is True. It is False for one
     that has left before, and always True without a job.
@@ -127,8 +131,9 @@ class Learner(Member):
                    with three dimensions, except convolutions
     data_parallel  how many processes train on data of their own; default: found for FSDP and DDP, else 1"""
 
-    _notice = _loading = _scale = None  # There is one from joining on.
+    _notice = _loading = _scale = _watch = None  # There is one from joining on.
     _steps_after_end = 0
+    _vote_due = None  # The time of the next vote, once the script has called `finish`.
 
     def __init__(self, model, *, data=None, optimizer=None, group=None, masters=None, buffers=(), embeddings=None,
                  data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None):
@@ -149,10 +154,15 @@ class Learner(Member):
         if self.in_job and self.ended is None:
             self._exchange.is_training = True
             self._notice = Notice()
-            self._scale, self._scale_told = StepScale(objects.flatten(optimizer, "optimizer"), [
+            self._scale, self._scale_told = StepScale(self._family.leaves, [
                 (entry.tensor, entry.in_model) for entry in self._exchange.tensors
                 if not entry.is_buffer and not entry.is_absent]), 1.0
-            chance.diverge(self.info.learner, self.info.tokens_all)  # One that comes again draws others than before.
+            self._watch = OptimizerWatch(self._family.members, self._exchange.tensors)
+            known = {id(entry.in_model) for entry in self._exchange.tensors}
+            self._frozen = [tensor for tensor in model.parameters() if id(tensor) not in known]
+            # The first learner keeps the script's numbers. One that comes again draws others than before.
+            if self.info.learner or self.info.tokens_all:
+                chance.diverge(self.info.learner, self.info.tokens_all)
             self._refuse_loading(model)
             data.begin(self, model)
         self._model, self._steps = model, 0
@@ -178,7 +188,7 @@ class Learner(Member):
         used = self._data.trained() if self.ended is None else 0
         if self.in_job and self.ended is None:
             self._may_load()
-            if self._steps % LOOKS_EVERY == 0:
+            if self._steps % LOOKS_EVERY == 0 or any(tensor.requires_grad for tensor in self._frozen):
                 self._look()
             self._steps += 1
             if self._steps == COPIES_CHECKED_AT:
@@ -187,27 +197,63 @@ class Learner(Member):
             number = self._loss_of_all_ranks(loss)
             tokens = self._data.tokens_of_all_ranks(int(tokens))
             self._state.stepped(tokens, self.info)
+            if (unknown := self._watch.unknown()) and not self._has_masters:
+                self._copies.add(unknown)
             scale = self._scale.applied()
-            with self._exchange.transfers.held():
-                self._lead(lambda: self._step(tokens, number, used, scale))
-            self._scale.follow(self.info.step_scale if self.ended is None else 1.0)
-            self._exchange.transfers.check()
-            self._progress.step(tokens, self.info.tokens_all)
-            if self.ended is not None:
-                self._data.end()
-                self._finish()
-                self._notice.end()
-            elif self.info.refused >= REFUSED_MAX and self._is_lost():
+            self._advance(tokens, lambda: self._step(tokens, number, used, scale))
+            if self.ended is None and self.info.refused >= REFUSED_MAX and self._is_lost():
                 raise library.Error(f"the last {self.info.refused} pushes of this learner were refused, and its parameters are lost: "
                                     "not finite, or far from the others'. It ends, to be started again with the ensemble's. If "
                                     "that comes often, clip gradients or lower the rate")
-            else:
+            if self.ended is None:
                 self._data.fill()
         elif not self.in_job:
             self._steps += 1
         elif self.has_result and not self._exchange.is_closed:
             self._undo_step()
         return self.ended is None
+
+    def finish(self):
+        """Ask the job to end as a success before its budget is spent, as for early stopping. Call on every process.
+
+        The job ends once most of its connected learners have asked. Keep training until `step` returns False; a job's
+        only learner waits for the end here, so that the export has the weights of this moment."""
+        if not self.in_job or self.ended is not None or self._vote_due is not None:
+            return
+        self._vote_due = 0.0
+        if self.info.learners <= 1:
+            self._await_end()
+        if self.ended is None and self.ranks.is_leader:
+            library.log.warning("a learner has asked to stop early, and trains on until most learners have asked too")
+
+    def _await_end(self):
+        """Takes part in the job's last rounds without training."""
+        began = time.monotonic()
+
+        def idle():
+            is_ending = self._link.library.diloco_is_ending(self._link.handle)
+            time.sleep(IDLE_STEP_SECONDS)
+            return int(time.monotonic() - began < (ENDING_SECONDS_MAX if is_ending else IDLE_SECONDS_MAX)), b""
+
+        exchanges = None
+        while self.ended is None and self._same(idle)[0]:
+            # A push without any token is malformed, so each exchange is followed by one.
+            before, exchanges = exchanges, self.info.pushes_total + self.info.updates_total
+            tokens = int(before != exchanges)
+            self._advance(tokens, lambda: self._step(tokens, math.nan, 0, self._scale_told))
+
+    def _advance(self, tokens, step):
+        """The leader tells libdiloco of a step, and all processes do what is due."""
+        with self._exchange.transfers.held():
+            self._lead(step)
+        self._scale.follow(self.info.step_scale if self.ended is None else 1.0)
+        self._exchange.transfers.check()
+        self._progress.step(tokens, self.info.tokens_all)
+        if self.ended is not None:
+            self._data.end()
+            self._finish()
+            self._notice.end()
+        self._copies.resume(is_final=self.has_result)
 
     @contextlib.contextmanager
     def paused(self, seconds=math.inf):
@@ -240,6 +286,7 @@ class Learner(Member):
             return library.CONTINUE, b""
 
         with on_host():
+            self._copies.evaluate()
             self._same(save)
             if self.has_result:
                 self._exchange.end_training()
@@ -250,6 +297,7 @@ class Learner(Member):
     def _undo_step(self):
         """`break` leaves only the inner loop of a script with epochs, which then takes one more step in each."""
         self._lead(lambda: self._link.call("restore"))
+        self._copies.resume(is_final=True)
         self._steps_after_end += 1
         if self._steps_after_end == 1:
             library.log.warning("the script trains on after the end of the job; step() undoes that and restores the final "
@@ -260,6 +308,8 @@ class Learner(Member):
         self._may_load()
         if self._scale is not None:
             self._scale.close()
+        if self._watch is not None:
+            self._watch.close()
         if self._notice is not None and self.ended is None:
             self.ended = "left before the job's end"
             self._notice.end()
@@ -269,6 +319,7 @@ class Learner(Member):
             has_failed = not advice or isinstance(sys.exc_info()[1], Exception)
             if self.ranks.size == 1 and not has_failed:  # Several ranks need not close together.
                 self._finish()
+                self._copies.resume()
         self._data.end()
         super().close()
 
@@ -303,16 +354,20 @@ class Learner(Member):
         reshard(self._sharded)
         if self._steps == LOOKS_EVERY:
             self._unexchanged.warn_of_changes()
+            self._state.warn_of_omissions()
         name = parameters.appeared(self._model, self._exchange.tensors)
         if name is not None:
             raise library.Error(f"{name} is trained, but was not when diloco.Learner(model) was called, so the ensemble does "
                                 "not exchange it. Wrap, resize and unfreeze the model before; what is trained only later "
-                                "may be frozen again after that call")
+                                "may be frozen again after that call, or with a callback when training starts")
 
     def _step(self, tokens, loss, used, scale):
         if scale != self._scale_told:
             self._link.call("scale_steps", scale)
             self._scale_told = scale
+        if self._vote_due is not None and time.monotonic() >= self._vote_due:
+            self._vote_due = time.monotonic() + VOTE_SECONDS
+            self._link.call("note", b"finish", 0, 0, 0, None)
         if used > 0:
             self._link.call("trained", used)
         result = self._link.call("step", tokens, loss, self.info)

@@ -1,8 +1,6 @@
 """A callback with which the Trainer of Lightning trains a learner of a job."""
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 import torch
 
 try:
@@ -11,64 +9,83 @@ except ImportError:  # Its older name.
     import pytorch_lightning as pl
 
 from ._runtime.job import manifest_settings, require_tokens
-from .data import Sampler
-from .learner import Learner
-from .library import Error, in_job
+from ._trainers import tokens as counting
+from ._trainers.driver import Driver
+from ._trainers.lightning_loop import FitLoop
+from .library import Error, Refused, in_job, log
 
 
 def count_tokens(batch):
-    """Elements of `batch`, or of its "input_ids" or first tensor."""
-    if isinstance(batch, Mapping):
-        batch = batch["input_ids"] if "input_ids" in batch else next(iter(batch.values()))
-    while isinstance(batch, (list, tuple)):
-        batch = batch[0]
-    return batch.numel()
+    """Elements of all "input_ids" in `batch`, with any prefix, or else of its first tensor."""
+    tokens = counting.inputs(batch) or counting.first_tensor(batch)
+    if not tokens:
+        raise Error("cannot count the tokens of a batch, so the job would never end: say how, with "
+                    "diloco.LightningCallback(tokens=lambda batch: ...)")
+    return tokens
 
 
 class LightningCallback(pl.Callback):
-    """Trainer(..., callbacks=[diloco.LightningCallback(data=sampler)])
+    """Trainer(..., callbacks=[diloco.LightningCallback()])
 
     Without DILOCO_JOB in the environment it does nothing. In a job training begins with the ensemble's parameters and
-    ends with the job, whatever max_steps and max_epochs say. Schedules should follow `callback.learner.progress`.
+    ends with the job. max_steps, max_epochs and estimated_stepping_batches are the job's, and early stopping ends it.
 
-    data     the training DataLoader, or its diloco.Sampler or diloco.Stream; None: each learner reads for itself. With
-             several processes a learner, Trainer(use_distributed_sampler=False) leaves the sampler in place.
-    tokens   function: how many tokens a batch has
-    others   as for diloco.Learner"""
+    data        a diloco.Sampler or diloco.Stream with options of its own; default: the loader that Lightning trains on
+    tokens      function: how many tokens a batch has
+    share_data  False: the job does not assign data, and each learner reads for itself
+    others      as for diloco.Learner"""
 
-    def __init__(self, data=None, tokens=count_tokens, **others):
-        self.learner = None
+    def __init__(self, data=None, tokens=count_tokens, *, share_data=True, **others):
+        self.learner = self._loop = None
         if tokens is count_tokens:
             require_tokens("LightningCallback", manifest_settings())
-        self._data, self._count, self._others = data, tokens, others
+        self._data, self._count, self._share_data, self._others = data, tokens, share_data, others
         self._tokens, self._losses, self._steps = 0, [], 0
 
+    def setup(self, trainer, module, stage):
+        if in_job() and stage == "fit":
+            self._loop = FitLoop(trainer, self._data, self._share_data, self._count)
+
     def on_fit_start(self, trainer, module):
-        if not in_job():
+        if self._loop is None:
             return
         if trainer.ckpt_path and trainer.strategy.restore_checkpoint_after_setup:
             raise Error(f"with {type(trainer.strategy).__name__} Lightning would put {trainer.ckpt_path} in the place of "
                         "the ensemble's parameters: leave ckpt_path out, the job goes on by itself")
-        trainer.fit_loop.max_epochs = trainer.fit_loop.epoch_loop.max_steps = -1
-        trainer.fit_loop.min_epochs = trainer.fit_loop.epoch_loop.min_steps = None
-        data = None if self._data is None else Sampler.of(self._data, trainer.accumulate_grad_batches)
+        _warn_of_averaging(trainer)
         # Lightning would load a checkpoint's optimizer state next, over the newer one that joining brings.
         checkpoints = trainer._checkpoint_connector
         checkpoints.restore_optimizers_and_schedulers()
         checkpoints.restore_optimizers_and_schedulers = lambda: None
-        self.learner = Learner(trainer.strategy.model, data=data, **{"optimizer": trainer.optimizers, **self._others})
+        try:
+            driver = self._join(trainer, module)
+        except Refused as refusal:
+            if self._data is not None or "other data than the job's" not in str(refusal):
+                raise
+            log.warning("this learner's data differ from the job's, so it reads them for itself. Pass share_data=False "
+                        "to diloco.LightningCallback if that is intended, or else seed any random split")
+            self._loop.leave_ledger()
+            driver = self._join(trainer, module)
+        self.learner = driver.learner
         if self._count is count_tokens:
             require_tokens("LightningCallback", self.learner.settings)
-        # After estimated_stepping_batches the loader has been started already, outside the job's order.
-        trainer.fit_loop._combined_loader = None
+        self._loop.begin(driver)
+
+    def _join(self, trainer, module):
+        return Driver(trainer.strategy.model, self._loop.plan(), [*trainer.callbacks, module],
+                      **{"data": self._loop.data, "optimizer": trainer.optimizers, **self._others})
 
     def on_train_start(self, trainer, module):
+        if self._loop is not None:
+            self._loop.start()
         self._steps = trainer.global_step
-        if self.learner is not None and self.learner.ended is not None:
-            trainer.should_stop = True
+
+    def on_train_batch_start(self, trainer, module, batch, batch_index):
+        if self._loop is not None:
+            self._loop.before_batch()
 
     def on_train_batch_end(self, trainer, module, outputs, batch, batch_index):
-        if self.learner is None:
+        if self._loop is None:
             return
         self._tokens += self._count(batch)
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
@@ -77,11 +94,27 @@ class LightningCallback(pl.Callback):
         if trainer.global_step == self._steps:
             return  # Gradients are accumulated.
         self._steps = trainer.global_step
-        mean = sum(self._losses) / len(self._losses) if self._losses else None
-        if not self.learner.step(self._tokens, mean):
-            trainer.should_stop = True
+        self._loop.step(self._tokens, sum(self._losses) / len(self._losses) if self._losses else None)
         self._tokens, self._losses = 0, []
 
     def on_fit_end(self, trainer, module):
-        if self.learner is not None:
-            self.learner.close()
+        if self._loop is not None:
+            self._loop.driver.close()
+        self._unwrap()
+
+    def on_exception(self, trainer, module, exception):
+        self._unwrap()
+
+    def _unwrap(self):
+        if self._loop is not None:
+            self._loop.close()
+            self._loop = None
+
+
+def _warn_of_averaging(trainer):
+    kinds = tuple(getattr(pl.callbacks, name) for name in ("StochasticWeightAveraging", "WeightAveraging")
+                  if hasattr(pl.callbacks, name))
+    for callback in trainer.callbacks:
+        if isinstance(callback, kinds):
+            log.warning("%s does not affect final/, which holds the job's last weights. Each learner keeps an average "
+                        "of its own: call trainer.save_checkpoint() to keep it", type(callback).__name__)

@@ -19,8 +19,9 @@ from ._model.description import Description
 from ._model.unexchanged import Unexchanged
 from ._runtime import job
 from ._runtime.watchdog import Watchdog
-from ._state import objects
+from ._state.family import Family
 from ._state.training_state import TrainingState
+from ._state.weight_copies import WeightCopies
 from .library import Error
 from .ranks import FAILED, PATIENCE, READ, RESULT, WRITE, Ranks
 
@@ -71,7 +72,8 @@ class Member:
         atexit.register(_close, weakref.ref(self))  # So that the others know at once when the program ends early.
         if data is not None:
             data.prepare(self.ranks)
-        optimizers = objects.flatten(optimizer, "optimizer")
+        self._family, self._copies = Family(optimizer), WeightCopies()
+        optimizers = self._family.members
         is_learner = role == library.LEARNER
         in_place = unsupported.updated_in_place(optimizers) if is_learner else set(map(id, model.parameters()))
         choose = functools.partial(parameters.exchanged, model, in_place=in_place, ranks=self.ranks, **which)
@@ -80,15 +82,20 @@ class Member:
                 tensors = choose(all_buffers=job.exchanges_buffers())
                 stages.check_pipeline(model, {id(entry.in_model): entry.name for entry in tensors}, self.ranks)
                 self._has_stages = self.ranks.any(any(entry.is_absent for entry in tensors))
-                self._exchange = ShardExchange(tensors, self.ranks, self._sharded)
+                self._exchange = ShardExchange(tensors, self.ranks, self._sharded, self._copies)
                 if is_learner:
                     unsupported.check_optimizers(optimizers, tensors)
-                    self._state = TrainingState(tensors, self.ranks, optimizers, scheduler, scaler)
+                    self._has_masters = bool(which.get("masters"))  # Merges are written into these.
+                    self._copies.add(() if self._has_masters else self._family.roots)
+                    self._state = TrainingState(tensors, self.ranks, self._family, scheduler, scaler)
                 memory.check(self._exchange, self.ranks)
-                self._join_any_version(functools.partial(self._join, model, role, data, tokenizer), choose)
-                if is_learner:
-                    collected = self._same(lambda: (library.CONTINUE, self._state.collect(self.info, self.settings)))[1]
-                    self._state.begin(collected, self.info)
+                with self._copies.following((entry.in_model for entry in tensors), self._state and self._state.has_received):
+                    self._join_any_version(functools.partial(self._join, model, role, data, tokenizer), choose)
+                    if is_learner:
+                        collected = self._same(lambda: (library.CONTINUE, self._state.collect(self.info, self.settings)))[1]
+                        self._state.begin(collected, self.info)
+                self._copies.resume()
+                self._exchange.has_joined = True
         except BaseException:
             self.close()
             raise
@@ -104,7 +111,7 @@ class Member:
             if not is_old_syncer and not (has_buffers and "tensor" in str(refusal)):
                 raise
             self._close_link()
-            self._exchange = ShardExchange(choose(all_buffers=False), self.ranks, self._sharded)
+            self._exchange = ShardExchange(choose(all_buffers=False), self.ranks, self._sharded, self._copies)
             try:
                 join(describes=not is_old_syncer)
             except library.Refused as second:
@@ -121,8 +128,14 @@ class Member:
         if self.ranks.is_leader:
             with self._telling():
                 self._open(tensors, role, data, described)
-        with _interruptible():
-            self._call("join")
+        try:
+            with _interruptible():
+                self._call("join")
+        except library.Refused as refusal:
+            if data is None or not data.adopt(str(refusal)):
+                raise
+            self._close_link()
+            self._join(model, role, data, tokenizer, describes)
         self._read_settings()
 
     def _read_settings(self) -> None:

@@ -28,6 +28,12 @@ class Feed:
         self._ranks = ranks
         if isinstance(self._source, Stream):
             self._source.prepare(ranks, self._data_parallel)
+        elif self._source is not None:
+            self._source._prepare(ranks.gather_objects)
+
+    def adopt(self, refusal: str) -> bool:
+        """Call on every rank if the job refuses this learner. Return whether joining again can succeed."""
+        return isinstance(self._source, Sampler) and bool(self._source._adopt(refusal, self._ranks.gather_objects))
 
     def register(self, link: Any) -> None:
         """Call on rank 0 before joining."""
@@ -49,6 +55,8 @@ class Feed:
         """Return how many positions the step that has just ended has used."""
         if self._inputs is not None and not self._inputs.step():
             self._inputs = None
+        if isinstance(self._source, Sampler) and self._ranks.is_leader:
+            self._source._check_read()
         return 0 if self._source is None else int(self._source.trained())
 
     def tokens_of_all_ranks(self, tokens: int) -> int:
@@ -74,12 +82,14 @@ class Feed:
 
 
 class _FirstInputs:
-    """Sends the syncer a digest of the model's inputs in the first steps, so that it can warn of identical batches."""
+    """Sends the syncer a digest of the model's inputs in the first steps, so that it can warn of identical batches.
+
+    It starts after the first step, because torch.cuda.make_graphed_callables refuses a module with hooks."""
 
     def __init__(self, model: torch.nn.Module, link: Any) -> None:
-        self._link, self._steps = link, 0
+        self._model, self._link, self._steps = model, link, -1
         self._digests: list[str] = []
-        self._hooks = [_InputHook(self).register(module) for module in _entry_points(model)]
+        self._hooks: list[Any] = []
 
     def see(self, inputs: list[Any]) -> None:
         if len(self._digests) <= self._steps:  # Later calls of a step may get activations, which dropout changes.
@@ -88,6 +98,8 @@ class _FirstInputs:
     def step(self) -> bool:
         """Note the end of a step. Return whether more steps are needed."""
         self._steps += 1
+        if self._steps == 0:
+            self._hooks = [_InputHook(self).register(module) for module in _entry_points(self._model)]
         if self._steps < _FINGERPRINT_STEPS:
             return True
         self.remove()
@@ -112,7 +124,7 @@ class _InputHook:
         return module.register_forward_pre_hook(self, with_kwargs=True)
 
     def __call__(self, _module: torch.nn.Module, *arguments: Any) -> None:
-        if not _is_compiling() and self._inputs is not None and torch.is_grad_enabled():
+        if not _is_compiling() and self._inputs is not None and torch.is_grad_enabled() and not _is_capturing():
             with contextlib.suppress(RuntimeError):  # Tensors inside vmap or a tracer have no values to read.
                 self._inputs.see(list(arguments))
 
@@ -121,6 +133,10 @@ class _InputHook:
 
 
 _is_compiling = getattr(getattr(torch, "compiler", None), "is_compiling", lambda: False)
+
+
+def _is_capturing() -> bool:
+    return torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
 
 
 def _entry_points(model: torch.nn.Module) -> list[torch.nn.Module]:

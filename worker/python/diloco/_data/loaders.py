@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+import torch
 import torch.distributed as dist
 from torch.utils.data import BatchSampler, DistributedSampler, IterableDataset, RandomSampler, SequentialSampler
 
 from .. import chance
+from .._runtime.job import planned_learners
+from .order import JobOrder, ScriptOrder, TorchOrder
 
+_CHOSEN_SEED_MAX = 1 << 32  # PyTorch seeds itself with a larger number.
 _POOL_MAX = 1 << 16  # Items that a batch sampler may draw before it yields its first batch.
-_WITHOUT_LEDGER = "leave data out (share_data=False in diloco.TrainerCallback), so that each learner samples for itself"
 
 
 def is_a(value: object, package: str, *names: str) -> bool:
@@ -70,24 +73,32 @@ class _CountingSampler:
 
 
 class SamplerSlot:
-    """The place in a map-style loader that holds the sampler of single indices."""
+    """The place in a map-style loader that holds what chooses its items: the sampler of single indices, or a batch
+    sampler that does not simply group a shuffle.
+
+    Attributes:
+        processes: Batches that Accelerate deals out at a time; 0 if it does not.
+        size: Positions in one batch, or in the first one if `is_custom`.
+        pool: Positions that are drawn to make that batch.
+        is_custom: Whether the script's own class groups the positions into batches.
+        spare: After `order`, the order of a job that began with another number of learners.
+    """
 
     def __init__(self, loader: Any) -> None:
-        self._loader = unwrap(loader)
-        self.processes = dispatched_batches(loader)  # Batches that Accelerate deals out at a time; 0: it does not.
-        owner = loader.batch_sampler
-        if owner is None:  # With batch_size=None the sampler yields either lists or single indices.
-            has_lists = isinstance(loader.sampler, BatchSampler)
-            owner = loader.sampler if has_lists else self._loader
-        if is_a(owner, "accelerate", "BatchSamplerShard"):  # Every rank draws all batches and keeps its own.
-            owner, self.processes = owner.batch_sampler, 1 if owner.split_batches else owner.num_processes
-        self._owner = owner
-        self.is_custom = not (owner is self._loader or type(owner) is BatchSampler
-                              or is_a(owner, "torchdata", "BatchSampler"))
-        attributes = getattr(owner, "__dict__", {})
-        self._name = next((name for name, value in attributes.items() if is_a(value, "diloco", "Sampler")), "sampler")
-        if self._name not in attributes:
-            raise self._unsupported()
+        self._loader, self._synchronized = unwrap(loader), getattr(loader, "synchronized_generator", None)
+        self.processes = dispatched_batches(loader)
+        self._owner, self._name = self._loader, "sampler" if loader.batch_sampler is None else "batch_sampler"
+        if is_a(self.sampler, "accelerate", "BatchSamplerShard"):  # Every rank draws all batches and keeps its own.
+            self._owner, self._name = self.sampler, "batch_sampler"
+            self.processes = 1 if self._owner.split_batches else self._owner.num_processes
+        self.size = self.pool = 1
+        self.is_custom = self.drops_last = False
+        batcher = self.sampler
+        if type(batcher) is BatchSampler or is_a(batcher, "torchdata", "BatchSampler"):
+            self._owner, self._name, self.drops_last = batcher, "sampler", batcher.drop_last
+            self.size = self.pool = batcher.batch_size
+        elif (self._name == "batch_sampler" or isinstance(batcher, BatchSampler)) and not _is_ours(batcher):
+            self._enter_custom(batcher)
 
     @property
     def sampler(self) -> Any:
@@ -97,42 +108,80 @@ class SamplerSlot:
     def sampler(self, sampler: Any) -> None:
         vars(self._owner)[self._name] = sampler  # DataLoader forbids plain assignment.
 
-    def measure(self) -> tuple[int, int]:
-        """Return the size of the first batch, and how many indices are drawn to make it."""
-        if not self.is_custom:
-            size = self._owner.batch_size or 1
-            return size, size
-        original, counter = self.sampler, _CountingSampler(len(self._loader.dataset))
-        self.sampler = counter
-        try:
-            with chance.seeded(0):
-                size = len(next(iter(self._owner), ()))
-        finally:
-            self.sampler = original
-        if not 0 < size <= counter.drawn <= _POOL_MAX:
-            raise self._unsupported()
-        return size, counter.drawn
+    def order(self, limit: int | None) -> tuple[JobOrder | TorchOrder | ScriptOrder, int, int]:
+        """Return the sampler's order, how many ranks share its positions, and which one this is.
 
-    def order(self) -> dict[str, Any]:
-        """Return the arguments with which a diloco.Sampler takes the place of the current sampler."""
-        sampler = self.sampler
-        if isinstance(sampler, DistributedSampler):
-            if self.is_custom and sampler.num_replicas > 1:
-                raise TypeError(f"with {type(self._owner).__name__} over a DistributedSampler the ranks would advance "
-                                "through the data at different speeds: use a RandomSampler and "
-                                f"accelerator.prepare(loader), or {_WITHOUT_LEDGER}")
-            return {"shuffle": sampler.shuffle, "ranks": sampler.num_replicas, "rank": sampler.rank}
-        is_random = isinstance(sampler, RandomSampler) or is_a(sampler, "torchdata", "RandomSampler")
-        if not (is_random and not sampler.replacement) and type(sampler) is not SequentialSampler:
-            raise TypeError(f"the DataLoader's items are chosen by {type(sampler).__name__}, which cannot take the "
-                            f"job's order: use shuffle=True, or {_WITHOUT_LEDGER}")
-        if not self.processes and dist.is_available() and dist.is_initialized() and dist.get_world_size() > 1:
+        Args:
+            limit: How many positions of each pass the loop reads, if not all.
+        """
+        sampler, items = self.sampler, len(self._loader.dataset)
+        order = self._known_order(sampler)
+        is_any_shuffle = isinstance(order, JobOrder) and order.is_shuffle
+        is_shuffle = type(sampler) is RandomSampler and _is_permutation(sampler, items)
+        # Several learners take turns in no fixed order anyway. The job's shuffle lets them differ in seeds and ranks.
+        if planned_learners() > 1 and (is_shuffle or isinstance(order, TorchOrder)):
+            order, is_any_shuffle = JobOrder(items, 0), True
+        is_cut = limit is not None and order is not None and limit < len(sampler)
+        # A job's only learner repeats the seeded script's draws. Several need an order that no seed can split.
+        continues = planned_learners() == 1 and torch.initial_seed() < _CHOSEN_SEED_MAX
+        self.spare = ScriptOrder(sampler, self._loader, limit, is_shuffle, not continues)
+        is_alone = not (dist.is_available() and dist.is_initialized() and dist.get_world_size() > 1)
+        if order is None or (continues and is_alone and is_shuffle if is_any_shuffle else is_cut):
+            return ScriptOrder(sampler, self._loader, limit, is_shuffle, continues), 1, 0
+        if type(sampler) is DistributedSampler:
+            order.length = (limit if is_cut and limit else len(sampler)) * sampler.num_replicas
+            return order, sampler.num_replicas, sampler.rank
+        if not self.processes and not is_alone:
             raise ValueError("several processes train this learner, and its DataLoader does not say how they share the "
                              "data: give it a DistributedSampler (with num_replicas=1 and rank=0 where all need equal "
                              "batches, as in tensor parallelism)")
-        return {"shuffle": is_random}
+        order.length = limit if is_cut else items
+        return order, 1, 0
 
-    def _unsupported(self) -> TypeError:
-        return TypeError(f"the DataLoader's batches are made by {type(self._owner).__name__}, which cannot take the "
-                         "job's order: let it draw indices from a diloco.Sampler as it needs them and pass that as "
-                         f"data, or {_WITHOUT_LEDGER}")
+    @property
+    def drawn_as_items(self) -> bool:
+        return self._name != "batch_sampler"
+
+    def _known_order(self, sampler: Any) -> JobOrder | TorchOrder | None:
+        """Recognize the samplers that do not depend on the number of ranks. A subclass may draw anything."""
+        items, kind = len(self._loader.dataset), type(sampler)
+        if kind is DistributedSampler and len(sampler.dataset) == items:
+            return TorchOrder(items, sampler.seed) if sampler.shuffle else JobOrder(items, None)
+        if kind is SequentialSampler and len(sampler) == items:
+            return JobOrder(items, None)
+        package = kind.__module__.partition(".")[0]
+        if (package, kind.__name__) == ("accelerate", "SeedableRandomSampler") and _is_permutation(sampler, items):
+            return TorchOrder(items, sampler.initial_seed)
+        if package in ("torch", "torchdata") and kind.__name__ == "RandomSampler" and _is_permutation(sampler, items):
+            # The script has not chosen an order, and the global generator differs between learners.
+            if package == "torchdata" or sampler.generator is None or sampler.generator is self._synchronized:
+                return JobOrder(items, 0)
+        return None
+
+    def _enter_custom(self, batcher: Any) -> None:
+        """Move into a batch sampler if it is seen to draw from a plain shuffle as it goes. Positions are then items,
+        and learners may differ in batch size. Otherwise they are its batches."""
+        attributes = getattr(batcher, "__dict__", {})
+        name = next((name for name, value in attributes.items() if _is_ours(value)), "sampler")
+        inner = attributes.get(name)
+        if not _is_ours(inner):
+            if self._known_order(inner) is None or getattr(inner, "num_replicas", 1) > 1:
+                return
+            attributes[name] = counter = _CountingSampler(len(self._loader.dataset))
+            try:
+                with chance.seeded(0):
+                    size = len(next(iter(batcher), ()))
+            finally:
+                attributes[name] = inner
+            if not 0 < size <= counter.drawn <= _POOL_MAX:
+                return
+            self.size, self.pool = size, counter.drawn
+        self._owner, self._name, self.is_custom = batcher, name, True
+
+
+def _is_ours(sampler: object) -> bool:
+    return is_a(sampler, "diloco", "Sampler")
+
+
+def _is_permutation(sampler: Any, items: int) -> bool:
+    return not sampler.replacement and len(sampler) == len(sampler.data_source) == items

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import collections
 import dataclasses
+import itertools
 import os
 import sys
 from collections.abc import Iterator
@@ -148,6 +149,11 @@ class Stream:
         return sum(self._pending.popleft().taken for _ in range(count))
 
     # --- inside ---
+
+    def _sample(self) -> list[Any]:
+        """Return the first batch, or nothing. Call before joining."""
+        with chance.seeded(0):
+            return list(itertools.islice(self._parts.open(1, 0, 0, self._seed)[0], 1))
 
     def _least(self, number: int) -> int:
         return int(self._ranks.gather(torch.tensor([number], device="cpu")).min()) if self._ranks else number

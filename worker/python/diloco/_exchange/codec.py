@@ -16,7 +16,7 @@ BLOCK = 256
 BLOCK_BYTES = (1024, 512, 260, 132, 68)
 LIMITS = {INT8: 127.0, INT4: 7.0, INT2: 2047.0}  # The integer that stands for a block's largest magnitude.
 SMALLEST = 2.0 ** -100  # A block below this encodes as zeros.
-CHUNK_BLOCKS = 1 << 15  # Bounds each temporary tensor to 32 MiB.
+CHUNK_BLOCKS = 1 << 18  # Bounds each temporary tensor to 256 MiB. Every chunk repeats up to 70 kernel launches.
 HIGH_HALF = -1 << 16
 
 
@@ -98,7 +98,8 @@ def _two_bits(rounded: torch.Tensor, scale: torch.Tensor, is_blank: torch.Tensor
     def total(integers: torch.Tensor) -> torch.Tensor:
         return integers.sum(dim=1, keepdim=True, dtype=torch.int32).float()
 
-    magnitudes = rounded.abs().int()
+    is_negative = rounded.view(torch.int32) < 0  # Includes what was rounded to -0.
+    magnitudes = rounded.abs_().int()
     everything = total(magnitudes)
     threshold = (total(magnitudes * magnitudes) * (1 / BLOCK)).sqrt()
     for _ in range(2):
@@ -107,6 +108,5 @@ def _two_bits(rounded: torch.Tensor, scale: torch.Tensor, is_blank: torch.Tensor
         low, high = (everything - above) / (BLOCK - count).clamp_(min=1), above / count
         threshold = (low + high) * 0.5
     low, high = (torch.where(is_blank, scale, level * scale).view(torch.int32) for level in (low, high))
-    is_negative = rounded.view(torch.int32) < 0  # Includes what was rounded to -0.
     a, b, c, d = (is_negative.to(torch.int8) << 1 | is_high & ~is_blank).chunk(4, dim=1)
     return low >> 16 | high & HIGH_HALF, a | b << 2 | c << 4 | d << 6

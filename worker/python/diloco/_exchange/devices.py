@@ -152,8 +152,13 @@ class Cuda(Device):
         return out
 
     def upload(self, tensor: torch.Tensor) -> torch.Tensor:
+        # A copy from pageable memory would make the host wait for the stream.
+        is_pinned = any(buffer.address == tensor.data_ptr() for buffer in self._buffers)
+        pinned = tensor if is_pinned else self.host(len(tensor), tensor.dtype).copy_(tensor)
         with self._copying():
-            out = torch.empty_like(tensor, device=self.device).copy_(tensor, non_blocking=True)
+            out = torch.empty_like(tensor, device=self.device).copy_(pinned, non_blocking=True)
+        if not is_pinned:
+            self.release(pinned)
         current = torch.cuda.current_stream(self.device)
         current.wait_stream(self._stream)
         out.record_stream(current)

@@ -57,20 +57,27 @@ class Matrices:
 def orthogonalize(matrices: torch.Tensor, side: int) -> None:
     """Do what diloco_orthogonalize does to a stack of matrices, on any device."""
     _, rows, columns = matrices.shape
-    norms = matrices.norm(dim=(1, 2), keepdim=True)
+    norms = _norms(matrices)
     is_idle = norms < IDLE_NORM * norms.amax()
     for block in matrices.tensor_split(1 if columns <= side else -(-rows // side), dim=1):
         if min(block.shape[1:]) < 2:
             continue
         wide = block.mT if block.shape[1] > columns else block
-        norm = wide.norm(dim=(1, 2), keepdim=True)
+        norm = _norms(wide)
         x = (wide / norm).to(_product_type(matrices.device))
         for _ in range(ITERATIONS):
             gram = x @ x.mT
             x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=CUBIC, alpha=QUINTIC), x, beta=LINEAR)
         x = x.float()
         x *= norm / x.norm(dim=(1, 2), keepdim=True)
-        wide.copy_(torch.where(is_idle | ~((norm > NORM_MIN) & norm.isfinite()), wide, x))
+        wide.copy_(torch.where(is_idle | ~((norm > NORM_MIN) & (norm < 1 / NORM_MIN)), wide, x))
+
+
+def _norms(matrices: torch.Tensor) -> torch.Tensor:
+    """The library sums squares in double precision. In float32 they would leave its range unless they are scaled."""
+    largest = matrices.abs().amax(dim=(1, 2), keepdim=True).clamp_(min=NORM_MIN)
+    norms: torch.Tensor = (matrices / largest).norm(dim=(1, 2), keepdim=True) * largest
+    return norms
 
 
 def _product_type(device: torch.device) -> torch.dtype:

@@ -1,16 +1,21 @@
 """Moves the encoded bytes of one fragment between rank 0, which has them in libdiloco's memory, and all ranks.
 
 A rank's *message* holds its whole blocks, encoded, and then its loose elements as float32 (strips.py). Everything here
-is in host memory and blocks, so it usually runs on the transfer thread. All ranks make the same calls in order."""
+is in host memory and blocks, so it usually runs on the transfer thread. All ranks make the same calls in order.
+
+Ranks that hold the same elements, as under DDP, pass the whole blocks of an update along a chain, piece by piece. So
+rank 0 sends them once, and all ranks have them after little more than the time of one transfer."""
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 import torch
 
-from ..ranks import Ranks
+from ..ranks import PARAMETERS_TAG, Ranks
 from .codec import BLOCK, BLOCK_BYTES, native_decode, native_encode
 from .strips import LooseBlocks, Share
+
+CHAIN_PIECE_BYTES = 1 << 20
 
 
 def message_bytes(share: Share, codec: int, loose_arrays: int = 1) -> int:
@@ -31,17 +36,33 @@ def _parts(share: Share, codec: int, message: torch.Tensor, only_owned: bool) ->
     return [*whole, loose[:share.owned_loose_count] if only_owned else loose]
 
 
+def _pass_on(ranks: Ranks, replicas: Sequence[int], blocks: torch.Tensor) -> None:
+    """Give the first replica's `blocks` to the others."""
+    place, pieces = replicas.index(ranks.rank), blocks.split(CHAIN_PIECE_BYTES) if len(blocks) else ()
+    arriving = [ranks.receive(piece, replicas[place - 1], PARAMETERS_TAG) if place else None for piece in pieces]
+    leaving = []
+    for piece, arrival in zip(pieces, arriving):
+        if arrival is not None:
+            ranks.wait(arrival)
+        if place + 1 < len(replicas):
+            leaving.append(ranks.send(piece, replicas[place + 1], PARAMETERS_TAG))
+    for work in leaving:
+        ranks.wait(work)
+
+
 class Follower:
     """The side of a rank other than 0, which has no `fragment`."""
 
-    def __init__(self, ranks: Ranks, share: Share) -> None:
-        self._ranks, self._share = ranks, share
+    def __init__(self, ranks: Ranks, share: Share, replicas: Sequence[int]) -> None:
+        self._ranks, self._share, self._replicas = ranks, share, replicas
 
     def gather(self, codec: int, message: torch.Tensor, _fragment: torch.Tensor, _is_push: bool) -> None:
         self._ranks.send_all(_parts(self._share, codec, message, only_owned=True), 0)
 
     def scatter(self, codec: int, message: torch.Tensor, _fragment: torch.Tensor) -> None:
-        self._ranks.receive_all(_parts(self._share, codec, message, only_owned=False), 0)
+        parts = _parts(self._share, codec, message, only_owned=False)
+        self._ranks.receive_all(parts if self._replicas[0] == self._ranks.rank else parts[-1:], 0)
+        _pass_on(self._ranks, self._replicas, split_message(self._share, codec, message)[0])
 
     def confirm(self) -> None:
         self._ranks.send_all([torch.zeros(1, dtype=torch.uint8, device="cpu")], 0)
@@ -50,7 +71,8 @@ class Follower:
 class Leader:
     """The side of rank 0. It serves one rank at a time, so its temporary memory is one message at most."""
 
-    def __init__(self, ranks: Ranks, shares: Sequence[Share]) -> None:
+    def __init__(self, ranks: Ranks, shares: Sequence[Share], replicas: Sequence[Sequence[int]]) -> None:
+        self._replicas = replicas
         self._ranks, self._shares, self._loose = ranks, shares, LooseBlocks(shares)
         self._push: tuple[int, torch.Tensor] | None = None  # The codec and the loose blocks of the last push.
 
@@ -81,7 +103,8 @@ class Leader:
             native_decode(*self._push, pushed)
         self._push = None
         for rank, share in enumerate(self._shares):
-            parts = [strip.of_fragment(fragment, block_bytes) for strip in share.whole]
+            parts = [strip.of_fragment(fragment, block_bytes) for strip in share.whole
+                     if self._replicas[rank][0] == rank]
             if share.loose:
                 places = self._loose.places(rank)
                 parts.append(torch.cat([values[places], pushed[places]]))
@@ -90,6 +113,7 @@ class Leader:
             else:
                 for part, own in zip(parts, _parts(share, codec, message, only_owned=False)):
                     own.copy_(part)
+        _pass_on(self._ranks, self._replicas[0], split_message(self._shares[0], codec, message)[0])
 
     def confirm(self) -> None:
         """Wait until all ranks have come this far."""

@@ -22,6 +22,7 @@ from typing import Any
 import torch
 
 from .. import library
+from .._state.weight_copies import WeightCopies
 from ..holdings import Holdings
 from ..library import Error, Task
 from ..parameters import Exchanged
@@ -42,7 +43,7 @@ class _Flight:
     """A fragment, and the memory that its exchange holds from one task to the next."""
     fragment: Fragment
     relay: _relay.Leader | _relay.Follower
-    float8: list[Exchanged]  # DTensors with a part in the fragment, on any rank, which may have a float8 scale.
+    entries: list[Exchanged]  # The tensors with a part in the fragment, on any rank.
     job: int = 0  # Its last job on the transfer thread.
     push: Push | None = None
     staged: torch.Tensor | None = None  # In host memory: the anchor, or the update if the device decodes it.
@@ -51,13 +52,15 @@ class _Flight:
 class ShardExchange:
     """Exchanges `tensors`. `sharded` are the model's FSDP units. All ranks create it together."""
 
-    def __init__(self, tensors: list[Exchanged], ranks: Ranks, sharded: Sequence[Any] = ()) -> None:
+    def __init__(self, tensors: list[Exchanged], ranks: Ranks, sharded: Sequence[Any] = (),
+                 copies: WeightCopies | None = None) -> None:
+        self.copies = copies or WeightCopies()
         self.tensors, self._ranks, self._sharded = tensors, ranks, sharded
         self.holdings = Holdings(tensors, ranks)
         self.device = devices.device_of([local(entry.tensor) for entry in tensors])
         self.on_device = self.device.keeps_base(4 * sum(box.count for box in self.holdings.boxes[ranks.rank]))
         self.is_training = False  # Another step follows what is written now.
-        self.is_closed = False
+        self.has_joined = self.is_closed = False
         self.failure: BaseException | None = None  # Raised again when libdiloco's function has returned.
         self._flights: dict[int, _Flight] = {}
         self.transfers = Transfers()
@@ -127,10 +130,10 @@ class ShardExchange:
         shares = {one: Share(runs, held.shapes, boxes, held.owns[one]) for one, boxes in held.boxes.items()}
         self.device.floats_max = max(self.device.floats_max, shares[rank].count)
         home = self.device.device if self.on_device else None
-        relay = _relay.Follower(self._ranks, shares[rank]) if rank else _relay.Leader(self._ranks, [*shares.values()])
+        relay = (_relay.Follower(self._ranks, shares[rank], held.replicas[rank]) if rank
+                 else _relay.Leader(self._ranks, [*shares.values()], held.replicas))
         entries = [self.tensors[index] for index in set(numbers[::3])]
-        return _Flight(Fragment(shares[rank], self.tensors, held.boxes[rank], home), relay,
-                       [entry for entry in entries if hasattr(entry.in_model, "_local_tensor")])
+        return _Flight(Fragment(shares[rank], self.tensors, held.boxes[rank], home), relay, entries)
 
     def _begin(self, task: Task, flight: _Flight) -> int:
         self.transfers.finish(flight.job)
@@ -157,6 +160,7 @@ class ShardExchange:
         if is_push or not fragment.has_base:
             if fragment.has_buffers:
                 reshard(self._sharded)  # Their mirrors look up the module's current tensor.
+            self.copies.evaluate()
             fragment.read(values)
         else:
             values.copy_(fragment.base)
@@ -192,14 +196,13 @@ class ShardExchange:
 
     def _receive(self, task: Task, flight: _Flight, data: torch.Tensor) -> Job:
         """Return the job that brings the update `data` to this rank."""
-        share, ticket = flight.fragment.share, self.device.ticket()
+        share = flight.fragment.share
         update = self.device.host(_relay.message_bytes(share, task.codec, loose_arrays=2), torch.uint8)
         staged = flight.staged = update if self.on_device else self.device.host(share.count)
 
         def job() -> None:
             flight.relay.scatter(task.codec, update, data)
             if not self.on_device:
-                self.device.wait(ticket)  # An upload may still be reading the base copy.
                 flight.fragment.stage(task, update, flight.push, staged)
                 self.device.release(update)
             if task.flags & library.OVERLAPS:
@@ -216,11 +219,12 @@ class ShardExchange:
                 fragment.stage(task, device.upload(staged), flight.push, anchor)
             elif task.flags & (library.REBASE | library.MERGED):
                 anchor = device.upload(staged)
-        if not self.on_device and not task.flags & library.REBASE:
+        if not self.on_device and (fragment.has_buffers or not task.flags & library.REBASE):
             base = device.upload(base)
         reshard(self._sharded)
-        fragment.write(task, base, anchor, self.is_training)
-        for entry in flight.float8:
+        with self.copies.following(entry.in_model for entry in flight.entries if self.has_joined):
+            fragment.write(task, base, anchor, self.is_training)
+        for entry in flight.entries:
             _forget_float8_scale(entry.in_model)
         device.publish(self._sharded)
         if staged is not None:

@@ -21,7 +21,7 @@ from .._runtime import job
 from ..library import log
 from ..ranks import Ranks
 from ..shards import local
-from . import fsdp1, stages
+from . import fsdp1, pretrained, stages
 from .mirrors import BufferMirror
 from .unexchanged import is_parameter, raw, whole
 
@@ -67,7 +67,7 @@ class Description:
         return b"".join(self._records(min(max(size // PARAMETERS_PER_BYTE, SENT_MIN), SENT_MAX)))
 
     def save(self) -> None:
-        """Write the complete description into the run's folder, if there is one."""
+        """Write the complete description, and the model's own format, into the run's folder, if there is one."""
         folder = job.run_state_folder()
         if folder is None:
             return
@@ -76,6 +76,8 @@ class Description:
             with job.replacing(path) if self._ranks.is_leader else contextlib.nullcontext() as file:
                 if file is not None:
                     file.writelines(records)
+                    if pretrained.has_own_format(self._unwrapped):
+                        pretrained.save_own_format(self._unwrapped, self._tokenizer, folder.parent)
         except OSError as error:
             log.warning("cannot write %s, so the export may lack frozen weights and the tokenizer: %s", path, error)
         if self._ranks.size > 1:
@@ -146,7 +148,7 @@ class Description:
     def _files(self) -> list[tuple[str, bytes]]:
         """Return the files of configuration and tokenizer, smallest first."""
         model, parts = self._unwrapped, [self._tokenizer]
-        if hasattr(model, "save_pretrained") and not self._is_adapter:
+        if pretrained.is_transformers(model) and not self._is_adapter:
             parts += [exported_config(model), getattr(model, "generation_config", None)]
         files: list[tuple[str, bytes]] = []
         for part in parts:

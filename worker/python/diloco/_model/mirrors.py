@@ -60,7 +60,7 @@ class BufferMirror:
         keep = self._agrees(values, own, view)
         if is_training and not self.is_variance:  # The script may take the root or logarithm of a positive statistic.
             keep |= (values <= 0) & (own > 0).all()
-        if keep.all():
+        if keep.device.type == "cpu" and keep.all():  # Elsewhere the question would make the host wait.
             return
         is_shared = live is not self._original or 0 in live.stride()  # For example a view of the last batch.
         if is_shared and not isinstance(live, torch.nn.Parameter):
@@ -86,7 +86,7 @@ class ParameterMirror:
         self.values = parameter.detach().float()
 
     def refresh(self, view: Callable[[torch.Tensor], torch.Tensor]) -> None:
-        values, own = view(self.values), view(self.live)
+        values, own = view(self.values), view(self.live).to(self.values.device)
         low_bits = values - values.to(own.dtype).float()
         values.copy_(own)
         # The mirror must round to the parameter, which a tie or a smaller exponent can prevent.

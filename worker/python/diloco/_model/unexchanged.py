@@ -18,6 +18,8 @@ CHUNK, ROW = 1 << 22, 1 << 11  # Elements that are reduced at a time, and how th
 def whole(tensor: torch.Tensor) -> torch.Tensor:
     """Return the unsharded tensor. For a DTensor, all ranks must call this together."""
     tensor = tensor.detach()
+    if hasattr(tensor, "device_mesh"):  # With CPU offload the shards are on the host, where NCCL cannot gather them.
+        tensor = tensor.to(tensor.device_mesh.device_type)
     return tensor.full_tensor() if hasattr(tensor, "full_tensor") else tensor
 
 

@@ -21,14 +21,20 @@ def _flatten(section: dict[str, Any], prefix: str) -> Iterator[tuple[str, Any]]:
 
 
 def manifest_settings() -> dict[str, Any]:
-    """Return `training` and `sync` of a JSON manifest in DILOCO_JOB_FILE, by path. They may be out of date, so they
-    only stand in until the syncer has told the job's."""
+    """Return `training`, `sync` and the replicas of a JSON manifest in DILOCO_JOB_FILE, by path. They may be out of
+    date, so they only stand in until the syncer has told the job's."""
     try:
         spec = json.loads(pathlib.Path(os.environ["DILOCO_JOB_FILE"]).read_bytes())["spec"]
         sections = {name: spec.get(name, {}) for name in ("training", "sync")}
+        sections["learners"] = {"replicas": spec.get("learners", {}).get("replicas", 1)}
         return {"sync.trust": "known", **dict(_flatten(sections, ""))}
     except (KeyError, TypeError, ValueError, AttributeError, OSError):
         return {}
+
+
+def planned_learners() -> int:
+    """Return how many learners the job's manifest asks for; 0 without one."""
+    return int(manifest_settings().get("learners.replicas", 0))
 
 
 def parse_settings(words: bytes) -> dict[str, Any]:

@@ -16,6 +16,11 @@ class Progress:
         # A median, because one pause of this learner, say to evaluate, makes the others look very fast.
         self._paces = collections.deque([0.0], maxlen=5)
 
+    @property
+    def certain(self) -> int:
+        """The tokens that are known to have been trained."""
+        return max(self._reported, self.own + self._others)
+
     def step(self, tokens: int, reported: int) -> None:
         """Add a step of `tokens`. `reported` is the syncer's latest count for all learners."""
         self.own += tokens

@@ -33,7 +33,7 @@ MANIFEST = {
                       "trust": "full", "timeoutSeconds": 120,
                       # The expected weights are sums of steps, which the default outer step does not preserve.
                       "outerOptimizer": {"type": "sgd"},
-                      # The codecs of a fast link, which a busy machine might not be taken for.
+                      # Fixed codecs keep the result independent of the machine's load.
                       "compression": "int8", "broadcastCompression": "none"}},
 }
 
@@ -75,10 +75,10 @@ class _Job:
         self._wait(lambda: check in self._reports, check)
         return self._reports[check]
 
-    def finish(self) -> None:
+    def request(self, method: str, path: str) -> bytes:
         with contextlib.closing(http.client.HTTPConnection(self._address, timeout=CHECK_SECONDS_MAX)) as connection:
-            connection.request("POST", "/finish", headers={"Authorization": f"Bearer {self._token}"})
-            connection.getresponse()
+            connection.request(method, path, headers={"Authorization": f"Bearer {self._token}"})
+            return connection.getresponse().read()
 
     def _wait(self, condition: Callable[[], bool], check: str) -> None:
         deadline = time.monotonic() + CHECK_SECONDS_MAX
@@ -101,12 +101,14 @@ def _show(report: learners.Report) -> None:
 def _run(job: _Job, ranks: int) -> None:
     for rank in range(ranks):
         job.start(learners.run_device_learner, rank)
-    for check in ("codecs", "steps", "stall"):
+    for check in ("codecs", "orthogonalization", "steps", "stall"):
         _show(job.report(check))
+    loss = json.loads(job.request("GET", "/status"))["learners"][0]["loss"]
+    _show(learners.Report.of("loss", loss == learners.LOSS, f"the syncer has heard {loss} for {learners.LOSS}"))
     job.start(learners.run_joiner)
     for check in ("joining", "merging"):
         _show(job.report(check))
-    job.finish()
+    job.request("POST", "/finish")
     hashes = {job.report(f"hash {learner}").text for learner in (0, 1)}
     _show(learners.Report.of("result", len(hashes) == 1, f"the learners' final weights hash to {' and '.join(hashes)}"))
 

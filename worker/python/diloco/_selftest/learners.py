@@ -1,7 +1,7 @@
 """The two learners of `diloco selftest`: one is sharded over the accelerators, and one joins it on the CPU.
 
-Their gradients are fixed patterns of signs, so the right weights are known whatever the timing. The first learner moves
-along OWN, and the joiner along OWN + OTHER / 2. So every row of a weight must be
+Their gradients are fixed patterns of signs, along which AdamW takes steps of exactly its rate. So the right weights are
+known whatever the timing. The first learner moves along OWN, and the joiner along (OWN + OTHER) / 2. Every row must be
 
     STEP * (INITIAL + a * OWN + b * OTHER)
 
@@ -27,6 +27,7 @@ from .._exchange import codec as _codec
 from .._model.unexchanged import raw, whole
 from ..learner import Learner
 from ..library import Error
+from . import orthogonal
 
 OK, SLOW, FAILED = "ok", "slow", "FAILED"
 FRAGMENTS, LAYERS, RANKS_MAX = 8, 3, 64
@@ -34,6 +35,8 @@ INITIAL, OWN, OTHER = range(3)
 STEP, STEP_SECONDS = 2.0 ** -12, 0.1
 INITIAL_STEPS = 256  # The syncer's guard expects a push to be small beside the initial weights.
 ERROR_MAX = 0.5  # In steps.
+LOSS = 2.5
+LOAD_SECONDS, LOAD_SIDE_MAX = 0.005, 16384  # A product that keeps a device busy takes longer than its launch.
 SLOW_FACTOR, SLOW_SECONDS = 3, 0.01  # A stall is slow beyond so many copies and this fixed cost.
 
 
@@ -64,6 +67,33 @@ def _signs(pattern: int, layer: int, weight: torch.Tensor) -> torch.Tensor:
     return rows.to(shards.local(weight)) * (INITIAL_STEPS if pattern == INITIAL else 1)
 
 
+def _clock(device: torch.device) -> float:
+    if device.type != "cpu":
+        getattr(torch, device.type).synchronize()
+    return time.perf_counter()
+
+
+class _Load:
+    """Fills the current stream with a step's worth of work. On an idle device, a missing wait would do no harm."""
+
+    def __init__(self, device: torch.device) -> None:
+        self._count, side, seconds = 0, 32, 0.0
+        while device.type != "cpu" and seconds < LOAD_SECONDS and side < LOAD_SIDE_MAX:
+            side *= 2
+            self._matrix, self._product = torch.zeros(2, side, side, dtype=torch.bfloat16, device=device)
+            for _ in range(2):  # The first product loads its kernel.
+                began = _clock(device)
+                torch.mm(self._matrix, self._matrix, out=self._product)
+                seconds = _clock(device) - began
+            self._count = math.ceil(STEP_SECONDS / max(seconds, LOAD_SECONDS))
+
+    def enqueue(self) -> None:
+        if self._count == 0:
+            time.sleep(STEP_SECONDS)
+        for _ in range(self._count):
+            torch.mm(self._matrix, self._matrix, out=self._product)
+
+
 class _Trainer:
     def __init__(self, setup: Setup, device: torch.device, number: int) -> None:
         os.environ["DILOCO_LEARNER"] = str(number)
@@ -78,40 +108,42 @@ class _Trainer:
                           for layer, weight in enumerate(self._weights)]
         for shard, patterns in zip(self._shards(), self._patterns):
             shard.copy_(patterns[INITIAL] * STEP)
-        # With these settings, the momentum of a constant gradient is that gradient.
-        self._optimizer = torch.optim.SGD(self._weights, lr=STEP, momentum=0.5, dampening=0.5)
+        # With these settings, both moments of a constant gradient are exact after 25 steps.
+        self._optimizer = torch.optim.AdamW(self._weights, lr=STEP, betas=(0.5, 0.5), weight_decay=0)
+        self._load = _Load(device)
         self.learner: Any = Learner(self._model, optimizer=self._optimizer)
 
     def _shard(self) -> None:
-        fully_shard = getattr(importlib.import_module("torch.distributed.fsdp"), "fully_shard", None)
+        fsdp = importlib.import_module("torch.distributed.fsdp")
+        fully_shard = getattr(fsdp, "fully_shard", None)
         if fully_shard is None:
             raise Error(f"PyTorch {torch.__version__} has no FSDP2: upgrade it, or pass --nproc 1")
         mesh = dist.init_device_mesh(self._device.type, (dist.get_world_size(),))
         for module in (*self._model, self._model):
-            fully_shard(module, mesh=mesh)
+            fully_shard(module, mesh=mesh, mp_policy=fsdp.MixedPrecisionPolicy(param_dtype=torch.bfloat16))
 
     def _shards(self) -> list[torch.Tensor]:
         return [shards.local(weight.detach()) for weight in self._weights]
 
-    def _compute(self) -> None:
-        time.sleep(STEP_SECONDS)
+    def _compute(self) -> torch.Tensor:
+        """Take a step and return its loss, which is LOSS unless the forward pass has met a NaN or an infinity."""
         self._optimizer.zero_grad()
-        self._model(torch.ones(2, self._width, device=self._device)).sum().backward()
+        with torch.autocast(self._device.type, torch.bfloat16):
+            output = self._model(torch.ones(2, self._width, device=self._device))
+        loss: torch.Tensor = output.float().mean() * 0 + LOSS
+        loss.backward()
+        self._load.enqueue()
         for weight, patterns in zip(self._weights, self._patterns):
-            shards.local(weight.grad).copy_(patterns[OWN]).add_(patterns[OTHER], alpha=self._number / 2).neg_()
+            gradient = shards.local(weight.grad).copy_(patterns[OWN])
+            gradient.add_(patterns[OTHER], alpha=self._number).div_(-1 - self._number)
         self._optimizer.step()
+        return loss
 
     def _train(self, updates: float) -> None:
         """Train until so many more updates were applied. Nothing waits for the device, which would hide races."""
         until = self.learner.info.updates_total + updates
         while self.learner.ended is None and self.learner.info.updates_total < until:
-            self._compute()
-            self.learner.step(tokens=1)
-
-    def _clock(self) -> float:
-        if self._device.type != "cpu":
-            getattr(torch, self._device.type).synchronize()
-        return time.perf_counter()
+            self.learner.step(tokens=1, loss=self._compute())
 
     def largest(self, values: list[float]) -> float:
         """Return the maximum over all ranks, or NaN if there is one."""
@@ -129,20 +161,20 @@ class _Trainer:
         host = torch.zeros(len(fragment), pin_memory=self._device.type == "cuda")
         stalled, copies, before = 0.0, [], self.learner.info.updates_total
         while (updates := self.learner.info.updates_total - before) < 3 * FRAGMENTS:
-            self._compute()
-            began = self._clock()
+            loss = self._compute()
+            began = _clock(self._device)
             fragment.copy_(host.copy_(fragment))
-            copies.append(self.largest([self._clock() - began]))  # This also lets the ranks enter the step together.
-            began = self._clock()
-            self.learner.step(tokens=1)
-            stalled += self._clock() - began
+            copies.append(self.largest([_clock(self._device) - began]))  # The ranks also enter the step together.
+            began = _clock(self._device)
+            self.learner.step(tokens=1, loss=loss)
+            stalled += _clock(self._device) - began
         stall, copy = self.largest([stalled / updates]), statistics.median(copies)
         return Report("stall", OK if stall <= SLOW_FACTOR * copy + SLOW_SECONDS else SLOW,
                       f"{stall * 1e3:.1f} ms per exchange; copying a rank's shard to the host and back takes "
                       f"{copy * 1e3:.1f} ms")
 
     def check_state(self) -> Report:
-        momenta = [self._optimizer.state[weight].get("momentum_buffer") for weight in self._weights]
+        momenta = [self._optimizer.state[weight].get("exp_avg") for weight in self._weights]
         exact = sum(found is not None and torch.equal(found, -patterns[OWN])
                     for found, patterns in zip(momenta, self._patterns))
         return Report.of("joining", exact == LAYERS, f"a CPU learner got {exact} of {LAYERS} optimizer tensors exactly")
@@ -198,6 +230,7 @@ def run_device_learner(setup: Setup, outbox: Connection, rank: int) -> None:
     device = torch.device("cpu") if setup.device == "cpu" else torch.device(setup.device, rank)
     if setup.device != "cpu":
         getattr(torch, setup.device).set_device(rank)
+    difference = orthogonal.error(device)
     if setup.ranks > 1:
         dist.init_process_group("gloo" if setup.device == "cpu" else None, f"file://{setup.folder}/rendezvous",
                                 world_size=setup.ranks, rank=rank)
@@ -207,7 +240,12 @@ def run_device_learner(setup: Setup, outbox: Connection, rank: int) -> None:
         count = trainer.largest([_codec_differences(device)])
         return Report.of("codecs", count == 0, f"{count:.0f} bytes differ between {setup.device} and the C library")
 
-    for check in (check_codecs, trainer.check_steps, trainer.check_stall, trainer.check_merging, trainer.finish):
+    def check_orthogonal() -> Report:
+        worst = trainer.largest([difference])
+        return Report.of("orthogonalization", worst < orthogonal.ERROR_MAX, f"{worst:.1%} off the C library's result")
+
+    for check in (check_codecs, check_orthogonal, trainer.check_steps, trainer.check_stall, trainer.check_merging,
+                  trainer.finish):
         report = check()
         if rank == 0:
             outbox.send(report)

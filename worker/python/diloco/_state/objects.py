@@ -21,7 +21,13 @@ def instances(kind: type) -> list[Any]:
     kinds = [kind]
     for known in kinds:
         kinds.extend(known.__subclasses__())
-    return [found for found in gc.get_referrers(*kinds) if issubclass(type(found), kind)]
+    is_frozen = gc.get_freeze_count() > 0  # The search skips what gc.freeze() has set aside.
+    gc.unfreeze()
+    try:
+        return [found for found in gc.get_referrers(*kinds) if issubclass(type(found), kind)]
+    finally:
+        if is_frozen:
+            gc.freeze()
 
 
 def flatten(given: Any, noun: str) -> list[Any]:
@@ -50,18 +56,20 @@ def flatten(given: Any, noun: str) -> list[Any]:
     return list({id(found): found for part in parts for found in flatten(part, noun)}.values())
 
 
-def plain(value: Any, depth: int = 0) -> Any:
-    """Return `value` as JSON data, with None in place of what JSON cannot hold."""
+def plain(value: Any, depth: int = 0, is_late: bool = False) -> Any:
+    """Return `value` as JSON data, with None in place of what JSON cannot hold.
+
+    `is_late`: a CUDA tensor becomes a copy on the host, which is valid once the current stream has come this far."""
     if isinstance(value, (bool, int, str)):
         return value
     if isinstance(value, numbers.Real):
         return int(value) if isinstance(value, numbers.Integral) else float(value)
     if type(value) is torch.Tensor and value.numel() <= ELEMENTS_MAX and not value.is_complex():
-        return value.tolist()
+        return value.to("cpu", non_blocking=True) if is_late and value.is_cuda else value.tolist()
     if isinstance(value, (list, tuple)) and len(value) <= ELEMENTS_MAX and depth < DEPTH_MAX:
-        return [plain(part, depth + 1) for part in value]
+        return [plain(part, depth + 1, is_late) for part in value]
     if isinstance(value, Mapping) and len(value) <= ELEMENTS_MAX and depth < DEPTH_MAX:
-        return {str(key): plain(part, depth + 1) for key, part in value.items()}
+        return {str(key): plain(part, depth + 1, is_late) for key, part in value.items()}
     return None
 
 

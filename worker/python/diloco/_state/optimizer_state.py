@@ -13,7 +13,7 @@ from ..library import log
 from ..parameters import Exchanged
 from ..ranks import Ranks
 from ..shards import Box, Held, box_of, local
-from . import objects
+from . import family, objects
 
 TINY = 1e-30  # A learning rate that changes no parameter. Some optimizers divide by the rate.
 SCHEDULED = ("params", "param_names", "lr", "initial_lr")  # Keys of a group that are not this module's to restore.
@@ -28,7 +28,7 @@ class StateTensor:
         self.shape, self.boxes = shape, boxes
         self.senders = set({box: rank for rank, box in reversed(boxes.items())}.values())  # The first with each box.
         self.is_replicated = False  # Every rank holds all of it.
-        self._optimizer, self._owner, self._key = optimizer, _owner(optimizer, entry), key
+        self._optimizer, self._owner, self.key = optimizer, _owner(optimizer, entry), key
         self._entry = entry
         value = _part(entry, optimizer.state.get(self._owner, {}).get(key))
         self._local_shape = () if value is None else local(value).shape
@@ -37,7 +37,7 @@ class StateTensor:
     def local(self) -> torch.Tensor:
         """This rank's part. It is looked up on every use: optimizers replace their tensors, and have none for a
         parameter that never had a gradient."""
-        value = self._optimizer.state.get(self._owner, {}).get(self._key)
+        value = self._optimizer.state.get(self._owner, {}).get(self.key)
         found: torch.Tensor = (local(_part(self._entry, value)) if isinstance(value, torch.Tensor)
                                else torch.zeros(self._local_shape, device="cpu"))
         return found
@@ -60,15 +60,22 @@ def _part(entry: Exchanged, value: Any) -> Any:
     return entry.live.like(value) if is_flat else value
 
 
+def has_modes(optimizer: Any) -> bool:
+    """Return whether an optimizer switches between training and evaluation, as schedule-free ones do."""
+    return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
+
+
 def _is_scalar(value: Any) -> bool:
     return value is None or isinstance(value, (bool, int, float, str))
 
 
 class OptimizerState:
-    """The state that `optimizer` keeps for the exchanged `tensors`. All ranks create it together."""
+    """The state that `optimizer` keeps for the exchanged `tensors`. All ranks create it together.
 
-    def __init__(self, optimizer: Any, tensors: list[Exchanged], ranks: Ranks) -> None:
-        self.optimizer, self._is_new = optimizer, not any(optimizer.state.values())
+    `is_new`: it had no state before an optimizer that holds it was probed."""
+
+    def __init__(self, optimizer: Any, tensors: list[Exchanged], ranks: Ranks, is_new: bool = False) -> None:
+        self.optimizer, self._is_new = optimizer, is_new or not any(optimizer.state.values())
         self._origin = self._settings()
         kind = type(optimizer).__name__
         if kind == "ZeroRedundancyOptimizer":
@@ -118,6 +125,18 @@ class OptimizerState:
                 if "step" in state:
                     state["step"] *= 0
 
+    def left_out(self, entries: list[Exchanged]) -> str | None:
+        """Name a tensor that the optimizer has by now, but that is not among `tensors`."""
+        handed = {(tensor.parameter, tensor.key) for tensor in self.tensors}
+        for entry in entries:
+            for key, value in self.optimizer.state.get(_owner(self.optimizer, entry), {}).items():
+                if isinstance(value, torch.Tensor) and value.numel() > 0 and (entry.name, key) not in handed:
+                    return f"{key} of {entry.name}"
+        elsewhere = {id(value) for one in family.inside(self.optimizer) for state in one.state.values()
+                     if isinstance(state, dict) for value in state.values()}
+        return next((str(path[0]) for path, value in family.walk(self.optimizer) if isinstance(value, torch.Tensor)
+                     and value.numel() > 1 and id(value) not in elsewhere), None)
+
     def _find_tensors(self, entries: list[Exchanged], ranks: Ranks) -> str:
         """Fill `tensors` with those of all ranks. Return why the state cannot be handed over, or an empty string."""
         mine, with_scalars, obstacle = {}, set(), ""
@@ -161,8 +180,10 @@ class OptimizerState:
 
     def _probe(self) -> str:
         """Take a step with zero gradients. Return why that failed, or an empty string."""
-        groups = self.optimizer.param_groups
-        before = [dict(holder) for holder in self._holders()]
+        members = family.inside(self.optimizer)
+        groups = [group for one in members for group in one.param_groups]
+        holders: list[Any] = [*map(vars, members), *groups]
+        before = [dict(holder) for holder in holders]
         gradients = {tensor: tensor.grad for group in groups for tensor in group["params"] if tensor.requires_grad}
         for group in groups:
             if group.get("lr") is not None:
@@ -174,6 +195,8 @@ class OptimizerState:
             tensor.grad = zeros.to_sparse(1) if isinstance(self.optimizer, torch.optim.SparseAdam) else zeros
         values = {tensor: local(tensor.detach()).to("cpu", copy=True) for tensor in gradients if self._may_move(tensor)}
         try:
+            if has_modes(self.optimizer):
+                self.optimizer.train()
             self.optimizer.step()
         except Exception as error:  # Optimizers raise anything when they miss a closure or a mode.
             return f"it cannot take a step on its own ({error})"
@@ -182,7 +205,7 @@ class OptimizerState:
                 tensor.grad = gradient
             for tensor, value in values.items():
                 local(tensor.detach()).copy_(value)
-            for holder, content in zip(self._holders(), before):
+            for holder, content in zip(holders, before):
                 holder.clear()
                 holder.update(content)
         return ""

@@ -21,7 +21,7 @@ WATCHED_STEPS = 2  # Enough to see a scheduler move, whether the script steps it
 
 # Older versions of PyTorch lack these names.
 _Scheduler = getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRScheduler
-_uncompiled = torch.compiler.disable if hasattr(torch, "compiler") else lambda function: function
+uncompiled = torch.compiler.disable if hasattr(torch, "compiler") else lambda function: function
 
 
 def _position(scheduler: Any) -> int:
@@ -30,7 +30,7 @@ def _position(scheduler: Any) -> int:
     return int(getattr(scheduler, "last_epoch", 0))
 
 
-def _hold_at_end(scheduler: Any) -> None:
+def hold_at_end(scheduler: Any) -> None:
     """OneCycleLR raises past its last step, which a fast learner reaches before the job ends."""
     if isinstance(scheduler, lr_scheduler.OneCycleLR):
         scheduler.last_epoch = min(scheduler.last_epoch, scheduler.total_steps - 2)
@@ -74,15 +74,15 @@ class Schedule:
             return
         for optimizer in self._optimizers:
             if hasattr(optimizer, "_optimizer_step_pre_hooks"):
-                self._hooks += [optimizer.register_step_pre_hook(_uncompiled(self._before_step)),
-                                optimizer.register_step_post_hook(_uncompiled(self._after_step))]
+                self._hooks += [optimizer.register_step_pre_hook(uncompiled(self._before_step)),
+                                optimizer.register_step_post_hook(uncompiled(self._after_step))]
 
-    def capture(self) -> dict[str, Any] | None:
-        """Return the state as JSON data; None while this process does not know the position itself."""
+    def capture(self, is_late: bool = False) -> dict[str, Any] | None:
+        """Return the state as `objects.plain` does; None while this process does not know the position itself."""
         if self._is_estimating or self._is_pending or not self._origin:
             return self._received
         return {"origin": self._origin, "positions": [_position(scheduler) for scheduler in self._schedulers],
-                "rates": self._rates(), "states": self._states()}
+                "rates": self._rates(is_late), "states": self._states(is_late)}
 
     def stepped(self, steps: int) -> None:
         """Note a training step. `steps` is how many a learner has made that was there from the start."""
@@ -96,7 +96,7 @@ class Schedule:
         elif self._steps == WATCHED_STEPS + 1 and steps > SETTLED_STEPS:
             self._warn_of_restart()
         for scheduler in self._schedulers:
-            _hold_at_end(scheduler)
+            hold_at_end(scheduler)
 
     def close(self) -> None:
         while self._hooks:
@@ -110,11 +110,13 @@ class Schedule:
         return [group for optimizer in self._optimizers for group in optimizer.param_groups
                 if group.get("lr") is not None]
 
-    def _rates(self) -> list[float]:
-        return [float(group["lr"]) for group in self._groups()]
+    def _rates(self, is_late: bool = False) -> list[Any]:
+        return [objects.plain(rate.detach().reshape(()), is_late=is_late)
+                if isinstance(rate, torch.Tensor) else float(rate)
+                for rate in (group["lr"] for group in self._groups())]
 
-    def _states(self) -> list[Any]:
-        return [objects.plain(scheduler.state_dict()) for scheduler in self._schedulers]
+    def _states(self, is_late: bool = False) -> list[Any]:
+        return [objects.plain(scheduler.state_dict(), is_late=is_late) for scheduler in self._schedulers]
 
     def _attach(self, is_last_chance: bool) -> None:
         """Find the schedulers. A script may create them after the learner, so the last chance is its first step."""
@@ -152,7 +154,7 @@ class Schedule:
                 for scheduler, count in missing:
                     if done < count:
                         scheduler.step()
-                        _hold_at_end(scheduler)
+                        hold_at_end(scheduler)
 
     def _estimate(self, steps: int) -> None:
         moves = [0 if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau) else _position(scheduler) - start

@@ -1,18 +1,18 @@
 """Moves ranges of the optimizers' tensors between the ranks that hold them and flat float32 memory on the leader.
 
 A range counts elements of the unsharded tensor, so learners with different shardings can hand each other their state.
-To read, each rank only copies its own elements during the step. A thread gathers them while training continues."""
+To read, each rank only begins to copy its own elements during the step. A thread gathers them meanwhile."""
 from __future__ import annotations
 
 import array
 import contextlib
-import functools
 import threading
 from collections.abc import Callable, Iterator, Sequence
 
 import torch
 
 from .. import shards
+from .._exchange.devices import Device
 from ..library import Error
 from ..ranks import READ, WRITE, Ranks
 from .optimizer_state import StateTensor
@@ -49,8 +49,8 @@ def _places(cuts: list[shards.Cut], message: torch.Tensor) -> Iterator[tuple[sha
 class StateExchange:
     """The leader calls `lead` while the other ranks listen for orders, which they pass to `obey`."""
 
-    def __init__(self, tensors: list[StateTensor], ranks: Ranks) -> None:
-        self._tensors, self._ranks = tensors, ranks
+    def __init__(self, tensors: list[StateTensor], ranks: Ranks, device: Device) -> None:
+        self._tensors, self._ranks, self._device = tensors, ranks, device
         self._shapes = [tensor.shape for tensor in tensors]
         self._transfer: _Transfer | None = None
 
@@ -96,16 +96,44 @@ class StateExchange:
 
     def _read(self, runs: list[Run], values: Sequence[torch.Tensor]) -> None:
         cuts = self._sent_by(runs, self._ranks.rank)
-        if self._ranks.is_leader:
-            for cut in cuts:
-                cut.of_run(values[cut.piece]).copy_(self._view(cut))
-            if self._ranks.size > 1:
-                self._transfer = _Transfer(functools.partial(self._gather, runs, values))
-        elif cuts:
-            message = _message(cuts)
-            for cut, place in _places(cuts, message):
-                place.copy_(self._view(cut))
-            self._transfer = _Transfer(lambda: self._ranks.wait(self._ranks.send(message, tag=TAG)))
+        ranks, message = self._ranks, _message([] if self._ranks.is_leader else cuts)
+        places = [(cut, cut.of_run(values[cut.piece])) for cut in cuts] if ranks.is_leader else _places(cuts, message)
+        complete = self._begin_copies([(self._view(cut), place) for cut, place in places])
+
+        def work() -> None:
+            if complete is not None:
+                complete()
+            if ranks.is_leader:
+                self._gather(runs, values)
+            elif cuts:
+                ranks.wait(ranks.send(message, tag=TAG))
+
+        if complete is not None or ranks.size > 1:
+            self._transfer = _Transfer(work)
+
+    def _begin_copies(self, pairs: list[tuple[torch.Tensor, torch.Tensor]]) -> Callable[[], None] | None:
+        """Copy each source into its place in pageable memory. Sources on the device go through a snapshot there and
+        pinned memory, so that the step does not wait. Return the function that completes those, if there are any."""
+        device, late = self._device, []
+        for source, place in pairs:
+            if source.device == device.device and not device.is_host:
+                late.append((source, place))
+            else:
+                place.copy_(source)
+        if not late:
+            return None
+        sizes, places = [source.numel() for source, _ in late], [place for _, place in late]
+        snapshot = device.scratch(sum(sizes))
+        for (source, _), part in zip(late, snapshot.split(sizes)):
+            part.view(source.shape).copy_(source)
+        arriving, ticket = device.download(snapshot), device.ticket()
+
+        def complete() -> None:
+            device.wait(ticket)
+            for place, part in zip(places, arriving.split(sizes)):
+                place.copy_(part.view(place.shape))
+            device.release(arriving)
+        return complete
 
     def _gather(self, runs: list[Run], values: Sequence[torch.Tensor]) -> None:
         for rank in range(1, self._ranks.size):

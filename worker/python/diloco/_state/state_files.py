@@ -50,6 +50,10 @@ class StateFiles:
         except OSError:
             return None
 
+    @property
+    def is_due(self) -> bool:
+        return time.monotonic() >= self._due
+
     def save_position(self, capture: Callable[[], dict[str, Any]], tokens: int, is_final: bool = False) -> None:
         """Save the position if that is due. `is_final`: this or another learner saves its optimizer state now."""
         began = time.monotonic()

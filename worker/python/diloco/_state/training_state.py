@@ -16,12 +16,16 @@ from typing import Any
 import torch
 
 from .. import library
+from .._exchange.devices import device_of
 from .._runtime import job
 from ..library import Error, Info, log
 from ..optimizer import examine
 from ..parameters import Exchanged
 from ..ranks import READ, WRITE, Ranks
+from ..shards import local
 from . import objects
+from .family import Family
+from .late_position import LatePosition, scaler_state
 from .optimizer_state import OptimizerState
 from .schedule import Schedule
 from .state_exchange import StateExchange
@@ -52,13 +56,17 @@ def _find_scalers() -> list[Any]:
 class TrainingState:
     """The training state of one learner. All ranks call its methods together, except where the leader is named."""
 
-    def __init__(self, tensors: list[Exchanged], ranks: Ranks, optimizers: list[Any], scheduler: Any,
-                 scaler: Any) -> None:
+    def __init__(self, tensors: list[Exchanged], ranks: Ranks, family: Family, scheduler: Any, scaler: Any) -> None:
         self.steps = 0
-        self._ranks = ranks
+        self._ranks, self._tensors = ranks, tensors
         order = {id(tensor): i for i, entry in enumerate(tensors) for tensor in (entry.in_model, entry.tensor)}
-        optimizers = sorted(optimizers, key=lambda optimizer: min(  # A set has another order in every process.
-            order.get(id(tensor), len(order)) for group in optimizer.param_groups for tensor in group["params"]))
+
+        def place(optimizer: Any) -> int:  # A set has another order in every process.
+            return min((order.get(id(tensor), len(order)) for group in optimizer.param_groups
+                        for tensor in group["params"]), default=0)
+
+        optimizers = [*sorted(family.named, key=place), *sorted(family.others, key=place)]
+        are_new = [not any(optimizer.state.values()) for optimizer in optimizers]
         self._schedule = None if scheduler is False else Schedule(optimizers, scheduler, set(order))
         self._scalers = _find_scalers() if scaler is None else objects.flatten(scaler, "scaler")
         self._awaits_scaler = scaler is None and not self._scalers  # The script may create it after the learner.
@@ -66,19 +74,20 @@ class TrainingState:
             log.warning("the ranks of this learner have different numbers of optimizers, so their state is neither "
                         "handed to joiners nor saved. Use one optimizer for all stages of a rank")
             optimizers = []
-        states = [OptimizerState(optimizer, tensors, ranks) for optimizer in optimizers]
+        states = [OptimizerState(optimizer, tensors, ranks, is_new) for optimizer, is_new in zip(optimizers, are_new)]
         self._optimizers = [state for state in states if state.is_shared]
         shared = [entry for state in self._optimizers for entry in state.tensors]
-        self.exchange = StateExchange(shared, ranks)
+        self.exchange = StateExchange(shared, ranks, device_of([local(entry.tensor) for entry in tensors]))
         self.parts = list(zip(_part_names([entry.name for entry in shared]),
                               (4 * math.prod(entry.shape) for entry in shared)))
         numbers = {entry.name: i for i, entry in enumerate(tensors)}
         self._groups = [*(numbers[entry.parameter] for entry in shared), len(tensors)]
         self.parts.append(("optional/rest", REST_BYTES + REST_BYTES_PER_TENSOR * len(shared)))
         self._rest: dict[str, Any] = {}  # What has arrived.
-        self._is_touched = self._has_stepped = self._is_closed = False
+        self._is_touched = self._has_tensors = self._has_stepped = self._is_closed = False
         self._failure: BaseException | None = None
         self._files: StateFiles | None = None
+        self._late: LatePosition | None = None
 
     # --- the leader ---
 
@@ -174,15 +183,23 @@ class TrainingState:
         if not self._optimizers or self._files.save_optimizers(functools.partial(self._copy_now, READ)):
             self._files.save_position(self._position, info.tokens_all, is_final=True)
 
-    def _position(self) -> dict[str, Any]:
-        return {"steps": self.steps, "schedule": self._schedule and self._schedule.capture(),
-                "scalers": [objects.plain(scaler.state_dict()) for scaler in self._scalers]}
+    def _position(self, is_late: bool = False) -> dict[str, Any]:
+        return {"steps": self.steps, "schedule": self._schedule and self._schedule.capture(is_late),
+                "scalers": [scaler_state(one) if is_late else objects.plain(one.state_dict()) for one in self._scalers]}
+
+    def _save_position(self, files: StateFiles, tokens: int) -> None:
+        if self._late is None and files.is_due:
+            self._late = LatePosition(self._position(is_late=True), tokens)
+        if self._late is not None and self._late.has_arrived():
+            files.save_position(self._late.read, self._late.tokens)
+            self._late = None
 
     # --- all ranks ---
 
     def begin(self, collected: bytes, info: Info) -> None:
         """Continue from what the leader has collected."""
         self._rest, has_tensors, is_touched, is_trusted = json.loads(collected)
+        self._has_tensors = has_tensors
         try:
             self.steps = int(self._rest.get("steps", 0))
             for state, captured in zip(self._optimizers if has_tensors else (), self._rest.get("optimizers", ())):
@@ -216,7 +233,19 @@ class TrainingState:
         if self._schedule is not None:
             self._schedule.stepped(self.steps)
         if self._files is not None:
-            self._files.save_position(self._position, info.tokens_all)
+            self._save_position(self._files, info.tokens_all)
+
+    def has_received(self, tensor: torch.Tensor) -> bool:
+        """Return whether `begin` has filled this part of an optimizer's tensor from a peer or a file."""
+        return self._has_tensors and any(entry.local.data_ptr() == tensor.data_ptr() for state in self._optimizers
+                                         for entry in state.tensors)
+
+    def warn_of_omissions(self) -> None:
+        """Call after some steps: optimizers may create state late, or keep it in attributes."""
+        for state in self._optimizers:
+            if (name := state.left_out(self._tensors)) is not None:
+                log.warning("a part of the state of %s, such as %s, is not handed over to joiners or saved, so it "
+                            "starts fresh after a restart", type(state.optimizer).__name__, name)
 
     def close(self) -> None:
         self._is_closed = True

@@ -1,4 +1,4 @@
-"""Stretches the schedule of Hugging Face's Trainer over the job's token budget."""
+"""Gives Hugging Face's Trainer the job's length, and moves its schedule with the job's progress."""
 from __future__ import annotations
 
 import math
@@ -7,52 +7,101 @@ from typing import Any
 
 from torch.optim.lr_scheduler import LambdaLR
 
-from ..library import log
+from .plan import Plan
 
-_REPLAN_AT = 0.01  # Relative change of the estimated length.
+_LOOP_EPOCHS = 10**9
+
+
+class _Epochs(int):
+    """The bound of the Trainer's loop over epochs, which is fixed before training and must outlast the job. The
+    Trainer also logs it, so it prints as the real number."""
+
+    real_epochs = 0
+
+    def __format__(self, specification: str) -> str:
+        return format(self.real_epochs, specification)
+
+
+class Lengths:
+    """The lengths and epoch counts in a Trainer's arguments and state."""
+
+    def __init__(self, trainer: Any) -> None:
+        self._trainer, self._script = trainer, (trainer.args.max_steps, trainer.args.num_train_epochs)
+        self._script_steps = self._epoch_steps = 0  # The latter stays 0 for a stream.
+        self._step_samples = self._epoch_offset = 0.0
+
+    def restore(self) -> None:
+        """Put the script's own numbers back."""
+        self._trainer.args.max_steps, self._trainer.args.num_train_epochs = self._script
+
+    def plan(self, compute: Callable[[], tuple[Any, ...]], make: Callable[[int, int], Plan]) -> tuple[Plan,
+                                                                                                      tuple[Any, ...]]:
+        """Return the plan, and what `compute`, the Trainer's set_initial_training_values, gives for its length.
+
+        Args:
+            make: Creates the plan from the Trainer's own steps, in all and per epoch.
+        """
+        epochs, epoch_steps, *_, self._script_steps = compute()
+        self._epoch_steps = epoch_steps if epochs < _LOOP_EPOCHS else 0
+        plan = make(self._script_steps, self._epoch_steps)
+        self._set_arguments(plan.length)
+        epochs, *values = compute()
+        self._step_samples = values[2] / values[-1]
+        bound = _Epochs(max(epochs, _LOOP_EPOCHS))
+        bound.real_epochs = epochs
+        return plan, (bound if self._epoch_steps else epochs, *values)
+
+    def expose(self, total: int) -> None:
+        """Let hooks see that this learner takes `total` steps."""
+        state = self._trainer.state
+        state.max_steps = total
+        if self._epoch_steps:
+            state.num_train_epochs = math.ceil(total / self._epoch_steps)
+            self._set_arguments(total)
+        elif self._script_steps:
+            self._trainer.args.max_steps = total
+
+    def continue_at(self, step: int) -> None:
+        """Let a late joiner count from the job's step, as if it had resumed a checkpoint."""
+        trainer, state = self._trainer, self._trainer.state
+        if step > state.global_step:
+            if self._epoch_steps:
+                self._epoch_offset = step / self._epoch_steps - state.global_step // self._epoch_steps
+                state.epoch = step / self._epoch_steps
+            state.global_step = trainer._globalstep_last_logged = trainer._initial_global_step = step
+
+    def correct_epoch(self) -> None:
+        """Call after the Trainer has set the epoch from its own loop."""
+        self._trainer.state.epoch += self._epoch_offset
+
+    def correct_speed(self, logs: dict[str, float]) -> None:
+        """The Trainer derives the samples from the planned length, not from the steps that it took."""
+        if self._step_samples and {"train_samples_per_second", "train_steps_per_second"} <= logs.keys():
+            logs["train_samples_per_second"] = round(logs["train_steps_per_second"] * self._step_samples, 3)
+
+    def _set_arguments(self, total: int) -> None:
+        args = self._trainer.args
+        self.restore()
+        if total != self._script_steps:
+            epochs, rest = divmod(total, self._epoch_steps or total)
+            if self._epoch_steps:
+                args.num_train_epochs = total / self._epoch_steps if rest else epochs
+            if rest or args.max_steps > 0:
+                args.max_steps = total
 
 
 class Schedule:
-    """The schedule's length is the number of steps that each learner takes if all are equally fast. It is estimated
-    from the mean size of the steps so far, and the place in it follows the job's progress.
+    """Sets the rate of the Trainer's own scheduler from the plan. One that the script has passed in is left alone."""
 
-    Args:
-        trainer: The Trainer, with its optimizer and scheduler created.
-        script_steps: The script's `max_steps`, for jobs without a token budget.
-        is_trainers: Whether the Trainer created the scheduler. One that the script passed in is left alone.
-    """
-
-    def __init__(self, trainer: Any, script_steps: int, is_trainers: bool) -> None:
-        self._trainer, self._script_steps, self._scheduler = trainer, script_steps, trainer.lr_scheduler
+    def __init__(self, trainer: Any, plan: Plan, is_trainers: bool) -> None:
+        self._trainer, self._plan, self._scheduler = trainer, plan, trainer.lr_scheduler
         self.drives_rate = is_trainers and isinstance(self._scheduler, LambdaLR)
-        self.has_begun = False
-        self._length = self._steps = self._place = 0
-        if is_trainers and not self.drives_rate and not trainer.create_scheduler.__module__.startswith("transformers."):
-            log.warning("create_scheduler returned a %s, which cannot be stretched over the job. Its num_training_steps"
-                        " is practically infinite: return a LambdaLR, or choose the length yourself",
-                        type(self._scheduler).__name__)
+        self._length = 0
 
-    def begin(self, learner: Any, tokens: int) -> None:
-        """Set the rate for the first step, in which this rank has seen `tokens`. Call on every rank."""
-        self._learner, self._learners, self.has_begun = learner, max(1, learner.info.learners), True
-        self._follow(learner._data.tokens_of_all_ranks(tokens))
-
-    def step(self) -> None:
+    def follow(self) -> None:
         """Set the rate for the next step."""
-        self._steps += 1
-        self._follow(self._learner._progress.own / self._steps)
-
-    def _follow(self, step_tokens: float) -> None:
-        info, state = self._learner.info, self._trainer.state
-        if info.token_budget:
-            length = max(1, round(info.token_budget / max(1.0, step_tokens * self._learners)))
-        else:
-            length = self._length or self._script_length()
-        if abs(length - self._length) > _REPLAN_AT * self._length:
-            self._plan(length)
-        place = round(self._learner.progress * self._length) if info.token_budget else info.ensemble_step
-        self._place = min(place, self._length)
-        state.max_steps = max(self._length, state.global_step + 2)  # Only the end of the job ends training.
+        if self._length != self._plan.length:
+            self._rebuild()
         if self.drives_rate:
             scheduler = self._scheduler
             scheduler._last_lr = [base * factor(0) for base, factor in zip(scheduler.base_lrs, scheduler.lr_lambdas)]
@@ -62,22 +111,15 @@ class Schedule:
                 else:
                     group["lr"] = rate
 
-    def _script_length(self) -> int:
-        if self._script_steps > 0:
-            return self._script_steps
-        args, batches = self._trainer.args, len(self._trainer.callback_handler.train_dataloader)
-        steps: float = args.num_train_epochs * batches / args.gradient_accumulation_steps
-        return max(1, math.ceil(steps / self._learners))
-
-    def _plan(self, length: int) -> None:
-        trainer, self._length = self._trainer, length
-        trainer.state.compute_steps(trainer.args, length)  # Intervals may be fractions of the length.
+    def _rebuild(self) -> None:
+        trainer, self._length = self._trainer, self._plan.length
+        trainer.state.compute_steps(trainer.args, self._length)  # Intervals may be fractions of the length.
         if not self.drives_rate:
             return
         trainer.lr_scheduler = None
-        trainer.create_scheduler(num_training_steps=length)
+        trainer.create_scheduler(num_training_steps=self._length)
         self._scheduler.lr_lambdas = [self._at_place(factor) for factor in trainer.lr_scheduler.lr_lambdas]
         trainer.lr_scheduler = self._scheduler
 
     def _at_place(self, factor: Callable[[int], float]) -> Callable[[int], float]:
-        return lambda _own_steps: factor(self._place)
+        return lambda _own_steps: factor(self._plan.place)

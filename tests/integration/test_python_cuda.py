@@ -1,0 +1,333 @@
+#!/usr/bin/env python3
+"""The package's CUDA code on a simulated device (lib/cuda): its waits, its memory reuse, and GPU scripts."""
+import functools
+import inspect
+import os
+import pathlib
+import re
+import sys
+import threading
+import time
+import types
+from unittest import mock
+
+from lib import cuda
+
+cuda.preload()
+
+from lib.ensemble import check, main
+from lib.torch_jobs import Job, check_close, diloco, torch
+
+# isort: split
+import test_python_exchange as exchange_tests
+from torch.distributed.fsdp import CPUOffloadPolicy, fully_shard
+from torch.utils._python_dispatch import TorchDispatchMode
+
+from diloco import _selftest, learner, parameters, ranks
+from diloco._exchange import codec, devices, shard_exchange
+from diloco._state import state_exchange, state_files, training_state
+from diloco.library import APPLY, MERGED, OVERLAPS, PUSH, READ_BASE, REBASE, STAGE
+from diloco.shards import Box
+from lib.cuda.kernels import DEFAULT_STREAMS, SIDE_STREAMS, held, runtime
+
+PLACES, SIZE = ("device", "host"), 1 << 15
+WAIT = re.compile(r"^( +)[\w.]+\.(wait_stream|wait_event|record_stream|synchronize|wait(?=\(ticket))\(.*$", re.M)
+
+
+def in_forks(build, functions):
+    """Returns the result of each function, which runs in a process of its own."""
+    with Job(build) as job:
+        return [job.call(function, 300) for function in functions]
+
+
+# --- every wait is needed ---
+
+class Rig:
+    """Two fragments of one tensor each, whose tasks run while some streams are held back."""
+
+    def __init__(self, streams):
+        self.streams, self.faults = streams, []
+        self.model = torch.nn.ParameterList([torch.zeros(SIZE, device="cuda") for _ in range(2)])
+        self.gathers = torch.cuda.Stream()
+        context = types.SimpleNamespace(all_gather_copy_in_stream=self.gathers, all_gather_stream=self.gathers)
+        self.fsdp = mock.Mock(_get_fsdp_state=lambda: types.SimpleNamespace(_comm_ctx=context))
+        self.exchange = shard_exchange.ShardExchange(parameters.exchanged(self.model), ranks.Ranks(), [self.fsdp])
+        self.weights = [own.detach() for own in self.model]
+        self.is_waiting = threading.Event()
+        devices.time = types.SimpleNamespace(monotonic=time.monotonic, sleep=self.sleep)
+
+    def sleep(self, seconds):
+        self.is_waiting.set()
+        time.sleep(seconds)
+
+    def begin(self, kind, fragment, data, flags=0):
+        task = exchange_tests.make_task([(fragment, 0, SIZE)], kind, data.view(torch.uint8), flags=flags | OVERLAPS)
+        task.fragment = fragment
+        self.exchange.lead(task)
+
+    def stage(self, values, flags=0):
+        updates = [torch.full((SIZE,), float(value)) for value in values]
+        for fragment, update in enumerate(updates):
+            self.begin(STAGE, fragment, update, flags)
+        self.exchange.transfers.finish()
+
+    def under_hold(self, work, finish=None):
+        """Lets everything run that can, including the thread that calls `finish`, before the hold ends."""
+        torch.cuda.synchronize()
+        self.is_waiting.clear()
+        with held(self.streams):
+            work()
+            _reusing_what_was_freed = [torch.full((SIZE,), 99.0, device="cuda") for _ in range(4)]
+            runtime.fake_settle()
+            thread = threading.Thread(target=finish or self.exchange.transfers.finish)
+            thread.start()
+            while thread.is_alive() and not self.is_waiting.is_set():
+                thread.join(0.001)
+        thread.join()
+        torch.cuda.synchronize()
+
+    def expect(self, what, tensors, values):
+        if not all(bool((tensor.cpu() == value).all()) for tensor, value in zip(tensors, values)):
+            self.faults.append(what)
+
+    def apply(self, flags=0):
+        for fragment in range(2):
+            self.begin(APPLY, fragment, torch.empty(1), flags)
+
+    def exchange_fragments(self):
+        sent = [torch.empty(SIZE) for _ in range(2)]
+
+        def send(kind, step):
+            for fragment, weight in enumerate(self.weights):
+                weight.add_(step)
+                self.begin(kind, fragment, sent[fragment])
+
+        self.under_hold(lambda: send(READ_BASE, 7))
+        self.expect("the first state", sent, (7, 7))
+        self.stage((1, 2))
+        self.under_hold(self.apply)
+        self.expect("an update", self.weights, (1, 2))
+        self.under_hold(lambda: send(PUSH, 3))
+        self.expect("a push", sent, (-3, -3))
+        self.stage((10, 20), REBASE | MERGED)
+        # The second pair of updates takes any host buffers that pass for free.
+        self.under_hold(lambda: (self.apply(REBASE | MERGED), self.stage((30, 40), REBASE)))
+        self.expect("a rebased update", self.weights, (10, 20))
+
+    def all_gather(self):
+        """FSDP2 reads the weights on streams of its own, which the package may not be able to find."""
+        gathered = torch.empty(SIZE, device="cuda")
+
+        def apply_and_gather():
+            self.apply()
+            with torch.cuda.stream(self.gathers):
+                gathered.copy_(self.weights[1])
+
+        for value in (50, 60):
+            self.stage((value, value))
+            self.under_hold(apply_and_gather)
+            self.expect("an all-gather", [gathered], [value])
+            self.fsdp._get_fsdp_state = object
+
+    def serve_state(self):
+        whole, values = Box((0,), (SIZE,)), [torch.empty(SIZE)]
+        moment = types.SimpleNamespace(shape=(SIZE,), boxes={0: whole}, senders={0}, local=self.weights[0])
+        serving = state_exchange.StateExchange([moment], ranks.Ranks(), devices.device_of(self.weights))
+        self.under_hold(lambda: (self.weights[0].fill_(5), serving.lead(ranks.READ, [(0, 0, SIZE)], values)),
+                        serving.finish)
+        self.expect("optimizer state", values, [5])
+
+    def read_losses(self):
+        late, read = learner.LateLoss(), []
+        self.under_hold(lambda: read.extend(late.number(torch.full((), value, device="cuda")) for value in (3.0, 2.0)))
+        self.expect("a loss", [torch.tensor(read[1])], [3])
+
+
+def faults(place, module=None, old="", new=""):
+    """Returns what goes wrong once `old` is replaced in a module's source."""
+    os.environ["DILOCO_BASE_COPY"] = place
+    if module is not None:
+        exec(compile(inspect.getsource(module).replace(old, new), module.__file__, "exec"), vars(module))
+    found = []
+    for streams in (DEFAULT_STREAMS, SIDE_STREAMS):
+        rig = Rig(streams)
+        for scenario in (rig.exchange_fragments, rig.all_gather, rig.serve_state, rig.read_losses):
+            scenario()
+        found += rig.faults
+    return found
+
+
+def test_the_removal_of_any_wait_is_caught(build):
+    package = pathlib.Path(diloco.__file__).parent
+    mutants = [(devices, " and one.ticket <= done", "")]
+    for path in sorted(set(package.rglob("*.py")) - set(package.glob("_selftest/*.py"))):
+        module = ".".join(path.relative_to(package.parent).with_suffix("").parts)
+        mutants += [(sys.modules[module], match[0], f"{match[1]}pass") for match in WAIT.finditer(path.read_text())]
+    check(len(mutants) >= 10, f"{mutants}")
+    for place in PLACES:
+        intact, *found = in_forks(build, [functools.partial(faults, place, *mutant) for mutant in [(), *mutants]])
+        check(not intact, f"with the base copy on the {place}: {intact}")
+        missed = [old.strip() for (_, old, _), wrong in zip(mutants, found) if not wrong]
+        check(not missed, f"with the base copy on the {place}, nothing goes wrong without {missed}")
+
+
+# --- no wait is too many ---
+
+def normalized():
+    torch.manual_seed(0)
+    layers = [torch.nn.Linear(160, 160), torch.nn.BatchNorm1d(160), torch.nn.Linear(160, 160).bfloat16()]
+    return torch.nn.Sequential(*layers).cuda()
+
+
+def train_without_waits(place):
+    """Trains until a joiner was served, and returns the steps in which the host has waited for their own kernels."""
+    os.environ["DILOCO_BASE_COPY"], state_files.INTERVAL_MIN, state_files.TIME_SHARE = place, 0, float("inf")
+    model, waited, sleep = normalized(), [], time.sleep
+    optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.5)
+    scaler = torch.amp.GradScaler(init_scale=4.0)
+
+    def poll(seconds):  # The training thread must not wait for the transfer thread, which waits for this step.
+        if time.monotonic() > deadline or os.path.exists("ending"):
+            runtime.fake_hold(0)
+        sleep(seconds)
+
+    devices.time, deadline = types.SimpleNamespace(monotonic=time.monotonic, sleep=poll), float("inf")
+    with diloco.Learner(model, optimizer=optimizer) as own:
+        while not own.ended:
+            is_ordinary = own.steps > 10 and own.steps % learner.LOOKS_EVERY > 0
+            deadline = time.monotonic() + 30 * is_ordinary
+            with held(DEFAULT_STREAMS) as waits:
+                loss = scaler.scale(model[:2](torch.randn(4, 160, device="cuda")).square().mean())
+                for tensor in model.parameters():
+                    tensor.grad = torch.randn_like(tensor)
+                optimizer.step()
+                own.step(tokens=1, loss=loss)
+            waited += [own.steps] if waits and is_ordinary and not os.path.exists("ending") else []
+    return waited
+
+
+def test_an_ordinary_step_waits_for_none_of_its_kernels(build):
+    def joiner():
+        model = normalized()
+        optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.5)
+        with diloco.Learner(model, optimizer=optimizer, scaler=torch.amp.GradScaler()) as own:
+            return own.info.recovered_from, all(state["momentum_buffer"].any() for state in optimizer.state.values())
+
+    training_state.WINDOW_BYTES = 16 << 10
+    for place in PLACES:
+        with Job(build, fragments=2, interval=8, compression="int4", warmup={"steps": 0}) as job:
+            job.fork_learner("first", 0, functools.partial(train_without_waits, place))
+            job.until(lambda: job.learner(0)["pushesMerged"] >= 6, "merged pushes")
+            job.fork_learner("joiner", 1, joiner)
+            check(job.result("joiner.0") == [0, True], "the joiner has no optimizer state")
+            (job.folder / "ending").touch()
+            position = next(job.folder.glob("state/*/learner-0.json")).read_text()
+            check('"scale": 4.0' in position, position)
+            job.post("/finish")
+            # The joiner gets the tensors over many steps, and the loss scale in one.
+            check(len(job.result("first.0")) <= 1,
+                  f"base copy on the {place}: steps {job.result('first.0')} have waited")
+
+
+def test_a_two_bit_exchange_launches_few_kernels(_build):
+    """A rank of eight has 42 million values of a fragment of 8 billion parameters."""
+    class Count(TorchDispatchMode):
+        def __torch_dispatch__(self, operator, _types, arguments=(), options=None):
+            kernels.extend([] if operator.is_view else [operator])
+            return operator(*arguments, **(options or {}))
+
+    kernels, blocks = [], 8 * 10**9 // 24 // 8 // codec.BLOCK
+    values, data = torch.empty(blocks * 256, device="meta"), torch.empty(blocks * 68, dtype=torch.uint8, device="meta")
+    with Count():
+        codec.encode(codec.INT2, values, data)
+        for _ in range(2):
+            codec.decode(codec.INT2, data, values)
+    check(len(kernels) < 120, f"{len(kernels)} kernels")
+
+
+# --- results ---
+
+def test_the_exchange_has_the_bits_of_the_host(build):
+    def compare(place, seed):
+        os.environ["DILOCO_BASE_COPY"], exchange_tests.DEVICE = place, torch.device("cuda", 0)
+        exchange_tests.compare_with_whole_tensors(seed)
+        exchange_tests.check_orthogonalized_push(seed)
+
+    in_forks(build, [functools.partial(compare, place, seed) for seed, place in enumerate(PLACES, 1)])
+
+
+def test_the_self_test_passes_and_finds_faults(build):
+    def run(syncer, count, fault):
+        _selftest.learners.STEP_SECONDS, _selftest.learners.LOAD_SIDE_MAX = 0.01, 64
+        _selftest._device_count = lambda _kind: 2
+        context = _selftest.multiprocessing.get_context("fork")
+        _selftest.multiprocessing = types.SimpleNamespace(get_context=lambda _method: context)
+        if fault:
+            setattr(*fault)
+        sys.exit(_selftest.main([str(syncer), "--device", "cuda", "--nproc", str(count), "--parameters", "0.1"]))
+
+    rows = [(2, None, 0, "The exchange is correct on cuda"),
+            (1, (sys.modules["diloco._exchange.orthogonal"], "ITERATIONS", 0), 1, "FAILED orthogonalization")]
+    with Job(build) as job:
+        for count, fault, status, text in rows:
+            job.fork(f"ranks{count}", functools.partial(run, job.bin / "diloco-syncer", count, fault))
+            job.wait_exit(f"ranks{count}", 300, code=status)
+            check(text in job.log(f"ranks{count}"), job.log(f"ranks{count}"))
+
+
+# --- scripts ---
+
+def train(model, optimizer, own):
+    while not own.ended:
+        inputs = torch.randn(4, 16, device="cuda")
+        (model(inputs) - inputs).square().mean().backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        own.step(tokens=1)
+
+
+def test_ranks_keep_their_seeds_and_may_offload_frozen_weights(build):
+    def script():
+        rank = int(os.environ["RANK"])
+        torch.cuda.set_device(rank)
+        torch.distributed.init_process_group("nccl")
+        torch.manual_seed(0)
+        torch.cuda.manual_seed(100 + rank)
+        model = torch.nn.Sequential(torch.nn.Linear(16, 16).requires_grad_(False), torch.nn.Linear(16, 16))
+        frozen = model[0].weight.tolist()
+        for module in (*model, model):
+            fully_shard(module, offload_policy=CPUOffloadPolicy())
+        optimizer = torch.optim.AdamW(model[1].parameters())
+        with diloco.Learner(model, optimizer=optimizer) as own:
+            seed = torch.cuda.initial_seed()
+            train(model, optimizer, own)
+        return seed, frozen
+
+    with Job(build, 10) as job:
+        job.fork_learner("pair", 1, script, ranks=2)
+        (first, frozen), (second, _) = job.result("pair.0"), job.result("pair.1")
+        check(len({first, second, 100, 101}) == 4, f"the seeds are {first} and {second}")
+        check(job.export()["0.weight"].tolist() == frozen, "the frozen weights")
+
+
+def test_a_model_may_move_or_be_graphed_after_the_learner_is_created(build):
+    def script():
+        model = torch.nn.Linear(16, 16)
+        optimizer = torch.optim.AdamW(model.parameters())
+        with diloco.Learner(model, optimizer=optimizer) as own:
+            check(not model._forward_pre_hooks, "make_graphed_callables refuses a module with hooks")
+            train(model.cuda(), optimizer, own)
+        torch.save(model.cpu().state_dict(), "own.pt")
+
+    with Job(build, 10, learners=1) as job:
+        job.train(script)
+        check_close(job.export(), job.load("own.pt"), "the export and the learner", 1e-6)
+        check("has moved to cuda:0" in job.log("learner.0"), job.log("learner.0"))
+
+
+if __name__ == "__main__":
+    main([test_the_removal_of_any_wait_is_caught, test_an_ordinary_step_waits_for_none_of_its_kernels,
+          test_the_exchange_has_the_bits_of_the_host, test_the_self_test_passes_and_finds_faults,
+          test_ranks_keep_their_seeds_and_may_offload_frozen_weights,
+          test_a_model_may_move_or_be_graphed_after_the_learner_is_created,
+          test_a_two_bit_exchange_launches_few_kernels])

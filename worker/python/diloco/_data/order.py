@@ -1,0 +1,163 @@
+"""Orders say which item of a dataset lies at each position of the job's ledger. All learners need the same one.
+
+`word` names an order in the data's identity. `length` is the number of positions in one pass, or None if unknown."""
+from __future__ import annotations
+
+import array
+import collections
+import contextlib
+import itertools
+from collections.abc import Iterator, Sequence, Sized
+from typing import Any
+
+import torch
+
+from .. import chance, library
+from . import fingerprint
+
+UNLEASED_FIRST = 1 << 60  # WK_UNLEASED_FIRST: a learner without a lease gets random positions from here on.
+CHUNK = 4096  # Positions that are drawn from a script's sampler at a time.
+KEPT_MAX = 1 << 24  # Indices that stay in memory, for leases that come back from lost learners.
+
+
+class JobOrder:
+    """The job's own shuffle, which needs no memory, or with `seed` None the dataset's order."""
+
+    def __init__(self, items: int, seed: int | None) -> None:
+        self._items, self._seed, self.is_shuffle = items, seed, seed is not None
+        self.length: int | None = items
+        self.word = "order=kept" if seed is None else f"seed={seed}"
+
+    def at(self, first: int, count: int) -> list[Any]:
+        if self._seed is None:
+            return [position % self._items for position in range(first, first + count)]
+        return list(library.shuffled(self._seed, self._items, first, count))
+
+
+class TorchOrder:
+    """The shuffle of DistributedSampler and of the Trainer's sampler, for any number of ranks."""
+
+    is_shuffle = True
+
+    def __init__(self, items: int, seed: int) -> None:
+        self._items, self._seed, self._passes = items, seed, dict[int, torch.Tensor]()
+        self.length: int | None = items
+        self.word = f"order=torch{seed}"
+
+    def at(self, first: int, count: int) -> list[Any]:
+        found: list[int] = []
+        while len(found) < count:
+            number, start = divmod(first + len(found), self._items)
+            if number not in self._passes:
+                generator = torch.Generator().manual_seed((self._seed + number) % (1 << 64))
+                self._passes = dict(list(self._passes.items())[-1:])
+                self._passes[number] = torch.randperm(self._items, generator=generator, device="cpu")
+            found += self._passes[number][start:start + count - len(found)].tolist()
+        return found
+
+
+class ScriptOrder:
+    """What the script's own sampler yields, pass after pass. Every learner draws all passes from the first one on, so
+    a sampler with a state gives them the same. It sees the global generators as if nothing else drew from them.
+
+    Args:
+        sampler: Yields indices, or whole batches.
+        loader: Its DataLoader, which takes a seed for its workers from a generator that the sampler may share.
+        limit: How much of each pass the loop reads.
+        is_shuffle: Whether the sampler only permutes the dataset.
+        continues: Whether the global generators continue from their current state. Otherwise they start from `seed`,
+            which also suits learners that the script has seeded differently or not at all.
+    """
+
+    def __init__(self, sampler: Any, loader: Any, limit: int | None, is_shuffle: bool, continues: bool) -> None:
+        self._restore_globals = chance.saved() if continues else None
+        self._sampler, self._limit, self.is_shuffle = sampler, limit, is_shuffle
+        self._worker_seeds, self._workers_persist = loader.generator, loader.persistent_workers
+        holders = (sampler, getattr(sampler, "sampler", None))
+        values = [loader.generator, *(value for one in holders for value in getattr(one, "__dict__", {}).values())]
+        self._states = {value: value.get_state() for value in values if isinstance(value, torch.Generator)}
+        self.seed = 0  # Ranks that the script has seeded differently get different ones.
+        self.word = ""
+        self._chunks: collections.deque[tuple[int, int, Sequence[Any]]] = collections.deque()  # First, weight, items.
+        self._kept = self._end = self._pass_first = 0
+        self._number = -1
+        self._last_length: int | None = None
+        self._iterator: Iterator[Any] = iter(())
+        self._peeked: list[Any] = []  # The next item; empty when the pass is complete.
+        self._has_warned = False
+
+    @property
+    def length(self) -> int | None:
+        self._draw_until(1)
+        if self._peeked and isinstance(self._sampler, Sized):
+            with contextlib.suppress(TypeError, NotImplementedError):  # A batch sampler over an unsized sampler.
+                return min(len(self._sampler), self._limit or UNLEASED_FIRST)
+        return self._last_length
+
+    def digest(self) -> str:
+        """Return a digest of the first positions. Call before training."""
+        self._draw_until(1)
+        return fingerprint.digest([self.length, list(self._chunks[0][2])])
+
+    def at(self, first: int, count: int) -> list[Any]:
+        self._draw_until(first + count if first < UNLEASED_FIRST else 1)
+        oldest, found = self._chunks[0][0], list[Any]()
+        if first < oldest and not self._has_warned:
+            self._has_warned = True
+            library.log.warning("a data lease from long ago has returned, and newer draws of the sampler replace it")
+        while len(found) < count:
+            position = oldest + (first + len(found) - oldest) % (self._end - oldest)
+            start, _, items = next(chunk for chunk in reversed(self._chunks) if chunk[0] <= position)
+            found += items[position - start:position - start + count - len(found)]
+        return found
+
+    def _draw_until(self, end: int) -> None:
+        while self._end < end:
+            if not self._peeked:
+                self._number, self._pass_first = self._number + 1, self._end
+            with self._own_generators():
+                if not self._peeked:
+                    self._begin_pass()
+                drawn = self._peeked + list(itertools.islice(self._iterator, CHUNK + 1 - len(self._peeked)))
+            items, self._peeked = drawn[:CHUNK], drawn[CHUNK:]
+            if not items:
+                raise library.Error(f"{type(self._sampler).__name__} yields nothing in pass {self._number + 1} over "
+                                    "the data: every iteration over the sampler must start a new pass")
+            self._keep(items)
+            if not self._peeked:
+                self._last_length = self._end - self._pass_first
+
+    def _begin_pass(self) -> None:
+        for holder in (self._sampler, getattr(self._sampler, "sampler", None)):
+            if callable(set_epoch := getattr(holder, "set_epoch", None)):
+                set_epoch(self._number)
+        if not (self._workers_persist and self._number > 0):
+            torch.empty((), dtype=torch.int64, device="cpu").random_(generator=self._worker_seeds)
+        # A batch sampler may reuse its list.
+        self._iterator = (item.copy() if isinstance(item, list) else item
+                          for item in itertools.islice(self._sampler, self._limit))
+
+    def _keep(self, items: list[Any]) -> None:
+        is_compact = all(type(item) is int and abs(item) < UNLEASED_FIRST for item in items)
+        weight = len(items) if is_compact else 4 * sum(len(item) if isinstance(item, list) else 1 for item in items)
+        self._chunks.append((self._end, weight, array.array("q", items) if is_compact else items))
+        self._end, self._kept = self._end + len(items), self._kept + weight
+        while self._kept > KEPT_MAX and len(self._chunks) > 2:
+            self._kept -= self._chunks.popleft()[1]
+
+    @contextlib.contextmanager
+    def _own_generators(self) -> Iterator[None]:
+        """Hide from the sampler what else the script draws from the same generators."""
+        outside = {generator: generator.get_state() for generator in self._states}
+        for generator, state in self._states.items():
+            generator.set_state(state)
+        try:
+            with chance.seeded(self.seed):
+                if self._restore_globals is not None:
+                    self._restore_globals()
+                yield
+                self._restore_globals = chance.saved()
+        finally:
+            for generator, state in outside.items():
+                self._states[generator] = generator.get_state()
+                generator.set_state(state)

@@ -1,0 +1,119 @@
+"""Adds to a run's export what a model's own `save_pretrained` writes, so that its library opens the folder.
+
+The exporter writes `final/model.safetensors` under the names of the state dict. A model that saves other names in a
+file of that name would open `final` with random weights, so it gets the folder `whole` instead."""
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+import pathlib
+import struct
+import tempfile
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+
+from .._data.loaders import is_a
+from ..library import log
+from .fsdp1 import is_flattened
+from .unexchanged import raw
+
+EXPORTED = "model.safetensors"
+_RIVALS = ("model.safetensors.index.json", "pytorch_model.bin", "pytorch_model.bin.index.json")
+
+
+def is_transformers(model: Any) -> bool:
+    """Return whether from_pretrained of transformers opens the model's state dict and configuration."""
+    return is_a(model, "transformers", "PreTrainedModel")
+
+
+def has_own_format(model: Any) -> bool:
+    """Return whether the model is saved in another way than a plain model of transformers."""
+    save = getattr(type(model), "save_pretrained", None)
+    return save is not None and not (is_transformers(model) and save.__module__.startswith("transformers."))
+
+
+def is_sharded(model: torch.nn.Module) -> bool:
+    return any(hasattr(tensor, "placements") or is_flattened(tensor) for tensor in model.parameters())
+
+
+def save_own_format(model: Any, tokenizer: Any, run: str | os.PathLike[str]) -> None:
+    """Save a model that `has_own_format` in the folder of `diloco run`, and check the result."""
+    kind = type(model).__name__
+    if is_sharded(model):
+        log.warning("a sharded %s is not exported in its own format: save it in the script after training", kind)
+        return
+    try:
+        with tempfile.TemporaryDirectory(dir=run) as name:
+            draft = pathlib.Path(name)
+            with _in_subfolders(model):
+                model.save_pretrained(name)
+            folder = "final" if _fits_beside_export(model, draft) else "whole"
+            if folder == "final":
+                (draft / EXPORTED).unlink(missing_ok=True)
+            else:
+                log.warning("%s saves its weights under other names than its state dict has: open it from the run's "
+                            "folder whole, not from final", kind)
+            move_files(draft, pathlib.Path(run, folder))
+        save_part(tokenizer, pathlib.Path(run, folder))
+    except Exception as error:  # The method is the script's, and the job's own export does not depend on it.
+        log.warning("%s.save_pretrained has failed, so the export has only the state dict: %r", kind, error)
+
+
+def save_part(part: Any, folder: pathlib.Path) -> None:
+    """Save a configuration, a tokenizer or a model, if it has a method for that."""
+    if hasattr(part, "save_pretrained"):
+        with tempfile.TemporaryDirectory(dir=folder.parent) as draft:
+            part.save_pretrained(draft)
+            move_files(pathlib.Path(draft), folder)
+
+
+def move_files(draft: pathlib.Path, folder: pathlib.Path) -> None:
+    """All learners save the same at the same time, so each file is put in place when it is complete."""
+    for path in sorted(draft.rglob("*")):
+        target = folder / path.relative_to(draft)
+        (target if path.is_dir() else target.parent).mkdir(parents=True, exist_ok=True)
+        if not path.is_dir():
+            os.replace(path, target)
+
+
+@contextlib.contextmanager
+def _in_subfolders(model: torch.nn.Module) -> Iterator[None]:
+    """Make Sentence Transformers save its first module in a subfolder, like the others."""
+    modules = [module for module in model.children() if getattr(module, "save_in_root", False) is True]
+    for module in modules:
+        vars(module)["save_in_root"] = False
+    try:
+        yield
+    finally:
+        for module in modules:
+            vars(module)["save_in_root"] = True
+
+
+def _fits_beside_export(model: torch.nn.Module, draft: pathlib.Path) -> bool:
+    """Return whether the exporter's file can take its place among the saved files. Warn of weights that they lack."""
+    saved = {path: _digests(path) for path in draft.rglob("*.safetensors")}
+    state = {name: tensor for name, tensor in model.state_dict(keep_vars=True).items()
+             if isinstance(tensor, torch.Tensor)}
+    own = {name: hashlib.sha256(raw(tensor.detach())).digest() for name, tensor in state.items()
+           if tensor.requires_grad or name in saved.get(draft / EXPORTED, ())}
+    values = {value for digests in saved.values() for value in digests.values()}
+    if saved and (missing := [name for name, value in own.items() if value not in values]):
+        log.warning("%s.save_pretrained converts or omits %d trained tensors, such as %s: final/%s has them all",
+                    type(model).__name__, len(missing), missing[0], EXPORTED)
+    return (all(own.get(name) == value for name, value in saved.get(draft / EXPORTED, {}).items())
+            and not any((draft / name).exists() for name in _RIVALS))
+
+
+def _digests(path: pathlib.Path) -> dict[str, bytes]:
+    with open(path, "rb") as file:
+        size, = struct.unpack("<Q", file.read(8))
+        header, found = json.loads(file.read(size)), {}
+        for name in header.keys() - {"__metadata__"}:
+            first, end = header[name]["data_offsets"]
+            file.seek(8 + size + first)
+            found[name] = hashlib.sha256(file.read(end - first)).digest()
+    return found
