@@ -7,6 +7,10 @@ bool wk_failover_admits(struct wk_link *link, uint32_t shard, const struct dl_wi
 {
     struct wk_failover *failover = &link->conns[shard].failover;
     if (welcome->term < failover->term) { /* Its address may still be cached, so the next attempt can succeed. */
+        if (failover->warned_term != failover->term) {
+            failover->warned_term = failover->term;
+            wk_note(link, 2, "shard %u: reached a syncer that has been replaced, and will not use it", shard);
+        }
         wk_close(link, shard, "this syncer has been replaced: its term is %u, and the job is at term %u", welcome->term,
                  failover->term);
         return false;

@@ -20,6 +20,7 @@ enum wk_conn_state {
 
 struct wk_failover {                /* See failover.c. */
     uint32_t term;                  /* The highest that a WELCOME of this shard has named. */
+    uint32_t warned_term;           /* `term` when a replaced syncer was last reported. */
     struct dl_buf record, arriving; /* The last complete record, and the parts of the next one. */
     bool is_asked;                  /* A replacement syncer waits for `record`, from `sent` on. */
     size_t sent;
