@@ -178,6 +178,7 @@ static void carry_out(struct turn *t, struct op_held_pod *held, enum op_failover
     case OP_FAILOVER_DELETE_POD:
         held->deleted_ns = held->is_forced ? held->deleted_ns : 0;
         held->is_forced = true;
+        job->poll_failures = 0; /* Polls of the successor must not back off. */
         op_act_delete_pod(t->c, job, held, true);
         break;
     case OP_FAILOVER_RESTART: op_act_delete_pod(t->c, job, held, false); break;

@@ -2,6 +2,7 @@
 #include "syncer/core/momentum.h"
 
 #include "common/mem.h"
+#include "syncer/core/gap.h"
 #include "syncer/core/state.h"
 
 bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t m)
@@ -63,7 +64,9 @@ static struct sy_momentum schedule(const struct sy_core *core, uint32_t local)
     }
     /* The interval in force stands for the pushes' steps, which a learner could misreport to flush the momentum. */
     uint32_t steps = sy_warm_blocks(&core->warmup) ? sy_warm_interval(&core->warmup) : core->links.tuning.interval;
-    return sy_momentum_schedule(&(struct sy_momentum_round){.merges = core->shard.fragments[local].version,
+    uint64_t merges =
+        sy_version_without_gaps(core->shard.fragments[local].version, core->rounds.merged / core->shard.fragment_count);
+    return sy_momentum_schedule(&(struct sy_momentum_round){.merges = merges,
                                                             .learners = weight * weight / squares,
                                                             .orthogonal = orthogonal / weight,
                                                             .step_scale = scale / weight,

@@ -5,6 +5,7 @@
 
 #include "common/mem.h"
 #include "common/spec/warmup.h"
+#include "syncer/core/gap.h"
 #include "syncer/merge/median.h"
 
 #define FITS_WITHIN 0.1 /* Steps fit if they end this near the others', as a share of the time between two syncs. */
@@ -98,6 +99,7 @@ static const char *reason_to_end(const struct sy_warmup *warmup)
     if (least == 0) {
         return NULL;
     }
+    least = sy_version_without_gaps(least, warmup->rounds->merged / DL_MAX(warmup->shard->fragment_count, 1u));
     return warmup->claims->step >= dl_warmup_end(&warmup->plan) ? "its steps are done"
            : least > dl_warmup_syncs(&warmup->plan)             ? "its rounds are done"
            : warmup->costs_too_much                             ? "syncs of all fragments cost too much time here"

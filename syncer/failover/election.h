@@ -15,9 +15,7 @@
 
 #include "common/spec/spec.h"
 #include "common/wire/wire.h"
-
-/* Versions that are skipped per term. The old syncer may still merge with learners on its side of a partition. */
-#define SY_FAILOVER_VERSION_GAP 10000
+#include "syncer/core/gap.h"
 
 struct sy_offer { /* The weights that a learner has. */
     uint64_t nonce;

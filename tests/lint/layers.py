@@ -27,7 +27,7 @@ MAY = {
     "syncer/net": ("common",),
     "syncer/gateway": ("common", "syncer/net/listen.h"),
     "syncer/export": ("common", "syncer/store", "syncer/net/listen.h"),
-    "syncer/failover": ("common", "syncer/store"),
+    "syncer/failover": ("common", "syncer/core/gap.h", "syncer/store"),
     "syncer/backup": ("common", "syncer/store", "syncer/export"),
     "worker": ("common", "worker/link/diloco.h", "worker/train", "worker/data", "worker/model"),
     "worker/link": ("common",),
@@ -55,7 +55,7 @@ MAY = {
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
 ORDER = {
     "syncer/core": [
-        "tuner", "load", "guard", "ledger", "core",
+        "gap", "tuner", "load", "guard", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
         "cycle", "exchange", "updates", "stream", "peers",
         "claims", "stall", "work", "leases", "losses", "batches",

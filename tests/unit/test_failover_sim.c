@@ -35,7 +35,7 @@ static bool draw(struct run *run, uint64_t one_in)
     return dl_rng_below(&run->rng, one_in) == 0;
 }
 
-static void start(struct run *run, uint64_t seed, bool has_faults)
+static void start(struct run *run, uint64_t seed, bool has_faults, uint32_t warmup_steps)
 {
     *run = (struct run){0};
     dl_rng_init(&run->rng, seed, dl_rng_stream("failover", 0, 0));
@@ -44,6 +44,7 @@ static void start(struct run *run, uint64_t seed, bool has_faults)
     spec->learners.replicas = 2 + (uint32_t)dl_rng_below(&run->rng, 3);
     spec->sync.fragments = 2 + (uint32_t)dl_rng_below(&run->rng, 3);
     spec->syncer.shards = 1 + (uint32_t)dl_rng_below(&run->rng, 2);
+    spec->sync.warmup.steps = warmup_steps;
     spec->sync.tuned.apply = !has_faults || !draw(run, 4);
     spec->training.data.lease_sequences = (uint32_t)dl_rng_below(&run->rng, 100);
     spec->training.token_budget = (uint64_t)(TRAINING_SECONDS / STEP_SECONDS) * STEP_TOKENS * spec->learners.replicas;
@@ -137,7 +138,7 @@ static void test_failovers_then_the_job_finishes(void)
     uint64_t takeovers = 0, stale_routes = 0;
     for (uint64_t seed = first; seed < first + seeds; seed++) {
         struct run run;
-        start(&run, seed, true);
+        start(&run, seed, true, seed % 4 == 0 ? 100 : 0);
         bool holds = play(&run);
         if (!holds) {
             printf("\nSIM_SEED=%llu: %s\n", (unsigned long long)seed, run.err.text);
@@ -157,7 +158,7 @@ static void test_a_failover_keeps_the_work_and_the_data(void)
     for (uint64_t seed = 1; seed <= 10; seed++) {
         struct run run;
         struct sy_core_view view;
-        start(&run, seed, false);
+        start(&run, seed, false, 0);
         CU_ASSERT(pass(&run, 60));
         sim_world_fail_over(run.world, 0, &(struct sim_outage){.frozen_seconds = 30, .lifetime_seconds = 60});
         CU_ASSERT(pass(&run, 3 * TRAINING_SECONDS) && run.is_over);
@@ -173,5 +174,19 @@ static void test_a_failover_keeps_the_work_and_the_data(void)
     }
 }
 
+static void test_a_failover_does_not_end_the_warmup(void)
+{
+    struct run run;
+    struct sy_core_view view;
+    start(&run, 1, false, 400);
+    CU_ASSERT(pass(&run, 20));
+    sim_world_fail_over(run.world, 0, &(struct sim_outage){.frozen_seconds = 30});
+    CU_ASSERT(pass(&run, 40));
+    sy_core_view(sim_world_core(run.world, 0), sim_world_now(run.world), &view);
+    CU_ASSERT(sim_world_counts(run.world)->takeovers == 1 && view.phase == SY_WARMUP);
+    stop(&run);
+}
+
 UNIT_MAIN("failover_sim", {"failovers, then the job finishes", test_failovers_then_the_job_finishes},
-          {"a failover keeps the work and the data", test_a_failover_keeps_the_work_and_the_data})
+          {"a failover keeps the work and the data", test_a_failover_keeps_the_work_and_the_data},
+          {"a failover does not end the warm-up", test_a_failover_does_not_end_the_warmup})
