@@ -103,7 +103,7 @@ static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const str
         down_steps_of(work, &stream, down) <= LOAD_FINE * DL_MAX(sync->interval, interval)) {
         plan.on_stream = true;
         plan.down = stream_codec(sync, work, metered_codec(interval), interval);
-        plan.up = sync->tuned.compression ? metered_codec(interval) : plan.up;
+        plan.up = sync->tuned.compression ? DL_MAX(metered_codec(interval), plan.down) : plan.up;
     }
     return plan;
 }
@@ -217,7 +217,9 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
     }
     uint32_t wanted = work->interval, half = (sync->interval + 1) / 2;
     struct sy_link_plan pace = plan_links(sync, work, wanted, links, count, plans);
-    if (sync->tuned.interval && pace.is_slow && wanted > half) {
+    bool is_disk_slow =
+        pace.on_stream && LOAD_DISK * disk_steps(sync, work, DL_CODEC_INT4) > LOAD_FINE * sync->interval;
+    if (sync->tuned.interval && (pace.is_slow || is_disk_slow) && wanted > half) {
         /* Bytes that quantization saves go into a shorter interval, which makes up for the sparser warm-up. */
         wanted = half;
         pace = plan_links(sync, work, wanted, links, count, plans);

@@ -2,16 +2,10 @@
 #include "syncer/merge/stream.h"
 
 #include "common/mem.h"
+#include "common/widest.h"
 
 #define BATCH_BLOCKS 4
 #define BATCH (BATCH_BLOCKS * DL_BLOCK)
-
-/* The loops have no sums, so every vector width gives the same bits. */
-#if defined(__x86_64__) && !defined(__SANITIZE_THREAD__) && !defined(__clang__)
-#define WIDEST __attribute__((target_clones("avx512f", "avx2", "default")))
-#else
-#define WIDEST
-#endif
 
 struct sy_stream_step sy_stream_step_of(const struct dl_sync_spec *sync, struct sy_momentum momentum,
                                         enum dl_codec codec)
@@ -28,8 +22,8 @@ static inline float taken_gradient(struct sy_stream_step step, float delta, floa
     return (delta + step.release * momentum) * (-1 / step.scale);
 }
 
-WIDEST static void propose(struct sy_stream_step step, size_t count, const float *restrict momentum,
-                           float *restrict residual, float *restrict values)
+DL_WIDEST static void propose(struct sy_stream_step step, size_t count, const float *restrict momentum,
+                              float *restrict residual, float *restrict values)
 {
     for (size_t i = 0; i < count; i++) {
         residual[i] += values[i];
@@ -37,8 +31,8 @@ WIDEST static void propose(struct sy_stream_step step, size_t count, const float
     }
 }
 
-WIDEST static void settle(struct sy_stream_step step, size_t count, const float *restrict theta,
-                          float *restrict momentum, float *restrict residual, float *restrict values)
+DL_WIDEST static void settle(struct sy_stream_step step, size_t count, const float *restrict theta,
+                             float *restrict momentum, float *restrict residual, float *restrict values)
 {
     for (size_t i = 0; i < count; i++) {
         float taken = taken_gradient(step, values[i], momentum[i]);

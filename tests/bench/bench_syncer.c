@@ -15,8 +15,8 @@
  * By hand (round_by_hand.h): the same with the work on the bytes that no round
  * can do without: deltas, merge, outer step, copy into the parameters. What is left between it and a round are frames,
  * checksums, masks, and that one thread serves all. Gloo (gloo_rounds.py): an all-reduce between 8 processes, which is
- * a floor again, and the whole outer step as PyTorch's users write it, with SGD and with Nesterov's momentum (what the
- * syncer's own round here takes). It needs all of them at once. */
+ * a floor again, and the whole outer step as PyTorch's users write it, with SGD (what the syncer's own round here
+ * takes) and with Nesterov's momentum. It needs all of them at once. */
 #include <glob.h>
 
 #include "common/tensor/codec.h"

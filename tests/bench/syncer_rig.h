@@ -126,7 +126,8 @@ static inline void rig_write_job(const struct rig *rig)
         "{\"apiVersion\":\"diloco.dev/v1alpha1\",\"kind\":\"DecoupledDiLoCoJob\",\"metadata\":{\"name\":\"bench\"},"
         "\"spec\":{\"training\":{\"tokenBudget\":1000000000000,\"data\":{\"paths\":[\"/dev/null\"]}},"
         "\"sync\":{\"fragments\":%u,\"interval\":%u,\"overlap\":1,\"warmup\":{\"steps\":0},\"quorum\":%u,"
-        "\"compression\":\"%s\",\"broadcastCompression\":\"%s\",\"grace\":{\"mode\":\"none\"}},"
+        "\"compression\":\"%s\",\"broadcastCompression\":\"%s\",\"grace\":{\"mode\":\"none\"},"
+        "\"outerOptimizer\":{\"type\":\"sgd\"},\"merge\":{\"method\":\"mean\"}},"
         "\"learners\":{\"min\":1,\"max\":%u,\"replicas\":%u},\"syncer\":{\"shards\":%u}}}",
         s->fragments, interval, learners, s->compression, s->broadcast, learners, learners, DL_MAX(s->shards, 1u));
     rig_write_file(rig, "job.json", text);

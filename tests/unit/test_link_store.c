@@ -471,7 +471,7 @@ static void test_background_work_gives_the_same_bits(void)
 {
     for (way = IN_PLACE; way < WAYS; way++) {
         begin();
-        wk_store_defer_from(store, 0);
+        wk_store_defer_from(store, 0, false);
         for (int i = 0; i < 16; i++) {
             enum dl_codec codec = (enum dl_codec)(i % 4);
             exchange_deferred((struct wk_step){.type = WK_STEP_APPLY,

@@ -393,7 +393,8 @@ static enum dl_rc make_link(struct diloco *d, struct dl_err *err)
     if (config.is_sharded) {
         wk_store_use_shards(hub->store, &d->shards, d->role == DILOCO_EVALUATOR);
     }
-    wk_store_defer_from(hub->store, DEFER_ELEMENTS_MIN);
+    /* Other work on tensors in host memory takes about as long as the copy that the background would need. */
+    wk_store_defer_from(hub->store, DEFER_ELEMENTS_MIN, d->memory.struct_size == 0);
     hub->out_bytes = DL_WS_HEAD_MAX + (size_t)wk_link_message_bytes_max(hub->link);
     return wk_net_start(hub, &d->net, err);
 }

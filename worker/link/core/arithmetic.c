@@ -8,6 +8,7 @@
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/tensor/mirror.h"
+#include "common/widest.h"
 
 /* Handled at once where values are decoded for a second use: 8 KiB of float32 stay in the
  * first-level cache in between. */
@@ -21,6 +22,7 @@ struct piece {
     float *theta;  /* In the caller's tensor, or in staging memory. */
     size_t offset; /* Elements from the fragment's start. */
     size_t count, blocks;
+    size_t left; /* Elements from here to the end of the slice. */
     enum dl_tensor_role role;
     bool is_matrix;
 };
@@ -43,6 +45,7 @@ static void for_each_piece(const struct wk_stage *stage, uint32_t p, float *valu
                 .theta = theta + done,
                 .offset = (size_t)(slice->fragment_offset + done),
                 .count = count,
+                .left = (size_t)(slice->count - done),
                 .blocks = (count + DL_BLOCK - 1) / DL_BLOCK,
                 .role = layout->tensors[slice->tensor].role,
                 .is_matrix = dl_tensor_is_matrix(&layout->tensors[slice->tensor]),
@@ -128,6 +131,14 @@ static const float *values_of(struct dl_encoded array, const struct piece *piece
     return room;
 }
 
+/* An orthogonalized push stands for all the progress that it was made from. Feeding its quantization error back would
+ * raise the loss, because the next push would amplify that noise. */
+static struct dl_encoded merged_of(const struct wk_apply *apply, const struct piece *piece)
+{
+    const struct dl_encoded original = {.codec = WK_ORIGINAL_CODEC, .bytes = apply->original};
+    return piece->is_matrix && apply->original != NULL ? original : apply->push;
+}
+
 static void decode_operands(const struct wk_apply *apply, const struct piece *piece, struct operands *out)
 {
     static const float zeros[PIECE_ELEMENTS];
@@ -141,11 +152,7 @@ static void decode_operands(const struct wk_apply *apply, const struct piece *pi
         out->base = values_of(apply->base, piece, out->room[0]);
         out->fresh = values_of(apply->update, piece, out->room[1]);
     }
-    /* An orthogonalized push stands for all the progress that it was made from. Feeding its quantization error back
-     * would raise the loss, because the next push would amplify that noise. */
-    const struct dl_encoded original = {.codec = WK_ORIGINAL_CODEC, .bytes = apply->original};
-    struct dl_encoded push = piece->is_matrix && apply->original != NULL ? original : apply->push;
-    out->merged = apply->rebase ? values_of(push, piece, out->room[2]) : zeros;
+    out->merged = apply->rebase ? values_of(merged_of(apply, piece), piece, out->room[2]) : zeros;
 }
 
 /* Here and below, inner loops of a constant length let the compiler vectorize. */
@@ -175,6 +182,42 @@ static void add_correction(float *theta, const float *correction, size_t count)
     }
 }
 
+static void prefetch_block(struct dl_encoded array, size_t offset)
+{
+    const uint8_t *block = at_block(array, offset).bytes;
+    for (size_t at = 0, bytes = dl_codec_block_bytes(array.codec); at < bytes; at += 64) {
+        __builtin_prefetch(block + at, 0, 2);
+    }
+}
+
+/* As compute_correction and add_correction. The arrays are read one after the other, which would leave the memory idle
+ * in between. So all of the next piece is fetched meanwhile. */
+DL_WIDEST static void correct_directly(const struct wk_apply *apply, const struct piece *piece)
+{
+    struct operands in;
+    decode_operands(apply, piece, &in);
+    float *theta = piece->theta;
+    size_t at = 0;
+    for (; at + DL_BLOCK <= piece->count; at += DL_BLOCK) {
+        if (at + PIECE_ELEMENTS < piece->left) {
+            size_t next = piece->offset + at + PIECE_ELEMENTS;
+            prefetch_block((struct dl_encoded){DL_CODEC_NONE, (const uint8_t *)piece->theta}, at + PIECE_ELEMENTS);
+            prefetch_block(apply->base, next);
+            prefetch_block(apply->update, next);
+            if (apply->rebase) {
+                prefetch_block(merged_of(apply, piece), next);
+            }
+        }
+#pragma GCC ivdep
+        for (size_t i = 0; i < DL_BLOCK; i++) {
+            theta[at + i] += in.fresh[at + i] - (in.base[at + i] - in.merged[at + i]);
+        }
+    }
+    for (; at < piece->count; at++) {
+        theta[at] += in.fresh[at] - (in.base[at] - in.merged[at]);
+    }
+}
+
 static void correction_piece(void *context, const struct piece *piece)
 {
     compute_correction(context, piece, piece->theta);
@@ -200,9 +243,7 @@ static void rebase_piece(void *context, const struct piece *piece)
     } else if (apply->correction != NULL) {
         add_correction(piece->theta, apply->correction + piece->offset, piece->count);
     } else {
-        float correction[PIECE_ELEMENTS];
-        compute_correction(apply, piece, correction);
-        add_correction(piece->theta, correction, piece->count);
+        correct_directly(apply, piece);
     }
 }
 

@@ -35,6 +35,7 @@ struct wk_store {
     bool seeds[DL_SPEC_FRAGMENTS_MAX];                 /* What lies in the push buffer is the base copy's values. */
     struct wk_memory scratch[DL_SPEC_FRAGMENTS_MAX];   /* A deferred push's snapshot, or an update's correction. */
     uint64_t defer_elements_min;
+    bool defers_only_costly;
     bool has_deferred;           /* The last push or update was left for wk_store_complete. */
     struct diloco_shards shards; /* `begin` is NULL: the base copy is here. */
     bool hashes_updates;
@@ -69,9 +70,10 @@ void wk_store_use_shards(struct wk_store *store, const struct diloco_shards *sha
     store->hashes_updates = hashes_updates;
 }
 
-void wk_store_defer_from(struct wk_store *store, uint64_t elements)
+void wk_store_defer_from(struct wk_store *store, uint64_t elements, bool only_costly)
 {
     store->defer_elements_min = elements;
+    store->defers_only_costly = only_costly;
 }
 
 static bool is_sharded(const struct wk_store *store)
@@ -423,7 +425,9 @@ static bool defers(struct wk_store *store, const struct wk_step *step)
 {
     uint32_t p = step->fragment;
     uint64_t least = store->defer_elements_min / (step->side > 0 ? ORTHOGONAL_COST : 1);
-    return step->later && store->layout->fragments[p].padded_elements >= least &&
+    bool is_costly = step->side > 0 || (step->type != WK_STEP_APPLY && step->codec == DL_CODEC_INT2);
+    return step->later && (is_costly || !store->defers_only_costly) &&
+           store->layout->fragments[p].padded_elements >= least &&
            take_memory(store, &store->scratch[p], store->layout->padded_elements_max * sizeof(float)) != NULL;
 }
 

@@ -38,8 +38,9 @@ void wk_store_use_memory(struct wk_store *store, const struct diloco_memory *mem
 /* The trainer keeps the base copy and does the arithmetic (tasks.h). `hashes_updates`: wk_store_hash is needed, and all
  * updates are whole, as an evaluator's are. */
 void wk_store_use_shards(struct wk_store *store, const struct diloco_shards *shards, bool hashes_updates);
-/* From now on, steps with `later` leave the work on fragments of at least so many elements to wk_store_complete. */
-void wk_store_defer_from(struct wk_store *store, uint64_t elements);
+/* From now on, steps with `later` leave the work on fragments of at least so many elements to wk_store_complete.
+ * `only_costly`: only orthogonalized and 2-bit pushes are. */
+void wk_store_defer_from(struct wk_store *store, uint64_t elements, bool only_costly);
 /* The first copy that failed, or NULL. What the tensors hold is unknown then, and no function below touches them. */
 const struct dl_err *wk_store_fault(const struct wk_store *store);
 /* Copies a part of the optimiser's state that the trainer keeps for itself (wk_stage_state). */
