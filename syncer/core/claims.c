@@ -134,8 +134,8 @@ static struct others look_at_others(const struct sy_claims *claims, uint32_t m, 
         }
     }
     if (known > 0 && 2 * known >= others.count) {
-        others.less = sy_median(claims->shard->scratch, known, true);
-        others.more = claims->shard->scratch[known / 2];
+        others.less = sy_select(claims->shard->scratch, known, (known - 1) / 2);
+        others.more = sy_select(claims->shard->scratch, known, known / 2);
     }
     return others;
 }

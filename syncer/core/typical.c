@@ -8,6 +8,11 @@
 #define LOSS_NOISE 0.1                     /* Near a loss of zero, a ratio says little. */
 #define LOSS_COUNTS_NS INT64_C(5000000000) /* A learner last heard this long before the others has been lost. */
 
+static double lower_median(const struct sy_reports *reports, uint32_t count)
+{
+    return sy_select(reports->shard->scratch, count, (count - 1) / 2);
+}
+
 static uint32_t gather_step_seconds(const struct sy_reports *reports, double least)
 {
     uint32_t count = 0;
@@ -21,15 +26,14 @@ static uint32_t gather_step_seconds(const struct sy_reports *reports, double lea
 
 double sy_typical_step_seconds(const struct sy_reports *reports)
 {
-    return sy_median(reports->shard->scratch, gather_step_seconds(reports, 0), true);
+    return lower_median(reports, gather_step_seconds(reports, 0));
 }
 
 /* A learner that claims very short steps must not make most others count as slow. */
 double sy_pace_step_seconds(const struct sy_reports *reports)
 {
     uint32_t count = gather_step_seconds(reports, sy_typical_step_seconds(reports));
-    (void)sy_median(reports->shard->scratch, count, true); /* Sorts them. */
-    return count == 0 ? 0 : reports->shard->scratch[DL_MIN(reports->roster->quorum, count) - 1];
+    return sy_select(reports->shard->scratch, count, DL_MIN(reports->roster->quorum, count) - 1);
 }
 
 double sy_typical_speed_seconds(const struct sy_reports *reports)
@@ -40,7 +44,7 @@ double sy_typical_speed_seconds(const struct sy_reports *reports)
             reports->shard->scratch[count++] = reports->members[m].speed_seconds;
         }
     }
-    return sy_median(reports->shard->scratch, count, true);
+    return lower_median(reports, count);
 }
 
 double sy_typical_step_tokens(const struct sy_reports *reports)
@@ -51,7 +55,7 @@ double sy_typical_step_tokens(const struct sy_reports *reports)
             reports->shard->scratch[count++] = (double)reports->members[m].step_tokens;
         }
     }
-    return sy_median(reports->shard->scratch, count, true);
+    return lower_median(reports, count);
 }
 
 double sy_typical_loss(const struct sy_reports *reports)
@@ -62,7 +66,7 @@ double sy_typical_loss(const struct sy_reports *reports)
             reports->shard->scratch[count++] = (double)reports->members[m].loss;
         }
     }
-    return count == 0 ? NAN : sy_median(reports->shard->scratch, count, true);
+    return count == 0 ? NAN : lower_median(reports, count);
 }
 
 static bool is_typical_loss(double loss, double typical)

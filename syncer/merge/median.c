@@ -29,3 +29,25 @@ double sy_median(double *values, uint32_t count, bool lower)
     double below = values[count / 2 - 1];
     return lower ? below : below + (upper - below) / 2;
 }
+
+double sy_select(double *values, uint32_t count, uint32_t rank)
+{
+    for (int64_t low = 0, high = (int64_t)count - 1; low < high;) {
+        double pivot = values[rank];
+        int64_t left = low, right = high;
+        while (left <= right) {
+            if (values[left] < pivot) {
+                left++;
+            } else if (pivot < values[right]) {
+                right--;
+            } else {
+                double value = values[left];
+                values[left++] = values[right];
+                values[right--] = value;
+            }
+        }
+        low = right < rank ? left : low;
+        high = rank < left ? right : high;
+    }
+    return count > 0 ? values[rank] : 0;
+}

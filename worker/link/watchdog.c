@@ -18,6 +18,7 @@
 #include "worker/link/net/thread.h"
 
 #define LIMIT_SECONDS_MAX 1e6
+#define USUAL_GAP_SHARE 32 /* Reading every thread's counters is costly, so a short gap counts as active. */
 #define FRAMES_MAX 64
 #define STACK_WAIT_MS 2000 /* A thread in an uninterruptible system call handles no signal. */
 #define REPORT_SECONDS 5   /* Standard error may be the very thing that blocks. */
@@ -84,7 +85,7 @@ static void check(struct wk_watchdog *watchdog, struct wk_hub *hub)
     struct wk_link_view view;
     struct wk_hang_sample sample = {0};
     wk_link_view(hub->link, &view);
-    if (view.step == watchdog->hang.last.step) {
+    if (view.step == watchdog->hang.last.step && watchdog->hang.gap_ns >= watchdog->hang.limit_ns / USUAL_GAP_SHARE) {
         pid_t trainer = watchdog->trainer;
         pthread_mutex_unlock(&hub->lock);
         sample.activity = wk_activity_read(trainer);
