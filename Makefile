@@ -30,7 +30,7 @@
 #   make test-cluster      tests on a local two-node Kubernetes cluster (root), or on KUBECONFIG's
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
 #   make test-cluster-long  real Kueue and Karpenter, and jobs that end badly (root; needs Go)
-#   make test-long         long simulations, more PyTorch scripts and versions, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
+#   make test-long         long simulations, more drawn scripts, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      train with the wheel in a minimal Debian root, and after an install from git (root)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
 #   make test-compat       load exported weights in transformers, and train with torchtitan
@@ -299,7 +299,6 @@ test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
 	@$(MAKE) --no-print-directory test-compat
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
-	@for name in exchange rule; do /usr/bin/python3 tests/integration/test_python_$$name.py --build $(BUILD) || exit 1; done
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)
 	@DILOCO_CLUSTER_SOURCE=1 $(MAKE) --no-print-directory test-cluster

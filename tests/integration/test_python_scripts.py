@@ -148,6 +148,15 @@ class Constrained(torch.optim.SGD):
         self.param_groups[0]["params"][0].data.clamp_(-0.1, 0.1)
 
 
+class NeedsClosure(torch.optim.Optimizer):
+    def __init__(self, inner):
+        super().__init__(inner.param_groups, {})
+        self.inner = inner
+
+    def step(self, closure):
+        self.inner.step()
+
+
 class Both(torch.optim.Optimizer):
     def __init__(self, parameters):
         weight, bias = parameters = list(parameters)
@@ -163,7 +172,7 @@ def test_a_move_of_the_weights_survives_any_optimizer(_build):
     import timm.optim
 
     kinds = [timm.optim.MADGRAD, lambda own: timm.optim.Lookahead(torch.optim.SGD(own, 0.1)), Averaging, Masters, Both,
-             timm.optim.Lion]
+             timm.optim.Lion, lambda own: NeedsClosure(timm.optim.MADGRAD(own))]
     for make, steps in itertools.product(kinds, (0, 30)):
         ends = []
         for shift in (0, 1):
@@ -180,7 +189,7 @@ def test_a_move_of_the_weights_survives_any_optimizer(_build):
                     copies.resume()
                 for own in model.parameters():
                     own.grad = torch.randn_like(own)
-                optimizer.step()
+                optimizer.step(*[None] * isinstance(optimizer, NeedsClosure))
             ends.append({name: value - shift for name, value in model.state_dict().items()})
         check_close(*ends, f"{type(optimizer).__name__} after {steps} steps", 5e-3)
     check("undo every merge" in refusal(lambda: WeightCopies().add([Masters(linear().parameters(), True)])), "flat")

@@ -140,13 +140,14 @@ def _try(optimizer: Any, copies: Copies, share: float) -> _Trial:
         return _Trial(shifts, list(map(_along_pattern, watched)), candidates, is_suspect)
 
 
-def _find(optimizer: Any) -> Copies:
+def _find(optimizer: Any) -> Copies | None:
+    """Return the optimizer's copies of the weights, or None if it cannot take a step on its own."""
     if all(type(one).__module__.startswith("torch.optim.") for one in family.inside(optimizer)):
         return []
     try:
         still = _try(optimizer, [], 0)  # Momentum may move the weights in any case.
     except Exception:  # It needs a closure, for example. OptimizerState reports that.
-        return []
+        return None
 
     def kept(copies: Copies) -> list[float]:
         trial = _try(optimizer, copies, SHIFT)
@@ -200,8 +201,10 @@ class WeightCopies:
             Error: If one undoes merges, and its copy cannot be found.
         """
         for optimizer in optimizers:
-            by_parameter = collections.defaultdict(list)
-            for tensor, path in _find(optimizer):
+            copies, by_parameter = _find(optimizer), collections.defaultdict(list)
+            if copies is None:  # A wrapper such as SAM needs a closure, but the optimizer inside it does not.
+                self.add(one for one in family.inside(optimizer)[1:] if len(family.inside(one)) == 1)
+            for tensor, path in copies or ():
                 by_parameter[id(tensor)].append((tensor, path))
             if by_parameter:
                 self._copies.append((optimizer, by_parameter))
