@@ -143,7 +143,7 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
     }
     rc = rc == DL_OK ? sim_replay_carry_residual(replay, index, err) : rc;
     if (rc == DL_OK && commit->codec != DL_CODEC_NONE) {
-        after->delta = malloc(dl_codec_bytes(commit->codec, bytes / sizeof(float)));
+        after->delta = malloc(dl_codec_bytes(commit->codec, sim_replay_padded(replay, commit->fragment)));
         rc = after->delta == NULL ? dl_err_set(err, DL_ENOMEM, "replay: no memory for a delta") : DL_OK;
     }
     if (rc != DL_OK) {

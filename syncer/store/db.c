@@ -320,10 +320,13 @@ static void note_dropped(struct sy_store *store, const char *file)
     if (store->dropped_count == store->dropped_capacity) {
         uint32_t capacity = DL_MAX(2 * store->dropped_capacity, 16u);
         void *grown = realloc(store->dropped, (size_t)capacity * SY_STORE_FILE_MAX);
-        store->dropped = grown != NULL ? grown : store->dropped;
-        store->dropped_capacity = grown != NULL ? capacity : store->dropped_capacity;
+        if (grown == NULL) {
+            return;
+        }
+        store->dropped = grown;
+        store->dropped_capacity = capacity;
     }
-    if (file != NULL && file[0] != '\0' && store->dropped_count < store->dropped_capacity) {
+    if (file != NULL && file[0] != '\0') {
         snprintf(store->dropped[store->dropped_count++], SY_STORE_FILE_MAX, "%s", file);
     }
 }

@@ -75,7 +75,7 @@ def sleepers(build: pathlib.Path, count: int, parameters: int, step_seconds: flo
         e.start_syncer(prefix=prefix)
         e.start("learners", [*prefix, "env", "DILOCO_JOB=test", f"DILOCO_ENDPOINTS={e.endpoints()}",
                              f"DILOCO_TOKEN={e.token}", build / "tools/sleepers", count, parameters, step_seconds])
-        e.wait(lambda: sum(one["step"] > 0 for one in e.status()["learners"]) == count, 120, "all learners", every=2)
+        e.wait(lambda: sum(one["step"] > 0 for one in e.status()["learners"]) == count, 600, "all learners", every=2)
         yield e
 
 
@@ -93,8 +93,9 @@ def memory(build: pathlib.Path) -> Figures:
             text = pathlib.Path(f"/proc/{e.processes['syncer-0'].pid}/status").read_text()
             return int(re.findall(r"VmHWM:\s*(\d+)", text)[0]) / 1024
 
-    few = peak(4)
-    return [figure("memory_64", peak(64), "MiB", few, "4 learners")]
+    with concurrent.futures.ThreadPoolExecutor() as pool:  # Most of the time goes into waiting for the links.
+        few, many = pool.map(peak, (4, 64))
+    return [figure("memory_64", many, "MiB", few, "4 learners")]
 
 
 def crowd(build: pathlib.Path) -> Figures:

@@ -104,7 +104,7 @@ static void test_kept_versions_are_read_to_the_bit(void)
 {
     struct sy_store *store = write_history();
     for (uint64_t version = 1; version <= VERSIONS; version++) {
-        struct model read;
+        struct model read = {0};
         struct dl_err err;
         struct sy_chain_target target = {0, version, read.theta, read.momentum, sizeof read.theta, STATE_BYTES, 0};
         bool is_kept = version <= 3 || version >= 7;
@@ -135,7 +135,7 @@ static void test_damage_loses_as_little_as_it_can(void)
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
         struct sy_store *store = write_history();
         damage(store, rows[i].damaged, rows[i].damaged != 9);
-        struct model read;
+        struct model read = {0};
         struct sy_store_version found;
         struct dl_err err;
         char text[DL_ERR_TEXT_MAX];
