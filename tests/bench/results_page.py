@@ -169,6 +169,25 @@ def bandwidth(figure: Figures) -> Section:
          "leaves the fast ones more consecutive steps. " + figure.source("links")])
 
 
+def cost(figure: Figures) -> list[str]:
+    def times(name: str) -> str:
+        return f"{figure(f'cost_{name}', 'ratio'):.3f}"
+
+    return [
+        table(["At default settings", "Result"], [
+            ["A whole run of 2,400 steps on fast links, with headers", f"{figure('cost_traffic_whole_run'):.0f} times "
+             f"fewer bytes than a bf16 ring all-reduce; loss {times('traffic_loss')} of that with float32"],
+            ["600 steps with a disk of 0.03 bytes per parameter and step, over an unlimited disk",
+             f"merged {times('disk_merged')}, pace {times('disk_pace')}, loss {times('disk_loss')}"],
+            ["The syncer's peak memory with 64 learners of 10 M parameters at 2 Mbit/s",
+             f"{figure('cost_memory_64'):.0f} MiB, {times('memory_64')} of that with 4"],
+            ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)],
+            ["The volume after 200,000 rounds of 8 learners",
+             f"{figure('cost_tape_growth'):.0f} MiB, {times('tape_growth')} of that after 100,000"]]),
+        "The first two rows are means of three seeds with the 68 k-parameter model. The slow disk costs loss because "
+        "it allows no dense warm-up. The others are single runs with learners that sleep. " + figure.source("cost")]
+
+
 def overhead(figure: Figures) -> Section:
     small, large, torchft = (figure(f"large_stall_over_copy{which}") for which in ("_40m", "", "_torchft"))
     return Section(
@@ -201,7 +220,7 @@ def overhead(figure: Figures) -> Section:
              ["The built-in trainer, 50 M parameters", figure.ranged("trainer_50m_2t", ".0f"),
               f"{figure('pytorch_compiled_50m_2t'):.0f} with `torch.compile`"]]),
          "All processes share the cores and use loopback, so a round's arithmetic cannot overlap its transfers. "
-         + figure.source("large pytorch syncer transport trainer")])
+         + figure.source("large pytorch syncer transport trainer"), *cost(figure)])
 
 
 def plot(section: Section) -> str:
