@@ -48,7 +48,7 @@ static void end(struct sy_core *core)
 
 static bool nothing_to_merge(const struct sy_core *core)
 {
-    return !sy_shard_is_seeded(&core->shard) || core->roster.connected == 0;
+    return !sy_shard_is_seeded(&core->shard) || (core->roster.connected == 0 && !sy_stall_awaits_work(&core->stall));
 }
 
 /* Whether the job has an evaluator. It reports as soon as there is a state, unless it is to report the end alone. */

@@ -21,6 +21,8 @@ void sy_stall_start(struct sy_stall *stall); /* At the first event. */
 void sy_stall_run(struct sy_stall *stall);   /* After every event. */
 /* A round is merged whose longest push covers `steps`. `was_spent`: the budget was spent when this process began. */
 void sy_stall_merged(struct sy_stall *stall, uint32_t local, uint32_t steps, bool was_spent);
+/* Whether the job would fail for training that this shard missed, and that absent learners may still bring. */
+bool sy_stall_awaits_work(const struct sy_stall *stall);
 /* Call before STOP is sent. Returns whether the model lacks so much training that the job must fail. */
 bool sy_stall_spoils_result(struct sy_stall *stall, uint64_t rounds_merged);
 void sy_stall_text(const struct sy_stall *stall, char *text, size_t size);

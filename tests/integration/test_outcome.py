@@ -86,6 +86,31 @@ def test_a_shard_that_was_down_until_the_end_fails_the_job(build: str) -> None:
         check("this shard was down" in run.report()["failure"], run.report()["failure"])
 
 
+def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> None:
+    """The order to finish reaches it before the learners do, which still hold the work that it missed."""
+    budget, learners = 100000, ("learner-0", "learner-1")
+    job = manifest(TEXT, training={"tokenBudget": budget}, syncer={"shards": 2},
+                   sync={"timeoutSeconds": 60, "finishSeconds": 120})
+    with Ensemble(build, job) as e:
+        e.start_syncers()
+        e.start_evaluator()
+        for n in range(2):
+            e.start_learner(n, extra=["--step-seconds", 0.02])
+        e.wait(lambda: e.status()["tokens"] > 0.7 * budget, 60, "most of the training")
+        e.signal("syncer-0", signal.SIGKILL)
+        e.wait(lambda: "the job is to end" in e.log("syncer-1"), 60, "the budget")
+        for name in learners:
+            e.signal(name, signal.SIGSTOP)
+        e.start_syncer(0)
+        e.post(f"/finish?tokens={budget}")
+        e.wait(lambda: "role=evaluator" in e.log("syncer-0").split(" listening ")[-1], 60, "the evaluator")
+        for name in learners:
+            e.signal(name, signal.SIGCONT)
+        for name in (*learners, "syncer-0", "syncer-1"):
+            e.wait_exit(name, 120)
+        check("merging has stopped" not in e.log("syncer-0"), "the missed work was not merged")
+
+
 def test_check_predicts_the_merged_share(build: str) -> None:
     def predict(sync: dict[str, str], link: str) -> tuple[int, str]:
         job = manifest(TEXT)

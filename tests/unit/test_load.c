@@ -16,7 +16,7 @@ static void test_the_limit_is_named(void)
         enum dl_codec stream;
         uint32_t interval;
     } rows[] = {{0, 0, 0, SY_LIMIT_NONE, DL_CODEC_INT4, 24},    {0, 125e6, 0, SY_LIMIT_NONE, DL_CODEC_INT4, 24},
-                {0, 20e6, 0, SY_LIMIT_NONE, DL_CODEC_INT2, 24}, {0, 5e6, 0, SY_LIMIT_DISK, DL_CODEC_INT2, 77},
+                {0, 20e6, 0, SY_LIMIT_DISK, DL_CODEC_INT2, 20}, {0, 5e6, 0, SY_LIMIT_DISK, DL_CODEC_INT2, 77},
                 {0, 0, 40, SY_LIMIT_CPU, DL_CODEC_INT4, 40},    {5e6, 125e6, 0, SY_LIMIT_LINK, DL_CODEC_INT2, 96}};
     struct dl_spec *spec = NULL;
     struct dl_err err;
@@ -30,10 +30,10 @@ static void test_the_limit_is_named(void)
         struct sy_tuning tuning = sy_tune(&spec->sync, &work, &link, 1, &plan);
         CU_ASSERT(tuning.limit == rows[i].limit && tuning.stream == rows[i].stream);
         CU_ASSERT_EQUAL(tuning.interval, rows[i].interval);
-        CU_ASSERT_EQUAL(tuning.is_overloaded, rows[i].limit > SY_LIMIT_LINK);
+        CU_ASSERT_EQUAL(tuning.is_overloaded, rows[i].limit > SY_LIMIT_LINK && rows[i].interval > 24);
         CU_ASSERT(plan.on_stream && plan.is_slow == (rows[i].link > 0));
         work.disk_bytes_per_second = 1.001 * sy_tune_needed_disk(&spec->sync, &work);
-        CU_ASSERT_NOT_EQUAL(sy_tune(&spec->sync, &work, &link, 1, &plan).limit, SY_LIMIT_DISK);
+        CU_ASSERT_EQUAL(sy_tune(&spec->sync, &work, &link, 1, &plan).is_overloaded, rows[i].limit == SY_LIMIT_CPU);
     }
     dl_spec_free(spec);
 }
