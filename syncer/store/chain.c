@@ -65,7 +65,7 @@ enum dl_rc sy_chain_find(sqlite3 *db, uint32_t fragment, uint64_t version, uint3
             break;
         }
         if (append(out, at, (enum dl_codec)codec, text_of(row, 2), err) != DL_OK) {
-            return err->rc;
+            return DL_ENOMEM;
         }
         code = sqlite3_step(row);
     }

@@ -58,11 +58,12 @@ static const char delete_rows[] =
     "DELETE FROM entries WHERE (incarnation, seq) IN (SELECT id, seq FROM firsts CROSS JOIN entries"
     " ON incarnation = id AND seq < first);";
 
+static const char drop_tables[] =
+    "DROP TABLE repeated; DROP TABLE bounds; DROP TABLE sums; DROP TABLE cursors; DROP TABLE firsts;";
+
 static enum dl_rc prune(struct sy_store *store, struct dl_err *err)
 {
-    static const char *const steps[] = {find_bounds, sum_work, sum_leases, delete_rows,
-                                        "DROP TABLE repeated; DROP TABLE bounds; DROP TABLE sums;"
-                                        "DROP TABLE cursors; DROP TABLE firsts;"};
+    static const char *const steps[] = {find_bounds, sum_work, sum_leases, delete_rows, drop_tables};
     uint64_t cuts = 0;
     enum dl_rc rc = sy_store_db_check_epoch(store, err);
     rc = rc == DL_OK ? exec(store, choose_cuts, "pruning", err) : rc;
