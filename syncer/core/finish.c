@@ -48,7 +48,7 @@ static void end(struct sy_core *core)
 
 static bool nothing_to_merge(const struct sy_core *core)
 {
-    return !sy_shard_is_seeded(&core->shard) || (core->roster.connected == 0 && !sy_stall_awaits_work(&core->stall));
+    return !sy_shard_is_seeded(&core->shard) || core->roster.connected == 0;
 }
 
 /* Whether the job has an evaluator. It reports as soon as there is a state, unless it is to report the end alone. */
@@ -175,6 +175,9 @@ static void hurry(struct sy_core *core, uint32_t local)
 void sy_finish_run(struct sy_core *core)
 {
     bool soft = core->shard.now_ns >= core->finish.soft_ns, hard = core->shard.now_ns >= core->finish.hard_ns;
+    if (!soft && sy_stall_awaits_work(&core->stall)) {
+        return;
+    }
     bool done = true;
     for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
         if (core->shard.fragments[i].is_final) {

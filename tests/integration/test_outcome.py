@@ -104,8 +104,9 @@ def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> 
         e.start_syncer(0)
         e.post(f"/finish?tokens={budget}")
         e.wait(lambda: "role=evaluator" in e.log("syncer-0").split(" listening ")[-1], 60, "the evaluator")
-        for name in learners:
+        for n, name in enumerate(learners):
             e.signal(name, signal.SIGCONT)
+            e.wait(lambda n=n: e.log("syncer-0").count(f"joined learner={n} role=learner") > 1, 60, f"{name}'s return")
         for name in (*learners, "syncer-0", "syncer-1"):
             e.wait_exit(name, 120)
         check("merging has stopped" not in e.log("syncer-0"), "the missed work was not merged")
