@@ -401,6 +401,7 @@ static enum dl_rc snapshot(struct sim_actor *actor, const struct sim_entry *entr
     if (step.type != WK_STEP_SNAPSHOT || step.fragment != entry->fragment) {
         return unable(actor, err, "the link would not do this here");
     }
+    wk_store_pad_with_zeros(actor->store, entry->text == NULL);
     enum dl_rc rc = wk_store_snapshot(actor->store, &step, err);
     if (rc != DL_OK) {
         return rc;

@@ -268,6 +268,7 @@ struct snapshot {
     struct dl_encoded base;
     enum dl_codec codec;
     uint8_t *out;
+    bool pads_with_zeros;
 };
 
 static void snapshot_piece(void *context, const struct piece *piece)
@@ -280,8 +281,10 @@ static void snapshot_piece(void *context, const struct piece *piece)
     if (whole < piece->blocks) {
         /* The tensor ends inside this block: what follows it there is not ours to read. The padding takes the
          * base copy's values, so that its difference is zero. */
-        float last[DL_BLOCK];
-        dl_codec_decode(base.codec, at_block(base, whole * DL_BLOCK).bytes, 1, last);
+        float last[DL_BLOCK] = {0};
+        if (!snapshot->pads_with_zeros) {
+            dl_codec_decode(base.codec, at_block(base, whole * DL_BLOCK).bytes, 1, last);
+        }
         memcpy(last, piece->theta + whole * DL_BLOCK, (piece->count - whole * DL_BLOCK) * sizeof(float));
         dl_codec_encode_delta(snapshot->codec, at_block(base, whole * DL_BLOCK), last, 1, out + whole * block_bytes);
     }
@@ -290,7 +293,7 @@ static void snapshot_piece(void *context, const struct piece *piece)
 void wk_fragment_encode(const struct wk_stage *stage, uint32_t p, float *values, struct dl_encoded base,
                         enum dl_codec codec, uint8_t *out)
 {
-    struct snapshot snapshot = {.base = base, .codec = codec, .out = out};
+    struct snapshot snapshot = {.base = base, .codec = codec, .out = out, .pads_with_zeros = stage->pads_with_zeros};
     for_each_piece(stage, p, values, WHOLE_SLICES, snapshot_piece, &snapshot);
 }
 

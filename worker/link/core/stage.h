@@ -17,6 +17,7 @@
 #include "worker/link/diloco.h"
 
 struct wk_stage {
+    bool pads_with_zeros;           /* See wk_store_pad_with_zeros. */
     const struct dl_layout *layout; /* Borrowed. */
     float **tensors;                /* Owned; entries are the trainer's arrays. */
     bool copies;                    /* The trainer copies by `memory`; `tensors` has nothing. */

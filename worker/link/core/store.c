@@ -76,6 +76,11 @@ void wk_store_defer_from(struct wk_store *store, uint64_t elements, bool only_co
     store->defers_only_costly = only_costly;
 }
 
+void wk_store_pad_with_zeros(struct wk_store *store, bool pads_with_zeros)
+{
+    store->stage.pads_with_zeros = pads_with_zeros;
+}
+
 static bool is_sharded(const struct wk_store *store)
 {
     return store->shards.begin != NULL;

@@ -41,6 +41,9 @@ void wk_store_use_shards(struct wk_store *store, const struct diloco_shards *sha
 /* From now on, steps with `later` leave the work on fragments of at least so many elements to wk_store_complete.
  * `only_costly`: only orthogonalized and 2-bit pushes are. */
 void wk_store_defer_from(struct wk_store *store, uint64_t elements, bool only_costly);
+/* For a replay: learners from before the adaptive exchange also push their base copy's padding, which the update stream
+ * leaves nonzero. */
+void wk_store_pad_with_zeros(struct wk_store *store, bool pads_with_zeros);
 /* The first copy that failed, or NULL. What the tensors hold is unknown then, and no function below touches them. */
 const struct dl_err *wk_store_fault(const struct wk_store *store);
 /* Copies a part of the optimiser's state that the trainer keeps for itself (wk_stage_state). */
