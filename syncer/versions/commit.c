@@ -220,7 +220,8 @@ static enum dl_rc commit_versions(struct sy_pipeline *pipeline, struct sy_task *
     batch->written_bytes = 0;
     for (struct sy_task *task = batch; task != NULL && rc == DL_OK; task = task->next) {
         struct sy_store_draft *draft = NULL;
-        rc = task->delta != NULL ? write_delta(pipeline, task, &draft, err) : write_draft(pipeline, task, &draft, err);
+        bool is_delta = !task->streams && task->delta != NULL; /* The merge thread may still be at one that streams. */
+        rc = is_delta ? write_delta(pipeline, task, &draft, err) : write_draft(pipeline, task, &draft, err);
         batch->written_bytes += bytes_of(pipeline, task);
         if (rc == DL_OK) {
             commits[count++] = describe(pipeline, task, draft);
