@@ -191,10 +191,11 @@ static const char *warning_of(const struct sy_server *server, const struct sy_co
 {
     bool is_refusing = server->refusal[0] != 0 && server->now_ns - server->refusal_ns < REFUSAL_SHOWN_NS;
     const char *of_backup = sy_backup_warning(server->options->backup);
-    return view->warning[0] != 0 ? view->warning
-           : is_refusing         ? server->refusal
-           : of_backup[0] != 0   ? of_backup
-                                 : sy_takeover_warning(server);
+    const char *failover = sy_takeover_warning(server); /* First, because it explains the lost work that follows. */
+    return failover[0] != 0        ? failover
+           : view->warning[0] != 0 ? view->warning
+           : is_refusing           ? server->refusal
+                                   : of_backup;
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)
