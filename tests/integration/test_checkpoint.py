@@ -42,6 +42,7 @@ def test_checkpoints_while_it_trains(build):
     job = manifest(TEXT, training={"tokenBudget": 250000}, syncer={"shards": 2}, learners={"replicas": 3, "max": 4})
     with Run(build, job, PACED) as run:
         wait(lambda: rounds(run) >= 8, 60, "rounds")
+        wait(lambda: sum(one["step"] > 0 for one in run.status()["learners"]) == 3, 60, "every learner's first step")
         for name in ("9.9", "nobody"):
             check("no such" in run.ask("checkpoint", "run", "--remove", name, code=2), "removing what is not there")
         check("not exported its weights yet" in run.ask("generate", "run", code=2), "text from a run without weights")
