@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#define INT4_STEPS 8 /* At shorter intervals 2 bits are enough, because the next round soon corrects them. */
+
 static bool leaves_merge_open(const struct dl_sync_spec *sync)
 {
     return dl_sync_is_adaptive(sync) && sync->tuned.outer &&
@@ -74,4 +76,14 @@ uint32_t dl_outer_arrays(const struct dl_sync_spec *sync)
     case DL_OUTER_ADAMW: break;
     }
     return 2;
+}
+
+uint32_t dl_syncer_arrays(const struct dl_sync_spec *sync)
+{
+    return 1 + dl_outer_arrays(sync) + dl_sync_streams(sync);
+}
+
+enum dl_codec dl_metered_codec(uint32_t interval)
+{
+    return interval >= INT4_STEPS ? DL_CODEC_INT4 : DL_CODEC_INT2;
 }

@@ -105,10 +105,8 @@ struct op_syncer_needs op_syncer_needs(const struct dl_spec *spec, uint64_t para
     uint64_t fragments = DL_MAX(spec->sync.fragments, 1u), shards = DL_MAX(spec->syncer.shards, 1u);
     uint64_t fragment_elements = (parameters / fragments + DL_BLOCK - 1) / DL_BLOCK * DL_BLOCK;
     uint64_t shard_elements = (fragments + shards - 1) / shards * fragment_elements;
-    uint64_t state_bytes = shard_elements * sizeof(float) * (1 + dl_outer_arrays(&spec->sync));
+    uint64_t state_bytes = shard_elements * sizeof(float) * dl_syncer_arrays(&spec->sync);
     enum dl_codec update_codec = dl_sync_streams(&spec->sync) ? DL_CODEC_INT8 : spec->sync.broadcast_compression;
-    /* The update stream has a residual in memory, and each stored version has deltas of about that size. */
-    state_bytes += dl_sync_streams(&spec->sync) ? shard_elements * sizeof(float) : 0;
     return (struct op_syncer_needs){
         .memory_bytes = state_bytes + dl_codec_bytes(update_codec, shard_elements) +
                         learners * dl_codec_bytes(spec->sync.compression, fragment_elements) +

@@ -3,6 +3,7 @@
 
 #include "common/mem.h"
 #include "common/spec/model_config.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/tensor/layout.h"
 #include "operator/reconcile/resources.h"
@@ -16,6 +17,23 @@ static uint64_t activation_bytes(const struct dl_training_spec *training)
     uint64_t a_layer = 10 * (uint64_t)model->width + 4 * ffn + (uint64_t)model->heads * model->sequence_length;
     uint64_t a_token = model->layers * a_layer + 2 * (uint64_t)model->vocab_size;
     return sizeof(float) * a_token * training->batch_sequences * model->sequence_length;
+}
+
+/* What a fast link carries: `stated` if the manifest has set it or the job has no update stream. */
+static enum dl_codec codec_at(const struct dl_sync_spec *sync, uint32_t interval, bool is_tuned, enum dl_codec stated)
+{
+    return is_tuned && dl_sync_streams(sync) ? dl_metered_codec(interval) : stated;
+}
+
+struct traffic {
+    uint64_t up, down; /* Bytes of one exchange of a fragment. */
+};
+
+static struct traffic traffic_at(const struct dl_sync_spec *sync, uint32_t interval, uint64_t elements)
+{
+    enum dl_codec down = codec_at(sync, interval, sync->tuned.broadcast_compression, sync->broadcast_compression);
+    enum dl_codec up = codec_at(sync, interval, sync->tuned.compression, sync->compression);
+    return (struct traffic){dl_codec_bytes(up, elements), dl_codec_bytes(down, elements)};
 }
 
 void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
@@ -44,12 +62,14 @@ void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
     out->evaluator_bytes = 2 * bytes;
     uint64_t fragments = DL_MAX(spec->sync.fragments, 1u);
     uint64_t blocks = (parameters / fragments + DL_BLOCK - 1) / DL_BLOCK;
-    out->push_bytes = dl_codec_bytes(spec->sync.compression, blocks * DL_BLOCK);
-    uint64_t interval = DL_MAX(spec->sync.interval, 1u);
-    out->sync_up_bytes = out->push_bytes * fragments;
-    out->sync_down_bytes = dl_codec_bytes(spec->sync.broadcast_compression, blocks * DL_BLOCK) * fragments;
-    out->up_bytes = out->sync_up_bytes / interval;
-    out->down_bytes = out->sync_down_bytes / interval;
+    uint32_t interval = DL_MAX(spec->sync.interval, 1u);
+    struct traffic steady = traffic_at(&spec->sync, interval, blocks * DL_BLOCK);
+    struct traffic early = traffic_at(&spec->sync, spec->sync.warmup.interval, blocks * DL_BLOCK);
+    out->push_bytes = steady.up;
+    out->sync_up_bytes = early.up * fragments;
+    out->sync_down_bytes = early.down * fragments;
+    out->up_bytes = steady.up * fragments / interval;
+    out->down_bytes = steady.down * fragments / interval;
     uint64_t shards = DL_MAX(spec->syncer.shards, 1u);
     out->syncer_bytes = op_syncer_needs(spec, parameters, (uint32_t)replicas).memory_bytes;
     out->total_bytes_least = replicas * out->learner_bytes_least + out->evaluator_bytes + shards * out->syncer_bytes;

@@ -143,8 +143,7 @@ static uint64_t disk_bytes_least(const struct dl_spec *spec)
 {
     struct op_estimate estimate;
     op_estimate_make(spec, &estimate);
-    return estimate.parameters * sizeof(float) *
-           (2 * (1 + dl_outer_arrays(&spec->sync) + dl_sync_streams(&spec->sync)) + 1);
+    return estimate.parameters * sizeof(float) * (2 * dl_syncer_arrays(&spec->sync) + 1);
 }
 
 /* Where a limit is too low no program ends: its writes fail, it waits, and the run would stand still. */

@@ -51,7 +51,7 @@ uint32_t sy_claims_sort_weights(const struct sy_claims *claims)
             claims->shard->scratch[count++] = usual_weight(&claims->accounts[learner_of(claims, m)]);
         }
     }
-    (void)sy_median(claims->shard->scratch, count, true); /* Sorts them. */
+    sy_sort(claims->shard->scratch, count);
     return count;
 }
 

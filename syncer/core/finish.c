@@ -63,11 +63,7 @@ static bool someone_may_return(const struct sy_core *core)
     if (has_evaluator(core)) {
         return core->roster.evaluators == 0;
     }
-    bool any_lost = false;
-    for (uint32_t m = 0; m < core->roster.end; m++) {
-        any_lost = any_lost || sy_roster_may_return(&core->roster, m);
-    }
-    return any_lost || core->roster.end == 0;
+    return sy_roster_learner_may_return(&core->roster) || core->roster.end == 0;
 }
 
 static void set_deadlines(struct sy_core *core)

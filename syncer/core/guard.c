@@ -113,7 +113,7 @@ static struct usual usual_before(const struct sy_guard_fragment *before)
             paces[known++] = before->length[i].pace;
         }
     }
-    return (struct usual){sy_median(norms, known, true), sy_median(paces, known, true)};
+    return (struct usual){sy_median(norms, known), sy_median(paces, known)};
 }
 
 /* However often a learner pushes, no more than PUSHES_EACH of its pushes say what is usual: the newest takes the place
@@ -146,7 +146,7 @@ static struct usual usual_now(const struct sy_candidate *pushes, uint32_t count)
         norms[i] = push->norm;
         paces[i] = push->norm / push->believed;
     }
-    return (struct usual){sy_median(norms, taken, true), sy_median(paces, taken, true)};
+    return (struct usual){sy_median(norms, taken), sy_median(paces, taken)};
 }
 
 /* What a push of so many steps may be as long as. With more steps than usual its length grows with them at most, with
@@ -314,7 +314,7 @@ static void bound_weights(const struct sy_guard *guard, struct sy_candidate *pus
     for (uint32_t i = 0; i < taken; i++) {
         weights[i] = pushes[(uint64_t)i * count / taken].weight;
     }
-    double weight = sy_median(weights, taken, true);
+    double weight = sy_median(weights, taken);
     for (uint32_t i = 0; i < count && count > 1 && weight > 0; i++) {
         struct sy_candidate *push = &pushes[i];
         /* Liars can be most of a small round, but not of all learners. */
@@ -449,7 +449,7 @@ static void ask_each(const struct sy_guard *guard, const struct sy_guard_fragmen
         votes[known] = cosine(push->direction, other, &is_known);
         known += is_known ? 1 : 0;
     }
-    push->agreement = sy_median(votes, known, true);
+    push->agreement = sy_median(votes, known);
     push->is_compared = known > 0;
 }
 
@@ -472,7 +472,7 @@ static double usual_agreement(const struct sy_guard *guard, const bool *is_prese
             values[count++] = who->agreement;
         }
     }
-    return sy_median(values, count, true);
+    return sy_median(values, count);
 }
 
 /* A plateau excuses no learner that was distrusted before it, or one that pushes noise would only have to wait. Nor
@@ -498,7 +498,7 @@ static double shared_disagreement(const struct sy_guard *guard, const bool *is_p
             values[count++] = -guard->learners[id].agreement;
         }
     }
-    double disagreement = count > 2 ? sy_median(values, count, true) : 0;
+    double disagreement = count > 2 ? sy_median(values, count) : 0;
     return disagreement > 0 ? SETTLED - 2 * disagreement : INFINITY;
 }
 

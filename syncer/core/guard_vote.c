@@ -51,8 +51,7 @@ static uint32_t electorate_of(const struct sy_guard *guard, const bool *is_prese
 /* The largest value that `voters` of the values reach. */
 static double reached_by(uint32_t voters, double *values, uint32_t count)
 {
-    (void)sy_median(values, count, true); /* Sorts them. */
-    return values[count - voters];
+    return sy_select(values, count, count - voters);
 }
 
 struct sy_vote_result sy_vote_count(const struct sy_guard *guard, uint32_t fragment, const bool *is_present)

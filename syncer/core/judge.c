@@ -18,7 +18,7 @@ static uint32_t usual_steps(struct sy_core *core, uint32_t local)
             core->shard.scratch[count++] = DL_MAX(core->reports.members[m].copies[local].steps, 1u);
         }
     }
-    return count < 2 ? 0 : (uint32_t)sy_median(core->shard.scratch, count, true);
+    return count < 2 ? 0 : (uint32_t)sy_median(core->shard.scratch, count);
 }
 
 static struct sy_candidate candidate_of(const struct sy_core *core, uint32_t local, uint32_t m, uint32_t steps)

@@ -132,6 +132,16 @@ bool sy_roster_may_return(const struct sy_roster *roster, uint32_t m)
            !sy_roster_is_superseded(roster, m);
 }
 
+bool sy_roster_learner_may_return(const struct sy_roster *roster)
+{
+    for (uint32_t m = 0; m < roster->end; m++) {
+        if (roster->members[m].role == DL_ROLE_LEARNER && sy_roster_may_return(roster, m)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 uint32_t sy_roster_training(const struct sy_roster *roster)
 {
     uint32_t count = 0;

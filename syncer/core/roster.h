@@ -89,6 +89,7 @@ bool sy_roster_count_remote(struct sy_roster *roster);
 /* Whether another incarnation of the same learner id was first admitted later. */
 bool sy_roster_is_superseded(const struct sy_roster *roster, uint32_t m);
 bool sy_roster_may_return(const struct sy_roster *roster, uint32_t m); /* It was lost, and nobody has replaced it. */
+bool sy_roster_learner_may_return(const struct sy_roster *roster);
 uint32_t sy_roster_training(const struct sy_roster *roster);
 uint32_t sy_roster_adaptive(const struct sy_roster *roster); /* Those of them that use the adaptive exchange. */
 uint32_t sy_roster_capacity(const struct sy_roster *roster); /* For goodput: wanted or connected learners. */

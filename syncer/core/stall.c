@@ -136,13 +136,10 @@ void sy_stall_merged(struct sy_stall *stall, uint32_t local, uint32_t steps, boo
 bool sy_stall_awaits_work(const struct sy_stall *stall)
 {
     const struct sy_roster *roster = stall->claims->roster;
-    bool may_come = false;
-    for (uint32_t m = 0; m < roster->end; m++) {
-        may_come = may_come || (roster->members[m].role == DL_ROLE_LEARNER && sy_roster_may_return(roster, m));
-    }
     bool has_enough =
         roster->connected > 0 && (double)stall->claims->tokens >= COUNTED_SHARE * (double)stall->job_tokens;
-    return may_come && !has_enough && has_missed_training(stall) && is_overdue(stall, stalest_fragment(stall));
+    return sy_roster_learner_may_return(roster) && !has_enough && has_missed_training(stall) &&
+           is_overdue(stall, stalest_fragment(stall));
 }
 
 bool sy_stall_spoils_result(struct sy_stall *stall, uint64_t rounds_merged)

@@ -17,7 +17,6 @@
 #define CYCLE_STEPS 3     /* Pull, push and update each wait for a step boundary. */
 #define LOAD_STREAM 0.6   /* Without a mirror, a learner needs the rest to catch up on deltas that it has missed. */
 #define LOAD_DISK 0.75    /* Snapshots get the rest. */
-#define INT4_STEPS 8      /* At shorter intervals 2 bits are enough, because the next round soon corrects them. */
 #define SIMILAR 1.5
 #define INTERVAL_MAX 4096
 
@@ -71,12 +70,6 @@ static double disk_steps(const struct dl_sync_spec *sync, const struct sy_worklo
     return rate > 0 ? fmin(disk_bytes(sync, work, codec) / rate / work->step_seconds, INTERVAL_MAX) : 0;
 }
 
-/* Fast links are metered, too. So even they get no more bits than the loss needs. */
-static enum dl_codec metered_codec(uint32_t interval)
-{
-    return interval >= INT4_STEPS ? DL_CODEC_INT4 : DL_CODEC_INT2;
-}
-
 static enum dl_codec stream_codec(const struct dl_sync_spec *sync, const struct sy_workload *work, enum dl_codec wanted,
                                   uint32_t interval)
 {
@@ -102,8 +95,8 @@ static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const str
     if (dl_sync_streams(sync) && link->may_stream &&
         down_steps_of(work, &stream, down) <= LOAD_FINE * DL_MAX(sync->interval, interval)) {
         plan.on_stream = true;
-        plan.down = stream_codec(sync, work, metered_codec(interval), interval);
-        plan.up = sync->tuned.compression ? DL_MAX(metered_codec(interval), plan.down) : plan.up;
+        plan.down = stream_codec(sync, work, dl_metered_codec(interval), interval);
+        plan.up = sync->tuned.compression ? DL_MAX(dl_metered_codec(interval), plan.down) : plan.up;
     }
     return plan;
 }
@@ -132,7 +125,7 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     struct sy_link_plan plan = plain_plan(sync, work, link, interval, down);
     double share = sync->warmup.wait_share;
     double wait = transfer_steps(work, plan.up, up) + down_steps_of(work, &plan, down);
-    double disk = disk_steps(sync, work, stream_codec(sync, work, metered_codec(interval), interval));
+    double disk = disk_steps(sync, work, stream_codec(sync, work, dl_metered_codec(interval), interval));
     /* Waiting gives the lower loss only while it affords about as many syncs as overlapping does. */
     double measured = work->sync_seconds / work->step_seconds;
     plan.overlaps_warmup =
@@ -171,13 +164,12 @@ static struct sy_link_plan plan_links(const struct dl_sync_spec *sync, const str
                                       uint32_t interval, const struct sy_link *links, uint32_t count,
                                       struct sy_link_plan *plans)
 {
-    double sorted[DL_SPEC_LEARNERS_MAX];
+    double needs[DL_SPEC_LEARNERS_MAX];
     for (uint32_t i = 0; i < count; i++) {
         plans[i] = plan_link(sync, work, &links[i], interval);
-        sorted[i] = plans[i].steps;
+        needs[i] = plans[i].steps;
     }
-    double median = sy_median(sorted, count, true);
-    double steps = fmax(median, sorted[DL_MIN(DL_MAX(work->quorum, 1u), count) - 1]);
+    double steps = sy_select(needs, count, DL_MAX((count - 1) / 2, DL_MIN(DL_MAX(work->quorum, 1u), count) - 1));
     uint32_t index = 0;
     while (plans[index].steps != steps) {
         index++;
@@ -196,7 +188,7 @@ static enum dl_codec choose_stream(const struct dl_sync_spec *sync, const struct
                                    const struct sy_link_plan *pace, const struct sy_link_plan *plans, uint32_t count,
                                    uint32_t interval)
 {
-    enum dl_codec wanted = pace->on_stream ? metered_codec(interval) : DL_CODEC_INT8;
+    enum dl_codec wanted = pace->on_stream ? dl_metered_codec(interval) : DL_CODEC_INT8;
     for (uint32_t i = 0; i < count; i++) {
         wanted = plans[i].on_stream ? DL_MAX(wanted, plans[i].is_slow ? DL_CODEC_INT2 : DL_CODEC_INT4) : wanted;
     }

@@ -10,7 +10,7 @@
 
 static double lower_median(const struct sy_reports *reports, uint32_t count)
 {
-    return sy_select(reports->shard->scratch, count, (count - 1) / 2);
+    return sy_median(reports->shard->scratch, count);
 }
 
 static uint32_t gather_step_seconds(const struct sy_reports *reports, double least)

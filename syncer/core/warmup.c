@@ -132,7 +132,7 @@ static double median_cost(const struct sy_warmup *warmup)
 {
     double costs[SY_WARM_COSTS];
     memcpy(costs, warmup->costs, sizeof costs);
-    return sy_median(costs, (uint32_t)DL_MIN(warmup->cost_count, (uint64_t)SY_WARM_COSTS), true);
+    return sy_median(costs, (uint32_t)DL_MIN(warmup->cost_count, (uint64_t)SY_WARM_COSTS));
 }
 
 static uint32_t affordable_interval(const struct sy_warmup *warmup)

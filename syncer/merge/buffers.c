@@ -43,7 +43,7 @@ void sy_buffer_factors(const struct dl_sync_spec *sync, const struct sy_merge_jo
     if (count == 0) {
         return;
     }
-    double median = sy_median(scratch, count, true);
+    double median = sy_median(scratch, count);
     double limit = is_open ? median : median * sync->merge.norm_limit;
     for (uint32_t m = 0; m < job->push_count; m++) {
         const struct sy_push *push = &job->pushes[m];

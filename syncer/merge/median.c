@@ -2,7 +2,7 @@
 #include "syncer/merge/median.h"
 
 /* Shell sort: the C library's qsort may allocate. */
-static void sort(double *values, uint32_t count)
+void sy_sort(double *values, uint32_t count)
 {
     for (uint32_t gap = count / 2; gap > 0; gap /= 2) {
         for (uint32_t i = gap; i < count; i++) {
@@ -16,18 +16,9 @@ static void sort(double *values, uint32_t count)
     }
 }
 
-double sy_median(double *values, uint32_t count, bool lower)
+double sy_median(double *values, uint32_t count)
 {
-    if (count == 0) {
-        return 0;
-    }
-    sort(values, count);
-    double upper = values[count / 2];
-    if (count % 2 == 1) {
-        return upper;
-    }
-    double below = values[count / 2 - 1];
-    return lower ? below : below + (upper - below) / 2;
+    return count > 0 ? sy_select(values, count, (count - 1) / 2) : 0;
 }
 
 double sy_select(double *values, uint32_t count, uint32_t rank)

@@ -353,7 +353,7 @@ static double limit_of(struct sy_merge *merge, const struct dl_sync_spec *sync, 
             merge->lengths[count++] = sqrt(job->pushes[m].sum_squares[slice]) * (1 - job->pushes[m].trimmed);
         }
     }
-    return count > 0 ? sy_median(merge->lengths, count, true) : INFINITY;
+    return count > 0 ? sy_median(merge->lengths, count) : INFINITY;
 }
 
 static void use_mean(struct slice_plan *plan, const struct sy_merge_job *job, uint32_t slice, double weight_sum)

@@ -131,6 +131,14 @@ static void merging_stopped(struct scene *s)
 {
     snprintf(s->view.degraded, sizeof s->view.degraded, "MergingStopped");
 }
+static void slow_disk(struct scene *s)
+{
+    snprintf(s->view.degraded, sizeof s->view.degraded, "SyncerDiskTooSlow");
+}
+static void slow_cpu(struct scene *s)
+{
+    snprintf(s->view.degraded, sizeof s->view.degraded, "SyncerCPUTooSlow");
+}
 
 struct row {
     const char *name;
@@ -149,6 +157,8 @@ static const struct row rows[] = {
     {"below the quorum", below_quorum, "Running", "FFTFFF", DL_CONDITION_DEGRADED, "WaitingForQuorum"},
     {"a learner given up", one_given_up, "Running", "TTTFFF", DL_CONDITION_DEGRADED, "LearnersGivenUp"},
     {"low merged share", low_share, "Running", "TTTFFF", DL_CONDITION_DEGRADED, "LowMergedShare"},
+    {"slow disk", slow_disk, "Running", "TTTFFF", DL_CONDITION_DEGRADED, "SyncerDiskTooSlow"},
+    {"slow CPU", slow_cpu, "Running", "TTTFFF", DL_CONDITION_DEGRADED, "SyncerCPUTooSlow"},
     {"merging stopped", merging_stopped, "Running", "TFTFFF", DL_CONDITION_DEGRADED, "MergingStopped"},
     {"a syncer is away", a_syncer_is_away, "Running", "FTTFFF", DL_CONDITION_DEGRADED, "SyncersNotReady"},
     {"image", image_cannot_be_pulled, "Running", "TTTFFF", DL_CONDITION_DEGRADED, "ImagePullFailed"},

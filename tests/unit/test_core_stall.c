@@ -1,4 +1,5 @@
 /* Tests that a job which stops merging warns, recovers, and does not succeed (syncer/core/stall.h). */
+#include "common/tensor/layout.h"
 #include "tests/unit/core_rig.h"
 
 enum { BUDGET_STEPS = 2000 };
@@ -106,7 +107,35 @@ static void test_a_learner_that_never_comes_blocks_nothing(void)
     rig_free(rig);
 }
 
-UNIT_MAIN("core_stall",
+static bool is_degraded(struct rig *rig, const char *reason, const char *words)
+{
+    train(rig, rig->members[0].step + 40, 1);
+    struct sy_core_view view = rig_view(rig);
+    return view.degraded != NULL && strcmp(view.degraded, reason) == 0 && strstr(view.warning, words) != NULL;
+}
+
+static void test_a_slow_disk_or_cpu_is_named(void)
+{
+    static const struct dl_tensor tensor = {.name = "w", .rank = 1, .shape = {4096}};
+    struct dl_layout *layout = NULL;
+    CU_ASSERT_EQUAL_FATAL(dl_layout_new(&tensor, 1, 1, DL_LAYOUT_TENSOR, &layout, NULL), DL_OK);
+    struct rig *rig = start(1);
+    sy_core_set_layout(rig->core, layout, 0);
+    for (int i = 0; i < 20; i++) {
+        sy_core_on_write(rig->core, 100, RIG_SECOND);
+    }
+    CU_ASSERT_TRUE(is_degraded(rig, "SyncerDiskTooSlow", "it writes 0.0001 MB/s and needs "));
+    sy_core_on_write(rig->core, 100, RIG_MS);
+    CU_ASSERT_FALSE(is_degraded(rig, "SyncerDiskTooSlow", ""));
+    for (int i = 0; i < 3; i++) {
+        sy_core_on_cpu(rig->core, (struct sy_cpu_use){.demand = 1, .cores = 0.4});
+    }
+    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow", "it gets 0.4 cores and needs about "));
+    rig_free(rig);
+    dl_layout_free(layout);
+}
+
+UNIT_MAIN("core_stall", {"a slow disk or CPU is named", test_a_slow_disk_or_cpu_is_named},
           {"the merged share falls while nothing merges", test_the_merged_share_falls_while_nothing_merges},
           {"a learner that never comes blocks nothing", test_a_learner_that_never_comes_blocks_nothing},
           {"a stall is reported while it lasts", test_a_stall_is_reported_while_it_lasts},

@@ -332,16 +332,15 @@ static void test_a_model_that_gets_worse_is_said(void)
 static void test_median(void)
 {
     double values[] = {4, 1, 3, 2};
-    CU_ASSERT_EQUAL(sy_median(values, 4, false), 2.5);
-    CU_ASSERT_EQUAL(sy_median(values, 4, true), 2);
-    CU_ASSERT_EQUAL(sy_median(values, 0, false), 0);
+    CU_ASSERT_EQUAL(sy_median(values, 4), 2);
+    CU_ASSERT_EQUAL(sy_median(values, 0), 0);
     for (uint32_t count = 1; count <= 40; count++) {
         for (uint32_t rank = 0; rank < count; rank++) {
             double sorted[40], mixed[40];
             for (uint32_t i = 0; i < count; i++) {
                 sorted[i] = mixed[i] = (i * i * 7 + rank) % (count / 2 + 1);
             }
-            (void)sy_median(sorted, count, true);
+            sy_sort(sorted, count);
             CU_ASSERT_EQUAL(sy_select(mixed, count, rank), sorted[rank]);
         }
     }

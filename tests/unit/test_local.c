@@ -512,6 +512,14 @@ static void test_estimate(void)
     CU_ASSERT_EQUAL(estimate.rounds, (11 + 76 / 20) * 8);
     CU_ASSERT_EQUAL(estimate.learner_bytes_least, 5 * 4 * estimate.parameters);
     CU_ASSERT(estimate.total_bytes_least > 4 * estimate.learner_bytes_least);
+    CU_ASSERT_DOUBLE_EQUAL((double)estimate.down_bytes * 20 / (double)estimate.parameters, 4, 0.04);
+    struct dl_spec streaming = spec;
+    streaming.sync.rule = DL_RULE_ORTHOGONAL;
+    streaming.sync.outer.learning_rate = 1;
+    streaming.sync.tuned.compression = streaming.sync.tuned.broadcast_compression = true;
+    op_estimate_make(&streaming, &estimate);
+    CU_ASSERT_DOUBLE_EQUAL((double)estimate.down_bytes * 20 * 8 / (double)estimate.parameters, 4.125, 0.04);
+    CU_ASSERT_DOUBLE_EQUAL((double)estimate.sync_up_bytes * 8 / (double)estimate.parameters, 2.125, 0.02);
     spec.sync.warmup.steps = DL_WARMUP_BY_LENGTH;
     op_estimate_make(&spec, &estimate);
     CU_ASSERT_EQUAL(estimate.warmup_steps, 37 + 8 + 8);
