@@ -56,6 +56,8 @@ spec:
               message: "learners.min must not exceed learners.replicas"
             - rule: "(has(self.learners.replicas) ? self.learners.replicas : has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1) <= self.learners.max"
               message: "learners.replicas must not exceed learners.max"
+            - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || (p.minPodsPerLearner <= p.podsPerLearner && (p.podsPerLearner - p.minPodsPerLearner) % p.podsPerLearnerStep == 0))"
+              message: "minPodsPerLearner must be podsPerLearner or below it by a multiple of podsPerLearnerStep"
             - rule: "type(self.sync.quorum) != int || self.sync.quorum <= self.learners.max"
               message: "sync.quorum must not exceed learners.max"
             - rule: "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= self.learners.max"
@@ -1093,6 +1095,20 @@ spec:
                           minimum: 1
                           maximum: 1024
                           default: 1
+                        minPodsPerLearner:
+                          description: "Fewest pods with which a learner trains while capacity is short; 0: it waits for podsPerLearner."
+                          type: integer
+                          format: int64
+                          minimum: 0
+                          maximum: 1024
+                          default: 0
+                        podsPerLearnerStep:
+                          description: "Number of pods by which a learner shrinks and grows."
+                          type: integer
+                          format: int64
+                          minimum: 1
+                          maximum: 1024
+                          default: 1
                         scavenge:
                           type: object
                           description: "Extra learners that run while the cluster has spare capacity."
@@ -1188,6 +1204,8 @@ spec:
                         running: {type: integer, format: int64}
                         connected: {type: integer, format: int64}
                         scavenged: {type: integer, format: int64, description: 'Desired in excess of replicas.'}
+                        pods: {type: integer, format: int64, description: Pods of the running learners.}
+                        shrunk: {type: integer, format: int64, description: Running below podsPerLearner.}
                       required: [name]
                   remote: {type: integer, format: int64, description: Connected by invitation.}
               sites:

@@ -28,6 +28,7 @@
 #define NEEDS_GATEWAY "syncer.expose.type Gateway needs syncer.expose.gateway"
 #define HAS_NO_SYNCERS                                                                                                 \
     "invitation excludes syncer.shards, syncer.expose and bucket.url: the inviting job has the syncers"
+#define POOL_SIZES "minPodsPerLearner must be podsPerLearner or below it by a multiple of podsPerLearnerStep"
 
 /* They stand at `spec`, or at what has no default of its own: the API server checks the defaults of an object before it
  * fills in the defaults inside it. */
@@ -46,6 +47,11 @@ const struct dl_rule dl_spec_rules[] = {
     {"spec.training", "self.unit == 'tokens' || !has(self.data.paths) || self.data.paths.size() == 0", TOKENS_ONLY},
     {"spec", "self.learners.min <= " REPLICAS, "learners.min must not exceed learners.replicas"},
     {"spec", REPLICAS " <= self.learners.max", "learners.replicas must not exceed learners.max"},
+    {"spec",
+     "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || "
+     "(p.minPodsPerLearner <= p.podsPerLearner && "
+     "(p.podsPerLearner - p.minPodsPerLearner) % p.podsPerLearnerStep == 0))",
+     POOL_SIZES},
     {"spec", "type(self.sync.quorum) != int || self.sync.quorum <= self.learners.max",
      "sync.quorum must not exceed learners.max"},
     {"spec", "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= self.learners.max",
@@ -157,6 +163,14 @@ static enum dl_rc check_learners(struct dl_spec *spec, bool has_replicas, struct
     if (l->min > l->replicas || l->replicas > l->max) {
         return dl_err_set(err, DL_EINVAL, "spec.learners: min %u <= replicas %u <= max %u does not hold", l->min,
                           l->replicas, l->max);
+    }
+    for (uint32_t i = 0; i < l->pool_count; i++) {
+        const struct dl_pool_spec *pool = &l->pools[i];
+        uint32_t min = pool->min_pods, max = pool->pods_per_learner;
+        if (min != 0 && (min > max || (max - min) % pool->pods_step != 0)) {
+            return dl_err_set(err, DL_EINVAL, "spec.learners.pools[%s]: " POOL_SIZES "; they are %u, %u and %u",
+                              pool->name, min, max, pool->pods_step);
+        }
     }
     const struct dl_count_or_percent quorums[] = {spec->sync.quorum, spec->sync.warmup.quorum};
     static const char *const names[] = {"spec.sync.quorum", "spec.sync.warmup.quorum"};

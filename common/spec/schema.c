@@ -427,6 +427,8 @@ static const char status_after_phase[] =
     "                        connected: {type: integer, format: int64}\n"
     "                        scavenged: {type: integer, format: int64, description: 'Desired in excess of "
     "replicas.'}\n"
+    "                        pods: {type: integer, format: int64, description: Pods of the running learners.}\n"
+    "                        shrunk: {type: integer, format: int64, description: Running below podsPerLearner.}\n"
     "                      required: [name]\n"
     "                  remote: {type: integer, format: int64, description: Connected by invitation.}\n"
     "              sites:\n"

@@ -188,6 +188,8 @@ struct dl_pool_spec {
         uint32_t pending_seconds, cooldown_seconds;
     } scavenge;
     uint32_t pods_per_learner; /* On a cluster; on one machine a learner is one process. */
+    /* An elastic pool's learners have min_pods, min_pods + pods_step, ... pods_per_learner pods. 0: not elastic. */
+    uint32_t min_pods, pods_step;
     struct {
         enum dl_gang_scheduler scheduler;
         char queue[DL_SPEC_NAME_MAX]; /* Empty: the scheduler's own choice. */

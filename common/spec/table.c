@@ -313,6 +313,10 @@ const struct dl_field dl_pool_fields[] = {
     U32("podsPerLearner", pods_per_learner, "1", 1, DL_SPEC_PODS_MAX, 0,
         "Pods per learner on Kubernetes, for models that do not fit in one pod. They are created, replaced and deleted "
         "together."),
+    U32("minPodsPerLearner", min_pods, "0", 0, DL_SPEC_PODS_MAX, DL_FIELD_ADDED,
+        "Fewest pods with which a learner trains while capacity is short; 0: it waits for podsPerLearner."),
+    U32("podsPerLearnerStep", pods_step, "1", 1, DL_SPEC_PODS_MAX, DL_FIELD_ADDED,
+        "Number of pods by which a learner shrinks and grows."),
     U32("scavenge.max", scavenge.max, "0", 0, DL_SPEC_LEARNERS_MAX, 0,
         "Maximum size of the pool when it scales up onto spare capacity; 0: disabled."),
     U32("scavenge.pendingSeconds", scavenge.pending_seconds, "120", 1, 86400, 0,

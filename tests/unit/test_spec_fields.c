@@ -16,7 +16,7 @@ static void other_value(const struct dl_field *field, char *out, size_t size)
     static const char *const fitting[][2] = {
         {"training.model.width", "136"},  {"training.model.heads", "2"}, {"training.model.kvHeads", "2"},
         {"sync.timeoutSeconds", "60.5"},  {"learners.min", "0"},         {"syncer.storage.size", "1.5Ti"},
-        {"bucket.url", "s3://runs/team"},
+        {"bucket.url", "s3://runs/team"}, {"minPodsPerLearner", "1"},
     };
     for (size_t i = 0; i < DL_COUNT_OF(fitting); i++) {
         if (strcmp(fitting[i][0], field->path) == 0) {
