@@ -23,7 +23,7 @@ static const char help_head[] =
     "diloco sim RUN                                             compare the simulation with that run\n"
     "\n";
 static const char help_tail[] =
-    "  --elastic              assume that learners shrink to their remaining machines; real ones cannot\n"
+    "  --elastic              a learner that loses a machine continues on the rest, as in an elastic pool\n"
     "  --speeds 1x:N,0.5x:N   pools of different speeds, instead of --chips\n"
     "  --capacity FILE        accelerators over time, in lines such as \"2h 512\", instead of --chips\n"
     "  --learners N,N,..      numbers of learners to compare, each at most 64 [2,4,8,16]\n"
@@ -35,7 +35,7 @@ static const char help_tail[] =
     "Defaults are in brackets. Numbers take the suffixes k, M, B or G, and T; times take ms, s, min, h, d, w, y.\n"
     "PLAN.yaml holds options as fields, and can define pools:\n"
     "    pools: [{name: own, chips: 4096}, {name: spot, chips: 2048, speed: 0.5, mtbi: 20d, link: 5G}]\n"
-    "JOB.yaml supplies the sync interval, the quantization and the model size.\n"
+    "JOB.yaml supplies the sync interval, the quantization, the model size and the limits of an elastic pool.\n"
     "Goodput is the share of accelerator time that is spent on training steps.\n";
 
 enum argument { SPEEDS = 512, CAPACITY, LEARNERS, ELASTIC, SHARE, EXPLAIN, HTML, JSON, HELP, VERSION };

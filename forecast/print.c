@@ -25,7 +25,7 @@ static void print_pool(const struct sim_question *question, uint32_t i)
         printf("; %.0f %% of them are there on average",
                100 * sim_capacity_mean(&pool->chips, question->plan.seconds, false));
     }
-    printf("%s\n", pool->chips.is_elastic ? "; learners shrink, which real ones cannot" : "");
+    printf("%s\n", pool->chips.is_elastic ? "; learners shrink and grow" : "");
 }
 
 /* Lists the numbers for which `holds` is true, in a line of their own. */

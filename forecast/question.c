@@ -29,6 +29,12 @@ const struct sim_field_info sim_fields[SIM_FIELDS] = {
                      60, true},
     [SIM_WHOLE] = {"whole", NULL, "a learner that loses a machine waits for it and restarts (the default)",
                    SIM_UNIT_FLAG, 1, false},
+    [SIM_MIN_MACHINES] = {"min-machines", "N", "with --elastic: fewest machines on which a learner trains",
+                          SIM_UNIT_COUNT, 1, false},
+    [SIM_MACHINE_STEP] = {"machine-step", "N", "with --elastic: machines by which a learner shrinks and grows",
+                          SIM_UNIT_COUNT, 1, false},
+    [SIM_SETTLE] = {"settle", "TIME", "with --elastic: time from a machine's return until its learner grows",
+                    SIM_UNIT_SECONDS, 15, false},
     [SIM_LINK] = {"link", "N", "bandwidth of each learner in bit/s [unlimited]", SIM_UNIT_COUNT, 0, true},
     [SIM_SITE_LINK] = {"site-link", "N", "bandwidth shared by the learners of a pool in bit/s [unlimited]",
                        SIM_UNIT_COUNT, 0, false},
@@ -220,6 +226,13 @@ static enum dl_rc draw_capacity(struct sim_question *question, uint32_t index, d
     return DL_OK;
 }
 
+#define MACHINE_COUNT "it must be an integer from 1 to a million"
+
+static bool is_machine_count(double value)
+{
+    return value >= 1 && value <= 1e6 && value == floor(value);
+}
+
 static enum dl_rc check_pool(const struct sim_question *question, uint32_t i, struct dl_err *err)
 {
     const struct {
@@ -234,6 +247,8 @@ static enum dl_rc check_pool(const struct sim_question *question, uint32_t i, st
         {SIM_MACHINE, !(sim_question_value(question, i, SIM_MACHINE) >= 1), "a machine has at least 1 accelerator"},
         {SIM_MACHINE, sim_question_value(question, i, SIM_MACHINE) > sim_question_value(question, i, SIM_CHIPS),
          "that is more than there are accelerators"},
+        {SIM_MIN_MACHINES, !is_machine_count(sim_question_value(question, i, SIM_MIN_MACHINES)), MACHINE_COUNT},
+        {SIM_MACHINE_STEP, !is_machine_count(sim_question_value(question, i, SIM_MACHINE_STEP)), MACHINE_COUNT},
         {SIM_SPEED, !(sim_question_value(question, i, SIM_SPEED) > 0), "it must be above 0"},
         {SIM_MTBI, !(sim_question_value(question, i, SIM_MTBI) > 0), "it must be above 0"},
         {SIM_LINK, question->said[SIM_LINK] == 0 || question->pools[i].said[SIM_LINK] == 0,
@@ -267,6 +282,9 @@ static enum dl_rc make_pool(struct sim_question *question, uint32_t i, struct dl
                   .return_seconds = sim_question_value(question, i, SIM_RETURN),
                   .return_shape = 1,
                   .is_elastic = sim_question_value(question, i, SIM_WHOLE) == 0,
+                  .slices_min = (uint32_t)sim_question_value(question, i, SIM_MIN_MACHINES),
+                  .slices_step = (uint32_t)sim_question_value(question, i, SIM_MACHINE_STEP),
+                  .settle_seconds = sim_question_value(question, i, SIM_SETTLE),
                   .fails_while_standing = sim_question_value(question, i, SIM_QUIET_PAUSES) == 0,
                   .capacity = question->pools[i].capacity,
                   .capacity_count = question->pools[i].capacity_count},
@@ -290,6 +308,16 @@ static enum dl_rc check_effects(const struct sim_question *question, struct dl_e
             return dl_err_set(err, DL_EINVAL, "%s: %s, so what is said for all has no effect; leave one of them out",
                               sim_fields[field].name,
                               question->pool_count > 0 ? "each pool has its own" : "the file of --capacity says it");
+        }
+    }
+    bool is_any_elastic = false;
+    for (uint32_t i = 0; i < pools; i++) {
+        is_any_elastic = is_any_elastic || sim_question_value(question, i, SIM_WHOLE) == 0;
+    }
+    for (int field = SIM_MIN_MACHINES; field <= SIM_SETTLE; field++) {
+        if (!is_any_elastic && is_said(question, (enum sim_field)field)) {
+            return dl_err_set(err, DL_EINVAL, "%s: only learners that shrink have it; add --elastic",
+                              sim_fields[field].name);
         }
     }
     for (uint32_t i = 0; i < pools; i++) {
@@ -358,8 +386,23 @@ static enum dl_rc fit_budget(struct sim_question *question, struct dl_err *err)
     return DL_OK;
 }
 
+/* The job's first elastic pool gives the defaults for shrinking. Each of its pods counts as a machine. */
+static void take_elastic_pool(struct sim_question *question)
+{
+    for (uint32_t i = 0; question->spec != NULL && i < question->spec->learners.pool_count; i++) {
+        const struct dl_pool_spec *pool = &question->spec->learners.pools[i];
+        if (pool->min_pods > 0 && pool->min_pods < pool->pods_per_learner) {
+            question->measured[SIM_WHOLE] = 0;
+            question->measured[SIM_MIN_MACHINES] = pool->min_pods;
+            question->measured[SIM_MACHINE_STEP] = pool->pods_step;
+            return;
+        }
+    }
+}
+
 enum dl_rc sim_question_make(struct sim_question *question, struct dl_err *err)
 {
+    take_elastic_pool(question);
     enum dl_rc rc = check_effects(question, err);
     if (rc != DL_OK) {
         return rc;

@@ -8,13 +8,30 @@
 #include "common/mem.h"
 #include "sim/faults.h"
 
+uint32_t sim_chips_smallest(const struct sim_chips_plan *plan)
+{
+    uint32_t step = DL_MAX(plan->slices_step, 1u), min = DL_MIN(DL_MAX(plan->slices_min, 1u), plan->slices);
+    return plan->is_elastic ? min + (plan->slices - min) % step : plan->slices;
+}
+
+/* Returns how many slices train while `absent` of them are missing. */
+static uint32_t size_without(const struct sim_chips_plan *plan, uint32_t absent)
+{
+    uint32_t present = plan->slices - absent, smallest = sim_chips_smallest(plan);
+    if (!plan->is_elastic) {
+        return present; /* It has waited for all that it can get. */
+    }
+    return present < smallest ? 0 : present - (present - smallest) % DL_MAX(plan->slices_step, 1u);
+}
+
 static uint32_t withheld_in(const struct sim_chips_plan *plan, uint32_t period)
 {
     double share = plan->capacity_count == 0 ? 1 : plan->capacity[period].share;
-    if (plan->share_needed > 0) {
-        return share >= plan->share_needed ? 0 : plan->slices;
+    uint32_t lent = (uint32_t)(share * plan->slices + 1e-9); /* Part of a slice is of no use. */
+    if (plan->share_needed > 0 && lent < sim_chips_smallest(plan)) {
+        lent = share >= plan->share_needed ? sim_chips_smallest(plan) : 0;
     }
-    return plan->slices - (uint32_t)(share * plan->slices + 1e-9); /* Part of a slice is of no use. */
+    return plan->slices - lent;
 }
 
 enum dl_rc sim_chips_init(struct sim_chips *chips, const struct sim_chips_plan *plan, double end, uint64_t seed,
@@ -40,6 +57,11 @@ void sim_chips_release(struct sim_chips *chips)
 static uint32_t missing(const struct sim_chips *chips)
 {
     return DL_MIN(chips->away + chips->withheld, chips->plan->slices);
+}
+
+static uint32_t size(const struct sim_chips *chips)
+{
+    return size_without(chips->plan, missing(chips));
 }
 
 /* Looks what is lent by now. Returns whether that has changed. */
@@ -79,7 +101,8 @@ static double return_delay(struct sim_chips *chips)
 {
     const struct sim_chips_plan *plan = chips->plan;
     double scale = plan->return_seconds / tgamma(1 + 1 / plan->return_shape);
-    return scale * pow(sim_exponential(&chips->rng, 1), 1 / plan->return_shape);
+    double idle = plan->is_elastic ? plan->settle_seconds : 0;
+    return scale * pow(sim_exponential(&chips->rng, 1), 1 / plan->return_shape) + idle;
 }
 
 static void push_return(struct sim_chips *chips, double at)
@@ -105,10 +128,10 @@ static void pop_return(struct sim_chips *chips)
     heap[i] = last;
 }
 
-/* When the next slice returns or the capacity changes. */
+/* When the next slice can be taken in or the capacity changes. */
 static double next_change(const struct sim_chips *chips)
 {
-    return chips->away > 0 ? fmin(chips->back_at[0], next_capacity(chips)) : next_capacity(chips);
+    return fmin(chips->away > 0 ? fmax(chips->back_at[0], chips->grows_at) : INFINITY, next_capacity(chips));
 }
 
 /* Time passes in which chips can fail. Returns whether a slice was lost. */
@@ -148,7 +171,7 @@ static void stand_still(struct sim_chips *chips)
 {
     const struct sim_chips_plan *plan = chips->plan;
     while (plan->fails_while_standing && chips->until_failure <= fmin(plan->rescale_seconds, chips->end - chips->now) &&
-           missing(chips) < plan->slices) {
+           size(chips) > 0) {
         (void)expose(chips, chips->until_failure);
     }
     sim_chips_wait(chips, chips->now + plan->rescale_seconds);
@@ -178,17 +201,40 @@ static bool may_step(const struct sim_chips *chips)
     return chips->now < chips->end && chips->withheld < chips->plan->slices;
 }
 
-/* Goes on with what is there, and stands still whenever that changes. */
+static void resize(struct sim_chips *chips)
+{
+    stand_still(chips);
+    chips->grows_at = chips->plan->settle_seconds > 0 ? chips->now + chips->plan->rescale_seconds : 0;
+}
+
+/* Waits with too few slices to train. A failure ends the wait too, since that slice may be the first to return. */
+static void await_change(struct sim_chips *chips)
+{
+    chips->grows_at = 0;
+    double at = fmin(next_change(chips), chips->end);
+    if (chips->plan->fails_while_standing && chips->until_failure < at - chips->now) {
+        (void)expose(chips, chips->until_failure);
+    } else {
+        sim_chips_wait(chips, at);
+    }
+}
+
+/* Goes on with what is there, and stands still whenever that changes its size. */
 static void make_ready_elastic(struct sim_chips *chips)
 {
-    if (chips->has_lost && missing(chips) < chips->plan->slices) {
-        stand_still(chips);
+    if (chips->has_lost && size(chips) > 0) {
+        if (chips->plan->settle_seconds > 0) {
+            (void)take_back(chips); /* It restarts anyway. */
+        }
+        resize(chips);
     }
-    while ((take_back(chips) > 0 || take_capacity(chips) || missing(chips) == chips->plan->slices) && may_step(chips)) {
-        if (missing(chips) == chips->plan->slices) {
-            sim_chips_wait(chips, next_change(chips));
-        } else {
-            stand_still(chips);
+    for (bool has_changed = true; has_changed && may_step(chips);) {
+        uint32_t before = size(chips);
+        has_changed = (chips->now >= chips->grows_at && take_back(chips) > 0) || take_capacity(chips) || before == 0;
+        if (size(chips) == 0 && may_step(chips)) {
+            await_change(chips);
+        } else if (size(chips) != before && may_step(chips)) {
+            resize(chips);
         }
     }
 }
@@ -215,7 +261,7 @@ static double working_share(const struct sim_chips *chips, double until)
     for (uint32_t i = chips->period + 1; i < plan->capacity_count && plan->capacity[i].at < until - 1e-6; i++) {
         absent = DL_MAX(absent, withheld_in(plan, i));
     }
-    return 1 - (double)absent / plan->slices;
+    return (double)size_without(plan, absent) / plan->slices;
 }
 
 static void make_steps(struct sim_chips *chips, uint64_t count, double seconds_each)

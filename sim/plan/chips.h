@@ -2,7 +2,7 @@
  *
  * Chips fail one by one, each of them a slice with it: the machines that leave and return together. An elastic learner
  * goes on with the slices that are left, and stands still for a moment whenever their number changes. Any other learner
- * waits until all of them are back.
+ * waits until all of them are back. The limits on resizing are those of operator/reconcile/size.h.
  *
  * Pure; one thread. The same plan and generator give the same times on every machine. */
 #ifndef DL_SIM_PLAN_CHIPS_H
@@ -33,8 +33,13 @@ struct sim_chips_plan {
     bool fails_while_standing; /* Chips fail also while the learner stands still. */
     const struct sim_capacity *capacity; /* Borrowed, in order of time, the first at 0. NULL: all is there always. */
     uint32_t capacity_count;
-    /* A learner of fixed size has all its slices while the capacity reaches this share, and none below it.
-     * 0: its size follows the capacity. */
+    /* An elastic learner trains on `slices` less a multiple of `slices_step`, and on `slices_min` at least. 0: 1. */
+    uint32_t slices_min, slices_step;
+    /* An elastic learner leaves a returned slice idle for this long, and grows only after it has trained for as long as
+     * its restart took. 0: it grows at once, as in the paper. */
+    double settle_seconds;
+    /* When its part of the capacity is too small to train on, some learners get their smallest size and the others
+     * nothing. This one gets it while the capacity reaches this share. 0: its size follows the capacity. */
     double share_needed;
 };
 
@@ -45,6 +50,7 @@ struct sim_chips {
     double end;           /* Waiting stops here, since a learner may never be able to step again. */
     double until_failure; /* Seconds of exposure until the next chip fails. */
     double *back_at;      /* When each missing slice is there again; a min-heap. */
+    double grows_at;      /* No returned slice is taken in before this time. */
     uint32_t away;        /* How many are missing. */
     uint32_t withheld;    /* How many slices are not lent at this time. */
     uint32_t period;      /* Index of the capacity that holds now. */
@@ -70,6 +76,9 @@ void sim_chips_run(struct sim_chips *chips);
 void sim_chips_wait(struct sim_chips *chips, double at);
 /* Whether any slice is lent at this time, be it broken or not. */
 bool sim_chips_are_lent(struct sim_chips *chips);
+
+/* The fewest slices on which a learner trains. */
+uint32_t sim_chips_smallest(const struct sim_chips_plan *plan);
 
 /* Mean share of the capacity that is there from the start until then; `is_any`: share of the time in which any is. */
 double sim_capacity_mean(const struct sim_chips_plan *plan, double until, bool is_any);

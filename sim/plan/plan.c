@@ -61,8 +61,8 @@ static enum dl_rc check_pool(const struct sim_plan *plan, const struct sim_pool 
                           chips->step_seconds, plan->seconds);
     }
     if (!(chips->return_shape > 0) || chips->between_seconds < 0 || chips->rescale_seconds < 0 ||
-        chips->return_seconds < 0 || pool->link_bits < 0 || pool->site_bits < 0 || pool->latency_seconds < 0 ||
-        pool->speed < 0 || plan->parameters < 0) {
+        chips->return_seconds < 0 || chips->settle_seconds < 0 || pool->link_bits < 0 || pool->site_bits < 0 ||
+        pool->latency_seconds < 0 || pool->speed < 0 || plan->parameters < 0) {
         return dl_err_set(err, DL_EINVAL, "a plan has no negative times, sizes or rates");
     }
     return DL_OK;
@@ -180,6 +180,8 @@ static double slowest_exchange(const struct sim_plan *plan, enum sim_form form, 
 static struct sim_chips_plan make_part(const struct sim_pool *pool, enum sim_form form, uint32_t learners)
 {
     struct sim_chips_plan chips = pool->chips;
+    chips.slices_min = chips.slices_step = 0; /* These limits are those of learners. */
+    chips.settle_seconds = 0;
     if (form == SIM_DATA_PARALLEL) {
         chips.is_elastic = false;
     } else {
@@ -192,9 +194,9 @@ static struct sim_chips_plan make_part(const struct sim_pool *pool, enum sim_for
 static struct sim_chips_plan make_learner(const struct sim_pool *pool, uint32_t learners, uint32_t index)
 {
     struct sim_chips_plan chips = pool->chips;
-    chips.share_needed = chips.is_elastic ? 0 : (index + 1.0) / learners;
     chips.chips /= learners;
     chips.slices = DL_MAX((chips.slices + learners / 2) / learners, 1u);
+    chips.share_needed = (index + 1.0) / learners * ((double)sim_chips_smallest(&chips) / chips.slices);
     return chips;
 }
 

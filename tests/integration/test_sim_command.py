@@ -107,7 +107,9 @@ def test_what_cannot_be_is_named(build):
                             (["--chips", "8", "--learners", "4"], "learners"), (["--chips", "8", "--step", "0"], "step"),
                             (["missing.yaml", "--chips", "8"], "missing.yaml"), (["--speeds", "1x"], "--speeds"),
                             (["--chips", "1M", "--mtbi", "1"], "--mtbi"),
+                            (["--chips", "8", "--elastic", "--min-machines", "0"], "min-machines"),
                             # What would have no effect.
+                            (["--chips", "8", "--settle", "1s"], "--elastic"),
                             (["--chips", "8", "--speeds", "1x:8"], "chips"), (["--chips", "8", "--gone", "1h"], "--stays"),
                             (["--chips", "8", "--explain", "--json"], "--explain")):
         out = sim(build, *arguments)
@@ -134,6 +136,26 @@ def test_learners_do_not_shrink_by_default(build):
     check(abs(default["Decoupled DiLoCo"] - 8640 / 9900) < 0.015 and default == goodputs(build, *plan, "--whole"), f"{default}")
     check(goodputs(build, *plan, "--elastic")["Decoupled DiLoCo"] > 0.98, "--elastic has no effect")
     check("They get only" in sim(build, *plan).stdout, "elastic data-parallel wins, and the answer does not say so")
+
+
+def test_the_headline_of_the_paper(build):
+    """Eight elastic learners on 1.2 million chips, with the parameters that were fitted to its rows for one learner."""
+    goodput = goodputs(build, "--chips", "1.2M", "--machine", "14288", "--learners", "8", "--mtbi", "1y", "--step", "8.5s",
+                       "--rescale", "12.3s", "--return", "68s", "--elastic", "--quiet-pauses")["Decoupled DiLoCo"]
+    check(round(100 * goodput) == 88, f"{goodput}")
+
+
+def test_a_job_says_how_learners_shrink(build):
+    plan = ["--chips", "128", "--learners", "2", "--mtbi", "2d", "--return", "1h"]
+    pool = {"name": "spot", "replicas": 2, "podsPerLearner": 8, "minPodsPerLearner": 4, "podsPerLearnerStep": 2}
+    with tempfile.TemporaryDirectory() as folder:
+        job = pathlib.Path(folder) / "job.json"
+        job.write_text(json.dumps({
+            "apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "elastic"},
+            "spec": {"training": {"tokenBudget": 10**9}, "learners": {"pools": [pool]}}}))
+        whole, of_job, of_options, unlimited = (goodputs(build, *plan, *more)["Decoupled DiLoCo"] for more in (
+            [job, "--whole"], [job], ["--elastic", "--min-machines", "4", "--machine-step", "2"], ["--elastic"]))
+    check(whole < of_job == of_options < unlimited, f"{whole}, {of_job}, {of_options}, {unlimited}")
 
 
 def test_capacity_files_as_saved(build):
@@ -192,5 +214,6 @@ def test_a_nearly_full_link_is_named(build):
 if __name__ == "__main__":
     main([test_many_failures_ask_for_many_learners, test_a_job_says_what_is_exchanged, test_a_finished_run_is_predicted,
           test_a_plan_file_has_pools, test_what_cannot_be_is_named, test_methods_without_progress,
-          test_learners_do_not_shrink_by_default, test_capacity_files_as_saved, test_random_plans_are_answered,
+          test_learners_do_not_shrink_by_default, test_a_job_says_how_learners_shrink, test_capacity_files_as_saved,
+          test_the_headline_of_the_paper, test_random_plans_are_answered,
           test_rounds_of_all_shards_are_counted, test_a_nearly_full_link_is_named])

@@ -154,6 +154,69 @@ static void test_learners_of_one_machine(void)
     CU_ASSERT_DOUBLE_EQUAL(run(&plan, SIM_DECOUPLED, 4).goodput, 3600.0 / (3600 + 61), 0.005);
 }
 
+/* Each of four machines is there with probability 0.8, so exactly 4, 3 and 2 are with 0.41, 0.41 and 0.154. */
+static void test_limits_of_elastic_learners(void)
+{
+    static const struct {
+        uint32_t min, step;
+        double settle_seconds, goodput;
+    } cases[] = {{1, 1, 0, 0.8},
+                 {3, 1, 0, 0.41 + 0.41 * 3 / 4},
+                 {9, 1, 0, 0.41},
+                 {1, 2, 0, 0.41 + (0.41 + 0.154) * 2 / 4},
+                 {1, 1, 100, 400.0 / (400 + 100 + 100)}};
+    struct sim_plan plan = new_plan(8);
+    struct sim_chips_plan *chips = &plan.pools[0].chips;
+    plan.skips_protocol = true;
+    chips->slices = 8;
+    chips->step_seconds = 1;
+    chips->between_seconds = 400;
+    chips->return_seconds = 100;
+    chips->rescale_seconds = 0;
+    chips->fails_while_standing = true;
+    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
+        chips->slices_min = cases[i].min;
+        chips->slices_step = cases[i].step;
+        chips->settle_seconds = cases[i].settle_seconds;
+        plan.seconds = 1e7;
+        CU_ASSERT_DOUBLE_EQUAL(run(&plan, SIM_DECOUPLED, 2).goodput, cases[i].goodput, 0.01);
+        plan.seconds = 4e5;
+        CU_ASSERT_DOUBLE_EQUAL(run(&plan, SIM_ELASTIC, 1).goodput, 0.8, 0.015);
+    }
+}
+
+/* A machine that is soon back costs two restarts of 100 s, and idles for the 100 s between them. */
+static void test_a_learner_holds_its_size_after_a_restart(void)
+{
+    struct sim_plan plan = new_plan(2);
+    struct sim_chips_plan *chips = &plan.pools[0].chips;
+    plan.skips_protocol = true;
+    plan.seconds = 1e8;
+    chips->slices = 2;
+    chips->step_seconds = 1;
+    chips->between_seconds = 1e5;
+    chips->return_seconds = 0;
+    chips->settle_seconds = 10;
+    chips->rescale_seconds = 100;
+    struct sim_result result = run(&plan, SIM_DECOUPLED, 1);
+    CU_ASSERT_DOUBLE_EQUAL((1 - result.goodput) * plan.seconds / (double)result.failures, 200 + 100 / 2.0, 5);
+}
+
+/* A quarter of the capacity is one machine for each of four learners, but two of them can train on two. */
+static void test_scarce_capacity_goes_to_fewer_learners(void)
+{
+    static const struct sim_capacity lent[] = {{0, 0.25}};
+    struct sim_plan plan = new_plan(16);
+    struct sim_chips_plan *chips = &plan.pools[0].chips;
+    plan.skips_protocol = true;
+    chips->slices = 16;
+    chips->slices_min = 2;
+    chips->between_seconds = 0;
+    chips->capacity = lent;
+    chips->capacity_count = 1;
+    CU_ASSERT_DOUBLE_EQUAL(run(&plan, SIM_DECOUPLED, 4).goodput, 1, 1e-3);
+}
+
 /* Half of the accelerators are half as fast: in lock-step the others wait for half of their time. */
 static void test_mixed_speeds(void)
 {
@@ -253,5 +316,8 @@ static void test_numbers_as_people_write_them(void)
 UNIT_MAIN("goodput", {"numbers", test_numbers_as_people_write_them}, {"published figures", test_published_goodput},
           {"forms", test_forms_in_their_order}, {"slow links", test_slow_links},
           {"published bandwidth", test_published_bandwidth}, {"learners of one machine", test_learners_of_one_machine},
-          {"mixed speeds", test_mixed_speeds}, {"capacity", test_capacity_that_comes_and_goes},
-          {"advice", test_advice_fits_the_links}, {"refusals", test_what_cannot_be_is_refused})
+          {"limits of elastic learners", test_limits_of_elastic_learners},
+          {"holding a size", test_a_learner_holds_its_size_after_a_restart},
+          {"scarce capacity", test_scarce_capacity_goes_to_fewer_learners}, {"mixed speeds", test_mixed_speeds},
+          {"capacity", test_capacity_that_comes_and_goes}, {"advice", test_advice_fits_the_links},
+          {"refusals", test_what_cannot_be_is_refused})

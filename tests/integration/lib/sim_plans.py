@@ -33,5 +33,8 @@ def random_plan(seed, folder):
     if rng.random() < 0.4:
         options["html"] = folder / "plan.html"
     flags = [flag for flag in ("--whole", "--elastic", "--quiet-pauses") if rng.random() < 0.35]
+    if "--elastic" in flags:
+        options |= {"min-machines": round(draw(1, 100)), "machine-step": round(draw(1, 10)),
+                    "settle": f"{draw(1e-3, 1e4):.3g}"}
     flags.append("--explain" if seed % 3 == 0 else "--json")
     return [f"--{name}={value}" for name, value in options.items()] + flags
