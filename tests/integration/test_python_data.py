@@ -9,6 +9,7 @@ import re
 import signal
 import sqlite3
 import sys
+import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.warm import WarmJob  # noqa: E402
@@ -27,6 +28,7 @@ from diloco._runtime.progress import Progress  # noqa: E402
 from lib.number_learner import train_on_numbers  # noqa: E402
 
 ITEMS = 600
+STALL_SECONDS = 180  # Without a step. Not stretched by the load: a step takes milliseconds.
 
 
 def job(build):
@@ -87,6 +89,20 @@ def counted_from_the_first(e):
     return end
 
 
+def wait_while_training(e, names, condition, what):
+    """Waits for a condition, and fails once one of these learners has stopped taking steps."""
+    began = time.time()
+
+    def holds():
+        for name in names:
+            items = e.folder / f"{name}.0.items"
+            idle = time.time() - max(began, items.stat().st_mtime if items.exists() else 0)
+            check(idle < STALL_SECONDS, f"{name} is hung before {what}: {e.log(f'{name}.0')}")
+        return condition()
+
+    e.until(holds, what)
+
+
 def test_each_item_counts_once(build):
     """Three learners, one of two processes. One is killed, and comes back."""
     learners = {"one": 1, "pair": 2, "lost": 1, "back": 1}
@@ -94,12 +110,13 @@ def test_each_item_counts_once(build):
         start(e, "one", 0)
         start(e, "pair", 1, processes=2)
         start(e, "lost", 2)
-        e.wait(lambda: counted_by(e, "lost") > 10, 120, "its data to count")
+        wait_while_training(e, ["one", "pair", "lost"], lambda: counted_by(e, "lost") > 10, "its data to count")
         e.signal("lost.0", signal.SIGKILL)
         e.wait_exit("lost.0", 10, code=-signal.SIGKILL)
         start(e, "back", 2)
-        e.wait(lambda: counted_by(e, "back") > 10, 120, "the data of its successor to count")
-        e.wait(lambda: counted_from_the_first(e) >= 2 * ITEMS, 120, "two passes over the data")
+        alive = ["one", "pair", "back"]
+        wait_while_training(e, alive, lambda: counted_by(e, "back") > 10, "the data of its successor to count")
+        wait_while_training(e, alive, lambda: counted_from_the_first(e) >= 2 * ITEMS, "two passes over the data")
         e.stop_job()
         for name in ("one.0", "pair.0", "pair.1", "back.0"):
             e.wait_exit(name, 30)

@@ -16,6 +16,7 @@
 #include "common/auth/system_ca.h"
 #include "common/mem.h"
 #include "common/net/socket.h"
+#include "worker/link/net/fork_guard.h"
 
 #define KEEPALIVE_IDLE_S 30
 #define KEEPALIVE_INTERVAL_S 10
@@ -97,6 +98,7 @@ static bool is_address(const char *host)
 static enum dl_rc begin_tls(struct wk_stream *stream, SSL_CTX *tls, const char *host,
                             const struct dl_expected_server *server, struct dl_err *err)
 {
+    WK_DELAY_FORKS();
     stream->ssl = SSL_new(tls);
     if (stream->ssl == NULL || SSL_set_fd(stream->ssl, stream->fd) != 1 || !dl_server_key_expect(stream->ssl, server)) {
         return tls_error(err, DL_ENOMEM, "begin TLS");
@@ -167,6 +169,7 @@ enum dl_rc wk_stream_accept(struct wk_stream *stream, int fd, SSL_CTX *tls, stru
     if (rc != DL_OK || tls == NULL) {
         return rc;
     }
+    WK_DELAY_FORKS();
     stream->ssl = SSL_new(tls);
     if (stream->ssl == NULL || SSL_set_fd(stream->ssl, stream->fd) != 1) {
         return tls_error(err, DL_ENOMEM, "begin TLS");
@@ -177,11 +180,14 @@ enum dl_rc wk_stream_accept(struct wk_stream *stream, int fd, SSL_CTX *tls, stru
 
 void wk_stream_close(struct wk_stream *stream)
 {
-    SSL_free(stream->ssl);
+    if (stream->ssl != NULL) {
+        WK_DELAY_FORKS();
+        SSL_free(stream->ssl);
+        ERR_clear_error();
+    }
     if (stream->fd >= 0) {
         close(stream->fd);
     }
-    ERR_clear_error();
     *stream = (struct wk_stream){.fd = -1};
 }
 
@@ -213,6 +219,7 @@ enum dl_rc wk_stream_handshake(struct wk_stream *stream, struct dl_err *err)
     if (stream->ssl == NULL) {
         return DL_OK;
     }
+    WK_DELAY_FORKS();
     stream->wants_write = false;
     ERR_clear_error();
     int returned = SSL_do_handshake(stream->ssl);
@@ -221,6 +228,7 @@ enum dl_rc wk_stream_handshake(struct wk_stream *stream, struct dl_err *err)
 
 static enum dl_rc tls_read(struct wk_stream *stream, uint8_t *at, size_t bytes, size_t *got, struct dl_err *err)
 {
+    WK_DELAY_FORKS();
     stream->wants_write = false;
     ERR_clear_error();
     errno = 0;
@@ -265,6 +273,7 @@ void wk_stream_wake_at(struct wk_stream *stream, size_t bytes)
 static enum dl_rc tls_write(struct wk_stream *stream, const uint8_t *bytes, size_t size, size_t *sent,
                             struct dl_err *err)
 {
+    WK_DELAY_FORKS();
     stream->wants_write = false;
     ERR_clear_error();
     errno = 0;

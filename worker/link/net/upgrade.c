@@ -9,6 +9,7 @@
 
 #include "common/mem.h"
 #include "common/net/http.h"
+#include "worker/link/net/fork_guard.h"
 
 /* --- upgrade ----------------------------------------------------------------------------------------------------- */
 
@@ -59,6 +60,7 @@ static enum dl_rc check_accepted(const struct dl_http_head *head, const char *ke
     snprintf(joined, sizeof joined, "%s258EAFA5-E914-47DA-95CA-C5AB0DC85B11", key);
     unsigned char digest[SHA_DIGEST_LENGTH];
     char expected[32], value[32];
+    WK_DELAY_FORKS();
     SHA1((const unsigned char *)joined, strlen(joined), digest);
     EVP_EncodeBlock((unsigned char *)expected, digest, sizeof digest);
     if (!dl_http_header(head, "Sec-WebSocket-Accept", value, sizeof value) || strcmp(value, expected) != 0) {
