@@ -25,11 +25,12 @@ static const char *value_of(const char *words, const char *key, size_t length, s
 struct list { /* The differences; what does not fit is left out. */
     char *text;
     size_t size, used;
+    bool has_layout, has_others; /* Which words differ, whether or not they fit. */
 };
 
-static bool is_content(const char *key, size_t length)
+static bool is_key(const char *key, size_t length, const char *name)
 {
-    return length == strlen("content") && memcmp(key, "content", length) == 0;
+    return length == strlen(name) && memcmp(key, name, length) == 0;
 }
 
 static void add(struct list *list, const char *key, size_t key_length, const char *kept, size_t kept_length,
@@ -38,7 +39,7 @@ static void add(struct list *list, const char *key, size_t key_length, const cha
     char item[256];
     const char *mark = list->used > 0 ? "; " : "";
     /* Its values are hashes, which tell a reader nothing. */
-    bool is_hash = is_content(key, key_length);
+    bool is_hash = is_key(key, key_length, "content");
     int length = is_hash ? snprintf(item, sizeof item, "%sother content, or files in another order", mark)
                          : snprintf(item, sizeof item, "%s%.*s %.*s, here %.*s", mark, (int)key_length, key,
                                     kept == NULL ? 4 : (int)kept_length, kept == NULL ? "none" : kept,
@@ -62,9 +63,12 @@ static bool compare(const char *words, const char *others, bool only_missing, st
         size_t here_length = size - (size_t)(here - word);
         bool is_same = there != NULL && there_length == here_length && memcmp(there, here, here_length) == 0;
         /* A learner whose items are augmented at random cannot tell their content. */
-        bool is_unknown = there == NULL && is_content(word, key);
+        bool is_unknown = there == NULL && is_key(word, key, "content");
         if (size > 0 && !is_same && !is_unknown && (there == NULL || !only_missing)) {
             differs = true;
+            bool is_layout = there != NULL && is_key(word, key, "layout");
+            list->has_layout = list->has_layout || is_layout;
+            list->has_others = list->has_others || !(is_layout || is_key(word, key, "span"));
             if (only_missing) {
                 add(list, word, key, NULL, 0, here, here_length);
             } else {
@@ -85,6 +89,15 @@ bool dl_data_identity_differs(const char *kept, const char *theirs, char *out, s
     }
     bool differs = compare(kept, theirs, false, &list);
     return compare(theirs, kept, true, &list) || differs;
+}
+
+bool dl_data_identity_differs_in_layout(const char *kept, const char *theirs)
+{
+    char unused[1];
+    struct list list = {.text = unused, .size = sizeof unused};
+    (void)compare(kept, theirs, false, &list);
+    (void)compare(theirs, kept, true, &list);
+    return list.has_layout && !list.has_others;
 }
 
 uint64_t dl_data_identity_number(const char *identity, const char *key, int base)

@@ -14,6 +14,10 @@
  * here 2", as many as fit into `size` bytes. */
 bool dl_data_identity_differs(const char *kept, const char *theirs, char *out, size_t size);
 
+/* Whether two identities of one stream differ only in how it is cut into positions: in `layout`, and in the `span` that
+ * follows from it. A learner can read any layout, so it adopts the job's. */
+bool dl_data_identity_differs_in_layout(const char *kept, const char *theirs);
+
 /* The value of the word `key` as a number to this base; 0 when there is none. */
 uint64_t dl_data_identity_number(const char *identity, const char *key, int base);
 

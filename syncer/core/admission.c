@@ -114,7 +114,11 @@ static enum outcome decide(struct sy_core *core, enum sy_subject subject, const 
     if (ballot->is_settled || (is_tensors && has_stored_version(core))) {
         return LOSES;
     }
-    bool is_free = is_abandoned(core, ballot);
+    bool is_free = is_abandoned(core, ballot), is_owner = is_open(core) && hello->learner == DL_OWNERS_LEARNER;
+    if (subject == SY_SUBJECT_DATA && !is_free && !is_owner &&
+        dl_data_identity_differs_in_layout(core->admission.data, hello->data)) {
+        return LOSES; /* No vote is needed: the learner returns at once with the job's layout. */
+    }
     if (is_learner && (is_free || challenge(core, ballot, hello->learner, value))) {
         return REPLACES;
     }
@@ -221,8 +225,10 @@ static enum dl_rc deny_mismatch(const struct sy_core *core, const struct sy_appl
     }
     char differences[130];
     (void)dl_data_identity_differs(core->admission.data, application->hello->data, differences, sizeof differences);
-    return deny(refuse, code, "other data than the job's: %s; %s", differences,
-                is_final ? "put them back, or raise spec.training.data.revision" : pending);
+    const char *remedy = dl_data_identity_differs_in_layout(core->admission.data, application->hello->data)
+                             ? "the learner joins again with the job's layout"
+                             : "put them back, or raise spec.training.data.revision";
+    return deny(refuse, code, "other data than the job's: %s; %s", differences, is_final ? remedy : pending);
 }
 
 /* --- events --- */

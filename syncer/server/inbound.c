@@ -8,10 +8,12 @@
 #include <string.h>
 
 #include "common/clock.h"
+#include "common/data_identity.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/net/socket.h"
 #include "common/tensor/codec.h"
+#include "syncer/core/admission.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
 #include "syncer/server/checkpoint.h"
@@ -79,13 +81,16 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
 }
 
 /* Refuses a learner whose credential, tensors or data are the wrong ones. The status shows who that was,
- * and why, for a while. */
+ * and why, for a while, unless the learner only has to adopt the layout of the job's stream. */
 static void refuse_other(struct sy_conn *conn, const struct dl_wire_hello *hello, const struct dl_wire_refuse *refuse)
 {
     struct sy_server *server = conn->server;
-    snprintf(server->refusal, sizeof server->refusal, "%.64s was refused: %s", hello->uid, refuse->text);
-    server->refusal_ns = server->now_ns;
-    server->counters.refusals++;
+    if (refuse->code != DL_REFUSE_DATA ||
+        !dl_data_identity_differs_in_layout(sy_core_data_identity(server->core), hello->data)) {
+        snprintf(server->refusal, sizeof server->refusal, "%.64s was refused: %s", hello->uid, refuse->text);
+        server->refusal_ns = server->now_ns;
+        server->counters.refusals++;
+    }
     sy_conn_refuse(conn, refuse);
 }
 

@@ -5,7 +5,7 @@
 #include "syncer/core/admission.h"
 #include "tests/unit/core_rig.h"
 
-enum { RIGHT = 0, TENSORS = 1, FROZEN = 2, DATA = 4, SEED = 8, BUILT_IN = 16 }; /* How a learner differs. */
+enum { RIGHT = 0, TENSORS = 1, FROZEN = 2, DATA = 4, SEED = 8, BUILT_IN = 16, CUT = 32 }; /* How a learner differs. */
 enum { ADMITTED = 0, LEARNERS = 8, LAYOUT = 70, SEEDS = 300 };
 
 static uint32_t members[LEARNERS]; /* By learner id; SY_NO_MEMBER: not connected. */
@@ -34,7 +34,8 @@ static int apply(struct rig *rig, uint32_t id, unsigned kind)
     struct dl_wire_hello hello = rig_hello_of(rig, (int32_t)id, id + 100);
     snprintf(hello.trainer, sizeof hello.trainer, "%s frozen=f%u", (kind & BUILT_IN) != 0 ? "builtin" : "torch",
              kind & FROZEN);
-    snprintf(hello.data, sizeof hello.data, "files=%u sequence=128 seed=%u", kind & DATA, 1 + (kind & SEED));
+    snprintf(hello.data, sizeof hello.data, "files=%u sequence=128 seed=%u layout=%s", kind & DATA, 1 + (kind & SEED),
+             (kind & CUT) != 0 ? "32x1x4 span=4096" : "8x4x2");
     const struct sy_application application = {.hello = &hello, .layout_hash = LAYOUT + (kind & TENSORS)};
     struct sy_ruling ruling;
     if (sy_core_on_application(rig->core, &application, &ruling, &rig->refuse) != DL_OK) {
@@ -183,6 +184,24 @@ static void test_merged_work_settles_the_job(void)
     rig_free(rig);
 }
 
+static void test_the_first_layout_of_a_stream_needs_no_vote(void)
+{
+    struct rig *rig = start(LEARNERS, DL_TRUST_KNOWN);
+    CU_ASSERT_EQUAL(apply(rig, 3, RIGHT), ADMITTED);
+    for (uint32_t id = 0; id < 3; id++) {
+        CU_ASSERT_EQUAL(apply(rig, id, CUT), DL_REFUSE_DATA);
+        CU_ASSERT_PTR_NOT_NULL(strstr(rig->refuse.text, "layout 8x4x2, here 32x1x4"));
+    }
+    CU_ASSERT_EQUAL(apply(rig, 4, CUT | DATA), DL_REFUSE_BUSY);
+    rig_free(rig);
+
+    rig = start(LEARNERS, DL_TRUST_OPEN);
+    CU_ASSERT_EQUAL(apply(rig, 3, RIGHT), ADMITTED);
+    CU_ASSERT_EQUAL(apply(rig, DL_OWNERS_LEARNER, CUT), ADMITTED);
+    CU_ASSERT_EQUAL(apply(rig, 3, RIGHT), DL_REFUSE_DATA);
+    rig_free(rig);
+}
+
 UNIT_MAIN("core_admission", {"the order of arrival does not matter", test_the_order_of_arrival_does_not_matter},
           {"the manifest decides the seed", test_the_manifest_decides_the_seed},
           {"a built-in learner does not take over a custom job",
@@ -190,4 +209,5 @@ UNIT_MAIN("core_admission", {"the order of arrival does not matter", test_the_or
           {"a built-in learner has one vote", test_a_built_in_learner_has_one_vote},
           {"a learner that left without training decides nothing",
            test_a_learner_that_left_without_training_decides_nothing},
+          {"the first layout of a stream needs no vote", test_the_first_layout_of_a_stream_needs_no_vote},
           {"merged work settles the job", test_merged_work_settles_the_job})
