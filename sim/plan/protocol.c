@@ -13,7 +13,7 @@
 
 #define FRAGMENTS_MAX 32 /* As many as a simulated syncer may have; more are simulated as so many larger ones. */
 #define STEPS 500        /* After so many steps of a learner the share hardly changes any more. */
-#define TIMEOUT_SECONDS_MAX 1e6
+#define TIMEOUT_SECONDS_MAX 86400 /* A welcome message carries no longer timeout. */
 #define STEP_TOKENS 100
 #define INTERVALS_MIN 5 /* If the budget ends sooner, too much is still in flight for the share to mean anything. */
 #define SLICE_SECONDS_MAX 60 /* Virtual time between two checks of the budget. */

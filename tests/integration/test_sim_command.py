@@ -138,6 +138,11 @@ def test_learners_do_not_shrink_by_default(build):
     check("They get only" in sim(build, *plan).stdout, "elastic data-parallel wins, and the answer does not say so")
 
 
+def test_steps_of_minutes(build):
+    found = goodputs(build, "--chips", "64", "--learners", "2", "--step", "5min")
+    check(found["Decoupled DiLoCo"] > 0.9, f"{found}")
+
+
 def test_the_headline_of_the_paper(build):
     """Eight elastic learners on 1.2 million chips, with the parameters that were fitted to its rows for one learner."""
     goodput = goodputs(build, "--chips", "1.2M", "--machine", "14288", "--learners", "8", "--mtbi", "1y", "--step", "8.5s",
@@ -215,5 +220,5 @@ if __name__ == "__main__":
     main([test_many_failures_ask_for_many_learners, test_a_job_says_what_is_exchanged, test_a_finished_run_is_predicted,
           test_a_plan_file_has_pools, test_what_cannot_be_is_named, test_methods_without_progress,
           test_learners_do_not_shrink_by_default, test_a_job_says_how_learners_shrink, test_capacity_files_as_saved,
-          test_the_headline_of_the_paper, test_random_plans_are_answered,
+          test_steps_of_minutes, test_the_headline_of_the_paper, test_random_plans_are_answered,
           test_rounds_of_all_shards_are_counted, test_a_nearly_full_link_is_named])
