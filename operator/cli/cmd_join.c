@@ -20,7 +20,7 @@ static const char help[] =
     "several machines can share it. Only outbound connections are needed, and https_proxy is honored.\n"
     "\n"
     "  --learners N             learners on this machine (default: 1)\n"
-    "  --nproc N                processes per learner, with the environment variables that torchrun sets\n"
+    "  --nproc N, MIN:MAX       processes per learner, with the environment variables that torchrun sets\n"
     "  --dir RUN                folder for logs (default: the next free runs/<job>-<n>); may be used again\n"
     "  --url URL                the job's address, if it differs from the invitation's\n"
     "  --wait TIME              give up when the job is unreachable or stopped for this long (default: 1h)\n"
@@ -37,7 +37,7 @@ static const char help[] =
 struct arguments {
     const char *file, *url;
     char *const *program;
-    uint32_t ranks;
+    struct op_sizes ranks;
     struct dl_path_list data, validation;
     char *data_items[PATHS_MAX], *validation_items[PATHS_MAX];
     struct op_join join;
@@ -60,7 +60,7 @@ static bool take_option(int option, struct arguments *out)
 {
     switch (option) {
     case LEARNERS: return op_cli_count(optarg, DL_SPEC_LEARNERS_MAX, &out->join.learners);
-    case NPROC: return op_cli_count(optarg, OP_RANKS_MAX, &out->ranks);
+    case NPROC: return op_trainer_parse_ranks(optarg, &out->ranks, &(struct dl_err){0}) == DL_OK;
     case FOLDER: out->run.dir = optarg; return true;
     case URL: out->url = optarg; return true;
     case WAIT: return dl_seconds_parse(optarg, &out->join.wait_seconds);
@@ -112,7 +112,7 @@ static int parse(int argc, char **argv, struct arguments *out)
     if (argc - optind != 1) {
         return op_cli_usage("join", "name one invitation file; your program goes after --");
     }
-    if (out->program == NULL && out->ranks > 0) {
+    if (out->program == NULL && out->ranks.max > 0) {
         return op_cli_usage("join", "--nproc needs your own program, after --");
     }
     if (out->program != NULL && out->data.count + out->validation.count + out->run.learner_argument_count > 0) {

@@ -41,6 +41,8 @@ static const char help[] =
     "\n"
     "With your own program:\n"
     "  --nproc N            processes per learner, with the environment variables that torchrun sets\n"
+    "  --nproc MIN:MAX      the same, but a learner shrinks while it lacks room (see `diloco scale --help`);\n"
+    "                       MIN:MAX:STEP allows only every STEP-th size\n"
     "  --evaluator COMMAND  a program that evaluates the merged model, e.g. \"python3 eval.py\"\n"
     "\n"
     "Ctrl-C stops the run gracefully and exports the weights; a second Ctrl-C kills it. The exit status is then\n"
@@ -115,7 +117,7 @@ struct arguments {
     const char *job, *bin_dir, *chaos; /* `job` NULL: that of the run that is resumed. */
     char *const *program;              /* The words behind `--`; NULL: there are none. */
     const char *evaluator;
-    uint32_t ranks; /* --nproc; 0: not given. */
+    struct op_sizes ranks; /* --nproc; all 0: not given. */
     struct op_run_options run;
     bool is_help;
 };
@@ -195,8 +197,8 @@ static int parse(int argc, char **argv, struct arguments *out)
         case LISTEN: out->run.listen = optarg; break;
         case EVALUATOR: out->evaluator = optarg; break;
         case NPROC:
-            if (!op_cli_count(optarg, OP_RANKS_MAX, &out->ranks)) {
-                return op_cli_usage("run", "--nproc %s: give 1 to %d processes a learner", optarg, OP_RANKS_MAX);
+            if (op_trainer_parse_ranks(optarg, &out->ranks, &err) != DL_OK) {
+                return op_cli_usage("run", "%s", err.text);
             }
             break;
         case BIN_DIR: out->bin_dir = optarg; break;
@@ -294,10 +296,10 @@ static enum dl_rc choose_trainer(const struct arguments *arguments, struct op_tr
     } else if (arguments->run.resume != NULL) {
         rc = op_trainer_load(arguments->run.resume, out, err);
     }
-    if (rc == DL_OK && arguments->ranks > 0 && out->learner == NULL) {
+    if (rc == DL_OK && arguments->ranks.max > 0 && out->learner == NULL) {
         return dl_err_set(err, DL_EINVAL, "--nproc is for a program of your own: name it behind --");
     }
-    out->ranks = arguments->ranks > 0 ? arguments->ranks : out->ranks;
+    out->ranks = arguments->ranks.max > 0 ? arguments->ranks : out->ranks;
     return rc;
 }
 

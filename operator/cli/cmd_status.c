@@ -349,21 +349,41 @@ static int tell(const char *command, const char *run, const char *line)
     return is_error ? DL_EXIT_USAGE : DL_EXIT_OK;
 }
 
-static const char scale_help[] = "usage: diloco scale RUN N\n"
-                                 "\n"
-                                 "Change the number of learners to N, between 0 and the job's learners.max.";
+static const char scale_help[] =
+    "usage: diloco scale RUN N\n"
+    "       diloco scale RUN --learner ID --nproc N\n"
+    "\n"
+    "Change the number of learners to N, between 0 and the job's learners.max.\n"
+    "\n"
+    "Or give one learner room for N ranks. Further ranks are killed at once, as by a preemption. The learner\n"
+    "continues with the largest size that the run's --nproc allows, or waits, and grows when N is raised.";
 
 int op_cmd_scale(int argc, char **argv)
 {
     if (wants_help(argc, argv, scale_help)) {
         return DL_EXIT_OK;
     }
-    if (argc != 3) {
-        return op_cli_usage("scale", "name a run and a number of learners");
-    }
+    static const struct option options[] = {
+        {"learner", required_argument, NULL, 'l'},
+        {"nproc", required_argument, NULL, 'n'},
+        {NULL, 0, NULL, 0},
+    };
     char line[128];
-    snprintf(line, sizeof line, "scale %s", argv[2]);
-    return tell("scale", argv[1], line);
+    if (argc == 3 && strncmp(argv[2], "--", 2) != 0) {
+        snprintf(line, sizeof line, "scale %s", argv[2]);
+        return tell("scale", argv[1], line);
+    }
+    const char *learner = NULL, *ranks = NULL;
+    int found = 0;
+    opterr = 0;
+    while ((found = getopt_long(argc, argv, "", options, NULL)) == 'l' || found == 'n') {
+        *(found == 'l' ? &learner : &ranks) = optarg;
+    }
+    if (found != -1 || optind + 1 != argc || learner == NULL || ranks == NULL) {
+        return op_cli_usage("scale", "name a run and a number of learners, or a run, --learner and --nproc");
+    }
+    snprintf(line, sizeof line, "nproc %.32s %.32s", learner, ranks);
+    return tell("scale", argv[optind], line);
 }
 
 static const char kill_help[] =

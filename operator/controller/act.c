@@ -15,6 +15,7 @@
 
 #define PART_BACKOFF_FIRST_NS OP_SECOND
 #define PART_BACKOFF_MAX_NS (60 * OP_SECOND)
+#define SPARE_BACKOFF_NS (30 * OP_SECOND)
 
 static const struct op_resource *resource_of(enum op_owned owned)
 {
@@ -221,6 +222,17 @@ void op_act_start(struct op_controller *c, struct op_job *job, const struct op_c
     op_pod_name(job->name, pod, action->name);
     struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
     settle(action, op_api_create(c->client, &ref, text, reply_to(action), &err), &err);
+}
+
+void op_act_spare(struct op_controller *c, struct op_job *job, const struct op_pod_id *pod, const char *text)
+{
+    struct dl_err err;
+    struct op_action *action = op_action_new(c, job, OP_ACTION_SPARE);
+    if (action != NULL) {
+        op_pod_name(job->name, pod, action->name);
+        struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
+        settle(action, op_api_create(c->client, &ref, text, reply_to(action), &err), &err);
+    }
 }
 
 void op_act_export_pod(struct op_controller *c, struct op_job *job, const char *name, const char *text)
@@ -546,7 +558,7 @@ static void after_first_pod(struct op_controller *c, struct op_job *job, const s
     cJSON *pod = scheduler != DL_GANG_NONE ? cJSON_ParseWithLength(result->body, result->size) : NULL;
     const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(pod, "metadata");
     const char *uid = dl_json_text(metadata, "uid", "");
-    if (op_group_kinds[scheduler].group != NULL && job->gangs[change->pool].pods > 1 && uid[0] != 0) {
+    if (op_group_kinds[scheduler].group != NULL && change->size > 1 && uid[0] != 0) {
         hand_over_group(c, job, change, action->name, uid);
     }
     const cJSON *labels = cJSON_GetObjectItemCaseSensitive(metadata, "labels");
@@ -572,6 +584,11 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         bool is_again = change->reason == OP_REASON_REPLACEMENT;
         op_act_event(c, job, false, is_again ? "Replaced" : "Started", "Start", "%s %s", op_kind_name(change->kind),
                      action->name);
+        uint32_t full = job->wanted.pools[change->pool].sizes.max;
+        if (change->kind == OP_LEARNER && change->size < full) {
+            op_act_event(c, job, false, "Shrunk", "Start", "learner %u starts with %u of %u pods", change->id,
+                         change->size, full);
+        }
         return;
     }
     char key[OP_KEY_MAX];
@@ -590,6 +607,17 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         op_act_problem(result, what, &job->pod_problem);
     }
     on_start_refused(c, job, change);
+}
+
+/* The learner trains on without its spare, so a refusal is an event and no problem of the job. */
+static void after_spare(struct op_controller *c, struct op_job *job, const struct op_action *action,
+                        const struct op_result *result)
+{
+    if (result->rc != DL_OK && result->rc != DL_EEXISTS) {
+        job->spares_due_ns = op_loop_now_ns(c->loop) + SPARE_BACKOFF_NS;
+        op_act_event(c, job, true, "CannotGrow", "Start", "spare pod %s was refused: %s", action->name,
+                     text_of(result));
+    }
 }
 
 static void after_export_pod(struct op_controller *c, struct op_job *job, const struct op_action *action,
@@ -696,6 +724,7 @@ static void on_answer(struct op_action *action, const struct op_result *result)
     case OP_ACTION_GROUP: after_group(c, job, action, result); return;
     case OP_ACTION_GROUP_OWNER: return; /* Without it the group stays until the job is deleted. */
     case OP_ACTION_POD: after_start(c, job, action, result); return;
+    case OP_ACTION_SPARE: after_spare(c, job, action, result); return;
     case OP_ACTION_EXPORT_POD: after_export_pod(c, job, action, result); return;
     case OP_ACTION_TOKEN: after_token(c, job, action, result); return;
     case OP_ACTION_DELETE: after_delete(c, job, action, result); return;

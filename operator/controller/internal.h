@@ -6,7 +6,7 @@
  *   saved.c       what survives a restart          export.c  the final export
  *   progress.c    the syncers' status and orders   token.c   the key of the jobs' tokens
  *   expose.c      the public address               admission.c syncers that cannot be created
- *   failover.c    syncers whose node is lost */
+ *   failover.c    syncers whose node is lost   spares.c  spare pods and kept nodes of elastic learners */
 #ifndef OP_CONTROLLER_INTERNAL_H
 #define OP_CONTROLLER_INTERNAL_H
 
@@ -58,8 +58,10 @@ struct op_held_pod {
     enum { OP_CLAIM_KEPT, OP_CLAIM_DELETING, OP_CLAIM_DELETED } claim;
 };
 
-/* The pods of one job. They are found by the job's uid, since they may be seen before the job is. */
+/* The pods of one job. They are found by the job's uid, since they may be seen before the job is. Its spare pods
+ * are in a bucket of their own. */
 struct op_bucket {
+    bool has_spares;
     char job_uid[OP_POD_UID_MAX];
     char job_key[OP_KEY_MAX];
     uint32_t count, capacity;
@@ -127,11 +129,12 @@ struct op_job {
     bool has_evaluator; /* The spec asks for one. */
     bool has_gangs;     /* Some learners have several pods. */
     struct {
-        uint32_t pods; /* A learner has so many. */
         enum dl_gang_scheduler scheduler;
-    } gangs[DL_SPEC_POOLS_MAX]; /* By pool. */
-    bool has_replicas;          /* The spec has learners.replicas. */
-    bool is_filling;            /* learners.replicas is being written into the spec. */
+    } gangs[DL_SPEC_POOLS_MAX];       /* By pool. */
+    struct op_kept_nodes *kept_nodes; /* A list with at most one entry for each learner id. */
+    int64_t spares_due_ns;            /* Monotonic; no spare pod is created earlier. */
+    bool has_replicas;                /* The spec has learners.replicas. */
+    bool is_filling;                  /* learners.replicas is being written into the spec. */
     uint32_t replicas, learners_min;
     int64_t ttl_seconds;
     uint64_t manifest_hash, incarnation_base;
@@ -217,6 +220,7 @@ enum op_action_type {
     OP_ACTION_GROUP,       /* Creates a learner's PodGroup; its pods follow. */
     OP_ACTION_GROUP_OWNER, /* Hands a PodGroup over to the learner's first pod. */
     OP_ACTION_POD,
+    OP_ACTION_SPARE,
     OP_ACTION_EXPORT_POD,
     OP_ACTION_TOKEN,
     OP_ACTION_DELETE,
@@ -267,6 +271,7 @@ struct op_controller {
     struct op_map jobs;     /* Keys are "namespace/name". */
     struct op_map pods;     /* By key. */
     struct op_map buckets;  /* Keys are jobs' uids. */
+    struct op_map spares;   /* Buckets of spare pods, likewise. */
     struct op_map nodes;    /* Keys are names. */
     struct op_map sets;     /* The syncers' StatefulSets, by "namespace/name". */
 
@@ -311,6 +316,9 @@ void op_turn(struct op_controller *c, const char *job_key);
 /* pods.c */
 /* Goes on with the start of a learner: creates its PodGroup in this version, or its pods where `version` is NULL. */
 void op_pods_start(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version);
+
+/* spares.c */
+void op_kept_nodes_release(struct op_job *job);
 
 /* syncers.c */
 void op_syncers_on_set(struct op_controller *c, const struct op_object *object);
@@ -366,6 +374,7 @@ const char *op_group_version(const struct op_controller *c, enum dl_gang_schedul
 /* Creates the PodGroup of a learner, and then its pods. `version` is one of op_group_kinds. */
 void op_act_start_group(struct op_controller *c, struct op_job *job, const struct op_change *change,
                         const char *version, const char *text);
+void op_act_spare(struct op_controller *c, struct op_job *job, const struct op_pod_id *pod, const char *text);
 void op_act_export_pod(struct op_controller *c, struct op_job *job, const char *name, const char *text);
 /* Sends the Secret with the pod's token. */
 void op_act_token(struct op_controller *c, struct op_job *job, struct op_held_pod *pod, const char *text);

@@ -26,6 +26,19 @@ static void tell_avoided(const struct turn *t, const struct op_render *render)
     }
 }
 
+struct op_render op_turn_worker_render(const struct turn *t, bool avoids_nodes,
+                                       const char *avoided[OP_SUSPECT_NODES_MAX])
+{
+    bool can_avoid = avoids_nodes && t->c->options.render.platform != OP_PLATFORM_AUTOPILOT;
+    return (struct op_render){.spec = t->spec,
+                              .job_uid = t->job->uid,
+                              .options = &t->c->options.render,
+                              .avoided_nodes = avoided,
+                              .avoided_count = can_avoid ? op_planner_avoided_nodes(t->job->planner, avoided) : 0,
+                              .guest = t->job->guest,
+                              .range_violations = t->job->worker_violations};
+}
+
 /* Returns false when the pod cannot even be rendered. */
 static bool start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod)
 {
@@ -33,16 +46,10 @@ static bool start_pod(struct turn *t, const struct op_change *change, const stru
     DL_AUTO_FREE char *text = NULL;
     bool is_rendered = false;
     if (op_turn_parse(t)) {
-        struct op_render render = {.spec = t->spec,
-                                   .job_uid = t->job->uid,
-                                   .options = &t->c->options.render,
-                                   .guest = t->job->guest,
-                                   .range_violations = t->job->worker_violations};
         uint32_t pool = change->kind == OP_EVALUATOR ? 0 : change->pool;
         const char *avoided[OP_SUSPECT_NODES_MAX];
-        bool can_avoid = change->avoids_nodes && render.options->platform != OP_PLATFORM_AUTOPILOT;
-        render.avoided_nodes = avoided;
-        render.avoided_count = can_avoid ? op_planner_avoided_nodes(t->job->planner, avoided) : 0;
+        struct op_render render = op_turn_worker_render(t, change->avoids_nodes, avoided);
+        render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_turn_kept_node(t, pod) : NULL;
         if (pod->rank == 0) {
             tell_avoided(t, &render);
         }
@@ -59,19 +66,19 @@ static bool start_pod(struct turn *t, const struct op_change *change, const stru
     return true;
 }
 
-static struct op_pod_id first_pod_of(const struct op_job *job, const struct op_change *change)
+static struct op_pod_id first_pod_of(const struct op_change *change)
 {
     return (struct op_pod_id){
         .kind = change->kind,
         .id = change->id,
         .incarnation = change->incarnation,
-        .pods = change->kind == OP_LEARNER && change->pool < job->wanted.pool_count ? job->gangs[change->pool].pods : 1,
+        .pods = DL_MAX(change->size, 1u),
     };
 }
 
 static void start_pods(struct turn *t, const struct op_change *change)
 {
-    struct op_pod_id pod = first_pod_of(t->job, change);
+    struct op_pod_id pod = first_pod_of(change);
     for (; pod.rank < pod.pods && start_pod(t, change, &pod); pod.rank++) {
     }
 }
@@ -80,7 +87,7 @@ static void start_group(struct turn *t, const struct op_change *change, const ch
 {
     struct dl_err err;
     DL_AUTO_FREE char *text = NULL;
-    struct op_pod_id pod = first_pod_of(t->job, change);
+    struct op_pod_id pod = first_pod_of(change);
     if (!op_turn_parse(t)) {
         start_pods(t, change); /* It says what is wrong with the spec. */
         return;
@@ -98,7 +105,7 @@ static void start_group(struct turn *t, const struct op_change *change, const ch
 static void start(struct turn *t, const struct op_change *change)
 {
     enum dl_gang_scheduler scheduler = t->job->gangs[change->pool].scheduler;
-    if (first_pod_of(t->job, change).pods > 1 && op_group_kinds[scheduler].group != NULL) {
+    if (first_pod_of(change).pods > 1 && op_group_kinds[scheduler].group != NULL) {
         start_group(t, change, op_group_version(t->c, scheduler));
     } else {
         start_pods(t, change);
@@ -203,6 +210,7 @@ static void remove_pods(struct turn *t, const struct op_change *change)
 {
     /* A process that waits for another one on a lost node hears no signal. All of its grace period would be lost. */
     bool is_stuck = change->reason == OP_REASON_NODE_LOST;
+    op_turn_keep_nodes(t, change);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         struct op_held_pod *held = t->bucket->pods[i];
         const struct op_pod *pod = &held->pod;
@@ -220,6 +228,21 @@ static void order_finish(const struct turn *t)
     op_progress_order(t->c, t->job, order, t->now_ns);
 }
 
+static void tell_excluded(const struct turn *t)
+{
+    for (uint32_t i = 0; i < t->wanted.pool_count; i++) {
+        const struct op_plan_pool *pool = &t->plan.pools[i];
+        if (pool->excluded > 0) {
+            char action[DL_SPEC_NAME_MAX + 24];
+            snprintf(action, sizeof action, "Exclude %s %u", t->wanted.pools[i].name, pool->excluded);
+            op_act_event(t->c, t->job, true, "SizeExcluded", action,
+                         "learners of pool %s fail with %u pods, so they wait for more for the next %.0f minutes; if "
+                         "the model does not fit, raise minPodsPerLearner",
+                         t->wanted.pools[i].name, pool->excluded, (double)pool->excluded_ns / 60e9);
+        }
+    }
+}
+
 void op_turn_carry_out(struct turn *t)
 {
     if (t->job->guest == NULL) {
@@ -227,6 +250,7 @@ void op_turn_carry_out(struct turn *t)
     }
     tell_leaving(t);
     tell_restarts(t);
+    tell_excluded(t);
     for (uint32_t i = 0; i < t->plan.change_count; i++) {
         const struct op_change *change = &t->plan.changes[i];
         switch (change->type) {

@@ -34,6 +34,7 @@ struct op_bucket *op_store_bucket(const struct op_controller *c, const char *job
 
 static void job_free(struct op_job *job)
 {
+    op_kept_nodes_release(job);
     op_progress_forget(job);
     op_planner_free(job->planner);
     dl_status_release(&job->view);
@@ -100,7 +101,6 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     job->has_gangs = op_spec_has_gangs(spec);
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
         job->pool_digests[i] = op_pool_digest(&render, i);
-        job->gangs[i].pods = spec->learners.pools[i].pods_per_learner;
         job->gangs[i].scheduler = spec->learners.pools[i].gang.scheduler;
     }
     if (c->options.limits.expect_ns != 0) {
@@ -317,7 +317,7 @@ static void bucket_remove(struct op_controller *c, struct op_held_pod *held)
     bucket->pods[held->index] = bucket->pods[--bucket->count];
     bucket->pods[held->index]->index = held->index;
     if (bucket->count == 0) {
-        op_map_remove(&c->buckets, bucket->job_uid);
+        op_map_remove(bucket->has_spares ? &c->spares : &c->buckets, bucket->job_uid);
         free(bucket->pods);
         free(bucket);
     }
@@ -327,13 +327,15 @@ static bool bucket_add(struct op_controller *c, struct op_held_pod *held, const 
 {
     struct dl_err err;
     const char *uid = held->pod.job_uid;
-    struct op_bucket *bucket = op_store_bucket(c, uid);
+    struct op_map *buckets = held->pod.is_spare ? &c->spares : &c->buckets;
+    struct op_bucket *bucket = op_map_get(buckets, uid);
     if (bucket == NULL) {
         bucket = calloc(1, sizeof *bucket);
-        if (bucket == NULL || op_map_put(&c->buckets, uid, bucket, &err) != DL_OK) {
+        if (bucket == NULL || op_map_put(buckets, uid, bucket, &err) != DL_OK) {
             free(bucket);
             return false;
         }
+        bucket->has_spares = held->pod.is_spare;
         snprintf(bucket->job_uid, sizeof bucket->job_uid, "%s", uid);
         if (!op_key_write(bucket->job_key, namespace, job_name)) {
             bucket->job_key[0] = 0;
@@ -369,7 +371,7 @@ static void remove_pod(struct op_controller *c, const char *key)
     char job_key[OP_KEY_MAX];
     snprintf(job_key, sizeof job_key, "%s", held->bucket->job_key);
     struct op_job *job = op_store_job(c, job_key);
-    if (job != NULL && job->planner != NULL && strcmp(job->uid, held->pod.job_uid) == 0) {
+    if (job != NULL && job->planner != NULL && !held->pod.is_spare && strcmp(job->uid, held->pod.job_uid) == 0) {
         op_plan_on_gone(job->planner, held->pod.kind, held->pod.id, held->pod.incarnation, dl_wall_ns());
     }
     bucket_remove(c, held);
@@ -386,8 +388,8 @@ void op_store_on_pod(struct op_controller *c, const struct op_object *object)
         return;
     }
     struct op_held_pod *held = op_map_get(&c->pods, key);
-    bool is_ours = op_pod_read(object->json, &pod);
-    if (held != NULL && (!is_ours || strcmp(held->pod.uid, pod.uid) != 0)) {
+    bool is_ours = op_pod_read(object->json, &pod) || op_spare_read(object->json, &pod);
+    if (held != NULL && (!is_ours || strcmp(held->pod.uid, pod.uid) != 0 || held->pod.is_spare != pod.is_spare)) {
         remove_pod(c, key);
         held = NULL;
     }
@@ -519,11 +521,14 @@ void op_store_release(struct op_controller *c)
     while (op_map_next(&c->pods, &place, &key, &value)) {
         pod_free(value);
     }
-    place = 0;
-    while (op_map_next(&c->buckets, &place, &key, &value)) {
-        struct op_bucket *bucket = value;
-        free(bucket->pods);
-        free(bucket);
+    struct op_map *buckets[] = {&c->buckets, &c->spares};
+    for (size_t i = 0; i < DL_COUNT_OF(buckets); i++) {
+        for (place = 0; op_map_next(buckets[i], &place, &key, &value);) {
+            struct op_bucket *bucket = value;
+            free(bucket->pods);
+            free(bucket);
+        }
+        op_map_release(buckets[i]);
     }
     struct op_map *plain[] = {&c->nodes, &c->sets, &c->export_pods, &c->addresses};
     for (size_t i = 0; i < DL_COUNT_OF(plain); i++) {
@@ -534,5 +539,4 @@ void op_store_release(struct op_controller *c)
     }
     op_map_release(&c->jobs);
     op_map_release(&c->pods);
-    op_map_release(&c->buckets);
 }

@@ -440,7 +440,7 @@ static void say(struct turn *t)
         .view = is_heard(t) ? &job->view : NULL,
         .problem = &t->problem,
         .learners_min = job->learners_min,
-        .active = t->bucket != NULL ? t->bucket->count - kept : 0,
+        .active = (t->bucket != NULL ? t->bucket->count - kept : 0) + (t->spares != NULL ? t->spares->count : 0),
         .generation = job->generation,
         .started_ns = job->started_ns,
         .now_ns = t->wall_ns,
@@ -484,6 +484,7 @@ static void clean_up(struct turn *t)
     op_planner_free(job->planner); /* A job that is over needs no plan any more. */
     job->planner = NULL;
     dl_status_release(&job->view);
+    op_turn_keep_spares(t);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         if (t->bucket->pods[i]->pod.kind != OP_SYNCER) {
             op_act_delete_pod(t->c, job, t->bucket->pods[i], false);
@@ -548,6 +549,7 @@ static bool plan(struct turn *t)
     job->wanted.endpoints_known = has_token && job->owned_done[OP_OWNED_SPEC] != 0 && !waits_for_set(t) &&
                                   !(lacks_syncers && job->admission.holds_starts);
     t->wanted = job->wanted;
+    t->wanted.endpoints_known = job->wanted.endpoints_known && !op_turn_awaits_spares(t);
     t->wanted.needs_quota = lacks_syncers && job->admission.needs_quota;
     t->wanted.evaluator = job->wanted.evaluator && job->owned_done[OP_OWNED_OUTPUT] != 0; /* It mounts that claim. */
     if (job->guest != NULL) {
@@ -557,6 +559,7 @@ static bool plan(struct turn *t)
     }
     observe(t, instances);
     count = op_instances_join(instances, count, t->wall_ns);
+    op_turn_add_spares(t, instances, count);
     note_last_words(t);
     op_progress_read(job, t->bucket, t->now_ns, &progress);
     if (job->guest != NULL) {
@@ -628,6 +631,7 @@ static void turn_of_job(struct turn *t)
     op_turn_check_admission(t, count_syncers(t));
     op_turn_check_route(t);
     op_turn_carry_out(t);
+    op_turn_keep_spares(t);
     say(t);
     tell_advice(t);
     if (t->plan.next_ns != INT64_MAX) {
@@ -645,6 +649,7 @@ void op_turn(struct op_controller *c, const char *job_key)
         return;
     }
     t.bucket = op_store_bucket(c, t.job->uid);
+    t.spares = op_map_get(&c->spares, t.job->uid);
     t.now_ns = op_loop_now_ns(c->loop);
     t.wall_ns = dl_wall_ns();
     turn_of_job(&t);

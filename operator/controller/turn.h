@@ -8,6 +8,7 @@ struct turn {
     struct op_controller *c;
     struct op_job *job;
     struct op_bucket *bucket; /* NULL: no pods. */
+    struct op_bucket *spares; /* NULL: no spare pods. */
     int64_t now_ns, wall_ns;
     struct op_wanted wanted; /* The job's, restricted by its invitation and by remote learners. */
     struct op_plan plan;
@@ -63,7 +64,22 @@ void op_turn_remove_export(struct turn *t);
 /* Holds a job that the planner has ended as Succeeded or Stopped in Finishing until its weights are exported. */
 void op_turn_export_before_end(struct turn *t);
 
+/* spares.c */
+/* Adds the spare pods that are ready to the room of their learners. */
+void op_turn_add_spares(const struct turn *t, struct op_instance *instances, uint32_t count);
+/* Whether deleted spares still hold the nodes and quota that a learner's next pods need. */
+bool op_turn_awaits_spares(const struct turn *t);
+/* Records the nodes of an elastic learner whose pods are about to be deleted. */
+void op_turn_keep_nodes(struct turn *t, const struct op_change *change);
+/* The node that this pod should prefer, borrowed until the job's next turn; NULL: none. */
+const char *op_turn_kept_node(const struct turn *t, const struct op_pod_id *pod);
+/* Creates and deletes spare pods as the plan says. */
+void op_turn_keep_spares(struct turn *t);
+
 /* pods.c */
+/* What a worker's pod is rendered from. The spec must be parsed. The result points into `avoided`. */
+struct op_render op_turn_worker_render(const struct turn *t, bool avoids_nodes,
+                                       const char *avoided[OP_SUSPECT_NODES_MAX]);
 void op_turn_carry_out(struct turn *t);
 /* Writes how a pod ended, with its exit code and its last words. */
 void op_turn_write_end(const struct op_held_pod *held, char *out, size_t size);

@@ -52,6 +52,7 @@ static void start(struct op_supervisor *s, const struct op_change *change)
                                .pool = change->pool,
                                .id = s->first_id + change->id,
                                .incarnation = change->incarnation,
+                               .rank_count = DL_MAX(change->size, 1u),
                                .state = OP_RUNNING,
                                .since_ns = s->now_ns,
                                .started_ns = s->now_ns};
@@ -67,10 +68,14 @@ static void start(struct op_supervisor *s, const struct op_change *change)
     if (child->kind == OP_LEARNER && s->tallies[child->id].ended_itself) {
         what = "started again, since it ended before the job was over";
     }
-    char devices[OP_DEVICES_TEXT_MAX];
+    char devices[OP_DEVICES_TEXT_MAX], ranks[40] = "";
+    struct op_sizes sizes = s->wanted.pools[change->pool].sizes;
+    if (child->kind == OP_LEARNER && sizes.min < sizes.max) {
+        snprintf(ranks, sizeof ranks, ", %u of %u ranks", child->rank_count, sizes.max);
+    }
     bool has_devices = op_launch_devices(s, child, devices);
-    op_events_add(&s->events, s->now_ns, "started", child->name, "%s (incarnation %llu, pid %d%s%s)", what,
-                  (unsigned long long)child->incarnation, (int)child->pid, has_devices ? ", GPU " : "",
+    op_events_add(&s->events, s->now_ns, "started", child->name, "%s (incarnation %llu, pid %d%s%s%s)", what,
+                  (unsigned long long)child->incarnation, (int)child->pid, ranks, has_devices ? ", GPU " : "",
                   has_devices ? devices : "");
     if (child->kind == OP_LEARNER) {
         s->tallies[child->id].starts++;
@@ -365,6 +370,7 @@ uint32_t op_children_observe(struct op_supervisor *s)
             .connected = child->is_connected,
             .end = child->end,
             .code = child->code,
+            .size = child->rank_count,
         };
         const struct dl_learner_status *seen =
             child->kind == OP_LEARNER ? dl_status_learner(&s->view->status, child->id) : NULL;

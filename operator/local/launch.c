@@ -158,7 +158,7 @@ bool op_launch_devices(const struct op_supervisor *s, const struct op_child *chi
     if (trainer == NULL || child->kind == OP_SYNCER) {
         return false;
     }
-    uint32_t ranks = DL_MAX(trainer->ranks, 1u);
+    uint32_t ranks = DL_MAX(trainer->ranks.max, 1u);
     /* An evaluator gets a GPU that the learners leave free, if there is one. */
     uint32_t each = child->kind == OP_LEARNER ? ranks : 1;
     uint32_t number = child->kind == OP_LEARNER ? child->id - s->first_id : s->replicas * ranks;
@@ -185,7 +185,7 @@ static void advise_trainer(const struct op_supervisor *s, const struct op_child 
         op_environment_offer(environment, DL_ENV_LIBRARY, "%s", library);
     }
     /* PyTorch would take every core. */
-    uint32_t threads = s->threads / DL_MAX(s->options->trainer->ranks, 1u);
+    uint32_t threads = s->threads / DL_MAX(s->options->trainer->ranks.max, 1u);
     op_environment_offer(environment, "OMP_NUM_THREADS", "%u", DL_MAX(threads, 1u));
     op_environment_offer(environment, "PYTHONUNBUFFERED", "1"); /* Logs show what happens now. */
 }
@@ -247,9 +247,8 @@ enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_
     op_environment_init(&environment, environ);
     op_rundir_path(&s->dir, "job.json", command.job);
     struct op_process process = {.argv = (char *const *)command.argv};
-    bool has_ranks = trainer != NULL && trainer->ranks > 0 && child->kind == OP_LEARNER;
+    bool has_ranks = trainer != NULL && trainer->ranks.max > 0 && child->kind == OP_LEARNER;
     uint16_t port = has_ranks ? free_port() : 0;
-    child->rank_count = has_ranks ? trainer->ranks : 1;
     if (child->kind == OP_SYNCER) {
         syncer_command(s, child, &command);
         op_environment_set(&environment, DL_ENV_STATE_MARKER, "%s/shard-%u.started", s->dir.path, child->id);

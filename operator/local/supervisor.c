@@ -46,6 +46,7 @@ static const struct op_limits local_limits = {
     .expect_ns = 5 * DL_NS_PER_SECOND,
     .finish_ns = 20 * DL_NS_PER_SECOND, /* Beside sync.finishSeconds. */
     .grace_ns = 5 * DL_NS_PER_SECOND,
+    .settle_ns = DL_NS_PER_SECOND,
 };
 
 /* --- setting up --- */
@@ -264,6 +265,7 @@ static enum dl_rc set_up(struct op_supervisor *s, struct dl_err *err)
         s->wanted.limits.grace_ns += (int64_t)(s->spec->sync.finish_seconds * 1e9);
     }
     s->replicas = options->join != NULL ? options->join->learners : s->spec->learners.replicas;
+    op_capacity_init(s);
     op_watch_scale(s, s->replicas, "");
     s->threads = op_threads_of(s->spec, s->replicas);
     snprintf(s->view->job, sizeof s->view->job, "%s", s->spec->name);
@@ -398,11 +400,14 @@ static char *answer(void *context, const char *line)
     if (count == 2 && strcmp(words[0], "scale") == 0) {
         return answer_scale(s, words[1]);
     }
+    if (count == 3 && strcmp(words[0], "nproc") == 0) {
+        return op_capacity_answer(s, words[1], words[2]);
+    }
     if (count >= 3 && strcmp(words[0], "kill") == 0) {
         return answer_kill(s, words[1], words[2], count == 4 ? words[3] : "KILL");
     }
-    return strdup("error: use status, scale N, kill learner ID [SIGNAL], kill syncer SHARD [SIGNAL], chaos [PLAN], or "
-                  "stop\n");
+    return strdup("error: use status, scale N, nproc ID N, kill learner ID [SIGNAL], kill syncer SHARD [SIGNAL], "
+                  "chaos [PLAN], or stop\n");
 }
 
 static void plan(struct op_supervisor *s)
@@ -410,6 +415,7 @@ static void plan(struct op_supervisor *s)
     for (int i = 0; i < PLANS_A_TURN_MAX; i++) {
         uint32_t count = op_children_observe(s);
         op_plan_make(s->planner, &s->wanted, &s->progress, s->instances, count, s->now_ns, &s->plan);
+        op_capacity_tell_excluded(s);
         op_children_apply(s);
         if (s->plan.change_count == 0) {
             break;

@@ -112,6 +112,7 @@ struct op_supervisor {
     struct op_tally *tallies;               /* By learner id. */
     char addresses[DL_SPEC_SHARDS_MAX][64]; /* "127.0.0.1:4711"; "" until known. */
     uint32_t replicas, threads, devices;    /* `devices`: GPUs of this machine. */
+    uint32_t rooms[DL_SPEC_LEARNERS_MAX];   /* For op_wanted.rooms. */
     int signal_fd, lock_fd;
     int guard_fd; /* Holds the process that ends a trainer's processes when this one dies (op_strays); -1: none. */
     char ca[OP_PATH_MAX];            /* Authority of the run's certificates (op_certificates); "": no TLS. */
@@ -167,7 +168,7 @@ DL_MUST_CHECK enum dl_rc op_listen_start(struct op_supervisor *s, struct dl_err 
 void op_listen_route(struct op_supervisor *s); /* Once, when the syncers' addresses are known. */
 void op_listen_stop(struct op_supervisor *s);
 
-/* launch.c: starts the child's processes. After a failure none is left. */
+/* launch.c: starts the child's `rank_count` processes. After a failure none is left. */
 DL_MUST_CHECK enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_err *err);
 /* The GPUs that a trainer's process is told to use. False: it is told nothing, since there are too few, or the user has
  * chosen. */
@@ -181,6 +182,13 @@ void op_ranks_kill(const struct op_child *child); /* With all that they have sta
 /* Takes note of processes that have ended. When one has failed, it ends the others. `flags`: WNOHANG, or 0 to wait.
  * True once none is left; child->status then says how it went. */
 bool op_ranks_reap(struct op_child *child, int flags);
+
+/* capacity.c */
+void op_capacity_init(struct op_supervisor *s);
+void op_capacity_describe(struct op_supervisor *s); /* Into s->wanted. */
+/* Answers the command `nproc ID N`; malloc'ed. */
+char *op_capacity_answer(struct op_supervisor *s, const char *id_text, const char *room_text);
+void op_capacity_tell_excluded(struct op_supervisor *s); /* Call after each plan. */
 
 /* children.c */
 void op_children_apply(struct op_supervisor *s); /* The plan's changes. */

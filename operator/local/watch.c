@@ -411,6 +411,7 @@ void op_watch_scale(struct op_supervisor *s, uint32_t replicas, const char *why)
     for (uint32_t i = 0; i < s->wanted.pool_count; i++) {
         s->wanted.pools[i].scavenges = false; /* One machine has no capacity that comes and goes. */
     }
+    op_capacity_describe(s);
     const struct op_trainer *trainer = s->options->trainer;
     s->wanted.evaluator = trainer == NULL || trainer->evaluator != NULL;
     s->wanted.evaluator_is_optional = trainer != NULL;

@@ -292,6 +292,8 @@ static void put_learners(const struct op_facts *facts, struct dl_json_out *out)
         dl_json_put_u64(out, "running", plan->pools[i].running);
         dl_json_put_u64(out, "connected", plan->pools[i].connected);
         dl_json_put_u64(out, "scavenged", plan->pools[i].scavenged);
+        dl_json_put_u64(out, "pods", plan->pools[i].size);
+        dl_json_put_u64(out, "shrunk", plan->pools[i].shrunk);
         dl_json_object_end(out);
     }
     dl_json_array_end(out);

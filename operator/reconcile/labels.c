@@ -38,7 +38,9 @@ void op_pod_name(const char *job, const struct op_pod_id *pod, char out[OP_CHILD
     case OP_EVALUATOR: snprintf(out, OP_CHILD_NAME_MAX, "%s-evaluator-%" PRIu64, job, pod->incarnation); return;
     case OP_LEARNER: break;
     }
-    if (pod->pods > 1) {
+    if (pod->is_spare) {
+        snprintf(out, OP_CHILD_NAME_MAX, "%s-spare-%u-%" PRIu64 "-%u", job, pod->id, pod->incarnation, pod->rank);
+    } else if (pod->pods > 1) {
         op_pod_hostname(pod, pod->rank, host);
         snprintf(out, OP_CHILD_NAME_MAX, "%.45s-%.48s", job, host);
     } else {

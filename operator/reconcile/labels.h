@@ -30,6 +30,7 @@
 #define OP_ANNOTATION_ADMITTED "diloco.dev/admitted-at" /* On the StatefulSet: when a rejected pod became admissible. */
 #define OP_ANNOTATION_AVOIDS "diloco.dev/avoided-nodes" /* On a learner's pod: how many nodes its affinity excludes. */
 #define OP_COMPONENT_EXPORT "export"                    /* See export_pod.h. */
+#define OP_ROLE_SPARE "spare"                           /* See controller/spares.c. */
 #define OP_APP_NAME "diloco"
 #define OP_MANAGER "diloco-operator"
 
@@ -72,10 +73,11 @@ struct op_pod_id { /* What tells the pods of a job apart. */
     uint32_t id; /* A learner's id, a syncer's shard. */
     uint64_t incarnation;
     uint32_t rank, pods; /* The pod's place among those of its learner, and their number; 0 and 1 mean the same. */
+    bool is_spare;       /* A placeholder for a pod that the learner lacks; `rank` tells its spares apart. */
 };
 
 /* "<job>-learner-<id>-<incarnation>", with "-<rank>" where a learner has several pods; "<job>-evaluator-<incarnation>",
- * "<job>-syncer-<shard>". */
+ * "<job>-syncer-<shard>", "<job>-spare-<id>-<incarnation>-<rank>". */
 void op_pod_name(const char *job, const struct op_pod_id *pod, char out[OP_CHILD_NAME_MAX]);
 /* The host name of a learner's pod of that rank, "learner-<id>-<incarnation>-<rank>": a DNS label below the Service
  * OP_OWNED_PEERS. */

@@ -61,6 +61,7 @@ struct op_render {
     const struct op_syncer_set *set;  /* For OP_OWNED_SET; NULL: a new StatefulSet. */
     const char *const *avoided_nodes; /* For a learner's pod: names of nodes that it must not run on. */
     uint32_t avoided_count;
+    const char *kept_node;        /* For a learner's pod: the node that it prefers; NULL: none. */
     const struct op_guest *guest; /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
     bool has_trained;             /* For OP_OWNED_SPEC: a round has been merged. */
     uint32_t range_violations;    /* What a LimitRange has objected to in such pods (admission.h). */

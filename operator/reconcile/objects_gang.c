@@ -175,6 +175,26 @@ void op_render_gang(const struct op_render *render, const struct op_pod_id *pod,
     op_owned_name(OP_OWNED_PEERS, render->spec->name, render->job_uid, name);
     op_tree_text(spec, "subdomain", name);
     add_variables(render, pod, name, container);
+    if (render->kept_node == NULL || pool->gang.topology_key[0] != 0) { /* Two preferences would compete. */
+        place_together(render, pod, pool->gang.topology_key, spec);
+    }
+    if (pod->pods > 1) {
+        join_group(render, pod, pool, root);
+    }
+}
+
+void op_render_spare(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
+                     cJSON *root, cJSON *container)
+{
+    cJSON *spec = op_tree_object(root, "spec");
+    op_tree_set(container, "command", cJSON_CreateStringArray((const char *const[]){"sleep", "2147483647"}, 2));
+    cJSON_DeleteItemFromObjectCaseSensitive(container, "args");
+    op_render_drop_hooks(container);
+    op_tree_text(spec, "restartPolicy", "Always"); /* It holds its place even if the image has no `sleep`. */
+    op_tree_number(spec, "terminationGracePeriodSeconds", 1);
+    cJSON *token = op_render_volume(spec, "diloco-token");
+    cJSON_DeleteItemFromObjectCaseSensitive(token, "secret");
+    op_tree_object(token, "emptyDir");
+    op_render_low_priority(render, spec);
     place_together(render, pod, pool->gang.topology_key, spec);
-    join_group(render, pod, pool, root);
 }

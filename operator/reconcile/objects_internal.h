@@ -43,12 +43,16 @@ void op_render_variable(cJSON *container, const char *name, const char *value, c
  * whole pod. */
 void op_render_gang(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
                     cJSON *root, cJSON *container);
+/* Turns a learner's pod into one that holds the same resources and does not train. */
+void op_render_spare(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
+                     cJSON *root, cJSON *container);
 
 /* Submits a learner's pod to its pool's Kueue or Volcano queue. */
 void op_render_queue(const struct dl_pool_spec *pool, cJSON *root);
 
 /* Returns the pod's volume of that name, and adds it if it is missing. */
 cJSON *op_render_volume(cJSON *spec, const char *name);
+void op_render_drop_hooks(cJSON *container); /* Probes and lifecycle hooks, which belong to the trainer. */
 /* Mounts a volume and returns the mount. NULL: the template already mounts something at `path`. */
 cJSON *op_render_mount(cJSON *container, const char *volume, const char *path, bool read_only);
 
@@ -77,6 +81,7 @@ void op_render_toleration(cJSON *spec, const char *key, const char *effect, doub
 void op_render_syncer_placement(const struct op_render *render, cJSON *spec);
 void op_render_learner_placement(const struct op_render *render, const struct op_pod_id *pod,
                                  const struct dl_pool_spec *pool, cJSON *root);
+void op_render_low_priority(const struct op_render *render, cJSON *spec); /* Unless the template names a class. */
 
 /* Renders the pod template of the syncers' StatefulSet. */
 DL_MUST_CHECK enum dl_rc op_render_syncer_template(const struct op_render *render, cJSON *into, struct dl_err *err);

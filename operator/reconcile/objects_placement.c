@@ -87,11 +87,33 @@ static void avoid_nodes(const struct op_render *render, cJSON *root)
     op_tree_text(op_tree_object(op_tree_object(root, "metadata"), "annotations"), OP_ANNOTATION_AVOIDS, count);
 }
 
+/* This is a preference, because another pod may have taken the node since the learner's last pod left it. */
+static void prefer_node(const char *node, cJSON *spec)
+{
+    cJSON *affinity = op_tree_object(op_tree_object(spec, "affinity"), "nodeAffinity");
+    cJSON *wish = op_tree_append(op_tree_array(affinity, "preferredDuringSchedulingIgnoredDuringExecution"));
+    op_tree_number(wish, "weight", 100);
+    cJSON *rule = op_tree_append(op_tree_array(op_tree_object(wish, "preference"), "matchFields"));
+    op_tree_text(rule, "key", "metadata.name");
+    op_tree_text(rule, "operator", "In");
+    op_tree_set(rule, "values", cJSON_CreateStringArray(&node, 1));
+}
+
+void op_render_low_priority(const struct op_render *render, cJSON *spec)
+{
+    const char *class_name = render->options->scavenge_priority_class;
+    if (class_name != NULL && class_name[0] != 0) {
+        op_tree_text_if_missing(spec, "priorityClassName", class_name);
+    }
+}
+
 void op_render_learner_placement(const struct op_render *render, const struct op_pod_id *pod,
                                  const struct dl_pool_spec *pool, cJSON *root)
 {
     cJSON *spec = op_tree_object(root, "spec");
-    if (pod->pods <= 1) {
+    if (render->kept_node != NULL) {
+        prefer_node(render->kept_node, spec);
+    } else if (pod->pods <= 1 && !pod->is_spare) {
         spread(render, spec);
     }
     if (render->avoided_count > 0) {
@@ -103,8 +125,5 @@ void op_render_learner_placement(const struct op_render *render, const struct op
     for (uint32_t i = 0; i < op_spot_label_count; i++) {
         op_render_toleration(spec, op_spot_labels[i].key, "NoSchedule", 0);
     }
-    const char *class_name = render->options->scavenge_priority_class;
-    if (class_name != NULL && class_name[0] != 0) {
-        op_tree_text_if_missing(spec, "priorityClassName", class_name);
-    }
+    op_render_low_priority(render, spec);
 }

@@ -480,6 +480,14 @@ static void add_worker_arguments(cJSON *container, enum op_kind kind, const cJSO
     }
 }
 
+void op_render_drop_hooks(cJSON *container)
+{
+    static const char *const hooks[] = {"livenessProbe", "readinessProbe", "startupProbe", "lifecycle"};
+    for (size_t i = 0; i < DL_COUNT_OF(hooks); i++) {
+        cJSON_DeleteItemFromObjectCaseSensitive(container, hooks[i]);
+    }
+}
+
 /* Removes extended resources and dynamic resource claims. */
 static void drop_accelerators(cJSON *container)
 {
@@ -508,10 +516,8 @@ static void turn_into_evaluator(const struct op_render *render, cJSON *spec)
         cJSON_Delete(kept);
         return;
     }
-    static const char *const unwanted[] = {"livenessProbe", "readinessProbe", "startupProbe", "lifecycle", "ports"};
-    for (size_t i = 0; i < DL_COUNT_OF(unwanted); i++) {
-        cJSON_DeleteItemFromObjectCaseSensitive(container, unwanted[i]);
-    }
+    op_render_drop_hooks(container);
+    cJSON_DeleteItemFromObjectCaseSensitive(container, "ports");
     drop_accelerators(container);
     cJSON *init;
     cJSON_ArrayForEach(init, member(spec, "initContainers"))
@@ -520,6 +526,12 @@ static void turn_into_evaluator(const struct op_render *render, cJSON *spec)
     }
     cJSON_DeleteItemFromObjectCaseSensitive(spec, "resourceClaims");
     op_render_output(render->spec->name, spec, container, false);
+}
+
+/* An elastic learner that has shrunk to one pod stays a gang: its command may use the rendezvous variables. */
+static bool is_gang(const struct op_pod_id *pod, const struct dl_pool_spec *pool)
+{
+    return pod->pods > 1 || (pod->kind == OP_LEARNER && pool->min_pods != 0 && pool->pods_per_learner > 1);
 }
 
 static void complete_worker(const struct op_render *render, cJSON *root, const struct op_pod_id *pod, uint32_t pool)
@@ -545,7 +557,9 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         describe_learner(container, from, pod->id + (render->guest != NULL ? render->guest->first_learner : 0));
         op_render_queue(from, root);
     }
-    if (pod->pods > 1) {
+    if (pod->is_spare) {
+        op_render_spare(render, pod, from, root, container);
+    } else if (is_gang(pod, from)) {
         op_render_gang(render, pod, from, root, container);
     }
     if (is_own_image && dl_is_bucket_url(render->spec->training.initial_weights)) {
@@ -569,7 +583,7 @@ static void label_number(cJSON *labels, const char *key, uint64_t value)
 static cJSON *render_pod(const struct op_render *render, const struct op_pod_id *pod, uint32_t pool, cJSON *from)
 {
     char name[OP_CHILD_NAME_MAX];
-    const char *kind = op_kind_name(pod->kind);
+    const char *kind = pod->is_spare ? OP_ROLE_SPARE : op_kind_name(pod->kind);
     op_pod_name(render->spec->name, pod, name);
     cJSON *root = cJSON_CreateObject();
     op_tree_text(root, "apiVersion", "v1");
@@ -597,7 +611,7 @@ static cJSON *render_pod(const struct op_render *render, const struct op_pod_id 
         label_number(labels, OP_LABEL_LEARNER, pod->id);
         label_number(labels, OP_LABEL_RANK, pod->rank);
     }
-    if (pod->pods > 1) {
+    if (is_gang(pod, &render->spec->learners.pools[pool]) && !pod->is_spare) {
         label_number(labels, OP_LABEL_PODS, pod->pods);
     }
     complete_worker(render, root, pod, pool);
@@ -612,7 +626,7 @@ enum dl_rc op_render_pod(const struct op_render *render, const struct op_pod_id 
     if (pod->kind == OP_SYNCER || pool >= learners->pool_count) {
         return dl_err_set(err, DL_EINVAL, "no pod of kind %s in pool %u", op_kind_name(pod->kind), pool);
     }
-    if (pod->pods > 1 && !is_custom(learners->pools[pool].template_json)) {
+    if (is_gang(pod, &learners->pools[pool]) && !is_custom(learners->pools[pool].template_json)) {
         return dl_err_set(
             err, DL_EINVAL,
             "spec.learners.pools[%s].podsPerLearner: the built-in trainer runs in one pod; set 1, or give "

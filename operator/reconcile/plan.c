@@ -26,13 +26,14 @@ const struct op_limits op_limits_default = {
     .expect_ns = 30 * SECOND,
     .finish_ns = 60 * SECOND,
     .grace_ns = 0,
+    .settle_ns = 15 * SECOND,
 };
 
 static const char *const kind_names[] = {"syncer", "learner", "evaluator"};
 static const char *const reason_names[OP_REASON_COUNT] = {
     "None",      "Wanted",          "Replacement",      "ScaleDown", "Unschedulable",   "NodeLost",         "Suspended",
     "Completed", "StopRequested",   "DeadlineExceeded", "TimedOut",  "SyncerFailed",    "BadInput",         "Refused",
-    "CrashLoop", "EvaluatorFailed", "GangBroken",       "Waiting",   "TemplateChanged", "SyncerNeedsQuota",
+    "CrashLoop", "EvaluatorFailed", "GangBroken",       "Waiting",   "TemplateChanged", "SyncerNeedsQuota", "Resize",
 };
 static_assert(OP_JOB_FAILED + 1 == DL_JOB_PHASE_COUNT, "each phase has a name");
 
@@ -140,6 +141,14 @@ void op_planner_wake(struct op_planner *planner, int64_t at_ns)
     planner->plan->next_ns = DL_MIN(planner->plan->next_ns, at_ns);
 }
 
+bool op_planner_is_due(struct op_planner *planner, int64_t at_ns)
+{
+    if (planner->now_ns < at_ns) {
+        op_planner_wake(planner, at_ns);
+    }
+    return planner->now_ns >= at_ns;
+}
+
 void op_planner_end(struct op_planner *planner, enum op_job_phase outcome, enum op_reason reason)
 {
     if (planner->is_ending) {
@@ -191,6 +200,7 @@ void op_plan_on_start_failed(struct op_planner *planner, const struct op_wanted 
     slot->expected = false;
     slot->counted = slot->incarnation;
     op_planner_back_off(planner, &wanted->limits, slot, true);
+    op_planner_size_on_refusal(planner, wanted, slot);
 }
 
 void op_plan_on_gone(struct op_planner *planner, enum op_kind kind, uint32_t id, uint64_t incarnation, int64_t now_ns)
@@ -228,6 +238,9 @@ static void fresh_chances(struct op_planner *planner)
     }
     fresh_chance(planner, &planner->evaluator);
     planner->suspect_count = 0;
+    if (planner->wanted->rooms == NULL) { /* An edited template may fit; a local run's program stays the same. */
+        memset(planner->size_records, 0, sizeof planner->size_records);
+    }
 }
 
 static bool is_startable(struct op_planner *planner, const struct op_slot *slot)
@@ -246,11 +259,15 @@ static void start(struct op_planner *planner, struct op_slot *slot)
 {
     enum op_reason reason = slot->reason == OP_REASON_REPLACEMENT ? OP_REASON_REPLACEMENT : OP_REASON_WANTED;
     uint64_t incarnation = DL_MAX(slot->incarnation, planner->wanted->incarnation_base) + 1;
-    if (!op_planner_add(planner, OP_START, slot, incarnation, reason)) {
+    uint32_t size = 0;
+    if (!op_planner_choose_size(planner, slot, &size) ||
+        !op_planner_add(planner, OP_START, slot, incarnation, reason)) {
         return;
     }
+    planner->plan->changes[planner->plan->change_count - 1].size = size;
+    op_sizing_on_start(&slot->sizing, size);
     slot->incarnation = incarnation;
-    slot->expected = slot->is_new = true;
+    slot->expected = slot->is_new = slot->was_started_here = true;
     slot->seen = slot->is_whole = slot->takes_any_node = false;
     slot->half_since_ns = 0;
     slot->restarts = 0;
@@ -312,9 +329,10 @@ static void run(struct op_planner *planner)
         } else if (may_start && !op_planner_is_last(planner) && taken < wanted->learners_max &&
                    is_startable(planner, slot)) {
             start(planner, slot);
-            taken++;
+            taken += slot->expected ? 1 : 0;
         }
     }
+    op_planner_resize(planner, may_start && !op_planner_is_last(planner));
     planner->evaluator.exists = wanted->evaluator;
     replace_if_outdated(planner, &planner->evaluator);
     if (planner->evaluator.given_up) {
@@ -353,12 +371,27 @@ static void count_learners(const struct op_planner *planner, struct op_plan *pla
         plan->connected += connected;
         pool->running += running;
         pool->connected += connected;
+        pool->size += running ? current->size : 0;
+        pool->shrunk += running && op_slot_is_shrunk(planner->wanted, slot) ? 1 : 0;
         plan->starting += current->state == OP_PENDING || current->state == OP_STARTING ? 1 : 0;
         plan->terminating += current->state == OP_TERMINATING ? 1 : 0;
     }
     for (uint32_t i = 0; i < planner->wanted->shards && i < planner->syncer_count; i++) {
         const struct op_instance *current = planner->syncers[i].current;
         plan->syncers_ready += current != NULL && current->state == OP_RUNNING && current->ready ? 1 : 0;
+    }
+}
+
+static void describe_learners(struct op_plan *plan)
+{
+    uint32_t shrunk = 0;
+    for (uint32_t i = 0; i < DL_SPEC_POOLS_MAX; i++) {
+        shrunk += plan->pools[i].shrunk;
+    }
+    int used =
+        snprintf(plan->message, sizeof plan->message, "%u/%u learners connected", plan->connected, plan->desired);
+    if (shrunk > 0) {
+        snprintf(plan->message + used, sizeof plan->message - (size_t)used, ", %u below full size", shrunk);
     }
 }
 
@@ -389,7 +422,7 @@ static void describe(struct op_planner *planner, struct op_plan *plan)
     } else {
         plan->phase = OP_JOB_RUNNING;
         plan->reason = plan->connected < plan->desired ? OP_REASON_WAITING : OP_REASON_NONE;
-        snprintf(plan->message, sizeof plan->message, "%u/%u learners connected", plan->connected, plan->desired);
+        describe_learners(plan);
     }
 }
 

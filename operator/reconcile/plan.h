@@ -22,13 +22,16 @@
  *   Nodes        New learners avoid a node on which learners keep crashing, for a limited time (plan_nodes.c).
  *   Shards       When one shard of the syncer succeeds, the others are told to finish; one that is down is started
  *                again for that, within `finish_ns`.
- *   Scale-down   Those learners go first that do not run, then those that are not ready, then the disrupted, the most
- *                stale, the slowest, and last the highest id. A learner is asked to stop before it is stopped.
+ *   Scale-down   Those learners go first that do not run, then those that are not ready, then the disrupted, the
+ *                smallest, the most stale, the slowest, and last the highest id. A learner is asked to stop before it
+ *                is stopped.
  *   Maximum      Instances that start, run or terminate are never more than `learners_max`, so a replacement waits
  *                for the place. Lost ones do not count: they are replaced without waiting for them to vanish.
  *   Gangs        A learner of several pods is one instance: it runs when all its pods run. When one of them fails, is
  *                taken away or is lost, the others are removed, too, and a new incarnation starts. When some find room
  *                and others do not for `gang_pending_ns`, all are withdrawn, and the learner tries again later.
+ *   Sizes        A learner of an elastic pool starts with the size that it has room for, and is restarted when it has
+ *                room for more (size.h). It grows only while no other learner is starting.
  *   Templates    An instance that has never run is replaced when its template changes. One that runs is left alone.
  *   Quota        While a syncer lacks quota nothing else starts, and the evaluator and the learners are withdrawn one
  *                at a time, in the order of a scale-down.
@@ -46,6 +49,7 @@
 #include "common/spec/spec.h"
 #include "common/storage_notices.h"
 #include "common/text/json.h"
+#include "operator/reconcile/size.h"
 
 #define OP_PLAN_CHANGES_MAX 128 /* A plan with more to do gives the rest at the next call, which is then due at once. */
 #define OP_PLAN_TEXT_MAX 256
@@ -100,9 +104,12 @@ struct op_instance {
     bool avoids_nodes; /* It was started with some nodes excluded. */
     bool is_outdated;  /* It has never run, and its template has changed since it was created. */
     bool is_rejected;  /* With OP_ENDED: its node could not provide its devices. */
+    uint32_t size;     /* A learner's pods, or its ranks on one machine. */
+    uint32_t room;     /* On a cluster: its pods and spare pods that have a node and can keep it. */
     /* op_instances_join sets these, for learners of several pods. */
     uint32_t pods_seen, pods_up, pods_placed; /* Those observed; those not ended; those that have a node. */
-    int64_t first_left_ns;                    /* When the first pod ended with 0 while others go on; 0: none did. */
+    uint32_t pods_lost;
+    int64_t first_left_ns; /* When the first pod ended with 0 while others go on; 0: none did. */
 };
 
 /* Joins instances that are pods of one learner's incarnation into one, as the planner expects them. Works in place,
@@ -119,8 +126,9 @@ struct op_limits {
     /* After a job that has succeeded a trainer of the user's own may go on for so long, to save or to evaluate, before
      * it is asked. 0: it is the built-in one, which has nothing left to do. */
     int64_t linger_ns;
-    int64_t grace_ns; /* From there until they are killed. 0: never (a kubelet does it). */
-    int64_t retry_ns; /* Wait before a learner that was given up for crashes is tried again. 0: never. */
+    int64_t grace_ns;  /* From there until they are killed. 0: never (a kubelet does it). */
+    int64_t retry_ns;  /* Wait before a learner that was given up for crashes is tried again. 0: never. */
+    int64_t settle_ns; /* How long room, or the lack of it, has to last before a learner is resized for it. */
 };
 extern const struct op_limits op_limits_default;
 #define OP_TRAINER_LINGER_NS INT64_C(600000000000) /* For limits.linger_ns. */
@@ -133,6 +141,8 @@ struct op_wanted_pool {
     uint32_t scavenge_max; /* Learners of this pool, the steady ones included. */
     int64_t pending_ns, cooldown_ns;
     int64_t gang_pending_ns; /* Bound of the time for which a learner holds room for only some of its pods. */
+    struct op_sizes sizes;
+    bool is_all_or_none; /* A gang scheduler places its pods. */
 };
 
 enum op_stop_wish { OP_WISH_NONE, OP_WISH_STOP, OP_WISH_KILL };
@@ -160,6 +170,7 @@ struct op_wanted {
     uint64_t incarnation_base; /* First incarnations are above it: an earlier planner may have given the lower ones. */
     /* Nodes added, freed or removed so far. A change ends the backoff of scavenging pools. */
     uint64_t capacity_changes;
+    const uint32_t *rooms; /* On one machine: each learner id's room for ranks. Borrowed. NULL on a cluster. */
     struct op_limits limits;
 };
 
@@ -200,6 +211,7 @@ enum op_reason {
     OP_REASON_WAITING,          /* For learners, syncers, a backoff. */
     OP_REASON_TEMPLATE_CHANGED,
     OP_REASON_SYNCER_NEEDS_QUOTA,
+    OP_REASON_RESIZE,
     OP_REASON_COUNT
 };
 const char *op_reason_name(enum op_reason reason); /* "ScaleDown", ...: for conditions and events. */
@@ -233,11 +245,15 @@ struct op_change {
     uint64_t incarnation;
     enum op_reason reason;
     bool avoids_nodes; /* With OP_START: exclude op_planner_avoided_nodes. */
+    uint32_t size;     /* With OP_START of a learner: its pods, or its ranks on one machine. */
 };
 
 struct op_plan_pool {
     uint32_t desired, running, connected;
-    uint32_t scavenged; /* So many of `desired` are beyond the pool's replicas. */
+    uint32_t scavenged;    /* So many of `desired` are beyond the pool's replicas. */
+    uint32_t size, shrunk; /* The running learners' sizes added up; how many of them are below the full size. */
+    uint32_t excluded;     /* Not 0: this call has excluded the sizes up to this one, */
+    int64_t excluded_ns;   /* for so long. */
 };
 
 struct op_plan {
@@ -245,6 +261,7 @@ struct op_plan {
     enum op_reason reason;
     char message[OP_PLAN_TEXT_MAX];
     bool is_uploading; /* The syncers stay for their last upload. */
+    bool is_resizing;  /* A learner is between two incarnations, and pending spare pods would take its nodes. */
     uint32_t desired, running, connected, starting, terminating, waiting, given_up; /* Numbers of learners. */
     uint32_t crash_looping; /* Learners that are down after repeated crashes and will be tried again. */
     uint32_t given_up_id;   /* One of those given up, and why. */
@@ -280,6 +297,12 @@ enum op_reason op_planner_given_up(const struct op_planner *planner, enum op_kin
 
 /* Lists the nodes that new learners should avoid and returns their number. Names are borrowed until the next plan. */
 uint32_t op_planner_avoided_nodes(const struct op_planner *planner, const char *names[OP_SUSPECT_NODES_MAX]);
+
+struct op_spares { /* The spare pods that a learner should have, as of the last plan. */
+    uint32_t count, pool;
+    uint64_t incarnation;
+};
+struct op_spares op_planner_spares(const struct op_planner *planner, uint32_t id);
 
 /* Writes what cannot be observed again into the object that `out` has open. It changes only when something happens. */
 void op_planner_save(const struct op_planner *planner, const struct op_wanted *wanted, struct dl_json_out *out);

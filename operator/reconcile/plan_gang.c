@@ -84,6 +84,7 @@ static void conclude(struct op_instance *sum, const struct tally *tally, int64_t
 {
     uint32_t living = tally->pending + tally->starting + tally->running;
     sum->pods_up = living + tally->terminating;
+    sum->pods_lost = tally->lost;
     sum->pods_placed = tally->starting + tally->running;
     sum->since_ns = sum->unschedulable ? tally->unschedulable_ns : tally->latest_ns;
     if (tally->lost > 0) {
@@ -114,11 +115,13 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
     struct tally tally = {0};
     uint32_t seen = 0;
     sum.tokens_per_second = 0;
+    sum.room = 0;
     sum.ready = true;
     for (; seen < count && compare(first, &first[seen]) == 0; seen++) {
         const struct op_instance *pod = &first[seen];
         count_pod(&tally, pod);
         sum.pods = DL_MAX(sum.pods, pod->pods);
+        sum.room += pod->room;
         sum.started_ns = DL_MAX(sum.started_ns, pod->started_ns);
         sum.ready = sum.ready && pod->ready;
         sum.connected = sum.connected || pod->connected; /* One process of a learner talks to the syncers. */

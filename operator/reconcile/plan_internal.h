@@ -29,6 +29,11 @@ struct op_slot {
     uint32_t crashes, short_lives; /* In a row. */
     uint32_t restarts;             /* Restarts in place of this incarnation that have been dealt with. */
     int last_code;                 /* Exit code of the last end that was no disruption; 0: none. */
+    struct op_sizing sizing;
+    bool was_started_here;   /* This planner has started `incarnation`. */
+    uint32_t room;           /* The room for its next start on a cluster; 0: unknown. */
+    uint32_t spares;         /* Spare pods that it should have. */
+    int64_t moving_until_ns; /* Until then at most, it is on its way back to its nodes. */
     /* These are valid during one call of the planner. */
     const struct op_instance *current; /* The instance of the newest incarnation, if it is alive. */
     uint32_t alive; /* Observed instances of any incarnation that are pending, starting, running or terminating. */
@@ -56,6 +61,7 @@ struct op_planner {
     struct op_slot *syncers, *learners;
     struct op_slot evaluator;
     struct op_scavenging scavenging[DL_SPEC_POOLS_MAX];
+    struct op_size_record size_records[DL_SPEC_POOLS_MAX];
     bool is_started;
     bool had_syncers; /* All were ready once: learners that run train on without them. */
     bool had_remote;  /* Invited learners have joined. They may be cut off now and return later. */
@@ -93,6 +99,8 @@ bool op_planner_add(struct op_planner *planner, enum op_change_type type, const 
 /* Stops the slot's newest incarnation, whose end then costs no backoff. False: the plan is full. */
 bool op_planner_withdraw(struct op_planner *planner, struct op_slot *slot, enum op_reason reason);
 void op_planner_wake(struct op_planner *planner, int64_t at_ns);
+/* Whether the time has come. If not, the planner is woken then. */
+bool op_planner_is_due(struct op_planner *planner, int64_t at_ns);
 void op_planner_end(struct op_planner *planner, enum op_job_phase outcome, enum op_reason reason);
 
 /* plan_end.c */
@@ -120,6 +128,19 @@ void op_planner_back_off(struct op_planner *planner, const struct op_limits *lim
 void op_planner_judge_gang(struct op_planner *planner, struct op_slot *slot, struct op_instance *gang);
 /* There may be more room now: learners that were withdrawn try again at once. */
 void op_planner_retry_gangs(struct op_planner *planner);
+
+/* plan_size.c */
+/* The size of the slot's next start. False: it has to wait for room. */
+bool op_planner_choose_size(const struct op_planner *planner, const struct op_slot *slot, uint32_t *size);
+/* These two take in the slot's newest incarnation. */
+void op_planner_size_on_alive(struct op_slot *slot, const struct op_instance *instance);
+void op_planner_size_on_end(struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance);
+void op_planner_size_on_refusal(struct op_planner *planner, const struct op_wanted *wanted, struct op_slot *slot);
+/* Whether this end is blamed on the learner's size, which is then excluded. */
+bool op_planner_excludes_size(struct op_planner *planner, struct op_slot *slot, enum op_end end, int code);
+/* Withdraws the learners that should have another size. */
+void op_planner_resize(struct op_planner *planner, bool may_start);
+bool op_slot_is_shrunk(const struct op_wanted *wanted, const struct op_slot *slot);
 
 /* plan_nodes.c */
 /* Counts crashes of learners against a node. NULL is fine. */

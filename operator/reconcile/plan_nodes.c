@@ -73,20 +73,11 @@ uint32_t op_planner_avoided_nodes(const struct op_planner *planner, const char *
     return count;
 }
 
-/* Whether the time has come. If not, the planner is woken then. */
-static bool is_due(struct op_planner *planner, int64_t at_ns)
-{
-    if (planner->now_ns < at_ns) {
-        op_planner_wake(planner, at_ns);
-    }
-    return planner->now_ns >= at_ns;
-}
-
 static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot *slot)
 {
     const struct op_instance *current = slot->current;
     if (current != NULL && current->avoids_nodes && current->state == OP_PENDING && current->unschedulable &&
-        !slot->leaving && is_due(planner, current->since_ns + ELSEWHERE_NS) &&
+        !slot->leaving && op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) &&
         op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
         slot->takes_any_node = true;
     }
@@ -98,7 +89,7 @@ static bool has_healthy_learner(struct op_planner *planner)
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         const struct op_instance *current = planner->learners[i].current;
         if (current != NULL && current->state == OP_RUNNING &&
-            is_due(planner, current->started_ns + planner->wanted->limits.healthy_ns)) {
+            op_planner_is_due(planner, current->started_ns + planner->wanted->limits.healthy_ns)) {
             return true;
         }
     }
@@ -111,14 +102,16 @@ static bool is_retried(struct op_planner *planner, const struct op_slot *slot)
         return false;
     }
     if (slot->reason == OP_REASON_REFUSED) {
-        return planner->wanted->is_guest && is_due(planner, slot->next_start_ns);
+        return planner->wanted->is_guest && op_planner_is_due(planner, slot->next_start_ns);
     }
-    return slot->reason == OP_REASON_CRASH_LOOP && is_due(planner, slot->next_start_ns) && has_healthy_learner(planner);
+    return slot->reason == OP_REASON_CRASH_LOOP && op_planner_is_due(planner, slot->next_start_ns) &&
+           has_healthy_learner(planner);
 }
 
 void op_planner_heal(struct op_planner *planner)
 {
-    while (planner->suspect_count > 0 && is_due(planner, oldest_suspect(planner)->last_crash_ns + SUSPECT_NS)) {
+    while (planner->suspect_count > 0 &&
+           op_planner_is_due(planner, oldest_suspect(planner)->last_crash_ns + SUSPECT_NS)) {
         forgive(planner, oldest_suspect(planner));
     }
     for (uint32_t i = 0; i < planner->learner_count; i++) {

@@ -101,6 +101,11 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, enum op_
         op_planner_end(planner, OP_JOB_FAILED, OP_REASON_TIMED_OUT);
         return;
     }
+    if (op_planner_excludes_size(planner, slot, end, code)) {
+        slot->crashes = slot->short_lives = 0;
+        op_planner_back_off(planner, limits, slot, true);
+        return;
+    }
     if (end == OP_END_EXIT && (code == DL_EXIT_USAGE || code == DL_EXIT_REFUSED)) {
         give_up(planner, slot, code == DL_EXIT_USAGE ? OP_REASON_BAD_INPUT : OP_REASON_REFUSED);
         return;
@@ -184,7 +189,7 @@ static void adopt(struct op_planner *planner, struct op_slot *slot, const struct
     slot->expected = false;
     slot->seen = false;
     slot->expected_since_ns = instance->started_ns;
-    slot->is_whole = false;
+    slot->is_whole = slot->was_started_here = false;
     slot->pool = instance->pool;
     slot->exists = true;
     slot->given_up = false; /* A restored verdict may be older than this instance. */
@@ -218,6 +223,7 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
     case OP_ENDED:
         if (is_newest) {
             blame_node(planner, slot, &seen, 1 + seen.restarts - DL_MIN(slot->restarts, seen.restarts));
+            op_planner_size_on_end(planner, slot, &seen);
             count_end(planner, slot, seen.end, seen.code, lived_ns);
         }
         /* Its place is taken until the last of its pods is gone, or the one whose kubelet would start it again. */
@@ -227,7 +233,10 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
         return;
     case OP_LOST:
         if (is_newest) {
+            op_planner_size_on_end(planner, slot, &seen);
             count_end(planner, slot, OP_END_NODE_LOST, 0, lived_ns);
+        } else if (instance->incarnation == slot->incarnation) { /* Its other pods failed before the loss was known. */
+            slot->room = DL_MIN(slot->room, seen.size - seen.pods_lost);
         }
         slot->alive += seen.pods_up > 0 ? 1 : 0;
         op_planner_add(planner, OP_STOP, slot, instance->incarnation, OP_REASON_NODE_LOST);
@@ -247,6 +256,7 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
             slot->restarts = instance->restarts;
         }
         count_restarts(planner, slot, instance);
+        op_planner_size_on_alive(slot, instance);
         slot->current = instance;
         slot->expected = false;
         slot->seen = true;
@@ -259,6 +269,10 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
          * made, and these are the others. */
         op_planner_add(planner, OP_STOP, slot, instance->incarnation,
                        instance->pods > 1 ? OP_REASON_GANG_BROKEN : OP_REASON_REPLACEMENT);
+    } else if (planner->wanted->rooms != NULL &&
+               (planner->wanted->wish == OP_WISH_KILL ||
+                op_planner_is_due(planner, seen.since_ns + planner->wanted->limits.finish_ns))) {
+        op_planner_add(planner, OP_KILL, slot, instance->incarnation, OP_REASON_RESIZE); /* No kubelet does it. */
     }
 }
 
@@ -302,7 +316,7 @@ static void reset(struct op_planner *planner, struct op_slot *slot)
 {
     (void)planner;
     slot->current = NULL;
-    slot->alive = 0;
+    slot->alive = slot->spares = 0;
 }
 
 void op_planner_observe(struct op_planner *planner, const struct op_instance *instances, uint32_t count)

@@ -85,7 +85,8 @@ static void scavenge_pool(struct op_planner *planner, uint32_t pool)
         }
         members++;
         const struct op_instance *current = slot->current;
-        running += current != NULL && current->state == OP_RUNNING ? 1 : 0;
+        /* Free capacity goes to shrunken learners first. */
+        running += current != NULL && current->state == OP_RUNNING && !op_slot_is_shrunk(planner->wanted, slot) ? 1 : 0;
         if (current != NULL && current->state == OP_PENDING && current->unschedulable) {
             int64_t until_ns = current->since_ns + wanted->pending_ns;
             if (planner->now_ns >= until_ns && state->extra > 0) {
@@ -153,6 +154,9 @@ static bool goes_before(const struct op_slot *a, const struct op_slot *b)
     }
     if (rank_a > 0) {
         const struct op_instance *one = a->current, *other = b->current;
+        if (one->size != other->size) {
+            return one->size < other->size;
+        }
         if (one->behind != other->behind) {
             return one->behind > other->behind;
         }
@@ -304,5 +308,9 @@ void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct o
         pool->pending_ns = (int64_t)from->scavenge.pending_seconds * INT64_C(1000000000);
         pool->cooldown_ns = (int64_t)from->scavenge.cooldown_seconds * INT64_C(1000000000);
         pool->gang_pending_ns = (int64_t)from->gang.pending_seconds * INT64_C(1000000000);
+        pool->sizes = (struct op_sizes){.min = from->min_pods != 0 ? from->min_pods : from->pods_per_learner,
+                                        .max = from->pods_per_learner,
+                                        .step = from->pods_step};
+        pool->is_all_or_none = from->gang.scheduler != DL_GANG_NONE;
     }
 }

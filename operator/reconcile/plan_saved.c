@@ -1,5 +1,5 @@
 /* Saves and restores the part of the planner's memory that pods do not show: scavenged counts, crash counts, backoff,
- * suspect nodes and the decision to end. Pools and enums are stored by name, because the next reader may be another
+ * suspect nodes, excluded sizes and the decision to end. Pools and enums are stored by name, because the next reader may be another
  * version of the operator, or see an edited spec. */
 #include <string.h>
 
@@ -51,6 +51,23 @@ static void save_scavenging(const struct op_planner *planner, const struct op_wa
     dl_json_object_end(out);
 }
 
+static void save_sizes(const struct op_planner *planner, const struct op_wanted *wanted, struct dl_json_out *out)
+{
+    dl_json_object_begin(out, "sizes");
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        const struct op_size_record *record = &planner->size_records[i];
+        if (record->proven != 0 || record->exclusions != 0) {
+            dl_json_object_begin(out, wanted->pools[i].name);
+            dl_json_put_u64(out, "proven", record->proven);
+            dl_json_put_u64(out, "excluded", record->excluded);
+            dl_json_put_u64(out, "exclusions", record->exclusions);
+            dl_json_put_i64(out, "until", record->until_ns);
+            dl_json_object_end(out);
+        }
+    }
+    dl_json_object_end(out);
+}
+
 void op_planner_save(const struct op_planner *planner, const struct op_wanted *wanted, struct dl_json_out *out)
 {
     dl_json_put_u64(out, "spec", planner->generation);
@@ -61,6 +78,7 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
         dl_json_put_bool(out, "uploadMissed", planner->is_upload_missed);
     }
     save_scavenging(planner, wanted, out);
+    save_sizes(planner, wanted, out);
     save_slots(planner->syncers, planner->syncer_count, OP_SYNCER, wanted, out);
     save_slots(planner->learners, planner->learner_count, OP_LEARNER, wanted, out);
     save_slots(&planner->evaluator, 1, OP_EVALUATOR, wanted, out);
@@ -153,6 +171,14 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
             .failures = dl_json_u32(pool, "failures", 0),
             .last_failed = dl_json_bool(pool, "lastFailed", false),
             .backoff_until_ns = read_time(pool, "backoffUntil"),
+        };
+        pool =
+            cJSON_GetObjectItemCaseSensitive(cJSON_GetObjectItemCaseSensitive(saved, "sizes"), wanted->pools[i].name);
+        planner->size_records[i] = (struct op_size_record){
+            .proven = dl_json_u32(pool, "proven", 0),
+            .excluded = dl_json_u32(pool, "excluded", 0),
+            .exclusions = dl_json_u32(pool, "exclusions", 0),
+            .until_ns = read_time(pool, "until"),
         };
     }
     op_planner_make_slots(planner, wanted, NULL, 0);

@@ -59,8 +59,13 @@ static bool is_true(const cJSON *condition)
 static bool read_rank(const cJSON *labels, struct op_pod *out)
 {
     uint64_t rank = 0, pods = 1;
-    if (member(labels, OP_LABEL_PODS) != NULL &&
-        (!number_of(labels, OP_LABEL_RANK, &rank) || !number_of(labels, OP_LABEL_PODS, &pods))) {
+    out->is_gang = member(labels, OP_LABEL_PODS) != NULL;
+    if (out->is_spare) {
+        bool is_valid = number_of(labels, OP_LABEL_RANK, &rank) && rank < DL_SPEC_PODS_MAX;
+        out->rank = (uint32_t)rank;
+        return is_valid;
+    }
+    if (out->is_gang && (!number_of(labels, OP_LABEL_RANK, &rank) || !number_of(labels, OP_LABEL_PODS, &pods))) {
         return false;
     }
     out->rank = (uint32_t)rank;
@@ -77,11 +82,14 @@ static bool read_identity(const cJSON *metadata, struct op_pod *out)
     copy(out->job_uid, sizeof out->job_uid, text_of(labels, OP_LABEL_JOB_UID));
     copy(out->uid, sizeof out->uid, text_of(metadata, "uid"));
     copy(out->pool, sizeof out->pool, text_of(labels, OP_LABEL_POOL));
+    if (out->is_spare != (strcmp(role, OP_ROLE_SPARE) == 0)) {
+        return false;
+    }
     if (strcmp(role, "syncer") == 0) { /* A StatefulSet's pod has its shard at the end of its name. */
         const char *dash = strrchr(text_of(metadata, "name"), '-');
         out->kind = OP_SYNCER;
         id = dash != NULL && dash[1] >= '0' && dash[1] <= '9' ? strtoull(dash + 1, NULL, 10) : UINT64_MAX;
-    } else if (strcmp(role, "learner") == 0) {
+    } else if (strcmp(role, "learner") == 0 || out->is_spare) {
         out->kind = OP_LEARNER;
         if (!number_of(labels, OP_LABEL_LEARNER, &id) || !number_of(labels, OP_LABEL_INCARNATION, &out->incarnation) ||
             !read_rank(labels, out)) {
@@ -173,7 +181,7 @@ static void read_container(const cJSON *container, struct op_pod *out)
     if (ended != NULL) {
         read_end(ended, out);
         /* The restart policy is Never for the pods of a gang, OnFailure for other workers, and Always for syncers. */
-        out->is_done = out->kind != OP_SYNCER && (out->pods > 1 || out->code == 0);
+        out->is_done = out->kind != OP_SYNCER && (out->is_gang || out->code == 0);
         out->started_ns = dl_time_or_zero(text_of(ended, "startedAt"));
         out->since_ns = dl_time_or_zero(text_of(ended, "finishedAt"));
     } else if (running != NULL) {
@@ -289,9 +297,9 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out)
     out->started_ns = out->started_ns != 0 ? out->started_ns : out->created_ns;
 }
 
-bool op_pod_read(const cJSON *object, struct op_pod *out)
+static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
 {
-    *out = (struct op_pod){0};
+    *out = (struct op_pod){.is_spare = is_spare};
     if (!read_identity(member(object, "metadata"), out)) {
         return false;
     }
@@ -303,6 +311,16 @@ bool op_pod_read(const cJSON *object, struct op_pod *out)
                     dl_terms_read(text_of(member(metadata, "annotations"), OP_ANNOTATION_TERMS), out->id, &out->term);
     op_pod_read_state(object, out);
     return true;
+}
+
+bool op_pod_read(const cJSON *object, struct op_pod *out)
+{
+    return read_pod(object, false, out);
+}
+
+bool op_spare_read(const cJSON *object, struct op_pod *out)
+{
+    return read_pod(object, true, out);
 }
 
 uint64_t op_revision_digest(const char *revision)
@@ -445,6 +463,17 @@ static void set_end(const struct op_pod *pod, struct op_instance *out)
     }
 }
 
+bool op_pod_keeps_node(const struct op_pod *pod, const struct op_node *node)
+{
+    for (size_t i = 0; i < DL_COUNT_OF(ends); i++) {
+        if (strcmp(pod->reason, ends[i].reason) == 0) {
+            return false;
+        }
+    }
+    return pod->node[0] != 0 && !pod->is_leaving && !pod->is_disrupted && pod->phase != OP_POD_UNKNOWN &&
+           (node == NULL || node->is_usable);
+}
+
 /* Whether a pod is lost with its node. While the learner still talks to the syncers it lives, whatever is said of its
  * node. One that never talked shares the fate of its node. */
 static bool is_lost(const struct op_pod *pod, const struct op_pod_context *context)
@@ -510,6 +539,8 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .is_outdated = pod->kind != OP_SYNCER && op_pod_is_outdated(pod, context->template_digest),
         .is_rejected = strcmp(pod->reason, "UnexpectedAdmissionError") == 0,
         .pods = pod->pods,
+        .size = pod->pods,
+        .room = op_pod_keeps_node(pod, context->node) ? 1 : 0,
     };
     set_end(pod, out);
     const struct dl_learner_status *learner = context->learner;

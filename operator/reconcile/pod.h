@@ -27,6 +27,8 @@ struct op_pod {
     uint64_t incarnation;     /* 1 for a syncer. */
     uint64_t template_digest; /* What it was rendered from: op_pool_digest, or a syncer's revision. 0: unknown. */
     uint32_t rank, pods;      /* As in struct op_pod_id. */
+    bool is_gang;             /* Its learner has several pods, or has shrunk to one. */
+    bool is_spare;
     char uid[OP_POD_UID_MAX], job_uid[OP_POD_UID_MAX];
     char pool[DL_SPEC_NAME_MAX];
     char node[OP_NODE_NAME_MAX]; /* Empty: not placed. */
@@ -58,6 +60,8 @@ struct op_pod {
 
 /* Reads a Pod. False: it does not belong to a job, or its labels make no sense. */
 bool op_pod_read(const cJSON *object, struct op_pod *out);
+/* The same for a spare pod, which op_pod_read does not take. */
+bool op_spare_read(const cJSON *object, struct op_pod *out);
 /* Whether a pod that has never run was rendered from another template than this one. */
 bool op_pod_is_outdated(const struct op_pod *pod, uint64_t template_digest);
 /* The `template_digest` of a StatefulSet's pods of this revision; 0 for "". */
@@ -83,6 +87,9 @@ bool op_node_changes_capacity(const struct op_node *before, const struct op_node
 /* Whether this is a syncer on a node that has stopped responding. `node` NULL: unknown. A StatefulSet does not replace
  * such a pod, since the process may still be writing to its volume. */
 bool op_syncer_is_stranded(const struct op_pod *pod, const struct op_node *node);
+
+/* Whether the pod has a node on which a successor could run. `node` NULL: unknown. */
+bool op_pod_keeps_node(const struct op_pod *pod, const struct op_node *node);
 
 struct op_spot_label { /* A label by which a provider marks nodes that may be taken away. */
     const char *key, *value;

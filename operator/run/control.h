@@ -3,6 +3,7 @@
  * One line in, one answer out, then the connection ends:
  *     status                     the view as JSON
  *     scale N                    N learners from now on
+ *     nproc ID N                 learner ID has room for N ranks from now on
  *     kill learner ID [SIGNAL]   a signal to a learner's process (default KILL; names as of kill(1), or numbers)
  *     kill syncer I [SIGNAL]
  *     stop                       as Ctrl-C

@@ -165,6 +165,27 @@ enum dl_rc op_trainer_make(char *const *learner, const char *evaluator, struct o
     return DL_OK;
 }
 
+enum dl_rc op_trainer_parse_ranks(const char *text, struct op_sizes *out, struct dl_err *err)
+{
+    uint32_t numbers[] = {0, 0, 1}, count = 0;
+    const char *at = text;
+    char *end = NULL;
+    do {
+        unsigned long number = strtoul(at, &end, 10);
+        numbers[count++] = number <= OP_RANKS_MAX ? (uint32_t)number : 0;
+        at = end + 1;
+    } while (*end == ':' && count < DL_COUNT_OF(numbers));
+    struct op_sizes sizes = {.min = numbers[0], .max = numbers[count > 1 ? 1 : 0], .step = numbers[2]};
+    if (*end != 0 || !op_sizes_are_valid(sizes)) {
+        return dl_err_set(err, DL_EINVAL,
+                          "--nproc %.40s: give 1 to %d processes a learner, or a range MIN:MAX[:STEP] whose steps lead "
+                          "from MIN to MAX",
+                          text, OP_RANKS_MAX);
+    }
+    *out = sizes;
+    return DL_OK;
+}
+
 static void add_field(char out[OP_UNHEEDED_MAX], bool is_set, const char *field)
 {
     size_t used = strlen(out);
@@ -221,7 +242,11 @@ enum dl_rc op_trainer_save(const struct op_trainer *trainer, const struct op_run
     put_words(&out, "learner", trainer->learner);
     put_words(&out, "evaluator", trainer->evaluator);
     dl_json_put_text(&out, "folder", trainer->folder);
-    dl_json_put_u64(&out, "ranks", trainer->ranks);
+    dl_json_put_u64(&out, "ranks", trainer->ranks.max);
+    if (trainer->ranks.min < trainer->ranks.max) {
+        dl_json_put_u64(&out, "minRanks", trainer->ranks.min);
+        dl_json_put_u64(&out, "ranksStep", trainer->ranks.step);
+    }
     dl_json_object_end(&out);
     DL_AUTO_FREE char *text = dl_json_finish(&out);
     return text == NULL ? dl_err_set(err, DL_ENOMEM, "no memory for " OP_TRAINER_FILE)
@@ -272,7 +297,12 @@ enum dl_rc op_trainer_load(const char *run, struct op_trainer *out, struct dl_er
     if (rc == DL_OK && access(read.folder, X_OK) != 0) {
         rc = dl_err_errno(err, DL_ENOTFOUND, errno, "the folder %s, in which the trainer was started", read.folder);
     }
-    read.ranks = DL_MIN(dl_json_u32(tree, "ranks", 0), (uint32_t)OP_RANKS_MAX);
+    read.ranks.max = DL_MIN(dl_json_u32(tree, "ranks", 0), (uint32_t)OP_RANKS_MAX);
+    read.ranks.min = dl_json_u32(tree, "minRanks", read.ranks.max);
+    read.ranks.step = dl_json_u32(tree, "ranksStep", 1);
+    if (rc == DL_OK && read.ranks.max > 0 && !op_sizes_are_valid(read.ranks)) {
+        rc = dl_err_set(err, DL_EINVAL, "ranksStep does not lead from minRanks to ranks");
+    }
     cJSON_Delete(tree);
     if (rc != DL_OK) {
         op_trainer_release(&read);

@@ -9,6 +9,7 @@
 
 #include "common/err.h"
 #include "common/spec/spec.h"
+#include "operator/reconcile/size.h"
 #include "operator/run/rundir.h"
 
 #define OP_TRAINER_FILE "trainer.json" /* In the run's folder. */
@@ -20,8 +21,8 @@ struct op_trainer {
     char **learner;   /* Its command line, NULL at the end; learner[0] is a path. NULL: the built-in trainer. */
     char **evaluator; /* The same for the evaluator. NULL: the run has none. */
     char *folder;     /* Where both are started. */
-    uint32_t
-        ranks; /* Processes of each learner, told of each other as torchrun does it. 0: one that is told nothing. */
+    /* Processes of each learner, told of each other as torchrun does it. All 0: one that is told nothing. */
+    struct op_sizes ranks;
 };
 
 /* `learner`: the words behind `--`. `evaluator`: one text, split into words as a shell does; NULL: none. Both programs
@@ -30,6 +31,9 @@ struct op_trainer {
 DL_MUST_CHECK enum dl_rc op_trainer_make(char *const *learner, const char *evaluator, struct op_trainer *out,
                                          struct dl_err *err);
 void op_trainer_release(struct op_trainer *trainer);
+
+/* Parses the value of --nproc: N, MIN:MAX or MIN:MAX:STEP. DL_EINVAL: the text says what is allowed. */
+DL_MUST_CHECK enum dl_rc op_trainer_parse_ranks(const char *text, struct op_sizes *out, struct dl_err *err);
 
 /* The fields of a job that only the built-in trainer heeds, as far as somebody has set them: "training.data.paths,
  * training.initialWeights"; empty when there are none. */

@@ -115,6 +115,37 @@ def test_processes_of_a_learner_live_and_end_together(build):
         check((run.dir / "logs/learner-0.rank-2.log").exists(), "the third process has no log")
 
 
+def sizes(run, learner):
+    """The ranks of each start of the learner."""
+    texts = (e["text"] for e in run.events() if e["event"] == "started" and e["who"] == f"learner-{learner}")
+    return [int(re.search(r"(\d+) of \d+ ranks", text).group(1)) for text in texts]
+
+
+def give_room(run, learner, ranks, expected):
+    """Waits until the learner has started with these sizes, and trains with the last one."""
+    run.ask("scale", "run", "--learner", str(learner), "--nproc", str(ranks))
+    wait(lambda: len(sizes(run, learner)) >= len(expected), 60, f"starts with {expected} ranks")
+    check(sizes(run, learner) == expected, f"it started with {sizes(run, learner)} ranks, not {expected}")
+
+
+def test_a_learner_shrinks_and_grows(build):
+    with Run(build, own_job(**ENDLESS), ["--nproc", "1:3", "--", *PROGRAM, "wait=0.05", "needs=2"]) as run:
+        run.training(2)
+        give_room(run, 1, 2, [3, 2])
+        wait(lambda: "WORLD_SIZE=2" in (run.dir / "logs/learner-1.log").read_text(), 30, "two ranks")
+        give_room(run, 1, 3, [3, 2, 3])
+        give_room(run, 1, 1, [3, 2, 3, 1, 1])
+        wait(lambda: run.has_event("learners fail with 1 ranks"), 60, "the exclusion of one rank")
+        give_room(run, 1, 2, [3, 2, 3, 1, 1, 2])
+        run.training(2)
+        check(sizes(run, 0) == [3], f"the other learner was restarted: {sizes(run, 0)}")
+        for learner, ranks, expected in (("7", "1", "no learner '7'"), ("0", "4", "0 to 3 ranks"), ("0", "x", "0 to 3 ranks")):
+            said = run.ask("scale", "run", "--learner", learner, "--nproc", ranks, code=2)
+            check(expected in said, said)
+        run.process.send_signal(signal.SIGINT)
+        run.exit(60, code=STOPPED)
+
+
 def test_what_a_program_has_started_ends_with_it(build):
     """A script starts the trainer in a session of its own, as torchrun does."""
     job = own_job(learners={"replicas": 1}, **ENDLESS)
@@ -165,6 +196,9 @@ def test_what_is_wrong_is_said_before_anything_starts(build):
         (["--", "./train.py"], "python3 ./train.py"),
         (["--", "python3", "-u", "trian.py", "train.py"], "there is no script trian.py"),
         (["--"], "followed by the program"),
+        (["--nproc", "4:2", "--", "true"], "MIN:MAX[:STEP]"),
+        (["--nproc", "1:4:2", "--", "true"], "MIN:MAX[:STEP]"),
+        (["--nproc", "2:", "--", "true"], "MIN:MAX[:STEP]"),
         (["train.py"], "goes behind --"),
         (["--evaluator", "true"], "--evaluator goes with"),
         (["--evaluator", "cat x | wc", "--", "true"], "put it into a script"),
@@ -194,6 +228,6 @@ def test_what_is_wrong_is_said_before_anything_starts(build):
 if __name__ == "__main__":
     main([test_program_trains_to_the_end, test_crash_shows_its_last_lines_and_ends_the_run, test_wrong_arguments_are_not_tried_again,
           test_program_that_never_joins_ends_the_run, test_kill_scale_stop_and_resume,
-          test_processes_of_a_learner_live_and_end_together, test_what_a_program_has_started_ends_with_it,
+          test_processes_of_a_learner_live_and_end_together, test_a_learner_shrinks_and_grows, test_what_a_program_has_started_ends_with_it,
           test_evaluator_of_ones_own_reports_the_loss, test_programs_may_save_after_the_job, test_learner_with_other_tensors_is_named,
           test_what_is_wrong_is_said_before_anything_starts])

@@ -136,6 +136,8 @@ static inline void world_apply(struct world *w, const struct op_change *change)
             .connected = !w->is_loading,
             .since_ns = w->now,
             .started_ns = w->now,
+            .size = change->size,
+            .room = change->size,
         };
         return;
     }

@@ -160,7 +160,7 @@ static void test_command_lines_are_kept_with_the_run(void)
     struct op_trainer read;
     char program[] = "/bin/sh", argument[] = "say \"ü\"\n", here[] = "/tmp";
     char *learner[] = {program, argument, NULL};
-    struct op_trainer kept = {.learner = learner, .folder = here, .ranks = 4};
+    struct op_trainer kept = {.learner = learner, .folder = here, .ranks = {2, 6, 2}};
     snprintf(dir.path, sizeof dir.path, "%s", folder);
     CU_ASSERT_EQUAL_FATAL(op_trainer_load(folder, &read, &err), DL_OK);
     CU_ASSERT_PTR_NULL(read.learner); /* The built-in trainer's run. */
@@ -168,7 +168,8 @@ static void test_command_lines_are_kept_with_the_run(void)
     CU_ASSERT_EQUAL_FATAL(op_trainer_load(folder, &read, &err), DL_OK);
     CU_ASSERT_STRING_EQUAL(read.learner[1], argument);
     CU_ASSERT_PTR_NULL(read.learner[2]);
-    CU_ASSERT(read.evaluator == NULL && read.ranks == 4 && strcmp(read.folder, here) == 0);
+    CU_ASSERT(read.evaluator == NULL && strcmp(read.folder, here) == 0);
+    CU_ASSERT(read.ranks.min == 2 && read.ranks.max == 6 && read.ranks.step == 2);
     op_trainer_release(&read);
     static const char *const damaged[] = {"", "{", "[]{", "{\"learner\": [\"a\", true], \"folder\": \"/tmp\"}",
                                           "{\"learner\": [\"a\"], \"folder\": \"/nowhere\"}"};

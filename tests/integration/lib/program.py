@@ -4,8 +4,8 @@ environment alone, and then does what trainer.py does.
 
 Words after it change that: `wait=SECONDS` is the length of a step, `fail` and `usage` end it at once with a traceback
 or exit code 2, `idle` ends it with 0 without joining, `evaluate` makes it an evaluator, `after=SECONDS` saves something
-so long after the job, `wide` gives one tensor another shape in learner 1. With several processes a learner the first
-one trains, and the others end with it."""
+so long after the job, `wide` gives one tensor another shape in learner 1, `needs=N` fails with fewer ranks.
+With several processes a learner the first one trains, and the others end with it."""
 import ctypes
 import os
 import pathlib
@@ -70,6 +70,8 @@ def main():
         sys.exit(2)
     if "fail" in words:
         raise RuntimeError("the reason")
+    if int(ENV.get("WORLD_SIZE", "1")) < int(words.get("needs", "1")):
+        raise MemoryError("the shard does not fit")
     if "idle" in words:
         return
     if "evaluate" in words:

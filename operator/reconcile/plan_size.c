@@ -1,0 +1,205 @@
+/* Applies the sizing policy (size.h) to the planner's learners: which size each start gets, and when a learner is
+ * restarted at another one.
+ *
+ * One machine knows each learner's room (op_wanted.rooms). A cluster reveals room only by placing pods. There a
+ * learner's room is the pods that keep their nodes, plus its spare pods: placeholders for the missing ones. */
+#include "common/exit_codes.h"
+#include "common/mem.h"
+#include "operator/reconcile/plan_internal.h"
+
+#define MOVE_NS_MAX INT64_C(120000000000) /* Other learners make way for a resize for this long at most. */
+
+/* NULL: the slot is no learner of an elastic pool. */
+static const struct op_wanted_pool *elastic_pool(const struct op_wanted *wanted, const struct op_slot *slot)
+{
+    if (slot->kind != OP_LEARNER || slot->pool >= wanted->pool_count) {
+        return NULL;
+    }
+    const struct op_wanted_pool *pool = &wanted->pools[slot->pool];
+    return pool->sizes.min < pool->sizes.max ? pool : NULL;
+}
+
+/* The size for the learner's room; `observed` is the room that a cluster shows. */
+static uint32_t fit(const struct op_planner *planner, const struct op_slot *slot, uint32_t observed)
+{
+    const struct op_wanted *wanted = planner->wanted;
+    return op_size_fit(wanted->pools[slot->pool].sizes, &planner->size_records[slot->pool],
+                       wanted->rooms != NULL ? wanted->rooms[slot->id] : observed, planner->now_ns);
+}
+
+bool op_planner_choose_size(const struct op_planner *planner, const struct op_slot *slot, uint32_t *size)
+{
+    *size = 0;
+    if (slot->kind != OP_LEARNER || slot->pool >= planner->wanted->pool_count) {
+        return true;
+    }
+    *size = fit(planner, slot, slot->room);
+    if (*size == 0 && planner->wanted->rooms == NULL) {
+        *size = planner->wanted->pools[slot->pool].sizes.max; /* The scheduler will show how much of it fits. */
+        return true;
+    }
+    return *size > 0;
+}
+
+/* --- what is observed --- */
+
+void op_planner_size_on_alive(struct op_slot *slot, const struct op_instance *instance)
+{
+    slot->room = 0;
+    slot->sizing.size = instance->size;
+    if (instance->state != OP_PENDING) {
+        slot->moving_until_ns = 0;
+    }
+}
+
+void op_planner_size_on_end(struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance)
+{
+    if (elastic_pool(planner->wanted, slot) == NULL || planner->is_suspended) {
+        return;
+    }
+    uint32_t size = fit(planner, slot, instance->room);
+    slot->room = instance->room;
+    slot->sizing.size = instance->size;
+    slot->moving_until_ns = size > 0 ? planner->now_ns + MOVE_NS_MAX : 0;
+    if (size < instance->size) {
+        op_sizing_on_loss(&slot->sizing);
+    }
+}
+
+bool op_planner_excludes_size(struct op_planner *planner, struct op_slot *slot, enum op_end end, int code)
+{
+    const struct op_wanted_pool *pool = elastic_pool(planner->wanted, slot);
+    if (pool == NULL || !op_end_is_crash(end, code) || (end == OP_END_EXIT && code == DL_EXIT_REFUSED)) {
+        return false;
+    }
+    struct op_size_record *record = &planner->size_records[slot->pool];
+    bool is_certain = end == OP_END_OUT_OF_MEMORY || (end == OP_END_EXIT && code == DL_EXIT_USAGE);
+    if (!op_sizing_on_crash(&slot->sizing, pool->sizes, record, is_certain, planner->now_ns)) {
+        return false;
+    }
+    slot->moving_until_ns = 0;
+    planner->plan->pools[slot->pool].excluded = record->excluded;
+    planner->plan->pools[slot->pool].excluded_ns = record->until_ns - planner->now_ns;
+    return true;
+}
+
+void op_planner_size_on_refusal(struct op_planner *planner, const struct op_wanted *wanted, struct op_slot *slot)
+{
+    const struct op_wanted_pool *pool = elastic_pool(wanted, slot);
+    if (pool != NULL) { /* A quota may admit fewer pods. */
+        slot->room = op_size_least(pool->sizes, &planner->size_records[slot->pool], planner->now_ns);
+        op_sizing_on_loss(&slot->sizing);
+    }
+}
+
+/* --- resizing --- */
+
+static bool resize(struct op_planner *planner, struct op_slot *slot, uint32_t size)
+{
+    if (!op_planner_withdraw(planner, slot, OP_REASON_RESIZE)) {
+        return false;
+    }
+    slot->room = size;
+    slot->moving_until_ns = planner->now_ns + MOVE_NS_MAX;
+    return true;
+}
+
+/* A learner whose pods are not all placed starts with those that are. A gang scheduler places all or none, so there it
+ * falls back to the smallest size, and its spare pods find the rest. */
+static void start_small(struct op_planner *planner, struct op_slot *slot, const struct op_wanted_pool *pool)
+{
+    const struct op_instance *current = slot->current;
+    int64_t since_ns = DL_MAX(current->since_ns, slot->expected_since_ns); /* The API server's clock may lag. */
+    int64_t wait_ns = DL_MIN(planner->wanted->limits.settle_ns, pool->gang_pending_ns / 2);
+    if ((!current->unschedulable && !pool->is_all_or_none) || !op_planner_is_due(planner, since_ns + wait_ns)) {
+        return;
+    }
+    uint32_t size = fit(planner, slot, current->room);
+    if (size == 0 && pool->is_all_or_none) {
+        size = op_size_least(pool->sizes, &planner->size_records[slot->pool], planner->now_ns);
+    }
+    slot->moving_until_ns = 0;
+    if (size > 0 && size < current->size && resize(planner, slot, size)) {
+        op_sizing_on_loss(&slot->sizing);
+    }
+}
+
+static bool is_moving(const struct op_planner *planner, const struct op_slot *slot)
+{
+    return slot->exists && !slot->leaving && !slot->given_up && planner->now_ns < slot->moving_until_ns;
+}
+
+/* A growth waits for learners that are starting: they need a peer's optimizer state, and rounds need a quorum. */
+static bool is_any_starting(const struct op_planner *planner)
+{
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        const struct op_slot *slot = &planner->learners[i];
+        const struct op_instance *current = slot->current;
+        bool is_joining = current != NULL && current->state != OP_PENDING && slot->is_new &&
+                          planner->now_ns - current->started_ns < planner->wanted->limits.healthy_ns;
+        if (is_joining || is_moving(planner, slot)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void grow(struct op_planner *planner, struct op_slot *slot, bool may_start)
+{
+    const struct op_instance *current = slot->current;
+    const struct op_limits *limits = &planner->wanted->limits;
+    struct op_size_sight sight = {
+        .fit = fit(planner, slot, current->room),
+        /* How long an adopted learner took to start is unknown. */
+        .started_ns = slot->was_started_here ? current->started_ns : planner->now_ns,
+        .now_ns = planner->now_ns,
+        .settle_ns = limits->settle_ns,
+    };
+    int64_t due_ns = op_sizing_on_connected(&slot->sizing, &sight);
+    if (planner->now_ns - slot->sizing.connected_ns >= limits->healthy_ns) {
+        op_size_prove(&planner->size_records[slot->pool], current->size);
+    }
+    if (op_planner_is_due(planner, due_ns) && may_start && !is_any_starting(planner) &&
+        resize(planner, slot, sight.fit)) {
+        slot->sizing.is_growing = true;
+    }
+}
+
+void op_planner_resize(struct op_planner *planner, bool may_start)
+{
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        struct op_slot *slot = &planner->learners[i];
+        const struct op_wanted_pool *pool = elastic_pool(planner->wanted, slot);
+        const struct op_instance *current = slot->current;
+        if (pool == NULL || current == NULL || slot->leaving || slot->given_up || slot->counted == slot->incarnation) {
+            continue;
+        }
+        if (current->state == OP_PENDING && may_start) {
+            start_small(planner, slot, pool);
+        } else if (current->state == OP_RUNNING && current->connected) {
+            grow(planner, slot, may_start);
+        }
+        bool is_staying = current->state == OP_RUNNING && slot->counted != slot->incarnation;
+        if (is_staying && !planner->wanted->needs_quota && !op_planner_is_last(planner)) {
+            slot->spares = pool->sizes.max - DL_MIN(current->size, pool->sizes.max);
+        }
+    }
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        planner->plan->is_resizing = planner->plan->is_resizing || is_moving(planner, &planner->learners[i]);
+    }
+}
+
+struct op_spares op_planner_spares(const struct op_planner *planner, uint32_t id)
+{
+    if (id >= planner->learner_count) {
+        return (struct op_spares){0};
+    }
+    const struct op_slot *slot = &planner->learners[id];
+    return (struct op_spares){.count = slot->spares, .pool = slot->pool, .incarnation = slot->incarnation};
+}
+
+bool op_slot_is_shrunk(const struct op_wanted *wanted, const struct op_slot *slot)
+{
+    const struct op_wanted_pool *pool = elastic_pool(wanted, slot);
+    return pool != NULL && slot->current != NULL && slot->current->size < pool->sizes.max;
+}
