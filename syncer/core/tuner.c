@@ -216,7 +216,13 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
         wanted = half;
         pace = plan_links(sync, work, wanted, links, count, plans);
     }
-    tuning.stream = choose_stream(sync, work, &pace, plans, count, wanted);
+    /* On fast links, stalls or the CPU can stretch a short interval so far that it needs a finer codec. */
+    double stretched = pace.on_stream && !pace.is_slow ? fmin(fmax(pace.steps, work->cpu_interval), sync->interval) : 0;
+    uint32_t expected = DL_MAX(wanted, (uint32_t)ceil(stretched));
+    if (dl_metered_codec(expected) != dl_metered_codec(wanted)) {
+        pace = plan_links(sync, work, expected, links, count, plans);
+    }
+    tuning.stream = choose_stream(sync, work, &pace, plans, count, expected);
     double disk = disk_steps(sync, work, tuning.stream), link = pace.busy_steps / LOAD_MAX;
     double own = fmax(disk, work->cpu_interval);
     uint32_t carried = DL_MAX(wanted, (uint32_t)ceil(fmax(pace.steps, own)));

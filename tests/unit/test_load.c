@@ -6,10 +6,11 @@
 
 #define SECOND INT64_C(1000000000)
 
+static const char text[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: a}\n"
+                           "spec: {training: {tokenBudget: 1G}}\n";
+
 static void test_the_limit_is_named(void)
 {
-    static const char text[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: a}\n"
-                               "spec: {training: {tokenBudget: 1G}}\n";
     static const struct {
         double link, disk, cpu_interval;
         enum sy_limit limit;
@@ -34,6 +35,24 @@ static void test_the_limit_is_named(void)
         CU_ASSERT(plan.on_stream && plan.is_slow == (rows[i].link > 0));
         work.disk_bytes_per_second = 1.001 * sy_tune_needed_disk(&spec->sync, &work);
         CU_ASSERT_EQUAL(sy_tune(&spec->sync, &work, &link, 1, &plan).is_overloaded, rows[i].limit == SY_LIMIT_CPU);
+    }
+    dl_spec_free(spec);
+}
+
+static void test_a_stretched_warm_up_gets_four_bits(void)
+{
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, sizeof text - 1, "job", &spec, NULL, &err), DL_OK);
+    const struct sy_workload work = {
+        .fragments = 10, .elements = 1u << 20, .step_seconds = 1, .sync_seconds = 1, .interval = 1};
+    for (int stalls = 0; stalls < 2; stalls++) {
+        const struct sy_link link = {.exchange_seconds = stalls ? 0.0625 : 0, .may_stream = true};
+        struct sy_link_plan plan;
+        struct sy_tuning tuning = sy_tune(&spec->sync, &work, &link, 1, &plan);
+        enum dl_codec codec = stalls ? DL_CODEC_INT4 : DL_CODEC_INT2;
+        CU_ASSERT_EQUAL(tuning.interval, stalls ? 13 : 4);
+        CU_ASSERT(tuning.stream == codec && plan.up == codec && plan.down == codec);
     }
     dl_spec_free(spec);
 }
@@ -67,5 +86,6 @@ static void test_load_is_shed_and_taken_up_again(void)
 }
 
 UNIT_MAIN("load", {"the limit is named", test_the_limit_is_named},
+          {"a stretched warm-up gets four bits", test_a_stretched_warm_up_gets_four_bits},
           {"one delayed write is no slow disk", test_one_delayed_write_is_no_slow_disk},
           {"load is shed and taken up again", test_load_is_shed_and_taken_up_again})
