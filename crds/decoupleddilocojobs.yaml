@@ -928,11 +928,10 @@ spec:
                     default: {}
                     properties:
                       size:
-                        description: "Size of each syncer's volume."
+                        description: "Size of each syncer's volume. If omitted, it grows to fit the model."
                         type: string
                         maxLength: 31
                         pattern: '^[0-9]+(\.[0-9]+)?([kMGTPE]|[KMGTPE]i)?$'
-                        default: "20Gi"
                       storageClassName:
                         description: "Storage class of the volumes; empty: the cluster's default."
                         type: string

@@ -1037,11 +1037,10 @@ spec:
                     default: {}
                     properties:
                       size:
-                        description: "Size of each syncer's volume."
+                        description: "Size of each syncer's volume. If omitted, it grows to fit the model."
                         type: string
                         maxLength: 31
                         pattern: '^[0-9]+(\.[0-9]+)?([kMGTPE]|[KMGTPE]i)?$'
-                        default: "20Gi"
                       storageClassName:
                         description: "Storage class of the volumes; empty: the cluster's default."
                         type: string
@@ -1609,6 +1608,9 @@ spec:
         - --syncer-image=diloco-syncer:0.2.0
         - --worker-image=diloco-worker:0.2.0
         - --image-pull-policy=IfNotPresent
+        - --syncer-memory-max=32Gi
+        - --syncer-cpu-max=2
+        - --syncer-storage-max=500Gi
         - --scavenge-priority-class=diloco-scavenged
         - --qps=50
         - --burst=100

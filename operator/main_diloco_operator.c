@@ -21,6 +21,7 @@
 #include "operator/kube/config.h"
 #include "operator/kube/lease.h"
 #include "operator/kube/serve.h"
+#include "operator/reconcile/resources.h"
 
 #define RELEASE_MS 3000 /* At the end, for giving the lease back. */
 #define NAME_MAX_BYTES 128
@@ -36,6 +37,10 @@ static const char help[] =
     "  --syncer-image IMAGE     image of syncers (default diloco-syncer:" DL_VERSION ")\n"
     "  --worker-image IMAGE     image of learners and evaluators (default diloco-worker:" DL_VERSION ")\n"
     "  --image-pull-policy P    Always, IfNotPresent or Never (default: the cluster's)\n"
+    "  --image-pull-secrets A,B  Secrets that all job pods name, each in its own namespace\n"
+    "  --syncer-memory-max N    most memory that sizing gives a syncer (default 32Gi; 0 turns sizing off)\n"
+    "  --syncer-cpu-max N       most CPU (default 2)\n"
+    "  --syncer-storage-max N   largest volume (default 500Gi)\n"
     "  --scavenge-priority-class NAME  PriorityClass of pools that scavenge and name none\n"
     "  --platform NAME          kubernetes (default), openshift or autopilot: adapts pods to its admission rules\n"
     "  --leader-elect           enable leader election (default)\n"
@@ -56,7 +61,7 @@ static const char help[] =
 struct arguments {
     const char *spaces, *syncer_image, *worker_image, *pull_policy, *priority_class, *lease_namespace, *lease_name;
     const char *metrics_listen, *health_listen, *status_via, *kubeconfig, *context, *qps, *burst, *log_level;
-    const char *platform;
+    const char *platform, *pull_secrets, *memory_max, *cpu_max, *storage_max;
     bool no_election, help, version;
 };
 
@@ -97,6 +102,10 @@ static int parse_options(int argc, char **argv, struct arguments *a)
         {"worker-image", &a->worker_image},
         {"image-pull-policy", &a->pull_policy},
         {"scavenge-priority-class", &a->priority_class},
+        {"image-pull-secrets", &a->pull_secrets},
+        {"syncer-memory-max", &a->memory_max},
+        {"syncer-cpu-max", &a->cpu_max},
+        {"syncer-storage-max", &a->storage_max},
         {"platform", &a->platform},
         {"lease-namespace", &a->lease_namespace},
         {"lease-name", &a->lease_name},
@@ -168,6 +177,15 @@ static enum dl_rc split_spaces(struct program *p, struct dl_err *err)
     return DL_OK;
 }
 
+static enum dl_rc parse_cap(const char *name, const char *text, const char *otherwise, double *out, struct dl_err *err)
+{
+    text = text != NULL ? text : otherwise;
+    *out = op_quantity(text);
+    return *out > 0 || strcmp(text, "0") == 0
+               ? DL_OK
+               : dl_err_set(err, DL_EINVAL, "--%s '%s': write a quantity such as %s", name, text, otherwise);
+}
+
 static enum dl_rc take_arguments(struct program *p, struct op_client_options *client, struct dl_err *err)
 {
     struct arguments *a = &p->arguments;
@@ -183,6 +201,10 @@ static enum dl_rc take_arguments(struct program *p, struct op_client_options *cl
     if (rc == DL_OK) {
         rc = split_spaces(p, err);
     }
+    struct op_autosize_caps caps = {0};
+    rc = rc == DL_OK ? parse_cap("syncer-memory-max", a->memory_max, "32Gi", &caps.memory_bytes, err) : rc;
+    rc = rc == DL_OK ? parse_cap("syncer-cpu-max", a->cpu_max, "2", &caps.cores, err) : rc;
+    rc = rc == DL_OK ? parse_cap("syncer-storage-max", a->storage_max, "500Gi", &caps.volume_bytes, err) : rc;
     const char *via = a->status_via != NULL ? a->status_via : "direct";
     p->options.via_proxy = strcmp(via, "proxy") == 0;
     if (rc == DL_OK && !p->options.via_proxy && strcmp(via, "direct") != 0) {
@@ -197,6 +219,8 @@ static enum dl_rc take_arguments(struct program *p, struct op_client_options *cl
         .syncer_image = a->syncer_image != NULL ? a->syncer_image : "diloco-syncer:" DL_VERSION,
         .worker_image = a->worker_image != NULL ? a->worker_image : "diloco-worker:" DL_VERSION,
         .pull_policy = a->pull_policy,
+        .pull_secrets = a->pull_secrets,
+        .caps = caps,
         .scavenge_priority_class = a->priority_class,
     };
     return a->platform != NULL ? op_platform_parse(a->platform, &p->options.render.platform, err) : DL_OK;

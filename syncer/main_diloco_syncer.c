@@ -237,6 +237,10 @@ static enum dl_rc prepare(struct arguments *arguments, char token[DL_SECRET_BYTE
     if (rc == DL_OK && terms != NULL && !dl_terms_read(terms, (uint32_t)shard, &arguments->options.term)) {
         rc = dl_err_set(err, DL_EINVAL, DL_ENV_TERMS " is '%.60s': write one number per shard, such as 0,0", terms);
     }
+    const char *parameters = getenv(DL_ENV_PARAMETERS_MAX);
+    if (rc == DL_OK && parameters != NULL) {
+        rc = parse_number(DL_ENV_PARAMETERS_MAX, parameters, UINT64_MAX, &arguments->options.parameters_max, err);
+    }
     if (rc == DL_OK) {
         rc = load_job(arguments, (uint32_t)shard, spec, err);
     }

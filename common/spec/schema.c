@@ -181,7 +181,8 @@ static void put_string(struct dl_buf *out, unsigned depth, const struct dl_field
     if ((field->flags & DL_FIELD_QUANTITY) != 0) {
         line(out, depth, "pattern: '^[0-9]+(\\.[0-9]+)?([kMGTPE]|[KMGTPE]i)?$'");
     }
-    if (field->preset != NULL) {
+    /* The operator sizes a volume whose size is omitted, so the absence must survive. */
+    if (field->preset != NULL && strcmp(field->path, "syncer.storage.size") != 0) {
         text_line(out, depth, "default", field->preset);
     }
 }

@@ -5,10 +5,20 @@ images:
   registry: ""        # e.g. registry.example.com/ml; empty: as the nodes have them (air-gapped sites, see docs/kubernetes.md)
   tag: ""             # empty: the chart's appVersion
   pullPolicy: IfNotPresent
-  pullSecrets: []     # names of Secrets in the operator's namespace; those of job pods go into the job's templates
+  pullSecrets: []     # like imagePullSecrets, but for the operator's pods only
   operator: {repository: diloco-operator, digest: ""}
   syncer: {repository: diloco-syncer, digest: ""}
   worker: {repository: diloco-worker, digest: ""}
+
+# Names of Secrets with the registry login, for the operator and all job pods. Create them in each of these namespaces.
+# Kubernetes does not add the service account's own pull secrets to a pod that names some.
+imagePullSecrets: []
+
+# The most that one syncer gets when a job omits its resources. maxMemory: "0" turns this sizing off.
+syncerSizing:
+  maxMemory: 32Gi
+  maxCpu: "2"
+  maxStorage: 500Gi
 
 # kubernetes, openshift (no fixed user or group IDs) or autopilot (only affinity keys that GKE Autopilot allows). Empty: detect OpenShift.
 platform: ""

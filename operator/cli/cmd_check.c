@@ -175,23 +175,6 @@ static enum dl_rc check_here(const struct dl_spec *spec, struct dl_err *err)
     return rc;
 }
 
-/* Renders what the operator would make, so that a fault in a template is told here and not by the job's status. */
-static enum dl_rc check_there(const struct dl_spec *spec, struct dl_err *err)
-{
-    const struct op_object_options options = {.syncer_image = "syncer", .worker_image = "worker"};
-    const struct op_render render = {.spec = spec, .job_uid = "uid", .options = &options};
-    char *text = NULL;
-    enum dl_rc rc = op_render_owned(&render, OP_OWNED_SET, "", spec->syncer.shards, &text, err);
-    free(text);
-    for (uint32_t i = 0; i < spec->learners.pool_count && rc == DL_OK; i++) {
-        struct op_pod_id pod = {.kind = OP_LEARNER, .incarnation = 1, .pods = spec->learners.pools[i].pods_per_learner};
-        text = NULL;
-        rc = op_render_pod(&render, &pod, i, &text, err);
-        free(text);
-    }
-    return rc;
-}
-
 static const char help[] =
     "usage: diloco check [--cluster] JOB.yaml [-- PROGRAM ARGS...]\n"
     "\n"
@@ -298,7 +281,7 @@ int op_cmd_check(int argc, char **argv)
         op_cli_print_warnings(&warnings);
     }
     if (rc == DL_OK && arguments.is_for_cluster) {
-        rc = check_there(spec, &err);
+        rc = op_render_check(spec, &err);
     } else if (rc == DL_OK) {
         rc = program != NULL ? check_trainer_here(spec, program, &err) : check_here(spec, &err);
     }

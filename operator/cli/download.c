@@ -22,7 +22,7 @@ struct download {
     struct op_cluster *cluster;
     const char *job;
     uint32_t shards;
-    const char *image, *secret; /* Set if the job is gone, for the reader of its output claim. */
+    const char *image, *pull_secrets, *secret; /* Set if the job is gone, for the reader of its output claim. */
     struct source {
         char pod[OP_CHILD_NAME_MAX];
         bool is_ours;
@@ -92,7 +92,8 @@ static enum dl_rc create_reader(const struct download *download, uint32_t shard,
                                   .name = download->sources[shard].pod,
                                   .node = node,
                                   .shard = shard,
-                                  .shards = download->shards};
+                                  .shards = download->shards,
+                                  .pull_secrets = download->pull_secrets};
     op_owned_name(OP_OWNED_SET, download->job, "", name);
     enum dl_rc rc = download->image == NULL
                         ? op_cluster_get_text(download->cluster, &op_res_stateful_sets, name, &set, err)
@@ -209,7 +210,7 @@ static enum dl_rc attempt(struct download *download, const struct sy_fetch_optio
 }
 
 /* Finds the image that can read the job's output claim. Leaves `err` as it is if there is no such claim. */
-static enum dl_rc find_output(struct op_cluster *cluster, const char *job, cJSON **claim, const char **image,
+static enum dl_rc find_output(struct op_cluster *cluster, const char *job, cJSON **claim, struct download *download,
                               struct dl_err *err)
 {
     char name[OP_CHILD_NAME_MAX];
@@ -221,12 +222,15 @@ static enum dl_rc find_output(struct op_cluster *cluster, const char *job, cJSON
         return rc;
     }
     const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(*claim, "metadata");
-    *image = dl_json_text(cJSON_GetObjectItemCaseSensitive(metadata, "annotations"), OP_ANNOTATION_EXPORT_IMAGE, NULL);
-    return *image != NULL ? DL_OK
-                          : dl_err_set(err, DL_EINVAL,
-                                       "an earlier version made the claim %s, so name a current syncer image to read "
-                                       "it: kubectl annotate pvc %s " OP_ANNOTATION_EXPORT_IMAGE "=IMAGE",
-                                       name, name);
+    const cJSON *annotations = cJSON_GetObjectItemCaseSensitive(metadata, "annotations");
+    download->image = dl_json_text(annotations, OP_ANNOTATION_EXPORT_IMAGE, NULL);
+    download->pull_secrets = dl_json_text(annotations, OP_ANNOTATION_PULL_SECRETS, NULL);
+    return download->image != NULL
+               ? DL_OK
+               : dl_err_set(err, DL_EINVAL,
+                            "an earlier version made the claim %s, so name a current syncer image to read "
+                            "it: kubectl annotate pvc %s " OP_ANNOTATION_EXPORT_IMAGE "=IMAGE",
+                            name, name);
 }
 
 static enum dl_rc download_output(struct op_cluster *cluster, const struct op_download_options *options,
@@ -245,7 +249,7 @@ static enum dl_rc download_output(struct op_cluster *cluster, const struct op_do
     const struct sy_fetch_options fetch = {
         .shards = 1, .secret = secret, .out = options->folder, .get = get, .context = &download};
     dl_stop_signals_block();
-    enum dl_rc rc = find_output(cluster, options->job, &claim, &download.image, err);
+    enum dl_rc rc = find_output(cluster, options->job, &claim, &download, err);
     rc = rc == DL_OK ? start_reader(&download, 0, "", err) : rc;
     rc = rc == DL_OK ? sy_fetch_export(&fetch, options->job, options->run, err) : rc;
     if (rc == DL_OK) {

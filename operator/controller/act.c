@@ -437,7 +437,7 @@ void op_act_problem(const struct op_result *result, const char *what, struct op_
 /* Records what a LimitRange objects to. True: the pod was rendered without knowing that, so the next may fit. */
 static bool learn_violations(const struct op_action *action, const struct op_result *result, uint32_t *violations)
 {
-    uint32_t found = result->rc == DL_EDENIED ? op_range_violations(result->message) : 0;
+    uint32_t found = result->rc == DL_EDENIED || result->rc == DL_EINVAL ? op_range_violations(result->message) : 0;
     *violations |= found;
     return (found & ~action->known_violations) != 0;
 }

@@ -149,9 +149,12 @@ struct op_job {
     /* What a LimitRange has objected to in each kind of pod (reconcile/admission.h). */
     uint32_t worker_violations, syncer_violations, export_violations;
     uint64_t pool_digests[DL_SPEC_POOLS_MAX];
-    char key_id[OP_KEY_ID_MAX]; /* Identifies the signing key that the job's secret was derived from; "": unknown. */
-    int64_t key_generation;     /* The generation in which a secret of another key was last looked for. */
-    uint64_t parameters;        /* The model's size as the syncers reported it; 0: unknown. */
+    char key_id[OP_KEY_ID_MAX];   /* Identifies the signing key that the job's secret was derived from; "": unknown. */
+    int64_t key_generation;       /* The generation in which a secret of another key was last looked for. */
+    uint64_t parameters;          /* The model's size as the syncers reported it; 0: unknown. */
+    uint64_t built_in_parameters; /* 0 for a custom model. */
+    uint64_t parameters_checked;  /* The size that `size_problem` is about. UINT64_MAX: the spec has changed since. */
+    struct op_autosize sizing;
     struct op_problem size_problem;
     struct op_guest *guest; /* NULL: the job has no invitation. */
     struct {

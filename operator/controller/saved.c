@@ -16,6 +16,9 @@ static void put_lasting(const struct op_job *job, struct dl_json_out *out)
         op_failover_save(&job->failover.shards[i], out);
     }
     dl_json_array_end(out);
+    dl_json_put_bool(out, "sizing", job->sizing.is_enabled);
+    dl_json_put_u64(out, "sizedFor", job->sizing.parameters);
+    dl_json_put_u64(out, "volumeGi", job->sizing.volume_gib);
     dl_json_put_u64(out, "tokenBudget", job->trained_budget.tokens);
     dl_json_put_u64(out, "roundBudget", job->trained_budget.rounds);
 }
@@ -39,6 +42,9 @@ void op_saved_load_lasting(struct op_job *job)
     }
     job->trained_budget = (struct op_budget){.tokens = dl_json_u64(saved, "tokenBudget", job->budget.tokens),
                                              .rounds = dl_json_u64(saved, "roundBudget", job->budget.rounds)};
+    job->sizing.is_enabled = dl_json_bool(saved, "sizing", !job->has_phase);
+    job->sizing.parameters = dl_json_u64(saved, "sizedFor", 0);
+    job->sizing.volume_gib = dl_json_u64(saved, "volumeGi", 0);
     job->failover.is_default = dl_json_bool(saved, "failoverByDefault", !job->has_phase);
     for (int i = 0; i < DL_SPEC_SHARDS_MAX; i++) {
         const cJSON *shard = cJSON_GetArrayItem(cJSON_GetObjectItemCaseSensitive(saved, "failover"), i);

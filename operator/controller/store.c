@@ -8,11 +8,11 @@
 #include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/spec/model_config.h"
 #include "common/text/json.h"
 #include "common/text/time_text.h"
 #include "operator/controller/internal.h"
 #include "operator/kube/slice.h"
-#include "operator/reconcile/resources.h"
 
 bool op_key_write(char out[OP_KEY_MAX], const char *namespace, const char *name)
 {
@@ -94,8 +94,9 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     }
     op_syncer_set_on_spec(&job->set, job->generation, template_digest);
     job->wanted.generation = crash_digest(spec, job->set.template_digest);
-    op_problem_of_syncer_size(spec, job->parameters, &job->size_problem);
     job->has_evaluator = op_spec_has_evaluator(spec);
+    job->built_in_parameters = job->has_evaluator ? dl_model_parameters(&spec->training.model) : 0;
+    job->parameters_checked = UINT64_MAX;
     job->wanted.evaluator = job->has_evaluator;
     job->wanted.evaluator_is_optional = true; /* The weights come from the syncers' volumes. */
     job->has_gangs = op_spec_has_gangs(spec);
@@ -160,6 +161,8 @@ static void read_spec(const struct op_controller *c, struct op_job *job, const s
         }
     }
     take_spec(c, job, spec);
+    const cJSON *storage = member(member(member(object->json, "spec"), "syncer"), "storage");
+    op_autosize_on_spec(&job->sizing, spec, member(storage, "size") == NULL);
     dl_spec_free(spec);
 }
 
@@ -268,6 +271,7 @@ void op_store_on_job(struct op_controller *c, const struct op_object *object)
     }
     if (is_new) {
         op_saved_load_lasting(job);
+        job->sizing.is_enabled = job->sizing.is_enabled && c->options.render.caps.memory_bytes > 0;
     }
     job->is_leaving = is_leaving;
     op_controller_wake(c, key, 0);

@@ -1,10 +1,12 @@
-/* Does for the syncers what their StatefulSet does not: expands their claims, checks their size against the model,
+/* Does for the syncers what their StatefulSet does not: expands their claims, sizes them for the model,
  * and recovers them from nodes that are shut down. */
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "common/log.h"
+#include "common/mem.h"
 #include "operator/controller/turn.h"
 #include "operator/reconcile/resources.h"
 #include "operator/reconcile/storage_problem.h"
@@ -173,13 +175,42 @@ bool op_turn_note_stranded(struct turn *t, const struct op_held_pod *held)
     return true;
 }
 
-void op_turn_maintain_syncers(struct turn *t)
+/* Grows the syncers if the model needs it, and reports if they are still too small. */
+static void size_syncers(struct turn *t)
 {
     struct op_job *job = t->job;
-    if (job->guest == NULL && job->view.parameters != 0 && job->view.parameters != job->parameters &&
-        op_turn_parse(t)) {
-        job->parameters = job->view.parameters;
-        op_problem_of_syncer_size(t->spec, job->parameters, &job->size_problem);
+    const struct op_autosize_caps *caps = &t->c->options.render.caps;
+    job->parameters = job->view.parameters != 0 ? job->view.parameters : job->parameters;
+    /* The StatefulSet may be newer than the saved state. */
+    uint64_t known = DL_MAX(job->parameters, job->set.observed != NULL ? job->set.observed->sized_for : 0);
+    uint64_t parameters = job->built_in_parameters != 0 ? job->built_in_parameters : known;
+    struct dl_spec *written = NULL;
+    struct dl_err err;
+    if (parameters == job->parameters_checked ||
+        dl_spec_parse_stored(job->manifest, job->manifest_size, "the job", &written, &err) != DL_OK) {
+        return;
+    }
+    if (op_autosize_is_due(&job->sizing, parameters)) {
+        op_autosize_grow(&job->sizing, caps, written, parameters);
+        op_act_event(t->c, job, false, "SyncersSized", "Reconcile", "sizing the syncers for %" PRIu64 " parameters",
+                     parameters);
+        job->syncer_violations = 0; /* They were about the previous requests. */
+        job->resize.generation = 0;
+        dl_spec_free(dl_take(t->spec));
+    }
+    job->set.sized_for = job->sizing.is_enabled ? job->sizing.parameters : 0;
+    if (op_turn_parse(t)) {
+        job->parameters_checked = parameters;
+        op_problem_of_syncer_size(t->spec, parameters, &job->size_problem);
+        op_autosize_problem(&job->sizing, caps, written, &job->size_problem);
+    }
+    dl_spec_free(written);
+}
+
+void op_turn_maintain_syncers(struct turn *t)
+{
+    if (t->job->guest == NULL) {
+        size_syncers(t);
     }
     op_turn_fail_over(t);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {

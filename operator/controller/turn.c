@@ -11,6 +11,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "operator/controller/turn.h"
+#include "operator/reconcile/admission.h"
 #include "operator/reconcile/storage_problem.h"
 
 #define JOB_PACE_NS INT64_C(40000000) /* Each job adds so much to the time between two writes of progress. */
@@ -29,9 +30,19 @@ static bool is_over(enum op_job_phase phase)
 bool op_turn_parse(struct turn *t)
 {
     struct dl_err err;
-    if (t->spec == NULL &&
-        dl_spec_parse_stored(t->job->manifest, t->job->manifest_size, "the job", &t->spec, &err) != DL_OK) {
+    if (t->spec != NULL) {
+        return true;
+    }
+    if (dl_spec_parse_stored(t->job->manifest, t->job->manifest_size, "the job", &t->spec, &err) != DL_OK) {
         op_problem_set(&t->job->spec_problem, "InvalidSpec", "%s", err.text);
+        return false;
+    }
+    /* An export pod has the syncers' resources, and may be the first to meet a LimitRange's default limit. */
+    uint32_t violations = t->job->syncer_violations |
+                          (t->job->export_violations & (OP_RANGE_CPU_ABOVE_LIMIT | OP_RANGE_MEMORY_ABOVE_LIMIT));
+    if (!op_autosize_apply(&t->job->sizing, &t->c->options.render.caps, violations, t->spec)) {
+        dl_spec_free(dl_take(t->spec));
+        op_controller_wake(t->c, t->job->key, t->now_ns + OP_SECOND);
         return false;
     }
     return true;
@@ -182,6 +193,7 @@ static uint64_t objects_hash(const struct turn *t)
     const uint32_t inputs[] = {t->plan.syncers_wanted, t->job->has_trained, t->is_exporting, t->job->has_volumes,
                                t->job->syncer_violations};
     uint64_t hash = dl_hash64(inputs, sizeof inputs, t->job->manifest_hash);
+    hash = dl_hash64(&t->job->sizing.parameters, sizeof t->job->sizing.parameters, hash);
     hash = dl_hash64(t->job->set.terms, strlen(t->job->set.terms), hash);
     const char *home = t->job->guest != NULL ? t->job->guest->manifest : NULL;
     return (home != NULL ? dl_hash64(home, strlen(home), hash) : hash) | 1;

@@ -18,13 +18,13 @@ struct turn {
     bool has_other_key; /* The job's secret was derived from a signing key that the operator no longer has. */
 };
 
-/* Parses the job's spec, once in a turn. False: it cannot be parsed, and the job's status says why. */
+/* Parses and sizes the job's spec, once in a turn. False: it cannot be parsed, and the job's status says why. */
 bool op_turn_parse(struct turn *t);
 
 /* syncers.c */
 /* Looks up the job's StatefulSet for this turn. */
 void op_turn_find_set(struct turn *t);
-/* Expands claims, checks the syncers' size against the model, and replaces syncers that are on nodes which are shut
+/* Expands claims, sizes the syncers for the model, and replaces syncers that are on nodes which are shut
  * down, or cannot start from an outdated template. */
 void op_turn_maintain_syncers(struct turn *t);
 /* Sets `t->problem` if a syncer is down because of its node or its size. */

@@ -17,6 +17,9 @@ uint32_t op_range_violations(const char *message)
         {"cpu max limit to request ratio per Container", OP_RANGE_CPU_TOO_SMALL},
         {"minimum memory usage per Container", OP_RANGE_MEMORY_TOO_SMALL},
         {"memory max limit to request ratio per Container", OP_RANGE_MEMORY_TOO_SMALL},
+        {"maximum cpu usage per ", OP_RANGE_CPU_TOO_LARGE},
+        {"must be less than or equal to cpu limit", OP_RANGE_CPU_ABOVE_LIMIT},
+        {"must be less than or equal to memory limit", OP_RANGE_MEMORY_ABOVE_LIMIT},
         {" usage per ", OP_RANGE_ANY},
         {" max limit to request ratio per ", OP_RANGE_ANY},
     };

@@ -14,6 +14,10 @@ enum op_range_violation {
     OP_RANGE_CPU_TOO_SMALL = 1,
     OP_RANGE_MEMORY_TOO_SMALL = 2,
     OP_RANGE_ANY = 4,
+    OP_RANGE_CPU_TOO_LARGE = 8,
+    /* A request exceeds the default limit. It is validation that reports these, so OP_RANGE_ANY is not set. */
+    OP_RANGE_CPU_ABOVE_LIMIT = 16,
+    OP_RANGE_MEMORY_ABOVE_LIMIT = 32,
 };
 
 /* Returns a set of enum op_range_violation; 0: no LimitRange wrote this message. */

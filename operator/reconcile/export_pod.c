@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "operator/reconcile/admission.h"
 #include "operator/reconcile/objects_internal.h"
 
 void op_export_pod_name(const char *job, uint32_t index, uint32_t shards, char out[OP_CHILD_NAME_MAX])
@@ -197,7 +198,7 @@ enum dl_rc op_render_export_pod(const struct op_render *render, uint32_t index, 
         op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_INCARNATION, number);
         if (index < shards) {
             make_reader(op_tree_object(pod, "spec"), container, render->spec->name, index, shards);
-            if (render->range_violations == 0) {
+            if ((render->range_violations & OP_RANGE_ANY) == 0) {
                 shrink_reader(container);
             }
         } else {
@@ -249,6 +250,7 @@ enum dl_rc op_render_output_reader(const struct op_download_pod *pod, const char
     cJSON *container = op_tree_named(op_tree_array(spec, "containers"), OP_COMPONENT_EXPORT);
     op_tree_text(op_tree_object(root, "metadata"), "name", pod->name);
     op_tree_text(container, "image", image);
+    op_render_pull_secrets(spec, pod->pull_secrets);
     op_render_output(pod->job, spec, container, true);
     op_tree_text(op_tree_object(op_render_volume(spec, "diloco-token"), "secret"), "secretName", pod->name);
     op_render_mount(container, "diloco-token", TOKEN_FOLDER, true);

@@ -36,7 +36,8 @@ struct op_download_pod { /* A reader that `diloco export` starts, and that the o
     const char *job, *name;
     const char *node; /* The node that the volume is attached to; "": none. */
     uint32_t shard, shards;
-    bool keeps_resources; /* A LimitRange has rejected a reader's own, so it takes the syncer's. */
+    const char *pull_secrets; /* For the reader of an output claim; may be NULL. */
+    bool keeps_resources;     /* A LimitRange has rejected a reader's own, so it takes the syncer's. */
 };
 /* `set` is the syncers' StatefulSet as JSON. The caller frees `*out`. */
 DL_MUST_CHECK enum dl_rc op_render_download_pod(const struct op_download_pod *pod, const char *set, char **out,

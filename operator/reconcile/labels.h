@@ -24,8 +24,10 @@
     "diloco.dev/rank" /* A learner's pod: its place among those of its learner; 0 where it is alone. */
 #define OP_LABEL_PODS "diloco.dev/pods" /* The number of its learner's pods, where there are several. */
 #define OP_ANNOTATION_SPEC "diloco.dev/spec-hash"
-#define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash" /* On the StatefulSet (syncer_set.h), and on pods. */
-#define OP_ANNOTATION_TERMS "diloco.dev/terms"            /* On syncers' pods: see common/terms.h. */
+#define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash"    /* On the StatefulSet (syncer_set.h), and on pods. */
+#define OP_ANNOTATION_TERMS "diloco.dev/terms"               /* On syncers' pods: see common/terms.h. */
+#define OP_ANNOTATION_SIZED_FOR "diloco.dev/sized-for"       /* On the StatefulSet: see autosize.h. */
+#define OP_ANNOTATION_PULL_SECRETS "diloco.dev/pull-secrets" /* On the output claim, for the pod that reads it. */
 #define OP_ANNOTATION_GENERATION "diloco.dev/job-generation"
 #define OP_ANNOTATION_ADMITTED "diloco.dev/admitted-at" /* On the StatefulSet: when a rejected pod became admissible. */
 #define OP_ANNOTATION_AVOIDS "diloco.dev/avoided-nodes" /* On a learner's pod: how many nodes its affinity excludes. */

@@ -223,7 +223,26 @@ uint64_t op_syncer_template_digest(const struct op_render *render)
     DL_AUTO_FREE char *text =
         op_render_syncer_template(render, tree, &err) == DL_OK ? cJSON_PrintUnformatted(tree) : NULL;
     cJSON_Delete(tree);
-    return text != NULL ? dl_hash64(text, strlen(text), 0) : 0;
+    /* The caps shape the sized template, and a change of the chart must not restart syncers (syncer_set.h). */
+    const struct op_autosize_caps *caps = &render->options->caps;
+    uint64_t seed = caps->memory_bytes > 0 ? dl_hash64(caps, sizeof *caps, 0) : 0;
+    return text != NULL ? dl_hash64(text, strlen(text), seed) : 0;
+}
+
+enum dl_rc op_render_check(const struct dl_spec *spec, struct dl_err *err)
+{
+    const struct op_object_options options = {.syncer_image = "syncer", .worker_image = "worker"};
+    const struct op_render render = {.spec = spec, .job_uid = "uid", .options = &options};
+    char *text = NULL;
+    enum dl_rc rc = op_render_owned(&render, OP_OWNED_SET, "", spec->syncer.shards, &text, err);
+    free(text);
+    for (uint32_t i = 0; i < spec->learners.pool_count && rc == DL_OK; i++) {
+        struct op_pod_id pod = {.kind = OP_LEARNER, .incarnation = 1, .pods = spec->learners.pools[i].pods_per_learner};
+        text = NULL;
+        rc = op_render_pod(&render, &pod, i, &text, err);
+        free(text);
+    }
+    return rc;
 }
 
 enum dl_rc op_platform_parse(const char *name, enum op_platform *out, struct dl_err *err)
@@ -432,6 +451,10 @@ static enum dl_rc render(const struct op_render *how, enum op_owned owned, const
     case OP_OWNED_POLICY: render_policy(how, root); return DL_OK;
     case OP_OWNED_OUTPUT:
         op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_EXPORT_IMAGE, how->options->syncer_image);
+        if (how->options->pull_secrets != NULL) {
+            op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_PULL_SECRETS,
+                         how->options->pull_secrets);
+        }
         claim(how, op_tree_object(root, "spec"));
         return DL_OK;
     case OP_OWNED_PEERS: render_peers(how, root); return DL_OK;

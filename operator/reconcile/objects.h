@@ -26,6 +26,7 @@
 
 #include "common/err.h"
 #include "common/spec/spec.h"
+#include "operator/reconcile/autosize.h"
 #include "operator/reconcile/labels.h"
 #include "operator/reconcile/syncer_set.h"
 
@@ -37,6 +38,9 @@
 #define OP_GATEWAY_LISTEN "*:7003"
 #define OP_OUTPUT_PATH "/output"
 #define OP_DATA_PATH "/data" /* Relative paths of training.data.paths are seen from here. */
+/* An init container of this name in a pool's template copies the Python package and start.py to OP_PACKAGE_PATH. */
+#define OP_PACKAGE_CONTAINER "diloco-package"
+#define OP_PACKAGE_PATH "/opt/diloco"
 
 enum op_platform {
     OP_PLATFORM_KUBERNETES,
@@ -48,7 +52,9 @@ DL_MUST_CHECK enum dl_rc op_platform_parse(const char *name, enum op_platform *o
 struct op_object_options {
     enum op_platform platform;
     const char *syncer_image, *worker_image;
-    const char *pull_policy;             /* NULL or empty: the cluster decides. */
+    const char *pull_policy;  /* NULL or empty: the cluster decides. */
+    const char *pull_secrets; /* Names for all pods, separated by commas; may be NULL. */
+    struct op_autosize_caps caps;
     const char *scavenge_priority_class; /* Given to pods of pools that scavenge; NULL or empty: none. */
 };
 
@@ -75,6 +81,9 @@ DL_MUST_CHECK enum dl_rc op_render_owned(const struct op_render *render, enum op
 /* Renders a pod of a learner, or the evaluator's. `pool` is an index into spec->learners.pools. */
 DL_MUST_CHECK enum dl_rc op_render_pod(const struct op_render *render, const struct op_pod_id *pod, uint32_t pool,
                                        char **out, struct dl_err *err);
+
+/* Renders the job's pods and discards them, to report a mistake in a template before the job is created. */
+DL_MUST_CHECK enum dl_rc op_render_check(const struct dl_spec *spec, struct dl_err *err);
 
 /* A digest of what a user may have to correct if the pods of this pool cannot start. */
 uint64_t op_pool_digest(const struct op_render *render, uint32_t pool);

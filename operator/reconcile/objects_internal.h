@@ -36,6 +36,14 @@ cJSON *op_tree_named(const cJSON *array, const char *name);
 void op_render_labels(const struct op_render *render, cJSON *labels, const char *component);
 void op_render_owner(const struct op_render *render, cJSON *metadata);
 
+/* Returns the pod's container of that name. One that is missing is added as the first. */
+cJSON *op_render_container(cJSON *spec, const char *name);
+/* These set only what the template omits. */
+void op_render_image(const struct op_render *render, cJSON *container, const char *image);
+void op_render_secure_container(cJSON *container, bool is_own_image);
+/* Adds a comma-separated list of names, which may be NULL, to the pod's imagePullSecrets. */
+void op_render_pull_secrets(cJSON *spec, const char *names);
+
 /* Gives a container a variable unless the template has set it: `value`, or what stands at `field` of the pod. */
 void op_render_variable(cJSON *container, const char *name, const char *value, const char *field);
 
@@ -68,6 +76,12 @@ void op_render_ingress_only(cJSON *policy);
 void op_render_public_service(const struct op_render *render, cJSON *root);
 void op_render_ingress(const struct op_render *render, cJSON *root);
 void op_render_route(const struct op_render *render, cJSON *root);
+
+/* objects_package.c */
+/* Returns the pod's init container OP_PACKAGE_CONTAINER, or NULL. */
+cJSON *op_render_package_container(const cJSON *spec);
+/* Completes that container, if there is one, and mounts the package in `learner`. */
+void op_render_package(const struct op_render *render, cJSON *spec, cJSON *learner);
 
 /* objects_trainer.c */
 /* Adds what PyTorch expects of its container. */

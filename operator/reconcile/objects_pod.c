@@ -106,8 +106,11 @@ uint64_t op_pool_digest(const struct op_render *render, uint32_t pool)
     const struct dl_pool_spec *from = &render->spec->learners.pools[pool];
     cJSON *tree = cJSON_Parse(from->template_json);
     const cJSON *container = op_tree_named(member(member(tree, "spec"), "containers"), "learner");
-    const char *texts[] = {from->template_json, from->gang.queue, from->gang.topology_key, render->options->pull_policy,
-                           member(container, "image") == NULL ? render->options->worker_image : NULL};
+    bool uses_worker_image =
+        member(container, "image") == NULL || op_render_package_container(member(tree, "spec")) != NULL;
+    const char *texts[] = {from->template_json,           from->gang.queue,
+                           from->gang.topology_key,       render->options->pull_policy,
+                           render->options->pull_secrets, uses_worker_image ? render->options->worker_image : NULL};
     const uint32_t numbers[] = {from->pods_per_learner, (uint32_t)from->gang.scheduler};
     uint64_t digest = dl_hash64(numbers, sizeof numbers, 0);
     for (size_t i = 0; i < DL_COUNT_OF(texts); i++) {
@@ -119,8 +122,7 @@ uint64_t op_pool_digest(const struct op_render *render, uint32_t pool)
 
 /* --- containers --- */
 
-/* Returns the container `name` and puts it first in the list; makes it when the template has none. */
-static cJSON *own_container(cJSON *spec, const char *name)
+cJSON *op_render_container(cJSON *spec, const char *name)
 {
     cJSON *containers = op_tree_array(spec, "containers");
     cJSON *own = op_tree_named(containers, name);
@@ -169,7 +171,7 @@ cJSON *op_render_mount(cJSON *container, const char *volume, const char *path, b
     return mount;
 }
 
-static void secure_container(cJSON *container, bool is_own_image)
+void op_render_secure_container(cJSON *container, bool is_own_image)
 {
     cJSON *context = op_tree_object(container, "securityContext");
     op_tree_bool_if_missing(context, "allowPrivilegeEscalation", false);
@@ -180,16 +182,21 @@ static void secure_container(cJSON *container, bool is_own_image)
     }
 }
 
-static void complete_container(const struct op_render *render, cJSON *container, const char *image, bool is_own_image)
+void op_render_image(const struct op_render *render, cJSON *container, const char *image)
 {
     op_tree_text_if_missing(container, "image", image);
     if (render->options->pull_policy != NULL && render->options->pull_policy[0] != 0) {
         op_tree_text_if_missing(container, "imagePullPolicy", render->options->pull_policy);
     }
+}
+
+static void complete_container(const struct op_render *render, cJSON *container, const char *image, bool is_own_image)
+{
+    op_render_image(render, container, image);
     /* The last lines of a failed container's log are then in the pod's status, and from there in
      * events and conditions. */
     op_tree_text_if_missing(container, "terminationMessagePolicy", "FallbackToLogsOnError");
-    secure_container(container, is_own_image);
+    op_render_secure_container(container, is_own_image);
     cJSON *requests = op_tree_object(op_tree_object(container, "resources"), "requests");
     bool has_limits = member(member(container, "resources"), "limits") != NULL;
     if (!has_limits && (render->range_violations & OP_RANGE_CPU_TOO_SMALL) == 0) {
@@ -237,7 +244,9 @@ static void secure_pod(const struct op_render *render, cJSON *spec, bool is_own_
     cJSON *context = op_tree_object(spec, "securityContext");
     op_tree_bool_if_missing(context, "runAsNonRoot", true);
     bool sets_ids = render->options->platform != OP_PLATFORM_OPENSHIFT;
-    if (sets_ids && is_own_image) {
+    /* Stock images run as root. A template that allows root gets the image's user. */
+    bool is_stock_image = op_render_package_container(spec) != NULL && cJSON_IsTrue(member(context, "runAsNonRoot"));
+    if (sets_ids && (is_own_image || is_stock_image)) {
         op_tree_number_if_missing(context, "runAsUser", USER_ID);
         op_tree_number_if_missing(context, "runAsGroup", USER_ID);
     }
@@ -268,10 +277,24 @@ static void opt_out_of_meshes(cJSON *metadata)
     op_tree_text_if_missing(annotations, "linkerd.io/inject", "disabled");
 }
 
+void op_render_pull_secrets(cJSON *spec, const char *names)
+{
+    for (const char *at = names != NULL ? names : ""; *at != 0; at += strspn(at, ",")) {
+        char name[DNS_NAME_MAX + 1];
+        size_t length = strcspn(at, ",");
+        snprintf(name, sizeof name, "%.*s", (int)length, at);
+        if (length > 0 && op_tree_named(member(spec, "imagePullSecrets"), name) == NULL) {
+            op_tree_text(op_tree_append(op_tree_array(spec, "imagePullSecrets")), "name", name);
+        }
+        at += length;
+    }
+}
+
 static void complete_pod(const struct op_render *render, cJSON *spec, const char *secret, bool is_own_image)
 {
     secure_pod(render, spec, is_own_image);
     add_volumes(render, spec, secret);
+    op_render_pull_secrets(spec, render->options->pull_secrets);
     op_tree_number_if_missing(spec, "terminationGracePeriodSeconds", GRACE_SECONDS);
     op_render_toleration(spec, "node.kubernetes.io/not-ready", "NoExecute", GONE_SECONDS);
     op_render_toleration(spec, "node.kubernetes.io/unreachable", "NoExecute", GONE_SECONDS);
@@ -365,7 +388,7 @@ static void run_relay(cJSON *spec, cJSON *container)
 
 static void add_syncer_container(const struct op_render *render, cJSON *spec)
 {
-    cJSON *container = own_container(spec, "syncer");
+    cJSON *container = op_render_container(spec, "syncer");
     int template_variables = cJSON_GetArraySize(member(container, "env"));
     if ((render->range_violations & OP_RANGE_MEMORY_TOO_SMALL) == 0) {
         request_syncer_memory(render->spec, container);
@@ -508,7 +531,7 @@ static void drop_accelerators(cJSON *container)
  * probes and helpers. */
 static void turn_into_evaluator(const struct op_render *render, cJSON *spec)
 {
-    cJSON *container = own_container(spec, "learner");
+    cJSON *container = op_render_container(spec, "learner");
     op_tree_text(container, "name", "evaluator");
     cJSON *kept = cJSON_DetachItemViaPointer(op_tree_array(spec, "containers"), container);
     cJSON_DeleteItemFromObjectCaseSensitive(spec, "containers");
@@ -549,9 +572,10 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
     } else {
         op_render_learner_placement(render, pod, from, root);
     }
-    cJSON *container = own_container(spec, op_kind_name(kind));
+    cJSON *container = op_render_container(spec, op_kind_name(kind));
     int template_variables = cJSON_GetArraySize(member(container, "env"));
     complete_container(render, container, render->options->worker_image, is_own_image);
+    op_render_package(render, spec, container);
     add_worker_variables(render, container);
     if (kind == OP_LEARNER) {
         describe_learner(container, from, pod->id + (render->guest != NULL ? render->guest->first_learner : 0));

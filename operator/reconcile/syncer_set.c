@@ -25,6 +25,7 @@ void op_observed_set_read(const cJSON *object, struct op_observed_set *out)
     const cJSON *claim = cJSON_GetObjectItemCaseSensitive(template, "spec");
     out->template_digest = strtoull(dl_json_text(annotations, OP_ANNOTATION_TEMPLATE, "0"), NULL, 16);
     out->generation = strtoll(dl_json_text(annotations, OP_ANNOTATION_GENERATION, "0"), NULL, 10);
+    out->sized_for = strtoull(dl_json_text(annotations, OP_ANNOTATION_SIZED_FOR, "0"), NULL, 10);
     out->revision = op_revision_digest(dl_json_text(status, "updateRevision", ""));
     out->rolls = strcmp(dl_json_text(nested(object, "spec", "updateStrategy"), "type", ""), "OnDelete") != 0;
     out->is_rolling = out->rolls && strcmp(dl_json_text(status, "currentRevision", ""),
@@ -54,7 +55,7 @@ void op_syncer_set_on_spec(struct op_syncer_set *set, int64_t generation, uint64
 bool op_syncer_set_rolls(const struct op_syncer_set *set)
 {
     const struct op_observed_set *observed = set->observed;
-    if (observed == NULL || observed->is_rolling) {
+    if (observed == NULL || observed->is_rolling || observed->sized_for < set->sized_for) {
         return true;
     }
     if (observed->template_digest == set->template_digest) {
@@ -90,6 +91,10 @@ void op_syncer_set_render(const struct op_syncer_set *set, cJSON *root, cJSON *c
     op_tree_text(annotations, OP_ANNOTATION_TEMPLATE, number);
     snprintf(number, sizeof number, "%" PRId64, set->generation);
     op_tree_text(annotations, OP_ANNOTATION_GENERATION, number);
+    if (set->sized_for != 0) {
+        snprintf(number, sizeof number, "%" PRIu64, set->sized_for);
+        op_tree_text(annotations, OP_ANNOTATION_SIZED_FOR, number);
+    }
 
     complete_template(set, claim, op_tree_object(op_tree_object(root, "spec"), "template"));
     bool rolls = op_syncer_set_rolls(set);

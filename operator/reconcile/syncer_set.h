@@ -22,10 +22,11 @@
 struct op_observed_set {
     uint64_t template_digest; /* This and `generation` are 0 if an older operator wrote it. */
     int64_t generation;
-    uint64_t revision; /* op_revision_digest of the template that new pods get. */
-    bool rolls;        /* Its strategy is RollingUpdate. */
-    bool is_rolling;   /* A rolling update is unfinished. */
-    bool is_observed;  /* Its controller has seen this version of it. */
+    uint64_t sized_for; /* Parameters, as in autosize.h. */
+    uint64_t revision;  /* op_revision_digest of the template that new pods get. */
+    bool rolls;         /* Its strategy is RollingUpdate. */
+    bool is_rolling;    /* A rolling update is unfinished. */
+    bool is_observed;   /* Its controller has seen this version of it. */
     char terms[DL_TERMS_TEXT_MAX];
     char job_uid[40], size[32], storage_class[254];
 };
@@ -38,6 +39,7 @@ struct op_syncer_set {
     int64_t first_generation;      /* The job's generation when this process first saw it, */
     int64_t reported_generation;   /* and its status.observedGeneration at that time. */
     bool is_edited;                /* This process has seen an edit change the template. */
+    uint64_t sized_for;            /* It is not part of `template_digest`, and syncers restart when it grows. */
     char terms[DL_TERMS_TEXT_MAX]; /* Empty: the syncers have none. They are not part of `template_digest`. */
 };
 

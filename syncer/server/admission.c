@@ -5,6 +5,7 @@
 #include "syncer/core/admission.h"
 
 #include <assert.h>
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -139,6 +140,18 @@ static void refuse_for_error(enum dl_rc rc, const struct dl_err *err, struct dl_
     snprintf(refuse->text, sizeof refuse->text, "%.*s", (int)sizeof refuse->text - 1, err->text);
 }
 
+/* The operator reads the model's size from /status, and restarts this syncer with the resources for it. */
+static enum dl_rc check_sized_for(struct sy_server *server, const struct dl_layout *layout, struct dl_err *err)
+{
+    if (server->options->parameters_max == 0 || layout->elements <= server->options->parameters_max) {
+        return DL_OK;
+    }
+    server->parameters_waiting = DL_MAX(server->parameters_waiting, layout->elements);
+    snprintf(err->text, sizeof err->text, "the operator is sizing the syncers for %" PRIu64 " parameters",
+             layout->elements);
+    return DL_AGAIN;
+}
+
 bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, struct dl_wire_refuse *refuse)
 {
     struct sy_server *server = conn->server;
@@ -150,7 +163,8 @@ bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, s
     enum dl_rc rc = sy_server_build_layout(server, hello->tensors, hello->tensors_bytes, fragments_min, &theirs, &err);
     bool may_be_adopted = rc == DL_OK && (server->layout == NULL ||
                                           (server->layout->elements < theirs->elements && !is_layout_in_use(server)));
-    rc = may_be_adopted ? sy_server_check_memory(server, theirs, &err) : rc;
+    rc = may_be_adopted ? check_sized_for(server, theirs, &err) : rc;
+    rc = may_be_adopted && rc == DL_OK ? sy_server_check_memory(server, theirs, &err) : rc;
     if (rc != DL_OK) {
         dl_layout_free(theirs);
         refuse_for_error(rc, &err, refuse);

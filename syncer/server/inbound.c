@@ -81,12 +81,15 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
 }
 
 /* Refuses a learner whose credential, tensors or data are the wrong ones. The status shows who that was,
- * and why, for a while, unless the learner only has to adopt the layout of the job's stream. */
+ * and why, for a while, unless the learner only has to adopt the layout of the job's stream, or to wait until
+ * the syncer is sized for its model. */
 static void refuse_other(struct sy_conn *conn, const struct dl_wire_hello *hello, const struct dl_wire_refuse *refuse)
 {
     struct sy_server *server = conn->server;
-    if (refuse->code != DL_REFUSE_DATA ||
-        !dl_data_identity_differs_in_layout(sy_core_data_identity(server->core), hello->data)) {
+    bool adopts_layout = refuse->code == DL_REFUSE_DATA &&
+                         dl_data_identity_differs_in_layout(sy_core_data_identity(server->core), hello->data);
+    bool awaits_sizing = refuse->code == DL_REFUSE_BUSY && server->parameters_waiting != 0;
+    if (!adopts_layout && !awaits_sizing) {
         snprintf(server->refusal, sizeof server->refusal, "%.64s was refused: %s", hello->uid, refuse->text);
         server->refusal_ns = server->now_ns;
         server->counters.refusals++;

@@ -102,8 +102,9 @@ struct sy_server {
     char layout_from[DL_WIRE_UID_MAX];        /* The learner that brought the tensors; "": the job began with them. */
     char refusal[64 + 32 + DL_WIRE_TEXT_MAX]; /* Who was refused last for other tensors or data, and why. */
     int64_t refusal_ns;
-    uint32_t fragment_count; /* Fragments of this shard; local index i is fragment shard + i x shards. */
-    uint32_t fragments_max;  /* What tables have room for. The layout of a small model has fewer. */
+    uint64_t parameters_waiting; /* The largest model that exceeded options->parameters_max. */
+    uint32_t fragment_count;     /* Fragments of this shard; local index i is fragment shard + i x shards. */
+    uint32_t fragments_max;      /* What tables have room for. The layout of a small model has fewer. */
     struct sy_held_fragment *fragments;
     uint64_t epoch;
     uint64_t run;                       /* The run's id (common/lineage.h); 0 without a state folder. */

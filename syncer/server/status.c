@@ -180,7 +180,7 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
         .push_bytes = server->push_bytes,
         .store_bytes = server->store == NULL ? 0 : sy_store_bytes(server->store),
         .resident_bytes = resident_bytes(),
-        .parameters = server->layout != NULL ? server->layout->elements : 0,
+        .parameters = DL_MAX(server->layout != NULL ? server->layout->elements : 0, server->parameters_waiting),
         .uptime_seconds = (double)(server->now_ns - server->started_ns) / 1e9,
         .final_upload = sy_final_upload_state(server),
         .result = view->phase == SY_ENDED ? (int)view->stop_result : DL_STATUS_RESULT_NONE,

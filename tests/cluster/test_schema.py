@@ -318,7 +318,7 @@ def changes(checker, api):
     if status != 201:
         raise AssertionError(f"cannot make a job: {made}")
     # Defaults are the parser's.
-    if made["spec"]["sync"]["mode"] != "decoupled" or made["spec"]["syncer"]["storage"]["size"] != "20Gi":
+    if made["spec"]["sync"]["mode"] != "decoupled" or made["spec"]["syncer"]["storage"].get("size") or made["spec"]["syncer"]["shards"] != 1:
         checker.faults.append(f"defaults are not filled in: {made['spec']}")
     if {"interval", "overlap", "compression", "broadcastCompression", "apply"} & set(made["spec"]["sync"]):
         checker.faults.append(f"a default would turn tuning off: {made['spec']['sync']}")

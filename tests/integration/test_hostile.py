@@ -100,6 +100,14 @@ def test_an_evaluator_that_comes_first_stays(build):
         check("left " not in e.log("syncer-0"), "nobody was turned away")
 
 
+def test_a_model_beyond_the_syncers_size_waits_and_is_reported(build):
+    with Ensemble(build, job()) as e:
+        e.start_syncer(prefix=("env", "DILOCO_PARAMETERS_MAX=1000000"))
+        expect_refusal(e, "busy", "sizing the syncers", tensors=[("a", [2**20, 2**19]), ("b", [2**20, 2**19])], learner=0)
+        check(e.status()["parameters"] == 2**40, f"the syncer reports {e.status()['parameters']} parameters")
+        check(not e.status().get("warning"), f"waiting is reported as trouble: {e.status().get('warning')}")
+
+
 def test_most_learners_choose_the_tensors_of_their_own_trainer(build):
     """One that comes first with others and keeps its connection is outvoted. Terabytes of them are refused at once."""
     with Ensemble(build, job(learners={"replicas": 3, "max": 8})) as e:

@@ -91,6 +91,48 @@ static void test_undersized_syncer_is_named_and_its_claim_grows(void)
     world_stop(&w);
 }
 
+static const struct op_autosize_caps caps = {.memory_bytes = 0x1p35, .cores = 2, .volume_bytes = 500 * 0x1p30};
+
+static void test_syncers_are_sized_once_for_the_reported_model(void)
+{
+    struct world w;
+    world_start(&w);
+    w.options.render.caps = caps;
+    restart(&w);
+    put_job(&w, CUSTOM(""));
+    UNTIL(&w, says(&w, "phase", "Running") && contains(&w, SET, "\"DILOCO_PARAMETERS_MAX\",\"value\":\"2000000\""));
+    fake_api_put(w.rig.api, CLAIM, "{\"spec\":{}}");
+    w.options.render.syncer_image = "syncer:2"; /* After an upgrade, only edits would restart the syncers. */
+    restart(&w);
+    UNTIL(&w, contains(&w, SET, "syncer:2") && contains(&w, SET, "OnDelete"));
+    w.syncer_says = "{\"phase\":\"WaitingForLearners\",\"parameters\":1000000000}";
+    UNTIL(&w, contains(&w, SET, "\"DILOCO_PARAMETERS_MAX\",\"value\":\"1000000000\"") && contains(&w, CLAIM, "Gi"));
+    CU_ASSERT(contains(&w, SET, "RollingUpdate") && contains(&w, SET, "2000m"));
+    UNTIL(&w, contains(&w, JOB, "sizedFor\\\":1000000000"));
+    CU_ASSERT_FALSE(contains(&w, JOB, "SyncerTooSmall"));
+
+    w.syncer_says = training; /* From here on, only the saved state knows the model's size. */
+    w.options.render.caps.memory_bytes = 0x1p33;
+    restart(&w);
+    UNTIL(&w, says(&w, "Degraded", "True/SyncerTooSmall") && contains(&w, SET, "8192Mi"));
+    CU_ASSERT(contains(&w, JOB, "spec.syncer.shards: 4") && contains(&w, SET, "OnDelete"));
+    world_stop(&w);
+}
+
+static void test_older_jobs_are_not_sized(void)
+{
+    struct world w;
+    run_job(&w, CUSTOM(""));
+    fake_api_patch(w.rig.api, JOB, "{\"status\":{\"controllerState\":\"{}\"}}");
+    w.options.render.caps = caps;
+    w.options.render.syncer_image = "syncer:2";
+    w.syncer_says = "{\"phase\":\"Training\",\"parameters\":1000000000}";
+    restart(&w);
+    UNTIL(&w, says(&w, "Degraded", "True/SyncerTooSmall") && contains(&w, SET, "syncer:2"));
+    CU_ASSERT(contains(&w, SET, "\"64Mi\"") && !contains(&w, SET, "DILOCO_PARAMETERS_MAX"));
+    world_stop(&w);
+}
+
 static void test_syncer_leaves_only_a_node_that_is_off(void)
 {
     struct world w;
@@ -140,5 +182,7 @@ static void test_failing_init_container_fails_the_job(void)
 UNIT_MAIN("controller_healing", {"only edits restart syncers", test_only_edits_restart_syncers},
           {"an unreadable key is not replaced", test_unreadable_key_is_not_replaced},
           {"an undersized syncer is named, and its claim grows", test_undersized_syncer_is_named_and_its_claim_grows},
+          {"syncers are sized once for the reported model", test_syncers_are_sized_once_for_the_reported_model},
+          {"older jobs are not sized", test_older_jobs_are_not_sized},
           {"a syncer leaves only a node that is off", test_syncer_leaves_only_a_node_that_is_off},
           {"a failing init container fails the job", test_failing_init_container_fails_the_job})

@@ -1,5 +1,6 @@
 /* Tests what rendered pods offer to GPU trainers, queues, meshes and managed platforms, and how syncers are sized. */
 #include "common/mem.h"
+#include "operator/reconcile/admission.h"
 #include "operator/reconcile/resources.h"
 #include "tests/unit/objects_rig.h"
 
@@ -165,6 +166,72 @@ static void test_syncers_are_sized_for_the_model(void)
     dl_spec_free(spec);
 }
 
+#define SYNCER "spec.template.spec.containers.0."
+
+/* Renders the StatefulSet of a custom job whose learners have reported this many parameters. */
+static cJSON *sized_set(const char *rest, bool omits_volume, uint64_t parameters, uint32_t violations)
+{
+    static const struct op_autosize_caps caps = {.memory_bytes = 0x1p35, .cores = 2, .volume_bytes = 200 * 0x1p30};
+    struct op_autosize sizing = {.is_enabled = true};
+    struct dl_spec *spec = parse(rest);
+    op_autosize_on_spec(&sizing, spec, omits_volume);
+    if (op_autosize_is_due(&sizing, parameters)) {
+        op_autosize_grow(&sizing, &caps, spec, parameters);
+    }
+    CU_ASSERT(op_autosize_apply(&sizing, &caps, violations, spec));
+    cJSON *set = part_of(spec, OP_OWNED_SET, 1);
+    dl_spec_free(spec);
+    return set;
+}
+
+static void test_sizing_fills_in_only_what_is_omitted(void)
+{
+    const char *volume = "spec.volumeClaimTemplates.0.spec.resources.requests.storage";
+    cJSON *set = sized_set(POOL("", TRAINER("")), true, 100000000, 0);
+    double request = op_container_request(at(set, "spec.template.spec.containers.0"), "memory");
+    CU_ASSERT(request > 1.8e9 && request < 2.6e9 && at(set, SYNCER "resources.limits") == NULL);
+    CU_ASSERT(is_text(set, SYNCER "resources.requests.cpu", "200m") && is_text(set, volume, "20Gi"));
+    cJSON_Delete(set);
+
+    uint32_t violations = op_range_violations("must be less than or equal to memory limit of 256Mi, "
+                                              "maximum cpu usage per Container is 1, but limit is 2");
+    set = sized_set(POOL("", TRAINER("")), true, 8000000000, violations);
+    CU_ASSERT(is_text(set, SYNCER "resources.limits.memory", "32768Mi") && is_text(set, volume, "200Gi"));
+    CU_ASSERT_PTR_NULL(at(set, SYNCER "resources.requests.cpu"));
+    cJSON_Delete(set);
+
+    set = sized_set(POOL("", TRAINER("")) "  syncer: {template: {spec: {containers: [{name: syncer, resources: "
+                                          "{limits: {memory: 1Gi}}}]}}}\n",
+                    false, 8000000000, 0);
+    CU_ASSERT(at(set, SYNCER "resources.requests.memory") == NULL && is_text(set, volume, "20Gi"));
+    cJSON_Delete(set);
+}
+
+static void test_a_stock_image_gets_the_package_and_a_user(void)
+{
+    struct dl_spec *spec =
+        parse("  learners: {pools: [{name: p, replicas: 1, template: {spec: {imagePullSecrets: [{name: b}], "
+              "initContainers: [{name: diloco-package}], containers: [{name: learner, image: t, "
+              "command: [x], resources: {limits: {memory: 1Gi, nvidia.com/gpu: 1}}}]}}}]}\n");
+    options.pull_secrets = "a,b";
+    for (int is_openshift = 0; is_openshift < 2; is_openshift++) {
+        options.platform = is_openshift ? OP_PLATFORM_OPENSHIFT : OP_PLATFORM_KUBERNETES;
+        cJSON *pod = pod_of(spec, OP_LEARNER, 0);
+        CU_ASSERT(is_text(pod, "spec.initContainers.0.image", "worker:1"));
+        CU_ASSERT(is_text(pod, "spec.initContainers.0.resources.limits.memory", "1Gi"));
+        CU_ASSERT_PTR_NULL(at(pod, "spec.initContainers.0.resources.limits.[nvidia.com/gpu]"));
+        CU_ASSERT_EQUAL(at(pod, "spec.securityContext.runAsUser") == NULL, is_openshift);
+        CU_ASSERT(is_text(pod, "spec.imagePullSecrets.1.name", "a") && at(pod, "spec.imagePullSecrets.2") == NULL);
+        cJSON_Delete(pod);
+    }
+    cJSON *set = part_of(spec, OP_OWNED_SET, 1);
+    CU_ASSERT(is_text(set, "spec.template.spec.imagePullSecrets.1.name", "b"));
+    cJSON_Delete(set);
+    options.pull_secrets = NULL;
+    options.platform = OP_PLATFORM_KUBERNETES;
+    dl_spec_free(spec);
+}
+
 static void test_syncer_names_leave_room_for_the_search_domain(void)
 {
     struct dl_spec *spec = parse(POOL("", TRAINER("")));
@@ -196,7 +263,8 @@ static void test_bucket_secret_is_mounted(void)
     dl_spec_free(spec);
 }
 
-UNIT_MAIN("objects_platforms",
+UNIT_MAIN("objects_platforms", {"sizing fills in only what is omitted", test_sizing_fills_in_only_what_is_omitted},
+          {"a stock image gets the package and a user", test_a_stock_image_gets_the_package_and_a_user},
           {"syncer names leave room for the search domain", test_syncer_names_leave_room_for_the_search_domain},
           {"the bucket's Secret is mounted", test_bucket_secret_is_mounted},
           {"one pod with eight GPUs", test_one_pod_with_eight_gpus},

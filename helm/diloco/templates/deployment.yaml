@@ -31,7 +31,7 @@ spec:
       automountServiceAccountToken: true
       enableServiceLinks: false
       terminationGracePeriodSeconds: 10
-      {{- with .Values.images.pullSecrets }}
+      {{- with concat (default list .Values.imagePullSecrets) .Values.images.pullSecrets | uniq }}
       imagePullSecrets:
         {{- range . }}
         - name: {{ . }}
@@ -63,6 +63,14 @@ spec:
         - --syncer-image={{ include "diloco.image" (dict "root" . "image" .Values.images.syncer) }}
         - --worker-image={{ include "diloco.image" (dict "root" . "image" .Values.images.worker) }}
         - --image-pull-policy={{ .Values.images.pullPolicy }}
+        {{- with .Values.imagePullSecrets }}
+        - --image-pull-secrets={{ join "," . }}
+        {{- end }}
+        {{- with .Values.syncerSizing }}
+        - --syncer-memory-max={{ .maxMemory }}
+        - --syncer-cpu-max={{ .maxCpu }}
+        - --syncer-storage-max={{ .maxStorage }}
+        {{- end }}
         {{- with .Values.priorityClass.name }}
         - --scavenge-priority-class={{ . }}
         {{- end }}
