@@ -12,6 +12,7 @@
 #   make install           install programs, library and header under $(DESTDIR)$(PREFIX)
 #   make wheel             the sdist and a self-contained wheel, in build/release/wheel
 #   make images            OCI archives in build/<variant>/images (IMAGE_PREFIX=localhost IMAGE_TAG=dev)
+#   make push              build the images, push them to REGISTRY=HOST/PATH and print the Helm command
 #   make release           all release files of the last commit, in build/release-files
 #   make manifests         regenerate the CRD, the job reference and helm/install.yaml (HELM=path)
 #   make docs              the documentation site, in build/docs/site; fails on dead links
@@ -29,7 +30,7 @@
 #   make lint-selftest     check that each linter finds a planted fault
 #   make test-cluster      tests on a local two-node Kubernetes cluster (root), or on KUBECONFIG's
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
-#   make test-cluster-long  real Kueue and Karpenter, and jobs that end badly (root; needs Go)
+#   make test-cluster-long  real Kueue and Karpenter, jobs that end badly, and diloco submit with a real registry (root; needs Go)
 #   make test-long         long simulations, more drawn scripts, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      train with the wheel in a minimal Debian root, and after an install from git (root)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
@@ -392,8 +393,17 @@ manifests: $(BUILD)/tools/spec
 
 IMAGE_PREFIX ?= localhost
 IMAGE_TAG ?= dev
-images: programs
+images: programs library
 	@images/build_oci.py --build $(BUILD) --prefix $(IMAGE_PREFIX) --tag $(IMAGE_TAG)
+
+# The tag is the version, which the chart expects, unless IMAGE_TAG is given.
+.PHONY: push
+push: export PUSH_TAG := $(if $(filter file,$(origin IMAGE_TAG)),,$(IMAGE_TAG))
+push:
+	@images/push.sh --check
+	@! command -v dpkg-query > /dev/null || tests/deps.sh build push
+	@$(MAKE) --no-print-directory -s -j$$(nproc) all
+	@images/push.sh $(BUILD)
 
 # The programs in the images are those of the address sanitizer's variant, unless SAN says otherwise.
 CLUSTER_SAN := $(or $(SAN),address)
@@ -404,10 +414,10 @@ test-cluster:
 
 .PHONY: soak-cluster test-cluster-long
 test-cluster-long:
-	@tests/deps.sh build demo test cluster
+	@tests/deps.sh build demo test cluster push registry
 	@tests/cluster/build_tools.sh --addons
 	@$(MAKE) --no-print-directory -j$$(nproc) IMAGE_TAG=test images
-	@tests/cluster/run.py --build $(BUILD) tests/cluster/long_*.py
+	@CLUSTER_TEST_SECONDS=1200 tests/cluster/run.py --build $(BUILD) tests/cluster/long_*.py
 
 soak-cluster:
 	@tests/deps.sh build demo test cluster

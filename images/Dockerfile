@@ -14,7 +14,9 @@ COPY operator operator
 COPY sim sim
 COPY replay replay
 COPY forecast forecast
-RUN make -j"$(nproc)" programs && mkdir /out && install -s build/release/bin/diloco* /out/
+COPY images images
+RUN make -j"$(nproc)" all && mkdir /out && install -s build/release/bin/diloco* /out/ && \
+    images/stage_package.sh build/release/lib/libdiloco.so /package
 
 FROM rclone/rclone:1.73.3 AS rclone
 
@@ -42,5 +44,6 @@ RUN apt-get update && apt-get install -y --no-install-recommends libopenblas0-pt
     zlib1g libzstd1 liblzma5 libxxhash0 libcurl4 libsqlite3-0 && rm -rf /var/lib/apt/lists/*
 COPY --from=rclone /usr/local/bin/rclone /usr/bin/
 COPY --from=build /out/diloco-worker /usr/bin/
+COPY --from=build /package /usr/share/diloco
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/diloco-worker"]

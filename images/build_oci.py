@@ -26,6 +26,7 @@ import re
 import subprocess
 import sys
 import tarfile
+import tempfile
 
 import sbom
 
@@ -33,6 +34,7 @@ PROGRAMS = ("diloco-operator", "diloco-syncer", "diloco-worker")
 BESIDE = {"diloco-syncer": ("diloco-export", "diloco-relay")}  # Pods made from the syncers' template run these.
 WITH_RCLONE = ("diloco-syncer", "diloco-worker")  # For buckets, and for initial weights in one.
 RCLONE = "/usr/bin/rclone"
+PACKAGE = "usr/share/diloco"  # In the worker image, for learners whose own image lacks the Python package.
 UID = 65532
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar+gzip"
@@ -174,6 +176,19 @@ def write_image(out, reference, layers, entrypoint, environment=(), user=f"{UID}
     print(f"{out}: {reference}, {out.stat().st_size / 1e6:.1f} MB")
 
 
+def package_layer(build: pathlib.Path) -> Packed:
+    """Return the files that stage_package.sh collects."""
+    layer = Layer()
+    with tempfile.TemporaryDirectory() as folder:
+        script = pathlib.Path(__file__).with_name("stage_package.sh")
+        if subprocess.call([script, build / "lib" / "libdiloco.so", folder]) != 0:
+            fail("the Python package could not be staged; run make first")
+        for path in pathlib.Path(folder).rglob("*"):
+            if path.is_file():
+                layer.file(f"{PACKAGE}/{path.relative_to(folder)}", path, 0o644)
+    return Packed(layer, "Python package")
+
+
 def build_programs(args):
     build = pathlib.Path(args.build)
     programs = {name: build / "bin" / name for name in PROGRAMS if (build / "bin" / name).is_file()}
@@ -211,6 +226,8 @@ def build_programs(args):
             layers.append(packed(needed[name] - common, f"libraries of {name}", False))
         if name in WITH_RCLONE:
             layers.insert(1, rclone_layer)
+        if name == "diloco-worker":
+            layers.append(package_layer(build))
         layers.append(Packed(own, name))
         write_image(out / f"{name}.tar", f"{args.prefix}/{name}:{args.tag}", layers, [f"/usr/bin/{name}"],
                     SANITIZER_ENVIRONMENT if sanitized else (), title=name)

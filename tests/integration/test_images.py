@@ -62,7 +62,10 @@ def test_images_run_and_account_for_every_file(build):
             bill = json.loads(image.with_suffix(".cdx.json").read_text())
             named = {item["value"].strip("/") for part in bill["components"] for item in part.get("properties", ()) if item["name"] == "file"}
             named |= {part["name"].strip("/") for part in bill["components"] if part["type"] == "file"}
-            check(set(files) - OWN - {f"usr/bin/{program}" for program in programs} == named, f"{image.name}: {set(files) ^ named}")
+            package = {name for name in files if name.startswith("usr/share/diloco/")}
+            wanted = {f"usr/share/diloco/{name}" for name in ("start.py", "python/diloco/learner.py", "python/diloco/libdiloco.so")}
+            check(wanted <= package if image.stem == "diloco-worker" else not package, f"{image.name}: {sorted(package)}")
+            check(set(files) - OWN - package - {f"usr/bin/{program}" for program in programs} == named, f"{image.name}: {set(files) ^ named}")
             if os.path.exists("/usr/bin/dpkg-query"):
                 check(any(part["name"] == "libc6" and part["purl"].startswith("pkg:deb/debian/libc6@") for part in bill["components"]),
                       f"{image.name}: no libc6 among {[part['name'] for part in bill['components']]}")

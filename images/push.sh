@@ -1,0 +1,38 @@
+#!/usr/bin/env bash
+# For `make push`: builds the images from the programs in BUILD, pushes them to $REGISTRY, and prints the Helm command.
+# push.sh BUILD, or push.sh --check to validate only. skopeo uses the login of `skopeo login`, Docker or Podman.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+fail() {
+    echo "push: $1" >&2
+    exit 2
+}
+
+version=$(cut -s -d '"' -f 2 common/version.h)
+registry=${REGISTRY:-}
+registry=${registry%/}
+tag=${PUSH_TAG:-$version}
+[[ $registry =~ ^[A-Za-z0-9][A-Za-z0-9.-]*(:[0-9]+)?(/[a-z0-9][a-z0-9._-]*)*$ ]] ||
+    fail "REGISTRY is '$registry'; name a host and a lowercase path, as in: make push REGISTRY=registry.example.com/ml"
+[[ $tag =~ ^[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$ ]] || fail "IMAGE_TAG '$tag' may have only the characters A-Z a-z 0-9 . _ -"
+[ "$1" != --check ] || exit 0
+command -v skopeo > /dev/null || fail "skopeo is not installed"
+
+images/build_oci.py --build "$1" --out "$1/push" --prefix "$registry" --tag "$tag" > /dev/null
+for name in diloco-operator diloco-syncer diloco-worker; do
+    skopeo copy --quiet --retry-times 3 "oci-archive:$1/push/$name.tar" "docker://$registry/$name:$tag" ||
+        fail "$registry/$name:$tag was not pushed. If the registry needs a login, run: skopeo login ${registry%%/*}"
+    echo "pushed $registry/$name:$tag"
+done
+
+values="--set images.registry=$registry"
+[ "$tag" = "$version" ] || values+=" --set-string images.tag=$tag"
+cat << END
+
+Install the operator with:
+
+    helm install diloco helm/diloco -n diloco-system --create-namespace $values
+
+If pulling needs a login, add --set 'imagePullSecrets={NAME}' (docs/kubernetes.md).
+END
