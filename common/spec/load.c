@@ -10,6 +10,7 @@
 
 #include "common/bucket/url.h"
 #include "common/mem.h"
+#include "common/spec/document.h"
 #include "common/spec/internal.h"
 #include "common/spec/recorded.h"
 
@@ -87,6 +88,7 @@ struct source {
     size_t size;
     const char *origin, *wanted; /* The job's name where there are several, or NULL. */
     struct dl_spec_reading how;
+    struct dl_buf *document; /* Gets the job's document as JSON; may be NULL. */
 };
 
 static enum dl_rc parse(const struct source *source, struct dl_spec **out, struct dl_spec_warnings *warnings,
@@ -109,6 +111,9 @@ static enum dl_rc parse(const struct source *source, struct dl_spec **out, struc
     }
     if (rc == DL_OK) {
         rc = dl_spec_read(job, source->origin, &source->how, out, warnings, err);
+    }
+    if (rc == DL_OK && source->document != NULL) {
+        dl_node_to_json(job, source->document);
     }
     dl_node_free(documents);
     return rc;
@@ -225,7 +230,7 @@ static char *split_name(const char *path, const char **name)
     return copy;
 }
 
-static enum dl_rc load(const char *wanted, struct dl_spec_reading how, struct dl_spec **out,
+static enum dl_rc load(const char *wanted, struct dl_spec_reading how, struct dl_buf *document, struct dl_spec **out,
                        struct dl_spec_warnings *warnings, struct dl_err *err)
 {
     const char *name = NULL;
@@ -238,8 +243,10 @@ static enum dl_rc load(const char *wanted, struct dl_spec_reading how, struct dl
     enum dl_rc rc = read_file(path, text, &size, err);
     struct dl_spec *spec = NULL;
     if (rc == DL_OK) {
-        rc = parse(&(struct source){.text = text, .size = size, .origin = path, .wanted = name, .how = how}, &spec,
-                   warnings, err);
+        rc = parse(
+            &(struct source){
+                .text = text, .size = size, .origin = path, .wanted = name, .how = how, .document = document},
+            &spec, warnings, err);
     }
     if (rc == DL_OK) {
         rc = make_absolute(spec, path, err);
@@ -254,17 +261,23 @@ static enum dl_rc load(const char *wanted, struct dl_spec_reading how, struct dl
 
 enum dl_rc dl_spec_load(const char *wanted, struct dl_spec **out, struct dl_spec_warnings *warnings, struct dl_err *err)
 {
-    return load(wanted, (struct dl_spec_reading){0}, out, warnings, err);
+    return load(wanted, (struct dl_spec_reading){0}, NULL, out, warnings, err);
+}
+
+enum dl_rc dl_spec_load_document(const char *wanted, struct dl_buf *document, struct dl_spec **out,
+                                 struct dl_spec_warnings *warnings, struct dl_err *err)
+{
+    return load(wanted, (struct dl_spec_reading){0}, document, out, warnings, err);
 }
 
 enum dl_rc dl_spec_load_recorded(const char *path, struct dl_spec **out, struct dl_spec_warnings *warnings,
                                  struct dl_err *err)
 {
-    return load(path, (struct dl_spec_reading){.is_recorded = true}, out, warnings, err);
+    return load(path, (struct dl_spec_reading){.is_recorded = true}, NULL, out, warnings, err);
 }
 
 enum dl_rc dl_spec_load_resumed(const char *path, const struct dl_spec *before, struct dl_spec **out,
                                 struct dl_spec_warnings *warnings, struct dl_err *err)
 {
-    return load(path, (struct dl_spec_reading){.before = before}, out, warnings, err);
+    return load(path, (struct dl_spec_reading){.before = before}, NULL, out, warnings, err);
 }

@@ -11,6 +11,8 @@
 extern bool op_cli_is_kubectl; /* Started as kubectl's plugin: names are those of jobs in a cluster. */
 
 int op_cmd_run(int argc, char **argv);
+int op_cmd_submit(int argc, char **argv);
+int op_cmd_logs(int argc, char **argv);
 int op_cmd_check(int argc, char **argv);
 int op_cmd_status(int argc, char **argv);
 int op_cmd_top(int argc, char **argv);

@@ -17,6 +17,7 @@
 
 #define ANSWER_MS 5000
 #define WAIT_NS (15 * DL_NS_PER_SECOND)
+#define FOLLOW_MS 300000  /* A dead connection is noticed no later. */
 #define ORDER_SECONDS 300 /* Clocks may differ by so much. */
 
 struct op_cluster {
@@ -101,6 +102,17 @@ void op_cluster_close(struct op_cluster *cluster)
         op_loop_free(cluster->loop);
         free(cluster);
     }
+}
+
+void op_cluster_select(struct op_cluster *cluster, const char *job)
+{
+    snprintf(cluster->job, sizeof cluster->job, "%s", job);
+    cluster->uid[0] = 0;
+}
+
+const char *op_cluster_namespace(const struct op_cluster *cluster)
+{
+    return cluster->namespace;
 }
 
 /* --- asking --- */
@@ -491,12 +503,12 @@ enum dl_rc op_cluster_pods(struct op_cluster *cluster, struct op_cluster_pod **o
     return rc;
 }
 
-static enum dl_rc delete_pod(struct op_cluster *cluster, const char *name, const struct op_delete_options *options,
-                             struct dl_err *err)
+static enum dl_rc delete_object(struct op_cluster *cluster, const struct op_resource *resource, const char *name,
+                                const struct op_delete_options *options, struct dl_err *err)
 {
     struct answer answer = {.rc = DL_AGAIN};
     uint64_t id = 0;
-    const struct op_ref ref = {.resource = &op_res_pods, .namespace = cluster->namespace, .name = name};
+    const struct op_ref ref = {.resource = resource, .namespace = cluster->namespace, .name = name};
     struct op_reply_to to = {.done = on_answer, .context = &answer, .id = &id};
     enum dl_rc rc = settle(cluster, op_api_delete(cluster->client, &ref, options, to, err), &answer, &id, err);
     free(answer.text);
@@ -505,12 +517,19 @@ static enum dl_rc delete_pod(struct op_cluster *cluster, const char *name, const
 
 enum dl_rc op_cluster_delete_pod(struct op_cluster *cluster, const struct op_cluster_pod *pod, struct dl_err *err)
 {
-    return delete_pod(cluster, pod->name, &(struct op_delete_options){.uid = pod->pod.uid, .grace_seconds = 0}, err);
+    return delete_object(cluster, &op_res_pods, pod->name,
+                         &(struct op_delete_options){.uid = pod->pod.uid, .grace_seconds = 0}, err);
 }
 
 enum dl_rc op_cluster_end_pod(struct op_cluster *cluster, const char *name, struct dl_err *err)
 {
-    return delete_pod(cluster, name, NULL, err);
+    return delete_object(cluster, &op_res_pods, name, NULL, err);
+}
+
+enum dl_rc op_cluster_delete_job(struct op_cluster *cluster, const char *uid, struct dl_err *err)
+{
+    return delete_object(cluster, &op_res_jobs, cluster->job,
+                         &(struct op_delete_options){.uid = uid, .grace_seconds = -1}, err);
 }
 
 enum dl_rc op_cluster_create_pod(struct op_cluster *cluster, const char *name, const char *text, struct dl_err *err)
@@ -548,6 +567,51 @@ enum dl_rc op_cluster_log(struct op_cluster *cluster, const char *pod, const cha
     rc = settle(cluster, rc, &answer, &id, err);
     if (rc == DL_OK) {
         *text = answer.text;
+    }
+    return rc;
+}
+
+struct log_request {
+    struct answer answer; /* First, for on_answer. */
+    const struct op_log_query *query;
+};
+
+static bool on_log(void *context, const char *bytes, size_t size)
+{
+    const struct op_log_query *query = ((const struct log_request *)context)->query;
+    return query->write(query->context, bytes, size);
+}
+
+enum dl_rc op_cluster_learner_log(struct op_cluster *cluster, const struct op_log_query *query, struct dl_err *err)
+{
+    struct log_request log = {.answer = {.rc = DL_AGAIN}, .query = query};
+    struct op_request request = {.method = "GET",
+                                 .timeout_ms = query->lines > 0 ? ANSWER_MS : FOLLOW_MS,
+                                 .done = on_answer,
+                                 .stream = on_log,
+                                 .context = &log};
+    struct op_path path;
+    char lines[16];
+    snprintf(lines, sizeof lines, "%u", query->lines);
+    op_path_init(&path);
+    op_path_object(&path, &op_res_pods, cluster->namespace, query->pod);
+    op_path_segment(&path, "log");
+    op_path_query(&path, "container", op_kind_name(OP_LEARNER));
+    op_path_query(&path, "tailLines", query->lines > 0 ? lines : NULL);
+    op_path_query(&path, "previous", query->is_previous ? "true" : NULL);
+    op_path_query(&path, "follow", query->follows ? "true" : NULL);
+    op_path_query(&path, "timestamps", query->since != NULL ? "true" : NULL);
+    op_path_query(&path, "sinceTime", query->since);
+    enum dl_rc rc = op_path_text(&path, &request.path, err);
+    rc = rc == DL_OK ? op_client_send(cluster->client, &request, NULL, err) : rc;
+    op_path_release(&path);
+    while (rc == DL_OK && !log.answer.is_there) { /* The request's timeout bounds this. */
+        op_loop_turn(cluster->loop, 1000);
+    }
+    free(log.answer.text);
+    if (rc == DL_OK && log.answer.rc != DL_OK) {
+        *err = log.answer.err;
+        rc = log.answer.rc;
     }
     return rc;
 }

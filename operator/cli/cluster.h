@@ -31,7 +31,9 @@ DL_MUST_CHECK enum dl_rc op_cluster_place_check(const struct op_cluster_place *p
 /* Reads the configuration, and then does as op_cluster_open. */
 DL_MUST_CHECK enum dl_rc op_cluster_open_at(const struct op_cluster_place *place, const char *job,
                                             struct op_cluster **out, struct dl_err *err);
-void op_cluster_close(struct op_cluster *cluster); /* NULL is fine. */
+void op_cluster_close(struct op_cluster *cluster);                   /* NULL is fine. */
+void op_cluster_select(struct op_cluster *cluster, const char *job); /* Turns to another job of the namespace. */
+const char *op_cluster_namespace(const struct op_cluster *cluster);
 
 /* Reads what the syncers say. When none answers, as with a job that is over or suspended, it reads the job's object.
  * DL_ENOTFOUND: there is no such job. */
@@ -58,6 +60,7 @@ DL_MUST_CHECK enum dl_rc op_cluster_get_text(struct op_cluster *cluster, const s
                                              const char *name, char **out, struct dl_err *err);
 /* Changes the job by a JSON merge patch. */
 DL_MUST_CHECK enum dl_rc op_cluster_patch_job(struct op_cluster *cluster, const char *patch, struct dl_err *err);
+DL_MUST_CHECK enum dl_rc op_cluster_delete_job(struct op_cluster *cluster, const char *uid, struct dl_err *err);
 uint32_t op_cluster_shards(const cJSON *job);
 bool op_cluster_is_over(const char *phase); /* The phase in the job's status. */
 
@@ -78,6 +81,18 @@ DL_MUST_CHECK enum dl_rc op_cluster_create_pod(struct op_cluster *cluster, const
 DL_MUST_CHECK enum dl_rc op_cluster_log(struct op_cluster *cluster, const char *pod, const char *container, char **text,
                                         struct dl_err *err);
 DL_MUST_CHECK enum dl_rc op_cluster_end_pod(struct op_cluster *cluster, const char *name, struct dl_err *err);
+struct op_log_query {
+    const char *pod;
+    const char *since; /* Not NULL: lines begin with a timestamp, and start at this one unless it is empty. */
+    uint32_t lines;    /* Only the last ones; 0: all. */
+    bool is_previous;  /* From before the container's last restart. */
+    bool follows;      /* Until the container ends, or for some minutes. */
+    bool (*write)(void *context, const char *bytes, size_t size); /* False ends the request. */
+    void *context;
+};
+/* Streams the log of a pod's container "learner". */
+DL_MUST_CHECK enum dl_rc op_cluster_learner_log(struct op_cluster *cluster, const struct op_log_query *query,
+                                                struct dl_err *err);
 /* Creates an object from JSON text. The caller frees `*created`, the server's version of it. */
 DL_MUST_CHECK enum dl_rc op_cluster_create(struct op_cluster *cluster, const struct op_resource *resource,
                                            const char *name, const char *text, char **created, struct dl_err *err);

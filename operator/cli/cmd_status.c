@@ -1,10 +1,7 @@
 /* status, top, scale, kill, stop, generate: what can be done with a run that is there. */
-#include <poll.h>
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/signalfd.h>
 #include <unistd.h>
 
 #include "common/clock.h"
@@ -13,6 +10,7 @@
 #include "common/os/file.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/cluster.h"
+#include "operator/cli/follow.h"
 #include "operator/cli/options.h"
 #include "operator/run/control.h"
 #include "operator/run/poller.h"
@@ -22,7 +20,6 @@
 
 #define STATUS_BYTES_MAX DL_JSON_BYTES_MAX
 #define URL_WAIT_NS (3 * DL_NS_PER_SECOND)
-#define TOP_INTERVAL_MS 500
 
 /* --- where the view comes from --- */
 
@@ -263,34 +260,6 @@ int op_cmd_status(int argc, char **argv)
 
 /* --- top --- */
 
-static int open_top_signals(void)
-{
-    sigset_t set;
-    sigemptyset(&set);
-    sigaddset(&set, SIGINT);
-    sigaddset(&set, SIGTERM);
-    sigaddset(&set, SIGWINCH);
-    sigprocmask(SIG_BLOCK, &set, NULL);
-    return signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
-}
-
-/* Waits for the next picture. True: the user wants to leave. */
-static bool top_wait(int signals, struct op_terminal *terminal)
-{
-    struct pollfd fd = {.fd = signals, .events = POLLIN};
-    struct signalfd_siginfo info;
-    poll(&fd, 1, TOP_INTERVAL_MS);
-    bool leave = false;
-    while (read(signals, &info, sizeof info) == (ssize_t)sizeof info) {
-        if (info.ssi_signo == SIGWINCH) {
-            op_terminal_on_resize(terminal);
-        } else {
-            leave = true;
-        }
-    }
-    return leave;
-}
-
 static const char top_help[] =
     "usage: diloco top [RUN|URL|ddj/JOB] [options]\n"
     "\n"
@@ -312,7 +281,7 @@ int op_cmd_top(int argc, char **argv)
     enum dl_rc rc = source_open(&wanted, &source, &err);
     rc = rc == DL_OK ? op_view_new(&view, &err) : rc;
     rc = rc == DL_OK ? op_terminal_init(&terminal, STDOUT_FILENO, true, &err) : rc;
-    DL_AUTO_FD int signals = open_top_signals();
+    DL_AUTO_FD int signals = op_follow_open_signals();
     while (rc == DL_OK && (rc = source_read(&source, view, &err)) == DL_OK) {
         if (terminal.is_terminal) {
             op_terminal_draw(&terminal, view);
@@ -322,7 +291,7 @@ int op_cmd_top(int argc, char **argv)
             puts(line);
             fflush(stdout);
         }
-        if (view->is_over || top_wait(signals, &terminal)) {
+        if (view->is_over || op_follow_wait(signals, &terminal)) {
             break;
         }
     }

@@ -22,6 +22,8 @@ const char *op_cli_job(const char *what)
 static const char kubectl_help[] =
     "kubectl diloco: inspect and manage the DecoupledDiLoCoJobs of a cluster\n"
     "\n"
+    "  kubectl diloco submit JOB.yaml -- PROGRAM ARGS  train with the code in this folder\n"
+    "  kubectl diloco logs JOB [--learner N]           follow a learner's output\n"
     "  kubectl diloco status JOB [--json]              show a job's progress and learners\n"
     "  kubectl diloco top JOB                          watch the status live\n"
     "  kubectl diloco dashboard JOB                    open the dashboard in a browser\n"
@@ -46,10 +48,12 @@ static const char help[] =
     "  diloco run JOB.yaml [options]         train on this machine with the built-in trainer\n"
     "  diloco run JOB.yaml -- PROGRAM ARGS   train on this machine with your own program\n"
     "  diloco run --resume RUN [JOB.yaml]    resume a run\n"
+    "  diloco submit JOB.yaml -- PROGRAM     train on Kubernetes with the code in this folder\n"
     "  diloco check [--cluster] JOB.yaml     validate a job and estimate its resources\n"
     "  diloco selftest [options]             check the PyTorch exchange on this machine's accelerators\n"
     "  diloco status [RUN|URL|ddj/JOB]       show progress and learners\n"
     "  diloco top [RUN|URL|ddj/JOB]          watch the status live\n"
+    "  diloco logs [RUN|ddj/JOB]             follow a learner's output\n"
     "  diloco dashboard [RUN|ddj/JOB]...     open the dashboard in a browser\n"
     "  diloco scale RUN N                    change the number of learners\n"
     "  diloco kill RUN learner ID [SIGNAL]   send a signal to a learner or a syncer\n"
@@ -88,6 +92,7 @@ static const struct {
     {"ban", op_cmd_ban},           {"chaos", op_cmd_chaos},
     {"invite", op_cmd_invite},     {"invitations", op_cmd_invitations},
     {"revoke", op_cmd_revoke},     {"join", op_cmd_join},
+    {"submit", op_cmd_submit},     {"logs", op_cmd_logs},
 };
 
 int main(int argc, char **argv)

@@ -216,12 +216,7 @@ static void describe_ranks(const struct op_child *child, uint32_t rank, uint16_t
 
 void op_launch_log(const struct op_supervisor *s, const struct op_child *child, uint32_t rank, char out[OP_PATH_MAX])
 {
-    char name[64], suffix[24] = "";
-    if (rank > 0) {
-        snprintf(suffix, sizeof suffix, ".rank-%u", rank);
-    }
-    snprintf(name, sizeof name, "logs/%s%s.log", child->name, suffix);
-    op_rundir_path(&s->dir, name, out);
+    op_rundir_log(&s->dir, child->name, rank, out);
 }
 
 static enum dl_rc start_rank(struct op_supervisor *s, struct op_child *child, uint32_t rank,

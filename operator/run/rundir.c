@@ -295,6 +295,16 @@ enum dl_rc op_rundir_credential(const struct op_rundir *dir, const struct dl_cre
 
 /* --- logs --- */
 
+void op_rundir_log(const struct op_rundir *dir, const char *process, uint32_t rank, char out[OP_PATH_MAX])
+{
+    char name[96], suffix[24] = "";
+    if (rank > 0) {
+        snprintf(suffix, sizeof suffix, ".rank-%u", rank);
+    }
+    snprintf(name, sizeof name, "logs/%s%s.log", process, suffix);
+    op_rundir_path(dir, name, out);
+}
+
 void op_log_bound(const char *path, int64_t most)
 {
     struct stat info;
@@ -313,9 +323,7 @@ void op_log_bound(const char *path, int64_t most)
     (void)result;
 }
 
-/* Leaves what a terminal would show in the end: a progress bar that was drawn again and again is there once, and
- * nothing steers the terminal of somebody who reads it. */
-static void make_plain(char *text)
+void op_log_make_plain(char *text)
 {
     char *to = text, *line = text;
     for (const char *from = text; *from != 0; from++) {
@@ -358,7 +366,7 @@ void op_log_tail(const char *path, int64_t from, uint32_t lines, char *out, size
         start += out[start] != 0 ? 1 : 0;
     }
     memmove(out, out + start, end - start + 1);
-    make_plain(out);
+    op_log_make_plain(out);
 }
 
 static void copy_line(const char *line, size_t length, char *out, size_t out_bytes)

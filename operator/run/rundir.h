@@ -64,6 +64,12 @@ DL_MUST_CHECK enum dl_rc op_rundir_rebuild_history(const struct op_rundir *dir, 
 /* Removes what workers of the run shared (folder cache/): once they are gone it is of no use. */
 void op_rundir_clear_cache(const struct op_rundir *dir);
 
+/* Writes the path of the log of one rank of a process such as "learner-0". */
+void op_rundir_log(const struct op_rundir *dir, const char *process, uint32_t rank, char out[OP_PATH_MAX]);
+
+/* Removes escape sequences and control characters, and keeps only the last state of a progress bar. */
+void op_log_make_plain(char *text);
+
 /* Keeps a log that others append to bounded: beyond `most` bytes its content moves to <path>.1 and it starts anew. */
 void op_log_bound(const char *path, int64_t most);
 

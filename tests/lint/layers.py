@@ -44,6 +44,7 @@ MAY = {
     "operator/chaos": ("common", "operator/reconcile", "operator/run", "operator/view"),
     "operator/local": ("common", "operator/reconcile", "operator/process", "operator/run", "operator/view",
                        "operator/chaos", "syncer/gateway/gateway.h"),
+    "operator/submit": ("common", "operator/reconcile", "operator/process", "operator/run"),
     "operator/controller": ("common", "operator/reconcile", "operator/kube"),
     "sim": ("common", "syncer/core", "syncer/failover/election.h", "worker/link/core", "worker/link/core/tape_pack.h"),
     "replay": ("common", "syncer/core", "syncer/merge", "syncer/store", "worker/link/core", "worker/train", "worker/data",

@@ -55,6 +55,8 @@ disabled_plugins = ["io.containerd.nri.v1.nri", "io.containerd.snapshotter.v1.bt
         BinaryName = "{runc}"
         Root = "{base}/runc"
         SystemdCgroup = false
+  [plugins."io.containerd.grpc.v1.cri".registry]
+    config_path = "{STATE}/registries"
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
     conf_dir = "{STATE}/cni/conf"
@@ -105,6 +107,13 @@ def ctr(node, *arguments):
 
 def containerd_ready(node):
     return ctr(node, "version").returncode == 0
+
+
+def trust_registry(host, authority):
+    """Both nodes accept this certificate authority for the registry at HOST:PORT."""
+    settings = STATE / "registries" / host
+    settings.mkdir(parents=True, exist_ok=True)
+    shutil.copy(authority, settings / "ca.crt")
 
 
 def import_image(archive):

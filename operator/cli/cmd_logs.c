@@ -1,0 +1,233 @@
+/* The command `diloco logs`: follows one learner's output through its restarts, locally or in a cluster. */
+#include <errno.h>
+#include <fcntl.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "common/clock.h"
+#include "common/exit_codes.h"
+#include "common/mem.h"
+#include "common/text/json.h"
+#include "operator/cli/cli.h"
+#include "operator/cli/options.h"
+#include "operator/run/control.h"
+
+#define FILE_POLL_US 250000
+#define POD_POLL_US 1000000
+#define OUTAGE_NS (300 * DL_NS_PER_SECOND)
+#define STAMP_BYTES 40
+
+static const char help[] =
+    "usage: diloco logs [RUN|ddj/JOB] [options]\n"
+    "\n"
+    "Print a learner's output, and follow it through restarts until the job ends. RUN is a run folder (default:\n"
+    "the newest one in ./runs). In a cluster, the output of a pod is deleted with it.\n"
+    "\n"
+    "  --learner N   the learner's ID (default: 0)\n"
+    "  --rank N      one of its processes, or in a cluster one of its pods (default: 0)\n"
+    "  --no-follow   print what is there, and exit\n"
+    "\n" OP_CLUSTER_HELP;
+
+struct wanted {
+    uint32_t learner, rank;
+    bool follows;
+};
+
+/* --- a local run --- */
+
+static bool is_running(const struct op_rundir *dir)
+{
+    DL_AUTO_FREE char *answer = NULL;
+    struct dl_err err;
+    return op_control_ask(dir, "status", &answer, &err) != DL_ENOTFOUND;
+}
+
+/* Prints what the file has beyond `*offset`. The supervisor truncates a log that has grown large. */
+static bool print_rest(const char *path, off_t *offset)
+{
+    char bytes[65536];
+    struct stat info;
+    DL_AUTO_FD int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0 || fstat(fd, &info) != 0) {
+        return false;
+    }
+    *offset = info.st_size < *offset ? 0 : *offset;
+    for (ssize_t got; (got = pread(fd, bytes, sizeof bytes, *offset)) > 0; *offset += got) {
+        fwrite(bytes, 1, (size_t)got, stdout);
+    }
+    fflush(stdout);
+    return true;
+}
+
+static enum dl_rc follow_run(const char *run, const struct wanted *wanted, struct dl_err *err)
+{
+    struct op_rundir dir;
+    char name[32], path[OP_PATH_MAX];
+    enum dl_rc rc = op_rundir_open(run, &dir, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    snprintf(name, sizeof name, "%s-%u", op_kind_name(OP_LEARNER), wanted->learner);
+    op_rundir_log(&dir, name, wanted->rank, path);
+    off_t offset = 0;
+    for (bool is_told = false;; usleep(FILE_POLL_US)) {
+        bool goes_on = wanted->follows && is_running(&dir); /* Asked first, so that the last lines are not missed. */
+        bool exists = print_rest(path, &offset);
+        if (!goes_on) {
+            return exists ? DL_OK : dl_err_set(err, DL_ENOTFOUND, "there is no %s: check --learner and --rank", path);
+        }
+        if (!exists && !is_told) {
+            fprintf(stderr, "waiting for %s\n", path);
+            is_told = true;
+        }
+    }
+}
+
+/* --- a job in a cluster --- */
+
+/* Each line comes with a timestamp of fixed width. A request resumes at a whole second, so it repeats lines. */
+struct stream {
+    char pod_uid[OP_POD_UID_MAX];
+    char printed[STAMP_BYTES]; /* The timestamp of the last line that was printed, */
+    char resumed[STAMP_BYTES]; /* and what that was when this request began. */
+    char stamp[STAMP_BYTES];
+    size_t stamp_size;
+    enum { IN_STAMP, IN_NEW_LINE, IN_OLD_LINE } state;
+};
+
+static bool print_lines(void *context, const char *bytes, size_t size)
+{
+    struct stream *stream = context;
+    for (const char *at = bytes; at < bytes + size; at++) {
+        if (stream->state == IN_NEW_LINE) {
+            putchar(*at);
+        }
+        if (*at == '\n') {
+            stream->state = IN_STAMP;
+            stream->stamp_size = 0;
+        } else if (stream->state == IN_STAMP && *at != ' ' && stream->stamp_size + 1 < STAMP_BYTES) {
+            stream->stamp[stream->stamp_size++] = *at;
+        } else if (stream->state == IN_STAMP) {
+            stream->stamp[stream->stamp_size] = 0;
+            bool is_stamp = stream->stamp[0] >= '0' && stream->stamp[0] <= '9'; /* The kubelet's errors have none. */
+            stream->state = is_stamp && strcmp(stream->stamp, stream->resumed) > 0 ? IN_NEW_LINE : IN_OLD_LINE;
+            if (stream->state == IN_NEW_LINE) {
+                memcpy(stream->printed, stream->stamp, STAMP_BYTES);
+            }
+        }
+    }
+    return fflush(stdout) == 0;
+}
+
+/* Prints the log of the learner's newest pod. DL_AGAIN: it has none that has started. */
+static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wanted, struct stream *stream,
+                            struct dl_err *err)
+{
+    DL_AUTO_FREE struct op_cluster_pod *pods = NULL;
+    const struct op_cluster_pod *newest = NULL;
+    uint32_t count = 0;
+    enum dl_rc rc = op_cluster_pods(cluster, &pods, &count, err);
+    for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
+        const struct op_pod *pod = &pods[i].pod;
+        if (pod->kind == OP_LEARNER && pod->id == wanted->learner && pod->rank == wanted->rank &&
+            (pod->is_up || (pod->has_ended && !pod->has_failed_init)) &&
+            (newest == NULL || pod->incarnation > newest->pod.incarnation)) {
+            newest = &pods[i];
+        }
+    }
+    if (newest == NULL) {
+        return rc != DL_OK ? rc : DL_AGAIN;
+    }
+    if (strcmp(stream->pod_uid, newest->pod.uid) != 0) {
+        *stream = (struct stream){.state = IN_STAMP};
+        memcpy(stream->pod_uid, newest->pod.uid, sizeof stream->pod_uid);
+        fprintf(stderr, "pod %s:\n", newest->name);
+    }
+    memcpy(stream->resumed, stream->printed, STAMP_BYTES);
+    stream->state = IN_STAMP;
+    stream->stamp_size = 0;
+    const struct op_log_query query = {.pod = newest->name,
+                                       .since = stream->resumed,
+                                       .follows = wanted->follows,
+                                       .write = print_lines,
+                                       .context = stream};
+    rc = op_cluster_learner_log(cluster, &query, err);
+    return rc == DL_ENOTFOUND || rc == DL_EINVAL ? DL_AGAIN : rc; /* The pod is gone, or its container is restarting. */
+}
+
+static enum dl_rc follow_job(struct op_cluster *cluster, const struct wanted *wanted, struct dl_err *err)
+{
+    struct stream stream = {.state = IN_STAMP};
+    int64_t heard_ns = dl_now_ns();
+    for (bool is_first = true;; is_first = false, usleep(POD_POLL_US)) {
+        cJSON *job = NULL;
+        enum dl_rc rc = op_cluster_job(cluster, &job, err);
+        bool is_over = op_cluster_is_over(dl_json_text(cJSON_GetObjectItemCaseSensitive(job, "status"), "phase", ""));
+        cJSON_Delete(job);
+        if (rc == DL_ENOTFOUND && !is_first) {
+            return DL_OK;
+        }
+        if (rc == DL_OK) {
+            rc = print_pod(cluster, wanted, &stream, err);
+            heard_ns = dl_now_ns();
+        }
+        bool is_outage = (rc == DL_ENET || rc == DL_ETIMEOUT) && wanted->follows && !ferror(stdout) &&
+                         (!is_first || stream.pod_uid[0] != 0) && dl_now_ns() - heard_ns < OUTAGE_NS;
+        if (rc < DL_OK && !is_outage) {
+            return rc;
+        }
+        if (is_over || !wanted->follows) {
+            return rc == DL_OK || (wanted->follows && stream.pod_uid[0] != 0)
+                       ? DL_OK
+                       : dl_err_set(err, DL_ENOTFOUND, "learner %u has no pod with a log%s", wanted->learner,
+                                    is_over ? ", because the job has ended (see kubectl describe ddj)" : "");
+        }
+        if (rc == DL_AGAIN && is_first) {
+            fprintf(stderr, "waiting for learner %u to start\n", wanted->learner);
+        }
+    }
+}
+
+static bool parse_index(const char *text, uint32_t count, uint32_t *out)
+{
+    *out = 0;
+    return strcmp(text, "0") == 0 || op_cli_count(text, count - 1, out);
+}
+
+int op_cmd_logs(int argc, char **argv)
+{
+    static const struct option options[] = {
+        {"learner", required_argument, NULL, 'l'},
+        {"rank", required_argument, NULL, 'r'},
+        {"no-follow", no_argument, NULL, 'N'},
+        {NULL, 0, NULL, 0},
+    };
+    struct op_cluster_place place = {0};
+    struct wanted wanted = {.follows = true};
+    for (int found; (found = op_cluster_getopt(argc, argv, options, &place)) != -1;) {
+        switch (found) {
+        case 'l':
+        case 'r':
+            if (!parse_index(optarg, DL_SPEC_LEARNERS_MAX, found == 'l' ? &wanted.learner : &wanted.rank)) {
+                return op_cli_usage("logs", "'%s' is not a number from 0 to %d", optarg, DL_SPEC_LEARNERS_MAX - 1);
+            }
+            break;
+        case 'N': wanted.follows = false; break;
+        case 'h': puts(help); return DL_EXIT_OK;
+        default: return op_cli_usage("logs", "unknown option or missing value: %s", argv[optind - 1]);
+        }
+    }
+    if (optind + 1 < argc || (op_cli_is_kubectl && optind == argc)) {
+        return op_cli_usage("logs", "name one run or job, and choose the learner with --learner");
+    }
+    const char *what = optind < argc ? argv[optind] : NULL, *job = op_cli_job(what);
+    struct op_cluster *cluster = NULL;
+    struct dl_err err = {.text = ""};
+    enum dl_rc rc = op_cluster_place_check(&place, job, &err);
+    rc = rc == DL_OK && job != NULL ? op_cluster_open_at(&place, job, &cluster, &err) : rc;
+    if (rc == DL_OK) {
+        rc = cluster != NULL ? follow_job(cluster, &wanted, &err) : follow_run(what, &wanted, &err);
+    }
+    op_cluster_close(cluster);
+    return rc == DL_OK ? DL_EXIT_OK : op_cli_fail("logs", &err);
+}

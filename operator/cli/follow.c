@@ -1,0 +1,212 @@
+/* Polls a job in a cluster and shows what `diloco run` would show (see follow.h). */
+#include "operator/cli/follow.h"
+
+#include <poll.h>
+#include <signal.h>
+#include <string.h>
+#include <sys/signalfd.h>
+
+#include "common/clock.h"
+#include "common/hash/hash.h"
+#include "common/mem.h"
+#include "common/text/json.h"
+#include "operator/reconcile/conditions.h"
+#include "operator/run/rundir.h"
+
+#define FRAME_MS 500
+#define PODS_NS DL_NS_PER_SECOND /* Pods are listed no more often, or ten times as long as that took. */
+#define LINE_NS (5 * DL_NS_PER_SECOND)
+#define PROBLEM_NS (60 * DL_NS_PER_SECOND) /* The figures in a problem's message change all the time. */
+#define UNCLAIMED_NS (20 * DL_NS_PER_SECOND)
+#define OUTAGE_NS (300 * DL_NS_PER_SECOND)
+#define TRACEBACK_LINES 80 /* torchrun prints some 40 lines after the script's traceback. */
+#define TRACEBACK_BYTES_MAX (256 * 1024)
+#define CRASHES_KEPT 64
+
+struct follow {
+    struct op_cluster *cluster;
+    struct op_terminal terminal;
+    struct op_view *view;
+    int64_t started_ns, pods_due_ns, line_due_ns, problem_due_ns;
+    char phase[24], shown_phase[24], problem[OP_CONDITION_MESSAGE_MAX + 64];
+    uint64_t crashes[CRASHES_KEPT]; /* Hashes of the errors that were shown, so that each is shown once. */
+    uint32_t crash_count;
+};
+
+int op_follow_open_signals(void)
+{
+    sigset_t set;
+    sigemptyset(&set);
+    sigaddset(&set, SIGINT);
+    sigaddset(&set, SIGTERM);
+    sigaddset(&set, SIGWINCH);
+    sigprocmask(SIG_BLOCK, &set, NULL);
+    return signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
+}
+
+bool op_follow_wait(int signals, struct op_terminal *terminal)
+{
+    struct pollfd fd = {.fd = signals, .events = POLLIN};
+    struct signalfd_siginfo info;
+    poll(&fd, 1, FRAME_MS);
+    bool leave = false;
+    while (read(signals, &info, sizeof info) == (ssize_t)sizeof info) {
+        if (info.ssi_signo == SIGWINCH) {
+            op_terminal_on_resize(terminal);
+        } else {
+            leave = true;
+        }
+    }
+    return leave;
+}
+
+static void say_problem(struct follow *follow, const char *reason, const char *message)
+{
+    char line[sizeof follow->problem];
+    snprintf(line, sizeof line, "%s: %s", reason, message);
+    op_log_make_plain(line);
+    bool is_same_reason = strncmp(line, follow->problem, strlen(reason) + 1) == 0;
+    if (strcmp(line, follow->problem) != 0 && (!is_same_reason || dl_now_ns() >= follow->problem_due_ns)) {
+        follow->problem_due_ns = dl_now_ns() + PROBLEM_NS;
+        memcpy(follow->problem, line, sizeof line);
+        op_terminal_say(&follow->terminal, line);
+    }
+}
+
+static enum dl_rc read_job(struct follow *follow, struct dl_err *err)
+{
+    cJSON *job = NULL;
+    enum dl_rc rc = op_cluster_job(follow->cluster, &job, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    const cJSON *status = cJSON_GetObjectItemCaseSensitive(job, "status"), *condition;
+    snprintf(follow->phase, sizeof follow->phase, "%s", dl_json_text(status, "phase", ""));
+    if (op_cluster_is_over(follow->phase)) {
+        say_problem(follow, follow->phase, dl_json_text(status, "message", ""));
+    } else if (status == NULL && dl_now_ns() - follow->started_ns > UNCLAIMED_NS) {
+        say_problem(follow, "Pending",
+                    "no operator has taken the job; is one running, and does it serve this namespace?");
+    }
+    cJSON_ArrayForEach(condition, cJSON_GetObjectItemCaseSensitive(status, "conditions"))
+    {
+        if (!op_cluster_is_over(follow->phase) && strcmp(dl_json_text(condition, "type", ""), "Degraded") == 0 &&
+            strcmp(dl_json_text(condition, "status", ""), "True") == 0) {
+            say_problem(follow, dl_json_text(condition, "reason", ""), dl_json_text(condition, "message", ""));
+        }
+    }
+    cJSON_Delete(job);
+    return DL_OK;
+}
+
+static bool collect(void *context, const char *bytes, size_t size)
+{
+    dl_buf_append(context, bytes, size);
+    return true;
+}
+
+static void show_crash(struct follow *follow, const struct op_cluster_pod *pod)
+{
+    uint64_t hash = dl_hash64(pod->pod.message, strlen(pod->pod.message), (uint64_t)pod->pod.code);
+    for (uint32_t i = 0; i < DL_MIN(follow->crash_count, (uint32_t)CRASHES_KEPT); i++) {
+        if (follow->crashes[i] == hash) {
+            return;
+        }
+    }
+    follow->crashes[follow->crash_count++ % CRASHES_KEPT] = hash;
+    struct dl_buf text;
+    struct dl_err err;
+    dl_buf_init(&text, TRACEBACK_BYTES_MAX);
+    dl_buf_printf(&text, "learner %u exited with code %d%s. The last output of pod %s:\n", pod->pod.id, pod->pod.code,
+                  pod->pod.is_out_of_memory ? " (out of memory)" : "", pod->name);
+    size_t heading = text.size;
+    const struct op_log_query query = {
+        .pod = pod->name, .lines = TRACEBACK_LINES, .is_previous = pod->pod.is_up, .write = collect, .context = &text};
+    if (op_cluster_learner_log(follow->cluster, &query, &err) != DL_OK || text.size == heading) {
+        dl_buf_puts(&text, pod->pod.message); /* The pod is gone, or the user may not read logs. */
+    }
+    if (text.data != NULL) {
+        op_log_make_plain(text.data);
+        op_terminal_say(&follow->terminal, text.data);
+    }
+    dl_buf_release(&text);
+}
+
+static void show_crashes(struct follow *follow)
+{
+    DL_AUTO_FREE struct op_cluster_pod *pods = NULL;
+    uint32_t count = 0;
+    struct dl_err err;
+    int64_t before_ns = dl_now_ns();
+    if (before_ns < follow->pods_due_ns || op_cluster_pods(follow->cluster, &pods, &count, &err) != DL_OK) {
+        return;
+    }
+    follow->pods_due_ns = before_ns + DL_MAX(PODS_NS, 10 * (dl_now_ns() - before_ns));
+    for (uint32_t i = 0; i < count; i++) {
+        const struct op_pod *pod = &pods[i].pod;
+        if (pod->kind == OP_LEARNER && pod->has_ended && !pod->has_failed_init &&
+            (pod->is_out_of_memory || op_end_is_crash(OP_END_EXIT, pod->code))) {
+            show_crash(follow, &pods[i]);
+        }
+    }
+}
+
+static void show_progress(struct follow *follow)
+{
+    struct op_view *view = follow->view;
+    int64_t now_ns = dl_now_ns();
+    view->seconds = (double)(now_ns - follow->started_ns) / 1e9;
+    if (follow->terminal.is_terminal) {
+        op_terminal_draw(&follow->terminal, view);
+    } else if (now_ns >= follow->line_due_ns || strcmp(view->phase, follow->shown_phase) != 0) {
+        char line[512];
+        op_render_line(view, line, sizeof line);
+        op_terminal_say(&follow->terminal, line);
+        memcpy(follow->shown_phase, view->phase, sizeof follow->shown_phase);
+        follow->line_due_ns = now_ns + LINE_NS;
+    }
+}
+
+static enum dl_rc watch(struct follow *follow, int signals, enum op_follow_end *out, struct dl_err *err)
+{
+    int64_t heard_ns = dl_now_ns();
+    do {
+        enum dl_rc rc = op_cluster_read(follow->cluster, follow->view, err);
+        if (rc == DL_OK) {
+            heard_ns = dl_now_ns();
+            show_crashes(follow);
+            rc = read_job(follow, err);
+        }
+        if (rc == DL_ENOTFOUND) {
+            *out = OP_FOLLOW_DELETED;
+            return DL_OK;
+        }
+        if (rc == DL_OK && op_cluster_is_over(follow->phase)) {
+            *out = strcmp(follow->phase, "Succeeded") == 0 ? OP_FOLLOW_SUCCEEDED
+                   : strcmp(follow->phase, "Stopped") == 0 ? OP_FOLLOW_STOPPED
+                                                           : OP_FOLLOW_FAILED;
+            return DL_OK;
+        }
+        if (rc == DL_OK) {
+            show_progress(follow);
+        } else if ((rc == DL_ENET || rc == DL_ETIMEOUT) && dl_now_ns() - heard_ns < OUTAGE_NS) {
+            say_problem(follow, "retrying", err->text);
+        } else {
+            return rc;
+        }
+    } while (!op_follow_wait(signals, &follow->terminal));
+    *out = OP_FOLLOW_DETACHED;
+    return DL_OK;
+}
+
+enum dl_rc op_follow_job(struct op_cluster *cluster, bool is_plain, enum op_follow_end *out, struct dl_err *err)
+{
+    struct follow follow = {.cluster = cluster, .terminal = {.fd = -1}, .started_ns = dl_now_ns()};
+    DL_AUTO_FD int signals = op_follow_open_signals();
+    enum dl_rc rc = op_view_new(&follow.view, err);
+    rc = rc == DL_OK ? op_terminal_init(&follow.terminal, STDOUT_FILENO, !is_plain, err) : rc;
+    rc = rc == DL_OK ? watch(&follow, signals, out, err) : rc;
+    op_terminal_release(&follow.terminal);
+    op_view_free(follow.view);
+    return rc;
+}

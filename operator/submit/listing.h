@@ -1,0 +1,38 @@
+/* op_listing: the files of the working folder that `diloco submit` ships.
+ *
+ * Git decides what .gitignore means, also outside a repository. Run folders, virtual environments and likely
+ * credentials are left out as well. Does I/O; one thread. */
+#ifndef OP_SUBMIT_LISTING_H
+#define OP_SUBMIT_LISTING_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+
+#include "common/err.h"
+
+/* The code is stored in the API server, which is not made for more. */
+#define OP_CODE_MIB_MAX 8
+#define OP_CODE_FILES_MAX 10000
+
+struct op_file {
+    char *path; /* Relative to the working folder. */
+    uint64_t bytes;
+    bool is_executable;
+};
+
+struct op_listing {
+    struct op_file *files; /* Sorted by path. */
+    size_t count, capacity;
+    uint64_t bytes;
+};
+
+/* Writes a line to `notices` for each file that is left out although Git does not ignore it. DL_EINVAL: a limit is
+ * exceeded, and `notices` names the largest files. Release `*out` after a failure too. */
+DL_MUST_CHECK enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err *err);
+void op_listing_release(struct op_listing *listing);
+
+bool op_listing_has(const struct op_listing *listing, const char *path);
+
+#endif

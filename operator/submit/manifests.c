@@ -1,0 +1,211 @@
+/* Merges a submission into the job's document, and splits its code into ConfigMaps (see manifests.h). */
+#include "operator/submit/manifests.h"
+
+#include <inttypes.h>
+#include <openssl/evp.h>
+#include <string.h>
+
+#include "common/hash/hash.h"
+#include "common/mem.h"
+#include "operator/reconcile/objects_internal.h"
+#include "operator/submit/yaml_tree.h"
+
+/* `kubectl apply` copies an object into an annotation of at most 256 KiB, and base64 adds a third. */
+#define PART_BYTES ((size_t)180 * 1024)
+#define CODE_PATH "/etc/diloco/code"
+#define WORK_PATH "/workdir"
+#define GPU "nvidia.com/gpu"
+
+uint32_t op_manifests_part_count(const struct op_submission *submission)
+{
+    return (uint32_t)((submission->code.size + PART_BYTES - 1) / PART_BYTES);
+}
+
+static void part_name(const struct op_submission *submission, uint32_t index, char out[OP_CHILD_NAME_MAX])
+{
+    snprintf(out, OP_CHILD_NAME_MAX, "%s-code-%016" PRIx64 "-%u", submission->name,
+             dl_hash64(submission->code.data, submission->code.size, 0), index);
+}
+
+static cJSON *name_object(const struct op_submission *submission, cJSON *root, const char *name)
+{
+    cJSON *metadata = op_tree_object(root, "metadata");
+    op_tree_text(metadata, "name", name);
+    if (submission->namespace != NULL) {
+        op_tree_text(metadata, "namespace", submission->namespace);
+    }
+    return metadata;
+}
+
+cJSON *op_manifests_part(const struct op_submission *submission, uint32_t index, const char *job_uid)
+{
+    char name[OP_CHILD_NAME_MAX];
+    size_t offset = index * PART_BYTES;
+    DL_AUTO_FREE char *encoded = malloc(PART_BYTES / 3 * 4 + 1);
+    if (encoded == NULL) {
+        return NULL;
+    }
+    EVP_EncodeBlock((unsigned char *)encoded, submission->code.data + offset,
+                    (int)DL_MIN(PART_BYTES, submission->code.size - offset));
+    cJSON *root = cJSON_CreateObject();
+    op_tree_text(root, "apiVersion", "v1");
+    op_tree_text(root, "kind", "ConfigMap");
+    part_name(submission, index, name);
+    cJSON *metadata = name_object(submission, root, name);
+    op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_INSTANCE, submission->name);
+    op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_COMPONENT, "code");
+    if (job_uid != NULL) {
+        cJSON *owner = op_tree_append(op_tree_array(metadata, "ownerReferences"));
+        op_tree_text(owner, "apiVersion", DL_SPEC_API_VERSION);
+        op_tree_text(owner, "kind", DL_SPEC_KIND);
+        op_tree_text(owner, "name", submission->name);
+        op_tree_text(owner, "uid", job_uid);
+    }
+    op_tree_bool(root, "immutable", true);
+    snprintf(name, sizeof name, "part-%03u", index);
+    op_tree_text(op_tree_object(root, "binaryData"), name, encoded);
+    return root;
+}
+
+/* The kubelet expands $(NAME) in a command, and turns $$ into $. */
+static bool append_word(cJSON *words, const char *word)
+{
+    DL_AUTO_FREE char *escaped = malloc(2 * strlen(word) + 1);
+    if (escaped == NULL) {
+        return false;
+    }
+    char *to = escaped;
+    for (; *word != 0; word++) {
+        if (*word == '$') {
+            *to++ = '$';
+        }
+        *to++ = *word;
+    }
+    *to = 0;
+    return cJSON_AddItemToArray(words, cJSON_CreateString(escaped));
+}
+
+static bool set_command(const struct op_submission *submission, cJSON *container)
+{
+    static const char start[] = OP_PACKAGE_PATH "/start.py";
+    op_tree_set(container, "command",
+                cJSON_CreateStringArray((const char *const[]){"python3", start, "--code", CODE_PATH}, 4));
+    cJSON_DeleteItemFromObjectCaseSensitive(container, "args");
+    cJSON *words = op_tree_array(container, "command");
+    bool is_set = submission->requirements == NULL ||
+                  (append_word(words, "--requirements") && append_word(words, submission->requirements));
+    is_set = is_set && append_word(words, "--");
+    for (char *const *word = submission->command; *word != NULL; word++) {
+        is_set = is_set && append_word(words, *word);
+    }
+    op_tree_text(container, "workingDir", WORK_PATH);
+    return is_set;
+}
+
+/* The pod's own volumes are replaced, since the manifest may be the output of an earlier --dry-run. */
+static void add_code(const struct op_submission *submission, cJSON *pod, cJSON *container)
+{
+    cJSON *projected = op_tree_object(op_render_volume(pod, "diloco-code"), "projected");
+    op_tree_set(projected, "sources", cJSON_CreateArray());
+    for (uint32_t i = 0; i < op_manifests_part_count(submission); i++) {
+        char name[OP_CHILD_NAME_MAX];
+        part_name(submission, i, name);
+        op_tree_text(op_tree_object(op_tree_append(op_tree_array(projected, "sources")), "configMap"), "name", name);
+    }
+    op_render_mount(container, "diloco-code", CODE_PATH, true);
+    if (op_render_mount(container, "diloco-work", WORK_PATH, false) != NULL) {
+        op_tree_object(op_render_volume(pod, "diloco-work"), "emptyDir");
+    }
+    if (op_render_package_container(pod) == NULL) {
+        op_tree_text(op_tree_append(op_tree_array(pod, "initContainers")), "name", OP_PACKAGE_CONTAINER);
+    }
+}
+
+static enum dl_rc complete_pool(const struct op_submission *submission, cJSON *pool, struct dl_err *err)
+{
+    cJSON *pod = op_tree_object(op_tree_object(pool, "template"), "spec");
+    cJSON *container = op_render_container(pod, "learner");
+    if (submission->image != NULL) {
+        op_tree_text(container, "image", submission->image);
+    }
+    op_tree_text_if_missing(container, "image", OP_DEFAULT_IMAGE);
+    if (!set_command(submission, container)) {
+        return dl_err_set(err, DL_ENOMEM, "no memory for the command");
+    }
+    add_code(submission, pod, container);
+    if (submission->gpus > 0) {
+        cJSON *resources = op_tree_object(container, "resources");
+        cJSON_DeleteItemFromObjectCaseSensitive(cJSON_GetObjectItemCaseSensitive(resources, "requests"), GPU);
+        op_tree_number(op_tree_object(resources, "limits"), GPU, submission->gpus);
+    }
+    if (submission->secret != NULL) {
+        op_tree_text(op_tree_object(op_tree_append(op_tree_array(container, "envFrom")), "secretRef"), "name",
+                     submission->secret);
+    }
+    if (submission->data_claim == NULL) {
+        return DL_OK;
+    }
+    if (op_render_mount(container, "diloco-data", OP_DATA_PATH, true) == NULL) {
+        return dl_err_set(err, DL_EINVAL,
+                          "--data: the template of pool %s already mounts " OP_DATA_PATH "; use one of them",
+                          dl_json_text(pool, "name", ""));
+    }
+    op_tree_text(op_tree_object(op_render_volume(pod, "diloco-data"), "persistentVolumeClaim"), "claimName",
+                 submission->data_claim);
+    return DL_OK;
+}
+
+/* Keeps what a user writes, and drops what a server adds. */
+static cJSON *copy_job(const struct op_submission *submission, cJSON *written)
+{
+    static const char *const kept[] = {"labels", "annotations"};
+    cJSON *root = cJSON_CreateObject();
+    op_tree_text(root, "apiVersion", DL_SPEC_API_VERSION);
+    op_tree_text(root, "kind", DL_SPEC_KIND);
+    cJSON *metadata = name_object(submission, root, submission->name);
+    for (size_t i = 0; i < DL_COUNT_OF(kept); i++) {
+        op_tree_set(metadata, kept[i],
+                    cJSON_DetachItemFromObjectCaseSensitive(op_tree_object(written, "metadata"), kept[i]));
+    }
+    op_tree_set(root, "spec", cJSON_DetachItemFromObjectCaseSensitive(written, "spec"));
+    return root;
+}
+
+static enum dl_rc validate(const cJSON *job, struct dl_err *err)
+{
+    struct dl_spec *spec = NULL;
+    DL_AUTO_FREE char *text = cJSON_PrintUnformatted(job);
+    enum dl_rc rc = text != NULL ? dl_spec_parse(text, strlen(text), "the submitted job", &spec, NULL, err)
+                                 : dl_err_set(err, DL_ENOMEM, "no memory for the job");
+    rc = rc == DL_OK ? op_render_check(spec, err) : rc;
+    dl_spec_free(spec);
+    return rc;
+}
+
+enum dl_rc op_manifests_job(const struct op_submission *submission, cJSON **out, struct dl_err *err)
+{
+    cJSON *written = NULL, *pool;
+    enum dl_rc rc = op_yaml_tree_parse(submission->document, &written, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    cJSON *job = copy_job(submission, written);
+    cJSON_Delete(written);
+    cJSON *pools = op_tree_array(op_tree_object(op_tree_object(job, "spec"), "learners"), "pools");
+    if (cJSON_GetArraySize(pools) == 0) {
+        pool = op_tree_append(pools);
+        op_tree_text(pool, "name", submission->spec->learners.pools[0].name);
+        op_tree_number(pool, "replicas", submission->spec->learners.pools[0].replicas);
+    }
+    cJSON_ArrayForEach(pool, pools)
+    {
+        rc = rc == DL_OK ? complete_pool(submission, pool, err) : rc;
+    }
+    rc = rc == DL_OK ? validate(job, err) : rc;
+    if (rc != DL_OK) {
+        cJSON_Delete(job);
+        return rc;
+    }
+    *out = job;
+    return DL_OK;
+}

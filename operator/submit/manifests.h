@@ -1,0 +1,33 @@
+/* op_manifests: the objects of a submitted job. They are the user's job, whose learners run the submitted command, and
+ * immutable ConfigMaps that hold the code. In a pod, images/start.py unpacks the code and runs the command.
+ *
+ * Pure; any thread. */
+#ifndef OP_SUBMIT_MANIFESTS_H
+#define OP_SUBMIT_MANIFESTS_H
+
+#include <cjson/cJSON.h>
+
+#include "common/spec/spec.h"
+#include "operator/submit/archive.h"
+
+#define OP_DEFAULT_IMAGE "pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime"
+
+struct op_submission {
+    const char *document;       /* The job as the user wrote it, in JSON, */
+    const struct dl_spec *spec; /* and parsed. */
+    const char *name;
+    const char *namespace; /* NULL: the objects name none. */
+    char *const *command;  /* Ends with NULL. */
+    struct op_archive code;
+    const char *image, *requirements, *data_claim, *secret; /* Each may be NULL. */
+    uint32_t gpus;                                          /* 0: as in the template. */
+};
+
+/* Renders and validates the job; the caller frees it. DL_EINVAL: the options conflict with its templates. */
+DL_MUST_CHECK enum dl_rc op_manifests_job(const struct op_submission *submission, cJSON **out, struct dl_err *err);
+
+uint32_t op_manifests_part_count(const struct op_submission *submission);
+/* Renders the ConfigMap with one part of the code. With a `job_uid`, it is deleted with the job. NULL: no memory. */
+cJSON *op_manifests_part(const struct op_submission *submission, uint32_t index, const char *job_uid);
+
+#endif

@@ -1,0 +1,78 @@
+"""A real image registry on the test network, with TLS and a login: Debian's docker-registry."""
+
+import base64
+import contextlib
+import json
+import secrets
+import ssl
+import subprocess
+import tempfile
+import urllib.error
+import urllib.request
+import warnings
+from pathlib import Path
+from types import SimpleNamespace
+
+from lib import cluster, kube, nodes
+from lib.settings import HOST_IP, STATE
+
+with warnings.catch_warnings():
+    warnings.simplefilter("ignore", DeprecationWarning)
+    import crypt
+
+PKI = STATE / "pki"
+
+
+def asks_for_login(host):
+    try:
+        urllib.request.urlopen(
+            f"https://{host}/v2/", timeout=5, context=ssl.create_default_context(cafile=PKI / "ca.crt")
+        )
+    except urllib.error.HTTPError as error:
+        return error.code == 401
+    except OSError:
+        pass
+    return False
+
+
+@contextlib.contextmanager
+def running():
+    """Yields its `host`, the `environment` of a user who has logged in, and a `pull_secret` named "login"."""
+    host, password = f"{HOST_IP}:{cluster.free_port(HOST_IP)}", secrets.token_hex(16)
+    with tempfile.TemporaryDirectory(prefix="diloco-registry-") as name:
+        folder = Path(name)
+        hashed = crypt.crypt(password, crypt.mksalt(crypt.METHOD_BLOWFISH, rounds=16))
+        (folder / "htpasswd").write_text(f"user:{hashed}\n")
+        (folder / "config.yml").write_text(
+            json.dumps(
+                {
+                    "version": "0.1",
+                    "log": {"level": "fatal", "accesslog": {"disabled": True}},
+                    "storage": {"filesystem": {"rootdirectory": str(folder / "data")}},
+                    "auth": {"htpasswd": {"realm": "test", "path": str(folder / "htpasswd")}},
+                    "http": {
+                        "addr": host,
+                        "tls": {"certificate": str(PKI / "apiserver.crt"), "key": str(PKI / "apiserver.key")},
+                    },
+                }
+            )
+        )
+        login = json.dumps({"auths": {host: {"auth": base64.b64encode(f"user:{password}".encode()).decode()}}})
+        (folder / "auth.json").write_text(login)
+        nodes.trust_registry(host, PKI / "ca.crt")
+        with subprocess.Popen(["docker-registry", "serve", folder / "config.yml"], stdin=subprocess.DEVNULL) as process:
+            try:
+                kube.wait("the registry asks for a login", 30, lambda: asks_for_login(host))
+                yield SimpleNamespace(
+                    host=host,
+                    environment={"REGISTRY_AUTH_FILE": str(folder / "auth.json"), "SSL_CERT_FILE": str(PKI / "ca.crt")},
+                    pull_secret={
+                        "apiVersion": "v1",
+                        "kind": "Secret",
+                        "metadata": {"name": "login"},
+                        "type": "kubernetes.io/dockerconfigjson",
+                        "stringData": {".dockerconfigjson": login},
+                    },
+                )
+            finally:
+                process.terminate()

@@ -1,0 +1,49 @@
+"""An image with Debian's Python and PyTorch and nothing of ours. Like the stock images, it runs as root."""
+
+import gzip
+import hashlib
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+from lib import kube, nodes
+from lib.settings import NODES, ROOT, STATE
+
+sys.path.insert(0, str(ROOT / "images"))
+import build_oci
+
+PYTHON = "/usr/bin/python3"
+LOADED = """
+import ctypes, ssl, sysconfig, torch, numpy, typing_extensions
+print(sysconfig.get_path("stdlib"), *torch.__path__, *numpy.__path__, typing_extensions.__file__)
+"""
+UNUSED = {"test", "tests", "include", "bin"}
+
+
+def make(reference):
+    """Makes the image known to the first node, as if it had been pulled before."""
+    if reference in nodes.ctr(NODES[0], "images", "list", "--quiet").stdout.split():
+        return
+    files = {Path(PYTHON)}
+    for root in map(Path, kube.run(PYTHON, "-c", LOADED).stdout.split()):
+        files |= {
+            path
+            for path in (root, *root.rglob("*"))
+            if path.is_file() and path.suffix != ".a" and not UNUSED & set(path.relative_to(root).parts)
+        }
+    programs = [path for path in files if path.suffix == ".so" or path == Path(PYTHON)]
+    files |= {Path(library) for program in programs for library in build_oci.libraries(program)}
+    layer = build_oci.Layer()
+    layer.text("etc/passwd", "root:x:0:0:root:/root:/bin/sh\n")
+    layer.text("usr/lib/python3/dist-packages/torch/bin/torch_shm_manager", "")  # PyTorch checks that it exists.
+    for path in files:
+        layer.file(str(path), path)
+    raw = layer.tar()
+    packed = SimpleNamespace(
+        diff_id="sha256:" + hashlib.sha256(raw).hexdigest(), blob=gzip.compress(raw, 0), comment="PyTorch"
+    )
+    archive = STATE / "stock.tar"
+    build_oci.write_image(archive, reference, [packed], [], user="0:0")
+    imported = nodes.ctr(NODES[0], "images", "import", archive)
+    archive.unlink()
+    kube.check(imported.returncode == 0, imported.stderr)

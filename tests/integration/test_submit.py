@@ -1,0 +1,326 @@
+#!/usr/bin/env python3
+"""`diloco submit --dry-run`, the program that starts submitted code in a pod, `diloco logs` on this machine, and the
+arguments of `make push`. tests/cluster/long_submit.py runs them against a cluster."""
+
+import base64
+import contextlib
+import io
+import json
+import os
+import re
+import subprocess
+import sys
+import tarfile
+import tempfile
+import zipfile
+from pathlib import Path
+
+import yaml
+
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+from lib.ensemble import check, main, wait
+
+ROOT = Path(__file__).resolve().parents[2]
+JOB = """apiVersion: diloco.dev/v1alpha1
+kind: DecoupledDiLoCoJob
+metadata: {name: mine}
+spec:
+  training: {tokenBudget: 9007199254740993}
+  learners: {replicas: 3}
+"""
+POOLS = JOB.replace(
+    "{replicas: 3}",
+    """
+    pools:
+    - {name: a, replicas: 1}
+    - name: b
+      replicas: 2
+      template:
+        spec:
+          containers:
+          - {name: learner, image: own, args: [old], env: [{name: DAY, value: "2026-01-01"}],
+             volumeMounts: [{name: v, mountPath: /data}]}
+          volumes: [{name: v, emptyDir: {}}]""",
+)
+ARGUMENTS = [
+    "two words",
+    "it's",
+    '"quoted"',
+    "$(HOME)",
+    "$$(HOME)",
+    "$",
+    "`id`",
+    "",
+    "--",
+    "a\nb",
+    "é",
+    "yes",
+    "010",
+    "1e3",
+    "a: b",
+]
+
+
+class Project:
+    def __init__(self, build, folder):
+        self.diloco, self.folder = Path(build).resolve() / "bin/diloco", folder
+
+    def write(self, files):
+        for name, content in files.items():
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+
+    def call(self, *arguments):
+        return subprocess.run(
+            [self.diloco, *arguments], cwd=self.folder, capture_output=True, text=True, timeout=300, check=False
+        )
+
+    def render(self, *options, command=("python3", "train.py")):
+        """Returns the job and the parts of its code, and keeps what was printed."""
+        self.done = self.call("submit", "job.yaml", "--dry-run", *options, "--", *command)
+        check(self.done.returncode == 0, self.done.stderr)
+        job, *parts = yaml.load_all(self.done.stdout, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        return job, {key: base64.b64decode(value) for part in parts for key, value in part["binaryData"].items()}
+
+    def shipped(self):
+        with tarfile.open(fileobj=io.BytesIO(b"".join(self.render()[1].values()))) as archive:
+            return set(archive.getnames())
+
+    def git(self, *arguments):
+        subprocess.run(["git", *arguments], cwd=self.folder, check=True, capture_output=True)
+
+
+@contextlib.contextmanager
+def project(build, files=()):
+    with tempfile.TemporaryDirectory(prefix="diloco-test-") as folder:
+        made = Project(build, Path(folder) / "project")
+        made.write({"job.yaml": JOB, "train.py": "", **dict(files)})
+        yield made
+
+
+def learner(job, pool=0):
+    return job["spec"]["learners"]["pools"][pool]["template"]["spec"]["containers"][0]
+
+
+def start_as_in_a_pod(build, folder, job, parts):
+    """Runs the container's command with its volumes as folders, expanded as the kubelet does it."""
+    paths = {
+        "/opt/diloco/start.py": folder / "package/start.py",
+        "/etc/diloco/code": folder / "code",
+        "python3": sys.executable,
+    }
+    if not (folder / "work").exists():
+        subprocess.run(
+            [ROOT / "images/stage_package.sh", Path(build) / "lib/libdiloco.so", folder / "package"], check=True
+        )
+        for name in ("work", "code"):
+            (folder / name).mkdir()
+        for name, data in parts.items():
+            (folder / "code" / name).write_bytes(data)
+    words = [
+        re.sub(r"\$\$|\$\(HOME\)", lambda found: "$" if found[0] == "$$" else "/home", word)
+        for word in learner(job)["command"]
+    ]
+    return subprocess.run(
+        [*(paths.get(word, word) for word in words[:4]), *words[4:]],
+        cwd=folder / "work",
+        capture_output=True,
+        text=True,
+        timeout=600,
+        check=False,
+    )
+
+
+def test_ignored_files_and_credentials_stay_behind(build):
+    kept = {"job.yaml", "train.py", ".gitignore", "lib/.gitignore", "lib/keep.log", "token.py", "runs/launch.sh"}
+    secrets = {
+        ".env": "A=1",
+        "lib/.env.local": "A=1",
+        ".aws/config": "",
+        "id_rsa": "",
+        "lab-b.json": '{"kind": "Secret"}',
+        "account.json": "-----BEGIN PRIVATE KEY-----",
+    }
+    ignored = dict.fromkeys(
+        ["a.log", "data/x", "lib/__pycache__/a.pyc", "env/pyvenv.cfg", "env/lib/a.py", "runs/mine-1/job.json"], ""
+    )
+    files = {**dict.fromkeys(kept - {"job.yaml"}, ""), ".gitignore": "*.log\n/data/\n", "lib/.gitignore": "!keep.log\n"}
+    with project(build, {**files, **secrets, **ignored}) as me:
+        (me.folder / "innocent").symlink_to(".env")
+        (me.folder / "corpus").symlink_to("data")
+        check(me.shipped() == kept, f"outside a repository: {me.shipped() ^ kept}")
+        for name in (*secrets, "innocent", "corpus"):
+            check(f"leaving out {name}: " in me.done.stderr, f"no notice for {name}: {me.done.stderr}")
+        me.git("init")
+        me.write({"deleted.py": "", "vendor/a.py": ""})
+        me.git("add", "deleted.py", ".env")
+        (me.folder / "deleted.py").unlink()
+        me.git("init", "vendor")
+        check(me.shipped() == kept | {"vendor/a.py"}, f"in a repository: {me.shipped() ^ kept}")
+
+
+def test_code_and_arguments_arrive_unchanged(build):
+    files = {
+        "noise.bin": os.urandom(500_000),
+        f"{'folder ' * 20}/ünïcode": "long",
+        "empty": "",
+        "train.py": "#!/usr/bin/python3\nimport importlib.util, json, sys\n"
+        "print(json.dumps([importlib.util.find_spec('diloco').origin, *sys.argv[1:]]))",
+    }
+    with project(build, files) as me:
+        (me.folder / "train.py").chmod(0o755)
+        job, parts = me.render(command=["./train.py", *ARGUMENTS])
+        check(
+            len(parts) == 3 and max(map(len, me.done.stdout.split("\n---\n"))) < 256 * 1024,
+            "a part is too large for kubectl apply",
+        )
+        pod = me.folder.parent
+        done = start_as_in_a_pod(build, pod, job, parts)
+        check(
+            done.stdout == json.dumps([str(pod / "package/python/diloco/__init__.py"), *ARGUMENTS]) + "\n",
+            done.stdout + done.stderr,
+        )
+        subprocess.run(["diff", "-r", me.folder, pod / "work"], check=True)
+        done = start_as_in_a_pod(build, pod, *me.render(command=["no-such-program"]))
+        check(done.returncode == 2 and "cannot run no-such-program" in done.stderr, done.stderr)
+
+
+def test_requirements_are_installed_on_top_of_the_image(build):
+    wheel = io.BytesIO()
+    with zipfile.ZipFile(wheel, "w") as archive:
+        archive.writestr("extra.py", "VALUE = 7")
+        # With --no-index, pip fails unless it finds both dependencies installed.
+        archive.writestr(
+            "extra-1.dist-info/METADATA",
+            "Metadata-Version: 2.1\nName: extra\nVersion: 1\nRequires-Dist: PyYAML\nRequires-Dist: diloco\n",
+        )
+        archive.writestr("extra-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        archive.writestr("extra-1.dist-info/RECORD", "")
+    with project(
+        build,
+        {
+            "extra-1-py3-none-any.whl": wheel.getvalue(),
+            "needs.txt": "--no-index\n./extra-1-py3-none-any.whl\n",
+            "train.py": "import extra, yaml\nprint(extra.VALUE)",
+        },
+    ) as me:
+        rendered = me.render("--requirements", "needs.txt")
+        first, restarted = (start_as_in_a_pod(build, me.folder.parent, *rendered) for _ in range(2))
+        check(first.stdout.endswith("Successfully installed extra-1\n7\n"), first.stdout + first.stderr)
+        check(restarted.stdout == "7\n", restarted.stdout + restarted.stderr)
+
+
+def test_manifests_keep_the_job_and_identify_the_code(build):
+    with project(build) as me:
+        job, _ = me.render("--gpus", "8", "--data", "corpus", "--env-from", "keys", "-n", "team")
+        check(
+            job["metadata"] == {"name": "mine", "namespace": "team"}
+            and job["spec"]["training"] == {"tokenBudget": 2**53 + 1},
+            job,
+        )
+        pod = job["spec"]["learners"]["pools"][0]["template"]["spec"]
+        check(
+            learner(job)["resources"] == {"limits": {"nvidia.com/gpu": 8}}
+            and learner(job)["image"].startswith("pytorch/"),
+            pod,
+        )
+        check(learner(job)["envFrom"] == [{"secretRef": {"name": "keys"}}], pod)
+        check({"name": "diloco-data", "persistentVolumeClaim": {"claimName": "corpus"}} in pod["volumes"], pod)
+        (me.folder.parent / "printed.yaml").write_text(me.done.stdout)
+        said = me.call("check", "--cluster", "../printed.yaml")
+        check(re.search(r"learners +3 ", said.stdout) and said.returncode == 0, said.stdout + said.stderr)
+
+        me.write({"job.yaml": POOLS})
+        job, _ = me.render()
+        check(
+            learner(job, 1)["image"] == "own"
+            and "args" not in learner(job, 1)
+            and learner(job, 1)["env"][0]["value"] == "2026-01-01",
+            job,
+        )
+        check(learner(job, 0)["command"] == learner(job, 1)["command"], job)
+        check(learner(me.render("--image", "other")[0], 1)["image"] == "other", "--image does not win")
+        os.utime(me.folder / "train.py", (1, 1))
+        check(me.render()[0] == job, "the manifests depend on file times")
+        me.write({"train.py": "edited"})
+        check(me.render()[0] != job, "edited code has the same ConfigMaps")
+
+
+def test_bad_input_is_refused(build):
+    with project(
+        build,
+        {
+            ".gitignore": "local.*\n",
+            "local.py": "",
+            "local.txt": "",
+            "pools.yaml": POOLS,
+            "team.yaml": JOB.replace("{name: mine}", "{name: mine, namespace: team}"),
+        },
+    ) as me:
+
+        def refused(line, *texts):
+            done = me.call("submit", "--dry-run", *line.split())
+            check(
+                done.returncode == 2 and not done.stdout and all(text in done.stderr for text in texts),
+                f"{line}: {done}",
+            )
+
+        refused("job.yaml", "name a manifest and a command")
+        refused("job.yaml -- python3 trian.py", "trian.py does not exist")
+        refused("job.yaml -- python3 local.py", "local.py would not be shipped")
+        refused(f"job.yaml -- python3 {me.folder}/train.py", "path within the working folder")
+        refused("job.yaml --requirements local.txt -- python3 train.py", "local.txt would not be shipped")
+        refused("job.yaml --gpus 0 -- python3 train.py", "--gpus 0")
+        refused("job.yaml --data ./data -- python3 train.py", "not a path")
+        refused("job.yaml --data a --data b -- python3 train.py", "once")
+        refused("pools.yaml --data corpus -- python3 train.py", "pool b already mounts /data")
+        refused("team.yaml -n other -- python3 train.py", "namespace team")
+        refused("job.yaml -- python3 train.py \udcff", "not UTF-8")
+        me.render(command=["python3", "train.py", "local.txt"])
+        check("local.txt, which the learners will not have" in me.done.stderr, me.done.stderr)
+        me.write({"weights/big.pt": bytes(7 << 20), "corpus.txt": bytes(2 << 20)})
+        refused(
+            "job.yaml -- python3 train.py", "7.0 MiB  weights/big.pt\n      2.0 MiB  corpus.txt", "the limit is 8 MiB"
+        )
+
+
+def test_logs_follow_a_local_learner_through_a_restart(build):
+    script = 'echo "learner $DILOCO_LEARNER starts"; exec sleep 600'
+    with project(build) as me, (me.folder / "followed").open("w") as output:
+        run = subprocess.Popen(
+            [me.diloco, "run", "job.yaml", "--", "sh", "-c", script], cwd=me.folder, stdout=subprocess.DEVNULL
+        )
+        try:
+            wait(
+                lambda: "learner 1 starts" in me.call("logs", "--learner", "1", "--no-follow").stdout,
+                60,
+                "the first line",
+                every=0.5,
+            )
+            logs = subprocess.Popen([me.diloco, "logs", "runs/mine-1", "--learner", "1"], cwd=me.folder, stdout=output)
+            wait(lambda: (me.folder / "followed").read_text(), 60, "the followed line")
+            check(me.call("kill", "runs/mine-1", "learner", "1").returncode == 0, "the learner was not killed")
+            wait(lambda: (me.folder / "followed").read_text().count("starts") == 2, 60, "the line after the restart")
+        finally:
+            run.kill()
+            run.wait()
+        check(logs.wait(300) == 0, "diloco logs failed when the run ended")
+        check((me.folder / "followed").read_text() == "learner 1 starts\n" * 2, (me.folder / "followed").read_text())
+        missing = me.call("logs", "--learner", "7")
+        check(missing.returncode == 2 and "learner-7.log" in missing.stderr, missing.stderr)
+
+
+def test_push_needs_a_registry(_build):
+    for registry in ("", "https://example.com", "example.com/a b"):
+        done = subprocess.run(
+            [ROOT / "images/push.sh", "--check"],
+            env={**os.environ, "REGISTRY": registry},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        check(done.returncode == 2 and "make push REGISTRY=" in done.stderr, f"{registry}: {done}")
+
+
+if __name__ == "__main__":
+    main([value for name, value in list(globals().items()) if name.startswith("test_")])
