@@ -55,7 +55,7 @@ static const char help[] =
     "  diloco top [RUN|URL|ddj/JOB]          watch the status live\n"
     "  diloco logs [RUN|ddj/JOB]             follow a learner's output\n"
     "  diloco dashboard [RUN|ddj/JOB]...     open the dashboard in a browser\n"
-    "  diloco scale RUN N                    change the number of learners\n"
+    "  diloco scale RUN N                    change the number of learners, or one learner's ranks\n"
     "  diloco kill RUN learner ID [SIGNAL]   send a signal to a learner or a syncer\n"
     "  diloco chaos RUN|ddj/JOB [options]    inject faults and report their effect\n"
     "  diloco stop RUN|ddj/JOB               stop a run gracefully and export its weights\n"

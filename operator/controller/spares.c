@@ -52,7 +52,9 @@ bool op_turn_awaits_spares(const struct turn *t)
 {
     for (uint32_t i = 0; i < count_of(t->spares); i++) {
         const struct op_held_pod *held = t->spares->pods[i];
-        if (held->deleted_ns != 0 && held->pod.node[0] != 0 && t->now_ns < held->deleted_ns + OP_ASK_AGAIN_NS) {
+        const struct op_node *node = op_map_get(&t->c->nodes, held->pod.node);
+        bool holds_room = held->pod.node[0] != 0 && (node == NULL || node->is_usable);
+        if (held->deleted_ns != 0 && holds_room && t->now_ns < held->deleted_ns + OP_ASK_AGAIN_NS) {
             op_controller_wake(t->c, t->job->key, held->deleted_ns + OP_ASK_AGAIN_NS);
             return true;
         }

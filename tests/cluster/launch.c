@@ -154,7 +154,7 @@ int main(int argc, char **argv)
 {
     int pods = number("PET_NNODES"), rank = number("PET_NODE_RANK");
     setvbuf(stdout, NULL, _IOLBF, 0);
-    if (argc < 2 || pods < 2 || pods > PODS_MAX || rank < 0 || rank >= pods) {
+    if (argc < 2 || pods < 1 || pods > PODS_MAX || rank < 0 || rank >= pods) {
         fail("wrong arguments or variables", "");
     }
     sigaction(SIGTERM, &(struct sigaction){.sa_handler = on_term}, NULL);

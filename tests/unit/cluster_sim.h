@@ -14,7 +14,7 @@
 #include "sim/queue.h"
 #include "tests/unit/plan_rig.h"
 
-#define PODS_MAX 256
+#define PODS_MAX 384
 #define IDS_MAX 64
 #define NODES 6
 #define NODE_ROOM 4
@@ -84,7 +84,7 @@ struct cluster {
     struct op_wanted wanted;
     struct op_progress progress;
     struct op_plan plan;
-    uint32_t changes, troubles, crashes;
+    uint32_t changes, troubles, crashes, resizes;
     struct op_change last;
     bool is_away, is_new;      /* The operator does not run; it has not listed yet, so it plans nothing. */
     bool is_healed, is_steady; /* Nothing breaks any more; nobody changes what is wanted. */
@@ -195,8 +195,7 @@ static inline void cluster_relist(struct cluster *c)
     cluster_at(c, after, EV_LIST, 0, 0, c->watch, all);
 }
 
-static inline uint32_t cluster_add(struct cluster *c, enum op_kind kind, uint32_t id, uint64_t incarnation,
-                                   uint32_t rank)
+static inline uint32_t cluster_add(struct cluster *c, const struct op_change *start, uint32_t rank)
 {
     if (c->pod_count == PODS_MAX) {
         cluster_fail(c, "%d pods were made", PODS_MAX);
@@ -204,10 +203,11 @@ static inline uint32_t cluster_add(struct cluster *c, enum op_kind kind, uint32_
     }
     uint32_t p = c->pod_count++;
     c->pods[p] = (struct cluster_pod){.exists = true,
-                                      .pod = {.kind = kind,
-                                              .id = id,
-                                              .incarnation = incarnation,
-                                              .pods = kind == OP_LEARNER ? c->pods_of_a_learner : 1,
+                                      .pod = {.kind = start->kind,
+                                              .id = start->id,
+                                              .incarnation = start->incarnation,
+                                              .pods = DL_MAX(start->size, 1u),
+                                              .is_gang = start->kind == OP_LEARNER && c->pods_of_a_learner > 1,
                                               .rank = rank,
                                               .phase = OP_POD_PENDING,
                                               .created_ns = c->now_ns,
@@ -236,7 +236,7 @@ static inline void cluster_create(struct cluster *c, const struct op_change *cha
     if (is_refused) {
         cluster_at(c, cluster_delay(c), EV_REFUSED, 0, 0, life, cluster_copy(change, sizeof *change));
     } else {
-        c->pods[cluster_add(c, change->kind, change->id, change->incarnation, rank)].is_late = life != c->life;
+        c->pods[cluster_add(c, change, rank)].is_late = life != c->life;
     }
 }
 
@@ -269,6 +269,16 @@ static inline void cluster_delete(struct cluster *c, uint32_t p, bool at_once)
 
 /* --- nodes -------------------------------------------------------------------------------------------------------- */
 
+static inline uint32_t cluster_room(const struct cluster *c, uint32_t n)
+{
+    uint32_t used = 0;
+    for (uint32_t k = 0; k < c->pod_count; k++) {
+        bool is_over = c->pods[k].pod.phase == OP_POD_FAILED || c->pods[k].pod.phase == OP_POD_SUCCEEDED;
+        used += c->pods[k].exists && !is_over && c->pods[k].node == n + 1 ? 1 : 0;
+    }
+    return c->nodes[n].is_ready ? NODE_ROOM - used : 0;
+}
+
 static inline void cluster_place(struct cluster *c, uint32_t p)
 {
     struct cluster_pod *pod = &c->pods[p];
@@ -277,12 +287,8 @@ static inline void cluster_place(struct cluster *c, uint32_t p)
     }
     uint32_t first = (uint32_t)dl_rng_below(&c->rng, NODES);
     for (uint32_t i = 0; i < NODES; i++) {
-        uint32_t n = (first + i) % NODES, used = 0;
-        for (uint32_t k = 0; k < c->pod_count; k++) {
-            bool is_over = c->pods[k].pod.phase == OP_POD_FAILED || c->pods[k].pod.phase == OP_POD_SUCCEEDED;
-            used += c->pods[k].exists && !is_over && c->pods[k].node == n + 1 ? 1 : 0;
-        }
-        if (c->nodes[n].is_ready && used < NODE_ROOM) {
+        uint32_t n = (first + i) % NODES;
+        if (cluster_room(c, n) > 0) {
             pod->node = n + 1;
             snprintf(pod->pod.node, sizeof pod->pod.node, "node-%u", n);
             pod->pod.is_unschedulable = false;
@@ -320,7 +326,7 @@ static inline void cluster_end_container(struct cluster *c, uint32_t p, int code
     pod->is_up = pod->is_ready = false;
     pod->has_ended = true;
     pod->code = code;
-    if (pod->pods > 1) {
+    if (pod->is_gang) {
         pod->phase = OP_POD_FAILED;
         pod->since_ns = c->now_ns;
     } else {

@@ -1,7 +1,7 @@
-/* The planner of both operators on a simulated cluster under virtual time (cluster_sim.h): requests that fail or
- * whose answer is lost, late and repeated events, lists that replace what was on its way, nodes that come and go,
- * operators that start anew, learners of one pod or several. First safety after every step; then nothing breaks any
- * more, and the job must become what was asked for, stay so, and end. SIM_SEED=n runs one seed alone, SIM_SEEDS=n
+/* The planner of both operators on a simulated cluster under virtual time (cluster_sim.h): requests that fail or whose
+ * answer is lost, late and repeated events, lists that replace what was on its way, nodes that come and go, operators
+ * that start anew, learners of one pod or several, fixed or elastic. First safety after every step; then nothing breaks
+ * any more, and the job must become what was asked for, stay so, and end. SIM_SEED=n runs one seed alone, SIM_SEEDS=n
  * that many from 1 or SIM_SEED on. */
 #include <errno.h>
 
@@ -85,7 +85,16 @@ static uint32_t observe(struct cluster *c, struct op_instance *out)
         c->is_given_up[p] = c->is_given_up[p] || (seems_gone && (!is_known_to_work(c, p) || !sight->pod.is_up));
         count++;
     }
-    return op_instances_join(out, count, c->now_ns);
+    count = op_instances_join(out, count, c->now_ns);
+    /* Free places stand in for spare pods. Nothing reserves them, so a growth may find them taken. */
+    uint32_t spare = 0;
+    for (uint32_t n = 0; n < NODES && c->wanted.pools[0].sizes.min < c->pods_of_a_learner; n++) {
+        spare += cluster_room(c, n);
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        out[i].room += out[i].kind == OP_LEARNER && out[i].state == OP_RUNNING ? spare : 0;
+    }
+    return count;
 }
 
 /* --- what it does ------------------------------------------------------------------------------------------------- */
@@ -144,6 +153,8 @@ static void check_stop(struct cluster *c, const struct op_change *change, uint32
         is_old = is_old ||
                  (other->kind == change->kind && other->id == change->id && other->incarnation > change->incarnation);
     }
+    bool grows = change->reason == OP_REASON_RESIZE && c->pods[p].pod.pods < c->pods_of_a_learner;
+    c->is_given_up[p] = c->is_given_up[p] || grows;
     if (c->is_steady && !is_old && c->progress.result < 0 && is_whole(c, p, works)) {
         cluster_fail(c, "%s %u, which works, is taken away (%s)", op_kind_name(change->kind), change->id,
                      op_reason_name(change->reason));
@@ -154,7 +165,7 @@ static void request_start(struct cluster *c, const struct op_change *change)
 {
     check_start(c, change);
     c->newest[change->kind][change->id % IDS_MAX] = change->incarnation;
-    for (uint32_t rank = 0; rank < (change->kind == OP_LEARNER ? c->pods_of_a_learner : 1); rank++) {
+    for (uint32_t rank = 0; rank < DL_MAX(change->size, 1u); rank++) {
         if (!cluster_chance(c, c->error_share)) { /* 429 and 5xx to the end: nobody knows, and nothing was done. */
             bool is_refused = cluster_chance(c, c->error_share / 4); /* 403: a quota, or an admission policy. */
             cluster_at(c, cluster_delay(c), EV_CREATE, is_refused, rank, c->life, cluster_copy(change, sizeof *change));
@@ -234,6 +245,7 @@ static void plan(struct cluster *c)
             request_removal(c, change);
         }
         c->changes++;
+        c->resizes += change->reason == OP_REASON_RESIZE ? 1 : 0;
         c->last = *change;
     }
     if (c->now_ns - c->saved_ns >= SAVE_NS && !cluster_chance(c, c->error_share)) {
@@ -360,7 +372,7 @@ static void keep_syncer(struct cluster *c)
         }
     }
     if (!is_there && c->plan.syncers_wanted > 0) {
-        (void)cluster_add(c, OP_SYNCER, 0, 1, 0);
+        (void)cluster_add(c, &(struct op_change){.kind = OP_SYNCER, .incarnation = 1}, 0);
     }
 }
 
@@ -514,6 +526,9 @@ static void draw(struct cluster *c)
     pool->scavenge_max = max;
     pool->cooldown_ns = 10 * S;
     pool->pending_ns = 60 * S;
+    bool is_elastic = dl_rng_below(&c->rng, 2) == 0;
+    pool->sizes =
+        (struct op_sizes){.min = is_elastic ? 1 : c->pods_of_a_learner, .max = c->pods_of_a_learner, .step = 1};
 }
 
 /* The trainers have heard that the job is over, and end by themselves. */
@@ -605,17 +620,18 @@ static void test_troubles_then_as_wanted(void)
     const char *one = getenv("SIM_SEED"), *many = getenv("SIM_SEEDS");
     uint64_t first = one != NULL ? strtoull(one, NULL, 10) : 1;
     uint64_t count = many != NULL ? strtoull(many, NULL, 10) : one != NULL ? 1 : SEEDS;
-    uint64_t troubles = 0, changes = 0, failed = 0;
+    uint64_t troubles = 0, changes = 0, resizes = 0, failed = 0;
     static struct cluster c;
     printf("seeds %llu to %llu ", (unsigned long long)first, (unsigned long long)(first + count - 1));
     for (uint64_t seed = first; seed < first + count && failed < 5; seed++) {
         failed += run_seed(seed, &c) ? 0 : 1;
         troubles += c.troubles;
         changes += c.changes;
+        resizes += c.resizes;
     }
     CU_ASSERT_EQUAL(failed, 0);
     printf("troubles %llu changes %llu ", (unsigned long long)troubles, (unsigned long long)changes);
-    CU_ASSERT(troubles >= count && changes > count);
+    CU_ASSERT(troubles >= count && changes > count && resizes >= count / 10);
 }
 
 /* --- what seeds have found ---------------------------------------------------------------------------------------- */
@@ -626,7 +642,7 @@ static void begin_calm(struct cluster *c)
     cluster_init(c, 1);
     draw(c);
     c->wanted.learners_max = c->wanted.pools[0].replicas = 2;
-    c->pods_of_a_learner = 1;
+    c->pods_of_a_learner = c->wanted.pools[0].sizes.min = c->wanted.pools[0].sizes.max = 1;
     c->wanted.pools[0].scavenges = false;
     c->slow_seconds = 0.1;
     c->is_steady = c->is_healed = true;

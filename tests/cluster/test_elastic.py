@@ -1,0 +1,77 @@
+"""An elastic learner starts small, grows onto a second node, shrinks when that node stops, and grows when it returns.
+Another learner trains throughout. launch.c plays torchrun, as in test_gangs.py."""
+import contextlib
+import os
+import sys
+
+sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
+from lib import kube  # noqa: E402
+from lib.kube import Namespace, Release, check, wait  # noqa: E402
+from lib.settings import NODES  # noqa: E402
+from test_gangs import FOREVER, JOB, identity, pods, pool, put_launcher, status  # noqa: E402
+
+STEADY, ELASTIC = 0, 1  # Learner IDs follow the order of the pools.
+
+
+@contextlib.contextmanager
+def slot_on(node):
+    kube.set_capacity(node, 1)
+    try:
+        yield
+    finally:
+        kube.set_capacity(node, None)
+
+
+def heard(namespace, learner):
+    """What the syncer knows of the learner's current rank 0, if that is connected."""
+    first = pods(namespace).get(learner, {}).get(0)
+    entries = namespace.page(JOB)["learners"]
+    return next((e for e in entries if first and e["uid"] == kube.uid(first) and e["state"] == "connected"), None)
+
+
+def trains_on(namespace, nodes, what):
+    """The elastic learner has one pod on each of these nodes and a spare for each other, and its work is merged."""
+    def is_placed():
+        ranks = pods(namespace).get(ELASTIC, {})
+        return (sorted(pod["spec"].get("nodeName", "") for pod in ranks.values()) == sorted(nodes)
+                and all(kube.ready(pod) for pod in ranks.values()))
+    wait(f"the learner runs on {nodes} {what}", 180, is_placed)
+    wait(f"its work is merged {what}", 90, lambda: (heard(namespace, ELASTIC) or {}).get("pushesMerged"))
+    missing = len(NODES) - len(nodes)
+    wait(f"{missing} spare pods {what}", 60, lambda: len(namespace.list("pods", "diloco.dev/role=spare")) == missing)
+    wait(f"the status shows the size {what}", 60, lambda: [
+        (entry["pods"], entry["shrunk"]) for entry in status(namespace, "learners", "pools")] == [(1, 0), (len(nodes), missing)])
+
+
+def a_gang_follows_its_nodes():
+    check(kube.OWN_CLUSTER, "needs nodes that it may stop, and whose capacity it may change")
+    here = {"nodeSelector": {"kubernetes.io/hostname": NODES[0]}}
+    pools = [{"name": "steady", "replicas": 1, "template": kube.pod_template(cpu="100m", **here)},
+             {**pool("elastic", 1, slots=1), "minPodsPerLearner": 1}]
+    with Release.serving("elastic"), Namespace("elastic", all_nodes=True) as namespace, slot_on(NODES[0]):
+        put_launcher(namespace)
+        namespace.apply(kube.job(JOB, replicas=2, pools=pools, training=FOREVER, sync={"quorum": 1},
+                                 syncer={"template": {"spec": here}}))
+        trains_on(namespace, NODES[:1], "at the start")
+        steady = identity(pods(namespace)[STEADY])
+        samples = [wait("the other learner is connected", 90, lambda: heard(namespace, STEADY))]
+
+        def follow(nodes, what):
+            trains_on(namespace, nodes, what)
+            samples.append(wait(f"the other learner is connected {what}", 60, lambda: heard(namespace, STEADY)))
+            before, now = samples[-2:]
+            print(f"{what}: the other learner made {now['step'] - before['step']} steps "
+                  f"and waited {now['waitedSeconds'] - before['waitedSeconds']:.2f} s", flush=True)
+            check(identity(pods(namespace)[STEADY]) == steady, f"the other learner was restarted {what}")
+            check(now["step"] > before["step"] and now["waitedSeconds"] == before["waitedSeconds"],
+                  f"the other learner paused {what}: {before}, then {now}")
+
+        with slot_on(NODES[1]):
+            follow(NODES, "with a second node")
+            with kube.node_stopped():
+                follow(NODES[:1], "without the node")
+            follow(NODES, "after the node's return")
+
+
+if __name__ == "__main__":
+    kube.main(a_gang_follows_its_nodes)
