@@ -188,6 +188,10 @@ static void choose_victim(struct op_planner *planner, uint32_t pool)
     if (victim != NULL) {
         retire(victim);
     }
+    if (victim != NULL && !victim->exists && pool < planner->wanted->pool_count &&
+        planner->wanted->pools[pool].scavenges) {
+        op_planner_wake(planner, planner->now_ns); /* It had no pod, so no event follows, but the pool may grow now. */
+    }
 }
 
 static uint32_t id_limit(const struct op_planner *planner)

@@ -39,8 +39,9 @@ def trains_on(namespace, nodes, what):
     wait(f"its work is merged {what}", 90, lambda: (heard(namespace, ELASTIC) or {}).get("pushesMerged"))
     missing = len(NODES) - len(nodes)
     wait(f"{missing} spare pods {what}", 60, lambda: len(namespace.list("pods", "diloco.dev/role=spare")) == missing)
-    wait(f"the status shows the size {what}", 60, lambda: [
-        (entry["pods"], entry["shrunk"]) for entry in status(namespace, "learners", "pools")] == [(1, 0), (len(nodes), missing)])
+    sizes = [(1, 0), (len(nodes), missing)]
+    wait(f"the status shows the size {what}", 60,
+         lambda: [(entry["pods"], entry["shrunk"]) for entry in status(namespace, "learners", "pools")] == sizes)
 
 
 def a_gang_follows_its_nodes():

@@ -46,7 +46,7 @@ struct cluster_pod {
     struct op_pod pod; /* As the API server shows it. */
     uint32_t node;     /* 0: none; else its number + 1. */
     uint64_t changes;
-    bool is_late; /* The process of the operator that had asked for it was gone when it was created. */
+    bool is_late; /* When it was created, the operator that had asked for it was gone, or a sibling pod was. */
 };
 
 struct sight { /* What the operator knows of a pod. */
@@ -223,10 +223,12 @@ static inline uint32_t cluster_add(struct cluster *c, const struct op_change *st
 static inline void cluster_create(struct cluster *c, const struct op_change *change, uint32_t rank, bool is_refused,
                                   uint64_t life)
 {
+    bool is_late = life != c->life;
     for (uint32_t p = 0; p < c->pod_count; p++) {
         const struct op_pod *pod = &c->pods[p].pod;
-        if (c->pods[p].exists && pod->kind == change->kind && pod->id == change->id &&
-            pod->incarnation == change->incarnation && pod->rank == rank) {
+        bool is_same = pod->kind == change->kind && pod->id == change->id && pod->incarnation == change->incarnation;
+        is_late = is_late || (is_same && pod->rank != rank && !c->pods[p].exists);
+        if (c->pods[p].exists && is_same && pod->rank == rank) {
             cluster_tell(c, "%s %u.%" PRIu64 " is there already", op_kind_name(pod->kind), pod->id, pod->incarnation);
             return; /* 409 */
         }
@@ -236,7 +238,7 @@ static inline void cluster_create(struct cluster *c, const struct op_change *cha
     if (is_refused) {
         cluster_at(c, cluster_delay(c), EV_REFUSED, 0, 0, life, cluster_copy(change, sizeof *change));
     } else {
-        c->pods[cluster_add(c, change, rank)].is_late = life != c->life;
+        c->pods[cluster_add(c, change, rank)].is_late = is_late;
     }
 }
 
