@@ -23,6 +23,8 @@ METHODS = {"decoupled_64": "Decoupled DiLoCo, 64 learners", "decoupled_16": "Dec
            "elastic_1": "Elastic data-parallel", "fault_tolerant_64": "Fault-tolerant data-parallel, 64 replicas",
            "diloco_64": "DiLoCo, 64 learners", "streaming_64": "Streaming DiLoCo, 64 learners",
            "data_parallel_1": "Data-parallel"}
+SYSTEMS = {"diloco": "Decoupled DiLoCo", "torchft": "torchft 0.2.0, fault-tolerant HSDP",
+           "ddp": "PyTorch DDP, restarts from a checkpoint"}
 LINKS = {  # A row of bench_links.py: the run, its links, and its seeds.
     "small_two_175k": ("68 k, 600 steps of 0.15 s", "two at 175 kbit/s", 3),
     "small_four_700k": ("", "four at 700 kbit/s", 3),
@@ -107,6 +109,52 @@ def failures(figure: Figures) -> Section:
              ["`diloco revoke`, until the site has stopped", f"{figure('sites_revoke_seconds'):.1f} s"]]),
          "The three sites train 0.8 M parameters over emulated links of 1 to 5 Mbit/s; each row shows the worst. "
          + figure.source("sim durable recovery sites")])
+
+
+def preemptions(figure: Figures, simulated: Section) -> Section:
+    def spread(name: str, form: str = ".0f", scale: float = 1) -> str:
+        mean, low, high = (f"{scale * figure(name, key):{form}}" for key in ("value", "min", "max"))
+        return f"{mean} ({low} to {high})"
+
+    def sooner(peer: str) -> str:
+        speedup = figure(f"preempt_speedup_{peer}")
+        return f"{speedup:.2f} times sooner" if speedup >= 1 else f"{1 / speedup:.2f} times later"
+
+    goodput = {"diloco": "elastic_goodput", "torchft": "preempt_goodput_torchft", "ddp": "preempt_goodput_ddp"}
+    ours, torchft, ddp = (percent(figure(name)) for name in goodput.values())
+    seconds = figure("preempt_trace_seconds")
+    return Section(
+        "preemptions", simulated.title,
+        f"**Preemptions.** With each of eight CPU ranks away for a fifth of the time, an 87 k-parameter model reached "
+        f"the same loss {sooner('ddp')} than with DDP and restarts, and {sooner('torchft')} than with torchft's "
+        f"fault-tolerant HSDP. The ranks that were present trained {ours} of the time; with torchft {torchft}, "
+        f"with DDP {ddp}.",
+        "Seconds to the same validation loss under preemptions",
+        [(label, figure(f"preempt_seconds_{name}"), name == "diloco") for name, label in SYSTEMS.items()],
+        [table(["Mean (range) of three traces", "Goodput, %", "Thousand tokens to that loss", "Seconds", "Over ours"], [
+            *([label, spread(goodput[name], scale=100), spread(f"preempt_tokens_{name}", scale=1e-3),
+               spread(f"preempt_seconds_{name}"), "" if name == "diloco" else spread(f"preempt_speedup_{name}", ".2f")]
+              for name, label in SYSTEMS.items()),
+            ["Decoupled DiLoCo without shrinking", spread("elastic_goodput_fixed", scale=100), "", "", ""]]),
+         f"Goodput is the share of the available ranks' time spent on steps; `diloco sim` predicts "
+         f"{percent(figure('elastic_predicted'))}, and {percent(figure('elastic_predicted_fixed'))} without shrinking. "
+         f"A learner finishes its next step {figure('elastic_resize_seconds'):.1f} s after losing a rank, plus "
+         f"Python's start. The final loss is {spread('elastic_loss', '.3f')} times that of an undisturbed run at equal "
+         f"tokens. Only ours has an outer optimizer, so the times also reflect how much is learned per token.",
+         f"In a trace of {seconds:.0f} s, each rank of two sites is killed once without notice, and returns after "
+         f"{seconds / 5:.0f} s, or {seconds / 5 / figure('elastic_restart_seconds'):.0f} restart times. All systems "
+         f"use loopback, steps padded to 0.75 s, a fixed 2 s for starting Python, and the constant AdamW rate that is "
+         f"best for DDP. Each learns of a kill at once; a lost node takes longer to detect. The target is the lowest "
+         f"loss that all three reach. Four runs of any system shared the machine, whose CPUs were at most "
+         f"{percent(figure('preempt_cpu_busy', 'max'))} busy over a run.",
+         table(["System", "Setup"], [
+             ["Decoupled DiLoCo", "`diloco run --nproc 2:4` at default settings, with one FSDP2 learner per site"],
+             ["torchft", "FSDP2 replica groups of two ranks, regrouped within a site; an all-reduce at every step, "
+              "asynchronous quorum, live recovery, a heartbeat timeout of 1 s. Its DiLoCo mode did not run."],
+             ["DDP", "Unsharded. torchrun restarts on all available ranks, without waiting for a rendezvous. It "
+              "checkpoints every step, at no cost."]]),
+         figure.source("elastic"), "### At scale, and other failures", simulated.headline.partition("** ")[2],
+         image(simulated, "results"), *simulated.blocks])
 
 
 def gap(row: dict[str, Any]) -> str:
@@ -253,8 +301,9 @@ def wrapped(text: str, indent: str = "") -> str:
 def generate(root: pathlib.Path) -> dict[str, str]:
     """Return the text of each generated file."""
     figure = Figures(root / "tests/bench/baseline.json")
-    failure_costs, link_needs = failures(figure), bandwidth(figure)
-    sections = [failure_costs, loss(root / "tests/experiment/results.json"), link_needs, overhead(figure)]
+    simulated = failures(figure)
+    sections = [preemptions(figure, simulated) if figure.has("elastic_goodput") else simulated,
+                loss(root / "tests/experiment/results.json"), bandwidth(figure), overhead(figure)]
     page = ["# Results", "<!-- Generated by `make results`; edit tests/bench/results_page.py instead. -->",
             "All models here are small and run on CPUs. A traffic saving is the bytes of a bf16 ring all-reduce at "
             "every step over the job's bytes, with each byte counted once. Speed and slow links were measured with "
@@ -265,12 +314,13 @@ def generate(root: pathlib.Path) -> dict[str, str]:
                  *([image(section, "results")] if section.bars else []), *section.blocks]
         link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
         bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
-    block = "\n".join(["", image(link_needs, "docs/results"), "", *bullets, "", ""])
+    plotted = sections[0 if figure.has("elastic_goodput") else 2]
+    block = "\n".join(["", image(plotted, "docs/results"), "", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:
         sys.exit("results: README.md lacks the marks around its results")
     return {"README.md": readme, "docs/results.md": "\n\n".join(map(wrapped, page)) + "\n",
-            **{f"docs/results/{section.name}.svg": plot(section) for section in sections if section.bars}}
+            **{f"docs/results/{section.name}.svg": plot(section) for section in (*sections, simulated) if section.bars}}
 
 
 def main() -> None:

@@ -15,12 +15,12 @@ run() {
     local python=/usr/bin/python3 command=("$build/bench/$1")
     case $1 in
         pytorch) python=$(tests/pytorch.sh) || return ;;
-        torchft | links | large)
+        torchft | links | large | elastic)
             python=$(tests/pytorch.sh torchft==0.2.0 opentelemetry-exporter-otlp-proto-http==1.45.3) || return ;;
     esac
     [ -e "tests/bench/bench_$1.c" ] || command=("$python" "tests/bench/bench_$1.py" --build "$build")
     case $1 in
-        syncer | torchft) with_reno "${command[@]}" ;;
+        syncer | torchft | elastic) with_reno "${command[@]}" ;;
         *) "${command[@]}" ;;
     esac
 }

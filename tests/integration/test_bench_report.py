@@ -2,6 +2,7 @@
 """tests/bench/collect.py: what it marks as worse, which goals it calls missed, and that a figure never fails it.
 tests/bench/results_page.py: that the README and the results page cannot differ from the result files."""
 import json
+import math
 import pathlib
 import re
 import shutil
@@ -89,6 +90,25 @@ def test_a_new_baseline_keeps_the_figures_that_did_not_run(build):
         check(all(entry["commit"] for entry in stored.values()), stored)
 
 
+def test_the_arithmetic_of_preemptions(build):
+    sys.path.insert(0, str(COLLECT.parent))
+    import elastic_trace
+    from elastic_trace import Event
+
+    elastic_trace.STEP_SECONDS = 0.5
+    for seed in (1, 2, 3):
+        one_step = [{"end": 1, "ranks": 1}]
+        check(math.isclose(elastic_trace.goodput(one_step, elastic_trace.draw(seed, 100), 100), 0.5 / 640), "not away for a fifth")
+    # Site 0 loses a machine at 10 s, and its next step ends at 13.5 s. Site 1 never stops.
+    trace = [Event(10, 0, 3, False)]
+    steps = [{"group": group, "started": started, "end": half / 2, "ranks": ranks} for group, started, ranks, halves in
+             ((0, -3, 4, range(1, 21)), (0, 10.1, 3, range(27, 50)), (1, -3, 4, range(1, 50))) for half in halves]
+    check(math.isclose(elastic_trace.goodput(steps, trace, 20), 141 / 150), "goodput")
+    check(elastic_trace.resize_times(steps, trace) == [1.5] and elastic_trace.restart_seconds(steps) == 3, "times of a resize")
+    curves = {"fast": [(at, 100 - 2 * at) for at in range(30)], "slow": [(at, 100 - at) for at in range(30)]}
+    check(elastic_trace.seconds_to_same_loss(curves, 21) == (80, {"fast": 10, "slow": 20}), "time to the same loss")
+
+
 def test_a_figure_that_differs_from_the_results_is_found(build):
     def results(*arguments):
         return subprocess.run([sys.executable, COLLECT.with_name("results_page.py"), tree, *arguments], capture_output=True,
@@ -110,4 +130,4 @@ def test_a_figure_that_differs_from_the_results_is_found(build):
 
 if __name__ == "__main__":
     main([test_worse_and_missed, test_another_machine_compares_ratios_only, test_a_new_baseline_keeps_the_figures_that_did_not_run,
-          test_a_figure_that_differs_from_the_results_is_found])
+          test_the_arithmetic_of_preemptions, test_a_figure_that_differs_from_the_results_is_found])
