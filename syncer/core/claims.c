@@ -76,17 +76,35 @@ double sy_claims_share(const struct sy_claims *claims, uint32_t count, uint32_t 
     return beside_others(claims, count, learner, weight_of(facts));
 }
 
+/* The size of a learner's merged steps, relative to the upper median of the others'; 0: unknown. */
+static double relative_step_size(const struct sy_claims *claims, uint32_t learner)
+{
+    uint32_t count = 0;
+    for (uint32_t m = 0; m < claims->roster->end; m++) {
+        uint64_t tokens = claims->reports->members[m].step_tokens;
+        if (sy_is_learner(&claims->roster->members[m]) && learner_of(claims, m) != learner && tokens > 0) {
+            claims->shard->scratch[count++] = (double)tokens;
+        }
+    }
+    return count > 0 ? claims->accounts[learner].step_tokens / sy_select(claims->shard->scratch, count, count / 2) : 0;
+}
+
 /* How many times as fast as the others a learner is believed to be. */
 static double believed_speed(const struct sy_claims *claims, uint32_t learner)
 {
     const struct sy_guard_learner *who = &claims->roster->guard->learners[learner];
-    double speed = who->merged > 0 ? sy_guard_speed(who, claims->shard->spec->sync.trust) : 1;
+    enum dl_trust trust = claims->shard->spec->sync.trust;
+    double speed = 1;
+    if (who->merged > 0) {
+        double by_size = sy_guard_limit_speed(who, trust, SY_SPEED_LEAST * relative_step_size(claims, learner));
+        speed = fmax(sy_guard_speed(who, trust), by_size);
+    }
     if (speed > SY_SPEED_LEAST) {
         uint32_t count = sy_claims_sort_weights(claims);
         double share = beside_others(claims, count, learner, usual_weight(&claims->accounts[learner]));
         speed = fmin(speed, fmax(SY_SPEED_PER_WEIGHT * share, SY_SPEED_LEAST));
     }
-    return claims->shard->spec->sync.trust == DL_TRUST_OPEN ? fmin(speed, SPEED_OPEN) : speed;
+    return trust == DL_TRUST_OPEN ? fmin(speed, SPEED_OPEN) : speed;
 }
 
 /* --- what counts -------------------------------------------------------------------------------------------------- */
@@ -269,6 +287,7 @@ void sy_claims_merged(struct sy_claims *claims, uint32_t m, const struct dl_push
         earn(claims, m, facts);
     }
     struct sy_account *account = &claims->accounts[learner_of(claims, m)];
+    account->step_tokens = (double)facts->tokens / DL_MAX(facts->steps, 1u);
     account->weighed = DL_MIN(account->weighed + 1, (uint32_t)WEIGHED_MAX);
     account->lightness += (1 / weight_of(facts) - account->lightness) / account->weighed;
 }
@@ -287,6 +306,7 @@ void sy_claims_join(struct sy_claims *claims, uint32_t m)
                              .since_ns = claims->shard->now_ns,
                              .weighed = account->weighed,
                              .lightness = account->lightness,
+                             .step_tokens = account->step_tokens,
                              .is_told_of = account->is_told_of};
     for (int kind = 0; kind < SY_CLAIM_KINDS && account->is_open; kind++) {
         struct others others = look_at_others(claims, m, (enum sy_claim_kind)kind);

@@ -4,6 +4,9 @@
  * counts only as far as it can be true: for the time that the learner has trained, at the usual speed of the others,
  * times the factor that its merged pushes have earned. A true claim that comes early counts a little later.
  *
+ * A learner with more ranks than the others takes larger steps, and its pushes are hardly longer for that. So the size
+ * of the steps in its merged pushes earns speed too.
+ *
  * A peer that stalls or slows down takes nothing back from the others: it keeps the speed that it has shown. A single
  * peer is no majority, so beside one, merged pushes can vouch for tokens instead, however slow that peer seems.
  *
@@ -22,8 +25,9 @@ struct sy_account { /* What was believed of a learner id: `counted` since `since
     int64_t counted_ns; /* When `counted` last grew. */
     double earned;      /* Tokens that merged pushes have vouched for while it had at most one peer. */
     uint32_t weighed;
-    double lightness; /* The mean of 1 / weight over its last `weighed` merged pushes. */
-    bool is_told_of;  /* The log has said that the learner counts as slower than it is. */
+    double lightness;   /* The mean of 1 / weight over its last `weighed` merged pushes. */
+    double step_tokens; /* Tokens per step in its last merged push. */
+    bool is_told_of;    /* The log has said that the learner counts as slower than it is. */
 };
 
 struct sy_counted { /* What counts of one incarnation. */

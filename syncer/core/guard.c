@@ -73,7 +73,7 @@ void sy_guard_release(struct sy_guard *guard)
 
 /* --- length ------------------------------------------------------------------------------------------------------- */
 
-static double limit_speed(const struct sy_guard_learner *who, enum dl_trust trust, double speed)
+double sy_guard_limit_speed(const struct sy_guard_learner *who, enum dl_trust trust, double speed)
 {
     double most = trust == DL_TRUST_FULL ? SPEED_MAX_FULL : SPEED_MAX;
     return fmin(fmin(SPEED_AT_ONCE + (double)who->merged / 4, most), speed);
@@ -82,7 +82,7 @@ static double limit_speed(const struct sy_guard_learner *who, enum dl_trust trus
 double sy_guard_speed(const struct sy_guard_learner *who, enum dl_trust trust)
 {
     double reach = (double)who->reach;
-    return limit_speed(who, trust, fmax(REACH_NOISE * reach * reach, SY_SPEED_LEAST));
+    return sy_guard_limit_speed(who, trust, fmax(REACH_NOISE * reach * reach, SY_SPEED_LEAST));
 }
 
 /* The speed by which its next push is judged. */
@@ -90,7 +90,7 @@ static double speed_of(const struct sy_guard *guard, enum dl_trust trust, const 
 {
     const struct sy_guard_learner *who = &guard->learners[push->learner];
     double reach = (double)who->reach;
-    return limit_speed(who, trust, fmax(GROWTH * reach * reach, SPEED_AT_ONCE));
+    return sy_guard_limit_speed(who, trust, fmax(GROWTH * reach * reach, SPEED_AT_ONCE));
 }
 
 static double believed_steps(const struct sy_guard *guard, enum dl_trust trust, const struct sy_candidate *push)

@@ -126,6 +126,8 @@ void sy_guard_judge(struct sy_guard *guard, uint32_t fragment, struct sy_candida
                     const bool is_present[DL_SPEC_LEARNERS_MAX], const struct dl_sync_spec *sync);
 /* How many times as many steps as the others a learner is believed to make, by its merged pushes. */
 double sy_guard_speed(const struct sy_guard_learner *who, enum dl_trust trust);
+/* `speed`, as far as any learner with so many merged pushes is believed. */
+double sy_guard_limit_speed(const struct sy_guard_learner *who, enum dl_trust trust, double speed);
 /* They are merged. */
 void sy_guard_remember(struct sy_guard *guard, uint32_t fragment, const struct sy_candidate *pushes, uint32_t count);
 

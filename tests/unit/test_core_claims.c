@@ -437,7 +437,78 @@ static void test_a_liar_gains_little_from_slow_peers(void)
     CU_ASSERT(counted <= 2 * 4000 + AT_ONCE);
 }
 
+struct gang {
+    uint32_t member, ranks;
+};
+
+/* Starts another process of a learner, with so many ranks. */
+static void resize(struct rig *rig, struct gang *gangs, int32_t learner, uint32_t ranks)
+{
+    struct gang *gang = &gangs[learner];
+    sy_core_on_leave(rig->core, rig->now_ns, gang->member, SY_LEAVE_GOODBYE);
+    rig_event(rig);
+    struct dl_wire_hello hello = rig_hello_of(rig, learner, (uint64_t)rig->now_ns + (uint64_t)learner);
+    CU_ASSERT_EQUAL_FATAL(rig_hello(rig, &hello, &gang->member), DL_OK);
+    gang->ranks = ranks;
+    rig->members[gang->member] = (struct rig_member){.pull_within = DL_UNBOUNDED};
+    for (uint32_t p = 0; p < rig->spec->sync.fragments; p++) {
+        rig_apply(rig, gang->member, p);
+    }
+}
+
+/* Four learners push in every round, all with the same norm. Returns the tokens that they train. */
+static uint64_t train_gangs(struct rig *rig, const struct gang *gangs, uint32_t steps)
+{
+    uint64_t tokens = 0;
+    for (uint32_t i = 0; i < steps; i++) {
+        rig->now_ns += rig->step_ns;
+        for (uint32_t g = 0; g < 4; g++) {
+            tokens += (uint64_t)gangs[g].ranks * RIG_STEP_TOKENS;
+            rig->members[gangs[g].member].tokens += (uint64_t)(gangs[g].ranks - 1) * RIG_STEP_TOKENS;
+            claim(rig, gangs[g].member, 1);
+        }
+        for (uint32_t p = 0; p < rig->spec->sync.fragments; p++) {
+            struct sy_fragment_view view;
+            sy_core_fragment(rig->core, p, &view);
+            for (uint32_t g = 0; g < 4 && view.round_open; g++) {
+                CU_ASSERT_EQUAL(rig_push(rig, gangs[g].member, p, view.open_round, 1), DL_VERDICT_ACCEPTED);
+            }
+            if (view.round_open) {
+                rig_tick(rig, 0);
+                rig_commit(rig, p);
+            }
+            for (uint32_t g = 0; g < 4 && view.round_open; g++) {
+                rig_apply(rig, gangs[g].member, p);
+            }
+        }
+    }
+    return tokens;
+}
+
+static void test_resized_learners_count_in_full(void)
+{
+    struct rig *rig = start(4);
+    rig->spec->sync.grace.mode = DL_GRACE_FIXED; /* Rounds wait for everybody. */
+    rig->spec->sync.grace.max_seconds = 5;
+    struct gang gangs[4] = {{0, 4}, {1, 4}, {2, 4}, {3, 4}};
+    uint64_t tokens = train_gangs(rig, gangs, 200);
+    for (int32_t learner = 0; learner < 3; learner++) {
+        resize(rig, gangs, learner, 1);
+    }
+    tokens += train_gangs(rig, gangs, 200);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens, tokens);
+    resize(rig, gangs, 3, 1);
+    resize(rig, gangs, 0, 6);
+    tokens += train_gangs(rig, gangs, 200);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens, tokens);
+    for (uint32_t g = 0; g < 4; g++) {
+        CU_ASSERT_EQUAL(rig->core->conduct[gangs[g].member].refused, 0);
+    }
+    rig_free(rig);
+}
+
 UNIT_MAIN("core_claims", {"stalled and slow peers cost no tokens", test_stalled_and_slow_peers_cost_no_tokens},
+          {"resized learners count in full", test_resized_learners_count_in_full},
           {"a liar gains little from slow peers", test_a_liar_gains_little_from_slow_peers},
           {"liars count for no more than others", test_liars_count_for_no_more_than_others},
           {"the first to report", test_the_first_to_report_is_not_believed_everything},
