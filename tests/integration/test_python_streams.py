@@ -6,6 +6,7 @@ import itertools
 import os
 import pathlib
 import random
+import re
 import signal
 import sys
 import time
@@ -23,6 +24,7 @@ from torch.utils.data import DataLoader, IterableDataset, get_worker_info
 from torchdata.stateful_dataloader import StatefulDataLoader
 
 import diloco
+from diloco._data import leases, stream_lanes
 from diloco._data.stream_reader import SPAN
 from diloco.ranks import Ranks
 from lib.ensemble import check, main
@@ -89,6 +91,26 @@ class Stateful(IterableDataset):
         self.next = state["next"]
 
 
+class Sharded(IterableDataset):
+    """Splits itself between workers, and its shard() changes it in place."""
+
+    def __init__(self):
+        self.ranges, self.num_shards = shards(5), 5
+
+    def shard(self, num_shards, index):
+        self.ranges = shards(5)[index::num_shards]
+        return self
+
+    def __iter__(self):
+        worker = get_worker_info()
+        for numbers in self.ranges[worker.id::worker.num_workers] if worker else self.ranges:
+            yield from ({"number": number} for number in torch.tensor(numbers))
+
+
+class OwnLoader(DataLoader):
+    """A subclass is counted in batches, as all streams once were."""
+
+
 class Positions:
     """Stands in for a learner's leases: the positions from `first` on, with an outage at those in `away`."""
 
@@ -112,11 +134,15 @@ class Positions:
         return os.environ["KIND"]
 
 
-def join(loader, uid, positions):
+def join(loader, uid, positions, first=None):
+    """`first` is the stream of the job's first learner, if that has other settings."""
     os.environ["DILOCO_UID"] = uid
     random.seed(uid)
     stream = diloco.Stream(loader, bookmarks="bookmarks")
     stream.prepare(Ranks(), 1)
+    if first is not None:
+        stream.adopt(first.identity().split()[0].replace("=", " ") + ", here")
+        check(stream.identity() == first.identity(), f"{stream.identity()} and {first.identity()}")
     stream.begin(positions)
     return stream
 
@@ -172,6 +198,51 @@ def test_every_kind_of_stream_resumes(build):
         check(job.log("call").count("does not reproduce its next batch") == 1, "only the lossy state is reported")
 
 
+def test_readers_with_other_settings_see_the_same_order(build):
+    """A successor with any batch size and workers continues with the items that did not count."""
+    def numbers(loader, count):
+        batches = (batch["number"].tolist() for _ in itertools.count() for batch in loader)
+        return list(itertools.islice(itertools.chain.from_iterable(batches), count))
+
+    def check_order(kind, dataset, items):
+        os.environ["KIND"] = kind
+        loader = DataLoader(dataset(), BATCH, num_workers=2)
+        first = join(loader, "any", Positions())
+        order = numbers(loader, len(items) + 20)
+        first.end()
+        check(sorted(order[:len(items)]) == list(items), f"{kind}: a pass does not hold each item once")
+        loader = DataLoader(dataset(), 7)
+        second, trained, counted = join(loader, "any", Positions(), first), [], 0
+        for batch in itertools.islice(loader, 31):
+            trained += batch["number"].tolist()
+            counted += second.trained()
+        second.end()
+        loader = StatefulDataLoader(dataset(), 3, num_workers=1)
+        third = join(loader, "any", Positions(counted), first)
+        rest = numbers(loader, len(order) - len(trained))
+        third.end()
+        repeated = len(set(trained[-20:]) & set(rest[:20]))
+        check(repeated < BATCH and trained + rest[repeated:] == order[:len(order) - repeated], f"{kind}: another order")
+
+    def scenarios():
+        write_shards(32)
+        few, many = range(shards(5)[-1].stop), range(shards(32)[-1].stop)
+        check_order("many", lambda: parquet(32).shuffle(seed=1, buffer_size=20), many)
+        check_order("few", lambda: parquet(5).shuffle(seed=1, buffer_size=20), few)
+        check_order("tars", lambda: tars(5), few)
+        check_order("own", Sharded, few)
+        hidden = {join(DataLoader(parquet(5).batch(size), None), "any", Positions()).identity() for size in (2, 3)}
+        check(len(hidden) == 2, "learners whose datasets make batches of different sizes would be admitted")
+
+        os.environ["KIND"] = "again"
+        loader = DataLoader(Sharded(), 3)
+        join(loader, "any", Positions(), join(DataLoader(Sharded(), BATCH, num_workers=2), "any", Positions()))
+        check(numbers(loader, 90) == numbers(loader, 90), "batches that no step has trained on were lost")
+
+    with WarmJob(build) as job:
+        job.call(scenarios)
+
+
 def test_prefetching_outages_and_mistakes(build):
     def fails(function, text):
         try:
@@ -193,7 +264,8 @@ def test_prefetching_outages_and_mistakes(build):
         numbers = [int(batch["number"]) for batch in itertools.islice(loader, 7)]
         check(counted == 9 and numbers == [9, 10, 11, 12, 14, 12, 13], f"{counted} counted, then {numbers}")
         empty = DataLoader(Plain(), 2000, drop_last=True)
-        check(fails(lambda: join(empty, "any", Positions()), "yields no batches"), "an empty stream was accepted")
+        join(empty, "any", Positions())
+        check(fails(lambda: list(empty), "yields no batches"), "an empty stream was accepted")
         crowd = Positions()
         crowd.learners = 17
         check(fails(lambda: join(DataLoader(tars(16)), "any", crowd), "too few for 17"), "parts would be repeated")
@@ -238,10 +310,106 @@ def kill_and_replace(job, make, ranks):
     return set(counts)
 
 
-def test_learners_read_different_parquet_files(build):
-    """Each learner has two ranks, whose files differ in length."""
+def of_rank(dataset):
+    return split_dataset_by_node(dataset, int(os.environ.get("RANK", "0")), int(os.environ.get("WORLD_SIZE", "1")))
+
+
+def test_unequal_learners_train_each_item_once_through_resizes(build):
+    """Learners of three, one and two ranks. The first is killed and returns with two, and then leaves and grows again.
+    Long files at the end keep everybody in the first pass."""
+    block, short = 3, range(shards(36)[-1].stop)
+    settings = {"three": (0, 3, block, 0), "one": (1, 1, 5, 2), "two": (2, 2, block, 1), "shrunk": (0, 2, 4, 0),
+                "grown": (0, 3, 7, 0)}  # Learner, ranks, batch size and workers.
+
+    def write():
+        write_shards(36)
+        for shard in range(36, 60):
+            datasets.Dataset.from_dict({"number": range(shard * 9000, shard * 9000 + 3000)}).to_parquet(
+                f"{shard}.parquet")
+
+    def start(uid):
+        def make():
+            leases._WAIT_SECONDS = 600  # A busy machine must not make a learner train without a lease.
+            files = datasets.IterableDataset.from_parquet([f"{shard:02}.parquet" for shard in range(60)])
+            return DataLoader(of_rank(files), size, num_workers=workers)
+
+        def pace(_learner):
+            time.sleep(0 if (job.folder / "resized").exists() else 0.1)
+
+        learner, ranks, size, workers = settings[uid]
+        job.fork_learner(uid, learner, lambda: train_on_numbers(make, after_step=pace), ranks)
+
+    def merged_steps(uid):
+        return max((row["step"] for row in ledger(job)[3] if row["uid"] == uid), default=0)
+
+    def end(uid, number):
+        job.until(lambda: merged_steps(uid) > 0, f"a merged push of {uid}")
+        ranks = [job.processes.pop(f"{uid}.{rank}") for rank in range(settings[uid][1])]
+        for process in ranks:
+            process.send_signal(number)
+        job.until(lambda: all(process.poll() is not None for process in ranks), f"the end of {uid}")
+
+    with WarmJob(build, learners=3) as job:
+        job.call(write)
+        start("three")
+        job.until(lambda: ledger(job)[2], "the first lease")
+        start("one")
+        start("two")
+        end("three", signal.SIGKILL)
+        start("shrunk")
+        end("shrunk", signal.SIGTERM)
+        start("grown")
+        job.until(lambda: all(map(merged_steps, settings)), "merged pushes of all")
+        check("was refused" not in job.get("/status"), "adopting the layout shows as a problem")
+        (job.folder / "resized").touch()
+        end_of_short = 12 * stream_lanes.SPAN
+        job.until(lambda: sum(row["counted"] for row in ledger(job)[2] if row["first"] < end_of_short) == end_of_short,
+                  "the short files to count")
+        job.stop_job()
+        for name in list(job.processes):
+            job.wait_exit(name, 60)
+        steps = {uid: trained_by(job, uid) for uid in settings}
+        merged = [step for uid in settings for step in steps[uid][:merged_steps(uid)]]
+        counts = collections.Counter(itertools.chain(*merged))
+        margin = set(steps["shrunk"][merged_steps("shrunk") - 1])
+        repeated = {item for item, count in counts.items() if count > 1}
+        check(len(repeated) < block and repeated <= margin, f"{sorted(repeated)} were merged twice")
+        check(set(short) <= set(counts), f"{sorted(set(short) - set(counts))} were left out")
+        check(not ledger(job)[1], "ledger faults")
+        for uid in ("one", "shrunk", "grown"):
+            check({len(step) for step in steps[uid]} == {settings[uid][1] * settings[uid][2]}, f"{uid}: short batches")
+
+
+def test_ranks_get_the_batches_that_the_script_gives_them(build):
+    """Two pairs of ranks need equal batches, as in tensor parallelism. A split of the script's own stays in place."""
+    def script():
+        torch.distributed.init_process_group("gloo")
+        ranks, seen = Ranks(), {}
+        pairs = DataLoader(split_dataset_by_node(parquet(3), ranks.rank // 2, 2), BATCH)
+        own = DataLoader(parquet(3).filter(lambda row: row["number"] % 4 == ranks.rank), BATCH)
+        for name, loader, shares in (("pairs", pairs, 2), ("own", own, 4)):
+            os.environ["KIND"] = name
+            stream = diloco.Stream(loader)
+            stream.prepare(ranks, shares)
+            stream.begin(Positions())
+            seen[name] = [batch["number"].tolist() for batch in itertools.islice(loader, 21 if shares == 2 else 3)]
+        return {**seen, "advice": stream.advice}
+
+    with WarmJob(build) as job:
+        job.call(lambda: write_shards(3))
+        job.fork_learner("four", 0, script, ranks=4)
+        seen = [job.result(f"four.{rank}") for rank in range(4)]
+        check(seen[0]["pairs"] == seen[1]["pairs"] and seen[2]["pairs"] == seen[3]["pairs"], "a pair's batches differ")
+        items = sorted(itertools.chain(*seen[0]["pairs"], *seen[2]["pairs"]))
+        check(len(set(items)) == len(items) > 160, f"the pairs have trained on {items}")
+        check(sorted(item for rank in seen for batch in rank["own"] for item in batch) == list(range(48)), f"{seen}")
+        check("its ranks read different items" in seen[0]["advice"], seen[0]["advice"])
+
+
+def test_a_job_that_counts_batches_keeps_its_ledger(build):
+    """Each learner has two ranks, whose files differ in length. The later ones could count items."""
     def make():
-        return DataLoader(split_dataset_by_node(parquet(32), int(os.environ["RANK"]), 2), BATCH)
+        return (OwnLoader if os.environ["DILOCO_UID"] == "lost" else DataLoader)(of_rank(parquet(32)), BATCH)
 
     with WarmJob(build, tokens=4000, mode="synchronous", overlap=0) as job:
         job.call(lambda: write_shards(32, scale=4))
@@ -249,6 +417,8 @@ def test_learners_read_different_parquet_files(build):
         check(not set(read_by("back", job.folder)) & set(read_by("other", job.folder)), "a file was read by both")
         missing = set(range(shards(2, scale=4)[-1].stop)) - counted
         check(len(missing) <= BATCH, f"the killed learner's files were not finished: {sorted(missing)}")
+        stored = r"data parts=16 batch_size=4 num_workers=1 ranks=2 seed=0 content=\w{16} span=16777216"
+        check(re.search(stored, job.log("syncer-0")), "stored runs would refuse these learners")
         check(all((row["first"] + row["count"]) % SPAN == 0 for row in ledger(job)[2]), "a lease ends inside a part")
 
 
@@ -270,7 +440,7 @@ def test_a_part_that_ends_in_the_last_round_is_followed_by_a_leased_one(build):
         job.call(lambda: write_shards(16))
         job.fork_learner("last", 0, read_on)
         leased = job.result("last.0")
-        check(leased == [0, SPAN] and "no data lease" not in job.log("last.0"), f"leases begin at {leased}")
+        check(leased == [0, stream_lanes.SPAN] and "no data lease" not in job.log("last.0"), f"leases at {leased}")
 
 
 def test_learners_share_a_plain_stream(build):
@@ -303,5 +473,7 @@ def test_identical_batches_are_reported(build):
 
 if __name__ == "__main__":
     main([test_every_kind_of_stream_resumes, test_prefetching_outages_and_mistakes,
-          test_learners_read_different_parquet_files, test_learners_share_a_plain_stream,
+          test_readers_with_other_settings_see_the_same_order, test_ranks_get_the_batches_that_the_script_gives_them,
+          test_unequal_learners_train_each_item_once_through_resizes,
+          test_a_job_that_counts_batches_keeps_its_ledger, test_learners_share_a_plain_stream,
           test_identical_batches_are_reported, test_a_part_that_ends_in_the_last_round_is_followed_by_a_leased_one])

@@ -201,7 +201,7 @@ def test_streams_of_trainer_and_accelerate(build):
     def undispatched():
         return with_trainer(accelerator_config={"dispatch_batches": False})
 
-    for script, sizes, per_position in ((with_trainer, (1, 2), 4), (with_accelerate, (2,), 4), (undispatched, (2,), 8)):
+    for script, sizes, per_position in ((with_trainer, (1, 2), 4), (with_accelerate, (2,), 4), (undispatched, (2,), 4)):
         with WarmJob(build, 30 * STEP, len(sizes), quorum=len(sizes), mode="synchronous", overlap=0, interval=2) as e:
             for learner, size in enumerate(sizes):
                 e.fork_learner(f"l{learner}", learner, script, size)

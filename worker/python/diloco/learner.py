@@ -148,8 +148,7 @@ class Learner(Member):
             if "other data than the job's" not in str(error):
                 raise
             raise library.Refused(f"{error}. All learners need the same dataset: where it is split or shuffled beforehand, "
-                                  "as by random_split, give that a fixed seed. Streams also need the same "
-                                  "loader settings, and no position loaded from a checkpoint") from None
+                                  f"as by random_split, give that a fixed seed{data.advice()}") from None
         self._progress = Progress(self.info.tokens_all)
         if self.in_job and self.ended is None:
             self._exchange.is_training = True

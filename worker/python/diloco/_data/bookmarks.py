@@ -38,6 +38,10 @@ class Bookmarks:
         self._folder = pathlib.Path(folder, key)
         self._can_write = True
 
+    def beside(self, name: str) -> Bookmarks:
+        """Return separate bookmarks that last as long as these."""
+        return Bookmarks(self._folder.parent, f"{self._folder.name}-{name}")
+
     def between(self, after: int, until: int) -> list[Place]:
         """Return the places with `after < position <= until`, nearest to `until` first."""
         matches = (re.fullmatch(r"(\d+)-(\d+)-(\d+)", path.name) for path in self._folder.glob("*"))

@@ -33,7 +33,15 @@ class Feed:
 
     def adopt(self, refusal: str) -> bool:
         """Call on every rank if the job refuses this learner. Return whether joining again can succeed."""
-        return isinstance(self._source, Sampler) and bool(self._source._adopt(refusal, self._ranks.gather_objects))
+        if isinstance(self._source, Stream):
+            return self._source.adopt(refusal)
+        return self._source is not None and bool(self._source._adopt(refusal, self._ranks.gather_objects))
+
+    def advice(self) -> str:
+        """Return sentences to append if the job has refused this learner's data."""
+        if not isinstance(self._source, Stream):
+            return ""
+        return ". A stream must have no position loaded from a checkpoint" + self._source.advice
 
     def register(self, link: Any) -> None:
         """Call on rank 0 before joining."""

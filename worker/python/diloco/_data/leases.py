@@ -25,6 +25,8 @@ class Leases:
         self.learner: int = learner.info.learner
         self.learners: int = max(1, learner.info.learners)
         self._after_end = 0
+        self.run = 1  # Positions that `next_position` takes at a time, since each call reaches all ranks.
+        self._in_hand = range(0)
 
     @property
     def are_granted(self) -> bool:
@@ -54,21 +56,28 @@ class Leases:
 
     def next_position(self, wait: bool) -> tuple[int | None, int]:
         """Return the next leased position or None, and how many positions were used up to get it."""
-        def work(link: library.Link) -> tuple[int | None, int]:
-            deadline, count = time.monotonic() + (_WAIT_SECONDS if wait else 0), 1
-            while not (given := _data(link, 1)).lease:
+        def work(link: library.Link) -> tuple[int, int, int]:
+            deadline, unleased = time.monotonic() + (_WAIT_SECONDS if wait else 0), 0
+            while not (given := _data(link, self.run)).lease:
+                unleased += given.count
                 if time.monotonic() >= deadline or link.library.diloco_is_ending(link.handle):
-                    return None, count
+                    return 0, 0, unleased
                 time.sleep(_POLL_SECONDS)
-                count += 1
-            return given.first, count
+            return given.first, given.count, unleased
 
-        position, count = self._run(work)
-        return position, count
+        unleased = 0
+        if not self._in_hand:
+            first, count, unleased = self._run(work)
+            self._in_hand = range(first, first + count)
+        if not self._in_hand:
+            return None, unleased
+        position, self._in_hand = self._in_hand[0], self._in_hand[1:]
+        return position, unleased + 1
 
     def skip(self, count: int) -> int:
         """Use up the last `count` positions of the current lease, and return `count`."""
-        if count > 0 and self._run(lambda link: _data(link, count).count) != count:
+        rest, self._in_hand = count - len(self._in_hand), range(0)
+        if rest < 0 or (rest > 0 and self._run(lambda link: _data(link, rest).count) != rest):
             raise library.Error("the syncer does not lease whole parts of a stream: upgrade it to this version")
         return count
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import copy
+import dataclasses
 import os
 import sys
 import time
@@ -18,6 +19,13 @@ from torch.utils.data import DataLoader
 
 from . import fingerprint
 from .loaders import forget_iterator, is_a
+
+
+Split = tuple[int, int]  # A rank's share of the data, and the number of shares.
+
+
+class NoItems(Exception):
+    """The stream cannot be read as single items that are the same for every reader. The text says why."""
 
 
 class Source:
@@ -34,6 +42,17 @@ class Source:
 
     def shards_per_rank(self, ranks: int) -> int:
         return getattr(self.dataset, "num_shards", 1) // ranks if callable(getattr(self.dataset, "shard", None)) else 1
+
+    def shards(self) -> int:
+        return max(1, self.shards_per_rank(1))
+
+    def is_whole(self) -> bool:
+        """Return whether workers may split the shards, but parts may not."""
+        return False
+
+    def unsplit(self) -> Split | None:
+        """Take out the split between ranks, and return it. The script's dataset stays as it is."""
+        return None
 
     def content(self) -> object:
         """Return what identifies the data without reading it, or None."""
@@ -63,9 +82,23 @@ class _HuggingFace(Source):
             atexit.register(time.sleep, sys.modules["datasets"].config.SLEEP_TIME_ON_THREADS_SHUTDOWN)
 
     def shards_per_rank(self, ranks: int) -> int:
+        return 1 if self.is_whole() else int(self.dataset.num_shards)
+
+    def shards(self) -> int:
+        return max(1, int(self.dataset.num_shards))
+
+    def is_whole(self) -> bool:
         # These steps refer to the whole stream. Applied to each part, skip() would leak held-out rows into training.
-        is_whole = self._has("SkipExamplesIterable", "TakeExamplesIterable", "RepeatExamplesIterable")
-        return 1 if is_whole else int(self.dataset.num_shards)
+        return self._has("SkipExamplesIterable", "TakeExamplesIterable", "RepeatExamplesIterable")
+
+    def unsplit(self) -> Split | None:
+        if (split := self.dataset._distributed) is None:
+            return None
+        if not all(getattr(step, "split_when_sharding", True) for step in self._steps(self.dataset._ex_iterable)):
+            raise NoItems("it calls skip() or take() after split_dataset_by_node. Call them before it")
+        self.dataset = clone(self.dataset)
+        self.dataset._distributed = None
+        return split.rank, split.world_size
 
     def content(self) -> object:
         return [(_file_names(getattr(step, "kwargs", None)),
@@ -77,7 +110,7 @@ class _HuggingFace(Source):
         return not self._has("BufferShuffledExamplesIterable")  # Its state leaves out the shuffle buffer.
 
     def part(self, count: int, index: int, epoch: int) -> Any:
-        dataset = self.dataset.shard(count, index)
+        dataset = self.dataset.shard(count, index, contiguous=not self.is_whole())  # A whole one as workers split it.
         dataset.set_epoch(epoch)
         for step in self._steps(dataset._ex_iterable):
             step._sleep_on_threads_shutdown = False
@@ -171,12 +204,107 @@ class Parts:
         holders = [loader] if self._in_workers else [loader, dataset]
         return loader, next(filter(has_state, holders), None) if self.source.can_restore_state() else None
 
+    def copy(self) -> Parts:
+        """Return parts that can be open at the same time as these, even if shard() changes its dataset."""
+        parts: Parts = clone(self)
+        parts.source = clone(self.source)
+        parts.source.dataset = clone(self.source.dataset)
+        return parts
+
+    def items(self) -> Items:
+        """Return the stream without its batching, its workers and its known splits.
+
+        Raises:
+            NoItems: If that would change what the loop gets.
+        """
+        layers = list(self._layers)
+        if layers and is_a(layers[0], "webdataset", "WebLoader") and len(layers[0].pipeline) == 1:
+            del layers[0]
+        loader = layers.pop(0) if layers and isinstance(layers[0], DataLoader) else None
+        if any(isinstance(layer, DataLoader) for layer in layers):
+            raise NoItems("it has stages after its DataLoader. Move them into the dataset")
+        if loader is not None and type(loader).__module__.partition(".")[0] not in ("torch", "torchdata"):
+            raise NoItems(f"{type(loader).__name__} is a subclass of DataLoader. Move what it adds into the dataset")
+        parts = clone(self)
+        parts.source, parts._layers, parts._in_workers, parts._is_resampled = clone(self.source), [], False, False
+        items = Items(parts, loader, parts.source.unsplit())
+        if items.is_custom and items.workers > items.shards:
+            raise NoItems("its dataset has fewer shards than workers. Give it num_shards and shard(num_shards, index)")
+        if items.is_custom and loader is not None and items.workers and not _only_seeds(loader.worker_init_fn):
+            raise NoItems("its worker_init_fn may split or prepare the dataset. Do that in __iter__")
+        if has_state(loader):  # It also saves the state of a dataset's iterator.
+            parts._layers.append(clone(loader))
+            vars(parts._layers[0]).update(num_workers=0, batch_size=None, batch_sampler=None, drop_last=False,
+                                          collate_fn=unchanged, pin_memory=False, timeout=0)
+        for layer in layers:
+            if _is_pipeline(layer):
+                wds, stages = sys.modules["webdataset"], layer.pipeline[1:]
+                if self._is_resampled or wds.split_by_node in stages:
+                    items.split = tuple(wds.utils.pytorch_worker_info()[:2])
+                parts._layers.append(clone(layer))
+                parts._layers[-1].pipeline = [None, *_without_splitters(stages)]
+            else:
+                items.split = layer.process_index, layer.num_processes
+        return items
+
     def _with_splitters(self, stages: list[Any]) -> list[Any]:
         """Resampling gave every reader different shards by chance. Without it they have to be split."""
         wds = sys.modules["webdataset"]
         splitters = [wds.split_by_node, wds.split_by_worker] if self.ranks > 1 else [wds.split_by_worker]
-        known = (wds.split_by_node, wds.split_by_worker, wds.single_node_only)
-        return splitters + [stage for stage in stages if stage not in known]
+        return splitters + _without_splitters(stages)
+
+
+@dataclasses.dataclass
+class Items:
+    """`parts` that yield single items in the calling process, and the DataLoader that would have batched them."""
+
+    parts: Parts
+    loader: Any
+    split: Split | None
+
+    @property
+    def is_custom(self) -> bool:
+        return type(self.parts.source) is Source
+
+    @property
+    def shards(self) -> int:
+        return self.parts.source.shards()
+
+    @property
+    def is_batched(self) -> bool:
+        return self.loader is not None and self.loader.batch_size is not None
+
+    @property
+    def batch_size(self) -> int:
+        return int(self.loader.batch_size) if self.is_batched else 1
+
+    @property
+    def drops_last(self) -> bool:
+        return self.is_batched and bool(self.loader.drop_last)
+
+    @property
+    def workers(self) -> int:
+        return 0 if self.loader is None else int(self.loader.num_workers)
+
+    @property
+    def pins(self) -> bool:
+        return self.loader is not None and bool(self.loader.pin_memory)
+
+    def worker_options(self) -> dict[str, Any]:
+        names = ("timeout", "worker_init_fn", "multiprocessing_context", "prefetch_factor")
+        return {name: getattr(self.loader, name) for name in names}
+
+    def parts_max(self, lanes: int) -> int:
+        return 1 if self.parts.source.is_whole() else self.shards // lanes
+
+    def collate(self, items: list[Any]) -> Any:
+        if self.loader is None:
+            return items[0]
+        return self.loader.collate_fn(items if self.is_batched else items[0])
+
+
+def unchanged(value: Any) -> Any:
+    return value
 
 
 def clone(value: Any) -> Any:
@@ -197,6 +325,18 @@ def _file_names(value: Any) -> list[str]:
     if isinstance(value, (list, tuple)):
         return [name for part in value for name in _file_names(part)]
     return [os.path.basename(value.split("?")[0])] if isinstance(value, str) else []
+
+
+def _only_seeds(worker_init_fn: Any) -> bool:
+    """Return whether there is no such function, or only the one that a training framework adds."""
+    function = getattr(worker_init_fn, "func", worker_init_fn)
+    package = getattr(function, "__module__", "").partition(".")[0]
+    return function is None or package in ("transformers", "lightning", "lightning_fabric")
+
+
+def _without_splitters(stages: list[Any]) -> list[Any]:
+    wds = sys.modules["webdataset"]
+    return [stage for stage in stages if stage not in (wds.split_by_node, wds.split_by_worker, wds.single_node_only)]
 
 
 def _is_pipeline(value: object) -> bool:

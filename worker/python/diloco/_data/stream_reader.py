@@ -12,7 +12,7 @@ from __future__ import annotations
 import copy
 import itertools
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Protocol
 
 import torch
 
@@ -20,17 +20,36 @@ from .. import chance, library
 from ..ranks import Ranks
 from . import fingerprint
 from .bookmarks import Bookmarks, Place
-from .stream_parts import Parts
+from .stream_parts import Source
 
 SPAN = 1 << 24
+EXCLUSIVE_PARTS_MIN = 16  # With fewer, some learners would start the next pass while much of this one is unread.
 END = object()  # Returned in place of a batch beyond the end of a part.
+HOLE = object()  # Returned for an empty position inside a part.
 _LONG_SKIP = 10_000  # Batches. Skipping more deserves an explanation.
 
 
-class Reader:
-    """Reads one rank's batches. The same position gives the same batch on every learner."""
+class Openable(Protocol):
+    """What a Reader needs of stream_parts.Parts."""
 
-    def __init__(self, parts: Parts, count: int, seed: int, rank_seed: int) -> None:
+    source: Source
+
+    def open(self, count: int, index: int, epoch: int, seed: int) -> tuple[Any, Any]: ...
+
+
+def check_empty(empty: int, parts: int) -> None:
+    """Raise if `empty` parts in a row without a batch must have included a whole pass over `parts`."""
+    if empty > 2 * parts:
+        raise library.Error("the stream yields no batches: every iteration over the dataset must start from its "
+                            "beginning, and with drop_last=True a shard must fill at least one batch")
+
+
+class Reader:
+    """Reads the batches of one rank or one lane. The same position gives the same batch on every learner."""
+
+    span = SPAN
+
+    def __init__(self, parts: Openable, count: int, seed: int, rank_seed: int) -> None:
         self._parts, self._count, self._seed, self._rank_seed = parts, count, seed, rank_seed
         self.is_exclusive = False
         self.pool: Ranks | None = None  # Ranks that have to finish each part together.
@@ -61,16 +80,10 @@ class Reader:
                 return END
             else:
                 empty_parts += 1
-                self.check_empty(empty_parts)
+                check_empty(empty_parts, self._count)
                 self._open(Place(self.place.position, self.place.part + 1, 0))
                 if self.bookmarks is not None:
                     self.bookmarks.save(self.place)
-
-    def check_empty(self, parts: int) -> None:
-        """Raise if so many parts in a row without a batch must have included a whole pass."""
-        if parts > 2 * self._count:
-            raise library.Error("the stream yields no batches: every iteration over the dataset must start from its "
-                                "beginning, and with drop_last=True a shard must fill at least one batch")
 
     def close(self) -> None:
         """Drop the open part, which stops its workers."""
@@ -78,8 +91,8 @@ class Reader:
 
     def _seek(self, position: int) -> None:
         """Go to the nearest known place at or before `position`."""
-        part = position // SPAN if self.is_exclusive else 0
-        start = Place(part * SPAN, part, 0)
+        part = position // self.span if self.is_exclusive else 0
+        start = Place(part * self.span, part, 0)
         if not start.position <= self.place.position <= position:
             self.close()
         nearest = start if self._batches is None else self.place
@@ -92,8 +105,8 @@ class Reader:
                 break
         if self._batches is None:
             self._open(start)
-        if position - self.place.position > _LONG_SKIP and not self.is_exclusive:
-            library.log.warning("skipping %d batches to reach this learner's place in the stream. Shards or a "
+        if position - self.place.position > _LONG_SKIP:
+            library.log.warning("skipping %d batches to reach this learner's place in the stream. Small shards or a "
                                 "state_dict() make that fast: see diloco.Stream", position - self.place.position)
 
     def _open(self, place: Place, state: object = None) -> None:

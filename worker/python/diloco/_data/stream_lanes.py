@@ -1,0 +1,252 @@
+"""Reads a stream in blocks of items, which are the same for any batch size and any number of workers and ranks.
+
+Each part of the stream consists of lanes. A lane is a few shards, and one process reads it from its start. Ledger
+positions go through the lanes in rounds, one block each. A lane that has ended leaves holes until the part ends:
+
+    lane 0    0   3   6   9
+    lane 1    1   4   7   -
+    lane 2    2   5   -   -
+
+The job's first learner chooses one lane per worker and rank, and its batch size as the block. Others adopt this layout
+and spread the lanes over the processes that they have. Parts lie on the ledger as in stream_reader.py.
+"""
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import io
+import itertools
+import pickle
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+import torch
+from torch.utils.data import DataLoader, IterableDataset, get_worker_info
+from torch.utils.data._utils import worker as worker_module
+
+from .. import chance
+from ..ranks import Ranks
+from . import fingerprint
+from .bookmarks import Bookmarks, Place
+from .stream_parts import Items, unchanged
+from .stream_reader import END, EXCLUSIVE_PARTS_MIN, HOLE, Reader, check_empty
+
+SPAN = 1 << 31
+_LANE_SPAN = 1 << 48  # Numbers the blocks of one lane. Even an endless lane stays below it.
+_BOOKMARK_BLOCKS = 32
+_PROBE_ITEMS = 4
+
+
+class Layout(NamedTuple):
+    """How a job's stream is cut into positions: `parts` of `lanes` each, in blocks of `block` items."""
+
+    parts: int
+    lanes: int
+    block: int
+
+
+class Shares(NamedTuple):
+    """The ranks that read a stream. Those with the same number in `of_rank` train on the same batches."""
+
+    ranks: Ranks | None
+    of_rank: list[int]
+
+    @property
+    def size(self) -> int:
+        return max(self.of_rank) + 1
+
+    @property
+    def own(self) -> int:
+        return self.of_rank[self.ranks.rank if self.ranks else 0]
+
+
+@dataclasses.dataclass
+class Block:
+    """The `size` items at a position. Only the ranks of share `owner` have the value: a batch, or the items."""
+
+    position: int
+    size: int
+    owner: int
+    value: Any
+
+    def items(self) -> list[Any]:
+        if isinstance(self.value, bytes):
+            self.value = pickle.loads(self.value)
+        return list(self.value)
+
+
+class _Pickler(pickle.Pickler):
+    def reducer_override(self, value: Any) -> Any:
+        # A view would take its whole storage along.
+        return value.clone().__reduce_ex__(4) if type(value) is torch.Tensor else NotImplemented
+
+
+def packed(value: Any) -> bytes:
+    """Pickle items for another process of this learner. A worker's queue would open one descriptor per tensor."""
+    buffer = io.BytesIO()
+    _Pickler(buffer, 4).dump(value)
+    return buffer.getvalue()
+
+
+@contextlib.contextmanager
+def _outside_worker() -> Iterator[None]:
+    """Hide the worker from datasets, which would split a lane again or shuffle it differently."""
+    info, worker_module._worker_info = worker_module._worker_info, None
+    try:
+        yield
+    finally:
+        worker_module._worker_info = info
+
+
+class _Lane:
+    """One lane of every part, in the form in which a Reader opens parts. Its batches are lists of items."""
+
+    def __init__(self, items: Items, layout: Layout, lane: int) -> None:
+        self._parts, self._layout, self._lane = items.parts.copy() if layout.lanes > 1 else items.parts, layout, lane
+        self.source = self._parts.source
+
+    def open(self, count: int, index: int, epoch: int, seed: int) -> tuple[Any, Any]:
+        lanes = self._layout.lanes
+        items, holder = self._parts.open(count * lanes, index * lanes + self._lane, epoch,
+                                         chance.mixed(seed, self._lane))
+        return self._blocks(items), holder
+
+    def _blocks(self, items: Any) -> Iterator[list[Any]]:
+        items = iter(items)
+        while block := list(itertools.islice(items, self._layout.block)):
+            yield block
+
+
+@dataclasses.dataclass(eq=False)
+class _Rounds(IterableDataset[Any]):
+    """Yields a worker's share of each round, from `first` on and without end, as [lane, size, value] for each of its
+    lanes. The size of a lane that has ended is -1 minus its number of blocks."""
+
+    readers: dict[int, Reader]
+    first: int
+    seed: int
+    collate: Callable[[list[Any]], Any] | None
+
+    def __iter__(self) -> Iterator[list[list[Any]]]:
+        worker = get_worker_info()
+        lanes = list(self.readers)[worker.id::worker.num_workers] if worker else list(self.readers)
+        ended: dict[int, list[Any]] = {}
+        for position in itertools.count(self.first):
+            entries = [ended.get(lane) or self._read(lane, position) for lane in lanes]
+            ended = {entry[0]: entry for entry in entries if entry[1] < 0}
+            yield entries
+
+    def _read(self, lane: int, position: int) -> list[Any]:
+        with _outside_worker():
+            items = self.readers[lane].read(position)
+        if items is END:
+            return [lane, -1 - self.readers[lane].place.batch, None]
+        if self.collate is None:
+            return [lane, len(items), packed(items) if get_worker_info() else items]
+        with chance.seeded(chance.mixed(self.seed, lane, position)):
+            return [lane, len(items), self.collate(items)]
+
+
+class LaneReader:
+    """Returns the block at a position. All ranks of `shares` make each call together.
+
+    Args:
+        collates: Whether a block's value is a batch, which the workers then make.
+    """
+
+    span = SPAN
+
+    def __init__(self, items: Items, layout: Layout, shares: Shares, seed: int, collates: bool) -> None:
+        self._items, self._layout, self._shares, self._seed, self._collates = items, layout, shares, seed, collates
+        self.is_exclusive = layout.parts >= EXCLUSIVE_PARTS_MIN
+        self.bookmarks: Bookmarks | None = None
+        self.place = self._start = Place(0, 0, 0)  # The next position, and the first one of its part.
+        self._lanes = range(shares.own, layout.lanes, shares.size)
+        self._workers = min(items.workers, len(self._lanes))
+        self._rounds: Iterator[Any] | None = None
+        self._round = -1  # The one that the sizes and values belong to.
+        self._sizes: list[int] = []
+        self._values: dict[int, Any] = {}
+
+    @property
+    def epoch(self) -> int:
+        return self.place.part // self._layout.parts
+
+    def read(self, position: int) -> Any:
+        """Return the Block at `position`, a HOLE, or END if that lies in the empty rest of a span."""
+        if self._rounds is None or position != self.place.position or position % SPAN == 0:
+            self._seek(position)
+        empty_parts = 0
+        while (length := self._read_until(position)) is not None:
+            if self.is_exclusive:
+                return END
+            empty_parts = empty_parts + 1 if length == 0 else 0
+            check_empty(empty_parts, self._layout.parts)
+            self._open(Place(self._start.position + length * self._layout.lanes, self._start.part + 1, 0), position)
+            if self.bookmarks is not None and (self._shares.ranks is None or self._shares.ranks.is_leader):
+                self.bookmarks.save(self._start)
+        self.place = Place(position + 1, self._start.part, 0)
+        lane = (position - self._start.position) % self._layout.lanes
+        size = self._sizes[lane]
+        return HOLE if size < 0 else Block(position, size, lane % self._shares.size, self._values.get(lane))
+
+    def close(self) -> None:
+        """Drop the open part, which stops its workers."""
+        self._rounds, self._sizes, self._values = None, [], {}
+
+    def _seek(self, position: int) -> None:
+        if self.is_exclusive:
+            start = Place(position - position % SPAN, position // SPAN, 0)
+        else:
+            start = self._start if self._start.position <= position else Place(0, 0, 0)
+            later = self.bookmarks.between(start.position, position) if self.bookmarks is not None else []
+            start = later[0] if later else start
+            if self._shares.ranks is not None:  # They may see different bookmarks.
+                start = max(self._shares.ranks.gather_objects(start))
+        is_behind = (position - start.position) // self._layout.lanes < self._round
+        if self._rounds is None or start != self._start or is_behind:
+            self._open(start, position)
+
+    def _open(self, start: Place, position: int) -> None:
+        """Start the lanes of a part at the round of `position`. Each worker gets there by itself."""
+        self.close()
+        first = (position - start.position) // self._layout.lanes
+        self._start, self._round, self.place = start, first - 1, Place(position, start.part, 0)
+        rounds = _Rounds({lane: self._lane_reader(lane) for lane in self._lanes}, start.part * _LANE_SPAN + first,
+                         self._seed, self._items.collate if self._collates else None)
+        options = self._items.worker_options() if self._workers else {}
+        with chance.seeded(chance.mixed(self._seed, start.part)):
+            self._rounds = iter(DataLoader(rounds, None, num_workers=self._workers, collate_fn=unchanged,
+                                           pin_memory=self._collates and self._items.pins, **options))
+
+    def _lane_reader(self, lane: int) -> Reader:
+        reader = Reader(_Lane(self._items, self._layout, lane), self._layout.parts, self._seed,
+                        chance.mixed(self._seed, lane))
+        reader.is_exclusive, reader.span, reader.bookmark_every = True, _LANE_SPAN, _BOOKMARK_BLOCKS
+        reader.bookmarks = self.bookmarks.beside(f"lane{lane}") if self.bookmarks is not None else None
+        return reader
+
+    def _read_until(self, position: int) -> int | None:
+        """Read the round of `position`. If the part ends before it, return the part's number of rounds."""
+        assert self._rounds is not None
+        while not self._sizes or max(self._sizes) >= 0:
+            if self._round == (position - self._start.position) // self._layout.lanes:
+                return None
+            sizes, self._values = [0] * self._layout.lanes, {}
+            for _ in range(max(self._workers, 1)):
+                for lane, size, value in next(self._rounds):
+                    sizes[lane], self._values[lane] = size, value
+            if self._shares.ranks is not None:
+                everybody = self._shares.ranks.gather(torch.tensor(sizes, device="cpu")).tolist()
+                of_share = dict(zip(self._shares.of_rank, everybody))
+                sizes = [of_share[lane % self._shares.size][lane] for lane in range(self._layout.lanes)]
+            self._round, self._sizes = self._round + 1, sizes
+        return -1 - min(self._sizes)
+
+
+def probe(items: Items, seed: int) -> str:
+    """Return a digest of the stream's first items, as this rank alone would read them."""
+    reader = LaneReader(items, Layout(items.parts_max(1), 1, _PROBE_ITEMS), Shares(None, [0]), seed, collates=False)
+    block = reader.read(0)
+    reader.close()
+    return fingerprint.digest(block.items() if isinstance(block, Block) else [])
