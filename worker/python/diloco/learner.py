@@ -2,7 +2,9 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import math
+import multiprocessing.util
 import os
 import signal
 import sys
@@ -28,6 +30,7 @@ COPIES_CHECKED_AT = 4  # A step at which the rate is above zero, and merges have
 # A learner that has nothing left to train waits so long for the job to begin its end, and so long for the end itself.
 IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
 VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
+PR_SET_PDEATHSIG = 1  # From <linux/prctl.h>.
 LOOKS_EVERY = 64  # Steps between two looks whether the model still has the parameters that are exchanged.
 
 
@@ -62,10 +65,11 @@ class Notice:
     workers by this signal, and waits for them."""
 
     def __init__(self):
-        self.came, self._mask = False, ()
+        self.came, self._mask, self._shields = False, (), False
         self._replace(signal.SIG_DFL, self._note)
         # Python loses signals that come to a new process before it is complete, so they wait until then.
         os.register_at_fork(before=self._hold, after_in_parent=self._let, after_in_child=self._end_in_child)
+        multiprocessing.util.register_after_fork(self, Notice._shield_loader_worker)
 
     def _note(self, number, _frame):
         if self.came:
@@ -77,6 +81,8 @@ class Notice:
         self._replace(self._note, signal.SIG_DFL)
 
     def _hold(self):
+        self._shields = (threading.current_thread() is threading.main_thread()
+                         and signal.getsignal(signal.SIGTERM) == self._note)
         self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
 
     def _let(self):
@@ -85,6 +91,14 @@ class Notice:
     def _end_in_child(self):
         self.end()
         self._let()
+
+    def _shield_loader_worker(self):
+        """torchrun sends SIGTERM to a rank's whole process group, and a DataLoader raises if that ends its workers. The
+        learner could then neither leave in order nor save its state. So they leave the group, and die with the rank."""
+        target = getattr(multiprocessing.current_process(), "_target", None)
+        is_worker = getattr(target, "__name__", "") == "_worker_loop"
+        if self._shields and is_worker and ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)) == 0:
+            os.setpgid(0, 0)
 
     @staticmethod
     def _replace(old, new):
@@ -119,8 +133,8 @@ class Learner(Member):
     optimizer      one, or several in any container. Their state comes from a running learner, a part at each of
                    its steps, or from the file that was saved when the job was stopped. In long runs they step
                    at a share of their rate, which the job's momentum makes up for
-    scheduler      the learning-rate schedulers that continue where the job is; default: those that drive the model's
-                   parameters; False: schedulers and rates are left alone
+    scheduler      the learning-rate schedulers that continue where the job is, and end with its budget; default: those
+                   that drive the model's parameters; False: schedulers and rates are left alone
     scaler         the gradient scalers; default: the script's GradScaler, if it has exactly one
     tokenizer      a tokenizer or processor (anything with save_pretrained) to export with the model
     group          processes that train this one model together; default: all of torch.distributed
@@ -205,6 +219,7 @@ class Learner(Member):
                                     "not finite, or far from the others'. It ends, to be started again with the ensemble's. If "
                                     "that comes often, clip gradients or lower the rate")
             if self.ended is None:
+                self._state.follow(self.progress, self._progress.own / self._steps, self.info)
                 self._data.fill()
         elif not self.in_job:
             self._steps += 1

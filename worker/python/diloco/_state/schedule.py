@@ -2,7 +2,8 @@
 
 There are three cases. If the script is configured like the one whose state it got, the schedulers load that state. If
 it was changed, say to a lower peak rate, its own schedulers are stepped to the same position. Without any state the
-position is estimated from the job's tokens, and the rate is zero for the one or two steps that this takes."""
+position is estimated from the job's tokens, and the rate is zero for the one or two steps that this takes.
+From then on, pace.py keeps the schedulers with the job."""
 from __future__ import annotations
 
 import hashlib
@@ -14,26 +15,14 @@ from torch.optim import lr_scheduler
 
 from ..library import log
 from . import objects
+from .pace import REPLAY_MAX, JobPace, Pace, hold_at_end, position_of
 
-REPLAY_MAX = 10_000_000  # Scheduler steps.
 SETTLED_STEPS = 50  # Earlier in a run, a warm-up can double the rate from one step to the next.
 WATCHED_STEPS = 2  # Enough to see a scheduler move, whether the script steps it before or after the learner.
 
 # Older versions of PyTorch lack these names.
 _Scheduler = getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRScheduler
 uncompiled = torch.compiler.disable if hasattr(torch, "compiler") else lambda function: function
-
-
-def _position(scheduler: Any) -> int:
-    if isinstance(scheduler, lr_scheduler.ChainedScheduler):
-        return _position(scheduler._schedulers[0])
-    return int(getattr(scheduler, "last_epoch", 0))
-
-
-def hold_at_end(scheduler: Any) -> None:
-    """OneCycleLR raises past its last step, which a fast learner reaches before the job ends."""
-    if isinstance(scheduler, lr_scheduler.OneCycleLR):
-        scheduler.last_epoch = min(scheduler.last_epoch, scheduler.total_steps - 2)
 
 
 def _find(parameters: set[int]) -> list[Any]:
@@ -63,10 +52,13 @@ class Schedule:
         self._held: list[Any] = []
         self._hooks: list[Any] = []
         self._steps = 0
+        self._paces: list[Pace] = []
+        self.is_paced = False  # Whether a framework's callback moves the schedulers with the job.
         self._attach(is_last_chance=False)
 
-    def begin(self, received: dict[str, Any] | None, is_late: bool) -> None:
+    def begin(self, received: dict[str, Any] | None, is_late: bool, job: JobPace) -> None:
         """Continue from what another process has captured. `is_late`: the job has trained already."""
+        self._at_start = job
         self._received, self._is_late, self._is_pending = received, is_late, received is not None
         if received is not None and received["origin"] == self._origin:
             self._continue()
@@ -81,8 +73,9 @@ class Schedule:
         """Return the state as `objects.plain` does; None while this process does not know the position itself."""
         if self._is_estimating or self._is_pending or not self._origin:
             return self._received
-        return {"origin": self._origin, "positions": [_position(scheduler) for scheduler in self._schedulers],
-                "rates": self._rates(is_late), "states": self._states(is_late)}
+        return {"origin": self._origin, "positions": [position_of(scheduler) for scheduler in self._schedulers],
+                "rates": self._rates(is_late), "states": self._states(is_late),
+                "paces": [pace.capture() for pace in self._paces]}
 
     def stepped(self, steps: int) -> None:
         """Note a training step. `steps` is how many a learner has made that was there from the start."""
@@ -97,6 +90,18 @@ class Schedule:
             self._warn_of_restart()
         for scheduler in self._schedulers:
             hold_at_end(scheduler)
+
+    def follow(self, job: JobPace) -> None:
+        """Call after the job has heard of a training step."""
+        if not self.is_paced and not self._is_estimating:
+            for pace in self._paces:
+                pace.step(job)
+
+    def place(self, scheduler: Any, position: int, tolerance: float) -> None:
+        """Move a scheduler that has continued from a learner whose steps had another size."""
+        for pace in self._paces:
+            if pace.scheduler is scheduler and abs(position_of(scheduler) - position) > tolerance:
+                pace.move_to(position)
 
     def close(self) -> None:
         while self._hooks:
@@ -126,7 +131,10 @@ class Schedule:
         driven = objects.flatten([getattr(scheduler, "optimizer", None) for scheduler in found], "optimizer")
         if is_last_chance or self._given or (found and set(map(id, self._optimizers)) <= set(map(id, driven))):
             self._schedulers, self._optimizers = found, objects.flatten([self._optimizers, driven], "optimizer")
-            self._start = [_position(scheduler) for scheduler in found]
+            self._start = [position_of(scheduler) for scheduler in found]
+            owners = [id(getattr(scheduler, "optimizer", None)) for scheduler in found]
+            self._paces = [Pace(scheduler, owners.count(id(scheduler.optimizer)) == 1) for scheduler in found
+                           if isinstance(scheduler, _Scheduler) and hasattr(scheduler, "optimizer")]
             self._origin = hashlib.sha256(repr((self._rates(), self._states())).encode()).hexdigest()
 
     def _continue(self) -> None:
@@ -134,18 +142,23 @@ class Schedule:
         if not self._is_pending or self._received is None:
             return
         self._is_pending = False
+        for pace, captured in zip(self._paces, self._received.get("paces", ())):
+            pace.restore(captured, self._at_start.is_steady)
         if self._received["origin"] == self._origin:
             for scheduler, state in zip(self._schedulers, self._received["states"]):
                 scheduler.load_state_dict(objects.merged(scheduler.state_dict(), state))
             for group, rate in zip(self._groups(), self._received["rates"]):
                 group["lr"] = objects.merged(group["lr"], rate)
         elif len(self._received["positions"]) == len(self._schedulers):
-            self._replay(self._received["positions"])
+            progress = self._at_start.progress
+            followers = {id(pace.scheduler): round(progress * pace.length) for pace in self._paces if pace.follows}
+            self._replay([followers.get(id(scheduler), position)
+                          for scheduler, position in zip(self._schedulers, self._received["positions"])])
         else:
             self._received = None
 
     def _replay(self, positions: list[int]) -> None:
-        missing = [(scheduler, position - _position(scheduler))
+        missing = [(scheduler, position - position_of(scheduler))
                    for scheduler, position in zip(self._schedulers, positions)
                    if not isinstance(scheduler, lr_scheduler.ReduceLROnPlateau)]
         with warnings.catch_warnings():
@@ -157,7 +170,7 @@ class Schedule:
                         hold_at_end(scheduler)
 
     def _estimate(self, steps: int) -> None:
-        moves = [0 if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau) else _position(scheduler) - start
+        moves = [0 if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau) else position_of(scheduler) - start
                  for scheduler, start in zip(self._schedulers, self._start)]
         if not any(moves) and self._steps < WATCHED_STEPS:
             return

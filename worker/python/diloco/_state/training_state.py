@@ -27,6 +27,7 @@ from . import objects
 from .family import Family
 from .late_position import LatePosition, scaler_state
 from .optimizer_state import OptimizerState
+from .pace import JobPace
 from .schedule import Schedule
 from .state_exchange import StateExchange
 from .state_files import StateFiles
@@ -67,7 +68,7 @@ class TrainingState:
 
         optimizers = [*sorted(family.named, key=place), *sorted(family.others, key=place)]
         are_new = [not any(optimizer.state.values()) for optimizer in optimizers]
-        self._schedule = None if scheduler is False else Schedule(optimizers, scheduler, set(order))
+        self.schedule = None if scheduler is False else Schedule(optimizers, scheduler, set(order))
         self._scalers = _find_scalers() if scaler is None else objects.flatten(scaler, "scaler")
         self._awaits_scaler = scaler is None and not self._scalers  # The script may create it after the learner.
         if ranks.gather(torch.tensor([len(optimizers)])).unique().numel() > 1:
@@ -84,7 +85,7 @@ class TrainingState:
         self._groups = [*(numbers[entry.parameter] for entry in shared), len(tensors)]
         self.parts.append(("optional/rest", REST_BYTES + REST_BYTES_PER_TENSOR * len(shared)))
         self._rest: dict[str, Any] = {}  # What has arrived.
-        self._is_touched = self._has_tensors = self._has_stepped = self._is_closed = False
+        self._is_touched = self._has_tensors = self._has_stepped = self._is_closed = self._is_resized = False
         self._failure: BaseException | None = None
         self._files: StateFiles | None = None
         self._late: LatePosition | None = None
@@ -184,7 +185,8 @@ class TrainingState:
             self._files.save_position(self._position, info.tokens_all, is_final=True)
 
     def _position(self, is_late: bool = False) -> dict[str, Any]:
-        return {"steps": self.steps, "schedule": self._schedule and self._schedule.capture(is_late),
+        return {"steps": self.steps, "ranks": 0 if self._is_resized else self._ranks.size,
+                "schedule": self.schedule and self.schedule.capture(is_late),
                 "scalers": [scaler_state(one) if is_late else objects.plain(one.state_dict()) for one in self._scalers]}
 
     def _save_position(self, files: StateFiles, tokens: int) -> None:
@@ -200,13 +202,15 @@ class TrainingState:
         """Continue from what the leader has collected."""
         self._rest, has_tensors, is_touched, is_trusted = json.loads(collected)
         self._has_tensors = has_tensors
+        self._is_resized = self._rest.get("ranks", self._ranks.size) != self._ranks.size
+        progress = min(info.tokens_all / info.token_budget, 1.0) if info.token_budget else 0.0
         try:
             self.steps = int(self._rest.get("steps", 0))
             for state, captured in zip(self._optimizers if has_tensors else (), self._rest.get("optimizers", ())):
                 state.restore(captured, with_settings=is_trusted)
             self._load_scalers()
-            if self._schedule is not None:
-                self._schedule.begin(self._rest.get("schedule"), is_late=info.tokens_all > 0)
+            if self.schedule is not None:
+                self.schedule.begin(self._rest.get("schedule"), info.tokens_all > 0, self._pace(progress, 0, info))
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise Error(f"the training state from a peer or file does not fit this script ({error!r}): give all "
                         "learners the same optimizers, schedulers and scalers") from error
@@ -230,10 +234,19 @@ class TrainingState:
                 self._scalers = _find_scalers()
                 self._load_scalers()
         self.steps += 1
-        if self._schedule is not None:
-            self._schedule.stepped(self.steps)
+        if self.schedule is not None:
+            self.schedule.stepped(self.steps)
         if self._files is not None:
             self._save_position(self._files, info.tokens_all)
+
+    def follow(self, progress: float, step_tokens: float, info: Info) -> None:
+        """Keep the schedule with the job's `progress`. `step_tokens` is the mean of this process's steps."""
+        if self.schedule is not None and info.token_budget and step_tokens > 0:
+            steps = info.token_budget / (step_tokens * max(info.learners, 1))
+            self.schedule.follow(self._pace(progress, steps, info))
+
+    def _pace(self, progress: float, steps: float, info: Info) -> JobPace:
+        return JobPace(progress, steps, is_steady=info.learners <= 1 and not self._is_resized)
 
     def has_received(self, tensor: torch.Tensor) -> bool:
         """Return whether `begin` has filled this part of an optimizer's tensor from a peer or a file."""
@@ -250,8 +263,8 @@ class TrainingState:
     def close(self) -> None:
         self._is_closed = True
         self.exchange.close()
-        if self._schedule is not None:
-            self._schedule.close()
+        if self.schedule is not None:
+            self.schedule.close()
 
     def _load_scalers(self) -> None:
         for scaler, state in zip(self._scalers, self._rest.get("scalers", ())):

@@ -15,7 +15,8 @@ from .. import chance
 from .._data import loaders
 from .._data.stream import Stream
 from .._runtime.job import planned_learners
-from .._state.schedule import hold_at_end
+from .._state.pace import DRIFT_MAX, hold_at_end
+from .._state.schedule import WATCHED_STEPS
 from ..data import Sampler
 from ..learner import data_parallel_size
 from ..library import log
@@ -176,7 +177,9 @@ class FitLoop:
 
     def begin(self, driver: Driver) -> None:
         """Call after joining."""
-        self.driver = driver
+        self.driver, self._schedule = driver, driver.learner._state.schedule
+        if self._schedule is not None:
+            self._schedule.is_paced = self._trainer.lightning_module.automatic_optimization
         if self._trainer.lr_scheduler_configs:
             driver.warn_of_length()
         self._expose(driver.plan.length)
@@ -253,6 +256,8 @@ class FitLoop:
         self._resume_schedulers()
         regular = [config for config in configs if config.frequency == 1 and not config.reduce_on_plateau]
         for config in regular:
+            if self._schedule and config.interval == "step" and self.driver.learner._steps == WATCHED_STEPS:
+                self._schedule.place(config.scheduler, self._position, WATCHED_STEPS + DRIFT_MAX * plan.length)
             for _ in range(plan.place - self._position if config.interval == "step" else 0):
                 module.lr_scheduler_step(config.scheduler, None)
                 hold_at_end(config.scheduler)

@@ -1,0 +1,147 @@
+#!/usr/bin/env python3
+"""A learner that restarts with another number of ranks keeps its optimizer state and its place in the data, and
+learning-rate schedules end with the job's budget."""
+import functools
+import logging.handlers
+import math
+import os
+import signal
+import warnings
+
+from lib.ensemble import check, main
+from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, shard, torch
+
+# isort: split
+from torch.optim import lr_scheduler
+from torch.utils.data import DataLoader, DistributedSampler
+
+from diloco._model import unexchanged
+from diloco._state.pace import JobPace
+from diloco._state.schedule import Schedule
+
+BUDGET, BATCH, LENGTH = 600, 2, 200
+
+
+def replicate(model):
+    torch.distributed.init_process_group("gloo")
+    return torch.nn.parallel.DistributedDataParallel(model)
+
+
+def train(wrap, stops_after=None):
+    """Returns the items and the rate of each step. It stops as under torchrun, which signals the process group."""
+    os.setpgid(0, 0)
+    model, ranks, items, steps = wrap(torch.nn.Linear(8, 8)), int(os.environ["WORLD_SIZE"]), range(999), []
+    loader = DataLoader(items, BATCH, sampler=DistributedSampler(items), num_workers=1)
+    optimizer = torch.optim.AdamW(model.parameters(), lr=0.01)
+    scheduler = lr_scheduler.CosineAnnealingLR(optimizer, BUDGET // (BATCH * ranks))
+
+    def save(when):
+        state = {f"{index}/{key}": unexchanged.whole(value) for index, values in optimizer.state_dict()["state"].items()
+                 for key, value in values.items()}
+        torch.save(state, f"{os.environ['DILOCO_UID']}.{os.environ['RANK']}.{when}")
+
+    with diloco.Learner(model, data=loader, optimizer=optimizer) as learner:
+        save("first")
+        for batch in loader:
+            model(torch.randn(BATCH, 8)).square().mean().backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            steps.append((batch.tolist(), optimizer.param_groups[0]["lr"]))
+            scheduler.step()
+            if not learner.step(tokens=BATCH):
+                break
+            if len(steps) == stops_after:
+                torch.distributed.barrier()
+                os.killpg(0, signal.SIGTERM)
+        save("last")
+    return steps
+
+
+def test_a_resized_learner_continues(build):
+    """The job's only learner, so that its state can only come from its own files."""
+    for wrap, before, after in ((shard, 2, 3), (replicate, 3, 2)):
+        with Job(build, BUDGET, learners=1, **LOSSLESS) as job:
+            first = job.train(functools.partial(train, wrap, 30), "before", before)
+            then = job.train(functools.partial(train, wrap), "after", after)
+            check_close(job.load("after.0.first"), job.load("before.0.last"), f"from {before} ranks to {after}")
+            trained = [item for uid, ranks, end in (("before", before, len(first) - 1), ("after", after, None))
+                       for rank in range(ranks) for items, _ in job.result(f"{uid}.{rank}")[:end] for item in items]
+            check(len(set(trained)) == len(trained) >= BUDGET - BATCH * before, f"{sorted(trained)}")
+            check(abs(then[0][1] - first[-1][1]) < 5e-4, f"the rate jumps from {first[-1][1]} to {then[0][1]}")
+            check(then[-1][1] < 1e-5 < then[-10][1], f"the last rates are {[rate for _, rate in then[-10:]]}")
+
+
+def half_cosine(step, num_training_steps):
+    return 0.5 + 0.5 * math.cos(math.pi * step / num_training_steps)
+
+
+SCHEDULERS = {
+    "cosine": lambda optimizer: lr_scheduler.CosineAnnealingLR(optimizer, LENGTH),
+    "one cycle": lambda optimizer: lr_scheduler.OneCycleLR(optimizer, 1.0, LENGTH + 1, cycle_momentum=False),
+    "warm-up and decay": lambda optimizer: lr_scheduler.SequentialLR(optimizer, [
+        lr_scheduler.LinearLR(optimizer, 0.1, 1, 40), lr_scheduler.LinearLR(optimizer, 1, 0, LENGTH - 40)], [40]),
+    "transformers": lambda optimizer: lr_scheduler.LambdaLR(
+        optimizer, functools.partial(half_cosine, num_training_steps=LENGTH)),
+}
+
+
+def run(make, progresses, steps=LENGTH, is_steady=False, steps_late=False):
+    """Returns the rate after each step and the warnings. Without `steps` there is no job."""
+    optimizer, rates = torch.optim.SGD([torch.zeros(1, requires_grad=True)], lr=1.0), []
+    scheduler, heard = make(optimizer), logging.handlers.BufferingHandler(100)
+    schedule = Schedule([optimizer], scheduler, set())
+    schedule.begin(None, False, JobPace(0, 0, is_steady))
+    logging.getLogger("diloco").addHandler(heard)
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        for step, progress in enumerate(progresses, 1):
+            optimizer.step()
+            if not steps_late:
+                scheduler.step()
+            schedule.stepped(step)
+            if steps:
+                schedule.follow(JobPace(progress, steps, is_steady))
+            if steps_late:
+                scheduler.step()
+            rates.append(optimizer.param_groups[0]["lr"])
+    logging.getLogger("diloco").removeHandler(heard)
+    return rates, [record.getMessage() for record in heard.buffer]
+
+
+EVEN = [step / LENGTH for step in range(1, LENGTH + 1)]
+# Learners leave, then more come than there were, and the last one trains past the budget.
+UNEVEN = [min(place / LENGTH, 1) for place in (*range(1, 50), *(50 + i / 4 for i in range(200)), *range(100, 230, 3))]
+
+
+def test_schedules_of_known_length_follow_the_job(_build):
+    for name, make in SCHEDULERS.items():
+        plain = run(make, EVEN, steps=None)[0]
+        check(run(make, EVEN) == (plain, []), f"{name}: an undisturbed job has another schedule")
+        check(run(make, UNEVEN[:LENGTH], is_steady=True)[0] == plain, f"{name}: a job's only learner has another one")
+        for steps_late in (False, True):
+            rates, heard = run(make, UNEVEN, steps_late=steps_late)
+            for progress, rate in zip(UNEVEN, rates):
+                place = round(progress * LENGTH) - 1
+                check(any(math.isclose(rate, near, abs_tol=1e-3) for near in plain[max(place - 3, 0):place + 5]),
+                      f"{name}: {rate} at {progress}")
+            check(rates[-1] < 1e-3 and not heard, f"{name} ends with {rates[-1]}: {heard}")
+
+
+def test_other_schedules_warn_early(_build):
+    early, progress = UNEVEN[:90], [0.5]
+    for make, steps, text in (
+            (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: 1 - step / LENGTH), LENGTH, "drifted"),
+            (lambda optimizer: lr_scheduler.ExponentialLR(optimizer, 0.99), LENGTH, "drifted"),
+            (SCHEDULERS["cosine"], 100 * LENGTH, "lasts 200 steps, but the job's budget lasts about 20000"),
+            (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda _: 1 - progress[0]), LENGTH, None),
+            (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: min(step / 10, 1)), LENGTH, None),
+            (lambda optimizer: lr_scheduler.LinearLR(optimizer, 0.1, 1, 40), LENGTH, None)):
+        rates, heard = run(make, early, steps)
+        check(rates == run(make, early, steps=None)[0], f"the schedule was changed: {heard}")
+        check([text in line and "learner.progress" in line for line in heard] == [True] * bool(text), f"{heard}")
+        check(steps != LENGTH or not run(make, EVEN)[1], "a warning in an undisturbed job")
+
+
+if __name__ == "__main__":
+    main([test_a_resized_learner_continues, test_schedules_of_known_length_follow_the_job,
+          test_other_schedules_warn_early])

@@ -1,0 +1,168 @@
+"""Keeps per-step learning-rate schedulers in step with the job's tokens.
+
+A scheduler counts one learner's steps, which says little about the job once learners come, go or shrink. If its length
+is known, it is stepped ahead or held back so that it ends with the budget. Otherwise the script is warned of a drift.
+"""
+from __future__ import annotations
+
+import contextlib
+from typing import Any, NamedTuple
+
+import torch
+from torch.optim import lr_scheduler
+
+from ..library import log
+
+REPLAY_MAX = 10_000_000  # Scheduler steps.
+STRETCH_MAX = 8  # A length that is further from the job's than this factor is not meant to be the job's.
+SLACK = 0.01  # Share of the remaining length by which a scheduler may be off, so an undisturbed job is left alone.
+MEASURED_STEPS = 16  # Steps may differ in size.
+MISMATCH_MAX = 1.25
+DRIFT_MAX, DRIFT_STEPS_MIN = 0.02, 20
+_FIX = "compute the rate from learner.progress, as in LambdaLR(optimizer, lambda _: 1 - learner.progress)"
+_ENDLESS = (lr_scheduler.ConstantLR, lr_scheduler.LinearLR, lr_scheduler.CyclicLR,
+            lr_scheduler.CosineAnnealingWarmRestarts, lr_scheduler.ReduceLROnPlateau)
+
+
+class JobPace(NamedTuple):
+    """How the job stands, as this learner sees it."""
+
+    progress: float
+    steps: float  # The job's length if all its learners took steps like this one's; 0 before its first step.
+    is_steady: bool  # Whether the job has one learner, whose size has not changed.
+
+
+def position_of(scheduler: Any) -> int:
+    if isinstance(scheduler, lr_scheduler.ChainedScheduler):
+        return position_of(scheduler._schedulers[0])
+    return int(getattr(scheduler, "last_epoch", 0))
+
+
+def hold_at_end(scheduler: Any) -> None:
+    """OneCycleLR raises past its last step, which a fast learner reaches before the job ends."""
+    if isinstance(scheduler, lr_scheduler.OneCycleLR):
+        scheduler.last_epoch = min(scheduler.last_epoch, scheduler.total_steps - 2)
+
+
+def _length_of(scheduler: Any) -> int:
+    """Return the position at which a decay ends, or 0 if there is none or it is unknown."""
+    if isinstance(scheduler, lr_scheduler.SequentialLR):
+        last = _length_of(scheduler._schedulers[-1])
+        return last and int(max(scheduler._milestones, default=0)) + last
+    if isinstance(scheduler, lr_scheduler.ChainedScheduler):
+        return max(map(_length_of, scheduler._schedulers))
+    if isinstance(scheduler, lr_scheduler.OneCycleLR):
+        return int(scheduler.total_steps) - 1
+    if isinstance(scheduler, lr_scheduler.CosineAnnealingLR):
+        return int(scheduler.T_max)
+    if isinstance(scheduler, lr_scheduler.PolynomialLR) or (
+            isinstance(scheduler, lr_scheduler.LinearLR) and scheduler.end_factor < scheduler.start_factor):
+        return int(scheduler.total_iters)
+    if isinstance(scheduler, lr_scheduler.LambdaLR):  # The schedules of transformers are partial functions.
+        return int(getattr(scheduler.lr_lambdas[0], "keywords", {}).get("num_training_steps") or 0)
+    return 0
+
+
+def _decays_by_position(scheduler: Any, length: int) -> bool:
+    if isinstance(scheduler, lr_scheduler.SequentialLR):
+        return _decays_by_position(scheduler._schedulers[-1], length - max(scheduler._milestones, default=0))
+    if isinstance(scheduler, lr_scheduler.ChainedScheduler):
+        return any(_decays_by_position(part, length) for part in scheduler._schedulers)
+    if isinstance(scheduler, lr_scheduler.LambdaLR):
+        with contextlib.suppress(LookupError, ValueError, ArithmeticError, AssertionError):  # It may end earlier.
+            return any(factor(length // 2) != factor(length - 1) for factor in scheduler.lr_lambdas)
+    return _length_of(scheduler) > 0 or not isinstance(scheduler, _ENDLESS)
+
+
+class _Snapshot:
+    """A scheduler's state and its optimizer's rates. Most schedulers derive the next rate from the present one."""
+
+    def __init__(self, scheduler: Any) -> None:
+        self.position, self._scheduler, self._state = position_of(scheduler), scheduler, scheduler.state_dict()
+        self._rates = [rate.clone() if isinstance(rate, torch.Tensor) else rate
+                       for rate in (group["lr"] for group in scheduler.optimizer.param_groups)]
+
+    def restore(self) -> None:
+        self._scheduler.load_state_dict(self._state)
+        for group, rate in zip(self._scheduler.optimizer.param_groups, self._rates):
+            if isinstance(group["lr"], torch.Tensor):
+                group["lr"].fill_(rate)
+            else:
+                group["lr"] = rate
+
+
+class Pace:
+    """Watches one of PyTorch's schedulers, from before it has taken over any state.
+
+    Args:
+        is_alone: Whether no other scheduler changes the same rates.
+
+    Attributes:
+        follows: Whether the scheduler follows the job.
+    """
+
+    def __init__(self, scheduler: Any, is_alone: bool) -> None:
+        self.scheduler, self.length = scheduler, _length_of(scheduler) if is_alone else 0
+        self.follows = self._fits = False
+        self._planned = 0.0  # The job's length in scheduler steps, as measured when it began.
+        self._first = self._last = _Snapshot(scheduler)
+        self._position: int | None = None
+        self._move = self._steps = 0  # The script's scheduler steps per training step, once they are known.
+        self._has_moved = self._is_judged = False
+
+    def capture(self) -> list[Any]:
+        return [self.follows, self._fits, self._planned]
+
+    def restore(self, captured: list[Any], is_steady: bool) -> None:
+        """Continue from another process, so that even the first step has the right rate."""
+        follows, fits, planned = captured
+        self.follows, self._planned = self.length > 0 and bool(follows or (fits and not is_steady)), float(planned)
+
+    def step(self, job: JobPace) -> None:
+        """Call after each training step."""
+        position, self._steps = position_of(self.scheduler), self._steps + 1
+        move = 0 if self._position is None else position - self._position
+        if move > 0 and self._has_moved:  # Two in a row: it is not stepped once per epoch.
+            self._move = self._move or move
+        self._has_moved = move > 0
+        if self._move:
+            steps = job.steps * self._move
+            self._fits = self.length / STRETCH_MAX <= steps <= self.length * STRETCH_MAX
+            self.follows = self.follows or (self._fits and not job.is_steady)
+            if not self.follows and not self._is_judged and self._steps >= MEASURED_STEPS:
+                self._judge(job, steps)
+        if self.follows:
+            self._follow(job.progress)
+        self._position = position_of(self.scheduler)
+
+    def move_to(self, position: int) -> None:
+        """Step the scheduler to `position`, from an earlier state if that lies behind it."""
+        if position < position_of(self.scheduler):
+            (self._last if self._last.position <= position else self._first).restore()
+        for _ in range(min(position - position_of(self.scheduler), REPLAY_MAX)):
+            hold_at_end(self.scheduler)
+            self.scheduler.step()
+
+    def _follow(self, progress: float) -> None:
+        target, position = progress * self.length, position_of(self.scheduler)
+        slack = (1 - progress) * max(SLACK * self.length, 2 * self._move)
+        lowest, highest = round(target - slack), min(round(target + slack), self.length)
+        if not lowest <= position <= highest:
+            self.move_to(min(max(position, lowest), highest))
+        if position_of(self.scheduler) + self._move > highest:  # The script's next step may have to be undone.
+            self._last = _Snapshot(self.scheduler)
+        hold_at_end(self.scheduler)
+
+    def _judge(self, job: JobPace, steps: float) -> None:
+        """Warn once if the scheduler will not end with the budget."""
+        name, self._planned = type(self.scheduler).__name__, self._planned or steps
+        if self.length and not self.length / MISMATCH_MAX <= steps <= self.length * MISMATCH_MAX:
+            self._is_judged = True
+            log.warning("%s lasts %d steps, but the job's budget lasts about %.0f: make them equal, or %s", name,
+                        self.length, float(f"{steps:.2g}"), _FIX)
+        elif not job.is_steady and (abs(position_of(self.scheduler) - job.progress * self._planned)
+                                    > max(DRIFT_MAX * self._planned, DRIFT_STEPS_MIN * self._move)):
+            self._is_judged = True
+            if _decays_by_position(self.scheduler, round(self._planned)):
+                log.warning("%s counts this learner's steps, which have drifted from the job's tokens, so it will not "
+                            "end with the budget: %s", name, _FIX)
