@@ -85,6 +85,15 @@ SCHEDULERS = {
 }
 
 
+class ByCounter(lr_scheduler.CosineAnnealingLR):
+    """As if the script passed its own counter to step()."""
+
+    def step(self):
+        self.last_epoch = getattr(self.optimizer, "count", -1)
+        self.optimizer.count = self.last_epoch + 1
+        super().step()
+
+
 def run(make, progresses, steps=LENGTH, is_steady=False, steps_late=False):
     """Returns the rate after each step and the warnings. Without `steps` there is no job."""
     optimizer, rates = torch.optim.SGD([torch.zeros(1, requires_grad=True)], lr=1.0), []
@@ -140,6 +149,7 @@ def test_other_schedules_warn_early(_build):
         check(rates == run(make, early, steps=None)[0], f"the schedule was changed: {heard}")
         check([text in line and "learner.progress" in line for line in heard] == [True] * bool(text), f"{heard}")
         check(steps != LENGTH or not run(make, EVEN)[1], "a warning in an undisturbed job")
+    check("drifted" in run(lambda optimizer: ByCounter(optimizer, LENGTH), early)[1][0], "step(n) undoes the pacing")
 
 
 if __name__ == "__main__":

@@ -220,7 +220,9 @@ class Parts:
         layers = list(self._layers)
         if layers and is_a(layers[0], "webdataset", "WebLoader") and len(layers[0].pipeline) == 1:
             del layers[0]
-        loader = layers.pop(0) if layers and isinstance(layers[0], DataLoader) else None
+        loader = clone(layers.pop(0)) if layers and isinstance(layers[0], DataLoader) else None
+        if loader is not None:
+            forget_iterator(loader)  # Spawned workers get the loader as a pickle.
         if any(isinstance(layer, DataLoader) for layer in layers):
             raise NoItems("it has stages after its DataLoader. Move them into the dataset")
         if loader is not None and type(loader).__module__.partition(".")[0] not in ("torch", "torchdata"):

@@ -125,6 +125,8 @@ class Pace:
         if move > 0 and self._has_moved:  # Two in a row: it is not stepped once per epoch.
             self._move = self._move or move
         self._has_moved = move > 0
+        if self.follows and self._move and not 0 <= move <= self._move:  # The script sets the position, as by step(n).
+            self.length, self.follows = 0, False
         if self._move:
             steps = job.steps * self._move
             self._fits = self.length / STRETCH_MAX <= steps <= self.length * STRETCH_MAX
