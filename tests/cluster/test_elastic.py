@@ -11,6 +11,7 @@ from lib.settings import NODES  # noqa: E402
 from test_gangs import FOREVER, JOB, identity, pods, pool, put_launcher, status  # noqa: E402
 
 STEADY, ELASTIC = 0, 1  # Learner IDs follow the order of the pools.
+TRAINING = {**FOREVER, "data": {"leaseSequences": 4096}}  # With short leases, a busy disk could make a learner wait.
 
 
 @contextlib.contextmanager
@@ -23,10 +24,10 @@ def slot_on(node):
 
 
 def heard(namespace, learner):
-    """What the syncer knows of the learner's current rank 0, if that is connected."""
+    """What the syncer knows of the learner's current rank 0, if that trains."""
     first = pods(namespace).get(learner, {}).get(0)
-    entries = namespace.page(JOB)["learners"]
-    return next((e for e in entries if first and e["uid"] == kube.uid(first) and e["state"] == "connected"), None)
+    training = [e for e in namespace.page(JOB)["learners"] if e["state"] == "connected" and e["step"] > 0]
+    return next((e for e in training if first and e["uid"] == kube.uid(first)), None)
 
 
 def trains_on(namespace, nodes, what):
@@ -51,7 +52,7 @@ def a_gang_follows_its_nodes():
              {**pool("elastic", 1, slots=1), "minPodsPerLearner": 1}]
     with Release.serving("elastic"), Namespace("elastic", all_nodes=True) as namespace, slot_on(NODES[0]):
         put_launcher(namespace)
-        namespace.apply(kube.job(JOB, replicas=2, pools=pools, training=FOREVER, sync={"quorum": 1},
+        namespace.apply(kube.job(JOB, replicas=2, pools=pools, training=TRAINING, sync={"quorum": 1},
                                  syncer={"template": {"spec": here}}))
         trains_on(namespace, NODES[:1], "at the start")
         steady = identity(pods(namespace)[STEADY])
