@@ -15,7 +15,7 @@ perform() {
         pytorch) tests/pytorch.sh ;;
         tools) images/rclone.sh && tests/cluster/build_tools.sh ;;
         build) run all ;;
-        build-address) run SAN=address programs ;;
+        build-address) run SAN=address all ;;
         build-unit) run unit-programs && run SAN=address unit-programs && run SAN=thread unit-programs ;;
         cluster) run test-cluster ;;
         unit-*) run SAN="${1#unit-}" unit ;;

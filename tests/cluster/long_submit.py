@@ -3,6 +3,7 @@
 needs a login. The learners' image has PyTorch and nothing of ours."""
 
 import contextlib
+import functools
 import json
 import os
 import re
@@ -225,8 +226,19 @@ def a_script_fails_and_is_edited(server):
         wait("arguments, Secret and data arrive unchanged", 60, lambda: expected in logs.output().splitlines())
 
 
+def a_job_without_its_code_is_withdrawn(server):
+    with user(server, "submit-quota") as me:
+        me.namespace.kubectl("create", "quota", "none", "--hard=configmaps=0")
+        check("quota" in exits(me.start(*printed("diloco submit")), 2), "the refusal is not shown")
+        wait("the job is gone", 60, lambda: not me.namespace.list(kube.KIND))
+
+
 def printed_manifests_train(server):
+    """The model is large enough for sizing, so both shards restart before the first step."""
     with user(server, "submit-apply") as me:
+        me.write(
+            {"job.yaml": JOB + "  syncer: {shards: 2}\n", "train.py": LARGE_MODEL.replace("100_000", "4000") + LOOP}
+        )
         manifests = subprocess.check_output(
             ["diloco", "submit", "job.yaml", "--dry-run", "--", "python3", "train.py"],
             cwd=me.folder,
@@ -235,6 +247,11 @@ def printed_manifests_train(server):
         )
         me.namespace.kubectl("apply", "-f", "-", text=manifests)
         wait("the first step", 180, lambda: me.tokens("mine") > 0)
+        for shard in range(2):
+            container = me.namespace.get("pod", f"mine-syncer-{shard}")["spec"]["containers"][0]
+            check(
+                {"name": "DILOCO_PARAMETERS_MAX", "value": "4000000"} in container["env"], f"shard {shard} is not sized"
+            )
 
 
 def syncers_size_themselves(server):
@@ -304,34 +321,22 @@ def syncers_size_themselves(server):
         )
 
 
+SCENARIOS = (
+    the_model_matches_a_local_run,
+    a_script_fails_and_is_edited,
+    a_job_without_its_code_is_withdrawn,
+    printed_manifests_train,
+    syncers_size_themselves,
+)
+
+
 def main():
     check(kube.OWN_CLUSTER, "needs nodes that it can point to its registry")
-    os.chdir(ROOT)
-    default_image = re.search(r"or (pytorch/pytorch:\S+)\)", kube.run(BUILD / "bin/diloco", "submit", "--help").stdout)[
-        1
-    ]
-    stock_image.make(f"docker.io/{default_image}")
+    usage = kube.run(BUILD / "bin/diloco", "submit", "--help").stdout
+    stock_image.make("docker.io/" + re.search(r"or (pytorch/pytorch:\S+)\)", usage)[1])
     with registry.running() as server, installed(server):
-
-        def bound(scenario):
-            def call():
-                scenario(server)
-
-            call.__name__ = scenario.__name__
-            return call
-
         try:
-            kube.main(
-                *map(
-                    bound,
-                    (
-                        the_model_matches_a_local_run,
-                        a_script_fails_and_is_edited,
-                        printed_manifests_train,
-                        syncers_size_themselves,
-                    ),
-                )
-            )
+            kube.main(*(functools.wraps(scenario)(functools.partial(scenario, server)) for scenario in SCENARIOS))
         except SystemExit as end:  # Namespace would take it for a failure.
             return end.code
 
