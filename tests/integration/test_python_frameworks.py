@@ -84,13 +84,26 @@ def test_learners_share_the_epochs_of_the_script(build):
             check(1 <= epoch < 2.2 and 50 <= max(lengths) < 56 and record["rates"][-1][0] < 0.002, f"{record}")
 
 
-def test_a_restarted_learner_continues_the_counts(build):
-    def killed(kind):
-        script = kind(0, **PLAIN)
-        see = script.see
-        script.see = lambda batch: see(batch) if len(script.record["items"]) < 60 else signal.raise_signal(9)
-        script.run()
+def killed(kind):
+    script = kind(0, **PLAIN)
+    see = script.see
+    script.see = lambda batch: see(batch) if len(script.record["items"]) < 60 else signal.raise_signal(9)
+    script.run()
 
+
+def test_lightning_continues_its_schedule_with_larger_steps(build):
+    """Step 60 of 100 becomes step 30 of 50."""
+    larger = {**PLAIN, "batch": 8}
+    with Job(build, 2 * PASS_TOKENS, learners=1, **LOSSLESS) as job:
+        alone = job.call(lambda: LightningScript(0, **larger).run("alone.pt"))["rates"]
+        job.fork_learner("killed", 0, lambda: killed(LightningScript))
+        job.wait_exit("killed.0", 120, code=-signal.SIGKILL)
+        rates = job.train(LightningScript(0, **larger).run)["rates"]
+    check(len(rates) == 20 and all(alone[step + 1] <= rate <= alone[step - 1]
+                                   for step, rate in enumerate(rates[2:-1], 32)), f"{rates} for {alone[30:]}")
+
+
+def test_a_restarted_learner_continues_the_counts(build):
     for kind in KINDS:
         with Job(build, 2 * PASS_TOKENS, learners=1, **LOSSLESS) as job:
             alone = job.call(lambda kind=kind: kind(0, **PLAIN).run("alone.pt"))
@@ -166,7 +179,8 @@ def test_all_inputs_count_as_tokens(_build):
 
 
 if __name__ == "__main__":
-    main([test_one_learner_equals_the_script_alone, test_the_budget_decides_the_length,
+    main([test_lightning_continues_its_schedule_with_larger_steps,
+          test_one_learner_equals_the_script_alone, test_the_budget_decides_the_length,
           test_learners_share_the_epochs_of_the_script, test_a_restarted_learner_continues_the_counts,
           test_early_stopping_needs_most_learners, test_a_stop_after_a_signal_does_not_end_the_job,
           test_lightning_with_two_ranks_and_other_data, test_all_inputs_count_as_tokens])
