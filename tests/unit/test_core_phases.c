@@ -595,24 +595,54 @@ static void test_late_reports_cover_no_more_than_the_time(void)
     rig_free(rig);
 }
 
-UNIT_MAIN("core_phases", {"late reports cover no more than the time", test_late_reports_cover_no_more_than_the_time},
-          {"token rate with long steps", test_token_rate_with_long_steps},
-          {"token rate of a learner that stands still", test_token_rate_of_a_learner_that_stands_still},
-          {"seeding", test_seeding_from_one_learner}, {"lost seeder", test_lost_seeder_is_replaced_for_all_fragments},
-          {"seeder stands still", test_seeder_that_stands_still_is_replaced},
-          {"a useless seeder", test_a_useless_seeder_holds_nobody_up},
-          {"the first state waits", test_the_first_state_waits_for_a_second_learner},
-          {"a wait that is over", test_a_wait_that_is_over_hides_no_later_one},
-          {"an open job begins with learner 0", test_an_open_job_begins_with_learner_0},
-          {"a wrong first state", test_a_wrong_first_state_is_replaced_at_once},
-          {"damaged seed", test_damaged_seed_is_asked_for_again},
-          {"warm-up", test_warmup_syncs_all_fragments_every_interval},
-          {"warm-up waits for nobody", test_warmup_waits_for_nobody_long},
-          {"warm-up does not wait for talk", test_warmup_waits_for_nobody_who_only_talks},
-          {"warm-up lets go by stages", test_warmup_lets_go_by_stages},
-          {"no second warm-up", test_no_second_warmup_after_a_restart},
-          {"no second warm-up with a longer budget", test_no_second_warmup_with_a_longer_budget},
-          {"synchronous", test_synchronous_form},
-          {"a sole synchronous learner waits in the last round",
-           test_a_sole_synchronous_learner_waits_in_the_last_round},
-          {"delayed commit", test_delayed_commit}, {"estimates", test_estimates_and_goodput})
+/* Returns the steps that the learner may take between two syncs, after 30 steps in which it never had to wait. */
+static uint32_t warm_interval_with(int64_t exchange_ns)
+{
+    struct rig *rig = rig_spec();
+    rig->spec->sync.fragments = 1;
+    rig->spec->sync.warmup.steps = 1000;
+    rig->features = DL_FEATURE_ADAPTIVE;
+    rig_seed(rig_start(rig), 1);
+    sy_core_on_heartbeat(rig->core, rig->now_ns, 0, &(struct dl_wire_heartbeat){.exchange_ns = (uint64_t)exchange_ns});
+    for (int step = 0; step < 30; step++) {
+        rig_tick(rig, rig->step_ns);
+        rig_step(rig, 0);
+        const struct dl_wire_pull *pull = rig_pull(rig, 0, 0);
+        if (pull != NULL) {
+            rig_push(rig, 0, 0, pull->round, 1);
+            rig_commit(rig, 0);
+            rig_apply(rig, 0, 0);
+        }
+    }
+    uint32_t interval = rig->members[0].pull_within;
+    rig_free(rig);
+    return interval;
+}
+
+static void test_slow_snapshots_count_against_the_wait_share(void)
+{
+    CU_ASSERT_EQUAL(warm_interval_with(0), 1);
+    CU_ASSERT_EQUAL(warm_interval_with(20 * RIG_MS), 4); /* A fifth of a step, of which 5 % are allowed. */
+}
+
+UNIT_MAIN(
+    "core_phases", {"slow snapshots count against the wait share", test_slow_snapshots_count_against_the_wait_share},
+    {"late reports cover no more than the time", test_late_reports_cover_no_more_than_the_time},
+    {"token rate with long steps", test_token_rate_with_long_steps},
+    {"token rate of a learner that stands still", test_token_rate_of_a_learner_that_stands_still},
+    {"seeding", test_seeding_from_one_learner}, {"lost seeder", test_lost_seeder_is_replaced_for_all_fragments},
+    {"seeder stands still", test_seeder_that_stands_still_is_replaced},
+    {"a useless seeder", test_a_useless_seeder_holds_nobody_up},
+    {"the first state waits", test_the_first_state_waits_for_a_second_learner},
+    {"a wait that is over", test_a_wait_that_is_over_hides_no_later_one},
+    {"an open job begins with learner 0", test_an_open_job_begins_with_learner_0},
+    {"a wrong first state", test_a_wrong_first_state_is_replaced_at_once},
+    {"damaged seed", test_damaged_seed_is_asked_for_again}, {"warm-up", test_warmup_syncs_all_fragments_every_interval},
+    {"warm-up waits for nobody", test_warmup_waits_for_nobody_long},
+    {"warm-up does not wait for talk", test_warmup_waits_for_nobody_who_only_talks},
+    {"warm-up lets go by stages", test_warmup_lets_go_by_stages},
+    {"no second warm-up", test_no_second_warmup_after_a_restart},
+    {"no second warm-up with a longer budget", test_no_second_warmup_with_a_longer_budget},
+    {"synchronous", test_synchronous_form},
+    {"a sole synchronous learner waits in the last round", test_a_sole_synchronous_learner_waits_in_the_last_round},
+    {"delayed commit", test_delayed_commit}, {"estimates", test_estimates_and_goodput})
