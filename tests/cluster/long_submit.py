@@ -2,21 +2,23 @@
 """The README's way from a script to a model: `make push`, `helm install` and `diloco submit`, with a real registry that
 needs a login. The learners' image has PyTorch and nothing of ours."""
 
+import array
 import contextlib
 import functools
+import itertools
 import json
+import math
 import os
 import re
 import shlex
 import signal
+import statistics
 import subprocess
 import sys
 import tempfile
 import textwrap
 import time
 from pathlib import Path
-
-import numpy as np
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from lib import kube, registry, stock_image, trainer
@@ -147,16 +149,18 @@ def user(server, name):
                 print(f"--- {process.args}\n{process.output()[-3000:]}", flush=True)
 
 
-def weights(folder):
+def weights(folder, count):
+    """Returns the shape of the exported matrix, and its first rows."""
     with (folder / "final/model.safetensors").open("rb") as file:
-        size = int.from_bytes(file.read(8), "little")
-        entry = json.loads(file.read(size))["weight"]
-    return np.memmap(file.name, np.float32, "r", 8 + size + entry["data_offsets"][0], tuple(entry["shape"]))
+        entry = json.loads(file.read(int.from_bytes(file.read(8), "little")))["weight"]
+        file.seek(entry["data_offsets"][0], os.SEEK_CUR)
+        return entry["shape"], [array.array("f", file.read(4 * entry["shape"][1])) for _ in range(count)]
 
 
 def validation_loss(folder):
-    text, logits = np.frombuffer(kube.real_text(1200).encode()[-100_000:], np.uint8), weights(folder)
-    return float((np.log(np.exp(logits).sum(axis=1))[text[:-1]] - logits[text[:-1], text[1:]]).mean())
+    text, logits = kube.real_text(1200).encode()[-100_000:], weights(folder, 128)[1]
+    norms = [math.log(sum(map(math.exp, row))) for row in logits]
+    return statistics.fmean(norms[before] - logits[before][after] for before, after in itertools.pairwise(text))
 
 
 def the_model_matches_a_local_run(server):
@@ -314,11 +318,9 @@ def syncers_size_themselves(server):
         print(f"the syncer of 100 M parameters: {seen}", flush=True)
         exits(submit, 0)
         check(seen["resources"]["limits"]["memory"] != "256Mi", "the syncer has the default limit")
-        table = weights(me.folder / "runs/large-1")
-        check(
-            table.shape == (100_000, 1000) and abs(table[:16].mean() - 1) < 0.3,
-            f"trained rows have a mean of {table[:16].mean()}",
-        )
+        shape, rows = weights(me.folder / "runs/large-1", 16)
+        mean = statistics.fmean(itertools.chain(*rows))
+        check(shape == [100_000, 1000] and abs(mean - 1) < 0.3, f"shape {shape}, and trained rows of mean {mean}")
 
 
 SCENARIOS = (

@@ -9,18 +9,15 @@ import subprocess
 import tempfile
 import urllib.error
 import urllib.request
-import warnings
 from pathlib import Path
 from types import SimpleNamespace
 
 from lib import cluster, kube, nodes
 from lib.settings import HOST_IP, STATE
 
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore", DeprecationWarning)
-    import crypt
-
 PKI = STATE / "pki"
+# For Debian's Python, because newer ones lack this module.
+BCRYPT = "import crypt; print(crypt.crypt(input(), crypt.mksalt(crypt.METHOD_BLOWFISH, rounds=16)))"
 
 
 def asks_for_login(host):
@@ -41,7 +38,7 @@ def running():
     host, password = f"{HOST_IP}:{cluster.free_port(HOST_IP)}", secrets.token_hex(16)
     with tempfile.TemporaryDirectory(prefix="diloco-registry-") as name:
         folder = Path(name)
-        hashed = crypt.crypt(password, crypt.mksalt(crypt.METHOD_BLOWFISH, rounds=16))
+        hashed = kube.run("/usr/bin/python3", "-c", BCRYPT, text=password).stdout.strip()
         (folder / "htpasswd").write_text(f"user:{hashed}\n")
         (folder / "config.yml").write_text(
             json.dumps(
