@@ -44,7 +44,7 @@ def running():
             json.dumps(
                 {
                     "version": "0.1",
-                    "log": {"level": "fatal", "accesslog": {"disabled": True}},
+                    "log": {"level": "error", "accesslog": {"disabled": True}},
                     "storage": {"filesystem": {"rootdirectory": str(folder / "data")}},
                     "auth": {"htpasswd": {"realm": "test", "path": str(folder / "htpasswd")}},
                     "http": {
@@ -57,9 +57,11 @@ def running():
         login = json.dumps({"auths": {host: {"auth": base64.b64encode(f"user:{password}".encode()).decode()}}})
         (folder / "auth.json").write_text(login)
         nodes.trust_registry(host, PKI / "ca.crt")
-        with subprocess.Popen(["docker-registry", "serve", folder / "config.yml"], stdin=subprocess.DEVNULL) as process:
+        command, log = ["docker-registry", "serve", folder / "config.yml"], folder / "log"
+        with log.open("w") as output, subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=output) as process:
             try:
-                kube.wait("the registry asks for a login", 30, lambda: asks_for_login(host))
+                kube.wait("the registry asks for a login", 30, lambda: process.poll() or asks_for_login(host))
+                kube.check(process.poll() is None, f"the registry ended: {log.read_text()}")
                 yield SimpleNamespace(
                     host=host,
                     environment={"REGISTRY_AUTH_FILE": str(folder / "auth.json"), "SSL_CERT_FILE": str(PKI / "ca.crt")},
