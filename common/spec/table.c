@@ -177,7 +177,7 @@ const struct dl_field dl_spec_fields[] = {
     U32("sync.overlap", sync.overlap, "2", 0, 1 << 20, FROZEN,
         "Training steps that an exchange may take before its result is due. Omitted: 2 plus the measured delay."),
     I64("sync.warmup.steps", sync.warmup.steps, "-1", DL_WARMUP_BY_LENGTH, 1 << 24, FROZEN,
-        "Steps of sync warm-up, which helps runs from random weights; -1: 3/8 of the steps that tokenBudget gives each "
+        "Steps of sync warm-up; -1: 3/8 of the steps that tokenBudget gives each "
         "learner when the job starts, at most 1000; 0: none."),
     U32("sync.warmup.interval", sync.warmup.interval, "1", 1, 1 << 20, FROZEN,
         "Steps between full-model syncs during warm-up. Afterwards it doubles up to three times while below "

@@ -604,7 +604,7 @@ spec:
                     default: {}
                     properties:
                       steps:
-                        description: "Steps of sync warm-up, which helps runs from random weights; -1: 3/8 of the steps that tokenBudget gives each learner when the job starts, at most 1000; 0: none."
+                        description: "Steps of sync warm-up; -1: 3/8 of the steps that tokenBudget gives each learner when the job starts, at most 1000; 0: none."
                         type: integer
                         format: int64
                         minimum: -1
