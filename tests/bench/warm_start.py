@@ -35,7 +35,7 @@ def serve(path, main):
             return
         die_with_parent()
         atexit._clear()  # These belong to the parent.
-        gc.freeze()  # A collection would copy every page of the heap.
+        gc.collect()  # Otherwise a full collection may be due in every child.
         signal.signal(signal.SIGCHLD, signal.SIG_IGN)
         while True:
             with listener.accept()[0] as client:
