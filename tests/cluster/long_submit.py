@@ -250,12 +250,10 @@ def printed_manifests_train(server):
             text=True,
         )
         me.namespace.kubectl("apply", "-f", "-", text=manifests)
-        wait("the first step", 180, lambda: me.tokens("mine") > 0)
-        for shard in range(2):
-            container = me.namespace.get("pod", f"mine-syncer-{shard}")["spec"]["containers"][0]
-            check(
-                {"name": "DILOCO_PARAMETERS_MAX", "value": "4000000"} in container["env"], f"shard {shard} is not sized"
-            )
+        wait("the job ends", 300, lambda: me.namespace.phase("mine") in ("Succeeded", "Failed"))
+        check(me.namespace.phase("mine") == "Succeeded", "the job failed")
+        annotations = me.namespace.get("statefulset", "mine-syncer")["metadata"]["annotations"]
+        check(annotations.get("diloco.dev/sized-for") == "4000000", f"the syncers were not sized: {annotations}")
 
 
 def syncers_size_themselves(server):
