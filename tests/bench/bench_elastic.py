@@ -90,7 +90,8 @@ def run(options, name, seed, path):
         "curve": sorted((at - began, validation_loss(model, weights)) for at, weights in snapshots),
         "final_loss": validation_loss(model, load_file(final)) if final.exists() else None, "cpu": 1 - idle / total}
     path.write_text(json.dumps(result))
-    print(f"{name}, trace {seed}: goodput {elastic_trace.goodput(result['steps'], trace, options.seconds):.3f}, "
+    seconds = options.seconds if trace else result["steps"][-1]["end"]
+    print(f"{name}, trace {seed}: goodput {elastic_trace.goodput(result['steps'], trace, seconds):.3f}, "
           f"CPUs {result['cpu']:.0%} busy", flush=True)
     if not options.keep_logs:
         shutil.rmtree(folder)
@@ -122,6 +123,8 @@ def figures_of_trace(options, seed, runs):
     for name, key in (("diloco", "elastic_goodput"), ("fixed", "elastic_goodput_fixed"),
                       ("torchft", "preempt_goodput_torchft"), ("ddp", "preempt_goodput_ddp")):
         figures[key] = elastic_trace.goodput(runs[name]["steps"], trace, options.seconds), "of the time"
+    steps = runs["undisturbed"]["steps"]
+    figures["elastic_goodput_undisturbed"] = elastic_trace.goodput(steps, [], steps[-1]["end"]), "of the time"
     for name in COMPARED:
         ranks = sum(step["ranks"] for step in runs[name]["steps"] if step["end"] <= times[name])
         figures[f"preempt_tokens_{name}"] = ranks * BATCH * elastic_trainer.LENGTH, "tokens"

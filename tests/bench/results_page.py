@@ -116,19 +116,16 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
         mean, low, high = (f"{scale * figure(name, key):{form}}" for key in ("value", "min", "max"))
         return f"{mean} ({low} to {high})"
 
-    def sooner(peer: str) -> str:
-        speedup = figure(f"preempt_speedup_{peer}")
-        return f"{speedup:.2f} times sooner" if speedup >= 1 else f"{1 / speedup:.2f} times later"
-
     goodput = {"diloco": "elastic_goodput", "torchft": "preempt_goodput_torchft", "ddp": "preempt_goodput_ddp"}
     ours, torchft, ddp = (percent(figure(name)) for name in goodput.values())
+    times = [f"{figure(f'preempt_seconds_{name}'):.0f}" for name in goodput]
     seconds = figure("preempt_trace_seconds")
     return Section(
         "preemptions", simulated.title,
-        f"**Preemptions.** With each of eight CPU ranks away for a fifth of the time, an 87 k-parameter model reached "
-        f"the same loss {sooner('ddp')} than with DDP and restarts, and {sooner('torchft')} than with torchft's "
-        f"fault-tolerant HSDP. The ranks that were present trained {ours} of the time; with torchft {torchft}, "
-        f"with DDP {ddp}.",
+        f"**Preemptions.** With each of eight CPU ranks away for a fifth of the time, on fast links, an 87 k-parameter "
+        f"model reached the same loss in {times[0]} s; with torchft's fault-tolerant HSDP in {times[1]} s, and with "
+        f"DDP and free checkpoints in {times[2]} s. The available ranks trained {ours} of the time (torchft {torchft}, "
+        f"DDP {ddp}), or {percent(figure('elastic_goodput_fixed'))} if learners cannot shrink.",
         "Seconds to the same validation loss under preemptions",
         [(label, figure(f"preempt_seconds_{name}"), name == "diloco") for name, label in SYSTEMS.items()],
         [table(["Mean (range) of three traces", "Goodput, %", "Thousand tokens to that loss", "Seconds", "Over ours"], [
@@ -136,17 +133,19 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
                spread(f"preempt_seconds_{name}"), "" if name == "diloco" else spread(f"preempt_speedup_{name}", ".2f")]
               for name, label in SYSTEMS.items()),
             ["Decoupled DiLoCo without shrinking", spread("elastic_goodput_fixed", scale=100), "", "", ""]]),
-         f"Goodput is the share of the available ranks' time spent on steps; `diloco sim` predicts "
-         f"{percent(figure('elastic_predicted'))}, and {percent(figure('elastic_predicted_fixed'))} without shrinking. "
-         f"A learner finishes its next step {figure('elastic_resize_seconds'):.1f} s after losing a rank, plus "
-         f"Python's start. The final loss is {spread('elastic_loss', '.3f')} times that of an undisturbed run at equal "
-         f"tokens. Only ours has an outer optimizer, so the times also reflect how much is learned per token.",
+         f"Goodput is the share of the available ranks' time spent on steps. A resize stops all of a learner's ranks "
+         f"for {figure('elastic_restart_seconds'):.1f} s, while torchft stops only a group of two. From losing a rank "
+         f"to the end of the next step, a learner takes {figure('elastic_resize_seconds'):.1f} s plus Python's start. "
+         f"The final loss is {spread('elastic_loss', '.3f')} times that of an undisturbed run at equal tokens.",
+         f"`diloco sim` predicts {percent(figure('elastic_predicted'))}, and "
+         f"{percent(figure('elastic_predicted_fixed'))} without shrinking. It leaves out the time spent in "
+         f"`learner.step`, which limits an undisturbed run to {percent(figure('elastic_goodput_undisturbed'))} here.",
          f"In a trace of {seconds:.0f} s, each rank of two sites is killed once without notice, and returns after "
-         f"{seconds / 5:.0f} s, or {seconds / 5 / figure('elastic_restart_seconds'):.0f} restart times. All systems "
+         f"{seconds / 5:.0f} s, or {seconds / 5 / figure('elastic_restart_seconds'):.1f} restart times. All systems "
          f"use loopback, steps padded to 0.75 s, a fixed 2 s for starting Python, and the constant AdamW rate that is "
-         f"best for DDP. Each learns of a kill at once; a lost node takes longer to detect. The target is the lowest "
+         f"best for DDP. Supervisors see a kill at once; a lost node takes longer to detect. The target is the lowest "
          f"loss that all three reach. Four runs of any system shared the machine, whose CPUs were at most "
-         f"{percent(figure('preempt_cpu_busy', 'max'))} busy over a run.",
+         f"{percent(figure('preempt_cpu_busy', 'max'))} busy over a run, and busier during restarts.",
          table(["System", "Setup"], [
              ["Decoupled DiLoCo", "`diloco run --nproc 2:4` at default settings, with one FSDP2 learner per site"],
              ["torchft", "FSDP2 replica groups of two ranks, regrouped within a site; an all-reduce at every step, "
@@ -302,8 +301,8 @@ def generate(root: pathlib.Path) -> dict[str, str]:
     """Return the text of each generated file."""
     figure = Figures(root / "tests/bench/baseline.json")
     simulated = failures(figure)
-    sections = [preemptions(figure, simulated) if figure.has("elastic_goodput") else simulated,
-                loss(root / "tests/experiment/results.json"), bandwidth(figure), overhead(figure)]
+    sections = [preemptions(figure, simulated), loss(root / "tests/experiment/results.json"), bandwidth(figure),
+                overhead(figure)]
     page = ["# Results", "<!-- Generated by `make results`; edit tests/bench/results_page.py instead. -->",
             "All models here are small and run on CPUs. A traffic saving is the bytes of a bf16 ring all-reduce at "
             "every step over the job's bytes, with each byte counted once. Speed and slow links were measured with "
@@ -314,8 +313,7 @@ def generate(root: pathlib.Path) -> dict[str, str]:
                  *([image(section, "results")] if section.bars else []), *section.blocks]
         link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
         bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
-    plotted = sections[0 if figure.has("elastic_goodput") else 2]
-    block = "\n".join(["", image(plotted, "docs/results"), "", *bullets, "", ""])
+    block = "\n".join(["", image(sections[0], "docs/results"), "", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:
         sys.exit("results: README.md lacks the marks around its results")
