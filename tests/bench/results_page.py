@@ -184,8 +184,7 @@ def loss(path: pathlib.Path) -> Section:
         [("Baseline", 100, False), *((row["method"], 100 * row["ratio"], True) for row in shown)],
         [table(["Run", "Seeds", "Loss ratio: mean (range)", "Baseline", "Traffic saving, whole run"],
                map(cells, shown)),
-         f"Command: `make experiment-long`. Most rows were measured without quantized updates, which understates their "
-         f"traffic saving. {more}"])
+         f"Command: `make experiment-long`. {more}"])
 
 
 def bandwidth(figure: Figures) -> Section:

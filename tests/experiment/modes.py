@@ -96,7 +96,7 @@ MODES = {
     **pair("vision_data_parallel", "vision_decoupled", "ViT", example="vit", steps=300, rate=0.0025, pace=0.04),
     **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, pace=0.05),
     **pair("finetune_data_parallel", "full_finetune", "distilgpt2, all weights", example="finetune", steps=48,
-           rate=0.0006, floor=0.3, pace=2),
+           rate=0.0004, floor=0.6, pace=2),
     **pair("lora_data_parallel", "lora_decoupled", "SmolLM2-135M with LoRA", example="lora", steps=60, learners=2,
            rate=0.001),
     "paced": variation("steps of 0.2 s", pace=0.2),
