@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what the exchange costs a large sharded learner, beside an earlier version of this project and torchft.
+"""Measures what the exchange costs a large sharded learner, beside torchft.
 
 A Transformer is sharded by FSDP2 over four CPU ranks, with gradients and AdamW state. A sleep replaces the GPU's
 compute, and weights move by synthetic steps. The job has no `sync` settings. Stalls are timed after its warm-up, in
@@ -19,17 +19,17 @@ import os
 import pathlib
 import re
 import statistics
-import subprocess
 import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests" / "integration"))
+sys.path[:0] = [str(ROOT / "tests" / "integration"), str(ROOT / "worker" / "python")]
 from figures import note
 from lib.ensemble import check
 from lib.warm import WarmJob
 
 # isort: split
+import diloco
 import torch
 import torch._dynamo
 from torch import distributed, nn
@@ -41,8 +41,7 @@ STEPS, STEP_TOKENS = 256, 1024
 SETTLING = 8  # Steps in which the exchange fills its buffers.
 MEASURED = slice(STEPS * 5 // 8 + SETTLING, STEPS * 5 // 8 + SETTLING + FRAGMENTS)  # The warm-up takes 5/8 of a job.
 TICK = 2.0 ** -12  # Each step adds it to the first element of every shard.
-EARLIER = "17278d8"
-METHODS = ("current", EARLIER, "torchft")
+METHODS = ("current", "torchft")
 YARDSTICKS = {"stall_over_copy": "the copy", "stall_cpu_over_copy": "the copy", "rank0_memory": "the other ranks",
               "donor_memory": "the usual peak", "steps_kept": "all steps"}
 
@@ -99,16 +98,10 @@ def time_copies(model):
     return times
 
 
-def package(tree):
-    sys.path.insert(0, str(tree / "worker" / "python"))
-    import diloco
-    return diloco
-
-
-def train(tree, width, pause):
+def train(width, pause):
     model = sharded(width)
     optimizer, copies, own = torch.optim.AdamW(model.parameters()), time_copies(model), shards(model)
-    with package(tree).Learner(model, optimizer=optimizer) as learner:
+    with diloco.Learner(model, optimizer=optimizer) as learner:
         gradients, steps, updates = [torch.empty_like(shard).uniform_(-1e-3, 1e-3) for shard in own], [], []
         while learner.ended is None:
             due = time.monotonic() + pause
@@ -125,7 +118,7 @@ def train(tree, width, pause):
             "kept": statistics.mean(float(shard[0]) for shard in own) / TICK / len(steps)}
 
 
-def join(tree, width):
+def join(width):
     """Takes the donor's state and leaves. Tensors of one shape share their memory, so that the machine holds both."""
     model, zeros = transformer(width), functools.cache(lambda _key, shape: torch.zeros(shape))
     model.load_state_dict({name: zeros("", own.shape) for name, own in model.state_dict().items()}, assign=True)
@@ -133,7 +126,7 @@ def join(tree, width):
     for own in model.parameters():
         moments = {key: zeros(key, own.shape) for key in ("exp_avg", "exp_avg_sq")}
         optimizer.state[own] = {"step": torch.zeros(()), **moments}
-    with package(tree).Learner(model, optimizer=optimizer) as learner:
+    with diloco.Learner(model, optimizer=optimizer) as learner:
         return learner.info.recovered_from
 
 
@@ -144,22 +137,20 @@ def peak(pid):
     return int(found[1]) * 1024 / 1e9
 
 
-def measure(tree, build, width, pause):
+def measure(build, width, pause):
     """Returns {figure: (value, unit, ratio or None)}."""
     job = WarmJob(build, STEPS * STEP_TOKENS, learners=1)
     job.job["spec"]["sync"] = {}
     job.job["spec"]["training"].update(batchSequences=1, model={"sequenceLength": STEP_TOKENS})
     job.job_file.write_text(json.dumps(job.job))
     with job:
-        job.fork_learner("donor", 0, functools.partial(train, tree, width, pause), RANKS)
+        job.fork_learner("donor", 0, functools.partial(train, width, pause), RANKS)
         pids, peaks = [job.processes[f"donor.{rank}"].pid for rank in range(RANKS)], []
         for step in (MEASURED.start, MEASURED.stop):
             job.until(lambda step=step: job.learner(0)["step"] > step, f"step {step}", 600)
             peaks.append([*map(peak, pids)])
-        job.fork_learner("joiner", 1, functools.partial(join, tree, width))
-        if job.result("joiner.0", 600) != 0:
-            check(tree != ROOT, "the joiner did not get the donor's state")
-            print(f"the donor of {EARLIER} timed out, as it does on a busy machine: its memory is a lower bound")
+        job.fork_learner("joiner", 1, functools.partial(join, width))
+        check(job.result("joiner.0", 600) == 0, "the joiner did not get the donor's state")
         peaks.append([*map(peak, pids)])
         syncer = peak(job.processes["syncer-0"].pid)
         ranks = [job.result(f"donor.{rank}", 600) for rank in range(RANKS)]
@@ -207,18 +198,13 @@ def measure_torchft(build, width, pause):
             for name, stall, copy in zip(("stall_over_copy", "stall_cpu_over_copy"), stalls, copies)}
 
 
-def measure_earlier(width, pause):
-    tree = pathlib.Path(subprocess.check_output([ROOT / "tests/compat/old_tree.sh", EARLIER], text=True).strip())
-    return measure(tree, tree / "build" / "release", width, pause)
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
     parser.add_argument("--sizes", nargs="+", choices=SIZES, default=SIZES)
     parser.add_argument("--methods", nargs="+", choices=METHODS, default=METHODS)
     options, stalls = parser.parse_args(), {}
-    methods = {"current": functools.partial(measure, ROOT, options.build), EARLIER: measure_earlier,
+    methods = {"current": functools.partial(measure, options.build),
                "torchft": functools.partial(measure_torchft, options.build)}
     print("CPU ranks; a sleep replaces the GPU's compute")
     for method in options.methods:

@@ -55,11 +55,10 @@ class Section:
 
 
 class Figures:
-    """The stored benchmark figures. It remembers which were read, to say where they come from."""
+    """The stored benchmark figures."""
 
     def __init__(self, path: pathlib.Path) -> None:
         self.stored = json.loads(path.read_text(encoding="utf-8"))
-        self.commits: set[str] = set()
 
     def has(self, name: str) -> bool:
         return name in self.stored["figures"]
@@ -67,16 +66,14 @@ class Figures:
     def __call__(self, name: str, key: str = "value") -> Any:
         if not self.has(name):
             sys.exit(f"results: no figure {name} in baseline.json; run its benchmark with make bench-baseline")
-        self.commits.add(self.stored["figures"][name]["commit"])
         return self.stored["figures"][name][key]
 
     def ranged(self, name: str, form: str) -> str:
         return f"{self(name):{form}} ({self(name, 'min'):{form}} to {self(name, 'max'):{form}}) {self(name, 'unit')}"
 
     def source(self, benchmarks: str) -> str:
-        commits = ", ".join(f"`{commit}`" for commit in sorted(self.commits))
-        machine, self.commits = self.stored["machine"], set()
-        return f'Command: `make bench ONLY="{benchmarks}"`, at {commits}, on {machine["cores"]} {machine["cpu"]} cores.'
+        machine = self.stored["machine"]
+        return f'Command: `make bench ONLY="{benchmarks}"`, on {machine["cores"]} {machine["cpu"]} cores.'
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -190,7 +187,7 @@ def loss(path: pathlib.Path) -> Section:
 def bandwidth(figure: Figures) -> Section:
     def cells(name: str) -> list[object]:
         merged, pace, loss_ratio = (figure(f"links_{name}_{key}", "ratio") for key in ("merged", "pace", "loss"))
-        saving = f"{figure(f'links_{name}_saving'):.0f}" if figure.has(f"links_{name}_saving") else ""
+        saving = f"{figure(f'links_{name}_whole_saving'):.0f}" if figure.has(f"links_{name}_whole_saving") else ""
         return [*LINKS[name], f"{round(100 * merged, 1):g} %", f"{pace:.2f}", f"{loss_ratio:.3f}", saving]
 
     ours, torchft, ddp = (figure(f"links_seconds_{name}") for name in ("diloco", "torchft", "ddp"))
@@ -198,8 +195,8 @@ def bandwidth(figure: Figures) -> Section:
         "bandwidth", "What bandwidth a job needs",
         f"**Slow links.** At an emulated 700 kbit/s, an 87 k-parameter model reached DDP's loss "
         f"{figure('links_speedup_ddp'):.0f} times sooner than DDP in bf16, and {figure('links_speedup_torchft'):.1f} "
-        f"times sooner than torchft, which sent float32. At 49 kbit/s, the middle of a run moved "
-        f"{figure('links_narrow_49k_saving'):.0f} times fewer bytes than a bf16 ring all-reduce, for "
+        f"times sooner than torchft, which sent float32. At 49 kbit/s, a whole run moved "
+        f"{figure('links_narrow_49k_whole_saving'):.0f} times fewer bytes than a bf16 ring all-reduce, for "
         f"{percent(figure('links_narrow_49k_loss', 'ratio') - 1, 1)} more loss than on unlimited links.",
         "Seconds until four learners at 700 kbit/s reach DDP's loss",
         [("Decoupled DiLoCo", ours, True), ("torchft 0.2.0, streaming DiLoCo in float32", torchft, False),
@@ -208,8 +205,7 @@ def bandwidth(figure: Figures) -> Section:
          "DDP's validation loss after 200 steps.",
          "In the table, four learners train without `sync` settings. Round trips take 24 ms, or 80 ms for the larger "
          "model. Steps are padded with sleep. Loss and pace (steps per second) are relative to unlimited links. Merged "
-         "share and pace are the worst learner's. Traffic includes headers, and is counted from 50 to 90 % of the run, "
-         "so it leaves out the warm-up and the final transfer. "
+         "share and pace are the worst learner's. Traffic is that of the whole run, with headers. "
          "[Slow links](slow-links.md) has the rule for other sizes.",
          table(["Parameters and run", "Links", "Seeds", "Merged", "Pace", "Loss", "Traffic saving"], map(cells, LINKS)),
          "One seed varies by about 1 % in loss. A ratio below 1 probably comes from slow learners joining late, which "
@@ -266,7 +262,8 @@ def overhead(figure: Figures) -> Section:
               f"{figure('broadcast_cpu'):.2f} without TLS"],
              ["The built-in trainer, 50 M parameters", figure.ranged("trainer_50m_2t", ".0f"),
               f"{figure('pytorch_compiled_50m_2t'):.0f} with `torch.compile`"]]),
-         "All processes share the cores and use loopback, so a round's arithmetic cannot overlap its transfers. "
+         "All processes share the cores and use loopback, so a round's arithmetic cannot overlap its transfers. The "
+         "rounds use `outerOptimizer.type: sgd`, as Gloo's outer step does. "
          + figure.source("large pytorch syncer transport trainer"), *cost(figure)])
 
 
@@ -304,8 +301,8 @@ def generate(root: pathlib.Path) -> dict[str, str]:
                 overhead(figure)]
     page = ["# Results", "<!-- Generated by `make results`; edit tests/bench/results_page.py instead. -->",
             "All models here are small and run on CPUs. A traffic saving is the bytes of a bf16 ring all-reduce at "
-            "every step over the job's bytes, with each byte counted once. Speed and slow links were measured with "
-            "the outer optimizer `sgd`. The [benchmarks](../tests/bench/README.md) have more figures."]
+            "every step over the job's bytes, with each byte counted once. The "
+            "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each."]
     bullets = []
     for section in sections:
         page += [f"## {section.title}", section.headline.partition("** ")[2],
