@@ -49,7 +49,9 @@ def learn(is_donor):
         model.register_parameter(f"weight{i}", torch.nn.Parameter(positions / 1024))
     model = shard(model) if "RANK" in os.environ else model
     optimizer, steps = Stamping(model.parameters()), set()
+    scaler = torch.amp.GradScaler("cpu", init_scale=8 if is_donor else 2)
     with diloco.Learner(model, optimizer=optimizer) as learner:
+        check(scaler.get_scale() == 8, "this rank did not get the donor's scale")
         for state in optimizer.state.values():
             stamp, position = (unexchanged.whole(state[key]).flatten() for key in ("stamp", "position"))
             check(torch.equal(position - stamp, torch.arange(len(stamp))), "an element's values are from two steps")

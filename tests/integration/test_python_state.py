@@ -231,7 +231,7 @@ def test_the_optimizer_file_of_an_earlier_stop_is_not_loaded(_build):
     def train(learner, tokens, stops=False):
         files = state_files.StateFiles(folder, learner, [("optional/rest", 8)])
         files.save_position(dict, tokens)
-        if stops and files.save_optimizers(lambda chunk: ctypes.memmove(chunk.bytes, b"%8d" % tokens, 8)):
+        if stops and files.save_optimizers(lambda chunks: ctypes.memmove(chunks[0].bytes, b"%8d" % tokens, 8)):
             files.save_position(dict, tokens, is_final=True)
         os.utime(folder / f"learner-{learner}.json", (tokens, tokens))
         return files

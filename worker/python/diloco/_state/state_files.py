@@ -25,10 +25,28 @@ CHUNK_BYTES = 32 << 20  # The last part, which cannot be divided, is always smal
 AHEAD_MAX = 1.05  # A position further ahead of the job's tokens than this is from before a rollback.
 
 
-def _chunks(part: int, size: int) -> Iterator[tuple[StateRange, ctypes.Array[ctypes.c_char]]]:
-    for offset in range(0, size, CHUNK_BYTES):
-        data = ctypes.create_string_buffer(min(CHUNK_BYTES, size - offset))
-        yield StateRange(state=part, offset=offset, size=len(data), bytes=ctypes.addressof(data)), data
+class _Chunk:
+    """Consecutive bytes of one part."""
+
+    def __init__(self, part: int, offset: int, part_size: int) -> None:
+        self.data = ctypes.create_string_buffer(min(CHUNK_BYTES, part_size - offset))
+        self.range = StateRange(state=part, offset=offset, size=len(self.data), bytes=ctypes.addressof(self.data))
+        self.ends_part = offset + len(self.data) == part_size
+
+
+def _batches(sizes: list[int]) -> Iterator[list[_Chunk]]:
+    """Yield the chunks of all parts in order, up to CHUNK_BYTES at a time, since each transfer involves all ranks."""
+    batch: list[_Chunk] = []
+    room = CHUNK_BYTES
+    for part, size in enumerate(sizes):
+        for offset in range(0, size, CHUNK_BYTES):
+            if min(CHUNK_BYTES, size - offset) > room:
+                yield batch
+                batch, room = [], CHUNK_BYTES
+            batch.append(_Chunk(part, offset, size))
+            room -= len(batch[-1].data)
+    if batch:
+        yield batch
 
 
 class StateFiles:
@@ -97,36 +115,37 @@ class StateFiles:
             is_final = False
         return {**newest, "final": is_final}
 
-    def save_optimizers(self, read: Callable[[StateRange], object]) -> bool:
+    def save_optimizers(self, read: Callable[[list[StateRange]], object]) -> bool:
         """Write each part, which `read` provides in chunks, with its CRC-32. Return whether that worked."""
         try:
             with job.replacing(self._optimizers) as file:
                 if file is None:
                     return True
-                for part, size in enumerate(self._sizes):
-                    crc = 0
-                    for chunk, data in _chunks(part, size):
-                        read(chunk)
-                        file.write(data)
-                        crc = zlib.crc32(data, crc)
-                    file.write(crc.to_bytes(4, "little"))
+                crc = 0
+                for batch in _batches(self._sizes):
+                    read([chunk.range for chunk in batch])
+                    for chunk in batch:
+                        file.write(chunk.data)
+                        crc = zlib.crc32(chunk.data, crc if chunk.range.offset else 0)
+                        if chunk.ends_part:
+                            file.write(crc.to_bytes(4, "little"))
         except OSError as error:
             log.warning("cannot save the optimizer state in %s, so it will start fresh: %s", self._optimizers, error)
             return False
         return True
 
-    def load_optimizers(self, write: Callable[[StateRange], object]) -> bool:
+    def load_optimizers(self, write: Callable[[list[StateRange]], object]) -> bool:
         """Pass each saved part to `write` in chunks. Return whether all were there and intact."""
         try:
             with open(self._optimizers, "rb") as file:
-                for part, size in enumerate(self._sizes):
-                    crc = 0
-                    for chunk, data in _chunks(part, size):
-                        is_whole, crc = file.readinto(data) == chunk.size, zlib.crc32(data, crc)
-                        is_last = chunk.offset + chunk.size == size
-                        if not is_whole or (is_last and file.read(4) != crc.to_bytes(4, "little")):
-                            raise OSError(f"part {part} is damaged")
-                        write(chunk)
+                crc = 0
+                for batch in _batches(self._sizes):
+                    for chunk in batch:
+                        is_whole = file.readinto(chunk.data) == len(chunk.data)
+                        crc = zlib.crc32(chunk.data, crc if chunk.range.offset else 0)
+                        if not is_whole or (chunk.ends_part and file.read(4) != crc.to_bytes(4, "little")):
+                            raise OSError(f"part {chunk.range.state} is damaged")
+                    write([chunk.range for chunk in batch])
         except OSError as error:
             log.warning("cannot load the optimizer state from %s, so it starts fresh: %s", self._optimizers, error)
             return False

@@ -69,8 +69,7 @@ class TrainingState:
         optimizers = [*sorted(family.named, key=place), *sorted(family.others, key=place)]
         are_new = [not any(optimizer.state.values()) for optimizer in optimizers]
         self.schedule = None if scheduler is False else Schedule(optimizers, scheduler, set(order))
-        self._scalers = _find_scalers() if scaler is None else objects.flatten(scaler, "scaler")
-        self._awaits_scaler = scaler is None and not self._scalers  # The script may create it after the learner.
+        self._scalers, self._seeks_scaler = objects.flatten(scaler, "scaler"), scaler is None
         if ranks.gather(torch.tensor([len(optimizers)])).unique().numel() > 1:
             log.warning("the ranks of this learner have different numbers of optimizers, so their state is neither "
                         "handed to joiners nor saved. Use one optimizer for all stages of a rank")
@@ -122,13 +121,13 @@ class TrainingState:
     def lead_state(self, kind: int, part: int, address: int | None) -> int:
         """Copy a whole part to (READ) or from (WRITE) an address. Writing without one discards what has arrived."""
         if address:
-            self._copy_now(kind, library.StateRange(state=part, size=self.parts[part][1], bytes=address))
+            self._copy_now(kind, [library.StateRange(state=part, size=self.parts[part][1], bytes=address)])
         else:
             self._rest = {}  # `begin` resets the tensors.
         return 0
 
-    def _copy_now(self, kind: int, piece: library.StateRange) -> None:
-        self._copy(kind, [piece])
+    def _copy_now(self, kind: int, ranges: list[library.StateRange]) -> None:
+        self._copy(kind, ranges)
         self.exchange.finish()
 
     def _copy(self, kind: int, ranges: list[library.StateRange]) -> None:
@@ -208,7 +207,7 @@ class TrainingState:
             self.steps = int(self._rest.get("steps", 0))
             for state, captured in zip(self._optimizers if has_tensors else (), self._rest.get("optimizers", ())):
                 state.restore(captured, with_settings=is_trusted)
-            self._load_scalers()
+            self._load_scalers(captures=False)
             if self.schedule is not None:
                 self.schedule.begin(self._rest.get("schedule"), info.tokens_all > 0, self._pace(progress, 0, info))
         except (KeyError, TypeError, ValueError, AttributeError) as error:
@@ -230,9 +229,8 @@ class TrainingState:
             self._has_stepped = True
             if self.steps == 0 and info.tokens_all > 0:
                 self.steps = info.tokens_all // (tokens * max(info.learners, 1)) if tokens > 0 else 0
-            if self._awaits_scaler:
-                self._scalers = _find_scalers()
-                self._load_scalers()
+            if self._seeks_scaler and not self._scalers:  # The script may have created it after the learner.
+                self._load_scalers(captures=self._ranks.is_leader)
         self.steps += 1
         if self.schedule is not None:
             self.schedule.stepped(self.steps)
@@ -266,6 +264,10 @@ class TrainingState:
         if self.schedule is not None:
             self.schedule.close()
 
-    def _load_scalers(self) -> None:
-        for scaler, state in zip(self._scalers, self._rest.get("scalers", ())):
+    def _load_scalers(self, captures: bool) -> None:
+        """The search for a scaler reads the whole heap, so a rank skips it unless it has state to load or capture."""
+        states = self._rest.get("scalers", ())
+        if self._seeks_scaler and (states or captures):
+            self._scalers = _find_scalers()
+        for scaler, state in zip(self._scalers, states):
             scaler.load_state_dict(objects.merged(scaler.state_dict(), state))
