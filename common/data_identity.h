@@ -15,8 +15,13 @@
 bool dl_data_identity_differs(const char *kept, const char *theirs, char *out, size_t size);
 
 /* Whether two identities of one stream differ only in how it is cut into positions: in `layout`, and in the `span` that
- * follows from it. A learner can read any layout, so it adopts the job's. */
+ * follows from it. A learner can read any layout, so it adopts the job's. It can also count batches if the job does;
+ * the other words then tell nothing until it has. */
 bool dl_data_identity_differs_in_layout(const char *kept, const char *theirs);
+
+/* Whether `kept` numbers the data in a way that Python packages before 0.2.0 lack, and `theirs` in their way: a stream
+ * in blocks against one in batches, or an equally long dataset in the script's order against the job's. */
+bool dl_data_identity_predates(const char *kept, const char *theirs);
 
 /* The value of the word `key` as a number to this base; 0 when there is none. */
 uint64_t dl_data_identity_number(const char *identity, const char *key, int base);

@@ -208,6 +208,18 @@ static enum dl_rc check_manifest(const struct sy_core *core, const struct sy_app
     return DL_OK;
 }
 
+/* The Python package recognizes these by their first word (Sampler._adopt). */
+static const char *data_remedy(const char *kept, const char *theirs)
+{
+    if (dl_data_identity_differs_in_layout(kept, theirs)) {
+        return "the learner joins again with the job's layout";
+    }
+    if (dl_data_identity_predates(kept, theirs)) {
+        return "upgrade a package older than 0.2.0, or start a new job with DILOCO_LEDGER=0.1 on all learners";
+    }
+    return "put them back, or raise spec.training.data.revision";
+}
+
 static enum dl_rc deny_mismatch(const struct sy_core *core, const struct sy_application *application,
                                 enum sy_subject subject, uint64_t value, bool is_final, struct dl_wire_refuse *refuse)
 {
@@ -223,12 +235,11 @@ static enum dl_rc deny_mismatch(const struct sy_core *core, const struct sy_appl
                     is_final ? "load the same base model and revision everywhere, and seed any random frozen part"
                              : pending);
     }
+    const char *kept = core->admission.data, *theirs = application->hello->data;
     char differences[130];
-    (void)dl_data_identity_differs(core->admission.data, application->hello->data, differences, sizeof differences);
-    const char *remedy = dl_data_identity_differs_in_layout(core->admission.data, application->hello->data)
-                             ? "the learner joins again with the job's layout"
-                             : "put them back, or raise spec.training.data.revision";
-    return deny(refuse, code, "other data than the job's: %s; %s", differences, is_final ? remedy : pending);
+    (void)dl_data_identity_differs(kept, theirs, differences, sizeof differences);
+    return deny(refuse, code, "other data than the job's: %s; %s", differences,
+                is_final ? data_remedy(kept, theirs) : pending);
 }
 
 /* --- events --- */

@@ -1,6 +1,8 @@
-"""A training script written against the oldest supported Python API: regression_learner.py plain|batchnorm|named.
+"""A training script written against the oldest supported Python API: regression_learner.py KIND.
 
-test_mixed_pytorch.py runs it with the old and the new package. Its last line reports the result as JSON.
+KIND is plain, batchnorm or named for the model's buffers, or seeded or stream for another loader. Streams need the
+package of commit 66740dd. test_mixed_pytorch.py runs it with the old and the new package. Its last line reports the
+result as JSON.
 """
 import json
 import sys
@@ -9,15 +11,27 @@ import time
 import diloco
 import torch
 from torch import nn
-from torch.utils.data import DataLoader, TensorDataset
+from torch.utils.data import DataLoader, DistributedSampler, IterableDataset, TensorDataset
+
+
+class Rows(IterableDataset):
+    def __iter__(self):
+        return zip(inputs, targets)
+
 
 torch.set_num_threads(1)
 torch.manual_seed(0)
 inputs = torch.randn(4096, 8)
 targets = inputs @ torch.randn(8, 1)
-norm = nn.BatchNorm1d(16) if sys.argv[1] != "plain" else nn.Identity()
+norm = nn.BatchNorm1d(16) if sys.argv[1] in ("batchnorm", "named") else nn.Identity()
 model = nn.Sequential(nn.Linear(8, 16), norm, nn.Linear(16, 1))
-loader = DataLoader(TensorDataset(inputs, targets), batch_size=32, shuffle=True)
+dataset = TensorDataset(inputs, targets)
+if sys.argv[1] == "stream":
+    loader = DataLoader(Rows(), batch_size=32)
+elif sys.argv[1] == "seeded":
+    loader = DataLoader(dataset, batch_size=32, sampler=DistributedSampler(dataset, num_replicas=1, rank=0))
+else:
+    loader = DataLoader(dataset, batch_size=32, shuffle=True)
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.005)
 buffers = ["1.running_mean"] if sys.argv[1] == "named" else []
 

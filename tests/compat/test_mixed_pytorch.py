@@ -1,4 +1,7 @@
-"""PyTorch learners with the package and library of $OLD_TREE train beside current ones. Run by upgrade.sh."""
+"""PyTorch learners with the package and library of $OLD_TREE or $STREAM_TREE train beside current ones.
+
+upgrade.sh runs it. $STREAM_TREE is the first version with streams.
+"""
 import json
 import os
 import sys
@@ -13,14 +16,14 @@ from stored_run import call
 
 
 def train(build, order, model, *environment, refusal=None):
-    old = Path(os.environ["OLD_TREE"])
+    old = Path(os.environ["STREAM_TREE" if model == "stream" else "OLD_TREE"])
     versions = {"old": (old, old / "build" / "release"), "new": (HERE.parents[1], Path(build).resolve())}
     job = manifest(TEXT)
     job["spec"] |= {"training": {"tokenBudget": 10**9}, "sync": {"fragments": 2, "warmup": {"steps": 50}}}
     with Ensemble(build, job, text=False) as ensemble:
         ensemble.start_syncers()
         for number, version in enumerate(order):
-            tree, built = versions[version]
+            tree, built = versions[version.split("-")[0]]
             process = ensemble.start(version, [
                 "env", *environment,
                 f"PYTHONPATH={tree}/worker/python", f"DILOCO_LIBRARY={built}/lib/libdiloco.so.0",
@@ -29,7 +32,9 @@ def train(build, order, model, *environment, refusal=None):
             wait(lambda n=number, p=process: p.poll() is not None or ensemble.learner(n)["pushesMerged"] >= 20, 120,
                  f"merged pushes of the {version} learner")
             if refusal and number == 1:
-                check(process.poll() == 1 and refusal in ensemble.log(version), f"no refusal with {refusal}")
+                check(process.poll() in (1, 3) and refusal in ensemble.log(version), f"no refusal with {refusal}")
+                merged = ensemble.learner(0)["pushesMerged"]
+                wait(lambda m=merged: ensemble.learner(0)["pushesMerged"] > m, 60, "a merge after the refusal")
                 return None
             check(process.poll() is None, f"the {version} learner exited with {process.returncode}")
         ensemble.post("/finish")
@@ -66,6 +71,19 @@ def test_the_refusal_for_named_buffers_names_the_remedy(build):
     train(build, ("new", "old"), "named", "DILOCO_BUFFERS=named")
 
 
+def test_a_stream_that_old_learners_began(build):
+    train(build, ("old", "old-too"), "stream")
+    train(build, ("old", "new"), "stream")
+
+
+def test_the_refusal_for_a_newer_ledger_names_the_remedy(build):
+    """Old packages know neither streams in blocks nor the order of a script's sampler."""
+    for loader in ("stream", "seeded"):
+        train(build, ("new", "old"), loader, refusal="DILOCO_LEDGER=0.1")
+        train(build, ("new", "old"), loader, "DILOCO_LEDGER=0.1")
+
+
 if __name__ == "__main__":
     main([test_new_joins_old_with_buffers, test_old_joins_new, test_old_joins_new_with_buffers,
-          test_the_refusal_for_named_buffers_names_the_remedy])
+          test_the_refusal_for_named_buffers_names_the_remedy, test_a_stream_that_old_learners_began,
+          test_the_refusal_for_a_newer_ledger_names_the_remedy])

@@ -12,6 +12,7 @@ shift
 trees=$(realpath -m "${OLD_TREES:-build/old}")
 oldest_data=74fa5fc
 oldest_programs=17278d8
+oldest_streams=66740dd
 
 for commit in $oldest_data $oldest_programs; do
     tests/compat/old_tree.sh "$commit" > /dev/null
@@ -25,6 +26,8 @@ for part in "$@"; do
             release/test_upgrade.py "$OLD_TREE/build/release/bin" "$build/bin"
             ;;
         pytorch)
+            STREAM_TREE=$(tests/compat/old_tree.sh $oldest_streams)
+            export STREAM_TREE
             "$(tests/pytorch.sh)" tests/compat/test_mixed_pytorch.py --build "$build"
             ;;
         cluster)

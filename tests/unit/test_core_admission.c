@@ -29,13 +29,12 @@ static void leave(struct rig *rig, uint32_t id)
 }
 
 /* Acts as the shell. Returns ADMITTED or the refusal's code. */
-static int apply(struct rig *rig, uint32_t id, unsigned kind)
+static int apply_with(struct rig *rig, uint32_t id, unsigned kind, const char *data)
 {
     struct dl_wire_hello hello = rig_hello_of(rig, (int32_t)id, id + 100);
     snprintf(hello.trainer, sizeof hello.trainer, "%s frozen=f%u", (kind & BUILT_IN) != 0 ? "builtin" : "torch",
              kind & FROZEN);
-    snprintf(hello.data, sizeof hello.data, "files=%u sequence=128 seed=%u layout=%s", kind & DATA, 1 + (kind & SEED),
-             (kind & CUT) != 0 ? "32x1x4 span=4096" : "8x4x2");
+    snprintf(hello.data, sizeof hello.data, "%s", data);
     const struct sy_application application = {.hello = &hello, .layout_hash = LAYOUT + (kind & TENSORS)};
     struct sy_ruling ruling;
     if (sy_core_on_application(rig->core, &application, &ruling, &rig->refuse) != DL_OK) {
@@ -46,6 +45,14 @@ static int apply(struct rig *rig, uint32_t id, unsigned kind)
     }
     CU_ASSERT_EQUAL_FATAL(rig_hello(rig, &hello, &members[id]), DL_OK);
     return ADMITTED;
+}
+
+static int apply(struct rig *rig, uint32_t id, unsigned kind)
+{
+    char data[DL_WIRE_DATA_MAX];
+    snprintf(data, sizeof data, "files=%u sequence=128 seed=%u layout=%s", kind & DATA, 1 + (kind & SEED),
+             (kind & CUT) != 0 ? "32x1x4 span=4096" : "8x4x2");
+    return apply_with(rig, id, kind, data);
 }
 
 /* Starts a new core from what the shell would have stored. */
@@ -202,6 +209,42 @@ static void test_the_first_layout_of_a_stream_needs_no_vote(void)
     rig_free(rig);
 }
 
+static const char blocks[] = "layout=4096x64x128 shards=262144 seed=0 content=1a span=16777216";
+static const char batches[] = "parts=4096 batch_size=128 num_workers=8 ranks=8 seed=0 content=2b span=16777216";
+
+static void test_newer_learners_do_not_outvote_a_stream_in_batches(void)
+{
+    struct rig *rig = start(LEARNERS, DL_TRUST_KNOWN);
+    CU_ASSERT_EQUAL(apply_with(rig, 7, RIGHT, batches), ADMITTED);
+    for (uint32_t id = 0; id < 7; id++) {
+        CU_ASSERT_EQUAL(apply_with(rig, id, RIGHT, blocks), DL_REFUSE_DATA);
+        CU_ASSERT_PTR_NOT_NULL(strstr(rig->refuse.text, "num_workers 8, here none"));
+    }
+    CU_ASSERT_STRING_EQUAL(sy_core_data_identity(rig->core), batches);
+    rig_free(rig);
+}
+
+static void test_an_older_package_is_told_how_to_join(void)
+{
+    const struct {
+        const char *job, *learner;
+        bool is_older;
+    } cases[] = {{blocks, batches, true},
+                 {"items=9 order=torch0", "items=9 seed=0", true},
+                 {"items=9 order=own5c", "items=9 order=kept", true},
+                 {"items=9 order=torch0", "items=8 seed=0", false},
+                 {"items=9 order=torch0", "items=9 order=torch1", false},
+                 {"items=9 seed=0", "items=9 seed=1", false}};
+    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
+        struct rig *rig = start(2, DL_TRUST_KNOWN);
+        CU_ASSERT_EQUAL(apply_with(rig, 0, RIGHT, cases[i].job), ADMITTED);
+        CU_ASSERT_EQUAL(apply_with(rig, 1, RIGHT, cases[i].learner), DL_REFUSE_DATA);
+        CU_ASSERT_EQUAL(strstr(rig->refuse.text, "DILOCO_LEDGER=0.1 on all learners") != NULL, cases[i].is_older);
+        CU_ASSERT_STRING_EQUAL(sy_core_data_identity(rig->core), cases[i].job);
+        rig_free(rig);
+    }
+}
+
 UNIT_MAIN("core_admission", {"the order of arrival does not matter", test_the_order_of_arrival_does_not_matter},
           {"the manifest decides the seed", test_the_manifest_decides_the_seed},
           {"a built-in learner does not take over a custom job",
@@ -210,4 +253,6 @@ UNIT_MAIN("core_admission", {"the order of arrival does not matter", test_the_or
           {"a learner that left without training decides nothing",
            test_a_learner_that_left_without_training_decides_nothing},
           {"the first layout of a stream needs no vote", test_the_first_layout_of_a_stream_needs_no_vote},
+          {"newer learners do not outvote a stream in batches", test_newer_learners_do_not_outvote_a_stream_in_batches},
+          {"an older package is told how to join", test_an_older_package_is_told_how_to_join},
           {"merged work settles the job", test_merged_work_settles_the_job})

@@ -187,7 +187,7 @@ class Sampler(torch.utils.data.Sampler):
         """Returns whether this learner can join again, after the job has refused it for its order alone.
 
         One shuffle is as good as another, so the job's takes over. Any other sampler stays the script's."""
-        found = re.search(r"other data than the job's: ((?:(?:seed|order) \S+, here \S+; )+)put ", refusal)
+        found = re.search(r"other data than the job's: ((?:(?:seed|order) \S+, here \S+; )+)(?:put|upgrade) ", refusal)
         job = re.search(r"(seed|order) (?!none,)(\S+),", found[1]) if found else None
         if job is None or self._word is not None or not re.search(r"torch|own", found[1]):
             return False

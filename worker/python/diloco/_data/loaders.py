@@ -10,7 +10,7 @@ import torch.distributed as dist
 from torch.utils.data import BatchSampler, DistributedSampler, IterableDataset, RandomSampler, SequentialSampler
 
 from .. import chance
-from .._runtime.job import planned_learners
+from .._runtime.job import admits_older_packages, planned_learners
 from .order import JobOrder, ScriptOrder, TorchOrder
 
 _CHOSEN_SEED_MAX = 1 << 32  # PyTorch seeds itself with a larger number.
@@ -119,11 +119,12 @@ class SamplerSlot:
         is_any_shuffle = isinstance(order, JobOrder) and order.is_shuffle
         is_shuffle = type(sampler) is RandomSampler and _is_permutation(sampler, items)
         # Several learners take turns in no fixed order anyway. The job's shuffle lets them differ in seeds and ranks.
-        if planned_learners() > 1 and (is_shuffle or isinstance(order, TorchOrder)):
+        learners = 2 if admits_older_packages() else planned_learners()
+        if learners > 1 and (is_shuffle or isinstance(order, TorchOrder)):
             order, is_any_shuffle = JobOrder(items, 0), True
         is_cut = limit is not None and order is not None and limit < len(sampler)
         # A job's only learner repeats the seeded script's draws. Several need an order that no seed can split.
-        continues = planned_learners() == 1 and torch.initial_seed() < _CHOSEN_SEED_MAX
+        continues = learners == 1 and torch.initial_seed() < _CHOSEN_SEED_MAX
         self.spare = ScriptOrder(sampler, self._loader, limit, is_shuffle, not continues)
         is_alone = not (dist.is_available() and dist.is_initialized() and dist.get_world_size() > 1)
         if order is None or (continues and is_alone and is_shuffle if is_any_shuffle else is_cut):

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import torch
 
 from .. import chance, library
+from .._runtime.job import admits_older_packages
 from ..ranks import Ranks
 from . import fingerprint, loaders
 from .bookmarks import Bookmarks
@@ -88,6 +89,9 @@ class Stream:
         self._ranks = None if self.only_leader_reads or ranks.size == 1 else ranks
         self._reads = ranks.is_leader or not self.only_leader_reads
         if not self._reads:
+            return
+        if admits_older_packages():
+            self._count_batches("DILOCO_LEDGER=0.1 is set")
             return
         try:
             self._survey = survey(self._parts, self._ranks, data_parallel, self._seed)

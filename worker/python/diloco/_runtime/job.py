@@ -64,6 +64,14 @@ def exchanges_buffers() -> bool:
     return value == "all"
 
 
+def admits_older_packages() -> bool:
+    """Return whether the data must be numbered as in version 0.1.0, so that its learners can join."""
+    value = os.environ.get("DILOCO_LEDGER", "")
+    if value not in ("", "0.1"):
+        raise Error(f"DILOCO_LEDGER is {value!r}: set it to 0.1, or unset it")
+    return bool(value)
+
+
 def run_state_folder() -> pathlib.Path | None:
     """Return the folder that holds the syncers' state folders under `diloco run`."""
     run = os.environ.get("DILOCO_RUN")
