@@ -204,7 +204,7 @@ def traffic_saving(samples, size, parameters):
 
 
 def measure(build, names, seeds_max):
-    """Returns the figures of each row: the mean over its seeds, but the worst merged share."""
+    """Returns the figures of each row: the mean over its seeds, but the worst merged share, and each seed's loss."""
     runs = {}
     for at_once in sorted({ROWS[name].size.jobs_at_once for name in names}):
         with concurrent.futures.ThreadPoolExecutor(at_once) as pool:
@@ -215,6 +215,8 @@ def measure(build, names, seeds_max):
     errors = {name: run.exception() for name in names for run in runs[name] if run.exception()}
     rows = {name: {key: (min if key == "merged" else statistics.mean)(run.result()[key] for run in runs[name])
                    for key in runs[name][0].result()} for name in names if name not in errors}
+    for name, row in rows.items():
+        row["losses"] = [run.result()["loss"] for run in runs[name]]
     return rows, errors
 
 
@@ -222,6 +224,8 @@ def figures_of(rows):
     def figure(name, key):
         line = {"name": f"links_{name}_{key}", "value": rows[name][key], "unit": units[key]}
         baseline = ROWS[name].size.name
+        if key == "loss":
+            line.update(min=min(rows[name]["losses"]), max=max(rows[name]["losses"]))
         if key in references:
             line.update(ratio=line["value"], ratio_to=references[key])
         elif baseline in rows:
