@@ -7,6 +7,7 @@ import sys
 
 import pyarrow.parquet
 import torch
+from huggingface_hub import hf_hub_download
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
@@ -15,9 +16,17 @@ from lib.ensemble import TEXT, check, main
 from test_run import Run
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-MODEL, FILES = "distilbert/distilgpt2", 16
+MODEL, REVISION, FILES = "distilbert/distilgpt2", "2290a62682d06624634c1f46a6ad5be0f47f38aa", 16
 JOB = {"apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "tuned"},
        "spec": {"training": {"tokenBudget": 10 * 64}, "sync": {"warmup": {"steps": 0}}, "learners": {"replicas": 2}}}
+
+
+def download_model():
+    """Returns the folder of the pinned revision."""
+    names = ("config.json", "generation_config.json", "model.safetensors", "tokenizer.json", "tokenizer_config.json",
+             "vocab.json", "merges.txt")
+    paths = [hf_hub_download(MODEL, name, revision=REVISION) for name in names]
+    return os.path.dirname(paths[0])
 
 
 @torch.no_grad()
@@ -30,13 +39,14 @@ def loss_of(name, texts):
 
 def test_exported_model_has_learned_the_stream(build):
     os.environ["PYTHONPATH"] = str(ROOT / "worker" / "python")
-    run = Run(build, JOB, ["--", sys.executable, str(ROOT / "docs" / "examples" / "finetune_stream.py"), MODEL,
+    model = download_model()
+    run = Run(build, JOB, ["--", sys.executable, str(ROOT / "docs" / "examples" / "finetune_stream.py"), model,
                            "*.parquet", "--length", "32", "--batch", "2", "--rate", "2e-4"])
     lines = (run.folder / TEXT).read_text().splitlines()
     held_out, training = lines[:20], lines[20:]
     for file in range(FILES):
         pyarrow.parquet.write_table(pyarrow.table({"text": training[file::FILES]}), run.folder / f"{file}.parquet")
-    before = loss_of(MODEL, held_out)
+    before = loss_of(model, held_out)
     with run:
         run.exit(600)
         final, own = (loss_of(folder, held_out) for folder in (run.dir / "final", run.folder / "tuned" / "learner-0"))
