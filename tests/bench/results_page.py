@@ -209,8 +209,8 @@ def bandwidth(figure: Figures) -> Section:
          "[Slow links](slow-links.md) has the rule for other sizes.",
          table(["Parameters and run", "Links", "Seeds", "Merged", "Pace", "Loss", "Traffic saving"], map(cells, LINKS)),
          "One seed varies by about 1 % in loss. A ratio below 1 probably comes from slow learners joining late, which "
-         "leaves the fast ones more consecutive steps. At 44 kbit/s, joining takes most of the run, so the slow learners' "
-         "last interval, which is not merged, is much of their work. " + figure.source("links")])
+         "leaves the fast ones more consecutive steps. At 44 kbit/s, joining takes most of the run, so the slow "
+         "learners' last interval, which is not merged, is much of their work. " + figure.source("links")])
 
 
 def cost(figure: Figures) -> list[str]:
