@@ -24,6 +24,8 @@
 #define DL_ENV_STEP_SECONDS "DILOCO_STEP_SECONDS"   /* Paces the built-in trainer; only users set it. */
 #define DL_ENV_RUN "DILOCO_RUN"                     /* On one machine: the run's folder. */
 #define DL_ENV_LIBRARY "DILOCO_LIBRARY"             /* On one machine: libdiloco.so of the same build. */
+/* At a remote site: the file in which libdiloco leaves the job's result (operator/reconcile/guest.h). */
+#define DL_ENV_RESULT_FILE "DILOCO_RESULT_FILE"
 
 /* A syncer's pod: which shard it is. */
 #define DL_ENV_SHARD "DILOCO_SHARD"

@@ -9,7 +9,6 @@ const char *const dl_status_phase_names[] = {"Unreachable", "WaitingForLearners"
                                              "Warmup",      "Training",           "Finishing", "Ended",
                                              NULL};
 const char *const dl_status_link_names[] = {"banned", "left", "lost", "connected", NULL};
-const char *const dl_status_result_names[] = {"succeeded", "requested", "timeout", "failed", NULL};
 const char *const dl_stage_names[DL_STAGES + 1] = {"wait", "transfer", "merge", "commit", "held", "broadcast"};
 static const char *const upload_names[] = {"none", "done", "due", "running", "failed", NULL};
 static const char *const leave_names[DL_LEAVE_KINDS + 1] = {"goodbye", "preempted", "lost", "superseded", "protocol"};
@@ -131,7 +130,7 @@ const struct dl_record_field dl_job_record = DL_TABLE(
     DL_VALUE("uptimeSeconds", uptime_seconds, SMALLEST,
              METRIC("diloco_uptime_seconds", "Time since the process started.")),
     DL_TYPED("finalUpload", final_upload, ENUM, .names = upload_names, LARGEST, OPTIONAL),
-    DL_TYPED("result", result, ENUM, .names = dl_status_result_names, .preset = DL_STATUS_RESULT_NONE, OPTIONAL));
+    DL_TYPED("result", result, ENUM, .names = dl_stop_result_names, .preset = DL_STATUS_RESULT_NONE, OPTIONAL));
 #undef DL_RECORD
 
 #define DL_RECORD struct dl_learner_status

@@ -21,12 +21,12 @@ const char *dl_learner_link_name(enum dl_learner_link link)
 
 const char *dl_status_result_name(int result)
 {
-    return result >= 0 && result <= DL_STOP_FAILED ? dl_status_result_names[result] : NULL;
+    return result >= 0 && result <= DL_STOP_FAILED ? dl_stop_result_names[result] : NULL;
 }
 
 int dl_status_result_parse(const char *name)
 {
-    return dl_name_index(dl_status_result_names, name, DL_STATUS_RESULT_NONE);
+    return dl_name_index(dl_stop_result_names, name, DL_STATUS_RESULT_NONE);
 }
 
 void dl_status_init(struct dl_job_status *status)

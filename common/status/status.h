@@ -154,7 +154,7 @@ struct dl_job_status {
 };
 
 extern const struct dl_record_field dl_job_record, dl_learner_record, dl_fragment_record; /* Without their arrays. */
-extern const char *const dl_status_phase_names[], *const dl_status_link_names[], *const dl_status_result_names[];
+extern const char *const dl_status_phase_names[], *const dl_status_link_names[];
 extern const char *const dl_stage_names[DL_STAGES + 1];
 
 void dl_status_init(struct dl_job_status *status);    /* Nothing heard yet. */

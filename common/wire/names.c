@@ -1,4 +1,4 @@
-/* dl_wire, what people read: names of types, verdicts and refusals. */
+/* dl_wire, what people read: names of types, verdicts, results and refusals. */
 #include "common/mem.h"
 #include "common/wire/table.h"
 #include "common/wire/wire.h"
@@ -31,6 +31,8 @@ const char *dl_verdict_name(enum dl_verdict verdict)
 {
     return (unsigned)verdict < DL_VERDICT_COUNT ? dl_verdict_names[verdict] : "unknown";
 }
+
+const char *const dl_stop_result_names[] = {"succeeded", "requested", "timeout", "failed", NULL};
 
 bool dl_refusal_is_temporary(enum dl_refusal code)
 {

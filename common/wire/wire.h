@@ -161,6 +161,7 @@ enum dl_refusal { /* Why a HELLO was refused. */
 bool dl_refusal_is_temporary(enum dl_refusal code);
 
 enum dl_stop_result { DL_STOP_SUCCEEDED = 0, DL_STOP_REQUESTED = 1, DL_STOP_TIMEOUT = 2, DL_STOP_FAILED = 3 };
+extern const char *const dl_stop_result_names[]; /* Ends with NULL. */
 
 #define DL_PULL_SEED 1u        /* Push the values themselves (codec none), not a delta: the first state of the job. */
 #define DL_PULL_WARMUP 2u      /* A round of interval warm-up. */

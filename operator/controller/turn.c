@@ -99,6 +99,15 @@ static void observe(const struct turn *t, struct op_instance *instances)
     t->job->has_volumes = t->job->has_volumes || t->job->has_started_syncers;
 }
 
+/* The relay may have missed the home's result. */
+static void find_guest_end(const struct turn *t, struct op_progress *progress)
+{
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        (void)op_guest_take_result(t->bucket->pods[i]->pod.last_word, progress);
+    }
+    op_guest_infer_end(t->job->guest, progress);
+}
+
 /* Whether another pod of the same learner ended before this one, whose end then says little. */
 static bool is_echo(const struct turn *t, const struct op_pod *pod)
 {
@@ -575,7 +584,7 @@ static bool plan(struct turn *t)
     note_last_words(t);
     op_progress_read(job, t->bucket, t->now_ns, &progress);
     if (job->guest != NULL) {
-        op_guest_infer_end(job->guest, &progress);
+        find_guest_end(t, &progress);
     }
     op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
     if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !is_over(t->plan.phase)) {

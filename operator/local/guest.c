@@ -14,6 +14,7 @@
 #define HOLDER_FILE "holder" /* Lets a restart in the same folder take its learner ids back at once. */
 #define TOKEN_FILE "tokens/site"
 #define CA_FILE "ca.pem"
+#define RESULT_FILE "learner-result"
 #define PAGE_BYTES 96
 /* Status requests share the link with training. */
 #define POLL_NS (4 * DL_NS_PER_SECOND)
@@ -97,6 +98,7 @@ enum dl_rc op_guest_open(struct op_supervisor *s, struct dl_err *err)
     }
     rc = rc == DL_OK ? op_rundir_lock(&s->dir, &s->lock_fd, err) : rc;
     rc = rc == DL_OK ? op_rundir_write(&s->dir, HOLDER_FILE, holder, 0666, err) : rc;
+    rc = rc == DL_OK ? op_rundir_write(&s->dir, RESULT_FILE, "", 0666, err) : rc; /* An earlier join's is outdated. */
     rc = rc == DL_OK ? op_rundir_write(&s->dir, TOKEN_FILE, invitation->token, 0600, err) : rc;
     return rc == DL_OK && invitation->ca != NULL ? op_rundir_write(&s->dir, CA_FILE, invitation->ca, 0666, err) : rc;
 }
@@ -108,6 +110,7 @@ void op_guest_describe(const struct op_supervisor *s, struct op_environment *env
     environment->has_failed = environment->has_failed || endpoints == NULL;
     op_environment_set(environment, DL_ENV_ENDPOINTS, "%s", endpoints != NULL ? endpoints : "");
     op_environment_set(environment, DL_ENV_TOKEN_FILE, "%s/" TOKEN_FILE, s->dir.path);
+    op_environment_set(environment, DL_ENV_RESULT_FILE, "%s/" RESULT_FILE, s->dir.path);
     op_environment_set(environment, DL_ENV_SITE, "%s", invitation->site);
     if (invitation->ca != NULL) {
         op_environment_set(environment, DL_ENV_CA_FILE, "%s/" CA_FILE, s->dir.path);
@@ -232,6 +235,28 @@ static void wait_for_home(struct op_supervisor *s)
     }
 }
 
+/* Returns whether a learner has reported the job's end, which this machine had not heard of. */
+static bool take_learners_result(struct op_supervisor *s)
+{
+    char path[OP_PATH_MAX];
+    DL_AUTO_FREE char *text = NULL;
+    size_t size = 0;
+    struct dl_err err;
+    op_rundir_path(&s->dir, RESULT_FILE, path);
+    if (dl_file_read(path, 2 * sizeof err.text, &text, &size, &err) != DL_OK) {
+        return false;
+    }
+    char *rest = text;
+    const char *name = strsep(&rest, "\n");
+    if (rest == NULL || !op_guest_take_result(name, &s->progress)) {
+        return false;
+    }
+    if (s->progress.result != DL_STOP_SUCCEEDED) {
+        snprintf(s->failure, sizeof s->failure, "%s", strsep(&rest, "\n"));
+    }
+    return true;
+}
+
 static void follow_home(struct op_supervisor *s)
 {
     struct op_guest *policy = &s->guest.policy;
@@ -249,6 +274,9 @@ static void follow_home(struct op_supervisor *s)
     s->progress.finishing =
         last != NULL && !policy->is_stopped && (last->phase == DL_STATUS_FINISHING || last->phase == DL_STATUS_ENDED);
     policy->has_finished = s->plan.running == 0 && s->tallies[s->first_id].ended_itself;
+    if (take_learners_result(s)) {
+        return;
+    }
     op_guest_infer_end(policy, &s->progress);
     if (s->progress.result > DL_STOP_REQUESTED && last != NULL) {
         snprintf(s->failure, sizeof s->failure, "%s", last->message);

@@ -118,6 +118,14 @@ void op_guest_observe(struct op_guest *guest, const struct op_pod *pod, bool is_
     }
 }
 
+bool op_guest_take_result(const char *name, struct op_progress *progress)
+{
+    int result = dl_status_result_parse(name);
+    bool is_taken = progress->result < 0 && result != DL_STATUS_RESULT_NONE && result != DL_STOP_REQUESTED;
+    progress->result = is_taken ? result : progress->result;
+    return is_taken;
+}
+
 void op_guest_infer_end(const struct op_guest *guest, struct op_progress *progress)
 {
     bool is_silent = guest->state == OP_HOME_UNKNOWN || guest->state == OP_HOME_UNREACHABLE;

@@ -68,8 +68,12 @@ void op_guest_read(struct op_guest *guest, const cJSON *status);
 bool op_guest_is_paused(const struct op_guest *guest);
 /* Restricts `wanted`, as made from the spec, to what the invitation and the home allow. */
 void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted);
-/* A home answers only briefly after its end, so the relay can miss the result. Learners are told as well and exit with
- * 0, but so they do after a stop. This sets `progress` to success if the silent home had also used up its budget. */
+/* A home answers only briefly after its end, so a site can miss the result. Its learners are told as well, and write
+ * the result's name and a line of text to DL_ENV_RESULT_FILE. This sets `progress` from that name, unless the home has
+ * given a result itself or was merely stopped. Returns whether it did. */
+bool op_guest_take_result(const char *name, struct op_progress *progress);
+/* Learners with an older library write no result. They exit with 0, but so they do after a stop. This sets `progress`
+ * to success if the silent home had also used up its budget. */
 void op_guest_infer_end(const struct op_guest *guest, struct op_progress *progress);
 /* Call before that for each pod that the operator has not deleted. */
 void op_guest_observe(struct op_guest *guest, const struct op_pod *pod, bool is_connected);

@@ -19,6 +19,7 @@
 #define USER_ID 65532    /* The unprivileged user that the images run as. */
 #define GRACE_SECONDS 15 /* The shortest notice that GKE gives. */
 #define GONE_SECONDS 30  /* How long a pod stays bound to a node that is not ready or unreachable. */
+#define TERMINATION_LOG "/dev/termination-log"
 #define DNS_NAME_MAX 253
 #define ENDPOINTS_MAX (DL_SPEC_SHARDS_MAX * 200)
 #define VALUE_OF(variable) ("$(" variable ")") /* As the kubelet replaces it in arguments. */
@@ -361,7 +362,7 @@ static void run_syncer(const struct op_render *render, cJSON *spec, cJSON *conta
     static const char *const arguments[] = {
         "--job",       JOB_FILE,          "--shard",       VALUE_OF(DL_ENV_SHARD), "--listen",
         "*:7000",      "--health-listen", "*:7001",        "--token-file",         TOKEN_FILE,
-        "--state-dir", STATE_FOLDER,      "--result-file", "/dev/termination-log", "--tls",
+        "--state-dir", STATE_FOLDER,      "--result-file", TERMINATION_LOG,        "--tls",
     };
     _Static_assert(OP_SYNCER_PORT == 7000 && OP_HEALTH_PORT == 7001, "the arguments name the ports");
     op_render_variable(container, DL_ENV_SHARD, NULL, "metadata.labels['apps.kubernetes.io/pod-index']");
@@ -473,6 +474,7 @@ static void add_worker_variables(const struct op_render *render, cJSON *containe
     op_render_variable(container, DL_ENV_NAMESPACE, render->spec->namespace_name, NULL);
     if (guest != NULL) {
         op_render_variable(container, DL_ENV_ENDPOINTS, guest->endpoints, NULL);
+        op_render_variable(container, DL_ENV_RESULT_FILE, TERMINATION_LOG, NULL);
     } else {
         add_endpoints(render, container, DL_ENV_ENDPOINTS);
     }

@@ -149,7 +149,7 @@ static void read_end(const cJSON *terminated, struct op_pod *out)
     out->is_out_of_memory = strcmp(text_of(terminated, "reason"), "OOMKilled") == 0;
     const char *message = text_of(terminated, "message");
     copy_last_words(out->message, sizeof out->message, message);
-    if (out->kind == OP_SYNCER && !out->has_failed_init) {
+    if (!out->has_failed_init) {
         size_t length = strcspn(message, "\r\n");
         snprintf(out->last_word, sizeof out->last_word, "%.*s", (int)DL_MIN(length, sizeof out->last_word - 1),
                  message);

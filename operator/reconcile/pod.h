@@ -55,7 +55,7 @@ struct op_pod {
     char reason[OP_POD_REASON_MAX];    /* Why the pod is in its state: Evicted, PreemptionByScheduler, ... */
     char waiting[OP_POD_REASON_MAX];   /* Why our container does not run: ImagePullBackOff, CrashLoopBackOff, ... */
     char message[OP_POD_MESSAGE_MAX];  /* What keeps it from running, or its last error. */
-    char last_word[OP_POD_REASON_MAX]; /* Syncers: the job's result as the ended container left it. */
+    char last_word[OP_POD_REASON_MAX]; /* The job's result, as a syncer or a guest's learner left it. */
 };
 
 /* Reads a Pod. False: it does not belong to a job, or its labels make no sense. */

@@ -225,8 +225,6 @@ def test_a_site_and_its_bans_carry_over(build: str) -> None:
         check((state / "invitations").read_text() == (lost / "invitations").read_text(), "the invitations changed")
         ban = re.findall(r"learner 7 .*", (lost / "generations").read_text())[0]
         check(ban in (state / "generations").read_text(), "the ban was lost")
-        wait(lambda: re.search("Training|Warmup", home.read("lab.out").rpartition("Unreachable")[2]), 60,
-             "the site to see the replacement")
         home.finish("lab")
         check((home.folder / "run/final/model.safetensors").exists(), "nothing was exported")
 

@@ -12,7 +12,7 @@ from lib.ensemble import check, main, merge, wait  # noqa: E402
 from lib.sites import Home  # noqa: E402
 from test_sites import PROGRAM, REFUSED, free_address, get, job, refusal_of  # noqa: E402
 
-STOPPED = 5
+UNREACHABLE, STOPPED = 4, 5
 
 
 def stop(home):
@@ -92,6 +92,22 @@ def test_a_site_without_the_program_does_not_found_the_job(build):
         home.finish("lab")
 
 
+def test_a_site_hears_of_the_end_from_its_learner(build):
+    with Home(build, job()) as home:
+        home.listen()
+        home.invite("lab")
+        site = home.join("lab")
+        home.await_merge(500)
+        site.send_signal(signal.SIGSTOP)  # It misses every status from here on, but its learner trains.
+        try:
+            home.finish()
+        finally:
+            site.send_signal(signal.SIGCONT)
+        home.await_exit("lab", 0, "has finished")
+        home.join("lab", "--wait", "0s")  # The folder's result says nothing about a later join.
+        home.await_exit("lab", UNREACHABLE, "is unreachable")
+
+
 def signal_machine(home, name, number):
     pid = home.processes[name].pid
     for one in (pid, *map(int, pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text().split())):
@@ -137,4 +153,5 @@ def test_a_machine_that_slept_waits_for_a_free_id(build):
 
 if __name__ == "__main__":
     main([test_sites_follow_a_stop_and_an_edit, test_a_machine_that_slept_gets_other_ids,
-          test_a_machine_that_slept_waits_for_a_free_id, test_a_site_without_the_program_does_not_found_the_job])
+          test_a_machine_that_slept_waits_for_a_free_id, test_a_site_without_the_program_does_not_found_the_job,
+          test_a_site_hears_of_the_end_from_its_learner])

@@ -101,6 +101,7 @@ static void test_guest_follows_its_home(void)
     CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "\"secretName\":\"big-lab\""), 3);
     CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "\"DILOCO_JOB\",\"value\":\"big\""), 2);
     CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "/etc/diloco/token/ca.pem"), 2);
+    CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "\"DILOCO_RESULT_FILE\",\"value\":\"/dev/termination-log\""), 2);
     CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "\"DILOCO_LEARNER\",\"value\":\"501\""), 1);
 
     w.syncer_says = RELAY(TRAINING, "unknown");
@@ -146,9 +147,35 @@ static void test_guest_misses_the_result(void)
     world_stop(&w);
 }
 
+static bool end_learner(struct world *w, const char *name, const char *status)
+{
+    char path[256];
+    snprintf(path, sizeof path, PODS "/%s", name);
+    bool is_learner = strstr(name, "learner") != NULL;
+    if (is_learner) {
+        fake_api_patch(w->rig.api, path, status);
+    }
+    return is_learner;
+}
+
+static void test_guest_hears_the_result_from_a_learner(void)
+{
+    static const char ended[] =
+        POD_ENDED("Succeeded", "\"exitCode\":0,\"message\":\"succeeded\\nthe job has succeeded\\n\"");
+    struct world w;
+    world_start(&w);
+    w.syncer_says = RELAY(TRAINING, "connected");
+    put_job(&w, "\"invitation\":\"big-lab\",\"learners\":{\"replicas\":1}");
+    UNTIL(&w, count_pods(&w, "learner") == 1);
+    CU_ASSERT_EQUAL(count_if(&w, PODS, end_learner, ended), 1);
+    UNTIL(&w, says(&w, "phase", "Succeeded"));
+    world_stop(&w);
+}
+
 UNIT_MAIN("controller_sites",
           {"a job is published as its spec says, until it succeeds", test_exposure_follows_the_spec},
           {"a rejected Ingress is named and blocks no training", test_rejected_exposure},
           {"remote learners count towards min and max", test_remote_learners_count},
           {"a guest whose home is gone succeeds only if the budget was used", test_guest_misses_the_result},
+          {"a guest hears the result from a learner", test_guest_hears_the_result_from_a_learner},
           {"a guest starts, pauses, resumes and ends with its home", test_guest_follows_its_home})

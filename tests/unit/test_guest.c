@@ -78,7 +78,28 @@ static void test_a_missed_end_needs_a_used_budget(void)
     }
 }
 
+static void test_a_learners_result_counts_unless_it_is_a_stop(void)
+{
+    static const struct {
+        const char *name;
+        int before, after;
+    } rows[] = {
+        {"succeeded", -1, DL_STOP_SUCCEEDED},
+        {"timeout", -1, DL_STOP_TIMEOUT},
+        {"failed", -1, DL_STOP_FAILED},
+        {"requested", -1, -1},
+        {"", -1, -1},
+        {"succeeded", DL_STOP_FAILED, DL_STOP_FAILED},
+    };
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        struct op_progress progress = {.result = rows[i].before};
+        CU_ASSERT_EQUAL(op_guest_take_result(rows[i].name, &progress), rows[i].before != rows[i].after);
+        CU_ASSERT_EQUAL(progress.result, rows[i].after);
+    }
+}
+
 UNIT_MAIN("guest", {"silence and stops pause a site until an answer", test_silence_and_stops_pause_until_an_answer},
           {"its own sleep and clock steps are not silence", test_own_sleep_and_clock_steps_are_not_silence},
           {"other results and refusals count at once", test_other_results_and_refusals_count_at_once},
+          {"a learner's result counts unless it is a stop", test_a_learners_result_counts_unless_it_is_a_stop},
           {"a missed end needs a used budget", test_a_missed_end_needs_a_used_budget})

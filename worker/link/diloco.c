@@ -258,6 +258,17 @@ static void take_final_state(struct diloco *d)
     }
 }
 
+/* An exit code cannot tell a supervisor how the job ended, because the program is the user's. Without the file the
+ * supervisor still has the job's status, so an error is ignored. */
+static void report_result(const struct wk_outcome *outcome)
+{
+    const char *path = outcome->has_result ? getenv(DL_ENV_RESULT_FILE) : NULL;
+    DL_AUTO_FILE FILE *file = path != NULL ? fopen(path, "we") : NULL;
+    if (file != NULL) {
+        fprintf(file, "%s\n%s\n", dl_stop_result_names[outcome->result], outcome->text);
+    }
+}
+
 static int end_of(struct diloco *d, struct diloco_error *error)
 {
     if (d->failure.code != 0) {
@@ -265,6 +276,9 @@ static int end_of(struct diloco *d, struct diloco_error *error)
     }
     struct wk_outcome outcome;
     wk_link_outcome(d->hub.link, &outcome);
+    if (d->phase != WK_PHASE_OVER) {
+        report_result(&outcome);
+    }
     set_over(d);
     switch (outcome.end) {
     case WK_END_SUCCEEDED: return wk_set_error(error, DILOCO_DONE, "%s", outcome.text);

@@ -257,6 +257,15 @@ static void on_marker(struct wk_link *link, const struct dl_wire_marker *marker)
     }
 }
 
+/* Call before wk_end. */
+static void keep_result(struct wk_link *link, enum dl_stop_result result)
+{
+    if (link->outcome.end == WK_END_NONE) {
+        link->outcome.has_result = true;
+        link->outcome.result = result;
+    }
+}
+
 static void on_stop(struct wk_link *link, uint32_t shard, const struct dl_wire_stop *stop)
 {
     struct wk_conn *conn = &link->conns[shard];
@@ -264,6 +273,7 @@ static void on_stop(struct wk_link *link, uint32_t shard, const struct dl_wire_s
     conn->stop_result = (enum dl_stop_result)stop->result;
     wk_note(link, 1, "shard %u says stop result=%u text=%s", shard, stop->result, stop->text);
     if (stop->result == DL_STOP_FAILED) {
+        keep_result(link, DL_STOP_FAILED);
         wk_end(link, WK_END_FAILED, "the job has failed: %s", stop->text);
         return;
     }
@@ -433,6 +443,7 @@ bool wk_stop_reached(struct wk_link *link, int64_t now_ns)
         wk_end(link, WK_END_MISSED, "the job ended without this learner, which has not got its last parameters: %s",
                missed > 0 ? link->trouble : "a shard is gone");
     } else {
+        keep_result(link, result);
         wk_end(link, result == DL_STOP_SUCCEEDED ? WK_END_SUCCEEDED : WK_END_STOPPED, "%s", texts[result]);
     }
     return true;

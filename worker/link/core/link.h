@@ -277,6 +277,8 @@ enum wk_end {
 };
 struct wk_outcome {
     enum wk_end end;
+    bool has_result; /* The syncers have told this learner how the job ended. */
+    enum dl_stop_result result;
     char text[DL_ERR_TEXT_MAX];
 };
 void wk_link_outcome(const struct wk_link *link, struct wk_outcome *outcome);
