@@ -187,15 +187,19 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
     };
 }
 
+const char *sy_status_warning(const struct sy_core_view *view, const char *other, const char *failover)
+{
+    if (view->warning[0] != 0 && !(view->warns_only_of_share && failover[0] != 0)) {
+        return view->warning;
+    }
+    return other[0] != 0 ? other : failover;
+}
+
 static const char *warning_of(const struct sy_server *server, const struct sy_core_view *view)
 {
     bool is_refusing = server->refusal[0] != 0 && server->now_ns - server->refusal_ns < REFUSAL_SHOWN_NS;
-    const char *of_backup = sy_backup_warning(server->options->backup);
-    const char *failover = sy_takeover_warning(server); /* First, because it explains the lost work that follows. */
-    return failover[0] != 0        ? failover
-           : view->warning[0] != 0 ? view->warning
-           : is_refusing           ? server->refusal
-                                   : of_backup;
+    const char *other = is_refusing ? server->refusal : sy_backup_warning(server->options->backup);
+    return sy_status_warning(view, other, sy_takeover_warning(server));
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)

@@ -5,6 +5,10 @@
 #include "common/status/status.h"
 #include "syncer/server/process.h"
 
+/* Chooses the one warning that the status shows: the core's, then `other`, then the notice of a failover; each may be
+ * empty. That notice replaces only the warning of a low merged share, which it explains. */
+const char *sy_status_warning(const struct sy_core_view *view, const char *other, const char *failover);
+
 /* False: no memory. Otherwise the caller releases `status`. */
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status);
 char *sy_status_json(struct sy_server *server); /* The caller frees the text. NULL: no memory. */

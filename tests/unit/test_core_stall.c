@@ -1,5 +1,6 @@
 /* Tests that a job which stops merging warns, recovers, and does not succeed (syncer/core/stall.h). */
 #include "common/tensor/layout.h"
+#include "syncer/server/status.h"
 #include "tests/unit/core_rig.h"
 
 enum { BUDGET_STEPS = 2000 };
@@ -71,6 +72,31 @@ static void test_the_merged_share_falls_while_nothing_merges(void)
     rig_free(rig);
 }
 
+static void test_a_failover_replaces_only_the_low_share(void)
+{
+    struct rig *rig = start(1);
+    train(rig, 100, 1);
+    struct sy_core_view view = rig_view(rig);
+    CU_ASSERT_STRING_EQUAL(sy_status_warning(&view, "", "failed over"), "failed over");
+    CU_ASSERT_STRING_EQUAL(sy_status_warning(&view, "upload failed", "failed over"), "upload failed");
+    train(rig, 1200, NAN);
+    view = rig_view(rig);
+    CU_ASSERT_PTR_NOT_NULL(strstr(sy_status_warning(&view, "upload failed", "failed over"), "merging has stopped"));
+    rig_free(rig);
+
+    rig = start(1);
+    train(rig, 100, 1);
+    for (int step = 0; step < 60; step++) { /* The learner leaves with this work unmerged. */
+        rig_tick(rig, rig->step_ns);
+        rig_step(rig, 0);
+    }
+    sy_core_on_leave(rig->core, rig->now_ns, 0, SY_LEAVE_GOODBYE);
+    view = rig_view(rig);
+    CU_ASSERT_PTR_NOT_NULL(strstr(sy_status_warning(&view, "upload failed", ""), "reached the model"));
+    CU_ASSERT_STRING_EQUAL(sy_status_warning(&view, "", "failed over"), "failed over");
+    rig_free(rig);
+}
+
 static void test_a_stalled_job_fails_also_after_a_restart(void)
 {
     static uint8_t guard[SY_GUARD_FRAGMENT_BYTES];
@@ -135,7 +161,9 @@ static void test_a_slow_disk_or_cpu_is_named(void)
     dl_layout_free(layout);
 }
 
-UNIT_MAIN("core_stall", {"a slow disk or CPU is named", test_a_slow_disk_or_cpu_is_named},
+UNIT_MAIN("core_stall",
+          {"a failover replaces only the warning of a low share", test_a_failover_replaces_only_the_low_share},
+          {"a slow disk or CPU is named", test_a_slow_disk_or_cpu_is_named},
           {"the merged share falls while nothing merges", test_the_merged_share_falls_while_nothing_merges},
           {"a learner that never comes blocks nothing", test_a_learner_that_never_comes_blocks_nothing},
           {"a stall is reported while it lasts", test_a_stall_is_reported_while_it_lasts},
