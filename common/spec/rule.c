@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "common/mem.h"
+
 #define INT4_STEPS 8 /* At shorter intervals 2 bits are enough, because the next round soon corrects them. */
 
 static bool leaves_merge_open(const struct dl_sync_spec *sync)
@@ -86,4 +88,16 @@ uint32_t dl_syncer_arrays(const struct dl_sync_spec *sync)
 enum dl_codec dl_metered_codec(uint32_t interval)
 {
     return interval >= INT4_STEPS ? DL_CODEC_INT4 : DL_CODEC_INT2;
+}
+
+enum dl_codec dl_fast_update_codec(const struct dl_sync_spec *sync, uint32_t interval)
+{
+    bool is_open = dl_sync_streams(sync) && sync->tuned.broadcast_compression;
+    return is_open ? dl_metered_codec(interval) : sync->broadcast_compression;
+}
+
+enum dl_codec dl_fast_push_codec(const struct dl_sync_spec *sync, uint32_t interval, enum dl_codec updates)
+{
+    bool is_open = dl_sync_streams(sync) && sync->tuned.compression;
+    return is_open ? DL_MAX(dl_metered_codec(interval), updates) : sync->compression;
 }

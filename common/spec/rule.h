@@ -32,5 +32,8 @@ uint32_t dl_syncer_arrays(const struct dl_sync_spec *sync);
 /* The codec of pushes and deltas on a fast link, where the manifest leaves it open. Fast links are metered, too, so
  * they get no more bits than the loss needs at this interval. */
 enum dl_codec dl_metered_codec(uint32_t interval);
+/* The codecs of a job's updates and pushes on such a link. Pushes are no finer than the updates that they become. */
+enum dl_codec dl_fast_update_codec(const struct dl_sync_spec *sync, uint32_t interval);
+enum dl_codec dl_fast_push_codec(const struct dl_sync_spec *sync, uint32_t interval, enum dl_codec updates);
 
 #endif

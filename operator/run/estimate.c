@@ -19,20 +19,14 @@ static uint64_t activation_bytes(const struct dl_training_spec *training)
     return sizeof(float) * a_token * training->batch_sequences * model->sequence_length;
 }
 
-/* What a fast link carries: `stated` if the manifest has set it or the job has no update stream. */
-static enum dl_codec codec_at(const struct dl_sync_spec *sync, uint32_t interval, bool is_tuned, enum dl_codec stated)
-{
-    return is_tuned && dl_sync_streams(sync) ? dl_metered_codec(interval) : stated;
-}
-
 struct traffic {
-    uint64_t up, down; /* Bytes of one exchange of a fragment. */
+    uint64_t up, down; /* Bytes of one exchange of a fragment on a fast link. The built-in model has no buffers. */
 };
 
 static struct traffic traffic_at(const struct dl_sync_spec *sync, uint32_t interval, uint64_t elements)
 {
-    enum dl_codec down = codec_at(sync, interval, sync->tuned.broadcast_compression, sync->broadcast_compression);
-    enum dl_codec up = codec_at(sync, interval, sync->tuned.compression, sync->compression);
+    enum dl_codec down = dl_fast_update_codec(sync, interval);
+    enum dl_codec up = dl_fast_push_codec(sync, interval, down);
     return (struct traffic){dl_codec_bytes(up, elements), dl_codec_bytes(down, elements)};
 }
 

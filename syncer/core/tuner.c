@@ -95,8 +95,8 @@ static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const str
     if (dl_sync_streams(sync) && link->may_stream &&
         down_steps_of(work, &stream, down) <= LOAD_FINE * DL_MAX(sync->interval, interval)) {
         plan.on_stream = true;
-        plan.down = stream_codec(sync, work, dl_metered_codec(interval), interval);
-        plan.up = sync->tuned.compression ? DL_MAX(dl_metered_codec(interval), plan.down) : plan.up;
+        plan.down = stream_codec(sync, work, dl_fast_update_codec(sync, interval), interval);
+        plan.up = dl_fast_push_codec(sync, interval, plan.down);
     }
     return plan;
 }

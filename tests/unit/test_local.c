@@ -520,6 +520,10 @@ static void test_estimate(void)
     op_estimate_make(&streaming, &estimate);
     CU_ASSERT_DOUBLE_EQUAL((double)estimate.down_bytes * 20 * 8 / (double)estimate.parameters, 4.125, 0.04);
     CU_ASSERT_DOUBLE_EQUAL((double)estimate.sync_up_bytes * 8 / (double)estimate.parameters, 2.125, 0.02);
+    streaming.sync.tuned.broadcast_compression = false;
+    streaming.sync.broadcast_compression = DL_CODEC_INT2; /* Pushes follow, as the syncer plans them. */
+    op_estimate_make(&streaming, &estimate);
+    CU_ASSERT_EQUAL(estimate.up_bytes, estimate.down_bytes);
     spec.sync.warmup.steps = DL_WARMUP_BY_LENGTH;
     op_estimate_make(&spec, &estimate);
     CU_ASSERT_EQUAL(estimate.warmup_steps, 37 + 8 + 8);
