@@ -9,8 +9,9 @@
 #define HYSTERESIS 0.15          /* Smaller relative changes of a measurement do not change the plan. */
 #define ASSUMED_STEP_SECONDS 1.0 /* Until a learner has reported a step. */
 #define OUTAGE_TIMEOUTS 10
-#define OUTAGE_INTERVALS 20.0      /* Damping leaves a fifth of the work after an outage of this length. */
-#define OUTAGE_SECONDS_MAX 21600.0 /* Limits what a claimed step time can achieve. */
+#define OUTAGE_INTERVALS 20.0       /* Damping leaves a fifth of the work after an outage of this length. */
+#define OUTAGE_SECONDS_MAX 21600.0  /* Limits what a claimed step time can achieve. */
+#define EXCHANGE_SECONDS_MAX 3600.0 /* The same for the claimed time of a snapshot and an update. */
 #define DELIVERY_MARGIN 2.0
 #define MIRRORS_MAX 4 /* Where the update stream can serve all further learners. */
 
@@ -71,7 +72,7 @@ void sy_links_heartbeat(struct sy_links *links, uint32_t m, const struct dl_wire
     struct sy_member_link *link = &links->members[m];
     dl_meter_stamp(&link->up, links->shard->now_ns, heartbeat->sent_ns);
     take_rate(links, &link->measured.down_bytes_per_second, (double)heartbeat->down_bytes_per_second);
-    (void)follow(&link->measured.exchange_seconds, (double)heartbeat->exchange_ns / SY_NS);
+    (void)follow(&link->measured.exchange_seconds, fmin((double)heartbeat->exchange_ns / SY_NS, EXCHANGE_SECONDS_MAX));
     if (heartbeat->down_offset_ns != 0) {
         double rtt = sy_seconds(heartbeat->down_offset_ns) + sy_seconds(dl_meter_offset_ns(&link->up));
         (void)follow(&link->measured.rtt_seconds, fmin(fmax(rtt, 0), links->shard->spec->sync.timeout_seconds));

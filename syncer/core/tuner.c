@@ -147,7 +147,7 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     if (plan.overlaps_warmup) {
         /* Snapshots and updates stall the trainer, too, so waitShare also limits how far the interval is shortened.
          * So does the measured cost of a sync, unless a slow link or disk explains it. */
-        double stall = work->fragments * link->exchange_seconds / work->step_seconds;
+        double stall = sy_link_stall_seconds(link, work->fragments) / work->step_seconds;
         double load = plan.is_slow ? 0 : fmax(measured - 2 * disk, 0);
         double affordable = fmin(fmax(stall / share, load / LOAD_FINE), sync->interval);
         plan.steps = fmax(fmax(plan.steps, CYCLE_STEPS + plan.delay_steps), affordable);

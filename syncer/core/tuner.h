@@ -31,6 +31,12 @@ struct sy_link {
     bool may_mirror;         /* The syncer has memory for a mirror of this learner's base copy. */
 };
 
+/* How long one exchange of all fragments stalls the trainer. */
+static inline double sy_link_stall_seconds(const struct sy_link *link, uint32_t fragments)
+{
+    return fragments * link->exchange_seconds;
+}
+
 struct sy_link_plan {
     enum dl_codec up, down; /* An integer codec down means quantized differences. */
     uint32_t stride;        /* The learner takes part in every stride-th round of a fragment. */

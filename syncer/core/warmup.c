@@ -12,7 +12,6 @@
 #define STALL_STEPS 4.0 /* The stall bound in typical steps, each of which ends with a report. */
 #define STALL_MIN_SECONDS 0.05
 #define STALL_UNKNOWN_SECONDS 2.0 /* Until somebody has reported a step. */
-#define STALL_SECONDS_MAX 86400.0 /* Learners report it themselves. */
 #define COSTS_MIN 3               /* Syncs that are measured before the tuner may end the waiting. */
 
 static const struct dl_sync_spec *sync_of(const struct sy_warmup *warmup)
@@ -175,8 +174,8 @@ static void take_cost(struct sy_warmup *warmup)
         bool trains = sy_is_training(&warmup->roster->members[m]), took_part = member->steps > 0 && !member->missed;
         if (trains && took_part && member->waited_known) {
             uint64_t waited_ns = report->waited_ns - member->waited_ns;
-            double stall = warmup->shard->fragment_count * warmup->links->members[m].measured.exchange_seconds;
-            least_ns = DL_MIN(least_ns, DL_MAX(waited_ns, (uint64_t)sy_ns(fmin(stall, STALL_SECONDS_MAX))));
+            double stall = sy_link_stall_seconds(&warmup->links->members[m].measured, warmup->shard->fragment_count);
+            least_ns = DL_MIN(least_ns, DL_MAX(waited_ns, (uint64_t)sy_ns(stall)));
             member->wait_seconds = (double)waited_ns / SY_NS;
         }
         in_vain = in_vain || (took_part && report->boundary_ns < warmup->opened_ns);

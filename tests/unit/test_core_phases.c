@@ -623,6 +623,7 @@ static void test_slow_snapshots_count_against_the_wait_share(void)
 {
     CU_ASSERT_EQUAL(warm_interval_with(0), 1);
     CU_ASSERT_EQUAL(warm_interval_with(20 * RIG_MS), 4); /* A fifth of a step, of which 5 % are allowed. */
+    CU_ASSERT_EQUAL(warm_interval_with(INT64_MAX), warm_interval_with(60000 * RIG_MS));
 }
 
 UNIT_MAIN(
