@@ -9,7 +9,10 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "common/clock.h"
 #include "common/mem.h"
+
+#define WAIT_POLL_US 2000
 
 /* Between fork and exec only async-signal-safe functions are called. */
 static void become(const struct op_process *process, int output, int errors, pid_t parent)
@@ -75,4 +78,19 @@ enum dl_rc op_process_start(const struct op_process *process, pid_t *pid, struct
     }
     *pid = child;
     return DL_OK;
+}
+
+enum dl_rc op_process_wait(pid_t pid, int64_t limit_ns, int *status, struct dl_err *err)
+{
+    int64_t until_ns = dl_now_ns() + limit_ns;
+    pid_t ended;
+    while ((ended = waitpid(pid, status, WNOHANG)) == 0 && dl_now_ns() < until_ns) {
+        usleep(WAIT_POLL_US);
+    }
+    if (ended != 0) {
+        return ended == pid ? DL_OK : dl_err_errno(err, DL_EIO, errno, "wait for process %d", (int)pid);
+    }
+    kill(-pid, SIGKILL);
+    waitpid(pid, status, 0);
+    return dl_err_set(err, DL_ETIMEOUT, "it did not end within %.0f s", (double)limit_ns / 1e9);
 }

@@ -6,6 +6,7 @@
 #ifndef OP_LOCAL_PROCESS_H
 #define OP_LOCAL_PROCESS_H
 
+#include <stdint.h>
 #include <sys/types.h>
 
 #include "common/err.h"
@@ -20,5 +21,8 @@ struct op_process {
 
 /* Returns once the program runs, or with the reason why it cannot: DL_ENOTFOUND, DL_EDENIED, DL_EIO, DL_ENOMEM. */
 DL_MUST_CHECK enum dl_rc op_process_start(const struct op_process *process, pid_t *pid, struct dl_err *err);
+
+/* Waits for its end and gets the status of waitpid. DL_ETIMEOUT: it took longer, and was killed with its group. */
+DL_MUST_CHECK enum dl_rc op_process_wait(pid_t pid, int64_t limit_ns, int *status, struct dl_err *err);
 
 #endif

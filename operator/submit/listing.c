@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <sys/wait.h>
 
+#include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
@@ -19,6 +20,8 @@
 #define SECRET_BYTES_MAX (64 * 1024) /* Larger files are not searched for keys. */
 #define LARGEST_SHOWN 5
 #define EXIT_NOT_FOUND 127
+#define GIT_NS (300 * DL_NS_PER_SECOND)
+#define NO_REPOSITORY "not a git repository (or any " /* Git has no exit code for this. */
 
 struct walk {
     struct op_listing *listing;
@@ -100,7 +103,7 @@ static bool is_generated(const char *path)
            access(marker, F_OK) == 0;
 }
 
-/* Runs Git in `folder`, with its output in the scratch files "out" and "err". DL_EIO: it failed. */
+/* Runs Git in `folder`, with its output in the scratch files "out" and "err". DL_EGONE: it found no repository. */
 static enum dl_rc run_git(const struct walk *walk, const char *folder, const char *const *words, struct dl_err *err)
 {
     char out[PATH_MAX], errors[PATH_MAX];
@@ -113,25 +116,33 @@ static enum dl_rc run_git(const struct walk *walk, const char *folder, const cha
     unlink(out);
     unlink(errors);
     enum dl_rc rc = op_process_start(&process, &pid, err);
-    if (rc != DL_OK || waitpid(pid, &status, 0) != pid) {
-        return rc != DL_OK ? rc : dl_err_errno(err, DL_EIO, errno, "wait for git");
+    rc = rc == DL_OK ? op_process_wait(pid, GIT_NS, &status, err) : rc;
+    if (rc != DL_OK) {
+        return dl_err_wrap(err, "git cannot list the files of %s", folder);
     }
     if (WIFEXITED(status) && WEXITSTATUS(status) == EXIT_NOT_FOUND) {
         return dl_err_set(err, DL_ENOTFOUND, "git is not installed; it is needed to read .gitignore");
     }
-    char said[200];
-    op_log_tail(errors, 0, 1, said, sizeof said);
-    return status == 0 ? DL_OK : dl_err_set(err, DL_EIO, "git cannot list the files of %s: %s", folder, said);
+    if (status == 0) {
+        return DL_OK;
+    }
+    char said[400], own[PATH_MAX];
+    op_log_tail(errors, 0, 4, said, sizeof said);
+    for (char *at = said; (at = strchr(at, '\n')) != NULL;) {
+        *at = ' ';
+    }
+    bool has_none = strcasestr(said, NO_REPOSITORY) != NULL && access(dl_path_join(folder, ".git", own), F_OK) != 0;
+    return dl_err_set(err, has_none ? DL_EGONE : DL_EIO, "git cannot list the files of %s: %s", folder, said);
 }
 
 /* `*names` gets paths relative to `folder`, each ending with a zero byte. */
 static enum dl_rc ask_git(const struct walk *walk, const char *folder, char **names, size_t *size, struct dl_err *err)
 {
-#define GIT "/usr/bin/env", "git"
+#define GIT "/usr/bin/env", "LC_ALL=C", "git"
 #define LIST "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--exclude=__pycache__/", NULL
     char path[PATH_MAX];
     enum dl_rc rc = run_git(walk, folder, (const char *const[]){GIT, LIST}, err);
-    if (rc == DL_EIO) { /* The folder is in no repository, so an empty one stands in. */
+    if (rc == DL_EGONE) { /* An empty repository stands in. After any other failure it would miss the ignore rules. */
         dl_path_join(walk->scratch, "git", path);
         rc = run_git(walk, folder, (const char *const[]){GIT, "init", "--quiet", "--bare", path, NULL}, err);
         rc = rc == DL_OK
@@ -176,12 +187,12 @@ static enum dl_rc add_folder(struct walk *walk, const char *prefix, uint32_t dep
         if (length >= (int)sizeof path - 1) {
             return dl_err_set(err, DL_EINVAL, "the path %.200s... is too long", path);
         }
+        bool has_entry = lstat(path, &info) == 0, is_deleted = !has_entry && errno == ENOENT;
         /* Git lists a file once for each side of a merge conflict, and also lists deleted files. */
-        if (strcmp(name, previous) == 0 || strcmp(name, "./") == 0 || is_generated(path) ||
-            (lstat(path, &info) != 0 && errno == ENOENT)) {
+        if (is_deleted || strcmp(name, previous) == 0 || strcmp(name, "./") == 0 || is_generated(path)) {
             continue;
         }
-        bool is_link = lstat(path, &info) == 0 && S_ISLNK(info.st_mode), is_there = stat(path, &info) == 0;
+        bool is_link = has_entry && S_ISLNK(info.st_mode), is_there = is_link ? stat(path, &info) == 0 : has_entry;
         if (is_there && !is_link && S_ISDIR(info.st_mode) && depth < NESTING_MAX) { /* A nested repository. */
             snprintf(path + length, 2, "%s", path[length - 1] == '/' ? "" : "/");
             rc = add_folder(walk, path, depth + 1, err);

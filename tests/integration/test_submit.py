@@ -159,6 +159,15 @@ def test_ignored_files_and_credentials_stay_behind(build):
         check(me.shipped() == kept | {"vendor/a.py"}, f"in a repository: {me.shipped() ^ kept}")
 
 
+def test_a_damaged_repository_is_not_taken_for_none(build):
+    for damaged in ("index", "HEAD", "config"):
+        with project(build, {"private.txt": ""}) as me:
+            me.git("init")
+            me.write({".git/info/exclude": "private.txt\n", f".git/{damaged}": "[damaged"})
+            done = me.call("submit", "job.yaml", "--dry-run", "--", "python3", "train.py")
+            check(done.returncode == 1 and "git cannot list" in done.stderr and not done.stdout, f"{damaged}: {done}")
+
+
 def test_code_and_arguments_arrive_unchanged(build):
     files = {
         "noise.bin": os.urandom(500_000),

@@ -415,8 +415,11 @@ static void test_processes_start_or_say_why_not(void)
     int status = 0;
     char *good[] = {(char[]){"/bin/sh"}, (char[]){"-c"}, (char[]){"echo out; echo err >&2; exit 7"}, NULL};
     CU_ASSERT_EQUAL_FATAL(start_process(good, "out", "err", &pid, &err), DL_OK);
-    CU_ASSERT_EQUAL(waitpid(pid, &status, 0), pid);
+    CU_ASSERT_EQUAL(op_process_wait(pid, INT64_MAX / 2, &status, &err), DL_OK);
     CU_ASSERT_EQUAL(WEXITSTATUS(status), 7);
+    char *slow[] = {(char[]){"/bin/sleep"}, (char[]){"1000"}, NULL};
+    CU_ASSERT_EQUAL_FATAL(start_process(slow, "out", "err", &pid, &err), DL_OK);
+    CU_ASSERT_EQUAL(op_process_wait(pid, 1, &status, &err), DL_ETIMEOUT);
     char *text = NULL;
     size_t size = 0;
     CU_ASSERT_EQUAL_FATAL(dl_file_read("out", 100, &text, &size, &err), DL_OK);
