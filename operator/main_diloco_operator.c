@@ -1,7 +1,6 @@
 /* diloco-operator: the program that runs DecoupledDiLoCoJobs on a cluster. It reads its arguments, waits to lead, and
  * then runs the controller (operator/controller) on one event loop. */
 #include <errno.h>
-#include <getopt.h>
 #include <inttypes.h>
 #include <malloc.h>
 #include <signal.h>
@@ -15,6 +14,7 @@
 #include "common/exit_codes.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/text/options.h"
 #include "common/version.h"
 #include "operator/cli/cli.h"
 #include "operator/controller/controller.h"
@@ -89,60 +89,41 @@ static void on_signal(int number)
 
 /* --- arguments --- */
 
-enum { OPT_NO_ELECT = 256, OPT_ELECT, OPT_HELP, OPT_VERSION, OPT_TEXT };
-
-static int parse_options(int argc, char **argv, struct arguments *a)
+static enum dl_rc parse_options(int argc, char **argv, struct arguments *a, struct dl_err *err)
 {
-    const struct {
-        const char *name;
-        const char **value;
-    } texts[] = {
-        {"namespaces", &a->spaces},
-        {"syncer-image", &a->syncer_image},
-        {"worker-image", &a->worker_image},
-        {"image-pull-policy", &a->pull_policy},
-        {"scavenge-priority-class", &a->priority_class},
-        {"image-pull-secrets", &a->pull_secrets},
-        {"syncer-memory-max", &a->memory_max},
-        {"syncer-cpu-max", &a->cpu_max},
-        {"syncer-storage-max", &a->storage_max},
-        {"platform", &a->platform},
-        {"lease-namespace", &a->lease_namespace},
-        {"lease-name", &a->lease_name},
-        {"metrics-listen", &a->metrics_listen},
-        {"health-listen", &a->health_listen},
-        {"status-via", &a->status_via},
-        {"kubeconfig", &a->kubeconfig},
-        {"context", &a->context},
-        {"qps", &a->qps},
-        {"burst", &a->burst},
-        {"log-level", &a->log_level},
+    const struct dl_option options[] = {
+        {"namespaces", .text = &a->spaces},
+        {"syncer-image", .text = &a->syncer_image},
+        {"worker-image", .text = &a->worker_image},
+        {"image-pull-policy", .text = &a->pull_policy},
+        {"scavenge-priority-class", .text = &a->priority_class},
+        {"image-pull-secrets", .text = &a->pull_secrets},
+        {"syncer-memory-max", .text = &a->memory_max},
+        {"syncer-cpu-max", .text = &a->cpu_max},
+        {"syncer-storage-max", .text = &a->storage_max},
+        {"platform", .text = &a->platform},
+        {"lease-namespace", .text = &a->lease_namespace},
+        {"lease-name", .text = &a->lease_name},
+        {"metrics-listen", .text = &a->metrics_listen},
+        {"health-listen", .text = &a->health_listen},
+        {"status-via", .text = &a->status_via},
+        {"kubeconfig", .text = &a->kubeconfig},
+        {"context", .text = &a->context},
+        {"qps", .text = &a->qps},
+        {"burst", .text = &a->burst},
+        {"log-level", .text = &a->log_level},
+        {"leader-elect", .flag = &a->no_election, .clears = true},
+        {"no-leader-elect", .flag = &a->no_election},
+        {"version", .flag = &a->version},
+        {0},
     };
-    struct option options[DL_COUNT_OF(texts) + 5] = {
-        {"leader-elect", no_argument, NULL, OPT_ELECT},
-        {"no-leader-elect", no_argument, NULL, OPT_NO_ELECT},
-        {"help", no_argument, NULL, OPT_HELP},
-        {"version", no_argument, NULL, OPT_VERSION},
-    };
-    for (size_t i = 0; i < DL_COUNT_OF(texts); i++) {
-        options[4 + i] = (struct option){texts[i].name, required_argument, NULL, OPT_TEXT + (int)i};
+    struct dl_operands operands = {0};
+    enum dl_rc rc = dl_options_parse(options, argc, argv, &operands, err);
+    a->help = operands.wants_help;
+    if (rc == DL_OK && !a->help && operands.count > 0) {
+        return dl_err_set(err, DL_EINVAL, "unexpected argument '%s': options only, each with --", operands.items[0]);
     }
-    for (int opt = getopt_long(argc, argv, "", options, NULL); opt != -1;
-         opt = getopt_long(argc, argv, "", options, NULL)) {
-        switch (opt) {
-        case OPT_ELECT: a->no_election = false; break;
-        case OPT_NO_ELECT: a->no_election = true; break;
-        case OPT_HELP: a->help = true; break;
-        case OPT_VERSION: a->version = true; break;
-        case '?': return -1;
-        default: *texts[opt - OPT_TEXT].value = optarg;
-        }
-    }
-    if (optind < argc) {
-        fprintf(stderr, "diloco-operator: unexpected argument '%s': options only, each with --\n", argv[optind]);
-        return -1;
-    }
-    return 0;
+    return rc;
 }
 
 static enum dl_rc parse_rate(const char *name, const char *text, double otherwise, double *out, struct dl_err *err)
@@ -429,8 +410,8 @@ int main(int argc, char **argv)
     static struct program program;
     struct op_client_options client;
     struct dl_err err = {.text = ""};
-    if (parse_options(argc, argv, &program.arguments) != 0) {
-        fputs("(--help lists all options)\n", stderr);
+    if (parse_options(argc, argv, &program.arguments, &err) != DL_OK) {
+        fprintf(stderr, "diloco-operator: %s\n(--help lists all options)\n", err.text);
         return DL_EXIT_USAGE;
     }
     if (program.arguments.help || program.arguments.version) {

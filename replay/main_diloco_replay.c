@@ -2,7 +2,6 @@
  * and chooses the same matrix kernels that the learners used; all else is sim_replay. */
 #include <cblas.h>
 #include <errno.h>
-#include <getopt.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -14,6 +13,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/machine.h"
+#include "common/text/options.h"
 #include "common/version.h"
 #include "replay/folders.h"
 #include "replay/replay.h"
@@ -60,41 +60,34 @@ static bool parse_number(const char *text, uint64_t most, uint64_t *out)
 /* Returns false after it has said what is wrong. */
 static bool parse(int argc, char **argv, struct arguments *out)
 {
-    enum { UNTIL = 256, FROM, VERIFY_ONLY, THREADS, JSON, QUIET, HELP, VERSION };
-    static const struct option options[] = {{"until", required_argument, NULL, UNTIL},
-                                            {"from", required_argument, NULL, FROM},
-                                            {"verify-only", no_argument, NULL, VERIFY_ONLY},
-                                            {"threads", required_argument, NULL, THREADS},
-                                            {"json", no_argument, NULL, JSON},
-                                            {"quiet", no_argument, NULL, QUIET},
-                                            {"help", no_argument, NULL, HELP},
-                                            {"version", no_argument, NULL, VERSION},
-                                            {NULL, 0, NULL, 0}};
-    uint64_t threads = DL_MIN(dl_machine_processors(), 64u);
+    const char *until = NULL, *threads_text = NULL;
     *out = (struct arguments){.options = {.until = UINT64_MAX}};
-    for (int c = getopt_long(argc, argv, "h", options, NULL); c != -1;
-         c = getopt_long(argc, argv, "h", options, NULL)) {
-        bool good = true;
-        switch (c) {
-        case UNTIL: good = parse_number(optarg, UINT64_MAX, &out->options.until); break;
-        case FROM: out->from = optarg; break;
-        case VERIFY_ONLY: out->options.verify_only = true; break;
-        case THREADS: good = parse_number(optarg, 64, &threads) && threads > 0; break;
-        case JSON: out->json = true; break;
-        case QUIET: out->quiet = true; break;
-        case 'h':
-        case HELP: out->help = true; break;
-        case VERSION: out->version = true; break;
-        default: return false;
-        }
-        if (!good) {
-            fprintf(stderr, "diloco replay: '%s' is no number, or out of range\n", optarg);
-            return false;
-        }
+    const struct dl_option options[] = {
+        {"until", .text = &until},
+        {"from", .text = &out->from},
+        {"verify-only", .flag = &out->options.verify_only},
+        {"threads", .text = &threads_text},
+        {"json", .flag = &out->json},
+        {"quiet", .flag = &out->quiet},
+        {"version", .flag = &out->version},
+        {0},
+    };
+    struct dl_operands operands;
+    struct dl_err err;
+    if (dl_options_parse(options, argc, argv, &operands, &err) != DL_OK) {
+        fprintf(stderr, "diloco replay: %s; see diloco replay --help\n", err.text);
+        return false;
     }
+    uint64_t threads = DL_MIN(dl_machine_processors(), 64u);
+    bool is_until_valid = until == NULL || parse_number(until, UINT64_MAX, &out->options.until);
+    if (!is_until_valid || (threads_text != NULL && (!parse_number(threads_text, 64, &threads) || threads == 0))) {
+        fprintf(stderr, "diloco replay: '%s' is no number, or out of range\n", is_until_valid ? threads_text : until);
+        return false;
+    }
+    out->help = operands.wants_help;
     out->options.threads = (uint32_t)threads;
-    out->folders = argv + optind;
-    out->folder_count = (uint32_t)(argc - optind);
+    out->folders = operands.items;
+    out->folder_count = (uint32_t)operands.count;
     if (out->folder_count == 0 && !out->help && !out->version) {
         fprintf(stderr, "diloco replay: give a run folder; see diloco replay --help\n");
         return false;

@@ -1,7 +1,6 @@
 /* diloco-syncer: the program that runs one shard of a job's syncer. It reads the arguments; all else is
  * sy_server (syncer/server). */
 #include <errno.h>
-#include <getopt.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,6 +17,7 @@
 #include "common/status/status.h"
 #include "common/tape_db.h"
 #include "common/terms.h"
+#include "common/text/options.h"
 #include "common/version.h"
 #include "syncer/merge/pool.h"
 #include "syncer/server/server.h"
@@ -58,27 +58,6 @@ struct arguments {
     struct sy_server_options options;
 };
 
-enum {
-    OPT_JOB = 256,
-    OPT_SHARD,
-    OPT_LISTEN,
-    OPT_TOKEN,
-    OPT_STATE,
-    OPT_PORT_FILE,
-    OPT_RESULT_FILE,
-    OPT_PRIVATE,
-    OPT_TLS,
-    OPT_CERT,
-    OPT_KEY,
-    OPT_CA,
-    OPT_HEALTH,
-    OPT_THREADS,
-    OPT_PUSH_BYTES,
-    OPT_LOG,
-    OPT_HELP,
-    OPT_VERSION
-};
-
 static int usage(const char *text)
 {
     fprintf(stderr, "diloco-syncer: %s\n(--help lists all options)\n", text);
@@ -101,53 +80,38 @@ static enum dl_rc parse_number(const char *name, const char *text, uint64_t most
 /* Returns -1 when the program is to go on, otherwise its exit status. */
 static int parse_options(int argc, char **argv, struct arguments *arguments)
 {
-    static const struct option options[] = {
-        {"job", required_argument, NULL, OPT_JOB},
-        {"shard", required_argument, NULL, OPT_SHARD},
-        {"listen", required_argument, NULL, OPT_LISTEN},
-        {"token-file", required_argument, NULL, OPT_TOKEN},
-        {"state-dir", required_argument, NULL, OPT_STATE},
-        {"port-file", required_argument, NULL, OPT_PORT_FILE},
-        {"result-file", required_argument, NULL, OPT_RESULT_FILE},
-        {"private", no_argument, NULL, OPT_PRIVATE},
-        {"tls", no_argument, NULL, OPT_TLS},
-        {"tls-cert", required_argument, NULL, OPT_CERT},
-        {"tls-key", required_argument, NULL, OPT_KEY},
-        {"tls-ca", required_argument, NULL, OPT_CA},
-        {"health-listen", required_argument, NULL, OPT_HEALTH},
-        {"threads", required_argument, NULL, OPT_THREADS},
-        {"push-bytes-max", required_argument, NULL, OPT_PUSH_BYTES},
-        {"log-level", required_argument, NULL, OPT_LOG},
-        {"help", no_argument, NULL, OPT_HELP},
-        {"version", no_argument, NULL, OPT_VERSION},
-        {NULL, 0, NULL, 0},
-    };
     struct sy_server_options *out = &arguments->options;
-    for (int opt = getopt_long(argc, argv, "", options, NULL); opt != -1;
-         opt = getopt_long(argc, argv, "", options, NULL)) {
-        switch (opt) {
-        case OPT_JOB: arguments->job = optarg; break;
-        case OPT_SHARD: arguments->shard = optarg; break;
-        case OPT_LISTEN: out->listen = optarg; break;
-        case OPT_TOKEN: arguments->token_file = optarg; break;
-        case OPT_STATE: out->state_dir = optarg; break;
-        case OPT_PORT_FILE: out->port_file = optarg; break;
-        case OPT_RESULT_FILE: arguments->result_file = optarg; break;
-        case OPT_PRIVATE: out->is_private = true; break;
-        case OPT_TLS: out->is_secure = true; break;
-        case OPT_CERT: out->tls_cert = optarg; break;
-        case OPT_KEY: out->tls_key = optarg; break;
-        case OPT_CA: out->tls_ca = optarg; break;
-        case OPT_HEALTH: out->health_listen = optarg; break;
-        case OPT_THREADS: arguments->threads = optarg; break;
-        case OPT_PUSH_BYTES: arguments->push_bytes = optarg; break;
-        case OPT_LOG: arguments->log_level = optarg; break;
-        case OPT_HELP: fputs(help, stdout); return DL_EXIT_OK;
-        case OPT_VERSION: puts("diloco-syncer " DL_VERSION); return DL_EXIT_OK;
-        default: return usage("the arguments are not understood");
-        }
+    bool wants_version = false;
+    const struct dl_option options[] = {
+        {"job", .text = &arguments->job},
+        {"shard", .text = &arguments->shard},
+        {"listen", .text = &out->listen},
+        {"token-file", .text = &arguments->token_file},
+        {"state-dir", .text = &out->state_dir},
+        {"port-file", .text = &out->port_file},
+        {"result-file", .text = &arguments->result_file},
+        {"private", .flag = &out->is_private},
+        {"tls", .flag = &out->is_secure},
+        {"tls-cert", .text = &out->tls_cert},
+        {"tls-key", .text = &out->tls_key},
+        {"tls-ca", .text = &out->tls_ca},
+        {"health-listen", .text = &out->health_listen},
+        {"threads", .text = &arguments->threads},
+        {"push-bytes-max", .text = &arguments->push_bytes},
+        {"log-level", .text = &arguments->log_level},
+        {"version", .flag = &wants_version},
+        {0},
+    };
+    struct dl_operands operands;
+    struct dl_err err;
+    if (dl_options_parse(options, argc, argv, &operands, &err) != DL_OK) {
+        return usage(err.text);
     }
-    if (optind < argc) {
+    if (operands.wants_help || wants_version) {
+        fputs(wants_version ? "diloco-syncer " DL_VERSION "\n" : help, stdout);
+        return DL_EXIT_OK;
+    }
+    if (operands.count > 0) {
         return usage("unexpected argument: options only, each with --");
     }
     if (arguments->job == NULL || arguments->shard == NULL || out->listen == NULL || arguments->token_file == NULL) {

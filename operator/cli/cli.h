@@ -8,6 +8,8 @@
 #include "common/err.h"
 #include "common/spec/spec.h"
 
+#define OP_CLI_RUN (-1) /* In place of an exit code: the arguments are valid, and the command is to run. */
+
 extern bool op_cli_is_kubectl; /* Started as kubectl's plugin: names are those of jobs in a cluster. */
 
 int op_cmd_run(int argc, char **argv);
@@ -44,10 +46,6 @@ int op_cli_fail(const char *command, const struct dl_err *err);
 
 /* Prints a usage error and returns DL_EXIT_USAGE. */
 int op_cli_usage(const char *command, const char *fmt, ...) DL_PRINTF(2, 3);
-
-/* Cuts off what is behind `--`, the program of the user's own that trains: `*program` gets its words, borrowed from
- * argv, or NULL. Returns an exit code. */
-int op_cli_split_program(const char *command, int *argc, char **argv, char *const **program);
 
 /* Parses a whole number from 1 to `most`. */
 bool op_cli_count(const char *text, uint32_t most, uint32_t *out);

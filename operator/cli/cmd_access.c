@@ -47,7 +47,6 @@ struct arguments {
     const char *run, *secret, *out, *lifetime, *id;
     struct op_cluster_place place; /* For a job in a cluster. */
     struct dl_credential credential;
-    bool is_help;
 };
 
 /* "90m" in seconds; 0: it is no such time. */
@@ -65,35 +64,40 @@ static bool parse_id(const char *text, uint32_t *out)
     return text[0] >= '0' && text[0] <= '9' && *end == 0 && value < DL_SPEC_LEARNERS_MAX;
 }
 
-static bool parse(int argc, char **argv, struct arguments *out)
+static int parse(int argc, char **argv, struct arguments *out)
 {
-    enum { LEARNER = 256, EVALUATOR, ADMIN, READ_ONLY, FOR, OUT, SECRET };
-    static const struct option options[] = {
-        {"learner", required_argument, NULL, LEARNER}, {"evaluator", required_argument, NULL, EVALUATOR},
-        {"admin", no_argument, NULL, ADMIN},           {"read-only", no_argument, NULL, READ_ONLY},
-        {"for", required_argument, NULL, FOR},         {"out", required_argument, NULL, OUT},
-        {"secret", required_argument, NULL, SECRET},   {NULL, 0, NULL, 0},
+    const char *learner = NULL, *evaluator = NULL;
+    bool is_admin = false, is_reader = false;
+    const struct dl_option options[] = {
+        {"learner", .text = &learner, .is_single = true},
+        {"evaluator", .text = &evaluator, .is_single = true},
+        {"admin", .flag = &is_admin},
+        {"read-only", .flag = &is_reader},
+        {"for", .text = &out->lifetime},
+        {"out", .text = &out->out},
+        {"secret", .text = &out->secret},
+        {0},
     };
-    static const enum dl_holder holders[] = {DL_HOLDER_LEARNER, DL_HOLDER_EVALUATOR, DL_HOLDER_ADMIN, DL_HOLDER_READER};
-    *out = (struct arguments){0};
-    uint32_t kinds = 0;
-    for (int found; (found = op_cluster_getopt(argc, argv, options, &out->place)) != -1;) {
-        if (found >= LEARNER && found <= READ_ONLY) {
-            out->credential.holder = holders[found - LEARNER];
-            out->id = found <= EVALUATOR ? optarg : NULL;
-            kinds++;
-            continue;
-        }
-        switch (found) {
-        case FOR: out->lifetime = optarg; break;
-        case OUT: out->out = optarg; break;
-        case SECRET: out->secret = optarg; break;
-        case 'h': out->is_help = true; return true;
-        default: return false;
-        }
+    const struct op_syntax syntax = {.command = "token",
+                                     .help = token_help,
+                                     .options = options,
+                                     .place = &out->place,
+                                     .operands_max = 1,
+                                     .usage =
+                                         "name one run, and one of --learner N, --evaluator N, --admin, --read-only"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    out->run = optind < argc ? argv[optind++] : NULL;
-    return optind == argc && kinds == 1 && (out->run == NULL || out->secret == NULL);
+    int kinds = (learner != NULL) + (evaluator != NULL) + is_admin + is_reader;
+    out->run = parsed.first;
+    out->id = learner != NULL ? learner : evaluator;
+    out->credential.holder = learner != NULL     ? DL_HOLDER_LEARNER
+                             : evaluator != NULL ? DL_HOLDER_EVALUATOR
+                             : is_admin          ? DL_HOLDER_ADMIN
+                                                 : DL_HOLDER_READER;
+    return kinds == 1 && (out->run == NULL || out->secret == NULL) ? OP_CLI_RUN
+                                                                   : op_cli_usage("token", "%s", syntax.usage);
 }
 
 static enum dl_rc read_cluster(const struct arguments *arguments, const char *job, char out[DL_SECRET_BYTES_MAX],
@@ -140,15 +144,12 @@ static enum dl_rc give_out(const char *token, const char *path, struct dl_err *e
 
 int op_cmd_token(int argc, char **argv)
 {
-    struct arguments arguments;
+    struct arguments arguments = {0};
     struct dl_err err = {.text = ""};
     char secret[DL_SECRET_BYTES_MAX], token[DL_SECRET_BYTES_MAX];
-    if (!parse(argc, argv, &arguments)) {
-        return op_cli_usage("token", "name one run, and one of --learner N, --evaluator N, --admin, --read-only");
-    }
-    if (arguments.is_help) {
-        puts(token_help);
-        return DL_EXIT_OK;
+    int code = parse(argc, argv, &arguments);
+    if (code != OP_CLI_RUN) {
+        return code;
     }
     struct dl_credential *credential = &arguments.credential;
     uint64_t now = (uint64_t)(dl_wall_ns() / DL_NS_PER_SECOND);
@@ -171,28 +172,9 @@ int op_cmd_token(int argc, char **argv)
 struct ban_arguments {
     const char *run;
     struct op_cluster_place place; /* For a job in a cluster. */
-    bool is_evaluator, is_help;
+    bool is_evaluator;
     uint32_t id;
 };
-
-static bool parse_ban(int argc, char **argv, struct ban_arguments *out)
-{
-    static const struct option options[] = {
-        {NULL, 0, NULL, 0},
-    };
-    *out = (struct ban_arguments){0};
-    int found = op_cluster_getopt(argc, argv, options, &out->place);
-    if (found != -1) {
-        out->is_help = found == 'h';
-        return out->is_help;
-    }
-    if (argc - optind != 2) {
-        return false;
-    }
-    out->run = argv[optind];
-    out->is_evaluator = strcmp(argv[optind + 1], "evaluator") == 0;
-    return out->is_evaluator || parse_id(argv[optind + 1], &out->id);
-}
 
 static enum dl_rc ban_in_cluster(const struct ban_arguments *arguments, const char *job, struct dl_err *err)
 {
@@ -218,14 +200,22 @@ static enum dl_rc ban_in_run(const struct ban_arguments *arguments, struct dl_er
 
 int op_cmd_ban(int argc, char **argv)
 {
-    struct ban_arguments arguments;
+    struct ban_arguments arguments = {0};
     struct dl_err err = {.text = ""};
-    if (!parse_ban(argc, argv, &arguments)) {
-        return op_cli_usage("ban", "name a run, or ddj/JOB, and the number of a learner");
+    const struct op_syntax syntax = {.command = "ban",
+                                     .help = ban_help,
+                                     .place = &arguments.place,
+                                     .operands_min = 2,
+                                     .operands_max = 2,
+                                     .usage = "name a run, or ddj/JOB, and the number of a learner"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (arguments.is_help) {
-        puts(ban_help);
-        return DL_EXIT_OK;
+    arguments.run = parsed.first;
+    arguments.is_evaluator = strcmp(parsed.operands.items[1], "evaluator") == 0;
+    if (!arguments.is_evaluator && !parse_id(parsed.operands.items[1], &arguments.id)) {
+        return op_cli_usage("ban", "%s", syntax.usage);
     }
     const char *job = op_cli_job(arguments.run);
     enum dl_rc rc = op_cluster_place_check(&arguments.place, job, &err);

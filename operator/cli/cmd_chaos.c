@@ -51,7 +51,7 @@ struct arguments {
     const char *what, *results;
     struct op_chaos_target target; /* For a job in a cluster. */
     char plan[OP_CHAOS_TEXT_MAX];
-    bool is_sure, is_help;
+    bool is_sure;
 };
 
 /* --- arguments --- */
@@ -81,39 +81,25 @@ static bool make_plan(const char *mtbi, const char *duration, const char *seed, 
 
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    enum { MTBI = 256, FOR, SEED, KINDS, BESIDE, RESULTS, YES, COUNT };
-    static const struct option options[] = {
-        {"mtbi", required_argument, NULL, MTBI},
-        {"for", required_argument, NULL, FOR},
-        {"seed", required_argument, NULL, SEED},
-        {"kinds", required_argument, NULL, KINDS},
-        {"beside", required_argument, NULL, BESIDE},
-        {"results", required_argument, NULL, RESULTS},
-        {"yes", no_argument, NULL, YES},
-        {NULL, 0, NULL, 0},
+    const char *mtbi = "30s", *duration = "5min", *seed = "1", *kinds = NULL, *beside = NULL;
+    const struct dl_option options[] = {
+        {"mtbi", .text = &mtbi},        {"for", .text = &duration},
+        {"seed", .text = &seed},        {"kinds", .text = &kinds},
+        {"beside", .text = &beside},    {"results", .text = &out->results},
+        {"yes", .flag = &out->is_sure}, {0},
     };
-    const char *values[COUNT - MTBI] = {[MTBI - MTBI] = "30s", [FOR - MTBI] = "5min", [SEED - MTBI] = "1"};
-    *out = (struct arguments){.what = NULL};
-    for (int found; (found = op_cluster_getopt(argc, argv, options, &out->target.place)) != -1;) {
-        if (found == 'h') {
-            out->is_help = true;
-            return DL_EXIT_OK;
-        }
-        if (found == '?') {
-            return op_cli_usage("chaos", "unknown option or missing value: %s", argv[optind - 1]);
-        }
-        out->is_sure = out->is_sure || found == YES;
-        values[found - MTBI] = optarg;
+    const struct op_syntax syntax = {.command = "chaos",
+                                     .help = help,
+                                     .options = options,
+                                     .place = &out->target.place,
+                                     .operands_max = 1,
+                                     .usage = "one run at a time"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (optind + 1 < argc) {
-        return op_cli_usage("chaos", "one run at a time");
-    }
-    out->what = optind < argc ? argv[optind] : NULL;
-    out->results = values[RESULTS - MTBI];
-    return make_plan(values[0], values[FOR - MTBI], values[SEED - MTBI], values[KINDS - MTBI], values[BESIDE - MTBI],
-                     out->plan)
-               ? DL_EXIT_OK
-               : DL_EXIT_USAGE;
+    out->what = parsed.first;
+    return make_plan(mtbi, duration, seed, kinds, beside, out->plan) ? OP_CLI_RUN : DL_EXIT_USAGE;
 }
 
 /* --- a run on this machine --- */
@@ -208,10 +194,9 @@ static enum dl_rc write_results(const char *path, const cJSON *record, struct dl
 
 int op_cmd_chaos(int argc, char **argv)
 {
-    struct arguments arguments;
+    struct arguments arguments = {0};
     int code = parse(argc, argv, &arguments);
-    if (code != DL_EXIT_OK || arguments.is_help) {
-        fputs(arguments.is_help ? help : "", stdout);
+    if (code != OP_CLI_RUN) {
         return code;
     }
     arguments.target.job = op_cli_job(arguments.what);

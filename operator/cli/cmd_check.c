@@ -1,5 +1,4 @@
 /* The command `diloco check`: says what a job needs, what is doubtful about it, and whether this machine can run it. */
-#include <getopt.h>
 #include <math.h>
 #include <stdio.h>
 #include <string.h>
@@ -10,6 +9,7 @@
 #include "common/spec/unit.h"
 #include "common/spec/warmup.h"
 #include "operator/cli/cli.h"
+#include "operator/cli/options.h"
 #include "operator/reconcile/objects.h"
 #include "operator/run/estimate.h"
 #include "operator/run/preflight.h"
@@ -195,56 +195,46 @@ static const char help[] =
 enum forecast_option { LINK, STEP, LATENCY, PARAMETERS, FORECAST_OPTIONS }; /* Passed on to diloco sim. */
 
 struct arguments {
-    char *forecast[FORECAST_OPTIONS];
+    const char *forecast[FORECAST_OPTIONS];
     bool predicts;
     const char *job;
     char *const *program; /* The words behind `--`; NULL: there are none. */
-    bool is_for_cluster, is_help;
+    bool is_for_cluster;
 };
 
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    static const struct option options[] = {
-        {"cluster", no_argument, NULL, 'c'},
-        {"filename", required_argument, NULL, 'f'}, /* As kubectl has it. */
-        {"link", required_argument, NULL, LINK},
-        {"step", required_argument, NULL, STEP},
-        {"latency", required_argument, NULL, LATENCY},
-        {"parameters", required_argument, NULL, PARAMETERS},
-        {"help", no_argument, NULL, 'h'},
-        {NULL, 0, NULL, 0},
+    const struct dl_option options[] = {
+        {"cluster", .flag = &out->is_for_cluster},
+        {"filename", .text = &out->job, .letter = 'f'}, /* As kubectl has it. */
+        {"link", .text = &out->forecast[LINK]},
+        {"step", .text = &out->forecast[STEP]},
+        {"latency", .text = &out->forecast[LATENCY]},
+        {"parameters", .text = &out->forecast[PARAMETERS]},
+        {0},
     };
-    *out = (struct arguments){.job = NULL};
-    int code = op_cli_split_program("check", &argc, argv, &out->program);
-    if (code != DL_EXIT_OK) {
-        return code;
+    const struct op_syntax syntax = {.command = "check",
+                                     .help = help,
+                                     .options = options,
+                                     .program = &out->program,
+                                     .operands_max = 1,
+                                     .usage = "name one manifest"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    opterr = 0;
-    for (int found; (found = getopt_long(argc, argv, "hf:", options, NULL)) != -1;) {
-        switch (found) {
-        case LINK:
-        case STEP:
-        case LATENCY:
-        case PARAMETERS:
-            out->forecast[found] = optarg;
-            out->predicts = true;
-            break;
-        case 'c': out->is_for_cluster = true; break;
-        case 'f': out->job = optarg; break;
-        case 'h': out->is_help = true; return DL_EXIT_OK;
-        default: return op_cli_usage("check", "unknown option or missing value: %s", argv[optind - 1]);
-        }
+    if ((out->job == NULL) == (parsed.first == NULL)) {
+        return op_cli_usage("check", "%s", syntax.usage);
     }
-    int left = argc - optind;
-    if (left != (out->job == NULL ? 1 : 0)) {
-        return op_cli_usage("check", "name one manifest");
+    out->job = out->job == NULL ? parsed.first : out->job;
+    for (int i = 0; i < FORECAST_OPTIONS; i++) {
+        out->predicts = out->predicts || out->forecast[i] != NULL;
     }
-    out->job = out->job == NULL ? argv[optind] : out->job;
     if (out->predicts && (strcmp(out->job, "-") == 0 || (out->program != NULL && out->forecast[PARAMETERS] == NULL))) {
         return op_cli_usage("check",
                             "a prediction needs the manifest as a file, and --parameters for a custom trainer");
     }
-    return DL_EXIT_OK;
+    return OP_CLI_RUN;
 }
 
 /* Replaces this process with the simulator, which prints the last lines. */
@@ -265,10 +255,9 @@ static int predict_share(const struct arguments *arguments)
 
 int op_cmd_check(int argc, char **argv)
 {
-    struct arguments arguments;
+    struct arguments arguments = {0};
     int code = parse(argc, argv, &arguments);
-    if (code != DL_EXIT_OK || arguments.is_help) {
-        fputs(arguments.is_help ? help : "", stdout);
+    if (code != OP_CLI_RUN) {
         return code;
     }
     char *const *program = arguments.program;

@@ -54,37 +54,8 @@ static const char export_help[] =
 struct arguments {
     const char *run, *name, *remove, *out, *checkpoint, *run_id;
     struct op_cluster_place place;
-    bool is_list, is_help;
+    bool is_list;
 };
-
-static bool parse(int argc, char **argv, struct arguments *out)
-{
-    enum { NAME = 256, LIST, REMOVE, OUT, CHECKPOINT, RUN };
-    static const struct option options[] = {
-        {"name", required_argument, NULL, NAME},
-        {"list", no_argument, NULL, LIST},
-        {"remove", required_argument, NULL, REMOVE},
-        {"out", required_argument, NULL, OUT},
-        {"checkpoint", required_argument, NULL, CHECKPOINT},
-        {"run", required_argument, NULL, RUN},
-        {NULL, 0, NULL, 0},
-    };
-    *out = (struct arguments){.name = NULL};
-    for (int found; (found = op_cluster_getopt(argc, argv, options, &out->place)) != -1;) {
-        switch (found) {
-        case NAME: out->name = optarg; break;
-        case LIST: out->is_list = true; break;
-        case REMOVE: out->remove = optarg; break;
-        case OUT: out->out = optarg; break;
-        case CHECKPOINT: out->checkpoint = optarg; break;
-        case RUN: out->run_id = optarg; break;
-        case 'h': out->is_help = true; return true;
-        default: return false;
-        }
-    }
-    out->run = optind < argc ? argv[optind++] : NULL;
-    return optind == argc;
-}
 
 static int export_or_fail(const char *command, const struct op_rundir *dir, const char *const *more)
 {
@@ -273,17 +244,29 @@ static int checkpoint_in_cluster(const struct arguments *arguments, const char *
 
 int op_cmd_checkpoint(int argc, char **argv)
 {
-    struct arguments arguments;
+    struct arguments arguments = {0};
     struct op_rundir dir;
     struct dl_err err = {.text = ""};
-    if (!parse(argc, argv, &arguments) || arguments.out != NULL || arguments.checkpoint != NULL ||
-        arguments.run_id != NULL || (arguments.name != NULL) + arguments.is_list + (arguments.remove != NULL) > 1) {
-        return op_cli_usage("checkpoint", "name one run, and --name, --list or --remove");
+    const struct dl_option options[] = {
+        {"name", .text = &arguments.name},
+        {"list", .flag = &arguments.is_list},
+        {"remove", .text = &arguments.remove},
+        {0},
+    };
+    const struct op_syntax syntax = {.command = "checkpoint",
+                                     .help = checkpoint_help,
+                                     .options = options,
+                                     .place = &arguments.place,
+                                     .operands_max = 1,
+                                     .usage = "name one run, and --name, --list or --remove"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (arguments.is_help) {
-        puts(checkpoint_help);
-        return DL_EXIT_OK;
+    if ((arguments.name != NULL) + arguments.is_list + (arguments.remove != NULL) > 1) {
+        return op_cli_usage("checkpoint", "%s", syntax.usage);
     }
+    arguments.run = parsed.first;
     const char *job = op_cli_job(arguments.run);
     if (job != NULL) {
         return checkpoint_in_cluster(&arguments, job);
@@ -321,17 +304,31 @@ static int export_from_cluster(const struct arguments *arguments, const char *jo
 
 int op_cmd_export(int argc, char **argv)
 {
-    struct arguments arguments;
+    struct arguments arguments = {0};
     struct op_rundir dir;
     struct dl_err err = {.text = ""};
-    if (!parse(argc, argv, &arguments) || arguments.is_list || arguments.remove != NULL || arguments.name != NULL ||
-        (arguments.out == NULL && !arguments.is_help)) {
-        return op_cli_usage("export", "name one run, --out, and --checkpoint when it is not to be the newest state");
+    const struct dl_option options[] = {
+        {"out", .text = &arguments.out},
+        {"checkpoint", .text = &arguments.checkpoint},
+        {"run", .text = &arguments.run_id},
+        {"name", .text = &arguments.name}, /* Only to be refused: it would pass for a short --namespace. */
+        {0},
+    };
+    const struct op_syntax syntax = {.command = "export",
+                                     .help = export_help,
+                                     .options = options,
+                                     .place = &arguments.place,
+                                     .operands_max = 1,
+                                     .usage =
+                                         "name one run, --out, and --checkpoint when it is not to be the newest state"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (arguments.is_help) {
-        puts(export_help);
-        return DL_EXIT_OK;
+    if (arguments.out == NULL || arguments.name != NULL) {
+        return op_cli_usage("export", "%s", syntax.usage);
     }
+    arguments.run = parsed.first;
     const char *job = op_cli_job(arguments.run);
     if (arguments.run_id != NULL && (job == NULL || arguments.checkpoint != NULL)) {
         return op_cli_usage("export", "--run goes with ddj/JOB, and not with --checkpoint");

@@ -26,32 +26,34 @@ static const char help[] =
 struct arguments {
     struct op_cluster_place place; /* For jobs in a cluster. */
     const char *port;
-    bool is_quiet, is_help;
+    bool is_quiet;
     uint32_t count;
     const char *what[OP_DASHBOARD_JOBS_MAX];
 };
 
-static bool parse(int argc, char **argv, struct arguments *out)
+static int parse(int argc, char **argv, struct arguments *out)
 {
-    enum { NO_OPEN = 256, PORT };
-    static const struct option options[] = {
-        {"no-open", no_argument, NULL, NO_OPEN},
-        {"port", required_argument, NULL, PORT},
-        {NULL, 0, NULL, 0},
+    char usage[64];
+    snprintf(usage, sizeof usage, "name runs or jobs, at most %d, and options (--help)", OP_DASHBOARD_JOBS_MAX);
+    const struct dl_option options[] = {
+        {"no-open", .flag = &out->is_quiet},
+        {"port", .text = &out->port},
+        {0},
     };
-    *out = (struct arguments){.port = "0"};
-    for (int found; (found = op_cluster_getopt(argc, argv, options, &out->place)) != -1;) {
-        switch (found) {
-        case NO_OPEN: out->is_quiet = true; break;
-        case PORT: out->port = optarg; break;
-        case 'h': out->is_help = true; return true;
-        default: return false;
-        }
+    const struct op_syntax syntax = {.command = "dashboard",
+                                     .help = help,
+                                     .options = options,
+                                     .place = &out->place,
+                                     .operands_max = OP_DASHBOARD_JOBS_MAX,
+                                     .usage = usage};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    while (optind < argc && out->count < OP_DASHBOARD_JOBS_MAX) {
-        out->what[out->count++] = argv[optind++];
+    for (int i = 0; i < parsed.operands.count; i++) {
+        out->what[out->count++] = parsed.operands.items[i];
     }
-    return optind == argc && out->port[strspn(out->port, "0123456789")] == 0;
+    return out->port[strspn(out->port, "0123456789")] == 0 ? OP_CLI_RUN : op_cli_usage("dashboard", "%s", usage);
 }
 
 static enum dl_rc open_job(const struct arguments *arguments, const char *what, struct op_dashboard_job *out,
@@ -106,13 +108,10 @@ static void serve(struct op_dashboard *dashboard, bool is_quiet)
 
 int op_cmd_dashboard(int argc, char **argv)
 {
-    struct arguments arguments;
-    if (!parse(argc, argv, &arguments)) {
-        return op_cli_usage("dashboard", "name runs or jobs, at most %d, and options (--help)", OP_DASHBOARD_JOBS_MAX);
-    }
-    if (arguments.is_help) {
-        puts(help);
-        return DL_EXIT_OK;
+    struct arguments arguments = {.port = "0"};
+    int code = parse(argc, argv, &arguments);
+    if (code != OP_CLI_RUN) {
+        return code;
     }
     if (op_cli_is_kubectl && arguments.count == 0) {
         return op_cli_usage("dashboard", "name a job: kubectl diloco dashboard JOB [-n NAMESPACE] (kubectl get ddj)");

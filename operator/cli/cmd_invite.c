@@ -248,32 +248,30 @@ static enum dl_rc invite(const struct arguments *arguments, const struct job *jo
 
 int op_cmd_invite(int argc, char **argv)
 {
-    enum { SITE = 256, LEARNERS, FOR, OUT, URL, CA };
-    static const struct option options[] = {
-        {"site", required_argument, NULL, SITE},
-        {"learners", required_argument, NULL, LEARNERS},
-        {"for", required_argument, NULL, FOR},
-        {"out", required_argument, NULL, OUT},
-        {"url", required_argument, NULL, URL},
-        {"ca", required_argument, NULL, CA},
-        {NULL, 0, NULL, 0},
-    };
     struct arguments arguments = {0};
     const char *learners = "1", *lifetime = "30d";
-    for (int found; (found = op_cluster_getopt(argc, argv, options, &arguments.place)) != -1;) {
-        switch (found) {
-        case SITE: arguments.site = optarg; break;
-        case LEARNERS: learners = optarg; break;
-        case FOR: lifetime = optarg; break;
-        case OUT: arguments.out = optarg; break;
-        case URL: arguments.url = optarg; break;
-        case CA: arguments.ca = optarg; break;
-        case 'h': puts(invite_help); return DL_EXIT_OK;
-        default: return op_cli_usage("invite", "unknown option or missing value: %s", argv[optind - 1]);
-        }
+    const struct dl_option options[] = {
+        {"site", .text = &arguments.site},
+        {"learners", .text = &learners},
+        {"for", .text = &lifetime},
+        {"out", .text = &arguments.out},
+        {"url", .text = &arguments.url},
+        {"ca", .text = &arguments.ca},
+        {0},
+    };
+    const struct op_syntax syntax = {.command = "invite",
+                                     .help = invite_help,
+                                     .options = options,
+                                     .place = &arguments.place,
+                                     .operands_min = 1,
+                                     .operands_max = 1,
+                                     .usage = "name one run or ddj/JOB, and --site NAME"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (argc - optind != 1 || arguments.site == NULL) {
-        return op_cli_usage("invite", "name one run or ddj/JOB, and --site NAME");
+    if (arguments.site == NULL) {
+        return op_cli_usage("invite", "%s", syntax.usage);
     }
     if (!dl_site_name_is_valid(arguments.site)) {
         return op_cli_usage(
@@ -287,13 +285,11 @@ int op_cmd_invite(int argc, char **argv)
         arguments.seconds > LIFETIME_SECONDS_MAX) {
         return op_cli_usage("invite", "--for '%s': use a time from 1s to 3650d", lifetime);
     }
-    arguments.run = argv[optind];
+    arguments.run = parsed.first;
     return with_job("invite", &arguments, invite);
 }
 
 /* --- diloco invitations, diloco revoke ---------------------------------------------------------------------------- */
-
-static const struct option no_options[] = {{NULL, 0, NULL, 0}};
 
 static enum dl_rc list(const struct arguments *arguments, const struct job *job, struct dl_err *err)
 {
@@ -314,15 +310,16 @@ static enum dl_rc list(const struct arguments *arguments, const struct job *job,
 int op_cmd_invitations(int argc, char **argv)
 {
     struct arguments arguments = {0};
-    int found = op_cluster_getopt(argc, argv, no_options, &arguments.place);
-    if (found == 'h') {
-        puts(list_help);
-        return DL_EXIT_OK;
+    const struct op_syntax syntax = {.command = "invitations",
+                                     .help = list_help,
+                                     .place = &arguments.place,
+                                     .operands_max = 1,
+                                     .usage = "name one run or ddj/JOB"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (found != -1 || argc - optind > 1) {
-        return op_cli_usage("invitations", "name one run or ddj/JOB");
-    }
-    arguments.run = optind < argc ? argv[optind] : NULL;
+    arguments.run = parsed.first;
     return with_job("invitations", &arguments, list);
 }
 
@@ -352,15 +349,17 @@ static enum dl_rc revoke_grants(const struct arguments *arguments, const struct 
 int op_cmd_revoke(int argc, char **argv)
 {
     struct arguments arguments = {0};
-    int found = op_cluster_getopt(argc, argv, no_options, &arguments.place);
-    if (found == 'h') {
-        puts(revoke_help);
-        return DL_EXIT_OK;
+    const struct op_syntax syntax = {.command = "revoke",
+                                     .help = revoke_help,
+                                     .place = &arguments.place,
+                                     .operands_min = 2,
+                                     .operands_max = 2,
+                                     .usage = "name a run or ddj/JOB, and a site"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (found != -1 || argc - optind != 2) {
-        return op_cli_usage("revoke", "name a run or ddj/JOB, and a site");
-    }
-    arguments.run = argv[optind];
-    arguments.site = argv[optind + 1];
+    arguments.run = parsed.first;
+    arguments.site = parsed.operands.items[1];
     return with_job("revoke", &arguments, revoke_grants);
 }

@@ -1,6 +1,5 @@
 /* diloco join: checks an invitation and this machine, and hands over to the supervisor. */
 #include <errno.h>
-#include <getopt.h>
 #include <string.h>
 
 #include "common/exit_codes.h"
@@ -9,6 +8,7 @@
 #include "common/spec/recorded.h"
 #include "common/text/quantity.h"
 #include "operator/cli/cli.h"
+#include "operator/cli/options.h"
 #include "operator/local/supervisor.h"
 
 #define PATHS_MAX 256
@@ -44,73 +44,45 @@ struct arguments {
     struct op_run_options run;
 };
 
-enum { LEARNERS = 256, NPROC, FOLDER, URL, WAIT, NO_TTY, DATA, VALIDATION, LEARNER_ARG };
-
-static bool append_path(struct dl_path_list *list, char **items)
-{
-    if (list->count == PATHS_MAX) {
-        return false;
-    }
-    list->items = items;
-    items[list->count++] = optarg;
-    return true;
-}
-
-static bool take_option(int option, struct arguments *out)
-{
-    switch (option) {
-    case LEARNERS: return op_cli_count(optarg, DL_SPEC_LEARNERS_MAX, &out->join.learners);
-    case NPROC: return op_trainer_parse_ranks(optarg, &out->ranks, &(struct dl_err){0}) == DL_OK;
-    case FOLDER: out->run.dir = optarg; return true;
-    case URL: out->url = optarg; return true;
-    case WAIT: return dl_seconds_parse(optarg, &out->join.wait_seconds);
-    case NO_TTY: out->run.plain = true; return true;
-    case DATA: return append_path(&out->data, out->data_items);
-    case VALIDATION: return append_path(&out->validation, out->validation_items);
-    case LEARNER_ARG:
-        if (out->run.learner_argument_count == OP_LEARNER_ARGUMENTS_MAX) {
-            return false;
-        }
-        out->run.learner_arguments[out->run.learner_argument_count++] = optarg;
-        return true;
-    default: return false;
-    }
-}
-
-/* Leaves `out->file` NULL unless the command is to run. */
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    static const struct option options[] = {
-        {"learners", required_argument, NULL, LEARNERS},
-        {"nproc", required_argument, NULL, NPROC},
-        {"dir", required_argument, NULL, FOLDER},
-        {"url", required_argument, NULL, URL},
-        {"wait", required_argument, NULL, WAIT},
-        {"no-tty", no_argument, NULL, NO_TTY},
-        {"data", required_argument, NULL, DATA},
-        {"validation-data", required_argument, NULL, VALIDATION},
-        {"learner-arg", required_argument, NULL, LEARNER_ARG},
-        {"help", no_argument, NULL, 'h'},
-        {NULL, 0, NULL, 0},
+    const char *learners = "1", *ranks = NULL, *wait = "1h";
+    out->data.items = out->data_items;
+    out->validation.items = out->validation_items;
+    const struct dl_option options[] = {
+        {"learners", .text = &learners},
+        {"nproc", .text = &ranks},
+        {"dir", .text = &out->run.dir},
+        {"url", .text = &out->url},
+        {"wait", .text = &wait},
+        {"no-tty", .flag = &out->run.plain},
+        {"data", .text = (const char **)out->data_items, .count = &out->data.count, .count_max = PATHS_MAX},
+        {"validation-data", .text = (const char **)out->validation_items, .count = &out->validation.count,
+         .count_max = PATHS_MAX},
+        {"learner-arg", .text = out->run.learner_arguments, .count = &out->run.learner_argument_count,
+         .count_max = OP_LEARNER_ARGUMENTS_MAX},
+        {0},
     };
-    if (op_cli_split_program("join", &argc, argv, &out->program) != DL_EXIT_OK) {
-        return DL_EXIT_USAGE;
+    const struct op_syntax syntax = {.command = "join",
+                                     .help = help,
+                                     .options = options,
+                                     .program = &out->program,
+                                     .operands_min = 1,
+                                     .operands_max = 1,
+                                     .usage = "name one invitation file; your program goes after --"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    opterr = 0;
-    for (int found, index = 0; (found = getopt_long(argc, argv, "h", options, &index)) != -1;) {
-        if (found == 'h') {
-            fputs(help, stdout);
-            return DL_EXIT_OK;
-        }
-        if (found == '?') {
-            return op_cli_usage("join", "unknown option or missing value: %s", argv[optind - 1]);
-        }
-        if (!take_option(found, out)) {
-            return op_cli_usage("join", "--%s '%s': invalid value, or given too often", options[index].name, optarg);
-        }
+    struct dl_err err;
+    if (!op_cli_count(learners, DL_SPEC_LEARNERS_MAX, &out->join.learners)) {
+        return op_cli_usage("join", "--learners '%s': use a number from 1 to %d", learners, DL_SPEC_LEARNERS_MAX);
     }
-    if (argc - optind != 1) {
-        return op_cli_usage("join", "name one invitation file; your program goes after --");
+    if (ranks != NULL && op_trainer_parse_ranks(ranks, &out->ranks, &err) != DL_OK) {
+        return op_cli_usage("join", "%s", err.text);
+    }
+    if (!dl_seconds_parse(wait, &out->join.wait_seconds)) {
+        return op_cli_usage("join", "--wait '%s': use a time such as 90s or 2h", wait);
     }
     if (out->program == NULL && out->ranks.max > 0) {
         return op_cli_usage("join", "--nproc needs your own program, after --");
@@ -118,8 +90,8 @@ static int parse(int argc, char **argv, struct arguments *out)
     if (out->program != NULL && out->data.count + out->validation.count + out->run.learner_argument_count > 0) {
         return op_cli_usage("join", "--data, --validation-data and --learner-arg are for the built-in trainer");
     }
-    out->file = argv[optind];
-    return DL_EXIT_OK;
+    out->file = parsed.first;
+    return OP_CLI_RUN;
 }
 
 static enum dl_rc read_invitation(struct arguments *arguments, struct dl_spec **spec, struct dl_err *err)
@@ -176,9 +148,9 @@ static enum dl_rc prepare_builtin(struct arguments *arguments, struct dl_spec *s
 
 int op_cmd_join(int argc, char **argv)
 {
-    struct arguments arguments = {.join = {.learners = 1, .wait_seconds = 3600}, .run = {.log_level = "info"}};
+    struct arguments arguments = {.run = {.log_level = "info"}};
     int code = parse(argc, argv, &arguments);
-    if (arguments.file == NULL) {
+    if (code != OP_CLI_RUN) {
         return code;
     }
     struct dl_err err = {.text = ""};

@@ -196,31 +196,33 @@ static bool parse_index(const char *text, uint32_t count, uint32_t *out)
 
 int op_cmd_logs(int argc, char **argv)
 {
-    static const struct option options[] = {
-        {"learner", required_argument, NULL, 'l'},
-        {"rank", required_argument, NULL, 'r'},
-        {"no-follow", no_argument, NULL, 'N'},
-        {NULL, 0, NULL, 0},
-    };
     struct op_cluster_place place = {0};
     struct wanted wanted = {.follows = true};
-    for (int found; (found = op_cluster_getopt(argc, argv, options, &place)) != -1;) {
-        switch (found) {
-        case 'l':
-        case 'r':
-            if (!parse_index(optarg, DL_SPEC_LEARNERS_MAX, found == 'l' ? &wanted.learner : &wanted.rank)) {
-                return op_cli_usage("logs", "'%s' is not a number from 0 to %d", optarg, DL_SPEC_LEARNERS_MAX - 1);
-            }
-            break;
-        case 'N': wanted.follows = false; break;
-        case 'h': puts(help); return DL_EXIT_OK;
-        default: return op_cli_usage("logs", "unknown option or missing value: %s", argv[optind - 1]);
-        }
+    const char *learner = "0", *rank = "0";
+    const struct dl_option options[] = {
+        {"learner", .text = &learner},
+        {"rank", .text = &rank},
+        {"no-follow", .flag = &wanted.follows, .clears = true},
+        {0},
+    };
+    const struct op_syntax syntax = {.command = "logs",
+                                     .help = help,
+                                     .options = options,
+                                     .place = &place,
+                                     .operands_min = op_cli_is_kubectl ? 1 : 0,
+                                     .operands_max = 1,
+                                     .usage = "name one run or job, and choose the learner with --learner"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (optind + 1 < argc || (op_cli_is_kubectl && optind == argc)) {
-        return op_cli_usage("logs", "name one run or job, and choose the learner with --learner");
+    const char *wrong = !parse_index(learner, DL_SPEC_LEARNERS_MAX, &wanted.learner) ? learner
+                        : !parse_index(rank, DL_SPEC_LEARNERS_MAX, &wanted.rank)     ? rank
+                                                                                     : NULL;
+    if (wrong != NULL) {
+        return op_cli_usage("logs", "'%s' is not a number from 0 to %d", wrong, DL_SPEC_LEARNERS_MAX - 1);
     }
-    const char *what = optind < argc ? argv[optind] : NULL, *job = op_cli_job(what);
+    const char *what = parsed.first, *job = op_cli_job(what);
     struct op_cluster *cluster = NULL;
     struct dl_err err = {.text = ""};
     enum dl_rc rc = op_cluster_place_check(&place, job, &err);

@@ -19,33 +19,6 @@ static const char rollback_help[] =
     "  --list            list the checkpoints of a running job\n"
     "\n" OP_CLUSTER_HELP;
 
-struct arguments {
-    const char *what, *checkpoint;
-    struct op_cluster_place place;
-    bool is_list, is_help;
-};
-
-static bool parse(int argc, char **argv, struct arguments *out)
-{
-    enum { CHECKPOINT = 256, LIST };
-    static const struct option options[] = {
-        {"checkpoint", required_argument, NULL, CHECKPOINT},
-        {"list", no_argument, NULL, LIST},
-        {NULL, 0, NULL, 0},
-    };
-    *out = (struct arguments){.what = NULL};
-    for (int found; (found = op_cluster_getopt(argc, argv, options, &out->place)) != -1;) {
-        switch (found) {
-        case CHECKPOINT: out->checkpoint = optarg; break;
-        case LIST: out->is_list = true; break;
-        case 'h': out->is_help = true; return true;
-        default: return false;
-        }
-    }
-    out->what = optind < argc ? argv[optind++] : NULL;
-    return out->what != NULL && optind == argc && !(out->is_list && out->checkpoint != NULL);
-}
-
 /* Says what a failure has left behind, and what to type next. */
 static void advise(const char *job, const struct op_cluster_place *place, const struct op_rollback *rollback)
 {
@@ -65,34 +38,48 @@ static void advise(const char *job, const struct op_cluster_place *place, const 
 
 int op_cmd_rollback(int argc, char **argv)
 {
-    struct arguments arguments;
+    struct op_cluster_place place = {0};
+    const char *checkpoint = NULL;
+    bool is_list = false;
+    const struct dl_option options[] = {
+        {"checkpoint", .text = &checkpoint},
+        {"list", .flag = &is_list},
+        {0},
+    };
+    const struct op_syntax syntax = {.command = "rollback",
+                                     .help = rollback_help,
+                                     .options = options,
+                                     .place = &place,
+                                     .operands_min = 1,
+                                     .operands_max = 1,
+                                     .usage = "name a job in a cluster, ddj/JOB, and --checkpoint ID or --list"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
+    }
+    if (is_list && checkpoint != NULL) {
+        return op_cli_usage("rollback", "%s", syntax.usage);
+    }
     struct dl_err err = {.text = ""};
-    if (!parse(argc, argv, &arguments)) {
-        return op_cli_usage("rollback", "name a job in a cluster, ddj/JOB, and --checkpoint ID or --list");
-    }
-    if (arguments.is_help) {
-        puts(rollback_help);
-        return DL_EXIT_OK;
-    }
-    const char *job = op_cli_job(arguments.what);
+    const char *job = op_cli_job(parsed.first);
     if (job == NULL) {
         return op_cli_usage("rollback",
                             "%s is no job in a cluster (ddj/JOB); for a run on this machine: diloco run "
                             "--resume %s --checkpoint good",
-                            arguments.what, arguments.what);
+                            parsed.first, parsed.first);
     }
     struct op_cluster *cluster = NULL;
-    struct op_rollback rollback = {.checkpoint = arguments.checkpoint != NULL ? arguments.checkpoint : "good",
+    struct op_rollback rollback = {.checkpoint = checkpoint != NULL ? checkpoint : "good",
                                    .wait_ns = OP_ROLLBACK_WAIT_NS};
-    enum dl_rc rc = op_cluster_open_at(&arguments.place, job, &cluster, &err);
+    enum dl_rc rc = op_cluster_open_at(&place, job, &cluster, &err);
     if (rc == DL_OK) {
-        rc = arguments.is_list ? op_rollback_list(cluster, &err) : op_rollback_run(cluster, &rollback, &err);
+        rc = is_list ? op_rollback_list(cluster, &err) : op_rollback_run(cluster, &rollback, &err);
     }
     op_cluster_close(cluster);
     if (rc == DL_OK) {
         return DL_EXIT_OK;
     }
     int code = op_cli_fail("rollback", &err);
-    advise(job, &arguments.place, &rollback);
+    advise(job, &place, &rollback);
     return code;
 }

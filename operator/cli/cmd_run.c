@@ -1,5 +1,4 @@
 /* The command `diloco run`: reads the job, checks this machine, and hands over to the supervisor. */
-#include <getopt.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,6 +10,7 @@
 #include "common/os/file.h"
 #include "common/spec/recorded.h"
 #include "operator/cli/cli.h"
+#include "operator/cli/options.h"
 #include "operator/local/supervisor.h"
 
 static const char help[] =
@@ -84,20 +84,6 @@ int op_cli_usage(const char *command, const char *fmt, ...)
     return DL_EXIT_USAGE;
 }
 
-int op_cli_split_program(const char *command, int *argc, char **argv, char *const **program)
-{
-    int at = 1;
-    while (at < *argc && strcmp(argv[at], "--") != 0) {
-        at++;
-    }
-    if (at + 1 == *argc) {
-        return op_cli_usage(command, "-- is followed by the program that trains, e.g. -- python3 train.py");
-    }
-    *program = at < *argc ? argv + at + 1 : NULL;
-    *argc = at;
-    return DL_EXIT_OK;
-}
-
 bool op_cli_count(const char *text, uint32_t most, uint32_t *out)
 {
     char *end = NULL;
@@ -119,7 +105,6 @@ struct arguments {
     const char *evaluator;
     struct op_sizes ranks; /* --nproc; all 0: not given. */
     struct op_run_options run;
-    bool is_help;
 };
 
 /* What belongs to one kind of trainer only. */
@@ -133,87 +118,47 @@ static int check_trainer_options(const struct arguments *arguments)
         return op_cli_usage("run", "%s is for the built-in trainer, not for %s",
                             run->sample != NULL ? "--sample" : "--learner-arg", arguments->program[0]);
     }
-    return DL_EXIT_OK;
+    return OP_CLI_RUN;
 }
 
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    enum {
-        DIR_OPTION = 256,
-        RESUME,
-        CHECKPOINT,
-        NO_TTY,
-        CHAOS,
-        SAMPLE,
-        RESULTS,
-        LOG_LEVEL,
-        LEARNER_ARG,
-        BIN_DIR,
-        TLS,
-        LISTEN,
-        EVALUATOR,
-        NPROC,
-        HELP
+    const char *ranks = NULL;
+    out->run.log_level = "info";
+    const struct dl_option options[] = {
+        {"dir", .text = &out->run.dir},
+        {"resume", .text = &out->run.resume},
+        {"checkpoint", .text = &out->run.checkpoint},
+        {"no-tty", .flag = &out->run.plain},
+        {"chaos", .text = &out->chaos},
+        {"sample", .text = &out->run.sample},
+        {"results", .text = &out->run.results},
+        {"log-level", .text = &out->run.log_level},
+        {"bin-dir", .text = &out->bin_dir},
+        {"learner-arg", .text = out->run.learner_arguments, .count = &out->run.learner_argument_count,
+         .count_max = OP_LEARNER_ARGUMENTS_MAX},
+        {"tls", .flag = &out->run.tls},
+        {"listen", .text = &out->run.listen},
+        {"evaluator", .text = &out->evaluator},
+        {"nproc", .text = &ranks},
+        {"filename", .text = &out->job, .letter = 'f'}, /* As kubectl has it. */
+        {0},
     };
-    static const struct option options[] = {
-        {"dir", required_argument, NULL, DIR_OPTION},
-        {"resume", required_argument, NULL, RESUME},
-        {"checkpoint", required_argument, NULL, CHECKPOINT},
-        {"no-tty", no_argument, NULL, NO_TTY},
-        {"chaos", required_argument, NULL, CHAOS},
-        {"sample", required_argument, NULL, SAMPLE},
-        {"results", required_argument, NULL, RESULTS},
-        {"log-level", required_argument, NULL, LOG_LEVEL},
-        {"bin-dir", required_argument, NULL, BIN_DIR},
-        {"learner-arg", required_argument, NULL, LEARNER_ARG},
-        {"tls", no_argument, NULL, TLS},
-        {"listen", required_argument, NULL, LISTEN},
-        {"evaluator", required_argument, NULL, EVALUATOR},
-        {"nproc", required_argument, NULL, NPROC},
-        {"filename", required_argument, NULL, 'f'}, /* As kubectl has it. */
-        {"help", no_argument, NULL, HELP},
-        {NULL, 0, NULL, 0},
-    };
+    const struct op_syntax syntax = {
+        .command = "run",
+        .help = help,
+        .options = options,
+        .program = &out->program,
+        .operands_max = 1,
+        .usage = "one job at a time; a program of your own goes behind --, e.g. -- python3 train.py"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
+    }
     enum dl_log_level level;
-    struct dl_err err = {.text = ""};
-    *out = (struct arguments){.run = {.log_level = "info"}};
-    int code = op_cli_split_program("run", &argc, argv, &out->program);
-    if (code != DL_EXIT_OK) {
-        return code;
-    }
-    opterr = 0;
-    for (int found; (found = getopt_long(argc, argv, "hf:", options, NULL)) != -1;) {
-        switch (found) {
-        case 'f': out->job = optarg; break;
-        case DIR_OPTION: out->run.dir = optarg; break;
-        case RESUME: out->run.resume = optarg; break;
-        case CHECKPOINT: out->run.checkpoint = optarg; break;
-        case NO_TTY: out->run.plain = true; break;
-        case CHAOS: out->chaos = optarg; break;
-        case SAMPLE: out->run.sample = optarg; break;
-        case RESULTS: out->run.results = optarg; break;
-        case LOG_LEVEL: out->run.log_level = optarg; break;
-        case TLS: out->run.tls = true; break;
-        case LISTEN: out->run.listen = optarg; break;
-        case EVALUATOR: out->evaluator = optarg; break;
-        case NPROC:
-            if (op_trainer_parse_ranks(optarg, &out->ranks, &err) != DL_OK) {
-                return op_cli_usage("run", "%s", err.text);
-            }
-            break;
-        case BIN_DIR: out->bin_dir = optarg; break;
-        case LEARNER_ARG:
-            if (out->run.learner_argument_count == OP_LEARNER_ARGUMENTS_MAX) {
-                return op_cli_usage("run", "--learner-arg at most %d times", OP_LEARNER_ARGUMENTS_MAX);
-            }
-            out->run.learner_arguments[out->run.learner_argument_count++] = optarg;
-            break;
-        case 'h':
-        case HELP: out->is_help = true; return DL_EXIT_OK;
-        default: return op_cli_usage("run", "unknown option or missing value: %s", argv[optind - 1]);
-        }
-    }
-    if (dl_log_level_parse(out->run.log_level, &level, &err) != DL_OK) {
+    struct dl_err err;
+    if ((ranks != NULL && op_trainer_parse_ranks(ranks, &out->ranks, &err) != DL_OK) ||
+        dl_log_level_parse(out->run.log_level, &level, &err) != DL_OK) {
         return op_cli_usage("run", "%s", err.text);
     }
     if (out->run.resume != NULL && out->run.dir != NULL) {
@@ -222,13 +167,13 @@ static int parse(int argc, char **argv, struct arguments *out)
     if (out->run.checkpoint != NULL && out->run.resume == NULL) {
         return op_cli_usage("run", "--checkpoint takes a run back to a state of its own: name it with --resume");
     }
-    if (argc - optind > (out->job == NULL ? 1 : 0)) {
-        return op_cli_usage("run", "one job at a time; a program of your own goes behind --, e.g. -- python3 train.py");
+    if (parsed.first != NULL && out->job != NULL) {
+        return op_cli_usage("run", "%s", syntax.usage);
     }
-    if (optind == argc && out->job == NULL && out->run.resume == NULL) {
+    if (parsed.first == NULL && out->job == NULL && out->run.resume == NULL) {
         return op_cli_usage("run", "which job? Name a manifest, e.g. crds/samples/demo.yaml");
     }
-    out->job = optind < argc ? argv[optind] : out->job;
+    out->job = parsed.first != NULL ? parsed.first : out->job;
     return check_trainer_options(out);
 }
 
@@ -325,10 +270,9 @@ static enum dl_rc check_run(struct arguments *arguments, const struct dl_spec *s
 
 int op_cmd_run(int argc, char **argv)
 {
-    struct arguments arguments;
+    struct arguments arguments = {0};
     int code = parse(argc, argv, &arguments);
-    if (code != DL_EXIT_OK || arguments.is_help) {
-        fputs(arguments.is_help ? help : "", stdout);
+    if (code != OP_CLI_RUN) {
         return code;
     }
     struct dl_err err = {.text = ""};

@@ -68,30 +68,27 @@ static void source_close(struct source *source)
     op_cluster_close(source->cluster);
 }
 
-/* Reads the arguments of `status` and `top`. False: they cannot be used, and the user has been told. */
-static bool read_arguments(const char *command, int argc, char **argv, struct wanted *out)
+/* Reads the arguments of `status` and `top`. */
+static int parse(const char *command, const char *help, int argc, char **argv, struct wanted *out)
 {
-    enum { CA = 256, TOKEN_FILE, JSON };
-    static const struct option options[] = {
-        {"tls-ca", required_argument, NULL, CA},
-        {"token-file", required_argument, NULL, TOKEN_FILE},
-        {"json", no_argument, NULL, JSON},
-        {NULL, 0, NULL, 0},
+    const struct dl_option options[] = {
+        {"tls-ca", .text = &out->ca},
+        {"token-file", .text = &out->token_file},
+        {"json", .flag = &out->is_json},
+        {0},
     };
-    *out = (struct wanted){.what = NULL};
-    for (int found; (found = op_cluster_getopt(argc, argv, options, &out->place)) != -1;) {
-        switch (found) {
-        case CA: out->ca = optarg; break;
-        case TOKEN_FILE: out->token_file = optarg; break;
-        case JSON: out->is_json = true; break;
-        default: op_cli_usage(command, "unknown option or missing value: %s", argv[optind - 1]); return false;
-        }
+    const struct op_syntax syntax = {.command = command,
+                                     .help = help,
+                                     .options = options,
+                                     .place = &out->place,
+                                     .operands_max = 1,
+                                     .usage = "one run or job at a time"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    out->what = optind < argc ? argv[optind++] : NULL;
-    if (optind < argc) {
-        op_cli_usage(command, "one run or job at a time, not also '%s'", argv[optind]);
-    }
-    return optind == argc;
+    out->what = parsed.first;
+    return OP_CLI_RUN;
 }
 
 /* Reads the view from the run itself, or from what it left behind. A run that was killed in its work does not do now
@@ -234,12 +231,10 @@ static const char status_help[] =
 
 int op_cmd_status(int argc, char **argv)
 {
-    if (wants_help(argc, argv, status_help)) {
-        return DL_EXIT_OK;
-    }
-    struct wanted wanted;
-    if (!read_arguments("status", argc, argv, &wanted)) {
-        return DL_EXIT_USAGE;
+    struct wanted wanted = {0};
+    int code = parse("status", status_help, argc, argv, &wanted);
+    if (code != OP_CLI_RUN) {
+        return code;
     }
     struct dl_err err = {.text = ""};
     struct source source;
@@ -267,12 +262,10 @@ static const char top_help[] =
 
 int op_cmd_top(int argc, char **argv)
 {
-    if (wants_help(argc, argv, top_help)) {
-        return DL_EXIT_OK;
-    }
-    struct wanted wanted;
-    if (!read_arguments("top", argc, argv, &wanted)) {
-        return DL_EXIT_USAGE;
+    struct wanted wanted = {0};
+    int code = parse("top", top_help, argc, argv, &wanted);
+    if (code != OP_CLI_RUN) {
+        return code;
     }
     struct dl_err err = {.text = ""};
     struct source source;
@@ -329,30 +322,32 @@ static const char scale_help[] =
 
 int op_cmd_scale(int argc, char **argv)
 {
-    if (wants_help(argc, argv, scale_help)) {
-        return DL_EXIT_OK;
-    }
-    static const struct option options[] = {
-        {"learner", required_argument, NULL, 'l'},
-        {"nproc", required_argument, NULL, 'n'},
-        {NULL, 0, NULL, 0},
-    };
     char line[128];
-    if (argc == 3 && strncmp(argv[2], "--", 2) != 0) {
+    if (argc == 3 && argv[1][0] != '-' && strncmp(argv[2], "--", 2) != 0 && strcmp(argv[2], "-h") != 0) {
         snprintf(line, sizeof line, "scale %s", argv[2]);
         return tell("scale", argv[1], line);
     }
     const char *learner = NULL, *ranks = NULL;
-    int found = 0;
-    opterr = 0;
-    while ((found = getopt_long(argc, argv, "", options, NULL)) == 'l' || found == 'n') {
-        *(found == 'l' ? &learner : &ranks) = optarg;
+    const struct dl_option options[] = {
+        {"learner", .text = &learner},
+        {"nproc", .text = &ranks},
+        {0},
+    };
+    const struct op_syntax syntax = {.command = "scale",
+                                     .help = scale_help,
+                                     .options = options,
+                                     .operands_min = 1,
+                                     .operands_max = 1,
+                                     .usage = "name a run and a number of learners, or a run, --learner and --nproc"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (found != -1 || optind + 1 != argc || learner == NULL || ranks == NULL) {
-        return op_cli_usage("scale", "name a run and a number of learners, or a run, --learner and --nproc");
+    if (learner == NULL || ranks == NULL) {
+        return op_cli_usage("scale", "%s", syntax.usage);
     }
     snprintf(line, sizeof line, "nproc %.32s %.32s", learner, ranks);
-    return tell("scale", argv[optind], line);
+    return tell("scale", parsed.first, line);
 }
 
 static const char kill_help[] =
@@ -405,19 +400,21 @@ int op_cmd_stop(int argc, char **argv)
 {
     struct op_cluster_place place = {0};
     struct dl_err err;
-    int found = op_cluster_getopt(argc, argv, (const struct option[]){{NULL, 0, NULL, 0}}, &place);
-    if (found == 'h') {
-        puts(stop_help);
-        return DL_EXIT_OK;
+    const struct op_syntax syntax = {.command = "stop",
+                                     .help = stop_help,
+                                     .place = &place,
+                                     .operands_min = 1,
+                                     .operands_max = 1,
+                                     .usage = "name a run"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (found != -1 || optind + 1 != argc) {
-        return op_cli_usage("stop", "name a run");
-    }
-    const char *job = op_cli_job(argv[optind]);
+    const char *job = op_cli_job(parsed.first);
     if (op_cluster_place_check(&place, job, &err) != DL_OK) {
         return op_cli_fail("stop", &err);
     }
-    return job != NULL ? stop_job(&place, job) : tell("stop", argv[optind], "stop");
+    return job != NULL ? stop_job(&place, job) : tell("stop", parsed.first, "stop");
 }
 
 /* --- generate --- */

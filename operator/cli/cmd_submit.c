@@ -51,7 +51,7 @@ struct arguments {
     const char *manifest;
     struct op_submission submission;
     struct op_cluster_place place;
-    bool is_dry_run, is_plain, is_help;
+    bool is_dry_run, is_plain;
 };
 
 static bool is_utf8(const char *text)
@@ -70,61 +70,50 @@ static bool is_object_name(const char *name)
     return strlen(name) <= OP_NAME_MAX && name[strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789.-")] == 0;
 }
 
-static int take_option(int found, const char *name, struct arguments *out)
-{
-    struct op_submission *submission = &out->submission;
-    const char **text = found == 'i'   ? &submission->image
-                        : found == 'r' ? &submission->requirements
-                        : found == 'd' ? &submission->data_claim
-                                       : &submission->secret;
-    if (*text != NULL || optarg[0] == 0) {
-        return op_cli_usage("submit", "--%s takes one value, once", name);
-    }
-    if ((found == 'd' || found == 'e') && !is_object_name(optarg)) {
-        return op_cli_usage("submit", "--%s %s: name a %s in the job's namespace, not a path", name, optarg,
-                            found == 'd' ? "PersistentVolumeClaim" : "Secret");
-    }
-    *text = optarg;
-    return DL_EXIT_OK;
-}
-
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    static const struct option options[] = {
-        {"image", required_argument, NULL, 'i'}, {"requirements", required_argument, NULL, 'r'},
-        {"data", required_argument, NULL, 'd'},  {"env-from", required_argument, NULL, 'e'},
-        {"gpus", required_argument, NULL, 'g'},  {"dry-run", no_argument, NULL, 'D'},
-        {"no-tty", no_argument, NULL, 'T'},      {NULL, 0, NULL, 0},
-    };
-    *out = (struct arguments){.manifest = NULL};
+    struct op_submission *submission = &out->submission;
+    const char *gpus = NULL;
     for (int i = 1; i < argc; i++) {
         if (!is_utf8(argv[i])) {
             return op_cli_usage("submit", "argument %d is not UTF-8, which Kubernetes requires", i);
         }
     }
-    int code = op_cli_split_program("submit", &argc, argv, &out->submission.command);
-    for (int found; code == DL_EXIT_OK && (found = op_cluster_getopt(argc, argv, options, &out->place)) != -1;) {
-        switch (found) {
-        case 'i': code = take_option(found, "image", out); break;
-        case 'r': code = take_option(found, "requirements", out); break;
-        case 'd': code = take_option(found, "data", out); break;
-        case 'e': code = take_option(found, "env-from", out); break;
-        case 'g':
-            if (!op_cli_count(optarg, GPUS_MAX, &out->submission.gpus)) {
-                return op_cli_usage("submit", "--gpus %s: give a number from 1 to %d", optarg, GPUS_MAX);
-            }
-            break;
-        case 'D': out->is_dry_run = true; break;
-        case 'T': out->is_plain = true; break;
-        case 'h': out->is_help = true; return DL_EXIT_OK;
-        default: return op_cli_usage("submit", "unknown option or missing value: %s", argv[optind - 1]);
-        }
+    const struct dl_option options[] = {
+        {"image", .text = &submission->image, .is_single = true},
+        {"requirements", .text = &submission->requirements, .is_single = true},
+        {"data", .text = &submission->data_claim, .is_single = true},
+        {"env-from", .text = &submission->secret, .is_single = true},
+        {"gpus", .text = &gpus},
+        {"dry-run", .flag = &out->is_dry_run},
+        {"no-tty", .flag = &out->is_plain},
+        {0},
+    };
+    const struct op_syntax syntax = {.command = "submit",
+                                     .help = help,
+                                     .options = options,
+                                     .place = &out->place,
+                                     .program = &submission->command,
+                                     .operands_min = 1,
+                                     .operands_max = 1,
+                                     .usage = "name a manifest and a command, as in: job.yaml -- python3 train.py"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
     }
-    if (code == DL_EXIT_OK && (optind + 1 != argc || out->submission.command == NULL)) {
-        return op_cli_usage("submit", "name a manifest and a command, as in: job.yaml -- python3 train.py");
+    if (submission->data_claim != NULL && !is_object_name(submission->data_claim)) {
+        return op_cli_usage("submit", "--data %s: name a PersistentVolumeClaim in the job's namespace, not a path",
+                            submission->data_claim);
     }
-    out->manifest = argv[optind];
-    return code;
+    if (submission->secret != NULL && !is_object_name(submission->secret)) {
+        return op_cli_usage("submit", "--env-from %s: name a Secret in the job's namespace, not a path",
+                            submission->secret);
+    }
+    if (gpus != NULL && !op_cli_count(gpus, GPUS_MAX, &submission->gpus)) {
+        return op_cli_usage("submit", "--gpus %s: give a number from 1 to %d", gpus, GPUS_MAX);
+    }
+    out->manifest = parsed.first;
+    return submission->command != NULL ? OP_CLI_RUN : op_cli_usage("submit", "%s", syntax.usage);
 }
 
 /* --- the code --- */
@@ -394,12 +383,12 @@ static enum dl_rc choose_namespace(struct arguments *arguments, struct dl_err *e
 
 int op_cmd_submit(int argc, char **argv)
 {
-    struct arguments arguments;
+    struct arguments arguments = {0};
     int code = parse(argc, argv, &arguments);
-    if (code != DL_EXIT_OK || arguments.is_help) {
-        fputs(arguments.is_help ? help : "", stdout);
+    if (code != OP_CLI_RUN) {
         return code;
     }
+    code = DL_EXIT_OK;
     static struct dl_spec_warnings warnings;
     struct dl_err err = {.text = ""};
     struct dl_spec *spec = NULL;

@@ -2,30 +2,51 @@
 #include "operator/cli/options.h"
 
 #include <assert.h>
+#include <stdio.h>
+#include <string.h>
 
-#define OPTIONS_MAX 32
+#include "common/exit_codes.h"
+#include "operator/cli/cli.h"
 
-int op_cluster_getopt(int argc, char **argv, const struct option *own, struct op_cluster_place *place)
+static enum dl_rc split_program(int *argc, char **argv, char *const **program, struct dl_err *err)
 {
-    enum { CONTEXT = 1000, KUBECONFIG, SHARED_COUNT = 4 };
-    struct option all[OPTIONS_MAX] = {
-        {"namespace", required_argument, NULL, 'n'},
-        {"context", required_argument, NULL, CONTEXT},
-        {"kubeconfig", required_argument, NULL, KUBECONFIG},
-        {"help", no_argument, NULL, 'h'},
-    };
-    for (size_t i = 0; own[i].name != NULL; i++) {
-        assert(SHARED_COUNT + i + 1 < OPTIONS_MAX);
-        all[SHARED_COUNT + i] = own[i];
+    int at = 1;
+    while (at < *argc && strcmp(argv[at], "--") != 0) {
+        at++;
     }
-    opterr = 0;
-    for (;;) {
-        int found = getopt_long(argc, argv, "hn:", all, NULL);
-        switch (found) {
-        case 'n': place->namespace = optarg; break;
-        case CONTEXT: place->context = optarg; break;
-        case KUBECONFIG: place->kubeconfig = optarg; break;
-        default: return found;
-        }
+    if (at + 1 == *argc) {
+        return dl_err_set(err, DL_EINVAL, "-- is followed by the program that trains, e.g. -- python3 train.py");
     }
+    *program = at < *argc ? argv + at + 1 : NULL;
+    *argc = at;
+    return DL_OK;
+}
+
+bool op_cli_parse(const struct op_syntax *syntax, int argc, char **argv, struct op_parsed *out)
+{
+    struct dl_option all[DL_OPTIONS_MAX + 1] = {{0}};
+    size_t count = 0;
+    if (syntax->place != NULL) {
+        all[count++] = (struct dl_option){"namespace", .text = &syntax->place->namespace, .letter = 'n'};
+        all[count++] = (struct dl_option){"context", .text = &syntax->place->context};
+        all[count++] = (struct dl_option){"kubeconfig", .text = &syntax->place->kubeconfig};
+    }
+    for (const struct dl_option *own = syntax->options; own != NULL && own->name != NULL; own++) {
+        assert(count < DL_OPTIONS_MAX);
+        all[count++] = *own;
+    }
+    struct dl_err err;
+    *out = (struct op_parsed){.code = DL_EXIT_OK};
+    enum dl_rc rc = syntax->program != NULL ? split_program(&argc, argv, syntax->program, &err) : DL_OK;
+    if (rc != DL_OK || dl_options_parse(all, argc, argv, &out->operands, &err) != DL_OK) {
+        out->code = op_cli_usage(syntax->command, "%s", err.text);
+    } else if (out->operands.wants_help) {
+        printf("%s%s", syntax->help, syntax->help[strlen(syntax->help) - 1] == '\n' ? "" : "\n");
+    } else if (out->operands.count < syntax->operands_min || out->operands.count > syntax->operands_max) {
+        out->code = op_cli_usage(syntax->command, "%s", syntax->usage);
+    } else {
+        out->first = out->operands.count > 0 ? out->operands.items[0] : NULL;
+        return true;
+    }
+    return false;
 }

@@ -1,7 +1,6 @@
 /* diloco-export: the program that writes a job's weights, lists its checkpoints or takes it back to one, from the state
  * folders of its shards. */
 #include <fcntl.h>
-#include <getopt.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <math.h>
@@ -15,6 +14,7 @@
 #include "common/mem.h"
 #include "common/os/stop_signals.h"
 #include "common/storage_notices.h"
+#include "common/text/options.h"
 #include "common/text/time_text.h"
 #include "common/version.h"
 #include "syncer/export/fetch.h"
@@ -225,75 +225,37 @@ static const char *find_conflict(const struct arguments *arguments)
 /* Returns -1 to continue, or the exit status. */
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    enum {
-        STATE = 256,
-        CHECKPOINT,
-        OUT,
-        LIST,
-        ROLL_BACK,
-        CHECK,
-        SHARD,
-        FROM,
-        SERVE,
-        TOKEN,
-        UPLOAD,
-        EXPORTS,
-        HELP,
-        VERSION
+    const char *shard = NULL;
+    bool wants_version = false;
+    const struct dl_option options[] = {
+        {"state-dir", .text = out->options.dirs, .count = &out->options.dir_count, .count_max = DL_SPEC_SHARDS_MAX},
+        {"checkpoint", .text = &out->options.checkpoint},
+        {"out", .text = &out->options.out},
+        {"list", .flag = &out->is_list},
+        {"roll-back", .text = &out->back_to},
+        {"check", .flag = &out->is_check},
+        {"shard", .text = &shard},
+        {"from", .text = out->servers, .count = &out->server_count, .count_max = DL_SPEC_SHARDS_MAX},
+        {"serve", .text = &out->listen},
+        {"token-file", .text = &out->token_file},
+        {"upload", .text = &out->upload},
+        {"exports", .text = &out->exports},
+        {"version", .flag = &wants_version},
+        {0},
     };
-    static const struct option names[] = {
-        {"state-dir", required_argument, NULL, STATE},
-        {"checkpoint", required_argument, NULL, CHECKPOINT},
-        {"out", required_argument, NULL, OUT},
-        {"list", no_argument, NULL, LIST},
-        {"roll-back", required_argument, NULL, ROLL_BACK},
-        {"check", no_argument, NULL, CHECK},
-        {"shard", required_argument, NULL, SHARD},
-        {"from", required_argument, NULL, FROM},
-        {"serve", required_argument, NULL, SERVE},
-        {"token-file", required_argument, NULL, TOKEN},
-        {"upload", required_argument, NULL, UPLOAD},
-        {"exports", required_argument, NULL, EXPORTS},
-        {"help", no_argument, NULL, HELP},
-        {"version", no_argument, NULL, VERSION},
-        {NULL, 0, NULL, 0},
-    };
-    struct sy_export_options *options = &out->options;
-    for (int opt = getopt_long(argc, argv, "", names, NULL); opt != -1;
-         opt = getopt_long(argc, argv, "", names, NULL)) {
-        switch (opt) {
-        case STATE:
-            if (options->dir_count == DL_SPEC_SHARDS_MAX) {
-                return usage("too many --state-dir");
-            }
-            options->dirs[options->dir_count++] = optarg;
-            break;
-        case FROM:
-            if (out->server_count == DL_SPEC_SHARDS_MAX) {
-                return usage("too many --from");
-            }
-            out->servers[out->server_count++] = optarg;
-            break;
-        case SERVE: out->listen = optarg; break;
-        case TOKEN: out->token_file = optarg; break;
-        case UPLOAD: out->upload = optarg; break;
-        case EXPORTS: out->exports = optarg; break;
-        case CHECKPOINT: options->checkpoint = optarg; break;
-        case OUT: options->out = optarg; break;
-        case LIST: out->is_list = true; break;
-        case ROLL_BACK: out->back_to = optarg; break;
-        case CHECK: out->is_check = true; break;
-        case SHARD:
-            if (!read_shard(optarg, options)) {
-                return usage("--shard wants a shard and their number, as in 1/3");
-            }
-            break;
-        case HELP: fputs(help, stdout); return DL_EXIT_OK;
-        case VERSION: puts("diloco-export " DL_VERSION); return DL_EXIT_OK;
-        default: return usage("the arguments are not understood");
-        }
+    struct dl_operands operands;
+    struct dl_err err;
+    if (dl_options_parse(options, argc, argv, &operands, &err) != DL_OK) {
+        return usage(err.text);
     }
-    const char *conflict = optind < argc ? "unexpected argument" : find_conflict(out);
+    if (operands.wants_help || wants_version) {
+        fputs(wants_version ? "diloco-export " DL_VERSION "\n" : help, stdout);
+        return DL_EXIT_OK;
+    }
+    if (shard != NULL && !read_shard(shard, &out->options)) {
+        return usage("--shard wants a shard and their number, as in 1/3");
+    }
+    const char *conflict = operands.count > 0 ? "unexpected argument" : find_conflict(out);
     return conflict != NULL ? usage(conflict) : -1;
 }
 
