@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 #include "sim/state.h"
 
@@ -13,15 +14,9 @@
 
 uint32_t sim_conn_new(struct sim_world *world, uint32_t learner, uint32_t shard)
 {
-    if (world->conn_count == world->conn_capacity) {
-        uint32_t capacity = DL_MAX(2 * world->conn_capacity, 64u);
-        struct sim_conn **grown = realloc(world->conns, capacity * sizeof(struct sim_conn *));
-        if (grown == NULL) {
-            sim_fail(world, "no memory for connections");
-            return SIM_NONE;
-        }
-        world->conns = grown;
-        world->conn_capacity = capacity;
+    if (!dl_array_reserve(world->conns, world->conn_capacity, world->conn_count + 1)) {
+        sim_fail(world, "no memory for connections");
+        return SIM_NONE;
     }
     struct sim_conn *conn = calloc(1, sizeof *conn);
     if (conn == NULL) {

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 #include "sim/state.h"
 
@@ -14,17 +15,9 @@ static struct sim_clock *clock_of(struct sim_world *world, uint32_t fragment, ui
     if (world->has_failed_over) {
         return NULL;
     }
-    while (version >= world->clock_capacity[fragment]) {
-        uint64_t capacity = DL_MAX(2 * world->clock_capacity[fragment], UINT64_C(64));
-        struct sim_clock *grown = realloc(world->clocks[fragment], capacity * sizeof *grown);
-        if (grown == NULL) {
-            sim_fail(world, "no memory for clocks");
-            return NULL;
-        }
-        memset(grown + world->clock_capacity[fragment], 0,
-               (capacity - world->clock_capacity[fragment]) * sizeof *grown);
-        world->clocks[fragment] = grown;
-        world->clock_capacity[fragment] = capacity;
+    if (!dl_array_reserve(world->clocks[fragment], world->clock_capacity[fragment], version + 1)) {
+        sim_fail(world, "no memory for clocks");
+        return NULL;
     }
     return &world->clocks[fragment][version];
 }

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 #include "sim/state.h"
 
@@ -16,15 +17,9 @@ static void remember(struct sim_world *world, struct sim_incarnation *who, const
         last->count += range->count;
         return;
     }
-    if (who->taken_count == who->taken_capacity) {
-        uint32_t capacity = DL_MAX(2 * who->taken_capacity, 8u);
-        struct wk_range *grown = realloc(who->taken, capacity * sizeof *grown);
-        if (grown == NULL) {
-            sim_fail(world, "no memory for the data");
-            return;
-        }
-        who->taken = grown;
-        who->taken_capacity = capacity;
+    if (!dl_array_reserve(who->taken, who->taken_capacity, who->taken_count + 1)) {
+        sim_fail(world, "no memory for the data");
+        return;
     }
     assert(who->taken != NULL);
     who->taken[who->taken_count++] = *range;
@@ -172,24 +167,10 @@ static void check(struct sim_world *world)
     }
 }
 
-static bool grow_leases(struct sim_data *data, uint64_t count)
-{
-    if (count > data->lease_capacity) {
-        uint32_t capacity = (uint32_t)DL_MAX(2 * count, 64);
-        struct sy_lease *grown = realloc(data->leases, capacity * sizeof *grown);
-        if (grown == NULL) {
-            return false;
-        }
-        data->leases = grown;
-        data->lease_capacity = capacity;
-    }
-    return true;
-}
-
 static void write_lease(struct sim_world *world, const struct sy_lease *lease)
 {
     struct sim_data *data = &world->data;
-    if (lease->lease > data->lease_count + 1 || !grow_leases(data, lease->lease)) {
+    if (lease->lease > data->lease_count + 1 || !dl_array_reserve(data->leases, data->lease_capacity, lease->lease)) {
         sim_fail(world, "lease %llu follows %u", (unsigned long long)lease->lease, data->lease_count);
         return;
     }
@@ -364,7 +345,8 @@ void sim_data_import(struct sim_world *world, const struct sy_ledger_state *stat
     uint32_t count = (uint32_t)DL_MAX(state->next_lease, 1) - 1;
     free(data->ranges);
     data->ranges = copy(state->ranges, state->range_count, sizeof *state->ranges);
-    if (data->ranges == NULL || !grow_leases(data, count) || !grow_positions(data, state->positions + 1)) {
+    if (data->ranges == NULL || !dl_array_reserve(data->leases, data->lease_capacity, count) ||
+        !grow_positions(data, state->positions + 1)) {
         sim_fail(world, "no memory for the data");
         return;
     }

@@ -2,20 +2,15 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 #include "sim/state.h"
 
 uint32_t sim_ledger_incarnation(struct sim_world *world, uint64_t nonce)
 {
-    if (world->incarnation_count == world->incarnation_capacity) {
-        uint32_t capacity = DL_MAX(2 * world->incarnation_capacity, 64u);
-        struct sim_incarnation *grown = realloc(world->incarnations, capacity * sizeof *grown);
-        if (grown == NULL) {
-            sim_fail(world, "no memory for the ledger");
-            return 0;
-        }
-        world->incarnations = grown;
-        world->incarnation_capacity = capacity;
+    if (!dl_array_reserve(world->incarnations, world->incarnation_capacity, world->incarnation_count + 1)) {
+        sim_fail(world, "no memory for the ledger");
+        return 0;
     }
     struct sim_incarnation *added = &world->incarnations[world->incarnation_count];
     memset(added, 0, sizeof *added);
@@ -55,17 +50,9 @@ void sim_ledger_merge(struct sim_world *world, uint32_t fragment, uint64_t nonce
 
 static uint64_t *content_of(struct sim_world *world, uint32_t fragment, uint64_t version)
 {
-    while (version >= world->content_capacity[fragment]) {
-        uint64_t capacity = DL_MAX(2 * world->content_capacity[fragment], UINT64_C(64));
-        uint64_t *grown = realloc(world->contents[fragment], capacity * sizeof *grown);
-        if (grown == NULL) {
-            sim_fail(world, "no memory for the ledger");
-            return NULL;
-        }
-        memset(grown + world->content_capacity[fragment], 0,
-               (capacity - world->content_capacity[fragment]) * sizeof *grown);
-        world->contents[fragment] = grown;
-        world->content_capacity[fragment] = capacity;
+    if (!dl_array_reserve(world->contents[fragment], world->content_capacity[fragment], version + 1)) {
+        sim_fail(world, "no memory for the ledger");
+        return NULL;
     }
     return &world->contents[fragment][version];
 }

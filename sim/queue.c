@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 
 void sim_queue_init(struct sim_queue *queue)
@@ -25,24 +26,11 @@ static bool is_before(const struct sim_event *a, const struct sim_event *b)
     return a->at_ns != b->at_ns ? a->at_ns < b->at_ns : a->sequence < b->sequence;
 }
 
-static enum dl_rc grow(struct sim_queue *queue, struct dl_err *err)
-{
-    size_t capacity = DL_MAX(2 * queue->capacity, (size_t)256);
-    struct sim_event *heap = capacity > SIM_EVENTS_MAX ? NULL : realloc(queue->heap, capacity * sizeof *heap);
-    if (heap == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "simulation: %zu events wait, no room for more", queue->count);
-    }
-    queue->heap = heap;
-    queue->capacity = capacity;
-    return DL_OK;
-}
-
 static enum dl_rc insert(struct sim_queue *queue, struct sim_event added, struct dl_err *err)
 {
-    enum dl_rc rc = queue->count < queue->capacity ? DL_OK : grow(queue, err);
-    if (rc != DL_OK) {
+    if (queue->count == SIM_EVENTS_MAX || !dl_array_reserve(queue->heap, queue->capacity, queue->count + 1)) {
         free(added.payload);
-        return rc;
+        return dl_err_set(err, DL_ENOMEM, "simulation: %zu events wait, no room for more", queue->count);
     }
     size_t at = queue->count++;
     for (; at > 0 && is_before(&added, &queue->heap[(at - 1) / 2]); at = (at - 1) / 2) {

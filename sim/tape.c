@@ -4,39 +4,26 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 #include "sim/state.h"
-
-static void *grow(struct sim_world *world, void *items, uint64_t count, uint64_t *capacity, size_t size)
-{
-    if (count < *capacity) {
-        return items;
-    }
-    uint64_t wanted = DL_MAX(2 * *capacity, UINT64_C(64));
-    void *grown = realloc(items, wanted * size);
-    if (grown == NULL) {
-        sim_fail(world, "no memory for the tape");
-        return items;
-    }
-    *capacity = wanted;
-    return grown;
-}
 
 static void deliver(struct sim_world *world, uint32_t incarnation, uint32_t owner, uint64_t seq)
 {
     struct sim_incarnation *who = &world->incarnations[incarnation];
-    who->order = grow(world, who->order, who->order_count, &who->order_capacity, sizeof *who->order);
-    if (who->order_count < who->order_capacity) {
-        who->order[who->order_count++] = (struct sim_delivery){.owner = owner, .seq = seq};
+    if (!dl_array_reserve(who->order, who->order_capacity, who->order_count + 1)) {
+        sim_fail(world, "no memory for the tape");
+        return;
     }
+    who->order[who->order_count++] = (struct sim_delivery){.owner = owner, .seq = seq};
 }
 
 void sim_tape_done(struct sim_world *world, uint32_t n, const char *kind, uint32_t fragment, uint64_t a)
 {
     uint32_t incarnation = world->learners[n].incarnation;
     struct sim_incarnation *who = &world->incarnations[incarnation];
-    who->done = grow(world, who->done, who->done_count, &who->done_capacity, sizeof *who->done);
-    if (who->done_count == who->done_capacity) {
+    if (!dl_array_reserve(who->done, who->done_capacity, who->done_count + 1)) {
+        sim_fail(world, "no memory for the tape");
         return;
     }
     struct wk_link_view view;

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 #include "sim/state.h"
@@ -22,15 +23,10 @@ void sim_transmit(struct sim_world *world, uint32_t c, const struct dl_wire_mess
     if (packet == NULL) {
         return;
     }
-    if (conn->queue_count == conn->queue_capacity) {
-        conn->queue_capacity = DL_MAX(2 * conn->queue_capacity, 16u);
-        struct sim_packet **grown = realloc(conn->queue, conn->queue_capacity * sizeof(struct sim_packet *));
-        if (grown == NULL) {
-            free(packet);
-            sim_fail(world, "no memory for a queue");
-            return;
-        }
-        conn->queue = grown;
+    if (!dl_array_reserve(conn->queue, conn->queue_capacity, conn->queue_count + 1)) {
+        free(packet);
+        sim_fail(world, "no memory for a queue");
+        return;
     }
     conn->queue[conn->queue_count++] = packet;
     sim_transmit_soon(world, c);

@@ -11,16 +11,16 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 
 #define WEIGHTS_NAME "model.safetensors"
 #define INDEX_NAME "model.safetensors.index.json"
 #define INDEX_BYTES_MAX ((size_t)64 << 20) /* 47,000 experts take 5 MB. */
-#define FILES_AT_ONCE 64
 
 struct dl_weights {
     char path[PATH_MAX];
-    uint32_t count;
+    uint32_t count, capacity;
     struct file {
         struct dl_safetensors *tensors;
         char *name; /* As the index has it. */
@@ -47,12 +47,8 @@ void dl_weights_close(struct dl_weights *weights)
 
 static enum dl_rc add_file(struct dl_weights *weights, const char *path, const char *name, struct dl_err *err)
 {
-    if (weights->count % FILES_AT_ONCE == 0) {
-        struct file *files = realloc(weights->files, (weights->count + FILES_AT_ONCE) * sizeof *files);
-        if (files == NULL) {
-            return dl_err_set(err, DL_ENOMEM, "open %s: no memory for its list of files", weights->path);
-        }
-        weights->files = files;
+    if (!dl_array_reserve(weights->files, weights->capacity, weights->count + 1)) {
+        return dl_err_set(err, DL_ENOMEM, "open %s: no memory for its list of files", weights->path);
     }
     struct file file = {.name = strdup(name)};
     enum dl_rc rc = file.name != NULL ? dl_safetensors_open(path, &file.tensors, err)

@@ -142,33 +142,12 @@ const char *dl_json_text(const cJSON *object, const char *key, const char *other
 void dl_json_out_init(struct dl_json_out *out)
 {
     *out = (struct dl_json_out){0};
-}
-
-static bool reserve(struct dl_json_out *out, size_t bytes)
-{
-    if (out->failed) {
-        return false;
-    }
-    if (out->capacity - out->used > bytes) {
-        return true;
-    }
-    size_t capacity = DL_MAX(out->capacity * 2, out->used + bytes + 256);
-    char *text = realloc(out->text, capacity);
-    if (text == NULL) {
-        out->failed = true;
-        return false;
-    }
-    out->text = text;
-    out->capacity = capacity;
-    return true;
+    dl_buf_init(&out->text, SIZE_MAX / 2);
 }
 
 static void append(struct dl_json_out *out, const char *bytes, size_t size)
 {
-    if (reserve(out, size)) {
-        memcpy(out->text + out->used, bytes, size);
-        out->used += size;
-    }
+    dl_buf_append(&out->text, bytes, size);
 }
 
 static void append_quoted(struct dl_json_out *out, const char *value)
@@ -310,13 +289,6 @@ void dl_json_put_bool(struct dl_json_out *out, const char *key, bool value)
 char *dl_json_finish(struct dl_json_out *out)
 {
     assert(out->depth == 0);
-    if (!reserve(out, 1)) {
-        free(out->text);
-        dl_json_out_init(out);
-        return NULL;
-    }
-    out->text[out->used] = 0;
-    char *text = out->text;
-    dl_json_out_init(out);
-    return text;
+    append(out, "", 0); /* An empty text is not NULL. */
+    return dl_buf_take(&out->text);
 }

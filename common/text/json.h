@@ -12,6 +12,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "common/buf.h"
 #include "common/err.h"
 
 #define DL_JSON_BYTES_MAX (16u * 1024 * 1024) /* A text larger than this is refused before it is parsed. */
@@ -32,9 +33,7 @@ double dl_json_number(const cJSON *item, double otherwise);
 
 /* A text being written. Errors (no memory) stick: check once, with dl_json_finish. */
 struct dl_json_out {
-    char *text;
-    size_t used, capacity;
-    bool failed;
+    struct dl_buf text;
     uint32_t depth;
     bool filled[DL_JSON_DEPTH_MAX]; /* Whether a comma is due at this depth. */
 };

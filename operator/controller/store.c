@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/clock.h"
 #include "common/hash/hash.h"
 #include "common/log.h"
@@ -345,14 +346,8 @@ static bool bucket_add(struct op_controller *c, struct op_held_pod *held, const 
             bucket->job_key[0] = 0;
         }
     }
-    if (bucket->count == bucket->capacity) {
-        uint32_t capacity = bucket->capacity + DL_MAX(bucket->capacity / 2, 4u);
-        struct op_held_pod **pods = realloc(bucket->pods, capacity * sizeof(struct op_held_pod *));
-        if (pods == NULL) {
-            return false;
-        }
-        bucket->pods = pods;
-        bucket->capacity = capacity;
+    if (!dl_array_reserve(bucket->pods, bucket->capacity, bucket->count + 1)) {
+        return false;
     }
     held->bucket = bucket;
     held->index = bucket->count;

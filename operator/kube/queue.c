@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/clock.h"
 #include "common/hash/rng.h"
 #include "common/mem.h"
@@ -125,14 +126,8 @@ static enum dl_rc entry_of(struct op_queue *queue, const char *key, struct entry
         return dl_err_set(err, DL_ENOMEM, "queue '%s' holds %d keys already; '%.80s' is not taken", queue->name,
                           OP_QUEUE_KEYS_MAX, key);
     }
-    if (queue->entries.count == queue->heap_capacity) {
-        size_t capacity = DL_MAX(queue->heap_capacity * 2, (size_t)64);
-        struct entry **heap = realloc(queue->heap, capacity * sizeof(void *));
-        if (heap == NULL) {
-            return dl_err_set(err, DL_ENOMEM, "no memory to queue '%.80s'", key);
-        }
-        queue->heap = heap;
-        queue->heap_capacity = capacity;
+    if (!dl_array_reserve(queue->heap, queue->heap_capacity, queue->entries.count + 1)) {
+        return dl_err_set(err, DL_ENOMEM, "no memory to queue '%.80s'", key);
     }
     entry = calloc(1, sizeof *entry);
     if (entry == NULL || (entry->key = strdup(key)) == NULL) {

@@ -6,30 +6,14 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
-
-#define ITEMS_FIRST 64
-
-/* Whether one more item has room, and the NULL behind it. */
-static bool make_room(struct op_environment *environment)
-{
-    if (environment->count + 2 <= environment->capacity) {
-        return true;
-    }
-    size_t capacity = environment->capacity > 0 ? 2 * environment->capacity : ITEMS_FIRST;
-    char **items = realloc(environment->items, capacity * sizeof *items);
-    if (items == NULL) {
-        return false;
-    }
-    environment->items = items;
-    environment->capacity = capacity;
-    return true;
-}
 
 /* Takes over `item`, which is "NAME=value"; NULL: there was no memory for it. */
 static void append(struct op_environment *environment, char *item)
 {
-    if (item == NULL || !make_room(environment)) {
+    size_t needed = environment->count + 2; /* With the NULL at the end. */
+    if (item == NULL || !dl_array_reserve(environment->items, environment->capacity, needed)) {
         environment->has_failed = true;
         free(item);
         return;

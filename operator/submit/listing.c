@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <sys/wait.h>
 
+#include "common/array.h"
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/file.h"
@@ -154,14 +155,8 @@ static enum dl_rc ask_git(const struct walk *walk, const char *folder, char **na
 
 static enum dl_rc add_file(struct op_listing *listing, const char *path, const struct stat *info, struct dl_err *err)
 {
-    if (listing->count == listing->capacity) {
-        size_t capacity = 2 * listing->capacity + 64;
-        struct op_file *files = realloc(listing->files, capacity * sizeof *files);
-        if (files == NULL) {
-            return dl_err_set(err, DL_ENOMEM, "no memory for the list of files");
-        }
-        listing->files = files;
-        listing->capacity = capacity;
+    if (!dl_array_reserve(listing->files, listing->capacity, listing->count + 1)) {
+        return dl_err_set(err, DL_ENOMEM, "no memory for the list of files");
     }
     char *copy = strdup(path);
     if (copy == NULL) {

@@ -21,6 +21,7 @@
 #include <string.h>
 #include <sys/statvfs.h>
 
+#include "common/array.h"
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
@@ -384,14 +385,8 @@ void sy_checkpoint_in_flight(struct sy_server *server, const struct sy_incoming 
     if (!sy_core_is_channel_open(server->core, push->member) || all->push_count == SY_CUT_PUSHES_MAX) {
         return;
     }
-    if (all->push_count == all->push_capacity) {
-        uint32_t capacity = DL_MAX(2 * all->push_capacity, 64u);
-        struct sy_store_cut_push *grown = realloc(all->pushes, capacity * sizeof *grown);
-        if (grown == NULL) {
-            return;
-        }
-        all->pushes = grown;
-        all->push_capacity = capacity;
+    if (!dl_array_reserve(all->pushes, all->push_capacity, all->push_count + 1)) {
+        return;
     }
     struct sy_store_cut_push *to = &all->pushes[all->push_count++];
     *to = (struct sy_store_cut_push){

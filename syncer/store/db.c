@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "common/array.h"
 #include "common/clock.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
@@ -317,14 +318,8 @@ static enum dl_rc write_events(struct sy_store *store, struct dl_err *err)
 
 static void note_dropped(struct sy_store *store, const char *file)
 {
-    if (store->dropped_count == store->dropped_capacity) {
-        uint32_t capacity = DL_MAX(2 * store->dropped_capacity, 16u);
-        void *grown = realloc(store->dropped, (size_t)capacity * SY_STORE_FILE_MAX);
-        if (grown == NULL) {
-            return;
-        }
-        store->dropped = grown;
-        store->dropped_capacity = capacity;
+    if (!dl_array_reserve(store->dropped, store->dropped_capacity, store->dropped_count + 1)) {
+        return;
     }
     if (file != NULL && file[0] != '\0') {
         snprintf(store->dropped[store->dropped_count++], SY_STORE_FILE_MAX, "%s", file);

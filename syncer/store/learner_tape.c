@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 #include "syncer/store/internal.h"
 #include "syncer/store/sql.h"
@@ -23,14 +24,8 @@ static bool gives_way(const struct sy_store_incarnation *who)
 static uint32_t free_place(struct sy_store_tapes *tapes)
 {
     if (tapes->count < SY_STORE_INCARNATIONS_MAX) {
-        if (tapes->count == tapes->capacity) {
-            uint32_t capacity = DL_MAX(2 * tapes->capacity, 64u);
-            struct sy_store_incarnation *grown = realloc(tapes->incarnations, capacity * sizeof *grown);
-            if (grown == NULL) {
-                return SY_STORE_NO_INCARNATION;
-            }
-            tapes->incarnations = grown;
-            tapes->capacity = capacity;
+        if (!dl_array_reserve(tapes->incarnations, tapes->capacity, tapes->count + 1)) {
+            return SY_STORE_NO_INCARNATION;
         }
         return tapes->count++;
     }

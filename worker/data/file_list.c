@@ -14,6 +14,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 #include "worker/data/names.h"
 
@@ -33,14 +34,8 @@ static enum dl_rc append(struct wk_file_list *list, const char *path, struct dl_
                           "the data are more than %d files: join them into larger ones (text and bare tokens with cat)",
                           WK_FILES_MAX);
     }
-    if (list->count == list->capacity) {
-        uint32_t capacity = DL_MAX(2 * list->capacity, 64u);
-        char **paths = realloc(list->paths, capacity * sizeof *paths);
-        if (paths == NULL) {
-            return dl_err_set(err, DL_ENOMEM, "no memory for the list of data files");
-        }
-        list->paths = paths;
-        list->capacity = capacity;
+    if (!dl_array_reserve(list->paths, list->capacity, list->count + 1)) {
+        return dl_err_set(err, DL_ENOMEM, "no memory for the list of data files");
     }
     list->paths[list->count] = strdup(path);
     if (list->paths[list->count] == NULL) {

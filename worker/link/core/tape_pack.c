@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/array.h"
 #include "common/mem.h"
 
 #define MESSAGE_BYTES_MAX ((size_t)DL_WIRE_HEADER_BYTES + DL_WIRE_CONTROL_PAYLOAD_MAX)
@@ -15,14 +16,8 @@ struct packed {
 
 static enum dl_rc append(struct packed *packed, const struct dl_wire_message *message, struct dl_err *err)
 {
-    if (packed->capacity - packed->size < MESSAGE_BYTES_MAX) {
-        size_t capacity = 2 * packed->capacity + MESSAGE_BYTES_MAX;
-        uint8_t *bytes = realloc(packed->bytes, capacity);
-        if (bytes == NULL) {
-            return dl_err_set(err, DL_ENOMEM, "pack entries of the tape: no memory for %zu bytes", capacity);
-        }
-        packed->bytes = bytes;
-        packed->capacity = capacity;
+    if (!dl_array_reserve(packed->bytes, packed->capacity, packed->size + MESSAGE_BYTES_MAX)) {
+        return dl_err_set(err, DL_ENOMEM, "pack entries of the tape: no memory for more than %zu bytes", packed->size);
     }
     size_t used = 0;
     enum dl_rc rc = dl_wire_encode(message, packed->bytes + packed->size, packed->capacity - packed->size, &used, err);
