@@ -5,14 +5,15 @@
 #include <signal.h>
 #include <stdbool.h>
 
-/* Blocks both signals in this thread and in those that it starts later. */
-static inline void dl_stop_signals_block(void)
+/* Blocks both signals in this thread and in those that it starts later. Returns them, for signalfd. */
+static inline sigset_t dl_stop_signals_block(void)
 {
     sigset_t set;
     sigemptyset(&set);
     sigaddset(&set, SIGINT);
     sigaddset(&set, SIGTERM);
     pthread_sigmask(SIG_BLOCK, &set, NULL);
+    return set;
 }
 
 /* Whether one of them arrived while blocked. It stays pending. */

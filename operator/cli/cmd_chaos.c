@@ -12,6 +12,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/os/stop_signals.h"
 #include "common/text/json.h"
 #include "operator/chaos/chaos_report.h"
 #include "operator/cli/chaos_cluster.h"
@@ -207,11 +208,7 @@ int op_cmd_chaos(int argc, char **argv)
         return op_cli_usage("chaos", "this deletes pods of job %s again and again: add --yes if you want that",
                             arguments.target.job);
     }
-    sigset_t set;
-    sigemptyset(&set);
-    sigaddset(&set, SIGINT);
-    sigaddset(&set, SIGTERM);
-    sigprocmask(SIG_BLOCK, &set, NULL);
+    sigset_t set = dl_stop_signals_block();
     DL_AUTO_FD int signals = signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
     struct dl_err err = {.text = ""};
     cJSON *record = NULL;

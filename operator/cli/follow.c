@@ -9,6 +9,7 @@
 #include "common/clock.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "common/os/stop_signals.h"
 #include "common/text/json.h"
 #include "operator/reconcile/conditions.h"
 #include "operator/run/rundir.h"
@@ -35,10 +36,7 @@ struct follow {
 
 int op_follow_open_signals(void)
 {
-    sigset_t set;
-    sigemptyset(&set);
-    sigaddset(&set, SIGINT);
-    sigaddset(&set, SIGTERM);
+    sigset_t set = dl_stop_signals_block();
     sigaddset(&set, SIGWINCH);
     sigprocmask(SIG_BLOCK, &set, NULL);
     return signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);

@@ -6,7 +6,6 @@
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdatomic.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -17,6 +16,7 @@
 #include "common/net/conn_limit.h"
 #include "common/net/endpoint.h"
 #include "common/net/socket.h"
+#include "common/os/thread.h"
 #include "common/spec/spec.h"
 #include "syncer/gateway/relay.h"
 #include "syncer/gateway/request.h"
@@ -127,14 +127,10 @@ static void *serve(void *argument)
 
 static int start_thread(pthread_t *thread, void *(*run)(void *), void *argument)
 {
-    sigset_t all, before;
     pthread_attr_t attributes;
-    sigfillset(&all);
     pthread_attr_init(&attributes);
     pthread_attr_setstacksize(&attributes, STACK_BYTES);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    int error = pthread_create(thread, &attributes, run, argument);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    int error = dl_thread_start(thread, &attributes, run, argument);
     pthread_attr_destroy(&attributes);
     return error;
 }

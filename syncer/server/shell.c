@@ -14,6 +14,7 @@
 #include "common/env.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/os/stop_signals.h"
 #include "syncer/gateway/gateway.h"
 #include "syncer/server/access.h"
 #include "syncer/server/checkpoint.h"
@@ -379,14 +380,10 @@ static enum dl_rc start_lws(struct sy_server *server, struct dl_err *err)
 /* Has signals delivered to a descriptor. Call before any thread is started, so that all threads have them blocked. */
 static enum dl_rc take_signals(struct sy_server *server, struct dl_err *err)
 {
-    sigset_t set;
-    sigemptyset(&set);
-    sigaddset(&set, SIGTERM);
-    sigaddset(&set, SIGINT);
+    sigset_t set = dl_stop_signals_block();
     signal(SIGPIPE, SIG_IGN);
     /* A write beyond the limit on file sizes then fails like one on a full disk, and does not end the process. */
     signal(SIGXFSZ, SIG_IGN);
-    pthread_sigmask(SIG_BLOCK, &set, NULL);
     server->signal_fd = signalfd(-1, &set, SFD_NONBLOCK | SFD_CLOEXEC);
     return server->signal_fd >= 0 ? DL_OK : dl_err_errno(err, DL_EIO, errno, "making a signal descriptor");
 }

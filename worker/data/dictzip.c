@@ -2,7 +2,6 @@
 #include "worker/data/dictzip.h"
 
 #include <pthread.h>
-#include <signal.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,6 +9,7 @@
 
 #include "common/le.h"
 #include "common/mem.h"
+#include "common/os/thread.h"
 
 /* RFC 1952; the subfield "RA" of the extra field is dictzip's table of chunks. */
 #define FIXED_BYTES 12 /* With the extra field's length. */
@@ -149,14 +149,10 @@ static void work_together(struct dictzip *d)
 {
     pthread_t threads[WK_DICTZIP_THREADS_MAX - 1];
     uint32_t started = 0;
-    sigset_t all, before;
-    sigfillset(&all); /* Signals are for the thread that has always been there. */
-    pthread_sigmask(SIG_SETMASK, &all, &before);
     while (started < DL_COUNT_OF(threads) && started + 1 < d->chunks &&
-           pthread_create(&threads[started], NULL, work, d) == 0) {
+           dl_thread_start(&threads[started], NULL, work, d) == 0) {
         started++;
     }
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
     work(d);
     for (uint32_t i = 0; i < started; i++) {
         pthread_join(threads[i], NULL);

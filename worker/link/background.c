@@ -2,8 +2,8 @@
 #include "worker/link/background.h"
 
 #include <assert.h>
-#include <signal.h>
 
+#include "common/os/thread.h"
 #include "worker/link/net/thread.h"
 
 /* Lock held, except during the work. */
@@ -48,11 +48,7 @@ static bool start(struct wk_background *background, struct wk_hub *hub)
 {
     background->hub = hub;
     pthread_cond_init(&background->has_work, NULL);
-    sigset_t all, before; /* Signals are for the program's own threads. */
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    int status = pthread_create(&background->thread, NULL, background_main, background);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    int status = dl_thread_start(&background->thread, NULL, background_main, background);
     if (status != 0) {
         pthread_cond_destroy(&background->has_work);
         background->hub = NULL;

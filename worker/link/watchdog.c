@@ -13,6 +13,7 @@
 #include "common/clock.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
+#include "common/os/thread.h"
 #include "common/text/time_text.h"
 #include "worker/link/activity.h"
 #include "worker/link/net/thread.h"
@@ -147,11 +148,7 @@ void wk_watchdog_start(struct wk_watchdog *watchdog, struct wk_hub *hub)
     watchdog->trainer = gettid();
     watchdog->hub = hub;
     pthread_cond_init(&watchdog->stopped, NULL);
-    sigset_t all, before; /* Signals are for the program's own threads. */
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    int status = pthread_create(&watchdog->thread, NULL, watchdog_main, watchdog);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    int status = dl_thread_start(&watchdog->thread, NULL, watchdog_main, watchdog);
     if (status != 0) {
         pthread_cond_destroy(&watchdog->stopped);
         watchdog->hub = NULL;

@@ -3,7 +3,6 @@
 
 #include <errno.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -13,6 +12,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/thread.h"
 
 struct wk_resolve {
     pthread_mutex_t lock;
@@ -72,13 +72,9 @@ static int start_thread(struct wk_resolve *resolve)
     pthread_attr_t attributes;
     pthread_attr_init(&attributes);
     pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
-    sigset_t all, before;
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before); /* Signals are for the program's own threads. */
     resolve->holders = 2;
     pthread_t thread;
-    int status = pthread_create(&thread, &attributes, resolver_main, resolve);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    int status = dl_thread_start(&thread, &attributes, resolver_main, resolve);
     pthread_attr_destroy(&attributes);
     if (status != 0) {
         resolve->holders = 1;

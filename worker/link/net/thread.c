@@ -5,12 +5,12 @@
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>
-#include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/os/thread.h"
 #include "worker/link/net/channel.h"
 
 #define BLOCKED_RETRY_NS (10 * DL_NS_PER_MS)
@@ -163,12 +163,7 @@ enum dl_rc wk_net_start(struct wk_hub *hub, struct wk_net **out, struct dl_err *
         rc = wk_channel_init(&net->channels[i], hub, i, err);
     }
     if (rc == DL_OK) {
-        /* Signals are for the program's own threads, and a peer that is gone must not raise SIGPIPE. */
-        sigset_t all, before;
-        sigfillset(&all);
-        pthread_sigmask(SIG_SETMASK, &all, &before);
-        int status = pthread_create(&net->thread, NULL, net_main, net);
-        pthread_sigmask(SIG_SETMASK, &before, NULL);
+        int status = dl_thread_start(&net->thread, NULL, net_main, net);
         if (status != 0) {
             rc = dl_err_errno(err, DL_ENOMEM, status, "join: start the network thread");
         }

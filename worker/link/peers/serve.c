@@ -8,7 +8,6 @@
 #include <poll.h>
 #include <pthread.h>
 #include <sched.h>
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,6 +19,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/os/thread.h"
 #include "worker/link/peers/serve_internal.h"
 #include "worker/link/peers/serve_listen.h"
 
@@ -507,11 +507,7 @@ static void *serve_main(void *argument)
 
 static enum dl_rc start_thread(struct wk_serve *serve, struct dl_err *err)
 {
-    sigset_t all, before;
-    sigfillset(&all); /* Signals are for the program's own threads. */
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    int status = pthread_create(&serve->thread, NULL, serve_main, serve);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    int status = dl_thread_start(&serve->thread, NULL, serve_main, serve);
     serve->started = status == 0;
     return status == 0 ? DL_OK : dl_err_errno(err, DL_ENOMEM, status, "serve state: start its thread");
 }
