@@ -11,8 +11,6 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 
-#define WRITE_MAX ((size_t)1 << 30) /* One write call moves less than 2 GiB. */
-
 enum dl_rc dl_atomic_file_open(struct dl_atomic_file *file, const char *path, struct dl_err *err)
 {
     file->fd = -1;
@@ -30,17 +28,8 @@ enum dl_rc dl_atomic_file_open(struct dl_atomic_file *file, const char *path, st
 
 enum dl_rc dl_atomic_file_write(struct dl_atomic_file *file, const void *bytes, size_t size, struct dl_err *err)
 {
-    const char *at = bytes;
-    while (size > 0) {
-        ssize_t written = write(file->fd, at, DL_MIN(size, WRITE_MAX));
-        if (written < 0 && errno == EINTR) {
-            continue;
-        }
-        if (written < 0) {
-            return dl_err_errno(err, dl_file_rc(errno), errno, "write %s", file->temporary);
-        }
-        at += written;
-        size -= (size_t)written;
+    if (dl_write_all(file->fd, bytes, size, DL_FILE_HERE) < 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "write %s", file->temporary);
     }
     return DL_OK;
 }

@@ -66,6 +66,41 @@ int dl_make_folders(const char *path, mode_t mode)
     return make_folder(path, mode);
 }
 
+ssize_t dl_write_all(int fd, const void *bytes, size_t size, off_t offset)
+{
+    for (size_t done = 0; done < size;) {
+        const char *at = (const char *)bytes + done;
+        ssize_t put =
+            offset == DL_FILE_HERE ? write(fd, at, size - done) : pwrite(fd, at, size - done, offset + (off_t)done);
+        if (put < 0 && errno != EINTR) {
+            return -1;
+        }
+        done += put > 0 ? (size_t)put : 0;
+    }
+    return (ssize_t)size;
+}
+
+ssize_t dl_read_all(int fd, void *bytes, size_t size, off_t offset)
+{
+    size_t done = 0;
+    for (ssize_t got = 1; done < size && got != 0; done += got > 0 ? (size_t)got : 0) {
+        char *at = (char *)bytes + done;
+        got = offset == DL_FILE_HERE ? read(fd, at, size - done) : pread(fd, at, size - done, offset + (off_t)done);
+        if (got < 0 && errno != EINTR) {
+            return -1;
+        }
+    }
+    return (ssize_t)done;
+}
+
+const char *dl_file_peek(int folder, const char *path, char *out, size_t size)
+{
+    DL_AUTO_FD int fd = openat(folder, path, O_RDONLY | O_CLOEXEC);
+    ssize_t got = fd >= 0 ? dl_read_all(fd, out, size - 1, DL_FILE_HERE) : 0;
+    out[DL_MAX(got, 0)] = 0;
+    return out;
+}
+
 enum dl_rc dl_file_read(const char *path, size_t most, char **out, size_t *size, struct dl_err *err)
 {
     DL_AUTO_FD int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -82,22 +117,12 @@ enum dl_rc dl_file_read(const char *path, size_t most, char **out, size_t *size,
     if (text == NULL) {
         return dl_err_set(err, DL_ENOMEM, "read %s: no memory for %zu bytes", path, capacity);
     }
-    size_t used = 0;
-    while (used < capacity) {
-        ssize_t got = read(fd, text + used, capacity - used);
-        if (got < 0 && errno == EINTR) {
-            continue;
-        }
-        if (got < 0) {
-            return dl_err_errno(err, dl_file_rc(errno), errno, "read %s", path);
-        }
-        if (got == 0) {
-            break;
-        }
-        used += (size_t)got;
+    ssize_t used = dl_read_all(fd, text, capacity, DL_FILE_HERE);
+    if (used < 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "read %s", path);
     }
     text[used] = 0;
-    *size = used;
+    *size = (size_t)used;
     *out = dl_take(text);
     return DL_OK;
 }

@@ -2,6 +2,7 @@
 #ifndef DL_COMMON_FILE_H
 #define DL_COMMON_FILE_H
 
+#include <fcntl.h>
 #include <stddef.h>
 #include <sys/types.h>
 
@@ -9,6 +10,16 @@
 
 /* Reads a whole file of at most `most` bytes; zero-terminated, the caller's to free. */
 DL_MUST_CHECK enum dl_rc dl_file_read(const char *path, size_t most, char **out, size_t *size, struct dl_err *err);
+
+/* Reads the start of a file whose size says nothing, as in /proc, and returns `out`. It is zero-terminated, and empty
+ * if the file cannot be read. A relative path starts at the open `folder`, which may be AT_FDCWD. */
+const char *dl_file_peek(int folder, const char *path, char *out, size_t size);
+
+/* Write or read all bytes, unless an error or the file's end comes first. They return the count, or -1 with errno.
+ * DL_FILE_HERE as `offset` is the descriptor's own position. */
+#define DL_FILE_HERE ((off_t)-1)
+DL_MUST_CHECK ssize_t dl_write_all(int fd, const void *bytes, size_t size, off_t offset);
+DL_MUST_CHECK ssize_t dl_read_all(int fd, void *bytes, size_t size, off_t offset);
 
 /* Call first thing in main. Where standard input, output or errors are closed, as some schedulers start programs, the
  * next file to be opened would take their place, and what is printed would go into it. */

@@ -2,9 +2,19 @@
 #ifndef DL_COMMON_OS_FOLDER_H
 #define DL_COMMON_OS_FOLDER_H
 
+#include <dirent.h>
 #include <limits.h>
+#include <stddef.h>
 
 #include "common/err.h"
+
+static inline void dl_cleanup_dir(DIR **folder)
+{
+    if (*folder != NULL) {
+        closedir(*folder);
+    }
+}
+#define DL_AUTO_DIR __attribute__((cleanup(dl_cleanup_dir)))
 
 /* Writes "folder/name" and returns `out`. A path that is too long becomes "", which no system call accepts. */
 const char *dl_path_join(const char *folder, const char *name, char out[PATH_MAX]);

@@ -12,10 +12,10 @@
 
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
+#include "common/os/file.h"
 #include "common/tensor/safetensors_internal.h"
 
 #define CONVERT_VALUES 8192 /* 16-bit values converted at a time, on the stack. */
-#define READ_MAX ((size_t)1 << 30)
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "data is written and read in memory order");
 
@@ -146,23 +146,12 @@ enum dl_rc dl_safetensors_write(const char *path, const struct dl_tensor *tensor
 
 static enum dl_rc read_at(int fd, void *out, uint64_t size, uint64_t offset, const char *path, struct dl_err *err)
 {
-    char *at = out;
-    while (size > 0) {
-        ssize_t got = pread(fd, at, DL_MIN(size, (uint64_t)READ_MAX), (off_t)offset);
-        if (got < 0 && errno == EINTR) {
-            continue;
-        }
-        if (got < 0) {
-            return dl_err_errno(err, DL_EIO, errno, "read %s", path);
-        }
-        if (got == 0) {
-            return dl_err_set(err, DL_EINVAL, "read %s: the file ends at byte %llu", path, (unsigned long long)offset);
-        }
-        at += got;
-        offset += (uint64_t)got;
-        size -= (uint64_t)got;
+    ssize_t got = dl_read_all(fd, out, size, (off_t)offset);
+    if (got < 0) {
+        return dl_err_errno(err, DL_EIO, errno, "read %s", path);
     }
-    return DL_OK;
+    unsigned long long end = offset + (uint64_t)got;
+    return (uint64_t)got == size ? DL_OK : dl_err_set(err, DL_EINVAL, "read %s: the file ends at byte %llu", path, end);
 }
 
 static enum dl_rc open_file(int fd, const char *path, struct dl_safetensors **out, struct dl_err *err)

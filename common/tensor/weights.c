@@ -13,6 +13,7 @@
 
 #include "common/array.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 
 #define WEIGHTS_NAME "model.safetensors"
 #define INDEX_NAME "model.safetensors.index.json"
@@ -65,20 +66,12 @@ static enum dl_rc add_file(struct dl_weights *weights, const char *path, const c
 
 static enum dl_rc read_index(const char *path, cJSON **out, struct dl_err *err)
 {
-    DL_AUTO_FILE FILE *file = fopen(path, "re");
-    struct stat status;
-    if (file == NULL || fstat(fileno(file), &status) != 0) {
-        return dl_err_errno(err, errno == ENOENT ? DL_ENOTFOUND : DL_EIO, errno, "open %s", path);
+    DL_AUTO_FREE char *text = NULL;
+    size_t size = 0;
+    enum dl_rc rc = dl_file_read(path, INDEX_BYTES_MAX, &text, &size, err);
+    if (rc != DL_OK) {
+        return rc;
     }
-    size_t size = (size_t)status.st_size;
-    if (!S_ISREG(status.st_mode) || size > INDEX_BYTES_MAX) {
-        return dl_err_set(err, DL_EINVAL, "%s is no regular file of at most %zu MB", path, INDEX_BYTES_MAX >> 20);
-    }
-    DL_AUTO_FREE char *text = malloc(size + 1);
-    if (text == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "read %s: no memory for %zu bytes", path, size);
-    }
-    size = fread(text, 1, size, file);
     *out = cJSON_ParseWithLength(text, size);
     return *out != NULL ? DL_OK : dl_err_set(err, DL_EINVAL, "%s is not JSON", path);
 }

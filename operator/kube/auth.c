@@ -14,6 +14,7 @@
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 #include "operator/kube/exec.h"
 
 #define FAILED_PAUSE_NS DL_NS_PER_SECOND /* After a failure nothing is read for so long. */
@@ -59,16 +60,12 @@ static enum dl_rc read_file(const char *path, char **out, struct dl_err *err)
     if (text == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory to read %s", path);
     }
-    size_t used = 0;
-    ssize_t got = 0;
-    while (used < OP_CONFIG_FILE_BYTES_MAX && (got = read(fd, text + used, OP_CONFIG_FILE_BYTES_MAX - used)) > 0) {
-        used += (size_t)got;
-    }
-    if (got < 0 || used == 0 || used == OP_CONFIG_FILE_BYTES_MAX) {
+    ssize_t used = dl_read_all(fd, text, OP_CONFIG_FILE_BYTES_MAX, DL_FILE_HERE);
+    if (used <= 0 || used == OP_CONFIG_FILE_BYTES_MAX) {
         return dl_err_set(err, DL_EDENIED, "credentials in %s are empty, too long or cannot be read", path);
     }
-    char *copy = strndup(text, used);
-    OPENSSL_cleanse(text, used);
+    char *copy = strndup(text, (size_t)used);
+    OPENSSL_cleanse(text, (size_t)used);
     if (copy == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory to read %s", path);
     }

@@ -6,6 +6,8 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/file.h"
+#include "common/os/folder.h"
 #include "operator/kube/serve.h"
 
 struct figures {
@@ -22,18 +24,10 @@ static double boot_seconds(void)
     return (double)seconds;
 }
 
-static bool read_line(const char *path, char *line, int size)
-{
-    DL_AUTO_FILE FILE *file = fopen(path, "re");
-    return file != NULL && fgets(line, size, file) != NULL;
-}
-
 static bool read_figures(struct figures *out)
 {
     char line[1024];
-    if (!read_line("/proc/self/stat", line, sizeof line)) {
-        return false;
-    }
+    dl_file_peek(AT_FDCWD, "/proc/self/stat", line, sizeof line);
     const char *rest = strrchr(line, ')'); /* The name before it may hold anything. */
     unsigned long long user = 0, kernel = 0, start = 0, size = 0;
     long long pages = 0;
@@ -53,13 +47,10 @@ static bool read_figures(struct figures *out)
 
 static double open_fds(void)
 {
-    DIR *folder = opendir("/proc/self/fd");
+    DL_AUTO_DIR DIR *folder = opendir("/proc/self/fd");
     double count = -3; /* ".", ".." and the folder itself. */
     while (folder != NULL && readdir(folder) != NULL) {
         count++;
-    }
-    if (folder != NULL) {
-        closedir(folder);
     }
     return count;
 }

@@ -9,21 +9,20 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/file.h"
+#include "common/os/folder.h"
 
 uint32_t op_devices_count(const char *folder)
 {
     static const char prefix[] =
         "nvidia"; /* nvidia0, nvidia1, ...; beside them are nvidiactl, nvidia-uvm and others. */
     uint32_t count = 0;
-    DIR *entries = opendir(folder);
+    DL_AUTO_DIR DIR *entries = opendir(folder);
     for (struct dirent *entry; entries != NULL && (entry = readdir(entries)) != NULL;) {
         const char *number = entry->d_name + sizeof prefix - 1;
         bool is_device = strncmp(entry->d_name, prefix, sizeof prefix - 1) == 0 && number[0] != 0 &&
                          strspn(number, "0123456789") == strlen(number);
         count += is_device ? 1 : 0;
-    }
-    if (entries != NULL) {
-        closedir(entries);
     }
     return DL_MIN(count, (uint32_t)OP_DEVICES_MAX);
 }
@@ -32,13 +31,7 @@ static bool is_amd(const char *drm, const char *node)
 {
     char path[PATH_MAX], vendor[8] = "";
     snprintf(path, sizeof path, "%s/%s/device/vendor", drm, node);
-    FILE *file = fopen(path, "re");
-    if (file == NULL) {
-        return false;
-    }
-    bool matches = fgets(vendor, sizeof vendor, file) != NULL && strncmp(vendor, "0x1002", 6) == 0;
-    fclose(file);
-    return matches;
+    return strncmp(dl_file_peek(AT_FDCWD, path, vendor, sizeof vendor), "0x1002", 6) == 0;
 }
 
 uint32_t op_devices_count_amd(const char *folder, const char *drm, const char *rocr)
@@ -57,12 +50,9 @@ uint32_t op_devices_count_amd(const char *folder, const char *drm, const char *r
         return DL_MIN(count, (uint32_t)OP_DEVICES_MAX);
     }
     snprintf(path, sizeof path, "%s/dri", folder);
-    DIR *entries = opendir(path);
+    DL_AUTO_DIR DIR *entries = opendir(path);
     for (struct dirent *entry; entries != NULL && (entry = readdir(entries)) != NULL;) {
         count += strncmp(entry->d_name, "renderD", 7) == 0 && is_amd(drm, entry->d_name) ? 1 : 0;
-    }
-    if (entries != NULL) {
-        closedir(entries);
     }
     return DL_MIN(count, (uint32_t)OP_DEVICES_MAX);
 }

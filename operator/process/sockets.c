@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/folder.h"
 
 static bool has_port(const struct op_ports *ports, uint16_t port)
 {
@@ -75,7 +76,7 @@ static enum dl_rc look_into(struct search *search, pid_t pid, struct dl_err *err
     snprintf(path, sizeof path, "/proc/%d/fd", (int)pid);
     /* The wrappers of these calls need glibc 2.36, and the wheel has to run with 2.34. */
     DL_AUTO_FD int process = (int)syscall(SYS_pidfd_open, pid, 0);
-    DIR *folder = opendir(path);
+    DL_AUTO_DIR DIR *folder = opendir(path);
     enum dl_rc rc = DL_OK; /* A process that has ended has no connections. */
     for (struct dirent *entry; rc == DL_OK && folder != NULL && (entry = readdir(folder)) != NULL;) {
         if (!isdigit((unsigned char)entry->d_name[0]) || !is_socket(pid, entry->d_name)) {
@@ -88,9 +89,6 @@ static enum dl_rc look_into(struct search *search, pid_t pid, struct dl_err *err
             rc = dl_err_errno(err, DL_EDENIED, errno, "reach the connections of process %d", (int)pid);
         }
     }
-    if (folder != NULL) {
-        closedir(folder);
-    }
     return rc;
 }
 
@@ -98,16 +96,13 @@ enum dl_rc op_sockets_disturb(pid_t group, const struct op_ports *peers, const s
                               uint32_t *found, struct op_ports *local, struct dl_err *err)
 {
     struct search search = {.peers = peers, .deed = deed, .local = local};
-    DIR *folder = opendir("/proc");
+    DL_AUTO_DIR DIR *folder = opendir("/proc");
     enum dl_rc rc = folder != NULL ? DL_OK : dl_err_errno(err, DL_EIO, errno, "read /proc");
     for (struct dirent *entry; rc == DL_OK && (entry = readdir(folder)) != NULL;) {
         pid_t pid = isdigit((unsigned char)entry->d_name[0]) ? (pid_t)strtol(entry->d_name, NULL, 10) : 0;
         if (pid > 1 && getpgid(pid) == group) {
             rc = look_into(&search, pid, err);
         }
-    }
-    if (folder != NULL) {
-        closedir(folder);
     }
     *found = search.found;
     return rc;

@@ -13,6 +13,7 @@
 
 #include "common/data_identity.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 
 #define ANSWER_BYTES_MAX 8192
 
@@ -54,15 +55,8 @@ static enum dl_rc ask(const char *worker, int manifest, char answer[ANSWER_BYTES
         _exit(127);
     }
     close(ends[1]);
-    size_t used = 0;
-    while (pid > 0 && used < ANSWER_BYTES_MAX - 1) {
-        ssize_t got = read(ends[0], answer + used, ANSWER_BYTES_MAX - 1 - used);
-        if (got == 0 || (got < 0 && errno != EINTR)) {
-            break;
-        }
-        used += got > 0 ? (size_t)got : 0;
-    }
-    answer[used] = 0;
+    ssize_t used = dl_read_all(ends[0], answer, ANSWER_BYTES_MAX - 1, DL_FILE_HERE);
+    answer[DL_MAX(used, 0)] = 0;
     close(ends[0]);
     int status = 0;
     while (pid > 0 && waitpid(pid, &status, 0) < 0 && errno == EINTR) {

@@ -16,6 +16,7 @@
 
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/os/folder.h"
 #include "common/tape_history.h"
 
 #define EVALUATIONS_BYTES_MAX (64u << 20)
@@ -37,7 +38,7 @@ static enum dl_rc make_folder(const char *path, struct dl_err *err)
 
 static bool is_empty_folder(const char *path)
 {
-    DIR *folder = opendir(path);
+    DL_AUTO_DIR DIR *folder = opendir(path);
     if (folder == NULL) {
         return false;
     }
@@ -45,7 +46,6 @@ static bool is_empty_folder(const char *path)
     while (readdir(folder) != NULL) {
         entries++;
     }
-    closedir(folder);
     return entries <= 2; /* "." and ".." */
 }
 
@@ -83,12 +83,9 @@ static enum dl_rc make_numbered(const char *job, char out[OP_PATH_MAX], struct d
         return rc;
     }
     uint32_t next = 1;
-    DIR *folder = opendir("runs");
+    DL_AUTO_DIR DIR *folder = opendir("runs");
     for (struct dirent *entry; folder != NULL && (entry = readdir(folder)) != NULL;) {
         next = DL_MAX(next, run_number(entry->d_name, job) + 1);
-    }
-    if (folder != NULL) {
-        closedir(folder);
     }
     for (; next < OP_RUNDIR_NUMBER_MAX; next++) {
         snprintf(out, OP_PATH_MAX, "runs/%s-%u", job, next);
@@ -204,7 +201,7 @@ enum dl_rc op_rundir_open(const char *wanted, struct op_rundir *out, struct dl_e
     }
     char newest[OP_PATH_MAX] = "";
     struct timespec latest = {0};
-    DIR *folder = opendir("runs");
+    DL_AUTO_DIR DIR *folder = opendir("runs");
     for (struct dirent *entry; folder != NULL && (entry = readdir(folder)) != NULL;) {
         char path[OP_PATH_MAX];
         snprintf(path, sizeof path, "runs/%s/job.json", entry->d_name);
@@ -218,9 +215,6 @@ enum dl_rc op_rundir_open(const char *wanted, struct op_rundir *out, struct dl_e
             latest = info.st_mtim;
             snprintf(newest, sizeof newest, "runs/%s", entry->d_name);
         }
-    }
-    if (folder != NULL) {
-        closedir(folder);
     }
     if (newest[0] == 0) {
         return dl_err_set(err, DL_ENOTFOUND,
@@ -242,21 +236,7 @@ enum dl_rc op_rundir_write(const struct op_rundir *dir, const char *name, const 
     op_rundir_path(dir, name, path);
     op_rundir_path(dir, temporary_name, temporary);
     DL_AUTO_FD int fd = open(temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, mode);
-    if (fd < 0) {
-        return dl_err_errno(err, dl_file_rc(errno), errno, "write %s", path);
-    }
-    size_t size = strlen(text), done = 0;
-    while (done < size) {
-        ssize_t written = write(fd, text + done, size - done);
-        if (written < 0 && errno == EINTR) {
-            continue;
-        }
-        if (written < 0) {
-            return dl_err_errno(err, dl_file_rc(errno), errno, "write %s", path);
-        }
-        done += (size_t)written;
-    }
-    if (rename(temporary, path) != 0) {
+    if (fd < 0 || dl_write_all(fd, text, strlen(text), DL_FILE_HERE) < 0 || rename(temporary, path) != 0) {
         return dl_err_errno(err, dl_file_rc(errno), errno, "write %s", path);
     }
     return DL_OK;
@@ -405,12 +385,9 @@ void op_rundir_clear_cache(const struct op_rundir *dir)
 {
     char path[OP_PATH_MAX];
     op_rundir_path(dir, "cache", path);
-    DIR *folder = opendir(path);
+    DL_AUTO_DIR DIR *folder = opendir(path);
     for (struct dirent *entry; folder != NULL && (entry = readdir(folder)) != NULL;) {
         (void)unlinkat(dirfd(folder), entry->d_name, 0); /* "." and ".." are no files. */
-    }
-    if (folder != NULL) {
-        closedir(folder);
     }
     (void)rmdir(path);
 }

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/file.h"
 
 static void read_size(struct op_terminal *terminal)
 {
@@ -57,14 +58,7 @@ void op_terminal_release(struct op_terminal *terminal)
 
 static void write_all(int fd, const char *bytes, size_t size)
 {
-    size_t done = 0;
-    while (done < size) {
-        ssize_t written = write(fd, bytes + done, size - done);
-        if (written < 0 && errno != EINTR) {
-            return; /* The terminal is gone: nothing to show to anyone. */
-        }
-        done += written > 0 ? (size_t)written : 0;
-    }
+    (void)!dl_write_all(fd, bytes, size, DL_FILE_HERE); /* If the terminal is gone, there is nobody to tell. */
 }
 
 void op_terminal_say(struct op_terminal *terminal, const char *line)

@@ -86,19 +86,9 @@ enum dl_rc sy_listen_accept(int listen_fd, int *fd, struct dl_err *err)
 
 enum dl_rc sy_write_port_file(const char *path, const char *text, struct dl_err *err)
 {
-    struct dl_atomic_file file = {.fd = -1};
-    enum dl_rc rc = dl_atomic_file_open(&file, path, err);
-    if (rc == DL_OK) {
-        rc = dl_atomic_file_write(&file, text, strlen(text), err);
-    }
-    if (rc == DL_OK) {
-        rc = dl_atomic_file_write(&file, "\n", 1, err);
-    }
-    if (rc == DL_OK) {
-        rc = dl_atomic_file_commit(&file, err);
-    }
-    if (rc != DL_OK) {
-        dl_atomic_file_abandon(&file);
+    char line[SY_ADDRESS_MAX + 1];
+    snprintf(line, sizeof line, "%s\n", text);
+    if (dl_atomic_file_put(path, line, strlen(line), err) != DL_OK) {
         err->rc = DL_EINVAL; /* Tells the caller that starting again will not help, whatever failed. */
         return dl_err_wrap(err, "port file");
     }

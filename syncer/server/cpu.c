@@ -8,6 +8,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 
 static int64_t cpu_ns(clockid_t clock)
 {
@@ -20,11 +21,7 @@ static int64_t cpu_ns(clockid_t clock)
 static int64_t queued_ns(void)
 {
     char text[96] = "", *second = text;
-    DL_AUTO_FD int fd = open("/proc/thread-self/schedstat", O_RDONLY | O_CLOEXEC);
-    if (fd < 0 || read(fd, text, sizeof text - 1) <= 0) {
-        return 0;
-    }
-    (void)strtoll(text, &second, 10);
+    (void)strtoll(dl_file_peek(AT_FDCWD, "/proc/thread-self/schedstat", text, sizeof text), &second, 10);
     return strtoll(second, NULL, 10);
 }
 

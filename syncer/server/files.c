@@ -8,21 +8,14 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
+#include "common/os/folder.h"
 
 enum dl_rc sy_server_write_file(const char *folder, const char *name, const char *text, struct dl_err *err)
 {
     char path[PATH_MAX];
-    struct dl_atomic_file file = {.fd = -1};
-    int length = snprintf(path, sizeof path, "%s/%s", folder, name);
-    enum dl_rc rc = length < 0 || (size_t)length >= sizeof path
-                        ? dl_err_set(err, DL_EINVAL, "write %s: the path of the state folder is too long", name)
-                        : dl_atomic_file_open(&file, path, err);
-    rc = rc == DL_OK ? dl_atomic_file_write(&file, text, strlen(text), err) : rc;
-    rc = rc == DL_OK ? dl_atomic_file_commit(&file, err) : rc;
-    if (rc != DL_OK) {
-        dl_atomic_file_abandon(&file);
-    }
-    return rc;
+    return dl_path_join(folder, name, path)[0] != 0
+               ? dl_atomic_file_put(path, text, strlen(text), err)
+               : dl_err_set(err, DL_EINVAL, "write %s: the path of the state folder is too long", name);
 }
 
 bool sy_server_submit_write(struct sy_server *server, const struct sy_record *record)

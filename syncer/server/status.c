@@ -10,6 +10,7 @@
 #include "common/clock.h"
 #include "common/data_identity.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 #include "common/spec/table.h"
 #include "common/text/utf8.h"
 #include "syncer/server/access.h"
@@ -28,17 +29,9 @@ _Static_assert((int)SY_STAGE_COUNT == DL_STAGES, "the status names every stage")
 
 static uint64_t resident_bytes(void)
 {
-    FILE *file = fopen("/proc/self/statm", "re");
-    unsigned long size = 0;
-    unsigned long resident = 0;
-    if (file == NULL) {
-        return 0;
-    }
-    if (fscanf(file, "%lu %lu", &size, &resident) != 2) {
-        resident = 0;
-    }
-    fclose(file);
-    return (uint64_t)resident * (uint64_t)sysconf(_SC_PAGESIZE);
+    char text[128], *resident = text;
+    (void)strtoull(dl_file_peek(AT_FDCWD, "/proc/self/statm", text, sizeof text), &resident, 10);
+    return strtoull(resident, NULL, 10) * (uint64_t)sysconf(_SC_PAGESIZE);
 }
 
 static const char *codec_name(enum dl_codec codec)

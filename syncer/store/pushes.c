@@ -13,6 +13,7 @@
 #include "common/hash/hash.h"
 #include "common/le.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 #include "syncer/store/internal.h"
 
 #define HEAD_BYTES 24
@@ -108,17 +109,8 @@ static enum dl_rc read_file(const char *path, size_t *table_bytes, uint8_t **out
     if (*out == NULL) {
         return dl_err_set(err, DL_ENOMEM, "reading %s: no memory", path);
     }
-    for (uint64_t at = 0; at < *size;) {
-        ssize_t got = read(fd, *out + *table_bytes + at, (size_t)DL_MIN(*size - at, UINT64_C(8) << 20));
-        if (got < 0 && errno == EINTR) {
-            continue;
-        }
-        if (got <= 0) {
-            return dl_err_errno(err, DL_EIO, got == 0 ? EIO : errno, "reading %s", path);
-        }
-        at += (uint64_t)got;
-    }
-    return DL_OK;
+    ssize_t got = dl_read_all(fd, *out + *table_bytes, *size, 0);
+    return got == (ssize_t)*size ? DL_OK : dl_err_errno(err, DL_EIO, got < 0 ? errno : EIO, "reading %s", path);
 }
 
 static bool is_intact(const uint8_t *file, uint64_t size, uint32_t fragment, uint64_t version)

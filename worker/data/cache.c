@@ -14,6 +14,7 @@
 #include "common/clock.h"
 #include "common/env.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 
 #define LOCK_POLL_NS (2 * DL_NS_PER_MS)
 
@@ -72,15 +73,7 @@ void wk_cache_close(struct wk_cache_entry *entry)
 bool wk_cache_put(const struct wk_cache_entry *entry, const void *bytes, size_t size)
 {
     int fd = open(entry->draft, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0600);
-    size_t done = 0;
-    while (fd >= 0 && done < size) {
-        ssize_t wrote = write(fd, (const uint8_t *)bytes + done, size - done);
-        if (wrote < 0 && errno != EINTR) {
-            break;
-        }
-        done += wrote > 0 ? (size_t)wrote : 0;
-    }
-    bool is_whole = fd >= 0 && done == size;
+    bool is_whole = fd >= 0 && dl_write_all(fd, bytes, size, 0) >= 0;
     is_whole = fd >= 0 && close(fd) == 0 && is_whole;
     return wk_cache_finish(entry, is_whole);
 }

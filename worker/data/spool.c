@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/file.h"
 
 #define DISK_RESERVE_BYTES (UINT64_C(1) << 30) /* The run's state may be on the same disk. */
 #define RELEASE_BYTES ((size_t)4 << 20)        /* A multiple of every page size. */
@@ -74,14 +75,7 @@ void wk_spool_release(struct wk_spool *spool)
 enum dl_rc wk_spool_write_at(const struct wk_spool *spool, uint64_t offset, const void *bytes, size_t size,
                              struct dl_err *err)
 {
-    for (size_t done = 0; done < size;) {
-        ssize_t wrote = pwrite(spool->fd, (const uint8_t *)bytes + done, size - done, (off_t)(offset + done));
-        if (wrote < 0 && errno != EINTR) {
-            return write_error(spool, err);
-        }
-        done += wrote > 0 ? (size_t)wrote : 0;
-    }
-    return DL_OK;
+    return dl_write_all(spool->fd, bytes, size, (off_t)offset) >= 0 ? DL_OK : write_error(spool, err);
 }
 
 enum dl_rc wk_spool_append(struct wk_spool *spool, const void *bytes, size_t size, struct dl_err *err)

@@ -10,6 +10,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 
 #define TEXT_BYTES 8192
 #define PROCESSES_MAX 1024
@@ -21,15 +22,6 @@ struct walk {
     pid_t trainer;
     struct wk_activity sum;
 };
-
-/* A file that cannot be read is empty: threads and processes may end at any moment. */
-static const char *read_text(int thread, const char *name, char out[TEXT_BYTES])
-{
-    DL_AUTO_FD int fd = openat(thread, name, O_RDONLY | O_CLOEXEC);
-    ssize_t size = fd >= 0 ? read(fd, out, TEXT_BYTES - 1) : 0;
-    out[size > 0 ? size : 0] = 0;
-    return out;
-}
 
 static int64_t number_after(const char *text, const char *key)
 {
@@ -49,11 +41,12 @@ static int64_t cpu_ns(const char *name_end, int field)
     return (user + system) * (DL_NS_PER_SECOND / sysconf(_SC_CLK_TCK));
 }
 
+/* A file that cannot be read is empty: threads and processes may end at any moment. */
 static void add_thread(struct walk *walk, long process, long id, int thread)
 {
     char text[TEXT_BYTES];
     bool is_own = process == walk->processes[0];
-    const char *name_end = strrchr(read_text(thread, "stat", text), ')');
+    const char *name_end = strrchr(dl_file_peek(thread, "stat", text, sizeof text), ')');
     if (name_end == NULL || (is_own && id != process && id != walk->trainer && strstr(text, " (diloco-") != NULL)) {
         return;
     }
@@ -64,12 +57,13 @@ static void add_thread(struct walk *walk, long process, long id, int thread)
     if (is_own && id == walk->trainer) {
         walk->sum.is_known = true;
         walk->sum.is_runnable = strncmp(name_end, ") R", 3) == 0;
-        walk->sum.wakeups = number_after(read_text(thread, "status", text), "\nvoluntary_ctxt_switches:");
+        walk->sum.wakeups =
+            number_after(dl_file_peek(thread, "status", text, sizeof text), "\nvoluntary_ctxt_switches:");
     }
-    read_text(thread, "io", text);
+    dl_file_peek(thread, "io", text, sizeof text);
     walk->sum.io_bytes += number_after(text, "rchar:") + number_after(text, "wchar:");
     char *at = text;
-    read_text(thread, "children", text);
+    dl_file_peek(thread, "children", text, sizeof text);
     for (long child; walk->count < PROCESSES_MAX && (child = strtol(at, &at, 10)) > 0;) {
         walk->processes[walk->count++] = child;
     }

@@ -21,6 +21,7 @@
 #include "common/clock.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 #include "worker/data/cache.h"
 
 #define CORE_ENV "OPENBLAS_CORETYPE"
@@ -232,14 +233,7 @@ static double probe(const char *core, char **argv)
     int failure = posix_spawn(&child, path, &actions, NULL, argv, environment);
     posix_spawn_file_actions_destroy(&actions);
     close(ends[1]);
-    size_t used = 0;
-    ssize_t got = 0;
-    while (failure == 0 && used < sizeof text - 1 && (got = read(ends[0], text + used, sizeof text - 1 - used)) != 0) {
-        if (got < 0 && errno != EINTR) {
-            break;
-        }
-        used += got > 0 ? (size_t)got : 0;
-    }
+    (void)!dl_read_all(ends[0], text, sizeof text - 1, DL_FILE_HERE);
     close(ends[0]);
     int status = -1;
     while (failure == 0 && waitpid(child, &status, 0) < 0 && errno == EINTR) {
@@ -292,9 +286,7 @@ struct verdict {
 static bool read_verdict(const char *path, struct verdict *known)
 {
     char text[64];
-    DL_AUTO_FILE FILE *file = fopen(path, "re");
-    return file != NULL && fgets(text, sizeof text, file) != NULL &&
-           sscanf(text, "%31s %lf\n", known->core, &known->gflops) == 2;
+    return sscanf(dl_file_peek(AT_FDCWD, path, text, sizeof text), "%31s %lf\n", known->core, &known->gflops) == 2;
 }
 
 /* The same processor and library have the same verdict. `known->core` is empty when there is none yet. */

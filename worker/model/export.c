@@ -12,11 +12,12 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/file.h"
 #include "common/spec/model_config.h"
 #include "common/tensor/weights.h"
 #include "worker/model/model_internal.h"
 
-#define CONFIG_BYTES_MAX (1024 * 1024)
+#define CONFIG_BYTES_MAX ((size_t)1 << 20)
 
 static void cleanup_json(cJSON **json)
 {
@@ -104,25 +105,14 @@ enum dl_rc wk_model_import(struct wk_model *model, const char *path, struct dl_e
 
 static enum dl_rc read_config(const char *path, cJSON **out, struct dl_err *err)
 {
-    FILE *file = fopen(path, "re");
-    if (file == NULL) {
-        return dl_err_errno(err, errno == ENOENT ? DL_ENOTFOUND : DL_EIO, errno, "open %s", path);
+    DL_AUTO_FREE char *text = NULL;
+    size_t size = 0;
+    enum dl_rc rc = dl_file_read(path, CONFIG_BYTES_MAX, &text, &size, err);
+    if (rc != DL_OK) {
+        return rc;
     }
-    enum dl_rc rc = DL_OK;
-    char *text = malloc(CONFIG_BYTES_MAX + 1);
-    size_t size = text == NULL ? 0 : fread(text, 1, CONFIG_BYTES_MAX + 1, file);
-    if (text == NULL) {
-        rc = dl_err_set(err, DL_ENOMEM, "no memory to read %s", path);
-    } else if (ferror(file) || size > CONFIG_BYTES_MAX) {
-        rc = dl_err_set(err, DL_EINVAL, "read %s: it cannot be read, or is larger than %d bytes", path,
-                        CONFIG_BYTES_MAX);
-    } else {
-        *out = cJSON_ParseWithLength(text, size);
-        rc = *out != NULL ? DL_OK : dl_err_set(err, DL_EINVAL, "%s is not JSON", path);
-    }
-    free(text);
-    fclose(file);
-    return rc;
+    *out = cJSON_ParseWithLength(text, size);
+    return *out != NULL ? DL_OK : dl_err_set(err, DL_EINVAL, "%s is not JSON", path);
 }
 
 /* A whole number of the config; `fallback` 0 makes it required. */
