@@ -14,6 +14,7 @@
 #include "common/mem.h"
 #include "common/os/machine.h"
 #include "common/text/options.h"
+#include "common/text/quantity.h"
 #include "common/version.h"
 #include "replay/folders.h"
 #include "replay/replay.h"
@@ -49,14 +50,6 @@ struct arguments {
     uint32_t folder_count;
 };
 
-static bool parse_number(const char *text, uint64_t most, uint64_t *out)
-{
-    char *end = NULL;
-    errno = 0;
-    *out = strtoull(text, &end, 10);
-    return errno == 0 && end != text && *end == 0 && text[0] != '-' && *out <= most;
-}
-
 /* Returns false after it has said what is wrong. */
 static bool parse(int argc, char **argv, struct arguments *out)
 {
@@ -79,8 +72,8 @@ static bool parse(int argc, char **argv, struct arguments *out)
         return false;
     }
     uint64_t threads = DL_MIN(dl_machine_processors(), 64u);
-    bool is_until_valid = until == NULL || parse_number(until, UINT64_MAX, &out->options.until);
-    if (!is_until_valid || (threads_text != NULL && (!parse_number(threads_text, 64, &threads) || threads == 0))) {
+    bool is_until_valid = until == NULL || dl_whole_parse(until, UINT64_MAX, &out->options.until);
+    if (!is_until_valid || (threads_text != NULL && (!dl_whole_parse(threads_text, 64, &threads) || threads == 0))) {
         fprintf(stderr, "diloco replay: '%s' is no number, or out of range\n", is_until_valid ? threads_text : until);
         return false;
     }

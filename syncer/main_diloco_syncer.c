@@ -18,6 +18,7 @@
 #include "common/tape_db.h"
 #include "common/terms.h"
 #include "common/text/options.h"
+#include "common/text/quantity.h"
 #include "common/version.h"
 #include "syncer/merge/pool.h"
 #include "syncer/server/server.h"
@@ -66,14 +67,10 @@ static int usage(const char *text)
 
 static enum dl_rc parse_number(const char *name, const char *text, uint64_t most, uint64_t *out, struct dl_err *err)
 {
-    char *end = NULL;
-    errno = 0;
-    unsigned long long value = strtoull(text, &end, 10);
-    if (text[0] < '0' || text[0] > '9' || *end != '\0' || errno != 0 || value > most) {
+    if (!dl_whole_parse(text, most, out)) {
         return dl_err_set(err, DL_EINVAL, "%s '%s': write a whole number from 0 to %llu", name, text,
                           (unsigned long long)most);
     }
-    *out = value;
     return DL_OK;
 }
 

@@ -21,11 +21,6 @@
 
 static const char *const holders[DL_HOLDER_COUNT] = {"owner", "learner", "evaluator", "admin", "reader", "site"};
 
-const char *dl_holder_name(enum dl_holder holder)
-{
-    return holders[holder];
-}
-
 uint64_t dl_generation_now(void)
 {
     return (uint64_t)(dl_wall_ns() / 1000);

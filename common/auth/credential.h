@@ -36,7 +36,6 @@ enum dl_holder {                      /* What the holder of a credential may do.
                  DL_HOLDER_SITE,      /* Join as the learners of the grant (grants.h) that `generation` names. */
                  DL_HOLDER_COUNT
 };
-const char *dl_holder_name(enum dl_holder holder); /* "owner", "learner", "evaluator", "admin", "reader", "site" */
 
 struct dl_credential {
     enum dl_holder holder;

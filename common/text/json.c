@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/text/quantity.h"
 
 /* --- reading --- */
 
@@ -92,13 +93,8 @@ static const cJSON *item_of(const cJSON *object, const char *key)
 uint64_t dl_json_u64(const cJSON *object, const char *key, uint64_t otherwise)
 {
     const cJSON *item = item_of(object, key);
-    if (!cJSON_IsString(item) || item->valuestring[0] < '0' || item->valuestring[0] > '9') {
-        return otherwise;
-    }
-    char *end = NULL;
-    errno = 0;
-    unsigned long long value = strtoull(item->valuestring, &end, 10);
-    return errno != 0 || *end != 0 ? otherwise : value;
+    uint64_t value = 0;
+    return cJSON_IsString(item) && dl_whole_parse(item->valuestring, UINT64_MAX, &value) ? value : otherwise;
 }
 
 uint32_t dl_json_u32(const cJSON *object, const char *key, uint32_t otherwise)

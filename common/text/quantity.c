@@ -2,6 +2,7 @@
 #include "common/text/quantity.h"
 
 #include <assert.h>
+#include <errno.h>
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -37,6 +38,14 @@ static bool parse(const char *text, const struct unit *units, double *out)
         }
     }
     return false;
+}
+
+bool dl_whole_parse(const char *text, uint64_t most, uint64_t *out)
+{
+    char *end = NULL;
+    errno = 0;
+    *out = strtoull(text, &end, 10);
+    return text[0] >= '0' && text[0] <= '9' && *end == 0 && errno == 0 && *out <= most;
 }
 
 bool dl_count_parse(const char *text, double *out)

@@ -4,7 +4,10 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
+/* Decimal digits and nothing else, up to `most`. */
+bool dl_whole_parse(const char *text, uint64_t most, uint64_t *out);
 /* A count: a number with k, M, B or G (10^9 both), T or nothing behind it. False: it is none,
  * negative, or not finite. */
 bool dl_count_parse(const char *text, double *out);

@@ -199,7 +199,6 @@ static enum dl_rc parse_seconds(const char *name, const char *text, double least
 static enum dl_rc parse_random(char *text, uint32_t possible, struct op_chaos *chaos, struct dl_err *err)
 {
     enum dl_rc rc = DL_OK;
-    char *end = NULL;
     while (rc == DL_OK && text != NULL) {
         bool is_beside = strncmp(text, "beside=", 7) == 0;
         char *value = is_beside ? text : strsep(&text, ","); /* A path may hold commas: it comes last. */
@@ -213,8 +212,7 @@ static enum dl_rc parse_random(char *text, uint32_t possible, struct op_chaos *c
         } else if (strcmp(name, "for") == 0) {
             rc = parse_seconds(name, value, 0, &chaos->for_seconds, err);
         } else if (strcmp(name, "seed") == 0) {
-            chaos->seed = strtoull(value, &end, 10);
-            rc = value[0] >= '0' && value[0] <= '9' && *end == 0
+            rc = dl_whole_parse(value, UINT64_MAX, &chaos->seed)
                      ? DL_OK
                      : dl_err_set(err, DL_EINVAL, "--chaos seed '%s': write a number", value);
         } else if (strcmp(name, "kinds") == 0) {

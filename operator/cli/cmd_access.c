@@ -58,10 +58,10 @@ static uint64_t parse_lifetime(const char *text)
 
 static bool parse_id(const char *text, uint32_t *out)
 {
-    char *end = NULL;
-    unsigned long value = strtoul(text, &end, 10);
+    uint64_t value = 0;
+    bool is_id = dl_whole_parse(text, DL_SPEC_LEARNERS_MAX - 1, &value);
     *out = (uint32_t)value;
-    return text[0] >= '0' && text[0] <= '9' && *end == 0 && value < DL_SPEC_LEARNERS_MAX;
+    return is_id;
 }
 
 static int parse(int argc, char **argv, struct arguments *out)

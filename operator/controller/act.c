@@ -673,8 +673,7 @@ static void after_status(struct op_controller *c, struct op_job *job, const stru
         job->phase = action->phase;
         job->has_phase = true;
         snprintf(job->problem, sizeof job->problem, "%s", action->problem);
-        bool is_over = job->phase == OP_JOB_SUCCEEDED || job->phase == OP_JOB_STOPPED || job->phase == OP_JOB_FAILED;
-        job->is_settled = is_over;
+        job->is_settled = op_job_is_over(job->phase);
         op_queue_forget(c->queue, job->key);
         op_controller_wake(c, job->key, 0);
         return;

@@ -185,8 +185,7 @@ static void read_status(struct op_job *job, const cJSON *status)
     job->started_ns = dl_time_or_zero(dl_json_text(status, "startTime", ""));
     job->completed_ns = dl_time_or_zero(dl_json_text(status, "completionTime", ""));
     job->has_phase = phase_read(dl_json_text(status, "phase", ""), &job->phase);
-    job->is_settled = job->has_phase && job->completed_ns != 0 &&
-                      (job->phase == OP_JOB_SUCCEEDED || job->phase == OP_JOB_STOPPED || job->phase == OP_JOB_FAILED);
+    job->is_settled = job->has_phase && job->completed_ns != 0 && op_job_is_over(job->phase);
     job->has_set = job->started_ns != 0;
     job->has_trained = dl_json_u64(member(status, "syncer"), "round", 0) > 0;
     /* Older operators did not record it. */

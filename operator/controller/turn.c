@@ -22,11 +22,6 @@
 #define SYNCERS_FIRST_NS                                                                                               \
     (2 * OP_SECOND) /* Learners' pods wait this long at most for the StatefulSet to create the syncers'. */
 
-static bool is_over(enum op_job_phase phase)
-{
-    return phase == OP_JOB_SUCCEEDED || phase == OP_JOB_STOPPED || phase == OP_JOB_FAILED;
-}
-
 bool op_turn_parse(struct turn *t)
 {
     struct dl_err err;
@@ -328,7 +323,7 @@ static void find_problem(struct turn *t)
             "or the right to pods/proxy: operator.statusVia of the chart)",
             job->poll_error);
     }
-    if (t->problem.reason[0] == 0 && is_heard(t) && !is_over(t->plan.phase) && job->view.warning[0] != 0) {
+    if (t->problem.reason[0] == 0 && is_heard(t) && !op_job_is_over(t->plan.phase) && job->view.warning[0] != 0) {
         op_problem_set(&t->problem, op_warning_reason(job->view.warning), "%s", job->view.warning);
     }
     if (t->problem.reason[0] == 0) {
@@ -394,7 +389,7 @@ static void write_status(struct turn *t, const struct op_facts *facts)
      * report no learners. */
     bool is_first_look =
         job->told_generation == job->generation && job->poll != NULL && job->heard_ns == 0 && job->poll_failures == 0;
-    if (is_first_look && !is_over(phase) && t->problem.reason[0] == 0) {
+    if (is_first_look && !op_job_is_over(phase) && t->problem.reason[0] == 0) {
         return; /* The answer, or the end of the wait for it, leads back here. */
     }
     bool is_news = !job->has_phase || phase != job->phase || strcmp(job->problem, t->problem.reason) != 0;
@@ -425,7 +420,7 @@ static void describe_end(struct turn *t)
     const struct dl_job_status *view = &t->job->view;
     char *text = t->plan.message;
     size_t size = sizeof t->plan.message;
-    if (is_over(t->plan.phase) && view->shards_heard > 0) {
+    if (op_job_is_over(t->plan.phase) && view->shards_heard > 0) {
         snprintf(text, size, "%s after %" PRIu64 " tokens, %" PRIu64 " rounds, step %" PRIu64,
                  op_reason_name(t->plan.reason), view->tokens, view->round, view->step);
     }
@@ -434,7 +429,7 @@ static void describe_end(struct turn *t)
         is_missed = is_missed || t->job->shards[i].upload == DL_FINAL_UPLOAD_FAILED;
     }
     const char *note = t->job->export_note[0] != 0 ? t->job->export_note : is_missed ? DL_UPLOAD_MISSED : NULL;
-    if (note != NULL && is_over(t->plan.phase) && t->plan.phase != OP_JOB_FAILED) {
+    if (note != NULL && op_job_is_over(t->plan.phase) && t->plan.phase != OP_JOB_FAILED) {
         size_t used = strlen(text);
         snprintf(text + used, size - used, "; %s", note);
     }
@@ -470,12 +465,12 @@ static void say(struct turn *t)
     if (phase == OP_JOB_SUSPENDED && job->wanted.suspend) {
         job->started_ns = facts.started_ns = 0; /* A resumed job has a new start time. */
     }
-    if (is_over(phase) && job->completed_ns == 0) {
+    if (op_job_is_over(phase) && job->completed_ns == 0) {
         job->completed_ns = t->wall_ns;
         job->ended_generation = job->generation;
     }
-    facts.completed_ns = is_over(phase) ? job->completed_ns : 0;
-    DL_AUTO_FREE char *saved = is_over(phase) ? op_saved_write_end(job) : op_saved_write(job);
+    facts.completed_ns = op_job_is_over(phase) ? job->completed_ns : 0;
+    DL_AUTO_FREE char *saved = op_job_is_over(phase) ? op_saved_write_end(job) : op_saved_write(job);
     facts.saved_state = saved;
     write_status(t, &facts);
 }
@@ -587,7 +582,7 @@ static bool plan(struct turn *t)
         find_guest_end(t, &progress);
     }
     op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
-    if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !is_over(t->plan.phase)) {
+    if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !op_job_is_over(t->plan.phase)) {
         job->trained_budget = job->budget;
     }
     return true;
@@ -658,7 +653,7 @@ static void turn_of_job(struct turn *t)
     if (t->plan.next_ns != INT64_MAX) {
         op_controller_wake(t->c, job->key, t->now_ns + DL_MAX(t->plan.next_ns - t->wall_ns, INT64_C(0)));
     }
-    if (t->plan.syncers_ready > 0 && !is_over(t->plan.phase)) {
+    if (t->plan.syncers_ready > 0 && !op_job_is_over(t->plan.phase)) {
         op_controller_wake(t->c, job->key, DL_MAX(job->poll_due_ns, t->now_ns + OP_SETTLE_NS));
     }
 }

@@ -519,11 +519,6 @@ static void tell_page(struct op_supervisor *s)
     op_terminal_say(&s->terminal, line);
 }
 
-static bool is_terminal_phase(enum op_job_phase phase)
-{
-    return phase == OP_JOB_SUCCEEDED || phase == OP_JOB_STOPPED || phase == OP_JOB_FAILED;
-}
-
 static void wait_for_something(struct op_supervisor *s)
 {
     struct curl_waitfd fds[2 + OP_CONTROL_CLIENTS_MAX];
@@ -581,7 +576,7 @@ enum dl_rc op_supervise(const struct op_run_options *options, int *exit_code, st
             printf("run folder: %s%s\n", s->dir.path, options->resume != NULL ? " (resumed)" : "");
         }
         turn(s);
-        while (!is_terminal_phase(s->plan.phase)) {
+        while (!op_job_is_over(s->plan.phase)) {
             wait_for_something(s);
             turn(s);
         }

@@ -51,11 +51,6 @@ enum op_job_phase op_facts_phase(const struct op_facts *facts)
     return phase == OP_JOB_SUSPENDED && facts->active > 0 ? OP_JOB_SUSPENDING : phase;
 }
 
-static bool is_over(enum op_job_phase phase)
-{
-    return phase == OP_JOB_SUCCEEDED || phase == OP_JOB_STOPPED || phase == OP_JOB_FAILED;
-}
-
 static bool is_running(enum op_job_phase phase)
 {
     return phase == OP_JOB_PENDING || phase == OP_JOB_RUNNING || phase == OP_JOB_FINISHING;
@@ -69,7 +64,7 @@ static bool has_problem(const struct op_facts *facts)
 /* Whether the job has a problem although it is meant to train. That includes a guest that waits for its home. */
 static bool is_hindered(const struct op_facts *facts, enum op_job_phase phase)
 {
-    return has_problem(facts) && (is_running(phase) || (facts->wanted->keeps_syncers && !is_over(phase)));
+    return has_problem(facts) && (is_running(phase) || (facts->wanted->keeps_syncers && !op_job_is_over(phase)));
 }
 
 static bool has_quorum(const struct op_facts *facts)
@@ -226,7 +221,7 @@ static struct verdict of_suspended(const struct op_facts *facts, enum op_job_pha
 static struct verdict of_end(const struct op_facts *facts, enum op_job_phase phase, enum dl_condition which)
 {
     bool is_success = phase == OP_JOB_SUCCEEDED || phase == OP_JOB_STOPPED; /* Stopped as asked is no failure. */
-    if (!is_over(phase)) {
+    if (!op_job_is_over(phase)) {
         return verdict(OP_FALSE, "NotFinished", "the job is %s", op_job_phase_name(phase));
     }
     return verdict((which == DL_CONDITION_SUCCEEDED) == is_success ? OP_TRUE : OP_FALSE,

@@ -227,6 +227,10 @@ enum op_job_phase {
     OP_JOB_FAILED,
 };
 const char *op_job_phase_name(enum op_job_phase phase);
+static inline bool op_job_is_over(enum op_job_phase phase)
+{
+    return phase == OP_JOB_SUCCEEDED || phase == OP_JOB_STOPPED || phase == OP_JOB_FAILED;
+}
 
 enum op_change_type {
     OP_START,      /* Start the instance named by kind, id and incarnation, in `pool`. */

@@ -9,6 +9,7 @@
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/terms.h"
+#include "common/text/quantity.h"
 #include "common/text/time_text.h"
 
 /* --- reading --- */
@@ -31,11 +32,7 @@ static void copy(char *out, size_t size, const char *text)
 
 static bool number_of(const cJSON *labels, const char *key, uint64_t *out)
 {
-    const char *text = text_of(labels, key);
-    char *end = NULL;
-    unsigned long long value = strtoull(text, &end, 10);
-    *out = value;
-    return text[0] >= '0' && text[0] <= '9' && *end == 0;
+    return dl_whole_parse(text_of(labels, key), UINT64_MAX, out);
 }
 
 static const cJSON *condition_of(const cJSON *status, const char *type)

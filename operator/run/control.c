@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/text/quantity.h"
 
 #define SOCKET_NAME "control.sock"
 #define ANSWER_BYTES_MAX (64u * 1024 * 1024)
@@ -223,10 +224,9 @@ enum dl_rc op_control_ask(const struct op_rundir *dir, const char *line, char **
 
 int op_signal_parse(const char *text)
 {
-    if (text[0] >= '0' && text[0] <= '9') {
-        char *end = NULL;
-        unsigned long number = strtoul(text, &end, 10);
-        return *end == 0 && number > 0 && number < 32 ? (int)number : 0;
+    uint64_t given = 0;
+    if (dl_whole_parse(text, 31, &given)) {
+        return (int)given;
     }
     const char *name = strncmp(text, "SIG", 3) == 0 ? text + 3 : text;
     for (int number = 1; number < 32; number++) {

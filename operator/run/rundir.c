@@ -18,6 +18,7 @@
 #include "common/os/file.h"
 #include "common/os/folder.h"
 #include "common/tape_history.h"
+#include "common/text/quantity.h"
 
 #define EVALUATIONS_BYTES_MAX (64u << 20)
 
@@ -68,12 +69,9 @@ static enum dl_rc make_wanted(const char *wanted, struct dl_err *err)
 static uint32_t run_number(const char *name, const char *job)
 {
     size_t length = strlen(job);
-    if (strncmp(name, job, length) != 0 || name[length] != '-') {
-        return 0;
-    }
-    char *end = NULL;
-    unsigned long number = strtoul(name + length + 1, &end, 10);
-    return end == name + length + 1 || *end != 0 || number >= OP_RUNDIR_NUMBER_MAX ? 0 : (uint32_t)number;
+    uint64_t number = 0;
+    bool is_of_job = strncmp(name, job, length) == 0 && name[length] == '-';
+    return is_of_job && dl_whole_parse(name + length + 1, OP_RUNDIR_NUMBER_MAX - 1, &number) ? (uint32_t)number : 0;
 }
 
 static enum dl_rc make_numbered(const char *job, char out[OP_PATH_MAX], struct dl_err *err)

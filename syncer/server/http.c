@@ -9,6 +9,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/net/serve.h"
+#include "common/text/quantity.h"
 #include "syncer/server/access.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/ending.h"
@@ -24,7 +25,6 @@
 #define PIECE_BYTES 16384
 #define CONNECT_PATH "/v1/connect"
 #define PATH_MAX_BYTES 64
-#define ARGUMENT_MAX 128
 
 /* --- connections that are no WebSockets: anybody can open them ---------------------------------------------------- */
 
@@ -196,9 +196,8 @@ static void take_argument(struct lws *wsi, const char *name, char *out, int size
 /* The number that an argument holds; `otherwise` when there is none. False: it is something else. */
 static bool take_number(const char *text, uint64_t most, uint64_t otherwise, uint64_t *out)
 {
-    char *end = NULL;
-    *out = text[0] == 0 ? otherwise : strtoull(text, &end, 10);
-    return text[0] == 0 || (text[0] >= '0' && text[0] <= '9' && *end == 0 && *out <= most);
+    *out = otherwise;
+    return text[0] == 0 || dl_whole_parse(text, most, out);
 }
 
 static uint64_t number_argument(struct lws *wsi, const char *name, uint64_t most)
@@ -348,10 +347,8 @@ static struct reply upload(struct sy_server *server, const struct sy_http_sessio
 static struct reply scale(struct sy_server *server, const struct sy_http_session *session)
 {
     struct dl_err err;
-    char *end = NULL;
-    unsigned long learners = strtoul(session->learners, &end, 10);
-    if (session->learners[0] < '0' || session->learners[0] > '9' || *end != 0 ||
-        learners > server->spec->learners.max) {
+    uint64_t learners = 0;
+    if (!dl_whole_parse(session->learners, server->spec->learners.max, &learners)) {
         return refused(dl_err_set(&err, DL_EINVAL, "'%s' learners: say how many, POST /scale?learners=N, up to %u",
                                   session->learners, server->spec->learners.max),
                        &err);
