@@ -14,6 +14,7 @@
 #include "common/array.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/text/json.h"
 
 #define WEIGHTS_NAME "model.safetensors"
 #define INDEX_NAME "model.safetensors.index.json"
@@ -27,11 +28,6 @@ struct dl_weights {
         char *name; /* As the index has it. */
     } * files;
 };
-
-static void cleanup_json(cJSON **json)
-{
-    cJSON_Delete(*json);
-}
 
 void dl_weights_close(struct dl_weights *weights)
 {
@@ -88,7 +84,7 @@ static bool is_open(const struct dl_weights *weights, const char *name)
 
 static enum dl_rc open_indexed(struct dl_weights *weights, const char *folder, const char *index, struct dl_err *err)
 {
-    __attribute__((cleanup(cleanup_json))) cJSON *json = NULL;
+    DL_AUTO_JSON cJSON *json = NULL;
     enum dl_rc rc = read_index(index, &json, err);
     const cJSON *map = cJSON_GetObjectItemCaseSensitive(json, "weight_map");
     if (rc == DL_OK && (!cJSON_IsObject(map) || map->child == NULL)) {

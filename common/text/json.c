@@ -85,14 +85,14 @@ enum dl_rc dl_json_parse(const char *text, size_t size, cJSON **out, struct dl_e
     return DL_OK;
 }
 
-static const cJSON *item_of(const cJSON *object, const char *key)
+const cJSON *dl_json_member(const cJSON *object, const char *key)
 {
     return cJSON_IsObject(object) ? cJSON_GetObjectItemCaseSensitive(object, key) : NULL;
 }
 
 uint64_t dl_json_u64(const cJSON *object, const char *key, uint64_t otherwise)
 {
-    const cJSON *item = item_of(object, key);
+    const cJSON *item = dl_json_member(object, key);
     uint64_t value = 0;
     return cJSON_IsString(item) && dl_whole_parse(item->valuestring, UINT64_MAX, &value) ? value : otherwise;
 }
@@ -118,18 +118,18 @@ double dl_json_number(const cJSON *item, double otherwise)
 
 double dl_json_double(const cJSON *object, const char *key, double otherwise)
 {
-    return dl_json_number(item_of(object, key), otherwise);
+    return dl_json_number(dl_json_member(object, key), otherwise);
 }
 
 bool dl_json_bool(const cJSON *object, const char *key, bool otherwise)
 {
-    const cJSON *item = item_of(object, key);
+    const cJSON *item = dl_json_member(object, key);
     return cJSON_IsBool(item) ? cJSON_IsTrue(item) : otherwise;
 }
 
 const char *dl_json_text(const cJSON *object, const char *key, const char *otherwise)
 {
-    const cJSON *item = item_of(object, key);
+    const cJSON *item = dl_json_member(object, key);
     return cJSON_IsString(item) ? item->valuestring : otherwise;
 }
 

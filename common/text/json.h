@@ -21,6 +21,15 @@
 /* Parses `size` bytes. DL_EINVAL: not JSON (the text says where), too large. `*out` is the caller's: cJSON_Delete. */
 DL_MUST_CHECK enum dl_rc dl_json_parse(const char *text, size_t size, cJSON **out, struct dl_err *err);
 
+static inline void dl_cleanup_json(cJSON **tree)
+{
+    cJSON_Delete(*tree);
+}
+#define DL_AUTO_JSON __attribute__((cleanup(dl_cleanup_json)))
+
+/* NULL: `object` has no such member, or is no object. */
+const cJSON *dl_json_member(const cJSON *object, const char *key);
+
 /* Value of `key` in `object`, or `otherwise` when it is missing, null, of another kind or out of range. `object` may be
  * NULL. Text is borrowed from the tree. */
 uint64_t dl_json_u64(const cJSON *object, const char *key, uint64_t otherwise);

@@ -35,11 +35,6 @@ struct turn {
     bool is_repeat; /* An earlier call has begun, and nobody knows how far it came. */
 };
 
-static const cJSON *member(const cJSON *object, const char *key)
-{
-    return cJSON_GetObjectItemCaseSensitive(object, key);
-}
-
 /* Returns the object of a list whose `key` is `value`. */
 static const cJSON *find(const cJSON *list, const char *key, const char *value)
 {
@@ -77,9 +72,9 @@ static bool has_loss(const char *list)
     cJSON *root = cJSON_Parse(list);
     const cJSON *item;
     bool has = false;
-    cJSON_ArrayForEach(item, member(root, "checkpoints"))
+    cJSON_ArrayForEach(item, dl_json_member(root, "checkpoints"))
     {
-        has = has || cJSON_IsNumber(member(item, "loss"));
+        has = has || cJSON_IsNumber(dl_json_member(item, "loss"));
     }
     cJSON_Delete(root);
     return has;
@@ -122,7 +117,7 @@ enum dl_rc op_rollback_list(struct op_cluster *cluster, struct dl_err *err)
         return rc;
     }
     printf("%-10s %-20s %-20s %14s %8s\n", "ID", "NAME", "TIME", "TOKENS", "LOSS");
-    cJSON_ArrayForEach(item, member(root, "checkpoints"))
+    cJSON_ArrayForEach(item, dl_json_member(root, "checkpoints"))
     {
         char when[DL_TIME_TEXT_MAX], loss[24] = "-";
         const char *name = dl_json_text(item, "name", "");
@@ -150,16 +145,16 @@ static enum dl_rc look_at_job(struct turn *t, struct dl_err *err)
     if (rc != DL_OK) {
         return rc;
     }
-    const cJSON *metadata = member(job, "metadata");
-    const char *phase = dl_json_text(member(job, "status"), "phase", "");
-    bool is_suspended = dl_json_bool(member(job, "spec"), "suspend", false);
+    const cJSON *metadata = dl_json_member(job, "metadata");
+    const char *phase = dl_json_text(dl_json_member(job, "status"), "phase", "");
+    bool is_suspended = dl_json_bool(dl_json_member(job, "spec"), "suspend", false);
     snprintf(t->job, sizeof t->job, "%s", dl_json_text(metadata, "name", ""));
     t->shards = op_cluster_shards(job);
-    const char *before = dl_json_text(member(metadata, "annotations"), OP_ANNOTATION_ROLLBACK, "");
+    const char *before = dl_json_text(dl_json_member(metadata, "annotations"), OP_ANNOTATION_ROLLBACK, "");
     t->is_repeat = is_suspended && before[0] != 0;
     t->was_suspended = is_suspended;
     t->resumes = !is_suspended || strcmp(before, RESUMES) == 0;
-    if (member(metadata, "deletionTimestamp") != NULL) {
+    if (dl_json_member(metadata, "deletionTimestamp") != NULL) {
         rc = dl_err_set(err, DL_EINVAL, "job %s is being deleted", t->job);
     } else if (op_cluster_is_over(phase) && strcmp(phase, "Failed") != 0) { /* Suspending reopens a Failed job. */
         rc = dl_err_set(err, DL_EINVAL, "job %s is over (%s): set spec.suspend and raise its budget first", t->job,
@@ -197,9 +192,9 @@ static enum dl_rc await_suspension(struct turn *t, struct dl_err *err)
         if (rc != DL_OK && !is_away(rc)) {
             return rc;
         }
-        const cJSON *status = member(job, "status");
-        bool is_wanted = rc != DL_OK || dl_json_bool(member(job, "spec"), "suspend", false);
-        t->generation = dl_json_u64(member(job, "metadata"), "generation", 0);
+        const cJSON *status = dl_json_member(job, "status");
+        bool is_wanted = rc != DL_OK || dl_json_bool(dl_json_member(job, "spec"), "suspend", false);
+        t->generation = dl_json_u64(dl_json_member(job, "metadata"), "generation", 0);
         bool is_seen = rc == DL_OK && dl_json_u64(status, "observedGeneration", 0) >= t->generation;
         bool is_done = is_seen && strcmp(dl_json_text(status, "phase", ""), "Suspended") == 0;
         cJSON_Delete(job);
@@ -243,18 +238,19 @@ static void copy_last_line(const char *text, char out[WHY_BYTES])
 
 static void read_pod(const cJSON *pod, struct pod_state *out)
 {
-    const cJSON *metadata = member(pod, "metadata"), *status = member(pod, "status");
-    const cJSON *state = member(find(member(status, "containerStatuses"), "name", OP_ROLLBACK), "state");
-    const cJSON *ended = member(state, "terminated"), *waiting = member(state, "waiting");
-    const cJSON *scheduled = find(member(status, "conditions"), "type", "PodScheduled");
+    const cJSON *metadata = dl_json_member(pod, "metadata"), *status = dl_json_member(pod, "status");
+    const cJSON *state =
+        dl_json_member(find(dl_json_member(status, "containerStatuses"), "name", OP_ROLLBACK), "state");
+    const cJSON *ended = dl_json_member(state, "terminated"), *waiting = dl_json_member(state, "waiting");
+    const cJSON *scheduled = find(dl_json_member(status, "conditions"), "type", "PodScheduled");
     bool has_failed = strcmp(dl_json_text(status, "phase", ""), "Failed") == 0;
     *out = (struct pod_state){.is_there = pod != NULL,
-                              .is_running = member(state, "running") != NULL,
+                              .is_running = dl_json_member(state, "running") != NULL,
                               .is_over = ended != NULL || has_failed,
-                              .is_leaving = member(metadata, "deletionTimestamp") != NULL,
+                              .is_leaving = dl_json_member(metadata, "deletionTimestamp") != NULL,
                               .code = ended != NULL ? (int)dl_json_u32(ended, "exitCode", 1) : 1};
     snprintf(out->mark, sizeof out->mark, "%s",
-             dl_json_text(member(metadata, "annotations"), OP_ANNOTATION_ROLLBACK, ""));
+             dl_json_text(dl_json_member(metadata, "annotations"), OP_ANNOTATION_ROLLBACK, ""));
     const cJSON *telling = ended != NULL                                                 ? ended
                            : has_failed                                                  ? status
                            : waiting != NULL                                             ? waiting

@@ -48,11 +48,6 @@ static void job_free(struct op_job *job)
     free(job);
 }
 
-static const cJSON *member(const cJSON *object, const char *key)
-{
-    return cJSON_IsObject(object) ? cJSON_GetObjectItemCaseSensitive(object, key) : NULL;
-}
-
 /* Writes the manifest as dl_spec reads it, without what the server has added to the object. */
 static char *make_manifest(const struct op_object *object, size_t *size)
 {
@@ -142,8 +137,8 @@ static void read_spec(const struct op_controller *c, struct op_job *job, const s
     free(job->manifest);
     job->manifest = make_manifest(object, &job->manifest_size);
     job->manifest_hash = job->manifest != NULL ? dl_hash64(job->manifest, job->manifest_size, 0) : 0;
-    const cJSON *learners = member(member(object->json, "spec"), "learners");
-    job->has_replicas = member(learners, "replicas") != NULL;
+    const cJSON *learners = dl_json_member(dl_json_member(object->json, "spec"), "learners");
+    job->has_replicas = dl_json_member(learners, "replicas") != NULL;
     job->objects_due_ns = 0;
     job->owned_failures = job->owned_refused = 0;
     job->owned_problem.reason[0] = 0;
@@ -162,8 +157,8 @@ static void read_spec(const struct op_controller *c, struct op_job *job, const s
         }
     }
     take_spec(c, job, spec);
-    const cJSON *storage = member(member(member(object->json, "spec"), "syncer"), "storage");
-    op_autosize_on_spec(&job->sizing, spec, member(storage, "size") == NULL);
+    const cJSON *storage = dl_json_member(dl_json_member(dl_json_member(object->json, "spec"), "syncer"), "storage");
+    op_autosize_on_spec(&job->sizing, spec, dl_json_member(storage, "size") == NULL);
     dl_spec_free(spec);
 }
 
@@ -187,9 +182,10 @@ static void read_status(struct op_job *job, const cJSON *status)
     job->has_phase = phase_read(dl_json_text(status, "phase", ""), &job->phase);
     job->is_settled = job->has_phase && job->completed_ns != 0 && op_job_is_over(job->phase);
     job->has_set = job->started_ns != 0;
-    job->has_trained = dl_json_u64(member(status, "syncer"), "round", 0) > 0;
+    job->has_trained = dl_json_u64(dl_json_member(status, "syncer"), "round", 0) > 0;
     /* Older operators did not record it. */
-    job->has_started_syncers = dl_json_bool(member(status, "syncer"), "started", job->has_set || job->has_trained);
+    job->has_started_syncers =
+        dl_json_bool(dl_json_member(status, "syncer"), "started", job->has_set || job->has_trained);
     job->ended_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
     bool is_running = job->has_phase && job->phase == OP_JOB_RUNNING;
     job->set.reported_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
@@ -234,8 +230,8 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
     snprintf(job->name, sizeof job->name, "%s", object->name);
     snprintf(job->uid, sizeof job->uid, "%s", object->uid);
     reset_progress(job);
-    read_status(job, member(object->json, "status"));
-    job->created_ns = dl_time_or_zero(dl_json_text(member(object->json, "metadata"), "creationTimestamp", ""));
+    read_status(job, dl_json_member(object->json, "status"));
+    job->created_ns = dl_time_or_zero(dl_json_text(dl_json_member(object->json, "metadata"), "creationTimestamp", ""));
     job->incarnation_base = incarnation_base(job);
     return job;
 }
@@ -252,9 +248,9 @@ void op_store_on_job(struct op_controller *c, const struct op_object *object)
         job_free(job);
         job = NULL;
     }
-    const cJSON *metadata = member(object->json, "metadata");
+    const cJSON *metadata = dl_json_member(object->json, "metadata");
     int64_t generation = (int64_t)dl_json_u64(metadata, "generation", 0);
-    bool is_leaving = member(metadata, "deletionTimestamp") != NULL;
+    bool is_leaving = dl_json_member(metadata, "deletionTimestamp") != NULL;
     bool is_new = job == NULL;
     if (is_new) {
         job = job_new(c, object, key);
@@ -405,7 +401,8 @@ void op_store_on_pod(struct op_controller *c, const struct op_object *object)
         held->name = copy + strlen(object->namespace) + 1;
         held->pod = pod;
         held->restarts_told = pod.restarts;
-        const char *job_name = dl_json_text(member(member(object->json, "metadata"), "labels"), OP_LABEL_JOB, "");
+        const char *job_name =
+            dl_json_text(dl_json_member(dl_json_member(object->json, "metadata"), "labels"), OP_LABEL_JOB, "");
         if (!bucket_add(c, held, object->namespace, job_name)) {
             pod_free(held);
             return;

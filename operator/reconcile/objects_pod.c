@@ -11,6 +11,7 @@
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/spec/model_config.h"
+#include "common/text/json.h"
 #include "operator/reconcile/admission.h"
 #include "operator/reconcile/guest.h"
 #include "operator/reconcile/objects_internal.h"
@@ -24,11 +25,6 @@
 #define ENDPOINTS_MAX (DL_SPEC_SHARDS_MAX * 200)
 #define VALUE_OF(variable) ("$(" variable ")") /* As the kubelet replaces it in arguments. */
 
-static const cJSON *member(const cJSON *object, const char *key)
-{
-    return cJSON_GetObjectItemCaseSensitive(object, key);
-}
-
 /* Parses the template; a job without one gets an empty object. */
 static enum dl_rc parse_template(const char *text, const char *where, cJSON **out, struct dl_err *err)
 {
@@ -39,14 +35,14 @@ static enum dl_rc parse_template(const char *text, const char *where, cJSON **ou
     }
     static const char *const objects[] = {"metadata", "spec"};
     for (size_t i = 0; i < DL_COUNT_OF(objects); i++) {
-        const cJSON *item = member(tree, objects[i]);
+        const cJSON *item = dl_json_member(tree, objects[i]);
         if (item != NULL && !cJSON_IsObject(item)) {
             enum dl_rc rc = dl_err_set(err, DL_EINVAL, "%s.%s: must be an object", where, objects[i]);
             cJSON_Delete(tree);
             return rc;
         }
     }
-    const cJSON *containers = member(member(tree, "spec"), "containers");
+    const cJSON *containers = dl_json_member(dl_json_member(tree, "spec"), "containers");
     if (containers != NULL && !cJSON_IsArray(containers)) {
         cJSON_Delete(tree);
         return dl_err_set(err, DL_EINVAL, "%s.spec.containers: must be a list", where);
@@ -60,11 +56,11 @@ static enum dl_rc parse_template(const char *text, const char *where, cJSON **ou
 static enum dl_rc check_images(const cJSON *tree, const char *own, const char *where, struct dl_err *err)
 {
     const cJSON *item;
-    cJSON_ArrayForEach(item, member(member(tree, "spec"), "containers"))
+    cJSON_ArrayForEach(item, dl_json_member(dl_json_member(tree, "spec"), "containers"))
     {
-        const cJSON *name = member(item, "name");
+        const cJSON *name = dl_json_member(item, "name");
         bool is_named = cJSON_IsString(name);
-        if (member(item, "image") == NULL && (!is_named || strcmp(name->valuestring, own) != 0)) {
+        if (dl_json_member(item, "image") == NULL && (!is_named || strcmp(name->valuestring, own) != 0)) {
             return dl_err_set(err, DL_EINVAL,
                               "%s: container '%.63s' has no image; the job's own container is called '%s', any other "
                               "needs one",
@@ -77,8 +73,8 @@ static enum dl_rc check_images(const cJSON *tree, const char *own, const char *w
 static bool is_custom(const char *template_json)
 {
     cJSON *tree = template_json != NULL ? cJSON_Parse(template_json) : NULL;
-    const cJSON *container = op_tree_named(member(member(tree, "spec"), "containers"), "learner");
-    bool is = member(container, "command") != NULL || member(container, "args") != NULL;
+    const cJSON *container = op_tree_named(dl_json_member(dl_json_member(tree, "spec"), "containers"), "learner");
+    bool is = dl_json_member(container, "command") != NULL || dl_json_member(container, "args") != NULL;
     cJSON_Delete(tree);
     return is;
 }
@@ -106,9 +102,9 @@ uint64_t op_pool_digest(const struct op_render *render, uint32_t pool)
 {
     const struct dl_pool_spec *from = &render->spec->learners.pools[pool];
     cJSON *tree = cJSON_Parse(from->template_json);
-    const cJSON *container = op_tree_named(member(member(tree, "spec"), "containers"), "learner");
+    const cJSON *container = op_tree_named(dl_json_member(dl_json_member(tree, "spec"), "containers"), "learner");
     bool uses_worker_image =
-        member(container, "image") == NULL || op_render_package_container(member(tree, "spec")) != NULL;
+        dl_json_member(container, "image") == NULL || op_render_package_container(dl_json_member(tree, "spec")) != NULL;
     const char *texts[] = {from->template_json,           from->gang.queue,
                            from->gang.topology_key,       render->options->pull_policy,
                            render->options->pull_secrets, uses_worker_image ? render->options->worker_image : NULL};
@@ -158,7 +154,7 @@ cJSON *op_render_mount(cJSON *container, const char *volume, const char *path, b
     cJSON *mounts = op_tree_array(container, "volumeMounts"), *item;
     cJSON_ArrayForEach(item, mounts)
     {
-        const cJSON *own = member(item, "mountPath");
+        const cJSON *own = dl_json_member(item, "mountPath");
         if (cJSON_IsString(own) && strcmp(own->valuestring, path) == 0) {
             return NULL;
         }
@@ -178,7 +174,7 @@ void op_render_secure_container(cJSON *container, bool is_own_image)
     op_tree_bool_if_missing(context, "allowPrivilegeEscalation", false);
     op_tree_bool_if_missing(context, "readOnlyRootFilesystem", is_own_image);
     cJSON *capabilities = op_tree_object(context, "capabilities");
-    if (member(capabilities, "drop") == NULL) {
+    if (dl_json_member(capabilities, "drop") == NULL) {
         op_tree_set(capabilities, "drop", cJSON_CreateStringArray((const char *const[]){"ALL"}, 1));
     }
 }
@@ -199,7 +195,7 @@ static void complete_container(const struct op_render *render, cJSON *container,
     op_tree_text_if_missing(container, "terminationMessagePolicy", "FallbackToLogsOnError");
     op_render_secure_container(container, is_own_image);
     cJSON *requests = op_tree_object(op_tree_object(container, "resources"), "requests");
-    bool has_limits = member(member(container, "resources"), "limits") != NULL;
+    bool has_limits = dl_json_member(dl_json_member(container, "resources"), "limits") != NULL;
     if (!has_limits && (render->range_violations & OP_RANGE_CPU_TOO_SMALL) == 0) {
         op_tree_text_if_missing(requests, "cpu", "100m");
     }
@@ -246,7 +242,8 @@ static void secure_pod(const struct op_render *render, cJSON *spec, bool is_own_
     op_tree_bool_if_missing(context, "runAsNonRoot", true);
     bool sets_ids = render->options->platform != OP_PLATFORM_OPENSHIFT;
     /* Stock images run as root. A template that allows root gets the image's user. */
-    bool is_stock_image = op_render_package_container(spec) != NULL && cJSON_IsTrue(member(context, "runAsNonRoot"));
+    bool is_stock_image =
+        op_render_package_container(spec) != NULL && cJSON_IsTrue(dl_json_member(context, "runAsNonRoot"));
     if (sets_ids && (is_own_image || is_stock_image)) {
         op_tree_number_if_missing(context, "runAsUser", USER_ID);
         op_tree_number_if_missing(context, "runAsGroup", USER_ID);
@@ -272,7 +269,8 @@ static void allow_scale_down(cJSON *metadata)
 static void opt_out_of_meshes(cJSON *metadata)
 {
     cJSON *annotations = op_tree_object(metadata, "annotations");
-    if (member(annotations, "sidecar.istio.io/inject") == NULL) { /* Our label would override this older form. */
+    if (dl_json_member(annotations, "sidecar.istio.io/inject") ==
+        NULL) { /* Our label would override this older form. */
         op_tree_text_if_missing(op_tree_object(metadata, "labels"), "sidecar.istio.io/inject", "false");
     }
     op_tree_text_if_missing(annotations, "linkerd.io/inject", "disabled");
@@ -284,7 +282,7 @@ void op_render_pull_secrets(cJSON *spec, const char *names)
         char name[DNS_NAME_MAX + 1];
         size_t length = strcspn(at, ",");
         snprintf(name, sizeof name, "%.*s", (int)length, at);
-        if (length > 0 && op_tree_named(member(spec, "imagePullSecrets"), name) == NULL) {
+        if (length > 0 && op_tree_named(dl_json_member(spec, "imagePullSecrets"), name) == NULL) {
             op_tree_text(op_tree_append(op_tree_array(spec, "imagePullSecrets")), "name", name);
         }
         at += length;
@@ -300,7 +298,7 @@ static void complete_pod(const struct op_render *render, cJSON *spec, const char
     op_render_toleration(spec, "node.kubernetes.io/not-ready", "NoExecute", GONE_SECONDS);
     op_render_toleration(spec, "node.kubernetes.io/unreachable", "NoExecute", GONE_SECONDS);
     cJSON *init;
-    cJSON_ArrayForEach(init, member(spec, "initContainers"))
+    cJSON_ArrayForEach(init, dl_json_member(spec, "initContainers"))
     {
         if (cJSON_IsObject(init)) { /* Lets the job's status quote the error of an init container. */
             op_tree_text_if_missing(init, "terminationMessagePolicy", "FallbackToLogsOnError");
@@ -333,7 +331,7 @@ static void add_endpoints(const struct op_render *render, cJSON *container, cons
 
 static void add_probe(cJSON *container, const char *probe, const char *path, double period, double failures)
 {
-    if (member(container, probe) != NULL) {
+    if (dl_json_member(container, probe) != NULL) {
         return;
     }
     cJSON *object = op_tree_object(container, probe), *get = op_tree_object(object, "httpGet");
@@ -390,7 +388,7 @@ static void run_relay(cJSON *spec, cJSON *container)
 static void add_syncer_container(const struct op_render *render, cJSON *spec)
 {
     cJSON *container = op_render_container(spec, "syncer");
-    int template_variables = cJSON_GetArraySize(member(container, "env"));
+    int template_variables = cJSON_GetArraySize(dl_json_member(container, "env"));
     if ((render->range_violations & OP_RANGE_MEMORY_TOO_SMALL) == 0) {
         request_syncer_memory(render->spec, container);
     }
@@ -492,7 +490,7 @@ static void add_worker_variables(const struct op_render *render, cJSON *containe
 static void add_worker_arguments(cJSON *container, enum op_kind kind, const cJSON *spec)
 {
     char grace[16];
-    const cJSON *period = member(spec, "terminationGracePeriodSeconds");
+    const cJSON *period = dl_json_member(spec, "terminationGracePeriodSeconds");
     int seconds = cJSON_IsNumber(period) ? period->valueint : GRACE_SECONDS;
     snprintf(grace, sizeof grace, "%d", DL_MIN(DL_MAX(seconds * 2 / 3, 1), 3600));
     const char *const learn[] = {"learn", WORKER_ARGUMENTS, "--learner", VALUE_OF(DL_ENV_LEARNER), "--grace-seconds",
@@ -518,7 +516,7 @@ static void drop_accelerators(cJSON *container)
 {
     static const char *const amounts[] = {"requests", "limits"};
     for (size_t i = 0; i < DL_COUNT_OF(amounts); i++) {
-        cJSON *amount = cJSON_GetObjectItemCaseSensitive(member(container, "resources"), amounts[i]);
+        cJSON *amount = cJSON_GetObjectItemCaseSensitive(dl_json_member(container, "resources"), amounts[i]);
         for (cJSON *item = amount != NULL ? amount->child : NULL, *next; item != NULL; item = next) {
             next = item->next;
             if (item->string != NULL && strchr(item->string, '/') != NULL) { /* Extended resources have a domain. */
@@ -545,7 +543,7 @@ static void turn_into_evaluator(const struct op_render *render, cJSON *spec)
     cJSON_DeleteItemFromObjectCaseSensitive(container, "ports");
     drop_accelerators(container);
     cJSON *init;
-    cJSON_ArrayForEach(init, member(spec, "initContainers"))
+    cJSON_ArrayForEach(init, dl_json_member(spec, "initContainers"))
     {
         drop_accelerators(init);
     }
@@ -575,7 +573,7 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         op_render_learner_placement(render, pod, from, root);
     }
     cJSON *container = op_render_container(spec, op_kind_name(kind));
-    int template_variables = cJSON_GetArraySize(member(container, "env"));
+    int template_variables = cJSON_GetArraySize(dl_json_member(container, "env"));
     complete_container(render, container, render->options->worker_image, is_own_image);
     op_render_package(render, spec, container);
     add_worker_variables(render, container);

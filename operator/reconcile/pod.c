@@ -9,20 +9,15 @@
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/terms.h"
+#include "common/text/json.h"
 #include "common/text/quantity.h"
 #include "common/text/time_text.h"
 
 /* --- reading --- */
 
-static const cJSON *member(const cJSON *object, const char *key)
-{
-    return cJSON_IsObject(object) ? cJSON_GetObjectItemCaseSensitive(object, key) : NULL;
-}
-
 static const char *text_of(const cJSON *object, const char *key)
 {
-    const cJSON *item = member(object, key);
-    return cJSON_IsString(item) ? item->valuestring : "";
+    return dl_json_text(object, key, "");
 }
 
 static void copy(char *out, size_t size, const char *text)
@@ -38,7 +33,7 @@ static bool number_of(const cJSON *labels, const char *key, uint64_t *out)
 static const cJSON *condition_of(const cJSON *status, const char *type)
 {
     const cJSON *item;
-    cJSON_ArrayForEach(item, member(status, "conditions"))
+    cJSON_ArrayForEach(item, dl_json_member(status, "conditions"))
     {
         if (strcmp(text_of(item, "type"), type) == 0) {
             return item;
@@ -56,7 +51,7 @@ static bool is_true(const cJSON *condition)
 static bool read_rank(const cJSON *labels, struct op_pod *out)
 {
     uint64_t rank = 0, pods = 1;
-    out->is_gang = member(labels, OP_LABEL_PODS) != NULL;
+    out->is_gang = dl_json_member(labels, OP_LABEL_PODS) != NULL;
     if (out->is_spare) {
         bool is_valid = number_of(labels, OP_LABEL_RANK, &rank) && rank < DL_SPEC_PODS_MAX;
         out->rank = (uint32_t)rank;
@@ -72,7 +67,7 @@ static bool read_rank(const cJSON *labels, struct op_pod *out)
 
 static bool read_identity(const cJSON *metadata, struct op_pod *out)
 {
-    const cJSON *labels = member(metadata, "labels");
+    const cJSON *labels = dl_json_member(metadata, "labels");
     const char *role = text_of(labels, OP_LABEL_ROLE);
     uint64_t id = 0;
     out->incarnation = 1;
@@ -156,7 +151,7 @@ static void read_end(const cJSON *terminated, struct op_pod *out)
 /* Finds the status of our container: the one with this name, else the first. */
 static const cJSON *container_status(const cJSON *status, const char *name)
 {
-    const cJSON *statuses = member(status, "containerStatuses"), *item;
+    const cJSON *statuses = dl_json_member(status, "containerStatuses"), *item;
     cJSON_ArrayForEach(item, statuses)
     {
         if (strcmp(text_of(item, "name"), name) == 0) {
@@ -168,12 +163,12 @@ static const cJSON *container_status(const cJSON *status, const char *name)
 
 static void read_container(const cJSON *container, struct op_pod *out)
 {
-    const cJSON *state = member(container, "state"), *last = member(container, "lastState");
-    const cJSON *running = member(state, "running"), *waiting = member(state, "waiting");
-    const cJSON *ended = member(state, "terminated");
+    const cJSON *state = dl_json_member(container, "state"), *last = dl_json_member(container, "lastState");
+    const cJSON *running = dl_json_member(state, "running"), *waiting = dl_json_member(state, "waiting");
+    const cJSON *ended = dl_json_member(state, "terminated");
     out->restarts = dl_json_u32(container, "restartCount", 0);
-    if (member(last, "terminated") != NULL) {
-        read_end(member(last, "terminated"), out);
+    if (dl_json_member(last, "terminated") != NULL) {
+        read_end(dl_json_member(last, "terminated"), out);
     }
     if (ended != NULL) {
         read_end(ended, out);
@@ -190,7 +185,7 @@ static void read_container(const cJSON *container, struct op_pod *out)
         if (!out->has_ended || out->message[0] == 0) {
             copy(out->message, sizeof out->message, text_of(waiting, "message"));
         }
-        const cJSON *before = member(last, "terminated");
+        const cJSON *before = dl_json_member(last, "terminated");
         out->started_ns = dl_time_or_zero(text_of(before, "startedAt"));
         out->since_ns = dl_time_or_zero(text_of(before, "finishedAt"));
     }
@@ -198,26 +193,27 @@ static void read_container(const cJSON *container, struct op_pod *out)
 
 static bool has_failed_in(const cJSON *container, const char *state)
 {
-    return dl_json_u32(member(member(container, state), "terminated"), "exitCode", 0) != 0;
+    return dl_json_u32(dl_json_member(dl_json_member(container, state), "terminated"), "exitCode", 0) != 0;
 }
 
 /* Whether a container is waiting only for the init containers before it. */
 static bool awaits_init(const cJSON *container)
 {
-    return strcmp(text_of(member(member(container, "state"), "waiting"), "reason"), "PodInitializing") == 0;
+    return strcmp(text_of(dl_json_member(dl_json_member(container, "state"), "waiting"), "reason"),
+                  "PodInitializing") == 0;
 }
 
 /* Reads the init container that keeps ours from starting. They start in order, so it is the last one that was tried. */
 static void read_init_containers(const cJSON *status, struct op_pod *out)
 {
     const cJSON *item, *blocking = NULL;
-    cJSON_ArrayForEach(item, member(status, "initContainerStatuses"))
+    cJSON_ArrayForEach(item, dl_json_member(status, "initContainerStatuses"))
     {
         blocking = awaits_init(item) ? blocking : item;
     }
-    const cJSON *state = member(blocking, "state");
-    out->has_failed_init = has_failed_in(blocking, member(state, "terminated") != NULL ? "state" : "lastState");
-    if (!out->has_failed_init && member(state, "waiting") == NULL) {
+    const cJSON *state = dl_json_member(blocking, "state");
+    out->has_failed_init = has_failed_in(blocking, dl_json_member(state, "terminated") != NULL ? "state" : "lastState");
+    if (!out->has_failed_init && dl_json_member(state, "waiting") == NULL) {
         return;
     }
     char message[OP_POD_MESSAGE_MAX];
@@ -233,13 +229,13 @@ static void read_init_containers(const cJSON *status, struct op_pod *out)
 static bool is_ready(const cJSON *status, const cJSON *container)
 {
     const cJSON *ready = condition_of(status, "Ready");
-    return is_true(ready) ||
-           (strcmp(text_of(ready, "reason"), "ContainersNotReady") == 0 && cJSON_IsTrue(member(container, "ready")));
+    return is_true(ready) || (strcmp(text_of(ready, "reason"), "ContainersNotReady") == 0 &&
+                              cJSON_IsTrue(dl_json_member(container, "ready")));
 }
 
 static void read_gates(const cJSON *spec, struct op_pod *out)
 {
-    const cJSON *gate = cJSON_GetArrayItem(member(spec, "schedulingGates"), 0);
+    const cJSON *gate = cJSON_GetArrayItem(dl_json_member(spec, "schedulingGates"), 0);
     if (gate != NULL) {
         out->is_gated = true;
         copy(out->message, sizeof out->message, text_of(gate, "name"));
@@ -263,18 +259,18 @@ static void read_placement(const cJSON *status, struct op_pod *out)
 
 void op_pod_read_state(const cJSON *object, struct op_pod *out)
 {
-    const cJSON *metadata = member(object, "metadata"), *status = member(object, "status");
-    copy(out->node, sizeof out->node, text_of(member(object, "spec"), "nodeName"));
+    const cJSON *metadata = dl_json_member(object, "metadata"), *status = dl_json_member(object, "status");
+    copy(out->node, sizeof out->node, text_of(dl_json_member(object, "spec"), "nodeName"));
     copy(out->address, sizeof out->address, text_of(status, "podIP"));
     out->phase = phase_of(text_of(status, "phase"));
     out->created_ns = dl_time_or_zero(text_of(metadata, "creationTimestamp"));
-    out->is_leaving = cJSON_IsString(member(metadata, "deletionTimestamp"));
-    out->avoids_nodes = member(member(metadata, "annotations"), OP_ANNOTATION_AVOIDS) != NULL;
+    out->is_leaving = cJSON_IsString(dl_json_member(metadata, "deletionTimestamp"));
+    out->avoids_nodes = dl_json_member(dl_json_member(metadata, "annotations"), OP_ANNOTATION_AVOIDS) != NULL;
     const cJSON *disruption = condition_of(status, "DisruptionTarget");
     out->is_disrupted = is_true(disruption);
     read_placement(status, out);
-    read_gates(member(object, "spec"), out);
-    bool is_export = strcmp(text_of(member(metadata, "labels"), OP_LABEL_COMPONENT), OP_COMPONENT_EXPORT) == 0;
+    read_gates(dl_json_member(object, "spec"), out);
+    bool is_export = strcmp(text_of(dl_json_member(metadata, "labels"), OP_LABEL_COMPONENT), OP_COMPONENT_EXPORT) == 0;
     const cJSON *container = container_status(status, is_export ? OP_COMPONENT_EXPORT : op_kind_name(out->kind));
     if (container != NULL) {
         read_container(container, out);
@@ -297,15 +293,17 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out)
 static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
 {
     *out = (struct op_pod){.is_spare = is_spare};
-    if (!read_identity(member(object, "metadata"), out)) {
+    if (!read_identity(dl_json_member(object, "metadata"), out)) {
         return false;
     }
-    const cJSON *metadata = member(object, "metadata");
-    out->template_digest = out->kind == OP_SYNCER
-                               ? op_revision_digest(text_of(member(metadata, "labels"), "controller-revision-hash"))
-                               : strtoull(text_of(member(metadata, "annotations"), OP_ANNOTATION_TEMPLATE), NULL, 16);
-    out->has_term = out->kind == OP_SYNCER &&
-                    dl_terms_read(text_of(member(metadata, "annotations"), OP_ANNOTATION_TERMS), out->id, &out->term);
+    const cJSON *metadata = dl_json_member(object, "metadata");
+    out->template_digest =
+        out->kind == OP_SYNCER
+            ? op_revision_digest(text_of(dl_json_member(metadata, "labels"), "controller-revision-hash"))
+            : strtoull(text_of(dl_json_member(metadata, "annotations"), OP_ANNOTATION_TEMPLATE), NULL, 16);
+    out->has_term =
+        out->kind == OP_SYNCER &&
+        dl_terms_read(text_of(dl_json_member(metadata, "annotations"), OP_ANNOTATION_TERMS), out->id, &out->term);
     op_pod_read_state(object, out);
     return true;
 }
@@ -371,22 +369,22 @@ static bool is_vanishing_taint(const char *key)
 
 bool op_node_read(const cJSON *object, struct op_node *out)
 {
-    const cJSON *metadata = member(object, "metadata"), *spec = member(object, "spec"), *item;
-    const cJSON *status = member(object, "status"), *labels = member(metadata, "labels");
+    const cJSON *metadata = dl_json_member(object, "metadata"), *spec = dl_json_member(object, "spec"), *item;
+    const cJSON *status = dl_json_member(object, "status"), *labels = dl_json_member(metadata, "labels");
     *out = (struct op_node){.is_ready = is_true(condition_of(status, "Ready"))};
     copy(out->name, sizeof out->name, text_of(metadata, "name"));
     for (uint32_t i = 0; i < op_spot_label_count; i++) {
         out->is_spot = out->is_spot || strcmp(text_of(labels, op_spot_labels[i].key), op_spot_labels[i].value) == 0;
     }
-    cJSON_ArrayForEach(item, member(spec, "taints"))
+    cJSON_ArrayForEach(item, dl_json_member(spec, "taints"))
     {
         const char *key = text_of(item, "key");
         out->is_vanishing = out->is_vanishing || is_vanishing_taint(key) || is_shutdown_taint(key);
         out->is_shut_down = out->is_shut_down || (is_shutdown_taint(key) && !out->is_ready);
     }
-    bool is_cordoned = cJSON_IsTrue(member(spec, "unschedulable"));
+    bool is_cordoned = cJSON_IsTrue(dl_json_member(spec, "unschedulable"));
     out->is_usable = out->is_ready && !is_cordoned && !out->is_vanishing;
-    cJSON_ArrayForEach(item, member(status, "allocatable"))
+    cJSON_ArrayForEach(item, dl_json_member(status, "allocatable"))
     {
         /* The digests are added up, since the order of the members means nothing. */
         const char *amount = cJSON_IsString(item) ? item->valuestring : "";

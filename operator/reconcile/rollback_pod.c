@@ -6,15 +6,11 @@
 
 #include "common/mem.h"
 #include "common/spec/spec.h"
+#include "common/text/json.h"
 #include "operator/reconcile/objects_internal.h"
 
 #define CLAIM "state" /* The template of the syncers' volume claims. */
 #define FOLDER "/state"
-
-static const cJSON *member(const cJSON *object, const char *key)
-{
-    return cJSON_GetObjectItemCaseSensitive(object, key);
-}
 
 static void add_claim(const struct op_rollback_pod *pod, const cJSON *mount, cJSON *spec, cJSON *container)
 {
@@ -73,10 +69,10 @@ static void fill_metadata(const struct op_rollback_pod *pod, const cJSON *of_set
     char name[OP_CHILD_NAME_MAX];
     op_rollback_pod_name(pod->job, pod->shard, name);
     op_tree_text(to, "name", name);
-    op_tree_set(to, "namespace", cJSON_Duplicate(member(of_set, "namespace"), true));
-    op_tree_set(to, "ownerReferences", cJSON_Duplicate(member(of_set, "ownerReferences"), true));
-    op_tree_set(to, "labels", cJSON_Duplicate(member(of_template, "labels"), true));
-    op_tree_set(to, "annotations", cJSON_Duplicate(member(of_template, "annotations"), true));
+    op_tree_set(to, "namespace", cJSON_Duplicate(dl_json_member(of_set, "namespace"), true));
+    op_tree_set(to, "ownerReferences", cJSON_Duplicate(dl_json_member(of_set, "ownerReferences"), true));
+    op_tree_set(to, "labels", cJSON_Duplicate(dl_json_member(of_template, "labels"), true));
+    op_tree_set(to, "annotations", cJSON_Duplicate(dl_json_member(of_template, "annotations"), true));
     cJSON *labels = op_tree_object(to, "labels"), *annotations = op_tree_object(to, "annotations");
     cJSON_DeleteItemFromObjectCaseSensitive(labels, OP_LABEL_ROLE);
     op_tree_text(labels, OP_LABEL_COMPONENT, OP_ROLLBACK);
@@ -94,12 +90,13 @@ void op_rollback_pod_name(const char *job, uint32_t shard, char out[OP_CHILD_NAM
 static cJSON *render(const struct op_rollback_pod *pod, const cJSON *set, const cJSON *syncer, const cJSON *mount)
 {
     static const char *const unwanted[] = {"initContainers", "containers", "volumes"};
-    const cJSON *template = member(member(set, "spec"), "template");
+    const cJSON *template = dl_json_member(dl_json_member(set, "spec"), "template");
     cJSON *root = cJSON_CreateObject(), *container = cJSON_Duplicate(syncer, true);
     op_tree_text(root, "apiVersion", "v1");
     op_tree_text(root, "kind", "Pod");
-    fill_metadata(pod, member(set, "metadata"), member(template, "metadata"), op_tree_object(root, "metadata"));
-    op_tree_set(root, "spec", cJSON_Duplicate(member(template, "spec"), true));
+    fill_metadata(pod, dl_json_member(set, "metadata"), dl_json_member(template, "metadata"),
+                  op_tree_object(root, "metadata"));
+    op_tree_set(root, "spec", cJSON_Duplicate(dl_json_member(template, "spec"), true));
     cJSON *spec = op_tree_object(root, "spec");
     for (size_t i = 0; i < DL_COUNT_OF(unwanted); i++) {
         cJSON_DeleteItemFromObjectCaseSensitive(spec, unwanted[i]);
@@ -115,9 +112,9 @@ static cJSON *render(const struct op_rollback_pod *pod, const cJSON *set, const 
 enum dl_rc op_render_rollback(const struct op_rollback_pod *pod, const char *set, char **out, struct dl_err *err)
 {
     cJSON *tree = cJSON_Parse(set);
-    const cJSON *template = member(member(tree, "spec"), "template");
-    const cJSON *syncer = op_tree_named(member(member(template, "spec"), "containers"), "syncer");
-    const cJSON *mount = op_tree_named(member(syncer, "volumeMounts"), CLAIM);
+    const cJSON *template = dl_json_member(dl_json_member(tree, "spec"), "template");
+    const cJSON *syncer = op_tree_named(dl_json_member(dl_json_member(template, "spec"), "containers"), "syncer");
+    const cJSON *mount = op_tree_named(dl_json_member(syncer, "volumeMounts"), CLAIM);
     cJSON *root = mount != NULL ? render(pod, tree, syncer, mount) : NULL;
     char *text = root != NULL ? cJSON_PrintUnformatted(root) : NULL;
     cJSON_Delete(root);

@@ -211,14 +211,9 @@ void sy_history_write(const struct sy_history *history, double since, struct dl_
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-static const cJSON *member(const cJSON *object, const char *key)
-{
-    return cJSON_GetObjectItemCaseSensitive(object, key);
-}
-
 static const cJSON *first_of(const cJSON *object, const char *key)
 {
-    const cJSON *array = member(object, key);
+    const cJSON *array = dl_json_member(object, key);
     return cJSON_IsArray(array) ? array->child : NULL;
 }
 
@@ -283,7 +278,7 @@ static void read_learner(struct sy_history *history, const cJSON *from)
         return;
     }
     struct sy_track *track = &history->tracks[learner];
-    const cJSON *process = member(from, "process"), *spans = member(from, "spans");
+    const cJSON *process = dl_json_member(from, "process"), *spans = dl_json_member(from, "spans");
     track->tokens = dl_json_u64(from, "tokens", 0);
     track->merged = dl_json_u64(from, "merged", 0);
     track->refused = dl_json_u64(from, "refused", 0);
@@ -328,7 +323,7 @@ enum dl_rc sy_history_read(struct sy_history *history, const char *text, size_t 
     }
     struct sy_intervals *intervals = malloc(sizeof *intervals);
     if (intervals != NULL) {
-        read_intervals(intervals, member(root, "intervals"));
+        read_intervals(intervals, dl_json_member(root, "intervals"));
     }
     if (intervals == NULL) {
         rc = dl_err_set(err, DL_ENOMEM, "reading the history: no memory");
@@ -336,7 +331,7 @@ enum dl_rc sy_history_read(struct sy_history *history, const char *text, size_t 
         rc = dl_err_set(err, DL_EINVAL, "it is not a history that this program has written");
     } else {
         history->intervals = *intervals;
-        read_losses(history, member(root, "validation"));
+        read_losses(history, dl_json_member(root, "validation"));
         for (const cJSON *at = first_of(root, "learners"); at != NULL; at = at->next) {
             read_learner(history, at);
         }

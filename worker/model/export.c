@@ -15,15 +15,10 @@
 #include "common/os/file.h"
 #include "common/spec/model_config.h"
 #include "common/tensor/weights.h"
+#include "common/text/json.h"
 #include "worker/model/model_internal.h"
 
 #define CONFIG_BYTES_MAX ((size_t)1 << 20)
-
-static void cleanup_json(cJSON **json)
-{
-    cJSON_Delete(*json);
-}
-#define AUTO_JSON __attribute__((cleanup(cleanup_json)))
 
 static void cleanup_weights(struct dl_weights **weights)
 {
@@ -190,7 +185,7 @@ static enum dl_rc take_rotary(const cJSON *json, const char *path, struct dl_mod
 enum dl_rc wk_model_import_spec(const char *directory, struct dl_model_spec *spec, struct dl_err *err)
 {
     char path[PATH_MAX];
-    AUTO_JSON cJSON *json = NULL;
+    DL_AUTO_JSON cJSON *json = NULL;
     enum dl_rc rc = join(directory, "config.json", path, err);
     if (rc == DL_OK) {
         rc = read_config(path, &json, err);
