@@ -103,6 +103,12 @@ uint32_t dl_json_u32(const cJSON *object, const char *key, uint32_t otherwise)
     return value > UINT32_MAX ? otherwise : (uint32_t)value;
 }
 
+int64_t dl_json_ns(const cJSON *object, const char *key)
+{
+    uint64_t ns = dl_json_u64(object, key, 0);
+    return ns < INT64_MAX / 2 ? (int64_t)ns : 0;
+}
+
 double dl_json_number(const cJSON *item, double otherwise)
 {
     if (cJSON_IsNumber(item)) {

@@ -34,6 +34,7 @@ const cJSON *dl_json_member(const cJSON *object, const char *key);
  * NULL. Text is borrowed from the tree. */
 uint64_t dl_json_u64(const cJSON *object, const char *key, uint64_t otherwise);
 uint32_t dl_json_u32(const cJSON *object, const char *key, uint32_t otherwise);
+int64_t dl_json_ns(const cJSON *object, const char *key); /* 0 for an implausible time, so that sums cannot overflow. */
 double dl_json_double(const cJSON *object, const char *key, double otherwise);
 bool dl_json_bool(const cJSON *object, const char *key, bool otherwise);
 const char *dl_json_text(const cJSON *object, const char *key, const char *otherwise);

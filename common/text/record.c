@@ -65,6 +65,7 @@ double dl_record_number(const struct dl_record_field *field, const void *record)
     case DL_RECORD_PRESENCE: return *AT(bool, record, field->offset);
     case DL_RECORD_INTEGER:
     case DL_RECORD_INDEX: return (double)get_integer(field, record);
+    case DL_RECORD_TIME: return (double)*AT(int64_t, record, field->offset);
     case DL_RECORD_ENUM: return *AT(int, record, field->offset);
     case DL_RECORD_DOUBLE: return *AT(double, record, field->offset);
     case DL_RECORD_SHARE:
@@ -98,6 +99,7 @@ static void put_field(const struct dl_record_field *field, const void *record, e
     switch (type_of(field)) {
     case DL_RECORD_BOOL: dl_json_put_bool(out, key, *AT(bool, record, field->offset)); break;
     case DL_RECORD_INTEGER: dl_json_put_u64(out, key, get_integer(field, record)); break;
+    case DL_RECORD_TIME: dl_json_put_i64(out, key, *AT(int64_t, record, field->offset)); break;
     case DL_RECORD_INDEX: dl_json_put_u64(out, key, get_integer(field, record) - 1); break;
     case DL_RECORD_ENUM: dl_json_put_text(out, key, field->names[get_integer(field, record)]); break;
     case DL_RECORD_TEXT: dl_json_put_text(out, key, is_empty ? NULL : AT(char, record, field->offset)); break;
@@ -106,11 +108,7 @@ static void put_field(const struct dl_record_field *field, const void *record, e
         (form == DL_FORM_SHARD ? dl_json_put_rounded : dl_json_put_double)(out, key, dl_record_number(field, record));
         break;
     case DL_RECORD_PRESENCE: break;
-    case DL_RECORD_OBJECT:
-        dl_json_object_begin(out, key);
-        dl_record_put(field, record, form, out);
-        dl_json_object_end(out);
-        break;
+    case DL_RECORD_OBJECT: dl_record_put_object(field, key, record, form, out); break;
     }
 }
 
@@ -121,6 +119,14 @@ void dl_record_put(const struct dl_record_field *table, const void *record, enum
     for (size_t i = 0; dl_record_member(table, i, &field); i++) {
         put_field(&field, record, form, out);
     }
+}
+
+void dl_record_put_object(const struct dl_record_field *table, const char *key, const void *record,
+                          enum dl_record_form form, struct dl_json_out *out)
+{
+    dl_json_object_begin(out, key);
+    dl_record_put(table, record, form, out);
+    dl_json_object_end(out);
 }
 
 void dl_record_put_array(const struct dl_record_field *table, const char *key, const void *records, uint32_t count,
@@ -143,6 +149,7 @@ static void parse_field(const struct dl_record_field *field, const cJSON *object
                     field->size == sizeof(uint64_t) ? dl_json_u64(object, key, (uint64_t)field->preset)
                                                     : dl_json_u32(object, key, (uint32_t)field->preset));
         break;
+    case DL_RECORD_TIME: *AT(int64_t, record, field->offset) = dl_json_ns(object, key); break;
     case DL_RECORD_INDEX: set_integer(field, record, dl_json_u32(object, key, UINT32_MAX) + 1); break;
     case DL_RECORD_ENUM:
         *AT(int, record, field->offset) =

@@ -14,6 +14,7 @@
 enum dl_record_type {
     DL_RECORD_BOOL,
     DL_RECORD_INTEGER, /* 32 or 64 bits, and not negative. */
+    DL_RECORD_TIME,    /* An int64_t of nanoseconds. It is parsed by dl_json_ns. */
     DL_RECORD_DOUBLE,
     DL_RECORD_TEXT,
     DL_RECORD_ENUM,     /* An int that is written as one of `names`. */
@@ -54,7 +55,8 @@ struct dl_record_field {
 #define DL_MEMBER(member) (((DL_RECORD *)NULL)->member)
 #define DL_PLACE(key, member) .name = key, .offset = offsetof(DL_RECORD, member), .size = sizeof DL_MEMBER(member)
 #define DL_TYPE_OF(member) _Generic(DL_MEMBER(member), bool: DL_RECORD_BOOL, double: DL_RECORD_DOUBLE, \
-    char *: DL_RECORD_TEXT, int32_t: DL_RECORD_INTEGER, uint32_t: DL_RECORD_INTEGER, uint64_t: DL_RECORD_INTEGER)
+    char *: DL_RECORD_TEXT, int32_t: DL_RECORD_INTEGER, uint32_t: DL_RECORD_INTEGER, uint64_t: DL_RECORD_INTEGER, \
+    int64_t: DL_RECORD_TIME)
 #define DL_FIELDS(...) (const struct dl_record_field[]){__VA_ARGS__, {0}}
 
 #define DL_TABLE(...) {.type = DL_RECORD_OBJECT, .size = sizeof(DL_RECORD), .fields = DL_FIELDS(__VA_ARGS__)}
@@ -71,6 +73,9 @@ double dl_record_number(const struct dl_record_field *field, const void *record)
 /* Writes the members into an object that `out` has open. */
 void dl_record_put(const struct dl_record_field *table, const void *record, enum dl_record_form form,
                    struct dl_json_out *out);
+/* Writes them as an object of their own. `key` is NULL at the top and within arrays. */
+void dl_record_put_object(const struct dl_record_field *table, const char *key, const void *record,
+                          enum dl_record_form form, struct dl_json_out *out);
 void dl_record_put_array(const struct dl_record_field *table, const char *key, const void *records, uint32_t count,
                          enum dl_record_form form, struct dl_json_out *out);
 

@@ -4,9 +4,30 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/text/record.h"
 #include "operator/reconcile/plan_internal.h"
 
 #define SAVED_SLOTS_MAX 128 /* Per kind. Further instances get a new crash budget after a restart. */
+
+/* clang-format off */
+#define DL_RECORD struct op_slot
+static const struct dl_record_field slot_record = DL_TABLE(
+    DL_VALUE("crashes", crashes), DL_VALUE("shortLives", short_lives), DL_VALUE("withdrawals", withdrawals),
+    DL_VALUE("nextStart", next_start_ns));
+#undef DL_RECORD
+
+#define DL_RECORD struct op_scavenging
+static const struct dl_record_field scavenging_record = DL_TABLE(
+    DL_VALUE("extra", extra), DL_VALUE("grown", grown_ns), DL_VALUE("failures", failures),
+    DL_VALUE("lastFailed", last_failed), DL_VALUE("backoffUntil", backoff_until_ns));
+#undef DL_RECORD
+
+#define DL_RECORD struct op_size_record
+static const struct dl_record_field size_record = DL_TABLE(
+    DL_VALUE("proven", proven), DL_VALUE("excluded", excluded), DL_VALUE("exclusions", exclusions),
+    DL_VALUE("until", until_ns));
+#undef DL_RECORD
+/* clang-format on */
 
 static void save_slots(const struct op_slot *slots, uint32_t count, enum op_kind kind, const struct op_wanted *wanted,
                        struct dl_json_out *out)
@@ -21,10 +42,7 @@ static void save_slots(const struct op_slot *slots, uint32_t count, enum op_kind
         dl_json_object_begin(out, NULL);
         dl_json_put_u64(out, "id", slot->id);
         dl_json_put_text(out, "pool", slot->pool < wanted->pool_count ? wanted->pools[slot->pool].name : "");
-        dl_json_put_u64(out, "crashes", slot->crashes);
-        dl_json_put_u64(out, "shortLives", slot->short_lives);
-        dl_json_put_u64(out, "withdrawals", slot->withdrawals);
-        dl_json_put_i64(out, "nextStart", slot->next_start_ns);
+        dl_record_put(&slot_record, slot, DL_FORM_JOB, out);
         if (slot->given_up) {
             dl_json_put_text(out, "givenUp", op_reason_name(slot->reason));
         }
@@ -37,15 +55,8 @@ static void save_scavenging(const struct op_planner *planner, const struct op_wa
 {
     dl_json_object_begin(out, "scavenging");
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
-        const struct op_scavenging *state = &planner->scavenging[i];
         if (wanted->pools[i].scavenges) {
-            dl_json_object_begin(out, wanted->pools[i].name);
-            dl_json_put_u64(out, "extra", state->extra);
-            dl_json_put_i64(out, "grown", state->grown_ns);
-            dl_json_put_u64(out, "failures", state->failures);
-            dl_json_put_bool(out, "lastFailed", state->last_failed);
-            dl_json_put_i64(out, "backoffUntil", state->backoff_until_ns);
-            dl_json_object_end(out);
+            dl_record_put_object(&scavenging_record, wanted->pools[i].name, &planner->scavenging[i], DL_FORM_JOB, out);
         }
     }
     dl_json_object_end(out);
@@ -57,12 +68,7 @@ static void save_sizes(const struct op_planner *planner, const struct op_wanted 
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
         const struct op_size_record *record = &planner->size_records[i];
         if (record->proven != 0 || record->exclusions != 0) {
-            dl_json_object_begin(out, wanted->pools[i].name);
-            dl_json_put_u64(out, "proven", record->proven);
-            dl_json_put_u64(out, "excluded", record->excluded);
-            dl_json_put_u64(out, "exclusions", record->exclusions);
-            dl_json_put_i64(out, "until", record->until_ns);
-            dl_json_object_end(out);
+            dl_record_put_object(&size_record, wanted->pools[i].name, record, DL_FORM_JOB, out);
         }
     }
     dl_json_object_end(out);
@@ -101,13 +107,6 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
     }
 }
 
-/* Implausible times are dropped, so that adding a duration cannot overflow. */
-static int64_t read_time(const cJSON *object, const char *key)
-{
-    uint64_t ns = dl_json_u64(object, key, 0);
-    return ns < INT64_MAX / 2 ? (int64_t)ns : 0;
-}
-
 static enum op_reason read_reason(const cJSON *object, const char *key)
 {
     for (int i = 0; i < OP_REASON_COUNT; i++) {
@@ -130,10 +129,7 @@ static void restore_slots(struct op_planner *planner, const struct op_wanted *wa
         }
         slot->exists = true;
         slot->pool = kind == OP_LEARNER ? op_wanted_pool_index(wanted, dl_json_text(item, "pool", "")) : 0;
-        slot->crashes = dl_json_u32(item, "crashes", 0);
-        slot->short_lives = dl_json_u32(item, "shortLives", 0);
-        slot->withdrawals = dl_json_u32(item, "withdrawals", 0);
-        slot->next_start_ns = read_time(item, "nextStart");
+        dl_record_parse(&slot_record, item, slot);
         enum op_reason reason = read_reason(item, "givenUp");
         slot->given_up = reason != OP_REASON_NONE;
         slot->reason = slot->given_up ? reason : OP_REASON_REPLACEMENT;
@@ -146,7 +142,7 @@ static void restore_ending(struct op_planner *planner, const cJSON *ending)
     for (size_t i = 0; i < DL_COUNT_OF(outcomes); i++) {
         if (strcmp(dl_json_text(ending, "outcome", ""), op_job_phase_name(outcomes[i])) == 0) {
             op_planner_end(planner, outcomes[i], read_reason(ending, "reason"));
-            planner->ending_since_ns = read_time(ending, "since");
+            planner->ending_since_ns = dl_json_ns(ending, "since");
             planner->ask_syncers = dl_json_bool(ending, "askSyncers", false);
             planner->at_once = dl_json_bool(ending, "atOnce", false);
         }
@@ -155,7 +151,7 @@ static void restore_ending(struct op_planner *planner, const cJSON *ending)
 
 void op_planner_restore(struct op_planner *planner, const struct op_wanted *wanted, const cJSON *saved)
 {
-    const cJSON *pools = cJSON_GetObjectItemCaseSensitive(saved, "scavenging"), *node;
+    const cJSON *pools = dl_json_member(saved, "scavenging"), *sizes = dl_json_member(saved, "sizes"), *node;
     planner->generation = dl_json_u64(saved, "spec", 0);
     planner->had_syncers = dl_json_bool(saved, "hadSyncers", false);
     planner->had_remote = dl_json_bool(saved, "hadRemote", false);
@@ -163,23 +159,9 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     planner->is_upload_over = cJSON_HasObjectItem(saved, "uploadMissed");
     planner->is_upload_missed = dl_json_bool(saved, "uploadMissed", false);
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
-        const cJSON *pool = cJSON_GetObjectItemCaseSensitive(pools, wanted->pools[i].name);
-        planner->scavenging[i] = (struct op_scavenging){
-            .extra = dl_json_u32(pool, "extra", 0),
-            .grown_ns = read_time(pool, "grown"),
-            .has_grown = read_time(pool, "grown") != 0,
-            .failures = dl_json_u32(pool, "failures", 0),
-            .last_failed = dl_json_bool(pool, "lastFailed", false),
-            .backoff_until_ns = read_time(pool, "backoffUntil"),
-        };
-        pool =
-            cJSON_GetObjectItemCaseSensitive(cJSON_GetObjectItemCaseSensitive(saved, "sizes"), wanted->pools[i].name);
-        planner->size_records[i] = (struct op_size_record){
-            .proven = dl_json_u32(pool, "proven", 0),
-            .excluded = dl_json_u32(pool, "excluded", 0),
-            .exclusions = dl_json_u32(pool, "exclusions", 0),
-            .until_ns = read_time(pool, "until"),
-        };
+        dl_record_parse(&scavenging_record, dl_json_member(pools, wanted->pools[i].name), &planner->scavenging[i]);
+        planner->scavenging[i].has_grown = planner->scavenging[i].grown_ns != 0;
+        dl_record_parse(&size_record, dl_json_member(sizes, wanted->pools[i].name), &planner->size_records[i]);
     }
     op_planner_make_slots(planner, wanted, NULL, 0);
     restore_slots(planner, wanted, OP_SYNCER, saved);
@@ -187,7 +169,7 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     restore_slots(planner, wanted, OP_EVALUATOR, saved);
     cJSON_ArrayForEach(node, cJSON_GetObjectItemCaseSensitive(saved, "nodes"))
     {
-        op_planner_blame_node(planner, node->string, dl_json_u32(node, "crashes", 0), read_time(node, "lastCrash"));
+        op_planner_blame_node(planner, node->string, dl_json_u32(node, "crashes", 0), dl_json_ns(node, "lastCrash"));
     }
     restore_ending(planner, cJSON_GetObjectItemCaseSensitive(saved, "ending"));
 }

@@ -1,7 +1,6 @@
 /* Runs `diloco-worker data` on a copy of the manifest and reads its answer. */
 #include "operator/run/data_check.h"
 
-#include <cjson/cJSON.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -14,6 +13,7 @@
 #include "common/data_identity.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/text/record.h"
 
 #define ANSWER_BYTES_MAX 8192
 
@@ -66,38 +66,25 @@ static enum dl_rc ask(const char *worker, int manifest, char answer[ANSWER_BYTES
                : dl_err_set(err, DL_EIO, "checking the data: %s ended without an answer (status %d)", worker, status);
 }
 
-static uint64_t number_of(const cJSON *answer, const char *name)
-{
-    const cJSON *item = cJSON_GetObjectItemCaseSensitive(answer, name);
-    return cJSON_IsNumber(item) && item->valuedouble > 0 ? (uint64_t)item->valuedouble : 0;
-}
-
-static const char *text_of(const cJSON *answer, const char *name)
-{
-    const cJSON *item = cJSON_GetObjectItemCaseSensitive(answer, name);
-    return cJSON_IsString(item) ? item->valuestring : "";
-}
+/* clang-format off */
+#define DL_RECORD struct op_data
+static const struct dl_record_field data_record = DL_TABLE(
+    DL_VALUE("kind", kind), DL_VALUE("files", files), DL_VALUE("validationFiles", validation_files),
+    DL_VALUE("tokens", tokens), DL_VALUE("trainingSequences", training_sequences),
+    DL_VALUE("validationSequences", validation_sequences), DL_VALUE("identity", identity),
+    DL_VALUE("weightFiles", weight_files));
+#undef DL_RECORD
+/* clang-format on */
 
 static enum dl_rc take(const char *text, struct op_data *out, struct dl_err *err)
 {
-    cJSON *answer = cJSON_Parse(text);
-    const char *problem = text_of(answer, "error");
-    enum dl_rc rc = DL_OK;
-    if (answer == NULL || problem[0] != 0) {
-        rc = dl_err_set(err, DL_EINVAL, "%s",
-                        answer == NULL ? "checking the data: the worker's answer is damaged" : problem);
-    } else {
-        *out = (struct op_data){.files = (uint32_t)number_of(answer, "files"),
-                                .validation_files = (uint32_t)number_of(answer, "validationFiles"),
-                                .tokens = number_of(answer, "tokens"),
-                                .training_sequences = number_of(answer, "trainingSequences"),
-                                .validation_sequences = (uint32_t)number_of(answer, "validationSequences"),
-                                .weight_files = (uint32_t)number_of(answer, "weightFiles")};
-        snprintf(out->kind, sizeof out->kind, "%s", text_of(answer, "kind"));
-        snprintf(out->identity, sizeof out->identity, "%s", text_of(answer, "identity"));
+    DL_AUTO_JSON cJSON *answer = NULL;
+    if (dl_json_parse(text, strlen(text), &answer, err) != DL_OK) {
+        return dl_err_set(err, DL_EINVAL, "checking the data: the worker's answer is damaged");
     }
-    cJSON_Delete(answer);
-    return rc;
+    const char *problem = dl_json_text(answer, "error", "");
+    dl_record_parse(&data_record, answer, out);
+    return problem[0] == 0 ? DL_OK : dl_err_set(err, DL_EINVAL, "%s", problem);
 }
 
 enum dl_rc op_data_check(const char *worker, const struct dl_spec *spec, struct op_data *out, struct dl_err *err)

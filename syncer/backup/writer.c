@@ -12,6 +12,7 @@
 #include "common/os/file.h"
 #include "common/os/folder.h"
 #include "common/text/json.h"
+#include "common/text/record.h"
 #include "syncer/backup/backup.h"
 
 #define LEASE "writer.json"
@@ -19,6 +20,14 @@
 #define RENEWALS_PER_LEASE 3
 #define DURATION_MAX_NS (SY_BUCKET_LEASE_SECONDS_MAX * DL_NS_PER_SECOND)
 #define CLOCK_SKEW_NS (300 * DL_NS_PER_SECOND) /* A lease that expired longer ago than this need not be watched. */
+
+/* clang-format off */
+#define DL_RECORD struct sy_writer_record
+static const struct dl_record_field lease_record = DL_TABLE(
+    DL_VALUE("job", job), DL_VALUE("opening", opening), DL_VALUE("term", term), DL_VALUE("writtenNs", written_ns),
+    DL_VALUE("termNs", duration_ns), DL_VALUE("final", final), DL_VALUE("released", is_released));
+#undef DL_RECORD
+/* clang-format on */
 
 void sy_writer_init(struct sy_writer *writer, const struct dl_bucket *bucket, uint32_t lease_seconds, uint32_t shard,
                     const char *state_dir, const char *secret)
@@ -44,14 +53,8 @@ static enum dl_rc read_record(const struct sy_writer *writer, const char *name, 
     enum dl_rc rc = dl_bucket_read(&writer->bucket, name, &text, err);
     *out = (struct sy_writer_record){0};
     if (rc == DL_OK && text.size > 0 && dl_json_parse(text.data, text.size, &root, &ignored) == DL_OK) {
-        uint64_t duration_ns = DL_MIN(dl_json_u64(root, "termNs", 0), (uint64_t)DURATION_MAX_NS);
-        *out = (struct sy_writer_record){.job = dl_json_u64(root, "job", 0),
-                                         .opening = dl_json_u64(root, "opening", 0),
-                                         .term = dl_json_u32(root, "term", 0),
-                                         .written_ns = (int64_t)(dl_json_u64(root, "writtenNs", 0) & INT64_MAX),
-                                         .duration_ns = (int64_t)duration_ns,
-                                         .final = dl_json_u64(root, "final", 0),
-                                         .is_released = dl_json_bool(root, "released", false)};
+        dl_record_parse(&lease_record, root, out);
+        out->duration_ns = DL_MIN(out->duration_ns, DURATION_MAX_NS);
     }
     cJSON_Delete(root);
     dl_buf_release(&text);
@@ -63,15 +66,7 @@ static enum dl_rc write_record(const struct sy_writer *writer, const char *name,
     char path[PATH_MAX];
     struct dl_json_out out;
     dl_json_out_init(&out);
-    dl_json_object_begin(&out, NULL);
-    dl_json_put_u64(&out, "job", writer->own.job);
-    dl_json_put_u64(&out, "opening", writer->own.opening);
-    dl_json_put_u64(&out, "term", writer->own.term);
-    dl_json_put_i64(&out, "writtenNs", writer->own.written_ns);
-    dl_json_put_i64(&out, "termNs", writer->own.duration_ns);
-    dl_json_put_u64(&out, "final", writer->own.final);
-    dl_json_put_bool(&out, "released", writer->own.is_released);
-    dl_json_object_end(&out);
+    dl_record_put_object(&lease_record, NULL, &writer->own, DL_FORM_JOB, &out);
     DL_AUTO_FREE char *text = dl_json_finish(&out);
     if (text == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory for the bucket's lease");

@@ -4,7 +4,24 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/text/record.h"
 #include "syncer/history/internal.h"
+
+/* clang-format off */
+#define DL_RECORD struct sy_track
+static const struct dl_record_field track_record = DL_TABLE(
+    DL_VALUE("uid", now.uid),
+    DL_VALUE("pool", now.pool, .optional = DL_FORM_JOB),
+    DL_VALUE("site", now.site, .optional = DL_FORM_JOB),
+    DL_VALUE("tokensPerSecond", now.tokens_per_second),
+    DL_VALUE("loss", now.loss, .preset = NAN),
+    DL_VALUE("mergedShare", now.merged_share, .preset = NAN),
+    DL_VALUE("step", now.step), DL_VALUE("tokens", tokens), DL_VALUE("merged", merged), DL_VALUE("refused", refused),
+    /* The part of its present process in these: a restarted syncer goes on counting from there. */
+    DL_GROUP("process", DL_FIELDS(DL_VALUE("born", now.born), DL_VALUE("tokens", now.tokens),
+                                  DL_VALUE("merged", now.merged), DL_VALUE("refused", now.refused))));
+#undef DL_RECORD
+/* clang-format on */
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
@@ -110,32 +127,15 @@ static void write_learners(const struct sy_history *history, struct dl_json_out 
     dl_json_array_begin(out, "learners");
     for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX; i++) {
         const struct sy_track *track = &history->tracks[i];
-        const struct sy_history_learner *now = &track->now;
         if (track->span_count == 0) {
             continue;
         }
         const struct sy_span *last = &track->spans[track->span_count - 1];
         dl_json_object_begin(out, NULL);
         dl_json_put_u64(out, "learner", i);
-        dl_json_put_text(out, "uid", now->uid);
-        dl_json_put_text(out, "pool", now->pool[0] == 0 ? NULL : now->pool);
-        dl_json_put_text(out, "site", now->site[0] == 0 ? NULL : now->site);
         dl_json_put_text(out, "state", sy_span_names[last->state]);
         dl_json_put_time(out, "seen", last->to);
-        dl_json_put_rounded(out, "tokensPerSecond", now->tokens_per_second);
-        dl_json_put_rounded(out, "loss", now->loss);
-        dl_json_put_rounded(out, "mergedShare", now->merged_share);
-        dl_json_put_u64(out, "step", now->step);
-        dl_json_put_u64(out, "tokens", track->tokens);
-        dl_json_put_u64(out, "merged", track->merged);
-        dl_json_put_u64(out, "refused", track->refused);
-        /* The part of its present process in these: a restarted syncer goes on counting from there. */
-        dl_json_object_begin(out, "process");
-        dl_json_put_u64(out, "born", now->born);
-        dl_json_put_u64(out, "tokens", now->tokens);
-        dl_json_put_u64(out, "merged", now->merged);
-        dl_json_put_u64(out, "refused", now->refused);
-        dl_json_object_end(out);
+        dl_record_put(&track_record, track, DL_FORM_SHARD, out);
         write_spans(track, out);
         dl_json_object_end(out);
     }
@@ -278,22 +278,9 @@ static void read_learner(struct sy_history *history, const cJSON *from)
         return;
     }
     struct sy_track *track = &history->tracks[learner];
-    const cJSON *process = dl_json_member(from, "process"), *spans = dl_json_member(from, "spans");
-    track->tokens = dl_json_u64(from, "tokens", 0);
-    track->merged = dl_json_u64(from, "merged", 0);
-    track->refused = dl_json_u64(from, "refused", 0);
-    track->now = (struct sy_history_learner){.learner = learner,
-                                             .born = dl_json_u64(process, "born", 0),
-                                             .step = dl_json_u64(from, "step", 0),
-                                             .tokens = dl_json_u64(process, "tokens", 0),
-                                             .merged = dl_json_u64(process, "merged", 0),
-                                             .refused = dl_json_u64(process, "refused", 0),
-                                             .tokens_per_second = dl_json_double(from, "tokensPerSecond", 0),
-                                             .merged_share = dl_json_double(from, "mergedShare", NAN),
-                                             .loss = dl_json_double(from, "loss", NAN)};
-    snprintf(track->now.uid, sizeof track->now.uid, "%s", dl_json_text(from, "uid", ""));
-    snprintf(track->now.pool, sizeof track->now.pool, "%s", dl_json_text(from, "pool", ""));
-    snprintf(track->now.site, sizeof track->now.site, "%s", dl_json_text(from, "site", ""));
+    const cJSON *spans = dl_json_member(from, "spans");
+    track->now = (struct sy_history_learner){.learner = learner};
+    dl_record_parse(&track_record, from, track);
     double seen = dl_json_double(from, "seen", 0);
     track->stepped = seen;
     const cJSON *begin = first_of(spans, "from"), *end = first_of(spans, "to"), *state = first_of(spans, "state");
