@@ -1,21 +1,13 @@
 /* Parses the syncers' addresses, for learners and for the gateway. */
 #include "common/net/endpoint.h"
 
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
-#define PATH_CHARACTERS "abcdefghijklmnopqrstuvwxyz0123456789/-_"
+#include "common/net/listen.h"
 
-static bool is_port(const char *text, size_t length)
-{
-    unsigned value = 0;
-    for (size_t i = 0; i < length; i++) {
-        if (text[i] < '0' || text[i] > '9') {
-            return false;
-        }
-        value = value * 10 + (unsigned)(text[i] - '0');
-    }
-    return length >= 1 && length <= 5 && value >= 1 && value <= 65535;
-}
+#define PATH_CHARACTERS "abcdefghijklmnopqrstuvwxyz0123456789/-_"
 
 static enum dl_rc wrong(struct dl_err *err, const char *text, size_t length, const char *what)
 {
@@ -46,30 +38,15 @@ static enum dl_rc parse_one(const char *text, size_t length, struct dl_endpoint 
     }
     memcpy(out->path, end, path_length);
     out->path[path_length] = 0;
-    const char *host = at, *host_end = NULL;
-    if (at < end && *at == '[') {
-        host = at + 1;
-        host_end = memchr(host, ']', (size_t)(end - host));
-        at = host_end == NULL ? NULL : host_end + 1;
-    } else {
-        host_end = at = memchr(at, ':', (size_t)(end - at));
+    struct dl_address address;
+    char authority[sizeof address + 4];
+    bool fits = snprintf(authority, sizeof authority, "%.*s", (int)(end - at), at) < (int)sizeof authority;
+    if (!fits || !dl_address_split(authority, &address) || address.host[0] == 0 ||
+        strtoul(address.port, NULL, 10) == 0) {
+        return wrong(err, text, length, "the host is missing or invalid, or the port is not a number from 1 to 65535");
     }
-    if (at == NULL || at == end || *at != ':' || host_end == host) {
-        return wrong(err, text, length, "host or port is missing");
-    }
-    size_t host_length = (size_t)(host_end - host), port_length = (size_t)(end - at - 1);
-    if (host_length >= sizeof out->host || !is_port(at + 1, port_length)) {
-        return wrong(err, text, length, "host too long or port not a number from 1 to 65535");
-    }
-    for (size_t i = 0; i < host_length; i++) {
-        if ((unsigned char)host[i] <= 0x20 || host[i] == '@') {
-            return wrong(err, text, length, "host has a character that no host has");
-        }
-    }
-    memcpy(out->host, host, host_length);
-    out->host[host_length] = 0;
-    memcpy(out->port, at + 1, port_length);
-    out->port[port_length] = 0;
+    memcpy(out->host, address.host, sizeof out->host);
+    memcpy(out->port, address.port, sizeof out->port);
     return DL_OK;
 }
 

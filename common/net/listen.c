@@ -14,10 +14,15 @@
 
 bool dl_address_split(const char *text, struct dl_address *out)
 {
+    for (const char *at = text; *at != 0; at++) {
+        if ((unsigned char)*at <= ' ' || strchr("/@,", *at) != NULL) {
+            return false;
+        }
+    }
     bool has_brackets = text[0] == '[', is_bare = strchr(text, ':') != strrchr(text, ':');
     const char *host = has_brackets ? text + 1 : text;
     size_t length = strcspn(host, has_brackets ? "]" : is_bare ? "" : ":");
-    if (length >= sizeof out->host || (has_brackets && host[length] != ']') || strpbrk(text, " \t\r\n/@,") != NULL) {
+    if (length >= sizeof out->host || (has_brackets && host[length] != ']')) {
         return false;
     }
     const char *rest = host + length + has_brackets, *port = rest[0] == ':' ? rest + 1 : rest;

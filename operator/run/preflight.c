@@ -1,19 +1,17 @@
 /* Checks a job against this machine before anything is started: data, memory, disk, ports, programs. */
 #include "operator/run/preflight.h"
 
-#include <arpa/inet.h>
 #include <errno.h>
-#include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
-#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/net/listen.h"
 #include "common/os/disk.h"
 #include "common/os/machine.h"
 #include "common/spec/rule.h"
@@ -123,14 +121,12 @@ static enum dl_rc check_ports(const struct dl_spec *spec, struct dl_err *err)
             return dl_err_set(err, DL_EINVAL, "syncer.port: shard %u would need port %u, which does not exist", i,
                               port);
         }
-        DL_AUTO_FD int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-        int yes = 1;
-        struct sockaddr_in address = {
-            .sin_family = AF_INET, .sin_port = htons((uint16_t)port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-        if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes) != 0 ||
-            bind(fd, (struct sockaddr *)&address, sizeof address) != 0 || listen(fd, 1) != 0) {
-            return dl_err_errno(err, DL_EEXISTS, errno,
-                                "syncer.port: listen on port %u for shard %u (0 takes any free one)", port, i);
+        DL_AUTO_FD int fd = -1;
+        struct dl_address address = {.host = "127.0.0.1"};
+        snprintf(address.port, sizeof address.port, "%u", port);
+        if (dl_listen(&address, DL_LISTEN_NUMERIC, &fd, err) != DL_OK) {
+            err->rc = DL_EEXISTS;
+            return dl_err_wrap(err, "syncer.port: shard %u cannot have port %u", i, port);
         }
     }
     return DL_OK;

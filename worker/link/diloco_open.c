@@ -16,7 +16,6 @@
 #include "common/mem.h"
 #include "common/wire/table.h"
 #include "worker/link/diloco_internal.h"
-#include "worker/link/net/endpoints.h"
 #include "worker/link/net/stream.h"
 
 #define JOIN_TIMEOUT_DEFAULT_S 1800.0
@@ -142,12 +141,12 @@ static int fill(struct diloco *d, const struct diloco_options *options, struct d
         code = set_uid(d, options, error);
     }
     if (code == DILOCO_CONTINUE &&
-        wk_endpoints_parse(options->endpoints, d->hub.endpoints, &d->hub.shards, &err) != DL_OK) {
+        dl_endpoints_parse(options->endpoints, DL_SPEC_SHARDS_MAX, d->hub.endpoints, &d->hub.shards, &err) != DL_OK) {
         code = wk_from_err(error, &err);
     }
     for (uint32_t i = 0; code == DILOCO_CONTINUE && i < d->hub.shards; i++) {
-        struct wk_endpoint *endpoint = &d->hub.endpoints[i];
-        if (wk_proxy_find(endpoint->host, endpoint->tls, &endpoint->proxy, &err) != DL_OK) {
+        const struct dl_endpoint *endpoint = &d->hub.endpoints[i];
+        if (wk_proxy_find(endpoint->host, endpoint->tls, &d->hub.proxies[i], &err) != DL_OK) {
             code = wk_from_err(error, &err);
         }
     }

@@ -7,9 +7,14 @@
 #include "common/mem.h"
 #include "worker/link/net/channel_internal.h"
 
+static const struct wk_proxy *proxy_of(const struct wk_channel *channel)
+{
+    return &channel->hub->proxies[channel->shard];
+}
+
 static void begin_upgrade(struct wk_channel *channel)
 {
-    const struct wk_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
     uint8_t nonce[16];
     for (size_t i = 0; i < sizeof nonce; i += 4) {
         wk_channel_mask_key(channel, nonce + i);
@@ -54,7 +59,7 @@ static SSL_CTX *read_certificates(const struct wk_hub *hub)
 static void begin_secure(struct wk_channel *channel)
 {
     const struct wk_hub *hub = channel->hub;
-    const struct wk_endpoint *endpoint = &hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &hub->endpoints[channel->shard];
     struct dl_err err;
     channel->state = WK_CHANNEL_SECURING;
     SSL_CTX *renewed = endpoint->tls ? read_certificates(hub) : NULL;
@@ -70,14 +75,14 @@ static void begin_secure(struct wk_channel *channel)
 
 static void begin_tunnel(struct wk_channel *channel)
 {
-    const struct wk_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
     struct dl_err err;
     wk_outbox_clear(&channel->out); /* What was to be said to an address that did not answer. */
     channel->in_have = 0;
     char *request = (char *)wk_outbox_space(&channel->out);
     enum dl_rc rc = wk_stream_open(&channel->stream, channel->stream.fd, NULL, endpoint->host, NULL, &err);
     if (rc == DL_OK) {
-        rc = wk_proxy_request(&endpoint->proxy, endpoint->host, endpoint->port, request, channel->out.capacity, &err);
+        rc = wk_proxy_request(proxy_of(channel), endpoint->host, endpoint->port, request, channel->out.capacity, &err);
     }
     if (rc != DL_OK) {
         wk_channel_fail(channel, &err);
@@ -90,13 +95,13 @@ static void begin_tunnel(struct wk_channel *channel)
 
 void wk_channel_read_tunnel(struct wk_channel *channel)
 {
-    const struct wk_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
     struct dl_err err;
     size_t got = 0, space = WK_IN_BYTES - channel->in_have;
     enum dl_rc rc = wk_stream_read(&channel->stream, NULL, 0, channel->in + channel->in_have, space, &got, &err);
     if (rc == DL_OK) {
         channel->in_have += got; /* Nobody speaks behind the answer before we do. */
-        rc = wk_proxy_answer(&endpoint->proxy, (const char *)channel->in, channel->in_have, &err);
+        rc = wk_proxy_answer(proxy_of(channel), (const char *)channel->in, channel->in_have, &err);
         if (rc == DL_AGAIN && channel->in_have == WK_IN_BYTES) {
             rc = dl_err_set(&err, DL_ENET, "the answer is too long");
         }
@@ -106,8 +111,8 @@ void wk_channel_read_tunnel(struct wk_channel *channel)
     }
     channel->in_have = 0;
     if (rc != DL_OK) {
-        dl_err_wrap(&err, "connect to %s:%s through proxy %s:%s", endpoint->host, endpoint->port, endpoint->proxy.host,
-                    endpoint->proxy.port);
+        dl_err_wrap(&err, "connect to %s:%s through proxy %s:%s", endpoint->host, endpoint->port,
+                    proxy_of(channel)->host, proxy_of(channel)->port);
         wk_channel_fail(channel, &err);
         return;
     }
@@ -115,19 +120,19 @@ void wk_channel_read_tunnel(struct wk_channel *channel)
 }
 
 /* Host and port that the connection is made to. */
-static void next_hop(const struct wk_endpoint *endpoint, const char **host, const char **port)
+static void next_hop(const struct wk_channel *channel, const char **host, const char **port)
 {
-    bool is_direct = endpoint->proxy.host[0] == 0;
-    *host = is_direct ? endpoint->host : endpoint->proxy.host;
-    *port = is_direct ? endpoint->port : endpoint->proxy.port;
+    const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+    bool is_direct = proxy_of(channel)->host[0] == 0;
+    *host = is_direct ? endpoint->host : proxy_of(channel)->host;
+    *port = is_direct ? endpoint->port : proxy_of(channel)->port;
 }
 
 void wk_channel_connected(struct wk_channel *channel)
 {
-    const struct wk_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
     const char *host, *port;
     struct dl_err err;
-    next_hop(endpoint, &host, &port);
+    next_hop(channel, &host, &port);
     if (wk_stream_connected(&channel->stream, host, port, &err) != DL_OK) {
         wk_channel_try_next_address(channel, &err);
         return;
@@ -136,7 +141,7 @@ void wk_channel_connected(struct wk_channel *channel)
     if (channel->hub->connected != NULL) {
         channel->hub->connected(channel->hub, fd);
     }
-    if (endpoint->proxy.host[0] != 0) {
+    if (proxy_of(channel)->host[0] != 0) {
         begin_tunnel(channel);
     } else {
         begin_secure(channel);
@@ -145,10 +150,9 @@ void wk_channel_connected(struct wk_channel *channel)
 
 void wk_channel_try_next_address(struct wk_channel *channel, const struct dl_err *last)
 {
-    const struct wk_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
     const char *host, *port;
     struct dl_err err = *last;
-    next_hop(endpoint, &host, &port);
+    next_hop(channel, &host, &port);
     if (wk_stream_connect(&channel->stream, &channel->next_address, host, port, &err) != DL_OK) {
         wk_channel_fail(channel, &err);
         return;
@@ -176,10 +180,9 @@ void wk_channel_resolved(struct wk_channel *channel)
 
 void wk_channel_begin_connect(struct wk_channel *channel)
 {
-    const struct wk_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
     const char *host, *port;
     struct dl_err err;
-    next_hop(endpoint, &host, &port);
+    next_hop(channel, &host, &port);
     if (wk_resolve_start(host, port, &channel->resolve, &channel->resolve_fd, &err) != DL_OK) {
         wk_channel_fail(channel, &err);
         return;
@@ -208,7 +211,7 @@ void wk_channel_read_upgrade(struct wk_channel *channel)
         return;
     }
     if (rc != DL_OK) {
-        const struct wk_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+        const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
         dl_err_wrap(&err, "join at %s:%s", endpoint->host, endpoint->port);
         wk_channel_fail(channel, &err);
         return;

@@ -9,21 +9,10 @@
 #include <stdint.h>
 
 #include "common/auth/server_key.h"
+#include "common/net/endpoint.h"
 #include "worker/link/core/link.h"
 #include "worker/link/core/store.h"
 #include "worker/link/net/proxy.h"
-
-#define WK_HOST_MAX 256
-#define WK_PORT_MAX 8
-#define WK_PATH_MAX 64
-
-struct wk_endpoint {
-    char host[WK_HOST_MAX];
-    char port[WK_PORT_MAX];
-    char path[WK_PATH_MAX]; /* Selects the shard behind a gateway, or is empty. */
-    bool tls;
-    struct wk_proxy proxy; /* What the connection goes through, if anything. */
-};
 
 struct wk_serve;
 
@@ -39,9 +28,10 @@ struct wk_hub {
 
     /* Fixed while the network thread runs. */
     uint32_t shards;
-    struct wk_endpoint endpoints[DL_SPEC_SHARDS_MAX];
-    char *token;  /* NULL: none. */
-    SSL_CTX *tls; /* NULL: no endpoint needs it. */
+    struct dl_endpoint endpoints[DL_SPEC_SHARDS_MAX];
+    struct wk_proxy proxies[DL_SPEC_SHARDS_MAX]; /* What each connection goes through, if anything. */
+    char *token;                                 /* NULL: none. */
+    SSL_CTX *tls;                                /* NULL: no endpoint needs it. */
     /* What it was made from, which others may renew; NULL: no such file. Owned. */
     char *ca_file, *cert_file, *key_file;
     struct dl_expected_server syncer; /* The key that the job's syncers show, by the token. */
