@@ -224,11 +224,16 @@ def test_progress_moves_at_every_step(_build):
 
 
 def test_progress_is_reported_between_heartbeats(build):
-    def until_heard(learner):
-        if learner.info.tokens_all > 0:
-            sys.exit(0)
+    """The learner ends once it has heard more token counts than the periodic heartbeats can have brought."""
+    heard, began, heartbeat_seconds = set(), time.monotonic(), 20
 
-    with WarmJob(build, tokens=4000, heartbeatSeconds=20, timeoutSeconds=300) as e:
+    def until_heard(learner):
+        heard.add(learner.info.tokens_all)
+        if len(heard) > 3 + (time.monotonic() - began) / heartbeat_seconds:
+            sys.exit(0)
+        time.sleep(learner.steps / 1000)  # Half the budget lasts 500 s, however late a busy syncer is.
+
+    with WarmJob(build, tokens=4000, heartbeatSeconds=heartbeat_seconds, timeoutSeconds=300) as e:
         e.fork_learner("one", 0, lambda: train_on_numbers(lambda: DataLoader(range(ITEMS), 2), after_step=until_heard))
         e.wait_exit("one.0", 120)
         check(e.status()["tokens"] < 2000, "the learner heard nothing in the first half of the job")
