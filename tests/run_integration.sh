@@ -15,6 +15,8 @@ mkdir -p "$build/log"
 results=$(mktemp -d)
 export results
 trap 'rm -rf "$results"' EXIT
+# Idle threads of OpenMP and OpenBLAS would spin, and take the CPUs from other tests.
+export OMP_WAIT_POLICY=passive OPENBLAS_THREAD_TIMEOUT=4
 
 if [[ " $*" == *"/test_python_"* ]]; then
     pytorch=$("$(dirname "$0")/pytorch.sh") || { echo "integration: no PyTorch 2 for test_python_*: see tests/pytorch.sh"; exit 1; }

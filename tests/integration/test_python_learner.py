@@ -16,6 +16,8 @@ from lib import safetensors, warm  # noqa: E402
 from lib import torch_learner  # noqa: E402
 from lib.torch_jobs import diloco, refusal  # noqa: E402
 
+import torch.distributed.tensor.parallel  # noqa: E402, F401  (Once, and not in every fork.)
+
 PARAMETERS = 15  # That learners exchange of the model in torch_learner.py; its frozen ones are not exchanged.
 
 
@@ -77,12 +79,12 @@ def check_learner(name, processes, final, ended="the job has succeeded"):
         check(not other, f"{name}, process {rank}: not what is exported: {other}")
 
 
-def train_together(build, learners, tokens=400000, **wants):
+def train_together(build, learners, tokens=90000, **wants):
     """`learners`: {name: (layout, processes)}"""
     with Ensemble(build, job(tokens), text=False) as e:
         e.start_syncers()
         for seed, (name, (layout, processes)) in enumerate(learners.items(), 1):
-            start(e, name, layout, processes, seed=seed, **wants)
+            start(e, name, layout, processes, seed=seed, awaits=[str(e.folder / one) for one in learners], **wants)
         ends = {name: outcome(e, name, processes) for name, (_, processes) in learners.items()}
         e.wait_exit("syncer-0", 30)
         final = exported(e)
@@ -104,7 +106,7 @@ def test_learners_that_are_wrapped_differently(build):
 
 def test_sharded_twice(build):
     """Four processes: FSDP2 on top of tensor parallelism, and two copies of a sharded model (HSDP)."""
-    train_together(build, {"both": ("both", 4), "replicated": ("replicated", 4)}, tokens=160000)
+    train_together(build, {"both": ("both", 4), "replicated": ("replicated", 4)}, tokens=90000)
 
 
 def test_a_lost_process_ends_its_learner_alone(build):

@@ -141,7 +141,8 @@ def test_certificates_are_renewed(build):
             with urllib.request.urlopen(f"http://{health}/status", timeout=stretched(5)) as answer:
                 return json.load(answer)["round"]
         e.start_syncer(extra=own)
-        e.start_learner(0, f"wss://{e.addresses[0]}", extra=["--tls-ca", files[0], "--tls-cert", files[4], "--tls-key", files[3]])
+        e.start_learner(0, f"wss://{e.addresses[0]}", extra=["--tls-ca", files[0], "--tls-cert", files[4], "--tls-key", files[3],
+                                                             "--step-seconds", 0.05])
         e.wait(lambda: merged() > 0, 30, "rounds with the first certificates")
         renew("second")
         e.signal("syncer-0", signal.SIGKILL)

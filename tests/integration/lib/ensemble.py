@@ -7,6 +7,7 @@
 
 Every wait is bounded; leaving the block ends all processes. A failed wait raises with the tails of all logs.
 """
+import functools
 import http.client
 import json
 import os
@@ -24,21 +25,25 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from patience import AMPLE, Patience, stretched  # noqa: E402
 
 
-def corpus(path, kilobytes=400, seed=1):
-    """Writes English-like text that a small model learns quickly: words of a fixed list in a seeded order."""
+@functools.cache
+def _text(kilobytes, seed):
     words = ("the learner sends a fragment and the syncer merges what came within the grace window so that nobody waits "
              "for a machine that is not there because capacity comes and goes").split()
     state = seed
-    size = 0
-    with open(path, "w", encoding="ascii") as out:
-        while size < kilobytes * 1024:
-            sentence = []
-            for _ in range(12):
-                state = (state * 6364136223846793005 + 1442695040888963407) % 2**64
-                sentence.append(words[(state >> 33) % len(words)])
-            line = " ".join(sentence).capitalize() + ".\n"
-            out.write(line)
-            size += len(line)
+    lines, size = [], 0
+    while size < kilobytes * 1024:
+        sentence = []
+        for _ in range(12):
+            state = (state * 6364136223846793005 + 1442695040888963407) % 2**64
+            sentence.append(words[(state >> 33) % len(words)])
+        lines.append(" ".join(sentence).capitalize() + ".\n")
+        size += len(lines[-1])
+    return "".join(lines)
+
+
+def corpus(path, kilobytes=400, seed=1):
+    """Writes English-like text that a small model learns quickly: words of a fixed list in a seeded order."""
+    pathlib.Path(path).write_text(_text(kilobytes, seed), encoding="ascii")
     return path
 
 
@@ -255,11 +260,11 @@ def main(tests):
         name = test.__name__
         if arguments and not any(word in name for word in arguments):
             continue
-        start = time.monotonic()
+        start, cpu = time.monotonic(), sum(os.times()[:4])
         try:
             test(build)
             passed += 1
-            print(f"ok   {name} ({time.monotonic() - start:.1f} s)", flush=True)
+            print(f"ok   {name} ({time.monotonic() - start:.1f} s, CPU {sum(os.times()[:4]) - cpu:.1f} s)", flush=True)
         except Exception as error:  # Whatever went wrong, the other tests are run, too.
             failed += 1
             line = next((frame.lineno for frame in reversed(traceback.extract_tb(error.__traceback__))

@@ -14,6 +14,7 @@ spoil       a step whose gradients are not finite
 timeout     of torch.distributed, in seconds
 joins       seconds that joining takes longer
 pause       seconds to sleep in each step
+awaits      the `out` of all learners; after WAITING_STEP steps it waits until they are as far
 width       of hidden layers
 takes_over  the optimiser's state is handed to joiners
 evaluate    follows the ensemble instead, and reports losses"""
@@ -37,6 +38,7 @@ from diloco import library  # noqa: E402
 from lib.whole_fragment import WholeFragment, same_bits  # noqa: E402
 
 VOCABULARY, WIDTH, HIDDEN, LENGTH, BATCH = 64, 30, 50, 32, 8
+WAITING_STEP = 36
 
 
 class Block(torch.nn.Module):
@@ -174,6 +176,13 @@ def save(wants, found, whole):
     pathlib.Path(f"{wants['out']}.{os.environ['RANK']}").write_text(json.dumps(found), encoding="utf-8")
 
 
+def await_others(wants):
+    """Leaves the slower learners their share of the budget, however slow they are."""
+    pathlib.Path(f"{wants['out']}.waits").touch()
+    while not all(os.path.exists(f"{other}.waits") for other in wants["awaits"]):
+        time.sleep(0.05)
+
+
 def main(wants):
     torch.set_num_threads(1)
     rank, size = int(os.environ.get("RANK", "0")), int(os.environ.get("WORLD_SIZE", "1"))
@@ -212,6 +221,8 @@ def main(wants):
         time.sleep(wants.get("pause", 0))
         if steps in (wants.get("die"), wants.get("hang")):
             os.kill(os.getpid(), signal.SIGKILL if steps == wants.get("die") else signal.SIGSTOP)
+        if steps == WAITING_STEP and "awaits" in wants:
+            await_others(wants)
         if steps % 5 == 0:
             with torch.no_grad():  # As for validation. FSDP2 keeps whole tensors after it.
                 model(inputs)
