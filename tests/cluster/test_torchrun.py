@@ -41,6 +41,7 @@ def sample(folders):
     pool["replicas"] = 1
     container = pool["template"]["spec"]["containers"][0]
     container["resources"] = {"limits": {GPU: "1", "memory": "2Gi", "cpu": "900m"}, "requests": {"cpu": "50m", "memory": "256Mi"}}
+    container["env"] = [{"name": "OMP_NUM_THREADS", "value": "1"}]
     container["volumeMounts"] += [{"name": trainer.MACHINE, "mountPath": path, "subPath": path.strip("/"), "readOnly": True}
                                   for path in sorted(folders)]
     pool["template"]["spec"]["volumes"].append({"name": trainer.MACHINE, "persistentVolumeClaim": {"claimName": trainer.MACHINE}})

@@ -15,6 +15,11 @@ sys.path.insert(0, str(ROOT / "images"))
 import build_oci  # noqa: E402
 
 MACHINE = "machine"  # The claim by which pods see this machine's programs.
+# The test mostly waits for Kubernetes, and learners that wait for their data leave it the CPUs.
+SLOW_DATA = """
+import time
+Text.__getitem__ = lambda self, index, read=Text.__getitem__: time.sleep(0.04) or read(self, index)
+"""
 
 
 def python():
@@ -36,6 +41,7 @@ def make_image(reference, interpreter, user):
         layer.text(path, content)
     for source in (ROOT / "docs" / "examples").glob("*.py"):
         layer.file(f"app/{source.name}", source, 0o644)
+    layer.text("app/text.py", (ROOT / "docs" / "examples" / "text.py").read_text(encoding="utf-8") + SLOW_DATA)
     with zipfile.ZipFile(wheel) as package:
         for entry in package.infolist():
             if not entry.is_dir():
