@@ -31,7 +31,7 @@
 #   make test-cluster      tests on a local two-node Kubernetes cluster (root), or on KUBECONFIG's
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
 #   make test-cluster-long  real Kueue and Karpenter, jobs that end badly, and diloco submit with a real registry (root; needs Go)
-#   make test-long         long simulations, more drawn scripts, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
+#   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      train with the wheel in a minimal Debian root, and after an install from git (root)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
 #   make test-compat       load exported weights in transformers, and train with torchtitan
@@ -147,8 +147,11 @@ $(BUILD)/obj/syncer/merge/%.o $(BUILD)/obj/common/tensor/codec%.o $(BUILD)/obj/w
   $(BUILD)/obj/worker/link/core/product%.o: OPTIMIZE := $(KERNEL_CFLAGS)
 
 # Most unit tests run for less time than it takes to optimize them. The exceptions compute references or simulate.
-OPTIMIZED_TESTS := adamw blas gemm kernels ledger merge merge_bits model model_steps plan_seeds
+OPTIMIZED_TESTS := adamw blas gemm guard guard_honest kernels ledger merge merge_bits model model_steps plan_seeds
 $(call objects,$(filter-out $(OPTIMIZED_TESTS:%=tests/unit/test_%.c),$(UNIT_SRC))): OPTIMIZE := -O0 -U_FORTIFY_SOURCE -Wno-format-truncation
+ifeq ($(SAN),thread) # These loop over tensors, and without optimization every step of a loop is several calls.
+  $(call objects,$(wildcard tests/unit/test_diloco*.c) tests/unit/test_peers.c): OPTIMIZE := -Wno-format-truncation
+endif
 
 ifneq ($(findstring clang,$(CC)),)
   # clang passes over `#pragma GCC target`, by which these files name their instructions.
@@ -292,7 +295,6 @@ integration: programs library $(TOOL_BIN)
 	@tests/run_integration.sh $(BUILD) $(call chosen,$(INTEGRATION))
 
 test:
-	@tests/deps.sh
 	@tests/run_all.sh
 
 # Kubernetes' own gang scheduling needs a newer release than conda-forge has, so this builds one from source.
@@ -300,9 +302,12 @@ test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
 	@$(MAKE) --no-print-directory test-compat
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
+	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
+	@SIM_SEEDS=600 $(MAKE) --no-print-directory SAN=address unit ONLY=core_sim
+	@SIM_SEEDS=30 $(MAKE) --no-print-directory SAN=address unit ONLY=core_pace
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)
-	@DILOCO_CLUSTER_SOURCE=1 $(MAKE) --no-print-directory test-cluster
+	@DILOCO_CLUSTER_SOURCE=1 SCHEMA_ALL=1 $(MAKE) --no-print-directory test-cluster
 
 test-quick:
 	@tests/deps.sh build test lint

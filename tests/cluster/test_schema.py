@@ -6,11 +6,13 @@ names the field, fills in the same defaults, and freezes only what may not chang
     bench/plane.py -- tests/cluster/test_schema.py      the same without a cluster
 
 Three parts: a table of manifests by `kubectl apply --dry-run=server`, as a person would; every field of the schema at,
-inside and beyond its bounds and with values of other types, by the API itself; and changes of a job that exists."""
+inside and beyond its bounds and with values of other types, by the API itself; and changes of a job that exists.
+Values that do not depend on the field go to one field of each type, and with SCHEMA_ALL=1 to all of them."""
 import argparse
 import copy
 import http.client
 import json
+import os
 import pathlib
 import re
 import subprocess
@@ -246,13 +248,16 @@ def leaves(schema, path=()):
         yield path, schema
 
 
-def values(schema):
-    """Values at, inside and beyond the bounds of a field, and of other types."""
-    tried = [True, "", "x", "0x10", " 1", -1, 0, 1, 2.5, 1e30, {}, {"a": 1}, [], [1], ["x"], None, "null", "true", "1e3", "50%"]
+def values(schema, is_thorough):
+    """Values at, inside and beyond the bounds of a field. `is_thorough`: also other notations and types."""
+    others = [True, "", "x", "0x10", " 1", -1, 0, 1, 2.5, 1e30, {}, {"a": 1}, [], [1], ["x"], None, "null", "true", "1e3", "50%"]
+    tried = others if is_thorough else []
     for bound in (schema.get("minimum"), schema.get("maximum")):
         if bound is not None:
-            tried += [bound, bound - 1, bound + 1, str(bound), bound * 0.5, bound * 1.5, bound * 2, repr(bound * 1.001),
-                      f"{bound * 0.999:.12f}", f"{bound:.12f}"]
+            tried += [bound, bound - 1, bound + 1]
+            if is_thorough or "allOf" in schema:  # There, each field has its own patterns for numbers in quotes.
+                tried += [str(bound), bound * 0.5, bound * 1.5, bound * 2, repr(bound * 1.001), f"{bound * 0.999:.12f}",
+                          f"{bound:.12f}"]
     tried += schema.get("enum", [])
     if "default" in schema:
         tried.append(schema["default"])
@@ -282,10 +287,13 @@ def every_field(checker, api):
     spec = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]
     least = {"apiVersion": GROUP, "kind": "DecoupledDiLoCoJob", "metadata": {"name": "a"},
              "spec": {"training": {"tokenBudget": 1000000, "data": {"paths": ["/x.txt"]}}}}
-    fields = 0
+    fields, types = 0, set()
     for path, schema in leaves(spec):
         fields += 1
-        for value in values(schema):
+        kind = (schema.get("type"), schema.get("pattern"), *sorted(schema.keys() - {"default", "description"}))
+        is_thorough = kind not in types or os.environ.get("SCHEMA_ALL") == "1"
+        types.add(kind)
+        for value in values(schema, is_thorough) or [True, "x"]:
             job = put(least, path, value)
             status, answer = api.request("POST", api.jobs(query="?dryRun=All&fieldValidation=Strict"), job)
             if status not in (201, 400, 422):

@@ -10,6 +10,7 @@
 
 #include "common/spec/spec.h"
 #include "common/tensor/layout.h"
+#include "tests/unit/unit.h"
 
 struct reference {
     const struct dl_model_spec *spec;
@@ -37,8 +38,8 @@ static inline double *reference_layer_tensor(const struct reference *reference, 
 }
 
 /* out[rows][n] = in[rows][k] weight[n][k]' */
-static inline void reference_project(const double *in, const double *weight, uint32_t rows, uint32_t k, uint32_t n,
-                                     double *out)
+UNIT_REFERENCE static inline void reference_project(const double *in, const double *weight, uint32_t rows, uint32_t k,
+                                                    uint32_t n, double *out)
 {
     for (uint32_t r = 0; r < rows; r++) {
         for (uint32_t j = 0; j < n; j++) {
@@ -82,8 +83,8 @@ static inline void reference_rotate(double *x, uint32_t heads, uint32_t head_wid
 }
 
 /* Causal attention of one sequence; q[rows][heads][w], k and v[rows][kv_heads][w], already rotated. */
-static inline void reference_attention(const double *q, const double *k, const double *v, uint32_t rows, uint32_t heads,
-                                       uint32_t kv_heads, uint32_t w, double *out)
+UNIT_REFERENCE static inline void reference_attention(const double *q, const double *k, const double *v, uint32_t rows,
+                                                      uint32_t heads, uint32_t kv_heads, uint32_t w, double *out)
 {
     double *scores = calloc(rows, sizeof *scores);
     for (uint32_t r = 0; r < rows; r++) {

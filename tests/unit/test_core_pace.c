@@ -1,6 +1,7 @@
 /* Whether learners train at full speed in every stage of a run: whole ensembles under virtual time, with random
  * offsets, speeds, stage lengths, joins and losses. A step takes about a second, so that seconds waited are steps lost.
- * The seed of a case that fails is printed: PACE_SEED=n runs it alone and says what each learner did. */
+ * The seed of a case that fails is printed: PACE_SEED=n runs it alone and says what each learner did.
+ * SIM_SEEDS=n runs that many. */
 #include <math.h>
 #include <stdlib.h>
 
@@ -12,7 +13,11 @@
 #define SECOND INT64_C(1000000000)
 #define WINDOW 50 /* Seconds over which a share of waiting is measured. */
 #define WINDOWS 8
+#ifdef __SANITIZE_ADDRESS__
+#define SEEDS 5 /* Five times as slow. */
+#else
 #define SEEDS 30
+#endif
 
 static const char manifest[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: sim}\n"
                                "spec:\n  training: {tokenBudget: 1000000000, data: {paths: [x]}}\n"
@@ -108,10 +113,16 @@ static bool run(uint64_t seed, const struct scenario *scenario, bool talks)
     return fine;
 }
 
+static uint64_t seed_count(void)
+{
+    const char *many = getenv("SIM_SEEDS");
+    return many != NULL ? strtoull(many, NULL, 10) : SEEDS;
+}
+
 static void check(const struct scenario *scenario)
 {
     const char *one = getenv("PACE_SEED");
-    uint64_t first = one != NULL ? strtoull(one, NULL, 10) : 1, count = one != NULL ? 1 : SEEDS, failed = 0;
+    uint64_t first = one != NULL ? strtoull(one, NULL, 10) : 1, count = one != NULL ? 1 : seed_count(), failed = 0;
     for (uint64_t seed = first; seed < first + count; seed++) {
         failed += run(seed, scenario, one != NULL) ? 0 : 1;
     }
@@ -185,7 +196,7 @@ static struct progress look(const struct sim_world *world, uint32_t learners)
 static void test_shown_rate(void)
 {
     enum { LOOKS_A_SECOND = 4, SECONDS = 40 };
-    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+    for (uint64_t seed = 1; seed <= seed_count(); seed++) {
         const struct scenario scenario = {
             .jitter = 0.02, .warm_interval = 1, .merge_seconds = seed % 2 == 0 ? 0.3 : 0.5};
         struct dl_rng rng;

@@ -23,7 +23,7 @@ struct buffers {
     float a[elements], b[elements], add[elements], c[elements], other[elements];
 };
 
-static double largest_error(const struct wk_gemm *g, const float *before, const float *c)
+UNIT_REFERENCE static double largest_error(const struct wk_gemm *g, const float *before, const float *c)
 {
     double worst = 0;
     for (uint32_t i = 0; i < g->m; i++) {

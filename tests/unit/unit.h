@@ -14,6 +14,9 @@
 #include <string.h>
 #include <unistd.h>
 
+/* For the inner loops of reference arithmetic, which run on one thread. */
+#define UNIT_REFERENCE __attribute__((no_sanitize_thread))
+
 /* Floats as bits: equal zeros of different sign are not equal here, and a NaN equals itself. */
 static inline bool unit_same_bits(const void *a, const void *b, size_t size)
 {
