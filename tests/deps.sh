@@ -77,7 +77,7 @@ LIST
 }
 
 groups=("$@")
-[ ${#groups[@]} -gt 0 ] || groups=(build demo pytorch test fuzz lint page vision cluster)
+[ ${#groups[@]} -gt 0 ] || groups=(build demo pytorch test fuzz lint page cluster)
 command -v dpkg-query > /dev/null || {
     echo "deps: this is not Debian; install the equivalents of:" >&2
     packages >&2

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# All of `make test`, from the build to the gates. Closes with "test: N passed, N failed".
+# All of `make test`, from installing packages to the gates. Closes with "test: N passed, N failed".
 #
 # Integration and cluster tests spend much time waiting, so they run side by side. Compiling the unit tests and the
-# static analysis share the CPUs with them at a lower priority. A step's output goes to build/log/test-STEP.log
-# and is printed when the step ends.
+# static analysis fill the gaps at a lower priority. A step's output goes to build/log/test-STEP.log and is printed
+# when the step ends.
 set -u
 cd "$(dirname "$0")/.." || exit 2
 steps=(pytorch tools build build-address integration cluster build-unit unit unit-address unit-thread lint
@@ -11,12 +11,15 @@ steps=(pytorch tools build build-address integration cluster build-unit unit uni
 
 run() { make --no-print-directory -j"$(nproc)" "$@"; }
 perform() {
+    # Huge pages spare the compiler many page faults.
+    [[ $1 != build* ]] || local -x GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=16777216
     case $1 in
         pytorch) tests/pytorch.sh ;;
         tools) images/rclone.sh && tests/cluster/build_tools.sh ;;
         build) run all ;;
         build-address) run SAN=address all ;;
         build-unit) run unit-programs && run SAN=address unit-programs && run SAN=thread unit-programs ;;
+        integration) INTEGRATION_JOBS=${INTEGRATION_JOBS:-3} run integration ;;
         cluster) run test-cluster ;;
         unit-*) run SAN="${1#unit-}" unit ;;
         *) run "$1" ;;
@@ -24,9 +27,10 @@ perform() {
 }
 in_order() { # in_order STEP...
     local step start result TIMEFORMAT='%0R s, CPU %0U + %0S s'
+    # `time` is in a subshell, or it would count the lanes that end meanwhile.
     for step; do
         start=$(date +%T)
-        if { time perform "$step" > "build/log/test-$step.log" 2>&1 < /dev/null; } 2> "build/log/test-$step.time"; then
+        if (time perform "$step" > "build/log/test-$step.log" 2>&1 < /dev/null) 2> "build/log/test-$step.time"; then
             result=ok
         else
             result=FAILED
@@ -47,9 +51,14 @@ trap 'exit 130' INT TERM
 mkdir -p build/log
 rm -f build/log/test-*.end
 echo "== the output of running steps is in build/log/test-STEP.log"
+tests/deps.sh build wheel || exit 1
 lane 0 pytorch tools
-in_order build build-address
+lane 0 build-address # First, because the cluster tests take longest.
+address_programs=$!
+tests/deps.sh || exit 1
+wait "$address_programs"
 lane 0 cluster
+in_order build
 lane 5 build-unit
 unit_programs=$!
 lane 5 lint lint-selftest
