@@ -149,9 +149,6 @@ $(BUILD)/obj/syncer/merge/%.o $(BUILD)/obj/common/tensor/codec%.o $(BUILD)/obj/w
 # Most unit tests run for less time than it takes to optimize them. The exceptions compute references or simulate.
 OPTIMIZED_TESTS := adamw blas gemm guard guard_honest kernels ledger merge merge_bits model model_steps plan_seeds
 $(call objects,$(filter-out $(OPTIMIZED_TESTS:%=tests/unit/test_%.c),$(UNIT_SRC))): OPTIMIZE := -O0 -U_FORTIFY_SOURCE -Wno-format-truncation
-ifeq ($(SAN),thread) # These loop over tensors, and without optimization every step of a loop is several calls.
-  $(call objects,$(wildcard tests/unit/test_diloco*.c) tests/unit/test_peers.c): OPTIMIZE := -Wno-format-truncation
-endif
 
 ifneq ($(findstring clang,$(CC)),)
   # clang passes over `#pragma GCC target`, by which these files name their instructions.
@@ -303,7 +300,6 @@ test-long:
 	@$(MAKE) --no-print-directory test-compat
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
-	@SIM_SEEDS=600 $(MAKE) --no-print-directory SAN=address unit ONLY=core_sim
 	@SIM_SEEDS=30 $(MAKE) --no-print-directory SAN=address unit ONLY=core_pace
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)

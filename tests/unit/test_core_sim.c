@@ -16,7 +16,7 @@
 #define SECOND INT64_C(1000000000)
 #define STEP_TOKENS 100
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
-#define SEEDS 200 /* Ten times as slow. */
+#define SEEDS 600 /* Ten times as slow. */
 #else
 #define SEEDS 2000
 #endif
