@@ -451,6 +451,15 @@ static bool is_resize_refusal(const struct op_job *job, const struct op_result *
                           strstr(result->message, "spec is immutable") != NULL);
 }
 
+void op_act_forget_refusal(struct op_job *job, enum op_owned owned)
+{
+    job->owned_refused &= ~(1u << owned);
+    if (job->owned_refused == 0) {
+        job->owned_failures = 0;
+        job->owned_problem.reason[0] = 0;
+    }
+}
+
 static void after_owned(struct op_controller *c, struct op_job *job, const struct op_action *action,
                         const struct op_result *result)
 {
@@ -473,11 +482,7 @@ static void after_owned(struct op_controller *c, struct op_job *job, const struc
     if (is_done || (owned == OP_OWNED_OUTPUT && is_resize_refusal(job, result))) {
         job->owned_done[owned] = action->digest;
         job->has_set = job->has_set || owned == OP_OWNED_SET;
-        job->owned_refused &= ~(1u << owned);
-        if (job->owned_refused == 0) {
-            job->owned_failures = 0;
-            job->owned_problem.reason[0] = 0;
-        }
+        op_act_forget_refusal(job, owned);
         op_controller_wake(c, job->key, 0);
         return;
     }

@@ -50,6 +50,8 @@ void op_turn_unexpose(struct turn *t, enum op_owned owned)
         job->objects_hash = 0; /* Look again after the answer. */
     } else if ((job->expose.existing & 1u << owned) != 0 || is_watched) {
         op_act_owned(t->c, job, owned, NULL, OP_OWNED_DELETED);
+    } else if ((job->owned_refused & 1u << owned) != 0) {
+        op_act_forget_refusal(job, owned); /* The request was under way when the spec changed. */
     }
 }
 

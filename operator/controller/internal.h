@@ -360,6 +360,7 @@ void op_saved_load_lasting(struct op_job *job);
 /* act.c. A request that cannot be sent is treated like one that was answered with an error. */
 /* Applies an owned object, or deletes it if `digest` is OP_OWNED_DELETED. */
 void op_act_owned(struct op_controller *c, struct op_job *job, enum op_owned owned, const char *text, uint64_t digest);
+void op_act_forget_refusal(struct op_job *job, enum op_owned owned);
 /* Switches the StatefulSet to the strategy OnDelete. */
 void op_act_hold_set(struct op_controller *c, struct op_job *job);
 /* Touches the StatefulSet, so that its controller does not wait out the backoff of its failed attempts. */
