@@ -159,7 +159,7 @@ def main():
     parser.add_argument("systems", nargs="*", default=list(SYSTEMS), help=f"of {', '.join(SYSTEMS)}; figures need all")
     parser.add_argument("--traces", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=225, help="length of a trace")
-    parser.add_argument("--at-once", type=int, default=4, help="runs side by side")
+    parser.add_argument("--at-once", type=int, default=3, help="runs side by side")
     parser.add_argument("--resume", action="store_true", help="do not repeat the runs that are stored")
     parser.add_argument("--keep-logs", action="store_true")
     options = parser.parse_args()
