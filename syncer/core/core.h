@@ -361,7 +361,6 @@ struct sy_core_view {
     char message[DL_WIRE_TEXT_MAX];  /* For people: "0/1 learners". */
     char warning[DL_WIRE_TEXT_MAX];  /* What is wrong although the job goes on; empty: nothing. */
     const char *degraded;            /* DL_DEGRADED_* if the warning means that training is lost; else NULL. */
-    bool warns_only_of_share;        /* The warning says no more than that the merged share is low. */
     enum dl_stop_result stop_result; /* In SY_ENDED. */
     uint32_t connected, wanted;      /* Learners. */
     bool is_warm;                    /* Interval warm-up is over. */

@@ -193,26 +193,22 @@ static void describe_training(const struct sy_core *core, char *text, size_t siz
     }
 }
 
-/* Describes what is wrong although the training goes on. */
-static void describe_trouble(const struct sy_core *core, struct sy_core_view *view)
+/* Describes what is wrong although the training goes on. Returns sy_core_view.degraded. */
+static const char *describe_trouble(const struct sy_core *core, char *text, size_t size)
 {
-    char *text = view->warning, shortfall[DL_WIRE_TEXT_MAX];
-    size_t size = sizeof view->warning;
     if (core->stall.is_reported) {
         sy_stall_text(&core->stall, text, size);
-        view->degraded = DL_DEGRADED_STALLED;
-        return;
+        return DL_DEGRADED_STALLED;
     }
     describe_training(core, text, size);
-    size_t at = strlen(text);
-    view->degraded = sy_shortfall_syncer_text(core, shortfall, sizeof shortfall);
-    if (view->degraded == NULL && sy_shortfall_text(core, shortfall, sizeof shortfall)) {
-        view->degraded = DL_DEGRADED_LOW_SHARE;
-        view->warns_only_of_share = at == 0;
-    }
-    if (view->degraded != NULL || sy_shortfall_link_text(core, shortfall, sizeof shortfall)) {
+    char shortfall[DL_WIRE_TEXT_MAX];
+    const char *reason = sy_shortfall_syncer_text(core, shortfall, sizeof shortfall);
+    reason = reason == NULL && sy_shortfall_text(core, shortfall, sizeof shortfall) ? DL_DEGRADED_LOW_SHARE : reason;
+    if (reason != NULL || sy_shortfall_link_text(core, shortfall, sizeof shortfall)) {
+        size_t at = strlen(text);
         snprintf(text + at, size - at, "%s%s", at > 0 ? "; " : "", shortfall);
     }
+    return reason;
 }
 
 void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_view *view)
@@ -265,7 +261,7 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
     if (delay != NULL) {
         snprintf(view->warning, sizeof view->warning, "%s", delay);
     } else {
-        describe_trouble(core, view);
+        view->degraded = describe_trouble(core, view->warning, sizeof view->warning);
         sy_batches_warning(&core->batches, view->warning, sizeof view->warning);
     }
 }

@@ -10,6 +10,7 @@
 #include "common/clock.h"
 #include "common/data_identity.h"
 #include "common/mem.h"
+#include "common/merged_share.h"
 #include "common/os/file.h"
 #include "common/spec/table.h"
 #include "common/text/utf8.h"
@@ -180,19 +181,19 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
     };
 }
 
-const char *sy_status_warning(const struct sy_core_view *view, const char *other, const char *failover)
+void sy_status_warning(const struct sy_core_view *view, const char *other, const char *failover,
+                       char out[DL_STATUS_WARNING_MAX])
 {
-    if (view->warning[0] != 0 && !(view->warns_only_of_share && failover[0] != 0)) {
-        return view->warning;
-    }
-    return other[0] != 0 ? other : failover;
+    const char *trouble = view->warning[0] != 0 ? view->warning : other;
+    bool is_stalled = view->degraded != NULL && strcmp(view->degraded, DL_DEGRADED_STALLED) == 0;
+    const char *first = is_stalled ? trouble : failover, *second = is_stalled ? failover : trouble;
+    snprintf(out, DL_STATUS_WARNING_MAX, "%s%s%s", first, first[0] != 0 && second[0] != 0 ? "; " : "", second);
 }
 
-static const char *warning_of(const struct sy_server *server, const struct sy_core_view *view)
+static const char *other_warning(const struct sy_server *server)
 {
     bool is_refusing = server->refusal[0] != 0 && server->now_ns - server->refusal_ns < REFUSAL_SHOWN_NS;
-    const char *other = is_refusing ? server->refusal : sy_backup_warning(server->options->backup);
-    return sy_status_warning(view, other, sy_takeover_warning(server));
+    return is_refusing ? server->refusal : sy_backup_warning(server->options->backup);
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)
@@ -202,7 +203,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     *status = numbers_of(server, &view);
     SET_TEXT(status->job, server->spec->name);
     SET_TEXT(status->message, view.message);
-    SET_TEXT(status->warning, warning_of(server, &view));
+    sy_status_warning(&view, other_warning(server), sy_takeover_warning(server), status->warning);
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
     static const char *const limits[] = {"", "link", "disk", "cpu"};
     SET_TEXT(status->tuning.limit, limits[view.tuning.limit]);

@@ -83,11 +83,6 @@ class Job:
         self.e.addresses[0] = wait(second_address, 90, "the end of the election")[0]
         self.route(self.e.addresses[0])
 
-    def losses(self) -> str:
-        """The failover's notice. The status has it unless there is a graver warning, as on a busy machine."""
-        check(bool(self.e.status().get("warning")), "the status has no warning")
-        return str(re.findall("failed over: .*", self.e.log("syncer-0"))[0])
-
     def ask_old(self, path: str, method: str = "GET") -> str:
         request = urllib.request.Request(f"http://{self.old_address}{path}", method=method,
                                          headers={"Authorization": f"Bearer {self.e.token}"})
@@ -144,7 +139,7 @@ def test_a_replacement_continues_and_the_old_syncer_is_fenced(build: str) -> Non
         job.freeze()
         job.take_over()
         after = job.train()
-        check("counters" not in job.losses(), job.losses())
+        check(after["warning"].startswith("failed over") and "counters" not in after["warning"], after["warning"])
         check(after["failover"]["term"] == 1 and after["fragments"][0]["version"] > VERSION_GAP, f"{after}")
         check(before["tokens"] < after["tokens"] and before["data"]["positions"] <= after["data"]["positions"],
               f"counters went back from {before} to {after}")
@@ -172,8 +167,8 @@ def test_learners_without_a_record_bring_only_the_weights(build: str) -> None:
         before = job.train(40)
         job.freeze()
         job.take_over()
-        job.train(12)
-        check("bans and invitations" in job.losses(), job.losses())
+        after = job.train(12)
+        check("bans and invitations" in after["warning"], after["warning"])
         job.e.signal("old", signal.SIGCONT)
         check_weights_carried_over(job, before)
         check(query(job.volume, "SELECT count(*) FROM coverage_faults") == 0, "the ledger does not balance")
@@ -225,8 +220,7 @@ def test_a_site_and_its_bans_carry_over(build: str) -> None:
         os.kill(syncer, signal.SIGSTOP)
         lost = state.rename(home.folder / "lost")
         os.kill(syncer, signal.SIGKILL)
-        wait(lambda: "failed over: " in home.read("run/logs/syncer-0.log") and home.status()["warning"], 90,
-             "the takeover")
+        wait(lambda: home.status()["warning"].startswith("failed over"), 90, "the takeover")
         home.await_merge(500)
         check((state / "invitations").read_text() == (lost / "invitations").read_text(), "the invitations changed")
         ban = re.findall(r"learner 7 .*", (lost / "generations").read_text())[0]

@@ -72,28 +72,23 @@ static void test_the_merged_share_falls_while_nothing_merges(void)
     rig_free(rig);
 }
 
-static void test_a_failover_replaces_only_the_low_share(void)
+static void test_a_failover_hides_no_warning(void)
 {
+    char text[DL_STATUS_WARNING_MAX];
     struct rig *rig = start(1);
     train(rig, 100, 1);
     struct sy_core_view view = rig_view(rig);
-    CU_ASSERT_STRING_EQUAL(sy_status_warning(&view, "", "failed over"), "failed over");
-    CU_ASSERT_STRING_EQUAL(sy_status_warning(&view, "upload failed", "failed over"), "upload failed");
+    sy_status_warning(&view, "", "failed over", text);
+    CU_ASSERT_STRING_EQUAL(text, "failed over");
+    sy_status_warning(&view, "upload failed", "", text);
+    CU_ASSERT_STRING_EQUAL(text, "upload failed");
+    sy_status_warning(&view, "upload failed", "failed over", text);
+    CU_ASSERT_STRING_EQUAL(text, "failed over; upload failed");
     train(rig, 1200, NAN);
     view = rig_view(rig);
-    CU_ASSERT_PTR_NOT_NULL(strstr(sy_status_warning(&view, "upload failed", "failed over"), "merging has stopped"));
-    rig_free(rig);
-
-    rig = start(1);
-    train(rig, 100, 1);
-    for (int step = 0; step < 60; step++) { /* The learner leaves with this work unmerged. */
-        rig_tick(rig, rig->step_ns);
-        rig_step(rig, 0);
-    }
-    sy_core_on_leave(rig->core, rig->now_ns, 0, SY_LEAVE_GOODBYE);
-    view = rig_view(rig);
-    CU_ASSERT_PTR_NOT_NULL(strstr(sy_status_warning(&view, "upload failed", ""), "reached the model"));
-    CU_ASSERT_STRING_EQUAL(sy_status_warning(&view, "", "failed over"), "failed over");
+    sy_status_warning(&view, "upload failed", "failed over", text);
+    const char *stall = strstr(text, "merging has stopped"), *notice = strstr(text, "; failed over");
+    CU_ASSERT(stall != NULL && notice != NULL && stall < notice);
     rig_free(rig);
 }
 
@@ -161,8 +156,7 @@ static void test_a_slow_disk_or_cpu_is_named(void)
     dl_layout_free(layout);
 }
 
-UNIT_MAIN("core_stall",
-          {"a failover replaces only the warning of a low share", test_a_failover_replaces_only_the_low_share},
+UNIT_MAIN("core_stall", {"a failover hides no warning", test_a_failover_hides_no_warning},
           {"a slow disk or CPU is named", test_a_slow_disk_or_cpu_is_named},
           {"the merged share falls while nothing merges", test_the_merged_share_falls_while_nothing_merges},
           {"a learner that never comes blocks nothing", test_a_learner_that_never_comes_blocks_nothing},
