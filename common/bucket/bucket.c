@@ -120,8 +120,12 @@ enum dl_rc dl_bucket_get(const struct dl_bucket *bucket, const char *path, const
 enum dl_rc dl_bucket_read(const struct dl_bucket *bucket, const char *path, struct dl_buf *out, struct dl_err *err)
 {
     struct location at;
-    enum dl_rc rc =
-        dl_rclone_run(bucket, (const char *const[]){"cat", remote(bucket, path, &at), NULL}, REQUEST_NS, out, err);
+    const char *const words[] = {"cat", remote(bucket, path, &at), NULL};
+    enum dl_rc rc = dl_rclone_run(bucket, words, REQUEST_NS, out, err);
+    /* rclone takes a missing file for a folder. On a file system, it fails if the file appears before it lists that. */
+    if (rc == DL_ENET && out->size == 0 && strstr(err->text, "not a directory") != NULL) {
+        rc = dl_rclone_run(bucket, words, REQUEST_NS, out, err);
+    }
     return rc == DL_ENOTFOUND && out->size == 0 ? DL_OK : rc;
 }
 

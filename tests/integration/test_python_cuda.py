@@ -182,20 +182,22 @@ def normalized():
 def train_without_waits(place):
     """Trains until a joiner was served, and returns the steps in which the host has waited for their own kernels."""
     os.environ["DILOCO_BASE_COPY"], state_files.INTERVAL_MIN, state_files.TIME_SHARE = place, 0, float("inf")
-    model, waited, sleep = normalized(), [], time.sleep
+    model, waited, sleep, turn = normalized(), [], time.sleep, threading.Lock()
     optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.5)
     scaler = torch.amp.GradScaler(init_scale=4.0)
 
     def poll(seconds):  # The training thread must not wait for the transfer thread, which waits for this step.
-        if time.monotonic() > deadline or os.path.exists("ending"):
-            runtime.fake_hold(0)
+        with turn:  # Otherwise the deadline of one step could end the hold of the next.
+            if time.monotonic() > deadline or os.path.exists("ending"):
+                runtime.fake_hold(0)
         sleep(seconds)
 
     devices.time, deadline = types.SimpleNamespace(monotonic=time.monotonic, sleep=poll), float("inf")
     with diloco.Learner(model, optimizer=optimizer) as own:
         while not own.ended:
             is_ordinary = own.steps > 10 and own.steps % learner.LOOKS_EVERY > 0
-            deadline = time.monotonic() + 30 * is_ordinary
+            with turn:
+                deadline = time.monotonic() + 30 * is_ordinary
             with held(DEFAULT_STREAMS) as waits:
                 loss = scaler.scale(model[:2](torch.randn(4, 160, device="cuda")).square().mean())
                 for tensor in model.parameters():

@@ -1,4 +1,4 @@
-/* Tests that each run of rclone gets the current content of a mounted Secret. A script stands in for rclone. */
+/* Tests that rclone gets the current content of a mounted Secret, and is retried after a race. A script stands in. */
 #include <sys/stat.h>
 
 #include "common/bucket/bucket.h"
@@ -50,4 +50,22 @@ static void test_rotated_keys_reach_the_next_transfer(void)
     dl_folder_remove(folder);
 }
 
-UNIT_MAIN("bucket_secret", {"rotated keys reach the next transfer", test_rotated_keys_reach_the_next_transfer})
+static void test_a_file_that_appears_while_it_is_read(void)
+{
+    struct dl_bucket bucket;
+    struct dl_err err;
+    struct dl_buf out;
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary(P_tmpdir, folder, &err), DL_OK);
+    write_file("rclone", "#!/bin/sh\n[ -e \"$0.ran\" ] && echo lease && exit\n: > \"$0.ran\"\n"
+                         "echo 'readdirent writer.json: not a directory' >&2\nexit 1\n");
+    setenv("PATH", folder, 1);
+    unsetenv(DL_ENV_BUCKET_SECRET);
+    dl_buf_init(&out, 1024);
+    CU_ASSERT_EQUAL_FATAL(dl_bucket_init(&bucket, "s3://runs", "http://127.0.0.1:1", &err), DL_OK);
+    CU_ASSERT(dl_bucket_read(&bucket, "writer.json", &out, &err) == DL_OK && strcmp(out.data, "lease\n") == 0);
+    dl_buf_release(&out);
+    dl_folder_remove(folder);
+}
+
+UNIT_MAIN("bucket_secret", {"a file that appears while it is read", test_a_file_that_appears_while_it_is_read},
+          {"rotated keys reach the next transfer", test_rotated_keys_reach_the_next_transfer})
