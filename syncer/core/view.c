@@ -162,7 +162,7 @@ static void describe(const struct sy_core *core, char *text, size_t size)
         if (core->warmup.is_provisional) {
             snprintf(text, size, "warm-up, whose length is measured at the first sync");
         } else {
-            snprintf(text, size, "warm-up step %llu of %llu", (unsigned long long)core->claims.step,
+            snprintf(text, size, "warm-up step %llu of %llu", (unsigned long long)sy_warm_step(&core->warmup),
                      (unsigned long long)dl_warmup_end(&core->warmup.plan));
         }
         break;

@@ -62,11 +62,17 @@ void sy_warm_connect(struct sy_warmup *warmup, uint32_t m)
     warmup->members[m].wait_seconds = -1;
 }
 
+/* A restarted learner counts from step 0 again, so under preemptions the syncs may have covered more than any learner. */
+uint64_t sy_warm_step(const struct sy_warmup *warmup)
+{
+    return DL_MAX(warmup->claims->step, warmup->synced_steps);
+}
+
 static uint32_t stage_interval(const struct sy_warmup *warmup)
 {
     const struct dl_warmup *plan = &warmup->plan;
     uint32_t stage = 0;
-    while (stage + 1 < plan->count && warmup->claims->step >= plan->stages[stage].end) {
+    while (stage + 1 < plan->count && sy_warm_step(warmup) >= plan->stages[stage].end) {
         stage++;
     }
     return plan->stages[stage].interval;
@@ -100,7 +106,7 @@ static const char *reason_to_end(const struct sy_warmup *warmup)
         return NULL;
     }
     least = sy_version_without_gaps(least, warmup->rounds->merged / DL_MAX(warmup->shard->fragment_count, 1u));
-    return warmup->claims->step >= dl_warmup_end(&warmup->plan) ? "its steps are done"
+    return sy_warm_step(warmup) >= dl_warmup_end(&warmup->plan) ? "its steps are done"
            : least > dl_warmup_syncs(&warmup->plan)             ? "its rounds are done"
            : warmup->costs_too_much                             ? "syncs of all fragments cost too much time here"
                                                                 : NULL;
@@ -114,7 +120,7 @@ void sy_warm_check_end(struct sy_warmup *warmup)
         warmup->is_over = true;
         sy_pace_restart(warmup->pace);
         sy_queue_note(warmup->shard->queue, false, "warm-up is over step=%llu why=\"%s\"",
-                      (unsigned long long)warmup->claims->step, why);
+                      (unsigned long long)sy_warm_step(warmup), why);
     }
 }
 
@@ -303,6 +309,7 @@ bool sy_warm_awaits(const struct sy_warmup *warmup, uint32_t local, uint32_t m)
  * The first costs say little, so the interval at most doubles with each. */
 void sy_warm_prepare(struct sy_warmup *warmup)
 {
+    warmup->synced_steps += warmup->interval;
     sy_warm_measure(warmup);
     take_cost(warmup);
     warmup->costs_too_much = warmup->costs_too_much || costs_too_much(warmup);
@@ -335,7 +342,7 @@ struct sy_limits sy_warm_limits(struct sy_warmup *warmup, uint32_t m)
     if (m != SY_NO_MEMBER && steps == 0) {
         return SY_NO_LIMITS;
     }
-    bool is_last = warmup->claims->step + interval >= dl_warmup_end(&warmup->plan) || reason_to_end(warmup) != NULL;
+    bool is_last = sy_warm_step(warmup) + interval >= dl_warmup_end(&warmup->plan) || reason_to_end(warmup) != NULL;
     warmup->binds = warmup->binds || !is_last;
     double sync_seconds = fmax(means->store, 0) + fmax(means->spread, 0) + fmax(means->transfer, 0);
     double wait = fmin(2 * sy_seconds(sy_warm_stall_ns(warmup)) + 2 * sync_seconds, sync_of(warmup)->timeout_seconds);

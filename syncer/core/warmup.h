@@ -47,6 +47,7 @@ struct sy_warmup {
     bool binds; /* Some learner was told to wait for the next pull. */
     bool costs_too_much;
     uint32_t interval;              /* As of the last sync; 0: there was none. */
+    uint64_t synced_steps;          /* The sum of the intervals between this process's syncs. */
     int64_t opened_ns, released_ns; /* When the last sync's rounds were opened and committed. */
     double costs[SY_WARM_COSTS];    /* Seconds for which the last syncs held everybody up. */
     uint64_t cost_count;
@@ -58,6 +59,7 @@ void sy_warm_begin_measuring(struct sy_warmup *warmup);
 void sy_warm_measure(struct sy_warmup *warmup);
 void sy_warm_assign(struct sy_warmup *warmup, uint32_t m);
 void sy_warm_connect(struct sy_warmup *warmup, uint32_t m);
+uint64_t sy_warm_step(const struct sy_warmup *warmup); /* How far the warm-up has come. */
 void sy_warm_check_end(struct sy_warmup *warmup);
 
 bool sy_warm_blocks(const struct sy_warmup *warmup);         /* Warm-up is on, and learners wait for its rounds. */

@@ -19,6 +19,7 @@
 #define RIG_STEP_TOKENS 100
 
 struct rig_member { /* As the learner would know it. */
+    uint64_t waited_ns;
     uint64_t step, tokens;
     uint64_t version[16], applied_step[16], applied_tokens[16];
     uint64_t busy_ns, transfer;
@@ -229,6 +230,7 @@ static inline void rig_meta(struct rig *rig, uint32_t member)
                                 .loss = 2.0f,
                                 .step_ns = (uint64_t)rig->step_ns,
                                 .busy_ns = m->busy_ns,
+                                .waited_ns = m->waited_ns,
                                 .awaits_pull = m->pull_by > 0 && m->step >= m->pull_by};
     for (uint32_t p = 0; p < rig->spec->sync.fragments; p++) {
         meta.fragments[meta.fragment_count++] =

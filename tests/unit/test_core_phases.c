@@ -1,5 +1,6 @@
 /* Tests the syncer's core in its special phases: the first state, interval warm-up, synchronous rounds, commits that
  * are delayed, and what it estimates. */
+#include "common/spec/warmup.h"
 #include "tests/unit/core_rig.h"
 
 /* --- seeding ------------------------------------------------------------------------------------------------------ */
@@ -359,6 +360,55 @@ static void test_warmup_waits_for_nobody_who_only_talks(void)
     rig_free(rig);
 }
 
+/* A new process of learner 0, which counts from step 0. */
+static uint32_t restart_learner(struct rig *rig, uint32_t member, uint64_t nonce)
+{
+    sy_core_on_leave(rig->core, rig->now_ns, member, SY_LEAVE_GOODBYE);
+    rig_event(rig);
+    struct dl_wire_hello hello = rig_hello_of(rig, 0, nonce);
+    CU_ASSERT_EQUAL_FATAL(rig_hello(rig, &hello, &member), DL_OK);
+    rig->members[member] = (struct rig_member){.pull_within = DL_UNBOUNDED};
+    for (uint32_t p = 0; p < 4; p++) {
+        rig_apply(rig, member, p);
+    }
+    rig_meta(rig, member);
+    return member;
+}
+
+/* Waiting stretches the interval, so the rounds do not end the warm-up in time either. */
+static void test_warmup_ends_although_learners_restart(void)
+{
+    struct rig *rig = rig_spec();
+    rig->spec->sync.warmup.steps = 90;
+    rig->spec->sync.warmup.interval = 1;
+    rig_start(rig);
+    rig_seed(rig, 1);
+    struct dl_warmup plan;
+    dl_warmup_plan(&rig->spec->sync, 90, &plan);
+    uint32_t member = 0, steps = 0;
+    for (; rig_view(rig).phase != SY_TRAINING && steps < 1000; steps++) {
+        rig->now_ns += rig->step_ns;
+        rig_step(rig, member);
+        bool has_synced = false;
+        for (uint32_t p = 0; p < 4; p++) {
+            struct sy_fragment_view view;
+            CU_ASSERT_TRUE_FATAL(sy_core_fragment(rig->core, p, &view));
+            if (view.round_open) {
+                CU_ASSERT_EQUAL(rig_push(rig, member, p, view.open_round, 1), DL_VERDICT_ACCEPTED);
+                rig_commit(rig, p);
+                rig_apply(rig, member, p);
+                has_synced = true;
+            }
+        }
+        rig->members[member].waited_ns += has_synced ? (uint64_t)rig->step_ns / 7 : 0;
+        if (has_synced && rig->members[member].step >= 40) {
+            member = restart_learner(rig, member, 1000 + steps);
+        }
+    }
+    CU_ASSERT(steps >= dl_warmup_end(&plan) - 8 && steps <= dl_warmup_end(&plan) + 8);
+    rig_free(rig);
+}
+
 static void test_no_second_warmup_after_a_restart(void)
 {
     static const struct {
@@ -642,6 +692,7 @@ UNIT_MAIN(
     {"warm-up waits for nobody", test_warmup_waits_for_nobody_long},
     {"warm-up does not wait for talk", test_warmup_waits_for_nobody_who_only_talks},
     {"warm-up lets go by stages", test_warmup_lets_go_by_stages},
+    {"warm-up ends although learners restart", test_warmup_ends_although_learners_restart},
     {"no second warm-up", test_no_second_warmup_after_a_restart},
     {"no second warm-up with a longer budget", test_no_second_warmup_with_a_longer_budget},
     {"synchronous", test_synchronous_form},
