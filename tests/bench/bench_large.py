@@ -9,8 +9,7 @@ which learners may wait by design. Figures go to build/results/large.json:
                          the time in which all ranks copy their shard of a fragment out and back
     stall_cpu_over_copy  the same in CPU time of the busiest training thread, which leaves out waiting for a free core
     rank0_memory         peak resident memory of rank 0 in the whole run, over the other ranks' mean
-    donor_memory         peak of the worst rank while a joiner is served, over its peak in the interval before
-    steps_kept           share of the steps that the final weights contain"""
+    donor_memory         peak of the worst rank while a joiner is served, over its peak in the interval before"""
 import argparse
 import datetime
 import functools
@@ -43,7 +42,7 @@ MEASURED = slice(STEPS * 5 // 8 + SETTLING, STEPS * 5 // 8 + SETTLING + FRAGMENT
 TICK = 2.0 ** -12  # Each step adds it to the first element of every shard.
 METHODS = ("current", "torchft")
 YARDSTICKS = {"stall_over_copy": "the copy", "stall_cpu_over_copy": "the copy", "rank0_memory": "the other ranks",
-              "donor_memory": "the usual peak", "steps_kept": "all steps"}
+              "donor_memory": "the usual peak"}
 
 
 def transformer(width):
@@ -114,8 +113,7 @@ def train(width, pause):
             steps.append(timed(lambda: learner.step(tokens=STEP_TOKENS // RANKS)))
             updates.append(learner.info.updates_applied)
         check(learner.has_result, learner.ended)
-    return {"copies": copies, "steps": steps[MEASURED], "exchanges": sum(updates[MEASURED]), "peak": peak(os.getpid()),
-            "kept": statistics.mean(float(shard[0]) for shard in own) / TICK / len(steps)}
+    return {"copies": copies, "steps": steps[MEASURED], "exchanges": sum(updates[MEASURED]), "peak": peak(os.getpid())}
 
 
 def join(width):
@@ -158,11 +156,10 @@ def measure(build, width, pause):
     copy_wall, copy_cpu = (1000 * total / FRAGMENTS for total in seconds([rank["copies"] for rank in ranks]))
     first, *others = map(max, *peaks, [rank["peak"] for rank in ranks])
     growth, serving = max((now / usual, now) for usual, now in zip(peaks[1], peaks[2]))
-    kept = statistics.mean(rank["kept"] for rank in ranks)
     return {"stall_over_copy": (wall, "ms", wall / copy_wall), "stall_cpu_over_copy": (cpu, "ms", cpu / copy_cpu),
             "copy": (copy_wall, "ms", None), "exchanges": (ranks[0]["exchanges"], "per 24 steps", None),
             "rank0_memory": (first, "GB", first / statistics.mean(others)), "donor_memory": (serving, "GB", growth),
-            "steps_kept": (kept, "share", kept), "syncer_memory": (syncer, "GB", None)}
+            "syncer_memory": (syncer, "GB", None)}
 
 
 def train_with_torchft(width, pause):

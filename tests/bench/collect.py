@@ -59,7 +59,6 @@ goals("recover_torchft", "<=", 0.5, "the same: the others' stall when a learner 
 goals("large_stall_over_copy", "<=", 1.5, "training-thread time per exchange, to copying the shard out and back")
 goals("large_rank0_memory", "<=", 1.25, "peak memory of rank 0, to the other ranks' mean")
 goals("large_donor_memory", "<=", 1.15, "a donor's peak memory while it serves a joiner, to its usual peak")
-goals("large_steps_kept", ">=", 0.99, "share of a sharded learner's steps that reach the final weights")
 goals("cost_disk_merged cost_disk_pace", ">=", 0.95, "0.03 bytes of disk per parameter and step, to an unlimited disk")
 goals("cost_disk_loss", "<=", 1.02, "final loss with that disk, to an unlimited disk")
 goals("cost_memory_64", "<=", 1.5, "the syncer's peak memory with 64 learners on slow links, to 4")

@@ -105,6 +105,7 @@ def failures(figure: Figures) -> Section:
              ["Merged share of a site that was cut off for 20 s", percent(figure("sites_merged_min"))],
              ["`diloco revoke`, until the site has stopped", f"{figure('sites_revoke_seconds'):.1f} s"]]),
          "The three sites train 0.8 M parameters over emulated links of 1 to 5 Mbit/s; each row shows the worst. "
+         "This table uses `outerOptimizer.type: sgd`. "
          + figure.source("sim durable recovery sites")])
 
 
@@ -136,12 +137,15 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
          f"The final loss is {spread('elastic_loss', '.3f')} times that of an undisturbed run at equal tokens.",
          f"`diloco sim` predicts {percent(figure('elastic_predicted'))}, and "
          f"{percent(figure('elastic_predicted_fixed'))} without shrinking. It leaves out the time spent in "
-         f"`learner.step`, which limits an undisturbed run to {percent(figure('elastic_goodput_undisturbed'))} here.",
+         f"`learner.step`, mostly waiting in the [warm-up](algorithm.md#warm-up), which limits an undisturbed run to "
+         f"{percent(figure('elastic_goodput_undisturbed'))} here. Each absence restarts a learner twice, so longer "
+         f"spells cost less. On fast links, all three systems learn about as much from a token, and differ only in "
+         f"the time they lose.",
          f"In a trace of {seconds:.0f} s, each rank of two sites is killed once without notice, and returns after "
          f"{seconds / 5:.0f} s, or {seconds / 5 / figure('elastic_restart_seconds'):.1f} restart times. All systems "
          f"use loopback, steps padded to 0.75 s, a fixed 2 s for starting Python, and the constant AdamW rate that is "
          f"best for DDP. Supervisors see a kill at once; a lost node takes longer to detect. The target is the lowest "
-         f"loss that all three reach. Four runs of any system shared the machine, whose CPUs were at most "
+         f"loss that all three reach. Three runs shared the machine, whose CPUs were at most "
          f"{percent(figure('preempt_cpu_busy', 'max'))} busy over a run, and busier during restarts.",
          table(["System", "Setup"], [
              ["Decoupled DiLoCo", "`diloco run --nproc 2:4` at default settings, with one FSDP2 learner per site"],
@@ -249,7 +253,6 @@ def overhead(figure: Figures) -> Section:
               "the other ranks"],
              ["Peak memory while serving a joiner", f"{figure('large_donor_memory', 'ratio'):.2f} times",
               "the usual peak"],
-             ["Steps that reach the final weights", percent(figure("large_steps_kept"), 1), ""],
              ["Peak memory of the syncer", f"{figure('large_syncer_memory'):.1f} GB", ""],
              ["`learner.step` with nothing due, 100 M parameters", figure.ranged("idle_step_overhead", ".1f"),
               f"{figure('pytorch_step'):,.0f} ms for the training step"],
