@@ -62,7 +62,7 @@ void sy_warm_connect(struct sy_warmup *warmup, uint32_t m)
     warmup->members[m].wait_seconds = -1;
 }
 
-/* A restarted learner counts from step 0 again, so under preemptions the syncs may have covered more than any learner. */
+/* A restarted learner counts from step 0 again, so the syncs may have covered more steps than any learner. */
 uint64_t sy_warm_step(const struct sy_warmup *warmup)
 {
     return DL_MAX(warmup->claims->step, warmup->synced_steps);
