@@ -105,7 +105,7 @@ def failures(figure: Figures) -> Section:
              ["Merged share of a site that was cut off for 20 s", percent(figure("sites_merged_min"))],
              ["`diloco revoke`, until the site has stopped", f"{figure('sites_revoke_seconds'):.1f} s"]]),
          "The three sites train 0.8 M parameters over emulated links of 1 to 5 Mbit/s; each row shows the worst. "
-         "This table uses `outerOptimizer.type: sgd`. "
+         "The table was measured with the outer optimizer `sgd`, which is not the default. "
          + figure.source("sim durable recovery sites")])
 
 
