@@ -24,7 +24,7 @@ from torchdata.stateful_dataloader import StatefulDataLoader  # noqa: E402
 
 import diloco  # noqa: E402
 from diloco import library  # noqa: E402
-from diloco._runtime.progress import Progress  # noqa: E402
+from diloco._core.progress import Progress  # noqa: E402
 from lib.number_learner import train_on_numbers  # noqa: E402
 
 ITEMS = 600

@@ -1,34 +1,34 @@
-"""Decoupled DiLoCo for PyTorch: a model trains as a learner of an ensemble whose members come and go.
-
-    learner = diloco.Learner(model)
-    ...after each step of the optimiser:
-    if not learner.step(tokens=batch.numel(), loss=loss):
-        break
-
-Learner and Evaluator say the rest."""
+"""Decoupled DiLoCo: a model trains as one of several learners, which may come and go. See `Learner`."""
 import importlib
+import importlib.util
 import sys
+from typing import TYPE_CHECKING
 
-from . import _moved, last_words, library
-from ._data.stream import Stream
-from ._runtime import run_warnings as _run_warnings
-from .data import Sampler
-from .evaluator import Evaluator
-from .learner import Learner
-from .library import Error, JobAbsent, JobFailed, Refused, in_job
+from . import _moved
+from ._core import last_words as _last_words, run_warnings as _run_warnings
+from ._core.library import Error, JobAbsent, JobFailed, Refused, in_job, log as _log
+
+if TYPE_CHECKING:
+    from ._data.stream import Stream
+    from .data import Sampler
+    from .evaluator import Evaluator
+    from .learner import Learner
 
 __all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Stream"]
 
 sys.meta_path.append(_moved.Finder())
 if in_job():
-    last_words.keep()
-library.log.addFilter(_run_warnings.forward)
+    _last_words.keep()
+_log.addFilter(_run_warnings.forward)
 
-# What needs another package is imported when it is first asked for.
-_LATER = {"TrainerCallback": ".huggingface", "LightningCallback": ".lightning"}
+# What needs PyTorch or another framework is imported on first use.
+_LATER = {"Evaluator": ".evaluator", "Learner": ".learner", "Sampler": ".data", "Stream": "._data.stream",
+          "TrainerCallback": ".huggingface", "LightningCallback": ".lightning"}
 
 
 def __getattr__(name):
-    if name not in _LATER:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(_LATER[name], __name__), name)
+    if name in _LATER:
+        return getattr(importlib.import_module(_LATER[name], __name__), name)
+    if name.isidentifier() and importlib.util.find_spec(f"{__name__}.{name}"):
+        return importlib.import_module(f"{__name__}.{name}")
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

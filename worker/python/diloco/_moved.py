@@ -12,12 +12,14 @@ _SUBPACKAGES = {
     "_state": "objects optimizer_state schedule state_exchange state_files step_scale training_state",
     "_data": "bookmarks feed fingerprint leases loaders stream stream_parts stream_reader",
     "_model": "description fsdp1 mirrors stages unexchanged unsupported",
-    "_runtime": "control job network progress run_warnings watchdog",
+    "_runtime": "control network",
+    "_core": "job progress run_warnings watchdog",
     "_trainers": "trainer_folders trainer_schedule",
 }
 PATHS = {f"diloco._{name}": f"diloco.{package}.{name}"
          for package, names in _SUBPACKAGES.items() for name in names.split()}
-PATHS["diloco._selftest_learners"] = "diloco._selftest.learners"
+PATHS.update({f"diloco._runtime.{name}": f"diloco._core.{name}" for name in _SUBPACKAGES["_core"].split()})
+PATHS.update({"diloco._selftest_learners": "diloco._selftest.learners", "diloco.last_words": "diloco._core.last_words"})
 
 
 class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):

@@ -17,7 +17,7 @@ import sys
 import torch
 from torch.utils.data import DataLoader
 
-from . import library
+from ._core import library
 from ._data import fingerprint, loaders
 from ._data.order import JobOrder, ScriptOrder, TorchOrder
 from ._data.stream import Stream

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import time
 
-from . import library
+from ._core import library
 from .member import Member
 from .ranks import PATIENCE
 

@@ -6,7 +6,7 @@ import hashlib
 import torch
 
 from . import shards
-from .library import BUFFER, Error, log
+from ._core.library import BUFFER, Error, log
 
 SAMPLES = 16
 

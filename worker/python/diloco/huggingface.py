@@ -12,18 +12,18 @@ import torch
 import transformers
 
 from . import chance
+from ._core.job import manifest_settings, planned_learners, require_tokens
+from ._core.library import Error, in_job, log
 from ._data import loaders
 from ._data.stream import Stream
 from ._model import pretrained
 from ._model.description import exported_config
-from ._runtime.job import manifest_settings, planned_learners, require_tokens
 from ._trainers import tokens as counting
 from ._trainers import trainer_folders
 from ._trainers.driver import Driver
 from ._trainers.plan import Plan
 from ._trainers.trainer_schedule import Lengths, Schedule
 from .data import Sampler
-from .library import Error, in_job, log
 
 
 class TrainerCallback(transformers.TrainerCallback):

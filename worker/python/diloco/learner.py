@@ -13,11 +13,12 @@ import time
 
 import torch
 
-from . import chance, library, parameters
+from . import chance, parameters
+from ._core import library
+from ._core.progress import Progress
 from ._data.feed import Feed
 from ._exchange.shard_exchange import reshard
 from ._model import fsdp1, stages
-from ._runtime.progress import Progress
 from ._state.optimizer_watch import OptimizerWatch
 from ._state.step_scale import StepScale
 from .member import Member, on_host

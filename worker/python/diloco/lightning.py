@@ -8,11 +8,11 @@ try:
 except ImportError:  # Its older name.
     import pytorch_lightning as pl
 
-from ._runtime.job import manifest_settings, require_tokens
+from ._core.job import manifest_settings, require_tokens
+from ._core.library import Error, Refused, in_job, log
 from ._trainers import tokens as counting
 from ._trainers.driver import Driver
 from ._trainers.lightning_loop import FitLoop
-from .library import Error, Refused, in_job, log
 
 
 def count_tokens(batch):

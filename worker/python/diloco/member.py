@@ -11,18 +11,18 @@ import weakref
 
 import torch
 
-from . import library, parameters
+from . import parameters
+from ._core import job, library
+from ._core.library import Error
+from ._core.watchdog import Watchdog
 from ._exchange import memory
 from ._exchange.shard_exchange import ShardExchange, reshard
 from ._model import fsdp1, stages, unsupported
 from ._model.description import Description
 from ._model.unexchanged import Unexchanged
-from ._runtime import job
-from ._runtime.watchdog import Watchdog
 from ._state.family import Family
 from ._state.training_state import TrainingState
 from ._state.weight_copies import WeightCopies
-from .library import Error
 from .ranks import FAILED, PATIENCE, READ, RESULT, WRITE, Ranks
 
 TRAINER_MAX = 95  # Characters of the text that tells the job what computes.

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import torch
 
-from .library import log
+from ._core.library import log
 from .shards import local
 
 

@@ -10,10 +10,10 @@ import re
 
 import torch
 
-from . import library
+from ._core import library
+from ._core.library import Error
 from ._model import fsdp1, stages
 from ._model.mirrors import BufferMirror, ParameterMirror
-from .library import Error
 from .shards import Box, Held, local
 
 # What wrappers put into the names of parameters. DDP's "module." is found by the wrapper's type, since a model may have

@@ -20,9 +20,9 @@ import weakref
 import torch
 import torch.distributed as dist
 
+from ._core.library import Error, Info
 from ._runtime.control import Control
 from ._runtime.network import gloo_address, gloo_interface
-from .library import Error, Info
 
 # What the leader may order. PLAN and TASK name a fragment; RESULT and FAILED end a call.
 PLAN, READ, WRITE, RESULT, FAILED, PATIENCE, TASK = range(7)

@@ -13,12 +13,18 @@ box. Each such meeting is one strided copy, however many elements it has:
 Pure: no process talks to another here."""
 from __future__ import annotations
 
+import ctypes
 import dataclasses
 import math
 
 import torch
 
-from .library import Error
+from ._core.library import Error
+
+
+def floats(address, count):
+    """Return the float32 values at an address as a tensor that shares this memory."""
+    return torch.frombuffer((ctypes.c_float * count).from_address(address), dtype=torch.float32)
 
 
 @dataclasses.dataclass(frozen=True)

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import torch
 
-from ..library import log
+from .._core.library import log
 
 _KEPT = 256  # The newest ones reach back further than any lease that can still be returned.
 

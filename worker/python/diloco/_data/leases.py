@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from .. import library
+from .._core import library
 
 _WAIT_SECONDS = 5.0  # For a lease that has been requested; as long as libdiloco waits for the first one.
 _POLL_SECONDS = 0.002

@@ -10,7 +10,7 @@ import torch.distributed as dist
 from torch.utils.data import BatchSampler, DistributedSampler, IterableDataset, RandomSampler, SequentialSampler
 
 from .. import chance
-from .._runtime.job import admits_older_packages, planned_learners
+from .._core.job import admits_older_packages, planned_learners
 from .order import JobOrder, ScriptOrder, TorchOrder
 
 _CHOSEN_SEED_MAX = 1 << 32  # PyTorch seeds itself with a larger number.

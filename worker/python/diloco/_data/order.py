@@ -12,7 +12,8 @@ from typing import Any
 
 import torch
 
-from .. import chance, library
+from .. import chance
+from .._core import library
 from . import fingerprint
 
 UNLEASED_FIRST = 1 << 60  # WK_UNLEASED_FIRST: a learner without a lease gets random positions from here on.

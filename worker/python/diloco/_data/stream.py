@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
-from .. import chance, library
-from .._runtime.job import admits_older_packages
+from .. import chance
+from .._core import library
+from .._core.job import admits_older_packages
 from ..ranks import Ranks
 from . import fingerprint, loaders
 from .bookmarks import Bookmarks

@@ -16,7 +16,8 @@ from typing import Any, Protocol
 
 import torch
 
-from .. import chance, library
+from .. import chance
+from .._core import library
 from ..ranks import Ranks
 from . import fingerprint
 from .bookmarks import Bookmarks, Place

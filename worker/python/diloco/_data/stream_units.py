@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from ..library import log
+from .._core.library import log
 from ..ranks import Ranks
 from . import fingerprint
 from .stream_lanes import Layout, Shares, probe

@@ -9,7 +9,7 @@ import math
 
 import torch
 
-from .. import library
+from .._core import library
 
 FLOAT32, BF16, INT8, INT4, INT2 = range(5)  # enum diloco_codec
 BLOCK = 256

@@ -15,7 +15,7 @@ from typing import Any
 
 import torch
 
-from ..library import Error
+from .._core.library import Error
 
 DEVICE_SHARE_MAX = 0.1  # The base copy stays on a GPU if it takes at most this share of its memory.
 SPARES = 3  # Free host buffers that are kept when none of them fits.

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 import torch
 
-from .. import library, shards
+from .. import shards
+from .._core import library
 from ..parameters import Exchanged
 from . import codec as _codec
 from .orthogonal import Matrices

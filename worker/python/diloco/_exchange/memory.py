@@ -10,8 +10,7 @@ import socket
 
 import torch
 
-from .. import library
-from .._runtime import job
+from .._core import job, library
 from ..ranks import Ranks
 from .shard_exchange import ShardExchange
 

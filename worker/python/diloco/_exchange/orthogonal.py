@@ -11,7 +11,8 @@ from collections.abc import Iterator, Sequence
 
 import torch
 
-from .. import library, shards
+from .. import shards
+from .._core import library
 from ..parameters import Exchanged
 from .strips import Share, Strip
 

@@ -21,10 +21,10 @@ from typing import Any
 
 import torch
 
-from .. import library
+from .._core import library
+from .._core.library import Error, Task
 from .._state.weight_copies import WeightCopies
 from ..holdings import Holdings
-from ..library import Error, Task
 from ..parameters import Exchanged
 from ..ranks import PLAN, TASK, Ranks
 from ..shards import local

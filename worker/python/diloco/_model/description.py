@@ -17,8 +17,8 @@ from typing import Any
 import torch
 
 from .. import parameters
-from .._runtime import job
-from ..library import log
+from .._core import job
+from .._core.library import log
 from ..ranks import Ranks
 from ..shards import local
 from . import fsdp1, pretrained, stages

@@ -10,8 +10,8 @@ from typing import Any
 
 import torch
 
+from .._core.library import Error
 from .._state import objects
-from ..library import Error
 from ..shards import Box, Held
 
 _WRAPPERS: weakref.WeakKeyDictionary[torch.nn.Module, list[weakref.ref[Any]]] = weakref.WeakKeyDictionary()

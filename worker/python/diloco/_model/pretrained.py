@@ -16,8 +16,8 @@ from typing import Any
 
 import torch
 
+from .._core.library import log
 from .._data.loaders import is_a
-from ..library import log
 from .fsdp1 import is_flattened
 from .unexchanged import raw
 

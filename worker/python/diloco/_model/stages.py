@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 
 import torch
 
+from .._core.library import Error
 from .._state import objects
-from ..library import Error
 from ..ranks import Ranks
 
 T = TypeVar("T")

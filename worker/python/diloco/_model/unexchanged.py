@@ -7,7 +7,7 @@ import hashlib
 import torch
 
 from .. import parameters
-from ..library import log
+from .._core.library import log
 from ..ranks import Ranks
 from ..shards import Held
 from . import stages

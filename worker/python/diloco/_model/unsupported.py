@@ -5,7 +5,7 @@ from typing import Any
 
 import torch
 
-from ..library import Error, log
+from .._core.library import Error, log
 from ..parameters import Exchanged
 
 

@@ -1,1 +1,1 @@
-"""What surrounds a learner's process: the job's settings, its other ranks, the watchdog and warnings."""
+"""Connections between the ranks of one learner."""

@@ -21,7 +21,7 @@ from typing import Any
 
 import torch
 
-from ..library import Error
+from .._core.library import Error
 from . import learners
 
 CHECK_SECONDS_MAX = 300

@@ -23,10 +23,10 @@ import torch
 import torch.distributed as dist
 
 from .. import shards
+from .._core.library import Error
 from .._exchange import codec as _codec
 from .._model.unexchanged import raw, whole
 from ..learner import Learner
-from ..library import Error
 from . import orthogonal
 
 OK, SLOW, FAILED = "ok", "slow", "FAILED"

@@ -6,7 +6,8 @@ from __future__ import annotations
 
 import torch
 
-from .. import library, parameters
+from .. import parameters
+from .._core import library
 from .._exchange.shard_exchange import ShardExchange
 from ..ranks import Ranks
 

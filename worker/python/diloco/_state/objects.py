@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 
-from ..library import Error
+from .._core.library import Error
 
 ELEMENTS_MAX = 1024  # Longer lists and tensors are tables of the script's, not state.
 DEPTH_MAX = 8

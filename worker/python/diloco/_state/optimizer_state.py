@@ -9,7 +9,7 @@ from typing import Any
 
 import torch
 
-from ..library import log
+from .._core.library import log
 from ..parameters import Exchanged
 from ..ranks import Ranks
 from ..shards import Box, Held, box_of, local

@@ -4,7 +4,7 @@ from __future__ import annotations
 import importlib
 from typing import Any
 
-from ..library import log
+from .._core.library import log
 from ..parameters import Exchanged
 from ..shards import local
 from . import family

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import torch
 from torch.optim import lr_scheduler
 
-from ..library import log
+from .._core.library import log
 
 REPLAY_MAX = 10_000_000  # Scheduler steps.
 STRETCH_MAX = 8  # A length that is further from the job's than this factor is not meant to be the job's.

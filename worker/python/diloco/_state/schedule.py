@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from torch.optim import lr_scheduler
 
-from ..library import log
+from .._core.library import log
 from . import objects
 from .pace import REPLAY_MAX, JobPace, Pace, hold_at_end, position_of
 

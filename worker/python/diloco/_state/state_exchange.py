@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator, Sequence
 import torch
 
 from .. import shards
+from .._core.library import Error
 from .._exchange.devices import Device
-from ..library import Error
 from ..ranks import READ, WRITE, Ranks
 from .optimizer_state import StateTensor
 

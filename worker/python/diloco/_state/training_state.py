@@ -15,14 +15,13 @@ from typing import Any
 
 import torch
 
-from .. import library
+from .._core import job, library
+from .._core.library import Error, Info, log
 from .._exchange.devices import device_of
-from .._runtime import job
-from ..library import Error, Info, log
 from ..optimizer import examine
 from ..parameters import Exchanged
 from ..ranks import READ, WRITE, Ranks
-from ..shards import local
+from ..shards import floats, local
 from . import objects
 from .family import Family
 from .late_position import LatePosition, scaler_state
@@ -137,7 +136,7 @@ class TrainingState:
         if ranges:
             self._is_touched |= kind == WRITE
             self.exchange.lead(kind, [(piece.state, piece.offset // 4, piece.size // 4) for piece in ranges],
-                               [library.floats(piece.bytes, piece.size // 4) for piece in ranges])
+                               [floats(piece.bytes, piece.size // 4) for piece in ranges])
 
     def _copy_rest(self, kind: int, address: int, size: int) -> None:
         if kind == WRITE:

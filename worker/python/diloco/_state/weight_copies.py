@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import torch
 
 from .. import chance
-from ..library import Error
+from .._core.library import Error
 from ..shards import local
 from . import family
 from .family import Path

@@ -8,8 +8,8 @@ from typing import Any
 
 import torch
 
+from .._core.library import Refused, log
 from ..learner import Learner, Notice
-from ..library import Refused, log
 from . import unfreezing
 from .plan import Plan
 

@@ -12,14 +12,14 @@ from typing import Any
 from torch.utils.data import DataLoader
 
 from .. import chance
+from .._core.job import planned_learners
+from .._core.library import log
 from .._data import loaders
 from .._data.stream import Stream
-from .._runtime.job import planned_learners
 from .._state.pace import DRIFT_MAX, hold_at_end
 from .._state.schedule import WATCHED_STEPS
 from ..data import Sampler
 from ..learner import data_parallel_size
-from ..library import log
 from . import tokens
 from .driver import Driver
 from .plan import Plan

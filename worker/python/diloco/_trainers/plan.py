@@ -4,7 +4,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from .._runtime.job import manifest_settings, planned_learners
+from .._core.job import manifest_settings, planned_learners
 
 REPLAN_AT = 0.01  # Relative change of a measured length.
 DRIFT_MAX = 0.1  # Share of the length by which a job's only learner may count its own steps, and not the tokens.

@@ -7,7 +7,7 @@ import signal
 import threading
 from collections.abc import Callable
 
-from .. import library
+from . import library
 
 POLL_SECONDS, POLLS = 1.0, 10
 # The interpreter empties this set once its main thread runs bytecode again. A C function does that, since a Python

@@ -9,7 +9,7 @@ import pathlib
 from collections.abc import Iterator
 from typing import Any, BinaryIO
 
-from ..library import Error
+from .library import Error
 
 
 def _flatten(section: dict[str, Any], prefix: str) -> Iterator[tuple[str, Any]]:

@@ -1,0 +1,286 @@
+"""The C library libdiloco, for the rest of the package: its structs, its functions, and its errors as exceptions.
+
+worker/link/diloco.h explains each function. Nothing else of the package uses ctypes on the library itself."""
+from __future__ import annotations
+
+import ctypes
+import functools
+import importlib.util
+import logging
+import os
+import pathlib
+
+CONTINUE, DONE, STOPPED, MISSED = 0, 1, 2, 3  # enum diloco_result
+LEFT = 100  # STOPPED, when it is this learner alone that has left.
+LEARNER, EVALUATOR = 0, 1  # enum diloco_role
+WEIGHT, EMBEDDING, BUFFER, DISCRETE = range(4)  # enum diloco_tensor_role
+COPIED, COPYING = 0, 1  # enum diloco_copy
+PUSH, STAGE, APPLY, READ_BASE, RESTORE = range(5)  # enum diloco_task_kind
+SETTINGS_MAX = 8192  # DILOCO_SETTINGS_MAX
+OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX = 1, 2, 4, 8, 16  # enum diloco_task_flag
+ORTHOGONALIZES = 1  # enum diloco_shards_ability
+
+log = logging.getLogger("diloco")
+LEVELS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)  # By libdiloco's number for them.
+
+
+class Error(RuntimeError):
+    """What libdiloco could not do, in its words: what was attempted, on what, and what to do."""
+    code = -1  # enum diloco_result
+
+
+class Refused(Error):
+    """The syncer does not take this learner: another job, other tensors, a wrong token. Do not try again."""
+    code = -3
+
+
+class JobFailed(Error):
+    """The job has failed; the text says why."""
+    code = -5
+
+
+class JobAbsent(Error):
+    """No syncer has ever answered, or none had a first state in time."""
+    code = -6
+
+
+ERRORS = {-4: JobAbsent, **{kind.code: kind for kind in (Refused, JobFailed, JobAbsent)}}  # Others are Error itself.
+
+Log = ctypes.CFUNCTYPE(None, ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)
+
+
+class Options(ctypes.Structure):
+    """struct diloco_options"""
+    _fields_ = [("struct_size", ctypes.c_uint32), ("job", ctypes.c_char_p), ("endpoints", ctypes.c_char_p),
+                ("token", ctypes.c_char_p), ("ca_file", ctypes.c_char_p), ("cert_file", ctypes.c_char_p),
+                ("key_file", ctypes.c_char_p), ("learner", ctypes.c_int32), ("uid", ctypes.c_char_p),
+                ("role", ctypes.c_int), ("join_timeout_seconds", ctypes.c_double), ("trainer", ctypes.c_char_p),
+                ("log", Log), ("log_context", ctypes.c_void_p), ("serve_listen", ctypes.c_char_p),
+                ("serve_address", ctypes.c_char_p), ("incarnation", ctypes.c_uint64), ("info_size", ctypes.c_uint32),
+                ("reserved", ctypes.c_uint32), ("assumed_join_timeout_seconds", ctypes.c_double)]
+
+
+class Info(ctypes.Structure):
+    """struct diloco_info: what is known after a step or a join."""
+    _fields_ = [("learner", ctypes.c_uint32), ("step", ctypes.c_uint64), ("ensemble_step", ctypes.c_uint64),
+                ("tokens_all", ctypes.c_uint64), ("token_budget", ctypes.c_uint64), ("learners", ctypes.c_uint32),
+                ("connected_shards", ctypes.c_uint32), ("shards", ctypes.c_uint32),
+                ("updates_applied", ctypes.c_uint32), ("updates_total", ctypes.c_uint64),
+                ("pushes_total", ctypes.c_uint64), ("last_round", ctypes.c_uint64), ("bytes_sent", ctypes.c_uint64),
+                ("bytes_received", ctypes.c_uint64), ("waited_seconds", ctypes.c_double),
+                ("recovered_from", ctypes.c_int32), ("recovered_step", ctypes.c_uint64),
+                ("step_tokens", ctypes.c_uint64), ("refused", ctypes.c_uint32), ("settings_changes", ctypes.c_uint32),
+                ("run", ctypes.c_uint64), ("step_scale", ctypes.c_double)]
+
+
+class ErrorText(ctypes.Structure):
+    """struct diloco_error"""
+    _fields_ = [("code", ctypes.c_int), ("text", ctypes.c_char * 512)]
+
+
+class StateRange(ctypes.Structure):
+    """struct diloco_state_range"""
+    _fields_ = [("state", ctypes.c_uint32), ("reserved", ctypes.c_uint32), ("offset", ctypes.c_uint64),
+                ("size", ctypes.c_uint64), ("bytes", ctypes.c_void_p)]
+
+
+StateCopy = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.POINTER(StateRange), ctypes.c_uint32)
+StateFinish = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p)
+
+
+class StateStream(ctypes.Structure):
+    """struct diloco_state_stream"""
+    _fields_ = [("struct_size", ctypes.c_uint32), ("reserved", ctypes.c_uint32), ("context", ctypes.c_void_p),
+                ("groups", ctypes.POINTER(ctypes.c_uint32)), ("window_bytes", ctypes.c_uint64), ("read", StateCopy),
+                ("finish", StateFinish), ("write", StateCopy)]
+
+
+class Range(ctypes.Structure):
+    """struct diloco_range"""
+    _fields_ = [("lease", ctypes.c_uint64), ("first", ctypes.c_uint64), ("count", ctypes.c_uint64)]
+
+
+class Piece(ctypes.Structure):
+    """struct diloco_piece"""
+    _fields_ = [("tensor", ctypes.c_uint32), ("reserved", ctypes.c_uint32), ("first", ctypes.c_uint64),
+                ("count", ctypes.c_uint64), ("values", ctypes.c_void_p)]
+
+
+Copy = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint32, ctypes.POINTER(Piece), ctypes.c_uint32)
+Finish = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p)
+State = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint32, ctypes.c_void_p)
+
+
+class Memory(ctypes.Structure):
+    """struct diloco_memory"""
+    _fields_ = [("struct_size", ctypes.c_uint32), ("reserved", ctypes.c_uint32), ("context", ctypes.c_void_p),
+                ("read", Copy), ("write", Copy), ("finish", Finish), ("allocate", ctypes.c_void_p),
+                ("release", ctypes.c_void_p), ("read_state", State), ("write_state", State)]
+
+
+class Task(ctypes.Structure):
+    """struct diloco_task"""
+    _fields_ = [("kind", ctypes.c_uint32), ("flags", ctypes.c_uint32), ("fragment", ctypes.c_uint32),
+                ("codec", ctypes.c_uint32), ("alpha", ctypes.c_float), ("piece_count", ctypes.c_uint32),
+                ("pieces", ctypes.POINTER(Piece)), ("bytes", ctypes.c_void_p), ("size", ctypes.c_uint64),
+                ("side", ctypes.c_uint32)]
+
+
+Begin = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.POINTER(Task))
+Wait = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint32)
+
+
+class Shards(ctypes.Structure):
+    """struct diloco_shards"""
+    _fields_ = [("struct_size", ctypes.c_uint32), ("reserved", ctypes.c_uint32), ("context", ctypes.c_void_p),
+                ("begin", Begin), ("wait", Wait), ("abilities", ctypes.c_uint64)]
+
+
+class Watchdog(ctypes.Structure):
+    """struct diloco_watchdog"""
+    _fields_ = [("struct_size", ctypes.c_uint32), ("stack_signal", ctypes.c_int32), ("min_seconds", ctypes.c_double)]
+
+
+HANDLE, TEXT, U32, U64 = ctypes.c_void_p, ctypes.c_char_p, ctypes.c_uint32, ctypes.c_uint64
+INFO, ERROR = ctypes.POINTER(Info), ctypes.POINTER(ErrorText)
+# What each function takes. All return an int; the last argument of those that can fail is the error.
+FUNCTIONS = {
+    "diloco_open": [ctypes.POINTER(Options), ctypes.POINTER(HANDLE), ERROR],
+    "diloco_use_memory": [HANDLE, ctypes.POINTER(Memory), ERROR],
+    "diloco_use_shards": [HANDLE, ctypes.POINTER(Shards), ERROR],
+    "diloco_encode": [ctypes.c_int, ctypes.c_void_p, U64, ctypes.c_void_p, ERROR],
+    "diloco_decode": [ctypes.c_int, ctypes.c_void_p, U64, ctypes.c_void_p, ERROR],
+    "diloco_register": [HANDLE, TEXT, ctypes.c_void_p, ctypes.c_int, ctypes.POINTER(U64), ctypes.c_int, U32, ERROR],
+    "diloco_declare_experts": [HANDLE, TEXT, U32, ERROR],
+    "diloco_orthogonalize": [ctypes.c_void_p, U64, U64, U64, U32, ERROR],
+    "diloco_describe_model": [HANDLE, TEXT, U64, ERROR],
+    "diloco_lease_data": [HANDLE, U32, ERROR],
+    "diloco_describe_data": [HANDLE, TEXT, ERROR],
+    "diloco_register_state": [HANDLE, TEXT, ctypes.c_void_p, U64, ERROR],
+    "diloco_stream_state": [HANDLE, ctypes.POINTER(StateStream), ERROR],
+    "diloco_join": [HANDLE, INFO, ERROR],
+    "diloco_data": [HANDLE, U64, ctypes.POINTER(Range), ERROR],
+    "diloco_data_before": [HANDLE, TEXT, U32, ERROR],
+    "diloco_setting": [HANDLE, TEXT, TEXT, U32, ERROR],
+    "diloco_note": [HANDLE, TEXT, U64, U64, U64, TEXT, ERROR],
+    "diloco_is_ending": [HANDLE],
+    "diloco_trained": [HANDLE, U64, ERROR],
+    "diloco_shuffled": [U64, U64, U64, U64, ctypes.POINTER(U64), ERROR],
+    "diloco_step": [HANDLE, U64, ctypes.c_float, INFO, ERROR],
+    "diloco_scale_steps": [HANDLE, ctypes.c_double, ERROR],
+    "diloco_configure_watchdog": [HANDLE, ctypes.POINTER(Watchdog), ERROR],
+    "diloco_pause": [HANDLE, ctypes.c_double, ERROR],
+    "diloco_waits_for_device": [HANDLE, ctypes.c_int],
+    "diloco_poll": [HANDLE, ctypes.c_double, INFO, ERROR],
+    "diloco_report": [HANDLE, ctypes.c_double, U32, ERROR],
+    "diloco_restore": [HANDLE, ERROR],
+    "diloco_leave": [HANDLE, ctypes.c_int, ctypes.c_double, TEXT, ERROR],
+    "diloco_available_memory": [ctypes.POINTER(U64), ERROR],
+    "diloco_close": [HANDLE],
+}
+
+
+def in_job():
+    """Whether this process was started for a job."""
+    return bool(os.environ.get("DILOCO_JOB"))
+
+
+def _installed() -> str:
+    """Return the library that `pip install -e` has put beside the programs, or the name of the system's."""
+    programs = importlib.util.find_spec("_diloco_programs")
+    path = pathlib.Path(programs.origin).parent / "lib" / "libdiloco.so" if programs and programs.origin else None
+    return str(path) if path and path.exists() else "libdiloco.so.0"
+
+
+@functools.cache
+def load():
+    """The library: inside the package (a wheel brings it), else DILOCO_LIBRARY's, else an installed one."""
+    inside = pathlib.Path(__file__).parents[1] / "libdiloco.so"
+    where = str(inside) if inside.exists() else os.environ.get("DILOCO_LIBRARY") or _installed()
+    try:
+        library = ctypes.CDLL(where)
+    except OSError as error:
+        raise Error(f"libdiloco cannot be loaded: {error}. Install the package's wheel, or let DILOCO_LIBRARY name "
+                    "libdiloco.so") from error
+    for name, arguments in FUNCTIONS.items():
+        function = getattr(library, name)
+        function.argtypes, function.restype = arguments, ctypes.c_int
+    library.diloco_close.restype = None
+    return library
+
+
+def call(name, *arguments):
+    """Calls a function that needs no handle."""
+    error = ErrorText()
+    if getattr(load(), "diloco_" + name)(*arguments, error) < 0:
+        raise Error(error.text.decode(errors="replace"))
+
+
+def shuffled(seed, items, first, count):
+    """Which of `items` things lie at the positions first .. first + count - 1 of a job's data, as a list."""
+    numbers = (U64 * count)()
+    call("shuffled", seed, items, first, count, numbers)
+    return numbers[:]
+
+
+def job_options(role, trainer):
+    """Options from the environment that `diloco run` and the operator set for each process of a job. `trainer` says
+    what computes, for the job's records."""
+    def text(variable):
+        return os.environ.get(variable, "").encode() or None
+
+    token = os.environ.get("DILOCO_TOKEN_FILE")
+    if not text("DILOCO_ENDPOINTS"):
+        raise Error("DILOCO_JOB is set but DILOCO_ENDPOINTS is not: it names the job's syncers, as ws://host:port")
+    if token:
+        try:
+            token = pathlib.Path(token).read_text(encoding="ascii").strip().encode()
+        except (OSError, ValueError) as error:
+            raise Error(f"the job's token cannot be read, which DILOCO_TOKEN_FILE names: {error}") from error
+    return Options(
+        struct_size=ctypes.sizeof(Options), info_size=ctypes.sizeof(Info), role=role, trainer=trainer.encode(),
+        job=text("DILOCO_JOB"), endpoints=text("DILOCO_ENDPOINTS"), token=token or None, ca_file=text("DILOCO_CA_FILE"),
+        cert_file=text("DILOCO_CERT_FILE"), key_file=text("DILOCO_KEY_FILE"), uid=text("DILOCO_UID"),
+        learner=int(os.environ.get("DILOCO_LEARNER") or -1), serve_listen=text("DILOCO_SERVE_LISTEN"),
+        serve_address=text("DILOCO_SERVE_ADDRESS"))
+
+
+@Log
+def _log_line(_context, level, line):
+    log.log(LEVELS[min(max(level, 0), 3)], "%s", line.decode(errors="replace"))
+
+
+class Link:
+    """One handle of libdiloco. `call("join", ...)` is diloco_join on it, and raises what goes wrong.
+
+    Not for several threads at a time."""
+
+    def __init__(self, options):
+        self.library, self.handle, self.error = load(), HANDLE(), ErrorText()
+        options.log = _log_line
+        self._check(self.library.diloco_open(options, self.handle, self.error))
+
+    def call(self, name, *arguments):
+        """Returns what the function does, one of CONTINUE, DONE, STOPPED and MISSED."""
+        return self._check(getattr(self.library, "diloco_" + name)(self.handle, *arguments, self.error))
+
+    def _check(self, result):
+        if result < 0:
+            raise ERRORS.get(result, Error)(self.text())
+        return result
+
+    def settings(self) -> bytes:
+        """Return the job's settings as PATH=VALUE words; nothing if the syncer is too old to tell them."""
+        words = ctypes.create_string_buffer(SETTINGS_MAX)
+        self._check(self.library.diloco_setting(self.handle, None, words, len(words), ErrorText()))
+        return words.value
+
+    def text(self):
+        """What the last result was said to mean."""
+        return self.error.text.decode(errors="replace")
+
+    def close(self):
+        """Says goodbye and frees everything; a second time does nothing."""
+        if self.handle:
+            self.library.diloco_close(self.handle)
+            self.handle = HANDLE()
