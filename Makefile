@@ -21,11 +21,12 @@
 #   make clean             remove build/
 #
 # Test; ONLY="core spec" selects test programs, and CASE=word selects cases
-#   make test              everything that CI runs (root)
+#   make test              unit tests, and integration tests that cover each feature once
+#   make test-full         make test, the other integration tests, the cluster, sanitizers and lint, as in CI (root)
 #   make test-quick        changed unit tests, one short run and the linters
 #   make unit              unit tests
 #   make sanitize          unit tests under the address, undefined behavior and thread sanitizers
-#   make integration       tests with real processes
+#   make integration       tests with real processes (TIER=basic: those of make test; TIER=full: the others)
 #   make lint              formatting, static analysis, layering and documentation checks
 #   make lint-selftest     check that each linter finds a planted fault
 #   make test-cluster      tests on a local two-node Kubernetes cluster (root), or on KUBECONFIG's
@@ -125,7 +126,7 @@ INTEGRATION := $(sort $(wildcard tests/integration/test_*.py tests/integration/t
 
 ARCHIVES := $(foreach c,$(COMPONENTS),$(if $(SRC_$(c)),$(BUILD)/lib/$(c).a))
 
-.PHONY: all programs library help deps demo demo-pytorch demo-sites test test-quick test-long unit unit-programs integration fuzz sanitize compile-commands sim sim-selftest test-compat bench bench-baseline bench-deps experiment experiment-guard experiment-long lint lint-selftest manifests \
+.PHONY: all programs library help deps demo demo-pytorch demo-sites test test-full test-quick test-long unit unit-programs integration fuzz sanitize compile-commands sim sim-selftest test-compat bench bench-baseline bench-deps experiment experiment-guard experiment-long lint lint-selftest manifests \
   bench-operator results images test-cluster demo-cluster docs pictures release wheel test-upgrade install clean FORCE
 all: programs library
 programs: $(PROGRAMS)
@@ -291,8 +292,15 @@ unit: $(UNIT_BIN)
 integration: programs library $(TOOL_BIN)
 	@tests/run_integration.sh $(BUILD) $(call chosen,$(INTEGRATION))
 
+# Named together, the tiers share one schedule, which runs each test once.
+ifeq ($(filter test-full,$(MAKECMDGOALS)),)
 test:
-	@tests/run_all.sh
+	@tests/run_all.sh basic
+else
+test: test-full
+endif
+test-full:
+	@tests/run_all.sh full
 
 # Kubernetes' own gang scheduling needs a newer release than conda-forge has, so this builds one from source.
 test-long:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the path of a Python that has PyTorch 2, transformers and Lightning, for tests and benchmarks:
+# Prints the path of a Python that has PyTorch, transformers and Lightning, for tests and benchmarks:
 # pytorch.sh [PACKAGE...]
 #
 # Debian's own PyTorch is too old for sharded models. So there is an environment below build/venv-compat, made from PyPI
@@ -9,12 +9,15 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=$PWD/build/venv-compat
+torch_version=2.16.0 # The newest one that docs/pytorch.md names.
 packages=(torch transformers accelerate lightning numpy torchvision datasets peft timm torchdata webdataset pytest)
 has_all() { # has_all PYTHON
-    "$1" - "${packages[@]}" 2> /dev/null << 'END'
+    # A Python that the user names may have any PyTorch 2.
+    "$1" - "$([ -n "${PYTORCH:-}" ] || echo "$torch_version")" "${packages[@]}" 2> /dev/null << 'END'
 import importlib.metadata
 import sys
-assert all(importlib.metadata.version(name) for name in sys.argv[1:])
+assert all(importlib.metadata.version(name) for name in sys.argv[2:])
+assert sys.argv[1] in ("", importlib.metadata.version("torch").partition("+")[0])
 assert int(importlib.metadata.version("torch").split(".")[0]) >= 2
 END
 }
@@ -28,7 +31,7 @@ if ! has_all "$python"; then
     rm -rf "$venv"
     python3 -m venv "$venv" >&2
     # Compiling all modules takes as long as installing them, and few are ever imported.
-    "$venv/bin/pip" install --quiet --no-cache-dir --no-compile "${packages[@]}" >&2
+    "$venv/bin/pip" install --quiet --no-cache-dir --no-compile "torch==$torch_version" "${packages[@]}" >&2
     PYTHONDONTWRITEBYTECODE='' "$python" -c 'import torch._dynamo, torch.distributed.fsdp, torch.distributed.run' >&2
 fi
 if [ $# -gt 0 ]; then

@@ -1,13 +1,21 @@
 #!/usr/bin/env bash
-# All of `make test`, from installing packages to the gates. Closes with "test: N passed, N failed".
+# Runs `make test` (run_all.sh basic) or `make test-full` (run_all.sh full), from installing packages on. The full run
+# has the steps of the basic one and adds the rest. Closes with "test: N passed, N failed, N skipped", which counts the
+# cases of the test steps, and any other step only if it fails.
 #
 # Integration and cluster tests spend much time waiting, so they run side by side. Compiling the unit tests and the
 # static analysis fill the gaps at a lower priority. A step's output goes to build/log/test-STEP.log and is printed
 # when the step ends.
 set -u
 cd "$(dirname "$0")/.." || exit 2
-steps=(pytorch tools build build-address integration cluster build-unit unit unit-address unit-thread lint
-    lint-selftest)
+tier=${1:-}
+steps=(pytorch build build-unit integration unit)
+case $tier in
+    basic) ;;
+    full) steps+=(tools build-address build-sanitized cluster integration-full unit-address unit-thread lint lint-selftest) ;;
+    *) echo "usage: run_all.sh basic|full" >&2 && exit 2 ;;
+esac
+PATH=$PATH:/usr/sbin:/sbin # Debian gives ordinary users no path to nginx and tc.
 
 run() { make --no-print-directory -j"$(nproc)" "$@"; }
 perform() {
@@ -18,8 +26,11 @@ perform() {
         tools) images/rclone.sh && tests/cluster/build_tools.sh ;;
         build) run all ;;
         build-address) run SAN=address all ;;
-        build-unit) run unit-programs && run SAN=address unit-programs && run SAN=thread unit-programs ;;
-        integration) INTEGRATION_JOBS=${INTEGRATION_JOBS:-3} run integration ;;
+        build-unit) run unit-programs ;;
+        build-sanitized) run SAN=address unit-programs && run SAN=thread unit-programs ;;
+        integration) INTEGRATION_JOBS=${INTEGRATION_JOBS:-3} TIER=basic run integration ;;
+        integration-full) INTEGRATION_JOBS=${INTEGRATION_JOBS:-3} TIER=full run integration ;;
+        unit) UNIT_JOBS=${UNIT_JOBS:-3} run unit ;; # Many wait for timers.
         cluster) run test-cluster ;;
         unit-*) run SAN="${1#unit-}" unit ;;
         *) run "$1" ;;
@@ -52,27 +63,51 @@ mkdir -p build/log
 rm -f build/log/test-*.end
 echo "== the output of running steps is in build/log/test-STEP.log"
 tests/deps.sh build wheel || exit 1
-lane 0 pytorch tools
-lane 0 build-address # First, because the cluster tests take longest.
-address_programs=$!
-tests/deps.sh || exit 1
-wait "$address_programs"
-lane 0 cluster
+if [ "$tier" = basic ]; then
+    lane 0 pytorch
+    tests/deps.sh demo test || exit 1
+else
+    lane 0 pytorch tools
+    lane 0 build-address # First, because the cluster tests take longest.
+    address_programs=$!
+    tests/deps.sh || exit 1
+    wait "$address_programs"
+    lane 0 cluster
+fi
 in_order build
 lane 5 build-unit
 unit_programs=$!
-lane 5 lint lint-selftest
+if [ "$tier" = full ]; then
+    lane 5 lint lint-selftest
+fi
 in_order integration
 wait "$unit_programs"
-lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.
-in_order unit unit-thread
+if [ "$tier" = basic ]; then
+    in_order unit
+else
+    lane 5 build-sanitized
+    sanitized_programs=$!
+    in_order integration-full
+    wait "$sanitized_programs"
+    lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.
+    UNIT_JOBS=${UNIT_JOBS:-2} in_order unit unit-thread
+fi
 wait
 
 echo "== all of it took $((SECONDS / 60)) min $((SECONDS % 60)) s"
-grep -ahE '^ *FAIL|FLAKY' build/log/test-*.log | cut -c 1-400
-passed=0
+passed=0 failed=0 skipped=0
 for step in "${steps[@]}"; do
-    cat "build/log/test-$step.end" && grep -q ': ok,' "build/log/test-$step.end" && passed=$((passed + 1))
+    grep -ahE '^ *(FAIL|SKIP)|FLAKY' "build/log/test-$step.log" | cut -c 1-400
 done
-echo "test: $passed passed, $((${#steps[@]} - passed)) failed"
-[ "$passed" -eq ${#steps[@]} ]
+for step in "${steps[@]}"; do
+    read -r ok bad left_out < <(sed -nE 's/^[a-z-]+: ([0-9]+) passed, ([0-9]+) failed(, ([0-9]+) skipped)?$/\1 \2 \4/p' \
+        "build/log/test-$step.log" | tail -n 1)
+    if cat "build/log/test-$step.end" && grep -q ': ok,' "build/log/test-$step.end"; then
+        bad=0
+    elif [ "${bad:-0}" -eq 0 ]; then
+        bad=1
+    fi
+    passed=$((passed + ${ok:-0})) failed=$((failed + bad)) skipped=$((skipped + ${left_out:-0}))
+done
+echo "test: $passed passed, $failed failed, $skipped skipped"
+[ "$failed" -eq 0 ] && [ "$passed" -gt 0 ]

@@ -3,9 +3,10 @@
 #
 # A test is a Python or shell program that takes --build DIR, bounds its own waits, and exits 0 only when
 # what it claims held. One that fails is shown with what it said and how to run it again. Closes with
-# "integration: N passed, N failed".
+# "integration: N passed, N failed, N skipped", which counts cases.
 #   CASE=WORD              runs only the tests of a file whose names hold the word
-#   TEST_TRIES=2           tries a failed file once more; if it then passes it is called FLAKY, with its first output
+#   TIER=basic or full     runs only the cases of that tier (integration/tiers.txt)
+#   TEST_TRIES=2           tries a failed file once more, unless a sanitizer reported; if it then passes it is FLAKY
 #   INTEGRATION_JOBS=2     runs so many files at a time; they wait more than they compute
 set -u
 build=$1
@@ -18,46 +19,75 @@ trap 'rm -rf "$results"' EXIT
 # Idle threads of OpenMP and OpenBLAS would spin, and take the CPUs from other tests.
 export OMP_WAIT_POLICY=passive OPENBLAS_THREAD_TIMEOUT=4
 
+if [ -n "${TIER:-}" ]; then
+    tiers=$(dirname "$0")/integration/lib/tiers.py
+    # -I: the folder of tiers.py has modules that must not shadow others.
+    /usr/bin/python3 -I "$tiers" check "$(dirname "$1")" && chosen=$(/usr/bin/python3 -I "$tiers" "$TIER" "$@") || exit 1
+    mapfile -t tests < <(printf %s "$chosen")
+    set -- "${tests[@]}"
+fi
+
 if [[ " $*" == *"/test_python_"* ]]; then
     pytorch=$("$(dirname "$0")/pytorch.sh") || { echo "integration: no PyTorch 2 for test_python_*: see tests/pytorch.sh"; exit 1; }
     export pytorch
 fi
 
 run_one() {
-    local test=$1 name log start took try runner again TIMEFORMAT='CPU %0U + %0S s'
+    local test=$1 name log start took try status counts runner TIMEFORMAT='CPU %0U + %0S s'
     name=$(basename "$test" | sed 's/\.[a-z]*$//')
-    log="$build/log/integration-$name.log"
+    log="$build/log/integration-$name${TIER:+-$TIER}.log"
     case "$test" in
         */test_python_*.py) runner=("$pytorch" "$test") ;; # The package diloco, with PyTorch 2.
         *.py) runner=(/usr/bin/python3 "$test") ;;
         *) runner=(bash "$test") ;;
     esac
-    for ((try = 1; try <= ${TEST_TRIES:-1}; try++)); do
+    for ((try = 1; ; try++)); do
         start=$(date +%s%N)
         # The bound only turns a hang into a failure: a busy machine may need many times what a quiet one does.
-        if { time timeout --kill-after=10 "${INTEGRATION_TIMEOUT_SECONDS:-1800}" "${runner[@]}" --build "$build" \
-            > "$log" 2>&1 < /dev/null; } 2> "$results/cpu-$name"; then
-            took=$((($(date +%s%N) - start) / 1000000))
+        { time timeout --kill-after=10 "${INTEGRATION_TIMEOUT_SECONDS:-1800}" "${runner[@]}" --build "$build" \
+            > "$log" 2>&1 < /dev/null; } 2> "$results/cpu-$name"
+        status=$?
+        took=$((($(date +%s%N) - start) / 1000000))
+        counts=$(sed -nE "s/^$name: ([0-9]+) passed, ([0-9]+) failed, ([0-9]+) skipped\$/\\1 \\2 \\3/p" "$log" | tail -n 1)
+        if [ -z "$counts" ] && [ "$status" -eq 0 ] && grep -q '^def test_' "$test"; then
+            echo "$name defines cases, but did not run them with main of lib/ensemble.py" >> "$log"
+            status=1
+        fi
+        if grep -aqE '(ERROR|WARNING): [A-Za-z]+Sanitizer|Sanitizer:DEADLYSIGNAL|:[0-9]+: runtime error: ' "$log"; then
+            status=sanitizer
+        fi
+        if [ "$status" = 0 ]; then
             printf '  ok   %-28s %6d ms  %-16s %s%s\n' "$name" "$took" "$(cat "$results/cpu-$name")" "$(tail -n 1 "$log")" \
                 "$([ "$try" -gt 1 ] && echo '  FLAKY: failed at first, see above')"
-            [ -n "${CASE:-}" ] || echo "$took" > "$build/log/integration-$name.passed"
-            touch "$results/passed-$name"
+            sed -n "s/^SKIP /  SKIP $name, /p" "$log"
+            [ -n "${CASE:-}" ] || echo "$took" > "${log%.log}.passed"
+            echo "${counts:-1 0 0}" > "$results/counts-$name"
             return
         fi
-        again="make integration ONLY=${name#test_}"
-        printf '  FAIL %s (again: %s, and CASE=NAME for one test; log: %s)\n%s\n' "$name" "$again" "$log" "$(tail -n 80 "$log")"
+        [ "$status" != sanitizer ] && [ "$try" -lt "${TEST_TRIES:-1}" ] || break
+        mv "$log" "${log%.log}.try$try.log"
+        show_failure "$name" "${log%.log}.try$try.log"
     done
-    touch "$results/failed-$name"
+    show_failure "$name" "$log"
+    awk '{ print $1 + 0, ($2 > 0 ? $2 : 1), $3 + 0 }' <<< "$counts" > "$results/counts-$name"
 }
-export -f run_one
+show_failure() { # show_failure NAME LOG
+    printf '  FAIL %s (again: make integration ONLY=%s, and CASE=NAME for one test; log: %s)\n%s\n' "$1" "${1#test_}" "$2" \
+        "$(tail -n 80 "$2")"
+}
+export -f run_one show_failure
 
 # The longest go first, so that none is left over for the end.
 for test in "$@"; do
     name=$(basename "$test" | sed 's/\.[a-z]*$//')
-    echo "$(cat "$build/log/integration-$name.passed" 2> /dev/null || echo 60000) $test"
+    echo "$(cat "$build/log/integration-$name${TIER:+-$TIER}.passed" 2> /dev/null || echo 60000) $test"
 done | sort -k 1,1nr -k 2 | cut -d ' ' -f 2- |
     xargs -r -P "${INTEGRATION_JOBS:-2}" -I{} bash -c 'run_one "$1"' run_one {}
-passed=$(find "$results" -name 'passed-*' | wc -l)
-failed=$(find "$results" -name 'failed-*' | wc -l)
-printf 'integration: %d passed, %d failed\n' "$passed" "$failed"
-[ "$failed" -eq 0 ] && [ "$passed" -eq $# ] && [ "$passed" -gt 0 ]
+# A file that left no counts has failed.
+find "$results" -name 'counts-*' -exec cat {} + | awk -v files=$# '
+    { passed += $1; failed += $2; skipped += $3 }
+    END {
+        failed += files - NR
+        printf "integration: %d passed, %d failed, %d skipped\n", passed, failed, skipped
+        exit failed > 0 || files == 0
+    }'

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs unit test programs, two at a time: run_unit.sh BUILD PROGRAM...
 #
-# One that fails is shown with what it said and how to run it again. Closes with "unit: N passed, N failed".
+# One that fails is shown with what it said and how to run it again. It is never retried, because a race may show
+# only once. Closes with "unit: N passed, N failed, N skipped", which counts cases.
 #   CASE=WORD       runs only the cases whose names hold the word (unit.h)
 #   CHANGED=1       leaves out a program that has passed since it, or a file that tests read, was last changed
-#   TEST_TRIES=2    tries a failed program once more; if it then passes it is called FLAKY, with its first output
 #   UNIT_JOBS=2     runs so many programs at a time
 set -u
 build=$1
@@ -16,26 +16,31 @@ export results
 trap 'rm -rf "$results"' EXIT
 
 run_one() {
-    local program=$1 name start took try asserts again
+    local program=$1 name log start status took
     name=$(basename "$program")
-    for ((try = 1; try <= ${TEST_TRIES:-1}; try++)); do
-        start=$(date +%s%N)
-        # The bound only turns a hang into a failure: a busy machine may need many times what a quiet one does.
-        if timeout "${UNIT_TIMEOUT_SECONDS:-1200}" "$program" > "$log_folder/unit-$name.log" 2>&1; then
-            took=$((($(date +%s%N) - start) / 1000000))
-            asserts=$(awk '$1 == "asserts" { print $2 }' "$log_folder/unit-$name.log")
-            printf '  ok   %-28s %8s asserts %6d ms%s\n' "$name" "$asserts" "$took" \
-                "$([ "$try" -gt 1 ] && echo '  FLAKY: failed at first, see above')"
-            [ -n "${CASE:-}" ] || printf '%s %s\n' "$took" "$(digest "$program")" > "$log_folder/unit-$name.passed"
-            touch "$results/passed-$name"
-            return
-        fi
-        again="make unit ONLY=$name${SAN:+ SAN=$SAN}${CASE:+ CASE='$CASE'}"
-        printf '  FAIL %s (again: %s; log: %s)\n%s\n' "$name" "$again" "$log_folder/unit-$name.log" \
-            "$(tail -n 60 "$log_folder/unit-$name.log")"
-    done
-    rm -f "$log_folder/unit-$name.passed"
-    touch "$results/failed-$name"
+    log=$log_folder/unit-$name.log
+    start=$(date +%s%N)
+    # The bound only turns a hang into a failure: a busy machine may need many times what a quiet one does.
+    timeout "${UNIT_TIMEOUT_SECONDS:-1200}" "$program" > "$log" 2>&1
+    status=$?
+    took=$((($(date +%s%N) - start) / 1000000))
+    if [ "$status" -eq 0 ]; then
+        printf '  ok   %-28s %8s asserts %6d ms\n' "$name" "$(awk '$1 == "asserts" { print $2 }' "$log")" "$took"
+        sed -n "s/^SKIP /  SKIP $name, /p" "$log"
+        [ -n "${CASE:-}" ] || printf '%s %s\n' "$took" "$(digest "$program")" > "$log_folder/unit-$name.passed"
+    else
+        printf '  FAIL %s (again: %s; log: %s)\n%s\n' "$name" "make unit ONLY=$name${SAN:+ SAN=$SAN}${CASE:+ CASE='$CASE'}" \
+            "$log" "$(tail -n 60 "$log")"
+        rm -f "$log_folder/unit-$name.passed"
+    fi
+    # CUnit's summary counts a skipped case as passed. A program without that summary is one case.
+    awk -v status="$status" '
+        $1 == "tests" && NF == 6 { passed = $4; failed = $5 }
+        /^SKIP / { skipped++ }
+        END {
+            if (passed + failed == 0) passed = (status == 0) + skipped
+            print passed - skipped, (status != 0 && failed == 0 ? 1 : failed + 0), skipped + 0
+        }' "$log" > "$results/counts-$name"
 }
 digest() { { cat "$1"; echo "$data"; } | sha256sum | cut -d ' ' -f 1; }
 # Tests read samples, schemas, documents and inputs of fuzz targets.
@@ -58,8 +63,12 @@ done < <(for program in "$@"; do
 done | sort -k 1,1nr -k 2)
 [ ${#programs[@]} -eq 0 ] ||
     printf '%s\0' "${programs[@]}" | xargs -0 -P "${UNIT_JOBS:-2}" -I{} bash -c 'run_one "$1"' run_one {}
-passed=$(find "$results" -name 'passed-*' | wc -l)
-failed=$(find "$results" -name 'failed-*' | wc -l)
 [ "$unchanged" -eq 0 ] || echo "  $unchanged programs have passed before and are unchanged"
-printf 'unit: %d passed, %d failed\n' "$passed" "$failed"
-[ "$failed" -eq 0 ] && [ "$passed" -eq ${#programs[@]} ] && [ $((passed + unchanged)) -gt 0 ]
+# A program that left no counts has failed.
+find "$results" -name 'counts-*' -exec cat {} + | awk -v programs=${#programs[@]} -v unchanged="$unchanged" '
+    { passed += $1; failed += $2; skipped += $3 }
+    END {
+        failed += programs - NR
+        printf "unit: %d passed, %d failed, %d skipped\n", passed, failed, skipped
+        exit failed > 0 || programs + unchanged == 0
+    }'

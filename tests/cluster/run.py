@@ -7,8 +7,9 @@ DILOCO_IMAGE_PREFIX/ diloco-operator:DILOCO_IMAGE_TAG and the two others; what s
 then left out. A cluster that was brought up by hand (cluster.py up) is used and stays.
 
 A test is a program that exits 0 only when what it claims held. After the tests the logs of every container that ran
-are searched for reports of sanitizers. Closes with "cluster: N passed, N failed". TEST_TRIES=2 tries a failed test
-once more and says so.
+are searched for reports of sanitizers. Closes with "cluster: N passed, N failed, N skipped"; a test skips a scenario by
+printing a line that begins with "NOT RUN". TEST_TRIES=2 tries a failed test once more and says so, unless a sanitizer
+reported.
 
 Tests run side by side, each with its own operator and namespaces, except as ALONE and CHANGE_NODES say.
 """
@@ -39,15 +40,16 @@ CHANGE_NODES = {"test_disruptions", "test_elastic", "test_failover", "test_gangs
 OTHERS_AT_ONCE = 2
 INTERRUPTED = threading.Event()
 REPORT = re.compile(r"ERROR: (?:Address|Leak|Thread)Sanitizer|runtime error: |AddressSanitizer:DEADLYSIGNAL")
+SKIPPED = []  # The scenarios that tests have left out.
 REPORT_LINES = 25  # Enough for the stacks of the access and the free.
 
 
 def run_test(test, log_dir, environment):
     """Whether it held; its output goes to a log of its own and is shown when it did not."""
-    log = log_dir / f"{test.stem}.log"
     for attempt in range(int(os.environ.get("TEST_TRIES", "1"))):
         if INTERRUPTED.is_set():
             break
+        log = log_dir / (f"{test.stem}.try{attempt + 1}.log" if attempt else f"{test.stem}.log")
         started = time.monotonic()
         with open(log, "w", encoding="utf-8") as out:
             process = subprocess.Popen([sys.executable, test, "--build", log_dir.parents[1]], stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT,
@@ -63,15 +65,19 @@ def run_test(test, log_dir, environment):
                     process.wait()
         lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
         took = time.monotonic() - started
-        if code == 0 and lines:
+        has_report = any(REPORT.search(line) for line in lines)
+        if code == 0 and lines and not has_report:
             flaky = "  FLAKY: failed at first, see above" if attempt else ""
             print(f"  ok   {test.stem:<28} {took:6.1f} s  {lines[-1]}{flaky}", flush=True)
             for line in lines:
                 if line.startswith("NOT RUN"):
-                    print(f"       {line}", flush=True)
+                    SKIPPED.append(line)
+                    print(f"  SKIP {test.stem}, {line}", flush=True)
             return True
         print(f"  FAIL {test.stem} ({took:.1f} s, {code}; log: {log})")
         print("\n".join(lines[-250:]), flush=True)
+        if has_report:
+            break
     return False
 
 
@@ -164,7 +170,7 @@ def main():
     subprocess.run([HERE / "build_tools.sh"], check=True)
     with cluster.tests_locked() if own else contextlib.nullcontext():
         passed, failed = run_all(tests, build, log_dir, own, environment)
-    print(f"cluster: {passed} passed, {failed} failed")
+    print(f"cluster: {passed} passed, {failed} failed, {len(SKIPPED)} skipped")
     sys.exit(0 if failed == 0 and passed > 0 else 1)
 
 

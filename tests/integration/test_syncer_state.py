@@ -12,7 +12,7 @@ import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent / "lib"))
 from client import drive  # noqa: E402
-from ensemble import Ensemble, Patience, check, main, stretched  # noqa: E402
+from ensemble import Ensemble, Patience, check, main, stretched, skip  # noqa: E402
 from scripted import expect_refusal, http, job, learner, seeded  # noqa: E402
 
 # --- start, stop, restart
@@ -239,8 +239,7 @@ def test_full_disk(build):
     try:
         subprocess.run(["unshare", "-m", "true"], check=True, capture_output=True)
     except (OSError, subprocess.CalledProcessError):
-        print("     (left out: no mount namespaces here)")
-        return
+        skip("no mount namespaces here")
     rows = 1024  # 1 MiB a fragment; two files each are kept
     with Ensemble(build, job()) as e:
         state = e.folder / "state-0"
@@ -252,8 +251,7 @@ def test_full_disk(build):
             "127.0.0.1:0", "--token-file", e.token_file, "--state-dir", state, "--port-file", port_file])
         e.wait(lambda: port_file.exists() or process.poll() is not None, 10, "the port")
         if process.poll() is not None:
-            print("     (left out: no tmpfs can be mounted here)")
-            return
+            skip("no tmpfs can be mounted here")
         e.addresses[0] = port_file.read_text().strip()
         one = seeded(e, rows=rows, value=0.001)
         drive([one], lambda: e.status()["round"] >= 4, 20, "rounds")

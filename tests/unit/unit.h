@@ -37,6 +37,12 @@ static inline int unit_slowness(void)
     return slowness;
 }
 
+/* Marks the running case as skipped, for the runner's summary. The case returns afterwards. */
+static inline void unit_skip(const char *reason)
+{
+    printf("\nSKIP %s: %s\n", CU_get_current_test()->pName, reason);
+}
+
 struct unit_case {
     const char *name;
     void (*run)(void);

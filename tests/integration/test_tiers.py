@@ -1,0 +1,85 @@
+#!/usr/bin/env python3
+"""The test runners lose no case between the tiers, count skips, and retry only what they may."""
+import contextlib
+import os
+import pathlib
+import subprocess
+import sys
+import tempfile
+
+HERE = pathlib.Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE))
+from lib import tiers
+from lib.ensemble import check, main
+
+FAILS_ONCE = "assert os.path.exists('tried') or open('tried', 'w').close(), {!r}"
+
+
+@contextlib.contextmanager
+def suite(listed="", **files):
+    """A folder of test files, each given as {case: statement}. The case `forgotten` is not passed to main."""
+    with tempfile.TemporaryDirectory(prefix="diloco-test-") as name:
+        folder = pathlib.Path(name)
+        (folder / "tiers.txt").write_text(listed)
+        for file, cases in files.items():
+            lines = [f"import os, sys; sys.path.insert(0, {str(HERE)!r})", "from lib.ensemble import main, skip"]
+            lines += [f"def test_{case}(build): {statement}" for case, statement in cases.items()]
+            lines.append(f"main([{', '.join(f'test_{case}' for case in cases if case != 'forgotten')}])")
+            (folder / f"test_{file}.py").write_text("\n".join(lines))
+        yield folder
+
+
+def run(folder, runner="integration", **settings):
+    """Returns whether the runner passed, and its output."""
+    environment = {**os.environ, "CASE": "", "TIER": "", "TEST_TRIES": "1", **settings}
+    done = subprocess.run([HERE.parent / f"run_{runner}.sh", folder, *sorted(folder.glob("test_*"))], cwd=folder,
+                          env=environment, capture_output=True, text=True, check=False)
+    return done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_list_names_existing_cases(build):
+    check(not list(tiers.problems(HERE)), "; ".join(tiers.problems(HERE)))
+    for listed in ("gone: all", "a: gone", "a:", "a: one\na: none"):
+        with suite(listed, a={"one": "pass"}) as folder:
+            check(len(list(tiers.problems(folder))) == 1, f"{listed!r} is accepted")
+
+
+def test_each_case_runs_in_exactly_one_tier(build):
+    files = {file: {case: f"open('ran', 'a').write('{file}.{case} ')" for case in ("x", "xy")} for file in "abcd"}
+    with suite("a: xy\nb: all\nc: none", **files) as folder:
+        for tier, expected in (("basic", "a.xy b.x b.xy d.x"), ("full", "a.x c.x c.xy d.xy")):
+            passed, output = run(folder, TIER=tier)
+            check(passed and output.endswith("integration: 4 passed, 0 failed, 0 skipped\n"), output)
+            check(sorted((folder / "ran").read_text().split()) == expected.split(), (folder / "ran").read_text())
+            (folder / "ran").unlink()
+
+
+def test_a_case_that_would_never_run_fails(build):
+    with suite(a={"one": "pass", "forgotten": "pass"}) as folder:
+        passed, output = run(folder, TIER="basic")
+        check(not passed and "FAIL test_forgotten" in output, output)
+        (folder / "test_a.py").write_text("def test_one(build): pass\n")
+        check(not run(folder)[0], "a file that never calls main passes")
+
+
+def test_skips_are_counted_apart(build):
+    with suite(a={"one": "pass", "two": "skip('no disk')"}, b={"one": "skip('no GPU')"}) as folder:
+        passed, output = run(folder)
+        check(passed and "no disk" in output and output.endswith("1 passed, 0 failed, 2 skipped\n"), output)
+
+
+def test_only_ordinary_integration_failures_are_retried(build):
+    with suite(a={"one": FAILS_ONCE.format("a bad moment")}) as folder:
+        passed, output = run(folder, TEST_TRIES="2")
+        check(passed and "FLAKY" in output, output)
+        check("a bad moment" in (folder / "log/integration-test_a.try1.log").read_text(), "the first log is lost")
+    with suite(a={"one": FAILS_ONCE.format("WARNING: Thread" + "Sanitizer: data race")}) as folder:
+        check(not run(folder, TEST_TRIES="2")[0], "a sanitizer report is retried")
+    with suite() as folder:
+        (folder / "test_unit").write_text("#!/bin/sh\n[ -e tried ] || { touch tried; exit 1; }\n")
+        (folder / "test_unit").chmod(0o755)
+        check(not run(folder, "unit", TEST_TRIES="2")[0] and (folder / "tried").exists(), "a unit test is retried")
+
+
+if __name__ == "__main__":
+    main([value for name, value in list(globals().items()) if name.startswith("test_")])
