@@ -9,7 +9,9 @@ which learners may wait by design. Figures go to build/results/large.json:
                          the time in which all ranks copy their shard of a fragment out and back
     stall_cpu_over_copy  the same in CPU time of the busiest training thread, which leaves out waiting for a free core
     rank0_memory         peak resident memory of rank 0 in the whole run, over the other ranks' mean
-    donor_memory         peak of the worst rank while a joiner is served, over its peak in the interval before"""
+    donor_memory         peak of the worst rank while a joiner is served, over its peak in the interval before
+    steps_kept           share of the steps that the final weights contain, in a second run with the outer optimizer
+                         `sgd`, because the default's momentum amplifies these constant steps"""
 import argparse
 import datetime
 import functools
@@ -40,9 +42,9 @@ STEPS, STEP_TOKENS = 256, 1024
 SETTLING = 8  # Steps in which the exchange fills its buffers.
 MEASURED = slice(STEPS * 5 // 8 + SETTLING, STEPS * 5 // 8 + SETTLING + FRAGMENTS)  # The warm-up takes 5/8 of a job.
 TICK = 2.0 ** -12  # Each step adds it to the first element of every shard.
-METHODS = ("current", "torchft")
+METHODS = ("current", "sgd", "torchft")
 YARDSTICKS = {"stall_over_copy": "the copy", "stall_cpu_over_copy": "the copy", "rank0_memory": "the other ranks",
-              "donor_memory": "the usual peak"}
+              "donor_memory": "the usual peak", "steps_kept": "all steps"}
 
 
 def transformer(width):
@@ -113,7 +115,8 @@ def train(width, pause):
             steps.append(timed(lambda: learner.step(tokens=STEP_TOKENS // RANKS)))
             updates.append(learner.info.updates_applied)
         check(learner.has_result, learner.ended)
-    return {"copies": copies, "steps": steps[MEASURED], "exchanges": sum(updates[MEASURED]), "peak": peak(os.getpid())}
+    return {"copies": copies, "steps": steps[MEASURED], "exchanges": sum(updates[MEASURED]), "peak": peak(os.getpid()),
+            "kept": statistics.mean(float(shard[0]) for shard in own) / TICK / len(steps)}
 
 
 def join(width):
@@ -135,10 +138,10 @@ def peak(pid):
     return int(found[1]) * 1024 / 1e9
 
 
-def measure(build, width, pause):
+def measure(build, width, pause, sgd=False):
     """Returns {figure: (value, unit, ratio or None)}."""
     job = WarmJob(build, STEPS * STEP_TOKENS, learners=1)
-    job.job["spec"]["sync"] = {}
+    job.job["spec"]["sync"] = {"outerOptimizer": {"type": "sgd"}} if sgd else {}
     job.job["spec"]["training"].update(batchSequences=1, model={"sequenceLength": STEP_TOKENS})
     job.job_file.write_text(json.dumps(job.job))
     with job:
@@ -156,10 +159,11 @@ def measure(build, width, pause):
     copy_wall, copy_cpu = (1000 * total / FRAGMENTS for total in seconds([rank["copies"] for rank in ranks]))
     first, *others = map(max, *peaks, [rank["peak"] for rank in ranks])
     growth, serving = max((now / usual, now) for usual, now in zip(peaks[1], peaks[2]))
+    kept = statistics.mean(rank["kept"] for rank in ranks)
     return {"stall_over_copy": (wall, "ms", wall / copy_wall), "stall_cpu_over_copy": (cpu, "ms", cpu / copy_cpu),
             "copy": (copy_wall, "ms", None), "exchanges": (ranks[0]["exchanges"], "per 24 steps", None),
             "rank0_memory": (first, "GB", first / statistics.mean(others)), "donor_memory": (serving, "GB", growth),
-            "syncer_memory": (syncer, "GB", None)}
+            "syncer_memory": (syncer, "GB", None), **({"steps_kept": (kept, "share", kept)} if sgd else {})}
 
 
 def train_with_torchft(width, pause):
@@ -202,6 +206,7 @@ def main():
     parser.add_argument("--methods", nargs="+", choices=METHODS, default=METHODS)
     options, stalls = parser.parse_args(), {}
     methods = {"current": functools.partial(measure, options.build),
+               "sgd": functools.partial(measure, options.build, sgd=True),
                "torchft": functools.partial(measure_torchft, options.build)}
     print("CPU ranks; a sleep replaces the GPU's compute")
     for method in options.methods:

@@ -20,6 +20,7 @@ import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "integration"))
+from collect import link_headlines
 from figures import note
 from lib import shaped, wan
 from lib.ensemble import Ensemble, check, manifest
@@ -90,7 +91,8 @@ ROWS = {
     "narrow_49k": Row(LONG, [link(0.049)] * 4, 3),
     "narrow_22k": Row(LONG, [link(0.022)] * 4),
 }
-MAIN_ROWS = [name for name in ROWS if name.startswith(("small", "large"))]
+DEFAULT_ROWS = [name for name, row in ROWS.items() if not row.sync]  # The goals judge all of these.
+CONNECTED_ROWS = [name for name in DEFAULT_ROWS if name != "cut"]  # An outage loses work by design.
 
 
 def job_of(size, seed, sync):
@@ -240,15 +242,10 @@ def figures_of(rows):
     references = {"merged": "trained tokens", "saving": "ring all-reduce", "waited": "step time",
                   "misprediction": "a percentage point", "whole_saving": "ring all-reduce"}
     lines = [figure(name, key) for name in rows for key in rows[name] if key in units]
-    if all(name in rows for name in MAIN_ROWS):
-        lines += [headline("links_merged_min", min, "merged", MAIN_ROWS),
-                  headline("links_pace", min, "pace", MAIN_ROWS),
-                  headline("links_loss", max, "loss", [name for name in MAIN_ROWS if name.startswith("small_")])]
+    if all(name in rows for name in DEFAULT_ROWS):
+        lines += link_headlines({line["name"]: line for line in lines}, DEFAULT_ROWS, CONNECTED_ROWS)
     if predicted := [name for name in rows if "misprediction" in rows[name]]:
         lines.append(headline("links_misprediction", max, "misprediction", predicted))
-    good = [name for name in rows if name.startswith("narrow") and figure(name, "loss").get("ratio", math.inf) <= 1.03]
-    if good:
-        lines.append(headline("links_traffic_saving", max, "saving", good))
     return lines
 
 

@@ -19,6 +19,7 @@ import sys
 WORSE = 1.2  # Marked from here on.
 
 # Every named figure and its goal, the only place where they stand: a bound for its ratio, and what the ratio is.
+# round_*, commit_* and merge_rda_* have none: they time `sgd` with fixed codecs, or RDA, which no default job uses.
 GOALS = {}
 
 
@@ -29,19 +30,11 @@ def goals(names, sense, bound, what):
 
 goals("push_cpu broadcast_cpu", "<=", 1.3, "CPU s per GB of a learner's network thread, to that of one end of plain TCP")
 goals("push_cpu_tls broadcast_cpu_tls", "<=", 1.3, "the same over TLS 1.3, to plain TLS's")
-goals("round_f32", "<=", 1.3, "a round of 8 learners x 100 MB, to plain TCP that moves the same bytes")
-goals("round_int4", "<=", 0.45, "int4 pushes and bf16 broadcasts, to round_f32")
-goals("round_f32_gloo", "<=", 1.3, "round_f32 to Gloo's all-reduce of 8 x 100 MB")
-goals("round_int4_gloo", "<=", 1.0, "round_int4 to the same")
-goals("round_f32_by_hand", "<=", 1.3, "round_f32 to the same work written by hand over plain TCP: deltas, mean, outer step, copies")
-goals("round_f32_gloo_outer", "<=", 1.0, "round_f32 to DiLoCo's outer step in PyTorch: deltas, Gloo's all-reduce, SGD, copies")
-goals("round_int4_gloo_outer", "<=", 0.6, "round_int4 to the same")
-goals("merge_mean_1t merge_mean_2t merge_rda_1t merge_rda_2t", ">=", 0.85, "bytes per second of the merge, to reading memory")
+goals("merge_mean_1t merge_mean_2t", ">=", 0.85, "bytes per second of the merge, to reading memory")
 for _size in ("1m", "10m", "50m"):
     for _threads in ("1t", "2t"):
         goals(f"trainer_{_size}_{_threads}", ">=", 1.2, "tokens per second, to PyTorch eager")
         goals(f"trainer_{_size}_{_threads}_compiled", ">=", 1.0, "tokens per second, to torch.compile")
-goals("commit_f32", "<=", 0.05, "8 x 100 MB, the time that the commit adds, to the whole round")
 goals("fairness_64", ">=", 0.8, "64 learners x 10 MB: the slowest one's share of updates, to the mean")
 goals("control_p99_ms_64", "<=", 1.0, "99th percentile of a request to the syncer meanwhile, to 100 ms")
 goals("recovery_first_push", "<=", 2.0, "1 GiB over 1 Gbit/s: a joiner's first merged push, to the transfer of its state")
@@ -59,6 +52,7 @@ goals("recover_torchft", "<=", 0.5, "the same: the others' stall when a learner 
 goals("large_stall_over_copy", "<=", 1.5, "training-thread time per exchange, to copying the shard out and back")
 goals("large_rank0_memory", "<=", 1.25, "peak memory of rank 0, to the other ranks' mean")
 goals("large_donor_memory", "<=", 1.15, "a donor's peak memory while it serves a joiner, to its usual peak")
+goals("large_steps_kept_sgd", ">=", 0.99, "share of a sharded learner's steps that reach the final weights, with `sgd`")
 goals("cost_disk_merged cost_disk_pace", ">=", 0.95, "0.03 bytes of disk per parameter and step, to an unlimited disk")
 goals("cost_disk_loss", "<=", 1.02, "final loss with that disk, to an unlimited disk")
 goals("cost_memory_64", "<=", 1.5, "the syncer's peak memory with 64 learners on slow links, to 4")
@@ -142,17 +136,41 @@ def more_is_better(entry, key, figures):
     return measured["unit"].startswith(RATES)
 
 
-def judge_goals(figures):
-    missed, missing = [], []
-    for name, (sense, bound, what) in GOALS.items():
+def link_headlines(figures, rows, connected):
+    """The figures that the goals for slow links judge: the worst of the `rows`, and the best saving within 3 % of the
+    loss. Merged share and pace count only in the rows whose links stay `connected`."""
+    def found(key, names):
+        return [figures[name] for row in names if "ratio" in figures.get(name := f"links_{row}_{key}", {})]
+
+    def ratio(entry):
+        return entry["ratio"]
+
+    close = [row for row in rows if any(ratio(loss) <= 1.03 for loss in found("loss", [row]))]
+    no_saving = {"value": 0, "unit": "times", "ratio": 0, "ratio_to": "ring all-reduce"}
+    return [{**min(found("merged", connected), key=ratio), "name": "links_merged_min"},
+            {**min(found("pace", connected), key=ratio), "name": "links_pace"},
+            {**max(found("loss", rows), key=ratio), "name": "links_loss"},
+            {**max(found("saving", close), key=ratio, default=no_saving), "name": "links_traffic_saving"}]
+
+
+def sort_goals(figures):
+    """The names of the goals that are met, missed and without a figure."""
+    met, missed, missing = [], [], []
+    for name, (sense, bound, _) in GOALS.items():
         ratio = figures.get(name, {}).get("ratio")
         if ratio is None:
             missing.append(name)
-        elif not (ratio >= bound if sense == ">=" else ratio <= bound):
-            missed.append(f"  {name:28} {ratio:8.3g}, goal {sense} {bound:g}: {what}")
-    met = len(GOALS) - len(missed) - len(missing)
-    print(f"\ngoals: {met} of {len(GOALS)} met" + ("; missed:" if missed else ""))
-    print(*missed, sep="\n", end="\n" if missed else "")
+        else:
+            (met if (ratio >= bound if sense == ">=" else ratio <= bound) else missed).append(name)
+    return met, missed, missing
+
+
+def judge_goals(figures):
+    met, missed, missing = sort_goals(figures)
+    print(f"\ngoals: {len(met)} of {len(GOALS)} met" + ("; missed:" if missed else ""))
+    for name in missed:
+        sense, bound, what = GOALS[name]
+        print(f"  {name:28} {figures[name]['ratio']:8.3g}, goal {sense} {bound:g}: {what}")
     if missing:
         print("  without a figure (or its yardstick) in this run: " + " ".join(missing))
 

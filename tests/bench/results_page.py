@@ -18,6 +18,8 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from collect import GOALS, sort_goals
+
 README_BLOCK = re.compile(r"(?<=<!-- results: make results -->\n).*(?=<!-- end of results -->)", re.S)
 METHODS = {"decoupled_64": "Decoupled DiLoCo, 64 learners", "decoupled_16": "Decoupled DiLoCo, 16 learners",
            "elastic_1": "Elastic data-parallel", "fault_tolerant_64": "Fault-tolerant data-parallel, 64 replicas",
@@ -176,11 +178,19 @@ def loss(path: pathlib.Path) -> Section:
     others = [f"{gap(rows[name])} {text}" for name, text in
               (("default_m8", "with eight"), ("default_long", "in 2,400 steps"),
                ("default_10k", "in 10,000")) if name in rows]
+    caveats = ""
+    if "data_parallel_outer_step" in rows:
+        decoupling = {"ratio": rows["default"]["value"] / rows["data_parallel_outer_step"]["value"]}
+        caveats += (" The gain comes from the outer step, which was tuned on this model: decoupled training ends "
+                    f"{gap(decoupling)} data-parallel training with the same step.")
+    if "full_finetune" in rows:
+        caveats += f" Fine-tuning distilgpt2 ends {gap(rows['full_finetune'])} data-parallel."
     return Section(
         "loss", title,
         f"**Loss.** At equal tokens, a 68 k-parameter text model ends {gap(rows['default'])} the loss of tuned "
         f"data-parallel AdamW with {', '.join(['four learners in 400 steps', *others])}. On fast links, the first of "
-        f"these runs moves {rows['default']['traffic_saving']:.1f} times fewer bytes than a bf16 ring all-reduce.",
+        f"these runs moves {rows['default']['traffic_saving']:.1f} times fewer bytes than a bf16 ring all-reduce."
+        + caveats,
         "Validation loss, in percent of the baseline's",
         [("Baseline", 100, False), *((row["method"], 100 * row["ratio"], True) for row in shown)],
         [table(["Run", "Seeds", "Loss ratio: mean (range)", "Baseline", "Traffic saving, whole run"],
@@ -266,9 +276,22 @@ def overhead(figure: Figures) -> Section:
               f"{figure('broadcast_cpu'):.2f} without TLS"],
              ["The built-in trainer, 50 M parameters", figure.ranged("trainer_50m_2t", ".0f"),
               f"{figure('pytorch_compiled_50m_2t'):.0f} with `torch.compile`"]]),
+         "On CPUs, orthogonalizing and encoding overlap the sleep. Accelerators do that work in the training "
+         "stream, so the stall does not carry over to them.",
          "All processes share the cores and use loopback, so a round's arithmetic cannot overlap its transfers. The "
          "rounds use `outerOptimizer.type: sgd`, as Gloo's outer step does. "
          + figure.source("large pytorch syncer transport trainer"), *cost(figure)])
+
+
+def goals(figure: Figures) -> list[str]:
+    met, missed, missing = sort_goals(figure.stored["figures"])
+    return ["## Goals",
+            f"Of the {len(GOALS)} goals in `tests/bench/collect.py`, the stored figures meet {len(met)} and miss "
+            f"{len(missed)}; {len(missing)} have no figure. Rounds and commits with `sgd` and fixed codecs, and RDA "
+            "merges, have no goals, because no default job uses them.",
+            table(["Missed", "Figure", "Goal"],
+                  ([f"`{name}`", f"{figure(name, 'ratio'):.4g}",
+                    f"{'at least' if GOALS[name][0] == '>=' else 'at most'} {GOALS[name][1]:g}"] for name in missed))]
 
 
 def plot(section: Section) -> str:
@@ -313,6 +336,7 @@ def generate(root: pathlib.Path) -> dict[str, str]:
                  *([image(section, "results")] if section.bars else []), *section.blocks]
         link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
         bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
+    page += goals(figure)
     block = "\n".join(["", image(sections[0], "docs/results"), "", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:

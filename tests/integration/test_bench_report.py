@@ -41,12 +41,12 @@ class Bench:
 
 
 OLD = [figure("push_cpu", 0.4, "CPU s/GB", 1.0), figure("merge_mean_1t", 30, "ms", 0.9), figure("memory_read_1t", 30, "GB/s"),
-       figure("syncer_binary_mb", 2, "MB"), figure("round_f32", 500, "ms", 1.2),
+       figure("syncer_binary_mb", 2, "MB"), figure("sites_join_ratio", 500, "ms", 1.2),
        figure("merge_mean_bf16_1t", 36, "ms", 0.87, "memory_read_1t"), figure("merge_mean_int8_1t", 28, "ms", 1.1, "memory_read_1t")]
 NEW = [figure("push_cpu", 0.1, "CPU s/GB", 1.31), figure("merge_mean_1t", 30, "ms", 0.7), figure("memory_read_1t", 20, "GB/s"),
-       figure("syncer_binary_mb", 1, "MB"), figure("round_f32", 900, "ms", 1.25),
+       figure("syncer_binary_mb", 1, "MB"), figure("sites_join_ratio", 900, "ms", 1.25),
        figure("merge_mean_bf16_1t", 28, "ms", 1.1, "memory_read_1t"), figure("merge_mean_int8_1t", 36, "ms", 0.87, "memory_read_1t")]
-WORSE = {"push_cpu": True, "merge_mean_1t": True, "memory_read_1t": True, "syncer_binary_mb": False, "round_f32": False,
+WORSE = {"push_cpu": True, "merge_mean_1t": True, "memory_read_1t": True, "syncer_binary_mb": False, "sites_join_ratio": False,
          # The ratio of these two is one of rates though they are times: the first got faster, the second slower.
          "merge_mean_bf16_1t": False, "merge_mean_int8_1t": True}
 
@@ -60,7 +60,7 @@ def test_worse_and_missed(build):
             check(("WORSE" in lines[name]) == worse, f"{name}: {lines[name]}")
         missed = text.split("goals:")[1]
         check("push_cpu " in missed and "merge_mean_1t" in missed, "missed goals are not named")
-        check("round_f32 " not in missed.split("without a figure")[0], "a goal that is met is called missed")
+        check("sites_join_ratio " not in missed.split("without a figure")[0], "a goal that is met is called missed")
         check("start_seconds" in missed.split("without a figure")[1], "a missing figure is not named")
         kept = {e["name"]: e for e in json.loads((bench.folder / "bench.json").read_text())}
         check(set(kept) == set(WORSE) and kept["push_cpu"]["ratio"] == 1.31, f"bench.json: {kept}")
@@ -86,8 +86,23 @@ def test_a_new_baseline_keeps_the_figures_that_did_not_run(build):
         bench.collect(OLD, "--write")
         bench.collect(NEW[:1], "--write")
         stored = json.loads(bench.baseline.read_text())["figures"]
-        check(stored["push_cpu"]["value"] == 0.1 and stored["round_f32"]["value"] == 500, stored)
+        check(stored["push_cpu"]["value"] == 0.1 and stored["sites_join_ratio"]["value"] == 500, stored)
         check(all(entry["commit"] for entry in stored.values()), stored)
+
+
+def test_slow_links_miss_their_goals_visibly(build):
+    sys.path.insert(0, str(COLLECT.parent))
+    import collect
+
+    def judged(**losses):
+        rows = [figure(f"links_{row}_{key}", 1, "", ratio) for row, loss in losses.items()
+                for key, ratio in (("loss", loss), ("merged", 1), ("pace", 1), ("saving", 130 if row == "narrow" else 40))]
+        lines = collect.link_headlines({row["name"]: row for row in rows}, list(losses), list(losses))
+        return collect.sort_goals({line["name"]: line for line in lines})[1]
+
+    check(judged(wide=1, narrow=1.01) == [], "a goal that is met is called missed")
+    for wide in (1, 1.04):
+        check(judged(wide=wide, narrow=1.1) == ["links_loss", "links_traffic_saving"], judged(wide=wide, narrow=1.1))
 
 
 def test_the_arithmetic_of_preemptions(build):
@@ -130,4 +145,5 @@ def test_a_figure_that_differs_from_the_results_is_found(build):
 
 if __name__ == "__main__":
     main([test_worse_and_missed, test_another_machine_compares_ratios_only, test_a_new_baseline_keeps_the_figures_that_did_not_run,
-          test_the_arithmetic_of_preemptions, test_a_figure_that_differs_from_the_results_is_found])
+          test_slow_links_miss_their_goals_visibly, test_the_arithmetic_of_preemptions,
+          test_a_figure_that_differs_from_the_results_is_found])
