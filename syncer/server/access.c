@@ -26,7 +26,7 @@ static const char *const roles[SY_ROLES] = {[DL_ROLE_LEARNER] = "learner", [DL_R
 
 bool sy_access_is_banned(const struct sy_server *server, enum dl_role role, uint32_t id)
 {
-    const struct sy_generations *known = &server->generations[role][id];
+    const struct sy_generations *known = &server->access->generations[role][id];
     return known->first > known->newest;
 }
 
@@ -65,7 +65,7 @@ const char *sy_access_withdrawn(const struct sy_server *server, const struct dl_
     }
     enum dl_role role = credential->holder == DL_HOLDER_LEARNER ? DL_ROLE_LEARNER : DL_ROLE_EVALUATOR;
     bool is_banned = is_member(credential) && credential->id < DL_SPEC_LEARNERS_MAX &&
-                     credential->generation < server->generations[role][credential->id].first;
+                     credential->generation < server->access->generations[role][credential->id].first;
     return is_banned ? "this token was banned\n" : NULL;
 }
 
@@ -79,7 +79,7 @@ const char *sy_access_upgrade(const struct sy_server *server, const struct dl_cr
     if (grant == NULL && !is_member(credential) && !(server->is_electing && credential->holder == DL_HOLDER_SITE)) {
         return "this token is for commands and for reading, not for joining";
     }
-    for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         open += conn->credential.holder == credential->holder && conn->credential.id == credential->id ? 1 : 0;
     }
     return open < most ? NULL : "too many connections with this token";
@@ -110,7 +110,7 @@ static bool admit_site(const struct sy_conn *conn, struct dl_wire_hello *hello, 
         return refuse(refuse_with, "the invitation of site %s is for learners %u to %u, not for %s %d", grant->site,
                       grant->first, grant->first + grant->learners - 1, roles[hello->role], hello->learner);
     }
-    if (grant->serial < conn->server->generations[DL_ROLE_LEARNER][hello->learner].first) {
+    if (grant->serial < conn->server->access->generations[DL_ROLE_LEARNER][hello->learner].first) {
         return refuse(refuse_with, "learner %d was banned: ask for a new invitation", hello->learner);
     }
     if ((hello->features & DL_FEATURE_SETTINGS) == 0 &&
@@ -151,7 +151,7 @@ bool sy_access_hello(const struct sy_conn *conn, struct dl_wire_hello *hello, st
     if (hello->learner < 0) {
         return true;
     }
-    const struct sy_generations *known = &conn->server->generations[hello->role][hello->learner];
+    const struct sy_generations *known = &conn->server->access->generations[hello->role][hello->learner];
     if (hello->incarnation < known->first) {
         return refuse(refuse_with, "the token of %s %d was banned: ask for a new one", roles[hello->role],
                       hello->learner);
@@ -184,11 +184,11 @@ bool sy_access_is_proved(const struct sy_server *server, const struct dl_wire_ma
 void sy_access_joined(struct sy_conn *conn, const struct dl_wire_hello *hello)
 {
     struct sy_server *server = conn->server;
-    struct sy_generations *known = &server->generations[conn->role][conn->learner];
+    struct sy_generations *known = &server->access->generations[conn->role][conn->learner];
     conn->generation = conn->credential.holder == DL_HOLDER_SITE ? conn->credential.generation : hello->incarnation;
     if (conn->generation > known->newest) {
         known->newest = conn->generation;
-        server->generations_changed = true;
+        server->access->is_unsaved = true;
     }
 }
 
@@ -199,7 +199,7 @@ char *sy_access_text(const struct sy_server *server)
     dl_buf_puts(&text, "");
     for (uint32_t i = 0; i < SY_ROLES * DL_SPEC_LEARNERS_MAX; i++) {
         uint32_t role = i / DL_SPEC_LEARNERS_MAX, id = i % DL_SPEC_LEARNERS_MAX;
-        const struct sy_generations *known = &server->generations[role][id];
+        const struct sy_generations *known = &server->access->generations[role][id];
         if (known->newest > 0 || known->first > 0) {
             dl_buf_printf(&text, "%s %" PRIu32 " %" PRIu64 " %" PRIu64 "\n", roles[role], id, known->newest,
                           known->first);
@@ -210,13 +210,13 @@ char *sy_access_text(const struct sy_server *server)
 
 enum dl_rc sy_access_save(struct sy_server *server, struct dl_err *err)
 {
-    if (!server->generations_changed || server->store == NULL) {
+    if (!server->access->is_unsaved || server->store == NULL) {
         return DL_OK;
     }
     DL_AUTO_FREE char *text = sy_access_text(server);
     enum dl_rc rc = text != NULL ? sy_server_write_file(server->options->state_dir, SY_GENERATIONS_FILE, text, err)
                                  : dl_err_set(err, DL_ENOMEM, "no memory to save the bans");
-    server->generations_changed = rc != DL_OK;
+    server->access->is_unsaved = rc != DL_OK;
     return rc;
 }
 
@@ -237,7 +237,7 @@ enum dl_rc sy_access_restore(struct sy_server *server, struct dl_err *err)
             return dl_err_set(err, DL_ECORRUPT, "%s: '%.*s' is not what was written there", path,
                               (int)strcspn(line, "\n"), line);
         }
-        server->generations[is_learner ? DL_ROLE_LEARNER : DL_ROLE_EVALUATOR][id] = known;
+        server->access->generations[is_learner ? DL_ROLE_LEARNER : DL_ROLE_EVALUATOR][id] = known;
     }
     return DL_OK;
 }
@@ -245,13 +245,13 @@ enum dl_rc sy_access_restore(struct sy_server *server, struct dl_err *err)
 enum dl_rc sy_access_ban(struct sy_server *server, enum dl_role role, uint32_t id, uint64_t generation,
                          struct dl_err *err)
 {
-    struct sy_generations *known = &server->generations[role][id];
+    struct sy_generations *known = &server->access->generations[role][id];
     uint64_t last = generation == SY_GENERATION_NOW ? DL_MAX(known->newest, dl_generation_now()) : generation;
     known->first = DL_MAX(known->first, last + 1);
-    server->generations_changed = true;
-    server->access_changes++;
+    server->access->is_unsaved = true;
+    server->access->bans++;
     dl_warn("token banned %s=%u generation=%" PRIu64, roles[role], id, last);
-    for (struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         if (conn->state == SY_CONN_JOINED && conn->role == role && conn->learner == id &&
             conn->generation < known->first) {
             sy_conn_end(conn, SY_LEAVE_SUPERSEDED, LWS_CLOSE_STATUS_POLICY_VIOLATION, "its token was banned");

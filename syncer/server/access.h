@@ -2,6 +2,7 @@
 #ifndef SY_SERVER_ACCESS_H
 #define SY_SERVER_ACCESS_H
 
+#include "syncer/server/access_state.h"
 #include "syncer/server/process.h"
 
 #define SY_GENERATION_NOW UINT64_MAX

@@ -13,6 +13,7 @@
 #include "common/mem.h"
 #include "common/spec/model_config.h"
 #include "syncer/server/conn.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/layout.h"
 #include "syncer/server/weights_only.h"
 
@@ -51,15 +52,15 @@ static enum dl_rc apply(struct sy_server *server, const struct dl_wire_hello *he
     if (sy_hello_is_built_in(hello) && compare_with_manifest(server->spec, theirs, &from_manifest) != DL_OK) {
         application.manifest_difference = from_manifest.text;
     }
-    if (server->layout != NULL && dl_layout_compare(server->layout, theirs, &from_job) != DL_OK) {
-        if (has_buffers(server->layout) && !has_buffers(theirs) && !sy_hello_is_built_in(hello)) {
+    if (server->fragments->layout != NULL && dl_layout_compare(server->fragments->layout, theirs, &from_job) != DL_OK) {
+        if (has_buffers(server->fragments->layout) && !has_buffers(theirs) && !sy_hello_is_built_in(hello)) {
             snprintf(difference, sizeof difference,
                      "the job's tensors include buffers and this process has none: upgrade its diloco package, or "
                      "start a new job with DILOCO_BUFFERS=named on all learners; %.100s",
                      from_job.text);
         } else {
             snprintf(difference, sizeof difference, "%.170s (here: the job's tensors%s%s)", from_job.text,
-                     server->layout_from[0] != 0 ? ", brought by " : "", server->layout_from);
+                     server->admission->layout_from[0] != 0 ? ", brought by " : "", server->admission->layout_from);
         }
         application.layout_difference = difference;
     }
@@ -68,7 +69,7 @@ static enum dl_rc apply(struct sy_server *server, const struct dl_wire_hello *he
 
 static void dismiss(struct sy_server *server, const struct sy_ruling *ruling)
 {
-    for (struct sy_conn *conn = server->conns; conn != NULL && ruling->dismissal != NULL; conn = conn->next) {
+    for (struct sy_conn *conn = server->conns->first; conn != NULL && ruling->dismissal != NULL; conn = conn->next) {
         if (conn->member != SY_NO_MEMBER && (ruling->dismisses_evaluators || conn->role == DL_ROLE_LEARNER)) {
             sy_conn_end(conn, SY_LEAVE_PROTOCOL, LWS_CLOSE_STATUS_POLICY_VIOLATION, ruling->dismissal);
         }
@@ -77,8 +78,8 @@ static void dismiss(struct sy_server *server, const struct sy_ruling *ruling)
 
 static bool is_layout_in_use(const struct sy_server *server)
 {
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        const struct sy_held_fragment *fragment = &server->fragments[i];
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        const struct sy_held_fragment *fragment = &server->fragments->held[i];
         if (fragment->pushes != NULL || fragment->frames != NULL || fragment->busy) {
             return true;
         }
@@ -105,14 +106,14 @@ static enum dl_rc keep_tensors(struct sy_server *server, const struct dl_wire_he
                                           .hash = (*theirs)->hash,
                                           .tensors = hello->tensors,
                                           .tensors_bytes = hello->tensors_bytes};
-    bool is_new = server->layout == NULL || server->layout->hash != table.hash;
+    bool is_new = server->fragments->layout == NULL || server->fragments->layout->hash != table.hash;
     if (is_new && is_layout_in_use(server)) {
         (void)dl_err_set(err, DL_EINVAL, "pushes with the previous tensors are still being dropped");
         return DL_AGAIN;
     }
     enum dl_rc rc = DL_OK;
     if (is_new) {
-        memcpy(server->layout_from, hello->uid, sizeof server->layout_from);
+        memcpy(server->admission->layout_from, hello->uid, sizeof server->admission->layout_from);
         rc = sy_server_use_layout(server, dl_take(*theirs), err);
     }
     bool is_stored =
@@ -120,16 +121,27 @@ static enum dl_rc keep_tensors(struct sy_server *server, const struct dl_wire_he
     return is_stored ? sy_store_set_layout(server->store, &table, err) : rc;
 }
 
+enum dl_rc sy_server_restore_data(struct sy_server *server, struct dl_err *err)
+{
+    enum dl_rc rc =
+        sy_store_open_data(server->store, server->spec->training.data.revision, &server->admission->data, err);
+    if (rc == DL_OK) {
+        rc = sy_store_read_history(server->store, server->admission->data.revision, server->admission->data_before,
+                                   sizeof server->admission->data_before, err);
+    }
+    return rc;
+}
+
 static void keep_data(struct sy_server *server)
 {
     const char *identity = sy_core_data_identity(server->core);
-    if (strcmp(identity, server->data.identity) == 0) {
+    if (strcmp(identity, server->admission->data.identity) == 0) {
         return;
     }
-    snprintf(server->data.identity, sizeof server->data.identity, "%s", identity);
+    snprintf(server->admission->data.identity, sizeof server->admission->data.identity, "%s", identity);
     dl_info("data %s", identity);
     struct dl_err err;
-    if (server->store != NULL && sy_store_keep_data(server->store, &server->data, &err) != DL_OK) {
+    if (server->store != NULL && sy_store_keep_data(server->store, &server->admission->data, &err) != DL_OK) {
         dl_warn("the data identity could not be stored, so a restart will not know it: %s", err.text);
     }
 }
@@ -146,7 +158,7 @@ static enum dl_rc check_sized_for(struct sy_server *server, const struct dl_layo
     if (server->options->parameters_max == 0 || layout->elements <= server->options->parameters_max) {
         return DL_OK;
     }
-    server->parameters_waiting = DL_MAX(server->parameters_waiting, layout->elements);
+    server->admission->parameters_waiting = DL_MAX(server->admission->parameters_waiting, layout->elements);
     snprintf(err->text, sizeof err->text, "the operator is sizing the syncers for %" PRIu64 " parameters",
              layout->elements);
     return DL_AGAIN;
@@ -159,10 +171,11 @@ bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, s
     struct sy_ruling ruling;
     struct dl_err err;
     /* Rounds may be under way for provisional tensors, so the number of fragments never falls again. */
-    uint32_t fragments_min = server->layout != NULL ? server->layout->fragment_count : 1;
+    uint32_t fragments_min = server->fragments->layout != NULL ? server->fragments->layout->fragment_count : 1;
     enum dl_rc rc = sy_server_build_layout(server, hello->tensors, hello->tensors_bytes, fragments_min, &theirs, &err);
-    bool may_be_adopted = rc == DL_OK && (server->layout == NULL ||
-                                          (server->layout->elements < theirs->elements && !is_layout_in_use(server)));
+    bool may_be_adopted =
+        rc == DL_OK && (server->fragments->layout == NULL ||
+                        (server->fragments->layout->elements < theirs->elements && !is_layout_in_use(server)));
     rc = may_be_adopted ? check_sized_for(server, theirs, &err) : rc;
     rc = may_be_adopted && rc == DL_OK ? sy_server_check_memory(server, theirs, &err) : rc;
     if (rc != DL_OK) {
@@ -173,11 +186,11 @@ bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, s
     assert(theirs != NULL);
     rc = sy_weights_only_admits(server, hello, theirs);
     conn->is_weights_only = rc == DL_OK;
-    assert(!conn->is_weights_only || server->layout != NULL);
+    assert(!conn->is_weights_only || server->fragments->layout != NULL);
     if (rc == DL_AGAIN) {
         *refuse = (struct dl_wire_refuse){.code = DL_REFUSE_BUSY, .text = "waiting for the job's initial parameters"};
     } else {
-        rc = apply(server, hello, conn->is_weights_only ? server->layout : theirs, &ruling, refuse);
+        rc = apply(server, hello, conn->is_weights_only ? server->fragments->layout : theirs, &ruling, refuse);
     }
     if (rc == DL_OK) {
         dismiss(server, &ruling);

@@ -27,8 +27,10 @@
 #include "common/mem.h"
 #include "syncer/server/events.h"
 #include "syncer/server/files.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/keep.h"
+#include "syncer/server/lifetime.h"
 
 static enum dl_rc begin(struct sy_server *server, const char *name, bool is_automatic, uint64_t *id,
                         struct dl_err *err);
@@ -206,12 +208,6 @@ static void completed(struct sy_server *server, const void *data, const struct d
     }
 }
 
-void sy_checkpoint_task_done(struct sy_server *server, struct sy_task *task)
-{
-    server->tasks_pending--;
-    task->record.done(server, task->record.data, &task->error);
-}
-
 static void *copy_of(const void *from, size_t size)
 {
     void *copy = malloc(size);
@@ -301,7 +297,7 @@ static int64_t interval_ns(const struct sy_server *server)
 void sy_checkpoints_tick(struct sy_server *server, const struct sy_core_view *view)
 {
     struct sy_checkpoints *all = server->checkpoints;
-    if (server->store == NULL || server->leaving || server->ended) {
+    if (server->store == NULL || server->lifetime->leaving || server->lifetime->ended) {
         return;
     }
     if (view->evaluated) {
@@ -348,10 +344,10 @@ void sy_checkpoint_cut(struct sy_server *server, uint64_t id)
                                          .tokens = view.tokens,
                                          .loss = view.evaluated ? view.last_evaluation.loss : NAN,
                                          .is_automatic = sy_checkpoint_is_automatic(id),
-                                         .fragment_count = server->fragment_count};
+                                         .fragment_count = server->fragments->count};
     snprintf(made->name, sizeof made->name, "%s", all->name);
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        uint32_t fragment = server->fragments[i].fragment;
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        uint32_t fragment = server->fragments->held[i].fragment;
         made->fragments[i] = (struct sy_store_pinned){fragment, sy_core_cut_version(server->core, fragment)};
         has_state = has_state && made->fragments[i].version > 0;
     }
@@ -441,8 +437,8 @@ static enum dl_rc check_begin(struct sy_server *server, const char *name, uint64
             return dl_err_set(err, DL_EINVAL, "there is a checkpoint of this name; choose another, or remove it first");
         }
     }
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        if (server->fragments[i].frames == NULL) {
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        if (server->fragments->held[i].frames == NULL) {
             return dl_err_set(err, DL_EINVAL, "this shard has no state yet: wait for the first round");
         }
     }
@@ -471,8 +467,9 @@ static enum dl_rc begin(struct sy_server *server, const char *name, bool is_auto
 
 enum dl_rc sy_checkpoint_begin(struct sy_server *server, const char *name, uint64_t *id, struct dl_err *err)
 {
-    return server->leaving || server->ended ? dl_err_set(err, DL_EINVAL, "the syncer is about to leave")
-                                            : begin(server, name, false, id, err);
+    return server->lifetime->leaving || server->lifetime->ended
+               ? dl_err_set(err, DL_EINVAL, "the syncer is about to leave")
+               : begin(server, name, false, id, err);
 }
 
 enum dl_rc sy_checkpoint_begin_final(struct sy_server *server, const struct sy_core_view *view, uint64_t *id,
@@ -482,8 +479,8 @@ enum dl_rc sy_checkpoint_begin_final(struct sy_server *server, const struct sy_c
     const struct sy_store_checkpoint *newest = all->count > 0 ? &all->list[all->count - 1] : NULL;
     /* Equal tokens mean that the other shards have nothing new either. */
     bool is_current = newest != NULL && newest->tokens == view->tokens;
-    for (uint32_t i = 0; is_current && i < server->fragment_count; i++) {
-        is_current = newest->fragments[i].version == server->fragments[i].frames->version;
+    for (uint32_t i = 0; is_current && i < server->fragments->count; i++) {
+        is_current = newest->fragments[i].version == server->fragments->held[i].frames->version;
     }
     if (*id == 0 && is_current) {
         *id = newest->id;

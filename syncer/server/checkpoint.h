@@ -2,6 +2,7 @@
 #ifndef SY_SERVER_CHECKPOINT_H
 #define SY_SERVER_CHECKPOINT_H
 
+#include "syncer/server/incoming.h"
 #include "syncer/server/process.h"
 
 /* Checkpoints that can be kept at once; before another one is made, one has to be removed. */
@@ -21,8 +22,6 @@ void sy_checkpoint_closed(struct sy_server *server, uint64_t id);
 void sy_checkpoint_in_flight(struct sy_server *server, const struct sy_incoming *push);
 /* Call every second or so: makes the checkpoints that are due, and records how good the others are. */
 void sy_checkpoints_tick(struct sy_server *server, const struct sy_core_view *view);
-/* A small write of a checkpoint is done. */
-void sy_checkpoint_task_done(struct sy_server *server, struct sy_task *task);
 /* Begins a checkpoint. `*id` is that of another shard's checkpoint, or 0 for a new one, and then gets its id.
  * DL_EINVAL: it cannot be made now, or its name is no good. */
 DL_MUST_CHECK enum dl_rc sy_checkpoint_begin(struct sy_server *server, const char *name, uint64_t *id,

@@ -9,21 +9,51 @@
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
+#include "syncer/server/lifetime.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/tape.h"
 #include "syncer/versions/frames.h"
 
+bool sy_conns_open(struct sy_server *server)
+{
+    struct sy_conns *conns = server->conns;
+    conns->max = server->members_max + SY_CONNECTIONS_SPARE;
+    conns->by_member = calloc(server->members_max, sizeof(struct sy_conn *));
+    conns->left_by_goodbye = calloc(server->members_max, sizeof *conns->left_by_goodbye);
+    return conns->by_member != NULL && conns->left_by_goodbye != NULL;
+}
+
+void sy_conns_close(struct sy_server *server)
+{
+    free(server->conns->by_member);
+    free(server->conns->left_by_goodbye);
+}
+
+void sy_conn_bind(struct sy_conn *conn, uint32_t member)
+{
+    conn->member = member;
+    conn->server->conns->by_member[member] = conn;
+}
+
+void sy_conns_note_refusal(struct sy_server *server, const char *uid, const char *text)
+{
+    snprintf(server->conns->refusal, sizeof server->conns->refusal, "%.64s was refused: %s", uid, text);
+    server->conns->refusal_ns = server->now_ns;
+    server->counters.refusals++;
+}
+
 struct sy_conn *sy_conn_new(struct sy_server *server, struct lws *wsi)
 {
     struct sy_conn *conn = dl_alloc_aligned(sizeof *conn);
-    bool *wanted = calloc(server->fragments_max, sizeof *wanted);
-    bool *offered = calloc(server->fragments_max, sizeof *offered);
-    bool *lacked = calloc(server->fragments_max, sizeof *lacked);
-    struct sy_frames **parked = calloc(server->fragments_max, sizeof(struct sy_frames *));
+    bool *wanted = calloc(server->fragments->capacity, sizeof *wanted);
+    bool *offered = calloc(server->fragments->capacity, sizeof *offered);
+    bool *lacked = calloc(server->fragments->capacity, sizeof *lacked);
+    struct sy_frames **parked = calloc(server->fragments->capacity, sizeof(struct sy_frames *));
     /* Room for one push per fragment, and for one of an earlier round whose chunks are still being dropped. */
-    uint32_t transfers_max = 2 * server->fragments_max + 2;
+    uint32_t transfers_max = 2 * server->fragments->capacity + 2;
     struct sy_transfer *transfers = calloc(transfers_max, sizeof *transfers);
     if (conn == NULL || wanted == NULL || offered == NULL || lacked == NULL || parked == NULL || transfers == NULL) {
         free(conn);
@@ -50,12 +80,12 @@ struct sy_conn *sy_conn_new(struct sy_server *server, struct lws *wsi)
     lws_get_peer_simple(wsi, conn->peer, sizeof conn->peer);
     sy_receive_init(&conn->receive);
     conn->parser = (struct dl_ws_parser){.message_max = SY_MESSAGE_MAX, .from_client = true};
-    conn->next = server->conns;
+    conn->next = server->conns->first;
     if (conn->next != NULL) {
         conn->next->prev = conn;
     }
-    server->conns = conn;
-    server->conn_count++;
+    server->conns->first = conn;
+    server->conns->count++;
     server->counters.connections++;
     return conn;
 }
@@ -89,10 +119,10 @@ static void let_go(struct sy_conn *conn, int why, const char *text)
     }
     uint32_t member = conn->member;
     conn->member = SY_NO_MEMBER;
-    if (server->member_conns[member] == conn) {
-        server->member_conns[member] = NULL;
+    if (server->conns->by_member[member] == conn) {
+        server->conns->by_member[member] = NULL;
     }
-    server->left_by_goodbye[member] = why == SY_LEAVE_GOODBYE || why == SY_LEAVE_PREEMPTED;
+    server->conns->left_by_goodbye[member] = why == SY_LEAVE_GOODBYE || why == SY_LEAVE_PREEMPTED;
     struct sy_member_view view = {0};
     bool seen = sy_core_member(server->core, member, &view);
     sy_past_left(conn, member, why, text);
@@ -104,7 +134,7 @@ static void let_go(struct sy_conn *conn, int why, const char *text)
     if (why >= 0) {
         conn->leaving_member = member;
         conn->leaving_why = (enum sy_leave)why;
-        server->leaves_waiting = true;
+        server->conns->leaves_waiting = true;
         server->run_actions(server);
     }
 }
@@ -113,15 +143,15 @@ static void let_go(struct sy_conn *conn, int why, const char *text)
  * actions are carried out waits here until they are done. */
 void sy_conn_tell_leaves(struct sy_server *server)
 {
-    if (!server->leaves_waiting) {
+    if (!server->conns->leaves_waiting) {
         return;
     }
-    server->leaves_waiting = false;
-    for (struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    server->conns->leaves_waiting = false;
+    for (struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         if (conn->leaving_member != SY_NO_MEMBER) {
             uint32_t member = conn->leaving_member;
             conn->leaving_member = SY_NO_MEMBER;
-            server->leaves_waiting = true; /* There may be more; sy_server_actions calls again. */
+            server->conns->leaves_waiting = true; /* There may be more; sy_server_actions calls again. */
             sy_core_on_leave(server->core, server->now_ns, member, conn->leaving_why);
             return;
         }
@@ -160,12 +190,12 @@ void sy_conn_closed(struct sy_conn *conn)
     if (conn->prev != NULL) {
         conn->prev->next = conn->next;
     } else {
-        server->conns = conn->next;
+        server->conns->first = conn->next;
     }
     if (conn->next != NULL) {
         conn->next->prev = conn->prev;
     }
-    server->conn_count--;
+    server->conns->count--;
     free(conn->transfers);
     dl_buf_release(&conn->failover.arriving);
     free(conn->wanted);
@@ -179,7 +209,7 @@ void sy_conn_drop_updates(struct sy_conn *conn)
 {
     conn->wanted_count = conn->offered_count = conn->lacked_count = conn->parked_count = 0;
     sy_frames_drop(dl_take(conn->sending));
-    for (uint32_t i = 0; i < conn->server->fragment_count; i++) {
+    for (uint32_t i = 0; i < conn->server->fragments->count; i++) {
         conn->wanted[i] = conn->offered[i] = conn->lacked[i] = false;
         sy_frames_drop(dl_take(conn->parked[i]));
     }
@@ -224,10 +254,6 @@ void sy_conn_heard(struct sy_conn *conn)
 void sy_server_progress(struct sy_conn *conn, uint32_t fragment)
 {
     struct sy_server *server = conn->server;
-    const struct dl_sync_spec *sync = &server->spec->sync;
     sy_core_on_progress(server->core, server->now_ns, conn->member, fragment);
-    if (server->ended && server->now_ns < server->end_deadline_ns &&
-        server->now_ns - server->ended_ns < (int64_t)(sync->join_timeout_seconds * 1e9)) {
-        server->end_deadline_ns = server->now_ns + (int64_t)(sync->finish_seconds * 1e9);
-    }
+    sy_lifetime_on_progress(server);
 }

@@ -10,6 +10,15 @@
 #define SY_MESSAGE_MAX (DL_WIRE_HEADER_BYTES + DL_WIRE_HELLO_PAYLOAD_MAX)
 #define SY_LOST_TEXT "the connection closed without a goodbye"
 
+/* WebSocket connections that may be open beyond learners and evaluators: those that have not said HELLO yet. */
+#define SY_CONNECTIONS_SPARE 64
+
+bool sy_conns_open(struct sy_server *server); /* False: no memory. */
+void sy_conns_close(struct sy_server *server);
+/* From now on the connection speaks for `member`. */
+void sy_conn_bind(struct sy_conn *conn, uint32_t member);
+/* Keeps a refusal for the status and the history. */
+void sy_conns_note_refusal(struct sy_server *server, const char *uid, const char *text);
 /* Makes the state of a connection that is being upgraded. NULL: no memory. */
 struct sy_conn *sy_conn_new(struct sy_server *server, struct lws *wsi);
 /* The connection is gone: frees its state, and tells the core when it still had a member. */

@@ -126,4 +126,16 @@ struct sy_conn {
     char close_text[120];
 };
 
+/* All connections. conn.c owns this; the modules before it only read. */
+struct sy_conns {
+    struct sy_conn *first;
+    uint32_t count, max;
+    struct sy_conn **by_member; /* NULL: not connected. */
+    bool *left_by_goodbye;      /* By member: whether its last connection ended with a goodbye. */
+    /* Some connection has a leave of which the core is to be told, once its actions are carried out. */
+    bool leaves_waiting;
+    char refusal[64 + 32 + DL_WIRE_TEXT_MAX]; /* Who was refused last for other tensors or data, and why. */
+    int64_t refusal_ns;
+};
+
 #endif

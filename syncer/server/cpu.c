@@ -27,7 +27,7 @@ static int64_t queued_ns(void)
 
 void sy_cpu_tick(struct sy_server *server)
 {
-    struct sy_cpu_sample *last = &server->cpu;
+    struct sy_cpu_sample *last = server->cpu;
     double elapsed_ns = (double)(server->now_ns - last->at_ns);
     if (elapsed_ns < 1e9) {
         return;
@@ -42,4 +42,9 @@ void sy_cpu_tick(struct sy_server *server)
                                            .cores = (double)(now.process_ns - last->process_ns) / elapsed_ns});
     }
     *last = now;
+}
+
+void sy_cpu_on_merge(struct sy_server *server, int64_t merge_ns)
+{
+    server->cpu->merge_ns += merge_ns;
 }

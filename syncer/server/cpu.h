@@ -4,6 +4,12 @@
 
 #include "syncer/server/process.h"
 
+struct sy_cpu_sample {
+    int64_t at_ns, network_ns, process_ns;
+    int64_t merge_ns; /* Spent merging since then. */
+};
+
 void sy_cpu_tick(struct sy_server *server); /* Call on the network thread, at least every second. */
+void sy_cpu_on_merge(struct sy_server *server, int64_t merge_ns);
 
 #endif

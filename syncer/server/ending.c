@@ -2,8 +2,11 @@
 #include "syncer/server/ending.h"
 
 #include "common/clock.h"
+#include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
 #include "syncer/server/history.h"
+#include "syncer/server/http_state.h"
+#include "syncer/server/lifetime.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/sites.h"
 #include "syncer/server/takeover.h"
@@ -13,17 +16,15 @@
 /* When the job has ended: gives everybody a limited time to take what is still on its way and to close. */
 void sy_server_check_end(struct sy_server *server, const struct sy_core_view *view)
 {
-    if (!server->ended && view->phase == SY_ENDED) {
-        server->ended = true;
-        server->end = (struct sy_server_end){.result = view->stop_result,
-                                             .tokens = view->tokens,
-                                             .step = view->step,
-                                             .rounds = view->rounds_merged,
-                                             .tokens_merged = view->tokens_merged,
-                                             .tokens_lost = view->tokens_lost,
-                                             .loss = (double)view->loss};
-        server->ended_ns = server->now_ns;
-        server->end_deadline_ns = server->now_ns + (int64_t)(server->spec->sync.finish_seconds * 1e9);
+    if (!server->lifetime->ended && view->phase == SY_ENDED) {
+        sy_lifetime_on_job_end(server);
+        server->ending->end = (struct sy_server_end){.result = view->stop_result,
+                                                     .tokens = view->tokens,
+                                                     .step = view->step,
+                                                     .rounds = view->rounds_merged,
+                                                     .tokens_merged = view->tokens_merged,
+                                                     .tokens_lost = view->tokens_lost,
+                                                     .loss = (double)view->loss};
     }
 }
 
@@ -32,16 +33,18 @@ void sy_server_leave(struct sy_server *server)
     struct sy_core_view view;
     sy_core_view(server->core, server->now_ns, &view);
     sy_server_check_end(server, &view);
-    if (server->ended && !server->leaving && sy_sites_await_end(server)) {
-        server->leaving = true; /* The operator asks as soon as its own learners have left. */
+    if (server->lifetime->ended && !server->lifetime->leaving && sy_sites_await_end(server)) {
+        sy_lifetime_on_leave(server); /* The operator asks as soon as its own learners have left. */
         return;
     }
-    if (server->leaving || server->ended) { /* This is the second request, or nothing is left to save: end at once. */
-        server->leave_deadline_ns = server->end_deadline_ns = server->now_ns;
+    if (server->lifetime->leaving ||
+        server->lifetime->ended) { /* This is the second request, or nothing is left to save: end at once. */
+        server->ending->leave_deadline_ns = server->now_ns;
+        sy_lifetime_expire(server);
         return;
     }
-    server->leaving = true;
-    server->leave_deadline_ns = server->now_ns + (int64_t)(server->spec->sync.finish_seconds * 1e9);
+    sy_lifetime_on_leave(server);
+    server->ending->leave_deadline_ns = server->now_ns + (int64_t)(server->spec->sync.finish_seconds * 1e9);
     sy_core_on_drain(server->core, server->now_ns);
     sy_server_actions(server);
 }
@@ -53,24 +56,25 @@ bool sy_server_is_over(struct sy_server *server)
 {
     int64_t now_ns = dl_now_ns();
     if (server->is_electing) {
-        server->end.is_saved = server->leaving;
-        return server->leaving || sy_takeover_is_decided(server->takeover, now_ns);
+        server->ending->end.is_saved = server->lifetime->leaving;
+        return server->lifetime->leaving || sy_takeover_is_decided(server->takeover, now_ns);
     }
-    if (server->ended) {
-        bool is_left = server->conn_count == 0 && !sy_core_awaits_late(server->core, now_ns) &&
-                       !sy_past_is_watched(server, server->ended_ns, now_ns) && !sy_sites_await_end(server);
-        bool is_due = is_left || now_ns >= server->end_deadline_ns;
-        bool uploads = server->leave_deadline_ns == 0 && server->end.result != DL_STOP_FAILED;
+    if (server->lifetime->ended) {
+        bool is_left = server->conns->count == 0 && !sy_core_awaits_late(server->core, now_ns) &&
+                       !sy_past_is_watched(server, server->lifetime->ended_ns, now_ns) && !sy_sites_await_end(server);
+        bool is_due = is_left || now_ns >= server->lifetime->end_deadline_ns;
+        bool uploads = server->ending->leave_deadline_ns == 0 && server->ending->end.result != DL_STOP_FAILED;
         if (is_due && uploads) {
             sy_final_upload_request(server);
         }
         return is_due && (!uploads || sy_final_upload_state(server) != DL_FINAL_UPLOAD_RUNNING);
     }
-    if (server->leaving && server->saved_ns == 0 && server->tasks_pending == 0 && sy_core_is_drained(server->core)) {
-        server->saved_ns = now_ns;
+    if (server->lifetime->leaving && server->ending->saved_ns == 0 && server->files->writes_pending == 0 &&
+        sy_core_is_drained(server->core)) {
+        server->ending->saved_ns = now_ns;
     }
-    bool is_answered = server->answers_pending == 0 || now_ns - server->saved_ns >= ANSWER_NS;
-    server->end.is_saved =
-        server->leaving && ((server->saved_ns != 0 && is_answered) || now_ns >= server->leave_deadline_ns);
-    return server->end.is_saved;
+    bool is_answered = server->http->answers_pending == 0 || now_ns - server->ending->saved_ns >= ANSWER_NS;
+    server->ending->end.is_saved = server->lifetime->leaving && ((server->ending->saved_ns != 0 && is_answered) ||
+                                                                 now_ns >= server->ending->leave_deadline_ns);
+    return server->ending->end.is_saved;
 }

@@ -4,6 +4,12 @@
 
 #include "syncer/server/process.h"
 
+struct sy_ending {
+    struct sy_server_end end;
+    int64_t leave_deadline_ns;
+    int64_t saved_ns; /* When everything was saved; 0: not yet. */
+};
+
 /* Saves and ends the process. A second call ends it at once. */
 void sy_server_leave(struct sy_server *server);
 void sy_server_check_end(struct sy_server *server, const struct sy_core_view *view);

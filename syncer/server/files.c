@@ -27,7 +27,13 @@ bool sy_server_submit_write(struct sy_server *server, const struct sy_record *re
         return false;
     }
     task->record = *record;
-    server->tasks_pending++;
+    server->files->writes_pending++;
     sy_pipeline_submit(server->pipeline, task);
     return true;
+}
+
+void sy_server_write_done(struct sy_server *server, struct sy_task *task)
+{
+    server->files->writes_pending--;
+    task->record.done(server, task->record.data, &task->error);
 }

@@ -6,16 +6,18 @@
 
 #include "common/log.h"
 #include "syncer/server/checkpoint.h"
+#include "syncer/server/fragments.h"
+#include "syncer/server/lifetime.h"
 
 enum dl_final_upload sy_final_upload_state(const struct sy_server *server)
 {
-    const struct sy_final_upload *upload = &server->final_upload;
+    const struct sy_final_upload *upload = server->final_upload;
     uint64_t announced = 0;
     enum dl_final_upload state = sy_backup_final(server->options->backup, &announced);
     if (state == DL_FINAL_UPLOAD_NONE) {
         return state;
     }
-    if (!upload->is_requested || upload->was_ended != server->ended) {
+    if (!upload->is_requested || upload->was_ended != server->lifetime->ended) {
         return DL_FINAL_UPLOAD_DUE;
     }
     if (upload->outcome != DL_FINAL_UPLOAD_NONE) {
@@ -29,15 +31,15 @@ void sy_final_upload_request(struct sy_server *server)
     struct sy_core_totals totals;
     sy_core_get_totals(server->core, &totals);
     if (sy_final_upload_state(server) == DL_FINAL_UPLOAD_DUE) {
-        server->final_upload =
-            (struct sy_final_upload){.is_requested = true, .was_ended = server->ended, .joins = totals.joins};
+        *server->final_upload =
+            (struct sy_final_upload){.is_requested = true, .was_ended = server->lifetime->ended, .joins = totals.joins};
     }
 }
 
 /* Returns DL_OK once this shard's part is durable. */
 static enum dl_rc take_checkpoint(struct sy_server *server, const struct sy_core_view *view, struct dl_err *err)
 {
-    struct sy_final_upload *upload = &server->final_upload;
+    struct sy_final_upload *upload = server->final_upload;
     if (upload->checkpoint == 0) {
         uint64_t id = 0;
         if (server->options->shard != 0) {
@@ -58,11 +60,11 @@ static enum dl_rc take_checkpoint(struct sy_server *server, const struct sy_core
 
 void sy_final_upload_tick(struct sy_server *server, const struct sy_core_view *view)
 {
-    struct sy_final_upload *upload = &server->final_upload;
+    struct sy_final_upload *upload = server->final_upload;
     struct sy_core_totals totals;
     struct dl_err err;
     sy_core_get_totals(server->core, &totals);
-    if (upload->is_requested && !server->ended && totals.joins != upload->joins) {
+    if (upload->is_requested && !server->lifetime->ended && totals.joins != upload->joins) {
         *upload = (struct sy_final_upload){0};
         sy_backup_cancel_final(server->options->backup);
     }

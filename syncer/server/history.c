@@ -20,9 +20,12 @@
 #include "common/spec/unit.h"
 #include "common/tape_history.h"
 #include "syncer/history/history.h"
+#include "syncer/server/access_state.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/events.h"
 #include "syncer/server/files.h"
+#include "syncer/server/fragments.h"
+#include "syncer/server/lifetime.h"
 #include "syncer/server/sites.h"
 
 #define MOMENT_NS DL_NS_PER_SECOND
@@ -92,7 +95,7 @@ void sy_past_joined(struct sy_conn *conn)
 /* Whether another connection speaks for this learner now. */
 static bool has_successor(const struct sy_conn *conn)
 {
-    for (const struct sy_conn *other = conn->server->conns; other != NULL; other = other->next) {
+    for (const struct sy_conn *other = conn->server->conns->first; other != NULL; other = other->next) {
         if (other != conn && other->member != SY_NO_MEMBER && other->role == conn->role &&
             other->learner == conn->learner) {
             return true;
@@ -107,7 +110,7 @@ void sy_past_left(struct sy_conn *conn, uint32_t member, int why, const char *te
     if (conn->role != DL_ROLE_LEARNER || has_successor(conn)) {
         return;
     }
-    bool is_banned = conn->generation < server->generations[conn->role][conn->learner].first;
+    bool is_banned = conn->generation < server->access->generations[conn->role][conn->learner].first;
     bool is_goodbye = why == SY_LEAVE_GOODBYE || why == SY_LEAVE_PREEMPTED;
     look_at(server, member, is_banned ? SY_SPAN_BANNED : is_goodbye ? SY_SPAN_LEFT : SY_SPAN_LOST);
     sy_history_on_event(server->history, seconds_now(),
@@ -123,7 +126,7 @@ void sy_past_left(struct sy_conn *conn, uint32_t member, int why, const char *te
 
 void sy_past_merged(struct sy_server *server, const struct sy_task *task)
 {
-    const struct sy_held_fragment *fragment = &server->fragments[task->local];
+    const struct sy_held_fragment *fragment = &server->fragments->held[task->local];
     struct sy_fragment_view view = {0};
     uint32_t learners[DL_SPEC_LEARNERS_MAX], count = DL_MIN(task->input_count, (uint32_t)DL_SPEC_LEARNERS_MAX);
     double behind = 0;
@@ -187,9 +190,9 @@ static void note_changes(struct sy_server *server, const struct sy_core_view *vi
             sy_past_event(server, "warning", "%s", view->warning);
         }
     }
-    if (server->refusal_ns != past->refusal_ns) {
-        past->refusal_ns = server->refusal_ns;
-        sy_past_event(server, "refused", "%s", server->refusal);
+    if (server->conns->refusal_ns != past->refusal_ns) {
+        past->refusal_ns = server->conns->refusal_ns;
+        sy_past_event(server, "refused", "%s", server->conns->refusal);
     }
     if (view->evaluated) {
         sy_history_on_loss(server->history, seconds_now(), view->last_evaluation.tokens, view->last_evaluation.loss);
@@ -279,7 +282,7 @@ static char *shared_text(struct sy_server *server, int which)
 {
     struct sy_past *past = server->past;
     past->asked_ns = server->now_ns;
-    if (past->texts[which] == NULL || server->now_ns - past->made_ns[which] >= TEXT_NS || server->ended) {
+    if (past->texts[which] == NULL || server->now_ns - past->made_ns[which] >= TEXT_NS || server->lifetime->ended) {
         free(past->texts[which]);
         past->texts[which] = make_text(server, which == 0 ? 0 : seconds_now() - RECENT_SECONDS);
         past->made_ns[which] = server->now_ns;
@@ -357,7 +360,8 @@ void sy_past_tick(struct sy_server *server, const struct sy_core_view *view)
     }
     past->moment_due_ns = server->now_ns + MOMENT_NS;
     take_moment(server, view);
-    if (server->store != NULL && server->now_ns >= past->save_due_ns && !server->leaving && !server->ended) {
+    if (server->store != NULL && server->now_ns >= past->save_due_ns && !server->lifetime->leaving &&
+        !server->lifetime->ended) {
         double age = seconds_now() - sy_history_begun(server->history);
         int64_t wait_ns = (int64_t)(fmin(age, 1e6) * SAVE_SHARE * 1e9);
         past->save_due_ns = server->now_ns + DL_MIN(DL_MAX(wait_ns, SAVE_NS_MIN), SAVE_NS_MAX);
@@ -398,8 +402,7 @@ enum dl_rc sy_past_open(struct sy_server *server, struct dl_err *err)
     if (server->past == NULL) {
         return dl_err_set(err, DL_ENOMEM, "starting: no memory for the history");
     }
-    enum dl_rc rc = dl_page_policy(dl_page_html, server->page_policy, err);
-    rc = rc == DL_OK ? sy_history_new(DL_MAX(server->spec->learners.max, 1u), &server->history, err) : rc;
+    enum dl_rc rc = sy_history_new(DL_MAX(server->spec->learners.max, 1u), &server->history, err);
     if (rc == DL_OK && server->store != NULL) {
         restore(server);
     }

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
+#include <sys/random.h>
 
 #include "common/log.h"
 #include "common/mem.h"
@@ -45,7 +46,7 @@ void sy_visitor_came(struct sy_server *server, struct lws *wsi)
     }
     visitor->wsi = wsi;
     lws_set_opaque_user_data(wsi, visitor);
-    struct dl_limited *victim = dl_conn_limit_add(&server->visitors, &visitor->limited, (struct sockaddr *)&peer);
+    struct dl_limited *victim = dl_conn_limit_add(&server->http->visitors, &visitor->limited, (struct sockaddr *)&peer);
     if (victim != NULL) {
         server->counters.visitors_closed++;
         lws_set_timeout(((struct visitor *)victim)->wsi, PENDING_TIMEOUT_USER_REASON_BASE, LWS_TO_KILL_ASYNC);
@@ -56,7 +57,7 @@ static void visitor_spoke(struct sy_server *server, struct lws *wsi)
 {
     struct visitor *visitor = lws_get_opaque_user_data(wsi);
     if (visitor != NULL) {
-        dl_conn_limit_touch(&server->visitors, &visitor->limited);
+        dl_conn_limit_touch(&server->http->visitors, &visitor->limited);
     }
 }
 
@@ -65,7 +66,7 @@ void sy_visitor_gone(struct sy_server *server, struct lws *wsi)
     struct visitor *visitor = lws_get_opaque_user_data(wsi);
     if (visitor != NULL) {
         lws_set_opaque_user_data(wsi, NULL);
-        dl_conn_limit_remove(&server->visitors, &visitor->limited);
+        dl_conn_limit_remove(&server->http->visitors, &visitor->limited);
         free(visitor);
     }
 }
@@ -90,10 +91,10 @@ static void drop_body(struct sy_server *server, struct sy_http_session *session)
         return;
     }
     if (is_long(session)) {
-        server->answer_bytes -= session->size;
-        TAILQ_REMOVE(&server->answers, session, others);
+        server->http->answer_bytes -= session->size;
+        TAILQ_REMOVE(&server->http->answers, session, others);
     }
-    server->answers_pending--;
+    server->http->answers_pending--;
     free(dl_take(session->body));
 }
 
@@ -109,13 +110,14 @@ static void take_body(struct sy_server *server, struct lws *wsi, struct sy_http_
     if (body == NULL) {
         return;
     }
-    server->answers_pending++;
+    server->http->answers_pending++;
     if (is_long(session)) {
-        server->answer_bytes += session->size;
-        TAILQ_INSERT_TAIL(&server->answers, session, others);
+        server->http->answer_bytes += session->size;
+        TAILQ_INSERT_TAIL(&server->http->answers, session, others);
     }
     struct sy_http_session *oldest;
-    while (server->answer_bytes > DL_SERVE_BYTES_MAX && (oldest = TAILQ_FIRST(&server->answers)) != session) {
+    while (server->http->answer_bytes > DL_SERVE_BYTES_MAX &&
+           (oldest = TAILQ_FIRST(&server->http->answers)) != session) {
         drop_body(server, oldest);
         server->counters.visitors_closed++;
         lws_set_timeout(oldest->wsi, PENDING_TIMEOUT_USER_REASON_BASE, LWS_TO_KILL_ASYNC);
@@ -250,7 +252,7 @@ static int get(struct sy_server *server, struct lws *wsi, struct sy_http_session
         return answer_text(wsi, session, HTTP_STATUS_SERVICE_UNAVAILABLE, SY_ELECTING_TEXT);
     }
     if (strcmp(path, "/") == 0) { /* The live page holds no data: its scripts show a credential when they ask. */
-        return answer_with_policy(wsi, session, HTTP_STATUS_OK, DL_PAGE_TYPE, server->page_policy,
+        return answer_with_policy(wsi, session, HTTP_STATUS_OK, DL_PAGE_TYPE, server->http->page_policy,
                                   strdup(dl_page_html));
     }
     if (strcmp(path, "/runs") == 0) { /* `diloco dashboard` has several; here is one, at /history. */
@@ -415,7 +417,7 @@ static struct reply execute(struct sy_server *server, const struct sy_http_comma
 {
     dl_info("command over http path=%s id=%s name=%s", command->path, session->id, session->name);
     struct reply reply = command->run(server, session);
-    free(dl_take(server->checkpoints_text)); /* Whoever asks next sees what the command has changed. */
+    sy_pages_forget_checkpoints(server); /* Whoever asks next sees what the command has changed. */
     return reply;
 }
 
@@ -537,7 +539,7 @@ static int on_upgrade(struct sy_server *server, struct lws *wsi, const char *to)
     } else if (strcmp(protocol, DL_WIRE_SUBPROTOCOL) != 0) {
         status = HTTP_STATUS_BAD_REQUEST;
         text = "the subprotocol must be " DL_WIRE_SUBPROTOCOL;
-    } else if (server->conn_count >= server->conns_max) {
+    } else if (server->conns->count >= server->conns->max) {
         status = HTTP_STATUS_SERVICE_UNAVAILABLE;
         text = "too many connections";
     } else if ((text = sy_access_upgrade(server, &credential)) != NULL) {
@@ -580,4 +582,13 @@ int sy_http_callback(struct lws *wsi, enum lws_callback_reasons reason, void *us
         return 0;
     default: return 0;
     }
+}
+
+enum dl_rc sy_http_open(struct sy_server *server, uint32_t visitors_max, struct dl_err *err)
+{
+    uint64_t salt = 0;
+    (void)!getrandom(&salt, sizeof salt, 0);
+    dl_conn_limit_init(&server->http->visitors, visitors_max, salt);
+    TAILQ_INIT(&server->http->answers);
+    return dl_page_policy(dl_page_html, server->http->page_policy, err);
 }

@@ -3,6 +3,7 @@
 #define SY_SERVER_HTTP_H
 
 #include "common/auth/command.h"
+#include "syncer/server/http_state.h"
 #include "syncer/server/process.h"
 
 struct sy_http_session { /* The state of an HTTP request. libwebsockets keeps one per connection, zeroed at first. */
@@ -16,6 +17,7 @@ struct sy_http_session { /* The state of an HTTP request. libwebsockets keeps on
     char learner[16], evaluator[16], generation[24];
 };
 
+DL_MUST_CHECK enum dl_rc sy_http_open(struct sy_server *server, uint32_t visitors_max, struct dl_err *err);
 /* A connection was accepted. When too many are open that are no WebSockets, one of them is closed. */
 void sy_visitor_came(struct sy_server *server, struct lws *wsi);
 /* The connection has become a WebSocket, or is closed. */

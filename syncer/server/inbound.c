@@ -18,11 +18,13 @@
 #include "syncer/server/admission.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/layout.h"
 #include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
+#include "syncer/server/times.h"
 #include "syncer/server/transmit.h"
 #include "syncer/server/weights_only.h"
 
@@ -52,24 +54,24 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
         before->member = SY_NO_MEMBER; /* The core's slot is used by the new connection now. */
         sy_conn_end(before, -1, LWS_CLOSE_STATUS_NORMAL, "the same process has connected again");
     }
-    welcome->fragments_total = server->layout->fragment_count;
-    welcome->layout = (uint8_t)server->layout->kind;
-    welcome->layout_hash = conn->is_weights_only ? server->layout->weights_hash : server->layout->hash;
+    welcome->fragments_total = server->fragments->layout->fragment_count;
+    welcome->layout = (uint8_t)server->fragments->layout->kind;
+    welcome->layout_hash =
+        conn->is_weights_only ? server->fragments->layout->weights_hash : server->fragments->layout->hash;
     welcome->run = server->options->shard == 0 ? server->run : 0;
-    memcpy(welcome->data_before, server->data_before, sizeof welcome->data_before);
+    memcpy(welcome->data_before, server->admission->data_before, sizeof welcome->data_before);
     if (welcome->shard == 0 && (welcome->features & DL_FEATURE_SETTINGS) != 0) {
         dl_settings_write(server->spec, welcome->settings);
     }
     dl_ticket_key(server->options->token, hello->uid, hello->nonce, welcome->serve_key);
     conn->state = SY_CONN_JOINED;
-    conn->member = member;
+    sy_conn_bind(conn, member);
     conn->learner = welcome->learner;
     conn->admission = welcome->admission;
     conn->features = welcome->features;
     conn->nonce = hello->nonce;
     conn->role = (enum dl_role)hello->role;
     snprintf(conn->uid, sizeof conn->uid, "%s", hello->uid);
-    server->member_conns[member] = conn;
     sy_access_joined(conn, hello);
     if (conn->credential.holder == DL_HOLDER_SITE) { /* The gateway is near, but the link behind it may be slow. */
         dl_socket_wish(conn->fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, GATEWAY_UNSENT_BYTES);
@@ -88,11 +90,9 @@ static void refuse_other(struct sy_conn *conn, const struct dl_wire_hello *hello
     struct sy_server *server = conn->server;
     bool adopts_layout = refuse->code == DL_REFUSE_DATA &&
                          dl_data_identity_differs_in_layout(sy_core_data_identity(server->core), hello->data);
-    bool awaits_sizing = refuse->code == DL_REFUSE_BUSY && server->parameters_waiting != 0;
+    bool awaits_sizing = refuse->code == DL_REFUSE_BUSY && server->admission->parameters_waiting != 0;
     if (!adopts_layout && !awaits_sizing) {
-        snprintf(server->refusal, sizeof server->refusal, "%.64s was refused: %s", hello->uid, refuse->text);
-        server->refusal_ns = server->now_ns;
-        server->counters.refusals++;
+        sy_conns_note_refusal(server, hello->uid, refuse->text);
     }
     sy_conn_refuse(conn, refuse);
 }
@@ -141,7 +141,8 @@ static void on_hello(struct sy_conn *conn, const struct dl_wire_hello *received)
         return;
     }
     bool is_own = conn->credential.holder != DL_HOLDER_OWNER;
-    int64_t begun_ns = dl_now_ns(), *paid_ns = is_own ? &server->hello_paid_ns[hello.role][hello.learner] : NULL;
+    int64_t begun_ns = dl_now_ns(),
+            *paid_ns = is_own ? &server->inbound->hello_paid_ns[hello.role][hello.learner] : NULL;
     bool is_calm = !is_own || (*paid_ns - begun_ns <= HELLO_PART * HELLO_AT_ONCE_NS &&
                                sy_tape_may_join(server, (enum dl_role)hello.role, (uint32_t)hello.learner));
     if (!is_calm) {
@@ -175,7 +176,8 @@ static void turn_away(struct sy_conn *conn, const struct dl_wire_push *push)
     server->counters.push_memory_refused++;
     dl_warn_some("no memory for a push learner=%u round=%" PRIu64 " fragment=%u bytes=%" PRIu64 " held=%" PRIu64
                  " limit=%" PRIu64,
-                 conn->learner, push->round, push->fragment, push->bytes, server->push_bytes, server->push_bytes_max);
+                 conn->learner, push->round, push->fragment, push->bytes, server->incoming->bytes,
+                 server->incoming->bytes_max);
     sy_core_on_push_dropped(server->core, server->now_ns, conn->member, push->round, push->fragment);
 }
 
@@ -187,7 +189,7 @@ static uint64_t expected_bytes(const struct sy_conn *conn, const struct dl_wire_
     if (!sy_is_ours(server, push->fragment)) {
         return UINT64_MAX;
     }
-    const struct sy_held_fragment *state = &server->fragments[sy_local_index(server, push->fragment)];
+    const struct sy_held_fragment *state = &server->fragments->held[sy_local_index(server, push->fragment)];
     bool seed = state->pull_seed && state->pull_round == push->round;
     enum dl_codec codec = (enum dl_codec)push->codec;
     return (seed ? codec == DL_CODEC_NONE : sy_core_accepts_codec(server->core, conn->member, codec))
@@ -267,16 +269,16 @@ static void push_is_complete(struct sy_conn *conn, struct sy_incoming *push)
 {
     struct sy_server *server = conn->server;
     push->complete = true;
-    dl_histogram_add(&server->seconds.push, (double)(server->now_ns - push->begun_ns) / 1e9);
+    sy_times_pushed(server, push->begun_ns);
     struct sy_measured measured = {.norm = sy_incoming_norm(server, push),
-                                   .elements = server->layout->fragments[push->fragment].elements};
-    const struct sy_held_fragment *state = &server->fragments[sy_local_index(server, push->fragment)];
+                                   .elements = server->fragments->layout->fragments[push->fragment].elements};
+    const struct sy_held_fragment *state = &server->fragments->held[sy_local_index(server, push->fragment)];
     bool is_seed = state->pull_seed && state->pull_round == push->round;
     measured.is_no_start =
         is_seed && push->intact && isfinite(measured.norm) && !sy_server_may_begin_with(server, push);
     if (!is_seed && isfinite(measured.norm)) {
-        sy_direction_take(push->codec, push->encoded, server->layout, push->fragment, sy_core_seed(server->core),
-                          &push->direction);
+        sy_direction_take(push->codec, push->encoded, server->fragments->layout, push->fragment,
+                          sy_core_seed(server->core), &push->direction);
         measured.direction = &push->direction;
     }
     if (push->intact) {
@@ -358,7 +360,7 @@ static enum dl_rc on_held(struct sy_conn *conn, const struct dl_wire_held *held,
     if (!sy_is_ours(server, held->fragment)) {
         return dl_err_set(err, DL_EPROTO, "held: fragment %u is not of this shard", held->fragment);
     }
-    const struct sy_frames *frames = server->fragments[sy_local_index(server, held->fragment)].frames;
+    const struct sy_frames *frames = server->fragments->held[sy_local_index(server, held->fragment)].frames;
     bool same = frames != NULL && frames->version == held->version && frames->content_hash == held->content_hash;
     sy_core_on_held(server->core, server->now_ns, conn->member, held->fragment, same);
     struct dl_wire_message message = {.type = DL_WIRE_HELD};
@@ -494,7 +496,7 @@ void sy_conn_receive(struct sy_conn *conn, const uint8_t *bytes, size_t size, bo
         return;
     }
     server->counters.messages_in += last ? 1 : 0;
-    enum dl_rc rc = sy_receive_feed(&conn->receive, &sink, &server->scratch, bytes, size, last, &err);
+    enum dl_rc rc = sy_receive_feed(&conn->receive, &sink, &server->inbound->scratch, bytes, size, last, &err);
     if (rc != DL_OK && !refuse_version(conn)) {
         bool faultless = rc == DL_EFULL;
         sy_conn_end(conn, faultless ? SY_LEAVE_LOST : SY_LEAVE_PROTOCOL,

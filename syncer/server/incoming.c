@@ -7,6 +7,7 @@
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 #include "syncer/merge/buffers.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/socket.h"
 
 /* Pushes that were refused are not waited for: the learner may stop sending them at any time. */
@@ -34,13 +35,13 @@ static void forget_push(struct sy_conn *conn, const struct sy_incoming *push)
 struct sy_incoming *sy_incoming_new(struct sy_server *server, struct sy_conn *conn,
                                     const struct dl_wire_push *announced)
 {
-    const struct dl_fragment *fragment = &server->layout->fragments[announced->fragment];
+    const struct dl_fragment *fragment = &server->fragments->layout->fragments[announced->fragment];
     /* The first state does not count against the bound: it comes once, from one learner, and is as large as the memory
      * that it will fill. */
-    struct sy_held_fragment *state = &server->fragments[sy_local_index(server, announced->fragment)];
+    struct sy_held_fragment *state = &server->fragments->held[sy_local_index(server, announced->fragment)];
     bool is_seed = state->pull_seed && state->pull_round == announced->round;
-    if (!is_seed &&
-        (announced->bytes > server->push_bytes_max || server->push_bytes > server->push_bytes_max - announced->bytes)) {
+    if (!is_seed && (announced->bytes > server->incoming->bytes_max ||
+                     server->incoming->bytes > server->incoming->bytes_max - announced->bytes)) {
         return NULL;
     }
     struct sy_incoming *push = calloc(1, sizeof *push);
@@ -70,14 +71,14 @@ struct sy_incoming *sy_incoming_new(struct sy_server *server, struct sy_conn *co
                                  .slice_squares = squares};
     snprintf(push->uid, sizeof push->uid, "%s", conn->uid);
     state->pushes = push;
-    server->push_bytes += push->bytes;
-    server->push_bytes_peak = DL_MAX(server->push_bytes_peak, server->push_bytes);
+    server->incoming->bytes += push->bytes;
+    server->incoming->bytes_peak = DL_MAX(server->incoming->bytes_peak, server->incoming->bytes);
     return push;
 }
 
 void sy_incoming_drop(struct sy_server *server, struct sy_incoming *push)
 {
-    struct sy_held_fragment *state = &server->fragments[sy_local_index(server, push->fragment)];
+    struct sy_held_fragment *state = &server->fragments->held[sy_local_index(server, push->fragment)];
     struct sy_conn *conn = sy_conn_of_member(server, push->member);
     if (conn != NULL && conn->admission == push->admission) {
         forget_push(conn, push);
@@ -88,7 +89,7 @@ void sy_incoming_drop(struct sy_server *server, struct sy_incoming *push)
             break;
         }
     }
-    server->push_bytes -= push->bytes;
+    server->incoming->bytes -= push->bytes;
     sy_buffers_give(server->buffers, push->encoded);
     free(push->slice_squares);
     free(push);
@@ -97,7 +98,7 @@ void sy_incoming_drop(struct sy_server *server, struct sy_incoming *push)
 /* Adds up the chunk's blocks slice by slice; a block never belongs to two slices. */
 void sy_incoming_measure(const struct sy_server *server, struct sy_incoming *push, uint64_t offset, uint32_t bytes)
 {
-    const struct dl_layout *layout = server->layout;
+    const struct dl_layout *layout = server->fragments->layout;
     const struct dl_fragment *fragment = &layout->fragments[push->fragment];
     size_t block_bytes = dl_codec_block_bytes(push->codec);
     uint64_t block = offset / block_bytes;
@@ -117,5 +118,10 @@ void sy_incoming_measure(const struct sy_server *server, struct sy_incoming *pus
 
 double sy_incoming_norm(const struct sy_server *server, const struct sy_incoming *push)
 {
-    return sy_norm_without_buffers(server->layout, push->fragment, push->slice_squares);
+    return sy_norm_without_buffers(server->fragments->layout, push->fragment, push->slice_squares);
+}
+
+void sy_incoming_set_limit(struct sy_server *server, uint64_t bytes_max)
+{
+    server->incoming->bytes_max = bytes_max;
 }

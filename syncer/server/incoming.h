@@ -25,6 +25,11 @@ struct sy_incoming {
     struct sy_direction direction; /* Where it points; valid once it is complete. */
 };
 
+struct sy_push_memory {
+    uint64_t bytes, bytes_peak, bytes_max; /* In use, the most ever used, the bound. */
+};
+
+void sy_incoming_set_limit(struct sy_server *server, uint64_t bytes_max);
 /* Whether a push has been announced and is not complete. */
 bool sy_conn_awaits_push(const struct sy_conn *conn);
 /* Makes room for a push that was announced and accepted by the core. NULL: the bound is reached, or

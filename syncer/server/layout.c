@@ -15,6 +15,7 @@
 #include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "syncer/core/admission.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/incoming.h"
 
 /* Makes the layout from a tensor table, as a HELLO or the state folder has it. */
@@ -40,8 +41,8 @@ static uint64_t push_limit(const struct sy_server *server)
         return server->options->push_bytes_max;
     }
     uint64_t shard_bytes = 0;
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        uint64_t elements = server->layout->fragments[server->fragments[i].fragment].padded_elements;
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        uint64_t elements = server->fragments->layout->fragments[server->fragments->held[i].fragment].padded_elements;
         /* The first state, from one learner, comes without compression. */
         shard_bytes +=
             dl_codec_bytes(sy_buffer_codec(server->spec->sync.compression), elements) * server->spec->learners.max +
@@ -54,7 +55,7 @@ static uint64_t push_limit(const struct sy_server *server)
 static uint64_t mirror_limit(const struct sy_server *server)
 {
     uint64_t left = dl_machine_memory(),
-             versions = 2 * sizeof(float) * server->layout->elements / server->spec->syncer.shards;
+             versions = 2 * sizeof(float) * server->fragments->layout->elements / server->spec->syncer.shards;
     return left > versions ? (left - versions) / 2 : 0;
 }
 
@@ -83,19 +84,16 @@ enum dl_rc sy_server_use_layout(struct sy_server *server, struct dl_layout *layo
     enum dl_rc rc = sy_pipeline_set_layout(server->pipeline, layout, err);
     if (rc != DL_OK) {
         dl_layout_free(layout);
-        dl_layout_free(server->layout); /* The pipeline has given up what it had for that one. */
-        server->layout = NULL;
+        sy_fragments_set_layout(server, NULL); /* The pipeline has given up what it had for that one. */
         return rc;
     }
-    dl_layout_free(server->layout);
-    server->layout = layout;
-    server->fragment_count = dl_layout_shard_fragments(layout, server->options->shard, server->spec->syncer.shards);
-    server->push_bytes_max = push_limit(server);
+    sy_fragments_set_layout(server, layout);
+    sy_incoming_set_limit(server, push_limit(server));
     sy_core_set_layout(server->core, layout, mirror_limit(server));
     dl_info("layout tensors=%u parameters=%" PRIu64 " fragments=%u largest=%" PRIu64 " hash=%016" PRIx64
             " push_bytes_max=%" PRIu64,
             layout->tensor_count, layout->elements, layout->fragment_count, layout->padded_elements_max, layout->hash,
-            server->push_bytes_max);
+            server->incoming->bytes_max);
     return DL_OK;
 }
 
@@ -110,7 +108,7 @@ enum dl_rc sy_server_use_layout(struct sy_server *server, struct dl_layout *layo
 static bool is_as_drawn(const struct sy_server *server, const struct dl_slice *slice, const float *values)
 {
     const struct dl_model_spec *model = &server->spec->training.model;
-    const struct dl_tensor *tensor = &server->layout->tensors[slice->tensor];
+    const struct dl_tensor *tensor = &server->fragments->layout->tensors[slice->tensor];
     uint64_t seed = sy_core_seed(server->core);
     for (uint64_t k = 0; k < SAMPLES; k++) {
         uint64_t at = dl_hash64(&k, sizeof k, seed ^ slice->fragment_offset) % slice->count;
@@ -125,15 +123,15 @@ static bool is_as_drawn(const struct sy_server *server, const struct dl_slice *s
 
 bool sy_server_may_begin_with(const struct sy_server *server, const struct sy_incoming *push)
 {
-    const struct dl_fragment *fragment = &server->layout->fragments[push->fragment];
+    const struct dl_fragment *fragment = &server->fragments->layout->fragments[push->fragment];
     const float *values = (const void *)push->encoded;
     bool is_known = sy_core_expects_drawn_weights(server->core, push->member);
     for (uint32_t i = 0; i < fragment->slice_count; i++) {
-        const struct dl_slice *slice = &server->layout->slices[fragment->first_slice + i];
-        if (dl_tensor_is_buffer(&server->layout->tensors[slice->tensor])) {
+        const struct dl_slice *slice = &server->fragments->layout->slices[fragment->first_slice + i];
+        if (dl_tensor_is_buffer(&server->fragments->layout->tensors[slice->tensor])) {
             continue; /* Counters and variances can have any size. */
         }
-        const char *name = server->layout->tensors[slice->tensor].name;
+        const char *name = server->fragments->layout->tensors[slice->tensor].name;
         double rms = sqrt(push->slice_squares[i] / (double)slice->count);
         if (rms > FIRST_RMS_MAX || (is_known && !is_as_drawn(server, slice, values + slice->fragment_offset))) {
             dl_warn_some("no first state for this job uid=%s fragment=%u tensor=%s rms=%g: %s", push->uid,

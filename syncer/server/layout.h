@@ -2,6 +2,7 @@
 #ifndef SY_SERVER_LAYOUT_H
 #define SY_SERVER_LAYOUT_H
 
+#include "syncer/server/incoming.h"
 #include "syncer/server/process.h"
 
 /* Makes the layout from a tensor table. DL_EPROTO: it is no tensor table. */

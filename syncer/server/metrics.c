@@ -9,7 +9,9 @@
 #include "common/merged_share.h"
 #include "common/text/metrics.h"
 #include "syncer/core/shortfall.h"
+#include "syncer/server/incoming.h"
 #include "syncer/server/status.h"
+#include "syncer/server/times.h"
 
 #define TEXT_BYTES_MAX (4u * 1024 * 1024)
 
@@ -141,10 +143,10 @@ static void write_times(const struct sy_server *server, struct dl_metrics *m)
     const struct {
         const char *stage;
         const struct dl_histogram *histogram;
-    } stages[] = {{"collect", &server->seconds.collect},
-                  {"merge", &server->seconds.merge},
-                  {"commit", &server->seconds.commit},
-                  {"total", &server->seconds.total}};
+    } stages[] = {{"collect", &server->times->seconds.collect},
+                  {"merge", &server->times->seconds.merge},
+                  {"commit", &server->times->seconds.commit},
+                  {"total", &server->times->seconds.total}};
     dl_metrics_family(m, "diloco_round_seconds", "histogram",
                       "A round by stage: pull to close, merge with encoding, end of merge to durable; total is "
                       "pull to broadcast.");
@@ -153,7 +155,7 @@ static void write_times(const struct sy_server *server, struct dl_metrics *m)
     }
     dl_metrics_family(m, "diloco_transfer_seconds", "histogram",
                       "Time of a transfer; for a push from its announcement to its last byte.");
-    dl_metrics_histogram(m, &server->seconds.push, "direction", "push");
+    dl_metrics_histogram(m, &server->times->seconds.push, "direction", "push");
 }
 
 static void write_recent(struct dl_metrics *m, const struct dl_job_status *status)
@@ -175,8 +177,8 @@ static void write_server(const struct sy_server *server, struct dl_metrics *m)
 {
     const struct sy_counters *c = &server->counters;
     gauge(m, "diloco_merge_agreement_ratio", "Mean cosine between deltas and merged delta, last merge.",
-          server->agreement);
-    gauge(m, "diloco_connections", "WebSocket connections now.", server->conn_count);
+          server->times->agreement);
+    gauge(m, "diloco_connections", "WebSocket connections now.", server->conns->count);
     counter(m, "diloco_connections_total", "WebSocket connections accepted.", c->connections);
     counter(m, "diloco_upgrades_denied_total", "Connections and commands denied: token, path, subprotocol, limit.",
             c->upgrades_denied);
@@ -188,10 +190,11 @@ static void write_server(const struct sy_server *server, struct dl_metrics *m)
             c->versions_skipped);
     counter(m, "diloco_received_messages_total", "Messages received.", c->messages_in);
     counter(m, "diloco_sent_messages_total", "Messages sent.", c->messages_out);
-    gauge(m, "diloco_push_memory_peak_bytes", "Most memory that pushes have used.", (double)server->push_bytes_peak);
+    gauge(m, "diloco_push_memory_peak_bytes", "Most memory that pushes have used.",
+          (double)server->incoming->bytes_peak);
     gauge(m, "diloco_idle_memory_bytes", "Memory that is kept for the next push or version.",
           (double)sy_buffers_idle_bytes(server->buffers));
-    gauge(m, "diloco_push_memory_limit_bytes", "Most memory that pushes may use.", (double)server->push_bytes_max);
+    gauge(m, "diloco_push_memory_limit_bytes", "Most memory that pushes may use.", (double)server->incoming->bytes_max);
     counter(m, "diloco_push_memory_refused_total", "Pushes refused because of diloco_push_memory_limit_bytes.",
             c->push_memory_refused);
     counter(m, "diloco_commits_total", "Versions committed.", c->commits);

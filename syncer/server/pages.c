@@ -4,16 +4,18 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/mem.h"
 #include "common/spec/settings.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/history.h"
+#include "syncer/server/lifetime.h"
 #include "syncer/server/metrics.h"
 #include "syncer/server/status.h"
 
 /* Makes a text anew when the last one is too old. */
 static const char *cached(struct sy_server *server, char **text, int64_t *made_ns, char *(*make)(struct sy_server *))
 {
-    if (*text == NULL || server->now_ns - *made_ns >= SY_STATUS_CACHE_NS || server->ended) {
+    if (*text == NULL || server->now_ns - *made_ns >= SY_STATUS_CACHE_NS || server->lifetime->ended) {
         free(*text);
         *text = make(server);
         *made_ns = server->now_ns;
@@ -23,19 +25,19 @@ static const char *cached(struct sy_server *server, char **text, int64_t *made_n
 
 char *sy_status_page(struct sy_server *server)
 {
-    const char *text = cached(server, &server->status_text, &server->status_ns, sy_status_json);
+    const char *text = cached(server, &server->pages->status, &server->pages->status_ns, sy_status_json);
     return text == NULL ? NULL : strdup(text);
 }
 
 static char *metrics_page(struct sy_server *server)
 {
-    const char *text = cached(server, &server->metrics_text, &server->metrics_ns, sy_metrics_text);
+    const char *text = cached(server, &server->pages->metrics, &server->pages->metrics_ns, sy_metrics_text);
     return text == NULL ? NULL : strdup(text);
 }
 
 static char *checkpoints_page(struct sy_server *server)
 {
-    const char *text = cached(server, &server->checkpoints_text, &server->checkpoints_ns, sy_checkpoints_json);
+    const char *text = cached(server, &server->pages->checkpoints, &server->pages->checkpoints_ns, sy_checkpoints_json);
     return text == NULL ? NULL : strdup(text);
 }
 
@@ -67,7 +69,19 @@ int sy_page_find(const char *path)
 
 const char *sy_unready_text(const struct sy_server *server)
 {
-    return server->ended     ? "the job has ended\n"
-           : server->leaving ? "saving; this process ends, the job does not\n"
-                             : NULL;
+    return server->lifetime->ended     ? "the job has ended\n"
+           : server->lifetime->leaving ? "saving; this process ends, the job does not\n"
+                                       : NULL;
+}
+
+void sy_pages_forget_checkpoints(struct sy_server *server)
+{
+    free(dl_take(server->pages->checkpoints));
+}
+
+void sy_pages_close(struct sy_server *server)
+{
+    free(server->pages->status);
+    free(server->pages->metrics);
+    free(server->pages->checkpoints);
 }

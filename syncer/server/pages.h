@@ -6,6 +6,11 @@
 
 #define SY_STATUS_CACHE_NS (250 * INT64_C(1000000))
 
+struct sy_page_cache { /* The last answers, kept for SY_STATUS_CACHE_NS. */
+    char *status, *metrics, *checkpoints;
+    int64_t status_ns, metrics_ns, checkpoints_ns;
+};
+
 /* What the syncer tells about itself over HTTP. */
 enum { SY_PAGES = 6 };
 struct sy_page {
@@ -18,5 +23,7 @@ extern const struct sy_page sy_pages[SY_PAGES];
 int sy_page_find(const char *path);                          /* Index of a page; -1: there is none. */
 const char *sy_unready_text(const struct sy_server *server); /* Why /readyz says no; NULL: it says yes. */
 char *sy_status_page(struct sy_server *server);
+void sy_pages_forget_checkpoints(struct sy_server *server);
+void sy_pages_close(struct sy_server *server);
 
 #endif

@@ -8,6 +8,7 @@
 
 #include "common/mem.h"
 #include "common/tensor/mirror.h"
+#include "syncer/server/fragments.h"
 
 #define HEAD_BYTES (DL_WIRE_HEADER_BYTES + DL_WIRE_CHUNK_PREFIX_BYTES)
 #define CHUNK_ELEMENTS ((uint64_t)DL_WIRE_QUANTIZED_BLOCKS * DL_BLOCK)
@@ -25,13 +26,13 @@ static struct sy_mirror *mirror_of(struct sy_server *server, uint32_t member, co
         return NULL;
     }
     if (server->mirrors == NULL) {
-        server->mirrors = calloc((size_t)server->members_max * server->fragments_max, sizeof *server->mirrors);
+        server->mirrors = calloc((size_t)server->members_max * server->fragments->capacity, sizeof *server->mirrors);
     }
     if (server->mirrors == NULL) {
         return NULL;
     }
     struct sy_mirror *mirror =
-        &server->mirrors[(size_t)member * server->fragments_max + sy_local_index(server, frames->fragment)];
+        &server->mirrors[(size_t)member * server->fragments->capacity + sy_local_index(server, frames->fragment)];
     if (mirror->values == NULL) {
         mirror->values = dl_alloc_large(frames->padded_elements * sizeof(float));
     }
@@ -56,8 +57,8 @@ struct sy_frames *sy_quantize_begin(struct sy_conn *conn, struct sy_frames *fram
         return NULL;
     }
     if ((update->flags & DL_UPDATE_EXACT) != 0) {
-        frames =
-            server->fragments[sy_local_index(server, frames->fragment)].deltas[update->version % SY_STREAM_KEPT_MAX];
+        frames = server->fragments->held[sy_local_index(server, frames->fragment)]
+                     .deltas[update->version % SY_STREAM_KEPT_MAX];
         assert(frames != NULL && frames->version == update->version);
         update->transfer = frames->transfer;
         update->round = frames->round;
@@ -104,8 +105,8 @@ void sy_mirrors_trim(struct sy_server *server)
     for (uint32_t m = 0; server->mirrors != NULL && m < server->members_max; m++) {
         const struct sy_conn *conn = sy_conn_of_member(server, m);
         bool is_wanted = sy_core_has_mirror(server->core, m);
-        for (uint32_t i = 0; i < server->fragment_count && !is_wanted; i++) {
-            struct sy_mirror *mirror = &server->mirrors[(size_t)m * server->fragments_max + i];
+        for (uint32_t i = 0; i < server->fragments->count && !is_wanted; i++) {
+            struct sy_mirror *mirror = &server->mirrors[(size_t)m * server->fragments->capacity + i];
             if (conn == NULL || conn->sending == NULL || conn->mirror != mirror) {
                 free(mirror->values);
                 *mirror = (struct sy_mirror){0};
@@ -116,7 +117,7 @@ void sy_mirrors_trim(struct sy_server *server)
 
 void sy_mirrors_free(struct sy_server *server)
 {
-    for (size_t i = 0; server->mirrors != NULL && i < (size_t)server->members_max * server->fragments_max; i++) {
+    for (size_t i = 0; server->mirrors != NULL && i < (size_t)server->members_max * server->fragments->capacity; i++) {
         free(server->mirrors[i].values);
     }
     free(dl_take(server->mirrors));

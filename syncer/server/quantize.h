@@ -2,6 +2,7 @@
 #ifndef SY_SERVER_QUANTIZE_H
 #define SY_SERVER_QUANTIZE_H
 
+#include "syncer/server/fragments.h"
 #include "syncer/server/process.h"
 
 /* Adapts the announcement of a version to the connection. Returns the frames to send, which may be a delta's, or NULL

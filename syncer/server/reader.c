@@ -12,6 +12,7 @@
 #include "common/mem.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/inbound.h"
+#include "syncer/server/lifetime.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/socket.h"
 
@@ -200,7 +201,7 @@ void sy_socket_drain(struct sy_conn *conn)
     struct sy_server *server = conn->server;
     sy_socket_end_loan(conn);
     enum dl_rc rc = DL_OK;
-    for (int i = 0; i < SY_DRAIN_SERVES && rc == DL_OK && conn->is_read && !server->is_destroyed; i++) {
+    for (int i = 0; i < SY_DRAIN_SERVES && rc == DL_OK && conn->is_read && !server->lifetime->is_destroyed; i++) {
         rc = serve(conn);
     }
     conn->is_read = conn->is_watched = false; /* Closing the descriptor also takes it out of the epoll set. */

@@ -8,6 +8,8 @@
 #include "common/wire/parts.h"
 #include "syncer/failover/record.h"
 #include "syncer/server/access.h"
+#include "syncer/server/admission.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/sites.h"
 #include "syncer/server/totals.h"
 #include "syncer/server/transmit.h"
@@ -52,15 +54,15 @@ void sy_replicate_close(struct sy_server *server)
 
 static bool gather(const struct sy_server *server, struct sy_failover_record *record)
 {
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        record->version = DL_MAX(record->version, server->fragments[i].frames->version);
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        record->version = DL_MAX(record->version, server->fragments->held[i].frames->version);
     }
-    for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         record->connected += conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER;
     }
     sy_server_totals(server, &record->totals);
     record->totals.wall_ns = dl_wall_ns();
-    memcpy(record->data, server->data.identity, sizeof record->data);
+    memcpy(record->data, server->admission->data.identity, sizeof record->data);
     record->member_count = sy_server_present_members(server, &record->members);
     record->origin = strdup(server->replication->origin);
     record->generations = sy_access_text(server);
@@ -109,7 +111,7 @@ static void send_record(struct sy_conn *conn)
 static struct sy_conn *most_outdated(const struct sy_server *server, uint64_t serial)
 {
     struct sy_conn *oldest = NULL;
-    for (struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         if (takes_record(conn) && conn->failover.serial < (oldest != NULL ? oldest->failover.serial : serial)) {
             oldest = conn;
         }
@@ -123,11 +125,12 @@ void sy_replicate_tick(struct sy_server *server, const struct sy_core_view *view
     if (replication == NULL || !sy_has_weights(server)) {
         return;
     }
-    bool is_urgent = replication->required == 0 || replication->access_changes != server->access_changes;
+    uint64_t access_changes = server->access->bans + sy_sites_orders(server);
+    bool is_urgent = replication->required == 0 || replication->access_changes != access_changes;
     bool is_due = server->now_ns >= replication->due_ns && view->rounds_merged != replication->rounds;
     if (is_urgent || is_due) {
         build(server);
-        replication->access_changes = server->access_changes;
+        replication->access_changes = access_changes;
         replication->rounds = view->rounds_merged;
         replication->required = is_urgent ? replication->serial : replication->required;
         int64_t paid_ns = (int64_t)replication->text.size * DL_NS_PER_SECOND / BYTES_PER_SECOND;

@@ -19,6 +19,9 @@
 #include "syncer/server/access.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
+#include "syncer/server/cpu.h"
+#include "syncer/server/files.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/quantize.h"
@@ -34,7 +37,7 @@
 static struct sy_incoming *find_push(const struct sy_server *server, uint32_t fragment, uint64_t round, uint32_t member,
                                      uint64_t admission)
 {
-    struct sy_incoming *push = server->fragments[sy_local_index(server, fragment)].pushes;
+    struct sy_incoming *push = server->fragments->held[sy_local_index(server, fragment)].pushes;
     while (push != NULL &&
            !(push->round == round && push->member == member && (admission == 0 || push->admission == admission))) {
         push = push->next;
@@ -85,17 +88,14 @@ static void keep_guard(const struct sy_server *server, struct sy_task *task)
 }
 
 /* Submits a round. The totals that are committed with it include it, and all rounds that were submitted before. */
-static void submit(struct sy_server *server, struct sy_task *task)
+static void submit(struct sy_server *server, struct sy_task *task, uint64_t tokens)
 {
-    server->pending_rounds += task->seed ? 0 : 1;
-    for (uint32_t i = 0; i < task->input_count; i++) {
-        server->saved[task->inputs[i].member].pending += task->seed ? 0 : 1;
-    }
+    sy_totals_on_submit(server, task, tokens);
     keep_guard(server, task);
     sy_server_totals(server, &task->totals);
     task->member_count = sy_server_changed_members(server, &task->members);
-    server->fragments[task->local].busy = true;
-    server->fragments[task->local].closed_ns = server->now_ns;
+    server->fragments->held[task->local].busy = true;
+    server->fragments->held[task->local].closed_ns = server->now_ns;
     sy_pipeline_submit(server->pipeline, task);
 }
 
@@ -110,7 +110,8 @@ static void merge(struct sy_server *server, const struct sy_action *action)
     }
     task->momentum = sy_core_momentum(server->core, action->fragment);
     task->delta_codec = sy_core_delta_codec(server->core, action->fragment);
-    struct sy_held_fragment *state = &server->fragments[task->local];
+    struct sy_held_fragment *state = &server->fragments->held[task->local];
+    uint64_t tokens = 0;
     for (uint32_t i = 0; i < count; i++) {
         const struct sy_participant *from = &participants[i];
         struct sy_incoming *push = find_push(server, action->fragment, from->round, from->member, from->admission);
@@ -130,7 +131,7 @@ static void merge(struct sy_server *server, const struct sy_action *action)
         who->trimmed = from->trimmed;
         who->skips_buffers = push->is_weights_only || from->weight <= 0 ||
                              !sy_buffers_accept(&state->buffers, task->version, from->facts.base_version);
-        server->token_sum += from->merged_tokens;
+        tokens += from->merged_tokens;
     }
     state->arrival_ns = server->now_ns;
     for (const struct sy_incoming *push = state->pushes; push != NULL; push = push->next) {
@@ -141,10 +142,8 @@ static void merge(struct sy_server *server, const struct sy_action *action)
     (void)sy_core_fragment(server->core, action->fragment, &view);
     dl_debug("merging round=%" PRIu64 " fragment=%u version=%" PRIu64 " have=%u need=%u asked=%u", action->round,
              action->fragment, action->version, count, view.need, view.asked);
-    server->last_round = action->round;
-    server->last_fragment = action->fragment;
-    server->last_have = count;
-    submit(server, task);
+    sy_times_closed(server, task);
+    submit(server, task, tokens);
 }
 
 /* Gives a learner's first state of a fragment to the pipeline, to become its first version. */
@@ -159,13 +158,13 @@ static void store_seed(struct sy_server *server, const struct sy_action *action)
     task->seed = true;
     task->version = DL_MAX(action->version, 1);
     describe_input(&task->inputs[0], push);
-    submit(server, task);
+    submit(server, task, 0);
 }
 
 /* Frees all pushes of a fragment up to this round: they are merged, or were refused. Late ones stay. */
 static void drop_round(struct sy_server *server, uint32_t local, uint64_t round)
 {
-    struct sy_incoming *push = server->fragments[local].pushes;
+    struct sy_incoming *push = server->fragments->held[local].pushes;
     while (push != NULL) {
         struct sy_incoming *next = push->next;
         if (push->round <= round && !sy_core_carries_push(server->core, push->member, push->fragment, push->round)) {
@@ -179,12 +178,9 @@ static void drop_round(struct sy_server *server, uint32_t local, uint64_t round)
 /* A version is durable: it replaces the older one, and the core is told, which will broadcast it. */
 static void take_done(struct sy_server *server, struct sy_task *task)
 {
-    struct sy_held_fragment *state = &server->fragments[task->local];
+    struct sy_held_fragment *state = &server->fragments->held[task->local];
     state->busy = false;
-    server->pending_rounds -= task->seed ? 0 : 1;
-    for (uint32_t i = 0; i < task->input_count; i++) {
-        server->saved[task->inputs[i].member].pending -= task->seed ? 0 : 1;
-    }
+    sy_totals_on_commit(server, task);
     sy_frames_drop(state->frames);
     state->frames = task->frames != NULL ? dl_take(task->frames) : dl_take(state->held);
     state->frames->is_held = false;
@@ -195,11 +191,6 @@ static void take_done(struct sy_server *server, struct sy_task *task)
     server->counters.commits++;
     sy_times_merged(server, task);
     if (!task->seed) {
-        dl_histogram_add(&server->seconds.collect, (double)(state->closed_ns - state->pull_ns) / 1e9);
-        dl_histogram_add(&server->seconds.merge, (double)task->merge_ns / 1e9);
-        dl_histogram_add(&server->seconds.commit, (double)task->commit_ns / 1e9);
-        dl_histogram_add(&server->seconds.total, (double)(server->now_ns - state->pull_ns) / 1e9);
-        server->agreement = task->stats.agreement;
         sy_past_merged(server, task);
     }
     dl_debug("merged round=%" PRIu64 " fragment=%u version=%" PRIu64 " have=%u merge_ms=%.1f commit_ms=%.1f",
@@ -209,7 +200,7 @@ static void take_done(struct sy_server *server, struct sy_task *task)
         dl_warn("round changed nothing round=%" PRIu64 " fragment=%u error=\"%s\"", task->round, task->fragment,
                 task->error.text);
     }
-    server->cpu.merge_ns += task->merge_ns;
+    sy_cpu_on_merge(server, task->merge_ns);
     if (task->written_bytes > 0) {
         sy_core_on_write(server->core, task->written_bytes, task->write_ns);
     }
@@ -225,11 +216,11 @@ static void take_done(struct sy_server *server, struct sy_task *task)
 /* A version is encoded but not durable: connections may send all but its last chunk. The core is not told yet. */
 static void take_encoded(struct sy_server *server, struct sy_task *task)
 {
-    struct sy_held_fragment *state = &server->fragments[task->local];
+    struct sy_held_fragment *state = &server->fragments->held[task->local];
     state->held = dl_take(task->frames);
     state->held->is_held = true;
     sy_times_offered(server, task->local);
-    for (struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         if (sy_core_may_send_early(server->core, conn->member, task->fragment)) {
             sy_conn_offer(conn, task->local);
         }
@@ -260,7 +251,7 @@ void sy_server_take_results(struct sy_server *server)
             continue;
         }
         if (task->record.run != NULL) {
-            sy_checkpoint_task_done(server, task);
+            sy_server_write_done(server, task);
             sy_task_free(task);
             continue;
         }
@@ -283,7 +274,7 @@ void sy_server_take_results(struct sy_server *server)
 
 static void broadcast(struct sy_server *server, uint32_t fragment)
 {
-    for (struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         if (!sy_core_holds_back(server->core, conn->member, fragment)) {
             sy_conn_want(conn, sy_local_index(server, fragment));
         }
@@ -314,7 +305,7 @@ static void tell_result(struct sy_server *server, const struct sy_action *action
 
 static void send_pull(struct sy_server *server, const struct sy_action *action, struct sy_conn *conn)
 {
-    struct sy_held_fragment *state = &server->fragments[sy_local_index(server, action->as.pull.fragment)];
+    struct sy_held_fragment *state = &server->fragments->held[sy_local_index(server, action->as.pull.fragment)];
     if (state->pull_round != action->as.pull.round) {
         state->pull_round = action->as.pull.round;
         state->pull_ns = server->now_ns;
@@ -389,11 +380,12 @@ static void send_peers(const struct sy_action *action, struct sy_conn *conn)
 static void write_note(struct sy_server *server, const struct sy_action *action)
 {
     uint32_t at = 0;
-    while (at + 1 < SY_NOTE_KINDS_MAX && server->notes[at].kind != NULL && server->notes[at].kind != action->kind) {
+    while (at + 1 < SY_NOTE_KINDS_MAX && server->rounds->notes[at].kind != NULL &&
+           server->rounds->notes[at].kind != action->kind) {
         at++;
     }
-    server->notes[at].kind = action->kind;
-    if (dl_log_has_room(&server->notes[at].lines, server->now_ns)) {
+    server->rounds->notes[at].kind = action->kind;
+    if (dl_log_has_room(&server->rounds->notes[at].lines, server->now_ns)) {
         dl_log(action->warn ? DL_LOG_WARN : DL_LOG_INFO, "%s", action->text);
     }
 }
@@ -433,18 +425,18 @@ void sy_server_actions(struct sy_server *server)
 {
     /* Used by the network thread only. Static because it is large, and need not be cleared each time. */
     static struct sy_action action;
-    if (server->draining_actions) {
+    if (server->rounds->is_draining) {
         return;
     }
-    server->draining_actions = true;
+    server->rounds->is_draining = true;
     bool more = true;
     while (more) {
         while (sy_core_next_action(server->core, &action)) {
             carry_out(server, &action);
         }
-        more = server->leaves_waiting;
+        more = server->conns->leaves_waiting;
         sy_conn_tell_leaves(server);
     }
-    server->draining_actions = false;
+    server->rounds->is_draining = false;
     sy_server_reschedule(server);
 }

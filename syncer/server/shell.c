@@ -5,7 +5,6 @@
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/random.h>
 #include <sys/resource.h>
 #include <sys/signalfd.h>
 #include <unistd.h>
@@ -16,15 +15,24 @@
 #include "common/mem.h"
 #include "common/os/stop_signals.h"
 #include "syncer/gateway/gateway.h"
+#include "syncer/net/listen.h"
+#include "syncer/net/turn.h"
 #include "syncer/server/access.h"
+#include "syncer/server/admission.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/cpu.h"
 #include "syncer/server/ending.h"
+#include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/health.h"
 #include "syncer/server/history.h"
 #include "syncer/server/http.h"
+#include "syncer/server/inbound.h"
+#include "syncer/server/incoming.h"
+#include "syncer/server/lifetime.h"
+#include "syncer/server/pages.h"
 #include "syncer/server/process.h"
 #include "syncer/server/quantize.h"
 #include "syncer/server/reader.h"
@@ -34,7 +42,9 @@
 #include "syncer/server/state.h"
 #include "syncer/server/status.h"
 #include "syncer/server/takeover.h"
+#include "syncer/server/tape.h"
 #include "syncer/server/timer.h"
+#include "syncer/server/times.h"
 #include "syncer/server/tls.h"
 #include "syncer/server/totals.h"
 #include "syncer/server/transmit.h"
@@ -57,6 +67,43 @@
 #define VISITORS_MAX 1024
 #define VISITORS_MIN 64
 
+struct sy_shell {
+    struct lws_vhost *vhost;
+    struct sy_gateway *gateway;
+    int listen_fd, signal_fd;
+    char address[SY_ADDRESS_MAX], health_address[SY_ADDRESS_MAX];
+    struct sy_turn turn;
+    uint64_t heartbeat_tokens; /* The token count that the last heartbeat carried. */
+    int64_t heartbeat_due_ns, summary_due_ns;
+    uint64_t summary_rounds;
+};
+
+/* One allocation for the server and the states that it points to. The other modules allocate theirs when opened. */
+struct process {
+    struct sy_server server;
+    struct sy_conns conns;
+    struct sy_access access;
+    struct sy_http http;
+    struct sy_fragments fragments;
+    struct sy_lifetime lifetime;
+    struct sy_timer timer;
+    struct sy_cpu_sample cpu;
+    struct sy_files files;
+    struct sy_times times;
+    struct sy_totals totals;
+    struct sy_allowances tape;
+    struct sy_tls tls;
+    struct sy_push_memory incoming;
+    struct sy_final_upload final_upload;
+    struct sy_transmit transmit;
+    struct sy_admitted admission;
+    struct sy_inbound inbound;
+    struct sy_dispatch rounds;
+    struct sy_ending ending;
+    struct sy_page_cache pages;
+    struct sy_shell shell;
+};
+
 struct ws_session {
     struct sy_conn *conn;
 };
@@ -74,7 +121,7 @@ static bool is_its_turn(struct sy_conn *conn)
 {
     struct sy_server *server = conn->server;
     if (conn->pong_due || conn->first != NULL || conn->sending == NULL ||
-        sy_turn_may_send(&server->turn, &conn->turn_sent, server->now_ns)) {
+        sy_turn_may_send(&server->shell->turn, &conn->turn_sent, server->now_ns)) {
         return true;
     }
     /* It is the syncer that makes the data wait, so the time does not count as a slow reader's. */
@@ -159,7 +206,7 @@ static void accept_some(struct sy_server *server, int fd)
         }
         server->now_ns = dl_now_ns();
         /* libwebsockets closes the descriptor when this fails. */
-        struct lws *wsi = lws_adopt_socket_vhost(server->vhost, accepted);
+        struct lws *wsi = lws_adopt_socket_vhost(server->shell->vhost, accepted);
         if (wsi != NULL) {
             sy_visitor_came(server, wsi);
         }
@@ -169,9 +216,9 @@ static void accept_some(struct sy_server *server, int fd)
 static void on_signal(struct sy_server *server)
 {
     struct signalfd_siginfo info;
-    while (read(server->signal_fd, &info, sizeof info) == (ssize_t)sizeof info) {
+    while (read(server->shell->signal_fd, &info, sizeof info) == (ssize_t)sizeof info) {
         server->now_ns = dl_now_ns();
-        dl_info("signal received signal=%u leaving=%s", info.ssi_signo, server->leaving ? "already" : "now");
+        dl_info("signal received signal=%u leaving=%s", info.ssi_signo, server->lifetime->leaving ? "already" : "now");
         sy_server_leave(server);
     }
 }
@@ -184,14 +231,14 @@ static int file_callback(struct lws *wsi, enum lws_callback_reasons reason, void
     (void)size;
     if (reason == LWS_CALLBACK_RAW_RX_FILE) {
         int fd = lws_get_socket_fd(wsi);
-        if (fd == server->listen_fd) {
+        if (fd == server->shell->listen_fd) {
             accept_some(server, fd);
-        } else if (fd == server->signal_fd) {
+        } else if (fd == server->shell->signal_fd) {
             on_signal(server);
         } else {
             sy_sockets_ready(server);
         }
-    } else if (reason == LWS_CALLBACK_EVENT_WAIT_CANCELLED && lws_get_vhost(wsi) == server->vhost) {
+    } else if (reason == LWS_CALLBACK_EVENT_WAIT_CANCELLED && lws_get_vhost(wsi) == server->shell->vhost) {
         server->now_ns = dl_now_ns();
         sy_server_take_results(server);
         sy_server_actions(server);
@@ -219,14 +266,14 @@ static const struct lws_protocols protocols[] = {
 
 static void log_summary(struct sy_server *server, const struct sy_core_view *view)
 {
-    if (view->rounds_merged == server->summary_rounds) {
+    if (view->rounds_merged == server->shell->summary_rounds) {
         return;
     }
-    server->summary_rounds = view->rounds_merged;
+    server->shell->summary_rounds = view->rounds_merged;
     dl_info("training phase=%s rounds=%" PRIu64 " round=%" PRIu64
             " fragment=%u have=%u need=%u learners=%u step=%" PRIu64 " tokens=%" PRIu64 " loss=%.4f goodput=%.3f",
-            sy_phase_name(view->phase), view->rounds_merged, server->last_round, server->last_fragment,
-            server->last_have, view->quorum_need, view->connected, view->step, view->tokens, (double)view->loss,
+            sy_phase_name(view->phase), view->rounds_merged, server->times->last_round, server->times->last_fragment,
+            server->times->last_have, view->quorum_need, view->connected, view->step, view->tokens, (double)view->loss,
             view->goodput);
 }
 
@@ -240,28 +287,29 @@ static void save_access(struct sy_server *server)
 
 static void on_tick(lws_sorted_usec_list_t *timer)
 {
-    struct sy_server *server = lws_container_of(timer, struct sy_server, tick_timer);
+    struct process *process = lws_container_of(timer, struct process, timer.entry);
+    struct sy_server *server = &process->server;
     server->now_ns = dl_now_ns();
     if (server->now_ns >= sy_core_next_deadline(server->core)) {
         sy_core_tick(server->core, server->now_ns);
         sy_server_actions(server);
     }
-    if (server->now_ns >= server->conns_due_ns) {
+    if (server->now_ns >= server->timer->conns_due_ns) {
         struct sy_core_view view;
         sy_core_view(server->core, server->now_ns, &view);
         /* Schedules follow the token count in heartbeats, so a short job needs them more often. */
         uint64_t budget = server->spec->training.token_budget;
-        bool has_moved = budget > 0 && view.tokens > server->heartbeat_tokens + budget / PROGRESS_REPORTS;
-        bool beat = has_moved || server->now_ns >= server->heartbeat_due_ns;
+        bool has_moved = budget > 0 && view.tokens > server->shell->heartbeat_tokens + budget / PROGRESS_REPORTS;
+        bool beat = has_moved || server->now_ns >= server->shell->heartbeat_due_ns;
         if (beat) {
-            server->heartbeat_tokens = view.tokens;
-            server->heartbeat_due_ns = server->now_ns + (int64_t)(server->spec->sync.heartbeat_seconds * 1e9);
+            server->shell->heartbeat_tokens = view.tokens;
+            server->shell->heartbeat_due_ns = server->now_ns + (int64_t)(server->spec->sync.heartbeat_seconds * 1e9);
         }
-        for (struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+        for (struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
             sy_conn_tick(conn, server->now_ns, beat ? &view : NULL);
         }
-        if (server->now_ns >= server->summary_due_ns) {
-            server->summary_due_ns = server->now_ns + SY_SUMMARY_SECONDS * DL_NS_PER_SECOND;
+        if (server->now_ns >= server->shell->summary_due_ns) {
+            server->shell->summary_due_ns = server->now_ns + SY_SUMMARY_SECONDS * DL_NS_PER_SECOND;
             log_summary(server, &view);
             save_access(server);
             sy_mirrors_trim(server);
@@ -272,13 +320,14 @@ static void on_tick(lws_sorted_usec_list_t *timer)
         sy_final_upload_tick(server, &view);
         sy_past_tick(server, &view);
         sy_replicate_tick(server, &view);
-        if (!server->leaving && sy_takeover_is_stuck(server)) {
+        if (!server->lifetime->leaving && sy_takeover_is_stuck(server)) {
             dl_warn("the learners with weights have left during the takeover, which begins anew after a restart");
             sy_server_leave(server);
         }
         sy_tls_tick(server);
         sy_cpu_tick(server);
-        server->conns_due_ns = server->now_ns + DL_MIN(TICK_NS, (int64_t)(server->spec->sync.heartbeat_seconds * 5e8));
+        sy_timer_set_conns_due(server,
+                               server->now_ns + DL_MIN(TICK_NS, (int64_t)(server->spec->sync.heartbeat_seconds * 5e8)));
         sy_server_actions(server);
     }
     sy_server_schedule_tick(server);
@@ -293,21 +342,20 @@ static void log_lws(int level, const char *line)
 }
 
 /* Asks for enough descriptors for all connections, but not for more, since libwebsockets allocates
- * memory by this limit. Connections that are no WebSockets get half of what the others leave. */
-static void limit_files(struct sy_server *server)
+ * memory by this limit. Connections that are no WebSockets get half of what the others leave;
+ * returns how many that is. */
+static uint32_t limit_files(struct sy_server *server)
 {
     struct rlimit limit;
     uint32_t visitors_max = VISITORS_MIN;
-    uint64_t salt = 0;
     if (getrlimit(RLIMIT_NOFILE, &limit) == 0) {
         rlim_t for_gateway = server->options->gateway_listen != NULL ? 2 * SY_GATEWAY_CONNECTIONS_MAX : 0;
-        limit.rlim_cur = DL_MIN(limit.rlim_max, for_gateway + (rlim_t)DL_MAX(FILES_MIN, server->conns_max * 2 + 256));
+        limit.rlim_cur = DL_MIN(limit.rlim_max, for_gateway + (rlim_t)DL_MAX(FILES_MIN, server->conns->max * 2 + 256));
         (void)setrlimit(RLIMIT_NOFILE, &limit);
-        rlim_t left = limit.rlim_cur > server->conns_max ? limit.rlim_cur - server->conns_max : 0;
+        rlim_t left = limit.rlim_cur > server->conns->max ? limit.rlim_cur - server->conns->max : 0;
         visitors_max = (uint32_t)DL_MIN(DL_MAX(left / 2, (rlim_t)VISITORS_MIN), (rlim_t)VISITORS_MAX);
     }
-    (void)!getrandom(&salt, sizeof salt, 0);
-    dl_conn_limit_init(&server->visitors, visitors_max, salt);
+    return visitors_max;
 }
 
 static const lws_retry_bo_t idle_policy = {.secs_since_valid_ping = PING_SECONDS,
@@ -343,7 +391,7 @@ static void describe_vhost(struct sy_server *server, struct lws_context_creation
 static enum dl_rc adopt_file(struct sy_server *server, int fd, struct dl_err *err)
 {
     lws_sock_file_fd_type descriptor = {.filefd = fd};
-    return lws_adopt_descriptor_vhost(server->vhost, LWS_ADOPT_RAW_FILE_DESC, descriptor, "files", NULL) != NULL
+    return lws_adopt_descriptor_vhost(server->shell->vhost, LWS_ADOPT_RAW_FILE_DESC, descriptor, "files", NULL) != NULL
                ? DL_OK
                : dl_err_set(err, DL_ENOMEM, "handing a descriptor to libwebsockets: no memory");
 }
@@ -358,17 +406,17 @@ static enum dl_rc start_lws(struct sy_server *server, struct dl_err *err)
     if (server->context == NULL) {
         return dl_err_set(err, DL_ENOMEM, "starting libwebsockets");
     }
-    server->vhost = lws_create_vhost(server->context, &info);
+    server->shell->vhost = lws_create_vhost(server->context, &info);
     if (server->fatal.rc != DL_OK) {
         *err = server->fatal;
         return err->rc;
     }
-    if (server->vhost == NULL) {
+    if (server->shell->vhost == NULL) {
         return dl_err_set(err, DL_EINVAL, "starting %s: see the lines above", tls ? "TLS" : "the server");
     }
-    enum dl_rc rc = adopt_file(server, server->listen_fd, err);
+    enum dl_rc rc = adopt_file(server, server->shell->listen_fd, err);
     if (rc == DL_OK) {
-        rc = adopt_file(server, server->signal_fd, err);
+        rc = adopt_file(server, server->shell->signal_fd, err);
     }
     int sockets_fd = -1;
     if (rc == DL_OK) {
@@ -384,17 +432,17 @@ static enum dl_rc take_signals(struct sy_server *server, struct dl_err *err)
     signal(SIGPIPE, SIG_IGN);
     /* A write beyond the limit on file sizes then fails like one on a full disk, and does not end the process. */
     signal(SIGXFSZ, SIG_IGN);
-    server->signal_fd = signalfd(-1, &set, SFD_NONBLOCK | SFD_CLOEXEC);
-    return server->signal_fd >= 0 ? DL_OK : dl_err_errno(err, DL_EIO, errno, "making a signal descriptor");
+    server->shell->signal_fd = signalfd(-1, &set, SFD_NONBLOCK | SFD_CLOEXEC);
+    return server->shell->signal_fd >= 0 ? DL_OK : dl_err_errno(err, DL_EIO, errno, "making a signal descriptor");
 }
 
 static enum dl_rc start_listening(struct sy_server *server, struct dl_err *err)
 {
     const struct sy_server_options *options = server->options;
-    enum dl_rc rc = sy_listen(options->listen, &server->listen_fd, server->address, err);
+    enum dl_rc rc = sy_listen(options->listen, &server->shell->listen_fd, server->shell->address, err);
     if (rc == DL_OK && options->health_listen != NULL) {
         int fd = -1;
-        rc = sy_listen(options->health_listen, &fd, server->health_address, err);
+        rc = sy_listen(options->health_listen, &fd, server->shell->health_address, err);
         if (rc == DL_OK) {
             rc = sy_health_start(server, fd, err);
         }
@@ -413,12 +461,12 @@ static enum dl_rc start_gateway(struct sy_server *server, struct dl_err *err)
                           DL_ENV_GATEWAY_LISTEN " needs " DL_ENV_GATEWAY_SHARDS
                                                 ", and cannot be combined with --tls-cert or --tls-ca");
     }
-    enum dl_rc rc = sy_gateway_start(options->gateway_listen, options->token, &server->gateway, err);
+    enum dl_rc rc = sy_gateway_start(options->gateway_listen, options->token, &server->shell->gateway, err);
     if (rc != DL_OK) {
         return rc;
     }
-    dl_info("gateway listening on=%s", sy_gateway_address(server->gateway));
-    return sy_gateway_set_shards(server->gateway, options->gateway_shards, err);
+    dl_info("gateway listening on=%s", sy_gateway_address(server->shell->gateway));
+    return sy_gateway_set_shards(server->shell->gateway, options->gateway_shards, err);
 }
 
 /* The pipeline's threads call this when they have posted a result. It is the only function of libwebsockets that
@@ -437,32 +485,31 @@ static enum dl_rc start(struct sy_server *server, struct dl_err *err)
     rc = rc == DL_OK ? sy_backup_prepare(server->options->backup, err) : rc;
     rc = rc == DL_OK ? sy_server_open_state(server, err) : rc;
     rc = rc == DL_OK ? sy_backup_start(server->options->backup, err) : rc;
-    if (rc == DL_OK) {
-        limit_files(server);
-        rc = start_lws(server, err);
-    }
+    rc = rc == DL_OK ? sy_http_open(server, limit_files(server), err) : rc;
+    rc = rc == DL_OK ? start_lws(server, err) : rc;
     if (rc == DL_OK) {
         rc = sy_pipeline_start(server->pipeline, wake, server->context, err);
     }
     rc = rc == DL_OK ? start_gateway(server, err) : rc;
     if (rc == DL_OK && server->options->port_file != NULL) {
-        rc = sy_write_port_file(server->options->port_file, server->address, err);
+        rc = sy_write_port_file(server->options->port_file, server->shell->address, err);
     }
     return rc;
 }
 
 static void loop(struct sy_server *server)
 {
-    server->summary_due_ns = dl_now_ns() + SY_SUMMARY_SECONDS * DL_NS_PER_SECOND;
-    dl_info("listening address=%s health=%s tls=%s state=%s epoch=%" PRIu64 " fragments=%u", server->address,
-            server->health != NULL ? server->health_address : "-", server->options->is_secure ? "1.3" : "off",
-            server->store != NULL ? server->options->state_dir : "memory-only", server->epoch, server->fragment_count);
+    server->shell->summary_due_ns = dl_now_ns() + SY_SUMMARY_SECONDS * DL_NS_PER_SECOND;
+    dl_info("listening address=%s health=%s tls=%s state=%s epoch=%" PRIu64 " fragments=%u", server->shell->address,
+            server->health != NULL ? server->shell->health_address : "-", server->options->is_secure ? "1.3" : "off",
+            server->store != NULL ? server->options->state_dir : "memory-only", server->epoch,
+            server->fragments->count);
     server->now_ns = dl_now_ns();
     sy_server_actions(server);
     sy_server_schedule_tick(server);
     while (server->fatal.rc == DL_OK && !sy_server_is_over(server)) {
         sy_health_turn(server);
-        sy_turn_begin(&server->turn);
+        sy_turn_begin(&server->shell->turn);
         if (lws_service(server->context, 0) < 0) {
             dl_err_set(&server->fatal, DL_EIO, "the network loop failed");
         }
@@ -479,7 +526,7 @@ static void release(struct sy_server *server, bool has_run)
     sy_sockets_stop(server);
     sy_health_stop(server);
     if (server->context != NULL) {
-        server->is_destroyed = true;
+        sy_lifetime_on_destroy(server);
         /* Also closes the connections, and the descriptors that it has adopted. */
         lws_context_destroy(server->context);
     }
@@ -487,26 +534,55 @@ static void release(struct sy_server *server, bool has_run)
     sy_mirrors_free(server);
     sy_server_close_state(server);
     /* Other shards may still be sending their final versions through this gateway. */
-    sy_gateway_stop(server->gateway, server->ended ? (int64_t)(server->spec->sync.finish_seconds * 1e9) : 0);
+    sy_gateway_stop(server->shell->gateway,
+                    server->lifetime->ended ? (int64_t)(server->spec->sync.finish_seconds * 1e9) : 0);
+}
+
+static struct sy_server *compose(struct process *process)
+{
+    process->server = (struct sy_server){
+        .conns = &process->conns,
+        .access = &process->access,
+        .http = &process->http,
+        .fragments = &process->fragments,
+        .lifetime = &process->lifetime,
+        .timer = &process->timer,
+        .cpu = &process->cpu,
+        .files = &process->files,
+        .times = &process->times,
+        .totals = &process->totals,
+        .tape = &process->tape,
+        .tls = &process->tls,
+        .incoming = &process->incoming,
+        .final_upload = &process->final_upload,
+        .transmit = &process->transmit,
+        .admission = &process->admission,
+        .inbound = &process->inbound,
+        .rounds = &process->rounds,
+        .ending = &process->ending,
+        .pages = &process->pages,
+        .shell = &process->shell,
+    };
+    process->timer.on_tick = on_tick;
+    process->ending.end.result = DL_STOP_FAILED;
+    return &process->server;
 }
 
 static enum dl_rc serve(const struct sy_server_options *options, struct sy_takeover *takeover, bool is_electing,
                         struct sy_server_end *end, struct dl_err *err)
 {
-    struct sy_server *server = calloc(1, sizeof *server);
-    if (server == NULL) {
+    DL_AUTO_FREE struct process *process = calloc(1, sizeof *process);
+    if (process == NULL) {
         return dl_err_set(err, DL_ENOMEM, "starting: no memory");
     }
+    struct sy_server *server = compose(process);
     server->options = options;
     server->spec = options->spec;
     server->takeover = takeover;
     server->is_electing = is_electing;
     server->run_actions = sy_server_actions;
-    server->on_tick = on_tick;
-    server->listen_fd = server->signal_fd = -1;
-    TAILQ_INIT(&server->answers);
+    server->shell->listen_fd = server->shell->signal_fd = -1;
     server->started_ns = dl_now_ns();
-    server->end.result = DL_STOP_FAILED;
     enum dl_rc rc = start(server, err);
     bool has_run = rc == DL_OK;
     if (has_run) {
@@ -515,12 +591,11 @@ static enum dl_rc serve(const struct sy_server_options *options, struct sy_takeo
             *err = server->fatal;
             rc = err->rc;
         }
-        *end = server->end;
+        *end = server->ending->end;
         sy_server_save(server);
         sy_server_leave_status(server);
     }
     release(server, has_run);
-    free(server);
     return rc;
 }
 

@@ -11,7 +11,10 @@
 #include "common/spec/shared.h"
 #include "common/tape_db.h"
 #include "syncer/failover/import.h"
+#include "syncer/server/access_state.h"
 #include "syncer/server/files.h"
+#include "syncer/server/http_state.h"
+#include "syncer/server/lifetime.h"
 #include "syncer/server/process.h"
 #include "syncer/server/seats.h"
 
@@ -24,6 +27,7 @@ _Static_assert(DL_GRANT_IDS_MAX == DL_SPEC_LEARNERS_MAX, "grants cover learner i
 struct sy_sites {
     struct dl_grants grants;
     struct dl_err last_order;
+    uint64_t orders;
     uint32_t outdated_count;
     struct outdated { /* How the job's settings have changed since an invitation was written. */
         uint64_t serial;
@@ -119,6 +123,11 @@ static enum dl_rc save(const struct sy_server *server, struct dl_err *err)
                                  : DL_OK;
 }
 
+uint64_t sy_sites_orders(const struct sy_server *server)
+{
+    return server->sites->orders;
+}
+
 void sy_sites_order(struct sy_server *server, const struct dl_grant *grant)
 {
     struct sy_sites *sites = server->sites;
@@ -126,7 +135,7 @@ void sy_sites_order(struct sy_server *server, const struct dl_grant *grant)
         return;
     }
     sites->last_order = (struct dl_err){0};
-    server->access_changes++;
+    sites->orders++;
     if (dl_grants_put(&sites->grants, grant, dl_credential_now(), &sites->last_order) != DL_OK ||
         save(server, &sites->last_order) != DL_OK) {
         dl_error("invitation not stored site=%s error=\"%s\"", grant->site, sites->last_order.text);
@@ -167,9 +176,9 @@ static enum dl_rc claim_seats(struct sy_server *server, const struct dl_grant *g
     uint32_t local = 0;
     for (uint32_t id = 0; id < DL_GRANT_IDS_MAX; id++) {
         seats[id].is_connected = false;
-        seats[id].is_banned = grant->serial < server->generations[DL_ROLE_LEARNER][id].first;
+        seats[id].is_banned = grant->serial < server->access->generations[DL_ROLE_LEARNER][id].first;
     }
-    for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         if (conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER) {
             seats[conn->learner].is_connected = conn->credential.holder == DL_HOLDER_SITE;
             local += conn->credential.holder != DL_HOLDER_SITE;
@@ -185,7 +194,7 @@ enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
 {
     bool is_operator = claim->holder == 0;
     if (is_operator || dl_grant_covers(grant, claim->first)) {
-        bool is_last = server->ended || (!is_operator && claim->learners == 0);
+        bool is_last = server->lifetime->ended || (!is_operator && claim->learners == 0);
         server->sites->next_poll_ns[is_operator ? grant->first : claim->first] =
             server->now_ns + (is_last ? FLUSH_NS : POLL_NS);
     }
@@ -195,7 +204,7 @@ enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
 uint32_t sy_sites_connected(const struct sy_server *server)
 {
     uint32_t remote = 0;
-    for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         remote += conn->state == SY_CONN_JOINED && conn->credential.holder == DL_HOLDER_SITE;
     }
     return remote;
@@ -203,7 +212,8 @@ uint32_t sy_sites_connected(const struct sy_server *server)
 
 bool sy_sites_await_end(const struct sy_server *server)
 {
-    bool awaits = sy_sites_connected(server) > 0 || (server->sites->grants.count > 0 && server->answers_pending > 0);
+    bool awaits =
+        sy_sites_connected(server) > 0 || (server->sites->grants.count > 0 && server->http->answers_pending > 0);
     for (uint32_t id = 0; id < DL_GRANT_IDS_MAX; id++) {
         awaits = awaits || server->now_ns < server->sites->next_poll_ns[id];
     }
@@ -219,7 +229,7 @@ static void name_sites(const struct sy_server *server, const char *names[DL_GRAN
     for (uint32_t member = 0; member < server->members_max; member++) {
         struct sy_member_view view;
         if (sy_core_member(server->core, member, &view) && view.role == DL_ROLE_LEARNER &&
-            server->traffic[view.learner].bytes_out > 0 && view.admission >= newest[view.learner]) {
+            server->counters.traffic[view.learner].bytes_out > 0 && view.admission >= newest[view.learner]) {
             newest[view.learner] = view.admission;
             names[view.learner] = view.site[0] != 0 ? view.site : HOME;
         }
@@ -246,15 +256,15 @@ static bool add_learners(const struct sy_server *server, struct dl_sites *sites)
                                .tokens_merged = (double)view.tokens_merged,
                                .tokens_lost = (double)view.tokens_lost};
         snprintf(part.name, sizeof part.name, "%s", name);
-        if (view.connected || server->ended) {
+        if (view.connected || server->lifetime->ended) {
             part.up_bytes_per_second = view.up_bytes_per_second;
             part.down_bytes_per_second = view.down_bytes_per_second;
             part.rtt_seconds = view.rtt_seconds;
         }
         if (!is_counted[view.learner]) { /* An id has one member for each of its recent processes. */
             is_counted[view.learner] = true;
-            part.bytes_in = server->traffic[view.learner].bytes_in;
-            part.bytes_out = server->traffic[view.learner].bytes_out;
+            part.bytes_in = server->counters.traffic[view.learner].bytes_in;
+            part.bytes_out = server->counters.traffic[view.learner].bytes_out;
         }
         is_whole = dl_sites_add(sites, &part);
     }

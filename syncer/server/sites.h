@@ -18,6 +18,7 @@ bool sy_sites_is_outdated(const struct sy_server *server, const struct dl_grant 
 
 /* Carries out a verified order. Connections of a revoked invitation end at their next tick. */
 void sy_sites_order(struct sy_server *server, const struct dl_grant *grant);
+uint64_t sy_sites_orders(const struct sy_server *server); /* How many this process has carried out. */
 /* The response to orders: the grants, the shared manifest and the last error. The caller frees it. NULL: no memory. */
 char *sy_sites_invitations_json(const struct sy_server *server);
 

@@ -18,10 +18,14 @@
 #include "syncer/core/admission.h"
 #include "syncer/merge/pool.h"
 #include "syncer/server/access.h"
+#include "syncer/server/admission.h"
 #include "syncer/server/checkpoint.h"
+#include "syncer/server/conn.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/layout.h"
+#include "syncer/server/pages.h"
 #include "syncer/server/quantize.h"
 #include "syncer/server/replicate.h"
 #include "syncer/server/sites.h"
@@ -56,7 +60,7 @@ static enum dl_rc restore_layout(struct sy_server *server, struct dl_err *err)
 static enum dl_rc restore_fragments(struct sy_server *server, struct dl_err *err)
 {
     uint32_t restored = 0;
-    for (uint32_t i = 0; server->layout != NULL && i < server->fragment_count; i++) {
+    for (uint32_t i = 0; server->fragments->layout != NULL && i < server->fragments->count; i++) {
         char damage[DL_ERR_TEXT_MAX] = "";
         struct sy_frames *frames = NULL;
         enum dl_rc rc = sy_pipeline_restore(server->pipeline, i, &frames, damage, err);
@@ -71,7 +75,7 @@ static enum dl_rc restore_fragments(struct sy_server *server, struct dl_err *err
                      "version=%" PRIu64 " damage=\"%s\"",
                      frames->fragment, frames->version, damage);
         }
-        server->fragments[i].frames = frames;
+        server->fragments->held[i].frames = frames;
         sy_core_restore_fragment(server->core, frames->fragment, frames->version, frames->round);
         restored++;
     }
@@ -94,12 +98,12 @@ static enum dl_rc restore_guard(struct sy_server *server, struct dl_err *err)
         return dl_err_set(err, DL_ENOMEM, "starting: no memory");
     }
     enum dl_rc rc = DL_OK;
-    for (uint32_t i = 0; i <= server->fragment_count; i++) {
-        uint32_t part = i < server->fragment_count ? server->fragments[i].fragment : SY_GUARD_LEARNERS;
+    for (uint32_t i = 0; i <= server->fragments->count; i++) {
+        uint32_t part = i < server->fragments->count ? server->fragments->held[i].fragment : SY_GUARD_LEARNERS;
         size_t size = SY_GUARD_BYTES_MAX;
         rc = sy_store_get_guard(server->store, part, state, &size, err);
         if (rc == DL_OK && !sy_core_restore_guard(server->core, part, state, size)) {
-            dl_warn("what pushes were like is learnt anew fragment=%d", i < server->fragment_count ? (int)part : -1);
+            dl_warn("what pushes were like is learnt anew fragment=%d", i < server->fragments->count ? (int)part : -1);
         }
         if (rc != DL_OK && rc != DL_ENOTFOUND) {
             return rc;
@@ -114,18 +118,14 @@ static enum dl_rc restore_ledger(struct sy_server *server, struct dl_err *err)
     if (server->options->shard != 0) {
         return DL_OK;
     }
-    enum dl_rc rc = sy_store_open_data(server->store, server->spec->training.data.revision, &server->data, err);
-    if (rc == DL_OK) {
-        rc = sy_store_read_history(server->store, server->data.revision, server->data_before,
-                                   sizeof server->data_before, err);
-    }
+    enum dl_rc rc = sy_server_restore_data(server, err);
     if (rc == DL_OK) {
         rc = sy_store_read_ledger(server->store, server->members_max, &state, err);
     }
     if (rc != DL_OK) {
         return rc;
     }
-    state.data_first = server->data.first;
+    state.data_first = server->admission->data.first;
     rc = sy_core_restore_ledger(server->core, &state, err);
     if (rc == DL_OK && state.positions > 0) {
         dl_info("data restored positions=%" PRIu64 " counted=%" PRIu64 " leases=%u returned_ranges=%u", state.positions,
@@ -180,27 +180,11 @@ static enum dl_rc read_lineage(struct sy_server *server, bool *was_rolled_back, 
 
 static enum dl_rc open_tables(struct sy_server *server, struct dl_err *err)
 {
-    const struct dl_spec *spec = server->spec;
-    for (uint32_t p = server->options->shard; p < spec->sync.fragments; p += spec->syncer.shards) {
-        server->fragment_count++;
-    }
-    server->fragments_max = server->fragment_count;
     server->members_max = sy_core_members(server->core);
-    server->conns_max = server->members_max + SY_CONNECTIONS_SPARE;
-    server->fragments = calloc(server->fragment_count, sizeof *server->fragments);
-    server->member_conns = calloc(server->members_max, sizeof(struct sy_conn *));
-    server->left_by_goodbye = calloc(server->members_max, sizeof *server->left_by_goodbye);
-    server->saved = calloc(server->members_max, sizeof *server->saved);
-    server->encode_buffer = malloc(DL_WIRE_HEADER_BYTES + DL_WIRE_CONTROL_PAYLOAD_MAX);
     server->buffers = sy_buffers_new();
-    if (server->buffers == NULL || server->fragments == NULL || server->member_conns == NULL ||
-        server->left_by_goodbye == NULL || server->saved == NULL || server->encode_buffer == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "starting: no memory");
-    }
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        server->fragments[i].fragment = server->options->shard + i * spec->syncer.shards;
-    }
-    return DL_OK;
+    bool is_open =
+        server->buffers != NULL && sy_fragments_open(server) && sy_conns_open(server) && sy_totals_open(server);
+    return is_open ? DL_OK : dl_err_set(err, DL_ENOMEM, "starting: no memory");
 }
 
 enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
@@ -237,7 +221,7 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
     if (rc == DL_OK) {
         const struct sy_pipeline_options pipeline = {.spec = server->spec,
                                                      .shard = options->shard,
-                                                     .fragment_count = server->fragment_count,
+                                                     .fragment_count = server->fragments->count,
                                                      .threads = DL_MIN(sy_server_threads(options), SY_POOL_THREADS_MAX),
                                                      .store = server->store,
                                                      .buffers = server->buffers};
@@ -252,8 +236,8 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
         rc = rc == DL_OK ? restore_guard(server, err) : rc;
         rc = rc == DL_OK ? restore_ledger(server, err) : rc;
         rc = rc == DL_OK ? sy_access_restore(server, err) : rc;
-        sy_core_restore_admission(server->core, server->layout != NULL ? server->layout->hash : 0,
-                                  server->data.identity);
+        sy_core_restore_admission(server->core, server->fragments->layout != NULL ? server->fragments->layout->hash : 0,
+                                  server->admission->data.identity);
     }
     if (rc == DL_OK) {
         sy_core_measure_warmup(server->core);
@@ -266,13 +250,13 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
 
 void sy_server_close_state(struct sy_server *server)
 {
-    for (uint32_t i = 0; server->fragments != NULL && i < server->fragment_count; i++) {
-        while (server->fragments[i].pushes != NULL) {
-            sy_incoming_drop(server, server->fragments[i].pushes);
+    for (uint32_t i = 0; server->fragments->held != NULL && i < server->fragments->count; i++) {
+        while (server->fragments->held[i].pushes != NULL) {
+            sy_incoming_drop(server, server->fragments->held[i].pushes);
         }
-        sy_deltas_keep(&server->fragments[i], 0);
-        sy_frames_drop(server->fragments[i].frames);
-        sy_frames_drop(server->fragments[i].held);
+        sy_deltas_keep(&server->fragments->held[i], 0);
+        sy_frames_drop(server->fragments->held[i].frames);
+        sy_frames_drop(server->fragments->held[i].held);
     }
     sy_replicate_close(server);
     sy_past_close(server);
@@ -281,13 +265,8 @@ void sy_server_close_state(struct sy_server *server)
     sy_buffers_free(server->buffers);
     sy_store_close(server->store);
     sy_core_free(server->core);
-    dl_layout_free(server->layout);
-    free(server->fragments);
-    free(server->member_conns);
-    free(server->left_by_goodbye);
-    free(server->saved);
-    free(server->encode_buffer);
-    free(server->status_text);
-    free(server->metrics_text);
-    free(server->checkpoints_text);
+    sy_fragments_close(server);
+    sy_conns_close(server);
+    sy_totals_close(server);
+    sy_pages_close(server);
 }

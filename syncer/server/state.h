@@ -4,9 +4,6 @@
 
 #include "syncer/server/process.h"
 
-/* WebSocket connections that may be open beyond learners and evaluators: those that have not said HELLO yet. */
-#define SY_CONNECTIONS_SPARE 64
-
 /* Opens the state folder, and restores the job from it if it was running before. */
 DL_MUST_CHECK enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err);
 void sy_server_close_state(struct sy_server *server);

@@ -15,8 +15,11 @@
 #include "common/spec/table.h"
 #include "common/text/utf8.h"
 #include "syncer/server/access.h"
+#include "syncer/server/admission.h"
 #include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
+#include "syncer/server/fragments.h"
+#include "syncer/server/incoming.h"
 #include "syncer/server/replicate.h"
 #include "syncer/server/sites.h"
 #include "syncer/server/takeover.h"
@@ -51,8 +54,8 @@ static struct dl_validation validation_of(const struct dl_wire_evaluation *from)
 static double download_share(const struct sy_server *server, const struct sy_conn *conn)
 {
     uint64_t total = 0;
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        total += server->fragments[i].frames != NULL ? server->fragments[i].frames->bytes : 0;
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        total += server->fragments->held[i].frames != NULL ? server->fragments->held[i].frames->bytes : 0;
     }
     return total > 0 ? fmin(1, (double)conn->bytes_out / (double)total) : 0;
 }
@@ -60,14 +63,14 @@ static double download_share(const struct sy_server *server, const struct sy_con
 static void add_learner(const struct sy_server *server, uint32_t member, const struct sy_member_view *view,
                         struct dl_job_status *status)
 {
-    const struct sy_conn *conn = server->member_conns[member];
+    const struct sy_conn *conn = server->conns->by_member[member];
     struct dl_learner_status *learner = &status->learners[status->learner_count++];
     *learner = (struct dl_learner_status){
         .learner = view->learner,
         .admission = view->admission,
         .link = view->connected                                               ? DL_LINK_CONNECTED
                 : sy_access_is_banned(server, DL_ROLE_LEARNER, view->learner) ? DL_LINK_BANNED
-                : server->left_by_goodbye[member]                             ? DL_LINK_LEFT
+                : server->conns->left_by_goodbye[member]                      ? DL_LINK_LEFT
                                                                               : DL_LINK_LOST,
         .step = view->step,
         .tokens = view->tokens,
@@ -119,18 +122,18 @@ static void add_members(const struct sy_server *server, struct dl_job_status *st
 
 static void add_fragments(const struct sy_server *server, struct dl_job_status *status)
 {
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
         struct sy_fragment_view view;
-        if (sy_core_fragment(server->core, server->fragments[i].fragment, &view)) {
+        if (sy_core_fragment(server->core, server->fragments->held[i].fragment, &view)) {
             struct dl_fragment_status *fragment = &status->fragments[status->fragment_count++];
-            *fragment = (struct dl_fragment_status){.fragment = server->fragments[i].fragment,
+            *fragment = (struct dl_fragment_status){.fragment = server->fragments->held[i].fragment,
                                                     .version = view.version,
                                                     .round = view.round,
                                                     .open = view.round_open,
                                                     .have = view.have,
                                                     .need = view.need,
                                                     .asked = view.asked};
-            memcpy(fragment->seconds, server->fragments[i].stage_seconds, sizeof fragment->seconds);
+            memcpy(fragment->seconds, server->fragments->held[i].stage_seconds, sizeof fragment->seconds);
         }
     }
 }
@@ -171,10 +174,11 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
         .grace_seconds = view->grace_seconds,
         .bytes_in = server->counters.bytes_in,
         .bytes_out = server->counters.bytes_out,
-        .push_bytes = server->push_bytes,
+        .push_bytes = server->incoming->bytes,
         .store_bytes = server->store == NULL ? 0 : sy_store_bytes(server->store),
         .resident_bytes = resident_bytes(),
-        .parameters = DL_MAX(server->layout != NULL ? server->layout->elements : 0, server->parameters_waiting),
+        .parameters = DL_MAX(server->fragments->layout != NULL ? server->fragments->layout->elements : 0,
+                             server->admission->parameters_waiting),
         .uptime_seconds = (double)(server->now_ns - server->started_ns) / 1e9,
         .final_upload = sy_final_upload_state(server),
         .result = view->phase == SY_ENDED ? (int)view->stop_result : DL_STATUS_RESULT_NONE,
@@ -192,8 +196,8 @@ void sy_status_warning(const struct sy_core_view *view, const char *other, const
 
 static const char *other_warning(const struct sy_server *server)
 {
-    bool is_refusing = server->refusal[0] != 0 && server->now_ns - server->refusal_ns < REFUSAL_SHOWN_NS;
-    return is_refusing ? server->refusal : sy_backup_warning(server->options->backup);
+    bool is_refusing = server->conns->refusal[0] != 0 && server->now_ns - server->conns->refusal_ns < REFUSAL_SHOWN_NS;
+    return is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)
@@ -222,18 +226,19 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
             (struct dl_failover_status){.known = true, .term = server->options->term, .has_checkpoint = uploaded != 0};
     }
     if (server->options->shard == 0) { /* It keeps the ledger for all shards. */
-        status->data = (struct dl_data_status){.known = true,
-                                               .positions = view.data.positions,
-                                               .counted = view.data.counted,
-                                               .leased = view.data.leased,
-                                               .queued = view.data.queued,
-                                               .span = dl_data_identity_number(server->data.identity, "span", 10)};
+        status->data =
+            (struct dl_data_status){.known = true,
+                                    .positions = view.data.positions,
+                                    .counted = view.data.counted,
+                                    .leased = view.data.leased,
+                                    .queued = view.data.queued,
+                                    .span = dl_data_identity_number(server->admission->data.identity, "span", 10)};
     }
     for (int stage = 0; stage < SY_STAGE_COUNT; stage++) {
         status->recent[stage].known = sy_times_recent(server, (enum sy_stage)stage, &status->recent[stage]);
     }
     status->learners = calloc(sy_core_members(server->core) + 1, sizeof *status->learners);
-    status->fragments = calloc(server->fragment_count + 1, sizeof *status->fragments);
+    status->fragments = calloc(server->fragments->count + 1, sizeof *status->fragments);
     if (status->learners == NULL || status->fragments == NULL) {
         dl_status_release(status);
         return false;

@@ -7,6 +7,7 @@
 #include "common/mem.h"
 #include "common/wire/parts.h"
 #include "syncer/failover/import.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/transmit.h"
 
 #define SHOWN_NS (300 * DL_NS_PER_SECOND)
@@ -176,7 +177,7 @@ bool sy_takeover_is_stuck(struct sy_server *server)
     if (!is_seeding(takeover)) {
         return false;
     }
-    for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         bool has_weights = conn->state == SY_CONN_JOINED && conn->failover.offer.version_sum > 0;
         takeover->hopeful_ns = has_weights ? server->now_ns : takeover->hopeful_ns;
     }

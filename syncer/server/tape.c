@@ -8,6 +8,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/spec/table.h"
+#include "syncer/server/times.h"
 
 /* An honest learner delivers some two entries for each round of any shard, and now and then one of its trainer's own.
  * What it may deliver grows with the rounds and with time, whatever it says of itself, and not with its connections. */
@@ -22,7 +23,7 @@ static const struct rule notes_rule = {.at_once = 256, .a_second = 1};
 static bool is_allowed(const struct sy_server *server, const struct rule *rule, struct sy_tape_allowance *own,
                        uint32_t count)
 {
-    uint64_t round = DL_MAX(server->last_round, own->round); /* Rounds that overlap are closed in any order. */
+    uint64_t round = DL_MAX(server->times->last_round, own->round); /* Rounds that overlap are closed in any order. */
     double more = own->at_ns == 0 ? rule->at_once
                                   : rule->a_second * (double)(server->now_ns - own->at_ns) / 1e9 +
                                         rule->a_round * (double)(round - own->round) * server->spec->syncer.shards;
@@ -38,14 +39,14 @@ static bool is_allowed(const struct sy_server *server, const struct rule *rule, 
 
 bool sy_tape_may_join(struct sy_server *server, enum dl_role role, uint32_t learner)
 {
-    struct sy_tape_allowance *own = &server->note_allowances[role][learner];
+    struct sy_tape_allowance *own = &server->tape->notes[role][learner];
     return is_allowed(server, &notes_rule, own, 0) && own->left >= 1;
 }
 
 bool sy_tape_note(struct sy_conn *conn, const char *kind, uint64_t step, const char *text)
 {
     struct sy_server *server = conn->server;
-    bool has_room = is_allowed(server, &notes_rule, &server->note_allowances[conn->role][conn->learner], 1);
+    bool has_room = is_allowed(server, &notes_rule, &server->tape->notes[conn->role][conn->learner], 1);
     if (has_room && server->store != NULL) {
         sy_store_note(server->store, kind, conn->learner, conn->admission, conn->uid, step, text);
     }
@@ -106,7 +107,7 @@ static void count_vote(struct sy_conn *voter)
     struct sy_server *server = voter->server;
     uint32_t learners = 0, votes = 0;
     voter->asks_to_finish = true;
-    for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         if (conn->member != SY_NO_MEMBER && conn->role == DL_ROLE_LEARNER) {
             learners++;
             votes += conn->asks_to_finish ? 1 : 0;
@@ -123,7 +124,7 @@ enum dl_rc sy_tape_take(struct sy_conn *conn, const struct dl_wire_tape *tape, s
     if (tape->count == 0) {
         return dl_err_set(err, DL_EPROTO, "a tape without entries");
     }
-    if (!is_allowed(server, &entries_rule, &server->tape_allowances[conn->learner], tape->count)) {
+    if (!is_allowed(server, &entries_rule, &server->tape->entries[conn->learner], tape->count)) {
         return dl_err_set(err, DL_EPROTO, "more entries of the tape than the rounds explain");
     }
     if (tape->position > conn->tape_received + 1) {

@@ -4,6 +4,17 @@
 
 #include "syncer/server/process.h"
 
+struct sy_tape_allowance { /* How much a learner may still add to the event tape. */
+    double left;
+    int64_t at_ns;  /* When `left` was last brought up to date; 0: never. */
+    uint64_t round; /* The last round that had been closed by then. */
+};
+
+struct sy_allowances {
+    struct sy_tape_allowance entries[DL_SPEC_LEARNERS_MAX];         /* By learner id: entries that it delivers. */
+    struct sy_tape_allowance notes[SY_ROLES][DL_SPEC_LEARNERS_MAX]; /* By role and id: its joins and leaves. */
+};
+
 /* False: this learner id joins and leaves all the time. Each process leaves rows in the state folder, which
  * is not to be filled. */
 bool sy_tape_may_join(struct sy_server *server, enum dl_role role, uint32_t learner);

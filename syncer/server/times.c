@@ -6,23 +6,36 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "syncer/server/fragments.h"
 
 static void add(struct sy_server *server, struct sy_held_fragment *fragment, enum sy_stage stage, int64_t ns)
 {
-    struct sy_recent *recent = &server->recent[stage];
+    struct sy_recent *recent = &server->times->recent[stage];
     double seconds = (double)DL_MAX(ns, 0) / 1e9;
     fragment->stage_seconds[stage] = seconds;
     recent->seconds[recent->count++ % SY_RECENT_ROUNDS] = seconds;
 }
 
+void sy_times_pushed(struct sy_server *server, int64_t begun_ns)
+{
+    dl_histogram_add(&server->times->seconds.push, (double)(server->now_ns - begun_ns) / 1e9);
+}
+
+void sy_times_closed(struct sy_server *server, const struct sy_task *task)
+{
+    server->times->last_round = task->round;
+    server->times->last_fragment = task->fragment;
+    server->times->last_have = task->input_count;
+}
+
 void sy_times_offered(struct sy_server *server, uint32_t local)
 {
-    server->fragments[local].offered_ns = server->now_ns;
+    server->fragments->held[local].offered_ns = server->now_ns;
 }
 
 void sy_times_parked(struct sy_server *server, uint32_t local)
 {
-    struct sy_held_fragment *fragment = &server->fragments[local];
+    struct sy_held_fragment *fragment = &server->fragments->held[local];
     fragment->parked_ns = fragment->parked_ns == 0 ? server->now_ns : fragment->parked_ns;
 }
 
@@ -39,7 +52,7 @@ static int64_t held_up(const struct sy_server *server, const struct sy_held_frag
 
 void sy_times_merged(struct sy_server *server, const struct sy_task *task)
 {
-    struct sy_held_fragment *fragment = &server->fragments[task->local];
+    struct sy_held_fragment *fragment = &server->fragments->held[task->local];
     if (fragment->sent_ns > 0) { /* Whatever will ever be sent of the version before has been sent. */
         add(server, fragment, SY_STAGE_BROADCAST, fragment->sent_ns - fragment->begun_ns);
     }
@@ -52,12 +65,17 @@ void sy_times_merged(struct sy_server *server, const struct sy_task *task)
         add(server, fragment, SY_STAGE_MERGE, task->merge_ns);
         add(server, fragment, SY_STAGE_COMMIT, task->commit_ns);
         add(server, fragment, SY_STAGE_HELD, held_ns);
+        dl_histogram_add(&server->times->seconds.collect, (double)(fragment->closed_ns - fragment->pull_ns) / 1e9);
+        dl_histogram_add(&server->times->seconds.merge, (double)task->merge_ns / 1e9);
+        dl_histogram_add(&server->times->seconds.commit, (double)task->commit_ns / 1e9);
+        dl_histogram_add(&server->times->seconds.total, (double)(server->now_ns - fragment->pull_ns) / 1e9);
+        server->times->agreement = task->stats.agreement;
     }
 }
 
 void sy_times_sent(struct sy_server *server, const struct sy_frames *frames)
 {
-    struct sy_held_fragment *fragment = &server->fragments[sy_local_index(server, frames->fragment)];
+    struct sy_held_fragment *fragment = &server->fragments->held[sy_local_index(server, frames->fragment)];
     if (fragment->frames == frames && fragment->begun_ns > 0) {
         fragment->sent_ns = server->now_ns;
     }
@@ -71,7 +89,7 @@ static int compare(const void *a, const void *b)
 
 bool sy_times_recent(const struct sy_server *server, enum sy_stage stage, struct dl_spread *out)
 {
-    const struct sy_recent *recent = &server->recent[stage];
+    const struct sy_recent *recent = &server->times->recent[stage];
     size_t count = DL_MIN(recent->count, SY_RECENT_ROUNDS);
     double sorted[SY_RECENT_ROUNDS];
     if (count == 0) {

@@ -13,6 +13,7 @@
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "syncer/server/http_state.h"
 
 #define LOOK_NS (30 * DL_NS_PER_SECOND) /* Between two looks at the files. */
 
@@ -76,9 +77,9 @@ static enum dl_rc load_files(struct sy_server *server, struct dl_err *err)
     SSL_CTX *trial = SSL_CTX_new(TLS_server_method());
     enum dl_rc rc =
         trial != NULL ? read_files(options, trial, err) : dl_err_set(err, DL_ENOMEM, "no memory for a certificate");
-    rc = rc == DL_OK ? read_files(options, server->tls, err) : rc;
+    rc = rc == DL_OK ? read_files(options, server->tls->context, err) : rc;
     SSL_CTX_free(trial);
-    server->tls_files = state;
+    server->tls->files = state;
     return rc;
 }
 
@@ -100,13 +101,13 @@ static bool is_of_crowd(const struct sy_server *server, const SSL *ssl)
     struct sockaddr_storage peer = {0};
     socklen_t size = sizeof peer;
     return getpeername(SSL_get_fd(ssl), (struct sockaddr *)&peer, &size) == 0 &&
-           dl_conn_limit_from(&server->visitors, (struct sockaddr *)&peer) > CROWD;
+           dl_conn_limit_from(&server->http->visitors, (struct sockaddr *)&peer) > CROWD;
 }
 
 static int on_client_hello(SSL *ssl, int *alert, void *context)
 {
     struct sy_server *server = context;
-    struct sy_handshakes *all = &server->handshakes;
+    struct sy_handshakes *all = &server->tls->handshakes;
     all->begun_ns = dl_now_ns();
     all->is_of_crowd = is_of_crowd(server, ssl);
     if (all->paid_ns - all->begun_ns <= PART * AT_ONCE_NS &&
@@ -124,7 +125,7 @@ static void on_handshake(const SSL *ssl, int where, int value)
 {
     (void)value;
     struct sy_server *server = SSL_CTX_get_ex_data(SSL_get_SSL_CTX(ssl), server_index);
-    struct sy_handshakes *all = &server->handshakes;
+    struct sy_handshakes *all = &server->tls->handshakes;
     if ((where & SSL_CB_EXIT) == 0 || all->begun_ns == 0) {
         return;
     }
@@ -152,8 +153,8 @@ static enum dl_rc bound_handshakes(struct sy_server *server, SSL_CTX *tls, struc
 enum dl_rc sy_tls_load(struct sy_server *server, struct ssl_ctx_st *tls, struct dl_err *err)
 {
     uint8_t seed[DL_SERVER_SEED_BYTES];
-    server->tls = tls;
-    server->tls_look_ns = server->now_ns + LOOK_NS;
+    server->tls->context = tls;
+    server->tls->look_ns = server->now_ns + LOOK_NS;
     enum dl_rc rc = bound_handshakes(server, tls, err);
     rc = rc == DL_OK ? load_files(server, err) : rc;
     if (rc == DL_OK && server->options->tls_cert == NULL) {
@@ -169,11 +170,11 @@ void sy_tls_tick(struct sy_server *server)
     struct dl_err err;
     const struct sy_server_options *options = server->options;
     bool has_files = options->tls_cert != NULL || options->tls_ca != NULL;
-    if (server->tls == NULL || !has_files || server->now_ns < server->tls_look_ns) {
+    if (server->tls->context == NULL || !has_files || server->now_ns < server->tls->look_ns) {
         return;
     }
-    server->tls_look_ns = server->now_ns + LOOK_NS;
-    if (state_of(options) == server->tls_files) {
+    server->tls->look_ns = server->now_ns + LOOK_NS;
+    if (state_of(options) == server->tls->files) {
         return;
     }
     if (load_files(server, &err) == DL_OK) {

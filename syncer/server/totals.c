@@ -9,6 +9,35 @@
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "syncer/server/fragments.h"
+
+bool sy_totals_open(struct sy_server *server)
+{
+    server->totals->saved = calloc(server->members_max, sizeof *server->totals->saved);
+    return server->totals->saved != NULL;
+}
+
+void sy_totals_close(struct sy_server *server)
+{
+    free(server->totals->saved);
+}
+
+void sy_totals_on_submit(struct sy_server *server, const struct sy_task *task, uint64_t tokens)
+{
+    server->totals->token_sum += tokens;
+    server->totals->pending_rounds += task->seed ? 0 : 1;
+    for (uint32_t i = 0; i < task->input_count; i++) {
+        server->totals->saved[task->inputs[i].member].pending += task->seed ? 0 : 1;
+    }
+}
+
+void sy_totals_on_commit(struct sy_server *server, const struct sy_task *task)
+{
+    server->totals->pending_rounds -= task->seed ? 0 : 1;
+    for (uint32_t i = 0; i < task->input_count; i++) {
+        server->totals->saved[task->inputs[i].member].pending -= task->seed ? 0 : 1;
+    }
+}
 
 static struct sy_store_evaluation of_wire(bool known, const struct dl_wire_evaluation *from)
 {
@@ -26,15 +55,15 @@ void sy_server_totals(const struct sy_server *server, struct sy_store_totals *ou
 {
     struct sy_core_totals totals;
     struct sy_core_view view;
-    assert(server->fragment_count > 0);
+    assert(server->fragments->count > 0);
     sy_core_view(server->core, server->now_ns, &view);
     sy_core_get_totals(server->core, &totals);
     *out = (struct sy_store_totals){
         .next_round = totals.next_round,
-        .rounds_merged = totals.rounds_merged + server->pending_rounds,
+        .rounds_merged = totals.rounds_merged + server->totals->pending_rounds,
         .tokens = totals.tokens,
-        .tokens_merged = server->token_sum / server->fragment_count,
-        .tokens_merged_sum = server->token_sum,
+        .tokens_merged = server->totals->token_sum / server->fragments->count,
+        .tokens_merged_sum = server->totals->token_sum,
         .next_admission = totals.next_admission,
         .step = totals.step,
         .joins = totals.joins,
@@ -92,7 +121,7 @@ uint32_t sy_server_changed_members(struct sy_server *server, struct sy_store_mem
     uint32_t count = 0;
     *out = members;
     for (uint32_t m = 0; members != NULL && m < server->members_max; m++) {
-        struct sy_saved_member *saved = &server->saved[m];
+        struct sy_saved_member *saved = &server->totals->saved[m];
         struct sy_core_incarnation now;
         if (!sy_core_incarnation(server->core, m, &now)) {
             continue;
@@ -146,7 +175,7 @@ enum dl_rc sy_server_restore_totals(struct sy_server *server, struct dl_err *err
         .next_admission = totals.next_admission,
         .rounds_merged = totals.rounds_merged,
         .tokens = totals.tokens,
-        .tokens_merged = DL_MAX(totals.tokens_merged_sum, totals.tokens_merged * server->fragment_count),
+        .tokens_merged = DL_MAX(totals.tokens_merged_sum, totals.tokens_merged * server->fragments->count),
         .step = totals.step,
         .joins = totals.joins,
         .refusals = totals.refusals,
@@ -167,7 +196,7 @@ enum dl_rc sy_server_restore_totals(struct sy_server *server, struct dl_err *err
     if (totals.warmup_over != 0) {
         sy_core_restore_warm(server->core);
     }
-    server->token_sum = core.tokens_merged;
+    server->totals->token_sum = core.tokens_merged;
     return restore_members(server, err);
 }
 
@@ -175,8 +204,8 @@ enum dl_rc sy_server_restore_totals(struct sy_server *server, struct dl_err *err
 void sy_server_save(struct sy_server *server)
 {
     bool is_busy = server->store == NULL || server->fatal.rc != DL_OK;
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        is_busy = is_busy || server->fragments[i].busy;
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        is_busy = is_busy || server->fragments->held[i].busy;
     }
     if (is_busy) {
         return;

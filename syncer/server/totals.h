@@ -4,6 +4,25 @@
 
 #include "syncer/server/process.h"
 
+struct sy_saved_member { /* Which counters of a member were last given to the store. */
+    uint64_t born, admission, tokens, step, merged;
+    uint64_t pending; /* Pushes in rounds that the pipeline has. */
+    bool has_left;
+};
+
+struct sy_totals {
+    struct sy_saved_member *saved; /* By member. */
+    uint64_t pending_rounds;       /* Rounds that the pipeline has and that are not committed. */
+    /* Tokens of all pushes that the pipeline ever got: tokensMerged times the shard's fragments. */
+    uint64_t token_sum;
+};
+
+bool sy_totals_open(struct sy_server *server); /* False: no memory. */
+void sy_totals_close(struct sy_server *server);
+/* A task goes to the pipeline, whose pushes hold `tokens`; and it is committed. */
+void sy_totals_on_submit(struct sy_server *server, const struct sy_task *task, uint64_t tokens);
+void sy_totals_on_commit(struct sy_server *server, const struct sy_task *task);
+
 /* The totals as they will be when everything is committed that the pipeline has. */
 void sy_server_totals(const struct sy_server *server, struct sy_store_totals *out);
 /* The learner processes whose counters have changed since the last call. The caller frees the array. */

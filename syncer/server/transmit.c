@@ -19,14 +19,12 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "syncer/server/conn.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/quantize.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/times.h"
 #include "syncer/server/weights_only.h"
 #include "syncer/versions/frames.h"
-
-/* Larger than any control message that the syncer sends; the largest is a WELCOME with all fragments. */
-#define ENCODE_BYTES (DL_WIRE_HEADER_BYTES + DL_WIRE_CONTROL_PAYLOAD_MAX)
 
 /* Encodes a message with room for the WebSocket header. NULL: it cannot be sent, which is logged. */
 static struct sy_control *encode(const struct sy_conn *conn, const struct dl_wire_message *message)
@@ -34,7 +32,8 @@ static struct sy_control *encode(const struct sy_conn *conn, const struct dl_wir
     struct sy_server *server = conn->server;
     struct dl_err err;
     size_t size = 0;
-    enum dl_rc rc = dl_wire_encode_for(conn->features, message, server->encode_buffer, ENCODE_BYTES, &size, &err);
+    enum dl_rc rc = dl_wire_encode_for(conn->features, message, server->transmit->buffer,
+                                       sizeof server->transmit->buffer, &size, &err);
     if (rc != DL_OK) {
         dl_error("cannot encode a message type=%s error=\"%s\"", dl_wire_type_name(message->type), err.text);
         return NULL;
@@ -43,7 +42,7 @@ static struct sy_control *encode(const struct sy_conn *conn, const struct dl_wir
     if (control != NULL) {
         control->next = NULL;
         control->size = size;
-        memcpy(control->bytes + LWS_PRE, server->encode_buffer, size);
+        memcpy(control->bytes + LWS_PRE, server->transmit->buffer, size);
     }
     return control;
 }
@@ -94,7 +93,7 @@ static void give_up_held(struct sy_conn *conn, uint32_t local)
 /* The last message: no version is committed after it, so those that are not durable are given up. */
 void sy_conn_send_last(struct sy_conn *conn, const struct dl_wire_message *message)
 {
-    for (uint32_t i = 0; i < conn->server->fragment_count; i++) {
+    for (uint32_t i = 0; i < conn->server->fragments->count; i++) {
         give_up_held(conn, i);
     }
     free(conn->farewell);
@@ -114,7 +113,7 @@ void sy_conn_want(struct sy_conn *conn, uint32_t local)
     if (conn->wsi == NULL || conn->state != SY_CONN_JOINED) {
         return;
     }
-    const struct sy_frames *frames = conn->server->fragments[local].frames;
+    const struct sy_frames *frames = conn->server->fragments->held[local].frames;
     /* If that version has just become durable it is not given up, since `is_held` is false by now. */
     give_up_held(conn, local);
     lws_callback_on_writable(conn->wsi);
@@ -155,7 +154,7 @@ void sy_conn_offer(struct sy_conn *conn, uint32_t local)
  * the newest one now, even when an older one was wanted at first. */
 static struct sy_frames *take_turn(struct sy_conn *conn, uint32_t local)
 {
-    const struct sy_held_fragment *fragment = &conn->server->fragments[local];
+    const struct sy_held_fragment *fragment = &conn->server->fragments->held[local];
     if (conn->wanted[local]) {
         conn->wanted[local] = false;
         conn->wanted_count--;
@@ -177,8 +176,8 @@ static uint32_t newest_lacked(const struct sy_conn *conn)
 {
     uint32_t newest = conn->next_local;
     uint64_t round = 0;
-    for (uint32_t i = 0; i < conn->server->fragment_count; i++) {
-        const struct sy_frames *frames = conn->server->fragments[i].frames;
+    for (uint32_t i = 0; i < conn->server->fragments->count; i++) {
+        const struct sy_frames *frames = conn->server->fragments->held[i].frames;
         if (conn->lacked[i] && (!conn->lacked[newest] || (frames != NULL && frames->round > round))) {
             newest = i;
             round = frames == NULL ? 0 : frames->round;
@@ -198,7 +197,7 @@ static void begin_update(struct sy_conn *conn)
     while (frames == NULL && conn->wanted_count + conn->offered_count > 0) {
         frames = take_turn(conn, conn->next_local);
         bool has_more = conn->wanted[conn->next_local] || conn->offered[conn->next_local];
-        conn->next_local = (conn->next_local + (has_more ? 0 : 1)) % conn->server->fragment_count;
+        conn->next_local = (conn->next_local + (has_more ? 0 : 1)) % conn->server->fragments->count;
     }
     if (frames == NULL) {
         return;
@@ -334,7 +333,7 @@ static bool write_chunk(struct sy_conn *conn)
 /* Finds a parked version that has become durable, so that its last chunk may go. NULL: there is none. */
 static struct sy_frames **released(const struct sy_conn *conn)
 {
-    for (uint32_t i = 0; conn->parked_count > 0 && i < conn->server->fragment_count; i++) {
+    for (uint32_t i = 0; conn->parked_count > 0 && i < conn->server->fragments->count; i++) {
         if (conn->parked[i] != NULL && !conn->parked[i]->is_held) {
             return &conn->parked[i];
         }

@@ -8,6 +8,11 @@
 #define SY_CONTROL_QUEUE_MAX 4096
 #define SY_CONTROL_QUEUE_BYTES_MAX (1u << 20)
 
+struct sy_transmit {
+    /* Control messages are encoded in this. The largest is a WELCOME with all fragments. */
+    uint8_t buffer[DL_WIRE_HEADER_BYTES + DL_WIRE_CONTROL_PAYLOAD_MAX];
+};
+
 /* Answers a HELLO with a refusal, and ends the connection. */
 void sy_conn_refuse(struct sy_conn *conn, const struct dl_wire_refuse *refuse);
 /* Queues a control message. Ends the connection when too many wait. */

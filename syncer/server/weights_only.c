@@ -5,22 +5,23 @@
 
 #include "common/mem.h"
 #include "common/tensor/codec.h"
+#include "syncer/server/fragments.h"
 
 #define HEAD_BYTES (DL_WIRE_HEADER_BYTES + DL_WIRE_CHUNK_PREFIX_BYTES)
 
 enum dl_rc sy_weights_only_admits(const struct sy_server *server, const struct dl_wire_hello *hello,
                                   const struct dl_layout *theirs)
 {
-    const struct dl_layout *ours = server->layout;
+    const struct dl_layout *ours = server->fragments->layout;
     /* A process that negotiates features knows buffers. If it brings none, it has another model. */
     if (hello->features != 0 || ours == NULL || theirs->hash == ours->hash || theirs->hash != ours->weights_hash) {
         return DL_ENOTFOUND;
     }
     bool is_seeded = true, has_learner = false;
-    for (uint32_t i = 0; i < server->fragment_count; i++) {
-        is_seeded = is_seeded && server->fragments[i].frames != NULL;
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        is_seeded = is_seeded && server->fragments->held[i].frames != NULL;
     }
-    for (const struct sy_conn *conn = server->conns; conn != NULL; conn = conn->next) {
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         has_learner = has_learner || (conn->member != SY_NO_MEMBER && conn->role == DL_ROLE_LEARNER);
     }
     return is_seeded ? DL_OK : has_learner ? DL_AGAIN : DL_ENOTFOUND;
@@ -28,7 +29,7 @@ enum dl_rc sy_weights_only_admits(const struct sy_server *server, const struct d
 
 uint64_t sy_conn_elements(const struct sy_conn *conn, uint32_t fragment)
 {
-    const struct dl_fragment *shape = &conn->server->layout->fragments[fragment];
+    const struct dl_fragment *shape = &conn->server->fragments->layout->fragments[fragment];
     return conn->is_weights_only ? shape->padded_weights : shape->padded_elements;
 }
 

@@ -65,7 +65,7 @@ ORDER = {
         "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life",
     ],
     "syncer/server": [
-        "server", "keep", "seats", "conn_state", "process",
+        "server", "keep", "seats", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
         "timer", "cpu", "files", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
         "checkpoint", "final_upload", "history",
         "conn", "weights_only", "quantize", "transmit", "access", "admission", "watchdog", "replicate", "takeover",
@@ -73,6 +73,17 @@ ORDER = {
         "status", "metrics", "pages", "http", "health",
         "state", "shell",
     ],
+}
+# Member of sy_server -> the modules that may write it. Any other member belongs to the module of the same name.
+SET_AT_START = ("options", "spec", "is_electing", "started_ns", "context", "run_actions", "core", "store", "pipeline",
+                "buffers", "members_max", "epoch", "run")
+WRITERS = {
+    **dict.fromkeys(SET_AT_START, ("state", "shell")),
+    **dict.fromkeys(("fatal", "counters", "refusals"), ORDER["syncer/server"]),
+    "now_ns": ("shell", "reader", "health"),  # Where the event loop calls back.
+    "fragments->held": ("fragments", "incoming", "times", "rounds", "state"),
+    "conns": ("conn",), "checkpoints": ("checkpoint",), "sockets": ("socket",), "past": ("history",),
+    "mirrors": ("quantize",), "replication": ("replicate",), "takeover": ("takeover", "shell"),
 }
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
@@ -82,6 +93,14 @@ IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/
 
 INCLUDE = re.compile(r'^\s*#\s*include\s+([<"])([^>"]+)[>"]')
 EMBED = re.compile(r'\.incbin\s+\\(")([^"\\]+)')  # An embedded file is a dependency, like an included one.
+
+PATH = r"(?:\w+->)*server->(?P<member>\w+)(?P<field>->\w+)?(?:->\w+|\.\w+|\[(?:[^][]|\[[^]]*\])*\])*"
+# An assignment, an address handed to a call that fills or frees it, and an alias that is not const.
+WRITES = [re.compile(pattern) for pattern in (
+    PATH + r"\s*(?:[-+*/|&]?=(?!=)|\+\+|--)",
+    r"(?:\+\+|--|\b(?:dl_take|free|memset|memcpy|snprintf|TAILQ_(?:INIT|INSERT\w+|REMOVE))\(&?)" + PATH,
+    r"(?<!const )\bstruct \w+ \*\w+ =\s*&" + PATH,
+    r"(?<!const )\bstruct \w+ \*\w+ =\s*(?:\w+->)*server->(?P<member>\w+)(?P<field>);")]
 
 
 def within(name, place):
@@ -106,6 +125,17 @@ def goes_up(name, target):
     return source not in order or included not in order[:order.index(source) + 1]
 
 
+def foreign_writes(name, text):
+    """Where a module of the server writes state that another one owns."""
+    module = module_of(name, ORDER["syncer/server"])
+    for match in (match for pattern in WRITES for match in pattern.finditer(text)):
+        member = match["member"]
+        writers = WRITERS.get(member + (match["field"] or ""), WRITERS.get(member, (member,)))
+        if module not in writers:
+            number = text.count("\n", 0, match.start()) + 1
+            yield f"{name}:{number}: writes server->{member}, which belongs to {' and '.join(writers)}"
+
+
 def main():
     root = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ".")
     faults = []
@@ -114,7 +144,10 @@ def main():
     for path in sorted(path for top in tops for ending in ("*.[ch]", "*.inc") for path in (root / top).rglob(ending)):
         name = path.relative_to(root).as_posix()
         room = max((place for place in MAY if within(name, place)), key=len)
-        for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1):
+        text = path.read_text(encoding="utf-8")
+        if within(name, "syncer/server"):
+            faults += foreign_writes(name, text)
+        for number, line in enumerate(text.splitlines(), 1):
             match = INCLUDE.match(line) or EMBED.search(line)
             if not match:
                 continue
