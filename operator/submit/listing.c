@@ -1,6 +1,7 @@
 /* Asks Git for the working folder's files, and filters them (see listing.h). */
 #include "operator/submit/listing.h"
 
+#include <dirent.h>
 #include <errno.h>
 #include <fnmatch.h>
 #include <string.h>
@@ -14,11 +15,13 @@
 #include "common/os/folder.h"
 #include "operator/process/process.h"
 #include "operator/run/preflight.h"
+#include "operator/submit/credentials.h"
 
 #define BYTES_MAX ((uint64_t)OP_CODE_MIB_MAX << 20)
 #define NAMES_BYTES_MAX (256u << 20)
-#define NESTING_MAX 8                /* Repositories within repositories. */
-#define SECRET_BYTES_MAX (64 * 1024) /* Larger files are not searched for keys. */
+#define NESTING_MAX 8             /* Repositories within repositories. */
+#define ENTRIES_SEARCHED_MAX 1000 /* For Python code in an ignored folder, which may be a data set. */
+#define IGNORED_SHOWN_MAX 20
 #define LARGEST_SHOWN 5
 #define EXIT_NOT_FOUND 127
 #define GIT_NS (300 * DL_NS_PER_SECOND)
@@ -28,80 +31,41 @@ struct walk {
     struct op_listing *listing;
     FILE *notices;
     char scratch[PATH_MAX];
+    char root[PATH_MAX];       /* The working folder's real path, with a slash at its end. */
+    char run_folder[PATH_MAX]; /* The last one that got a notice. */
+    uint32_t ignored_shown;
 };
 
-static bool has_credential_name(const char *path)
+static bool has_entry(const char *folder, const char *name)
 {
-    static const char *const names[] = {
-        ".env",
-        ".env.*",
-        "*.env",
-        ".envrc",
-        "*.pem",
-        "*.key",
-        "*.p12",
-        "*.pfx",
-        "id_rsa",
-        "id_ecdsa",
-        "id_ed25519",
-        ".netrc",
-        ".pypirc",
-        ".npmrc",
-        "token",
-        ".token",
-        "kubeconfig",
-        "*.kubeconfig",
-        "credentials",
-        "credentials.json",
-        ".git-credentials",
-        "rclone.conf",
-        "secrets.json",
-        "secrets.y*ml",
-        "secrets.toml",
-    };
-    static const char *const folders[] = {"/.ssh/", "/.aws/", "/.kube/", "/.docker/", "/.gnupg/", "/.azure/"};
-    char rooted[PATH_MAX + 1];
-    snprintf(rooted, sizeof rooted, "/%s", path);
-    bool has = false;
-    for (size_t i = 0; i < DL_COUNT_OF(names); i++) {
-        has = has || fnmatch(names[i], strrchr(rooted, '/') + 1, 0) == 0;
-    }
-    for (size_t i = 0; i < DL_COUNT_OF(folders); i++) {
-        has = has || strstr(rooted, folders[i]) != NULL;
-    }
-    return has;
+    char path[PATH_MAX];
+    return access(dl_path_join(folder, name, path), F_OK) == 0;
 }
 
-/* Finds private keys, and Kubernetes Secrets such as invitations. Source code may mention both. */
-static bool has_credential_content(const char *path)
+static bool is_environment(const char *folder)
 {
-    static const char *const marks[] = {"PRIVATE KEY-----", "kind: Secret\n", "\"kind\": \"Secret\"",
-                                        "\"kind\":\"Secret\""};
-    DL_AUTO_FREE char *text = NULL;
-    size_t size = 0;
-    struct dl_err ignored;
-    bool is_read =
-        fnmatch("*.py", path, 0) != 0 && dl_file_read(path, SECRET_BYTES_MAX, &text, &size, &ignored) == DL_OK;
-    bool has = false;
-    for (size_t i = 0; is_read && i < DL_COUNT_OF(marks); i++) {
-        has = has || memmem(text, size, marks[i], strlen(marks[i])) != NULL;
+    return has_entry(folder, "pyvenv.cfg") || has_entry(folder, "conda-meta");
+}
+
+/* Whether the path is in a virtual environment, or in a folder that `diloco run`, `join` or `submit` wrote. */
+static bool is_generated(struct walk *walk, const char *path)
+{
+    if (fnmatch(OP_RUNS_FOLDER "/*-[0-9]*/*", path, FNM_PATHNAME | FNM_LEADING_DIR) == 0) {
+        return true;
     }
-    return has;
-}
-
-static bool is_credential(const char *path, bool is_link)
-{
-    DL_AUTO_FREE char *target = is_link ? realpath(path, NULL) : NULL;
-    return has_credential_name(path) || (target != NULL && has_credential_name(target)) || has_credential_content(path);
-}
-
-/* Whether the file is in a virtual environment, or in a folder that `diloco run` or `diloco submit` wrote. */
-static bool is_generated(const char *path)
-{
-    char marker[PATH_MAX + 16];
-    snprintf(marker, sizeof marker, "%.*s/pyvenv.cfg", (int)strcspn(path, "/"), path);
-    return fnmatch(OP_RUNS_FOLDER "/*-[0-9]*/*", path, FNM_PATHNAME | FNM_LEADING_DIR) == 0 ||
-           access(marker, F_OK) == 0;
+    for (const char *slash = strchr(path, '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
+        char folder[PATH_MAX];
+        snprintf(folder, sizeof folder, "%.*s", (int)(slash - path), path);
+        bool is_run = has_entry(folder, "job.json") && has_entry(folder, "token");
+        if (is_run && strcmp(folder, walk->run_folder) != 0) {
+            fprintf(walk->notices, "leaving out %s/: it is a run folder\n", folder);
+            memcpy(walk->run_folder, folder, sizeof folder);
+        }
+        if (is_run || is_environment(folder)) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* Runs Git in `folder`, with its output in the scratch files "out" and "err". DL_EGONE: it found no repository. */
@@ -136,11 +100,15 @@ static enum dl_rc run_git(const struct walk *walk, const char *folder, const cha
     return dl_err_set(err, has_none ? DL_EGONE : DL_EIO, "git cannot list the files of %s: %s", folder, said);
 }
 
-/* `*names` gets paths relative to `folder`, each ending with a zero byte. */
-static enum dl_rc ask_git(const struct walk *walk, const char *folder, char **names, size_t *size, struct dl_err *err)
+/* `*names` gets paths relative to `folder`, each ending with a zero byte. With `lists_ignored` they are what Git
+ * ignores, and a folder, which ends with a slash, stands for all that it holds. */
+static enum dl_rc ask_git(const struct walk *walk, const char *folder, bool lists_ignored, char **names, size_t *size,
+                          struct dl_err *err)
 {
+    const char *which = lists_ignored ? "--ignored" : "--cached";
+    const char *how = lists_ignored ? "--directory" : "--exclude=__pycache__/";
 #define GIT "/usr/bin/env", "LC_ALL=C", "git"
-#define LIST "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--exclude=__pycache__/", NULL
+#define LIST "ls-files", "-z", "--others", "--exclude-standard", which, how, NULL
     char path[PATH_MAX];
     enum dl_rc rc = run_git(walk, folder, (const char *const[]){GIT, LIST}, err);
     if (rc == DL_EGONE) { /* An empty repository stands in. After any other failure it would miss the ignore rules. */
@@ -153,17 +121,62 @@ static enum dl_rc ask_git(const struct walk *walk, const char *folder, char **na
     return rc == DL_OK ? dl_file_read(dl_path_join(walk->scratch, "out", path), NAMES_BYTES_MAX, names, size, err) : rc;
 }
 
-static enum dl_rc add_file(struct op_listing *listing, const char *path, const struct stat *info, struct dl_err *err)
+/* Whether the folder holds a module, or a package one level down. */
+static bool has_python(const char *folder)
 {
-    if (!dl_array_reserve(listing->files, listing->capacity, listing->count + 1)) {
+    DL_AUTO_DIR DIR *entries = opendir(folder);
+    const struct dirent *entry;
+    for (uint32_t i = 0; entries != NULL && i < ENTRIES_SEARCHED_MAX && (entry = readdir(entries)) != NULL; i++) {
+        char path[PATH_MAX];
+        if (entry->d_name[0] != '.' && (fnmatch("*.py", entry->d_name, 0) == 0 ||
+                                        has_entry(dl_path_join(folder, entry->d_name, path), "__init__.py"))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* A rule such as `data/` or `lib/` also matches a package of that name, whose import would fail only in the pod. */
+static enum dl_rc name_ignored_code(struct walk *walk, const char *prefix, struct dl_err *err)
+{
+    DL_AUTO_FREE char *names = NULL;
+    size_t size = 0;
+    enum dl_rc rc = ask_git(walk, prefix[0] != 0 ? prefix : ".", true, &names, &size, err);
+    for (const char *name = names; rc == DL_OK && name < names + size; name += strlen(name) + 1) {
+        char path[PATH_MAX];
+        snprintf(path, sizeof path, "%s%s", prefix, name);
+        bool is_hidden = path[0] == '.' || strstr(path, "/.") != NULL;
+        bool is_code = fnmatch("*.py", path, 0) == 0 || (fnmatch("*/", path, 0) == 0 && has_python(path));
+        if (is_code && !is_hidden && !is_generated(walk, path) && walk->ignored_shown++ < IGNORED_SHOWN_MAX) {
+            fprintf(walk->notices, "leaving out %s: Git ignores this Python code (see .gitignore)\n", path);
+        }
+    }
+    return rc;
+}
+
+/* Any part of the path may be a link, because Git still lists the files of a tracked folder that became one. */
+static enum dl_rc add_file(struct walk *walk, const char *path, const struct stat *info, struct dl_err *err)
+{
+    struct op_listing *listing = walk->listing;
+    DL_AUTO_FREE char *real = realpath(path, NULL);
+    if (real == NULL) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "resolve %s", path);
+    }
+    if (strncmp(real, walk->root, strlen(walk->root)) != 0) {
+        fprintf(walk->notices, "leaving out %s: it links to %s, outside the working folder\n", path, real);
+        return DL_OK;
+    }
+    const char *inside = real + strlen(walk->root);
+    bool is_link = strcmp(inside, path) != 0;
+    DL_AUTO_FREE char *copy = strdup(path), *target = is_link ? strdup(inside) : NULL;
+    if (copy == NULL || (is_link && target == NULL) ||
+        !dl_array_reserve(listing->files, listing->capacity, listing->count + 1)) {
         return dl_err_set(err, DL_ENOMEM, "no memory for the list of files");
     }
-    char *copy = strdup(path);
-    if (copy == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "no memory for the list of files");
-    }
-    listing->files[listing->count++] = (struct op_file){
-        .path = copy, .bytes = (uint64_t)info->st_size, .is_executable = (info->st_mode & S_IXUSR) != 0};
+    listing->files[listing->count++] = (struct op_file){.path = dl_take(copy),
+                                                        .target = dl_take(target),
+                                                        .bytes = (uint64_t)info->st_size,
+                                                        .is_executable = (info->st_mode & S_IXUSR) != 0};
     listing->bytes += (uint64_t)info->st_size;
     return DL_OK;
 }
@@ -173,7 +186,7 @@ static enum dl_rc add_folder(struct walk *walk, const char *prefix, uint32_t dep
 {
     DL_AUTO_FREE char *names = NULL;
     size_t size = 0;
-    enum dl_rc rc = ask_git(walk, prefix[0] != 0 ? prefix : ".", &names, &size, err);
+    enum dl_rc rc = ask_git(walk, prefix[0] != 0 ? prefix : ".", false, &names, &size, err);
     const char *previous = "";
     for (const char *name = names; rc == DL_OK && name < names + size; previous = name, name += strlen(name) + 1) {
         char path[PATH_MAX];
@@ -182,24 +195,63 @@ static enum dl_rc add_folder(struct walk *walk, const char *prefix, uint32_t dep
         if (length >= (int)sizeof path - 1) {
             return dl_err_set(err, DL_EINVAL, "the path %.200s... is too long", path);
         }
-        bool has_entry = lstat(path, &info) == 0, is_deleted = !has_entry && errno == ENOENT;
+        bool exists = lstat(path, &info) == 0, is_deleted = !exists && errno == ENOENT;
         /* Git lists a file once for each side of a merge conflict, and also lists deleted files. */
-        if (is_deleted || strcmp(name, previous) == 0 || strcmp(name, "./") == 0 || is_generated(path)) {
+        if (is_deleted || strcmp(name, previous) == 0 || strcmp(name, "./") == 0 || is_generated(walk, path)) {
             continue;
         }
-        bool is_link = has_entry && S_ISLNK(info.st_mode), is_there = is_link ? stat(path, &info) == 0 : has_entry;
+        bool is_link = exists && S_ISLNK(info.st_mode), is_there = is_link ? stat(path, &info) == 0 : exists;
         if (is_there && !is_link && S_ISDIR(info.st_mode) && depth < NESTING_MAX) { /* A nested repository. */
             snprintf(path + length, 2, "%s", path[length - 1] == '/' ? "" : "/");
             rc = add_folder(walk, path, depth + 1, err);
         } else if (!is_there || !S_ISREG(info.st_mode)) {
             fprintf(walk->notices, "leaving out %s: it is not a regular file or a link to one\n", path);
-        } else if (is_credential(path, is_link)) {
+        } else if (op_credentials_match_name(path)) {
             fprintf(walk->notices, "leaving out %s: it may hold credentials (use a Secret and --env-from)\n", path);
         } else {
-            rc = add_file(walk->listing, path, &info, err);
+            rc = add_file(walk, path, &info, err);
         }
     }
-    return rc;
+    return rc == DL_OK ? name_ignored_code(walk, prefix, err) : rc;
+}
+
+static void remove_file(struct op_listing *listing, size_t index)
+{
+    struct op_file *file = &listing->files[index];
+    listing->bytes -= file->bytes;
+    free(file->path);
+    free(file->target);
+    memmove(file, file + 1, (--listing->count - index) * sizeof *file);
+}
+
+static enum dl_rc remove_credentials(struct op_listing *listing, FILE *notices, struct dl_err *err)
+{
+    for (size_t i = listing->count; i-- > 0;) {
+        const char *path = listing->files[i].path;
+        DL_AUTO_FREE char *text = NULL;
+        size_t size = 0;
+        if (dl_file_read(path, BYTES_MAX, &text, &size, err) != DL_OK) {
+            return err->rc;
+        }
+        const char *found = op_credentials_find(path, text, size);
+        if (found != NULL) {
+            fprintf(notices, "leaving out %s: it seems to hold %s (use a Secret and --env-from)\n", path, found);
+            remove_file(listing, i);
+        }
+    }
+    return DL_OK;
+}
+
+/* A link must not ship what was left out under its own name. */
+static void remove_stray_links(struct op_listing *listing, FILE *notices)
+{
+    for (size_t i = listing->count; i-- > 0;) {
+        const struct op_file *file = &listing->files[i];
+        if (file->target != NULL && !op_listing_has(listing, file->target)) {
+            fprintf(notices, "leaving out %s: it links to %s, which is not shipped\n", file->path, file->target);
+            remove_file(listing, i);
+        }
+    }
 }
 
 static int by_path(const void *a, const void *b)
@@ -232,6 +284,11 @@ enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err 
     const char *temporary = getenv("TMPDIR");
     struct walk walk = {.listing = out, .notices = notices};
     *out = (struct op_listing){.files = NULL};
+    DL_AUTO_FREE char *here = realpath(".", NULL);
+    if (here == NULL) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "resolve the working folder");
+    }
+    snprintf(walk.root, sizeof walk.root, "%s%s", here, here[1] != 0 ? "/" : "");
     enum dl_rc rc =
         dl_folder_temporary(temporary != NULL && temporary[0] == '/' ? temporary : "/tmp", walk.scratch, err);
     if (rc != DL_OK) {
@@ -242,17 +299,21 @@ enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err 
     if (rc != DL_OK || out->count == 0) {
         return rc;
     }
+    qsort(out->files, out->count, sizeof *out->files, by_path);
+    remove_stray_links(out, notices); /* A link to an ignored data set must not count toward the limit. */
     if (out->bytes > BYTES_MAX || out->count > OP_CODE_FILES_MAX) {
         return refuse_size(out, notices, err);
     }
-    qsort(out->files, out->count, sizeof *out->files, by_path);
-    return DL_OK;
+    rc = remove_credentials(out, notices, err);
+    remove_stray_links(out, notices);
+    return rc;
 }
 
 void op_listing_release(struct op_listing *listing)
 {
     for (size_t i = 0; i < listing->count; i++) {
         free(listing->files[i].path);
+        free(listing->files[i].target);
     }
     free(listing->files);
     *listing = (struct op_listing){.files = NULL};

@@ -1,7 +1,7 @@
 /* op_listing: the files of the working folder that `diloco submit` ships.
  *
- * Git decides what .gitignore means, also outside a repository. Run folders, virtual environments and likely
- * credentials are left out as well. Does I/O; one thread. */
+ * Git decides what .gitignore means, also outside a repository. Run folders, virtual environments, likely
+ * credentials and links to files that are not shipped are left out as well. Does I/O; one thread. */
 #ifndef OP_SUBMIT_LISTING_H
 #define OP_SUBMIT_LISTING_H
 
@@ -19,6 +19,7 @@
 struct op_file {
     char *path; /* Relative to the working folder. */
     uint64_t bytes;
+    char *target; /* For a path through a symbolic link, the file's real path in the working folder; else NULL. */
     bool is_executable;
 };
 
@@ -28,8 +29,9 @@ struct op_listing {
     uint64_t bytes;
 };
 
-/* Writes a line to `notices` for each file that is left out although Git does not ignore it. DL_EINVAL: a limit is
- * exceeded, and `notices` names the largest files. Release `*out` after a failure too. */
+/* Writes a line to `notices` for each file that is left out although Git does not ignore it, and for Python code that
+ * Git ignores. DL_EINVAL: a limit is exceeded, and `notices` names the largest files. Release `*out` after a failure
+ * too. */
 DL_MUST_CHECK enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err *err);
 void op_listing_release(struct op_listing *listing);
 
