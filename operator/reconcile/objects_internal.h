@@ -84,6 +84,9 @@ cJSON *op_render_package_container(const cJSON *spec);
 void op_render_package(const struct op_render *render, cJSON *spec, cJSON *learner);
 
 /* objects_trainer.c */
+/* Adds the requests and tolerations that a trainer needs for its accelerators, and hides those that it has not asked
+ * for. */
+void op_render_trainer_resources(const struct op_render *render, cJSON *spec, cJSON *container);
 /* Adds what PyTorch expects of its container. */
 void op_render_trainer(const struct op_render *render, cJSON *spec, cJSON *container);
 /* Moves the container's first `template_count` variables, which came from the template, behind ours. */

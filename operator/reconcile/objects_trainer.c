@@ -1,25 +1,83 @@
-/* Renders the environment that a custom trainer needs in its container: torchrun's process count, shared memory, a
- * user name and writable caches. Whatever the template sets wins. */
+/* Renders the environment that a custom trainer needs in its container: resources for its accelerators,
+ * torchrun's process count, shared memory, a user name and writable caches. Whatever the template sets wins. */
 #include <stdio.h>
 #include <string.h>
 
 #include "common/mem.h"
 #include "common/text/json.h"
+#include "operator/reconcile/admission.h"
 #include "operator/reconcile/objects_internal.h"
 #include "operator/reconcile/resources.h"
+
+/* Requests per accelerator. They are low, so that a learner fits on the smallest GPU nodes, and limit nothing. */
+#define MILLICORES_EACH 500
+#define MIB_EACH 2048
 
 /* Accelerators for which torchrun should start a process each. */
 static const char *const accelerators[] = {
     "nvidia.com/gpu", "amd.com/gpu", "gpu.intel.com/i915", "gpu.intel.com/xe", "habana.ai/gaudi",
 };
 
-static void add_process_count(cJSON *container)
+static double count_accelerators(const cJSON *container)
 {
-    char number[24];
     double count = 0;
     for (size_t i = 0; i < DL_COUNT_OF(accelerators); i++) {
         count += op_container_request(container, accelerators[i]);
     }
+    return count;
+}
+
+/* Nodes with devices are usually tainted with the resource's name, and the admission plugin that tolerates this is
+ * optional. Returns whether the container has any such resource. */
+static bool tolerate_devices(cJSON *spec, const cJSON *container)
+{
+    bool has_any = false;
+    const cJSON *limit;
+    cJSON_ArrayForEach(limit, dl_json_member(dl_json_member(container, "resources"), "limits"))
+    {
+        const char *name = limit->string;
+        if (name != NULL && strchr(name, '/') != NULL && op_container_request(container, name) > 0) {
+            op_render_toleration(spec, name, "NoSchedule", 0);
+            if (strncmp(name, "nvidia.com/", strlen("nvidia.com/")) == 0) { /* Also for a part of a GPU. */
+                op_render_toleration(spec, "nvidia.com/gpu", "NoSchedule", 0);
+            }
+            has_any = true;
+        }
+    }
+    return has_any;
+}
+
+/* A limit implies an equal request. */
+static void request(cJSON *container, const char *resource, double amount, const char *unit)
+{
+    char text[32];
+    cJSON *resources = op_tree_object(container, "resources");
+    snprintf(text, sizeof text, "%.0f%s", amount, unit);
+    if (dl_json_member(dl_json_member(resources, "limits"), resource) == NULL) {
+        op_tree_text_if_missing(op_tree_object(resources, "requests"), resource, text);
+    }
+}
+
+void op_render_trainer_resources(const struct op_render *render, cJSON *spec, cJSON *container)
+{
+    bool has_devices = tolerate_devices(spec, container);
+    /* Without requests the pod is evicted first, and a quota refuses it. A LimitRange that objects has defaults. */
+    if (has_devices && render->range_violations == 0 && dl_json_member(spec, "resources") == NULL) {
+        double count = DL_MAX(count_accelerators(container), 1.0);
+        request(container, "cpu", count * MILLICORES_EACH, "m");
+        request(container, "memory", count * MIB_EACH, "Mi");
+    }
+    /* CUDA images set this to "all", which exposes every GPU of a node whose default runtime is NVIDIA's. */
+    if (!has_devices && dl_json_member(spec, "resourceClaims") == NULL &&
+        dl_json_member(spec, "runtimeClassName") == NULL) {
+        op_render_variable(container, "NVIDIA_VISIBLE_DEVICES", "void", NULL);
+    }
+}
+
+static void add_process_count(cJSON *container)
+{
+    char number[24];
+    double count = count_accelerators(container);
     if (count >= 1) {
         snprintf(number, sizeof number, "%g", count);
         op_render_variable(container, "PET_NPROC_PER_NODE", number, NULL);

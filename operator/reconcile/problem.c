@@ -71,6 +71,10 @@ void op_problem_of_refusal(enum op_refusal refusal, const char *what, const char
     };
     char said[OP_CONDITION_MESSAGE_MAX];
     tidy(text, said, sizeof said);
+    if (strstr(said, "failed quota") != NULL && strstr(said, "must specify") != NULL) {
+        op_problem_set(out, "QuotaExceeded", "%s: %s (set these under resources in the job's templates)", what, said);
+        return;
+    }
     bool is_missing = refusal == OP_REFUSED_FORBIDDEN && strstr(said, " not found") != NULL;
     const char *advice = is_missing ? "make it, or correct the template that names it" : table[refusal].advice;
     op_problem_set(out, table[refusal].reason, "%s: %s (%s)", what, said, advice);
@@ -92,6 +96,9 @@ static const struct {
 /* Most images of PyTorch run as root, which a job's pods may not: whoever uses one reads this first. */
 static const char *advice_on(size_t wait, const char *message)
 {
+    if (strstr(message, "exec format error") != NULL) {
+        return "the image is for another CPU architecture: select nodes by kubernetes.io/arch, or build it for theirs";
+    }
     return strstr(message, "runAsNonRoot") != NULL ? "end the image's Dockerfile with USER 1000, or set "
                                                      "spec.securityContext.runAsUser: 1000 in the template"
                                                    : waits[wait].advice;

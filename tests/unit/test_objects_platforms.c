@@ -88,7 +88,7 @@ static void test_volcano_group(void)
     CU_ASSERT(is_text(group, "spec.priorityClassName", "low"));
     CU_ASSERT(is_text(group, "spec.minResources.[nvidia.com/gpu]", "16"));
     CU_ASSERT(is_text(group, "spec.minResources.cpu", "3500m"));
-    CU_ASSERT(is_text(group, "spec.minResources.memory", "6442450944"));
+    CU_ASSERT(is_text(group, "spec.minResources.memory", "36507222016")); /* With the default for 8 GPUs. */
     cJSON_Delete(group);
 }
 
