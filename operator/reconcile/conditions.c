@@ -95,8 +95,14 @@ static const char *degraded_reason(const struct op_facts *facts)
     return DL_DEGRADED_LOW_SHARE;
 }
 
+#define EXITED_ABSENT                                                                                                  \
+    "exited with 0 without joining the job: it must create a diloco.Learner, and a wrapper must pass on its exit code"
+
 static const char *plan_message(const struct op_facts *facts)
 {
+    if (facts->plan->reason == OP_REASON_NOT_JOINED) {
+        return "the script " EXITED_ABSENT;
+    }
     if (facts->plan->reason != OP_REASON_SYNCER_FAILED) {
         return facts->plan->message;
     }
@@ -187,6 +193,16 @@ static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phas
     }
     if (plan->syncers_ready < facts->wanted->shards) {
         return verdict(OP_TRUE, "SyncersNotReady", "%u/%u syncers ready", plan->syncers_ready, facts->wanted->shards);
+    }
+    if (plan->absence == OP_ABSENCE_EXITS) {
+        return verdict(OP_TRUE, op_reason_name(OP_REASON_NOT_JOINED), "the script of learner %u " EXITED_ABSENT,
+                       plan->absent_id);
+    }
+    if (plan->absence == OP_ABSENCE_RUNS) {
+        return verdict(OP_TRUE, op_reason_name(OP_REASON_NOT_JOINED),
+                       "learner %u has run for minutes without joining the job: it is slow or blocked before "
+                       "diloco.Learner, or cannot reach the syncers (see diloco logs)",
+                       plan->absent_id);
     }
     if (facts->view != NULL && !has_quorum(facts)) {
         return verdict(OP_TRUE, "WaitingForQuorum", "%u/%u learners", facts->view->quorum_have,

@@ -34,6 +34,7 @@ static const char *const reason_names[OP_REASON_COUNT] = {
     "None",      "Wanted",          "Replacement",      "ScaleDown", "Unschedulable",   "NodeLost",         "Suspended",
     "Completed", "StopRequested",   "DeadlineExceeded", "TimedOut",  "SyncerFailed",    "BadInput",         "Refused",
     "CrashLoop", "EvaluatorFailed", "GangBroken",       "Waiting",   "TemplateChanged", "SyncerNeedsQuota", "Resize",
+    "NotJoined",
 };
 static_assert(OP_JOB_FAILED + 1 == DL_JOB_PHASE_COUNT, "each phase has a name");
 
@@ -224,7 +225,7 @@ static void fresh_chance(struct op_planner *planner, struct op_slot *slot)
 {
     slot->given_up = false;
     slot->is_finished = false;
-    slot->crashes = slot->short_lives = 0;
+    slot->crashes = slot->short_lives = slot->absent_exits = 0;
     slot->next_start_ns = planner->now_ns;
 }
 
@@ -268,8 +269,8 @@ static void start(struct op_planner *planner, struct op_slot *slot)
     op_sizing_on_start(&slot->sizing, size);
     slot->incarnation = incarnation;
     slot->expected = slot->is_new = slot->was_started_here = true;
-    slot->seen = slot->is_whole = slot->takes_any_node = false;
-    slot->half_since_ns = 0;
+    slot->seen = slot->is_whole = slot->takes_any_node = slot->has_joined = false;
+    slot->half_since_ns = slot->absent_since_ns = slot->exited_since_ns = 0;
     slot->restarts = 0;
     slot->expected_since_ns = planner->now_ns;
 }
@@ -332,6 +333,7 @@ static void run(struct op_planner *planner)
             taken += slot->expected ? 1 : 0;
         }
     }
+    op_planner_restart_absent(planner);
     op_planner_resize(planner, may_start && !op_planner_is_last(planner));
     planner->evaluator.exists = wanted->evaluator;
     replace_if_outdated(planner, &planner->evaluator);
@@ -398,6 +400,7 @@ static void describe_learners(struct op_plan *plan)
 static void describe(struct op_planner *planner, struct op_plan *plan)
 {
     count_learners(planner, plan);
+    op_planner_report_exits(planner, plan);
     planner->had_syncers = planner->had_syncers || plan->syncers_ready >= planner->wanted->shards;
     if (planner->is_over || planner->is_ending) {
         plan->phase = planner->is_over ? planner->outcome : OP_JOB_FINISHING;

@@ -31,7 +31,10 @@
  *                taken away or is lost, the others are removed, too, and a new incarnation starts. When some find room
  *                and others do not for `gang_pending_ns`, all are withdrawn, and the learner tries again later.
  *   Sizes        A learner of an elastic pool starts with the size that it has room for, and is restarted when it has
- *                room for more (size.h). It grows only while no other learner is starting.
+ *                room for more (size.h). It grows only while no other learner is starting. Under Kueue a
+ *                learner is never stopped for a resize, which would cost its quota or its place in the queue.
+ *   Joining      A learner that twice ends with 0 without having joined is given up. One that runs without joining is
+ *                reported, and later restarted (plan_join.c).
  *   Templates    An instance that has never run is replaced when its template changes. One that runs is left alone.
  *   Quota        While a syncer lacks quota nothing else starts, and the evaluator and the learners are withdrawn one
  *                at a time, in the order of a scale-down.
@@ -91,6 +94,9 @@ struct op_instance {
     int64_t started_ns; /* When it began to run (OP_RUNNING and later), else when it was made. */
     bool ready;         /* Syncers: reachable. Learners: ready as Kubernetes has it; locally: running. */
     bool connected;     /* Learners: every syncer counts it as connected. */
+    bool has_joined;    /* Learners: the syncers list it, even as one that has left. */
+    bool is_absent;     /* Learners: the syncers are heard, and do not list it. */
+    int64_t join_ns;    /* How long it may run without joining; 0: no limit. */
     bool disrupted;     /* Will be taken away soon: DisruptionTarget, a spot taint. */
     bool unschedulable; /* With OP_PENDING. */
     uint64_t behind;    /* Versions of a fragment that a learner has yet to apply, the most over fragments. */
@@ -142,6 +148,7 @@ struct op_wanted_pool {
     int64_t pending_ns, cooldown_ns;
     int64_t gang_pending_ns; /* Bound of the time for which a learner holds room for only some of its pods. */
     struct op_sizes sizes;
+    bool is_queued;      /* Kueue admits each incarnation anew, at one size. */
     bool is_all_or_none; /* A gang scheduler places its pods. */
 };
 
@@ -212,6 +219,7 @@ enum op_reason {
     OP_REASON_TEMPLATE_CHANGED,
     OP_REASON_SYNCER_NEEDS_QUOTA,
     OP_REASON_RESIZE,
+    OP_REASON_NOT_JOINED,
     OP_REASON_COUNT
 };
 const char *op_reason_name(enum op_reason reason); /* "ScaleDown", ...: for conditions and events. */
@@ -260,6 +268,8 @@ struct op_plan_pool {
     int64_t excluded_ns;   /* for so long. */
 };
 
+enum op_absence { OP_ABSENCE_NONE, OP_ABSENCE_RUNS, OP_ABSENCE_EXITS }; /* What a learner does instead of joining. */
+
 struct op_plan {
     enum op_job_phase phase;
     enum op_reason reason;
@@ -270,6 +280,8 @@ struct op_plan {
     uint32_t crash_looping; /* Learners that are down after repeated crashes and will be tried again. */
     uint32_t given_up_id;   /* One of those given up, and why. */
     enum op_reason given_up_reason;
+    enum op_absence absence;
+    uint32_t absent_id; /* One learner of which that is true. */
     struct op_plan_pool pools[DL_SPEC_POOLS_MAX];
     uint32_t syncers_ready, syncers_wanted;
     uint32_t change_count;

@@ -125,6 +125,8 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.started_ns = DL_MAX(sum.started_ns, pod->started_ns);
         sum.ready = sum.ready && pod->ready;
         sum.connected = sum.connected || pod->connected; /* One process of a learner talks to the syncers. */
+        sum.has_joined = sum.has_joined || pod->has_joined;
+        sum.is_absent = sum.is_absent && pod->is_absent;
         sum.may_return = sum.may_return || pod->may_return;
         sum.is_outdated = sum.is_outdated || pod->is_outdated;
         sum.disrupted = sum.disrupted || pod->disrupted;
@@ -237,6 +239,8 @@ void op_planner_judge_gang(struct op_planner *planner, struct op_slot *slot, str
         gang->since_ns = gang->first_left_ns;
     } else if (gang->state != OP_ENDED && is_stuck(planner, slot, gang)) {
         withdraw(planner, slot);
+        slot->next_start_ns =
+            op_planner_size_on_withdrawal(planner, slot, gang) ? planner->now_ns : slot->next_start_ns;
         gang->state = OP_TERMINATING;
     }
     slot->is_whole = slot->is_whole || gang->pods_seen >= gang->pods;

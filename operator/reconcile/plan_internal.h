@@ -26,9 +26,12 @@ struct op_slot {
     bool takes_any_node;   /* It found no room outside the avoided nodes, so its next start excludes none. */
     int64_t seen_started_ns;
     int64_t next_start_ns;
-    uint32_t crashes, short_lives; /* In a row. */
-    uint32_t restarts;             /* Restarts in place of this incarnation that have been dealt with. */
-    int last_code;                 /* Exit code of the last end that was no disruption; 0: none. */
+    uint32_t crashes, short_lives;            /* In a row. */
+    uint32_t restarts;                        /* Restarts in place of this incarnation that have been dealt with. */
+    int last_code;                            /* Exit code of the last end that was no disruption; 0: none. */
+    bool has_joined;                          /* The syncers have listed `incarnation`. */
+    int64_t absent_since_ns, exited_since_ns; /* Since when it has run, or been over, without that; 0: it has not. */
+    uint32_t absent_exits, absent_restarts;   /* Incarnations in a row that ended, or were stopped, without it. */
     struct op_sizing sizing;
     bool was_started_here;   /* This planner has started `incarnation`. */
     uint32_t room;           /* The room for its next start on a cluster; 0: unknown. */
@@ -129,6 +132,15 @@ void op_planner_judge_gang(struct op_planner *planner, struct op_slot *slot, str
 /* There may be more room now: learners that were withdrawn try again at once. */
 void op_planner_retry_gangs(struct op_planner *planner);
 
+/* plan_join.c */
+/* Takes in the slot's newest incarnation. True: it has ended, but whether it had joined is not known yet. */
+bool op_planner_observe_join(struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance);
+/* Counts an end without joining. True: the learner should be given up. */
+bool op_planner_counts_out(struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance);
+/* Reports learners that run without joining, and restarts them at their limit. */
+void op_planner_restart_absent(struct op_planner *planner);
+void op_planner_report_exits(const struct op_planner *planner, struct op_plan *plan);
+
 /* plan_size.c */
 /* The size of the slot's next start. False: it has to wait for room. */
 bool op_planner_choose_size(const struct op_planner *planner, const struct op_slot *slot, uint32_t *size);
@@ -136,6 +148,8 @@ bool op_planner_choose_size(const struct op_planner *planner, const struct op_sl
 void op_planner_size_on_alive(struct op_slot *slot, const struct op_instance *instance);
 void op_planner_size_on_end(struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance);
 void op_planner_size_on_refusal(struct op_planner *planner, const struct op_wanted *wanted, struct op_slot *slot);
+/* A learner is withdrawn because some of its pods found no node. True: it can start at once with the others. */
+bool op_planner_size_on_withdrawal(struct op_planner *planner, struct op_slot *slot, const struct op_instance *gang);
 /* Whether this end is blamed on the learner's size, which is then excluded. */
 bool op_planner_excludes_size(struct op_planner *planner, struct op_slot *slot, enum op_end end, int code);
 /* Withdraws the learners that should have another size. */

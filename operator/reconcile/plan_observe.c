@@ -189,7 +189,7 @@ static void adopt(struct op_planner *planner, struct op_slot *slot, const struct
     slot->expected = false;
     slot->seen = false;
     slot->expected_since_ns = instance->started_ns;
-    slot->is_whole = slot->was_started_here = false;
+    slot->is_whole = slot->was_started_here = slot->has_joined = false;
     slot->pool = instance->pool;
     slot->exists = true;
     slot->given_up = false; /* A restored verdict may be older than this instance. */
@@ -218,6 +218,9 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
         op_planner_judge_gang(planner, slot, &seen);
     }
     bool is_newest = is_newest_of(slot, instance);
+    if (is_newest && op_planner_observe_join(planner, slot, &seen)) {
+        seen.state = OP_TERMINATING; /* Its end is counted later. */
+    }
     int64_t lived_ns = seen.since_ns - seen.started_ns;
     switch (seen.state) {
     case OP_ENDED:
@@ -225,6 +228,9 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
             blame_node(planner, slot, &seen, 1 + seen.restarts - DL_MIN(slot->restarts, seen.restarts));
             op_planner_size_on_end(planner, slot, &seen);
             count_end(planner, slot, seen.end, seen.code, lived_ns);
+            if (op_planner_counts_out(planner, slot, &seen)) {
+                give_up(planner, slot, OP_REASON_NOT_JOINED);
+            }
         }
         /* Its place is taken until the last of its pods is gone, or the one whose kubelet would start it again. */
         slot->alive += seen.pods_up > 0 || seen.may_return ? 1 : 0;
@@ -297,7 +303,7 @@ static void settle(struct op_planner *planner, struct op_slot *slot)
     }
     if (slot->leaving && slot->current == NULL && !slot->expected && slot->alive == 0) {
         slot->exists = slot->leaving = slot->given_up = false;
-        slot->crashes = slot->short_lives = 0;
+        slot->crashes = slot->short_lives = slot->absent_exits = 0;
     }
 }
 

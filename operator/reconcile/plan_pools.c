@@ -315,6 +315,7 @@ void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct o
         pool->sizes = (struct op_sizes){.min = from->min_pods != 0 ? from->min_pods : from->pods_per_learner,
                                         .max = from->pods_per_learner,
                                         .step = from->pods_step};
+        pool->is_queued = from->gang.scheduler == DL_GANG_KUEUE;
         pool->is_all_or_none = from->gang.scheduler != DL_GANG_NONE;
     }
 }

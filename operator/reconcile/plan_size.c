@@ -2,7 +2,11 @@
  * restarted at another one.
  *
  * One machine knows each learner's room (op_wanted.rooms). A cluster reveals room only by placing pods. There a
- * learner's room is the pods that keep their nodes, plus its spare pods: placeholders for the missing ones. */
+ * learner's room is the pods that keep their nodes, plus its spare pods: placeholders for the missing ones.
+ *
+ * Kueue cannot resize a pod group: another size is another workload, which starts at the back of the queue without
+ * quota. So there a learner asks for its full size, waits for it, and keeps the size that it has started with. It
+ * starts smaller only after it was admitted and had to be withdrawn anyway, for lack of nodes. */
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "operator/reconcile/plan_internal.h"
@@ -17,6 +21,11 @@ static const struct op_wanted_pool *elastic_pool(const struct op_wanted *wanted,
     }
     const struct op_wanted_pool *pool = &wanted->pools[slot->pool];
     return pool->sizes.min < pool->sizes.max ? pool : NULL;
+}
+
+static bool is_fixed(const struct op_wanted *wanted, const struct op_wanted_pool *pool)
+{
+    return pool->is_queued && wanted->rooms == NULL;
 }
 
 /* The size for the learner's room; `observed` is the room that a cluster shows. */
@@ -57,6 +66,10 @@ void op_planner_size_on_end(struct op_planner *planner, struct op_slot *slot, co
     if (elastic_pool(planner->wanted, slot) == NULL || planner->is_suspended) {
         return;
     }
+    if (is_fixed(planner->wanted, &planner->wanted->pools[slot->pool])) {
+        slot->room = 0;
+        return;
+    }
     uint32_t size = fit(planner, slot, instance->room);
     slot->room = instance->room;
     slot->sizing.size = instance->size;
@@ -86,10 +99,20 @@ bool op_planner_excludes_size(struct op_planner *planner, struct op_slot *slot, 
 void op_planner_size_on_refusal(struct op_planner *planner, const struct op_wanted *wanted, struct op_slot *slot)
 {
     const struct op_wanted_pool *pool = elastic_pool(wanted, slot);
-    if (pool != NULL) { /* A quota may admit fewer pods. */
+    if (pool != NULL && !is_fixed(wanted, pool)) { /* A quota may admit fewer pods. */
         slot->room = op_size_least(pool->sizes, &planner->size_records[slot->pool], planner->now_ns);
         op_sizing_on_loss(&slot->sizing);
     }
+}
+
+bool op_planner_size_on_withdrawal(struct op_planner *planner, struct op_slot *slot, const struct op_instance *gang)
+{
+    const struct op_wanted_pool *pool = elastic_pool(planner->wanted, slot);
+    if (pool == NULL || !pool->is_queued) {
+        return false;
+    }
+    slot->room = fit(planner, slot, gang->room);
+    return slot->room > 0;
 }
 
 /* --- resizing --- */
@@ -174,13 +197,14 @@ void op_planner_resize(struct op_planner *planner, bool may_start)
         if (pool == NULL || current == NULL || slot->leaving || slot->given_up || slot->counted == slot->incarnation) {
             continue;
         }
-        if (current->state == OP_PENDING && may_start) {
+        bool may_resize = !is_fixed(planner->wanted, pool);
+        if (current->state == OP_PENDING && may_start && may_resize) {
             start_small(planner, slot, pool);
         } else if (current->state == OP_RUNNING && current->connected) {
-            grow(planner, slot, may_start);
+            grow(planner, slot, may_start && may_resize);
         }
         bool is_staying = current->state == OP_RUNNING && slot->counted != slot->incarnation;
-        if (is_staying && !planner->wanted->needs_quota && !op_planner_is_last(planner)) {
+        if (is_staying && may_resize && !planner->wanted->needs_quota && !op_planner_is_last(planner)) {
             slot->spares = pool->sizes.max - DL_MIN(current->size, pool->sizes.max);
         }
     }

@@ -13,6 +13,10 @@
 #include "common/text/quantity.h"
 #include "common/text/time_text.h"
 
+#define HANG_SECONDS 90 /* The default of DILOCO_HANG_SECONDS, which scales the limit for joining too. */
+#define JOIN_FACTOR 20
+#define HANG_SECONDS_MAX 1e6
+
 /* --- reading --- */
 
 static const char *text_of(const cJSON *object, const char *key)
@@ -290,6 +294,22 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out)
     out->started_ns = out->started_ns != 0 ? out->started_ns : out->created_ns;
 }
 
+static uint32_t read_join_seconds(const cJSON *spec)
+{
+    double seconds = HANG_SECONDS;
+    const cJSON *container, *variable;
+    cJSON_ArrayForEach(container, dl_json_member(spec, "containers"))
+    {
+        cJSON_ArrayForEach(variable, dl_json_member(container, "env"))
+        {
+            if (strcmp(text_of(variable, "name"), "DILOCO_HANG_SECONDS") == 0) {
+                seconds = strtod(text_of(variable, "value"), NULL);
+            }
+        }
+    }
+    return seconds > 0 ? (uint32_t)(JOIN_FACTOR * DL_MIN(seconds, HANG_SECONDS_MAX)) : 0;
+}
+
 static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
 {
     *out = (struct op_pod){.is_spare = is_spare};
@@ -304,6 +324,7 @@ static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
     out->has_term =
         out->kind == OP_SYNCER &&
         dl_terms_read(text_of(dl_json_member(metadata, "annotations"), OP_ANNOTATION_TERMS), out->id, &out->term);
+    out->join_seconds = read_join_seconds(dl_json_member(object, "spec"));
     op_pod_read_state(object, out);
     return true;
 }
@@ -525,6 +546,9 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .since_ns = pod->since_ns,
         .started_ns = pod->started_ns,
         .ready = pod->is_ready,
+        .has_joined = context->learner != NULL,
+        .is_absent = pod->kind == OP_LEARNER && context->syncers_heard && context->learner == NULL,
+        .join_ns = pod->join_seconds * INT64_C(1000000000),
         .disrupted = pod->is_disrupted || (context->node != NULL && context->node->is_vanishing),
         .unschedulable = pod->is_unschedulable,
         .restarts = pod->restarts,

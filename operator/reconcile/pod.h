@@ -51,6 +51,7 @@ struct op_pod {
     bool is_out_of_memory;   /* Lack of memory was the cause of that end. */
     int code;
     uint32_t restarts;
+    uint32_t join_seconds; /* How long a learner may run without joining; 0: no limit. */
     int64_t created_ns, started_ns, since_ns;
     char reason[OP_POD_REASON_MAX];    /* Why the pod is in its state: Evicted, PreemptionByScheduler, ... */
     char waiting[OP_POD_REASON_MAX];   /* Why our container does not run: ImagePullBackOff, CrashLoopBackOff, ... */

@@ -75,19 +75,26 @@ static void test_a_learner_shrinks_on_its_nodes_and_grows_onto_its_spare(void)
     world_stop(&w);
 }
 
-static void test_kueue_admits_the_actual_size(void)
+static void test_kueue_is_asked_for_the_full_size(void)
 {
     struct world w;
     run_job(&w, POOL(1, "\"gang\":{\"scheduler\":\"kueue\",\"queue\":\"q\"},"), 3);
     fake_api_patch(w.rig.api, PODS "/demo-learner-0-1-0", EVICTED);
+    UNTIL(&w, count_pods(&w, "learner-0-2-") == 3);
+    CU_ASSERT(contains(&w, PODS "/demo-learner-0-2-0", "pod-group-total-count\":\"3\""));
+    CU_ASSERT_EQUAL(count_pods(&w, "spare"), 0);
+    world_stop(&w);
+}
+
+static void test_a_learner_shrinks_to_one_pod_and_its_spares_end_with_the_job(void)
+{
+    struct world w;
+    run_job(&w, POOL(1, ""), 3);
+    fake_api_patch(w.rig.api, PODS "/demo-learner-0-1-0", EVICTED);
     UNTIL(&w, has_pod(&w, "demo-spare-0-2-0"));
-    CU_ASSERT(contains(&w, PODS "/demo-learner-0-2-0", "pod-group-total-count\":\"2\""));
-    CU_ASSERT(contains(&w, PODS "/demo-spare-0-2-0", "queue-name\":\"q\""));
-    CU_ASSERT(!contains(&w, PODS "/demo-spare-0-2-0", "pod-group"));
     fake_api_patch(w.rig.api, PODS "/demo-learner-0-2-0", EVICTED);
     UNTIL(&w, count_pods(&w, "spare-0-3-") == 2 && count_pods(&w, "spare") == 2);
-    const char *last = PODS "/demo-learner-0-3";
-    CU_ASSERT(contains(&w, last, "\"PET_NNODES\",\"value\":\"1\"") && !contains(&w, last, "pod-group"));
+    CU_ASSERT(contains(&w, PODS "/demo-learner-0-3", "\"PET_NNODES\",\"value\":\"1\""));
     fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"suspend\":true}}");
     UNTIL(&w, count_pods(&w, "spare") == 0);
     world_stop(&w);
@@ -144,7 +151,9 @@ static void test_refusals_and_excluded_sizes_are_events(void)
 UNIT_MAIN("controller_elastic",
           {"a learner shrinks on its nodes and grows onto its spare",
            test_a_learner_shrinks_on_its_nodes_and_grows_onto_its_spare},
-          {"Kueue admits the actual size", test_kueue_admits_the_actual_size},
+          {"Kueue is asked for the full size", test_kueue_is_asked_for_the_full_size},
+          {"a learner shrinks to one pod, and its spares end with the job",
+           test_a_learner_shrinks_to_one_pod_and_its_spares_end_with_the_job},
           {"Volcano's groups follow the size", test_volcano_groups_follow_the_size},
           {"pending spares make way for a resize", test_pending_spares_make_way_for_a_resize},
           {"refusals and excluded sizes are events", test_refusals_and_excluded_sizes_are_events})

@@ -141,10 +141,37 @@ static void test_a_learner_starts_small(void)
     leave_pending(&w, 5, true);
     CU_ASSERT_EQUAL(learner(&w, 0)->size, 4);
     w.wanted.pools[0].is_all_or_none = true;
-    leave_pending(&w, 0, false); /* As behind Kueue's gate. */
+    leave_pending(&w, 0, false); /* A gang scheduler places none. */
     CU_ASSERT_EQUAL(learner(&w, 0)->size, 2);
     leave_pending(&w, 0, false);
     CU_ASSERT_EQUAL(learner(&w, 0)->incarnation, 3);
+    world_release(&w);
+}
+
+static void test_a_resize_never_costs_a_place_in_kueue(void)
+{
+    struct world w;
+    begin(&w, 1, NULL);
+    w.wanted.pools[0].is_all_or_none = w.wanted.pools[0].is_queued = true;
+    leave_pending(&w, 0, false);
+    pass(&w, HOUR);
+    CU_ASSERT(learner(&w, 0)->size == 8 && learner(&w, 0)->incarnation == 1);
+
+    /* It is admitted, but three pods find no node. It keeps its quota for as long as any gang would. */
+    struct op_instance *gang = learner(&w, 0);
+    gang->pods = gang->pods_seen = 8;
+    gang->room = gang->pods_placed = 5;
+    gang->unschedulable = true;
+    pass(&w, 299 * S);
+    CU_ASSERT_EQUAL(learner(&w, 0)->incarnation, 1);
+    pass(&w, 3 * S);
+    CU_ASSERT(learner(&w, 0)->size == 4 && learner(&w, 0)->incarnation == 2);
+
+    learner(&w, 0)->room = 8;
+    pass(&w, HOUR);
+    CU_ASSERT(learner(&w, 0)->incarnation == 2 && op_planner_spares(w.planner, 0).count == 0);
+    preempt(&w, 0, 3);
+    CU_ASSERT_EQUAL(learner(&w, 0)->size, 8);
     world_release(&w);
 }
 
@@ -267,6 +294,7 @@ UNIT_MAIN("plan_sizes",
           {"a learner trains as long as its start took", test_a_learner_trains_as_long_as_its_start_took},
           {"learners grow one at a time", test_learners_grow_one_at_a_time},
           {"a learner starts small", test_a_learner_starts_small},
+          {"a resize never costs a place in Kueue", test_a_resize_never_costs_a_place_in_kueue},
           {"a refused start is repeated at the minimum", test_a_refused_start_is_repeated_at_the_minimum},
           {"a node is found lost after the other pods failed", test_a_node_is_found_lost_after_the_other_pods_failed},
           {"a size that does not fit is excluded for the pool", test_a_size_that_does_not_fit_is_excluded_for_the_pool},
