@@ -2,22 +2,26 @@
 
     python3 start.py --code FOLDER [--requirements FILE] -- COMMAND...
 
-Unpacks the code into the working folder, installs the requirements, and replaces itself with the command. It lies
+Unpacks the code into the working folder, installs the requirements, and runs the command (launcher.py). It lies
 beside the Python package, in a volume that outlives a restart of the container. Standard library only.
 """
 
 import argparse
 import io
 import os
+import shutil
+import signal
 import site
-import subprocess
 import sys
 import tarfile
 import venv
 from pathlib import Path
 
+import launcher
+
 HERE = Path(__file__).resolve().parent
 EXIT_USAGE = 2  # The operator does not restart a learner that exits with this.
+NO_GIT = ". This image has no git: for a git+https URL, use https://github.com/OWNER/REPO/archive/COMMIT.tar.gz"
 
 
 def prepend(variable: str, folder: Path) -> None:
@@ -42,17 +46,26 @@ def install(requirements: str) -> None:
     done = folder / "installed"
     if not done.exists():
         venv.create(folder, clear=True, symlinks=True)
+        image = [*([site.getusersitepackages()] if site.ENABLE_USER_SITE else []), *site.getsitepackages()]
         (packages / "image.pth").write_text(
-            "".join(f"import site; site.addsitedir({path!r})\n" for path in site.getsitepackages()), encoding="utf-8")
+            "".join(f"import site; site.addsitedir({path!r})\n" for path in image), encoding="utf-8")
         pip = [str(folder / "bin" / "python"), "-m", "pip", "install", "--no-cache-dir", "--disable-pip-version-check"]
-        if subprocess.call([*pip, "--requirement", requirements]) != 0:
-            sys.exit(f"pip could not install {requirements}; its messages are above")
+        code, is_stopped = launcher.run([*pip, "--requirement", requirements], HERE)
+        if is_stopped:
+            sys.exit(128 + signal.SIGTERM)
+        if code != 0:
+            hint = "" if shutil.which("git") else NO_GIT
+            sys.exit(f"pip could not install {requirements}; its messages are above{hint}")
+        (folder / "hook").mkdir()
+        shutil.copyfile(HERE / "requirements_hook.py", folder / "hook" / "sitecustomize.py")
         done.touch()
     prepend("PATH", folder / "bin")
     prepend("PYTHONPATH", packages)  # For programs such as torchrun, which name the image's interpreter.
+    prepend("PYTHONPATH", folder / "hook")
 
 
 def main() -> None:
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # Process 1 would ignore it.
     parser = argparse.ArgumentParser()
     parser.add_argument("--code", type=Path, required=True)
     parser.add_argument("--requirements")
@@ -66,7 +79,7 @@ def main() -> None:
     if options.requirements:
         install(options.requirements)
     try:
-        os.execvp(command[0], command)
+        sys.exit(launcher.run(command, HERE)[0])
     except OSError as error:
         print(f"cannot run {command[0]} in the learner's image: {error.strerror}", file=sys.stderr)
         sys.exit(EXIT_USAGE)

@@ -12,7 +12,7 @@ import weakref
 import torch
 
 from . import parameters
-from ._core import job, library
+from ._core import job, launcher, library
 from ._core.library import Error
 from ._core.watchdog import Watchdog
 from ._exchange import memory
@@ -63,6 +63,7 @@ class Member:
         self._link = self._watchdog = self._exchange = self._state = self._description = None
         if not self.in_job:
             return
+        launcher.register()
         model = stages.as_module(model)
         unsupported.check_parallelism(model, optimizer)
         self._sharded = [module for module in model.modules()
