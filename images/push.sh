@@ -20,9 +20,12 @@ tag=${PUSH_TAG:-$version}
 command -v skopeo > /dev/null || fail "skopeo is not installed"
 
 images/build_oci.py --build "$1" --out "$1/push" --prefix "$registry" --tag "$tag" > /dev/null
-for name in diloco-operator diloco-syncer diloco-worker; do
+names=(diloco-operator diloco-syncer diloco-worker)
+for name in "${names[@]}"; do
     skopeo copy --quiet --retry-times 3 "oci-archive:$1/push/$name.tar" "docker://$registry/$name:$tag" ||
-        fail "$registry/$name:$tag was not pushed. If the registry needs a login, run: skopeo login ${registry%%/*}"
+        fail "$registry/$name:$tag was not pushed; skopeo's message is above.
+If the registry needs a login, run: skopeo login ${registry%%/*}
+If it creates no repository on a push, as Amazon ECR by default, create these first: ${names[*]/#/$registry/}"
     echo "pushed $registry/$name:$tag"
 done
 
@@ -30,7 +33,7 @@ values="--set images.registry=$registry"
 [ "$tag" = "$version" ] || values+=" --set-string images.tag=$tag"
 cat << END
 
-Install the operator with:
+The images run only on $(uname -m) nodes, like this machine. Install the operator with:
 
     helm install diloco helm/diloco -n diloco-system --create-namespace $values
 

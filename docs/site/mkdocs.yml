@@ -41,6 +41,7 @@ nav: # reference.py generates docs/reference.
   - docs/pytorch-data.md
   - docs/data.md
   - docs/kubernetes.md
+  - docs/submit.md
   - docs/operations.md
   - docs/dashboard.md
   - docs/checkpoints.md

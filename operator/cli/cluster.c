@@ -571,25 +571,29 @@ enum dl_rc op_cluster_log(struct op_cluster *cluster, const char *pod, const cha
     return rc;
 }
 
-struct log_request {
-    struct answer answer; /* First, for on_answer. */
-    const struct op_log_query *query;
-};
-
 static bool on_log(void *context, const char *bytes, size_t size)
 {
-    const struct op_log_query *query = ((const struct log_request *)context)->query;
+    const struct op_log_query *query = &((const struct op_log_request *)context)->query;
     return query->write(query->context, bytes, size);
 }
 
-enum dl_rc op_cluster_learner_log(struct op_cluster *cluster, const struct op_log_query *query, struct dl_err *err)
+static void on_log_end(void *context, const struct op_result *result)
 {
-    struct log_request log = {.answer = {.rc = DL_AGAIN}, .query = query};
+    struct op_log_request *log = context;
+    log->is_open = false;
+    log->rc = result->rc;
+    log->err = result->err;
+}
+
+enum dl_rc op_cluster_start_log(struct op_cluster *cluster, const struct op_log_query *query,
+                                struct op_log_request *log, struct dl_err *err)
+{
+    *log = (struct op_log_request){.query = *query};
     struct op_request request = {.method = "GET",
                                  .timeout_ms = query->lines > 0 ? ANSWER_MS : FOLLOW_MS,
-                                 .done = on_answer,
+                                 .done = on_log_end,
                                  .stream = on_log,
-                                 .context = &log};
+                                 .context = log};
     struct op_path path;
     char lines[16];
     snprintf(lines, sizeof lines, "%u", query->lines);
@@ -603,17 +607,35 @@ enum dl_rc op_cluster_learner_log(struct op_cluster *cluster, const struct op_lo
     op_path_query(&path, "timestamps", query->since != NULL ? "true" : NULL);
     op_path_query(&path, "sinceTime", query->since);
     enum dl_rc rc = op_path_text(&path, &request.path, err);
-    rc = rc == DL_OK ? op_client_send(cluster->client, &request, NULL, err) : rc;
+    rc = rc == DL_OK ? op_client_send(cluster->client, &request, &log->id, err) : rc;
     op_path_release(&path);
-    while (rc == DL_OK && !log.answer.is_there) { /* The request's timeout bounds this. */
-        op_loop_turn(cluster->loop, 1000);
-    }
-    free(log.answer.text);
-    if (rc == DL_OK && log.answer.rc != DL_OK) {
-        *err = log.answer.err;
-        rc = log.answer.rc;
-    }
+    log->is_open = rc == DL_OK;
+    log->rc = rc;
     return rc;
+}
+
+void op_cluster_cancel_log(struct op_cluster *cluster, struct op_log_request *request)
+{
+    op_client_cancel(cluster->client, request->id);
+    request->is_open = false;
+}
+
+void op_cluster_turn(struct op_cluster *cluster, int wait_ms)
+{
+    op_loop_turn(cluster->loop, wait_ms);
+}
+
+enum dl_rc op_cluster_learner_log(struct op_cluster *cluster, const struct op_log_query *query, struct dl_err *err)
+{
+    struct op_log_request log;
+    enum dl_rc rc = op_cluster_start_log(cluster, query, &log, err);
+    while (log.is_open) { /* The request's timeout bounds this. */
+        op_cluster_turn(cluster, OP_LOOP_WAIT_MAX_MS);
+    }
+    if (rc == DL_OK && log.rc != DL_OK) {
+        *err = log.err;
+    }
+    return log.rc;
 }
 
 void op_cluster_note(struct op_cluster *cluster, const char *text)

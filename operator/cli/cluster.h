@@ -93,6 +93,19 @@ struct op_log_query {
 /* Streams the log of a pod's container "learner". */
 DL_MUST_CHECK enum dl_rc op_cluster_learner_log(struct op_cluster *cluster, const struct op_log_query *query,
                                                 struct dl_err *err);
+struct op_log_request {
+    struct op_log_query query;
+    uint64_t id;
+    bool is_open;
+    enum dl_rc rc; /* How it ended, once it is no longer open. */
+    struct dl_err err;
+};
+/* The same without waiting. The request advances during all other calls, and must stay in place while it is open. */
+DL_MUST_CHECK enum dl_rc op_cluster_start_log(struct op_cluster *cluster, const struct op_log_query *query,
+                                              struct op_log_request *log, struct dl_err *err);
+void op_cluster_cancel_log(struct op_cluster *cluster, struct op_log_request *request);
+/* Lets open requests advance, and waits at most this long for something to arrive. */
+void op_cluster_turn(struct op_cluster *cluster, int wait_ms);
 /* Creates an object from JSON text. The caller frees `*created`, the server's version of it. */
 DL_MUST_CHECK enum dl_rc op_cluster_create(struct op_cluster *cluster, const struct op_resource *resource,
                                            const char *name, const char *text, char **created, struct dl_err *err);

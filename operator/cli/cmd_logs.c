@@ -10,18 +10,21 @@
 #include "common/text/json.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/options.h"
+#include "operator/cli/pod_log.h"
+#include "operator/cli/saved_logs.h"
 #include "operator/run/control.h"
+#include "operator/run/preflight.h"
 
 #define FILE_POLL_US 250000
 #define POD_POLL_US 1000000
 #define OUTAGE_NS (300 * DL_NS_PER_SECOND)
-#define STAMP_BYTES 40
 
 static const char help[] =
     "usage: diloco logs [RUN|ddj/JOB] [options]\n"
     "\n"
     "Print a learner's output, and follow it through restarts until the job ends. RUN is a run folder (default:\n"
-    "the newest one in ./runs). In a cluster, the output of a pod is deleted with it.\n"
+    "the newest one in ./runs). In a cluster, the output of a pod is deleted with it; `diloco submit`\n"
+    "keeps a copy in ./runs, which is printed once the job has ended.\n"
     "\n"
     "  --learner N   the learner's ID (default: 0)\n"
     "  --rank N      one of its processes, or in a cluster one of its pods (default: 0)\n"
@@ -85,39 +88,10 @@ static enum dl_rc follow_run(const char *run, const struct wanted *wanted, struc
 
 /* --- a job in a cluster --- */
 
-/* Each line comes with a timestamp of fixed width. A request resumes at a whole second, so it repeats lines. */
 struct stream {
     char pod_uid[OP_POD_UID_MAX];
-    char printed[STAMP_BYTES]; /* The timestamp of the last line that was printed, */
-    char resumed[STAMP_BYTES]; /* and what that was when this request began. */
-    char stamp[STAMP_BYTES];
-    size_t stamp_size;
-    enum { IN_STAMP, IN_NEW_LINE, IN_OLD_LINE } state;
+    struct op_pod_log log;
 };
-
-static bool print_lines(void *context, const char *bytes, size_t size)
-{
-    struct stream *stream = context;
-    for (const char *at = bytes; at < bytes + size; at++) {
-        if (stream->state == IN_NEW_LINE) {
-            putchar(*at);
-        }
-        if (*at == '\n') {
-            stream->state = IN_STAMP;
-            stream->stamp_size = 0;
-        } else if (stream->state == IN_STAMP && *at != ' ' && stream->stamp_size + 1 < STAMP_BYTES) {
-            stream->stamp[stream->stamp_size++] = *at;
-        } else if (stream->state == IN_STAMP) {
-            stream->stamp[stream->stamp_size] = 0;
-            bool is_stamp = stream->stamp[0] >= '0' && stream->stamp[0] <= '9'; /* The kubelet's errors have none. */
-            stream->state = is_stamp && strcmp(stream->stamp, stream->resumed) > 0 ? IN_NEW_LINE : IN_OLD_LINE;
-            if (stream->state == IN_NEW_LINE) {
-                memcpy(stream->printed, stream->stamp, STAMP_BYTES);
-            }
-        }
-    }
-    return fflush(stdout) == 0;
-}
 
 /* Prints the log of the learner's newest pod. DL_AGAIN: it has none that has started. */
 static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wanted, struct stream *stream,
@@ -129,8 +103,7 @@ static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wan
     enum dl_rc rc = op_cluster_pods(cluster, &pods, &count, err);
     for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
         const struct op_pod *pod = &pods[i].pod;
-        if (pod->kind == OP_LEARNER && pod->id == wanted->learner && pod->rank == wanted->rank &&
-            (pod->is_up || (pod->has_ended && !pod->has_failed_init)) &&
+        if (op_pod_has_log(pod) && pod->id == wanted->learner && pod->rank == wanted->rank &&
             (newest == NULL || pod->incarnation > newest->pod.incarnation)) {
             newest = &pods[i];
         }
@@ -139,31 +112,32 @@ static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wan
         return rc != DL_OK ? rc : DL_AGAIN;
     }
     if (strcmp(stream->pod_uid, newest->pod.uid) != 0) {
-        *stream = (struct stream){.state = IN_STAMP};
+        *stream = (struct stream){.log = {.file = stdout}};
         memcpy(stream->pod_uid, newest->pod.uid, sizeof stream->pod_uid);
         fprintf(stderr, "pod %s:\n", newest->name);
     }
-    memcpy(stream->resumed, stream->printed, STAMP_BYTES);
-    stream->state = IN_STAMP;
-    stream->stamp_size = 0;
-    const struct op_log_query query = {.pod = newest->name,
-                                       .since = stream->resumed,
-                                       .follows = wanted->follows,
-                                       .write = print_lines,
-                                       .context = stream};
+    struct op_log_query query = op_pod_log_resume(&stream->log, newest->name);
+    query.follows = wanted->follows;
     rc = op_cluster_learner_log(cluster, &query, err);
     return rc == DL_ENOTFOUND || rc == DL_EINVAL ? DL_AGAIN : rc; /* The pod is gone, or its container is restarting. */
 }
 
 static enum dl_rc follow_job(struct op_cluster *cluster, const struct wanted *wanted, struct dl_err *err)
 {
-    struct stream stream = {.state = IN_STAMP};
+    struct stream stream = {.pod_uid = ""};
     int64_t heard_ns = dl_now_ns();
     for (bool is_first = true;; is_first = false, usleep(POD_POLL_US)) {
         cJSON *job = NULL;
         enum dl_rc rc = op_cluster_job(cluster, &job, err);
         bool is_over = op_cluster_is_over(dl_json_text(cJSON_GetObjectItemCaseSensitive(job, "status"), "phase", ""));
+        const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(job, "metadata");
+        char folder[OP_PATH_MAX];
+        snprintf(folder, sizeof folder, OP_RUNS_FOLDER "/%s", dl_json_text(metadata, "name", ""));
+        bool is_saved = is_first && is_over && op_saved_logs_are_of(folder, dl_json_text(metadata, "uid", ""));
         cJSON_Delete(job);
+        if (is_saved) {
+            return follow_run(folder, wanted, err);
+        }
         if (rc == DL_ENOTFOUND && !is_first) {
             return DL_OK;
         }

@@ -1,8 +1,11 @@
 /* The command `diloco submit`: ships the working folder with a job, follows the job, and downloads its weights. */
 #include <errno.h>
 #include <fnmatch.h>
+#include <inttypes.h>
 #include <string.h>
+#include <sys/random.h>
 #include <sys/stat.h>
+#include <time.h>
 
 #include "common/exit_codes.h"
 #include "common/mem.h"
@@ -28,7 +31,7 @@ static const char help[] =
     "usage: diloco submit JOB.yaml [options] -- PROGRAM ARGS...\n"
     "\n"
     "Train on Kubernetes with the code in the working folder. Creates the next free job <name>-<n>, shows its\n"
-    "progress, and downloads the final weights to runs/<name>-<n>/final. The folder may hold " NUMBER(
+    "progress, and saves the learners' output and the weights in runs/<name>-<n>. The folder may hold " NUMBER(
         OP_CODE_MIB_MAX) " MiB,\n"
                          "not counting what .gitignore lists. Likely credentials are left out. The options apply to "
                          "all pools.\n"
@@ -127,7 +130,7 @@ static enum dl_rc require_shipped(const struct op_listing *listing, const char *
         err, DL_EINVAL,
         access(path, F_OK) != 0
             ? "%s does not exist in the working folder"
-            : "%s would not be shipped: name it by its path within the working folder, and do not ignore it",
+            : "%s would not be shipped: see any notice above, and name it by its path within the working folder",
         path);
 }
 
@@ -171,18 +174,70 @@ static enum dl_rc pack(struct op_submission *submission, struct dl_err *err)
     return rc;
 }
 
-static enum dl_rc print_manifests(const struct op_submission *submission, struct dl_err *err)
+static enum dl_rc print_manifests(const struct op_submission *submission, FILE *file, struct dl_err *err)
 {
     cJSON *job = NULL;
     enum dl_rc rc = op_manifests_job(submission, &job, err);
-    rc = rc == DL_OK ? op_yaml_tree_print(job, stdout, err) : rc;
+    rc = rc == DL_OK ? op_yaml_tree_print(job, file, err) : rc;
     for (uint32_t i = 0; rc == DL_OK && i < op_manifests_part_count(submission); i++) {
         cJSON *part = op_manifests_part(submission, i, NULL);
-        rc = op_yaml_tree_print(part, stdout, err);
+        rc = op_yaml_tree_print(part, file, err);
         cJSON_Delete(part);
     }
     cJSON_Delete(job);
     return rc;
+}
+
+static enum dl_rc dry_run(const struct op_submission *submission, struct dl_err *err)
+{
+    if (submission->spec->bucket.url[0] != 0) {
+        fprintf(stderr, "warning: when applied, this job resumes any run named %s in %s\n", submission->name,
+                submission->spec->bucket.url);
+    }
+    return print_manifests(submission, stdout, err);
+}
+
+/* --- the bucket --- */
+
+/* A job restores what it finds under its name in the bucket, which other namespaces and clusters may share. Often only
+ * the cluster can read the bucket, and two submissions could check it at once. So each gets a folder of its own. */
+static enum dl_rc choose_bucket_url(const char *shared, char out[DL_SPEC_WEIGHTS_MAX], struct dl_err *err)
+{
+    int length = (int)strlen(shared);
+    while (shared[length - 1] == '/') {
+        length--;
+    }
+    /* The first folder of a remote has to exist already. */
+    if (fnmatch("rclone://*", shared, 0) == 0 &&
+        (int)(strlen("rclone://") + strcspn(shared + strlen("rclone://"), "/")) == length) {
+        return dl_err_set(err, DL_EINVAL, "spec.bucket.url: name an existing folder of the remote, as in %.*s/runs",
+                          length, shared);
+    }
+    char started[24];
+    struct tm parts;
+    uint32_t random = 0;
+    if (getrandom(&random, sizeof random, 0) != (ssize_t)sizeof random) {
+        return dl_err_errno(err, DL_EIO, errno, "name a folder in the bucket");
+    }
+    strftime(started, sizeof started, "%Y%m%d-%H%M%S", gmtime_r(&(time_t){time(NULL)}, &parts));
+    return snprintf(out, DL_SPEC_WEIGHTS_MAX, "%.*s/%s-%08" PRIx32, length, shared, started, random) <
+                   DL_SPEC_WEIGHTS_MAX
+               ? DL_OK
+               : dl_err_set(err, DL_EINVAL, "spec.bucket.url is too long to add a folder for this submission");
+}
+
+/* Only these manifests lead back to the run's folder in the bucket once the cluster is lost. */
+static void save_manifests(const struct op_submission *submission, const char *folder)
+{
+    char path[PATH_MAX];
+    struct dl_err err;
+    snprintf(path, sizeof path, "%s/manifests.yaml", folder);
+    printf("checkpoints go to %s/%s; to restore the job from there, apply %s\n", submission->bucket_url,
+           submission->name, path);
+    DL_AUTO_FILE FILE *file = fopen(path, "wxe");
+    if (file == NULL || print_manifests(submission, file, &err) != DL_OK || fflush(file) != 0) {
+        fprintf(stderr, "warning: %s could not be written\n", path);
+    }
 }
 
 /* --- the cluster --- */
@@ -201,8 +256,8 @@ static enum dl_rc require_object(struct op_cluster *cluster, const struct op_res
     return rc == DL_EDENIED ? DL_OK : rc;
 }
 
-/* DL_EEXISTS: a job has this name, or a deleted one has left its weights under it. */
-static enum dl_rc check_name_is_free(struct op_cluster *cluster, const char *name, struct dl_err *err)
+/* DL_EEXISTS: a job has this name, or a deleted one has left its weights or its state under it. */
+static enum dl_rc check_name_is_free(struct op_cluster *cluster, const char *name, uint32_t shards, struct dl_err *err)
 {
     char claim[OP_CHILD_NAME_MAX];
     cJSON *object = NULL;
@@ -214,6 +269,10 @@ static enum dl_rc check_name_is_free(struct op_cluster *cluster, const char *nam
     }
     if (rc == DL_ENOTFOUND) {
         op_owned_name(OP_OWNED_OUTPUT, name, "", claim);
+        rc = op_cluster_get(cluster, &op_res_claims, claim, &object, err);
+    }
+    for (uint32_t shard = 0; rc == DL_ENOTFOUND && shard < shards; shard++) {
+        op_state_claim_name(name, shard, claim);
         rc = op_cluster_get(cluster, &op_res_claims, claim, &object, err);
     }
     cJSON_Delete(object);
@@ -269,16 +328,26 @@ struct run {
 static enum dl_rc start_job(struct op_cluster *cluster, struct op_submission submission, struct run *run,
                             struct dl_err *err)
 {
+    char bucket_url[DL_SPEC_WEIGHTS_MAX];
     submission.name = run->job;
+    if (submission.spec->bucket.url[0] != 0) {
+        if (choose_bucket_url(submission.spec->bucket.url, bucket_url, err) != DL_OK) {
+            return err->rc;
+        }
+        submission.bucket_url = bucket_url;
+    }
     for (uint32_t number = 1; number <= OP_RUNDIR_NUMBER_MAX && !dl_stop_signal_is_pending(); number++) {
         snprintf(run->job, sizeof run->job, "%s-%u", submission.spec->name, number);
         snprintf(run->folder, sizeof run->folder, OP_RUNS_FOLDER "/%s", run->job);
         op_cluster_select(cluster, run->job);
-        enum dl_rc rc = check_name_is_free(cluster, run->job, err);
+        enum dl_rc rc = check_name_is_free(cluster, run->job, submission.spec->syncer.shards, err);
         if (rc == DL_OK && (dl_make_folders(OP_RUNS_FOLDER, 0777) != 0 || mkdir(run->folder, 0777) != 0)) {
             rc = dl_err_errno(err, dl_file_rc(errno), errno, "create %s for the weights", run->folder);
         } else if (rc == DL_OK && (rc = create_objects(cluster, &submission, err)) != DL_OK) {
             rmdir(run->folder);
+        }
+        if (rc == DL_OK && submission.bucket_url != NULL) {
+            save_manifests(&submission, run->folder);
         }
         if (rc != DL_EEXISTS) {
             return rc;
@@ -324,9 +393,10 @@ static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct a
 {
     const struct dl_spec *spec = arguments->submission.spec;
     enum op_follow_end end = OP_FOLLOW_DETACHED;
-    printf("created job %s in namespace %s; Ctrl-C detaches\n", run->job, op_cluster_namespace(cluster));
+    printf("created job %s in namespace %s; its output is saved in %s/logs until Ctrl-C detaches\n", run->job,
+           op_cluster_namespace(cluster), run->folder);
     fflush(stdout);
-    enum dl_rc rc = op_follow_job(cluster, arguments->is_plain, &end, err);
+    enum dl_rc rc = op_follow_job(cluster, run->folder, arguments->is_plain, &end, err);
     bool is_deleted = end == OP_FOLLOW_DELETED;
     if (is_deleted) {
         printf("job %s was deleted\n", run->job);
@@ -406,7 +476,7 @@ int op_cmd_submit(int argc, char **argv)
     }
     rc = rc == DL_OK ? pack(submission, &err) : rc;
     if (rc == DL_OK) {
-        rc = arguments.is_dry_run ? print_manifests(submission, &err) : submit(&arguments, &code, &err);
+        rc = arguments.is_dry_run ? dry_run(submission, &err) : submit(&arguments, &code, &err);
     }
     free(submission->code.data);
     dl_buf_release(&document);

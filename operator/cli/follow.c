@@ -11,6 +11,7 @@
 #include "common/mem.h"
 #include "common/os/stop_signals.h"
 #include "common/text/json.h"
+#include "operator/cli/saved_logs.h"
 #include "operator/reconcile/conditions.h"
 #include "operator/run/rundir.h"
 
@@ -23,11 +24,15 @@
 #define TRACEBACK_LINES 80 /* torchrun prints some 40 lines after the script's traceback. */
 #define TRACEBACK_BYTES_MAX (256 * 1024)
 #define CRASHES_KEPT 64
+#define TAIL_BYTES 4096
+#define TURN_MS 50
 
 struct follow {
     struct op_cluster *cluster;
     struct op_terminal terminal;
     struct op_view *view;
+    struct op_saved_logs *logs;
+    bool has_told_unsaved, has_shown_absent;
     int64_t started_ns, pods_due_ns, line_due_ns, problem_due_ns;
     char phase[24], shown_phase[24], problem[OP_CONDITION_MESSAGE_MAX + 64];
     uint64_t crashes[CRASHES_KEPT]; /* Hashes of the errors that were shown, so that each is shown once. */
@@ -42,11 +47,10 @@ int op_follow_open_signals(void)
     return signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
 }
 
-bool op_follow_wait(int signals, struct op_terminal *terminal)
+/* True: the user wants to leave. */
+static bool take_signals(int signals, struct op_terminal *terminal)
 {
-    struct pollfd fd = {.fd = signals, .events = POLLIN};
     struct signalfd_siginfo info;
-    poll(&fd, 1, FRAME_MS);
     bool leave = false;
     while (read(signals, &info, sizeof info) == (ssize_t)sizeof info) {
         if (info.ssi_signo == SIGWINCH) {
@@ -56,6 +60,39 @@ bool op_follow_wait(int signals, struct op_terminal *terminal)
         }
     }
     return leave;
+}
+
+bool op_follow_wait(int signals, struct op_terminal *terminal)
+{
+    struct pollfd fd = {.fd = signals, .events = POLLIN};
+    poll(&fd, 1, FRAME_MS);
+    return take_signals(signals, terminal);
+}
+
+/* As op_follow_wait, while the learners' output keeps arriving. */
+static bool wait_for_frame(struct follow *follow, int signals)
+{
+    bool leaves = false;
+    for (int64_t until_ns = dl_now_ns() + FRAME_MS * DL_NS_PER_MS; !leaves && dl_now_ns() < until_ns;) {
+        op_cluster_turn(follow->cluster, TURN_MS);
+        leaves = take_signals(signals, &follow->terminal);
+    }
+    return leaves;
+}
+
+/* A learner that does not join has no traceback, so its last lines are the only clue. */
+static void show_absent(struct follow *follow, const char *message)
+{
+    const char *named = strstr(message, "learner ");
+    if (follow->has_shown_absent || named == NULL) {
+        return;
+    }
+    char tail[TAIL_BYTES], text[TAIL_BYTES + 64];
+    uint32_t id = (uint32_t)strtoul(named + strlen("learner "), NULL, 10);
+    op_saved_logs_tail(follow->logs, id, tail, sizeof tail);
+    snprintf(text, sizeof text, "The last output of learner %u:\n%s", id, tail[0] != 0 ? tail : "(none)");
+    op_terminal_say(&follow->terminal, text);
+    follow->has_shown_absent = true;
 }
 
 static void say_problem(struct follow *follow, const char *reason, const char *message)
@@ -91,6 +128,9 @@ static enum dl_rc read_job(struct follow *follow, struct dl_err *err)
         if (!op_cluster_is_over(follow->phase) && strcmp(dl_json_text(condition, "type", ""), "Degraded") == 0 &&
             strcmp(dl_json_text(condition, "status", ""), "True") == 0) {
             say_problem(follow, dl_json_text(condition, "reason", ""), dl_json_text(condition, "message", ""));
+        }
+        if (strcmp(dl_json_text(condition, "reason", ""), op_reason_name(OP_REASON_NOT_JOINED)) == 0) {
+            show_absent(follow, dl_json_text(condition, "message", ""));
         }
     }
     cJSON_Delete(job);
@@ -130,7 +170,7 @@ static void show_crash(struct follow *follow, const struct op_cluster_pod *pod)
     dl_buf_release(&text);
 }
 
-static void show_crashes(struct follow *follow)
+static void follow_pods(struct follow *follow)
 {
     DL_AUTO_FREE struct op_cluster_pod *pods = NULL;
     uint32_t count = 0;
@@ -140,6 +180,10 @@ static void show_crashes(struct follow *follow)
         return;
     }
     follow->pods_due_ns = before_ns + DL_MAX(PODS_NS, 10 * (dl_now_ns() - before_ns));
+    if (op_saved_logs_update(follow->logs, pods, count, &err) != DL_OK && !follow->has_told_unsaved) {
+        follow->has_told_unsaved = true;
+        say_problem(follow, "some of the learners' output is not saved", err.text);
+    }
     for (uint32_t i = 0; i < count; i++) {
         const struct op_pod *pod = &pods[i].pod;
         if (pod->kind == OP_LEARNER && pod->has_ended && !pod->has_failed_init &&
@@ -172,7 +216,7 @@ static enum dl_rc watch(struct follow *follow, int signals, enum op_follow_end *
         enum dl_rc rc = op_cluster_read(follow->cluster, follow->view, err);
         if (rc == DL_OK) {
             heard_ns = dl_now_ns();
-            show_crashes(follow);
+            follow_pods(follow);
             rc = read_job(follow, err);
         }
         if (rc == DL_ENOTFOUND) {
@@ -183,6 +227,7 @@ static enum dl_rc watch(struct follow *follow, int signals, enum op_follow_end *
             *out = strcmp(follow->phase, "Succeeded") == 0 ? OP_FOLLOW_SUCCEEDED
                    : strcmp(follow->phase, "Stopped") == 0 ? OP_FOLLOW_STOPPED
                                                            : OP_FOLLOW_FAILED;
+            op_saved_logs_drain(follow->logs);
             return DL_OK;
         }
         if (rc == DL_OK) {
@@ -192,19 +237,22 @@ static enum dl_rc watch(struct follow *follow, int signals, enum op_follow_end *
         } else {
             return rc;
         }
-    } while (!op_follow_wait(signals, &follow->terminal));
+    } while (!wait_for_frame(follow, signals));
     *out = OP_FOLLOW_DETACHED;
     return DL_OK;
 }
 
-enum dl_rc op_follow_job(struct op_cluster *cluster, bool is_plain, enum op_follow_end *out, struct dl_err *err)
+enum dl_rc op_follow_job(struct op_cluster *cluster, const char *folder, bool is_plain, enum op_follow_end *out,
+                         struct dl_err *err)
 {
     struct follow follow = {.cluster = cluster, .terminal = {.fd = -1}, .started_ns = dl_now_ns()};
     DL_AUTO_FD int signals = op_follow_open_signals();
     enum dl_rc rc = op_view_new(&follow.view, err);
+    rc = rc == DL_OK ? op_saved_logs_new(cluster, folder, &follow.logs, err) : rc;
     rc = rc == DL_OK ? op_terminal_init(&follow.terminal, STDOUT_FILENO, !is_plain, err) : rc;
     rc = rc == DL_OK ? watch(&follow, signals, out, err) : rc;
     op_terminal_release(&follow.terminal);
+    op_saved_logs_free(follow.logs);
     op_view_free(follow.view);
     return rc;
 }

@@ -18,7 +18,6 @@
 #include "operator/view/terminal.h"
 #include "operator/view/view.h"
 
-#define OP_LOG_BYTES_MAX (8 * 1024 * 1024) /* A process may have twice as much: its log and the one before. */
 #define OP_ENDPOINTS_BYTES_MAX (DL_SPEC_SHARDS_MAX * 72)
 #define OP_DRILLS_MAX 8
 #define OP_FAULTS_MAX 64 /* At a time. */

@@ -17,6 +17,7 @@
 #define OP_RUNDIR_NUMBER_MAX 100000 /* runs/<job>-N */
 #define OP_RUNDIR_BYTES_MAX 1000    /* The path; state folders of syncers, below it, may have 1023. */
 #define OP_PATH_MAX 4096
+#define OP_LOG_BYTES_MAX (8 * 1024 * 1024) /* A process may have twice as much: its log and the one before. */
 /* What the live page shows: the first syncer writes it in its state, and `diloco run` keeps a copy at the run's end. */
 #define OP_HISTORY_FILE "history.json"
 

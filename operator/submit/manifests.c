@@ -15,6 +15,8 @@
 #define CODE_PATH "/etc/diloco/code"
 #define WORK_PATH "/workdir"
 #define GPU "nvidia.com/gpu"
+#define STORAGE "ephemeral-storage"
+#define STORAGE_REQUEST "4Gi" /* Several learners still fit on a node with a disk of 20 GiB. */
 
 uint32_t op_manifests_part_count(const struct op_submission *submission)
 {
@@ -121,6 +123,20 @@ static void add_code(const struct op_submission *submission, cJSON *pod, cJSON *
     }
 }
 
+/* Requirements and caches go to the node's disk, and under disk pressure the kubelet first evicts pods that use more
+ * than they request. Kueue admits no pod that requests a resource for which its queue has no quota. */
+static void request_storage(const cJSON *pool, cJSON *container)
+{
+    const cJSON *labels = dl_json_member(dl_json_member(dl_json_member(pool, "template"), "metadata"), "labels");
+    bool is_queued = strcmp(dl_json_text(dl_json_member(pool, "gang"), "scheduler", ""), "kueue") == 0 ||
+                     dl_json_member(labels, "kueue.x-k8s.io/queue-name") != NULL;
+    if (!is_queued &&
+        dl_json_member(dl_json_member(dl_json_member(container, "resources"), "limits"), STORAGE) == NULL) {
+        op_tree_text_if_missing(op_tree_object(op_tree_object(container, "resources"), "requests"), STORAGE,
+                                STORAGE_REQUEST);
+    }
+}
+
 static enum dl_rc complete_pool(const struct op_submission *submission, cJSON *pool, struct dl_err *err)
 {
     cJSON *pod = op_tree_object(op_tree_object(pool, "template"), "spec");
@@ -133,6 +149,7 @@ static enum dl_rc complete_pool(const struct op_submission *submission, cJSON *p
         return dl_err_set(err, DL_ENOMEM, "no memory for the command");
     }
     add_code(submission, pod, container);
+    request_storage(pool, container);
     if (submission->gpus > 0) {
         cJSON *resources = op_tree_object(container, "resources");
         cJSON_DeleteItemFromObjectCaseSensitive(cJSON_GetObjectItemCaseSensitive(resources, "requests"), GPU);
@@ -191,6 +208,9 @@ enum dl_rc op_manifests_job(const struct op_submission *submission, cJSON **out,
     }
     cJSON *job = copy_job(submission, written);
     cJSON_Delete(written);
+    if (submission->bucket_url != NULL) {
+        op_tree_text(op_tree_object(op_tree_object(job, "spec"), "bucket"), "url", submission->bucket_url);
+    }
     cJSON *pools = op_tree_array(op_tree_object(op_tree_object(job, "spec"), "learners"), "pools");
     if (cJSON_GetArraySize(pools) == 0) {
         pool = op_tree_append(pools);

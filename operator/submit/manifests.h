@@ -10,14 +10,16 @@
 #include "common/spec/spec.h"
 #include "operator/submit/archive.h"
 
-#define OP_DEFAULT_IMAGE "pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime"
+/* The PyTorch version is the one that tests/pytorch.sh installs. The image has gcc, for torch.compile, but no git. */
+#define OP_DEFAULT_IMAGE "pytorch/pytorch:2.16.0-cuda13.2-cudnn9-runtime"
 
 struct op_submission {
     const char *document;       /* The job as the user wrote it, in JSON, */
     const struct dl_spec *spec; /* and parsed. */
     const char *name;
-    const char *namespace; /* NULL: the objects name none. */
-    char *const *command;  /* Ends with NULL. */
+    const char *namespace;  /* NULL: the objects name none. */
+    char *const *command;   /* Ends with NULL. */
+    const char *bucket_url; /* Replaces spec.bucket.url unless it is NULL. */
     struct op_archive code;
     const char *image, *requirements, *data_claim, *secret; /* Each may be NULL. */
     uint32_t gpus;                                          /* 0: as in the template. */

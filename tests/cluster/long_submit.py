@@ -175,6 +175,8 @@ def the_model_matches_a_local_run(server):
         check(f"pod {job}-learner-1-2:" in exits(logs, 0), "diloco logs did not follow the replacement")
         local, remote = (validation_loss(me.folder / "runs" / name) for name in ("mine-1", job))
         print(f"validation loss: {local:.4f} locally, {remote:.4f} on the cluster", flush=True)
+        saved = exits(me.start("diloco", "logs", f"ddj/{job}", "--learner", "1"), 0)
+        check(saved == (me.folder / f"runs/{job}/logs/learner-1.log").read_text() != "", "the output was not kept")
         check(local < 3 and abs(remote / local - 1) < 0.02, "the losses differ")
         check(
             len(me.namespace.list("configmaps", "app.kubernetes.io/component=code")) > 1, "the code fits into one part"
@@ -220,14 +222,23 @@ def a_script_fails_and_is_edited(server):
         me.write({"train.py": report + MODEL + LOOP})
         started = time.monotonic()
         me.start(*command)
-        wait("the first step", 180, lambda: me.tokens("mine-2") > 0, every=0.2)
+        wait("the first step", 180, lambda: me.tokens("mine-3") > 0, every=0.2)
         seconds = time.monotonic() - started
         print(f"first step {seconds:.1f} s after submitting, at a load of {os.getloadavg()[0]:.1f}", flush=True)
         check(seconds < 30 or os.environ.get("ENFORCE_TARGETS") != "1", "the target is 30 s")
-        wait("learner 0 runs", 60, lambda: 0 in me.namespace.running("mine-2"))
-        logs = me.start("diloco", "logs", "ddj/mine-2")
+        wait("learner 0 runs", 60, lambda: 0 in me.namespace.running("mine-3"))
+        logs = me.start("diloco", "logs", "ddj/mine-3")
         expected = json.dumps([ARGUMENTS, "from the Secret", "from the claim"])
         wait("arguments, Secret and data arrive unchanged", 60, lambda: expected in logs.output().splitlines())
+
+
+def a_script_that_never_joins_fails(server):
+    with user(server, "submit-absent") as me:
+        me.write({"train.py": 'print("trained one epoch")'})
+        said = exits(me.start(*printed("diloco submit")), 1)
+        check(re.search("Failed: .*diloco.Learner", said) and "trained one epoch" in said, "the cause is not named")
+        saved = (me.folder / "runs/mine-1/logs/learner-0.log").read_text()
+        check(saved == "trained one epoch\n" * 2, f"the output of both pods was not kept: {saved}")
 
 
 def a_job_without_its_code_is_withdrawn(server):
@@ -324,6 +335,7 @@ def syncers_size_themselves(server):
 SCENARIOS = (
     the_model_matches_a_local_run,
     a_script_fails_and_is_edited,
+    a_script_that_never_joins_fails,
     a_job_without_its_code_is_withdrawn,
     printed_manifests_train,
     syncers_size_themselves,

@@ -102,8 +102,8 @@ def learner(job, pool=0):
     return job["spec"]["learners"]["pools"][pool]["template"]["spec"]["containers"][0]
 
 
-def start_as_in_a_pod(build, folder, job, parts):
-    """Runs the container's command with its volumes as folders, expanded as the kubelet does it."""
+def command_in_a_pod(build, folder, job, parts):
+    """Returns the container's command with its volumes as folders, expanded as the kubelet does it."""
     paths = {
         "/opt/diloco/start.py": folder / "package/start.py",
         "/etc/diloco/code": folder / "code",
@@ -121,8 +121,12 @@ def start_as_in_a_pod(build, folder, job, parts):
         re.sub(r"\$\$|\$\(HOME\)", lambda found: "$" if found[0] == "$$" else "/home", word)
         for word in learner(job)["command"]
     ]
+    return [*(str(paths.get(word, word)) for word in words[:4]), *words[4:]]
+
+
+def start_as_in_a_pod(build, folder, job, parts):
     return subprocess.run(
-        [*(paths.get(word, word) for word in words[:4]), *words[4:]],
+        command_in_a_pod(build, folder, job, parts),
         cwd=folder / "work",
         capture_output=True,
         text=True,
@@ -138,13 +142,19 @@ def test_ignored_files_and_credentials_stay_behind(build):
         "lib/.env.local": "A=1",
         ".aws/config": "",
         "id_rsa": "",
-        "lab-b.json": '{"kind": "Secret"}',
+        "keys.yaml": "apiVersion: v1\r\nkind:  'Secret'\r\n",
+        "application_default_credentials.json": "{}",
+        "gcloud.json": '{"refresh_token": "1//' + "a" * 40 + '"}',
+        "settings.py": 'HUB = "hf_' + "a" * 34 + '"',
+        "notebook.ipynb": " " * 100_000 + "export AWS_SECRET_ACCESS_KEY=" + "a" * 40,
+        "pip.conf": "index-url = https://me:" + "a" * 20 + "@example.com/simple",
         "account.json": "-----BEGIN PRIVATE KEY-----",
     }
     ignored = dict.fromkeys(
         ["a.log", "data/x", "lib/__pycache__/a.pyc", "env/pyvenv.cfg", "env/lib/a.py", "runs/mine-1/job.json"], ""
     )
     files = {**dict.fromkeys(kept - {"job.yaml"}, ""), ".gitignore": "*.log\n/data/\n", "lib/.gitignore": "!keep.log\n"}
+    files["token.py"] = 'TOKEN = os.environ["AWS_SECRET_ACCESS_KEY"]\nhf_hub_download("https://me:${KEY}@example.com")'
     with project(build, {**files, **secrets, **ignored}) as me:
         (me.folder / "innocent").symlink_to(".env")
         (me.folder / "corpus").symlink_to("data")
@@ -157,6 +167,55 @@ def test_ignored_files_and_credentials_stay_behind(build):
         (me.folder / "deleted.py").unlink()
         me.git("init", "vendor")
         check(me.shipped() == kept | {"vendor/a.py"}, f"in a repository: {me.shipped() ^ kept}")
+
+
+def test_credentials_that_the_product_wrote_stay_behind(build):
+    with project(build) as me:
+        command = ["run", "job.yaml", "--listen", "127.0.0.1:0", "--dir", "out/first", "--", "sleep", "600"]
+        run = subprocess.Popen([me.diloco, *command], cwd=me.folder, stdout=subprocess.DEVNULL)
+        try:
+            wait(lambda: me.call("invite", "out/first", "--site", "lab").returncode == 0, 60, "the file", every=0.2)
+            made = me.call("token", "out/first", "--learner", "7")
+            check(made.returncode == 0, made.stderr)
+        finally:
+            run.kill()
+            run.wait()
+        invitation = (me.folder / "lab.invitation").read_text()
+        copies = {
+            "renamed.json": invitation,
+            "mail.txt": "".join(f"> {invitation[at : at + 60]}\n" for at in range(0, len(invitation), 60)),
+            "join.py": f"TOKEN = {made.stdout!r}",
+            "copied": (me.folder / "out/first/token").read_text(),
+        }
+        me.write(copies)
+        check(me.shipped() == {"job.yaml", "train.py"}, me.shipped())
+        for name in ("lab.invitation", "out/first/", *copies):
+            check(f"leaving out {name}: " in me.done.stderr, f"no notice for {name}: {me.done.stderr}")
+
+
+def test_links_ship_only_what_is_shipped_anyway(build):
+    files = {".gitignore": "private.txt\n/lib\n", "private.txt": "", "lib/a.py": "", "../project-2/a.py": ""}
+    with project(build, files) as me:
+        me.git("init")
+        me.git("add", "--force", "lib/a.py")
+        (me.folder / "lib").rename(me.folder.parent / "moved")
+        links = {"lib": "../moved", "outside": "../project-2/a.py", "hop": "outside", "ignored": "private.txt"}
+        for name, target in {**links, "config": ".git/config", "alias.py": "train.py"}.items():
+            (me.folder / name).symlink_to(target)
+        check(me.shipped() == {".gitignore", "job.yaml", "train.py", "alias.py"}, me.shipped())
+        for name in ("lib/a.py", "outside", "hop", "ignored", "config"):
+            check(f"leaving out {name}: it links to" in me.done.stderr, f"no notice for {name}: {me.done.stderr}")
+
+
+def test_ignored_python_code_is_named(build):
+    names = ["mine/__init__.py", "mine/data/__init__.py", "mine/_version.py", "lib/other/__init__.py", "data/a.txt"]
+    files = dict.fromkeys([*names, "env/pyvenv.cfg", "env/a.py", "mine/__pycache__/a.pyc"], "")
+    with project(build, {**files, ".gitignore": "data/\nlib/\nenv/\n_version.py\n__pycache__/\n"}) as me:
+        for prepare in (lambda: None, lambda: me.git("init"), lambda: me.git("add", ".")):
+            prepare()
+            me.render()
+            named = set(re.findall(r"leaving out (.*): Git ignores", me.done.stderr))
+            check(named == {"mine/data/", "mine/_version.py", "lib/"}, me.done.stderr)
 
 
 def test_a_damaged_repository_is_not_taken_for_none(build):
@@ -229,7 +288,7 @@ def test_manifests_keep_the_job_and_identify_the_code(build):
         )
         pod = job["spec"]["learners"]["pools"][0]["template"]["spec"]
         check(
-            learner(job)["resources"] == {"limits": {"nvidia.com/gpu": 8}}
+            learner(job)["resources"] == {"limits": {"nvidia.com/gpu": 8}, "requests": {"ephemeral-storage": "4Gi"}}
             and learner(job)["image"].startswith("pytorch/"),
             pod,
         )
@@ -239,6 +298,8 @@ def test_manifests_keep_the_job_and_identify_the_code(build):
         said = me.call("check", "--cluster", "../printed.yaml")
         check(re.search(r"learners +3 ", said.stdout) and said.returncode == 0, said.stdout + said.stderr)
 
+        me.write({"job.yaml": POOLS.replace("name: a,", "name: a, gang: {scheduler: kueue, queue: q},")})
+        check("resources" not in learner(me.render()[0]), "Kueue would not admit a request for storage")
         me.write({"job.yaml": POOLS})
         job, _ = me.render()
         check(
@@ -329,6 +390,25 @@ def test_push_needs_a_registry(_build):
             check=False,
         )
         check(done.returncode == 2 and "make push REGISTRY=" in done.stderr, f"{registry}: {done}")
+
+
+def test_a_failed_push_names_the_repositories(_build):
+    with tempfile.TemporaryDirectory(prefix="diloco-test-") as folder:
+        root = Project(folder, Path(folder))
+        programs = {
+            "images/push.sh": (ROOT / "images/push.sh").read_text(),
+            "images/build_oci.py": "#!/bin/sh\n",
+            "skopeo": "#!/bin/sh\nexit 1\n",
+        }
+        root.write({**programs, "common/version.h": '"1"'})
+        for name in programs:
+            (root.folder / name).chmod(0o755)
+        variables = {"PATH": f"{folder}:{os.environ['PATH']}", "REGISTRY": "registry.invalid/ml"}
+        done = subprocess.run(
+            [root.folder / "images/push.sh", folder], env=variables, capture_output=True, text=True, check=False
+        )
+        named = [f"registry.invalid/ml/diloco-{name}" for name in ("operator", "syncer", "worker")]
+        check(done.returncode == 2 and f"create these first: {' '.join(named)}" in done.stderr, done.stderr)
 
 
 if __name__ == "__main__":
