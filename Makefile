@@ -293,12 +293,8 @@ integration: programs library $(TOOL_BIN)
 	@tests/run_integration.sh $(BUILD) $(call chosen,$(INTEGRATION))
 
 # Named together, the tiers share one schedule, which runs each test once.
-ifeq ($(filter test-full,$(MAKECMDGOALS)),)
 test:
-	@tests/run_all.sh basic
-else
-test: test-full
-endif
+	@$(if $(filter test-full,$(MAKECMDGOALS)),:,tests/run_all.sh basic)
 test-full:
 	@tests/run_all.sh full
 
