@@ -19,12 +19,23 @@ from lib.torch_jobs import diloco, refusal  # noqa: E402
 import torch.distributed.tensor.parallel  # noqa: E402, F401  (Once, and not in every fork.)
 
 PARAMETERS = 15  # That learners exchange of the model in torch_learner.py; its frozen ones are not exchanged.
+PLAIN_STEP = {"outerOptimizer": {"type": "sgd"}}  # With this, the Witness can predict every bit.
 
 
-def job(tokens, **sync):
-    """A job whose trainers bring model and data. Its pushes are plain, so that the Witness can predict every bit."""
-    made = manifest("unused", "torch", training={"tokenBudget": tokens},
-                    sync={"fragments": 4, "interval": 8, "outerOptimizer": {"type": "sgd"}, **sync})
+def on_both_steps(test):
+    """Runs a case that predicts no bits with the plain outer step and with the default one."""
+    @functools.wraps(test)
+    def both(build):
+        for step in (PLAIN_STEP, {}):
+            print(f"{test.__name__}: {'sgd' if step else 'the default outer step'}", flush=True)
+            test(build, step)
+
+    return both
+
+
+def job(tokens, step=PLAIN_STEP):
+    """A job whose trainers bring model and data."""
+    made = manifest("unused", "torch", training={"tokenBudget": tokens}, sync={"fragments": 4, "interval": 8, **step})
     for key in ("model", "data"):
         del made["spec"]["training"][key]
     return made
@@ -51,6 +62,7 @@ def fork(e, name, function, **environment):
 def start(e, name, layout, processes=1, **wants):
     """Starts a learner: the processes NAME.0, NAME.1, ... `odd`: what process 1 is told besides."""
     wants = {"layout": layout, "out": str(e.folder / name), "meet": str(e.folder / f"{name}.meet"), **wants}
+    wants["predicts"] = "outerOptimizer" in e.job["spec"]["sync"]
     if processes == 1:
         wants["pause"] = 0.02  # Otherwise it takes the CPU and most of the budget from the sharded learners.
     for rank in range(processes):
@@ -131,10 +143,11 @@ def test_a_lost_process_ends_its_learner_alone(build):
             check_learner(name, processes, final, ended="stop")
 
 
-def test_a_process_that_hangs_ends_its_learner(build):
+@on_both_steps
+def test_a_process_that_hangs_ends_its_learner(build, step):
     """The first of two processes stops for good, and the other one ends after the timeout of torch.distributed. Joining
     took longer than that, and nobody minded."""
-    with Ensemble(build, job(10**9), text=False) as e:
+    with Ensemble(build, job(10**9, step), text=False) as e:
         e.start_syncers()
         start(e, "learner", "ddp", 2, timeout=8, joins=10, hang=5, odd={"hang": 0})
         e.wait_exit("learner.1", 120, code=1)
@@ -142,9 +155,10 @@ def test_a_process_that_hangs_ends_its_learner(build):
         check("step=4" in e.log("syncer-0"), "it trained before that")
 
 
-def test_a_learner_is_told_to_end(build):
+@on_both_steps
+def test_a_learner_is_told_to_end(build, step):
     """SIGTERM to both of its processes: it leaves the job between two steps, and the program ends as usual."""
-    with Ensemble(build, job(10**9), text=False) as e:
+    with Ensemble(build, job(10**9, step), text=False) as e:
         e.start_syncers()
         start(e, "learner", "ddp", 2)
         e.wait(lambda: e.learner(0)["step"] > 20, 120, "it trains")
@@ -155,10 +169,11 @@ def test_a_learner_is_told_to_end(build):
         check("why=preempted" in e.log("syncer-0"), e.log("syncer-0"))
 
 
-def test_a_joiner_takes_over_the_optimisers_state(build):
+@on_both_steps
+def test_a_joiner_takes_over_the_optimisers_state(build, step):
     """A learner of two processes begins with AdamW's state as new; one that is whole takes it over,
     in its own layout."""
-    with Ensemble(build, job(10**9), text=False) as e:
+    with Ensemble(build, job(10**9, step), text=False) as e:
         e.start_syncers()
         start(e, "first", "fsdp", 2, takes_over=True)
         e.wait(lambda: e.learner(0)["step"] > 50, 120, "the first learner trains")
@@ -170,9 +185,10 @@ def test_a_joiner_takes_over_the_optimisers_state(build):
         check(second["step"] > 40 and second["exp_avg"] > 0 and second["exp_avg_sq"] > 0, f"{second}")
 
 
-def test_a_learner_that_is_not_finite_any_more_ends(build):
+@on_both_steps
+def test_a_learner_that_is_not_finite_any_more_ends(build, step):
     """Started again, it has the ensemble's parameters and a new state of its optimiser."""
-    with Ensemble(build, job(10**9), text=False) as e:
+    with Ensemble(build, job(10**9, step), text=False) as e:
         e.start_syncers()
         start(e, "spoilt", "whole", spoil=30)
         e.wait_exit("spoilt.0", 240, code=1)
@@ -188,9 +204,10 @@ def hasty():
     learner.close()
 
 
-def test_what_would_part_the_learners_is_refused(build):
+@on_both_steps
+def test_what_would_part_the_learners_is_refused(build, step):
     """A checkpoint that is loaded after joining, and parameters that are trained but not exchanged."""
-    with Ensemble(build, job(10**9), text=False) as e:
+    with Ensemble(build, job(10**9, step), text=False) as e:
         e.start_syncers()
         fork(e, "hasty", hasty)
         e.wait_exit("hasty", 120)
@@ -198,9 +215,10 @@ def test_what_would_part_the_learners_is_refused(build):
         check("frozen.weight is trained, but was not" in e.log("hasty"), e.log("hasty"))
 
 
-def test_an_evaluator_follows(build):
+@on_both_steps
+def test_an_evaluator_follows(build, step):
     """An evaluator of two processes reports what it measures, and ends with the exported parameters."""
-    with Ensemble(build, job(200000), text=False) as e:
+    with Ensemble(build, job(200000, step), text=False) as e:
         e.start_syncers()
         start(e, "learner", "whole")
         start(e, "evaluator", "fsdp", 2, evaluate=True)
@@ -212,9 +230,10 @@ def test_an_evaluator_follows(build):
         check(first["tensors"] == second["tensors"] == exported(e), "both processes hold the exported parameters")
 
 
-def test_processes_that_do_not_fit_together(build):
+@on_both_steps
+def test_processes_that_do_not_fit_together(build, step):
     """One process has made another model, or has other first values: both end before training, and name the tensor."""
-    with Ensemble(build, job(200000), text=False) as e:
+    with Ensemble(build, job(200000, step), text=False) as e:
         e.start_syncers()
         start(e, "shapes", "whole", 2, odd={"width": 52})
         start(e, "values", "whole", 2, odd={"seed": 9})

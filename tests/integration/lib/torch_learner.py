@@ -15,6 +15,7 @@ timeout     of torch.distributed, in seconds
 joins       seconds that joining takes longer
 pause       seconds to sleep in each step
 awaits      the `out` of all learners; after WAITING_STEP steps it waits until they are as far
+predicts    false: the job's outer step is not `sgd`, so updates are not compared bit by bit
 width       of hidden layers
 takes_over  the optimiser's state is handed to joiners
 evaluate    follows the ensemble instead, and reports losses"""
@@ -111,11 +112,13 @@ def batch(generator):
 class Witness:
     """Repeats libdiloco's tasks on whole tensors, and compares the result with the tensors of all processes."""
 
-    def __init__(self, learner):
+    def __init__(self, learner, predicts=True):
         self.exchange, self.seen, self.compared = learner._exchange, [], 0
         self.first, self.expected, self.fragments, self.pushes = self.copy(), None, {}, {}
         self.is_leader, lead = learner.ranks.is_leader, self.exchange.lead
-        self.exchange.lead = lambda task: (self.note(task), lead(task))[1]
+        self.predicts = predicts
+        if predicts:
+            self.exchange.lead = lambda task: (self.note(task), lead(task))[1]
 
     def copy(self):
         return [tensor.clone() for tensor in self.whole().values()]
@@ -136,7 +139,7 @@ class Witness:
 
     def prepare(self, step):
         """Call on all processes before learner.step. Gathering is slow, so later steps are sampled."""
-        self.expected = self.copy() if len(self.seen) < 16 or step % 7 == 0 else None
+        self.expected = self.copy() if self.predicts and (len(self.seen) < 16 or step % 7 == 0) else None
 
     def whole(self):
         """The whole tensors, by name."""
@@ -205,7 +208,7 @@ def main(wants):
     learner = diloco.Learner(model, optimizer=optimizer if wants.get("takes_over") else None)
     state = optimizer.state.get(model.get_parameter("blocks.1.up.weight"), {}) if wants.get("takes_over") else {}
     moments = {key: getattr(value, "full_tensor", lambda value=value: value)().abs().max().item() for key, value in state.items()}
-    witness = Witness(learner)
+    witness = Witness(learner, wants.get("predicts", True))
     witness.look(0)
     goes_on, steps, first = True, 0, None
     while goes_on:
