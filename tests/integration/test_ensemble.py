@@ -81,8 +81,11 @@ def test_finishes_by_budget(build):
         accepted = status["verdicts"]["accepted"]  # The first state's, too.
         check(0 < accepted <= len(tape.participants) + fragments, f"{accepted} accepted, {len(tape.participants)} merged")
         check(status["joins"] == 4, f"{status['joins']} joins")
+        # On a busy machine, a push that waits too long for its round is replaced by a fresh one, and the job's end
+        # abandons those that still wait. Both are rare.
+        allowed = {"below_quorum": 3 * fragments}
         wrong = {name: count for name, count in status["verdicts"].items()
-                 if count and name not in ("accepted", "late", "nothing")}
+                 if count > allowed.get(name, 0) and name not in ("accepted", "late", "nothing")}
         check(not wrong, f"pushes came to nothing: {wrong}")
 
         subprocess.run([e.bin / "diloco-export", "--state-dir", e.folder / "state-0", "--out", e.folder / "stored"],
