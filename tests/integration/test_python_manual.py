@@ -17,7 +17,7 @@ import numpy as np
 from safetensors.numpy import load_file
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
-from lib.ensemble import Failure, check, main, wait  # noqa: E402
+from lib.ensemble import Failure, check, main, stretched, wait  # noqa: E402
 from test_run import Run  # noqa: E402
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -109,7 +109,8 @@ def test_readme_and_pytorch_guide(build: str) -> None:
     check(commands(page)[0] == commands(guide)[0], "the pages print different commands")
     run = prepare(build, page, commands(page)[0])
     (run.folder / "train.py").write_text(SCRIPT_HEAD + loop)
-    subprocess.run([sys.executable, run.folder / "train.py"], check=True, timeout=180)  # It also ends outside a job.
+    # The script also ends outside a job.
+    subprocess.run([sys.executable, run.folder / "train.py"], check=True, timeout=stretched(180))
     with run:
         run.exit(180)
         report = run.report()
