@@ -690,7 +690,7 @@ spec:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
                   interval:
-                    description: "Training steps between two exchanges of the same fragment. Omitted: 24, or as slow links require."
+                    description: "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners, or as slow links require."
                     type: integer
                     format: int64
                     minimum: 1

@@ -165,7 +165,7 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
                                      .theta_out = after->values,
                                      .outer = &outer,
                                      .momentum = commit->momentum,
-                                     .stream = sy_stream_step_of(sync, commit->momentum, commit->codec),
+                                     .delta_codec = commit->codec,
                                      .emit_delta = keep_delta,
                                      .context = &delta};
     struct sy_merge_stats stats;

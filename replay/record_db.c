@@ -255,13 +255,14 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
     struct sim_record *record = tape->record;
     DL_AUTO_QUERY *row = NULL, *pushes = NULL, *column = NULL;
     /* Older tapes lack the last column, or the last two, and those of the momentum and the delta. */
-    static const char *const commits[] = {COMMITS_WITH("0, 0, 0, 0, 0"), COMMITS_WITH("boost, gain, decay, 0, 0"),
-                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual")};
+    static const char *const commits[] = {COMMITS_WITH("0, 0, 0, 0, 0, 0"), COMMITS_WITH("boost, gain, decay, 0, 0, 0"),
+                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, 0"),
+                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, raw")};
     static const char *const queries[] = {PUSHES_WITH("0, 0"), PUSHES_WITH("trimmed, 0"),
                                           PUSHES_WITH("trimmed, skips_buffers")};
     enum dl_rc rc = dl_tape_db_query(&tape->db,
                                      "SELECT count(*), (SELECT count(*) FROM pragma_table_info('commits')"
-                                     " WHERE name IN ('gain', 'codec')) FROM pragma_table_info('participants')"
+                                     " WHERE name IN ('gain', 'codec', 'raw')) FROM pragma_table_info('participants')"
                                      " WHERE name IN ('trimmed', 'skips_buffers')",
                                      &column, err);
     if (rc != DL_OK) {
@@ -271,7 +272,7 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
         return dl_tape_db_fail(&tape->db, "the tables' columns", err);
     }
     const char *query = queries[DL_MIN(u32(column, 0), 2u)];
-    rc = dl_tape_db_query(&tape->db, commits[DL_MIN(u32(column, 1), 2u)], &row, err);
+    rc = dl_tape_db_query(&tape->db, commits[DL_MIN(u32(column, 1), 3u)], &row, err);
     if (rc == DL_OK) {
         rc = dl_tape_db_query(&tape->db, query, &pushes, err);
     }
@@ -298,6 +299,7 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
                                       .momentum = {.boost = sqlite3_column_double(row, 8),
                                                    .gain = sqlite3_column_double(row, 9),
                                                    .decay = sqlite3_column_double(row, 10),
+                                                   .raw = sqlite3_column_double(row, 13),
                                                    .drops_residual = u32(row, 12) != 0}};
         if (record->version_count[fragment]++ == 0) {
             record->first_commit[fragment] = record->commit_count - 1;

@@ -373,8 +373,8 @@ enum dl_rc dl_spec_read(const struct dl_node *root, const char *origin, const st
         warnings->count = 0;
         const struct dl_node *rule =
             dl_node_get(dl_node_get(dl_node_get(root, "metadata"), "annotations"), DL_RULE_ANNOTATION);
-        rc =
-            dl_rule_resolve(r.spec, rule != NULL && rule->kind == DL_NODE_SCALAR ? rule->text : NULL, how->before, err);
+        rc = dl_rule_resolve(r.spec, rule != NULL && rule->kind == DL_NODE_SCALAR ? rule->text : NULL, how->before,
+                             how->is_recorded, err);
         rc = rc == DL_OK ? dl_spec_check(r.spec, was_seen(&r, "learners.replicas"), warnings, err) : rc;
         if (rc != DL_OK) {
             rc = dl_err_wrap(err, "%s", origin);

@@ -21,18 +21,20 @@ static enum dl_merge_rule earlier_rule(const struct dl_sync_tuned *tuned)
     return omits ? DL_RULE_IDLE_EXPERTS : DL_RULE_PLAIN;
 }
 
-enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before,
+enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before, bool is_recorded,
                            struct dl_err *err)
 {
     struct dl_sync_spec *sync = &spec->sync;
-    if (annotation != NULL && strtoul(annotation, NULL, 10) != DL_RULE_ORTHOGONAL) {
+    unsigned long named = annotation != NULL ? strtoul(annotation, NULL, 10) : DL_RULE_MEASURED;
+    if (named != DL_RULE_ORTHOGONAL && named != DL_RULE_MEASURED) {
         return dl_err_set(err, DL_EINVAL,
-                          "metadata.annotations: " DL_RULE_ANNOTATION " is '%.20s', but this program knows only %d: "
+                          "metadata.annotations: " DL_RULE_ANNOTATION
+                          " is '%.20s', but this program knows only %d and %d: "
                           "use the version that created the job",
-                          annotation, DL_RULE_ORTHOGONAL);
+                          annotation, DL_RULE_ORTHOGONAL, DL_RULE_MEASURED);
     }
     bool is_orthogonal = leaves_merge_open(sync);
-    if (before != NULL && is_orthogonal != (before->sync.rule == DL_RULE_ORTHOGONAL)) {
+    if (before != NULL && is_orthogonal != (before->sync.rule >= DL_RULE_ORTHOGONAL)) {
         return dl_err_set(err, DL_EINVAL,
                           "spec.sync: the merge rule cannot change once the job exists: put outerOptimizer.type, "
                           "merge.method, mode and apply back, or start a new run");
@@ -42,7 +44,7 @@ enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const s
         sync->tuned.outer = sync->tuned.method = sync->tuned.fragments = sync->tuned.layout = false;
         return DL_OK;
     }
-    sync->rule = DL_RULE_ORTHOGONAL;
+    sync->rule = before != NULL ? before->sync.rule : is_recorded ? (enum dl_merge_rule)named : DL_RULE_MEASURED;
     sync->merge.method = DL_MERGE_MEAN;
     /* Shards must agree on the count whichever learner reaches them first, and a budget of rounds depends on it. */
     sync->tuned.fragments &= spec->syncer.shards == 1 && spec->training.round_budget == 0;
@@ -60,19 +62,19 @@ enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, str
     sync->tuned.outer &= kept->tuned.outer;
     sync->tuned.fragments &= kept->tuned.fragments;
     sync->tuned.layout &= kept->tuned.layout;
-    return dl_rule_resolve(spec, NULL, stored, err);
+    return dl_rule_resolve(spec, NULL, stored, false, err);
 }
 
 bool dl_sync_streams(const struct dl_sync_spec *sync)
 {
-    return sync->rule == DL_RULE_ORTHOGONAL && sync->outer.weight_decay == 0 && sync->outer.learning_rate > 0 &&
+    return sync->rule >= DL_RULE_ORTHOGONAL && sync->outer.weight_decay == 0 && sync->outer.learning_rate > 0 &&
            (sync->tuned.broadcast_compression || sync->broadcast_compression >= DL_CODEC_INT8);
 }
 
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync)
 {
     switch (sync->outer.type) {
-    case DL_OUTER_SGD: return sync->rule == DL_RULE_ORTHOGONAL ? 1 : 0;
+    case DL_OUTER_SGD: return sync->rule >= DL_RULE_ORTHOGONAL ? 1 : 0;
     case DL_OUTER_NESTEROV:
     case DL_OUTER_LION: return 1;
     case DL_OUTER_ADAMW: break;

@@ -1,7 +1,9 @@
 /* dl_merge_rule: which merge rule a job uses, and the settings that follow from it (docs/algorithm.md).
  *
  * A job keeps its rule for life, so that its stored state fits and its tape still verifies. dl_spec_to_json records the
- * rule as an annotation, because older learners reject unknown fields. Pure; any thread. */
+ * rule as an annotation, because older learners reject unknown fields. They reject an unknown rule, too. Only the
+ * syncer acts differently under DL_RULE_MEASURED, so only the tape names that rule, and all other copies of the job say
+ * DL_RULE_ORTHOGONAL. Pure; any thread. */
 #ifndef DL_COMMON_SPEC_RULE_H
 #define DL_COMMON_SPEC_RULE_H
 
@@ -10,9 +12,10 @@
 #define DL_RULE_ANNOTATION "diloco.dev/merge-rule"
 
 /* Sets spec->sync.rule and the fields that the manifest leaves to it. `annotation` is the value of DL_RULE_ANNOTATION,
- * and `before` the job that is resumed; both may be NULL. DL_EINVAL: the rule is unknown or would change. */
+ * and `before` the job that is resumed; both may be NULL. The annotation decides only in a job that
+ * `is_recorded`. DL_EINVAL: the rule is unknown or would change. */
 DL_MUST_CHECK enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before,
-                                         struct dl_err *err);
+                                         bool is_recorded, struct dl_err *err);
 
 /* Gives a job that is restored from a backup the rule and the fragments of the `stored` one, as far as its manifest
  * leaves them open. DL_EINVAL: the manifest asks for another rule. */

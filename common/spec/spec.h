@@ -48,7 +48,8 @@ enum dl_merge_rule {                    /* Stored with jobs: never renumber. See
                      DL_RULE_IDLE_EXPERTS =
                          2, /* The same, but RDA yields to the mean in experts that most learners did not train. */
                      DL_RULE_ORTHOGONAL =
-                         3, /* The mean of orthogonalized outer gradients, with a scheduled momentum. */
+                         3,                /* The mean of orthogonalized outer gradients, with a scheduled momentum. */
+                     DL_RULE_MEASURED = 4, /* The same exchange, but the syncer measures the gain of each tensor. */
 };
 /* Wire values: never renumber. */
 enum dl_codec { DL_CODEC_NONE, DL_CODEC_BF16, DL_CODEC_INT8, DL_CODEC_INT4, DL_CODEC_INT2 };
@@ -293,6 +294,8 @@ void dl_spec_free(struct dl_spec *spec); /* NULL is fine. */
 
 /* The spec with all defaults filled in, as JSON text that dl_spec_parse takes back to an equal spec. Caller frees. */
 DL_MUST_CHECK enum dl_rc dl_spec_to_json(const struct dl_spec *spec, char **out, struct dl_err *err);
+/* The same for the event tape, which also records the syncer's own part of the merge rule (rule.h). */
+DL_MUST_CHECK enum dl_rc dl_spec_to_tape_json(const struct dl_spec *spec, char **out, struct dl_err *err);
 
 /* Rounds up for percents: 75 % of 3 is 3. At least 1, at most `of` (1 when `of` is 0). */
 uint32_t dl_count_resolve(struct dl_count_or_percent count, uint32_t of);

@@ -20,10 +20,12 @@
 #include "common/spec/spec.h"
 #include "common/tensor/layout.h"
 #include "common/wire/wire.h"
+#include "syncer/core/divergence.h"
 #include "syncer/core/guard.h"
 #include "syncer/core/ledger.h"
 #include "syncer/core/load.h"
 #include "syncer/core/tuner.h"
+#include "syncer/merge/momentum.h"
 
 struct sy_core; /* Opaque. */
 
@@ -145,8 +147,9 @@ struct sy_core_totals { /* Counters over the whole job. */
     int64_t away_ns;               /* To restore: how long ago they were saved. Learners have trained on since. */
     uint64_t leaves[5];            /* By enum sy_leave. */
     uint64_t verdicts[DL_VERDICT_COUNT];
-    bool evaluated;
+    bool evaluated, orthogonalizes;
     struct dl_wire_evaluation first_evaluation, last_evaluation;
+    struct sy_divergence divergence;
 };
 void sy_core_get_totals(const struct sy_core *core, struct sy_core_totals *out);
 
@@ -251,6 +254,10 @@ enum dl_codec sy_core_delta_codec(const struct sy_core *core, uint32_t fragment)
  * the newest sy_core_deltas_kept versions. */
 void sy_core_on_delta(struct sy_core *core, uint32_t fragment, enum dl_codec codec);
 uint32_t sy_core_deltas_kept(const struct sy_core *core, uint32_t fragment);
+/* Call before sy_core_on_committed with the norms that the merge has measured. */
+void sy_core_on_squares(struct sy_core *core, uint32_t fragment, struct sy_squares squares);
+/* Names the newest checkpoint of at most sy_core_view.good_tokens, for the message of a job that has diverged. */
+void sy_core_set_good_checkpoint(struct sy_core *core, const char *id);
 /* Measurements of the syncer's own disk and CPU (load.h). */
 void sy_core_on_write(struct sy_core *core, uint64_t bytes, int64_t ns);
 void sy_core_on_cpu(struct sy_core *core, struct sy_cpu_use use);
@@ -377,6 +384,8 @@ struct sy_core_view {
     double waiting_others, waiting_merges;
     double waited_others_seconds, waited_merges_seconds; /* The same as counters, which begin with this process. */
     double reported_seconds; /* The learners' time of which these tell, and `computed_seconds`: it grows with them. */
+    bool has_diverged;       /* See divergence.h. */
+    uint64_t good_tokens;    /* When the training loss was last near its best. */
     float loss;              /* Mean over learners of their last losses, token-weighted. */
     bool evaluated;
     struct dl_wire_evaluation first_evaluation, last_evaluation;

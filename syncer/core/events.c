@@ -116,6 +116,11 @@ void sy_core_on_cpu(struct sy_core *core, struct sy_cpu_use use)
     sy_load_cpu(&core->links.load, use, core->links.tuning.interval, interval_max);
 }
 
+void sy_core_set_good_checkpoint(struct sy_core *core, const char *id)
+{
+    snprintf(core->losses.good_checkpoint, sizeof core->losses.good_checkpoint, "%s", id);
+}
+
 void sy_core_on_committed(struct sy_core *core, int64_t now_ns, uint32_t fragment, int64_t merge_ns, int64_t commit_ns)
 {
     sy_event(core, now_ns);

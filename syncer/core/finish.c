@@ -26,6 +26,9 @@ static void end(struct sy_core *core)
     if (sy_stall_spoils_result(&core->stall, core->rounds.merged)) {
         sy_stall_text(&core->stall, core->shard.stop_text, sizeof core->shard.stop_text);
         core->shard.stop_result = DL_STOP_FAILED;
+    } else if (core->shard.stop_result == DL_STOP_SUCCEEDED && sy_losses_have_diverged(&core->losses)) {
+        sy_losses_divergence_text(&core->losses, core->shard.stop_text, sizeof core->shard.stop_text);
+        core->shard.stop_result = DL_STOP_FAILED;
     }
     for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
         struct sy_round *round = &core->rounds.at[i];

@@ -289,7 +289,7 @@ static void judge_length(struct sy_guard *guard, uint32_t fragment, struct sy_ca
     state->peak = fmax(state->peak, base.usual.norm);
     for (uint32_t i = 0; i < count; i++) {
         enum sy_norm_class norm_class = clip(guard, &base, sync->merge.norm_limit, &pushes[i]);
-        if (sync->rule == DL_RULE_ORTHOGONAL && sync->trust != DL_TRUST_FULL) {
+        if (sync->rule >= DL_RULE_ORTHOGONAL && sync->trust != DL_TRUST_FULL) {
             clip_for_momentum(guard, &base, &pushes[i]);
         }
         pushes[i].is_outlier = norm_class == SY_NORM_OUTLIER;

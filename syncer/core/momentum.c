@@ -5,11 +5,27 @@
 #include "syncer/core/gap.h"
 #include "syncer/core/state.h"
 
-bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t m)
+static bool is_measured(const struct sy_core *core)
+{
+    return core->shard.spec->sync.rule == DL_RULE_MEASURED;
+}
+
+static bool can_orthogonalize(const struct sy_core *core, uint32_t m)
 {
     const struct sy_member *member = &core->roster.members[m];
-    return core->shard.spec->sync.rule == DL_RULE_ORTHOGONAL && core->shard.has_matrices && sy_is_adaptive(member) &&
-           (member->features & DL_FEATURE_ORTHOGONAL) != 0;
+    return sy_is_adaptive(member) && (member->features & DL_FEATURE_ORTHOGONAL) != 0;
+}
+
+bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t m)
+{
+    bool is_wanted = is_measured(core) ? core->orthogonalizes : core->shard.spec->sync.rule == DL_RULE_ORTHOGONAL;
+    return is_wanted && core->shard.has_matrices && can_orthogonalize(core, m);
+}
+
+/* The interval in force stands for the pushes' steps, which a learner could misreport to flush the momentum. */
+static uint32_t interval_of(const struct sy_core *core)
+{
+    return sy_warm_blocks(&core->warmup) ? sy_warm_interval(&core->warmup) : core->links.tuning.interval;
 }
 
 static double progress_of(const struct sy_core *core)
@@ -28,7 +44,7 @@ static double steps_for(const struct sy_core *core, uint64_t tokens)
 
 uint8_t sy_core_step_scale(struct sy_core *core, uint32_t m)
 {
-    if (!sy_core_orthogonalizes(core, m)) {
+    if (is_measured(core) || !sy_core_orthogonalizes(core, m)) {
         return 0;
     }
     if (core->step_scale == 0 && sy_typical_step_tokens(&core->reports) >= 1) {
@@ -50,29 +66,44 @@ static double scale_of(const struct sy_core *core, uint32_t m)
 static struct sy_momentum schedule(const struct sy_core *core, uint32_t local)
 {
     const struct sy_round *round = &core->rounds.at[local];
-    double weight = 0, squares = 0, orthogonal = 0, scale = 0;
+    double weight = 0, squares = 0, orthogonal = 0, capable = 0, scale = 0;
     for (uint32_t k = 0; k < round->participant_count; k++) {
         const struct sy_participant *who = &round->participants[k];
         weight += who->weight;
         squares += who->weight * who->weight;
         scale += who->weight * scale_of(core, who->member);
         orthogonal += sy_core_orthogonalizes(core, who->member) ? who->weight : 0;
+        capable += can_orthogonalize(core, who->member) ? who->weight : 0;
     }
-    if (core->shard.spec->sync.rule != DL_RULE_ORTHOGONAL || core->shard.finishing ||
+    if (core->shard.spec->sync.rule < DL_RULE_ORTHOGONAL || core->shard.finishing ||
         !(squares > 0 && isfinite(squares))) {
         return (struct sy_momentum){0};
     }
-    /* The interval in force stands for the pushes' steps, which a learner could misreport to flush the momentum. */
-    uint32_t steps = sy_warm_blocks(&core->warmup) ? sy_warm_interval(&core->warmup) : core->links.tuning.interval;
     uint64_t merges =
         sy_version_without_gaps(core->shard.fragments[local].version, core->rounds.merged / core->shard.fragment_count);
-    return sy_momentum_schedule(&(struct sy_momentum_round){.merges = merges,
-                                                            .learners = weight * weight / squares,
-                                                            .orthogonal = orthogonal / weight,
-                                                            .step_scale = scale / weight,
-                                                            .steps = steps,
-                                                            .elapsed_steps = steps_for(core, core->claims.tokens),
-                                                            .progress = progress_of(core)});
+    const struct sy_momentum_round facts = {.merges = merges,
+                                            .learners = weight * weight / squares,
+                                            .orthogonal = orthogonal / weight,
+                                            .step_scale = scale / weight,
+                                            .capable = capable / weight,
+                                            .restraint = core->losses.divergence.restraint,
+                                            .steps = interval_of(core),
+                                            .elapsed_steps = steps_for(core, core->claims.tokens),
+                                            .progress = progress_of(core)};
+    return is_measured(core) ? sy_momentum_schedule_measured(&facts) : sy_momentum_schedule(&facts);
+}
+
+void sy_core_on_squares(struct sy_core *core, uint32_t fragment, struct sy_squares squares)
+{
+    struct sy_fragment *merged = &core->shard.fragments[sy_fragment_local(&core->shard, fragment)];
+    merged->squares = squares;
+    merged->is_measured = true;
+    double steps = steps_for(core, core->claims.tokens);
+    if (is_measured(core) && !core->orthogonalizes &&
+        sy_momentum_is_pretraining(sy_shard_squares(&core->shard), steps / DL_MAX(interval_of(core), 1u))) {
+        core->orthogonalizes = true;
+        sy_queue_note(&core->queue, false, "outer gradients are orthogonalized from now on step=%.0f", steps);
+    }
 }
 
 struct sy_momentum sy_core_momentum(const struct sy_core *core, uint32_t fragment)

@@ -1,4 +1,4 @@
-/* sy_core's part of DL_RULE_ORTHOGONAL: what it asks of learners, and the outer momentum of a round. */
+/* sy_core's part of the default merge rules: what it asks of learners, and the outer momentum of a round. */
 #ifndef DL_SYNCER_CORE_MOMENTUM_H
 #define DL_SYNCER_CORE_MOMENTUM_H
 

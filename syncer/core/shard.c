@@ -50,6 +50,21 @@ const char *sy_phase_name(enum sy_phase phase)
     return "Unknown";
 }
 
+struct sy_squares sy_shard_squares(const struct sy_shard *shard)
+{
+    struct sy_squares sum = {0};
+    for (uint32_t i = 0; i < shard->fragment_count; i++) {
+        const struct sy_fragment *fragment = &shard->fragments[i];
+        if (!fragment->is_measured) {
+            return (struct sy_squares){0};
+        }
+        sum.weights += fragment->squares.weights;
+        sum.matrices += fragment->squares.matrices;
+        sum.pushes += fragment->squares.pushes;
+    }
+    return sum;
+}
+
 void sy_phase_move(struct sy_shard *shard, enum sy_phase to)
 {
     static const bool allowed[SY_ENDED + 1][SY_ENDED + 1] = {

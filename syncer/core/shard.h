@@ -14,6 +14,8 @@
 struct sy_fragment {
     uint64_t version, made_round; /* The newest committed version, and the round that made it. */
     uint64_t floor;               /* The version at the start. Pushes on older bases may have been merged before. */
+    struct sy_squares squares;    /* As of its last merge, */
+    bool is_measured;             /* if this process has made one. */
     bool has_buffers;
     bool is_final; /* Its last round is over. */
 };
@@ -75,6 +77,8 @@ static inline void sy_mean_add(double *mean, double sample)
 void sy_shard_set_layout(struct sy_shard *shard, const struct dl_layout *layout);
 bool sy_shard_is_seeded(const struct sy_shard *shard);      /* Every fragment has a version. */
 bool sy_shard_is_taking_over(const struct sy_shard *shard); /* Only learners have the trained weights so far. */
+/* The sum over the fragments; all zero until each has been measured. */
+struct sy_squares sy_shard_squares(const struct sy_shard *shard);
 void sy_phase_move(struct sy_shard *shard, enum sy_phase to);
 /* Lowers a deadline to `at_ns`, unless that time has already been handled. */
 void sy_consider(const struct sy_shard *shard, int64_t *deadline_ns, int64_t at_ns);

@@ -44,6 +44,7 @@ struct sy_core {
     bool was_rolled_back;
     uint64_t step_tokens; /* Tokens of one step of all learners, as the job began. */
     uint8_t step_scale;   /* See sy_core_step_scale; 0: not known yet. */
+    bool orthogonalizes;  /* DL_RULE_MEASURED: the job has turned out to be pretraining. */
     void *memory;         /* Holds all arrays. */
 
     struct sy_queue queue;

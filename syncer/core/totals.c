@@ -25,6 +25,8 @@ void sy_core_get_totals(const struct sy_core *core, struct sy_core_totals *out)
         .evaluated = core->losses.evaluated,
         .first_evaluation = core->losses.first_evaluation,
         .last_evaluation = core->losses.last_evaluation,
+        .orthogonalizes = core->orthogonalizes,
+        .divergence = core->losses.divergence,
     };
     memcpy(out->leaves, core->roster.leaves, sizeof out->leaves);
     memcpy(out->verdicts, core->rounds.verdicts, sizeof out->verdicts);
@@ -51,6 +53,8 @@ void sy_core_restore_totals(struct sy_core *core, const struct sy_core_totals *t
     core->losses.evaluated = totals->evaluated;
     core->losses.first_evaluation = totals->first_evaluation;
     core->losses.last_evaluation = totals->last_evaluation;
+    core->orthogonalizes = totals->orthogonalizes;
+    core->losses.divergence = totals->divergence;
     memcpy(core->roster.leaves, totals->leaves, sizeof core->roster.leaves);
     memcpy(core->rounds.verdicts, totals->verdicts, sizeof core->rounds.verdicts);
     for (uint32_t v = 0; v < DL_VERDICT_COUNT; v++) {

@@ -238,6 +238,8 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
         .evaluated = core->losses.evaluated,
         .first_evaluation = core->losses.first_evaluation,
         .last_evaluation = core->losses.last_evaluation,
+        .has_diverged = sy_losses_have_diverged(&core->losses),
+        .good_tokens = (uint64_t)core->losses.divergence.good_tokens,
         .joins = core->roster.joins,
         .refusals = core->roster.refusals,
         .recoveries = core->peers.recoveries,

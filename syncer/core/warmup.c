@@ -7,6 +7,7 @@
 #include "common/spec/warmup.h"
 #include "syncer/core/gap.h"
 #include "syncer/merge/median.h"
+#include "syncer/merge/momentum.h"
 
 #define FITS_WITHIN 0.1 /* Steps fit if they end this near the others', as a share of the time between two syncs. */
 #define STALL_STEPS 4.0 /* The stall bound in typical steps, each of which ends with a report. */
@@ -68,6 +69,14 @@ uint64_t sy_warm_step(const struct sy_warmup *warmup)
     return DL_MAX(warmup->claims->step, warmup->synced_steps);
 }
 
+/* The interval after the warm-up. The tuner lengthens it again where links, syncers or snapshots cannot keep up. */
+static uint32_t full_interval(const struct sy_warmup *warmup)
+{
+    const struct dl_sync_spec *sync = sync_of(warmup);
+    bool is_open = sync->rule == DL_RULE_MEASURED && sync->tuned.interval;
+    return is_open ? sy_interval_for(sync->interval, warmup->roster->connected) : sync->interval;
+}
+
 static uint32_t stage_interval(const struct sy_warmup *warmup)
 {
     const struct dl_warmup *plan = &warmup->plan;
@@ -75,7 +84,7 @@ static uint32_t stage_interval(const struct sy_warmup *warmup)
     while (stage + 1 < plan->count && sy_warm_step(warmup) >= plan->stages[stage].end) {
         stage++;
     }
-    return plan->stages[stage].interval;
+    return DL_MIN(plan->stages[stage].interval, full_interval(warmup));
 }
 
 bool sy_warm_blocks(const struct sy_warmup *warmup)
@@ -90,7 +99,7 @@ uint32_t sy_warm_interval(const struct sy_warmup *warmup)
 
 uint32_t sy_warm_target(const struct sy_warmup *warmup)
 {
-    return warmup->is_over          ? sync_of(warmup)->interval
+    return warmup->is_over          ? full_interval(warmup)
            : sy_warm_blocks(warmup) ? sy_warm_interval(warmup)
                                     : stage_interval(warmup);
 }

@@ -23,6 +23,7 @@
 #include "syncer/merge/buffers.h"
 #include "syncer/merge/kernels.h"
 #include "syncer/merge/median.h"
+#include "syncer/merge/sample.h"
 
 /* A tile and its sums fit into the first-level cache. Each slice begins a new tile, so that norms are added in the same
  * order however the tiles are shared out. */
@@ -46,6 +47,8 @@ struct slice_plan {
     double radius;       /* sum w |x| / sum w */
     double reach;        /* The length that the mean direction would have if all learners agreed. */
     float *factors;      /* What each push is multiplied by. */
+    struct sy_outer_factors outer;
+    struct sy_stream_step stream;
 };
 
 struct sy_merge {
@@ -63,7 +66,6 @@ struct run { /* One call of sy_merge_run. The threads only read it; each writes 
     const struct sy_merge_job *job;
     const struct sy_merge_kernels *kernels;
     sy_outer_fn outer;
-    struct sy_outer_factors outer_factors;
     float *directions; /* Where the first pass leaves the mean directions. */
     uint32_t slice_count;
     bool streams;
@@ -113,13 +115,6 @@ static struct tile tile_at(const struct slice_plan *plan, uint64_t index)
                          .offset = plan->slice->fragment_offset + within,
                          .blocks = (size_t)((elements + DL_BLOCK - 1) / DL_BLOCK),
                          .elements = (size_t)elements};
-}
-
-/* Where an element of the fragment lies in the arrays of Theta, which may have gaps. */
-static size_t place(const struct run *run, uint64_t offset)
-{
-    uint64_t piece = run->job->piece_elements;
-    return (size_t)(piece == 0 ? offset : offset + offset / piece * run->job->gap_elements);
 }
 
 /* Takes from the front of `rest` the part that lies in one piece of Theta. */
@@ -199,8 +194,8 @@ static void step_quantized(const struct run *run, const struct tile *part, float
     uint8_t delta[TILE_BLOCKS * (DL_BLOCK + sizeof(float))];
     assert(!part->plan->is_buffer && part->plan->gain == 1);
     clear_gap(values, part);
-    sy_stream_encode(&job->stream,
-                     &(struct sy_stream_arrays){.theta = job->theta + place(run, part->offset),
+    sy_stream_encode(&part->plan->stream,
+                     &(struct sy_stream_arrays){.theta = job->theta + sy_merge_place(run->job, part->offset),
                                                 .momentum = job->outer->first + part->offset,
                                                 .residual = job->outer->residual + part->offset,
                                                 .blocks = part->blocks},
@@ -211,19 +206,19 @@ static void step_quantized(const struct run *run, const struct tile *part, float
 /* Takes the outer step. `values` holds the gradient (without the gain) at first, and then the new Theta. */
 static void step(const struct run *run, const struct tile *part, float *values)
 {
-    if (run->job->stream.codec != DL_CODEC_NONE) {
+    if (run->job->delta_codec != DL_CODEC_NONE) {
         step_quantized(run, part, values);
         return;
     }
     const struct sy_outer_state *outer = run->job->outer;
     float *first = at_or_null(outer->first, part->offset);
     float *second = at_or_null(outer->second, part->offset);
-    const float *theta = run->job->theta + place(run, part->offset);
+    const float *theta = run->job->theta + sy_merge_place(run->job, part->offset);
     if (part->plan->is_buffer) {
         static const struct sy_outer_factors whole = {.rate = 1, .keep = 1};
         run->kernels->outer[DL_OUTER_SGD](&whole, 1.0f, theta, values, NULL, NULL, part->blocks);
     } else {
-        run->outer(&run->outer_factors, part->plan->gain, theta, values, first, second, part->blocks);
+        run->outer(&part->plan->outer, part->plan->gain, theta, values, first, second, part->blocks);
     }
     /* A learner's padding may hold anything. Ours holds zeros, so that equal parameters have equal hashes. */
     clear_gap(values, part);
@@ -239,14 +234,15 @@ static void merge_and_step(const struct run *run, const struct tile *tile)
 {
     _Alignas(64) float values[TILE];
     const struct sy_outer_state *outer = run->job->outer;
-    const float *ahead[SY_AHEAD] = {run->job->theta + place(run, tile->offset), at_or_null(outer->first, tile->offset),
+    const float *ahead[SY_AHEAD] = {run->job->theta + sy_merge_place(run->job, tile->offset),
+                                    at_or_null(outer->first, tile->offset),
                                     at_or_null(outer->second != NULL ? outer->second : outer->residual, tile->offset)};
     sum_pushes(run, tile, values, ahead);
     run->merge->partials[tile->index] = sum_squares(values, tile->blocks);
     for (struct tile rest = *tile; rest.blocks > 0;) {
         struct tile part = take_part(run, &rest);
         float *gradient = values + (part.offset - tile->offset);
-        float *to = run->job->theta_out + place(run, part.offset);
+        float *to = run->job->theta_out + sy_merge_place(run->job, part.offset);
         step(run, &part, gradient);
         if (run->job->theta_out == run->job->theta) {
             memcpy(to, gradient, part.blocks * DL_BLOCK * sizeof *gradient);
@@ -264,7 +260,8 @@ static void leave_direction(const struct run *run, const struct tile *tile)
     run->merge->partials[tile->index] = sum_squares(values, tile->blocks);
     for (struct tile rest = *tile; rest.blocks > 0;) {
         struct tile part = take_part(run, &rest);
-        store(run, run->directions + place(run, part.offset), values + (part.offset - tile->offset), part.blocks);
+        store(run, run->directions + sy_merge_place(run->job, part.offset), values + (part.offset - tile->offset),
+              part.blocks);
     }
 }
 
@@ -273,7 +270,7 @@ static void step_by_direction(const struct run *run, const struct tile *tile)
 {
     for (struct tile rest = *tile; rest.blocks > 0;) {
         struct tile part = take_part(run, &rest);
-        size_t at = place(run, part.offset);
+        size_t at = sy_merge_place(run->job, part.offset);
         if (run->directions == run->job->theta_out) {
             step(run, &part, run->directions + at);
         } else {
@@ -504,7 +501,8 @@ static double power(double base, uint64_t exponent)
     return result;
 }
 
-static struct sy_outer_factors outer_factors(const struct dl_sync_spec *sync, const struct sy_merge_job *job)
+static struct sy_outer_factors outer_factors(const struct dl_sync_spec *sync, const struct sy_merge_job *job,
+                                             struct sy_momentum momentum)
 {
     uint64_t step_number = job->outer->steps + 1;
     double rate = sync->outer.learning_rate;
@@ -517,15 +515,40 @@ static struct sy_outer_factors outer_factors(const struct dl_sync_spec *sync, co
                                        .beta2 = (float)beta2,
                                        .one_less_beta2 = (float)(1 - beta2),
                                        .root_correction = 1,
-                                       .boost = (float)job->momentum.boost,
-                                       .release = (float)(job->momentum.gain * (1 - job->momentum.decay)),
-                                       .decay = (float)job->momentum.decay,
+                                       .boost = (float)momentum.boost,
+                                       .release = (float)(momentum.gain * (1 - momentum.decay)),
+                                       .decay = (float)momentum.decay,
                                        .epsilon = (float)sync->outer.epsilon};
     if (sync->outer.type == DL_OUTER_ADAMW) {
         factors.rate = (float)(rate / (1 - power(beta1, step_number)));
         factors.root_correction = (float)(1 / sqrt(1 - power(beta2, step_number)));
     }
     return factors;
+}
+
+/* Gives each slice its outer step. Call it before the parameters change. */
+static struct sy_squares plan_steps(struct sy_merge *merge, const struct dl_sync_spec *sync,
+                                    const struct sy_merge_job *job)
+{
+    struct sy_squares squares = {0};
+    for (uint32_t s = 0; s < merge->layout->fragments[job->fragment].slice_count; s++) {
+        struct slice_plan *plan = &merge->slices[s];
+        struct sy_momentum momentum = job->momentum;
+        bool is_matrix = dl_tensor_is_matrix(&merge->layout->tensors[plan->slice->tensor]);
+        if (sync->rule == DL_RULE_MEASURED && !plan->is_buffer) {
+            momentum = sy_momentum_fit(momentum, sy_sample_spread(job, plan->slice, plan->factors), is_matrix);
+        }
+        plan->outer = outer_factors(sync, job, momentum);
+        plan->stream = sy_stream_step_of(sync, momentum, job->delta_codec);
+        if (job->parts != NULL) {
+            job->parts[s] = (struct sy_stream_part){.blocks = sy_slice_blocks(plan->slice), .step = plan->stream};
+        }
+        double weights = plan->is_buffer ? 0 : sy_sample_parameters(job, plan->slice);
+        squares.weights += weights;
+        squares.matrices += is_matrix ? weights : 0;
+        squares.pushes += is_matrix ? plan->radius * plan->radius : 0;
+    }
+    return squares;
 }
 
 static enum dl_rc check_pushes(const struct sy_merge_job *job, uint32_t slice_count, double *weight_sum, uint32_t *live,
@@ -580,18 +603,17 @@ enum dl_rc sy_merge_run(struct sy_merge *merge, const struct dl_sync_spec *sync,
     struct run run = {.merge = merge,
                       .job = job,
                       .kernels = kernels(),
-                      .outer_factors = outer_factors(sync, job),
                       .directions = job->theta_out == job->theta ? job->scratch : job->theta_out,
                       .slice_count = fragment->slice_count,
                       .streams = fragment->padded_elements >= STREAM_ELEMENTS_MIN};
-    run.outer = sync->rule == DL_RULE_ORTHOGONAL ? run.kernels->scheduled : run.kernels->outer[sync->outer.type];
+    run.outer = sync->rule >= DL_RULE_ORTHOGONAL ? run.kernels->scheduled : run.kernels->outer[sync->outer.type];
     bool any_rda = false;
     for (uint32_t s = 0; s < fragment->slice_count; s++) {
         any_rda = any_rda || merge->slices[s].is_rda;
     }
     assert(!any_rda || run.directions != NULL);
 
-    struct sy_merge_stats counted = {0};
+    struct sy_merge_stats counted = {.squares = plan_steps(merge, sync, job)};
     double agreement = 0;
     sy_pool_done_fn tell = job->ready == NULL ? NULL : tell_ready;
     sy_pool_run(merge->pool, first_pass, any_rda ? NULL : tell, &run, tile_count);

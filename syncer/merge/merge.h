@@ -14,7 +14,8 @@
  * decay alone moved it in the others, would then mostly decay. So with DL_RULE_IDLE_EXPERTS, a slice of a tensor with
  * "expert" in its name uses the mean if many pushes are idle in it.
  *
- * DL_RULE_ORTHOGONAL merges by the mean, and steps with the momentum of momentum.h.
+ * DL_RULE_ORTHOGONAL merges by the mean, and steps with the momentum of momentum.h. DL_RULE_MEASURED fits that momentum
+ * to each slice first.
  *
  * Buffers are merged by other rules: see buffers.h.
  *
@@ -84,10 +85,11 @@ struct sy_merge_job {
      * `gap_elements` (a multiple of 16) between them, which are not touched. 0: they lie in one piece. */
     uint64_t piece_elements, gap_elements;
     struct sy_outer_state *outer; /* Updated in place. */
-    struct sy_momentum momentum;  /* For DL_RULE_ORTHOGONAL. */
+    struct sy_momentum momentum;  /* From DL_RULE_ORTHOGONAL on. */
     /* With an integer codec the step is quantized, and `emit_delta` gets its encoded blocks as `emit` gets values. The
      * fragment must have no buffers, and its padding is then stepped like parameters without a gradient. */
-    struct sy_stream_step stream;
+    enum dl_codec delta_codec;
+    struct sy_stream_part *parts; /* Optional: gets the step of each slice, which it takes to repeat the delta. */
     void (*emit_delta)(void *context, uint64_t offset, const uint8_t *encoded, size_t blocks);
     /* Called once for each part of theta_out as soon as it is final and still in the cache: `blocks` blocks from
      * element `offset` on. Any thread of the pool may call it, several at the same time. May be NULL. */
@@ -99,7 +101,19 @@ struct sy_merge_job {
     void *context; /* Passed to these functions. */
 };
 
+/* Where an element of the fragment lies in the job's arrays of parameters. */
+static inline size_t sy_merge_place(const struct sy_merge_job *job, uint64_t offset)
+{
+    return (size_t)(job->piece_elements == 0 ? offset : offset + offset / job->piece_elements * job->gap_elements);
+}
+
+static inline uint64_t sy_slice_blocks(const struct dl_slice *slice)
+{
+    return (slice->count + DL_BLOCK - 1) / DL_BLOCK;
+}
+
 struct sy_merge_stats {
+    struct sy_squares squares;
     double gradient_norm; /* Norm of the merged outer gradient. */
     /* How far the learners agree: the mean cosine between their differences and the merged one, weighted by weight and
      * norm. 1: all point the same way; about 1 / sqrt(M): they are unrelated; 0: all differences are zero. */

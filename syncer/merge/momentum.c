@@ -1,7 +1,9 @@
-/* The schedule of the outer momentum (momentum.h). The constants come from tests/experiment/simulator. */
+/* The schedule of the outer momentum (momentum.h). The constants come from tests/experiment/simulator.py. */
 #include "syncer/merge/momentum.h"
 
 #include <math.h>
+
+#include "common/mem.h"
 
 /* AdamW divides by the gradient noise of one learner, which is sqrt(M) times that of all M together. So the mean of M
  * pushes is about sqrt(M) times shorter than data-parallel training's step, and the gain grows accordingly. */
@@ -22,17 +24,67 @@
 #define UNSCALED_STEPS 1600.0 /* Runs up to this length keep their learning rate. */
 #define STEP_SCALE_MIN 0.4
 
+/* Fine-tuning moves the matrices by a few percent of their L2 norm, and pretraining by more than all of it. */
+#define PRETRAINING_DISTANCE 0.1
+#define LEARNER_STEPS 128u /* The learners' count times the interval, above which they drift too far apart. */
+#define INTERVAL_MIN 4u
+
+/* The schedule of both rules, for a spread of 1 and with the given share of its strength. */
+static struct sy_momentum schedule(const struct sy_momentum_round *round, double share)
+{
+    double elapsed = round->elapsed_steps, horizon = fmin(HORIZON_FIRST + HORIZON_SHARE * elapsed, HORIZON_MAX);
+    double strength =
+        share * fmin((double)round->merges / RAMP_MERGES, 1) * fmin(fmax(1 - round->progress, 0) / FADE_SHARE, 1);
+    return (struct sy_momentum){.boost = strength / (1 + elapsed / BOOST_STEPS),
+                                .gain =
+                                    strength * (GAIN_FIRST + (GAIN_LATER - GAIN_FIRST) * fmin(elapsed / GAIN_STEPS, 1)),
+                                .decay = fmax(exp(-round->steps / horizon), DECAY_MIN)};
+}
+
+static struct sy_momentum with_spread(struct sy_momentum step, double spread)
+{
+    step.boost *= sqrt(spread) - 1;
+    step.gain *= spread;
+    return step;
+}
+
 struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round)
 {
-    double root = sqrt(fmin(fmax(round->learners, 1), LEARNERS_MAX)), elapsed = round->elapsed_steps;
-    double strength = round->orthogonal * fmin((double)round->merges / RAMP_MERGES, 1) *
-                      fmin(fmax(1 - round->progress, 0) / FADE_SHARE, 1);
-    double horizon = fmin(HORIZON_FIRST + HORIZON_SHARE * elapsed, HORIZON_MAX);
-    return (struct sy_momentum){.boost = strength * (sqrt(root) - 1) / (1 + elapsed / BOOST_STEPS),
-                                .gain = strength * root *
-                                        (GAIN_FIRST + (GAIN_LATER - GAIN_FIRST) * fmin(elapsed / GAIN_STEPS, 1)) /
-                                        round->step_scale,
-                                .decay = fmax(exp(-round->steps / horizon), DECAY_MIN)};
+    struct sy_momentum step =
+        with_spread(schedule(round, round->orthogonal), sqrt(fmin(fmax(round->learners, 1), LEARNERS_MAX)));
+    step.gain /= round->step_scale;
+    return step;
+}
+
+struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round)
+{
+    struct sy_momentum step = schedule(round, round->capable * (1 - round->restraint));
+    step.raw = fmax(round->capable - round->orthogonal, 0);
+    return step;
+}
+
+/* Tapes depend on this function, so a change to it is a new merge rule.
+ *
+ * Without orthogonalization, a short outer momentum oscillates with the inner one. Such tensors get four times the
+ * horizon. Such matrices also keep the pushes' own L2 norm, as with radial-directional averaging. */
+struct sy_momentum sy_momentum_fit(struct sy_momentum round, double spread, bool is_matrix)
+{
+    spread = fmin(spread, sqrt(LEARNERS_MAX));
+    struct sy_momentum step = with_spread(round, spread);
+    step.decay += (is_matrix ? round.raw : 1) * (sqrt(sqrt(round.decay)) - round.decay);
+    step.boost = is_matrix ? fmax(step.boost, round.raw * (spread - 1)) : step.boost;
+    return step;
+}
+
+/* Successive pushes are taken for a random walk, which needs no copy of the initial weights. */
+bool sy_momentum_is_pretraining(struct sy_squares squares, double intervals)
+{
+    return squares.pushes * intervals > PRETRAINING_DISTANCE * PRETRAINING_DISTANCE * squares.matrices;
+}
+
+uint32_t sy_interval_for(uint32_t interval, uint32_t learners)
+{
+    return DL_MIN(interval, DL_MAX(LEARNER_STEPS / DL_MAX(learners, 1u), INTERVAL_MIN));
 }
 
 uint8_t sy_step_scale_percent(double run_steps)

@@ -14,22 +14,45 @@
 
 struct sy_momentum { /* All zero: a plain step. */
     double boost, gain, decay;
+    /* DL_RULE_MEASURED: the share of the round's weight whose pushes are not orthogonalized although they could be. */
+    double raw;
     bool drops_residual; /* The step follows a checkpoint, which has no residual (stream.h), and so can be replayed. */
+};
+
+struct sy_squares {  /* Squared L2 norms that a merge has measured in its fragment. */
+    double weights;  /* Of all parameters but buffers. */
+    double matrices; /* Of those that can be orthogonalized, */
+    double pushes;   /* and of the typical push in them. */
 };
 
 struct sy_momentum_round { /* What the schedule depends on. */
     uint64_t merges;       /* Merges of this fragment, including this one. */
     double learners;       /* The effective number in the round: (sum of weights)^2 / sum of squared weights. */
     double orthogonal;     /* The share of the round's weight whose pushes are orthogonalized. */
+    double capable;        /* The share whose learners could orthogonalize. Older ones get the plain mean. */
+    double restraint;      /* See syncer/core/divergence.h. */
     double step_scale;     /* What its learners multiplied their learning rate by: the weighted mean. */
     double steps;          /* That its pushes cover. */
     double elapsed_steps;  /* That a learner has taken since the job began. */
     double progress;       /* The share of the budget that is used. */
 };
 
-struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round);
+struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round); /* For DL_RULE_ORTHOGONAL. */
 
-/* What learners should multiply their learning rate by in a run of so many steps, in percent. The gain makes up for it.
+/* DL_RULE_MEASURED has two stages. The schedule gives a round's boost and gain per unit of spread, without regard to
+ * `learners` and `step_scale`. The merge then fits them to each slice's spread (sample.h), with arithmetic that gives
+ * the same bits everywhere. */
+struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round);
+struct sy_momentum sy_momentum_fit(struct sy_momentum round, double spread, bool is_matrix);
+
+/* Whether learners should orthogonalize from now on: `squares` are those of all fragments, and a learner has taken
+ * `intervals` times the steps of one push. */
+bool sy_momentum_is_pretraining(struct sy_squares squares, double intervals);
+
+/* The interval that so many learners need, if sync.interval is left open and has the value `interval`. */
+uint32_t sy_interval_for(uint32_t interval, uint32_t learners);
+
+/* DL_RULE_ORTHOGONAL: what learners should multiply their learning rate by in a run of so many steps, in percent. The gain makes up for it.
  * Long runs end lower that way, because learners that take smaller steps stray less from the model between merges. */
 uint8_t sy_step_scale_percent(double run_steps);
 

@@ -56,7 +56,7 @@ void sy_stream_apply(const struct sy_stream_step *step, const uint8_t *delta, si
                      float *momentum)
 {
     dl_codec_decode_add(step->codec, delta, blocks, theta);
-    for (size_t first = 0; momentum != NULL && first < blocks; first += BATCH_BLOCKS) {
+    for (size_t first = 0; first < blocks; first += BATCH_BLOCKS) {
         float values[BATCH], *at = momentum + first * DL_BLOCK;
         size_t here = DL_MIN(blocks - first, (size_t)BATCH_BLOCKS);
         dl_codec_decode(step->codec, delta + first * dl_codec_block_bytes(step->codec), here, values);

@@ -21,6 +21,11 @@ struct sy_stream_step {
     float scale, release, decay;
 };
 
+struct sy_stream_part { /* The step of the next `blocks` blocks of a delta. */
+    uint64_t blocks;
+    struct sy_stream_step step;
+};
+
 struct sy_stream_arrays { /* The same `blocks` blocks of each. */
     const float *theta;
     float *momentum, *residual;
@@ -32,7 +37,7 @@ struct sy_stream_step sy_stream_step_of(const struct dl_sync_spec *sync, struct 
 /* Takes the step. `values` holds the outer gradient, and then the new parameters. */
 void sy_stream_encode(const struct sy_stream_step *step, const struct sy_stream_arrays *arrays, float *values,
                       uint8_t *delta);
-/* Repeats the step from its delta. `momentum` may be NULL. */
+/* Repeats the step from its delta. */
 void sy_stream_apply(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,
                      float *momentum);
 

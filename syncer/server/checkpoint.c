@@ -294,6 +294,18 @@ static int64_t interval_ns(const struct sy_server *server)
     return sy_keep_interval(0, most_ns);
 }
 
+static void name_good(struct sy_server *server, uint64_t good_tokens)
+{
+    const struct sy_checkpoints *all = server->checkpoints;
+    char id[SY_CHECKPOINT_ID_MAX] = "";
+    for (uint32_t i = 0; i < all->count; i++) {
+        if (all->durable[i] && all->list[i].tokens <= good_tokens) {
+            sy_checkpoint_id_text(all->list[i].id, id);
+        }
+    }
+    sy_core_set_good_checkpoint(server->core, id);
+}
+
 void sy_checkpoints_tick(struct sy_server *server, const struct sy_core_view *view)
 {
     struct sy_checkpoints *all = server->checkpoints;
@@ -302,6 +314,10 @@ void sy_checkpoints_tick(struct sy_server *server, const struct sy_core_view *vi
     }
     if (view->evaluated) {
         judge_all(server, &view->last_evaluation);
+    }
+    if (view->has_diverged) { /* New checkpoints would displace the good ones. */
+        name_good(server, view->good_tokens);
+        return;
     }
     bool is_training = view->phase == SY_WARMUP || view->phase == SY_TRAINING;
     if (server->options->shard != 0 || server->spec->syncer.checkpoint_seconds <= 0 || !is_training) {

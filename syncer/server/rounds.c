@@ -209,6 +209,9 @@ static void take_done(struct sy_server *server, struct sy_task *task)
         sy_core_on_delta(server->core, task->fragment, task->delta->codec);
         state->deltas[task->version % SY_STREAM_KEPT_MAX] = dl_take(task->delta);
     }
+    if (!task->seed && task->error.rc == DL_OK) {
+        sy_core_on_squares(server->core, task->fragment, task->stats.squares);
+    }
     sy_core_on_committed(server->core, server->now_ns, task->fragment, task->merge_ns, task->commit_ns);
     sy_deltas_keep(state, sy_core_deltas_kept(server->core, task->fragment));
 }

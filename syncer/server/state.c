@@ -149,7 +149,7 @@ static enum dl_rc open_store(struct sy_server *server, struct dl_err *err)
         return DL_OK;
     }
     DL_AUTO_FREE char *spec = NULL;
-    enum dl_rc rc = dl_spec_to_json(server->spec, &spec, err);
+    enum dl_rc rc = dl_spec_to_tape_json(server->spec, &spec, err);
     if (rc != DL_OK) {
         return rc;
     }

@@ -418,8 +418,9 @@ static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_com
                                const struct sy_store_written *written, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?)",
-                            &statement, err);
+    enum dl_rc rc =
+        prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?, ?)",
+                &statement, err);
     if (rc == DL_OK) {
         bind_u64(statement, 1, commit->fragment);
         bind_u64(statement, 2, commit->version);
@@ -435,6 +436,7 @@ static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_com
         bind_u64(statement, 12, written->codec);
         bind_text(statement, 13, written->codec == DL_CODEC_NONE ? "" : written->file);
         bind_u64(statement, 14, commit->momentum.drops_residual);
+        sqlite3_bind_double(statement, 15, commit->momentum.raw);
         rc = run(store, statement, "writing the commit", err);
     }
     return rc;

@@ -38,7 +38,7 @@ struct sy_store_draft {
 
 static bool is_delta(const struct sy_store_draft *draft)
 {
-    return draft->content.step.codec != DL_CODEC_NONE;
+    return draft->content.codec != DL_CODEC_NONE;
 }
 
 /* Small deltas would be mostly padding. */
@@ -68,7 +68,8 @@ static int open_file(struct sy_store_draft *draft)
 static int find_file(struct sy_store_draft *draft)
 {
     const struct sy_store_content *content = &draft->content;
-    uint64_t bytes = draft->offset + padded(draft, content->parameters_bytes) + padded(draft, content->state_bytes);
+    uint64_t bytes = draft->offset + padded(draft, content->parameters_bytes) + padded(draft, content->state_bytes) +
+                     (uint64_t)content->part_count * SY_STORE_PART_BYTES;
     draft->is_new = !sy_store_spares_take(draft->store, bytes, draft->file);
     int fd = draft->is_new ? -1 : open_file(draft);
     if (fd < 0) {
@@ -215,6 +216,27 @@ uint64_t sy_store_parameters_hash(const struct sy_store_draft *draft)
     return dl_content_result(&draft->parameters_hash);
 }
 
+/* Writes the steps behind a delta, and their count and checksum into `header`. */
+static enum dl_rc write_parts(struct sy_store_draft *draft, uint8_t *header, struct dl_err *err)
+{
+    const struct sy_store_content *content = &draft->content;
+    assert(content->part_count > 0);
+    size_t size = (size_t)content->part_count * SY_STORE_PART_BYTES;
+    DL_AUTO_FREE uint8_t *table = malloc(size);
+    if (table == NULL) { /* Treated as an I/O error, so that the caller tries again later. */
+        return dl_err_set(err, DL_EIO, "writing a delta: no memory");
+    }
+    for (size_t i = 0; i < content->part_count; i++) {
+        const struct sy_stream_step *step = &content->parts[i].step;
+        const float factors[] = {step->scale, step->release, step->decay};
+        dl_le_put(table + i * SY_STORE_PART_BYTES, content->parts[i].blocks, 8);
+        memcpy(table + i * SY_STORE_PART_BYTES + 8, factors, sizeof factors);
+    }
+    dl_le_put(header + SY_STORE_STEP_AT + 4, content->part_count, 4);
+    dl_le_put(header + SY_STORE_STEP_AT + 8, dl_hash64(table, size, 0), 8);
+    return write_at(draft, table, size, draft->offset, err);
+}
+
 enum dl_rc sy_store_draft_seal(struct sy_store_draft *draft, struct dl_err *err)
 {
     const struct sy_store_content *content = &draft->content;
@@ -231,9 +253,11 @@ enum dl_rc sy_store_draft_seal(struct sy_store_draft *draft, struct dl_err *err)
     dl_le_put(header + 48, content->state_bytes, 8);
     dl_le_put(header + 56, sy_store_parameters_hash(draft), 8);
     dl_le_put(header + 64, dl_content_result(&draft->state_hash), 8);
-    const float factors[] = {content->step.scale, content->step.release, content->step.decay};
-    dl_le_put(header + SY_STORE_STEP_AT, content->step.codec, 4);
-    memcpy(header + SY_STORE_STEP_AT + 4, factors, sizeof factors);
+    dl_le_put(header + SY_STORE_STEP_AT, content->codec, 4);
+    enum dl_rc rc = is_delta(draft) ? write_parts(draft, header, err) : DL_OK;
+    if (rc != DL_OK) {
+        return rc;
+    }
     dl_le_put(header + SY_STORE_HASH_AT, dl_hash64(header, SY_STORE_HASH_AT, 0), 8);
     return write_at(draft, header, padded(draft, SY_STORE_HEADER_BYTES), 0, err);
 }
@@ -260,7 +284,7 @@ void sy_store_draft_release(struct sy_store_draft *draft, struct sy_store_writte
 {
     memcpy(written->file, draft->file, sizeof written->file);
     written->hash = sy_store_parameters_hash(draft);
-    written->codec = draft->content.step.codec;
+    written->codec = draft->content.codec;
     close(draft->fd);
     free(draft->stage);
     free(draft);

@@ -117,8 +117,8 @@ static enum dl_rc open_link(const struct sy_store_folder *folder, uint32_t fragm
         return dl_err_set(err, DL_ECORRUPT, "%s: the header is damaged", path);
     }
     uint32_t format = dl_le_u32(header + 8);
-    if (format != SY_STORE_FORMAT && format != SY_STORE_DELTA_FORMAT) {
-        return dl_err_set(err, DL_EUNSUPPORTED, "%s has format %" PRIu32 ", this program reads %d and %d", path, format,
+    if (format != SY_STORE_FORMAT && format != SY_STORE_UNIFORM_DELTA_FORMAT && format != SY_STORE_DELTA_FORMAT) {
+        return dl_err_set(err, DL_EUNSUPPORTED, "%s has format %" PRIu32 ", this program reads %d to %d", path, format,
                           SY_STORE_FORMAT, SY_STORE_DELTA_FORMAT);
     }
     if (dl_le_u32(header + 12) != fragment || dl_le_get(header + 16, 8) != link->version ||
@@ -179,6 +179,41 @@ enum dl_rc sy_store_file_read(const struct sy_store_folder *folder, const struct
     return DL_OK;
 }
 
+static struct sy_stream_step step_at(const uint8_t *bytes, enum dl_codec codec)
+{
+    float factors[3];
+    memcpy(factors, bytes, sizeof factors);
+    return (struct sy_stream_step){codec, factors[0], factors[1], factors[2]};
+}
+
+/* Applies a delta part by part, with the steps that follow it in the file. */
+static enum dl_rc apply_parts(const struct sy_store_folder *folder, const struct opened *file, enum dl_codec codec,
+                              const uint8_t *delta, struct sy_chain_target *target, struct dl_err *err)
+{
+    uint64_t blocks = target->parameters_bytes / sizeof(float) / DL_BLOCK, done = 0;
+    uint64_t count = DL_MIN((uint64_t)dl_le_u32(file->header + SY_STORE_STEP_AT + 4), blocks);
+    DL_AUTO_FREE uint8_t *table = malloc(count * SY_STORE_PART_BYTES + 1);
+    if (table == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "reading %s: no memory", file->path);
+    }
+    enum dl_rc rc = read_all(folder, file->fd, table, count * SY_STORE_PART_BYTES, file->path, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    bool is_intact =
+        dl_hash64(table, count * SY_STORE_PART_BYTES, 0) == dl_le_get(file->header + SY_STORE_STEP_AT + 8, 8);
+    for (uint64_t i = 0; is_intact && i < count; i++) {
+        const struct sy_stream_step step = step_at(table + i * SY_STORE_PART_BYTES + 8, codec);
+        uint64_t more = DL_MIN(dl_le_get(table + i * SY_STORE_PART_BYTES, 8), blocks - done), at = done * DL_BLOCK;
+        sy_stream_apply(&step, delta + dl_codec_bytes(codec, at), more, (float *)target->parameters + at,
+                        (float *)target->state + at);
+        done += more;
+    }
+    return done == blocks
+               ? DL_OK
+               : dl_err_set(err, DL_ECORRUPT, "%s: the delta's steps do not match their checksum", file->path);
+}
+
 /* The state of a job with deltas is its momentum, followed by the count of its steps. */
 enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struct sy_chain_link *link,
                                struct sy_chain_target *target, uint64_t *hash, struct dl_err *err)
@@ -199,17 +234,21 @@ enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struc
     if (dl_content_hash(delta, bytes) != dl_le_get(file.header + 64, 8) || (target->state != NULL && !has_momentum)) {
         return dl_err_set(err, DL_ECORRUPT, "%s: the delta does not match its checksum", file.path);
     }
-    float factors[3];
-    memcpy(factors, file.header + SY_STORE_STEP_AT + 4, sizeof factors);
-    const struct sy_stream_step step = {link->codec, factors[0], factors[1], factors[2]};
-    sy_stream_apply(&step, delta, elements / DL_BLOCK, target->parameters, target->state);
+    if (target->state == NULL) {
+        dl_codec_decode_add(link->codec, delta, elements / DL_BLOCK, target->parameters);
+    } else if (dl_le_u32(file.header + 8) == SY_STORE_UNIFORM_DELTA_FORMAT) {
+        const struct sy_stream_step step = step_at(file.header + SY_STORE_STEP_AT + 4, link->codec);
+        sy_stream_apply(&step, delta, elements / DL_BLOCK, target->parameters, target->state);
+    } else {
+        rc = apply_parts(folder, &file, link->codec, delta, target, err);
+    }
     if (target->state != NULL) {
         uint8_t *steps = (uint8_t *)target->state + target->parameters_bytes;
         dl_le_put(steps, dl_le_get(steps, 8) + 1, 8);
     }
     target->delta_bytes += bytes;
     *hash = dl_le_get(file.header + 56, 8);
-    return DL_OK;
+    return rc;
 }
 
 void sy_store_file_remove(struct sy_store *store, const char *name)

@@ -278,6 +278,7 @@ static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoin
     struct sy_store_totals totals = store->totals;
     totals.rounds_merged = to->rounds_merged;
     totals.tokens = to->tokens;
+    totals.divergence = (struct sy_divergence){0};
     /* Evaluations stay as they are here; write_rest sees to them. */
     totals.first_evaluation.known = totals.last_evaluation.known = false;
     enum dl_rc rc = sy_store_db_check_epoch(store, err);

@@ -42,9 +42,10 @@
  * magic "DLCSTATE", format u32, fragment u32, version u64, round u64, epoch u64, bytes of parameters u64, bytes of
  * state u64, dl_content_hash of parameters u64 and of state u64, zeros, XXH3 of all header bytes before it u64.
  *
- * A delta's file has format 4: that header and the encoded delta, without padding. The delta takes the place of the
- * state, the parameters have 0 bytes but their hash, and after the hashes come codec u32 and the three float32 of
- * sy_stream_step.
+ * A delta's file has format 5: that header and the encoded delta, without padding. The delta takes the place of the
+ * state, the parameters have 0 bytes but their hash, and after the hashes come codec u32, the number of parts u32 and
+ * their XXH3 u64. The parts follow the delta, each as blocks u64 and the three float32 of sy_stream_step. Only the
+ * momentum needs them, so exports leave them out. Format 4 has one step for all blocks, right after the codec.
  *
  * Any thread may call these functions; calls are serialised inside. Does I/O. */
 #ifndef SY_STORE_STORE_H
@@ -58,6 +59,7 @@
 #include "common/err.h"
 #include "common/tensor/layout.h"
 #include "common/wire/wire.h"
+#include "syncer/core/divergence.h"
 #include "syncer/core/ledger.h"
 #include "syncer/core/momentum.h"
 #include "syncer/merge/stream.h"
@@ -146,6 +148,8 @@ struct sy_store_totals { /* Counters of the whole job, as of one commit. */
     int64_t wall_ns;                  /* Only read: when the newest version was committed; 0: there is none. */
     uint64_t leaves[SY_STORE_LEAVES]; /* goodbye, preempted, lost, superseded, protocol */
     uint64_t verdicts[DL_VERDICT_COUNT];
+    uint64_t orthogonalizes; /* 1: DL_RULE_MEASURED has begun to ask for orthogonalized pushes. */
+    struct sy_divergence divergence;
     struct sy_store_evaluation first_evaluation, last_evaluation;
 };
 
@@ -173,7 +177,9 @@ struct sy_store_content { /* What a file that is begun will hold. */
     uint32_t fragment;
     uint64_t version, round;
     uint64_t parameters_bytes, state_bytes;
-    struct sy_stream_step step; /* With a codec, the file holds no parameters, and a delta as its state. */
+    enum dl_codec codec;                /* With a codec, the file holds no parameters, and a delta as its state. */
+    const struct sy_stream_part *parts; /* The delta's steps; borrowed until the commit. */
+    uint32_t part_count;
     bool hash_is_given; /* The parameters' hash is not computed from what is appended; sy_store_give_hash tells it. */
 };
 

@@ -7,18 +7,18 @@
 #include "syncer/store/internal.h"
 #include "syncer/store/sql.h"
 
-#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + 11)
+#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + 24)
 
 /* --- counters that have a name ------------------------------------------------------------------------------------ */
 
 struct counter {
     char name[40];
-    uint64_t *value;
+    void *value; /* A uint64_t, or a double whose bits are stored. */
 };
 
 static const char *const leave_names[SY_STORE_LEAVES] = {"goodbye", "preempted", "lost", "superseded", "protocol"};
 
-static void add(struct counter *counters, uint32_t *count, const char *group, const char *name, uint64_t *value)
+static void add(struct counter *counters, uint32_t *count, const char *group, const char *name, void *value)
 {
     snprintf(counters[*count].name, sizeof counters[*count].name, "%s%s", group, name);
     counters[(*count)++].value = value;
@@ -38,6 +38,16 @@ static uint32_t list(struct sy_store_totals *totals, struct counter counters[COU
     add(counters, &count, "", "learners_written", &totals->learners_written);
     add(counters, &count, "", "busy_ns", &totals->busy_ns);
     add(counters, &count, "", "possible_ns", &totals->possible_ns);
+    add(counters, &count, "", "orthogonalizes", &totals->orthogonalizes);
+    add(counters, &count, "divergence.", "syncs", &totals->divergence.syncs);
+    add(counters, &count, "divergence.", "loss", &totals->divergence.loss);
+    add(counters, &count, "divergence.", "first_loss", &totals->divergence.first_loss);
+    add(counters, &count, "divergence.", "reference", &totals->divergence.reference);
+    add(counters, &count, "divergence.", "good_norm", &totals->divergence.good_norm);
+    add(counters, &count, "divergence.", "good_tokens", &totals->divergence.good_tokens);
+    add(counters, &count, "divergence.", "high_syncs", &totals->divergence.high_syncs);
+    add(counters, &count, "divergence.", "growth", &totals->divergence.growth);
+    add(counters, &count, "divergence.", "restraint", &totals->divergence.restraint);
     for (uint32_t i = 0; i < SY_STORE_LEAVES; i++) {
         add(counters, &count, "leaves.", leave_names[i], &totals->leaves[i]);
     }
@@ -57,9 +67,11 @@ static enum dl_rc write_counters(struct sy_store *store, const struct sy_store_t
     AUTO_STATEMENT *statement = NULL;
     enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO counters VALUES(?, ?)", &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
-        if (*to[i].value != *from[i].value) {
+        uint64_t value;
+        memcpy(&value, to[i].value, sizeof value);
+        if (memcmp(&value, from[i].value, sizeof value) != 0) {
             bind_text(statement, 1, to[i].name);
-            bind_u64(statement, 2, *to[i].value);
+            bind_u64(statement, 2, value);
             rc = run(store, statement, "writing counters", err);
         }
     }
@@ -76,7 +88,8 @@ static enum dl_rc read_counters(struct sy_store *store, struct dl_err *err)
     for (; code == SQLITE_ROW; code = sqlite3_step(statement)) {
         for (uint32_t i = 0; i < count; i++) {
             if (strcmp(counters[i].name, (const char *)sqlite3_column_text(statement, 0)) == 0) {
-                *counters[i].value = column_u64(statement, 1);
+                uint64_t value = column_u64(statement, 1);
+                memcpy(counters[i].value, &value, sizeof value);
             }
         }
     }

@@ -183,13 +183,14 @@ static enum dl_rc write_draft(struct sy_pipeline *pipeline, struct sy_task *task
 static enum dl_rc write_delta(struct sy_pipeline *pipeline, const struct sy_task *task, struct sy_store_draft **out,
                               struct dl_err *err)
 {
-    const struct sy_store_content content = {
-        .fragment = task->fragment,
-        .version = task->version,
-        .round = task->round,
-        .step = sy_stream_step_of(&pipeline->options.spec->sync, task->momentum, task->delta_codec),
-        .state_bytes = task->delta->bytes,
-        .hash_is_given = true};
+    const struct sy_store_content content = {.fragment = task->fragment,
+                                             .version = task->version,
+                                             .round = task->round,
+                                             .codec = task->delta_codec,
+                                             .parts = task->parts,
+                                             .part_count = pipeline->layout->fragments[task->fragment].slice_count,
+                                             .state_bytes = task->delta->bytes,
+                                             .hash_is_given = true};
     enum dl_rc rc = sy_store_begin(pipeline->options.store, &content, out, err);
     for (uint64_t done = 0, size = 0; rc == DL_OK && done < task->delta->bytes; done += size) {
         const uint8_t *piece = sy_frames_data(task->delta, done, &size);

@@ -120,21 +120,21 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
     }
     struct sy_outer_state outer = outer_of(pipeline, current);
     float *values = sy_frames_values(task->making);
-    const struct sy_merge_job merge = {
-        .fragment = task->fragment,
-        .pushes = pipeline->pushes,
-        .push_count = task->input_count,
-        .theta = current->theta,
-        .theta_out = values != NULL ? values : pipeline->spare,
-        .piece_elements = sy_frames_piece_elements(task->making),
-        .gap_elements = sy_frames_gap_elements(task->making),
-        .outer = &outer,
-        .momentum = task->momentum,
-        .stream = sy_stream_step_of(&pipeline->options.spec->sync, task->momentum, task->delta_codec),
-        .emit_delta = keep_delta,
-        .emit = values != NULL ? NULL : encode_tile,
-        .ready = tell_ready,
-        .context = task};
+    const struct sy_merge_job merge = {.fragment = task->fragment,
+                                       .pushes = pipeline->pushes,
+                                       .push_count = task->input_count,
+                                       .theta = current->theta,
+                                       .theta_out = values != NULL ? values : pipeline->spare,
+                                       .piece_elements = sy_frames_piece_elements(task->making),
+                                       .gap_elements = sy_frames_gap_elements(task->making),
+                                       .outer = &outer,
+                                       .momentum = task->momentum,
+                                       .delta_codec = task->delta_codec,
+                                       .parts = task->parts,
+                                       .emit_delta = keep_delta,
+                                       .emit = values != NULL ? NULL : encode_tile,
+                                       .ready = tell_ready,
+                                       .context = task};
     enum dl_rc rc = sy_merge_run(pipeline->merge, &pipeline->options.spec->sync, &merge, &task->stats, &task->error);
     if (rc == DL_OK) {
         keep_steps(pipeline, current, outer.steps);
@@ -223,7 +223,8 @@ static enum dl_rc allocate_version(struct sy_pipeline *pipeline, struct sy_task 
     }
     current->residual =
         current->residual != NULL ? current->residual : dl_alloc_aligned(current->padded * sizeof(float));
-    if (current->residual == NULL) {
+    task->parts = calloc(pipeline->layout->fragments[task->fragment].slice_count, sizeof *task->parts);
+    if (current->residual == NULL || task->parts == NULL) {
         return dl_err_set(&task->error, DL_ENOMEM, "a new version of fragment %u: no memory", task->fragment);
     }
     options.codec = task->delta_codec;

@@ -86,6 +86,7 @@ void sy_task_free(struct sy_task *task)
         free(task->participants);
         free(task->members);
         free(task->guard);
+        free(task->parts);
         free(task->record.data);
         free(task);
     }

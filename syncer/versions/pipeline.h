@@ -76,7 +76,8 @@ struct sy_task {
     uint32_t input_count;
     struct sy_task_push *inputs; /* In ascending order of learner ids. */
     struct sy_momentum momentum;
-    enum dl_codec delta_codec; /* DL_CODEC_NONE: the step is exact, and the version is stored whole. */
+    enum dl_codec delta_codec;    /* DL_CODEC_NONE: the step is exact, and the version is stored whole. */
+    struct sy_stream_part *parts; /* The delta's step in each slice; freed with the task. */
     struct sy_store_totals totals;
     struct sy_store_member *members; /* Learners' counters that are committed with the round; freed with the task. */
     uint32_t member_count;

@@ -6,6 +6,7 @@ import sqlite3
 import types
 
 from lib.ensemble import check, main
+from lib.merge_rule import use_rule_3
 from lib.warm import WarmJob
 
 # isort: split
@@ -97,6 +98,8 @@ def test_a_long_job_scales_the_steps_and_raises_the_gain(build):
     gains = []
     for passes_optimizer, expected in ((True, 0.004), (False, 0.01)):
         with WarmJob(build, learners=1) as job:
+            use_rule_3(job)
+            job.start_syncers()
             job.fork_learner("learner", 0, lambda passes=passes_optimizer: train(passes))
             moved = job.result("learner.0")
             check(abs(moved / expected - 1) < 0.05, f"a step moved the bias by {moved}")

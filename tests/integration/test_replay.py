@@ -16,6 +16,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.client import content_hash, hash64  # noqa: E402
 from lib.durable import FILE_BLOCK_BYTES, note_figures  # noqa: E402
 from lib.ensemble import TEXT, Ensemble, check, main, manifest, stretched  # noqa: E402
+from lib.merge_rule import use_rule_3
 from lib.relay import Relay  # noqa: E402
 
 STEP_TOKENS = 4 * 32
@@ -377,20 +378,27 @@ def check_two_bits(build, rule, more_than):
         check(replay(e, "--verify-only")["replayMismatches"] == 0, "the kept pushes give other versions")
 
 
-def test_the_default_rule_with_a_small_model(build):
+def test_the_default_rule_with_a_small_model(build, is_rule_3=False):
     """The syncer chooses fewer fragments, and finds them again after a restart."""
     spec = job()
     del spec["spec"]["sync"]["fragments"]
     with Ensemble(build, spec) as e:
+        if is_rule_3:
+            use_rule_3(e)
         record(e, 2, ["kill", "restart"], every_rounds=10, rounds=60, seed=2)
         result = replay(e)
         made = rows(e, "select count(*) from commits where round > 0")[0][0]
         check(result["replayMismatches"] == 0 and result["replayedRounds"] == made, f"{result}, {made} rounds")
         check(rows(e, "select kind, fragments < 24 from layout") == [(3, 1)], "tensors are split")
         scales = rows(e, "select distinct a from entries where kind = 'scale'")
-        check(scales == [(40,)], f"the steps were scaled to {scales} percent")
+        check(scales == ([(40,)] if is_rule_3 else []), f"the steps were scaled to {scales} percent")
         check(rows(e, "select 1 from entries where text like 'int_ orthogonal'"), "no push was orthogonalized")
-        check(rows(e, "select max(gain) from commits")[0][0] > 3, "the momentum does not make up for the scale")
+        gain, raw = rows(e, "select max(gain), max(raw) from commits")[0]
+        check(gain > 3 and raw == 0 if is_rule_3 else 1 < gain <= 1.65 and raw == 1, f"gain {gain}, raw share {raw}")
+
+
+def test_a_stored_job_keeps_rule_3_and_its_step_scale(build):
+    test_the_default_rule_with_a_small_model(build, is_rule_3=True)
 
 
 def test_forms_that_wait(build):
@@ -417,4 +425,5 @@ def test_work_in_the_background(build):
 if __name__ == "__main__":
     main([test_faulty_run_replays_to_the_bit, test_two_shards_rebase_and_bf16, test_forms_that_wait,
           test_two_bits_both_ways, test_from_a_checkpoint, test_what_cannot_be_executed_says_why,
-          test_work_in_the_background, test_the_default_rule_with_a_small_model])
+          test_work_in_the_background, test_the_default_rule_with_a_small_model,
+          test_a_stored_job_keeps_rule_3_and_its_step_scale])

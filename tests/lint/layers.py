@@ -56,7 +56,7 @@ MAY = {
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
 ORDER = {
     "syncer/core": [
-        "gap", "tuner", "load", "guard", "ledger", "core",
+        "gap", "tuner", "load", "guard", "divergence", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
         "cycle", "exchange", "updates", "stream", "peers",
         "claims", "stall", "work", "leases", "losses", "batches",

@@ -2,6 +2,7 @@
 #include <math.h>
 #include <stdio.h>
 
+#include "common/spec/recorded.h"
 #include "common/spec/rule.h"
 #include "tests/unit/merge_world.h"
 
@@ -22,8 +23,8 @@ static void test_explicit_fields_win(void)
         const char *sync;
         enum dl_merge_rule rule;
     } cases[] = {
-        {"", DL_RULE_ORTHOGONAL},
-        {"interval: 96, compression: int2, merge: {method: mean}", DL_RULE_ORTHOGONAL},
+        {"", DL_RULE_MEASURED},
+        {"interval: 96, compression: int2, merge: {method: mean}", DL_RULE_MEASURED},
         {"outerOptimizer: {type: sgd}", DL_RULE_IDLE_EXPERTS},
         {"merge: {method: rda}", DL_RULE_IDLE_EXPERTS},
         {"mode: synchronous", DL_RULE_IDLE_EXPERTS},
@@ -34,7 +35,7 @@ static void test_explicit_fields_win(void)
         DL_AUTO_FREE char *json = NULL;
         CU_ASSERT_EQUAL_FATAL(dl_spec_to_json(spec, &json, &err), DL_OK);
         CU_ASSERT_EQUAL_FATAL(dl_spec_parse(json, strlen(json), "again", &again, NULL, &err), DL_OK);
-        bool is_new = cases[i].rule == DL_RULE_ORTHOGONAL;
+        bool is_new = cases[i].rule == DL_RULE_MEASURED;
         CU_ASSERT(spec->sync.rule == cases[i].rule && again->sync.rule == cases[i].rule);
         CU_ASSERT_EQUAL(strstr(json, DL_RULE_ANNOTATION) != NULL, is_new);
         CU_ASSERT_EQUAL(strstr(json, "\"type\":\"sgd\"") == NULL, is_new);
@@ -47,8 +48,28 @@ static void test_explicit_fields_win(void)
 static void test_a_later_rule_is_refused(void)
 {
     struct dl_err err;
-    CU_ASSERT_PTR_NULL(job(", annotations: {" DL_RULE_ANNOTATION ": '4'}", "", &err));
+    CU_ASSERT_PTR_NULL(job(", annotations: {" DL_RULE_ANNOTATION ": '5'}", "", &err));
     CU_ASSERT_PTR_NOT_NULL(strstr(err.text, "use the version that created the job"));
+}
+
+/* Older learners refuse a rule that they do not know, and a changed job file would restart the pods. */
+static void test_only_the_tape_names_the_measured_rule(void)
+{
+    for (enum dl_merge_rule rule = DL_RULE_ORTHOGONAL; rule <= DL_RULE_MEASURED; rule++) {
+        struct dl_err err;
+        struct dl_spec *spec = must(job("", "", &err)), *resumed = must(job("", "", &err)), *stored = NULL;
+        DL_AUTO_FREE char *shared = NULL, *taped = NULL;
+        spec->sync.rule = rule;
+        CU_ASSERT_EQUAL_FATAL(dl_spec_to_json(spec, &shared, &err), DL_OK);
+        CU_ASSERT_PTR_NOT_NULL(strstr(shared, DL_RULE_ANNOTATION "\":\"3\""));
+        CU_ASSERT_EQUAL_FATAL(dl_spec_to_tape_json(spec, &taped, &err), DL_OK);
+        CU_ASSERT_EQUAL_FATAL(dl_spec_parse_recorded(taped, strlen(taped), "tape", &stored, &err), DL_OK);
+        CU_ASSERT_EQUAL(dl_rule_adopt(resumed, stored, &err), DL_OK);
+        CU_ASSERT(stored->sync.rule == rule && resumed->sync.rule == rule);
+        dl_spec_free(spec);
+        dl_spec_free(resumed);
+        dl_spec_free(stored);
+    }
 }
 
 static void test_a_restored_job_keeps_its_rule(void)
@@ -138,6 +159,7 @@ static void test_the_schedule(void)
 UNIT_MAIN("rule", {"explicit fields win", test_explicit_fields_win},
           {"a later rule is refused", test_a_later_rule_is_refused},
           {"a restored job keeps its rule", test_a_restored_job_keeps_its_rule},
+          {"only the tape names the measured rule", test_only_the_tape_names_the_measured_rule},
           {"small tensors stay whole", test_small_tensors_stay_whole},
           {"a push is applied as often as the gains say", test_a_push_is_applied_as_often_as_the_gains_say},
           {"the schedule", test_the_schedule})

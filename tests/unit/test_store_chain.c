@@ -7,6 +7,8 @@
 #define VERSIONS 12
 
 static const struct sy_stream_step step = {.codec = DL_CODEC_INT4, .scale = 1.5f, .release = 0.3f, .decay = 0.8f};
+static const struct sy_stream_part parts[] = {{1, {DL_CODEC_INT4, 1.5f, 0.3f, 0.8f}},
+                                              {BLOCKS - 1, {DL_CODEC_INT4, 2.5f, 0.1f, 0.95f}}};
 
 struct model {
     float theta[ELEMENTS], momentum[STATE_BYTES / sizeof(float)];
@@ -24,11 +26,14 @@ static void draw(uint64_t version, float *gradient)
     }
 }
 
-static void advance(struct model *model, const struct sy_stream_step *with, uint64_t version)
+static void advance(struct model *model, const struct sy_stream_part *with, size_t count, uint64_t version)
 {
     float values[ELEMENTS];
     draw(version, values);
-    sy_stream_encode(with, &(struct sy_stream_arrays){model->theta, model->momentum, residual, BLOCKS}, values, delta);
+    for (size_t i = 0, at = 0; i < count; at += with[i++].blocks * DL_BLOCK) {
+        const struct sy_stream_arrays arrays = {model->theta + at, model->momentum + at, residual + at, with[i].blocks};
+        sy_stream_encode(&with[i].step, &arrays, values + at, delta + dl_codec_bytes(with[i].step.codec, at));
+    }
     memcpy(model->theta, values, sizeof values);
 }
 
@@ -44,7 +49,7 @@ static void test_quantization_errors_do_not_add_up(void)
         for (uint64_t version = 1; version <= 400; version++) {
             float gradient[ELEMENTS];
             draw(version, gradient);
-            advance(&model, &with, version);
+            advance(&model, &(struct sy_stream_part){BLOCKS, with}, 1, version);
             sy_stream_apply(&with, delta, BLOCKS, follower.theta, follower.momentum);
             for (size_t i = 0; i < ELEMENTS; i++) {
                 exact.theta[i] -= with.scale * gradient[i] + with.release * exact.momentum[i];
@@ -64,7 +69,9 @@ static struct sy_store_draft *draft_of(struct sy_store *store, uint64_t version,
     struct sy_store_content content = {.version = version, .round = version, .hash_is_given = is_delta};
     content.parameters_bytes = is_delta ? 0 : sizeof model->theta;
     content.state_bytes = is_delta ? dl_codec_bytes(step.codec, ELEMENTS) : sizeof model->momentum;
-    content.step = is_delta ? step : (struct sy_stream_step){0};
+    content.codec = is_delta ? step.codec : DL_CODEC_NONE;
+    content.parts = parts;
+    content.part_count = is_delta ? DL_COUNT_OF(parts) : 0;
     struct sy_store_draft *draft = NULL;
     struct dl_err err;
     CU_ASSERT_EQUAL_FATAL(sy_store_begin(store, &content, &draft, &err), DL_OK);
@@ -87,7 +94,7 @@ static struct sy_store *write_history(void)
     struct sy_store *store = reopen(NULL);
     for (uint64_t version = 1; version <= VERSIONS; version++) {
         history[version] = history[version - 1];
-        advance(&history[version], &step, version);
+        advance(&history[version], parts, DL_COUNT_OF(parts), version);
         memcpy(&history[version].momentum[ELEMENTS], &version, sizeof version); /* The count of outer steps. */
         struct sy_store_commit what = {.version = version, .round = version};
         what.draft = draft_of(store, version, version > 1);
@@ -116,7 +123,7 @@ static void test_kept_versions_are_read_to_the_bit(void)
     remove_dir();
 }
 
-static void damage(const struct sy_store *store, uint64_t version, bool is_delta)
+static void damage(const struct sy_store *store, uint64_t version, off_t offset)
 {
     SY_AUTO_CHAIN chain = {0};
     struct dl_err err;
@@ -124,17 +131,19 @@ static void damage(const struct sy_store *store, uint64_t version, bool is_delta
     CU_ASSERT_EQUAL_FATAL(sy_chain_find(store->db, 0, version, 0, &chain, &err), DL_OK);
     sy_store_file_path(store, chain.links[chain.count - 1].file, path);
     DL_AUTO_FD int fd = open(path, O_WRONLY | O_CLOEXEC);
-    CU_ASSERT_EQUAL(pwrite(fd, "damage", 6, is_delta ? SY_STORE_HEADER_BYTES : SY_STORE_BLOCK_BYTES), 6);
+    CU_ASSERT_EQUAL(pwrite(fd, "damage", 6, offset), 6);
 }
 
 static void test_damage_loses_as_little_as_it_can(void)
 {
-    static const struct {
+    const off_t steps_at = SY_STORE_HEADER_BYTES + (off_t)dl_codec_bytes(step.codec, ELEMENTS) + 8;
+    const struct {
         uint64_t damaged, survives;
-    } rows[] = {{9, VERSIONS}, {11, 10}};
+        off_t offset;
+    } rows[] = {{9, VERSIONS, SY_STORE_BLOCK_BYTES}, {11, 10, SY_STORE_HEADER_BYTES}, {11, 10, steps_at}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
         struct sy_store *store = write_history();
-        damage(store, rows[i].damaged, rows[i].damaged != 9);
+        damage(store, rows[i].damaged, rows[i].offset);
         struct model read = {0};
         struct sy_store_version found;
         struct dl_err err;

@@ -135,7 +135,7 @@ struct diloco_info {        /* After a step or a join. */
     uint32_t settings_changes; /* Grows when the job's owner has changed its settings: call diloco_setting again. */
     /* Tells this run from others of the same job name, and changes with a restore from a bucket. 0: unknown. */
     uint64_t run;
-    /* In long runs the job asks for smaller inner steps, and makes up for them with its momentum. A trainer that
+    /* A long job of merge rule 3 asks for smaller inner steps, and makes up for them with its momentum. A trainer that
      * multiplies its learning rate by this factor, at most 1, says so with diloco_scale_steps. Optional. */
     double step_scale;
 };

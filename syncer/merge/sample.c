@@ -1,0 +1,68 @@
+/* Measures pushes and parameters on a sample of a slice's blocks (sample.h). */
+#include "syncer/merge/sample.h"
+
+#include <math.h>
+#include <string.h>
+
+#include "common/mem.h"
+#include "common/tensor/codec.h"
+
+struct block {
+    uint64_t offset; /* In the fragment. */
+    size_t elements; /* Without the padding at the slice's end. */
+};
+
+static uint64_t sample_count(const struct dl_slice *slice)
+{
+    return DL_MIN(sy_slice_blocks(slice), (uint64_t)SY_SAMPLE_BLOCKS);
+}
+
+static struct block sampled(const struct dl_slice *slice, uint64_t i)
+{
+    uint64_t within = i * sy_slice_blocks(slice) / sample_count(slice) * DL_BLOCK;
+    return (struct block){slice->fragment_offset + within, (size_t)DL_MIN(slice->count - within, (uint64_t)DL_BLOCK)};
+}
+
+static double block_squares(const float *values)
+{
+    return dl_codec_sum_squares(DL_CODEC_NONE, (const uint8_t *)values, 1, 0);
+}
+
+double sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors)
+{
+    double weights = 0, weight_squares = 0, push_squares = 0, mean_squares = 0;
+    for (uint32_t m = 0; m < job->push_count; m++) {
+        weights += job->pushes[m].weight;
+    }
+    for (uint32_t m = 0; m < job->push_count; m++) {
+        weight_squares += job->pushes[m].weight / weights * (job->pushes[m].weight / weights);
+    }
+    for (uint64_t i = 0; weight_squares < 1 && i < sample_count(slice); i++) {
+        const struct block block = sampled(slice, i);
+        float values[DL_BLOCK], mean[DL_BLOCK] = {0};
+        for (uint32_t m = 0; m < job->push_count; m++) {
+            const struct sy_push *push = &job->pushes[m];
+            if (factors[m] == 0) {
+                continue;
+            }
+            dl_codec_decode(push->codec, push->encoded + dl_codec_bytes(push->codec, block.offset), 1, values);
+            memset(values + block.elements, 0, (DL_BLOCK - block.elements) * sizeof *values);
+            for (size_t k = 0; k < DL_BLOCK; k++) {
+                mean[k] += factors[m] * values[k];
+            }
+            /* The factor is the weight times the share that clipping leaves, and only that share is squared. */
+            push_squares += (double)factors[m] * (double)factors[m] / (push->weight / weights) * block_squares(values);
+        }
+        mean_squares += block_squares(mean);
+    }
+    return push_squares > 0 ? sqrt(fmax(fmin(push_squares / mean_squares, 1 / weight_squares), 1)) : 1;
+}
+
+double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slice *slice)
+{
+    double squares = 0;
+    for (uint64_t i = 0; i < sample_count(slice); i++) {
+        squares += block_squares(job->theta + sy_merge_place(job, sampled(slice, i).offset));
+    }
+    return squares * (double)sy_slice_blocks(slice) / (double)sample_count(slice);
+}

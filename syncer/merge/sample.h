@@ -1,0 +1,22 @@
+/* sy_sample: estimates the norms in one slice of a merge from evenly spaced blocks.
+ *
+ * The step of DL_RULE_MEASURED depends on the norm of the merged gradient, so it needs that norm first. A sample spares
+ * the merge a second pass over the pushes. A slice of up to SY_SAMPLE_BLOCKS blocks is measured whole.
+ *
+ * Pure; any thread; no allocation. Equal inputs give equal bits on every instruction set, which replay relies on. */
+#ifndef DL_SYNCER_MERGE_SAMPLE_H
+#define DL_SYNCER_MERGE_SAMPLE_H
+
+#include "syncer/merge/merge.h"
+
+#define SY_SAMPLE_BLOCKS 256
+
+/* Returns sqrt(sum w |q|^2 / |sum w q|^2) for the pushes q with the normalized weights w: 1 if they are equal, and
+ * sqrt(M) if M of equal weight are unrelated. It is clamped to that range, so that pushes which cancel each other
+ * cannot raise the gain. `factors` are those of the weighted mean, with clipping. */
+double sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors);
+
+/* Returns the sum of squares of the slice's parameters before the merge. */
+double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slice *slice);
+
+#endif

@@ -1,0 +1,48 @@
+#!/usr/bin/env python3
+"""A job whose model diverges ends as Failed, and names a checkpoint that it can continue from."""
+import json
+import os
+import pathlib
+import re
+import subprocess
+import tempfile
+
+from lib.ensemble import TEXT, check, corpus, main, manifest
+from lib.patience import stretched
+
+STEP_TOKENS = 2 * 4 * 32
+INNER = {"learningRate": 0.02, "decaySteps": 2000}
+
+
+def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build):
+    os.environ["DILOCO_STEP_SECONDS"] = "0.01"  # So that there is time for checkpoints.
+    with tempfile.TemporaryDirectory() as name:
+        folder = pathlib.Path(name)
+        corpus(folder / TEXT)
+
+        def diloco(*arguments, code=0):
+            done = subprocess.run([pathlib.Path(build).resolve() / "bin" / "diloco", *arguments], cwd=folder, text=True,
+                                  capture_output=True, timeout=stretched(120), check=False)
+            check(done.returncode == code, f"{arguments}: exit code {done.returncode}\n{done.stdout}{done.stderr}")
+            return done.stdout + done.stderr
+
+        def train(steps, outer_rate, *arguments, code=0):
+            job = manifest(TEXT, training={"tokenBudget": steps * STEP_TOKENS, "innerOptimizer": INNER},
+                           sync={"outerOptimizer": {"learningRate": outer_rate}}, syncer={"checkpointSeconds": 0.5})
+            (folder / "job.yaml").write_text(json.dumps(job))
+            return diloco("run", "job.yaml", "--no-tty", *arguments, code=code)
+
+        def final_loss():
+            return json.loads((folder / "run/final/evaluations.jsonl").read_text().splitlines()[-1])["loss"]
+
+        train(200, 1, "--dir", "run")
+        before = final_loss()
+        output = train(400, 10, "--resume", "run", code=1)
+        named = re.search(r"the model has diverged: .* roll back to checkpoint ([\w.-]*\w)", output)
+        check(named, output)
+        train(400, 1, "--resume", "run", "--checkpoint", named[1])
+        check(final_loss() < before, f"the loss is {final_loss()} after the rollback, and was {before}")
+
+
+if __name__ == "__main__":
+    main([test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint])

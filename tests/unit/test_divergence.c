@@ -1,0 +1,75 @@
+/* Tests which courses of the loss restrain the outer step, and which fail a job. */
+#include "syncer/core/divergence.h"
+
+#include <math.h>
+
+#include "common/mem.h"
+#include "tests/unit/unit.h"
+
+#define FRAGMENTS 4
+
+struct stage { /* Loss and norm move linearly to these values. */
+    uint32_t syncs;
+    double loss, norm;
+};
+
+/* Begins at a loss of `first` and a norm of 1. Returns the largest restraint. */
+static double follow(struct sy_divergence *state, double first, const struct stage *stages, size_t count)
+{
+    struct stage from = {0, first, 1};
+    double restraint = 0;
+    uint64_t tokens = 0;
+    for (size_t s = 0; s < count; from = stages[s++]) {
+        for (uint32_t i = 1; i <= stages[s].syncs * FRAGMENTS; i++) {
+            double share = (double)i / (stages[s].syncs * FRAGMENTS);
+            sy_divergence_observe(
+                state, &(struct sy_divergence_merge){.loss = from.loss + share * (stages[s].loss - from.loss),
+                                                     .norm = from.norm + share * (stages[s].norm - from.norm),
+                                                     .tokens = ++tokens,
+                                                     .fragments = FRAGMENTS});
+            restraint = fmax(restraint, state->restraint);
+        }
+    }
+    return restraint;
+}
+
+static void test_only_an_explosion_counts_as_diverged(void)
+{
+    static const struct {
+        double first;
+        struct stage stages[3];
+        bool is_restrained, has_diverged;
+    } rows[] = {
+        {5, {{20, 2, 8}, {500, 1.5, 20}}, false, false},                /* Pretraining grows the weights. */
+        {-1, {{300, -3, 2}}, false, false},                             /* The loss is negative. */
+        {5, {{100, 1.5, 4}, {1, 1.9, 4}, {100, 1.4, 5}}, false, false}, /* The rate restarts. */
+        {2, {{50, 1, 2}, {1, 6, 2}, {500, 4, 12}}, true, false},        /* Harder data. */
+        {0.7, {{3000, 30, 12}}, true, false},                           /* A GAN, or values that grow. */
+        {5, {{50, 2, 4}, {10, 90, 40}, {400, 2, 40}}, true, false},     /* It has recovered. */
+        {5, {{50, 2, 4}, {10, 90, 40}, {500, 60, 30}}, true, true},
+        {5, {{12, 1e10, 1e6}}, true, true}, /* From the first rounds on. */
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        struct sy_divergence state = {0};
+        CU_ASSERT_EQUAL(follow(&state, rows[i].first, rows[i].stages, 3) == 1, rows[i].is_restrained);
+        CU_ASSERT_EQUAL(sy_divergence_is_plain(&state), rows[i].has_diverged);
+    }
+}
+
+static void test_the_full_step_returns_if_it_was_not_the_cause(void)
+{
+    struct sy_divergence state = {0};
+    CU_ASSERT_EQUAL(follow(&state, 2, (const struct stage[]){{50, 1, 2}, {1, 6, 2}, {80, 6, 2}}, 3), 1);
+    CU_ASSERT_EQUAL(state.restraint, 0);
+}
+
+static void test_good_tokens_end_where_the_rise_began(void)
+{
+    struct sy_divergence state = {0};
+    (void)follow(&state, 5, (const struct stage[]){{50, 2, 4}, {10, 90, 40}, {100, 60, 30}}, 3);
+    CU_ASSERT_EQUAL(state.good_tokens, 50 * FRAGMENTS);
+}
+
+UNIT_MAIN("divergence", {"only an explosion counts as diverged", test_only_an_explosion_counts_as_diverged},
+          {"the full step returns if it was not the cause", test_the_full_step_returns_if_it_was_not_the_cause},
+          {"good tokens end where the rise began", test_good_tokens_end_where_the_rise_began})

@@ -1,0 +1,104 @@
+/* Tests DL_RULE_MEASURED: the gain of each slice, when learners orthogonalize, and the interval for many learners. */
+#include <math.h>
+
+#include "syncer/merge/sample.h"
+#include "tests/unit/merge_world.h"
+
+static const struct sy_momentum unit = {.boost = 0.5, .gain = 1.25, .decay = 0.4096};
+
+/* Four pushes that are equal in the slice "attention", opposed in "square", and unrelated in the others. */
+static void merge_four(struct world *world, struct sy_stream_part *parts)
+{
+    world->sync.rule = DL_RULE_MEASURED;
+    world->sync.merge.method = world->sync.merge.embedding = DL_MERGE_MEAN;
+    for (uint32_t m = 0; m < 4; m++) {
+        uint64_t own = 1000 + m, shared = 1;
+        for (uint32_t s = 0; s < SLICES; s++) {
+            const struct dl_slice *slice = &world->layout->slices[s];
+            for (uint64_t i = 0; i < slice->count; i++) {
+                float value = noise(slice->tensor == 1 || slice->tensor == 3 ? &shared : &own);
+                world->scratch[slice->fragment_offset + i] = slice->tensor == 3 && m % 2 == 1 ? -value : value;
+            }
+        }
+        set_push(world, m, DL_CODEC_NONE, 3, world->scratch);
+    }
+    world->job.push_count = 4;
+    world->job.momentum = unit;
+    world->job.parts = parts;
+    CU_ASSERT_EQUAL_FATAL(sy_merge_run(world->merge, &world->sync, &world->job, &world->stats, NULL), DL_OK);
+}
+
+static void test_each_tensor_gets_the_gain_of_its_own_spread(void)
+{
+    static const double spreads[] = {2, 1, 2, 2, 2}, decays[] = {0.8, 0.4096, 0.8, 0.4096, 0.4096};
+    struct world world;
+    struct sy_stream_part parts[SLICES];
+    world_init(&world);
+    merge_four(&world, parts);
+    uint64_t blocks = 0;
+    for (uint32_t s = 0; s < SLICES; s++) {
+        const struct dl_slice *slice = &world.layout->slices[s];
+        const struct sy_stream_step *step = &parts[s].step;
+        double spread = (double)step->release / (unit.gain * (1 - (double)step->decay));
+        CU_ASSERT_DOUBLE_EQUAL(spread, spreads[slice->tensor], slice->count < DL_BLOCK ? 0.3 : 0.05);
+        CU_ASSERT(spread < 2.0001);
+        CU_ASSERT_DOUBLE_EQUAL(step->decay, decays[slice->tensor], 1e-6);
+        uint64_t at = slice->fragment_offset + 5;
+        double mean =
+            (double)(world.deltas[0][at] + world.deltas[1][at] + world.deltas[2][at] + world.deltas[3][at]) / 4;
+        CU_ASSERT_DOUBLE_EQUAL(world.theta[at] - world.theta_out[at], (double)step->scale * mean, 1e-5);
+        CU_ASSERT_EQUAL(slice->fragment_offset, blocks * DL_BLOCK);
+        blocks += parts[s].blocks;
+    }
+    CU_ASSERT_EQUAL(blocks * DL_BLOCK, world.padded);
+    world_release(&world);
+}
+
+static void test_a_large_slice_is_sampled_from_end_to_end(void)
+{
+    const struct dl_slice slice = {.count = 10 * SY_SAMPLE_BLOCKS * DL_BLOCK};
+    DL_AUTO_FREE float *theta = floats(slice.count);
+    for (uint64_t i = slice.count / 2; i < slice.count; i++) {
+        theta[i] = 2;
+    }
+    CU_ASSERT_DOUBLE_EQUAL(sy_sample_parameters(&(struct sy_merge_job){.theta = theta}, &slice),
+                           2.0 * (double)slice.count, 1);
+}
+
+static void test_matrices_that_are_not_orthogonalized_keep_their_norm(void)
+{
+    struct sy_momentum_round round = {.merges = 100, .capable = 1, .steps = 24, .elapsed_steps = 2700, .progress = 0.5};
+    struct sy_momentum step = sy_momentum_fit(sy_momentum_schedule_measured(&round), 2, true);
+    CU_ASSERT_DOUBLE_EQUAL(step.boost, 1, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.gain, 3.3, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.decay, exp(-6.0 / 106), 1e-9);
+    round.restraint = 1;
+    step = sy_momentum_fit(sy_momentum_schedule_measured(&round), 2, true);
+    CU_ASSERT(step.gain == 0 && step.boost == 1);
+    step = sy_momentum_fit((struct sy_momentum){0}, 2, true); /* The last round. */
+    CU_ASSERT(step.gain == 0 && step.boost == 0 && step.decay == 0);
+}
+
+static void test_only_weights_that_move_far_are_orthogonalized(void)
+{
+    const struct sy_squares one_percent = {.matrices = 1e4, .pushes = 1};
+    CU_ASSERT_FALSE(sy_momentum_is_pretraining(one_percent, 25));
+    CU_ASSERT_TRUE(sy_momentum_is_pretraining(one_percent, 2500));
+    CU_ASSERT_FALSE(sy_momentum_is_pretraining((struct sy_squares){0}, 2500));
+}
+
+static void test_many_learners_sync_more_often(void)
+{
+    static const uint32_t learners[] = {0, 4, 8, 16, 32, 1000}, intervals[] = {24, 24, 16, 8, 4, 4};
+    for (size_t i = 0; i < DL_COUNT_OF(learners); i++) {
+        CU_ASSERT_EQUAL(sy_interval_for(24, learners[i]), intervals[i]);
+    }
+}
+
+UNIT_MAIN("measured_rule",
+          {"each tensor gets the gain of its own spread", test_each_tensor_gets_the_gain_of_its_own_spread},
+          {"a large slice is sampled from end to end", test_a_large_slice_is_sampled_from_end_to_end},
+          {"matrices that are not orthogonalized keep their norm",
+           test_matrices_that_are_not_orthogonalized_keep_their_norm},
+          {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
+          {"many learners sync more often", test_many_learners_sync_more_often})
