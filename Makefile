@@ -371,7 +371,7 @@ bench-operator:
 	@/usr/bin/python3 tests/cluster/bench/run_operator.py --build $(BUILD) $(if $(YARDSTICK),--yardstick)
 
 experiment experiment-long:
-	@tests/deps.sh build demo test $(if $(filter %-long,$@),vision)
+	@tests/deps.sh build demo test vision
 	@$(MAKE) -s --no-print-directory -j$$(nproc) programs library
 	@/usr/bin/python3 tests/experiment/experiment.py --build $(BUILD) --plan $(if $(filter %-long,$@),long --resume,quick)
 

@@ -19,8 +19,9 @@ from modes import Mode
 SCAVENGING = ((0.2, 0.45), (0.6, 0.85))
 
 
-def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None] = lambda _: None) -> dict[str, Any]:
-    """Wait until the job has ended, and return what its syncer counted."""
+def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None] = lambda _: None,
+          share: float = 1) -> dict[str, Any]:
+    """Wait until the job has ended with at least `share` of its budget, and return what its syncer counted."""
     first_step = ended = time.monotonic()
     deadline = first_step + limit
     status = ensemble.status()
@@ -34,7 +35,7 @@ def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None]
         first_step = first_step if status["tokens"] else time.monotonic()
         on_progress(status["tokens"] / status["tokenBudget"])
         time.sleep(0.5)
-    check(status["tokens"] >= status["tokenBudget"], f"the job ended early: {status['message']}")
+    check(status["tokens"] >= share * status["tokenBudget"], f"the job ended early: {status['message']}")
     return {"seconds": ended - first_step, "tokens": status["tokens"], "furthest_step": status["step"],
             "syncs": status["round"] / len(status["fragments"]), "parameters": status["parameters"],
             "bytes": status["bytesIn"] + status["bytesOut"], "merged": status["tokensMerged"] / status["tokens"],

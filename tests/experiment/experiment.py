@@ -132,6 +132,14 @@ class Experiment:
         return row
 
 
+def worst_over_plain(rows: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the figure for the task on which the default outer step compares worst with the plain one, if any ran."""
+    ratios = {mode.plain_of: rows[mode.plain_of]["value"] / rows[name]["value"] for name, mode in MODES.items()
+              if name in rows and mode.plain_of in rows}
+    return [{"name": "val_loss_worst_over_plain", "value": max(ratios.values()), "unit": "ratio", "ratios": ratios}
+            ] if ratios else []
+
+
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--build", default="build/release")
@@ -170,7 +178,8 @@ def main() -> None:
         ratio = f", {row['ratio']:.3f} of {row['ratio_to']}" if "ratio" in row else ""
         print(f"{row['name']}: {row['value']:.4f}{ratio}, {row['bytes_per_token']:.0f} bytes per token", flush=True)
         rows = kept | experiment.rows
-        options.out.write_text(json.dumps([rows[mode] for mode in MODES if mode in rows], indent=1) + "\n")
+        figures = [rows[mode] for mode in MODES if mode in rows] + worst_over_plain(rows)
+        options.out.write_text(json.dumps(figures, indent=1) + "\n")
 
 
 if __name__ == "__main__":

@@ -111,13 +111,12 @@ def lie(attack, honest, last, theta, name, number):
 ATTACKS = ["huge", "long", "flip", "flip19", "zeros", "drift", "pull", "lean", "faster"]
 
 
-def merge(pushes, name, trust):
-    """As syncer/merge/merge.c: the weighted mean of the clipped pushes."""
-    weights = np.array([push.weight for push, _ in pushes])
+def clip(pushes, name, trust):
+    """As syncer/merge/merge.c: the pushes' parts of one tensor, as they enter the weighted mean."""
     norms = np.array([length(delta[name]) * (1 - push.trimmed) for push, delta in pushes])
     if trust == "open":
         norms = np.minimum(norms, np.sort(norms)[(len(norms) - 1) // 2])
-    return sum(w * norm * delta[name] / max(length(delta[name]), 1e-30) for w, norm, (_, delta) in zip(weights / weights.sum(), norms, pushes))
+    return np.array([norm * delta[name] / max(length(delta[name]), 1e-30) for norm, (_, delta) in zip(norms, pushes)])
 
 
 def judge(guard, fragment, deltas, first, trust, speeds, spans, late):
@@ -177,9 +176,10 @@ def train(guard, text, options, attack, liars, quorum, trust, seed):
             slow_merged += [any(push.learner == n for push, _ in heard) for n, _ in deltas if n in slow]
             merged += sum(push.learner >= honest for push, _ in heard)
             for name in names if heard else []:
-                outer[name] = merge(heard, name, trust).astype(np.float32)
-                weights = np.array([push.weight for push, _ in heard])
-                momentum = product.schedule(merges=number + 1, learners=weights.sum()**2 / (weights @ weights), orthogonal=1, step_scale=1,
+                clipped, weights = clip(heard, name, trust), [push.weight for push, _ in heard]
+                outer[name] = np.average(clipped, 0, weights).astype(np.float32)
+                spread = product.spread(clipped, weights)
+                momentum = product.momentum(spread, name in MATRICES, merges=number + 1, orthogonal=1,
                                             steps=STEPS, elapsed_steps=step, progress=(number + 1) / rounds)
                 theta[name] = theta[name] - product.outer_step(outer[name], buffers[name], momentum)
     window = text[np.arange(4_100_000, 4_130_000, 7)[:, None] + np.arange(CONTEXT + 1)]

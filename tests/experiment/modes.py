@@ -10,7 +10,7 @@ from lib.ensemble import merge
 DICTIONARY = "/usr/share/dictd/gcide.dict.dz"
 BATCH = 8
 RATES = [0.00004, 0.00006, 0.0001, 0.00016, 0.00025, 0.0004, 0.0006, 0.001, 0.0016, 0.0025, 0.004, 0.006, 0.01, 0.016,
-         0.025, 0.04, 0.06, 0.1]
+         0.025, 0.04, 0.06, 0.1, 0.16, 0.25, 0.4, 0.6, 1.0]
 FLOORS = [0, 0.1, 0.3, 0.6, 1]  # The final rate, as a share of the peak.
 SMALL = {"width": 48, "layers": 2, "heads": 3, "sequenceLength": 64}
 LARGE = {"width": 128, "layers": 3, "heads": 4, "sequenceLength": 64, "ffnWidth": 384}  # Ten times the parameters.
@@ -42,6 +42,8 @@ class Mode:
     pace: float = 0.025
     slowdown: int = 1  # The last learner takes so many times `pace`.
     kills: int = 0
+    budget_factor: int = 1  # The budget is so many times the run, and the script calls finish().
+    plain_of: str | None = None  # This row repeats that one with the plain outer step.
     scavengers: int = 0  # Extra learners that come and go.
 
 
@@ -70,20 +72,33 @@ def pair(baseline: str, name: str, text: str, **settings: Any) -> dict[str, Mode
             name: Mode(f"Decoupled, {text}", baseline, rate_of=baseline, **settings)}
 
 
+def trio(name: str, text: str, **settings: Any) -> dict[str, Mode]:
+    """A pair for a task of panel.py, and the plain outer step beside it."""
+    modes = pair(f"{name}_data_parallel", name, text, example=name, **settings)
+    plain = dataclasses.replace(modes[name], text="The same with the plain step", sync=PLAIN_STEP, plain_of=name)
+    return modes | {f"{name}_plain": plain}
+
+
 def variation(text: str, against: str = "data_parallel", rate_of: str = "data_parallel", **settings: Any) -> Mode:
     return Mode(f"Decoupled, {text}", against, rate_of=rate_of, **settings)
 
 
 MODES = {
     **pair("data_parallel", "default", "400 steps"),
-    "plain_step": variation("400 steps, `outerOptimizer.type: sgd`", sync=PLAIN_STEP),
+    "plain_step": variation("400 steps, `outerOptimizer.type: sgd`", sync=PLAIN_STEP, plain_of="default"),
     "data_parallel_outer_step": Mode("Data-parallel with the default outer step", together=True, outer_step=True,
                                      rate_of="data_parallel"),
     "data_parallel_muon": Mode("Data-parallel, Muon", together=True, muon=True, rate=0.04),
     "decoupled_muon": variation("Muon", rate_of="data_parallel_muon", muon=True),
     "plain_step_muon": variation("Muon, `outerOptimizer.type: sgd`", rate_of="data_parallel_muon", muon=True,
-                                 sync=PLAIN_STEP),
+                                 sync=PLAIN_STEP, plain_of="decoupled_muon"),
     **pair("data_parallel_m8", "default_m8", "8 learners", learners=8, pace=0.05),
+    **pair("data_parallel_m16", "default_m16", "16 learners", learners=16, pace=0.1),
+    **pair("data_parallel_m32", "default_m32", "32 learners", learners=32, pace=0.2),
+    **trio("sgd", "byte MLP, SGD with momentum, 8 learners", learners=8, rate=0.25, floor=0, pace=0.05),
+    **trio("early_finish", "byte MLP, `finish()` at 2 % of the budget", budget_factor=50, rate=0.016, floor=0),
+    **trio("fresh_head", "MiniLM's last layer and a new head", steps=100, rate=0.00025, floor=0, pace=0.25),
+    **trio("resnet_sgd", "ResNet, SGD with momentum", rate=0.25, floor=0, pace=0.05),
     **pair("data_parallel_large", "default_large", "ten times the parameters", model=LARGE, rate=0.0025, pace=0.1),
     **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400, floor=0),
     "faults": variation("2,400 steps with faults", "default_long", "data_parallel_long", steps=2400, sync=TWO_BITS,
@@ -97,8 +112,7 @@ MODES = {
     **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, pace=0.05),
     **pair("finetune_data_parallel", "full_finetune", "distilgpt2, all weights", example="finetune", steps=48,
            rate=0.0004, floor=0.6, pace=2),
-    **pair("lora_data_parallel", "lora_decoupled", "SmolLM2-135M with LoRA", example="lora", steps=60, learners=2,
-           rate=0.001),
+    **pair("lora_data_parallel", "lora", "distilgpt2 with LoRA", example="lora", steps=60, rate=0.004, pace=1),
     "paced": variation("steps of 0.2 s", pace=0.2),
     "scavenging_100": variation("100 % more learners at times", "paced", pace=0.2, scavengers=4),
     "scavenging_300": variation("300 % more learners at times", "paced", pace=0.2, scavengers=12),
@@ -110,9 +124,10 @@ MODES = {
 
 # {mode: seeds}. A plan also runs the modes that these depend on.
 QUICK = ["default", "plain_step", "data_parallel_outer_step", "data_parallel_muon", "decoupled_muon", "plain_step_muon",
-         "default_m8"]
+         "default_m8", "default_m16", "default_m32",
+         *(task + kind for task in ("sgd", "early_finish", "fresh_head", "resnet_sgd") for kind in ("", "_plain"))]
 THREE_SEEDS = [*QUICK, "default_long", "faults", "moe_decoupled", "vision_decoupled", "resnet_decoupled",
-               "full_finetune"]
+               "full_finetune", "lora"]
 PLANS = {
     "quick": dict.fromkeys(QUICK, 3),
     "long": dict.fromkeys(MODES, 1) | dict.fromkeys(THREE_SEEDS, 3),

@@ -15,13 +15,19 @@ CODECS = ["none", "bf16", "int8", "int4", "int2"]  # enum dl_codec
 
 class Momentum(ctypes.Structure):
     """struct sy_momentum"""
-    _fields_ = [(name, ctypes.c_double) for name in ("boost", "gain", "decay")]
+    _fields_ = [(name, ctypes.c_double) for name in ("boost", "gain", "decay", "raw")]
+    _fields_ += [("drops_residual", ctypes.c_bool)]
+
+
+class Squares(ctypes.Structure):
+    """struct sy_squares"""
+    _fields_ = [(name, ctypes.c_double) for name in ("weights", "matrices", "pushes")]
 
 
 class Round(ctypes.Structure):
     """struct sy_momentum_round"""
     _fields_ = [("merges", ctypes.c_uint64), *((name, ctypes.c_double) for name in (
-        "learners", "orthogonal", "step_scale", "steps", "elapsed_steps", "progress"))]
+        "learners", "orthogonal", "capable", "restraint", "step_scale", "steps", "elapsed_steps", "progress"))]
 
 
 @functools.cache
@@ -33,10 +39,8 @@ def library() -> ctypes.CDLL:
                     f"{built}/common.a", "-lopenblas", "-lz", "-lcjson", "-lyaml", "-lcrypto", "-lm"],
                    cwd=ROOT, check=True)
     shim = ctypes.CDLL(str(ROOT / built / "simulator_shim.so"))
-    shim.shim_model.restype = shim.shim_tensor.restype = ctypes.c_void_p
-    shim.shim_loss.restype = ctypes.c_double
-    shim.sy_momentum_schedule.restype = Momentum
-    shim.sy_step_scale_percent.restype = ctypes.c_uint8
+    shim.sy_momentum_schedule_measured.restype = shim.sy_momentum_fit.restype = Momentum
+    shim.sy_momentum_is_pretraining.restype = ctypes.c_bool
     return shim
 
 
@@ -57,12 +61,20 @@ def quantized(values: np.ndarray, codec: str) -> np.ndarray:
     return padded[:values.size].reshape(values.shape)
 
 
-def step_scale(run_steps: int) -> float:
-    return library().sy_step_scale_percent(ctypes.c_double(run_steps)) / 100
+def is_pretraining(matrices: float, pushes: float, intervals: float) -> bool:
+    return library().sy_momentum_is_pretraining(Squares(matrices=matrices, pushes=pushes), ctypes.c_double(intervals))
 
 
-def schedule(**facts: float) -> Momentum:
-    return library().sy_momentum_schedule(ctypes.byref(Round(**facts)))
+def spread(pushes: np.ndarray, weights: list[float]) -> float:
+    """What sy_sample_spread measures, without sampling."""
+    flat, shares = pushes.reshape(len(pushes), -1), np.array(weights) / sum(weights)
+    ratio = shares @ np.square(flat).sum(1) / (np.square(shares @ flat).sum() + 1e-30)
+    return float(np.clip(ratio, 1, 1 / (shares @ shares))) ** 0.5
+
+
+def momentum(measured_spread: float, is_matrix: bool, **facts: float) -> Momentum:
+    schedule = library().sy_momentum_schedule_measured(ctypes.byref(Round(capable=1, **facts)))
+    return library().sy_momentum_fit(schedule, ctypes.c_double(measured_spread), is_matrix)
 
 
 def outer_step(gradient: np.ndarray, buffer: np.ndarray, step: Momentum) -> np.ndarray:

@@ -24,7 +24,11 @@ TASKS = {
     "moe": ("moe", [], 2, 128),
     "vit": ("vision", ["vit"], 16, 1),
     "resnet": ("vision", ["resnet"], 16, 1),
-    "lora": ("lora", ["HuggingFaceTB/SmolLM2-135M-Instruct", TEXT], 2, 64),
+    "lora": ("lora", ["distilbert/distilgpt2", TEXT], 1, 64),
+    "sgd": ("panel", ["sgd"], 32, 1),
+    "early_finish": ("panel", ["early_finish"], 64, 1),
+    "fresh_head": ("panel", ["fresh_head"], 8, 1),
+    "resnet_sgd": ("panel", ["resnet_sgd"], 32, 1),
     "finetune": ("full_finetune", ["distilbert/distilgpt2", TEXT], 1, 64),
 }
 
@@ -67,7 +71,7 @@ def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, 
                              f"--rate={rate}", f"--floor={training['innerOptimizer']['minLearningRateRatio']}",
                              f"--seed={training['seed']}"]) | result
 
-    ensemble = WarmJob(build, tokens, processes)
+    ensemble = WarmJob(build, tokens * mode.budget_factor, processes)
     ensemble.job["spec"]["sync"] = job["spec"]["sync"]  # Without the settings that tests get.
     ensemble.job_file.write_text(json.dumps(ensemble.job))
     with ensemble:
@@ -78,5 +82,5 @@ def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, 
             return ensemble.call(train, limit)
         for learner in range(processes):
             ensemble.fork_learner(f"learner-{learner}", learner, train)
-        counts = watch(ensemble, limit)
+        counts = watch(ensemble, limit, share=1 if mode.budget_factor == 1 else 0.9 / mode.budget_factor)
         return ensemble.result("learner-0.0", limit) | counts

@@ -32,7 +32,8 @@ def main() -> None:
     parser.add_argument("file", nargs="?", type=pathlib.Path, default="build/results/experiment.json")
     parser.add_argument("--document", type=pathlib.Path, help="put the table between its marks")
     options = parser.parse_args()
-    lines = [COLUMNS, ["---"] * len(COLUMNS), *map(cells, json.loads(options.file.read_text()))]
+    rows = [row for row in json.loads(options.file.read_text()) if "runs" in row]
+    lines = [COLUMNS, ["---"] * len(COLUMNS), *map(cells, rows)]
     text = "\n".join(f"| {' | '.join(line)} |" for line in lines)
     print(text)
     if options.document is not None:

@@ -1,143 +1,235 @@
 #!/usr/bin/env python3
-"""A lock-step model of a job, for trying changes to the outer step without processes, links or timing.
+"""A lock-step model of a job (docs/algorithm.md), for comparing outer steps over tasks and inner optimizers.
 
-    simulator.py 'parallel=1' '' 'gain=1.5' 'steps=10000 floor=0 step_scale=1'
+    simulator.py 'task=bytes batch=64 rate=0.02 rule=dp' 'task=bytes batch=64 rate=0.02'
 
-Each argument is one run: the fields of Run that differ from their defaults. It prints the validation loss. Model,
-orthogonalization, codecs and the momentum's schedule are the product's. Each tensor is a fragment, every learner is in
-every round, and there is no guard. Needs numpy, dict-gcide and a build."""
-from __future__ import annotations
+Each argument is one run: the fields of Run that differ from their defaults. It prints the validation loss halfway and
+at the end. The momentum and the codecs are the product's. Every learner is in every round, and there is no guard. Needs
+PyTorch 2 and a build. The tasks `tune` and `lora` need one run of
+'rule=dp steps=2500 rate=0.006 beta2=0.95 decay=0.1 save=1' first."""
 
 import collections
-import ctypes
 import dataclasses
-import gzip
 import json
 import math
 import sys
 
-import numpy as np
 import product
-from product import address
-
-DELAY = 2  # Steps between a push and its update.
-BETA1, BETA2, WEIGHT_DECAY = 0.8, 0.95, 0.1
+import torch
+from simulator_tasks import CACHE, TASKS
 
 
 @dataclasses.dataclass
 class Run:
-    steps: int = 400
-    learners: int = 4
+    task: str = "text"
+    rule: str = "default"  # Or dp, or plain (outerOptimizer.type: sgd).
     seed: int = 1
-    parallel: int = 0  # 1: data-parallel training on the batches of all learners.
+    learners: int = 4
+    batch: int = 8  # Per learner.
+    steps: int = 400
+    budget: int = 0  # The steps that the job's budget allows; 0: `steps`.
+    opt: str = "adamw"  # Or sgd, lion, adafactor, muon.
     rate: float = 0.01
-    floor: float = 0.1
+    beta1: float = 0.9
+    beta2: float = 0.999
+    decay: float = 0.01
+    clip: float = 1.0
+    schedule: str = "cosine"  # Or linear, constant, wsd.
     interval: int = 24
-    warm_interval: int = 4  # 0: no sync warm-up.
-    up: str = "none"
-    down: str = "none"
-    orthogonal: int = 1
-    step_scale: float = 0.0  # 0: the product's.
-    boost: float = 1.0  # These three multiply what the product's schedule gives.
-    gain: float = 1.0
-    horizon: float = 1.0
+    warm: int = 4  # The interval of the sync warm-up; 0: none.
+    delay: int = 2  # Steps between a push and its update.
+    fragments: int = 4
+    codec: str = "none"  # In both directions.
+    keep: float = 1.0  # Top-k: the share of a tensor that is sent, with error feedback.
+    save: int = 0
 
 
-class Text:
-    """The built-in transformer on the dictionary, with all parameters in one flat array."""
-
-    def __init__(self, seed: int) -> None:
-        with gzip.open("/usr/share/dictd/gcide.dict.dz") as file:
-            self.text = np.frombuffer(file.read(), np.uint8)
-        self.shim, self.cut, self.random = product.library(), len(self.text) * 99 // 100, np.random.default_rng(seed)
-        self.model, shape, self.shapes = ctypes.c_void_p(self.shim.shim_model(seed)), np.zeros(2, np.uint64), []
-        while self.shim.shim_tensor(self.model, len(self.shapes), address(shape)):
-            self.shapes.append(tuple(shape.tolist()))
-        self.initial = np.zeros(sum(map(math.prod, self.shapes)), np.float32)
-        self.shim.shim_initial(self.model, address(self.initial))
-
-    def gradient(self, theta: np.ndarray, batches: int) -> np.ndarray:
-        parts = np.empty((batches, len(theta)), np.float32)
-        for part, starts in zip(parts, self.random.integers(0, self.cut - 65, (batches, 8))):
-            self.shim.shim_loss(self.model, address(theta), address(self.text), address(starts), address(part))
-        return parts.mean(0)
-
-    def loss(self, theta: np.ndarray) -> float:
-        batches = np.random.default_rng(0).integers(self.cut, len(self.text) - 65, (128, 8))
-        return float(np.mean([self.shim.shim_loss(self.model, address(theta), address(self.text), address(starts), None)
-                              for starts in batches]))
+def norm(x):
+    return torch.linalg.vector_norm(x, dim=(-2, -1), keepdim=True).clamp_min(1e-30)
 
 
-def rate_at(run: Run, step: int) -> float:
-    warm = min(50, run.steps // 8)
-    cosine = (1 + math.cos(math.pi * (step - warm) / (run.steps - warm))) / 2
-    return run.rate * (step / warm if step <= warm else run.floor + (1 - run.floor) * cosine)
+def orthogonalized(delta, side=128):
+    if delta.shape[1] > side < delta.shape[2]:
+        return torch.cat([orthogonalized(part) for part in delta.tensor_split(-(-delta.shape[1] // side), 1)], 1)
+    if delta.shape[1] > delta.shape[2]:
+        return orthogonalized(delta.mT).mT
+    x = delta / norm(delta)
+    for _ in range(5):
+        gram = x @ x.mT
+        x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=-4.775, alpha=2.0315), x, beta=3.4445)
+    return x * (norm(delta) / norm(x))
 
 
-def interval_at(run: Run, step: int) -> int:
-    """The product's sync warm-up, as it runs when learners do not wait."""
-    length = min(1000, run.steps * 3 // 8)
+def rate_at(run, step):
+    warm = min(50, run.steps // 10)
+    left = (run.steps - step + 1) / (run.steps - warm)
+    shape = {"cosine": math.sin(math.pi / 2 * left) ** 2, "linear": left, "constant": 1, "wsd": min(1, 5 * left)}
+    return run.rate * (step / warm if step <= warm else shape[run.schedule])
+
+
+def interval_at(run, step):
+    length = min(1000, (run.budget or run.steps) * 3 // 8)
     doublings = max(math.ceil((step - length) / (length * 2 / 9)), 0)
-    return min(run.interval, run.warm_interval << doublings) if run.warm_interval else run.interval
+    return min(run.interval, run.warm << doublings) if run.warm and doublings <= 3 else run.interval
 
 
-class Fragment:
-    """One tensor's version, momentum and base copy. All learners get the same updates."""
+def inner_step(run, step, name, theta, grad, first, second):
+    rate = rate_at(run, step)
+    if theta.dim() == 3:
+        grad.add_(theta, alpha=run.decay) if run.opt == "sgd" else theta.mul_(1 - rate * run.decay)
+    if run.opt == "sgd":
+        theta.sub_(first.mul_(run.beta1).add_(grad), alpha=rate)
+    elif run.opt == "lion":
+        theta.sub_(first.lerp(grad, 0.1).sign_(), alpha=rate)
+        first.lerp_(grad, 0.01)
+    elif run.opt == "muon" and theta.dim() == 3 and not name.startswith("emb"):
+        update = orthogonalized(grad.lerp(first.lerp_(grad, 0.05), 0.95), 1024)
+        theta.sub_(update / norm(update), alpha=0.2 * rate * theta[0].numel() ** 0.5)
+    elif run.opt == "adafactor":
+        v = second.lerp_(grad.square() + 1e-30, step**-0.8)
+        update = grad / (v.mean(1, True) / v.mean((1, 2), True) * v.mean(2, True) if v.dim() == 3 else v).sqrt()
+        theta.sub_(update / update.square().mean(tuple(range(1, v.dim())), True).sqrt().clamp_min(1), alpha=rate)
+    else:
+        torch._fused_adamw_(
+            [theta],
+            [grad],
+            [first],
+            [second],
+            [],
+            [torch.tensor(float(step))],
+            lr=rate,
+            beta1=run.beta1,
+            beta2=run.beta2,
+            weight_decay=0,
+            eps=1e-8,
+            amsgrad=False,
+            maximize=False,
+        )
 
-    def __init__(self, part: slice, initial: np.ndarray, is_matrix: bool) -> None:
-        self.part, self.is_matrix, self.merges = part, is_matrix, 0
-        self.version, self.base, self.momentum = initial.copy(), initial.copy(), np.zeros_like(initial)
 
-    def exchange(self, run: Run, step: int, scale: float, theta: np.ndarray) -> np.ndarray:
+def compressed(run, values):
+    """Return what arrives of one learner's push, or of an update."""
+    flat, result = values.flatten(), torch.zeros(values.numel())
+    kept = flat.abs().topk(math.ceil(run.keep * len(flat))).indices.sort().values if run.keep < 1 else slice(None)
+    result[kept] = torch.from_numpy(product.quantized(flat[kept].numpy(), run.codec))
+    return result.view_as(values)
+
+
+class Job:
+    """Decides for all tensors when learners begin to orthogonalize."""
+
+    def __init__(self):
+        self.squares, self.orthogonalizes = {}, False
+
+    def measure(self, name, version, pushes, intervals):
+        self.squares[name] = version.square().sum().item(), pushes.flatten(1).norm(dim=1).mean().item() ** 2
+        if None not in self.squares.values():
+            self.orthogonalizes |= product.is_pretraining(*map(sum, zip(*self.squares.values())), intervals)
+
+
+class Merged:
+    """One tensor's version and outer momentum."""
+
+    def __init__(self, run, job, name, initial):
+        self.run, self.job, self.name, self.version = run, job, name, initial.clone()
+        self.momentum, self.unsent, self.unpushed = torch.zeros_like(initial), 0, 0
+        self.is_embedding, self.merges, self.is_waiting = name.startswith("emb"), 0, False
+        self.is_matrix = initial.dim() == 2 and not self.is_embedding
+        if self.is_matrix:
+            job.squares[name] = None
+
+    def exchange(self, theta, step):
         """Run a round, and return what each learner's rebase adds to its parameters."""
-        deltas = self.base - theta[:, self.part].reshape(-1, *self.base.shape)
-        is_orthogonal = self.is_matrix and run.orthogonal
-        pushes = np.array([product.quantized(product.orthogonalized(delta) if is_orthogonal else delta, run.up)
-                           for delta in deltas])
+        delta, run = self.version - theta, self.run
+        is_orthogonal = self.is_matrix and self.job.orthogonalizes
+        wanted = (orthogonalized(delta) if is_orthogonal else delta) + self.unpushed
+        pushes = torch.stack([compressed(run, push) for push in wanted])
+        self.unpushed = wanted - pushes if run.keep < 1 or not is_orthogonal else 0
+        self.unsent = self.unsent + (self.plain(pushes) if run.rule == "plain" else self.measured(pushes, step))
+        move = compressed(run, self.unsent)
+        self.unsent -= move
+        self.version -= move
+        return delta - move
+
+    def plain(self, pushes):
+        if self.is_embedding:
+            return pushes.mean(0)
+        norms = pushes.flatten(1).norm(dim=1).clamp_min(1e-30)
+        direction = (pushes.flatten(1) / norms[:, None]).mean(0)
+        return (direction * norms.mean() / direction.norm().clamp_min(1e-30)).view_as(self.version)
+
+    def measured(self, pushes, step):
+        run, interval = self.run, interval_at(self.run, step)
         self.merges += 1
-        momentum = product.schedule(merges=self.merges, learners=run.learners, orthogonal=1, step_scale=scale,
-                                    steps=interval_at(run, step) / run.horizon, elapsed_steps=step,
-                                    progress=step / run.steps)
-        momentum.boost, momentum.gain = run.boost * momentum.boost, run.gain * momentum.gain
-        self.version -= product.outer_step(pushes.mean(0), self.momentum, momentum)
-        update = product.quantized(self.version - self.base, run.down)
-        self.base += update
-        return (update + (deltas if is_orthogonal else pushes)).reshape(len(theta), -1)
+        momentum = product.momentum(
+            product.spread(pushes.numpy(), [1] * len(pushes)),
+            self.is_matrix,
+            merges=self.merges,
+            orthogonal=self.job.orthogonalizes,
+            steps=interval,
+            elapsed_steps=step,
+            progress=step / (run.budget or run.steps),
+        )
+        if self.is_matrix:
+            self.job.measure(self.name, self.version, pushes, step / interval)
+        return torch.from_numpy(product.outer_step(pushes.mean(0).numpy(), self.momentum.numpy(), momentum))
 
 
-def simulate(run: Run) -> float:
-    task = Text(run.seed)
-    count, scale = (1, 1.0) if run.parallel else (run.learners, run.step_scale or product.step_scale(run.steps))
-    fragments, end = [], 0
-    for index, shape in enumerate(task.shapes):
-        part = slice(end, end := end + math.prod(shape))
-        fragments.append(Fragment(part, task.initial[part].reshape(shape), is_matrix=index > 0 and shape[0] > 1))
-    decay = np.concatenate([np.full(math.prod(shape), WEIGHT_DECAY * (shape[0] > 1)) for shape in task.shapes])
-    theta = np.tile(task.initial, (count, 1))
-    first, second = np.zeros((2, *theta.shape), np.float32)
-    phases, due = np.random.default_rng(0).permutation(len(fragments)) / len(fragments), collections.defaultdict(list)
-    for step in range(1, run.steps + 1):
-        gradient = np.array([task.gradient(own, run.learners // count) for own in theta])
-        gradient /= np.maximum(np.linalg.norm(gradient, axis=1, keepdims=True), 1)
-        first += (1 - BETA1) * (gradient - first)
-        second += (1 - BETA2) * (gradient * gradient - second)
-        adam = first / (1 - BETA1**step) / (np.sqrt(second / (1 - BETA2**step)) + 1e-8)
-        theta -= scale * rate_at(run, step) * (adam + decay * theta)
-        phases += 1 / interval_at(run, step)
-        for index in np.flatnonzero(phases >= 1) if not run.parallel and step + DELAY <= run.steps else ():
-            due[step + DELAY].append((fragments[index].part, fragments[index].exchange(run, step, scale, theta)))
-        phases %= 1
-        for part, correction in due.pop(step, ()):
-            theta[:, part] += correction
-    unsent = np.concatenate([(one.version - one.base).ravel() for one in fragments])
-    return task.loss(theta.mean(0) + unsent)  # The last round takes the plain mean.
+def simulate(run):
+    torch.manual_seed(run.seed)
+    task, count = TASKS[run.task](run.task), 1 if run.rule == "dp" else run.learners
+    theta = {name: value.expand(count, *value.shape).clone().requires_grad_() for name, value in task.weights.items()}
+    moments = {name: torch.zeros(2, *value.shape) for name, value in theta.items()}
+    job = Job()
+    merged = {name: Merged(run, job, name, value) for name, value in task.weights.items()}
+    order = torch.cat([torch.randperm(task.size) for _ in range(-(-run.steps * run.learners * run.batch // task.size))])
+    with torch.random.fork_rng():
+        torch.manual_seed(0)
+        held_out = [task.batch(rows[None]) for rows in (task.size + torch.arange(task.held_out)).chunk(4)]
 
+    @torch.no_grad()
+    def validate(weights):
+        return round(sum(task.loss({n: v[None] for n, v in weights.items()}, part).item() for part in held_out) / 4, 5)
 
-def main() -> None:
-    for line in sys.argv[1:] or [""]:
-        given = {key: type(getattr(Run, key))(value) for key, value in (word.split("=") for word in line.split())}
-        print(json.dumps({"run": line, "loss": round(simulate(Run(**given)), 4)}), flush=True)
+    phases, due = [i / run.fragments for i in range(run.fragments)], collections.defaultdict(list)
+    for step, rows in zip(range(1, run.steps + 1), order.split(run.learners * run.batch)):
+        grads = torch.autograd.grad(task.loss(theta, task.batch(rows.view(count, -1))).sum(), list(theta.values()))
+        with torch.no_grad():
+            total = torch.stack([torch.linalg.vector_norm(g.flatten(1), dim=1) for g in grads]).norm(dim=0)
+            shrink = (run.clip / total).clamp_max(1) if run.clip else torch.ones(count)
+            for (name, value), grad in zip(theta.items(), grads):
+                inner_step(
+                    run,
+                    step,
+                    name,
+                    value,
+                    (grad * shrink.view(-1, *[1] * (grad.dim() - 1))).contiguous(),
+                    *moments[name],
+                )
+            for i in range(run.fragments) if run.rule != "dp" and step + run.delay < run.steps else ():
+                phases[i] += 1 / interval_at(run, step)
+                if phases[i] >= 1 - 1e-9:
+                    phases[i] -= 1
+                    for name in (name for name in list(theta)[i :: run.fragments] if not merged[name].is_waiting):
+                        merged[name].is_waiting = True
+                        due[step + run.delay].append((name, merged[name].exchange(theta[name], step)))
+            for name, correction in due.pop(step, ()):
+                theta[name] += correction
+                merged[name].is_waiting = False
+        if step == run.steps // 2:
+            half = validate({name: theta[name][0] if run.rule == "dp" else merged[name].version for name in theta})
+    # The last round is the plain mean, and nearly exact.
+    final = {
+        name: (value.detach() - merged[name].unpushed).mean(0) - merged[name].unsent for name, value in theta.items()
+    }
+    if run.save:
+        torch.save(final, CACHE / "pretrained")
+    return {"half": half, "loss": validate(final)}
 
 
 if __name__ == "__main__":
-    main()
+    torch.set_num_threads(1)
+    torch.set_flush_denormal(True)
+    for line in sys.argv[1:]:
+        given = {key: type(getattr(Run, key))(value) for key, value in (word.split("=") for word in line.split())}
+        print(json.dumps({"run": line, **simulate(Run(**given))}), flush=True)
