@@ -368,6 +368,7 @@ uint32_t op_children_observe(struct op_supervisor *s)
             .started_ns = child->started_ns,
             .ready = child->kind != OP_SYNCER || child->is_ready,
             .connected = child->is_connected,
+            .is_watched = child->kind == OP_LEARNER,
             .end = child->end,
             .code = child->code,
             .size = child->rank_count,
@@ -376,6 +377,7 @@ uint32_t op_children_observe(struct op_supervisor *s)
             child->kind == OP_LEARNER ? dl_status_learner(&s->view->status, child->id) : NULL;
         if (seen != NULL && strcmp(seen->uid, child->uid) == 0) {
             instance->behind = seen->behind;
+            instance->step = seen->step;
             instance->tokens_per_second = seen->tokens_per_second;
         }
     }

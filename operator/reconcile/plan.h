@@ -15,8 +15,9 @@
  *                that was lost or shut down, a deletion, a syncer that saved its state and left (exit code 5), an
  *                exit with 0 that nobody asked for. A crash is any other exit, SIGSEGV and its like, and lack of
  *                memory: it is replaced after an exponential backoff and counts towards the restart budget of its
- *                kind. An instance that ran for `healthy_ns` starts again from zero. Exit codes 2 (bad input) and 3
- *                (refused) are never tried again. Repeated lives of less than 10 s back off, whatever ended them.
+ *                kind. An instance that ran for `healthy_ns` starts again from zero; a learner must have taken steps
+ *                for that long. Exit codes 2 (bad input) and 3 (refused) are never tried again. Repeated lives of less
+ *                than 10 s back off, whatever ended them.
  *   Failure      When a syncer is given up, or all learners are, the job fails with that reason.
  *   Retry        While another learner is healthy, one that used up its budget gets another attempt every `retry_ns`.
  *   Nodes        New learners avoid a node on which learners keep crashing, for a limited time (plan_nodes.c).
@@ -101,6 +102,8 @@ struct op_instance {
     bool unschedulable; /* With OP_PENDING. */
     uint64_t behind;    /* Versions of a fragment that a learner has yet to apply, the most over fragments. */
     double tokens_per_second;
+    bool is_watched; /* Learners: the syncers are heard, so `step` shows whether it trains. */
+    uint64_t step;
     enum op_end end; /* How it ended (OP_ENDED), or how its last life ended before it was restarted in place. */
     int code;
     uint32_t restarts; /* Times that it was started again in its place, under the same incarnation. */

@@ -131,6 +131,7 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.is_outdated = sum.is_outdated || pod->is_outdated;
         sum.disrupted = sum.disrupted || pod->disrupted;
         sum.unschedulable = sum.unschedulable || (pod->state == OP_PENDING && pod->unschedulable);
+        sum.step = DL_MAX(sum.step, pod->step);
         sum.behind = DL_MAX(sum.behind, pod->behind);
         sum.tokens_per_second += pod->tokens_per_second;
     }

@@ -26,7 +26,10 @@ struct op_slot {
     bool takes_any_node;   /* It found no room outside the avoided nodes, so its next start excludes none. */
     int64_t seen_started_ns;
     int64_t next_start_ns;
-    uint32_t crashes, short_lives;            /* In a row. */
+    uint32_t crashes, short_lives; /* In a row. */
+    bool is_watched; /* Its health is judged by its steps, since a learner that hangs or loads also runs. */
+    uint64_t step;
+    int64_t stepping_since_ns;                /* When `step` first rose after the last end; 0: it has not. */
     uint32_t restarts;                        /* Restarts in place of this incarnation that have been dealt with. */
     int last_code;                            /* Exit code of the last end that was no disruption; 0: none. */
     bool has_joined;                          /* The syncers have listed `incarnation`. */

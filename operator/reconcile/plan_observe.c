@@ -83,6 +83,7 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, enum op_
 {
     const struct op_limits *limits = &planner->wanted->limits;
     slot->counted = slot->incarnation;
+    slot->stepping_since_ns = 0;
     slot->expected = false;
     slot->seen = false;
     slot->last_code = end == OP_END_EXIT || end == OP_END_SIGNAL ? code : -1;
@@ -110,7 +111,7 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, enum op_
         give_up(planner, slot, code == DL_EXIT_USAGE ? OP_REASON_BAD_INPUT : OP_REASON_REFUSED);
         return;
     }
-    if (lived_ns >= limits->healthy_ns) {
+    if (!slot->is_watched && lived_ns >= limits->healthy_ns) {
         slot->crashes = slot->short_lives = 0;
     }
     bool is_crash = op_end_is_crash(end, code);
@@ -135,6 +136,7 @@ static void count_restarts(struct op_planner *planner, struct op_slot *slot, con
         return;
     }
     uint32_t more = instance->restarts - slot->restarts;
+    slot->stepping_since_ns = 0;
     slot->restarts = instance->restarts;
     slot->is_finished = slot->is_finished || (planner->is_ending && slot->kind == OP_LEARNER);
     if (slot->leaving || slot->given_up || planner->is_ending || planner->is_suspended) {
@@ -203,6 +205,22 @@ static bool is_newest_of(const struct op_slot *slot, const struct op_instance *i
     return instance->incarnation == slot->incarnation && instance->incarnation > slot->counted;
 }
 
+/* Follows the steps of a running instance, and returns whether it has worked for long enough to forget its crashes. */
+static bool is_healthy(const struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance)
+{
+    int64_t healthy_ns = planner->wanted->limits.healthy_ns;
+    slot->is_watched = slot->is_watched || instance->is_watched;
+    if (!slot->is_watched) {
+        return planner->now_ns - instance->started_ns >= healthy_ns;
+    }
+    bool has_stepped = instance->step > slot->step;
+    slot->step = instance->step > 0 ? instance->step : slot->step; /* 0 while the syncers are not heard. */
+    if (has_stepped && slot->stepping_since_ns == 0) {
+        slot->stepping_since_ns = planner->now_ns;
+    }
+    return has_stepped && planner->now_ns - slot->stepping_since_ns >= healthy_ns;
+}
+
 static void observe_one(struct op_planner *planner, const struct op_instance *instance)
 {
     struct op_slot *slot = op_planner_slot(planner, instance->kind, instance->id);
@@ -248,7 +266,7 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
         op_planner_add(planner, OP_STOP, slot, instance->incarnation, OP_REASON_NODE_LOST);
         return;
     case OP_RUNNING:
-        if (is_newest && planner->now_ns - instance->started_ns >= planner->wanted->limits.healthy_ns) {
+        if (is_newest && is_healthy(planner, slot, instance)) {
             slot->crashes = slot->short_lives = 0;
         }
         break;

@@ -548,6 +548,8 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .ready = pod->is_ready,
         .has_joined = context->learner != NULL,
         .is_absent = pod->kind == OP_LEARNER && context->syncers_heard && context->learner == NULL,
+        .is_watched = pod->kind == OP_LEARNER && context->syncers_heard,
+        .step = context->learner != NULL ? context->learner->step : 0,
         .join_ns = pod->join_seconds * INT64_C(1000000000),
         .disrupted = pod->is_disrupted || (context->node != NULL && context->node->is_vanishing),
         .unschedulable = pod->is_unschedulable,

@@ -12,7 +12,7 @@
 #define MINUTE 60
 #define HOUR 3600
 
-enum doing { STEPS, BLOCKED, COMPUTES, COMPILES, WRITES, UPLOADS, SPINS_ON_GPU, WAITS_FOR_JOB };
+enum doing { STEPS, BLOCKED, COMPUTES, COMPILES, WRITES, UPLOADS, DOWNLOADS, SPINS_ON_GPU, WAITS_FOR_JOB };
 
 static struct wk_hang hang;
 static struct wk_hang_sample now;
@@ -27,6 +27,7 @@ static int pass(enum doing doing, int seconds)
         now.activity.cpu_ns += doing == STEPS || doing == COMPUTES || doing == SPINS_ON_GPU ? S : S / 100;
         now.activity.child_cpu_ns += doing == COMPILES ? S : S / 100;
         now.activity.io_bytes += doing == WRITES ? 1 << 20 : 1000;
+        now.activity.network_bytes += doing == DOWNLOADS ? 20000 : 1000;
         now.activity.wakeups += doing == UPLOADS ? 50 : second % 5 == 0;
         now.waits_for_device = doing == SPINS_ON_GPU;
         now.waits_for_job = doing == WAITS_FOR_JOB;
@@ -66,7 +67,7 @@ static void test_a_blocked_loop_is_found_within_two_minutes(void)
 
 static void test_ten_minutes_of_other_work_every_hour_are_no_hang(void)
 {
-    static const enum doing pauses[] = {COMPUTES, COMPILES, WRITES, UPLOADS, WAITS_FOR_JOB};
+    static const enum doing pauses[] = {COMPUTES, COMPILES, WRITES, UPLOADS, DOWNLOADS, WAITS_FOR_JOB};
     for (size_t i = 0; i < DL_COUNT_OF(pauses); i++) {
         start(0);
         for (int hour = 0; hour < 24; hour++) {
@@ -132,8 +133,8 @@ static void test_doubt_delays_the_verdict(void)
 
 static void test_activity_includes_children(void)
 {
-    const struct wk_activity before = wk_activity_read(gettid());
-    CU_ASSERT(before.is_known && before.is_runnable && !wk_activity_read(0).is_known);
+    const struct wk_activity before = wk_activity_read(gettid(), NULL, 0);
+    CU_ASSERT(before.is_known && before.is_runnable && !wk_activity_read(0, NULL, 0).is_known);
     pid_t child = fork();
     if (child == 0) {
         for (;;) {
@@ -145,7 +146,7 @@ static void test_activity_includes_children(void)
     int64_t until_ns = dl_now_ns() + MINUTE * S;
     do {
         poll(NULL, 0, 10);
-        after = wk_activity_read(gettid());
+        after = wk_activity_read(gettid(), NULL, 0);
     } while ((after.child_cpu_ns == before.child_cpu_ns || after.cpu_ns == before.cpu_ns) && dl_now_ns() < until_ns);
     kill(child, SIGKILL);
     waitpid(child, NULL, 0);

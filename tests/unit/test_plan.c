@@ -205,6 +205,47 @@ static void test_healthy_time_resets(void)
     world_release(&w);
 }
 
+/* Runs the learner for ten minutes, of which it takes steps in the first `seconds`, and ends it as hung. */
+static void train_and_hang(struct world *w, int seconds, bool in_place)
+{
+    struct op_instance *learner = world_find(w, OP_LEARNER, 0);
+    CU_ASSERT_PTR_NOT_NULL_FATAL(learner);
+    for (int second = 0; second < 600; second += 10) {
+        learner->is_watched = true;
+        learner->step = (uint64_t)(second < seconds ? second : seconds);
+        w->now += 10 * S;
+        world_step(w);
+        learner = world_find(w, OP_LEARNER, 0);
+    }
+    if (in_place) {
+        learner->restarts++;
+        learner->end = OP_END_EXIT;
+        learner->code = 4;
+        learner->started_ns = w->now;
+    } else {
+        world_end(w, OP_LEARNER, 0, OP_END_EXIT, 4);
+    }
+    world_step(w);
+    w->now += 10 * S;
+    world_step(w);
+}
+
+static void test_only_time_spent_on_steps_resets_the_crash_count(void)
+{
+    for (int variant = 0; variant < 4; variant++) {
+        bool in_place = variant % 2 == 1, trains = variant >= 2;
+        struct world w;
+        world_init(&w, 1, 1, 4);
+        world_step(&w);
+        for (uint32_t life = 0; life <= w.wanted.limits.learner_crashes_max; life++) {
+            CU_ASSERT_EQUAL_FATAL(w.plan.reason == OP_REASON_CRASH_LOOP, false);
+            train_and_hang(&w, trains ? 100 : 20, in_place);
+        }
+        CU_ASSERT_EQUAL(w.plan.reason == OP_REASON_CRASH_LOOP, !trains);
+        world_release(&w);
+    }
+}
+
 static void crash_until_given_up(struct world *w, enum op_kind kind, uint32_t id, int crashes)
 {
     for (int i = 0; i < crashes; i++) {
@@ -577,7 +618,9 @@ UNIT_MAIN("plan", {"starts syncers, learners, evaluator", test_starts_syncers_le
           {"crashes back off and use the budget up", test_crashes_back_off_and_use_the_budget_up},
           {"disruptions cost nothing", test_disruptions_cost_nothing_but_repeated_ones_back_off},
           {"taken away after some work", test_one_taken_away_after_some_work_is_replaced_at_once},
-          {"healthy time resets", test_healthy_time_resets}, {"budgets are apart", test_budgets_are_apart},
+          {"healthy time resets", test_healthy_time_resets},
+          {"only time spent on steps resets the crash count", test_only_time_spent_on_steps_resets_the_crash_count},
+          {"budgets are apart", test_budgets_are_apart},
           {"all learners given up", test_all_learners_given_up_fails_the_job},
           {"start that cannot be made", test_start_that_cannot_be_made_is_tried_again},
           {"lost node", test_lost_node_is_replaced_without_waiting},

@@ -11,6 +11,7 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "worker/link/traffic.h"
 
 #define TEXT_BYTES 8192
 #define PROCESSES_MAX 1024
@@ -87,11 +88,12 @@ static void add_process(struct walk *walk, long process)
     closedir(threads);
 }
 
-struct wk_activity wk_activity_read(pid_t trainer)
+struct wk_activity wk_activity_read(pid_t trainer, const uint64_t *own_sockets, size_t own_socket_count)
 {
     struct walk walk = {.processes = {getpid()}, .count = 1, .trainer = trainer};
     for (size_t i = 0; i < walk.count; i++) {
         add_process(&walk, walk.processes[i]);
     }
+    walk.sum.network_bytes = wk_traffic_read(walk.processes, walk.count, own_sockets, own_socket_count);
     return walk.sum;
 }

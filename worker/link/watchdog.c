@@ -8,6 +8,7 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "common/clock.h"
@@ -88,8 +89,10 @@ static void check(struct wk_watchdog *watchdog, struct wk_hub *hub)
     wk_link_view(hub->link, &view);
     if (view.step == watchdog->hang.last.step && watchdog->hang.gap_ns >= watchdog->hang.limit_ns / USUAL_GAP_SHARE) {
         pid_t trainer = watchdog->trainer;
+        uint64_t sockets[DL_SPEC_SHARDS_MAX];
+        memcpy(sockets, hub->socket_inodes, sizeof sockets);
         pthread_mutex_unlock(&hub->lock);
-        sample.activity = wk_activity_read(trainer);
+        sample.activity = wk_activity_read(trainer, sockets, hub->shards);
         pthread_mutex_lock(&hub->lock);
         wk_link_view(hub->link, &view);
     }

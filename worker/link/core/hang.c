@@ -12,6 +12,7 @@
 /* Monitoring threads and polling data loaders stay below these. */
 #define ACTIVE_CPUS 0.05
 #define ACTIVE_BYTES_PER_SECOND 100e3
+#define ACTIVE_NETWORK_BYTES_PER_SECOND 10e3
 #define ACTIVE_WAKEUPS_PER_SECOND 2.0
 
 /* A sum falls when a thread or child ends, which is activity too. */
@@ -28,6 +29,7 @@ static bool is_active(const struct wk_hang_sample *last, const struct wk_hang_sa
     return !a->is_known || !b->is_known || (computes && !sample->waits_for_device) ||
            rate(a->child_cpu_ns, b->child_cpu_ns, ns) >= ACTIVE_CPUS * 1e9 ||
            rate(a->io_bytes, b->io_bytes, ns) >= ACTIVE_BYTES_PER_SECOND ||
+           rate(a->network_bytes, b->network_bytes, ns) >= ACTIVE_NETWORK_BYTES_PER_SECOND ||
            rate(a->wakeups, b->wakeups, ns) >= ACTIVE_WAKEUPS_PER_SECOND;
 }
 

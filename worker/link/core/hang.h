@@ -21,6 +21,7 @@ struct wk_activity { /* Counters of the trainer's process, without libdiloco's o
     bool is_runnable;             /* The training thread computes, or waits for a CPU. */
     int64_t cpu_ns, child_cpu_ns; /* Its own; its descendants'. */
     int64_t io_bytes;             /* Both together. */
+    int64_t network_bytes;        /* On the TCP connections that both have open. */
     int64_t wakeups;              /* How often the training thread woke up, as for socket traffic. */
 };
 

@@ -2,6 +2,7 @@
  * WebSocket. */
 #include <netdb.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #include "common/clock.h"
 #include "common/mem.h"
@@ -138,6 +139,11 @@ void wk_channel_connected(struct wk_channel *channel)
         return;
     }
     int fd = channel->stream.fd;
+    struct stat status;
+    uint64_t inode = fstat(fd, &status) == 0 ? status.st_ino : 0;
+    pthread_mutex_lock(&channel->hub->lock);
+    channel->hub->socket_inodes[channel->shard] = inode;
+    pthread_mutex_unlock(&channel->hub->lock);
     if (channel->hub->connected != NULL) {
         channel->hub->connected(channel->hub, fd);
     }

@@ -25,6 +25,8 @@ struct wk_hub {
     uint32_t unsent;        /* (lock) Connections with bytes that have yet to be written. */
     int wake_fd;            /* eventfd: written when the network thread has something to do. */
     uint64_t bytes_sent, bytes_received; /* Relaxed atomics. */
+    uint64_t
+        socket_inodes[DL_SPEC_SHARDS_MAX]; /* (lock) Updates reach a hung trainer too, so the watchdog ignores these. */
 
     /* Fixed while the network thread runs. */
     uint32_t shards;
