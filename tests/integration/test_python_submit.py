@@ -31,6 +31,13 @@ WRAPPERS = {
 }
 
 
+def test_the_default_image_has_the_tested_pytorch(build):
+    with project(build) as me:
+        image = learner(me.render()[0])["image"]
+        version = ".".join(torch.__version__.split(".")[:2])
+        check(image.startswith(f"pytorch/pytorch:{version}."), f"{image}, but the tests use PyTorch {version}")
+
+
 def test_the_notice_reaches_the_trainer_once_through_any_wrapper(build):
     for name, wrapper in WRAPPERS.items():
         with project(build, {"train.py": TRAIN, "run.sh": wrapper}) as me:
@@ -74,13 +81,6 @@ def test_editable_requirements_work_under_torchrun(build):
             rendered = me.render("--requirements", "needs.txt", command=[*program, "train.py"])
             done = start_as_in_a_pod(build, me.folder.parent, *rendered)
             check(done.stdout.endswith("value 7\n"), f"{program}: {done.stdout}{done.stderr}")
-
-
-def test_the_default_image_has_the_tested_pytorch(build):
-    with project(build) as me:
-        image = learner(me.render()[0])["image"]
-        version = ".".join(torch.__version__.split(".")[:2])
-        check(image.startswith(f"pytorch/pytorch:{version}."), f"{image}, but the tests use PyTorch {version}")
 
 
 if __name__ == "__main__":

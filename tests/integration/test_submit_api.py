@@ -98,6 +98,9 @@ def test_two_submissions_of_one_name_share_no_bucket_folder(build):
         check(len(urls) == 2, urls)
         first.render()
         check("resumes any run named mine" in first.done.stderr, first.done.stderr)
+        first.write({"job.yaml": JOB + '  bucket: {url: "rclone://remote/"}\n'})
+        done = first.call("submit", "job.yaml", "--", "python3", "train.py")
+        check(done.returncode == 2 and "as in rclone://remote/runs" in done.stderr, done.stderr)
 
 
 def test_the_state_of_a_deleted_job_is_not_taken_over(build):
