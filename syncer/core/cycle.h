@@ -1,4 +1,4 @@
-/* sy_cycle: the state of one learner's exchange of one fragment, and its only transition function.
+/* sy_cycle: the state of one learner's exchange of one fragment, and the only functions that change it.
  *
  *     training --pull--> pulled --push--> pushed --due--> updating --send--> training
  *
@@ -18,20 +18,24 @@ enum sy_cycle_state {
     SY_CYCLE_UPDATING,
 };
 
-enum sy_cycle_event {                        /* `version` of sy_cycle_step is what the comment names. */
-                      SY_CYCLE_ON_HELLO,     /* The learner's version, or 0 if the syncer does not have it. */
-                      SY_CYCLE_ON_PULL,      /* A pull that outlives its round. */
-                      SY_CYCLE_ON_DECLINE,   /* PUSH_NONE, or a push that is turned away at its announcement. */
-                      SY_CYCLE_ON_PUSH,      /* Its base. */
-                      SY_CYCLE_ON_RETURN,    /* The push is not merged, and the learner keeps that work. */
-                      SY_CYCLE_ON_REJECT,    /* The learner's work is not wanted. */
-                      SY_CYCLE_ON_ACCEPT,    /* The push's base. */
-                      SY_CYCLE_ON_COMMIT,    /* The version that holds the push. */
-                      SY_CYCLE_ON_DUE,       /* The current version. */
-                      SY_CYCLE_ON_WITHDRAW,  /* The due update is cancelled in favor of the one that was sent. */
-                      SY_CYCLE_ON_SEND,      /* The version of an exact update. */
-                      SY_CYCLE_ON_SEND_STEP, /* The version of a delta that further ones will follow. */
-                      SY_CYCLE_ON_SEND_LOSSY /* The version of an update that only approximates it. */
+/* `version` of sy_cycle_step is what the comment names. */
+enum sy_cycle_event {
+    SY_CYCLE_ON_HELLO,      /* The learner's version, or 0 if the syncer does not have it. */
+    SY_CYCLE_ON_PULL,       /* A pull that outlives its round. */
+    SY_CYCLE_ON_DECLINE,    /* PUSH_NONE, or a push that is turned away at its announcement. */
+    SY_CYCLE_ON_PUSH,       /* Its base. */
+    SY_CYCLE_ON_RETURN,     /* The push is not merged, and the learner keeps that work. */
+    SY_CYCLE_ON_REJECT,     /* The learner's work is not wanted. */
+    SY_CYCLE_ON_ACCEPT,     /* The push's base. */
+    SY_CYCLE_ON_COMMIT,     /* The version that holds the push. */
+    SY_CYCLE_ON_DUE,        /* The current version. */
+    SY_CYCLE_ON_WITHDRAW,   /* The due update is cancelled in favor of the one that was sent. */
+    SY_CYCLE_ON_SEND,       /* The version of an exact update. */
+    SY_CYCLE_ON_SEND_STEP,  /* The version of a delta that further ones will follow. */
+    SY_CYCLE_ON_SEND_LOSSY, /* The version of an update that only approximates it. */
+    SY_CYCLE_ON_ASK,        /* Any pull of a round that is not the last. */
+    SY_CYCLE_ON_ASK_FINAL,  /* A final pull. */
+    SY_CYCLE_ON_FLOOR,      /* The fragment's floor, after a restart or a takeover. */
 };
 
 struct sy_cycle {
@@ -52,6 +56,13 @@ struct sy_cycle {
     uint64_t mirrored;       /* What this process was last sent from a mirror, which may have served another one. */
 };
 
+struct sy_cycle_hello {
+    uint64_t held, current; /* The learner's version, and the fragment's. */
+    bool is_quantized;      /* Some of the learner's fragments only approximate their versions. */
+};
+
+void sy_cycle_init(struct sy_cycle *cycle, bool must_reset);
+void sy_cycle_hello(struct sy_cycle *cycle, struct sy_cycle_hello hello); /* Includes SY_CYCLE_ON_HELLO. */
 void sy_cycle_step(struct sy_cycle *cycle, enum sy_cycle_event event, uint64_t version);
 
 /* Whether the learner's version is known to contain all of its merged pushes. */

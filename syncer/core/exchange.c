@@ -34,7 +34,7 @@ void sy_exchange_assign(struct sy_exchange *exchange, uint32_t m, bool must_rese
 {
     struct sy_partner *partner = &exchange->members[m];
     for (uint32_t i = 0; i < exchange->shard->fragment_count; i++) {
-        partner->cycles[i] = (struct sy_cycle){.must_reset = must_reset};
+        sy_cycle_init(&partner->cycles[i], must_reset);
         partner->missed[i] = 0;
     }
     partner->transfer_seconds = -1;
@@ -45,7 +45,7 @@ void sy_exchange_restore(struct sy_exchange *exchange, uint32_t m)
 {
     sy_exchange_assign(exchange, m, false);
     for (uint32_t i = 0; i < exchange->shard->fragment_count; i++) {
-        sy_cycle_of(exchange, i, m)->floor = exchange->shard->fragments[i].floor;
+        sy_cycle_step(sy_cycle_of(exchange, i, m), SY_CYCLE_ON_FLOOR, exchange->shard->fragments[i].floor);
     }
 }
 
@@ -54,14 +54,7 @@ bool sy_exchange_hello(struct sy_exchange *exchange, uint32_t local, uint32_t m,
     struct sy_cycle *cycle = sy_cycle_of(exchange, local, m);
     uint64_t current = exchange->shard->fragments[local].version;
     uint64_t held = exchange->reports->members[m].copies[local].version;
-    /* This process cannot know whether a push on an earlier version was merged before it met the learner. */
-    cycle->floor = cycle->floor == 0 ? DL_MAX(current, UINT64_C(1)) : cycle->floor;
-    if (cycle->sent_version == 0) { /* Nor does it know in which form the learner got its version. */
-        cycle->last_quantized = DL_MAX(cycle->last_quantized, held);
-    }
-    /* HELLO has one flag for all fragments. Exact ones must not be sent again, or a delivery might never end. */
-    cycle->is_quantized = quantized && held <= cycle->last_quantized;
-    sy_cycle_step(cycle, SY_CYCLE_ON_HELLO, held <= current ? held : 0);
+    sy_cycle_hello(cycle, (struct sy_cycle_hello){.held = held, .current = current, .is_quantized = quantized});
     bool pushes_first = sy_rules_of(exchange, m)->keeps_work && sy_cycle_may_push(cycle) && !cycle->must_reset;
     return held != current && !pushes_first;
 }

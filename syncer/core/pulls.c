@@ -67,7 +67,7 @@ void sy_round_ask(struct sy_core *core, uint32_t local, uint32_t m)
     if (!sy_answer_has_push(&round->answers[m])) {
         sy_answer_move(&core->rounds, local, m, SY_ANSWER_ASKED);
     }
-    sy_cycle_of(&core->exchange, local, m)->has_final_pull = round->final;
+    sy_cycle_step(sy_cycle_of(&core->exchange, local, m), round->final ? SY_CYCLE_ON_ASK_FINAL : SY_CYCLE_ON_ASK, 0);
     round->asked++;
     sy_queue_add(&core->queue, &pull);
 }

@@ -162,7 +162,7 @@ static void skip_versions(struct sy_core *core, uint32_t local)
     struct sy_fragment *fragment = &core->shard.fragments[local];
     fragment->floor = fragment->version = DL_MAX(fragment->version, core->shard.first_version);
     for (uint32_t m = 0; m < core->roster.end; m++) {
-        sy_cycle_of(&core->exchange, local, m)->floor = fragment->floor;
+        sy_cycle_step(sy_cycle_of(&core->exchange, local, m), SY_CYCLE_ON_FLOOR, fragment->floor);
     }
 }
 

@@ -57,7 +57,7 @@ void sy_updates_pause(struct sy_exchange *exchange, uint32_t local)
         struct sy_cycle *cycle = sy_cycle_of(exchange, local, m);
         if (sy_is_training(&exchange->roster->members[m]) && sy_rules_of(exchange, m)->keeps_work &&
             !cycle->has_final_pull) {
-            cycle->has_final_pull = true;
+            sy_cycle_step(cycle, SY_CYCLE_ON_ASK_FINAL, 0);
             sy_queue_add(shard->queue, &(struct sy_queued){.type = SY_ACT_PULL,
                                                            .member = m,
                                                            .fragment = sy_fragment_index(shard, local),
