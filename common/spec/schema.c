@@ -456,6 +456,8 @@ static const char status_after_phase[] =
     "                  loss: {type: string}\n"
     "                  validationLoss: {type: string}\n"
     "                  goodput: {type: string}\n"
+    "                  audit: {type: string, description: What the run has trained on.}\n"
+    "                  auditWarnings: {type: array, items: {type: string}}\n"
     "                  mergedShare: {type: string}\n"
     "                  quorum: {type: string, description: Present/required.}\n";
 

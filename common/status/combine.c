@@ -40,6 +40,7 @@ static void combine_job(struct dl_job_status *all, const struct dl_job_status *o
     all->loss = knows_more && !isnan(one->loss) ? one->loss : all->loss;
     all->tuning = one->tuning.interval > all->tuning.interval ? one->tuning : all->tuning;
     all->data = one->data.known ? one->data : all->data; /* Only shard 0 keeps the ledger. */
+    all->audit = one->audit.known ? one->audit : all->audit;
     all->result = worse_result(all->result, one->result);
     combine_validations(all, one);
     dl_record_combine(&dl_job_record, all, one,

@@ -125,6 +125,7 @@ enum dl_rc dl_status_parse_tree(const cJSON *tree, struct dl_job_status *out, st
     dl_record_parse(&dl_job_record, tree, &status);
     forget_without_loss(&status.validation_first);
     forget_without_loss(&status.validation_last);
+    dl_audit_make_plain(&status.audit);
     status.learners = parse_array(&dl_learner_record, tree, "learners", DL_STATUS_LEARNERS_MAX, &status.learner_count);
     status.fragments =
         parse_array(&dl_fragment_record, tree, "fragments", DL_SPEC_FRAGMENTS_MAX, &status.fragment_count);

@@ -16,6 +16,7 @@
 
 #include "common/err.h"
 #include "common/spec/spec.h"
+#include "common/status/audit.h"
 #include "common/status/sites.h"
 #include "common/storage_notices.h"
 #include "common/text/record.h"
@@ -137,6 +138,7 @@ struct dl_job_status {
     struct dl_sites sites;
     struct dl_validation validation_first, validation_last;
     struct dl_data_status data;
+    struct dl_audit audit;
     struct dl_failover_status failover;
     uint64_t verdicts[DL_VERDICT_COUNT];
     uint64_t joins, leaves[DL_LEAVE_KINDS], recoveries, refusals;

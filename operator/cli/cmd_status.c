@@ -204,6 +204,7 @@ static void print_frame(const struct op_view *view)
         }
     }
     free(frame);
+    dl_audit_print(&view->status.audit, "", stdout);
 }
 
 static bool wants_help(int argc, char **argv, const char *text)

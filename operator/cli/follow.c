@@ -37,6 +37,7 @@ struct follow {
     char phase[24], shown_phase[24], problem[OP_CONDITION_MESSAGE_MAX + 64];
     uint64_t crashes[CRASHES_KEPT]; /* Hashes of the errors that were shown, so that each is shown once. */
     uint32_t crash_count;
+    int audit_warnings; /* How many were shown. */
 };
 
 int op_follow_open_signals(void)
@@ -108,6 +109,28 @@ static void say_problem(struct follow *follow, const char *reason, const char *m
     }
 }
 
+/* Shows the audit whenever it has gained a warning, and when the job is over. */
+static void show_audit(struct follow *follow, const cJSON *syncer)
+{
+    bool is_over = op_cluster_is_over(follow->phase);
+    const cJSON *warnings = dl_json_member(syncer, "auditWarnings"), *warning;
+    const char *summary = dl_json_text(syncer, "audit", NULL);
+    char line[DL_AUDIT_TEXT_MAX + 16];
+    if (summary == NULL || (!is_over && cJSON_GetArraySize(warnings) <= follow->audit_warnings)) {
+        return;
+    }
+    follow->audit_warnings = cJSON_GetArraySize(warnings);
+    snprintf(line, sizeof line, "audit: %s", summary);
+    op_log_make_plain(line);
+    op_terminal_say(&follow->terminal, line);
+    cJSON_ArrayForEach(warning, warnings)
+    {
+        snprintf(line, sizeof line, "warning: %s", cJSON_IsString(warning) ? warning->valuestring : "");
+        op_log_make_plain(line);
+        op_terminal_say(&follow->terminal, line);
+    }
+}
+
 static enum dl_rc read_job(struct follow *follow, struct dl_err *err)
 {
     cJSON *job = NULL;
@@ -133,6 +156,7 @@ static enum dl_rc read_job(struct follow *follow, struct dl_err *err)
             show_absent(follow, dl_json_text(condition, "message", ""));
         }
     }
+    show_audit(follow, dl_json_member(status, "syncer"));
     cJSON_Delete(job);
     return DL_OK;
 }

@@ -194,6 +194,7 @@ void op_finish(struct op_supervisor *s)
     if (sample != NULL) {
         printf("\nsample:\n%s\n", sample);
     }
+    dl_audit_print(&s->view->status.audit, "", stdout);
     printf("report: %s/report.md\n", s->dir.path);
     if (s->plan.phase == OP_JOB_STOPPED) {
         printf("go on:  diloco run --resume %s\n", s->dir.path);

@@ -253,6 +253,11 @@ static void write_markdown(FILE *out, const struct op_supervisor *s, const struc
         op_chart_text(out, summary->points, summary->point_count);
         fprintf(out, "```\n\n");
     }
+    if (s->view->status.audit.known) {
+        fprintf(out, "## Audit\n\n");
+        dl_audit_print(&s->view->status.audit, "- ", out);
+        fprintf(out, "\n");
+    }
     write_chaos(out, s);
     write_drills(out, s);
     write_sites(out, &s->view->status.sites);

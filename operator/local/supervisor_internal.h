@@ -129,8 +129,9 @@ struct op_supervisor {
     uint64_t line_tokens; /* Trained when the last line was printed. */
     uint64_t events_shown;
     char last_phase[24];
-    bool lacks_weights;                       /* The final export or upload failed. */
-    size_t warnings_shown_bytes;              /* How much of the trainers' warnings has become events. */
+    bool lacks_weights;          /* The final export or upload failed. */
+    size_t warnings_shown_bytes; /* How much of the trainers' warnings has become events. */
+    bool has_shown_audit[DL_AUDIT_TOPICS];
     char last_warning[DL_STATUS_WARNING_MAX]; /* The syncers' last warning; a new one becomes an event. */
     char failure[DL_ERR_TEXT_MAX];            /* The first end that explains a failure of the job. */
     char last_words[OP_LAST_WORDS_MAX];       /* What the program of the user's own wrote last that crashed last. */

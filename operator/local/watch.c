@@ -153,6 +153,18 @@ static void tell_scale(struct op_supervisor *s)
     }
 }
 
+/* Warnings that come with the job's end are left to the run's last lines. */
+static void note_audit(struct op_supervisor *s)
+{
+    const struct dl_job_status *status = &s->view->status;
+    for (int topic = 0; topic < DL_AUDIT_TOPICS && status->phase < DL_STATUS_FINISHING; topic++) {
+        if (status->audit.warnings[topic][0] != 0 && !s->has_shown_audit[topic]) {
+            s->has_shown_audit[topic] = true;
+            op_events_add(&s->events, s->now_ns, "warning", "", "%s", status->audit.warnings[topic]);
+        }
+    }
+}
+
 /* What a loss is at changes all the time, what is wrong does not: the text up to its first figure says
  * whether it is news. */
 static void note_warning(struct op_supervisor *s)
@@ -255,6 +267,7 @@ void op_watch_status(struct op_supervisor *s)
     }
     note_figures(s, is_evaluated);
     note_warning(s);
+    note_audit(s);
     if (s->options->join == NULL) { /* A remote job's end is for op_guest_turn to judge. */
         follow_progress(s);
     }

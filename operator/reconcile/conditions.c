@@ -328,6 +328,21 @@ static void put_sites(const struct dl_sites *sites, struct dl_json_out *out)
     dl_json_array_end(out);
 }
 
+static void put_audit(const struct dl_audit *audit, struct dl_json_out *out)
+{
+    if (!audit->known) {
+        return;
+    }
+    dl_json_put_text(out, "audit", audit->summary);
+    dl_json_array_begin(out, "auditWarnings");
+    for (int topic = 0; topic < DL_AUDIT_TOPICS; topic++) {
+        if (audit->warnings[topic][0] != 0) {
+            dl_json_put_text(out, NULL, audit->warnings[topic]);
+        }
+    }
+    dl_json_array_end(out);
+}
+
 static void put_syncer(const struct op_facts *facts, struct dl_json_out *out)
 {
     const struct dl_job_status *view = facts->view;
@@ -345,6 +360,7 @@ static void put_syncer(const struct op_facts *facts, struct dl_json_out *out)
         put_number_text(out, "goodput", view->goodput, 3);
         snprintf(quorum, sizeof quorum, "%u/%u", view->quorum_have, view->quorum_need);
         dl_json_put_text(out, "quorum", quorum);
+        put_audit(&view->audit, out);
     }
     /* Without its syncer nothing is merged, so the last share would mislead. */
     bool should_merge = facts->plan->phase == OP_JOB_RUNNING || facts->plan->phase == OP_JOB_PENDING;

@@ -317,38 +317,10 @@ bool sy_past_is_watched(const struct sy_server *server, int64_t ended_ns, int64_
 
 #define FILE_NAME "history.json"
 
-struct file {
-    const char *folder;
-    char text[];
-};
-
-static enum dl_rc write_file(struct sy_store *store, const void *data, struct dl_err *err)
-{
-    const struct file *file = data;
-    (void)store;
-    if (sy_server_write_file(file->folder, FILE_NAME, file->text, err) != DL_OK) {
-        dl_warn("the history is not saved; it is tried again error=\"%s\"", err->text);
-    }
-    return DL_OK; /* Rounds wait behind this write, so it is not repeated here. */
-}
-
-static void was_written(struct sy_server *server, const void *data, const struct dl_err *error)
-{
-    (void)server;
-    (void)data;
-    (void)error;
-}
-
 static void save(struct sy_server *server)
 {
     DL_AUTO_FREE char *text = make_text(server, 0);
-    size_t size = text == NULL ? 0 : strlen(text) + 1;
-    struct file *file = text == NULL ? NULL : malloc(sizeof *file + size);
-    if (file != NULL) {
-        file->folder = server->options->state_dir;
-        memcpy(file->text, text, size);
-        (void)sy_server_submit_write(server, &(struct sy_record){.run = write_file, .done = was_written, .data = file});
-    }
+    (void)sy_server_submit_file(server, FILE_NAME, text);
 }
 
 void sy_past_tick(struct sy_server *server, const struct sy_core_view *view)

@@ -64,6 +64,7 @@ struct sy_server {
     struct sy_timer *timer;
     struct sy_cpu_sample *cpu;
     struct sy_files *files;
+    struct sy_auditor *audit; /* NULL: another shard audits. */
     struct sy_times *times;
     struct sy_totals *totals;
     struct sy_allowances *tape;

@@ -19,6 +19,7 @@
 #include "syncer/net/turn.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
+#include "syncer/server/audit.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/cpu.h"
@@ -319,6 +320,7 @@ static void on_tick(lws_sorted_usec_list_t *timer)
         sy_checkpoints_tick(server, &view);
         sy_final_upload_tick(server, &view);
         sy_past_tick(server, &view);
+        sy_auditor_tick(server, &view);
         sy_replicate_tick(server, &view);
         if (!server->lifetime->leaving && sy_takeover_is_stuck(server)) {
             dl_warn("the learners with weights have left during the takeover, which begins anew after a restart");
@@ -522,6 +524,7 @@ static void release(struct sy_server *server, bool has_run)
     sy_pipeline_stop(server->pipeline);
     if (has_run) {
         sy_past_leave(server);
+        sy_auditor_leave(server);
     }
     sy_sockets_stop(server);
     sy_health_stop(server);

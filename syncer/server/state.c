@@ -19,6 +19,7 @@
 #include "syncer/merge/pool.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
+#include "syncer/server/audit.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/fragments.h"
@@ -243,6 +244,7 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
         sy_core_measure_warmup(server->core);
     }
     rc = rc == DL_OK ? sy_sites_open(server, err) : rc;
+    rc = rc == DL_OK ? sy_auditor_open(server, err) : rc;
     rc = rc == DL_OK ? sy_past_open(server, err) : rc;
     rc = rc == DL_OK ? sy_replicate_open(server, err) : rc;
     return rc;
@@ -260,6 +262,7 @@ void sy_server_close_state(struct sy_server *server)
     }
     sy_replicate_close(server);
     sy_past_close(server);
+    sy_auditor_close(server);
     sy_sites_close(server);
     sy_checkpoints_close(server);
     sy_buffers_free(server->buffers);

@@ -16,6 +16,7 @@
 #include "common/text/utf8.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
+#include "syncer/server/audit.h"
 #include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
 #include "syncer/server/fragments.h"
@@ -167,6 +168,7 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
         .remote = sy_sites_connected(server),
         .validation_first.loss = NAN,
         .validation_last.loss = NAN,
+        .audit.final_rate = NAN,
         .joins = view->joins,
         .recoveries = view->recoveries,
         .refusals = view->refusals + server->counters.refusals,
@@ -234,6 +236,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
                                     .queued = view.data.queued,
                                     .span = dl_data_identity_number(server->admission->data.identity, "span", 10)};
     }
+    sy_auditor_status(server, &view, &status->audit);
     for (int stage = 0; stage < SY_STAGE_COUNT; stage++) {
         status->recent[stage].known = sy_times_recent(server, (enum sy_stage)stage, &status->recent[stage]);
     }

@@ -8,6 +8,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/spec/table.h"
+#include "syncer/server/audit.h"
 #include "syncer/server/times.h"
 
 /* An honest learner delivers some two entries for each round of any shard, and now and then one of its trainer's own.
@@ -79,6 +80,7 @@ void sy_tape_tuning(struct sy_conn *conn, const struct sy_tuning *tuning)
 void sy_tape_join(struct sy_conn *conn, const struct dl_wire_hello *hello, struct dl_wire_welcome *welcome)
 {
     struct sy_server *server = conn->server;
+    sy_auditor_joined(conn);
     conn->incarnation = SY_STORE_NO_INCARNATION;
     if (conn->role != DL_ROLE_LEARNER || server->store == NULL) {
         return;
@@ -142,6 +144,8 @@ enum dl_rc sy_tape_take(struct sy_conn *conn, const struct dl_wire_tape *tape, s
             sy_core_on_batches(server->core, conn->member, tape->entries[i].a);
         } else if (strcmp(tape->entries[i].kind, "finish") == 0) {
             count_vote(conn);
+        } else {
+            sy_auditor_take(conn, &tape->entries[i]);
         }
     }
     conn->tape_received = DL_MAX(conn->tape_received, tape->position + tape->count - 1);

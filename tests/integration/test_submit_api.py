@@ -18,6 +18,7 @@ from lib.ensemble import check, main
 from test_submit import JOB, project
 
 LIVES = [["first life"], ["second life", "its last line"]]
+AUDIT = {"audit": "1 restart", "auditWarnings": ["no\033[2J fix"]}
 
 
 class Api(http.server.BaseHTTPRequestHandler):
@@ -47,7 +48,7 @@ class Api(http.server.BaseHTTPRequestHandler):
             life = 0 if "previous" in urllib.parse.parse_qs(query) else 1
             self.answer("".join(f"2026-01-01T00:00:0{life}.{n:09}Z {line}\n" for n, line in enumerate(LIVES[life])))
             if life == 1:
-                self.server.job["status"] = {"phase": "Failed"}
+                self.server.job["status"] = {"phase": "Failed", "syncer": AUDIT}
         else:
             self.answer(self.server.objects.get(path))
 
@@ -118,6 +119,12 @@ def test_output_is_kept_after_the_job_has_ended(build):
             check(done.stdout == expected, f"{what}: {done}")
         server.job["metadata"]["uid"] = "another"
         check("first life" not in me.call("logs", "ddj/mine-1").stdout, "another job's output is shown")
+
+
+def test_the_audit_is_shown_as_plain_text(build):
+    with project(build) as me, cluster(me.folder.parent):
+        said = submit(me)
+        check(re.search("audit: 1 restart\n.*warning: no.* fix\n", said) and "\033" not in said, said)
 
 
 if __name__ == "__main__":

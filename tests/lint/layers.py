@@ -62,11 +62,11 @@ ORDER = {
         "claims", "stall", "work", "leases", "losses", "batches",
         "pace", "warmup", "grace", "cut", "ballot",
         "state", "admission", "momentum", "judge", "pulls", "closing", "seed", "finish", "settle",
-        "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life",
+        "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life", "coverage", "audit",
     ],
     "syncer/server": [
         "server", "keep", "seats", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
-        "timer", "cpu", "files", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
+        "timer", "cpu", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
         "checkpoint", "final_upload", "history",
         "conn", "weights_only", "quantize", "transmit", "access", "admission", "watchdog", "replicate", "takeover",
         "inbound", "rounds", "reader", "ending",

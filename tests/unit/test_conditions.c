@@ -233,6 +233,7 @@ static void test_status_object(void)
     struct op_conditions conditions = {0}, again;
     scene_init(&s);
     s.plan.pools[0].scavenged = 2;
+    s.view.audit = (struct dl_audit){.known = true, .summary = "1 restart", .warnings[DL_AUDIT_FILES] = "one file"};
     op_conditions_update(&conditions, &s.facts);
     cJSON *tree = written(&s, &conditions);
     const cJSON *status = cJSON_GetObjectItem(tree, "status"), *learners = cJSON_GetObjectItem(status, "learners");
@@ -250,6 +251,8 @@ static void test_status_object(void)
     CU_ASSERT_STRING_EQUAL(dl_json_text(pool, "name", ""), "default");
     CU_ASSERT_EQUAL(dl_json_u64(pool, "scavenged", 0), 2);
     CU_ASSERT(dl_json_u64(syncer, "tokens", 0) == UINT64_C(9007199254740993));
+    CU_ASSERT_STRING_EQUAL(dl_json_text(syncer, "audit", ""), "1 restart");
+    CU_ASSERT_STRING_EQUAL(cJSON_GetArrayItem(dl_json_member(syncer, "auditWarnings"), 0)->valuestring, "one file");
     CU_ASSERT_STRING_EQUAL(dl_json_text(syncer, "loss", ""), "2.5000");
     CU_ASSERT_STRING_EQUAL(dl_json_text(syncer, "quorum", ""), "4/2");
     CU_ASSERT(cJSON_IsNull(cJSON_GetObjectItem(syncer, "validationLoss")));

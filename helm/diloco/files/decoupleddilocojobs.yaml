@@ -1231,6 +1231,8 @@ spec:
                   loss: {type: string}
                   validationLoss: {type: string}
                   goodput: {type: string}
+                  audit: {type: string, description: What the run has trained on.}
+                  auditWarnings: {type: array, items: {type: string}}
                   mergedShare: {type: string}
                   quorum: {type: string, description: Present/required.}
               conditions:

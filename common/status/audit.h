@@ -1,0 +1,46 @@
+/* dl_audit: what a run has actually done, as shard 0 reports it in the status. syncer/core/audit.h decides what is
+ * worth a warning, and docs/audit.md explains each one.
+ *
+ * Pure; any thread. */
+#ifndef DL_COMMON_STATUS_AUDIT_H
+#define DL_COMMON_STATUS_AUDIT_H
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdio.h>
+
+#define DL_AUDIT_TEXT_MAX 256
+
+enum dl_audit_topic {
+    DL_AUDIT_DATA,
+    DL_AUDIT_RATE,
+    DL_AUDIT_ZERO_RATE,
+    DL_AUDIT_STATE,
+    DL_AUDIT_FILES,
+    DL_AUDIT_TOPICS
+};
+
+struct dl_coverage {        /* Counts only the items whose training was merged. */
+    uint64_t items;         /* In one pass; 0: unknown, and so is the rest. */
+    double passes;          /* Trained items over `items`. */
+    uint64_t pass;          /* The first pass that is incomplete, from 1. */
+    uint64_t missed;        /* Its items that were passed over for those of later passes. */
+    uint64_t repeated;      /* The items trained on in later passes. */
+    uint64_t never_trained; /* At most so many were passed over in every pass. */
+};
+
+struct dl_audit {
+    bool known;
+    struct dl_coverage coverage;
+    double final_rate; /* The latest learning rate over its peak; NaN: no learner reports it. */
+    uint64_t zero_rate_steps, restarts, shared_files;
+    char summary[DL_AUDIT_TEXT_MAX];
+    char warnings[DL_AUDIT_TOPICS][DL_AUDIT_TEXT_MAX]; /* Each with its fix; empty: none. */
+};
+
+/* Writes the summary and the warnings, each as a line that begins with `prefix`. Writes nothing unless it is known. */
+void dl_audit_print(const struct dl_audit *audit, const char *prefix, FILE *out);
+/* Replaces control characters, since a status may come from anywhere. */
+void dl_audit_make_plain(struct dl_audit *audit);
+
+#endif

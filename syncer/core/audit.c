@@ -1,0 +1,313 @@
+/* The audit's records and rules (audit.h). */
+#include "syncer/core/audit.h"
+
+#include <inttypes.h>
+#include <math.h>
+#include <string.h>
+
+#include "common/mem.h"
+#include "common/text/record.h"
+
+#define NEVER_TRAINED_MAX 0.01 /* Share of the items. */
+#define FINAL_RATE_MAX 0.2     /* Share of the peak. Common schedules end at 0.1 or less. */
+#define RATE_CHANGE_MIN 0.01   /* Share of the peak. */
+#define LATE_DECAY_MIN 0.4     /* A schedule that has levelled off makes less of its decay in the second half. */
+#define ZERO_STEPS_MAX 0.02    /* Share of all steps. */
+#define ZERO_STEPS_PER_START 4 /* A warm-up begins at zero, and a decay ends there. */
+#define RECENT_SHARE 20        /* Rates count if they were reported within this fraction of the budget. */
+#define STEPS_MAX (UINT64_C(1) << 40)
+
+/* --- what learners report ----------------------------------------------------------------------------------------- */
+
+/* Keeps text that means nothing to a terminal, to Markdown or to a log's reader. */
+static void copy_name(char out[SY_AUDIT_NAME_MAX], const char *text)
+{
+    size_t length = strnlen(text, SY_AUDIT_NAME_MAX - 1);
+    for (size_t i = 0; i < length; i++) {
+        char c = text[i];
+        bool is_plain =
+            (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || strchr(" ._-/,+", c) != NULL;
+        out[i] = (char)(is_plain ? c : '?');
+    }
+    out[length] = 0;
+}
+
+void sy_audit_on_join(struct sy_audit *audit, uint32_t learner, uint64_t nonce)
+{
+    struct sy_audit_learner *own = &audit->learners[learner];
+    if (own->has_joined && own->nonce == nonce) {
+        return;
+    }
+    audit->restarts += own->has_joined ? 1 : 0;
+    audit->past_steps += own->steps;
+    audit->past_zero_steps += own->zero_steps;
+    own->id = learner;
+    own->has_joined = true;
+    own->nonce = nonce;
+    own->steps = own->zero_steps = 0;
+}
+
+/* The learner with the highest rate among those that reported last; NULL: none has reported. */
+static const struct sy_audit_learner *fastest(const struct sy_audit *audit, const struct sy_audit_job *job)
+{
+    uint64_t latest = 0;
+    for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX; i++) {
+        latest = DL_MAX(latest, audit->learners[i].rate_tokens);
+    }
+    const struct sy_audit_learner *found = NULL;
+    for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX; i++) {
+        const struct sy_audit_learner *one = &audit->learners[i];
+        if (one->rate_tokens > 0 && latest - one->rate_tokens <= job->token_budget / RECENT_SHARE &&
+            (found == NULL || one->rate > found->rate)) {
+            found = one;
+        }
+    }
+    return found;
+}
+
+/* Rates are sent as float32, so that they fit the tape's signed integers in pairs. */
+static double rate_of(uint64_t bits)
+{
+    uint32_t low = (uint32_t)bits;
+    float rate;
+    memcpy(&rate, &low, sizeof rate);
+    return (double)rate;
+}
+
+static void on_rate(struct sy_audit *audit, const struct sy_audit_job *job, struct sy_audit_learner *own,
+                    const struct dl_tape_entry *entry)
+{
+    double rate = rate_of(entry->a), peak = rate_of(entry->a >> 32);
+    if (!(rate >= 0 && rate <= peak && isfinite(peak)) || entry->c > entry->b || entry->b > STEPS_MAX ||
+        entry->b <= own->steps) {
+        return;
+    }
+    own->steps = entry->b;
+    own->zero_steps = entry->c;
+    own->rate = rate;
+    own->rate_tokens = DL_MAX(job->tokens, UINT64_C(1));
+    own->is_paced = strcmp(entry->text, "paced") == 0;
+    bool is_first = audit->peak_rate == 0;
+    audit->peak_rate = fmax(audit->peak_rate, peak);
+    audit->middle_rate = is_first || job->tokens <= job->token_budget / 2 ? rate : audit->middle_rate;
+}
+
+static void on_lost(struct sy_audit *audit, uint32_t learner, const char *text)
+{
+    char name[SY_AUDIT_NAME_MAX];
+    copy_name(name, text);
+    size_t used = strlen(audit->lost);
+    if (strstr(audit->lost, name) == NULL && (used == 0 || used + 2 + strlen(name) < sizeof audit->lost)) {
+        char *end = used > 0 ? mempcpy(audit->lost + used, ", ", 2) : audit->lost;
+        memcpy(end, name, strlen(name) + 1);
+        audit->lost_learner = used > 0 ? audit->lost_learner : learner;
+    }
+}
+
+/* The role of main learner moves when its holder is lost, so two that write in that role do not collide. */
+static void on_file(struct sy_audit *audit, uint32_t learner, const struct dl_tape_entry *entry)
+{
+    const struct sy_audit_file written = {.key = entry->a, .learner = learner, .by_main = entry->b != 0};
+    for (uint64_t i = 0; i < DL_MIN(audit->files_added, (uint64_t)SY_AUDIT_FILES_MAX); i++) {
+        struct sy_audit_file *file = &audit->files[i];
+        if (file->key != written.key) {
+            continue;
+        }
+        if (file->is_shared) {
+            return;
+        }
+        if (file->learner == learner || (file->by_main && written.by_main)) {
+            file->by_main = file->by_main && written.by_main;
+            file->learner = learner;
+            return;
+        }
+        file->is_shared = true;
+        if (audit->shared_files++ == 0) {
+            copy_name(audit->shared_name, entry->text);
+            audit->first_writer = DL_MIN(file->learner, learner);
+            audit->second_writer = DL_MAX(file->learner, learner);
+        }
+        return;
+    }
+    audit->files[audit->files_added++ % SY_AUDIT_FILES_MAX] = written;
+}
+
+void sy_audit_on_entry(struct sy_audit *audit, const struct sy_audit_job *job, uint32_t learner,
+                       const struct dl_tape_entry *entry)
+{
+    if (strcmp(entry->kind, SY_AUDIT_KIND "rate") == 0) {
+        on_rate(audit, job, &audit->learners[learner], entry);
+    } else if (strcmp(entry->kind, SY_AUDIT_KIND "pass") == 0) {
+        audit->items = entry->a;
+    } else if (strcmp(entry->kind, SY_AUDIT_KIND "lost") == 0) {
+        on_lost(audit, learner, entry->text);
+    } else if (strcmp(entry->kind, SY_AUDIT_KIND "file") == 0) {
+        on_file(audit, learner, entry);
+    }
+}
+
+/* --- the verdict -------------------------------------------------------------------------------------------------- */
+
+#define WARN(out, topic, ...) snprintf((out)->warnings[topic], DL_AUDIT_TEXT_MAX, __VA_ARGS__)
+
+/* While the job runs, every open lease is a gap, so gaps only count at its end. */
+static void judge_data(const struct sy_audit_job *job, struct dl_audit *out)
+{
+    const struct dl_coverage *coverage = &out->coverage;
+    if (job->has_succeeded && (double)coverage->never_trained > NEVER_TRAINED_MAX * (double)coverage->items) {
+        WARN(out, DL_AUDIT_DATA,
+             "up to %" PRIu64 " of %" PRIu64 " items were never trained on, while %" PRIu64 " came from later passes: "
+             "lower training.data.leaseSequences, or raise training.tokenBudget",
+             coverage->never_trained, coverage->items, coverage->repeated);
+    }
+}
+
+/* A constant rate is fine, and so is one that has levelled off. One that is still moving was cut short. */
+static void judge_rate(const struct sy_audit *audit, const struct sy_audit_job *job, struct dl_audit *out)
+{
+    const struct sy_audit_learner *last = fastest(audit, job);
+    if (last == NULL || audit->peak_rate == 0) {
+        return;
+    }
+    out->final_rate = last->rate / audit->peak_rate;
+    double late_decay = (audit->middle_rate - last->rate) / audit->peak_rate;
+    bool is_falling = late_decay >= RATE_CHANGE_MIN && late_decay >= LATE_DECAY_MIN * (1 - out->final_rate);
+    bool is_spent = job->token_budget > 0 && job->tokens >= job->token_budget;
+    if (is_spent && !last->is_paced && is_falling && out->final_rate > FINAL_RATE_MAX) {
+        WARN(out, DL_AUDIT_RATE,
+             "the learning rate ended at %.0f %% of its peak and was still falling, so its schedule may be longer than "
+             "the job: loop over learner.epochs(n), or compute the rate from learner.progress",
+             100 * out->final_rate);
+    }
+}
+
+static void judge_zero_rate(const struct sy_audit *audit, struct dl_audit *out)
+{
+    uint64_t steps = audit->past_steps, starts = audit->restarts;
+    out->zero_rate_steps = audit->past_zero_steps;
+    for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX; i++) {
+        steps += audit->learners[i].steps;
+        out->zero_rate_steps += audit->learners[i].zero_steps;
+        starts += audit->learners[i].has_joined ? 1 : 0;
+    }
+    if (out->zero_rate_steps > ZERO_STEPS_PER_START * starts &&
+        (double)out->zero_rate_steps > ZERO_STEPS_MAX * (double)steps) {
+        WARN(out, DL_AUDIT_ZERO_RATE,
+             "steps ran at a learning rate of zero (%" PRIu64 " of %" PRIu64 "), so they trained nothing: make the "
+             "schedule as long as the job, or compute the rate from learner.progress",
+             out->zero_rate_steps, steps);
+    }
+}
+
+static void summarize(struct dl_audit *out)
+{
+    const struct dl_coverage *coverage = &out->coverage;
+    char data[144] = "coverage not checked", rate[64] = "rate not reported";
+    if (coverage->items > 0) {
+        int length =
+            snprintf(data, sizeof data, "%.2f passes over %" PRIu64 " items, ", coverage->passes, coverage->items);
+        size_t used = (size_t)DL_MIN(length, (int)sizeof data - 1);
+        if (coverage->missed == 0) {
+            snprintf(data + used, sizeof data - used, "none missed");
+        } else {
+            snprintf(data + used, sizeof data - used, "pass %" PRIu64 " lacks %" PRIu64 " with %" PRIu64 " repeated",
+                     coverage->pass, coverage->missed, coverage->repeated);
+        }
+    }
+    if (!isnan(out->final_rate)) {
+        snprintf(rate, sizeof rate, "rate at %.0f %% of its peak, %" PRIu64 " steps at zero", 100 * out->final_rate,
+                 out->zero_rate_steps);
+    }
+    snprintf(out->summary, sizeof out->summary, "%s; %s; %" PRIu64 " restart%s", data, rate, out->restarts,
+             out->restarts == 1 ? "" : "s");
+}
+
+void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job, const struct dl_coverage *coverage,
+                    struct dl_audit *out)
+{
+    *out = (struct dl_audit){.known = true,
+                             .coverage = *coverage,
+                             .final_rate = NAN,
+                             .restarts = audit->restarts,
+                             .shared_files = audit->shared_files};
+    judge_data(job, out);
+    judge_rate(audit, job, out);
+    judge_zero_rate(audit, out);
+    if (audit->lost[0] != 0) {
+        WARN(out, DL_AUDIT_STATE,
+             "learner %u joined the running job without: %s. Pass such objects as Learner(state=...); if no other "
+             "learner was running, set DILOCO_STATE_DIR or run more learners",
+             audit->lost_learner, audit->lost);
+    }
+    if (audit->shared_files > 0) {
+        WARN(out, DL_AUDIT_FILES,
+             "learners %u and %u wrote the same file, %s: save only if learner.is_main, or give each learner its own "
+             "folder",
+             audit->first_writer, audit->second_writer, audit->shared_name);
+    }
+    summarize(out);
+}
+
+/* --- saving ------------------------------------------------------------------------------------------------------- */
+
+/* clang-format off */
+#define DL_RECORD struct sy_audit
+static const struct dl_record_field audit_record = DL_TABLE(
+    DL_VALUE("items", items),
+    DL_VALUE("peakRate", peak_rate),
+    DL_VALUE("middleRate", middle_rate),
+    DL_VALUE("pastSteps", past_steps),
+    DL_VALUE("pastZeroSteps", past_zero_steps),
+    DL_VALUE("restarts", restarts),
+    DL_VALUE("sharedFiles", shared_files),
+    DL_VALUE("lost", lost),
+    DL_VALUE("lostLearner", lost_learner),
+    DL_VALUE("sharedName", shared_name),
+    DL_VALUE("firstWriter", first_writer),
+    DL_VALUE("secondWriter", second_writer));
+#undef DL_RECORD
+
+#define DL_RECORD struct sy_audit_learner
+static const struct dl_record_field learner_record = DL_TABLE(
+    DL_VALUE("learner", id),
+    DL_VALUE("nonce", nonce),
+    DL_VALUE("steps", steps),
+    DL_VALUE("zeroSteps", zero_steps),
+    DL_VALUE("rate", rate),
+    DL_VALUE("rateTokens", rate_tokens),
+    DL_VALUE("paced", is_paced));
+#undef DL_RECORD
+/* clang-format on */
+
+char *sy_audit_save(const struct sy_audit *audit)
+{
+    struct dl_json_out out;
+    dl_json_out_init(&out);
+    dl_json_object_begin(&out, NULL);
+    dl_record_put(&audit_record, audit, DL_FORM_JOB, &out);
+    dl_json_array_begin(&out, "learners");
+    for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX; i++) {
+        if (audit->learners[i].has_joined) {
+            dl_record_put_object(&learner_record, NULL, &audit->learners[i], DL_FORM_JOB, &out);
+        }
+    }
+    dl_json_array_end(&out);
+    dl_json_object_end(&out);
+    return dl_json_finish(&out);
+}
+
+void sy_audit_restore(struct sy_audit *audit, const cJSON *saved)
+{
+    const cJSON *item;
+    dl_record_parse(&audit_record, saved, audit);
+    copy_name(audit->lost, audit->lost);
+    copy_name(audit->shared_name, audit->shared_name);
+    cJSON_ArrayForEach(item, dl_json_member(saved, "learners"))
+    {
+        struct sy_audit_learner one = {.has_joined = true};
+        dl_record_parse(&learner_record, item, &one);
+        if (one.id < DL_SPEC_LEARNERS_MAX) {
+            audit->learners[one.id] = one;
+        }
+    }
+}
