@@ -25,6 +25,7 @@ static const char *value_of(const char *words, const char *key, size_t length, s
 struct list { /* The differences; what does not fit is left out. */
     char *text;
     size_t size, used;
+    bool is_for_programs;
     bool has_layout, has_others; /* Which words differ, whether or not they fit. */
 };
 
@@ -44,6 +45,10 @@ static void add(struct list *list, const char *key, size_t key_length, const cha
                          : snprintf(item, sizeof item, "%s%.*s %.*s, here %.*s", mark, (int)key_length, key,
                                     kept == NULL ? 4 : (int)kept_length, kept == NULL ? "none" : kept,
                                     theirs == NULL ? 4 : (int)theirs_length, theirs == NULL ? "none" : theirs);
+    if (list->is_for_programs) {
+        length = snprintf(item, sizeof item, " %.*s=%.*s", (int)key_length, key, kept == NULL ? 4 : (int)kept_length,
+                          kept == NULL ? "none" : kept);
+    }
     if (length > 0 && (size_t)length < sizeof item && list->used + (size_t)length < list->size) {
         memcpy(list->text + list->used, item, (size_t)length + 1);
         list->used += (size_t)length;
@@ -89,6 +94,13 @@ bool dl_data_identity_differs(const char *kept, const char *theirs, char *out, s
     }
     bool differs = compare(kept, theirs, false, &list);
     return compare(theirs, kept, true, &list) || differs;
+}
+
+void dl_data_identity_append_fields(const char *kept, const char *theirs, char *out, size_t size)
+{
+    struct list list = {.text = out, .size = size, .used = strlen(out), .is_for_programs = true};
+    (void)compare(kept, theirs, false, &list);
+    (void)compare(theirs, kept, true, &list);
 }
 
 static bool counts_blocks(const char *identity)

@@ -14,6 +14,9 @@
  * here 2", as many as fit into `size` bytes. */
 bool dl_data_identity_differs(const char *kept, const char *theirs, char *out, size_t size);
 
+/* Appends the same differences for programs, each with its value in `kept`: " files=103 seed=none". */
+void dl_data_identity_append_fields(const char *kept, const char *theirs, char *out, size_t size);
+
 /* Whether two identities of one stream differ only in how it is cut into positions: in `layout`, and in the `span` that
  * follows from it. A learner can read any layout, so it adopts the job's. It can also count batches if the job does;
  * the other words then tell nothing until it has. */

@@ -91,15 +91,17 @@ static const struct dl_wire_field welcome_fields[] = {
 };
 
 static const struct dl_wire_field welcome_options[] = {
-    U32(welcome, features, 0, UINT32_MAX),
-    TEXT(welcome, settings),
-    U64(welcome, run, 0, UINT64_MAX),
-    U32(welcome, term, 0, UINT32_MAX),
+    U32(welcome, features, 0, UINT32_MAX), TEXT(welcome, settings),           U64(welcome, run, 0, UINT64_MAX),
+    U32(welcome, term, 0, UINT32_MAX),     U8(welcome, main, 0, DL_MAIN_YES),
 };
 
 static const struct dl_wire_field refuse_fields[] = {
     U16(refuse, code, DL_REFUSE_VERSION, DL_REFUSE_DENIED),
     TEXT(refuse, text),
+};
+
+static const struct dl_wire_field refuse_options[] = {
+    TEXT(refuse, fields),
 };
 
 static const struct dl_wire_field meta_fields[] = {
@@ -194,6 +196,7 @@ static const struct dl_wire_field heartbeat_options[] = {
     COUNTER(heartbeat, down_bytes_per_second),
     U64(heartbeat, down_offset_ns, 0, UINT64_MAX),
     COUNTER(heartbeat, exchange_ns),
+    U8(heartbeat, main, 0, DL_MAIN_YES),
 };
 
 static const struct dl_wire_field goodbye_fields[] = {
@@ -204,6 +207,10 @@ static const struct dl_wire_field goodbye_fields[] = {
 static const struct dl_wire_field stop_fields[] = {
     U8(stop, result, 0, DL_STOP_FAILED),
     TEXT(stop, text),
+};
+
+static const struct dl_wire_field stop_options[] = {
+    U8(stop, main, 0, DL_MAIN_YES),
 };
 
 /* clang-format off */
@@ -285,7 +292,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_HELLO] = {"hello", hello_fields, DL_COUNT_OF(hello_fields), DL_WIRE_HELLO_PAYLOAD_MAX, hello_options,
                        DL_COUNT_OF(hello_options)},
     [DL_WIRE_WELCOME] = EXTENDED("welcome", welcome_fields, welcome_options),
-    [DL_WIRE_REFUSE] = CONTROL("refuse", refuse_fields),
+    [DL_WIRE_REFUSE] = EXTENDED("refuse", refuse_fields, refuse_options),
     [DL_WIRE_META] = CONTROL("meta", meta_fields),
     [DL_WIRE_PULL] = EXTENDED("pull", pull_fields, pull_options),
     [DL_WIRE_PUSH] = EXTENDED("push", push_fields, push_options),
@@ -296,7 +303,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_EVALUATION] = CONTROL("evaluation", evaluation_fields),
     [DL_WIRE_HEARTBEAT] = EXTENDED("heartbeat", heartbeat_fields, heartbeat_options),
     [DL_WIRE_GOODBYE] = CONTROL("goodbye", goodbye_fields),
-    [DL_WIRE_STOP] = CONTROL("stop", stop_fields),
+    [DL_WIRE_STOP] = EXTENDED("stop", stop_fields, stop_options),
     [DL_WIRE_TAPE] = CONTROL("tape", tape_fields),
     [DL_WIRE_LEASE_REQUEST] = CONTROL("lease_request", lease_request_fields),
     [DL_WIRE_LEASE] = CONTROL("lease", lease_fields),

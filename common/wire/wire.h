@@ -178,6 +178,9 @@ extern const char *const dl_stop_result_names[]; /* Ends with NULL. */
 
 #define DL_UNBOUNDED UINT32_MAX
 
+/* Whether the receiver is the job's main learner, which logs and saves. Learners heed only shard 0. */
+enum dl_main { DL_MAIN_UNKNOWN = 0, DL_MAIN_NO = 1, DL_MAIN_YES = 2 };
+
 struct dl_wire_fragment {  /* One fragment as seen by a learner, or as held by the syncer. */
     uint32_t fragment;     /* Index in the job's layout. */
     uint64_t version;      /* Applied (learner) or current (syncer); 0: none yet. */
@@ -256,11 +259,14 @@ struct dl_wire_welcome {
     char settings[DL_SETTINGS_BYTES]; /* Shard 0: the job's, as in common/spec/settings.h. */
     uint64_t run;                     /* Shard 0: the run's id, as in common/lineage.h. */
     uint32_t term;                    /* The fencing token: it grows with every failover of this shard. */
+    uint8_t main;                     /* enum dl_main */
 };
 
 struct dl_wire_refuse {
     uint16_t code; /* enum dl_refusal */
     char text[DL_WIRE_TEXT_MAX];
+    /* Optional fields. */
+    char fields[DL_WIRE_TEXT_MAX]; /* For programs: KEY=VALUE words, as diloco_refusal in diloco.h describes them. */
 };
 
 struct dl_wire_meta { /* State at a step boundary. */
@@ -368,11 +374,12 @@ struct dl_wire_heartbeat {
     uint64_t sequence;
     uint64_t step;   /* Syncer to learner: the ensemble's step. */
     uint64_t tokens; /* Syncer to learner: trained by all. */
-    /* Optional fields. All but the first are a learner's measurements. */
+    /* Optional fields. All but `sent_ns` and `main` are a learner's measurements. */
     uint64_t sent_ns; /* The sender's clock, for dl_meter. */
     uint64_t down_bytes_per_second;
     int64_t down_offset_ns; /* dl_meter_offset_ns of the down-link. */
     uint64_t exchange_ns;   /* Training-thread time for one snapshot and one update. */
+    uint8_t main;           /* Syncer to learner: enum dl_main */
 };
 
 struct dl_wire_goodbye {
@@ -383,6 +390,8 @@ struct dl_wire_goodbye {
 struct dl_wire_stop {
     uint8_t result; /* enum dl_stop_result */
     char text[DL_WIRE_TEXT_MAX];
+    /* Optional fields. */
+    uint8_t main; /* enum dl_main */
 };
 
 /* Entries for the tape. A learner numbers what it delivers, 1, 2, 3, ..., over all connections: its own entries, and

@@ -57,4 +57,4 @@ def train(model: torch.nn.Module, data: Dataset, options: argparse.Namespace,
             break
     learner.close()
     model.eval()
-    return learner.has_result and learner.info.learner == 0
+    return learner.has_result and learner.is_main

@@ -48,16 +48,16 @@ def main():
     loader = DataLoader(dataset, batch_size=4, sampler=DistributedSampler(dataset), drop_last=True)
     optimizer = torch.optim.AdamW(model.parameters(), lr=0.003)
     learner = diloco.Learner(model, data=loader)  # (+)
-    for step, batch in enumerate(loader, 1):
-        batch = batch.to(device)
-        loss = nn.functional.cross_entropy(model(batch[:, :-1]).flatten(0, 1), batch[:, 1:].flatten())
-        loss.backward()
-        optimizer.step()
-        optimizer.zero_grad()
-        if step % 50 == 0 and dist.get_rank() == 0:
-            print(f"step {step}  loss {loss.item():.3f}", flush=True)
-        if not learner.step(tokens=batch[:, 1:].numel(), loss=loss):  # (+)
-            break  # (+)
+    for _ in learner.epochs(1):  # In place of range(1).
+        for step, batch in enumerate(loader, 1):
+            batch = batch.to(device)
+            loss = nn.functional.cross_entropy(model(batch[:, :-1]).flatten(0, 1), batch[:, 1:].flatten())
+            loss.backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            if step % 50 == 0 and dist.get_rank() == 0:
+                print(f"step {step}  loss {loss.item():.3f}", flush=True)
+            learner.step(tokens=batch[:, 1:].numel(), loss=loss)  # (+)
     folder = folder if learner.has_result else None  # (+)
     if folder:
         save(model, folder)

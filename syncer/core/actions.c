@@ -50,6 +50,7 @@ bool sy_core_next_action(struct sy_core *core, struct sy_action *action)
             .round = queued->round, .fragment = queued->fragment, .verdict = queued->verdict, .carried = queued->flags};
         break;
     case SY_ACT_STOP:
+        action->as.stop.main = (uint8_t)sy_roster_final_main(&core->roster, queued->member);
         action->as.stop.result = (uint8_t)core->shard.stop_result;
         memcpy(action->as.stop.text, core->shard.stop_text, sizeof action->as.stop.text);
         break;

@@ -208,7 +208,7 @@ static enum dl_rc check_manifest(const struct sy_core *core, const struct sy_app
     return DL_OK;
 }
 
-/* The Python package recognizes these by their first word (Sampler._adopt). */
+/* Released Python packages recognize these texts by their first word. */
 static const char *data_remedy(const char *kept, const char *theirs)
 {
     if (dl_data_identity_differs_in_layout(kept, theirs)) {
@@ -225,6 +225,10 @@ static enum dl_rc deny_mismatch(const struct sy_core *core, const struct sy_appl
 {
     static const char pending[] = "waiting for more learners to decide";
     enum dl_refusal code = !is_final ? DL_REFUSE_BUSY : subject == SY_SUBJECT_DATA ? DL_REFUSE_DATA : DL_REFUSE_LAYOUT;
+    snprintf(refuse->fields, sizeof refuse->fields, "reason=%s",
+             subject == SY_SUBJECT_TENSORS  ? "tensors"
+             : subject == SY_SUBJECT_FROZEN ? "frozen"
+                                            : "data");
     if (subject == SY_SUBJECT_TENSORS) {
         const char *difference = application->layout_difference;
         return deny(refuse, code, "%s", difference != NULL ? difference : "other tensors than the job's");
@@ -236,6 +240,7 @@ static enum dl_rc deny_mismatch(const struct sy_core *core, const struct sy_appl
                              : pending);
     }
     const char *kept = core->admission.data, *theirs = application->hello->data;
+    dl_data_identity_append_fields(kept, theirs, refuse->fields, sizeof refuse->fields);
     char differences[130];
     (void)dl_data_identity_differs(kept, theirs, differences, sizeof differences);
     return deny(refuse, code, "other data than the job's: %s; %s", differences,

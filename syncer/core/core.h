@@ -215,6 +215,8 @@ void sy_core_on_meta(struct sy_core *core, int64_t now_ns, uint32_t member, cons
 
 void sy_core_on_heartbeat(struct sy_core *core, int64_t now_ns, uint32_t member,
                           const struct dl_wire_heartbeat *heartbeat);
+/* Whether a member is the job's main learner now. */
+enum dl_main sy_core_main(const struct sy_core *core, uint32_t member);
 /* Data of a push or an update of `fragment` have moved. The job's last rounds wait while that goes on. */
 void sy_core_on_progress(struct sy_core *core, int64_t now_ns, uint32_t member, uint32_t fragment);
 

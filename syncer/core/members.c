@@ -119,6 +119,11 @@ static void take_versions(struct sy_core *core, uint32_t m, const struct dl_wire
     }
 }
 
+enum dl_main sy_core_main(const struct sy_core *core, uint32_t m)
+{
+    return m == SY_NO_MEMBER ? DL_MAIN_UNKNOWN : sy_roster_main(&core->roster, m);
+}
+
 static void fill_welcome(struct sy_core *core, const struct sy_member *member, struct dl_wire_welcome *welcome)
 {
     const struct sy_shard *shard = &core->shard;
@@ -129,6 +134,7 @@ static void fill_welcome(struct sy_core *core, const struct sy_member *member, s
     welcome->features = member->features;
     welcome->epoch = core->epoch;
     welcome->term = core->term;
+    welcome->main = (uint8_t)sy_core_main(core, (uint32_t)(member - core->roster.members));
     welcome->shard = shard->index;
     welcome->shards = shard->spec->syncer.shards;
     welcome->compression = (uint8_t)dl_sync_push_codec(sync);

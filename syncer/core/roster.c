@@ -112,6 +112,28 @@ bool sy_roster_count_remote(struct sy_roster *roster)
     return roster->quorum != before;
 }
 
+enum dl_main sy_roster_main(const struct sy_roster *roster, uint32_t m)
+{
+    const struct sy_member *member = &roster->members[m];
+    if (roster->final_main != 0) {
+        return member->born == roster->final_main ? DL_MAIN_YES : DL_MAIN_NO;
+    }
+    bool is_main = sy_is_learner(member);
+    for (uint32_t k = 0; k < roster->end && is_main; k++) {
+        is_main = !sy_is_learner(&roster->members[k]) || roster->members[k].admission >= member->admission;
+    }
+    return is_main ? DL_MAIN_YES : DL_MAIN_NO;
+}
+
+enum dl_main sy_roster_final_main(struct sy_roster *roster, uint32_t m)
+{
+    enum dl_main answer = sy_roster_main(roster, m);
+    if (answer == DL_MAIN_YES) {
+        roster->final_main = roster->members[m].born;
+    }
+    return answer;
+}
+
 bool sy_roster_is_superseded(const struct sy_roster *roster, uint32_t m)
 {
     const struct sy_member *member = &roster->members[m];

@@ -38,6 +38,7 @@ struct sy_roster {
     uint32_t quorum;
     bool is_remote[DL_SPEC_LEARNERS_MAX];       /* By learner id: it joined by invitation. */
     bool had_remote, had_evaluator, was_joined; /* In the life of this process. */
+    uint64_t final_main; /* The first admission of the main learner that was told of the end; 0: none yet. */
     uint64_t next_admission;
     uint64_t joins, leaves[5], refusals;
 };
@@ -85,6 +86,11 @@ void sy_roster_set_remote(struct sy_roster *roster, uint32_t learner, bool is_re
 void sy_roster_want(struct sy_roster *roster, uint32_t learners);
 /* Remote learners that train count as wanted ones. Returns whether that has changed the quorum. */
 bool sy_roster_count_remote(struct sy_roster *roster);
+
+/* The main learner is the one that has been connected for longest, so it changes only when that one leaves. */
+enum dl_main sy_roster_main(const struct sy_roster *roster, uint32_t m);
+/* The same for a STOP. A main learner that is told of the end has no successor. */
+enum dl_main sy_roster_final_main(struct sy_roster *roster, uint32_t m);
 
 /* Whether another incarnation of the same learner id was first admitted later. */
 bool sy_roster_is_superseded(const struct sy_roster *roster, uint32_t m);

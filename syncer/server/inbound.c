@@ -131,6 +131,7 @@ static void on_hello(struct sy_conn *conn, const struct dl_wire_hello *received)
     struct dl_wire_refuse refuse = {0};
     static struct dl_wire_hello hello; /* Static because it is large. Only the network thread uses it. */
     hello = *received;
+    conn->features = hello.features & DL_FEATURE_OPTIONS; /* For a refusal. WELCOME settles the rest. */
     conn->failover.offer = sy_offer_of(server->spec, &hello, conn->credential.holder == DL_HOLDER_SITE);
     if (server->is_electing) {
         sy_takeover_on_hello(conn, &hello);

@@ -25,7 +25,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from diloco import _selftest, learner, parameters, ranks
 from diloco._exchange import codec, devices, shard_exchange
-from diloco._state import state_exchange, state_files, training_state
+from diloco._core import state_files
+from diloco._state import state_exchange, training_state
 from diloco.library import APPLY, MERGED, OVERLAPS, PUSH, READ_BASE, REBASE, STAGE
 from diloco.shards import Box
 from lib.cuda.kernels import DEFAULT_STREAMS, SIDE_STREAMS, held, runtime

@@ -47,19 +47,23 @@ def train(build, example, options=(), evaluator=False, tokens=150000):
         return run.text()
 
 
+def without_diloco(text):
+    return ADDED.sub("", text).replace("learner.epochs", "range")
+
+
 def test_few_lines_are_added(build):
     """Without them a program knows nothing of diloco, and runs."""
     counts = {}
     for example in ("train.py", "train_fsdp.py", "train_trainer.py", "finetune.py", "finetune_stream.py"):
         text = (EXAMPLES / example).read_text(encoding="utf-8")
-        counts[example] = len(ADDED.findall(text))
-        names = {node.id for node in ast.walk(ast.parse(ADDED.sub("", text))) if isinstance(node, ast.Name)}
+        counts[example] = len(ADDED.findall(text)) + text.count("learner.epochs")
+        names = {node.id for node in ast.walk(ast.parse(without_diloco(text))) if isinstance(node, ast.Name)}
         check(0 < counts[example] <= MOST_ADDED and not names & {"diloco", "learner"}, f"{example}: {counts[example]} lines, {names}")
     with tempfile.TemporaryDirectory() as folder:
         folder = pathlib.Path(folder)
         corpus(folder / TEXT, kilobytes=60)
         (folder / "text.py").write_text((EXAMPLES / "text.py").read_text(encoding="utf-8"))
-        (folder / "train.py").write_text(ADDED.sub("", (EXAMPLES / "train.py").read_text(encoding="utf-8")))
+        (folder / "train.py").write_text(without_diloco((EXAMPLES / "train.py").read_text(encoding="utf-8")))
         alone = subprocess.run([sys.executable, "train.py", TEXT], cwd=folder, env=os.environ | {"OMP_NUM_THREADS": "1"},
                                timeout=stretched(120), check=False, capture_output=True, text=True)
         check(alone.returncode == 0 and "step 50  loss" in alone.stdout, f"{alone.stdout} {alone.stderr}")

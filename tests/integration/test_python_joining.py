@@ -21,7 +21,8 @@ from torch.distributed.tensor.parallel import ColwiseParallel, parallelize_modul
 
 from diloco._model import unexchanged
 from diloco._runtime import control
-from diloco._state import state_files, training_state
+from diloco._core import state_files
+from diloco._state import training_state
 
 SHAPES = [(301, 67), (2,), (40, 3, 5), (97, 101)]
 CLONE_NEWUTS = 0x04000000

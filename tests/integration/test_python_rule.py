@@ -15,7 +15,8 @@ import torch
 import diloco
 from diloco import library, parameters, shards
 from diloco._exchange import orthogonal
-from diloco._state.step_scale import SILENT_STEPS_MAX, StepScale
+from diloco._optim.adapter import SILENT_STEPS_MAX, Adapter
+from diloco._optim.family import Family
 
 
 def test_tensor_operations_agree_with_the_library(build):
@@ -65,8 +66,9 @@ def test_only_the_step_itself_sees_the_scaled_rate(_build):
     for kind in (torch.optim.SGD, Derived):
         weight, seen = torch.nn.Parameter(torch.zeros(1)), []
         optimizer = kind([weight], lr=0.5)
-        scale, weight.grad = StepScale([optimizer], [(weight,)]), torch.ones(1)
-        scale.follow(0.5)
+        scale, weight.grad = Adapter(), torch.ones(1)
+        scale.begin(Family(optimizer), [(weight, weight)])
+        scale.scale = 0.5
         check(scale.applied() == 1, "the scale is claimed before a step had it")
         optimizer.step()
         optimizer.step(lambda group=optimizer.param_groups[0], seen=seen: seen.append(group["lr"]))
@@ -76,10 +78,12 @@ def test_only_the_step_itself_sees_the_scaled_rate(_build):
         scale.close()
         optimizer.step()
         check(weight.item() == -1, "a closed learner still scales")
-    partial = StepScale([optimizer], [(weight,), (torch.zeros(1),)])
-    partial.follow(0.5)
+    partial = Adapter()
+    partial.begin(Family(optimizer), [(weight, weight), (torch.zeros(1),) * 2])
+    partial.scale = 0.5
     optimizer.step()
     check(weight.item() == -1.5 and partial.applied() == 1, "an optimizer that trains a part of the model was scaled")
+    partial.close()
 
 
 def test_a_long_job_scales_the_steps_and_raises_the_gain(build):

@@ -16,7 +16,7 @@ from torch.utils.data import DataLoader, DistributedSampler, WeightedRandomSampl
 
 from diloco import _moved
 from diloco._data import order
-from diloco._state.weight_copies import WeightCopies
+from diloco._optim.weight_copies import WeightCopies
 from lib.number_learner import train_on_numbers
 
 

@@ -21,7 +21,9 @@ from torch.optim import lr_scheduler
 
 from diloco._model import unexchanged
 from diloco._runtime import network
-from diloco._state import objects, state_files, training_state
+from diloco._core import state_files
+from diloco._optim import objects
+from diloco._state import training_state
 
 
 class Counting(torch.optim.Optimizer):

@@ -29,7 +29,7 @@ headers() {
 gate_format() {
     { sources; headers; } | LC_ALL=C sort -u | xargs clang-format --dry-run -Werror
 }
-gate_layers() { python3 "$here/layers.py" "$root"; }
+gate_layers() { python3 "$here/layers.py" "$root" && python3 "$here/python_layers.py" "$root"; }
 gate_banned() { python3 "$here/banned.py" "$root"; }
 gate_documents() { python3 "$here/documents.py" "$root"; }
 gate_results() { python3 "$here/../bench/results_page.py" --check "$root"; }

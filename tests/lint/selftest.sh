@@ -141,6 +141,15 @@ echo '#include "syncer/server/rounds.h"' > "$copy/upward/syncer/server/conn.c"
 expect RED "layers: a server module includes a higher one" "$here/layers.py" "$copy/upward"
 printf '#include <stdio.h>\nserver->lifetime->ended = true;\n' > "$copy/upward/syncer/server/conn.c"
 expect RED "layers: a server module writes the state of another" "$here/layers.py" "$copy/upward"
+planted_import() { # planted_import MODULE STATEMENT
+    rm -rf "$copy/imports" && mkdir -p "$copy/imports/worker" && cp -r worker/python "$copy/imports/worker" &&
+        echo "$2" >> "$copy/imports/worker/python/diloco/$1" && "$here/python_layers.py" "$copy/imports"
+}
+expect GREEN "python layers without a fault" planted_import _core/job.py 'import json'
+expect RED "python layers: the core imports PyTorch" planted_import _core/job.py 'import torch'
+expect RED "python layers: an import from a higher layer" planted_import _exchange/codec.py 'from .._state import pace'
+expect RED "python layers: a cycle inside a layer" planted_import _core/library.py 'from . import job'
+expect RED "python layers: looked at nothing" "$here/python_layers.py" "$copy/empty"
 expect RED "layers: looked at nothing" "$here/layers.py" "$copy/empty"
 expect RED "banned: looked at nothing" "$here/banned.py" "$copy/empty"
 expect RED "documents: looked at nothing" "$here/documents.py" "$copy/empty"

@@ -322,6 +322,7 @@ static void fill_info(struct diloco *d, struct diloco_info *into)
         .run = view.run,
         .refused = view.refused,
         .step_scale = view.step_scale / 100.0,
+        .is_main = view.is_main,
         .settings_changes = view.settings_changes,
         .connected_shards = view.connected,
         .shards = view.shards,
@@ -625,6 +626,19 @@ int diloco_report(struct diloco *d, double loss, uint32_t sequences, struct dilo
     wk_link_report(d->hub.link, loss, sequences, hash);
     pthread_mutex_unlock(&d->hub.lock);
     wk_net_wake(&d->hub);
+    return DILOCO_CONTINUE;
+}
+
+int diloco_refusal(struct diloco *d, char *out, uint32_t size, struct diloco_error *error)
+{
+    if (d == NULL || d->phase == WK_PHASE_OPEN || d->hub.link == NULL || out == NULL || size == 0) {
+        return wk_set_error(error, DILOCO_EINVAL, "refusal: pass a buffer, after diloco_join");
+    }
+    struct wk_outcome outcome;
+    pthread_mutex_lock(&d->hub.lock);
+    wk_link_outcome(d->hub.link, &outcome);
+    pthread_mutex_unlock(&d->hub.lock);
+    snprintf(out, size, "%s", outcome.refusal);
     return DILOCO_CONTINUE;
 }
 

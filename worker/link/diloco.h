@@ -138,6 +138,9 @@ struct diloco_info {        /* After a step or a join. */
     /* A long job of merge rule 3 asks for smaller inner steps, and makes up for them with its momentum. A trainer that
      * multiplies its learning rate by this factor, at most 1, says so with diloco_scale_steps. Optional. */
     double step_scale;
+    /* 1 on one learner at a time, for logging and saving: the one that has been connected for longest. Its successor
+     * learns of it with the next heartbeat. With a syncer too old to choose, it is learner 0. */
+    uint32_t is_main, reserved;
 };
 
 DILOCO_API int diloco_open(const struct diloco_options *options, struct diloco **out, struct diloco_error *error);
@@ -405,6 +408,14 @@ DILOCO_API int diloco_poll(struct diloco *d, double timeout_seconds, struct dilo
                            struct diloco_error *error);
 /* Evaluators: reports the validation loss of the parameters as they are now. */
 DILOCO_API int diloco_report(struct diloco *d, double loss, uint32_t sequences, struct diloco_error *error);
+
+#define DILOCO_REFUSAL_MAX 320
+
+/* After DILOCO_EREFUSED: the syncer's answer as KEY=VALUE words, for programs; empty if no syncer has answered. `code`
+ * is the protocol's. If the learner differs from the job, `reason` is "tensors", "frozen" or "data", and "data" is
+ * followed by the job's value of each word of diloco_describe_data that differs:
+ * "code=9 reason=data items=60 seed=none". Older syncers give only the code. */
+DILOCO_API int diloco_refusal(struct diloco *d, char *out, uint32_t size, struct diloco_error *error);
 
 /* 1 once every syncer has announced the end of the job, or this learner's: the next diloco_step or diloco_poll says
  * which. For long computations whose result nobody wants any more then. Cheap; from any thread, after diloco_join. */

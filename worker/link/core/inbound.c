@@ -54,6 +54,9 @@ void wk_conn_lose(struct wk_link *link, int64_t now_ns, uint32_t shard, const ch
         conn->lost_ns = now_ns;
         return;
     }
+    if (shard == 0 && link->main == DL_MAIN_YES) {
+        link->main = DL_MAIN_NO; /* The syncer chooses another one. */
+    }
     snprintf(link->trouble, sizeof link->trouble, "shard %u: %s", shard, why);
     int64_t pause_ns = backoff_ns(link, conn->attempts);
     if (was_ready) {
@@ -115,6 +118,9 @@ static void on_refuse(struct wk_link *link, int64_t now_ns, uint32_t shard, cons
         wk_note(link, 1, "shard %u: the job is over: %s", shard, refuse->text);
         wk_close(link, shard, "the job is over");
         return;
+    }
+    if (link->outcome.end == WK_END_NONE) {
+        snprintf(link->outcome.refusal, sizeof link->outcome.refusal, "code=%u %s", refuse->code, refuse->fields);
     }
     wk_end(link, WK_END_REFUSED, "shard %u refused this learner: %s", shard, refuse->text);
 }
@@ -269,6 +275,7 @@ static void keep_result(struct wk_link *link, enum dl_stop_result result)
 static void on_stop(struct wk_link *link, uint32_t shard, const struct dl_wire_stop *stop)
 {
     struct wk_conn *conn = &link->conns[shard];
+    link->main = shard == 0 ? stop->main : link->main;
     conn->stopped = true;
     conn->stop_result = (enum dl_stop_result)stop->result;
     wk_note(link, 1, "shard %u says stop result=%u text=%s", shard, stop->result, stop->text);
@@ -320,6 +327,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
     case DL_WIRE_UPDATE: on_update(link, shard, &message->as.update); break;
     case DL_WIRE_HEARTBEAT:
         dl_meter_stamp(&conn->down, now_ns, message->as.heartbeat.sent_ns);
+        link->main = shard == 0 ? message->as.heartbeat.main : link->main;
         heard_of_ensemble(link, message->as.heartbeat.step, message->as.heartbeat.tokens);
         break;
     case DL_WIRE_STOP: on_stop(link, shard, &message->as.stop); break;

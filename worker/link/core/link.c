@@ -370,6 +370,7 @@ void wk_link_view(const struct wk_link *link, struct wk_link_view *view)
         .run = link->run,
         .refused = link->refused,
         .step_scale = link->scale_asked > 0 ? link->scale_asked : 100,
+        .is_main = link->main == DL_MAIN_YES || (link->main == DL_MAIN_UNKNOWN && link->wanted == 0),
         .settings_changes = link->settings_changes,
         .updates_applied = link->updates_applied,
         .pushes_sent = link->pushes_sent,

@@ -280,6 +280,7 @@ struct wk_outcome {
     bool has_result; /* The syncers have told this learner how the job ended. */
     enum dl_stop_result result;
     char text[DL_ERR_TEXT_MAX];
+    char refusal[16 + DL_WIRE_TEXT_MAX]; /* As diloco_refusal gives it. */
 };
 void wk_link_outcome(const struct wk_link *link, struct wk_outcome *outcome);
 
@@ -296,9 +297,10 @@ struct wk_link_view {
     uint64_t tape_made, tape_lost;       /* Entries of the tape; given up for lack of room. */
     uint64_t verdicts[DL_VERDICT_COUNT]; /* Counts of the syncers' verdicts on this learner's pushes. */
     bool is_ending;                      /* The job's end, or this learner's, was announced. */
-    uint8_t step_scale;                  /* The percent of its learning rate that the job asks the trainer to apply. */
-    uint32_t refused;                    /* Pushes in a row that were refused for what was in them. */
-    uint32_t settings_changes;           /* Times that a WELCOME brought other settings than the one before. */
+    bool is_main;
+    uint8_t step_scale;        /* The percent of its learning rate that the job asks the trainer to apply. */
+    uint32_t refused;          /* Pushes in a row that were refused for what was in them. */
+    uint32_t settings_changes; /* Times that a WELCOME brought other settings than the one before. */
 };
 /* The value of one of the job's settings (common/spec/settings.h), which is `*length` bytes long and not terminated;
  * all of them for a `path` of NULL. NULL: no syncer has told it. */

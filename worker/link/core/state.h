@@ -270,6 +270,7 @@ struct wk_link {
     uint32_t learners;
     uint64_t updates_applied, pushes_sent, push_order, last_round, reconnects;
     uint64_t verdicts[DL_VERDICT_COUNT];
+    uint8_t main;                       /* enum dl_main */
     uint8_t scale_asked, scale_applied; /* The step scale in percent, as on the wire. */
     uint32_t refused;                   /* In a row, for what was in them. */
 

@@ -92,6 +92,7 @@ static void take_settings(struct wk_link *link, struct wk_conn *conn, const stru
         memcpy(link->settings, welcome->settings, sizeof link->settings);
     }
     conn->features = welcome->features;
+    link->main = welcome->shard == 0 ? welcome->main : link->main;
     conn->report_due = wk_is_adaptive(conn);
     conn->heartbeat_ms = welcome->heartbeat_ms;
     conn->timeout_ms = welcome->timeout_ms;

@@ -7,19 +7,23 @@ import importlib.machinery
 import sys
 from types import ModuleType
 
-_SUBPACKAGES = {
-    "_exchange": "codec devices fragment memory orthogonal relay shard_exchange spans strips transfers",
-    "_state": "objects optimizer_state schedule state_exchange state_files step_scale training_state",
-    "_data": "bookmarks feed fingerprint leases loaders stream stream_parts stream_reader",
-    "_model": "description fsdp1 mirrors stages unexchanged unsupported",
-    "_runtime": "control network",
-    "_core": "job progress run_warnings watchdog",
-    "_trainers": "trainer_folders trainer_schedule",
-}
-PATHS = {f"diloco._{name}": f"diloco.{package}.{name}"
-         for package, names in _SUBPACKAGES.items() for name in names.split()}
-PATHS.update({f"diloco._runtime.{name}": f"diloco._core.{name}" for name in _SUBPACKAGES["_core"].split()})
+# Where modules are now, where they were between the top and there, and their names.
+_MOVES = [
+    ("_exchange", "", "codec devices fragment memory orthogonal relay shard_exchange spans strips transfers"),
+    ("_state", "", "optimizer_state schedule state_exchange training_state"),
+    ("_data", "", "bookmarks feed fingerprint leases loaders stream stream_parts stream_reader"),
+    ("_model", "", "description fsdp1 mirrors stages unexchanged unsupported"),
+    ("_runtime", "", "control network"),
+    ("_trainers", "", "trainer_folders trainer_schedule"),
+    ("_core", "_runtime.", "job progress run_warnings watchdog"),
+    ("_core", "_state.", "state_files"),
+    ("_optim", "_state.", "family objects weight_copies"),
+]
+PATHS = {f"diloco.{old}{name}": f"diloco.{package}.{name}"
+         for package, between, names in _MOVES for name in names.split() for old in ("_", between) if old}
 PATHS.update({"diloco._selftest_learners": "diloco._selftest.learners", "diloco.last_words": "diloco._core.last_words"})
+PATHS.update({f"diloco.{old}": "diloco._optim.adapter"
+              for old in ("_step_scale", "_state.step_scale", "_state.optimizer_watch")})
 
 
 class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):

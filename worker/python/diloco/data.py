@@ -11,7 +11,6 @@ from __future__ import annotations
 import collections
 import contextlib
 import dataclasses
-import re
 import sys
 
 import torch
@@ -117,6 +116,7 @@ class Sampler(torch.utils.data.Sampler):
             if not slot.drawn_as_items:  # Accelerate and others look at these attributes of a batch sampler.
                 vars(own).update({key: getattr(slot.sampler, key, None) for key in ("batch_size", "drop_last")})
             slot.sampler = own
+        slot.sampler._loader = data  # Learner.epochs ends its iterations.
         if slot.is_custom and slot.sampler.ranks == 1:
             slot.sampler._varies = True
         if library.in_job():
@@ -183,21 +183,21 @@ class Sampler(torch.utils.data.Sampler):
                                 "learner, which would run out of batches at different steps: make them equal")
         order.word = "order=own" + fingerprint.digest(list(dict.fromkeys(digests)))
 
-    def _adopt(self, refusal, gather):
+    def _adopt(self, differences, gather):
         """Returns whether this learner can join again, after the job has refused it for its order alone.
 
         One shuffle is as good as another, so the job's takes over. Any other sampler stays the script's."""
-        found = re.search(r"other data than the job's: ((?:(?:seed|order) \S+, here \S+; )+)(?:put|upgrade) ", refusal)
-        job = re.search(r"(seed|order) (?!none,)(\S+),", found[1]) if found else None
-        if job is None or self._word is not None or not re.search(r"torch|own", found[1]):
+        key, value = next(((key, value) for key, value in differences.items() if value != "none"), (None, None))
+        is_scripts = any(kind in differences.get("order", "") + self._order.word for kind in ("torch", "own"))
+        if key is None or self._word is not None or not differences.keys() <= {"seed", "order"} or not is_scripts:
             return False
-        self._word, length = f"{job[1]}={job[2]}", self._order.length
-        if self._order.is_shuffle and (job[1] == "seed" or job[2].startswith("torch")):
-            kind = JobOrder if job[1] == "seed" else TorchOrder
-            self._order = kind(self.items, int(job[2].removeprefix("torch")))
+        self._word, length = f"{key}={value}", self._order.length
+        if self._order.is_shuffle and (key == "seed" or value.startswith("torch")):
+            kind = JobOrder if key == "seed" else TorchOrder
+            self._order = kind(self.items, int(value.removeprefix("torch")))
             self._order.length = length
             return True
-        if self._slot is not None and job[2].startswith("own"):
+        if self._slot is not None and value.startswith("own"):
             self._name(self._slot.spare, gather)
         if self._slot is not None and self._slot.spare.word == self._word and self.ranks == 1:
             self._order = self._slot.spare

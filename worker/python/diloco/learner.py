@@ -10,17 +10,19 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Iterator
 
 import torch
 
 from . import chance, parameters
 from ._core import library
+from ._core.epochs import STEPS_MIN, Epochs
 from ._core.progress import Progress
+from ._data import loaders
 from ._data.feed import Feed
+from ._data.stream import Stream
 from ._exchange.shard_exchange import reshard
 from ._model import fsdp1, stages
-from ._state.optimizer_watch import OptimizerWatch
-from ._state.step_scale import StepScale
 from .member import Member, on_host
 
 GOODBYE_SECONDS = 5.0  # What the job has asked for is sent first. Clusters give 30 seconds or more.
@@ -33,6 +35,7 @@ IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
 VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
 PR_SET_PDEATHSIG = 1  # From <linux/prctl.h>.
 LOOKS_EVERY = 64  # Steps between two looks whether the model still has the parameters that are exchanged.
+_set_class = vars(object)["__class__"].__set__  # Accelerate's loaders hide this attribute.
 
 
 class LateLoss:
@@ -110,13 +113,12 @@ class Notice:
 class Learner(Member):
     """Takes over the ensemble's parameters, and exchanges them from then on.
 
-        learner = diloco.Learner(model)  # after fully_shard(model), torch.compile and the like; on every process
-        for batch in loader:
-            ...
-            optimizer.step()
-            if not learner.step(tokens=batch.numel(), loss=loss):
-                break
-        learner.close()
+        learner = diloco.Learner(model, data=loader, optimizer=optimizer)  # On every process.
+        for epoch in learner.epochs(10):
+            for batch in loader:
+                ...
+                optimizer.step()
+                learner.step(tokens=batch.numel(), loss=loss)
 
     Without DILOCO_JOB in the environment it does nothing, and `step` always says to go on. After a SIGTERM, `step` says
     goodbye to the job and ends the loop, so that there is time for what comes behind it. When the job refuses what this
@@ -137,6 +139,8 @@ class Learner(Member):
     scheduler      the learning-rate schedulers that continue where the job is, and end with its budget; default: those
                    that drive the model's parameters; False: schedulers and rates are left alone
     scaler         the gradient scalers; default: the script's GradScaler, if it has exactly one
+    state          {name: object}: anything else with state_dict and load_state_dict that joiners should take over,
+                   such as a moving average
     tokenizer      a tokenizer or processor (anything with save_pretrained) to export with the model
     group          processes that train this one model together; default: all of torch.distributed
     masters        {name: tensor}: the float32 copies of parameters that have a lower precision
@@ -146,32 +150,32 @@ class Learner(Member):
                    with three dimensions, except convolutions
     data_parallel  how many processes train on data of their own; default: found for FSDP and DDP, else 1"""
 
-    _notice = _loading = _scale = _watch = None  # There is one from joining on.
+    _notice = _loading = _epochs = None
     _steps_after_end = 0
     _vote_due = None  # The time of the next vote, once the script has called `finish`.
 
     def __init__(self, model, *, data=None, optimizer=None, group=None, masters=None, buffers=(), embeddings=None,
-                 data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None):
+                 data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None, state=None):
         model = stages.as_module(model)
         self._shares = data_parallel or (data_parallel_size(model) if hasattr(model, "modules") else 1)
-        self._data = data = Feed(data if library.in_job() else None, self._shares)
+        self._loader = _loader_of(data)
+        self._data = data = Feed(_inner_loader(data) if library.in_job() else None, self._shares)
         try:
             super().__init__(model, library.LEARNER, group=group, data=data, optimizer=optimizer, masters=masters,
                              buffers=buffers, embeddings=embeddings, scheduler=scheduler, scaler=scaler,
-                             experts=experts, tokenizer=tokenizer)
+                             experts=experts, tokenizer=tokenizer, state=state)
         except library.Refused as error:
-            if "other data than the job's" not in str(error):
+            if error.reason != "data":
                 raise
             raise library.Refused(f"{error}. All learners need the same dataset: where it is split or shuffled beforehand, "
-                                  f"as by random_split, give that a fixed seed{data.advice()}") from None
+                                  f"as by random_split, give that a fixed seed{data.advice()}", error.words) from None
         self._progress = Progress(self.info.tokens_all)
         if self.in_job and self.ended is None:
             self._exchange.is_training = True
             self._notice = Notice()
-            self._scale, self._scale_told = StepScale(self._family.leaves, [
-                (entry.tensor, entry.in_model) for entry in self._exchange.tensors
-                if not entry.is_buffer and not entry.is_absent]), 1.0
-            self._watch = OptimizerWatch(self._family.members, self._exchange.tensors)
+            self._scale_told = 1.0
+            self._state.adapter.begin(self._family, [(entry.in_model, entry.tensor) for entry in self._exchange.tensors
+                                                     if not entry.is_buffer and not entry.is_absent])
             known = {id(entry.in_model) for entry in self._exchange.tensors}
             self._frozen = [tensor for tensor in model.parameters() if id(tensor) not in known]
             # The first learner keeps the script's numbers. One that comes again draws others than before.
@@ -194,6 +198,54 @@ class Learner(Member):
         loop counter, which starts over in every process."""
         return self._steps if self._state is None else self._state.steps
 
+    @property
+    def is_main(self) -> bool:
+        """True in one process of the job at a time, for logging and saving: rank 0 of the learner that has been
+        connected for longest. Outside a job it is true on rank 0."""
+        if not self.in_job:
+            return not (torch.distributed.is_available() and torch.distributed.is_initialized()
+                        and torch.distributed.get_rank())
+        return bool(self.info.is_main and self.ranks.is_leader and (self.ended is None or self.has_result))
+
+    def epochs(self, count: int) -> Iterator[int]:
+        """Yield the numbers of the job's epochs, which are `count` equal shares of its budget; `range(count)` outside
+        a job. A learner that joins late starts at the current one.
+
+        A loop over the loader that was passed as `data` ends with the epoch. Without such a loader, `step` returns
+        False there. An epoch whose loop is left earlier is yielded again.
+
+        Raises:
+            Error: If the job has no token budget, or the script takes no step in an epoch."""
+        if not self.in_job or count < 1:
+            yield from range(count)
+        if not self.in_job or count < 1 or self.ended is not None:
+            return
+        if not self.info.token_budget:
+            raise library.Error("learner.epochs divides the job's budget, so set training.tokenBudget")
+        state, loader, kind = self._state, self._loader, type(self._loader)
+        epochs = self._epochs = Epochs(count, self.info.token_budget, self._progress.tokens, state.epoch)
+        if loader is not None:
+            _set_class(loader, type(kind.__name__, (kind,), {
+                "__iter__": lambda _: epochs.batches(lambda: kind.__iter__(loader))}))
+        ours, state.has_epochs, should_warn = type(loader), True, loader is None
+        try:
+            while self.ended is None:
+                state.epoch, steps = epochs.number, self._steps
+                if state.schedule is not None:
+                    state.schedule.begin_epoch(epochs.number)
+                yield epochs.number
+                if self._steps == steps and self.ended is None:
+                    raise library.Error("an epoch has passed without a call of learner.step, so the job cannot end")
+                epochs.advance()
+                if should_warn and epochs.is_behind and self._steps - steps > STEPS_MIN:
+                    should_warn = False
+                    library.log.warning("the script's epochs last longer than the job's, so the last ones will not "
+                                        "come: leave the inner loop when learner.step returns False")
+        finally:
+            self._epochs = None
+            if loader is not None and type(loader) is ours:  # A Stream may have restored it.
+                _set_class(loader, kind)
+
     def step(self, tokens, loss=None):
         """Call after each step of the optimiser, on every process. False: the job is over, leave the loop.
 
@@ -211,9 +263,9 @@ class Learner(Member):
             number = self._loss_of_all_ranks(loss)
             tokens = self._data.tokens_of_all_ranks(int(tokens))
             self._state.stepped(tokens, self.info)
-            if (unknown := self._watch.unknown()) and not self._has_masters:
+            if (unknown := self._state.adapter.unknown()) and not self._has_masters:
                 self._copies.add(unknown)
-            scale = self._scale.applied()
+            scale = self._state.adapter.applied()
             self._advance(tokens, lambda: self._step(tokens, number, used, scale))
             if self.ended is None and self.info.refused >= REFUSED_MAX and self._is_lost():
                 raise library.Error(f"the last {self.info.refused} pushes of this learner were refused, and its parameters are lost: "
@@ -226,7 +278,7 @@ class Learner(Member):
             self._steps += 1
         elif self.has_result and not self._exchange.is_closed:
             self._undo_step()
-        return self.ended is None
+        return self.ended is None and not (self._epochs and self._epochs.is_over and self._loader is None)
 
     def finish(self):
         """Ask the job to end as a success before its budget is spent, as for early stopping. Call on every process.
@@ -238,7 +290,9 @@ class Learner(Member):
         self._vote_due = 0.0
         if self.info.learners <= 1:
             self._await_end()
-        if self.ended is None and self.ranks.is_leader:
+        if self.ended is not None:
+            self._steps_after_end = -1  # The script goes on until `step` returns False, as it should.
+        elif self.ranks.is_leader:
             library.log.warning("a learner has asked to stop early, and trains on until most learners have asked too")
 
     def _await_end(self):
@@ -261,9 +315,12 @@ class Learner(Member):
         """The leader tells libdiloco of a step, and all processes do what is due."""
         with self._exchange.transfers.held():
             self._lead(step)
-        self._scale.follow(self.info.step_scale if self.ended is None else 1.0)
+        self._state.adapter.scale = self.info.step_scale if self.ended is None else 1.0
         self._exchange.transfers.check()
         self._progress.step(tokens, self.info.tokens_all)
+        if self._epochs is not None:
+            self._epochs.step(self._progress.tokens, self.ended is not None)
+            self._steps_after_end = -1  # A loader that reads ahead yields one more batch.
         if self.ended is not None:
             self._data.end()
             self._finish()
@@ -321,10 +378,6 @@ class Learner(Member):
     def close(self):
         """Leaves the job and frees everything; happens by itself when the program ends."""
         self._may_load()
-        if self._scale is not None:
-            self._scale.close()
-        if self._watch is not None:
-            self._watch.close()
         if self._notice is not None and self.ended is None:
             self.ended = "left before the job's end"
             self._notice.end()
@@ -392,6 +445,18 @@ class Learner(Member):
             self._link.call("step", 0, math.nan, self.info)  # Says that this learner has left.
             result = library.LEFT
         return result
+
+
+def _loader_of(data):
+    """Return what the script's loop iterates over, if `data` tells."""
+    return getattr(data, "_loader", None) if isinstance(data, (torch.utils.data.Sampler, Stream)) else data
+
+
+def _inner_loader(data):
+    """Return the DataLoader inside a wrapper such as timm's PrefetchLoader, or else `data`."""
+    inner = [value for value in getattr(data, "__dict__", {}).values() if isinstance(value, torch.utils.data.DataLoader)]
+    is_wrapper = hasattr(data, "__iter__") and not isinstance(data, (torch.utils.data.DataLoader, torch.utils.data.Sampler))
+    return inner[0] if is_wrapper and len(inner) == 1 and not loaders.is_stream(data) else data
 
 
 def data_parallel_size(model):

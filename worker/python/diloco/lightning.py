@@ -52,7 +52,7 @@ class LightningCallback(pl.Callback):
         if trainer.ckpt_path and trainer.strategy.restore_checkpoint_after_setup:
             raise Error(f"with {type(trainer.strategy).__name__} Lightning would put {trainer.ckpt_path} in the place of "
                         "the ensemble's parameters: leave ckpt_path out, the job goes on by itself")
-        _warn_of_averaging(trainer)
+        _check_averaging(trainer)
         # Lightning would load a checkpoint's optimizer state next, over the newer one that joining brings.
         checkpoints = trainer._checkpoint_connector
         checkpoints.restore_optimizers_and_schedulers()
@@ -60,7 +60,7 @@ class LightningCallback(pl.Callback):
         try:
             driver = self._join(trainer, module)
         except Refused as refusal:
-            if self._data is not None or "other data than the job's" not in str(refusal):
+            if self._data is not None or refusal.reason != "data":
                 raise
             log.warning("this learner's data differ from the job's, so it reads them for itself. Pass share_data=False "
                         "to diloco.LightningCallback if that is intended, or else seed any random split")
@@ -111,10 +111,11 @@ class LightningCallback(pl.Callback):
             self._loop = None
 
 
-def _warn_of_averaging(trainer):
-    kinds = tuple(getattr(pl.callbacks, name) for name in ("StochasticWeightAveraging", "WeightAveraging")
-                  if hasattr(pl.callbacks, name))
+def _check_averaging(trainer):
     for callback in trainer.callbacks:
-        if isinstance(callback, kinds):
+        if isinstance(callback, pl.callbacks.StochasticWeightAveraging):
+            raise Error("StochasticWeightAveraging puts its average into the module in an epoch that it fixes beforehand, "
+                        "which a job may skip or train past: use Lightning's WeightAveraging callback instead")
+        if isinstance(callback, getattr(pl.callbacks, "WeightAveraging", ())):
             log.warning("%s does not affect final/, which holds the job's last weights. Each learner keeps an average "
                         "of its own: call trainer.save_checkpoint() to keep it", type(callback).__name__)

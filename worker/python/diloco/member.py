@@ -20,9 +20,9 @@ from ._exchange.shard_exchange import ShardExchange, reshard
 from ._model import fsdp1, stages, unsupported
 from ._model.description import Description
 from ._model.unexchanged import Unexchanged
-from ._state.family import Family
+from ._optim.family import Family
+from ._optim.weight_copies import WeightCopies
 from ._state.training_state import TrainingState
-from ._state.weight_copies import WeightCopies
 from .ranks import FAILED, PATIENCE, READ, RESULT, WRITE, Ranks
 
 TRAINER_MAX = 95  # Characters of the text that tells the job what computes.
@@ -54,7 +54,7 @@ class Member:
     know then what it knows."""
 
     def __init__(self, model, role, *, group=None, data=None, optimizer=None, scheduler=None, scaler=None,
-                 tokenizer=None, **which):
+                 tokenizer=None, state=None, **which):
         self.info, self.ended = library.Info(), None  # `ended` says why the job is over, once it is.
         self.in_job = library.in_job()
         self.has_result = not self.in_job  # Whether the model is what training was for, and worth saving.
@@ -88,7 +88,7 @@ class Member:
                     unsupported.check_optimizers(optimizers, tensors)
                     self._has_masters = bool(which.get("masters"))  # Merges are written into these.
                     self._copies.add(() if self._has_masters else self._family.roots)
-                    self._state = TrainingState(tensors, self.ranks, self._family, scheduler, scaler)
+                    self._state = TrainingState(tensors, self.ranks, self._family, scheduler, scaler, state or {})
                 memory.check(self._exchange, self.ranks)
                 with self._copies.following((entry.in_model for entry in tensors), self._state and self._state.has_received):
                     self._join_any_version(functools.partial(self._join, model, role, data, tokenizer), choose)
@@ -108,15 +108,15 @@ class Member:
             join(describes=True)
         except library.Refused as refusal:
             has_buffers = any(entry.is_buffer for entry in self._exchange.tensors)
-            is_old_syncer = "tensor table" in str(refusal)
-            if not is_old_syncer and not (has_buffers and "tensor" in str(refusal)):
+            is_old_syncer = refusal.reason == "table"
+            if not is_old_syncer and not (has_buffers and refusal.reason == "tensors"):
                 raise
             self._close_link()
             self._exchange = ShardExchange(choose(all_buffers=False), self.ranks, self._sharded, self._copies)
             try:
                 join(describes=not is_old_syncer)
             except library.Refused as second:
-                raise (second if is_old_syncer or "tensor" not in str(second) else refusal) from None
+                raise (second if is_old_syncer or second.reason != "tensors" else refusal) from None
 
     def _join(self, model, role, data, tokenizer, describes):
         tensors, described = self._exchange.tensors, b""
@@ -133,7 +133,7 @@ class Member:
             with _interruptible():
                 self._call("join")
         except library.Refused as refusal:
-            if data is None or not data.adopt(str(refusal)):
+            if data is None or not data.adopt(refusal.fields):
                 raise
             self._close_link()
             self._join(model, role, data, tokenizer, describes)
@@ -178,7 +178,8 @@ class Member:
         except BaseException as error:
             failure, self._exchange.failure = self._exchange.failure or error, None
             with contextlib.suppress(Error):  # When another process is the reason, there may be nobody to tell.
-                self.ranks.order(FAILED, getattr(failure, "code", Error.code), more=str(failure).encode())
+                self.ranks.order(FAILED, getattr(failure, "code", Error.code),
+                                 more=f"{getattr(failure, 'words', '')}\n{failure}".encode())
             raise failure from None
 
     def _call(self, name, *arguments):
@@ -219,7 +220,9 @@ class Member:
                 self.info = info
                 return number, more
             if kind == FAILED:
-                raise library.ERRORS.get(number, Error)(f"process 0 of this learner: {more.decode()}")
+                words, _, text = more.decode().partition("\n")
+                kind, text = library.ERRORS.get(number, Error), f"process 0 of this learner: {text}"
+                raise kind(text, words) if kind is library.Refused else kind(text)
             if kind != PATIENCE:
                 (self._state.exchange if is_state else self._exchange).obey(kind, number, more)
 

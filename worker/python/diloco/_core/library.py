@@ -9,6 +9,7 @@ import importlib.util
 import logging
 import os
 import pathlib
+import re
 
 CONTINUE, DONE, STOPPED, MISSED = 0, 1, 2, 3  # enum diloco_result
 LEFT = 100  # STOPPED, when it is this learner alone that has left.
@@ -16,7 +17,7 @@ LEARNER, EVALUATOR = 0, 1  # enum diloco_role
 WEIGHT, EMBEDDING, BUFFER, DISCRETE = range(4)  # enum diloco_tensor_role
 COPIED, COPYING = 0, 1  # enum diloco_copy
 PUSH, STAGE, APPLY, READ_BASE, RESTORE = range(5)  # enum diloco_task_kind
-SETTINGS_MAX = 8192  # DILOCO_SETTINGS_MAX
+SETTINGS_MAX, REFUSAL_MAX = 8192, 320  # DILOCO_SETTINGS_MAX, DILOCO_REFUSAL_MAX
 OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX = 1, 2, 4, 8, 16  # enum diloco_task_flag
 ORTHOGONALIZES = 1  # enum diloco_shards_ability
 
@@ -30,8 +31,28 @@ class Error(RuntimeError):
 
 
 class Refused(Error):
-    """The syncer does not take this learner: another job, other tensors, a wrong token. Do not try again."""
+    """The syncer does not take this learner: another job, other tensors, a wrong token. Do not try again.
+
+    reason  "tensors", "frozen" or "data" if those differ from the job's, "table" if the syncer cannot read the
+            description of the model, else ""
+    fields  with "data", the job's value of each property that differs, or "none" if it has none"""
     code = -3
+
+    def __init__(self, text: str = "", words: str = "") -> None:
+        super().__init__(text)
+        self.words, self.fields = words, dict(word.partition("=")[::2] for word in words.split())
+        self.fields.pop("code", None)
+        self.reason = self.fields.pop("reason", "")
+
+
+def _refusal_words(text: str, words: str) -> str:
+    """Complete the answer of an older syncer, which gives its reason only in English."""
+    if "reason=" in words:
+        return words
+    if differences := text.partition("other data than the job's: ")[2]:
+        pairs = re.findall(r"(\S+) (\S+), here ", differences) + [("content", "other")] * ("other content" in text)
+        return " ".join([words, "reason=data", *map("=".join, pairs)])
+    return words + (" reason=table" if "tensor table" in text else " reason=tensors" if "tensor" in text else "")
 
 
 class JobFailed(Error):
@@ -70,7 +91,8 @@ class Info(ctypes.Structure):
                 ("bytes_received", ctypes.c_uint64), ("waited_seconds", ctypes.c_double),
                 ("recovered_from", ctypes.c_int32), ("recovered_step", ctypes.c_uint64),
                 ("step_tokens", ctypes.c_uint64), ("refused", ctypes.c_uint32), ("settings_changes", ctypes.c_uint32),
-                ("run", ctypes.c_uint64), ("step_scale", ctypes.c_double)]
+                ("run", ctypes.c_uint64), ("step_scale", ctypes.c_double), ("is_main", ctypes.c_uint32),
+                ("reserved", ctypes.c_uint32)]
 
 
 class ErrorText(ctypes.Structure):
@@ -163,6 +185,7 @@ FUNCTIONS = {
     "diloco_data_before": [HANDLE, TEXT, U32, ERROR],
     "diloco_setting": [HANDLE, TEXT, TEXT, U32, ERROR],
     "diloco_note": [HANDLE, TEXT, U64, U64, U64, TEXT, ERROR],
+    "diloco_refusal": [HANDLE, TEXT, U32, ERROR],
     "diloco_is_ending": [HANDLE],
     "diloco_trained": [HANDLE, U64, ERROR],
     "diloco_shuffled": [U64, U64, U64, U64, ctypes.POINTER(U64), ERROR],
@@ -265,6 +288,10 @@ class Link:
         return self._check(getattr(self.library, "diloco_" + name)(self.handle, *arguments, self.error))
 
     def _check(self, result):
+        if result == Refused.code:
+            words = ctypes.create_string_buffer(REFUSAL_MAX)
+            self.library.diloco_refusal(self.handle, words, len(words), ErrorText())
+            raise Refused(self.text(), _refusal_words(self.text(), words.value.decode(errors="replace")))
         if result < 0:
             raise ERRORS.get(result, Error)(self.text())
         return result

@@ -31,11 +31,11 @@ class Feed:
         elif self._source is not None:
             self._source._prepare(ranks.gather_objects)
 
-    def adopt(self, refusal: str) -> bool:
+    def adopt(self, differences: dict[str, str]) -> bool:
         """Call on every rank if the job refuses this learner. Return whether joining again can succeed."""
         if isinstance(self._source, Stream):
-            return self._source.adopt(refusal)
-        return self._source is not None and bool(self._source._adopt(refusal, self._ranks.gather_objects))
+            return self._source.adopt(differences)
+        return self._source is not None and bool(self._source._adopt(differences, self._ranks.gather_objects))
 
     def advice(self) -> str:
         """Return sentences to append if the job has refused this learner's data."""

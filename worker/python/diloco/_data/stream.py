@@ -111,15 +111,15 @@ class Stream:
         return (f"{unit} seed={self._seed}" + (f" content={self._content}" if self._content else "")
                 + (f" span={self._reader.span}" if self._reader.is_exclusive else ""))
 
-    def adopt(self, refusal: str) -> bool:
+    def adopt(self, differences: dict[str, str]) -> bool:
         """Take on the job's unit if that is why it has refused this learner, and return whether to join again."""
         before = self._reads and self.identity()
         if self._survey is not None:
-            if found := re.search(r"layout ([1-9]\d*)x([1-9]\d*)x([1-9]\d*), here", refusal):
+            if found := re.fullmatch(r"([1-9]\d*)x([1-9]\d*)x([1-9]\d*)", differences.get("layout", "")):
                 layout, items = Layout(*map(int, found.groups())), self._survey.items
                 if layout.lanes <= items.shards and layout.parts <= items.parts_max(layout.lanes):
                     self._count_blocks(self._survey, layout)
-            elif re.search(r"num_workers \d+, here none", refusal):
+            elif self._batcher is not None and differences.get("num_workers", "").isdigit():
                 self._count_batches("the job began that way. Raise training.data.revision to restart the stream")
         return bool(self._all_ranks.gather_objects(self._reads and self.identity() != before)[0])
 

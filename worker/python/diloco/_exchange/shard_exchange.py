@@ -23,7 +23,7 @@ import torch
 
 from .._core import library
 from .._core.library import Error, Task
-from .._state.weight_copies import WeightCopies
+from .._optim.weight_copies import WeightCopies
 from ..holdings import Holdings
 from ..parameters import Exchanged
 from ..ranks import PLAN, TASK, Ranks

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 
 from .._core.library import Error
-from .._state import objects
+from .._optim import objects
 from ..shards import Box, Held
 
 _WRAPPERS: weakref.WeakKeyDictionary[torch.nn.Module, list[weakref.ref[Any]]] = weakref.WeakKeyDictionary()

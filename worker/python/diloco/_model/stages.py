@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import torch
 
 from .._core.library import Error
-from .._state import objects
+from .._optim import objects
 from ..ranks import Ranks
 
 T = TypeVar("T")

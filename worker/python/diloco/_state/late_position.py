@@ -7,7 +7,7 @@ from typing import Any
 import torch
 
 from .._data.stream_parts import clone
-from . import objects
+from .._optim import objects
 
 
 def scaler_state(scaler: Any) -> Any:

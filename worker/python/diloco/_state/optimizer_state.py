@@ -10,24 +10,34 @@ from typing import Any
 import torch
 
 from .._core.library import log
+from .._optim import adapter, family, objects
 from ..parameters import Exchanged
 from ..ranks import Ranks
 from ..shards import Box, Held, box_of, local
-from . import family, objects
 
-TINY = 1e-30  # A learning rate that changes no parameter. Some optimizers divide by the rate.
 SCHEDULED = ("params", "param_names", "lr", "initial_lr")  # Keys of a group that are not this module's to restore.
 
 
-class StateTensor:
-    """One tensor of the state, as all ranks know it. `boxes` has the part of each rank that holds one."""
+class SharedTensor:
+    """One tensor of the state, as all `ranks` know it. `boxes` has the part of each rank that holds one."""
 
-    def __init__(self, optimizer: Any, entry: Exchanged, key: str, shape: tuple[int, ...],
-                 boxes: dict[int, Box]) -> None:
-        self.name, self.parameter = f"{type(optimizer).__name__}/{key}/{entry.name}", entry.name
-        self.shape, self.boxes = shape, boxes
+    def __init__(self, name: str, shape: tuple[int, ...], boxes: dict[int, Box], ranks: int) -> None:
+        self.name, self.shape, self.boxes = name, shape, boxes
         self.senders = set({box: rank for rank, box in reversed(boxes.items())}.values())  # The first with each box.
-        self.is_replicated = False  # Every rank holds all of it.
+        self.is_replicated = len(boxes) == ranks and len(self.senders) == 1
+
+    @property
+    def local(self) -> torch.Tensor:
+        raise NotImplementedError
+
+
+class StateTensor(SharedTensor):
+    """What an optimizer keeps under `key` for one parameter."""
+
+    def __init__(self, optimizer: Any, entry: Exchanged, key: str, shape: tuple[int, ...], boxes: dict[int, Box],
+                 ranks: int) -> None:
+        super().__init__(f"{type(optimizer).__name__}/{key}/{entry.name}", shape, boxes, ranks)
+        self.parameter = entry.name
         self._optimizer, self._owner, self.key = optimizer, _owner(optimizer, entry), key
         self._entry = entry
         value = _part(entry, optimizer.state.get(self._owner, {}).get(key))
@@ -58,11 +68,6 @@ def _part(entry: Exchanged, value: Any) -> Any:
     """Return the entry's part of a value of the state. Under FSDP1, moments are flat like their parameter."""
     is_flat = isinstance(entry.live, Held) and isinstance(value, torch.Tensor) and value.shape == entry.in_model.shape
     return entry.live.like(value) if is_flat else value
-
-
-def has_modes(optimizer: Any) -> bool:
-    """Return whether an optimizer switches between training and evaluation, as schedule-free ones do."""
-    return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
 
 
 def _is_scalar(value: Any) -> bool:
@@ -152,8 +157,7 @@ class OptimizerState:
         found = ranks.gather_objects((mine, with_scalars)) if ranks.size > 1 else [(mine, with_scalars)]
         for place in sorted({place for theirs, _ in found for place in theirs}):
             boxes = {rank: theirs[place] for rank, (theirs, _) in enumerate(found) if place in theirs}
-            tensor = StateTensor(self.optimizer, entries[place[0]], place[1], place[2], boxes)
-            tensor.is_replicated = len(boxes) == ranks.size and len(tensor.senders) == 1
+            tensor = StateTensor(self.optimizer, entries[place[0]], place[1], place[2], boxes, ranks.size)
             if not tensor.is_complete or (self.tensors and self.tensors[-1].name == tensor.name):
                 obstacle = f"the parts that its ranks hold of {tensor.name} do not add up to one tensor"
             self.tensors.append(tensor)
@@ -185,17 +189,13 @@ class OptimizerState:
         holders: list[Any] = [*map(vars, members), *groups]
         before = [dict(holder) for holder in holders]
         gradients = {tensor: tensor.grad for group in groups for tensor in group["params"] if tensor.requires_grad}
-        for group in groups:
-            if group.get("lr") is not None:
-                group["lr"] = group["lr"] * 0 + TINY
-            if "weight_decay" in group:
-                group["weight_decay"] = 0.0
+        adapter.make_inert(groups)
         for tensor in gradients:
             zeros = torch.zeros_like(tensor)
             tensor.grad = zeros.to_sparse(1) if isinstance(self.optimizer, torch.optim.SparseAdam) else zeros
         values = {tensor: local(tensor.detach()).to("cpu", copy=True) for tensor in gradients if self._may_move(tensor)}
         try:
-            if has_modes(self.optimizer):
+            if family.has_modes(self.optimizer):
                 self.optimizer.train()
             self.optimizer.step()
         except Exception as error:  # Optimizers raise anything when they miss a closure or a mode.

@@ -12,6 +12,7 @@ import torch
 from torch.optim import lr_scheduler
 
 from .._core.library import log
+from .._optim.adapter import set_rates
 
 REPLAY_MAX = 10_000_000  # Scheduler steps.
 STRETCH_MAX = 8  # A length that is further from the job's than this factor is not meant to be the job's.
@@ -20,6 +21,7 @@ MEASURED_STEPS = 16  # Steps may differ in size.
 MISMATCH_MAX = 1.25
 DRIFT_MAX, DRIFT_STEPS_MIN = 0.02, 20
 _FIX = "compute the rate from learner.progress, as in LambdaLR(optimizer, lambda _: 1 - learner.progress)"
+QUIET_STEPS = 4  # A scheduler that rests for so long after a move is stepped per epoch.
 _ENDLESS = (lr_scheduler.ConstantLR, lr_scheduler.LinearLR, lr_scheduler.CyclicLR,
             lr_scheduler.CosineAnnealingWarmRestarts, lr_scheduler.ReduceLROnPlateau)
 
@@ -30,6 +32,7 @@ class JobPace(NamedTuple):
     progress: float
     steps: float  # The job's length if all its learners took steps like this one's; 0 before its first step.
     is_steady: bool  # Whether the job has one learner, whose size has not changed.
+    has_epochs: bool = False  # Whether the script loops over Learner.epochs.
 
 
 def position_of(scheduler: Any) -> int:
@@ -84,11 +87,7 @@ class _Snapshot:
 
     def restore(self) -> None:
         self._scheduler.load_state_dict(self._state)
-        for group, rate in zip(self._scheduler.optimizer.param_groups, self._rates):
-            if isinstance(group["lr"], torch.Tensor):
-                group["lr"].fill_(rate)
-            else:
-                group["lr"] = rate
+        set_rates(self._scheduler.optimizer.param_groups, self._rates)
 
 
 class Pace:
@@ -109,6 +108,7 @@ class Pace:
         self._position: int | None = None
         self._move = self._steps = 0  # The script's scheduler steps per training step, once they are known.
         self._has_moved = self._is_judged = False
+        self._moved_at = -QUIET_STEPS
 
     def capture(self) -> list[Any]:
         return [self.follows, self._fits, self._planned]
@@ -124,7 +124,9 @@ class Pace:
         move = 0 if self._position is None else position - self._position
         if move > 0 and self._has_moved:  # Two in a row: it is not stepped once per epoch.
             self._move = self._move or move
-        self._has_moved = move > 0
+        self._has_moved, self._moved_at = move > 0, self._steps if move > 0 else self._moved_at
+        if self._steps == self._moved_at + QUIET_STEPS and not (self._move or self._is_judged or job.has_epochs):
+            self._judge_epochs(job)
         if self.follows and self._move and not 0 <= move <= self._move:  # The script sets the position, as by step(n).
             self.length, self.follows = 0, False
         if self._move:
@@ -136,6 +138,10 @@ class Pace:
         if self.follows:
             self._follow(job.progress)
         self._position = position_of(self.scheduler)
+
+    @property
+    def counts_epochs(self) -> bool:
+        return not self._move and not isinstance(self.scheduler, lr_scheduler.ReduceLROnPlateau)
 
     def move_to(self, position: int) -> None:
         """Step the scheduler to `position`, from an earlier state if that lies behind it."""
@@ -154,6 +160,15 @@ class Pace:
         if position_of(self.scheduler) + self._move > highest:  # The script's next step may have to be undone.
             self._last = _Snapshot(self.scheduler)
         hold_at_end(self.scheduler)
+
+    def _judge_epochs(self, job: JobPace) -> None:
+        """Warn once if a scheduler that counts this learner's passes over the data will miss the job's."""
+        position, due = position_of(self.scheduler), job.progress * self.length
+        if (abs(position - due) > max(1.5, (MISMATCH_MAX - 1) * due) if self.length
+                else not job.is_steady and _decays_by_position(self.scheduler, round(position / job.progress) + 2)):
+            self._is_judged = True
+            log.warning("the learning rate scheduler %s counts this learner's epochs, so it will not end with the "
+                        "budget: loop with `for epoch in learner.epochs(n)`", type(self.scheduler).__name__)
 
     def _judge(self, job: JobPace, steps: float) -> None:
         """Warn once if the scheduler will not end with the budget."""

@@ -14,15 +14,15 @@ import torch
 from torch.optim import lr_scheduler
 
 from .._core.library import log
-from . import objects
+from .._optim import objects
+from .._optim.adapter import Adapter, set_rates
 from .pace import REPLAY_MAX, JobPace, Pace, hold_at_end, position_of
 
 SETTLED_STEPS = 50  # Earlier in a run, a warm-up can double the rate from one step to the next.
 WATCHED_STEPS = 2  # Enough to see a scheduler move, whether the script steps it before or after the learner.
 
-# Older versions of PyTorch lack these names.
+# Older versions of PyTorch lack this name.
 _Scheduler = getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRScheduler
-uncompiled = torch.compiler.disable if hasattr(torch, "compiler") else lambda function: function
 
 
 def _find(parameters: set[int]) -> list[Any]:
@@ -41,16 +41,16 @@ def _find(parameters: set[int]) -> list[Any]:
 class Schedule:
     """The rates of `optimizers`, and the schedulers that are `given` or else found for the ids in `parameters`."""
 
-    def __init__(self, optimizers: list[Any], given: Any, parameters: set[int]) -> None:
-        self._optimizers, self._parameters = optimizers, parameters
+    def __init__(self, optimizers: list[Any], given: Any, parameters: set[int], adapter: Adapter | None = None) -> None:
+        self._optimizers, self._parameters, self._adapter = optimizers, parameters, adapter or Adapter()
         self._given = objects.flatten(given, "scheduler")
         self._schedulers: list[Any] = []
         self._origin = ""  # A digest of the configuration, once the schedulers are known.
         self._received: dict[str, Any] | None = None
         self._is_late = self._is_pending = False
         self._start: list[int] = []
-        self._held: list[Any] = []
-        self._hooks: list[Any] = []
+        self._epoch: int | None = None
+        self._at_epoch: list[int] = []  # The positions when that epoch began.
         self._steps = 0
         self._paces: list[Pace] = []
         self.is_paced = False  # Whether a framework's callback moves the schedulers with the job.
@@ -62,12 +62,19 @@ class Schedule:
         self._received, self._is_late, self._is_pending = received, is_late, received is not None
         if received is not None and received["origin"] == self._origin:
             self._continue()
-        if self._origin and not is_late and not self._is_pending:
-            return
-        for optimizer in self._optimizers:
-            if hasattr(optimizer, "_optimizer_step_pre_hooks"):
-                self._hooks += [optimizer.register_step_pre_hook(uncompiled(self._before_step)),
-                                optimizer.register_step_post_hook(uncompiled(self._after_step))]
+        if is_late or self._is_pending or not self._origin:
+            self._adapter.hold(self._optimizers, self._is_rate_unknown)
+
+    def names(self) -> list[str]:
+        return [type(scheduler).__name__ for scheduler in self._schedulers]
+
+    def begin_epoch(self, epoch: int) -> None:
+        """Call when Learner.epochs yields. If it yields an epoch again, the step of a per-epoch scheduler is undone."""
+        self._continue()
+        for pace, position in zip(self._paces, self._at_epoch if epoch == self._epoch else ()):
+            if pace.counts_epochs:
+                pace.move_to(position)
+        self._epoch, self._at_epoch = epoch, [position_of(pace.scheduler) for pace in self._paces]
 
     def capture(self, is_late: bool = False) -> dict[str, Any] | None:
         """Return the state as `objects.plain` does; None while this process does not know the position itself."""
@@ -85,7 +92,7 @@ class Schedule:
             if self._is_estimating:
                 self._estimate(steps)
             if not self._is_estimating:
-                self.close()
+                self._adapter.release()
         elif self._steps == WATCHED_STEPS + 1 and steps > SETTLED_STEPS:
             self._warn_of_restart()
         for scheduler in self._schedulers:
@@ -102,10 +109,6 @@ class Schedule:
         for pace in self._paces:
             if pace.scheduler is scheduler and abs(position_of(scheduler) - position) > tolerance:
                 pace.move_to(position)
-
-    def close(self) -> None:
-        while self._hooks:
-            self._hooks.pop().remove()
 
     @property
     def _is_estimating(self) -> bool:
@@ -147,8 +150,7 @@ class Schedule:
         if self._received["origin"] == self._origin:
             for scheduler, state in zip(self._schedulers, self._received["states"]):
                 scheduler.load_state_dict(objects.merged(scheduler.state_dict(), state))
-            for group, rate in zip(self._groups(), self._received["rates"]):
-                group["lr"] = objects.merged(group["lr"], rate)
+            set_rates(self._groups(), self._received["rates"])
         elif len(self._received["positions"]) == len(self._schedulers):
             progress = self._at_start.progress
             followers = {id(pace.scheduler): round(progress * pace.length) for pace in self._paces if pace.follows}
@@ -175,8 +177,9 @@ class Schedule:
         if not any(moves) and self._steps < WATCHED_STEPS:
             return
         self._is_late = False
-        self._replay([move * steps for move in moves])
-        if not all(moves):
+        self._replay([move * steps or self._epoch or 0 for move in moves])
+        self._at_epoch = [position_of(pace.scheduler) for pace in self._paces]
+        if not all(moves) and (self._epoch is None or not all(pace.counts_epochs for pace in self._paces)):
             log.warning("the learning rate scheduler %s starts over at about step %d: it does not advance with every "
                         "step, and no learner or file has its state. Set DILOCO_STATE_DIR to a folder that survives "
                         "restarts, or compute the rate from learner.progress",
@@ -191,14 +194,6 @@ class Schedule:
                             "a loop counter, use learner.steps or learner.progress instead", now, before)
                 return
 
-    def _before_step(self, *_: Any) -> None:
+    def _is_rate_unknown(self) -> bool:
         self._continue()
-        if self._is_estimating and not self._held:
-            self._held = [group["lr"] for group in self._groups()]
-            for group in self._groups():
-                group["lr"] = group["lr"] * 0
-
-    def _after_step(self, *_: Any) -> None:
-        for group, rate in zip(self._groups(), self._held):
-            group["lr"] = rate
-        self._held = []
+        return self._is_estimating

@@ -15,7 +15,7 @@ from .. import shards
 from .._core.library import Error
 from .._exchange.devices import Device
 from ..ranks import READ, WRITE, Ranks
-from .optimizer_state import StateTensor
+from .optimizer_state import SharedTensor
 
 TAG = 2  # Keeps these messages apart from parameters, which may be in flight between the same ranks.
 
@@ -49,7 +49,7 @@ def _places(cuts: list[shards.Cut], message: torch.Tensor) -> Iterator[tuple[sha
 class StateExchange:
     """The leader calls `lead` while the other ranks listen for orders, which they pass to `obey`."""
 
-    def __init__(self, tensors: list[StateTensor], ranks: Ranks, device: Device) -> None:
+    def __init__(self, tensors: list[SharedTensor], ranks: Ranks, device: Device) -> None:
         self._tensors, self._ranks, self._device = tensors, ranks, device
         self._shapes = [tensor.shape for tensor in tensors]
         self._transfer: _Transfer | None = None
@@ -79,7 +79,7 @@ class StateExchange:
         with torch.no_grad():
             {READ: self._read, WRITE: self._write}[kind](runs, values)
 
-    def _cuts(self, runs: list[Run], rank: int, is_wanted: Callable[[StateTensor], bool]) -> list[shards.Cut]:
+    def _cuts(self, runs: list[Run], rank: int, is_wanted: Callable[[SharedTensor], bool]) -> list[shards.Cut]:
         """Return what `rank` holds of the runs of the wanted tensors."""
         boxes = {index: self._tensors[index].boxes[rank] for index, _, _ in runs
                  if rank in self._tensors[index].boxes and is_wanted(self._tensors[index])}

@@ -10,30 +10,35 @@ import hashlib
 import json
 import math
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import torch
 
 from .._core import job, library
 from .._core.library import Error, Info, log
+from .._core.registry import Entry, Registry
+from .._core.state_files import StateFiles
 from .._exchange.devices import device_of
+from .._optim import objects
+from .._optim.adapter import Adapter
+from .._optim.family import Family, walk
 from ..optimizer import examine
 from ..parameters import Exchanged
 from ..ranks import READ, WRITE, Ranks
 from ..shards import floats, local
-from . import objects
-from .family import Family
+from .declared import Declared, StrayCopies
 from .late_position import LatePosition, scaler_state
-from .optimizer_state import OptimizerState
+from .optimizer_state import OptimizerState, SharedTensor
 from .pace import JobPace
 from .schedule import Schedule
 from .state_exchange import StateExchange
-from .state_files import StateFiles
 
 REST_BYTES, REST_BYTES_PER_TENSOR = 1 << 15, 16  # The size of the last part.
 JSON_BYTES_MAX = 1 << 26
 WINDOW_BYTES = 0  # libdiloco chooses how much of the state is handed over per step.
+STRAY_CHECKS = (2, 16, 128)  # Steps. An average may be updated rarely.
+UNDER_WAY = 0.02  # A learner that joins at less progress than this has missed next to nothing.
 NAME_MAX = 159  # libdiloco's limit for the name of a part.
 
 
@@ -56,8 +61,10 @@ def _find_scalers() -> list[Any]:
 class TrainingState:
     """The training state of one learner. All ranks call its methods together, except where the leader is named."""
 
-    def __init__(self, tensors: list[Exchanged], ranks: Ranks, family: Family, scheduler: Any, scaler: Any) -> None:
-        self.steps = 0
+    def __init__(self, tensors: list[Exchanged], ranks: Ranks, family: Family, scheduler: Any, scaler: Any,
+                 declared: Mapping[str, Any]) -> None:
+        self.steps, self.adapter, self.registry = 0, Adapter(), Registry()
+        self.epoch: int | None = None  # The one that Learner.epochs has yielded last.
         self._ranks, self._tensors = ranks, tensors
         order = {id(tensor): i for i, entry in enumerate(tensors) for tensor in (entry.in_model, entry.tensor)}
 
@@ -67,7 +74,7 @@ class TrainingState:
 
         optimizers = [*sorted(family.named, key=place), *sorted(family.others, key=place)]
         are_new = [not any(optimizer.state.values()) for optimizer in optimizers]
-        self.schedule = None if scheduler is False else Schedule(optimizers, scheduler, set(order))
+        self.schedule = None if scheduler is False else Schedule(optimizers, scheduler, set(order), self.adapter)
         self._scalers, self._seeks_scaler = objects.flatten(scaler, "scaler"), scaler is None
         if ranks.gather(torch.tensor([len(optimizers)])).unique().numel() > 1:
             log.warning("the ranks of this learner have different numbers of optimizers, so their state is neither "
@@ -75,18 +82,56 @@ class TrainingState:
             optimizers = []
         states = [OptimizerState(optimizer, tensors, ranks, is_new) for optimizer, is_new in zip(optimizers, are_new)]
         self._optimizers = [state for state in states if state.is_shared]
-        shared = [entry for state in self._optimizers for entry in state.tensors]
+        if not isinstance(declared, Mapping):
+            raise Error(f"state= got a {type(declared).__name__}: pass a dict, such as {{'ema': ema}}")
+        self._declared = [Declared(name, declared[name], ranks) for name in sorted(declared)]
+        moments = [entry for state in self._optimizers for entry in state.tensors]
+        others = [entry for state in self._declared for entry in state.tensors]
+        shared: list[SharedTensor] = [*moments, *others]
+        trained = [entry.in_model for entry in tensors if not entry.is_buffer and not entry.is_absent]
+        self._strays = StrayCopies(trained, [
+            *(entry.tensor for entry in tensors), *(one for state in self._declared for one in state.originals()),
+            *(value for root in family.roots for _, value in walk(root) if isinstance(value, torch.Tensor))])
         self.exchange = StateExchange(shared, ranks, device_of([local(entry.tensor) for entry in tensors]))
         self.parts = list(zip(_part_names([entry.name for entry in shared]),
                               (4 * math.prod(entry.shape) for entry in shared)))
         numbers = {entry.name: i for i, entry in enumerate(tensors)}
-        self._groups = [*(numbers[entry.parameter] for entry in shared), len(tensors)]
-        self.parts.append(("optional/rest", REST_BYTES + REST_BYTES_PER_TENSOR * len(shared)))
+        self._groups = [*(numbers[entry.parameter] for entry in moments),
+                        *range(len(tensors), len(tensors) + len(others) + 1)]
+        rest_bytes = REST_BYTES * (1 + len(declared)) + REST_BYTES_PER_TENSOR * len(shared)
+        self.parts.append(("optional/rest", rest_bytes))
+        self._has_file = bool(self._optimizers or shared)  # Besides the position.
         self._rest: dict[str, Any] = {}  # What has arrived.
         self._is_touched = self._has_tensors = self._has_stepped = self._is_closed = self._is_resized = False
         self._failure: BaseException | None = None
         self._files: StateFiles | None = None
         self._late: LatePosition | None = None
+        self._is_trusted = self._is_under_way = self.has_epochs = False
+        self._own_steps = 0
+        self._fill_registry()
+
+    def _fill_registry(self) -> None:
+        def names(owners: Any) -> list[str]:
+            return [type(owner).__name__ for owner in owners]
+
+        self.registry["optimizers"] = Entry(
+            lambda: names(state.optimizer for state in self._optimizers),
+            lambda is_late: [] if is_late else [state.capture() for state in self._optimizers],
+            self._restore_optimizers)
+        self.registry["scalers"] = Entry(
+            lambda: names(self._scalers),
+            lambda is_late: [scaler_state(one) if is_late else objects.plain(one.state_dict())
+                             for one in self._scalers],
+            lambda _: self._load_scalers(captures=False))
+        if self.schedule is not None:
+            self.registry["schedule"] = Entry(self.schedule.names, self.schedule.capture, self._restore_schedule)
+        for state in self._declared:
+            self._add_declared(state)
+
+    def _add_declared(self, state: Declared) -> None:
+        self.registry[f"state/{state.name}"] = Entry(
+            lambda: [state.name], state.capture,
+            lambda captured: state.restore(captured, self._has_tensors, self._is_under_way))
 
     # --- the leader ---
 
@@ -146,8 +191,7 @@ class TrainingState:
             except (zlib.error, ValueError, TypeError) as error:
                 log.warning("the schedule and scaler state that arrived cannot be read and is ignored: %s", error)
         else:
-            rest = {**self._position(), "optimizers": [state.capture() for state in self._optimizers]}
-            packed = zlib.compress(json.dumps(rest).encode())
+            packed = zlib.compress(json.dumps(self._position()).encode())
             if len(packed) > size:
                 log.warning("scheduler and scaler state of %d bytes is not handed over: at most %d", len(packed), size)
                 packed = zlib.compress(b"{}")
@@ -165,8 +209,9 @@ class TrainingState:
             self._files = StateFiles(folder, info.learner, self.parts)
         if self._files is not None and not self._rest and info.tokens_all > 0:
             position = self._files.load_position(info.tokens_all) or {}
-            if position.get("final") and self._optimizers and not has_tensors:
+            if position.get("final") and self._has_file and not has_tensors:
                 has_tensors = self._files.load_optimizers(functools.partial(self._copy_now, WRITE))
+            position.pop("optimizers", None)  # They count only together with their tensors.
             self._rest.update(position)
         if folder is None and len(self.parts) > 1 and not has_tensors and info.tokens_all > 0:
             log.warning("the optimizer state starts fresh, since no running learner provided it. To keep it when all "
@@ -179,13 +224,12 @@ class TrainingState:
         """Save everything, because training ends."""
         if self._files is None or not self._has_stepped:
             return
-        if not self._optimizers or self._files.save_optimizers(functools.partial(self._copy_now, READ)):
+        if not self._has_file or self._files.save_optimizers(functools.partial(self._copy_now, READ)):
             self._files.save_position(self._position, info.tokens_all, is_final=True)
 
     def _position(self, is_late: bool = False) -> dict[str, Any]:
-        return {"steps": self.steps, "ranks": 0 if self._is_resized else self._ranks.size,
-                "schedule": self.schedule and self.schedule.capture(is_late),
-                "scalers": [scaler_state(one) if is_late else objects.plain(one.state_dict()) for one in self._scalers]}
+        return {"steps": self.steps, "epoch": self.epoch, "ranks": 0 if self._is_resized else self._ranks.size,
+                **self.registry.capture(is_late)}
 
     def _save_position(self, files: StateFiles, tokens: int) -> None:
         if self._late is None and files.is_due:
@@ -198,20 +242,21 @@ class TrainingState:
 
     def begin(self, collected: bytes, info: Info) -> None:
         """Continue from what the leader has collected."""
-        self._rest, has_tensors, is_touched, is_trusted = json.loads(collected)
+        self._rest, has_tensors, is_touched, self._is_trusted = json.loads(collected)
         self._has_tensors = has_tensors
         self._is_resized = self._rest.get("ranks", self._ranks.size) != self._ranks.size
         progress = min(info.tokens_all / info.token_budget, 1.0) if info.token_budget else 0.0
+        self._at_start, self._is_under_way = self._pace(progress, 0, info), progress > UNDER_WAY
+        self._is_late = info.tokens_all > 0
         try:
-            self.steps = int(self._rest.get("steps", 0))
-            for state, captured in zip(self._optimizers if has_tensors else (), self._rest.get("optimizers", ())):
-                state.restore(captured, with_settings=is_trusted)
-            self._load_scalers(captures=False)
-            if self.schedule is not None:
-                self.schedule.begin(self._rest.get("schedule"), info.tokens_all > 0, self._pace(progress, 0, info))
+            self.steps, epoch = int(self._rest.get("steps", 0)), self._rest.get("epoch")
+            self.epoch = None if epoch is None else int(epoch)
+            self.registry.restore(self._rest, self._is_under_way)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise Error(f"the training state from a peer or file does not fit this script ({error!r}): give all "
-                        "learners the same optimizers, schedulers and scalers") from error
+                        "learners the same optimizers, schedulers, scalers and state=") from error
+        if self._ranks.is_leader:
+            log.info("state that survives a restart: %s", ", ".join(["the step count", *self.registry.names]))
         for state in self._optimizers:
             if not has_tensors:
                 state.reset(is_damaged=is_touched)
@@ -220,6 +265,16 @@ class TrainingState:
                 state.reset(is_damaged=True)
             elif info.recovered_from >= 0:
                 examine(state.optimizer, self._ranks, info.recovered_from)
+
+    def _restore_optimizers(self, captured: Any) -> bool:
+        for state, own in zip(self._optimizers if self._has_tensors else (), captured or ()):
+            state.restore(own, with_settings=self._is_trusted)
+        return self._has_tensors
+
+    def _restore_schedule(self, captured: Any) -> bool:
+        assert self.schedule is not None
+        self.schedule.begin(captured, self._is_late, self._at_start)
+        return captured is not None
 
     def stepped(self, tokens: int, info: Info) -> None:
         """Note a step in which all ranks together have trained `tokens`."""
@@ -230,7 +285,13 @@ class TrainingState:
                 self.steps = info.tokens_all // (tokens * max(info.learners, 1)) if tokens > 0 else 0
             if self._seeks_scaler and not self._scalers:  # The script may have created it after the learner.
                 self._load_scalers(captures=self._ranks.is_leader)
-        self.steps += 1
+        self.steps, self._own_steps = self.steps + 1, self._own_steps + 1
+        for state in self._declared:
+            state.forget()
+        if self._is_under_way and self._own_steps in STRAY_CHECKS and self._strays.have_changed():
+            self.registry.lost.append("a copy of the weights")
+            log.warning("a copy of the weights, such as a moving average, starts over from the initial weights in a "
+                        "learner that joined late or restarted: pass it as diloco.Learner(..., state={'ema': ema})")
         if self.schedule is not None:
             self.schedule.stepped(self.steps)
         if self._files is not None:
@@ -243,7 +304,7 @@ class TrainingState:
             self.schedule.follow(self._pace(progress, steps, info))
 
     def _pace(self, progress: float, steps: float, info: Info) -> JobPace:
-        return JobPace(progress, steps, is_steady=info.learners <= 1 and not self._is_resized)
+        return JobPace(progress, steps, info.learners <= 1 and not self._is_resized, self.has_epochs)
 
     def has_received(self, tensor: torch.Tensor) -> bool:
         """Return whether `begin` has filled this part of an optimizer's tensor from a peer or a file."""
@@ -260,13 +321,13 @@ class TrainingState:
     def close(self) -> None:
         self._is_closed = True
         self.exchange.close()
-        if self.schedule is not None:
-            self.schedule.close()
+        self.adapter.close()
 
-    def _load_scalers(self, captures: bool) -> None:
+    def _load_scalers(self, captures: bool) -> bool:
         """The search for a scaler reads the whole heap, so a rank skips it unless it has state to load or capture."""
         states = self._rest.get("scalers", ())
         if self._seeks_scaler and (states or captures):
             self._scalers = _find_scalers()
         for scaler, state in zip(self._scalers, states):
             scaler.load_state_dict(objects.merged(scaler.state_dict(), state))
+        return bool(states)

@@ -59,7 +59,7 @@ class Driver:
             with unfreezing.trainable(frozen):
                 self.learner: Any = Learner(model, **options)
         except Refused as refusal:
-            if not frozen or "tensor" not in str(refusal):
+            if not frozen or refusal.reason != "tensors":
                 raise
             self.learner = Learner(model, **options)  # The job began without them.
         self.plan, self.is_replanned = plan, plan.join(self.learner)

@@ -7,6 +7,7 @@ from typing import Any
 
 from torch.optim.lr_scheduler import LambdaLR
 
+from .._optim.adapter import set_rates
 from .plan import Plan
 
 _LOOP_EPOCHS = 10**9
@@ -105,11 +106,7 @@ class Schedule:
         if self.drives_rate:
             scheduler = self._scheduler
             scheduler._last_lr = [base * factor(0) for base, factor in zip(scheduler.base_lrs, scheduler.lr_lambdas)]
-            for group, rate in zip(scheduler.optimizer.param_groups, scheduler._last_lr):
-                if hasattr(group["lr"], "fill_"):
-                    group["lr"].fill_(rate)
-                else:
-                    group["lr"] = rate
+            set_rates(scheduler.optimizer.param_groups, scheduler._last_lr)
 
     def _rebuild(self) -> None:
         trainer, self._length = self._trainer, self._plan.length

@@ -18,6 +18,11 @@ def is_optimizer(value: object) -> bool:
     return not isinstance(value, type) and all(hasattr(value, name) for name in ("param_groups", "step", "state"))
 
 
+def has_modes(optimizer: Any) -> bool:
+    """Return whether an optimizer switches between training and evaluation, as schedule-free ones do."""
+    return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
+
+
 def _children(value: Any) -> Mapping[Any, Any]:
     if isinstance(value, (list, tuple, collections.deque)):
         return dict(enumerate(value))

@@ -17,9 +17,8 @@ import torch
 from .. import chance
 from .._core.library import Error
 from ..shards import local
-from . import family
-from .family import Path
-from .optimizer_state import TINY, has_modes
+from . import adapter, family
+from .family import Path, has_modes
 
 STEPS, STEPS_IF_LARGE, LARGE = 20, 8, 10**8  # Lookahead returns to its copy only every few steps.
 SHIFT = 0.1  # The experiment moves a weight by this share of its tensor's root mean square.
@@ -121,9 +120,7 @@ def _try(optimizer: Any, copies: Copies, share: float) -> _Trial:
             optimizer.step()
 
     with _undone(optimizer):
-        for holder in _holders(optimizer):
-            holder.update({key: holder[key] * 0 + value for key, value in (("lr", TINY), ("weight_decay", 0.0))
-                           if isinstance(holder.get(key), (float, torch.Tensor))})
+        adapter.make_inert(_holders(optimizer))
         if has_modes(optimizer):
             optimizer.train()
         run()

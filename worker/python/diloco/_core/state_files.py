@@ -16,8 +16,8 @@ import zlib
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .._core import job
-from .._core.library import StateRange, log
+from . import job
+from .library import StateRange, log
 
 INTERVAL_MIN = 0.1  # Seconds between two saves of the position.
 TIME_SHARE = 0.005  # On a slow file system the interval grows, so that saving takes this share of the time.

@@ -1,0 +1,54 @@
+"""Divides a job's token budget into epochs, and ends a loader's iteration with each."""
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+# An epoch that begins late has so many steps, which tells per-epoch schedulers from per-step ones.
+STEPS_MIN = 2
+
+
+class Epochs:
+    """`count` equal shares of the budget. The last one lasts until the job ends.
+
+    Args:
+        tokens: The job's tokens so far.
+        resumed: The epoch of the learner whose state this one continues, if any.
+    """
+
+    def __init__(self, count: int, budget: int, tokens: float, resumed: int | None) -> None:
+        self._count, self._budget, self._steps, self.is_over = count, budget, 0, False
+        self._due = self._at(tokens)
+        # Epoch and schedulers must agree, and the other learner may have been just before or after a boundary.
+        self.number = min(resumed, count - 1) if resumed is not None and abs(resumed - self._due) <= 1 else self._due
+        self._steps_min = STEPS_MIN if tokens > 0 else 0
+
+    def step(self, tokens: float, has_ended: bool) -> None:
+        self._steps, self._due = self._steps + 1, self._at(tokens)
+        self.is_over = has_ended or (self._due > self.number and self._steps >= self._steps_min)
+
+    def advance(self) -> None:
+        """Begin the next epoch, or the same one again if the script's loop has ended before it. None is skipped."""
+        if self.is_over:
+            self.number, self.is_over = self.number + 1, False
+            self._steps_min = self._steps + STEPS_MIN * self.is_behind
+
+    @property
+    def is_behind(self) -> bool:
+        return self._due > self.number
+
+    def batches(self, iterate: Callable[[], Iterable[Any]]) -> Iterator[Any]:
+        """Yield batches until the epoch is over, which happens only in a step. A loop without steps gets one pass."""
+        if self.is_over:
+            yield from iterate()
+        while not self.is_over:
+            steps = self._steps
+            for batch in iterate():
+                yield batch
+                if self.is_over:
+                    return
+            if self._steps == steps:
+                return
+
+    def _at(self, tokens: float) -> int:
+        return min(int(tokens * self._count // self._budget), self._count - 1)

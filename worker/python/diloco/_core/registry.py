@@ -1,0 +1,38 @@
+"""The list of everything besides the model that a learner hands to joiners and saves for a restart."""
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+
+class Entry(NamedTuple):
+    """One kind of state. `capture` returns JSON data; its argument asks for a form that costs no wait for a device.
+    `restore` gets such data, or None if nothing has arrived, and returns whether the state was carried over."""
+
+    names: Callable[[], list[str]]
+    capture: Callable[[bool], Any]
+    restore: Callable[[Any], bool]
+
+
+class Registry(dict[str, Entry]):
+    """Entries by their key in the stored state. They are restored in the order in which they were added.
+
+    Attributes:
+        lost: The names of what was not carried over when this learner joined a job under way.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lost: list[str] = []
+
+    @property
+    def names(self) -> list[str]:
+        return [name for entry in self.values() for name in entry.names()]
+
+    def capture(self, is_late: bool = False) -> dict[str, Any]:
+        return {key: entry.capture(is_late) for key, entry in self.items()}
+
+    def restore(self, captured: dict[str, Any], is_under_way: bool) -> None:
+        for key, entry in self.items():
+            if not entry.restore(captured.get(key)) and is_under_way:
+                self.lost += entry.names()

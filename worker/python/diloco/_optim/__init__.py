@@ -1,0 +1,1 @@
+"""A script's optimizers: what they hold, their hooks and their rates."""

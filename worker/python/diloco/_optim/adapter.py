@@ -1,0 +1,190 @@
+"""The only module that hooks a script's optimizers or writes their learning rates.
+
+The groups always hold the script's own rates, except inside `optimizer.step()` and outside its closure. There the rates
+are multiplied by one factor: the job's step scale, or 0 while a joiner does not know its rate yet. So schedulers,
+loggers and saved state never see the factor."""
+from __future__ import annotations
+
+import importlib
+import numbers
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import torch
+
+from .._core.library import log
+from ..shards import local
+from . import family
+
+SILENT_STEPS_MAX = 16  # A gradient scaler skips some steps. Longer silence means that the hooks are bypassed.
+TINY = 1e-30  # A learning rate that changes no parameter. Some optimizers divide by the rate.
+_RATE = (numbers.Real, torch.Tensor)
+_uncompiled = torch.compiler.disable if hasattr(torch, "compiler") else lambda function: function
+
+
+def set_rates(groups: Iterable[dict[str, Any]], rates: Iterable[Any]) -> None:
+    """Set the script's own rates. A tensor is filled in place, since a captured graph reads it."""
+    for group, rate in zip(groups, rates):
+        group["lr"] = group["lr"].fill_(rate) if isinstance(group["lr"], torch.Tensor) else rate
+
+
+def make_inert(holders: Iterable[dict[str, Any]]) -> None:
+    """Let trial steps change no parameter. The caller restores `holders`, which are groups or attributes."""
+    for holder in holders:
+        holder.update({key: holder[key] * 0 + value for key, value in (("lr", TINY), ("weight_decay", 0.0))
+                       if isinstance(holder.get(key), _RATE)})
+
+
+class _Hooks:
+    """Multiplies the rates of one optimizer by `factor()` around each of its steps."""
+
+    def __init__(self, optimizer: Any, factor: Callable[[], float]) -> None:
+        self.applied, self.silent_steps, self._factor = 1.0, 0, factor
+        self._optimizer, self._depth = optimizer, 0  # A subclass's step may call its base's, which has the hooks too.
+        self._saved: list[tuple[dict[str, Any], Any, Any]] = []
+        self._handles = [optimizer.register_step_pre_hook(self._before), optimizer.register_step_post_hook(self._after)]
+
+    def reset(self) -> None:
+        """Undo a step that raised an exception, and so never came to its second hook."""
+        self._depth = 0
+        self._restore()
+
+    def remove(self) -> None:
+        self.reset()
+        for handle in self._handles:
+            handle.remove()
+
+    def _before(self, _optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> tuple[Any, Any] | None:
+        self._depth += 1
+        if self._depth > 1:
+            return None
+        self.applied, self.silent_steps = self._factor(), 0
+        if self.applied == 1:
+            return None
+        self._shrink()
+        if callable(options.get("closure")):
+            return arguments, {**options, "closure": self._unscaled(options["closure"])}
+        if len(arguments) > 1 and callable(arguments[1]):  # The first argument is the optimizer.
+            return (arguments[0], self._unscaled(arguments[1]), *arguments[2:]), options
+        return None
+
+    def _after(self, *_: object) -> None:
+        self._depth = max(self._depth - 1, 0)
+        if self._depth == 0:
+            self._restore()
+
+    def _unscaled(self, closure: Callable[[], Any]) -> Callable[[], Any]:
+        def call() -> Any:
+            self._restore()
+            result = closure()
+            self._shrink()
+            return result
+        return call
+
+    def _shrink(self) -> None:
+        for group in self._optimizer.param_groups:
+            if (own := group.get("lr")) is not None:
+                group["lr"] = own * self.applied
+                self._saved.append((group, own, group["lr"]))
+
+    def _restore(self) -> None:
+        for group, own, scaled in self._saved:
+            is_changed = group["lr"] is not scaled and self.applied > 0  # By the optimizer itself.
+            group["lr"] = group["lr"] / self.applied if is_changed else own
+        self._saved.clear()
+
+
+class Adapter:
+    """All hooks on a learner's optimizers. There are none before `begin` or `hold`.
+
+    Attributes:
+        scale: The step scale that the job asks for.
+    """
+
+    def __init__(self) -> None:
+        self.scale = 1.0
+        self._hooks: dict[int, _Hooks] = {}
+        self._scaled: set[int] = set()
+        self._is_held: Callable[[], bool] | None = None
+        self._stepped: dict[int, Any] = {}
+        self._watch: Any = None  # The hook on all optimizers of the process, in the first steps.
+        self._steps = 0
+
+    def begin(self, optimizers: family.Family, trained: list[tuple[Any, Any]]) -> None:
+        """Start scaling and watching. `trained` has each parameter and the tensor that is exchanged for it.
+
+        Steps are scaled only if every optimizer has hooks and rates, and together they hold all parameters."""
+        self._members, self._parameters = optimizers.members, [parameter for parameter, _ in trained]
+        self._devices = [local(parameter).device for parameter in self._parameters]
+        groups = [group for optimizer in optimizers.leaves for group in optimizer.param_groups]
+        held = {id(tensor) for group in groups for tensor in group["params"]}
+        if (all(map(_takes_hooks, optimizers.leaves)) and all(isinstance(group.get("lr"), _RATE) for group in groups)
+                and all(any(id(form) in held for form in forms) for forms in trained)):
+            self._scaled = set(map(id, optimizers.leaves))
+            self._hook(optimizers.leaves)
+        register = getattr(importlib.import_module("torch.optim.optimizer"), "register_optimizer_step_pre_hook", None)
+        self._watch = register(_uncompiled(self._before_any_step)) if register else None  # From PyTorch 2.0 on.
+
+    def hold(self, optimizers: Iterable[Any], is_held: Callable[[], bool]) -> None:
+        """Until `release`, ask `is_held` before each step whether its rate must be zero. It may set the rates."""
+        self._is_held = _uncompiled(is_held)
+        self._hook(filter(_takes_hooks, optimizers))
+
+    def release(self) -> None:
+        self._is_held = None
+        for key in self._hooks.keys() - self._scaled:
+            self._hooks.pop(key).remove()
+
+    def applied(self) -> float:
+        """Call once per training step. Return the scale that the optimizers' last steps had."""
+        for hooks in self._hooks.values():
+            hooks.reset()
+            hooks.silent_steps += 1
+        return max(((hooks.applied or self.scale) if hooks.silent_steps <= SILENT_STEPS_MAX else 1.0
+                    for key, hooks in self._hooks.items() if key in self._scaled), default=1.0)
+
+    def unknown(self) -> list[Any]:
+        """Call once per training step. Return the outermost optimizers that step the model but were not passed."""
+        self._steps += 1
+        if self._watch is None or (not self._stepped and self._steps < SILENT_STEPS_MAX):
+            return []
+        self._stop_watching()
+        trained = set(map(id, self._parameters))
+        known = {id(one) for member in self._members for one in family.inside(member)}
+        found = [one for key, one in self._stepped.items() if key not in known
+                 and any(id(tensor) in trained for group in one.param_groups for tensor in group["params"])]
+        if found and self._members:
+            log.warning("%s trains the model too, but was not passed as optimizer=, so its state is not handed over "
+                        "to joiners or saved", type(found[0]).__name__)
+        return family.Family(found).roots
+
+    def close(self) -> None:
+        self._scaled = set()
+        self.release()
+        self._stop_watching()
+
+    def _hook(self, optimizers: Iterable[Any]) -> None:
+        for optimizer in optimizers:
+            if id(optimizer) not in self._hooks:
+                self._hooks[id(optimizer)] = _Hooks(optimizer, self._factor_of(id(optimizer)))
+
+    def _factor_of(self, key: int) -> Callable[[], float]:
+        return lambda: 0.0 if self._is_held and self._is_held() else self.scale if key in self._scaled else 1.0
+
+    def _stop_watching(self) -> None:
+        if self._watch is not None:
+            self._watch.remove()
+            self._watch = None
+
+    def _before_any_step(self, optimizer: Any, *_: object) -> None:
+        self._stepped[id(optimizer)] = optimizer
+        if self._devices != (devices := [local(parameter).device for parameter in self._parameters]):
+            self._devices = devices
+            log.warning("the model has moved to %s after diloco.Learner(model), which makes the exchange slow: move it "
+                        "before that call", devices[0])
+            for member in self._members:  # The learner has created their state. Loading puts it beside the parameters.
+                member.load_state_dict(member.state_dict())
+
+
+def _takes_hooks(optimizer: Any) -> bool:
+    return hasattr(optimizer, "_optimizer_step_pre_hooks")
