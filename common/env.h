@@ -38,7 +38,7 @@
 #define DL_ENV_GATEWAY_SHARDS "DILOCO_GATEWAY_SHARDS" /* Where the gateway finds the shards, as in DL_ENV_ENDPOINTS. */
 /* Each shard's term, by commas. If it is set, syncers prepare for a failover (syncer/failover/election.h). */
 #define DL_ENV_TERMS "DILOCO_TERMS"
-/* The largest model that the syncer is sized for. The learner of a larger one waits (operator/reconcile/autosize.h). */
+/* The largest model that the syncer is sized for. The learner of a larger one waits (operator/render/autosize.h). */
 #define DL_ENV_PARAMETERS_MAX "DILOCO_PARAMETERS_MAX"
 #define DL_ENV_BUCKET_LEASE "DILOCO_BUCKET_LEASE_SECONDS"
 #define DL_ENV_VOLUME_BYTES "DILOCO_VOLUME_BYTES" /* The size to which the operator expands a new state volume. */

@@ -21,7 +21,7 @@
 #include "operator/kube/config.h"
 #include "operator/kube/lease.h"
 #include "operator/kube/serve.h"
-#include "operator/reconcile/resources.h"
+#include "operator/render/resources.h"
 
 #define RELEASE_MS 3000 /* At the end, for giving the lease back. */
 #define NAME_MAX_BYTES 128

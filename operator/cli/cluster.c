@@ -13,7 +13,7 @@
 #include "operator/controller/controller.h"
 #include "operator/kube/api.h"
 #include "operator/kube/events.h"
-#include "operator/reconcile/objects.h"
+#include "operator/render/objects.h"
 
 #define ANSWER_MS 5000
 #define WAIT_NS (15 * DL_NS_PER_SECOND)

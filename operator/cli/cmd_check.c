@@ -10,7 +10,7 @@
 #include "common/spec/warmup.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/options.h"
-#include "operator/reconcile/objects.h"
+#include "operator/render/objects.h"
 #include "operator/run/estimate.h"
 #include "operator/run/preflight.h"
 #include "operator/run/trainer.h"

@@ -11,7 +11,7 @@
 #include "common/mem.h"
 #include "common/os/stop_signals.h"
 #include "operator/reconcile/admission.h"
-#include "operator/reconcile/export_pod.h"
+#include "operator/render/export_pod.h"
 #include "syncer/export/fetch.h"
 
 #define ATTEMPTS 3 /* The job may change its phase, and with it its pods, during a download. */

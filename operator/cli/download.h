@@ -1,7 +1,7 @@
 /* op_download: `diloco export` for a job in a cluster, in any phase.
  *
  * It reads each shard through the API server's proxy: from its syncer if that is ready, and otherwise from a reader pod
- * on its volume (operator/reconcile/export_pod.h). Once the job is gone, a reader on its output claim serves
+ * on its volume (operator/render/export_pod.h). Once the job is gone, a reader on its output claim serves
  * the final weights. It never changes the job. One thread. */
 #ifndef OP_CLI_DOWNLOAD_H
 #define OP_CLI_DOWNLOAD_H

@@ -12,7 +12,7 @@
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "common/text/time_text.h"
-#include "operator/reconcile/rollback_pod.h"
+#include "operator/render/rollback_pod.h"
 #include "operator/run/checkpoints.h"
 
 #define POLL_NS (500 * DL_NS_PER_MS)

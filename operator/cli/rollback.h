@@ -1,5 +1,5 @@
 /* op_rollback: takes a job in a cluster back to a checkpoint. It suspends the job, lets a pod for each shard change
- * that syncer's volume (operator/reconcile/rollback_pod.h), and resumes the job unless somebody else had suspended it.
+ * that syncer's volume (operator/render/rollback_pod.h), and resumes the job unless somebody else had suspended it.
  * With several shards, pods first find out whether all of them can go back.
  *
  * What is under way is told on standard output. After an interruption the same call goes on where this one was: the
@@ -11,7 +11,7 @@
 #include <stdint.h>
 
 #include "operator/cli/cluster.h"
-#include "operator/reconcile/rollback_pod.h"
+#include "operator/render/rollback_pod.h"
 
 #define OP_ROLLBACK_WAIT_NS (600 * DL_NS_PER_SECOND)
 /* Patches the job so that it goes on, and forgets that a rollback had suspended it. */

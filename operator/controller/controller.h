@@ -10,8 +10,8 @@
 
 #include "operator/kube/client.h"
 #include "operator/kube/path.h"
-#include "operator/reconcile/objects.h"
 #include "operator/reconcile/plan.h"
+#include "operator/render/objects.h"
 
 #define OP_SPACES_MAX 64
 

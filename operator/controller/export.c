@@ -1,11 +1,11 @@
-/* Drives the final export of a job (operator/reconcile/export_pod.h). Its progress is read from the pods alone, so a
+/* Drives the final export of a job (operator/render/export_pod.h). Its progress is read from the pods alone, so a
  * new operator continues where the last one stopped. */
 #include <string.h>
 
 #include "common/mem.h"
 #include "common/storage_notices.h"
 #include "operator/controller/turn.h"
-#include "operator/reconcile/export_pod.h"
+#include "operator/render/export_pod.h"
 
 #define POLL_NS OP_SECOND /* Exports are rare, so a job looks at its export pods instead of being woken by them. */
 

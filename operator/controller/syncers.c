@@ -8,8 +8,8 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "operator/controller/turn.h"
-#include "operator/reconcile/resources.h"
 #include "operator/reconcile/storage_problem.h"
+#include "operator/render/resources.h"
 
 #define RESIZE_RETRY_NS (60 * OP_SECOND)
 #define OUTDATED_NS (10 * OP_SECOND) /* The watch may show a pod of a new revision before the revision itself. */

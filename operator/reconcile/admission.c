@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "operator/reconcile/resources.h"
+#include "operator/reconcile/quantity.h"
 
 uint32_t op_range_violations(const char *message)
 {

@@ -6,7 +6,7 @@
 
 #include "common/mem.h"
 #include "common/wire/wire.h"
-#include "operator/reconcile/objects.h"
+#include "operator/reconcile/labels.h"
 
 #define AWAKE_GAP_NS INT64_C(20000000000) /* Longer than any request that holds up the caller. */
 

@@ -33,6 +33,7 @@
 #define OP_ANNOTATION_AVOIDS "diloco.dev/avoided-nodes" /* On a learner's pod: how many nodes its affinity excludes. */
 #define OP_COMPONENT_EXPORT "export"                    /* See export_pod.h. */
 #define OP_ROLE_SPARE "spare"                           /* See controller/spares.c. */
+#define OP_DATA_PATH "/data"                            /* Relative paths of training.data.paths are seen from here. */
 #define OP_APP_NAME "diloco"
 #define OP_MANAGER "diloco-operator"
 

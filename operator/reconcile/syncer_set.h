@@ -49,7 +49,4 @@ void op_syncer_set_on_spec(struct op_syncer_set *set, int64_t generation, uint64
 /* Whether pods with an outdated template should restart. */
 bool op_syncer_set_rolls(const struct op_syncer_set *set);
 
-/* Completes a StatefulSet whose pod template is rendered. `claim` is the spec of its claim template. */
-void op_syncer_set_render(const struct op_syncer_set *set, cJSON *root, cJSON *claim);
-
 #endif

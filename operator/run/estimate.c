@@ -6,7 +6,7 @@
 #include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/tensor/layout.h"
-#include "operator/reconcile/resources.h"
+#include "operator/render/resources.h"
 
 /* Values kept for the backward pass, per token: some ten vectors of the width, four of the MLP's, attention's rows,
  * logits. */

@@ -7,7 +7,7 @@
 
 #include "common/hash/hash.h"
 #include "common/mem.h"
-#include "operator/reconcile/objects_internal.h"
+#include "operator/render/objects_internal.h"
 #include "operator/submit/yaml_tree.h"
 
 /* `kubectl apply` copies an object into an annotation of at most 256 KiB, and base64 adds a third. */

@@ -3,7 +3,7 @@
 #include <cjson/cJSON.h>
 
 #include "common/spec/spec.h"
-#include "operator/reconcile/objects.h"
+#include "operator/render/objects.h"
 #include "tests/fuzz/fuzz.h"
 
 static void render(const struct dl_spec *spec)

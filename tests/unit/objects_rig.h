@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "operator/reconcile/objects.h"
+#include "operator/render/objects.h"
 #include "tests/unit/unit.h"
 
 static const char head[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: demo, "

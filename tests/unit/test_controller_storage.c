@@ -1,7 +1,7 @@
 /* Tests that the operator never lets trained weights go: the final export, Failed jobs, and lost volumes. */
 #include "common/mem.h"
 #include "common/storage_notices.h"
-#include "operator/reconcile/export_pod.h"
+#include "operator/render/export_pod.h"
 #include "tests/unit/controller_rig.h"
 
 #define OUTPUT "/api/v1/namespaces/a/persistentvolumeclaims/demo-output"

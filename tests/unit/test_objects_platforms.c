@@ -1,7 +1,7 @@
 /* Tests what rendered pods offer to GPU trainers, queues, meshes and managed platforms, and how syncers are sized. */
 #include "common/mem.h"
 #include "operator/reconcile/admission.h"
-#include "operator/reconcile/resources.h"
+#include "operator/render/resources.h"
 #include "tests/unit/objects_rig.h"
 
 #define POOL(fields, spec) "  learners: {pools: [{name: p, replicas: 1, " fields "template: {spec: {" spec "}}}]}\n"

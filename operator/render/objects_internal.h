@@ -1,11 +1,11 @@
 /* Builds JSON trees for the sources that render a job's objects. Every function passes over a NULL parent, so that
  * only the root has to be checked for lack of memory. */
-#ifndef OP_RECONCILE_OBJECTS_INTERNAL_H
-#define OP_RECONCILE_OBJECTS_INTERNAL_H
+#ifndef OP_RENDER_OBJECTS_INTERNAL_H
+#define OP_RENDER_OBJECTS_INTERNAL_H
 
 #include <cjson/cJSON.h>
 
-#include "operator/reconcile/objects.h"
+#include "operator/render/objects.h"
 
 #define JOB_FOLDER "/etc/diloco/job"
 #define TOKEN_FOLDER "/etc/diloco/token"
@@ -71,6 +71,10 @@ void op_render_storage_rules(const struct op_render *render, cJSON *policy);
 void op_render_export_policy(const struct op_render *render, cJSON *policy);
 /* Removes a policy's egress rules, so that those of the namespace decide. */
 void op_render_ingress_only(cJSON *policy);
+
+/* objects_set.c */
+/* Completes a StatefulSet whose pod template is rendered. `claim` is the spec of its claim template. */
+void op_render_set_update(const struct op_syncer_set *set, cJSON *root, cJSON *claim);
 
 /* objects_expose.c */
 void op_render_public_service(const struct op_render *render, cJSON *root);

@@ -1,5 +1,5 @@
 /* Renders the pods that take a job back to a checkpoint (see rollback_pod.h). */
-#include "operator/reconcile/rollback_pod.h"
+#include "operator/render/rollback_pod.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -7,7 +7,7 @@
 #include "common/mem.h"
 #include "common/spec/spec.h"
 #include "common/text/json.h"
-#include "operator/reconcile/objects_internal.h"
+#include "operator/render/objects_internal.h"
 
 #define CLAIM "state" /* The template of the syncers' volume claims. */
 #define FOLDER "/state"

@@ -14,8 +14,8 @@
 #include "common/text/json.h"
 #include "operator/reconcile/admission.h"
 #include "operator/reconcile/guest.h"
-#include "operator/reconcile/objects_internal.h"
-#include "operator/reconcile/resources.h"
+#include "operator/render/objects_internal.h"
+#include "operator/render/resources.h"
 
 #define USER_ID 65532    /* The unprivileged user that the images run as. */
 #define GRACE_SECONDS 15 /* The shortest notice that GKE gives. */

@@ -1,5 +1,5 @@
 /* Derives the syncers' resources from the estimates of resources.h (see autosize.h). */
-#include "operator/reconcile/autosize.h"
+#include "operator/render/autosize.h"
 
 #include <inttypes.h>
 #include <math.h>
@@ -8,8 +8,8 @@
 #include "common/env.h"
 #include "common/mem.h"
 #include "operator/reconcile/admission.h"
-#include "operator/reconcile/objects_internal.h"
-#include "operator/reconcile/resources.h"
+#include "operator/render/objects_internal.h"
+#include "operator/render/resources.h"
 
 #define MIB 0x1p20
 #define GIB 0x1p30

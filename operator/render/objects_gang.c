@@ -5,8 +5,8 @@
 #include <stdlib.h>
 
 #include "common/mem.h"
-#include "operator/reconcile/objects_internal.h"
-#include "operator/reconcile/resources.h"
+#include "operator/render/objects_internal.h"
+#include "operator/render/resources.h"
 
 #define MASTER_PORT "29500" /* Where torchrun's processes meet: its own default. */
 #define NUMBER_MAX 24

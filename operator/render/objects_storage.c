@@ -1,7 +1,7 @@
 /* Adds what buckets and exports need to a job's pods and network policies. */
 #include "common/bucket/secret.h"
 #include "common/env.h"
-#include "operator/reconcile/objects_internal.h"
+#include "operator/render/objects_internal.h"
 
 void op_render_bucket_secret(const struct op_render *render, cJSON *container)
 {

@@ -2,8 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "operator/reconcile/objects_internal.h"
 #include "operator/reconcile/pod.h"
+#include "operator/render/objects_internal.h"
 
 void op_render_toleration(cJSON *spec, const char *key, const char *effect, double seconds)
 {

@@ -8,11 +8,11 @@
  *   state-JOB-syncer-1 -- JOB-reader-1 --+
  *
  * They are made from the syncers' pod template and have no role label, so the planner does not see them. Pure. */
-#ifndef OP_RECONCILE_EXPORT_POD_H
-#define OP_RECONCILE_EXPORT_POD_H
+#ifndef OP_RENDER_EXPORT_POD_H
+#define OP_RENDER_EXPORT_POD_H
 
-#include "operator/reconcile/objects.h"
-#include "operator/reconcile/pod.h"
+#include "operator/reconcile/export.h"
+#include "operator/render/objects.h"
 
 /* On the syncers' StatefulSet: the image of export pods, where it is not to be taken from the pod template. On the
  * output claim: an image that can read it after the job is gone. */
@@ -20,13 +20,6 @@
 
 /* Returns the image of a job's export pods, or NULL if they keep the syncers' image. */
 const char *op_export_image(const struct op_render *render);
-
-/* Pods 0 to shards - 1 are the readers, and pod `shards` is the writer. */
-void op_export_pod_name(const char *job, uint32_t index, uint32_t shards, char out[OP_CHILD_NAME_MAX]);
-
-/* Reads a Pod, or returns false if it is not an export pod. `incarnation` is the job generation
- * that it was made for. */
-bool op_export_pod_read(const cJSON *object, struct op_pod *out);
 
 /* Renders the operator's pod `index` as JSON, which the caller frees. Only the writer needs `readers`. */
 DL_MUST_CHECK enum dl_rc op_render_export_pod(const struct op_render *render, uint32_t index, uint64_t generation,
@@ -46,13 +39,5 @@ DL_MUST_CHECK enum dl_rc op_render_download_pod(const struct op_download_pod *po
 /* The reader of a deleted job's output claim. Its token is in a Secret of the pod's name. */
 DL_MUST_CHECK enum dl_rc op_render_output_reader(const struct op_download_pod *pod, const char *image, char **out,
                                                  struct dl_err *err);
-
-enum op_export_step { OP_EXPORT_KEEP, OP_EXPORT_CREATE, OP_EXPORT_DELETE };
-#define OP_EXPORT_RETRY_NS INT64_C(20000000000) /* A failed pod stays this long before it is replaced. */
-
-/* Decides what to do about pod `index`, from the pods alone. `pods` has shards + 1 entries, NULL
- * where one is missing. */
-enum op_export_step op_export_step(const struct op_pod *const *pods, uint32_t shards, uint32_t index,
-                                   uint64_t generation, int64_t now_ns);
 
 #endif

@@ -1,6 +1,6 @@
 /* Renders the objects that a job owns besides its pods: token, job file, Services, StatefulSet, disruption budget,
  * network policy. */
-#include "operator/reconcile/objects.h"
+#include "operator/render/objects.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -9,9 +9,9 @@
 
 #include "common/hash/hash.h"
 #include "common/mem.h"
-#include "operator/reconcile/export_pod.h"
 #include "operator/reconcile/guest.h"
-#include "operator/reconcile/objects_internal.h"
+#include "operator/render/export_pod.h"
+#include "operator/render/objects_internal.h"
 
 /* --- trees --- */
 
@@ -371,7 +371,7 @@ static enum dl_rc render_set(const struct op_render *render, cJSON *root, uint32
     claim(render, op_tree_object(state, "spec"));
     enum dl_rc rc = op_render_syncer_template(render, op_tree_object(spec, "template"), err);
     if (rc == DL_OK && render->set != NULL) {
-        op_syncer_set_render(render->set, root, op_tree_object(state, "spec"));
+        op_render_set_update(render->set, root, op_tree_object(state, "spec"));
     }
     if (op_export_image(render) != NULL) {
         cJSON *annotations = op_tree_object(op_tree_object(root, "metadata"), "annotations");

@@ -7,8 +7,8 @@
  * The result is written into the parsed spec, so everything that is rendered from the spec follows it.
  *
  * Pure; any thread. */
-#ifndef OP_RECONCILE_AUTOSIZE_H
-#define OP_RECONCILE_AUTOSIZE_H
+#ifndef OP_RENDER_AUTOSIZE_H
+#define OP_RENDER_AUTOSIZE_H
 
 #include "common/spec/spec.h"
 #include "operator/reconcile/conditions.h"

@@ -1,5 +1,5 @@
 /* Adds up Kubernetes resource requests, and compares a syncer's resources with its model. */
-#include "operator/reconcile/resources.h"
+#include "operator/render/resources.h"
 
 #include <inttypes.h>
 #include <math.h>
@@ -12,31 +12,13 @@
 #include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/tensor/layout.h"
-#include "operator/reconcile/objects_internal.h"
+#include "operator/render/objects_internal.h"
 
 #define MIB (UINT64_C(1) << 20)
 #define PROCESS_BYTES (64 * MIB) /* A syncer without a model. */
 #define VERSIONS_KEPT 2
 #define CHECKPOINTS_KEPT 5
 #define SCRATCH_FRAGMENTS 3
-
-double op_quantity(const char *text)
-{
-    static const struct {
-        const char *suffix;
-        double factor;
-    } units[] = {{"", 1},        {"m", 1e-3},    {"k", 1e3},     {"M", 1e6},     {"G", 1e9},
-                 {"T", 1e12},    {"P", 1e15},    {"E", 1e18},    {"Ki", 0x1p10}, {"Mi", 0x1p20},
-                 {"Gi", 0x1p30}, {"Ti", 0x1p40}, {"Pi", 0x1p50}, {"Ei", 0x1p60}};
-    char *suffix = NULL;
-    double number = strtod(text, &suffix);
-    for (size_t i = 0; i < DL_COUNT_OF(units) && number > 0 && isfinite(number); i++) {
-        if (strcmp(suffix, units[i].suffix) == 0) {
-            return number * units[i].factor;
-        }
-    }
-    return 0;
-}
 
 /* `kind` is "requests" or "limits". */
 static const cJSON *resource_list(const cJSON *container, const char *kind)

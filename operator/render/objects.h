@@ -21,14 +21,14 @@
  * for its syncers alone.
  *
  * Pure; any thread. */
-#ifndef OP_RECONCILE_OBJECTS_H
-#define OP_RECONCILE_OBJECTS_H
+#ifndef OP_RENDER_OBJECTS_H
+#define OP_RENDER_OBJECTS_H
 
 #include "common/err.h"
 #include "common/spec/spec.h"
-#include "operator/reconcile/autosize.h"
 #include "operator/reconcile/labels.h"
 #include "operator/reconcile/syncer_set.h"
+#include "operator/render/autosize.h"
 
 #define OP_SYNCER_PORT 7000 /* The protocol, and all that the health port has. */
 #define OP_HEALTH_PORT 7001 /* /healthz /readyz /metrics /status, plain HTTP. */
@@ -37,7 +37,6 @@
 #define OP_GATEWAY_PORT 7003 /* Invited learners, with spec.syncer.expose. */
 #define OP_GATEWAY_LISTEN "*:7003"
 #define OP_OUTPUT_PATH "/output"
-#define OP_DATA_PATH "/data" /* Relative paths of training.data.paths are seen from here. */
 /* An init container of this name in a pool's template copies the Python package and start.py to OP_PACKAGE_PATH. */
 #define OP_PACKAGE_CONTAINER "diloco-package"
 #define OP_PACKAGE_PATH "/opt/diloco"

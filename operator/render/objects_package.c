@@ -1,7 +1,7 @@
 /* Completes the init container that copies the Python package from the worker image into a learner's pod, so that the
  * learner's own image needs nothing of ours. */
 #include "common/mem.h"
-#include "operator/reconcile/objects_internal.h"
+#include "operator/render/objects_internal.h"
 
 #define PACKAGE_SOURCE "/usr/share/diloco"
 #define PACKAGE_VOLUME "diloco-package"

@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "operator/reconcile/objects_internal.h"
+#include "operator/render/objects_internal.h"
 
 #define HTTPS_PORT 443
 #define HTTP_PORT 80 /* Behind a proxy. Some controllers would expect a public certificate on a backend's port 443. */

@@ -6,8 +6,8 @@
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "operator/reconcile/admission.h"
-#include "operator/reconcile/objects_internal.h"
-#include "operator/reconcile/resources.h"
+#include "operator/render/objects_internal.h"
+#include "operator/render/resources.h"
 
 /* Requests per accelerator. They are low, so that a learner fits on the smallest GPU nodes, and limit nothing. */
 #define MILLICORES_EACH 500

@@ -3,8 +3,8 @@
  *
  * They are made from the syncers' StatefulSet, so they have its image, places, resources and security. They have no
  * role, so that neither the StatefulSet nor the operator takes them for its own. Pure; any thread. */
-#ifndef OP_RECONCILE_ROLLBACK_POD_H
-#define OP_RECONCILE_ROLLBACK_POD_H
+#ifndef OP_RENDER_ROLLBACK_POD_H
+#define OP_RENDER_ROLLBACK_POD_H
 
 #include <stdbool.h>
 #include <stdint.h>

@@ -1,16 +1,14 @@
 /* Resource arithmetic: what a pod requests from Kubernetes, and what a syncer needs for a model.
  *
  * Pure; any thread. */
-#ifndef OP_RECONCILE_RESOURCES_H
-#define OP_RECONCILE_RESOURCES_H
+#ifndef OP_RENDER_RESOURCES_H
+#define OP_RENDER_RESOURCES_H
 
 #include <cjson/cJSON.h>
 
 #include "common/spec/spec.h"
 #include "operator/reconcile/conditions.h"
-
-/* Parses a Kubernetes quantity such as "500m", "1.5Gi" or "1e3". Returns 0 if it is invalid. */
-double op_quantity(const char *text);
+#include "operator/reconcile/quantity.h"
 
 /* A container's request for a resource, which defaults to its limit. 0: it has neither. */
 double op_container_request(const cJSON *container, const char *resource);

@@ -1,0 +1,26 @@
+/* Parses Kubernetes quantities (see quantity.h). */
+#include "operator/reconcile/quantity.h"
+
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "common/mem.h"
+
+double op_quantity(const char *text)
+{
+    static const struct {
+        const char *suffix;
+        double factor;
+    } units[] = {{"", 1},        {"m", 1e-3},    {"k", 1e3},     {"M", 1e6},     {"G", 1e9},
+                 {"T", 1e12},    {"P", 1e15},    {"E", 1e18},    {"Ki", 0x1p10}, {"Mi", 0x1p20},
+                 {"Gi", 0x1p30}, {"Ti", 0x1p40}, {"Pi", 0x1p50}, {"Ei", 0x1p60}};
+    char *suffix = NULL;
+    double number = strtod(text, &suffix);
+    for (size_t i = 0; i < DL_COUNT_OF(units) && number > 0 && isfinite(number); i++) {
+        if (strcmp(suffix, units[i].suffix) == 0) {
+            return number * units[i].factor;
+        }
+    }
+    return 0;
+}
