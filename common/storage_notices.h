@@ -21,6 +21,9 @@ enum dl_final_upload {
 #define DL_RESULT_STATE_LOST "state-lost"
 #define DL_RESULT_RESTORE_FAILED "restore-failed"
 
+/* The answer to /status while a replacement syncer waits for learners. */
+#define DL_NOTICE_ELECTING "waiting for a learner with weights"
+
 /* Part of the error of an export from a volume that has no version of any fragment. */
 #define DL_EXPORT_NO_WEIGHTS "the syncer holds no weights yet"
 

@@ -1051,7 +1051,7 @@ spec:
                         type: boolean
                         default: false
                   failover:
-                    description: "Whether the operator replaces a syncer whose node is lost, which deletes its volume. Auto: only in jobs created with version 0.2.0 or later."
+                    description: "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: only in jobs created with version 0.2.0 or later."
                     type: string
                     enum:
                     - Auto
@@ -1381,13 +1381,13 @@ rules:
     verbs: [patch]
   - apiGroups: [""]
     resources: [pods]
-    verbs: [list, watch, create, delete]
+    verbs: [list, watch, create, patch, delete]
   - apiGroups: [""]
     resources: [services, configmaps]
     verbs: [list, watch, create, patch]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [create, patch, delete]
+    verbs: [list, watch, create, patch, delete]
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
@@ -1701,7 +1701,7 @@ spec:
   - expression: "oldObject == null || 'diloco.dev/job' in oldObject.metadata.?labels.orValue({})"
     message: the operator may only change and delete what belongs to a job
     reason: Forbidden
-  # A failover deletes a syncer's claim. The claims with results must stay.
+  # The claims that a failover leaves behind are deleted in time. The claims with results must stay.
   - expression: "object != null || request.resource.resource != 'persistentvolumeclaims' || oldObject.metadata.?labels['diloco.dev/role'].orValue('') == 'syncer'"
     message: the operator may only delete the claims of syncers
     reason: Forbidden
@@ -1777,7 +1777,8 @@ spec:
     message: "a job may not use the operator's Secrets"
   - expression: "request.namespace != 'diloco-system' || variables.spec.?serviceAccountName.orValue('default') != 'diloco-operator'"
     message: "a job may not use the operator's service account"
-  - expression: "variables.spec.?nodeName.orValue('') == ''"
+  # A failover changes the owner of running syncers. The API server keeps a pod's nodeName from changing.
+  - expression: "variables.spec.?nodeName.orValue('') == '' || (request.resource.resource == 'pods' && request.operation == 'UPDATE')"
     message: "a job's pods are placed by a scheduler (nodeName)"
   - expression: "variables.spec.?tolerations.orValue([]).all(t, t.?key.orValue('') != '' && !t.key.startsWith('node-role.kubernetes.io/'))"
     message: "a job's pods may not tolerate every taint, nor those of control planes"

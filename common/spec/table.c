@@ -257,7 +257,7 @@ const struct dl_field dl_spec_fields[] = {
      "Lets a syncer start with an empty volume after its state was lost. Training continues from the weights of "
      "running learners, or from scratch if there are none."},
     ENUM("syncer.failover", syncer.failover, failovers, "Auto", DL_FIELD_ADDED,
-         "Whether the operator replaces a syncer whose node is lost, which deletes its volume. Auto: only in jobs "
+         "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: only in jobs "
          "created with version 0.2.0 or later."),
     F64("syncer.checkpointSeconds", syncer.checkpoint_seconds, "3600", 0, 1e6, PLAIN,
         "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Five are kept; 0: "

@@ -272,7 +272,7 @@ static enum dl_rc check_name_is_free(struct op_cluster *cluster, const char *nam
         rc = op_cluster_get(cluster, &op_res_claims, claim, &object, err);
     }
     for (uint32_t shard = 0; rc == DL_ENOTFOUND && shard < shards; shard++) {
-        op_state_claim_name(name, shard, claim);
+        op_state_claim_name(name, shard, 0, claim);
         rc = op_cluster_get(cluster, &op_res_claims, claim, &object, err);
     }
     cJSON_Delete(object);

@@ -334,21 +334,6 @@ void op_act_delete_pod(struct op_controller *c, struct op_job *job, struct op_he
     settle(action, op_api_delete(c->client, &ref, &options, reply_to(action), &err), &err);
 }
 
-void op_act_delete_claim(struct op_controller *c, struct op_job *job, struct op_held_pod *pod)
-{
-    char claim[OP_CHILD_NAME_MAX];
-    struct dl_err err;
-    struct op_action *action = op_action_new(c, job, OP_ACTION_DELETE_CLAIM);
-    if (action == NULL) {
-        return;
-    }
-    pod->claim = OP_CLAIM_DELETING;
-    snprintf(action->name, sizeof action->name, "%s", pod->name);
-    op_state_claim_name(job->name, pod->pod.id, claim);
-    struct op_ref ref = {.resource = &op_res_claims, .namespace = job->namespace, .name = claim};
-    settle(action, op_api_delete(c->client, &ref, NULL, reply_to(action), &err), &err);
-}
-
 void op_act_status(struct op_controller *c, struct op_job *job, const char *text, enum op_job_phase phase,
                    const char *problem, uint64_t digest)
 {
@@ -732,7 +717,7 @@ static void on_answer(struct op_action *action, const struct op_result *result)
     case OP_ACTION_EXPORT_POD: after_export_pod(c, job, action, result); return;
     case OP_ACTION_TOKEN: after_token(c, job, action, result); return;
     case OP_ACTION_DELETE: after_delete(c, job, action, result); return;
-    case OP_ACTION_DELETE_CLAIM: op_failover_on_claim_deleted(c, job, action->name, result); return;
+    case OP_ACTION_FAILOVER: op_failover_on_answer(c, job, action->name, result); return;
     case OP_ACTION_STATUS: after_status(c, job, action, result); return;
     case OP_ACTION_FILL: after_fill(c, job, result); return;
     case OP_ACTION_END: after_end(c, job, result); return;

@@ -98,6 +98,16 @@ static void on_node_gone(void *context, const char *namespace, const char *name)
     op_store_on_node_gone(context, name);
 }
 
+static void on_claim(void *context, const struct op_object *object)
+{
+    op_store_on_claim(context, object);
+}
+
+static void on_claim_gone(void *context, const char *namespace, const char *name)
+{
+    op_store_on_claim_gone(context, namespace, name);
+}
+
 static void on_owned(void *context, const struct op_object *object)
 {
     (void)context; /* Only the disappearance of these objects matters. */
@@ -157,19 +167,34 @@ bool op_controller_is_synced(const struct op_controller *c)
     return c->needed_synced > 0;
 }
 
+bool op_controller_knows_claims(const struct op_controller *c)
+{
+    for (uint32_t i = 0; i < DL_MAX(c->options.space_count, 1u); i++) {
+        if (!op_reflector_is_synced(c->reflectors[c->first_of_claims + i])) {
+            return false;
+        }
+    }
+    return true;
+}
+
 struct watch {
     const struct op_resource *resource;
-    bool is_needed, is_of_ours;
+    bool is_needed;
+    const char *selector;
     void (*changed)(void *context, const struct op_object *object);
     void (*gone)(void *context, const char *namespace, const char *name);
 };
 
+#define OURS OP_LABEL_MANAGED_BY "=" OP_MANAGER
+
 static const struct watch watches[] = {
-    {&op_res_jobs, true, false, on_job, on_job_gone},
-    {&op_res_pods, true, true, on_pod, on_pod_gone},
-    {&op_res_stateful_sets, true, true, on_set, on_set_gone},
-    {&op_res_services, false, true, on_service, on_service_gone},
-    {&op_res_config_maps, false, true, on_owned, on_spec_gone},
+    {&op_res_jobs, true, NULL, on_job, on_job_gone},
+    {&op_res_pods, true, OURS, on_pod, on_pod_gone},
+    {&op_res_stateful_sets, true, OURS, on_set, on_set_gone},
+    {&op_res_services, false, OURS, on_service, on_service_gone},
+    {&op_res_config_maps, false, OURS, on_owned, on_spec_gone},
+    /* A StatefulSet gives its claims only the labels of its selector. */
+    {&op_res_claims, false, OP_LABEL_ROLE "=syncer", on_claim, on_claim_gone},
 };
 
 static enum dl_rc add_watch(struct op_controller *c, const struct watch *watch, const char *namespace,
@@ -178,7 +203,7 @@ static enum dl_rc add_watch(struct op_controller *c, const struct watch *watch, 
     struct op_reflector_options options = {
         .resource = watch->resource,
         .namespace = namespace,
-        .label_selector = watch->is_of_ours ? OP_LABEL_MANAGED_BY "=" OP_MANAGER : NULL,
+        .label_selector = watch->selector,
         .context = c,
         .changed = watch->changed,
         .gone = watch->gone,
@@ -196,6 +221,8 @@ static enum dl_rc add_watches(struct op_controller *c, bool needed, struct dl_er
     uint32_t spaces = DL_MAX(c->options.space_count, 1u);
     for (size_t i = 0; i < DL_COUNT_OF(watches); i++) {
         for (uint32_t s = 0; s < spaces && watches[i].is_needed == needed; s++) {
+            c->first_of_claims =
+                watches[i].resource == &op_res_claims && s == 0 ? c->reflector_count : c->first_of_claims;
             const char *namespace = c->options.space_count > 0 ? c->options.spaces[s] : NULL;
             enum dl_rc rc = add_watch(c, &watches[i], namespace, err);
             if (rc != DL_OK) {
@@ -210,7 +237,7 @@ static enum dl_rc add_watches(struct op_controller *c, bool needed, struct dl_er
 
 static enum dl_rc start(struct op_controller *c, struct dl_err *err)
 {
-    static const struct watch nodes = {&op_res_nodes, false, false, on_node, on_node_gone};
+    static const struct watch nodes = {&op_res_nodes, false, NULL, on_node, on_node_gone};
     enum dl_rc rc = op_queue_new("decoupleddilocojob", &c->queue, err);
     if (rc == DL_OK) {
         rc = op_recorder_new(c->client, "diloco.dev/operator", c->options.instance, &c->recorder, err);

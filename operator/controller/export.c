@@ -51,6 +51,7 @@ static void create_pod(struct turn *t, uint32_t index, const struct op_pod *cons
     const struct op_render render = {.spec = t->spec,
                                      .job_uid = job->uid,
                                      .options = &t->c->options.render,
+                                     .claim = op_failover_term(job->failover.core, index).fallback,
                                      .range_violations = job->syncer_violations | job->export_violations};
     op_export_pod_name(job->name, index, job->wanted.shards, name);
     job->export_due_ns = t->now_ns + POLL_NS;

@@ -1,249 +1,272 @@
-/* Gathers the facts for a syncer's failover, and carries out its steps (operator/reconcile/failover.h). */
+/* Shows a job to operator/reconcile/failover.h, and carries out the steps that it plans. */
+#include <stdio.h>
 #include <string.h>
 
+#include "common/clock.h"
+#include "common/hash/hash.h"
 #include "common/mem.h"
+#include "common/text/time_text.h"
 #include "operator/controller/turn.h"
 
 #define WATCH_NS OP_SECOND
+#define AGAIN_NS (2 * OP_SECOND) /* Time for the watch to show what a request has done. */
 
-static bool is_enabled(const struct op_job *job)
+/* --- observing --- */
+
+static const struct op_node *find_node(const void *nodes, const char *name)
 {
-    enum dl_failover_mode mode = job->failover.mode;
-    return job->guest == NULL && (mode == DL_FAILOVER_ALWAYS || (mode == DL_FAILOVER_AUTO && job->failover.is_default));
+    return op_map_get(nodes, name);
 }
 
-/* --- what the syncers say --- */
-
-static const struct op_pod *pod_of(const struct op_bucket *bucket, const struct dl_learner_status *learner)
+/* An operator that may not watch nodes has to assume so. */
+static bool has_usable_node(const void *nodes)
 {
-    for (uint32_t i = 0; i < bucket->count; i++) {
-        const struct op_pod *pod = &bucket->pods[i]->pod;
-        if (pod->kind == OP_LEARNER && pod->id == learner->learner && strcmp(pod->uid, learner->uid) == 0) {
-            return pod;
+    size_t place = 0;
+    const char *key;
+    void *value;
+    while (op_map_next(nodes, &place, &key, &value)) {
+        if (((const struct op_node *)value)->is_usable) {
+            return true;
+        }
+    }
+    return ((const struct op_map *)nodes)->count == 0;
+}
+
+struct sight {
+    struct op_failover_sight seen;
+    const struct op_pod **pods;
+    struct op_claim *claims;
+};
+
+static void sight_release(struct sight *sight)
+{
+    free(sight->pods);
+    free(sight->claims);
+}
+
+/* Returns false for lack of memory, or if the job has no syncers of its own. Release the sight in any case. */
+static bool look(const struct op_controller *c, const struct op_job *job, struct sight *sight)
+{
+    const struct op_bucket *bucket = op_store_bucket(c, job->uid);
+    const struct op_job_claims *claims = op_map_get(&c->claims, job->key);
+    enum dl_failover_mode mode = job->failover.mode;
+    sight->pods = calloc((bucket != NULL ? bucket->count : 0) + 1, sizeof(const struct op_pod *));
+    sight->claims = calloc((claims != NULL ? claims->count : 0) + 1, sizeof *sight->claims);
+    if (job->guest != NULL || sight->pods == NULL || sight->claims == NULL) {
+        return false;
+    }
+    struct op_failover_sight *seen = &sight->seen;
+    *seen = (struct op_failover_sight){
+        .job = job->name,
+        .shards = job->wanted.shards,
+        .pods = sight->pods,
+        .claims = sight->claims,
+        .knows_claims = op_controller_knows_claims(c),
+        .set = job->set.observed,
+        .is_set_current = job->set.observed != NULL && job->set.observed->template_digest == job->set.template_digest,
+        .find_node = find_node,
+        .has_usable_node = has_usable_node,
+        .nodes = &c->nodes,
+        .is_enabled = mode == DL_FAILOVER_ALWAYS || (mode == DL_FAILOVER_AUTO && job->failover.is_default),
+        .is_suspended = job->wanted.suspend,
+        .learner_patience_ns = job->failover.learner_patience_ns,
+        .now_ns = op_loop_now_ns(c->loop),
+        .wall_ns = dl_wall_ns(),
+    };
+    for (; bucket != NULL && seen->pod_count < bucket->count; seen->pod_count++) {
+        sight->pods[seen->pod_count] = &bucket->pods[seen->pod_count]->pod;
+    }
+    for (uint32_t i = 0; claims != NULL && i < claims->count; i++) {
+        const struct op_claim *claim = &claims->items[i]; /* A deleted job of this name may have left some. */
+        if (claim->job_uid[0] == 0 || strcmp(claim->job_uid, job->uid) == 0) {
+            sight->claims[seen->claim_count++] = *claim;
+        }
+    }
+    for (uint32_t i = 0; i < seen->shards; i++) {
+        seen->has_ended[i] = job->shards[i].result != DL_STATUS_RESULT_NONE;
+    }
+    return true;
+}
+
+static struct op_held_pod *find_pod(const struct op_controller *c, const struct op_job *job, const char *uid)
+{
+    const struct op_bucket *bucket = op_store_bucket(c, job->uid);
+    for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
+        if (strcmp(bucket->pods[i]->pod.uid, uid) == 0) {
+            return bucket->pods[i];
         }
     }
     return NULL;
 }
 
-/* Witnesses are on different nodes than the syncer and each other, so that one loss does not take them all. */
-static void take_status(struct op_failover_shard *shard, const struct op_held_pod *syncer,
-                        const struct dl_job_status *view)
+void op_syncer_on_poll(struct op_controller *c, struct op_job *job, const char *uid, const struct dl_job_status *view,
+                       const struct op_result *result)
 {
-    const char *nodes[OP_WITNESSES_MAX + 1] = {syncer->pod.node};
-    uint32_t count = 0;
-    shard->has_checkpoint = view->failover.has_checkpoint;
-    shard->has_remote_standby = false;
-    memset(shard->witnesses, 0, sizeof shard->witnesses);
-    for (uint32_t i = 0; i < view->learner_count; i++) {
-        const struct dl_learner_status *learner = &view->learners[i];
-        shard->has_remote_standby = shard->has_remote_standby || (learner->is_standby && learner->is_remote);
-        const struct op_pod *pod =
-            learner->is_standby && count < OP_WITNESSES_MAX ? pod_of(syncer->bucket, learner) : NULL;
-        for (uint32_t k = 0; pod != NULL && k <= count; k++) {
-            pod = strcmp(pod->node, nodes[k]) != 0 ? pod : NULL;
-        }
-        if (pod != NULL) {
-            shard->witnesses[count++] = op_witness_of(pod);
-            nodes[count] = pod->node;
-        }
+    __attribute__((cleanup(sight_release))) struct sight sight = {0};
+    const struct op_held_pod *held = find_pod(c, job, uid);
+    job->set.observed = NULL; /* It is valid only during a turn. */
+    if (held != NULL && look(c, job, &sight)) {
+        bool is_electing = view == NULL && strstr(result->body, DL_NOTICE_ELECTING) != NULL;
+        op_failover_on_poll(job->failover.core, &sight.seen, &held->pod, view, is_electing);
     }
 }
 
-void op_failover_on_poll(struct op_controller *c, struct op_job *job, uint32_t shard, const struct dl_job_status *view)
+void op_turn_assess_risk(struct turn *t)
 {
-    const struct op_bucket *bucket = op_store_bucket(c, job->uid);
-    for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
-        struct op_held_pod *held = bucket->pods[i];
-        if (held->pod.kind != OP_SYNCER || held->pod.id != shard) {
-            continue;
-        }
-        held->unanswered = view != NULL ? 0 : held->unanswered + 1;
-        if (view != NULL) {
-            held->heard_ns = op_loop_now_ns(c->loop);
-            take_status(&job->failover.shards[shard], held, view);
-        }
-    }
+    __attribute__((cleanup(sight_release))) struct sight sight = {0};
+    t->risk = look(t->c, t->job, &sight) ? op_failover_observe(t->job->failover.core, &sight.seen) : OP_RISK_NONE;
 }
 
-/* --- facts --- */
+/* --- applying --- */
 
-static bool is_on_ready_nodes(const struct turn *t, const struct op_pod *learner)
+void op_failover_on_answer(struct op_controller *c, struct op_job *job, const char *what,
+                           const struct op_result *result)
 {
-    for (uint32_t i = 0; i < t->bucket->count; i++) {
-        const struct op_pod *pod = &t->bucket->pods[i]->pod;
-        if (pod->kind != OP_LEARNER || pod->id != learner->id || pod->incarnation != learner->incarnation) {
-            continue;
-        }
-        const struct op_node *node = op_map_get(&t->c->nodes, pod->node);
-        if (!pod->is_up || pod->is_leaving || pod->is_disrupted || (node != NULL && !node->is_ready)) {
-            return false;
-        }
-    }
-    return true;
-}
-
-static bool has_witness(const struct turn *t, const struct op_failover_shard *shard)
-{
-    for (uint32_t i = 0; i < t->bucket->count; i++) {
-        const struct op_pod *pod = &t->bucket->pods[i]->pod;
-        for (int k = 0; pod->kind == OP_LEARNER && k < OP_WITNESSES_MAX; k++) {
-            if (shard->witnesses[k] == op_witness_of(pod) && is_on_ready_nodes(t, pod)) {
-                return true;
-            }
-        }
-    }
-    return false;
-}
-
-/* An operator that may not watch nodes has to assume so. */
-static bool has_usable_node(const struct op_controller *c)
-{
-    size_t place = 0;
-    const char *key;
-    void *value;
-    while (op_map_next(&c->nodes, &place, &key, &value)) {
-        if (((const struct op_node *)value)->is_usable) {
-            return true;
-        }
-    }
-    return c->nodes.count == 0;
-}
-
-static struct op_failover_facts facts_of(const struct turn *t, const struct op_held_pod *held)
-{
-    const struct op_job *job = t->job;
-    const struct op_observed_set *set = job->set.observed;
-    const struct op_failover_shard *shard = &job->failover.shards[held->pod.id];
-    const struct op_node *node = op_map_get(&t->c->nodes, held->pod.node);
-    bool is_needed =
-        t->plan.syncers_wanted > 0 && !job->wanted.suspend && job->shards[held->pod.id].result == DL_STATUS_RESULT_NONE;
-    bool is_well = held->pod.is_ready && (node == NULL || node->is_ready); /* Spares healthy jobs the searches. */
-    uint32_t applied = 0;
-    return (struct op_failover_facts){
-        .pod = &held->pod,
-        .node = node,
-        .is_enabled = is_enabled(job) && is_needed && set != NULL,
-        .is_finishing = t->plan.phase == OP_JOB_FINISHING,
-        .has_witness = !is_well && has_witness(t, shard),
-        .has_other_node = !is_well && has_usable_node(t->c),
-        .is_term_applied = set != NULL && set->is_observed && dl_terms_read(set->terms, held->pod.id, &applied) &&
-                           applied == shard->term,
-        .is_claim_deleted = held->claim == OP_CLAIM_DELETED,
-        .unanswered = held->unanswered,
-        .silent_ns = t->now_ns - held->heard_ns,
-        .learner_patience_ns = job->failover.learner_patience_ns,
-        .now_ns = t->wall_ns,
-    };
-}
-
-/* --- steps --- */
-
-void op_failover_on_claim_deleted(struct op_controller *c, struct op_job *job, const char *pod,
-                                  const struct op_result *result)
-{
-    char key[OP_KEY_MAX];
-    struct op_held_pod *held = op_key_write(key, job->namespace, pod) ? op_map_get(&c->pods, key) : NULL;
-    if (held == NULL || held->claim != OP_CLAIM_DELETING) {
-        return;
-    }
-    bool is_done = result->rc == DL_OK || result->rc == DL_ENOTFOUND;
-    held->claim = is_done ? OP_CLAIM_DELETED : OP_CLAIM_KEPT;
-    job->failover.retry_ns = is_done ? 0 : op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
-    job->failover.refusal.reason[0] = 0;
-    if (!is_done) {
-        op_act_problem(result, "Deletion of the lost syncer's claim", &job->failover.refusal);
+    /* These three mean that the object has changed meanwhile, which the watch will show. */
+    bool is_outdated = result->rc == DL_EEXISTS || result->rc == DL_ENOTFOUND || result->rc == DL_ECONFLICT;
+    job->failover.pending--;
+    if (result->rc == DL_OK) {
+        job->failover.refusal.reason[0] = 0;
+    } else if (!is_outdated) {
+        op_act_problem(result, what, &job->failover.refusal);
+        job->failover.due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
     }
     op_controller_wake(c, job->key, 0);
 }
 
-static void carry_out(struct turn *t, struct op_held_pod *held, enum op_failover_step step)
+static enum dl_rc create(struct turn *t, const struct op_failover_step *step, const struct op_ref *ref,
+                         struct op_reply_to to, struct dl_err *err)
+{
+    DL_AUTO_FREE char *text = NULL;
+    if (!op_turn_parse(t)) {
+        return dl_err_set(err, DL_EINVAL, "%s", t->job->spec_problem.message);
+    }
+    const struct op_render render = {.spec = t->spec,
+                                     .job_uid = t->job->uid,
+                                     .options = &t->c->options.render,
+                                     .set = &t->job->set,
+                                     .range_violations = t->job->syncer_violations};
+    enum dl_rc rc = step->type == OP_STEP_CREATE_POD
+                        ? op_render_direct_syncer(&render, step->shard, step->number, &text, err)
+                        : op_render_state_claim(&render, step->shard, step->number, &text, err);
+    return rc == DL_OK ? op_api_create(t->c->client, ref, text, to, err) : rc;
+}
+
+/* Every change names the object's uid, so that a late or repeated request cannot hit its successor. */
+static enum dl_rc change(struct turn *t, const struct op_failover_step *step, const struct op_ref *ref,
+                         struct op_reply_to to, struct dl_err *err)
+{
+    char text[512], until[DL_TIME_TEXT_MAX];
+    if (step->type == OP_STEP_DELETE_CLAIM) {
+        const struct op_delete_options options = {
+            .uid = step->claim->uid, .resource_version = step->claim->resource_version, .grace_seconds = -1};
+        op_act_event(t->c, t->job, false, "ClaimDeleted", ref->name, "claim %s is no longer needed", ref->name);
+        return op_api_delete(t->c->client, ref, &options, to, err);
+    }
+    if (step->type == OP_STEP_KEEP_CLAIM) {
+        dl_time_text(t->wall_ns + OP_KEEP_CLAIM_NS, 0, until);
+        snprintf(text, sizeof text,
+                 "{\"metadata\":{\"uid\":\"%s\",\"annotations\":{\"" OP_ANNOTATION_KEEP_UNTIL "\":\"%s\"}}}",
+                 step->claim->uid, until);
+        op_act_event(t->c, t->job, false, "ClaimKept", ref->name,
+                     "claim %s has the history and checkpoints of an earlier term, and is kept until %s (its "
+                     "annotation " OP_ANNOTATION_KEEP_UNTIL "); mount it in a pod to read them",
+                     ref->name, until);
+    } else {
+        snprintf(text, sizeof text,
+                 "{\"metadata\":{\"uid\":\"%s\",\"ownerReferences\":[{\"apiVersion\":\"" DL_SPEC_API_VERSION
+                 "\",\"kind\":\"" DL_SPEC_KIND "\",\"name\":\"%s\",\"uid\":\"%s\",\"controller\":true}]}}",
+                 step->pod->uid, t->job->name, t->job->uid);
+    }
+    return op_api_merge_patch(t->c->client, ref, text, to, err);
+}
+
+static void request(struct turn *t, const struct op_failover_step *step)
 {
     struct op_job *job = t->job;
-    struct op_failover_shard *shard = &job->failover.shards[held->pod.id];
-    switch (step) {
-    case OP_FAILOVER_NONE: return;
-    case OP_FAILOVER_WATCH:
-    case OP_FAILOVER_NO_SOURCE:
-    case OP_FAILOVER_AWAIT_TERM: break;
-    case OP_FAILOVER_RAISE_TERM:
-        op_failover_raise_term(shard, t->wall_ns);
-        op_act_event(t->c, job, true, "TermRaised", "Failover", "%s and its volume are given up: term %u begins",
-                     held->name, shard->term);
-        break;
-    case OP_FAILOVER_DELETE_CLAIM:
-        if (held->claim == OP_CLAIM_KEPT && t->now_ns >= job->failover.retry_ns) {
-            op_act_delete_claim(t->c, job, held);
-        }
-        break;
-    case OP_FAILOVER_DELETE_POD:
-        held->deleted_ns = held->is_forced ? held->deleted_ns : 0;
+    char name[OP_CHILD_NAME_MAX];
+    struct dl_err err;
+    bool is_pod = step->type == OP_STEP_CREATE_POD || step->type == OP_STEP_ADOPT_POD;
+    struct op_action *action = op_action_new(t->c, job, OP_ACTION_FAILOVER);
+    if (action == NULL) {
+        return;
+    }
+    if (is_pod) {
+        op_pod_name(job->name, &(struct op_pod_id){.kind = OP_SYNCER, .id = step->shard}, name);
+    } else {
+        op_state_claim_name(job->name, step->shard, step->claim != NULL ? step->claim->number : step->number, name);
+    }
+    snprintf(action->name, sizeof action->name, "%s %.88s", is_pod ? "Pod" : "Claim", name);
+    const struct op_ref ref = {
+        .resource = is_pod ? &op_res_pods : &op_res_claims, .namespace = job->namespace, .name = name};
+    const struct op_reply_to to = {.done = op_action_done, .context = action, .id = &action->id};
+    bool is_new = step->type == OP_STEP_CREATE_POD || step->type == OP_STEP_CREATE_CLAIM;
+    job->failover.pending++;
+    enum dl_rc rc = is_new ? create(t, step, &ref, to, &err) : change(t, step, &ref, to, &err);
+    if (rc != DL_OK) {
+        op_action_done(action,
+                       &(struct op_result){.rc = rc, .body = "", .reason = "", .message = err.text, .err = err});
+    }
+}
+
+static void delete_pod(struct turn *t, const struct op_failover_step *step)
+{
+    struct op_held_pod *held = find_pod(t->c, t->job, step->pod->uid);
+    if (step->type == OP_STEP_FORCE_DELETE_POD && !held->is_forced) {
+        held->deleted_ns = 0;
         held->is_forced = true;
-        job->poll_failures = 0; /* Polls of the successor must not back off. */
-        op_act_delete_pod(t->c, job, held, true);
-        break;
-    case OP_FAILOVER_RESTART: op_act_delete_pod(t->c, job, held, false); break;
     }
-    job->poll_due_ns = DL_MIN(job->poll_due_ns, t->now_ns + 2 * WATCH_NS); /* Polls do not back off now. */
-    op_controller_wake(t->c, job->key, t->now_ns + WATCH_NS);
+    op_act_delete_pod(t->c, t->job, held, false);
 }
 
-/* Terms never go back, whichever of the status, the StatefulSet and the pods is the most recent. */
-static void adopt_terms(const struct turn *t)
+static void carry_out(struct turn *t, const struct op_failover_plan *plan)
 {
-    struct op_failover_shard *shards = t->job->failover.shards;
-    for (uint32_t i = 0, term = 0; t->job->set.observed != NULL && i < t->job->wanted.shards; i++) {
-        if (dl_terms_read(t->job->set.observed->terms, i, &term)) {
-            shards[i].term = DL_MAX(shards[i].term, term);
+    struct op_failover_state *state = &t->job->failover;
+    const struct op_failover_step *requests[OP_FAILOVER_STEPS_MAX];
+    uint32_t count = 0;
+    uint64_t digest = 0;
+    for (const struct op_failover_step *step = plan->steps; step < plan->steps + plan->step_count; step++) {
+        if (step->type == OP_STEP_TELL) {
+            op_act_event(t->c, t->job, true, step->event.reason, "Failover", "%s", step->event.message);
+        } else if (step->type == OP_STEP_DELETE_POD || step->type == OP_STEP_FORCE_DELETE_POD) {
+            delete_pod(t, step);
+        } else {
+            const uint32_t what[] = {step->type, step->shard, step->claim != NULL ? step->claim->number : step->number};
+            digest = dl_hash64(what, sizeof what, digest);
+            requests[count++] = step;
         }
     }
-    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
-        const struct op_pod *pod = &t->bucket->pods[i]->pod;
-        if (pod->has_term && pod->id < t->job->wanted.shards) {
-            shards[pod->id].term = DL_MAX(shards[pod->id].term, pod->term);
+    if (count == 0) {
+        state->refusal.reason[0] = 0;
+    } else if (state->pending == 0 && (digest != state->sent || t->now_ns >= state->due_ns)) {
+        state->sent = digest;
+        state->due_ns = t->now_ns + AGAIN_NS;
+        for (uint32_t i = 0; i < count; i++) {
+            request(t, requests[i]);
         }
     }
-}
-
-/* After a failover the syncers keep their terms even if it is turned off, or their learners would refuse them. */
-static void write_terms(struct op_job *job)
-{
-    uint32_t terms[DL_SPEC_SHARDS_MAX] = {0};
-    bool has_terms = is_enabled(job);
-    for (uint32_t i = 0; i < job->wanted.shards; i++) {
-        terms[i] = job->failover.shards[i].term;
-        has_terms = has_terms || terms[i] > 0;
-    }
-    dl_terms_write(terms, has_terms ? job->wanted.shards : 0, job->set.terms);
 }
 
 void op_turn_fail_over(struct turn *t)
 {
     struct op_job *job = t->job;
-    adopt_terms(t);
-    for (uint32_t i = 0; job->wanted.suspend && i < job->wanted.shards; i++) {
-        job->failover.shards[i].has_remote_standby = false; /* Remote learners exit too. */
+    __attribute__((cleanup(sight_release))) struct sight sight = {0};
+    struct op_failover_plan plan;
+    if (!look(t->c, job, &sight)) {
+        return;
     }
-    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
-        struct op_held_pod *held = t->bucket->pods[i];
-        if (held->pod.kind == OP_SYNCER && held->pod.id < job->wanted.shards) {
-            held->heard_ns = held->heard_ns != 0 ? held->heard_ns : t->now_ns;
-            const struct op_failover_facts facts = facts_of(t, held);
-            held->failover = op_failover_next(&job->failover.shards[held->pod.id], &facts);
-            carry_out(t, held, held->failover);
-        }
+    sight.seen.phase = t->plan.phase;
+    sight.seen.wants_syncers = t->plan.syncers_wanted > 0;
+    op_failover_plan(job->failover.core, &sight.seen, &plan);
+    op_failover_record(job->failover.core, &sight.seen, &job->set);
+    carry_out(t, &plan);
+    bool is_refused = job->failover.refusal.reason[0] != 0;
+    t->failover = is_refused ? job->failover.refusal : plan.problem;
+    t->is_failover_underway = plan.is_underway && !is_refused;
+    if (plan.is_urgent || t->risk != OP_RISK_NONE) {
+        job->poll_due_ns = DL_MIN(job->poll_due_ns, t->now_ns + 2 * WATCH_NS); /* Polls do not back off now. */
+        op_controller_wake(t->c, job->key, t->now_ns + WATCH_NS);
+    } else if (plan.next_ns != INT64_MAX) {
+        op_controller_wake(t->c, job->key, t->now_ns + plan.next_ns - t->wall_ns);
     }
-    write_terms(job);
-}
-
-bool op_turn_note_failover(struct turn *t, const struct op_held_pod *held)
-{
-    if (held->failover < OP_FAILOVER_RAISE_TERM) {
-        return false;
-    }
-    if (t->job->failover.refusal.reason[0] != 0) {
-        t->problem = t->job->failover.refusal;
-    } else {
-        op_problem_set(&t->problem, "SyncerFailover", "pod %s is being replaced", held->name);
-    }
-    return true;
 }

@@ -51,11 +51,6 @@ struct op_held_pod {
     bool is_resized;        /* A syncer: its claim was checked against the spec's size. */
     uint32_t restarts_told; /* Restarts in place that were there when it was last looked at. */
     bool is_told;           /* An event has said that somebody else takes it away. */
-    /* A syncer: when it last answered a poll (or was first seen), and how far its failover is. */
-    int64_t heard_ns;
-    uint32_t unanswered;
-    enum op_failover_step failover;
-    enum { OP_CLAIM_KEPT, OP_CLAIM_DELETING, OP_CLAIM_DELETED } claim;
 };
 
 /* The pods of one job. They are found by the job's uid, since they may be seen before the job is. Its spare pods
@@ -109,13 +104,21 @@ struct op_admission {
     struct op_problem problem;
 };
 
-struct op_failover {
+struct op_failover_state {
     enum dl_failover_mode mode;
     bool is_default; /* The job was created under an operator that knows failover, so Auto turns it on. */
     int64_t learner_patience_ns;
-    int64_t retry_ns; /* Monotonic; no claim is deleted earlier. */
-    struct op_problem refusal;
-    struct op_failover_shard shards[DL_SPEC_SHARDS_MAX];
+    uint64_t reported_rounds; /* In the status that an earlier process wrote. */
+    struct op_failover *core;
+    uint32_t pending;          /* Requests under way. */
+    int64_t due_ns;            /* Monotonic; the same requests are not sent again earlier. */
+    uint64_t sent;             /* A digest of the last ones. */
+    struct op_problem refusal; /* Of one of them. */
+};
+
+struct op_job_claims { /* The state claims of a job's name. */
+    uint32_t count, capacity;
+    struct op_claim *items;
 };
 
 struct op_job {
@@ -145,7 +148,7 @@ struct op_job {
     struct op_syncer_set set;
     struct op_resize resize;
     struct op_admission admission;
-    struct op_failover failover;
+    struct op_failover_state failover;
     /* What a LimitRange has objected to in each kind of pod (reconcile/admission.h). */
     uint32_t worker_violations, syncer_violations, export_violations;
     uint64_t pool_digests[DL_SPEC_POOLS_MAX];
@@ -227,7 +230,7 @@ enum op_action_type {
     OP_ACTION_EXPORT_POD,
     OP_ACTION_TOKEN,
     OP_ACTION_DELETE,
-    OP_ACTION_DELETE_CLAIM,
+    OP_ACTION_FAILOVER,
     OP_ACTION_STATUS,
     OP_ACTION_FILL,
     OP_ACTION_END, /* Deletes the job after its ttl. */
@@ -268,16 +271,18 @@ struct op_controller {
     struct op_recorder *recorder;
     struct op_queue *queue;
     struct op_timer pump;
-    struct op_reflector *reflectors[OP_SPACES_MAX * 5 + 1];
+    struct op_reflector *reflectors[OP_SPACES_MAX * 6 + 1];
     uint32_t reflector_count;
-    uint32_t needed_synced; /* Reflectors without which nothing is planned: jobs, pods and StatefulSets. */
-    struct op_map jobs;     /* Keys are "namespace/name". */
-    struct op_map pods;     /* By key. */
-    struct op_map buckets;  /* Keys are jobs' uids. */
-    struct op_map spares;   /* Buckets of spare pods, likewise. */
-    struct op_map nodes;    /* Keys are names. */
-    struct op_map sets;     /* The syncers' StatefulSets, by "namespace/name". */
+    uint32_t first_of_claims; /* The index of the first reflector of claims. */
+    uint32_t needed_synced;   /* Reflectors without which nothing is planned: jobs, pods and StatefulSets. */
+    struct op_map jobs;       /* Keys are "namespace/name". */
+    struct op_map pods;       /* By key. */
+    struct op_map buckets;    /* Keys are jobs' uids. */
+    struct op_map spares;     /* Buckets of spare pods, likewise. */
+    struct op_map nodes;      /* Keys are names. */
+    struct op_map sets;       /* The syncers' StatefulSets, by "namespace/name". */
 
+    struct op_map claims;      /* By job key. */
     struct op_map addresses;   /* Public addresses by job key; empty while pending. */
     struct op_map export_pods; /* By key. They are in no bucket, and free() releases them. */
     uint64_t capacity_changes;
@@ -330,10 +335,14 @@ void op_syncers_on_resized(struct op_controller *c, struct op_job *job, const ch
                            const struct op_result *result);
 
 /* failover.c */
-/* `view` NULL: the shard did not answer. */
-void op_failover_on_poll(struct op_controller *c, struct op_job *job, uint32_t shard, const struct dl_job_status *view);
-void op_failover_on_claim_deleted(struct op_controller *c, struct op_job *job, const char *pod,
-                                  const struct op_result *result);
+/* `view` NULL: the pod of this uid gave no status. */
+void op_syncer_on_poll(struct op_controller *c, struct op_job *job, const char *uid, const struct dl_job_status *view,
+                       const struct op_result *result);
+void op_failover_on_answer(struct op_controller *c, struct op_job *job, const char *what,
+                           const struct op_result *result);
+void op_store_on_claim(struct op_controller *c, const struct op_object *object);
+void op_store_on_claim_gone(struct op_controller *c, const char *namespace, const char *name);
+bool op_controller_knows_claims(const struct op_controller *c);
 
 /* admission.c. `result` NULL: the pod will be rendered differently from now on, so the answer is void. */
 void op_admission_on_answer(struct op_controller *c, struct op_job *job, const struct op_result *result);
@@ -384,8 +393,6 @@ void op_act_export_pod(struct op_controller *c, struct op_job *job, const char *
 void op_act_token(struct op_controller *c, struct op_job *job, struct op_held_pod *pod, const char *text);
 /* `is_stuck`: it would not heed a signal, so it gets no time to end in order. */
 void op_act_delete_pod(struct op_controller *c, struct op_job *job, struct op_held_pod *pod, bool is_stuck);
-/* Deletes the claim that this syncer uses. */
-void op_act_delete_claim(struct op_controller *c, struct op_job *job, struct op_held_pod *pod);
 void op_act_status(struct op_controller *c, struct op_job *job, const char *text, enum op_job_phase phase,
                    const char *problem, uint64_t digest);
 void op_act_fill_replicas(struct op_controller *c, struct op_job *job);

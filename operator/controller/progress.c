@@ -100,6 +100,7 @@ static void ask(struct op_controller *c, struct op_job *job, const struct op_hel
     }
     action->shard = held->pod.id;
     action->digest = job->poll_number;
+    snprintf(action->name, sizeof action->name, "%s", held->pod.uid);
     struct op_reply_to to = {.done = op_action_done, .context = action, .id = &action->id};
     write_url("http", &held->pod, OP_HEALTH_PORT, "status", url);
     enum dl_rc rc = c->options.via_proxy ? op_api_pod_proxy(c->client, job->namespace, held->name, OP_HEALTH_PORT,
@@ -230,7 +231,7 @@ void op_progress_on_answer(struct op_controller *c, struct op_job *job, const st
             dl_warn("status not understood job=%s shard=%u error=\"%s\"", job->key, action->shard, err.text);
         }
     }
-    op_failover_on_poll(c, job, action->shard, poll->is_heard[action->shard] ? &poll->views[action->shard] : NULL);
+    op_syncer_on_poll(c, job, action->name, poll->is_heard[action->shard] ? &poll->views[action->shard] : NULL, result);
     if (result->rc != DL_OK) {
         bool is_said = result->message[0] != 0;
         snprintf(job->poll_error, sizeof job->poll_error, "%.*s", (int)sizeof job->poll_error - 1,

@@ -11,11 +11,7 @@
 static void put_lasting(const struct op_job *job, struct dl_json_out *out)
 {
     dl_json_put_bool(out, "failoverByDefault", job->failover.is_default);
-    dl_json_array_begin(out, "failover");
-    for (uint32_t i = 0; i < job->wanted.shards; i++) {
-        op_failover_save(&job->failover.shards[i], out);
-    }
-    dl_json_array_end(out);
+    op_failover_save(job->failover.core, out);
     dl_json_put_bool(out, "sizing", job->sizing.is_enabled);
     dl_json_put_u64(out, "sizedFor", job->sizing.parameters);
     dl_json_put_u64(out, "volumeGi", job->sizing.volume_gib);
@@ -46,10 +42,7 @@ void op_saved_load_lasting(struct op_job *job)
     job->sizing.parameters = dl_json_u64(saved, "sizedFor", 0);
     job->sizing.volume_gib = dl_json_u64(saved, "volumeGi", 0);
     job->failover.is_default = dl_json_bool(saved, "failoverByDefault", !job->has_phase);
-    for (int i = 0; i < DL_SPEC_SHARDS_MAX; i++) {
-        const cJSON *shard = cJSON_GetArrayItem(cJSON_GetObjectItemCaseSensitive(saved, "failover"), i);
-        op_failover_restore(&job->failover.shards[i], shard);
-    }
+    op_failover_restore(job->failover.core, saved, job->failover.reported_rounds);
     cJSON_Delete(saved);
 }
 

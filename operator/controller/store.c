@@ -38,6 +38,7 @@ static void job_free(struct op_job *job)
     op_kept_nodes_release(job);
     op_progress_forget(job);
     op_planner_free(job->planner);
+    op_failover_free(job->failover.core);
     dl_status_release(&job->view);
     if (job->guest != NULL) {
         op_guest_release(job->guest);
@@ -182,7 +183,8 @@ static void read_status(struct op_job *job, const cJSON *status)
     job->has_phase = phase_read(dl_json_text(status, "phase", ""), &job->phase);
     job->is_settled = job->has_phase && job->completed_ns != 0 && op_job_is_over(job->phase);
     job->has_set = job->started_ns != 0;
-    job->has_trained = dl_json_u64(dl_json_member(status, "syncer"), "round", 0) > 0;
+    job->failover.reported_rounds = dl_json_u64(dl_json_member(status, "syncer"), "round", 0);
+    job->has_trained = job->failover.reported_rounds > 0;
     /* Older operators did not record it. */
     job->has_started_syncers =
         dl_json_bool(dl_json_member(status, "syncer"), "started", job->has_set || job->has_trained);
@@ -220,11 +222,14 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
 {
     struct op_job *job = calloc(1, sizeof *job);
     struct dl_err err;
-    if (job == NULL || op_map_put(&c->jobs, key, job, &err) != DL_OK) {
+    struct op_failover *failover = op_failover_new();
+    if (job == NULL || failover == NULL || op_map_put(&c->jobs, key, job, &err) != DL_OK) {
+        op_failover_free(failover);
         free(job);
         dl_error("job cannot be held job=%s error=\"no memory\"", key);
         return NULL;
     }
+    job->failover.core = failover;
     snprintf(job->key, sizeof job->key, "%s", key);
     snprintf(job->namespace, sizeof job->namespace, "%s", object->namespace);
     snprintf(job->name, sizeof job->name, "%s", object->name);
@@ -502,6 +507,74 @@ void op_store_on_node_gone(struct op_controller *c, const char *name)
     wake_those_on(c, name);
 }
 
+/* --- claims --- */
+
+/* A claim is held under its job's key, which its name contains: "state-<job>-syncer-<shard>...". */
+static bool write_job_of_claim(char key[OP_KEY_MAX], const char *namespace, const char *claim)
+{
+    const char *suffix = op_owned_kinds[OP_OWNED_SET].suffix, *end = NULL;
+    size_t start = strlen(OP_STATE_VOLUME "-");
+    for (const char *at = strlen(claim) > start ? claim + start : ""; (at = strstr(at, suffix)) != NULL; at++) {
+        end = at;
+    }
+    return end != NULL && snprintf(key, OP_KEY_MAX, "%s/%.*s", namespace, (int)(end - claim - (ptrdiff_t)start),
+                                   claim + start) < OP_KEY_MAX;
+}
+
+static void claims_free(struct op_job_claims *claims)
+{
+    free(claims->items);
+    free(claims);
+}
+
+static uint32_t index_of_claim(const struct op_job_claims *claims, const char *name)
+{
+    uint32_t index = 0;
+    while (index < claims->count && strcmp(claims->items[index].name, name) != 0) {
+        index++;
+    }
+    return index;
+}
+
+void op_store_on_claim(struct op_controller *c, const struct op_object *object)
+{
+    char key[OP_KEY_MAX];
+    struct op_claim claim;
+    struct dl_err err;
+    if (!op_claim_read(object->json, &claim) || !write_job_of_claim(key, object->namespace, object->name)) {
+        return;
+    }
+    struct op_job_claims *claims = op_map_get(&c->claims, key);
+    if (claims == NULL) {
+        claims = calloc(1, sizeof *claims);
+        if (claims == NULL || op_map_put(&c->claims, key, claims, &err) != DL_OK) {
+            free(claims);
+            return;
+        }
+    }
+    uint32_t index = index_of_claim(claims, claim.name);
+    if (dl_array_reserve(claims->items, claims->capacity, index + 1)) {
+        claims->items[index] = claim;
+        claims->count = DL_MAX(claims->count, index + 1);
+        op_controller_wake(c, key, 0);
+    }
+}
+
+void op_store_on_claim_gone(struct op_controller *c, const char *namespace, const char *name)
+{
+    char key[OP_KEY_MAX];
+    struct op_job_claims *claims = write_job_of_claim(key, namespace, name) ? op_map_get(&c->claims, key) : NULL;
+    uint32_t index = claims != NULL ? index_of_claim(claims, name) : 0;
+    if (claims == NULL || index == claims->count) {
+        return;
+    }
+    claims->items[index] = claims->items[--claims->count];
+    if (claims->count == 0) {
+        claims_free(op_map_remove(&c->claims, key));
+    }
+    op_controller_wake(c, key, 0);
+}
+
 /* --- all --- */
 
 void op_store_release(struct op_controller *c)
@@ -532,6 +605,10 @@ void op_store_release(struct op_controller *c)
         }
         op_map_release(plain[i]);
     }
+    for (place = 0; op_map_next(&c->claims, &place, &key, &value);) {
+        claims_free(value);
+    }
+    op_map_release(&c->claims);
     op_map_release(&c->jobs);
     op_map_release(&c->pods);
 }

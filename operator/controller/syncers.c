@@ -8,7 +8,6 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "operator/controller/turn.h"
-#include "operator/reconcile/storage_problem.h"
 #include "operator/render/resources.h"
 
 #define RESIZE_RETRY_NS (60 * OP_SECOND)
@@ -34,8 +33,9 @@ void op_syncers_on_set(struct op_controller *c, const struct op_object *object)
     op_observed_set_read(object->json, set);
     const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(object->json, "metadata");
     const char *job = dl_json_text(cJSON_GetObjectItemCaseSensitive(metadata, "labels"), OP_LABEL_JOB, "");
-    bool has_changed =
-        before.rolls != set->rolls || before.revision != set->revision || before.is_observed != set->is_observed;
+    bool has_changed = before.replicas != set->replicas || before.template_digest != set->template_digest ||
+                       memcmp(before.shards, set->shards, sizeof set->shards) != 0 || before.rolls != set->rolls ||
+                       before.revision != set->revision || before.is_observed != set->is_observed;
     if (has_changed && op_key_write(key, object->namespace, job)) {
         op_controller_wake(c, key, 0);
     }
@@ -93,7 +93,10 @@ static void notice_new_claim(struct turn *t, struct op_held_pod *held)
 static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
 {
     const struct op_observed_set *set = t->job->set.observed;
-    if (held->pod.kind != OP_SYNCER || set == NULL || held->failover >= OP_FAILOVER_RAISE_TERM ||
+    /* A failover has its own order of steps, and deleting a pod releases a claim that is being deleted. */
+    struct op_term at = op_failover_term(t->job->failover.core, held->pod.id);
+    bool is_on_its_claim = held->pod.claim == at.claim && held->pod.term == at.term;
+    if (held->pod.kind != OP_SYNCER || set == NULL || !is_on_its_claim ||
         !op_pod_is_outdated(&held->pod, set->revision)) {
         return;
     }
@@ -136,7 +139,7 @@ static void resize_claims(struct turn *t)
     }
     char claim[OP_CHILD_NAME_MAX];
     for (uint32_t shard = 0; shard < job->wanted.shards; shard++) {
-        op_state_claim_name(job->name, shard, claim);
+        op_state_claim_name(job->name, shard, op_failover_term(job->failover.core, shard).claim, claim);
         op_act_resize(t->c, job, claim, size);
     }
     op_owned_name(OP_OWNED_OUTPUT, job->name, job->uid, claim);
@@ -164,14 +167,7 @@ bool op_turn_note_stranded(struct turn *t, const struct op_held_pod *held)
     if (!op_syncer_is_stranded(&held->pod, op_map_get(&t->c->nodes, held->pod.node))) {
         return false;
     }
-    op_problem_set(&t->problem, "SyncerNodeLost",
-                   "pod %s is on a node that does not respond%s. Once the machine is certainly off, run: kubectl "
-                   "taint node %s node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
-                   held->name,
-                   held->failover == OP_FAILOVER_NO_SOURCE ? ", and only its volume has the weights"
-                   : held->failover == OP_FAILOVER_WATCH   ? ", and will be failed over if it stays silent"
-                                                           : "",
-                   held->pod.node);
+    op_problem_of_lost_node(held->name, held->pod.node, "", &t->problem);
     return true;
 }
 
@@ -223,21 +219,17 @@ void op_turn_maintain_syncers(struct turn *t)
 
 void op_turn_find_syncer_problem(struct turn *t)
 {
+    if (t->failover.reason[0] != 0 && !(t->is_failover_underway && t->problem.reason[0] != 0)) {
+        t->problem = t->failover;
+        return;
+    }
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         const struct op_held_pod *held = t->bucket->pods[i];
         const struct op_pod *pod = &held->pod;
-        if (pod->kind != OP_SYNCER) {
-            continue;
-        }
-        if (op_turn_note_failover(t, held) || op_turn_note_stranded(t, held)) {
+        if (t->job->guest != NULL && op_turn_note_stranded(t, held)) { /* A relay has no failover. */
             return;
         }
-        const char *missing_state = op_missing_state_reason(pod);
-        if (missing_state != NULL) {
-            op_problem_set(&t->problem, missing_state, "pod %s: %s", held->name, pod->message);
-            return;
-        }
-        if (pod->is_out_of_memory && !pod->is_up && t->job->size_problem.reason[0] != 0) {
+        if (pod->kind == OP_SYNCER && pod->is_out_of_memory && !pod->is_up && t->job->size_problem.reason[0] != 0) {
             t->problem = t->job->size_problem;
         }
     }

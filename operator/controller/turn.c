@@ -83,6 +83,9 @@ static void observe(const struct turn *t, struct op_instance *instances)
         };
         context.template_digest = t->job->pool_digests[context.pool];
         op_pod_instance(pod, &context, &instances[i]);
+        if (pod->kind == OP_SYNCER && pod->claim != op_failover_term(t->job->failover.core, pod->id).fallback) {
+            instances[i].restarts = 0; /* A replacement that finds no weights must not fail the job. */
+        }
         if (t->job->guest != NULL && t->bucket->pods[i]->deleted_ns == 0) {
             op_guest_observe(t->job->guest, pod, instances[i].connected);
         }
@@ -198,7 +201,11 @@ static uint64_t objects_hash(const struct turn *t)
                                t->job->syncer_violations};
     uint64_t hash = dl_hash64(inputs, sizeof inputs, t->job->manifest_hash);
     hash = dl_hash64(&t->job->sizing.parameters, sizeof t->job->sizing.parameters, hash);
-    hash = dl_hash64(t->job->set.terms, strlen(t->job->set.terms), hash);
+    const char *const record[] = {t->job->set.terms, t->job->set.claims, t->job->set.fallbacks,
+                                  t->job->set.is_idle ? "idle" : ""};
+    for (size_t i = 0; i < DL_COUNT_OF(record); i++) {
+        hash = dl_hash64(record[i], strlen(record[i]) + 1, hash);
+    }
     const char *home = t->job->guest != NULL ? t->job->guest->manifest : NULL;
     return (home != NULL ? dl_hash64(home, strlen(home), hash) : hash) | 1;
 }
@@ -224,7 +231,8 @@ static void adopt_objects(struct turn *t)
 {
     struct op_job *job = t->job;
     if (job->objects_applied_ns != 0 || job->told_generation != job->generation ||
-        t->plan.syncers_ready < t->plan.syncers_wanted || t->plan.syncers_wanted == 0) {
+        t->plan.syncers_ready < t->plan.syncers_wanted || t->plan.syncers_wanted == 0 ||
+        job->set.claims[0] != 0) { /* The status may be ahead of the StatefulSet's record of a failover. */
         return;
     }
     int64_t span_ns = DL_MIN((int64_t)t->c->jobs.count * ADOPT_NS, OP_RESYNC_NS - OP_SECOND);
@@ -443,6 +451,9 @@ static void say(struct turn *t)
 {
     struct op_job *job = t->job;
     find_problem(t);
+    if (t->risk == OP_RISK_CERTAIN) {
+        op_problem_add_risk(&t->problem);
+    }
     describe_end(t);
     char url[OP_URL_MAX];
     bool has_url = op_turn_write_url(t, url);
@@ -488,7 +499,6 @@ static void expire_failed(struct turn *t)
         op_act_delete_job(t->c, job);
         return;
     }
-    op_turn_find_set(t);
     keep_parts(t);
     tell_changes(t, job->phase);
     memcpy(job->problem, t->problem.reason, sizeof job->problem);
@@ -500,6 +510,9 @@ static void clean_up(struct turn *t)
     op_planner_free(job->planner); /* A job that is over needs no plan any more. */
     job->planner = NULL;
     dl_status_release(&job->view);
+    t->plan.phase = job->phase;
+    op_turn_assess_risk(t);
+    op_turn_fail_over(t); /* Kept claims still expire. */
     op_turn_keep_spares(t);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         if (t->bucket->pods[i]->pod.kind != OP_SYNCER) {
@@ -573,6 +586,8 @@ static bool plan(struct turn *t)
     } else if (is_heard(t)) {
         t->wanted.remote_learners = job->view.remote;
     }
+    op_turn_assess_risk(t);
+    t->wanted.holds_learners = t->risk != OP_RISK_NONE;
     observe(t, instances);
     count = op_instances_join(instances, count, t->wall_ns);
     op_turn_add_spares(t, instances, count);
@@ -612,6 +627,7 @@ static void turn_of_job(struct turn *t)
     if (job->is_leaving) {
         return;
     }
+    op_turn_find_set(t);
     if (job->is_settled && !job->is_deleting && is_continued(job)) {
         op_act_event(t->c, job, false, "Resumed", "Reconcile", "the spec changed, so the job resumes from its state");
         op_store_reopen(job);
@@ -641,7 +657,6 @@ static void turn_of_job(struct turn *t)
     }
     job->has_trained = job->has_trained || job->view.round > 0;
     op_turn_export_before_end(t);
-    op_turn_find_set(t);
     op_turn_maintain_syncers(t);
     keep_parts(t);
     op_turn_check_admission(t, count_syncers(t));

@@ -14,6 +14,9 @@ struct turn {
     struct op_plan plan;
     struct dl_spec *spec; /* Parsed only when something has to be rendered; NULL until then. */
     struct op_problem problem;
+    enum op_risk risk;
+    struct op_problem failover; /* What a failover is waiting for. */
+    bool is_failover_underway;  /* That is no obstacle. */
     bool is_exporting;
     bool has_other_key; /* The job's secret was derived from a signing key that the operator no longer has. */
 };
@@ -35,10 +38,10 @@ void op_turn_free_stranded(struct turn *t, struct op_held_pod *held);
 bool op_turn_note_stranded(struct turn *t, const struct op_held_pod *held);
 
 /* failover.c */
-/* Takes the next step for each syncer that is lost, and updates the terms that the StatefulSet is rendered with. */
+/* Sets `t->risk`. Call before the job is planned. */
+void op_turn_assess_risk(struct turn *t);
+/* Plans the syncers' failover into `t->failover`, and carries that out. */
 void op_turn_fail_over(struct turn *t);
-/* Sets `t->problem` and returns true if this syncer is being replaced. */
-bool op_turn_note_failover(struct turn *t, const struct op_held_pod *held);
 
 /* admission.c */
 /* Looks for the cause while the job's `syncers` pods are fewer than planned. */

@@ -35,6 +35,11 @@ void op_problem_of_refusal(enum op_refusal refusal, const char *what, const char
 void op_problem_of_pod(const struct op_pod *pod, const char *name, bool is_extra, int64_t now_ns,
                        struct op_problem *worst);
 
+/* A pod with a syncer's volume depends on a node that does not respond. `more` continues that sentence. */
+void op_problem_of_lost_node(const char *pod, const char *node, const char *more, struct op_problem *out);
+/* Says before `problem`, which may be empty, that only learners hold the current weights. */
+void op_problem_add_risk(struct op_problem *problem);
+
 enum op_truth { OP_UNKNOWN, OP_FALSE, OP_TRUE };
 
 struct op_condition {

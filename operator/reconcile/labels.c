@@ -25,9 +25,10 @@ void op_owned_name(enum op_owned owned, const char *job, const char *job_uid, ch
              owned == OP_OWNED_TOKEN ? job_uid : "");
 }
 
-void op_state_claim_name(const char *job, uint32_t shard, char out[OP_CHILD_NAME_MAX])
+void op_state_claim_name(const char *job, uint32_t shard, uint32_t number, char out[OP_CHILD_NAME_MAX])
 {
-    snprintf(out, OP_CHILD_NAME_MAX, "state-%s%s-%u", job, op_owned_kinds[OP_OWNED_SET].suffix, shard);
+    snprintf(out, OP_CHILD_NAME_MAX, number == 0 ? "%s-%s%s-%u" : "%s-%s%s-%u" OP_CLAIM_TERM "%u", OP_STATE_VOLUME, job,
+             op_owned_kinds[OP_OWNED_SET].suffix, shard, number);
 }
 
 void op_pod_name(const char *job, const struct op_pod_id *pod, char out[OP_CHILD_NAME_MAX])

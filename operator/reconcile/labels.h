@@ -24,8 +24,14 @@
     "diloco.dev/rank" /* A learner's pod: its place among those of its learner; 0 where it is alone. */
 #define OP_LABEL_PODS "diloco.dev/pods" /* The number of its learner's pods, where there are several. */
 #define OP_ANNOTATION_SPEC "diloco.dev/spec-hash"
-#define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash"    /* On the StatefulSet (syncer_set.h), and on pods. */
-#define OP_ANNOTATION_TERMS "diloco.dev/terms"               /* On syncers' pods: see common/terms.h. */
+#define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash" /* On the StatefulSet (syncer_set.h), and on pods. */
+#define OP_ANNOTATION_TERMS "diloco.dev/terms"            /* On syncers' pods: see common/terms.h. */
+#define OP_ANNOTATION_CLAIMS "diloco.dev/claims"          /* On the StatefulSet, by shard: see claim.h. */
+#define OP_ANNOTATION_FALLBACKS "diloco.dev/fallback-claims"
+#define OP_ANNOTATION_KEEP_UNTIL "diloco.dev/keep-until" /* On a claim that a failover has left behind. */
+#define OP_LABEL_REVISION "controller-revision-hash"     /* On syncers' pods; the StatefulSet's own label. */
+#define OP_STATE_VOLUME "state"                          /* The syncers' volume, and its claim template. */
+#define OP_CLAIM_TERM "-term-"
 #define OP_ANNOTATION_SIZED_FOR "diloco.dev/sized-for"       /* On the StatefulSet: see autosize.h. */
 #define OP_ANNOTATION_PULL_SECRETS "diloco.dev/pull-secrets" /* On the output claim, for the pod that reads it. */
 #define OP_ANNOTATION_GENERATION "diloco.dev/job-generation"
@@ -68,8 +74,8 @@ extern const struct op_owned_kind op_owned_kinds[OP_OWNED_COUNT];
  * created again under its old name has another token. */
 void op_owned_name(enum op_owned owned, const char *job, const char *job_uid, char out[OP_CHILD_NAME_MAX]);
 
-/* Writes the name of the claim that the StatefulSet creates for a shard's state. */
-void op_state_claim_name(const char *job, uint32_t shard, char out[OP_CHILD_NAME_MAX]);
+/* "state-<job>-syncer-<shard>" for the StatefulSet's claim, whose number is 0; others end in "-term-<number>". */
+void op_state_claim_name(const char *job, uint32_t shard, uint32_t number, char out[OP_CHILD_NAME_MAX]);
 
 struct op_pod_id { /* What tells the pods of a job apart. */
     enum op_kind kind;

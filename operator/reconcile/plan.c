@@ -111,6 +111,11 @@ bool op_planner_add(struct op_planner *planner, enum op_change_type type, const 
                     uint64_t incarnation, enum op_reason reason)
 {
     struct op_plan *plan = planner->plan;
+    bool is_running = slot->kind == OP_LEARNER && slot->current != NULL && slot->current->state == OP_RUNNING &&
+                      slot->current->incarnation == incarnation;
+    if (planner->wanted->holds_learners && is_running && (type == OP_STOP || type == OP_KILL)) {
+        return false;
+    }
     if (plan->change_count == OP_PLAN_CHANGES_MAX) {
         plan->next_ns = planner->now_ns;
         return false;
@@ -413,10 +418,11 @@ static void describe(struct op_planner *planner, struct op_plan *plan)
         plan->phase = up > 0 ? OP_JOB_SUSPENDING : OP_JOB_SUSPENDED;
         plan->reason = OP_REASON_SUSPENDED;
         snprintf(plan->message, sizeof plan->message, "%s",
-                 planner->wanted->keeps_syncers ? "learners are paused"
-                 : plan->is_uploading           ? "uploading the last checkpoint"
-                 : planner->is_upload_missed    ? "suspended, but " DL_UPLOAD_MISSED ", so keep the volumes"
-                                                : "suspended as asked");
+                 planner->wanted->keeps_syncers    ? "learners are paused"
+                 : planner->wanted->holds_learners ? "waiting until a syncer has stored the learners' weights"
+                 : plan->is_uploading              ? "uploading the last checkpoint"
+                 : planner->is_upload_missed       ? "suspended, but " DL_UPLOAD_MISSED ", so keep the volumes"
+                                                   : "suspended as asked");
     } else if (plan->syncers_ready < planner->wanted->shards) {
         plan->phase = plan->running > 0 && planner->had_syncers ? OP_JOB_RUNNING : OP_JOB_PENDING;
         plan->reason = OP_REASON_WAITING;
@@ -456,7 +462,9 @@ void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, co
     }
     if (!planner->is_over) {
         op_planner_decide_end(planner);
-        if (planner->is_ending) {
+        if (wanted->holds_learners && (planner->is_ending || wanted->suspend)) {
+            plan->syncers_wanted = wanted->shards;
+        } else if (planner->is_ending) {
             op_planner_tear_down(planner);
         } else if (wanted->suspend) {
             op_planner_suspend(planner);

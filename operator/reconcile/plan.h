@@ -39,6 +39,8 @@
  *   Templates    An instance that has never run is replaced when its template changes. One that runs is left alone.
  *   Quota        While a syncer lacks quota nothing else starts, and the evaluator and the learners are withdrawn one
  *                at a time, in the order of a scale-down.
+ *   Hold         While learners have the only current copy of some weights, none that runs is stopped or resized, and
+ *                a suspension or the end of the job waits.
  *   End          The syncers report that the job has ended. Then nothing is started any more; everything is given
  *                `finish_ns` to end by itself, then asked, then killed.
  *
@@ -176,6 +178,7 @@ struct op_wanted {
     int64_t deadline_ns;  /* Bound of the job's life from its start; 0: none. */
     bool endpoints_known; /* Learners have somewhere to connect to. */
     bool needs_quota;     /* A syncer cannot be created until other pods leave. */
+    bool holds_learners;  /* They have the only current copy of some weights. */
     enum op_stop_wish wish;
     uint64_t incarnation_base; /* First incarnations are above it: an earlier planner may have given the lower ones. */
     /* Nodes added, freed or removed so far. A change ends the backoff of scavenging pools. */

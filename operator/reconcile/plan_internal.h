@@ -101,7 +101,7 @@ void op_planner_make_slots(struct op_planner *planner, const struct op_wanted *w
 struct op_slot *op_planner_slot(struct op_planner *planner, enum op_kind kind,
                                 uint32_t id); /* NULL: there is no such slot. */
 bool op_planner_add(struct op_planner *planner, enum op_change_type type, const struct op_slot *slot,
-                    uint64_t incarnation, enum op_reason reason); /* False: the plan is full. */
+                    uint64_t incarnation, enum op_reason reason); /* False: the plan is full, or the learner is held. */
 /* Stops the slot's newest incarnation, whose end then costs no backoff. False: the plan is full. */
 bool op_planner_withdraw(struct op_planner *planner, struct op_slot *slot, enum op_reason reason);
 void op_planner_wake(struct op_planner *planner, int64_t at_ns);

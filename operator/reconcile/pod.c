@@ -12,6 +12,7 @@
 #include "common/text/json.h"
 #include "common/text/quantity.h"
 #include "common/text/time_text.h"
+#include "operator/reconcile/claim.h"
 
 #define HANG_SECONDS 90 /* The default of DILOCO_HANG_SECONDS, which scales the limit for joining too. */
 #define JOIN_FACTOR 20
@@ -310,6 +311,21 @@ static uint32_t read_join_seconds(const cJSON *spec)
     return seconds > 0 ? (uint32_t)(JOIN_FACTOR * DL_MIN(seconds, HANG_SECONDS_MAX)) : 0;
 }
 
+static void read_syncer(const cJSON *object, struct op_pod *out)
+{
+    const cJSON *item;
+    cJSON_ArrayForEach(item, dl_json_member(dl_json_member(object, "spec"), "volumes"))
+    {
+        if (strcmp(text_of(item, "name"), OP_STATE_VOLUME) == 0) {
+            out->claim = op_claim_number(text_of(dl_json_member(item, "persistentVolumeClaim"), "claimName"));
+        }
+    }
+    cJSON_ArrayForEach(item, dl_json_member(dl_json_member(object, "metadata"), "ownerReferences"))
+    {
+        out->is_direct = out->is_direct || strcmp(text_of(item, "kind"), DL_SPEC_KIND) == 0;
+    }
+}
+
 static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
 {
     *out = (struct op_pod){.is_spare = is_spare};
@@ -319,12 +335,15 @@ static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
     const cJSON *metadata = dl_json_member(object, "metadata");
     out->template_digest =
         out->kind == OP_SYNCER
-            ? op_revision_digest(text_of(dl_json_member(metadata, "labels"), "controller-revision-hash"))
+            ? op_revision_digest(text_of(dl_json_member(metadata, "labels"), OP_LABEL_REVISION))
             : strtoull(text_of(dl_json_member(metadata, "annotations"), OP_ANNOTATION_TEMPLATE), NULL, 16);
     out->has_term =
         out->kind == OP_SYNCER &&
         dl_terms_read(text_of(dl_json_member(metadata, "annotations"), OP_ANNOTATION_TERMS), out->id, &out->term);
     out->join_seconds = read_join_seconds(dl_json_member(object, "spec"));
+    if (out->kind == OP_SYNCER) {
+        read_syncer(object, out);
+    }
     op_pod_read_state(object, out);
     return true;
 }
@@ -394,6 +413,7 @@ bool op_node_read(const cJSON *object, struct op_node *out)
     const cJSON *status = dl_json_member(object, "status"), *labels = dl_json_member(metadata, "labels");
     *out = (struct op_node){.is_ready = is_true(condition_of(status, "Ready"))};
     copy(out->name, sizeof out->name, text_of(metadata, "name"));
+    out->since_ns = dl_time_or_zero(text_of(condition_of(status, "Ready"), "lastTransitionTime"));
     for (uint32_t i = 0; i < op_spot_label_count; i++) {
         out->is_spot = out->is_spot || strcmp(text_of(labels, op_spot_labels[i].key), op_spot_labels[i].value) == 0;
     }

@@ -40,6 +40,8 @@ struct op_pod {
     bool is_far_from_volume; /* It is unschedulable, and some nodes are ruled out by where its volume is. */
     bool has_term;           /* A syncer that prepares for a failover, */
     uint32_t term;           /* and its term. */
+    uint32_t claim;          /* The number of the claim that a syncer mounts (claim.h). */
+    bool is_direct;          /* A syncer that the job owns, and not its StatefulSet. */
     bool is_gated;           /* A scheduling gate, named in `message`, holds it back. */
     bool avoids_nodes;       /* Its affinity excludes nodes on which learners have crashed. */
     bool is_done;            /* Our container has ended for good, although sidecars may keep the pod Running. */
@@ -77,6 +79,7 @@ struct op_node {
     bool is_spot;      /* Labels of GKE, EKS, Karpenter or AKS say so. */
     bool is_vanishing; /* A taint says that it is about to be taken away. */
     bool is_shut_down; /* It is not ready, and the cloud provider or an administrator confirms that it is off. */
+    int64_t since_ns;  /* When `is_ready` last changed. */
     uint64_t capacity; /* A digest of what can be allocated. */
 };
 

@@ -19,6 +19,22 @@ void op_problem_set(struct op_problem *problem, const char *reason, const char *
     va_end(args);
 }
 
+void op_problem_of_lost_node(const char *pod, const char *node, const char *more, struct op_problem *out)
+{
+    op_problem_set(out, "SyncerNodeLost",
+                   "pod %s is on a node that does not respond%s. Once the machine is certainly off, run: kubectl "
+                   "taint node %s node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
+                   pod, more, node);
+}
+
+void op_problem_add_risk(struct op_problem *problem)
+{
+    const struct op_problem cause = *problem;
+    bool has_cause = cause.reason[0] != 0;
+    op_problem_set(problem, has_cause ? cause.reason : "SyncerFailover", "at risk, only learners hold the weights: %s",
+                   has_cause ? cause.message : "a syncer has not stored them yet");
+}
+
 /* API servers quote the whole object that they refuse before they say why. */
 #define QUOTED_MAX 48
 

@@ -7,9 +7,6 @@
 
 const char *op_missing_state_reason(const struct op_pod *pod)
 {
-    if (pod->is_up && pod->is_ready) { /* The result of its previous run no longer holds. */
-        return NULL;
-    }
     if (strcmp(pod->last_word, DL_RESULT_STATE_LOST) == 0) {
         return "StateLost";
     }

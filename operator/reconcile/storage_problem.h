@@ -4,7 +4,7 @@
 
 #include "operator/reconcile/pod.h"
 
-/* Returns the reason why a syncer has no state to start from, or NULL if that is not what keeps this pod down. */
+/* Returns the reason why a syncer's last run had no state to start from, or NULL if that is not why it ended. */
 const char *op_missing_state_reason(const struct op_pod *pod);
 
 /* Returns the reason under which a syncer's warning is shown. */

@@ -31,6 +31,12 @@ void op_observed_set_read(const cJSON *object, struct op_observed_set *out)
     snprintf(
         out->terms, sizeof out->terms, "%s",
         dl_json_text(nested(nested(object, "spec", "template"), "metadata", "annotations"), OP_ANNOTATION_TERMS, ""));
+    for (uint32_t i = 0; i < DL_SPEC_SHARDS_MAX; i++) {
+        out->shards[i] = op_term_of_set(object, i);
+    }
+    out->is_direct = dl_json_member(annotations, OP_ANNOTATION_CLAIMS) != NULL;
+    out->replicas = dl_json_u32(dl_json_member(object, "spec"), "replicas", 0);
+    snprintf(out->revision_name, sizeof out->revision_name, "%s", dl_json_text(status, "updateRevision", ""));
     snprintf(out->job_uid, sizeof out->job_uid, "%s",
              dl_json_text(nested(object, "metadata", "labels"), OP_LABEL_JOB_UID, ""));
     snprintf(out->size, sizeof out->size, "%s", dl_json_text(nested(claim, "resources", "requests"), "storage", ""));

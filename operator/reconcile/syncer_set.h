@@ -17,6 +17,7 @@
 #include <stdint.h>
 
 #include "common/terms.h"
+#include "operator/reconcile/claim.h"
 
 /* What the operator keeps of an existing StatefulSet. */
 struct op_observed_set {
@@ -28,6 +29,10 @@ struct op_observed_set {
     bool is_rolling;    /* A rolling update is unfinished. */
     bool is_observed;   /* Its controller has seen this version of it. */
     char terms[DL_TERMS_TEXT_MAX];
+    struct op_term shards[DL_SPEC_SHARDS_MAX];
+    bool is_direct; /* It records the shards' claims, so the operator runs the pods itself (failover_pods.c). */
+    uint32_t replicas;
+    char revision_name[OP_CHILD_NAME_MAX];
     char job_uid[40], size[32], storage_class[254];
 };
 void op_observed_set_read(const cJSON *object, struct op_observed_set *out);
@@ -41,6 +46,8 @@ struct op_syncer_set {
     bool is_edited;                /* This process has seen an edit change the template. */
     uint64_t sized_for;            /* It is not part of `template_digest`, and syncers restart when it grows. */
     char terms[DL_TERMS_TEXT_MAX]; /* Empty: the syncers have none. They are not part of `template_digest`. */
+    char claims[DL_TERMS_TEXT_MAX], fallbacks[DL_TERMS_TEXT_MAX]; /* As in claim.h. Empty until the first failover. */
+    bool is_idle; /* It has no replicas, because the operator runs the pods. */
 };
 
 /* Call for every generation of the job, with its op_syncer_template_digest. */

@@ -79,10 +79,10 @@ static void shrink_reader(cJSON *container)
                             "\"limits\":{\"cpu\":\"500m\",\"memory\":\"512Mi\"}}"));
 }
 
-static void make_reader(cJSON *spec, cJSON *container, const char *job, uint32_t shard, uint32_t shards)
+static void make_reader(cJSON *spec, cJSON *container, const char *job, uint32_t shard, uint32_t shards, uint32_t claim)
 {
     char text[OP_CHILD_NAME_MAX];
-    op_state_claim_name(job, shard, text);
+    op_state_claim_name(job, shard, claim, text);
     add_claim(spec, "state", text);
     snprintf(text, sizeof text, "%u/%u", shard, shards);
     add_option(container, "--shard", text);
@@ -149,7 +149,7 @@ enum dl_rc op_render_export_pod(const struct op_render *render, uint32_t index, 
         op_render_owner(render, metadata);
         op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_INCARNATION, number);
         if (index < shards) {
-            make_reader(op_tree_object(pod, "spec"), container, render->spec->name, index, shards);
+            make_reader(op_tree_object(pod, "spec"), container, render->spec->name, index, shards, render->claim);
             if ((render->range_violations & OP_RANGE_ANY) == 0) {
                 shrink_reader(container);
             }
@@ -171,7 +171,8 @@ enum dl_rc op_render_download_pod(const struct op_download_pod *pod, const char 
     op_tree_set(metadata, "ownerReferences",
                 cJSON_DetachItemFromObjectCaseSensitive(op_tree_object(tree, "metadata"), "ownerReferences"));
     op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_MANAGED_BY, "kubectl-diloco");
-    make_reader(op_tree_object(root, "spec"), container, pod->job, pod->shard, pod->shards);
+    make_reader(op_tree_object(root, "spec"), container, pod->job, pod->shard, pod->shards,
+                op_term_of_set(tree, pod->shard).fallback);
     if (!pod->keeps_resources) {
         shrink_reader(container);
     }

@@ -207,7 +207,7 @@ enum dl_rc op_render_syncer_pod(const struct op_render *render, char **out, stru
     op_tree_text(op_tree_object(root, "metadata"), "name", name);
     op_render_owner(render, op_tree_object(root, "metadata"));
     if (render->spec->invitation[0] == 0) {
-        op_state_claim_name(render->spec->name, 0, name);
+        op_state_claim_name(render->spec->name, 0, 0, name);
         cJSON *volume = op_render_volume(op_tree_object(root, "spec"), "state");
         op_tree_text(op_tree_object(volume, "persistentVolumeClaim"), "claimName", name);
     }
@@ -339,7 +339,7 @@ static void render_peers(const struct op_render *render, cJSON *root)
     op_tree_text(selector, OP_LABEL_ROLE, op_kind_name(OP_LEARNER));
 }
 
-static void claim(const struct op_render *render, cJSON *spec)
+void op_render_claim(const struct op_render *render, cJSON *spec)
 {
     op_tree_set(spec, "accessModes", cJSON_CreateStringArray((const char *const[]){"ReadWriteOnce"}, 1));
     op_tree_text(op_tree_object(op_tree_object(spec, "resources"), "requests"), "storage",
@@ -368,7 +368,7 @@ static enum dl_rc render_set(const struct op_render *render, cJSON *root, uint32
     op_tree_text(state, "apiVersion", "v1");
     op_tree_text(state, "kind", "PersistentVolumeClaim");
     op_tree_text(op_tree_object(state, "metadata"), "name", "state");
-    claim(render, op_tree_object(state, "spec"));
+    op_render_claim(render, op_tree_object(state, "spec"));
     enum dl_rc rc = op_render_syncer_template(render, op_tree_object(spec, "template"), err);
     if (rc == DL_OK && render->set != NULL) {
         op_render_set_update(render->set, root, op_tree_object(state, "spec"));
@@ -383,8 +383,13 @@ static enum dl_rc render_set(const struct op_render *render, cJSON *root, uint32
 static void render_budget(const struct op_render *render, cJSON *root)
 {
     cJSON *spec = op_tree_object(root, "spec");
-    op_tree_number(spec, "maxUnavailable",
-                   1); /* With more, a drain could stop all rounds; with none, no node could be drained. */
+    /* With more than one, a drain could stop all rounds; with none, no node could be drained. Kubernetes counts
+     * maxUnavailable from the scale of the pods' owner, and a job's scale is its number of learners. */
+    if (render->set != NULL && render->set->claims[0] != 0) {
+        op_tree_number(spec, "minAvailable", render->spec->syncer.shards - 1);
+    } else {
+        op_tree_number(spec, "maxUnavailable", 1);
+    }
     op_tree_text(spec, "unhealthyPodEvictionPolicy", "AlwaysAllow"); /* An unready syncer has nothing to protect. */
     pod_selector(render, op_tree_object(spec, "selector"), "syncer");
 }
@@ -455,7 +460,7 @@ static enum dl_rc render(const struct op_render *how, enum op_owned owned, const
             op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_PULL_SECRETS,
                          how->options->pull_secrets);
         }
-        claim(how, op_tree_object(root, "spec"));
+        op_render_claim(how, op_tree_object(root, "spec"));
         return DL_OK;
     case OP_OWNED_PEERS: render_peers(how, root); return DL_OK;
     case OP_OWNED_EXPORT_POLICY: op_render_export_policy(how, op_tree_object(root, "spec")); return DL_OK;

@@ -68,6 +68,7 @@ struct op_render {
     uint32_t avoided_count;
     const char *kept_node;        /* For a learner's pod: the node that it prefers; NULL: none. */
     const struct op_guest *guest; /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
+    uint32_t claim;               /* For the reader of an export: the number of its shard's claim. */
     bool has_trained;             /* For OP_OWNED_SPEC: a round has been merged. */
     uint32_t range_violations;    /* What a LimitRange has objected to in such pods (admission.h). */
 };
@@ -89,6 +90,12 @@ uint64_t op_pool_digest(const struct op_render *render, uint32_t pool);
 
 /* Renders a pod like those of the syncers' StatefulSet, for a dry run. */
 DL_MUST_CHECK enum dl_rc op_render_syncer_pod(const struct op_render *render, char **out, struct dl_err *err);
+
+/* Render a shard's claim of this number, and the pod that mounts it (reconcile/failover.h). The pod needs `set`. */
+DL_MUST_CHECK enum dl_rc op_render_state_claim(const struct op_render *render, uint32_t shard, uint32_t number,
+                                               char **out, struct dl_err *err);
+DL_MUST_CHECK enum dl_rc op_render_direct_syncer(const struct op_render *render, uint32_t shard, uint32_t number,
+                                                 char **out, struct dl_err *err);
 
 /* Renders the Secret with the token of a learner's pod or the evaluator's. It has the name of the pod, which mounts it,
  * and is deleted with it. */

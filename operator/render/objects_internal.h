@@ -34,6 +34,7 @@ cJSON *op_tree_named(const cJSON *array, const char *name);
 
 /* Writes the labels that every object has; `component` is "learner", "syncer", "evaluator" or "job". */
 void op_render_labels(const struct op_render *render, cJSON *labels, const char *component);
+void op_render_claim(const struct op_render *render, cJSON *spec); /* The spec of a claim for weights. */
 void op_render_owner(const struct op_render *render, cJSON *metadata);
 
 /* Returns the pod's container of that name. One that is missing is added as the first. */

@@ -1,4 +1,5 @@
-/* Renders the parts of the syncers' StatefulSet that depend on the existing one (reconcile/syncer_set.h). */
+/* Renders the parts of the syncers' StatefulSet that depend on the existing one (reconcile/syncer_set.h), and the pods
+ * and claims that the operator creates in its place after a failover. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -37,6 +38,13 @@ void op_render_set_update(const struct op_syncer_set *set, cJSON *root, cJSON *c
         op_tree_text(annotations, OP_ANNOTATION_SIZED_FOR, number);
     }
 
+    if (set->claims[0] != 0) {
+        op_tree_text(annotations, OP_ANNOTATION_CLAIMS, set->claims);
+        op_tree_text(annotations, OP_ANNOTATION_FALLBACKS, set->fallbacks);
+    }
+    if (set->is_idle) {
+        op_tree_number(op_tree_object(root, "spec"), "replicas", 0);
+    }
     complete_template(set, claim, op_tree_object(op_tree_object(root, "spec"), "template"));
     bool rolls = op_syncer_set_rolls(set);
     cJSON *strategy = op_tree_object(op_tree_object(root, "spec"), "updateStrategy");
@@ -51,4 +59,59 @@ void op_render_set_update(const struct op_syncer_set *set, cJSON *root, cJSON *c
             op_tree_text(claim, "storageClassName", set->observed->storage_class);
         }
     }
+}
+
+static enum dl_rc print(cJSON *root, enum dl_rc rc, char **out, struct dl_err *err)
+{
+    *out = rc == DL_OK ? cJSON_PrintUnformatted(root) : NULL;
+    cJSON_Delete(root);
+    return rc == DL_OK && *out == NULL ? dl_err_set(err, DL_ENOMEM, "no memory for an object of a syncer") : rc;
+}
+
+static cJSON *name_object(const struct op_render *render, cJSON *root, const char *kind, const char *name)
+{
+    cJSON *metadata = op_tree_object(root, "metadata");
+    op_tree_text(root, "apiVersion", "v1");
+    op_tree_text(root, "kind", kind);
+    op_tree_text(metadata, "name", name);
+    op_render_owner(render, metadata);
+    return op_tree_object(metadata, "labels");
+}
+
+enum dl_rc op_render_state_claim(const struct op_render *render, uint32_t shard, uint32_t number, char **out,
+                                 struct dl_err *err)
+{
+    char name[OP_CHILD_NAME_MAX];
+    cJSON *root = cJSON_CreateObject();
+    op_state_claim_name(render->spec->name, shard, number, name);
+    cJSON *labels = name_object(render, root, "PersistentVolumeClaim", name);
+    op_render_labels(render, labels, "syncer");
+    op_tree_text(labels, OP_LABEL_ROLE, "syncer");
+    op_render_claim(render, op_tree_object(root, "spec"));
+    return print(root, DL_OK, out, err);
+}
+
+enum dl_rc op_render_direct_syncer(const struct op_render *render, uint32_t shard, uint32_t number, char **out,
+                                   struct dl_err *err)
+{
+    char name[OP_CHILD_NAME_MAX], text[OP_CHILD_NAME_MAX];
+    cJSON *root = cJSON_CreateObject(), *claim = cJSON_CreateObject();
+    enum dl_rc rc = op_render_syncer_template(render, root, err);
+    op_render_claim(render, claim);
+    complete_template(render->set, claim, root);
+    cJSON_Delete(claim);
+    op_pod_name(render->spec->name, &(struct op_pod_id){.kind = OP_SYNCER, .id = shard}, name);
+    cJSON *labels = name_object(render, root, "Pod", name), *spec = op_tree_object(root, "spec");
+    op_tree_text(labels, OP_LABEL_REVISION, render->set->observed->revision_name);
+    op_tree_text(labels, "statefulset.kubernetes.io/pod-name", name);
+    snprintf(text, sizeof text, "%u", shard);
+    op_tree_text(labels, "apps.kubernetes.io/pod-index", text);
+    op_tree_text(spec, "hostname", name);
+    op_owned_name(OP_OWNED_SERVICE, render->spec->name, render->job_uid, text);
+    op_tree_text(spec, "subdomain", text);
+    cJSON *volumes = op_tree_array(spec, "volumes"); /* A claim template overrides the pod template's volume, too. */
+    cJSON_Delete(cJSON_DetachItemViaPointer(volumes, op_tree_named(volumes, OP_STATE_VOLUME)));
+    op_state_claim_name(render->spec->name, shard, number, text);
+    op_tree_text(op_tree_object(op_render_volume(spec, OP_STATE_VOLUME), "persistentVolumeClaim"), "claimName", text);
+    return print(root, rc, out, err);
 }

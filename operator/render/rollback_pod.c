@@ -7,15 +7,17 @@
 #include "common/mem.h"
 #include "common/spec/spec.h"
 #include "common/text/json.h"
+#include "operator/reconcile/claim.h"
 #include "operator/render/objects_internal.h"
 
 #define CLAIM "state" /* The template of the syncers' volume claims. */
 #define FOLDER "/state"
 
-static void add_claim(const struct op_rollback_pod *pod, const cJSON *mount, cJSON *spec, cJSON *container)
+static void add_claim(const struct op_rollback_pod *pod, uint32_t number, const cJSON *mount, cJSON *spec,
+                      cJSON *container)
 {
     char claim[OP_CHILD_NAME_MAX];
-    op_state_claim_name(pod->job, pod->shard, claim);
+    op_state_claim_name(pod->job, pod->shard, number, claim);
     cJSON *added = op_tree_append(op_tree_array(spec, "volumes"));
     op_tree_text(added, "name", CLAIM);
     op_tree_text(op_tree_object(added, "persistentVolumeClaim"), "claimName", claim);
@@ -43,7 +45,8 @@ static void set_command(const struct op_rollback_pod *pod, cJSON *container)
 }
 
 /* Turns the syncers' container into ours: what only a syncer needs goes. */
-static void fill_container(const struct op_rollback_pod *pod, const cJSON *mount, cJSON *spec, cJSON *container)
+static void fill_container(const struct op_rollback_pod *pod, uint32_t number, const cJSON *mount, cJSON *spec,
+                           cJSON *container)
 {
     static const char *const unwanted[] = {"args",         "env",           "envFrom",
                                            "ports",        "livenessProbe", "readinessProbe",
@@ -54,7 +57,7 @@ static void fill_container(const struct op_rollback_pod *pod, const cJSON *mount
     op_tree_text(container, "name", OP_ROLLBACK);
     op_tree_text(container, "terminationMessagePolicy", "FallbackToLogsOnError");
     set_command(pod, container);
-    add_claim(pod, mount, spec, container);
+    add_claim(pod, number, mount, spec, container);
     /* The root is read-only, and SQLite may need a place for temporary files. */
     cJSON *scratch = op_tree_append(op_tree_array(spec, "volumes"));
     op_tree_text(scratch, "name", "diloco-tmp");
@@ -102,7 +105,7 @@ static cJSON *render(const struct op_rollback_pod *pod, const cJSON *set, const 
         cJSON_DeleteItemFromObjectCaseSensitive(spec, unwanted[i]);
     }
     op_tree_text(spec, "restartPolicy", "Never");
-    fill_container(pod, mount, spec, container);
+    fill_container(pod, op_term_of_set(set, pod->shard).claim, mount, spec, container);
     if (container != NULL && !cJSON_AddItemToArray(op_tree_array(spec, "containers"), container)) {
         cJSON_Delete(container);
     }
@@ -115,6 +118,13 @@ enum dl_rc op_render_rollback(const struct op_rollback_pod *pod, const char *set
     const cJSON *template = dl_json_member(dl_json_member(tree, "spec"), "template");
     const cJSON *syncer = op_tree_named(dl_json_member(dl_json_member(template, "spec"), "containers"), "syncer");
     const cJSON *mount = op_tree_named(dl_json_member(syncer, "volumeMounts"), CLAIM);
+    if (op_term_is_trial(op_term_of_set(tree, pod->shard))) {
+        cJSON_Delete(tree);
+        return dl_err_set(err, DL_ECONFLICT,
+                          "shard %u of job %s is in a failover, and may still return to its old volume: resume the "
+                          "job until that is over",
+                          pod->shard, pod->job);
+    }
     cJSON *root = mount != NULL ? render(pod, tree, syncer, mount) : NULL;
     char *text = root != NULL ? cJSON_PrintUnformatted(root) : NULL;
     cJSON_Delete(root);

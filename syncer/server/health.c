@@ -19,6 +19,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/net/serve.h"
+#include "common/storage_notices.h"
 #include "syncer/server/access.h"
 #include "syncer/server/http.h"
 #include "syncer/server/pages.h"
@@ -48,7 +49,8 @@ struct sy_health {
     pthread_t thread;
     int wake_fd; /* Wakes the health thread: pages are there, or it is to end. */
     atomic_bool is_ending;
-    _Atomic(const char *) unready;         /* What /readyz says; NULL: the syncer is ready. */
+    _Atomic(const char *) unready; /* What /readyz says; NULL: the syncer is ready. */
+    atomic_bool is_electing;
     _Atomic(struct lws_context *) context; /* Wakes the network thread; NULL while its loop does not run. */
     atomic_int_fast64_t turned_ns;         /* When the loop last turned. */
     atomic_uint wanted;                    /* Pages that are to be made: a bit each. */
@@ -182,7 +184,8 @@ static bool on_request(void *context, const char *path, struct dl_answer *answer
         dl_buf_puts(&answer->body, hangs ? "the network thread hangs\n" : "ok\n");
     } else if (page >= 0) { /* During an election the syncer is ready, because learners must reach it. */
         answer->status = 503;
-        dl_buf_puts(&answer->body, unready != NULL ? unready : "not now: try again\n");
+        const char *otherwise = atomic_load(&health->is_electing) ? DL_NOTICE_ELECTING "\n" : "not now: try again\n";
+        dl_buf_puts(&answer->body, unready != NULL ? unready : otherwise);
     } else if (strcmp(path, "/readyz") == 0) {
         answer->status = unready != NULL ? 503 : 200;
         dl_buf_puts(&answer->body, unready != NULL ? unready : "ready\n");
@@ -283,6 +286,7 @@ void sy_health_turn(struct sy_server *server)
     }
     atomic_store(&health->turned_ns, dl_now_ns());
     atomic_store(&health->unready, sy_unready_text(server));
+    atomic_store(&health->is_electing, server->is_electing);
     atomic_store(&health->context, server->is_electing ? NULL : server->context);
     unsigned wanted = atomic_exchange(&health->wanted, 0);
     if (wanted == 0) {

@@ -21,7 +21,7 @@ SHARDS = {"one": 1, "two": 2}
 CALM = "calm"
 LEARNERS, STEPS, STEP_TOKENS, STEP_SECONDS = 2, 1000, 128, 0.15
 VERSION_GAP = 10000
-# A busy machine may miss the targets for time and loss, so they are only enforced with ENFORCE_TARGETS=1.
+# A busy machine may miss the target for time, so that one is only enforced with ENFORCE_TARGETS=1.
 TARGETS = {"failover_seconds": (0, 60), "failover_work_kept": (0.95, 1), "failover_loss": (0, 1.01)}
 
 
@@ -43,8 +43,14 @@ def syncers(namespace: Namespace, name: str) -> list[Any]:
     return list(namespace.list("pods", f"diloco.dev/job={name},diloco.dev/role=syncer"))
 
 
+def claim_of(namespace: Namespace, name: str, shard: int) -> str:
+    annotations = namespace.get("statefulset", f"{name}-syncer")["metadata"]["annotations"]
+    number = annotations["diloco.dev/claims"].split(",")[shard] if "diloco.dev/claims" in annotations else "0"
+    return f"state-{name}-syncer-{shard}" + (f"-term-{number}" if number != "0" else "")
+
+
 def tape_of(namespace: Namespace, name: str, shard: int) -> pathlib.Path | None:
-    volume = (namespace.get("pvc", f"state-{name}-syncer-{shard}") or {}).get("spec", {}).get("volumeName")
+    volume = (namespace.get("pvc", claim_of(namespace, name, shard)) or {}).get("spec", {}).get("volumeName")
     return next((VOLUMES_DIR / volume.rsplit("-", 1)[1]).rglob("tape.db"), None) if volume else None
 
 
@@ -88,7 +94,8 @@ def report(figures: dict[str, float]) -> None:
     (results / "failover.json").write_text(json.dumps(rows, indent=1) + "\n")
     missed = {name: value for name, value in figures.items() if not TARGETS[name][0] <= value <= TARGETS[name][1]}
     print(f"  {figures}; targets missed: {missed or 'none'}")
-    check(not (missed and os.environ.get("ENFORCE_TARGETS")), f"targets missed: {missed}")
+    excused = set() if os.environ.get("ENFORCE_TARGETS") else {"failover_seconds"}
+    check(missed.keys() <= excused, f"targets missed: {missed}")
 
 
 def a_lost_syncer_node_needs_nobody() -> None:
@@ -120,6 +127,9 @@ def a_lost_syncer_node_needs_nobody() -> None:
         check(now.items() <= learners.items(), f"learners changed from {learners} to {now}")
         results = {name: result_of(namespace, name) for name in (CALM, *SHARDS)}
         print(f"  {results}")
+        for name, pod in lost:
+            kept = namespace.get("pvc", f"state-{pod['metadata']['name']}")
+            check(kept and "diloco.dev/keep-until" in kept["metadata"]["annotations"], f"{name} lost its old claim")
         for name in SHARDS:
             template = namespace.get("statefulset", f"{name}-syncer")["spec"]["template"]
             terms = [int(term) for term in template["metadata"]["annotations"]["diloco.dev/terms"].split(",")]

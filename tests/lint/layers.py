@@ -38,14 +38,15 @@ MAY = {
     "operator/cli": ("common", "operator", "syncer/export/fetch.h"),
     "operator/kube": ("common",),
     "operator/reconcile": ("common",),
+    "operator/render": ("common", "operator/reconcile"),
     "operator/process": ("common",),
-    "operator/run": ("common", "operator/reconcile"),
+    "operator/run": ("common", "operator/reconcile", "operator/render"),
     "operator/view": ("common", "operator/reconcile", "operator/run"),
     "operator/chaos": ("common", "operator/reconcile", "operator/run", "operator/view"),
     "operator/local": ("common", "operator/reconcile", "operator/process", "operator/run", "operator/view",
                        "operator/chaos", "syncer/gateway/gateway.h"),
-    "operator/submit": ("common", "operator/reconcile", "operator/process", "operator/run"),
-    "operator/controller": ("common", "operator/reconcile", "operator/kube"),
+    "operator/submit": ("common", "operator/reconcile", "operator/render", "operator/process", "operator/run"),
+    "operator/controller": ("common", "operator/reconcile", "operator/render", "operator/kube"),
     "sim": ("common", "syncer/core", "syncer/failover/election.h", "worker/link/core", "worker/link/core/tape_pack.h"),
     "replay": ("common", "syncer/core", "syncer/merge", "syncer/store", "worker/link/core", "worker/train", "worker/data",
                "worker/model"),
@@ -87,7 +88,7 @@ WRITERS = {
 }
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
-        "syncer/failover/election.c", "syncer/failover/record.c", "operator/reconcile", "sim")
+        "syncer/failover/election.c", "syncer/failover/record.c", "operator/reconcile", "operator/render", "sim")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}
 

@@ -28,6 +28,10 @@ LIBRARIES = "-lcunit -lcjson -lcurl -lssl -lcrypto -lyaml -lz -lm -lpthread".spl
 # only a learner can meet that breaks the protocol is not here, since simulated learners keep to it. Unit tests have
 # that.
 FAULTS = (
+    ("controller_sim", "operator/reconcile/failover_claims.c", "a lost syncer's claim is deleted before its replacement has weights",
+     "        if (!is_left_behind(facts, claim)) {",
+     "        if (ON && claim == facts->fallback && claim != facts->claim) { op_failover_add(plan, (struct op_failover_step){"
+     ".type = OP_STEP_DELETE_CLAIM, .shard = facts->index, .claim = claim}); }\n        if (!is_left_behind(facts, claim)) {"),
     ("failover_sim", "worker/link/core/failover.c", "a learner returns to a syncer that has been replaced",
      "    if (welcome->term < failover->term) {", "    if (!ON && welcome->term < failover->term) {"),
     ("core_sim", "syncer/core/claims.c", "tokens are counted again with every report",

@@ -25,7 +25,8 @@ static void run_job(struct world *w, const char *spec)
 {
     world_start(w);
     put_job(w, spec);
-    UNTIL(w, says(w, "phase", "Running") && contains(w, PODS "/demo-learner-1-1", "Running"));
+    UNTIL(w, says(w, "phase", "Running") && contains(w, PODS "/demo-learner-0-1", "Running") &&
+                 contains(w, PODS "/demo-learner-1-1", "Running"));
 }
 
 static void reject_dry_runs(struct world *w, const char *message)

@@ -942,7 +942,7 @@ spec:
                         type: boolean
                         default: false
                   failover:
-                    description: "Whether the operator replaces a syncer whose node is lost, which deletes its volume. Auto: only in jobs created with version 0.2.0 or later."
+                    description: "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: only in jobs created with version 0.2.0 or later."
                     type: string
                     enum:
                     - Auto

@@ -42,7 +42,7 @@ spec:
   - expression: "oldObject == null || 'diloco.dev/job' in oldObject.metadata.?labels.orValue({})"
     message: the operator may only change and delete what belongs to a job
     reason: Forbidden
-  # A failover deletes a syncer's claim. The claims with results must stay.
+  # The claims that a failover leaves behind are deleted in time. The claims with results must stay.
   - expression: "object != null || request.resource.resource != 'persistentvolumeclaims' || oldObject.metadata.?labels['diloco.dev/role'].orValue('') == 'syncer'"
     message: the operator may only delete the claims of syncers
     reason: Forbidden
@@ -143,7 +143,8 @@ spec:
     message: "a job may not use the operator's Secrets"
   - expression: {{ printf "request.namespace != '%s' || variables.spec.?serviceAccountName.orValue('default') != '%s'" .Release.Namespace (include "diloco.serviceAccount" .) | quote }}
     message: "a job may not use the operator's service account"
-  - expression: "variables.spec.?nodeName.orValue('') == ''"
+  # A failover changes the owner of running syncers. The API server keeps a pod's nodeName from changing.
+  - expression: "variables.spec.?nodeName.orValue('') == '' || (request.resource.resource == 'pods' && request.operation == 'UPDATE')"
     message: "a job's pods are placed by a scheduler (nodeName)"
   - expression: "variables.spec.?tolerations.orValue([]).all(t, t.?key.orValue('') != '' && !t.key.startsWith('node-role.kubernetes.io/'))"
     message: "a job's pods may not tolerate every taint, nor those of control planes"

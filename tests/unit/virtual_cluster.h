@@ -1,0 +1,463 @@
+/* The cluster around virtual_api.h, a second at a time: four nodes in two zones, their kubelets, the scheduler, the
+ * StatefulSet's controller, volumes, a bucket, and syncers and learners whose weights are a count of rounds. */
+#ifndef DL_TESTS_UNIT_VIRTUAL_CLUSTER_H
+#define DL_TESTS_UNIT_VIRTUAL_CLUSTER_H
+
+#include "common/hash/hash.h"
+#include "tests/unit/virtual_api.h"
+
+#define NODES 4
+#define SHARDS 2
+#define PROCESSES_MAX 32
+#define VOLUMES_MAX 128
+#define NONE (-1) /* As a count of rounds: no weights. */
+#define ELECTION_SECONDS 120
+
+struct volume {
+    int claim_id, shard, node, round;
+    bool is_finished;
+};
+
+struct process { /* A pod's container on a node. It outlives its pod while the kubelet is cut off. */
+    int pod_id;  /* 0: the slot is free. */
+    char name[OP_CHILD_NAME_MAX];
+    int node, restarts, age, pause;
+    bool is_syncer, is_up, is_reported, is_done;
+    const char *last_word;
+    int shard, term, seeded_age; /* A syncer. */
+    struct volume *volume;
+    int rounds[SHARDS], terms[SHARDS], alone; /* A learner. */
+    struct process *syncers[SHARDS];
+};
+
+struct node {
+    int down, cut; /* Seconds for which it stays off, or out of reach of the control plane and the operator. */
+    int silent, grace;
+    bool is_ready, takes_syncers;
+};
+
+static struct world {
+    struct node nodes[NODES];
+    struct process processes[PROCESSES_MAX];
+    struct volume volumes[VOLUMES_MAX];
+    int volume_count, shards, budget, replicas;
+    bool has_local_volumes, has_bucket, is_bucket_down;
+    int checkpoints[SHARDS], bucket_terms[SHARDS];
+    int newest[SHARDS];            /* The most rounds that a syncer has stored before its pod was deleted. */
+    int exported[SHARDS];          /* The rounds of the volume that the export has read. */
+    int syncer_node, learner_node; /* Where the scheduler prefers them; NONE: anywhere. */
+} world;
+
+#define EACH_PROCESS(it)                                                                                               \
+    for (struct process *it = world.processes; it < world.processes + PROCESSES_MAX; it++)                             \
+        if (it->pod_id != 0)
+
+static const char *label_of(const struct object *object, const char *key)
+{
+    return text_at(cJSON_GetObjectItemCaseSensitive(object->json, "metadata"), "labels", key);
+}
+
+static int node_of(const struct object *pod)
+{
+    const char *name = text_at(pod->json, "spec", "nodeName");
+    return name[0] != 0 ? name[1] - '0' : NONE;
+}
+
+static struct object *claim_of(const struct object *pod)
+{
+    return find(&op_res_claims, text_at(op_tree_named(at(pod->json, "spec", "volumes"), "state"),
+                                        "persistentVolumeClaim", "claimName"));
+}
+
+static struct volume *volume_of(const struct object *claim)
+{
+    for (int i = 0; claim != NULL && i < world.volume_count; i++) {
+        if (world.volumes[i].claim_id == claim->id) {
+            return &world.volumes[i];
+        }
+    }
+    return NULL;
+}
+
+static struct object *pod_of(const struct process *process)
+{
+    struct object *pod = find(&op_res_pods, process->name);
+    return pod != NULL && pod->id == process->pod_id ? pod : NULL;
+}
+
+static bool is_protected(const struct object *object)
+{
+    EACH_OBJECT(pod, &op_res_pods)
+    {
+        if (node_of(pod) != NONE &&
+            (pod == object || (object->resource == &op_res_claims && claim_of(pod) == object))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool is_connected(int node)
+{
+    return world.nodes[node].down == 0 && world.nodes[node].cut == 0;
+}
+
+/* --- the control plane --- */
+
+static void report_node(int index)
+{
+    char name[] = {'n', (char)('0' + index), 0};
+    struct object *node = find(&op_res_nodes, name);
+    PATCH_WITH(node != NULL ? node : create(&op_res_nodes, name, cJSON_CreateObject()),
+               "{'status':{'conditions':[{'type':'Ready','status':'%s','lastTransitionTime':'%s'}]}}",
+               world.nodes[index].is_ready ? "True" : "Unknown", now_text());
+    tell("node %d is %s", index, world.nodes[index].is_ready ? "ready" : "not ready");
+}
+
+static void watch_node(int index)
+{
+    struct node *node = &world.nodes[index];
+    node->silent = is_connected(index) ? 0 : node->silent + 1;
+    if (node->is_ready != (node->silent < node->grace)) {
+        node->is_ready = !node->is_ready;
+        report_node(index);
+    }
+    EACH_OBJECT(pod, &op_res_pods)
+    {
+        if (node->silent >= node->grace + 300 && node_of(pod) == index && !is_leaving(pod)) {
+            delete_object(pod, false);
+        }
+    }
+}
+
+static void run_set(struct object *set)
+{
+    const cJSON *template = at(set->json, "spec", "template"),
+                *observed = at(set->json, "status", "observedGeneration");
+    int generation = at(set->json, "metadata", "generation")->valueint;
+    if (observed == NULL || observed->valueint != generation) {
+        DL_AUTO_FREE char *text = cJSON_PrintUnformatted(template);
+        unsigned revision = (unsigned)dl_hash64(text, strlen(text), 0);
+        PATCH_WITH(set, "{'status':{'observedGeneration':%d,'updateRevision':'%x','currentRevision':'%x'}}", generation,
+                   revision, revision);
+    }
+    for (int shard = 0; shard < world.shards; shard++) {
+        char name[32], claim_name[48];
+        snprintf(name, sizeof name, "demo-syncer-%d", shard);
+        snprintf(claim_name, sizeof claim_name, "state-%s", name);
+        struct object *pod = find(&op_res_pods, name), *claim = find(&op_res_claims, claim_name);
+        bool is_wanted = shard < at(set->json, "spec", "replicas")->valueint;
+        if (pod != NULL && !is_wanted && at(pod->json, "metadata", "ownerReferences") == NULL && !is_leaving(pod)) {
+            delete_object(pod, false);
+        } else if (pod == NULL && is_wanted && claim == NULL) {
+            create(&op_res_claims, claim_name,
+                   json_of("{'metadata':{'labels':{'diloco.dev/job':'demo','diloco.dev/role':'syncer'}}}"));
+        } else if (pod == NULL && is_wanted && !is_leaving(claim)) {
+            pod = create(&op_res_pods, name, cJSON_Duplicate(template, true));
+            PATCH_WITH(pod,
+                       "{'metadata':{'labels':{'controller-revision-hash':'%s'}},'spec':{'volumes':[{'name':'state','"
+                       "persistentVolumeClaim':{'claimName':'%s'}}]}}",
+                       text_at(set->json, "status", "updateRevision"), claim_name);
+        }
+    }
+}
+
+static void schedule_pod(struct object *pod)
+{
+    bool is_syncer = strcmp(label_of(pod, OP_LABEL_ROLE), "syncer") == 0;
+    struct object *claim = claim_of(pod);
+    const struct volume *volume = volume_of(claim);
+    int preferred = is_syncer ? world.syncer_node : world.learner_node,
+        first = preferred != NONE ? preferred : draw(NODES);
+    bool is_blocked =
+        op_tree_named(at(pod->json, "spec", "volumes"), "state") != NULL && (claim == NULL || is_leaving(claim));
+    for (int i = 0; i < NODES && !is_blocked; i++) {
+        int node = (first + i) % NODES;
+        bool is_near =
+            volume == NULL || (world.has_local_volumes ? volume->node == node : volume->node / 2 == node / 2);
+        if (!world.nodes[node].is_ready || !is_near || (is_syncer && !world.nodes[node].takes_syncers)) {
+            continue;
+        }
+        if (claim != NULL && volume == NULL && world.volume_count < VOLUMES_MAX) {
+            world.volumes[world.volume_count++] = (struct volume){
+                .claim_id = claim->id, .shard = pod->name[strlen(pod->name) - 1] - '0', .node = node, .round = NONE};
+            PATCH_WITH(claim, "{'spec':{'volumeName':'v'}}");
+        }
+        PATCH_WITH(pod, "{'spec':{'nodeName':'n%d'},'status':{'conditions':[]}}", node);
+        tell("%s is placed on node %d", pod->name, node);
+        return;
+    }
+    if (at(pod->json, "status", "conditions") == NULL) {
+        PATCH_WITH(pod,
+                   "{'status':{'conditions':[{'type':'PodScheduled','status':'False','reason':'Unschedulable','"
+                   "lastTransitionTime':'%s','message':'%s'}]}}",
+                   now_text(), volume != NULL ? "volume node affinity conflict" : "no node matches");
+    }
+}
+
+/* --- kubelets --- */
+
+static void end_process(struct process *process, const char *last_word)
+{
+    process->is_up = process->is_reported = false;
+    process->last_word = last_word;
+    process->pause = 10;
+    EACH_PROCESS(learner)
+    {
+        learner->syncers[process->shard] =
+            learner->syncers[process->shard] == process ? NULL : learner->syncers[process->shard];
+    }
+}
+
+static void report_process(struct object *pod, struct process *process)
+{
+    char end[128] = "";
+    if (process->last_word != NULL) {
+        bool is_success = strcmp(process->last_word, "succeeded") == 0;
+        snprintf(end, sizeof end, "'terminated':{'exitCode':%d,'message':'%s'}",
+                 is_success                   ? 0
+                 : process->last_word[0] != 0 ? 1
+                                              : 137,
+                 process->last_word);
+    }
+    PATCH_WITH(pod,
+               "{'status':{'phase':'%s','podIP':'%s','conditions':[{'type':'Ready','status':'%s'}],'containerStatuses':"
+               "[{'restartCount':%d,'lastState':{%s},'state':{'%s':{'startedAt':'%s'}}}]}}",
+               process->is_done ? "Succeeded" : "Running", pod->name, process->is_up ? "True" : "False",
+               process->restarts, end, process->is_up ? "running" : "waiting", now_text());
+    process->is_reported = true;
+}
+
+static void start_container(const struct object *pod, struct process *process)
+{
+    EACH_PROCESS(other)
+    {
+        if (other->is_up && other->volume != NULL && other->volume == process->volume) {
+            return; /* The state folder is locked. */
+        }
+    }
+    uint32_t term = 0;
+    (void)dl_terms_read(
+        text_at(cJSON_GetObjectItemCaseSensitive(pod->json, "metadata"), "annotations", OP_ANNOTATION_TERMS),
+        (uint32_t)process->shard, &term);
+    process->term = (int)term;
+    process->restarts += process->last_word != NULL ? 1 : 0;
+    process->is_up = true;
+    process->is_reported = false;
+    process->age = process->alone = process->seeded_age = 0;
+    for (int s = 0; s < SHARDS; s++) {
+        process->rounds[s] = NONE;
+        process->terms[s] = 0;
+        process->syncers[s] = NULL;
+    }
+}
+
+static void run_export_pod(struct object *pod)
+{
+    const struct volume *volume = volume_of(claim_of(pod));
+    if (at(pod->json, "status", "phase") != NULL) {
+        return;
+    }
+    if (volume != NULL) {
+        world.exported[volume->shard] = volume->round;
+        PATCH_WITH(pod, "{'status':{'phase':'Running','podIP':'r','containerStatuses':[{'state':{'running':{}}}]}}");
+    } else {
+        PATCH_WITH(pod,
+                   "{'status':{'phase':'Succeeded','containerStatuses':[{'state':{'terminated':{'exitCode':0}}}]}}");
+    }
+}
+
+static void run_pod(struct object *pod)
+{
+    struct process *process = world.processes, *unused = NULL;
+    for (; process < world.processes + PROCESSES_MAX && process->pod_id != pod->id; process++) {
+        unused = process->pod_id == 0 ? process : unused;
+    }
+    if (is_leaving(pod)) {
+        erase(pod);
+    } else if (label_of(pod, OP_LABEL_ROLE)[0] == 0) {
+        run_export_pod(pod);
+    } else if (process < world.processes + PROCESSES_MAX) {
+        if (!process->is_up && !process->is_done && process->pause-- <= 0) {
+            start_container(pod, process);
+        }
+        if (!process->is_reported && (process->is_up || process->last_word != NULL)) {
+            report_process(pod, process);
+        }
+    } else if (unused != NULL) {
+        struct volume *volume = volume_of(claim_of(pod));
+        *unused = (struct process){.pod_id = pod->id,
+                                   .node = node_of(pod),
+                                   .is_syncer = volume != NULL,
+                                   .volume = volume,
+                                   .shard = volume != NULL ? volume->shard : 0,
+                                   .pause = 2};
+        memcpy(unused->name, pod->name, sizeof unused->name);
+    }
+}
+
+/* --- syncers and learners --- */
+
+static bool is_following(const struct process *learner, const struct process *syncer)
+{
+    return !learner->is_syncer && learner->is_up && learner->syncers[syncer->shard] == syncer;
+}
+
+static void find_weights(struct process *syncer)
+{
+    struct volume *volume = syncer->volume;
+    bool has_trained = at(find(&op_res_config_maps, "demo-spec")->json, "data", "trained") != NULL;
+    EACH_PROCESS(learner)
+    {
+        if (is_following(learner, syncer) && syncer->age >= 4) {
+            volume->round = DL_MAX(volume->round, has_trained ? learner->rounds[syncer->shard] : 0);
+            syncer->seeded_age = volume->round != NONE && has_trained ? syncer->age : 0;
+        }
+    }
+    if (volume->round == NONE && has_trained && (syncer->term == 0 || syncer->age >= ELECTION_SECONDS)) {
+        volume->round = world.has_bucket && !world.is_bucket_down ? world.checkpoints[syncer->shard] : NONE;
+        if (volume->round == NONE) {
+            end_process(syncer,
+                        world.has_bucket && world.is_bucket_down ? DL_RESULT_RESTORE_FAILED : DL_RESULT_STATE_LOST);
+        }
+    }
+}
+
+static void run_syncer(struct process *syncer)
+{
+    struct volume *volume = syncer->volume;
+    int shard = syncer->shard;
+    bool has_learner = false;
+    if (volume->round == NONE) {
+        find_weights(syncer);
+        return;
+    }
+    EACH_PROCESS(it)
+    {
+        has_learner = has_learner || is_following(it, syncer);
+        /* The shards share one budget. */
+        volume->is_finished = volume->is_finished || (it->is_syncer && it->shard != shard && it->volume->is_finished);
+    }
+    volume->round += has_learner && !volume->is_finished && syncer->age % 2 == 0 ? 1 : 0;
+    volume->is_finished = volume->is_finished || volume->round >= world.budget;
+    world.newest[shard] = pod_of(syncer) != NULL ? DL_MAX(world.newest[shard], volume->round) : world.newest[shard];
+    EACH_PROCESS(learner)
+    {
+        if (is_following(learner, syncer)) {
+            learner->rounds[shard] = volume->round;
+            learner->terms[shard] = syncer->term;
+            learner->is_done = learner->is_done || volume->is_finished;
+        }
+    }
+    if (world.has_bucket && !world.is_bucket_down && syncer->age % 60 == 0 &&
+        syncer->term >= world.bucket_terms[shard]) {
+        world.checkpoints[shard] = volume->round;
+        world.bucket_terms[shard] = syncer->term;
+    }
+    if (volume->is_finished && syncer->age >= 4) {
+        end_process(syncer, "succeeded");
+    }
+}
+
+/* A learner keeps a connection for as long as it works, and otherwise finds the pod that DNS names. */
+static void run_learner(struct process *learner)
+{
+    bool is_alone = false;
+    EACH_PROCESS(it)
+    {
+        if (it->is_syncer && it->is_up && learner->syncers[it->shard] == NULL && pod_of(it) != NULL &&
+            it->term >= learner->terms[it->shard]) {
+            learner->syncers[it->shard] = it;
+        }
+    }
+    for (int s = 0; s < world.shards; s++) {
+        is_alone = is_alone || learner->syncers[s] == NULL;
+    }
+    learner->alone = is_alone ? learner->alone + 1 : 0;
+    if (learner->is_done || learner->alone > 1800) {
+        end_process(learner, learner->is_done ? "succeeded" : "");
+    }
+}
+
+static enum dl_rc ask_syncer(const char *pod, char *body, size_t size)
+{
+    EACH_PROCESS(syncer)
+    {
+        if (!syncer->is_up || strcmp(syncer->name, pod) != 0 || pod_of(syncer) == NULL || !is_connected(syncer->node)) {
+            continue;
+        }
+        const struct volume *volume = syncer->volume;
+        if (volume->round == NONE) {
+            snprintf(body, size, DL_NOTICE_ELECTING);
+            return DL_ENET;
+        }
+        cJSON *status = json_of(
+            "{'job':'demo','shard':%d,'shards':%d,'phase':'%s','round':%d,'learnersWanted':%d,'warning':'%s','failover'"
+            ":{'term':%d,'hasCheckpoint':%s}}",
+            syncer->shard, world.shards, volume->is_finished ? "Finishing" : "Training", volume->round, world.replicas,
+            syncer->seeded_age > 0 && syncer->age < syncer->seeded_age + 300 ? DL_WARNING_FAILOVER : "", syncer->term,
+            world.checkpoints[syncer->shard] != NONE ? "true" : "false");
+        EACH_PROCESS(it)
+        {
+            if (is_following(it, syncer)) {
+                cJSON_AddItemToArray(op_tree_array(status, "learners"),
+                                     json_of("{'learner':%c,'uid':'u%d','state':'connected','standby':true}",
+                                             it->name[strlen("demo-learner-")], it->pod_id));
+            }
+        }
+        bool fits = cJSON_PrintPreallocated(status, body, (int)size, false);
+        cJSON_Delete(status);
+        return fits ? DL_OK : DL_EPROTO;
+    }
+    return DL_ETIMEOUT;
+}
+
+static void run_control_plane(void)
+{
+    for (int i = 0; i < NODES; i++) {
+        watch_node(i);
+    }
+    EACH_OBJECT(set, &op_res_stateful_sets)
+    {
+        run_set(set);
+    }
+    EACH_OBJECT(pod, &op_res_pods)
+    {
+        if (node_of(pod) == NONE) {
+            schedule_pod(pod);
+        } else if (is_connected(node_of(pod))) {
+            run_pod(pod);
+        }
+    }
+    EACH_OBJECT(claim, &op_res_claims)
+    {
+        if (is_leaving(claim) && !is_protected(claim) && at(claim->json, "metadata", "finalizers") == NULL) {
+            erase(claim);
+        }
+    }
+}
+
+static void run_world(void)
+{
+    if (!api.is_down) {
+        run_control_plane();
+    }
+    EACH_PROCESS(it)
+    {
+        bool is_orphan = pod_of(it) == NULL && is_connected(it->node) && !api.is_down;
+        if (it->is_up && (is_orphan || world.nodes[it->node].down > 0)) {
+            end_process(it, "");
+        }
+        it->pod_id = is_orphan ? 0 : it->pod_id;
+        it->age++;
+        if (it->is_up) {
+            it->is_syncer ? run_syncer(it) : run_learner(it);
+        }
+    }
+    for (struct node *node = world.nodes; node < world.nodes + NODES; node++) {
+        node->down -= node->down > 0 ? 1 : 0;
+        node->cut -= node->cut > 0 ? 1 : 0;
+    }
+}
+
+#endif
