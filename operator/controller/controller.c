@@ -1,4 +1,4 @@
-/* The controller's frame: its watches, the queue of jobs that want to be looked at, and its metrics. */
+/* The controller's frame: its watches, the loop over the jobs that are due, and its metrics. */
 #include "operator/controller/controller.h"
 
 #include <stdio.h>
@@ -8,47 +8,46 @@
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
-#include "operator/controller/internal.h"
+#include "operator/controller/cache.h"
+#include "operator/controller/context.h"
+#include "operator/controller/intake.h"
+#include "operator/controller/job.h"
+#include "operator/controller/life.h"
+#include "operator/controller/options.h"
+#include "operator/controller/owned.h"
+#include "operator/controller/progress.h"
+#include "operator/controller/reconcile.h"
+#include "operator/controller/request.h"
+#include "operator/controller/status.h"
+#include "operator/controller/token.h"
+#include "operator/kube/events.h"
+#include "operator/kube/queue.h"
+#include "operator/kube/reconcile_metrics.h"
+#include "operator/kube/reflector.h"
 
 #define TURNS_MAX 64 /* So many jobs are looked at before the network gets its turn again. */
-/* While so many requests wait to be sent, no job is looked at, so that the next look sees the newest state. */
-#define BACKLOG_MAX 32
-#define BACKLOG_NS INT64_C(5000000)
 
-const struct op_resource op_res_jobs = {"diloco.dev", "v1alpha1", "decoupleddilocojobs", DL_SPEC_KIND, true};
+struct op_watches {
+    struct op_reflector *reflectors[OP_SPACES_MAX * 6 + 1];
+    uint32_t reflector_count;
+    uint32_t needed_synced; /* The first ones, without which nothing is planned. */
+    uint32_t first_of_claims;
+    struct op_reconcile_metrics counts;
+};
+
+struct whole_controller { /* One allocation holds a controller and the state of its modules. */
+    struct op_controller controller;
+    struct op_cache cache;
+    struct op_key key;
+    struct op_watches watches;
+};
 
 /* --- the queue --- */
-
-static void schedule(struct op_controller *c)
-{
-    int64_t next_ns = op_queue_next_ns(c->queue);
-    if (next_ns == INT64_MAX || !op_controller_is_synced(c)) {
-        op_timer_stop(c->loop, &c->pump);
-    } else {
-        bool is_full = op_client_backlog(c->client) >= BACKLOG_MAX;
-        int64_t due_ns = is_full ? DL_MAX(next_ns, op_loop_now_ns(c->loop) + BACKLOG_NS) : next_ns;
-        if (!is_full || !c->pump.is_running || c->pump.due_ns > due_ns) {
-            /* The earlier time stays; else every change would put the look off. */
-            op_timer_start(c->loop, &c->pump, due_ns);
-        }
-    }
-}
-
-void op_controller_wake(struct op_controller *c, const char *job_key, int64_t due_ns)
-{
-    struct dl_err err;
-    int64_t now_ns = op_loop_now_ns(c->loop);
-    int64_t at_ns = DL_MAX(due_ns, now_ns + OP_SETTLE_NS);
-    if (op_queue_add_at(c->queue, job_key, at_ns, now_ns, &err) != DL_OK) {
-        dl_error("cannot queue job=%s error=\"%s\"", job_key, err.text);
-    }
-    schedule(c);
-}
 
 static void on_pump(void *context, int64_t now_ns)
 {
     struct op_controller *c = context;
-    for (int i = 0; i < TURNS_MAX && op_client_backlog(c->client) < BACKLOG_MAX; i++) {
+    for (int i = 0; i < TURNS_MAX && op_client_backlog(c->client) < OP_BACKLOG_MAX; i++) {
         const char *next = op_queue_take(c->queue, now_ns);
         if (next == NULL) {
             break;
@@ -56,56 +55,56 @@ static void on_pump(void *context, int64_t now_ns)
         char key[OP_KEY_MAX];
         snprintf(key, sizeof key, "%s", next);
         int64_t started_ns = dl_now_ns();
-        c->counts.active_workers = 1;
-        op_turn(c, key);
-        c->counts.active_workers = 0;
-        op_reconcile_count(&c->counts, OP_RECONCILE_SUCCESS, (double)(dl_now_ns() - started_ns) / 1e9);
+        c->watches->counts.active_workers = 1;
+        op_reconcile(c, key);
+        c->watches->counts.active_workers = 0;
+        op_reconcile_count(&c->watches->counts, OP_RECONCILE_SUCCESS, (double)(dl_now_ns() - started_ns) / 1e9);
         op_queue_done(c->queue, key, now_ns);
     }
-    schedule(c);
+    op_controller_schedule(c);
 }
 
 /* --- watches --- */
 
 static void on_job(void *context, const struct op_object *object)
 {
-    op_store_on_job(context, object);
+    op_intake_on_job(context, object);
 }
 
 static void on_job_gone(void *context, const char *namespace, const char *name)
 {
-    op_store_on_job_gone(context, namespace, name);
+    op_intake_on_job_gone(context, namespace, name);
 }
 
 static void on_pod(void *context, const struct op_object *object)
 {
-    op_store_on_pod(context, object);
+    op_cache_on_pod(context, object);
 }
 
 static void on_pod_gone(void *context, const char *namespace, const char *name)
 {
-    op_store_on_pod_gone(context, namespace, name);
+    op_cache_on_pod_gone(context, namespace, name);
 }
 
 static void on_node(void *context, const struct op_object *object)
 {
-    op_store_on_node(context, object);
+    op_cache_on_node(context, object);
 }
 
 static void on_node_gone(void *context, const char *namespace, const char *name)
 {
     (void)namespace;
-    op_store_on_node_gone(context, name);
+    op_cache_on_node_gone(context, name);
 }
 
 static void on_claim(void *context, const struct op_object *object)
 {
-    op_store_on_claim(context, object);
+    op_cache_on_claim(context, object);
 }
 
 static void on_claim_gone(void *context, const char *namespace, const char *name)
 {
-    op_store_on_claim_gone(context, namespace, name);
+    op_cache_on_claim_gone(context, namespace, name);
 }
 
 static void on_owned(void *context, const struct op_object *object)
@@ -116,39 +115,49 @@ static void on_owned(void *context, const struct op_object *object)
 
 static void on_set(void *context, const struct op_object *object)
 {
-    op_syncers_on_set(context, object);
+    op_cache_on_set(context, object);
 }
 
 static void on_set_gone(void *context, const char *namespace, const char *name)
 {
-    op_syncers_on_set_gone(context, namespace, name);
-    op_store_on_owned_gone(context, OP_OWNED_SET, namespace, name);
+    op_cache_on_set_gone(context, namespace, name);
+    op_owned_on_gone(context, OP_OWNED_SET, namespace, name);
 }
 
 static void on_service(void *context, const struct op_object *object)
 {
-    op_expose_on_service(context, object->namespace, object->name, object->json);
+    op_cache_on_service(context, object->namespace, object->name, object->json);
 }
 
 static void on_service_gone(void *context, const char *namespace, const char *name)
 {
-    op_store_on_owned_gone(context, OP_OWNED_SERVICE, namespace, name); /* Their names say which one it was. */
-    op_store_on_owned_gone(context, OP_OWNED_PEERS, namespace, name);
-    op_store_on_owned_gone(context, OP_OWNED_PUBLIC, namespace, name);
-    op_expose_on_service(context, namespace, name, NULL);
+    op_owned_on_gone(context, OP_OWNED_SERVICE, namespace, name); /* Their names say which one it was. */
+    op_owned_on_gone(context, OP_OWNED_PEERS, namespace, name);
+    op_owned_on_gone(context, OP_OWNED_PUBLIC, namespace, name);
+    op_cache_on_service(context, namespace, name, NULL);
 }
 
 static void on_spec_gone(void *context, const char *namespace, const char *name)
 {
-    op_store_on_owned_gone(context, OP_OWNED_SPEC, namespace, name);
+    op_owned_on_gone(context, OP_OWNED_SPEC, namespace, name);
+}
+
+static bool are_synced(const struct op_controller *c, uint32_t first, uint32_t count)
+{
+    for (uint32_t i = first; i < first + count; i++) {
+        if (!op_reflector_is_synced(c->watches->reflectors[i])) {
+            return false;
+        }
+    }
+    return true;
 }
 
 static void on_synced(void *context)
 {
     struct op_controller *c = context;
-    if (op_controller_is_synced(c)) {
-        schedule(c);
-    }
+    c->is_synced = are_synced(c, 0, c->watches->needed_synced);
+    c->knows_claims = are_synced(c, c->watches->first_of_claims, DL_MAX(c->options.space_count, 1u));
+    op_controller_schedule(c);
 }
 
 static void on_failed(void *context, const struct dl_err *err)
@@ -159,22 +168,7 @@ static void on_failed(void *context, const struct dl_err *err)
 
 bool op_controller_is_synced(const struct op_controller *c)
 {
-    for (uint32_t i = 0; i < c->needed_synced; i++) {
-        if (!op_reflector_is_synced(c->reflectors[i])) {
-            return false;
-        }
-    }
-    return c->needed_synced > 0;
-}
-
-bool op_controller_knows_claims(const struct op_controller *c)
-{
-    for (uint32_t i = 0; i < DL_MAX(c->options.space_count, 1u); i++) {
-        if (!op_reflector_is_synced(c->reflectors[c->first_of_claims + i])) {
-            return false;
-        }
-    }
-    return true;
+    return c->is_synced;
 }
 
 struct watch {
@@ -210,8 +204,8 @@ static enum dl_rc add_watch(struct op_controller *c, const struct watch *watch, 
         .synced = on_synced,
         .failed = on_failed,
     };
-    enum dl_rc rc = op_reflector_new(c->client, &options, &c->reflectors[c->reflector_count], err);
-    c->reflector_count += rc == DL_OK ? 1 : 0;
+    enum dl_rc rc = op_reflector_new(c->client, &options, &c->watches->reflectors[c->watches->reflector_count], err);
+    c->watches->reflector_count += rc == DL_OK ? 1 : 0;
     return rc;
 }
 
@@ -221,8 +215,8 @@ static enum dl_rc add_watches(struct op_controller *c, bool needed, struct dl_er
     uint32_t spaces = DL_MAX(c->options.space_count, 1u);
     for (size_t i = 0; i < DL_COUNT_OF(watches); i++) {
         for (uint32_t s = 0; s < spaces && watches[i].is_needed == needed; s++) {
-            c->first_of_claims =
-                watches[i].resource == &op_res_claims && s == 0 ? c->reflector_count : c->first_of_claims;
+            c->watches->first_of_claims = watches[i].resource == &op_res_claims && s == 0 ? c->watches->reflector_count
+                                                                                          : c->watches->first_of_claims;
             const char *namespace = c->options.space_count > 0 ? c->options.spaces[s] : NULL;
             enum dl_rc rc = add_watch(c, &watches[i], namespace, err);
             if (rc != DL_OK) {
@@ -245,7 +239,7 @@ static enum dl_rc start(struct op_controller *c, struct dl_err *err)
     if (rc == DL_OK) {
         rc = add_watches(c, true, err);
     }
-    c->needed_synced = c->reflector_count;
+    c->watches->needed_synced = c->watches->reflector_count;
     if (rc == DL_OK) {
         rc = add_watches(c, false, err);
     }
@@ -255,16 +249,20 @@ static enum dl_rc start(struct op_controller *c, struct dl_err *err)
 enum dl_rc op_controller_new(struct op_client *client, const struct op_controller_options *options,
                              struct op_controller **out, struct dl_err *err)
 {
-    struct op_controller *c = calloc(1, sizeof *c);
-    if (c == NULL) {
+    struct whole_controller *whole = calloc(1, sizeof *whole);
+    if (whole == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory for the controller");
     }
+    struct op_controller *c = &whole->controller;
+    c->cache = &whole->cache;
+    c->key = &whole->key;
+    c->watches = &whole->watches;
     c->client = client;
     c->loop = op_client_loop(client);
     c->options = *options;
     c->pump = (struct op_timer){.fire = on_pump, .context = c};
-    c->counts.controller = "decoupleddilocojob";
-    c->counts.max_workers = 1;
+    c->watches->counts.controller = "decoupleddilocojob";
+    c->watches->counts.max_workers = 1;
     LIST_INIT(&c->actions);
     LIST_INIT(&c->orders);
     enum dl_rc rc = start(c, err);
@@ -282,26 +280,28 @@ void op_controller_free(struct op_controller *c)
         return;
     }
     op_timer_stop(c->loop, &c->pump);
-    for (uint32_t i = 0; i < c->reflector_count; i++) {
-        op_reflector_free(c->reflectors[i]);
+    for (uint32_t i = 0; i < c->watches->reflector_count; i++) {
+        op_reflector_free(c->watches->reflectors[i]);
     }
-    op_act_release(c);
+    op_request_release(c);
     op_progress_release(c);
     op_recorder_free(c->recorder);
     op_queue_free(c->queue);
-    op_store_release(c);
+    op_intake_release(c);
+    op_cache_release(c);
     free(c);
 }
 
 static bool is_degraded(const struct op_job *job)
 {
-    return job->conditions.items[DL_CONDITION_DEGRADED].status == OP_TRUE;
+    return job->status->conditions.items[DL_CONDITION_DEGRADED].status == OP_TRUE;
 }
 
 static bool has_lost_a_syncer(const struct op_job *job)
 {
-    return job->has_started_syncers && (job->phase == OP_JOB_RUNNING || job->phase == OP_JOB_PENDING) &&
-           strcmp(job->conditions.items[DL_CONDITION_READY].reason, "WaitingForSyncers") == 0;
+    return job->progress->has_started_syncers &&
+           (job->life->phase == OP_JOB_RUNNING || job->life->phase == OP_JOB_PENDING) &&
+           strcmp(job->status->conditions.items[DL_CONDITION_READY].reason, "WaitingForSyncers") == 0;
 }
 
 /* Only jobs in trouble have a series. The label `namespace` would be overwritten with the operator's own. */
@@ -315,7 +315,7 @@ static void write_troubled(const struct op_controller *c, struct dl_metrics *met
         const struct op_job *job = value;
         if (is_troubled(job)) {
             dl_metrics_value(metrics, 1, "job_namespace", job->namespace, "diloco_job", job->name, "reason",
-                             job->conditions.items[DL_CONDITION_DEGRADED].reason, (char *)NULL);
+                             job->status->conditions.items[DL_CONDITION_DEGRADED].reason, (char *)NULL);
         }
     }
 }
@@ -328,7 +328,7 @@ void op_controller_metrics(const struct op_controller *c, struct dl_metrics *met
     void *value;
     while (op_map_next(&c->jobs, &place, &key, &value)) {
         const struct op_job *job = value;
-        phases[job->has_phase ? job->phase : OP_JOB_PENDING]++;
+        phases[job->life->has_phase ? job->life->phase : OP_JOB_PENDING]++;
     }
     dl_metrics_family(metrics, "diloco_jobs", "gauge", "Jobs by phase.");
     for (int i = 0; i < DL_JOB_PHASE_COUNT; i++) {
@@ -340,9 +340,9 @@ void op_controller_metrics(const struct op_controller *c, struct dl_metrics *met
                       "1 for each job that has run and now lacks a syncer.");
     write_troubled(c, metrics, has_lost_a_syncer);
     dl_metrics_family(metrics, "diloco_pods", "gauge", "Pods of jobs.");
-    dl_metrics_value(metrics, (double)c->pods.count, (char *)NULL);
-    op_reconcile_metrics_write(&c->counts, metrics);
+    dl_metrics_value(metrics, (double)c->cache->pods.count, (char *)NULL);
+    op_reconcile_metrics_write(&c->watches->counts, metrics);
     op_queue_metrics(c->queue, op_loop_now_ns(c->loop), metrics);
-    op_reflector_metrics(c->reflectors, c->reflector_count, metrics);
+    op_reflector_metrics(c->watches->reflectors, c->watches->reflector_count, metrics);
     op_recorder_metrics(c->recorder, metrics);
 }

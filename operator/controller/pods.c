@@ -1,127 +1,23 @@
-/* Carries out what was planned for a job: starts learners and the evaluator, deletes pods, and tells why by events. */
+/* Carries out a job's plan, tells why by events, and remembers how pods have failed (see pods.h). */
+#include "operator/controller/pods.h"
+
 #include <inttypes.h>
 #include <stdio.h>
-#include <string.h>
 
-#include "common/clock.h"
+#include "common/auth/credential.h"
+#include "common/exit_codes.h"
 #include "common/mem.h"
-#include "operator/controller/turn.h"
-
-void op_turn_write_end(const struct op_held_pod *held, char *out, size_t size)
-{
-    const struct op_pod *pod = &held->pod;
-    const char *colon = pod->message[0] != 0 ? ": " : "";
-    snprintf(out, size, "%s ended%s with %d%s%s", held->name, pod->is_out_of_memory ? " out of memory" : "", pod->code,
-             colon, pod->message);
-}
-
-static void tell_avoided(const struct turn *t, const struct op_render *render)
-{
-    for (uint32_t i = 0; i < render->avoided_count; i++) {
-        /* Events with the same reason and action form one series, so each node is its own action. */
-        char action[128];
-        snprintf(action, sizeof action, "Avoid %s", render->avoided_nodes[i]);
-        op_act_event(t->c, t->job, true, "NodeAvoided", action,
-                     "learners keep crashing on node %s; new ones avoid it for now", render->avoided_nodes[i]);
-    }
-}
-
-struct op_render op_turn_worker_render(const struct turn *t, bool avoids_nodes,
-                                       const char *avoided[OP_SUSPECT_NODES_MAX])
-{
-    bool can_avoid = avoids_nodes && t->c->options.render.platform != OP_PLATFORM_AUTOPILOT;
-    return (struct op_render){.spec = t->spec,
-                              .job_uid = t->job->uid,
-                              .options = &t->c->options.render,
-                              .avoided_nodes = avoided,
-                              .avoided_count = can_avoid ? op_planner_avoided_nodes(t->job->planner, avoided) : 0,
-                              .guest = t->job->guest,
-                              .range_violations = t->job->worker_violations};
-}
-
-/* Returns false when the pod cannot even be rendered. */
-static bool start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod)
-{
-    struct dl_err err;
-    DL_AUTO_FREE char *text = NULL;
-    bool is_rendered = false;
-    if (op_turn_parse(t)) {
-        uint32_t pool = change->kind == OP_EVALUATOR ? 0 : change->pool;
-        const char *avoided[OP_SUSPECT_NODES_MAX];
-        struct op_render render = op_turn_worker_render(t, change->avoids_nodes, avoided);
-        render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_turn_kept_node(t, pod) : NULL;
-        if (pod->rank == 0) {
-            tell_avoided(t, &render);
-        }
-        is_rendered = op_render_pod(&render, pod, pool, &text, &err) == DL_OK;
-    } else {
-        snprintf(err.text, sizeof err.text, "%s", t->job->spec_problem.message);
-    }
-    if (!is_rendered) {
-        op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);
-        op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
-        return false;
-    }
-    op_act_start(t->c, t->job, change, pod, text);
-    return true;
-}
-
-static struct op_pod_id first_pod_of(const struct op_change *change)
-{
-    return (struct op_pod_id){
-        .kind = change->kind,
-        .id = change->id,
-        .incarnation = change->incarnation,
-        .pods = DL_MAX(change->size, 1u),
-    };
-}
-
-static void start_pods(struct turn *t, const struct op_change *change)
-{
-    struct op_pod_id pod = first_pod_of(change);
-    for (; pod.rank < pod.pods && start_pod(t, change, &pod); pod.rank++) {
-    }
-}
-
-static void start_group(struct turn *t, const struct op_change *change, const char *version)
-{
-    struct dl_err err;
-    DL_AUTO_FREE char *text = NULL;
-    struct op_pod_id pod = first_pod_of(change);
-    if (!op_turn_parse(t)) {
-        start_pods(t, change); /* It says what is wrong with the spec. */
-        return;
-    }
-    struct op_render render = {.spec = t->spec, .job_uid = t->job->uid, .options = &t->c->options.render};
-    if (op_render_group(&render, &pod, change->pool, version, &text, &err) == DL_OK) {
-        op_act_start_group(t->c, t->job, change, version, text);
-    } else {
-        op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);
-        op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
-    }
-}
-
-/* Starts a learner or the evaluator. Some schedulers want to know first which pods belong together. */
-static void start(struct turn *t, const struct op_change *change)
-{
-    enum dl_gang_scheduler scheduler = t->job->gangs[change->pool].scheduler;
-    if (first_pod_of(change).pods > 1 && op_group_kinds[scheduler].group != NULL) {
-        start_group(t, change, op_group_version(t->c, scheduler));
-    } else {
-        start_pods(t, change);
-    }
-}
-
-void op_pods_start(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version)
-{
-    struct turn t = {.c = c, .job = job, .wall_ns = dl_wall_ns()};
-    if (version != NULL) {
-        start_group(&t, change, version);
-    } else {
-        start_pods(&t, change);
-    }
-    dl_spec_free(t.spec);
-}
+#include "operator/controller/cache.h"
+#include "operator/controller/context.h"
+#include "operator/controller/deletion.h"
+#include "operator/controller/progress.h"
+#include "operator/controller/request.h"
+#include "operator/controller/sizing.h"
+#include "operator/controller/spares.h"
+#include "operator/controller/start.h"
+#include "operator/controller/token.h"
+#include "operator/kube/api.h"
+#include "operator/reconcile/storage_problem.h"
 
 static void say_why(struct turn *t, const struct op_change *change, const struct op_held_pod *held)
 {
@@ -134,12 +30,12 @@ static void say_why(struct turn *t, const struct op_change *change, const struct
     if (change->type == OP_FORGET && has_ended) {
         if (pod->phase != OP_POD_SUCCEEDED && !(pod->phase == OP_POD_RUNNING && pod->is_done && pod->code == 0)) {
             char text[OP_CONDITION_MESSAGE_MAX];
-            op_turn_write_end(held, text, sizeof text);
-            op_act_event(t->c, t->job, true, pod->reason[0] != 0 ? pod->reason : "Ended", "Replace", "%s", text);
+            op_cache_write_end(held, text, sizeof text);
+            op_job_event(t->c, t->job, true, pod->reason[0] != 0 ? pod->reason : "Ended", "Replace", "%s", text);
         }
         return;
     }
-    op_act_event(t->c, t->job, change->reason == OP_REASON_NODE_LOST, op_reason_name(change->reason), "Stop",
+    op_job_event(t->c, t->job, change->reason == OP_REASON_NODE_LOST, op_reason_name(change->reason), "Stop",
                  "%s is asked to stop (%s)", held->name, op_reason_name(change->reason));
 }
 
@@ -156,7 +52,7 @@ static void tell_leaving(const struct turn *t)
             continue;
         }
         held->is_told = true;
-        op_act_event(t->c, t->job, false, pod->reason[0] != 0 ? pod->reason : "Deleted", "Replace",
+        op_job_event(t->c, t->job, false, pod->reason[0] != 0 ? pod->reason : "Deleted", "Replace",
                      "%s is taken away%s%s%s", held->name, pod->node[0] != 0 ? " from node " : "", pod->node,
                      pod->is_disrupted ? "" : ": somebody deletes it");
     }
@@ -170,11 +66,40 @@ static void tell_restarts(const struct turn *t)
         const struct op_pod *pod = &held->pod;
         if (pod->restarts > held->restarts_told && pod->has_ended && op_end_is_crash(OP_END_EXIT, pod->code)) {
             char text[OP_CONDITION_MESSAGE_MAX];
-            op_turn_write_end(held, text, sizeof text);
-            op_act_event(t->c, t->job, true, "Restarted", "Restart", "%s", text);
+            op_cache_write_end(held, text, sizeof text);
+            op_job_event(t->c, t->job, true, "Restarted", "Restart", "%s", text);
         }
         held->restarts_told = pod->restarts;
     }
+}
+
+static void after_token(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                        const struct op_result *result)
+{
+    char key[OP_KEY_MAX];
+    struct op_held_pod *held =
+        op_key_write(key, job->namespace, action->name) ? op_map_get(&c->cache->pods, key) : NULL;
+    if (held == NULL || result->rc == DL_OK || result->rc == DL_EEXISTS) {
+        return;
+    }
+    held->token_ns = op_loop_now_ns(c->loop) + 2 * OP_SECOND;
+    char what[OP_CHILD_NAME_MAX + 24];
+    snprintf(what, sizeof what, "Secret %s", action->name);
+    op_request_problem(result, what, &job->pod_problem);
+    op_controller_wake(c, job->key, held->token_ns);
+}
+
+static void send_token(struct op_controller *c, struct op_job *job, struct op_held_pod *pod, const char *text)
+{
+    struct dl_err err = {.text = "no memory"};
+    struct op_pending *action = op_request_new(c, job, after_token);
+    if (action == NULL) {
+        return; /* The next turn tries again. */
+    }
+    pod->token_ns = INT64_MAX;
+    snprintf(action->name, sizeof action->name, "%s", pod->name);
+    struct op_ref ref = {.resource = &op_res_secrets, .namespace = job->namespace, .name = pod->name};
+    op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
 }
 
 /* Gives each pod of learners and the evaluator that waits to start a token of its own. The pod comes first, so that its
@@ -194,13 +119,13 @@ static void give_tokens(struct turn *t)
         if (waits && t->now_ns < held->token_ns && held->token_ns != INT64_MAX) {
             op_controller_wake(t->c, t->job->key, held->token_ns);
         }
-        if (!waits || t->now_ns < held->token_ns || !op_turn_parse(t) ||
+        if (!waits || t->now_ns < held->token_ns || !op_sizing_parse(t) ||
             !op_token_credential(t->c, t->job->uid, &credential, token)) {
             continue;
         }
         struct op_render render = {.spec = t->spec, .job_uid = t->job->uid, .options = &t->c->options.render};
         if (op_render_credential(&render, held->name, pod->uid, token, &text, &err) == DL_OK) {
-            op_act_token(t->c, t->job, held, text);
+            send_token(t->c, t->job, held, text);
         }
     }
 }
@@ -210,13 +135,13 @@ static void remove_pods(struct turn *t, const struct op_change *change)
 {
     /* A process that waits for another one on a lost node hears no signal. All of its grace period would be lost. */
     bool is_stuck = change->reason == OP_REASON_NODE_LOST;
-    op_turn_keep_nodes(t, change);
+    op_spares_keep_nodes(t, change);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         struct op_held_pod *held = t->bucket->pods[i];
         const struct op_pod *pod = &held->pod;
         if (pod->kind == change->kind && pod->id == change->id && pod->incarnation == change->incarnation) {
             say_why(t, change, held);
-            op_act_delete_pod(t->c, t->job, held, is_stuck && pod->pods > 1);
+            op_deletion_ask(t->c, t->job, held, is_stuck && pod->pods > 1);
         }
     }
 }
@@ -224,7 +149,7 @@ static void remove_pods(struct turn *t, const struct op_change *change)
 static void order_finish(const struct turn *t)
 {
     char order[48];
-    snprintf(order, sizeof order, "finish?tokens=%" PRIu64, t->job->view.tokens);
+    snprintf(order, sizeof order, "finish?tokens=%" PRIu64, t->job->progress->view.tokens);
     op_progress_order(t->c, t->job, order, t->now_ns);
 }
 
@@ -235,7 +160,7 @@ static void tell_excluded(const struct turn *t)
         if (pool->excluded > 0) {
             char action[DL_SPEC_NAME_MAX + 24];
             snprintf(action, sizeof action, "Exclude %s %u", t->wanted.pools[i].name, pool->excluded);
-            op_act_event(t->c, t->job, true, "SizeExcluded", action,
+            op_job_event(t->c, t->job, true, "SizeExcluded", action,
                          "learners of pool %s fail with %u pods, so they wait for more for the next %.0f minutes; if "
                          "the model does not fit, raise minPodsPerLearner",
                          t->wanted.pools[i].name, pool->excluded, (double)pool->excluded_ns / 60e9);
@@ -243,7 +168,7 @@ static void tell_excluded(const struct turn *t)
     }
 }
 
-void op_turn_carry_out(struct turn *t)
+void op_pods_carry_out(struct turn *t)
 {
     if (t->job->guest == NULL) {
         give_tokens(t);
@@ -254,7 +179,7 @@ void op_turn_carry_out(struct turn *t)
     for (uint32_t i = 0; i < t->plan.change_count; i++) {
         const struct op_change *change = &t->plan.changes[i];
         switch (change->type) {
-        case OP_START: start(t, change); break;
+        case OP_START: op_start(t, change); break;
         case OP_STOP:
         case OP_KILL: /* The kubelet kills it after the grace period. */
         case OP_FORGET: remove_pods(t, change); break;
@@ -263,4 +188,42 @@ void op_turn_carry_out(struct turn *t)
         case OP_FINISH_JOB: order_finish(t); break;
         }
     }
+}
+
+/* Whether another pod of the same learner ended before this one, whose end then says little. */
+static bool is_echo(const struct turn *t, const struct op_pod *pod)
+{
+    for (uint32_t i = 0; i < t->bucket->count && pod->pods > 1; i++) {
+        const struct op_pod *other = &t->bucket->pods[i]->pod;
+        if (other->kind == pod->kind && other->id == pod->id && other->incarnation == pod->incarnation &&
+            other->has_ended && other->since_ns < pod->since_ns) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void op_pods_note_last_words(const struct turn *t)
+{
+    struct op_job *job = t->job;
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_pod *pod = &t->bucket->pods[i]->pod;
+        bool is_failure =
+            pod->has_ended && !pod->is_up && (pod->is_out_of_memory || op_end_is_crash(OP_END_EXIT, pod->code));
+        bool is_final = pod->code == DL_EXIT_USAGE || pod->code == DL_EXIT_REFUSED;
+        if (!pod->is_up && op_missing_state_reason(pod) != NULL) { /* The cause, should the learners give up. */
+            op_cache_write_end(t->bucket->pods[i], job->pods->last_words, sizeof job->pods->last_words);
+            return;
+        }
+        if (is_failure && (is_final || !job->pods->is_last_word_final) && !is_echo(t, pod)) {
+            op_cache_write_end(t->bucket->pods[i], job->pods->last_words, sizeof job->pods->last_words);
+            job->pods->is_last_word_final = is_final;
+        }
+    }
+}
+
+void op_pods_restore_last_words(struct op_job *job, const cJSON *saved)
+{
+    snprintf(job->pods->last_words, sizeof job->pods->last_words, "%s", dl_json_text(saved, "lastError", ""));
+    job->pods->is_last_word_final = dl_json_bool(saved, "lastErrorIsFinal", false);
 }

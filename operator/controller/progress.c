@@ -1,15 +1,18 @@
 /* Asks the syncers of a job for their status, and tells them when the job is to end. */
+#include "operator/controller/progress.h"
+
 #include <curl/curl.h>
-#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "common/clock.h"
+#include "common/auth/credential.h"
 #include "common/curl.h"
 #include "common/log.h"
 #include "common/mem.h"
-#include "operator/controller/internal.h"
+#include "operator/controller/life.h"
+#include "operator/controller/request.h"
+#include "operator/controller/token.h"
 
 #define POLL_NS (2 * OP_SECOND)
 #define POLL_JOBS 100 /* For every so many jobs a second is added between two polls. */
@@ -19,6 +22,14 @@
 #define ORDER_NS (2 * OP_SECOND)
 #define ORDER_TIMEOUT_MS 3000L
 #define URL_MAX 160
+
+/* One request for the status of all shards. */
+struct op_poll {
+    uint32_t pending;
+    bool is_late;                /* Some shard had ended before it was asked. */
+    struct dl_job_status *views; /* One for each shard. */
+    bool *is_heard;
+};
 
 /* --- asking --- */
 
@@ -36,8 +47,8 @@ static void poll_free(struct op_poll *poll, uint32_t shards)
 
 void op_progress_forget(struct op_job *job)
 {
-    poll_free(job->poll, job->poll_shards);
-    job->poll = NULL;
+    poll_free(job->progress->poll, job->progress->poll_shards);
+    job->progress->poll = NULL;
 }
 
 /* Counts shards that have ended. The set starts such a syncer again, and then it has little to say. */
@@ -45,7 +56,7 @@ static uint32_t count_ended(const struct op_job *job)
 {
     uint32_t ended = 0;
     for (uint32_t i = 0; i < job->wanted.shards; i++) {
-        ended += job->shards[i].result != DL_STATUS_RESULT_NONE ? 1 : 0;
+        ended += job->progress->shards[i].result != DL_STATUS_RESULT_NONE ? 1 : 0;
     }
     return ended;
 }
@@ -54,7 +65,8 @@ static bool is_uploading(const struct op_job *job)
 {
     bool is = false;
     for (uint32_t i = 0; i < job->wanted.shards; i++) {
-        is = is || job->shards[i].upload == DL_FINAL_UPLOAD_DUE || job->shards[i].upload == DL_FINAL_UPLOAD_RUNNING;
+        is = is || job->progress->shards[i].upload == DL_FINAL_UPLOAD_DUE ||
+             job->progress->shards[i].upload == DL_FINAL_UPLOAD_RUNNING;
     }
     return is;
 }
@@ -90,34 +102,37 @@ static bool is_reachable(const struct op_held_pod *held, const struct op_job *jo
            held->pod.address[0] != 0;
 }
 
+static op_answer_fn after_poll;
+
 static void ask(struct op_controller *c, struct op_job *job, const struct op_held_pod *held)
 {
     struct dl_err err;
     char url[URL_MAX];
-    struct op_action *action = op_action_new(c, job, OP_ACTION_POLL);
+    struct op_pending *action = op_request_new(c, job, after_poll);
     if (action == NULL) {
         return;
     }
     action->shard = held->pod.id;
-    action->digest = job->poll_number;
+    action->digest = job->progress->poll_number;
     snprintf(action->name, sizeof action->name, "%s", held->pod.uid);
-    struct op_reply_to to = {.done = op_action_done, .context = action, .id = &action->id};
+    struct op_reply_to to = {.done = op_request_done, .context = action, .id = &action->id};
     write_url("http", &held->pod, OP_HEALTH_PORT, "status", url);
     enum dl_rc rc = c->options.via_proxy ? op_api_pod_proxy(c->client, job->namespace, held->name, OP_HEALTH_PORT,
                                                             "status", POLL_TIMEOUT_MS, to, &err)
                                          : op_fetch(c->client, url, POLL_TIMEOUT_MS, POLL_BYTES_MAX, to, &err);
     if (rc != DL_OK) {
-        op_action_free(action);
+        op_request_free(action);
         return;
     }
-    job->poll->pending++;
+    job->progress->poll->pending++;
 }
 
-void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_ns)
+void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_ns, op_shard_fn *on_shard)
 {
-    const struct op_bucket *bucket = op_store_bucket(c, job->uid);
+    job->progress->on_shard = on_shard;
+    const struct op_bucket *bucket = op_cache_bucket(c, job->uid);
     uint32_t ended = count_ended(job);
-    if (job->poll != NULL || bucket == NULL || now_ns < job->poll_due_ns ||
+    if (job->progress->poll != NULL || bucket == NULL || now_ns < job->progress->poll_due_ns ||
         (ended == job->wanted.shards && !is_uploading(job))) {
         return;
     }
@@ -126,30 +141,30 @@ void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_n
         if (!is_reachable(held, job)) {
             continue;
         }
-        if (job->poll == NULL) {
-            job->poll = poll_new(job->wanted.shards);
-            job->poll_shards = job->wanted.shards;
-            job->poll_number++;
-            if (job->poll != NULL) {
-                job->poll->is_late = ended > 0;
+        if (job->progress->poll == NULL) {
+            job->progress->poll = poll_new(job->wanted.shards);
+            job->progress->poll_shards = job->wanted.shards;
+            job->progress->poll_number++;
+            if (job->progress->poll != NULL) {
+                job->progress->poll->is_late = ended > 0;
             }
         }
-        if (job->poll != NULL) {
+        if (job->progress->poll != NULL) {
             ask(c, job, held);
         }
     }
     int64_t interval_ns =
         c->options.poll_ns != 0 ? c->options.poll_ns : POLL_NS + (int64_t)c->jobs.count * OP_SECOND / POLL_JOBS;
-    interval_ns <<= DL_MIN(job->poll_failures, 4u);
-    job->poll_due_ns = now_ns + DL_MIN(interval_ns, DL_MAX(POLL_BACKOFF_MAX_NS, c->options.poll_ns));
-    if (job->poll != NULL && job->poll->pending == 0) {
+    interval_ns <<= DL_MIN(job->progress->poll_failures, 4u);
+    job->progress->poll_due_ns = now_ns + DL_MIN(interval_ns, DL_MAX(POLL_BACKOFF_MAX_NS, c->options.poll_ns));
+    if (job->progress->poll != NULL && job->progress->poll->pending == 0) {
         op_progress_forget(job);
     }
 }
 
 static void take_shard(struct op_job *job, uint32_t shard, const struct dl_job_status *view)
 {
-    struct op_shard *own = &job->shards[shard];
+    struct op_shard *own = &job->progress->shards[shard];
     if (view->result != DL_STATUS_RESULT_NONE) {
         own->result = view->result;
     }
@@ -163,9 +178,9 @@ static void take_shard(struct op_job *job, uint32_t shard, const struct dl_job_s
 static void tell_scale(struct op_controller *c, struct op_job *job, int64_t now_ns)
 {
     bool goes_on = job->wanted.wish == OP_WISH_NONE && !job->wanted.suspend;
-    for (uint32_t i = 0; i < job->poll_shards && goes_on; i++) {
-        const struct dl_job_status *view = &job->poll->views[i];
-        bool takes_it = job->poll->is_heard[i] && view->phase < DL_STATUS_FINISHING;
+    for (uint32_t i = 0; i < job->progress->poll_shards && goes_on; i++) {
+        const struct dl_job_status *view = &job->progress->poll->views[i];
+        bool takes_it = job->progress->poll->is_heard[i] && view->phase < DL_STATUS_FINISHING;
         if (takes_it && view->learners_wanted != job->replicas) {
             char order[32];
             snprintf(order, sizeof order, "scale?learners=%u", job->replicas);
@@ -178,28 +193,28 @@ static void tell_scale(struct op_controller *c, struct op_job *job, int64_t now_
 static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns)
 {
     const struct dl_job_status *views[DL_SPEC_SHARDS_MAX];
-    struct op_poll *poll = job->poll;
+    struct op_poll *poll = job->progress->poll;
     struct dl_err err;
     uint32_t heard = 0;
-    for (uint32_t i = 0; i < job->poll_shards; i++) {
+    for (uint32_t i = 0; i < job->progress->poll_shards; i++) {
         views[i] = poll->is_heard[i] ? &poll->views[i] : NULL;
         heard += poll->is_heard[i] ? 1 : 0;
     }
-    job->poll_failures = heard > 0 ? 0 : job->poll_failures + 1;
+    job->progress->poll_failures = heard > 0 ? 0 : job->progress->poll_failures + 1;
     if (heard > 0 && poll->is_late) {
-        job->heard_ns = now_ns; /* Once a shard has ended, the view from before stays. */
-    } else if (heard > 0 && dl_status_combine(views, job->poll_shards, &job->view, &err) == DL_OK) {
-        job->heard_ns = now_ns;
-        free(job->view.fragments); /* The operator does not read the fragments. */
-        job->view.fragments = NULL;
-        job->view.fragment_count = 0;
+        job->progress->heard_ns = now_ns; /* Once a shard has ended, the view from before stays. */
+    } else if (heard > 0 && dl_status_combine(views, job->progress->poll_shards, &job->progress->view, &err) == DL_OK) {
+        job->progress->heard_ns = now_ns;
+        free(job->progress->view.fragments); /* The operator does not read the fragments. */
+        job->progress->view.fragments = NULL;
+        job->progress->view.fragment_count = 0;
     }
     if (heard > 0 && !poll->is_late) {
         tell_scale(c, job, now_ns);
     }
     op_progress_forget(job);
     op_controller_wake(c, job->key, 0);
-    op_controller_wake(c, job->key, job->poll_due_ns);
+    op_controller_wake(c, job->key, job->progress->poll_due_ns);
 }
 
 static enum dl_rc read_answer(struct op_job *job, const struct op_result *result, struct dl_job_status *view,
@@ -215,12 +230,12 @@ static enum dl_rc read_answer(struct op_job *job, const struct op_result *result
     return rc;
 }
 
-void op_progress_on_answer(struct op_controller *c, struct op_job *job, const struct op_action *action,
-                           const struct op_result *result)
+static void after_poll(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                       const struct op_result *result)
 {
     struct dl_err err;
-    struct op_poll *poll = job->poll;
-    if (poll == NULL || action->digest != job->poll_number || action->shard >= job->poll_shards) {
+    struct op_poll *poll = job->progress->poll;
+    if (poll == NULL || action->digest != job->progress->poll_number || action->shard >= job->progress->poll_shards) {
         return;
     }
     if (result->rc == DL_OK) {
@@ -231,11 +246,12 @@ void op_progress_on_answer(struct op_controller *c, struct op_job *job, const st
             dl_warn("status not understood job=%s shard=%u error=\"%s\"", job->key, action->shard, err.text);
         }
     }
-    op_syncer_on_poll(c, job, action->name, poll->is_heard[action->shard] ? &poll->views[action->shard] : NULL, result);
+    job->progress->on_shard(c, job, action->name, poll->is_heard[action->shard] ? &poll->views[action->shard] : NULL,
+                            result);
     if (result->rc != DL_OK) {
         bool is_said = result->message[0] != 0;
-        snprintf(job->poll_error, sizeof job->poll_error, "%.*s", (int)sizeof job->poll_error - 1,
-                 is_said ? result->message : result->err.text);
+        snprintf(job->progress->poll_error, sizeof job->progress->poll_error, "%.*s",
+                 (int)sizeof job->progress->poll_error - 1, is_said ? result->message : result->err.text);
     }
     if (--poll->pending == 0) {
         conclude(c, job, op_loop_now_ns(c->loop));
@@ -252,10 +268,10 @@ static enum dl_final_upload read_upload(const struct op_job *job, const struct o
         if (pod->kind != OP_SYNCER || pod->id >= job->wanted.shards) {
             continue;
         }
-        enum dl_final_upload upload = job->shards[pod->id].upload;
+        enum dl_final_upload upload = job->progress->shards[pod->id].upload;
         if (pod->has_ended && dl_status_result_parse(pod->last_word) != DL_STATUS_RESULT_NONE) {
             exited++;
-        } else if (is_reachable(bucket->pods[i], job) && job->poll_failures < OP_SILENT_POLLS) {
+        } else if (is_reachable(bucket->pods[i], job) && job->progress->poll_failures < OP_SILENT_POLLS) {
             answering++;
             all = DL_MAX(all, upload == DL_FINAL_UPLOAD_NONE ? DL_FINAL_UPLOAD_DUE : upload);
         }
@@ -267,17 +283,17 @@ static enum dl_final_upload read_upload(const struct op_job *job, const struct o
  * afterwards trains nothing and repeats them without a loss. */
 static void take_totals(struct op_job *job, const struct op_pod *pod, int64_t now_ns)
 {
-    struct dl_job_status *view = &job->view;
+    struct dl_job_status *view = &job->progress->view;
     cJSON *totals = NULL;
     struct dl_err err;
-    if (job->shards[pod->id].final_round != 0 ||
+    if (job->progress->shards[pod->id].final_round != 0 ||
         dl_json_parse(pod->message, strlen(pod->message), &totals, &err) != DL_OK) {
         return;
     }
-    job->shards[pod->id].final_round = dl_json_u64(totals, "round", 0);
+    job->progress->shards[pod->id].final_round = dl_json_u64(totals, "round", 0);
     uint64_t rounds = 0;
     for (uint32_t i = 0; i < job->wanted.shards; i++) {
-        rounds += job->shards[i].final_round;
+        rounds += job->progress->shards[i].final_round;
     }
     view->round = DL_MAX(view->round, rounds);
     if (dl_json_u64(totals, "tokens", 0) > view->tokens) {
@@ -287,13 +303,11 @@ static void take_totals(struct op_job *job, const struct op_pod *pod, int64_t no
         view->tokens_lost = dl_json_double(totals, "tokensLost", view->tokens_lost);
         view->loss = dl_json_double(totals, "loss", view->loss);
         view->shards_heard = DL_MAX(view->shards_heard, 1u);
-        job->heard_ns = now_ns;
+        job->progress->heard_ns = now_ns;
     }
     cJSON_Delete(totals);
 }
 
-/* Reads the result of the job: from the termination message of syncers that have ended, from the
- * status of the others. */
 void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_t now_ns, struct op_progress *out)
 {
     for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
@@ -301,23 +315,77 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_
         int result =
             pod->kind == OP_SYNCER && pod->has_ended ? dl_status_result_parse(pod->last_word) : DL_STATUS_RESULT_NONE;
         if (result != DL_STATUS_RESULT_NONE && pod->id < job->wanted.shards) {
-            job->shards[pod->id].result = result;
+            job->progress->shards[pod->id].result = result;
             take_totals(job, pod, now_ns);
         }
     }
     *out = (struct op_progress){.result = -1};
-    bool has_state = job->has_started_syncers && job->has_bucket;
+    bool has_state = job->progress->has_started_syncers && job->has_bucket;
     out->upload = has_state ? read_upload(job, bucket) : DL_FINAL_UPLOAD_NONE;
     int worst = DL_STOP_SUCCEEDED;
     bool all = true;
     for (uint32_t i = 0; i < job->wanted.shards; i++) {
-        const struct op_shard *shard = &job->shards[i];
+        const struct op_shard *shard = &job->progress->shards[i];
         out->finishing = out->finishing || shard->is_finishing || shard->result == DL_STOP_SUCCEEDED;
         out->succeeded = out->succeeded || shard->result == DL_STOP_SUCCEEDED;
         all = all && shard->result != DL_STATUS_RESULT_NONE;
         worst = DL_MAX(worst, shard->result);
     }
     out->result = all || worst == DL_STOP_FAILED ? worst : -1; /* One failed shard spoils the model. */
+}
+
+bool op_progress_is_heard(const struct turn *t)
+{
+    bool is_cut_off = t->job->guest != NULL && t->job->guest->state != OP_HOME_CONNECTED;
+    return !is_cut_off && t->job->progress->heard_ns != 0 && t->now_ns - t->job->progress->heard_ns < OP_HEARD_NS;
+}
+
+void op_progress_observe(const struct turn *t)
+{
+    struct op_job_progress *progress = t->job->progress;
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_pod *pod = &t->bucket->pods[i]->pod;
+        if (pod->kind == OP_SYNCER && (pod->is_up || (pod->has_ended && !pod->has_failed_init))) {
+            progress->has_started_syncers = true;
+        }
+        progress->has_volumes = progress->has_volumes || (pod->kind == OP_SYNCER && pod->node[0] != 0);
+    }
+    progress->has_volumes = progress->has_volumes || progress->has_started_syncers;
+    progress->has_trained = progress->has_trained || progress->view.round > 0;
+}
+
+void op_progress_hurry(struct op_job *job, int64_t due_ns)
+{
+    job->progress->poll_due_ns = DL_MIN(job->progress->poll_due_ns, due_ns);
+}
+
+void op_progress_drop_view(struct op_job *job)
+{
+    dl_status_release(&job->progress->view);
+}
+
+void op_progress_reset(struct op_job *job)
+{
+    for (uint32_t i = 0; i < DL_SPEC_SHARDS_MAX; i++) {
+        job->progress->shards[i] = (struct op_shard){.result = DL_STATUS_RESULT_NONE};
+    }
+    op_progress_drop_view(job);
+    job->progress->heard_ns = 0;
+}
+
+void op_progress_init(struct op_job *job, const cJSON *status)
+{
+    op_progress_reset(job);
+    job->progress->has_trained = job->life->reported_rounds > 0;
+    /* Older operators did not record it. */
+    job->progress->has_started_syncers = dl_json_bool(dl_json_member(status, "syncer"), "started",
+                                                      job->life->started_ns != 0 || job->progress->has_trained);
+}
+
+void op_progress_restore(struct op_job *job, const cJSON *saved)
+{
+    job->progress->view.parameters =
+        dl_json_u64(saved, "parameters", 0); /* A syncer that runs out of memory cannot tell us. */
 }
 
 /* --- telling --- */
@@ -374,12 +442,12 @@ void op_progress_order(struct op_controller *c, struct op_job *job, const char *
 {
     char token[DL_SECRET_BYTES_MAX];
     const struct dl_credential own = {.holder = DL_HOLDER_ADMIN};
-    const struct op_bucket *bucket = op_store_bucket(c, job->uid);
-    if (bucket == NULL || job->guest != NULL || now_ns < job->order_due_ns ||
+    const struct op_bucket *bucket = op_cache_bucket(c, job->uid);
+    if (bucket == NULL || job->guest != NULL || now_ns < job->progress->order_due_ns ||
         !op_token_credential(c, job->uid, &own, token)) {
         return;
     }
-    job->order_due_ns = now_ns + ORDER_NS;
+    job->progress->order_due_ns = now_ns + ORDER_NS;
     for (uint32_t i = 0; i < bucket->count; i++) {
         if (is_reachable(bucket->pods[i], job)) {
             send_order(c, &bucket->pods[i]->pod, name, token);

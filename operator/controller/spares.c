@@ -3,13 +3,21 @@
  * The operator cannot tell whether a pod would fit, and an autoscaler adds nodes only for pending pods. So a shrunken
  * learner has a spare pod for each missing one. A spare has the learner's template but sleeps. Once it has a node and
  * its image, it counts as room, and the planner restarts the learner on its own nodes and those of its spares. */
-#include <stdio.h>
+#include "operator/controller/spares.h"
+
 #include <stdlib.h>
 #include <string.h>
 
 #include "common/mem.h"
-#include "operator/controller/turn.h"
+#include "operator/controller/cache.h"
+#include "operator/controller/context.h"
+#include "operator/controller/deletion.h"
+#include "operator/controller/request.h"
+#include "operator/controller/sizing.h"
+#include "operator/controller/workers.h"
+#include "operator/kube/api.h"
 
+#define SPARE_BACKOFF_NS (30 * OP_SECOND)
 #define CREATE_AGAIN_NS (2 * OP_SECOND) /* Time for the watch to show new spares. */
 
 struct op_kept_nodes { /* The nodes that a learner had when its pods were last deleted. */
@@ -33,11 +41,11 @@ static bool is_room(const struct turn *t, const struct op_held_pod *held)
 {
     const struct op_pod *pod = &held->pod;
     bool has_image = pod->is_up || (pod->has_ended && !pod->has_failed_init); /* The image may lack `sleep`. */
-    return held->deleted_ns == 0 && op_pod_keeps_node(pod, op_map_get(&t->c->nodes, pod->node)) &&
+    return held->deleted_ns == 0 && op_pod_keeps_node(pod, op_map_get(&t->c->cache->nodes, pod->node)) &&
            (!pod->is_spare || has_image);
 }
 
-void op_turn_add_spares(const struct turn *t, struct op_instance *instances, uint32_t count)
+void op_spares_add_room(const struct turn *t, struct op_instance *instances, uint32_t count)
 {
     for (uint32_t i = 0; i < count_of(t->spares); i++) {
         const struct op_held_pod *held = t->spares->pods[i];
@@ -48,11 +56,11 @@ void op_turn_add_spares(const struct turn *t, struct op_instance *instances, uin
     }
 }
 
-bool op_turn_awaits_spares(const struct turn *t)
+bool op_spares_are_leaving(const struct turn *t)
 {
     for (uint32_t i = 0; i < count_of(t->spares); i++) {
         const struct op_held_pod *held = t->spares->pods[i];
-        const struct op_node *node = op_map_get(&t->c->nodes, held->pod.node);
+        const struct op_node *node = op_map_get(&t->c->cache->nodes, held->pod.node);
         bool holds_room = held->pod.node[0] != 0 && (node == NULL || node->is_usable);
         if (held->deleted_ns != 0 && holds_room && t->now_ns < held->deleted_ns + OP_ASK_AGAIN_NS) {
             op_controller_wake(t->c, t->job->key, held->deleted_ns + OP_ASK_AGAIN_NS);
@@ -66,7 +74,7 @@ bool op_turn_awaits_spares(const struct turn *t)
 
 static struct op_kept_nodes **find_kept(struct op_job *job, uint32_t id)
 {
-    struct op_kept_nodes **link = &job->kept_nodes;
+    struct op_kept_nodes **link = &job->spares->kept_nodes;
     while (*link != NULL && (*link)->id != id) {
         link = &(*link)->next;
     }
@@ -93,7 +101,7 @@ static uint32_t list_nodes(const struct turn *t, const struct op_change *change,
     return count;
 }
 
-void op_turn_keep_nodes(struct turn *t, const struct op_change *change)
+void op_spares_keep_nodes(struct turn *t, const struct op_change *change)
 {
     struct op_sizes sizes = t->job->wanted.pools[change->pool].sizes;
     struct op_kept_nodes **link = find_kept(t->job, change->id), *before = *link;
@@ -113,11 +121,11 @@ void op_turn_keep_nodes(struct turn *t, const struct op_change *change)
     free(before);
 }
 
-const char *op_turn_kept_node(const struct turn *t, const struct op_pod_id *pod)
+const char *op_spares_kept_node(const struct turn *t, const struct op_pod_id *pod)
 {
     const struct op_kept_nodes *kept = pod->kind == OP_LEARNER ? *find_kept(t->job, pod->id) : NULL;
     for (uint32_t i = 0, rank = 0; kept != NULL && i < kept->count; i++) {
-        const struct op_node *node = op_map_get(&t->c->nodes, kept->names[i]);
+        const struct op_node *node = op_map_get(&t->c->cache->nodes, kept->names[i]);
         if ((node == NULL || node->is_usable) && rank++ == pod->rank) {
             return kept->names[i];
         }
@@ -125,11 +133,11 @@ const char *op_turn_kept_node(const struct turn *t, const struct op_pod_id *pod)
     return NULL;
 }
 
-void op_kept_nodes_release(struct op_job *job)
+void op_spares_release(struct op_job *job)
 {
-    while (job->kept_nodes != NULL) {
-        struct op_kept_nodes *kept = job->kept_nodes;
-        job->kept_nodes = kept->next;
+    while (job->spares->kept_nodes != NULL) {
+        struct op_kept_nodes *kept = job->spares->kept_nodes;
+        job->spares->kept_nodes = kept->next;
         free(kept);
     }
 }
@@ -145,7 +153,29 @@ static bool is_useful(const struct turn *t, const struct op_pod *pod, struct op_
     if (pod->node[0] == 0) {
         return !t->plan.is_resizing;
     }
-    return pod->phase < OP_POD_SUCCEEDED && op_pod_keeps_node(pod, op_map_get(&t->c->nodes, pod->node));
+    return pod->phase < OP_POD_SUCCEEDED && op_pod_keeps_node(pod, op_map_get(&t->c->cache->nodes, pod->node));
+}
+
+/* The learner trains on without its spare, so a refusal is an event and no problem of the job. */
+static void after_spare(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                        const struct op_result *result)
+{
+    if (result->rc != DL_OK && result->rc != DL_EEXISTS) {
+        job->spares->due_ns = op_loop_now_ns(c->loop) + SPARE_BACKOFF_NS;
+        op_job_event(c, job, true, "CannotGrow", "Start", "spare pod %s was refused: %s", action->name,
+                     op_request_text(result));
+    }
+}
+
+static void request(struct op_controller *c, struct op_job *job, const struct op_pod_id *pod, const char *text)
+{
+    struct dl_err err;
+    struct op_pending *action = op_request_new(c, job, after_spare);
+    if (action != NULL) {
+        op_pod_name(job->name, pod, action->name);
+        struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
+        op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+    }
 }
 
 static bool create_spare(struct turn *t, const struct op_pod_id *pod, uint32_t pool)
@@ -153,15 +183,15 @@ static bool create_spare(struct turn *t, const struct op_pod_id *pod, uint32_t p
     struct dl_err err;
     DL_AUTO_FREE char *text = NULL;
     const char *avoided[OP_SUSPECT_NODES_MAX];
-    if (!op_turn_parse(t)) {
+    if (!op_sizing_parse(t)) {
         return false;
     }
-    struct op_render render = op_turn_worker_render(t, true, avoided);
+    struct op_render render = op_workers_render(t, true, avoided);
     if (op_render_pod(&render, pod, pool, &text, &err) != DL_OK) {
         op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);
         return false;
     }
-    op_act_spare(t->c, t->job, pod, text);
+    request(t->c, t->job, pod, text);
     return true;
 }
 
@@ -181,7 +211,7 @@ static bool complete_spares(struct turn *t, uint32_t id, bool may_create)
         }
         is_taken[held->pod.rank] = true;
         if (held->deleted_ns == 0 && !held->pod.is_leaving && ++count > wanted.count) {
-            op_act_delete_pod(t->c, t->job, held, false);
+            op_deletion_ask(t->c, t->job, held, false);
         }
     }
     bool is_short = count < wanted.count;
@@ -194,7 +224,7 @@ static bool complete_spares(struct turn *t, uint32_t id, bool may_create)
     return is_short;
 }
 
-void op_turn_keep_spares(struct turn *t)
+void op_spares_keep(struct turn *t)
 {
     struct op_job *job = t->job;
     for (uint32_t i = 0; i < count_of(t->spares); i++) {
@@ -204,18 +234,19 @@ void op_turn_keep_spares(struct turn *t)
             wanted = op_planner_spares(job->planner, held->pod.id);
         }
         if (held->deleted_ns != 0 || !is_useful(t, &held->pod, wanted)) {
-            op_act_delete_pod(t->c, job, held, false);
+            op_deletion_ask(t->c, job, held, false);
         }
     }
     if (job->planner == NULL || !job->has_gangs || t->plan.is_resizing) {
         return;
     }
-    bool may_create = t->now_ns >= job->spares_due_ns, is_short = false;
+    bool may_create = t->now_ns >= job->spares->due_ns, is_short = false;
     for (uint32_t id = 0; id < DL_SPEC_LEARNERS_MAX; id++) {
         is_short = complete_spares(t, id, may_create) || is_short;
     }
     if (is_short) {
-        job->spares_due_ns = may_create ? DL_MAX(job->spares_due_ns, t->now_ns + CREATE_AGAIN_NS) : job->spares_due_ns;
-        op_controller_wake(t->c, job->key, job->spares_due_ns);
+        job->spares->due_ns =
+            may_create ? DL_MAX(job->spares->due_ns, t->now_ns + CREATE_AGAIN_NS) : job->spares->due_ns;
+        op_controller_wake(t->c, job->key, job->spares->due_ns);
     }
 }

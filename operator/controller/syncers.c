@@ -1,91 +1,284 @@
-/* Does for the syncers what their StatefulSet does not: expands their claims, sizes them for the model,
- * and recovers them from nodes that are shut down. */
-#include <inttypes.h>
+/* Shows a job's syncers to operator/reconcile/failover.h and carries out its steps, and replaces those that their StatefulSet leaves stuck (see syncers.h). */
+#include "operator/controller/syncers.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "common/log.h"
+#include "common/clock.h"
+#include "common/hash/hash.h"
 #include "common/mem.h"
-#include "operator/controller/turn.h"
-#include "operator/render/resources.h"
+#include "common/text/time_text.h"
+#include "operator/controller/cache.h"
+#include "operator/controller/deletion.h"
+#include "operator/controller/life.h"
+#include "operator/controller/progress.h"
+#include "operator/controller/request.h"
+#include "operator/controller/resize.h"
+#include "operator/controller/sizing.h"
+#include "operator/kube/map.h"
 
-#define RESIZE_RETRY_NS (60 * OP_SECOND)
 #define OUTDATED_NS (10 * OP_SECOND) /* The watch may show a pod of a new revision before the revision itself. */
+#define WATCH_NS OP_SECOND
+#define AGAIN_NS (2 * OP_SECOND) /* Time for the watch to show what a request has done. */
 
-void op_syncers_on_set(struct op_controller *c, const struct op_object *object)
+/* --- observing --- */
+
+static const struct op_node *find_node(const void *nodes, const char *name)
 {
-    char key[OP_KEY_MAX];
-    struct dl_err err;
-    if (!op_key_write(key, object->namespace, object->name)) {
-        return;
-    }
-    struct op_observed_set *set = op_map_get(&c->sets, key);
-    if (set == NULL) {
-        set = calloc(1, sizeof *set);
-        if (set == NULL || op_map_put(&c->sets, key, set, &err) != DL_OK) {
-            free(set);
-            dl_error("StatefulSet cannot be held name=%s error=\"no memory\"", key);
-            return;
+    return op_map_get(nodes, name);
+}
+
+/* An operator that may not watch nodes has to assume so. */
+static bool has_usable_node(const void *nodes)
+{
+    size_t place = 0;
+    const char *key;
+    void *value;
+    while (op_map_next(nodes, &place, &key, &value)) {
+        if (((const struct op_node *)value)->is_usable) {
+            return true;
         }
     }
-    const struct op_observed_set before = *set;
-    op_observed_set_read(object->json, set);
-    const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(object->json, "metadata");
-    const char *job = dl_json_text(cJSON_GetObjectItemCaseSensitive(metadata, "labels"), OP_LABEL_JOB, "");
-    bool has_changed = before.replicas != set->replicas || before.template_digest != set->template_digest ||
-                       memcmp(before.shards, set->shards, sizeof set->shards) != 0 || before.rolls != set->rolls ||
-                       before.revision != set->revision || before.is_observed != set->is_observed;
-    if (has_changed && op_key_write(key, object->namespace, job)) {
-        op_controller_wake(c, key, 0);
+    return ((const struct op_map *)nodes)->count == 0;
+}
+
+struct sight {
+    struct op_failover_sight seen;
+    const struct op_pod **pods;
+    struct op_claim *claims;
+};
+
+static void sight_release(struct sight *sight)
+{
+    free(sight->pods);
+    free(sight->claims);
+}
+
+/* Returns false for lack of memory, or if the job has no syncers of its own. Release the sight in any case. */
+static bool look(const struct op_controller *c, const struct op_job *job, struct sight *sight)
+{
+    const struct op_bucket *bucket = op_cache_bucket(c, job->uid);
+    const struct op_job_claims *claims = op_map_get(&c->cache->claims, job->key);
+    enum dl_failover_mode mode = job->failover_mode;
+    sight->pods = calloc((bucket != NULL ? bucket->count : 0) + 1, sizeof(const struct op_pod *));
+    sight->claims = calloc((claims != NULL ? claims->count : 0) + 1, sizeof *sight->claims);
+    if (job->guest != NULL || sight->pods == NULL || sight->claims == NULL) {
+        return false;
+    }
+    struct op_failover_sight *seen = &sight->seen;
+    *seen = (struct op_failover_sight){
+        .job = job->name,
+        .shards = job->wanted.shards,
+        .pods = sight->pods,
+        .claims = sight->claims,
+        .knows_claims = c->knows_claims,
+        .set = job->set.observed,
+        .is_set_current = job->set.observed != NULL && job->set.observed->template_digest == job->set.template_digest,
+        .find_node = find_node,
+        .has_usable_node = has_usable_node,
+        .nodes = &c->cache->nodes,
+        .is_enabled = mode == DL_FAILOVER_ALWAYS || (mode == DL_FAILOVER_AUTO && job->life->fails_over_by_default),
+        .is_suspended = job->wanted.suspend,
+        .learner_patience_ns = job->learner_patience_ns,
+        .now_ns = op_loop_now_ns(c->loop),
+        .wall_ns = dl_wall_ns(),
+    };
+    for (; bucket != NULL && seen->pod_count < bucket->count; seen->pod_count++) {
+        sight->pods[seen->pod_count] = &bucket->pods[seen->pod_count]->pod;
+    }
+    for (uint32_t i = 0; claims != NULL && i < claims->count; i++) {
+        const struct op_claim *claim = &claims->items[i]; /* A deleted job of this name may have left some. */
+        if (claim->job_uid[0] == 0 || strcmp(claim->job_uid, job->uid) == 0) {
+            sight->claims[seen->claim_count++] = *claim;
+        }
+    }
+    for (uint32_t i = 0; i < seen->shards; i++) {
+        seen->has_ended[i] = job->progress->shards[i].result != DL_STATUS_RESULT_NONE;
+    }
+    return true;
+}
+
+static struct op_held_pod *find_pod(const struct op_controller *c, const struct op_job *job, const char *uid)
+{
+    const struct op_bucket *bucket = op_cache_bucket(c, job->uid);
+    for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
+        if (strcmp(bucket->pods[i]->pod.uid, uid) == 0) {
+            return bucket->pods[i];
+        }
+    }
+    return NULL;
+}
+
+void op_syncers_on_poll(struct op_controller *c, struct op_job *job, const char *uid, const struct dl_job_status *view,
+                        const struct op_result *result)
+{
+    __attribute__((cleanup(sight_release))) struct sight sight = {0};
+    const struct op_held_pod *held = find_pod(c, job, uid);
+    job->set.observed = NULL; /* It is valid only during a turn. */
+    if (held != NULL && look(c, job, &sight)) {
+        bool is_electing = view == NULL && strstr(result->body, DL_NOTICE_ELECTING) != NULL;
+        op_failover_on_poll(job->failover_core, &sight.seen, &held->pod, view, is_electing);
     }
 }
 
-void op_syncers_on_set_gone(struct op_controller *c, const char *namespace, const char *name)
+void op_syncers_assess_risk(struct turn *t)
 {
-    char key[OP_KEY_MAX];
-    if (op_key_write(key, namespace, name)) {
-        free(op_map_remove(&c->sets, key));
-    }
+    __attribute__((cleanup(sight_release))) struct sight sight = {0};
+    t->risk = look(t->c, t->job, &sight) ? op_failover_observe(t->job->failover_core, &sight.seen) : OP_RISK_NONE;
 }
 
-void op_turn_find_set(struct turn *t)
-{
-    char name[OP_CHILD_NAME_MAX], key[OP_KEY_MAX];
-    op_owned_name(OP_OWNED_SET, t->job->name, t->job->uid, name);
-    const struct op_observed_set *set =
-        op_key_write(key, t->job->namespace, name) ? op_map_get(&t->c->sets, key) : NULL;
-    /* A deleted job of the same name may have left its StatefulSet behind. */
-    t->job->set.observed = set != NULL && strcmp(set->job_uid, t->job->uid) == 0 ? set : NULL;
-}
+/* --- applying --- */
 
-void op_syncers_on_resized(struct op_controller *c, struct op_job *job, const char *claim,
-                           const struct op_result *result)
+static void after_step(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                       const struct op_result *result)
 {
-    struct op_resize *resize = &job->resize;
-    resize->pending--;
-    if (result->rc != DL_OK) {
-        resize->retry_ns = op_loop_now_ns(c->loop) + RESIZE_RETRY_NS;
-    }
-    if (result->rc != DL_OK && result->rc != DL_ENOTFOUND) { /* A missing claim is expanded once it exists. */
-        resize->refused++;
-        op_problem_set(&resize->problem, "VolumeResizeFailed",
-                       "claim %s keeps its size: %.200s (use a storage class with allowVolumeExpansion, or restore "
-                       "spec.syncer.storage.size)",
-                       claim, result->message[0] != 0 ? result->message : result->err.text);
-    } else if (resize->pending == 0 && resize->refused == 0) {
-        resize->problem.reason[0] = 0;
+    /* These three mean that the object has changed meanwhile, which the watch will show. */
+    bool is_outdated = result->rc == DL_EEXISTS || result->rc == DL_ENOTFOUND || result->rc == DL_ECONFLICT;
+    job->syncers->pending--;
+    if (result->rc == DL_OK) {
+        job->syncers->refusal.reason[0] = 0;
+    } else if (!is_outdated) {
+        op_request_problem(result, action->name, &job->syncers->refusal);
+        job->syncers->due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
     }
     op_controller_wake(c, job->key, 0);
 }
 
-/* A lost claim is created again from the immutable claim template, at its first size. It can be expanded once it is
- * bound, which it is when its pod has a node. */
-static void notice_new_claim(struct turn *t, struct op_held_pod *held)
+static enum dl_rc create(struct turn *t, const struct op_failover_step *step, const struct op_ref *ref,
+                         struct op_reply_to to, struct dl_err *err)
 {
-    if (held->pod.kind == OP_SYNCER && held->pod.node[0] != 0 && !held->is_resized) {
-        held->is_resized = true;
-        t->job->resize.generation = t->job->resize.is_needed ? 0 : t->job->resize.generation;
+    DL_AUTO_FREE char *text = NULL;
+    if (!op_sizing_parse(t)) {
+        return dl_err_set(err, DL_EINVAL, "%s", t->job->spec_problem.message);
+    }
+    const struct op_render render = {.spec = t->spec,
+                                     .job_uid = t->job->uid,
+                                     .options = &t->c->options.render,
+                                     .set = &t->job->set,
+                                     .range_violations = t->job->sizing->syncer_violations};
+    enum dl_rc rc = step->type == OP_STEP_CREATE_POD
+                        ? op_render_direct_syncer(&render, step->shard, step->number, &text, err)
+                        : op_render_state_claim(&render, step->shard, step->number, &text, err);
+    return rc == DL_OK ? op_api_create(t->c->client, ref, text, to, err) : rc;
+}
+
+/* Every change names the object's uid, so that a late or repeated request cannot hit its successor. */
+static enum dl_rc change(struct turn *t, const struct op_failover_step *step, const struct op_ref *ref,
+                         struct op_reply_to to, struct dl_err *err)
+{
+    char text[512], until[DL_TIME_TEXT_MAX];
+    if (step->type == OP_STEP_DELETE_CLAIM) {
+        const struct op_delete_options options = {
+            .uid = step->claim->uid, .resource_version = step->claim->resource_version, .grace_seconds = -1};
+        op_job_event(t->c, t->job, false, "ClaimDeleted", ref->name, "claim %s is no longer needed", ref->name);
+        return op_api_delete(t->c->client, ref, &options, to, err);
+    }
+    if (step->type == OP_STEP_KEEP_CLAIM) {
+        dl_time_text(t->wall_ns + OP_KEEP_CLAIM_NS, 0, until);
+        snprintf(text, sizeof text,
+                 "{\"metadata\":{\"uid\":\"%s\",\"annotations\":{\"" OP_ANNOTATION_KEEP_UNTIL "\":\"%s\"}}}",
+                 step->claim->uid, until);
+        op_job_event(t->c, t->job, false, "ClaimKept", ref->name,
+                     "claim %s has the history and checkpoints of an earlier term, and is kept until %s (its "
+                     "annotation " OP_ANNOTATION_KEEP_UNTIL "); mount it in a pod to read them",
+                     ref->name, until);
+    } else {
+        snprintf(text, sizeof text,
+                 "{\"metadata\":{\"uid\":\"%s\",\"ownerReferences\":[{\"apiVersion\":\"" DL_SPEC_API_VERSION
+                 "\",\"kind\":\"" DL_SPEC_KIND "\",\"name\":\"%s\",\"uid\":\"%s\",\"controller\":true}]}}",
+                 step->pod->uid, t->job->name, t->job->uid);
+    }
+    return op_api_merge_patch(t->c->client, ref, text, to, err);
+}
+
+static void request(struct turn *t, const struct op_failover_step *step)
+{
+    struct op_job *job = t->job;
+    char name[OP_CHILD_NAME_MAX];
+    struct dl_err err;
+    bool is_pod = step->type == OP_STEP_CREATE_POD || step->type == OP_STEP_ADOPT_POD;
+    struct op_pending *action = op_request_new(t->c, job, after_step);
+    if (action == NULL) {
+        return;
+    }
+    if (is_pod) {
+        op_pod_name(job->name, &(struct op_pod_id){.kind = OP_SYNCER, .id = step->shard}, name);
+    } else {
+        op_state_claim_name(job->name, step->shard, step->claim != NULL ? step->claim->number : step->number, name);
+    }
+    snprintf(action->name, sizeof action->name, "%s %.88s", is_pod ? "Pod" : "Claim", name);
+    const struct op_ref ref = {
+        .resource = is_pod ? &op_res_pods : &op_res_claims, .namespace = job->namespace, .name = name};
+    const struct op_reply_to to = {.done = op_request_done, .context = action, .id = &action->id};
+    bool is_new = step->type == OP_STEP_CREATE_POD || step->type == OP_STEP_CREATE_CLAIM;
+    job->syncers->pending++;
+    enum dl_rc rc = is_new ? create(t, step, &ref, to, &err) : change(t, step, &ref, to, &err);
+    if (rc != DL_OK) {
+        op_request_done(action,
+                        &(struct op_result){.rc = rc, .body = "", .reason = "", .message = err.text, .err = err});
+    }
+}
+
+static void delete_pod(struct turn *t, const struct op_failover_step *step)
+{
+    struct op_held_pod *held = find_pod(t->c, t->job, step->pod->uid);
+    if (step->type == OP_STEP_FORCE_DELETE_POD && !held->is_forced) {
+        held->deleted_ns = 0;
+        held->is_forced = true;
+    }
+    op_deletion_ask(t->c, t->job, held, false);
+}
+
+static void carry_out(struct turn *t, const struct op_failover_plan *plan)
+{
+    struct op_job_syncers *state = t->job->syncers;
+    const struct op_failover_step *requests[OP_FAILOVER_STEPS_MAX];
+    uint32_t count = 0;
+    uint64_t digest = 0;
+    for (const struct op_failover_step *step = plan->steps; step < plan->steps + plan->step_count; step++) {
+        if (step->type == OP_STEP_TELL) {
+            op_job_event(t->c, t->job, true, step->event.reason, "Failover", "%s", step->event.message);
+        } else if (step->type == OP_STEP_DELETE_POD || step->type == OP_STEP_FORCE_DELETE_POD) {
+            delete_pod(t, step);
+        } else {
+            const uint32_t what[] = {step->type, step->shard, step->claim != NULL ? step->claim->number : step->number};
+            digest = dl_hash64(what, sizeof what, digest);
+            requests[count++] = step;
+        }
+    }
+    if (count == 0) {
+        state->refusal.reason[0] = 0;
+    } else if (state->pending == 0 && (digest != state->sent || t->now_ns >= state->due_ns)) {
+        state->sent = digest;
+        state->due_ns = t->now_ns + AGAIN_NS;
+        for (uint32_t i = 0; i < count; i++) {
+            request(t, requests[i]);
+        }
+    }
+}
+
+void op_syncers_fail_over(struct turn *t)
+{
+    struct op_job *job = t->job;
+    __attribute__((cleanup(sight_release))) struct sight sight = {0};
+    struct op_failover_plan plan;
+    if (!look(t->c, job, &sight)) {
+        return;
+    }
+    sight.seen.phase = t->plan.phase;
+    sight.seen.wants_syncers = t->plan.syncers_wanted > 0;
+    op_failover_plan(job->failover_core, &sight.seen, &plan);
+    op_failover_record(job->failover_core, &sight.seen, &job->set);
+    carry_out(t, &plan);
+    bool is_refused = job->syncers->refusal.reason[0] != 0;
+    t->failover = is_refused ? job->syncers->refusal : plan.problem;
+    t->is_failover_underway = plan.is_underway && !is_refused;
+    if (plan.is_urgent || t->risk != OP_RISK_NONE) {
+        op_progress_hurry(job, t->now_ns + 2 * WATCH_NS); /* Polls do not back off now. */
+        op_controller_wake(t->c, job->key, t->now_ns + WATCH_NS);
+    } else if (plan.next_ns != INT64_MAX) {
+        op_controller_wake(t->c, job->key, t->now_ns + plan.next_ns - t->wall_ns);
     }
 }
 
@@ -94,7 +287,7 @@ static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
 {
     const struct op_observed_set *set = t->job->set.observed;
     /* A failover has its own order of steps, and deleting a pod releases a claim that is being deleted. */
-    struct op_term at = op_failover_term(t->job->failover.core, held->pod.id);
+    struct op_term at = op_failover_term(t->job->failover_core, held->pod.id);
     bool is_on_its_claim = held->pod.claim == at.claim && held->pod.term == at.term;
     if (held->pod.kind != OP_SYNCER || set == NULL || !is_on_its_claim ||
         !op_pod_is_outdated(&held->pod, set->revision)) {
@@ -104,133 +297,20 @@ static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
     if (left_ns > 0) {
         op_controller_wake(t->c, t->job->key, t->now_ns + left_ns);
     } else {
-        op_act_delete_pod(t->c, t->job, held, false);
+        op_deletion_ask(t->c, t->job, held, false);
     }
 }
 
-static void resize_claims(struct turn *t)
+void op_syncers_maintain(struct turn *t)
 {
-    struct op_job *job = t->job;
-    struct op_resize *resize = &job->resize;
-    const struct op_observed_set *set = job->set.observed;
-    if (t->now_ns < resize->retry_ns) {
-        op_controller_wake(t->c, job->key, resize->retry_ns);
+    if (t->job->guest == NULL && op_sizing_update(t, t->job->progress->view.parameters)) {
+        op_resize_check_again(t->job);
     }
-    bool is_due = resize->generation != job->generation || (resize->retry_ns != 0 && t->now_ns >= resize->retry_ns);
-    if (set == NULL || job->guest != NULL || !is_due || resize->pending > 0 || !op_turn_parse(t)) {
-        return;
-    }
-    const char *size = t->spec->syncer.storage_size;
-    bool is_other_class = strcmp(t->spec->syncer.storage_class, set->storage_class) != 0;
-    resize->generation = job->generation;
-    resize->retry_ns = 0;
-    resize->refused = 0;
-    resize->is_needed = is_other_class || op_quantity(size) != op_quantity(set->size);
-    if (!resize->is_needed) {
-        resize->problem.reason[0] = 0;
-        return;
-    }
-    if (is_other_class) {
-        op_problem_set(
-            &resize->problem, "VolumeResizeFailed",
-            "existing claims cannot change their storage class (set spec.syncer.storage.storageClassName back to '%s')",
-            set->storage_class);
-        return;
-    }
-    char claim[OP_CHILD_NAME_MAX];
-    for (uint32_t shard = 0; shard < job->wanted.shards; shard++) {
-        op_state_claim_name(job->name, shard, op_failover_term(job->failover.core, shard).claim, claim);
-        op_act_resize(t->c, job, claim, size);
-    }
-    op_owned_name(OP_OWNED_OUTPUT, job->name, job->uid, claim);
-    op_act_resize(t->c, job, claim, size);
-}
-
-/* A syncer may only move with its volume when its machine is known to be off. A node that is merely unreachable may
- * still run it, and two syncers must never write one state. */
-void op_turn_free_stranded(struct turn *t, struct op_held_pod *held)
-{
-    const struct op_node *node = held->pod.kind == OP_SYNCER ? op_map_get(&t->c->nodes, held->pod.node) : NULL;
-    if (node == NULL || !node->is_shut_down) {
-        return;
-    }
-    if (!held->is_forced) {
-        op_act_event(t->c, t->job, true, "NodeShutdown", "Replace", "%s is replaced because node %s is shut down",
-                     held->name, node->name);
-    }
-    held->is_forced = true;
-    op_act_delete_pod(t->c, t->job, held, true);
-}
-
-bool op_turn_note_stranded(struct turn *t, const struct op_held_pod *held)
-{
-    if (!op_syncer_is_stranded(&held->pod, op_map_get(&t->c->nodes, held->pod.node))) {
-        return false;
-    }
-    op_problem_of_lost_node(held->name, held->pod.node, "", &t->problem);
-    return true;
-}
-
-/* Grows the syncers if the model needs it, and reports if they are still too small. */
-static void size_syncers(struct turn *t)
-{
-    struct op_job *job = t->job;
-    const struct op_autosize_caps *caps = &t->c->options.render.caps;
-    job->parameters = job->view.parameters != 0 ? job->view.parameters : job->parameters;
-    /* The StatefulSet may be newer than the saved state. */
-    uint64_t known = DL_MAX(job->parameters, job->set.observed != NULL ? job->set.observed->sized_for : 0);
-    uint64_t parameters = job->built_in_parameters != 0 ? job->built_in_parameters : known;
-    struct dl_spec *written = NULL;
-    struct dl_err err;
-    if (parameters == job->parameters_checked ||
-        dl_spec_parse_stored(job->manifest, job->manifest_size, "the job", &written, &err) != DL_OK) {
-        return;
-    }
-    if (op_autosize_is_due(&job->sizing, parameters)) {
-        op_autosize_grow(&job->sizing, caps, written, parameters);
-        op_act_event(t->c, job, false, "SyncersSized", "Reconcile", "sizing the syncers for %" PRIu64 " parameters",
-                     parameters);
-        job->syncer_violations = 0; /* They were about the previous requests. */
-        job->resize.generation = 0;
-        dl_spec_free(dl_take(t->spec));
-    }
-    job->set.sized_for = job->sizing.is_enabled ? job->sizing.parameters : 0;
-    if (op_turn_parse(t)) {
-        job->parameters_checked = parameters;
-        op_problem_of_syncer_size(t->spec, parameters, &job->size_problem);
-        op_autosize_problem(&job->sizing, caps, written, &job->size_problem);
-    }
-    dl_spec_free(written);
-}
-
-void op_turn_maintain_syncers(struct turn *t)
-{
-    if (t->job->guest == NULL) {
-        size_syncers(t);
-    }
-    op_turn_fail_over(t);
+    op_syncers_fail_over(t);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
-        notice_new_claim(t, t->bucket->pods[i]);
+        op_resize_notice_pod(t, t->bucket->pods[i]);
         replace_if_outdated(t, t->bucket->pods[i]);
-        op_turn_free_stranded(t, t->bucket->pods[i]);
+        op_deletion_free_stranded(t, t->bucket->pods[i]);
     }
-    resize_claims(t);
-}
-
-void op_turn_find_syncer_problem(struct turn *t)
-{
-    if (t->failover.reason[0] != 0 && !(t->is_failover_underway && t->problem.reason[0] != 0)) {
-        t->problem = t->failover;
-        return;
-    }
-    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
-        const struct op_held_pod *held = t->bucket->pods[i];
-        const struct op_pod *pod = &held->pod;
-        if (t->job->guest != NULL && op_turn_note_stranded(t, held)) { /* A relay has no failover. */
-            return;
-        }
-        if (pod->kind == OP_SYNCER && pod->is_out_of_memory && !pod->is_up && t->job->size_problem.reason[0] != 0) {
-            t->problem = t->job->size_problem;
-        }
-    }
+    op_resize_claims(t);
 }

@@ -1,6 +1,8 @@
 /* Makes the jobs' secrets: each is an HMAC of the job's uid under one key, so that the operator never has to read a
  * secret from the cluster; and with them the tokens of learners and of the operator itself. The key stands in one
  * Secret beside the operator's lease. */
+#include "operator/controller/token.h"
+
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
 #include <openssl/rand.h>
@@ -8,9 +10,9 @@
 #include <string.h>
 
 #include "common/log.h"
-#include "common/mem.h"
-#include "common/text/json.h"
-#include "operator/controller/internal.h"
+#include "operator/controller/cache.h"
+#include "operator/controller/request.h"
+#include "operator/kube/api.h"
 
 #define KEY_AGAIN_NS (2 * OP_SECOND)
 
@@ -18,29 +20,31 @@
  * tokens of a poor one. */
 static bool make_key(struct op_controller *c)
 {
-    if (RAND_bytes(c->key, sizeof c->key) != 1) {
+    if (RAND_bytes(c->key->bytes, sizeof c->key->bytes) != 1) {
         dl_error("token key: the system gave no random numbers; jobs wait until it does");
         return false;
     }
     return true;
 }
 
-static void ask(struct op_controller *c, enum op_action_type type)
+static op_answer_fn after_get, after_create;
+
+static void ask(struct op_controller *c, bool creates)
 {
     struct dl_err err = {.text = "no memory"};
-    struct op_action *action = op_action_new(c, NULL, type);
+    struct op_pending *action = op_request_new(c, NULL, creates ? after_create : after_get);
     struct op_ref ref = {
         .resource = &op_res_secrets, .namespace = c->options.key_namespace, .name = c->options.key_name};
     if (action == NULL) {
         return;
     }
-    struct op_reply_to to = {.done = op_action_done, .context = action, .id = &action->id};
+    struct op_reply_to to = {.done = op_request_done, .context = action, .id = &action->id};
     enum dl_rc rc;
-    if (type == OP_ACTION_KEY) {
+    if (!creates) {
         rc = op_api_get(c->client, &ref, to, &err);
     } else {
         char coded[64], text[512];
-        EVP_EncodeBlock((unsigned char *)coded, c->key, sizeof c->key);
+        EVP_EncodeBlock((unsigned char *)coded, c->key->bytes, sizeof c->key->bytes);
         snprintf(text, sizeof text,
                  "{\"apiVersion\":\"v1\",\"kind\":\"Secret\",\"metadata\":{\"name\":\"%s\",\"namespace\":\"%s\","
                  "\"labels\":{\"app.kubernetes.io/part-of\":\"diloco\"}},\"data\":{\"key\":\"%s\"}}",
@@ -49,10 +53,10 @@ static void ask(struct op_controller *c, enum op_action_type type)
     }
     if (rc != DL_OK) {
         dl_warn("token key error=\"%s\"", err.text);
-        op_action_free(action);
+        op_request_free(action);
         return;
     }
-    c->key_state = OP_KEY_ASKED;
+    c->key->state = OP_KEY_ASKED;
 }
 
 static void wake_all(struct op_controller *c)
@@ -80,63 +84,79 @@ static bool take_key(struct op_controller *c, const char *body, size_t size)
         is_good = EVP_DecodeBlock(plain, (const unsigned char *)coded, (int)length) >= OP_TOKEN_KEY_BYTES;
     }
     if (is_good) {
-        memcpy(c->key, plain, sizeof c->key);
+        memcpy(c->key->bytes, plain, sizeof c->key->bytes);
     }
     cJSON_Delete(tree);
     return is_good;
 }
 
-void op_token_on_answer(struct op_controller *c, enum op_action_type type, const struct op_result *result)
+static void take_answer(struct op_controller *c, bool creates, const struct op_result *result)
 {
-    c->key_state = OP_KEY_UNKNOWN;
-    c->key_due_ns = op_loop_now_ns(c->loop) + KEY_AGAIN_NS;
-    if (type == OP_ACTION_KEY && result->rc == DL_ENOTFOUND) {
+    c->key->state = OP_KEY_UNKNOWN;
+    c->key->due_ns = op_loop_now_ns(c->loop) + KEY_AGAIN_NS;
+    if (!creates && result->rc == DL_ENOTFOUND) {
         if (make_key(c)) {
-            ask(c, OP_ACTION_MAKE_KEY);
+            ask(c, true);
         }
         return;
     }
-    if (type == OP_ACTION_MAKE_KEY && result->rc == DL_EEXISTS) {
-        ask(c, OP_ACTION_KEY); /* Another operator has created it meanwhile: read that one. */
+    if (creates && result->rc == DL_EEXISTS) {
+        ask(c, false); /* Another operator has created it meanwhile: read that one. */
         return;
     }
-    bool is_known = result->rc == DL_OK && (type == OP_ACTION_MAKE_KEY || take_key(c, result->body, result->size));
+    bool is_known = result->rc == DL_OK && (creates || take_key(c, result->body, result->size));
     if (is_known) {
-        c->key_state = OP_KEY_KNOWN;
-        c->key_problem.reason[0] = 0;
+        c->key->state = OP_KEY_KNOWN;
+        c->key->problem.reason[0] = 0;
     } else { /* Jobs wait: a substitute key would lock new learners out of running jobs. */
         op_problem_set(
-            &c->key_problem, "KeyUnavailable",
+            &c->key->problem, "KeyUnavailable",
             "no pod can start without the signing key in Secret %s/%s: %s (the operator needs get and create on it)",
             c->options.key_namespace, c->options.key_name,
             result->rc == DL_OK ? "its entry 'key' must hold 32 bytes" : result->err.text);
-        dl_warn("token key error=\"%s\"", c->key_problem.message);
+        dl_warn("token key error=\"%s\"", c->key->problem.message);
     }
     wake_all(c);
 }
 
+static void after_get(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                      const struct op_result *result)
+{
+    (void)job;
+    (void)action;
+    take_answer(c, false, result);
+}
+
+static void after_create(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                         const struct op_result *result)
+{
+    (void)job;
+    (void)action;
+    take_answer(c, true, result);
+}
+
 void op_token_fetch_key(struct op_controller *c)
 {
-    if (c->key_state == OP_KEY_UNKNOWN && c->options.key_namespace == NULL) {
-        c->key_state = make_key(c) ? OP_KEY_KNOWN : OP_KEY_UNKNOWN;
+    if (c->key->state == OP_KEY_UNKNOWN && c->options.key_namespace == NULL) {
+        c->key->state = make_key(c) ? OP_KEY_KNOWN : OP_KEY_UNKNOWN;
     }
-    if (c->key_state == OP_KEY_UNKNOWN && c->options.key_namespace != NULL &&
-        op_loop_now_ns(c->loop) >= c->key_due_ns) {
-        c->key_due_ns = op_loop_now_ns(c->loop) + KEY_AGAIN_NS;
-        ask(c, OP_ACTION_KEY);
+    if (c->key->state == OP_KEY_UNKNOWN && c->options.key_namespace != NULL &&
+        op_loop_now_ns(c->loop) >= c->key->due_ns) {
+        c->key->due_ns = op_loop_now_ns(c->loop) + KEY_AGAIN_NS;
+        ask(c, false);
     }
 }
 
 bool op_token_of_job(struct op_controller *c, const char *job_uid, char out[OP_TOKEN_TEXT_MAX])
 {
     op_token_fetch_key(c);
-    if (c->key_state != OP_KEY_KNOWN) {
+    if (c->key->state != OP_KEY_KNOWN) {
         return false;
     }
     unsigned char digest[EVP_MAX_MD_SIZE];
     unsigned int size = 0;
-    if (HMAC(EVP_sha256(), c->key, (int)sizeof c->key, (const unsigned char *)job_uid, strlen(job_uid), digest,
-             &size) == NULL ||
+    if (HMAC(EVP_sha256(), c->key->bytes, (int)sizeof c->key->bytes, (const unsigned char *)job_uid, strlen(job_uid),
+             digest, &size) == NULL ||
         size < 32) {
         return false;
     }
@@ -148,27 +168,28 @@ bool op_token_of_job(struct op_controller *c, const char *job_uid, char out[OP_T
 
 void op_token_on_created(struct op_job *job)
 {
-    if (job->key_generation == job->generation) { /* Otherwise pods may still be using the previous secret. */
-        job->key_id[0] = 0;
+    if (job->token->key_generation == job->generation) { /* Otherwise pods may still be using the previous secret. */
+        job->token->key_id[0] = 0;
     }
 }
 
 /* The operator may not read a job's Secret, so the job's status records which key it came from. */
-bool op_token_check_key(struct op_controller *c, struct op_job *job)
+bool op_token_check_key(struct op_controller *c, struct op_job *job, bool *may_be_missing)
 {
     char id[OP_TOKEN_TEXT_MAX];
     if (!op_token_of_job(c, "key id", id)) { /* No job has this uid. */
         return false;
     }
     id[OP_KEY_ID_MAX - 1] = 0;
-    if (job->key_id[0] == 0) {
-        memcpy(job->key_id, id, OP_KEY_ID_MAX);
+    if (job->token->key_id[0] == 0) {
+        memcpy(job->token->key_id, id, OP_KEY_ID_MAX);
     }
-    bool is_other = strcmp(job->key_id, id) != 0;
-    bool resumes = !job->wanted.suspend && op_store_bucket(c, job->uid) == NULL;
-    if (is_other && resumes && job->key_generation != job->generation) {
-        job->key_generation = job->generation; /* The Secret may have been deleted while the job was suspended. */
-        job->owned_done[OP_OWNED_TOKEN] = job->objects_hash = 0;
+    bool is_other = strcmp(job->token->key_id, id) != 0;
+    bool resumes = !job->wanted.suspend && op_cache_bucket(c, job->uid) == NULL;
+    if (is_other && resumes && job->token->key_generation != job->generation) {
+        job->token->key_generation =
+            job->generation; /* The Secret may have been deleted while the job was suspended. */
+        *may_be_missing = true;
     }
     return is_other;
 }
@@ -186,4 +207,9 @@ bool op_token_credential(struct op_controller *c, const char *job_uid, const str
         dl_warn("no token made job_uid=%s error=\"%s\"", job_uid, err.text);
     }
     return rc == DL_OK;
+}
+
+void op_token_restore(struct op_job *job, const cJSON *saved)
+{
+    snprintf(job->token->key_id, sizeof job->token->key_id, "%s", dl_json_text(saved, "keyId", ""));
 }

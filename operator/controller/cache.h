@@ -1,0 +1,67 @@
+/* What the watches show of pods, nodes, StatefulSets, claims and public addresses, as projections. A change wakes the job that it concerns.
+ *
+ * Called by the loop's thread. */
+#ifndef OP_CONTROLLER_CACHE_H
+#define OP_CONTROLLER_CACHE_H
+
+#include "operator/controller/context.h"
+#include "operator/kube/map.h"
+#include "operator/kube/reflector.h"
+
+struct op_bucket;
+
+struct op_held_pod {
+    char *key; /* "namespace/name"; `name` points into it. */
+    const char *name;
+    struct op_bucket *bucket;
+    uint32_t index; /* Its place in the bucket. */
+    struct op_pod pod;
+    int64_t deleted_ns;     /* When its deletion was asked for; 0: it was not. */
+    int64_t token_ns;       /* When its token is next sent to the server; INT64_MAX: it is there, or on its way. */
+    bool is_forced;         /* That deletion does not wait for the kubelet. */
+    bool is_resized;        /* A syncer: its claim was checked against the spec's size. */
+    uint32_t restarts_told; /* Restarts in place that were there when it was last looked at. */
+    bool is_told;           /* An event has said that somebody else takes it away. */
+};
+
+/* The pods of one job. They are found by the job's uid, since they may be seen before the job is. Its spare pods
+ * are in a bucket of their own. */
+struct op_bucket {
+    bool has_spares;
+    char job_uid[OP_POD_UID_MAX];
+    char job_key[OP_KEY_MAX];
+    uint32_t count, capacity;
+    struct op_held_pod **pods;
+};
+
+struct op_job_claims { /* The state claims of a job's name. */
+    uint32_t count, capacity;
+    struct op_claim *items;
+};
+
+struct op_cache {
+    struct op_map pods;              /* By "namespace/name". */
+    struct op_map export_pods;       /* Likewise. They are in no bucket, and free() releases them. */
+    struct op_map buckets, spares;   /* By job uid. */
+    struct op_map nodes;             /* By name. */
+    struct op_map sets;              /* By "namespace/name". */
+    struct op_map claims, addresses; /* By job key. An address is empty while it is pending. */
+    uint64_t capacity_changes;
+};
+
+struct op_bucket *op_cache_bucket(const struct op_controller *c, const char *job_uid);
+/* Writes how a pod ended, with its exit code and its last words. */
+void op_cache_write_end(const struct op_held_pod *held, char *out, size_t size);
+void op_cache_on_pod(struct op_controller *c, const struct op_object *object);
+void op_cache_on_pod_gone(struct op_controller *c, const char *namespace, const char *name);
+void op_cache_on_set(struct op_controller *c, const struct op_object *object);
+void op_cache_on_set_gone(struct op_controller *c, const char *namespace, const char *name);
+/* `service` NULL: it is gone. */
+void op_cache_on_service(struct op_controller *c, const char *namespace, const char *name, const cJSON *service);
+void op_cache_on_node(struct op_controller *c, const struct op_object *object);
+void op_cache_on_node_gone(struct op_controller *c, const char *name);
+void op_cache_on_claim(struct op_controller *c, const struct op_object *object);
+void op_cache_on_claim_gone(struct op_controller *c, const char *namespace, const char *name);
+void op_cache_release(struct op_controller *c);
+
+#endif

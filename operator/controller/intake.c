@@ -1,0 +1,266 @@
+/* Takes in the jobs that the watch shows (see intake.h). */
+#include "operator/controller/intake.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "common/hash/hash.h"
+#include "common/log.h"
+#include "common/mem.h"
+#include "common/spec/model_config.h"
+#include "operator/controller/admission.h"
+#include "operator/controller/export.h"
+#include "operator/controller/expose.h"
+#include "operator/controller/life.h"
+#include "operator/controller/owned.h"
+#include "operator/controller/pods.h"
+#include "operator/controller/progress.h"
+#include "operator/controller/resize.h"
+#include "operator/controller/saved.h"
+#include "operator/controller/sizing.h"
+#include "operator/controller/spares.h"
+#include "operator/controller/status.h"
+#include "operator/controller/syncers.h"
+#include "operator/controller/token.h"
+#include "operator/controller/workers.h"
+#include "operator/kube/slice.h"
+
+struct whole_job { /* One allocation holds a job and the state of its modules. */
+    struct op_job job;
+    struct op_job_life life;
+    struct op_job_sizing sizing;
+    struct op_job_token token;
+    struct op_job_progress progress;
+    struct op_job_resize resize;
+    struct op_job_owned owned;
+    struct op_job_expose expose;
+    struct op_job_admission admission;
+    struct op_job_workers workers;
+    struct op_job_spares spares;
+    struct op_job_pods pods;
+    struct op_job_syncers syncers;
+    struct op_job_export export;
+    struct op_job_status status;
+};
+
+static void job_free(struct op_job *job)
+{
+    op_spares_release(job);
+    op_progress_forget(job);
+    op_planner_free(job->planner);
+    op_failover_free(job->failover_core);
+    op_progress_drop_view(job);
+    if (job->guest != NULL) {
+        op_guest_release(job->guest);
+        free(job->guest);
+    }
+    free(op_life_take_saved(job));
+    free(job->manifest);
+    free(job);
+}
+
+/* Writes the manifest as dl_spec reads it, without what the server has added to the object. */
+static char *make_manifest(const struct op_object *object, size_t *size)
+{
+    struct op_slice whole = {object->text, object->size}, spec = {0};
+    if (!op_slice_member(whole, "spec", &spec)) {
+        return NULL;
+    }
+    struct dl_buf buf;
+    dl_buf_init(&buf, DL_SPEC_BYTES_MAX);
+    dl_buf_printf(&buf,
+                  "{\"apiVersion\":\"" DL_SPEC_API_VERSION "\",\"kind\":\"" DL_SPEC_KIND
+                  "\",\"metadata\":{\"name\":\"%s\",\"namespace\":\"%s\"},\"spec\":",
+                  object->name, object->namespace);
+    dl_buf_append(&buf, spec.text, spec.size);
+    dl_buf_puts(&buf, "}");
+    *size = buf.size;
+    return dl_buf_take(&buf);
+}
+
+/* A digest of everything that a user may edit to fix a crash. A change resets the crash budgets. */
+static uint64_t crash_digest(const struct dl_spec *spec, uint64_t syncer_template_digest)
+{
+    uint64_t digest = syncer_template_digest; /* It includes op_spec_digest. */
+    for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
+        const char *template = spec->learners.pools[i].template_json;
+        digest = template != NULL ? dl_hash64(template, strlen(template), digest) : digest;
+    }
+    return digest;
+}
+
+static void take_spec(const struct op_controller *c, struct op_job *job, const struct dl_spec *spec, bool omits_volume)
+{
+    op_wanted_from_spec(spec, spec->learners.replicas, &job->wanted);
+    job->wanted.syncers_by_set = true;
+    job->wanted.incarnation_base = job->life->incarnation_base;
+    struct op_render render = {.spec = spec, .job_uid = job->uid, .options = &c->options.render};
+    uint64_t template_digest = op_syncer_template_digest(&render);
+    op_sizing_on_spec(job, spec, template_digest, omits_volume);
+    op_syncer_set_on_spec(&job->set, job->generation, template_digest);
+    job->wanted.generation = crash_digest(spec, job->set.template_digest);
+    job->has_evaluator = op_spec_has_evaluator(spec);
+    job->built_in_parameters = job->has_evaluator ? dl_model_parameters(&spec->training.model) : 0;
+    job->wanted.evaluator = job->has_evaluator;
+    job->wanted.evaluator_is_optional = true; /* The weights come from the syncers' volumes. */
+    job->has_gangs = op_spec_has_gangs(spec);
+    for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
+        job->pool_digests[i] = op_pool_digest(&render, i);
+        job->gangs[i].scheduler = spec->learners.pools[i].gang.scheduler;
+    }
+    if (c->options.limits.expect_ns != 0) {
+        job->wanted.limits = c->options.limits;
+    }
+    job->wanted.limits.linger_ns = job->has_evaluator ? 0 : OP_TRAINER_LINGER_NS;
+    job->wanted.limits.retry_ns = OP_CLUSTER_RETRY_NS;
+    job->expose_type = spec->syncer.expose.type;
+    op_expose_on_spec(job);
+    memcpy(job->expose_host, spec->syncer.expose.host, sizeof job->expose_host);
+    job->replicas = spec->learners.replicas;
+    job->learners_min = spec->learners.min;
+    job->budget = (struct op_budget){.tokens = spec->training.token_budget, .rounds = spec->training.round_budget};
+    job->has_bucket = spec->bucket.url[0] != 0 && spec->invitation[0] == 0;
+    job->ttl_seconds = spec->ttl_seconds_after_finished;
+    job->failover_mode = spec->syncer.failover;
+    job->learner_patience_ns = (int64_t)(spec->sync.join_timeout_seconds * 1e9);
+}
+
+static void read_spec(const struct op_controller *c, struct op_job *job, const struct op_object *object)
+{
+    struct dl_spec *spec = NULL;
+    struct dl_err err = {.text = "it has no spec"};
+    free(job->manifest);
+    job->manifest = make_manifest(object, &job->manifest_size);
+    job->manifest_hash = job->manifest != NULL ? dl_hash64(job->manifest, job->manifest_size, 0) : 0;
+    const cJSON *learners = dl_json_member(dl_json_member(object->json, "spec"), "learners");
+    job->has_replicas = dl_json_member(learners, "replicas") != NULL;
+    op_owned_on_spec(job);
+    op_life_on_spec(job);
+    job->spec_problem.reason[0] = 0;
+    if (job->manifest == NULL ||
+        dl_spec_parse_stored(job->manifest, job->manifest_size, "the job", &spec, &err) != DL_OK) {
+        op_problem_set(&job->spec_problem, "InvalidSpec", "%s", err.text);
+        dl_warn("job refused job=%s error=\"%s\"", job->key, err.text);
+        return;
+    }
+    if (spec->invitation[0] != 0 && job->guest == NULL) {
+        job->guest = calloc(1, sizeof *job->guest);
+        op_life_choose_incarnations(job);
+        if (job->guest == NULL) {
+            op_problem_set(&job->spec_problem, "InvalidSpec", "no memory for the job's invitation");
+        }
+    }
+    const cJSON *storage = dl_json_member(dl_json_member(dl_json_member(object->json, "spec"), "syncer"), "storage");
+    take_spec(c, job, spec, dl_json_member(storage, "size") == NULL);
+    dl_spec_free(spec);
+}
+
+/* Makes a job that is over run again from its volumes. */
+void op_intake_reopen(struct op_job *job)
+{
+    op_planner_free(dl_take(job->planner));
+    op_progress_reset(job);
+    op_pods_restore_last_words(job, NULL);
+    op_export_forget(job);
+    op_life_reopen(job);
+    job->pod_problem.reason[0] = 0;
+    job->wanted.incarnation_base = job->life->incarnation_base;
+}
+
+static struct op_job *job_new(struct op_controller *c, const struct op_object *object, const char *key)
+{
+    struct dl_err err;
+    struct whole_job *whole = calloc(1, sizeof *whole);
+    struct op_failover *failover = op_failover_new();
+    if (whole == NULL || failover == NULL || op_map_put(&c->jobs, key, &whole->job, &err) != DL_OK) {
+        op_failover_free(failover);
+        free(whole);
+        dl_error("job cannot be held job=%s error=\"no memory\"", key);
+        return NULL;
+    }
+    struct op_job *job = &whole->job;
+    *job = (struct op_job){.failover_core = failover,
+                           .life = &whole->life,
+                           .sizing = &whole->sizing,
+                           .token = &whole->token,
+                           .progress = &whole->progress,
+                           .resize = &whole->resize,
+                           .owned = &whole->owned,
+                           .expose = &whole->expose,
+                           .admission = &whole->admission,
+                           .workers = &whole->workers,
+                           .spares = &whole->spares,
+                           .pods = &whole->pods,
+                           .syncers = &whole->syncers,
+                           .export = &whole->export,
+                           .status = &whole->status};
+    snprintf(job->key, sizeof job->key, "%s", key);
+    snprintf(job->namespace, sizeof job->namespace, "%s", object->namespace);
+    snprintf(job->name, sizeof job->name, "%s", object->name);
+    snprintf(job->uid, sizeof job->uid, "%s", object->uid);
+    const cJSON *status = dl_json_member(object->json, "status");
+    job->set.reported_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
+    op_life_read(job, object->json);
+    op_progress_init(job, status);
+    op_owned_init(job);
+    op_status_init(job, status);
+    return job;
+}
+
+void op_intake_on_job(struct op_controller *c, const struct op_object *object)
+{
+    char key[OP_KEY_MAX];
+    if (!op_key_write(key, object->namespace, object->name)) {
+        return;
+    }
+    struct op_job *job = op_job_find(c, key);
+    if (job != NULL && strcmp(job->uid, object->uid) != 0) { /* Another job has taken the name. */
+        op_map_remove(&c->jobs, key);
+        job_free(job);
+        job = NULL;
+    }
+    const cJSON *metadata = dl_json_member(object->json, "metadata");
+    int64_t generation = (int64_t)dl_json_u64(metadata, "generation", 0);
+    bool is_leaving = dl_json_member(metadata, "deletionTimestamp") != NULL;
+    bool is_new = job == NULL;
+    if (is_new) {
+        job = job_new(c, object, key);
+        if (job == NULL) {
+            return;
+        }
+    }
+    if (!is_new && job->generation == generation && job->is_leaving == is_leaving) {
+        return; /* The spec is the same: most likely this is our own write of the status. */
+    }
+    if (is_new || job->generation != generation) {
+        job->generation = generation;
+        read_spec(c, job, object);
+    }
+    if (is_new) {
+        op_saved_load_lasting(c, job);
+    }
+    job->is_leaving = is_leaving;
+    op_controller_wake(c, key, 0);
+}
+
+void op_intake_on_job_gone(struct op_controller *c, const char *namespace, const char *name)
+{
+    char key[OP_KEY_MAX];
+    struct op_job *job = op_key_write(key, namespace, name) ? op_map_remove(&c->jobs, key) : NULL;
+    if (job != NULL) {
+        dl_info("job gone job=%s", key);
+        job_free(job);
+    }
+}
+
+void op_intake_release(struct op_controller *c)
+{
+    size_t place = 0;
+    const char *key;
+    void *value;
+    while (op_map_next(&c->jobs, &place, &key, &value)) {
+        job_free(value);
+    }
+    op_map_release(&c->jobs);
+}

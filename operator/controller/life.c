@@ -1,0 +1,182 @@
+/* Where a job is in its life (see life.h). */
+#include "operator/controller/life.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "common/clock.h"
+#include "common/mem.h"
+#include "common/text/time_text.h"
+#include "operator/controller/request.h"
+#include "operator/kube/api.h"
+
+/* Returns a number above every incarnation that an earlier process may have given, whose pods may be gone. A learner
+ * gets less than one incarnation a second, so the seconds of the job's life are above all of them. */
+static uint64_t incarnation_base(const struct op_job *job)
+{
+    if (job->guest != NULL) { /* The home also remembers earlier jobs that used this invitation. */
+        return (uint64_t)(dl_wall_ns() / OP_SECOND);
+    }
+    int64_t created_ns = job->life->created_ns;
+    return job->life->has_phase && created_ns != 0
+               ? (uint64_t)DL_MAX((dl_wall_ns() - created_ns) / OP_SECOND, INT64_C(0))
+               : 0;
+}
+
+static bool phase_read(const char *name, enum op_job_phase *out)
+{
+    for (int i = 0; i < DL_JOB_PHASE_COUNT; i++) {
+        if (strcmp(name, op_job_phase_name((enum op_job_phase)i)) == 0) {
+            *out = (enum op_job_phase)i;
+            return true;
+        }
+    }
+    return false;
+}
+
+void op_life_choose_incarnations(struct op_job *job)
+{
+    job->life->incarnation_base = incarnation_base(job);
+}
+
+void op_life_read(struct op_job *job, const cJSON *object)
+{
+    struct op_job_life *life = job->life;
+    const cJSON *status = dl_json_member(object, "status");
+    const char *saved = dl_json_text(status, "controllerState", NULL);
+    life->created_ns = dl_time_or_zero(dl_json_text(dl_json_member(object, "metadata"), "creationTimestamp", ""));
+    life->started_ns = dl_time_or_zero(dl_json_text(status, "startTime", ""));
+    life->completed_ns = dl_time_or_zero(dl_json_text(status, "completionTime", ""));
+    life->has_phase = phase_read(dl_json_text(status, "phase", ""), &life->phase);
+    life->is_settled = life->has_phase && life->completed_ns != 0 && op_job_is_over(life->phase);
+    life->reported_rounds = dl_json_u64(dl_json_member(status, "syncer"), "round", 0);
+    life->ended_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
+    life->told_generation = life->has_phase && life->phase == OP_JOB_RUNNING ? life->ended_generation : 0;
+    life->saved_state = saved != NULL ? strdup(saved) : NULL;
+    op_life_choose_incarnations(job);
+}
+
+void op_life_restore(struct op_job *job, const cJSON *saved)
+{
+    job->life->trained_budget = (struct op_budget){.tokens = dl_json_u64(saved, "tokenBudget", job->budget.tokens),
+                                                   .rounds = dl_json_u64(saved, "roundBudget", job->budget.rounds)};
+    job->life->fails_over_by_default = dl_json_bool(saved, "failoverByDefault", !job->life->has_phase);
+}
+
+char *op_life_take_saved(struct op_job *job)
+{
+    return dl_take(job->life->saved_state);
+}
+
+void op_life_on_spec(struct op_job *job)
+{
+    job->life->problem.reason[0] = 0;
+}
+
+void op_life_start(struct op_job *job, int64_t wall_ns)
+{
+    if (!job->wanted.suspend && job->life->started_ns == 0) {
+        job->life->started_ns = wall_ns;
+    }
+}
+
+void op_life_on_training(struct op_job *job)
+{
+    job->life->trained_budget = job->budget;
+}
+
+void op_life_on_phase(struct op_job *job, enum op_job_phase phase, int64_t wall_ns)
+{
+    if (phase == OP_JOB_SUSPENDED && job->wanted.suspend) {
+        job->life->started_ns = 0; /* A resumed job has a new start time. */
+    }
+    if (op_job_is_over(phase) && job->life->completed_ns == 0) {
+        job->life->completed_ns = wall_ns;
+        job->life->ended_generation = job->generation;
+    }
+}
+
+void op_life_on_written(struct op_job *job, enum op_job_phase phase)
+{
+    job->life->phase = phase;
+    job->life->has_phase = true;
+    job->life->is_settled = op_job_is_over(phase);
+}
+
+void op_life_reopen(struct op_job *job)
+{
+    job->life->is_settled = false;
+    job->life->completed_ns = 0;
+    job->life->started_ns = job->life->phase == OP_JOB_FAILED ? job->life->started_ns : 0;
+    op_life_on_training(job);
+    op_life_choose_incarnations(job);
+}
+
+static bool is_raised(uint64_t before, uint64_t now)
+{
+    return before != 0 && (now == 0 || now > before);
+}
+
+bool op_life_is_continued(const struct op_job *job)
+{
+    bool is_edited = job->generation > job->life->ended_generation;
+    if (job->life->phase == OP_JOB_FAILED) {
+        return is_edited;
+    }
+    bool has_more = is_raised(job->life->trained_budget.tokens, job->budget.tokens) ||
+                    is_raised(job->life->trained_budget.rounds, job->budget.rounds);
+    bool is_wanted = job->life->phase == OP_JOB_STOPPED ? is_edited && (has_more || job->wanted.suspend) : has_more;
+    return is_wanted && job->guest == NULL && job->spec_problem.reason[0] == 0;
+}
+
+static void after_fill(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                       const struct op_result *result)
+{
+    (void)action;
+    job->life->is_filling = result->rc == DL_OK; /* Until the watch shows the new spec. */
+    job->life->problem.reason[0] = 0;
+    if (result->rc != DL_OK && result->rc != DL_ENOTFOUND) {
+        op_request_problem(result, "spec.learners.replicas", &job->life->problem);
+        op_controller_wake(c, job->key, op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS);
+    }
+}
+
+void op_life_fill_replicas(struct op_controller *c, struct op_job *job)
+{
+    char text[192];
+    struct dl_err err = {.text = "no memory"};
+    struct op_pending *action = op_request_new(c, job, after_fill);
+    if (action == NULL) {
+        return;
+    }
+    job->life->is_filling = true;
+    snprintf(text, sizeof text, "{\"metadata\":{\"uid\":\"%s\"},\"spec\":{\"learners\":{\"replicas\":%u}}}", job->uid,
+             job->replicas);
+    struct op_ref ref = {.resource = &op_res_jobs, .namespace = job->namespace, .name = job->name};
+    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+}
+
+static void after_end(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                      const struct op_result *result)
+{
+    (void)action;
+    if (result->rc != DL_OK && result->rc != DL_ENOTFOUND) {
+        job->life->is_deleting = false;
+        op_controller_wake(c, job->key, op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS);
+    }
+}
+
+void op_life_delete_job(struct op_controller *c, struct op_job *job)
+{
+    struct dl_err err = {.text = "no memory"};
+    struct op_pending *action = op_request_new(c, job, after_end);
+    if (action == NULL) {
+        return;
+    }
+    job->life->is_deleting = true;
+    op_job_event(c, job, false, "Expired", "Delete", "deleted %" PRId64 " s after its end", job->ttl_seconds);
+    struct op_ref ref = {.resource = &op_res_jobs, .namespace = job->namespace, .name = job->name};
+    struct op_delete_options options = {.uid = job->uid, .grace_seconds = -1, .propagation = "Background"};
+    op_request_settle(action, op_api_delete(c->client, &ref, &options, op_request_reply_to(action), &err), &err);
+}

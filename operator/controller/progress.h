@@ -1,0 +1,65 @@
+/* Asks a job's syncers for their status, and sends them orders.
+ *
+ * Called by the loop's thread. */
+#ifndef OP_CONTROLLER_PROGRESS_H
+#define OP_CONTROLLER_PROGRESS_H
+
+#include "operator/controller/cache.h"
+#include "operator/controller/context.h"
+#include "operator/controller/job.h"
+#include "operator/controller/turn.h"
+#include "operator/kube/api.h"
+
+#define OP_HEARD_NS INT64_C(30000000000) /* What the syncers said is believed for so long. */
+#define OP_SILENT_POLLS 4 /* So many polls of ready syncers fail, in some 30 s, before that is a problem. */
+
+struct op_shard { /* One syncer, as it was last heard. */
+    int result;   /* enum dl_stop_result; once known it stays. */
+    bool is_finishing;
+    uint64_t final_round;        /* From its termination message; 0: unknown. */
+    enum dl_final_upload upload; /* For a job with a bucket; DL_FINAL_UPLOAD_NONE: not heard yet. */
+};
+
+/* Gets each answer to a poll. `view` NULL: the pod of this uid gave no status. */
+typedef void op_shard_fn(struct op_controller *c, struct op_job *job, const char *uid, const struct dl_job_status *view,
+                         const struct op_result *result);
+
+struct op_job_progress {
+    struct op_shard shards[DL_SPEC_SHARDS_MAX];
+    struct op_poll *poll; /* NULL: no request is under way. */
+    uint32_t poll_shards; /* Number of shards that `poll` asks. */
+    uint64_t poll_number;
+    op_shard_fn *on_shard;
+    int64_t poll_due_ns, heard_ns;
+    uint32_t poll_failures; /* Polls in a row that no shard answered. */
+    char poll_error[200];   /* Why the last of them failed. */
+    struct dl_job_status view;
+    int64_t order_due_ns;     /* When the syncers are next told to end the job. */
+    bool has_trained;         /* A round has been merged, so the volumes hold something worth keeping. */
+    bool has_volumes;         /* A syncer was scheduled, so its storage class can provide volumes. */
+    bool has_started_syncers; /* So rounds may have been merged without the operator seeing them. */
+};
+
+void op_progress_forget(struct op_job *job);
+void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_ns, op_shard_fn *on_shard);
+/* Reads the result of the job: from the termination message of syncers that have ended, from the
+ * status of the others. */
+void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_t now_ns, struct op_progress *out);
+/* Whether what the syncers last said is still believed. */
+bool op_progress_is_heard(const struct turn *t);
+/* Notes what the syncers' pods and their last status prove. */
+void op_progress_observe(const struct turn *t);
+/* Polls by then at the latest, whatever the backoff. */
+void op_progress_hurry(struct op_job *job, int64_t due_ns);
+/* Frees the last status of a job that is over. */
+void op_progress_drop_view(struct op_job *job);
+/* Forgets the syncers' results, for a job that goes on. */
+void op_progress_reset(struct op_job *job);
+/* Call for a new job, after op_life_read. */
+void op_progress_init(struct op_job *job, const cJSON *status);
+void op_progress_restore(struct op_job *job, const cJSON *saved);
+/* Tells all syncers to end the job: "stop" or "finish". */
+void op_progress_order(struct op_controller *c, struct op_job *job, const char *name, int64_t now_ns);
+void op_progress_release(struct op_controller *c);
+
+#endif

@@ -1,0 +1,270 @@
+/* One reconcile pass over one job (see reconcile.h). */
+#include "operator/controller/reconcile.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "common/clock.h"
+#include "common/mem.h"
+#include "operator/controller/admission.h"
+#include "operator/controller/cache.h"
+#include "operator/controller/deletion.h"
+#include "operator/controller/export.h"
+#include "operator/controller/expose.h"
+#include "operator/controller/intake.h"
+#include "operator/controller/job.h"
+#include "operator/controller/life.h"
+#include "operator/controller/owned.h"
+#include "operator/controller/pods.h"
+#include "operator/controller/progress.h"
+#include "operator/controller/saved.h"
+#include "operator/controller/spares.h"
+#include "operator/controller/status.h"
+#include "operator/controller/syncers.h"
+#include "operator/controller/token.h"
+#include "operator/controller/turn.h"
+
+#define SYNCERS_FIRST_NS                                                                                               \
+    (2 * OP_SECOND) /* Learners' pods wait this long at most for the StatefulSet to create the syncers'. */
+
+/* --- what is there --- */
+
+static void find_set(struct turn *t)
+{
+    char name[OP_CHILD_NAME_MAX], key[OP_KEY_MAX];
+    op_owned_name(OP_OWNED_SET, t->job->name, t->job->uid, name);
+    const struct op_observed_set *set =
+        op_key_write(key, t->job->namespace, name) ? op_map_get(&t->c->cache->sets, key) : NULL;
+    /* A deleted job of the same name may have left its StatefulSet behind. */
+    t->job->set.observed = set != NULL && strcmp(set->job_uid, t->job->uid) == 0 ? set : NULL;
+}
+
+static const struct dl_learner_status *learner_of(const struct op_job *job, const struct op_pod *pod)
+{
+    uint32_t id = pod->id + (job->guest != NULL ? job->guest->first_learner : 0);
+    for (uint32_t i = 0; i < job->progress->view.learner_count && pod->kind == OP_LEARNER; i++) {
+        if (job->progress->view.learners[i].learner == id &&
+            strcmp(job->progress->view.learners[i].uid, pod->uid) == 0) {
+            return &job->progress->view.learners[i];
+        }
+    }
+    return NULL;
+}
+
+static void observe(const struct turn *t, struct op_instance *instances)
+{
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_pod *pod = &t->bucket->pods[i]->pod;
+        struct op_pod_context context = {
+            .node = pod->node[0] != 0 ? op_map_get(&t->c->cache->nodes, pod->node) : NULL,
+            .learner = learner_of(t->job, pod),
+            .syncers_heard = op_progress_is_heard(t),
+            .pool = op_wanted_pool_index(&t->job->wanted, pod->pool),
+        };
+        context.template_digest = t->job->pool_digests[context.pool];
+        op_pod_instance(pod, &context, &instances[i]);
+        if (pod->kind == OP_SYNCER && pod->claim != op_failover_term(t->job->failover_core, pod->id).fallback) {
+            instances[i].restarts = 0; /* A replacement that finds no weights must not fail the job. */
+        }
+        if (t->job->guest != NULL && t->bucket->pods[i]->deleted_ns == 0) {
+            op_guest_observe(t->job->guest, pod, instances[i].connected);
+        }
+    }
+}
+
+/* The relay may have missed the home's result. */
+static void find_guest_end(const struct turn *t, struct op_progress *progress)
+{
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        (void)op_guest_take_result(t->bucket->pods[i]->pod.last_word, progress);
+    }
+    op_guest_infer_end(t->job->guest, progress);
+}
+
+/* --- a job that is over --- */
+
+/* Deleting a job deletes its volumes, and a Failed job has not exported from them yet. */
+static void expire_failed(struct turn *t)
+{
+    struct op_job *job = t->job;
+    if (job->spec_problem.reason[0] != 0) {
+        return;
+    }
+    if (op_export_advance(t)) {
+        op_life_delete_job(t->c, job);
+        return;
+    }
+    op_owned_keep(t);
+    op_status_tell_problem(t);
+}
+
+static void clean_up(struct turn *t)
+{
+    struct op_job *job = t->job;
+    op_planner_free(job->planner); /* A job that is over needs no plan any more. */
+    job->planner = NULL;
+    op_progress_drop_view(job);
+    t->plan.phase = job->life->phase;
+    op_syncers_assess_risk(t);
+    op_syncers_fail_over(t); /* Kept claims still expire. */
+    op_spares_keep(t);
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        if (t->bucket->pods[i]->pod.kind != OP_SYNCER) {
+            op_deletion_ask(t->c, job, t->bucket->pods[i], false);
+        }
+    }
+    bool expires = job->ttl_seconds >= 0 && !job->life->is_deleting;
+    int64_t left_ns = job->life->completed_ns + job->ttl_seconds * OP_SECOND - t->wall_ns;
+    if (expires && left_ns <= 0 && job->life->phase == OP_JOB_FAILED && job->progress->has_started_syncers &&
+        job->guest == NULL) {
+        expire_failed(t);
+        return;
+    }
+    op_export_remove(t);
+    if (!expires) {
+        return;
+    }
+    if (left_ns <= 0) {
+        op_life_delete_job(t->c, job);
+    } else {
+        op_controller_wake(t->c, job->key, t->now_ns + left_ns);
+    }
+}
+
+/* --- the turn --- */
+
+/* Whether learners' pods have to wait for the syncers'. Where a quota has room for a few pods only, learners without a
+ * syncer are of no use. The wait is short, since the server's answer to a learner's pod also tells what keeps the
+ * syncers' from being created. */
+static bool waits_for_set(const struct turn *t)
+{
+    int64_t until_ns = t->job->owned->applied_ns + SYNCERS_FIRST_NS;
+    bool waits = op_turn_count_syncers(t) < t->job->wanted.shards && t->now_ns < until_ns;
+    if (waits) {
+        op_controller_wake(t->c, t->job->key, until_ns);
+    }
+    return waits;
+}
+
+static bool plan(struct turn *t)
+{
+    struct op_job *job = t->job;
+    struct dl_err err;
+    struct op_progress progress;
+    if (job->planner == NULL && op_planner_new(&job->planner, &err) != DL_OK) {
+        return false;
+    }
+    op_saved_load(job);
+    uint32_t count = t->bucket != NULL ? t->bucket->count : 0;
+    DL_AUTO_FREE struct op_instance *instances = calloc(count + 1, sizeof *instances);
+    if (instances == NULL) {
+        return false;
+    }
+    op_life_start(job, t->wall_ns);
+    job->wanted.started_ns = job->life->started_ns;
+    job->wanted.capacity_changes = t->c->cache->capacity_changes;
+    /* Learners need the token and the spec. Their syncers' addresses are DNS names, known before
+     * anybody listens there. */
+    bool may_lack_secret = false;
+    t->has_other_key = job->guest == NULL && op_token_check_key(t->c, job, &may_lack_secret);
+    if (may_lack_secret) {
+        op_owned_renew_token(job);
+    }
+    bool has_token = job->guest != NULL || (job->owned->done[OP_OWNED_TOKEN] != 0 && !t->has_other_key);
+    bool lacks_syncers = op_turn_count_syncers(t) < job->wanted.shards;
+    job->wanted.endpoints_known = has_token && job->owned->done[OP_OWNED_SPEC] != 0 && !waits_for_set(t) &&
+                                  !(lacks_syncers && job->admission->holds_starts);
+    t->wanted = job->wanted;
+    t->wanted.endpoints_known = job->wanted.endpoints_known && !op_spares_are_leaving(t);
+    t->wanted.needs_quota = lacks_syncers && job->admission->needs_quota;
+    t->wanted.evaluator = job->wanted.evaluator && job->owned->done[OP_OWNED_OUTPUT] != 0; /* It mounts that claim. */
+    if (job->guest != NULL) {
+        op_guest_restrict(job->guest, &t->wanted);
+    } else if (op_progress_is_heard(t)) {
+        t->wanted.remote_learners = job->progress->view.remote;
+    }
+    op_syncers_assess_risk(t);
+    t->wanted.holds_learners = t->risk != OP_RISK_NONE;
+    op_progress_observe(t);
+    observe(t, instances);
+    count = op_instances_join(instances, count, t->wall_ns);
+    op_spares_add_room(t, instances, count);
+    op_pods_note_last_words(t);
+    op_progress_read(job, t->bucket, t->now_ns, &progress);
+    if (job->guest != NULL) {
+        find_guest_end(t, &progress);
+    }
+    op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
+    if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !op_job_is_over(t->plan.phase)) {
+        op_life_on_training(job);
+    }
+    return true;
+}
+
+static void turn_of_job(struct turn *t)
+{
+    struct op_job *job = t->job;
+    if (job->is_leaving) {
+        return;
+    }
+    find_set(t);
+    if (job->life->is_settled && !job->life->is_deleting && op_life_is_continued(job)) {
+        op_job_event(t->c, job, false, "Resumed", "Reconcile", "the spec changed, so the job resumes from its state");
+        op_intake_reopen(job);
+    }
+    if (job->life->is_settled) {
+        clean_up(t);
+        return;
+    }
+    if (job->spec_problem.reason[0] != 0) {
+        t->wanted = job->wanted;
+        t->plan =
+            (struct op_plan){.phase = job->life->has_phase ? job->life->phase : OP_JOB_PENDING, .next_ns = INT64_MAX};
+        snprintf(t->plan.message, sizeof t->plan.message, "%.*s", OP_PLAN_TEXT_MAX - 1, job->spec_problem.message);
+        op_status_say(t);
+        return;
+    }
+    if (!job->has_replicas && !job->life->is_filling) {
+        op_life_fill_replicas(t->c, job);
+    }
+    op_progress_poll(t->c, job, t->now_ns, op_syncers_on_poll);
+    if (!plan(t)) {
+        op_controller_wake(t->c, job->key, t->now_ns + OP_SECOND);
+        return;
+    }
+    op_token_fetch_key(t->c);
+    if (t->c->key->state == OP_KEY_UNKNOWN) {
+        op_controller_wake(t->c, job->key, DL_MAX(t->c->key->due_ns, t->now_ns + OP_SECOND));
+    }
+    op_progress_observe(t); /* Again, since a syncer's last words may have brought its rounds. */
+    op_export_before_end(t);
+    op_syncers_maintain(t);
+    op_owned_keep(t);
+    op_admission_check(t, op_turn_count_syncers(t));
+    op_expose_check_route(t);
+    op_pods_carry_out(t);
+    op_spares_keep(t);
+    op_status_say(t);
+    op_status_tell_advice(t);
+    if (t->plan.next_ns != INT64_MAX) {
+        op_controller_wake(t->c, job->key, t->now_ns + DL_MAX(t->plan.next_ns - t->wall_ns, INT64_C(0)));
+    }
+    if (t->plan.syncers_ready > 0 && !op_job_is_over(t->plan.phase)) {
+        op_controller_wake(t->c, job->key, DL_MAX(job->progress->poll_due_ns, t->now_ns + OP_SETTLE_NS));
+    }
+}
+
+void op_reconcile(struct op_controller *c, const char *job_key)
+{
+    struct turn t = {.c = c, .job = op_job_find(c, job_key)};
+    if (t.job == NULL) {
+        return;
+    }
+    t.bucket = op_cache_bucket(c, t.job->uid);
+    t.spares = op_map_get(&c->cache->spares, t.job->uid);
+    t.now_ns = op_loop_now_ns(c->loop);
+    t.wall_ns = dl_wall_ns();
+    turn_of_job(&t);
+    dl_spec_free(t.spec);
+}

@@ -1,0 +1,100 @@
+/* Expands a job's claims to spec.syncer.storage.size, which their StatefulSet does not do (see resize.h). */
+#include "operator/controller/resize.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "operator/controller/context.h"
+#include "operator/controller/request.h"
+#include "operator/controller/sizing.h"
+#include "operator/kube/api.h"
+#include "operator/reconcile/quantity.h"
+
+#define RESIZE_RETRY_NS (60 * OP_SECOND)
+
+static void after_resize(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                         const struct op_result *result)
+{
+    struct op_job_resize *resize = job->resize;
+    resize->pending--;
+    if (result->rc != DL_OK) {
+        resize->retry_ns = op_loop_now_ns(c->loop) + RESIZE_RETRY_NS;
+    }
+    if (result->rc != DL_OK && result->rc != DL_ENOTFOUND) { /* A missing claim is expanded once it exists. */
+        resize->refused++;
+        op_problem_set(&resize->problem, "VolumeResizeFailed",
+                       "claim %s keeps its size: %.200s (use a storage class with allowVolumeExpansion, or restore "
+                       "spec.syncer.storage.size)",
+                       action->name, result->message[0] != 0 ? result->message : result->err.text);
+    } else if (resize->pending == 0 && resize->refused == 0) {
+        resize->problem.reason[0] = 0;
+    }
+    op_controller_wake(c, job->key, 0);
+}
+
+static void expand(struct op_controller *c, struct op_job *job, const char *claim, const char *size)
+{
+    char text[128];
+    struct dl_err err;
+    struct op_pending *action = op_request_new(c, job, after_resize);
+    if (action == NULL) {
+        job->resize->generation = 0; /* The next turn tries again. */
+        return;
+    }
+    job->resize->pending++;
+    snprintf(action->name, sizeof action->name, "%s", claim);
+    snprintf(text, sizeof text, "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"%s\"}}}}", size);
+    struct op_ref ref = {.resource = &op_res_claims, .namespace = job->namespace, .name = action->name};
+    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+}
+
+void op_resize_check_again(struct op_job *job)
+{
+    job->resize->generation = 0;
+}
+
+void op_resize_notice_pod(struct turn *t, struct op_held_pod *held)
+{
+    if (held->pod.kind == OP_SYNCER && held->pod.node[0] != 0 && !held->is_resized) {
+        held->is_resized = true;
+        t->job->resize->generation = t->job->resize->is_needed ? 0 : t->job->resize->generation;
+    }
+}
+
+void op_resize_claims(struct turn *t)
+{
+    struct op_job *job = t->job;
+    struct op_job_resize *resize = job->resize;
+    const struct op_observed_set *set = job->set.observed;
+    if (t->now_ns < resize->retry_ns) {
+        op_controller_wake(t->c, job->key, resize->retry_ns);
+    }
+    bool is_due = resize->generation != job->generation || (resize->retry_ns != 0 && t->now_ns >= resize->retry_ns);
+    if (set == NULL || job->guest != NULL || !is_due || resize->pending > 0 || !op_sizing_parse(t)) {
+        return;
+    }
+    const char *size = t->spec->syncer.storage_size;
+    bool is_other_class = strcmp(t->spec->syncer.storage_class, set->storage_class) != 0;
+    resize->generation = job->generation;
+    resize->retry_ns = 0;
+    resize->refused = 0;
+    resize->is_needed = is_other_class || op_quantity(size) != op_quantity(set->size);
+    if (!resize->is_needed) {
+        resize->problem.reason[0] = 0;
+        return;
+    }
+    if (is_other_class) {
+        op_problem_set(
+            &resize->problem, "VolumeResizeFailed",
+            "existing claims cannot change their storage class (set spec.syncer.storage.storageClassName back to '%s')",
+            set->storage_class);
+        return;
+    }
+    char claim[OP_CHILD_NAME_MAX];
+    for (uint32_t shard = 0; shard < job->wanted.shards; shard++) {
+        op_state_claim_name(job->name, shard, op_failover_term(job->failover_core, shard).claim, claim);
+        expand(t->c, job, claim, size);
+    }
+    op_owned_name(OP_OWNED_OUTPUT, job->name, job->uid, claim);
+    expand(t->c, job, claim, size);
+}

@@ -1,0 +1,93 @@
+/* The syncers' resources (see sizing.h). */
+#include "operator/controller/sizing.h"
+
+#include <inttypes.h>
+
+#include "common/mem.h"
+#include "operator/controller/life.h"
+#include "operator/reconcile/admission.h"
+#include "operator/render/resources.h"
+
+bool op_sizing_parse(struct turn *t)
+{
+    struct dl_err err;
+    if (t->spec != NULL) {
+        return true;
+    }
+    if (dl_spec_parse_stored(t->job->manifest, t->job->manifest_size, "the job", &t->spec, &err) != DL_OK) {
+        op_problem_set(&t->job->spec_problem, "InvalidSpec", "%s", err.text);
+        return false;
+    }
+    /* An export pod has the syncers' resources, and may be the first to meet a LimitRange's default limit. */
+    uint32_t violations =
+        t->job->sizing->syncer_violations |
+        (t->job->sizing->export_violations & (OP_RANGE_CPU_ABOVE_LIMIT | OP_RANGE_MEMORY_ABOVE_LIMIT));
+    if (!op_autosize_apply(&t->job->sizing->autosize, &t->c->options.render.caps, violations, t->spec)) {
+        dl_spec_free(dl_take(t->spec));
+        op_controller_wake(t->c, t->job->key, t->now_ns + OP_SECOND);
+        return false;
+    }
+    return true;
+}
+
+bool op_sizing_update(struct turn *t, uint64_t reported)
+{
+    struct op_job *job = t->job;
+    const struct op_autosize_caps *caps = &t->c->options.render.caps;
+    job->sizing->parameters = reported != 0 ? reported : job->sizing->parameters;
+    /* The StatefulSet may be newer than the saved state. */
+    uint64_t known = DL_MAX(job->sizing->parameters, job->set.observed != NULL ? job->set.observed->sized_for : 0);
+    uint64_t parameters = job->built_in_parameters != 0 ? job->built_in_parameters : known;
+    struct dl_spec *written = NULL;
+    struct dl_err err;
+    if (parameters == job->sizing->parameters_checked ||
+        dl_spec_parse_stored(job->manifest, job->manifest_size, "the job", &written, &err) != DL_OK) {
+        return false;
+    }
+    bool grows = op_autosize_is_due(&job->sizing->autosize, parameters);
+    if (grows) {
+        op_autosize_grow(&job->sizing->autosize, caps, written, parameters);
+        op_job_event(t->c, job, false, "SyncersSized", "Reconcile", "sizing the syncers for %" PRIu64 " parameters",
+                     parameters);
+        job->sizing->syncer_violations = 0; /* They were about the previous requests. */
+        dl_spec_free(dl_take(t->spec));
+    }
+    job->set.sized_for = job->sizing->autosize.is_enabled ? job->sizing->autosize.parameters : 0;
+    if (op_sizing_parse(t)) {
+        job->sizing->parameters_checked = parameters;
+        op_problem_of_syncer_size(t->spec, parameters, &job->sizing->problem);
+        op_autosize_problem(&job->sizing->autosize, caps, written, &job->sizing->problem);
+    }
+    dl_spec_free(written);
+    return grows;
+}
+
+void op_sizing_on_spec(struct op_job *job, const struct dl_spec *spec, uint64_t template_digest, bool omits_volume)
+{
+    if (template_digest != job->set.template_digest) {
+        job->sizing->syncer_violations = 0; /* They may have been the previous template's. */
+    }
+    job->sizing->parameters_checked = UINT64_MAX;
+    op_autosize_on_spec(&job->sizing->autosize, spec, omits_volume);
+}
+
+bool op_sizing_learn(struct op_job *job, bool is_export, const struct op_pending *action,
+                     const struct op_result *result)
+{
+    return op_request_learn_violations(action, result,
+                                       is_export ? &job->sizing->export_violations : &job->sizing->syncer_violations);
+}
+
+void op_sizing_restore(const struct op_controller *c, struct op_job *job, const cJSON *saved)
+{
+    struct op_autosize *autosize = &job->sizing->autosize;
+    autosize->is_enabled =
+        dl_json_bool(saved, "sizing", !job->life->has_phase) && c->options.render.caps.memory_bytes > 0;
+    autosize->parameters = dl_json_u64(saved, "sizedFor", 0);
+    autosize->volume_gib = dl_json_u64(saved, "volumeGi", 0);
+}
+
+void op_sizing_restore_violations(struct op_job *job, const cJSON *saved)
+{
+    job->sizing->syncer_violations = dl_json_u32(saved, "limitRange", 0);
+}

@@ -1,0 +1,34 @@
+/* The syncers' resources: their size for the model, and what a LimitRange has objected to. Everything is rendered from the spec that this module completes.
+ *
+ * Called by the loop's thread. */
+#ifndef OP_CONTROLLER_SIZING_H
+#define OP_CONTROLLER_SIZING_H
+
+#include "operator/controller/context.h"
+#include "operator/controller/job.h"
+#include "operator/controller/request.h"
+#include "operator/controller/turn.h"
+#include "operator/kube/api.h"
+
+struct op_job_sizing {
+    struct op_autosize autosize;
+    uint64_t parameters;         /* The model's size as the syncers reported it; 0: unknown. */
+    uint64_t parameters_checked; /* The size that `problem` is about. UINT64_MAX: the spec has changed since. */
+    struct op_problem problem;
+    uint32_t syncer_violations, export_violations; /* See reconcile/admission.h. */
+};
+
+/* Parses and sizes the job's spec, once in a turn. False: it cannot be parsed, and the job's status says why. */
+bool op_sizing_parse(struct turn *t);
+/* Grows the syncers if the model needs it, and reports if they are still too small. `reported` is the
+ * model's size as the syncers gave it, or 0. Returns whether they have grown. */
+bool op_sizing_update(struct turn *t, uint64_t reported);
+/* Call before the spec's template digest is taken over. */
+void op_sizing_on_spec(struct op_job *job, const struct dl_spec *spec, uint64_t template_digest, bool omits_volume);
+/* As op_request_learn_violations, for a syncer's pod or an export pod. */
+bool op_sizing_learn(struct op_job *job, bool is_export, const struct op_pending *action,
+                     const struct op_result *result);
+void op_sizing_restore(const struct op_controller *c, struct op_job *job, const cJSON *saved);
+void op_sizing_restore_violations(struct op_job *job, const cJSON *saved);
+
+#endif

@@ -1,0 +1,290 @@
+/* Creates the pods of a learner or the evaluator, after the PodGroup that their scheduler needs (see start.h). */
+#include "operator/controller/start.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "common/clock.h"
+#include "common/mem.h"
+#include "operator/controller/cache.h"
+#include "operator/controller/context.h"
+#include "operator/controller/job.h"
+#include "operator/controller/request.h"
+#include "operator/controller/sizing.h"
+#include "operator/controller/spares.h"
+#include "operator/controller/workers.h"
+#include "operator/kube/api.h"
+
+static void go_on(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version);
+
+static const char *group_version(const struct op_controller *c, enum dl_gang_scheduler scheduler)
+{
+    return c->group_versions[scheduler] != NULL ? c->group_versions[scheduler] : op_group_kinds[scheduler].versions[0];
+}
+
+static struct op_resource group_resource(const char *group, const char *version)
+{
+    return (struct op_resource){group, version, "podgroups", "PodGroup", true};
+}
+
+/* Makes a learner's first pod the owner of its PodGroup, so that the cluster deletes the group with the pod. */
+static void hand_over_group(struct op_controller *c, struct op_job *job, const struct op_change *change,
+                            const char *pod, const char *uid)
+{
+    char text[512];
+    struct dl_err err = {.text = "no memory"};
+    struct op_pending *action = op_request_new(c, job, NULL);
+    if (action == NULL) {
+        return; /* The group stays until the job is deleted. */
+    }
+    op_group_name(job->name, change->id, change->incarnation, action->name);
+    snprintf(text, sizeof text,
+             "{\"metadata\":{\"ownerReferences\":[{\"apiVersion\":\"v1\",\"kind\":\"Pod\",\"name\":\"%s\",\"uid\":\"%"
+             "s\"}]}}",
+             pod, uid);
+    enum dl_gang_scheduler scheduler = job->gangs[change->pool].scheduler;
+    struct op_resource resource = group_resource(op_group_kinds[scheduler].group, group_version(c, scheduler));
+    struct op_ref ref = {.resource = &resource, .namespace = job->namespace, .name = action->name};
+    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+}
+
+static void on_start_refused(struct op_controller *c, struct op_job *job, const struct op_change *change)
+{
+    if (job->planner != NULL) {
+        op_plan_on_start_failed(job->planner, &job->wanted, change, dl_wall_ns());
+    }
+    op_controller_wake(c, job->key, 0);
+}
+
+/* Returns the next older version of a scheduler's PodGroups; NULL: there is none. */
+static const char *older_version(const struct op_group_kind *kind, const char *version)
+{
+    for (uint32_t i = 0; i + 1 < OP_GROUP_VERSIONS_MAX; i++) {
+        if (kind->versions[i] == version) {
+            return kind->versions[i + 1];
+        }
+    }
+    return NULL;
+}
+
+static void after_group(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                        const struct op_result *result)
+{
+    const struct op_change *change = &action->change;
+    enum dl_gang_scheduler scheduler = job->gangs[change->pool].scheduler;
+    if (job->planner == NULL) {
+        return; /* The job is over. */
+    }
+    if (result->rc == DL_OK || result->rc == DL_EEXISTS) {
+        c->group_versions[scheduler] = action->version;
+        go_on(c, job, change, NULL);
+        return;
+    }
+    const char *older = older_version(&op_group_kinds[scheduler], action->version);
+    if (result->rc == DL_ENOTFOUND && older != NULL) {
+        go_on(c, job, change, older);
+        return;
+    }
+    if (result->rc == DL_ENOTFOUND) {
+        c->group_versions[scheduler] = NULL; /* After an upgrade the cluster may have a newer one. */
+        op_problem_set(&job->pod_problem, "GangSchedulerMissing",
+                       "gang.scheduler needs PodGroups of %s, and the cluster has none (install that scheduler, or set "
+                       "gang.scheduler: none)",
+                       op_group_kinds[scheduler].group);
+    } else {
+        char what[OP_CHILD_NAME_MAX + 16];
+        snprintf(what, sizeof what, "PodGroup %s", action->name);
+        op_request_problem(result, what, &job->pod_problem);
+    }
+    on_start_refused(c, job, change);
+}
+
+/* A scheduler learns of a learner's pods by its first one. */
+static void after_first_pod(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                            const struct op_result *result)
+{
+    const struct op_change *change = &action->change;
+    enum dl_gang_scheduler scheduler = change->kind == OP_LEARNER ? job->gangs[change->pool].scheduler : DL_GANG_NONE;
+    cJSON *pod = scheduler != DL_GANG_NONE ? cJSON_ParseWithLength(result->body, result->size) : NULL;
+    const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(pod, "metadata");
+    const char *uid = dl_json_text(metadata, "uid", "");
+    if (op_group_kinds[scheduler].group != NULL && change->size > 1 && uid[0] != 0) {
+        hand_over_group(c, job, change, action->name, uid);
+    }
+    const cJSON *labels = cJSON_GetObjectItemCaseSensitive(metadata, "labels");
+    if (scheduler == DL_GANG_KUEUE && strcmp(dl_json_text(labels, "kueue.x-k8s.io/managed", ""), "true") != 0) {
+        op_problem_set(&job->pod_problem, "GangSchedulerMissing",
+                       "Kueue does not manage pod %s, so it is placed at once and alone (install Kueue with its "
+                       "integration of pods, and name a queue, or set gang.scheduler: none)",
+                       action->name);
+    }
+    cJSON_Delete(pod);
+}
+
+static void after_start(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                        const struct op_result *result)
+{
+    const struct op_change *change = &action->change;
+    if (result->rc == DL_OK) {
+        if (action->rank > 0) {
+            return; /* The first pod speaks for all of them. */
+        }
+        job->pod_problem.reason[0] = 0;
+        after_first_pod(c, job, action, result);
+        bool is_again = change->reason == OP_REASON_REPLACEMENT;
+        op_job_event(c, job, false, is_again ? "Replaced" : "Started", "Start", "%s %s", op_kind_name(change->kind),
+                     action->name);
+        uint32_t full = job->wanted.pools[change->pool].sizes.max;
+        if (change->kind == OP_LEARNER && change->size < full) {
+            op_job_event(c, job, false, "Shrunk", "Start", "learner %u starts with %u of %u pods", change->id,
+                         change->size, full);
+        }
+        return;
+    }
+    char key[OP_KEY_MAX];
+    const struct op_held_pod *held =
+        op_key_write(key, job->namespace, action->name) ? op_map_get(&c->cache->pods, key) : NULL;
+    bool is_foreign = held != NULL && strcmp(held->pod.job_uid, job->uid) != 0;
+    if (result->rc == DL_EEXISTS && !is_foreign) {
+        return; /* The pod exists already: the watch will show it, or it is asked for again after a while. */
+    }
+    if (result->rc == DL_ENET || result->rc == DL_ETIMEOUT) {
+        /* Nobody knows whether the pod was created: the watch will tell, or it is asked for again after a while. */
+        return;
+    }
+    if (!op_workers_learn(job, action, result)) {
+        char what[OP_CHILD_NAME_MAX + 8];
+        snprintf(what, sizeof what, "Pod %s", action->name);
+        op_request_problem(result, what, &job->pod_problem);
+    }
+    on_start_refused(c, job, change);
+}
+
+static void request_pod(struct op_controller *c, struct op_job *job, const struct op_change *change,
+                        const struct op_pod_id *pod, const char *text)
+{
+    struct dl_err err = {.text = "no memory"};
+    struct op_pending *action = op_request_new(c, job, after_start);
+    if (action == NULL) {
+        op_plan_on_start_failed(job->planner, &job->wanted, change, dl_wall_ns());
+        return;
+    }
+    action->change = *change;
+    action->rank = pod->rank;
+    action->known_violations = job->workers->violations;
+    op_pod_name(job->name, pod, action->name);
+    struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
+    op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+}
+
+static void request_group(struct op_controller *c, struct op_job *job, const struct op_change *change,
+                          const char *version, const char *text)
+{
+    struct dl_err err = {.text = "no memory"};
+    struct op_pending *action = op_request_new(c, job, after_group);
+    if (action == NULL) {
+        op_plan_on_start_failed(job->planner, &job->wanted, change, dl_wall_ns());
+        return;
+    }
+    action->change = *change;
+    op_group_name(job->name, change->id, change->incarnation, action->name);
+    action->version = version;
+    struct op_resource resource = group_resource(op_group_kinds[job->gangs[change->pool].scheduler].group, version);
+    struct op_ref ref = {.resource = &resource, .namespace = job->namespace, .name = action->name};
+    op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+}
+
+static void tell_avoided(const struct turn *t, const struct op_render *render)
+{
+    for (uint32_t i = 0; i < render->avoided_count; i++) {
+        /* Events with the same reason and action form one series, so each node is its own action. */
+        char action[128];
+        snprintf(action, sizeof action, "Avoid %s", render->avoided_nodes[i]);
+        op_job_event(t->c, t->job, true, "NodeAvoided", action,
+                     "learners keep crashing on node %s; new ones avoid it for now", render->avoided_nodes[i]);
+    }
+}
+
+/* Returns false when the pod cannot even be rendered. */
+static bool start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod)
+{
+    struct dl_err err;
+    DL_AUTO_FREE char *text = NULL;
+    bool is_rendered = false;
+    if (op_sizing_parse(t)) {
+        uint32_t pool = change->kind == OP_EVALUATOR ? 0 : change->pool;
+        const char *avoided[OP_SUSPECT_NODES_MAX];
+        struct op_render render = op_workers_render(t, change->avoids_nodes, avoided);
+        render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_spares_kept_node(t, pod) : NULL;
+        if (pod->rank == 0) {
+            tell_avoided(t, &render);
+        }
+        is_rendered = op_render_pod(&render, pod, pool, &text, &err) == DL_OK;
+    } else {
+        snprintf(err.text, sizeof err.text, "%s", t->job->spec_problem.message);
+    }
+    if (!is_rendered) {
+        op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);
+        op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
+        return false;
+    }
+    request_pod(t->c, t->job, change, pod, text);
+    return true;
+}
+
+static struct op_pod_id first_pod_of(const struct op_change *change)
+{
+    return (struct op_pod_id){
+        .kind = change->kind,
+        .id = change->id,
+        .incarnation = change->incarnation,
+        .pods = DL_MAX(change->size, 1u),
+    };
+}
+
+static void start_pods(struct turn *t, const struct op_change *change)
+{
+    struct op_pod_id pod = first_pod_of(change);
+    for (; pod.rank < pod.pods && start_pod(t, change, &pod); pod.rank++) {
+    }
+}
+
+static void start_group(struct turn *t, const struct op_change *change, const char *version)
+{
+    struct dl_err err;
+    DL_AUTO_FREE char *text = NULL;
+    struct op_pod_id pod = first_pod_of(change);
+    if (!op_sizing_parse(t)) {
+        start_pods(t, change); /* It says what is wrong with the spec. */
+        return;
+    }
+    struct op_render render = {.spec = t->spec, .job_uid = t->job->uid, .options = &t->c->options.render};
+    if (op_render_group(&render, &pod, change->pool, version, &text, &err) == DL_OK) {
+        request_group(t->c, t->job, change, version, text);
+    } else {
+        op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);
+        op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
+    }
+}
+
+void op_start(struct turn *t, const struct op_change *change)
+{
+    enum dl_gang_scheduler scheduler = t->job->gangs[change->pool].scheduler;
+    if (first_pod_of(change).pods > 1 && op_group_kinds[scheduler].group != NULL) {
+        start_group(t, change, group_version(t->c, scheduler));
+    } else {
+        start_pods(t, change);
+    }
+}
+
+/* Goes on with the start of a learner: creates its PodGroup in this version, or its pods where `version` is NULL. */
+static void go_on(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version)
+{
+    struct turn t = {.c = c, .job = job, .wall_ns = dl_wall_ns()};
+    if (version != NULL) {
+        start_group(&t, change, version);
+    } else {
+        start_pods(&t, change);
+    }
+    dl_spec_free(t.spec);
+}

@@ -1,0 +1,304 @@
+/* Finds what is wrong with a job, and reports on it in its status and by events (see status.h). */
+#include "operator/controller/status.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "common/hash/hash.h"
+#include "common/log.h"
+#include "common/mem.h"
+#include "operator/controller/admission.h"
+#include "operator/controller/cache.h"
+#include "operator/controller/context.h"
+#include "operator/controller/deletion.h"
+#include "operator/controller/export.h"
+#include "operator/controller/expose.h"
+#include "operator/controller/life.h"
+#include "operator/controller/owned.h"
+#include "operator/controller/pods.h"
+#include "operator/controller/progress.h"
+#include "operator/controller/request.h"
+#include "operator/controller/resize.h"
+#include "operator/controller/saved.h"
+#include "operator/controller/sizing.h"
+#include "operator/controller/token.h"
+#include "operator/kube/api.h"
+#include "operator/kube/queue.h"
+#include "operator/reconcile/storage_problem.h"
+
+#define JOB_PACE_NS INT64_C(40000000) /* Each job adds so much to the time between two writes of progress. */
+/* A StatefulSet that has not created its pods after this time meets an obstacle. */
+#define SET_SLOW_NS (10 * OP_SECOND)
+
+static void find_syncer_problem(struct turn *t)
+{
+    if (t->failover.reason[0] != 0 && !(t->is_failover_underway && t->problem.reason[0] != 0)) {
+        t->problem = t->failover;
+        return;
+    }
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_held_pod *held = t->bucket->pods[i];
+        const struct op_pod *pod = &held->pod;
+        if (t->job->guest != NULL && op_deletion_note_stranded(t, held)) { /* A relay has no failover. */
+            return;
+        }
+        if (pod->kind == OP_SYNCER && pod->is_out_of_memory && !pod->is_up && t->job->sizing->problem.reason[0] != 0) {
+            t->problem = t->job->sizing->problem;
+        }
+    }
+}
+
+static void find_problem(struct turn *t)
+{
+    struct op_job *job = t->job;
+    if (t->has_other_key) {
+        char secret[OP_CHILD_NAME_MAX];
+        op_owned_name(OP_OWNED_TOKEN, job->name, job->uid, secret);
+        op_problem_set(&t->problem, "KeyChanged",
+                       "the operator's signing key has changed, so no new learner can join. Restore the key and "
+                       "restart the operator. Or suspend the job, wait until it is Suspended, run `kubectl delete "
+                       "secret %s` and resume it; that voids its invitations",
+                       secret);
+        return;
+    }
+    const struct op_problem *refused[] = {&job->spec_problem,  &t->c->key->problem,      &job->owned->problem,
+                                          &job->life->problem, &job->admission->problem, &job->pod_problem};
+    for (size_t i = 0; i < DL_COUNT_OF(refused); i++) {
+        if (refused[i]->reason[0] != 0) {
+            t->problem = *refused[i];
+            return;
+        }
+    }
+    uint32_t syncers = op_turn_count_syncers(t);
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_held_pod *held = t->bucket->pods[i];
+        uint32_t pool = op_wanted_pool_index(&job->wanted, held->pod.pool);
+        op_problem_of_pod(&held->pod, held->name, held->pod.kind == OP_LEARNER && t->plan.pools[pool].scavenged > 0,
+                          t->wall_ns, &t->problem);
+    }
+    if (t->wanted.keeps_syncers) {
+        op_guest_problem(job->guest, &t->problem);
+    }
+    find_syncer_problem(t);
+    if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->pods->last_words[0] != 0) {
+        op_problem_set(&t->problem, "CrashLoop", "%s", job->pods->last_words); /* The pod that showed it may be gone. */
+    }
+    bool is_late = job->owned->applied_ns != 0 && t->now_ns - job->owned->applied_ns >= SET_SLOW_NS;
+    if (syncers < t->plan.syncers_wanted && job->owned->applied_ns != 0 && !is_late) {
+        op_controller_wake(t->c, job->key, job->owned->applied_ns + SET_SLOW_NS);
+    }
+    if (t->problem.reason[0] == 0 && syncers < t->plan.syncers_wanted && is_late &&
+        job->owned->done[OP_OWNED_SET] != 0) {
+        op_problem_set(&t->problem, "SyncersMissing",
+                       "StatefulSet %s-syncer has made %u of %u pods: a quota or an admission policy may refuse them "
+                       "(kubectl describe statefulset %s-syncer)",
+                       job->name, syncers, t->plan.syncers_wanted, job->name);
+    }
+    bool is_silent = job->progress->poll_failures >= OP_SILENT_POLLS && !op_progress_is_heard(t) &&
+                     t->plan.syncers_wanted > 0 && t->plan.syncers_ready == t->plan.syncers_wanted;
+    if (t->problem.reason[0] == 0 && is_silent) {
+        op_problem_set(
+            &t->problem, "SyncersUnreachable",
+            "the operator cannot ask the syncers for their status, though they are ready: %s (network policies, "
+            "or the right to pods/proxy: operator.statusVia of the chart)",
+            job->progress->poll_error);
+    }
+    if (t->problem.reason[0] == 0 && op_progress_is_heard(t) && !op_job_is_over(t->plan.phase) &&
+        job->progress->view.warning[0] != 0) {
+        op_problem_set(&t->problem, op_warning_reason(job->progress->view.warning), "%s", job->progress->view.warning);
+    }
+    if (t->problem.reason[0] == 0) {
+        t->problem = job->resize->problem.reason[0] != 0 ? job->resize->problem : job->sizing->problem;
+    }
+}
+
+static void tell_changes(struct turn *t, enum op_job_phase phase)
+{
+    struct op_job *job = t->job;
+    if (!job->life->has_phase || job->life->phase != phase) {
+        bool is_bad = phase == OP_JOB_FAILED;
+        op_job_event(t->c, job, is_bad, op_job_phase_name(phase), "Reconcile", "%s", t->plan.message);
+    }
+    if (t->problem.reason[0] != 0 && strcmp(job->status->problem, t->problem.reason) != 0) {
+        op_job_event(t->c, job, true, t->problem.reason, "Reconcile", "%s", t->problem.message);
+    }
+}
+
+void op_status_tell_advice(struct turn *t)
+{
+    struct op_job *job = t->job;
+    if (job->status->advised_generation == job->generation || job->spec_problem.reason[0] != 0) {
+        return;
+    }
+    job->status->advised_generation = job->generation;
+    if (job->life->told_generation == job->generation || !op_sizing_parse(t)) {
+        return;
+    }
+    struct dl_spec_warnings advice;
+    dl_spec_advise(t->spec, &advice);
+    for (uint32_t i = 0; i < advice.count; i++) {
+        /* The field stands for the action, since events that differ in their text alone are one series, which
+         * keeps the first text. */
+        op_job_event(t->c, job, true, "Advice", advice.path[i], "%s", advice.text[i]);
+    }
+}
+
+static uint32_t truths_of(const struct op_conditions *conditions)
+{
+    uint32_t truths = 0;
+    for (int i = 0; i < DL_CONDITION_COUNT; i++) {
+        truths = truths * 4 + (uint32_t)conditions->items[i].status;
+    }
+    return truths;
+}
+
+static void after_status(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                         const struct op_result *result)
+{
+    struct dl_err err;
+    job->status->is_writing = false;
+    if (result->rc == DL_OK) {
+        job->status->hash = action->digest;
+        op_life_on_written(job, action->phase);
+        snprintf(job->status->problem, sizeof job->status->problem, "%s", action->problem);
+        op_queue_forget(c->queue, job->key);
+        op_controller_wake(c, job->key, 0);
+        return;
+    }
+    dl_warn("status not written job=%s error=\"%s\"", job->key, result->err.text);
+    if (result->rc != DL_ENOTFOUND && op_queue_retry(c->queue, job->key, op_loop_now_ns(c->loop), &err) != DL_OK) {
+        dl_error("cannot queue job=%s error=\"%s\"", job->key, err.text);
+    }
+}
+
+static void request(struct op_controller *c, struct op_job *job, const char *text, enum op_job_phase phase,
+                    const char *problem, uint64_t digest)
+{
+    struct dl_err err = {.text = "no memory"};
+    struct op_pending *action = op_request_new(c, job, after_status);
+    if (action == NULL) {
+        return;
+    }
+    action->phase = phase;
+    action->digest = digest;
+    snprintf(action->problem, sizeof action->problem, "%s", problem);
+    job->status->is_writing = true;
+    struct op_ref ref = {
+        .resource = &op_res_jobs, .namespace = job->namespace, .name = job->name, .subresource = "status"};
+    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+}
+
+/* Writes the status: at once when the phase or the problem is new, else at most every 5 s, so that thousands of jobs do
+ * not flood the API server. With many jobs mere progress is written less often still. */
+static void write_status(struct turn *t, const struct op_facts *facts)
+{
+    struct op_job *job = t->job;
+    struct dl_err err;
+    DL_AUTO_FREE char *text = NULL;
+    enum op_job_phase phase = op_facts_phase(facts);
+    op_conditions_update(&job->status->conditions, facts);
+    if (job->status->is_writing) {
+        return; /* A write is under way; its answer leads back here. */
+    }
+    /* A new operator asks the syncers before it reports on a running job: without their word it would
+     * report no learners. */
+    bool is_first_look = job->life->told_generation == job->generation && job->progress->poll != NULL &&
+                         job->progress->heard_ns == 0 && job->progress->poll_failures == 0;
+    if (is_first_look && !op_job_is_over(phase) && t->problem.reason[0] == 0) {
+        return; /* The answer, or the end of the wait for it, leads back here. */
+    }
+    bool is_news =
+        !job->life->has_phase || phase != job->life->phase || strcmp(job->status->problem, t->problem.reason) != 0;
+    uint32_t truths = truths_of(&job->status->conditions);
+    int64_t interval_ns =
+        OP_STATUS_INTERVAL_NS + (truths != job->status->truths ? 0 : (int64_t)t->c->jobs.count * JOB_PACE_NS);
+    int64_t due_ns = job->status->written_ns != 0 ? job->status->written_ns + interval_ns : t->now_ns;
+    if (!is_news && t->now_ns < due_ns) {
+        op_controller_wake(t->c, job->key, due_ns);
+        return;
+    }
+    if (op_status_patch(facts, &job->status->conditions, job->uid, &text, &err) != DL_OK) {
+        dl_warn("status not written job=%s error=\"%s\"", job->key, err.text);
+        return;
+    }
+    uint64_t digest = dl_hash64(text, strlen(text), 0);
+    if (digest == job->status->hash) {
+        return;
+    }
+    tell_changes(t, phase);
+    job->status->written_ns = t->now_ns;
+    job->status->truths = truths;
+    request(t->c, job, text, phase, t->problem.reason, digest);
+}
+
+/* Describes how the job ended. For a failure it quotes the pod that caused it, since its log is gone by then. */
+static void describe_end(struct turn *t)
+{
+    const struct dl_job_status *view = &t->job->progress->view;
+    char *text = t->plan.message;
+    size_t size = sizeof t->plan.message;
+    if (op_job_is_over(t->plan.phase) && view->shards_heard > 0) {
+        snprintf(text, size, "%s after %" PRIu64 " tokens, %" PRIu64 " rounds, step %" PRIu64,
+                 op_reason_name(t->plan.reason), view->tokens, view->round, view->step);
+    }
+    bool is_missed = false;
+    for (uint32_t i = 0; i < t->job->wanted.shards; i++) {
+        is_missed = is_missed || t->job->progress->shards[i].upload == DL_FINAL_UPLOAD_FAILED;
+    }
+    const char *note = t->job->export->note[0] != 0 ? t->job->export->note : is_missed ? DL_UPLOAD_MISSED : NULL;
+    if (note != NULL && op_job_is_over(t->plan.phase) && t->plan.phase != OP_JOB_FAILED) {
+        size_t used = strlen(text);
+        snprintf(text + used, size - used, "; %s", note);
+    }
+    if (t->plan.phase == OP_JOB_FAILED && t->plan.reason != OP_REASON_DEADLINE_EXCEEDED &&
+        t->job->pods->last_words[0] != 0) {
+        size_t used = strlen(text);
+        snprintf(text + used, size - used, ": %s", t->job->pods->last_words);
+    }
+}
+
+void op_status_say(struct turn *t)
+{
+    struct op_job *job = t->job;
+    find_problem(t);
+    if (t->risk == OP_RISK_CERTAIN) {
+        op_problem_add_risk(&t->problem);
+    }
+    describe_end(t);
+    char url[OP_URL_MAX];
+    bool has_url = op_expose_write_url(t, url);
+    uint32_t kept = t->wanted.keeps_syncers ? op_turn_count_syncers(t) : 0;
+    struct op_facts facts = {
+        .job = job->name,
+        .wanted = &t->wanted,
+        .url = has_url ? url : NULL,
+        .has_started_syncers = job->progress->has_started_syncers,
+        .plan = &t->plan,
+        .view = op_progress_is_heard(t) ? &job->progress->view : NULL,
+        .problem = &t->problem,
+        .learners_min = job->learners_min,
+        .active = (t->bucket != NULL ? t->bucket->count - kept : 0) + (t->spares != NULL ? t->spares->count : 0),
+        .generation = job->generation,
+        .started_ns = job->life->started_ns,
+        .now_ns = t->wall_ns,
+    };
+    enum op_job_phase phase = op_facts_phase(&facts);
+    op_life_on_phase(job, phase, t->wall_ns);
+    facts.started_ns = job->life->started_ns;
+    facts.completed_ns = op_job_is_over(phase) ? job->life->completed_ns : 0;
+    DL_AUTO_FREE char *saved = op_job_is_over(phase) ? op_saved_write_end(job) : op_saved_write(job);
+    facts.saved_state = saved;
+    write_status(t, &facts);
+}
+
+void op_status_tell_problem(struct turn *t)
+{
+    tell_changes(t, t->job->life->phase);
+    memcpy(t->job->status->problem, t->problem.reason, sizeof t->job->status->problem);
+}
+
+void op_status_init(struct op_job *job, const cJSON *status)
+{
+    op_conditions_read(status, &job->status->conditions);
+}
