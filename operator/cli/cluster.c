@@ -13,6 +13,7 @@
 #include "operator/controller/controller.h"
 #include "operator/kube/api.h"
 #include "operator/kube/events.h"
+#include "operator/reconcile/poll.h"
 #include "operator/render/objects.h"
 
 #define ANSWER_MS 5000
@@ -410,19 +411,17 @@ static enum dl_rc view_of_object(const cJSON *job, const char *why, struct op_vi
 
 static enum dl_rc combine(const struct answer *answers, uint32_t shards, struct dl_job_status *out, struct dl_err *err)
 {
-    struct dl_job_status views[DL_SPEC_SHARDS_MAX];
-    const struct dl_job_status *heard[DL_SPEC_SHARDS_MAX] = {NULL};
-    for (uint32_t i = 0; i < shards; i++) {
-        dl_status_init(&views[i]);
-        struct dl_err ignored;
-        bool is_heard =
-            answers[i].rc == DL_OK && dl_status_parse(answers[i].text, answers[i].size, &views[i], &ignored) == DL_OK;
-        heard[i] = is_heard ? &views[i] : NULL;
+    struct op_poll *poll = op_poll_new(shards);
+    if (poll == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "no memory");
     }
-    enum dl_rc rc = dl_status_combine(heard, shards, out, err);
     for (uint32_t i = 0; i < shards; i++) {
-        dl_status_release(&views[i]);
+        if (answers[i].rc == DL_OK) { /* A shard that cannot be understood counts as not heard. */
+            (void)!op_poll_take(poll, i, answers[i].text, answers[i].size, 0, err);
+        }
     }
+    enum dl_rc rc = op_poll_combine(poll, out, err);
+    op_poll_free(poll);
     return rc;
 }
 

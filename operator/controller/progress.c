@@ -23,31 +23,12 @@
 #define ORDER_TIMEOUT_MS 3000L
 #define URL_MAX 160
 
-/* One request for the status of all shards. */
-struct op_poll {
-    uint32_t pending;
-    bool is_late;                /* Some shard had ended before it was asked. */
-    struct dl_job_status *views; /* One for each shard. */
-    bool *is_heard;
-};
-
 /* --- asking --- */
-
-static void poll_free(struct op_poll *poll, uint32_t shards)
-{
-    for (uint32_t i = 0; poll != NULL && i < shards; i++) {
-        dl_status_release(&poll->views[i]);
-    }
-    if (poll != NULL) {
-        free(poll->views);
-        free(poll->is_heard);
-        free(poll);
-    }
-}
 
 void op_progress_forget(struct op_job *job)
 {
-    poll_free(job->progress->poll, job->progress->poll_shards);
+    op_poll_free(job->progress->poll);
+    job->progress->pending = 0;
     job->progress->poll = NULL;
 }
 
@@ -69,25 +50,6 @@ static bool is_uploading(const struct op_job *job)
              job->progress->shards[i].upload == DL_FINAL_UPLOAD_RUNNING;
     }
     return is;
-}
-
-static struct op_poll *poll_new(uint32_t shards)
-{
-    struct op_poll *poll = calloc(1, sizeof *poll);
-    if (poll != NULL) {
-        poll->views = calloc(shards, sizeof *poll->views);
-        poll->is_heard = calloc(shards, sizeof *poll->is_heard);
-        if (poll->views == NULL || poll->is_heard == NULL) {
-            free(poll->views);
-            free(poll->is_heard);
-            free(poll);
-            return NULL;
-        }
-        for (uint32_t i = 0; i < shards; i++) {
-            dl_status_init(&poll->views[i]);
-        }
-    }
-    return poll;
 }
 
 static void write_url(const char *scheme, const struct op_pod *pod, int port, const char *path, char out[URL_MAX])
@@ -124,7 +86,7 @@ static void ask(struct op_controller *c, struct op_job *job, const struct op_hel
         op_request_free(action);
         return;
     }
-    job->progress->poll->pending++;
+    job->progress->pending++;
 }
 
 void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_ns, op_shard_fn *on_shard)
@@ -142,12 +104,10 @@ void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_n
             continue;
         }
         if (job->progress->poll == NULL) {
-            job->progress->poll = poll_new(job->wanted.shards);
+            job->progress->poll = op_poll_new(job->wanted.shards);
             job->progress->poll_shards = job->wanted.shards;
             job->progress->poll_number++;
-            if (job->progress->poll != NULL) {
-                job->progress->poll->is_late = ended > 0;
-            }
+            job->progress->is_late = ended > 0;
         }
         if (job->progress->poll != NULL) {
             ask(c, job, held);
@@ -157,7 +117,7 @@ void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_n
         c->options.poll_ns != 0 ? c->options.poll_ns : POLL_NS + (int64_t)c->jobs.count * OP_SECOND / POLL_JOBS;
     interval_ns <<= DL_MIN(job->progress->poll_failures, 4u);
     job->progress->poll_due_ns = now_ns + DL_MIN(interval_ns, DL_MAX(POLL_BACKOFF_MAX_NS, c->options.poll_ns));
-    if (job->progress->poll != NULL && job->progress->poll->pending == 0) {
+    if (job->progress->poll != NULL && job->progress->pending == 0) {
         op_progress_forget(job);
     }
 }
@@ -179,8 +139,8 @@ static void tell_scale(struct op_controller *c, struct op_job *job, int64_t now_
 {
     bool goes_on = job->wanted.wish == OP_WISH_NONE && !job->wanted.suspend;
     for (uint32_t i = 0; i < job->progress->poll_shards && goes_on; i++) {
-        const struct dl_job_status *view = &job->progress->poll->views[i];
-        bool takes_it = job->progress->poll->is_heard[i] && view->phase < DL_STATUS_FINISHING;
+        const struct dl_job_status *view = op_poll_view(job->progress->poll, i, OP_POLL_ANY_TIME);
+        bool takes_it = view != NULL && view->phase < DL_STATUS_FINISHING;
         if (takes_it && view->learners_wanted != job->replicas) {
             char order[32];
             snprintf(order, sizeof order, "scale?learners=%u", job->replicas);
@@ -192,24 +152,18 @@ static void tell_scale(struct op_controller *c, struct op_job *job, int64_t now_
 
 static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns)
 {
-    const struct dl_job_status *views[DL_SPEC_SHARDS_MAX];
-    struct op_poll *poll = job->progress->poll;
     struct dl_err err;
-    uint32_t heard = 0;
-    for (uint32_t i = 0; i < job->progress->poll_shards; i++) {
-        views[i] = poll->is_heard[i] ? &poll->views[i] : NULL;
-        heard += poll->is_heard[i] ? 1 : 0;
-    }
+    uint32_t heard = op_poll_count_heard(job->progress->poll);
     job->progress->poll_failures = heard > 0 ? 0 : job->progress->poll_failures + 1;
-    if (heard > 0 && poll->is_late) {
+    if (heard > 0 && job->progress->is_late) {
         job->progress->heard_ns = now_ns; /* Once a shard has ended, the view from before stays. */
-    } else if (heard > 0 && dl_status_combine(views, job->progress->poll_shards, &job->progress->view, &err) == DL_OK) {
+    } else if (heard > 0 && op_poll_combine(job->progress->poll, &job->progress->view, &err) == DL_OK) {
         job->progress->heard_ns = now_ns;
         free(job->progress->view.fragments); /* The operator does not read the fragments. */
         job->progress->view.fragments = NULL;
         job->progress->view.fragment_count = 0;
     }
-    if (heard > 0 && !poll->is_late) {
+    if (heard > 0 && !job->progress->is_late) {
         tell_scale(c, job, now_ns);
     }
     op_progress_forget(job);
@@ -217,17 +171,15 @@ static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns
     op_controller_wake(c, job->key, job->progress->poll_due_ns);
 }
 
-static enum dl_rc read_answer(struct op_job *job, const struct op_result *result, struct dl_job_status *view,
-                              struct dl_err *err)
+/* A relay adds what it knows of the job's home. */
+static void read_relay(struct op_job *job, const struct op_result *result)
 {
+    struct dl_err err;
     cJSON *tree = NULL;
-    enum dl_rc rc = dl_json_parse(result->body, result->size, &tree, err);
-    rc = rc == DL_OK ? dl_status_parse_tree(tree, view, err) : rc;
-    if (rc == DL_OK && job->guest != NULL) {
+    if (job->guest != NULL && dl_json_parse(result->body, result->size, &tree, &err) == DL_OK) {
         op_guest_read(job->guest, tree);
     }
     cJSON_Delete(tree);
-    return rc;
 }
 
 static void after_poll(struct op_controller *c, struct op_job *job, const struct op_pending *action,
@@ -239,21 +191,20 @@ static void after_poll(struct op_controller *c, struct op_job *job, const struct
         return;
     }
     if (result->rc == DL_OK) {
-        if (read_answer(job, result, &poll->views[action->shard], &err) == DL_OK) {
-            poll->is_heard[action->shard] = true;
-            take_shard(job, action->shard, &poll->views[action->shard]);
+        if (op_poll_take(poll, action->shard, result->body, result->size, op_loop_now_ns(c->loop), &err) == DL_OK) {
+            read_relay(job, result);
+            take_shard(job, action->shard, op_poll_view(poll, action->shard, OP_POLL_ANY_TIME));
         } else {
             dl_warn("status not understood job=%s shard=%u error=\"%s\"", job->key, action->shard, err.text);
         }
     }
-    job->progress->on_shard(c, job, action->name, poll->is_heard[action->shard] ? &poll->views[action->shard] : NULL,
-                            result);
+    job->progress->on_shard(c, job, action->name, op_poll_view(poll, action->shard, OP_POLL_ANY_TIME), result);
     if (result->rc != DL_OK) {
         bool is_said = result->message[0] != 0;
         snprintf(job->progress->poll_error, sizeof job->progress->poll_error, "%.*s",
                  (int)sizeof job->progress->poll_error - 1, is_said ? result->message : result->err.text);
     }
-    if (--poll->pending == 0) {
+    if (--job->progress->pending == 0) {
         conclude(c, job, op_loop_now_ns(c->loop));
     }
 }

@@ -9,6 +9,7 @@
 #include "operator/controller/job.h"
 #include "operator/controller/turn.h"
 #include "operator/kube/api.h"
+#include "operator/reconcile/poll.h"
 
 #define OP_HEARD_NS INT64_C(30000000000) /* What the syncers said is believed for so long. */
 #define OP_SILENT_POLLS 4 /* So many polls of ready syncers fail, in some 30 s, before that is a problem. */
@@ -28,6 +29,8 @@ struct op_job_progress {
     struct op_shard shards[DL_SPEC_SHARDS_MAX];
     struct op_poll *poll; /* NULL: no request is under way. */
     uint32_t poll_shards; /* Number of shards that `poll` asks. */
+    uint32_t pending;     /* Those that have not answered yet. */
+    bool is_late;         /* Some shard had ended before it was asked. */
     uint64_t poll_number;
     op_shard_fn *on_shard;
     int64_t poll_due_ns, heard_ns;

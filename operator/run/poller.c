@@ -7,6 +7,7 @@
 
 #include "common/curl.h"
 #include "common/mem.h"
+#include "operator/reconcile/poll.h"
 
 #define INTERVAL_DEFAULT_NS INT64_C(250000000)
 #define COMMAND_INTERVAL_NS INT64_C(200000000) /* Between two tries. */
@@ -28,14 +29,10 @@ struct shard {
     bool is_busy;
     int64_t next_ns;
     struct dl_buf body;
-    struct dl_job_status status;
-    bool has_status;
     bool is_refused;
     long http_status;
     bool trusts_ca; /* A remote job is verified by a CA, and not by its pinned key. */
-    int64_t heard_ns;
     char error[CURL_ERROR_SIZE];
-    char last_error[CURL_ERROR_SIZE];
 };
 
 struct op_poller {
@@ -44,6 +41,7 @@ struct op_poller {
     const char *scheme; /* For addresses without one. */
     int64_t interval_ns;
     struct shard *shards;
+    struct op_poll *poll;
     char page[PAGE_BYTES];
     char site_token[DL_SECRET_BYTES_MAX]; /* Empty unless the job is remote. */
 };
@@ -61,7 +59,6 @@ static CURL *new_request(struct shard *shard, struct dl_curl_options options)
 
 static bool prepare(struct shard *shard)
 {
-    dl_status_init(&shard->status);
     dl_buf_init(&shard->body, DL_JSON_BYTES_MAX);
     shard->easy = new_request(shard, (struct dl_curl_options){.body = &shard->body, .error = shard->error});
     shard->command.easy = new_request(shard, (struct dl_curl_options){.is_post = true});
@@ -73,11 +70,12 @@ enum dl_rc op_poller_new(uint32_t shards, struct op_poller **out, struct dl_err 
     struct op_poller *poller = calloc(1, sizeof *poller);
     if (poller != NULL) {
         poller->shards = calloc(shards, sizeof *poller->shards);
+        poller->poll = op_poll_new(shards);
         poller->multi = curl_multi_init();
         poller->interval_ns = INTERVAL_DEFAULT_NS;
         poller->scheme = "http://";
     }
-    bool is_ready = poller != NULL && poller->shards != NULL && poller->multi != NULL;
+    bool is_ready = poller != NULL && poller->shards != NULL && poller->poll != NULL && poller->multi != NULL;
     for (uint32_t i = 0; is_ready && i < shards; i++) {
         poller->shard_count = i + 1;
         is_ready = prepare(&poller->shards[i]);
@@ -107,9 +105,9 @@ void op_poller_free(struct op_poller *poller)
         curl_easy_cleanup(shard->easy);
         curl_easy_cleanup(shard->command.easy);
         dl_buf_release(&shard->body);
-        dl_status_release(&shard->status);
     }
     free(poller->shards);
+    op_poll_free(poller->poll);
     if (poller->multi != NULL) {
         curl_multi_cleanup(poller->multi);
     }
@@ -259,13 +257,7 @@ bool op_poller_command(struct op_poller *poller, uint32_t index, const char *nam
 enum dl_rc op_poller_put(struct op_poller *poller, uint32_t index, const char *text, size_t size, int64_t now_ns,
                          struct dl_err *err)
 {
-    struct shard *shard = &poller->shards[index];
-    enum dl_rc rc = dl_status_parse(text, size, &shard->status, err);
-    if (rc == DL_OK) {
-        shard->has_status = true;
-        shard->heard_ns = now_ns;
-    }
-    return rc;
+    return op_poll_take(poller->poll, index, text, size, now_ns, err);
 }
 
 void op_poller_set_interval(struct op_poller *poller, int64_t interval_ns)
@@ -306,7 +298,7 @@ static const char *body_of(const struct shard *shard)
 }
 
 /* Returns whether the request succeeded, and otherwise notes why not. */
-static bool check_response(struct shard *shard, CURLcode code)
+static bool check_response(struct op_poller *poller, struct shard *shard, CURLcode code)
 {
     const char *body = body_of(shard);
     long status = 0;
@@ -317,16 +309,16 @@ static bool check_response(struct shard *shard, CURLcode code)
     }
     shard->is_refused = code == CURLE_OK && length > 0 && (status == 401 || status == 409);
     shard->http_status = code == CURLE_OK ? status : 0;
-    shard->last_error[0] = 0;
+    char error[CURL_ERROR_SIZE] = "";
     if (code != CURLE_OK) {
-        snprintf(shard->last_error, sizeof shard->last_error, "%s",
-                 shard->error[0] != 0 ? shard->error : curl_easy_strerror(code));
+        snprintf(error, sizeof error, "%s", shard->error[0] != 0 ? shard->error : curl_easy_strerror(code));
     } else if (status != 200 && length > 0) {
-        snprintf(shard->last_error, sizeof shard->last_error, "%.*s", length, body);
+        snprintf(error, sizeof error, "%.*s", length, body);
     } else if (status != 200) {
-        snprintf(shard->last_error, sizeof shard->last_error, "HTTP status %ld", status);
+        snprintf(error, sizeof error, "HTTP status %ld", status);
     }
-    return shard->last_error[0] == 0;
+    op_poll_set_error(poller->poll, (uint32_t)(shard - poller->shards), error);
+    return error[0] == 0;
 }
 
 static void take_answer(struct op_poller *poller, struct shard *shard, CURLcode code, int64_t now_ns)
@@ -339,14 +331,9 @@ static void take_answer(struct op_poller *poller, struct shard *shard, CURLcode 
         shard->next_ns = now_ns;
         return;
     }
-    if (!check_response(shard, code)) {
-        return;
-    }
-    if (dl_status_parse(body_of(shard), shard->body.size, &shard->status, &err) != DL_OK) {
-        snprintf(shard->last_error, sizeof shard->last_error, "%.*s", (int)sizeof shard->last_error - 1, err.text);
-    } else {
-        shard->has_status = true;
-        shard->heard_ns = now_ns;
+    if (check_response(poller, shard, code)) { /* A failure to parse is kept as the shard's error. */
+        (void)!op_poll_take(poller->poll, (uint32_t)(shard - poller->shards), body_of(shard), shard->body.size, now_ns,
+                            &err);
     }
 }
 
@@ -376,16 +363,16 @@ char *op_poller_fetch(struct op_poller *poller, uint32_t index, const char *page
     do {
         code = begin_request(shard, page) ? curl_easy_perform(shard->easy) : CURLE_OUT_OF_MEMORY;
     } while (switch_trust(poller, shard, code));
-    return check_response(shard, code) ? strdup(body_of(shard)) : NULL;
+    return check_response(poller, shard, code) ? strdup(body_of(shard)) : NULL;
 }
 
 int op_poller_result(const struct op_poller *poller)
 {
     int result = DL_STATUS_RESULT_NONE;
     for (uint32_t i = 0; i < poller->shard_count; i++) {
-        const struct shard *shard = &poller->shards[i];
-        int own = shard->has_status ? shard->status.result : DL_STATUS_RESULT_NONE;
-        if (own == DL_STATUS_RESULT_NONE && shard->last_error[0] == 0) {
+        const struct dl_job_status *view = op_poll_view(poller->poll, i, OP_POLL_ANY_TIME);
+        int own = view != NULL ? view->result : DL_STATUS_RESULT_NONE;
+        if (own == DL_STATUS_RESULT_NONE && op_poller_error(poller, i)[0] == 0) {
             return DL_STATUS_RESULT_NONE;
         }
         result = DL_MAX(result, own);
@@ -454,13 +441,14 @@ void op_poller_wait(struct op_poller *poller, struct curl_waitfd *fds, unsigned 
 const struct dl_job_status *op_poller_view(const struct op_poller *poller, uint32_t index, int64_t now_ns,
                                            bool even_old)
 {
-    const struct shard *shard = &poller->shards[index];
-    bool is_fresh =
-        poller->site_token[0] != 0 ? shard->last_error[0] == 0 : now_ns - shard->heard_ns <= OP_POLLER_FRESH_NS;
-    return shard->has_status && (is_fresh || even_old) ? &shard->status : NULL;
+    if (poller->site_token[0] != 0 && !even_old && op_poller_error(poller, index)[0] != 0) {
+        return NULL;
+    }
+    bool ages = poller->site_token[0] == 0 && !even_old;
+    return op_poll_view(poller->poll, index, ages ? now_ns - OP_POLLER_FRESH_NS : OP_POLL_ANY_TIME);
 }
 
 const char *op_poller_error(const struct op_poller *poller, uint32_t index)
 {
-    return poller->shards[index].last_error;
+    return op_poll_error(poller->poll, index);
 }
