@@ -1,4 +1,5 @@
-/* What the watches show of pods, nodes, StatefulSets, claims and public addresses, as projections. A change wakes the job that it concerns.
+/* What the watches show of pods, nodes, StatefulSets, claims and public addresses, as projections. A change wakes the
+ * job that it concerns.
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_CACHE_H

@@ -111,6 +111,9 @@ bool op_export_advance(struct turn *t)
         return true;
     }
     bool may_create = t->now_ns >= job->export->due_ns;
+    for (uint32_t i = 0; i < shards; i++) { /* A reader must mount the claim on which a failover settles. */
+        may_create = may_create && !op_term_is_trial(op_failover_term(job->failover_core, i));
+    }
     for (uint32_t i = 0; i <= shards; i++) {
         enum op_export_step step = op_export_step(pods, shards, i, (uint64_t)job->generation, t->wall_ns);
         if (held[i] != NULL) {

@@ -1,4 +1,5 @@
-/* One job: its identity, what its spec asks for, its two pure cores, and a pointer to each module's state. Only the module of the same name writes that state.
+/* One job: its identity, what its spec asks for, its two pure cores, and a pointer to each module's state. Only the
+ * module of the same name writes that state.
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_JOB_H

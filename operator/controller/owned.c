@@ -1,4 +1,5 @@
-/* Applies the objects that a job owns besides its pods, and deletes those that publish it once it no longer needs them (see owned.h). */
+/* Applies the objects that a job owns besides its pods, and deletes those that publish it once it no longer needs
+ * them (see owned.h). */
 #include "operator/controller/owned.h"
 
 #include <stdio.h>

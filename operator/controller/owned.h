@@ -1,4 +1,5 @@
-/* Applies the objects that a job owns besides its pods, and deletes those that publish it once it no longer needs them: a load balancer costs money. A suspended or Failed job keeps the address in its invitations.
+/* Applies the objects that a job owns besides its pods, and deletes those that publish it once it no longer needs them:
+ * a load balancer costs money. A suspended or Failed job keeps the address in its invitations.
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_OWNED_H

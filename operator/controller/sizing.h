@@ -1,4 +1,5 @@
-/* The syncers' resources: their size for the model, and what a LimitRange has objected to. Everything is rendered from the spec that this module completes.
+/* The syncers' resources: their size for the model, and what a LimitRange has objected to. Everything is rendered from
+ * the spec that this module completes.
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_SIZING_H

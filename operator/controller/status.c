@@ -98,11 +98,11 @@ static void find_problem(struct turn *t)
     bool is_silent = job->progress->poll_failures >= OP_SILENT_POLLS && !op_progress_is_heard(t) &&
                      t->plan.syncers_wanted > 0 && t->plan.syncers_ready == t->plan.syncers_wanted;
     if (t->problem.reason[0] == 0 && is_silent) {
-        op_problem_set(
-            &t->problem, "SyncersUnreachable",
-            "the operator cannot ask the syncers for their status, though they are ready: %s (network policies, "
-            "or the right to pods/proxy: operator.statusVia of the chart)",
-            job->progress->poll_error);
+        op_problem_set(&t->problem, "SyncersUnreachable",
+                       "the operator cannot ask the syncers for their status, though they are ready: %s (a node that "
+                       "has just failed, network policies, "
+                       "or the right to pods/proxy: operator.statusVia of the chart)",
+                       job->progress->poll_error);
     }
     if (t->problem.reason[0] == 0 && op_progress_is_heard(t) && !op_job_is_over(t->plan.phase) &&
         job->progress->view.warning[0] != 0) {

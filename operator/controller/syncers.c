@@ -1,4 +1,5 @@
-/* Shows a job's syncers to operator/reconcile/failover.h and carries out its steps, and replaces those that their StatefulSet leaves stuck (see syncers.h). */
+/* Shows a job's syncers to operator/reconcile/failover.h and carries out its steps, and replaces those that their
+ * StatefulSet leaves stuck (see syncers.h). */
 #include "operator/controller/syncers.h"
 
 #include <stdio.h>
@@ -238,7 +239,9 @@ static void carry_out(struct turn *t, const struct op_failover_plan *plan)
     uint64_t digest = 0;
     for (const struct op_failover_step *step = plan->steps; step < plan->steps + plan->step_count; step++) {
         if (step->type == OP_STEP_TELL) {
-            op_job_event(t->c, t->job, true, step->event.reason, "Failover", "%s", step->event.message);
+            char action[32]; /* Events with the same reason and action form one series. */
+            snprintf(action, sizeof action, "Failover %u", step->shard);
+            op_job_event(t->c, t->job, true, step->event.reason, action, "%s", step->event.message);
         } else if (step->type == OP_STEP_DELETE_POD || step->type == OP_STEP_FORCE_DELETE_POD) {
             delete_pod(t, step);
         } else {

@@ -1,4 +1,5 @@
-/* Shows a job's syncers to operator/reconcile/failover.h and carries out its steps, and replaces those that their StatefulSet leaves stuck.
+/* Shows a job's syncers to operator/reconcile/failover.h and carries out its steps, and replaces those that their
+ * StatefulSet leaves stuck.
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_SYNCERS_H

@@ -1,8 +1,8 @@
 /* Decides which syncer pods are created and deleted (see failover.h).
  *
  * A StatefulSet gives each pod a claim of a fixed name. So at a job's first failover the operator adopts the running
- * pods, which do not restart, and scales the StatefulSet to zero. From then on it runs the pods directly, under the same
- * names and by the same rules. The StatefulSet remains as their template and as the record of the terms. */
+ * pods, which do not restart, and scales the StatefulSet to zero. From then on it runs the pods directly, under the
+ * same names and by the same rules. The StatefulSet remains as their template and as the record of the terms. */
 #include "operator/reconcile/failover_internal.h"
 
 /* A rolling update goes from the last shard to the first, and waits for each to be ready. */

@@ -1,5 +1,5 @@
-/* op_poll: parses, keeps and combines the answers of syncer shards to /status. The controller, local runs and the command
- * line all poll through it; they differ only in how a request reaches a syncer.
+/* op_poll: parses, keeps and combines the answers of syncer shards to /status. The controller, local runs and the
+ * command line all poll through it; they differ only in how a request reaches a syncer.
  *
  * Pure; owned by one thread. */
 #ifndef OP_RECONCILE_POLL_H
