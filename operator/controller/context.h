@@ -29,7 +29,7 @@ struct op_controller {
     bool is_synced;     /* Jobs, pods and StatefulSets have been listed. Nothing is planned before that. */
     bool knows_claims;  /* So have the syncers' claims. */
     struct op_map jobs; /* Keys are "namespace/name". */
-    const char *group_versions[DL_GANG_SCHEDULER_COUNT]; /* Of the cluster's PodGroups; NULL: not known yet. */
+    const char *group_versions[DL_GANG_SCHEDULER_COUNT]; /* The cluster's; NULL: not known yet. */
     LIST_HEAD(op_pending_list, op_pending) actions;      /* request.c */
     LIST_HEAD(op_order_list, op_order) orders;           /* progress.c */
     struct op_cache *cache;

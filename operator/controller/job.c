@@ -1,4 +1,4 @@
-/* One job (see job.h). */
+/* Finds a job by its key, and writes its events (see job.h). */
 #include "operator/controller/job.h"
 
 #include <stdarg.h>

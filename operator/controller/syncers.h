@@ -14,7 +14,7 @@ struct op_job_syncers {
     uint32_t pending;          /* Requests under way. */
     int64_t due_ns;            /* Monotonic; the same requests are not sent again earlier. */
     uint64_t sent;             /* A digest of the last ones. */
-    struct op_problem refusal; /* Of one of them. */
+    struct op_problem refusal; /* Why the server refused one. */
 };
 
 /* `view` NULL: the pod of this uid gave no status. */

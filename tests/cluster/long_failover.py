@@ -1,7 +1,7 @@
 """Five incidents in which a failover must not cost the weights, with Kubernetes' default grace period for nodes.
 
-They share one outage of the second node, whose kubelet stops. Each job's processes then fare as its incident says. Every
-job must succeed, keep every round that it had merged, and end with the loss of an undisturbed job.
+They share one outage of the second node, whose kubelet stops. Each job's processes then fare as its incident says.
+Every job must succeed, keep every round that it had merged, and end with the loss of an undisturbed job.
 """
 import contextlib
 import json
@@ -56,7 +56,8 @@ def process_of(pod):
     for process in daemons.members():
         with contextlib.suppress(OSError):
             folder = pathlib.Path(f"/proc/{process}")
-            if uid(pod) in (folder / "cgroup").read_text() and (folder / "comm").read_text().startswith(("diloco", "rclone")):
+            is_main = (folder / "comm").read_text().startswith(("diloco", "rclone"))
+            if is_main and uid(pod) in (folder / "cgroup").read_text():
                 return process
     raise kube.Failed(f"pod {pod['metadata']['name']} has no process")
 
@@ -123,7 +124,8 @@ def outage(namespace):
         namespace.kubectl("delete", "pod", namespace.learners(NO_PLACE)[0]["metadata"]["name"], "--wait=false")
         wait("the suspension", 180, lambda: namespace.phase(SUSPEND) == "Suspended", every=1)
         await_problem(namespace, ZONE, "SyncerNodeLost", "found no weights")
-        wait("the old syncer finishes", 180, lambda: query(tapes[PARTITION], "SELECT tokens FROM totals") >= BUDGET, every=2)
+        wait("the old syncer finishes", 180,
+             lambda: query(tapes[PARTITION], "SELECT tokens FROM totals") >= BUDGET, every=2)
         os.kill(dead_learner, signal.SIGKILL)
         before = {name: merged(tape) for name, tape in tapes.items()}
         check(merged(tape_of(namespace, SUSPEND, 0)) >= before[SUSPEND], "the job was suspended without its weights")
@@ -150,7 +152,8 @@ def five_incidents_lose_no_work():
         finally:
             os.kill(s3, signal.SIGCONT)
         set_suspend(namespace, False)
-        wait("the jobs end", 400, lambda: all(namespace.phase(name) in ("Succeeded", "Failed") for name in JOBS), every=2)
+        wait("the jobs end", 400,
+             lambda: all(namespace.phase(name) in ("Succeeded", "Failed") for name in JOBS), every=2)
 
         losses = {}
         for name in JOBS:
@@ -162,7 +165,8 @@ def five_incidents_lose_no_work():
             check(query(tape, "SELECT count(*) FROM coverage_faults") == 0, f"the ledger of {name} does not balance")
             check(merged(tape) >= max(before.get(name, 0), 0.9 * BUDGET), f"{name} merged {merged(tape)} tokens")
             losses[name] = query(tape, "SELECT loss FROM evaluations WHERE which = 'last'")
-            print(f"  {name}: {before.get(name)} tokens before, {merged(tape)} on {claim}, loss {losses[name]:.3f}", flush=True)
+            print(f"  {name}: {before.get(name)} tokens before, {merged(tape)} on {claim}, "
+                  f"loss {losses[name]:.3f}", flush=True)
         check(max(losses.values()) <= LOSS_RATIO_MAX * losses[CALM], f"final losses: {losses}")
 
 
