@@ -20,7 +20,9 @@ from test_storage import KEYS, s3_server
 CALM, ZONE, NO_PLACE, SUSPEND, PARTITION, BUCKET = JOBS = (
     "calm", "zone-outage", "no-place-for-syncer", "suspend-in-failover", "partition-finish", "stale-bucket")
 BUDGET = 72000
-LOSS_RATIO_MAX = 1.05  # Runs this short differ by a few percent when a learner restarts.
+# Runs this short differ by a few percent when a learner restarts. The suspended job also loses its outer momentum, and
+# its only learner trains for half of the run without a merge.
+LOSS_RATIO_MAX = dict.fromkeys(JOBS, 1.05) | {SUSPEND: 1.10}
 
 
 def restart_controller_manager(command):
@@ -167,7 +169,7 @@ def five_incidents_lose_no_work():
             losses[name] = query(tape, "SELECT loss FROM evaluations WHERE which = 'last'")
             print(f"  {name}: {before.get(name)} tokens before, {merged(tape)} on {claim}, "
                   f"loss {losses[name]:.3f}", flush=True)
-        check(max(losses.values()) <= LOSS_RATIO_MAX * losses[CALM], f"final losses: {losses}")
+        check(all(losses[name] <= LOSS_RATIO_MAX[name] * losses[CALM] for name in JOBS), f"final losses: {losses}")
 
 
 if __name__ == "__main__":
