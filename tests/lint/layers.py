@@ -56,6 +56,12 @@ MAY = {
 }
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
 ORDER = {
+    "operator/controller": [
+        "options", "context", "job", "request", "life", "cache", "turn",
+        "sizing", "token", "progress", "deletion", "resize", "owned", "expose", "admission",
+        "workers", "spares", "start", "pods", "syncers", "export",
+        "saved", "status", "intake", "reconcile", "controller",
+    ],
     "syncer/core": [
         "gap", "tuner", "load", "guard", "divergence", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
@@ -124,6 +130,7 @@ def goes_up(name, target):
         return False
     source, included = module_of(name, order), module_of(target, order)
     return source not in order or included not in order[:order.index(source) + 1]
+JOB_WRITES = [re.compile(pattern.pattern.replace("server->", "job->")) for pattern in WRITES]
 
 
 def foreign_writes(name, text):
@@ -137,6 +144,15 @@ def foreign_writes(name, text):
             yield f"{name}:{number}: writes server->{member}, which belongs to {' and '.join(writers)}"
 
 
+def foreign_job_writes(name, text):
+    """Where a module of the controller writes a job's state that another one owns: job->MODULE is MODULE's."""
+    order = ORDER["operator/controller"]
+    for match in (match for pattern in JOB_WRITES for match in pattern.finditer(text)):
+        if match["member"] in order and match["member"] != module_of(name, order):
+            number = text.count("\n", 0, match.start()) + 1
+            yield f"{name}:{number}: writes job->{match['member']}, which belongs to {match['member']}"
+
+
 def main():
     root = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ".")
     faults = []
@@ -148,6 +164,8 @@ def main():
         text = path.read_text(encoding="utf-8")
         if within(name, "syncer/server"):
             faults += foreign_writes(name, text)
+        if within(name, "operator/controller"):
+            faults += foreign_job_writes(name, text)
         for number, line in enumerate(text.splitlines(), 1):
             match = INCLUDE.match(line) or EMBED.search(line)
             if not match:
