@@ -43,6 +43,7 @@ nav: # reference.py generates docs/reference.
   - docs/data.md
   - docs/kubernetes.md
   - docs/submit.md
+  - docs/audit.md
   - docs/operations.md
   - docs/dashboard.md
   - docs/checkpoints.md

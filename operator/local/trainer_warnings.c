@@ -8,12 +8,15 @@
 #include "operator/local/supervisor_internal.h"
 
 #define WARNINGS_FILE "logs/warnings.txt"
+#define WRITTEN_FILE "logs/files.txt" /* The files that learners wrote, by which the package warns of shared ones. */
 #define WARNINGS_BYTES_MAX 65536
 
 void op_trainer_warnings_reset(const struct op_supervisor *s)
 {
     char path[OP_PATH_MAX];
     op_rundir_path(&s->dir, WARNINGS_FILE, path);
+    unlink(path);
+    op_rundir_path(&s->dir, WRITTEN_FILE, path);
     unlink(path);
 }
 

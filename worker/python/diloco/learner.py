@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import functools
 import math
 import multiprocessing.util
 import os
@@ -16,6 +17,7 @@ import torch
 
 from . import chance, parameters
 from ._core import library
+from ._core.audit import Audit
 from ._core.epochs import STEPS_MIN, Epochs
 from ._core.progress import Progress
 from ._data import loaders
@@ -23,6 +25,7 @@ from ._data.feed import Feed
 from ._data.stream import Stream
 from ._exchange.shard_exchange import reshard
 from ._model import fsdp1, stages
+from ._state import outcome
 from .member import Member, on_host
 
 GOODBYE_SECONDS = 5.0  # What the job has asked for is sent first. Clusters give 30 seconds or more.
@@ -150,7 +153,7 @@ class Learner(Member):
                    with three dimensions, except convolutions
     data_parallel  how many processes train on data of their own; default: found for FSDP and DDP, else 1"""
 
-    _notice = _loading = _epochs = None
+    _audit = _notice = _loading = _epochs = None
     _steps_after_end = 0
     _vote_due = None  # The time of the next vote, once the script has called `finish`.
 
@@ -183,6 +186,9 @@ class Learner(Member):
                 chance.diverge(self.info.learner, self.info.tokens_all)
             self._refuse_loading(model)
             data.begin(self, model)
+            if self.ranks.is_leader:
+                self._audit = Audit(self.info.learner, functools.partial(self._link.call, "note"))
+                outcome.watch_torch_save()
         self._model, self._steps = model, 0
         self._loss = LateLoss()
 
@@ -266,6 +272,8 @@ class Learner(Member):
             if (unknown := self._state.adapter.unknown()) and not self._has_masters:
                 self._copies.add(unknown)
             scale = self._state.adapter.applied()
+            if self._audit is not None:
+                self._report()
             self._advance(tokens, lambda: self._step(tokens, number, used, scale))
             if self.ended is None and self.info.refused >= REFUSED_MAX and self._is_lost():
                 raise library.Error(f"the last {self.info.refused} pushes of this learner were refused, and its parameters are lost: "
@@ -294,6 +302,15 @@ class Learner(Member):
             self._steps_after_end = -1  # The script goes on until `step` returns False, as it should.
         elif self.ranks.is_leader:
             library.log.warning("a learner has asked to stop early, and trains on until most learners have asked too")
+
+    def _report(self):
+        """Tell the audit of a step, before the push that may follow it."""
+        state = self._state
+        if self._steps % LOOKS_EVERY == 1:
+            self._audit.pass_length(self._data.script_pass_length())
+        is_paced = state.has_epochs or (state.schedule is not None and state.schedule.follows_job)
+        self._audit.step(outcome.highest_rate(self._family.leaves), self.progress, is_paced=is_paced,
+                         is_main=bool(self.info.is_main), lost=state.registry.lost)
 
     def _await_end(self):
         """Takes part in the job's last rounds without training."""

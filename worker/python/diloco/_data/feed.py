@@ -10,6 +10,7 @@ from ..data import Sampler
 from ..ranks import Ranks
 from . import fingerprint
 from .leases import Leases
+from .order import ScriptOrder
 from .stream import Stream
 
 _FINGERPRINT_STEPS = 8
@@ -66,6 +67,11 @@ class Feed:
         if isinstance(self._source, Sampler) and self._ranks.is_leader:
             self._source._check_read()
         return 0 if self._source is None else int(self._source.trained())
+
+    def script_pass_length(self) -> int:
+        """Return the length of a pass if the script's own sampler permutes the data; otherwise 0."""
+        order = self._source._order if isinstance(self._source, Sampler) else None
+        return (order.length or 0) if isinstance(order, ScriptOrder) and order.is_shuffle else 0
 
     def tokens_of_all_ranks(self, tokens: int) -> int:
         """Return the tokens of the learner's step, given this rank's. Call on every rank."""

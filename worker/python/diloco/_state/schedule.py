@@ -111,6 +111,10 @@ class Schedule:
                 pace.move_to(position)
 
     @property
+    def follows_job(self) -> bool:
+        return self.is_paced or (bool(self._paces) and all(pace.follows for pace in self._paces))
+
+    @property
     def _is_estimating(self) -> bool:
         return self._is_late and self._received is None and bool(self._schedulers)
 

@@ -1,0 +1,98 @@
+#!/usr/bin/env python3
+"""What PyTorch learners report to the audit: nothing to warn of in a clean run, and each fault in a faulty one."""
+import atexit
+import functools
+import json
+import math
+import os
+import pathlib
+import time
+
+from lib.ensemble import check, main
+from lib.torch_jobs import Job, diloco, torch
+
+STEPS, BATCH, ITEMS = 240, 4, 64
+
+
+def learn(rate_at, save, average=False):
+    torch.manual_seed(0)
+    model = torch.nn.Linear(4, 4)
+    copy = torch.optim.swa_utils.AveragedModel(model) if average else None
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
+    loader = torch.utils.data.DataLoader(torch.randn(ITEMS, 4), batch_size=BATCH, shuffle=True)
+    with diloco.Learner(model, data=loader, optimizer=optimizer) as learner:
+        while not learner.ended:
+            for batch in loader:
+                optimizer.param_groups[0]["lr"] = 0.01 * rate_at(learner.progress)
+                model(batch).square().mean().backward()
+                optimizer.step()
+                optimizer.zero_grad()
+                if copy is not None:
+                    copy.update_parameters(model)
+                save(learner, model)
+                time.sleep(0.02 if learner.info.learners > 1 else 0.2)  # The budget must outlast the other's start.
+                if not learner.step(tokens=BATCH):
+                    break
+
+
+def audit_of(build, function, joins_at=0):
+    with Job(build, tokens=STEPS * BATCH, quorum=1, interval=4, warmup={"steps": 0}) as job:
+        job.fork_learner("first", 0, function)
+        job.until(lambda: job.status()["tokens"] >= joins_at * STEPS * BATCH, "the second learner's turn")
+        job.fork_learner("second", 1, function)
+        for name in ("first.0", "second.0", "syncer-0"):
+            job.wait_exit(name, 120)
+        return json.loads((job.folder / "state-0" / "status.json").read_text())["audit"]
+
+
+def test_faults_are_warned_of(build):
+    def rate_at(progress):
+        return 0 if 0.2 < progress < 0.35 else (1 + math.cos(math.pi * progress / 2)) / 2
+
+    def save(learner, model):  # The learners reach the file by different paths.
+        if not os.path.exists(folder := f"link-{learner.info.learner}"):
+            os.makedirs("out", exist_ok=True)
+            os.symlink("out", folder)
+        torch.save(model.state_dict(), f"{folder}/last.pt")
+
+    audit = audit_of(build, functools.partial(learn, rate_at, save, average=True), joins_at=0.05)
+    warnings = audit["warnings"]
+    check(0.45 < audit["finalRate"] < 0.6 and "of its peak" in warnings["rate"], audit)
+    check(0.08 * STEPS < audit["zeroRateSteps"] < 0.25 * STEPS and "rate of zero" in warnings["zeroRate"], audit)
+    check("learner 1" in warnings["state"] and "a copy of the weights" in warnings["state"], audit)
+    check(audit["sharedFiles"] == 1 and "out/last.pt" in warnings["files"], audit)
+
+
+def test_clean_run_has_no_warning(build):
+    def save(learner, model):
+        os.makedirs(folder := f"out-{learner.info.learner}", exist_ok=True)
+        torch.save(model.state_dict(), f"{folder}/last.pt")
+        with open("shared.log", "a") as log:
+            print(learner.steps, file=log)
+        if learner.is_main:
+            pathlib.Path("best.txt").write_text("0")
+
+    audit = audit_of(build, functools.partial(learn, lambda progress: 1 - progress, save))
+    check("warnings" not in audit and audit["finalRate"] < 0.1 and audit["restarts"] == 0, audit)
+    check(audit["items"] == ITEMS and audit["passes"] > 0.9 * STEPS * BATCH / ITEMS, audit)
+
+
+def test_saves_after_the_end_are_compared(build):
+    def finish():
+        atexit._clear()  # Those of the test process.
+        (pathlib.Path(os.environ["DILOCO_RUN"]) / "logs").mkdir(exist_ok=True)
+        learn(lambda _: 1, lambda *_: None)
+        torch.save({}, "final.pt")
+        atexit._run_exitfuncs()  # A fork would skip them.
+
+    with Job(build, tokens=STEPS * BATCH, quorum=1, interval=4, warmup={"steps": 0}) as job:
+        for learner, uid in enumerate(("first", "second")):
+            job.fork_learner(uid, learner, finish)
+        for name in ("first.0", "second.0"):
+            job.wait_exit(name, 120)
+        said = (job.folder / "logs" / "warnings.txt").read_text()
+        check("wrote the same file" in said and "final.pt" in said, said)
+
+
+if __name__ == "__main__":
+    main([test_faults_are_warned_of, test_clean_run_has_no_warning, test_saves_after_the_end_are_compared])

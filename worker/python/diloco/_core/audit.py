@@ -1,0 +1,195 @@
+"""A learner's reports for the job's audit: its learning rate, the state that it lacks, and the files that it writes.
+
+They are entries of the event tape, which reach the syncer with the next push. syncer/core/audit.c judges them.
+Files that are written after the last push are compared through the folder of `diloco run` when learners exit."""
+from __future__ import annotations
+
+import atexit
+import collections
+import contextlib
+import fcntl
+import functools
+import hashlib
+import math
+import os
+import stat
+import struct
+import sys
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from . import job
+from .library import log
+
+RATE_REPORTS, RATE_SECONDS = 200, 60.0  # Reports over the job's budget, and the longest time between two.
+FLOAT32_MAX = 3.4e38
+FILES_MAX = 1024  # Files that wait for a step, and files that are remembered.
+FILES_PER_STEP = 16
+FILES_AT_ONCE = 256  # Reports beyond these are limited to one a second, since the syncer limits a learner's tape.
+FILE_SECONDS = 30.0  # A file is reported again after so long, because a restarted syncer has forgotten it.
+NAME_BYTES_MAX = 63
+EXIT_BYTES_MAX = 1 << 20  # The list of files that all learners of a local run leave behind.
+_CACHE_VARIABLES = ("XDG_CACHE_HOME", "HF_HOME", "HF_HUB_CACHE", "HF_DATASETS_CACHE", "TORCH_HOME", "TRITON_CACHE_DIR",
+                    "TORCHINDUCTOR_CACHE_DIR", "TORCH_EXTENSIONS_DIR", "PYTHONPYCACHEPREFIX")
+_NETWORK_TYPES = ("nfs", "cifs", "smb", "ceph", "lustre", "gpfs", "beegfs", "weka", "fuse.", "9p", "virtiofs")
+
+_written: collections.deque[str] = collections.deque(maxlen=FILES_MAX)
+
+
+def wrote(path: Any) -> None:
+    """Note that this process replaces a file. Call it for writers in native code, which Python's audit events miss."""
+    if isinstance(path, (str, bytes, os.PathLike)):
+        with contextlib.suppress(OSError):  # The working directory is gone.
+            _written.append(os.path.abspath(os.fsdecode(path)))
+
+
+def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
+    """Appending to a file loses nothing, so only truncating and replacing count."""
+    if event == "open":
+        if isinstance(arguments[2], int) and arguments[2] & os.O_TRUNC:
+            wrote(arguments[0])
+    elif event == "os.rename" or event == "os.link":
+        wrote(arguments[1])
+
+
+@functools.cache
+def _watch_files() -> None:
+    sys.addaudithook(_on_event)  # Python cannot remove it again.
+
+
+@functools.lru_cache(maxsize=64)
+def _file_system(device: int) -> str:
+    """Return a name that is equal on two machines only if they mount the same file system."""
+    with contextlib.suppress(OSError, ValueError), open("/proc/self/mountinfo", errors="replace") as mounts:
+        for line in mounts:
+            own, _, source = line.partition(" - ")
+            if own.split()[2] == f"{os.major(device)}:{os.minor(device)}" and source.startswith(_NETWORK_TYPES):
+                return " ".join(source.split()[:2])
+    with contextlib.suppress(OSError), open("/proc/sys/kernel/random/boot_id") as boot:
+        return f"{boot.read()} {device}"
+    return f"{os.uname().nodename} {device}"
+
+
+def _shared_on_purpose() -> tuple[str, ...]:
+    """Return the folders of caches and of the job itself, whose writers expect one another."""
+    run = os.environ.get("DILOCO_RUN")
+    folders = [*map(os.environ.get, _CACHE_VARIABLES), *map(os.path.expanduser, ("~/.cache", "~/.triton")),
+               job.training_state_folder(), job.run_state_folder(), run and os.path.join(run, "logs")]
+    return tuple(os.path.join(os.path.realpath(folder), "") for folder in folders if folder)
+
+
+def file_key(path: str) -> int | None:
+    """Return a number that two learners get only for the same file, whatever path they reach it by.
+
+    A file may have been renamed since, so its folder is identified. None: it is an empty lock file, or no file."""
+    folder, name = os.path.split(path)
+    with contextlib.suppress(OSError):
+        if not stat.S_ISREG((status := os.stat(path)).st_mode) or status.st_size == 0 and name.endswith(".lock"):
+            return None
+    try:
+        status = os.stat(folder)
+    except OSError:
+        return None
+    is_root = os.path.ismount(folder)  # Inode numbers are reused, so the folder's name counts, unless a mount chose it.
+    words = [_file_system(status.st_dev), status.st_ino, "" if is_root else os.path.basename(folder), name]
+    return int.from_bytes(hashlib.sha256(ascii(words).encode()).digest()[:7], "little")
+
+
+class Audit:
+    """Reports for one learner. Only its leading process has one.
+
+    Args:
+        learner: Its id.
+        note: Adds an entry to the tape: its kind, three numbers and a text.
+    """
+
+    def __init__(self, learner: int, note: Callable[[bytes, int, int, int, bytes | None], object]) -> None:
+        self._learner, self._note = learner, note
+        self._peak, self._steps, self._zero_steps = 0.0, 0, 0
+        self._due_progress = self._due_time = 0.0
+        self._lost = self._items = 0
+        self._ignored = _shared_on_purpose()
+        self._reported: dict[tuple[str, bool], float] = {}
+        self._files_paid = -math.inf  # Until when the reports of files have used up their allowance.
+        self._was_main = False
+        _written.clear()
+        _watch_files()
+        self._recent: collections.deque[tuple[int, bool, str]] = collections.deque(maxlen=FILES_MAX)
+        if run := os.environ.get("DILOCO_RUN"):
+            atexit.register(self._compare_at_exit, os.path.join(run, "logs", "files.txt"))
+
+    def step(self, rate: float | None, progress: float, *, is_paced: bool, is_main: bool, lost: Sequence[str]) -> None:
+        """Call after each optimizer step.
+
+        Args:
+            rate: The script's highest learning rate, without the job's step scale; None if unknown.
+            progress: The share of the job's budget that is spent.
+            is_paced: Whether the schedule is known to follow the job.
+            is_main: Whether this learner is the one that should save.
+            lost: The names of all state that was not carried over so far.
+        """
+        if rate is not None and 0 <= rate <= FLOAT32_MAX:
+            self._count(rate, progress, is_paced)
+        for name in lost[self._lost:]:
+            self._note(b"audit_lost", 0, 0, 0, name.encode("ascii", "replace")[:NAME_BYTES_MAX])
+        self._lost = len(lost)
+        for _ in range(min(len(_written), FILES_PER_STEP)):
+            self._report_file(_written.popleft(), is_main or self._was_main)
+        self._was_main = is_main
+
+    def pass_length(self, items: int) -> None:
+        """Report the length of a pass, where a script's own sampler decides it."""
+        if items != self._items:
+            self._items = items
+            self._note(b"audit_pass", items, 0, 0, None)
+
+    def _count(self, rate: float, progress: float, is_paced: bool) -> None:
+        self._peak, self._steps = max(self._peak, rate), self._steps + 1
+        self._zero_steps += rate == 0
+        if progress >= self._due_progress or time.monotonic() >= self._due_time:
+            self._due_progress, self._due_time = progress + 1 / RATE_REPORTS, time.monotonic() + RATE_SECONDS
+            rates = int.from_bytes(struct.pack("<ff", abs(rate), self._peak), "little")
+            self._note(b"audit_rate", rates, self._steps, self._zero_steps, b"paced" if is_paced else None)
+
+    def _report_file(self, path: str, is_main: bool) -> None:
+        now = time.monotonic()
+        is_known = now < self._reported.get((path, is_main), -math.inf) + FILE_SECONDS
+        if is_known or now < self._files_paid - FILES_AT_ONCE:
+            return
+        if len(self._reported) >= FILES_MAX:
+            self._reported.clear()
+        self._reported[path, is_main] = now
+        if (file := self._identify(path, is_main)) is not None:
+            self._files_paid = max(self._files_paid, now) + 1
+            self._note(b"audit_file", file[0], int(is_main), 0, file[2].encode())
+
+    def _identify(self, path: str, is_main: bool) -> tuple[int, bool, str] | None:
+        """Remember a file that learners should not share, and return its key, `is_main` and its name."""
+        path = os.path.realpath(path)
+        is_cache = path.startswith(self._ignored) or "/__pycache__/" in path or "/torchinductor_" in path
+        if is_cache or path.startswith(("/proc/", "/sys/")) or (key := file_key(path)) is None:
+            return None
+        self._recent.append((key, is_main, ascii("/".join(path.split("/")[-2:]))[1:-1][-NAME_BYTES_MAX:]))
+        return self._recent[-1]
+
+    def _compare_at_exit(self, list_path: str) -> None:
+        """Add this learner's files to the run's list, and warn if a learner that has exited wrote one of them."""
+        for path in dict.fromkeys(_written.copy()):
+            self._identify(path, self._was_main)
+        files = dict.fromkeys(self._recent)
+        if not files:
+            return
+        with contextlib.suppress(OSError, ValueError), open(list_path, "a+") as listed:
+            fcntl.flock(listed, fcntl.LOCK_EX)
+            listed.seek(0)
+            text = listed.read(EXIT_BYTES_MAX)
+            if len(text) < EXIT_BYTES_MAX:
+                listed.writelines(f"{self._learner} {key} {is_main:d}\n" for key, is_main, _ in files)
+            rows = (map(int, line.split()) for line in text.split("\n")[:-1])
+            others = {(key, by_main) for learner, key, by_main in rows if learner != self._learner}
+            for key, is_main, name in files:
+                if (key, 0) in others or ((key, 1) in others and not is_main):
+                    log.warning("two learners wrote the same file, %s: save only if learner.is_main, or give each "
+                                "learner its own folder", name)
+                    break
