@@ -34,6 +34,7 @@ nav: # reference.py generates docs/reference.
   - docs/internals.md
 - Tasks:
   - docs/quickstart.md
+  - docs/built-in-trainer.md
   - docs/install.md
   - docs/pytorch.md
   - docs/accelerators.md

@@ -75,8 +75,21 @@ def wait_for_tokens(run: Run, count: int) -> None:
 
 
 def test_quickstart(build: str) -> None:
-    """The resumed run is stopped early, because its whole budget takes minutes."""
     page = "docs/quickstart.md"
+    run = prepare(build, page, commands(page)[0])
+    (run.folder / "train.py").write_text(printed(page, r"^```python\n([^`]+)```")[0])
+    with run:
+        run.exit(180)
+        weights = load_file(run.dir / "final/model.safetensors")
+        text = np.frombuffer((run.folder / "text.txt").read_bytes()[:5000], np.uint8)
+        logits = weights["0.weight"][text[:-1]] @ weights["1.weight"].T + weights["1.bias"]
+        loss = np.mean(np.log(np.exp(logits).sum(axis=1)) - logits[np.arange(len(logits)), text[1:]])
+        check(loss < 3, f"the exported model has a loss of {loss}")
+
+
+def test_built_in_trainer(build: str) -> None:
+    """The resumed run is stopped early, because its whole budget takes minutes."""
+    page = "docs/built-in-trainer.md"
     validate, start, status, scale, kill, stop, resume, generate = commands(page)
     run = prepare(build, page, start)
     check("parameters" in run.ask(*validate), "check does not print the model's size")
@@ -127,4 +140,4 @@ def test_readme_and_pytorch_guide(build: str) -> None:
 if __name__ == "__main__":
     os.environ["PATH"] = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
     os.environ["PYTHONPATH"] = str(ROOT / "worker/python")
-    main([test_quickstart, test_readme_and_pytorch_guide])
+    main([test_quickstart, test_built_in_trainer, test_readme_and_pytorch_guide])
