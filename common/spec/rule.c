@@ -5,7 +5,9 @@
 
 #include "common/mem.h"
 
-#define INT4_STEPS 8 /* At shorter intervals 2 bits are enough, because the next round soon corrects them. */
+#define INT4_STEPS 8       /* At shorter intervals 2 bits are enough, because the next round soon corrects them. */
+#define LEARNER_STEPS 128u /* The learners' count times the interval, above which they drift too far apart. */
+#define INTERVAL_MIN 4u
 
 static bool leaves_merge_open(const struct dl_sync_spec *sync)
 {
@@ -69,6 +71,13 @@ bool dl_sync_streams(const struct dl_sync_spec *sync)
 {
     return sync->rule >= DL_RULE_ORTHOGONAL && sync->outer.weight_decay == 0 && sync->outer.learning_rate > 0 &&
            (sync->tuned.broadcast_compression || sync->broadcast_compression >= DL_CODEC_INT8);
+}
+
+uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners)
+{
+    bool is_open = sync->rule == DL_RULE_MEASURED && sync->tuned.interval;
+    return is_open ? DL_MIN(sync->interval, DL_MAX(LEARNER_STEPS / DL_MAX(learners, 1u), INTERVAL_MIN))
+                   : sync->interval;
 }
 
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync)

@@ -25,6 +25,9 @@ DL_MUST_CHECK enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spe
  * outer weight decay, keeps them exact. */
 bool dl_sync_streams(const struct dl_sync_spec *sync);
 
+/* The interval that so many learners should have after the warm-up, where links and syncers carry it. */
+uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners);
+
 /* The number of float32 arrays of outer optimizer state beside the parameters: 0 to 2. */
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync);
 

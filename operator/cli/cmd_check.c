@@ -6,6 +6,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/machine.h"
+#include "common/spec/rule.h"
 #include "common/spec/unit.h"
 #include "common/spec/warmup.h"
 #include "operator/cli/cli.h"
@@ -17,6 +18,11 @@
 #include "operator/view/render.h"
 
 #define DATA_LINES_MAX 8 /* Names of data that are listed. */
+
+static uint32_t interval_of(const struct dl_spec *spec)
+{
+    return dl_sync_interval_for(&spec->sync, spec->learners.replicas);
+}
 
 /* A small model gets fewer fragments (dl_layout_for_job). */
 static const char *up_to(const struct dl_spec *spec)
@@ -68,8 +74,8 @@ static void print_foreign(const struct dl_spec *spec)
            "that of a trainer of your own: its sizes are not known here");
     print_learners(spec);
     printf("%-22s %s %s; %s%u fragment%s, every %u step%s\n", "budget", budget, dl_unit_name(spec->training.unit),
-           up_to(spec), spec->sync.fragments, plural(spec->sync.fragments), spec->sync.interval,
-           plural(spec->sync.interval));
+           up_to(spec), spec->sync.fragments, plural(spec->sync.fragments), interval_of(spec),
+           plural(interval_of(spec)));
     uint32_t steps = dl_warmup_steps(spec);
     if (dl_warmup_is_measured(spec)) {
         printf("%-22s 3/8 of each learner's steps, at most %u; the size of a step is measured\n", "interval warm-up",
@@ -106,7 +112,7 @@ static void print_summary(const struct dl_spec *spec)
         printf("%-22s %s tokens: %llu steps a learner, %s %llu rounds (%s%u fragment%s, every %u step%s)\n", "budget",
                budget, (unsigned long long)estimate.steps_per_learner, spec->sync.tuned.fragments ? "up to" : "about",
                (unsigned long long)estimate.rounds, up_to(spec), spec->sync.fragments, plural(spec->sync.fragments),
-               spec->sync.interval, plural(spec->sync.interval));
+               interval_of(spec), plural(interval_of(spec)));
         print_warmup(spec, &estimate);
     }
     print_bytes("memory a learner", estimate.learner_bytes);

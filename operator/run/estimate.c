@@ -42,13 +42,13 @@ void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
     if (training->token_budget > 0) {
         out->steps_per_learner = DL_MAX(dl_training_steps(training, spec->learners.replicas), UINT64_C(1));
     }
+    uint32_t interval = DL_MAX(dl_sync_interval_for(&spec->sync, spec->learners.replicas), 1u);
     /* Every fragment is synced once an interval; in the warm-up more often. */
     struct dl_warmup warmup;
     dl_warmup_plan(&spec->sync, dl_warmup_steps(spec), &warmup);
     out->warmup_steps = DL_MIN(dl_warmup_end(&warmup), out->steps_per_learner);
     out->warmup_syncs = DL_MIN(dl_warmup_syncs(&warmup), out->warmup_steps);
-    uint64_t cycles =
-        out->warmup_syncs + (out->steps_per_learner - out->warmup_steps) / DL_MAX(spec->sync.interval, 1u);
+    uint64_t cycles = out->warmup_syncs + (out->steps_per_learner - out->warmup_steps) / interval;
     out->rounds = cycles * spec->sync.fragments;
     /* Parameters, gradients, two moments, base copy for deltas. */
     out->learner_bytes_least = 5 * bytes;
@@ -56,7 +56,6 @@ void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
     out->evaluator_bytes = 2 * bytes;
     uint64_t fragments = DL_MAX(spec->sync.fragments, 1u);
     uint64_t blocks = (parameters / fragments + DL_BLOCK - 1) / DL_BLOCK;
-    uint32_t interval = DL_MAX(spec->sync.interval, 1u);
     struct traffic steady = traffic_at(&spec->sync, interval, blocks * DL_BLOCK);
     struct traffic early = traffic_at(&spec->sync, spec->sync.warmup.interval, blocks * DL_BLOCK);
     out->push_bytes = steady.up;

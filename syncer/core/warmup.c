@@ -4,10 +4,10 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/spec/warmup.h"
 #include "syncer/core/gap.h"
 #include "syncer/merge/median.h"
-#include "syncer/merge/momentum.h"
 
 #define FITS_WITHIN 0.1 /* Steps fit if they end this near the others', as a share of the time between two syncs. */
 #define STALL_STEPS 4.0 /* The stall bound in typical steps, each of which ends with a report. */
@@ -72,9 +72,7 @@ uint64_t sy_warm_step(const struct sy_warmup *warmup)
 /* The interval after the warm-up. The tuner lengthens it again where links, syncers or snapshots cannot keep up. */
 static uint32_t full_interval(const struct sy_warmup *warmup)
 {
-    const struct dl_sync_spec *sync = sync_of(warmup);
-    bool is_open = sync->rule == DL_RULE_MEASURED && sync->tuned.interval;
-    return is_open ? sy_interval_for(sync->interval, warmup->roster->connected) : sync->interval;
+    return dl_sync_interval_for(sync_of(warmup), warmup->roster->connected);
 }
 
 static uint32_t stage_interval(const struct sy_warmup *warmup)

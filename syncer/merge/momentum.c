@@ -3,8 +3,6 @@
 
 #include <math.h>
 
-#include "common/mem.h"
-
 /* AdamW divides by the gradient noise of one learner, which is sqrt(M) times that of all M together. So the mean of M
  * pushes is about sqrt(M) times shorter than data-parallel training's step, and the gain grows accordingly. */
 #define GAIN_FIRST 1.25
@@ -26,8 +24,6 @@
 
 /* Fine-tuning moves the matrices by a few percent of their L2 norm, and pretraining by more than all of it. */
 #define PRETRAINING_DISTANCE 0.1
-#define LEARNER_STEPS 128u /* The learners' count times the interval, above which they drift too far apart. */
-#define INTERVAL_MIN 4u
 
 /* The schedule of both rules, for a spread of 1 and with the given share of its strength. */
 static struct sy_momentum schedule(const struct sy_momentum_round *round, double share)
@@ -80,11 +76,6 @@ struct sy_momentum sy_momentum_fit(struct sy_momentum round, double spread, bool
 bool sy_momentum_is_pretraining(struct sy_squares squares, double intervals)
 {
     return squares.pushes * intervals > PRETRAINING_DISTANCE * PRETRAINING_DISTANCE * squares.matrices;
-}
-
-uint32_t sy_interval_for(uint32_t interval, uint32_t learners)
-{
-    return DL_MIN(interval, DL_MAX(LEARNER_STEPS / DL_MAX(learners, 1u), INTERVAL_MIN));
 }
 
 uint8_t sy_step_scale_percent(double run_steps)

@@ -20,9 +20,9 @@ struct sy_momentum { /* All zero: a plain step. */
 };
 
 struct sy_squares {  /* Squared L2 norms that a merge has measured in its fragment. */
-    double weights;  /* Of all parameters but buffers. */
-    double matrices; /* Of those that can be orthogonalized, */
-    double pushes;   /* and of the typical push in them. */
+    double weights;  /* All parameters but buffers. */
+    double matrices; /* Those that can be orthogonalized, */
+    double pushes;   /* and the typical push in them. */
 };
 
 struct sy_momentum_round { /* What the schedule depends on. */
@@ -49,11 +49,8 @@ struct sy_momentum sy_momentum_fit(struct sy_momentum round, double spread, bool
  * `intervals` times the steps of one push. */
 bool sy_momentum_is_pretraining(struct sy_squares squares, double intervals);
 
-/* The interval that so many learners need, if sync.interval is left open and has the value `interval`. */
-uint32_t sy_interval_for(uint32_t interval, uint32_t learners);
-
-/* DL_RULE_ORTHOGONAL: what learners should multiply their learning rate by in a run of so many steps, in percent. The gain makes up for it.
- * Long runs end lower that way, because learners that take smaller steps stray less from the model between merges. */
+/* DL_RULE_ORTHOGONAL: what learners should multiply their learning rate by in a run of so many steps, in percent.
+ * The gain makes up for it. Learners that take smaller steps stray less from the model between merges. */
 uint8_t sy_step_scale_percent(double run_steps);
 
 #endif

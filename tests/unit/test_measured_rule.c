@@ -1,6 +1,7 @@
 /* Tests DL_RULE_MEASURED: the gain of each slice, when learners orthogonalize, and the interval for many learners. */
 #include <math.h>
 
+#include "common/spec/rule.h"
 #include "syncer/merge/sample.h"
 #include "tests/unit/merge_world.h"
 
@@ -91,7 +92,12 @@ static void test_many_learners_sync_more_often(void)
 {
     static const uint32_t learners[] = {0, 4, 8, 16, 32, 1000}, intervals[] = {24, 24, 16, 8, 4, 4};
     for (size_t i = 0; i < DL_COUNT_OF(learners); i++) {
-        CU_ASSERT_EQUAL(sy_interval_for(24, learners[i]), intervals[i]);
+        struct dl_sync_spec sync = {.rule = DL_RULE_MEASURED, .interval = 24, .tuned.interval = true};
+        CU_ASSERT_EQUAL(dl_sync_interval_for(&sync, learners[i]), intervals[i]);
+        sync.rule = DL_RULE_ORTHOGONAL;
+        CU_ASSERT_EQUAL(dl_sync_interval_for(&sync, learners[i]), 24);
+        sync = (struct dl_sync_spec){.rule = DL_RULE_MEASURED, .interval = 24};
+        CU_ASSERT_EQUAL(dl_sync_interval_for(&sync, learners[i]), 24);
     }
 }
 
