@@ -42,8 +42,9 @@ LINKS = {  # A row of bench_links.py: the run, its links, and its seeds.
     "large_two_20m": ("", "two at 20 Mbit/s", 1),
     "large_two_5m": ("", "two at 5 Mbit/s", 1),
 }
-LOSS_ROWS = ("default", "default_m8", "default_large", "default_long", "default_10k", "low_traffic", "faults",
-             "moe_decoupled", "vision_decoupled", "resnet_decoupled", "full_finetune", "lora_decoupled")
+LOSS_ROWS = ("default", "default_m8", "default_m16", "default_m32", "default_large", "default_long", "default_10k",
+             "low_traffic", "faults", "sgd", "early_finish", "fresh_head", "moe_decoupled", "vision_decoupled",
+             "resnet_decoupled", "full_finetune", "lora")
 
 
 @dataclasses.dataclass
@@ -122,13 +123,14 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
     seconds = figure("preempt_trace_seconds")
     return Section(
         "preemptions", simulated.title,
-        f"**Preemptions.** With each of eight CPU ranks away for a fifth of the time, on fast links, an 87 k-parameter "
-        f"model reached the same loss in {times[0]} s; with torchft's fault-tolerant HSDP in {times[1]} s, and with "
-        f"DDP and free checkpoints in {times[2]} s. The available ranks trained {ours} of the time (torchft {torchft}, "
-        f"DDP {ddp}), or {percent(figure('elastic_goodput_fixed'))} if learners cannot shrink.",
+        f"**Preemptions.** On fast links, with each machine away for a fifth of the time, a small model reached the "
+        f"same loss in {times[0]} s, and with torchft's fault-tolerant HSDP in {times[1]} s.",
         "Seconds to the same validation loss under preemptions",
         [(label, figure(f"preempt_seconds_{name}"), name == "diloco") for name, label in SYSTEMS.items()],
-        [table(["Mean (range) of three traces", "Goodput, %", "Thousand tokens to that loss", "Seconds", "Over ours"], [
+        [f"Eight CPU ranks train 87 k parameters. DDP with free checkpoints took {times[2]} s. The available ranks "
+         f"trained {ours} of the time (torchft {torchft}, DDP {ddp}), or {percent(figure('elastic_goodput_fixed'))} "
+         "if learners cannot shrink.",
+         table(["Mean (range) of three traces", "Goodput, %", "Thousand tokens to that loss", "Seconds", "Over ours"], [
             *([label, spread(goodput[name], scale=100), spread(f"preempt_tokens_{name}", scale=1e-3),
                spread(f"preempt_seconds_{name}"), "" if name == "diloco" else spread(f"preempt_speedup_{name}", ".2f")]
               for name, label in SYSTEMS.items()),
@@ -174,23 +176,13 @@ def loss(path: pathlib.Path) -> Section:
         return [row["method"], len(ratios), f"{row['ratio']:.3f}{spread}", baseline["method"],
                 f"{row['traffic_saving']:.1f}"]
 
-    shown = [rows[name] for name in LOSS_ROWS if name in rows]
-    others = [f"{gap(rows[name])} {text}" for name, text in
-              (("default_m8", "with eight"), ("default_long", "in 2,400 steps"),
-               ("default_10k", "in 10,000")) if name in rows]
-    caveats = ""
-    if "data_parallel_outer_step" in rows:
-        decoupling = {"ratio": rows["default"]["value"] / rows["data_parallel_outer_step"]["value"]}
-        caveats += (" The gain comes from the outer step, which was tuned on this model: decoupled training ends "
-                    f"{gap(decoupling)} data-parallel training with the same step.")
-    if "full_finetune" in rows:
-        caveats += f" Fine-tuning distilgpt2 ends {gap(rows['full_finetune'])} data-parallel."
+    shown = [rows[name] for name in LOSS_ROWS if name in rows and "rule" not in rows[name]]
+    decoupling = {"ratio": rows["default"]["value"] / rows["data_parallel_outer_step"]["value"]}
     return Section(
         "loss", title,
-        f"**Loss.** At equal tokens, a 68 k-parameter text model ends {gap(rows['default'])} the loss of tuned "
-        f"data-parallel AdamW with {', '.join(['four learners in 400 steps', *others])}. On fast links, the first of "
-        f"these runs moves {rows['default']['traffic_saving']:.1f} times fewer bytes than a bf16 ring all-reduce."
-        + caveats,
+        f"**Loss.** At equal tokens, four learners of a small text model end {gap(rows['default'])} the loss of tuned "
+        "data-parallel AdamW. The gain comes from the outer step, which was tuned on this model: they end "
+        f"{gap(decoupling)} data-parallel training with the same step.",
         "Validation loss, in percent of the baseline's",
         [("Baseline", 100, False), *((row["method"], 100 * row["ratio"], True) for row in shown)],
         [table(["Run", "Seeds", "Loss ratio: mean (range)", "Baseline", "Traffic saving, whole run"],
@@ -207,15 +199,13 @@ def bandwidth(figure: Figures) -> Section:
     ours, torchft, ddp = (figure(f"links_seconds_{name}") for name in ("diloco", "torchft", "ddp"))
     return Section(
         "bandwidth", "What bandwidth a job needs",
-        f"**Slow links.** At an emulated 700 kbit/s, an 87 k-parameter model reached DDP's loss "
-        f"{figure('links_speedup_ddp'):.0f} times sooner than DDP in bf16, and {figure('links_speedup_torchft'):.1f} "
-        f"times sooner than torchft, which sent float32. At 49 kbit/s, a whole run moved "
-        f"{figure('links_narrow_49k_whole_saving'):.0f} times fewer bytes than a bf16 ring all-reduce, for "
-        f"{percent(figure('links_narrow_49k_loss', 'ratio') - 1, 1)} more loss than on unlimited links.",
+        f"**Slow links.** At an emulated 700 kbit/s, a small model reached the same loss "
+        f"{figure('links_speedup_ddp'):.0f} times sooner than with DDP in bf16.",
         "Seconds until four learners at 700 kbit/s reach DDP's loss",
         [("Decoupled DiLoCo", ours, True), ("torchft 0.2.0, streaming DiLoCo in float32", torchft, False),
          ("PyTorch DDP, bf16 all-reduce over Gloo", ddp, False)],
-        ["Each method in the plot ran once, with steps of 0.15 s; torchft got the best of ten settings. The target is "
+        ["The model has 87 k parameters. "
+         "Each method in the plot ran once, with steps of 0.15 s; torchft got the best of ten settings. The target is "
          "DDP's validation loss after 200 steps.",
          "In the table, four learners train without `sync` settings. Round trips take 24 ms, or 80 ms for the larger "
          "model. Steps are padded with sleep. Loss and pace (steps per second) are relative to unlimited links. Merged "
@@ -329,7 +319,9 @@ def generate(root: pathlib.Path) -> dict[str, str]:
     page = ["# Results", "<!-- Generated by `make results`; edit tests/bench/results_page.py instead. -->",
             "All models here are small and run on CPUs. A traffic saving is the bytes of a bf16 ring all-reduce at "
             "every step over the job's bytes, with each byte counted once. The "
-            "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each."]
+            "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each. Only the section on "
+            "loss was measured with the current outer step; the others used "
+            "[merge rule 3](algorithm.md#other-outer-optimizers) or `sgd`."]
     bullets = []
     for section in sections:
         page += [f"## {section.title}", section.headline.partition("** ")[2],

@@ -10,7 +10,7 @@ from lib.ensemble import merge
 DICTIONARY = "/usr/share/dictd/gcide.dict.dz"
 BATCH = 8
 RATES = [0.00004, 0.00006, 0.0001, 0.00016, 0.00025, 0.0004, 0.0006, 0.001, 0.0016, 0.0025, 0.004, 0.006, 0.01, 0.016,
-         0.025, 0.04, 0.06, 0.1, 0.16, 0.25, 0.4, 0.6, 1.0]
+         0.025, 0.04, 0.06, 0.1, 0.16, 0.25, 0.4, 0.6, 1.0, 1.6, 2.5]
 FLOORS = [0, 0.1, 0.3, 0.6, 1]  # The final rate, as a share of the peak.
 SMALL = {"width": 48, "layers": 2, "heads": 3, "sequenceLength": 64}
 LARGE = {"width": 128, "layers": 3, "heads": 4, "sequenceLength": 64, "ffnWidth": 384}  # Ten times the parameters.
