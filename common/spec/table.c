@@ -173,7 +173,8 @@ const struct dl_field dl_spec_fields[] = {
     ENUM("sync.layout", sync.layout, layouts, "balanced", FROZEN,
          "How tensors are assigned to fragments. Omitted: tensor for a small model, else balanced."),
     U32("sync.interval", sync.interval, "24", 1, 1 << 20, FROZEN,
-        "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners, or as slow links require."),
+        "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners, or as slow "
+        "links require."),
     U32("sync.overlap", sync.overlap, "2", 0, 1 << 20, FROZEN,
         "Training steps that an exchange may take before its result is due. Omitted: 2 plus the measured delay."),
     I64("sync.warmup.steps", sync.warmup.steps, "-1", DL_WARMUP_BY_LENGTH, 1 << 24, FROZEN,
