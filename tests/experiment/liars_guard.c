@@ -29,8 +29,7 @@ void liars_judge(uint32_t fragment, uint32_t trust, uint32_t learners, uint32_t 
 {
     struct sy_candidate candidates[PUSHES_MAX];
     bool is_present[DL_SPEC_LEARNERS_MAX] = {false};
-    const struct dl_sync_spec sync = {
-        .trust = (enum dl_trust)trust, .merge.norm_limit = 20, .rule = DL_RULE_MEASURED};
+    const struct dl_sync_spec sync = {.trust = (enum dl_trust)trust, .merge.norm_limit = 20, .rule = DL_RULE_MEASURED};
     memset(is_present, true, learners);
     count = DL_MIN(count, (uint32_t)PUSHES_MAX);
     for (uint32_t i = 0; i < count; i++) {
