@@ -26,16 +26,19 @@ static void remember(struct sim_world *world, struct sim_incarnation *who, const
 }
 
 /* Takes `missing` sequences of the job's data behind those that were taken before. */
-static void take(struct sim_world *world, uint32_t n, uint64_t missing)
+static bool take(struct sim_world *world, uint32_t n, uint64_t missing, int64_t *until_ns)
 {
     struct sim_learner *learner = &world->learners[n];
     while (missing > 0) {
+        if (wk_link_awaits_data(learner->link, world->now_ns, missing, until_ns)) {
+            return false;
+        }
         struct wk_range range;
         wk_link_data(learner->link, missing, &range);
         if (range.count == 0 || range.count > missing) {
             sim_fail(world, "learner %u got %llu sequences of %llu", n, (unsigned long long)range.count,
                      (unsigned long long)missing);
-            return;
+            return true;
         }
         if (range.lease != learner->source) {
             sim_tape_done(world, n, "data", DL_TAPE_NO_FRAGMENT, range.lease);
@@ -47,9 +50,10 @@ static void take(struct sim_world *world, uint32_t n, uint64_t missing)
         assert(learner->ahead_count < SIM_AHEAD_RANGES);
         learner->ahead[learner->ahead_count++] = range;
     }
+    return true;
 }
 
-void sim_data_take(struct sim_world *world, uint32_t n)
+bool sim_data_take(struct sim_world *world, uint32_t n, int64_t *until_ns)
 {
     struct sim_learner *learner = &world->learners[n];
     bool prefetches = n % 2 == 1;
@@ -58,7 +62,9 @@ void sim_data_take(struct sim_world *world, uint32_t n)
         here += learner->ahead[i].count;
     }
     world->counts.ahead += here >= SIM_BATCH;
-    take(world, n, (prefetches ? UINT64_C(1) + SIM_AHEAD : 1) * SIM_BATCH - here);
+    if (!take(world, n, (prefetches ? UINT64_C(1) + SIM_AHEAD : 1) * SIM_BATCH - here, until_ns)) {
+        return false;
+    }
     for (uint64_t missing = SIM_BATCH; missing > 0 && learner->ahead_count > 0;) {
         struct wk_range *first = &learner->ahead[0], trained = *first;
         trained.count = DL_MIN(trained.count, missing);
@@ -75,6 +81,21 @@ void sim_data_take(struct sim_world *world, uint32_t n)
     }
     if (prefetches && wk_link_trained(learner->link, SIM_BATCH) < SIM_BATCH) {
         sim_fail(world, "learner %u trained on more than it has taken", n);
+    }
+    return true;
+}
+
+void sim_world_coverage(const struct sim_world *world, uint32_t *times)
+{
+    memset(times, 0, world->config.pass * sizeof *times);
+    for (uint32_t k = 0; k < world->incarnation_count; k++) {
+        const struct sim_incarnation *who = &world->incarnations[k];
+        for (const struct wk_range *range = who->taken; range != NULL && range < who->taken + who->taken_count;
+             range++) {
+            for (uint64_t position = range->first; position < range->first + range->count; position++) {
+                times[position % world->config.pass]++;
+            }
+        }
     }
 }
 
@@ -176,6 +197,16 @@ static void write_lease(struct sim_world *world, const struct sy_lease *lease)
     }
     bool fresh = lease->lease == data->lease_count + 1;
     struct sy_lease *at = &data->leases[lease->lease - 1];
+    if (!fresh && lease->state == SY_LEASE_HELD && at->state != SY_LEASE_RETURNED && lease->count < at->count) {
+        for (; at->counted > lease->count; at->counted--) { /* A merge was faster than this change. */
+            data->counted_by[at->first + at->counted - 1] = 0;
+            world->counts.counted--;
+        }
+        at->count = lease->count;
+        at->state = at->counted == at->count ? SY_LEASE_COUNTED : SY_LEASE_HELD;
+        world->counts.shortened++;
+        return;
+    }
     if (!fresh && (lease->state != SY_LEASE_RETURNED || at->state != SY_LEASE_HELD || lease->counted != at->counted)) {
         sim_fail(world, "lease %llu was %s and becomes %s", (unsigned long long)lease->lease,
                  sy_lease_state_name(at->state), sy_lease_state_name(lease->state));

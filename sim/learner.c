@@ -145,12 +145,16 @@ static void wake_at(struct sim_world *world, uint32_t n, int64_t at_ns)
 static void begin_step(struct sim_world *world, uint32_t n)
 {
     struct sim_learner *learner = &world->learners[n];
+    int64_t until_ns = 0;
+    if (!sim_data_take(world, n, &until_ns)) {
+        wake_at(world, n, until_ns);
+        return;
+    }
     double seconds = world->config.step_seconds != NULL
                          ? world->config.step_seconds(world->config.step_context, n)
                          : world->faults.step_seconds * learner->speed *
                                sim_uniform(&world->rng, 1 - world->faults.step_jitter, 1 + world->faults.step_jitter);
     learner->stepping = true;
-    sim_data_take(world, n);
     wake_at(world, n, world->now_ns + DL_MAX(sim_ns(seconds), 1));
 }
 
@@ -261,6 +265,9 @@ void sim_learner_start(struct sim_world *world, uint32_t n)
     if (wk_link_new(&config, &learner->link, &err) != DL_OK) {
         sim_fail(world, "%s", err.text);
         return;
+    }
+    if (world->config.pass > 0 && (world->config.old_learners >> n & 1) == 0) {
+        wk_link_pace_data(learner->link, world->config.pass);
     }
     char serve[32];
     snprintf(serve, sizeof serve, "learner-%u:1", n);

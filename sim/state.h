@@ -367,7 +367,7 @@ void sim_transmit_soon(struct sim_world *world, uint32_t conn); /* Something is 
 void sim_syncer_pump(struct sim_world *world, uint32_t conn);
 
 /* data.c */
-void sim_data_take(struct sim_world *world, uint32_t n);
+bool sim_data_take(struct sim_world *world, uint32_t n, int64_t *until_ns); /* False: it has to wait for a lease. */
 void sim_data_write(struct sim_world *world, uint32_t shard);
 void sim_data_durable(struct sim_world *world, uint32_t shard);
 void sim_data_count(struct sim_world *world, uint64_t nonce, const struct dl_wire_push *push);

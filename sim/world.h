@@ -44,6 +44,7 @@ struct sim_config {
     uint64_t step_tokens;  /* A learner trains on so many a step. */
     double copy_share;     /* Snapshots whose parameters are copied while the trainer goes on. */
     uint64_t old_learners; /* Bit n: learner n speaks protocol 6 without any feature. */
+    uint64_t pass;         /* Positions in a pass over the data, which learners tell the syncer; 0: they do not. */
     double note_share;     /* Steps at which a trainer notes something of its own in the tape. */
     /* Size of the model that the simulated one stands for. Limited links then carry that model's data over TCP, with
      * headers and acknowledgments. 0: they carry the simulated messages as they are. */
@@ -109,12 +110,15 @@ struct sim_learner_view {
 void sim_world_learner(const struct sim_world *world, uint32_t learner, struct sim_learner_view *view);
 const struct sy_core *sim_world_core(const struct sim_world *world, uint32_t shard); /* NULL while it is down. */
 
+/* Sets `times[i]` to how often position i of a pass was trained on, whether or not that was merged. */
+void sim_world_coverage(const struct sim_world *world, uint32_t *times);
+
 struct sim_counts { /* What really happened. */
     uint64_t events, cuts, half_open, blocks, kills, stalls, crashes, drains, pauses, late_joins;
     uint64_t damaged, nans, absurd, repeats, full_disks;
     uint64_t connects, merges, seeds, versions_applied, cuts_made, recorded, recoveries, fragments_recovered;
     uint64_t tapes_adopted, pushes_merged, stale_merged; /* The last counts merged pushes on an older base. */
-    uint64_t sequences, unleased, leases, returns, counted;
+    uint64_t sequences, unleased, leases, returns, shortened, counted;
     uint64_t carried, differences;    /* Late pushes kept for the next round; quantized differences applied. */
     uint64_t bytes;                   /* Sent in both directions. */
     uint64_t copies;                  /* Snapshots whose parameters were copied while the trainer went on. */

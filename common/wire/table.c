@@ -110,6 +110,13 @@ static const struct dl_wire_field meta_fields[] = {
     COUNTER(meta, waited_pull_ns), U8(meta, awaits_pull, 0, 1), FRAGMENTS(meta),
 };
 
+static const struct dl_wire_field meta_options[] = {
+    COUNTER(meta, lease),
+    COUNTER(meta, cursor),
+    COUNTER(meta, taken_lease),
+    COUNTER(meta, taken_cursor),
+};
+
 static const struct dl_wire_field pull_fields[] = {
     COUNTER(pull, round),
     FRAGMENT(pull),
@@ -241,11 +248,21 @@ static const struct dl_wire_field lease_request_fields[] = {
     U8(lease_request, want, 0, 1),
 };
 
+static const struct dl_wire_field lease_request_options[] = {
+    U32(lease_request, least, 0, UINT32_MAX),
+    COUNTER(lease_request, pass),
+};
+
 static const struct dl_wire_field lease_fields[] = {
     U64(lease, lease, 1, DL_WIRE_COUNTER_MAX),
     COUNTER(lease, first),
     U32(lease, count, 0, UINT32_MAX),
     U8(lease, revoked, 0, 1),
+};
+
+static const struct dl_wire_field lease_options[] = {
+    COUNTER(lease, stop_lease),
+    COUNTER(lease, stop_cursor),
 };
 
 static const struct dl_wire_field marker_fields[] = {
@@ -293,7 +310,7 @@ static const struct dl_wire_format formats[] = {
                        DL_COUNT_OF(hello_options)},
     [DL_WIRE_WELCOME] = EXTENDED("welcome", welcome_fields, welcome_options),
     [DL_WIRE_REFUSE] = EXTENDED("refuse", refuse_fields, refuse_options),
-    [DL_WIRE_META] = CONTROL("meta", meta_fields),
+    [DL_WIRE_META] = EXTENDED("meta", meta_fields, meta_options),
     [DL_WIRE_PULL] = EXTENDED("pull", pull_fields, pull_options),
     [DL_WIRE_PUSH] = EXTENDED("push", push_fields, push_options),
     [DL_WIRE_PUSH_NONE] = CONTROL("push_none", push_none_fields),
@@ -305,8 +322,8 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_GOODBYE] = CONTROL("goodbye", goodbye_fields),
     [DL_WIRE_STOP] = EXTENDED("stop", stop_fields, stop_options),
     [DL_WIRE_TAPE] = CONTROL("tape", tape_fields),
-    [DL_WIRE_LEASE_REQUEST] = CONTROL("lease_request", lease_request_fields),
-    [DL_WIRE_LEASE] = CONTROL("lease", lease_fields),
+    [DL_WIRE_LEASE_REQUEST] = EXTENDED("lease_request", lease_request_fields, lease_request_options),
+    [DL_WIRE_LEASE] = EXTENDED("lease", lease_fields, lease_options),
     [DL_WIRE_MARKER] = CONTROL("marker", marker_fields),
     [DL_WIRE_PEERS] = CONTROL("peers", peers_fields),
     [DL_WIRE_HELD] = CONTROL("held", held_fields),

@@ -283,6 +283,8 @@ struct dl_wire_meta { /* State at a step boundary. */
     uint32_t fragment_count;
     struct dl_wire_fragment fragments
         [DL_SPEC_FRAGMENTS_MAX]; /* This shard's; in the adaptive exchange only those updated since the last META. */
+    /* Optional fields: how far its steps and its data loader have come in its leases, as in dl_push_facts. */
+    uint64_t lease, cursor, taken_lease, taken_cursor;
 };
 
 struct dl_wire_pull {
@@ -410,15 +412,19 @@ struct dl_wire_lease_request {
     uint64_t last;  /* The highest lease that it holds, or has held; 0: none. */
     uint32_t batch; /* Sequences in one of its steps. */
     uint8_t want;   /* 1: another one, please. */
+    /* Optional fields. */
+    uint32_t least; /* The shortest lease that keeps it busy; 0: it takes only leases of the usual length. */
+    uint64_t pass;  /* Positions in one pass over the data; 0: unknown. */
 };
 
 /* Positions `first` .. first + count - 1 of the job's data are the learner's to train on. Or `revoked`: all leases up
  * to `lease` are others' by now, and what was trained on them and not merged must not be pushed: the learner takes the
- * global state anew. */
+ * global state anew. A repeat with a lower count shortens the lease, and count 0 carries only the optional fields. */
 struct dl_wire_lease {
     uint64_t lease, first;
     uint32_t count;
     uint8_t revoked;
+    uint64_t stop_lease, stop_cursor; /* Optional: the learner pauses before this position. Lease 0: it does not. */
 };
 
 /* A checkpoint's cut (Chandy and Lamport): whoever hears of a new one says it on all its other connections before it

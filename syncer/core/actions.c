@@ -69,7 +69,9 @@ bool sy_core_next_action(struct sy_core *core, struct sy_action *action)
         action->as.lease = (struct dl_wire_lease){.lease = queued->round,
                                                   .first = queued->version,
                                                   .count = queued->pull_within_steps,
-                                                  .revoked = queued->flags};
+                                                  .revoked = queued->flags,
+                                                  .stop_lease = core->leases.members[queued->member].stop.lease,
+                                                  .stop_cursor = core->leases.members[queued->member].stop.cursor};
         break;
     case SY_ACT_LEDGER:
     case SY_ACT_MARKER:

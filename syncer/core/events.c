@@ -195,6 +195,9 @@ void sy_core_on_lease_request(struct sy_core *core, int64_t now_ns, uint32_t m,
 {
     sy_core_on_heard(core, now_ns, m);
     sy_lease_request(&core->leases, m, request);
+    if (request->least > 0) { /* Its grant may have been the last of a pass. */
+        sy_settle(core);
+    }
 }
 
 void sy_core_ledger_changes(struct sy_core *core, struct sy_ledger_changes *changes)

@@ -120,7 +120,7 @@ void sy_finish_check_budget(struct sy_core *core)
         return;
     }
     uint64_t tokens = core->claims.tokens;
-    if (training->token_budget > 0 && tokens >= training->token_budget) {
+    if (training->token_budget > 0 && tokens >= training->token_budget && !sy_passes_delay_end(&core->leases.passes)) {
         snprintf(text, sizeof text, "token budget reached: %llu of %llu", (unsigned long long)tokens,
                  (unsigned long long)training->token_budget);
         sy_finish_begin(core, DL_STOP_SUCCEEDED, text);

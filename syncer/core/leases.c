@@ -33,6 +33,16 @@ static void queue_lease(struct sy_leases *leases, uint32_t m, uint64_t lease, ui
                                                            .flags = revoked ? 1 : 0});
 }
 
+static bool has_reached(const struct sy_holder *holder, struct sy_lease_stop stop)
+{
+    for (const struct sy_open *open = holder->open; open < holder->open + holder->open_count; open++) {
+        if (open->trained < (open->lease < stop.lease ? open->count : open->lease == stop.lease ? stop.cursor : 0)) {
+            return false;
+        }
+    }
+    return stop.lease != 0;
+}
+
 /* --- who is there ------------------------------------------------------------------------------------------------ */
 
 static void bind(struct sy_leases *leases, uint32_t m, uint32_t h)
@@ -44,7 +54,8 @@ static void bind(struct sy_leases *leases, uint32_t m, uint32_t h)
     leases->members[m].holder = h;
     holder->member = m;
     holder->connected = true;
-    holder->for_good = false;
+    holder->for_good = holder->has_reported = false;
+    leases->members[m].stop = (struct sy_lease_stop){0}; /* A learner forgets it with the connection. */
 }
 
 /* The slot is about to be another incarnation's. */
@@ -89,7 +100,8 @@ void sy_lease_leave(struct sy_leases *leases, uint32_t m, enum sy_leave why)
 
 static int64_t gone_for_good_ns(const struct sy_leases *leases, const struct sy_holder *holder)
 {
-    return holder->gone_ns + sy_links_outage_ns(leases->claims->links, holder->member);
+    return DL_MIN(holder->gone_ns + sy_links_outage_ns(leases->claims->links, holder->member),
+                  sy_passes_recall_ns(&leases->passes, holder));
 }
 
 static bool waits_in_round(const struct sy_leases *leases, const struct sy_holder *holder)
@@ -140,7 +152,22 @@ static void tell_lost(struct sy_leases *leases, uint32_t m)
     *lost = 0;
 }
 
-void sy_lease_run(struct sy_leases *leases)
+/* Takes back what a slow learner has not begun of the passes that are handed out, for the others to finish. */
+static void shorten(struct sy_leases *leases, struct sy_holder *holder)
+{
+    uint64_t end = sy_passes_handed_out(&leases->passes), least = sy_passes_kept(&leases->passes, holder);
+    uint64_t kept = least;
+    for (struct sy_open *open = holder->open; open < holder->open + holder->open_count; open++) {
+        uint64_t taken = DL_MAX(open->taken, open->counted), count = taken + DL_MAX(kept, (uint64_t)holder->batch);
+        if (open->told && open->first + count < end && count + 2 * least <= open->count &&
+            open->first + open->count < leases->ledger.positions) {
+            (void)sy_ledger_shorten(&leases->ledger, open, count);
+        }
+        kept -= DL_MIN(kept, open->count - DL_MIN(taken, open->count));
+    }
+}
+
+void sy_lease_plan(struct sy_leases *leases)
 {
     for (uint32_t m = 0; leases->shard->first_version != 0 && m < leases->roster->end; m++) {
         tell_lost(leases, m);
@@ -153,12 +180,22 @@ void sy_lease_run(struct sy_leases *leases)
             give_back(leases, h);
         }
     }
+    bool is_paused = false;
+    for (uint32_t h = 0; h < leases->ledger.holders_end; h++) {
+        struct sy_holder *holder = &leases->ledger.holders[h];
+        if (holder->used && holder->connected && holder->is_paced) {
+            shorten(leases, holder);
+            is_paused = is_paused || has_reached(holder, leases->members[holder->member].stop);
+        }
+    }
+    sy_passes_run(&leases->passes, is_paused);
     queue_ledger(leases);
 }
 
 int64_t sy_lease_deadline(const struct sy_leases *leases)
 {
     int64_t deadline_ns = INT64_MAX;
+    sy_consider(leases->shard, &deadline_ns, sy_passes_deadline(&leases->passes));
     for (uint32_t h = 0; h < leases->ledger.holders_end; h++) {
         const struct sy_holder *holder = &leases->ledger.holders[h];
         if (holder->used && !holder->given_back && !holder->connected) {
@@ -181,17 +218,16 @@ static uint64_t lease_length(const struct sy_leases *leases, uint64_t batch)
  * until then the learner takes no more of them. */
 #define LEAVING_MAX 4
 
-/* What the learner does not know of: a grant that was lost on its way. */
+/* What the learner does not know of: a grant or a shortening that was lost on its way. */
 static bool tell_again(struct sy_leases *leases, uint32_t m, const struct sy_holder *holder, uint64_t last)
 {
     bool any = false;
     for (uint32_t i = 0; i < holder->open_count; i++) {
         const struct sy_open *open = &holder->open[i];
-        if (open->lease > last) {
-            any = true;
-            if (open->told) {
-                queue_lease(leases, m, open->lease, open->first - leases->ledger.data_first, open->count, false);
-            }
+        bool may_be_shorter = holder->is_paced && open->count != open->granted && !open->is_shortened;
+        any = any || open->lease > last;
+        if (open->told && (open->lease > last || may_be_shorter)) {
+            queue_lease(leases, m, open->lease, open->first - leases->ledger.data_first, open->count, false);
         }
     }
     return any;
@@ -219,14 +255,13 @@ static uint64_t part_span(const struct sy_leases *leases)
 /* Ranges from the queue may be short: enough of them for half a lease. */
 static void grant(struct sy_leases *leases, uint32_t m, uint32_t h, uint64_t batch)
 {
-    uint64_t span = part_span(leases);
-    leases->ledger.span = DL_MIN(span, (uint64_t)UINT32_MAX);
-    if (span > 0) {
+    if (leases->ledger.span > 0) {
         (void)sy_ledger_grant_part(&leases->ledger, h, leases->roster->members[m].admission);
         queue_ledger(leases);
         return;
     }
-    uint64_t wanted = lease_length(leases, batch), length = DL_MIN(wanted, room_for(leases, m, h)), got = 0;
+    uint64_t wanted = sy_passes_lease_length(&leases->passes, &leases->ledger.holders[h], lease_length(leases, batch));
+    uint64_t length = DL_MIN(wanted, room_for(leases, m, h)), got = 0;
     const struct sy_member *member = &leases->roster->members[m];
     if (length < wanted && !leases->members[m].was_stinted) {
         leases->members[m].was_stinted = true;
@@ -248,12 +283,14 @@ static void grant(struct sy_leases *leases, uint32_t m, uint32_t h, uint64_t bat
 void sy_lease_request(struct sy_leases *leases, uint32_t m, const struct dl_wire_lease_request *request)
 {
     const struct sy_member *member = &leases->roster->members[m];
-    /* The next part of a stream is requested only when the previous one has ended, so the last rounds need it too. */
-    bool is_over = leases->shard->phase == SY_ENDED || (leases->shard->finishing && part_span(leases) == 0);
+    /* The next part of a stream is requested only when the previous one has ended, so the last rounds need it too. So
+     * does a learner with short leases. */
+    bool is_over =
+        leases->shard->phase == SY_ENDED || (leases->shard->finishing && part_span(leases) == 0 && request->least == 0);
     if (!sy_is_learner(member) || leases->shard->index != 0 || is_over || leases->shard->draining) {
         return;
     }
-    const struct sy_holder *holder = holder_of(leases, m);
+    struct sy_holder *holder = holder_of(leases, m);
     if (request->last > 0 && (holder == NULL || request->last > holder->newest)) {
         leases->members[m].lost_lease = request->last;
         tell_lost(leases, m);
@@ -270,8 +307,64 @@ void sy_lease_request(struct sy_leases *leases, uint32_t m, const struct dl_wire
             holder = &leases->ledger.holders[h];
         }
     }
-    if (holder != NULL && !tell_again(leases, m, holder, request->last) && request->want > 0) {
+    if (holder == NULL) {
+        return;
+    }
+    holder->is_paced = request->least > 0;
+    holder->batch = request->batch;
+    holder->least = request->least;
+    leases->ledger.span = DL_MIN(part_span(leases), (uint64_t)UINT32_MAX);
+    leases->passes.length = request->pass > 0 ? request->pass : leases->passes.length;
+    if (!tell_again(leases, m, holder, request->last) && request->want > 0) {
         grant(leases, m, leases->members[m].holder, request->batch);
+    }
+}
+
+void sy_lease_progress(struct sy_leases *leases, uint32_t m, const struct dl_wire_meta *meta)
+{
+    struct sy_holder *holder = holder_of(leases, m);
+    uint64_t before = leases->claims->reports->members[m].tokens;
+    if (holder != NULL && holder->is_paced) {
+        sy_passes_progress(&leases->passes, holder, meta, meta->tokens - DL_MIN(meta->tokens, before));
+    }
+}
+
+/* Leases are used in order, so a learner pauses only after its last position below the limit. Synchronous learners
+ * would wait for one that pauses. */
+static struct sy_lease_stop find_stop(const struct sy_leases *leases, const struct sy_holder *holder)
+{
+    struct sy_lease_stop stop = {0};
+    bool pauses = !leases->shard->finishing && leases->shard->spec->sync.mode != DL_SYNC_SYNCHRONOUS;
+    uint64_t limit = pauses ? leases->passes.limit : SY_NO_LIMIT;
+    for (const struct sy_open *open = holder->open; open < holder->open + holder->open_count; open++) {
+        if (open->first + open->count <= limit) {
+            stop = (struct sy_lease_stop){0};
+        } else if (stop.lease == 0 || open->first < limit) {
+            stop = (struct sy_lease_stop){.lease = open->lease, .cursor = limit - DL_MIN(limit, open->first)};
+        }
+    }
+    return stop;
+}
+
+void sy_lease_run(struct sy_leases *leases)
+{
+    struct sy_ledger *ledger = &leases->ledger;
+    for (uint32_t h = 0; h < ledger->holders_end; h++) {
+        const struct sy_holder *holder = &ledger->holders[h];
+        if (!holder->used || !holder->connected || !holder->is_paced) {
+            continue;
+        }
+        struct sy_lease_stop *told = &leases->members[holder->member].stop;
+        /* A paused learner asks for nothing, so it is given what has come back. */
+        if (has_reached(holder, *told) && ledger->queue_count > 0 && ledger->queue[0].first < leases->passes.limit &&
+            leases->passes.limit != SY_NO_LIMIT && holder->open_count + 1 < SY_LEASES_PER_HOLDER) {
+            grant(leases, holder->member, h, holder->batch);
+        }
+        struct sy_lease_stop stop = find_stop(leases, holder);
+        if (stop.lease != told->lease || stop.cursor != told->cursor) {
+            *told = stop;
+            queue_lease(leases, holder->member, holder->newest, 0, 0, false);
+        }
     }
 }
 
@@ -288,10 +381,11 @@ void sy_lease_durable(struct sy_leases *leases, uint64_t serial)
         struct sy_holder *holder = &leases->ledger.holders[h];
         for (uint32_t i = 0; holder->used && i < holder->open_count; i++) {
             struct sy_open *open = &holder->open[i];
-            if (open->told || open->dirty || open->serial > serial) {
+            if ((open->told && !open->is_shortened) || open->dirty || open->serial > serial) {
                 continue;
             }
             open->told = true;
+            open->is_shortened = false;
             if (holder->connected) {
                 queue_lease(leases, holder->member, open->lease, open->first - leases->ledger.data_first, open->count,
                             false);

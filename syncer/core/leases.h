@@ -1,16 +1,21 @@
 /* sy_leases: the learners' leases of data, on shard 0 (ledger.h). A learner that is merely cut off keeps what it has.
  * One that said goodbye, was superseded, or has been gone for longer than an outage may last gives it back, but not
- * while one of its pushes waits in an open round. */
+ * while one of its pushes waits in an open round. Near the end of a pass over the data, passes.h has stricter rules. */
 #ifndef DL_SYNCER_CORE_LEASES_H
 #define DL_SYNCER_CORE_LEASES_H
 
-#include "syncer/core/claims.h"
+#include "syncer/core/passes.h"
 #include "syncer/core/rounds.h"
 
+struct sy_lease_stop { /* A learner pauses before position `cursor` of `lease`. Lease 0: it does not. */
+    uint64_t lease, cursor;
+};
+
 struct sy_lessee {
-    uint64_t lost_lease; /* It is yet to be told that this lease is revoked; 0: none. */
-    uint32_t holder;     /* Its number in the ledger; SY_NO_HOLDER: none. */
-    bool was_stinted;    /* The log has said that it got less data than it asked for. */
+    struct sy_lease_stop stop; /* Every LEASE carries it. */
+    uint64_t lost_lease;       /* It is yet to be told that this lease is revoked; 0: none. */
+    uint32_t holder;           /* Its number in the ledger; SY_NO_HOLDER: none. */
+    bool was_stinted;          /* The log has said that it got less data than it asked for. */
 };
 
 struct sy_leases {
@@ -21,8 +26,9 @@ struct sy_leases {
     const char *identity; /* Describes the job's data. */
     struct sy_lessee *members;
     struct sy_ledger ledger; /* Empty except on shard 0. */
-    bool is_queued;          /* A LEDGER action waits. */
-    uint64_t awaited;        /* The serial number of the change that is being written; 0: none is. */
+    struct sy_passes passes;
+    bool is_queued;   /* A LEDGER action waits. */
+    uint64_t awaited; /* The serial number of the change that is being written; 0: none is. */
 };
 
 DL_MUST_CHECK enum dl_rc sy_lease_restore(struct sy_leases *leases, const struct sy_ledger_state *state,
@@ -31,7 +37,9 @@ void sy_lease_start(struct sy_leases *leases); /* At the first event. */
 void sy_lease_assign(struct sy_leases *leases, uint32_t m);
 void sy_lease_admit(struct sy_leases *leases, uint32_t m);
 void sy_lease_leave(struct sy_leases *leases, uint32_t m, enum sy_leave why);
-void sy_lease_run(struct sy_leases *leases); /* After every event. */
+void sy_lease_progress(struct sy_leases *leases, uint32_t m, const struct dl_wire_meta *meta); /* Before its reports. */
+void sy_lease_plan(struct sy_leases *leases); /* After every event, before the budget is checked, */
+void sy_lease_run(struct sy_leases *leases);  /* and after that and the pulls. */
 int64_t sy_lease_deadline(const struct sy_leases *leases);
 void sy_lease_request(struct sy_leases *leases, uint32_t m, const struct dl_wire_lease_request *request);
 void sy_lease_changes(struct sy_leases *leases, struct sy_ledger_changes *changes);

@@ -126,12 +126,14 @@ static enum dl_rc restore_lease(struct sy_ledger *ledger, const struct sy_lease 
         return dl_err_set(err, DL_ECORRUPT, "lease %llu: learner %u holds more than %d leases",
                           (unsigned long long)row->lease, row->learner, SY_LEASES_PER_HOLDER);
     }
-    holder->open[holder->open_count++] = (struct sy_open){.lease = row->lease,
-                                                          .first = row->first,
-                                                          .count = row->count,
-                                                          .counted = row->counted,
-                                                          .admission = row->admission,
-                                                          .told = true};
+    holder->open[holder->open_count++] =
+        (struct sy_open){.lease = row->lease,
+                         .first = row->first,
+                         .count = row->count,
+                         .granted = SY_LEASE_COUNT_MAX, /* It may have been shortened. */
+                         .counted = row->counted,
+                         .admission = row->admission,
+                         .told = true};
     return DL_OK;
 }
 
@@ -195,6 +197,7 @@ const struct sy_open *sy_ledger_grant(struct sy_ledger *ledger, uint32_t h, uint
     *open = (struct sy_open){.lease = ledger->next_lease++,
                              .first = range.first,
                              .count = range.count,
+                             .granted = range.count,
                              .admission = admission,
                              .dirty = true};
     holder->newest = open->lease;
@@ -227,7 +230,7 @@ enum dl_verdict sy_ledger_judge(const struct sy_ledger *ledger, uint32_t h, uint
     for (uint32_t i = 0; i < holder->open_count; i++) {
         const struct sy_open *open = &holder->open[i];
         if (open->lease == lease && open->told && open->state == SY_LEASE_HELD) {
-            return cursor <= open->count ? DL_VERDICT_ACCEPTED : DL_VERDICT_MALFORMED;
+            return cursor <= open->granted ? DL_VERDICT_ACCEPTED : DL_VERDICT_MALFORMED;
         }
     }
     return lease <= holder->done ? DL_VERDICT_ACCEPTED : DL_VERDICT_LEASE_LOST;
@@ -242,7 +245,7 @@ void sy_ledger_count(struct sy_ledger *ledger, uint32_t h, uint64_t lease, uint6
     uint32_t kept = 0;
     for (uint32_t i = 0; i < holder->open_count; i++) {
         struct sy_open *open = &holder->open[i];
-        uint64_t upto = open->lease < lease ? open->count : open->lease == lease ? cursor : 0;
+        uint64_t upto = open->lease < lease ? open->count : open->lease == lease ? DL_MIN(cursor, open->count) : 0;
         if (open->told && open->state == SY_LEASE_HELD && upto > open->counted) {
             ledger->counted += upto - open->counted;
             open->counted = upto;
@@ -282,6 +285,19 @@ static void enqueue(struct sy_ledger *ledger, struct sy_range range)
         ledger->queue[at] = range;
         ledger->queue_count++;
     }
+}
+
+bool sy_ledger_shorten(struct sy_ledger *ledger, struct sy_open *open, uint64_t count)
+{
+    assert(open->counted < count && count < open->count && open->first + open->count < ledger->positions);
+    if (ledger->queue_count >= ledger->queue_max / 2) {
+        return false;
+    }
+    enqueue(ledger, (struct sy_range){.first = open->first + count, .count = open->count - count});
+    open->count = count;
+    ledger->dirty_count += open->dirty ? 0 : 1;
+    open->dirty = open->is_shortened = true;
+    return true;
 }
 
 bool sy_ledger_give_back(struct sy_ledger *ledger, uint32_t h)

@@ -20,8 +20,8 @@
 #include "common/err.h"
 #include "common/wire/wire.h"
 
-#define SY_LEASES_PER_HOLDER 8 /* Open at once. */
-#define SY_LEASE_STEPS 128     /* Length of a lease by default, in steps of its learner. */
+#define SY_LEASES_PER_HOLDER 32 /* Open at once. */
+#define SY_LEASE_STEPS 128      /* Length of a lease by default, in steps of its learner. */
 #define SY_LEASE_COUNT_MAX (UINT64_C(1) << 32)
 #define SY_LEDGER_RANGES_PER_LEASE 4 /* Room of the queue, for each lease that can be open. */
 #define SY_NO_MEMBER UINT32_MAX
@@ -63,7 +63,7 @@ struct sy_ledger_state {
 /* What has to become durable, in one transaction. Pointers are the ledger's, valid until the next call on it. */
 struct sy_ledger_changes {
     uint64_t serial;
-    const struct sy_lease *leases; /* New, or returned. */
+    const struct sy_lease *leases; /* New, shortened or returned. */
     uint32_t lease_count;
     bool ranges_changed; /* Then the queue is these, and no others: */
     const struct sy_range *ranges;
@@ -73,9 +73,13 @@ struct sy_ledger_changes {
 struct sy_open { /* A lease as its holder has it. */
     uint64_t lease, first, count, counted, admission;
     enum sy_lease_state state;
-    bool dirty;      /* Not yet among the changes. */
-    uint64_t serial; /* Number of the changes that it was in; 0: it was restored. */
-    bool told;       /* Durable: its holder may hear of it. */
+    bool dirty;        /* Not yet among the changes. */
+    uint64_t serial;   /* Number of the changes that it was in; 0: it was restored. */
+    bool told;         /* Durable: its holder may hear of it. */
+    uint64_t granted;  /* `count` before it was shortened. The holder may have trained that far before it heard. */
+    bool is_shortened; /* Its holder has yet to hear of that. */
+    uint64_t trained, taken; /* As far as the holder has come, and as far as its data loader has. Not durable. */
+    uint64_t reported;       /* `trained` at its last META. */
 };
 
 struct sy_holder {         /* An incarnation that has leases, or had some and may come back. */
@@ -89,7 +93,10 @@ struct sy_holder {         /* An incarnation that has leases, or had some and ma
     /* The core's: */
     bool connected, for_good;
     int64_t gone_ns;
-    uint32_t member; /* Its slot, or SY_NO_MEMBER. */
+    uint32_t member;             /* Its slot, or SY_NO_MEMBER. */
+    bool is_paced, has_reported; /* It reports its progress and can do with short leases (passes.h). */
+    uint64_t loose_tokens;       /* Trained on a position that it has not finished, as with a block of a stream. */
+    uint32_t batch, least;       /* As in its last LEASE_REQUEST. */
 };
 
 struct sy_ledger {
@@ -135,6 +142,10 @@ enum dl_verdict sy_ledger_judge(const struct sy_ledger *ledger, uint32_t holder,
 /* Counts all of the holder's leases below `lease`, and the first `cursor` positions of it; what is counted already
  * stays. Judged before. */
 void sy_ledger_count(struct sy_ledger *ledger, uint32_t holder, uint64_t lease, uint64_t cursor);
+
+/* Moves all but the first `count` positions of a holder's open lease to the queue. The lease must not be the one at
+ * the high-water mark, which the store derives from the leases. False: the queue has no room to spare. */
+bool sy_ledger_shorten(struct sy_ledger *ledger, struct sy_open *open, uint64_t count);
 
 /* What the holder has that is not counted goes to the queue; the holder is nobody any more. False: the
  * queue has no room. */

@@ -8,13 +8,13 @@
  *   - for each connected member and fragment three SENDs, two PULLs, and the RESULT of a push that is decided,
  *   - for each slot and fragment the RESULT of an older push that is dropped,
  *   - for each fragment a MERGE or SEED_STORE and a BROADCAST,
- *   - for each slot a STOP, a DISCONNECT, a LEASE for each that it may hold, and two actions of a checkpoint,
+ *   - for each slot a STOP, a DISCONNECT, one LEASE more than it may hold, and two actions of a checkpoint,
  *   - a few single actions, and SY_CORE_NOTES_MAX notes.
  * Several commits may come before the queue is emptied, but each is of another fragment. */
 static size_t queue_capacity(const struct sy_core *core)
 {
     size_t connected = (size_t)core->roster.learners_max + SY_CORE_EVALUATORS_MAX, slots = core->shard.slots;
-    return core->shard.fragment_count * (6 * connected + slots + 2) + (4 + SY_LEASES_PER_HOLDER) * slots + 6 +
+    return core->shard.fragment_count * (6 * connected + slots + 2) + (5 + SY_LEASES_PER_HOLDER) * slots + 6 +
            SY_CORE_NOTES_MAX;
 }
 
@@ -91,6 +91,7 @@ static void connect_modules(struct sy_core *core)
     core->work = (struct sy_work){.shard = shard, .claims = claims, .exchange = &core->exchange, .stall = &core->stall};
     core->leases = (struct sy_leases){
         .shard = shard, .roster = roster, .claims = claims, .rounds = rounds, .identity = core->admission.data};
+    core->leases.passes = (struct sy_passes){.claims = claims, .ledger = &core->leases.ledger, .limit = SY_NO_LIMIT};
     core->losses = (struct sy_losses){.claims = claims};
     core->batches = (struct sy_batches){.roster = roster};
     core->pace = (struct sy_pace){.roster = roster, .links = links};

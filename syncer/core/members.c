@@ -252,6 +252,7 @@ void sy_core_on_meta(struct sy_core *core, int64_t now_ns, uint32_t m, const str
     }
     sy_roster_heard(&core->roster, m);
     sy_reports_boundary(&core->reports, m);
+    sy_lease_progress(&core->leases, m, meta);
     sy_pace_set_waiting(&core->pace, m, meta->awaits_pull == 1);
     /* A report is no progress by itself: nobody waits for a learner that only talks. */
     if (take_copies(core, m, meta) || meta->awaits_pull == 1) {

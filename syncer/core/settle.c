@@ -44,10 +44,10 @@ void sy_settle(struct sy_core *core)
         sy_pace_forgive(&core->pace);
     }
     if (shard->phase != SY_ENDED && !shard->draining) {
+        sy_lease_plan(&core->leases);
         sy_finish_check_budget(core);
         sy_stall_run(&core->stall);
         sy_seed_run(core);
-        sy_lease_run(&core->leases);
         sy_pulls_tune(core);
         sy_rounds_check(core);
         if (shard->finishing) {
@@ -55,6 +55,7 @@ void sy_settle(struct sy_core *core)
         } else if (sy_shard_is_seeded(shard)) {
             sy_pulls_run(core);
         }
+        sy_lease_run(&core->leases);
     }
     sy_enter_phase(core, phase_of(core));
 }

@@ -42,7 +42,7 @@ enum dl_rc sy_store_ledger_count(struct sy_store *store, const struct sy_store_c
                             &before, err);
     if (rc == DL_OK) {
         rc = prepare(store,
-                     "UPDATE leases SET counted = max(counted, ?2),"
+                     "UPDATE leases SET counted = max(counted, min(?2, count)),"
                      " state = CASE WHEN max(counted, ?2) >= count THEN 'counted' ELSE 'held' END"
                      " WHERE lease = ?1 AND uid = ?3 AND nonce = ?4 AND state = 'held'",
                      &at, err);
@@ -58,7 +58,12 @@ enum dl_rc sy_store_ledger_count(struct sy_store *store, const struct sy_store_c
 static enum dl_rc write_leases(struct sy_store *store, const struct sy_ledger_changes *changes, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO leases VALUES(?, ?, ?, ?, ?, ?, ?, ?, ?)", &statement, err);
+    /* A shortened lease keeps what merges have counted, since the core may be ahead of their transactions. */
+    enum dl_rc rc = prepare(store,
+                            "INSERT INTO leases VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9) ON CONFLICT(lease) DO UPDATE"
+                            " SET count = ?3, counted = iif(?5 = 'held', min(counted, ?3), ?4),"
+                            " state = iif(?5 = 'held' AND counted >= ?3, 'counted', ?5)",
+                            &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < changes->lease_count; i++) {
         const struct sy_lease *lease = &changes->leases[i];
         bind_u64(statement, 1, lease->lease);

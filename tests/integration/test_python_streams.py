@@ -24,7 +24,8 @@ from torch.utils.data import DataLoader, IterableDataset, get_worker_info
 from torchdata.stateful_dataloader import StatefulDataLoader
 
 import diloco
-from diloco._data import leases, stream_lanes
+from diloco._core import ledger as ledger_client
+from diloco._data import stream_lanes
 from diloco._data.stream_reader import SPAN
 from diloco.ranks import Ranks
 from lib.ensemble import check, main
@@ -126,6 +127,9 @@ class Positions:
         self.next += 1
         return self.next - 1, 1
 
+    def set_pass(self, positions):
+        self.pass_length = positions
+
     def skip(self, count):
         self.next += count
         return count
@@ -141,7 +145,7 @@ def join(loader, uid, positions, first=None):
     stream = diloco.Stream(loader, bookmarks="bookmarks")
     stream.prepare(Ranks(), 1)
     if first is not None:
-        stream.adopt(first.identity().split()[0].replace("=", " ") + ", here")
+        stream.adopt(dict([first.identity().split()[0].split("=")]))
         check(stream.identity() == first.identity(), f"{stream.identity()} and {first.identity()}")
     stream.begin(positions)
     return stream
@@ -281,12 +285,12 @@ def trained_by(job, uid):
 
 
 def kill_and_replace(job, make, ranks):
-    """Returns the items that count, once the job has spent its budget. The victim stops in its first lease."""
-    def lost_lease():
-        return next(row for row in ledger(job)[2] if row["uid"] == "lost")
+    """Returns the items that count, once the job has spent its budget. The victim stops after a few steps."""
+    def counted_of_lost():
+        return sum(row["counted"] for row in ledger(job)[2] if row["uid"] == "lost")
 
     def die_once_counted(learner):
-        if learner.ranks.is_leader and lost_lease()["counted"] >= 5:
+        if learner.ranks.is_leader and counted_of_lost() >= 5:
             os.kill(os.getpid(), signal.SIGKILL)
 
     def kept_steps(uid):
@@ -303,7 +307,7 @@ def kill_and_replace(job, make, ranks):
     lost = trained_by(job, "lost")
     later = [*kept_steps("back"), *kept_steps("other")]
     check(all(trained_by(job, uid) for uid in ("back", "other")) and not ledger(job)[1], "idle, or ledger faults")
-    counted = lost_lease()["counted"]
+    counted = counted_of_lost()
     check(all(step in later for step in lost[counted:]), "unmerged work was not trained again")
     counts = collections.Counter(itertools.chain(*lost[:counted], *later))
     check(max(counts.values()) == 1, f"items count twice: {counts.most_common(5)}")
@@ -329,7 +333,7 @@ def test_unequal_learners_train_each_item_once_through_resizes(build):
 
     def start(uid):
         def make():
-            leases._WAIT_SECONDS = 600  # A busy machine must not make a learner train without a lease.
+            ledger_client._WAIT_SECONDS = 600  # A busy machine must not make a learner train without a lease.
             files = datasets.IterableDataset.from_parquet([f"{shard:02}.parquet" for shard in range(60)])
             return DataLoader(of_rank(files), size, num_workers=workers)
 

@@ -66,7 +66,7 @@ ORDER = {
         "gap", "tuner", "load", "guard", "divergence", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
         "cycle", "exchange", "updates", "stream", "peers",
-        "claims", "stall", "work", "leases", "losses", "batches",
+        "claims", "stall", "work", "passes", "leases", "losses", "batches",
         "pace", "warmup", "grace", "cut", "ballot",
         "state", "admission", "momentum", "judge", "pulls", "closing", "seed", "finish", "settle",
         "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life", "coverage", "audit",

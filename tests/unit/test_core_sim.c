@@ -166,6 +166,7 @@ static bool play(uint64_t seed, struct schedule *schedule, struct sim_counts *su
                                 .step_tokens = STEP_TOKENS,
                                 .copy_share = 0.3,
                                 .note_share = 0.1,
+                                .pass = seed % 3 == 0 ? 40 + seed % 997 : 0,
                                 .may_break = may_break,
                                 .break_context = schedule};
     draw_spec(spec, &rng);

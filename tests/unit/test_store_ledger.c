@@ -101,6 +101,30 @@ static void test_ledger(void)
     remove_dir();
 }
 
+/* The learner may have trained beyond the new end, and that merge may be written before or after the shortening. */
+static void test_a_shortened_lease_counts_no_further_than_its_end(void)
+{
+    for (int is_merge_first = 0; is_merge_first < 2; is_merge_first++) {
+        struct dl_err err;
+        new_dir();
+        struct sy_store *store = reopen(NULL);
+        struct sy_lease leases[2] = {lease_to("a", UINT64_MAX, 1, 0, 100), lease_to("c", 5, 2, 100, 40)};
+        CU_ASSERT_EQUAL(grant(store, leases, 2, &err), DL_OK);
+        CU_ASSERT_EQUAL(commit_seen(store, 1, 1, is_merge_first ? 60 : 10, &err), DL_OK);
+        leases[0].count = leases[0].counted = 50;
+        struct sy_range queue = {.first = 50, .count = 50};
+        struct sy_ledger_changes changes = {
+            .leases = leases, .lease_count = 1, .ranges_changed = true, .ranges = &queue, .range_count = 1};
+        CU_ASSERT_EQUAL(sy_store_write_ledger(store, &changes, &err), DL_OK);
+        CU_ASSERT_EQUAL(count_rows("SELECT sum(counted) FROM leases"), is_merge_first ? 50 : 10);
+        CU_ASSERT_EQUAL(commit_seen(store, 2, 1, 60, &err), DL_OK);
+        CU_ASSERT_EQUAL(count_rows("SELECT sum(counted) FROM leases WHERE state = 'counted'"), 50);
+        CU_ASSERT_EQUAL(count_rows("SELECT count(*) FROM coverage_faults"), 0);
+        sy_store_close(store);
+        remove_dir();
+    }
+}
+
 /* The job's data are changed on purpose: what was left of those before is dropped, not lost, and nobody
  * is leased it again. */
 static void test_data_of_a_new_revision_begin_at_the_high_water_mark(void)
@@ -279,7 +303,7 @@ static void test_tables_belong_to_a_schema(void)
     remove_dir();
 }
 
-UNIT_MAIN("store_ledger", {"ledger", test_ledger}, {"coverage faults", test_coverage_faults},
+UNIT_MAIN("store_ledger", {"ledger", test_ledger}, {"a shortened lease", test_a_shortened_lease_counts_no_further_than_its_end}, {"coverage faults", test_coverage_faults},
           {"new revision of the data", test_data_of_a_new_revision_begin_at_the_high_water_mark},
           {"ledger on a failing disk", test_ledger_on_a_failing_disk}, {"ledger is fenced", test_ledger_is_fenced},
           {"other schemas", test_other_schemas}, {"tables belong to a schema", test_tables_belong_to_a_schema})

@@ -8,7 +8,8 @@
 
 #include "worker/link/core/hang.h"
 
-/* `trainer` is the training thread's ID, and `own_sockets` are the inodes of libdiloco's connections. The result is unknown if /proc does not show that thread. */
+/* `trainer` is the training thread's ID, and `own_sockets` are the inodes of libdiloco's connections. The result is
+ * unknown if /proc does not show that thread. */
 struct wk_activity wk_activity_read(pid_t trainer, const uint64_t *own_sockets, size_t own_socket_count);
 
 #endif

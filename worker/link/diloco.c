@@ -8,6 +8,7 @@
 #include "common/clock.h"
 #include "common/env.h"
 #include "common/mem.h"
+#include "common/wire/table.h"
 #include "worker/link/diloco_internal.h"
 #include "worker/link/net/channel.h"
 
@@ -398,6 +399,9 @@ static enum dl_rc make_link(struct diloco *d, struct dl_err *err)
     if (rc != DL_OK) {
         return rc;
     }
+    if (d->is_paced) {
+        wk_link_pace_data(hub->link, d->pass);
+    }
     hub->store = wk_store_new(d->data, d->tensor_count);
     if (hub->store == NULL) {
         return dl_err_set(err, DL_ENOMEM, "join: no memory for the table of tensors");
@@ -547,6 +551,21 @@ int diloco_note(struct diloco *d, const char *kind, uint64_t a, uint64_t b, uint
     return DILOCO_CONTINUE;
 }
 
+int diloco_pace_data(struct diloco *d, uint64_t pass, struct diloco_error *error)
+{
+    if (d == NULL || d->batch == 0 || pass > DL_WIRE_COUNTER_MAX) {
+        return wk_set_error(error, DILOCO_EINVAL, "pace data: after diloco_lease_data, with fewer than 2^62 positions");
+    }
+    d->is_paced = true;
+    d->pass = pass;
+    if (d->phase != WK_PHASE_OPEN) {
+        pthread_mutex_lock(&d->hub.lock);
+        wk_link_pace_data(d->hub.link, pass);
+        pthread_mutex_unlock(&d->hub.lock);
+    }
+    return DILOCO_CONTINUE;
+}
+
 int diloco_data(struct diloco *d, uint64_t count, struct diloco_range *range, struct diloco_error *error)
 {
     if (d == NULL || d->phase == WK_PHASE_OPEN || d->batch == 0) {
@@ -557,10 +576,14 @@ int diloco_data(struct diloco *d, uint64_t count, struct diloco_range *range, st
     }
     struct wk_range got;
     pthread_mutex_lock(&d->hub.lock);
+    for (int64_t until_ns = 0; wk_link_awaits_data(d->hub.link, dl_now_ns(), count, &until_ns);) {
+        wait_until(&d->hub, until_ns);
+    }
     wk_link_data(d->hub.link, count, &got);
+    bool asks = wk_link_asks_for_data(d->hub.link);
     pthread_mutex_unlock(&d->hub.lock);
-    if (got.lease == 0) {
-        wk_net_wake(&d->hub); /* The caller may wait for a lease, so the request cannot wait for the next step. */
+    if (got.lease == 0 || (asks && d->is_paced)) {
+        wk_net_wake(&d->hub); /* The lease is needed soon, so the request cannot wait for the next step. */
     }
     *range = (struct diloco_range){.lease = got.lease, .first = got.first, .count = got.count};
     return DILOCO_CONTINUE;

@@ -290,6 +290,12 @@ DILOCO_API int diloco_describe_model(struct diloco *d, const void *bytes, uint64
  * Optional: without it nothing is known of what a learner trains on. */
 DILOCO_API int diloco_lease_data(struct diloco *d, uint32_t sequences, struct diloco_error *error);
 
+/* After diloco_lease_data, and best before diloco_join: asks the job to complete every pass over the data that its
+ * budget pays for. `pass` is the number of positions in one pass; give 0 if that is unknown, and call again once it is
+ * known. Leases then shrink toward the end of a pass, diloco_data waits up to 5 s for one while the syncer is
+ * connected, and diloco_step may pause while other learners finish the last pass. Optional. */
+DILOCO_API int diloco_pace_data(struct diloco *d, uint64_t pass, struct diloco_error *error);
+
 /* Says, before diloco_join, what the data are that this trainer takes positions of: words of the form key=value,
  * the same for every learner of the job, at most 191 characters, such as "files=12 content=5f1c9a sequence=1024
  * seed=1". The first learner's words are kept with the job; one that comes with others later is refused, and told
@@ -370,7 +376,7 @@ struct
  * The data of a job is one stream of positions 0, 1, 2, ...; all its learners have to take the same position for the
  * same sequence, e.g. of N sequences number g mod N of a shuffle of epoch g / N. What was taken since the last
  * diloco_step counts as trained on with the next one, whatever the step made of it; who takes it ahead of that step
- * says so by diloco_trained. Never waits. */
+ * says so by diloco_trained. Waits only after diloco_pace_data. */
 DILOCO_API int diloco_data(struct diloco *d, uint64_t count, struct diloco_range *range, struct diloco_error *error);
 
 /* For loaders that take positions ahead of the step that trains on them. Call it before diloco_step: the step has

@@ -26,6 +26,8 @@ struct diloco {
     double join_timeout_seconds;
     bool has_own_join_timeout; /* Otherwise the job's replaces it. */
     uint32_t batch;            /* Sequences in a step; 0: no data is leased. */
+    bool is_paced;             /* diloco_pace_data was called before the join, */
+    uint64_t pass;             /* with this. */
     struct wk_hub hub;
     struct wk_net *net;
     struct wk_recovery recovery;

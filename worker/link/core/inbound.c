@@ -335,7 +335,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
         if (shard != 0 || link->data.batch == 0) {
             wk_close(link, shard, "protocol error: a lease that nobody asked for");
         } else {
-            wk_lease_received(link, &message->as.lease);
+            wk_lease_received(link, now_ns, &message->as.lease);
         }
         break;
     case DL_WIRE_PEERS: wk_recover_on_peers(link, now_ns, shard, &message->as.peers); break;

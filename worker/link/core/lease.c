@@ -6,6 +6,8 @@
 #include "common/mem.h"
 #include "worker/link/core/state.h"
 
+#define LATENCIES_PER_LEASE 4 /* The next lease is asked for at half of this one, and may take twice as long to come. */
+
 /* A lease that lasts is asked for when half of the newest one is used. */
 static uint64_t left(const struct wk_data *data)
 {
@@ -56,6 +58,12 @@ static void take_unleased(struct wk_link *link, uint64_t count, struct wk_range 
     data->unleased += count;
 }
 
+static void drop_first(struct wk_data *data)
+{
+    memmove(data->held, data->held + 1, --data->held_count * sizeof *data->held);
+    data->taken = 0;
+}
+
 static void take_leased(struct wk_data *data, uint64_t count, struct wk_range *range)
 {
     struct wk_lease *head = &data->held[0];
@@ -65,9 +73,7 @@ static void take_leased(struct wk_data *data, uint64_t count, struct wk_range *r
     data->at_lease = head->lease;
     data->at_cursor = data->taken;
     if (data->taken == head->count) {
-        data->held_count--;
-        memmove(head, head + 1, data->held_count * sizeof *head);
-        data->taken = 0;
+        drop_first(data);
     }
 }
 
@@ -189,6 +195,45 @@ bool wk_lease_awaited(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
     return true;
 }
 
+static bool can_be_answered(const struct wk_link *link)
+{
+    bool is_ending = link->leaving || link->conns[0].stopped || link->outcome.end != WK_END_NONE;
+    return !is_ending && link->conns[0].state == WK_CONN_READY;
+}
+
+bool wk_lease_is_stopped(const struct wk_link *link)
+{
+    const struct wk_data *data = &link->data;
+    uint64_t lease = data->held_count > 0 ? data->held[0].lease : 0, cursor = data->taken;
+    if (data->ahead_count > 0) {
+        lease = data->ahead[0].before > 0 ? 0 : data->ahead[0].lease;
+        cursor = data->ahead[0].cursor - data->ahead[0].count;
+    }
+    bool is_beyond = lease > data->stop_lease || (lease == data->stop_lease && cursor >= data->stop_cursor);
+    return data->stop_lease != 0 && is_beyond && link->step > 0 && can_be_answered(link);
+}
+
+void wk_link_pace_data(struct wk_link *link, uint64_t pass)
+{
+    struct wk_data *data = &link->data;
+    data->asks = data->asks || (link->welcomed && (!data->is_paced || pass != data->pass));
+    data->is_paced = true;
+    data->pass = pass;
+}
+
+bool wk_link_awaits_data(struct wk_link *link, int64_t now_ns, uint64_t count, int64_t *until_ns)
+{
+    struct wk_data *data = &link->data;
+    if (!data->is_paced || data->held_count > 0 || !can_be_answered(link) || takes_anew(link)) {
+        return false;
+    }
+    data->lacks = count;
+    data->dry_ns = data->dry_ns == 0 ? now_ns : data->dry_ns;
+    ask_when_half_used(data);
+    *until_ns = data->dry_ns + WK_LEASE_WAIT_MS * WK_NS_PER_MS;
+    return now_ns < *until_ns;
+}
+
 /* --- the network side -------------------------------------------------------------------------------------------- */
 
 void wk_lease_welcomed(struct wk_link *link)
@@ -196,6 +241,26 @@ void wk_lease_welcomed(struct wk_link *link)
     struct wk_data *data = &link->data;
     data->asks = data->batch > 0; /* Also to hear whether what it holds is still its. */
     data->asked = false;
+    data->stop_lease = 0;
+}
+
+void wk_lease_report(const struct wk_link *link, uint32_t shard, struct dl_wire_meta *meta)
+{
+    const struct wk_data *data = &link->data;
+    bool reports = data->is_paced && shard == 0;
+    meta->lease = reports ? data->lease : 0;
+    meta->cursor = reports ? data->cursor : 0;
+    meta->taken_lease = reports ? data->at_lease : 0;
+    meta->taken_cursor = reports ? data->at_cursor : 0;
+}
+
+/* The shortest lease with which the trainer need not wait for the next one. */
+static uint32_t least_lease(const struct wk_link *link)
+{
+    const struct wk_data *data = &link->data;
+    uint64_t steps = link->step_ns == 0 ? 0 : LATENCIES_PER_LEASE * data->latency_ns / link->step_ns;
+    return (uint32_t)DL_MIN(data->lacks + (DL_MIN(steps, (uint64_t)UINT16_MAX) + 1) * data->batch,
+                            (uint64_t)UINT32_MAX);
 }
 
 bool wk_lease_send(struct wk_link *link, int64_t now_ns, uint32_t shard)
@@ -211,8 +276,11 @@ bool wk_lease_send(struct wk_link *link, int64_t now_ns, uint32_t shard)
     data->asked = want;
     data->asked_ns = now_ns;
     link->message.type = DL_WIRE_LEASE_REQUEST;
-    link->message.as.lease_request =
-        (struct dl_wire_lease_request){.last = data->newest, .batch = data->batch, .want = want};
+    link->message.as.lease_request = (struct dl_wire_lease_request){.last = data->newest,
+                                                                    .batch = data->batch,
+                                                                    .want = want,
+                                                                    .least = data->is_paced ? least_lease(link) : 0,
+                                                                    .pass = data->pass};
     return true;
 }
 
@@ -254,7 +322,22 @@ void wk_lease_lost(struct wk_link *link)
     }
 }
 
-void wk_lease_received(struct wk_link *link, const struct dl_wire_lease *lease)
+/* The syncer has given the rest of a lease to others. What was taken of it already is trained on twice. */
+static void shorten(struct wk_data *data, const struct dl_wire_lease *lease)
+{
+    for (uint32_t i = 0; i < data->held_count; i++) {
+        if (data->held[i].lease != lease->lease || lease->count >= data->held[i].count) {
+            continue;
+        }
+        data->held[i].count = lease->count;
+        if (i == 0 && data->taken >= lease->count) {
+            drop_first(data);
+        }
+        ask_when_half_used(data);
+    }
+}
+
+void wk_lease_received(struct wk_link *link, int64_t now_ns, const struct dl_wire_lease *lease)
 {
     struct wk_data *data = &link->data;
     if (lease->revoked != 0) {
@@ -263,17 +346,33 @@ void wk_lease_received(struct wk_link *link, const struct dl_wire_lease *lease)
         }
         return;
     }
+    data->stop_lease = lease->stop_lease;
+    data->stop_cursor = lease->stop_cursor;
+    if (lease->count > 0) {
+        shorten(data, lease);
+    }
     if (lease->lease <= data->newest || lease->count == 0 || data->held_count == WK_LEASES_MAX) {
         return; /* A repeat. Or no room: it is told again once there is. */
     }
     data->held[data->held_count++] =
         (struct wk_lease){.lease = lease->lease, .first = lease->first, .count = lease->count};
     data->newest = lease->lease;
+    if (data->asked) {
+        uint64_t latency_ns = (uint64_t)(now_ns - data->asked_ns);
+        data->latency_ns = data->latency_ns == 0 ? latency_ns : (3 * data->latency_ns + latency_ns) / 4;
+    }
     data->asked = false;
+    data->lacks = 0;
+    data->dry_ns = 0;
     data->leases++;
 }
 
 /* --- views ------------------------------------------------------------------------------------------------------- */
+
+bool wk_link_asks_for_data(const struct wk_link *link)
+{
+    return link->data.asks;
+}
 
 void wk_link_data_view(const struct wk_link *link, struct wk_data_view *view)
 {

@@ -43,7 +43,7 @@
  * start of a learner adds one while a shard is away. */
 #define WK_TAPE_OWNERS_MAX 64
 #define WK_LEASES_MAX 8         /* Leases of data that a learner may hold at once. */
-#define WK_TAKEN_MAX 16         /* Stretches of data taken ahead of the steps that train on them, kept apart. */
+#define WK_TAKEN_MAX 64         /* Stretches of data taken ahead of the steps that train on them, kept apart. */
 #define WK_LEASE_WAIT_MS 5000   /* A joined learner waits so long for its first lease; then it begins without. */
 #define WK_LEASE_RETRY_MS 10000 /* A request that was not answered is sent again. */
 #define WK_UNLEASED_FIRST (UINT64_C(1) << 60) /* Positions that nobody is leased begin here; see wk_link_data. */
@@ -260,6 +260,11 @@ struct wk_data_view {
     uint64_t leases, sequences, unleased; /* Leases received; sequences taken, and of them without a lease. */
     uint64_t revoked;                     /* How often leases were lost. */
 };
+/* The trainer can do with short leases. `pass`: the positions in one pass over its data; 0: unknown. */
+void wk_link_pace_data(struct wk_link *link, uint64_t pass);
+/* Whether such a trainer should wait for a lease before it takes `count` positions, and until when at most. */
+bool wk_link_awaits_data(struct wk_link *link, int64_t now_ns, uint64_t count, int64_t *until_ns);
+bool wk_link_asks_for_data(const struct wk_link *link); /* A LEASE_REQUEST is due. */
 void wk_link_data_view(const struct wk_link *link, struct wk_data_view *view);
 
 /* --- views ------------------------------------------------------------------------------------------------------- */

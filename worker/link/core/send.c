@@ -61,6 +61,7 @@ static void make_meta(struct wk_link *link, uint32_t shard)
     meta->waited_ns = link->waited_ns;
     meta->waited_pull_ns = link->waited_pull_ns;
     meta->awaits_pull = wk_stands_for_pull(link) ? 1 : 0;
+    wk_lease_report(link, shard, meta);
     meta->fragment_count = 0;
     WK_FOR_SHARD(link, shard, p)
     {

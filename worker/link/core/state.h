@@ -197,6 +197,12 @@ struct wk_data {
     int64_t wait_until_ns; /* For the first lease; -1: not begun, INT64_MAX: over. */
     bool begun;            /* Sequences were taken; the last ones of this lease: */
     uint64_t source;
+    bool is_paced; /* See wk_link_pace_data. */
+    uint64_t pass;
+    uint64_t lacks;                   /* Positions that the trainer waits for, */
+    int64_t dry_ns;                   /* since when; 0: it does not. */
+    uint64_t latency_ns;              /* The mean time from a request to its lease. */
+    uint64_t stop_lease, stop_cursor; /* As in the last LEASE. */
     uint64_t unleased_first, leases, sequences, unleased, revoked;
 };
 
@@ -395,7 +401,9 @@ void wk_tape_acked(struct wk_link *link, struct wk_conn *conn, uint64_t acked);
 void wk_lease_welcomed(struct wk_link *link);
 void wk_lease_boundary(struct wk_link *link);
 bool wk_lease_send(struct wk_link *link, int64_t now_ns, uint32_t shard);
-void wk_lease_received(struct wk_link *link, const struct dl_wire_lease *lease);
+void wk_lease_report(const struct wk_link *link, uint32_t shard, struct dl_wire_meta *meta);
+bool wk_lease_is_stopped(const struct wk_link *link); /* Its next data must wait until others have finished a pass. */
+void wk_lease_received(struct wk_link *link, int64_t now_ns, const struct dl_wire_lease *lease);
 /* Others have this learner's data by now. */
 void wk_lease_lost(struct wk_link *link);
 /* Whether a joined learner waits for its first lease, and until when at most. */

@@ -502,9 +502,10 @@ static bool must_wait(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
             wk_note(link, 0, "waited in vain step=%llu fragment=%u for=update", (unsigned long long)link->step, p);
         }
     }
-    bool is_finished = wk_adaptive_is_finished(link);
+    bool is_finished = wk_adaptive_is_finished(link) || wk_lease_is_stopped(link);
     if (is_finished) {
-        /* Waits for STOP, but returns now and then, so that the trainer sees signals and its collectives stay alive. */
+        /* Waits for STOP or for the end of a pass, but returns now and then, so that the trainer sees signals and its
+         * collectives stay alive. */
         (void)still_waits(link, now_ns, link->conns[0].timeout_ms, &is_finished, until_ns);
     }
     pause_if_spent(link, now_ns, until_ns);

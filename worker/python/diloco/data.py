@@ -93,11 +93,12 @@ class Sampler(torch.utils.data.Sampler):
         """`ends_steps`: the loop takes a step after its last batch. `batches`: it reads so many of each pass."""
         if isinstance(data, (cls, Stream)):
             return data
-        if loaders.is_stream(data):
+        if loaders.is_stream(data := loaders.inside(data)):
             return Stream(data, accumulate=accumulate)
         if not isinstance(data, DataLoader):
-            raise TypeError(f"data is a {type(data).__name__}: a DataLoader or a diloco.Sampler is needed. Wrap "
-                            "a dataset in a DataLoader, and a generator function in an IterableDataset")
+            raise TypeError(f"data is a {type(data).__name__}: a DataLoader or a diloco.Sampler is needed. Pass the "
+                            "loader inside a wrapper, and put a dataset in a DataLoader and a generator function in an "
+                            "IterableDataset")
         slot = loaders.SamplerSlot(data)
         if not isinstance(slot.sampler, cls):
             size = slot.size * max(slot.processes, 1)
@@ -166,6 +167,9 @@ class Sampler(torch.utils.data.Sampler):
         with contextlib.suppress(*((Exception,) if isinstance(self._order, ScriptOrder) else ())):
             content = fingerprint.of_items(self.dataset, self.items)
         return f"items={self.items} {self._word or self._order.word}{content}"
+
+    def _pass_length(self):
+        return (self._order.length or 0) if isinstance(self._order, ScriptOrder) else self.items
 
     def _prepare(self, gather):
         """Names the script's order. All ranks call this together; `gather` returns each one's argument."""
@@ -244,9 +248,9 @@ class Sampler(torch.utils.data.Sampler):
         return count
 
     def fill(self):
-        """Takes positions ahead, so that loaders can read ahead until the next step. Mostly there are enough."""
-        if self._taken - self._trained < self._ahead:
-            self._take_more()
+        """Takes what the loaders of all ranks may read before the next step. A single process takes as it reads."""
+        if self._is_shared and self._taken - self._trained < self._ahead:
+            self._take_more(self._ahead)
 
     # --- inside ---
 
@@ -292,8 +296,8 @@ class Sampler(torch.utils.data.Sampler):
             raise RuntimeError(f"the loader has read {offset - begin} items, but the steps have counted "
                                f"{self._trained - begin}: call step() once per optimizer step. {_VARIABLE_ADVICE}")
 
-    def _take_more(self):
-        for first, count in self._take(self._ahead):
+    def _take_more(self, wanted):
+        for first, count in self._take(wanted):
             self._runs.append((self._taken, first, count))
             self._taken += count
 
@@ -307,7 +311,7 @@ class Sampler(torch.utils.data.Sampler):
                                    "diloco.Sampler a larger `ahead`, at least num_workers * prefetch_factor; or say how "
                                    "many batches a step has, by data=diloco.Sampler.of(loader, accumulate=N). "
                                    + _VARIABLE_ADVICE)
-            self._take_more()
+            self._take_more(offset + wanted - self._taken)
         indices = []
         for begin, first, count in self._runs:
             skip = offset + len(indices) - begin

@@ -20,7 +20,6 @@ from ._core import library
 from ._core.audit import Audit
 from ._core.epochs import STEPS_MIN, Epochs
 from ._core.progress import Progress
-from ._data import loaders
 from ._data.feed import Feed
 from ._data.stream import Stream
 from ._exchange.shard_exchange import reshard
@@ -162,7 +161,7 @@ class Learner(Member):
         model = stages.as_module(model)
         self._shares = data_parallel or (data_parallel_size(model) if hasattr(model, "modules") else 1)
         self._loader = _loader_of(data)
-        self._data = data = Feed(_inner_loader(data) if library.in_job() else None, self._shares)
+        self._data = data = Feed(data if library.in_job() else None, self._shares)
         try:
             super().__init__(model, library.LEARNER, group=group, data=data, optimizer=optimizer, masters=masters,
                              buffers=buffers, embeddings=embeddings, scheduler=scheduler, scaler=scaler,
@@ -467,13 +466,6 @@ class Learner(Member):
 def _loader_of(data):
     """Return what the script's loop iterates over, if `data` tells."""
     return getattr(data, "_loader", None) if isinstance(data, (torch.utils.data.Sampler, Stream)) else data
-
-
-def _inner_loader(data):
-    """Return the DataLoader inside a wrapper such as timm's PrefetchLoader, or else `data`."""
-    inner = [value for value in getattr(data, "__dict__", {}).values() if isinstance(value, torch.utils.data.DataLoader)]
-    is_wrapper = hasattr(data, "__iter__") and not isinstance(data, (torch.utils.data.DataLoader, torch.utils.data.Sampler))
-    return inner[0] if is_wrapper and len(inner) == 1 and not loaders.is_stream(data) else data
 
 
 def data_parallel_size(model):

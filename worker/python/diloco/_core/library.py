@@ -177,6 +177,7 @@ FUNCTIONS = {
     "diloco_orthogonalize": [ctypes.c_void_p, U64, U64, U64, U32, ERROR],
     "diloco_describe_model": [HANDLE, TEXT, U64, ERROR],
     "diloco_lease_data": [HANDLE, U32, ERROR],
+    "diloco_pace_data": [HANDLE, U64, ERROR],
     "diloco_describe_data": [HANDLE, TEXT, ERROR],
     "diloco_register_state": [HANDLE, TEXT, ctypes.c_void_p, U64, ERROR],
     "diloco_stream_state": [HANDLE, ctypes.POINTER(StateStream), ERROR],

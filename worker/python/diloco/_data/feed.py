@@ -6,10 +6,10 @@ from typing import Any
 
 import torch
 
+from .._core.ledger import Leases
 from ..data import Sampler
 from ..ranks import Ranks
 from . import fingerprint
-from .leases import Leases
 from .order import ScriptOrder
 from .stream import Stream
 
@@ -48,6 +48,7 @@ class Feed:
         """Call on rank 0 before joining."""
         if self._source is not None:
             link.call("lease_data", self._source.lease_step)
+            link.call("pace_data", self._source._pass_length())
             link.call("describe_data", self._source.identity().encode())
 
     def begin(self, learner: Any, model: torch.nn.Module) -> None:

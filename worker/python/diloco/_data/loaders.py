@@ -2,7 +2,7 @@
 latter two."""
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import torch
@@ -25,6 +25,15 @@ def is_a(value: object, package: str, *names: str) -> bool:
 def unwrap(loader: Any) -> Any:
     """Return the DataLoader inside a loader that Accelerate has prepared, or the loader itself."""
     return getattr(loader, "base_dataloader", loader)
+
+
+def inside(data: Any, depth: int = 3) -> Any:
+    """Return the only DataLoader that a wrapper such as timm's PrefetchLoader holds, or else `data`."""
+    if depth == 0 or isinstance(data, (torch.utils.data.DataLoader, torch.utils.data.Dataset)):
+        return data
+    held = (inside(value, depth - 1) for value in getattr(data, "__dict__", {}).values() if isinstance(value, Iterable))
+    found = {id(value): value for value in held if isinstance(value, torch.utils.data.DataLoader)}
+    return found.popitem()[1] if len(found) == 1 else data
 
 
 def dispatched_batches(loader: Any) -> int:

@@ -29,7 +29,7 @@ from .stream_reader import END, EXCLUSIVE_PARTS_MIN, HOLE, Reader, check_empty
 from .stream_units import Survey, survey, warn_of_varying_start
 
 if TYPE_CHECKING:
-    from .leases import Leases
+    from .._core.ledger import Leases
 
 _BOOKMARK_STEPS = 32
 _KEPT_BATCHES = 16  # Untrained batches that stay in memory in case the loop is left and entered again.
@@ -60,6 +60,7 @@ class Stream:
 
     def __init__(self, loader: Any, *, accumulate: int = 1, parts: int | None = None, seed: int = 0,
                  bookmarks: str | os.PathLike[str] | None = None) -> None:
+        loader = loaders.inside(loader)
         if not loaders.is_stream(loader):
             raise TypeError(f"this {type(loader).__name__} does not read an IterableDataset: pass it to diloco.Learner "
                             "as data, without diloco.Stream")
@@ -170,6 +171,9 @@ class Stream:
 
     # --- inside ---
 
+    def _pass_length(self) -> int:
+        return self._count * self._reader.span if self._reader.is_exclusive else self._reader.pass_length
+
     def _count_blocks(self, found: Survey, layout: Layout) -> None:
         self._batcher = Batcher(found.items, layout, found.shares, self._seed)
         self._reader: Reader | LaneReader = self._batcher.reader
@@ -243,6 +247,7 @@ class Stream:
             position = self._unleased(leases, part_has_ended) if leased is None else leased
             self._was_leased, taken = leased is not None, taken + count
             value = self._reader.read(position)
+            leases.set_pass(self._pass_length())
             part_has_ended = value is END
             if value is HOLE:
                 continue

@@ -45,7 +45,8 @@ class Batcher:
 
     def __init__(self, items: Items, layout: Layout, shares: Shares, seed: int) -> None:
         self._items, self.layout, self._shares, self._seed = items, layout, shares, seed
-        self._keeps_blocks = items.batch_size == layout.block
+        # With drop_last every part would lose its last items, so they are carried over into the next batch.
+        self._keeps_blocks = items.batch_size == layout.block and not (items.drops_last and layout.parts > 1)
         self._wanted = 1 if self._keeps_blocks else items.batch_size
         self.reader = LaneReader(items, layout, shares, seed, self._keeps_blocks)
         self._open: Batch | None = None  # A block of which `_used` items are in batches.

@@ -154,7 +154,7 @@ class LaneReader:
         collates: Whether a block's value is a batch, which the workers then make.
     """
 
-    span = SPAN
+    span, pass_length = SPAN, 0
 
     def __init__(self, items: Items, layout: Layout, shares: Shares, seed: int, collates: bool) -> None:
         self._items, self._layout, self._shares, self._seed, self._collates = items, layout, shares, seed, collates
@@ -212,6 +212,8 @@ class LaneReader:
         self.close()
         first = (position - start.position) // self._layout.lanes
         self._start, self._round, self.place = start, first - 1, Place(position, start.part, 0)
+        if self.epoch > 0 and start.part % self._layout.parts == 0:
+            self.pass_length = start.position // self.epoch
         rounds = _Rounds({lane: self._lane_reader(lane) for lane in self._lanes}, start.part * _LANE_SPAN + first,
                          self._seed, self._items.collate if self._collates else None)
         options = self._items.worker_options() if self._workers else {}

@@ -50,6 +50,10 @@ class Source:
         """Return whether workers may split the shards, but parts may not."""
         return False
 
+    def is_mixed(self) -> bool:
+        """Return whether a part would end with the shortest of several sources, or repeat it."""
+        return False
+
     def unsplit(self) -> Split | None:
         """Take out the split between ranks, and return it. The script's dataset stays as it is."""
         return None
@@ -90,6 +94,10 @@ class _HuggingFace(Source):
     def is_whole(self) -> bool:
         # These steps refer to the whole stream. Applied to each part, skip() would leak held-out rows into training.
         return self._has("SkipExamplesIterable", "TakeExamplesIterable", "RepeatExamplesIterable")
+
+    def is_mixed(self) -> bool:
+        return any(getattr(step, "stopping_strategy", None) in ("first_exhausted", "all_exhausted")
+                   for step in self._steps(self.dataset._ex_iterable))
 
     def unsplit(self) -> Split | None:
         if (split := self.dataset._distributed) is None:

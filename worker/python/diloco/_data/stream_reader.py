@@ -48,7 +48,7 @@ def check_empty(empty: int, parts: int) -> None:
 class Reader:
     """Reads the batches of one rank or one lane. The same position gives the same batch on every learner."""
 
-    span = SPAN
+    span, pass_length = SPAN, 0  # The latter is known once the first pass has ended.
 
     def __init__(self, parts: Openable, count: int, seed: int, rank_seed: int) -> None:
         self._parts, self._count, self._seed, self._rank_seed = parts, count, seed, rank_seed
@@ -113,6 +113,8 @@ class Reader:
     def _open(self, place: Place, state: object = None) -> None:
         self.close()
         epoch, index = divmod(place.part, self._count)
+        if epoch > 0 and index == 0:
+            self.pass_length = (place.position - place.batch) // epoch
         if epoch > 0 or self._parts.source.shuffles_shards:
             index = library.shuffled(self._seed, self._count, place.part, 1)[0]
         with chance.seeded(chance.mixed(self._rank_seed, place.part)):

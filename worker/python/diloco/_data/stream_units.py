@@ -25,6 +25,7 @@ class Survey(NamedTuple):
         """Return the layout in which each worker of each rank reads one lane, and makes its own batches."""
         readers = max(self.items.workers, 1) * (1 if self.items.parts.source.is_whole() else self.shares.size)
         lanes = min(readers, self.items.shards)
+        parts_max = 1 if self.items.parts.source.is_mixed() else parts_max
         return Layout(min(parts_max, self.items.parts_max(lanes)), lanes, self.items.batch_size)
 
 

@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from .._core import library
+from . import library
 
 _WAIT_SECONDS = 5.0  # For a lease that has been requested; as long as libdiloco waits for the first one.
 _POLL_SECONDS = 0.002
@@ -26,7 +26,15 @@ class Leases:
         self.learners: int = max(1, learner.info.learners)
         self._after_end = 0
         self.run = 1  # Positions that `next_position` takes at a time, since each call reaches all ranks.
-        self._in_hand = range(0)
+        self._in_hand, self._pass = range(0), 0
+        if learner._link is not None:  # From now on only steps count positions, even if the first one completes none.
+            learner._link.call("trained", 0)
+
+    def set_pass(self, positions: int) -> None:
+        """Tell the job how many positions one pass over the data has, once that is known."""
+        if positions > 0 and self._pass == 0:
+            self._pass = positions
+            self._run(lambda link: link.call("pace_data", positions))
 
     @property
     def are_granted(self) -> bool:
@@ -39,7 +47,7 @@ class Leases:
         return bool(self._run(lambda link: link.library.diloco_is_ending(link.handle)))
 
     def take(self, count: int) -> list[tuple[int, int]]:
-        """Return `count` positions as (first, count) runs. Never waits: without a lease they are unleased ones."""
+        """Return `count` positions as (first, count) runs. Without a lease they are unleased ones."""
         def work(link: library.Link) -> list[tuple[int, int]]:
             runs, missing = [], count
             while missing > 0:

@@ -1,0 +1,113 @@
+#!/usr/bin/env python3
+"""A job whose budget is one pass over the data trains on every item, with unequal learners and any kind of loader."""
+import collections
+import functools
+import itertools
+import pathlib
+import time
+
+from lib.ensemble import check, main
+from lib.torch_jobs import Job, diloco, torch
+
+# isort: split
+import datasets
+from torch.utils.data import DataLoader, IterableDataset
+
+SPARE_STEPS = 4  # That each learner may take in the next pass.
+
+
+class Prefetcher:
+    """Wraps a loader and reads one batch ahead, like timm's PrefetchLoader."""
+
+    def __init__(self, loader):
+        self.loader, self.dataset = loader, loader.dataset
+
+    def __iter__(self):
+        for batch, _ in itertools.pairwise(itertools.chain(self.loader, [None])):
+            yield batch
+
+
+class Shards(IterableDataset):
+    def __init__(self, ranges):
+        self.ranges, self.num_shards = ranges, len(ranges)
+
+    def shard(self, num_shards, index):
+        return Shards(self.ranges[index::num_shards])
+
+    def __iter__(self):
+        return itertools.chain(*self.ranges)
+
+
+def train(make, number, count):
+    """Learner n takes n + 1 times as long for a step as learner 0, which joins first."""
+    while number > 0 and not pathlib.Path("ready-0").exists():
+        time.sleep(0.01)
+    model, loader, seen = torch.nn.Linear(4, 4), make(number), []
+    with diloco.Learner(model, data=loader) as learner:
+        pathlib.Path(f"ready-{number}").touch()
+        while len(list(pathlib.Path().glob("ready-*"))) < count:
+            time.sleep(0.01)
+        while not learner.ended:
+            for batch in loader:
+                seen += (batch["item"] if isinstance(batch, dict) else batch).tolist()
+                model.weight.data.mul_(0.99)
+                time.sleep(0.02 * (number + 1))
+                if not learner.step(tokens=len(batch["item"] if isinstance(batch, dict) else batch)):
+                    break
+    return seen
+
+
+def check_one_pass(build, make, items, learners, batch):
+    with Job(build, items, learners=learners) as job:
+        for number in range(learners):
+            job.fork_learner(f"l{number}", number, functools.partial(train, make, number, learners))
+        seen = [job.result(f"l{number}.0") for number in range(learners)]
+        job.wait_exit("syncer-0", 60)
+    times = collections.Counter(itertools.chain(*seen))
+    missed, repeated = items - len(times), sum(times.values()) - len(times)
+    print(f"{items} items, {learners} learners: {missed} missed, {repeated} repeated", flush=True)
+    check(missed <= items // 100 and repeated <= SPARE_STEPS * batch * learners, "too many")
+    check(all(seen), "a learner has not trained")
+
+
+def test_unequal_learners_with_prefetching_wrapped_loaders(build):
+    def make(number):
+        return Prefetcher(DataLoader(range(1000), 8 - 2 * number, shuffle=True, num_workers=1))
+
+    check_one_pass(build, make, 1000, learners=3, batch=8)
+
+
+def test_a_tiny_dataset(build):
+    check_one_pass(build, lambda _: DataLoader(range(200), 4, shuffle=True), 200, learners=4, batch=4)
+
+
+def test_a_stream_read_with_a_smaller_batch(build):
+    check_one_pass(build, lambda number: DataLoader(Shards([range(960)]), 16 >> number), 960, learners=2, batch=16)
+
+
+def test_uneven_shards_with_drop_last(build):
+    ends = list(itertools.accumulate(30 + 7 * (index % 5) for index in range(20)))
+    shards = [range(*pair) for pair in itertools.pairwise([0, *ends])]
+    check_one_pass(build, lambda _: DataLoader(Shards(shards), 8, drop_last=True), ends[-1], learners=2, batch=8)
+
+
+def test_mixed_streams_end_where_they_do_alone(build):
+    """Each source has long and short shards, so parts of the mix would end early."""
+    def rows(shards):
+        return ({"item": item} for shard in shards for item in shard)
+
+    def mixed():
+        sources = [[range(first + 100 * index, first + 100 * index + (40, 10)[(index + first) % 2])
+                    for index in range(16)] for first in (0, 2001)]
+        streams = [datasets.IterableDataset.from_generator(rows, gen_kwargs={"shards": shards}) for shards in sources]
+        return datasets.interleave_datasets(streams).shuffle(seed=0, buffer_size=50)
+
+    with Job(build) as job:
+        alone = job.call(lambda: len({row["item"] for row in mixed()}))
+    check_one_pass(build, lambda _: DataLoader(mixed(), 8), alone, learners=2, batch=8)
+
+
+if __name__ == "__main__":
+    main([test_unequal_learners_with_prefetching_wrapped_loaders, test_a_tiny_dataset,
+          test_a_stream_read_with_a_smaller_batch, test_uneven_shards_with_drop_last,
+          test_mixed_streams_end_where_they_do_alone])
