@@ -11,7 +11,7 @@ from types import ModuleType
 _MOVES = [
     ("_exchange", "", "codec devices fragment memory orthogonal relay shard_exchange spans strips transfers"),
     ("_state", "", "optimizer_state schedule state_exchange training_state"),
-    ("_data", "", "bookmarks feed fingerprint leases loaders stream stream_parts stream_reader"),
+    ("_data", "", "bookmarks feed fingerprint loaders stream stream_parts stream_reader"),
     ("_model", "", "description fsdp1 mirrors stages unexchanged unsupported"),
     ("_runtime", "", "control network"),
     ("_trainers", "", "trainer_folders trainer_schedule"),
@@ -24,6 +24,7 @@ PATHS = {f"diloco.{old}{name}": f"diloco.{package}.{name}"
 PATHS.update({"diloco._selftest_learners": "diloco._selftest.learners", "diloco.last_words": "diloco._core.last_words"})
 PATHS.update({f"diloco.{old}": "diloco._optim.adapter"
               for old in ("_step_scale", "_state.step_scale", "_state.optimizer_watch")})
+PATHS.update({f"diloco.{old}": "diloco._core.ledger" for old in ("_leases", "_data.leases")})
 
 
 class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
