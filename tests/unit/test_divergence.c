@@ -22,10 +22,11 @@ static double follow(struct sy_divergence *state, double first, const struct sta
     for (size_t s = 0; s < count; from = stages[s++]) {
         for (uint32_t i = 1; i <= stages[s].syncs * FRAGMENTS; i++) {
             double share = (double)i / (stages[s].syncs * FRAGMENTS);
+            tokens++;
             sy_divergence_observe(
                 state, &(struct sy_divergence_merge){.loss = from.loss + share * (stages[s].loss - from.loss),
                                                      .norm = from.norm + share * (stages[s].norm - from.norm),
-                                                     .tokens = ++tokens,
+                                                     .tokens = tokens,
                                                      .fragments = FRAGMENTS});
             restraint = fmax(restraint, state->restraint);
         }
