@@ -303,7 +303,9 @@ static void test_tables_belong_to_a_schema(void)
     remove_dir();
 }
 
-UNIT_MAIN("store_ledger", {"ledger", test_ledger}, {"a shortened lease", test_a_shortened_lease_counts_no_further_than_its_end}, {"coverage faults", test_coverage_faults},
+UNIT_MAIN("store_ledger", {"ledger", test_ledger},
+          {"a shortened lease", test_a_shortened_lease_counts_no_further_than_its_end},
+          {"coverage faults", test_coverage_faults},
           {"new revision of the data", test_data_of_a_new_revision_begin_at_the_high_water_mark},
           {"ledger on a failing disk", test_ledger_on_a_failing_disk}, {"ledger is fenced", test_ledger_is_fenced},
           {"other schemas", test_other_schemas}, {"tables belong to a schema", test_tables_belong_to_a_schema})
