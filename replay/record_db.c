@@ -10,6 +10,7 @@
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/spec/recorded.h"
+#include "common/spec/rule.h"
 #include "common/tape_db.h"
 #include "syncer/store/chain.h"
 
@@ -91,7 +92,12 @@ static enum dl_rc read_specs(struct tape *tape, struct dl_err *err)
         }
         spec->shard = tape->shard;
         spec->epoch = u64(row, 0);
-        spec->hash = dl_hash64(text(row, 1), strlen(text(row, 1)), 0);
+        DL_AUTO_FREE char *shared = strdup(text(row, 1));
+        if (shared == NULL) {
+            return no_memory(tape, err);
+        }
+        dl_rule_untape(shared); /* Learners name the job by the hash of their own copy. */
+        spec->hash = dl_hash64(shared, strlen(shared), 0);
         rc = dl_spec_parse_recorded(text(row, 1), strlen(text(row, 1)), "the job in the tape", &spec->spec, err);
     }
     if (rc == DL_OK && code != SQLITE_DONE) {

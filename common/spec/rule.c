@@ -2,6 +2,7 @@
 #include "common/spec/rule.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 #include "common/mem.h"
 
@@ -65,6 +66,15 @@ enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, str
     sync->tuned.fragments &= kept->tuned.fragments;
     sync->tuned.layout &= kept->tuned.layout;
     return dl_rule_resolve(spec, NULL, stored, false, err);
+}
+
+void dl_rule_untape(char *json)
+{
+    static const char key[] = "\"" DL_RULE_ANNOTATION "\":\"";
+    char *found = strstr(json, key);
+    if (found != NULL && found[strlen(key)] == '0' + DL_RULE_MEASURED) {
+        found[strlen(key)] = '0' + DL_RULE_ORTHOGONAL;
+    }
 }
 
 bool dl_sync_streams(const struct dl_sync_spec *sync)

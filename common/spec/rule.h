@@ -21,6 +21,9 @@ DL_MUST_CHECK enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annot
  * leaves them open. DL_EINVAL: the manifest asks for another rule. */
 DL_MUST_CHECK enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, struct dl_err *err);
 
+/* Turns the tape's JSON text of a job into the text that learners have, in place. */
+void dl_rule_untape(char *json);
+
 /* Whether versions are made of quantized deltas (syncer/merge/stream.h). Pinning the updates to a float codec, or an
  * outer weight decay, keeps them exact. */
 bool dl_sync_streams(const struct dl_sync_spec *sync);
