@@ -130,8 +130,9 @@ enum dl_rc dl_status_combine(const struct dl_job_status *const *shards, uint32_t
             combine_job(&all, one);
         }
         combine_learners(&all, one);
-        memcpy(all.fragments + all.fragment_count, one->fragments, one->fragment_count * sizeof *one->fragments);
-        all.fragment_count += one->fragment_count;
+        for (uint32_t f = 0; f < one->fragment_count; f++) {
+            all.fragments[all.fragment_count++] = one->fragments[f];
+        }
         has_memory = dl_sites_combine(&all.sites, &one->sites);
     }
     if (!has_memory) {
