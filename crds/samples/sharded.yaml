@@ -1,7 +1,7 @@
 # A model that one pod cannot hold: each learner consists of two pods with eight GPUs each, and torchrun starts a process on every GPU.
 # The operator gives the pods what torchrun reads, so that the command needs no arguments for it. If one pod fails, the learner's two
-# pods are replaced, and the other learners train on. The program is docs/examples/train_fsdp.py; docs/pytorch.md has the Dockerfile.
-# The claims training-data and weights have to be there, for many nodes (ReadWriteMany).
+# pods are replaced, and the other learners train on. The program is docs/examples/train_fsdp.py, and docs/pytorch-reference.md
+# has the Dockerfile. The claims training-data and weights have to be there, for many nodes (ReadWriteMany).
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob
 metadata: {name: sharded}

@@ -15,7 +15,7 @@ from lib.settings import NODES, ROOT, STATE, STORAGE_CLASS  # noqa: E402
 from test_gangs import JOB, replaced, status, suspend_and_resume, trains, whole  # noqa: E402
 
 SAMPLE = ROOT / "crds" / "samples" / "sharded.yaml"
-GUIDE = ROOT / "docs" / "pytorch.md"
+GUIDE = ROOT / "docs" / "pytorch-reference.md"
 GPU = "nvidia.com/gpu"
 
 
@@ -50,8 +50,8 @@ def sample(folders):
 
 def users_image(job, interpreter):
     user = re.search(r"^ +USER (\S+)$", GUIDE.read_text(encoding="utf-8"), re.M)
-    trainer.make_image(job["spec"]["learners"]["pools"][0]["template"]["spec"]["containers"][0]["image"], interpreter,
-                       user.group(1) if user else "0:0")
+    check(user, f"{GUIDE} has no Dockerfile with a USER, and pods may not run as root")
+    trainer.make_image(job["spec"]["learners"]["pools"][0]["template"]["spec"]["containers"][0]["image"], interpreter, user[1])
 
 
 def corrected(namespace, job):
