@@ -111,10 +111,8 @@ static const struct dl_wire_field meta_fields[] = {
 };
 
 static const struct dl_wire_field meta_options[] = {
-    COUNTER(meta, lease),
-    COUNTER(meta, cursor),
-    COUNTER(meta, taken_lease),
-    COUNTER(meta, taken_cursor),
+    COUNTER(meta, lease),        COUNTER(meta, cursor),      COUNTER(meta, taken_lease),
+    COUNTER(meta, taken_cursor), U8(meta, is_leaving, 0, 1),
 };
 
 static const struct dl_wire_field pull_fields[] = {

@@ -88,9 +88,10 @@
 #define DL_FEATURE_ORTHOGONAL 8u /* The learner follows DL_PULL_ORTHOGONAL. */
 #define DL_FEATURE_FAILOVER 16u  /* The learner keeps RECORDs, and refuses a syncer of an earlier term. */
 #define DL_FEATURE_STREAM 32u    /* The learner follows DL_UPDATE_EXACT. */
+#define DL_FEATURE_FLUSH 64u     /* The syncer pulls every fragment of a learner that reports `is_leaving`. */
 #define DL_FEATURES                                                                                                    \
     (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER |    \
-     DL_FEATURE_STREAM)
+     DL_FEATURE_STREAM | DL_FEATURE_FLUSH)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -285,6 +286,7 @@ struct dl_wire_meta { /* State at a step boundary. */
         [DL_SPEC_FRAGMENTS_MAX]; /* This shard's; in the adaptive exchange only those updated since the last META. */
     /* Optional fields: how far its steps and its data loader have come in its leases, as in dl_push_facts. */
     uint64_t lease, cursor, taken_lease, taken_cursor;
+    uint8_t is_leaving; /* Optional. 1: this was its last step, and it waits to push all unmerged work. */
 };
 
 struct dl_wire_pull {
