@@ -50,6 +50,14 @@ static void flag(struct codec *codec, bool *value)
     NUMBER(codec, *value);
 }
 
+static void real(struct codec *codec, double *value)
+{
+    uint64_t bits = 0;
+    memcpy(&bits, value, sizeof bits);
+    number(codec, &bits);
+    memcpy(value, &bits, sizeof bits);
+}
+
 static void numbers(struct codec *codec, uint64_t *const *values, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
@@ -143,11 +151,9 @@ static void visit_rule(struct codec *codec, struct dl_sync_spec *sync)
 
 static void visit_evaluation(struct codec *codec, struct sy_store_evaluation *evaluation)
 {
-    uint64_t bits = 0;
-    memcpy(&bits, &evaluation->loss, sizeof bits);
     flag(codec, &evaluation->known);
-    NUMBERS(codec, &bits, &evaluation->tokens, &evaluation->round, &evaluation->hash);
-    memcpy(&evaluation->loss, &bits, sizeof bits);
+    real(codec, &evaluation->loss);
+    NUMBERS(codec, &evaluation->tokens, &evaluation->round, &evaluation->hash);
 }
 
 static void visit_totals(struct codec *codec, struct sy_store_totals *totals)
@@ -161,6 +167,18 @@ static void visit_totals(struct codec *codec, struct sy_store_totals *totals)
     counters(codec, totals->verdicts, DL_COUNT_OF(totals->verdicts));
     visit_evaluation(codec, &totals->first_evaluation);
     visit_evaluation(codec, &totals->last_evaluation);
+}
+
+static void visit_outer_step(struct codec *codec, struct sy_store_totals *totals)
+{
+    struct sy_divergence *state = &totals->divergence;
+    double *const reals[] = {&state->syncs,      &state->loss,      &state->first_loss,
+                             &state->reference,  &state->good_norm, &state->good_tokens,
+                             &state->high_syncs, &state->growth,    &state->restraint};
+    number(codec, &totals->orthogonalizes);
+    for (size_t i = 0; i < DL_COUNT_OF(reals); i++) {
+        real(codec, reals[i]);
+    }
 }
 
 static void visit_member(struct codec *codec, struct sy_store_member *member)
@@ -205,6 +223,9 @@ static void visit(struct codec *codec, struct sy_failover_record *record)
     long_text(codec, &record->origin);
     long_text(codec, &record->generations);
     long_text(codec, &record->invitations);
+    if (codec->out != NULL || *codec->at != 0) { /* The first version's records end here. */
+        visit_outer_step(codec, &record->totals);
+    }
 }
 
 void sy_failover_record_release(struct sy_failover_record *record)

@@ -1,6 +1,7 @@
 /* Tests the failover record, its import into a new state folder, and the election. */
 #include <string.h>
 
+#include "common/auth/credential.h"
 #include "common/lineage.h"
 #include "common/mem.h"
 #include "common/os/folder.h"
@@ -36,24 +37,27 @@ static struct sy_failover_record example(const struct dl_spec *spec)
     static char origin[] = "{\"meta\":{\"step_tokens\":\"64\"},\"epochs\":[[7,1800000000000000001]],"
                            "\"data\":[[1,0,1,\"old\"],[2,200,7,\"\"]],\"dropped\":[[100,50]]}";
     static char generations[] = "learner 3 1 2\n";
-    return (struct sy_failover_record){
-        .term = 1,
-        .epoch = 7,
-        .serial = 5,
-        .run = 42,
-        .sync = spec->sync,
-        .totals = {.tokens = 900, .tokens_merged_sum = 1600, .last_evaluation = {.known = true, .loss = 1.0 / 3}},
-        .members = &member,
-        .member_count = 1,
-        .data = "new",
-        .ledger = {.leases = leases,
-                   .lease_count = 2,
-                   .ranges = &queued,
-                   .range_count = 1,
-                   .next_lease = 9,
-                   .positions = 1000},
-        .origin = origin,
-        .generations = generations};
+    return (struct sy_failover_record){.term = 1,
+                                       .epoch = 7,
+                                       .serial = 5,
+                                       .run = 42,
+                                       .sync = spec->sync,
+                                       .totals = {.tokens = 900,
+                                                  .tokens_merged_sum = 1600,
+                                                  .orthogonalizes = 1,
+                                                  .divergence = {.restraint = 0.5},
+                                                  .last_evaluation = {.known = true, .loss = 1.0 / 3}},
+                                       .members = &member,
+                                       .member_count = 1,
+                                       .data = "new",
+                                       .ledger = {.leases = leases,
+                                                  .lease_count = 2,
+                                                  .ranges = &queued,
+                                                  .range_count = 1,
+                                                  .next_lease = 9,
+                                                  .positions = 1000},
+                                       .origin = origin,
+                                       .generations = generations};
 }
 
 static void test_record_survives_the_wire_and_cannot_be_changed(void)
@@ -88,6 +92,38 @@ static void test_record_survives_the_wire_and_cannot_be_changed(void)
     dl_buf_release(&joined);
     dl_buf_release(&again);
     dl_spec_free(spec);
+}
+
+/* Every byte is set, so that a counter which the record forgets shows. */
+static void test_record_has_all_totals(void)
+{
+    static struct sy_failover_record sent, got;
+    struct dl_buf text = {0};
+    memset(&sent.totals, 0x5a, sizeof sent.totals);
+    memset(&sent.totals.first_evaluation, 0, sizeof sent.totals.first_evaluation); /* These have padding. */
+    memset(&sent.totals.last_evaluation, 0, sizeof sent.totals.last_evaluation);
+    CU_ASSERT_EQUAL_FATAL(sy_failover_record_encode(&sent, SECRET, &text, &err), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(sy_failover_record_decode(text.data, SECRET, &got, &err), DL_OK);
+    const unsigned char *from = (const unsigned char *)&sent.totals, *to = (const unsigned char *)&got.totals;
+    for (size_t i = 0; i < sizeof sent.totals; i++) {
+        CU_ASSERT(from[i] == 0 || from[i] == to[i]);
+    }
+    sy_failover_record_release(&got);
+    dl_buf_release(&text);
+}
+
+static void test_record_of_the_first_version_is_read(void)
+{
+    static const char fields[] = "diloco-failover-1 0 1 7 5 0 2a 0 0 0 0 0 4 0 0 0 0 0 384 0 640 0 0 0 0 0 0 0 0 0 0 0 "
+                                 "0 0 0 0 0 0 0 0 0 0 0 0 0 =new 9 3e8 0 0 = = =last";
+    char mac[DL_MAC_BYTES], text[DL_MAC_BYTES + sizeof fields];
+    struct sy_failover_record got = {0};
+    dl_mac(SECRET, fields, mac);
+    snprintf(text, sizeof text, "%s %s", mac, fields);
+    CU_ASSERT_EQUAL_FATAL(sy_failover_record_decode(text, SECRET, &got, &err), DL_OK);
+    CU_ASSERT(got.totals.tokens == 900 && got.totals.orthogonalizes == 0 && got.totals.divergence.syncs == 0);
+    CU_ASSERT_STRING_EQUAL(got.invitations, "last");
+    sy_failover_record_release(&got);
 }
 
 static void test_record_of_the_largest_job_fits(void)
@@ -141,6 +177,7 @@ static void check_imported(const char *folder)
     CU_ASSERT_EQUAL_FATAL(sy_store_open(&options, &store, &err), DL_OK);
     sy_store_get_totals(store, &totals);
     CU_ASSERT(totals.tokens == 900 && sy_store_step_tokens(store) == 64);
+    CU_ASSERT(totals.orthogonalizes == 1 && totals.divergence.restraint == 0.5);
     CU_ASSERT_EQUAL(sy_store_epoch(store), 7 + 2 * SY_STORE_EPOCH_GAP + 1);
     CU_ASSERT(sy_store_open_data(store, 2, &data, &err) == DL_OK && data.first == 200 &&
               strcmp(data.identity, "new") == 0);
@@ -223,6 +260,8 @@ static void test_newest_of_the_jobs_own_learners_is_elected(void)
 
 UNIT_MAIN("failover",
           {"a record survives the wire and cannot be changed", test_record_survives_the_wire_and_cannot_be_changed},
+          {"a record has all totals", test_record_has_all_totals},
+          {"a record of the first version is read", test_record_of_the_first_version_is_read},
           {"the record of the largest job fits", test_record_of_the_largest_job_fits},
           {"a later term beats a later serial", test_later_term_beats_later_serial},
           {"an import balances, and only a provisional folder is discarded",
