@@ -120,6 +120,17 @@ static const char *advice_on(size_t wait, const char *message)
                                                    : waits[wait].advice;
 }
 
+static const char *advice_on_gate(const struct op_pod *pod)
+{
+    if (strstr(pod->message, "kueue.x-k8s.io/") != pod->message) {
+        return "the controller that set the gate has to remove it";
+    }
+    return pod->pods > 1 ? "Kueue admits a learner only at its full size, so too small a quota waits forever: see "
+                           "kubectl describe workloads, and raise the quota or lower podsPerLearner"
+                         : "Kueue has not admitted it, and too small a quota waits forever: see kubectl describe "
+                           "workloads, and raise the quota or request less";
+}
+
 /* A higher number is worse. The same problem is worse for a syncer than for a learner. */
 static int weight_of(const char *reason)
 {
@@ -151,10 +162,8 @@ void op_problem_of_pod(const struct op_pod *pod, const char *name, bool is_extra
         op_problem_set(&found, is_volume ? "VolumePending" : "Unschedulable", "pod %s: %s", name, pod->message);
     }
     if (pod->is_gated && !is_extra) {
-        bool is_kueue = strstr(pod->message, "kueue.x-k8s.io/") == pod->message;
         op_problem_set(&found, "Queued", "pod %s waits at scheduling gate %s (%s)", name, pod->message,
-                       is_kueue ? "Kueue has not admitted it: kubectl describe workloads"
-                                : "the controller that set the gate has to remove it");
+                       advice_on_gate(pod));
     }
     /* A syncer that has ended with its job is started again, until its StatefulSet is gone. */
     bool is_done = pod->has_ended && pod->code == 0 && strcmp(pod->waiting, "CrashLoopBackOff") == 0;

@@ -346,8 +346,11 @@ static void test_problems(void)
         }
         CU_ASSERT(ok);
     }
-    /* The worst stays. */
     struct op_problem worst = {.reason = ""};
+    const struct op_pod queued = {.is_gated = true, .message = "kueue.x-k8s.io/admission", .pods = 4};
+    op_problem_of_pod(&queued, "a", false, 1000 * S, &worst);
+    CU_ASSERT_PTR_NOT_NULL(strstr(worst.message, "raise the quota or lower podsPerLearner"));
+    /* The worst stays. */
     op_problem_of_pod(&problem_rows[1].pod, "a", false, 1000 * S, &worst);
     op_problem_of_pod(&problem_rows[6].pod, "b", false, 1000 * S, &worst);
     CU_ASSERT_STRING_EQUAL(worst.reason, "ImagePullFailed");
