@@ -61,8 +61,8 @@ static struct api {
 } api;
 
 /* The cluster around the API server defines these. */
-static bool is_protected(const struct object *object);
-static enum dl_rc ask_syncer(const char *pod, char *body, size_t size);
+bool is_protected(const struct object *object);
+enum dl_rc ask_syncer(const char *pod, char *body, size_t size);
 
 static int draw(int bound)
 {

@@ -85,7 +85,7 @@ static struct object *pod_of(const struct process *process)
     return pod != NULL && pod->id == process->pod_id ? pod : NULL;
 }
 
-static bool is_protected(const struct object *object)
+bool is_protected(const struct object *object)
 {
     EACH_OBJECT(pod, &op_res_pods)
     {
@@ -379,7 +379,7 @@ static void run_learner(struct process *learner)
     }
 }
 
-static enum dl_rc ask_syncer(const char *pod, char *body, size_t size)
+enum dl_rc ask_syncer(const char *pod, char *body, size_t size)
 {
     EACH_PROCESS(syncer)
     {
