@@ -25,8 +25,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from diloco import _selftest, learner, parameters, ranks
 from diloco._exchange import codec, devices, shard_exchange
-from diloco._core import state_files
-from diloco._state import state_exchange, training_state
+from diloco._core import handover, state_files
+from diloco._state import state_exchange
 from diloco.library import APPLY, MERGED, OVERLAPS, PUSH, READ_BASE, REBASE, STAGE
 from diloco.shards import Box
 from lib.cuda.kernels import DEFAULT_STREAMS, SIDE_STREAMS, held, runtime
@@ -216,7 +216,7 @@ def test_an_ordinary_step_waits_for_none_of_its_kernels(build):
         with diloco.Learner(model, optimizer=optimizer, scaler=torch.amp.GradScaler()) as own:
             return own.info.recovered_from, all(state["momentum_buffer"].any() for state in optimizer.state.values())
 
-    training_state.WINDOW_BYTES = 16 << 10
+    handover.WINDOW_BYTES = 16 << 10
     for place in PLACES:
         with Job(build, fragments=2, interval=8, compression="int4", warmup={"steps": 0}) as job:
             job.fork_learner("first", 0, functools.partial(train_without_waits, place))

@@ -21,8 +21,7 @@ from torch.distributed.tensor.parallel import ColwiseParallel, parallelize_modul
 
 from diloco._model import unexchanged
 from diloco._runtime import control
-from diloco._core import state_files
-from diloco._state import training_state
+from diloco._core import handover, state_files
 
 SHAPES = [(301, 67), (2,), (40, 3, 5), (97, 101)]
 CLONE_NEWUTS = 0x04000000
@@ -43,7 +42,7 @@ class Stamping(torch.optim.Optimizer):
 
 def learn(is_donor):
     """Returns the steps that the state came from."""
-    training_state.WINDOW_BYTES, state_files.CHUNK_BYTES = 32 << 10, 36 << 10
+    handover.WINDOW_BYTES, state_files.CHUNK_BYTES = 32 << 10, 36 << 10
     model = torch.nn.Module()
     for i, shape in enumerate(SHAPES):
         positions = torch.arange(torch.Size(shape).numel()).view(shape)

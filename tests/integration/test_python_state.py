@@ -21,9 +21,8 @@ from torch.optim import lr_scheduler
 
 from diloco._model import unexchanged
 from diloco._runtime import network
-from diloco._core import state_files
+from diloco._core import handover, state_files
 from diloco._optim import objects
-from diloco._state import training_state
 
 
 class Counting(torch.optim.Optimizer):
@@ -208,8 +207,8 @@ def test_containers_and_limits(_build):
                       wrap(muon=one, adam=other)):
         check(objects.flatten(container, "optimizer") == [one, other], f"{container}")
     check("optimizer= got a str" in refusal(lambda: objects.flatten(["adam"], "optimizer")), "no optimizer")
-    longest = "x" * training_state.NAME_MAX
-    names = training_state._part_names([longest, longest, longest + "x"])
+    longest = "x" * handover.NAME_MAX
+    names = handover._part_names([longest, longest, longest + "x"])
     check(names[0] == longest and len(set(names)) == 3 and max(map(len, names)) == len(longest), f"{names}")
     for size, expected in ((objects.ELEMENTS_MAX, 1), (objects.ELEMENTS_MAX + 1, 0)):
         check(objects.merged(torch.zeros(size), objects.plain(torch.ones(size)))[0] == expected, f"{size} elements")

@@ -1,24 +1,16 @@
 """A model as a learner of a job: exchanges its parameters with the ensemble between two steps of the optimiser."""
 from __future__ import annotations
 
-import contextlib
-import ctypes
-import functools
 import math
-import multiprocessing.util
-import os
-import signal
-import sys
-import threading
-import time
 from collections.abc import Iterator
 
 import torch
 
 from . import chance, parameters
 from ._core import library
-from ._core.audit import Audit
 from ._core.epochs import STEPS_MIN, Epochs
+from ._core.learner import BaseLearner
+from ._core.notice import Notice
 from ._core.progress import Progress
 from ._data.feed import Feed
 from ._data.stream import Stream
@@ -27,15 +19,7 @@ from ._model import fsdp1, stages
 from ._state import outcome
 from .member import Member, on_host
 
-GOODBYE_SECONDS = 5.0  # What the job has asked for is sent first. Clusters give 30 seconds or more.
-# So many refused pushes in a row, and a learner is beyond help: where its parameters are not finite, and where they
-# are. After a resume, some are refused until the optimiser has found its pace again.
-REFUSED_MAX, REFUSED_MOST = 16, 512
 COPIES_CHECKED_AT = 4  # A step at which the rate is above zero, and merges have not yet moved the weights far.
-# A learner that has nothing left to train waits so long for the job to begin its end, and so long for the end itself.
-IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
-VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
-PR_SET_PDEATHSIG = 1  # From <linux/prctl.h>.
 LOOKS_EVERY = 64  # Steps between two looks whether the model still has the parameters that are exchanged.
 _set_class = vars(object)["__class__"].__set__  # Accelerate's loaders hide this attribute.
 
@@ -65,54 +49,7 @@ class LateLoss:
         return earlier
 
 
-class Notice:
-    """Notes a SIGTERM, by which clusters tell a process that its machine is taken away. A second one ends the process.
-    Programs that handle the signal themselves are left alone. So are processes that they fork: multiprocessing ends its
-    workers by this signal, and waits for them."""
-
-    def __init__(self):
-        self.came, self._mask, self._shields = False, (), False
-        self._replace(signal.SIG_DFL, self._note)
-        # Python loses signals that come to a new process before it is complete, so they wait until then.
-        os.register_at_fork(before=self._hold, after_in_parent=self._let, after_in_child=self._end_in_child)
-        multiprocessing.util.register_after_fork(self, Notice._shield_loader_worker)
-
-    def _note(self, number, _frame):
-        if self.came:
-            sys.exit(128 + number)
-        self.came = True
-
-    def end(self):
-        """The job is over, and the signal ends the process again."""
-        self._replace(self._note, signal.SIG_DFL)
-
-    def _hold(self):
-        self._shields = (threading.current_thread() is threading.main_thread()
-                         and signal.getsignal(signal.SIGTERM) == self._note)
-        self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-
-    def _let(self):
-        signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
-
-    def _end_in_child(self):
-        self.end()
-        self._let()
-
-    def _shield_loader_worker(self):
-        """torchrun sends SIGTERM to a rank's whole process group, and a DataLoader raises if that ends its workers. The
-        learner could then neither leave in order nor save its state. So they leave the group, and die with the rank."""
-        target = getattr(multiprocessing.current_process(), "_target", None)
-        is_worker = getattr(target, "__name__", "") == "_worker_loop"
-        if self._shields and is_worker and ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)) == 0:
-            os.setpgid(0, 0)
-
-    @staticmethod
-    def _replace(old, new):
-        if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == old:
-            signal.signal(signal.SIGTERM, new)
-
-
-class Learner(Member):
+class Learner(BaseLearner, Member):
     """Takes over the ensemble's parameters, and exchanges them from then on.
 
         learner = diloco.Learner(model, data=loader, optimizer=optimizer)  # On every process.
@@ -152,9 +89,7 @@ class Learner(Member):
                    with three dimensions, except convolutions
     data_parallel  how many processes train on data of their own; default: found for FSDP and DDP, else 1"""
 
-    _audit = _notice = _loading = _epochs = None
-    _steps_after_end = 0
-    _vote_due = None  # The time of the next vote, once the script has called `finish`.
+    _loading = _epochs = None
 
     def __init__(self, model, *, data=None, optimizer=None, group=None, masters=None, buffers=(), embeddings=None,
                  data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None, state=None):
@@ -175,7 +110,6 @@ class Learner(Member):
         if self.in_job and self.ended is None:
             self._exchange.is_training = True
             self._notice = Notice()
-            self._scale_told = 1.0
             self._state.adapter.begin(self._family, [(entry.in_model, entry.tensor) for entry in self._exchange.tensors
                                                      if not entry.is_buffer and not entry.is_absent])
             known = {id(entry.in_model) for entry in self._exchange.tensors}
@@ -186,22 +120,10 @@ class Learner(Member):
             self._refuse_loading(model)
             data.begin(self, model)
             if self.ranks.is_leader:
-                self._audit = Audit(self.info.learner, functools.partial(self._link.call, "note"))
+                self._begin_audit()
                 outcome.watch_torch_save()
         self._model, self._steps = model, 0
         self._loss = LateLoss()
-
-    @property
-    def progress(self):
-        """The share of the job's token budget that all learners have trained, from 0 to 1. It moves at every step and
-        is the same on all ranks. Without a job it stays 0."""
-        return min(self._progress.tokens / self.info.token_budget, 1.0) if self.info.token_budget else 0.0
-
-    @property
-    def steps(self):
-        """Calls of `step` so far, including those of the learner whose state this one continues. Use it in place of a
-        loop counter, which starts over in every process."""
-        return self._steps if self._state is None else self._state.steps
 
     @property
     def is_main(self) -> bool:
@@ -210,7 +132,7 @@ class Learner(Member):
         if not self.in_job:
             return not (torch.distributed.is_available() and torch.distributed.is_initialized()
                         and torch.distributed.get_rank())
-        return bool(self.info.is_main and self.ranks.is_leader and (self.ended is None or self.has_result))
+        return self._is_chosen()
 
     def epochs(self, count: int) -> Iterator[int]:
         """Yield the numbers of the job's epochs, which are `count` equal shares of its budget; `range(count)` outside
@@ -274,10 +196,7 @@ class Learner(Member):
             if self._audit is not None:
                 self._report()
             self._advance(tokens, lambda: self._step(tokens, number, used, scale))
-            if self.ended is None and self.info.refused >= REFUSED_MAX and self._is_lost():
-                raise library.Error(f"the last {self.info.refused} pushes of this learner were refused, and its parameters are lost: "
-                                    "not finite, or far from the others'. It ends, to be started again with the ensemble's. If "
-                                    "that comes often, clip gradients or lower the rate")
+            self._raise_if_lost()
             if self.ended is None:
                 self._state.follow(self.progress, self._progress.own / self._steps, self.info)
                 self._data.fill()
@@ -287,21 +206,6 @@ class Learner(Member):
             self._undo_step()
         return self.ended is None and not (self._epochs and self._epochs.is_over and self._loader is None)
 
-    def finish(self):
-        """Ask the job to end as a success before its budget is spent, as for early stopping. Call on every process.
-
-        The job ends once most of its connected learners have asked. Keep training until `step` returns False; a job's
-        only learner waits for the end here, so that the export has the weights of this moment."""
-        if not self.in_job or self.ended is not None or self._vote_due is not None:
-            return
-        self._vote_due = 0.0
-        if self.info.learners <= 1:
-            self._await_end()
-        if self.ended is not None:
-            self._steps_after_end = -1  # The script goes on until `step` returns False, as it should.
-        elif self.ranks.is_leader:
-            library.log.warning("a learner has asked to stop early, and trains on until most learners have asked too")
-
     def _report(self):
         """Tell the audit of a step, before the push that may follow it."""
         state = self._state
@@ -310,22 +214,6 @@ class Learner(Member):
         is_paced = state.has_epochs or (state.schedule is not None and state.schedule.follows_job)
         self._audit.step(outcome.highest_rate(self._family.leaves), self.progress, is_paced=is_paced,
                          is_main=bool(self.info.is_main), lost=state.registry.lost)
-
-    def _await_end(self):
-        """Takes part in the job's last rounds without training."""
-        began = time.monotonic()
-
-        def idle():
-            is_ending = self._link.library.diloco_is_ending(self._link.handle)
-            time.sleep(IDLE_STEP_SECONDS)
-            return int(time.monotonic() - began < (ENDING_SECONDS_MAX if is_ending else IDLE_SECONDS_MAX)), b""
-
-        exchanges = None
-        while self.ended is None and self._same(idle)[0]:
-            # A push without any token is malformed, so each exchange is followed by one.
-            before, exchanges = exchanges, self.info.pushes_total + self.info.updates_total
-            tokens = int(before != exchanges)
-            self._advance(tokens, lambda: self._step(tokens, math.nan, 0, self._scale_told))
 
     def _advance(self, tokens, step):
         """The leader tells libdiloco of a step, and all processes do what is due."""
@@ -343,23 +231,6 @@ class Learner(Member):
             self._notice.end()
         self._copies.resume(is_final=self.has_result)
 
-    @contextlib.contextmanager
-    def paused(self, seconds=math.inf):
-        """Declare that the block may wait for up to `seconds`, so that this learner is not restarted as hung.
-
-        Needed only for waits of over a minute without computation or I/O, such as for a remote evaluation."""
-        if not seconds >= 0:
-            raise ValueError(f"paused() needs 0 or more seconds, not {seconds}")
-        self._declare_pause(seconds)
-        try:
-            yield
-        finally:
-            self._declare_pause(0)
-
-    def _declare_pause(self, seconds):
-        if self._link is not None and self.ended is None:
-            self._link.call("pause", seconds)
-
     def _loss_of_all_ranks(self, loss):
         """The leader's loss; in a pipeline that of the last rank that has one."""
         if not self._has_stages:
@@ -369,13 +240,9 @@ class Learner(Member):
 
     def _finish(self):
         """Training has ended: saves what a resumed job and the export need."""
-        def save():
-            self._state.save(self.info)
-            return library.CONTINUE, b""
-
         with on_host():
             self._copies.evaluate()
-            self._same(save)
+            self._save_state()
             if self.has_result:
                 self._exchange.end_training()
                 self._unexchanged.warn_of_changes()
@@ -394,16 +261,9 @@ class Learner(Member):
     def close(self):
         """Leaves the job and frees everything; happens by itself when the program ends."""
         self._may_load()
-        if self._notice is not None and self.ended is None:
-            self.ended = "left before the job's end"
-            self._notice.end()
-            advice = "" if getattr(sys, "last_value", None) else (  # An exception has ended the program, and was shown.
-                ". To train to the end, go through the data again and again until step() returns False")
-            library.log.warning("this learner leaves the job before its end%s", advice)
-            has_failed = not advice or isinstance(sys.exc_info()[1], Exception)
-            if self.ranks.size == 1 and not has_failed:  # Several ranks need not close together.
-                self._finish()
-                self._copies.resume()
+        if self._leaves_early():
+            self._finish()
+            self._copies.resume()
         self._data.end()
         super().close()
 
@@ -426,12 +286,10 @@ class Learner(Member):
         if loading is not None:
             loading.remove()
 
-    def _is_lost(self):
-        """Whether this learner will not recover by itself; the same on all its processes."""
+    def _is_finite(self):
         tensors = [entry.tensor for entry in self._exchange.tensors]
         local = [tensor.to_local() if hasattr(tensor, "to_local") else tensor for tensor in tensors]
-        is_bad = not all(tensor.isfinite().all() for tensor in local)
-        return self.info.refused >= REFUSED_MOST or self.ranks.any(is_bad)
+        return not self.ranks.any(not all(tensor.isfinite().all() for tensor in local))
 
     def _look(self):
         """Raises when the model is trained where nothing is exchanged: there each learner would go its own way."""
@@ -444,23 +302,6 @@ class Learner(Member):
             raise library.Error(f"{name} is trained, but was not when diloco.Learner(model) was called, so the ensemble does "
                                 "not exchange it. Wrap, resize and unfreeze the model before; what is trained only later "
                                 "may be frozen again after that call, or with a callback when training starts")
-
-    def _step(self, tokens, loss, used, scale):
-        if scale != self._scale_told:
-            self._link.call("scale_steps", scale)
-            self._scale_told = scale
-        if self._vote_due is not None and time.monotonic() >= self._vote_due:
-            self._vote_due = time.monotonic() + VOTE_SECONDS
-            self._link.call("note", b"finish", 0, 0, 0, None)
-        if used > 0:
-            self._link.call("trained", used)
-        result = self._link.call("step", tokens, loss, self.info)
-        if result == library.CONTINUE and self._notice.came:
-            with contextlib.suppress(library.Error):  # Then not all could be sent in time.
-                self._link.call("leave", 1, GOODBYE_SECONDS, b"terminated")
-            self._link.call("step", 0, math.nan, self.info)  # Says that this learner has left.
-            result = library.LEFT
-        return result
 
 
 def _loader_of(data):

@@ -5,13 +5,13 @@ names of the bare model, and tied ones appear once. Frozen parameters are left o
 from __future__ import annotations
 
 import dataclasses
-import math
 import re
 
 import torch
 
 from ._core import library
 from ._core.library import Error
+from ._core.tensors import NAME, in_order_of_use, is_matrix, set_layers
 from ._model import fsdp1, stages
 from ._model.mirrors import BufferMirror, ParameterMirror
 from .shards import Box, Held, local
@@ -19,8 +19,6 @@ from .shards import Box, Held, local
 # What wrappers put into the names of parameters. DDP's "module." is found by the wrapper's type, since a model may have
 # a part of that name.
 WRAPPED = re.compile(r"(?:^|(?<=\.))(?:_orig_mod|_fsdp_wrapped_module|_checkpoint_wrapped_module)\.")
-NAME = re.compile(r"[A-Za-z0-9._/-]{1,127}")  # What libdiloco takes.
-NUMBER = re.compile(r"(?:^|\.)(\d+)(?:\.|$)")
 HALF_TYPES = (torch.bfloat16, torch.float16)
 BUFFER_TYPES = (*HALF_TYPES, torch.float32, torch.float64, torch.bool, torch.uint8, torch.int8, torch.int16, torch.int32,
                 torch.int64)
@@ -42,9 +40,11 @@ class Exchanged:
 
     @property
     def is_matrix(self) -> bool:
-        """Whether its outer gradient is orthogonalized; dl_tensor_is_matrix decides the same."""
-        shape = registered_shape(self.tensor)
-        return self.role == library.WEIGHT and shape[0] > 1 and math.prod(shape[1:]) > 1
+        return is_matrix(self.role, self.shape)
+
+    @property
+    def shape(self):
+        return tuple(self.tensor.shape)
 
     @property
     def in_model(self):
@@ -63,12 +63,6 @@ class Exchanged:
         if self.is_buffer:
             return library.DISCRETE if self.is_discrete else library.BUFFER
         return library.EMBEDDING if self.is_embedding else library.WEIGHT
-
-
-def registered_shape(tensor):
-    """The whole tensor's shape with 1 to 4 dimensions, as libdiloco takes it; elements keep their order."""
-    shape = tuple(tensor.shape) or (1,)
-    return (math.prod(shape[:-3]), *shape[-3:]) if len(shape) > 4 else shape
 
 
 def bare_names(model):
@@ -125,28 +119,6 @@ def experts_of(model: torch.nn.Module, named: dict[str, torch.Tensor]) -> dict[s
                     if hasattr(module, "kernel_size")}
     return {name: tensor.shape[0] for name, tensor in named.items()
             if len(tensor.shape) == 3 and min(tensor.shape) > 1 and name not in convolutions}
-
-
-def in_order_of_use(tensors):
-    """The order in which the built-in trainer has a Llama's tensors, so that both train in one ensemble: transformers
-    names the norms of a block last. Tensors of other models stay where they are."""
-    places = {"input_layernorm": 0, "self_attn": 1, "post_attention_layernorm": 2, "mlp": 3}
-    parts = [places.keys() & entry.name.split(".") for entry in tensors]
-    if {part for found in parts for part in found} != set(places):
-        return tensors
-    keys = {entry.name: (entry.layer, places[min(found)] if found else 0) for entry, found in zip(tensors, parts)}
-    return sorted(tensors, key=lambda entry: keys[entry.name])
-
-
-def set_layers(tensors):
-    """Numbers the blocks by the first number in their names, as in `model.layers.3.mlp.weight`."""
-    blocks = [NUMBER.search(entry.name) for entry in tensors]
-    # Buffers must not shift the weights' numbers, which have to match those of learners that exchange no buffers.
-    last = max((int(block[1]) for entry, block in zip(tensors, blocks) if block and not entry.is_buffer), default=-1)
-    seen = False
-    for entry, block in zip(tensors, blocks):
-        seen = seen or block is not None
-        entry.layer = int(block[1]) + 1 if block else last + 2 if seen else 0
 
 
 def _places(model, keys_of):

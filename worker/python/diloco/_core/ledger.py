@@ -16,6 +16,20 @@ _POLL_SECONDS = 0.002
 _HISTORY_BYTES = 4096
 
 
+class JobOrder:
+    """The job's own shuffle, which needs no memory, or with `seed` None the dataset's order."""
+
+    def __init__(self, items: int, seed: int | None) -> None:
+        self._items, self._seed, self.is_shuffle = items, seed, seed is not None
+        self.length: int | None = items
+        self.word = "order=kept" if seed is None else f"seed={seed}"
+
+    def at(self, first: int, count: int) -> list[Any]:
+        if self._seed is None:
+            return [position % self._items for position in range(first, first + count)]
+        return list(library.shuffled(self._seed, self._items, first, count))
+
+
 class Leases:
     """The data calls of one learner. With `is_collective`, all its ranks must make each call together."""
 

@@ -14,25 +14,12 @@ import torch
 
 from .. import chance
 from .._core import library
+from .._core.ledger import JobOrder  # noqa: F401
 from . import fingerprint
 
 UNLEASED_FIRST = 1 << 60  # WK_UNLEASED_FIRST: a learner without a lease gets random positions from here on.
 CHUNK = 4096  # Positions that are drawn from a script's sampler at a time.
 KEPT_MAX = 1 << 24  # Indices that stay in memory, for leases that come back from lost learners.
-
-
-class JobOrder:
-    """The job's own shuffle, which needs no memory, or with `seed` None the dataset's order."""
-
-    def __init__(self, items: int, seed: int | None) -> None:
-        self._items, self._seed, self.is_shuffle = items, seed, seed is not None
-        self.length: int | None = items
-        self.word = "order=kept" if seed is None else f"seed={seed}"
-
-    def at(self, first: int, count: int) -> list[Any]:
-        if self._seed is None:
-            return [position % self._items for position in range(first, first + count)]
-        return list(library.shuffled(self._seed, self._items, first, count))
 
 
 class TorchOrder:

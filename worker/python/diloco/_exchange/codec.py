@@ -10,14 +10,9 @@ import math
 import torch
 
 from .._core import library
+from .._core.arithmetic import BF16, BLOCK, BLOCK_BYTES, FLOAT32, HIGH_HALF, INT2, INT4, INT8, LIMITS, SMALLEST
 
-FLOAT32, BF16, INT8, INT4, INT2 = range(5)  # enum diloco_codec
-BLOCK = 256
-BLOCK_BYTES = (1024, 512, 260, 132, 68)
-LIMITS = {INT8: 127.0, INT4: 7.0, INT2: 2047.0}  # The integer that stands for a block's largest magnitude.
-SMALLEST = 2.0 ** -100  # A block below this encodes as zeros.
 CHUNK_BLOCKS = 1 << 18  # Bounds each temporary tensor to 256 MiB. Every chunk repeats up to 70 kernel launches.
-HIGH_HALF = -1 << 16
 
 
 def encode(codec: int, values: torch.Tensor, out: torch.Tensor) -> None:

@@ -5,7 +5,6 @@ the built-in trainer's bits. An accelerator runs the same iteration as tensor op
 on the host."""
 from __future__ import annotations
 
-import dataclasses
 import math
 from collections.abc import Iterator, Sequence
 
@@ -13,20 +12,9 @@ import torch
 
 from .. import shards
 from .._core import library
+from .._core.arithmetic import CUBIC, IDLE_NORM, ITERATIONS, LINEAR, NORM_MIN, QUINTIC, Stack, block_count, stacks
 from ..parameters import Exchanged
 from .strips import Share, Strip
-
-LINEAR, CUBIC, QUINTIC, ITERATIONS = 3.4445, -4.775, 2.0315, 5
-IDLE_NORM, NORM_MIN = 0.1, 1e-30
-
-
-@dataclasses.dataclass(frozen=True)
-class Stack:
-    """`count` matrices that follow each other from `offset` of a cut's row-major array on."""
-    offset: int
-    count: int
-    rows: int
-    columns: int
 
 
 class Matrices:
@@ -41,10 +29,10 @@ class Matrices:
 
     def orthogonalize(self, flat: torch.Tensor, side: int) -> None:
         """Change the rank's array `flat` in place. `side` is that of struct diloco_task."""
-        for strips, stacks in self._cuts:
+        for strips, own in self._cuts:
             is_dense = len(strips) == 1
             dense = flat.narrow(0, strips[0].offset, strips[0].count) if is_dense else _gather(strips, flat)
-            for stack in stacks:
+            for stack in own:
                 if flat.device.type == "cpu":
                     library.call("orthogonalize", dense.data_ptr() + 4 * stack.offset, stack.count, stack.rows,
                                  stack.columns, side)
@@ -60,7 +48,7 @@ def orthogonalize(matrices: torch.Tensor, side: int) -> None:
     _, rows, columns = matrices.shape
     norms = _norms(matrices)
     is_idle = norms < IDLE_NORM * norms.amax()
-    for block in matrices.tensor_split(1 if columns <= side else -(-rows // side), dim=1):
+    for block in matrices.tensor_split(block_count(rows, columns, side), dim=1):
         if min(block.shape[1:]) < 2:
             continue
         wide = block.mT if block.shape[1] > columns else block
@@ -105,10 +93,4 @@ def _stacks(box: shards.Box, entry: Exchanged) -> Iterator[Stack]:
         columns = box.size[-1] if entry.experts else math.prod(box.size[1:])
         inner = math.prod(box.size[1:]) // columns
         first, end, offset, all_rows = box.start[0] * inner, (box.start[0] + box.size[0]) * inner, 0, shape[0] * inner
-    per_matrix = all_rows // max(entry.experts, 1)
-    while first < end:
-        count, rows = (end - first) // per_matrix, per_matrix
-        if first % per_matrix or not count:
-            count, rows = 1, min(end - first, per_matrix - first % per_matrix)
-        yield Stack(offset, count, rows, columns)
-        first, offset = first + count * rows, offset + count * rows * columns
+    return stacks(first, end, columns, all_rows // max(entry.experts, 1), offset)

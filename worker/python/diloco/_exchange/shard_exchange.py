@@ -13,7 +13,6 @@ A push is orthogonalized just before it is encoded. An accelerator always does t
 to be uploaded for it, because the host would take longer than the interval."""
 from __future__ import annotations
 
-import array
 import ctypes
 import dataclasses
 from collections.abc import Callable, Sequence
@@ -22,11 +21,12 @@ from typing import Any
 import torch
 
 from .._core import library
-from .._core.library import Error, Task
+from .._core.library import Task
+from .._core.tasks import Run, Tasks
 from .._optim.weight_copies import WeightCopies
 from ..holdings import Holdings
 from ..parameters import Exchanged
-from ..ranks import PLAN, TASK, Ranks
+from ..ranks import Ranks
 from ..shards import local
 from . import devices, relay as _relay
 from .fragment import Fragment, Push
@@ -49,67 +49,31 @@ class _Flight:
     staged: torch.Tensor | None = None  # In host memory: the anchor, or the update if the device decodes it.
 
 
-class ShardExchange:
+class ShardExchange(Tasks):
     """Exchanges `tensors`. `sharded` are the model's FSDP units. All ranks create it together."""
+
+    _ranks: Ranks
 
     def __init__(self, tensors: list[Exchanged], ranks: Ranks, sharded: Sequence[Any] = (),
                  copies: WeightCopies | None = None) -> None:
+        super().__init__(ranks)
         self.copies = copies or WeightCopies()
-        self.tensors, self._ranks, self._sharded = tensors, ranks, sharded
+        self.tensors, self._sharded = tensors, sharded
         self.holdings = Holdings(tensors, ranks)
         self.device = devices.device_of([local(entry.tensor) for entry in tensors])
         self.on_device = self.device.keeps_base(4 * sum(box.count for box in self.holdings.boxes[ranks.rank]))
         self.is_training = False  # Another step follows what is written now.
-        self.has_joined = self.is_closed = False
-        self.failure: BaseException | None = None  # Raised again when libdiloco's function has returned.
-        self._flights: dict[int, _Flight] = {}
+        self.has_joined = False
+        self._flights: dict[int, _Flight]
         self.transfers = Transfers()
-
-    # --- rank 0 ---
-
-    def callbacks(self) -> library.Shards:
-        """Return the argument of diloco_use_shards, which must live as long as the link."""
-        return library.Shards(struct_size=ctypes.sizeof(library.Shards), wait=library.Wait(self.guarded(self._wait)),
-                              abilities=library.ORTHOGONALIZES,
-                              begin=library.Begin(self.guarded(lambda task: self.lead(task.contents))))
-
-    def guarded(self, function: Callable[..., int]) -> Callable[..., int]:
-        """Turn a function into a callback of libdiloco, which takes a context and cannot raise."""
-        def call(_context: object, *arguments: object) -> int:
-            if self.is_closed:
-                return -1  # The other ranks do not listen any more.
-            try:
-                return function(*arguments)
-            except BaseException as error:
-                self.failure = self.failure or error
-                return -1
-        return call
-
-    def lead(self, task: Task) -> int:
-        """Begin a task on all ranks, and return enum diloco_copy."""
-        if task.fragment not in self._flights:
-            runs = array.array("q", [number for piece in task.pieces[:task.piece_count]
-                                     for number in (piece.tensor, piece.first, piece.count)]).tobytes()
-            self._ranks.order(PLAN, task.fragment, more=runs)
-            self.obey(PLAN, task.fragment, runs)
-        self._ranks.order(TASK, task.fragment, more=bytes(task))
-        return self.obey(TASK, task.fragment, bytes(task))
 
     def _wait(self, fragment: int) -> int:
         self.transfers.wait(self._flights[fragment].job)
         return 0
 
-    # --- all ranks ---
-
     def obey(self, kind: int, fragment: int, more: bytes) -> int:
-        """Do this rank's part of an order."""
         with torch.inference_mode(False), torch.no_grad():
-            if kind == TASK:
-                return self._begin(Task.from_buffer_copy(more), self._flights[fragment])
-            if kind != PLAN:
-                raise Error(f"rank 0 of this learner orders {kind}: do all ranks have the same version of diloco?")
-            self._flights[fragment] = self._plan(array.array("q", more).tolist())
-            return library.COPIED
+            return super().obey(kind, fragment, more)
 
     def end_training(self) -> None:
         """Give the model the merged values of the buffers that kept their own values during training."""
@@ -125,14 +89,14 @@ class ShardExchange:
         self.transfers.close()
         self._flights.clear()
 
-    def _plan(self, numbers: list[int]) -> _Flight:
-        runs, held, rank = list(zip(numbers[::3], numbers[1::3], numbers[2::3])), self.holdings, self._ranks.rank
+    def _plan(self, runs: list[Run]) -> _Flight:
+        held, rank = self.holdings, self._ranks.rank
         shares = {one: Share(runs, held.shapes, boxes, held.owns[one]) for one, boxes in held.boxes.items()}
         self.device.floats_max = max(self.device.floats_max, shares[rank].count)
         home = self.device.device if self.on_device else None
         relay = (_relay.Follower(self._ranks, shares[rank], held.replicas[rank]) if rank
                  else _relay.Leader(self._ranks, [*shares.values()], held.replicas))
-        entries = [self.tensors[index] for index in set(numbers[::3])]
+        entries = [self.tensors[index] for index in {run[0] for run in runs}]
         return _Flight(Fragment(shares[rank], self.tensors, held.boxes[rank], home), relay, entries)
 
     def _begin(self, task: Task, flight: _Flight) -> int:

@@ -8,10 +8,9 @@ import contextlib
 import copy
 import math
 import pathlib
-import struct
 import tempfile
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -19,26 +18,16 @@ import torch
 from .. import parameters
 from .._core import job
 from .._core.library import log
+from .._core.tensors import DTYPES, FILE, NO_SOURCE, RANK_MAX, SQUARED, TENSOR, record as _record
 from ..ranks import Ranks
 from ..shards import local
 from . import fsdp1, pretrained, stages
 from .mirrors import BufferMirror
 from .unexchanged import is_parameter, raw, whole
 
-TENSOR, SQUARED, FILE = range(3)
-NO_SOURCE, RANK_MAX = 0xFFFFFFFF, 8
-DTYPES = {"float32": "F32", "float64": "F64", "float16": "F16", "bfloat16": "BF16", "float8_e4m3fn": "F8_E4M3",
-          "float8_e5m2": "F8_E5M2", "complex64": "C64", "bool": "BOOL", "uint8": "U8", "int8": "I8", "int16": "I16",
-          "int32": "I32", "int64": "I64"}
 # Bytes of files, and again of tensors, that the syncers get. The handshake that carries them has a time limit, so the
 # allowance grows with the model, as the link must: one byte for 16 parameters.
 SENT_MIN, SENT_MAX, PARAMETERS_PER_BYTE = 1 << 16, 6 << 20, 16
-
-
-def _record(kind: int, name: str, dtype: str, shape: Sequence[int], data: bytes, *, source: int = NO_SOURCE,
-            checksum: int = 0) -> bytes:
-    numbers = struct.pack(f"<B{len(shape)}QIIQ", len(shape), *shape, source, checksum, len(data))
-    return bytes([kind]) + f"{name}\0{dtype}\0".encode() + numbers + data
 
 
 def exported_config(model: torch.nn.Module) -> Any:

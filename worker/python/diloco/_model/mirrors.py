@@ -4,15 +4,11 @@ libdiloco reads and writes only the mirror. A part of it is refreshed from the m
 the model after it is written. `view` selects that part from any tensor of the mirror's shape."""
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 
 import torch
 
-# Variances travel as standard deviations. Quantization or rebasing could otherwise make a small one negative.
-VARIANCE = re.compile(r"(?:^|_)(?:running|moving|ema)_var(?:iance)?$")
-# The syncer squares values in float32. Larger ones, such as the -inf of an attention mask, stay with each learner.
-MAGNITUDE_MAX = 1e15
+from .._core.tensors import MAGNITUDE_MAX, VARIANCE
 
 
 class BufferMirror:

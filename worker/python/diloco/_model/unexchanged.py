@@ -8,11 +8,10 @@ import torch
 
 from .. import parameters
 from .._core.library import log
+from .._core.tensors import CHUNK, ROW, frozen_word
 from ..ranks import Ranks
 from ..shards import Held
 from . import stages
-
-CHUNK, ROW = 1 << 22, 1 << 11  # Elements that are reduced at a time, and how they are arranged for that.
 
 
 def whole(tensor: torch.Tensor) -> torch.Tensor:
@@ -55,9 +54,7 @@ class Unexchanged:
         found = self._find()
         self._digests = {name: digest(tensor) for name, tensor in found.items()}
         mine = {name: self._digests[name] for name in found if is_parameter(found[name])}
-        frozen = sorted((name, value) for name, (_, value) in stages.union(ranks, mine).items())
-        # The syncer compares this word of the trainer's name between learners.
-        self.word = f" frozen={hashlib.sha256(repr(frozen).encode()).hexdigest()[:16]}" if frozen else ""
+        self.word = frozen_word({name: value for name, (_, value) in stages.union(ranks, mine).items()})
 
     def _find(self) -> dict[str, torch.Tensor]:
         named, known = parameters.named_parameters(self._model), {id(entry.in_model) for entry in self._tensors}

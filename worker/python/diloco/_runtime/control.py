@@ -65,6 +65,24 @@ class Control:
             peer.close()
 
 
+def resolve(host: str) -> list[tuple[socket.AddressFamily, str]]:
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM) if host else []
+    except OSError:
+        return []
+    return [(family, str(address[0])) for family, _, _, _, address in found]
+
+
+def source_address(host: str) -> str:
+    """Look up the route to a host. Connecting a datagram socket sends nothing."""
+    for family, address in resolve(host):
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((address, 1))
+            source = ipaddress.ip_address(probe.getsockname()[0])
+            return "" if source.is_loopback else str(source)
+    return ""
+
+
 def _accept(listener: socket.socket, secret: bytes, size: int, deadline: float) -> list[socket.socket]:
     peers: dict[int, socket.socket] = {}
     while len(peers) < size - 1:

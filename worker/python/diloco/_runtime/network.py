@@ -14,6 +14,8 @@ from collections.abc import Iterator, Sequence
 
 import torch.distributed as dist
 
+from .control import resolve, source_address
+
 VARIABLE = "GLOO_SOCKET_IFNAME"
 SIOCGIFADDR = 0x8915
 
@@ -39,7 +41,7 @@ def gloo_address() -> str:
     """Return the address at which Gloo listens, inside `gloo_interface`."""
     interfaces, name = _interfaces(), os.environ.get(VARIABLE, "").partition(",")[0]
     addresses = [address for address, owner in interfaces.items() if owner == name]
-    for family, address in _resolve("" if name else socket.gethostname()):
+    for family, address in resolve("" if name else socket.gethostname()):
         with contextlib.suppress(OSError), socket.socket(family) as probe:
             probe.bind((address, 0))
             addresses.append(address)
@@ -60,33 +62,15 @@ def _address_towards(members: Sequence[int]) -> str:
     inner = store = dist.distributed_c10d._get_default_store()
     while hasattr(inner, "underlying_store"):
         inner = inner.underlying_store
-    own = _source_address(getattr(inner, "host", os.environ.get("MASTER_ADDR", "")))
+    own = source_address(getattr(inner, "host", os.environ.get("MASTER_ADDR", "")))
     store.set(f"diloco/address/{dist.get_rank()}", own)
     others = (store.get(f"diloco/address/{member}").decode() for member in members)
-    return own or _source_address(next(filter(None, others), ""))
-
-
-def _resolve(host: str) -> list[tuple[socket.AddressFamily, str]]:
-    try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM) if host else []
-    except OSError:
-        return []
-    return [(family, str(address[0])) for family, _, _, _, address in found]
-
-
-def _source_address(host: str) -> str:
-    """Look up the route to a host. Connecting a datagram socket sends nothing."""
-    for family, address in _resolve(host):
-        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((address, 1))
-            source = ipaddress.ip_address(probe.getsockname()[0])
-            return "" if source.is_loopback else str(source)
-    return ""
+    return own or source_address(next(filter(None, others), ""))
 
 
 def _is_host_name_usable(interfaces: dict[str, str]) -> bool:
     """Gloo takes the first address of the host name that it can bind."""
-    for _, address in _resolve(socket.gethostname()):
+    for _, address in resolve(socket.gethostname()):
         if ipaddress.ip_address(address).is_loopback:
             return False
         if address in interfaces:

@@ -1,23 +1,16 @@
-"""Everything besides the model that a learner needs to continue training: optimizers, schedule, scalers, step count.
-
-libdiloco moves it between learners as parts of fixed sizes: one for each optimizer tensor, and a last one with all the
-rest as compressed JSON. A learner that gets nothing from a peer looks for saved files."""
+"""Everything besides the model that a PyTorch learner needs to continue: optimizers, schedule, scalers, step count."""
 from __future__ import annotations
 
-import ctypes
-import functools
-import hashlib
-import json
 import math
-import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import torch
 
-from .._core import job, library
+from .._core import library
+from .._core.handover import Handover
 from .._core.library import Error, Info, log
-from .._core.registry import Entry, Registry
+from .._core.registry import Entry
 from .._core.state_files import StateFiles
 from .._exchange.devices import device_of
 from .._optim import objects
@@ -25,7 +18,7 @@ from .._optim.adapter import Adapter
 from .._optim.family import Family, walk
 from ..optimizer import examine
 from ..parameters import Exchanged
-from ..ranks import READ, WRITE, Ranks
+from ..ranks import Ranks
 from ..shards import floats, local
 from .declared import Declared, StrayCopies
 from .late_position import LatePosition, scaler_state
@@ -34,21 +27,7 @@ from .pace import JobPace
 from .schedule import Schedule
 from .state_exchange import StateExchange
 
-REST_BYTES, REST_BYTES_PER_TENSOR = 1 << 15, 16  # The size of the last part.
-JSON_BYTES_MAX = 1 << 26
-WINDOW_BYTES = 0  # libdiloco chooses how much of the state is handed over per step.
 STRAY_CHECKS = (2, 16, 128)  # Steps. An average may be updated rarely.
-UNDER_WAY = 0.02  # A learner that joins at less progress than this has missed next to nothing.
-NAME_MAX = 159  # libdiloco's limit for the name of a part.
-
-
-def _part_names(names: list[str]) -> list[str]:
-    """Make names unique and short enough. Others stay as they are, since older learners use them too."""
-    unique: dict[str, None] = {}
-    for name in names:
-        fits = name not in unique and len(name) <= NAME_MAX and " " not in name
-        unique[name if fits else hashlib.sha256(f"{len(unique)}{name}".encode()).hexdigest()] = None
-    return list(unique)
 
 
 def _find_scalers() -> list[Any]:
@@ -58,12 +37,12 @@ def _find_scalers() -> list[Any]:
     return found if len(found) == 1 else []
 
 
-class TrainingState:
+class TrainingState(Handover):
     """The training state of one learner. All ranks call its methods together, except where the leader is named."""
 
     def __init__(self, tensors: list[Exchanged], ranks: Ranks, family: Family, scheduler: Any, scaler: Any,
                  declared: Mapping[str, Any]) -> None:
-        self.steps, self.adapter, self.registry = 0, Adapter(), Registry()
+        self.adapter = Adapter()
         self.epoch: int | None = None  # The one that Learner.epochs has yielded last.
         self._ranks, self._tensors = ranks, tensors
         order = {id(tensor): i for i, entry in enumerate(tensors) for tensor in (entry.in_model, entry.tensor)}
@@ -93,20 +72,14 @@ class TrainingState:
             *(entry.tensor for entry in tensors), *(one for state in self._declared for one in state.originals()),
             *(value for root in family.roots for _, value in walk(root) if isinstance(value, torch.Tensor))])
         self.exchange = StateExchange(shared, ranks, device_of([local(entry.tensor) for entry in tensors]))
-        self.parts = list(zip(_part_names([entry.name for entry in shared]),
-                              (4 * math.prod(entry.shape) for entry in shared)))
         numbers = {entry.name: i for i, entry in enumerate(tensors)}
-        self._groups = [*(numbers[entry.parameter] for entry in moments),
-                        *range(len(tensors), len(tensors) + len(others) + 1)]
-        rest_bytes = REST_BYTES * (1 + len(declared)) + REST_BYTES_PER_TENSOR * len(shared)
-        self.parts.append(("optional/rest", rest_bytes))
-        self._has_file = bool(self._optimizers or shared)  # Besides the position.
-        self._rest: dict[str, Any] = {}  # What has arrived.
-        self._is_touched = self._has_tensors = self._has_stepped = self._is_closed = self._is_resized = False
-        self._failure: BaseException | None = None
-        self._files: StateFiles | None = None
+        groups = [*(numbers[entry.parameter] for entry in moments),
+                  *range(len(tensors), len(tensors) + len(others) + 1)]
+        super().__init__([(entry.name, 4 * math.prod(entry.shape)) for entry in shared], groups, len(declared))
+        self._has_file = bool(self._optimizers or shared)
+        self._is_resized = False
         self._late: LatePosition | None = None
-        self._is_trusted = self._is_under_way = self.has_epochs = False
+        self.has_epochs = False
         self._own_steps = 0
         self._fill_registry()
 
@@ -135,97 +108,9 @@ class TrainingState:
 
     # --- the leader ---
 
-    def register(self, link: library.Link) -> None:
-        """Declare the parts to libdiloco, and how it streams them."""
-        for name, size in self.parts:
-            link.call("register_state", name.encode(), None, size)
-        self._stream = library.StateStream(  # libdiloco borrows the functions.
-            struct_size=ctypes.sizeof(library.StateStream), window_bytes=WINDOW_BYTES,
-            groups=(library.U32 * len(self._groups))(*self._groups),
-            read=library.StateCopy(lambda _, ranges, count: self._guard(self._copy, READ, ranges[:count])),
-            finish=library.StateFinish(lambda _: self._guard(self.exchange.finish)),
-            write=library.StateCopy(lambda _, ranges, count: self._guard(self._copy, WRITE, ranges[:count])))
-        link.call("stream_state", self._stream)
-
-    def _guard(self, function: Callable[..., None], *arguments: Any) -> int:
-        """Run a callback of libdiloco. An exception cannot pass through C, so it waits for `_raise_failure`."""
-        if self._is_closed or self._failure is not None:
-            return -1
-        try:
-            function(*arguments)
-        except BaseException as error:
-            self._failure = error
-            return -1
-        return 0
-
-    def _raise_failure(self) -> None:
-        if self._failure is not None:
-            raise self._failure
-
-    def lead_state(self, kind: int, part: int, address: int | None) -> int:
-        """Copy a whole part to (READ) or from (WRITE) an address. Writing without one discards what has arrived."""
-        if address:
-            self._copy_now(kind, [library.StateRange(state=part, size=self.parts[part][1], bytes=address)])
-        else:
-            self._rest = {}  # `begin` resets the tensors.
-        return 0
-
-    def _copy_now(self, kind: int, ranges: list[library.StateRange]) -> None:
-        self._copy(kind, ranges)
-        self.exchange.finish()
-
-    def _copy(self, kind: int, ranges: list[library.StateRange]) -> None:
-        if ranges and ranges[-1].state == len(self.parts) - 1:
-            *ranges, rest = ranges
-            self._copy_rest(kind, rest.bytes, rest.size)
-        if ranges:
-            self._is_touched |= kind == WRITE
-            self.exchange.lead(kind, [(piece.state, piece.offset // 4, piece.size // 4) for piece in ranges],
-                               [floats(piece.bytes, piece.size // 4) for piece in ranges])
-
-    def _copy_rest(self, kind: int, address: int, size: int) -> None:
-        if kind == WRITE:
-            try:
-                packed = ctypes.string_at(address, size)
-                self._rest = dict(json.loads(zlib.decompressobj().decompress(packed, JSON_BYTES_MAX)))
-            except (zlib.error, ValueError, TypeError) as error:
-                log.warning("the schedule and scaler state that arrived cannot be read and is ignored: %s", error)
-        else:
-            packed = zlib.compress(json.dumps(self._position()).encode())
-            if len(packed) > size:
-                log.warning("scheduler and scaler state of %d bytes is not handed over: at most %d", len(packed), size)
-                packed = zlib.compress(b"{}")
-            ctypes.memmove(address, packed.ljust(size, b"\0"), size)
-
-    def collect(self, info: Info, settings: dict[str, Any]) -> bytes:
-        """After joining, add from files what no peer has given. Return the argument for `begin`."""
-        self._raise_failure()
-        has_tensors = info.recovered_from >= 0
-        is_trusted = not has_tensors or settings.get("sync.trust", "open") != "open"
-        if has_tensors and "sync.trust" not in settings:
-            log.warning("the peer's schedule is ignored, since the job's sync.trust is unknown: upgrade the syncers, "
-                        "or let DILOCO_JOB_FILE name the job's manifest as JSON")
-        if (folder := job.training_state_folder()) is not None:
-            self._files = StateFiles(folder, info.learner, self.parts)
-        if self._files is not None and not self._rest and info.tokens_all > 0:
-            position = self._files.load_position(info.tokens_all) or {}
-            if position.get("final") and self._has_file and not has_tensors:
-                has_tensors = self._files.load_optimizers(functools.partial(self._copy_now, WRITE))
-            position.pop("optimizers", None)  # They count only together with their tensors.
-            self._rest.update(position)
-        if folder is None and len(self.parts) > 1 and not has_tensors and info.tokens_all > 0:
-            log.warning("the optimizer state starts fresh, since no running learner provided it. To keep it when all "
-                        "learners stop, set DILOCO_STATE_DIR to a folder on a persistent volume")
-        if not is_trusted:  # An untrusted peer must not choose this learner's rate.
-            self._rest = {"optimizers": self._rest.get("optimizers", [])}
-        return json.dumps([self._rest, has_tensors, self._is_touched, is_trusted]).encode()
-
-    def save(self, info: Info) -> None:
-        """Save everything, because training ends."""
-        if self._files is None or not self._has_stepped:
-            return
-        if not self._has_file or self._files.save_optimizers(functools.partial(self._copy_now, READ)):
-            self._files.save_position(self._position, info.tokens_all, is_final=True)
+    def _copy_tensors(self, kind: int, ranges: list[library.StateRange]) -> None:
+        self.exchange.lead(kind, [(piece.state, piece.offset // 4, piece.size // 4) for piece in ranges],
+                           [floats(piece.bytes, piece.size // 4) for piece in ranges])
 
     def _position(self, is_late: bool = False) -> dict[str, Any]:
         return {"steps": self.steps, "epoch": self.epoch, "ranks": 0 if self._is_resized else self._ranks.size,
@@ -242,11 +127,11 @@ class TrainingState:
 
     def begin(self, collected: bytes, info: Info) -> None:
         """Continue from what the leader has collected."""
-        self._rest, has_tensors, is_touched, self._is_trusted = json.loads(collected)
-        self._has_tensors = has_tensors
+        super().begin(collected, info)
+        has_tensors, is_touched = self._has_tensors, self._is_touched
         self._is_resized = self._rest.get("ranks", self._ranks.size) != self._ranks.size
         progress = min(info.tokens_all / info.token_budget, 1.0) if info.token_budget else 0.0
-        self._at_start, self._is_under_way = self._pace(progress, 0, info), progress > UNDER_WAY
+        self._at_start = self._pace(progress, 0, info)
         self._is_late = info.tokens_all > 0
         try:
             self.steps, epoch = int(self._rest.get("steps", 0)), self._rest.get("epoch")
@@ -278,14 +163,10 @@ class TrainingState:
 
     def stepped(self, tokens: int, info: Info) -> None:
         """Note a step in which all ranks together have trained `tokens`."""
-        self._raise_failure()
-        if not self._has_stepped:
-            self._has_stepped = True
-            if self.steps == 0 and info.tokens_all > 0:
-                self.steps = info.tokens_all // (tokens * max(info.learners, 1)) if tokens > 0 else 0
-            if self._seeks_scaler and not self._scalers:  # The script may have created it after the learner.
-                self._load_scalers(captures=self._ranks.is_leader)
-        self.steps, self._own_steps = self.steps + 1, self._own_steps + 1
+        super().stepped(tokens, info)
+        self._own_steps += 1
+        if self._own_steps == 1 and self._seeks_scaler and not self._scalers:  # It may be newer than the learner.
+            self._load_scalers(captures=self._ranks.is_leader)
         for state in self._declared:
             state.forget()
         if self._is_under_way and self._own_steps in STRAY_CHECKS and self._strays.have_changed():
@@ -319,7 +200,7 @@ class TrainingState:
                             "starts fresh after a restart", type(state.optimizer).__name__, name)
 
     def close(self) -> None:
-        self._is_closed = True
+        super().close()
         self.exchange.close()
         self.adapter.close()
 

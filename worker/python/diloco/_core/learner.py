@@ -1,0 +1,153 @@
+"""What a learner of any framework tells the job once it has joined: its steps, pauses, votes to finish and goodbye."""
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from . import library
+from .audit import Audit
+from .member import BaseMember
+from .progress import Progress
+
+GOODBYE_SECONDS = 5.0  # What the job has asked for is sent first. Clusters give 30 seconds or more.
+# So many refused pushes in a row, and a learner is beyond help: where its parameters are not finite, and where they
+# are. After a resume, some are refused until the optimiser has found its pace again.
+REFUSED_MAX, REFUSED_MOST = 16, 512
+# A learner that has nothing left to train waits so long for the job to begin its end, and so long for the end itself.
+IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
+VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
+
+
+class BaseLearner(BaseMember):
+    """A subclass sets `_progress` and `_notice` once it has joined, and counts its own `_steps`."""
+
+    _LOOP_ENDS = "step() returns False"
+    _progress: Progress
+    _notice: Any = None
+    _audit: Audit | None = None
+    _steps, _steps_after_end, _scale_told = 0, 0, 1.0
+    _vote_due: float | None = None  # The time of the next vote, once the script has called `finish`.
+
+    @property
+    def progress(self) -> float:
+        """The share of the job's token budget that all learners have trained, from 0 to 1. It moves at every step and
+        is the same on all ranks. Without a job it stays 0."""
+        return min(self._progress.tokens / self.info.token_budget, 1.0) if self.info.token_budget else 0.0
+
+    @property
+    def steps(self) -> int:
+        """Calls of `step` so far, including those of the learner whose state this one continues. Use it in place of a
+        loop counter, which starts over in every process."""
+        return self._steps if self._state is None else self._state.steps
+
+    def finish(self) -> None:
+        """Ask the job to end as a success before its budget is spent, as for early stopping. Call on every process.
+
+        The job ends once most of its connected learners have asked. Keep training until `ended` is set; a job's
+        only learner waits for the end here, so that the export has the weights of this moment."""
+        if not self.in_job or self.ended is not None or self._vote_due is not None:
+            return
+        self._vote_due = 0.0
+        if self.info.learners <= 1:
+            self._await_end()
+        if self.ended is not None:
+            self._steps_after_end = -1  # The script goes on until `step` returns False, as it should.
+        elif self.ranks.is_leader:
+            library.log.warning("a learner has asked to stop early, and trains on until most learners have asked too")
+
+    @contextlib.contextmanager
+    def paused(self, seconds: float = math.inf) -> Iterator[None]:
+        """Declare that the block may wait for up to `seconds`, so that this learner is not restarted as hung.
+
+        Needed only for waits of over a minute without computation or I/O, such as for a remote evaluation."""
+        if not seconds >= 0:
+            raise ValueError(f"paused() needs 0 or more seconds, not {seconds}")
+        self._declare_pause(seconds)
+        try:
+            yield
+        finally:
+            self._declare_pause(0)
+
+    def _declare_pause(self, seconds: float) -> None:
+        if self._link is not None and self.ended is None:
+            self._link.call("pause", seconds)
+
+    def _advance(self, tokens: int, step: Callable[[], int]) -> None:
+        """Have the leader call `step`, and do on all processes what is due."""
+        raise NotImplementedError
+
+    def _is_finite(self) -> bool:
+        """Return whether all parameters are finite; the same on all processes."""
+        raise NotImplementedError
+
+    def _is_chosen(self) -> bool:
+        """Return whether this is the job's one process for logging and saving."""
+        return bool(self.info.is_main and self.ranks.is_leader and (self.ended is None or self.has_result))
+
+    def _begin_audit(self) -> None:
+        self._audit = Audit(self.info.learner, functools.partial(self._link.call, "note"))
+
+    def _step(self, tokens: int, loss: float, used: int, scale: float) -> int:
+        if scale != self._scale_told:
+            self._link.call("scale_steps", scale)
+            self._scale_told = scale
+        if self._vote_due is not None and time.monotonic() >= self._vote_due:
+            self._vote_due = time.monotonic() + VOTE_SECONDS
+            self._link.call("note", b"finish", 0, 0, 0, None)
+        if used > 0:
+            self._link.call("trained", used)
+        result = self._link.call("step", tokens, loss, self.info)
+        if result == library.CONTINUE and self._notice.came:
+            with contextlib.suppress(library.Error):  # Then not all could be sent in time.
+                self._link.call("leave", 1, GOODBYE_SECONDS, b"terminated")
+            self._link.call("step", 0, math.nan, self.info)  # Says that this learner has left.
+            result = library.LEFT
+        return result
+
+    def _await_end(self) -> None:
+        """Takes part in the job's last rounds without training."""
+        began = time.monotonic()
+
+        def idle() -> tuple[int, bytes]:
+            is_ending = self._link.library.diloco_is_ending(self._link.handle)
+            time.sleep(IDLE_STEP_SECONDS)
+            return int(time.monotonic() - began < (ENDING_SECONDS_MAX if is_ending else IDLE_SECONDS_MAX)), b""
+
+        exchanges = None
+        while self.ended is None and self._same(idle)[0]:
+            # A push without any token is malformed, so each exchange is followed by one.
+            before, exchanges = exchanges, self.info.pushes_total + self.info.updates_total
+            tokens = int(before != exchanges)
+            self._advance(tokens, functools.partial(self._step, tokens, math.nan, 0, self._scale_told))
+
+    def _raise_if_lost(self) -> None:
+        """Raise if this learner will not recover by itself."""
+        refused = self.info.refused
+        if self.ended is None and refused >= REFUSED_MAX and (not self._is_finite() or refused >= REFUSED_MOST):
+            raise library.Error(f"the last {refused} pushes of this learner were refused, and its parameters are lost: "
+                                "not finite, or far from the others'. It ends, to be started again with the "
+                                "ensemble's. If that comes often, clip gradients or lower the rate")
+
+    def _save_state(self) -> None:
+        def save() -> tuple[int, bytes]:
+            self._state.save(self.info)
+            return library.CONTINUE, b""
+
+        self._same(save)
+
+    def _leaves_early(self) -> bool:
+        """Call on closing. Return whether training ends here and its state should be saved."""
+        if self._notice is None or self.ended is not None:
+            return False
+        self.ended = "left before the job's end"
+        self._notice.end()
+        advice = "" if getattr(sys, "last_value", None) else (  # An exception has ended the program, and was shown.
+            f". To train to the end, go through the data again and again until {self._LOOP_ENDS}")
+        library.log.warning("this learner leaves the job before its end%s", advice)
+        has_failed = not advice or isinstance(sys.exc_info()[1], Exception)
+        return self.ranks.size == 1 and not has_failed  # Several ranks need not close together.
