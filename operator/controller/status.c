@@ -49,9 +49,39 @@ static void find_syncer_problem(struct turn *t)
     }
 }
 
+/* A pod is briefly missing whenever it is replaced. */
+static bool track_missing_syncers(struct turn *t)
+{
+    struct op_job_status *status = t->job->status;
+    if (op_turn_count_syncers(t) >= t->plan.syncers_wanted) {
+        status->short_since_ns = 0;
+        return false;
+    }
+    if (t->job->owned->applied_ns == 0) {
+        return false;
+    }
+    status->short_since_ns = status->short_since_ns != 0 ? status->short_since_ns : t->now_ns;
+    bool is_late = t->now_ns - status->short_since_ns >= SET_SLOW_NS;
+    if (!is_late) {
+        op_controller_wake(t->c, t->job->key, status->short_since_ns + SET_SLOW_NS);
+    }
+    return is_late;
+}
+
+/* Polls of an earlier pod say nothing of the one that is ready now, and one of them may still have been under way. */
+static bool track_silent_syncers(struct turn *t)
+{
+    struct op_job_status *status = t->job->status;
+    uint32_t failures = t->job->progress->poll_failures;
+    bool are_ready = t->plan.syncers_wanted > 0 && t->plan.syncers_ready == t->plan.syncers_wanted;
+    status->excused_polls = are_ready ? DL_MIN(status->excused_polls, failures) : failures;
+    return failures >= OP_SILENT_POLLS && failures > status->excused_polls + 1 && !op_progress_is_heard(t);
+}
+
 static void find_problem(struct turn *t)
 {
     struct op_job *job = t->job;
+    bool lacks_syncers = track_missing_syncers(t), is_silent = track_silent_syncers(t);
     if (t->has_other_key) {
         char secret[OP_CHILD_NAME_MAX];
         op_owned_name(OP_OWNED_TOKEN, job->name, job->uid, secret);
@@ -70,7 +100,6 @@ static void find_problem(struct turn *t)
             return;
         }
     }
-    uint32_t syncers = op_turn_count_syncers(t);
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         const struct op_held_pod *held = t->bucket->pods[i];
         uint32_t pool = op_wanted_pool_index(&job->wanted, held->pod.pool);
@@ -84,19 +113,12 @@ static void find_problem(struct turn *t)
     if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->pods->last_words[0] != 0) {
         op_problem_set(&t->problem, "CrashLoop", "%s", job->pods->last_words); /* The pod that showed it may be gone. */
     }
-    bool is_late = job->owned->applied_ns != 0 && t->now_ns - job->owned->applied_ns >= SET_SLOW_NS;
-    if (syncers < t->plan.syncers_wanted && job->owned->applied_ns != 0 && !is_late) {
-        op_controller_wake(t->c, job->key, job->owned->applied_ns + SET_SLOW_NS);
-    }
-    if (t->problem.reason[0] == 0 && syncers < t->plan.syncers_wanted && is_late &&
-        job->owned->done[OP_OWNED_SET] != 0) {
+    if (lacks_syncers && t->problem.reason[0] == 0 && job->owned->done[OP_OWNED_SET] != 0) {
         op_problem_set(&t->problem, "SyncersMissing",
                        "StatefulSet %s-syncer has made %u of %u pods: a quota or an admission policy may refuse them "
                        "(kubectl describe statefulset %s-syncer)",
-                       job->name, syncers, t->plan.syncers_wanted, job->name);
+                       job->name, op_turn_count_syncers(t), t->plan.syncers_wanted, job->name);
     }
-    bool is_silent = job->progress->poll_failures >= OP_SILENT_POLLS && !op_progress_is_heard(t) &&
-                     t->plan.syncers_wanted > 0 && t->plan.syncers_ready == t->plan.syncers_wanted;
     if (t->problem.reason[0] == 0 && is_silent) {
         op_problem_set(&t->problem, "SyncersUnreachable",
                        "the operator cannot ask the syncers for their status, though they are ready: %s (a node that "

@@ -277,7 +277,9 @@ static void find_problem(const struct op_failover_facts *facts, struct op_failov
     char name[OP_CHILD_NAME_MAX];
     op_pod_name(facts->sight->job, &(struct op_pod_id){.kind = OP_SYNCER, .id = facts->index}, name);
     bool is_trial = op_term_is_trial(shard->at);
-    const char *missing = pod != NULL && !(shard->is_serving && pod->is_up) ? op_missing_state_reason(pod) : NULL;
+    bool is_in_use = is_on(facts, shard->at.claim) || is_on(facts, shard->at.fallback); /* Not an abandoned trial. */
+    const char *missing =
+        pod != NULL && is_in_use && !(shard->is_serving && pod->is_up) ? op_missing_state_reason(pod) : NULL;
     if (facts->claim != NULL && facts->claim->is_leaving && (pod == NULL || facts->is_doomed)) {
         op_problem_set(&plan->problem, "ClaimTerminating",
                        "claim %s is being deleted, so no new syncer can mount it (see its finalizers: kubectl describe "

@@ -364,12 +364,20 @@ static void test_a_syncer_that_answers_or_whose_node_is_ready_stays(void)
 static void test_a_zone_outage_goes_back_to_the_volume(void)
 {
     train(1, 1, false);
+    int budget = world.budget;
+    world.budget = 1000000;
     world.nodes[0].grace = 40;
     world.nodes[1].grace = 55;
     world.nodes[0].down = world.nodes[1].down = 400;
     world.syncer_node = 2;
     WITHIN(300, count_claims(0) == 2 && is_degraded("SyncerNodeLost", "found no weights"));
-    WITHIN(300, is_on_first_claim() && count_claims(0) == 1);
+    for (int second = 0; second < 400; second++) { /* The way back raises no false alarm. */
+        pass(1);
+        CU_ASSERT(!is_degraded("StateLost", "") && !is_degraded("SyncersMissing", ""));
+        CU_ASSERT(!is_on_first_claim() || !is_degraded("SyncersUnreachable", ""));
+    }
+    CU_ASSERT(is_on_first_claim() && count_claims(0) == 1);
+    world.budget = budget;
     CU_ASSERT(finish());
 }
 
