@@ -284,13 +284,14 @@ void op_cache_on_node(struct op_controller *c, const struct op_object *object)
     } else {
         before = *held;
     }
+    node.notice_ns = was_there && before.is_terminating ? before.notice_ns : dl_wall_ns();
     *held = node;
     if (op_node_changes_capacity(was_there ? &before : NULL, &node)) {
         wake_those_that_want_room(c);
     }
     if (was_there ? before.is_ready != node.is_ready || before.is_vanishing != node.is_vanishing ||
-                        before.is_shut_down != node.is_shut_down
-                  : !node.is_ready) {
+                        before.is_shut_down != node.is_shut_down || before.is_terminating != node.is_terminating
+                  : !node.is_ready || node.is_terminating) {
         dl_info("node changed node=%s ready=%s vanishing=%s", node.name, node.is_ready ? "yes" : "no",
                 node.is_vanishing ? "yes" : "no");
         wake_those_on(c, node.name);

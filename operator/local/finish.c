@@ -46,6 +46,7 @@ int op_finish_code(const struct op_supervisor *s)
     case OP_REASON_WAITING:
     case OP_REASON_TEMPLATE_CHANGED:
     case OP_REASON_NOT_JOINED:
+    case OP_REASON_NODE_TERMINATING:
     case OP_REASON_RESIZE:
     case OP_REASON_SYNCER_NEEDS_QUOTA:
     case OP_REASON_COUNT: break;

@@ -101,6 +101,7 @@ struct op_instance {
     bool is_absent;     /* Learners: the syncers are heard, and do not list it. */
     int64_t join_ns;    /* How long it may run without joining; 0: no limit. */
     bool disrupted;     /* Will be taken away soon: DisruptionTarget, a spot taint. */
+    bool has_notice;    /* Its node is certain to end within minutes. */
     bool unschedulable; /* With OP_PENDING. */
     uint64_t behind;    /* Versions of a fragment that a learner has yet to apply, the most over fragments. */
     double tokens_per_second;
@@ -226,6 +227,7 @@ enum op_reason {
     OP_REASON_SYNCER_NEEDS_QUOTA,
     OP_REASON_RESIZE,
     OP_REASON_NOT_JOINED,
+    OP_REASON_NODE_TERMINATING,
     OP_REASON_COUNT
 };
 const char *op_reason_name(enum op_reason reason); /* "ScaleDown", ...: for conditions and events. */

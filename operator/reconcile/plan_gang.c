@@ -130,6 +130,7 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.may_return = sum.may_return || pod->may_return;
         sum.is_outdated = sum.is_outdated || pod->is_outdated;
         sum.disrupted = sum.disrupted || pod->disrupted;
+        sum.has_notice = sum.has_notice || pod->has_notice;
         sum.unschedulable = sum.unschedulable || (pod->state == OP_PENDING && pod->unschedulable);
         sum.step = DL_MAX(sum.step, pod->step);
         sum.behind = DL_MAX(sum.behind, pod->behind);

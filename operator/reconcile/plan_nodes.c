@@ -1,4 +1,4 @@
-/* Keeps learners away from broken nodes, and gives both another chance later.
+/* Keeps learners away from broken and terminating nodes, and gives broken ones another chance later.
  *
  * A node with a failed GPU stays Ready, and the scheduler favors it because it is idle, so every replacement would
  * crash there until the learner is given up. Such a node is excluded for a while. The crashes may also be the
@@ -83,6 +83,17 @@ static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot
     }
 }
 
+/* Not every provider drains the node, and only SIGTERM makes a learner push its last work. */
+static void withdraw_on_notice(struct op_planner *planner, struct op_slot *slot)
+{
+    const struct op_instance *current = slot->current;
+    if (current != NULL && current->has_notice && current->state != OP_TERMINATING &&
+        slot->counted != slot->incarnation && !slot->leaving && !slot->given_up &&
+        op_planner_withdraw(planner, slot, OP_REASON_NODE_TERMINATING)) {
+        op_planner_size_on_end(planner, slot, current);
+    }
+}
+
 /* Whether some learner shows that the trainer itself works. */
 static bool has_healthy_learner(struct op_planner *planner)
 {
@@ -117,6 +128,7 @@ void op_planner_heal(struct op_planner *planner)
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
         withdraw_if_unschedulable(planner, slot);
+        withdraw_on_notice(planner, slot);
         if (slot->given_up && is_retried(planner, slot)) {
             slot->given_up = false; /* The count stays, so one more crash gives it up again. */
             slot->reason = OP_REASON_REPLACEMENT;

@@ -389,6 +389,14 @@ static const char *const vanishing_taints[] = {
     "ToBeDeletedByClusterAutoscaler",
 };
 
+/* The others of these taints can be taken back, or come long before the node goes. */
+static bool is_termination_taint(const char *key)
+{
+    return strcmp(key, "cloud.google.com/impending-node-termination") == 0 ||
+           strcmp(key, "aws-node-termination-handler/spot-itn") == 0 ||
+           strcmp(key, "aws-node-termination-handler/asg-lifecycle-termination") == 0;
+}
+
 static bool is_shutdown_taint(const char *key)
 {
     return strcmp(key, "node.cloudprovider.kubernetes.io/shutdown") == 0 ||
@@ -421,6 +429,7 @@ bool op_node_read(const cJSON *object, struct op_node *out)
     {
         const char *key = text_of(item, "key");
         out->is_vanishing = out->is_vanishing || is_vanishing_taint(key) || is_shutdown_taint(key);
+        out->is_terminating = out->is_terminating || is_termination_taint(key);
         out->is_shut_down = out->is_shut_down || (is_shutdown_taint(key) && !out->is_ready);
     }
     bool is_cordoned = cJSON_IsTrue(dl_json_member(spec, "unschedulable"));
@@ -555,6 +564,12 @@ static enum op_instance_state state_of(const struct op_pod *pod, const struct op
     return pod->node[0] == 0 ? OP_PENDING : OP_STARTING;
 }
 
+/* A later pod tolerates the taint, so its replacement could land on the same node again and again. */
+static bool has_notice(const struct op_pod *pod, const struct op_node *node)
+{
+    return node != NULL && node->is_terminating && pod->created_ns <= node->notice_ns;
+}
+
 void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *context, struct op_instance *out)
 {
     *out = (struct op_instance){
@@ -572,6 +587,7 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .step = context->learner != NULL ? context->learner->step : 0,
         .join_ns = pod->join_seconds * INT64_C(1000000000),
         .disrupted = pod->is_disrupted || (context->node != NULL && context->node->is_vanishing),
+        .has_notice = has_notice(pod, context->node),
         .unschedulable = pod->is_unschedulable,
         .restarts = pod->restarts,
         .may_return = is_beyond_restarts(pod) || (pod->is_done && pod->phase == OP_POD_RUNNING),

@@ -74,13 +74,15 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out);
 
 struct op_node {
     char name[OP_NODE_NAME_MAX];
-    bool is_ready;     /* Its kubelet reports, and says so. */
-    bool is_usable;    /* Ready, and pods may be placed there. */
-    bool is_spot;      /* Labels of GKE, EKS, Karpenter or AKS say so. */
-    bool is_vanishing; /* A taint says that it is about to be taken away. */
-    bool is_shut_down; /* It is not ready, and the cloud provider or an administrator confirms that it is off. */
-    int64_t since_ns;  /* When `is_ready` last changed. */
-    uint64_t capacity; /* A digest of what can be allocated. */
+    bool is_ready;       /* Its kubelet reports, and says so. */
+    bool is_usable;      /* Ready, and pods may be placed there. */
+    bool is_spot;        /* Labels of GKE, EKS, Karpenter or AKS say so. */
+    bool is_vanishing;   /* A taint says that it is about to be taken away. */
+    bool is_terminating; /* The provider has given its final notice. */
+    int64_t notice_ns;   /* When the operator first saw that, by the wall clock. Not set by op_node_read. */
+    bool is_shut_down;   /* It is not ready, and the cloud provider or an administrator confirms that it is off. */
+    int64_t since_ns;    /* When `is_ready` last changed. */
+    uint64_t capacity;   /* A digest of what can be allocated. */
 };
 
 bool op_node_read(const cJSON *object, struct op_node *out);

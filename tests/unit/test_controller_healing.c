@@ -147,6 +147,21 @@ static void test_syncer_leaves_only_a_node_that_is_off(void)
     world_stop(&w);
 }
 
+/* The rig puts every pod on n1, as a scheduler may if the pod tolerates all taints. */
+static void test_learner_leaves_a_terminating_node(void)
+{
+    struct world w;
+    run_job(&w, CUSTOM(""));
+    UNTIL(&w, contains(&w, PODS "/demo-learner-0-1", "Running"));
+    fake_api_put(w.rig.api, NODE,
+                 "{\"spec\":{\"taints\":[{\"key\":\"aws-node-termination-handler/spot-itn\"}]},"
+                 "\"status\":{\"conditions\":[{\"type\":\"Ready\",\"status\":\"True\"}]}}");
+    UNTIL(&w, count_if(&w, EVENTS, is_event, "NodeTerminating: demo-learner-0-1 ") == 1);
+    UNTIL(&w, !has_pod(&w, "demo-learner-0-1") && count_pods(&w, "learner") == 1);
+    CU_ASSERT_EQUAL(fake_api_requests(w.rig.api, "DELETE", "demo-syncer-0"), 0);
+    world_stop(&w);
+}
+
 #define INIT_FAILED(phase, restarts)                                                                                   \
     "{\"status\":{\"phase\":\"" phase                                                                                  \
     "\",\"containerStatuses\":[{\"name\":\"learner\",\"state\":{\"waiting\":{\"reason\":\"PodInitializing\"}}}],"      \
@@ -185,4 +200,5 @@ UNIT_MAIN("controller_healing", {"only edits restart syncers", test_only_edits_r
           {"syncers are sized once for the reported model", test_syncers_are_sized_once_for_the_reported_model},
           {"older jobs are not sized", test_older_jobs_are_not_sized},
           {"a syncer leaves only a node that is off", test_syncer_leaves_only_a_node_that_is_off},
+          {"a learner leaves a terminating node", test_learner_leaves_a_terminating_node},
           {"a failing init container fails the job", test_failing_init_container_fails_the_job})

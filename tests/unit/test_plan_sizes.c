@@ -148,6 +148,20 @@ static void test_a_learner_starts_small(void)
     world_release(&w);
 }
 
+static void test_a_learner_leaves_a_terminating_node_unless_it_holds_the_only_weights(void)
+{
+    struct world w;
+    begin(&w, 2, NULL);
+    learner(&w, 0)->has_notice = w.wanted.holds_learners = true;
+    learner(&w, 0)->room = 7;
+    pass(&w, 3 * SETTLE);
+    CU_ASSERT(learner(&w, 0)->incarnation == 1 && learner(&w, 0)->state == OP_RUNNING);
+    w.wanted.holds_learners = false;
+    pass(&w, 2 * S);
+    CU_ASSERT(learner(&w, 0)->incarnation == 2 && learner(&w, 0)->size == 6 && learner(&w, 1)->incarnation == 1);
+    world_release(&w);
+}
+
 static void test_a_resize_never_costs_a_place_in_kueue(void)
 {
     struct world w;
@@ -294,6 +308,8 @@ UNIT_MAIN("plan_sizes",
           {"a learner trains as long as its start took", test_a_learner_trains_as_long_as_its_start_took},
           {"learners grow one at a time", test_learners_grow_one_at_a_time},
           {"a learner starts small", test_a_learner_starts_small},
+          {"a learner leaves a terminating node, unless it holds the only weights",
+           test_a_learner_leaves_a_terminating_node_unless_it_holds_the_only_weights},
           {"a resize never costs a place in Kueue", test_a_resize_never_costs_a_place_in_kueue},
           {"a refused start is repeated at the minimum", test_a_refused_start_is_repeated_at_the_minimum},
           {"a node is found lost after the other pods failed", test_a_node_is_found_lost_after_the_other_pods_failed},

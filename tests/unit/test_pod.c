@@ -286,6 +286,21 @@ static void test_nodes(void)
     }
 }
 
+static void test_only_a_final_notice_ends_a_pod_and_only_an_earlier_one(void)
+{
+    static const char *const taints[] = {
+        "\"taints\":[{\"key\":\"aws-node-termination-handler/spot-itn\"}]",
+        "\"taints\":[{\"key\":\"aws-node-termination-handler/rebalance-recommendation\"}]"};
+    for (int i = 0; i < 4; i++) {
+        struct op_node node;
+        struct op_instance got;
+        read_node("", taints[i % 2], "True", "", &node);
+        node.notice_ns = 2;
+        op_pod_instance(&(struct op_pod){.created_ns = i < 2 ? 1 : 3}, &(struct op_pod_context){.node = &node}, &got);
+        CU_ASSERT_EQUAL(got.has_notice, i == 0);
+    }
+}
+
 static void test_changes_of_capacity(void)
 {
     struct op_node one, more, other_order, cordoned, silent;
@@ -306,4 +321,6 @@ static void test_changes_of_capacity(void)
 
 UNIT_MAIN("pod", {"ways in which a pod goes", test_pods}, {"details", test_details}, {"last words", test_last_words},
           {"foreign pods", test_foreign_pods_are_not_ours}, {"nodes", test_nodes},
-          {"changes of capacity", test_changes_of_capacity})
+          {"changes of capacity", test_changes_of_capacity},
+          {"only a final notice ends a pod, and only an earlier one",
+           test_only_a_final_notice_ends_a_pod_and_only_an_earlier_one})
