@@ -190,7 +190,7 @@ static void note_changes(struct sy_server *server, const struct sy_core_view *vi
             sy_past_event(server, "warning", "%s", view->warning);
         }
     }
-    if (server->conns->refusal_ns != past->refusal_ns) {
+    if (server->conns->refusal_ns != past->refusal_ns && server->conns->refusal[0] != 0) {
         past->refusal_ns = server->conns->refusal_ns;
         sy_past_event(server, "refused", "%s", server->conns->refusal);
     }

@@ -44,6 +44,15 @@ static void note_join(struct sy_conn *conn, const struct dl_wire_hello *hello, c
     }
 }
 
+/* A learner that was refused may come back with the job's data order. */
+static void drop_refusal(struct sy_conns *conns, const char *uid)
+{
+    size_t length = strlen(uid);
+    if (strncmp(conns->refusal, uid, length) == 0 && conns->refusal[length] == ' ') {
+        conns->refusal[0] = 0;
+    }
+}
+
 static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_hello *hello,
                     struct dl_wire_message *message)
 {
@@ -78,6 +87,7 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
     }
     sy_tape_join(conn, hello, welcome);
     note_join(conn, hello, welcome);
+    drop_refusal(server->conns, hello->uid);
     sy_past_joined(conn);
     sy_conn_send(conn, message);
 }
