@@ -17,7 +17,7 @@ import traceback
 from lib import api
 from lib.api import Failed
 from lib.settings import NODES, ROOT, tools
-from patience import Patience, stretched
+from patience import AMPLE, Patience, stretched
 
 KIND = "decoupleddilocojobs.diloco.dev"
 OPERATORS = "diloco-test-operators"  # The namespace of releases that run side by side.
@@ -26,6 +26,7 @@ IMAGE_PREFIX = os.environ.get("DILOCO_IMAGE_PREFIX", "localhost")
 IMAGE_TAG = os.environ.get("DILOCO_IMAGE_TAG", "test")
 OWN_CLUSTER = os.environ.get("DILOCO_CLUSTER_OWN") == "1"  # The nodes are ours to stop and to give capacity.
 KEEP = os.environ.get("DILOCO_CLUSTER_KEEP") == "1"  # Namespaces of failed tests stay, to look at.
+BUSY_WAIT_MAX = 900  # Seconds. The longest test takes about as long in all, at a load of 25 on two cores.
 
 
 def check(condition, text):
@@ -67,7 +68,7 @@ def wait(what, seconds, condition, every=0.5):
             value, last = None, error
         if value:
             return value
-        if patience.is_over():
+        if patience.is_over() or patience.so_far() > max(AMPLE * seconds, BUSY_WAIT_MAX):
             raise Failed(f"{what}: not within {patience.so_far()} s" + (f" ({last})" if last else ""))
         time.sleep(every)
 
@@ -381,9 +382,13 @@ def main(*scenarios):
             scenario()
             held.append(scenario.__name__)
             print(f"ok   {scenario.__name__} {time.monotonic() - started:.1f} s", flush=True)
-        except Exception:  # One failed scenario does not hide what the others would have shown.
+        except Exception as error:  # One failed scenario does not hide what the others would have shown.
             traceback.print_exc()
             failed.append(scenario.__name__)
-            print(f"FAIL {scenario.__name__} {time.monotonic() - started:.1f} s", flush=True)
+            # A summary of the run may keep only this line.
+            calls = " > ".join(f"{frame.name}:{frame.lineno}" for frame in traceback.extract_tb(error.__traceback__)
+                               if "test_" in frame.filename or "long_" in frame.filename)
+            cause = " ".join(str(error).split())[:300]
+            print(f"FAIL {scenario.__name__} {time.monotonic() - started:.1f} s, in {calls}: {cause}", flush=True)
     print(f"{len(held)} of {len(wanted)} scenarios" + (f"; failed: {', '.join(failed)}" if failed else ""))
     sys.exit(1 if failed else 0)
