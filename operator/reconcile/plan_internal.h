@@ -162,7 +162,7 @@ bool op_slot_is_shrunk(const struct op_wanted *wanted, const struct op_slot *slo
 /* plan_nodes.c */
 /* Counts crashes of learners against a node. NULL is fine. */
 void op_planner_blame_node(struct op_planner *planner, const char *node, uint32_t crashes, int64_t at_ns);
-/* Forgives nodes, withdraws learners that find no other node or whose node ends, and retries learners that were given up. */
+/* Forgives nodes, withdraws learners whose node ends or that find no other, and retries those that were given up. */
 void op_planner_heal(struct op_planner *planner);
 
 /* plan_pools.c */

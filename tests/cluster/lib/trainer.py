@@ -1,6 +1,6 @@
 """A user's image for learners: the examples of docs/examples and the package diloco from its wheel, as the Dockerfile
-of docs/pytorch-reference.md puts them together. PyTorch is too large to be copied (5.6 GB), so pods see this machine's: its
-folders are a volume."""
+of docs/pytorch-reference.md puts them together. PyTorch is too large to be copied (5.6 GB), so pods see this
+machine's: its folders are a volume."""
 import contextlib
 import json
 import os
