@@ -63,6 +63,7 @@ void sim_faults_draw(struct sim_faults *faults, struct dl_rng *rng)
     faults->merge_seconds = pow(10, sim_uniform(rng, -3, 0));
     faults->commit_seconds = pow(10, sim_uniform(rng, -3, 0.3));
     faults->full_disk_share = sometimes(rng, 0, 0.2);
+    faults->grace_seconds = sometimes(rng, 0.1, 5);
 }
 
 void sim_faults_heal(struct sim_faults *faults)

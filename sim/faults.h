@@ -20,6 +20,7 @@ struct sim_faults {
     /* Learners. */
     double kill_mean_seconds;  /* Each; a new incarnation starts later. */
     double goodbye_share;      /* Kills that give notice. */
+    double grace_seconds;      /* From such a notice to the kill; 0: it is only time for GOODBYE. */
     double restart_seconds;    /* At most. */
     double stall_mean_seconds; /* SIGSTOP of each ... */
     double stall_seconds;      /* ... for at most this. */

@@ -171,6 +171,15 @@ static void finish(struct sim_world *world, uint32_t n)
     }
 }
 
+static void leave(struct sim_world *world, uint32_t n)
+{
+    struct sim_learner *learner = &world->learners[n];
+    learner->is_leaving = true;
+    wk_link_on_poll(learner->link, world->now_ns);
+    wk_link_leave(learner->link, world->now_ns, true, "preempted");
+    (void)wk_link_flush(learner->link);
+}
+
 /* Does what the boundary asks for until the trainer may go on, has to wait, or is done. */
 static void boundary(struct sim_world *world, uint32_t n)
 {
@@ -198,7 +207,15 @@ static void boundary(struct sim_world *world, uint32_t n)
                 wake_at(world, n, DL_MAX(step.until_ns, world->now_ns + 1));
             }
             return;
-        case WK_STEP_GO: begin_step(world, n); return;
+        case WK_STEP_GO:
+            if (learner->has_notice && !learner->is_leaving) {
+                leave(world, n);
+                break;
+            }
+            if (!learner->is_leaving) {
+                begin_step(world, n);
+            }
+            return;
         case WK_STEP_DONE: finish(world, n); return;
         }
     }
@@ -277,7 +294,7 @@ void sim_learner_start(struct sim_world *world, uint32_t n)
     learner->incarnations++;
     learner->incarnation = sim_ledger_incarnation(world, learner->nonce);
     learner->alive = true;
-    learner->stepping = learner->done = false;
+    learner->stepping = learner->done = learner->has_notice = learner->is_leaving = false;
     learner->source = UINT64_MAX;
     learner->ahead_count = 0;
     memset(learner->copies, 0, sizeof learner->copies);

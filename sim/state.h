@@ -48,6 +48,7 @@ enum sim_kind {
     SIM_FAULT_STALL,   /* a: learner */
     SIM_FAULT_CRASH,   /* a: shard */
     SIM_FAULT_PAUSE,   /* a: shard */
+    SIM_GRACE_OVER,    /* a: learner. It had notice, and is killed now. */
     SIM_START_LEARNER, /* a: learner */
     SIM_START_SYNCER,  /* a: shard */
     SIM_SUPERVISE,
@@ -127,6 +128,7 @@ struct sim_learner {
     uint32_t ahead_count;
     uint64_t generation; /* Changes with every process. */
     bool alive, done;
+    bool has_notice, is_leaving; /* It is to leave after its step; it has begun to. */
     struct wk_link *link;
     uint64_t nonce;
     uint32_t incarnations, incarnation; /* Index in the ledger. */

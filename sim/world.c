@@ -164,6 +164,16 @@ void sim_world_kill(struct sim_world *world, uint32_t n, double restart_seconds)
     }
 }
 
+void sim_world_preempt(struct sim_world *world, uint32_t n, double grace_seconds, double restart_seconds)
+{
+    int64_t end_ns = world->now_ns + sim_ns(grace_seconds);
+    world->learners[n].has_notice = true;
+    sim_at(world, end_ns, SIM_GRACE_OVER, n, 0, world->learners[n].generation, NULL);
+    if (restart_seconds >= 0) {
+        sim_at(world, end_ns + 1 + sim_ns(restart_seconds), SIM_START_LEARNER, n, 0, 0, NULL);
+    }
+}
+
 void sim_world_isolate(struct sim_world *world, uint32_t n, double seconds)
 {
     struct sim_learner *learner = &world->learners[n];
@@ -216,7 +226,12 @@ static void fault_block(struct sim_world *world, const struct sim_event *event)
 static void fault_kill(struct sim_world *world, const struct sim_event *event)
 {
     world->counts.kills++;
-    sim_world_kill(world, event->a, sim_uniform(&world->rng, 0, world->faults.restart_seconds));
+    double restart_seconds = sim_uniform(&world->rng, 0, world->faults.restart_seconds);
+    if (world->faults.grace_seconds > 0 && sim_chance(world, world->faults.goodbye_share)) {
+        sim_world_preempt(world, event->a, world->faults.grace_seconds, restart_seconds);
+    } else {
+        sim_world_kill(world, event->a, restart_seconds);
+    }
 }
 
 static void fault_stall(struct sim_world *world, const struct sim_event *event)
@@ -298,6 +313,7 @@ static int64_t held_until(const struct sim_world *world, const struct sim_event 
     case SIM_FAULT_STALL:
     case SIM_FAULT_CRASH:
     case SIM_FAULT_PAUSE:
+    case SIM_GRACE_OVER:
     case SIM_START_LEARNER:
     case SIM_START_SYNCER:
     case SIM_SUPERVISE: break;
@@ -312,6 +328,7 @@ static bool is_of_the_past(const struct sim_world *world, const struct sim_event
     case SIM_LINK_PUMP:
     case SIM_LINK_SENT:
     case SIM_LINK_TICK:
+    case SIM_GRACE_OVER:
     case SIM_FAULT_KILL:
     case SIM_FAULT_STALL:
         return !world->learners[event->a].alive || world->learners[event->a].generation != event->generation;
@@ -398,6 +415,7 @@ static void dispatch(struct sim_world *world, const struct sim_event *event)
     case SIM_FAULT_STALL: fault_stall(world, event); break;
     case SIM_FAULT_CRASH: fault_crash(world, event); break;
     case SIM_FAULT_PAUSE: fault_pause(world, event); break;
+    case SIM_GRACE_OVER: sim_learner_kill(world, a); break;
     case SIM_START_LEARNER: sim_learner_start(world, a); break;
     case SIM_START_SYNCER: sim_syncer_start(world, a); break;
     case SIM_SUPERVISE: supervise(world); break;
@@ -497,6 +515,21 @@ void sim_world_learner(const struct sim_world *world, uint32_t n, struct sim_lea
             view->merged_tokens += world->incarnations[learner->incarnation].merged_tokens[p];
         }
     }
+}
+
+uint64_t sim_world_unmerged(const struct sim_world *world)
+{
+    uint64_t sum = 0;
+    for (uint32_t i = 0; i < world->incarnation_count; i++) {
+        bool is_alive = false;
+        for (uint32_t n = 0; n < world->config.spec->learners.replicas; n++) {
+            is_alive = is_alive || (world->learners[n].alive && world->learners[n].incarnation == i);
+        }
+        for (uint32_t p = 0; p < world->layout->fragment_count && !is_alive; p++) {
+            sum += world->incarnations[i].tokens - world->incarnations[i].merged_tokens[p];
+        }
+    }
+    return sum;
 }
 
 const struct sy_core *sim_world_core(const struct sim_world *world, uint32_t shard)

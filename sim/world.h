@@ -74,6 +74,8 @@ void sim_world_stop(struct sim_world *world, enum dl_stop_result result);
 /* One learner's process: stop it for a while (SIGSTOP), or kill it; `restart_seconds` < 0: it does not come back. */
 void sim_world_stall(struct sim_world *world, uint32_t learner, double seconds);
 void sim_world_kill(struct sim_world *world, uint32_t learner, double restart_seconds);
+/* SIGTERM: it finishes its step, pushes what it can and is killed after `grace_seconds`. */
+void sim_world_preempt(struct sim_world *world, uint32_t learner, double grace_seconds, double restart_seconds);
 
 /* All its connections break, and it can make none for a while. */
 void sim_world_isolate(struct sim_world *world, uint32_t learner, double seconds);
@@ -108,6 +110,8 @@ struct sim_learner_view {
     uint64_t merged_tokens; /* Merged tokens of this process, summed over the fragments. */
 };
 void sim_world_learner(const struct sim_world *world, uint32_t learner, struct sim_learner_view *view);
+/* Tokens of processes that have ended which no version holds, summed over the fragments. */
+uint64_t sim_world_unmerged(const struct sim_world *world);
 const struct sy_core *sim_world_core(const struct sim_world *world, uint32_t shard); /* NULL while it is down. */
 
 /* Sets `times[i]` to how often position i of a pass was trained on, whether or not that was merged. */

@@ -27,6 +27,7 @@ static const enum sy_cycle_state next_state[][SY_CYCLE_UPDATING + 1] = {
     [SY_CYCLE_ON_SEND_LOSSY] = {TRAINING, PULLED,   PUSHED,   TRAINING},
     [SY_CYCLE_ON_ASK] =        {TRAINING, PULLED,   PUSHED,   UPDATING},
     [SY_CYCLE_ON_ASK_FINAL] =  {TRAINING, PULLED,   PUSHED,   UPDATING},
+    [SY_CYCLE_ON_FLUSH] =      {TRAINING, PULLED,   PUSHED,   UPDATING},
     [SY_CYCLE_ON_FLOOR] =      {TRAINING, PULLED,   PUSHED,   UPDATING},
 };
 /* clang-format on */
@@ -57,13 +58,14 @@ void sy_cycle_step(struct sy_cycle *cycle, enum sy_cycle_event event, uint64_t v
         cycle->min_base = cycle->sent_version = version;
         cycle->pushed_base = cycle->pushed_base == version ? version : 0;
         cycle->is_announced = version > 0;
-        cycle->is_withdrawn = cycle->is_catching_up = cycle->has_final_pull = false;
+        cycle->is_withdrawn = cycle->is_catching_up = cycle->has_final_pull = cycle->is_flushed = false;
         break;
     case SY_CYCLE_ON_PULL: break;
     case SY_CYCLE_ON_ASK:
     case SY_CYCLE_ON_DECLINE:
     case SY_CYCLE_ON_RETURN: cycle->has_final_pull = false; break;
     case SY_CYCLE_ON_ASK_FINAL: cycle->has_final_pull = true; break;
+    case SY_CYCLE_ON_FLUSH: cycle->is_flushed = true; break;
     case SY_CYCLE_ON_FLOOR: cycle->floor = version; break;
     case SY_CYCLE_ON_PUSH:
         cycle->pushed_base = version;

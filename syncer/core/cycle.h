@@ -35,6 +35,7 @@ enum sy_cycle_event {
     SY_CYCLE_ON_SEND_LOSSY, /* The version of an update that only approximates it. */
     SY_CYCLE_ON_ASK,        /* Any pull of a round that is not the last. */
     SY_CYCLE_ON_ASK_FINAL,  /* A final pull. */
+    SY_CYCLE_ON_FLUSH,      /* The pull for the last work of a learner that leaves. */
     SY_CYCLE_ON_FLOOR,      /* The fragment's floor, after a restart or a takeover. */
 };
 
@@ -46,6 +47,7 @@ struct sy_cycle {
     bool is_announced;       /* `sent_version` is from HELLO, which also names versions that are not applied yet. */
     bool is_catching_up;     /* The next delta is due when the learner reports `sent_version`. */
     bool has_final_pull;     /* The learner knows that further steps on this fragment will not be merged. */
+    bool is_flushed;         /* The learner is leaving, and has been pulled for its last work. */
     uint64_t floor;          /* The fragment's version when this process first met the member. */
     uint64_t min_base;       /* The learner holds this version or a later one, or an update to it is due. */
     uint64_t pushed_base;    /* The base of its last push; 0 if it has discarded that version. */

@@ -39,6 +39,7 @@ void sy_exchange_assign(struct sy_exchange *exchange, uint32_t m, bool must_rese
     }
     partner->transfer_seconds = -1;
     partner->delivery = 0;
+    partner->has_predecessor = false;
 }
 
 void sy_exchange_restore(struct sy_exchange *exchange, uint32_t m)
@@ -57,6 +58,31 @@ bool sy_exchange_hello(struct sy_exchange *exchange, uint32_t local, uint32_t m,
     sy_cycle_hello(cycle, (struct sy_cycle_hello){.held = held, .current = current, .is_quantized = quantized});
     bool pushes_first = sy_rules_of(exchange, m)->keeps_work && sy_cycle_may_push(cycle) && !cycle->must_reset;
     return held != current && !pushes_first;
+}
+
+bool sy_exchange_holds_predecessor(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
+{
+    const struct sy_member *members = exchange->roster->members;
+    const struct sy_round *round = &exchange->rounds->at[local];
+    for (uint32_t k = 0; exchange->members[m].has_predecessor && k < exchange->roster->end; k++) {
+        if (!members[k].connected && members[k].learner == members[m].learner &&
+            sy_answer_waits(round, &round->answers[k])) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void sy_exchange_succeed(struct sy_exchange *exchange, uint32_t m)
+{
+    for (uint32_t k = 0; k < exchange->roster->end; k++) {
+        const struct sy_member *other = &exchange->roster->members[k];
+        if (k != m && other->role == DL_ROLE_LEARNER && other->learner == exchange->roster->members[m].learner) {
+            assert(!other->connected);
+            sy_exchange_drop(exchange, k, !other->is_leaving);
+            exchange->members[m].has_predecessor |= exchange->rounds->pushes_held[k] > 0;
+        }
+    }
 }
 
 /* A joiner that turns out to be slow starts with the versions that it has been sent. */
@@ -137,7 +163,7 @@ void sy_exchange_drop(struct sy_exchange *exchange, uint32_t m, bool received_to
             sy_answer_move(exchange->rounds, i, m, SY_ANSWER_NONE);
         } else if (sy_answer_is_arriving(answer)) {
             forget_push(exchange, i, m, DL_VERDICT_ABORTED, false);
-        } else if (received_too && (sy_answer_is_late(answer) || sy_round_is_open(round))) {
+        } else if (received_too && sy_answer_waits(round, answer)) {
             forget_push(exchange, i, m, DL_VERDICT_ABORTED, true);
         }
     }

@@ -14,6 +14,7 @@ struct sy_partner {
     uint32_t *missed;        /* By local fragment: rounds in a row that got no fresh push of it in time. */
     double transfer_seconds; /* From a push's announcement to its last byte; negative: unknown. */
     uint64_t delivery;       /* The admission in which it was promised the exact final versions. */
+    bool has_predecessor;    /* An earlier process of its learner id had left pushes when it joined. */
 };
 
 struct sy_stream { /* The deltas of one fragment that the shell keeps: those of the newest `count` versions. */
@@ -83,6 +84,11 @@ void sy_exchange_restore(struct sy_exchange *exchange, uint32_t m);
 bool sy_exchange_hello(struct sy_exchange *exchange, uint32_t local, uint32_t m, bool quantized);
 /* Drops what a lost connection still owed, and with `received_too` also its complete pushes. */
 void sy_exchange_drop(struct sy_exchange *exchange, uint32_t m, bool received_too);
+/* The member is a new process. Drops the pushes of earlier ones with its learner id, except those of a flush. */
+void sy_exchange_succeed(struct sy_exchange *exchange, uint32_t m);
+/* Whether an earlier process with the member's learner id has left a push that is not merged yet. A merge takes one
+ * push per id, so the member skips that round. */
+bool sy_exchange_holds_predecessor(const struct sy_exchange *exchange, uint32_t local, uint32_t m);
 void sy_exchange_replan(struct sy_exchange *exchange); /* Call when the links have new plans. */
 
 /* --- pushes --- */

@@ -11,9 +11,11 @@
 /* --- leaving --- */
 
 /* A complete push stays in its round. A superseded incarnation's pushes give way to those of its successor, because a
- * merge takes one push per learner id. */
+ * merge takes one push per learner id. A learner that has announced its end never returns, even if its time ran out
+ * before GOODBYE. */
 static void leave(struct sy_core *core, uint32_t m, enum sy_leave why)
 {
+    why = core->roster.members[m].is_leaving ? SY_LEAVE_PREEMPTED : why;
     sy_roster_leave(&core->roster, m, why);
     if (core->roster.members[m].role == DL_ROLE_LEARNER) {
         sy_links_invalidate(&core->links);
@@ -83,13 +85,7 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
         return;
     }
     sy_claims_join(&core->claims, m);
-    for (uint32_t k = 0; k < core->roster.end; k++) { /* Predecessors must not meet it in one merge. */
-        const struct sy_member *other = &core->roster.members[k];
-        if (k != m && other->role == DL_ROLE_LEARNER && other->learner == place->learner) {
-            assert(!other->connected);
-            sy_exchange_drop(&core->exchange, k, true);
-        }
-    }
+    sy_exchange_succeed(&core->exchange, m);
 }
 
 static void admit_learner(struct sy_core *core, uint32_t m, const struct dl_wire_hello *hello)
@@ -270,6 +266,9 @@ void sy_core_on_meta(struct sy_core *core, int64_t now_ns, uint32_t m, const str
         sy_reports_time_use(&core->reports, m, meta);
         sy_reports_progress(&core->reports, m, 0, meta->tokens);
         (void)sy_claims_count_tokens(&core->claims, m, meta->tokens);
+        if (meta->is_leaving == 1) {
+            sy_roster_set_leaving(&core->roster, m);
+        }
         sy_pulls_ask(core, m);
     }
     sy_settle(core);

@@ -46,7 +46,11 @@ void sy_round_ask(struct sy_core *core, uint32_t local, uint32_t m)
 {
     struct sy_round *round = &core->rounds.at[local];
     bool is_seed = round->state == SY_ROUND_SEEDING;
-    struct sy_limits limits = sy_pulls_limits(core, m);
+    bool is_open = is_seed || sy_round_is_open(round), is_final = is_open && round->final;
+    if (sy_exchange_holds_predecessor(&core->exchange, local, m)) {
+        return;
+    }
+    struct sy_limits limits = is_open ? sy_pulls_limits(core, m) : SY_NO_LIMITS;
     limits = is_seed ? SY_NO_LIMITS : limits;
     struct sy_queued pull = {
         .type = SY_ACT_PULL,
@@ -54,8 +58,8 @@ void sy_round_ask(struct sy_core *core, uint32_t local, uint32_t m)
         .fragment = sy_fragment_index(&core->shard, local),
         .round = round->number,
         .version = core->shard.fragments[local].version,
-        .flags = (uint8_t)((is_seed ? DL_PULL_SEED : 0) | (round->warmup ? DL_PULL_WARMUP : 0) |
-                           (round->final ? DL_PULL_FINAL : 0)),
+        .flags = (uint8_t)((is_seed ? DL_PULL_SEED : 0) | (is_open && round->warmup ? DL_PULL_WARMUP : 0) |
+                           (is_final ? DL_PULL_FINAL : 0)),
         .pull_within_steps = limits.pull_within_steps,
         .update_within_steps = limits.update_within_steps,
         .wait_ms = limits.wait_ms,
@@ -64,10 +68,10 @@ void sy_round_ask(struct sy_core *core, uint32_t local, uint32_t m)
         sy_rules_of(&core->exchange, m)->pull(&core->exchange, local, &pull);
         pull.flags |= !core->shard.finishing && sy_core_orthogonalizes(core, m) ? DL_PULL_ORTHOGONAL : 0;
     }
-    if (!sy_answer_has_push(&round->answers[m])) {
+    if (is_open && !sy_answer_has_push(&round->answers[m])) {
         sy_answer_move(&core->rounds, local, m, SY_ANSWER_ASKED);
     }
-    sy_cycle_step(sy_cycle_of(&core->exchange, local, m), round->final ? SY_CYCLE_ON_ASK_FINAL : SY_CYCLE_ON_ASK, 0);
+    sy_cycle_step(sy_cycle_of(&core->exchange, local, m), is_final ? SY_CYCLE_ON_ASK_FINAL : SY_CYCLE_ON_ASK, 0);
     round->asked++;
     sy_queue_add(&core->queue, &pull);
 }

@@ -82,6 +82,9 @@ static enum dl_verdict judge(const struct sy_core *core, uint32_t local, uint32_
                     : push->round < round->number || !(sy_round_is_open(round) || seeding)) {
         return DL_VERDICT_LATE;
     }
+    if (sy_exchange_holds_predecessor(&core->exchange, local, m)) {
+        return DL_VERDICT_LATE;
+    }
     if (push->bytes != expected_bytes || push->facts.steps > push->facts.step ||
         (!seeding && !has_possible_counts(core, m, &push->facts))) {
         return DL_VERDICT_MALFORMED;

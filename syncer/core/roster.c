@@ -44,6 +44,7 @@ void sy_roster_connect(struct sy_roster *roster, uint32_t m, const struct dl_wir
     struct sy_member *member = &roster->members[m];
     bool is_learner = member->role == DL_ROLE_LEARNER;
     member->connected = true;
+    member->is_leaving = false;
     member->admission = roster->next_admission++;
     member->incarnation = hello->incarnation;
     member->features = hello->features & DL_FEATURES;
@@ -84,6 +85,12 @@ void sy_roster_heard(struct sy_roster *roster, uint32_t m)
 void sy_roster_set_trained(struct sy_roster *roster, uint32_t m, bool trained)
 {
     roster->members[m].trained = trained;
+}
+
+void sy_roster_set_leaving(struct sy_roster *roster, uint32_t m)
+{
+    struct sy_member *member = &roster->members[m];
+    member->is_leaving = sy_is_adaptive(member) && (member->features & DL_FEATURE_FLUSH) != 0;
 }
 
 void sy_roster_set_remote(struct sy_roster *roster, uint32_t learner, bool is_remote)

@@ -13,7 +13,8 @@
 
 struct sy_member {
     bool used, connected;
-    bool trained; /* It holds a version of every fragment. */
+    bool trained;    /* It holds a version of every fragment. */
+    bool is_leaving; /* It has announced its end, and pushes its last work or has done so (flush.h). */
     enum dl_role role;
     uint32_t learner;
     uint32_t features; /* DL_FEATURE_* in use on its connection. */
@@ -82,6 +83,7 @@ void sy_roster_disconnect(struct sy_roster *roster, uint32_t m); /* The same pro
 void sy_roster_leave(struct sy_roster *roster, uint32_t m, enum sy_leave why);
 void sy_roster_heard(struct sy_roster *roster, uint32_t m);
 void sy_roster_set_trained(struct sy_roster *roster, uint32_t m, bool trained);
+void sy_roster_set_leaving(struct sy_roster *roster, uint32_t m); /* Ignored without the features for a flush. */
 void sy_roster_set_remote(struct sy_roster *roster, uint32_t learner, bool is_remote);
 void sy_roster_want(struct sy_roster *roster, uint32_t learners);
 /* Remote learners that train count as wanted ones. Returns whether that has changed the quorum. */

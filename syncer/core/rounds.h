@@ -113,6 +113,12 @@ static inline bool sy_answer_has_push(const struct sy_answer *answer)
     return answer->state == SY_ANSWER_ANNOUNCED || answer->state == SY_ANSWER_RECEIVED || sy_answer_is_late(answer);
 }
 
+/* Whether the push is complete, and no merge has taken it yet. */
+static inline bool sy_answer_waits(const struct sy_round *round, const struct sy_answer *answer)
+{
+    return answer->state == SY_ANSWER_LATE_RECEIVED || (answer->state == SY_ANSWER_RECEIVED && sy_round_is_open(round));
+}
+
 /* Begins the next round in state PULLING or SEEDING. */
 struct sy_round *sy_round_begin(struct sy_rounds *rounds, uint32_t local, enum sy_round_state state);
 void sy_round_move(struct sy_round *round, enum sy_round_state to);

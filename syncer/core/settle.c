@@ -4,6 +4,7 @@
 #include "common/mem.h"
 #include "syncer/core/closing.h"
 #include "syncer/core/finish.h"
+#include "syncer/core/flush.h"
 #include "syncer/core/pulls.h"
 #include "syncer/core/seed.h"
 
@@ -49,6 +50,7 @@ void sy_settle(struct sy_core *core)
         sy_stall_run(&core->stall);
         sy_seed_run(core);
         sy_pulls_tune(core);
+        sy_flush_run(core);
         sy_rounds_check(core);
         if (shard->finishing) {
             sy_finish_run(core);

@@ -70,13 +70,25 @@ void sy_work_merged(struct sy_work *work, uint32_t local, const struct sy_partic
     member->fragments[local].last_merged = who->facts.tokens;
 }
 
+static uint64_t tokens_left_behind(const struct sy_work *work, uint32_t m)
+{
+    const struct sy_rounds *rounds = work->exchange->rounds;
+    uint64_t sum = 0;
+    for (uint32_t i = 0; i < work->shard->fragment_count && rounds->pushes_held[m] > 0; i++) {
+        sum += sy_answer_has_push(&rounds->at[i].answers[m]) ? rounds->at[i].answers[m].push.facts.tokens : 0;
+    }
+    return sum;
+}
+
 /* Tokens that a later round may still merge, summed over the fragments. While merging has stopped, none is in sight. */
 static uint64_t pending_tokens(const struct sy_work *work, uint32_t m)
 {
     const struct sy_roster *roster = work->claims->roster;
-    if (work->shard->phase == SY_ENDED || work->stall->is_reported ||
-        !(roster->members[m].connected || sy_roster_may_return(roster, m))) {
+    if (work->shard->phase == SY_ENDED || work->stall->is_reported) {
         return 0;
+    }
+    if (!roster->members[m].connected && !sy_roster_may_return(roster, m)) {
+        return tokens_left_behind(work, m);
     }
     uint64_t sum = 0;
     for (uint32_t i = 0; i < work->shard->fragment_count; i++) {

@@ -325,8 +325,6 @@ def test_faulty_run_replays_to_the_bit(build):
         print(f"{faults.kills} kills, {faults.joins} joins, {faults.cuts} cuts, {faults.restarts} restarts: {result}")
         check(result["replayMismatches"] == 0, f"differs: {result}")
         check(result["replayedRounds"] == made and made >= 500, f"{result['replayedRounds']} of {made} rounds replayed")
-        uncounted = rows(e, "select count(*) from entries where kind = 'uncounted'")[0][0]
-        print(f"{faults.leaves} leaves, {uncounted} of them pushed once more")
         check(result["processes"] >= 3 + 3 + 4, f"only {result['processes']} processes were executed again")
         quarter = rows(e, "select max(round) from commits")[0][0] // 4
         until = replay(e, "--until", str(quarter), "--threads", "1")

@@ -68,7 +68,7 @@ ORDER = {
         "cycle", "exchange", "updates", "stream", "peers",
         "claims", "stall", "work", "passes", "leases", "losses", "batches",
         "pace", "warmup", "grace", "cut", "ballot",
-        "state", "admission", "momentum", "judge", "pulls", "closing", "seed", "finish", "settle",
+        "state", "admission", "momentum", "judge", "pulls", "closing", "flush", "seed", "finish", "settle",
         "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life", "coverage", "audit",
     ],
     "syncer/server": [

@@ -679,8 +679,9 @@ int diloco_is_ending(struct diloco *d)
 
 /* --- leaving ----------------------------------------------------------------------------------------------------- */
 
-/* True when GOODBYE is out on every connection. Lock held. */
-static bool wait_for_goodbye(struct diloco *d, int64_t until_ns)
+/* True when GOODBYE is out on every connection. After a flush, socket buffers may still hold pushes, and only a syncer's
+ * close shows that it has them. Lock held. */
+static bool wait_for_goodbye(struct diloco *d, int64_t until_ns, bool has_flushed)
 {
     struct wk_hub *hub = &d->hub;
     while (!wk_link_has_left(hub->link) || hub->unsent > 0) {
@@ -689,7 +690,7 @@ static bool wait_for_goodbye(struct diloco *d, int64_t until_ns)
         }
         wait_until(hub, until_ns);
     }
-    int64_t closed_by_ns = DL_MIN(until_ns, dl_now_ns() + AFTER_GOODBYE_NS);
+    int64_t closed_by_ns = has_flushed ? until_ns : DL_MIN(until_ns, dl_now_ns() + AFTER_GOODBYE_NS);
     for (;;) {
         struct wk_link_view view;
         wk_link_view(hub->link, &view);
@@ -709,11 +710,13 @@ int diloco_leave(struct diloco *d, int preempted, double timeout_seconds, const 
     pthread_mutex_lock(&d->hub.lock);
     int code = DILOCO_CONTINUE;
     struct dl_err err;
+    bool flushes = false;
     if (d->phase == WK_PHASE_JOINED) {
         /* What a pull has asked for goes first, as of now; whether or not that works, the goodbye is said. */
         bool done = false;
         wk_link_on_poll(d->hub.link, dl_now_ns());
         wk_link_leave(d->hub.link, dl_now_ns(), preempted != 0, why == NULL ? "" : why);
+        flushes = preempted != 0 && wk_link_flush(d->hub.link);
         enum dl_rc rc = boundary(d, until_ns, &done, &err);
         if (rc != DL_OK && rc != DL_ETIMEOUT) {
             code = fail(d, &err, error);
@@ -721,7 +724,7 @@ int diloco_leave(struct diloco *d, int preempted, double timeout_seconds, const 
     } else {
         wk_link_leave(d->hub.link, dl_now_ns(), preempted != 0, why == NULL ? "" : why);
     }
-    if (!wait_for_goodbye(d, until_ns) && code == DILOCO_CONTINUE) {
+    if (!wait_for_goodbye(d, until_ns, flushes) && code == DILOCO_CONTINUE) {
         code = wk_set_error(error, DILOCO_ETIMEOUT, "leave job %s: not everything was sent within %g s", d->job,
                             timeout_seconds);
     }

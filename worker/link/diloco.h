@@ -11,7 +11,7 @@
  *     }
  *     diloco_close(d);
  *
- * The caller's tensors are read and written only inside diloco_join and diloco_step, by the calling thread. The network
+ * The caller's tensors are read and written only inside diloco_join, _step and _leave, by the calling thread. The network
  * runs in a thread of the library's own; a step never blocks on a socket. Without a connection a learner trains on and
  * the library keeps reconnecting, for as long as it takes.
  *
@@ -350,6 +350,10 @@ struct diloco_state_stream {
     int (*finish)(void *context);
     /* Copies the ranges from their `bytes` into the state. Called inside diloco_join. */
     int (*write)(void *context, const struct diloco_state_range *ranges, uint32_t count);
+    /* The first so many parts soon recover from a fresh start, as AdamW's moments do. A joiner leaves all of them
+     * untouched if they would hold it up for more than three of the peer's steps, unless DILOCO_WAIT_FOR_STATE is 1.
+     * It still takes the other parts, of which there must be one, and info.recovered_from names the peer. */
+    uint64_t expendable_parts;
 };
 
 /* Optional, between the last diloco_register_state and diloco_join. `stream` and its groups are copied. */
@@ -446,7 +450,9 @@ DILOCO_API int diloco_pause(struct diloco *d, double seconds, struct diloco_erro
  * Optional; from any thread. Returns 0. */
 DILOCO_API int diloco_waits_for_device(struct diloco *d, int waits);
 
-/* A notice of preemption came: says goodbye within `timeout_seconds`, sending what a pull asked for first. Optional. */
+/* Leaves the job within `timeout_seconds`. Call it after a diloco_step. With `preempted`, every fragment's unmerged
+ * work is pushed first, which reads and writes the tensors as diloco_step does. Otherwise, in the basic exchange and
+ * with an older syncer, only what a pull has asked for is sent. DILOCO_ETIMEOUT: some of it was not. Optional. */
 DILOCO_API int diloco_leave(struct diloco *d, int preempted, double timeout_seconds, const char *why,
                             struct diloco_error *error);
 

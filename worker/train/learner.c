@@ -22,7 +22,7 @@
 #define REFUSED_MAX 16
 #define REFUSED_MOST 4096
 #define LOG_EVERY_NS (5 * DL_NS_PER_SECOND)
-/* Share of the grace period that the goodbye may take; the rest is for what comes after it. */
+/* Share of the remaining grace period that the last pushes may take; the rest is for what comes after it. */
 #define LEAVE_SHARE 0.8
 
 struct progress { /* Since the last line of the log. */
@@ -213,15 +213,11 @@ static void count(struct learner *l, const struct wk_trainer_step *step)
     }
 }
 
-/* `has_stepped`: the parameters hold a step that nobody was told of. */
-static enum dl_exit leave(struct learner *l, bool has_stepped)
+static enum dl_exit leave(struct learner *l)
 {
     struct diloco_error error;
     dl_info("asked to leave step=%" PRIu64, l->info.step);
-    if (has_stepped) {
-        note(l, "uncounted", 1, 0, 0, NULL); /* What is pushed now holds it. */
-    }
-    if (diloco_leave(l->session.diloco, 1, l->session.args->grace_seconds * LEAVE_SHARE, "signal", &error) < 0) {
+    if (diloco_leave(l->session.diloco, 1, wk_stop_seconds_left() * LEAVE_SHARE, "signal", &error) < 0) {
         dl_warn("goodbye incomplete: %s", error.text);
     }
     return DL_EXIT_OK;
@@ -256,8 +252,9 @@ static enum dl_exit train(struct learner *l)
         if (rc < 0) {
             return give_up("training", &err);
         }
-        if (wk_stop_wait_until(start_ns + step_ns)) {
-            return leave(l, rc == DL_OK);
+        bool must_leave = wk_stop_wait_until(start_ns + step_ns);
+        if (must_leave && rc != DL_OK) {
+            return leave(l); /* The step was given up before it changed the parameters. */
         }
         struct diloco_error error;
         float loss = rc == DL_OK ? (float)step.loss : NAN; /* A step that was given up has none. */
@@ -267,6 +264,9 @@ static enum dl_exit train(struct learner *l)
         }
         count(l, &step);
         log_progress(l, &step);
+        if (must_leave) {
+            return leave(l);
+        }
         if (l->info.refused >= l->refused_max) {
             dl_warn("beginning anew with the ensemble's parameters: the last %u pushes were refused step=%" PRIu64
                     " rate=%.3g loss=%.4f",

@@ -19,6 +19,7 @@ static struct {
     atomic_bool asked, at_once;
     int wake_fd; /* Readable once asked; never read. */
     int64_t grace_ns;
+    _Atomic int64_t asked_ns;
     sigset_t signals;
     pthread_t thread;
 } stop = {.wake_fd = -1};
@@ -29,6 +30,7 @@ static void *watch(void *context)
     int number;
     while (sigwait(&stop.signals, &number) != 0) {
     }
+    atomic_store(&stop.asked_ns, dl_now_ns());
     atomic_store(&stop.asked, true);
     if (atomic_load(&stop.at_once)) {
         dl_info("leaving signal=%d", number);
@@ -76,6 +78,11 @@ enum dl_rc wk_stop_init(double grace_seconds, struct dl_err *err)
 bool wk_stop_asked(void)
 {
     return atomic_load(&stop.asked);
+}
+
+double wk_stop_seconds_left(void)
+{
+    return (double)(atomic_load(&stop.asked_ns) + stop.grace_ns - dl_now_ns()) / (double)DL_NS_PER_SECOND;
 }
 
 bool wk_stop_at_once(bool on)

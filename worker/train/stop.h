@@ -13,6 +13,7 @@
 DL_MUST_CHECK enum dl_rc wk_stop_init(double grace_seconds, struct dl_err *err);
 
 bool wk_stop_asked(void);
+double wk_stop_seconds_left(void); /* After a notice: what remains of the grace period. */
 
 /* While nothing would be lost, a notice ends the process at once: for calls that cannot be cut short. True: the notice
  * had come already. */

@@ -175,7 +175,7 @@ static void on_update(struct wk_link *link, uint32_t shard, const struct dl_wire
 static void on_pull(struct wk_link *link, uint32_t shard, const struct dl_wire_pull *pull)
 {
     struct wk_fragment *fragment = own_fragment(link, shard, pull->fragment);
-    if (fragment == NULL || link->leaving || link->role != DL_ROLE_LEARNER) {
+    if (fragment == NULL || (link->leaving && !wk_flush_is_on(link, shard)) || link->role != DL_ROLE_LEARNER) {
         return;
     }
     wk_tape_acked(link, &link->conns[shard], pull->tape_acked);
@@ -246,7 +246,8 @@ static void on_result(struct wk_link *link, uint32_t shard, const struct dl_wire
         return;
     }
     uint64_t count = link->verdicts[result->verdict];
-    bool ordinary = result->verdict == DL_VERDICT_LATE || result->verdict == DL_VERDICT_NOTHING;
+    bool ordinary = result->verdict == DL_VERDICT_LATE || result->verdict == DL_VERDICT_NOTHING ||
+                    (result->verdict == DL_VERDICT_BELOW_QUORUM && link->flushes);
     wk_note(link, !ordinary && is_round_number(count) ? 2 : 0,
             "push not merged round=%llu fragment=%u reason=%s so_far=%llu", (unsigned long long)result->round,
             result->fragment, dl_verdict_name((enum dl_verdict)result->verdict), (unsigned long long)count);

@@ -61,6 +61,7 @@ static void make_meta(struct wk_link *link, uint32_t shard)
     meta->waited_ns = link->waited_ns;
     meta->waited_pull_ns = link->waited_pull_ns;
     meta->awaits_pull = wk_stands_for_pull(link) ? 1 : 0;
+    meta->is_leaving = wk_flush_is_on(link, shard) ? 1 : 0;
     wk_lease_report(link, shard, meta);
     meta->fragment_count = 0;
     WK_FOR_SHARD(link, shard, p)
@@ -203,7 +204,8 @@ static bool has_pushes(const struct wk_link *link, uint32_t shard)
 
 static bool send_goodbye(struct wk_link *link, struct wk_conn *conn, uint32_t shard)
 {
-    if (!link->leaving || conn->goodbye_sent || has_pushes(link, shard)) {
+    if (!link->leaving || conn->goodbye_sent || has_pushes(link, shard) || wk_flush_is_pending(link, shard) ||
+        (link->flushes && conn->meta_due)) {
         return false;
     }
     conn->goodbye_sent = true;

@@ -102,13 +102,14 @@ struct wk_fragment {
     uint64_t pushed_base;
     uint32_t steps;
     uint64_t tokens;
-    bool adopted;   /* An update was applied. */
-    bool seeded;    /* None was; but there is a base copy, made of this learner's own values. */
-    bool rebases;   /* The update that is being applied keeps what was trained since the snapshot. */
-    bool keeps;     /* As in struct wk_step, for the update that is being applied. */
-    bool quantized; /* The base copy only approximates `version`. */
-    bool reported;  /* A META on this connection has carried `version`. */
-    bool is_final;  /* The last round has pulled it: further steps would not be merged. */
+    bool adopted;    /* An update was applied. */
+    bool seeded;     /* None was; but there is a base copy, made of this learner's own values. */
+    bool rebases;    /* The update that is being applied keeps what was trained since the snapshot. */
+    bool keeps;      /* As in struct wk_step, for the update that is being applied. */
+    bool quantized;  /* The base copy only approximates `version`. */
+    bool reported;   /* A META on this connection has carried `version`. */
+    bool is_final;   /* The last round has pulled it: further steps would not be merged. */
+    bool is_flushed; /* A snapshot was taken after the learner began to leave. */
     struct wk_slot slots[WK_SLOTS];
     bool is_deferred; /* The slot that is APPLYING stays so over boundaries, until the trainer is given `deferred`. */
     struct wk_step deferred;
@@ -284,6 +285,7 @@ struct wk_link {
     uint64_t evaluations_made;
 
     bool leaving, preempted;
+    bool flushes; /* It pushes all unmerged work before GOODBYE. */
     char leave_text[DL_WIRE_TEXT_MAX];
     struct wk_outcome outcome;
 
@@ -348,6 +350,11 @@ void wk_adaptive_describe(const struct wk_fragment *fragment, const struct dl_wi
                           char text[DL_TAPE_TEXT_MAX]);
 /* Whether the last rounds have begun and need no further step from this learner. */
 bool wk_adaptive_is_finished(const struct wk_link *link);
+/* flush.c */
+bool wk_flush_is_on(const struct wk_link *link, uint32_t shard);      /* The shard's pulls are still answered. */
+bool wk_flush_is_pending(const struct wk_link *link, uint32_t shard); /* GOODBYE has to wait. */
+/* The pull to answer first. In a flush that is the fragment with the most steps, in case time runs out. */
+uint32_t wk_flush_first(const struct wk_link *link);
 /* failover.c */
 /* Returns false, and closes the connection, if the syncer that sent this WELCOME has been replaced. */
 bool wk_failover_admits(struct wk_link *link, uint32_t shard, const struct dl_wire_welcome *welcome);

@@ -104,6 +104,7 @@ static void begin_snapshot(struct wk_link *link, uint32_t p, uint64_t round, boo
     bool adaptive = !missed && (fragment->pull.flags & DL_PULL_ADAPTIVE) != 0;
     enum dl_codec codec = adaptive ? (enum dl_codec)fragment->pull.codec : link->compression;
     fragment->pulled = false;
+    fragment->is_flushed = link->leaving;
     fragment->push = (struct wk_push){
         .state = WK_PUSH_SNAPSHOT,
         .missed = missed,
@@ -336,7 +337,9 @@ static bool answer_pull(struct wk_link *link, uint32_t p, struct wk_step *step)
 
 static bool next_snapshot(struct wk_link *link, struct wk_step *step)
 {
-    for (uint32_t p = 0; p < wk_fragment_count(link); p++) {
+    uint32_t count = wk_fragment_count(link), first = wk_flush_first(link);
+    for (uint32_t i = 0; i < count; i++) {
+        uint32_t p = (first + i) % count;
         if (link->fragments[p].pulled && answer_pull(link, p, step)) {
             return true;
         }
@@ -427,6 +430,7 @@ void wk_link_on_snapshot(struct wk_link *link, uint32_t p)
 
 void wk_link_on_failed(struct wk_link *link)
 {
+    link->flushes = false;
     for (uint32_t p = 0; p < wk_fragment_count(link); p++) {
         struct wk_push *push = &link->fragments[p].push;
         if (push->state == WK_PUSH_SNAPSHOT || push->state == WK_PUSH_COPYING) {
@@ -486,7 +490,10 @@ static bool must_wait(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
 {
     *until_ns = -1;
     if (link->leaving) {
-        return false;
+        for (uint32_t i = 0; i < link->shards; i++) {
+            *until_ns = wk_flush_is_pending(link, i) ? INT64_MAX : *until_ns;
+        }
+        return *until_ns >= 0;
     }
     for (uint32_t i = 0; i < link->shards; i++) {
         struct wk_conn *conn = &link->conns[i];

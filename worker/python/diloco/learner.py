@@ -59,8 +59,8 @@ class Learner(BaseLearner, Member):
                 optimizer.step()
                 learner.step(tokens=batch.numel(), loss=loss)
 
-    Without DILOCO_JOB in the environment it does nothing, and `step` always says to go on. After a SIGTERM, `step` says
-    goodbye to the job and ends the loop, so that there is time for what comes behind it. When the job refuses what this
+    Without DILOCO_JOB in the environment it does nothing, and `step` always says to go on. After a SIGTERM, `step` pushes
+    its last work and ends the loop, so that there is time for what comes behind it. When the job refuses what this
     learner has trained again and again, as after a NaN, `step` raises an Error, so that it is started anew.
 
     Give it the model as it is trained: wrapped, resized, unfrozen, and with a checkpoint loaded if there is one. Random
@@ -109,7 +109,7 @@ class Learner(BaseLearner, Member):
         self._progress = Progress(self.info.tokens_all)
         if self.in_job and self.ended is None:
             self._exchange.is_training = True
-            self._notice = Notice()
+            self._notice = Notice(has_peers=self.ranks.size > 1)
             self._state.adapter.begin(self._family, [(entry.in_model, entry.tensor) for entry in self._exchange.tensors
                                                      if not entry.is_buffer and not entry.is_absent])
             known = {id(entry.in_model) for entry in self._exchange.tensors}
@@ -189,6 +189,7 @@ class Learner(BaseLearner, Member):
                     self._exchange.holdings.warn_of_diverging_copies()
             number = self._loss_of_all_ranks(loss)
             tokens = self._data.tokens_of_all_ranks(int(tokens))
+            self._notice.step(self.ranks)
             self._state.stepped(tokens, self.info)
             if (unknown := self._state.adapter.unknown()) and not self._has_masters:
                 self._copies.add(unknown)

@@ -14,7 +14,6 @@ from .audit import Audit
 from .member import BaseMember
 from .progress import Progress
 
-GOODBYE_SECONDS = 5.0  # What the job has asked for is sent first. Clusters give 30 seconds or more.
 # So many refused pushes in a row, and a learner is beyond help: where its parameters are not finite, and where they
 # are. After a resume, some are refused until the optimiser has found its pace again.
 REFUSED_MAX, REFUSED_MOST = 16, 512
@@ -102,9 +101,9 @@ class BaseLearner(BaseMember):
         if used > 0:
             self._link.call("trained", used)
         result = self._link.call("step", tokens, loss, self.info)
-        if result == library.CONTINUE and self._notice.came:
+        if result == library.CONTINUE and (self._notice.is_heeded if self.ranks.size > 1 else self._notice.came):
             with contextlib.suppress(library.Error):  # Then not all could be sent in time.
-                self._link.call("leave", 1, GOODBYE_SECONDS, b"terminated")
+                self._link.call("leave", 1, self._notice.flush_seconds, b"terminated")
             self._link.call("step", 0, math.nan, self.info)  # Says that this learner has left.
             result = library.LEFT
         return result

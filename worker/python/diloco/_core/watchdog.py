@@ -15,7 +15,7 @@ POLL_SECONDS, POLLS = 1.0, 10
 _probe: set[bool] = set()
 
 
-def _main_thread_has_run() -> bool:
+def main_thread_has_run() -> bool:
     """Return whether the main thread has run bytecode since the last call that returned True."""
     if _probe:
         return False
@@ -52,7 +52,7 @@ class Watchdog:
     def _watch(self, is_device_busy: Callable[[], bool]) -> None:
         stuck_polls = 0
         while not self._closed.wait(POLL_SECONDS):
-            stuck_polls = 0 if _main_thread_has_run() else stuck_polls + 1
+            stuck_polls = 0 if main_thread_has_run() else stuck_polls + 1
             waits = stuck_polls >= POLLS and is_device_busy()
             with self._lock:
                 if not self._closed.is_set():
