@@ -22,8 +22,10 @@
 #define DL_ENV_SERVE_ADDRESS "DILOCO_SERVE_ADDRESS" /* What joiners are told instead. */
 #define DL_ENV_THREADS "DILOCO_THREADS"             /* Compute threads that are this learner's share of the machine. */
 #define DL_ENV_STEP_SECONDS "DILOCO_STEP_SECONDS"   /* Paces the built-in trainer; only users set it. */
-#define DL_ENV_RUN "DILOCO_RUN"                     /* On one machine: the run's folder. */
-#define DL_ENV_LIBRARY "DILOCO_LIBRARY"             /* On one machine: libdiloco.so of the same build. */
+#define DL_ENV_GRACE_SECONDS "DILOCO_GRACE_SECONDS" /* From SIGTERM until the process is killed. */
+#define DL_ENV_WAIT_FOR_STATE "DILOCO_WAIT_FOR_STATE" /* 1: a joiner takes all optimizer state; only users set it. */
+#define DL_ENV_RUN "DILOCO_RUN"                       /* On one machine: the run's folder. */
+#define DL_ENV_LIBRARY "DILOCO_LIBRARY"               /* On one machine: libdiloco.so of the same build. */
 /* At a remote site: the file in which libdiloco leaves the job's result (operator/reconcile/guest.h). */
 #define DL_ENV_RESULT_FILE "DILOCO_RESULT_FILE"
 

@@ -121,6 +121,7 @@ def train(width, pause):
 
 def join(width):
     """Takes the donor's state and leaves. Tensors of one shape share their memory, so that the machine holds both."""
+    os.environ["DILOCO_WAIT_FOR_STATE"] = "1"
     model, zeros = transformer(width), functools.cache(lambda _key, shape: torch.zeros(shape))
     model.load_state_dict({name: zeros("", own.shape) for name, own in model.state_dict().items()}, assign=True)
     optimizer = torch.optim.AdamW(model.parameters())

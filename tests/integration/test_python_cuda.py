@@ -211,6 +211,7 @@ def train_without_waits(place):
 
 def test_an_ordinary_step_waits_for_none_of_its_kernels(build):
     def joiner():
+        os.environ["DILOCO_WAIT_FOR_STATE"] = "1"
         model = normalized()
         optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.5)
         with diloco.Learner(model, optimizer=optimizer, scaler=torch.amp.GradScaler()) as own:

@@ -132,6 +132,34 @@ static void expect(uint32_t count, enum rig_fault fault, const struct rig_peer *
     rig_peer_release(&donors[1]);
 }
 
+/* Returns how many bytes of a part are the donor's. */
+static uint64_t bytes_taken(uint32_t part)
+{
+    uint64_t count = 0;
+    for (uint64_t i = 0; i < rig_state_bytes(part); i++) {
+        count += joiner.model.states[part][i] == donors[0].model.states[part][i];
+    }
+    return count;
+}
+
+static void test_expendable_parts_are_skipped_if_they_take_long(void)
+{
+    for (uint32_t is_long = 0; is_long < 2; is_long++) {
+        start(true, true);
+        streams[2].expendable_parts = RIG_STATES - 1;
+        streams[0].window_bytes = streams[2].window_bytes = is_long ? LIMIT : 4 * LIMIT;
+        uint64_t before = bytes_taken(0);
+        rig_join(&joiner, both, (const char *const[]){donors[0].address}, 1);
+        rig_run(&joiner, both, 1, boundaries);
+        CU_ASSERT(joiner.reported && joiner.sent == RIG_FRAGMENTS && (reads == 1) == is_long);
+        CU_ASSERT_EQUAL(bytes_taken(0), is_long ? before : rig_state_bytes(0));
+        CU_ASSERT_EQUAL(bytes_taken(RIG_STATES - 1), rig_state_bytes(RIG_STATES - 1));
+        rig_joiner_release(&joiner);
+        rig_peer_release(&donors[0]);
+        rig_peer_release(&donors[1]);
+    }
+}
+
 static void test_a_broken_window_is_read_again(void)
 {
     start(true, true);
@@ -191,6 +219,7 @@ static void test_a_ticket_opens_windows_for_a_limited_time(void)
 
 UNIT_MAIN("peer_windows", {"windows cover the state once", test_windows_cover_the_state_once},
           {"the limit follows state and memory", test_the_limit_follows_state_and_memory},
+          {"expendable parts are skipped if they take long", test_expendable_parts_are_skipped_if_they_take_long},
           {"a broken window is read again", test_a_broken_window_is_read_again},
           {"a bad donor leaves nothing behind", test_a_bad_donor_leaves_nothing_behind},
           {"a peer that does not stream uses a snapshot", test_a_peer_that_does_not_stream_uses_a_snapshot},

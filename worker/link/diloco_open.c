@@ -399,10 +399,13 @@ int diloco_stream_state(struct diloco *d, const struct diloco_state_stream *stre
     if (d == NULL || stream == NULL || d->phase != WK_PHASE_OPEN || d->net != NULL) {
         return wk_set_error(error, DILOCO_EINVAL, "stream state: handle and stream are needed, before diloco_join");
     }
-    if (!take_struct(stream, stream->struct_size, sizeof taken, &taken, sizeof taken)) {
+    if (!take_struct(stream, stream->struct_size, offsetof(struct diloco_state_stream, expendable_parts), &taken,
+                     sizeof taken)) {
         return wk_set_error(error, DILOCO_EINVAL,
                             "stream state: struct_size is %u, which is not sizeof(struct diloco_state_stream)",
                             stream->struct_size);
     }
+    const char *waits = getenv(DL_ENV_WAIT_FOR_STATE);
+    taken.expendable_parts = waits != NULL && strcmp(waits, "1") == 0 ? 0 : taken.expendable_parts;
     return wk_recovery_stream(&d->recovery, &taken, &err) == DL_OK ? DILOCO_CONTINUE : wk_from_err(error, &err);
 }

@@ -312,6 +312,10 @@ static void take_manifest(struct wk_fetch *fetch)
         begin_fragments(fetch);
     } else if (fetch->manifest.window_limit > 0) {
         wk_fetch_windows_begin(fetch);
+        if (fetch->skipped > 0) {
+            say(fetch, 1, "not waiting for the optimizer state of learner %u, which starts fresh", fetch->peer.learner);
+            tell_offers(fetch); /* The link is free for the weights. */
+        }
     }
 }
 
@@ -387,7 +391,7 @@ static uint8_t *place_state(void *context, uint64_t offset, uint64_t *room)
         *room = fetch->manifest.tape_bytes - into;
         return fetch->tape == NULL ? NULL : fetch->tape + into;
     }
-    fetch->touched = true;
+    fetch->touched = fetch->has_snapshot = true;
     *room = fetch->states[part].bytes - into;
     uint8_t *data = data_of(fetch, part);
     return data == NULL ? NULL : data + into;

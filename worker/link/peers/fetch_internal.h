@@ -42,6 +42,8 @@ struct wk_fetch {
 
     const struct diloco_state_stream *stream; /* NULL: the trainer does not stream its state. */
     struct wk_window window;
+    uint32_t skipped;                     /* So many first parts are left as they are. */
+    bool has_snapshot;                    /* Some of a snapshot was written, so that nothing may be skipped any more. */
     int64_t window_due_ns, stream_due_ns; /* By when the window must begin to arrive, and the last one. */
 
     struct wk_memory state;   /* One part of the state, for a trainer that copies it by itself. */

@@ -7,9 +7,30 @@
 #include "common/os/machine.h"
 #include "worker/link/peers/fetch_internal.h"
 
+#define EXPENDABLE_WINDOWS_MAX 3 /* Each window takes one of the peer's steps. */
+
 static uint64_t limit_for(const struct wk_fetch *fetch, uint64_t room)
 {
     return wk_window_limit(fetch->stream, fetch->states, fetch->manifest.state_count, room);
+}
+
+/* Any window can be requested, so this works with older peers too. */
+static void skip_expendable_parts(struct wk_fetch *fetch)
+{
+    uint32_t count = fetch->manifest.state_count, first = (uint32_t)fetch->stream->expendable_parts;
+    bool skips = !fetch->has_snapshot && first < count &&
+                 wk_window_of_part(fetch->states, count, limit_for(fetch, UINT64_MAX), first) > EXPENDABLE_WINDOWS_MAX;
+    fetch->skipped = skips ? first : 0;
+    if (!skips) {
+        return;
+    }
+    uint64_t bytes = 0;
+    for (uint32_t i = first; i < count; i++) {
+        bytes += fetch->states[i].bytes;
+    }
+    /* The first window may begin with skipped parts. A smaller one holds fewer of them. */
+    fetch->window.limit = DL_MIN(fetch->window.limit, DL_MAX(bytes, limit_for(fetch, 0)));
+    fetch->window.index = wk_window_of_part(fetch->states, count, fetch->window.limit, first);
 }
 
 void wk_fetch_windows_begin(struct wk_fetch *fetch)
@@ -17,6 +38,7 @@ void wk_fetch_windows_begin(struct wk_fetch *fetch)
     wk_window_release(&fetch->window);
     uint64_t offered = DL_MAX(fetch->manifest.window_limit, limit_for(fetch, 0));
     fetch->window.limit = DL_MIN(offered, limit_for(fetch, dl_machine_memory()));
+    skip_expendable_parts(fetch);
     fetch->stream_due_ns = dl_now_ns() + WK_HTTP_STREAM_SECONDS * DL_NS_PER_SECOND;
     fetch->stage = STAGE_WINDOWS;
 }
@@ -46,7 +68,7 @@ static enum dl_rc request(struct wk_fetch *fetch, struct dl_err *err)
         rc = wk_get_begin(&fetch->get, fetch->peer.serve, path, 0, 0, fetch->progress_ns, place, progress, fetch, err);
     }
     /* Before the first window nothing is lost by turning to another peer. */
-    int64_t wait_ns = fetch->window.index == 0 ? DL_MIN(fetch->patience_ns, WK_WINDOW_WAIT_NS) : WK_WINDOW_WAIT_NS;
+    int64_t wait_ns = fetch->done == 0 ? DL_MIN(fetch->patience_ns, WK_WINDOW_WAIT_NS) : WK_WINDOW_WAIT_NS;
     fetch->window_due_ns = DL_MIN(dl_now_ns() + wait_ns, fetch->stream_due_ns);
     fetch->asked = rc == DL_OK;
     return rc;
@@ -77,7 +99,12 @@ enum dl_rc wk_fetch_windows_turn(struct wk_fetch *fetch, struct dl_err *err)
     fetch->asked = false;
     fetch->spent = 0;
     fetch->touched = true;
-    if (fetch->stream->write(fetch->stream->context, window->ranges, window->range_count) != 0) {
+    uint32_t first = 0;
+    while (first < window->range_count && window->ranges[first].state < fetch->skipped) {
+        first++;
+    }
+    if (first < window->range_count &&
+        fetch->stream->write(fetch->stream->context, window->ranges + first, window->range_count - first) != 0) {
         return dl_err_set(err, DL_EIO, "this trainer failed to write window %" PRIu64, window->index);
     }
     fetch->done += window->size;

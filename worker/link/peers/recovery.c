@@ -93,6 +93,10 @@ enum dl_rc wk_recovery_stream(struct wk_recovery *recovery, const struct diloco_
         return dl_err_set(err, DL_EINVAL,
                           "stream state: read, write and groups are needed, after diloco_register_state");
     }
+    if (stream->expendable_parts >= recovery->state_count) {
+        return dl_err_set(err, DL_EINVAL, "stream state: expendable_parts must be below the %u registered parts",
+                          recovery->state_count);
+    }
     for (uint32_t i = 0; i < recovery->state_count; i++) {
         recovery->states[i].group = stream->groups[i];
     }

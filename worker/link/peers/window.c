@@ -63,6 +63,16 @@ static struct span span_at(const struct wk_state *states, uint32_t count, uint32
     return span;
 }
 
+uint64_t wk_window_of_part(const struct wk_state *states, uint32_t count, uint64_t limit, uint32_t part)
+{
+    uint64_t index = 0;
+    for (struct span span = span_at(states, count, 0, limit); span.end <= part && span.end < count;
+         span = span_at(states, count, span.end, limit)) {
+        index += span.windows;
+    }
+    return index;
+}
+
 static void list_ranges(struct wk_window *window, const struct wk_state *states, struct span span, uint64_t share)
 {
     window->range_count = 0;

@@ -38,6 +38,8 @@ uint64_t wk_window_limit(const struct diloco_state_stream *stream, const struct 
  * DL_ENOTFOUND: there are fewer windows. DL_ENOMEM. */
 DL_MUST_CHECK enum dl_rc wk_window_plan(struct wk_window *window, const struct wk_state *states, uint32_t count,
                                         struct dl_err *err);
+/* The number of the first window that holds some of `part` or of a later one. */
+uint64_t wk_window_of_part(const struct wk_state *states, uint32_t count, uint64_t limit, uint32_t part);
 void wk_window_release(struct wk_window *window);
 
 /* Writes the header, once the ranges are filled. */

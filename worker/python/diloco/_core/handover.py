@@ -42,11 +42,12 @@ class Handover(abc.ABC):
         parts: The name and the bytes of each tensor.
         groups: For each of those and for the last part, its number in struct diloco_state_stream.
         objects: How many further objects keep their state in the last part.
+        expendable: How many first parts a joiner goes without if they are large, as in struct diloco_state_stream.
     """
 
     exchange: Any  # Its `obey` does the leader's orders on other ranks, and its `finish` completes a read.
 
-    def __init__(self, parts: list[tuple[str, int]], groups: list[int], objects: int = 0) -> None:
+    def __init__(self, parts: list[tuple[str, int]], groups: list[int], objects: int = 0, expendable: int = 0) -> None:
         self.steps, self.registry, self._groups = 0, Registry(), groups
         self.parts = list(zip(_part_names([name for name, _ in parts]), (size for _, size in parts)))
         self.parts.append(("optional/rest", REST_BYTES * (1 + objects) + REST_BYTES_PER_TENSOR * len(parts)))
@@ -54,12 +55,13 @@ class Handover(abc.ABC):
         self._rest: dict[str, Any] = {}  # What has arrived.
         self._is_touched = self._has_tensors = self._has_stepped = self._is_closed = False
         self._is_trusted = self._is_under_way = False
+        self._expendable, self._has_skipped = expendable, expendable > 0  # Until some of them arrive.
         self._failure: BaseException | None = None
         self._files: StateFiles | None = None
 
     def begin(self, collected: bytes, info: Info) -> None:
         """Continue from what the leader has collected."""
-        self._rest, self._has_tensors, self._is_touched, self._is_trusted = json.loads(collected)
+        self._rest, self._has_tensors, self._is_touched, self._is_trusted, self._has_skipped = json.loads(collected)
         self._is_under_way = info.tokens_all > UNDER_WAY * info.token_budget > 0
 
     def stepped(self, tokens: int, info: Info) -> None:
@@ -88,6 +90,7 @@ class Handover(abc.ABC):
             link.call("register_state", name.encode(), None, size)
         self._stream = library.StateStream(  # libdiloco borrows the functions.
             struct_size=ctypes.sizeof(library.StateStream), window_bytes=WINDOW_BYTES,
+            expendable_parts=self._expendable,
             groups=(library.U32 * len(self._groups))(*self._groups),
             read=library.StateCopy(lambda _, ranges, count: self._guard(self._copy, READ, ranges[:count])),
             finish=library.StateFinish(lambda _: self._guard(self.exchange.finish)),
@@ -127,6 +130,7 @@ class Handover(abc.ABC):
             self._copy_rest(kind, rest.bytes, rest.size)
         if ranges:
             self._is_touched |= kind == WRITE
+            self._has_skipped &= kind != WRITE or ranges[0].state >= self._expendable
             self._copy_tensors(kind, ranges)
 
     def _copy_rest(self, kind: int, address: int, size: int) -> None:
@@ -164,7 +168,7 @@ class Handover(abc.ABC):
                         "learners stop, set DILOCO_STATE_DIR to a folder on a persistent volume")
         if not is_trusted:  # An untrusted peer must not choose this learner's rate.
             self._rest = {"optimizers": self._rest.get("optimizers", [])}
-        return json.dumps([self._rest, has_tensors, self._is_touched, is_trusted]).encode()
+        return json.dumps([self._rest, has_tensors, self._is_touched, is_trusted, has_tensors and self._has_skipped]).encode()
 
     def save(self, info: Info) -> None:
         """Save everything, because training ends."""

@@ -114,7 +114,7 @@ class StateStream(ctypes.Structure):
     """struct diloco_state_stream"""
     _fields_ = [("struct_size", ctypes.c_uint32), ("reserved", ctypes.c_uint32), ("context", ctypes.c_void_p),
                 ("groups", ctypes.POINTER(ctypes.c_uint32)), ("window_bytes", ctypes.c_uint64), ("read", StateCopy),
-                ("finish", StateFinish), ("write", StateCopy)]
+                ("finish", StateFinish), ("write", StateCopy), ("expendable_parts", ctypes.c_uint64)]
 
 
 class Range(ctypes.Structure):

@@ -111,6 +111,7 @@ class _Trainer:
         # With these settings, both moments of a constant gradient are exact after 25 steps.
         self._optimizer = torch.optim.AdamW(self._weights, lr=STEP, betas=(0.5, 0.5), weight_decay=0)
         self._load = _Load(device)
+        os.environ["DILOCO_WAIT_FOR_STATE"] = "1"
         self.learner: Any = Learner(self._model, optimizer=self._optimizer)
 
     def _shard(self) -> None:

@@ -28,6 +28,8 @@ from .schedule import Schedule
 from .state_exchange import StateExchange
 
 STRAY_CHECKS = (2, 16, 128)  # Steps. An average may be updated rarely.
+# Their state is moving averages of gradients, which a joiner soon has by itself.
+FORGETFUL = {getattr(torch.optim, name, None) for name in ("Adam", "AdamW", "Muon", "RMSprop", "SGD")}
 
 
 def _find_scalers() -> list[Any]:
@@ -75,7 +77,8 @@ class TrainingState(Handover):
         numbers = {entry.name: i for i, entry in enumerate(tensors)}
         groups = [*(numbers[entry.parameter] for entry in moments),
                   *range(len(tensors), len(tensors) + len(others) + 1)]
-        super().__init__([(entry.name, 4 * math.prod(entry.shape)) for entry in shared], groups, len(declared))
+        super().__init__([(entry.name, 4 * math.prod(entry.shape)) for entry in shared], groups, len(declared),
+                         len(moments) if all(type(state.optimizer) in FORGETFUL for state in self._optimizers) else 0)
         self._has_file = bool(self._optimizers or shared)
         self._is_resized = False
         self._late: LatePosition | None = None
@@ -143,8 +146,8 @@ class TrainingState(Handover):
         if self._ranks.is_leader:
             log.info("state that survives a restart: %s", ", ".join(["the step count", *self.registry.names]))
         for state in self._optimizers:
-            if not has_tensors:
-                state.reset(is_damaged=is_touched)
+            if not has_tensors or self._has_skipped:
+                state.reset(is_damaged=is_touched and not has_tensors)
             elif self._ranks.any(any(entry.local.isnan().any() for entry in state.tensors)):
                 log.warning("the state of %s contains NaN and starts fresh", type(state.optimizer).__name__)
                 state.reset(is_damaged=True)
@@ -153,7 +156,7 @@ class TrainingState(Handover):
 
     def _restore_optimizers(self, captured: Any) -> bool:
         for state, own in zip(self._optimizers if self._has_tensors else (), captured or ()):
-            state.restore(own, with_settings=self._is_trusted)
+            state.restore({**own, "scalars": []} if self._has_skipped else own, with_settings=self._is_trusted)
         return self._has_tensors
 
     def _restore_schedule(self, captured: Any) -> bool:
@@ -189,8 +192,8 @@ class TrainingState(Handover):
 
     def has_received(self, tensor: torch.Tensor) -> bool:
         """Return whether `begin` has filled this part of an optimizer's tensor from a peer or a file."""
-        return self._has_tensors and any(entry.local.data_ptr() == tensor.data_ptr() for state in self._optimizers
-                                         for entry in state.tensors)
+        return self._has_tensors and not self._has_skipped and any(
+            entry.local.data_ptr() == tensor.data_ptr() for state in self._optimizers for entry in state.tensors)
 
     def warn_of_omissions(self) -> None:
         """Call after some steps: optimizers may create state late, or keep it in attributes."""
