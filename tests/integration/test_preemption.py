@@ -31,11 +31,13 @@ def test_no_step_is_lost_with_notice(build):
         preempt(e, 1)
         start(1)  # It joins while the pushes of its predecessor wait for their rounds.
         preempt(e, 0, 1)
-        steps = sum(int(part.split()[0]) for n in (0, 1) for part in e.log(f"learner-{n}").split("asked to leave step=")[1:])
+        steps = sum(int(part.split()[0]) for n in (0, 1)
+                    for part in e.log(f"learner-{n}").split("asked to leave step=")[1:])
         for shard in (0, 1):
-            e.wait(lambda shard=shard: e.status(shard)["tokensMerged"] == steps * STEP_TOKENS, 60, f"all {steps} steps merged")
+            e.wait(lambda shard=shard: e.status(shard)["tokensMerged"] == steps * STEP_TOKENS, 60,
+                   f"all {steps} steps merged")
             merged = rows(e, "select sum(tokens) from participants", shard)[0][0]
-            check(merged == steps * STEP_TOKENS * FRAGMENTS // 2, f"shard {shard} has merged {merged} tokens of {steps} steps")
+            check(merged == steps * STEP_TOKENS * FRAGMENTS // 2, f"shard {shard}: {merged} tokens of {steps} steps")
         data = e.wait(lambda: (now := e.status()["data"])["leased"] == 0 and now, 60, "the return of the leases")
         unleased = rows(e, "select count(*) from entries where kind = 'data' and a = 0")[0][0]
         check(unleased or data["counted"] == 4 * steps, f"{steps} steps of 4 sequences, but {data}")

@@ -40,11 +40,12 @@ def count_steps():
 
 
 def test_the_last_steps_reach_the_successor(build):
-    exact = {"compression": "none", "broadcastCompression": "none", "outerOptimizer": {"type": "sgd", "learningRate": 1}}
+    exact = {"compression": "none", "broadcastCompression": "none",
+             "outerOptimizer": {"type": "sgd", "learningRate": 1}}
     with Job(build, learners=1, **SLOW, **exact) as job:
         for life, ranks in enumerate((1, 2, 1)):
             first, steps = job.train(count_steps, f"life{life}", ranks)
-            check(steps == 7 and all(abs(value - 7 * life) < 1e-3 for value in first), f"life {life}: {first}, {steps} steps")
+            check(steps == 7 and all(abs(value - 7 * life) < 1e-3 for value in first), f"{life}: {first}, {steps}")
             job.until(lambda life=life: job.status()["tokensMerged"] == job.status()["tokens"] > 7 * life, "the merges")
 
 

@@ -679,8 +679,8 @@ int diloco_is_ending(struct diloco *d)
 
 /* --- leaving ----------------------------------------------------------------------------------------------------- */
 
-/* True when GOODBYE is out on every connection. After a flush, socket buffers may still hold pushes, and only a syncer's
- * close shows that it has them. Lock held. */
+/* True when GOODBYE is out on every connection. After a flush, socket buffers may still hold pushes, and only a
+ * syncer's close shows that it has them. Lock held. */
 static bool wait_for_goodbye(struct diloco *d, int64_t until_ns, bool has_flushed)
 {
     struct wk_hub *hub = &d->hub;

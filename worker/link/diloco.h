@@ -11,7 +11,7 @@
  *     }
  *     diloco_close(d);
  *
- * The caller's tensors are read and written only inside diloco_join, _step and _leave, by the calling thread. The network
+ * The caller's tensors are read and written only inside diloco_join, _step and _leave, by the caller. The network
  * runs in a thread of the library's own; a step never blocks on a socket. Without a connection a learner trains on and
  * the library keeps reconnecting, for as long as it takes.
  *

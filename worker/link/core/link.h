@@ -216,8 +216,8 @@ bool wk_link_is_joined(const struct wk_link *link);
 void wk_link_report(struct wk_link *link, double loss, uint32_t sequences, uint64_t parameter_hash);
 /* Says GOODBYE on every connection once its pushes are out, and connects no more. */
 void wk_link_leave(struct wk_link *link, int64_t now_ns, bool preempted, const char *text);
-/* After wk_link_leave, at a boundary: pushes all unmerged work before GOODBYE. Until then wk_link_next_step waits without
- * a limit, so the caller sets one. False: no connected syncer supports that. */
+/* After wk_link_leave, at a boundary: pushes all unmerged work before GOODBYE. Until then wk_link_next_step waits
+ * without a limit, so the caller sets one. False: no connected syncer supports that. */
 bool wk_link_flush(struct wk_link *link);
 /* Nothing more to send for wk_link_leave. */
 bool wk_link_has_left(const struct wk_link *link);

@@ -59,8 +59,8 @@ class Learner(BaseLearner, Member):
                 optimizer.step()
                 learner.step(tokens=batch.numel(), loss=loss)
 
-    Without DILOCO_JOB in the environment it does nothing, and `step` always says to go on. After a SIGTERM, `step` pushes
-    its last work and ends the loop, so that there is time for what comes behind it. When the job refuses what this
+    Without DILOCO_JOB in the environment it does nothing, and `step` always says to go on. After a SIGTERM, `step`
+    pushes all work and ends the loop, so that there is time for what comes behind it. When the job refuses what this
     learner has trained again and again, as after a NaN, `step` raises an Error, so that it is started anew.
 
     Give it the model as it is trained: wrapped, resized, unfrozen, and with a checkpoint loaded if there is one. Random

@@ -168,7 +168,8 @@ class Handover(abc.ABC):
                         "learners stop, set DILOCO_STATE_DIR to a folder on a persistent volume")
         if not is_trusted:  # An untrusted peer must not choose this learner's rate.
             self._rest = {"optimizers": self._rest.get("optimizers", [])}
-        return json.dumps([self._rest, has_tensors, self._is_touched, is_trusted, has_tensors and self._has_skipped]).encode()
+        has_skipped = has_tensors and self._has_skipped
+        return json.dumps([self._rest, has_tensors, self._is_touched, is_trusted, has_skipped]).encode()
 
     def save(self, info: Info) -> None:
         """Save everything, because training ends."""
