@@ -24,7 +24,8 @@ from ensemble import TEXT, Ensemble, manifest
 from stored_run import call
 
 # Callers pass the sizes of these, except for a task, which the library allocates and passes one at a time.
-GROWING_STRUCTS = ("diloco_options", "diloco_info", "diloco_memory", "diloco_shards", "diloco_task")
+GROWING_STRUCTS = ("diloco_options", "diloco_info", "diloco_memory", "diloco_shards", "diloco_state_stream",
+                   "diloco_task")
 PAGES = ("/", "/healthz", "/readyz", "/status", "/metrics", "/checkpoints", "/history", "/history-recent", "/runs")
 ACTIONS = ("/scale?learners=2", "/checkpoint?name=kept", "/unpin?id=9.9", "/ban?learner=7")
 ENDINGS = ("/stop", "/finish", "/drain")
