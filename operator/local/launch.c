@@ -135,7 +135,9 @@ static void describe_job(const struct op_supervisor *s, const struct op_child *c
     snprintf(token, sizeof token, "tokens/%s", child->name);
     set_file(environment, DL_ENV_TOKEN_FILE, s, token);
     op_environment_set(environment, DL_ENV_UID, "%s", child->uid);
-    op_environment_set(environment, DL_ENV_INCARNATION, "%llu", (unsigned long long)generation_of(s, child));
+    /* A child's own token orders its starts. A site's learners share one token, so there the variable has to. */
+    uint64_t start = s->options->join != NULL ? generation_of(s, child) : child->incarnation;
+    op_environment_set(environment, DL_ENV_INCARNATION, "%llu", (unsigned long long)start);
     if (child->kind == OP_LEARNER) {
         const struct dl_pool_spec *pool = &s->spec->learners.pools[child->pool];
         op_environment_set(environment, DL_ENV_LEARNER, "%u", child->id);
