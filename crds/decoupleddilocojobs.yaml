@@ -422,7 +422,7 @@ spec:
                         maximum: 65536
                         default: 64
                       leaseSequences:
-                        description: "Sequences leased to a learner at a time. A larger lease lets it train longer without the syncer; 0: enough for 128 steps."
+                        description: "The most sequences leased to a learner at a time. A larger lease lets it train longer without the syncer; 0: enough for 128 steps. Leases shrink toward the end of the last passes over the data."
                         type: integer
                         format: int64
                         minimum: 0

@@ -140,8 +140,8 @@ const struct dl_field dl_spec_fields[] = {
     U32("training.data.validationSequences", training.data.validation_sequences, "64", 1, 65536, 0,
         "Sequences per evaluation."),
     U32("training.data.leaseSequences", training.data.lease_sequences, "0", 0, 1 << 30, 0,
-        "Sequences leased to a learner at a time. A larger lease lets it train longer without the syncer; 0: enough "
-        "for 128 steps."),
+        "The most sequences leased to a learner at a time. A larger lease lets it train longer without the syncer; 0: "
+        "enough for 128 steps. Leases shrink toward the end of the last passes over the data."),
 
     ENUM("training.innerOptimizer.type", training.inner.type, inners, "adamw", FROZEN | DL_FIELD_ADDED,
          "muon: Muon for the hidden matrices and AdamW for the rest, with the same learning rate and weight decay."),

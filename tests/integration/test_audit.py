@@ -7,7 +7,8 @@ import subprocess
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
-from lib.ensemble import TEXT, check, main, manifest, stretched
+from lib.ensemble import TEXT, Ensemble, check, main, manifest, stretched
+from lib.ledger import check_balance
 from test_run import ENDLESS, PACED, STOPPED, Run, wait
 
 
@@ -38,5 +39,37 @@ def test_audit_outlives_syncers(build):
         check(re.search(r"^audit: .* items, .*; 3 restarts$", resumed.stdout, re.M), resumed.stdout + resumed.stderr)
 
 
+def test_unequal_built_in_learners_complete_a_pass(build):
+    items, learners = 600, 3
+    job = manifest(TEXT, training={"tokenBudget": items * 32, "data": {"validationPaths": ["held-out.txt"]}},
+                   learners={"replicas": learners}, sync={"timeoutSeconds": 60})
+    with Ensemble(build, job) as e:
+        text = (e.folder / TEXT).read_bytes()
+        (e.folder / TEXT).write_bytes(text[:items * 33])
+        (e.folder / "held-out.txt").write_bytes(text[-1000:])
+        e.start_syncers()
+        for number in range(learners):
+            e.start_learner(number, extra=["--step-seconds", 0.03 * (1 + 2 * number)])
+        e.wait_exit("syncer-0", 120)
+        audit = json.loads((e.folder / "state-0" / "status.json").read_text())["audit"]
+        check(audit["items"] == items and "none missed" in audit["summary"] and 1 <= audit["passes"] < 1.1, audit)
+        check_balance(e)
+        replayed = subprocess.run([e.bin / "diloco", "replay", e.folder / "state-0"], capture_output=True, text=True,
+                                  timeout=stretched(120), check=False)
+        check("the same to the bit" in replayed.stdout, replayed.stdout + replayed.stderr)
+
+
+def test_the_incarnation_is_the_start_count(build):
+    script = 'echo "$DILOCO_INCARNATION" >> starts; exec "$@" --job "$DILOCO_JOB_FILE"'
+    worker = pathlib.Path(build).resolve() / "bin" / "diloco-worker"
+    job = manifest(TEXT, learners={"replicas": 1}, **ENDLESS)
+    with Run(build, job, ["--", "sh", "-c", script, "sh", str(worker), "learn", "--step-seconds", "0.05"]) as run:
+        run.training(1)
+        run.ask("kill", "run", "learner", "0")
+        wait(lambda: (run.folder / "starts").read_text().split() == ["1", "2"], 30, "the second start")
+        wait(lambda: "; 1 restart" in run.ask("status", "run"), 30, "its join")
+
+
 if __name__ == "__main__":
-    main([test_audit_outlives_syncers])
+    main([test_audit_outlives_syncers, test_unequal_built_in_learners_complete_a_pass,
+          test_the_incarnation_is_the_start_count])

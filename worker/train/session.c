@@ -17,6 +17,8 @@
 #include "worker/train/trainer.h"
 
 #define OVER_INTERVAL_NS (100 * DL_NS_PER_MS) /* Asking takes the lock that the network thread needs. */
+#define LEASE_STEPS 128                       /* The syncer's default. */
+#define PACED_PASSES_MAX 16                   /* After more passes, one visit more or less to an item is no loss. */
 
 enum dl_rc wk_session_load(struct wk_session *session, const struct wk_args *args, struct dl_err *err)
 {
@@ -58,6 +60,21 @@ static int register_state(struct diloco *diloco, struct wk_trainer *trainer, str
         code = diloco_register_state(diloco, state.name, state.data, state.bytes, error);
     }
     return code;
+}
+
+/* Has the job complete its last pass over the data, if it may reach the end of one. Other jobs keep long leases
+ * throughout, with which their learners outlast an outage of the syncer. */
+static int pace_data(struct wk_session *session, const struct wk_dataset *dataset, struct diloco_error *error)
+{
+    const struct dl_training_spec *training = &session->spec->training;
+    struct wk_dataset_view view;
+    wk_dataset_view(dataset, &view);
+    double pass = (double)view.training_sequences, paid = (double)training->token_budget / view.sequence_length;
+    double lease =
+        training->data.lease_sequences > 0 ? training->data.lease_sequences : LEASE_STEPS * training->batch_sequences;
+    double held = 1.5 * lease * session->spec->learners.replicas; /* The next lease is requested at half of one. */
+    bool is_needed = paid > 0 && paid + held >= pass && paid <= PACED_PASSES_MAX * pass;
+    return is_needed ? diloco_pace_data(session->diloco, view.training_sequences, error) : DILOCO_CONTINUE;
 }
 
 /* The ensemble has no parameters yet, and begins with this learner's. */
@@ -109,6 +126,7 @@ int wk_session_join(struct wk_session *session, enum diloco_role role, struct wk
     }
     if (code == DILOCO_CONTINUE && role == DILOCO_LEARNER) {
         code = diloco_lease_data(session->diloco, session->spec->training.batch_sequences, error);
+        code = code == DILOCO_CONTINUE ? pace_data(session, dataset, error) : code;
     }
     if (code == DILOCO_CONTINUE) {
         code = register_state(session->diloco, source, error);
