@@ -87,6 +87,7 @@ static void on_rate(struct sy_audit *audit, const struct sy_audit_job *job, stru
     own->rate = rate;
     own->rate_tokens = DL_MAX(job->tokens, UINT64_C(1));
     own->is_paced = strcmp(entry->text, "paced") == 0;
+    own->is_adrift = strcmp(entry->text, "adrift") == 0;
     bool is_first = audit->peak_rate == 0;
     audit->peak_rate = fmax(audit->peak_rate, peak);
     audit->middle_rate = is_first || job->tokens <= job->token_budget / 2 ? rate : audit->middle_rate;
@@ -157,12 +158,14 @@ static void judge_data(const struct sy_audit_job *job, struct dl_audit *out)
     if (job->has_succeeded && (double)coverage->never_trained > NEVER_TRAINED_MAX * (double)coverage->items) {
         WARN(out, DL_AUDIT_DATA,
              "up to %" PRIu64 " of %" PRIu64 " items were never trained on, while %" PRIu64 " came from later passes: "
-             "lower training.data.leaseSequences, or raise training.tokenBudget",
-             coverage->never_trained, coverage->items, coverage->repeated);
+             "%s, or raise training.tokenBudget",
+             coverage->never_trained, coverage->items, coverage->repeated,
+             job->is_stream ? "use smaller shards" : "lower training.data.leaseSequences");
     }
 }
 
-/* A constant rate is fine, and so is one that has levelled off. One that is still moving was cut short. */
+/* A constant rate is fine, and so is one that has levelled off. One that is still moving was cut short. Before
+ * the end, only a learner can tell, by the length of its scheduler. */
 static void judge_rate(const struct sy_audit *audit, const struct sy_audit_job *job, struct dl_audit *out)
 {
     const struct sy_audit_learner *last = fastest(audit, job);
@@ -178,6 +181,11 @@ static void judge_rate(const struct sy_audit *audit, const struct sy_audit_job *
              "the learning rate ended at %.0f %% of its peak and was still falling, so its schedule may be longer than "
              "the job: loop over learner.epochs(n), or compute the rate from learner.progress",
              100 * out->final_rate);
+    } else if (last->is_adrift) {
+        WARN(out, DL_AUDIT_RATE,
+             "the learning rate schedule of learner %u will not end with the budget: loop over learner.epochs(n), or "
+             "compute the rate from learner.progress",
+             last->id);
     }
 }
 
@@ -199,13 +207,13 @@ static void judge_zero_rate(const struct sy_audit *audit, struct dl_audit *out)
     }
 }
 
-static void summarize(struct dl_audit *out)
+static void summarize(const struct sy_audit_job *job, struct dl_audit *out)
 {
     const struct dl_coverage *coverage = &out->coverage;
     char data[144] = "coverage not checked", rate[64] = "rate not reported";
     if (coverage->items > 0) {
-        int length =
-            snprintf(data, sizeof data, "%.2f passes over %" PRIu64 " items, ", coverage->passes, coverage->items);
+        int length = snprintf(data, sizeof data, "%.2f passes over %s%" PRIu64 " items, ", coverage->passes,
+                              job->is_stream ? "up to " : "", coverage->items);
         size_t used = (size_t)DL_MIN(length, (int)sizeof data - 1);
         if (coverage->missed == 0) {
             snprintf(data + used, sizeof data - used, "none missed");
@@ -245,7 +253,7 @@ void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job
              "folder",
              audit->first_writer, audit->second_writer, audit->shared_name);
     }
-    summarize(out);
+    summarize(job, out);
 }
 
 /* --- saving ------------------------------------------------------------------------------------------------------- */
@@ -275,7 +283,8 @@ static const struct dl_record_field learner_record = DL_TABLE(
     DL_VALUE("zeroSteps", zero_steps),
     DL_VALUE("rate", rate),
     DL_VALUE("rateTokens", rate_tokens),
-    DL_VALUE("paced", is_paced));
+    DL_VALUE("paced", is_paced),
+    DL_VALUE("adrift", is_adrift));
 #undef DL_RECORD
 /* clang-format on */
 

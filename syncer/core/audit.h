@@ -25,6 +25,7 @@ struct sy_audit_learner {
     double rate;
     uint64_t rate_tokens; /* The job's tokens when `rate` was reported. */
     bool is_paced;        /* Its schedule is known to follow the job. */
+    bool is_adrift;       /* Its schedule is known not to. */
 };
 
 struct sy_audit_file {
@@ -49,6 +50,7 @@ struct sy_audit {
 struct sy_audit_job {
     uint64_t tokens, token_budget; /* Budget 0: none. */
     bool has_succeeded;
+    bool is_stream; /* Its items are estimated from blocks. */
 };
 
 void sy_audit_on_join(struct sy_audit *audit, uint32_t learner, uint64_t nonce);

@@ -87,7 +87,8 @@ static struct sy_audit_job job_of(const struct sy_server *server, const struct s
 {
     return (struct sy_audit_job){.tokens = view->tokens,
                                  .token_budget = server->spec->training.token_budget,
-                                 .has_succeeded = view->phase == SY_ENDED && view->stop_result == DL_STOP_SUCCEEDED};
+                                 .has_succeeded = view->phase == SY_ENDED && view->stop_result == DL_STOP_SUCCEEDED,
+                                 .is_stream = sy_coverage_block(sy_core_data_identity(server->core)) > 0};
 }
 
 void sy_auditor_take(struct sy_conn *conn, const struct dl_tape_entry *entry)
@@ -109,9 +110,7 @@ void sy_auditor_status(const struct sy_server *server, const struct sy_core_view
         return;
     }
     const struct sy_audit *audit = &server->audit->audit;
-    const char *identity = sy_core_data_identity(server->core);
-    uint64_t items = sy_coverage_items(identity);
-    const struct dl_coverage coverage = sy_core_coverage(server->core, items > 0 ? items : audit->items);
+    const struct dl_coverage coverage = sy_core_coverage(server->core, audit->items);
     const struct sy_audit_job job = job_of(server, view);
     sy_audit_judge(audit, &job, &coverage, out);
 }

@@ -11,6 +11,11 @@ import time
 from lib.ensemble import check, main
 from lib.torch_jobs import Job, diloco, torch
 
+# isort: split
+from safetensors.torch import save_file
+
+from diloco._model import pretrained
+
 STEPS, BATCH, ITEMS = 240, 4, 64
 
 
@@ -54,13 +59,14 @@ def test_faults_are_warned_of(build):
             os.makedirs("out", exist_ok=True)
             os.symlink("out", folder)
         torch.save(model.state_dict(), f"{folder}/last.pt")
+        save_file(model.state_dict(), f"{folder}/last.safetensors")
 
     audit = audit_of(build, functools.partial(learn, rate_at, save, average=True), joins_at=0.05)
     warnings = audit["warnings"]
     check(0.45 < audit["finalRate"] < 0.6 and "of its peak" in warnings["rate"], audit)
     check(0.08 * STEPS < audit["zeroRateSteps"] < 0.25 * STEPS and "rate of zero" in warnings["zeroRate"], audit)
     check("learner 1" in warnings["state"] and "a copy of the weights" in warnings["state"], audit)
-    check(audit["sharedFiles"] == 1 and "out/last.pt" in warnings["files"], audit)
+    check(audit["sharedFiles"] == 2 and "out/last.pt" in warnings["files"], audit)
 
 
 def test_clean_run_has_no_warning(build):
@@ -77,11 +83,17 @@ def test_clean_run_has_no_warning(build):
     check(audit["items"] == ITEMS and audit["passes"] > 0.9 * STEPS * BATCH / ITEMS, audit)
 
 
+class Tokenizer:
+    def save_pretrained(self, folder):
+        pathlib.Path(folder, "tokenizer.json").write_text("{}")
+
+
 def test_saves_after_the_end_are_compared(build):
     def finish():
         atexit._clear()  # Those of the test process.
         (pathlib.Path(os.environ["DILOCO_RUN"]) / "logs").mkdir(exist_ok=True)
         learn(lambda _: 1, lambda *_: None)
+        pretrained.save_part(Tokenizer(), pathlib.Path(os.environ["DILOCO_RUN"], "final"))  # As all learners do.
         torch.save({}, "final.pt")
         atexit._run_exitfuncs()  # A fork would skip them.
 

@@ -23,7 +23,8 @@ static void begin(void)
 static struct dl_audit verdict(uint64_t tokens)
 {
     struct dl_audit out;
-    sy_audit_judge(&audit, &(struct sy_audit_job){tokens, BUDGET, tokens >= BUDGET}, &(struct dl_coverage){0}, &out);
+    sy_audit_judge(&audit, &(struct sy_audit_job){tokens, BUDGET, tokens >= BUDGET, false}, &(struct dl_coverage){0},
+                   &out);
     return out;
 }
 
@@ -75,6 +76,21 @@ static void test_only_a_schedule_that_misses_the_budget_is_warned_of(void)
     struct dl_audit twice = run_cosine(2, 0, false);
     CU_ASSERT_EQUAL(warned(twice), 1u << DL_AUDIT_ZERO_RATE);
     CU_ASSERT_EQUAL(twice.zero_rate_steps, 501);
+}
+
+static void test_a_drift_is_warned_of_while_the_learner_reports_it(void)
+{
+    begin();
+    const float rates[2] = {1, 1};
+    struct dl_tape_entry entry = {.kind = "audit_rate", .b = 1, .text = "adrift"};
+    memcpy(&entry.a, rates, sizeof rates);
+    report(1, 10, entry);
+    struct dl_audit out = verdict(10);
+    CU_ASSERT_PTR_NOT_NULL(strstr(out.warnings[DL_AUDIT_RATE], "learner 1 will not end with the budget"));
+    entry.b++;
+    entry.text[0] = 0;
+    report(1, 20, entry);
+    CU_ASSERT_EQUAL(warned(verdict(20)), 0);
 }
 
 static void test_learners_that_report_nothing_or_nonsense_give_one_line(void)
@@ -190,7 +206,7 @@ static void test_coverage_agrees_with_a_count_of_every_position(void)
             never = DL_MIN(never, items - count_from(is_counted, first, first + items));
         }
         uint64_t later = count_from(is_counted, (pass + 1) * items, POSITIONS_MAX);
-        struct dl_coverage coverage = sy_coverage_of(&ledger, items);
+        struct dl_coverage coverage = sy_coverage_of(&ledger, (struct sy_pass_shape){.length = items, .block = 1});
         CU_ASSERT_EQUAL(coverage.pass, pass + 1);
         CU_ASSERT_EQUAL(coverage.repeated, later);
         CU_ASSERT_EQUAL(coverage.missed,
@@ -200,6 +216,35 @@ static void test_coverage_agrees_with_a_count_of_every_position(void)
         sy_ledger_release(&ledger);
     }
     CU_ASSERT(with_gaps > 30);
+}
+
+/* A pass has two parts of 10 blocks. One learner has trained on 4 blocks of the first part, and the other on the whole
+ * second part and 5 blocks of the next pass. */
+static void test_a_stream_is_counted_without_the_empty_rest_of_its_parts(void)
+{
+    enum { SPAN = 1 << 24 };
+    struct sy_ledger ledger;
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(sy_ledger_init(&ledger, 8, &err), DL_OK);
+    ledger.span = SPAN;
+    const uint64_t cursors[] = {4, SPAN, 5};
+    for (uint32_t learner = 0; learner < DL_COUNT_OF(cursors); learner++) {
+        uint32_t holder = sy_ledger_add(&ledger, "uid", learner + 1, learner);
+        uint64_t lease = sy_ledger_grant(&ledger, holder, SPAN, 1)->lease;
+        ledger.holders[holder].open[0].told = true;
+        sy_ledger_count(&ledger, holder, lease, cursors[learner]);
+    }
+    uint64_t block = sy_coverage_block("layout=2x1x8 shards=2 seed=0");
+    struct dl_coverage coverage =
+        sy_coverage_of(&ledger, (struct sy_pass_shape){.length = UINT64_C(2) * SPAN, .part = 10, .block = block});
+    struct dl_audit out;
+    begin();
+    sy_audit_judge(&audit, &(struct sy_audit_job){.has_succeeded = true, .is_stream = true}, &coverage, &out);
+    CU_ASSERT_PTR_NOT_NULL(strstr(out.summary, "0.95 passes over up to 160 items, pass 1 lacks 40 with 40 repeated"));
+    CU_ASSERT_EQUAL(warned(out), 1u << DL_AUDIT_DATA);
+    CU_ASSERT_EQUAL(sy_coverage_block("parts=4 batch_size=8 num_workers=1 ranks=2 seed=0"), 16);
+    CU_ASSERT_EQUAL(sy_coverage_block("items=7 seed=1") + sy_coverage_block("layout=2x1"), 0);
+    sy_ledger_release(&ledger);
 }
 
 static void test_missed_items_are_warned_of_when_the_job_has_succeeded(void)
@@ -221,6 +266,7 @@ static void test_missed_items_are_warned_of_when_the_job_has_succeeded(void)
 UNIT_MAIN("audit",
           {"only a schedule that misses the budget is warned of",
            test_only_a_schedule_that_misses_the_budget_is_warned_of},
+          {"a drift is warned of while the learner reports it", test_a_drift_is_warned_of_while_the_learner_reports_it},
           {"learners that report nothing or nonsense give one line",
            test_learners_that_report_nothing_or_nonsense_give_one_line},
           {"a file is shared unless one learner or the main role writes it",
@@ -228,5 +274,7 @@ UNIT_MAIN("audit",
           {"findings survive a restart and the combining of shards",
            test_findings_survive_a_restart_and_the_combining_of_shards},
           {"coverage agrees with a count of every position", test_coverage_agrees_with_a_count_of_every_position},
+          {"a stream is counted without the empty rest of its parts",
+           test_a_stream_is_counted_without_the_empty_rest_of_its_parts},
           {"missed items are warned of when the job has succeeded",
            test_missed_items_are_warned_of_when_the_job_has_succeeded})

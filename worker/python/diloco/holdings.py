@@ -16,7 +16,6 @@ class Holdings:
 
     boxes      by process, one box a tensor; only the leader knows those of others
     owns       by process and tensor: whether this process hands in what it holds, as the first of those that hold it
-    is_common  by tensor: whether all processes hold the same of it
     replicas   by process: all processes that hold the same of every tensor, in order"""
 
     def __init__(self, tensors, ranks):
@@ -33,7 +32,6 @@ class Holdings:
                 raise Error(f"{entry.name}: the processes of this learner hold {count} of its {entry.tensor.numel()} "
                             "elements together. Give the Learner the group of all processes that share the model")
         self.owns = owns.tolist()
-        self.is_common = (table == table[0]).flatten(2).all(dim=2).all(dim=0).tolist()
         kinds = torch.unique(torch.cat([table.flatten(1), dimensions], dim=1), dim=0, return_inverse=True)[1]
         self.replicas = [(kinds == kind).nonzero().flatten().tolist() for kind in kinds]
         self.boxes = {ranks.rank: mine}

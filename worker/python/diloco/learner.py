@@ -18,6 +18,7 @@ from ._exchange.shard_exchange import reshard
 from ._model import fsdp1, stages
 from ._state import outcome
 from .member import Member, on_host
+from .shards import local
 
 COPIES_CHECKED_AT = 4  # A step at which the rate is above zero, and merges have not yet moved the weights far.
 LOOKS_EVERY = 64  # Steps between two looks whether the model still has the parameters that are exchanged.
@@ -34,8 +35,7 @@ class LateLoss:
         """`loss` as a number, or the one that was given a step earlier; NaN when there is none."""
         if not isinstance(loss, torch.Tensor):
             return math.nan if loss is None else float(loss)
-        loss = loss.detach()
-        loss = loss.to_local() if hasattr(loss, "to_local") else loss
+        loss = local(loss.detach())
         return self.later(loss) if loss.device.type == "cuda" else float(loss)
 
     def later(self, loss):
@@ -212,8 +212,9 @@ class Learner(BaseLearner, Member):
         state = self._state
         if self._steps % LOOKS_EVERY == 1:
             self._audit.pass_length(self._data.script_pass_length())
-        is_paced = state.has_epochs or (state.schedule is not None and state.schedule.follows_job)
-        self._audit.step(outcome.highest_rate(self._family.leaves), self.progress, is_paced=is_paced,
+        rate, schedule = outcome.highest_rate(self._family.leaves), state.schedule
+        is_paced = (self._epochs and self._epochs.sets_rate(rate)) or (schedule and schedule.follows_job)
+        self._audit.step(rate, self.progress, is_paced=bool(is_paced), is_adrift=bool(schedule and schedule.is_adrift),
                          is_main=bool(self.info.is_main), lost=state.registry.lost)
 
     def _advance(self, tokens, step):
@@ -288,9 +289,7 @@ class Learner(BaseLearner, Member):
             loading.remove()
 
     def _is_finite(self):
-        tensors = [entry.tensor for entry in self._exchange.tensors]
-        local = [tensor.to_local() if hasattr(tensor, "to_local") else tensor for tensor in tensors]
-        return not self.ranks.any(not all(tensor.isfinite().all() for tensor in local))
+        return not self.ranks.any(not all(local(entry.tensor).isfinite().all() for entry in self._exchange.tensors))
 
     def _look(self):
         """Raises when the model is trained where nothing is exchanged: there each learner would go its own way."""

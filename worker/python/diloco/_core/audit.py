@@ -35,6 +35,7 @@ _CACHE_VARIABLES = ("XDG_CACHE_HOME", "HF_HOME", "HF_HUB_CACHE", "HF_DATASETS_CA
 _NETWORK_TYPES = ("nfs", "cifs", "smb", "ceph", "lustre", "gpfs", "beegfs", "weka", "fuse.", "9p", "virtiofs")
 
 _written: collections.deque[str] = collections.deque(maxlen=FILES_MAX)
+_shared: set[str] = set()
 
 
 def wrote(path: Any) -> None:
@@ -71,12 +72,9 @@ def _file_system(device: int) -> str:
     return f"{os.uname().nodename} {device}"
 
 
-def _shared_on_purpose() -> tuple[str, ...]:
-    """Return the folders of caches and of the job itself, whose writers expect one another."""
-    run = os.environ.get("DILOCO_RUN")
-    folders = [*map(os.environ.get, _CACHE_VARIABLES), *map(os.path.expanduser, ("~/.cache", "~/.triton")),
-               job.training_state_folder(), job.run_state_folder(), run and os.path.join(run, "logs")]
-    return tuple(os.path.join(os.path.realpath(folder), "") for folder in folders if folder)
+def share(*folders: str | os.PathLike[str] | None) -> None:
+    """Declare folders whose writers expect one another, so that their files are not reported."""
+    _shared.update(os.path.join(os.path.realpath(folder), "") for folder in folders if folder)
 
 
 def file_key(path: str) -> int | None:
@@ -109,7 +107,8 @@ class Audit:
         self._peak, self._steps, self._zero_steps = 0.0, 0, 0
         self._due_progress = self._due_time = 0.0
         self._lost = self._items = 0
-        self._ignored = _shared_on_purpose()
+        share(*map(os.environ.get, _CACHE_VARIABLES), *map(os.path.expanduser, ("~/.cache", "~/.triton")),
+              job.training_state_folder())
         self._reported: dict[tuple[str, bool], float] = {}
         self._files_paid = -math.inf  # Until when the reports of files have used up their allowance.
         self._was_main = False
@@ -117,9 +116,11 @@ class Audit:
         _watch_files()
         self._recent: collections.deque[tuple[int, bool, str]] = collections.deque(maxlen=FILES_MAX)
         if run := os.environ.get("DILOCO_RUN"):
+            share(*(os.path.join(run, name) for name in ("state", "logs", "final", "whole")))
             atexit.register(self._compare_at_exit, os.path.join(run, "logs", "files.txt"))
 
-    def step(self, rate: float | None, progress: float, *, is_paced: bool, is_main: bool, lost: Sequence[str]) -> None:
+    def step(self, rate: float | None, progress: float, *, is_paced: bool, is_main: bool, lost: Sequence[str],
+             is_adrift: bool = False) -> None:
         """Call after each optimizer step.
 
         Args:
@@ -128,9 +129,10 @@ class Audit:
             is_paced: Whether the schedule is known to follow the job.
             is_main: Whether this learner is the one that should save.
             lost: The names of all state that was not carried over so far.
+            is_adrift: Whether the schedule is known to miss the budget's end.
         """
         if rate is not None and 0 <= rate <= FLOAT32_MAX:
-            self._count(rate, progress, is_paced)
+            self._count(rate, progress, b"adrift" if is_adrift else b"paced" if is_paced else None)
         for name in lost[self._lost:]:
             self._note(b"audit_lost", 0, 0, 0, name.encode("ascii", "replace")[:NAME_BYTES_MAX])
         self._lost = len(lost)
@@ -144,13 +146,13 @@ class Audit:
             self._items = items
             self._note(b"audit_pass", items, 0, 0, None)
 
-    def _count(self, rate: float, progress: float, is_paced: bool) -> None:
+    def _count(self, rate: float, progress: float, course: bytes | None) -> None:
         self._peak, self._steps = max(self._peak, rate), self._steps + 1
         self._zero_steps += rate == 0
         if progress >= self._due_progress or time.monotonic() >= self._due_time:
             self._due_progress, self._due_time = progress + 1 / RATE_REPORTS, time.monotonic() + RATE_SECONDS
             rates = int.from_bytes(struct.pack("<ff", abs(rate), self._peak), "little")
-            self._note(b"audit_rate", rates, self._steps, self._zero_steps, b"paced" if is_paced else None)
+            self._note(b"audit_rate", rates, self._steps, self._zero_steps, course)
 
     def _report_file(self, path: str, is_main: bool) -> None:
         now = time.monotonic()
@@ -167,7 +169,7 @@ class Audit:
     def _identify(self, path: str, is_main: bool) -> tuple[int, bool, str] | None:
         """Remember a file that learners should not share, and return its key, `is_main` and its name."""
         path = os.path.realpath(path)
-        is_cache = path.startswith(self._ignored) or "/__pycache__/" in path or "/torchinductor_" in path
+        is_cache = path.startswith(tuple(_shared)) or "/__pycache__/" in path or "/torchinductor_" in path
         if is_cache or path.startswith(("/proc/", "/sys/")) or (key := file_key(path)) is None:
             return None
         self._recent.append((key, is_main, ascii("/".join(path.split("/")[-2:]))[1:-1][-NAME_BYTES_MAX:]))

@@ -22,6 +22,8 @@ class Epochs:
         # Epoch and schedulers must agree, and the other learner may have been just before or after a boundary.
         self.number = min(resumed, count - 1) if resumed is not None and abs(resumed - self._due) <= 1 else self._due
         self._steps_min = STEPS_MIN if tokens > 0 else 0
+        self._last: tuple[int, float | None] = (-1, None)  # The epoch and the rate of the last step.
+        self._sets_rate = True
 
     def step(self, tokens: float, has_ended: bool) -> None:
         self._steps, self._due = self._steps + 1, self._at(tokens)
@@ -32,6 +34,13 @@ class Epochs:
         if self.is_over:
             self.number, self.is_over = self.number + 1, False
             self._steps_min = self._steps + STEPS_MIN * self.is_behind
+
+    def sets_rate(self, rate: float | None) -> bool:
+        """Call with each step's learning rate. Return whether its latest change came with a new epoch."""
+        if rate != self._last[1]:
+            self._sets_rate = self.number != self._last[0]
+        self._last = self.number, rate
+        return self._sets_rate
 
     @property
     def is_behind(self) -> bool:

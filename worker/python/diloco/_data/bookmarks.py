@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import torch
 
+from .._core import audit
 from .._core.library import log
 
 _KEPT = 256  # The newest ones reach back further than any lease that can still be returned.
@@ -37,6 +38,7 @@ class Bookmarks:
             folder = self._temporary.name
         self._folder = pathlib.Path(folder, key)
         self._can_write = True
+        audit.share(self._folder)
 
     def beside(self, name: str) -> Bookmarks:
         """Return separate bookmarks that last as long as these."""

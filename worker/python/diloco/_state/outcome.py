@@ -1,8 +1,11 @@
-"""Gives the audit (_core/audit.py) what only PyTorch knows: the optimizers' rates, and where torch.save writes."""
+"""Gives the audit (_core/audit.py) what only PyTorch knows: the optimizers' rates, and where tensors are saved."""
 from __future__ import annotations
 
+import contextlib
 import functools
+import importlib
 from collections.abc import Iterable
+from types import ModuleType
 from typing import Any
 
 import torch
@@ -19,13 +22,18 @@ def highest_rate(optimizers: Iterable[Any]) -> float | None:
 
 @functools.cache
 def watch_torch_save() -> None:
-    """torch.save opens a path in C++, which raises no audit event in Python."""
-    original = getattr(torch.serialization, "_open_zipfile_writer", None)
-    if original is None:
-        return
+    """torch.save and safetensors open their files in native code, which raises no audit event in Python."""
+    _watch(torch.serialization, "_open_zipfile_writer", path_index=0)
+    with contextlib.suppress(ImportError):  # The script may import it only when it saves.
+        _watch(importlib.import_module("safetensors.torch"), "serialize_file", path_index=1)
 
-    def open_writer(target: Any, *arguments: Any, **options: Any) -> Any:
-        audit.wrote(target)
-        return original(target, *arguments, **options)
 
-    vars(torch.serialization)["_open_zipfile_writer"] = open_writer
+def _watch(module: ModuleType, name: str, path_index: int) -> None:
+    original: Any = getattr(module, name, None)
+
+    def write(*arguments: Any, **options: Any) -> Any:
+        audit.wrote(arguments[path_index] if path_index < len(arguments) else None)
+        return original(*arguments, **options)
+
+    if original is not None:
+        setattr(module, name, write)

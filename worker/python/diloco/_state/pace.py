@@ -98,11 +98,12 @@ class Pace:
 
     Attributes:
         follows: Whether the scheduler follows the job.
+        has_warned: Whether it was found to miss the budget's end.
     """
 
     def __init__(self, scheduler: Any, is_alone: bool) -> None:
         self.scheduler, self.length = scheduler, _length_of(scheduler) if is_alone else 0
-        self.follows = self._fits = False
+        self.follows = self._fits = self.has_warned = False
         self._planned = 0.0  # The job's length in scheduler steps, as measured when it began.
         self._first = self._last = _Snapshot(scheduler)
         self._position: int | None = None
@@ -166,20 +167,22 @@ class Pace:
         position, due = position_of(self.scheduler), job.progress * self.length
         if (abs(position - due) > max(1.5, (MISMATCH_MAX - 1) * due) if self.length
                 else not job.is_steady and _decays_by_position(self.scheduler, round(position / job.progress) + 2)):
-            self._is_judged = True
-            log.warning("the learning rate scheduler %s counts this learner's epochs, so it will not end with the "
-                        "budget: loop with `for epoch in learner.epochs(n)`", type(self.scheduler).__name__)
+            self._warn("the learning rate scheduler %s counts this learner's epochs, so it will not end with the "
+                       "budget: loop with `for epoch in learner.epochs(n)`", type(self.scheduler).__name__)
 
     def _judge(self, job: JobPace, steps: float) -> None:
         """Warn once if the scheduler will not end with the budget."""
         name, self._planned = type(self.scheduler).__name__, self._planned or steps
         if self.length and not self.length / MISMATCH_MAX <= steps <= self.length * MISMATCH_MAX:
-            self._is_judged = True
-            log.warning("%s lasts %d steps, but the job's budget lasts about %.0f: make them equal, or %s", name,
-                        self.length, float(f"{steps:.2g}"), _FIX)
+            self._warn("%s lasts %d steps, but the job's budget lasts about %.0f: make them equal, or %s", name,
+                       self.length, float(f"{steps:.2g}"), _FIX)
         elif not job.is_steady and (abs(position_of(self.scheduler) - job.progress * self._planned)
                                     > max(DRIFT_MAX * self._planned, DRIFT_STEPS_MIN * self._move)):
             self._is_judged = True
             if _decays_by_position(self.scheduler, round(self._planned)):
-                log.warning("%s counts this learner's steps, which have drifted from the job's tokens, so it will not "
-                            "end with the budget: %s", name, _FIX)
+                self._warn("%s counts this learner's steps, which have drifted from the job's tokens, so it will not "
+                           "end with the budget: %s", name, _FIX)
+
+    def _warn(self, text: str, *values: object) -> None:
+        self._is_judged = self.has_warned = True
+        log.warning(text, *values)

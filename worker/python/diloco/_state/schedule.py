@@ -115,6 +115,10 @@ class Schedule:
         return self.is_paced or (bool(self._paces) and all(pace.follows for pace in self._paces))
 
     @property
+    def is_adrift(self) -> bool:
+        return any(pace.has_warned and not pace.follows for pace in self._paces)
+
+    @property
     def _is_estimating(self) -> bool:
         return self._is_late and self._received is None and bool(self._schedulers)
 

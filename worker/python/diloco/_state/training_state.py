@@ -157,7 +157,7 @@ class TrainingState(Handover):
     def _restore_optimizers(self, captured: Any) -> bool:
         for state, own in zip(self._optimizers if self._has_tensors else (), captured or ()):
             state.restore({**own, "scalars": []} if self._has_skipped else own, with_settings=self._is_trusted)
-        return self._has_tensors
+        return self._has_tensors or not any(state.tensors for state in self._optimizers)  # Plain SGD loses nothing.
 
     def _restore_schedule(self, captured: Any) -> bool:
         assert self.schedule is not None
