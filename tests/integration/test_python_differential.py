@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
-"""Seeded differential tests: scripts drawn at random give the same model with diloco as without it.
+"""Seeded differential tests: scripts drawn at random give the same model with diloco as without it. With several
+learners, they train on the same items at the same rates, or the audit warns.
 
 SEEDS=FIRST:END draws other scripts."""
+import collections
 import copy
 import functools
 import itertools
@@ -12,10 +14,11 @@ import signal
 import time
 
 from lib.ensemble import check, main
-from lib.ledger import check_balance
+from lib.ledger import check_balance, ledger
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, torch
 
 # isort: split
+from lib.drawn_loop import BATCH, EPOCHS, Loop
 from lib.drawn_script import Script
 
 SEEDS = range(*map(int, os.environ.get("SEEDS", "0:12").split(":")))
@@ -151,6 +154,62 @@ def test_several_learners_and_a_kill(build):
         survive_a_kill(build, seed)
 
 
+def run_loop(build, loop):
+    """Returns the steps of the script alone, the job's merged steps in order, the audit and the other warnings."""
+    with Job(build, EPOCHS * loop.items, learners=loop.learners) as job:
+        (job.folder / "logs").mkdir()
+        job.call(loop.run)
+        uids, victim = [f"l{number}" for number in range(loop.learners)], loop.learners - 1
+        for number, uid in enumerate(uids):
+            job.fork_learner(uid, number, functools.partial(loop.run, may_die=number == victim))
+        if loop.killed_at is not None:
+            job.wait_exit(f"l{victim}.0", 120, code=-signal.SIGKILL)
+            job.fork_learner("back", victim, loop.run)
+            uids.append("back")
+        steps = []
+        for uid in uids:
+            job.wait_exit(f"{uid}.0", 120, code=-signal.SIGKILL if "back" in uids and uid == f"l{victim}" else 0)
+            steps.append(recorded(job, uid))
+        job.wait_exit("syncer-0", 120)
+        if loop.killed_at is not None:
+            del steps[victim][loop.batches_in(lease for lease in ledger(job)[2] if lease["uid"] == f"l{victim}"):]
+        audit = json.loads((job.folder / "state-0" / "status.json").read_text())["audit"]
+        logged = "".join(path.read_text() for path in job.folder.glob("logs/warnings.txt"))
+        return recorded(job, "alone"), sorted(itertools.chain(*steps)), audit, logged
+
+
+def share_off_course(alone, steps):
+    """The share of steps whose rate the script alone has nowhere near the same point of its training."""
+    rates, off = [rate for _, rate, _ in alone], 0
+    slack, tolerance = round(0.1 * len(rates)), 0.05 * max(rates)  # Learners hear of each other's steps late.
+    for index, (_, rate, _) in enumerate(steps):
+        near = rates[max(min(index, len(rates) - 1) - slack, 0):index + slack + 1]
+        off += not min(near) - tolerance <= rate <= max(near) + tolerance
+    return off / len(steps)
+
+
+def compare_loop(build, seed):
+    loop = Loop(seed)
+    alone, steps, audit, logged = run_loop(build, loop)
+    expected, found = (collections.Counter(item for _, _, items in rows for item in items) for rows in (alone, steps))
+    missed, repeated = (expected - found).total(), (found - expected).total()
+    off, warnings = share_off_course(alone, steps), audit.get("warnings", {})
+    print(f"seed {seed}: {loop}: {missed} missed, {repeated} repeated, {off:.0%} of the rates off, "
+          f"warnings {list(warnings)}; {audit['summary']}", flush=True)
+    check(missed <= loop.items // 100, f"seed {seed}: {missed} items were missed")
+    check(repeated <= loop.margin_steps * BATCH, f"seed {seed}: {repeated} items were repeated")
+    is_warned = not loop.follows_job and bool(warnings.keys() & {"rate", "zeroRate"})
+    check(off <= 0.1 or is_warned, f"seed {seed}: other rates, and the warnings {warnings}")
+    if loop.follows_job and loop.killed_at is None:
+        check(not warnings and not logged, f"seed {seed}: a clean run has the warnings {warnings} {logged}")
+
+
+def test_plain_loops_agree_with_the_script_alone_or_are_warned_of(build):
+    for seed in SEEDS[1::2]:
+        compare_loop(build, seed)
+
+
 if __name__ == "__main__":
     main([test_one_learner_equals_the_plain_script, test_a_preemption_changes_nothing,
-          test_several_learners_and_a_kill, test_steps_during_an_exchange_are_kept])
+          test_several_learners_and_a_kill, test_steps_during_an_exchange_are_kept,
+          test_plain_loops_agree_with_the_script_alone_or_are_warned_of])

@@ -8,11 +8,11 @@ import signal
 import time
 
 from lib.ensemble import check, main
-from lib.torch_jobs import Job, diloco, refusal, torch
+from lib.torch_jobs import Job, diloco, refusal, shard, torch
 
 # isort: split
 from torch.optim.lr_scheduler import CosineAnnealingLR, StepLR
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, DistributedSampler
 
 from diloco._core import library
 from diloco._core.epochs import Epochs
@@ -128,6 +128,62 @@ def test_a_joiner_continues_the_epoch_and_the_state_and_succeeds_the_main_learne
         check(at_start == ["True", "False"] and result["is_main"] and first["7"] == [None, "text"], f"{at_start}")
 
 
+def on_two_ranks(is_sharded, leaves_in=None):
+    """`tally` is laid out like the model. Each of its elements begins at its index, and counts the steps."""
+    def layer():
+        module = torch.nn.Linear(4, 6)
+        module.weight.data = torch.arange(24.0).view(6, 4)
+        return module
+
+    torch.manual_seed(0)
+    if is_sharded:
+        model = shard(layer())
+        tally = torch.distributed.fsdp.fully_shard(layer(), mesh=model.weight.device_mesh)
+    else:
+        torch.distributed.init_process_group("gloo")
+        model, tally = torch.nn.parallel.DistributedDataParallel(layer()), layer()
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+    scheduler, data = CosineAnnealingLR(optimizer, EPOCHS), torch.randn(ITEMS, 4)
+    loader = DataLoader(data, BATCH, sampler=DistributedSampler(data))
+    learner, epochs = diloco.Learner(model, data=loader, optimizer=optimizer, state={"tally": tally}), []
+    pathlib.Path(f"joined-{os.getpid()}").touch()
+    whole = tally.weight.full_tensor() if is_sharded else tally.weight
+    first = {"is_main": learner.is_main, "counts": (whole - layer().weight).unique().tolist()}
+    for epoch in learner.epochs(EPOCHS):
+        steps = 0
+        for batch in loader:
+            model(batch).square().mean().backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            with torch.no_grad():
+                tally.weight += 1
+            if epoch == leaves_in and torch.distributed.get_rank() == 0 and steps == 0:
+                signal.raise_signal(signal.SIGTERM)
+            steps += 1
+            learner.step(len(batch))
+            is_waiting = epoch >= 1 and len(list(pathlib.Path().glob("joined-*"))) < 4
+            time.sleep(0.5 if is_waiting else 0.02)
+        epochs.append((epoch, steps, optimizer.param_groups[0]["lr"]))
+        scheduler.step()
+    return {"epochs": epochs, "is_main": learner.is_main, "first": first, "has_result": learner.has_result}
+
+
+def test_ranks_share_epochs_and_state_and_only_one_is_main(build):
+    """A learner with DDP takes over from a sharded one."""
+    with Job(build, tokens=EPOCHS * ITEMS, quorum=1, heartbeatSeconds=0.2) as job:
+        job.fork_learner("first", 0, functools.partial(on_two_ranks, True, leaves_in=4), ranks=2)
+        job.until(lambda: job.status()["tokens"] > ITEMS, "the second epoch")
+        job.fork_learner("second", 1, functools.partial(on_two_ranks, False), ranks=2)
+        results = [job.result(f"{uid}.{rank}") for uid in ("first", "second") for rank in range(2)]
+    check([one["first"]["is_main"] for one in results] == [True, False, False, False], f"{results}")
+    check([one["is_main"] for one in results] == [False, False, True, False], f"{results}")
+    check(results[0]["epochs"] == results[1]["epochs"] and results[2]["epochs"] == results[3]["epochs"], f"{results}")
+    for result in results[2:]:
+        check_rates(result)
+        counts = result["first"]["counts"]
+        check(counts == results[2]["first"]["counts"][:1] and counts[0] >= ITEMS // (2 * BATCH), f"{results}")
+
+
 def test_an_epoch_that_is_left_early_is_repeated_and_none_is_skipped(_build):
     epochs, seen = Epochs(4, 400, 0, None), []
     for tokens in (50, 100, 390, 395, 396, 399, 500):
@@ -201,6 +257,7 @@ def test_bad_state_is_an_error_and_finishing_alone_no_warning(build):
 if __name__ == "__main__":
     main([test_a_lone_learner_has_the_epochs_of_the_script, test_a_stateless_joiner_finds_the_rate_of_its_epoch,
           test_a_joiner_continues_the_epoch_and_the_state_and_succeeds_the_main_learner,
+          test_ranks_share_epochs_and_state_and_only_one_is_main,
           test_an_epoch_that_is_left_early_is_repeated_and_none_is_skipped,
           test_a_late_joiner_keeps_its_rate_under_a_step_scale, test_refusals_have_a_reason_and_fields,
           test_bad_state_is_an_error_and_finishing_alone_no_warning])

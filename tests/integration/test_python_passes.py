@@ -3,6 +3,7 @@
 import collections
 import functools
 import itertools
+import json
 import pathlib
 import time
 
@@ -11,7 +12,8 @@ from lib.torch_jobs import Job, diloco, torch
 
 # isort: split
 import datasets
-from torch.utils.data import DataLoader, IterableDataset
+from lib.drawn_loop import Shards
+from torch.utils.data import DataLoader
 
 SPARE_STEPS = 4  # That each learner may take in the next pass.
 
@@ -25,17 +27,6 @@ class Prefetcher:
     def __iter__(self):
         for batch, _ in itertools.pairwise(itertools.chain(self.loader, [None])):
             yield batch
-
-
-class Shards(IterableDataset):
-    def __init__(self, ranges):
-        self.ranges, self.num_shards = ranges, len(ranges)
-
-    def shard(self, num_shards, index):
-        return Shards(self.ranges[index::num_shards])
-
-    def __iter__(self):
-        return itertools.chain(*self.ranges)
 
 
 def train(make, number, count):
@@ -63,11 +54,13 @@ def check_one_pass(build, make, items, learners, batch):
             job.fork_learner(f"l{number}", number, functools.partial(train, make, number, learners))
         seen = [job.result(f"l{number}.0") for number in range(learners)]
         job.wait_exit("syncer-0", 60)
+        audit = json.loads((job.folder / "state-0" / "status.json").read_text())["audit"]
     times = collections.Counter(itertools.chain(*seen))
     missed, repeated = items - len(times), sum(times.values()) - len(times)
-    print(f"{items} items, {learners} learners: {missed} missed, {repeated} repeated", flush=True)
+    print(f"{items} items, {learners} learners: {missed} missed, {repeated} repeated; {audit['summary']}", flush=True)
     check(missed <= items // 100 and repeated <= SPARE_STEPS * batch * learners, "too many")
     check(all(seen), "a learner has not trained")
+    check("warnings" not in audit and items <= audit["items"] < 1.5 * items, audit)
 
 
 def test_unequal_learners_with_prefetching_wrapped_loaders(build):
