@@ -487,12 +487,16 @@ static void add_worker_variables(const struct op_render *render, cJSON *containe
     "--job", JOB_FILE, "--endpoints", VALUE_OF(DL_ENV_ENDPOINTS), "--token-file", TOKEN_FILE, "--uid",                 \
         VALUE_OF(DL_ENV_UID)
 
+static int grace_seconds(const cJSON *spec)
+{
+    const cJSON *period = dl_json_member(spec, "terminationGracePeriodSeconds");
+    return cJSON_IsNumber(period) ? period->valueint : GRACE_SECONDS;
+}
+
 static void add_worker_arguments(cJSON *container, enum op_kind kind, const cJSON *spec)
 {
     char grace[16];
-    const cJSON *period = dl_json_member(spec, "terminationGracePeriodSeconds");
-    int seconds = cJSON_IsNumber(period) ? period->valueint : GRACE_SECONDS;
-    snprintf(grace, sizeof grace, "%d", DL_MIN(DL_MAX(seconds * 2 / 3, 1), 3600));
+    snprintf(grace, sizeof grace, "%d", DL_MIN(DL_MAX(grace_seconds(spec) * 2 / 3, 1), 3600));
     const char *const learn[] = {"learn", WORKER_ARGUMENTS, "--learner", VALUE_OF(DL_ENV_LEARNER), "--grace-seconds",
                                  grace};
     const char *const evaluate[] = {"evaluate", WORKER_ARGUMENTS, "--export", OP_OUTPUT_PATH, "--grace-seconds", grace};
@@ -595,6 +599,9 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
     if (is_own_image) {
         add_worker_arguments(container, kind, spec);
     } else {
+        char grace[16];
+        snprintf(grace, sizeof grace, "%d", grace_seconds(spec));
+        op_render_variable(container, DL_ENV_GRACE_SECONDS, grace, NULL);
         op_render_trainer(render, spec, container);
     }
     op_render_order_variables(container, template_variables);

@@ -345,6 +345,7 @@ static void test_pod_of_a_gang(void)
         {"PET_RDZV_ENDPOINT", "$(PET_MASTER_ADDR):$(PET_MASTER_PORT)"},
         {"PET_RDZV_ID", "3-7"},
         {"PYTHONUNBUFFERED", "1"},
+        {"DILOCO_GRACE_SECONDS", "15"},
         {"DILOCO_LEARNER", "3"},
     };
     struct dl_spec *spec = parse(with_gangs);
