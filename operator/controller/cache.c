@@ -273,7 +273,7 @@ void op_cache_on_node(struct op_controller *c, const struct op_object *object)
     if (!op_node_read(object->json, &node)) {
         return;
     }
-    struct op_node *held = op_map_get(&c->cache->nodes, node.name), before;
+    struct op_node *held = op_map_get(&c->cache->nodes, node.name), before = {0};
     bool was_there = held != NULL;
     if (!was_there) {
         held = malloc(sizeof *held);
@@ -284,7 +284,7 @@ void op_cache_on_node(struct op_controller *c, const struct op_object *object)
     } else {
         before = *held;
     }
-    node.notice_ns = was_there && before.is_terminating ? before.notice_ns : dl_wall_ns();
+    node.notice_ns = before.is_terminating ? before.notice_ns : dl_wall_ns();
     *held = node;
     if (op_node_changes_capacity(was_there ? &before : NULL, &node)) {
         wake_those_that_want_room(c);
