@@ -4,6 +4,7 @@
 #include <math.h>
 
 #include "common/mem.h"
+#include "common/tensor/codec.h"
 #include "sim/plan/budget.h"
 
 #define HOURS_A_DAY 24
@@ -23,12 +24,25 @@ static struct sim_plan plan_for(const struct sim_question *question, uint32_t le
     return plan;
 }
 
+/* Bit/s of one learner's pushes. */
+static double push_bits(const struct sim_plan *plan, const struct sim_advice *advice)
+{
+    return 8 * plan->parameters / DL_BLOCK * (double)dl_codec_block_bytes(advice->compression) /
+           (advice->interval * plan->pools[0].chips.step_seconds);
+}
+
 static enum dl_rc run_row(struct sim_answer *answer, enum sim_form form, uint32_t learners, struct dl_err *err)
 {
     struct sim_row *row = &answer->rows[answer->count++];
     *row = (struct sim_row){.form = form, .learners = learners};
     struct sim_plan plan = plan_for(answer->question, learners);
-    return sim_plan_run(&plan, form, learners, &row->result, err);
+    enum dl_rc rc = sim_plan_run(&plan, form, learners, &row->result, err);
+    if (rc == DL_OK && form == SIM_DECOUPLED) {
+        struct sim_advice advice;
+        sim_advise_exchange(&plan, learners, &advice);
+        row->result.traffic_bits = advice.is_tuned ? push_bits(&plan, &advice) : row->result.traffic_bits;
+    }
+    return rc;
 }
 
 /* How much is merged with the advised settings. */
@@ -98,7 +112,7 @@ enum dl_rc sim_answer_make(const struct sim_question *question, struct sim_answe
     if (rc != DL_OK) {
         return rc;
     }
-    out->chosen = sim_advise_learners(out->rows, out->count);
+    out->chosen = sim_shape_choose(&question->plan, sim_question_costs(question), out->rows, out->count);
     for (int form = SIM_STREAMING; form >= 0 && rc == DL_OK; form--) {
         rc = run_row(out, (enum sim_form)form, out->chosen->learners, err);
         const struct sim_row *row = &out->rows[out->count - 1];
@@ -114,6 +128,29 @@ enum dl_rc sim_answer_make(const struct sim_question *question, struct sim_answe
         rc = try_alone(out, err);
     }
     return rc;
+}
+
+double sim_useful_share(const struct sim_answer *answer, const struct sim_row *row)
+{
+    return sim_shape_useful(&answer->question->plan, sim_question_costs(answer->question), row);
+}
+
+void sim_shape_text(const struct sim_answer *answer, char out[SIM_REASON_MAX])
+{
+    const struct sim_plan *plan = &answer->question->plan;
+    uint32_t learners = answer->chosen->learners, machines = 0;
+    for (uint32_t i = 0; i < plan->pool_count; i++) {
+        machines += plan->pools[i].chips.slices;
+    }
+    bool fits = learners <= sim_shape_learners_max(plan, sim_question_costs(answer->question));
+    snprintf(out, SIM_REASON_MAX, "%u learner%s of %s%u machine%s%s", learners, learners == 1 ? "" : "s",
+             machines % learners == 0 ? "" : "at least ", machines / learners, machines / learners == 1 ? "" : "s",
+             fits ? "" : " (too few for this model's memory; see --memory)");
+}
+
+double sim_syncer_bits(const struct sim_answer *answer)
+{
+    return answer->chosen->learners * push_bits(&answer->question->plan, &answer->advice);
 }
 
 bool sim_rival_is_alone(const struct sim_answer *answer)

@@ -33,6 +33,10 @@ struct sim_answer {
 DL_MUST_CHECK enum dl_rc sim_answer_make(const struct sim_question *question, struct sim_answer *out,
                                          struct dl_err *err);
 
+double sim_useful_share(const struct sim_answer *answer, const struct sim_row *row); /* See sim_shape_useful. */
+void sim_shape_text(const struct sim_answer *answer, char out[SIM_REASON_MAX]);      /* "32 learners of 1 machine" */
+double sim_syncer_bits(const struct sim_answer *answer); /* Bit/s of all pushes, with the advised settings. */
+
 /* Whether the best synchronous choice is to use one pool only. */
 bool sim_rival_is_alone(const struct sim_answer *answer);
 /* The chosen row's goodput as a multiple of the rival's; NAN when the rival makes no progress. */

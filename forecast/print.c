@@ -68,19 +68,20 @@ static void print_question(const struct sim_question *question)
 static void print_table(const struct sim_answer *answer)
 {
     bool has_price = sim_price_a_day(answer) > 0;
-    printf("%-22s %8s %8s %8s %8s %7s %15s%s\n", "method", "learners", "goodput", "uptime", "waiting", "merged",
-           "a learner sends", has_price ? "  a useful hour" : "");
+    printf("%-22s %8s %8s %8s %8s %7s %7s %15s%s\n", "method", "learners", "goodput", "uptime", "waiting", "merged",
+           "useful", "a learner sends", has_price ? "  a useful hour" : "");
     for (uint32_t i = 0; i < answer->count; i++) {
         const struct sim_row *row = &answer->rows[i];
-        char learners[16] = "1", merged[16] = "", rate[DL_QUANTITY_MAX];
+        char learners[16] = "1", merged[16] = "", useful[16] = "", rate[DL_QUANTITY_MAX];
         if (sim_form_has_learners(row->form)) {
             snprintf(learners, sizeof learners, "%u", row->learners);
         }
         if (row->form == SIM_DECOUPLED) {
             snprintf(merged, sizeof merged, isnan(row->result.merged) ? "?" : "%.0f %%", 100 * row->result.merged);
+            snprintf(useful, sizeof useful, "%.0f %%", 100 * sim_useful_share(answer, row));
         }
-        printf("%-22s %8s %6.1f %% %6.1f %% %6.1f %% %7s %15s", sim_form_name(row->form), learners,
-               100 * row->result.goodput, 100 * row->result.uptime, 100 * row->result.waited, merged,
+        printf("%-22s %8s %6.1f %% %6.1f %% %6.1f %% %7s %7s %15s", sim_form_name(row->form), learners,
+               100 * row->result.goodput, 100 * row->result.uptime, 100 * row->result.waited, merged, useful,
                sim_rate_text(row->result.traffic_bits, rate));
         if (has_price) {
             printf(" %14.2f", sim_useful_price(answer, row));
@@ -143,14 +144,10 @@ static void print_advice(const struct sim_answer *answer)
         printf("\nThese learners make almost no progress. Try more --learners, or a shorter --return or --rescale.\n");
         return;
     }
-    bool is_most = true;
-    for (uint32_t i = 0; i < answer->count; i++) {
-        is_most = is_most && (answer->rows[i].form != SIM_DECOUPLED || answer->rows[i].learners <= chosen->learners);
-    }
-    printf("\nMake %u learners: %s.\n", chosen->learners,
-           is_most ? "the best of these numbers (--learners tries others; more of them learn a little less from the "
-                     "same data)"
-                   : "more add less than a point of goodput, and learn a little less from the same data");
+    char shape[SIM_REASON_MAX], rate[DL_QUANTITY_MAX];
+    sim_shape_text(answer, shape);
+    printf("\nMake %s: the most useful of these numbers (--learners tries others).\nThe syncers together receive %s.\n",
+           shape, sim_rate_text(sim_syncer_bits(answer), rate));
     printf("sync: {interval: %u, fragments: %u, overlap: %u, compression: %s, broadcastCompression: %s}:\n  %s.\n",
            advice->interval, advice->fragments, advice->overlap,
            dl_spec_enum_name("sync.compression", (int)advice->compression),
@@ -244,6 +241,9 @@ static void put_row(struct dl_json_out *out, const struct sim_answer *answer, co
     dl_json_put_double(out, "uptime", result->uptime);
     dl_json_put_double(out, "waited", result->waited);
     dl_json_put_double(out, "merged", result->merged);
+    if (row->form == SIM_DECOUPLED) {
+        dl_json_put_double(out, "useful", sim_useful_share(answer, row));
+    }
     dl_json_put_double(out, "accelerators", result->capacity);
     dl_json_put_double(out, "trafficBitsPerSecond", result->traffic_bits);
     dl_json_put_u64(out, "failures", result->failures);
@@ -262,6 +262,7 @@ void sim_answer_print_json(const struct sim_answer *answer)
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
     dl_json_put_u64(&out, "learners", answer->chosen->learners);
+    dl_json_put_double(&out, "syncerBitsPerSecond", sim_syncer_bits(answer));
     dl_json_put_double(&out, "simulatedSeconds", answer->question->plan.seconds);
     dl_json_put_bool(&out, "steadyState", !sim_question_is_rough(answer->question));
     put_advice(&out, answer);

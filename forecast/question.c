@@ -45,6 +45,9 @@ const struct sim_field_info sim_fields[SIM_FIELDS] = {
     [SIM_GONE] = {"gone", "TIME", "spot capacity: mean time until the pool returns", SIM_UNIT_SECONDS, 3600, false},
     [SIM_STEP] = {"step", "TIME", "duration of an inner step at speed 1", SIM_UNIT_SECONDS, 10, true},
     [SIM_PARAMETERS] = {"parameters", "N", "number of model parameters", SIM_UNIT_COUNT, 7e9, true},
+    [SIM_MEMORY] = {"memory", "N", "memory per accelerator, in bytes (B is a billion)", SIM_UNIT_COUNT, 80e9, true},
+    [SIM_DOUBLING_COST] = {"doubling-cost", "N", "percent of the tokens wasted by twice the learners or interval",
+                           SIM_UNIT_COUNT, 1, true},
     [SIM_DAYS] = {"days", "N", "days to simulate; shortened if they hold too many events", SIM_UNIT_COUNT, 30, false},
     [SIM_SEED] = {"seed", "N", "random seed", SIM_UNIT_COUNT, 1, false},
     [SIM_QUIET_PAUSES] = {"quiet-pauses", NULL, "no failures while a learner is stalled; matches the paper's figures",
@@ -186,6 +189,10 @@ const char *sim_question_text(const struct sim_question *question, uint32_t pool
         snprintf(out, DL_QUANTITY_MAX, "no limit");
         return out;
     }
+    if (field == SIM_MEMORY) {
+        snprintf(out, DL_QUANTITY_MAX, "%gG", value / 1e9);
+        return out;
+    }
     if (field == SIM_LINK || field == SIM_SITE_LINK) {
         return sim_rate_text(value, out);
     }
@@ -249,6 +256,8 @@ static enum dl_rc check_pool(const struct sim_question *question, uint32_t i, st
          "that is more than there are accelerators"},
         {SIM_MIN_MACHINES, !is_machine_count(sim_question_value(question, i, SIM_MIN_MACHINES)), MACHINE_COUNT},
         {SIM_MACHINE_STEP, !is_machine_count(sim_question_value(question, i, SIM_MACHINE_STEP)), MACHINE_COUNT},
+        {SIM_MEMORY, !(sim_question_value(question, i, SIM_MEMORY) > 0), "it must be above 0, as in --memory 80G"},
+        {SIM_DOUBLING_COST, !(sim_question_value(question, i, SIM_DOUBLING_COST) < 100), "it must be below 100"},
         {SIM_SPEED, !(sim_question_value(question, i, SIM_SPEED) > 0), "it must be above 0"},
         {SIM_MTBI, !(sim_question_value(question, i, SIM_MTBI) > 0), "it must be above 0"},
         {SIM_LINK, question->said[SIM_LINK] == 0 || question->pools[i].said[SIM_LINK] == 0,
@@ -333,15 +342,26 @@ static enum dl_rc check_effects(const struct sim_question *question, struct dl_e
     return DL_OK;
 }
 
-/* Without a wish: 2, 4, 8, 16, as far as each learner gets a machine and each pool a learner. */
+struct sim_shape_costs sim_question_costs(const struct sim_question *question)
+{
+    return (struct sim_shape_costs){.memory_bytes = sim_question_value(question, 0, SIM_MEMORY),
+                                    .doubling_cost = sim_question_value(question, 0, SIM_DOUBLING_COST) / 100};
+}
+
+/* Without a wish: 2, 4, 8, 16 and the smallest learners, as far as each holds the model and each pool gets one. */
 static void choose_learners(struct sim_question *question)
 {
     uint32_t of_pool[SIM_POOLS_MAX];
-    for (uint32_t learners = 2; learners <= 16 && question->learner_count == 0; learners *= 2) {
-        for (uint32_t n = learners; n <= 16; n *= 2) {
-            if (sim_plan_share(&question->plan, n, of_pool)) {
-                question->learners[question->learner_count++] = n;
-            }
+    uint32_t most =
+        DL_MIN(sim_shape_learners_max(&question->plan, sim_question_costs(question)), (uint32_t)SIM_PLAN_LEARNERS_MAX);
+    const uint32_t counts[] = {2, 4, 8, 16, most};
+    if (question->learner_count > 0) {
+        return;
+    }
+    for (size_t i = 0; i < DL_COUNT_OF(counts); i++) {
+        bool is_new = counts[i] < most || (i + 1 == DL_COUNT_OF(counts) && most > 0);
+        if (is_new && sim_plan_share(&question->plan, counts[i], of_pool)) {
+            question->learners[question->learner_count++] = counts[i];
         }
     }
     if (question->learner_count == 0) {

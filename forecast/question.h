@@ -14,7 +14,7 @@
 #include "common/spec/spec.h"
 #include "common/text/quantity.h"
 #include "forecast/past_run.h"
-#include "sim/plan/plan.h"
+#include "sim/plan/shape.h"
 
 #define SIM_COUNTS_MAX 16 /* Numbers of learners that are compared. */
 #define SIM_POOL_NAME_MAX 64
@@ -40,6 +40,8 @@ enum sim_field { /* Those before SIM_POOL_FIELDS can be said for each pool. */
                  SIM_POOL_FIELDS,
                  SIM_STEP = SIM_POOL_FIELDS,
                  SIM_PARAMETERS,
+                 SIM_MEMORY,
+                 SIM_DOUBLING_COST,
                  SIM_DAYS,
                  SIM_SEED,
                  SIM_QUIET_PAUSES,
@@ -99,6 +101,7 @@ void sim_question_measure(struct sim_question *question);
 /* Makes the plan. DL_EINVAL: the text names the field. */
 DL_MUST_CHECK enum dl_rc sim_question_make(struct sim_question *question, struct dl_err *err);
 
+struct sim_shape_costs sim_question_costs(const struct sim_question *question);
 uint32_t sim_question_most_learners(const struct sim_question *question);
 /* Whether the simulated time is so short that the start, when all machines work, distorts the result. */
 bool sim_question_is_rough(const struct sim_question *question);

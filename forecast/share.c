@@ -6,7 +6,7 @@
 
 #include "common/mem.h"
 #include "common/merged_share.h"
-#include "sim/plan/advice.h"
+#include "forecast/answer.h"
 
 #define NEVER_SECONDS 1e15
 #define SLOWER_LINK 0.95 /* TCP may get this share of a link's nominal rate, or less. */
@@ -18,11 +18,9 @@ static enum dl_rc make_plan(struct sim_question *question, struct dl_err *err)
     if (spec == NULL || isnan(question->said[SIM_STEP])) {
         return dl_err_set(err, DL_EINVAL, "predicting the merged share needs a job and its step time, as in --step 2s");
     }
-    if (!isnan(question->said[SIM_CHIPS]) || !isnan(question->said[SIM_MTBI]) ||
-        question->pool_count + question->learner_count > 0) {
+    if (!isnan(question->said[SIM_CHIPS]) || question->pool_count + question->learner_count > 0) {
         return dl_err_set(err, DL_EINVAL,
-                          "--share uses the job's learners without failures: leave it out to plan with --chips, "
-                          "--mtbi, --learners or pools");
+                          "--share uses the job's learners: leave it out to plan with --chips, --learners or pools");
     }
     if (spec->training.data.paths.count == 0 && isnan(question->said[SIM_PARAMETERS])) {
         return dl_err_set(err, DL_EINVAL,
@@ -67,7 +65,7 @@ static enum dl_rc print_margin(const struct sim_question *question, double merge
     return DL_OK;
 }
 
-enum dl_rc sim_share_print(struct sim_question *question, struct dl_err *err)
+static enum dl_rc print_share(struct sim_question *question, struct dl_err *err)
 {
     struct sim_result result;
     enum dl_rc rc = make_plan(question, err);
@@ -87,4 +85,40 @@ enum dl_rc sim_share_print(struct sim_question *question, struct dl_err *err)
     }
     printf("%-22s interval %u: %s\n", "exchange", advice.interval, advice.reason);
     return DL_OK;
+}
+
+/* Divides the job's pods anew, each of which counts as a machine. */
+static enum dl_rc print_shape(struct sim_question *question, struct dl_err *err)
+{
+    const struct dl_learners_spec *learners = &question->spec->learners;
+    double machines = 0;
+    for (const struct dl_pool_spec *pool = learners->pools; pool < learners->pools + learners->pool_count; pool++) {
+        machines +=
+            DL_MAX(pool->replicas, pool->scavenge.enabled ? pool->scavenge.max : 0) * (double)pool->pods_per_learner;
+    }
+    double said = question->said[SIM_MACHINE];
+    question->said[SIM_CHIPS] = fmax(machines, 1) * (isnan(said) ? sim_fields[SIM_MACHINE].otherwise : said);
+    question->learner_count = 0;
+    struct sim_answer answer;
+    enum dl_rc rc = sim_question_make(question, err);
+    rc = rc == DL_OK ? sim_answer_make(question, &answer, err) : rc;
+    if (rc != DL_OK) {
+        return rc;
+    }
+    char shape[SIM_REASON_MAX], rate[DL_QUANTITY_MAX];
+    sim_shape_text(&answer, shape);
+    printf("%-22s %s: %.0f %% of their time is useful, and the syncers receive %s\n", "recommended shape", shape,
+           100 * sim_useful_share(&answer, answer.chosen), sim_rate_text(sim_syncer_bits(&answer), rate));
+    printf("%-22s diloco sim JOB.yaml --chips %.0f, with the same options, shows the assumptions and other shapes\n",
+           "", question->said[SIM_CHIPS]);
+    return DL_OK;
+}
+
+enum dl_rc sim_share_print(struct sim_question *question, struct dl_err *err)
+{
+    double mtbi = question->said[SIM_MTBI], machine = question->said[SIM_MACHINE];
+    enum dl_rc rc = print_share(question, err);
+    question->said[SIM_MTBI] = mtbi;
+    question->said[SIM_MACHINE] = machine;
+    return rc == DL_OK && !isnan(mtbi) ? print_shape(question, err) : rc;
 }

@@ -30,7 +30,7 @@ spec:
           volumes:
           - name: data
             persistentVolumeClaim: {claimName: training-data, readOnly: true}
-    - name: spot
+    - name: spot               # one pod per learner, so that a preemption stops nobody else
       scavenge: {max: 13, pendingSeconds: 180, cooldownSeconds: 60}
       template:
         spec:

@@ -195,10 +195,16 @@ static const char help[] =
     "  --step TIME     duration of an inner step, such as 2s\n"
     "  --latency TIME  one-way latency to the syncer\n"
     "  --parameters N  size of a custom trainer's model, such as 1B\n"
+    "With these, to recommend how to divide the job's pods into learners:\n"
+    "  --mtbi TIME     mean time between interruptions of one accelerator, such as 12h\n"
+    "  --return TIME   mean time until a lost machine is replaced [10min]\n"
+    "  --machine N     accelerators per pod [8]\n"
+    "  --memory N      bytes per accelerator [80G]\n"
     "\n"
     "Exit status: 0 if the job can run, 2 if it cannot.\n";
 
-enum forecast_option { LINK, STEP, LATENCY, PARAMETERS, FORECAST_OPTIONS }; /* Passed on to diloco sim. */
+/* Passed on to diloco sim. */
+enum forecast_option { LINK, STEP, LATENCY, PARAMETERS, MTBI, RETURN, MACHINE, MEMORY, FORECAST_OPTIONS };
 
 struct arguments {
     const char *forecast[FORECAST_OPTIONS];
@@ -217,6 +223,10 @@ static int parse(int argc, char **argv, struct arguments *out)
         {"step", .text = &out->forecast[STEP]},
         {"latency", .text = &out->forecast[LATENCY]},
         {"parameters", .text = &out->forecast[PARAMETERS]},
+        {"mtbi", .text = &out->forecast[MTBI]},
+        {"return", .text = &out->forecast[RETURN]},
+        {"machine", .text = &out->forecast[MACHINE]},
+        {"memory", .text = &out->forecast[MEMORY]},
         {0},
     };
     const struct op_syntax syntax = {.command = "check",
@@ -240,13 +250,18 @@ static int parse(int argc, char **argv, struct arguments *out)
         return op_cli_usage("check",
                             "a prediction needs the manifest as a file, and --parameters for a custom trainer");
     }
+    if (out->forecast[MTBI] == NULL &&
+        (out->forecast[RETURN] != NULL || out->forecast[MACHINE] != NULL || out->forecast[MEMORY] != NULL)) {
+        return op_cli_usage("check", "--return, --machine and --memory need --mtbi");
+    }
     return OP_CLI_RUN;
 }
 
 /* Replaces this process with the simulator, which prints the last lines. */
 static int predict_share(const struct arguments *arguments)
 {
-    static const char *const names[FORECAST_OPTIONS] = {"--link", "--step", "--latency", "--parameters"};
+    static const char *const names[FORECAST_OPTIONS] = {"--link", "--step",   "--latency", "--parameters",
+                                                        "--mtbi", "--return", "--machine", "--memory"};
     const char *words[4 + 2 * FORECAST_OPTIONS] = {"check", "--share", arguments->job};
     int count = 3;
     for (int i = 0; i < FORECAST_OPTIONS; i++) {

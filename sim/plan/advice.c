@@ -5,30 +5,16 @@
 #include <stdio.h>
 
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/spec/table.h"
 #include "common/tensor/layout.h"
 #include "common/text/quantity.h"
 #include "syncer/core/tuner.h"
 
-#define NEARLY 0.01        /* Learners that add less goodput than this are not worth their number. */
 #define LINK_SHARE_MAX 0.8 /* A link that is fuller than this has no room for a joiner, or a bad minute. */
 #define HARDLY_A_STEP 0.01 /* A link over which a fragment needs less is not worth a word. */
 #define INTERVAL_MAX 768u
 #define OVERLAP_MAX 8u
-
-const struct sim_row *sim_advise_learners(const struct sim_row *rows, uint32_t count)
-{
-    const struct sim_row *best = NULL, *chosen = NULL;
-    for (uint32_t i = 0; i < count; i++) {
-        bool counts = rows[i].form == SIM_DECOUPLED;
-        best = counts && (best == NULL || rows[i].result.goodput > best->result.goodput) ? &rows[i] : best;
-    }
-    for (uint32_t i = 0; i < count && best != NULL; i++) {
-        bool is_near = rows[i].form == SIM_DECOUPLED && rows[i].result.goodput >= best->result.goodput - NEARLY;
-        chosen = is_near && (chosen == NULL || rows[i].learners < chosen->learners) ? &rows[i] : chosen;
-    }
-    return chosen;
-}
 
 /* The slowest exchange of a fragment, in steps of the learner that has it. */
 struct load {
@@ -126,13 +112,14 @@ static void ask_tuner(const struct sim_plan *plan, const uint32_t of_pool[SIM_PO
         for (uint32_t n = 0; n < of_pool[i]; n++) {
             links[count++] = (struct sy_link){.up_bytes_per_second = sim_pool_rate(&plan->pools[i], of_pool[i]) / 8,
                                               .rtt_seconds = 2 * plan->pools[i].latency_seconds,
-                                              .may_mirror = true};
+                                              .may_mirror = true,
+                                              .may_stream = true};
         }
     }
     const struct sy_workload work = {.fragments = sync->fragments,
                                      .elements = (uint64_t)ceil(fmin(plan->parameters, 1e17) / DL_BLOCK) * DL_BLOCK,
                                      .step_seconds = plan->pools[0].chips.step_seconds,
-                                     .interval = sync->interval,
+                                     .interval = dl_sync_interval_for(sync, count),
                                      .quorum = dl_count_resolve(sync->quorum, count)};
     struct sy_tuning tuning = sy_tune(sync, &work, links, count, plans);
     *out = (struct sim_advice){.interval = tuning.interval,

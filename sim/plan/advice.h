@@ -1,4 +1,4 @@
-/* sim_advice: how many learners to make, and how they should exchange what they learn over the links that there are.
+/* sim_advice: how learners should exchange what they learn over the links that there are.
  * Pure. */
 #ifndef DL_SIM_PLAN_ADVICE_H
 #define DL_SIM_PLAN_ADVICE_H
@@ -12,10 +12,6 @@ struct sim_row { /* What a form gets done with so many learners. */
     uint32_t learners;
     struct sim_result result;
 };
-
-/* The fewest learners of the decoupled form whose goodput is nearly the best: more of them learn a little less from the
- * same data. NULL: no row is of this form. */
-const struct sim_row *sim_advise_learners(const struct sim_row *rows, uint32_t count);
 
 struct sim_advice {
     uint32_t interval, fragments, overlap;

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/tensor/layout.h"
 #include "common/wire/wire.h"
@@ -87,7 +88,8 @@ static enum dl_rc measure(const struct sim_plan *plan, const struct dl_spec *spe
             set_links(plan, of_pool, world);
         }
     }
-    double enough = fmin(end, plan->pools[0].chips.step_seconds * spec->sync.interval * INTERVALS_MIN);
+    uint32_t interval = dl_sync_interval_for(&spec->sync, spec->learners.replicas);
+    double enough = fmin(end, plan->pools[0].chips.step_seconds * interval * INTERVALS_MIN);
     *merged = now >= enough ? share_of(world) : NAN;
     return rc;
 }

@@ -32,6 +32,31 @@ def test_many_failures_ask_for_many_learners(build):
     check(rarely["learners"] == 2, f"{rarely['learners']} learners are advised where nothing fails")
 
 
+def test_the_shape_follows_model_links_and_preemptions(build):
+    spot = ["--parameters", "8B", "--step", "5s", "--mtbi", "13h", "--return", "30min"]
+
+    def advised(*more):
+        out = sim(build, *spot, "--chips", "96", "--days", "2", "--json", *more)
+        check(out.returncode == 0, out.stderr)
+        return json.loads(out.stdout)
+
+    small = advised()
+    check(small["learners"] == 12 and small["sync"]["interval"] == 10, f"not one learner per machine: {small}")
+    check(abs(small["syncerBitsPerSecond"] / (12 * 8e9 * 4.125 / 50) - 1) < 1e-3, f"{small}")
+    check(advised("--parameters", "70B", "--learners", "2,4,12")["learners"] == 4, "70 B parameters need three machines")
+    check(advised("--site-link", "100M")["learners"] < 12, "the shared link does not count")
+    check(advised("--doubling-cost", "90")["learners"] == 2, "the loss does not count")
+    with tempfile.TemporaryDirectory() as folder:
+        job = pathlib.Path(folder) / "job.json"
+        pool = {"name": "spot", "replicas": 2, "podsPerLearner": 6,
+                "template": {"spec": {"containers": [{"name": "learner", "image": "mine", "command": ["train"]}]}}}
+        job.write_text(json.dumps({"apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "big"},
+                                   "spec": {"training": {"tokenBudget": 10**9}, "learners": {"pools": [pool]}}}))
+        out = subprocess.run([pathlib.Path(build) / "bin" / "diloco", "check", "--cluster", job, *spot], capture_output=True,
+                             text=True, timeout=300, check=False)
+        check(out.returncode == 0 and "12 learners of 1 machine:" in out.stdout, f"{out.stdout}{out.stderr}")
+
+
 def test_a_job_says_what_is_exchanged(build):
     job = pathlib.Path(__file__).resolve().parents[2] / "crds" / "samples" / "demo.yaml"
     out = sim(build, str(job), "--chips", "64", "--mtbi", "1y", "--days", "1")
@@ -221,4 +246,5 @@ if __name__ == "__main__":
           test_a_plan_file_has_pools, test_what_cannot_be_is_named, test_methods_without_progress,
           test_learners_do_not_shrink_by_default, test_a_job_says_how_learners_shrink, test_capacity_files_as_saved,
           test_steps_of_minutes, test_the_headline_of_the_paper, test_random_plans_are_answered,
-          test_rounds_of_all_shards_are_counted, test_a_nearly_full_link_is_named])
+          test_rounds_of_all_shards_are_counted, test_a_nearly_full_link_is_named,
+          test_the_shape_follows_model_links_and_preemptions])

@@ -36,5 +36,7 @@ def random_plan(seed, folder):
     if "--elastic" in flags:
         options |= {"min-machines": round(draw(1, 100)), "machine-step": round(draw(1, 10)),
                     "settle": f"{draw(1e-3, 1e4):.3g}"}
+    if seed % 5 == 2:
+        options |= {"memory": f"{draw(1e6, 1e13):.3g}", "doubling-cost": f"{draw(1e-3, 99):.3g}"}
     flags.append("--explain" if seed % 3 == 0 else "--json")
     return [f"--{name}={value}" for name, value in options.items()] + flags
