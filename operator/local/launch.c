@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/clock.h"
 #include "common/env.h"
 #include "common/mem.h"
 #include "operator/local/supervisor_internal.h"
@@ -141,6 +142,8 @@ static void describe_job(const struct op_supervisor *s, const struct op_child *c
     if (child->kind == OP_LEARNER) {
         const struct dl_pool_spec *pool = &s->spec->learners.pools[child->pool];
         op_environment_set(environment, DL_ENV_LEARNER, "%u", child->id);
+        op_environment_set(environment, DL_ENV_GRACE_SECONDS, "%lld",
+                           (long long)(s->wanted.limits.grace_ns / DL_NS_PER_SECOND));
         op_environment_set(environment, DL_ENV_POOL, "%s", pool->name);
         if (pool->site[0] != 0) {
             op_environment_set(environment, DL_ENV_SITE, "%s", pool->site);

@@ -16,7 +16,7 @@ from .library import Error
 from .watchdog import main_thread_has_run
 
 PR_SET_PDEATHSIG = 1  # From <linux/prctl.h>.
-FLUSH_SHARE, FLUSH_SECONDS_MIN = 2 / 3, 5.0  # The rest of the grace period is for saving state.
+FLUSH_SHARE, FLUSH_SECONDS_MIN = 2 / 3, 2.0  # The rest of the grace period is for saving state.
 BLOCKED_SECONDS_MIN, POLL_SECONDS = 5.0, 0.25
 
 
