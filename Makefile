@@ -3,6 +3,7 @@
 # Try it; these install missing system packages
 #   make demo              train the built-in model on real text (JOB=job.yaml)
 #   make demo-pytorch      train a PyTorch script (PYTHON=a Python with torch)
+#   make demo-jax          train a Flax script, in an environment from PyPI
 #   make demo-sites        train from three sites with different links, one behind NAT (root)
 #   make demo-cluster      start a local Kubernetes cluster with the chart and a job, and leave it running (root)
 #
@@ -41,7 +42,7 @@
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
 #
 # Measure; results go to build/results
-#   make bench             benchmarks (ONLY="merge start"; chaos, torchft, links, large, cost and elastic run only when named)
+#   make bench             benchmarks (ONLY="merge start"; chaos, torchft, links, large, cost, elastic and jax run only when named)
 #   make bench-baseline    run the benchmarks and store the results as the baseline
 #   make results           regenerate docs/results.md and the README's results from the result files
 #   make bench-deps        install PyTorch for the comparisons (5.6 GB)
@@ -126,7 +127,7 @@ INTEGRATION := $(sort $(wildcard tests/integration/test_*.py tests/integration/t
 
 ARCHIVES := $(foreach c,$(COMPONENTS),$(if $(SRC_$(c)),$(BUILD)/lib/$(c).a))
 
-.PHONY: all programs library help deps demo demo-pytorch demo-sites test test-full test-quick test-long unit unit-programs integration fuzz sanitize compile-commands sim sim-selftest test-compat bench bench-baseline bench-deps experiment experiment-guard experiment-long lint lint-selftest manifests \
+.PHONY: all programs library help deps demo demo-pytorch demo-jax demo-sites test test-full test-quick test-long unit unit-programs integration fuzz sanitize compile-commands sim sim-selftest test-compat bench bench-baseline bench-deps experiment experiment-guard experiment-long lint lint-selftest manifests \
   bench-operator results images test-cluster demo-cluster docs pictures release wheel test-upgrade install clean FORCE
 all: programs library
 programs: $(PROGRAMS)
@@ -266,6 +267,16 @@ demo-pytorch:
 	PYTHONPATH=worker/python $(BUILD)/bin/diloco run docs/examples/train.yaml --chaos $(DEMO_CHAOS) --results build/results/demo-pytorch.json \
 	  --evaluator "$(or $(PYTHON),/usr/bin/python3) docs/examples/evaluate.py" -- $(or $(PYTHON),/usr/bin/python3) docs/examples/train.py
 
+# The learners share their compiled programs.
+demo-jax:
+	@tests/deps.sh build demo wheel
+	@$(MAKE) --no-print-directory -j$$(nproc) programs library
+	@mkdir -p build/results
+	python=$$(tests/jax.sh) && JAX_PLATFORMS=cpu JAX_COMPILATION_CACHE_DIR=$(CURDIR)/build/jax-cache \
+	  JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS=0 PYTHONPATH=worker/python $(BUILD)/bin/diloco run docs/examples/train_jax.yaml \
+	  --chaos $(DEMO_CHAOS) --results build/results/demo-jax.json \
+	  --evaluator "$$python docs/examples/train_jax.py --evaluate" -- "$$python" docs/examples/train_jax.py
+
 demo-sites:
 	@tests/deps.sh build demo sites
 	@$(MAKE) --no-print-directory -j$$(nproc) programs
@@ -301,7 +312,7 @@ test-full:
 # Kubernetes' own gang scheduling needs a newer release than conda-forge has, so this builds one from source.
 test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
-	@$(MAKE) --no-print-directory test-compat
+	@$(MAKE) --no-print-directory test-compat demo-jax
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
 	@SIM_SEEDS=30 $(MAKE) --no-print-directory SAN=address unit ONLY=core_pace
@@ -348,9 +359,9 @@ test-compat bench-deps:
 	  "$$python" tests/compat/test_torchtitan.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
-BENCH_SCRIPTS := recovery warmup pytorch sim plan chaos page torchft links large sites cost elastic
+BENCH_SCRIPTS := recovery warmup pytorch sim plan chaos page torchft links large sites cost elastic jax
 # Only when they are named: they take ten minutes or more, or install torchft from PyPI.
-BENCH_LONG := chaos torchft links large cost elastic
+BENCH_LONG := chaos torchft links large cost elastic jax
 BENCH_WANTED := $(if $(ONLY),$(ONLY),$(BENCH_BIN:$(BUILD)/bench/%=%) $(filter-out $(BENCH_LONG),$(BENCH_SCRIPTS)))
 BENCH_RUN := $(patsubst %,$(BUILD)/bench/%,$(filter-out $(BENCH_SCRIPTS),$(BENCH_WANTED)))
 bench bench-baseline:

@@ -31,6 +31,10 @@ if [[ " $*" == *"/test_python_"* ]]; then
     pytorch=$("$(dirname "$0")/pytorch.sh") || { echo "integration: no PyTorch 2 for test_python_*: see tests/pytorch.sh"; exit 1; }
     export pytorch
 fi
+if [[ " $*" == *"/test_jax_"* ]]; then
+    jax=$("$(dirname "$0")/jax.sh") || { echo "integration: no JAX for test_jax_*: see tests/jax.sh"; exit 1; }
+    export jax
+fi
 
 run_one() {
     local test=$1 name log start took try status counts runner TIMEFORMAT='CPU %0U + %0S s'
@@ -38,6 +42,7 @@ run_one() {
     log="$build/log/integration-$name${TIER:+-$TIER}.log"
     case "$test" in
         */test_python_*.py) runner=("$pytorch" "$test") ;; # The package diloco, with PyTorch 2.
+        */test_jax_*.py) runner=("$jax" "$test") ;;
         *.py) runner=(/usr/bin/python3 "$test") ;;
         *) runner=(bash "$test") ;;
     esac

@@ -40,6 +40,7 @@ nav: # reference.py generates docs/reference.
   - docs/accelerators.md
   - docs/trainers.md
   - docs/pytorch-data.md
+  - docs/jax.md
   - docs/pytorch-reference.md
   - docs/data.md
   - docs/kubernetes.md

@@ -1,4 +1,4 @@
-/* diloco selftest: hands over to the Python package, which runs the test (worker/python/diloco/_selftest). */
+/* diloco selftest: hands over to the Python package, which runs the test (_selftest, or _jax/selftest.py). */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,19 +18,24 @@ static const char help[] =
     "Check the PyTorch exchange on this machine's accelerators, in about a minute. Runs a small job on loopback,\n"
     "compares codecs, orthogonalization, weights and optimizer state with known values, and measures the stall.\n"
     "\n"
-    "  --device TYPE    cuda, xpu, cpu, ... (default: PyTorch's accelerator, or cpu if there is none)\n"
+    "  --jax            check JAX's devices instead, against the library and without a job (default without PyTorch)\n"
+    "  --device TYPE    cuda, xpu, tpu, cpu, ... (default: the framework's accelerator, or cpu if there is none)\n"
     "  --nproc N        ranks that share the model with FSDP2 (default: one per device; 2 on cpu)\n"
-    "  --parameters M   model size in millions (default: 64; 4 on cpu)\n"
+    "  --parameters M   model size in millions (default: 64; 4 on cpu and with --jax)\n"
     "\n"
     "Uses the Python that installed this command, or else python3; " PYTHON_VARIABLE " selects another one.\n"
     "Exit status: 0 correct, even if slow; 1 failed; 2 invalid arguments.\n";
 
 static const char script[] = "import sys\n"
+                             "from importlib.util import find_spec\n"
                              "sys.path = [folder for folder in sys.path if folder]\n"
                              "try:\n"
-                             "    from diloco._selftest import main\n"
+                             "    if '--jax' in sys.argv or not find_spec('torch') and find_spec('jax'):\n"
+                             "        from diloco._jax.selftest import main\n"
+                             "    else:\n"
+                             "        from diloco._selftest import main\n"
                              "except ImportError as error:\n"
-                             "    sys.exit(f'diloco selftest: {sys.executable} needs PyTorch and the diloco package '\n"
+                             "    sys.exit(f'diloco selftest: {sys.executable} needs PyTorch or JAX, and diloco '\n"
                              "             f'({error}): install them, or set " PYTHON_VARIABLE "')\n"
                              "sys.exit(main(sys.argv[1:]))\n";
 

@@ -36,7 +36,7 @@ static const char help[] =
                          "not counting what .gitignore lists. Likely credentials are left out. The options apply to "
                          "all pools.\n"
                          "\n"
-                         "  --image IMAGE        an image with PyTorch (default: the template's, or " OP_DEFAULT_IMAGE
+                         "  --image IMAGE        with PyTorch or JAX (default: the template's, or " OP_DEFAULT_IMAGE
                          ")\n"
                          "  --gpus N             NVIDIA GPUs for each learner's pod; `torchrun` starts one process for "
                          "each\n"

@@ -50,7 +50,7 @@ static const char help[] =
     "  diloco run --resume RUN [JOB.yaml]    resume a run\n"
     "  diloco submit JOB.yaml -- PROGRAM     train on Kubernetes with the code in this folder\n"
     "  diloco check [--cluster] JOB.yaml     validate a job and estimate its resources\n"
-    "  diloco selftest [options]             check the PyTorch exchange on this machine's accelerators\n"
+    "  diloco selftest [options]             check the exchange on this machine's accelerators\n"
     "  diloco status [RUN|URL|ddj/JOB]       show progress and learners\n"
     "  diloco top [RUN|URL|ddj/JOB]          watch the status live\n"
     "  diloco logs [RUN|ddj/JOB]             follow a learner's output\n"

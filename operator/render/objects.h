@@ -16,6 +16,7 @@
  * A custom trainer also gets what torchrun reads, so that `torchrun train.py` is all that a template has to say:
  * PET_NPROC_PER_NODE with its number of accelerators and, where a learner has several pods, PET_NNODES, PET_NODE_RANK,
  * PET_MASTER_ADDR, PET_MASTER_PORT, PET_RDZV_ID and PET_RDZV_ENDPOINT. Our variables precede the template's.
+ * diloco.jax.initialize reads the same ones. Pods of a TPU slice also get TPU_WORKER_ID and TPU_WORKER_HOSTNAMES.
  *
  * The token in DILOCO_TOKEN_FILE is the pod's own (common/auth/credential.h); the job's secret is
  * for its syncers alone.

@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "common/mem.h"
 #include "operator/render/objects_internal.h"
@@ -19,12 +20,33 @@ static void add_number(cJSON *container, const char *name, uint32_t value)
     op_render_variable(container, name, number, NULL);
 }
 
+static void address_of(const struct op_render *render, const struct op_pod_id *pod, uint32_t rank, const char *service,
+                       char out[ADDRESS_MAX])
+{
+    char host[OP_CHILD_NAME_MAX];
+    op_pod_hostname(pod, rank, host);
+    snprintf(out, ADDRESS_MAX, "%.63s.%.63s.%.63s.svc", host, service, render->spec->namespace_name);
+}
+
+/* The hosts of a TPU slice find each other by these. GKE sets them only in the pods of an indexed Job. */
+static void add_tpu_variables(const struct op_render *render, const struct op_pod_id *pod, const char *service,
+                              cJSON *container)
+{
+    DL_AUTO_FREE char *hosts = calloc(pod->pods, ADDRESS_MAX);
+    for (size_t rank = 0, used = 0; hosts != NULL && rank < pod->pods; rank++) {
+        address_of(render, pod, (uint32_t)rank, service, hosts + used);
+        used += strlen(hosts + used);
+        hosts[used++] = rank + 1 < pod->pods ? ',' : 0;
+    }
+    add_number(container, "TPU_WORKER_ID", pod->rank);
+    op_render_variable(container, "TPU_WORKER_HOSTNAMES", hosts, NULL);
+}
+
 static void add_variables(const struct op_render *render, const struct op_pod_id *pod, const char *service,
                           cJSON *container)
 {
-    char host[OP_CHILD_NAME_MAX], master[ADDRESS_MAX], run[NUMBER_MAX * 2];
-    op_pod_hostname(pod, 0, host);
-    snprintf(master, sizeof master, "%.63s.%.63s.%.63s.svc", host, service, render->spec->namespace_name);
+    char master[ADDRESS_MAX], run[NUMBER_MAX * 2];
+    address_of(render, pod, 0, service, master);
     snprintf(run, sizeof run, "%u-%" PRIu64, pod->id, pod->incarnation);
     add_number(container, "PET_NNODES", pod->pods);
     add_number(container, "PET_NODE_RANK", pod->rank);
@@ -33,6 +55,9 @@ static void add_variables(const struct op_render *render, const struct op_pod_id
     op_render_variable(container, "PET_RDZV_ID", run, NULL);
     /* The kubelet replaces the names, so that this follows an address or a port that the template sets. */
     op_render_variable(container, "PET_RDZV_ENDPOINT", "$(PET_MASTER_ADDR):$(PET_MASTER_PORT)", NULL);
+    if (op_container_request(container, "google.com/tpu") > 0) {
+        add_tpu_variables(render, pod, service, container);
+    }
 }
 
 /* The pods of one incarnation exchange much, so they have to be in one domain where the pool names its label, and else

@@ -19,7 +19,7 @@ PLANTED = (
     ("worker/link/diloco.h", r"uint64_t token_budget;", r"uint64_t extra, token_budget;", "token_budget: offset"),
     ("worker/link/diloco.h", r"float loss", "double loss", "diloco_step: prototype"),
     ("worker/link/diloco.h", r"DILOCO_MISSED = 3", "DILOCO_MISSED = 9", "DILOCO_MISSED: value"),
-    ("worker/python/diloco/evaluator.py", r"def report\(self,", "def report(self, extra,", "now includes extra"),
+    ("worker/python/diloco/_core/evaluator.py", r"def report\(self,", "def report(self, extra,", "now includes extra"),
     ("worker/python/diloco/learner.py", r"\bdata_parallel\b", "replicas", "keywords lost data_parallel"),
     ("common/status/fields.c", r'"verdict"', '"outcome"', "labels lost verdict"),
     ("crds/decoupleddilocojobs.yaml", r"- int4", "- int3", "enum lost int4"),

@@ -10,6 +10,7 @@ import sys
 LAYERS = [
     "_core _moved",
     "_runtime chance shards ranks holdings optimizer library",
+    "_jax jax",
     "_data data",
     "_optim",
     "_model parameters",

@@ -365,6 +365,7 @@ static void test_pod_of_a_gang(void)
     for (size_t i = 0; i < sizeof variables / sizeof variables[0]; i++) {
         CU_ASSERT(is_text(with(env, "name", variables[i].name), "value", variables[i].value));
     }
+    CU_ASSERT_PTR_NULL(with(env, "name", "TPU_WORKER_ID"));
     const cJSON *near = at(pod, "affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution.0");
     CU_ASSERT(is_text(near, "topologyKey", "example.com/rack"));
     CU_ASSERT(is_text(near, "labelSelector.matchLabels.[diloco.dev/incarnation]", "7"));
@@ -377,6 +378,29 @@ static void test_pod_of_a_gang(void)
     CU_ASSERT(is_text(tree, "spec.selector.[diloco.dev/role]", "learner"));
     cJSON_Delete(tree);
     CU_ASSERT(op_spec_has_gangs(spec));
+    dl_spec_free(spec);
+}
+
+static void test_pod_of_a_tpu_slice(void)
+{
+    struct dl_spec *spec =
+        parse("  learners:\n    pools:\n    - name: tpu\n      replicas: 1\n      podsPerLearner: 2\n"
+              "      template:\n        spec:\n          containers:\n"
+              "          - name: learner\n            command: [python3, train.py]\n"
+              "            resources: {limits: {google.com/tpu: 4}}\n");
+    struct op_render render = {.spec = spec, .job_uid = "uid-1", .options = &options};
+    struct op_pod_id id = {.kind = OP_LEARNER, .id = 3, .incarnation = 7, .rank = 1, .pods = 2};
+    char *text = NULL;
+    struct dl_err err = {.text = ""};
+    CU_ASSERT_EQUAL_FATAL(op_render_pod(&render, &id, 0, &text, &err), DL_OK);
+    cJSON *tree = cJSON_Parse(text);
+    const cJSON *env = at(tree, "spec.containers.0.env");
+    CU_ASSERT(is_text(with(env, "name", "TPU_WORKER_ID"), "value", "1"));
+    CU_ASSERT(is_text(with(env, "name", "TPU_WORKER_HOSTNAMES"), "value",
+                      "learner-3-7-0.demo-learner.team.svc,learner-3-7-1.demo-learner.team.svc"));
+    CU_ASSERT_PTR_NOT_NULL(with(at(tree, "spec.tolerations"), "key", "google.com/tpu"));
+    cJSON_Delete(tree);
+    free(text);
     dl_spec_free(spec);
 }
 
@@ -438,8 +462,8 @@ static void test_built_in_trainer_needs_one_pod(void)
     dl_spec_free(spec);
 }
 
-UNIT_MAIN("objects", {"pod of a gang", test_pod_of_a_gang}, {"groups", test_groups_of_the_schedulers},
-          {"one pod only", test_built_in_trainer_needs_one_pod},
+UNIT_MAIN("objects", {"pod of a gang", test_pod_of_a_gang}, {"pod of a TPU slice", test_pod_of_a_tpu_slice},
+          {"groups", test_groups_of_the_schedulers}, {"one pod only", test_built_in_trainer_needs_one_pod},
           {"names, labels, owners", test_names_labels_and_owners}, {"spec of processes", test_spec_of_processes},
           {"digest", test_digest_is_of_what_syncers_read}, {"service and token", test_service_and_token},
           {"token of a pod", test_token_of_a_pod}, {"set of syncers", test_set_of_syncers},

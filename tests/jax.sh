@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Prints the path of a Python that has JAX, Flax, Optax and Grain, and no PyTorch, for tests and benchmarks: jax.sh
+#
+# The environment is made from PyPI in build/venv-jax when it is missing, and kept between runs (0.9 GB). It has no
+# accelerator plugin.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+venv=$PWD/build/venv-jax
+packages=(jax==0.10.2 jaxlib==0.10.2 flax==0.12.8 optax==0.2.9 grain==0.2.19)
+mkdir -p build
+exec 9> "$venv.lock" # Tests run side by side, and one of them makes it.
+flock 9
+if [ "$(cat "$venv/packages" 2> /dev/null)" != "${packages[*]}" ]; then
+    echo "making $venv (${packages[*]} from PyPI)" >&2
+    python3 -m venv --clear "$venv" >&2
+    # Compiling all modules takes as long as installing them, and few are ever imported.
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-cache-dir --no-compile "${packages[@]}" >&2
+    JAX_PLATFORMS=cpu PYTHONDONTWRITEBYTECODE='' "$venv/bin/python" -c 'import flax.linen, flax.nnx, grain, optax' >&2
+    echo "${packages[*]}" > "$venv/packages"
+fi
+echo "$venv/bin/python"

@@ -1,0 +1,116 @@
+"""Runs libdiloco's tasks by enqueuing programs behind the training step. Only libdiloco's own thread waits for them."""
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from .._core import library
+from .._core.arithmetic import BLOCK_BYTES
+from .._core.library import Task
+from .._core.orders import Orders
+from .._core.tasks import Run, Tasks
+from . import arrays, codec as _codec, programs
+from .codec import ZERO
+from .orthogonal import orthogonalized
+from .programs import Layout, Piece
+from .tensors import Tensor
+
+
+@dataclasses.dataclass
+class _Flight:
+    """A fragment, and what the devices hold for it from one task to the next."""
+
+    layout: Layout
+    base: Any = None
+    carried: Any = None  # From a push until its update.
+    anchor: Any = None  # From STAGE until APPLY.
+    has_pushed: bool = False
+    downloads: arrays.Downloads = dataclasses.field(default_factory=arrays.Downloads)
+
+
+class Exchange(Tasks):
+    """Exchanges `tensors`. Tasks read the list `leaves`, and put new arrays into it; no array of the script changes."""
+
+    def __init__(self, tensors: list[Tensor], leaves: list[Any], ranks: Orders) -> None:
+        super().__init__(ranks)
+        self.tensors, self.leaves = tensors, leaves
+        self.is_training = False  # Another step follows what is written now.
+
+    def close(self) -> None:
+        self.is_closed = True
+
+    def _plan(self, runs: list[Run]) -> _Flight:
+        return _Flight(Layout(tuple(Piece(self.tensors[tensor], first, count) for tensor, first, count in runs), None))
+
+    def _begin(self, task: Task, flight: _Flight) -> int:
+        with arrays.own_settings():
+            self._follow_leaves(flight)
+            if task.kind == library.STAGE:
+                self._stage(task, flight)
+            elif task.kind in (library.APPLY, library.RESTORE):
+                self._apply(task, flight)
+            else:
+                self._send(task, flight)
+        if task.flags & library.OVERLAPS:
+            return library.COPYING
+        if task.bytes and self._ranks.is_leader:
+            self._wait(task.fragment)
+        return library.COPIED
+
+    def _wait(self, fragment: int) -> int:
+        self._flights[fragment].downloads.finish()
+        jax.block_until_ready(self._flights[fragment].base)  # Until then, an update's bytes are in use.
+        return 0
+
+    def _follow_leaves(self, flight: _Flight) -> None:
+        """Keep the base copy on the largest mesh of its leaves, which a step may have moved."""
+        meshes = [arrays.mesh_of(self.leaves[piece.tensor.index]) for piece in flight.layout.pieces]
+        mesh = max(meshes, key=lambda mesh: 0 if mesh is None else mesh.size)
+        if mesh is not None and mesh != flight.layout.mesh:
+            flight.layout = flight.layout._replace(mesh=mesh)
+            flight.base, flight.carried, flight.anchor = (arrays.placed(array, flight.layout.sharding)
+                                                          for array in (flight.base, flight.carried, flight.anchor))
+
+    def _operands(self, layout: Layout) -> list[jax.Array]:
+        return [arrays.on_mesh(self.leaves[piece.tensor.index], layout.mesh) for piece in layout.pieces]
+
+    def _send(self, task: Task, flight: _Flight) -> None:
+        layout, leaves = flight.layout, self._operands(flight.layout)
+        if task.kind == library.READ_BASE:
+            data = programs.read(leaves, flight.base, ZERO, layout, task.codec)
+        else:
+            originals = programs.differences(leaves, flight.base, layout)
+            gradients = [orthogonalized(piece, original, task.side, layout.sharding, not flight.has_pushed)
+                         for piece, original in zip(layout.pieces, originals)]
+            data, flight.carried = programs.push(gradients, originals, np.bool_(task.side), ZERO, layout, task.codec)
+            flight.has_pushed = True
+        flight.downloads.add(task.bytes, data)
+
+    def _stage(self, task: Task, flight: _Flight) -> None:
+        length, dtype = _codec.row(task.codec)
+        update = arrays.upload(task.bytes, (task.size // BLOCK_BYTES[task.codec], length), dtype, flight.layout.mesh)
+        carried, flight.carried, is_first = flight.carried, None, flight.base is None
+        if carried is None and not is_first:  # The anchor takes over this memory.
+            carried = _copy(flight.base)
+        flight.base, flight.anchor = programs.stage(update, flight.base, carried, np.int32(task.flags), ZERO,
+                                                    flight.layout, task.codec)
+        if is_first:
+            _copy.lower(flight.base).compile()
+
+    def _apply(self, task: Task, flight: _Flight) -> None:
+        layout, leaves = flight.layout, self._operands(flight.layout)
+        indices = [piece.tensor.index for piece in layout.pieces]
+        anchor, flight.anchor = flight.base if flight.anchor is None else flight.anchor, None
+        results = programs.apply(
+            [None if index == before else leaf for leaf, index, before in zip(leaves, indices, [None, *indices])],
+            flight.base, anchor, np.int32(task.flags), np.float32(task.alpha), np.bool_(self.is_training), ZERO, layout,
+            tuple(None if layout.mesh is None else leaf.sharding for leaf in leaves))
+        for index, result in zip(dict.fromkeys(indices), results):
+            self.leaves[index] = arrays.placed_like(result, self.leaves[index])
+
+
+_copy = jax.jit(jnp.copy)

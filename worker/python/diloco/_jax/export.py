@@ -1,0 +1,56 @@
+"""Loads a job's exported weights back into a pytree."""
+from __future__ import annotations
+
+import json
+import os
+import pathlib
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from .._core.library import Error
+from .._core.tensors import DTYPES
+from . import arrays, tensors
+
+
+def _stored(path: pathlib.Path) -> dict[str, np.ndarray]:
+    """Map the tensors of a safetensors file into memory."""
+    dtypes = {code: name for name, code in DTYPES.items()}
+    try:
+        data = np.memmap(path, np.uint8, "r")
+        start = 8 + int.from_bytes(data[:8].tobytes(), "little")
+        if start > len(data):
+            raise ValueError("its header is cut short")
+        return {name: data[start:][slice(*entry["data_offsets"])].view(jnp.dtype(dtypes[entry["dtype"]]))
+                .reshape(entry["shape"])
+                for name, entry in json.loads(data[8:start].tobytes()).items() if name != "__metadata__"}
+    except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+        raise Error(f"cannot read the exported weights in {path}: {error}") from error
+
+
+def load(path: str | os.PathLike[str], params: Any, **declarations: Any) -> Any:
+    """Return `params` with the values of an export. Each process reads only its own shards.
+
+    Args:
+        path: The export's folder, such as RUN/final, or its safetensors file.
+        params: A pytree of arrays or jax.ShapeDtypeStruct, which gives the structure and the shardings.
+        declarations: `buffers`, `frozen` and `names`, as given to the Learner. Frozen leaves stay as they are.
+
+    Raises:
+        Error: If the export cannot be read, lacks a tensor, or has it in another shape.
+    """
+    place = pathlib.Path(path)
+    files = sorted(place.glob("*.safetensors")) or [place / "model.safetensors"] if place.is_dir() else [place]
+    stored = {name: values for file in files for name, values in _stored(file).items()}
+    leaves, structure = jax.tree.flatten(params)
+    for tensor in tensors.describe(params, **declarations)[0]:
+        leaf, values = leaves[tensor.index], stored.get(tensor.name)
+        if values is None or values.shape != tensor.exported_shape:
+            raise Error(f"{tensor.name} has the shape {tensor.exported_shape} here, and in {place} it "
+                        + ("is missing" if values is None else f"has {values.shape}"))
+        values = values.reshape([leaf.shape[axis] for axis in tensor.axes]).transpose(np.argsort(tensor.axes))
+        with arrays.own_settings():
+            leaves[tensor.index] = arrays.like(values, leaf)
+    return structure.unflatten(leaves)

@@ -1,0 +1,317 @@
+"""The public classes for JAX: a learner, which takes and returns pytrees, and an evaluator."""
+from __future__ import annotations
+
+import builtins
+import collections
+import functools
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from .._core import audit, library
+from .._core.evaluator import BaseEvaluator
+from .._core.learner import BaseLearner
+from .._core.ledger import Leases
+from .._core.library import Error
+from .._core.member import BaseMember
+from .._core.notice import Notice
+from .._core.progress import Progress
+from .._core.tensors import frozen_word
+from . import arrays, tensors
+from .exchange import Exchange
+from .processes import Processes
+from .sampler import Sampler
+from .state import State
+
+LATE_MAX = 256  # Numbers that wait for the device; far more than the steps that JAX enqueues ahead.
+FROZEN_CHECKED_AT = 16  # A step at which the learning rate is above zero.
+
+
+class _Late:
+    """Reads scalars once their device has computed them, so that no step waits."""
+
+    def __init__(self) -> None:
+        self._values: collections.deque[Any] = collections.deque(maxlen=LATE_MAX)
+
+    def next(self, value: Any) -> float | None:
+        """Add a step's value, and return the oldest one that is ready."""
+        if isinstance(value, jax.Array):
+            if value.shape:
+                raise Error(f"loss and learning_rate must be scalars, not of the shape {value.shape}")
+            value = value.addressable_data(0)
+            value.copy_to_host_async()
+        if value is not None:
+            self._values.append(value)
+        if not self._values or self.is_pending():
+            return None
+        value = self._values.popleft()
+        return None if isinstance(value, jax.Array) and value.is_deleted() else float(jax.device_get(value))
+
+    def is_pending(self) -> bool:
+        return any(isinstance(one, jax.Array) and not one.is_deleted() and not one.is_ready()
+                   for one in list(self._values)[:1])
+
+
+def _leaves(tree: Any, structure: Any, what: str) -> list[Any]:
+    leaves, found = jax.tree.flatten(tree)
+    if found != structure:
+        raise Error(f"{what} must keep the structure that the learner was created with, {structure}, but is {found}")
+    if leaves and isinstance(leaves[0], jax.core.Tracer):
+        raise Error("call learner.step between two calls of the compiled step, not inside jax.jit")
+    return leaves
+
+
+class JaxMember(BaseMember):
+    """Joins the job with a pytree."""
+
+    def _declare(self, params: Any, declarations: dict[str, Any]) -> None:
+        exchanged, self._frozen = tensors.describe(params, **declarations)
+        self._attach(Processes())
+        leaves, self._structure = jax.tree.flatten(params)
+        for one in exchanged:
+            leaf = leaves[one.index]
+            devices = leaf.sharding.device_set if isinstance(leaf, jax.Array) else ()
+            if len({device.process_index for device in devices}) < self.ranks.size:
+                raise Error(f"{one.name} must be a jax.Array on devices of all processes: use jax.device_put with a "
+                            "NamedSharding, or create it in jax.jit with out_shardings")
+        self._exchange = Exchange(exchanged, leaves, self.ranks)
+        self._digests = self._frozen_digests()
+
+    def _frozen_digests(self) -> dict[str, bytes]:
+        with arrays.own_settings():
+            return tensors.digests(self._frozen, self._exchange.leaves)
+
+    def _join(self, role: int, data: Sampler | None = None, is_busy: Callable[[], bool] | None = None) -> None:
+        described = tensors.description(self._exchange.tensors) if role == library.LEARNER else b""
+        backend = jax.default_backend()
+        self._connect(role, f"jax {jax.__version__} {backend} x{jax.device_count()}", frozen_word(self._digests),
+                      described, data, lambda: None if backend == "cpu" else is_busy)
+
+
+class Learner(BaseLearner, JaxMember):
+    """Trains a pytree as one learner of a job. Outside a job it does nothing. All processes make each call together.
+
+        learner = diloco.jax.Learner(params, opt_state, embeddings=["embed", "head"])
+        params, opt_state = learner.initial()
+        for step in learner.range(steps):
+            params, opt_state, loss = train_step(params, opt_state, next(batches))
+            params, opt_state = learner.step(params, opt_state, tokens=tokens, loss=loss)
+
+    Leaves are named by their paths, such as "params.Dense_0.kernel". A pattern selects leaves or subtrees, and may
+    have the wildcards of a shell.
+
+    Args:
+        params: Any pytree of arrays, with any sharding.
+        opt_state: The optimizer's state, which joiners and restarts take over.
+        data: The sampler that the loop reads.
+        schedule_steps: The length of the Optax schedules in `opt_state`. They then follow the job's progress.
+        embeddings: Patterns for input embeddings and the output head, which are not orthogonalized.
+        buffers: Patterns for statistics that no optimizer updates, such as "batch_stats". They are averaged.
+        frozen: Patterns for leaves that are not exchanged. Floating-point ones must be equal on all learners.
+        experts: {pattern: count} for leaves that stack so many experts or layers along their first axis.
+        names: {name: path, (path, axes) or (path, axes, shape)} for a job with PyTorch learners, in the order of their
+            parameters. The leaf is transposed by `axes`, and then reshaped.
+
+    Raises:
+        Error: If a declaration does not fit the trees.
+        Refused: If the job has other tensors or other data.
+    """
+
+    _LOOP_ENDS = "learner.ended is set, as learner.range does"
+    _data: Sampler | None = None
+    _initial: Any  # The trees, until the script has fetched them.
+    _unfetched: Any  # Meanwhile, the leaves that joining has changed; None for each other one.
+    _is_finishing = False
+
+    def __init__(self, params: Any, opt_state: Any = None, *, data: Sampler | None = None,
+                 schedule_steps: int | None = None, embeddings: Iterable[str] = (), buffers: Iterable[str] = (),
+                 frozen: Iterable[str] = (), experts: Mapping[str, int] | None = None,
+                 names: Mapping[str, Any] | None = None) -> None:
+        super().__init__()
+        self._progress, self._initial, self._unfetched = Progress(0), (params, opt_state), None
+        if not self.in_job:
+            return
+        if not isinstance(data, (Sampler, type(None))):
+            raise Error(f"data is a {type(data).__name__}: pass the diloco.jax.Sampler that the loader reads")
+        self._data, self._losses, self._rates, self._is_paced = data, _Late(), _Late(), schedule_steps is not None
+        try:
+            self._declare(params, {"embeddings": embeddings, "buffers": buffers, "frozen": frozen, "experts": experts,
+                                   "names": names})
+            self._check_state(opt_state)
+            self._state = State(opt_state, self.ranks, schedule_steps)
+            self._state_structure = jax.tree.structure(opt_state)
+            given = jax.tree.leaves(self._initial)
+            self._join(library.LEARNER, data, self._losses.is_pending)
+            self._begin_state()
+            self._initial, self._progress = self._trees(), Progress(self.info.tokens_all)
+            self._unfetched = [None if new is old else new for new, old in zip(jax.tree.leaves(self._initial), given)]
+            if self.ended is None:
+                self._begin_training()
+        except BaseException:
+            self.close()
+            raise
+
+    def _check_state(self, opt_state: Any) -> None:
+        """Merges would not reach a copy of the weights. The largest one that is not constant is compared."""
+        weights = [self._exchange.leaves[one.index] for one in self._exchange.tensors if not one.is_buffer]
+        with arrays.own_settings():
+            weight = next((leaf for leaf in sorted(weights, key=jnp.size, reverse=True) if _varies(leaf)), None)
+            for name, leaf in tensors.named_leaves(opt_state):
+                if not isinstance(leaf, jax.Array):
+                    raise Error(f"opt_state has a {type(leaf).__name__} at {name}: convert it with jnp.asarray")
+                is_alike = weight is not None and (leaf.shape, leaf.sharding) == (weight.shape, weight.sharding)
+                if is_alike and _equal(leaf, weight):
+                    raise Error(f"opt_state keeps a copy of the weights in {name}, which merges would not update. Use "
+                                "another optimizer, or put a moving average into params and list it in buffers=")
+
+    def _begin_training(self) -> None:
+        self._exchange.is_training, self._notice = True, Notice(has_peers=self.ranks.size > 1)
+        if self._data is not None:
+            self._data.begin(Leases(self, self.ranks.size > 1))
+        if self.ranks.is_leader:
+            audit.share(jax.config.jax_compilation_cache_dir)
+            self._begin_audit()
+
+    @property
+    def is_main(self) -> bool:
+        """True in one process of the job at a time, for logging and saving. Outside a job it is true in process 0."""
+        return self._is_chosen() if self.in_job else jax.process_index() == 0
+
+    def initial(self) -> tuple[Any, Any]:
+        """Return the parameters and the optimizer state to start from: the job's, or outside a job those that were
+        given. Without this call, the first `step` returns them, and that step's work is lost."""
+        if self._initial is None:
+            raise Error("call learner.initial() once, before the first step")
+        trees, self._initial, self._unfetched = self._initial, None, None
+        return trees
+
+    def range(self, steps: int) -> Iterator[int]:
+        """Yield the number of each step until the job ends; `range(steps)` outside a job."""
+        yield from () if self.in_job else builtins.range(steps)
+        while self.in_job and self.ended is None:
+            before = self._steps
+            yield self.steps
+            if self._steps == before and self.ended is None:
+                raise Error("call learner.step in every iteration over learner.range, or the job cannot end")
+
+    def step(self, params: Any, opt_state: Any = None, *, tokens: int, loss: Any = None,
+             learning_rate: Any = None) -> tuple[Any, Any]:
+        """Report an optimizer step, and return the trees to continue with. The arguments are not donated.
+
+        Once `ended` is set and `has_result` is true, the result has the job's final parameters.
+
+        Args:
+            tokens: How many all processes together have trained in this step.
+            loss: A scalar, which is read at a later step if the device has not computed it yet.
+            learning_rate: The same, for the job's audit.
+        """
+        self._initial = None
+        if not self.in_job:
+            self._steps += 1
+        if not self.in_job or self._exchange.is_closed or not (self.ended is None or self.has_result):
+            return params, opt_state
+        self._adopt(params, opt_state)
+        if self.ended is not None:
+            self._restore()
+            return self._trees()
+        self._steps, tokens = self._steps + 1, int(tokens)
+        if self._steps == FROZEN_CHECKED_AT:
+            self._check_frozen()
+        used = 0 if self._data is None else self._data.trained()
+        number, rate = self._losses.next(loss), self._rates.next(learning_rate)
+        self._notice.step(self.ranks)
+        self._state.stepped(tokens, self.info)
+        if self._audit is not None:
+            self._audit.step(rate, self.progress, is_paced=self._is_paced, is_main=bool(self.info.is_main),
+                             lost=self._state.registry.lost)
+        self._advance(tokens, functools.partial(self._step, tokens, math.nan if number is None else number, used, 1.0))
+        if self._is_finishing:
+            super().finish()
+        self._raise_if_lost()
+        self._state.follow(self.progress, self.info)
+        if self._data is not None:
+            self._data.fill()
+        return self._trees()
+
+    def finish(self) -> None:
+        """Ask the job to end as a success before its budget is spent, as for early stopping. It does once most of its
+        learners have asked. Keep training until `ended` is set."""
+        self._is_finishing = True  # The job's only learner waits for the end, and needs the trees of a step for that.
+
+    def _adopt(self, params: Any, opt_state: Any) -> None:
+        leaves = [*_leaves(params, self._structure, "params"), *_leaves(opt_state, self._state_structure, "opt_state")]
+        if self._unfetched is not None:
+            leaves = [own if joined is None else joined for own, joined in zip(leaves, self._unfetched)]
+        count, self._unfetched = self._structure.num_leaves, None
+        self._exchange.leaves, self._state.leaves = leaves[:count], leaves[count:]
+
+    def _trees(self) -> tuple[Any, Any]:
+        return self._structure.unflatten(self._exchange.leaves), self._state_structure.unflatten(self._state.leaves)
+
+    def _advance(self, tokens: int, step: Callable[[], int]) -> None:
+        self._lead(step)
+        self._progress.step(tokens, self.info.tokens_all)
+        if self.ended is not None:
+            self._exchange.is_training = False
+            if self._data is not None:
+                self._data.end()
+            self._save_state()
+            if self.has_result and any(one.is_buffer for one in self._exchange.tensors):
+                self._restore()  # Buffers have kept some values of their own while training.
+            self._notice.end()
+
+    def _restore(self) -> None:
+        self._lead(lambda: self._link.call("restore"))
+
+    def _check_frozen(self) -> None:
+        changed = [name for name, digest in self._frozen_digests().items() if digest != self._digests.get(name)]
+        if changed:
+            raise Error(f"{changed[0]} is listed in frozen=, but has changed, so each learner would have its own. "
+                        "Give it optax.set_to_zero(); optax.masked lets its gradient through")
+
+    def _is_finite(self) -> bool:
+        with arrays.own_settings():
+            return all(jnp.isfinite(self._exchange.leaves[one.index]).all() for one in self._exchange.tensors)
+
+    def close(self) -> None:
+        """Leave the job and free everything. This happens by itself when the program ends."""
+        if self._leaves_early() and not any(leaf.is_deleted() for leaf in self._state.leaves):
+            self._save_state()
+        if self._data is not None:
+            self._data.end()
+        super().close()
+
+
+_varies = jax.jit(lambda leaf: leaf.min() < leaf.max())
+_equal = jax.jit(lambda left, right: (left.astype(jnp.bfloat16) == right.astype(jnp.bfloat16)).all())
+
+
+class Evaluator(BaseEvaluator, JaxMember):
+    """Receives the job's parameters, and changes nothing. Outside a job, `wait` returns True once.
+
+        evaluator = diloco.jax.Evaluator(params, embeddings=["embed", "head"])
+        while evaluator.wait():
+            evaluator.report(validation_loss(evaluator.params), sequences=256)
+
+    Args:
+        declarations: `embeddings`, `buffers`, `frozen`, `experts` and `names`, as the learners give them.
+    """
+
+    def __init__(self, params: Any, **declarations: Any) -> None:
+        super().__init__()
+        self._params = None if self.in_job else params
+        try:
+            if self.in_job:
+                self._declare(params, declarations)
+                self._join(library.EVALUATOR)
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def params(self) -> Any:
+        """The parameters as of the last `wait`. Do not donate them."""
+        return self._structure.unflatten(self._exchange.leaves) if self.in_job else self._params

@@ -1,0 +1,147 @@
+"""Which leaves of a pytree the job exchanges, under which names and in which layout. The script declares all of it."""
+from __future__ import annotations
+
+import dataclasses
+import fnmatch
+import functools
+import hashlib
+import math
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from .._core import library, tensors
+from .._core.library import Error
+from . import arrays
+
+
+@dataclasses.dataclass(unsafe_hash=True)
+class Tensor:
+    """A leaf as the job sees it. Equal tensors of different layers compare equal, and so share compiled programs."""
+
+    name: str = dataclasses.field(compare=False)
+    index: int = dataclasses.field(compare=False)  # Among the tree's leaves.
+    axes: tuple[int, ...]  # The leaf is transposed like this, and then reshaped to `exported_shape`.
+    exported_shape: tuple[int, ...]
+    shape: tuple[int, ...]  # As registered. Its first dimension counts the rows of a matrix, or the experts.
+    dtype: Any
+    role: int
+    experts: int
+    is_variance: bool
+    layer: int = dataclasses.field(default=0, compare=False)
+
+    @property
+    def is_buffer(self) -> bool:
+        return self.role in (library.BUFFER, library.DISCRETE)
+
+
+def named_leaves(tree: Any) -> list[tuple[str, Any]]:
+    """Return each leaf with its path, such as "params.Dense_0.kernel"."""
+    return [(jax.tree_util.keystr(path, simple=True, separator=".") or "array", leaf)
+            for path, leaf in jax.tree.leaves_with_path(tree)]
+
+
+def _matches(what: str, patterns: Iterable[str], paths: Sequence[str]) -> set[str]:
+    """A pattern names a leaf or a subtree, and may have the wildcards of a shell."""
+    found = set()
+    for pattern in [patterns] if isinstance(patterns, str) else patterns:
+        own = {path
+               for path in paths if fnmatch.fnmatchcase(path, pattern) or fnmatch.fnmatchcase(path, pattern + ".*")}
+        if not own:
+            raise Error(f"{what}: the parameters have no {pattern}. Their paths are like {', '.join(paths[:3])}")
+        found |= own
+    return found
+
+
+def _renamed(names: Mapping[str, Any], shapes: dict[str, tuple[int, ...]]) -> dict[str, tuple[str, Any, Any]]:
+    """Return the name, axes and shape for each path in `names`."""
+    found = {}
+    for name, entry in names.items():
+        fields: list[Any] = [entry] if isinstance(entry, str) else list(entry)
+        pattern, axes, shape = [*fields, None, None][:3]
+        path, *others = [pattern] if pattern in shapes else _matches(f"names: {name}", [pattern], list(shapes))
+        own = shapes[path]
+        if others or path in found:
+            raise Error(f"names: {name} needs one leaf of its own, but {pattern} is several, or has another name")
+        if axes is None and len(own) > 1:  # No shape would reveal that a square matrix is transposed.
+            raise Error(f"names: {name} needs its axes, such as ({pattern!r}, (1, 0)) for a kernel, or (0, 1) to "
+                        "keep them")
+        axes = tuple(range(len(own)) if axes is None else axes)
+        if sorted(axes) != list(range(len(own))) or math.prod(shape or own) != math.prod(own):
+            raise Error(f"names: {name} is {path} with the shape {own}, which does not fit {entry[1:]}")
+        found[path] = name, axes, tuple(shape or (own[axis] for axis in axes))
+    return found
+
+
+def describe(params: Any, *, embeddings: Iterable[str] = (), buffers: Iterable[str] = (), frozen: Iterable[str] = (),
+             experts: Mapping[str, int] | None = None,
+             names: Mapping[str, Any] | None = None) -> tuple[list[Tensor], list[Tensor]]:
+    """Return the exchanged tensors in the job's order, and the frozen ones. The arguments are those of Learner."""
+    leaves = named_leaves(params)
+    paths = [path for path, _ in leaves]
+    heads, averaged = _matches("embeddings", embeddings, paths), _matches("buffers", buffers, paths)
+    fixed = _matches("frozen", frozen, paths)
+    stacks = {path: count for pattern, count in (experts or {}).items()
+              for path in _matches("experts", [pattern], paths)}
+    renamed = _renamed(names or {}, {path: np.shape(leaf) for path, leaf in leaves})
+    exchanged, unexchanged = [], []
+    for index, (path, leaf) in enumerate(leaves):
+        own, dtype = np.shape(leaf), getattr(leaf, "dtype", None)
+        name, axes, shape = renamed.get(path) or (re.sub(r"[^\w./-]", "_", path, flags=re.ASCII), range(len(own)), own)
+        role = library.EMBEDDING if path in heads else library.WEIGHT
+        if path in averaged and str(dtype) in tensors.DTYPES and not jnp.issubdtype(dtype, jnp.complexfloating):
+            role = library.BUFFER if jnp.issubdtype(dtype, jnp.floating) else library.DISCRETE
+        elif path not in fixed and str(dtype) != "float32":
+            raise Error(f"{path} is {dtype or type(leaf).__name__}, but trained parameters must be float32 arrays. "
+                        "Cast them inside the step to compute in bfloat16, or list this one in buffers= or frozen=")
+        if names is not None and path not in renamed and path not in fixed:
+            raise Error(f"names: {path} has no name. Add it, or list it in frozen=")
+        is_kernel = len(own) > 2 and path not in renamed and path not in stacks  # JAX puts the outputs last.
+        last = name.rpartition(".")[2]
+        tensor = Tensor(name, index, tuple(axes), shape, (math.prod(own[:-1]), own[-1]) if is_kernel else shape, dtype,
+                        role, stacks.get(path, 0),
+                        role == library.BUFFER and (last == "var" or name.endswith(".var.value")
+                                                    or tensors.VARIANCE.search(last) is not None))
+        if path in fixed:
+            unexchanged.append(tensor)
+        elif math.prod(own) > 0:
+            exchanged.append(tensor)
+    order = {name: place for place, name in enumerate(names or ())}
+    exchanged.sort(key=lambda tensor: (tensor.is_buffer, order.get(tensor.name, 0)))
+    if not exchanged or exchanged[0].is_buffer:
+        raise Error("the parameters have no leaf that is trained")
+    tensors.set_layers(exchanged)
+    return tensors.in_order_of_use(exchanged), unexchanged
+
+
+def description(exchanged: list[Tensor]) -> bytes:
+    """Return what lets the exporter give each tensor its own shape and dtype."""
+    return b"".join(tensors.record(tensors.SQUARED if one.is_variance else tensors.TENSOR, one.name,
+                                   tensors.DTYPES[str(one.dtype)], one.exported_shape, b"", source=source)
+                    for source, one in enumerate(exchanged))
+
+
+def digests(frozen: list[Tensor], leaves: Sequence[Any]) -> dict[str, bytes]:
+    """Hash the frozen floating-point arrays on their devices, with the results of a PyTorch learner."""
+    found = {}
+    for one in frozen:
+        leaf = leaves[one.index]
+        if isinstance(leaf, jax.Array) and jnp.issubdtype(leaf.dtype, jnp.floating) and leaf.size > 0:
+            sums = _sums(arrays.placed(leaf, arrays.sharding_of(leaf)), one.axes, arrays.mesh_of(leaf))
+            data = np.asarray(sums.addressable_data(0), np.int64).tobytes()
+            found[one.name] = hashlib.sha256(repr(one.exported_shape).encode() + data).digest()
+    return found
+
+
+@functools.partial(jax.jit, static_argnums=(1, 2))
+def _sums(leaf: jax.Array, axes: tuple[int, ...], mesh: Any) -> jax.Array:
+    bits, sums = jax.lax.bitcast_convert_type(leaf.transpose(axes).astype(jnp.bfloat16), jnp.int16), []
+    for first in range(0, leaf.size, tensors.CHUNK):
+        chunk = arrays.take(bits, first, min(tensors.CHUNK, leaf.size - first)).astype(jnp.int32)
+        rows = jnp.pad(chunk, (0, -len(chunk) % tensors.ROW)).reshape(-1, tensors.ROW)
+        sums += [rows.sum(axis=0), rows.sum(axis=1)]
+    return arrays.constrained(jnp.concatenate(sums), arrays.replicated(mesh))

@@ -1,0 +1,7 @@
+"""Decoupled DiLoCo for JAX: a pytree of arrays trains as one of several learners. See `Learner`. Needs no PyTorch."""
+from ._jax.export import load
+from ._jax.learner import Evaluator, Learner
+from ._jax.processes import initialize
+from ._jax.sampler import Sampler
+
+__all__ = ["Evaluator", "Learner", "Sampler", "initialize", "load"]
