@@ -175,6 +175,9 @@ void sy_passes_progress(struct sy_passes *passes, struct sy_holder *holder, cons
         positions += open->trained - before;
         is_sample = is_sample && before == open->reported; /* A push may have told of some of these steps first. */
         open->reported = open->trained;
+        if (open->count < open->granted && open->trained == open->count) {
+            is_sample = false; /* It may have trained past the new end before it heard of the shortening. */
+        }
         if (span > 0 && open->trained < open->count) {
             passes->part_used = DL_MAX(passes->part_used, span - (open->count - open->trained));
         } else if (span > 0 && open->trained > before) {

@@ -6,6 +6,7 @@
 #include "common/hash/rng.h"
 #include "common/mem.h"
 #include "sim/world.h"
+#include "syncer/core/passes.h"
 #include "tests/unit/unit.h"
 
 #define SECOND INT64_C(1000000000)
@@ -149,7 +150,25 @@ static void test_a_failure_repeats_only_the_margin(void)
     }
 }
 
-UNIT_MAIN("passes", {"unequal learners miss nothing", test_unequal_learners_miss_nothing},
+/* The second report covers one step inside a shortened lease and one past its end. */
+static void test_steps_past_a_shortened_lease_do_not_raise_the_price_of_a_position(void)
+{
+    static struct sy_holder holder = {
+        .has_reported = true, .open_count = 1, .open = {{.lease = 1, .count = UINT64_C(2) * BATCH, .granted = 40}}};
+    const struct sy_ledger ledger = {0};
+    struct sy_passes passes = {.ledger = &ledger};
+    static struct dl_wire_meta meta = {.lease = 1, .taken_lease = 1};
+    meta.cursor = meta.taken_cursor = BATCH;
+    sy_passes_progress(&passes, &holder, &meta, STEP_TOKENS);
+    meta.cursor = meta.taken_cursor = UINT64_C(3) * BATCH;
+    sy_passes_progress(&passes, &holder, &meta, UINT64_C(2) * STEP_TOKENS);
+    CU_ASSERT_DOUBLE_EQUAL(passes.tokens / passes.positions, (double)STEP_TOKENS / BATCH, 1e-9);
+}
+
+UNIT_MAIN("passes",
+          {"steps past a shortened lease do not raise the price of a position",
+           test_steps_past_a_shortened_lease_do_not_raise_the_price_of_a_position},
+          {"unequal learners miss nothing", test_unequal_learners_miss_nothing},
           {"a large job needs few more leases", test_a_large_job_needs_few_more_leases},
           {"the rest of a slow learner goes to the others", test_the_rest_of_a_slow_learner_goes_to_the_others},
           {"a failure repeats only the margin", test_a_failure_repeats_only_the_margin})
