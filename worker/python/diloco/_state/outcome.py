@@ -24,7 +24,8 @@ def highest_rate(optimizers: Iterable[Any]) -> float | None:
 def watch_torch_save() -> None:
     """torch.save and safetensors open their files in native code, which raises no audit event in Python."""
     _watch(torch.serialization, "_open_zipfile_writer", path_index=0)
-    with contextlib.suppress(ImportError):  # The script may import it only when it saves.
+    # The script may import it only when it saves. An unused installation may not fit this version of PyTorch.
+    with contextlib.suppress(ImportError, AttributeError):
         _watch(importlib.import_module("safetensors.torch"), "serialize_file", path_index=1)
 
 

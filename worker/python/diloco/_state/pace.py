@@ -21,6 +21,7 @@ MEASURED_STEPS = 16  # Steps may differ in size.
 MISMATCH_MAX = 1.25
 DRIFT_MAX, DRIFT_STEPS_MIN = 0.02, 20
 _FIX = "compute the rate from learner.progress, as in LambdaLR(optimizer, lambda _: 1 - learner.progress)"
+FEW_EPOCHS = 10  # A restart begins its epoch again, which matters in a job with fewer.
 QUIET_STEPS = 4  # A scheduler that rests for so long after a move is stepped per epoch.
 _ENDLESS = (lr_scheduler.ConstantLR, lr_scheduler.LinearLR, lr_scheduler.CyclicLR,
             lr_scheduler.CosineAnnealingWarmRestarts, lr_scheduler.ReduceLROnPlateau)
@@ -108,7 +109,7 @@ class Pace:
         self._first = self._last = _Snapshot(scheduler)
         self._position: int | None = None
         self._move = self._steps = 0  # The script's scheduler steps per training step, once they are known.
-        self._has_moved = self._is_judged = False
+        self._has_moved = self._is_judged = self._is_restored = False
         self._moved_at = -QUIET_STEPS
 
     def capture(self) -> list[Any]:
@@ -116,7 +117,7 @@ class Pace:
 
     def restore(self, captured: list[Any], is_steady: bool) -> None:
         """Continue from another process, so that even the first step has the right rate."""
-        follows, fits, planned = captured
+        (follows, fits, planned), self._is_restored = captured, True
         self.follows, self._planned = self.length > 0 and bool(follows or (fits and not is_steady)), float(planned)
 
     def step(self, job: JobPace) -> None:
@@ -165,8 +166,9 @@ class Pace:
     def _judge_epochs(self, job: JobPace) -> None:
         """Warn once if a scheduler that counts this learner's passes over the data will miss the job's."""
         position, due = position_of(self.scheduler), job.progress * self.length
+        is_disturbed = not job.is_steady or (self._is_restored and position < FEW_EPOCHS * job.progress)
         if (abs(position - due) > max(1.5, (MISMATCH_MAX - 1) * due) if self.length
-                else not job.is_steady and _decays_by_position(self.scheduler, round(position / job.progress) + 2)):
+                else is_disturbed and _decays_by_position(self.scheduler, round(position / job.progress) + 2)):
             self._warn("the learning rate scheduler %s counts this learner's epochs, so it will not end with the "
                        "budget: loop with `for epoch in learner.epochs(n)`", type(self.scheduler).__name__)
 
