@@ -155,7 +155,7 @@ def test_several_learners_and_a_kill(build):
 
 
 def run_loop(build, loop):
-    """Returns the steps of the script alone, the job's merged steps in order, the audit and the other warnings."""
+    """Returns the steps of the script alone, the job's steps in order, how many a kill lost, the audit and the log."""
     with Job(build, EPOCHS * loop.items, learners=loop.learners) as job:
         (job.folder / "logs").mkdir()
         job.call(loop.run)
@@ -171,11 +171,13 @@ def run_loop(build, loop):
             job.wait_exit(f"{uid}.0", 120, code=-signal.SIGKILL if "back" in uids and uid == f"l{victim}" else 0)
             steps.append(recorded(job, uid))
         job.wait_exit("syncer-0", 120)
+        lost = 0
         if loop.killed_at is not None:
-            del steps[victim][loop.batches_in(lease for lease in ledger(job)[2] if lease["uid"] == f"l{victim}"):]
+            merged = loop.batches_in(lease for lease in ledger(job)[2] if lease["uid"] == f"l{victim}")
+            lost, steps[victim] = len(steps[victim]) - merged, steps[victim][:merged]
         audit = json.loads((job.folder / "state-0" / "status.json").read_text())["audit"]
         logged = "".join(path.read_text() for path in job.folder.glob("logs/warnings.txt"))
-        return recorded(job, "alone"), sorted(itertools.chain(*steps)), audit, logged
+        return recorded(job, "alone"), sorted(itertools.chain(*steps)), lost, audit, logged
 
 
 def share_off_course(alone, steps):
@@ -190,13 +192,14 @@ def share_off_course(alone, steps):
 
 def compare_loop(build, seed):
     loop = Loop(seed)
-    alone, steps, audit, logged = run_loop(build, loop)
+    alone, steps, lost, audit, logged = run_loop(build, loop)
     expected, found = (collections.Counter(item for _, _, items in rows for item in items) for rows in (alone, steps))
     missed, repeated = (expected - found).total(), (found - expected).total()
     off, warnings = share_off_course(alone, steps), audit.get("warnings", {})
     print(f"seed {seed}: {loop}: {missed} missed, {repeated} repeated, {off:.0%} of the rates off, "
           f"warnings {list(warnings)}; {audit['summary']}", flush=True)
-    check(missed <= loop.items // 100, f"seed {seed}: {missed} items were missed")
+    # Lost steps use up some of the budget. The job makes up for them only if it knows the size of a pass.
+    check(missed <= loop.items // 100 + lost * BATCH, f"seed {seed}: {missed} items were missed")
     check(repeated <= loop.margin_steps * BATCH, f"seed {seed}: {repeated} items were repeated")
     is_warned = not loop.follows_job and bool(warnings.keys() & {"rate", "zeroRate"})
     check(off <= 0.1 or is_warned, f"seed {seed}: other rates, and the warnings {warnings}")
@@ -205,7 +208,7 @@ def compare_loop(build, seed):
 
 
 def test_plain_loops_agree_with_the_script_alone_or_are_warned_of(build):
-    for seed in SEEDS[1::2]:
+    for seed in SEEDS[len(SEEDS) // 3:]:
         compare_loop(build, seed)
 
 
