@@ -100,7 +100,7 @@ void sy_core_on_squares(struct sy_core *core, uint32_t fragment, struct sy_squar
     merged->is_measured = true;
     double steps = steps_for(core, core->claims.tokens);
     if (is_measured(core) && !core->orthogonalizes &&
-        sy_momentum_is_pretraining(sy_shard_squares(&core->shard), steps / DL_MAX(interval_of(core), 1u))) {
+        sy_momentum_is_pretraining(sy_shard_squares(&core->shard), steps, DL_MAX(interval_of(core), 1u))) {
         core->orthogonalizes = true;
         sy_queue_note(&core->queue, false, "outer gradients are orthogonalized from now on step=%.0f", steps);
     }

@@ -22,8 +22,11 @@
 #define UNSCALED_STEPS 1600.0 /* Runs up to this length keep their learning rate. */
 #define STEP_SCALE_MIN 0.4
 
-/* Fine-tuning moves the matrices by a few percent of their L2 norm, and pretraining by more than all of it. */
-#define PRETRAINING_DISTANCE 0.1
+/* Pretraining moves the matrices by more than their L2 norm. Fine-tuning moves them by a few percent of it, or slowly
+ * by a tenth at a high rate. Pretraining gains most if it orthogonalizes early, so a fast start needs less distance. */
+#define PRETRAINING_DISTANCE 0.3
+#define FAST_DISTANCE 0.1
+#define FAST_STEPS 24.0
 
 /* The schedule of both rules, for a spread of 1 and with the given share of its strength. */
 static struct sy_momentum schedule(const struct sy_momentum_round *round, double share)
@@ -73,9 +76,10 @@ struct sy_momentum sy_momentum_fit(struct sy_momentum round, double spread, bool
 }
 
 /* Successive pushes are taken for a random walk, which needs no copy of the initial weights. */
-bool sy_momentum_is_pretraining(struct sy_squares squares, double intervals)
+bool sy_momentum_is_pretraining(struct sy_squares squares, double steps, double interval)
 {
-    return squares.pushes * intervals > PRETRAINING_DISTANCE * PRETRAINING_DISTANCE * squares.matrices;
+    double distance = fmin(FAST_DISTANCE * sqrt(fmax(steps / FAST_STEPS, 1)), PRETRAINING_DISTANCE);
+    return squares.pushes * steps / interval > distance * distance * squares.matrices;
 }
 
 uint8_t sy_step_scale_percent(double run_steps)

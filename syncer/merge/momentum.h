@@ -45,9 +45,9 @@ struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round); 
 struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round);
 struct sy_momentum sy_momentum_fit(struct sy_momentum round, double spread, bool is_matrix);
 
-/* Whether learners should orthogonalize from now on: `squares` are those of all fragments, and a learner has taken
- * `intervals` times the steps of one push. */
-bool sy_momentum_is_pretraining(struct sy_squares squares, double intervals);
+/* Whether learners should orthogonalize from now on: `squares` are those of all fragments, a learner has taken `steps`,
+ * and one push covers `interval` of them. */
+bool sy_momentum_is_pretraining(struct sy_squares squares, double steps, double interval);
 
 /* DL_RULE_ORTHOGONAL: what learners should multiply their learning rate by in a run of so many steps, in percent.
  * The gain makes up for it. Learners that take smaller steps stray less from the model between merges. */

@@ -61,8 +61,9 @@ def quantized(values: np.ndarray, codec: str) -> np.ndarray:
     return padded[:values.size].reshape(values.shape)
 
 
-def is_pretraining(matrices: float, pushes: float, intervals: float) -> bool:
-    return library().sy_momentum_is_pretraining(Squares(matrices=matrices, pushes=pushes), ctypes.c_double(intervals))
+def is_pretraining(matrices: float, pushes: float, steps: int, interval: int) -> bool:
+    return library().sy_momentum_is_pretraining(Squares(matrices=matrices, pushes=pushes), ctypes.c_double(steps),
+                                                ctypes.c_double(interval))
 
 
 def spread(pushes: np.ndarray, weights: list[float]) -> float:

@@ -22,7 +22,7 @@ from simulator_tasks import CACHE, TASKS
 @dataclasses.dataclass
 class Run:
     task: str = "text"
-    rule: str = "default"  # Or dp, or plain (outerOptimizer.type: sgd).
+    rule: str = "default"  # Or dp, plain (outerOptimizer.type: sgd), or mean (SparseLoCo: no momentum).
     seed: int = 1
     learners: int = 4
     batch: int = 8  # Per learner.
@@ -41,6 +41,7 @@ class Run:
     fragments: int = 4
     codec: str = "none"  # In both directions.
     keep: float = 1.0  # Top-k: the share of a tensor that is sent, with error feedback.
+    remember: float = 1.0  # Top-k: the share of the error feedback that is kept per round.
     save: int = 0
 
 
@@ -121,10 +122,10 @@ class Job:
     def __init__(self):
         self.squares, self.orthogonalizes = {}, False
 
-    def measure(self, name, version, pushes, intervals):
+    def measure(self, name, version, pushes, step, interval):
         self.squares[name] = version.square().sum().item(), pushes.flatten(1).norm(dim=1).mean().item() ** 2
         if None not in self.squares.values():
-            self.orthogonalizes |= product.is_pretraining(*map(sum, zip(*self.squares.values())), intervals)
+            self.orthogonalizes |= product.is_pretraining(*map(sum, zip(*self.squares.values())), step, interval)
 
 
 class Merged:
@@ -142,17 +143,17 @@ class Merged:
         """Run a round, and return what each learner's rebase adds to its parameters."""
         delta, run = self.version - theta, self.run
         is_orthogonal = self.is_matrix and self.job.orthogonalizes
-        wanted = (orthogonalized(delta) if is_orthogonal else delta) + self.unpushed
+        wanted = (orthogonalized(delta) if is_orthogonal else delta) + run.remember * self.unpushed
         pushes = torch.stack([compressed(run, push) for push in wanted])
         self.unpushed = wanted - pushes if run.keep < 1 or not is_orthogonal else 0
-        self.unsent = self.unsent + (self.plain(pushes) if run.rule == "plain" else self.measured(pushes, step))
+        self.unsent = self.unsent + (self.measured(pushes, step) if run.rule == "default" else self.plain(pushes))
         move = compressed(run, self.unsent)
         self.unsent -= move
         self.version -= move
         return delta - move
 
     def plain(self, pushes):
-        if self.is_embedding:
+        if self.is_embedding or self.run.rule == "mean":
             return pushes.mean(0)
         norms = pushes.flatten(1).norm(dim=1).clamp_min(1e-30)
         direction = (pushes.flatten(1) / norms[:, None]).mean(0)
@@ -171,7 +172,7 @@ class Merged:
             progress=step / (run.budget or run.steps),
         )
         if self.is_matrix:
-            self.job.measure(self.name, self.version, pushes, step / interval)
+            self.job.measure(self.name, self.version, pushes, step, interval)
         return torch.from_numpy(product.outer_step(pushes.mean(0).numpy(), self.momentum.numpy(), momentum))
 
 

@@ -83,9 +83,12 @@ static void test_matrices_that_are_not_orthogonalized_keep_their_norm(void)
 static void test_only_weights_that_move_far_are_orthogonalized(void)
 {
     const struct sy_squares one_percent = {.matrices = 1e4, .pushes = 1};
-    CU_ASSERT_FALSE(sy_momentum_is_pretraining(one_percent, 25));
-    CU_ASSERT_TRUE(sy_momentum_is_pretraining(one_percent, 2500));
-    CU_ASSERT_FALSE(sy_momentum_is_pretraining((struct sy_squares){0}, 2500));
+    const struct sy_squares six_percent = {.matrices = 1e4, .pushes = 36};
+    CU_ASSERT_FALSE(sy_momentum_is_pretraining(one_percent, 400 * 24, 24));
+    CU_ASSERT_TRUE(sy_momentum_is_pretraining(one_percent, 2500 * 24, 24));
+    CU_ASSERT_TRUE(sy_momentum_is_pretraining(six_percent, 4 * 3, 3));
+    CU_ASSERT_FALSE(sy_momentum_is_pretraining(six_percent, 4 * 24, 24)); /* As far, but slowly. */
+    CU_ASSERT_FALSE(sy_momentum_is_pretraining((struct sy_squares){0}, 2500, 24));
 }
 
 static void test_many_learners_sync_more_often(void)
