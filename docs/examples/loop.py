@@ -21,6 +21,7 @@ def options_parser(batch: int, rate: float) -> argparse.ArgumentParser:
     parser.add_argument("--batch", type=int, default=batch, help="items per step")
     parser.add_argument("--rate", type=float, default=rate, help="peak learning rate")
     parser.add_argument("--floor", type=float, default=0.1, help="final learning rate, as a share of the peak")
+    parser.add_argument("--beta1", type=float, default=0.9)
     parser.add_argument("--steps", type=int, default=300, help="length of a run without a job")
     parser.add_argument("--seed", type=int, default=1)
     return parser
@@ -43,7 +44,7 @@ def train(model: torch.nn.Module, data: Dataset, options: argparse.Namespace,
     if len(loader) == 0:
         raise SystemExit(f"the training data have fewer than {options.batch} items: lower --batch")
     trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
-    optimizer = torch.optim.AdamW(trained, lr=options.rate, betas=(0.8, 0.95))
+    optimizer = torch.optim.AdamW(trained, lr=options.rate, betas=(options.beta1, 0.95))
     learner = diloco.Learner(model, data=loader, optimizer=optimizer, scheduler=False)
     for batch in itertools.chain.from_iterable(itertools.repeat(loader)):
         progress = learner.progress if learner.in_job else learner.steps / options.steps

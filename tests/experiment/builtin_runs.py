@@ -2,29 +2,32 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import json
 import pathlib
 import re
 import shutil
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Callable
 from typing import Any
 
-from lib.ensemble import Ensemble, check
-from modes import Mode
+from lib.ensemble import Ensemble, check, merge
+from modes import SYNCHRONOUS, Mode
 
 # Scavengers are present for half of the tokens, which gives the paper's ideal times of 0.75 and 0.625.
 SCAVENGING = ((0.2, 0.45), (0.6, 0.85))
+HALFWAY = "halfway"  # The name of a checkpoint, and of its export.
 
 
 def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None] = lambda _: None,
           share: float = 1) -> dict[str, Any]:
-    """Wait until the job has ended with at least `share` of its budget, and return what its syncer counted."""
+    """Wait until the job has ended with `share` of its budget, export it halfway, and return what its syncer counted."""
     first_step = ended = time.monotonic()
     deadline = first_step + limit
-    status = ensemble.status()
+    status, halfway_tokens = ensemble.status(), None
     while ensemble.processes["syncer-0"].poll() is None:
         with contextlib.suppress(OSError):  # It stops listening before it exits.
             status = ensemble.status()
@@ -33,10 +36,18 @@ def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None]
         failed = [name for name, process in ensemble.processes.items() if process.poll()]
         check(not failed, f"{failed} failed")
         first_step = first_step if status["tokens"] else time.monotonic()
-        on_progress(status["tokens"] / status["tokenBudget"])
-        time.sleep(0.5)
-    check(status["tokens"] >= share * status["tokenBudget"], f"the job ended early: {status['message']}")
+        progress = status["tokens"] / status["tokenBudget"] / share
+        on_progress(progress)
+        if progress >= 0.5 and halfway_tokens is None:
+            halfway_tokens = status["tokens"]
+            ensemble.post(f"/checkpoint?name={HALFWAY}")
+        time.sleep(0.05 if 0.3 < progress < 0.5 else 0.5)
+    check(status["tokens"] >= (1 if share == 1 else 0.9 * share) * status["tokenBudget"],
+          f"the job ended early: {status['message']}")
+    subprocess.run([ensemble.bin / "diloco-export", "--state-dir", ensemble.folder / "state-0", "--checkpoint", HALFWAY,
+                    "--out", ensemble.folder / HALFWAY], check=True, stdout=subprocess.DEVNULL)
     return {"seconds": ended - first_step, "tokens": status["tokens"], "furthest_step": status["step"],
+            "halfway_tokens": halfway_tokens,
             "syncs": status["round"] / len(status["fragments"]), "parameters": status["parameters"],
             "bytes": status["bytesIn"] + status["bytesOut"], "merged": status["tokensMerged"] / status["tokens"],
             "verdicts": {name: count for name, count in status["verdicts"].items() if count},
@@ -85,13 +96,31 @@ class Learners:
                     self.ensemble.signal(f"learner-{learner}", signal.SIGTERM)
 
 
+def final_loss(ensemble: Ensemble) -> float:
+    ensemble.start_syncers()  # The evaluator reads the stored result, so that its traffic is not counted.
+    ensemble.start_evaluator()
+    ensemble.wait_exit("evaluator", 120)
+    return float(json.loads((ensemble.folder / "final" / "evaluations.jsonl").read_text().splitlines()[-1])["loss"])
+
+
+def loss_of_export(build: str, job: dict[str, Any], export: pathlib.Path) -> float:
+    """Evaluate with a job that starts from the export, and whose learning rate is too low to change it."""
+    job = copy.deepcopy(job)
+    job["spec"]["sync"] = SYNCHRONOUS | {"interval": 1, "fragments": 1, "overlap": 0, "compression": "none"}
+    merge(job["spec"], {"learners": {"replicas": 1}, "training": {
+        "initialWeights": str(export), "tokenBudget": 1000, "innerOptimizer": {"learningRate": 1e-9}}})
+    with Ensemble(build, job, text=False) as ensemble:
+        ensemble.start_syncers()
+        ensemble.start_learner(0)
+        ensemble.wait_exit("syncer-0", 120)
+        return final_loss(ensemble)
+
+
 def run(build: str, mode: Mode, job: dict[str, Any], limit: float, weights: pathlib.Path) -> dict[str, Any]:
     """Train, export the final model to `weights`, and return its validation loss with the syncer's counts."""
     with Ensemble(build, job, text=False) as ensemble:
         ensemble.start_syncers()
         result = watch(ensemble, limit, Learners(ensemble, mode).on_progress)
-        ensemble.start_syncers()  # The evaluator reads the stored result, so that its traffic is not counted.
-        ensemble.start_evaluator()
-        ensemble.wait_exit("evaluator", 120)
+        result |= {"loss": final_loss(ensemble), "halfway": loss_of_export(build, job, ensemble.folder / HALFWAY)}
         shutil.copytree(ensemble.folder / "final", weights, dirs_exist_ok=True)
-    return result | {"loss": json.loads((weights / "evaluations.jsonl").read_text().splitlines()[-1])["loss"]}
+    return result

@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
 """Compares the validation loss of decoupled and data-parallel training at equal tokens, with the real programs.
 
-Data-parallel training gets a search of its learning rate and decay on the first seed. Its other seeds, and decoupled
-training, use the best values. Every run is appended to --runs when it ends, and --resume skips those. report.py turns
---out into the table of docs/quality.md.
+Data-parallel training gets a search of its learning rate, decay and beta1. Decoupled training keeps its optimizer's
+default beta1, with the rate and decay that are best for data-parallel training there. Every run is appended to --runs
+when it ends, and --resume skips those. report.py turns --out into the table of docs/quality.md.
 """
 from __future__ import annotations
 
 import argparse
-import functools
+import dataclasses
 import hashlib
 import json
 import os
@@ -23,10 +23,10 @@ TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(TESTS / "integration"))
 import builtin_runs
 from lib.ensemble import merge
-from modes import FLOORS, MODES, PLANS, RATES, job_of
+from modes import BETAS, FLOORS, MODES, PLANS, RATES, Point, job_of
 
 Run = dict[str, Any]
-KEY = ("mode", "steps", "seed", "rate", "floor", "changes")
+KEY = ("mode", "steps", "seed", "rate", "floor", "beta1", "changes")
 
 
 def key_of(run: Run) -> str:
@@ -41,20 +41,28 @@ def best_of(runs: list[Run]) -> Run:
     return min(runs, key=lambda run: run["loss"])
 
 
-def search_schedule(train: Callable[[float, float], Run], rate: float, floor: float) -> list[Run]:
-    """Walk along RATES and FLOORS until all neighbors of the best run are worse, and return all runs."""
-    tried = {(rate, floor): train(rate, floor)}
+def point_of(run: Run) -> Point:
+    return Point(*(run[name] for name in Point._fields))
+
+
+def around(values: list[float], value: float) -> list[float]:
+    return values[max(values.index(value) - 1, 0):values.index(value) + 2]
+
+
+def search_settings(train: Callable[[Point], Run], start: Point, betas: list[float]) -> list[Run]:
+    """Walk along RATES, FLOORS and `betas` until all neighbors of the best run are worse, and return all runs."""
+    tried = {start: train(start)}
     while True:
-        rate, floor = min(tried, key=lambda point: tried[point]["loss"])
-        i, j = RATES.index(rate), FLOORS.index(floor)
-        if i in (0, len(RATES) - 1):
-            raise SystemExit(f"the best learning rate, {rate:g}, is at the edge: extend RATES in modes.py")
-        neighbors = [(RATES[i + 1], floor), (RATES[i - 1], floor)]
-        neighbors += [(rate, one) for one in FLOORS[max(j - 1, 0):j + 2]]
+        best = min(tried, key=lambda point: tried[point]["loss"])
+        if best.rate in (RATES[0], RATES[-1]):
+            raise SystemExit(f"the best learning rate, {best.rate:g}, is at the edge: extend RATES in modes.py")
+        neighbors = [*(best._replace(beta1=beta1) for beta1 in reversed(around(betas, best.beta1))),
+                     *(best._replace(rate=rate) for rate in reversed(around(RATES, best.rate))),
+                     *(best._replace(floor=floor) for floor in around(FLOORS, best.floor))]
         untried = [point for point in neighbors if point not in tried]
         if not untried:
             return list(tried.values())
-        tried[untried[0]] = train(*untried[0])
+        tried[untried[0]] = train(untried[0])
 
 
 class Experiment:
@@ -69,14 +77,14 @@ class Experiment:
     def weights(self, run: Run) -> pathlib.Path:
         return self.options.runs.resolve().with_suffix(".weights") / key_of(run)
 
-    def train(self, name: str, seed: int, rate: float, floor: float) -> Run:
+    def train(self, name: str, seed: int, point: Point) -> Run:
         mode, options = MODES[name], self.options
+        mode = dataclasses.replace(mode, pace=mode.pace * options.pace)
         changes = json.loads(options.set)
         if mode.together and not mode.outer_step:
             changes.pop("sync", None)
-        run = {"mode": name, "steps": options.steps or mode.steps, "seed": seed, "rate": rate, "floor": floor,
-               "changes": changes}
-        job = job_of(mode, run["steps"], seed, rate, floor)
+        run = {"mode": name, "steps": options.steps or mode.steps, "seed": seed, **point._asdict(), "changes": changes}
+        job = job_of(mode, run["steps"], seed, point)
         merge(job["spec"], changes)
         for earlier in map(json.loads, options.runs.read_text().splitlines()):
             if key_of(earlier) == key_of(run):
@@ -90,23 +98,28 @@ class Experiment:
         run |= {"cpu_seconds": sum(os.times()[:4]) - cpu_before, "load": os.getloadavg()[0]}
         with options.runs.open("a") as out:
             out.write(json.dumps(run) + "\n")
-        print(f"  {name} seed {seed} rate {rate:g} floor {floor:g}: {run['loss']:.4f}, {run['cpu_seconds']:.0f} CPU s",
-              flush=True)
+        print(f"  {name} seed {seed} {point}: {run['loss']:.4f}, halfway {run['halfway']:.4f}, "
+              f"{run['cpu_seconds']:.0f} CPU s", flush=True)
         return run
 
-    def search(self, name: str) -> list[Run]:
-        """Return the first seed's runs."""
+    def search(self, name: str, beta1: float | None = None) -> list[Run]:
+        """Return the settings that were tried, with their losses. With `beta1`, that stays fixed."""
         mode = MODES[name]
+
+        def train(point: Point) -> Run:
+            runs = [self.train(name, seed + 1, point) for seed in range(mode.search_seeds if mode.together else 1)]
+            return point._asdict() | {"loss": mean(runs, "loss")}
+
         if self.options.rates:
-            return [self.train(name, 1, rate, mode.floor) for rate in self.options.rates]
+            return [train(Point(rate, mode.floor, mode.beta1)) for rate in self.options.rates]
         if mode.rate_of:
-            best = best_of(self.search(mode.rate_of))
-            return [self.train(name, 1, best["rate"], best["floor"])]
-        return search_schedule(functools.partial(self.train, name, 1), mode.rate, mode.floor)
+            return [train(point_of(best_of(self.search(mode.rate_of, None if mode.together else mode.beta1))))]
+        runs = search_settings(train, Point(mode.rate, mode.floor, beta1 or mode.beta1), [beta1 or mode.beta1])
+        return runs if beta1 or not mode.searches_beta1 else search_settings(train, point_of(best_of(runs)), BETAS)
 
     def runs(self, name: str, seeds: int) -> list[Run]:
         best = best_of(self.search(name))
-        return [self.train(name, seed, best["rate"], best["floor"]) for seed in range(1, seeds + 1)]
+        return [self.train(name, seed, point_of(best)) for seed in range(1, seeds + 1)]
 
     def row(self, name: str, seeds: int) -> dict[str, Any]:
         """Return a figure of experiment.json. Its ratio compares equal seeds."""
@@ -117,14 +130,16 @@ class Experiment:
         # Data-parallel training is charged a bf16 ring all-reduce in every step.
         all_reduce = 4 * (mode.learners - 1) * runs[0]["parameters"] * runs[0]["steps"]
         row = {"name": f"val_loss_{name}", "value": mean(runs, "loss"), "unit": "nats", "method": mode.text,
-               "spread": max(losses) - min(losses), "rate": runs[0]["rate"], "floor": runs[0]["floor"], "runs": runs,
+               "spread": max(losses) - min(losses), **point_of(runs[0])._asdict(), "runs": runs,
+               "halfway": mean(runs, "halfway"),
                "traffic_saving": 1 if mode.together else all_reduce / mean(runs, "bytes"),
                "bytes_per_token": (all_reduce if mode.together else mean(runs, "bytes")) / mean(runs, "tokens"),
                "syncs": runs[0]["steps"] if mode.together else mean(runs, "syncs"),
-               "tried": [{key: run[key] for key in ("rate", "floor", "loss")} for run in self.search(name)]}
+               "tried": [{key: run[key] for key in (*Point._fields, "loss")} for run in self.search(name)]}
         row |= {key: mean(runs, key) for key in ("accuracy", "expert_load_min", "expert_load_max") if key in runs[0]}
         if baseline:
-            row |= {"ratio_to": baseline["name"], "ratio": row["value"] / baseline["value"]}
+            row |= {"ratio_to": baseline["name"], "ratio": row["value"] / baseline["value"],
+                    "halfway_ratio": row["halfway"] / baseline["halfway"]}
             if mode.scavengers:
                 row["time_ratio"] = mean(runs, "seconds") / mean(baseline["runs"], "seconds")
         if name not in self.rows or seeds > len(self.rows[name]["runs"]):
@@ -150,6 +165,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--rates", type=lambda text: [float(rate) for rate in text.split(",")],
                         help="learning rates to try, in place of the search")
     parser.add_argument("--set", default="{}", help="JSON that is merged into every job's spec")
+    parser.add_argument("--pace", type=float, default=1, help="lengthen steps by this factor, if CPUs cannot keep up")
     parser.add_argument("--limit", type=float, default=3600, help="seconds that a run may take")
     parser.add_argument("--runs", type=pathlib.Path, default="build/results/experiment_runs.jsonl")
     parser.add_argument("--resume", action="store_true")

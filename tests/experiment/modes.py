@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
-from typing import Any
+from typing import Any, NamedTuple
 
 from lib.ensemble import merge
 
@@ -12,12 +12,21 @@ BATCH = 8
 RATES = [0.00004, 0.00006, 0.0001, 0.00016, 0.00025, 0.0004, 0.0006, 0.001, 0.0016, 0.0025, 0.004, 0.006, 0.01, 0.016,
          0.025, 0.04, 0.06, 0.1, 0.16, 0.25, 0.4, 0.6, 1.0, 1.6, 2.5]
 FLOORS = [0, 0.1, 0.3, 0.6, 1]  # The final rate, as a share of the peak.
+BETAS = [0.4, 0.6, 0.8, 0.9, 0.95, 0.98]
 SMALL = {"width": 48, "layers": 2, "heads": 3, "sequenceLength": 64}
 LARGE = {"width": 128, "layers": 3, "heads": 4, "sequenceLength": 64, "ffnWidth": 384}  # Ten times the parameters.
 
 SYNCHRONOUS = {"mode": "synchronous", "quorum": "100%", "merge": {"method": "mean"}}
 PLAIN_STEP = {"outerOptimizer": {"type": "sgd"}}
+COSTLY: dict[str, Any] = {"searches_beta1": False}
 TWO_BITS = {"compression": "int2", "broadcastCompression": "int2"}
+
+
+class Point(NamedTuple):
+    """The inner optimizer's settings in one run."""
+    rate: float
+    floor: float
+    beta1: float
 
 
 @dataclasses.dataclass(frozen=True)
@@ -32,8 +41,11 @@ class Mode:
     muon: bool = False
     outer_step: bool = False  # With `together`: that process is the only learner of a job with default settings.
     sync: dict[str, Any] = dataclasses.field(default_factory=dict)
-    rate: float = 0.01  # Where the search of the learning rate and its decay starts.
+    rate: float = 0.01  # Where the search starts.
     floor: float = 0.1
+    beta1: float = 0.8  # The built-in trainer's default. pair() gives PyTorch tasks PyTorch's.
+    searches_beta1: bool = True  # Not for SGD, nor where runs are costly.
+    search_seeds: int = 1  # More, where one seed would choose a rate at the edge of divergence.
     rate_of: str | None = None  # Takes that mode's rate and decay instead of searching.
     example: str | None = None  # A key of pytorch_runs.TASKS, in place of the built-in trainer.
     in_pytorch: int = 0  # This many learners are llama.py.
@@ -47,15 +59,15 @@ class Mode:
     scavengers: int = 0  # Extra learners that come and go.
 
 
-def job_of(mode: Mode, steps: int, seed: int, rate: float, floor: float) -> dict[str, Any]:
+def job_of(mode: Mode, steps: int, seed: int, point: Point) -> dict[str, Any]:
     training: dict[str, Any] = {
         "tokenBudget": steps * mode.learners * BATCH * mode.model["sequenceLength"], "seed": seed, "threads": 1,
         "batchSequences": BATCH * mode.learners if mode.together else BATCH, "evaluationSeconds": 0,
         "model": dict(mode.model),
         "data": {"paths": [DICTIONARY], "validationFraction": 0.01,
                  "validationSequences": 512},
-        "innerOptimizer": {"learningRate": rate, "minLearningRateRatio": floor, "warmupSteps": min(50, steps // 8),
-                           "decaySteps": steps}}
+        "innerOptimizer": {"learningRate": point.rate, "minLearningRateRatio": point.floor, "beta1": point.beta1,
+                           "warmupSteps": min(50, steps // 8), "decaySteps": steps}}
     if mode.muon:
         training["innerOptimizer"]["type"] = "muon"
     # Merging a single learner's exact pushes changes nothing.
@@ -68,13 +80,14 @@ def job_of(mode: Mode, steps: int, seed: int, rate: float, floor: float) -> dict
 
 def pair(baseline: str, name: str, text: str, **settings: Any) -> dict[str, Mode]:
     """Data-parallel training with a search, and default settings with the values that it found."""
+    settings |= {"beta1": 0.9} if "example" in settings else {}
     return {baseline: Mode(f"Data-parallel, {text}", None, together=True, **settings),
             name: Mode(f"Decoupled, {text}", baseline, rate_of=baseline, **settings)}
 
 
 def trio(name: str, text: str, **settings: Any) -> dict[str, Mode]:
     """A pair for a task of panel.py, and the plain outer step beside it."""
-    modes = pair(f"{name}_data_parallel", name, text, example=name, **settings)
+    modes = pair(f"{name}_data_parallel", name, text, example=name, search_seeds=3, **settings)
     plain = dataclasses.replace(modes[name], text="The same with the plain step", sync=PLAIN_STEP, plain_of=name)
     return modes | {f"{name}_plain": plain}
 
@@ -86,33 +99,37 @@ def variation(text: str, against: str = "data_parallel", rate_of: str = "data_pa
 MODES = {
     **pair("data_parallel", "default", "400 steps"),
     "plain_step": variation("400 steps, `outerOptimizer.type: sgd`", sync=PLAIN_STEP, plain_of="default"),
+    "default_beta1": variation("400 steps, beta1 0.9", beta1=0.9),
     "data_parallel_outer_step": Mode("Data-parallel with the default outer step", together=True, outer_step=True,
                                      rate_of="data_parallel"),
-    "data_parallel_muon": Mode("Data-parallel, Muon", together=True, muon=True, rate=0.04),
+    "data_parallel_muon": Mode("Data-parallel, Muon", together=True, muon=True, rate=0.04, floor=0),
     "decoupled_muon": variation("Muon", rate_of="data_parallel_muon", muon=True),
     "plain_step_muon": variation("Muon, `outerOptimizer.type: sgd`", rate_of="data_parallel_muon", muon=True,
                                  sync=PLAIN_STEP, plain_of="decoupled_muon"),
-    **pair("data_parallel_m8", "default_m8", "8 learners", learners=8, pace=0.05),
-    **pair("data_parallel_m16", "default_m16", "16 learners", learners=16, pace=0.1),
-    **pair("data_parallel_m32", "default_m32", "32 learners", learners=32, pace=0.2),
-    **trio("sgd", "byte MLP, SGD with momentum, 8 learners", learners=8, rate=0.25, floor=0, pace=0.05),
-    **trio("early_finish", "byte MLP, `finish()` at 2 % of the budget", budget_factor=50, rate=0.016, floor=0),
-    **trio("fresh_head", "MiniLM's last layer and a new head", steps=100, rate=0.00025, floor=0, pace=0.25),
-    **trio("resnet_sgd", "ResNet, SGD with momentum", rate=0.25, floor=0, pace=0.05),
-    **pair("data_parallel_large", "default_large", "ten times the parameters", model=LARGE, rate=0.0025, pace=0.1),
-    **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400, floor=0),
+    **pair("data_parallel_m8", "default_m8", "8 learners", learners=8, pace=0.05, **COSTLY),
+    **pair("data_parallel_m16", "default_m16", "16 learners", learners=16, pace=0.1, **COSTLY),
+    **pair("data_parallel_m32", "default_m32", "32 learners", learners=32, pace=0.2, **COSTLY),
+    **trio("sgd", "byte MLP, SGD with momentum, 8 learners", learners=8, rate=0.6, floor=0.1, pace=0.05,
+           searches_beta1=False),
+    **trio("early_finish", "byte MLP, `finish()` at 2 % of the budget", budget_factor=50, rate=0.016),
+    **trio("fresh_head", "MiniLM's last layer and a new head", steps=100, rate=0.0016, floor=0.6, pace=0.25),
+    **trio("resnet_sgd", "ResNet, SGD with momentum", rate=0.25, floor=0, pace=0.05, searches_beta1=False),
+    **pair("data_parallel_large", "default_large", "ten times the parameters", model=LARGE, rate=0.0025, pace=0.1,
+           **COSTLY),
+    **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400, floor=0, **COSTLY),
     "faults": variation("2,400 steps with faults", "default_long", "data_parallel_long", steps=2400, sync=TWO_BITS,
                         kills=11, slowdown=2),
-    **pair("data_parallel_10k", "default_10k", "10,000 steps", steps=10000, floor=0),
+    **pair("data_parallel_10k", "default_10k", "10,000 steps", steps=10000, floor=0, **COSTLY),
     "low_traffic": variation("10,000 steps, 2 bits, interval 160, no sync warm-up", "data_parallel_10k",
                              "data_parallel_10k", steps=10000,
                              sync={**TWO_BITS, "interval": 160, "warmup": {"steps": 0}}),
     **pair("moe_data_parallel", "moe_decoupled", "mixture of experts", example="moe", steps=300, rate=0.006, pace=0.08),
     **pair("vision_data_parallel", "vision_decoupled", "ViT", example="vit", steps=300, rate=0.0025, pace=0.04),
-    **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, pace=0.05),
+    **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, floor=0, pace=0.05),
     **pair("finetune_data_parallel", "full_finetune", "distilgpt2, all weights", example="finetune", steps=48,
-           rate=0.0004, floor=0.6, pace=2),
-    **pair("lora_data_parallel", "lora", "distilgpt2 with LoRA", example="lora", steps=60, rate=0.004, pace=1),
+           rate=0.0004, floor=0.6, pace=2, **COSTLY),
+    **pair("lora_data_parallel", "lora", "distilgpt2 with LoRA", example="lora", steps=60, rate=0.004, pace=1,
+           **COSTLY),
     "paced": variation("steps of 0.2 s", pace=0.2),
     "scavenging_100": variation("100 % more learners at times", "paced", pace=0.2, scavengers=4),
     "scavenging_300": variation("300 % more learners at times", "paced", pace=0.2, scavengers=12),
@@ -123,8 +140,8 @@ MODES = {
 }
 
 # {mode: seeds}. A plan also runs the modes that these depend on.
-QUICK = ["default", "plain_step", "data_parallel_outer_step", "data_parallel_muon", "decoupled_muon", "plain_step_muon",
-         "default_m8", "default_m16", "default_m32",
+QUICK = ["default", "plain_step", "default_beta1", "data_parallel_outer_step", "data_parallel_muon", "decoupled_muon",
+         "plain_step_muon", "default_m8", "default_m16", "default_m32",
          *(task + kind for task in ("sgd", "early_finish", "fresh_head", "resnet_sgd") for kind in ("", "_plain"))]
 THREE_SEEDS = [*QUICK, "default_long", "faults", "moe_decoupled", "vision_decoupled", "resnet_decoupled",
                "full_finetune", "lora"]

@@ -29,8 +29,8 @@ def main(arguments: list[str]) -> dict[str, float]:
     def loss_of(rows: torch.Tensor) -> torch.Tensor:
         return task.loss({name: model[own][None] for name, own in names.items()}, task.batch(rows[None]))[0]
 
-    optimizer = (torch.optim.SGD(model.parameters(), options.rate, momentum=0.9, weight_decay=1e-4) if is_sgd else
-                 torch.optim.AdamW(model.parameters(), options.rate, fused=True))
+    optimizer = (torch.optim.SGD(model.parameters(), options.rate, options.beta1, weight_decay=1e-4) if is_sgd else
+                 torch.optim.AdamW(model.parameters(), options.rate, (options.beta1, 0.999), fused=True))
     learner = diloco.Learner(model, optimizer=optimizer, scheduler=False,
                              embeddings=[own for name, own in names.items() if name.startswith("emb")])
     random = torch.Generator().manual_seed(1000 * options.seed + learner.info.learner)

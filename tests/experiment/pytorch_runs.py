@@ -8,13 +8,16 @@ import multiprocessing
 import pathlib
 import sys
 import time
+from collections.abc import Callable
 from typing import Any
 
 from lib.warm import WarmJob  # Before torch.
 
+from safetensors.torch import load_file, save_file
+
 import diloco
-from builtin_runs import watch
-from lib.ensemble import TEXT
+from builtin_runs import HALFWAY, watch
+from lib.ensemble import TEXT, check
 from modes import DICTIONARY, Mode
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "docs" / "examples"))
@@ -48,14 +51,55 @@ def paced(learner: Any, seconds: float) -> Any:
     return learner
 
 
+def trained(model: Any) -> dict[str, Any]:
+    """The tensors that training changes, under the names that an export gives them."""
+    state = model.state_dict(keep_vars=True)
+    changing = {id(tensor) for tensor in (*model.buffers(), *(one for one in model.parameters() if one.requires_grad))}
+    return {name.replace(".default.", "."): tensor.detach() for name, tensor in state.items() if id(tensor) in changing}
+
+
+def saving(learner: Any, model: Any, steps: int, file: pathlib.Path) -> Any:
+    """Outside a job, save the model after so many steps."""
+    step = learner.step
+
+    def step_and_save(*arguments: Any, **options: Any) -> bool:
+        goes_on = step(*arguments, **options)
+        if learner.steps == steps:
+            file.parent.mkdir()
+            save_file({name: tensor.clone() for name, tensor in trained(model).items()}, file)
+        return goes_on
+
+    learner.step = step_and_save
+    return learner
+
+
+def loading(learner: Any, model: Any, folder: pathlib.Path) -> Any:
+    """End the script's loop after one step with the saved weights, so that it evaluates those."""
+    def load(*_arguments: Any, **_options: Any) -> bool:
+        saved, tensors = load_file(next(folder.glob("*.safetensors"))), trained(model)
+        loaded = {tensors[name].copy_(saved[name]).data_ptr() for name in tensors.keys() & saved.keys()}
+        check(loaded == {tensor.data_ptr() for tensor in tensors.values()}, f"{folder} lacks some of {list(tensors)}")
+        return False
+
+    learner.step = load
+    return learner
+
+
 def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, Any]:
     """Return the example's validation figures with the syncer's counts. `job` gives seed, rate, length and sync."""
     script, arguments, batch, item_tokens = TASKS[mode.example]
     example, join = importlib.import_module(script), diloco.Learner
     training, processes = job["spec"]["training"], job["spec"]["learners"]["replicas"]
-    steps, rate = training["innerOptimizer"]["decaySteps"], training["innerOptimizer"]["learningRate"]
+    inner = training["innerOptimizer"]
+    steps = inner["decaySteps"]
     tokens = steps * mode.learners * batch * item_tokens
     ready = multiprocessing.get_context("fork").Barrier(processes)
+
+    def run_script(learner: Callable[..., Any]) -> dict[str, Any]:
+        diloco.Learner = learner
+        return example.main([*arguments, f"--batch={batch * mode.learners // processes}", f"--steps={steps}",
+                             f"--rate={inner['learningRate']}", f"--floor={inner['minLearningRateRatio']}",
+                             f"--beta1={inner['beta1']}", f"--seed={training['seed']}"])
 
     def train() -> dict[str, Any]:
         result = {"tokens": tokens}
@@ -64,12 +108,14 @@ def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, 
             """A learner that starts early would take more steps than data-parallel training gets."""
             result["parameters"] = sum(weight.numel() for weight in model.parameters() if weight.requires_grad)
             ready.wait(limit)
-            return paced(join(model, **options), 0 if mode.together else mode.pace)
+            if mode.together:
+                return saving(join(model, **options), model, steps // 2, ensemble.folder / HALFWAY / "model.safetensors")
+            return paced(join(model, **options), mode.pace)
 
-        diloco.Learner = join_together
-        return example.main([*arguments, f"--batch={batch * mode.learners // processes}", f"--steps={steps}",
-                             f"--rate={rate}", f"--floor={training['innerOptimizer']['minLearningRateRatio']}",
-                             f"--seed={training['seed']}"]) | result
+        return run_script(join_together) | result
+
+    def evaluate_halfway() -> dict[str, Any]:
+        return run_script(lambda model, **options: loading(join(model, **options), model, ensemble.folder / HALFWAY))
 
     ensemble = WarmJob(build, tokens * mode.budget_factor, processes)
     ensemble.job["spec"]["sync"] = job["spec"]["sync"]  # Without the settings that tests get.
@@ -79,8 +125,11 @@ def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, 
             dictionary.seek(10**6)  # Past the preface.
             (ensemble.folder / TEXT).write_text(dictionary.read(200_000).decode(errors="ignore"))
         if mode.together:
-            return ensemble.call(train, limit)
-        for learner in range(processes):
-            ensemble.fork_learner(f"learner-{learner}", learner, train)
-        counts = watch(ensemble, limit, share=1 if mode.budget_factor == 1 else 0.9 / mode.budget_factor)
-        return ensemble.result("learner-0.0", limit) | counts
+            figures = ensemble.call(train, limit)
+        else:
+            for learner in range(processes):
+                ensemble.fork_learner(f"learner-{learner}", learner, train)
+            counts = watch(ensemble, limit, share=1 / mode.budget_factor)
+            results = [ensemble.result(f"learner-{learner}.0", limit) for learner in range(processes)]
+            figures = next(result for result in results if "loss" in result) | counts
+        return figures | {"halfway": ensemble.call(evaluate_halfway, limit)["loss"]}

@@ -13,7 +13,7 @@ from collect import write_document
 
 MARK = "<!-- tables: tests/experiment/report.py -->"
 MARK_END = "<!-- end of tables -->"
-COLUMNS = ["Method", "Mode", "Seeds", "Loss (range)", "Ratio", "Rate, floor", "Syncs", "Traffic saving", ""]
+COLUMNS = ["Method", "Mode", "Seeds", "Loss (range)", "Ratio", "Halfway", "Rate, floor, beta1", "Syncs", "Traffic saving", ""]
 NOTES = {"rule": "merge rule {rule}", "accuracy": "accuracy {accuracy:.3f}", "time_ratio": "time {time_ratio:.2f}",
          "expert_load_max": "expert load {expert_load_min:.2f} to {expert_load_max:.2f}"}
 
@@ -22,7 +22,9 @@ def cells(row: dict[str, Any]) -> list[str]:
     seeds = len(row["runs"])
     return [row["method"], f"`{row['name'].removeprefix('val_loss_')}`", str(seeds),
             f"{row['value']:.3f}" + (f" ({row['spread']:.3f})" if seeds > 1 else ""),
-            f"{row['ratio']:.3f}" if "ratio" in row else "", f"{row['rate']:g}, {row['floor']:g}",
+            f"{row['ratio']:.3f}" if "ratio" in row else "",
+            f"{row['halfway_ratio']:.3f}" if "halfway_ratio" in row else "",
+            f"{row['rate']:g}, {row['floor']:g}, {row['beta1']:g}",
             f"{row['syncs']:.0f}", f"{row['traffic_saving']:.1f}",
             ", ".join(note.format(**row) for key, note in NOTES.items() if key in row)]
 
