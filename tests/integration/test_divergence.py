@@ -14,7 +14,7 @@ STEP_TOKENS = 2 * 4 * 32
 INNER = {"learningRate": 0.02, "decaySteps": 2000}
 
 
-def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build):
+def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build, shards=1):
     os.environ["DILOCO_STEP_SECONDS"] = "0.01"  # So that there is time for checkpoints.
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
@@ -28,7 +28,8 @@ def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build):
 
         def train(steps, outer_rate, *arguments, code=0):
             job = manifest(TEXT, training={"tokenBudget": steps * STEP_TOKENS, "innerOptimizer": INNER},
-                           sync={"outerOptimizer": {"learningRate": outer_rate}}, syncer={"checkpointSeconds": 0.5})
+                           sync={"outerOptimizer": {"learningRate": outer_rate}},
+                           syncer={"checkpointSeconds": 0.5, "shards": shards})
             (folder / "job.yaml").write_text(json.dumps(job))
             return diloco("run", "job.yaml", "--no-tty", *arguments, code=code)
 
@@ -39,10 +40,14 @@ def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build):
         before = final_loss()
         output = train(400, 10, "--resume", "run", code=1)
         named = re.search(r"the model has diverged: .* roll back to checkpoint ([\w.-]*\w)", output)
-        check(named, output)
+        check(named and "no checkpoint is older" not in output, output)
         train(400, 1, "--resume", "run", "--checkpoint", named[1])
         check(final_loss() < before, f"the loss is {final_loss()} after the rollback, and was {before}")
 
 
+def test_with_two_shards(build):
+    test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build, shards=2)
+
+
 if __name__ == "__main__":
-    main([test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint])
+    main([test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint, test_with_two_shards])
