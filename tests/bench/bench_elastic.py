@@ -1,34 +1,64 @@
 #!/usr/bin/env python3
-"""Measures what preemptions cost this project, torchft and DDP: bench_elastic.py --build build/release [SYSTEM...]
+"""Measures what preemptions cost this project, DDP, and torchft's HSDP and DiLoCo.
 
-Seeded traces of preemptions and returns (elastic_trace.py) are replayed against real processes (elastic_systems.py)
-that train the same model (elastic_trainer.py). Steps are padded with sleep, so several runs share the machine. Each
-run is stored in build/results/elastic/ when it ends. Figures go to build/results/elastic.json."""
+Seeded traces (elastic_trace.py) are replayed on emulated links (elastic_network.py) against real processes
+(elastic_systems.py) that train a small model (elastic_trainer.py). Steps are padded with sleep, and links are scaled
+to the model, so that times are those of 8 B parameters divided by --speed.
+
+Each run is stored in build/results/elastic/ and not repeated. Figures go to build/results/elastic.json, once all seeds
+of the runs that they need are stored."""
 import argparse
-import concurrent.futures
+import itertools
 import json
+import multiprocessing
+import multiprocessing.connection
+import os
 import pathlib
 import shutil
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
+import typing
 
-import elastic_systems
+if __name__ == "__main__" and "ELASTIC_IS_ISOLATED" not in os.environ:  # Root of a user namespace may create networks.
+    os.execvpe("unshare", ["unshare", "--map-root-user", "--net", sys.executable, *sys.argv],
+               os.environ | {"ELASTIC_IS_ISOLATED": "1", "OMP_NUM_THREADS": "1", "RUST_LOG": "error"})
+
 import elastic_trace
 import elastic_trainer
 import torch
 import warm_start
-from elastic_trace import AWAY_SHARE, BATCH, MACHINES, MACHINES_MIN, SITES, STEP_SECONDS
+from elastic_network import Network
+from elastic_systems import SYSTEMS
+from elastic_trace import LAN_GBITS, PARAMETERS, START, STEP, SYNCER_GBITS, TRACES
 from figures import note
-from safetensors.torch import load_file
 
-SYSTEMS = {"diloco": elastic_systems.Diloco, "ddp": elastic_systems.Ddp, "torchft": elastic_systems.Torchft,
-           "fixed": elastic_systems.FixedDiloco, "undisturbed": elastic_systems.Diloco}
-COMPARED = ("diloco", "torchft", "ddp")
-STAGGER_SECONDS = 3  # Runs of one trace would otherwise restart their processes at the same moments.
-WAIT_SECONDS = 120  # For the first step, and for a job to use the rest of its budget.
+RIVALS = ("ddp", "hsdp", "diloco")
+VARIANTS = {"": (False, 10), "notice": (True, 10), "40g": (False, 40)}  # Notice, and Gbit/s per region.
+BUSY_MAX = 0.7  # A run during which the CPUs were busier gives no figures.
+
+
+class Run(typing.NamedTuple):
+    trace: str
+    variant: str
+    system: str
+    seed: int
+
+    @property
+    def has_notice(self):
+        return VARIANTS[self.variant][0]
+
+    @property
+    def wan_gbits(self):
+        return VARIANTS[self.variant][1]
+
+    @property
+    def is_needed(self):
+        return (self.variant != "40g" or self.trace == "regions") and (self.system != "undisturbed" or not self.variant)
+
+    def __str__(self):
+        return "-".join(str(part) for part in self if part)
 
 
 def cpu_ticks():
@@ -37,30 +67,22 @@ def cpu_ticks():
     return ticks[3] + ticks[4], sum(ticks)
 
 
-def read_steps(folder):
-    """Returns the logged steps, without those that were repeated after a restart from a checkpoint."""
-    path = folder / "steps.jsonl"
-    steps = [json.loads(line) for line in path.read_text().split("\n")[:-1]] if path.exists() else []
-    return list({step["number"] or -index: step for index, step in enumerate(steps)}.values())
-
-
-def replay(system, trace, seconds):
+def replay(system, events, seconds):
     """Returns the time of the first step, from which the trace counts."""
     system.start()
-    deadline, events = time.monotonic() + WAIT_SECONDS, list(trace)
-    while not (steps := read_steps(system.folder)):
-        if time.monotonic() > deadline:
+    deadline, events = system.now() + 10 * START, list(events)
+    while not (steps := elastic_trainer.read_steps(system.folder)):
+        if system.now() > deadline:
             raise TimeoutError("training did not start")
-        system.supervise()
+        system.tick()
         time.sleep(0.1)
-    began = steps[0]["end"] - STEP_SECONDS
-    while trace and (now := time.monotonic() - began) < seconds:
-        if events and now >= events[0].at:
+    began = steps[0]["end"] - STEP
+    while (now := system.now() - began) < seconds:
+        while events and now >= events[0].at:
             system.apply(events.pop(0))
-        else:
-            system.supervise()
-            time.sleep(min(0.1, events[0].at - now) if events else 0.1)
-    system.finish(WAIT_SECONDS if trace else WAIT_SECONDS + seconds)
+        system.tick()
+        system.save_snapshot()
+        time.sleep(0.1)
     return began
 
 
@@ -72,118 +94,134 @@ def validation_loss(model, weights):
     return elastic_trainer.loss_of(model, batch).item()
 
 
-def run(options, name, seed, path):
-    """Runs one system on one trace, and stores its steps and losses in `path`. The logs of a failed run are kept."""
-    folder = pathlib.Path(tempfile.mkdtemp(prefix=f"elastic-{name}-{seed}-"))
-    trace = [] if name == "undisturbed" else elastic_trace.draw(seed, options.seconds)
-    steps = round((1 - AWAY_SHARE) * options.seconds / STEP_SECONDS)  # So the budget lasts for the whole trace.
-    budget, before = steps * SITES * MACHINES * BATCH * elastic_trainer.LENGTH, cpu_ticks()
-    print(f"{name}, trace {seed}: logs are in {folder}", flush=True)
-    with SYSTEMS[name](options.build, options.server, folder, seed, budget) as system:
-        began = replay(system, trace, options.seconds)
+def measure(options, run):
+    """Does one run in a process of its own, and stores the result. The logs of a failed run are kept."""
+    warm_start.die_with_parent()
+    folder = pathlib.Path(tempfile.mkdtemp(prefix=f"elastic-{run}-"))
+    print(f"{run}: logs are in {folder}", flush=True)
+    trace = elastic_trace.draw(run.trace, run.seed, options.machines, options.seconds)
+    scale = 1e9 * options.speed * elastic_trainer.count_parameters() / PARAMETERS
+    network = Network(trace, LAN_GBITS * scale, run.wan_gbits * scale, SYNCER_GBITS * scale)
+    before, started, is_disturbed = cpu_ticks(), time.monotonic(), run.system != "undisturbed"
+    with SYSTEMS[run.system](options, run, trace, network, folder) as system:
+        began = replay(system, trace.events if is_disturbed else (), trace.seconds * is_disturbed)
+        kept = system.kept_steps() / trace.available_steps()
+        final = None if run.variant else system.final_weights()
     idle, total = (now - then for now, then in zip(cpu_ticks(), before))
-    model, final = elastic_trainer.make_model(seed), folder / "run" / "final" / "model.safetensors"
-    snapshots = map(torch.load, folder.glob("snapshot-*") if name in COMPARED else ())
-    result = {
-        "steps": [{**step, "started": step["started"] - began, "end": step["end"] - began}
-                  for step in read_steps(folder)],
-        "curve": sorted((at - began, validation_loss(model, weights)) for at, weights in snapshots),
-        "final_loss": validation_loss(model, load_file(final)) if final.exists() else None, "cpu": 1 - idle / total}
-    path.write_text(json.dumps(result))
-    seconds = options.seconds if trace else result["steps"][-1]["end"]
-    print(f"{name}, trace {seed}: goodput {elastic_trace.goodput(result['steps'], trace, seconds):.3f}, "
-          f"CPUs {result['cpu']:.0%} busy", flush=True)
+    model = elastic_trainer.make_model(run.seed)
+    result = {"kept": kept if is_disturbed else None, "final_loss": final and validation_loss(model, final),
+              "crashes": system.crashes, "busy": 1 - idle / total, "load": os.getloadavg()[1],
+              "wall_seconds": time.monotonic() - started}
+    print(f"{run}: {json.dumps(result)}", flush=True)
+    result["curve"] = sorted((at - began, validation_loss(model, weights))
+                             for at, weights in map(torch.load, folder.glob("snapshot-*")))
+    (folder / "result").write_text(json.dumps(result))
+    shutil.copyfile(folder / "result", options.stored / "partial" / str(run))
+    (options.stored / "partial" / str(run)).replace(options.stored / f"{run}.json")
     if not options.keep_logs:
         shutil.rmtree(folder)
 
 
-def predicted_goodput(options, restart_seconds, *shape):
-    """Asks `diloco sim`, which gets only the statistics of the traces. Its goodput counts absent machines too."""
-    answer = subprocess.run(
-        [options.build / "bin" / "diloco-sim", f"--chips={SITES * MACHINES}", "--machine=1", f"--learners={SITES}",
-         f"--mtbi={(1 - AWAY_SHARE) * options.seconds}s", f"--return={AWAY_SHARE * options.seconds}s",
-         f"--step={STEP_SECONDS}s", f"--rescale={restart_seconds}s", "--parameters=87k", "--days=1", "--json", *shape],
-        check=True, stdout=subprocess.PIPE).stdout
-    return json.loads(answer)["forms"][0]["goodput"] / (1 - AWAY_SHARE)
+def measure_all(options, runs):
+    """Returns the runs that failed."""
+    waiting, running, failed = list(runs), {}, []
+    while waiting or running:
+        if waiting and len(running) < options.at_once:
+            process = multiprocessing.get_context("fork").Process(target=measure, args=(options, waiting[0]))
+            process.start()
+            running[process.sentinel] = waiting.pop(0), process
+            continue
+        for sentinel in multiprocessing.connection.wait(list(running)):
+            run, process = running.pop(sentinel)
+            process.join()
+            failed += [run] if process.exitcode else []
+    return failed
 
 
-def figures_of_trace(options, seed, runs):
-    """Returns {name: (value, unit)} for the runs of one trace."""
-    trace, ours = elastic_trace.draw(seed, options.seconds), runs["diloco"]
-    curves = {name: runs[name]["curve"] for name in COMPARED}
-    target, times = elastic_trace.seconds_to_same_loss(curves, options.seconds)
-    restart = elastic_trace.restart_seconds(ours["steps"])
-    figures = {
-        "elastic_resize_seconds": (statistics.mean(elastic_trace.resize_times(ours["steps"], trace)), "s"),
-        "elastic_restart_seconds": (restart, "s"),
-        "elastic_loss": (ours["final_loss"] / runs["undisturbed"]["final_loss"], "times"),
-        "preempt_trace_seconds": (options.seconds, "s"),
-        "preempt_target_loss": (target, "nats"),
-        "preempt_cpu_busy": (max(result["cpu"] for result in runs.values()), "share")}
-    for name, key in (("diloco", "elastic_goodput"), ("fixed", "elastic_goodput_fixed"),
-                      ("torchft", "preempt_goodput_torchft"), ("ddp", "preempt_goodput_ddp")):
-        figures[key] = elastic_trace.goodput(runs[name]["steps"], trace, options.seconds), "of the time"
-    steps = runs["undisturbed"]["steps"]
-    figures["elastic_goodput_undisturbed"] = elastic_trace.goodput(steps, [], steps[-1]["end"]), "of the time"
-    for name in COMPARED:
-        ranks = sum(step["ranks"] for step in runs[name]["steps"] if step["end"] <= times[name])
-        figures[f"preempt_tokens_{name}"] = ranks * BATCH * elastic_trainer.LENGTH, "tokens"
-        figures[f"preempt_seconds_{name}"] = times[name], "s"
-        if name != "diloco":
-            figures[f"preempt_speedup_{name}"] = times[name] / times["diloco"], "times"
-    for suffix, shape in (("", ["--elastic", f"--min-machines={MACHINES_MIN}", "--settle=1s"]), ("_fixed", [])):
-        figures[f"elastic_predicted{suffix}"] = predicted_goodput(options, restart, *shape), "of the time"
-    return figures
+def stored_result(options, run):
+    """Returns None unless the run is stored and its times can be trusted."""
+    path = options.stored / f"{run}.json"
+    result = json.loads(path.read_text()) if path.exists() else None
+    return result if result and result["busy"] <= options.busy_max else None
 
 
-def mean_figures(traces):
-    """Returns the mean and the range of each figure. Goals bound a figure's ratio, which here is the figure itself."""
-    lines = {}
-    for name, (_, unit) in traces[0].items():
-        values = [figures[name][0] for figures in traces]
-        lines[name] = {"name": name, "value": statistics.mean(values), "min": min(values), "max": max(values),
-                       "unit": unit}
-    error = 100 * abs(lines["elastic_predicted"]["value"] - lines["elastic_goodput"]["value"])
-    lines["elastic_misprediction"] = {"name": "elastic_misprediction", "value": error, "unit": "points"}
-    for name, yardstick in (("elastic_resize_seconds", "a second"), ("elastic_goodput", "available time"),
-                            ("elastic_loss", "an undisturbed run"), ("elastic_misprediction", "a percentage point"),
-                            ("preempt_speedup_ddp", "preempt_seconds_diloco"),
-                            ("preempt_speedup_torchft", "preempt_seconds_diloco")):
-        lines[name].update(ratio=lines[name]["value"], ratio_to=yardstick)
-    return list(lines.values())
+def figures(options):
+    """Yields the mean and the range over the seeds of each figure. Goals bound its ratio, here the figure itself."""
+    def line(name, values, unit, yardstick):
+        mean = statistics.mean(values)
+        return {"name": name, "value": mean, "min": min(values), "max": max(values), "unit": unit, "ratio": mean,
+                "ratio_to": yardstick}
+
+    def speedup(ours, theirs):
+        curves = {"ours": ours["curve"], "theirs": theirs["curve"]}
+        times = elastic_trace.seconds_to_same_loss(curves, options.seconds)[1]
+        return times["theirs"] / times["ours"]
+
+    losses = []
+    for trace, variant in itertools.product(TRACES, VARIANTS):
+        suffix = "_".join(filter(None, (trace, variant)))
+        found = {system: [stored_result(options, Run(trace, variant, system, seed)) for seed in options.all_seeds]
+                 for system in SYSTEMS}
+        found = {system: results for system, results in found.items() if all(results)}
+        for system in set(found) - {"undisturbed"}:
+            name = "preempt_kept" if system == "ours" else f"preempt_kept_{system}"
+            yield line(f"{name}_{suffix}", [result["kept"] for result in found[system]], "share", "available time")
+        for rival in set(RIVALS) & set(found) if "ours" in found else ():
+            yield line(f"preempt_speedup_{rival}_{suffix}", list(map(speedup, found["ours"], found[rival])), "times",
+                       "our time to the same loss")
+        if {"ours", "undisturbed"} <= set(found):
+            ratios = [ours["final_loss"] / calm["final_loss"]
+                      for ours, calm in zip(found["ours"], found["undisturbed"])]
+            losses.append(line(f"elastic_loss_{trace}", ratios, "times", "an undisturbed run"))
+    yield from losses
+    if len(losses) == len(TRACES):
+        yield {**max(losses, key=lambda worst: worst["value"]), "name": "elastic_loss"}
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--build", type=lambda text: pathlib.Path(text).resolve(), default="build/release")
-    parser.add_argument("systems", nargs="*", default=list(SYSTEMS), help=f"of {', '.join(SYSTEMS)}; figures need all")
-    parser.add_argument("--traces", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=225, help="length of a trace")
-    parser.add_argument("--at-once", type=int, default=3, help="runs side by side")
-    parser.add_argument("--resume", action="store_true", help="do not repeat the runs that are stored")
+    parser.add_argument("--traces", nargs="+", choices=TRACES, default=list(TRACES))
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
+    parser.add_argument("--variants", nargs="+", choices=["plain", "notice", "40g"], default=["plain", "notice", "40g"])
+    parser.add_argument("--seeds", nargs="+", type=int, help="the seeds to run now; default: all")
+    parser.add_argument("--seed-count", type=int, default=3, help="figures need the seeds from 1 to this")
+    parser.add_argument("--machines", type=int, default=12)
+    parser.add_argument("--seconds", type=float, default=7200, help="length of a trace, in the scenario's time")
+    parser.add_argument("--speed", type=float, default=10, help="lower it on a slow machine")
+    parser.add_argument("--at-once", type=int, default=2, help="runs side by side")
+    parser.add_argument("--busy-max", type=float, default=BUSY_MAX, help="runs on busier CPUs are repeated next time")
+    parser.add_argument("--again", action="store_true", help="repeat stored runs, as after a change of the product")
     parser.add_argument("--keep-logs", action="store_true")
     options = parser.parse_args()
-    if unknown := set(options.systems) - set(SYSTEMS):
-        parser.error(f"no such system: {', '.join(unknown)}")
-    stored, seeds = options.build.parent / "results" / "elastic", range(1, 1 + options.traces)
-    stored.mkdir(parents=True, exist_ok=True)
-    paths = {(name, seed): stored / f"{name}-{options.seconds:g}s-{seed}.json"
-             for seed in seeds for name in options.systems}
+    options.all_seeds = range(1, 1 + options.seed_count)
+    options.stored = (options.build.parent / "results" / "elastic"
+                      / f"{options.machines}-machines-{options.seconds:g}s-{options.speed:g}x")
+    (options.stored / "partial").mkdir(parents=True, exist_ok=True)
+    chosen = [Run(trace, variant.removeprefix("plain"), system, seed) for variant in options.variants
+              for trace in options.traces for seed in options.seeds or options.all_seeds for system in options.systems]
+    runs = [run for run in chosen if run.is_needed and (options.again or not stored_result(options, run))]
+    try:
+        for run in runs:
+            elastic_trace.draw(run.trace, run.seed, options.machines, options.seconds)
+    except ValueError as error:
+        parser.error(str(error))
+    print(f"{len(runs)} runs of about {(options.seconds + START) / options.speed / 60:.0f} minutes", flush=True)
     elastic_trainer.preload()
-    with tempfile.TemporaryDirectory() as sockets, concurrent.futures.ThreadPoolExecutor(options.at_once) as pool:
-        options.server, runs = pathlib.Path(sockets) / "server", {}
+    with tempfile.TemporaryDirectory() as sockets:
+        options.server = pathlib.Path(sockets) / "server"
         warm_start.serve(options.server, elastic_trainer.main)
-        for key, path in paths.items():
-            if not (options.resume and path.exists()):
-                path.unlink(missing_ok=True)
-                runs[key] = pool.submit(run, options, *key, path)
-                time.sleep(STAGGER_SECONDS)
-    if errors := [f"{paths[key].stem}: {done.exception()!r}" for key, done in runs.items() if done.exception()]:
-        sys.exit("\n".join([*errors, "--resume repeats only these runs"]))
-    if set(options.systems) == set(SYSTEMS):
-        note(options.build, "elastic", mean_figures([
-            figures_of_trace(options, seed, {name: json.loads(paths[name, seed].read_text()) for name in SYSTEMS})
-            for seed in seeds]))
+        failed = measure_all(options, runs)
+    lines = sorted(figures(options), key=lambda line: line["name"])
+    scenario = ("machines", "seconds", "seed_count", "busy_max")
+    if all(getattr(options, name) == parser.get_default(name) for name in scenario):
+        note(options.build, "elastic", lines)
+    else:
+        print("Not stored, since the goals are for the default scenario:",
+              *(f"{line['name']:40} {line['value']:.3f}" for line in lines), sep="\n")
+    if unusable := [f"{run}: {'failed' if run in failed else 'the CPUs were too busy'}" for run in runs
+                    if run in failed or not stored_result(options, run)]:
+        sys.exit("\n".join([*unusable, "The same command repeats only these runs."]))
 
 
 if __name__ == "__main__":

@@ -67,16 +67,18 @@ goals("links_misprediction", "<=", 5, "slow links: largest error of a predicted 
 goals("links_traffic_saving", ">=", 125, "bytes of a bf16 ring all-reduce, to ours, within 3 % of the loss")
 goals("links_speedup_ddp", ">=", 10, "slow links: PyTorch DDP's time to a validation loss, to ours")
 goals("links_speedup_torchft", ">=", 1.5, "the same for torchft's streaming DiLoCo, tuned for the link")
-goals("elastic_resize_seconds", "<=", 10, "preemptions: seconds from a lost rank to the next step on the rest, less Python's start")
-goals("elastic_goodput", ">=", 0.88, "preemptions: share of the available ranks' time spent training")
-goals("elastic_loss", "<=", 1.02, "preemptions: final loss, to an undisturbed run at equal tokens")
-goals("elastic_misprediction", "<=", 5, "preemptions: error of the goodput that `diloco sim` predicts, in points")
-goals("preempt_speedup_ddp", ">=", 2.0, "preemptions: time of DDP with restarts to a validation loss, to ours")
-goals("preempt_speedup_torchft", ">=", 1.2, "the same for torchft's fault-tolerant HSDP")
 goals("jax_loss", "<=", 1.0, "four JAX learners: final loss, to data-parallel Optax at equal tokens")
 goals("jax_mixed_loss", "<=", 1.01, "two JAX and two PyTorch learners, one at half speed: final loss, to four PyTorch learners")
 goals("jax_stall", "<=", 1.2, "100 million parameters: a JAX learner's stall per exchange, to a PyTorch learner's")
 goals("jax_recompiles", "<=", 0, "programs that JAX learners compile after a fragment's first exchange in a codec")
+for figure, bounds, meaning in (
+        ("kept", (0.90, 0.92, 0.93), "share of the available machines' steps that reach the model"),
+        ("speedup_ddp", (1.6, 1.05, 1.5), "time of DDP with restarts to a validation loss, to ours"),
+        ("speedup_hsdp", (0.95, 1.0, 1.35), "time of torchft's HSDP to a validation loss, to ours"),
+        ("speedup_diloco", (1.0, 1.0, 1.0), "time of torchft's DiLoCo to a validation loss, to ours")):
+    for trace, least in zip(("trickle", "zonal", "regions"), bounds):
+        goals(f"preempt_{figure}_{trace}", ">=", least, f"preemptions without notice: {meaning}")
+goals("elastic_loss", "<=", 1.01, "preemptions: final loss of the worst trace, to an undisturbed run at equal tokens")
 goals("sites_join_ratio", "<=", 1.3, "remote sites: connection to first step, to the link's time for the model")
 goals("sites_revoke_seconds", "<=", 5, "remote sites: seconds from `diloco revoke` until `diloco join` has exited")
 goals("sites_merged_min", ">=", 0.95, "remote sites: share of the worst site's tokens that reached the model")

@@ -1,62 +1,126 @@
-"""The scenario of bench_elastic.py, and the arithmetic on what a run has logged. It needs no PyTorch."""
+"""The scenario of bench_elastic.py, and the arithmetic on what a run has logged. It needs no PyTorch.
+
+The scenario is a model of 8 B parameters on machines of eight H100s. Times here are its own seconds; a run divides them
+by its speed. README.md gives the source of each constant."""
+import collections
 import dataclasses
 import math
 import random
 import statistics
 
-SITES, MACHINES, MACHINES_MIN = 2, 4, 2  # A site has four machines of one rank, and a sharded model needs two of them.
-BATCH = 2  # Sequences per rank and step.
-STEP_SECONDS = 0.75  # A step needs about 25 ms of CPU time per rank, and sleeps for the rest.
-START_SECONDS = 2.0  # Every process sleeps for this long in place of importing PyTorch.
-AWAY_SHARE = 0.2
+PARAMETERS = 8e9
+STEP, START, STOP = 5, 120, 30  # STOP: noticing a silent machine, and ending the survivors.
+STALL, STORAGE = 6.3, 30  # An asynchronous checkpoint: the pause in training; its upload, and its download.
+TORCHFT_TIMEOUT = 5  # On top of the step that a failure discards.
+NOTICE = 120
+LAN_GBITS, SYNCER_GBITS = 100, 42  # Per machine; for six syncers, whose network threads carry 7 each.
+AVAILABLE_MIN = 0.5
+
+
+@dataclasses.dataclass(frozen=True)
+class Statistics:
+    """Each region has `machines`. Every `gap` seconds about `burst` of them go, for `away` seconds. With `up` and
+    `down`, each a (median, mean) of seconds, the whole region goes too."""
+    machines: int
+    gap: float
+    burst: float
+    away: float
+    regions: int = 1
+    up: tuple = ()
+    down: tuple = ()
+
+
+ZONAL = Statistics(16, 10800, 6, 1200, up=(1800, 8400), down=(2400, 7800))
+TRACES = {"trickle": Statistics(32, 570, 2.3, 2000), "zonal": ZONAL, "regions": dataclasses.replace(ZONAL, regions=3)}
 
 
 @dataclasses.dataclass(frozen=True, order=True)
 class Event:
     at: float
-    site: int
     machine: int
     is_back: bool
 
 
-def draw(seed, seconds):
-    """Returns a trace in which each machine is preempted once, at a random time, for AWAY_SHARE of `seconds`."""
-    chance, events = random.Random(seed), []
-    for site in range(SITES):
-        for machine in range(MACHINES):
-            at = chance.uniform(0, (1 - AWAY_SHARE) * seconds)
-            events += [Event(at, site, machine, False), Event(at + AWAY_SHARE * seconds, site, machine, True)]
-    return sorted(events)
+@dataclasses.dataclass
+class Trace:
+    """All machines are there at the start. Each region has an equal range of their numbers."""
+    machines: int
+    regions: int
+    seconds: float
+    events: list
+
+    def region_of(self, machine):
+        return machine * self.regions // self.machines
+
+    def available_steps(self):
+        """Returns the steps that the machines could take while they are there."""
+        return (self.machines * self.seconds + sum(
+            (self.seconds - event.at) * (1 if event.is_back else -1) for event in self.events)) / STEP
+
+    def losses(self):
+        """Returns how often machines go."""
+        return len({event.at for event in self.events if not event.is_back})
 
 
-def present(trace, at, site):
-    return MACHINES + sum(1 if event.is_back else -1 for event in trace if event.site == site and event.at <= at)
+def counts_of_region(chance, facts, seconds):
+    """Yields (time, number of machines) for each change."""
+    def spell(median, mean):
+        return chance.lognormvariate(math.log(median), math.sqrt(2 * math.log(mean / median)))
+
+    changes, at = collections.Counter(), 0
+    while (at := at + chance.expovariate(1 / facts.gap)) < seconds:
+        burst = 1 + int(math.log(1 - chance.random()) / math.log(1 - 1 / facts.burst))
+        changes.update({at: -burst, at + chance.expovariate(1 / facts.away): burst})
+    at = 0
+    while facts.up and (at := at + spell(*facts.up)) < seconds:
+        changes[at] -= facts.machines
+        changes[at := at + spell(*facts.down)] += facts.machines
+    count = facts.machines
+    for at, change in sorted(changes.items()):
+        count += change
+        if at < seconds:
+            yield at, max(count, 0)
 
 
-def goodput(steps, trace, seconds):
-    """Returns the share of the available ranks' time that went into `steps`, each a dict with `end` and `ranks`."""
-    available = SITES * MACHINES * seconds + sum((seconds - event.at) * (1 if event.is_back else -1) for event in trace)
-    return STEP_SECONDS * sum(step["ranks"] for step in steps if step["end"] <= seconds) / available
+def draw(name, seed, machines, seconds):
+    """Draws a trace at its full size and keeps `machines` of it, so that each lives as long as in the original.
+
+    Traces without a loss and a return, or with less than AVAILABLE_MIN of the machines' time, would measure
+    little and are drawn again."""
+    facts, chance = TRACES[name], random.Random(f"{name} {seed}")
+    kept = machines // facts.regions
+    if machines % facts.regions or not 1 <= kept <= facts.machines:
+        raise ValueError(f"{name} needs a multiple of {facts.regions} machines, up to {facts.regions * facts.machines}")
+    for _ in range(10000):
+        events = []
+        for region in range(facts.regions):
+            everyone = set(range(facts.machines))
+            present = set(everyone)
+            for at, count in list(counts_of_region(chance, facts, seconds)):
+                is_back = count > len(present)
+                candidates = sorted(everyone - present if is_back else present)
+                for machine in chance.sample(candidates, abs(count - len(present))):
+                    present ^= {machine}
+                    events += [Event(at, region * kept + machine, is_back)] if machine < kept else []
+        trace = Trace(machines, facts.regions, seconds, sorted(events))
+        has_return = any(event.is_back for event in events)
+        if has_return and trace.available_steps() * STEP >= AVAILABLE_MIN * machines * seconds:
+            return trace
+    raise ValueError(f"{seconds} s are too short for a trace with a loss and a return")
 
 
-def resize_times(steps, trace):
-    """Returns the seconds from each preemption to the end of the site's first step in new processes, less their start.
-
-    A preemption is left out if the site has too few machines left to train."""
-    return [min((step["end"] for step in steps if step["group"] == event.site and step["started"] > event.at),
-                default=math.inf) - event.at - START_SECONDS
-            for event in trace if not event.is_back and present(trace, event.at, event.site) >= MACHINES_MIN]
+def checkpoint_interval(seconds, rollbacks):
+    """Returns Young's optimum, for one who knows in advance how often training will go back to a checkpoint."""
+    return math.sqrt(2 * STALL * seconds / rollbacks) if rollbacks else math.inf
 
 
-def restart_seconds(steps):
-    """Returns the median time for which a group stood still when its processes were replaced."""
-    last, pauses = {}, []
-    for step in steps:
-        before = last.get(step["group"], step)
-        if before["started"] != step["started"]:
-            pauses.append(step["end"] - before["end"] - STEP_SECONDS)
-        last[step["group"]] = step
-    return statistics.median(pauses)
+def synchronous_machines(trace, present, current, wan_gbits):
+    """Returns the machines with which an all-reduce at every step gets most done: all, or those of one region. It stays
+    in the region of the `current` ones until another has twice as many."""
+    regions = [{m for m in present if trace.region_of(m) == region} for region in range(trace.regions)]
+    best = max(regions, key=lambda own: (len(own) * (2 if own & current else 1), not own & current))
+    ring_seconds = 16 * PARAMETERS * 2 * (len(present) - 1) / max(len(present), 1) / (1e9 * wan_gbits)
+    return set(present) if len(present) * STEP / max(STEP, ring_seconds) > len(best) else best
 
 
 def smoothed(curve):

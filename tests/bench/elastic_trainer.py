@@ -1,40 +1,61 @@
-"""One rank of bench_elastic.py: the same model, data, optimizer and padded step under each of the three systems.
+"""One machine of bench_elastic.py: the same model, data, optimizer and padded step under each of the systems.
 
-Rank 0 of each group appends its steps to FOLDER/steps.jsonl, and saves the weights every few seconds."""
+A step computes first and then sleeps, so an all-reduce overlaps with all of it. Steps are appended to
+FOLDER/steps.jsonl, and the merged weights are saved every few seconds."""
 import contextlib
 import datetime
 import functools
 import json
+import math
 import os
 import pathlib
+import signal
 import socket
 import sys
 import time
+import typing
 
 import torch
-import torch.distributed.run
 import torchft
 from torch import distributed, nn
-from torch.distributed.device_mesh import init_device_mesh
-from torch.distributed.fsdp import fully_shard
 from torch.utils.data import DataLoader, DistributedSampler
+from torchft.local_sgd import DiLoCo
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT / "worker" / "python"), str(ROOT / "docs" / "examples")]
 import diloco
-from elastic_trace import BATCH, START_SECONDS, STEP_SECONDS
+import elastic_network
+from diloco._core import handover
+from elastic_trace import STALL, STEP, STORAGE
 from text import LENGTH, Text
 from train import Model
 
-LEARNING_RATE = 0.012  # The best of 0.003, 0.006, 0.012 and 0.024 for data-parallel training of this length.
-SNAPSHOT_SECONDS = 4
-TIMEOUT = datetime.timedelta(seconds=5)  # Every process group has this timeout.
+BATCH = 2
+STEP_TOKENS = BATCH * LENGTH
+LEARNING_RATE = 0.012  # The best of 0.003, 0.006, 0.012 and 0.024 for 300 data-parallel steps on eight machines.
+SNAPSHOT, PATIENCE = 60, 1200  # Seconds of the scenario. The latter is for what a supervisor ends, or must not fail.
+INTERVAL, FRAGMENTS, OUTER_RATE, OUTER_MOMENTUM = 24, 3, 0.7, 0.7  # For torchft's DiLoCo.
 text = functools.cache(Text)
+
+
+class Plan(typing.NamedTuple):
+    system: str
+    folder: str
+    seed: int
+    speed: float
+    machine: int
+    network: str
+    start: int  # Counts the processes of the run.
+    checkpoint_interval: float
 
 
 def make_model(seed):
     torch.manual_seed(seed)
     return Model(width=48, layers=2, heads=2)
+
+
+def count_parameters():
+    return sum(weight.numel() for weight in make_model(0).parameters())
 
 
 def loss_of(model, batch):
@@ -49,45 +70,9 @@ def preload():
     torch.optim.AdamW(model.parameters()).step()
 
 
-class Rank:
-    def __init__(self, folder, seed, group, is_sharded):
-        self.folder, self.seed, self.group = folder, seed, group
-        self.started, self.steps, self.due = time.monotonic() - START_SECONDS, 0, 0.0
-        distributed.init_process_group("gloo", timeout=TIMEOUT)
-        self.is_leader, self.size = distributed.get_rank() == 0, distributed.get_world_size()
-        self.model = make_model(seed)
-        if is_sharded:
-            fully_shard(self.model, mesh=init_device_mesh("cpu", (self.size,)), reshard_after_forward=False)
-        self.optimizer = torch.optim.AdamW(self.model.parameters(), lr=LEARNING_RATE, fused=True)
-
-    def loader(self, seed):
-        return DataLoader(text(), BATCH, sampler=DistributedSampler(text(), seed=seed), drop_last=True)
-
-    def begin_step(self):
-        self.due = time.monotonic() + STEP_SECONDS
-
-    def backward(self, model, batch):
-        loss = loss_of(model, batch)
-        if self.is_leader and self.steps > 1:  # A replica that has just started may not have the job's weights yet.
-            self.save_snapshot()
-        loss.backward()
-        return loss
-
-    def save_snapshot(self):
-        """Call between forward and backward, when FSDP2 holds the whole parameters. The first group to come saves."""
-        now = time.monotonic()
-        path = self.folder / f"snapshot-{now // SNAPSHOT_SECONDS:.0f}"
-        if not path.exists():
-            save((now, {name: tensor.detach().clone() for name, tensor in self.model.named_parameters()}), path)
-
-    def end_step(self, counts=True, number=None):
-        """Sleeps for the rest of the step. Of several steps with one `number`, only the last counts."""
-        time.sleep(max(0, self.due - time.monotonic()))
-        self.steps += counts
-        if self.is_leader and counts:
-            with open(self.folder / "steps.jsonl", "a") as log:
-                log.write(json.dumps({"group": self.group, "started": self.started, "end": time.monotonic(),
-                                      "ranks": self.size, "number": number}) + "\n")
+def read_steps(folder):
+    path = folder / "steps.jsonl"
+    return [json.loads(line) for line in path.read_text().split("\n")[:-1]] if path.exists() else []
 
 
 def save(value, path):
@@ -96,70 +81,216 @@ def save(value, path):
     partial.replace(path)
 
 
-def train_diloco(folder, seed):
-    rank = Rank(folder, seed, int(os.environ["DILOCO_LEARNER"]), is_sharded=True)
-    loader = rank.loader(seed)
-    learner = diloco.Learner(rank.model, data=loader, optimizer=rank.optimizer)
-    for batch in loader:
-        rank.begin_step()
-        loss = rank.backward(rank.model, batch)
-        rank.optimizer.step()
-        rank.optimizer.zero_grad()
-        rank.end_step()
-        if not learner.step(tokens=BATCH * LENGTH, loss=loss):
-            break
+def save_snapshot(folder, speed, weights):
+    """The first to come after each SNAPSHOT seconds saves what `weights` returns."""
+    now = time.monotonic() * speed
+    if not (path := folder / f"snapshot-{now // SNAPSHOT:.0f}").exists():
+        save((now, weights()), path)
 
 
-def train_ddp(folder, seed):
-    """Resumes from the checkpoint of the previous step. Writing it is part of the padded step, so it costs nothing."""
-    rank, done, checkpoint = Rank(folder, seed, 0, is_sharded=False), 0, folder / "checkpoint"
-    with contextlib.suppress(FileNotFoundError):
-        done, weights, state = torch.load(checkpoint)
-        rank.model.load_state_dict(weights)
-        rank.optimizer.load_state_dict(state)
-    model = nn.parallel.DistributedDataParallel(rank.model, forward_sync_buffers=False, init_sync=False)
-    for number, batch in enumerate(rank.loader(1000 * done + seed), done + 1):
-        rank.begin_step()
-        if rank.is_leader:
-            save((number - 1, rank.model.state_dict(), rank.optimizer.state_dict()), checkpoint)
-        rank.backward(model, batch)
-        rank.optimizer.step()
-        rank.optimizer.zero_grad()
-        rank.end_step(number=number)
+class Machine:
+    """Its times are seconds of the scenario."""
+
+    def __init__(self, plan):
+        self.plan, self.folder, self.due = plan, pathlib.Path(plan.folder), 0.0
+        self.model = make_model(plan.seed)
+        self.optimizer = torch.optim.AdamW(self.model.parameters(), lr=LEARNING_RATE, fused=True)
+
+    def now(self):
+        return time.monotonic() * self.plan.speed
+
+    def sleep(self, seconds):
+        time.sleep(max(seconds, 0) / self.plan.speed)
+
+    def limit(self, seconds):
+        return datetime.timedelta(seconds=seconds / self.plan.speed)
+
+    def batches(self):
+        """Yields random batches without an end, since these systems keep no record of the data."""
+        chance = torch.Generator().manual_seed(1000003 * self.plan.seed + self.plan.start)
+        while True:
+            chosen = torch.randint(len(text()), (BATCH,), generator=chance).tolist()
+            yield torch.stack([text()[index] for index in chosen])
+
+    def backward(self, model, batch):
+        self.due = self.now() + STEP
+        loss = loss_of(model, batch)
+        loss.backward()
+        return loss
+
+    def pad(self):
+        self.sleep(self.due - self.now())
+
+    def log(self, **fields):
+        with open(self.folder / "steps.jsonl", "a") as log:
+            log.write(json.dumps({"end": self.now(), **fields}) + "\n")
 
 
-def train_torchft(folder, seed):
-    """Fault-tolerant HSDP: FSDP2 within a replica group, and an all-reduce across groups at every step."""
-    rank = Rank(folder, seed, int(os.environ["REPLICA_GROUP_ID"]), is_sharded=True)
-    shards = []
-    for parameter in rank.model.parameters():
-        moments = {name: torch.zeros_like(parameter) for name in ("exp_avg", "exp_avg_sq")}
-        state = rank.optimizer.state[parameter] = {"step": torch.tensor(0.0), **moments}
-        shards += [state["step"], *(tensor.detach().to_local() for tensor in (parameter, *moments.values()))]
+class Checkpoints:
+    """Asynchronous ones: training stalls for the copy, and the checkpoint counts once it is uploaded. After SIGTERM the
+    upload overlaps with the start of the next process."""
 
-    def heal(received):
-        for shard, value in zip(shards, received, strict=True):
-            shard.copy_(value)
+    def __init__(self, machine):
+        self.machine, self.path, self.uploading, self.has_notice = machine, machine.folder / "checkpoint", None, False
 
-    socket.gethostname = lambda: "127.0.0.1"  # The address that torchft's checkpoint server advertises.
-    manager = torchft.Manager(pg=torchft.ProcessGroupGloo(timeout=TIMEOUT), load_state_dict=heal,
-                              state_dict=lambda: shards, min_replica_size=1, replica_id=f"group_{rank.group}",
-                              hostname="127.0.0.1", timeout=TIMEOUT, init_sync=False)  # All begin with equal weights.
-    rank.model.set_all_reduce_hook(lambda gradients: manager.allreduce(gradients).wait())
-    optimizer = torchft.Optimizer(manager, rank.optimizer)
-    for batch in rank.loader(1000 * int(os.environ["GROUPS_STARTED"]) + seed):
-        rank.begin_step()
+    def load(self, is_needed):
+        """Returns the state, or None. A replica that will heal from a running one does not pay for it."""
+        state = None
+        with contextlib.suppress(FileNotFoundError):
+            state = torch.load(self.path)
+            self.machine.sleep(STORAGE * is_needed)
+        self.saved_at = self.machine.now()
+        signal.signal(signal.SIGTERM, lambda *_: setattr(self, "has_notice", True))
+        return state
+
+    def step(self, state):
+        now, pending = self.machine.now(), self.path.with_name(f"uploading-{os.getpid()}")
+        if self.uploading is not None and now >= self.uploading:
+            pending.replace(self.path)
+            self.uploading = None
+        elif self.uploading is None and now >= self.saved_at + self.machine.plan.checkpoint_interval:
+            torch.save(state(), pending)
+            self.machine.sleep(now + STALL - self.machine.now())
+            self.saved_at, self.uploading = now, now + STALL + STORAGE
+
+    def save_last(self, state):
+        self.machine.sleep(STALL)
+        save(state(), self.path)
+
+
+def train_ours(machine):
+    handover.WINDOW_BYTES = 8 * count_parameters() // 32  # As many windows of optimizer state as a large model has.
+    loader = DataLoader(text(), BATCH, sampler=DistributedSampler(text(), 1, 0, seed=machine.plan.seed), drop_last=True)
+    with diloco.Learner(machine.model, data=loader, optimizer=machine.optimizer) as learner:
+        for batch in loader:
+            loss = machine.backward(machine.model, batch)
+            machine.optimizer.step()
+            machine.optimizer.zero_grad()
+            machine.pad()
+            machine.log()
+            if not learner.step(tokens=STEP_TOKENS, loss=loss):
+                break
+
+
+def reduce_in_bf16(_state, bucket):
+    values = (bucket.buffer() / distributed.get_world_size()).bfloat16()
+    return distributed.all_reduce(values, async_op=True).get_future().then(lambda _: bucket.buffer().copy_(values))
+
+
+def train_ddp(machine):
+    distributed.init_process_group("gloo", timeout=machine.limit(PATIENCE))
+    checkpoints, kept = Checkpoints(machine), 0
+    if (saved := checkpoints.load(is_needed=True)) is not None:
+        kept, weights, moments = saved
+        machine.model.load_state_dict(weights)
+        machine.optimizer.load_state_dict(moments)
+    model = nn.parallel.DistributedDataParallel(machine.model, forward_sync_buffers=False, init_sync=False)
+    model.register_comm_hook(None, reduce_in_bf16)
+
+    def state():
+        return kept, machine.model.state_dict(), machine.optimizer.state_dict()
+
+    for batch in machine.batches():
+        machine.backward(model, batch)
+        machine.optimizer.step()
+        machine.optimizer.zero_grad()
+        machine.pad()
+        kept += distributed.get_world_size()
+        if distributed.get_rank() == 0:
+            machine.log(kept=kept)
+            save_snapshot(machine.folder, machine.plan.speed, machine.model.state_dict)
+            if checkpoints.has_notice:
+                checkpoints.save_last(state)
+                os._exit(0)
+            checkpoints.step(state)
+
+
+class Replica:
+    """A replica group of torchft. `outer` are further optimizers whose state the checkpoints hold."""
+
+    def __init__(self, machine, outer=(), **options):
+        self.machine, self.outer, self.checkpoints = machine, outer, Checkpoints(machine)
+        host, steps = elastic_network.address(machine.plan.machine), read_steps(machine.folder)
+        saved = self.checkpoints.load(is_needed=not steps or steps[-1]["end"] < machine.now() - STORAGE)
+        socket.gethostname = lambda: host  # The address that torchft's checkpoint server advertises.
+        self.store = distributed.TCPStore(host, 0, is_master=True, wait_for_workers=False)
+        group = torchft.ProcessGroupGloo(machine.limit(float(os.environ["COLLECTIVE_SECONDS"])))
+        self.manager = torchft.Manager(
+            group, self.restore, self.capture,
+            min_replica_size=1, timeout=machine.limit(PATIENCE), quorum_timeout=machine.limit(PATIENCE), rank=0,
+            world_size=1, store_addr=host, store_port=self.store.port, replica_id=f"machine_{machine.plan.machine}",
+            hostname=host, init_sync=False, **options)  # All begin with equal weights.
+        if saved is not None:
+            self.restore(saved[:2])
+            for owner, state in zip([self.manager, *outer], saved[2:], strict=True):
+                owner.load_state_dict(state)
+
+    def capture(self):
+        return self.machine.model.state_dict(), self.machine.optimizer.state_dict()
+
+    def restore(self, state):
+        self.machine.model.load_state_dict(state[0])
+        self.machine.optimizer.load_state_dict(state[1])
+
+    def stepped(self, has_committed, weights, steps_per_commit):
+        def state():
+            return weights(), *(one.state_dict() for one in [self.machine.optimizer, self.manager, *self.outer])
+
+        if has_committed and self.manager.participating_rank() == 0:
+            self.machine.log(kept=steps_per_commit * self.manager.batches_committed())
+            save_snapshot(self.machine.folder, self.machine.plan.speed, weights)
+            self.checkpoints.step(state)
+        if self.checkpoints.has_notice and has_committed:
+            self.manager.shutdown(wait=False)
+            self.checkpoints.save_last(state)
+            os._exit(0)
+
+
+def train_hsdp(machine):
+    """Sharding within a machine is not modeled. Across machines there is an all-reduce in bfloat16 at every step."""
+    replica, weights = Replica(machine), list(machine.model.parameters())
+    optimizer = torchft.Optimizer(replica.manager, machine.optimizer)
+    for batch in machine.batches():
         optimizer.zero_grad()
-        rank.backward(rank.model, batch)
-        is_participating, before = manager.is_participating(), manager.current_step()
+        machine.backward(machine.model, batch)
+        values = torch.cat([weight.grad.flatten() for weight in weights]).bfloat16()
+        replica.manager.allreduce(values).wait()
+        for weight, mean in zip(weights, values.split([weight.numel() for weight in weights])):
+            weight.grad.copy_(mean.view_as(weight))
+        machine.pad()
+        before = replica.manager.current_step()
         optimizer.step()
-        rank.end_step(counts=is_participating and manager.current_step() > before)
+        replica.stepped(replica.manager.current_step() > before, machine.model.state_dict, 1)
+
+
+def train_diloco(machine):
+    """Streaming DiLoCo. It overwrites the steps that overlap with a fragment's all-reduce, so those are not kept."""
+    parts = [[] for _ in range(FRAGMENTS)]
+    for name, weight in sorted(machine.model.named_parameters(), key=lambda entry: -entry[1].numel()):
+        min(parts, key=lambda part: sum(own.numel() for _, own in part)).append((name, weight))
+    fragments = [nn.ParameterList(weight for _, weight in part) for part in parts]
+    outer = [torch.optim.SGD(one.parameters(), OUTER_RATE, OUTER_MOMENTUM, nesterov=True) for one in fragments]
+    replica = Replica(machine, outer, use_async_quorum=False)
+    delay = min(math.ceil(float(os.environ["RING_SECONDS"]) / FRAGMENTS / STEP), INTERVAL // FRAGMENTS - 1)
+    with DiLoCo(replica.manager, fragments, machine.optimizer, outer, INTERVAL, pin_memory=False,
+                use_bucketization=True, fragment_sync_delay=delay) as method:
+        def merged():
+            return {name: tensor for part, fragment in zip(parts, method._fragments)
+                    for (name, _), tensor in zip(part, fragment.original_parameters.values())}
+
+        for batch in machine.batches():
+            machine.backward(machine.model, batch)
+            machine.pad()
+            before = replica.manager.batches_committed()
+            machine.optimizer.step()
+            machine.optimizer.zero_grad()
+            machine.log()
+            has_committed = method._local_step == 0 and replica.manager.batches_committed() > before
+            replica.stepped(has_committed, merged, (INTERVAL - delay) / FRAGMENTS)
 
 
 def main(arguments):
-    program, *rest = arguments
-    if program == "torchrun":
-        torch.distributed.run.main(rest)
-    else:
-        train = {"diloco": train_diloco, "ddp": train_ddp, "torchft": train_torchft}[program]
-        train(pathlib.Path(rest[0]), int(rest[1]))
+    plan = Plan(*json.loads(arguments[0]))
+    elastic_network.enter(plan.network)
+    {"ours": train_ours, "undisturbed": train_ours, "ddp": train_ddp, "hsdp": train_hsdp,
+     "diloco": train_diloco}[plan.system](Machine(plan))

@@ -112,6 +112,18 @@ def failures(figure: Figures) -> Section:
          + figure.source("sim durable recovery sites")])
 
 
+def spot_traces(figure: Figures) -> list[str]:
+    """Return the blocks on the benchmark's present traces, as far as their figures are stored."""
+    columns = ("kept", "speedup_ddp", "speedup_hsdp", "speedup_diloco")
+    cases = [case for trace in ("trickle", "zonal", "regions") for case in (trace, f"{trace}_notice", f"{trace}_40g")
+             if all(figure.has(f"preempt_{column}_{case}") for column in columns)]
+    return ["### One learner per machine",
+            table(["[Trace](../tests/bench/README.md#preemptions)", "Kept work", "Speedup over DDP", "torchft HSDP",
+                   "torchft DiLoCo"],
+                  ([case.replace("_", ", "), *(f"{figure(f'preempt_{column}_{case}'):.2f}" for column in columns)]
+                   for case in cases)), figure.source("elastic")] if cases else []
+
+
 def preemptions(figure: Figures, simulated: Section) -> Section:
     def spread(name: str, form: str = ".0f", scale: float = 1) -> str:
         mean, low, high = (f"{scale * figure(name, key):{form}}" for key in ("value", "min", "max"))
@@ -138,7 +150,7 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
          f"Goodput is the share of the available ranks' time spent on steps. A resize stops all of a learner's ranks "
          f"for {figure('elastic_restart_seconds'):.1f} s, while torchft stops only a group of two. From losing a rank "
          f"to the end of the next step, a learner takes {figure('elastic_resize_seconds'):.1f} s plus Python's start. "
-         f"The final loss is {spread('elastic_loss', '.3f')} times that of an undisturbed run at equal tokens.",
+         f"The final loss is {spread('elastic_loss_resizing', '.3f')} times an undisturbed run's at equal tokens.",
          f"`diloco sim` predicts {percent(figure('elastic_predicted'))}, and "
          f"{percent(figure('elastic_predicted_fixed'))} without shrinking. It leaves out the time spent in "
          f"`learner.step`, mostly waiting in the [warm-up](algorithm.md#warm-up), which limits an undisturbed run to "
@@ -157,7 +169,8 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
               "asynchronous quorum, live recovery, a heartbeat timeout of 1 s. Its DiLoCo mode did not run."],
              ["DDP", "Unsharded. torchrun restarts on all available ranks, without waiting for a rendezvous. It "
               "checkpoints every step, at no cost."]]),
-         figure.source("elastic"), "### At scale, and other failures", simulated.headline.partition("** ")[2],
+         f"{figure.source('elastic')[:-1]}, at commit `{figure('elastic_goodput', 'commit')}`.", *spot_traces(figure),
+         "### At scale, and other failures", simulated.headline.partition("** ")[2],
          image(simulated, "results"), *simulated.blocks])
 
 

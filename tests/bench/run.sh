@@ -21,7 +21,7 @@ run() {
     esac
     [ -e "tests/bench/bench_$1.c" ] || command=("$python" "tests/bench/bench_$1.py" --build "$build")
     case $1 in
-        syncer | torchft | elastic) with_reno "${command[@]}" ;;
+        syncer | torchft) with_reno "${command[@]}" ;;
         *) "${command[@]}" ;;
     esac
 }

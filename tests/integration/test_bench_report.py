@@ -2,7 +2,6 @@
 """tests/bench/collect.py: what it marks as worse, which goals it calls missed, and that a figure never fails it.
 tests/bench/results_page.py: that the README and the results page cannot differ from the result files."""
 import json
-import math
 import pathlib
 import re
 import shutil
@@ -108,18 +107,23 @@ def test_slow_links_miss_their_goals_visibly(build):
 def test_the_arithmetic_of_preemptions(build):
     sys.path.insert(0, str(COLLECT.parent))
     import elastic_trace
-    from elastic_trace import Event
+    from elastic_trace import Event, Trace
 
-    elastic_trace.STEP_SECONDS = 0.5
-    for seed in (1, 2, 3):
-        one_step = [{"end": 1, "ranks": 1}]
-        check(math.isclose(elastic_trace.goodput(one_step, elastic_trace.draw(seed, 100), 100), 0.5 / 640), "not away for a fifth")
-    # Site 0 loses a machine at 10 s, and its next step ends at 13.5 s. Site 1 never stops.
-    trace = [Event(10, 0, 3, False)]
-    steps = [{"group": group, "started": started, "end": half / 2, "ranks": ranks} for group, started, ranks, halves in
-             ((0, -3, 4, range(1, 21)), (0, 10.1, 3, range(27, 50)), (1, -3, 4, range(1, 50))) for half in halves]
-    check(math.isclose(elastic_trace.goodput(steps, trace, 20), 141 / 150), "goodput")
-    check(elastic_trace.resize_times(steps, trace) == [1.5] and elastic_trace.restart_seconds(steps) == 3, "times of a resize")
+    trace = Trace(6, 3, 100, [Event(10, 0, False), Event(10, 1, False), Event(60, 0, True)])
+    check(trace.available_steps() * elastic_trace.STEP == 600 - 50 - 90 and trace.losses() == 1, "available time")
+    for name in elastic_trace.TRACES:
+        drawn, present = elastic_trace.draw(name, 1, 12, 7200), set(range(12))
+        check(drawn == elastic_trace.draw(name, 1, 12, 7200) != elastic_trace.draw(name, 2, 12, 7200), "seeds")
+        for event in drawn.events:
+            check((event.machine in present) != event.is_back, f"{name}: {event}")
+            present ^= {event.machine}
+    month = elastic_trace.draw("trickle", 1, 32, 30 * 86400)
+    there = month.available_steps() * elastic_trace.STEP / month.seconds
+    life = there * month.seconds / sum(not event.is_back for event in month.events) / 3600
+    check(23 < there < 25 and 1.5 < life < 1.9, f"{there} of 32 machines are there, each for {life} hours")
+    for present, current, gbits, used in (({0, 1, 2, 3, 4}, set(), 10, {0, 1}), ({0, 1, 2, 3, 4}, set(), 40, {0, 1, 2, 3, 4}),
+                                          ({0, 1, 2, 3}, {2, 3}, 10, {2, 3}), ({0, 1, 2}, {2}, 10, {0, 1})):
+        check(elastic_trace.synchronous_machines(trace, present, current, gbits) == used, f"{present}, {current}, {gbits}")
     curves = {"fast": [(at, 100 - 2 * at) for at in range(30)], "slow": [(at, 100 - at) for at in range(30)]}
     check(elastic_trace.seconds_to_same_loss(curves, 21) == (80, {"fast": 10, "slow": 20}), "time to the same loss")
 
