@@ -1,6 +1,8 @@
 /* Sets up libcurl requests (see curl.h). */
 #include "common/curl.h"
 
+#include <sys/socket.h>
+
 #include "common/auth/credential.h"
 #include "common/auth/system_ca.h"
 
@@ -11,6 +13,14 @@ static size_t on_body(char *bytes, size_t size, size_t count, void *context)
         dl_buf_append(body, bytes, size * count);
     }
     return body != NULL && body->failed ? 0 : size * count;
+}
+
+/* libcurl's own sockets survive exec. The watchdog of a learner that inherits one takes its traffic for activity. */
+static curl_socket_t open_socket(void *context, curlsocktype purpose, struct curl_sockaddr *address)
+{
+    (void)context;
+    (void)purpose;
+    return socket(address->family, address->socktype | SOCK_CLOEXEC, address->protocol);
 }
 
 bool dl_curl_set_token(CURL *easy, const char *token)
@@ -28,6 +38,7 @@ CURL *dl_curl_new(const struct dl_curl_options *options)
         curl_easy_setopt(easy, CURLOPT_URL, options->url) == CURLE_OK &&
         curl_easy_setopt(easy, CURLOPT_TIMEOUT_MS, options->timeout_ms) == CURLE_OK &&
         curl_easy_setopt(easy, CURLOPT_PROXY, options->uses_proxy ? NULL : "") == CURLE_OK &&
+        curl_easy_setopt(easy, CURLOPT_OPENSOCKETFUNCTION, open_socket) == CURLE_OK &&
         curl_easy_setopt(easy, CURLOPT_WRITEFUNCTION, on_body) == CURLE_OK &&
         curl_easy_setopt(easy, CURLOPT_WRITEDATA, options->body) == CURLE_OK &&
         curl_easy_setopt(easy, CURLOPT_ERRORBUFFER, options->error) == CURLE_OK &&

@@ -59,8 +59,9 @@ def test_unequal_built_in_learners_complete_a_pass(build):
         check("the same to the bit" in replayed.stdout, replayed.stdout + replayed.stderr)
 
 
-def test_the_incarnation_is_the_start_count(build):
-    script = 'echo "$DILOCO_INCARNATION" >> starts; exec "$@" --job "$DILOCO_JOB_FILE"'
+def test_a_learner_gets_its_start_count_and_no_connection(build):
+    script = ('ls -l /proc/$$/fd >> files; cat /proc/net/tcp >> tcp; echo "$DILOCO_INCARNATION" >> starts; '
+              'exec "$@" --job "$DILOCO_JOB_FILE"')
     worker = pathlib.Path(build).resolve() / "bin" / "diloco-worker"
     job = manifest(TEXT, learners={"replicas": 1}, **ENDLESS)
     with Run(build, job, ["--", "sh", "-c", script, "sh", str(worker), "learn", "--step-seconds", "0.05"]) as run:
@@ -68,8 +69,11 @@ def test_the_incarnation_is_the_start_count(build):
         run.ask("kill", "run", "learner", "0")
         wait(lambda: (run.folder / "starts").read_text().split() == ["1", "2"], 30, "the second start")
         wait(lambda: "; 1 restart" in run.ask("status", "run"), 30, "its join")
+        sockets = set(re.findall(r"socket:\[(\d+)\]", (run.folder / "files").read_text()))
+        inherited = sockets & {line.split()[9] for line in (run.folder / "tcp").read_text().splitlines()}
+        check(not inherited, f"the watchdog would take the traffic of {inherited} for activity")
 
 
 if __name__ == "__main__":
     main([test_audit_outlives_syncers, test_unequal_built_in_learners_complete_a_pass,
-          test_the_incarnation_is_the_start_count])
+          test_a_learner_gets_its_start_count_and_no_connection])
