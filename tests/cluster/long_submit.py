@@ -241,6 +241,24 @@ def a_script_that_never_joins_fails(server):
         check(saved == "trained one epoch\n" * 2, f"the output of both pods was not kept: {saved}")
 
 
+def the_notice_passes_a_wrapper(server):
+    """The image has no shell. Like one, this wrapper does not pass SIGTERM on."""
+    with user(server, "submit-wrapper") as me:
+        me.write(
+            {
+                "job.yaml": JOB.replace("replicas: 2", "replicas: 1"),
+                "train.py": MODEL + LOOP + "print('left in order')\n",
+                "run.py": "import subprocess\nsubprocess.run(['python3', 'train.py'])\n",
+            }
+        )
+        me.start("diloco", "submit", "job.yaml", "--", "python3", "run.py")
+        wait("the first step", 180, lambda: me.tokens("mine-1") > 0)
+        me.namespace.kubectl("delete", "pod", "mine-1-learner-0-1")
+        saved = me.folder / "runs/mine-1/logs/learner-0.log"
+        wait("the deleted pod's last line is saved", 30, lambda: "left in order" in saved.read_text())
+        check("terminated" in me.namespace.kubectl("logs", "mine-1-syncer-0").stdout, "the learner said no goodbye")
+
+
 def a_job_without_its_code_is_withdrawn(server):
     with user(server, "submit-quota") as me:
         me.namespace.kubectl("create", "quota", "none", "--hard=configmaps=0")
@@ -336,6 +354,7 @@ SCENARIOS = (
     the_model_matches_a_local_run,
     a_script_fails_and_is_edited,
     a_script_that_never_joins_fails,
+    the_notice_passes_a_wrapper,
     a_job_without_its_code_is_withdrawn,
     printed_manifests_train,
     syncers_size_themselves,
