@@ -14,15 +14,17 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from lib import daemons, kube
 from lib.kube import Namespace, Release, check, uid, wait
 from lib.settings import NODES
-from test_failover import claim_of, query, tape_of
+from test_failover import VERSIONS_LOST_MAX, claim_of, query, tape_of, versions_lost
 from test_storage import KEYS, s3_server
 
 CALM, ZONE, NO_PLACE, SUSPEND, PARTITION, BUCKET = JOBS = (
     "calm", "zone-outage", "no-place-for-syncer", "suspend-in-failover", "partition-finish", "stale-bucket")
 BUDGET = 72000
-# Runs this short differ by a few percent when a learner restarts. The suspended job also loses its outer momentum, and
-# its only learner trains for half of the run without a merge.
-LOSS_RATIO_MAX = dict.fromkeys(JOBS, 1.05) | {SUSPEND: 1.10}
+# Steps without a syncer get no outer step, which is worth 10 % of the loss in a run this short. The suspended job's
+# learner trains through the outage, so it is paced to spend about a third of its steps there, which costs 3 %. The
+# ratio of two undisturbed runs has a standard deviation of 1 %, and three of those are allowed.
+STEP_SECONDS = dict.fromkeys(JOBS, 0.2) | {BUCKET: 0.3, SUSPEND: 0.6}
+LOSS_RATIO_MAX = 1.06
 
 
 def restart_controller_manager(command):
@@ -69,7 +71,7 @@ def submit(namespace, name, endpoint):
         return {"kubernetes.io/hostname": node}
 
     template = kube.pod_template(nodeSelector=on(NODES[1] if name == BUCKET else NODES[0]),
-                                 step_seconds=0.3 if name == BUCKET else 0.2)
+                                 step_seconds=STEP_SECONDS[name])
     job = kube.job(name, replicas=1, pools=[{"name": "p", "replicas": 1, "template": template}],
                    training={"tokenBudget": BUDGET, "evaluationSeconds": 60, "data": {"validationSequences": 256}})
     syncer = job["spec"]["syncer"]["template"]["spec"]
@@ -131,6 +133,8 @@ def outage(namespace):
         os.kill(dead_learner, signal.SIGKILL)
         before = {name: merged(tape) for name, tape in tapes.items()}
         check(merged(tape_of(namespace, SUSPEND, 0)) >= before[SUSPEND], "the job was suspended without its weights")
+        lost = versions_lost(tapes[SUSPEND], tape_of(namespace, SUSPEND, 0))
+        check(lost <= VERSIONS_LOST_MAX, f"the suspended job has lost {lost} versions")
     return before
 
 
@@ -169,7 +173,7 @@ def five_incidents_lose_no_work():
             losses[name] = query(tape, "SELECT loss FROM evaluations WHERE which = 'last'")
             print(f"  {name}: {before.get(name)} tokens before, {merged(tape)} on {claim}, "
                   f"loss {losses[name]:.3f}", flush=True)
-        check(all(losses[name] <= LOSS_RATIO_MAX[name] * losses[CALM] for name in JOBS), f"final losses: {losses}")
+        check(all(losses[name] <= LOSS_RATIO_MAX * losses[CALM] for name in JOBS), f"final losses: {losses}")
 
 
 if __name__ == "__main__":

@@ -22,9 +22,13 @@ CALM = "calm"
 LEARNERS, STEPS, STEP_TOKENS, STEP_SECONDS = 2, 1000, 128, 0.15
 VERSION_GAP = 10000
 TARGETS = {"failover_seconds": (0, 60), "failover_work_kept": (0.95, 1), "failover_loss": (0, 1.01)}
-# Always enforced, and the targets only with ENFORCE_TARGETS=1. A busy machine may take any time, and the final losses
-# of two undisturbed runs differ by over 1 %.
+# Always enforced, and the targets only with ENFORCE_TARGETS=1. A busy machine may take any time. The outage is a sixth
+# of this short run, whose steps get no outer step, and that costs about 2.5 % in loss. The ratio of two undisturbed
+# runs has a standard deviation of 0.6 %, and four of those are allowed.
 LIMITS = {**TARGETS, "failover_seconds": (0, float("inf")), "failover_loss": (0, 1.05)}
+# For the long tests, which compare weights because the loss would hide a fifth of the run. A learner lacks the version
+# that was on its way, and the old syncer may merge what it had received when it thaws.
+VERSIONS_LOST_MAX = 3
 
 
 def submit(namespace: Namespace, name: str, shards: int, syncer_node: str) -> None:
@@ -63,6 +67,18 @@ def query(tape: pathlib.Path | None, sql: str) -> Any:
             return database.execute(sql).fetchone()[0]
     except sqlite3.Error as error:
         raise kube.Failed(f"{tape}: {error}") from error
+
+
+def versions_lost(old: pathlib.Path | None, new: pathlib.Path | None) -> int:
+    """The most versions of a fragment that the old syncer made after the one from which its replacement began."""
+    lost = []
+    for fragment in query(old, "SELECT group_concat(DISTINCT fragment) FROM commits").split(","):
+        commits = f"FROM commits WHERE fragment = {fragment}"
+        first = query(new, f"SELECT hash {commits} ORDER BY version")
+        source = query(old, f"SELECT max(version) {commits} AND hash = '{first}'")
+        check(source, f"fragment {fragment} began with weights that the old syncer never had")
+        lost.append(query(old, f"SELECT max(version) {commits}") - source)
+    return int(max(lost))
 
 
 def await_first_merge(namespace: Namespace, name: str, shard: int) -> float:
