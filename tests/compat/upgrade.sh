@@ -13,6 +13,7 @@ trees=$(realpath -m "${OLD_TREES:-build/old}")
 oldest_data=74fa5fc
 oldest_programs=17278d8
 oldest_streams=66740dd
+oldest_failover=354e5bf4
 
 for commit in $oldest_data $oldest_programs; do
     tests/compat/old_tree.sh "$commit" > /dev/null
@@ -34,6 +35,9 @@ for part in "$@"; do
             (cd "$OLD_TREE" && images/build_oci.py --tag old --out build/old-images)
             make --no-print-directory IMAGE_TAG=test images
             KUBECONFIG='' tests/cluster/run.py --build "$build" tests/compat/test_helm_upgrade.py
+            tree=$(tests/compat/old_tree.sh $oldest_failover)
+            (cd "$tree" && images/build_oci.py --tag old --out build/old-images)
+            OLD_TREE=$tree KUBECONFIG='' tests/cluster/run.py --build "$build" tests/compat/test_helm_failover.py
             ;;
         *)
             echo "upgrade: unknown part '$part'; choose runs, pytorch or cluster" >&2
