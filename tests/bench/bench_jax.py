@@ -85,9 +85,10 @@ def loss(options):
 
 
 def mixed(options):
-    ours, theirs = ([train(options, seed, ["train_torch", "train_torch", other, other], slowest=2,
-                           is_mixed=True)[0]["loss"]
-                     for seed in options.seeds] for other in ("train_jax", "train_torch"))
+    def final_loss(seed, other):
+        return train(options, seed, ["train_torch", "train_torch", other, other], slowest=2, is_mixed=True)[0]["loss"]
+
+    ours, theirs = zip(*((final_loss(seed, "train_jax"), final_loss(seed, "train_torch")) for seed in options.seeds))
     return [ratio("jax_mixed_loss", ours, theirs, "nats", "four PyTorch learners")]
 
 

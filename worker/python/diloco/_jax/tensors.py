@@ -61,8 +61,8 @@ def _renamed(names: Mapping[str, Any], shapes: dict[str, tuple[int, ...]]) -> di
     """Return the name, axes and shape for each path in `names`."""
     found = {}
     for name, entry in names.items():
-        fields: list[Any] = [entry] if isinstance(entry, str) else list(entry)
-        pattern, axes, shape = [*fields, None, None][:3]
+        fields: list[Any] = [entry, None, None] if isinstance(entry, str) else [*entry, None, None]
+        pattern, axes, shape = fields[:3]
         path, *others = [pattern] if pattern in shapes else _matches(f"names: {name}", [pattern], list(shapes))
         own = shapes[path]
         if others or path in found:
