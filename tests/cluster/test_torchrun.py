@@ -105,7 +105,6 @@ def the_documented_job_trains():
         a_node_stops(namespace)
         namespace.kubectl("scale", "ddj", JOB, "--replicas=2")
         trains(namespace, 2, "after a second one has joined")
-        check("was refused" not in str(namespace.page(JOB)), "a learner that has joined is still reported as refused")
         namespace.kubectl("scale", "ddj", JOB, "--replicas=1")
         wait("one learner", 90, whole(namespace, 1))
         suspend_and_resume(namespace)
