@@ -24,7 +24,7 @@ HALFWAY = "halfway"  # The name of a checkpoint, and of its export.
 
 def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None] = lambda _: None,
           share: float = 1) -> dict[str, Any]:
-    """Wait until the job has ended with `share` of its budget, export it halfway, and return what its syncer counted."""
+    """Wait until the job ends with `share` of its budget, export its halfway model, and return the syncer's counts."""
     first_step = ended = time.monotonic()
     deadline = first_step + limit
     status, halfway_tokens = ensemble.status(), None

@@ -18,7 +18,7 @@ LARGE = {"width": 128, "layers": 3, "heads": 4, "sequenceLength": 64, "ffnWidth"
 
 SYNCHRONOUS = {"mode": "synchronous", "quorum": "100%", "merge": {"method": "mean"}}
 PLAIN_STEP = {"outerOptimizer": {"type": "sgd"}}
-COSTLY: dict[str, Any] = {"searches_beta1": False}
+FIXED_BETA1: dict[str, Any] = {"searches_beta1": False}
 TWO_BITS = {"compression": "int2", "broadcastCompression": "int2"}
 
 
@@ -44,7 +44,7 @@ class Mode:
     rate: float = 0.01  # Where the search starts.
     floor: float = 0.1
     beta1: float = 0.8  # The built-in trainer's default. pair() gives PyTorch tasks PyTorch's.
-    searches_beta1: bool = True  # Not for SGD, nor where runs are costly.
+    searches_beta1: bool = True  # Only in short runs with AdamW.
     search_seeds: int = 1  # More, where one seed would choose a rate at the edge of divergence.
     rate_of: str | None = None  # Takes that mode's rate and decay instead of searching.
     example: str | None = None  # A key of pytorch_runs.TASKS, in place of the built-in trainer.
@@ -102,24 +102,24 @@ MODES = {
     "default_beta1": variation("400 steps, beta1 0.9", beta1=0.9),
     "data_parallel_outer_step": Mode("Data-parallel with the default outer step", together=True, outer_step=True,
                                      rate_of="data_parallel"),
-    "data_parallel_muon": Mode("Data-parallel, Muon", together=True, muon=True, rate=0.04, floor=0),
+    "data_parallel_muon": Mode("Data-parallel, Muon", together=True, muon=True, rate=0.04, floor=0, **FIXED_BETA1),
     "decoupled_muon": variation("Muon", rate_of="data_parallel_muon", muon=True),
     "plain_step_muon": variation("Muon, `outerOptimizer.type: sgd`", rate_of="data_parallel_muon", muon=True,
                                  sync=PLAIN_STEP, plain_of="decoupled_muon"),
-    **pair("data_parallel_m8", "default_m8", "8 learners", learners=8, pace=0.05, **COSTLY),
-    **pair("data_parallel_m16", "default_m16", "16 learners", learners=16, pace=0.1, **COSTLY),
-    **pair("data_parallel_m32", "default_m32", "32 learners", learners=32, pace=0.2, **COSTLY),
+    **pair("data_parallel_m8", "default_m8", "8 learners", learners=8, pace=0.05, **FIXED_BETA1),
+    **pair("data_parallel_m16", "default_m16", "16 learners", learners=16, pace=0.1, **FIXED_BETA1),
+    **pair("data_parallel_m32", "default_m32", "32 learners", learners=32, pace=0.2, **FIXED_BETA1),
     **trio("sgd", "byte MLP, SGD with momentum, 8 learners", learners=8, rate=0.6, floor=0.1, pace=0.05,
-           searches_beta1=False),
+           **FIXED_BETA1),
     **trio("early_finish", "byte MLP, `finish()` at 2 % of the budget", budget_factor=50, rate=0.016),
     **trio("fresh_head", "MiniLM's last layer and a new head", steps=100, rate=0.0016, floor=0.6, pace=0.25),
-    **trio("resnet_sgd", "ResNet, SGD with momentum", rate=0.25, floor=0, pace=0.05, searches_beta1=False),
+    **trio("resnet_sgd", "ResNet, SGD with momentum", rate=0.25, floor=0, pace=0.05, **FIXED_BETA1),
     **pair("data_parallel_large", "default_large", "ten times the parameters", model=LARGE, rate=0.0025, pace=0.1,
-           **COSTLY),
-    **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400, floor=0, **COSTLY),
+           **FIXED_BETA1),
+    **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400, floor=0, **FIXED_BETA1),
     "faults": variation("2,400 steps with faults", "default_long", "data_parallel_long", steps=2400, sync=TWO_BITS,
                         kills=11, slowdown=2),
-    **pair("data_parallel_10k", "default_10k", "10,000 steps", steps=10000, floor=0, **COSTLY),
+    **pair("data_parallel_10k", "default_10k", "10,000 steps", steps=10000, floor=0, **FIXED_BETA1),
     "low_traffic": variation("10,000 steps, 2 bits, interval 160, no sync warm-up", "data_parallel_10k",
                              "data_parallel_10k", steps=10000,
                              sync={**TWO_BITS, "interval": 160, "warmup": {"steps": 0}}),
@@ -127,9 +127,9 @@ MODES = {
     **pair("vision_data_parallel", "vision_decoupled", "ViT", example="vit", steps=300, rate=0.0025, pace=0.04),
     **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, floor=0, pace=0.05),
     **pair("finetune_data_parallel", "full_finetune", "distilgpt2, all weights", example="finetune", steps=48,
-           rate=0.0004, floor=0.6, pace=2, **COSTLY),
+           rate=0.0004, floor=0.6, pace=2, **FIXED_BETA1),
     **pair("lora_data_parallel", "lora", "distilgpt2 with LoRA", example="lora", steps=60, rate=0.004, pace=1,
-           **COSTLY),
+           **FIXED_BETA1),
     "paced": variation("steps of 0.2 s", pace=0.2),
     "scavenging_100": variation("100 % more learners at times", "paced", pace=0.2, scavengers=4),
     "scavenging_300": variation("300 % more learners at times", "paced", pace=0.2, scavengers=12),

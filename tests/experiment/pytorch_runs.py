@@ -58,15 +58,15 @@ def trained(model: Any) -> dict[str, Any]:
     return {name.replace(".default.", "."): tensor.detach() for name, tensor in state.items() if id(tensor) in changing}
 
 
-def saving(learner: Any, model: Any, steps: int, file: pathlib.Path) -> Any:
+def saving(learner: Any, model: Any, steps: int, folder: pathlib.Path) -> Any:
     """Outside a job, save the model after so many steps."""
     step = learner.step
 
     def step_and_save(*arguments: Any, **options: Any) -> bool:
         goes_on = step(*arguments, **options)
         if learner.steps == steps:
-            file.parent.mkdir()
-            save_file({name: tensor.clone() for name, tensor in trained(model).items()}, file)
+            folder.mkdir()
+            save_file({name: tensor.clone() for name, tensor in trained(model).items()}, folder / "model.safetensors")
         return goes_on
 
     learner.step = step_and_save
@@ -109,7 +109,7 @@ def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, 
             result["parameters"] = sum(weight.numel() for weight in model.parameters() if weight.requires_grad)
             ready.wait(limit)
             if mode.together:
-                return saving(join(model, **options), model, steps // 2, ensemble.folder / HALFWAY / "model.safetensors")
+                return saving(join(model, **options), model, steps // 2, ensemble.folder / HALFWAY)
             return paced(join(model, **options), mode.pace)
 
         return run_script(join_together) | result

@@ -13,7 +13,8 @@ from collect import write_document
 
 MARK = "<!-- tables: tests/experiment/report.py -->"
 MARK_END = "<!-- end of tables -->"
-COLUMNS = ["Method", "Mode", "Seeds", "Loss (range)", "Ratio", "Halfway", "Rate, floor, beta1", "Syncs", "Traffic saving", ""]
+COLUMNS = ["Method", "Mode", "Seeds", "Loss (range)", "Ratio", "Halfway", "Rate, floor, beta1", "Syncs",
+           "Traffic saving", ""]
 NOTES = {"rule": "merge rule {rule}", "accuracy": "accuracy {accuracy:.3f}", "time_ratio": "time {time_ratio:.2f}",
          "expert_load_max": "expert load {expert_load_min:.2f} to {expert_load_max:.2f}"}
 
