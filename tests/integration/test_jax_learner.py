@@ -231,8 +231,9 @@ def never_waits():
         for _ in range(5):
             time.sleep(0.1)  # Saving the position becomes due.
             params, opt_state = learner.step(params, opt_state, tokens=1, loss=loss, learning_rate=loss)
-    learner.finish()
-    params, opt_state = learner.step({"w": params["w"] + 0.01}, opt_state, tokens=1)
+    learner.finish()  # The vote leaves with the next push, after over 10 s of idle steps.
+    with mock.patch("diloco._core.learner.IDLE_SECONDS_MAX", 9):
+        params, opt_state = learner.step({"w": params["w"] + 0.01}, opt_state, tokens=1)
     check(learner.has_result and (params["w"] > 1.005).all(), f"{learner.ended}: {params}")
 
 

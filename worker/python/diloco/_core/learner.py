@@ -110,12 +110,17 @@ class BaseLearner(BaseMember):
 
     def _await_end(self) -> None:
         """Takes part in the job's last rounds without training."""
-        began = time.monotonic()
+        began, pushes = time.monotonic(), self.info.pushes_total
+        asked = began
 
         def idle() -> tuple[int, bytes]:
+            nonlocal asked
             is_ending = self._link.library.diloco_is_ending(self._link.handle)
             time.sleep(IDLE_STEP_SECONDS)
-            return int(time.monotonic() - began < (ENDING_SECONDS_MAX if is_ending else IDLE_SECONDS_MAX)), b""
+            now = time.monotonic()
+            if self._vote_due is not None and self.info.pushes_total == pushes:
+                asked = now  # A vote leaves with the next push, which can be a whole interval away.
+            return int(now - began < ENDING_SECONDS_MAX and (bool(is_ending) or now - asked < IDLE_SECONDS_MAX)), b""
 
         exchanges = None
         while self.ended is None and self._same(idle)[0]:
