@@ -30,6 +30,7 @@ def test_no_step_is_lost_with_notice(build):
         start(1)
         preempt(e, 1)
         start(1)  # It joins while the pushes of its predecessor wait for their rounds.
+        e.wait(lambda: e.log("learner-1").count(" joined learner=") == 2, 60, "the successor's join")
         preempt(e, 0, 1)
         steps = sum(int(part.split()[0]) for n in (0, 1)
                     for part in e.log(f"learner-{n}").split("asked to leave step=")[1:])

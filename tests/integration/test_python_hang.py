@@ -15,9 +15,8 @@ from lib.ensemble import check, main
 from lib.torch_jobs import Job, diloco, torch
 
 # isort: split
-from diloco import member
+from diloco._core import member, watchdog
 from diloco._exchange import devices
-from diloco._core import watchdog
 
 LIMIT = 2  # Seconds. An overloaded machine does not trip it, because waiting for a CPU counts as activity.
 EXIT_HUNG = 4

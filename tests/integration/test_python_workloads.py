@@ -18,7 +18,9 @@ from lib.ensemble import TEXT, check, corpus, main
 def train(job, function):
     for learner in range(2):
         job.fork_learner(f"learner-{learner}", learner, function)
-    return job.result("learner-0.0")
+    results = [result for learner in range(2) if (result := job.result(f"learner-{learner}.0"))]
+    check(len(results) == 1, f"one learner should report, whichever joined first: {results}")
+    return results[0]
 
 
 def write_images(folder):
