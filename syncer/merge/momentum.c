@@ -25,8 +25,10 @@
 /* Pretraining moves the matrices by more than their L2 norm. Fine-tuning moves them by a few percent of it, or slowly
  * by a tenth at a high rate. Pretraining gains most if it orthogonalizes early, so a fast start needs less distance. */
 #define PRETRAINING_DISTANCE 0.3
-#define FAST_DISTANCE 0.1
+#define FAST_DISTANCE 0.14
 #define FAST_STEPS 24.0
+/* Fine-tuning gets the whole gain where two learners' pushes have this cosine. At a well-tuned rate it is about 0.2. */
+#define AGREEMENT_FULL 0.4
 
 /* The schedule of both rules, for a spread of 1 and with the given share of its strength. */
 static struct sy_momentum schedule(const struct sy_momentum_round *round, double share)
@@ -62,16 +64,27 @@ struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round 
     return step;
 }
 
+/* The mean cosine between two pushes. A single push is no evidence of agreement. */
+static double agreement(struct sy_spread spread)
+{
+    return fmax(spread.learners / (spread.ratio * spread.ratio) - 1, 0) / fmax(spread.learners - 1, 1);
+}
+
 /* Tapes depend on this function, so a change to it is a new merge rule.
  *
  * Without orthogonalization, a short outer momentum oscillates with the inner one. Such tensors get four times the
- * horizon. Such matrices also keep the pushes' own L2 norm, as with radial-directional averaging. */
-struct sy_momentum sy_momentum_fit(struct sy_momentum round, double spread, bool is_matrix)
+ * horizon. Such matrices also keep the pushes' own L2 norm, as with radial-directional averaging. They get the
+ * gain only as far as the learners agree, because it would otherwise amplify noise. */
+struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread spread, bool is_matrix)
 {
-    spread = fmin(spread, sqrt(LEARNERS_MAX));
-    struct sy_momentum step = with_spread(round, spread);
+    double ratio = fmin(spread.ratio, sqrt(LEARNERS_MAX));
+    struct sy_momentum step = with_spread(round, ratio);
     step.decay += (is_matrix ? round.raw : 1) * (sqrt(sqrt(round.decay)) - round.decay);
-    step.boost = is_matrix ? fmax(step.boost, round.raw * (spread - 1)) : step.boost;
+    if (is_matrix) {
+        double trust = fmin(agreement(spread) / AGREEMENT_FULL, 1);
+        step.gain *= 1 - round.raw * (1 - trust * trust);
+        step.boost = fmax(step.boost, round.raw * (ratio - 1));
+    }
     return step;
 }
 

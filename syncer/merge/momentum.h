@@ -25,6 +25,11 @@ struct sy_squares {  /* Squared L2 norms that a merge has measured in its fragme
     double pushes;   /* and the typical push in them. */
 };
 
+struct sy_spread { /* How much a round's pushes differ in one slice (sample.h). */
+    double ratio;  /* From 1, if they are equal, to sqrt(learners), if they are unrelated. */
+    double learners;
+};
+
 struct sy_momentum_round { /* What the schedule depends on. */
     uint64_t merges;       /* Merges of this fragment, including this one. */
     double learners;       /* The effective number in the round: (sum of weights)^2 / sum of squared weights. */
@@ -43,7 +48,7 @@ struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round); 
  * `learners` and `step_scale`. The merge then fits them to each slice's spread (sample.h), with arithmetic that gives
  * the same bits everywhere. */
 struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round);
-struct sy_momentum sy_momentum_fit(struct sy_momentum round, double spread, bool is_matrix);
+struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread spread, bool is_matrix);
 
 /* Whether learners should orthogonalize from now on: `squares` are those of all fragments, a learner has taken `steps`,
  * and one push covers `interval` of them. */

@@ -28,7 +28,7 @@ static double block_squares(const float *values)
     return dl_codec_sum_squares(DL_CODEC_NONE, (const uint8_t *)values, 1, 0);
 }
 
-double sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors)
+struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors)
 {
     double weights = 0, weight_squares = 0, push_squares = 0, mean_squares = 0;
     for (uint32_t m = 0; m < job->push_count; m++) {
@@ -55,7 +55,9 @@ double sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *s
         }
         mean_squares += block_squares(mean);
     }
-    return push_squares > 0 ? sqrt(fmax(fmin(push_squares / mean_squares, 1 / weight_squares), 1)) : 1;
+    double learners = 1 / weight_squares;
+    return (struct sy_spread){push_squares > 0 ? sqrt(fmax(fmin(push_squares / mean_squares, learners), 1)) : 1,
+                              learners};
 }
 
 double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slice *slice)

@@ -11,10 +11,10 @@
 
 #define SY_SAMPLE_BLOCKS 256
 
-/* Returns sqrt(sum w |q|^2 / |sum w q|^2) for the pushes q with the normalized weights w: 1 if they are equal, and
+/* The ratio is sqrt(sum w |q|^2 / |sum w q|^2) for the pushes q with the normalized weights w: 1 if they are equal, and
  * sqrt(M) if M of equal weight are unrelated. It is clamped to that range, so that pushes which cancel each other
  * cannot raise the gain. `factors` are those of the weighted mean, with clipping. */
-double sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors);
+struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors);
 
 /* Returns the sum of squares of the slice's parameters before the merge. */
 double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slice *slice);

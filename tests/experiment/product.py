@@ -24,6 +24,11 @@ class Squares(ctypes.Structure):
     _fields_ = [(name, ctypes.c_double) for name in ("weights", "matrices", "pushes")]
 
 
+class Spread(ctypes.Structure):
+    """struct sy_spread"""
+    _fields_ = [(name, ctypes.c_double) for name in ("ratio", "learners")]
+
+
 class Round(ctypes.Structure):
     """struct sy_momentum_round"""
     _fields_ = [("merges", ctypes.c_uint64), *((name, ctypes.c_double) for name in (
@@ -66,16 +71,17 @@ def is_pretraining(matrices: float, pushes: float, steps: int, interval: int) ->
                                                 ctypes.c_double(interval))
 
 
-def spread(pushes: np.ndarray, weights: list[float]) -> float:
+def spread(pushes: np.ndarray, weights: list[float]) -> Spread:
     """What sy_sample_spread measures, without sampling."""
     flat, shares = pushes.reshape(len(pushes), -1), np.array(weights) / sum(weights)
     ratio = shares @ np.square(flat).sum(1) / (np.square(shares @ flat).sum() + 1e-30)
-    return float(np.clip(ratio, 1, 1 / (shares @ shares))) ** 0.5
+    learners = 1 / (shares @ shares)
+    return Spread(float(np.clip(ratio, 1, learners)) ** 0.5, learners)
 
 
-def momentum(measured_spread: float, is_matrix: bool, **facts: float) -> Momentum:
+def momentum(measured_spread: Spread, is_matrix: bool, **facts: float) -> Momentum:
     schedule = library().sy_momentum_schedule_measured(ctypes.byref(Round(capable=1, **facts)))
-    return library().sy_momentum_fit(schedule, ctypes.c_double(measured_spread), is_matrix)
+    return library().sy_momentum_fit(schedule, measured_spread, is_matrix)
 
 
 def outer_step(gradient: np.ndarray, buffer: np.ndarray, step: Momentum) -> np.ndarray:

@@ -66,28 +66,43 @@ static void test_a_large_slice_is_sampled_from_end_to_end(void)
                            2.0 * (double)slice.count, 1);
 }
 
+static const struct sy_momentum_round fine_tuning = {
+    .merges = 100, .capable = 1, .steps = 24, .elapsed_steps = 2700, .progress = 0.5};
+
 static void test_matrices_that_are_not_orthogonalized_keep_their_norm(void)
 {
-    struct sy_momentum_round round = {.merges = 100, .capable = 1, .steps = 24, .elapsed_steps = 2700, .progress = 0.5};
-    struct sy_momentum step = sy_momentum_fit(sy_momentum_schedule_measured(&round), 2, true);
-    CU_ASSERT_DOUBLE_EQUAL(step.boost, 1, 1e-9);
-    CU_ASSERT_DOUBLE_EQUAL(step.gain, 3.3, 1e-9);
+    const struct sy_spread spread = {1.25, 4};
+    struct sy_momentum_round round = fine_tuning;
+    struct sy_momentum step = sy_momentum_fit(sy_momentum_schedule_measured(&round), spread, true);
+    CU_ASSERT_DOUBLE_EQUAL(step.boost, 0.25, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.gain, 1.65 * 1.25, 1e-9);
     CU_ASSERT_DOUBLE_EQUAL(step.decay, exp(-6.0 / 106), 1e-9);
     round.restraint = 1;
-    step = sy_momentum_fit(sy_momentum_schedule_measured(&round), 2, true);
-    CU_ASSERT(step.gain == 0 && step.boost == 1);
-    step = sy_momentum_fit((struct sy_momentum){0}, 2, true); /* The last round. */
+    step = sy_momentum_fit(sy_momentum_schedule_measured(&round), spread, true);
+    CU_ASSERT(step.gain == 0 && step.boost == 0.25);
+    step = sy_momentum_fit((struct sy_momentum){0}, spread, true); /* The last round. */
     CU_ASSERT(step.gain == 0 && step.boost == 0 && step.decay == 0);
+}
+
+static void test_fine_tuning_gets_no_gain_for_noise(void)
+{
+    const struct sy_spread unrelated = {2, 4}, alone = {1, 1}, cosine_of_a_fifth = {sqrt(2.5), 4};
+    struct sy_momentum_round round = fine_tuning;
+    struct sy_momentum raw = sy_momentum_schedule_measured(&round);
+    CU_ASSERT(sy_momentum_fit(raw, unrelated, true).gain == 0 && sy_momentum_fit(raw, alone, true).gain == 0);
+    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(raw, cosine_of_a_fifth, true).gain, 1.65 * sqrt(2.5) / 4, 1e-9);
+    round.orthogonal = 1;
+    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(sy_momentum_schedule_measured(&round), unrelated, true).gain, 3.3, 1e-9);
 }
 
 static void test_only_weights_that_move_far_are_orthogonalized(void)
 {
     const struct sy_squares one_percent = {.matrices = 1e4, .pushes = 1};
-    const struct sy_squares six_percent = {.matrices = 1e4, .pushes = 36};
+    const struct sy_squares nine_percent = {.matrices = 1e4, .pushes = 81};
     CU_ASSERT_FALSE(sy_momentum_is_pretraining(one_percent, 400 * 24, 24));
     CU_ASSERT_TRUE(sy_momentum_is_pretraining(one_percent, 2500 * 24, 24));
-    CU_ASSERT_TRUE(sy_momentum_is_pretraining(six_percent, 4 * 3, 3));
-    CU_ASSERT_FALSE(sy_momentum_is_pretraining(six_percent, 4 * 24, 24)); /* As far, but slowly. */
+    CU_ASSERT_TRUE(sy_momentum_is_pretraining(nine_percent, 4 * 3, 3));
+    CU_ASSERT_FALSE(sy_momentum_is_pretraining(nine_percent, 4 * 24, 24)); /* As far, but slowly. */
     CU_ASSERT_FALSE(sy_momentum_is_pretraining((struct sy_squares){0}, 2500, 24));
 }
 
@@ -109,5 +124,6 @@ UNIT_MAIN("measured_rule",
           {"a large slice is sampled from end to end", test_a_large_slice_is_sampled_from_end_to_end},
           {"matrices that are not orthogonalized keep their norm",
            test_matrices_that_are_not_orthogonalized_keep_their_norm},
+          {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},
           {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
           {"many learners sync more often", test_many_learners_sync_more_often})
