@@ -140,17 +140,20 @@ static double steps_for(const struct sy_warmup *warmup, double cost)
     return step > 0 && cost > 0 ? cost * (1 - share) / (share * step) : 0;
 }
 
-/* A median, because on a busy machine some syncs are slow by chance. 0 before the first sync. */
-static double median_cost(const struct sy_warmup *warmup)
+/* A median, because on a busy machine some syncs are slow by chance. The first ones also pay for compilation and
+ * allocation, so the cheapest stands for them. 0 before the first sync. */
+static double typical_cost(const struct sy_warmup *warmup)
 {
     double costs[SY_WARM_COSTS];
     memcpy(costs, warmup->costs, sizeof costs);
-    return sy_median(costs, (uint32_t)DL_MIN(warmup->cost_count, (uint64_t)SY_WARM_COSTS));
+    return warmup->cost_count >= SY_WARM_COSTS ? sy_median(costs, SY_WARM_COSTS)
+           : warmup->cost_count > 0            ? sy_select(costs, (uint32_t)warmup->cost_count, 0)
+                                               : 0;
 }
 
 static uint32_t affordable_interval(const struct sy_warmup *warmup)
 {
-    return (uint32_t)fmin(fmax(ceil(steps_for(warmup, median_cost(warmup))), 1), sync_of(warmup)->interval);
+    return (uint32_t)fmin(fmax(ceil(steps_for(warmup, typical_cost(warmup))), 1), sync_of(warmup)->interval);
 }
 
 /* Older learners lose the steps that overlap an exchange, so with one of them the cost is no reason to overlap. */
@@ -158,7 +161,7 @@ double sy_warm_sync_seconds(const struct sy_warmup *warmup)
 {
     bool is_known = !warmup->is_over && warmup->cost_count >= (sy_warm_blocks(warmup) ? COSTS_MIN : 1);
     bool all_adaptive = sy_roster_adaptive(warmup->roster) >= sy_roster_training(warmup->roster);
-    return is_known && all_adaptive ? median_cost(warmup) : 0;
+    return is_known && all_adaptive ? typical_cost(warmup) : 0;
 }
 
 struct sy_wait_share sy_warm_wait_share(const struct sy_warmup *warmup, uint32_t m)

@@ -181,6 +181,7 @@ static inline enum wk_step_type next_step(void)
 /* Does what the link says until it waits, goes or is done; counts what it was. */
 static uint32_t applied, snapshots, encoded;
 static bool copies_later; /* The trainer trains on while it copies its parameters. */
+static int64_t apply_ns;  /* How long it takes to apply an update. */
 
 static inline enum wk_step_type boundary(void)
 {
@@ -190,6 +191,7 @@ static inline enum wk_step_type boundary(void)
         case WK_STEP_PREPARE: wk_link_on_prepared(link_); break;
         case WK_STEP_APPLY:
             applied++;
+            now += apply_ns;
             wk_link_on_applied(link_, step_.fragment);
             break;
         case WK_STEP_SEED: wk_link_on_seed(link_, step_.fragment); break;

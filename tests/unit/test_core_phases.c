@@ -645,8 +645,8 @@ static void test_late_reports_cover_no_more_than_the_time(void)
     rig_free(rig);
 }
 
-/* Returns the steps that the learner may take between two syncs, after 30 steps in which it never had to wait. */
-static uint32_t warm_interval_with(int64_t exchange_ns)
+/* Returns the steps that the learner may take between two syncs, after 60 steps. It waits only in its first syncs. */
+static uint32_t warm_interval_with(int64_t exchange_ns, int slow_syncs)
 {
     struct rig *rig = rig_spec();
     rig->spec->sync.fragments = 1;
@@ -654,7 +654,7 @@ static uint32_t warm_interval_with(int64_t exchange_ns)
     rig->features = DL_FEATURE_ADAPTIVE;
     rig_seed(rig_start(rig), 1);
     sy_core_on_heartbeat(rig->core, rig->now_ns, 0, &(struct dl_wire_heartbeat){.exchange_ns = (uint64_t)exchange_ns});
-    for (int step = 0; step < 30; step++) {
+    for (int step = 0; step < 60; step++) {
         rig_tick(rig, rig->step_ns);
         rig_step(rig, 0);
         const struct dl_wire_pull *pull = rig_pull(rig, 0, 0);
@@ -662,6 +662,7 @@ static uint32_t warm_interval_with(int64_t exchange_ns)
             rig_push(rig, 0, 0, pull->round, 1);
             rig_commit(rig, 0);
             rig_apply(rig, 0, 0);
+            rig->members[0].waited_ns += slow_syncs-- > 0 ? 5 * RIG_SECOND : 0;
         }
     }
     uint32_t interval = rig->members[0].pull_within;
@@ -671,13 +672,20 @@ static uint32_t warm_interval_with(int64_t exchange_ns)
 
 static void test_slow_snapshots_count_against_the_wait_share(void)
 {
-    CU_ASSERT_EQUAL(warm_interval_with(0), 1);
-    CU_ASSERT_EQUAL(warm_interval_with(20 * RIG_MS), 4); /* A fifth of a step, of which 5 % are allowed. */
-    CU_ASSERT_EQUAL(warm_interval_with(INT64_MAX), warm_interval_with(60000 * RIG_MS));
+    CU_ASSERT_EQUAL(warm_interval_with(0, 0), 1);
+    CU_ASSERT_EQUAL(warm_interval_with(20 * RIG_MS, 0), 4); /* A fifth of a step, of which 5 % are allowed. */
+    CU_ASSERT_EQUAL(warm_interval_with(INT64_MAX, 0), warm_interval_with(60000 * RIG_MS, 0));
+}
+
+static void test_compiling_in_the_first_syncs_does_not_end_the_waiting(void)
+{
+    CU_ASSERT_EQUAL(warm_interval_with(0, 2), 1);
+    CU_ASSERT_EQUAL(warm_interval_with(0, 60), DL_UNBOUNDED);
 }
 
 UNIT_MAIN(
     "core_phases", {"slow snapshots count against the wait share", test_slow_snapshots_count_against_the_wait_share},
+    {"compiling does not end the waiting", test_compiling_in_the_first_syncs_does_not_end_the_waiting},
     {"late reports cover no more than the time", test_late_reports_cover_no_more_than_the_time},
     {"token rate with long steps", test_token_rate_with_long_steps},
     {"token rate of a learner that stands still", test_token_rate_of_a_learner_that_stands_still},

@@ -34,6 +34,47 @@ static void test_boundary_applies_then_meta_then_pulls(void)
     end();
 }
 
+/* Returns the time per exchange that is reported after `count` of them, of which the first `slow` take 100 ms. */
+static uint64_t reported_exchange_ns(uint64_t count, uint64_t slow)
+{
+    begin(1);
+    connect(0);
+    welcome(0, 1, 1);
+    in.as.welcome.features = DL_FEATURE_ADAPTIVE;
+    say(0);
+    for (uint32_t p = 0; p < FRAGMENTS; p++) {
+        update(0, p, 1, 0);
+        boundary();
+    }
+    for (uint64_t version = 1; version <= count; version++) {
+        train();
+        pull(0, 0, version, version);
+        train();
+        for (enum wk_act_type type = next_act(0); type != WK_ACT_NONE; type = next_act(0)) {
+            if (type == WK_ACT_CHUNK) {
+                wk_link_on_chunk_sent(link_, now, 0);
+            }
+        }
+        update(0, 0, version + 1, version);
+        apply_ns = version <= slow ? 100 * MS : MS;
+        train();
+        apply_ns = 0;
+    }
+    CU_ASSERT_TRUE(sends(0, DL_WIRE_META));
+    now += 1000 * MS;
+    CU_ASSERT_TRUE_FATAL(sends(0, DL_WIRE_HEARTBEAT));
+    uint64_t reported_ns = act.message->as.heartbeat.exchange_ns;
+    end();
+    return reported_ns;
+}
+
+static void test_compilation_is_not_reported_as_the_cost_of_an_exchange(void)
+{
+    CU_ASSERT(reported_exchange_ns(8, 2) <= MS);
+    CU_ASSERT_DOUBLE_EQUAL(reported_exchange_ns(80, 2), MS, 0.02 * MS);
+    CU_ASSERT_DOUBLE_EQUAL(reported_exchange_ns(80, 80), 100 * MS, 2 * MS);
+}
+
 static void test_meta_is_coalesced_while_congested(void)
 {
     begin(1);
@@ -347,6 +388,7 @@ UNIT_MAIN("link: pulls", {"boundary", test_boundary_applies_then_meta_then_pulls
           {"pull and update", test_pull_waits_while_a_newer_update_is_on_its_way},
           {"pull replaced", test_newer_pull_replaces_an_older_one},
           {"refused push", test_refused_push_stops_being_sent},
+          {"compilation is not the cost of an exchange", test_compilation_is_not_reported_as_the_cost_of_an_exchange},
           {"bytes being read", test_bytes_being_read_are_not_overwritten},
           {"lost in a snapshot", test_connection_lost_during_a_snapshot},
           {"update within", test_update_within_waits_at_that_boundary},

@@ -228,7 +228,7 @@ static bool send_heartbeat(struct wk_link *link, struct wk_conn *conn, int64_t n
         report->sent_ns = (uint64_t)now_ns;
         report->down_bytes_per_second = (uint64_t)conn->down.bytes_per_second;
         report->down_offset_ns = dl_meter_offset_ns(&conn->down);
-        report->exchange_ns = link->snapshot_ns + link->apply_ns;
+        report->exchange_ns = link->exchange_ns;
     }
     conn->report_due = false;
     return true;

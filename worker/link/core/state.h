@@ -102,14 +102,15 @@ struct wk_fragment {
     uint64_t pushed_base;
     uint32_t steps;
     uint64_t tokens;
-    bool adopted;    /* An update was applied. */
-    bool seeded;     /* None was; but there is a base copy, made of this learner's own values. */
-    bool rebases;    /* The update that is being applied keeps what was trained since the snapshot. */
-    bool keeps;      /* As in struct wk_step, for the update that is being applied. */
-    bool quantized;  /* The base copy only approximates `version`. */
-    bool reported;   /* A META on this connection has carried `version`. */
-    bool is_final;   /* The last round has pulled it: further steps would not be merged. */
-    bool is_flushed; /* A snapshot was taken after the learner began to leave. */
+    uint64_t exchange_ns[3]; /* The trainer's time for the exchange that is under way, and for the last two. */
+    bool adopted;            /* An update was applied. */
+    bool seeded;             /* None was; but there is a base copy, made of this learner's own values. */
+    bool rebases;            /* The update that is being applied keeps what was trained since the snapshot. */
+    bool keeps;              /* As in struct wk_step, for the update that is being applied. */
+    bool quantized;          /* The base copy only approximates `version`. */
+    bool reported;           /* A META on this connection has carried `version`. */
+    bool is_final;           /* The last round has pulled it: further steps would not be merged. */
+    bool is_flushed;         /* A snapshot was taken after the learner began to leave. */
     struct wk_slot slots[WK_SLOTS];
     bool is_deferred; /* The slot that is APPLYING stays so over boundaries, until the trainer is given `deferred`. */
     struct wk_step deferred;
@@ -249,16 +250,17 @@ struct wk_link {
     uint64_t step, tokens;
     float loss;
     uint64_t step_ns, busy_ns, waited_ns, waited_pull_ns;
-    enum wk_step_type work;         /* What the trainer was last asked to do, */
-    int64_t work_ns;                /* and when. */
-    uint64_t snapshot_ns, apply_ns; /* Running means of the time that snapshots and updates take. */
-    int64_t progress_ns;            /* As in struct wk_link_view. */
-    int64_t left_ns;                /* When the trainer was last told to go; -1: never. */
-    int64_t waiting_ns;             /* Since when this boundary waits; -1: it does not. */
-    int64_t counted_ns;             /* Until when that wait is in waited_pull_ns, if it is one for a PULL ... */
-    bool stood_for_pull;            /* ... as it was when the boundary was last looked at. */
-    bool copy_due;                  /* A boundary has come since the copy of a WK_PUSH_COPYING began. */
-    bool boundary_due;              /* META of this boundary has yet to be marked as due. */
+    enum wk_step_type work; /* What the trainer was last asked to do, */
+    uint32_t work_fragment; /* with which fragment, */
+    int64_t work_ns;        /* and when. */
+    uint64_t exchange_ns;   /* Running mean of the trainer's time for a snapshot and its update. */
+    int64_t progress_ns;    /* As in struct wk_link_view. */
+    int64_t left_ns;        /* When the trainer was last told to go; -1: never. */
+    int64_t waiting_ns;     /* Since when this boundary waits; -1: it does not. */
+    int64_t counted_ns;     /* Until when that wait is in waited_pull_ns, if it is one for a PULL ... */
+    bool stood_for_pull;    /* ... as it was when the boundary was last looked at. */
+    bool copy_due;          /* A boundary has come since the copy of a WK_PUSH_COPYING began. */
+    bool boundary_due;      /* META of this boundary has yet to be marked as due. */
 
     struct wk_tape tape;
     char trainer[DL_WIRE_TRAINER_MAX];

@@ -615,13 +615,24 @@ static void next_step(struct wk_link *link, int64_t now_ns, struct wk_step *step
     }
 }
 
+/* A trainer may compile programs when a fragment first uses a codec, so only time that recurs is counted. */
+static void time_next_exchange(struct wk_link *link, uint64_t *took_ns)
+{
+    link->exchange_ns = (15 * link->exchange_ns + DL_MIN(took_ns[0], DL_MIN(took_ns[1], took_ns[2]))) / 16;
+    took_ns[2] = took_ns[1];
+    took_ns[1] = took_ns[0];
+    took_ns[0] = 0;
+}
+
 /* The trainer asks again as soon as it has done what it was asked to, which gives the duration. */
 static void time_work(struct wk_link *link, int64_t now_ns)
 {
-    bool encodes = link->work == WK_STEP_SNAPSHOT || link->work == WK_STEP_ENCODE;
-    if (encodes || link->work == WK_STEP_APPLY) {
-        uint64_t *mean_ns = encodes ? &link->snapshot_ns : &link->apply_ns;
-        *mean_ns = (15 * *mean_ns + (uint64_t)DL_MAX(now_ns - link->work_ns, 0)) / 16;
+    if (link->work == WK_STEP_SNAPSHOT || link->work == WK_STEP_ENCODE || link->work == WK_STEP_APPLY) {
+        uint64_t *took_ns = link->fragments[link->work_fragment].exchange_ns;
+        if (link->work == WK_STEP_SNAPSHOT) {
+            time_next_exchange(link, took_ns);
+        }
+        took_ns[0] += (uint64_t)DL_MAX(now_ns - link->work_ns, 0);
     }
     link->work_ns = now_ns;
 }
@@ -632,6 +643,7 @@ void wk_link_next_step(struct wk_link *link, int64_t now_ns, struct wk_step *ste
     time_work(link, now_ns);
     next_step(link, now_ns, step);
     link->work = step->type;
+    link->work_fragment = step->fragment;
     if (step->type == WK_STEP_WAIT) {
         step->until_ns = DL_MIN(step->until_ns, wk_stop_deadline(link, now_ns));
     }
