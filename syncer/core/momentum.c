@@ -99,8 +99,11 @@ void sy_core_on_squares(struct sy_core *core, uint32_t fragment, struct sy_squar
     merged->squares = squares;
     merged->is_measured = true;
     double steps = steps_for(core, core->claims.tokens);
+    /* Learners that gave up waiting for a sync have pushed more steps than the interval. */
+    double pushed_steps = fmax(steps - merged->measured_steps, DL_MAX(interval_of(core), 1u));
+    merged->measured_steps = steps;
     if (is_measured(core) && !core->orthogonalizes &&
-        sy_momentum_is_pretraining(sy_shard_squares(&core->shard), steps, DL_MAX(interval_of(core), 1u))) {
+        sy_momentum_is_pretraining(sy_shard_squares(&core->shard), steps, pushed_steps)) {
         core->orthogonalizes = true;
         sy_queue_note(&core->queue, false, "outer gradients are orthogonalized from now on step=%.0f", steps);
     }

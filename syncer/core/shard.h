@@ -15,6 +15,7 @@ struct sy_fragment {
     uint64_t version, made_round; /* The newest committed version, and the round that made it. */
     uint64_t floor;               /* The version at the start. Pushes on older bases may have been merged before. */
     struct sy_squares squares;    /* As of its last merge, */
+    double measured_steps;        /* when a learner had taken so many steps, */
     bool is_measured;             /* if this process has made one. */
     bool has_buffers;
     bool is_final; /* Its last round is over. */

@@ -25,8 +25,9 @@
 /* Pretraining moves the matrices by more than their L2 norm. Fine-tuning moves them by a few percent of it, or slowly
  * by a tenth at a high rate. Pretraining gains most if it orthogonalizes early, so a fast start needs less distance. */
 #define PRETRAINING_DISTANCE 0.3
-#define FAST_DISTANCE 0.14
+#define FAST_DISTANCE 0.2
 #define FAST_STEPS 24.0
+#define STRAIGHT_STEPS 8.0 /* The inner momentum keeps its direction for about so long. */
 /* Fine-tuning gets the whole gain where two learners' pushes have this cosine. At a well-tuned rate it is about 0.2. */
 #define AGREEMENT_FULL 0.4
 
@@ -88,11 +89,13 @@ struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread sp
     return step;
 }
 
-/* Successive pushes are taken for a random walk, which needs no copy of the initial weights. */
+/* Training is taken for a random walk, which needs no copy of the initial weights. Its strides are the pushes, or
+ * several of them if they are short. */
 bool sy_momentum_is_pretraining(struct sy_squares squares, double steps, double interval)
 {
     double distance = fmin(FAST_DISTANCE * sqrt(fmax(steps / FAST_STEPS, 1)), PRETRAINING_DISTANCE);
-    return squares.pushes * steps / interval > distance * distance * squares.matrices;
+    return squares.pushes * steps / interval * fmax(STRAIGHT_STEPS / interval, 1) >
+           distance * distance * squares.matrices;
 }
 
 uint8_t sy_step_scale_percent(double run_steps)

@@ -135,7 +135,7 @@ class Merged:
         self.run, self.job, self.name, self.version = run, job, name, initial.clone()
         self.momentum, self.unsent, self.unpushed = torch.zeros_like(initial), 0, 0
         self.is_embedding, self.merges, self.is_waiting = name.startswith("emb"), 0, False
-        self.is_matrix = initial.dim() == 2 and not self.is_embedding
+        self.is_matrix, self.measured_step = initial.dim() == 2 and not self.is_embedding, 0
         if self.is_matrix:
             job.squares[name] = None
 
@@ -172,7 +172,8 @@ class Merged:
             progress=step / (run.budget or run.steps),
         )
         if self.is_matrix:
-            self.job.measure(self.name, self.version, pushes, step, interval)
+            self.job.measure(self.name, self.version, pushes, step, max(step - self.measured_step, interval))
+            self.measured_step = step
         return torch.from_numpy(product.outer_step(pushes.mean(0).numpy(), self.momentum.numpy(), momentum))
 
 

@@ -102,6 +102,11 @@ static void test_only_weights_that_move_far_are_orthogonalized(void)
     CU_ASSERT_FALSE(sy_momentum_is_pretraining(one_percent, 400 * 24, 24));
     CU_ASSERT_TRUE(sy_momentum_is_pretraining(one_percent, 2500 * 24, 24));
     CU_ASSERT_TRUE(sy_momentum_is_pretraining(nine_percent, 4 * 3, 3));
+    for (int interval = 1; interval <= 8; interval *= 2) { /* One percent per step, however often it is pushed. */
+        const struct sy_squares straight = {.matrices = 1e4, .pushes = interval * interval};
+        CU_ASSERT_FALSE(sy_momentum_is_pretraining(straight, 100, interval));
+        CU_ASSERT_TRUE(sy_momentum_is_pretraining(straight, 120, interval));
+    }
     CU_ASSERT_FALSE(sy_momentum_is_pretraining(nine_percent, 4 * 24, 24)); /* As far, but slowly. */
     CU_ASSERT_FALSE(sy_momentum_is_pretraining((struct sy_squares){0}, 2500, 24));
 }
