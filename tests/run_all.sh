@@ -3,7 +3,7 @@
 # has the steps of the basic one and adds the rest. Closes with "test: N passed, N failed, N skipped", which counts the
 # cases of the test steps, and any other step only if it fails.
 #
-# Integration and cluster tests spend much time waiting, so they run side by side. Compiling the unit tests and the
+# Cluster tests use Kubernetes' own timeouts, so no other tests run beside them. Compiling the unit tests and the
 # static analysis fill the gaps at a lower priority. A step's output goes to build/log/test-STEP.log and is printed
 # when the step ends.
 set -u
@@ -29,7 +29,7 @@ perform() {
         build-unit) run unit-programs ;;
         build-sanitized) run SAN=address unit-programs && run SAN=thread unit-programs ;;
         integration) INTEGRATION_JOBS=${INTEGRATION_JOBS:-3} TIER=basic run integration ;;
-        integration-full) INTEGRATION_JOBS=${INTEGRATION_JOBS:-3} TIER=full run integration ;;
+        integration-full) INTEGRATION_JOBS=${INTEGRATION_JOBS:-4} TIER=full run integration ;;
         unit) UNIT_JOBS=${UNIT_JOBS:-3} run unit ;; # Many wait for timers.
         cluster) run test-cluster ;;
         unit-*) run SAN="${1#unit-}" unit ;;
@@ -66,48 +66,46 @@ tests/deps.sh build wheel || exit 1
 if [ "$tier" = basic ]; then
     lane 0 pytorch
     tests/deps.sh demo test || exit 1
+    in_order build
+    lane 5 build-unit
+    unit_programs=$!
+    in_order integration
+    wait "$unit_programs"
+    in_order unit
 else
     lane 0 pytorch tools
-    lane 0 build-address # First, because the cluster tests take longest.
+    lane 0 build-address
     address_programs=$!
     tests/deps.sh || exit 1
     wait "$address_programs"
-    lane 0 cluster
-fi
-in_order build
-lane 5 build-unit
-unit_programs=$!
-if [ "$tier" = full ]; then
-    lane 5 lint lint-selftest
-fi
-in_order integration
-wait "$unit_programs"
-if [ "$tier" = basic ]; then
-    in_order unit
-else
-    lane 5 build-sanitized
-    sanitized_programs=$!
-    in_order integration-full
-    wait "$sanitized_programs"
+    in_order build
+    lane 19 build-unit build-sanitized
+    unit_programs=$!
+    lane 19 lint lint-selftest
+    in_order cluster integration integration-full
+    wait "$unit_programs"
     lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.
     UNIT_JOBS=${UNIT_JOBS:-2} in_order unit unit-thread
 fi
 wait
 
 echo "== all of it took $((SECONDS / 60)) min $((SECONDS % 60)) s"
-passed=0 failed=0 skipped=0
+passed=0 failed=0 skipped=0 failed_logs=()
 for step in "${steps[@]}"; do
-    grep -ahE '^ *(FAIL|SKIP)|FLAKY' "build/log/test-$step.log" | cut -c 1-400
+    grep -ahE '^ *SKIP|FLAKY' "build/log/test-$step.log" | cut -c 1-400
 done
 for step in "${steps[@]}"; do
     read -r ok bad left_out < <(sed -nE 's/^[a-z-]+: ([0-9]+) passed, ([0-9]+) failed(, ([0-9]+) skipped)?$/\1 \2 \4/p' \
         "build/log/test-$step.log" | tail -n 1)
     if cat "build/log/test-$step.end" && grep -q ': ok,' "build/log/test-$step.end"; then
         bad=0
-    elif [ "${bad:-0}" -eq 0 ]; then
-        bad=1
+    else
+        bad=$((${bad:-0} > 0 ? bad : 1))
+        failed_logs+=("build/log/test-$step.log")
     fi
     passed=$((passed + ${ok:-0})) failed=$((failed + bad)) skipped=$((skipped + ${left_out:-0}))
 done
+# Failures come last, where a shortened log still has them.
+grep -ahE '^ *(FAIL|sanitizer:)' /dev/null "${failed_logs[@]}" | cut -c 1-400
 echo "test: $passed passed, $failed failed, $skipped skipped"
 [ "$failed" -eq 0 ] && [ "$passed" -gt 0 ]

@@ -22,10 +22,9 @@ CALM = "calm"
 LEARNERS, STEPS, STEP_TOKENS, STEP_SECONDS = 2, 1000, 128, 0.15
 VERSION_GAP = 10000
 TARGETS = {"failover_seconds": (0, 60), "failover_work_kept": (0.95, 1), "failover_loss": (0, 1.01)}
-# Always enforced, and the targets only with ENFORCE_TARGETS=1. A busy machine may take any time. The outage is a sixth
-# of this short run, whose steps get no outer step, and that costs about 2.5 % in loss. The ratio of two undisturbed
-# runs has a standard deviation of 0.6 %, and four of those are allowed.
-LIMITS = {**TARGETS, "failover_seconds": (0, float("inf")), "failover_loss": (0, 1.05)}
+# Steps in the outage get no outer step. A sixth of this short run costs about 2.5 % in loss that way. The ratio of two
+# undisturbed runs has a standard deviation of 0.6 %, and four of those are allowed.
+OUTAGE_COST, LOSS_NOISE = 0.15, 0.025
 # For the long tests, which compare weights because the loss would hide a fifth of the run. A learner lacks the version
 # that was on its way, and the old syncer may merge what it had received when it thaws.
 VERSIONS_LOST_MAX = 3
@@ -112,8 +111,12 @@ def report(figures: dict[str, float]) -> None:
     (results / "failover.json").write_text(json.dumps(rows, indent=1) + "\n")
     missed = {name: value for name, value in figures.items() if not TARGETS[name][0] <= value <= TARGETS[name][1]}
     print(f"  {figures}; targets missed: {missed or 'none'}")
-    limits = TARGETS if os.environ.get("ENFORCE_TARGETS") else LIMITS
-    check(all(limits[name][0] <= value <= limits[name][1] for name, value in figures.items()), f"beyond {limits}")
+    limits = dict(TARGETS)
+    if not os.environ.get("ENFORCE_TARGETS"):  # A busy machine may take any time.
+        outage = min(figures["failover_seconds"] / (STEPS * STEP_SECONDS), 1)
+        limits |= {"failover_seconds": (0, float("inf")), "failover_loss": (0, 1 + LOSS_NOISE + OUTAGE_COST * outage)}
+    check(all(limits[name][0] <= value <= limits[name][1] for name, value in figures.items()),
+          f"{figures} are beyond {limits}")
 
 
 def a_lost_syncer_node_needs_nobody() -> None:
