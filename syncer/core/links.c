@@ -224,7 +224,7 @@ bool sy_links_are_due(const struct sy_links *links, uint32_t interval)
            (links->shard->now_ns >= links->retune_ns || interval != links->work.interval);
 }
 
-void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_seconds)
+void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_seconds, bool may_be_fine_tuning)
 {
     double step_seconds = sy_typical_speed_seconds(links->reports); /* The steadier estimate, once there is one. */
     step_seconds = step_seconds > 0 ? step_seconds : sy_typical_step_seconds(links->reports);
@@ -233,6 +233,7 @@ void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_second
     links->work.fragments = links->shard->fragment_count;
     links->work.sync_seconds = sync_seconds;
     links->work.interval = interval;
+    links->work.may_be_fine_tuning = may_be_fine_tuning;
     links->work.quorum = links->roster->quorum;
     links->work.cpu_interval = links->load.cpu_interval;
     (void)follow(&links->work.disk_bytes_per_second, sy_load_disk_rate(&links->load));

@@ -44,8 +44,8 @@ void sy_links_push_ends(struct sy_links *links, uint32_t m, uint64_t sent_ns, ui
 
 void sy_links_invalidate(struct sy_links *links); /* The plans are due at once. */
 bool sy_links_are_due(const struct sy_links *links, uint32_t interval);
-/* Plans all links for the wanted interval. `sync_seconds` is as in sy_workload. */
-void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_seconds);
+/* Plans all links for the wanted interval. The other arguments are as in sy_workload. */
+void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_seconds, bool may_be_fine_tuning);
 
 /* How long a lost learner keeps its data leases and its mirror, and with them its work. SY_NO_MEMBER is allowed. */
 int64_t sy_links_outage_ns(const struct sy_links *links, uint32_t m);

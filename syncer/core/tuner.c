@@ -46,6 +46,17 @@ static enum dl_codec choose_codec(const struct sy_workload *work, double rate, d
                                                                                : DL_CODEC_INT2;
 }
 
+/* The interval that decides a fast link's codec. Fine-tuning needs the precision of a long interval at any. */
+static uint32_t codec_interval(const struct sy_workload *work, uint32_t interval)
+{
+    return work->may_be_fine_tuning ? INTERVAL_MAX : interval;
+}
+
+static enum dl_codec metered_codec(const struct sy_workload *work, uint32_t interval)
+{
+    return dl_metered_codec(codec_interval(work, interval));
+}
+
 /* --- the update stream and the disk --- */
 
 /* Fragments with buffers are not quantized. */
@@ -95,8 +106,8 @@ static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const str
     if (dl_sync_streams(sync) && link->may_stream &&
         down_steps_of(work, &stream, down) <= LOAD_FINE * DL_MAX(sync->interval, interval)) {
         plan.on_stream = true;
-        plan.down = stream_codec(sync, work, dl_fast_update_codec(sync, interval), interval);
-        plan.up = dl_fast_push_codec(sync, interval, plan.down);
+        plan.down = stream_codec(sync, work, dl_fast_update_codec(sync, codec_interval(work, interval)), interval);
+        plan.up = dl_fast_push_codec(sync, codec_interval(work, interval), plan.down);
     }
     return plan;
 }
@@ -125,7 +136,7 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     struct sy_link_plan plan = plain_plan(sync, work, link, interval, down);
     double share = sync->warmup.wait_share;
     double wait = transfer_steps(work, plan.up, up) + down_steps_of(work, &plan, down);
-    double disk = disk_steps(sync, work, stream_codec(sync, work, dl_metered_codec(interval), interval));
+    double disk = disk_steps(sync, work, stream_codec(sync, work, metered_codec(work, interval), interval));
     /* Waiting gives the lower loss only while it affords about as many syncs as overlapping does. */
     double measured = work->sync_seconds / work->step_seconds;
     plan.overlaps_warmup =
@@ -189,7 +200,7 @@ static enum dl_codec choose_stream(const struct dl_sync_spec *sync, const struct
                                    const struct sy_link_plan *pace, const struct sy_link_plan *plans, uint32_t count,
                                    uint32_t interval)
 {
-    enum dl_codec wanted = pace->on_stream ? dl_metered_codec(interval) : DL_CODEC_INT8;
+    enum dl_codec wanted = pace->on_stream ? metered_codec(work, interval) : DL_CODEC_INT8;
     for (uint32_t i = 0; i < count; i++) {
         wanted = plans[i].on_stream ? DL_MAX(wanted, plans[i].is_slow ? DL_CODEC_INT2 : DL_CODEC_INT4) : wanted;
     }
@@ -220,7 +231,7 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
     /* On fast links, stalls or the CPU can stretch a short interval so far that it needs a finer codec. */
     double stretched = pace.on_stream && !pace.is_slow ? fmin(fmax(pace.steps, work->cpu_interval), sync->interval) : 0;
     uint32_t expected = DL_MAX(wanted, (uint32_t)ceil(stretched));
-    if (dl_metered_codec(expected) != dl_metered_codec(wanted)) {
+    if (metered_codec(work, expected) != metered_codec(work, wanted)) {
         pace = plan_links(sync, work, expected, links, count, plans);
     }
     tuning.stream = choose_stream(sync, work, &pace, plans, count, expected);

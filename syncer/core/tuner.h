@@ -21,6 +21,7 @@ struct sy_workload {
     uint32_t quorum;
     double disk_bytes_per_second; /* 0: unlimited. */
     double cpu_interval;          /* The shortest interval that the syncer's CPU carries. */
+    bool may_be_fine_tuning;      /* The merge rule has not found the job to be pretraining. */
 };
 
 struct sy_link {

@@ -253,6 +253,21 @@ static void test_tuner_respects_quorum_memory_and_buffers(void)
     dl_spec_free(spec);
 }
 
+static void test_only_pretraining_gets_two_bits_on_fast_links(void)
+{
+    struct dl_spec *spec = parse("");
+    const struct sy_link link = {.may_stream = true};
+    struct sy_link_plan plan;
+    for (int is_tuning = 0; is_tuning < 2; is_tuning++) {
+        const struct sy_workload work = {
+            .fragments = 4, .elements = 1u << 20, .step_seconds = 1, .interval = 2, .may_be_fine_tuning = is_tuning};
+        enum dl_codec codec = is_tuning ? DL_CODEC_INT4 : DL_CODEC_INT2;
+        CU_ASSERT_EQUAL(sy_tune(&spec->sync, &work, &link, 1, &plan).stream, codec);
+        CU_ASSERT(plan.up == codec && plan.down == codec);
+    }
+    dl_spec_free(spec);
+}
+
 static void test_warmup_overlaps_when_waiting_affords_few_syncs(void)
 {
     static const struct {
@@ -306,5 +321,6 @@ UNIT_MAIN("slow_links", {"any link", test_work_is_merged_at_full_pace_on_any_lin
           {"old learner", test_overwritten_steps_of_an_old_learner_count_as_lost},
           {"too slow", test_a_link_that_is_too_slow_is_told_what_it_needs},
           {"tuner", test_tuner_respects_quorum_memory_and_buffers},
+          {"only pretraining gets two bits on fast links", test_only_pretraining_gets_two_bits_on_fast_links},
           {"overlapped warm-up", test_warmup_overlaps_when_waiting_affords_few_syncs},
           {"meter", test_meter_ignores_clocks_idle_time_and_pauses})
