@@ -2,6 +2,8 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
+from collections.abc import Iterable
 from typing import Any
 
 import jax
@@ -43,6 +45,14 @@ class Exchange(Tasks):
     def close(self) -> None:
         self.is_closed = True
 
+    def compile(self, codecs: Iterable[int]) -> None:
+        """Compile the programs of an exchange now, so that the first ones hold up no sync. Call it after joining."""
+        with arrays.own_settings():
+            for flight, codec in itertools.product(self._flights.values(), codecs):
+                data, carried = self._push(flight, 0, codec)
+                programs.stage.lower(data, flight.base, carried, np.int32(0), ZERO, flight.layout, codec).compile()
+                jax.block_until_ready(carried)  # Only one fragment's arrays exist at a time.
+
     def _plan(self, runs: list[Run]) -> _Flight:
         return _Flight(Layout(tuple(Piece(self.tensors[tensor], first, count) for tensor, first, count in runs), None))
 
@@ -79,16 +89,18 @@ class Exchange(Tasks):
         return [arrays.on_mesh(self.leaves[piece.tensor.index], layout.mesh) for piece in layout.pieces]
 
     def _send(self, task: Task, flight: _Flight) -> None:
-        layout, leaves = flight.layout, self._operands(flight.layout)
         if task.kind == library.READ_BASE:
-            data = programs.read(leaves, flight.base, ZERO, layout, task.codec)
+            data = programs.read(self._operands(flight.layout), flight.base, ZERO, flight.layout, task.codec)
         else:
-            originals = programs.differences(leaves, flight.base, layout)
-            gradients = [orthogonalized(piece, original, task.side, layout.sharding, not flight.has_pushed)
-                         for piece, original in zip(layout.pieces, originals)]
-            data, flight.carried = programs.push(gradients, originals, np.bool_(task.side), ZERO, layout, task.codec)
-            flight.has_pushed = True
+            data, flight.carried = self._push(flight, task.side, task.codec)
         flight.downloads.add(task.bytes, data)
+
+    def _push(self, flight: _Flight, side: int, codec: int) -> tuple[jax.Array, jax.Array]:
+        layout, is_first, flight.has_pushed = flight.layout, not flight.has_pushed, True
+        originals = programs.differences(self._operands(layout), flight.base, layout)
+        gradients = [orthogonalized(piece, original, side, layout.sharding, is_first)
+                     for piece, original in zip(layout.pieces, originals)]
+        return programs.push(gradients, originals, np.bool_(side), ZERO, layout, codec)
 
     def _stage(self, task: Task, flight: _Flight) -> None:
         length, dtype = _codec.row(task.codec)

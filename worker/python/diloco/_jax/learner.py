@@ -12,6 +12,7 @@ import jax
 import jax.numpy as jnp
 
 from .._core import audit, library
+from .._core.arithmetic import INT2, INT4
 from .._core.evaluator import BaseEvaluator
 from .._core.learner import BaseLearner
 from .._core.ledger import Leases
@@ -168,6 +169,7 @@ class Learner(BaseLearner, JaxMember):
                                 "another optimizer, or put a moving average into params and list it in buffers=")
 
     def _begin_training(self) -> None:
+        self._exchange.compile([INT4] if self.info.ensemble_step else [INT4, INT2])  # The defaults of fast links.
         self._exchange.is_training, self._notice = True, Notice(has_peers=self.ranks.size > 1)
         if self._data is not None:
             self._data.begin(Leases(self, self.ranks.size > 1))
