@@ -106,8 +106,8 @@ def main():
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts)
     parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2, 3], help="for stall, the repetitions")
-    parser.add_argument("--step-seconds", type=float, default=0.05,
-                        help="of the small model; raise it on a busy machine")
+    parser.add_argument("--step-seconds", type=float, default=0.2,
+                        help="of the small model; with shorter steps, two cores cannot afford the sync warm-up")
     options = parser.parse_args()
     os.environ.update(JAX_PLATFORMS="cpu", JAX_COMPILATION_CACHE_DIR=str(ROOT / "build" / "jax-cache"),
                       JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS="0",
