@@ -55,7 +55,7 @@ def trained(model: Any) -> dict[str, Any]:
     """The tensors that training changes, under the names that an export gives them."""
     state = model.state_dict(keep_vars=True)
     changing = {id(tensor) for tensor in (*model.buffers(), *(one for one in model.parameters() if one.requires_grad))}
-    return {name.replace(".default.", "."): tensor.detach() for name, tensor in state.items() if id(tensor) in changing}
+    return {name: tensor.detach() for name, tensor in state.items() if id(tensor) in changing}
 
 
 def saving(learner: Any, model: Any, steps: int, folder: pathlib.Path) -> Any:
@@ -76,9 +76,9 @@ def saving(learner: Any, model: Any, steps: int, folder: pathlib.Path) -> Any:
 def loading(learner: Any, model: Any, folder: pathlib.Path) -> Any:
     """End the script's loop after one step with the saved weights, so that it evaluates those."""
     def load(*_arguments: Any, **_options: Any) -> bool:
-        saved, tensors = load_file(next(folder.glob("*.safetensors"))), trained(model)
+        saved, tensors = load_file(folder / "model.safetensors"), trained(model)
         loaded = {tensors[name].copy_(saved[name]).data_ptr() for name in tensors.keys() & saved.keys()}
-        check(loaded == {tensor.data_ptr() for tensor in tensors.values()}, f"{folder} lacks some of {list(tensors)}")
+        check(loaded == {tensor.data_ptr() for tensor in tensors.values()}, f"{list(saved)} lacks some of {list(tensors)}")
         return False
 
     learner.step = load
