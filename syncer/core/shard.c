@@ -61,6 +61,7 @@ struct sy_squares sy_shard_squares(const struct sy_shard *shard)
         sum.weights += fragment->squares.weights;
         sum.matrices += fragment->squares.matrices;
         sum.pushes += fragment->squares.pushes;
+        sum.trained += fragment->squares.trained;
     }
     return sum;
 }

@@ -547,6 +547,9 @@ static struct sy_squares plan_steps(struct sy_merge *merge, const struct dl_sync
         squares.weights += weights;
         squares.matrices += is_matrix ? weights : 0;
         squares.pushes += is_matrix ? plan->radius * plan->radius : 0;
+        if (sync->rule == DL_RULE_MEASURED && is_matrix) {
+            squares.trained += (sy_sample_looks_trained(job, plan->slice) ? 1 : -1) * (double)plan->slice->count;
+        }
     }
     return squares;
 }

@@ -27,7 +27,8 @@
 #define PRETRAINING_DISTANCE 0.3
 #define FAST_DISTANCE 0.2
 #define FAST_STEPS 24.0
-#define STRAIGHT_STEPS 8.0 /* The inner momentum keeps its direction for about so long. */
+#define TRAINED_STEPS 200.0 /* Adam's first steps move even pretrained weights fast, so those must keep moving. */
+#define STRAIGHT_STEPS 8.0  /* The inner momentum keeps its direction for about so long. */
 /* Fine-tuning gets the whole gain where two learners' pushes have this cosine. At a well-tuned rate it is about 0.2. */
 #define AGREEMENT_FULL 0.4
 
@@ -93,6 +94,9 @@ struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread sp
  * several of them if they are short. */
 bool sy_momentum_is_pretraining(struct sy_squares squares, double steps, double interval)
 {
+    if (squares.trained > 0 && steps < TRAINED_STEPS) {
+        return false;
+    }
     double distance = fmin(FAST_DISTANCE * sqrt(fmax(steps / FAST_STEPS, 1)), PRETRAINING_DISTANCE);
     return squares.pushes * steps / interval * fmax(STRAIGHT_STEPS / interval, 1) >
            distance * distance * squares.matrices;

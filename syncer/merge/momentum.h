@@ -23,6 +23,7 @@ struct sy_squares {  /* Squared L2 norms that a merge has measured in its fragme
     double weights;  /* All parameters but buffers. */
     double matrices; /* Those that can be orthogonalized, */
     double pushes;   /* and the typical push in them. */
+    double trained;  /* How many more of their elements are in matrices that look trained than in others (sample.h). */
 };
 
 struct sy_spread { /* How much a round's pushes differ in one slice (sample.h). */

@@ -7,6 +7,8 @@
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 
+#define KURTOSIS_MARGIN 0.05
+
 struct block {
     uint64_t offset; /* In the fragment. */
     size_t elements; /* Without the padding at the slice's end. */
@@ -67,4 +69,21 @@ double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slic
         squares += block_squares(job->theta + sy_merge_place(job, sampled(slice, i).offset));
     }
     return squares * (double)sy_slice_blocks(slice) / (double)sample_count(slice);
+}
+
+bool sy_sample_looks_trained(const struct sy_merge_job *job, const struct dl_slice *slice)
+{
+    double count = 0, second = 0, fourth = 0;
+    for (uint64_t i = 0; i < sample_count(slice); i++) {
+        const struct block block = sampled(slice, i);
+        const float *values = job->theta + sy_merge_place(job, block.offset);
+        for (size_t k = 0; k < block.elements; k++) {
+            double square = (double)values[k] * (double)values[k];
+            second += square;
+            fourth += square * square;
+        }
+        count += (double)block.elements;
+    }
+    /* The kurtosis of a normal sample is 3, with a variance of 24 / count. Uniform and truncated ones have less. */
+    return count * fourth > (3 + KURTOSIS_MARGIN + 3 * sqrt(24 / count)) * second * second;
 }

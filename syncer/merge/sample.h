@@ -19,4 +19,7 @@ struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct d
 /* Returns the sum of squares of the slice's parameters before the merge. */
 double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slice *slice);
 
+/* Whether those parameters have heavier tails than a random initialization gives them. */
+bool sy_sample_looks_trained(const struct sy_merge_job *job, const struct dl_slice *slice);
+
 #endif

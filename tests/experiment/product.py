@@ -21,7 +21,7 @@ class Momentum(ctypes.Structure):
 
 class Squares(ctypes.Structure):
     """struct sy_squares"""
-    _fields_ = [(name, ctypes.c_double) for name in ("weights", "matrices", "pushes")]
+    _fields_ = [(name, ctypes.c_double) for name in ("weights", "matrices", "pushes", "trained")]
 
 
 class Spread(ctypes.Structure):
@@ -66,9 +66,16 @@ def quantized(values: np.ndarray, codec: str) -> np.ndarray:
     return padded[:values.size].reshape(values.shape)
 
 
-def is_pretraining(matrices: float, pushes: float, steps: int, interval: int) -> bool:
-    return library().sy_momentum_is_pretraining(Squares(matrices=matrices, pushes=pushes), ctypes.c_double(steps),
-                                                ctypes.c_double(interval))
+def is_pretraining(matrices: float, pushes: float, trained: float, steps: int, interval: int) -> bool:
+    return library().sy_momentum_is_pretraining(Squares(matrices=matrices, pushes=pushes, trained=trained),
+                                                ctypes.c_double(steps), ctypes.c_double(interval))
+
+
+def trained_elements(matrix: np.ndarray) -> int:
+    """A matrix's part of sy_squares.trained, without sampling."""
+    squares = np.square(matrix, dtype=np.float64)
+    is_trained = np.square(squares).mean() > (3.05 + 3 * (24 / matrix.size) ** 0.5) * squares.mean() ** 2
+    return matrix.size if is_trained else -matrix.size
 
 
 def spread(pushes: np.ndarray, weights: list[float]) -> Spread:

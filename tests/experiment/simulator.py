@@ -123,7 +123,8 @@ class Job:
         self.squares, self.orthogonalizes = {}, False
 
     def measure(self, name, version, pushes, step, interval):
-        self.squares[name] = version.square().sum().item(), pushes.flatten(1).norm(dim=1).mean().item() ** 2
+        self.squares[name] = (version.square().sum().item(), pushes.flatten(1).norm(dim=1).mean().item() ** 2,
+                              product.trained_elements(version.numpy()))
         if None not in self.squares.values():
             self.orthogonalizes |= product.is_pretraining(*map(sum, zip(*self.squares.values())), step, interval)
 

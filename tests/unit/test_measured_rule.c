@@ -111,6 +111,29 @@ static void test_only_weights_that_move_far_are_orthogonalized(void)
     CU_ASSERT_FALSE(sy_momentum_is_pretraining((struct sy_squares){0}, 2500, 24));
 }
 
+static void test_pretrained_weights_must_keep_moving(void)
+{
+    const struct dl_slice slice = {.count = 40 * DL_BLOCK + 7};
+    DL_AUTO_FREE float *theta = floats(41 * DL_BLOCK);
+    const struct sy_merge_job job = {.theta = theta};
+    uint64_t state = 1;
+    CU_ASSERT_FALSE(sy_sample_looks_trained(&job, &slice)); /* Zeros. */
+    for (uint64_t i = 0; i < slice.count; i++) {
+        for (int term = 0; term < 12; term++) { /* Nearly normal. */
+            theta[i] += noise(&state);
+        }
+    }
+    CU_ASSERT_FALSE(sy_sample_looks_trained(&job, &slice));
+    for (uint64_t i = 0; i < slice.count; i += 4) {
+        theta[i] *= 2;
+    }
+    CU_ASSERT_TRUE(sy_sample_looks_trained(&job, &slice));
+
+    const struct sy_squares fast = {.matrices = 1e4, .pushes = 81, .trained = 1};
+    CU_ASSERT_FALSE(sy_momentum_is_pretraining(fast, 100, 4));
+    CU_ASSERT_TRUE(sy_momentum_is_pretraining(fast, 200, 12));
+}
+
 static void test_many_learners_sync_more_often(void)
 {
     static const uint32_t learners[] = {0, 4, 8, 16, 32, 1000}, intervals[] = {24, 24, 16, 8, 4, 4};
@@ -131,4 +154,5 @@ UNIT_MAIN("measured_rule",
            test_matrices_that_are_not_orthogonalized_keep_their_norm},
           {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},
           {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
+          {"pretrained weights must keep moving", test_pretrained_weights_must_keep_moving},
           {"many learners sync more often", test_many_learners_sync_more_often})
