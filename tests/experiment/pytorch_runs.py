@@ -78,7 +78,8 @@ def loading(learner: Any, model: Any, folder: pathlib.Path) -> Any:
     def load(*_arguments: Any, **_options: Any) -> bool:
         saved, tensors = load_file(folder / "model.safetensors"), trained(model)
         loaded = {tensors[name].copy_(saved[name]).data_ptr() for name in tensors.keys() & saved.keys()}
-        check(loaded == {tensor.data_ptr() for tensor in tensors.values()}, f"{list(saved)} lacks some of {list(tensors)}")
+        check(loaded == {tensor.data_ptr() for tensor in tensors.values()},
+              f"{list(saved)} lacks some of {list(tensors)}")
         return False
 
     learner.step = load
