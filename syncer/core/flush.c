@@ -47,14 +47,26 @@ static void pull_leaver(struct sy_core *core, uint32_t m)
     }
 }
 
+static bool waits_for_predecessor(const struct sy_core *core, uint32_t m)
+{
+    for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
+        if (sy_exchange_holds_predecessor(&core->exchange, i, m)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Steps make rounds due. There are none if all learners have left, or pause for the data of one that has. */
 static bool somebody_steps(const struct sy_core *core)
 {
     int64_t since_ns = core->shard.now_ns - sy_warm_stall_ns(&core->warmup);
     for (uint32_t m = 0; m < core->roster.end; m++) {
         const struct sy_member *member = &core->roster.members[m];
-        if (sy_is_training(member) && (member->is_leaving || core->reports.members[m].moved_ns > since_ns)) {
-            return true; /* Learners that leave together are merged together, after the last one. */
+        /* Learners that leave together are merged together after the last one, unless that needs a round first. */
+        if (sy_is_training(member) &&
+            (member->is_leaving ? !waits_for_predecessor(core, m) : core->reports.members[m].moved_ns > since_ns)) {
+            return true;
         }
     }
     return false;

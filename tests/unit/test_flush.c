@@ -124,6 +124,22 @@ static void test_learners_that_all_leave_are_merged_without_a_successor(void)
     }
 }
 
+/* The successor cannot be pulled while its predecessor's pushes wait, and nobody's steps make their rounds due. */
+static void test_a_successor_that_leaves_at_once_loses_no_step(void)
+{
+    for (uint64_t seed = 1; seed <= 24; seed++) {
+        struct job job = start((struct shape){2, 1 + seed % 2, "warmup: {steps: 0}", 0, 0}, seed);
+        run_for(&job, 20 + 0.7 * (double)seed);
+        sim_world_preempt(job.world, 1, GRACE / 2, 0);
+        run_for(&job, GRACE / 2 + 0.25 * (double)(1 + seed % 12));
+        sim_world_preempt(job.world, 0, GRACE, NEVER);
+        sim_world_preempt(job.world, 1, GRACE, NEVER);
+        run_for(&job, 2 * GRACE);
+        CU_ASSERT_EQUAL(sim_world_unmerged(job.world), 0);
+        release(&job);
+    }
+}
+
 static void test_pushes_below_the_quorum_wait_for_successors(void)
 {
     for (uint64_t seed = 1; seed <= 4; seed++) {
@@ -200,6 +216,7 @@ static void test_an_older_learner_leaves_as_before(void)
 UNIT_MAIN("flush", {"no_step_is_lost", test_no_step_is_lost}, {"a_kill_loses_steps", test_a_kill_loses_steps},
           {"learners_that_all_leave_are_merged_without_a_successor",
            test_learners_that_all_leave_are_merged_without_a_successor},
+          {"a_successor_that_leaves_at_once_loses_no_step", test_a_successor_that_leaves_at_once_loses_no_step},
           {"pushes_below_the_quorum_wait_for_successors", test_pushes_below_the_quorum_wait_for_successors},
           {"pushes_that_wait_do_not_count_as_lost", test_pushes_that_wait_do_not_count_as_lost},
           {"the_last_pass_is_completed_without_the_learner", test_the_last_pass_is_completed_without_the_learner},
