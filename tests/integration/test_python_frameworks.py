@@ -13,6 +13,7 @@ from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, torch
 # isort: split
 from lib.drawn_frameworks import LightningScript, Net, TrainerScript, collate, dataset, transformers
 
+from diloco._core import state_files
 from diloco.lightning import count_tokens
 
 SEEDS = range(*map(int, os.environ.get("SEEDS", "0:6").split(":")))
@@ -85,6 +86,7 @@ def test_learners_share_the_epochs_of_the_script(build):
 
 
 def killed(kind):
+    state_files.INTERVAL_MIN, state_files.TIME_SHARE = 0, math.inf  # Or the saved position would depend on the speed.
     script = kind(0, **PLAIN)
     see = script.see
     script.see = lambda batch: see(batch) if len(script.record["items"]) < 60 else signal.raise_signal(9)
