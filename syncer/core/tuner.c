@@ -46,7 +46,7 @@ static enum dl_codec choose_codec(const struct sy_workload *work, double rate, d
                                                                                : DL_CODEC_INT2;
 }
 
-/* The interval that decides a fast link's codec. Fine-tuning needs the precision of a long interval at any. */
+/* The interval that decides a fast link's codec. Fine-tuning always gets that of a long interval: 4 bits. */
 static uint32_t codec_interval(const struct sy_workload *work, uint32_t interval)
 {
     return work->may_be_fine_tuning ? INTERVAL_MAX : interval;

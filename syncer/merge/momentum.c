@@ -27,7 +27,7 @@
 #define PRETRAINING_DISTANCE 0.3
 #define FAST_DISTANCE 0.2
 #define FAST_STEPS 24.0
-#define TRAINED_STEPS 200.0 /* Adam's first steps move even pretrained weights fast, so those must keep moving. */
+#define TRAINED_STEPS 200.0 /* Pretrained weights are exempt this long: Adam's first steps move them far, too. */
 #define STRAIGHT_STEPS 8.0  /* The inner momentum keeps its direction for about so long. */
 /* Fine-tuning gets the whole gain where two learners' pushes have this cosine. At a well-tuned rate it is about 0.2. */
 #define AGREEMENT_FULL 0.4
