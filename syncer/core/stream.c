@@ -7,8 +7,8 @@
 #include "common/tensor/codec.h"
 #include "syncer/core/exchange.h"
 
-/* A chain takes a step per delta, so on a fast link a whole version is better than one of more than this share of the
- * interval. */
+/* A chain takes a step per delta. A whole version is better than one of more than this share of the interval, if the
+ * link carries it in fewer steps. A learner that is behind in one fragment usually is in all. */
 #define CHAIN_SHARE 3
 
 /* Buffers are statistics and counters, which must stay exact. The last step is finer, since nothing corrects it. */
@@ -57,6 +57,13 @@ void sy_stream_committed(struct sy_exchange *exchange, uint32_t local, enum dl_c
     }
 }
 
+/* 0 until the link is measured. */
+static double whole_shard_steps(const struct sy_links *links, uint32_t m)
+{
+    double bytes_per_step = links->members[m].measured.down_bytes_per_second * links->work.step_seconds;
+    return bytes_per_step > 0 ? (double)(links->work.elements * sizeof(float)) / bytes_per_step : 0;
+}
+
 uint64_t sy_stream_base(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
 {
     const struct sy_fragment *fragment = &exchange->shard->fragments[local];
@@ -67,8 +74,9 @@ uint64_t sy_stream_base(const struct sy_exchange *exchange, uint32_t local, uint
     if (held == 0 || held >= fragment->version || missing > exchange->streams[local].count || !is_applied) {
         return 0;
     }
-    bool is_worth_it =
-        exchange->links->members[m].plan.is_slow || missing * CHAIN_SHARE <= exchange->links->work.interval;
+    bool is_worth_it = exchange->links->members[m].plan.is_slow ||
+                       missing * CHAIN_SHARE <= exchange->links->work.interval ||
+                       whole_shard_steps(exchange->links, m) > (double)missing;
     /* After STOP nobody would send the rest of a chain. */
     return missing == 1 || (is_worth_it && exchange->shard->phase != SY_ENDED) ? held : 0;
 }

@@ -156,6 +156,21 @@ static void test_work_survives_a_cut_and_a_syncer_restart(void)
     CU_ASSERT(finish(&job) > 0.98);
 }
 
+/* Whole versions would take longer than the rounds that it has missed, so it would never catch up. */
+static void test_a_learner_catches_up_at_a_short_interval(void)
+{
+    struct job job = start("", 0); /* The warm-up keeps the interval short for 150 s. */
+    limit(&job, LEARNERS, 20, 20);
+    run_until(&job, 60);
+    sim_world_isolate(job.world, 3, 6);
+    run_until(&job, 90);
+    uint64_t pushes = sim_world_counts(job.world)->pushes_merged;
+    run_until(&job, 140);
+    pushes = sim_world_counts(job.world)->pushes_merged - pushes;
+    CU_ASSERT(pushes > LEARNERS * job.spec->sync.fragments * 100 / 8); /* 100 steps, at an interval below 8. */
+    CU_ASSERT(finish(&job) > 0.98);
+}
+
 /* Four intervals of the work count in full. After 20 intervals, or 240 s, the data are gone and nothing counts. */
 static void test_a_long_cut_is_reported_with_what_it_lost(void)
 {
@@ -316,6 +331,7 @@ static void test_meter_ignores_clocks_idle_time_and_pauses(void)
 UNIT_MAIN("slow_links", {"any link", test_work_is_merged_at_full_pace_on_any_link},
           {"changing link", test_settings_follow_a_link_that_changes},
           {"cut and restart", test_work_survives_a_cut_and_a_syncer_restart},
+          {"catching up", test_a_learner_catches_up_at_a_short_interval},
           {"long cut", test_a_long_cut_is_reported_with_what_it_lost},
           {"final model", test_the_final_model_arrives_over_a_link_that_keeps_breaking},
           {"old learner", test_overwritten_steps_of_an_old_learner_count_as_lost},
