@@ -7,6 +7,8 @@ import argparse
 import concurrent.futures
 import contextlib
 import dataclasses
+import json
+import os
 import pathlib
 import re
 import resource
@@ -14,6 +16,7 @@ import statistics
 import subprocess
 import sys
 import time
+import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
@@ -27,6 +30,7 @@ from lib.ensemble import Ensemble, check, manifest  # noqa: E402
 Figures = list[dict[str, Any]]
 SMALL_PARAMETERS = 70_000
 SEEDS = 3
+BILLION_STEPS, BILLION_MEASURED = 280, (180, 276)  # The warm-up takes 5/8 of a budget. Four intervals follow it.
 
 
 def figure(name: str, value: float, unit: str, reference: float, of: str) -> dict[str, Any]:
@@ -85,13 +89,21 @@ def report(e: Ensemble) -> dict[str, Any]:
     return status
 
 
+def peak_bytes(pid: int) -> int:
+    return 1024 * int(re.findall(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())[0])
+
+
+def cpu_seconds(pid: int) -> float:
+    user, system = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
 def memory(build: pathlib.Path) -> Figures:
     def peak(count: int) -> float:
         with sleepers(build, count, 10**7, 2, limited(build, link=2e6 / 8)) as e:
             time.sleep(120)
             check(report(e)["round"] > 24, "too few rounds")
-            text = pathlib.Path(f"/proc/{e.processes['syncer-0'].pid}/status").read_text()
-            return int(re.findall(r"VmHWM:\s*(\d+)", text)[0]) / 1024
+            return peak_bytes(e.processes["syncer-0"].pid) / 2**20
 
     with concurrent.futures.ThreadPoolExecutor() as pool:  # Most of the time goes into waiting for the links.
         few, many = pool.map(peak, (4, 64))
@@ -118,8 +130,50 @@ def tape(build: pathlib.Path) -> Figures:
         return [figure("tape_growth", bytes_after(e, 200_000), "MiB", half, "after 100,000 rounds")]
 
 
+def billion(build: pathlib.Path, has_tls: bool = False) -> Figures:
+    """Four learners with steps of 1 s, and a syncer with a disk. Its peak memory includes the start and the warm-up."""
+    job, learners, step_tokens, health = manifest("unused"), 4, 65536, "127.0.0.1:7001"
+    job["spec"].update(training={"tokenBudget": BILLION_STEPS * learners * step_tokens}, sync={},
+                       learners={"replicas": learners})
+    with Ensemble(build, job, text=False) as e:
+        syncer = e.start_syncer(extra=["--health-listen", health, *["--tls"] * has_tls]).pid
+        for learner in range(learners):
+            e.start(f"learner-{learner}", [
+                "env", "DILOCO_JOB=test", f"DILOCO_ENDPOINTS={'wss' if has_tls else 'ws'}://{e.addresses[0]}",
+                f"DILOCO_TOKEN={e.token}", build / "tools/weightless", learner, 10**9, 1])
+
+        def status_after(steps: int) -> dict[str, Any]:
+            def reached() -> dict[str, Any] | None:
+                with urllib.request.urlopen(f"http://{health}/status", timeout=30) as answer:
+                    status: dict[str, Any] = json.load(answer)
+                return status if status["tokens"] >= steps * learners * step_tokens else None
+
+            status: dict[str, Any] = e.wait(reached, 900, f"step {steps}", every=0.5)
+            print(steps, {key: status.get(key) for key in ("round", "mergedShare", "tuning", "warning")},
+                  f"{peak_bytes(syncer) / 1e9:.2f} GB", flush=True)
+            return status | {"cpu": cpu_seconds(syncer), "time": time.monotonic()}
+
+        start, before, after = (status_after(steps) for steps in (1, *BILLION_MEASURED))
+        steps, parameters = BILLION_MEASURED[1] - BILLION_MEASURED[0], after["parameters"]
+        check(after["round"] - before["round"] >= 0.95 * steps, "fewer rounds than the default interval has")
+        check(after["mergedShare"] > 0.95, "pushes were not merged")
+
+        def cores(first: dict[str, Any], last: dict[str, Any]) -> float:
+            return float((last["cpu"] - first["cpu"]) / (last["time"] - first["time"]) * 1e9 / parameters)
+
+        found = [("cores_per_billion", cores(before, after), "cores"),
+                 ("cores_per_billion_warmup", cores(start, before), "cores"),
+                 ("bytes_per_parameter", peak_bytes(syncer) / parameters, "bytes")]
+        return [{"name": f"syncer_{name}{'_tls' * has_tls}", "value": value, "unit": unit, "ratio": value,
+                 "ratio_to": "one"} for name, value, unit in found]
+
+
+def billion_tls(build: pathlib.Path) -> Figures:
+    return billion(build, has_tls=True)
+
+
 def main() -> None:
-    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, tape)}
+    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, tape, billion, billion_tls)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
     parser.add_argument("parts", nargs="*", default=list(parts), help=f"of {', '.join(parts)}")
