@@ -101,7 +101,7 @@ def measure(options, run):
     print(f"{run}: logs are in {folder}", flush=True)
     trace = elastic_trace.draw(run.trace, run.seed, options.machines, options.seconds)
     scale = 1e9 * options.speed * elastic_trainer.count_parameters() / PARAMETERS
-    network = Network(trace, LAN_GBITS * scale, run.wan_gbits * scale, SYNCER_GBITS * scale)
+    network = Network(trace, LAN_GBITS * scale, run.wan_gbits * scale, SYNCER_GBITS * scale, options.speed)
     before, started, is_disturbed = cpu_ticks(), time.monotonic(), run.system != "undisturbed"
     with SYSTEMS[run.system](options, run, trace, network, folder) as system:
         began = replay(system, trace.events if is_disturbed else (), trace.seconds * is_disturbed)
@@ -130,6 +130,7 @@ def measure_all(options, runs):
             process = multiprocessing.get_context("fork").Process(target=measure, args=(options, waiting[0]))
             process.start()
             running[process.sentinel] = waiting.pop(0), process
+            time.sleep(2)  # Starting all at once would make some late.
             continue
         for sentinel in multiprocessing.connection.wait(list(running)):
             run, process = running.pop(sentinel)
@@ -186,10 +187,10 @@ def main():
     parser.add_argument("--variants", nargs="+", choices=["plain", "notice", "40g"], default=["plain", "notice", "40g"])
     parser.add_argument("--seeds", nargs="+", type=int, help="the seeds to run now; default: all")
     parser.add_argument("--seed-count", type=int, default=3, help="figures need the seeds from 1 to this")
-    parser.add_argument("--machines", type=int, default=12)
+    parser.add_argument("--machines", type=int, default=6)
     parser.add_argument("--seconds", type=float, default=7200, help="length of a trace, in the scenario's time")
     parser.add_argument("--speed", type=float, default=10, help="lower it on a slow machine")
-    parser.add_argument("--at-once", type=int, default=2, help="runs side by side")
+    parser.add_argument("--at-once", type=int, default=12, help="runs side by side")
     parser.add_argument("--busy-max", type=float, default=BUSY_MAX, help="runs on busier CPUs are repeated next time")
     parser.add_argument("--again", action="store_true", help="repeat stored runs, as after a change of the product")
     parser.add_argument("--keep-logs", action="store_true")

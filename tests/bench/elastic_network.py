@@ -36,14 +36,21 @@ def batch(program, lines):
     subprocess.run([program, "-batch", "-"], input="\n".join(lines) + "\n", text=True, check=True)
 
 
+def connect(own, speed):
+    """TCP's least timeout of 200 ms is scaled like all times. A transfer of a few packets would feel it far more than
+    one of gigabytes does."""
+    return [f"address add {own}/16 dev eth0 noprefixroute", "link set dev eth0 up",
+            f"route add 10.0.0.0/16 dev eth0 rto_min {200 / speed:.0f}ms quickack 1"]
+
+
 def limit(device, bits):
-    return f"qdisc add dev {device} root tbf rate {bits:.0f}bit burst {max(4000, bits / 800):.0f} latency 100ms"
+    return f"qdisc add dev {device} root tbf rate {bits:.0f}bit burst {max(4000, bits / 800):.0f} latency 300ms"
 
 
 class Network:
     """Moves the calling process, which must have no threads yet, to a namespace of its own. Rates are in bit/s."""
 
-    def __init__(self, trace, lan, wan, services):
+    def __init__(self, trace, lan, wan, services, speed):
         self.paths = [create() for _ in range(trace.machines)]
         hub = create()
         links, limits = ["link set dev lo up", "link add name core up type bridge"], []
@@ -58,14 +65,14 @@ class Network:
             cable(f"up{region}", f"region{region}", f"down{region}", wan)
             links.append(f"link set dev down{region} master core up")
         cable("port", "region0", "eth0", services)
-        links += [f"address add {SERVICES}/16 dev eth0", "link set dev eth0 up"]
+        links += connect(SERVICES, speed)
         for machine, path in enumerate(self.paths):
             cable(f"port{machine}", f"region{trace.region_of(machine)}", "eth0", lan, f"netns {path}")
         batch("ip", links)
         batch("tc", limits)
         for machine, path in enumerate(self.paths):
             enter(path)
-            batch("ip", ["link set dev lo up", f"address add {address(machine)}/16 dev eth0", "link set dev eth0 up"])
+            batch("ip", ["link set dev lo up", *connect(address(machine), speed)])
             batch("tc", [limit("eth0", lan)])
         enter(hub)
 

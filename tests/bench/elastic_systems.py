@@ -199,10 +199,13 @@ class Ddp(System):
 class TorchftDiloco(System):
     """One replica group per machine. Checkpoints matter only when all groups go."""
     STATE_COPIES = 5  # The weights, AdamW's moments, the merged weights and the outer momentum.
+    SHARE_REDUCED = 1 / elastic_trainer.FRAGMENTS  # In one all-reduce, of the bytes of the model in float32.
 
     def start(self):
         milliseconds = round(1000 * (STEP + TORCHFT_TIMEOUT) / self.options.speed)
-        self.lighthouse = LighthouseServer(bind=f"{SERVICES}:{PORT}", min_replicas=1, join_timeout_ms=milliseconds,
+        # With a shorter wait, those who heal miss the next quorum, and have to heal again without end.
+        wait = round(1000 * self.times()["HEALING"] / self.options.speed)
+        self.lighthouse = LighthouseServer(bind=f"{SERVICES}:{PORT}", min_replicas=1, join_timeout_ms=wait,
                                            heartbeat_timeout_ms=milliseconds, quorum_tick_ms=20)
         self.callback(self.lighthouse.shutdown)
         rollbacks = 0 if self.run.has_notice else self.rollbacks()
@@ -223,12 +226,13 @@ class TorchftDiloco(System):
         return count
 
     def times(self):
-        """Returns how long an all-reduce of the model in float32 takes, and the timeout of collectives. Those wait for
-        joiners to heal: one in a region, or a region's worth between regions."""
-        is_wide = len({self.trace.region_of(m) for m in self.choose(set(range(self.trace.machines)), set())}) > 1
+        """Returns how long an all-reduce of the model in float32 takes, and the timeouts of collectives."""
+        first = self.choose(set(range(self.trace.machines)), set())
+        is_wide = len({self.trace.region_of(m) for m in first}) > 1
         copy = 32 * PARAMETERS / (1e9 * (self.run.wan_gbits if is_wide else LAN_GBITS))
-        healing = self.STATE_COPIES * copy * (self.trace.machines // self.trace.regions if is_wide else 1)
-        return {"RING_SECONDS": 2 * copy, "COLLECTIVE_SECONDS": STEP + TORCHFT_TIMEOUT + healing}
+        collective = STEP + TORCHFT_TIMEOUT + 2 * copy * self.SHARE_REDUCED
+        return {"RING_SECONDS": 2 * copy, "COLLECTIVE": collective, "FIRST_GROUP": len(first),
+                "HEALING": collective + self.STATE_COPIES * copy * len(first)}
 
     def supervise(self):
         wanted = self.choose(self.present, self.wanted)
@@ -244,7 +248,7 @@ class TorchftDiloco(System):
 
 
 class TorchftHsdp(TorchftDiloco):
-    STATE_COPIES = 3
+    STATE_COPIES, SHARE_REDUCED = 3, 1 / 2
 
     def choose(self, present, current):
         return elastic_trace.synchronous_machines(self.trace, present, current, self.run.wan_gbits)

@@ -27,12 +27,11 @@ import diloco
 import elastic_network
 from diloco._core import handover
 from elastic_trace import STALL, STEP, STORAGE
-from text import LENGTH, Text
-from train import Model
+from text import LENGTH, VOCABULARY, Text
 
-BATCH = 2
+BATCH, CONTEXT = 1, 8
 STEP_TOKENS = BATCH * LENGTH
-LEARNING_RATE = 0.012  # The best of 0.003, 0.006, 0.012 and 0.024 for 300 data-parallel steps on eight machines.
+LEARNING_RATE = 0.004  # For 1,100 data-parallel steps on five machines, 0.008 is as good, and 0.002 is 1.3 % worse.
 SNAPSHOT, PATIENCE = 60, 1200  # Seconds of the scenario. The latter is for what a supervisor ends, or must not fail.
 INTERVAL, FRAGMENTS, OUTER_RATE, OUTER_MOMENTUM = 24, 3, 0.7, 0.7  # For torchft's DiLoCo.
 text = functools.cache(Text)
@@ -49,9 +48,24 @@ class Plan(typing.NamedTuple):
     checkpoint_interval: float
 
 
+class Model(nn.Module):
+    """Predicts a byte from the last CONTEXT. Few operations make a step cheap, so that two cores keep many in time."""
+
+    def __init__(self):
+        super().__init__()
+        self.embed = nn.Embedding(VOCABULARY, 16)
+        self.body = nn.Sequential(nn.Linear(16 * CONTEXT, 192, bias=False), nn.ReLU(), nn.Linear(192, 96, bias=False),
+                                  nn.LayerNorm(96, elementwise_affine=False))
+        self.head = nn.Linear(96, VOCABULARY, bias=False)
+
+    def forward(self, tokens):
+        windows = nn.functional.pad(tokens, (CONTEXT - 1, 0)).unfold(1, CONTEXT, 1)
+        return self.head(self.body(self.embed(windows).flatten(2)))
+
+
 def make_model(seed):
     torch.manual_seed(seed)
-    return Model(width=48, layers=2, heads=2)
+    return Model()
 
 
 def count_parameters():
@@ -205,6 +219,24 @@ def train_ddp(machine):
             checkpoints.step(state)
 
 
+class ProcessGroup(torchft.ProcessGroupGloo):
+    """Gives torchft the best of both timeouts. A new group's first all-reduce waits for all joiners to heal, and later
+    ones only as long as it takes to notice a failure."""
+
+    def __init__(self, machine):
+        self.first, self.later = (machine.limit(float(os.environ[name])) for name in ("HEALING", "COLLECTIVE"))
+        self.is_new = True
+        super().__init__(self.first)
+
+    def configure(self, *arguments):
+        self.is_new = True
+        super().configure(*arguments)
+
+    def allreduce(self, tensors, options):
+        options.timeout, self.is_new = self.first if self.is_new else self.later, False
+        return super().allreduce(tensors, options)
+
+
 class Replica:
     """A replica group of torchft. `outer` are further optimizers whose state the checkpoints hold."""
 
@@ -214,9 +246,8 @@ class Replica:
         saved = self.checkpoints.load(is_needed=not steps or steps[-1]["end"] < machine.now() - STORAGE)
         socket.gethostname = lambda: host  # The address that torchft's checkpoint server advertises.
         self.store = distributed.TCPStore(host, 0, is_master=True, wait_for_workers=False)
-        group = torchft.ProcessGroupGloo(machine.limit(float(os.environ["COLLECTIVE_SECONDS"])))
         self.manager = torchft.Manager(
-            group, self.restore, self.capture,
+            ProcessGroup(machine), self.restore, self.capture,
             min_replica_size=1, timeout=machine.limit(PATIENCE), quorum_timeout=machine.limit(PATIENCE), rank=0,
             world_size=1, store_addr=host, store_port=self.store.port, replica_id=f"machine_{machine.plan.machine}",
             hostname=host, init_sync=False, **options)  # All begin with equal weights.
@@ -224,6 +255,9 @@ class Replica:
             self.restore(saved[:2])
             for owner, state in zip([self.manager, *outer], saved[2:], strict=True):
                 owner.load_state_dict(state)
+        (machine.folder / f"ready-{machine.plan.start}").touch()
+        while len(list(machine.folder.glob("ready-*"))) < int(os.environ["FIRST_GROUP"]):  # So that none has to heal.
+            machine.sleep(1)
 
     def capture(self):
         return self.machine.model.state_dict(), self.machine.optimizer.state_dict()
