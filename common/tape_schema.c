@@ -139,6 +139,7 @@ static const struct migration {
     {7, delta_columns, NULL},
     {7, pruned_tables, NULL},
     {8, "ALTER TABLE commits ADD COLUMN raw REAL NOT NULL DEFAULT 0", NULL},
+    {9, "ALTER TABLE commits ADD COLUMN slow_decay REAL NOT NULL DEFAULT 0", NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */

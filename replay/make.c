@@ -136,27 +136,21 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
     uint32_t index = sim_replay_index(replay, commit);
     const struct sim_version *before = &replay->versions[index - 1];
     struct sim_version *after = &replay->versions[index];
-    uint64_t bytes = sim_replay_padded(replay, commit->fragment) * sizeof(float);
+    uint64_t elements = sim_replay_padded(replay, commit->fragment);
     enum dl_rc rc = sim_replay_new_version(replay, index, sync, err);
     for (uint32_t i = 0; rc == DL_OK && i < commit->push_count; i++) {
         rc = prepare_input(replay, commit, sync, i, err);
     }
     rc = rc == DL_OK ? sim_replay_carry_residual(replay, index, err) : rc;
     if (rc == DL_OK && commit->codec != DL_CODEC_NONE) {
-        after->delta = malloc(dl_codec_bytes(commit->codec, sim_replay_padded(replay, commit->fragment)));
+        after->delta = malloc(dl_codec_bytes(commit->codec, elements));
         rc = after->delta == NULL ? dl_err_set(err, DL_ENOMEM, "replay: no memory for a delta") : DL_OK;
     }
     if (rc != DL_OK) {
         return rc;
     }
-    if (after->first != NULL) {
-        memcpy(after->first, before->first, bytes);
-    }
-    if (after->second != NULL) {
-        memcpy(after->second, before->second, bytes);
-    }
-    struct sy_outer_state outer = {
-        .first = after->first, .second = after->second, .residual = after->residual, .steps = before->outer_steps};
+    memcpy(after->state, before->state, after->state_bytes);
+    struct sy_outer_state outer = sy_outer_state_in(sync, elements, after->state, after->residual);
     struct delta delta = {commit->codec, after->delta};
     const struct sy_merge_job job = {.fragment = commit->fragment,
                                      .pushes = replay->inputs,
@@ -172,9 +166,9 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
     struct dl_err why;
     if (sy_merge_run(replay->merge, sync, &job, &stats, &why) != DL_OK) {
         /* The syncer also makes a new version when a merge fails: with the old parameters. */
-        memcpy(after->values, before->values, bytes);
+        memcpy(after->values, before->values, elements * sizeof(float));
     }
-    after->outer_steps = outer.steps;
+    sy_outer_state_set_steps(sync, elements, after->state, outer.steps);
     return DL_OK;
 }
 
@@ -306,13 +300,7 @@ static enum dl_rc make_recovered(struct sim_replay *replay, const struct sim_com
     const struct sim_version *source = &replay->versions[from];
     struct sim_version *target = &replay->versions[to];
     memcpy(target->values, source->values, bytes);
-    if (target->first != NULL && source->first != NULL) {
-        memcpy(target->first, source->first, bytes);
-    }
-    if (target->second != NULL && source->second != NULL) {
-        memcpy(target->second, source->second, bytes);
-    }
-    target->outer_steps = source->outer_steps;
+    memcpy(target->state, source->state, target->state_bytes);
     sim_replay_use(replay, from, true);
     return DL_OK;
 }

@@ -261,14 +261,17 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
     struct sim_record *record = tape->record;
     DL_AUTO_QUERY *row = NULL, *pushes = NULL, *column = NULL;
     /* Older tapes lack the last column, or the last two, and those of the momentum and the delta. */
-    static const char *const commits[] = {COMMITS_WITH("0, 0, 0, 0, 0, 0"), COMMITS_WITH("boost, gain, decay, 0, 0, 0"),
-                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, 0"),
-                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, raw")};
+    static const char *const commits[] = {COMMITS_WITH("0, 0, 0, 0, 0, 0, 0"),
+                                          COMMITS_WITH("boost, gain, decay, 0, 0, 0, 0"),
+                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, 0, 0"),
+                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, raw, 0"),
+                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, raw, slow_decay")};
     static const char *const queries[] = {PUSHES_WITH("0, 0"), PUSHES_WITH("trimmed, 0"),
                                           PUSHES_WITH("trimmed, skips_buffers")};
     enum dl_rc rc = dl_tape_db_query(&tape->db,
                                      "SELECT count(*), (SELECT count(*) FROM pragma_table_info('commits')"
-                                     " WHERE name IN ('gain', 'codec', 'raw')) FROM pragma_table_info('participants')"
+                                     " WHERE name IN ('gain', 'codec', 'raw', 'slow_decay'))"
+                                     " FROM pragma_table_info('participants')"
                                      " WHERE name IN ('trimmed', 'skips_buffers')",
                                      &column, err);
     if (rc != DL_OK) {
@@ -278,7 +281,7 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
         return dl_tape_db_fail(&tape->db, "the tables' columns", err);
     }
     const char *query = queries[DL_MIN(u32(column, 0), 2u)];
-    rc = dl_tape_db_query(&tape->db, commits[DL_MIN(u32(column, 1), 3u)], &row, err);
+    rc = dl_tape_db_query(&tape->db, commits[DL_MIN(u32(column, 1), 4u)], &row, err);
     if (rc == DL_OK) {
         rc = dl_tape_db_query(&tape->db, query, &pushes, err);
     }
@@ -306,6 +309,7 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
                                                    .gain = sqlite3_column_double(row, 9),
                                                    .decay = sqlite3_column_double(row, 10),
                                                    .raw = sqlite3_column_double(row, 13),
+                                                   .slow_decay = sqlite3_column_double(row, 14),
                                                    .drops_residual = u32(row, 12) != 0}};
         if (record->version_count[fragment]++ == 0) {
             record->first_commit[fragment] = record->commit_count - 1;

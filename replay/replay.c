@@ -161,8 +161,7 @@ static void close_replay(struct sim_replay *replay)
     }
     for (uint32_t i = 0; replay->versions != NULL && i < replay->record->commit_count; i++) {
         free(replay->versions[i].values);
-        free(replay->versions[i].first);
-        free(replay->versions[i].second);
+        free(replay->versions[i].state);
         free(replay->versions[i].residual);
         free(replay->versions[i].delta);
     }

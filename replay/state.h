@@ -11,9 +11,10 @@
 #include "syncer/merge/merge.h"
 
 struct sim_version { /* The version that the commit of the same index made. */
-    float *values, *first, *second, *residual;
+    float *values;
+    uint8_t *state, *residual; /* The outer optimizer's (syncer/merge/state.h). */
+    uint64_t state_bytes, residual_bytes;
     uint8_t *delta; /* The encoded step that made it, if that was quantized. */
-    uint64_t outer_steps;
     /* How many learners still have to apply it, plus one if the next version is still to be made. */
     uint32_t uses;
     uint32_t state_uses; /* The same for the optimiser's state, which only the next version needs. */

@@ -5,29 +5,25 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "common/spec/rule.h"
 #include "replay/state.h"
 #include "syncer/store/store.h"
 
 /* --- memory for versions ------------------------------------------------------------------------------------------ */
 
-static float *take_array(struct sim_replay *replay, uint64_t elements)
+static void *take_array(struct sim_replay *replay, uint64_t bytes)
 {
-    float *array = dl_alloc_aligned(elements * sizeof *array);
+    void *array = dl_alloc_aligned(bytes);
     if (array != NULL) {
-        replay->bytes += elements * sizeof *array;
+        replay->bytes += bytes;
         replay->result->bytes_peak = DL_MAX(replay->result->bytes_peak, replay->bytes);
     }
     return array;
 }
 
-static void give_array(struct sim_replay *replay, float **array, uint64_t elements)
+static void give_array(struct sim_replay *replay, void *array, uint64_t bytes)
 {
-    if (*array != NULL) {
-        replay->bytes -= elements * sizeof **array;
-        free(*array);
-        *array = NULL;
-    }
+    replay->bytes -= array != NULL ? bytes : 0;
+    free(array);
 }
 
 void sim_replay_drop_unused(struct sim_replay *replay, uint32_t index)
@@ -35,13 +31,12 @@ void sim_replay_drop_unused(struct sim_replay *replay, uint32_t index)
     struct sim_version *version = &replay->versions[index];
     uint64_t elements = sim_replay_padded(replay, replay->record->commits[index].fragment);
     if (version->made && version->uses == 0) {
-        give_array(replay, &version->values, elements);
+        give_array(replay, dl_take(version->values), elements * sizeof(float));
         free(dl_take(version->delta));
     }
     if (version->made && version->state_uses == 0) {
-        give_array(replay, &version->first, elements);
-        give_array(replay, &version->second, elements);
-        give_array(replay, &version->residual, elements);
+        give_array(replay, dl_take(version->state), version->state_bytes);
+        give_array(replay, dl_take(version->residual), version->residual_bytes);
     }
 }
 
@@ -58,11 +53,11 @@ enum dl_rc sim_replay_new_version(struct sim_replay *replay, uint32_t index, con
 {
     struct sim_version *version = &replay->versions[index];
     uint64_t elements = sim_replay_padded(replay, replay->record->commits[index].fragment);
-    uint32_t arrays = dl_outer_arrays(sync);
-    version->values = take_array(replay, elements);
-    version->first = arrays > 0 ? take_array(replay, elements) : NULL;
-    version->second = arrays > 1 ? take_array(replay, elements) : NULL;
-    if (version->values == NULL || (arrays > 0 && version->first == NULL) || (arrays > 1 && version->second == NULL)) {
+    version->state_bytes = sy_outer_state_bytes(sync, elements);
+    version->residual_bytes = sy_outer_residual_bytes(sync, elements);
+    version->values = take_array(replay, elements * sizeof(float));
+    version->state = take_array(replay, version->state_bytes);
+    if (version->values == NULL || version->state == NULL) {
         return dl_err_set(err, DL_ENOMEM, "replay: no memory for a version of %" PRIu64 " parameters", elements);
     }
     return DL_OK;
@@ -75,39 +70,21 @@ enum dl_rc sim_replay_load(struct sim_replay *replay, uint32_t index, struct dl_
     const struct sim_commit *commit = &replay->record->commits[index];
     struct sim_version *version = &replay->versions[index];
     const struct dl_sync_spec *sync = &sim_record_spec(replay->record, commit->shard, commit->epoch)->sync;
-    uint64_t bytes = sim_replay_padded(replay, commit->fragment) * sizeof(float);
-    uint64_t state_bytes = dl_outer_arrays(sync) * bytes + SY_OUTER_TRAILER_BYTES;
     if (!commit->is_kept) {
         return dl_err_set(err, DL_ENOTFOUND, "fragment %u, version %" PRIu64 ": its file is not kept", commit->fragment,
                           commit->version);
     }
-    DL_AUTO_FREE uint8_t *state = malloc(state_bytes);
-    if (state == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "replay: no memory for an optimiser's state");
-    }
     enum dl_rc rc = sim_replay_new_version(replay, index, sync, err);
-    if (rc == DL_OK) {
-        rc = sim_record_load(replay->record, commit, version->values, state, state_bytes, err);
-    }
-    if (rc != DL_OK) {
-        return rc;
-    }
-    if (version->first != NULL) {
-        memcpy(version->first, state, bytes);
-    }
-    if (version->second != NULL) {
-        memcpy(version->second, state + bytes, bytes);
-    }
-    memcpy(&version->outer_steps, state + state_bytes - SY_OUTER_TRAILER_BYTES, sizeof version->outer_steps);
-    return DL_OK;
+    return rc == DL_OK
+               ? sim_record_load(replay->record, commit, version->values, version->state, version->state_bytes, err)
+               : rc;
 }
 
-static enum dl_rc read_residual(const struct sim_replay *replay, const struct sim_commit *commit, float *residual,
-                                struct dl_err *err)
+static enum dl_rc read_residual(const struct sim_replay *replay, const struct sim_commit *commit, uint8_t *residual,
+                                uint64_t bytes, struct dl_err *err)
 {
     DL_AUTO_FREE struct sy_store_kept_push *kept = NULL;
     uint32_t count = 0;
-    uint64_t bytes = sim_replay_padded(replay, commit->fragment) * sizeof(float);
     enum dl_rc rc = sy_store_read_pushes(replay->record->folders[commit->shard], commit->fragment, commit->version,
                                          &kept, &count, err);
     if (rc != DL_OK || count == 0 || kept[count - 1].codec != SY_STORE_KEPT_RESIDUAL ||
@@ -125,21 +102,21 @@ static enum dl_rc read_residual(const struct sim_replay *replay, const struct si
 enum dl_rc sim_replay_carry_residual(struct sim_replay *replay, uint32_t index, struct dl_err *err)
 {
     const struct sim_commit *commit = &replay->record->commits[index], *before = commit - 1;
-    const float *source = replay->versions[index - 1].residual;
-    uint64_t elements = sim_replay_padded(replay, commit->fragment);
+    const uint8_t *source = replay->versions[index - 1].residual;
+    uint64_t elements = sim_replay_padded(replay, commit->fragment), bytes = replay->versions[index].residual_bytes;
     bool is_carried = before->epoch == commit->epoch && !commit->momentum.drops_residual &&
                       (source != NULL || before->codec != DL_CODEC_NONE);
     if (!is_carried && commit->codec == DL_CODEC_NONE) {
         return DL_OK;
     }
-    float *residual = replay->versions[index].residual = take_array(replay, elements);
+    uint8_t *residual = replay->versions[index].residual = take_array(replay, bytes);
     if (residual == NULL) {
         return dl_err_set(err, DL_ENOMEM, "replay: no memory for a version of %" PRIu64 " parameters", elements);
     }
     if (is_carried && source != NULL) {
-        memcpy(residual, source, elements * sizeof *residual);
+        memcpy(residual, source, bytes);
     }
-    return is_carried && source == NULL ? read_residual(replay, before, residual, err) : DL_OK;
+    return is_carried && source == NULL ? read_residual(replay, before, residual, bytes, err) : DL_OK;
 }
 
 enum dl_rc sim_replay_read_pushes(struct sim_replay *replay, const struct sim_commit *commit, struct dl_err *err)

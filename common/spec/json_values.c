@@ -122,7 +122,7 @@ static enum dl_rc to_json(const struct dl_spec *spec, enum dl_merge_rule rule, c
 
 enum dl_rc dl_spec_to_json(const struct dl_spec *spec, char **out, struct dl_err *err)
 {
-    return to_json(spec, spec->sync.rule == DL_RULE_MEASURED ? DL_RULE_ORTHOGONAL : spec->sync.rule, out, err);
+    return to_json(spec, spec->sync.rule > DL_RULE_ORTHOGONAL ? DL_RULE_ORTHOGONAL : spec->sync.rule, out, err);
 }
 
 enum dl_rc dl_spec_to_tape_json(const struct dl_spec *spec, char **out, struct dl_err *err)

@@ -8,6 +8,7 @@
 
 #define INT4_STEPS 8       /* At shorter intervals 2 bits are enough, because the next round soon corrects them. */
 #define LEARNER_STEPS 128u /* The learners' count times the interval, above which they drift too far apart. */
+#define RUN_SYNCS 16u      /* In a shorter run, too much would depend on the last round, which is a plain mean. */
 #define INTERVAL_MIN 4u
 
 static bool leaves_merge_open(const struct dl_sync_spec *sync)
@@ -28,13 +29,13 @@ enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const s
                            struct dl_err *err)
 {
     struct dl_sync_spec *sync = &spec->sync;
-    unsigned long named = annotation != NULL ? strtoul(annotation, NULL, 10) : DL_RULE_MEASURED;
-    if (named != DL_RULE_ORTHOGONAL && named != DL_RULE_MEASURED) {
+    unsigned long named = annotation != NULL ? strtoul(annotation, NULL, 10) : DL_RULE_DEFAULT;
+    if (named < DL_RULE_ORTHOGONAL || named > DL_RULE_DEFAULT) {
         return dl_err_set(err, DL_EINVAL,
                           "metadata.annotations: " DL_RULE_ANNOTATION
-                          " is '%.20s', but this program knows only %d and %d: "
+                          " is '%.20s', but this program knows only %d to %d: "
                           "use the version that created the job",
-                          annotation, DL_RULE_ORTHOGONAL, DL_RULE_MEASURED);
+                          annotation, DL_RULE_ORTHOGONAL, DL_RULE_DEFAULT);
     }
     bool is_orthogonal = leaves_merge_open(sync);
     if (before != NULL && is_orthogonal != (before->sync.rule >= DL_RULE_ORTHOGONAL)) {
@@ -47,7 +48,7 @@ enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const s
         sync->tuned.outer = sync->tuned.method = sync->tuned.fragments = sync->tuned.layout = false;
         return DL_OK;
     }
-    sync->rule = before != NULL ? before->sync.rule : is_recorded ? (enum dl_merge_rule)named : DL_RULE_MEASURED;
+    sync->rule = before != NULL ? before->sync.rule : is_recorded ? (enum dl_merge_rule)named : DL_RULE_DEFAULT;
     sync->merge.method = DL_MERGE_MEAN;
     /* Shards must agree on the count whichever learner reaches them first, and a budget of rounds depends on it. */
     sync->tuned.fragments &= spec->syncer.shards == 1 && spec->training.round_budget == 0;
@@ -72,7 +73,7 @@ void dl_rule_untape(char *json)
 {
     static const char key[] = "\"" DL_RULE_ANNOTATION "\":\"";
     char *found = strstr(json, key);
-    if (found != NULL && found[strlen(key)] == '0' + DL_RULE_MEASURED) {
+    if (found != NULL && found[strlen(key)] > '0' + DL_RULE_ORTHOGONAL) {
         found[strlen(key)] = '0' + DL_RULE_ORTHOGONAL;
     }
 }
@@ -85,9 +86,14 @@ bool dl_sync_streams(const struct dl_sync_spec *sync)
 
 uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners)
 {
-    bool is_open = sync->rule == DL_RULE_MEASURED && sync->tuned.interval;
-    return is_open ? DL_MIN(sync->interval, DL_MAX(LEARNER_STEPS / DL_MAX(learners, 1u), INTERVAL_MIN))
-                   : sync->interval;
+    return dl_sync_interval_in_run(sync, learners, 0);
+}
+
+uint32_t dl_sync_interval_in_run(const struct dl_sync_spec *sync, uint32_t learners, uint64_t steps)
+{
+    uint64_t most = DL_MIN((uint64_t)LEARNER_STEPS / DL_MAX(learners, 1u), steps > 0 ? steps / RUN_SYNCS : UINT64_MAX);
+    bool is_open = sync->rule >= DL_RULE_MEASURED && sync->tuned.interval;
+    return is_open ? DL_MIN(sync->interval, DL_MAX((uint32_t)most, INTERVAL_MIN)) : sync->interval;
 }
 
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync)

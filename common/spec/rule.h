@@ -2,14 +2,15 @@
  *
  * A job keeps its rule for life, so that its stored state fits and its tape still verifies. dl_spec_to_json records the
  * rule as an annotation, because older learners reject unknown fields. They reject an unknown rule, too. Only the
- * syncer acts differently under DL_RULE_MEASURED, so only the tape names that rule, and all other copies of the job say
- * DL_RULE_ORTHOGONAL. Pure; any thread. */
+ * syncer acts differently from DL_RULE_MEASURED on, so only the tape names these rules, and all other copies of the job
+ * say DL_RULE_ORTHOGONAL. Pure; any thread. */
 #ifndef DL_COMMON_SPEC_RULE_H
 #define DL_COMMON_SPEC_RULE_H
 
 #include "common/spec/spec.h"
 
 #define DL_RULE_ANNOTATION "diloco.dev/merge-rule"
+#define DL_RULE_DEFAULT DL_RULE_COMPACT
 
 /* Sets spec->sync.rule and the fields that the manifest leaves to it. `annotation` is the value of DL_RULE_ANNOTATION,
  * and `before` the job that is resumed; both may be NULL. The annotation decides only in a job that
@@ -31,11 +32,14 @@ bool dl_sync_streams(const struct dl_sync_spec *sync);
 /* The interval that so many learners should have after the warm-up, where links and syncers carry it. */
 uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners);
 
-/* The number of float32 arrays of outer optimizer state beside the parameters: 0 to 2. */
+/* The same in a run of so many steps per learner; 0: unknown. */
+uint32_t dl_sync_interval_in_run(const struct dl_sync_spec *sync, uint32_t learners, uint64_t steps);
+
+/* The number of arrays of outer optimizer state beside the parameters: 0 to 2. */
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync);
 
-/* The float32 arrays that a syncer holds: the parameters, that state, and the update stream's residual. The deltas that
- * it stores with a version take about as much room as the residual. */
+/* The float32 arrays that a syncer holds at most: the parameters, that state, and the update stream's residual. The
+ * deltas that it stores with a version take about as much room. Only the tape tells whether DL_RULE_COMPACT needs less. */
 uint32_t dl_syncer_arrays(const struct dl_sync_spec *sync);
 
 /* The codec of pushes and deltas on a fast link, where the manifest leaves it open. Fast links are metered, too, so

@@ -21,7 +21,9 @@
 
 static uint32_t interval_of(const struct dl_spec *spec)
 {
-    return dl_sync_interval_for(&spec->sync, spec->learners.replicas);
+    bool is_built_in = spec->training.data.paths.count > 0; /* A custom trainer's steps are unknown. */
+    return dl_sync_interval_in_run(&spec->sync, spec->learners.replicas,
+                                   is_built_in ? dl_training_steps(&spec->training, spec->learners.replicas) : 0);
 }
 
 /* A small model gets fewer fragments (dl_layout_for_job). */

@@ -42,7 +42,8 @@ void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
     if (training->token_budget > 0) {
         out->steps_per_learner = DL_MAX(dl_training_steps(training, spec->learners.replicas), UINT64_C(1));
     }
-    uint32_t interval = DL_MAX(dl_sync_interval_for(&spec->sync, spec->learners.replicas), 1u);
+    uint32_t interval =
+        DL_MAX(dl_sync_interval_in_run(&spec->sync, spec->learners.replicas, out->steps_per_learner), 1u);
     /* Every fragment is synced once an interval; in the warm-up more often. */
     struct dl_warmup warmup;
     dl_warmup_plan(&spec->sync, dl_warmup_steps(spec), &warmup);

@@ -7,7 +7,7 @@
 
 static bool is_measured(const struct sy_core *core)
 {
-    return core->shard.spec->sync.rule == DL_RULE_MEASURED;
+    return core->shard.spec->sync.rule >= DL_RULE_MEASURED;
 }
 
 static bool can_orthogonalize(const struct sy_core *core, uint32_t m)

@@ -53,6 +53,15 @@ void sy_warm_measure(struct sy_warmup *warmup)
                   warmup->measured_steps, tokens);
 }
 
+/* With a budget of rounds, a shorter interval would shorten the run. */
+void sy_warm_estimate_run(struct sy_warmup *warmup)
+{
+    const struct dl_training_spec *training = &warmup->shard->spec->training;
+    double tokens = sy_typical_step_tokens(warmup->reports) * DL_MAX(warmup->roster->wanted, 1u);
+    double steps = tokens >= 1 && training->round_budget == 0 ? ceil((double)training->token_budget / tokens) : 0;
+    warmup->run_steps = (uint32_t)fmin(steps, UINT32_MAX);
+}
+
 void sy_warm_assign(struct sy_warmup *warmup, uint32_t m)
 {
     warmup->members[m] = (struct sy_warm_member){0};
@@ -72,7 +81,7 @@ uint64_t sy_warm_step(const struct sy_warmup *warmup)
 /* The interval after the warm-up. The tuner lengthens it again where links, syncers or snapshots cannot keep up. */
 static uint32_t full_interval(const struct sy_warmup *warmup)
 {
-    return dl_sync_interval_for(sync_of(warmup), warmup->roster->connected);
+    return dl_sync_interval_in_run(sync_of(warmup), warmup->roster->connected, warmup->run_steps);
 }
 
 static uint32_t stage_interval(const struct sy_warmup *warmup)

@@ -43,6 +43,7 @@ struct sy_warmup {
     struct dl_warmup plan;
     bool is_provisional;     /* The length is still to be measured. */
     uint32_t measured_steps; /* 0: it was not measured. */
+    uint32_t run_steps;      /* That the budget gives each learner; 0: unknown. */
     bool is_over;
     bool binds; /* Some learner was told to wait for the next pull. */
     bool costs_too_much;
@@ -57,6 +58,7 @@ void sy_warm_plan(struct sy_warmup *warmup, uint32_t steps);
 /* A custom trainer's tokens per step are unknown, so a new job measures the length at its first sync. */
 void sy_warm_begin_measuring(struct sy_warmup *warmup);
 void sy_warm_measure(struct sy_warmup *warmup);
+void sy_warm_estimate_run(struct sy_warmup *warmup); /* Call now and then. Short runs get a shorter interval. */
 void sy_warm_assign(struct sy_warmup *warmup, uint32_t m);
 void sy_warm_connect(struct sy_warmup *warmup, uint32_t m);
 uint64_t sy_warm_step(const struct sy_warmup *warmup); /* How far the warm-up has come. */

@@ -188,7 +188,8 @@ static void clear_gap(float *array, const struct tile *part)
 }
 
 /* Learners add the delta to their padding, too. Zeroing ours would let theirs drift away. */
-static void step_quantized(const struct run *run, const struct tile *part, float *values)
+static void step_quantized(const struct run *run, const struct tile *part, const struct sy_outer_state *outer,
+                           float *values)
 {
     const struct sy_merge_job *job = run->job;
     uint8_t delta[TILE_BLOCKS * (DL_BLOCK + sizeof(float))];
@@ -196,37 +197,68 @@ static void step_quantized(const struct run *run, const struct tile *part, float
     clear_gap(values, part);
     sy_stream_encode(&part->plan->stream,
                      &(struct sy_stream_arrays){.theta = job->theta + sy_merge_place(run->job, part->offset),
-                                                .momentum = job->outer->first + part->offset,
-                                                .residual = job->outer->residual + part->offset,
+                                                .momentum = outer->first,
+                                                .residual = outer->residual,
                                                 .blocks = part->blocks},
                      values, delta);
     job->emit_delta(job->context, part->offset, delta, part->blocks);
 }
 
-/* Takes the outer step. `values` holds the gradient (without the gain) at first, and then the new Theta. */
-static void step(const struct run *run, const struct tile *part, float *values)
+/* `outer` has the part's own elements, in float32. */
+static void step_with(const struct run *run, const struct tile *part, const struct sy_outer_state *outer, float *values)
 {
     if (run->job->delta_codec != DL_CODEC_NONE) {
-        step_quantized(run, part, values);
+        step_quantized(run, part, outer, values);
         return;
     }
-    const struct sy_outer_state *outer = run->job->outer;
-    float *first = at_or_null(outer->first, part->offset);
-    float *second = at_or_null(outer->second, part->offset);
     const float *theta = run->job->theta + sy_merge_place(run->job, part->offset);
     if (part->plan->is_buffer) {
         static const struct sy_outer_factors whole = {.rate = 1, .keep = 1};
         run->kernels->outer[DL_OUTER_SGD](&whole, 1.0f, theta, values, NULL, NULL, part->blocks);
     } else {
-        run->outer(&part->plan->outer, part->plan->gain, theta, values, first, second, part->blocks);
+        run->outer(&part->plan->outer, part->plan->gain, theta, values, outer->first, outer->second, part->blocks);
     }
     /* A learner's padding may hold anything. Ours holds zeros, so that equal parameters have equal hashes. */
     clear_gap(values, part);
-    clear_gap(first, part);
-    clear_gap(second, part);
+    clear_gap(outer->first, part);
+    clear_gap(outer->second, part);
     if (run->job->emit != NULL) {
         run->job->emit(run->job->context, part->offset, values, part->blocks);
     }
+}
+
+static void step_compact(const struct run *run, const struct tile *part, float *values)
+{
+    _Alignas(64) float momentum[TILE], residual[TILE];
+    const struct sy_outer_state *outer = run->job->outer;
+    uint16_t *compact = outer->compact_momentum + part->offset;
+    uint8_t *encoded = run->job->delta_codec != DL_CODEC_NONE
+                           ? outer->compact_residual + dl_codec_bytes(DL_CODEC_INT8, part->offset)
+                           : NULL;
+    dl_codec_decode(DL_CODEC_BF16, (const uint8_t *)compact, part->blocks, momentum);
+    if (encoded != NULL) {
+        dl_codec_decode(DL_CODEC_INT8, encoded, part->blocks, residual);
+    }
+    step_with(run, part, &(struct sy_outer_state){.first = momentum, .residual = residual}, values);
+    sy_stream_round_momentum(momentum, part->blocks, outer->steps, compact);
+    if (encoded != NULL) {
+        dl_codec_encode(DL_CODEC_INT8, residual, part->blocks, encoded);
+    }
+}
+
+/* Takes the outer step. `values` holds the gradient (without the gain) at first, and then the new Theta. */
+static void step(const struct run *run, const struct tile *part, float *values)
+{
+    const struct sy_outer_state *outer = run->job->outer;
+    if (outer->compact_momentum != NULL) {
+        step_compact(run, part, values);
+        return;
+    }
+    step_with(run, part,
+              &(struct sy_outer_state){.first = at_or_null(outer->first, part->offset),
+                                       .second = at_or_null(outer->second, part->offset),
+                                       .residual = at_or_null(outer->residual, part->offset)},
+              values);
 }
 
 /* Merges a tile by the mean and finishes it. */
@@ -535,7 +567,7 @@ static struct sy_squares plan_steps(struct sy_merge *merge, const struct dl_sync
         struct slice_plan *plan = &merge->slices[s];
         struct sy_momentum momentum = job->momentum;
         bool is_matrix = dl_tensor_is_matrix(&merge->layout->tensors[plan->slice->tensor]);
-        if (sync->rule == DL_RULE_MEASURED && !plan->is_buffer) {
+        if (sync->rule >= DL_RULE_MEASURED && !plan->is_buffer) {
             momentum = sy_momentum_fit(momentum, sy_sample_spread(job, plan->slice, plan->factors), is_matrix);
         }
         plan->outer = outer_factors(sync, job, momentum);
@@ -545,10 +577,12 @@ static struct sy_squares plan_steps(struct sy_merge *merge, const struct dl_sync
         }
         double weights = plan->is_buffer ? 0 : sy_sample_parameters(job, plan->slice);
         squares.weights += weights;
-        squares.matrices += is_matrix ? weights : 0;
-        squares.pushes += is_matrix ? plan->radius * plan->radius : 0;
-        if (sync->rule == DL_RULE_MEASURED && is_matrix) {
-            squares.trained += (sy_sample_looks_trained(job, plan->slice) ? 1 : -1) * (double)plan->slice->count;
+        bool is_adapter = sy_is_adapter(&merge->layout->tensors[plan->slice->tensor]);
+        squares.matrices += is_matrix && !is_adapter ? weights : 0;
+        squares.pushes += is_matrix && !is_adapter ? plan->radius * plan->radius : 0;
+        if (is_matrix && job->momentum.raw > 0) { /* Only while that still decides about orthogonalizing. */
+            squares.trained +=
+                (is_adapter || sy_sample_looks_trained(job, plan->slice) ? 1 : -1) * (double)plan->slice->count;
         }
     }
     return squares;
@@ -592,7 +626,8 @@ enum dl_rc sy_merge_run(struct sy_merge *merge, const struct dl_sync_spec *sync,
     assert(((uintptr_t)job->theta_out | (uintptr_t)job->theta | (uintptr_t)job->scratch) % 64 == 0);
     assert(job->piece_elements % DL_BLOCK == 0 && job->gap_elements % 16 == 0);
     uint32_t arrays = dl_outer_arrays(sync);
-    assert((arrays < 1 || job->outer->first != NULL) && (arrays < 2 || job->outer->second != NULL));
+    assert(arrays < 1 || job->outer->first != NULL || job->outer->compact_momentum != NULL);
+    assert(arrays < 2 || job->outer->second != NULL);
     const struct dl_fragment *fragment = &merge->layout->fragments[job->fragment];
     double weight_sum;
     uint32_t live;

@@ -39,6 +39,7 @@
 #include "common/wire/wire.h"
 #include "syncer/merge/momentum.h"
 #include "syncer/merge/pool.h"
+#include "syncer/merge/state.h"
 #include "syncer/merge/stream.h"
 
 /* The mean direction of M unrelated differences has a length of about 1 / sqrt(M), which is 0.03 for 1024 of them.
@@ -60,18 +61,6 @@ struct sy_push {
     const double *sum_squares;
     bool skips_buffers; /* Only its weights are merged: see sy_buffers_accept. */
 };
-
-/* The outer optimiser's arrays of one fragment: padded_elements each, zero at first, NULL where the
- * optimiser has none. */
-struct sy_outer_state {
-    float *first;    /* The momentum; adamw and lion: the first moment. */
-    float *second;   /* adamw: the second moment. */
-    float *residual; /* For a quantized step (stream.h). It is not stored. */
-    uint64_t steps;  /* Steps taken so far; adamw needs them to correct the bias of its moments. */
-};
-
-/* The state is stored as `first`, `second`, and then so many bytes, which begin with `steps` (little-endian). */
-#define SY_OUTER_TRAILER_BYTES 64
 
 /* One merge. */
 struct sy_merge_job {

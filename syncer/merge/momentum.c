@@ -8,14 +8,22 @@
 #define GAIN_FIRST 1.25
 #define GAIN_LATER 1.65
 #define GAIN_STEPS 2000.0
-#define LEARNERS_MAX 16.0 /* More learners were not tried, and raise the gain no further. */
+/* DL_RULE_MEASURED has no step scale. Its long runs are limited by noise, and need less gain. */
+#define MEASURED_GAIN_FIRST 1.3
+#define MEASURED_GAIN_LATER 0.9
+#define MEASURED_GAIN_FROM 1000.0 /* It falls over GAIN_STEPS from this step on. */
+#define LEARNERS_MAX 16.0         /* More learners were not tried, and raise the gain no further. */
 /* The boost helps while the loss falls quickly, and later only adds noise. It has halved after so many steps. */
 #define BOOST_STEPS 300.0
 /* The momentum's time constant in steps grows with the run. */
 #define HORIZON_FIRST 25.0
 #define HORIZON_SHARE 0.03
 #define HORIZON_MAX 500.0
+/* Without orthogonalization, a short outer momentum oscillates with the inner one. Such tensors get four times the
+ * horizon, but at most so many steps more: a momentum that lags further behind costs loss in long runs. */
+#define SLOW_HORIZON_MORE 100.0
 #define DECAY_MIN 0.4 /* Even long intervals spread the gain over several rounds. */
+#define SLOW_DECAY_MIN 0.8
 /* The first rounds are almost plain, since a short fine-tuning run could not recover from overshooting. */
 #define RAMP_MERGES 12.0
 #define FADE_SHARE 0.4        /* Over this last share of the budget, the step fades to the plain mean. */
@@ -32,16 +40,25 @@
 /* Fine-tuning gets the whole gain where two learners' pushes have this cosine. At a well-tuned rate it is about 0.2. */
 #define AGREEMENT_FULL 0.4
 
-/* The schedule of both rules, for a spread of 1 and with the given share of its strength. */
-static struct sy_momentum schedule(const struct sy_momentum_round *round, double share)
+static double horizon_of(const struct sy_momentum_round *round)
 {
-    double elapsed = round->elapsed_steps, horizon = fmin(HORIZON_FIRST + HORIZON_SHARE * elapsed, HORIZON_MAX);
+    return fmin(HORIZON_FIRST + HORIZON_SHARE * round->elapsed_steps, HORIZON_MAX);
+}
+
+/* Goes from `first` to `later` in GAIN_STEPS. */
+static double gain_after(double steps, double first, double later)
+{
+    return first + (later - first) * fmin(fmax(steps, 0) / GAIN_STEPS, 1);
+}
+
+/* The schedule of both rules, for a spread of 1 and with the given share of its strength. */
+static struct sy_momentum schedule(const struct sy_momentum_round *round, double share, double gain)
+{
     double strength =
         share * fmin((double)round->merges / RAMP_MERGES, 1) * fmin(fmax(1 - round->progress, 0) / FADE_SHARE, 1);
-    return (struct sy_momentum){.boost = strength / (1 + elapsed / BOOST_STEPS),
-                                .gain =
-                                    strength * (GAIN_FIRST + (GAIN_LATER - GAIN_FIRST) * fmin(elapsed / GAIN_STEPS, 1)),
-                                .decay = fmax(exp(-round->steps / horizon), DECAY_MIN)};
+    return (struct sy_momentum){.boost = strength / (1 + round->elapsed_steps / BOOST_STEPS),
+                                .gain = strength * gain,
+                                .decay = fmax(exp(-round->steps / horizon_of(round)), DECAY_MIN)};
 }
 
 static struct sy_momentum with_spread(struct sy_momentum step, double spread)
@@ -53,15 +70,19 @@ static struct sy_momentum with_spread(struct sy_momentum step, double spread)
 
 struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round)
 {
+    double gain = gain_after(round->elapsed_steps, GAIN_FIRST, GAIN_LATER);
     struct sy_momentum step =
-        with_spread(schedule(round, round->orthogonal), sqrt(fmin(fmax(round->learners, 1), LEARNERS_MAX)));
+        with_spread(schedule(round, round->orthogonal, gain), sqrt(fmin(fmax(round->learners, 1), LEARNERS_MAX)));
     step.gain /= round->step_scale;
     return step;
 }
 
 struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round)
 {
-    struct sy_momentum step = schedule(round, round->capable * (1 - round->restraint));
+    double gain = gain_after(round->elapsed_steps - MEASURED_GAIN_FROM, MEASURED_GAIN_FIRST, MEASURED_GAIN_LATER);
+    struct sy_momentum step = schedule(round, round->capable * (1 - round->restraint), gain);
+    double horizon = horizon_of(round);
+    step.slow_decay = fmax(exp(-round->steps / fmin(4 * horizon, horizon + SLOW_HORIZON_MORE)), SLOW_DECAY_MIN);
     step.raw = fmax(round->capable - round->orthogonal, 0);
     return step;
 }
@@ -74,14 +95,14 @@ static double agreement(struct sy_spread spread)
 
 /* Tapes depend on this function, so a change to it is a new merge rule.
  *
- * Without orthogonalization, a short outer momentum oscillates with the inner one. Such tensors get four times the
- * horizon. Such matrices also keep the pushes' own L2 norm, as with radial-directional averaging. They get the
+ * Matrices that are not orthogonalized keep the pushes' own L2 norm, as with radial-directional averaging. They get the
  * gain only as far as the learners agree, because it would otherwise amplify noise. */
 struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread spread, bool is_matrix)
 {
     double ratio = fmin(spread.ratio, sqrt(LEARNERS_MAX));
     struct sy_momentum step = with_spread(round, ratio);
-    step.decay += (is_matrix ? round.raw : 1) * (sqrt(sqrt(round.decay)) - round.decay);
+    double slow_decay = round.slow_decay > 0 ? round.slow_decay : sqrt(sqrt(round.decay));
+    step.decay += (is_matrix ? round.raw : 1) * (slow_decay - round.decay);
     if (is_matrix) {
         double trust = fmin(agreement(spread) / AGREEMENT_FULL, 1);
         step.gain *= 1 - round.raw * (1 - trust * trust);

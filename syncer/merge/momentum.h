@@ -3,7 +3,7 @@
  *     u = m + g,    m = decay * u,    G = G - (1 + boost) * g - gain * (1 - decay) * u
  *
  * So each outer gradient is applied 1 + boost times at once, and `gain` times more over the following rounds.
- * docs/algorithm.md explains the schedule. The tape has each round's three numbers, so replay does not depend on it.
+ * docs/algorithm.md explains the schedule. The tape has each round's numbers, so replay does not depend on it.
  *
  * Pure; any thread. */
 #ifndef DL_SYNCER_MERGE_MOMENTUM_H
@@ -16,6 +16,7 @@ struct sy_momentum { /* All zero: a plain step. */
     double boost, gain, decay;
     /* DL_RULE_MEASURED: the share of the round's weight whose pushes are not orthogonalized although they could be. */
     double raw;
+    double slow_decay; /* For tensors that are not orthogonalized. 0, as in older tapes: the fourth root of `decay`. */
     bool drops_residual; /* The step follows a checkpoint, which has no residual (stream.h), and so can be replayed. */
 };
 

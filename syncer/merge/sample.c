@@ -8,6 +8,7 @@
 #include "common/tensor/codec.h"
 
 #define KURTOSIS_MARGIN 0.05
+#define ADAPTER_ASPECT 12 /* Rank 64 at width 768. Most matrices of a whole model have 8 at most. */
 
 struct block {
     uint64_t offset; /* In the fragment. */
@@ -86,4 +87,10 @@ bool sy_sample_looks_trained(const struct sy_merge_job *job, const struct dl_sli
     }
     /* The kurtosis of a normal sample is 3, with a variance of 24 / count. Uniform and truncated ones have less. */
     return count * fourth > (3 + KURTOSIS_MARGIN + 3 * sqrt(24 / count)) * second * second;
+}
+
+bool sy_is_adapter(const struct dl_tensor *tensor)
+{
+    const uint64_t *shape = tensor->shape;
+    return tensor->rank == 2 && DL_MAX(shape[0], shape[1]) >= ADAPTER_ASPECT * DL_MIN(shape[0], shape[1]);
 }

@@ -22,4 +22,8 @@ double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slic
 /* Whether those parameters have heavier tails than a random initialization gives them. */
 bool sy_sample_looks_trained(const struct sy_merge_job *job, const struct dl_slice *slice);
 
+/* Whether the tensor has the shape of a low-rank adapter's factor. It adds to frozen weights that the syncer does not
+ * have, so its own norm and its distribution say nothing about how far the model has moved. */
+bool sy_is_adapter(const struct dl_tensor *tensor);
+
 #endif

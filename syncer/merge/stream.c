@@ -1,10 +1,13 @@
 /* The quantized outer step (stream.h). It goes block by block, so that each array is read once. */
 #include "syncer/merge/stream.h"
 
+#include <string.h>
+
 #include "common/mem.h"
 #include "common/widest.h"
 
 #define BATCH_BLOCKS 4
+#define GOLDEN_16 40503 /* 2^16 over the golden ratio: its multiples spread evenly. */
 #define BATCH (BATCH_BLOCKS * DL_BLOCK)
 
 struct sy_stream_step sy_stream_step_of(const struct dl_sync_spec *sync, struct sy_momentum momentum,
@@ -63,5 +66,31 @@ void sy_stream_apply(const struct sy_stream_step *step, const uint8_t *delta, si
         for (size_t i = 0; i < here * DL_BLOCK; i++) {
             at[i] = step->decay * (at[i] + taken_gradient(*step, values[i], at[i]));
         }
+    }
+}
+
+DL_WIDEST static void round_down(const float *restrict values, size_t count, uint32_t dither, uint16_t *restrict out)
+{
+    for (size_t i = 0; i < count; i++) {
+        uint32_t bits;
+        memcpy(&bits, &values[i], sizeof bits);
+        out[i] = (uint16_t)((bits + dither) >> 16);
+    }
+}
+
+void sy_stream_round_momentum(const float *momentum, size_t blocks, uint64_t steps, uint16_t *rounded)
+{
+    round_down(momentum, blocks * DL_BLOCK, (uint16_t)((steps + 1) * GOLDEN_16), rounded);
+}
+
+void sy_stream_apply_compact(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,
+                             uint16_t *momentum, uint64_t steps)
+{
+    for (size_t first = 0; first < blocks; first += BATCH_BLOCKS) {
+        float values[BATCH];
+        size_t here = DL_MIN(blocks - first, (size_t)BATCH_BLOCKS), at = first * DL_BLOCK;
+        dl_codec_decode(DL_CODEC_BF16, (const uint8_t *)(momentum + at), here, values);
+        sy_stream_apply(step, delta + dl_codec_bytes(step->codec, at), here, theta + at, values);
+        sy_stream_round_momentum(values, here, steps, momentum + at);
     }
 }

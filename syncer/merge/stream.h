@@ -16,6 +16,8 @@
 #include "common/tensor/codec.h"
 #include "syncer/merge/momentum.h"
 
+#define SY_OUTER_TRAILER_BYTES 64 /* After the arrays of the stored state (state.h). */
+
 struct sy_stream_step {
     enum dl_codec codec; /* An integer codec. DL_CODEC_NONE: the version is not made of a delta. */
     float scale, release, decay;
@@ -40,5 +42,12 @@ void sy_stream_encode(const struct sy_stream_step *step, const struct sy_stream_
 /* Repeats the step from its delta. */
 void sy_stream_apply(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,
                      float *momentum);
+
+/* Rounds the momentum to bfloat16 after the outer step that follows `steps` earlier ones. The threshold changes with
+ * each step, so that the rounding has no bias: to nearest, a decay above 0.996 would leave the momentum as it is. */
+void sy_stream_round_momentum(const float *momentum, size_t blocks, uint64_t steps, uint16_t *rounded);
+/* sy_stream_apply for a momentum in bfloat16. */
+void sy_stream_apply_compact(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,
+                             uint16_t *momentum, uint64_t steps);
 
 #endif

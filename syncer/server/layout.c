@@ -68,7 +68,8 @@ enum dl_rc sy_server_check_memory(const struct sy_server *server, const struct d
     for (uint32_t p = server->options->shard; p < layout->fragment_count; p += server->spec->syncer.shards) {
         elements += layout->fragments[p].padded_elements;
     }
-    uint64_t needed = sizeof(float) * (dl_syncer_arrays(sync) * elements + layout->padded_elements_max) +
+    uint64_t needed = sizeof(float) * (elements + layout->padded_elements_max) + sy_outer_state_bytes(sync, elements) +
+                      (dl_sync_streams(sync) ? sy_outer_residual_bytes(sync, elements) : 0) +
                       (codec == DL_CODEC_NONE ? 0 : dl_codec_bytes(codec, elements));
     if (needed <= left) {
         return DL_OK;

@@ -419,7 +419,7 @@ static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_com
 {
     AUTO_STATEMENT *statement = NULL;
     enum dl_rc rc =
-        prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?, ?)",
+        prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
                 &statement, err);
     if (rc == DL_OK) {
         bind_u64(statement, 1, commit->fragment);
@@ -437,6 +437,7 @@ static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_com
         bind_text(statement, 13, written->codec == DL_CODEC_NONE ? "" : written->file);
         bind_u64(statement, 14, commit->momentum.drops_residual);
         sqlite3_bind_double(statement, 15, commit->momentum.raw);
+        sqlite3_bind_double(statement, 16, commit->momentum.slow_decay);
         rc = run(store, statement, "writing the commit", err);
     }
     return rc;

@@ -186,6 +186,32 @@ static struct sy_stream_step step_at(const uint8_t *bytes, enum dl_codec codec)
     return (struct sy_stream_step){codec, factors[0], factors[1], factors[2]};
 }
 
+/* The state of a job with deltas is its momentum, followed by the count of its steps. Its size tells the momentum's
+ * type. */
+static bool has_compact_momentum(const struct sy_chain_target *target)
+{
+    return target->state_bytes == target->parameters_bytes / 2 + SY_OUTER_TRAILER_BYTES;
+}
+
+static uint8_t *steps_of(const struct sy_chain_target *target)
+{
+    return (uint8_t *)target->state + target->parameters_bytes / (has_compact_momentum(target) ? 2 : 1);
+}
+
+/* `at` is an element of the fragment. */
+static void apply_step(const struct sy_stream_step *step, const uint8_t *delta, uint64_t at, uint64_t blocks,
+                       struct sy_chain_target *target)
+{
+    const uint8_t *own = delta + dl_codec_bytes(step->codec, at);
+    float *theta = (float *)target->parameters + at;
+    if (has_compact_momentum(target)) {
+        sy_stream_apply_compact(step, own, blocks, theta, (uint16_t *)target->state + at,
+                                dl_le_get(steps_of(target), 8));
+    } else {
+        sy_stream_apply(step, own, blocks, theta, (float *)target->state + at);
+    }
+}
+
 /* Applies a delta part by part, with the steps that follow it in the file. */
 static enum dl_rc apply_parts(const struct sy_store_folder *folder, const struct opened *file, enum dl_codec codec,
                               const uint8_t *delta, struct sy_chain_target *target, struct dl_err *err)
@@ -204,9 +230,8 @@ static enum dl_rc apply_parts(const struct sy_store_folder *folder, const struct
         dl_hash64(table, count * SY_STORE_PART_BYTES, 0) == dl_le_get(file->header + SY_STORE_STEP_AT + 8, 8);
     for (uint64_t i = 0; is_intact && i < count; i++) {
         const struct sy_stream_step step = step_at(table + i * SY_STORE_PART_BYTES + 8, codec);
-        uint64_t more = DL_MIN(dl_le_get(table + i * SY_STORE_PART_BYTES, 8), blocks - done), at = done * DL_BLOCK;
-        sy_stream_apply(&step, delta + dl_codec_bytes(codec, at), more, (float *)target->parameters + at,
-                        (float *)target->state + at);
+        uint64_t more = DL_MIN(dl_le_get(table + i * SY_STORE_PART_BYTES, 8), blocks - done);
+        apply_step(&step, delta, done * DL_BLOCK, more, target);
         done += more;
     }
     return done == blocks
@@ -214,7 +239,6 @@ static enum dl_rc apply_parts(const struct sy_store_folder *folder, const struct
                : dl_err_set(err, DL_ECORRUPT, "%s: the delta's steps do not match their checksum", file->path);
 }
 
-/* The state of a job with deltas is its momentum, followed by the count of its steps. */
 enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struct sy_chain_link *link,
                                struct sy_chain_target *target, uint64_t *hash, struct dl_err *err)
 {
@@ -230,7 +254,8 @@ enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struc
     if (rc != DL_OK) {
         return rc;
     }
-    bool has_momentum = target->state_bytes >= target->parameters_bytes + sizeof(uint64_t);
+    bool has_momentum =
+        has_compact_momentum(target) || target->state_bytes >= target->parameters_bytes + sizeof(uint64_t);
     if (dl_content_hash(delta, bytes) != dl_le_get(file.header + 64, 8) || (target->state != NULL && !has_momentum)) {
         return dl_err_set(err, DL_ECORRUPT, "%s: the delta does not match its checksum", file.path);
     }
@@ -238,13 +263,12 @@ enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struc
         dl_codec_decode_add(link->codec, delta, elements / DL_BLOCK, target->parameters);
     } else if (dl_le_u32(file.header + 8) == SY_STORE_UNIFORM_DELTA_FORMAT) {
         const struct sy_stream_step step = step_at(file.header + SY_STORE_STEP_AT + 4, link->codec);
-        sy_stream_apply(&step, delta, elements / DL_BLOCK, target->parameters, target->state);
+        apply_step(&step, delta, 0, elements / DL_BLOCK, target);
     } else {
         rc = apply_parts(folder, &file, link->codec, delta, target, err);
     }
     if (target->state != NULL) {
-        uint8_t *steps = (uint8_t *)target->state + target->parameters_bytes;
-        dl_le_put(steps, dl_le_get(steps, 8) + 1, 8);
+        dl_le_put(steps_of(target), dl_le_get(steps_of(target), 8) + 1, 8);
     }
     target->delta_bytes += bytes;
     *hash = dl_le_get(file.header + 56, 8);

@@ -405,7 +405,7 @@ uint64_t sy_store_recorded(struct sy_store *store, uint32_t incarnation);
  * there is no memory. */
 bool sy_store_tape(struct sy_store *store, uint32_t incarnation, const struct dl_wire_tape *tape);
 
-#define SY_STORE_KEPT_RESIDUAL 255 /* As a codec: no push, but the float32 residual that a quantized step left. */
+#define SY_STORE_KEPT_RESIDUAL 255 /* As a codec: no push, but the residual that a quantized step left. */
 /* A merged push as it was received. `encoded` is borrowed. */
 struct sy_store_kept_push {
     uint64_t nonce; /* Tells which learner process it is from. */

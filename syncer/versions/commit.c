@@ -83,9 +83,8 @@ static enum dl_rc keep_pushes(struct sy_pipeline *pipeline, const struct sy_task
                                                 .bytes = dl_codec_bytes(input->codec, current->padded),
                                                 .encoded = input->encoded};
     }
-    pushes[task->input_count] = (struct sy_store_kept_push){.codec = SY_STORE_KEPT_RESIDUAL,
-                                                            .bytes = current->padded * sizeof(float),
-                                                            .encoded = (const uint8_t *)current->residual};
+    pushes[task->input_count] = (struct sy_store_kept_push){
+        .codec = SY_STORE_KEPT_RESIDUAL, .bytes = current->residual_bytes, .encoded = current->residual};
     return sy_store_keep_pushes(pipeline->options.store, task->fragment, task->version, pushes,
                                 task->input_count + (current->residual != NULL), err);
 }

@@ -16,11 +16,9 @@ struct sy_fragment_state { /* What the pipeline holds of one fragment between tw
     float *theta;          /* The newest version's parameters. They lie in `frames` when broadcasts are float32. */
     /* Owns the memory of `theta` when broadcasts are float32; otherwise, and before the first version, NULL. */
     struct sy_frames *frames;
-    /* The optimiser's arrays one after the other, then the trailer (SY_OUTER_TRAILER_BYTES): the bytes
-     * that the store gets. */
-    uint8_t *state;
-    uint64_t state_bytes;
-    float *residual;      /* The error of quantized steps; NULL before the first. */
+    uint8_t *state;    /* The outer optimizer's, as the store gets it (syncer/merge/state.h). */
+    uint8_t *residual; /* The error of quantized steps; NULL before the first. */
+    uint64_t state_bytes, residual_bytes;
     uint64_t delta_bytes; /* Stored since the last whole version. Belongs to the commit thread. */
     uint64_t padded;      /* Elements of `theta`, padded to whole blocks. */
 };
@@ -94,7 +92,5 @@ void sy_snapshot_cancel(struct sy_pipeline *pipeline);
 /* --- merge.c, commit.c: what the two threads run ------------------------------------------------------------------ */
 void *sy_pipeline_run_merges(void *pipeline);
 void *sy_pipeline_run_commits(void *pipeline);
-/* How many arrays of the fragment's size the outer optimiser keeps (0 to 2). */
-uint32_t sy_pipeline_arrays(const struct sy_pipeline *pipeline);
 
 #endif

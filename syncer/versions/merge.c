@@ -9,29 +9,6 @@
 #include "common/tensor/codec.h"
 #include "syncer/versions/internal.h"
 
-uint32_t sy_pipeline_arrays(const struct sy_pipeline *pipeline)
-{
-    return dl_outer_arrays(&pipeline->options.spec->sync);
-}
-
-/* The optimiser's state as the merge wants it: pointers into the bytes that are stored. */
-static struct sy_outer_state outer_of(const struct sy_pipeline *pipeline, const struct sy_fragment_state *current)
-{
-    struct sy_outer_state outer = {0};
-    uint64_t array_bytes = current->padded * sizeof(float);
-    outer.first = sy_pipeline_arrays(pipeline) > 0 ? (float *)(void *)current->state : NULL;
-    outer.second = sy_pipeline_arrays(pipeline) > 1 ? (float *)(void *)(current->state + array_bytes) : NULL;
-    outer.residual = current->residual;
-    memcpy(&outer.steps, current->state + sy_pipeline_arrays(pipeline) * array_bytes, sizeof outer.steps);
-    return outer;
-}
-
-/* Writes the optimiser's count of steps into the trailer of the stored state. */
-static void keep_steps(const struct sy_pipeline *pipeline, struct sy_fragment_state *current, uint64_t steps)
-{
-    memcpy(current->state + sy_pipeline_arrays(pipeline) * current->padded * sizeof(float), &steps, sizeof steps);
-}
-
 /* The memory that was written becomes the fragment's: the frames of the new version with float32
  * broadcasts, else the spare. */
 static void take_new_version(struct sy_pipeline *pipeline, struct sy_fragment_state *current, struct sy_frames *frames)
@@ -118,7 +95,8 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
                                                .sum_squares = input->slice_squares,
                                                .skips_buffers = input->who.skips_buffers};
     }
-    struct sy_outer_state outer = outer_of(pipeline, current);
+    const struct dl_sync_spec *sync = &pipeline->options.spec->sync;
+    struct sy_outer_state outer = sy_outer_state_in(sync, current->padded, current->state, current->residual);
     float *values = sy_frames_values(task->making);
     const struct sy_merge_job merge = {.fragment = task->fragment,
                                        .pushes = pipeline->pushes,
@@ -135,9 +113,9 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
                                        .emit = values != NULL ? NULL : encode_tile,
                                        .ready = tell_ready,
                                        .context = task};
-    enum dl_rc rc = sy_merge_run(pipeline->merge, &pipeline->options.spec->sync, &merge, &task->stats, &task->error);
+    enum dl_rc rc = sy_merge_run(pipeline->merge, sync, &merge, &task->stats, &task->error);
     if (rc == DL_OK) {
-        keep_steps(pipeline, current, outer.steps);
+        sy_outer_state_set_steps(sync, current->padded, current->state, outer.steps);
         take_new_version(pipeline, current, task->making);
     } else {
         sy_frames_drop(dl_take(task->delta));
@@ -216,13 +194,12 @@ static enum dl_rc allocate_version(struct sy_pipeline *pipeline, struct sy_task 
                                         .codec = dl_sync_version_codec(&pipeline->options.spec->sync)};
     enum dl_rc rc = sy_frames_new(&options, current->padded, pipeline->options.buffers, &task->making, &task->error);
     if (current->residual != NULL && task->momentum.drops_residual) {
-        memset(current->residual, 0, current->padded * sizeof(float));
+        memset(current->residual, 0, current->residual_bytes);
     }
     if (rc != DL_OK || task->delta_codec == DL_CODEC_NONE) {
         return rc;
     }
-    current->residual =
-        current->residual != NULL ? current->residual : dl_alloc_aligned(current->padded * sizeof(float));
+    current->residual = current->residual != NULL ? current->residual : dl_alloc_aligned(current->residual_bytes);
     task->parts = calloc(pipeline->layout->fragments[task->fragment].slice_count, sizeof *task->parts);
     if (current->residual == NULL || task->parts == NULL) {
         return dl_err_set(&task->error, DL_ENOMEM, "a new version of fragment %u: no memory", task->fragment);

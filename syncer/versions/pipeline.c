@@ -199,7 +199,8 @@ enum dl_rc sy_pipeline_set_layout(struct sy_pipeline *pipeline, const struct dl_
         struct sy_fragment_state *current = &pipeline->fragments[i];
         uint32_t fragment = pipeline->options.shard + i * pipeline->options.spec->syncer.shards;
         current->padded = layout->fragments[fragment].padded_elements;
-        current->state_bytes = sy_pipeline_arrays(pipeline) * current->padded * sizeof(float) + SY_OUTER_TRAILER_BYTES;
+        current->state_bytes = sy_outer_state_bytes(&pipeline->options.spec->sync, current->padded);
+        current->residual_bytes = sy_outer_residual_bytes(&pipeline->options.spec->sync, current->padded);
         /* All arrays are as large as the largest fragment needs, since the spare takes turns with them. */
         current->theta = in_frames ? NULL : dl_alloc_aligned(padded_max * sizeof(float));
         current->state = dl_alloc_aligned(current->state_bytes);

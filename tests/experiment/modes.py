@@ -86,8 +86,8 @@ def pair(baseline: str, name: str, text: str, **settings: Any) -> dict[str, Mode
 
 
 def trio(name: str, text: str, **settings: Any) -> dict[str, Mode]:
-    """A pair for a task of panel.py, and the plain outer step beside it."""
-    modes = pair(f"{name}_data_parallel", name, text, example=name, search_seeds=3, **settings)
+    """A pair for a task of pytorch_runs.py, and the plain outer step beside it."""
+    modes = pair(f"{name}_data_parallel", name, text, example=name, **{"search_seeds": 3} | settings)
     plain = dataclasses.replace(modes[name], text="The same with the plain step", sync=PLAIN_STEP, plain_of=name)
     return modes | {f"{name}_plain": plain}
 
@@ -128,8 +128,7 @@ MODES = {
     **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, floor=0, pace=0.05),
     **pair("finetune_data_parallel", "full_finetune", "distilgpt2, all weights", example="finetune", steps=48,
            rate=0.0004, floor=0.6, pace=2, **FIXED_BETA1),
-    **pair("lora_data_parallel", "lora", "distilgpt2 with LoRA", example="lora", steps=60, rate=0.01, floor=0.3,
-           pace=1, **FIXED_BETA1),
+    **trio("lora", "distilgpt2 with LoRA", steps=60, rate=0.01, floor=0.3, pace=1, search_seeds=1, **FIXED_BETA1),
     "paced": variation("steps of 0.2 s", pace=0.2),
     "scavenging_100": variation("100 % more learners at times", "paced", pace=0.2, scavengers=4),
     "scavenging_300": variation("300 % more learners at times", "paced", pace=0.2, scavengers=12),
@@ -144,7 +143,7 @@ QUICK = ["default", "plain_step", "default_beta1", "data_parallel_outer_step", "
          "plain_step_muon", "default_m8", "default_m16", "default_m32",
          *(task + kind for task in ("sgd", "early_finish", "fresh_head", "resnet_sgd") for kind in ("", "_plain"))]
 THREE_SEEDS = [*QUICK, "default_long", "faults", "moe_decoupled", "vision_decoupled", "resnet_decoupled",
-               "full_finetune", "lora"]
+               "full_finetune", "lora", "lora_plain"]
 PLANS = {
     "quick": dict.fromkeys(QUICK, 3),
     "long": dict.fromkeys(MODES, 1) | dict.fromkeys(THREE_SEEDS, 3),

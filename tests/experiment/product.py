@@ -15,7 +15,7 @@ CODECS = ["none", "bf16", "int8", "int4", "int2"]  # enum dl_codec
 
 class Momentum(ctypes.Structure):
     """struct sy_momentum"""
-    _fields_ = [(name, ctypes.c_double) for name in ("boost", "gain", "decay", "raw")]
+    _fields_ = [(name, ctypes.c_double) for name in ("boost", "gain", "decay", "raw", "slow_decay")]
     _fields_ += [("drops_residual", ctypes.c_bool)]
 
 

@@ -75,8 +75,8 @@ static void test_matrices_that_are_not_orthogonalized_keep_their_norm(void)
     struct sy_momentum_round round = fine_tuning;
     struct sy_momentum step = sy_momentum_fit(sy_momentum_schedule_measured(&round), spread, true);
     CU_ASSERT_DOUBLE_EQUAL(step.boost, 0.25, 1e-9);
-    CU_ASSERT_DOUBLE_EQUAL(step.gain, 1.65 * 1.25, 1e-9);
-    CU_ASSERT_DOUBLE_EQUAL(step.decay, exp(-6.0 / 106), 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.gain, 0.96 * 1.25, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.decay, exp(-24.0 / 206), 1e-9);
     round.restraint = 1;
     step = sy_momentum_fit(sy_momentum_schedule_measured(&round), spread, true);
     CU_ASSERT(step.gain == 0 && step.boost == 0.25);
@@ -90,9 +90,20 @@ static void test_fine_tuning_gets_no_gain_for_noise(void)
     struct sy_momentum_round round = fine_tuning;
     struct sy_momentum raw = sy_momentum_schedule_measured(&round);
     CU_ASSERT(sy_momentum_fit(raw, unrelated, true).gain == 0 && sy_momentum_fit(raw, alone, true).gain == 0);
-    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(raw, cosine_of_a_fifth, true).gain, 1.65 * sqrt(2.5) / 4, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(raw, cosine_of_a_fifth, true).gain, 0.96 * sqrt(2.5) / 4, 1e-9);
     round.orthogonal = 1;
-    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(sy_momentum_schedule_measured(&round), unrelated, true).gain, 3.3, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(sy_momentum_schedule_measured(&round), unrelated, true).gain, 1.92, 1e-9);
+}
+
+static void test_the_slow_momentum_lags_by_at_most_100_steps_more(void)
+{
+    static const double elapsed[] = {0, 1000, 10000}, horizons[] = {100, 155, 425};
+    for (size_t i = 0; i < DL_COUNT_OF(elapsed); i++) {
+        const struct sy_momentum_round round = {.capable = 1, .steps = 4, .elapsed_steps = elapsed[i]};
+        struct sy_momentum step =
+            sy_momentum_fit(sy_momentum_schedule_measured(&round), (struct sy_spread){2, 4}, false);
+        CU_ASSERT_DOUBLE_EQUAL(-4 / log(step.decay), horizons[i], 1e-6);
+    }
 }
 
 static void test_only_weights_that_move_far_are_orthogonalized(void)
@@ -147,12 +158,43 @@ static void test_many_learners_sync_more_often(void)
     }
 }
 
+static void test_short_runs_sync_more_often(void)
+{
+    static const uint32_t steps[] = {0, 1, 60, 100, 200, 400, 100000}, intervals[] = {24, 4, 4, 6, 12, 24, 24};
+    for (size_t i = 0; i < DL_COUNT_OF(steps); i++) {
+        struct dl_sync_spec sync = {.rule = DL_RULE_DEFAULT, .interval = 24, .tuned.interval = true};
+        CU_ASSERT_EQUAL(dl_sync_interval_in_run(&sync, 4, steps[i]), intervals[i]);
+        sync.tuned.interval = false;
+        CU_ASSERT_EQUAL(dl_sync_interval_in_run(&sync, 4, steps[i]), 24);
+    }
+}
+
+/* Of the fragment's three matrices, only "ffn" has an adapter's shape. */
+static void test_adapters_are_no_evidence_of_pretraining(void)
+{
+    struct world world;
+    struct sy_stream_part parts[SLICES];
+    world_init(&world);
+    for (uint64_t i = 0; i < world.padded; i++) {
+        world.theta[i] = 1;
+    }
+    merge_four(&world, parts);
+    CU_ASSERT_DOUBLE_EQUAL(world.stats.squares.matrices, 100 * 100 + 64 * 256, DL_BLOCK);
+    CU_ASSERT(sy_is_adapter(&(struct dl_tensor){.rank = 2, .shape = {2304, 8}}));
+    CU_ASSERT_FALSE(sy_is_adapter(&(struct dl_tensor){.rank = 2, .shape = {1024, 8192}}));
+    CU_ASSERT_FALSE(sy_is_adapter(&(struct dl_tensor){.rank = 3, .shape = {8, 512, 512}})); /* Fused experts. */
+    world_release(&world);
+}
+
 UNIT_MAIN("measured_rule",
           {"each tensor gets the gain of its own spread", test_each_tensor_gets_the_gain_of_its_own_spread},
           {"a large slice is sampled from end to end", test_a_large_slice_is_sampled_from_end_to_end},
           {"matrices that are not orthogonalized keep their norm",
            test_matrices_that_are_not_orthogonalized_keep_their_norm},
           {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},
+          {"the slow momentum lags by at most 100 steps more", test_the_slow_momentum_lags_by_at_most_100_steps_more},
           {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
           {"pretrained weights must keep moving", test_pretrained_weights_must_keep_moving},
+          {"short runs sync more often", test_short_runs_sync_more_often},
+          {"adapters are no evidence of pretraining", test_adapters_are_no_evidence_of_pretraining},
           {"many learners sync more often", test_many_learners_sync_more_often})

@@ -132,7 +132,7 @@ static void test_an_upgraded_folder_keeps_its_history(void)
     CU_ASSERT_EQUAL(
         sqlite3_exec(run.store->db,
                      "DROP TABLE pruned; DROP TABLE pruned_leases; DROP INDEX commits_kept_deltas;"
-                     "ALTER TABLE commits DROP COLUMN raw;"
+                     "ALTER TABLE commits DROP COLUMN raw; ALTER TABLE commits DROP COLUMN slow_decay;"
                      "ALTER TABLE commits DROP COLUMN codec; ALTER TABLE commits DROP COLUMN delta;"
                      "ALTER TABLE commits DROP COLUMN drops_residual; DELETE FROM meta WHERE key = 'keeps_history';"
                      "UPDATE meta SET value = 6 WHERE key = 'schema'",
