@@ -25,6 +25,7 @@ if __name__ == "__main__" and "ELASTIC_IS_ISOLATED" not in os.environ:  # Root o
     os.execvpe("unshare", ["unshare", "--map-root-user", "--net", sys.executable, *sys.argv],
                os.environ | {"ELASTIC_IS_ISOLATED": "1", "OMP_NUM_THREADS": "1", "RUST_LOG": "error"})
 
+import elastic_forecast
 import elastic_trace
 import elastic_trainer
 import torch
@@ -174,6 +175,12 @@ def figures(options):
             ratios = [ours["final_loss"] / calm["final_loss"]
                       for ours, calm in zip(found["ours"], found["undisturbed"])]
             losses.append(line(f"elastic_loss_{trace}", ratios, "times", "an undisturbed run"))
+    for (trace, facts), system in itertools.product(TRACES.items(), elastic_forecast.FORMS):
+        for size, machines in (("same", options.machines), ("full", facts.machines * facts.regions)):
+            drawn = [elastic_trace.draw(trace, seed, machines, options.seconds) for seed in options.all_seeds]
+            yield line(f"preempt_simulated_{system}_{trace}_{size}",
+                       [elastic_forecast.kept(options.build, one, system, VARIANTS[""][1]) for one in drawn], "share",
+                       "available time")
     yield from losses
     if len(losses) == len(TRACES):
         yield {**max(losses, key=lambda worst: worst["value"]), "name": "elastic_loss"}

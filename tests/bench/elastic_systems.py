@@ -178,10 +178,9 @@ class Ddp(System):
 
     def supervise(self):
         wanted = elastic_trace.synchronous_machines(self.trace, self.present, set(self.group), self.run.wan_gbits)
-        # It grows once the idle machines have lost as much time as a restart costs.
         self.idle_seconds += (len(wanted) - len(self.group)) * (self.now() - self.seen_at)
         self.seen_at = self.now()
-        if self.group and self.idle_seconds > len(wanted) * (START + elastic_trace.STORAGE):
+        if self.group and elastic_trace.restart_pays(self.idle_seconds, len(wanted)):
             self.stop_in_order()
         ended = [machine for machine in self.group if machine in self.processes and not self.is_running(machine)]
         if ended and self.stop_by == math.inf:

@@ -114,6 +114,11 @@ def checkpoint_interval(seconds, rollbacks):
     return math.sqrt(2 * STALL * seconds / rollbacks) if rollbacks else math.inf
 
 
+def restart_pays(idle_seconds, machines):
+    """DDP grows once the idle machines have lost as much time as a restart of all costs."""
+    return idle_seconds > machines * (START + STORAGE)
+
+
 def synchronous_machines(trace, present, current, wan_gbits):
     """Returns the machines with which an all-reduce at every step gets most done: all, or those of one region. It stays
     in the region of the `current` ones until another has twice as many."""

@@ -3,6 +3,7 @@
 A task has `weights` (name: initial value; names that start with "emb" are not orthogonalized), `batch(rows)`, and
 `loss(weights, batch)`, which returns one loss per learner. Rows from `size` on are held out."""
 
+import fcntl
 import functools
 import glob
 import gzip
@@ -21,10 +22,12 @@ def cached(make):
     @functools.cache
     def load(*arguments):
         path = CACHE / "-".join((make.__name__, *arguments))
-        if not path.exists():
-            CACHE.mkdir(parents=True, exist_ok=True)
-            with torch.random.fork_rng():
-                torch.save(make(*arguments), path)
+        CACHE.mkdir(parents=True, exist_ok=True)
+        with open(f"{path}.lock", "w") as lock, torch.random.fork_rng():  # A job's learners all ask at once.
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not path.exists():
+                torch.save(make(*arguments), f"{path}.partial")
+                os.replace(f"{path}.partial", path)
         return torch.load(path)
 
     return load

@@ -128,6 +128,17 @@ def test_the_arithmetic_of_preemptions(build):
     check(elastic_trace.seconds_to_same_loss(curves, 21) == (80, {"fast": 10, "slow": 20}), "time to the same loss")
 
 
+def test_the_simulator_extends_a_trace(build):
+    sys.path.insert(0, str(COLLECT.parent))
+    import elastic_forecast
+    from elastic_trace import Event, Trace
+
+    trace = Trace(4, 1, 7200, [Event(1000, 0, False), Event(3000, 0, True)])
+    kept = {system: elastic_forecast.kept(pathlib.Path(build), trace, system, 10) for system in elastic_forecast.FORMS}
+    check(abs(kept["ours"] - (1 - 120 / (4 * 7200 - 2000))) < 0.002, f"only the returning machine starts: {kept}")
+    check(0.8 < kept["ddp"] < 0.95 < kept["hsdp"] < kept["ours"], kept)
+
+
 def test_a_figure_that_differs_from_the_results_is_found(build):
     def results(*arguments):
         return subprocess.run([sys.executable, COLLECT.with_name("results_page.py"), tree, *arguments], capture_output=True,
@@ -149,5 +160,5 @@ def test_a_figure_that_differs_from_the_results_is_found(build):
 
 if __name__ == "__main__":
     main([test_worse_and_missed, test_another_machine_compares_ratios_only, test_a_new_baseline_keeps_the_figures_that_did_not_run,
-          test_slow_links_miss_their_goals_visibly, test_the_arithmetic_of_preemptions,
+          test_slow_links_miss_their_goals_visibly, test_the_arithmetic_of_preemptions, test_the_simulator_extends_a_trace,
           test_a_figure_that_differs_from_the_results_is_found])
