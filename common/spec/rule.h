@@ -39,7 +39,7 @@ uint32_t dl_sync_interval_in_run(const struct dl_sync_spec *sync, uint32_t learn
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync);
 
 /* The float32 arrays that a syncer holds at most: the parameters, that state, and the update stream's residual. The
- * deltas that it stores with a version take about as much room. Only the tape tells whether DL_RULE_COMPACT needs less. */
+ * deltas that it stores with a version take about as much room. DL_RULE_COMPACT, which only tapes name, needs less. */
 uint32_t dl_syncer_arrays(const struct dl_sync_spec *sync);
 
 /* The codec of pushes and deltas on a fast link, where the manifest leaves it open. Fast links are metered, too, so

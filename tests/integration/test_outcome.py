@@ -13,7 +13,7 @@ from lib.ensemble import TEXT, Ensemble, check, main, manifest
 from test_run import PACED, STOPPED, Run, wait
 
 PROGRAM = str(pathlib.Path(__file__).resolve().parent / "lib" / "program.py")
-FAILED, REFUSED = 1, 3  # Exit codes.
+FAILED, REFUSED, MISSED = 1, 3, 6  # Exit codes.
 
 
 def test_a_job_that_merges_nothing_fails(build: str) -> None:
@@ -107,7 +107,8 @@ def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> 
         e.signal("learner-0", signal.SIGCONT)
         e.wait(lambda: e.log("syncer-0").count("joined learner=0 role=learner") > 1, 60, "learner 0's return")
         e.signal("learner-1", signal.SIGCONT)  # The shard does not wait for it if learner 0 brings enough.
-        for name in (*learners, "syncer-0", "syncer-1"):
+        check(e.wait_exit("learner-1", 120, code=None) in (0, MISSED), "learner 1 failed")
+        for name in ("learner-0", "syncer-0", "syncer-1"):
             e.wait_exit(name, 120)
         check("merging has stopped" not in e.log("syncer-0"), "the missed work was not merged")
 

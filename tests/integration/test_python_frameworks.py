@@ -6,6 +6,7 @@ import collections
 import math
 import os
 import signal
+import time
 
 from lib.ensemble import check, main
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, torch
@@ -73,11 +74,18 @@ def train_two(job, script):
     return [job.result(f"l{number}.0") for number in range(2)]
 
 
+def slowly(script):
+    """The syncer reports the job's tokens only four times a second, so the job must last some seconds."""
+    see = script.see
+    script.see = lambda batch: (see(batch), time.sleep(0.1))
+    return script.run
+
+
 def test_learners_share_the_epochs_of_the_script(build):
     """No held-out item is trained, and each learner's schedule and epochs reach their end."""
     for kind in KINDS:
         with Job(build, 2 * PASS_TOKENS, data={"leaseSequences": 40}, quorum=2, **LOSSLESS) as job:
-            records = train_two(job, kind(0, **PLAIN).run)
+            records = train_two(job, slowly(kind(0, **PLAIN)))
         seen = collections.Counter(item for record in records for batch in record["items"] for item in batch)
         check(set(seen) == set(range(0, 400, 2)) and sum(seen.values()) < 440, f"{seen}")
         for record in records:

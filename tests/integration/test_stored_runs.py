@@ -137,7 +137,7 @@ def resume(build, run, *more):
     (tokens, ended), = query(state(run), "SELECT tokens, (SELECT max(wall_ns) / 1e9 FROM commits) FROM totals")
     (first_loss,), = query(state(run), "SELECT loss FROM evaluations WHERE which = 'last'")
     losses = stored_losses(run)
-    budget = job["spec"]["training"]["tokenBudget"] = tokens + 8000
+    budget = job["spec"]["training"]["tokenBudget"] = tokens + 24000  # So that the loss falls by more than its noise.
     call(f"{build}/bin/diloco", "run", "--no-tty", "--resume", run,
          changed_manifest(run, training={"tokenBudget": budget}), *more,
          "--learner-arg", "--step-seconds", "--learner-arg", "0.005")

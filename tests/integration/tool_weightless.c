@@ -1,6 +1,6 @@
 /* weightless LEARNER PARAMETERS STEP-SECONDS: a learner that holds no weights, so that a syncer of a large
- * model can be measured on one machine. It sleeps instead of computing, pushes the same noise in every round and ignores
- * updates. Reads DILOCO_JOB, DILOCO_ENDPOINTS and DILOCO_TOKEN. */
+ * model can be measured on one machine. It sleeps instead of computing, pushes the same noise in every round and
+ * ignores updates. Reads DILOCO_JOB, DILOCO_ENDPOINTS and DILOCO_TOKEN. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -169,7 +169,7 @@ static void test_short_runs_sync_more_often(void)
     }
 }
 
-/* Of the fragment's three matrices, only "ffn" has an adapter's shape. */
+/* The fragment has three matrices, and only "ffn" has an adapter's shape. */
 static void test_adapters_are_no_evidence_of_pretraining(void)
 {
     struct world world;
