@@ -210,6 +210,13 @@ $(call program_name,$(1)): $(call objects,$(1)) $(ARCHIVES)
 endef
 $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 
+# It runs in users' images, so it is static, and has no sanitizer. Only the images and the tests need it.
+AGENT := $(BUILD)/tools/diloco-agent
+$(AGENT): images/agent.c common/agent.h common/env.h common/exit_codes.h
+	@mkdir -p $(@D)
+	@echo "  LD   $@"
+	$(Q)$(CC) -std=gnu11 -I. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) -static-pie -s -o $@ $<
+
 # There are some 300 test programs, and gold links each in a third of the time.
 TEST_LINKER := $(if $(shell command -v ld.gold),-fuse-ld=gold)
 define test_binary
@@ -301,7 +308,7 @@ unit-programs: $(UNIT_BIN)
 unit: $(UNIT_BIN)
 	@SAN=$(SAN) tests/run_unit.sh $(BUILD) $(UNIT_BIN)
 
-integration: programs library $(TOOL_BIN)
+integration: programs library $(TOOL_BIN) $(AGENT)
 	@tests/run_integration.sh $(BUILD) $(call chosen,$(INTEGRATION))
 
 # Named together, the tiers share one schedule, which runs each test once.
@@ -410,7 +417,7 @@ manifests: $(BUILD)/tools/spec
 
 IMAGE_PREFIX ?= localhost
 IMAGE_TAG ?= dev
-images: programs library
+images: programs library $(AGENT)
 	@images/build_oci.py --build $(BUILD) --prefix $(IMAGE_PREFIX) --tag $(IMAGE_TAG)
 
 # The tag is the version, which the chart expects, unless IMAGE_TAG is given.
@@ -419,7 +426,7 @@ push: export PUSH_TAG := $(if $(filter file,$(origin IMAGE_TAG)),,$(IMAGE_TAG))
 push:
 	@images/push.sh --check
 	@! command -v dpkg-query > /dev/null || tests/deps.sh build push
-	@$(MAKE) --no-print-directory -s -j$$(nproc) all
+	@$(MAKE) --no-print-directory -s -j$$(nproc) all $(AGENT)
 	@images/push.sh $(BUILD)
 
 # The programs in the images are those of the address sanitizer's variant, unless SAN says otherwise.

@@ -64,6 +64,11 @@ spec:
     ports:
     - {port: 7000, protocol: TCP}
     - {port: 7001, protocol: TCP}
+  - to:      # elastic learners' agents
+    - namespaceSelector: {}
+      podSelector: {matchLabels: {app.kubernetes.io/part-of: diloco, diloco.dev/role: learner}}
+    ports:
+    - {port: 7004, protocol: TCP}
 ---
 # Source: diloco/templates/poddisruptionbudget.yaml
 apiVersion: policy/v1

@@ -15,7 +15,8 @@ COPY sim sim
 COPY replay replay
 COPY forecast forecast
 COPY images images
-RUN make -j"$(nproc)" all && mkdir /out && install -s build/release/bin/diloco* /out/ && \
+RUN make -j"$(nproc)" all build/release/tools/diloco-agent && mkdir /out && \
+    install -s build/release/bin/diloco* build/release/tools/diloco-agent /out/ && \
     images/stage_package.sh build/release/lib/libdiloco.so /package
 
 FROM rclone/rclone:1.73.3 AS rclone
@@ -35,7 +36,7 @@ FROM base AS syncer
 RUN apt-get update && apt-get install -y --no-install-recommends libwebsockets17 libcjson1 libyaml-0-2 libsqlite3-0 libssl3 zlib1g \
     libxxhash0 libcurl4 && rm -rf /var/lib/apt/lists/*
 COPY --from=rclone /usr/local/bin/rclone /usr/bin/
-COPY --from=build /out/diloco-syncer /out/diloco-export /out/diloco-relay /usr/bin/
+COPY --from=build /out/diloco-syncer /out/diloco-export /out/diloco-relay /out/diloco-agent /usr/bin/
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/diloco-syncer"]
 

@@ -31,7 +31,7 @@ import tempfile
 import sbom
 
 PROGRAMS = ("diloco-operator", "diloco-syncer", "diloco-worker")
-BESIDE = {"diloco-syncer": ("diloco-export", "diloco-relay")}  # Pods made from the syncers' template run these.
+BESIDE = {"diloco-syncer": ("bin/diloco-export", "bin/diloco-relay", "tools/diloco-agent")}  # A job's other pods run these.
 WITH_RCLONE = ("diloco-syncer", "diloco-worker")  # For buckets, and for initial weights in one.
 RCLONE = "/usr/bin/rclone"
 PACKAGE = "usr/share/diloco"  # In the worker image, for learners whose own image lacks the Python package.
@@ -195,7 +195,7 @@ def build_programs(args):
     if not programs:
         fail(f"{build}/bin holds none of {', '.join(PROGRAMS)}; run make first")
     out = pathlib.Path(args.out or build / "images")
-    beside = {name: [build / "bin" / other for other in BESIDE.get(name, ())] for name in programs}
+    beside = {name: [build / other for other in BESIDE.get(name, ())] for name in programs}
     needed = {name: set().union(*map(libraries, [path, *beside[name]])) for name, path in programs.items()}
     common = set.intersection(*needed.values())
 

@@ -8,7 +8,7 @@ $(BUILD)/deps-checked: release/check_build_deps.sh
 	@CC='$(CC)' bash $<
 	@mkdir -p $(@D) && touch $@
 
-release: all
+release: all $(AGENT)
 	@release/build.sh $(BUILD)
 
 wheel:

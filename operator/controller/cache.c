@@ -18,6 +18,12 @@ struct op_bucket *op_cache_bucket(const struct op_controller *c, const char *job
     return op_map_get(&c->cache->buckets, job_uid);
 }
 
+struct op_held_pod *op_cache_pod(const struct op_controller *c, const char *namespace, const char *name)
+{
+    char key[OP_KEY_MAX];
+    return op_key_write(key, namespace, name) ? op_map_get(&c->cache->pods, key) : NULL;
+}
+
 void op_cache_write_end(const struct op_held_pod *held, char *out, size_t size)
 {
     const struct op_pod *pod = &held->pod;

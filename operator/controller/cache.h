@@ -8,8 +8,18 @@
 #include "operator/controller/context.h"
 #include "operator/kube/map.h"
 #include "operator/kube/reflector.h"
+#include "operator/reconcile/agent.h"
 
 struct op_bucket;
+
+struct op_agent_orders { /* What was asked of a pod's agent; the watch shows it later. */
+    int64_t polled_ns;
+    uint64_t released;    /* The incarnation that it was last told to stop. */
+    uint64_t incarnation; /* The one that it was last told to run, */
+    uint32_t rank;        /* and its place in that. */
+    bool is_polling, is_assigning;
+    bool has_failed; /* An order may not have arrived, so the pod is not used again. */
+};
 
 struct op_held_pod {
     char *key; /* "namespace/name"; `name` points into it. */
@@ -23,6 +33,8 @@ struct op_held_pod {
     bool is_resized;        /* A syncer: its claim was checked against the spec's size. */
     uint32_t restarts_told; /* Restarts in place that were there when it was last looked at. */
     bool is_told;           /* An event has said that somebody else takes it away. */
+    struct op_agent agent;
+    struct op_agent_orders orders;
 };
 
 /* The pods of one job. They are found by the job's uid, since they may be seen before the job is. Its spare pods
@@ -51,6 +63,7 @@ struct op_cache {
 };
 
 struct op_bucket *op_cache_bucket(const struct op_controller *c, const char *job_uid);
+struct op_held_pod *op_cache_pod(const struct op_controller *c, const char *namespace, const char *name); /* Or NULL. */
 /* Writes how a pod ended, with its exit code and its last words. */
 void op_cache_write_end(const struct op_held_pod *held, char *out, size_t size);
 void op_cache_on_pod(struct op_controller *c, const struct op_object *object);

@@ -12,9 +12,7 @@ static void after_delete(struct op_controller *c, struct op_job *job, const stru
     if (result->rc == DL_OK || result->rc == DL_ENOTFOUND || result->rc == DL_ECONFLICT) {
         return;
     }
-    char key[OP_KEY_MAX];
-    struct op_held_pod *held =
-        op_key_write(key, job->namespace, action->name) ? op_map_get(&c->cache->pods, key) : NULL;
+    struct op_held_pod *held = op_cache_pod(c, job->namespace, action->name);
     if (held != NULL) {
         char what[OP_CHILD_NAME_MAX + 24];
         snprintf(what, sizeof what, "Deletion of pod %s", action->name);

@@ -7,6 +7,7 @@
 #include "common/auth/credential.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
+#include "operator/controller/agents.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/deletion.h"
@@ -76,9 +77,7 @@ static void tell_restarts(const struct turn *t)
 static void after_token(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                         const struct op_result *result)
 {
-    char key[OP_KEY_MAX];
-    struct op_held_pod *held =
-        op_key_write(key, job->namespace, action->name) ? op_map_get(&c->cache->pods, key) : NULL;
+    struct op_held_pod *held = op_cache_pod(c, job->namespace, action->name);
     if (held == NULL || result->rc == DL_OK || result->rc == DL_EEXISTS) {
         return;
     }
@@ -111,7 +110,7 @@ static void give_tokens(struct turn *t)
         const struct op_pod *pod = &held->pod;
         struct dl_credential credential = {.holder = pod->kind == OP_LEARNER ? DL_HOLDER_LEARNER : DL_HOLDER_EVALUATOR,
                                            .id = pod->kind == OP_LEARNER ? pod->id : 0,
-                                           .generation = pod->incarnation};
+                                           .generation = pod->token_generation};
         struct dl_err err;
         char token[DL_SECRET_BYTES_MAX];
         DL_AUTO_FREE char *text = NULL;
@@ -130,7 +129,7 @@ static void give_tokens(struct turn *t)
     }
 }
 
-/* Deletes all pods of the instance that `change` names. */
+/* Deletes the pods of the instance that `change` names, except those that stay for its next incarnation. */
 static void remove_pods(struct turn *t, const struct op_change *change)
 {
     /* A process that waits for another one on a lost node hears no signal. All of its grace period would be lost. */
@@ -139,7 +138,8 @@ static void remove_pods(struct turn *t, const struct op_change *change)
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         struct op_held_pod *held = t->bucket->pods[i];
         const struct op_pod *pod = &held->pod;
-        if (pod->kind == change->kind && pod->id == change->id && pod->incarnation == change->incarnation) {
+        if (pod->kind == change->kind && pod->id == change->id && pod->incarnation == change->incarnation &&
+            !op_agents_release(t, held, is_stuck)) {
             say_why(t, change, held);
             op_deletion_ask(t->c, t->job, held, is_stuck && pod->pods > 1);
         }

@@ -64,12 +64,22 @@ static bool is_reachable(const struct op_held_pod *held, const struct op_job *jo
            held->pod.address[0] != 0;
 }
 
+enum dl_rc op_progress_fetch(struct op_controller *c, const struct op_job *job, const struct op_held_pod *held,
+                             const struct op_pod_page *page, struct op_pending *action, struct dl_err *err)
+{
+    char url[URL_MAX];
+    struct op_reply_to to = op_request_reply_to(action);
+    write_url("http", &held->pod, page->port, page->path, url);
+    return c->options.via_proxy ? op_api_pod_proxy(c->client, job->namespace, held->name, page->port, page->path,
+                                                   page->timeout_ms, to, err)
+                                : op_fetch(c->client, url, page->timeout_ms, page->bytes_max, to, err);
+}
+
 static op_answer_fn after_poll;
 
 static void ask(struct op_controller *c, struct op_job *job, const struct op_held_pod *held)
 {
     struct dl_err err;
-    char url[URL_MAX];
     struct op_pending *action = op_request_new(c, job, after_poll);
     if (action == NULL) {
         return;
@@ -77,12 +87,8 @@ static void ask(struct op_controller *c, struct op_job *job, const struct op_hel
     action->shard = held->pod.id;
     action->digest = job->progress->poll_number;
     snprintf(action->name, sizeof action->name, "%s", held->pod.uid);
-    struct op_reply_to to = {.done = op_request_done, .context = action, .id = &action->id};
-    write_url("http", &held->pod, OP_HEALTH_PORT, "status", url);
-    enum dl_rc rc = c->options.via_proxy ? op_api_pod_proxy(c->client, job->namespace, held->name, OP_HEALTH_PORT,
-                                                            "status", POLL_TIMEOUT_MS, to, &err)
-                                         : op_fetch(c->client, url, POLL_TIMEOUT_MS, POLL_BYTES_MAX, to, &err);
-    if (rc != DL_OK) {
+    struct op_pod_page page = {OP_HEALTH_PORT, "status", POLL_TIMEOUT_MS, POLL_BYTES_MAX};
+    if (op_progress_fetch(c, job, held, &page, action, &err) != DL_OK) {
         op_request_free(action);
         return;
     }

@@ -7,6 +7,7 @@
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/job.h"
+#include "operator/controller/request.h"
 #include "operator/controller/turn.h"
 #include "operator/kube/api.h"
 #include "operator/reconcile/poll.h"
@@ -43,6 +44,17 @@ struct op_job_progress {
     bool has_started_syncers; /* So rounds may have been merged without the operator seeing them. */
 };
 
+struct op_pod_page {
+    uint16_t port;
+    const char *path;
+    int64_t timeout_ms;
+    size_t bytes_max;
+};
+
+/* Gets a page from a pod, directly or through the API server. The answer goes to `action`. */
+DL_MUST_CHECK enum dl_rc op_progress_fetch(struct op_controller *c, const struct op_job *job,
+                                           const struct op_held_pod *held, const struct op_pod_page *page,
+                                           struct op_pending *action, struct dl_err *err);
 void op_progress_forget(struct op_job *job);
 void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_ns, op_shard_fn *on_shard);
 /* Reads the result of the job: from the termination message of syncers that have ended, from the

@@ -8,6 +8,7 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "operator/controller/admission.h"
+#include "operator/controller/agents.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/deletion.h"
 #include "operator/controller/export.h"
@@ -52,25 +53,38 @@ static const struct dl_learner_status *learner_of(const struct op_job *job, cons
     return NULL;
 }
 
-static void observe(const struct turn *t, struct op_instance *instances)
+/* Returns the number of instances. */
+static uint32_t observe(const struct turn *t, struct op_instance *instances)
 {
+    uint32_t count = 0;
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
-        const struct op_pod *pod = &t->bucket->pods[i]->pod;
+        struct op_held_pod *held = t->bucket->pods[i];
+        const struct op_pod *pod = &held->pod;
+        if (op_agents_is_reassigned(held)) {
+            continue;
+        }
+        struct op_instance *instance = &instances[count++];
         struct op_pod_context context = {
             .node = pod->node[0] != 0 ? op_map_get(&t->c->cache->nodes, pod->node) : NULL,
             .learner = learner_of(t->job, pod),
             .syncers_heard = op_progress_is_heard(t),
+            .is_silent = op_agents_is_silent(t, held),
+            .is_idle = op_agent_is_in(&held->agent, pod->incarnation, OP_AGENT_IDLE),
             .pool = op_wanted_pool_index(&t->job->wanted, pod->pool),
         };
         context.template_digest = t->job->pool_digests[context.pool];
-        op_pod_instance(pod, &context, &instances[i]);
-        if (pod->kind == OP_SYNCER && pod->claim != op_failover_term(t->job->failover_core, pod->id).fallback) {
-            instances[i].restarts = 0; /* A replacement that finds no weights must not fail the job. */
+        op_pod_instance(pod, &context, instance);
+        if (context.learner != NULL) {
+            op_agent_see_step(&held->agent, instance->step, t->now_ns);
         }
-        if (t->job->guest != NULL && t->bucket->pods[i]->deleted_ns == 0) {
-            op_guest_observe(t->job->guest, pod, instances[i].connected);
+        if (pod->kind == OP_SYNCER && pod->claim != op_failover_term(t->job->failover_core, pod->id).fallback) {
+            instance->restarts = 0; /* A replacement that finds no weights must not fail the job. */
+        }
+        if (t->job->guest != NULL && held->deleted_ns == 0) {
+            op_guest_observe(t->job->guest, pod, instance->connected);
         }
     }
+    return count;
 }
 
 /* The relay may have missed the home's result. */
@@ -187,8 +201,7 @@ static bool plan(struct turn *t)
     op_syncers_assess_risk(t);
     t->wanted.holds_learners = t->risk != OP_RISK_NONE;
     op_progress_observe(t);
-    observe(t, instances);
-    count = op_instances_join(instances, count, t->wall_ns);
+    count = op_instances_join(instances, observe(t, instances), t->wall_ns);
     op_spares_add_room(t, instances, count);
     op_pods_note_last_words(t);
     op_progress_read(job, t->bucket, t->now_ns, &progress);
@@ -244,6 +257,7 @@ static void turn_of_job(struct turn *t)
     op_admission_check(t, op_turn_count_syncers(t));
     op_expose_check_route(t);
     op_pods_carry_out(t);
+    op_agents_keep(t);
     op_spares_keep(t);
     op_status_say(t);
     op_status_tell_advice(t);

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "operator/controller/agents.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/deletion.h"
@@ -42,7 +43,7 @@ static bool is_room(const struct turn *t, const struct op_held_pod *held)
     const struct op_pod *pod = &held->pod;
     bool has_image = pod->is_up || (pod->has_ended && !pod->has_failed_init); /* The image may lack `sleep`. */
     return held->deleted_ns == 0 && op_pod_keeps_node(pod, op_map_get(&t->c->cache->nodes, pod->node)) &&
-           (!pod->is_spare || has_image);
+           (!pod->is_spare || has_image) && !op_agents_is_silent(t, held);
 }
 
 void op_spares_add_room(const struct turn *t, struct op_instance *instances, uint32_t count)

@@ -1,4 +1,5 @@
-/* Creates the pods of a learner or the evaluator, after the PodGroup that their scheduler needs (see start.h). */
+/* Creates the pods of a learner or the evaluator. The PodGroup that their scheduler needs comes first, and so does the
+ * assignment of pods that stay from the last incarnation (see start.h). */
 #include "operator/controller/start.h"
 
 #include <stdio.h>
@@ -6,6 +7,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "operator/controller/agents.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/job.h"
@@ -121,6 +123,15 @@ static void after_first_pod(struct op_controller *c, struct op_job *job, const s
     cJSON_Delete(pod);
 }
 
+static void tell_shrunk(struct op_controller *c, struct op_job *job, const struct op_change *change)
+{
+    uint32_t full = job->wanted.pools[change->pool].sizes.max;
+    if (change->kind == OP_LEARNER && change->size < full) {
+        op_job_event(c, job, false, "Shrunk", "Start", "learner %u starts with %u of %u pods", change->id, change->size,
+                     full);
+    }
+}
+
 static void after_start(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                         const struct op_result *result)
 {
@@ -134,16 +145,10 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         bool is_again = change->reason == OP_REASON_REPLACEMENT;
         op_job_event(c, job, false, is_again ? "Replaced" : "Started", "Start", "%s %s", op_kind_name(change->kind),
                      action->name);
-        uint32_t full = job->wanted.pools[change->pool].sizes.max;
-        if (change->kind == OP_LEARNER && change->size < full) {
-            op_job_event(c, job, false, "Shrunk", "Start", "learner %u starts with %u of %u pods", change->id,
-                         change->size, full);
-        }
+        tell_shrunk(c, job, change);
         return;
     }
-    char key[OP_KEY_MAX];
-    const struct op_held_pod *held =
-        op_key_write(key, job->namespace, action->name) ? op_map_get(&c->cache->pods, key) : NULL;
+    const struct op_held_pod *held = op_cache_pod(c, job->namespace, action->name);
     bool is_foreign = held != NULL && strcmp(held->pod.job_uid, job->uid) != 0;
     if (result->rc == DL_EEXISTS && !is_foreign) {
         return; /* The pod exists already: the watch will show it, or it is asked for again after a while. */
@@ -206,7 +211,8 @@ static void tell_avoided(const struct turn *t, const struct op_render *render)
 }
 
 /* Returns false when the pod cannot even be rendered. */
-static bool start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod)
+static bool start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod,
+                      const struct op_pod *first_kept)
 {
     struct dl_err err;
     DL_AUTO_FREE char *text = NULL;
@@ -216,6 +222,7 @@ static bool start_pod(struct turn *t, const struct op_change *change, const stru
         const char *avoided[OP_SUSPECT_NODES_MAX];
         struct op_render render = op_workers_render(t, change->avoids_nodes, avoided);
         render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_spares_kept_node(t, pod) : NULL;
+        render.first_kept = first_kept;
         if (pod->rank == 0) {
             tell_avoided(t, &render);
         }
@@ -245,9 +252,107 @@ static struct op_pod_id first_pod_of(const struct op_change *change)
 static void start_pods(struct turn *t, const struct op_change *change)
 {
     struct op_pod_id pod = first_pod_of(change);
-    for (; pod.rank < pod.pods && start_pod(t, change, &pod); pod.rank++) {
+    for (; pod.rank < pod.pods && start_pod(t, change, &pod, NULL); pod.rank++) {
     }
 }
+
+/* --- pods that stay --- */
+
+/* The new pods come last, because their affinity selects the others by their new labels. */
+static void start_the_rest(struct op_controller *c, struct op_job *job, const struct op_change *change)
+{
+    struct turn t = {.c = c, .job = job, .bucket = op_cache_bucket(c, job->uid), .wall_ns = dl_wall_ns()};
+    struct op_pod_id pod = first_pod_of(change);
+    const struct op_held_pod *first = NULL;
+    for (uint32_t i = 0; t.bucket != NULL && i < t.bucket->count; i++) {
+        const struct op_held_pod *held = t.bucket->pods[i];
+        if (held->pod.id != change->id || held->orders.incarnation != change->incarnation) {
+            continue;
+        }
+        if (held->orders.is_assigning) {
+            return;
+        }
+        first = held->orders.rank == 0 ? held : first;
+        pod.rank = DL_MAX(pod.rank, held->orders.rank + 1);
+    }
+    if (first == NULL) {
+        return; /* The planner replaces an incomplete learner. */
+    }
+    job->pod_problem.reason[0] = 0;
+    tell_shrunk(c, job, change);
+    op_job_event(c, job, false, "Resized", "Start", "learner %u restarts with %u pods, of which %u stay", change->id,
+                 pod.pods, pod.rank);
+    for (; pod.rank < pod.pods && start_pod(&t, change, &pod, &first->pod); pod.rank++) {
+    }
+    dl_spec_free(t.spec);
+}
+
+static void after_assignment(struct op_controller *c, struct op_job *job, const struct op_pending *action,
+                             const struct op_result *result)
+{
+    struct op_held_pod *held = op_cache_pod(c, job->namespace, action->name);
+    if (held != NULL) {
+        held->orders.is_assigning = false;
+        held->orders.has_failed = result->rc != DL_OK;
+        held->orders.incarnation = result->rc == DL_OK ? held->orders.incarnation : 0;
+    }
+    if (result->rc != DL_OK) {
+        on_start_refused(c, job, &action->change);
+    } else if (job->planner != NULL) {
+        start_the_rest(c, job, &action->change);
+    }
+}
+
+static void assign(struct turn *t, const struct op_change *change, const struct op_render *render,
+                   struct op_held_pod *held)
+{
+    struct dl_err err = {.text = "no memory"};
+    struct op_pod_id as = first_pod_of(change);
+    as.rank = held->orders.rank;
+    DL_AUTO_FREE char *patch = op_render_run_order(render, &held->pod, &as, t->wall_ns);
+    struct op_pending *action = patch != NULL ? op_request_new(t->c, t->job, after_assignment) : NULL;
+    if (action == NULL) {
+        held->orders = (struct op_agent_orders){.has_failed = true};
+        op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
+        return;
+    }
+    action->change = *change;
+    snprintf(action->name, sizeof action->name, "%s", held->name);
+    struct op_ref ref = {.resource = &op_res_pods, .namespace = t->job->namespace, .name = action->name};
+    op_request_settle(action, op_api_merge_patch(t->c->client, &ref, patch, op_request_reply_to(action), &err), &err);
+}
+
+/* Gives the learner's free pods the first ranks, in their old order. False: it has none. */
+static bool start_in_place(struct turn *t, const struct op_change *change)
+{
+    struct op_held_pod *kept[DL_SPEC_PODS_MAX] = {NULL};
+    for (uint32_t i = 0; change->kind == OP_LEARNER && t->bucket != NULL && i < t->bucket->count; i++) {
+        struct op_held_pod *held = t->bucket->pods[i];
+        if (held->pod.id == change->id && op_agents_is_free(t, held)) {
+            kept[held->pod.rank] = held;
+        }
+    }
+    uint32_t count = 0;
+    for (uint32_t rank = 0; rank < DL_SPEC_PODS_MAX && count < change->size; rank++) {
+        kept[count] = kept[rank];
+        count += kept[rank] != NULL ? 1 : 0;
+    }
+    if (count == 0 || !op_sizing_parse(t)) {
+        return false;
+    }
+    for (uint32_t rank = 0; rank < count; rank++) {
+        kept[rank]->orders.incarnation = change->incarnation;
+        kept[rank]->orders.rank = rank;
+        kept[rank]->orders.is_assigning = true;
+    }
+    struct op_render render = {.spec = t->spec, .job_uid = t->job->uid, .first_kept = &kept[0]->pod};
+    for (uint32_t rank = 0; rank < count; rank++) {
+        assign(t, change, &render, kept[rank]);
+    }
+    return true;
+}
+
+/* --- starting --- */
 
 static void start_group(struct turn *t, const struct op_change *change, const char *version)
 {
@@ -272,7 +377,7 @@ void op_start(struct turn *t, const struct op_change *change)
     enum dl_gang_scheduler scheduler = t->job->gangs[change->pool].scheduler;
     if (first_pod_of(change).pods > 1 && op_group_kinds[scheduler].group != NULL) {
         start_group(t, change, group_version(t->c, scheduler));
-    } else {
+    } else if (!start_in_place(t, change)) {
         start_pods(t, change);
     }
 }

@@ -1,4 +1,5 @@
-/* Creates the pods of a learner or the evaluator, after the PodGroup that their scheduler needs.
+/* Creates the pods of a learner or the evaluator, after the PodGroup that their scheduler needs. An elastic learner
+ * first takes over the pods that stay from its last incarnation (agents.h).
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_START_H

@@ -37,9 +37,12 @@
 #define OP_ANNOTATION_GENERATION "diloco.dev/job-generation"
 #define OP_ANNOTATION_ADMITTED "diloco.dev/admitted-at" /* On the StatefulSet: when a rejected pod became admissible. */
 #define OP_ANNOTATION_AVOIDS "diloco.dev/avoided-nodes" /* On a learner's pod: how many nodes its affinity excludes. */
-#define OP_COMPONENT_EXPORT "export"                    /* See export_pod.h. */
-#define OP_ROLE_SPARE "spare"                           /* See controller/spares.c. */
-#define OP_DATA_PATH "/data"                            /* Relative paths of training.data.paths are seen from here. */
+#define OP_ANNOTATION_ORDER "diloco.dev/order"          /* On a pod with an agent: see common/agent.h. */
+#define OP_ANNOTATION_ASSIGNED "diloco.dev/assigned-at" /* When such a pod moved to its incarnation. */
+#define OP_ANNOTATION_TOKEN "diloco.dev/token-generation"
+#define OP_COMPONENT_EXPORT "export" /* See export_pod.h. */
+#define OP_ROLE_SPARE "spare"        /* See controller/spares.c. */
+#define OP_DATA_PATH "/data"         /* Relative paths of training.data.paths are seen from here. */
 #define OP_APP_NAME "diloco"
 #define OP_MANAGER "diloco-operator"
 

@@ -275,7 +275,7 @@ static void start(struct op_planner *planner, struct op_slot *slot)
     slot->incarnation = incarnation;
     slot->expected = slot->is_new = slot->was_started_here = true;
     slot->seen = slot->is_whole = slot->takes_any_node = slot->has_joined = false;
-    slot->half_since_ns = slot->absent_since_ns = slot->exited_since_ns = 0;
+    slot->half_since_ns = slot->absent_since_ns = slot->exited_since_ns = slot->kept_until_ns = 0;
     slot->restarts = 0;
     slot->expected_since_ns = planner->now_ns;
 }

@@ -32,8 +32,9 @@
  *                taken away or is lost, the others are removed, too, and a new incarnation starts. When some find room
  *                and others do not for `gang_pending_ns`, all are withdrawn, and the learner tries again later.
  *   Sizes        A learner of an elastic pool starts with the size that it has room for, and is restarted when it has
- *                room for more (size.h). It grows only while no other learner is starting. Under Kueue a
- *                learner is never stopped for a resize, which would cost its quota or its place in the queue.
+ *                room for more (size.h). It grows only while no other learner is starting. Its pods may stay for
+ *                its next incarnation if that starts soon. Under Kueue a learner is never stopped for a resize, which
+ *                would cost its quota or its place in the queue.
  *   Joining      A learner that twice ends with 0 without having joined is given up. One that runs without joining is
  *                reported, and later restarted (plan_join.c).
  *   Templates    An instance that has never run is replaced when its template changes. One that runs is left alone.
@@ -327,6 +328,8 @@ struct op_spares { /* The spare pods that a learner should have, as of the last 
     uint64_t incarnation;
 };
 struct op_spares op_planner_spares(const struct op_planner *planner, uint32_t id);
+/* Whether the pods of an incarnation that is over are of use to the next one, as of the last plan. */
+bool op_planner_keeps_pods(const struct op_planner *planner, uint32_t id, uint64_t incarnation);
 
 /* Writes what cannot be observed again into the object that `out` has open. It changes only when something happens. */
 void op_planner_save(const struct op_planner *planner, const struct op_wanted *wanted, struct dl_json_out *out);

@@ -40,6 +40,8 @@ struct op_slot {
     uint32_t room;           /* The room for its next start on a cluster; 0: unknown. */
     uint32_t spares;         /* Spare pods that it should have. */
     int64_t moving_until_ns; /* Until then at most, it is on its way back to its nodes. */
+    int64_t kept_until_ns;   /* Until then at most, the pods of `incarnation` wait for the next one. */
+    bool keeps_pods;
     /* These are valid during one call of the planner. */
     const struct op_instance *current; /* The instance of the newest incarnation, if it is alive. */
     uint32_t alive; /* Observed instances of any incarnation that are pending, starting, running or terminating. */

@@ -341,6 +341,7 @@ static void reset(struct op_planner *planner, struct op_slot *slot)
     (void)planner;
     slot->current = NULL;
     slot->alive = slot->spares = 0;
+    slot->keeps_pods = false;
 }
 
 void op_planner_observe(struct op_planner *planner, const struct op_instance *instances, uint32_t count)

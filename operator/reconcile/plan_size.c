@@ -73,7 +73,8 @@ void op_planner_size_on_end(struct op_planner *planner, struct op_slot *slot, co
     uint32_t size = fit(planner, slot, instance->room);
     slot->room = instance->room;
     slot->sizing.size = instance->size;
-    slot->moving_until_ns = size > 0 ? planner->now_ns + MOVE_NS_MAX : 0;
+    slot->kept_until_ns = planner->now_ns + MOVE_NS_MAX;
+    slot->moving_until_ns = size > 0 ? slot->kept_until_ns : 0;
     if (size < instance->size) {
         op_sizing_on_loss(&slot->sizing);
     }
@@ -123,7 +124,7 @@ static bool resize(struct op_planner *planner, struct op_slot *slot, uint32_t si
         return false;
     }
     slot->room = size;
-    slot->moving_until_ns = planner->now_ns + MOVE_NS_MAX;
+    slot->moving_until_ns = slot->kept_until_ns = planner->now_ns + MOVE_NS_MAX;
     return true;
 }
 
@@ -177,6 +178,8 @@ static void grow(struct op_planner *planner, struct op_slot *slot, bool may_star
         .started_ns = slot->was_started_here ? current->started_ns : planner->now_ns,
         .now_ns = planner->now_ns,
         .settle_ns = limits->settle_ns,
+        .has_spares = planner->wanted->rooms == NULL && current->room > current->size,
+        .spare_ns_max = planner->wanted->pools[slot->pool].gang_pending_ns,
     };
     int64_t due_ns = op_sizing_on_connected(&slot->sizing, &sight);
     if (planner->now_ns - slot->sizing.connected_ns >= limits->healthy_ns) {
@@ -204,13 +207,23 @@ void op_planner_resize(struct op_planner *planner, bool may_start)
             grow(planner, slot, may_start && may_resize);
         }
         bool is_staying = current->state == OP_RUNNING && slot->counted != slot->incarnation;
-        if (is_staying && may_resize && !planner->wanted->needs_quota && !op_planner_is_last(planner)) {
+        if (is_staying && may_resize && !planner->wanted->needs_quota && !op_planner_is_last(planner) &&
+            op_planner_is_due(planner, op_sizing_spares_due(&slot->sizing))) {
             slot->spares = pool->sizes.max - DL_MIN(current->size, pool->sizes.max);
         }
     }
     for (uint32_t i = 0; i < planner->learner_count; i++) {
-        planner->plan->is_resizing = planner->plan->is_resizing || is_moving(planner, &planner->learners[i]);
+        struct op_slot *slot = &planner->learners[i];
+        planner->plan->is_resizing = planner->plan->is_resizing || is_moving(planner, slot);
+        slot->keeps_pods = slot->exists && !slot->leaving && !slot->given_up && !planner->wanted->needs_quota &&
+                           !op_planner_is_last(planner) && !op_planner_is_due(planner, slot->kept_until_ns);
     }
+}
+
+bool op_planner_keeps_pods(const struct op_planner *planner, uint32_t id, uint64_t incarnation)
+{
+    return id < planner->learner_count && planner->learners[id].keeps_pods &&
+           planner->learners[id].incarnation == incarnation;
 }
 
 struct op_spares op_planner_spares(const struct op_planner *planner, uint32_t id)

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/agent.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/terms.h"
@@ -326,6 +327,23 @@ static void read_syncer(const cJSON *object, struct op_pod *out)
     }
 }
 
+static void read_agent(const cJSON *object, struct op_pod *out)
+{
+    const cJSON *spec = dl_json_member(object, "spec");
+    const cJSON *annotations = dl_json_member(dl_json_member(object, "metadata"), "annotations");
+    const char *order = text_of(annotations, OP_ANNOTATION_ORDER);
+    out->has_agent = out->is_gang && order[0] != 0;
+    out->is_released = out->has_agent && strncmp(order, DL_AGENT_STOP, strlen(DL_AGENT_STOP)) == 0;
+    if (!out->has_agent || !number_of(annotations, OP_ANNOTATION_TOKEN, &out->token_generation)) {
+        out->token_generation = out->incarnation;
+    }
+    out->grace_seconds = dl_json_u32(spec, "terminationGracePeriodSeconds", 0);
+    copy(out->hostname, sizeof out->hostname, text_of(spec, "hostname"));
+    int64_t assigned_ns = dl_time_or_zero(text_of(annotations, OP_ANNOTATION_ASSIGNED));
+    out->started_ns = DL_MAX(out->started_ns, assigned_ns);
+    out->since_ns = DL_MAX(out->since_ns, assigned_ns);
+}
+
 static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
 {
     *out = (struct op_pod){.is_spare = is_spare};
@@ -345,6 +363,7 @@ static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
         read_syncer(object, out);
     }
     op_pod_read_state(object, out);
+    read_agent(object, out);
     return true;
 }
 
@@ -501,6 +520,8 @@ static void set_end(const struct op_pod *pod, struct op_instance *out)
         out->end = OP_END_OUT_OF_MEMORY;
     } else if (has_failed && (pod->is_disrupted || !pod->has_ended)) {
         out->end = OP_END_EVICTED; /* It was ended from outside, for a reason that this table does not know. */
+    } else if (pod->is_released) {
+        out->end = OP_END_DELETED;
     } else if (pod->restarts > 0 && !pod->has_ended) {
         /* The kubelet may drop lastState along with the dead container. An unknown end is no exit with 0, which from
          * a syncer would end the job. */
@@ -523,7 +544,7 @@ bool op_pod_keeps_node(const struct op_pod *pod, const struct op_node *node)
  * node. One that never talked shares the fate of its node. */
 static bool is_lost(const struct op_pod *pod, const struct op_pod_context *context)
 {
-    bool is_silent = pod->phase == OP_POD_UNKNOWN || strcmp(pod->reason, "NodeLost") == 0 ||
+    bool is_silent = context->is_silent || pod->phase == OP_POD_UNKNOWN || strcmp(pod->reason, "NodeLost") == 0 ||
                      (context->node != NULL && !context->node->is_ready && pod->node[0] != 0);
     bool is_heard = context->learner != NULL && context->learner->link == DL_LINK_CONNECTED;
     if (!is_silent || (context->syncers_heard && is_heard)) {
@@ -557,6 +578,9 @@ static enum op_instance_state state_of(const struct op_pod *pod, const struct op
     }
     if (pod->is_done || is_beyond_restarts(pod)) {
         return OP_ENDED;
+    }
+    if (pod->is_released) {
+        return context->is_idle ? OP_ENDED : OP_TERMINATING;
     }
     if (pod->is_up) {
         return OP_RUNNING;
@@ -597,7 +621,7 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .is_rejected = strcmp(pod->reason, "UnexpectedAdmissionError") == 0,
         .pods = pod->pods,
         .size = pod->pods,
-        .room = op_pod_keeps_node(pod, context->node) ? 1 : 0,
+        .room = op_pod_keeps_node(pod, context->node) && !context->is_silent ? 1 : 0,
     };
     set_end(pod, out);
     const struct dl_learner_status *learner = context->learner;

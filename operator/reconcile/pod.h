@@ -29,6 +29,12 @@ struct op_pod {
     uint32_t rank, pods;      /* As in struct op_pod_id. */
     bool is_gang;             /* Its learner has several pods, or has shrunk to one. */
     bool is_spare;
+    bool has_agent, is_released; /* Its agent was told to stop the trainer, and the pod may be used again. */
+    /* Its incarnation, or that of the oldest pod that it works with: the syncers refuse a token once they have seen a
+     * later one, and any pod may come to talk to them. */
+    uint64_t token_generation;
+    uint32_t grace_seconds;
+    char hostname[48];
     char uid[OP_POD_UID_MAX], job_uid[OP_POD_UID_MAX];
     char pool[DL_SPEC_NAME_MAX];
     char node[OP_NODE_NAME_MAX]; /* Empty: not placed. */
@@ -110,6 +116,7 @@ struct op_pod_context {
     const struct op_node *node;
     const struct dl_learner_status *learner;
     bool syncers_heard;
+    bool is_silent, is_idle;  /* Its agent no longer answers; it has stopped the trainer. */
     uint32_t pool;            /* Index into op_wanted.pools. */
     uint64_t template_digest; /* That pool's, for a learner or the evaluator. */
 };

@@ -44,27 +44,52 @@ void op_sizing_on_start(struct op_sizing *sizing, uint32_t size)
     sizing->has_grown = sizing->is_growing;
     sizing->is_growing = false;
     sizing->size = size;
-    sizing->connected_ns = sizing->room_since_ns = 0;
+    sizing->connected_ns = sizing->room_since_ns = sizing->spares_since_ns = sizing->paused_until_ns = 0;
+}
+
+static void limit_spares(struct op_sizing *sizing, const struct op_size_sight *sight)
+{
+    if (!sight->has_spares || sight->now_ns < sizing->paused_until_ns) {
+        sizing->spares_since_ns = 0;
+        return;
+    }
+    sizing->spares_since_ns = sizing->spares_since_ns != 0 ? sizing->spares_since_ns : sight->now_ns;
+    int64_t usable_ns = DL_MAX(sizing->spares_since_ns + sight->settle_ns, sizing->connected_ns + sizing->start_ns);
+    if (sight->now_ns > usable_ns + sight->spare_ns_max) {
+        sizing->flaps = DL_MIN(sizing->flaps + 1, DOUBLINGS_MAX);
+        sizing->paused_until_ns = sight->now_ns + (sight->spare_ns_max << sizing->flaps);
+        sizing->has_grown = false;
+    }
 }
 
 int64_t op_sizing_on_connected(struct op_sizing *sizing, const struct op_size_sight *sight)
 {
-    if (sizing->connected_ns == 0) {
+    bool is_first = sizing->connected_ns == 0;
+    if (is_first) {
         sizing->connected_ns = sight->now_ns;
         sizing->start_ns = DL_MAX(sight->now_ns - sight->started_ns, INT64_C(0));
     }
     int64_t restart_ns = DL_MAX(sizing->start_ns, sight->settle_ns);
+    if (is_first && sizing->flaps > 0) {
+        sizing->paused_until_ns = sight->now_ns + (restart_ns << sizing->flaps);
+    }
     if (sizing->has_grown && sight->now_ns - sizing->connected_ns >= FLAP_RESTARTS * restart_ns) {
         sizing->has_grown = false;
         sizing->flaps = 0;
     }
+    limit_spares(sizing, sight);
     if (sight->fit <= sizing->size) {
         sizing->room_since_ns = 0;
         return INT64_MAX;
     }
     sizing->room_since_ns = sizing->room_since_ns != 0 ? sizing->room_since_ns : sight->now_ns;
-    int64_t wait_ns = sizing->flaps > 0 ? restart_ns << sizing->flaps : sight->settle_ns;
-    return DL_MAX(sizing->room_since_ns + wait_ns, sizing->connected_ns + sizing->start_ns);
+    int64_t due_ns = DL_MAX(sizing->room_since_ns + sight->settle_ns, sizing->connected_ns + sizing->start_ns);
+    return DL_MAX(due_ns, sizing->paused_until_ns);
+}
+
+int64_t op_sizing_spares_due(const struct op_sizing *sizing)
+{
+    return sizing->connected_ns == 0 && sizing->flaps > 0 ? INT64_MAX : sizing->paused_until_ns;
 }
 
 void op_sizing_on_loss(struct op_sizing *sizing)

@@ -60,6 +60,13 @@ void op_tree_number(cJSON *parent, const char *key, double value)
     op_tree_set(parent, key, cJSON_CreateNumber(value));
 }
 
+void op_tree_digits(cJSON *parent, const char *key, uint64_t value)
+{
+    char number[24];
+    snprintf(number, sizeof number, "%" PRIu64, value);
+    op_tree_text(parent, key, number);
+}
+
 void op_tree_bool(cJSON *parent, const char *key, bool value)
 {
     op_tree_set(parent, key, cJSON_CreateBool(value));

@@ -28,6 +28,7 @@
 #include "common/err.h"
 #include "common/spec/spec.h"
 #include "operator/reconcile/labels.h"
+#include "operator/reconcile/pod.h"
 #include "operator/reconcile/syncer_set.h"
 #include "operator/render/autosize.h"
 
@@ -67,11 +68,12 @@ struct op_render {
     const struct op_syncer_set *set;  /* For OP_OWNED_SET; NULL: a new StatefulSet. */
     const char *const *avoided_nodes; /* For a learner's pod: names of nodes that it must not run on. */
     uint32_t avoided_count;
-    const char *kept_node;        /* For a learner's pod: the node that it prefers; NULL: none. */
-    const struct op_guest *guest; /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
-    uint32_t claim;               /* For the reader of an export: the number of its shard's claim. */
-    bool has_trained;             /* For OP_OWNED_SPEC: a round has been merged. */
-    uint32_t range_violations;    /* What a LimitRange has objected to in such pods (admission.h). */
+    const char *kept_node;           /* For a learner's pod: the node that it prefers; NULL: none. */
+    const struct op_pod *first_kept; /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */
+    const struct op_guest *guest;    /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
+    uint32_t claim;                  /* For the reader of an export: the number of its shard's claim. */
+    bool has_trained;                /* For OP_OWNED_SPEC: a round has been merged. */
+    uint32_t range_violations;       /* What a LimitRange has objected to in such pods (admission.h). */
 };
 
 /* Renders an owned object as JSON. Only OP_OWNED_TOKEN reads `token`, only OP_OWNED_SET reads `syncers`, its replicas.
@@ -82,6 +84,11 @@ DL_MUST_CHECK enum dl_rc op_render_owned(const struct op_render *render, enum op
 /* Renders a pod of a learner, or the evaluator's. `pool` is an index into spec->learners.pools. */
 DL_MUST_CHECK enum dl_rc op_render_pod(const struct op_render *render, const struct op_pod_id *pod, uint32_t pool,
                                        char **out, struct dl_err *err);
+
+/* Render merge patches with an order for a pod's agent. The caller frees them; NULL: no memory. */
+char *op_render_stop_order(const struct op_pod *pod, uint32_t grace_seconds);
+char *op_render_run_order(const struct op_render *render, const struct op_pod *pod, const struct op_pod_id *as,
+                          int64_t wall_ns);
 
 /* Renders the job's pods and discards them, to report a mistake in a template before the job is created. */
 DL_MUST_CHECK enum dl_rc op_render_check(const struct dl_spec *spec, struct dl_err *err);

@@ -25,7 +25,8 @@ static void address_of(const struct op_render *render, const struct op_pod_id *p
 {
     char host[OP_CHILD_NAME_MAX];
     op_pod_hostname(pod, rank, host);
-    snprintf(out, ADDRESS_MAX, "%.63s.%.63s.%.63s.svc", host, service, render->spec->namespace_name);
+    const char *name = rank == 0 && render->first_kept != NULL ? render->first_kept->hostname : host;
+    snprintf(out, ADDRESS_MAX, "%.63s.%.63s.%.63s.svc", name, service, render->spec->namespace_name);
 }
 
 /* The hosts of a TPU slice find each other by these. GKE sets them only in the pods of an indexed Job. */
@@ -58,6 +59,17 @@ static void add_variables(const struct op_render *render, const struct op_pod_id
     if (op_container_request(container, "google.com/tpu") > 0) {
         add_tpu_variables(render, pod, service, container);
     }
+}
+
+void op_render_rendezvous(const struct op_render *render, const struct op_pod_id *pod, char *out, size_t size)
+{
+    char service[OP_CHILD_NAME_MAX], master[ADDRESS_MAX];
+    op_owned_name(OP_OWNED_PEERS, render->spec->name, render->job_uid, service);
+    address_of(render, pod, 0, service, master);
+    snprintf(out, size,
+             "PET_NNODES=%u PET_NODE_RANK=%u PET_MASTER_ADDR=%s PET_RDZV_ID=%u-%" PRIu64
+             " PET_RDZV_ENDPOINT=%s:" MASTER_PORT,
+             pod->pods, pod->rank, master, pod->id, pod->incarnation, master);
 }
 
 /* The pods of one incarnation exchange much, so they have to be in one domain where the pool names its label, and else

@@ -23,6 +23,7 @@ cJSON *op_tree_array(cJSON *parent, const char *key);
 void op_tree_set(cJSON *parent, const char *key, cJSON *value);
 void op_tree_text(cJSON *parent, const char *key, const char *value);
 void op_tree_number(cJSON *parent, const char *key, double value);
+void op_tree_digits(cJSON *parent, const char *key, uint64_t value); /* As text, for a label or an annotation. */
 void op_tree_bool(cJSON *parent, const char *key, bool value);
 /* Sets a member only where the template has none. */
 void op_tree_text_if_missing(cJSON *parent, const char *key, const char *value);
@@ -52,6 +53,11 @@ void op_render_variable(cJSON *container, const char *name, const char *value, c
  * whole pod. */
 void op_render_gang(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
                     cJSON *root, cJSON *container);
+/* Writes the variables by which the pod finds the others, as NAME=VALUE words. */
+void op_render_rendezvous(const struct op_render *render, const struct op_pod_id *pod, char *out, size_t size);
+/* Puts the agent in front of the container's command, if the pool can resize in place. */
+void op_render_agent(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
+                     cJSON *root, cJSON *container);
 /* Turns a learner's pod into one that holds the same resources and does not train. */
 void op_render_spare(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
                      cJSON *root, cJSON *container);
@@ -87,6 +93,8 @@ void op_render_route(const struct op_render *render, cJSON *root);
 cJSON *op_render_package_container(const cJSON *spec);
 /* Completes that container, if there is one, and mounts the package in `learner`. */
 void op_render_package(const struct op_render *render, cJSON *spec, cJSON *learner);
+/* Gives an init container of ours the learner's CPU and memory. */
+void op_render_init_resources(const cJSON *learner, cJSON *init);
 
 /* objects_trainer.c */
 /* Adds the requests and tolerations that a trainer needs for its accelerators, and hides those that it has not asked

@@ -12,7 +12,7 @@ cJSON *op_render_package_container(const cJSON *spec)
 }
 
 /* A quota may require amounts of every container. These add nothing to the pod's, since the two never run together. */
-static void copy_resources(const cJSON *learner, cJSON *init)
+void op_render_init_resources(const cJSON *learner, cJSON *init)
 {
     static const char *const kinds[] = {"requests", "limits"}, *const names[] = {"cpu", "memory"};
     const cJSON *resources = cJSON_GetObjectItemCaseSensitive(learner, "resources");
@@ -40,7 +40,7 @@ void op_render_package(const struct op_render *render, cJSON *spec, cJSON *learn
     op_render_secure_container(init, true);
     op_tree_set(init, "command", cJSON_CreateStringArray(copy, (int)DL_COUNT_OF(copy)));
     if (cJSON_GetObjectItemCaseSensitive(init, "resources") == NULL) {
-        copy_resources(learner, init);
+        op_render_init_resources(learner, init);
     }
     op_tree_object(op_render_volume(spec, PACKAGE_VOLUME), "emptyDir");
     op_render_mount(init, PACKAGE_VOLUME, OP_PACKAGE_PATH, false);

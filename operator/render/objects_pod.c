@@ -592,6 +592,7 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         op_render_spare(render, pod, from, root, container);
     } else if (is_gang(pod, from)) {
         op_render_gang(render, pod, from, root, container);
+        op_render_agent(render, pod, from, root, container);
     }
     if (is_own_image && dl_is_bucket_url(render->spec->training.initial_weights)) {
         op_render_bucket_secret(render, container);
@@ -605,13 +606,6 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         op_render_trainer(render, spec, container);
     }
     op_render_order_variables(container, template_variables);
-}
-
-static void label_number(cJSON *labels, const char *key, uint64_t value)
-{
-    char number[24];
-    snprintf(number, sizeof number, "%" PRIu64, value);
-    op_tree_text(labels, key, number);
 }
 
 static cJSON *render_pod(const struct op_render *render, const struct op_pod_id *pod, uint32_t pool, cJSON *from)
@@ -640,13 +634,13 @@ static cJSON *render_pod(const struct op_render *render, const struct op_pod_id 
     op_render_labels(render, labels, kind);
     op_tree_text(labels, OP_LABEL_ROLE, kind);
     op_tree_text(labels, OP_LABEL_POOL, render->spec->learners.pools[pool].name);
-    label_number(labels, OP_LABEL_INCARNATION, pod->incarnation);
+    op_tree_digits(labels, OP_LABEL_INCARNATION, pod->incarnation);
     if (pod->kind == OP_LEARNER) {
-        label_number(labels, OP_LABEL_LEARNER, pod->id);
-        label_number(labels, OP_LABEL_RANK, pod->rank);
+        op_tree_digits(labels, OP_LABEL_LEARNER, pod->id);
+        op_tree_digits(labels, OP_LABEL_RANK, pod->rank);
     }
     if (is_gang(pod, &render->spec->learners.pools[pool]) && !pod->is_spare) {
-        label_number(labels, OP_LABEL_PODS, pod->pods);
+        op_tree_digits(labels, OP_LABEL_PODS, pod->pods);
     }
     complete_worker(render, root, pod, pool);
     return root;

@@ -1,13 +1,16 @@
-"""An elastic learner starts small, grows onto a second node, shrinks when that node stops, and grows when it returns.
-Another learner trains throughout. launch.c plays torchrun, as in test_gangs.py."""
+"""An elastic learner starts small, grows onto a second node, and shrinks when that node stops and when its pod there falls
+silent. Its first pod is never replaced, and another learner trains throughout. launch.c
+plays torchrun, as in test_gangs.py."""
 import contextlib
 import os
+import signal
 import sys
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from lib import kube  # noqa: E402
 from lib.kube import Namespace, Release, check, wait  # noqa: E402
 from lib.settings import NODES  # noqa: E402
+from test_disruptions import processes  # noqa: E402
 from test_gangs import FOREVER, JOB, identity, pods, pool, put_launcher, status  # noqa: E402
 
 STEADY, ELASTIC = 0, 1  # Learner IDs follow the order of the pools.
@@ -39,7 +42,7 @@ def trains_on(namespace, nodes, what):
     wait(f"the learner runs on {nodes} {what}", 180, is_placed)
     wait(f"its work is merged {what}", 90, lambda: (heard(namespace, ELASTIC) or {}).get("pushesMerged"))
     missing = len(NODES) - len(nodes)
-    wait(f"{missing} spare pods {what}", 60, lambda: len(namespace.list("pods", "diloco.dev/role=spare")) == missing)
+    wait(f"{missing} spare pods {what}", 180, lambda: len(namespace.list("pods", "diloco.dev/role=spare")) == missing)
     sizes = [(1, 0), (len(nodes), missing)]
     wait(f"the status shows the size {what}", 60,
          lambda: [(entry["pods"], entry["shrunk"]) for entry in status(namespace, "learners", "pools")] == sizes)
@@ -56,6 +59,7 @@ def a_gang_follows_its_nodes():
                                  syncer={"template": {"spec": here}}))
         trains_on(namespace, NODES[:1], "at the start")
         steady = identity(pods(namespace)[STEADY])
+        first = identity(pods(namespace)[ELASTIC])
         samples = [wait("the other learner is connected", 90, lambda: heard(namespace, STEADY))]
 
         def follow(nodes, what):
@@ -65,6 +69,7 @@ def a_gang_follows_its_nodes():
             print(f"{what}: the other learner made {now['step'] - before['step']} steps "
                   f"and waited {now['waitedSeconds'] - before['waitedSeconds']:.2f} s", flush=True)
             check(identity(pods(namespace)[STEADY]) == steady, f"the other learner was restarted {what}")
+            check(identity(pods(namespace)[ELASTIC])[:1] == first, f"the pod that kept its node was replaced {what}")
             check(now["step"] > before["step"] and now["waitedSeconds"] == before["waitedSeconds"],
                   f"the other learner paused {what}: {before}, then {now}")
 
@@ -73,6 +78,14 @@ def a_gang_follows_its_nodes():
             with kube.node_stopped():
                 follow(NODES[:1], "without the node")
             follow(NODES, "after the node's return")
+            silent = pods(namespace)[ELASTIC][1]
+            for process in processes(silent, "learner"):
+                os.kill(process, signal.SIGSTOP)
+            wait("the silent pod is given up", 90, lambda: any(
+                reason == "NodeLost" and silent["metadata"]["name"] in note for reason, note, _ in namespace.events(JOB)))
+            check(kube.node_ready(NODES[1]), "Kubernetes noticed it first")
+            with kube.notice_on(NODES[1]):  # So that it does not grow again.
+                follow(NODES[:1], "without the silent pod")
 
 
 if __name__ == "__main__":

@@ -57,6 +57,9 @@ def test_images_run_and_account_for_every_file(build):
                       f"{image.name} has rclone {version}, and the Dockerfile another one")
             for program in programs:
                 check_that_it_starts(image.with_suffix(""), program)
+            if image.stem == "diloco-syncer":
+                programs.add("diloco-agent")
+                check(b"ld-linux" not in (image.with_suffix("") / "usr/bin/diloco-agent").read_bytes()[:4096], "the agent is not static")
             writable = [name for name, mode in files.items() if mode & (stat.S_IWOTH | stat.S_ISUID | stat.S_ISGID)]
             check(not writable, f"{image.name}: files that anybody can write to, or that give rights: {writable}")
             bill = json.loads(image.with_suffix(".cdx.json").read_text())

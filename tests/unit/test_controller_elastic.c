@@ -75,6 +75,123 @@ static void test_a_learner_shrinks_on_its_nodes_and_grows_onto_its_spare(void)
     world_stop(&w);
 }
 
+/* --- resizing in place --- */
+
+#define FIRST(rank) PODS "/demo-learner-0-1-" #rank
+#define RUNS_WITH_AGENT                                                                                                \
+    "{\"spec\":{\"nodeName\":\"n1\"},\"status\":{\"phase\":\"Running\",\"podIP\":\"127.0.0.1\","                       \
+    "\"containerStatuses\":[{\"state\":{\"running\":{\"startedAt\":\"2026-01-01T00:00:00Z\"}}}]}}"
+
+static _Atomic unsigned agent_polls;
+static _Atomic bool are_trainers_stuck;
+
+static bool answer_for_agents(void *context, struct fake_conn *conn, const struct fake_request *request)
+{
+    struct world *w = context;
+    const char *port = strstr(request->path, "7004/proxy/");
+    if (port == NULL) {
+        return answer_for_syncers(context, conn, request);
+    }
+    char path[256], answer[128];
+    snprintf(path, sizeof path, "%.*s", (int)strcspn(request->path, ":%"), request->path);
+    cJSON *pod = fake_api_get(w->rig.api, path);
+    const cJSON *metadata = member(pod, "metadata");
+    const char *order = dl_json_text(member(metadata, "annotations"), "diloco.dev/order", "run 0");
+    snprintf(answer, sizeof answer, "%s %ld %s", dl_json_text(metadata, "uid", ""),
+             strtol(strchr(order, ' '), NULL, 10), order[0] == 's' && !are_trainers_stuck ? "idle" : "running");
+    cJSON_Delete(pod);
+    agent_polls++;
+    return fake_answer(conn, 200, answer, 0);
+}
+
+static void await_agents(struct world *w)
+{
+    unsigned before = agent_polls;
+    UNTIL(w, agent_polls > before + 12);
+}
+
+static void run_agents(struct world *w)
+{
+    run_job(w, POOL(1, ""), 3);
+    are_trainers_stuck = false;
+    w->rig.api->hook = answer_for_agents;
+    w->worker_status = RUNS_WITH_AGENT;
+    fake_api_patch(w->rig.api, FIRST(0), RUNS_WITH_AGENT);
+    fake_api_patch(w->rig.api, FIRST(1), RUNS_WITH_AGENT);
+    fake_api_patch(w->rig.api, FIRST(2), RUNS_WITH_AGENT);
+    await_agents(w);
+}
+
+static void test_pods_stay_when_a_learner_shrinks_and_grows(void)
+{
+    struct world w;
+    char status[512];
+    run_agents(&w);
+    are_trainers_stuck = true;
+    fake_api_patch(w.rig.api, FIRST(0), EVICTED);
+    UNTIL(&w, contains(&w, FIRST(1), "\"stop 1 15\"") && contains(&w, FIRST(2), "\"stop 1 15\""));
+    await_agents(&w);
+    CU_ASSERT(count_pods(&w, "learner") == 2 && contains(&w, FIRST(1), "\"stop 1 15\""));
+    are_trainers_stuck = false;
+    UNTIL(&w, has_pod(&w, "demo-spare-0-2-0") && count_pods(&w, "learner") == 2);
+    CU_ASSERT(contains(&w, FIRST(1), "\"run 2 DILOCO_INCARNATION=2 PET_NNODES=2 PET_NODE_RANK=0 "));
+    CU_ASSERT(contains(&w, FIRST(2), " PET_NODE_RANK=1 PET_MASTER_ADDR=learner-0-1-1.demo-learner.a.svc "));
+    UNTIL(&w, count_if(&w, EVENTS, is_event, "Resized: learner 0 restarts with 2 pods, of which 2 stay") == 1);
+
+    w.options.limits.settle_ns = 0;
+    restart_operator(&w);
+    await_agents(&w);
+    connect_pod(&w, FIRST(1), status);
+    fake_api_patch(w.rig.api, PODS "/demo-spare-0-2-0", RUNS_ON("n4"));
+    UNTIL(&w, count_if(&w, PODS, is_learner_with, RUNNING) == 3 && count_pods(&w, "spare") == 0);
+    CU_ASSERT(contains(&w, FIRST(2), " PET_NNODES=3 PET_NODE_RANK=1 "));
+    CU_ASSERT_EQUAL(count_if(&w, PODS, is_learner_with, PREFERS("n4")), 1);
+    CU_ASSERT_EQUAL(count_if(&w, PODS, is_learner_with, "learner-0-1-1.demo-learner.a.svc"), 3);
+    CU_ASSERT_EQUAL(count_if(&w, PODS, is_learner_with, "\"diloco.dev/token-generation\":\"1\""), 3);
+    world_stop(&w);
+}
+
+static void test_pods_that_cannot_stay_are_replaced(void)
+{
+    enum { REFUSED_STOP, REFUSED_RUN, NEW_OPERATOR, CAUSES };
+    struct fake_fault refusal = {
+        .method = "PATCH", .part = "/pods/", .times = 1000, .status = 403, .reason = "Forbidden", .message = "no"};
+    for (int cause = 0; cause < CAUSES; cause++) {
+        struct world w;
+        run_agents(&w);
+        are_trainers_stuck = true;
+        if (cause == REFUSED_STOP) {
+            fake_api_fault(w.rig.api, refusal);
+        }
+        fake_api_patch(w.rig.api, FIRST(0), EVICTED);
+        if (cause != REFUSED_STOP) {
+            UNTIL(&w, contains(&w, FIRST(1), "\"stop 1") && contains(&w, FIRST(2), "\"stop 1"));
+        }
+        if (cause == REFUSED_RUN) {
+            fake_api_fault(w.rig.api, refusal);
+        } else if (cause == NEW_OPERATOR) {
+            restart_operator(&w);
+        }
+        are_trainers_stuck = cause == NEW_OPERATOR;
+        UNTIL(&w, count_pods(&w, "learner-0-1-") == 0 && count_if(&w, PODS, is_learner_with, RUNNING) > 0);
+        world_stop(&w);
+    }
+}
+
+static void test_a_suspension_deletes_released_pods(void)
+{
+    struct world w;
+    run_agents(&w);
+    are_trainers_stuck = true;
+    fake_api_patch(w.rig.api, FIRST(0), EVICTED);
+    UNTIL(&w, contains(&w, FIRST(1), "\"stop 1"));
+    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"suspend\":true}}");
+    UNTIL(&w, count_pods(&w, "learner") == 0 && says(&w, "phase", "Suspended"));
+    world_stop(&w);
+}
+
+/* --- gang schedulers and spares --- */
+
 static void test_kueue_is_asked_for_the_full_size(void)
 {
     struct world w;
@@ -151,6 +268,9 @@ static void test_refusals_and_excluded_sizes_are_events(void)
 UNIT_MAIN("controller_elastic",
           {"a learner shrinks on its nodes and grows onto its spare",
            test_a_learner_shrinks_on_its_nodes_and_grows_onto_its_spare},
+          {"pods stay when a learner shrinks and grows", test_pods_stay_when_a_learner_shrinks_and_grows},
+          {"pods that cannot stay are replaced", test_pods_that_cannot_stay_are_replaced},
+          {"a suspension deletes released pods", test_a_suspension_deletes_released_pods},
           {"Kueue is asked for the full size", test_kueue_is_asked_for_the_full_size},
           {"a learner shrinks to one pod, and its spares end with the job",
            test_a_learner_shrinks_to_one_pod_and_its_spares_end_with_the_job},

@@ -92,6 +92,65 @@ static void test_flapping_capacity_doubles_the_wait(void)
     world_release(&w);
 }
 
+static uint32_t spares(struct world *w)
+{
+    return op_planner_spares(w->planner, 0).count;
+}
+
+static void test_no_spare_waits_out_a_flap(void)
+{
+    struct world w;
+    begin(&w, 1, NULL);
+    preempt(&w, 0, 6);
+    CU_ASSERT_EQUAL(time_to_grow(&w), SETTLE);
+    pass(&w, 15 * S);
+    preempt(&w, 0, 6);
+    pass(&w, 2 * SETTLE - S);
+    CU_ASSERT_EQUAL(spares(&w), 0);
+    pass(&w, S);
+    CU_ASSERT_EQUAL(spares(&w), 2);
+    world_release(&w);
+}
+
+static void test_spares_that_bring_no_growth_are_given_up(void)
+{
+    struct world w;
+    begin(&w, 1, NULL);
+    preempt(&w, 0, 6);
+    pass(&w, HOUR);
+    CU_ASSERT_EQUAL(spares(&w), 2); /* Pending ones cost nothing. */
+    for (int round = 1; round < 4; round++) {
+        learner(&w, 0)->room = 7; /* Less than a step. */
+        pass(&w, SETTLE + 300 * S);
+        CU_ASSERT_EQUAL(spares(&w), 2);
+        pass(&w, S);
+        learner(&w, 0)->room = 6;
+        pass(&w, (300 * S << round) - S);
+        CU_ASSERT_EQUAL(spares(&w), 0);
+        pass(&w, S);
+    }
+    CU_ASSERT_EQUAL(time_to_grow(&w), SETTLE);
+    world_release(&w);
+}
+
+static void test_pods_are_kept_only_for_a_start_that_comes_soon(void)
+{
+    for (int cause = 0; cause < 4; cause++) {
+        struct world w;
+        begin(&w, 1, NULL);
+        CU_ASSERT(!op_planner_keeps_pods(w.planner, 0, 1));
+        w.wanted.endpoints_known = false;
+        preempt(&w, 0, 6);
+        CU_ASSERT(op_planner_keeps_pods(w.planner, 0, 1));
+        w.wanted.endpoints_known = cause == 0;
+        w.wanted.suspend = cause == 1;
+        w.wanted.pools[0].replicas = cause == 2 ? 0 : 1;
+        pass(&w, cause == 3 ? 120 * S : 0);
+        CU_ASSERT(!op_planner_keeps_pods(w.planner, 0, 1) && !op_planner_keeps_pods(w.planner, 0, 2));
+        world_release(&w);
+    }
+}
+
 static void test_a_learner_trains_as_long_as_its_start_took(void)
 {
     struct world w;
@@ -305,6 +364,9 @@ UNIT_MAIN("plan_sizes",
           {"a learner shrinks at once and grows when room lasts",
            test_a_learner_shrinks_at_once_and_grows_when_room_lasts},
           {"flapping capacity doubles the wait", test_flapping_capacity_doubles_the_wait},
+          {"no spare waits out a flap", test_no_spare_waits_out_a_flap},
+          {"spares that bring no growth are given up", test_spares_that_bring_no_growth_are_given_up},
+          {"pods are kept only for a start that comes soon", test_pods_are_kept_only_for_a_start_that_comes_soon},
           {"a learner trains as long as its start took", test_a_learner_trains_as_long_as_its_start_took},
           {"learners grow one at a time", test_learners_grow_one_at_a_time},
           {"a learner starts small", test_a_learner_starts_small},

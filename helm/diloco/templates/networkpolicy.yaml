@@ -27,6 +27,11 @@ spec:
     ports:
     - {port: 7000, protocol: TCP}
     - {port: 7001, protocol: TCP}
+  - to:      # elastic learners' agents
+    - namespaceSelector: {}
+      podSelector: {matchLabels: {app.kubernetes.io/part-of: diloco, diloco.dev/role: learner}}
+    ports:
+    - {port: 7004, protocol: TCP}
 {{- end }}
 {{- /* A policy isolates every pod that it selects, so this one is created only where pods are isolated anyway. */}}
 {{- range .Values.networkPolicy.defaultDenyNamespaces }}
@@ -45,6 +50,13 @@ spec:
   ingress:   # all ports: NCCL and peer state transfer choose theirs at run time
   - from:
     - podSelector: {matchLabels: {diloco.dev/role: learner}}
+  - from:    # the operator polls elastic learners' agents
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ $.Release.Namespace | quote }}}}
+      podSelector:
+        matchLabels:
+          {{- include "diloco.selector" $ | nindent 10 }}
+    ports:
+    - {port: 7004, protocol: TCP}
   egress:
   - to:
     - podSelector: {matchLabels: {diloco.dev/role: learner}}

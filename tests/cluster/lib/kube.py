@@ -272,6 +272,17 @@ def node_stopped(node=NODES[1]):
         wait(f"{node} Ready again", 60, lambda: node_ready(node))
 
 
+@contextlib.contextmanager
+def notice_on(node):
+    """The node has GKE's termination taint within the block."""
+    taint = "cloud.google.com/impending-node-termination:NoSchedule"
+    kubectl("taint", "node", node, taint)
+    try:
+        yield
+    finally:
+        kubectl("taint", "node", node, f"{taint}-")
+
+
 RESOURCE = "diloco.dev/slot"
 
 

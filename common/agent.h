@@ -1,0 +1,29 @@
+/* The contract between the operator and diloco-agent, which runs the trainer in each pod of an elastic learner.
+ *
+ * Orders arrive in a pod annotation, which the kubelet projects into a file:
+ *
+ *     run INCARNATION [NAME=VALUE...]    Start the command, with these environment variables.
+ *     stop INCARNATION SECONDS           Send it SIGTERM, and kill all that is left after SECONDS.
+ *
+ * Any HTTP request is answered with "POD_UID INCARNATION STATE". A request for DL_AGENT_EXIT also makes an agent whose
+ * command has ended exit with that code. That needs no credentials: the agent would soon do so anyway. */
+#ifndef DL_COMMON_AGENT_H
+#define DL_COMMON_AGENT_H
+
+#define DL_AGENT_PORT 7004
+#define DL_AGENT_ORDER_MAX 1024
+
+#define DL_AGENT_RUN "run"
+#define DL_AGENT_STOP "stop"
+
+#define DL_AGENT_STATUS "status"
+#define DL_AGENT_EXIT "exit"
+
+#define DL_AGENT_RUNNING "running"
+#define DL_AGENT_ENDED "ended" /* The command has ended by itself, perhaps because another pod is gone. */
+#define DL_AGENT_IDLE "idle"   /* It was ordered to stop, and no process is left. */
+
+/* How long an agent outlives its command without word from the operator. Noticing a silent pod takes about half. */
+#define DL_AGENT_LINGER_SECONDS 45
+
+#endif
