@@ -68,12 +68,11 @@ static void wrap_command(cJSON *learner)
     snprintf(port, sizeof port, "%d", DL_AGENT_PORT);
     snprintf(linger, sizeof linger, "%d", DL_AGENT_LINGER_SECONDS);
     const char *const words[] = {AGENT_FOLDER "/" AGENT, "run", ORDER_FOLDER "/" ORDER_FILE, port, linger};
-    for (int i = 0; i < (int)DL_COUNT_OF(words); i++) {
-        cJSON *word = cJSON_CreateString(words[i]);
-        if (word != NULL && !cJSON_InsertItemInArray(op_tree_array(learner, "command"), i, word)) {
-            cJSON_Delete(word);
-        }
+    cJSON *command = cJSON_CreateStringArray(words, (int)DL_COUNT_OF(words)), *own = op_tree_array(learner, "command");
+    while (command != NULL && own->child != NULL) { /* Debian 12's cJSON_InsertItemInArray fails except at index 0. */
+        cJSON_AddItemToArray(command, cJSON_DetachItemFromArray(own, 0));
     }
+    op_tree_set(learner, "command", command);
 }
 
 void op_render_agent(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,

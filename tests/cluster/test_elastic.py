@@ -3,6 +3,7 @@ silent. Its first pod is never replaced, and another learner trains throughout. 
 plays torchrun, as in test_gangs.py."""
 import contextlib
 import os
+import pathlib
 import signal
 import sys
 
@@ -78,8 +79,11 @@ def a_gang_follows_its_nodes():
             with kube.node_stopped():
                 follow(NODES[:1], "without the node")
             follow(NODES, "after the node's return")
-            silent = pods(namespace)[ELASTIC][1]
-            for process in processes(silent, "learner"):
+            blocked, silent = (pods(namespace)[ELASTIC][rank] for rank in (0, 1))
+            # A real rank 0 would block in a collective, so the mock's trainer stands still too.
+            trainer = [process for process in processes(blocked, "learner")
+                       if pathlib.Path(f"/proc/{process}/comm").read_text() == "diloco-worker\n"]
+            for process in trainer + processes(silent, "learner"):
                 os.kill(process, signal.SIGSTOP)
             wait("the silent pod is given up", 90, lambda: any(
                 reason == "NodeLost" and silent["metadata"]["name"] in note for reason, note, _ in namespace.events(JOB)))

@@ -86,7 +86,9 @@ def finished(namespace, interpreter, folder):
     check("head.weight 256 96" in weights.splitlines(), f"weights: {weights}")
 
 
-def the_documented_job_trains():
+@contextlib.contextmanager
+def documented_job():
+    """Yields a namespace that has what the sample needs, the sample, its Python, and the folder for its weights."""
     if not kube.OWN_CLUSTER:
         raise Failed("needs nodes that it may give GPUs, and whose programs it may use")
     interpreter, folders = trainer.python()
@@ -101,6 +103,11 @@ def the_documented_job_trains():
             trainer.volume(namespace, "weights", weights):
         job = sample(folders)
         users_image(job, interpreter)
+        yield namespace, job, interpreter, weights
+
+
+def the_documented_job_trains():
+    with documented_job() as (namespace, job, interpreter, weights):
         corrected(namespace, job)
         a_node_stops(namespace)
         namespace.kubectl("scale", "ddj", JOB, "--replicas=2")

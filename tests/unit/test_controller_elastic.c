@@ -127,6 +127,7 @@ static void test_pods_stay_when_a_learner_shrinks_and_grows(void)
     struct world w;
     char status[512];
     run_agents(&w);
+    CU_ASSERT(contains(&w, FIRST(0), "agent\",\"run\",\"/etc/diloco/agent/order\",\"7004\",\"45\",\"torchrun\"]"));
     are_trainers_stuck = true;
     fake_api_patch(w.rig.api, FIRST(0), EVICTED);
     UNTIL(&w, contains(&w, FIRST(1), "\"stop 1 15\"") && contains(&w, FIRST(2), "\"stop 1 15\""));
