@@ -31,7 +31,8 @@ import tempfile
 import sbom
 
 PROGRAMS = ("diloco-operator", "diloco-syncer", "diloco-worker")
-BESIDE = {"diloco-syncer": ("bin/diloco-export", "bin/diloco-relay", "tools/diloco-agent")}  # A job's other pods run these.
+# A job's other pods run these.
+BESIDE = {"diloco-syncer": ("bin/diloco-export", "bin/diloco-relay", "tools/diloco-agent")}
 WITH_RCLONE = ("diloco-syncer", "diloco-worker")  # For buckets, and for initial weights in one.
 RCLONE = "/usr/bin/rclone"
 PACKAGE = "usr/share/diloco"  # In the worker image, for learners whose own image lacks the Python package.

@@ -1,6 +1,6 @@
-"""An elastic learner starts small, grows onto a second node, and shrinks when that node stops and when its pod there falls
-silent. Its first pod is never replaced, and another learner trains throughout. launch.c
-plays torchrun, as in test_gangs.py."""
+"""An elastic learner starts small, grows onto a second node, and shrinks when that node stops and when its pod there
+falls silent. Its first pod is never replaced, and another learner trains throughout. launch.c plays
+torchrun, as in test_gangs.py."""
 import contextlib
 import os
 import pathlib
@@ -86,7 +86,8 @@ def a_gang_follows_its_nodes():
             for process in trainer + processes(silent, "learner"):
                 os.kill(process, signal.SIGSTOP)
             wait("the silent pod is given up", 90, lambda: any(
-                reason == "NodeLost" and silent["metadata"]["name"] in note for reason, note, _ in namespace.events(JOB)))
+                reason == "NodeLost" and silent["metadata"]["name"] in note
+                for reason, note, _ in namespace.events(JOB)))
             check(kube.node_ready(NODES[1]), "Kubernetes noticed it first")
             with kube.notice_on(NODES[1]):  # So that it does not grow again.
                 follow(NODES[:1], "without the silent pod")
