@@ -85,9 +85,8 @@ def a_gang_follows_its_nodes():
                        if pathlib.Path(f"/proc/{process}/comm").read_text() == "diloco-worker\n"]
             for process in trainer + processes(silent, "learner"):
                 os.kill(process, signal.SIGSTOP)
-            wait("the silent pod is given up", 90, lambda: any(
-                reason == "NodeLost" and silent["metadata"]["name"] in note
-                for reason, note, _ in namespace.events(JOB)))
+            wait("the silent pod is given up", 90,
+                 lambda: kube.uid(silent) not in map(kube.uid, pods(namespace).get(ELASTIC, {}).values()))
             check(kube.node_ready(NODES[1]), "Kubernetes noticed it first")
             with kube.notice_on(NODES[1]):  # So that it does not grow again.
                 follow(NODES[:1], "without the silent pod")
