@@ -1,6 +1,6 @@
 /* Learners of several pods. Joins what is observed of a learner's pods into the one instance that the rest of the
  * planner knows, and decides when a learner that is not whole has to go. A model that is sharded over pods trains with
- * all of them or not at all, so a learner is never mended: all its pods go, and a new incarnation starts. */
+ * all of them or not at all, so a learner is never mended: all its ranks stop, and a new incarnation starts. */
 #include <stdlib.h>
 
 #include "common/exit_codes.h"
