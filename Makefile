@@ -210,7 +210,7 @@ $(call program_name,$(1)): $(call objects,$(1)) $(ARCHIVES)
 endef
 $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 
-# It runs in users' images, so it is static, and has no sanitizer. Only the images and the tests need it.
+# diloco-agent runs in users' images, so it is static and has no sanitizer. Only the images and the tests need it.
 AGENT := $(BUILD)/tools/diloco-agent
 $(AGENT): images/agent.c common/agent.h common/env.h common/exit_codes.h
 	@mkdir -p $(@D)

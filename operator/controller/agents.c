@@ -94,16 +94,13 @@ bool op_agents_release(struct turn *t, struct op_held_pod *held, bool is_stuck)
     if (held->orders.released == held->pod.incarnation) {
         return true;
     }
-    struct dl_err err;
     DL_AUTO_FREE char *patch = op_render_stop_order(&held->pod, is_stuck ? 1 : held->pod.grace_seconds);
     struct op_pending *action = patch != NULL ? op_request_new(t->c, t->job, after_release) : NULL;
     if (action == NULL) {
         return false;
     }
     held->orders.released = held->pod.incarnation;
-    snprintf(action->name, sizeof action->name, "%s", held->name);
-    struct op_ref ref = {.resource = &op_res_pods, .namespace = t->job->namespace, .name = action->name};
-    op_request_settle(action, op_api_merge_patch(t->c->client, &ref, patch, op_request_reply_to(action), &err), &err);
+    op_request_patch_pod(action, t->job->namespace, held->name, patch);
     return true;
 }
 

@@ -64,6 +64,15 @@ void op_request_settle(struct op_pending *action, enum dl_rc rc, const struct dl
     }
 }
 
+void op_request_patch_pod(struct op_pending *action, const char *namespace, const char *name, const char *patch)
+{
+    struct dl_err err;
+    struct op_client *client = action->controller->client;
+    snprintf(action->name, sizeof action->name, "%s", name);
+    struct op_ref ref = {.resource = &op_res_pods, .namespace = namespace, .name = action->name};
+    op_request_settle(action, op_api_merge_patch(client, &ref, patch, op_request_reply_to(action), &err), &err);
+}
+
 static enum op_refusal refusal_of(const struct op_result *result)
 {
     if (op_result_is_quota(result)) {

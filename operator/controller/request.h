@@ -40,6 +40,7 @@ struct op_reply_to op_request_reply_to(struct op_pending *action);
 void op_request_done(void *context, const struct op_result *result);
 /* A request that could not be sent is treated like one that the server has answered with an error. */
 void op_request_settle(struct op_pending *action, enum dl_rc rc, const struct dl_err *err);
+void op_request_patch_pod(struct op_pending *action, const char *namespace, const char *name, const char *patch);
 const char *op_request_text(const struct op_result *result);
 /* Words the answer that rejects the object `what`. */
 void op_request_problem(const struct op_result *result, const char *what, struct op_problem *out);

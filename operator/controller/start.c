@@ -306,7 +306,6 @@ static void after_assignment(struct op_controller *c, struct op_job *job, const 
 static void assign(struct turn *t, const struct op_change *change, const struct op_render *render,
                    struct op_held_pod *held)
 {
-    struct dl_err err = {.text = "no memory"};
     struct op_pod_id as = first_pod_of(change);
     as.rank = held->orders.rank;
     DL_AUTO_FREE char *patch = op_render_run_order(render, &held->pod, &as, t->wall_ns);
@@ -317,9 +316,7 @@ static void assign(struct turn *t, const struct op_change *change, const struct 
         return;
     }
     action->change = *change;
-    snprintf(action->name, sizeof action->name, "%s", held->name);
-    struct op_ref ref = {.resource = &op_res_pods, .namespace = t->job->namespace, .name = action->name};
-    op_request_settle(action, op_api_merge_patch(t->c->client, &ref, patch, op_request_reply_to(action), &err), &err);
+    op_request_patch_pod(action, t->job->namespace, held->name, patch);
 }
 
 /* Gives the learner's free pods the first ranks, in their old order. False: it has none. */

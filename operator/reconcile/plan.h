@@ -29,7 +29,7 @@
  *   Maximum      Instances that start, run or terminate are never more than `learners_max`, so a replacement waits
  *                for the place. Lost ones do not count: they are replaced without waiting for them to vanish.
  *   Gangs        A learner of several pods is one instance: it runs when all its pods run. When one of them fails, is
- *                taken away or is lost, the others are removed, too, and a new incarnation starts. When some find room
+ *                taken away or is lost, the others are stopped, too, and a new incarnation starts. When some find room
  *                and others do not for `gang_pending_ns`, all are withdrawn, and the learner tries again later.
  *   Sizes        A learner of an elastic pool starts with the size that it has room for, and is restarted when it has
  *                room for more (size.h). It grows only while no other learner is starting. Its pods may stay for
