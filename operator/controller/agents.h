@@ -1,5 +1,5 @@
 /* Resizes elastic learners in place: polls the agents in their pods, and tells those that stay to stop their trainer.
- * start.c then assigns the idle pods to the next incarnation. A pod whose agent does not answer is replaced instead.
+ * assign.c then assigns the idle pods to the next incarnation. A pod whose agent does not answer is replaced instead.
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_AGENTS_H

@@ -8,6 +8,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "operator/controller/agents.h"
+#include "operator/controller/assign.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/deletion.h"
@@ -179,7 +180,11 @@ void op_pods_carry_out(struct turn *t)
     for (uint32_t i = 0; i < t->plan.change_count; i++) {
         const struct op_change *change = &t->plan.changes[i];
         switch (change->type) {
-        case OP_START: op_start(t, change); break;
+        case OP_START:
+            if (!op_assign(t, change)) {
+                op_start(t, change);
+            }
+            break;
         case OP_STOP:
         case OP_KILL: /* The kubelet kills it after the grace period. */
         case OP_FORGET: remove_pods(t, change); break;

@@ -1,5 +1,4 @@
-/* Creates the pods of a learner or the evaluator. The PodGroup that their scheduler needs comes first, and so does the
- * assignment of pods that stay from the last incarnation (see start.h). */
+/* Creates the pods of a learner or the evaluator. The PodGroup that their scheduler needs comes first. */
 #include "operator/controller/start.h"
 
 #include <stdio.h>
@@ -7,7 +6,6 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
-#include "operator/controller/agents.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/job.h"
@@ -50,7 +48,7 @@ static void hand_over_group(struct op_controller *c, struct op_job *job, const s
     op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
 }
 
-static void on_start_refused(struct op_controller *c, struct op_job *job, const struct op_change *change)
+void op_start_refused(struct op_controller *c, struct op_job *job, const struct op_change *change)
 {
     if (job->planner != NULL) {
         op_plan_on_start_failed(job->planner, &job->wanted, change, dl_wall_ns());
@@ -98,7 +96,7 @@ static void after_group(struct op_controller *c, struct op_job *job, const struc
         snprintf(what, sizeof what, "PodGroup %s", action->name);
         op_request_problem(result, what, &job->pod_problem);
     }
-    on_start_refused(c, job, change);
+    op_start_refused(c, job, change);
 }
 
 /* A scheduler learns of a learner's pods by its first one. */
@@ -123,7 +121,7 @@ static void after_first_pod(struct op_controller *c, struct op_job *job, const s
     cJSON_Delete(pod);
 }
 
-static void tell_shrunk(struct op_controller *c, struct op_job *job, const struct op_change *change)
+void op_start_tell_shrunk(struct op_controller *c, struct op_job *job, const struct op_change *change)
 {
     uint32_t full = job->wanted.pools[change->pool].sizes.max;
     if (change->kind == OP_LEARNER && change->size < full) {
@@ -145,7 +143,7 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         bool is_again = change->reason == OP_REASON_REPLACEMENT;
         op_job_event(c, job, false, is_again ? "Replaced" : "Started", "Start", "%s %s", op_kind_name(change->kind),
                      action->name);
-        tell_shrunk(c, job, change);
+        op_start_tell_shrunk(c, job, change);
         return;
     }
     const struct op_held_pod *held = op_cache_pod(c, job->namespace, action->name);
@@ -162,7 +160,7 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         snprintf(what, sizeof what, "Pod %s", action->name);
         op_request_problem(result, what, &job->pod_problem);
     }
-    on_start_refused(c, job, change);
+    op_start_refused(c, job, change);
 }
 
 static void request_pod(struct op_controller *c, struct op_job *job, const struct op_change *change,
@@ -210,9 +208,8 @@ static void tell_avoided(const struct turn *t, const struct op_render *render)
     }
 }
 
-/* Returns false when the pod cannot even be rendered. */
-static bool start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod,
-                      const struct op_pod *first_kept)
+bool op_start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod,
+                  const struct op_pod *first_kept)
 {
     struct dl_err err;
     DL_AUTO_FREE char *text = NULL;
@@ -239,7 +236,7 @@ static bool start_pod(struct turn *t, const struct op_change *change, const stru
     return true;
 }
 
-static struct op_pod_id first_pod_of(const struct op_change *change)
+struct op_pod_id op_start_first_pod(const struct op_change *change)
 {
     return (struct op_pod_id){
         .kind = change->kind,
@@ -251,111 +248,16 @@ static struct op_pod_id first_pod_of(const struct op_change *change)
 
 static void start_pods(struct turn *t, const struct op_change *change)
 {
-    struct op_pod_id pod = first_pod_of(change);
-    for (; pod.rank < pod.pods && start_pod(t, change, &pod, NULL); pod.rank++) {
+    struct op_pod_id pod = op_start_first_pod(change);
+    for (; pod.rank < pod.pods && op_start_pod(t, change, &pod, NULL); pod.rank++) {
     }
 }
-
-/* --- pods that stay --- */
-
-/* The new pods come last, because their affinity selects the others by their new labels. */
-static void start_the_rest(struct op_controller *c, struct op_job *job, const struct op_change *change)
-{
-    struct turn t = {.c = c, .job = job, .bucket = op_cache_bucket(c, job->uid), .wall_ns = dl_wall_ns()};
-    struct op_pod_id pod = first_pod_of(change);
-    const struct op_held_pod *first = NULL;
-    for (uint32_t i = 0; t.bucket != NULL && i < t.bucket->count; i++) {
-        const struct op_held_pod *held = t.bucket->pods[i];
-        if (held->pod.id != change->id || held->orders.incarnation != change->incarnation) {
-            continue;
-        }
-        if (held->orders.is_assigning) {
-            return;
-        }
-        first = held->orders.rank == 0 ? held : first;
-        pod.rank = DL_MAX(pod.rank, held->orders.rank + 1);
-    }
-    if (first == NULL) {
-        return; /* The planner replaces an incomplete learner. */
-    }
-    job->pod_problem.reason[0] = 0;
-    tell_shrunk(c, job, change);
-    op_job_event(c, job, false, "Resized", "Start", "learner %u restarts with %u pods, of which %u stay", change->id,
-                 pod.pods, pod.rank);
-    for (; pod.rank < pod.pods && start_pod(&t, change, &pod, &first->pod); pod.rank++) {
-    }
-    dl_spec_free(t.spec);
-}
-
-static void after_assignment(struct op_controller *c, struct op_job *job, const struct op_pending *action,
-                             const struct op_result *result)
-{
-    struct op_held_pod *held = op_cache_pod(c, job->namespace, action->name);
-    if (held != NULL) {
-        held->orders.is_assigning = false;
-        held->orders.has_failed = result->rc != DL_OK;
-        held->orders.incarnation = result->rc == DL_OK ? held->orders.incarnation : 0;
-    }
-    if (result->rc != DL_OK) {
-        on_start_refused(c, job, &action->change);
-    } else if (job->planner != NULL) {
-        start_the_rest(c, job, &action->change);
-    }
-}
-
-static void assign(struct turn *t, const struct op_change *change, const struct op_render *render,
-                   struct op_held_pod *held)
-{
-    struct op_pod_id as = first_pod_of(change);
-    as.rank = held->orders.rank;
-    DL_AUTO_FREE char *patch = op_render_run_order(render, &held->pod, &as, t->wall_ns);
-    struct op_pending *action = patch != NULL ? op_request_new(t->c, t->job, after_assignment) : NULL;
-    if (action == NULL) {
-        held->orders = (struct op_agent_orders){.has_failed = true};
-        op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
-        return;
-    }
-    action->change = *change;
-    op_request_patch_pod(action, t->job->namespace, held->name, patch);
-}
-
-/* Gives the learner's free pods the first ranks, in their old order. False: it has none. */
-static bool start_in_place(struct turn *t, const struct op_change *change)
-{
-    struct op_held_pod *kept[DL_SPEC_PODS_MAX] = {NULL};
-    for (uint32_t i = 0; change->kind == OP_LEARNER && t->bucket != NULL && i < t->bucket->count; i++) {
-        struct op_held_pod *held = t->bucket->pods[i];
-        if (held->pod.id == change->id && op_agents_is_free(t, held)) {
-            kept[held->pod.rank] = held;
-        }
-    }
-    uint32_t count = 0;
-    for (uint32_t rank = 0; rank < DL_SPEC_PODS_MAX && count < change->size; rank++) {
-        kept[count] = kept[rank];
-        count += kept[rank] != NULL ? 1 : 0;
-    }
-    if (count == 0 || !op_sizing_parse(t)) {
-        return false;
-    }
-    for (uint32_t rank = 0; rank < count; rank++) {
-        kept[rank]->orders.incarnation = change->incarnation;
-        kept[rank]->orders.rank = rank;
-        kept[rank]->orders.is_assigning = true;
-    }
-    struct op_render render = {.spec = t->spec, .job_uid = t->job->uid, .first_kept = &kept[0]->pod};
-    for (uint32_t rank = 0; rank < count; rank++) {
-        assign(t, change, &render, kept[rank]);
-    }
-    return true;
-}
-
-/* --- starting --- */
 
 static void start_group(struct turn *t, const struct op_change *change, const char *version)
 {
     struct dl_err err;
     DL_AUTO_FREE char *text = NULL;
-    struct op_pod_id pod = first_pod_of(change);
+    struct op_pod_id pod = op_start_first_pod(change);
     if (!op_sizing_parse(t)) {
         start_pods(t, change); /* It says what is wrong with the spec. */
         return;
@@ -369,12 +271,16 @@ static void start_group(struct turn *t, const struct op_change *change, const ch
     }
 }
 
+bool op_start_needs_group(const struct turn *t, const struct op_change *change)
+{
+    return op_start_first_pod(change).pods > 1 && op_group_kinds[t->job->gangs[change->pool].scheduler].group != NULL;
+}
+
 void op_start(struct turn *t, const struct op_change *change)
 {
-    enum dl_gang_scheduler scheduler = t->job->gangs[change->pool].scheduler;
-    if (first_pod_of(change).pods > 1 && op_group_kinds[scheduler].group != NULL) {
-        start_group(t, change, group_version(t->c, scheduler));
-    } else if (!start_in_place(t, change)) {
+    if (op_start_needs_group(t, change)) {
+        start_group(t, change, group_version(t->c, t->job->gangs[change->pool].scheduler));
+    } else {
         start_pods(t, change);
     }
 }

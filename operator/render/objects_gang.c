@@ -43,19 +43,34 @@ static void add_tpu_variables(const struct op_render *render, const struct op_po
     op_render_variable(container, "TPU_WORKER_HOSTNAMES", hosts, NULL);
 }
 
+enum { NNODES, NODE_RANK, MASTER_ADDR, PORT, RDZV_ID, RDZV_ENDPOINT, RENDEZVOUS_COUNT };
+static const char *const rendezvous_names[RENDEZVOUS_COUNT] = {"PET_NNODES",      "PET_NODE_RANK", "PET_MASTER_ADDR",
+                                                               "PET_MASTER_PORT", "PET_RDZV_ID",   "PET_RDZV_ENDPOINT"};
+typedef char rendezvous_value[ADDRESS_MAX + sizeof MASTER_PORT];
+
+static void find_rendezvous(const struct op_render *render, const struct op_pod_id *pod, const char *service,
+                            rendezvous_value values[RENDEZVOUS_COUNT])
+{
+    char master[ADDRESS_MAX];
+    address_of(render, pod, 0, service, master);
+    snprintf(values[NNODES], sizeof values[0], "%u", pod->pods);
+    snprintf(values[NODE_RANK], sizeof values[0], "%u", pod->rank);
+    snprintf(values[MASTER_ADDR], sizeof values[0], "%s", master);
+    snprintf(values[PORT], sizeof values[0], MASTER_PORT);
+    snprintf(values[RDZV_ID], sizeof values[0], "%u-%" PRIu64, pod->id, pod->incarnation);
+    snprintf(values[RDZV_ENDPOINT], sizeof values[0], "%s:" MASTER_PORT, master);
+}
+
 static void add_variables(const struct op_render *render, const struct op_pod_id *pod, const char *service,
                           cJSON *container)
 {
-    char master[ADDRESS_MAX], run[NUMBER_MAX * 2];
-    address_of(render, pod, 0, service, master);
-    snprintf(run, sizeof run, "%u-%" PRIu64, pod->id, pod->incarnation);
-    add_number(container, "PET_NNODES", pod->pods);
-    add_number(container, "PET_NODE_RANK", pod->rank);
-    op_render_variable(container, "PET_MASTER_ADDR", master, NULL);
-    op_render_variable(container, "PET_MASTER_PORT", MASTER_PORT, NULL);
-    op_render_variable(container, "PET_RDZV_ID", run, NULL);
+    rendezvous_value values[RENDEZVOUS_COUNT];
+    find_rendezvous(render, pod, service, values);
     /* The kubelet replaces the names, so that this follows an address or a port that the template sets. */
-    op_render_variable(container, "PET_RDZV_ENDPOINT", "$(PET_MASTER_ADDR):$(PET_MASTER_PORT)", NULL);
+    snprintf(values[RDZV_ENDPOINT], sizeof values[0], "$(PET_MASTER_ADDR):$(PET_MASTER_PORT)");
+    for (size_t i = 0; i < RENDEZVOUS_COUNT; i++) {
+        op_render_variable(container, rendezvous_names[i], values[i], NULL);
+    }
     if (op_container_request(container, "google.com/tpu") > 0) {
         add_tpu_variables(render, pod, service, container);
     }
@@ -63,13 +78,13 @@ static void add_variables(const struct op_render *render, const struct op_pod_id
 
 void op_render_rendezvous(const struct op_render *render, const struct op_pod_id *pod, char *out, size_t size)
 {
-    char service[OP_CHILD_NAME_MAX], master[ADDRESS_MAX];
+    char service[OP_CHILD_NAME_MAX];
+    rendezvous_value values[RENDEZVOUS_COUNT];
     op_owned_name(OP_OWNED_PEERS, render->spec->name, render->job_uid, service);
-    address_of(render, pod, 0, service, master);
-    snprintf(out, size,
-             "PET_NNODES=%u PET_NODE_RANK=%u PET_MASTER_ADDR=%s PET_RDZV_ID=%u-%" PRIu64
-             " PET_RDZV_ENDPOINT=%s:" MASTER_PORT,
-             pod->pods, pod->rank, master, pod->id, pod->incarnation, master);
+    find_rendezvous(render, pod, service, values);
+    for (size_t i = 0, used = 0; i < RENDEZVOUS_COUNT && used < size; i++) {
+        used += (size_t)snprintf(out + used, size - used, "%s%s=%s", i > 0 ? " " : "", rendezvous_names[i], values[i]);
+    }
 }
 
 /* The pods of one incarnation exchange much, so they have to be in one domain where the pool names its label, and else

@@ -59,7 +59,7 @@ ORDER = {
     "operator/controller": [
         "options", "context", "job", "request", "life", "cache", "turn",
         "sizing", "token", "progress", "deletion", "resize", "owned", "expose", "admission",
-        "workers", "agents", "spares", "start", "pods", "syncers", "export",
+        "workers", "agents", "spares", "start", "assign", "pods", "syncers", "export",
         "saved", "status", "intake", "reconcile", "controller",
     ],
     "syncer/core": [
