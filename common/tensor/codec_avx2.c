@@ -11,6 +11,7 @@
         _mm256_stream_ps(to_ + 8, _mm256_loadu_ps(half_ + 8));                                                         \
     })
 #define FENCE() _mm_sfence()
+#define NIBBLES_BY_SHIFT
 #define KERNELS dl_codec_avx2
 #include "common/tensor/codec_kernels.inc"
 #endif

@@ -27,7 +27,6 @@ typedef uint32_t word __attribute__((aligned(1), may_alias));
 typedef uint16_t half __attribute__((aligned(1), may_alias));
 typedef float f16 __attribute__((vector_size(64), aligned(1), may_alias));
 typedef float f8 __attribute__((vector_size(32), aligned(1), may_alias));
-typedef float f4 __attribute__((vector_size(16), aligned(1), may_alias));
 
 enum base_form { BASE_FLOAT32, BASE_BF16 };
 
@@ -64,16 +63,6 @@ INLINE const float *block_values(enum base_form form, const void *base, const fl
     return delta;
 }
 
-/* Sums sixteen lanes as a tree: i with i + 8, then + 4, + 2, + 1. */
-INLINE float sum_lanes(const f16 *lanes)
-{
-    const float *lane = (const float *)lanes;
-    f8 eight = *(const f8 *)lane + *(const f8 *)(lane + 8);
-    const float *of_eight = (const float *)&eight;
-    f4 four = *(const f4 *)of_eight + *(const f4 *)(of_eight + 4);
-    return (four[0] + four[2]) + (four[1] + four[3]);
-}
-
 /* --- none --- */
 
 /* A delta goes past the caches where `out` is aligned: it is as large as what it is taken from, and
@@ -104,14 +93,18 @@ static void decode_none(const uint8_t *encoded, size_t blocks, float *values)
     memcpy(values, encoded, blocks * DL_BLOCK * sizeof *values);
 }
 
+/* Sums in sixteen lanes, and these as a tree: i with i + 8, then + 4, + 2, + 1. The lanes are two vectors, because GCC
+ * keeps one that is wider than the registers in memory. */
 INLINE float block_sum_squares(const void *block)
 {
-    const f16 *x = block;
-    f16 sum = x[0] * x[0];
-    for (size_t i = 1; i < DL_BLOCK / LANES; i++) {
-        sum += x[i] * x[i];
+    const f8 *x = block;
+    f8 low = x[0] * x[0], high = x[1] * x[1];
+    for (size_t i = 2; i < 2 * DL_BLOCK / LANES; i += 2) {
+        low += x[i] * x[i];
+        high += x[i + 1] * x[i + 1];
     }
-    return sum_lanes(&sum);
+    f8 eight = low + high;
+    return ((eight[0] + eight[4]) + (eight[2] + eight[6])) + ((eight[1] + eight[5]) + (eight[3] + eight[7]));
 }
 
 static double sum_squares_none(const uint8_t *encoded, size_t blocks, double before)
@@ -270,6 +263,14 @@ static void decode_int4(const uint8_t *encoded, size_t blocks, float *values)
         const int8_t *pairs = (const int8_t *)encoded + 4;
         float scale;
         memcpy(&scale, encoded, sizeof scale);
+#ifdef NIBBLES_BY_SHIFT /* For the plain loop, compilers widen to 16 bits first. */
+        for (size_t i = 0; i < HALF; i += 8) {
+            __m256i pair = _mm256_cvtepi8_epi32(_mm_loadl_epi64((const void *)(pairs + i)));
+            __m256 low = _mm256_cvtepi32_ps(_mm256_srai_epi32(_mm256_slli_epi32(pair, 28), 28));
+            _mm256_storeu_ps(values + i, low * scale);
+            _mm256_storeu_ps(values + i + HALF, _mm256_cvtepi32_ps(_mm256_srai_epi32(pair, 4)) * scale);
+        }
+#else
 #pragma GCC ivdep
         for (size_t i = 0; i < HALF; i++) {
             int32_t low = ((pairs[i] & 15) ^ 8) - 8;
@@ -277,6 +278,7 @@ static void decode_int4(const uint8_t *encoded, size_t blocks, float *values)
             values[i] = (float)low * scale;
             values[i + HALF] = (float)high * scale;
         }
+#endif
     }
 }
 
@@ -307,12 +309,13 @@ static double sum_squares_int8(const uint8_t *encoded, size_t blocks, double bef
 static double sum_squares_int4(const uint8_t *encoded, size_t blocks, double before)
 {
     for (size_t b = 0; b < blocks; b++, encoded += 4 + HALF) {
-        const int8_t *pairs = (const int8_t *)encoded + 4;
-        int32_t squares = 0;
-        for (size_t i = 0; i < HALF; i++) {
-            int8_t low = (int8_t)(((pairs[i] & 15) ^ 8) - 8);
-            int8_t high = (int8_t)(pairs[i] >> 4);
-            squares += low * low + high * high;
+        const half *quads = (const void *)(encoded + 4);
+        uint16_t squares = 0; /* At most 256 * 8^2, so all of it fits into 16-bit lanes. */
+        for (size_t i = 0; i < HALF / 2; i++) {
+            for (unsigned shift = 0; shift < 16; shift += 4) {
+                int16_t nibble = (int16_t)((int16_t)(uint16_t)(quads[i] << shift) >> 12);
+                squares = (uint16_t)(squares + nibble * nibble);
+            }
         }
         before += scaled_squares(encoded, squares);
     }

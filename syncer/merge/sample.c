@@ -6,7 +6,10 @@
 
 #include "common/mem.h"
 #include "common/tensor/codec.h"
+#include "common/widest.h"
 
+#define LINE_BYTES 64
+#define SAMPLES_AHEAD 3
 #define KURTOSIS_MARGIN 0.05
 #define ADAPTER_ASPECT 12 /* Rank 64 at width 768. Most matrices of a whole model have 8 at most. */
 
@@ -31,6 +34,26 @@ static double block_squares(const float *values)
     return dl_codec_sum_squares(DL_CODEC_NONE, (const uint8_t *)values, 1, 0);
 }
 
+DL_WIDEST static void add_scaled(float *restrict sums, const float *restrict values, float factor)
+{
+    for (size_t k = 0; k < DL_BLOCK; k++) {
+        sums[k] += factor * values[k];
+    }
+}
+
+/* Sampled blocks lie too far apart for the processor's own prefetching. */
+static void prefetch(const void *block, size_t bytes)
+{
+    for (size_t at = 0; at < bytes + LINE_BYTES - 1; at += LINE_BYTES) {
+        __builtin_prefetch((const uint8_t *)block + DL_MIN(at, bytes - 1));
+    }
+}
+
+static uint64_t offset_ahead(const struct dl_slice *slice, uint64_t i)
+{
+    return sampled(slice, DL_MIN(i + SAMPLES_AHEAD, sample_count(slice) - 1)).offset;
+}
+
 struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors)
 {
     double weights = 0, weight_squares = 0, push_squares = 0, mean_squares = 0;
@@ -42,17 +65,18 @@ struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct d
     }
     for (uint64_t i = 0; weight_squares < 1 && i < sample_count(slice); i++) {
         const struct block block = sampled(slice, i);
-        float values[DL_BLOCK], mean[DL_BLOCK] = {0};
+        uint64_t ahead = offset_ahead(slice, i);
+        _Alignas(64) float values[DL_BLOCK], mean[DL_BLOCK] = {0};
         for (uint32_t m = 0; m < job->push_count; m++) {
             const struct sy_push *push = &job->pushes[m];
             if (factors[m] == 0) {
                 continue;
             }
-            dl_codec_decode(push->codec, push->encoded + dl_codec_bytes(push->codec, block.offset), 1, values);
+            size_t block_bytes = dl_codec_block_bytes(push->codec);
+            prefetch(push->encoded + ahead / DL_BLOCK * block_bytes, block_bytes);
+            dl_codec_decode(push->codec, push->encoded + block.offset / DL_BLOCK * block_bytes, 1, values);
             memset(values + block.elements, 0, (DL_BLOCK - block.elements) * sizeof *values);
-            for (size_t k = 0; k < DL_BLOCK; k++) {
-                mean[k] += factors[m] * values[k];
-            }
+            add_scaled(mean, values, factors[m]);
             /* The factor is the weight times the share that clipping leaves, and only that share is squared. */
             push_squares += (double)factors[m] * (double)factors[m] / (push->weight / weights) * block_squares(values);
         }
@@ -67,23 +91,34 @@ double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slic
 {
     double squares = 0;
     for (uint64_t i = 0; i < sample_count(slice); i++) {
+        prefetch(job->theta + sy_merge_place(job, offset_ahead(slice, i)), DL_BLOCK * sizeof(float));
         squares += block_squares(job->theta + sy_merge_place(job, sampled(slice, i).offset));
     }
     return squares * (double)sy_slice_blocks(slice) / (double)sample_count(slice);
 }
 
+/* Each position in a block has its own sums, so that no addition waits for another. */
+DL_WIDEST static void add_powers(const float *restrict values, size_t count, double *restrict seconds,
+                                 double *restrict fourths)
+{
+    for (size_t k = 0; k < count; k++) {
+        double square = (double)values[k] * (double)values[k];
+        seconds[k] += square;
+        fourths[k] += square * square;
+    }
+}
+
 bool sy_sample_looks_trained(const struct sy_merge_job *job, const struct dl_slice *slice)
 {
-    double count = 0, second = 0, fourth = 0;
+    double count = 0, second = 0, fourth = 0, seconds[DL_BLOCK] = {0}, fourths[DL_BLOCK] = {0};
     for (uint64_t i = 0; i < sample_count(slice); i++) {
         const struct block block = sampled(slice, i);
-        const float *values = job->theta + sy_merge_place(job, block.offset);
-        for (size_t k = 0; k < block.elements; k++) {
-            double square = (double)values[k] * (double)values[k];
-            second += square;
-            fourth += square * square;
-        }
+        add_powers(job->theta + sy_merge_place(job, block.offset), block.elements, seconds, fourths);
         count += (double)block.elements;
+    }
+    for (size_t k = 0; k < DL_BLOCK; k++) {
+        second += seconds[k];
+        fourth += fourths[k];
     }
     /* The kurtosis of a normal sample is 3, with a variance of 24 / count. Uniform and truncated ones have less. */
     return count * fourth > (3 + KURTOSIS_MARGIN + 3 * sqrt(24 / count)) * second * second;
