@@ -4,6 +4,9 @@
 #include "common/mem.h"
 #include "syncer/core/momentum.h"
 
+#define BACKLOG_ROUNDS 3                      /* One is committed, one is merged, and one waits. */
+#define BACKLOG_ELEMENTS (UINT64_C(64) << 20) /* Small rounds are committed in batches, and take little memory. */
+
 /* Decoupled learners run as far as they like. Synchronous ones wait for the next pull and for the update, but no longer
  * than a connection may be silent. */
 struct sy_limits sy_pulls_limits(struct sy_core *core, uint32_t m)
@@ -206,10 +209,21 @@ static void run_warmup(struct sy_core *core)
     sy_warm_opened(&core->warmup);
 }
 
+/* While merges or commits are far behind, further pushes would only take memory and grow stale. */
+static bool has_backlog(const struct sy_core *core)
+{
+    uint64_t closed = 0;
+    for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
+        closed += core->rounds.at[i].state == SY_ROUND_MERGING;
+    }
+    return closed >= BACKLOG_ROUNDS &&
+           closed * core->links.work.elements > BACKLOG_ELEMENTS * core->shard.fragment_count;
+}
+
 static void run_steady(struct sy_core *core)
 {
     uint32_t need = sy_roster_need(&core->roster);
-    while (sy_pace_is_due(&core->pace, need)) {
+    while (sy_pace_is_due(&core->pace, need) && !has_backlog(core)) {
         uint32_t i = next_ready(core, need);
         if (i == UINT32_MAX) {
             break;

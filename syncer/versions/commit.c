@@ -276,6 +276,10 @@ static void finish(struct sy_pipeline *pipeline, struct sy_task *task, enum dl_r
             sy_snapshot_committed(pipeline, task);
         }
         task->held_ns = dl_now_ns() - task->made_ns;
+        pthread_mutex_lock(&pipeline->lock);
+        pipeline->uncommitted_elements -= pipeline->fragments[task->local].padded;
+        pthread_cond_signal(&pipeline->submitted);
+        pthread_mutex_unlock(&pipeline->lock);
     }
     task->report = rc == DL_OK ? SY_TASK_DONE : SY_TASK_FAILED;
     if (rc != DL_OK) {

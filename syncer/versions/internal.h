@@ -53,10 +53,11 @@ struct sy_pipeline {
     struct sy_pending_snapshot snapshot;
     /* All threads share what follows, under `lock`. */
     pthread_mutex_t lock;
-    pthread_cond_t submitted; /* Wakes the merge thread: a task was submitted, or `stop` is set. */
+    pthread_cond_t submitted; /* Wakes the merge thread: a task was submitted or committed, or `stop` is set. */
     /* Wakes the commit thread: a task was handed over, a version has grown or is encoded, or `stop` is set. */
     pthread_cond_t moved;
     struct sy_task_queue queue, commits, results; /* Tasks to merge, to commit, and reports for the network thread. */
+    uint64_t uncommitted_elements;                /* Of the versions that are made and not durable yet. */
     bool stop, merging, committing;               /* The last two say which threads were started. */
     pthread_t merge_thread, commit_thread;
     void (*wake)(void *context);

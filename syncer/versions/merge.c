@@ -9,6 +9,8 @@
 #include "common/tensor/codec.h"
 #include "syncer/versions/internal.h"
 
+#define UNCOMMITTED_ELEMENTS_SMALL (UINT64_C(16) << 20)
+
 /* The memory that was written becomes the fragment's: the frames of the new version with float32
  * broadcasts, else the spare. */
 static void take_new_version(struct sy_pipeline *pipeline, struct sy_fragment_state *current, struct sy_frames *frames)
@@ -234,16 +236,25 @@ static void do_round(struct sy_pipeline *pipeline, struct sy_task *task)
     publish_frames(pipeline, task);
 }
 
+/* A version takes memory beside its predecessor until it is durable. One merge beside one commit keeps both threads
+ * busy, and small versions are committed in batches. */
+static bool is_far_ahead(const struct sy_pipeline *pipeline)
+{
+    return pipeline->uncommitted_elements > UNCOMMITTED_ELEMENTS_SMALL &&
+           pipeline->uncommitted_elements > pipeline->layout->padded_elements_max;
+}
+
 void *sy_pipeline_run_merges(void *context)
 {
     struct sy_pipeline *pipeline = context;
     pthread_mutex_lock(&pipeline->lock);
     while (!pipeline->stop) {
-        struct sy_task *task = sy_task_take(&pipeline->queue);
+        struct sy_task *task = is_far_ahead(pipeline) ? NULL : sy_task_take(&pipeline->queue);
         if (task == NULL) {
             pthread_cond_wait(&pipeline->submitted, &pipeline->lock);
             continue;
         }
+        pipeline->uncommitted_elements += sy_task_is_round(task) ? pipeline->fragments[task->local].padded : 0;
         pthread_mutex_unlock(&pipeline->lock);
         if (sy_task_is_round(task)) {
             do_round(pipeline, task);

@@ -30,7 +30,8 @@ from lib.ensemble import Ensemble, check, manifest  # noqa: E402
 Figures = list[dict[str, Any]]
 SMALL_PARAMETERS = 70_000
 SEEDS = 3
-BILLION_STEPS, BILLION_MEASURED = 280, (180, 276)  # The warm-up takes 5/8 of a budget. Four intervals follow it.
+# A shorter budget would shorten the interval. The warm-up takes 5/8 of it, and five intervals follow.
+BILLION_STEPS, BILLION_MEASURED = 384, (260, 380)
 
 
 def figure(name: str, value: float, unit: str, reference: float, of: str) -> dict[str, Any]:

@@ -557,6 +557,39 @@ static void test_delayed_commit(void)
     rig_free(rig);
 }
 
+/* Returns how many rounds open while none is committed, and checks that a commit lets the next one open. */
+static uint32_t rounds_without_commit(uint64_t rows)
+{
+    const struct dl_tensor tensors[] = {{.name = "a", .rank = 2, .shape = {rows, 256}},
+                                        {.name = "b", .rank = 2, .shape = {rows, 256}},
+                                        {.name = "c", .rank = 2, .shape = {rows, 256}},
+                                        {.name = "d", .rank = 2, .shape = {rows, 256}}};
+    struct dl_layout *layout = NULL;
+    CU_ASSERT_EQUAL_FATAL(dl_layout_new(tensors, 4, 4, DL_LAYOUT_TENSOR, &layout, NULL), DL_OK);
+    struct rig *rig = rig_start(rig_spec());
+    sy_core_set_layout(rig->core, layout, 0);
+    rig_seed(rig, 1);
+    uint32_t opened = 0;
+    for (uint32_t step = 0; step < 20; step++) {
+        rig_step(rig, 0);
+        if (rig_count(rig, SY_ACT_PULL) > 0) {
+            struct dl_wire_pull pull = rig_action(rig, SY_ACT_PULL, 0)->as.pull;
+            opened += rig_push(rig, 0, pull.fragment, pull.round, 1) == DL_VERDICT_ACCEPTED;
+        }
+    }
+    rig_commit(rig, 0);
+    CU_ASSERT(opened == 4 || rig_pull(rig, 0, opened) != NULL);
+    rig_free(rig);
+    dl_layout_free(layout);
+    return opened;
+}
+
+static void test_backlog(void)
+{
+    CU_ASSERT_EQUAL(rounds_without_commit(1024), 4);
+    CU_ASSERT_EQUAL(rounds_without_commit(1024 * 1024), 3);
+}
+
 static void test_estimates_and_goodput(void)
 {
     struct rig *rig = rig_spec();
@@ -705,4 +738,5 @@ UNIT_MAIN(
     {"no second warm-up with a longer budget", test_no_second_warmup_with_a_longer_budget},
     {"synchronous", test_synchronous_form},
     {"a sole synchronous learner waits in the last round", test_a_sole_synchronous_learner_waits_in_the_last_round},
-    {"delayed commit", test_delayed_commit}, {"estimates", test_estimates_and_goodput})
+    {"delayed commit", test_delayed_commit}, {"a backlog of large rounds defers pulls", test_backlog},
+    {"estimates", test_estimates_and_goodput})

@@ -323,6 +323,42 @@ static void test_failing_disk(void)
     rig_release(&rig);
 }
 
+/* Each version that waits for the disk takes memory, so only two large ones are made. */
+static void test_merges_wait_for_commits(void)
+{
+    static const struct dl_tensor huge[FRAGMENTS] = {{.name = "a", .rank = 2, .shape = {8200, 1024}},
+                                                     {.name = "b", .rank = 2, .shape = {8200, 1024}},
+                                                     {.name = "c", .rank = 2, .shape = {8200, 1024}}};
+    struct rig rig;
+    uint64_t hashes[FRAGMENTS];
+    new_dir();
+    rig_init_of(&rig, DL_CODEC_NONE, huge);
+    open_jobs(&rig, true);
+    start_jobs(&rig);
+    for (uint32_t f = 0; f < FRAGMENTS; f++) {
+        submit(&rig, f, 1, 1);
+    }
+    CU_ASSERT_EQUAL(take_results(&rig, FRAGMENTS, hashes), 0);
+    fail_from(1, ENOSPC);
+    for (uint32_t f = 0; f < FRAGMENTS; f++) {
+        submit(&rig, f, 2, 1);
+    }
+    for (uint32_t retries = 0; retries < 2;) {
+        struct sy_task *task = next_result(&rig);
+        if (task->report == SY_TASK_ENCODED) {
+            take_early(&rig, task);
+        }
+        retries += task->report == SY_TASK_DELAYED && rig.early_count >= 2;
+        sy_task_free(task);
+    }
+    CU_ASSERT_EQUAL(rig.early_count, 2);
+    CU_ASSERT(fail_no_more());
+    (void)take_results(&rig, FRAGMENTS, hashes);
+    close_jobs(&rig);
+    rig_release(&rig);
+    remove_dir();
+}
+
 /* While the disk stands still a version of several chunks is there to be sent, but for its end, and it is not reported
  * as durable; small ones and first states are not there at all. */
 static void test_handed_out_before_durable(void)
@@ -392,4 +428,4 @@ static void test_stop_at_any_time(void)
 
 UNIT_MAIN("jobs", {"rounds", test_rounds}, {"version is what is sent", test_version_is_what_is_sent},
           {"failing disk", test_failing_disk}, {"handed out before durable", test_handed_out_before_durable},
-          {"stop at any time", test_stop_at_any_time})
+          {"merges wait for commits", test_merges_wait_for_commits}, {"stop at any time", test_stop_at_any_time})
