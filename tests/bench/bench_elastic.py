@@ -38,6 +38,7 @@ from figures import note
 RIVALS = ("ddp", "hsdp", "diloco")
 VARIANTS = {"": (False, 10), "notice": (True, 10), "40g": (False, 40)}  # Notice, and Gbit/s per region.
 BUSY_MAX = 0.7  # A run during which the CPUs were busier gives no figures.
+BUSY_MARGIN = 0.13  # Another run starts only while the CPUs are this much less busy than that.
 
 
 class Run(typing.NamedTuple):
@@ -66,6 +67,11 @@ def cpu_ticks():
     """Returns the machine's idle time and its total."""
     ticks = [int(word) for word in pathlib.Path("/proc/stat").read_text().split()[1:9]]
     return ticks[3] + ticks[4], sum(ticks)
+
+
+def busy_since(before):
+    idle, total = (now - then for now, then in zip(cpu_ticks(), before))
+    return 1 - idle / total
 
 
 def replay(system, events, seconds):
@@ -106,13 +112,13 @@ def measure(options, run):
     before, started, is_disturbed = cpu_ticks(), time.monotonic(), run.system != "undisturbed"
     with SYSTEMS[run.system](options, run, trace, network, folder) as system:
         began = replay(system, trace.events if is_disturbed else (), trace.seconds * is_disturbed)
-        kept = system.kept_steps() / trace.available_steps()
+        kept, lost = system.kept_steps() / trace.available_steps(), system.lost_steps()
         final = None if run.variant else system.final_weights()
-    idle, total = (now - then for now, then in zip(cpu_ticks(), before))
+    busy = busy_since(before)
     model = elastic_trainer.make_model(run.seed)
-    result = {"kept": kept if is_disturbed else None, "final_loss": final and validation_loss(model, final),
-              "crashes": system.crashes, "busy": 1 - idle / total, "load": os.getloadavg()[1],
-              "wall_seconds": time.monotonic() - started}
+    result = {"kept": kept if is_disturbed else None, "lost_steps": lost,
+              "final_loss": final and validation_loss(model, final), "crashes": system.crashes,
+              "busy": busy, "load": os.getloadavg()[1], "wall_seconds": time.monotonic() - started}
     print(f"{run}: {json.dumps(result)}", flush=True)
     result["curve"] = sorted((at - began, validation_loss(model, weights))
                              for at, weights in map(torch.load, folder.glob("snapshot-*")))
@@ -126,14 +132,17 @@ def measure(options, run):
 def measure_all(options, runs):
     """Returns the runs that failed."""
     waiting, running, failed = list(runs), {}, []
+    has_room, starting_seconds = True, 1.5 * START / options.speed
     while waiting or running:
-        if waiting and len(running) < options.at_once:
+        if waiting and len(running) < options.at_once and (has_room or not running):
             process = multiprocessing.get_context("fork").Process(target=measure, args=(options, waiting[0]))
             process.start()
             running[process.sentinel] = waiting.pop(0), process
-            time.sleep(2)  # Starting all at once would make some late.
-            continue
-        for sentinel in multiprocessing.connection.wait(list(running)):
+            time.sleep(0.75 * starting_seconds)  # Its load shows only once it trains.
+        before = cpu_ticks()
+        time.sleep(0.25 * starting_seconds)
+        has_room = busy_since(before) < options.busy_max - BUSY_MARGIN
+        for sentinel in multiprocessing.connection.wait(list(running), timeout=0):
             run, process = running.pop(sentinel)
             process.join()
             failed += [run] if process.exitcode else []
@@ -168,6 +177,9 @@ def figures(options):
         for system in set(found) - {"undisturbed"}:
             name = "preempt_kept" if system == "ours" else f"preempt_kept_{system}"
             yield line(f"{name}_{suffix}", [result["kept"] for result in found[system]], "share", "available time")
+        if variant == "notice" and "ours" in found:
+            yield line(f"preempt_lost_steps_{suffix}", [result["lost_steps"] for result in found["ours"]], "steps",
+                       "one")
         for rival in set(RIVALS) & set(found) if "ours" in found else ():
             yield line(f"preempt_speedup_{rival}_{suffix}", list(map(speedup, found["ours"], found[rival])), "times",
                        "our time to the same loss")
@@ -197,7 +209,7 @@ def main():
     parser.add_argument("--machines", type=int, default=6)
     parser.add_argument("--seconds", type=float, default=7200, help="length of a trace, in the scenario's time")
     parser.add_argument("--speed", type=float, default=10, help="lower it on a slow machine")
-    parser.add_argument("--at-once", type=int, default=12, help="runs side by side")
+    parser.add_argument("--at-once", type=int, default=24, help="most runs side by side; fewer on busy CPUs")
     parser.add_argument("--busy-max", type=float, default=BUSY_MAX, help="runs on busier CPUs are repeated next time")
     parser.add_argument("--again", action="store_true", help="repeat stored runs, as after a change of the product")
     parser.add_argument("--keep-logs", action="store_true")

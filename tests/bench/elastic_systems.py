@@ -90,6 +90,9 @@ class System(contextlib.ExitStack):
         """Returns the steps of single machines that the model holds. These systems count them in their state."""
         return next((step["kept"] for step in reversed(elastic_trainer.read_steps(self.folder)) if "kept" in step), 0)
 
+    def lost_steps(self):
+        """Returns the steps that were taken and will never reach the model, or None if the system keeps no count."""
+
     def save_snapshot(self):
         """Called at every snapshot's time, for a system whose machines do not hold the merged model."""
 
@@ -130,10 +133,16 @@ class Ours(System):
                                    DILOCO_UID=f"start-{self.starts + 1}",
                                    DILOCO_SITE=f"region-{self.trace.region_of(machine)}")
 
-    def kept_steps(self):
+    def steps_in_status(self, field):
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with direct.open(f"http://{SERVICES}:{PORT}/status", timeout=30) as answer:
-            return json.load(answer)["tokensMerged"] / elastic_trainer.STEP_TOKENS
+            return json.load(answer)[field] / elastic_trainer.STEP_TOKENS
+
+    def kept_steps(self):
+        return self.steps_in_status("tokensMerged")
+
+    def lost_steps(self):
+        return self.steps_in_status("tokensLost")
 
     def export(self):
         folder = self.folder / "export"
@@ -214,14 +223,16 @@ class TorchftDiloco(System):
         return set(present)
 
     def rollbacks(self):
-        """Returns how often no machine that trains is left."""
-        present, count = set(range(self.trace.machines)), 0
+        """Returns how often no machine with the model is left. One that is still starting or healing lacks it."""
+        present, count, ready_at = set(range(self.trace.machines)), 0, {}
         current = self.choose(present, set())
         for event, following in zip(self.trace.events, [*self.trace.events[1:], None]):
             present ^= {event.machine}
             if following is None or following.at > event.at:
-                count += bool(current and not current & present)
-                current = self.choose(present, current)
+                count += bool(current - present) and all(ready_at.get(m, 0) > event.at for m in current & present)
+                chosen = self.choose(present, current)
+                ready_at |= dict.fromkeys(chosen - current, event.at + START + self.times()["HEALING"])
+                current = chosen
         return count
 
     def times(self):
