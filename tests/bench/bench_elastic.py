@@ -8,6 +8,7 @@ to the model, so that times are those of 8 B parameters divided by --speed.
 Each run is stored in build/results/elastic/ and not repeated. Figures go to build/results/elastic.json, once all seeds
 of the runs that they need are stored."""
 import argparse
+import collections
 import itertools
 import json
 import multiprocessing
@@ -38,7 +39,7 @@ from figures import note
 RIVALS = ("ddp", "hsdp", "diloco")
 VARIANTS = {"": (False, 10), "notice": (True, 10), "40g": (False, 40)}  # Notice, and Gbit/s per region.
 BUSY_MAX = 0.7  # A run during which the CPUs were busier gives no figures.
-BUSY_MARGIN = 0.13  # Another run starts only while the CPUs are this much less busy than that.
+BUSY_MARGIN = 0.1  # Another run starts only while the CPUs are this much less busy than that.
 
 
 class Run(typing.NamedTuple):
@@ -132,16 +133,17 @@ def measure(options, run):
 def measure_all(options, runs):
     """Returns the runs that failed."""
     waiting, running, failed = list(runs), {}, []
-    has_room, starting_seconds = True, 1.5 * START / options.speed
+    has_room, starting_seconds = True, START / options.speed
+    history = collections.deque([cpu_ticks()], maxlen=30)  # A moment's lull is no room for a whole run.
     while waiting or running:
         if waiting and len(running) < options.at_once and (has_room or not running):
             process = multiprocessing.get_context("fork").Process(target=measure, args=(options, waiting[0]))
             process.start()
             running[process.sentinel] = waiting.pop(0), process
-            time.sleep(0.75 * starting_seconds)  # Its load shows only once it trains.
-        before = cpu_ticks()
-        time.sleep(0.25 * starting_seconds)
-        has_room = busy_since(before) < options.busy_max - BUSY_MARGIN
+            time.sleep(starting_seconds)  # Its load shows only once it trains.
+        history.append(cpu_ticks())
+        time.sleep(starting_seconds)
+        has_room = max(busy_since(history[0]), busy_since(history[-1])) < options.busy_max - BUSY_MARGIN
         for sentinel in multiprocessing.connection.wait(list(running), timeout=0):
             run, process = running.pop(sentinel)
             process.join()

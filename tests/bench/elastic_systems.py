@@ -216,24 +216,12 @@ class TorchftDiloco(System):
         self.lighthouse = LighthouseServer(bind=f"{SERVICES}:{PORT}", min_replicas=1, join_timeout_ms=wait,
                                            heartbeat_timeout_ms=milliseconds, quorum_tick_ms=20)
         self.callback(self.lighthouse.shutdown)
-        rollbacks = 0 if self.run.has_notice else self.rollbacks()
+        joining = START + self.times()["HEALING"]
+        rollbacks = 0 if self.run.has_notice else elastic_trace.total_losses(self.trace, self.choose, joining)
         self.interval, self.wanted = elastic_trace.checkpoint_interval(self.trace.seconds, rollbacks), set()
 
     def choose(self, present, _current):
         return set(present)
-
-    def rollbacks(self):
-        """Returns how often no machine with the model is left. One that is still starting or healing lacks it."""
-        present, count, ready_at = set(range(self.trace.machines)), 0, {}
-        current = self.choose(present, set())
-        for event, following in zip(self.trace.events, [*self.trace.events[1:], None]):
-            present ^= {event.machine}
-            if following is None or following.at > event.at:
-                count += bool(current - present) and all(ready_at.get(m, 0) > event.at for m in current & present)
-                chosen = self.choose(present, current)
-                ready_at |= dict.fromkeys(chosen - current, event.at + START + self.times()["HEALING"])
-                current = chosen
-        return count
 
     def times(self):
         """Returns how long an all-reduce of the model in float32 takes, and the timeouts of collectives."""

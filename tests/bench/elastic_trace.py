@@ -4,6 +4,7 @@ The scenario is a model of 8 B parameters on machines of eight H100s. Times here
 by its speed. README.md gives the source of each constant."""
 import collections
 import dataclasses
+import itertools
 import math
 import random
 import statistics
@@ -112,6 +113,20 @@ def draw(name, seed, machines, seconds):
 def checkpoint_interval(seconds, rollbacks):
     """Returns Young's optimum, for one who knows in advance how often training will go back to a checkpoint."""
     return math.sqrt(2 * STALL * seconds / rollbacks) if rollbacks else math.inf
+
+
+def total_losses(trace, choose, joining_seconds):
+    """Returns how often no machine with the model is left. `choose(present, current)` gives the machines that train."""
+    present, count, ready_at = set(range(trace.machines)), 0, {}
+    current = choose(present, set())
+    for at, events in itertools.groupby(trace.events, key=lambda event: event.at):
+        for event in events:
+            present ^= {event.machine}
+        count += bool(current - present) and all(ready_at.get(machine, 0) > at for machine in current & present)
+        chosen = choose(present, current)
+        ready_at |= dict.fromkeys(chosen - current, at + joining_seconds)
+        current = chosen
+    return count
 
 
 def restart_pays(idle_seconds, machines):

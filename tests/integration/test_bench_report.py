@@ -111,6 +111,9 @@ def test_the_arithmetic_of_preemptions(build):
 
     trace = Trace(6, 3, 100, [Event(10, 0, False), Event(10, 1, False), Event(60, 0, True)])
     check(trace.available_steps() * elastic_trace.STEP == 600 - 50 - 90 and trace.losses() == 1, "available time")
+    handover = Trace(2, 1, 100, [Event(10, 0, False), Event(20, 0, True), Event(50, 1, False)])
+    check([elastic_trace.total_losses(handover, lambda present, _: set(present), joining) for joining in (20, 40)]
+          == [0, 1], "a machine that is still joining does not save the model")
     for name in elastic_trace.TRACES:
         drawn, present = elastic_trace.draw(name, 1, 12, 7200), set(range(12))
         check(drawn == elastic_trace.draw(name, 1, 12, 7200) != elastic_trace.draw(name, 2, 12, 7200), "seeds")

@@ -179,6 +179,22 @@ static void test_pods_that_cannot_stay_are_replaced(void)
     }
 }
 
+/* An older operator's pods have no agent, whatever answers on its port. */
+static void test_pods_from_before_an_upgrade_are_replaced(void)
+{
+    static const char without_agent[] = "{\"metadata\":{\"annotations\":{\"diloco.dev/order\":null}}}";
+    struct world w;
+    run_agents(&w);
+    fake_api_patch(w.rig.api, FIRST(0), without_agent);
+    fake_api_patch(w.rig.api, FIRST(1), without_agent);
+    fake_api_patch(w.rig.api, FIRST(2), without_agent);
+    restart_operator(&w);
+    fake_api_patch(w.rig.api, FIRST(0), EVICTED);
+    UNTIL(&w, count_pods(&w, "learner-0-1-") == 0 && count_if(&w, PODS, is_learner_with, RUNNING) == 2);
+    CU_ASSERT_EQUAL(count_if(&w, PODS, is_learner_with, "\"diloco.dev/order\":\"run "), 2);
+    world_stop(&w);
+}
+
 static void test_a_suspension_deletes_released_pods(void)
 {
     struct world w;
@@ -271,6 +287,7 @@ UNIT_MAIN("controller_elastic",
            test_a_learner_shrinks_on_its_nodes_and_grows_onto_its_spare},
           {"pods stay when a learner shrinks and grows", test_pods_stay_when_a_learner_shrinks_and_grows},
           {"pods that cannot stay are replaced", test_pods_that_cannot_stay_are_replaced},
+          {"pods from before an upgrade are replaced", test_pods_from_before_an_upgrade_are_replaced},
           {"a suspension deletes released pods", test_a_suspension_deletes_released_pods},
           {"Kueue is asked for the full size", test_kueue_is_asked_for_the_full_size},
           {"a learner shrinks to one pod, and its spares end with the job",
