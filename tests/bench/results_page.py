@@ -15,7 +15,7 @@ import pathlib
 import re
 import sys
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from collect import GOALS, sort_goals
@@ -25,8 +25,11 @@ METHODS = {"decoupled_64": "Decoupled DiLoCo, 64 learners", "decoupled_16": "Dec
            "elastic_1": "Elastic data-parallel", "fault_tolerant_64": "Fault-tolerant data-parallel, 64 replicas",
            "diloco_64": "DiLoCo, 64 learners", "streaming_64": "Streaming DiLoCo, 64 learners",
            "data_parallel_1": "Data-parallel"}
-SYSTEMS = {"diloco": "Decoupled DiLoCo", "torchft": "torchft 0.2.0, fault-tolerant HSDP",
-           "ddp": "PyTorch DDP, restarts from a checkpoint"}
+SYSTEMS = {"ours": "Decoupled DiLoCo", "ddp": "DDP with restarts", "hsdp": "torchft 0.2.0, HSDP",
+           "diloco": "torchft 0.2.0, DiLoCo"}
+SIMULATED = ("ours", "ddp", "hsdp")
+TRACES = ("trickle", "zonal", "regions")
+VARIANTS = {"": "", "_notice": ", with notice", "_40g": ", 40 Gbit/s"}
 LINKS = {  # A row of bench_links.py: the run, its links, and its seeds.
     "small_two_175k": ("68 k, 600 steps of 0.15 s", "two at 175 kbit/s", 3),
     "small_four_700k": ("", "four at 700 kbit/s", 3),
@@ -112,64 +115,49 @@ def failures(figure: Figures) -> Section:
          + figure.source("sim durable recovery sites")])
 
 
-def spot_traces(figure: Figures) -> list[str]:
-    """Return the blocks on the benchmark's present traces, as far as their figures are stored."""
-    columns = ("kept", "speedup_ddp", "speedup_hsdp", "speedup_diloco")
-    cases = [case for trace in ("trickle", "zonal", "regions") for case in (trace, f"{trace}_notice", f"{trace}_40g")
-             if all(figure.has(f"preempt_{column}_{case}") for column in columns)]
-    return ["### One learner per machine",
-            table(["[Trace](../tests/bench/README.md#preemptions)", "Kept work", "Speedup over DDP", "torchft HSDP",
-                   "torchft DiLoCo"],
-                  ([case.replace("_", ", "), *(f"{figure(f'preempt_{column}_{case}'):.2f}" for column in columns)]
-                   for case in cases)), figure.source("elastic")] if cases else []
-
-
 def preemptions(figure: Figures, simulated: Section) -> Section:
-    def spread(name: str, form: str = ".0f", scale: float = 1) -> str:
-        mean, low, high = (f"{scale * figure(name, key):{form}}" for key in ("value", "min", "max"))
-        return f"{mean} ({low} to {high})"
+    def spread(name: str) -> str:
+        if not figure.has(name):
+            return ""
+        return f"{figure(name):.2f} ({figure(name, 'min'):.2f} to {figure(name, 'max'):.2f})"
 
-    goodput = {"diloco": "elastic_goodput", "torchft": "preempt_goodput_torchft", "ddp": "preempt_goodput_ddp"}
-    ours, torchft, ddp = (percent(figure(name)) for name in goodput.values())
-    times = [f"{figure(f'preempt_seconds_{name}'):.0f}" for name in goodput]
-    seconds = figure("preempt_trace_seconds")
+    def kept(system: str, case: str) -> str:
+        return f"preempt_kept_{case}" if system == "ours" else f"preempt_kept_{system}_{case}"
+
+    def by_case(name: Callable[[str, str], str], systems: Sequence[str]) -> Iterable[list[str]]:
+        rows = ([trace + label, *(spread(name(system, trace + suffix)) for system in systems)]
+                for suffix, label in VARIANTS.items() for trace in TRACES)
+        return (row for row in rows if any(row[1:]))
+
+    rivals = list(SYSTEMS)[1:]
+    losses = [f"{figure(f'elastic_loss_{trace}'):.3f} on {trace}" for trace in TRACES]
+    lost = [f"{figure(name, 'max'):.0f} steps on {trace}" for trace in TRACES
+            if figure.has(name := f"preempt_lost_steps_{trace}_notice")]
     return Section(
         "preemptions", simulated.title,
-        f"**Preemptions.** On fast links, with each machine away for a fifth of the time, a small model reached the "
-        f"same loss in {times[0]} s, and with torchft's fault-tolerant HSDP in {times[1]} s.",
-        "Seconds to the same validation loss under preemptions",
-        [(label, figure(f"preempt_seconds_{name}"), name == "diloco") for name, label in SYSTEMS.items()],
-        [f"Eight CPU ranks train 87 k parameters. DDP with free checkpoints took {times[2]} s. The available ranks "
-         f"trained {ours} of the time (torchft {torchft}, DDP {ddp}), or {percent(figure('elastic_goodput_fixed'))} "
-         "if learners cannot shrink.",
-         table(["Mean (range) of three traces", "Goodput, %", "Thousand tokens to that loss", "Seconds", "Over ours"], [
-            *([label, spread(goodput[name], scale=100), spread(f"preempt_tokens_{name}", scale=1e-3),
-               spread(f"preempt_seconds_{name}"), "" if name == "diloco" else spread(f"preempt_speedup_{name}", ".2f")]
-              for name, label in SYSTEMS.items()),
-            ["Decoupled DiLoCo without shrinking", spread("elastic_goodput_fixed", scale=100), "", "", ""]]),
-         f"Goodput is the share of the available ranks' time spent on steps. A resize stops all of a learner's ranks "
-         f"for {figure('elastic_restart_seconds'):.1f} s, while torchft stops only a group of two. From losing a rank "
-         f"to the end of the next step, a learner takes {figure('elastic_resize_seconds'):.1f} s plus Python's start. "
-         f"The final loss is {spread('elastic_loss_resizing', '.3f')} times an undisturbed run's at equal tokens.",
-         f"`diloco sim` predicts {percent(figure('elastic_predicted'))}, and "
-         f"{percent(figure('elastic_predicted_fixed'))} without shrinking. It leaves out the time spent in "
-         f"`learner.step`, mostly waiting in the [warm-up](algorithm.md#warm-up), which limits an undisturbed run to "
-         f"{percent(figure('elastic_goodput_undisturbed'))} here. Each absence restarts a learner twice, so longer "
-         f"spells cost less. On fast links, all three systems learn about as much from a token, and differ only in "
-         f"the time they lose.",
-         f"In a trace of {seconds:.0f} s, each rank of two sites is killed once without notice, and returns after "
-         f"{seconds / 5:.0f} s, or {seconds / 5 / figure('elastic_restart_seconds'):.1f} restart times. All systems "
-         f"use loopback, steps padded to 0.75 s, a fixed 2 s for starting Python, and the constant AdamW rate that is "
-         f"best for DDP. Supervisors see a kill at once; a lost node takes longer to detect. The target is the lowest "
-         f"loss that all three reach. Three runs shared the machine, whose CPUs were at most "
-         f"{percent(figure('preempt_cpu_busy', 'max'))} busy over a run, and busier during restarts.",
-         table(["System", "Setup"], [
-             ["Decoupled DiLoCo", "`diloco run --nproc 2:4` at default settings, with one FSDP2 learner per site"],
-             ["torchft", "FSDP2 replica groups of two ranks, regrouped within a site; an all-reduce at every step, "
-              "asynchronous quorum, live recovery, a heartbeat timeout of 1 s. Its DiLoCo mode did not run."],
-             ["DDP", "Unsharded. torchrun restarts on all available ranks, without waiting for a rendezvous. It "
-              "checkpoints every step, at no cost."]]),
-         f"{figure.source('elastic')[:-1]}, at commit `{figure('elastic_goodput', 'commit')}`.", *spot_traces(figure),
+        f"**Preemptions.** On spot machines in three regions, {percent(figure(kept('ours', 'regions')))} of the "
+        f"available work reaches the model, and with torchft's DiLoCo {percent(figure(kept('diloco', 'regions')))}.",
+        "Percent of the available work that reaches the model",
+        [(f"{place}: {label}", 100 * figure(kept(system, trace)), system == "ours")
+         for trace, place in (("trickle", "One zone"), ("regions", "Three regions"))
+         for system, label in SYSTEMS.items()],
+        ["Six machines replay two hours of [spot traces](../tests/bench/README.md#preemptions), with one learner per "
+         "machine and default settings. A small model trains, with the step, start and transfer times of 8 B "
+         "parameters. Lost machines fall silent, without notice unless stated. Each cell is the mean (range) of "
+         "three seeds.",
+         table(["Kept work", *SYSTEMS.values()], by_case(kept, list(SYSTEMS))),
+         table(["Time to the same validation loss, over ours", *(SYSTEMS[rival] for rival in rivals)],
+               by_case(lambda rival, case: f"preempt_speedup_{rival}_{case}", rivals)),
+         "**Kept work is the safer guide.** The times include each system's optimizer, on one task whose loss flattens "
+         "at a constant learning rate, so a slightly lower loss counts as a large speedup. Our final loss over an "
+         f"undisturbed run's is {', '.join(losses)}."
+         + (f" With notice, our worst run lost {', '.join(lost)}." if lost else ""),
+         "`diloco sim` extends the kept work to the traces' full size. It is optimistic: for example, it leaves out "
+         "the time in `learner.step` and the first transfer of the weights.",
+         table(["Simulated: six machines / full size", *(SYSTEMS[system] for system in SIMULATED)], (
+             [trace, *(" / ".join(f"{figure(f'preempt_simulated_{system}_{trace}_{size}'):.2f}"
+                                  for size in ("same", "full")) for system in SIMULATED)] for trace in TRACES)),
+         figure.source("elastic"),
          "### At scale, and other failures", simulated.headline.partition("** ")[2],
          image(simulated, "results"), *simulated.blocks])
 
@@ -332,8 +320,8 @@ def generate(root: pathlib.Path) -> dict[str, str]:
     page = ["# Results", "<!-- Generated by `make results`; edit tests/bench/results_page.py instead. -->",
             "All models here are small and run on CPUs. A traffic saving is the bytes of a bf16 ring all-reduce at "
             "every step over the job's bytes, with each byte counted once. The "
-            "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each. Only the section on "
-            "loss was measured with the current outer step; the others used "
+            "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each. Only the loss and the "
+            "spot traces were measured with the current outer step; the rest used "
             "[merge rule 3](algorithm.md#other-outer-optimizers) or `sgd`."]
     bullets = []
     for section in sections:
