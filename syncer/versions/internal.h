@@ -57,7 +57,7 @@ struct sy_pipeline {
     /* Wakes the commit thread: a task was handed over, a version has grown or is encoded, or `stop` is set. */
     pthread_cond_t moved;
     struct sy_task_queue queue, commits, results; /* Tasks to merge, to commit, and reports for the network thread. */
-    uint64_t uncommitted_elements;                /* Of the versions that are made and not durable yet. */
+    uint64_t uncommitted_elements;                /* In the versions that are made and not durable yet. */
     bool stop, merging, committing;               /* The last two say which threads were started. */
     pthread_t merge_thread, commit_thread;
     void (*wake)(void *context);
