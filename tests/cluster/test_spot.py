@@ -1,5 +1,5 @@
-"""The shape that is recommended for spot machines, one learner per node, at default `sync` settings. A node goes and
-returns, with notice and without. Only its own learner restarts, and with notice the syncer has all of its steps."""
+"""The shape that is recommended for spot machines, one learner per node. A node goes and returns, with notice and
+without. Only its own learner restarts, and only without notice are steps lost."""
 import contextlib
 import os
 import sys
@@ -20,7 +20,7 @@ def job():
     made = kube.job(JOB, replicas=2, pools=[{"name": "spot", "replicas": 2, "template": template}],
                     training={"tokenBudget": 10**9},
                     syncer={"template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": NODES[0]}}}})
-    del made["spec"]["sync"]
+    made["spec"]["sync"] = {"warmup": {"steps": 0}}  # In the warm-up, hardly a step is ever unmerged.
     return made
 
 
@@ -65,7 +65,7 @@ def only_the_lost_node_restarts():
                 survives(f"while the node was away {what}")
                 left = heard(namespace, victim)
                 print(f"{what}: {left['tokensMerged']:.0f} of {left['tokens']} tokens were merged", flush=True)
-                check(not has_notice or left["tokensMerged"] >= left["tokens"] - 1, f"steps were lost {what}: {left}")
+                check((left["tokensMerged"] >= left["tokens"] - 1) == has_notice, f"merged steps {what}: {left}")
             victim = training_on(namespace, NODES[1], other_than=uid(victim))
             survives(f"when the node returned {what}")
 
