@@ -135,8 +135,9 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
             if figure.has(name := f"preempt_lost_steps_{trace}_notice")]
     return Section(
         "preemptions", simulated.title,
-        f"**Preemptions.** On spot machines in three regions, {percent(figure(kept('ours', 'regions')))} of the "
-        f"available work reaches the model, and with torchft's DiLoCo {percent(figure(kept('diloco', 'regions')))}.",
+        f"**Preemptions.** With emulated preemptions in three regions, {percent(figure(kept('ours', 'regions')))} of "
+        "the available work reaches a small model, and with torchft's DiLoCo "
+        f"{percent(figure(kept('diloco', 'regions')))}.",
         "Percent of the available work that reaches the model",
         [(f"{place}: {label}", 100 * figure(kept(system, trace)), system == "ours")
          for trace, place in (("trickle", "One zone"), ("regions", "Three regions"))
