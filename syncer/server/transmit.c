@@ -330,6 +330,19 @@ static bool write_chunk(struct sy_conn *conn)
     return written;
 }
 
+/* Deltas have small chunks, for the sake of slow links. One per turn of the event loop would starve a fast link while
+ * pushes arrive, and it would be measured as slow. Chunks that are quantized here take long enough for one turn. */
+static bool write_chunks(struct sy_conn *conn)
+{
+    uint32_t count = sends_quantized(conn) ? 1 : DL_WIRE_CHUNK_DATA_MAX / conn->sending->chunk_bytes;
+    bool written = write_chunk(conn);
+    while (written && --count > 0 && conn->sending != NULL && conn->left.bytes == 0 && conn->first == NULL &&
+           !lws_send_pipe_choked(conn->wsi)) {
+        written = write_chunk(conn);
+    }
+    return written;
+}
+
 /* Finds a parked version that has become durable, so that its last chunk may go. NULL: there is none. */
 static struct sy_frames **released(const struct sy_conn *conn)
 {
@@ -408,7 +421,7 @@ bool sy_conn_writeable(struct sy_conn *conn)
     } else if (finished != NULL && conn->state == SY_CONN_JOINED) {
         written = write_last_chunk(conn, finished);
     } else if (conn->sending != NULL && conn->state == SY_CONN_JOINED) {
-        written = write_chunk(conn);
+        written = write_chunks(conn);
     } else if (conn->farewell != NULL && conn->wanted_count == 0) {
         struct sy_control *control = dl_take(conn->farewell);
         written = write_bytes(conn, control->bytes + LWS_PRE, control->size, NULL);
