@@ -34,7 +34,7 @@ double sy_load_disk_rate(const struct sy_load *load)
 void sy_load_cpu(struct sy_load *load, struct sy_cpu_use use, uint32_t interval, uint32_t interval_max)
 {
     load->is_cpu_short = use.demand >= DEMAND_SHORT;
-    load->saturations = use.demand >= DEMAND_SATURATED ? load->saturations + 1 : 0;
+    load->saturations = use.demand >= DEMAND_SATURATED && !use.is_starting ? load->saturations + 1 : 0;
     if (load->saturations >= SATURATIONS_MIN) {
         load->cpu_interval = fmin(SHED * fmax(load->cpu_interval, interval), interval_max);
         load->cores = use.cores;

@@ -11,7 +11,8 @@
 struct sy_cpu_use { /* Over about a second. */
     /* The share of the time in which the busiest thread had work, whether or not it got a core for it. */
     double demand;
-    double cores; /* What the process got. */
+    double cores;     /* What the process got. */
+    bool is_starting; /* It has merged no round yet, so a longer interval would not relieve it. */
 };
 
 struct sy_load {

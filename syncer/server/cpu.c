@@ -34,12 +34,14 @@ void sy_cpu_tick(struct sy_server *server)
     }
     const struct sy_cpu_sample now = {.at_ns = server->now_ns,
                                       .network_ns = cpu_ns(CLOCK_THREAD_CPUTIME_ID) + queued_ns(),
-                                      .process_ns = cpu_ns(CLOCK_PROCESS_CPUTIME_ID)};
+                                      .process_ns = cpu_ns(CLOCK_PROCESS_CPUTIME_ID),
+                                      .has_merged = last->has_merged};
     if (last->at_ns != 0) {
         double busy_ns = fmax((double)(now.network_ns - last->network_ns), (double)last->merge_ns);
         sy_core_on_cpu(server->core,
                        (struct sy_cpu_use){.demand = busy_ns / elapsed_ns,
-                                           .cores = (double)(now.process_ns - last->process_ns) / elapsed_ns});
+                                           .cores = (double)(now.process_ns - last->process_ns) / elapsed_ns,
+                                           .is_starting = !now.has_merged});
     }
     *last = now;
 }
@@ -47,4 +49,5 @@ void sy_cpu_tick(struct sy_server *server)
 void sy_cpu_on_merge(struct sy_server *server, int64_t merge_ns)
 {
     server->cpu->merge_ns += merge_ns;
+    server->cpu->has_merged = true;
 }

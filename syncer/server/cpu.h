@@ -7,6 +7,7 @@
 struct sy_cpu_sample {
     int64_t at_ns, network_ns, process_ns;
     int64_t merge_ns; /* Spent merging since then. */
+    bool has_merged;  /* Any round in this process. */
 };
 
 void sy_cpu_tick(struct sy_server *server); /* Call on the network thread, at least every second. */

@@ -192,6 +192,7 @@ static void take_done(struct sy_server *server, struct sy_task *task)
     sy_times_merged(server, task);
     if (!task->seed) {
         sy_past_merged(server, task);
+        sy_cpu_on_merge(server, task->merge_ns);
     }
     dl_debug("merged round=%" PRIu64 " fragment=%u version=%" PRIu64 " have=%u merge_ms=%.1f commit_ms=%.1f",
              task->round, task->fragment, task->version, task->input_count, (double)task->merge_ns / 1e6,
@@ -200,7 +201,6 @@ static void take_done(struct sy_server *server, struct sy_task *task)
         dl_warn("round changed nothing round=%" PRIu64 " fragment=%u error=\"%s\"", task->round, task->fragment,
                 task->error.text);
     }
-    sy_cpu_on_merge(server, task->merge_ns);
     if (task->written_bytes > 0) {
         sy_core_on_write(server->core, task->written_bytes, task->write_ns);
     }

@@ -75,6 +75,10 @@ static void test_load_is_shed_and_taken_up_again(void)
 {
     struct sy_load load = {0};
     for (int second = 0; second < 60; second++) {
+        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 1, .cores = 1, .is_starting = true}, 24, 96);
+    }
+    CU_ASSERT(load.is_cpu_short && load.cpu_interval == 0);
+    for (int second = 0; second < 60; second++) {
         sy_load_cpu(&load, (struct sy_cpu_use){.demand = 1, .cores = 0.5}, 24, 96);
         CU_ASSERT(load.is_cpu_short && (load.cpu_interval > 24) == (second >= 2));
     }
