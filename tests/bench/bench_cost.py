@@ -30,8 +30,8 @@ from lib.ensemble import Ensemble, check, manifest  # noqa: E402
 Figures = list[dict[str, Any]]
 SMALL_PARAMETERS = 70_000
 SEEDS = 3
-# A shorter budget would shorten the interval. The warm-up takes 5/8 of it, and five intervals follow.
-BILLION_STEPS, BILLION_MEASURED = 384, (260, 380)
+# A shorter budget would shorten the interval. The warm-up takes 5/8 of it; four intervals and a restart follow.
+BILLION_STEPS, BILLION_MEASURED = 416, (270, 366)
 
 
 def figure(name: str, value: float, unit: str, reference: float, of: str) -> dict[str, Any]:
@@ -137,22 +137,36 @@ def billion(build: pathlib.Path, has_tls: bool = False) -> Figures:
     job["spec"].update(training={"tokenBudget": BILLION_STEPS * learners * step_tokens}, sync={},
                        learners={"replicas": learners})
     with Ensemble(build, job, text=False) as e:
-        syncer = e.start_syncer(extra=["--health-listen", health, *["--tls"] * has_tls]).pid
+        flags = ["--health-listen", health, *["--tls"] * has_tls]
+        syncer = e.start_syncer(extra=flags).pid
         for learner in range(learners):
             e.start(f"learner-{learner}", [
                 "env", "DILOCO_JOB=test", f"DILOCO_ENDPOINTS={'wss' if has_tls else 'ws'}://{e.addresses[0]}",
                 f"DILOCO_TOKEN={e.token}", build / "tools/weightless", learner, 10**9, 1])
 
-        def status_after(steps: int) -> dict[str, Any]:
+        def status_with(key: str, least: int) -> dict[str, Any]:
             def reached() -> dict[str, Any] | None:
                 with urllib.request.urlopen(f"http://{health}/status", timeout=30) as answer:
                     status: dict[str, Any] = json.load(answer)
-                return status if status["tokens"] >= steps * learners * step_tokens else None
+                return status if status[key] >= least else None
 
-            status: dict[str, Any] = e.wait(reached, 900, f"step {steps}", every=0.5)
+            status: dict[str, Any] = e.wait(reached, 900, f"{key} {least}", every=0.5)
+            return status
+
+        def status_after(steps: int) -> dict[str, Any]:
+            status = status_with("tokens", steps * learners * step_tokens)
             print(steps, {key: status.get(key) for key in ("round", "mergedShare", "tuning", "warning")},
                   f"{peak_bytes(syncer) / 1e9:.2f} GB", flush=True)
             return status | {"cpu": cpu_seconds(syncer), "time": time.monotonic()}
+
+        def restart_seconds() -> float:
+            """From SIGKILL to a round that the new process has merged. One more may have been durable already."""
+            last, began = status_with("round", 0)["round"], time.monotonic()
+            e.processes["syncer-0"].kill()
+            e.wait_exit("syncer-0", 60, code=None)
+            e.start_syncer(extra=flags, timeout=120)
+            status_with("round", last + 2)
+            return time.monotonic() - began
 
         start, before, after = (status_after(steps) for steps in (1, *BILLION_MEASURED))
         steps, parameters = BILLION_MEASURED[1] - BILLION_MEASURED[0], after["parameters"]
@@ -164,7 +178,8 @@ def billion(build: pathlib.Path, has_tls: bool = False) -> Figures:
 
         found = [("cores_per_billion", cores(before, after), "cores"),
                  ("cores_per_billion_warmup", cores(start, before), "cores"),
-                 ("bytes_per_parameter", peak_bytes(syncer) / parameters, "bytes")]
+                 ("bytes_per_parameter", peak_bytes(syncer) / parameters, "bytes"),
+                 ("restart_seconds", restart_seconds(), "s")]
         return [{"name": f"syncer_{name}{'_tls' * has_tls}", "value": value, "unit": unit, "ratio": value,
                  "ratio_to": "one"} for name, value, unit in found]
 
