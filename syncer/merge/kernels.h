@@ -26,8 +26,12 @@ struct sy_outer_factors {
  * Meanwhile the same blocks of `ahead` are fetched into the cache (NULL: nothing). The outer step reads them next, and
  * need not wait for memory then, since decoding keeps the processor busy anyway. */
 #define SY_AHEAD 3
+struct sy_ahead {
+    const void *array;
+    size_t block_bytes; /* 0: there is no array. */
+};
 typedef void (*sy_accumulate_fn)(float *sums, const uint8_t *const *sources, const float *factors, uint32_t count,
-                                 size_t blocks, bool adds, const float *const ahead[SY_AHEAD]);
+                                 size_t blocks, bool adds, const struct sy_ahead ahead[SY_AHEAD]);
 
 /* Takes the outer step. The outer gradient is gain * values; `values` becomes the new Theta, and the moments
  * are updated in place. */

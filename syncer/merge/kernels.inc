@@ -181,11 +181,11 @@ INLINE void block_int4(float *sums, const uint8_t *const *sources, const float *
 }
 #endif
 
-INLINE void fetch_block(const float *const *ahead, size_t b)
+INLINE void fetch_block(const struct sy_ahead *ahead, size_t b)
 {
     for (uint32_t a = 0; a < SY_AHEAD; a++) {
-        for (size_t i = 0; ahead[a] != NULL && i < DL_BLOCK; i += LANES) {
-            __builtin_prefetch(ahead[a] + b * DL_BLOCK + i, 0, 2);
+        for (size_t i = 0; i < ahead[a].block_bytes; i += LANES * sizeof(float)) {
+            __builtin_prefetch((const uint8_t *)ahead[a].array + b * ahead[a].block_bytes + i, 0, 2);
         }
     }
 }
@@ -202,7 +202,7 @@ INLINE void fetch_block(const float *const *ahead, size_t b)
  * in the same order. */
 #define ACCUMULATE(codec)                                                                                              \
     static void accumulate_##codec(float *sums, const uint8_t *const *sources, const float *factors, uint32_t count,   \
-                                   size_t blocks, bool adds, const float *const *ahead)                                \
+                                   size_t blocks, bool adds, const struct sy_ahead *ahead)                             \
     {                                                                                                                  \
         while (count > 0) {                                                                                            \
             uint32_t taken = count >= 8 ? 8 : count >= 4 ? 4 : count >= 2 ? 2 : 1;                                     \
@@ -231,7 +231,7 @@ ACCUMULATE(int4)
 
 /* 2-bit pushes come over slow links, so the codec's own vectorized decoder is fast enough. */
 static void accumulate_int2(float *sums, const uint8_t *const *sources, const float *factors, uint32_t count,
-                            size_t blocks, bool adds, const float *const *ahead)
+                            size_t blocks, bool adds, const struct sy_ahead *ahead)
 {
     _Alignas(64) float values[DL_BLOCK];
     const uint8_t *decoded = (const uint8_t *)values;

@@ -134,7 +134,7 @@ static struct tile take_part(const struct run *run, struct tile *rest)
 
 /* values = sum over the pushes of factor * difference, in the pushes' order. Successive pushes of one codec are
  * read at the same time. */
-static void sum_pushes(const struct run *run, const struct tile *tile, float *values, const float *const *ahead)
+static void sum_pushes(const struct run *run, const struct tile *tile, float *values, const struct sy_ahead *ahead)
 {
     const struct sy_push *pushes = run->job->pushes;
     const float *factors = tile->plan->factors;
@@ -261,14 +261,26 @@ static void step(const struct run *run, const struct tile *part, float *values)
               values);
 }
 
+static struct sy_ahead ahead_at(const void *array, enum dl_codec codec, uint64_t offset)
+{
+    return array == NULL
+               ? (struct sy_ahead){0}
+               : (struct sy_ahead){(const uint8_t *)array + dl_codec_bytes(codec, offset), dl_codec_block_bytes(codec)};
+}
+
 /* Merges a tile by the mean and finishes it. */
 static void merge_and_step(const struct run *run, const struct tile *tile)
 {
     _Alignas(64) float values[TILE];
     const struct sy_outer_state *outer = run->job->outer;
-    const float *ahead[SY_AHEAD] = {run->job->theta + sy_merge_place(run->job, tile->offset),
-                                    at_or_null(outer->first, tile->offset),
-                                    at_or_null(outer->second != NULL ? outer->second : outer->residual, tile->offset)};
+    struct sy_ahead ahead[SY_AHEAD] = {
+        ahead_at(run->job->theta + sy_merge_place(run->job, tile->offset), DL_CODEC_NONE, 0),
+        ahead_at(outer->first, DL_CODEC_NONE, tile->offset),
+        ahead_at(outer->second != NULL ? outer->second : outer->residual, DL_CODEC_NONE, tile->offset)};
+    if (outer->compact_momentum != NULL) {
+        ahead[1] = ahead_at(outer->compact_momentum, DL_CODEC_BF16, tile->offset);
+        ahead[2] = ahead_at(outer->compact_residual, DL_CODEC_INT8, tile->offset);
+    }
     sum_pushes(run, tile, values, ahead);
     run->merge->partials[tile->index] = sum_squares(values, tile->blocks);
     for (struct tile rest = *tile; rest.blocks > 0;) {
