@@ -131,7 +131,7 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
 
     rivals = list(SYSTEMS)[1:]
     losses = [f"{figure(f'elastic_loss_{trace}'):.3f} on {trace}" for trace in TRACES]
-    lost = [f"{figure(name, 'max'):.0f} steps on {trace}" for trace in TRACES
+    lost = [f"{figure(name, 'max'):.1f} steps on {trace}" for trace in TRACES
             if figure.has(name := f"preempt_lost_steps_{trace}_notice")]
     return Section(
         "preemptions", simulated.title,
