@@ -263,9 +263,10 @@ static void step(const struct run *run, const struct tile *part, float *values)
 
 static struct sy_ahead ahead_at(const void *array, enum dl_codec codec, uint64_t offset)
 {
-    return array == NULL
-               ? (struct sy_ahead){0}
-               : (struct sy_ahead){(const uint8_t *)array + dl_codec_bytes(codec, offset), dl_codec_block_bytes(codec)};
+    if (array == NULL) {
+        return (struct sy_ahead){0};
+    }
+    return (struct sy_ahead){(const uint8_t *)array + dl_codec_bytes(codec, offset), dl_codec_block_bytes(codec)};
 }
 
 /* Merges a tile by the mean and finishes it. */
