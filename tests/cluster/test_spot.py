@@ -40,11 +40,11 @@ def training_on(namespace, node, other_than=None):
 
 
 def settled(namespace, pod):
-    """Return the entry of a learner that has gone, once its last pushes have had their rounds."""
+    """Return the entry of a learner that has left, once its last pushes have had their rounds."""
     def find():
         entry = heard(namespace, pod)
         return entry["tokensMerged"] + entry["tokensLost"] >= entry["tokens"] - 1 and entry
-    return wait("each step of the lost learner is merged or lost", 120, find)
+    return wait("each step of the leaver is merged or lost", 120, find)
 
 
 def is_replaced(namespace, pod):
@@ -71,7 +71,8 @@ def only_the_lost_node_restarts():
                 if has_notice:
                     outage.enter_context(kube.node_stopped())
                 survives(f"while the node was away {what}")
-                left = settled(namespace, victim)
+                # A silent learner may still return, so its unmerged steps stay pending.
+                left = settled(namespace, victim) if has_notice else heard(namespace, victim)
                 print(f"{what}: {left['tokensMerged']:.0f} of {left['tokens']} tokens were merged", flush=True)
                 check((left["tokensMerged"] >= left["tokens"] - 1) == has_notice, f"merged steps {what}: {left}")
             victim = training_on(namespace, NODES[1], other_than=uid(victim))
