@@ -1,4 +1,4 @@
-/* bench_durable: what being durable costs.
+/* bench_durable: what being durable costs, and how soon rounds flow again after the syncer was killed.
  *
  *   commit_share              share of a round's time by which it takes longer than the same round of a syncer that
  *                             keeps nothing, in turn in the same run: what being durable holds a round up by
@@ -7,6 +7,8 @@
  *   held_share                share of a round's time in which the last chunk alone was left to send to some learner,
  *                             and waited for the commit
  *   durable_round_ratio       the two rounds' times by each other
+ *   restart_to_round_seconds  100 M parameters in four fragments: from SIGKILL, with the syncer started again at once,
+ *                             to the next round at the learners; under 3. Their steps meanwhile are counted
  *   durable_long              10,000 rounds: disk beside the tape stays as it is, the tape grows by so much a
  *                             round, memory does not grow
  * bench_durable --commit measures the first three alone. Besides the usual results all but the last go to
@@ -19,6 +21,7 @@
 #define WARM_ROUNDS 4
 #define ROUNDS 8
 #define RUNS 3
+#define RESTARTS 5
 #define LONG_ROUNDS 10000
 
 static const char *program, *build;
@@ -79,6 +82,53 @@ static void commit_share(struct bench_report *report, const char *compression, c
         note("held_share", held / round);
         note("durable_round_ratio", round / memory);
     }
+}
+
+static uint64_t steps(void)
+{
+    uint64_t sum = 0;
+    for (uint32_t i = 0; i < rig.setup.learners; i++) {
+        sum += atomic_load(&rig.learners[i].steps);
+    }
+    return sum;
+}
+
+static void restart(struct bench_report *report)
+{
+    const struct rig_setup setup = {.program = program,
+                                    .learners = 2,
+                                    .fragments = 4,
+                                    .rows = 6250,
+                                    .columns = 4000,
+                                    .compression = "int8",
+                                    .broadcast = "none",
+                                    .durable = true,
+                                    .pause_us = 20000};
+    double seconds[RESTARTS];
+    rig_start(&rig, &setup);
+    rig_wait_for_round(&rig, WARM_ROUNDS);
+    for (int i = 0; i < RESTARTS; i++) {
+        rig_wait_for_round(&rig, atomic_load(&rig.last_round) + 4);
+        kill(rig.pid, SIGKILL);
+        waitpid(rig.pid, NULL, 0);
+        int64_t down_ns = dl_now_ns();
+        uint64_t round = atomic_load(&rig.last_round), before = steps();
+        rig_start_syncer(&rig);
+        double up = (double)(dl_now_ns() - down_ns) * 1e-9, cpu = rig_cpu_of_syncer(&rig);
+        rig_wait_for_round(&rig, round + 1);
+        seconds[i] = (double)(dl_now_ns() - down_ns) * 1e-9;
+        printf("restart: listens after %.2f s (%.2f s of CPU), next round after %.2f s; learners made %llu steps "
+               "meanwhile\n",
+               up, cpu, seconds[i], (unsigned long long)(steps() - before));
+        if (steps() - before < 4) {
+            fprintf(stderr, "bench: learners stood still\n");
+            exit(1);
+        }
+    }
+    rig_stop(&rig);
+    struct bench_stats stats = bench_stats_of(seconds, RESTARTS);
+    bench_add_spread(report, "restart_to_round", stats, "s", "bound", stats.median / 3);
+    note("restart_to_round_seconds", stats.max);
 }
 
 struct disk {
@@ -150,6 +200,7 @@ int main(int argc, char **argv)
     commit_share(&report, "none", "none", (const char *const[]){"commit_f32", "durable_round_f32", "held_f32"});
     commit_share(&report, "int4", "bf16", (const char *const[]){"commit_int4", "durable_round_int4", "held_int4"});
     if (argc < 2 || strcmp(argv[1], "--commit") != 0) {
+        restart(&report);
         many_rounds(&report);
     }
     return bench_write(&report, "build/results/durable_bench.json");
