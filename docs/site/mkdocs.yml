@@ -55,6 +55,7 @@ nav: # reference.py generates docs/reference.
 - Reference:
   - docs/job-reference.md
   - docs/kubernetes-reference.md
+  - docs/operations-reference.md
   - docs/reference/python.md
   - docs/reference/c.md
   - docs/reference/commands.md
