@@ -9,7 +9,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=$PWD/build/venv-compat
-torch_version=2.16.0 # The newest one that docs/pytorch.md names.
+torch_version=2.16.0 # The newest one that docs/pytorch-reference.md names.
 packages=(torch transformers accelerate lightning numpy torchvision datasets peft timm torchdata webdataset pytest)
 has_all() { # has_all PYTHON
     # A Python that the user names may have any PyTorch 2.

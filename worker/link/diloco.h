@@ -19,9 +19,9 @@
  * functions that copy the few values that are due. With diloco_use_shards they stay where they are.
  *
  * Memory beside the tensors, for N parameters, F of them in the largest fragment, b bytes a parameter in an update
- * (sync.broadcastCompression: none 4, bf16 2) and c in a push (sync.compression: none 4, bf16 2, int8 1, int4 1/2): b N
- * for what the next pushes are the difference to, and (2 b + 2 c) F for a fragment in flight, several where several
- * are. The first learner of a job takes 8 F more until it has joined, and diloco_use_memory 8 F. Work on a fragment of
+ * and c in a push (none 4, bf16 2, int8 1, int4 1/2; by default both are int4): 4 N for the base copy, or 2 N with bf16
+ * updates, and (2 b + 2 c) F for each fragment in flight.
+ * The first learner of a job takes 8 F more until it has joined, and diloco_use_memory 8 F. Work on a fragment of
  * 2^20 parameters or more may go to the background, which takes 4 F each time. Orthogonalizing a push takes
  * up to 12 F for a moment, and 2 F until its update.
  *
