@@ -253,7 +253,7 @@ void sy_core_on_ledger_durable(struct sy_core *core, int64_t now_ns, uint64_t se
 /* The codec in which a MERGE is to quantize its step (syncer/merge/stream.h); DL_CODEC_NONE: it is exact. */
 enum dl_codec sy_core_delta_codec(const struct sy_core *core, uint32_t fragment);
 /* Call before sy_core_on_committed if the version was made of a delta. After that call, the shell keeps the deltas of
- * the newest sy_core_deltas_kept versions. */
+ * the newest sy_core_deltas_kept versions of each fragment. */
 void sy_core_on_delta(struct sy_core *core, uint32_t fragment, enum dl_codec codec);
 uint32_t sy_core_deltas_kept(const struct sy_core *core, uint32_t fragment);
 /* Call before sy_core_on_committed with the norms that the merge has measured. */

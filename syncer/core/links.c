@@ -59,7 +59,9 @@ static bool follow(double *planned, double measured)
 static void take_rate(struct sy_links *links, double *planned, double measured)
 {
     bool is_first = *planned == 0;
-    if (links->load.is_cpu_short && (is_first || measured < *planned)) {
+    /* A syncer that sheds load is saturated in bursts, and a link's measurement lags behind them. */
+    bool was_cpu_short = links->load.is_cpu_short || links->load.cpu_interval > 0;
+    if (is_first ? links->load.is_cpu_short : was_cpu_short && measured < *planned) {
         return;
     }
     if (follow(planned, measured) && is_first) {
@@ -194,6 +196,7 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
             const struct sy_link_plan *plan = &links->members[m].plan;
             bool is_settled = trained && plan->on_stream && plan->is_slow;
             input->may_mirror = (mirrors < links->mirrors_max && !is_settled) || sy_links_has_mirror(links, m);
+            input->is_streaming = trained && plan->on_stream && !plan->is_slow;
             input->down_bytes_per_second = measured_rate(input) == 0 ? assumed : input->down_bytes_per_second;
             members[count++] = m;
         }

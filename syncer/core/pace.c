@@ -81,9 +81,10 @@ void sy_pace_spend(struct sy_pace *pace)
     pace->index = (pace->index + 1) % pace->roster->shard->fragment_count;
 }
 
-void sy_pace_cap(struct sy_pace *pace)
+void sy_pace_cap(struct sy_pace *pace, bool is_behind)
 {
+    int64_t most = is_behind ? DL_MAX(sy_pace_due_steps(pace), 1) : (int64_t)pace->links->tuning.interval;
     for (uint32_t m = 0; m < pace->roster->end; m++) {
-        pace->members[m].steps = DL_MIN(pace->members[m].steps, (int64_t)pace->links->tuning.interval);
+        pace->members[m].steps = DL_MIN(pace->members[m].steps, most);
     }
 }

@@ -30,6 +30,7 @@ void sy_pace_forgive(struct sy_pace *pace);
 int64_t sy_pace_due_steps(const struct sy_pace *pace); /* Between the last round and the next. */
 bool sy_pace_is_due(const struct sy_pace *pace, uint32_t need);
 void sy_pace_spend(struct sy_pace *pace); /* A round opens. */
-void sy_pace_cap(struct sy_pace *pace);
+/* A syncer that `is_behind` saves credit for the next round only, or it would catch up with a burst of pushes. */
+void sy_pace_cap(struct sy_pace *pace, bool is_behind);
 
 #endif

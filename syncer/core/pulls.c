@@ -231,7 +231,7 @@ static void run_steady(struct sy_core *core)
         sy_pace_spend(&core->pace);
         sy_round_open(core, i, 0);
     }
-    sy_pace_cap(&core->pace);
+    sy_pace_cap(&core->pace, has_backlog(core));
 }
 
 void sy_pulls_run(struct sy_core *core)

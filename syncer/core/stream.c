@@ -30,10 +30,34 @@ static uint64_t exact_version(const struct sy_exchange *exchange, uint32_t local
     return is_known && exchange->links->members[m].plan.on_stream ? version : 0;
 }
 
+/* Whether every learner that is here or may return has reported the newest version. */
+static bool is_delivered(const struct sy_exchange *exchange, uint32_t local)
+{
+    const struct sy_roster *roster = exchange->roster;
+    for (uint32_t m = 0; m < roster->end; m++) {
+        if (roster->members[m].role == DL_ROLE_LEARNER &&
+            exchange->reports->members[m].copies[local].version != exchange->shard->fragments[local].version &&
+            (roster->members[m].connected || sy_roster_may_return(roster, m))) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static void drop_delivered(struct sy_exchange *exchange)
+{
+    for (uint32_t i = 0; i < exchange->shard->fragment_count; i++) {
+        if (exchange->streams[i].count > 0 && is_delivered(exchange, i)) {
+            exchange->streams[i].count = 0;
+        }
+    }
+}
+
 void sy_stream_committed(struct sy_exchange *exchange, uint32_t local, enum dl_codec codec)
 {
     struct sy_stream *stream = &exchange->streams[local];
     uint64_t version = exchange->shard->fragments[local].version, oldest = version - 1;
+    drop_delivered(exchange);
     if (codec == DL_CODEC_NONE) {
         stream->count = 0;
         return;

@@ -16,6 +16,7 @@
 #define NOISE_SECONDS 0.5 /* If the whole shard crosses a link faster, the measurement is mostly scheduling noise. */
 #define CYCLE_STEPS 3     /* Pull, push and update each wait for a step boundary. */
 #define LOAD_STREAM 0.6   /* Without a mirror, a learner needs the rest to catch up on deltas that it has missed. */
+#define LOAD_STAY 0.4     /* Leaving the stream costs a whole model and a mirror, so it has hysteresis. */
 #define LOAD_DISK 0.75    /* Snapshots get the rest. */
 #define SIMILAR 1.5
 #define INTERVAL_MAX 4096
@@ -103,8 +104,9 @@ static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const str
 {
     struct sy_link_plan plan = {.up = sync->compression, .down = sync->broadcast_compression, .stride = 1};
     struct sy_link_plan stream = {.down = stream_codec(sync, work, DL_CODEC_INT4, UINT32_MAX), .on_stream = true};
+    double load_max = link->is_streaming ? LOAD_STAY : LOAD_FINE;
     if (dl_sync_streams(sync) && link->may_stream &&
-        down_steps_of(work, &stream, down) <= LOAD_FINE * DL_MAX(sync->interval, interval)) {
+        down_steps_of(work, &stream, down) <= load_max * DL_MAX(sync->interval, interval)) {
         plan.on_stream = true;
         plan.down = stream_codec(sync, work, dl_fast_update_codec(sync, codec_interval(work, interval)), interval);
         plan.up = dl_fast_push_codec(sync, codec_interval(work, interval), plan.down);

@@ -213,7 +213,10 @@ static void take_done(struct sy_server *server, struct sy_task *task)
         sy_core_on_squares(server->core, task->fragment, task->stats.squares);
     }
     sy_core_on_committed(server->core, server->now_ns, task->fragment, task->merge_ns, task->commit_ns);
-    sy_deltas_keep(state, sy_core_deltas_kept(server->core, task->fragment));
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        struct sy_held_fragment *held = &server->fragments->held[i];
+        sy_deltas_keep(held, sy_core_deltas_kept(server->core, held->fragment));
+    }
 }
 
 /* A version is encoded but not durable: connections may send all but its last chunk. The core is not told yet. */

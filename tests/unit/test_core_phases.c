@@ -571,6 +571,7 @@ static uint32_t rounds_without_commit(uint64_t rows)
     rig_seed(rig, 1);
     uint32_t opened = 0;
     for (uint32_t step = 0; step < 20; step++) {
+        rig->now_ns += rig->step_ns;
         rig_step(rig, 0);
         if (rig_count(rig, SY_ACT_PULL) > 0) {
             struct dl_wire_pull pull = rig_action(rig, SY_ACT_PULL, 0)->as.pull;
@@ -579,6 +580,20 @@ static uint32_t rounds_without_commit(uint64_t rows)
     }
     rig_commit(rig, 0);
     CU_ASSERT(opened == 4 || rig_pull(rig, 0, opened) != NULL);
+    if (opened < 4) { /* The deferred rounds are not made up for in a burst. */
+        rig_push(rig, 0, opened, rig_pull(rig, 0, opened)->round, 1);
+        for (uint32_t fragment = 1; fragment < 4; fragment++) {
+            rig_commit(rig, fragment);
+        }
+        for (uint32_t fragment = 0; fragment < 4; fragment++) {
+            rig_apply(rig, 0, fragment);
+        }
+        for (uint32_t step = 0; step < 4; step++) {
+            rig->now_ns += rig->step_ns;
+            rig_step(rig, 0);
+            CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_PULL), step % 2);
+        }
+    }
     rig_free(rig);
     dl_layout_free(layout);
     return opened;

@@ -1,5 +1,6 @@
 /* Tests that the tuner tells the syncer's disk and CPU from the learners' links. */
 #include "common/spec/spec.h"
+#include "syncer/core/links.h"
 #include "syncer/core/load.h"
 #include "syncer/core/tuner.h"
 #include "tests/unit/unit.h"
@@ -89,7 +90,52 @@ static void test_load_is_shed_and_taken_up_again(void)
     CU_ASSERT(!load.is_cpu_short && load.cpu_interval == 0);
 }
 
-UNIT_MAIN("load", {"the limit is named", test_the_limit_is_named},
+static void test_a_dip_in_bandwidth_makes_no_mirror(void)
+{
+    static const struct {
+        double rate;
+        bool was_on_stream, on_stream;
+    } rows[] = {{100e6, false, true}, {70e6, false, false}, {70e6, true, true}, {50e6, true, false}};
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, sizeof text - 1, "job", &spec, NULL, &err), DL_OK);
+    const struct sy_workload work = {.fragments = 24, .elements = 1u << 30, .step_seconds = 1, .interval = 24};
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        const struct sy_link link = {.down_bytes_per_second = rows[i].rate,
+                                     .may_stream = true,
+                                     .is_streaming = rows[i].was_on_stream,
+                                     .may_mirror = true};
+        struct sy_link_plan plan;
+        (void)sy_tune(&spec->sync, &work, &link, 1, &plan);
+        CU_ASSERT_EQUAL(plan.on_stream, rows[i].on_stream);
+    }
+    dl_spec_free(spec);
+}
+
+static double rate_after(struct sy_links *links, int seconds, double demand, uint64_t reported)
+{
+    for (int second = 0; second < seconds; second++) {
+        sy_load_cpu(&links->load, (struct sy_cpu_use){.demand = demand, .cores = 1}, 4, 96);
+        sy_links_heartbeat(links, 0, &(struct dl_wire_heartbeat){.down_bytes_per_second = reported});
+    }
+    return links->members[0].measured.down_bytes_per_second;
+}
+
+static void test_links_do_not_slow_down_while_load_is_shed(void)
+{
+    static struct sy_shard shard;
+    static struct sy_member_link member;
+    static struct sy_links links = {.shard = &shard, .members = &member};
+    CU_ASSERT_EQUAL(rate_after(&links, 1, 0.1, 1000), 1000);
+    CU_ASSERT_EQUAL(rate_after(&links, 3, 1, 100), 1000);
+    CU_ASSERT_EQUAL(rate_after(&links, 3, 0.5, 100), 1000);
+    CU_ASSERT_EQUAL(rate_after(&links, 1, 0.5, 2000), 2000);
+    CU_ASSERT_EQUAL(rate_after(&links, 20, 0.1, 100), 100);
+}
+
+UNIT_MAIN("load", {"a dip in bandwidth makes no mirror", test_a_dip_in_bandwidth_makes_no_mirror},
+          {"links do not slow down while load is shed", test_links_do_not_slow_down_while_load_is_shed},
+          {"the limit is named", test_the_limit_is_named},
           {"a stretched warm-up gets four bits", test_a_stretched_warm_up_gets_four_bits},
           {"one delayed write is no slow disk", test_one_delayed_write_is_no_slow_disk},
           {"load is shed and taken up again", test_load_is_shed_and_taken_up_again})
