@@ -26,7 +26,7 @@ void dl_leaves_add(struct dl_leaves *leaves, const void *bytes, size_t size)
         uint32_t index = leaves->bytes / DL_LEAF_BYTES, within = leaves->bytes % DL_LEAF_BYTES;
         size_t piece = DL_MIN(size, (size_t)(DL_LEAF_BYTES - within));
         if (piece == DL_LEAF_BYTES) {
-            keep(leaves, index, dl_hash64(at, piece, 0));
+            keep(leaves, index, dl_leaf_hash(at));
         } else {
             if (within == 0) {
                 dl_hash_stream_init(&leaves->open, 0);
@@ -40,6 +40,13 @@ void dl_leaves_add(struct dl_leaves *leaves, const void *bytes, size_t size)
         at += piece;
         size -= piece;
     }
+}
+
+void dl_leaves_add_hashed(struct dl_leaves *leaves, uint64_t hash)
+{
+    assert(leaves->bytes % DL_LEAF_BYTES == 0 && leaves->bytes < DL_LEAVES_BYTES_MAX);
+    keep(leaves, leaves->bytes / DL_LEAF_BYTES, hash);
+    leaves->bytes += DL_LEAF_BYTES;
 }
 
 /* Bytes of `hashes`, that of a last, short leaf included. */

@@ -33,6 +33,12 @@ struct dl_leaves {              /* The leaves of one part. */
 void dl_leaves_begin(struct dl_leaves *leaves);
 /* The part's next bytes, in pieces of any size; at most DL_LEAVES_BYTES_MAX in all. */
 void dl_leaves_add(struct dl_leaves *leaves, const void *bytes, size_t size);
+/* The same for a whole leaf of which the dl_leaf_hash is known. What came before it must be whole leaves. */
+void dl_leaves_add_hashed(struct dl_leaves *leaves, uint64_t hash);
+static inline uint64_t dl_leaf_hash(const void *leaf)
+{
+    return dl_hash64(leaf, DL_LEAF_BYTES, 0);
+}
 /* Returns the hash of the part, as far as it has been added. */
 uint64_t dl_leaves_hash(struct dl_leaves *leaves, uint64_t seed);
 

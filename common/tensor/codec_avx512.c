@@ -4,6 +4,7 @@
 #include <immintrin.h>
 #define STREAM(to, value) _mm512_stream_ps((void *)(to), (__m512)(value))
 #define FENCE() _mm_sfence()
+#define NIBBLES_BY_TABLE
 #define KERNELS dl_codec_avx512
 #include "common/tensor/codec_kernels.inc"
 #endif

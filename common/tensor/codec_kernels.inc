@@ -10,13 +10,11 @@
 #include "common/tensor/codec.h"
 #include "common/tensor/codec_kernels.h"
 #include "common/tensor/layout.h"
+#include "common/tensor/quantize.h"
 
 #define HALF (DL_BLOCK / 2)
 #define LANES 16
 #define ABS_BITS UINT32_C(0x7fffffff)
-#define INFINITE_BITS INT32_C(0x7f800000)
-#define SMALLEST 0x1p-100f /* Below it 127 / magnitude might leave float32. */
-#define ROUND 12582912.0f  /* 1.5 * 2^23: adding it leaves the nearest integer in the low bits, ties to even. */
 #define SQUARE_MAX 0x1p64f /* A scale or value beyond has no square in float32. */
 
 #define INLINE static inline __attribute__((always_inline))
@@ -126,7 +124,7 @@ INLINE void encode_block_bf16(const float *values, uint8_t *out)
         /* Rounding would carry a NaN's payload into the exponent or lose it: it stays a NaN, made quiet. */
         uint32_t rounded = (bits[i] + 0x7fff + ((bits[i] >> 16) & 1)) >> 16;
         uint32_t quiet = (bits[i] >> 16) | 0x40;
-        halves[i] = (uint16_t)((int32_t)(bits[i] & ABS_BITS) > INFINITE_BITS ? quiet : rounded);
+        halves[i] = (uint16_t)((int32_t)(bits[i] & ABS_BITS) > DL_INFINITE_BITS ? quiet : rounded);
     }
 }
 
@@ -181,30 +179,22 @@ static double sum_squares_bf16(const uint8_t *encoded, size_t blocks, double bef
 
 /* --- int8 and int4 --- */
 
-/* The factor that makes integers -limit..limit of a block's values, and the scale that undoes it: both zero for a block
- * of zeros; the scale NaN, the factor zero, when any value is not finite. */
+/* dl_quantize_factor for a block. */
 INLINE float choose_scale(const float *values, float limit, float *scale)
 {
     const word *bits = (const void *)values;
-    int32_t largest_bits = 0; /* Magnitudes order like their bits, infinities and NaNs above all. */
+    int32_t largest_bits = 0;
     for (size_t i = 0; i < DL_BLOCK; i++) {
         int32_t magnitude = (int32_t)(bits[i] & ABS_BITS);
         largest_bits = magnitude > largest_bits ? magnitude : largest_bits;
     }
-    float largest;
-    memcpy(&largest, &largest_bits, sizeof largest);
-    if (largest_bits >= INFINITE_BITS || largest < SMALLEST) {
-        *scale = largest_bits >= INFINITE_BITS ? NAN : 0.0f;
-        return 0.0f;
-    }
-    *scale = largest / limit;
-    return limit / largest;
+    return dl_quantize_factor(largest_bits, limit, scale);
 }
 
 /* The integer nearest to `value`, in two's complement, in the low bits of what is returned; the others mean nothing. */
 INLINE uint32_t nearest(float value)
 {
-    float shifted = value + ROUND;
+    float shifted = value + DL_QUANTIZE_ROUND;
     uint32_t bits;
     memcpy(&bits, &shifted, sizeof bits);
     return bits;
@@ -306,18 +296,39 @@ static double sum_squares_int8(const uint8_t *encoded, size_t blocks, double bef
     return before;
 }
 
+#ifdef NIBBLES_BY_TABLE
+INLINE int32_t nibble_squares(const uint8_t *pairs)
+{
+    const __m512i table = _mm512_broadcast_i32x4(_mm_setr_epi8(0, 1, 4, 9, 16, 25, 36, 49, 64, 49, 36, 25, 16, 9, 4, 1));
+    const __m512i mask = _mm512_set1_epi8(15);
+    __m512i sums = _mm512_setzero_si512();
+    for (size_t i = 0; i < HALF; i += sizeof sums) {
+        __m512i bytes = _mm512_loadu_si512(pairs + i);
+        __m512i both = _mm512_add_epi8(_mm512_shuffle_epi8(table, bytes & mask),
+                                       _mm512_shuffle_epi8(table, _mm512_srli_epi16(bytes, 4) & mask));
+        sums += _mm512_sad_epu8(both, _mm512_setzero_si512());
+    }
+    return (int32_t)_mm512_reduce_add_epi64(sums);
+}
+#else
+INLINE int32_t nibble_squares(const uint8_t *pairs)
+{
+    const half *quads = (const void *)pairs;
+    uint16_t squares = 0; /* At most 256 * 8^2, so all of it fits into 16-bit lanes. */
+    for (size_t i = 0; i < HALF / 2; i++) {
+        for (unsigned shift = 0; shift < 16; shift += 4) {
+            int16_t nibble = (int16_t)((int16_t)(uint16_t)(quads[i] << shift) >> 12);
+            squares = (uint16_t)(squares + nibble * nibble);
+        }
+    }
+    return squares;
+}
+#endif
+
 static double sum_squares_int4(const uint8_t *encoded, size_t blocks, double before)
 {
     for (size_t b = 0; b < blocks; b++, encoded += 4 + HALF) {
-        const half *quads = (const void *)(encoded + 4);
-        uint16_t squares = 0; /* At most 256 * 8^2, so all of it fits into 16-bit lanes. */
-        for (size_t i = 0; i < HALF / 2; i++) {
-            for (unsigned shift = 0; shift < 16; shift += 4) {
-                int16_t nibble = (int16_t)((int16_t)(uint16_t)(quads[i] << shift) >> 12);
-                squares = (uint16_t)(squares + nibble * nibble);
-            }
-        }
-        before += scaled_squares(encoded, squares);
+        before += scaled_squares(encoded, nibble_squares(encoded + 4));
     }
     return before;
 }

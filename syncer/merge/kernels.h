@@ -1,4 +1,4 @@
-/* The inner loops of the merge, which exist once per instruction set; for merge.c alone. A block has
+/* The inner loops of the merge, which exist once per instruction set; for tiles.c alone. A block has
  * DL_BLOCK elements. */
 #ifndef DL_SYNCER_MERGE_KERNELS_H
 #define DL_SYNCER_MERGE_KERNELS_H

@@ -88,6 +88,9 @@ struct sy_merge_job {
      * at a time. May be NULL. */
     void (*ready)(void *context, uint64_t elements);
     void *context; /* Passed to these functions. */
+    /* Optional: gets the hashes of those leaves of theta_out (common/hash/content.h) that one thread had whole in its
+     * cache. The other entries stay as they are. An entry is final when its elements are. */
+    uint64_t *leaf_hashes;
 };
 
 /* Where an element of the fragment lies in the job's arrays of parameters. */

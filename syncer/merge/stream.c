@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "common/isa.h"
 #include "common/mem.h"
 #include "common/widest.h"
 
@@ -55,17 +56,23 @@ void sy_stream_encode(const struct sy_stream_step *step, const struct sy_stream_
     settle(*step, count, arrays->theta, arrays->momentum, arrays->residual, values);
 }
 
+DL_WIDEST static void repeat(struct sy_stream_step step, size_t count, const float *restrict delta,
+                             float *restrict theta, float *restrict momentum)
+{
+    for (size_t i = 0; i < count; i++) {
+        theta[i] += delta[i];
+        momentum[i] = step.decay * (momentum[i] + taken_gradient(step, delta[i], momentum[i]));
+    }
+}
+
 void sy_stream_apply(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,
                      float *momentum)
 {
-    dl_codec_decode_add(step->codec, delta, blocks, theta);
     for (size_t first = 0; first < blocks; first += BATCH_BLOCKS) {
-        float values[BATCH], *at = momentum + first * DL_BLOCK;
-        size_t here = DL_MIN(blocks - first, (size_t)BATCH_BLOCKS);
-        dl_codec_decode(step->codec, delta + first * dl_codec_block_bytes(step->codec), here, values);
-        for (size_t i = 0; i < here * DL_BLOCK; i++) {
-            at[i] = step->decay * (at[i] + taken_gradient(*step, values[i], at[i]));
-        }
+        _Alignas(64) float values[BATCH];
+        size_t here = DL_MIN(blocks - first, (size_t)BATCH_BLOCKS), at = first * DL_BLOCK;
+        dl_codec_decode(step->codec, delta + dl_codec_bytes(step->codec, at), here, values);
+        repeat(*step, here * DL_BLOCK, values, theta + at, momentum + at);
     }
 }
 
@@ -78,9 +85,41 @@ DL_WIDEST static void round_down(const float *restrict values, size_t count, uin
     }
 }
 
+uint16_t sy_stream_dither(uint64_t steps)
+{
+    return (uint16_t)((steps + 1) * GOLDEN_16);
+}
+
 void sy_stream_round_momentum(const float *momentum, size_t blocks, uint64_t steps, uint16_t *rounded)
 {
-    round_down(momentum, blocks * DL_BLOCK, (uint16_t)((steps + 1) * GOLDEN_16), rounded);
+    round_down(momentum, blocks * DL_BLOCK, sy_stream_dither(steps), rounded);
+}
+
+bool sy_stream_is_fused(const struct sy_stream_step *step)
+{
+    return step->codec == DL_CODEC_INT4 && dl_isa_current() == DL_ISA_AVX512;
+}
+
+void sy_stream_encode_compact(const struct sy_stream_step *step, const struct sy_stream_compact *arrays, float *values,
+                              uint8_t *delta)
+{
+#ifdef __x86_64__
+    if (sy_stream_is_fused(step)) {
+        sy_stream_encode_int4_avx512(step, arrays, values, delta);
+        return;
+    }
+#endif
+    for (size_t first = 0; first < arrays->blocks; first += BATCH_BLOCKS) {
+        _Alignas(64) float momentum[BATCH], residual[BATCH];
+        size_t here = DL_MIN(arrays->blocks - first, (size_t)BATCH_BLOCKS), at = first * DL_BLOCK;
+        uint8_t *encoded = arrays->residual + dl_codec_bytes(DL_CODEC_INT8, at);
+        dl_codec_decode(DL_CODEC_BF16, (const uint8_t *)(arrays->momentum + at), here, momentum);
+        dl_codec_decode(DL_CODEC_INT8, encoded, here, residual);
+        sy_stream_encode(step, &(struct sy_stream_arrays){arrays->theta + at, momentum, residual, here}, values + at,
+                         delta + dl_codec_bytes(step->codec, at));
+        sy_stream_round_momentum(momentum, here, arrays->steps, arrays->momentum + at);
+        dl_codec_encode(DL_CODEC_INT8, residual, here, encoded);
+    }
 }
 
 void sy_stream_apply_compact(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,

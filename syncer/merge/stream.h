@@ -34,6 +34,14 @@ struct sy_stream_arrays { /* The same `blocks` blocks of each. */
     size_t blocks;
 };
 
+struct sy_stream_compact { /* The same with the momentum in bfloat16 and the residual in DL_CODEC_INT8. */
+    const float *theta;
+    uint16_t *momentum;
+    uint8_t *residual;
+    size_t blocks;
+    uint64_t steps; /* Earlier outer steps. */
+};
+
 struct sy_stream_step sy_stream_step_of(const struct dl_sync_spec *sync, struct sy_momentum momentum,
                                         enum dl_codec codec);
 /* Takes the step. `values` holds the outer gradient, and then the new parameters. */
@@ -46,6 +54,16 @@ void sy_stream_apply(const struct sy_stream_step *step, const uint8_t *delta, si
 /* Rounds the momentum to bfloat16 after the outer step that follows `steps` earlier ones. The threshold changes with
  * each step, so that the rounding has no bias: to nearest, a decay above 0.996 would leave the momentum as it is. */
 void sy_stream_round_momentum(const float *momentum, size_t blocks, uint64_t steps, uint16_t *rounded);
+uint16_t sy_stream_dither(uint64_t steps); /* What that adds to the bits before it truncates them. */
+/* sy_stream_encode for a compact state. */
+void sy_stream_encode_compact(const struct sy_stream_step *step, const struct sy_stream_compact *arrays, float *values,
+                              uint8_t *delta);
+/* Whether that has a fused kernel for this step on this CPU. The kernel prefetches the arrays itself. */
+bool sy_stream_is_fused(const struct sy_stream_step *step);
+#ifdef __x86_64__
+void sy_stream_encode_int4_avx512(const struct sy_stream_step *step, const struct sy_stream_compact *arrays,
+                                  float *values, uint8_t *delta);
+#endif
 /* sy_stream_apply for a momentum in bfloat16. */
 void sy_stream_apply_compact(const struct sy_stream_step *step, const uint8_t *delta, size_t blocks, float *theta,
                              uint16_t *momentum, uint64_t steps);

@@ -52,7 +52,8 @@ enum dl_rc sy_frames_new(const struct sy_frames_options *options, uint64_t padde
                          struct sy_frames **out, struct dl_err *err)
 {
     assert(padded_elements > 0 && padded_elements % DL_BLOCK == 0);
-    struct sy_frames *frames = dl_alloc_aligned(sizeof *frames);
+    uint64_t leaves = options->codec == DL_CODEC_NONE ? padded_elements * sizeof(float) / DL_LEAF_BYTES : 0;
+    struct sy_frames *frames = dl_alloc_aligned(sizeof *frames + leaves * sizeof *frames->leaf_hashes);
     if (frames == NULL) {
         return dl_err_set(err, DL_ENOMEM, "a new version of fragment %u: no memory", options->fragment);
     }
@@ -125,6 +126,21 @@ void sy_frames_put_encoded(struct sy_frames *frames, uint64_t offset, const uint
     }
 }
 
+static void hash_chunk(const struct sy_frames *frames, uint32_t index, struct dl_leaves *leaves)
+{
+    uint32_t size = data_of(frames, index);
+    dl_leaves_begin(leaves);
+    for (uint32_t at = 0; at < size; at += DL_LEAF_BYTES) {
+        uint32_t piece = DL_MIN(size - at, DL_LEAF_BYTES);
+        uint64_t leaf = ((uint64_t)index * frames->chunk_bytes + at) / DL_LEAF_BYTES;
+        if (frames->codec == DL_CODEC_NONE && piece == DL_LEAF_BYTES && frames->leaf_hashes[leaf] != 0) {
+            dl_leaves_add_hashed(leaves, frames->leaf_hashes[leaf]);
+        } else {
+            dl_leaves_add(leaves, data_at(frames, index) + at, piece);
+        }
+    }
+}
+
 void sy_frames_seal(struct sy_frames *frames, uint64_t elements)
 {
     struct dl_leaves leaves;
@@ -135,8 +151,7 @@ void sy_frames_seal(struct sy_frames *frames, uint64_t elements)
         uint8_t *data = data_at(frames, frames->sealed_count);
         dl_wire_chunk_begin(frames->transfer, (uint64_t)frames->sealed_count * frames->chunk_bytes, size,
                             data - HEAD_BYTES);
-        dl_leaves_begin(&leaves);
-        dl_leaves_add(&leaves, data, size);
+        hash_chunk(frames, frames->sealed_count, &leaves);
         dl_wire_chunk_end(&leaves, data - HEAD_BYTES);
         if (!is_delta(frames)) {
             dl_content_add_leaves(&frames->content, &leaves);

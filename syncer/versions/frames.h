@@ -55,6 +55,9 @@ struct sy_frames {
     uint8_t *data; /* Data of the first chunk. */
     void *memory;  /* What `buffers` lent. */
     struct sy_buffers *buffers;
+    /* For float32 frames: hashes that the merge has computed in its cache, which saves reading those leaves from memory
+     * again. An entry of 0 is not known. */
+    uint64_t leaf_hashes[];
 };
 
 struct sy_frames_options {

@@ -114,7 +114,8 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
                                        .emit_delta = keep_delta,
                                        .emit = values != NULL ? NULL : encode_tile,
                                        .ready = tell_ready,
-                                       .context = task};
+                                       .context = task,
+                                       .leaf_hashes = values != NULL ? task->making->leaf_hashes : NULL};
     enum dl_rc rc = sy_merge_run(pipeline->merge, sync, &merge, &task->stats, &task->error);
     if (rc == DL_OK) {
         sy_outer_state_set_steps(sync, current->padded, current->state, outer.steps);

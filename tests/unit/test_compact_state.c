@@ -1,9 +1,12 @@
 /* Tests DL_RULE_COMPACT's 16-bit momentum and 8-bit residual against those in float32. */
 #include <math.h>
 
+#include "common/hash/content.h"
+#include "common/isa.h"
 #include "tests/unit/merge_world.h"
 
 #define ROUNDS 60
+#define EDGE_BLOCKS 6
 
 struct trained { /* A world whose merges follow one another. */
     struct world world;
@@ -117,6 +120,49 @@ static void test_a_slow_decay_is_not_lost_to_rounding(void)
     }
 }
 
+struct blocks { /* Everything that a step reads and writes. */
+    float theta[EDGE_BLOCKS * DL_BLOCK], values[EDGE_BLOCKS * DL_BLOCK];
+    uint16_t momentum[EDGE_BLOCKS * DL_BLOCK];
+    uint8_t residual[EDGE_BLOCKS * (4 + DL_BLOCK)], delta[EDGE_BLOCKS * (4 + DL_BLOCK / 2)];
+};
+
+/* Three steps on blocks of very different sizes. The last one overflows. */
+static void step_edge_cases(struct blocks *blocks)
+{
+    static const float sizes[EDGE_BLOCKS] = {1, 0, 1e-33f, 1e-3f, 1e20f, 3e38f};
+    const struct sy_stream_step step = {.codec = DL_CODEC_INT4, .scale = 1.7f, .release = 0.2f, .decay = 0.9f};
+    memset(blocks, 0, sizeof *blocks);
+    for (uint64_t steps = 0; steps < 3; steps++) {
+        for (size_t i = 0; i < EDGE_BLOCKS * DL_BLOCK; i++) {
+            blocks->theta[i] = blocks->values[i];
+            blocks->values[i] = sizes[i / DL_BLOCK] * sinf((float)(i * (steps + 1)));
+        }
+        sy_stream_encode_compact(
+            &step, &(struct sy_stream_compact){blocks->theta, blocks->momentum, blocks->residual, EDGE_BLOCKS, steps},
+            blocks->values, blocks->delta);
+    }
+}
+
+static void test_every_instruction_set_takes_the_same_step(void)
+{
+    static struct blocks portable, other;
+    const size_t finite = (EDGE_BLOCKS - 1) * DL_BLOCK;
+    enum dl_isa best = dl_isa_current();
+    CU_ASSERT_TRUE_FATAL(dl_isa_force(DL_ISA_PORTABLE));
+    step_edge_cases(&portable);
+    for (int isa = DL_ISA_AVX2; isa <= (int)best; isa++) {
+        CU_ASSERT_TRUE_FATAL(dl_isa_force((enum dl_isa)isa));
+        step_edge_cases(&other);
+        CU_ASSERT_EQUAL(memcmp(other.delta, portable.delta, sizeof other.delta), 0);
+        CU_ASSERT_EQUAL(memcmp(other.residual, portable.residual, sizeof other.residual), 0);
+        CU_ASSERT_EQUAL(memcmp(other.momentum, portable.momentum, finite * sizeof *other.momentum), 0);
+        CU_ASSERT_EQUAL(dl_hash64(other.values, finite * sizeof(float), 0),
+                        dl_hash64(portable.values, finite * sizeof(float), 0));
+        CU_ASSERT_TRUE(isnan(other.values[finite]) && isfinite(other.values[finite - 1]));
+    }
+}
+
 UNIT_MAIN("compact_state", {"the parameters follow those of float32", test_the_parameters_follow_those_of_float32},
           {"the momentum follows from the deltas", test_the_momentum_follows_from_the_deltas},
-          {"a slow decay is not lost to rounding", test_a_slow_decay_is_not_lost_to_rounding})
+          {"a slow decay is not lost to rounding", test_a_slow_decay_is_not_lost_to_rounding},
+          {"every instruction set takes the same step", test_every_instruction_set_takes_the_same_step})

@@ -2,6 +2,7 @@
  * push that must be kept out. */
 #include <math.h>
 
+#include "common/hash/content.h"
 #include "common/hash/hash.h"
 #include "common/hash/rng.h"
 #include "common/isa.h"
@@ -103,6 +104,32 @@ static void test_large_fragment(void)
     free(world);
 }
 
+/* Slices begin within leaves, and threads share them. With RDA, some leaves are finished in two passes. */
+static void test_leaf_hashes(void)
+{
+    static struct world world;
+    world_init(&world);
+    fill_pushes(&world, 3, DL_CODEC_INT4);
+    const size_t leaf = DL_LEAF_BYTES / sizeof(float), leaves = world.padded / leaf;
+    for (int method = DL_MERGE_MEAN; method <= DL_MERGE_RDA; method++) {
+        for (uint32_t threads = 1; threads <= 4; threads++) {
+            use_threads(&world, threads);
+            world.sync.merge.method = (enum dl_merge_method)method;
+            world.job.leaf_hashes = must(calloc(leaves, sizeof(uint64_t)));
+            run(&world);
+            size_t known = 0;
+            for (size_t i = 0; i < leaves; i++) {
+                uint64_t hash = world.job.leaf_hashes[i];
+                known += hash != 0;
+                CU_ASSERT_TRUE(hash == 0 || hash == dl_leaf_hash(world.theta_out + i * leaf));
+            }
+            CU_ASSERT_TRUE(threads > 1 || known == (method == DL_MERGE_MEAN ? leaves : 1));
+            free(world.job.leaf_hashes);
+        }
+    }
+    world_release(&world);
+}
+
 /* --- what must be refused or kept out --- */
 
 static void test_gaps_stay_zero(void)
@@ -199,5 +226,5 @@ static void test_refuses_what_is_not_finite(void)
 }
 
 UNIT_MAIN("merge bits", {"equal bits", test_equal_bits}, {"large fragment", test_large_fragment},
-          {"gaps stay zero", test_gaps_stay_zero}, {"hostile scale", test_hostile_scale},
-          {"not finite", test_refuses_what_is_not_finite})
+          {"leaf hashes", test_leaf_hashes}, {"gaps stay zero", test_gaps_stay_zero},
+          {"hostile scale", test_hostile_scale}, {"not finite", test_refuses_what_is_not_finite})
