@@ -367,7 +367,7 @@ test-compat bench-deps:
 	  "$$python" tests/compat/test_torchtitan.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
-BENCH_SCRIPTS := recovery warmup pytorch sim plan chaos page torchft links large sites cost elastic jax
+BENCH_SCRIPTS := syncer recovery warmup pytorch sim plan chaos page torchft links large sites cost elastic jax
 # Only when they are named: they take ten minutes or more, or install torchft from PyPI.
 BENCH_LONG := chaos torchft links large cost elastic jax
 BENCH_WANTED := $(if $(ONLY),$(ONLY),$(BENCH_BIN:$(BUILD)/bench/%=%) $(filter-out $(BENCH_LONG),$(BENCH_SCRIPTS)))

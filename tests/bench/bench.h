@@ -2,7 +2,7 @@
  *
  *     struct bench_report report = {0};
  *     struct bench_stats stats = bench_measure(run, &context, 2, 9);
- *     bench_add_spread(&report, "merge_mean_1t", bench_scale(stats, 1e3), "ms", "memory_read_1t", ratio);
+ *     bench_add_spread(&report, "merge_int4", bench_scale(stats, 1e3), "ms", "memory_read_1t", ratio);
  *     return bench_write(&report, "build/results/merge.json");
  *
  * Absolute figures move from machine to machine and from minute to minute: each is reported as a ratio to a yardstick
@@ -77,13 +77,13 @@ static inline struct bench_stats bench_measure(void (*run)(void *context), void 
     return bench_stats_of(seconds, repeats);
 }
 
-/* Seconds of processor time that the calling thread got: for work of one thread, a busy machine counts less then. */
+/* CPU seconds of the process, which depend less on a busy machine. */
 static inline double bench_processor_seconds(void (*run)(void *context), void *context)
 {
     struct timespec start, end;
-    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &start);
+    clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &start);
     run(context);
-    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &end);
+    clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &end);
     return (double)(end.tv_sec - start.tv_sec) + (double)(end.tv_nsec - start.tv_nsec) * 1e-9;
 }
 

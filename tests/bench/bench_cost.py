@@ -5,19 +5,14 @@
 computing. Figures go to build/results/cost.json."""
 import argparse
 import concurrent.futures
-import contextlib
 import dataclasses
 import json
-import os
 import pathlib
-import re
 import resource
 import statistics
 import subprocess
 import sys
 import time
-import urllib.request
-from collections.abc import Iterator
 from typing import Any
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -26,6 +21,7 @@ import bench_links as links  # noqa: E402
 from figures import note  # noqa: E402
 from lib import shaped, wan  # noqa: E402
 from lib.ensemble import Ensemble, check, manifest  # noqa: E402
+from sleeping import cpu_seconds, peak_bytes, sleepers, start_tool  # noqa: E402
 
 Figures = list[dict[str, Any]]
 SMALL_PARAMETERS = 70_000
@@ -70,33 +66,10 @@ def traffic(build: pathlib.Path) -> Figures:
             figure("traffic_loss", ours["loss"], "nats", exact["loss"], "float32")]
 
 
-@contextlib.contextmanager
-def sleepers(build: pathlib.Path, count: int, parameters: int, step_seconds: float,
-             prefix: tuple[str, ...] = ()) -> Iterator[Ensemble]:
-    """A job in which all learners have taken a step."""
-    job = manifest("unused")
-    job["spec"].update(training={"tokenBudget": "1T"}, sync={}, learners={"replicas": count, "max": count})
-    with Ensemble(build, job, text=False) as e:
-        e.start_syncer(prefix=prefix)
-        e.start("learners", [*prefix, "env", "DILOCO_JOB=test", f"DILOCO_ENDPOINTS={e.endpoints()}",
-                             f"DILOCO_TOKEN={e.token}", build / "tools/sleepers", count, parameters, step_seconds])
-        e.wait(lambda: sum(one["step"] > 0 for one in e.status()["learners"]) == count, 600, "all learners", every=2)
-        yield e
-
-
 def report(e: Ensemble) -> dict[str, Any]:
     status: dict[str, Any] = e.status()
     print({key: status.get(key) for key in ("round", "step", "mergedShare", "tuning", "warning")}, flush=True)
     return status
-
-
-def peak_bytes(pid: int) -> int:
-    return 1024 * int(re.findall(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())[0])
-
-
-def cpu_seconds(pid: int) -> float:
-    user, system = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
 def memory(build: pathlib.Path) -> Figures:
@@ -127,27 +100,24 @@ def tape(build: pathlib.Path) -> Figures:
                                   check=False).stdout.split()[0]) / 1024  # It fails if a file has just gone.
 
     with sleepers(build, 8, 6144, 0.001) as e:
-        half = bytes_after(e, 100_000)
-        return [figure("tape_growth", bytes_after(e, 200_000), "MiB", half, "after 100,000 rounds")]
+        half, whole = ((bytes_after(e, rounds), e.status()["residentBytes"] / 2**20) for rounds in (100_000, 200_000))
+        return [figure(name, late, "MiB", early, "after 100,000 rounds")
+                for name, early, late in zip(("tape_growth", "memory_growth"), half, whole)]
 
 
 def billion(build: pathlib.Path, has_tls: bool = False) -> Figures:
     """Four learners with steps of 1 s, and a syncer with a disk. Its peak memory includes the start and the warm-up."""
-    job, learners, step_tokens, health = manifest("unused"), 4, 65536, "127.0.0.1:7001"
+    job, learners, step_tokens = manifest("unused"), 4, 65536
     job["spec"].update(training={"tokenBudget": BILLION_STEPS * learners * step_tokens}, sync={},
                        learners={"replicas": learners})
-    with Ensemble(build, job, text=False) as e:
-        flags = ["--health-listen", health, *["--tls"] * has_tls]
-        syncer = e.start_syncer(extra=flags).pid
+    with Ensemble(build, job, text=False, tls=has_tls) as e:
+        syncer = e.start_syncer().pid
         for learner in range(learners):
-            e.start(f"learner-{learner}", [
-                "env", "DILOCO_JOB=test", f"DILOCO_ENDPOINTS={'wss' if has_tls else 'ws'}://{e.addresses[0]}",
-                f"DILOCO_TOKEN={e.token}", build / "tools/weightless", learner, 10**9, 1])
+            start_tool(e, f"learner-{learner}", "weightless", learner, 10**9, 1)
 
         def status_with(key: str, least: int) -> dict[str, Any]:
             def reached() -> dict[str, Any] | None:
-                with urllib.request.urlopen(f"http://{health}/status", timeout=30) as answer:
-                    status: dict[str, Any] = json.load(answer)
+                status: dict[str, Any] = json.loads(e.get("/status", timeout=30))
                 return status if status[key] >= least else None
 
             status: dict[str, Any] = e.wait(reached, 900, f"{key} {least}", every=0.5)
@@ -155,7 +125,7 @@ def billion(build: pathlib.Path, has_tls: bool = False) -> Figures:
 
         def status_after(steps: int) -> dict[str, Any]:
             status = status_with("tokens", steps * learners * step_tokens)
-            print(steps, {key: status.get(key) for key in ("round", "mergedShare", "tuning", "warning")},
+            print(steps, {key: status.get(key) for key in ("round", "mergedShare", "tuning", "times", "warning")},
                   f"{peak_bytes(syncer) / 1e9:.2f} GB", flush=True)
             return status | {"cpu": cpu_seconds(syncer), "time": time.monotonic()}
 
@@ -164,7 +134,7 @@ def billion(build: pathlib.Path, has_tls: bool = False) -> Figures:
             last, began = status_with("round", 0)["round"], time.monotonic()
             e.processes["syncer-0"].kill()
             e.wait_exit("syncer-0", 60, code=None)
-            e.start_syncer(extra=flags, timeout=120)
+            e.start_syncer(timeout=120)
             status_with("round", last + 2)
             return time.monotonic() - began
 
@@ -179,6 +149,8 @@ def billion(build: pathlib.Path, has_tls: bool = False) -> Figures:
         found = [("cores_per_billion", cores(before, after), "cores"),
                  ("cores_per_billion_warmup", cores(start, before), "cores"),
                  ("bytes_per_parameter", peak_bytes(syncer) / parameters, "bytes"),
+                 ("stored_bytes_per_parameter", after["storeBytes"] / parameters, "bytes"),
+                 ("round_seconds", sum(after["times"][stage] for stage in ("transfer", "merge", "commit")), "s"),
                  ("restart_seconds", restart_seconds(), "s")]
         return [{"name": f"syncer_{name}{'_tls' * has_tls}", "value": value, "unit": unit, "ratio": value,
                  "ratio_to": "one"} for name, value, unit in found]

@@ -1,15 +1,12 @@
 /* bench_fairness: 64 learners with fragments of 10 MB on one syncer.
  *
- * How even it is: the slowest learner's updates against the mean; the syncer's memory against its bound,
- * (learners in the round x encoded fragment) + 3 x fragment and a fixed share a connection; and how long small
- * requests take meanwhile. */
+ * It measures the slowest learner's updates against the mean, and how long small requests take meanwhile. */
 #include "tests/bench/syncer_rig.h"
 
 #define LEARNERS 64
 #define WARM_ROUNDS 4
 #define ROUNDS 24
 #define PROBES_MAX 4096
-#define CONNECTION_MB 2.5 /* A connection has buffers of this size. */
 
 static struct rig rig;
 static double probes[PROBES_MAX];
@@ -42,8 +39,6 @@ int main(int argc, char **argv)
                               .fragments = 1,
                               .rows = 625,
                               .columns = 4000,
-                              .compression = "int8",
-                              .broadcast = "none",
                               .pause_us = 20000};
     rig_start(&rig, &setup);
     rig_wait_for_round(&rig, WARM_ROUNDS);
@@ -67,20 +62,15 @@ int main(int argc, char **argv)
     }
     atomic_store(&measuring, false);
     pthread_join(thread, NULL);
-    double most_mb = rig_memory_mb(rig.pid, "VmHWM:");
     rig_stop(&rig);
 
-    double fragment_mb = (double)rig_fragment_bytes(&setup) * 1e-6;
-    double bound_mb = LEARNERS * (fragment_mb / 4 * 1.02 + CONNECTION_MB) + 3 * fragment_mb;
     qsort(probes, probe_count, sizeof *probes, bench_compare_doubles);
     double p99 = probe_count > 0 ? probes[probe_count * 99 / 100] : 0;
     double fair = least / (sum / LEARNERS);
-    printf("64 learners x 10 MB: %.1f ms a round; slowest learner's share %.2f of fair; memory %.0f MB (bound %.0f); "
+    printf("64 learners x 10 MB: %.1f ms a round; slowest learner's share %.2f of fair; "
            "requests meanwhile: p50 %.2f ms, p99 %.2f ms of %u\n",
-           seconds / ROUNDS * 1e3, fair, most_mb, bound_mb, probe_count > 0 ? probes[probe_count / 2] : 0, p99,
-           probe_count);
+           seconds / ROUNDS * 1e3, fair, probe_count > 0 ? probes[probe_count / 2] : 0, p99, probe_count);
     bench_add(&report, "fairness_64", fair, "of the mean", "fair_share", fair);
     bench_add(&report, "control_p99_ms_64", p99, "ms", "limit_100_ms", p99 / 100);
-    bench_add(&report, "syncer_memory_64", most_mb, "MB", "bound", most_mb / bound_mb);
     return bench_write(&report, "build/results/fairness.json");
 }

@@ -1,78 +1,37 @@
-/* The merge of 8 pushes of a 100 MB fragment, beside the rate at which this machine reads memory in the same run.
+/* Measures the CPU time of a default job's merge, beside the time to read as many bytes from memory.
  *
- * Reading goes over the pushes' arrays, in turn with each merge, in whichever of the ways of bench_read is fastest
- * here. Memory is the syncer's (large pages). A merge's rate counts the bytes it has to move: each push once, Theta and
- * momentum read, new Theta and momentum written; RDA writes and reads the mean direction besides. One thread is timed
- * by the processor time that it gets, two by the clock.
- * bench_merge [FRAGMENT_MB [REPEATS [portable | avx2 | avx512]]] */
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
+ *     merge [MILLION-PARAMETERS [REPEATS [portable | avx2 | avx512]]]
+ *
+ * A merge includes all that the syncer computes in a round: the norms of four pushes, the outer step, the quantized
+ * delta and the checksums. The fragment is that of a model with 1 B parameters, and the pipeline has one thread. */
+#include <semaphore.h>
 
 #include "common/hash/rng.h"
-#include "common/isa.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
-#include "syncer/merge/merge.h"
-#include "syncer/versions/buffers.h"
+#include "syncer/versions/pipeline.h"
 #include "tests/bench/bench.h"
 
-#define LEARNERS 8
+#define LEARNERS 4
 #define WIDTH 2048
-#define CHUNK (64 * 1024) /* Bytes that a reading job takes from each array. */
-#define CALIBRATIONS 5
+#define TENSORS_MAX 512
+#define NOISE_BLOCKS 251
+#define PARAMETER_BYTES 14 /* Weight, momentum and residual are each read and written. */
+
+static const char job[] = "{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: merge},"
+                          " spec: {training: {tokenBudget: 1T}, sync: {fragments: 1}, learners: {replicas: 4}}}";
 
 struct bench {
     struct dl_layout *layout;
-    struct sy_pool *pools[2];
-    struct sy_merge *merges[2];
-    struct dl_sync_spec sync;
-    struct sy_push pushes[LEARNERS];
-    uint8_t *encoded[LEARNERS];
-    double *squares[LEARNERS];
-    float *theta, *theta_out;
-    struct sy_outer_state outer;
-    uint64_t padded;
-    uint32_t threads;
-    struct sy_buffers *buffers;
-    uint64_t read_bytes, sum;
-    size_t granule[2]; /* With which bench_read is fastest here, by threads. */
-    struct bench_report report;
-    double read_rates[2][2 * BENCH_REPEATS_MAX];
-    uint32_t read_count[2];
+    struct sy_pipeline *pipeline;
+    sem_t results;
+    enum dl_codec codec;
+    uint8_t *pushes[LEARNERS];
+    double squares[LEARNERS][TENSORS_MAX];
+    uint64_t padded, version, hash, sum;
 };
 
-static void read_range(void *opaque, uint64_t begin, uint64_t end)
-{
-    struct bench *bench = opaque;
-    uint64_t sum = bench_read((const uint8_t *const *)bench->encoded, LEARNERS, begin * CHUNK, end * CHUNK,
-                              bench->granule[bench->threads - 1]);
-    __atomic_fetch_add(&bench->sum, sum, __ATOMIC_RELAXED);
-}
-
-static void run_read(void *opaque)
-{
-    struct bench *bench = opaque;
-    sy_pool_run(bench->pools[bench->threads - 1], read_range, NULL, bench, bench->read_bytes / CHUNK);
-}
-
-static void run_merge(void *opaque)
-{
-    struct bench *bench = opaque;
-    struct sy_merge_job job = {.pushes = bench->pushes,
-                               .push_count = LEARNERS,
-                               .theta = bench->theta,
-                               .theta_out = bench->theta_out,
-                               .outer = &bench->outer};
-    struct sy_merge_stats stats;
-    struct dl_err err;
-    if (sy_merge_run(bench->merges[bench->threads - 1], &bench->sync, &job, &stats, &err) != DL_OK) {
-        fprintf(stderr, "bench_merge: %s\n", err.text);
-        exit(1);
-    }
-}
-
-static void must_be_ok(enum dl_rc rc, const struct dl_err *err)
+static void must(enum dl_rc rc, const struct dl_err *err)
 {
     if (rc != DL_OK) {
         fprintf(stderr, "bench_merge: %s\n", err->text);
@@ -80,49 +39,79 @@ static void must_be_ok(enum dl_rc rc, const struct dl_err *err)
     }
 }
 
-static void *must(void *memory)
+static void *allocated(void *memory)
 {
-    if (memory == NULL) {
-        fprintf(stderr, "bench_merge: no memory\n");
-        exit(1);
-    }
+    must(memory == NULL ? DL_ENOMEM : DL_OK, &(struct dl_err){.text = "no memory"});
     return memory;
 }
 
-/* As the syncer's pushes and versions have it. */
-static void *take(struct bench *bench, size_t bytes)
+static void wake(void *context)
 {
-    return memset(must(sy_buffers_take(bench->buffers, bytes)), 0, bytes);
+    sem_post(context);
 }
 
-static double (*clock_of(uint32_t threads))(void (*run)(void *context), void *context)
+static void run_round(struct bench *bench, bool is_seed)
 {
-    return threads == 1 ? bench_processor_seconds : bench_seconds;
+    struct sy_task *task = allocated(sy_task_new(is_seed ? 1 : LEARNERS));
+    for (uint32_t m = 0; m < task->input_count; m++) {
+        for (uint32_t s = 0; s < bench->layout->slice_count; s++) {
+            const struct dl_slice *slice = &bench->layout->slices[s];
+            bench->squares[m][s] = dl_codec_sum_squares(
+                bench->codec, bench->pushes[m] + dl_codec_bytes(bench->codec, slice->fragment_offset),
+                sy_slice_blocks(slice), 0);
+        }
+        task->inputs[m] = (struct sy_task_push){.who.weight = 1.0 + m,
+                                                .codec = bench->codec,
+                                                .encoded = bench->pushes[m],
+                                                .slice_squares = bench->squares[m]};
+    }
+    task->seed = is_seed;
+    task->version = ++bench->version;
+    task->delta_codec = bench->codec;
+    task->momentum = (struct sy_momentum){.boost = 0.1, .gain = 1.3, .decay = 0.6};
+    sy_pipeline_submit(bench->pipeline, task);
+    sem_wait(&bench->results);
+    task = sy_pipeline_result(bench->pipeline);
+    must(task->error.rc, &task->error);
+    bench->hash = task->frames->content_hash;
+    sy_task_free(task);
 }
 
-static void find_fastest_way(struct bench *bench, uint32_t threads)
+static void run_merge(void *context)
 {
-    size_t fastest = 0;
-    double least = 0;
-    bench->threads = threads;
-    for (uint32_t i = 0; i < CALIBRATIONS * BENCH_READ_WAYS; i++) {
-        bench->granule[threads - 1] = bench_read_granules[i % BENCH_READ_WAYS];
-        double seconds = clock_of(threads)(run_read, bench);
-        if (fastest == 0 || seconds < least) {
-            least = seconds;
-            fastest = bench->granule[threads - 1];
+    run_round(context, false);
+}
+
+static void run_read(void *context)
+{
+    struct bench *bench = context;
+    uint64_t bytes = PARAMETER_BYTES * bench->padded + (LEARNERS + 1) * dl_codec_bytes(bench->codec, bench->padded);
+    bench->sum += bench_read((const uint8_t *const *)bench->pushes, LEARNERS, 0, bytes / LEARNERS / 4096 * 4096, 1024);
+}
+
+static void fill_pushes(struct bench *bench, enum dl_codec codec)
+{
+    static float noise[NOISE_BLOCKS * DL_BLOCK];
+    bench->codec = codec;
+    for (uint32_t m = 0; m < LEARNERS; m++) {
+        struct dl_rng rng;
+        dl_rng_init(&rng, 1, m);
+        for (size_t i = 0; i < DL_COUNT_OF(noise); i++) {
+            noise[i] = 1e-3f * dl_rng_normal(&rng);
+        }
+        for (uint64_t at = 0; at < bench->padded; at += DL_COUNT_OF(noise)) {
+            dl_codec_encode(codec, noise, DL_MIN(bench->padded - at, DL_COUNT_OF(noise)) / DL_BLOCK,
+                            bench->pushes[m] + dl_codec_bytes(codec, at));
         }
     }
-    bench->granule[threads - 1] = fastest;
-    printf("memory is read fastest by %zu bytes of an array at a time, on %u threads\n", fastest, threads);
 }
 
-static void set_up(struct bench *bench, double megabytes)
+/* Square matrices with a vector after each, as in a transformer. */
+static struct dl_layout *make_layout(double parameters)
 {
-    /* Square matrices and the vectors beside them, as in a transformer; all in one fragment. */
-    static struct dl_tensor tensors[512];
+    static struct dl_tensor tensors[TENSORS_MAX];
     uint32_t count = 0;
-    for (uint64_t left = (uint64_t)(megabytes * 250e3); left >= WIDTH && count < 511; count += 2) {
+    for (uint64_t left = (uint64_t)parameters; left >= WIDTH && count < TENSORS_MAX; count += 2) {
         uint64_t rows = DL_MIN(left / WIDTH, WIDTH);
         left -= rows * WIDTH;
         tensors[count] = (struct dl_tensor){.rank = 2, .shape = {rows, WIDTH}};
@@ -130,121 +119,50 @@ static void set_up(struct bench *bench, double megabytes)
         snprintf(tensors[count].name, DL_TENSOR_NAME_MAX, "weight.%u", count);
         snprintf(tensors[count + 1].name, DL_TENSOR_NAME_MAX, "norm.%u", count);
     }
+    struct dl_layout *layout = NULL;
     struct dl_err err;
-    must_be_ok(dl_layout_new(tensors, count, 1, DL_LAYOUT_TENSOR, &bench->layout, &err), &err);
-    bench->padded = bench->layout->fragments[0].padded_elements;
-    for (uint32_t i = 0; i < 2; i++) {
-        must_be_ok(sy_pool_new(i + 1, &bench->pools[i], &err), &err);
-        must_be_ok(sy_merge_new(bench->layout, bench->pools[i], LEARNERS, &bench->merges[i], &err), &err);
-    }
-    bench->sync.outer.type = DL_OUTER_NESTEROV;
-    bench->sync.outer.learning_rate = 1e-6; /* Theta stays where it is over many runs. */
-    bench->sync.outer.momentum = 0.9;
-    bench->buffers = must(sy_buffers_new());
-    bench->theta = take(bench, bench->padded * 4);
-    bench->theta_out = take(bench, bench->padded * 4);
-    bench->outer.first = must(dl_alloc_aligned(bench->padded * 4));
-    bench->read_bytes = bench->padded * 4 / CHUNK * CHUNK;
-    struct dl_rng rng;
-    dl_rng_init(&rng, 1, 1);
-    for (uint32_t m = 0; m < LEARNERS; m++) {
-        bench->encoded[m] = take(bench, bench->padded * 4);
-        bench->squares[m] = must(calloc(bench->layout->slice_count, sizeof(double)));
-    }
-    for (uint64_t i = 0; i < bench->padded; i++) {
-        bench->theta[i] = dl_rng_uniform(&rng);
-    }
-}
-
-/* Encodes each learner's delta: noise of its own around what all share. */
-static void encode(struct bench *bench, enum dl_codec codec)
-{
-    float *delta = must(dl_alloc_aligned(bench->padded * 4));
-    for (uint32_t m = 0; m < LEARNERS; m++) {
-        uint32_t state = m * 7919 + 1;
-        for (uint64_t i = 0; i < bench->padded; i++) {
-            state = state * 1664525u + 1013904223u;
-            delta[i] = ((float)(state >> 8) * 0x1p-24f - 0.5f) * 1e-3f + bench->theta[i] * 1e-4f;
-        }
-        dl_codec_encode(codec, delta, bench->padded / DL_BLOCK, bench->encoded[m]);
-        for (uint32_t s = 0; s < bench->layout->slice_count; s++) {
-            const struct dl_slice *slice = &bench->layout->slices[s];
-            bench->squares[m][s] =
-                dl_codec_sum_squares(codec, bench->encoded[m] + dl_codec_bytes(codec, slice->fragment_offset),
-                                     (slice->count + DL_BLOCK - 1) / DL_BLOCK, 0);
-        }
-        bench->pushes[m] = (struct sy_push){.learner = m,
-                                            .codec = codec,
-                                            .encoded = bench->encoded[m],
-                                            .weight = 1.0 + m,
-                                            .sum_squares = bench->squares[m]};
-    }
-    free(delta);
-}
-
-static void measure(struct bench *bench, const char *name, enum dl_codec codec, enum dl_merge_method method,
-                    uint32_t threads, uint32_t repeats)
-{
-    static const char *const yardsticks[] = {"memory_read_1t", "memory_read_2t"};
-    bench->threads = threads;
-    bench->sync.merge.method = method;
-    double arrays = method == DL_MERGE_RDA ? 6 : 4;
-    double bytes = (double)dl_codec_bytes(codec, bench->padded) * LEARNERS + arrays * 4 * (double)bench->padded;
-    struct bench_stats read;
-    struct bench_stats stats;
-    bench_measure_pair(clock_of(threads), run_read, run_merge, bench, repeats, &read, &stats);
-    double rate = bytes / stats.median * 1e-9;
-    double read_rate = (double)bench->read_bytes * LEARNERS / read.median * 1e-9;
-    bench->read_rates[threads - 1][bench->read_count[threads - 1]++] = read_rate;
-    bench_add_spread(&bench->report, name, bench_scale(stats, 1e3), "ms", yardsticks[threads - 1], rate / read_rate);
-    printf("%-20s %5.1f GB/s, %.2f of %s (%.1f GB/s)\n", name, rate, rate / read_rate, yardsticks[threads - 1],
-           read_rate);
+    must(dl_layout_new(tensors, count, 1, DL_LAYOUT_TENSOR, &layout, &err), &err);
+    return layout;
 }
 
 int main(int argc, char **argv)
 {
-    static const char *const names[4][2][2] = {
-        {{"merge_mean_1t", "merge_mean_2t"}, {"merge_rda_1t", "merge_rda_2t"}},
-        {{"merge_mean_bf16_1t", "merge_mean_bf16_2t"}, {"merge_rda_bf16_1t", "merge_rda_bf16_2t"}},
-        {{"merge_mean_int8_1t", "merge_mean_int8_2t"}, {"merge_rda_int8_1t", "merge_rda_int8_2t"}},
-        {{"merge_mean_int4_1t", "merge_mean_int4_2t"}, {"merge_rda_int4_1t", "merge_rda_int4_2t"}},
-    };
-    static const char *const reads[] = {"memory_read_1t", "memory_read_2t"};
     static struct bench bench;
-    double megabytes = argc > 1 ? strtod(argv[1], NULL) : 100;
+    static struct bench_report report;
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
     uint32_t repeats = argc > 2 ? (uint32_t)strtoul(argv[2], NULL, 10) : 9;
     bench_use_isa(argc > 3 ? argv[3] : NULL);
-    set_up(&bench, megabytes);
-    printf("%d learners, fragment of %.0f MB, kernels %s\n", LEARNERS, (double)bench.padded * 4e-6,
-           dl_isa_name(dl_isa_current()));
-    for (uint32_t threads = 1; threads <= 2; threads++) {
-        find_fastest_way(&bench, threads);
-    }
-    for (int codec = DL_CODEC_NONE; codec <= DL_CODEC_INT4; codec++) {
-        encode(&bench, (enum dl_codec)codec);
-        for (uint32_t threads = 1; threads <= 2; threads++) {
-            for (int method = DL_MERGE_MEAN; method <= DL_MERGE_RDA; method++) {
-                measure(&bench, names[codec][method][threads - 1], (enum dl_codec)codec, (enum dl_merge_method)method,
-                        threads, repeats);
-            }
-        }
-    }
-    for (uint32_t i = 0; i < 2; i++) {
-        struct bench_stats rates = bench_stats_of(bench.read_rates[i], bench.read_count[i]);
-        bench_add_spread(&bench.report, reads[i], rates, "GB/s", NULL, 0);
-    }
+    bench.layout = make_layout(1e6 * (argc > 1 ? strtod(argv[1], NULL) : 42));
+    bench.padded = bench.layout->fragments[0].padded_elements;
+    must(dl_spec_parse(job, sizeof job - 1, "job", &spec, NULL, &err), &err);
+    const struct sy_pipeline_options options = {
+        .spec = spec, .fragment_count = 1, .threads = 1, .buffers = allocated(sy_buffers_new())};
     for (uint32_t m = 0; m < LEARNERS; m++) {
-        sy_buffers_give(bench.buffers, bench.encoded[m]);
-        free(bench.squares[m]);
+        size_t bytes = 5 * bench.padded; /* Enough for the first weights, and for run_read. */
+        bench.pushes[m] = memset(allocated(sy_buffers_take(options.buffers, bytes)), 0, bytes);
     }
-    for (uint32_t i = 0; i < 2; i++) {
-        sy_merge_free(bench.merges[i]);
-        sy_pool_free(bench.pools[i]);
+    sem_init(&bench.results, 0, 0);
+    must(sy_pipeline_new(&options, &bench.pipeline, &err), &err);
+    must(sy_pipeline_set_layout(bench.pipeline, bench.layout, &err), &err);
+    must(sy_pipeline_start(bench.pipeline, wake, &bench.results, &err), &err);
+    fill_pushes(&bench, DL_CODEC_NONE);
+    run_round(&bench, true);
+    for (int codec = DL_CODEC_INT4; codec <= DL_CODEC_INT2; codec++) {
+        struct bench_stats read, merge;
+        fill_pushes(&bench, (enum dl_codec)codec);
+        bench_measure_pair(bench_processor_seconds, run_read, run_merge, &bench, repeats, &read, &merge);
+        bench_add_spread(&report, codec == DL_CODEC_INT4 ? "merge_int4" : "merge_int2",
+                         bench_scale(merge, 1e9 / (double)bench.padded), "CPU ns per parameter", "reading its bytes",
+                         merge.median / read.median);
     }
-    sy_buffers_give(bench.buffers, bench.theta);
-    sy_buffers_give(bench.buffers, bench.theta_out);
-    sy_buffers_free(bench.buffers);
-    free(bench.outer.first);
+    printf("kernels %s; the weights' hash is %016llx\n", dl_isa_name(dl_isa_current()), (unsigned long long)bench.hash);
+    sy_pipeline_stop(bench.pipeline);
+    for (uint32_t m = 0; m < LEARNERS; m++) {
+        sy_buffers_give(options.buffers, bench.pushes[m]);
+    }
+    sy_buffers_free(options.buffers);
     dl_layout_free(bench.layout);
-    return bench_write(&bench.report, "build/results/merge.json");
+    dl_spec_free(spec);
+    return bench_write(&report, "build/results/merge.json");
 }

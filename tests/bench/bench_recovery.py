@@ -2,6 +2,7 @@
 """Rejoining at full size: a joiner takes 1 GiB of state from a peer over a link shaped to 1 Gbit/s, several times in
 one run, with windows between in which nobody joins. Its first merged push should come within twice what plain TCP takes
 for as much; the others' round rate, and a step of the peer that serves, should change by less than 5 %.
+The job has TLS, a disk, steps of 0.5 s and the default settings that follow the warm-up.
 
     bench_recovery.py --build DIR [--mib 1024] [--rate 1gbit] [--cycles 4] [--window 25]
 
@@ -25,7 +26,7 @@ import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "integration"))
 from lib.durable import note_figures  # noqa: E402
-from lib.rejoin import measure  # noqa: E402
+from lib.rejoin import measure, rejoin_job  # noqa: E402
 from lib.shaped import enter  # noqa: E402
 
 LINES = (
@@ -49,7 +50,9 @@ def main():
     parser.add_argument("--window", type=float, default=25)
     options = parser.parse_args()
     build = options.build.resolve()
-    figures = measure(build, options.mib << 20, options.rate, options.window, options.cycles)
+    job = rejoin_job(2)
+    job["spec"]["sync"] = {"warmup": {"steps": 0}}
+    figures = measure(build, job, options.mib << 20, options.rate, options.window, options.cycles, rest_ms=480)
     note_figures(build, **figures)
     lines = [{"name": name, "value": figures[key], "unit": unit, "ratio_to": yardstick, "ratio": figures[key]}
              for name, key, unit, yardstick in LINES if key in figures]

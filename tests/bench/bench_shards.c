@@ -1,8 +1,9 @@
 /* bench_shards: rounds and bytes a second of one job with 1, 2 and 4 syncer shards, in turn.
  *
- * 4 learners, 8 fragments of 8 MB in float32 both ways, every learner in every round. The shards' processes share this
+ * 4 learners, 8 fragments of 2 M parameters, every learner in every round. The shards' processes share this
  * machine's cores with the learners, so that on one machine the gain ends where the cores do: what shows here is that a
  * job's shards do not hold one another up. Ratios are to one shard. */
+#include "common/tensor/codec.h"
 #include "tests/bench/syncer_rig.h"
 
 #define WARM_ROUNDS 8
@@ -54,9 +55,7 @@ int main(int argc, char **argv)
                               .learners = 4,
                               .fragments = 8,
                               .rows = 2000,
-                              .columns = 1000,
-                              .compression = "none",
-                              .broadcast = "none",
+                              .columns = 1024,
                               .pause_us = 1000};
     for (int run = 0; run < RUNS; run++) {
         for (int kind = 0; kind < KINDS; kind++) {
@@ -64,7 +63,8 @@ int main(int argc, char **argv)
             rates[kind][run] = run_rounds(&setup);
         }
     }
-    double one = 0, bytes = 2.0 * setup.learners * (double)rig_fragment_bytes(&setup);
+    double one = 0,
+           bytes = 2.0 * setup.learners * (double)dl_codec_bytes(DL_CODEC_INT4, (uint64_t)setup.rows * setup.columns);
     for (int kind = 0; kind < KINDS; kind++) {
         struct bench_stats stats = bench_stats_of(rates[kind], RUNS);
         one = kind == 0 ? stats.median : one;

@@ -176,13 +176,7 @@ static double syncer_idle_mb(void)
     static struct rig rig;
     char program[600];
     snprintf(program, sizeof program, "%s/diloco-syncer", bin);
-    rig_start(&rig, &(struct rig_setup){.program = program,
-                                        .fragments = 8,
-                                        .rows = 1,
-                                        .columns = 1,
-                                        .compression = "int8",
-                                        .broadcast = "none",
-                                        .durable = true});
+    rig_start(&rig, &(struct rig_setup){.program = program, .fragments = 8, .rows = 1, .columns = 1});
     char text[RIG_TEXT_BYTES / 8];
     rig_get(&rig, "/status", text, sizeof text);
     double mb = rig_memory_mb(rig.pid, "VmRSS:");

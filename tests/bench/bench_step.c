@@ -104,7 +104,7 @@ static struct diloco *open_learner(const struct rig *rig, struct copier *copier)
     for (uint32_t p = 0; p < FRAGMENTS; p++) {
         const uint64_t shape[2] = {ROWS, COLUMNS};
         char name[8] = {(char)('a' + p), '\0'};
-        copier->tensors[p] = rig_memory(rig_fragment_bytes(&rig->setup));
+        copier->tensors[p] = rig_weights(&rig->setup);
         float *data = copier->way == IN_MEMORY ? copier->tensors[p] : NULL;
         rig_must(diloco_register(d, name, data, 2, shape, DILOCO_WEIGHT, 0, &error), &error);
     }
@@ -125,12 +125,7 @@ static struct cost measure(const char *program, enum way way)
     struct copier copier = {.way = way};
     struct diloco_error error;
     struct diloco_info info = {0};
-    const struct rig_setup setup = {.program = program,
-                                    .fragments = FRAGMENTS,
-                                    .rows = ROWS,
-                                    .columns = COLUMNS,
-                                    .compression = "int8",
-                                    .broadcast = "bf16"};
+    const struct rig_setup setup = {.program = program, .fragments = FRAGMENTS, .rows = ROWS, .columns = COLUMNS};
     rig_start(&rig, &setup);
     double memory_mb = rig_memory_mb(getpid(), "VmRSS:");
     struct diloco *d = open_learner(&rig, &copier);
@@ -176,8 +171,9 @@ int main(int argc, char **argv)
                 copying = measure(program, COPYING);
     printf("copied by the trainer for one exchange of %.0f MB in float32: %.1f MB\n", ROWS * COLUMNS * 4e-6,
            copied.exchange_mb);
-    /* As worker/link/diloco.h has it: bf16 updates, int8 pushes, one fragment in flight. */
-    double fragment = ROWS * COLUMNS * 1e-6, formula_mb = 2 * FRAGMENTS * fragment + (2 * 2 + 2 * 1 + 8) * fragment;
+    /* As worker/link/diloco.h has it: int4 both ways, one fragment in flight, and background work. */
+    double fragment = ROWS * COLUMNS * 1e-6,
+           formula_mb = 4 * FRAGMENTS * fragment + (2 * 0.5 + 2 * 0.5 + 8 + 4) * fragment;
     bench_add(&report, "learner_memory", copied.memory_mb, "MB", "formula", copied.memory_mb / formula_mb);
     bench_add(&report, "step_idle", in_memory.idle_us, "us", "limit_100_us", in_memory.idle_us / 100);
     bench_add(&report, "step_idle_copies", copied.idle_us, "us", "limit_100_us", copied.idle_us / 100);

@@ -109,7 +109,7 @@ def machine():
         if line.startswith("model name"):
             model = line.split(":", 1)[1].strip()
             break
-    return {"cpu": model, "cores": len(os.sched_getaffinity(0))}
+    return f"{len(os.sched_getaffinity(0))} {model.replace('(R)', '').replace(' Processor', '')} cores"
 
 
 def is_figure(entry):
@@ -185,15 +185,14 @@ def judge_goals(figures):
 
 def compare(chosen, figures, baseline):
     """Prints how the `chosen` ones of all `figures` have changed; returns how many of them got worse."""
-    same = baseline["machine"] == machine()
-    print(f"\nbaseline of {baseline['date']}, {baseline['machine']['cpu']}, {baseline['machine']['cores']} cores"
-          + ("" if same else ": another machine, so only ratios are compared"))
+    here = machine()
+    print(f"\nbaseline of {baseline['date']}; of figures from other machines than {here}, only ratios are compared")
     print(f"{'figure':30} {'now':>10} {'baseline':>10} {'now/baseline':>12}")
     worse = 0
     for name, entry in chosen.items():
         old = baseline["figures"].get(name)
         key = "ratio" if entry.get("ratio") is not None else "value"
-        if old is None or old.get(key) is None or (key == "value" and not same):
+        if old is None or old.get(key) is None or (key == "value" and old["machine"] != here):
             continue
         if old[key] == 0 or entry[key] == 0:
             continue
@@ -217,14 +216,13 @@ def write_document(path, text, mark, mark_end):
 
 
 def store(figures, path):
-    """Figures of benchmarks that did not run stay, unless they are from another machine."""
+    """Figures of benchmarks that did not run stay, each with its own commit and machine."""
     date = datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%d")
     commit = subprocess.run(["git", "rev-parse", "--short=7", "HEAD"], cwd=pathlib.Path(__file__).parent,
                             capture_output=True, text=True, check=False).stdout.strip() or "unknown"
-    old = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
-    kept = old["figures"] if old.get("machine") == machine() else {}
-    kept |= {name: {**entry, "commit": commit} for name, entry in figures.items()}
-    baseline = {"date": date, "machine": machine(), "figures": dict(sorted(kept.items()))}
+    kept = json.loads(path.read_text(encoding="utf-8"))["figures"] if path.exists() else {}
+    kept |= {name: {**entry, "commit": commit, "machine": machine()} for name, entry in figures.items()}
+    baseline = {"date": date, "figures": dict(sorted(kept.items()))}
     path.write_text(json.dumps(baseline, indent=1) + "\n", encoding="utf-8")
     print(f"baseline: {len(figures)} new figures in {path}")
 

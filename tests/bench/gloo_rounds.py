@@ -4,9 +4,8 @@ gloo_rounds.py WORKERS ELEMENTS
 Says `ready` once all are connected. Then each line on its input names one of
 
     all_reduce    an all-reduce of ELEMENTS float32, and nothing else
-    sgd           the outer step of DiLoCo: delta = base - parameters, all-reduce of the deltas, base -= mean delta (SGD
-                  with rate 1), parameters = base; every process has all of it
-    nesterov      the same with Nesterov's momentum, rate 0.7 and momentum 0.9
+    nesterov      DiLoCo's outer step in every process: an all-reduce of base - parameters, then Nesterov's momentum
+                  with rate 0.7 and momentum 0.9
 
 and is answered by a line with the seconds of it (the slowest worker's) and the CPU seconds of all workers. Every tensor
 is kept, every operation in place. In between the workers sleep. Ends with its input. Run with the Python of an
@@ -36,11 +35,6 @@ class Worker:
         torch.sub(self.base, self.parameters, out=self.delta)
         dist.all_reduce(self.delta)
 
-    def sgd(self):
-        self.mean_delta()
-        self.base.add_(self.delta, alpha=-1 / self.workers)
-        self.parameters.copy_(self.base)
-
     def nesterov(self, rate=0.7, momentum=0.9):
         self.mean_delta()
         self.momentum.mul_(momentum).add_(self.delta, alpha=1 / self.workers)
@@ -48,7 +42,7 @@ class Worker:
         self.parameters.copy_(self.base)
 
 
-FORMS = {"all_reduce": Worker.all_reduce, "sgd": Worker.sgd, "nesterov": Worker.nesterov}
+FORMS = {"all_reduce": Worker.all_reduce, "nesterov": Worker.nesterov}
 
 
 def work(rank, workers, elements, store, orders, answers):

@@ -65,6 +65,7 @@ class Figures:
 
     def __init__(self, path: pathlib.Path) -> None:
         self.stored = json.loads(path.read_text(encoding="utf-8"))
+        self.machines: set[str] = set()
 
     def has(self, name: str) -> bool:
         return name in self.stored["figures"]
@@ -72,14 +73,16 @@ class Figures:
     def __call__(self, name: str, key: str = "value") -> Any:
         if not self.has(name):
             sys.exit(f"results: no figure {name} in baseline.json; run its benchmark with make bench-baseline")
+        self.machines.add(self.stored["figures"][name]["machine"])
         return self.stored["figures"][name][key]
 
     def ranged(self, name: str, form: str) -> str:
         return f"{self(name):{form}} ({self(name, 'min'):{form}} to {self(name, 'max'):{form}}) {self(name, 'unit')}"
 
     def source(self, benchmarks: str) -> str:
-        machine = self.stored["machine"]
-        return f'Command: `make bench ONLY="{benchmarks}"`, on {machine["cores"]} {machine["cpu"]} cores.'
+        """Name the command, and the machines of all figures that were read since the last call."""
+        machines, self.machines = sorted(self.machines), set()
+        return f'Command: `make bench ONLY="{benchmarks}"`, on {" or ".join(machines)}.'
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:

@@ -14,7 +14,7 @@ with_reno() {
 run() {
     local python=/usr/bin/python3 command=("$build/bench/$1")
     case $1 in
-        pytorch) python=$(tests/pytorch.sh) || return ;;
+        pytorch | syncer) python=$(tests/pytorch.sh) || return ;;
         jax) python=$(tests/jax.sh) || return ;;
         torchft | links | large | elastic)
             python=$(tests/pytorch.sh torchft==0.2.0 opentelemetry-exporter-otlp-proto-http==1.45.3) || return ;;

@@ -70,11 +70,14 @@ def test_another_machine_compares_ratios_only(build):
         bench = Bench(folder)
         bench.collect(OLD, "--write")
         baseline = json.loads(bench.baseline.read_text())
-        baseline["machine"]["cpu"] = "another one"
+        baseline["figures"]["memory_read_1t"]["machine"] = baseline["figures"]["push_cpu"]["machine"] = "another one"
         bench.baseline.write_text(json.dumps(baseline))
         lines, text = bench.collect(NEW)
         check("memory_read_1t" not in lines, "an absolute figure was compared with another machine's")
-        check("WORSE" in lines["push_cpu"] and "only ratios" in text, text)
+        check("WORSE" in lines["push_cpu"] and "syncer_binary_mb" in lines, text)
+        bench.collect(NEW[:1], "--write")
+        stored = json.loads(bench.baseline.read_text())["figures"]
+        check(stored["memory_read_1t"]["machine"] == "another one" != stored["push_cpu"]["machine"], stored)
 
 
 def test_a_new_baseline_keeps_the_figures_that_did_not_run(build):

@@ -87,7 +87,7 @@ def test_over_tls(build):
 def test_over_a_shaped_link(build):
     """The benchmark's measure at a small size. Its thresholds stay with the benchmark, since this
     machine may be busy."""
-    figures = measure(pathlib.Path(build).resolve(), 24 << 20, "100mbit", 5)
+    figures = measure(pathlib.Path(build).resolve(), rejoin_job(2), 24 << 20, "100mbit", 5)
     check(figures["rejoin_bytes"] <= figures["rejoin_state_bytes"] * 1.02, f"not a byte twice: {figures}")
     note_figures(build, **{f"{key}_small": value for key, value in figures.items() if key.endswith("ratio")})
 

@@ -84,6 +84,10 @@ static int join(struct learner *l, char **arguments)
     for (int t = 0; t < TENSORS; t++) {
         char name[16];
         snprintf(name, sizeof name, "w.%d", t);
+        /* Weights that move little against their norm are not orthogonalized, which is an accelerator's work. */
+        for (uint64_t i = 0; i < l->rows * COLUMNS; i++) {
+            l->tensors[t][i] = 1;
+        }
         if (diloco_register(l->d, name, l->tensors[t], 2, shape, DILOCO_WEIGHT, (uint32_t)t, &error) !=
             DILOCO_CONTINUE) {
             return fail("register", &error);

@@ -2,7 +2,6 @@
 import fcntl
 import json
 import pathlib
-import sys
 
 # A fragment's file has a block of header (at byte 40 the size of the parameters, at 48 that of the state), then
 # parameters, then state, each from a new block on.
@@ -22,7 +21,3 @@ def note_figures(build, **figures):
         file.seek(0)
         file.truncate()
         file.write(json.dumps(known, indent=2, sort_keys=True) + "\n")
-
-
-if __name__ == "__main__":  # durable.py BUILD NAME=NUMBER...: for benches.
-    note_figures(sys.argv[1], **{name: float(value) for name, value in (a.split("=") for a in sys.argv[2:])})

@@ -103,7 +103,7 @@ class Failure(AssertionError):
 
 
 class Ensemble:
-    def __init__(self, build, job, keep=False, text=True):
+    def __init__(self, build, job, keep=False, text=True, tls=False):
         self.bin = pathlib.Path(build).resolve() / "bin"
         self.folder = pathlib.Path(tempfile.mkdtemp(prefix="diloco-test-"))
         self.keep = keep
@@ -117,6 +117,8 @@ class Ensemble:
         self.token_file.write_text(self.token)
         self.shards = job["spec"]["syncer"]["shards"]
         self.addresses = [None] * self.shards
+        self.tls = tls
+        self.health_addresses = {}  # With TLS, `get` uses these plain ports.
         self.processes = {}
 
     def __enter__(self):
@@ -157,6 +159,8 @@ class Ensemble:
         port_file.unlink(missing_ok=True)
         state = self.folder / f"state-{shard}"
         state.mkdir(exist_ok=True)
+        if self.tls:
+            extra = ["--tls", "--health-listen", "127.0.0.1:0", *extra]
         starts = self.log(f"syncer-{shard}").count(" listening ")
         process = self.start(f"syncer-{shard}", [
             *prefix, self.bin / "diloco-syncer", "--job", self.job_file, "--shard", shard, "--listen", listen, "--token-file",
@@ -166,6 +170,8 @@ class Ensemble:
         if process.poll() is not None:
             raise Failure(f"syncer {shard} ended with {process.returncode}")
         self.addresses[shard] = port_file.read_text().strip()
+        if self.tls:
+            self.health_addresses[shard] = self.log(f"syncer-{shard}").rsplit(" health=", 1)[1].split()[0]
         return process
 
     def start_syncers(self):
@@ -173,7 +179,7 @@ class Ensemble:
             self.start_syncer(shard)
 
     def endpoints(self, addresses=None):
-        return ",".join(f"ws://{address}" for address in addresses or self.addresses)
+        return ",".join(f"{'wss' if self.tls else 'ws'}://{address}" for address in addresses or self.addresses)
 
     def start_learner(self, learner, endpoints=None, uid=None, extra=(), prefix=()):
         return self.start(f"learner-{learner}", [
@@ -202,8 +208,9 @@ class Ensemble:
     # -- what is
 
     def get(self, path, shard=0, timeout=5):
+        address = self.health_addresses.get(shard, self.addresses[shard])
         try:
-            with urllib.request.urlopen(f"http://{self.addresses[shard]}{path}", timeout=stretched(timeout)) as answer:
+            with urllib.request.urlopen(f"http://{address}{path}", timeout=stretched(timeout)) as answer:
                 return answer.read().decode()
         except http.client.HTTPException as error:  # A process that ends cuts its answer short.
             raise OSError(f"{path}: {error!r}") from error

@@ -56,7 +56,7 @@ class Learner:
     """A tool_state_learner; its lines as they come, with when."""
 
     def __init__(self, e, build, address, learner, elements, work_ms, rest_ms, link=None, low=False):
-        command = [build / "tools" / "state_learner", f"ws://{address}", e.token, e.job["metadata"]["name"], learner, elements,
+        command = [build / "tools" / "state_learner", e.endpoints([address]), e.token, e.job["metadata"]["name"], learner, elements,
                    work_ms, rest_ms]
         if low:
             command = ["nice", "-n", 19, *command]
@@ -190,12 +190,12 @@ def median_ratio(pairs, value):
                                    for busy, beside in pairs), 3)
 
 
-def measure(build, state_bytes, rate, window_seconds, cycles=1, work_ms=20, rest_ms=60):
+def measure(build, job, state_bytes, rate, window_seconds, cycles=1, work_ms=20, rest_ms=60):
     """Returns a dict of figures; those with goals are rejoin_ratio (at most 2), others_round_rate_ratio (at least 0.95)
     and serving_step_ratio (at most 1.05). Of `cycles` rejoins every second one is of a joiner that runs beside all
     others (`_shared`); the first, third, ... of one at the lowest priority (unless there is only one), so that it takes
     what is left over, since a cluster has it on a machine of its own."""
-    with Link(rate) as link, Ensemble(build, rejoin_job(2), text=False) as e:
+    with Link(rate) as link, Ensemble(build, job, text=False, tls=True) as e:
         transfer = raw_seconds(link, state_bytes)
         bench = Bench(e, build, link, state_bytes, work_ms, rest_ms)
         windows = [bench.quiet(window_seconds)]
