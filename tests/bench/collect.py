@@ -19,7 +19,7 @@ import sys
 WORSE = 1.2  # Marked from here on.
 
 # Every named figure and its goal, the only place where they stand: a bound for its ratio, and what the ratio is.
-# round_*, commit_* and merge_rda_* have none: they time `sgd` with fixed codecs, or RDA, which no default job uses.
+# Paths that no default job takes have no speed goals. syncer_cores_per_billion covers the default merge.
 GOALS = {}
 
 
@@ -29,8 +29,7 @@ def goals(names, sense, bound, what):
 
 
 goals("push_cpu broadcast_cpu", "<=", 1.3, "CPU s per GB of a learner's network thread, to that of one end of plain TCP")
-goals("push_cpu_tls broadcast_cpu_tls", "<=", 1.3, "the same over TLS 1.3, to plain TLS's")
-goals("merge_mean_1t merge_mean_2t", ">=", 0.85, "bytes per second of the merge, to reading memory")
+goals("push_cpu_tls broadcast_cpu_tls", "<=", 1.3, "CPU s per GB over TLS 1.3, to plain TLS's")
 for _size in ("1m", "10m", "50m"):
     for _threads in ("1t", "2t"):
         goals(f"trainer_{_size}_{_threads}", ">=", 1.2, "tokens per second, to PyTorch eager")
@@ -54,9 +53,9 @@ goals("large_rank0_memory", "<=", 1.25, "peak memory of rank 0, to the other ran
 goals("large_donor_memory", "<=", 1.15, "a donor's peak memory while it serves a joiner, to its usual peak")
 goals("large_steps_kept_sgd", ">=", 0.99, "share of a sharded learner's steps that reach the final weights, with `sgd`")
 goals("syncer_cores_per_billion", "<=", 0.25, "cores of a syncer per billion parameters, with four learners and steps of 1 s")
-goals("syncer_bytes_per_parameter", "<=", 9, "its peak memory, in bytes per parameter")
+goals("syncer_bytes_per_parameter", "<=", 9, "the syncer's peak memory, in bytes per parameter")
 goals("cost_disk_merged cost_disk_pace", ">=", 0.95, "0.03 bytes of disk per parameter and step, to an unlimited disk")
-goals("cost_disk_loss", "<=", 1.02, "final loss with that disk, to an unlimited disk")
+goals("cost_disk_loss", "<=", 1.02, "final loss with that slow disk, to an unlimited disk")
 goals("cost_memory_64", "<=", 1.5, "the syncer's peak memory with 64 learners on slow links, to 4")
 goals("cost_traffic_whole_run", ">=", 20, "bytes of a bf16 ring all-reduce, to ours, over a whole run on fast links")
 goals("cost_traffic_loss", "<=", 1.005, "final loss of that run, to float32")
@@ -65,7 +64,7 @@ goals("cost_tape_growth", "<=", 1.2, "bytes on the volume after 200,000 rounds, 
 goals("links_merged_min", ">=", 0.95, "slow links: share of the worst learner's tokens that reached the model")
 goals("links_pace", ">=", 0.95, "slow links: steps per second once joined, to unlimited links")
 goals("links_loss", "<=", 1.02, "slow links: final loss of the worst row, to unlimited links")
-goals("links_misprediction", "<=", 5, "slow links: largest error of a predicted merged share, in points")
+goals("links_misprediction", "<=", 5, "slow links: largest error of a predicted merged share, in points, with `apply: overwrite` too")
 goals("links_traffic_saving", ">=", 125, "bytes of a bf16 ring all-reduce, to ours, within 3 % of the loss")
 goals("links_speedup_ddp", ">=", 10, "slow links: PyTorch DDP's time to a validation loss, to ours")
 goals("links_speedup_torchft", ">=", 1.5, "the same for torchft's streaming DiLoCo, tuned for the link")

@@ -105,7 +105,6 @@ def failures(figure: Figures) -> Section:
         ["The simulation assumes 7 B parameters, steps of 10 s, and 20 minutes to replace a machine. "
          "[The cost of failures](failures.md) describes its model. These figures are from real processes:",
          table(["Event", "Result"], [
-             ["From killing a syncer of 100 M parameters to its next round", f"{figure('restart_to_round'):.1f} s"],
              ["A joiner's first merged push, over the transfer time of its 1 GiB of state at 1 Gbit/s",
               f"{figure('recovery_first_push'):.2f}"],
              ["The other learners' round rate meanwhile, on shared cores", percent(figure("recovery_others_rate"))],
@@ -114,8 +113,7 @@ def failures(figure: Figures) -> Section:
              ["Merged share of a site that was cut off for 20 s", percent(figure("sites_merged_min"))],
              ["`diloco revoke`, until the site has stopped", f"{figure('sites_revoke_seconds'):.1f} s"]]),
          "The three sites train 0.8 M parameters over emulated links of 1 to 5 Mbit/s; each row shows the worst. "
-         "The table was measured with the outer optimizer `sgd`, which is not the default. "
-         + figure.source("sim durable recovery sites")])
+         + figure.source("sim recovery sites")])
 
 
 def preemptions(figure: Figures, simulated: Section) -> Section:
@@ -219,7 +217,27 @@ def bandwidth(figure: Figures) -> Section:
          table(["Parameters and run", "Links", "Seeds", "Merged", "Pace", "Loss", "Traffic saving"], map(cells, LINKS)),
          "One seed varies by about 1 % in loss. A ratio below 1 probably comes from slow learners joining late, which "
          "leaves the fast ones more consecutive steps. At 44 kbit/s, joining takes most of the run, so the slow "
-         "learners' last interval, which is not merged, is much of their work. " + figure.source("links")])
+         "learners' last interval, which is not merged, is much of their work. The rows of 1,600 steps filled both "
+         f"cores: the unlimited job took {1 / figure('links_long_pace'):.2f} s per step, which favors the slow links "
+         "a little. " + figure.source("links")])
+
+
+def syncer(figure: Figures) -> list[str]:
+    rows = (("Cores after the warm-up", "cores_per_billion", ".2f"),
+            ("Cores during the warm-up", "cores_per_billion_warmup", ".2f"),
+            ("Peak memory, GB", "bytes_per_parameter", ".1f"),
+            ("Volume at the end, GB", "stored_bytes_per_parameter", ".0f"),
+            ("Seconds per round: transfer, merge and commit", "round_seconds", ".2f"),
+            ("Seconds from killing it to its next round", "restart_seconds", ".0f"))
+    return [
+        "## What a syncer needs",
+        "One syncer with a disk holds 1 B parameters at default settings. Its four learners sleep for 1 s per step. "
+        "Each column is one run; jobs in Kubernetes always use TLS. [Capacity planning](capacity-planning.md#syncers) "
+        "scales these figures.",
+        table(["Syncer of 1 B parameters", "Without TLS", "With TLS"],
+              ([label, *(f"{figure(f'syncer_{name}{tls}'):{form}}" for tls in ("", "_tls"))]
+               for label, name, form in rows)),
+        *cost(figure)]
 
 
 def cost(figure: Figures) -> list[str]:
@@ -234,11 +252,10 @@ def cost(figure: Figures) -> list[str]:
              f"merged {times('disk_merged')}, pace {times('disk_pace')}, loss {times('disk_loss')}"],
             ["The syncer's peak memory with 64 learners of 10 M parameters at 2 Mbit/s",
              f"{figure('cost_memory_64'):.0f} MiB, {times('memory_64')} of that with 4"],
-            ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)],
-            ["The volume after 200,000 rounds of 8 learners",
-             f"{figure('cost_tape_growth'):.0f} MiB, {times('tape_growth')} of that after 100,000"]]),
-        "The first two rows are means of three seeds with the 68 k-parameter model. The slow disk costs loss because "
-        "it allows no dense warm-up. The others are single runs with learners that sleep. " + figure.source("cost")]
+            ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)]]),
+        "The first two rows are means of three seeds with the 68 k-parameter model, whose jobs filled both cores. The "
+        "slow disk costs loss because it allows no dense warm-up. The others are single runs with learners that sleep. "
+        + figure.source("cost")]
 
 
 def overhead(figure: Figures) -> Section:
@@ -261,31 +278,28 @@ def overhead(figure: Figures) -> Section:
              ["Peak memory of the syncer", f"{figure('large_syncer_memory'):.1f} GB", ""],
              ["`learner.step` with nothing due, 100 M parameters", figure.ranged("idle_step_overhead", ".1f"),
               f"{figure('pytorch_step'):,.0f} ms for the training step"],
-             ["A round of 8 learners with 100 MB each, in float32", figure.ranged("round_f32", ".0f"),
-              f"{figure('gloo_all_reduce'):.0f} ms for Gloo's all-reduce"],
-             ["The same with int4 up and bf16 down", figure.ranged("round_int4", ".0f"),
-              f"{figure('gloo_outer'):.0f} ms for a float32 outer step over Gloo"],
+             ["An outer step of 8 learners with 25 M parameters, over TLS and to disk",
+              figure.ranged("outer_step_cpu", ".2f"),
+              f"{figure('gloo_outer_step_cpu'):.2f} for DiLoCo's in float32 over Gloo; "
+              f"{figure('gloo_all_reduce_cpu'):.2f} for its all-reduce alone"],
              ["Encoding and sending a push over TLS", figure.ranged("push_cpu_tls", ".2f"),
               f"{figure('push_cpu'):.2f} without TLS"],
              ["Receiving an update over TLS", figure.ranged("broadcast_cpu_tls", ".2f"),
-              f"{figure('broadcast_cpu'):.2f} without TLS"],
-             ["The built-in trainer, 50 M parameters", figure.ranged("trainer_50m_2t", ".0f"),
-              f"{figure('pytorch_compiled_50m_2t'):.0f} with `torch.compile`"]]),
+              f"{figure('broadcast_cpu'):.2f} without TLS"]]),
          "On CPUs, orthogonalizing and encoding overlap the sleep. Accelerators do that work in the training "
          "stream, so the stall does not carry over to them.",
-         "All processes share the cores and use loopback, so a round's arithmetic cannot overlap its transfers. The "
-         "rounds use `outerOptimizer.type: sgd`, as Gloo's outer step does. "
-         + figure.source("large pytorch syncer transport trainer"), *cost(figure)])
+         "All processes share the cores and use loopback. An outer step counts the CPU time of all of them. "
+         + figure.source("large pytorch syncer transport")])
 
 
 def goals(figure: Figures) -> list[str]:
     met, missed, missing = sort_goals(figure.stored["figures"])
     return ["## Goals",
             f"Of the {len(GOALS)} goals in `tests/bench/collect.py`, the stored figures meet {len(met)} and miss "
-            f"{len(missed)}; {len(missing)} have no figure. Rounds and commits with `sgd` and fixed codecs, and RDA "
-            "merges, have no goals, because no default job uses them.",
-            table(["Missed", "Figure", "Goal"],
-                  ([f"`{name}`", f"{figure(name, 'ratio'):.4g}",
+            f"{len(missed)}; {len(missing)} have no figure. Paths that no default job takes have no speed goals: `sgd`, "
+            "float32 pushes and RDA.",
+            table(["Missed", "Meaning", "Figure", "Goal"],
+                  ([f"`{name}`", GOALS[name][2], f"{figure(name, 'ratio'):.4g}",
                     f"{'at least' if GOALS[name][0] == '>=' else 'at most'} {GOALS[name][1]:g}"] for name in missed))]
 
 
@@ -324,16 +338,14 @@ def generate(root: pathlib.Path) -> dict[str, str]:
     page = ["# Results", "<!-- Generated by `make results`; edit tests/bench/results_page.py instead. -->",
             "All models here are small and run on CPUs. A traffic saving is the bytes of a bf16 ring all-reduce at "
             "every step over the job's bytes, with each byte counted once. The "
-            "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each. Only the loss and the "
-            "spot traces were measured with the current outer step; the rest used "
-            "[merge rule 3](algorithm.md#other-outer-optimizers) or `sgd`."]
+            "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each."]
     bullets = []
     for section in sections:
         page += [f"## {section.title}", section.headline.partition("** ")[2],
                  *([image(section, "results")] if section.bars else []), *section.blocks]
         link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
         bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
-    page += goals(figure)
+    page += [*syncer(figure), *goals(figure)]
     block = "\n".join(["", image(sections[0], "docs/results"), "", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:

@@ -39,15 +39,15 @@ class Bench:
         return {line.split()[0]: line for line in compared if line.strip()}, done.stdout
 
 
-OLD = [figure("push_cpu", 0.4, "CPU s/GB", 1.0), figure("merge_mean_1t", 30, "ms", 0.9), figure("memory_read_1t", 30, "GB/s"),
+OLD = [figure("push_cpu", 0.4, "CPU s/GB", 1.0), figure("links_speedup_ddp", 12, "times", 12), figure("memory_read_1t", 30, "GB/s"),
        figure("syncer_binary_mb", 2, "MB"), figure("sites_join_ratio", 500, "ms", 1.2),
-       figure("merge_mean_bf16_1t", 36, "ms", 0.87, "memory_read_1t"), figure("merge_mean_int8_1t", 28, "ms", 1.1, "memory_read_1t")]
-NEW = [figure("push_cpu", 0.1, "CPU s/GB", 1.31), figure("merge_mean_1t", 30, "ms", 0.7), figure("memory_read_1t", 20, "GB/s"),
+       figure("faster_pass", 36, "ms", 0.87, "memory_read_1t"), figure("slower_pass", 28, "ms", 1.1, "memory_read_1t")]
+NEW = [figure("push_cpu", 0.1, "CPU s/GB", 1.31), figure("links_speedup_ddp", 9, "times", 9), figure("memory_read_1t", 20, "GB/s"),
        figure("syncer_binary_mb", 1, "MB"), figure("sites_join_ratio", 900, "ms", 1.25),
-       figure("merge_mean_bf16_1t", 28, "ms", 1.1, "memory_read_1t"), figure("merge_mean_int8_1t", 36, "ms", 0.87, "memory_read_1t")]
-WORSE = {"push_cpu": True, "merge_mean_1t": True, "memory_read_1t": True, "syncer_binary_mb": False, "sites_join_ratio": False,
+       figure("faster_pass", 28, "ms", 1.1, "memory_read_1t"), figure("slower_pass", 36, "ms", 0.87, "memory_read_1t")]
+WORSE = {"push_cpu": True, "links_speedup_ddp": True, "memory_read_1t": True, "syncer_binary_mb": False, "sites_join_ratio": False,
          # The ratio of these two is one of rates though they are times: the first got faster, the second slower.
-         "merge_mean_bf16_1t": False, "merge_mean_int8_1t": True}
+         "faster_pass": False, "slower_pass": True}
 
 
 def test_worse_and_missed(build):
@@ -58,7 +58,7 @@ def test_worse_and_missed(build):
         for name, worse in WORSE.items():
             check(("WORSE" in lines[name]) == worse, f"{name}: {lines[name]}")
         missed = text.split("goals:")[1]
-        check("push_cpu " in missed and "merge_mean_1t" in missed, "missed goals are not named")
+        check("push_cpu " in missed and "links_speedup_ddp" in missed, "missed goals are not named")
         check("sites_join_ratio " not in missed.split("without a figure")[0], "a goal that is met is called missed")
         check("start_seconds" in missed.split("without a figure")[1], "a missing figure is not named")
         kept = {e["name"]: e for e in json.loads((bench.folder / "bench.json").read_text())}
