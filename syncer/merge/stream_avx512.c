@@ -1,5 +1,5 @@
-/* The default job's outer step for AVX-512: a 4-bit delta with a compact state. It gives the bits of the general code in
- * stream.c, but keeps a block in registers, and overlaps its arithmetic with fetching the next blocks. */
+/* The default job's outer step for AVX-512: a 4-bit delta with a compact state. It gives the bits of the general code
+ * in stream.c, but keeps a block in registers, and overlaps its arithmetic with fetching the next blocks. */
 #ifdef __x86_64__
 #pragma GCC target("avx512f,avx512bw,avx512vl,avx512dq,avx2,prefer-vector-width=512")
 #include <immintrin.h>
