@@ -217,7 +217,7 @@ static const struct sy_ahead *list_ahead(const struct run *run, const struct til
         ahead[1] = ahead_at(outer->compact_momentum, DL_CODEC_BF16, part->offset);
         ahead[2] = ahead_at(outer->compact_residual, DL_CODEC_INT8, part->offset);
     }
-    ahead[0] = ahead_at(run->job->theta + part->place, DL_CODEC_NONE, 0);
+    ahead[0] = (struct sy_ahead){run->job->theta + part->place, DL_BLOCK * sizeof(float)};
     return ahead;
 }
 
