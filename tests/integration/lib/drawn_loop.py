@@ -79,10 +79,13 @@ class Loop:
         }[self.schedule]()
 
     def step_seconds(self, learner):
-        """Learners crawl while one is still starting, so that the budget outlasts its start on a busy machine."""
+        """Learners crawl while one is still starting, so that the budget outlasts its start on a busy machine. They
+        also crawl at the end, since they train until they hear of it and a busy machine delays that message."""
         joined = len(list(pathlib.Path().glob("*.steps"))) - 1
         if joined < self.learners + pathlib.Path("killed").exists():
             return 0.3
+        if learner.progress >= 0.96:
+            return 0.15 * self.slowness[learner.info.learner]
         return STEP_SECONDS * self.slowness[learner.info.learner] if self.learners > 1 else STEP_SECONDS / 4
 
     def run(self, may_die=False):
