@@ -323,7 +323,8 @@ test-long:
 	@$(MAKE) --no-print-directory test-compat demo-jax
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
-	@SIM_SEEDS=30 $(MAKE) --no-print-directory SAN=address unit ONLY=core_pace
+	@SIM_SEEDS=60 PASS_SEEDS=24 $(MAKE) --no-print-directory SAN=address unit ONLY="core_pace controller_sim passes"
+	@SIM_SEEDS=2000 $(MAKE) --no-print-directory SAN=address unit ONLY=core_sim
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)
 	@DILOCO_CLUSTER_SOURCE=1 SCHEMA_ALL=1 $(MAKE) --no-print-directory test-cluster

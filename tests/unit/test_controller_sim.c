@@ -245,9 +245,8 @@ static void mend(int one_in)
 static void test_faults_lose_no_weights_and_then_the_job_finishes(void)
 {
     const char *one = getenv("SIM_SEED"), *many = getenv("SIM_SEEDS");
-    uint64_t first = one != NULL ? strtoull(one, NULL, 10) : 1, count = one != NULL    ? 1
-                                                                        : many != NULL ? strtoull(many, NULL, 10)
-                                                                                       : 60;
+    uint64_t first = one != NULL ? strtoull(one, NULL, 10) : 1;
+    uint64_t count = one != NULL ? 1 : many != NULL ? strtoull(many, NULL, 10) : UNIT_SEEDS(60, 16);
     int replaced = 0;
     for (uint64_t seed = first; seed < first + count; seed++) {
         begin(seed, (struct world){.shards = 1 + (int)(seed % 2),

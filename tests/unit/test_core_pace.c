@@ -13,11 +13,7 @@
 #define SECOND INT64_C(1000000000)
 #define WINDOW 50 /* Seconds over which a share of waiting is measured. */
 #define WINDOWS 8
-#ifdef __SANITIZE_ADDRESS__
-#define SEEDS 5 /* Five times as slow. */
-#else
-#define SEEDS 30
-#endif
+#define SEEDS UNIT_SEEDS(30, 5)
 
 static const char manifest[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: sim}\n"
                                "spec:\n  training: {tokenBudget: 1000000000, data: {paths: [x]}}\n"

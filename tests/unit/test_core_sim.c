@@ -15,11 +15,7 @@
 
 #define SECOND INT64_C(1000000000)
 #define STEP_TOKENS 100
-#if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
-#define SEEDS 600 /* Ten times as slow. */
-#else
-#define SEEDS 2000
-#endif
+#define SEEDS UNIT_SEEDS(2000, 200)
 #define LINK_CHUNKS 7 /* One of four fragments in float32 has so many. */
 
 static const char manifest[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: sim}\n"

@@ -11,11 +11,7 @@
 #define STEP_TOKENS 100
 #define STEP_SECONDS 0.5
 #define TRAINING_SECONDS 240
-#if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
-#define SEEDS 30 /* Ten times as slow. */
-#else
-#define SEEDS 200
-#endif
+#define SEEDS UNIT_SEEDS(200, 30)
 
 static const char manifest[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: sim}\n"
                                "spec:\n  training: {tokenBudget: 1, data: {paths: [x]}}\n"

@@ -263,7 +263,8 @@ static void test_learner_out_of_step_survives_a_plateau(void)
     struct tally tally = {0};
     uint32_t longest = 0;
     draw_noises();
-    for (uint64_t seed = 1; seed <= 20; seed++) { /* Its mean cosine is down to -0.08, as in real runs. */
+    /* Its mean cosine is down to -0.08, as in real runs. */
+    for (uint64_t seed = 1; seed <= UNIT_SEEDS(20, 4); seed++) {
         uint32_t series = run_plateau(10 * (double)seed, seed, &tally);
         longest = DL_MAX(longest, series);
     }

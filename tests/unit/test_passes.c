@@ -116,7 +116,7 @@ static struct job draw(uint64_t seed, double least_items, enum trouble trouble)
 static void test_unequal_learners_miss_nothing(void)
 {
     const char *text = getenv("PASS_SEEDS");
-    for (uint64_t seed = 1; seed <= (text == NULL ? 24 : strtoull(text, NULL, 10)); seed++) {
+    for (uint64_t seed = 1; seed <= (text == NULL ? UNIT_SEEDS(24, 6) : strtoull(text, NULL, 10)); seed++) {
         struct job job = seed == 1 ? (struct job){1, 200, 16, 1, NONE} : draw(seed, 200, NONE);
         struct outcome outcome = run(job);
         CU_ASSERT(outcome.missed == 0 && outcome.repeated <= margin(job) && outcome.counts.unleased == 0);
@@ -143,7 +143,7 @@ static void test_the_rest_of_a_slow_learner_goes_to_the_others(void)
 /* The killed learner's unmerged steps repeat, and so do those that others had prefetched before its data came back. */
 static void test_a_failure_repeats_only_the_margin(void)
 {
-    for (uint64_t seed = 1; seed <= 18; seed++) {
+    for (uint64_t seed = 1; seed <= UNIT_SEEDS(18, 6); seed++) {
         struct job job = draw(seed, 2000, (enum trouble)(KILLED + seed % 3));
         struct outcome outcome = run(job);
         CU_ASSERT(outcome.missed * 100 <= job.items && outcome.repeated <= 24 * BATCH + 3 * margin(job));

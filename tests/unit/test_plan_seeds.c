@@ -11,11 +11,7 @@
 #define CALM_SECONDS                                                                                                   \
     900 /* After the last trouble: a backoff of 120 s, and time to be asked again, fit in several times. */
 #define STILL_SECONDS 60
-#if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
-#define SEEDS 1000 /* Ten times as slow. */
-#else
-#define SEEDS 5000 /* Some mistakes show only after two troubles in a row. */
-#endif
+#define SEEDS UNIT_SEEDS(5000, 1000) /* Some mistakes show only after two troubles in a row. */
 #define NODE_AWAY_SECONDS 300
 #define OPERATOR_AWAY_SECONDS 60
 #define SAVE_NS (30 * S) /* Status writes lag, so a new operator usually finds stale state. */

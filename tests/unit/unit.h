@@ -17,6 +17,13 @@
 /* For the inner loops of reference arithmetic, which run on one thread. */
 #define UNIT_REFERENCE __attribute__((no_sanitize_thread))
 
+/* How many seeds a simulation runs. A sanitizer makes each up to ten times as slow, and repeats only the first ones. */
+#if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
+#define UNIT_SEEDS(all, sanitized) (sanitized)
+#else
+#define UNIT_SEEDS(all, sanitized) (all)
+#endif
+
 /* Floats as bits: equal zeros of different sign are not equal here, and a NaN equals itself. */
 static inline bool unit_same_bits(const void *a, const void *b, size_t size)
 {
