@@ -12,7 +12,7 @@ exec 9> "$venv.lock" # Tests run side by side, and one of them makes it.
 flock 9
 if [ "$(cat "$venv/packages" 2> /dev/null)" != "${packages[*]}" ]; then
     echo "making $venv (${packages[*]} from PyPI)" >&2
-    python3 -m venv --clear "$venv" >&2
+    /usr/bin/python3 -m venv --clear "$venv" >&2
     # Compiling all modules takes as long as installing them, and few are ever imported.
     "$venv/bin/pip" install --quiet --disable-pip-version-check --no-cache-dir --no-compile "${packages[@]}" >&2
     JAX_PLATFORMS=cpu PYTHONDONTWRITEBYTECODE='' "$venv/bin/python" -c 'import flax.linen, flax.nnx, grain, optax' >&2

@@ -29,7 +29,7 @@ if ! has_all "$python"; then
     [ -z "${PYTORCH:-}" ] || { echo "pytorch.sh: PYTORCH=$PYTORCH lacks one of: ${packages[*]}, with torch 2" >&2; exit 1; }
     echo "making $venv (${packages[*]} from PyPI)" >&2
     rm -rf "$venv"
-    python3 -m venv "$venv" >&2
+    /usr/bin/python3 -m venv "$venv" >&2 # Unlike one from pyenv, Debian's is built with optimizations.
     # Compiling all modules takes as long as installing them, and few are ever imported.
     "$venv/bin/pip" install --quiet --no-cache-dir --no-compile "torch==$torch_version" "${packages[@]}" >&2
     PYTHONDONTWRITEBYTECODE='' "$python" -c 'import torch._dynamo, torch.distributed.fsdp, torch.distributed.run' >&2

@@ -19,8 +19,11 @@ PATH=$PATH:/usr/sbin:/sbin # Debian gives ordinary users no path to nginx and tc
 
 run() { make --no-print-directory -j"$(nproc)" "$@"; }
 perform() {
-    # Huge pages spare the compiler many page faults.
-    [[ $1 != build* ]] || local -x GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=16777216
+    if [[ $1 == build* ]]; then
+        # Huge pages spare the compiler many page faults.
+        local -x GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=16777216
+        local -x PATH=/usr/lib/ccache:$PATH CCACHE_NOHASHDIR=1 # With ccache, checkouts share their objects.
+    fi
     case $1 in
         pytorch) tests/pytorch.sh ;;
         tools) images/rclone.sh && tests/cluster/build_tools.sh ;;
@@ -73,6 +76,7 @@ if [ "$tier" = basic ]; then
     wait "$unit_programs"
     in_order unit
 else
+    tests/deps.sh cache || exit 1
     lane 0 pytorch tools
     lane 0 build-address
     address_programs=$!
@@ -81,7 +85,7 @@ else
     in_order build
     lane 19 build-unit build-sanitized
     unit_programs=$!
-    lane 19 lint lint-selftest
+    lane 19 lint-selftest lint # The one that can use all CPUs comes last.
     in_order cluster integration integration-full
     wait "$unit_programs"
     lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.

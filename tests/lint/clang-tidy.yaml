@@ -1,4 +1,5 @@
 # Checks that find faults; style is clang-format's and the compiler's business.
+# dangling-handle and sizeof-container match only C++ classes, and would take a third of the matchers' time.
 Checks: >
   -*,
   bugprone-*,
@@ -10,6 +11,8 @@ Checks: >
   -bugprone-assignment-in-if-condition,
   -bugprone-branch-clone,
   -bugprone-signal-handler,
+  -bugprone-dangling-handle,
+  -bugprone-sizeof-container,
   -bugprone-suspicious-include,
   -bugprone-not-null-terminated-result,
   clang-analyzer-core.*,
