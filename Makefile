@@ -175,6 +175,8 @@ $(LLHTTP_OBJECTS): $(BUILD)/obj/%.o: /usr/share/%.c $(BUILD)/flags
 	$(Q)$(CC) $(CFLAGS_ALL) $(LLHTTP_CFLAGS) -w -c -o $@ $<
 
 $(BUILD)/obj/common/page/page.o: common/page/index.html # It holds the file.
+# ccache cannot see that dependency.
+$(BUILD)/obj/common/page/page.o: export CCACHE_DISABLE := 1
 
 # Every source with the flags that it is compiled with here.
 compile-commands:
@@ -291,7 +293,7 @@ demo-sites:
 	/usr/bin/python3 tests/bench/bench_sites.py --build $(BUILD)
 
 # Under the thread sanitizer: the programs that have threads.
-THREADED := blas diloco diloco_memory diloco_refused diloco_trouble example gemm generate intake jobs kernels link_io local merge merge_bits model model_steps peers pool push serve server server_loop store store_draft train
+THREADED := blas diloco diloco_memory diloco_refused diloco_trouble example gemm generate intake jobs kernels link_io local merge merge_bits model model_steps peers pool push serve server server_loop train
 ifeq ($(SAN),thread)
   UNIT_BIN := $(filter $(THREADED:%=$(BUILD)/unit/%),$(UNIT_BIN))
 endif

@@ -22,7 +22,8 @@ perform() {
     if [[ $1 == build* ]]; then
         # Huge pages spare the compiler many page faults.
         local -x GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=16777216
-        local -x PATH=/usr/lib/ccache:$PATH CCACHE_NOHASHDIR=1 # With ccache, checkouts share their objects.
+        # With ccache, checkouts share their objects. In its depend mode, a miss costs no extra preprocessing.
+        local -x PATH=/usr/lib/ccache:$PATH CCACHE_NOHASHDIR=1 CCACHE_DEPEND=1
     fi
     case $1 in
         pytorch) tests/pytorch.sh ;;
