@@ -3,16 +3,19 @@
 # has the steps of the basic one and adds the rest. Closes with "test: N passed, N failed, N skipped", which counts the
 # cases of the test steps, and any other step only if it fails.
 #
-# Cluster tests use Kubernetes' own timeouts, so no other tests run beside them. Compiling the unit tests and the
-# static analysis fill the gaps at a lower priority. A step's output goes to build/log/test-STEP.log and is printed
-# when the step ends.
+# Cluster tests use Kubernetes' own timeouts, so nothing of equal priority runs beside them. The compiler, the static
+# analysis and the unit tests that use no clock fill the gaps at the lowest priority. A step's output goes to
+# build/log/test-STEP.log and is printed when the step ends.
 set -u
 cd "$(dirname "$0")/.." || exit 2
 tier=${1:-}
 steps=(pytorch build build-unit integration unit)
 case $tier in
     basic) ;;
-    full) steps+=(tools build-address build-sanitized cluster integration-full unit-address unit-thread lint lint-selftest) ;;
+    full)
+        steps+=(tools build-address build-sanitized cluster integration-full unit-address unit-thread)
+        steps+=(untimed untimed-address untimed-thread lint lint-selftest)
+        ;;
     *) echo "usage: run_all.sh basic|full" >&2 && exit 2 ;;
 esac
 PATH=$PATH:/usr/sbin:/sbin # Debian gives ordinary users no path to nginx and tc.
@@ -37,6 +40,8 @@ perform() {
         unit) UNIT_JOBS=${UNIT_JOBS:-3} run unit ;; # Many wait for timers.
         cluster) run test-cluster ;;
         unit-*) run SAN="${1#unit-}" unit ;;
+        untimed*) # At the lowest priority, a program may stand still for most of the run.
+            UNIT_PART=untimed UNIT_TIMEOUT_SECONDS=5400 run SAN="$(cut -s -d - -f 2 <<< "$1")" unit ;;
         *) run "$1" ;;
     esac
 }
@@ -84,11 +89,12 @@ else
     tests/deps.sh || exit 1
     wait "$address_programs"
     in_order build
-    lane 19 build-unit build-sanitized
+    lane 19 build-unit build-sanitized untimed untimed-address untimed-thread
     unit_programs=$!
     lane 19 lint-selftest lint # The one that can use all CPUs comes last.
     in_order cluster integration integration-full
     wait "$unit_programs"
+    export UNIT_PART=timed
     lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.
     UNIT_JOBS=${UNIT_JOBS:-2} in_order unit unit-thread
 fi

@@ -6,6 +6,7 @@
 #   CASE=WORD       runs only the cases whose names hold the word (unit.h)
 #   CHANGED=1       leaves out a program that has passed since it, or a file that tests read, was last changed
 #   UNIT_JOBS=2     runs so many programs at a time
+#   UNIT_PART=timed or untimed   runs only the programs that use a clock or a timeout, or only the others
 set -u
 build=$1
 shift
@@ -14,6 +15,19 @@ mkdir -p "$log_folder"
 results=$(mktemp -d)
 export results
 trap 'rm -rf "$results"' EXIT
+
+part_of() { # part_of PROGRAM: decided by the functions that it imports
+    local timed='p?poll|epoll_p?wait|select|[a-z_]*sleep|alarm|clock_gettime|gettimeofday|time|timerfd_|[a-z_]*timed|socket|lws_|curl_'
+    if nm -Du "$1" | grep -qE " (__)?($timed)"; then echo timed; else echo untimed; fi
+}
+case ${UNIT_PART:-} in
+    '') ;;
+    timed | untimed)
+        mapfile -t chosen < <(for program; do [ "$(part_of "$program")" != "$UNIT_PART" ] || echo "$program"; done)
+        set -- "${chosen[@]}"
+        ;;
+    *) echo "unit: UNIT_PART is \"$UNIT_PART\"; use timed or untimed" >&2 && exit 2 ;;
+esac
 
 run_one() {
     local program=$1 name log start status took
