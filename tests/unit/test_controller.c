@@ -98,6 +98,16 @@ static void test_learner_of_several_pods_is_replaced_as_one(void)
     "\"image\":\"x\",\"command\":[\"torchrun\",\"train.py\"]}]}}}]}"
 #define GROUPS "/apis/scheduling.volcano.sh/v1beta1/namespaces/a/podgroups"
 
+static bool is_owned_by_pod(struct world *w, const char *path)
+{
+    cJSON *object = fake_api_get(w->rig.api, path);
+    const cJSON *owner = cJSON_GetArrayItem(member(member(object, "metadata"), "ownerReferences"), 0);
+    const char *kind = cJSON_GetStringValue(member(owner, "kind"));
+    bool is_owned = kind != NULL && strcmp(kind, "Pod") == 0;
+    cJSON_Delete(object);
+    return is_owned;
+}
+
 /* A scheduler gets to know the group before its pods. One that is not there is told, and waited for. */
 static void test_gang_scheduler(void)
 {
@@ -114,17 +124,15 @@ static void test_gang_scheduler(void)
     CU_ASSERT_EQUAL(count_pods(&w, "learner"), 0);
     fake_api_clear_faults(w.rig.api);
     UNTIL(&w, count_pods(&w, "learner") == 2 && says(&w, "phase", "Running"));
-    UNTIL(&w, fake_api_requests(w.rig.api, "PATCH", "/podgroups") == 1);
     struct dl_buf names;
     dl_buf_init(&names, 4096);
     CU_ASSERT_EQUAL(fake_api_count(w.rig.api, GROUPS, &names), 1);
     char path[256];
     snprintf(path, sizeof path, GROUPS "/%.*s", (int)strcspn(names.data, " "), names.data);
+    UNTIL(&w, is_owned_by_pod(&w, path)); /* It goes with the pod. */
     cJSON *group = fake_api_get(w.rig.api, path);
     CU_ASSERT_EQUAL(member(member(group, "spec"), "minMember")->valueint, 2);
     CU_ASSERT_STRING_EQUAL(member(member(group, "spec"), "queue")->valuestring, "research");
-    const cJSON *owner = member(member(group, "metadata"), "ownerReferences");
-    CU_ASSERT_STRING_EQUAL(member(owner->child, "kind")->valuestring, "Pod"); /* It goes with the pod. */
     cJSON_Delete(group);
     dl_buf_release(&names);
     world_stop(&w);
