@@ -91,7 +91,7 @@ else
     in_order build
     lane 19 build-unit build-sanitized untimed untimed-address untimed-thread
     unit_programs=$!
-    lane 19 lint-selftest lint # The one that can use all CPUs comes last.
+    lane 19 lint-selftest lint # lint comes last because it can use all CPUs.
     in_order cluster integration integration-full
     wait "$unit_programs"
     export UNIT_PART=timed

@@ -16,7 +16,7 @@ results=$(mktemp -d)
 export results
 trap 'rm -rf "$results"' EXIT
 
-part_of() { # part_of PROGRAM: decided by the functions that it imports
+part_of() { # part_of PROGRAM: prints "timed" if it imports a clock, timeout or network function, else "untimed"
     local timed='p?poll|epoll_p?wait|select|[a-z_]*sleep|alarm|clock_gettime|gettimeofday|time|timerfd_|[a-z_]*timed|socket|lws_|curl_'
     if nm -Du "$1" | grep -qE " (__)?($timed)"; then echo timed; else echo untimed; fi
 }
