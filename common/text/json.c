@@ -11,6 +11,7 @@
 
 #include "common/mem.h"
 #include "common/text/quantity.h"
+#include "common/text/utf8.h"
 
 /* --- reading --- */
 
@@ -152,11 +153,12 @@ static void append(struct dl_json_out *out, const char *bytes, size_t size)
     dl_buf_append(&out->text, bytes, size);
 }
 
-static void append_quoted(struct dl_json_out *out, const char *value)
+static void append_quoted(struct dl_json_out *out, const char *value, bool keeps_bytes)
 {
     append(out, "\"", 1);
-    for (const char *at = value; *at != 0; at++) {
+    for (const char *at = value, *end = value + strlen(value); at < end; at++) {
         unsigned char c = (unsigned char)*at;
+        size_t bytes = keeps_bytes ? 1 : dl_utf8_bytes((const uint8_t *)at, (size_t)(end - at));
         char escape[8];
         if (c == '"' || c == '\\') {
             escape[0] = '\\';
@@ -165,8 +167,11 @@ static void append_quoted(struct dl_json_out *out, const char *value)
         } else if (c < 0x20) {
             int length = snprintf(escape, sizeof escape, "\\u%04x", c);
             append(out, escape, (size_t)length);
+        } else if (bytes == 0) {
+            dl_buf_puts(&out->text, DL_UTF8_REPLACEMENT);
         } else {
-            append(out, at, 1);
+            append(out, at, bytes);
+            at += bytes - 1;
         }
     }
     append(out, "\"", 1);
@@ -181,7 +186,7 @@ static void start_value(struct dl_json_out *out, const char *key)
         out->filled[out->depth - 1] = true;
     }
     if (key != NULL) {
-        append_quoted(out, key);
+        append_quoted(out, key, false);
         append(out, ":", 1);
     }
 }
@@ -227,8 +232,14 @@ void dl_json_put_text(struct dl_json_out *out, const char *key, const char *valu
     if (value == NULL) {
         append(out, "null", 4);
     } else {
-        append_quoted(out, value);
+        append_quoted(out, value, false);
     }
+}
+
+void dl_json_put_bytes(struct dl_json_out *out, const char *key, const char *value)
+{
+    start_value(out, key);
+    append_quoted(out, value, true);
 }
 
 static void put_formatted(struct dl_json_out *out, const char *key, const char *fmt, ...) DL_PRINTF(3, 4);

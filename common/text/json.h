@@ -54,7 +54,10 @@ void dl_json_object_begin(struct dl_json_out *out, const char *key);
 void dl_json_object_end(struct dl_json_out *out);
 void dl_json_array_begin(struct dl_json_out *out, const char *key);
 void dl_json_array_end(struct dl_json_out *out);
-void dl_json_put_text(struct dl_json_out *out, const char *key, const char *value); /* NULL is written as null. */
+/* NULL is written as null. A byte that belongs to no UTF-8 character, as in text that was cut, becomes U+FFFD. */
+void dl_json_put_text(struct dl_json_out *out, const char *key, const char *value);
+/* Keeps such bytes, for paths and arguments that dl_json_parse must return exactly. Other parsers may refuse them. */
+void dl_json_put_bytes(struct dl_json_out *out, const char *key, const char *value);
 void dl_json_put_u64(struct dl_json_out *out, const char *key, uint64_t value);
 void dl_json_put_i64(struct dl_json_out *out, const char *key, int64_t value);
 void dl_json_put_double(struct dl_json_out *out, const char *key, double value); /* Not finite: null. */

@@ -5,6 +5,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#define DL_UTF8_REPLACEMENT "\xef\xbf\xbd" /* U+FFFD */
+
 /* Bytes of the first character of UTF-8 text (RFC 3629: shortest form, no surrogates, up to U+10FFFF); 0: it is none.
  * `size` >= 1. */
 size_t dl_utf8_bytes(const uint8_t *at, size_t size);

@@ -229,7 +229,7 @@ static void put_words(struct dl_json_out *out, const char *key, char *const *wor
     }
     dl_json_array_begin(out, key);
     for (; *words != NULL; words++) {
-        dl_json_put_text(out, NULL, *words);
+        dl_json_put_bytes(out, NULL, *words);
     }
     dl_json_array_end(out);
 }
@@ -241,7 +241,7 @@ enum dl_rc op_trainer_save(const struct op_trainer *trainer, const struct op_run
     dl_json_object_begin(&out, NULL);
     put_words(&out, "learner", trainer->learner);
     put_words(&out, "evaluator", trainer->evaluator);
-    dl_json_put_text(&out, "folder", trainer->folder);
+    dl_json_put_bytes(&out, "folder", trainer->folder);
     dl_json_put_u64(&out, "ranks", trainer->ranks.max);
     if (trainer->ranks.min < trainer->ranks.max) {
         dl_json_put_u64(&out, "minRanks", trainer->ranks.min);
