@@ -4,6 +4,7 @@
  * Never edit a migration that has been released. Users query these tables, so a renamed one keeps its old name too. */
 #include "common/tape_schema.h"
 
+#include <stdbool.h>
 #include <stdio.h>
 
 #include "common/mem.h"
@@ -119,6 +120,23 @@ static const char pruned_tables[] =
     " nonce TEXT NOT NULL, lease INTEGER NOT NULL, cursor INTEGER NOT NULL);"
     "INSERT INTO meta SELECT 'keeps_history', EXISTS(SELECT 1 FROM epochs);";
 
+static const char retention_tables[] =
+    "CREATE TABLE good_checkpoints(id INTEGER PRIMARY KEY);"
+    "CREATE TABLE rollbacks(seq INTEGER PRIMARY KEY, target INTEGER NOT NULL, newest INTEGER NOT NULL);";
+
+/* `retired` holds the counted positions of leases that were pruned, and `checkpoint_unseen` those of them that a
+ * rollback to the checkpoint hands out again. */
+static const char retired_tables[] =
+    "CREATE TABLE retired(first INTEGER PRIMARY KEY, count INTEGER NOT NULL);"
+    "CREATE TABLE checkpoint_unseen(id INTEGER NOT NULL, first INTEGER NOT NULL, count INTEGER NOT NULL,"
+    " PRIMARY KEY(id, first)) WITHOUT ROWID;"
+    "DROP VIEW coverage;"
+    "CREATE VIEW coverage AS SELECT first, counted AS count, 'counted' AS what, lease, learner FROM leases"
+    " WHERE counted > 0 UNION ALL SELECT first + counted, count - counted, 'leased', lease, learner FROM leases"
+    " WHERE state = 'held' AND count > counted UNION ALL SELECT first, count, 'queued', 0, -1 FROM returned"
+    " UNION ALL SELECT first, count, 'dropped', 0, -1 FROM dropped"
+    " UNION ALL SELECT first, count, 'counted', 0, -1 FROM retired;";
+
 static const struct migration {
     int schema; /* The migration runs on databases below this schema. */
     const char *sql;
@@ -140,6 +158,8 @@ static const struct migration {
     {7, pruned_tables, NULL},
     {8, "ALTER TABLE commits ADD COLUMN raw REAL NOT NULL DEFAULT 0", NULL},
     {9, "ALTER TABLE commits ADD COLUMN slow_decay REAL NOT NULL DEFAULT 0", NULL},
+    {10, retention_tables, NULL},
+    {10, retired_tables, NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */
@@ -188,18 +208,24 @@ static int apply(sqlite3 *db, const struct migration *migration)
     return code == SQLITE_OK && skip == 0 ? sqlite3_exec(db, migration->sql, NULL, NULL, NULL) : code;
 }
 
-int dl_tape_schema_migrate(sqlite3 *db, int schema)
+int dl_tape_schema_migrate_to(sqlite3 *db, int schema, int target)
 {
-    if (schema == DL_TAPE_SCHEMA) {
+    if (schema == target) {
         return SQLITE_OK;
     }
     for (size_t i = 0; i < DL_COUNT_OF(migrations); i++) {
-        int code = migrations[i].schema > schema ? apply(db, &migrations[i]) : SQLITE_OK;
+        bool is_due = migrations[i].schema > schema && migrations[i].schema <= target;
+        int code = is_due ? apply(db, &migrations[i]) : SQLITE_OK;
         if (code != SQLITE_OK) {
             return code;
         }
     }
     char sql[64];
-    snprintf(sql, sizeof sql, "INSERT OR REPLACE INTO meta VALUES('schema', %d)", DL_TAPE_SCHEMA);
+    snprintf(sql, sizeof sql, "INSERT OR REPLACE INTO meta VALUES('schema', %d)", target);
     return sqlite3_exec(db, sql, NULL, NULL, NULL);
+}
+
+int dl_tape_schema_migrate(sqlite3 *db, int schema)
+{
+    return dl_tape_schema_migrate_to(db, schema, DL_TAPE_SCHEMA);
 }

@@ -8,7 +8,7 @@
 #include "common/err.h"
 
 /* The schema number versions the whole state folder, including the files and blobs that the database refers to. */
-#define DL_TAPE_SCHEMA 9
+#define DL_TAPE_SCHEMA 10
 #define DL_TAPE_SCHEMA_OLDEST 3 /* Earlier schemas used another content hash. */
 /* The oldest schema that has everything that readers (tape_db.h) query. They read older tapes from a migrated copy. */
 #define DL_TAPE_SCHEMA_READABLE 4
@@ -23,5 +23,7 @@ DL_MUST_CHECK enum dl_rc dl_tape_schema_check(int schema, const char *folder, st
 /* Migrates from `schema`, which has passed the check, to DL_TAPE_SCHEMA. Call it inside a transaction: a kill then
  * leaves either the old database or the new one. Returns an SQLite result code. */
 DL_MUST_CHECK int dl_tape_schema_migrate(sqlite3 *db, int schema);
+/* The same, but stops at the schema `target`. Tests make the database of an earlier version with it. */
+DL_MUST_CHECK int dl_tape_schema_migrate_to(sqlite3 *db, int schema, int target);
 
 #endif

@@ -274,8 +274,8 @@ static void test_other_schemas(void)
  * or adds a table raises DL_TAPE_SCHEMA, and writes down here what belongs to it. */
 static void test_tables_belong_to_a_schema(void)
 {
-    static const int schema = 9;
-    static const char tables[] = "f85ab9a1a8b08157";
+    static const int schema = 10;
+    static const char tables[] = "0732c20452b8c6e4";
     static const char query[] = "SELECT group_concat(sql, ';') FROM (SELECT sql FROM sqlite_master ORDER BY name)";
     struct dl_err err;
     new_dir();

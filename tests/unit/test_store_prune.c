@@ -1,5 +1,6 @@
 /* Tests that a pruned tape stays within its window, and rolls back exactly as one that has kept everything. */
 #include "common/hash/rng.h"
+#include "common/tape_schema.h"
 #include "tests/unit/store_rig.h"
 
 #define WINDOW (400u << 10)
@@ -128,18 +129,16 @@ static void test_rollbacks_count_the_same(void)
 static void test_an_upgraded_folder_keeps_its_history(void)
 {
     new_dir();
-    struct run run = {.store = open_with(0)};
+    char path[128];
+    sqlite3 *old = NULL;
+    snprintf(path, sizeof path, "%s/tape.db", dir);
+    CU_ASSERT_EQUAL_FATAL(sqlite3_open(path, &old), SQLITE_OK);
+    CU_ASSERT_EQUAL(dl_tape_schema_migrate_to(old, DL_TAPE_SCHEMA_NONE, 6), SQLITE_OK);
     CU_ASSERT_EQUAL(
-        sqlite3_exec(run.store->db,
-                     "DROP TABLE pruned; DROP TABLE pruned_leases; DROP INDEX commits_kept_deltas;"
-                     "ALTER TABLE commits DROP COLUMN raw; ALTER TABLE commits DROP COLUMN slow_decay;"
-                     "ALTER TABLE commits DROP COLUMN codec; ALTER TABLE commits DROP COLUMN delta;"
-                     "ALTER TABLE commits DROP COLUMN drops_residual; DELETE FROM meta WHERE key = 'keeps_history';"
-                     "UPDATE meta SET value = 6 WHERE key = 'schema'",
-                     NULL, NULL, NULL),
+        sqlite3_exec(old, "INSERT INTO epochs VALUES(1, 0, 0); INSERT INTO meta VALUES('epoch', 1)", NULL, NULL, NULL),
         SQLITE_OK);
-    sy_store_close(run.store);
-    run.store = open_with(WINDOW);
+    sqlite3_close(old);
+    struct run run = {.store = open_with(WINDOW)};
     dl_rng_init(&run.rng, 1, 0);
     merge(&run, VERSIONS);
     CU_ASSERT_EQUAL(count_rows("SELECT count(*) FROM participants"), VERSIONS * LEARNERS);
