@@ -44,11 +44,11 @@ FAULTS = (
     ("core_sim", "syncer/core/events.c", "a version's number is skipped",
      "fragments[local].version++;", "fragments[local].version += ON ? 2 : 1;"),
     ("core_sim", "worker/link/core/send.c", "a push is sent before the record of what it depends on",
-     "if (push->state == WK_PUSH_READY && wk_tape_send(link, conn, push->head.tape)) {",
-     "if (!ON && push->state == WK_PUSH_READY && wk_tape_send(link, conn, push->head.tape)) {"),
+     "if (push->state == WK_PUSH_READY && wk_tape_send(link, shard, push->head.tape, out)) {",
+     "if (!ON && push->state == WK_PUSH_READY && wk_tape_send(link, shard, push->head.tape, out)) {"),
     ("core_sim", "worker/link/core/send.c", "other messages overtake the marker of a checkpoint",
-     "    if (send_marker(link, conn)) {", "    if ((!ON || link->step % 2 == 0) && send_marker(link, conn)) {"),
-    ("core_sim", "worker/link/core/step.c", "tokens that were merged are pushed again",
+     "    if (send_marker(link, shard, out) ||", "    if (((!ON || link->boundary.step % 2 == 0) && send_marker(link, shard, out)) ||"),
+    ("core_sim", "worker/link/core/update.c", "tokens that were merged are pushed again",
      "        fragment->steps = 0;\n        fragment->tokens = 0;", "        fragment->steps = 0;\n        fragment->tokens = ON ? fragment->tokens : 0;"),
     ("plan_seeds", "operator/reconcile/plan.c", "a start that cannot be seen yet is made again",
      "slot->alive > 0 || slot->expected) {", "slot->alive > 0 || (!ON && slot->expected)) {"),
@@ -71,7 +71,7 @@ FAULTS = (
 MACHINES = (
     ("syncer/core/shard.c", "sy_phase_move", "shard->phase = to;", "shard->phase"),
     ("syncer/core/rounds.c", "sy_round_move", "round->state = to;", "round->state"),
-    ("worker/link/core/link.c", "wk_conn_move", "conn->state = to;", "conn->state"),
+    ("worker/link/core/conn.c", "move", "conn->state = to;", "conn->state"),
 )
 
 # Moves that are allowed and that the seeds need not make, with the reason.

@@ -4,19 +4,20 @@
  * merged is always parameters - base copy. An update takes the push out of it and keeps the rest: the steps since the
  * snapshot, and the push's quantization error. A push that is lost or returned was never taken out, so the next
  * snapshot covers it. */
+#include "worker/link/core/adaptive.h"
+
 #include <stdio.h>
 
 #include "common/spec/table.h"
-#include "worker/link/core/state.h"
+#include "worker/link/core/fragment.h"
+#include "worker/link/core/job.h"
+#include "worker/link/core/waits.h"
 
 void wk_adaptive_on_pull(struct wk_link *link, const struct dl_wire_pull *pull)
 {
     struct wk_fragment *fragment = &link->fragments[pull->fragment];
-    link->conns[wk_shard_of(link, pull->fragment)].awaits_pull = false;
-    /* Shards may estimate the run's length differently, and one that has just restarted has no estimate. */
-    if (wk_shard_of(link, pull->fragment) == 0 && pull->step_scale > 0) {
-        link->scale_asked = pull->step_scale;
-    }
+    wk_waits_end_pull(link, wk_shard_of(link, pull->fragment));
+    wk_job_on_step_scale(link, wk_shard_of(link, pull->fragment), pull->step_scale);
     fragment->is_final = (pull->flags & DL_PULL_FINAL) != 0;
     bool is_answered = fragment->push.pending && fragment->push.head.facts.base_version >= pull->min_base;
     if (pull->min_base > 0 && !is_answered) {
@@ -26,11 +27,6 @@ void wk_adaptive_on_pull(struct wk_link *link, const struct dl_wire_pull *pull)
     }
 }
 
-void wk_link_on_step_scale(struct wk_link *link, uint8_t percent)
-{
-    link->scale_applied = percent < 100 ? percent : 0;
-}
-
 void wk_adaptive_on_result(struct wk_link *link, const struct dl_wire_result *result)
 {
     struct wk_fragment *fragment = &link->fragments[result->fragment];
@@ -38,10 +34,10 @@ void wk_adaptive_on_result(struct wk_link *link, const struct dl_wire_result *re
     if (!push->pending || push->head.round != result->round || result->verdict == DL_VERDICT_DUPLICATE) {
         return;
     }
-    fragment->awaits_update = false;
+    wk_waits_end_update(link, result->fragment);
     if (result->carried == 0) {
         push->kept = fragment->is_final = false;
-        wk_push_drop(push, &link->conns[wk_shard_of(link, result->fragment)], result->fragment);
+        wk_push_drop(link, result->fragment);
     }
 }
 
@@ -51,14 +47,14 @@ void wk_adaptive_plan_apply(struct wk_link *link, const struct dl_wire_update *u
     struct wk_push *push = &fragment->push;
     bool is_merged = push->kept && push->head.facts.base_version == fragment->version;
     /* Overwriting saves reading the parameters. It is used when only the error of a fine codec would be kept. */
-    bool has_rest =
-        is_merged ? link->step > push->head.facts.step || push->head.codec > DL_CODEC_INT8 : fragment->steps > 0;
+    bool has_rest = is_merged ? link->boundary.step > push->head.facts.step || push->head.codec > DL_CODEC_INT8
+                              : fragment->steps > 0;
     step->keeps = fragment->keeps = (update->flags & DL_UPDATE_REBASE) != 0 && fragment->version > 0 && has_rest;
     step->rebase = fragment->rebases = step->keeps && is_merged;
     step->alpha = 0;
     step->quantized = (update->flags & DL_UPDATE_QUANTIZED) != 0;
     step->is_difference = update->base_version != 0;
-    wk_push_drop(push, &link->conns[wk_shard_of(link, update->fragment)], update->fragment);
+    wk_push_drop(link, update->fragment);
 }
 
 void wk_adaptive_describe(const struct wk_fragment *fragment, const struct dl_wire_update *update,
@@ -79,7 +75,7 @@ bool wk_adaptive_is_finished(const struct wk_link *link)
         WK_FOR_SHARD(link, shard, p)
         {
             const struct wk_fragment *fragment = &link->fragments[p];
-            if (!fragment->is_final && (fragment->steps == 0 || link->refused > 0)) {
+            if (!fragment->is_final && (fragment->steps == 0 || link->job.refused > 0)) {
                 return false;
             }
             is_ending |= fragment->is_final;

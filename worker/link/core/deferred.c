@@ -3,10 +3,12 @@
  * A push needs the trainer only for a copy of the parameters. An update that keeps the local progress adds a correction
  * that does not depend on the parameters. So it is computed in the background and added at a later boundary, and no
  * step is lost. An update that overwrites is applied at once, because every step before it is wasted. */
+#include "worker/link/core/deferred.h"
+
 #include <assert.h>
 
 #include "common/mem.h"
-#include "worker/link/core/state.h"
+#include "worker/link/core/missed.h"
 
 /* Limits the pushes in the background, and the updates, to four steps' worth at the default interval. The trainer waits
  * for further ones, which bounds their memory. */
@@ -17,7 +19,7 @@ static uint32_t deferred_max(const struct wk_link *link)
 
 static bool is_ending(const struct wk_link *link, uint32_t p)
 {
-    return link->leaving || link->fragments[p].is_final || link->conns[wk_shard_of(link, p)].stopped;
+    return link->ending.leaving || link->fragments[p].is_final || link->conns[wk_shard_of(link, p)].stopped;
 }
 
 bool wk_may_defer_push(const struct wk_link *link, uint32_t p)
@@ -39,7 +41,7 @@ static bool is_urgent(const struct wk_link *link, uint32_t p)
     bool is_overtaken = fragment->slots[0].state == WK_SLOT_COMPLETE || fragment->slots[1].state == WK_SLOT_COMPLETE;
     bool is_awaited =
         fragment->pulled && (!wk_nobody_waits(&fragment->pull) || (fragment->pull.flags & DL_PULL_SEED) != 0);
-    return is_overtaken || is_awaited || fragment->awaits_update || is_ending(link, p);
+    return is_overtaken || is_awaited || link->waits.updates[p].is_set || is_ending(link, p);
 }
 
 bool wk_may_defer_update(const struct wk_link *link, uint32_t p)

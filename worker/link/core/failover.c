@@ -1,11 +1,14 @@
 /* The learner's part in a syncer failover (docs/protocol.md). It keeps each shard's latest failover record, hands it to
  * a replacement syncer that asks, and never returns to a syncer that has been replaced. */
+#include "worker/link/core/failover.h"
+
 #include "common/wire/parts.h"
-#include "worker/link/core/state.h"
+#include "worker/link/core/conn.h"
+#include "worker/link/core/notes.h"
 
 bool wk_failover_admits(struct wk_link *link, uint32_t shard, const struct dl_wire_welcome *welcome)
 {
-    struct wk_failover *failover = &link->conns[shard].failover;
+    struct wk_failover *failover = &link->failover[shard];
     if (welcome->term < failover->term) { /* Its address may still be cached, so the next attempt can succeed. */
         if (failover->warned_term != failover->term) {
             failover->warned_term = failover->term;
@@ -21,12 +24,12 @@ bool wk_failover_admits(struct wk_link *link, uint32_t shard, const struct dl_wi
 
 void wk_failover_on_record(struct wk_link *link, uint32_t shard, const struct dl_wire_record *part)
 {
-    struct wk_conn *conn = &link->conns[shard];
-    struct wk_failover *failover = &conn->failover;
-    if (conn->state == WK_CONN_GREETING) {
+    struct wk_failover *failover = &link->failover[shard];
+    if (link->conns[shard].state == WK_CONN_GREETING) {
         failover->is_asked = true;
         failover->sent = 0;
-        conn->attempts = 0; /* The syncer closes the connection when it is ready, and then waits for this learner. */
+        /* The syncer closes the connection when it is ready, and then waits for this learner. */
+        wk_conn_reset_backoff(link, shard);
         wk_note(link, 1, "shard %u is taking over from a lost syncer", shard);
         return;
     }
@@ -41,14 +44,20 @@ void wk_failover_on_record(struct wk_link *link, uint32_t shard, const struct dl
     }
 }
 
-bool wk_failover_send(struct wk_link *link, struct wk_failover *failover)
+bool wk_failover_send(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
+    struct wk_failover *failover = &link->failover[shard];
     if (!failover->is_asked) {
         return false;
     }
     const struct dl_buf *record = &failover->record;
-    link->message.type = DL_WIRE_RECORD;
-    failover->sent = dl_parts_split(record->data, record->size, failover->sent, &link->message.as.record);
+    out->type = DL_WIRE_RECORD;
+    failover->sent = dl_parts_split(record->data, record->size, failover->sent, &out->as.record);
     failover->is_asked = failover->sent < record->size;
     return true;
+}
+
+void wk_failover_on_lost(struct wk_link *link, uint32_t shard)
+{
+    link->failover[shard].is_asked = false;
 }

@@ -1,10 +1,14 @@
 /* wk_link, the job's data: what the trainer takes, what is asked of shard 0, and what a push says of it. */
+#include "worker/link/core/lease.h"
+
 #include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "common/mem.h"
-#include "worker/link/core/state.h"
+#include "worker/link/core/conn.h"
+#include "worker/link/core/fragment.h"
+#include "worker/link/core/notes.h"
 
 #define LATENCIES_PER_LEASE 4 /* The next lease is asked for at half of this one, and may take twice as long to come. */
 
@@ -52,7 +56,7 @@ static void take_unleased(struct wk_link *link, uint64_t count, struct wk_range 
 {
     struct wk_data *data = &link->data;
     if (data->unleased == 0) {
-        data->unleased_first = unleased_first(link->nonce);
+        data->unleased_first = unleased_first(link->identity.nonce);
     }
     *range = (struct wk_range){.first = data->unleased_first + data->unleased, .count = count};
     data->unleased += count;
@@ -90,7 +94,8 @@ static void note_source(struct wk_link *link, const struct wk_range *range, uint
     snprintf(text, sizeof text, "taken=%llu", (unsigned long long)data->sequences);
     wk_link_tape(link, "data", DL_TAPE_NO_FRAGMENT, range->lease, range->first, left_of_lease, text);
     if (range->lease == 0) {
-        wk_note(link, 1, "training without a lease of data step=%llu %s", (unsigned long long)link->step, text);
+        wk_note(link, 1, "training without a lease of data step=%llu %s", (unsigned long long)link->boundary.step,
+                text);
     }
 }
 
@@ -187,7 +192,7 @@ bool wk_lease_awaited(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
     if (data->wait_until_ns < 0) {
         data->wait_until_ns = now_ns + WK_LEASE_WAIT_MS * WK_NS_PER_MS;
     }
-    if (data->held_count > 0 || link->leaving || now_ns >= data->wait_until_ns) {
+    if (data->held_count > 0 || link->ending.leaving || now_ns >= data->wait_until_ns) {
         data->wait_until_ns = INT64_MAX;
         return false;
     }
@@ -197,7 +202,7 @@ bool wk_lease_awaited(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
 
 static bool can_be_answered(const struct wk_link *link)
 {
-    bool is_ending = link->leaving || link->conns[0].stopped || link->outcome.end != WK_END_NONE;
+    bool is_ending = link->ending.leaving || link->conns[0].stopped || link->ending.outcome.end != WK_END_NONE;
     return !is_ending && link->conns[0].state == WK_CONN_READY;
 }
 
@@ -210,13 +215,13 @@ bool wk_lease_is_stopped(const struct wk_link *link)
         cursor = data->ahead[0].cursor - data->ahead[0].count;
     }
     bool is_beyond = lease > data->stop_lease || (lease == data->stop_lease && cursor >= data->stop_cursor);
-    return data->stop_lease != 0 && is_beyond && link->step > 0 && can_be_answered(link);
+    return data->stop_lease != 0 && is_beyond && link->boundary.step > 0 && can_be_answered(link);
 }
 
 void wk_link_pace_data(struct wk_link *link, uint64_t pass)
 {
     struct wk_data *data = &link->data;
-    data->asks = data->asks || (link->welcomed && (!data->is_paced || pass != data->pass));
+    data->asks = data->asks || (link->terms.welcomed && (!data->is_paced || pass != data->pass));
     data->is_paced = true;
     data->pass = pass;
 }
@@ -258,16 +263,16 @@ void wk_lease_report(const struct wk_link *link, uint32_t shard, struct dl_wire_
 static uint32_t least_lease(const struct wk_link *link)
 {
     const struct wk_data *data = &link->data;
-    uint64_t steps = link->step_ns == 0 ? 0 : LATENCIES_PER_LEASE * data->latency_ns / link->step_ns;
+    uint64_t steps = link->boundary.step_ns == 0 ? 0 : LATENCIES_PER_LEASE * data->latency_ns / link->boundary.step_ns;
     return (uint32_t)DL_MIN(data->lacks + (DL_MIN(steps, (uint64_t)UINT16_MAX) + 1) * data->batch,
                             (uint64_t)UINT32_MAX);
 }
 
-bool wk_lease_send(struct wk_link *link, int64_t now_ns, uint32_t shard)
+bool wk_lease_send(struct wk_link *link, int64_t now_ns, uint32_t shard, struct dl_wire_message *out)
 {
     struct wk_data *data = &link->data;
     bool again = data->asked && now_ns - data->asked_ns >= WK_LEASE_RETRY_MS * WK_NS_PER_MS;
-    if (shard != 0 || (!data->asks && !again) || link->leaving) {
+    if (shard != 0 || (!data->asks && !again) || link->ending.leaving) {
         return false;
     }
     const struct wk_lease *last = data->held_count == 0 ? NULL : &data->held[data->held_count - 1];
@@ -275,19 +280,19 @@ bool wk_lease_send(struct wk_link *link, int64_t now_ns, uint32_t shard)
     data->asks = false;
     data->asked = want;
     data->asked_ns = now_ns;
-    link->message.type = DL_WIRE_LEASE_REQUEST;
-    link->message.as.lease_request = (struct dl_wire_lease_request){.last = data->newest,
-                                                                    .batch = data->batch,
-                                                                    .want = want,
-                                                                    .least = data->is_paced ? least_lease(link) : 0,
-                                                                    .pass = data->pass};
+    out->type = DL_WIRE_LEASE_REQUEST;
+    out->as.lease_request = (struct dl_wire_lease_request){.last = data->newest,
+                                                           .batch = data->batch,
+                                                           .want = want,
+                                                           .least = data->is_paced ? least_lease(link) : 0,
+                                                           .pass = data->pass};
     return true;
 }
 
 int64_t wk_lease_deadline(const struct wk_link *link)
 {
     const struct wk_data *data = &link->data;
-    return data->asked && !link->leaving && link->conns[0].state == WK_CONN_READY
+    return data->asked && !link->ending.leaving && link->conns[0].state == WK_CONN_READY
                ? data->asked_ns + WK_LEASE_RETRY_MS * WK_NS_PER_MS
                : INT64_MAX;
 }
@@ -305,18 +310,7 @@ void wk_lease_lost(struct wk_link *link)
         data->ahead[i].lease = 0; /* Trained on all the same, if it is. */
     }
     data->revoked++;
-    for (uint32_t p = 0; p < wk_fragment_count(link); p++) {
-        struct wk_fragment *fragment = &link->fragments[p];
-        fragment->version = 0;
-        fragment->push.kept = false;
-        wk_missed_forget(link, p);
-        for (uint32_t i = 0; i < WK_SLOTS; i++) {
-            /* One that is being applied is a state of the ensemble, but what it was mixed with is not. */
-            struct wk_slot *slot = &fragment->slots[i];
-            slot->forgotten = slot->forgotten || slot->state == WK_SLOT_APPLYING;
-            slot->state = slot->state == WK_SLOT_APPLYING ? slot->state : WK_SLOT_FREE;
-        }
-    }
+    wk_fragments_forget_all(link);
     for (uint32_t i = 0; i < link->shards; i++) {
         wk_close(link, i, "%s", "its leases of data are lost");
     }

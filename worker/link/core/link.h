@@ -68,7 +68,7 @@ struct wk_link_config {
     uint32_t batch;     /* Sequences of the job's data in one step; 0: the trainer takes none from its ledger. */
     uint32_t absent_ms; /* When no syncer has ever answered for so long, this learner ends; 0: it waits on. */
     bool recover;       /* The shell can fetch state from peers (WK_STEP_FETCH). Learners only. */
-    /* A push that missed its round is offered in the next one (link_missed.c). Not in a replay, which does
+    /* A push that missed its round is offered in the next one (missed.c). Not in a replay, which does
      * what the tape says. */
     bool keep_missed;
     bool is_sharded; /* The trainer keeps the base copy, so every seed needs WK_STEP_SEED. */
@@ -161,7 +161,7 @@ enum wk_step_type {
     WK_STEP_SNAPSHOT, /* Encode base - parameters of `fragment` with `codec`; then wk_link_on_snapshot. With `later` the
                        * trainer may train on while it copies the parameters: then wk_link_on_copying. */
     WK_STEP_ENCODE,   /* That copy is wanted now: finish and encode it; then wk_link_on_snapshot. */
-    WK_STEP_FETCH,    /* Fetch a piece of a peer's state (link_recover.h), then ask again. */
+    WK_STEP_FETCH,    /* Fetch a piece of a peer's state (recover.h), then ask again. */
     WK_STEP_YIELD,    /* Another thread is using memory needed next: ask again in a moment. */
     WK_STEP_WAIT,     /* Wait until something changes, at most until `until_ns`; then ask again. */
     WK_STEP_GO,       /* Train on. */

@@ -7,20 +7,11 @@
  * comes, without waiting for a boundary, with the base version that it started from; else it gives way to a fresh one.
  * The syncer weighs it, or refuses it as stale_base. One push a fragment is kept, in the place that pushes have anyway.
  * Only where nobody waits: in a synchronous form and in warm-up, who is late is just absent. */
-#include <assert.h>
-
-#include "common/mem.h"
-#include "worker/link/core/state.h"
+#include "worker/link/core/missed.h"
 
 bool wk_nobody_waits(const struct dl_wire_pull *pull)
 {
     return pull->pull_within_steps == DL_UNBOUNDED && pull->update_within_steps == DL_UNBOUNDED;
-}
-
-static bool is_being_read(const struct wk_link *link, uint32_t p)
-{
-    const struct wk_conn *conn = &link->conns[wk_shard_of(link, p)];
-    return conn->chunk_busy && conn->chunk_fragment == p;
 }
 
 bool wk_is_unheard(const struct wk_link *link, uint32_t p)
@@ -28,9 +19,9 @@ bool wk_is_unheard(const struct wk_link *link, uint32_t p)
     const struct wk_fragment *fragment = &link->fragments[p];
     const struct wk_push *push = &fragment->push;
     bool room = push->state == WK_PUSH_NONE || push->state == WK_PUSH_MISSED;
-    return link->keep_missed && link->joined && !link->leaving && fragment->version > 0 && fragment->steps > 0 &&
-           fragment->pushed_base != fragment->version && wk_nobody_waits(&fragment->pull) && room &&
-           !is_being_read(link, p);
+    return link->identity.keep_missed && link->boundary.joined && !link->ending.leaving && fragment->version > 0 &&
+           fragment->steps > 0 && fragment->pushed_base != fragment->version && wk_nobody_waits(&fragment->pull) &&
+           room && !wk_push_is_being_read(link, p);
 }
 
 bool wk_missed_offer(struct wk_link *link, uint32_t p, const struct dl_wire_pull *pull)
@@ -40,13 +31,13 @@ bool wk_missed_offer(struct wk_link *link, uint32_t p, const struct dl_wire_pull
     /* When the kept push is based on the current version, a fresh snapshot says more, since nothing trained on that
      * version has been replaced. */
     bool fits = (pull->flags & DL_PULL_MISSED) != 0 && push->head.facts.base_version < pull->version;
-    if (!link->keep_missed || push->state == WK_PUSH_NONE || push->dropped || push->seed || !fits) {
+    if (!link->identity.keep_missed || push->state == WK_PUSH_NONE || push->dropped || push->seed || !fits) {
         return false;
     }
     push->missed = push->kept = false;
     push->head.round = pull->round;
     push->offset = 0;
-    push->order = ++link->push_order;
+    push->order = ++link->pushes.queued;
     if (push->state != WK_PUSH_SNAPSHOT &&
         push->state != WK_PUSH_COPYING) { /* Else the trainer says when it is ready. */
         push->state = WK_PUSH_READY;
@@ -60,20 +51,11 @@ bool wk_missed_late(struct wk_link *link, uint32_t p, uint64_t round)
     struct wk_push *push = &fragment->push;
     bool whole =
         push->state == WK_PUSH_READY || push->state == WK_PUSH_SENDING || (push->state == WK_PUSH_NONE && push->kept);
-    if (!link->keep_missed || !whole || push->head.round != round || push->dropped || push->seed ||
+    if (!link->identity.keep_missed || !whole || push->head.round != round || push->dropped || push->seed ||
         !wk_nobody_waits(&fragment->pull)) {
         return false;
     }
     push->kept = false;
     push->state = WK_PUSH_MISSED;
     return true;
-}
-
-void wk_missed_forget(struct wk_link *link, uint32_t p)
-{
-    struct wk_fragment *fragment = &link->fragments[p];
-    fragment->pushed_base = 0;
-    if (fragment->push.state == WK_PUSH_MISSED) {
-        wk_push_drop(&fragment->push, &link->conns[wk_shard_of(link, p)], p);
-    }
 }

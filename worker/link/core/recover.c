@@ -6,8 +6,11 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "common/tensor/codec.h"
-#include "worker/link/core/state.h"
+#include "worker/link/core/fragment.h"
+#include "worker/link/core/job.h"
+#include "worker/link/core/notes.h"
+#include "worker/link/core/recover_internal.h"
+#include "worker/link/core/update.h"
 
 /* --- messages ---------------------------------------------------------------------------------------------------- */
 
@@ -26,24 +29,25 @@ static void tell_again(struct wk_link *link, uint32_t shard)
 {
     WK_FOR_SHARD(link, shard, p)
     {
-        struct wk_fragment *fragment = &link->fragments[p];
-        fragment->offer_confirmed = false;
-        fragment->held_due = !fragment->adopted || fragment->offer.version > fragment->version;
+        const struct wk_fragment *fragment = &link->fragments[p];
+        struct wk_offered *offered = &link->recover.offered[p];
+        offered->is_confirmed = false;
+        offered->held_due = !fragment->adopted || offered->offer.version > fragment->version;
     }
 }
 
 void wk_recover_on_welcome(struct wk_link *link, int64_t now_ns, uint32_t shard)
 {
     link->recover.welcomed_ns = DL_MIN(link->recover.welcomed_ns, now_ns);
-    link->conns[shard].peers_heard = false;
+    link->recover.peers_heard[shard] = false;
 }
 
 void wk_recover_forget(struct wk_link *link, uint32_t shard)
 {
-    link->conns[shard].peers_heard = false;
+    link->recover.peers_heard[shard] = false;
     WK_FOR_SHARD(link, shard, p)
     {
-        link->fragments[p].held_due = link->fragments[p].offer_confirmed = false;
+        link->recover.offered[p].held_due = link->recover.offered[p].is_confirmed = false;
     }
 }
 
@@ -69,7 +73,7 @@ static void add_candidate(struct wk_recover *recover, const struct dl_wire_peer 
 void wk_recover_on_peers(struct wk_link *link, int64_t now_ns, uint32_t shard, const struct dl_wire_peers *peers)
 {
     struct wk_recover *recover = &link->recover;
-    link->conns[shard].peers_heard = true;
+    link->recover.peers_heard[shard] = true;
     if (wk_recover_is_over(link)) {
         tell_again(link, shard); /* It was asked before recovery ended: it need not hold anything back. */
         return;
@@ -85,37 +89,37 @@ void wk_recover_on_peers(struct wk_link *link, int64_t now_ns, uint32_t shard, c
 
 void wk_recover_on_held(struct wk_link *link, const struct dl_wire_held *held)
 {
-    struct wk_fragment *fragment = &link->fragments[held->fragment];
-    if (fragment->offer.version == 0 || fragment->held_due || !link->recover.told) {
+    struct wk_offered *offered = &link->recover.offered[held->fragment];
+    if (offered->offer.version == 0 || offered->held_due || !link->recover.told) {
         return; /* An answer to what was said before. */
     }
-    fragment->offer_confirmed =
-        held->version == fragment->offer.version && held->content_hash == fragment->offer.content_hash;
-    if (!fragment->offer_confirmed) {
-        fragment->offer.version = 0;
+    offered->is_confirmed =
+        held->version == offered->offer.version && held->content_hash == offered->offer.content_hash;
+    if (!offered->is_confirmed) {
+        offered->offer.version = 0;
     }
 }
 
-bool wk_recover_send(struct wk_link *link, uint32_t shard)
+bool wk_recover_send(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
     WK_FOR_SHARD(link, shard, p)
     {
-        struct wk_fragment *fragment = &link->fragments[p];
-        if (fragment->held_due) {
-            fragment->held_due = false;
-            link->message.type = DL_WIRE_HELD;
-            link->message.as.held = (struct dl_wire_held){
+        struct wk_offered *offered = &link->recover.offered[p];
+        if (offered->held_due) {
+            offered->held_due = false;
+            out->type = DL_WIRE_HELD;
+            out->as.held = (struct dl_wire_held){
                 .fragment = p,
-                .version = fragment->offer.version,
-                .content_hash = fragment->offer.version == 0 ? 0 : fragment->offer.content_hash,
+                .version = offered->offer.version,
+                .content_hash = offered->offer.version == 0 ? 0 : offered->offer.content_hash,
             };
             return true;
         }
     }
-    if (link->conns[shard].recovered_due) {
-        link->conns[shard].recovered_due = false;
-        link->message.type = DL_WIRE_RECOVERED;
-        link->message.as.recovered = link->recover.report;
+    if (link->recover.recovered_due[shard]) {
+        link->recover.recovered_due[shard] = false;
+        out->type = DL_WIRE_RECOVERED;
+        out->as.recovered = link->recover.report;
         return true;
     }
     return false;
@@ -127,20 +131,20 @@ bool wk_recover_step(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
 {
     struct wk_recover *recover = &link->recover;
     if (recover->state == WK_RECOVER_FETCHING) {
-        link->progress_ns = now_ns; /* A fetch has its own limits, and must not use up the join timeout. */
+        wk_job_on_progress(link, now_ns); /* A fetch has its own limits, and must not use up the join timeout. */
     }
     if (recover->state != WK_RECOVER_ASKING) {
         return recover->state == WK_RECOVER_FETCHING;
     }
-    if (link->joined) {
+    if (link->boundary.joined) {
         wk_link_on_recovered(link, NULL); /* Everything has come from the syncer already. */
     }
-    if (link->joined || recover->since_ns == INT64_MAX) {
+    if (link->boundary.joined || recover->since_ns == INT64_MAX) {
         return false;
     }
     bool all = true;
     for (uint32_t i = 0; i < link->shards; i++) {
-        all = all && link->conns[i].peers_heard;
+        all = all && link->recover.peers_heard[i];
     }
     int64_t bound_ns = recover->since_ns + WK_GATHER_MS * WK_NS_PER_MS;
     if (!all && now_ns < bound_ns) {
@@ -193,13 +197,14 @@ void wk_link_on_offers(struct wk_link *link, const struct wk_offer *offers)
     assert(link->recover.state == WK_RECOVER_FETCHING);
     link->recover.told = false;
     for (uint32_t p = 0; p < wk_fragment_count(link); p++) {
-        struct wk_fragment *fragment = &link->fragments[p];
+        const struct wk_fragment *fragment = &link->fragments[p];
+        struct wk_offered *offered = &link->recover.offered[p];
         if (wk_version_held(fragment) >= offers[p].version && fragment->adopted) {
-            fragment->offer = (struct wk_offer){0}; /* It has it already, and the syncer knows. */
+            offered->offer = (struct wk_offer){0}; /* It has it already, and the syncer knows. */
             continue;
         }
-        fragment->offer = offers[p];
-        fragment->offer_confirmed = fragment->held_due = false;
+        offered->offer = offers[p];
+        offered->is_confirmed = offered->held_due = false;
     }
 }
 
@@ -217,36 +222,20 @@ void wk_link_tell_offers(struct wk_link *link)
 enum wk_offer_state wk_link_offer(const struct wk_link *link, uint32_t p)
 {
     const struct wk_fragment *fragment = &link->fragments[p];
-    if (fragment->offer.version == 0 || wk_version_held(fragment) >= fragment->offer.version) {
+    const struct wk_offered *offered = &link->recover.offered[p];
+    if (offered->offer.version == 0 || wk_version_held(fragment) >= offered->offer.version) {
         return WK_OFFER_SKIP;
     }
-    return fragment->offer_confirmed ? WK_OFFER_TAKE : WK_OFFER_WAIT;
+    return offered->is_confirmed ? WK_OFFER_TAKE : WK_OFFER_WAIT;
 }
 
 bool wk_link_adopt(struct wk_link *link, uint32_t p)
 {
-    struct wk_fragment *fragment = &link->fragments[p];
+    struct wk_offered *offered = &link->recover.offered[p];
     if (wk_link_offer(link, p) != WK_OFFER_TAKE) {
         return false;
     }
-    struct wk_slot *into = NULL;
-    for (uint32_t i = 0; i < WK_SLOTS; i++) {
-        struct wk_slot *slot = &fragment->slots[i];
-        into = slot->state == WK_SLOT_FREE || slot->state == WK_SLOT_COMPLETE ? slot : into;
-    }
-    assert(into != NULL); /* At most one of the two receives, and none is being applied: that is this thread's. */
-    uint64_t bytes = dl_codec_bytes(link->broadcast, link->layout->fragments[p].padded_elements);
-    *into = (struct wk_slot){
-        .state = WK_SLOT_APPLYING,
-        .received = bytes,
-        .update = {.fragment = p,
-                   .version = fragment->offer.version,
-                   .round = fragment->offer.round,
-                   .codec = (uint8_t)link->broadcast,
-                   .bytes = bytes,
-                   .content_hash = fragment->offer.content_hash},
-    };
-    fragment->rebases = fragment->keeps = false; /* Nothing is kept, also where the update before it was applied so. */
+    wk_update_adopt(link, p, &offered->offer);
     return true;
 }
 
@@ -255,13 +244,13 @@ void wk_link_on_recovered(struct wk_link *link, const struct dl_wire_recovered *
     struct wk_recover *recover = &link->recover;
     recover->state = WK_RECOVER_OVER;
     for (uint32_t p = 0; p < wk_fragment_count(link); p++) {
-        link->fragments[p].offer = (struct wk_offer){0};
+        link->recover.offered[p].offer = (struct wk_offer){0};
     }
     for (uint32_t i = 0; i < link->shards; i++) {
         if (link->conns[i].state == WK_CONN_READY && recover->count > 0) {
             tell_again(link, i);
         }
-        link->conns[i].recovered_due = report != NULL;
+        link->recover.recovered_due[i] = report != NULL;
     }
     if (report == NULL) {
         return;
@@ -276,18 +265,18 @@ void wk_link_on_recovered(struct wk_link *link, const struct dl_wire_recovered *
 
 enum dl_codec wk_link_broadcast_codec(const struct wk_link *link)
 {
-    return link->broadcast;
+    return link->terms.broadcast;
 }
 
 void wk_link_set_serve(struct wk_link *link, const char *address, const char *fingerprint)
 {
-    snprintf(link->serve, sizeof link->serve, "%s", address);
-    snprintf(link->serve_fingerprint, sizeof link->serve_fingerprint, "%s", fingerprint);
+    snprintf(link->recover.serve, sizeof link->recover.serve, "%s", address);
+    snprintf(link->recover.serve_fingerprint, sizeof link->recover.serve_fingerprint, "%s", fingerprint);
 }
 
 const char *wk_link_serve_key(const struct wk_link *link)
 {
-    return link->serve_key;
+    return link->terms.serve_key;
 }
 
 void wk_link_base(const struct wk_link *link, uint32_t p, struct wk_offer *out)
@@ -298,6 +287,6 @@ void wk_link_base(const struct wk_link *link, uint32_t p, struct wk_offer *out)
 
 void wk_link_identity(const struct wk_link *link, const char **uid, uint64_t *nonce)
 {
-    *uid = link->uid;
-    *nonce = link->nonce;
+    *uid = link->identity.uid;
+    *nonce = link->identity.nonce;
 }

@@ -17,17 +17,12 @@
 #define DL_WORKER_LINK_CORE_RECOVER_H
 
 #include "worker/link/core/link.h"
+#include "worker/link/core/offer.h"
 
-#define WK_CANDIDATES_MAX 8
 /* From WELCOME until PEERS, which follows it, is no longer waited for with what else there is to do. */
 #define WK_PEERS_MS 200
 /* From the first PEERS until the shards that have not answered are no longer waited for. */
 #define WK_GATHER_MS 3000
-
-struct wk_offer { /* What a peer holds of one fragment. */
-    uint64_t version, round;
-    uint64_t content_hash; /* Hash of the bytes that its UPDATE carries. */
-};
 
 /* The best candidate that was not tried yet; it counts as tried from now on. False: none is left. */
 bool wk_link_next_peer(struct wk_link *link, struct dl_wire_peer *out);

@@ -1,10 +1,20 @@
 /* wk_link, the network side: what goes out next on a connection, and when. */
+#include "worker/link/core/send.h"
+
 #include <assert.h>
 #include <string.h>
 
 #include "common/mem.h"
 #include "common/tensor/codec.h"
-#include "worker/link/core/state.h"
+#include "worker/link/core/conn.h"
+#include "worker/link/core/failover.h"
+#include "worker/link/core/flush.h"
+#include "worker/link/core/fragment.h"
+#include "worker/link/core/lease.h"
+#include "worker/link/core/push.h"
+#include "worker/link/core/recover_internal.h"
+#include "worker/link/core/tape.h"
+#include "worker/link/core/waits.h"
 
 static bool holds_quantized(const struct wk_fragment *fragment)
 {
@@ -16,50 +26,50 @@ static bool holds_quantized(const struct wk_fragment *fragment)
     return any;
 }
 
-static void make_hello(struct wk_link *link, uint32_t shard)
+static void make_hello(const struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
-    link->message.type = DL_WIRE_HELLO;
-    struct dl_wire_hello *hello = &link->message.as.hello;
-    hello->role = (uint8_t)link->role;
-    hello->learner = link->wanted;
-    hello->nonce = link->nonce;
-    hello->incarnation = link->incarnation;
-    memcpy(hello->uid, link->uid, sizeof hello->uid);
-    memcpy(hello->job, link->job, sizeof hello->job);
-    memcpy(hello->trainer, link->trainer, sizeof hello->trainer);
-    memcpy(hello->data, link->data_identity, sizeof hello->data);
-    memcpy(hello->pool, link->pool, sizeof hello->pool);
-    memcpy(hello->site, link->site, sizeof hello->site);
+    out->type = DL_WIRE_HELLO;
+    struct dl_wire_hello *hello = &out->as.hello;
+    hello->role = (uint8_t)link->identity.role;
+    hello->learner = link->terms.learner;
+    hello->nonce = link->identity.nonce;
+    hello->incarnation = link->identity.incarnation;
+    memcpy(hello->uid, link->identity.uid, sizeof hello->uid);
+    memcpy(hello->job, link->identity.job, sizeof hello->job);
+    memcpy(hello->trainer, link->identity.trainer, sizeof hello->trainer);
+    memcpy(hello->data, link->identity.data, sizeof hello->data);
+    memcpy(hello->pool, link->identity.pool, sizeof hello->pool);
+    memcpy(hello->site, link->identity.site, sizeof hello->site);
     hello->shard = shard;
-    hello->step = link->step;
-    hello->tokens = link->tokens;
+    hello->step = link->boundary.step;
+    hello->tokens = link->boundary.tokens;
     hello->recover = wk_recover_asks(link);
-    memcpy(hello->serve, link->serve, sizeof hello->serve);
-    memcpy(hello->serve_fingerprint, link->serve_fingerprint, sizeof hello->serve_fingerprint);
+    memcpy(hello->serve, link->recover.serve, sizeof hello->serve);
+    memcpy(hello->serve_fingerprint, link->recover.serve_fingerprint, sizeof hello->serve_fingerprint);
     hello->fragment_count = hello->quantized = 0;
     WK_FOR_SHARD(link, shard, p)
     {
-        struct dl_wire_fragment *out = &hello->fragments[hello->fragment_count++];
-        wk_fragment_wire(link, p, out);
-        out->version = wk_version_held(&link->fragments[p]);
+        struct dl_wire_fragment *held = &hello->fragments[hello->fragment_count++];
+        wk_fragment_wire(link, p, held);
+        held->version = wk_version_held(&link->fragments[p]);
         hello->quantized |= holds_quantized(&link->fragments[p]);
     }
-    hello->features = link->is_plain ? DL_FEATURES & ~DL_FEATURE_ORTHOGONAL : DL_FEATURES;
-    hello->tensors = link->tensors_wire;
-    hello->tensors_bytes = link->tensors_bytes;
+    hello->features = link->identity.is_plain ? DL_FEATURES & ~DL_FEATURE_ORTHOGONAL : DL_FEATURES;
+    hello->tensors = link->identity.tensors_wire;
+    hello->tensors_bytes = link->identity.tensors_bytes;
 }
 
-static void make_meta(struct wk_link *link, uint32_t shard)
+static void make_meta(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
-    link->message.type = DL_WIRE_META;
-    struct dl_wire_meta *meta = &link->message.as.meta;
-    meta->step = link->step;
-    meta->tokens = link->tokens;
-    meta->loss = link->loss;
-    meta->step_ns = link->step_ns;
-    meta->busy_ns = link->busy_ns;
-    meta->waited_ns = link->waited_ns;
-    meta->waited_pull_ns = link->waited_pull_ns;
+    out->type = DL_WIRE_META;
+    struct dl_wire_meta *meta = &out->as.meta;
+    meta->step = link->boundary.step;
+    meta->tokens = link->boundary.tokens;
+    meta->loss = link->boundary.loss;
+    meta->step_ns = link->boundary.step_ns;
+    meta->busy_ns = link->boundary.busy_ns;
+    meta->waited_ns = link->waits.waited_ns;
+    meta->waited_pull_ns = link->waits.waited_pull_ns;
     meta->awaits_pull = wk_stands_for_pull(link) ? 1 : 0;
     meta->is_leaving = wk_flush_is_on(link, shard) ? 1 : 0;
     wk_lease_report(link, shard, meta);
@@ -69,16 +79,16 @@ static void make_meta(struct wk_link *link, uint32_t shard)
         if (!link->fragments[p].reported) {
             wk_fragment_wire(link, p, &meta->fragments[meta->fragment_count++]);
         }
-        link->fragments[p].reported = wk_is_adaptive(&link->conns[shard]);
+        wk_fragment_on_reported(link, p);
     }
 }
 
-static struct wk_push *next_push(struct wk_link *link, uint32_t shard, uint32_t *p_out)
+static const struct wk_push *next_push(struct wk_link *link, uint32_t shard, uint32_t *p_out)
 {
-    struct wk_push *best = NULL;
+    const struct wk_push *best = NULL;
     WK_FOR_SHARD(link, shard, p)
     {
-        struct wk_push *push = &link->fragments[p].push;
+        const struct wk_push *push = &link->fragments[p].push;
         bool waits = push->state == WK_PUSH_READY || push->state == WK_PUSH_SENDING;
         if (waits && (best == NULL || push->order < best->order)) {
             best = push;
@@ -88,105 +98,78 @@ static struct wk_push *next_push(struct wk_link *link, uint32_t shard, uint32_t 
     return best;
 }
 
-static bool send_push(struct wk_link *link, struct wk_conn *conn, int64_t now_ns, uint32_t shard, struct wk_act *act)
+static enum wk_act_type send_push(struct wk_link *link, int64_t now_ns, uint32_t shard, struct dl_wire_message *out,
+                                  struct wk_chunk *chunk)
 {
+    struct wk_outgoing *sender = &link->out[shard];
     uint32_t p = 0;
-    struct wk_push *push = next_push(link, shard, &p);
-    if (push == NULL || conn->chunk_busy) {
-        return false;
+    const struct wk_push *push = next_push(link, shard, &p);
+    if (push == NULL || sender->chunk_busy) {
+        return WK_ACT_NONE;
     }
-    if (push->state == WK_PUSH_READY && wk_tape_send(link, conn, push->head.tape)) {
-        act->type = WK_ACT_SEND; /* What the snapshot depends on goes before it. */
-        return true;
+    if (push->state == WK_PUSH_READY && wk_tape_send(link, shard, push->head.tape, out)) {
+        return WK_ACT_SEND; /* What the snapshot depends on goes before it. */
     }
     if (push->state == WK_PUSH_READY) {
-        push->state = WK_PUSH_SENDING;
-        push->offset = 0;
-        push->head.transfer = ++conn->transfers;
-        act->type = WK_ACT_SEND;
-        link->message.type = DL_WIRE_PUSH;
-        link->message.as.push = push->head;
-        link->message.as.push.sent_ns = wk_is_adaptive(conn) ? (uint64_t)now_ns : 0;
-        return true;
+        wk_push_on_head_sent(link, p, ++sender->transfers);
+        out->type = DL_WIRE_PUSH;
+        out->as.push = push->head;
+        out->as.push.sent_ns = wk_is_adaptive(&link->conns[shard]) ? (uint64_t)now_ns : 0;
+        return WK_ACT_SEND;
     }
     uint32_t chunk_bytes = dl_wire_chunk_data_bytes((enum dl_codec)push->head.codec);
     if (push->adaptive && push->head.codec > DL_CODEC_INT8) {
         chunk_bytes = DL_WIRE_QUANTIZED_BLOCKS * (uint32_t)dl_codec_block_bytes((enum dl_codec)push->head.codec);
     }
-    act->type = WK_ACT_CHUNK;
-    act->chunk = (struct wk_chunk){
+    *chunk = (struct wk_chunk){
         .fragment = p,
         .seed = push->seed,
         .transfer = push->head.transfer,
         .offset = push->offset,
         .bytes = (uint32_t)DL_MIN((uint64_t)chunk_bytes, push->head.bytes - push->offset),
     };
-    /* From its last chunk on, the syncer may merge the push. */
-    push->kept = push->adaptive && push->offset + act->chunk.bytes == push->head.bytes;
-    conn->chunk_busy = true;
-    conn->chunk_fragment = p;
-    conn->chunk_bytes = act->chunk.bytes;
-    return true;
-}
-
-/* Whether nobody needs the base copy of the first values any more; asked when their push has ended. */
-static bool seed_is_over(struct wk_fragment *fragment)
-{
-    bool is_over = fragment->seeded && fragment->push.state == WK_PUSH_NONE;
-    fragment->seeded = fragment->seeded && !is_over;
-    return is_over;
+    wk_push_on_chunk(link, p, chunk->bytes);
+    sender->chunk_busy = true;
+    sender->chunk_fragment = p;
+    sender->chunk_bytes = chunk->bytes;
+    return WK_ACT_CHUNK;
 }
 
 int32_t wk_link_on_chunk_sent(struct wk_link *link, int64_t now_ns, uint32_t shard)
 {
-    struct wk_conn *conn = &link->conns[shard];
-    assert(conn->chunk_busy);
-    conn->chunk_busy = false;
-    conn->sent_ns = now_ns;
-    struct wk_fragment *fragment = &link->fragments[conn->chunk_fragment];
-    struct wk_push *push = &fragment->push;
-    if (push->dropped) {
-        wk_push_dropped(link, conn->chunk_fragment);
-        return seed_is_over(fragment) ? (int32_t)conn->chunk_fragment : -1;
-    }
-    if (push->state != WK_PUSH_SENDING) {
-        return -1; /* Its round is over; it begins anew in the next. */
-    }
-    push->offset += conn->chunk_bytes;
-    if (push->offset < push->head.bytes) {
-        return -1;
-    }
-    push->state = WK_PUSH_NONE;
-    push->kept = !push->seed;
-    link->pushes_sent++;
-    return seed_is_over(fragment) ? (int32_t)conn->chunk_fragment : -1;
+    struct wk_outgoing *sender = &link->out[shard];
+    assert(sender->chunk_busy);
+    sender->chunk_busy = false;
+    sender->sent_ns = now_ns;
+    return wk_push_on_chunk_sent(link, sender->chunk_fragment, sender->chunk_bytes);
 }
 
-static bool send_none(struct wk_link *link, uint32_t shard)
+static bool send_none(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
     WK_FOR_SHARD(link, shard, p)
     {
-        struct wk_fragment *fragment = &link->fragments[p];
+        const struct wk_fragment *fragment = &link->fragments[p];
         if (fragment->none_due) {
-            fragment->none_due = false;
-            link->message.type = DL_WIRE_PUSH_NONE;
-            link->message.as.push_none = fragment->none;
+            wk_push_on_none_sent(link, p);
+            out->type = DL_WIRE_PUSH_NONE;
+            out->as.push_none = fragment->none;
             return true;
         }
     }
     return false;
 }
 
-static bool send_evaluation(struct wk_link *link, struct wk_conn *conn)
+static bool send_evaluation(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
-    if (link->evaluations_made - conn->evaluations_sent > WK_EVALUATIONS_MAX) {
-        conn->evaluations_sent = link->evaluations_made - WK_EVALUATIONS_MAX;
+    struct wk_outgoing *sender = &link->out[shard];
+    if (link->evaluations.made - sender->evaluations_sent > WK_EVALUATIONS_MAX) {
+        sender->evaluations_sent = link->evaluations.made - WK_EVALUATIONS_MAX;
     }
-    if (conn->evaluations_sent == link->evaluations_made) {
+    if (sender->evaluations_sent == link->evaluations.made) {
         return false;
     }
-    link->message.type = DL_WIRE_EVALUATION;
-    link->message.as.evaluation = link->evaluations[conn->evaluations_sent++ % WK_EVALUATIONS_MAX];
+    out->type = DL_WIRE_EVALUATION;
+    out->as.evaluation = link->evaluations.newest[sender->evaluations_sent++ % WK_EVALUATIONS_MAX];
     return true;
 }
 
@@ -202,180 +185,146 @@ static bool has_pushes(const struct wk_link *link, uint32_t shard)
     return false;
 }
 
-static bool send_goodbye(struct wk_link *link, struct wk_conn *conn, uint32_t shard)
+static bool send_goodbye(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
-    if (!link->leaving || conn->goodbye_sent || has_pushes(link, shard) || wk_flush_is_pending(link, shard) ||
-        (link->flushes && conn->meta_due)) {
+    struct wk_outgoing *sender = &link->out[shard];
+    if (!link->ending.leaving || sender->goodbye_sent || has_pushes(link, shard) || wk_flush_is_pending(link, shard) ||
+        (link->ending.flushes && link->conns[shard].meta_due)) {
         return false;
     }
-    conn->goodbye_sent = true;
-    link->message.type = DL_WIRE_GOODBYE;
-    link->message.as.goodbye.preempted = link->preempted;
-    memcpy(link->message.as.goodbye.text, link->leave_text, sizeof link->leave_text);
+    sender->goodbye_sent = true;
+    out->type = DL_WIRE_GOODBYE;
+    out->as.goodbye.preempted = link->ending.preempted;
+    memcpy(out->as.goodbye.text, link->ending.leave_text, sizeof link->ending.leave_text);
     return true;
 }
 
-static bool send_heartbeat(struct wk_link *link, struct wk_conn *conn, int64_t now_ns)
+static bool send_heartbeat(struct wk_link *link, int64_t now_ns, uint32_t shard, struct dl_wire_message *out)
 {
-    if (!conn->report_due && now_ns - conn->sent_ns < (int64_t)conn->heartbeat_ms * WK_NS_PER_MS) {
+    struct wk_outgoing *sender = &link->out[shard];
+    if (!link->conns[shard].report_due &&
+        now_ns - sender->sent_ns < (int64_t)link->conns[shard].heartbeat_ms * WK_NS_PER_MS) {
         return false;
     }
-    link->message.type = DL_WIRE_HEARTBEAT;
-    link->message.as.heartbeat =
-        (struct dl_wire_heartbeat){.sequence = ++conn->heartbeats, .step = link->step, .tokens = link->tokens};
-    if (wk_is_adaptive(conn)) {
-        struct dl_wire_heartbeat *report = &link->message.as.heartbeat;
+    out->type = DL_WIRE_HEARTBEAT;
+    out->as.heartbeat = (struct dl_wire_heartbeat){
+        .sequence = ++sender->heartbeats, .step = link->boundary.step, .tokens = link->boundary.tokens};
+    if (wk_is_adaptive(&link->conns[shard])) {
+        struct dl_wire_heartbeat *report = &out->as.heartbeat;
         report->sent_ns = (uint64_t)now_ns;
-        report->down_bytes_per_second = (uint64_t)conn->down.bytes_per_second;
-        report->down_offset_ns = dl_meter_offset_ns(&conn->down);
-        report->exchange_ns = link->exchange_ns;
+        report->down_bytes_per_second = (uint64_t)link->in[shard].down.bytes_per_second;
+        report->down_offset_ns = dl_meter_offset_ns(&link->in[shard].down);
+        report->exchange_ns = link->boundary.exchange_ns;
     }
-    conn->report_due = false;
+    wk_conn_set_report_due(link, shard, false);
     return true;
 }
 
-static bool send_meta(struct wk_link *link, struct wk_conn *conn, uint32_t shard)
+static bool send_meta(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
-    if (!conn->meta_due) {
+    if (!link->conns[shard].meta_due) {
         return false;
     }
-    conn->meta_due = false;
-    make_meta(link, shard);
+    wk_conn_set_meta_due(link, shard, false);
+    make_meta(link, shard, out);
     return true;
 }
 
 /* Before anything else: no later message may depend on what came after the marker and arrive before it. */
-static bool send_marker(struct wk_link *link, struct wk_conn *conn)
+static bool send_marker(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
-    if (conn->marker_sent == link->marker.id || link->role != DL_ROLE_LEARNER) {
+    struct wk_outgoing *sender = &link->out[shard];
+    if (sender->marker_sent == link->job.marker.id || link->identity.role != DL_ROLE_LEARNER) {
         return false;
     }
-    conn->marker_sent = link->marker.id;
-    link->message.type = DL_WIRE_MARKER;
-    link->message.as.marker = link->marker;
+    sender->marker_sent = link->job.marker.id;
+    out->type = DL_WIRE_MARKER;
+    out->as.marker = link->job.marker;
     return true;
 }
 
 /* Small messages go before and between chunks; META does not go twice before a chunk that waits. */
-static void next_send(struct wk_link *link, struct wk_conn *conn, int64_t now_ns, uint32_t shard, struct wk_act *act)
+static enum wk_act_type send_when_ready(struct wk_link *link, int64_t now_ns, uint32_t shard,
+                                        struct dl_wire_message *out, struct wk_chunk *chunk)
 {
-    if (conn->goodbye_sent) {
-        return;
+    struct wk_outgoing *sender = &link->out[shard];
+    bool meta_first = !sender->meta_was_last;
+    sender->meta_was_last = false;
+    if (send_marker(link, shard, out) || wk_lease_send(link, now_ns, shard, out) ||
+        (link->conns[shard].report_due && send_heartbeat(link, now_ns, shard, out))) {
+        return WK_ACT_SEND;
     }
-    bool meta_first = !conn->meta_was_last;
-    conn->meta_was_last = false;
-    act->type = WK_ACT_SEND;
-    if (send_marker(link, conn)) {
-        return;
+    if (meta_first && send_meta(link, shard, out)) {
+        sender->meta_was_last = true;
+        return WK_ACT_SEND;
     }
-    if (wk_lease_send(link, now_ns, shard) || (conn->report_due && send_heartbeat(link, conn, now_ns))) {
-        return;
+    if (wk_recover_send(link, shard, out) || send_none(link, shard, out) || send_evaluation(link, shard, out)) {
+        return WK_ACT_SEND;
     }
-    if (meta_first && send_meta(link, conn, shard)) {
-        conn->meta_was_last = true;
-        return;
+    enum wk_act_type type = send_push(link, now_ns, shard, out, chunk);
+    if (type == WK_ACT_NONE &&
+        (send_goodbye(link, shard, out) || send_meta(link, shard, out) || send_heartbeat(link, now_ns, shard, out))) {
+        return WK_ACT_SEND;
     }
-    if (wk_recover_send(link, shard) || send_none(link, shard) || send_evaluation(link, conn) ||
-        send_push(link, conn, now_ns, shard, act) || send_goodbye(link, conn, shard) || send_meta(link, conn, shard) ||
-        send_heartbeat(link, conn, now_ns)) {
-        return;
-    }
-    act->type = WK_ACT_NONE;
+    return type;
 }
 
-static bool may_connect(const struct wk_link *link, uint32_t shard)
+enum wk_act_type wk_send_next(struct wk_link *link, int64_t now_ns, uint32_t shard, struct dl_wire_message *out,
+                              struct wk_chunk *chunk)
 {
-    /* Shard 0 says first who this learner is, or that its place is taken: then no other shard has given it away. */
-    bool known = link->welcomed || link->role == DL_ROLE_EVALUATOR;
-    return link->outcome.end == WK_END_NONE && !link->leaving && (shard == 0 || known);
+    struct wk_outgoing *sender = &link->out[shard];
+    enum wk_conn_state state = link->conns[shard].state;
+    enum wk_act_type type = WK_ACT_NONE;
+    if (state == WK_CONN_GREETING && !sender->hello_sent) {
+        sender->hello_sent = true;
+        make_hello(link, shard, out);
+        type = WK_ACT_SEND;
+    } else if (state == WK_CONN_GREETING && wk_failover_send(link, shard, out)) {
+        type = WK_ACT_SEND;
+    } else if (state == WK_CONN_READY && !sender->goodbye_sent) {
+        type = send_when_ready(link, now_ns, shard, out, chunk);
+    }
+    if (type == WK_ACT_SEND) {
+        sender->sent_ns = now_ns;
+    }
+    return type;
+}
+
+void wk_send_on_connected(struct wk_link *link, int64_t now_ns, uint32_t shard)
+{
+    link->out[shard].sent_ns = now_ns;
+}
+
+void wk_send_on_lost(struct wk_link *link, uint32_t shard)
+{
+    struct wk_outgoing *sender = &link->out[shard];
+    sender->chunk_busy = sender->hello_sent = sender->meta_was_last = false;
+    sender->marker_sent = 0;
+}
+
+void wk_link_report(struct wk_link *link, double loss, uint32_t sequences, uint64_t parameter_hash)
+{
+    link->evaluations.newest[link->evaluations.made % WK_EVALUATIONS_MAX] = (struct dl_wire_evaluation){
+        .round = link->boundary.last_round,
+        .tokens = link->job.tokens,
+        .loss = loss,
+        .sequences = sequences,
+        .parameter_hash = parameter_hash,
+    };
+    link->evaluations.made++;
 }
 
 uint64_t wk_link_message_bytes_max(const struct wk_link *link)
 {
-    return (uint64_t)DL_WIRE_HEADER_BYTES + DL_WIRE_CONTROL_PAYLOAD_MAX + link->tensors_bytes;
-}
-
-bool wk_link_wants_close(const struct wk_link *link, uint32_t shard)
-{
-    return link->conns[shard].close_wanted;
+    return (uint64_t)DL_WIRE_HEADER_BYTES + DL_WIRE_CONTROL_PAYLOAD_MAX + link->identity.tensors_bytes;
 }
 
 bool wk_link_wants_memory(const struct wk_link *link, uint32_t shard)
 {
-    const struct wk_conn *conn = &link->conns[shard];
-    if (!conn->chunk_busy) {
+    const struct wk_outgoing *sender = &link->out[shard];
+    if (!sender->chunk_busy) {
         return false;
     }
-    const struct wk_push *push = &link->fragments[conn->chunk_fragment].push;
+    const struct wk_push *push = &link->fragments[sender->chunk_fragment].push;
     return push->dropped || push->state != WK_PUSH_SENDING;
-}
-
-void wk_link_next_act(struct wk_link *link, int64_t now_ns, uint32_t shard, struct wk_act *act)
-{
-    struct wk_conn *conn = &link->conns[shard];
-    act->type = WK_ACT_NONE;
-    act->message = &link->message;
-    if (conn->close_wanted) {
-        act->type = WK_ACT_CLOSE;
-        memcpy(act->text, conn->close_text, sizeof act->text);
-        wk_conn_lose(link, now_ns, shard, act->text);
-        return;
-    }
-    if (conn->state == WK_CONN_IDLE && may_connect(link, shard) && now_ns >= conn->retry_ns) {
-        wk_conn_move(link, shard, WK_CONN_CONNECTING);
-        conn->since_ns = now_ns;
-        act->type = WK_ACT_CONNECT;
-    } else if (conn->state == WK_CONN_GREETING && !conn->hello_sent) {
-        conn->hello_sent = true;
-        make_hello(link, shard);
-        act->type = WK_ACT_SEND;
-    } else if (conn->state == WK_CONN_GREETING && wk_failover_send(link, &conn->failover)) {
-        act->type = WK_ACT_SEND;
-    } else if (conn->state == WK_CONN_READY) {
-        next_send(link, conn, now_ns, shard, act);
-    }
-    if (act->type == WK_ACT_SEND) {
-        conn->sent_ns = now_ns;
-    }
-}
-
-/* --- time -------------------------------------------------------------------------------------------------------- */
-
-void wk_link_tick(struct wk_link *link, int64_t now_ns)
-{
-    for (uint32_t i = 0; i < link->shards; i++) {
-        struct wk_conn *conn = &link->conns[i];
-        bool greeting = conn->state == WK_CONN_CONNECTING || conn->state == WK_CONN_GREETING;
-        if (greeting && now_ns - conn->since_ns >= (int64_t)WK_GREETING_MS * WK_NS_PER_MS) {
-            wk_close(link, i, "no WELCOME within %d s of connecting", WK_GREETING_MS / 1000);
-        }
-        if (conn->state == WK_CONN_READY && now_ns - conn->heard_ns >= (int64_t)conn->timeout_ms * WK_NS_PER_MS) {
-            wk_close(link, i, "nothing was heard for %u ms", conn->timeout_ms);
-        }
-    }
-}
-
-int64_t wk_link_deadline(const struct wk_link *link)
-{
-    int64_t deadline_ns = INT64_MAX;
-    for (uint32_t i = 0; i < link->shards; i++) {
-        const struct wk_conn *conn = &link->conns[i];
-        int64_t at_ns = INT64_MAX;
-        switch (conn->state) {
-        case WK_CONN_IDLE: at_ns = may_connect(link, i) ? conn->retry_ns : INT64_MAX; break;
-        case WK_CONN_CONNECTING:
-        case WK_CONN_GREETING: at_ns = conn->since_ns + (int64_t)WK_GREETING_MS * WK_NS_PER_MS; break;
-        case WK_CONN_READY:
-            at_ns = DL_MIN(conn->sent_ns + (int64_t)conn->heartbeat_ms * WK_NS_PER_MS,
-                           conn->heard_ns + (int64_t)conn->timeout_ms * WK_NS_PER_MS);
-            if (conn->goodbye_sent) {
-                at_ns = conn->heard_ns + (int64_t)conn->timeout_ms * WK_NS_PER_MS;
-            }
-            break;
-        case WK_CONN_OVER:
-        case WK_CONN_STATES: break;
-        }
-        deadline_ns = DL_MIN(deadline_ns, at_ns);
-    }
-    return DL_MIN(deadline_ns, wk_lease_deadline(link));
 }

@@ -1,5 +1,5 @@
-/* The inside of wk_link, shared by its parts: link.c (life, views), link_net.c (connections), link_step.c (boundaries),
- * link_lease.c (the job's data), link_missed.c (pushes that come too late). Pure; included by nothing else. */
+/* The state of wk_link, split by the module that owns it. Any module may read all of it, but changes another's part
+ * only through that module's functions; tests/lint/layers.py checks this. Pure; private to this folder. */
 #ifndef DL_WORKER_LINK_CORE_STATE_H
 #define DL_WORKER_LINK_CORE_STATE_H
 
@@ -7,7 +7,7 @@
 #include "common/hash/rng.h"
 #include "common/wire/meter.h"
 #include "worker/link/core/link.h"
-#include "worker/link/core/recover.h"
+#include "worker/link/core/offer.h"
 
 enum wk_conn_state {
     WK_CONN_IDLE,       /* Not connected; tries again at `retry_ns`. */
@@ -30,8 +30,8 @@ struct wk_conn {
     enum wk_conn_state state;
     bool close_wanted; /* The next act is CLOSE. */
     char close_text[DL_WIRE_TEXT_MAX];
-    bool hello_sent, goodbye_sent;
-    bool meta_due, meta_was_last;
+    bool meta_due;
+    bool report_due; /* A HEARTBEAT with new measurements is to be sent. */
     bool stopped;    /* STOP, or a refusal that says the job is over: */
     bool missed_end; /* then this learner has not got the shard's last versions. */
     enum dl_stop_result stop_result;
@@ -39,26 +39,32 @@ struct wk_conn {
     int64_t retry_ns;  /* IDLE */
     int64_t since_ns;  /* CONNECTING: when it began, for the greeting's bound. */
     int64_t lost_ns;   /* When it was last READY; at first, when the link began to try. */
-    int64_t heard_ns, sent_ns;
+    int64_t heard_ns;
     uint32_t heartbeat_ms, timeout_ms;
     uint64_t epoch;
     uint32_t features; /* From the last WELCOME. */
-    bool awaits_pull;  /* Once the link's `step` reaches `pull_by`. */
-    uint64_t pull_by;
-    uint32_t pull_wait_ms;
-    uint64_t heartbeats, transfers;
-    uint64_t evaluations_sent;      /* How many of them were sent. */
-    uint64_t tape_sent, tape_acked; /* Positions. */
-    uint64_t marker_sent;           /* On this connection; 0: none. */
-    bool placed;                    /* A chunk's data is being received to this place. */
-    uint32_t placed_fragment, placed_slot, placed_bytes;
-    bool chunk_busy; /* A chunk's bytes are being read by the shell. */
+};
+
+struct wk_contact {    /* What the connections share. */
+    bool answered;     /* Some shard was connected once. */
+    struct dl_rng rng; /* Jitters the pause before a reconnect. */
+    uint64_t reconnects;
+    char trouble[DL_WIRE_TEXT_MAX + 32];
+};
+
+struct wk_outgoing {
+    bool hello_sent, goodbye_sent, meta_was_last;
+    int64_t sent_ns;
+    uint64_t heartbeats, transfers, evaluations_sent;
+    uint64_t marker_sent; /* On this connection; 0: none. */
+    bool chunk_busy;      /* A chunk's bytes are being read by the shell. */
     uint32_t chunk_fragment, chunk_bytes;
-    bool peers_heard;   /* PEERS came on this connection. */
-    bool recovered_due; /* RECOVERED is to be sent. */
+};
+
+struct wk_incoming {
+    bool placed; /* A chunk's data is being received to this place. */
+    uint32_t placed_fragment, placed_slot, placed_bytes;
     struct dl_meter down;
-    bool report_due; /* A HEARTBEAT with new measurements is to be sent. */
-    struct wk_failover failover;
 };
 
 enum wk_slot_state { WK_SLOT_FREE, WK_SLOT_RECEIVING, WK_SLOT_COMPLETE, WK_SLOT_APPLYING };
@@ -102,15 +108,14 @@ struct wk_fragment {
     uint64_t pushed_base;
     uint32_t steps;
     uint64_t tokens;
-    uint64_t exchange_ns[3]; /* The trainer's time for the exchange that is under way, and for the last two. */
-    bool adopted;            /* An update was applied. */
-    bool seeded;             /* None was; but there is a base copy, made of this learner's own values. */
-    bool rebases;            /* The update that is being applied keeps what was trained since the snapshot. */
-    bool keeps;              /* As in struct wk_step, for the update that is being applied. */
-    bool quantized;          /* The base copy only approximates `version`. */
-    bool reported;           /* A META on this connection has carried `version`. */
-    bool is_final;           /* The last round has pulled it: further steps would not be merged. */
-    bool is_flushed;         /* A snapshot was taken after the learner began to leave. */
+    bool adopted;    /* An update was applied. */
+    bool seeded;     /* None was; but there is a base copy, made of this learner's own values. */
+    bool rebases;    /* The update that is being applied keeps what was trained since the snapshot. */
+    bool keeps;      /* As in struct wk_step, for the update that is being applied. */
+    bool quantized;  /* The base copy only approximates `version`. */
+    bool reported;   /* A META on this connection has carried `version`. */
+    bool is_final;   /* The last round has pulled it: further steps would not be merged. */
+    bool is_flushed; /* A snapshot was taken after the learner began to leave. */
     struct wk_slot slots[WK_SLOTS];
     bool is_deferred; /* The slot that is APPLYING stays so over boundaries, until the trainer is given `deferred`. */
     struct wk_step deferred;
@@ -119,13 +124,12 @@ struct wk_fragment {
     struct dl_wire_pull pull;
     bool none_due;
     struct dl_wire_push_none none;
-    bool awaits_update; /* The trainer has to wait for the update of `update_round` once `step` reaches `update_by`. */
-    uint64_t update_by, update_round;
-    uint32_t update_wait_ms;
-    /* While a joiner takes its state from a peer: what that peer has of the fragment; version 0: nothing. */
-    struct wk_offer offer;
-    bool offer_confirmed; /* The syncer said that it holds the same. */
-    bool held_due;        /* HELD is to be sent. */
+};
+
+struct wk_offered {        /* What the peer that a joiner takes its state from has of one fragment. */
+    struct wk_offer offer; /* Version 0: nothing. */
+    bool is_confirmed;     /* The syncer said that it holds the same. */
+    bool held_due;         /* HELD is to be sent. */
 };
 
 enum wk_recover_state {
@@ -148,6 +152,11 @@ struct wk_recover {
     } candidates[WK_CANDIDATES_MAX];
     bool told; /* The shards are told what is offered. */
     struct dl_wire_recovered report;
+    struct wk_offered offered[DL_SPEC_FRAGMENTS_MAX];
+    bool peers_heard[DL_SPEC_SHARDS_MAX];   /* PEERS came on this connection. */
+    bool recovered_due[DL_SPEC_SHARDS_MAX]; /* RECOVERED is to be sent. */
+    char serve[DL_WIRE_ADDRESS_MAX];        /* Where this learner serves its state; empty: it does not. */
+    char serve_fingerprint[DL_FINGERPRINT_BYTES];
 };
 
 struct wk_record { /* An entry of the tape on its way. */
@@ -168,6 +177,7 @@ struct wk_tape {
     uint64_t lost;        /* Given up before every shard had them. */
     uint32_t owner_count; /* [0]: this incarnation. */
     struct wk_owner owners[WK_TAPE_OWNERS_MAX];
+    uint64_t sent[DL_SPEC_SHARDS_MAX], acked[DL_SPEC_SHARDS_MAX]; /* Positions. */
 };
 
 struct wk_lease {
@@ -213,88 +223,127 @@ struct wk_note {
     char text[DL_ERR_TEXT_MAX];
 };
 
-struct wk_link {
+struct wk_notes {
+    struct wk_note lines[WK_NOTES_MAX];
+    uint64_t made, taken;
+};
+
+struct wk_identity { /* From struct wk_link_config. */
     enum dl_role role;
-    int32_t wanted; /* Learner id asked for; after the first WELCOME the one given. */
-    bool welcomed;
-    bool answered; /* Some shard was connected once. */
-    uint32_t absent_ms;
-    int64_t begun_ns; /* The first boundary; -1: not yet. */
     uint64_t nonce, incarnation;
     char uid[DL_WIRE_UID_MAX];
-    char job[DL_SPEC_NAME_MAX];
+    char job[DL_SPEC_NAME_MAX], pool[DL_SPEC_NAME_MAX], site[DL_SPEC_NAME_MAX];
+    char trainer[DL_WIRE_TRAINER_MAX];
+    char data[DL_WIRE_DATA_MAX];
     struct dl_tensor *tensors;
     uint32_t tensor_count;
     uint8_t *tensors_wire;
     uint32_t tensors_bytes;
-    struct dl_rng rng;
-
-    uint32_t shards;
-    struct wk_conn conns[DL_SPEC_SHARDS_MAX];
-
-    struct dl_layout *layout;
-    bool prepared; /* The shell holds the base copy. */
+    uint32_t absent_ms;
     bool keep_missed, is_sharded, is_plain;
-    bool joined;
-    enum dl_codec compression;
+};
+
+struct wk_terms { /* From WELCOME. */
+    bool welcomed;
+    int32_t learner; /* The id asked for; after the first WELCOME the one given. */
+    struct dl_layout *layout;
+    enum dl_codec compression, broadcast;
     enum dl_apply_mode apply;
     float alpha;
-    struct wk_fragment fragments[DL_SPEC_FRAGMENTS_MAX];
-
-    char serve[DL_WIRE_ADDRESS_MAX]; /* Where this learner serves its state; empty: it does not. */
-    char serve_fingerprint[DL_FINGERPRINT_BYTES];
-    char serve_key[DL_TICKET_KEY_BYTES]; /* From WELCOME: checks joiners' tickets. */
-    struct wk_recover recover;
-    enum dl_codec broadcast;
-
-    uint64_t step, tokens;
-    float loss;
-    uint64_t step_ns, busy_ns, waited_ns, waited_pull_ns;
-    enum wk_step_type work; /* What the trainer was last asked to do, */
-    uint32_t work_fragment; /* with which fragment, */
-    int64_t work_ns;        /* and when. */
-    uint64_t exchange_ns;   /* Running mean of the trainer's time for a snapshot and its update. */
-    int64_t progress_ns;    /* As in struct wk_link_view. */
-    int64_t left_ns;        /* When the trainer was last told to go; -1: never. */
-    int64_t waiting_ns;     /* Since when this boundary waits; -1: it does not. */
-    int64_t counted_ns;     /* Until when that wait is in waited_pull_ns, if it is one for a PULL ... */
-    bool stood_for_pull;    /* ... as it was when the boundary was last looked at. */
-    bool copy_due;          /* A boundary has come since the copy of a WK_PUSH_COPYING began. */
-    bool boundary_due;      /* META of this boundary has yet to be marked as due. */
-
-    struct wk_tape tape;
-    char trainer[DL_WIRE_TRAINER_MAX];
-    char data_identity[DL_WIRE_DATA_MAX];
-    char pool[DL_SPEC_NAME_MAX], site[DL_SPEC_NAME_MAX];
+    uint64_t token_budget, step_tokens, run;
+    uint32_t learners;
+    char serve_key[DL_TICKET_KEY_BYTES]; /* Checks joiners' tickets. */
     char data_before[DL_WIRE_HISTORY_MAX];
     char settings[DL_SETTINGS_BYTES]; /* From shard 0's last WELCOME. */
     uint32_t settings_changes;
-    struct wk_data data;
+};
 
+struct wk_job {
+    uint64_t step, tokens;        /* Of all learners. */
+    uint64_t heard_tokens;        /* This learner's own tokens when a syncer last reported those. */
     struct dl_wire_marker marker; /* The newest heard of, and where this learner was then; id 0: none. */
-
-    uint64_t ensemble_step, tokens_all, token_budget, step_tokens, run;
-    uint64_t heard_tokens; /* `tokens` when a syncer last reported `tokens_all`. */
-    bool is_paused;        /* By wk_budget_is_spent, during an outage. */
-    uint32_t learners;
-    uint64_t updates_applied, pushes_sent, push_order, last_round, reconnects;
     uint64_t verdicts[DL_VERDICT_COUNT];
-    uint8_t main;                       /* enum dl_main */
-    uint8_t scale_asked, scale_applied; /* The step scale in percent, as on the wire. */
-    uint32_t refused;                   /* In a row, for what was in them. */
+    uint32_t refused;    /* Pushes in a row, for what was in them. */
+    uint8_t main;        /* enum dl_main */
+    uint8_t scale_asked; /* The step scale in percent, as on the wire. */
+    int64_t progress_ns; /* As in struct wk_link_view. */
+};
 
-    struct dl_wire_evaluation evaluations[WK_EVALUATIONS_MAX];
-    uint64_t evaluations_made;
+struct wk_boundary {
+    bool prepared; /* The shell holds the base copy. */
+    bool joined;
+    uint64_t step, tokens;
+    float loss;
+    uint8_t scale_applied; /* The step scale in percent, as on the wire. */
+    uint64_t step_ns, busy_ns;
+    uint64_t updates_applied, last_round;
+    enum wk_step_type work;                     /* What the trainer was last asked to do, */
+    uint32_t work_fragment;                     /* with which fragment, */
+    int64_t work_ns;                            /* and when. */
+    uint64_t took_ns[DL_SPEC_FRAGMENTS_MAX][3]; /* The trainer's time for the current exchange and the last two. */
+    uint64_t exchange_ns;                       /* Running mean of the trainer's time for a snapshot and its update. */
+    int64_t left_ns;                            /* When the trainer was last told to go; -1: never. */
+    bool copy_due;                              /* A boundary has come since the copy of a WK_PUSH_COPYING began. */
+    bool meta_due;                              /* META of this boundary has yet to be marked as due. */
+    bool is_paused;                             /* By wk_budget_is_spent, during an outage. */
+};
 
+struct wk_wait { /* The trainer waits for at most `wait_ms` once its step reaches `by_step`. */
+    bool is_set;
+    uint64_t by_step;
+    uint32_t wait_ms;
+    uint64_t round; /* Of the update that is awaited. */
+};
+
+struct wk_waits {
+    struct wk_wait pulls[DL_SPEC_SHARDS_MAX], updates[DL_SPEC_FRAGMENTS_MAX];
+    uint64_t waited_ns, waited_pull_ns;
+    int64_t waiting_ns;  /* Since when this boundary waits; -1: it does not. */
+    int64_t counted_ns;  /* Until when that wait is in waited_pull_ns, if it is one for a PULL ... */
+    bool stood_for_pull; /* ... as it was when the boundary was last looked at. */
+};
+
+struct wk_ending {
+    int64_t begun_ns; /* The first boundary; -1: not yet. */
     bool leaving, preempted;
-    bool flushes; /* It pushes all unmerged work before GOODBYE. */
+    bool flushes; /* The learner pushes all unmerged work before GOODBYE. */
     char leave_text[DL_WIRE_TEXT_MAX];
     struct wk_outcome outcome;
+};
 
-    char trouble[DL_WIRE_TEXT_MAX + 32];
-    struct wk_note notes[WK_NOTES_MAX];
-    uint64_t notes_made, notes_taken;
-    struct dl_wire_message message; /* The message of the last act. */
+struct wk_pushes {
+    uint64_t queued, sent;
+};
+
+struct wk_evaluations {
+    struct dl_wire_evaluation newest[WK_EVALUATIONS_MAX];
+    uint64_t made;
+};
+
+/* life.c sets the initial values. After that, a member is changed by the module of the same name, or the one named. */
+struct wk_link {
+    struct wk_identity identity; /* Constant. */
+    uint32_t shards;             /* Constant. */
+    struct wk_terms terms;       /* welcome.c */
+    struct wk_job job;
+    struct wk_boundary boundary; /* step.c */
+    struct wk_waits waits;
+    struct wk_ending ending;
+    struct wk_tape tape;
+    struct wk_data data; /* lease.c */
+    struct wk_recover recover;
+    struct wk_notes notes;
+    struct wk_evaluations evaluations; /* send.c */
+
+    struct wk_contact contact;                  /* conn.c */
+    struct wk_conn conns[DL_SPEC_SHARDS_MAX];   /* conn.c */
+    struct wk_outgoing out[DL_SPEC_SHARDS_MAX]; /* send.c */
+    struct wk_incoming in[DL_SPEC_SHARDS_MAX];  /* inbound.c */
+    struct wk_failover failover[DL_SPEC_SHARDS_MAX];
+    struct dl_wire_message message; /* connect.c: the message of the last act. */
+
+    struct wk_fragment fragments[DL_SPEC_FRAGMENTS_MAX]; /* See fragment.h. */
+    struct wk_pushes pushes;                             /* The same. */
 };
 
 static inline uint32_t wk_shard_of(const struct wk_link *link, uint32_t fragment)
@@ -304,121 +353,27 @@ static inline uint32_t wk_shard_of(const struct wk_link *link, uint32_t fragment
 
 static inline uint32_t wk_fragment_count(const struct wk_link *link)
 {
-    return link->layout == NULL ? 0 : link->layout->fragment_count;
+    return link->terms.layout == NULL ? 0 : link->terms.layout->fragment_count;
 }
 
 /* Whether the network side can read the fragment's base copy, which is what a seed sends. */
 static inline bool wk_has_base(const struct wk_link *link, const struct wk_fragment *fragment)
 {
-    return fragment->seeded || (fragment->adopted && !link->is_sharded);
+    return fragment->seeded || (fragment->adopted && !link->identity.is_sharded);
 }
 
-/* The fragments of one shard: shard, shard + shards, ... */
-#define WK_FOR_SHARD(link, shard, p) for (uint32_t p = (shard); p < wk_fragment_count(link); p += (link)->shards)
+static inline bool wk_push_is_being_read(const struct wk_link *link, uint32_t fragment)
+{
+    const struct wk_outgoing *sender = &link->out[wk_shard_of(link, fragment)];
+    return sender->chunk_busy && sender->chunk_fragment == fragment;
+}
 
-void wk_note(struct wk_link *link, int level, const char *fmt, ...) DL_PRINTF(3, 4);
-void wk_conn_move(struct wk_link *link, uint32_t shard, enum wk_conn_state to);
-/* Ends the link for good; the first end stays. */
-void wk_end(struct wk_link *link, enum wk_end end, const char *fmt, ...) DL_PRINTF(3, 4);
-/* Makes the next act of the connection a CLOSE. */
-void wk_close(struct wk_link *link, uint32_t shard, const char *fmt, ...) DL_PRINTF(3, 4);
-/* Drops a push that has not been sent in full. */
-void wk_push_drop(struct wk_push *push, const struct wk_conn *conn, uint32_t fragment);
-/* What a push that is taken now says of itself, as the difference to `base_version`. */
-struct dl_push_facts wk_push_facts(const struct wk_link *link, uint32_t fragment, uint64_t base_version);
-/* Whoever worked on a dropped push's bytes is done with them. */
-void wk_push_dropped(struct wk_link *link, uint32_t fragment);
-/* Ends a connection's state; it will be tried again, unless it is over. */
-void wk_conn_lose(struct wk_link *link, int64_t now_ns, uint32_t shard, const char *why);
-/* Answers a pull of the values, if there is one. Its bytes are the base copy's: no snapshot is needed, but it
- * must be there and not change; else this is called again when it is (WK_STEP_SEED), when the update is applied, when
- * the push's memory is free. */
-void wk_push_seed(struct wk_link *link, uint32_t fragment);
-/* Version held: applied, or complete and waiting for its boundary. */
-uint64_t wk_version_held(const struct wk_fragment *fragment);
-void wk_fragment_wire(const struct wk_link *link, uint32_t fragment, struct dl_wire_fragment *out);
-/* adaptive.c */
 static inline bool wk_is_adaptive(const struct wk_conn *conn)
 {
     return (conn->features & DL_FEATURE_ADAPTIVE) != 0;
 }
-void wk_adaptive_on_pull(struct wk_link *link, const struct dl_wire_pull *pull);
-/* Handles a RESULT other than "accepted" for an adaptive push. */
-void wk_adaptive_on_result(struct wk_link *link, const struct dl_wire_result *result);
-/* Decides what an update with flags does to the local progress. */
-void wk_adaptive_plan_apply(struct wk_link *link, const struct dl_wire_update *update, struct wk_step *step);
-/* Describes that decision for the tape. */
-void wk_adaptive_describe(const struct wk_fragment *fragment, const struct dl_wire_update *update,
-                          char text[DL_TAPE_TEXT_MAX]);
-/* Whether the last rounds have begun and need no further step from this learner. */
-bool wk_adaptive_is_finished(const struct wk_link *link);
-/* flush.c */
-bool wk_flush_is_on(const struct wk_link *link, uint32_t shard);      /* The shard's pulls are still answered. */
-bool wk_flush_is_pending(const struct wk_link *link, uint32_t shard); /* GOODBYE has to wait. */
-/* The pull to answer first. In a flush that is the fragment with the most steps, in case time runs out. */
-uint32_t wk_flush_first(const struct wk_link *link);
-/* failover.c */
-/* Returns false, and closes the connection, if the syncer that sent this WELCOME has been replaced. */
-bool wk_failover_admits(struct wk_link *link, uint32_t shard, const struct dl_wire_welcome *welcome);
-void wk_failover_on_record(struct wk_link *link, uint32_t shard, const struct dl_wire_record *part);
-/* Puts the next part of a record that was asked for into link->message; false: there is none. */
-bool wk_failover_send(struct wk_link *link, struct wk_failover *failover);
-/* deferred.c */
-/* Whether the work on this fragment's push, or on its update, may go on while the trainer takes further steps. */
-bool wk_may_defer_push(const struct wk_link *link, uint32_t fragment);
-bool wk_may_defer_update(const struct wk_link *link, uint32_t fragment);
-/* Looks at the deferred updates: true when `step` says to apply one, or to wait for it. */
-bool wk_deferred_next(struct wk_link *link, struct wk_step *step);
-/* link_missed.c */
-/* Whether no learner waits for the round of this pull, nor for its update. */
-bool wk_nobody_waits(const struct dl_wire_pull *pull);
-/* Whether an update would replace work on the fragment that no push has carried, and there is a place to keep it. */
-bool wk_is_unheard(const struct wk_link *link, uint32_t fragment);
-/* A PULL came: true when a push that is here goes out for its round, instead of a new one. */
-bool wk_missed_offer(struct wk_link *link, uint32_t fragment, const struct dl_wire_pull *pull);
-/* The push of this round was late: true when it is kept for the next one. */
-bool wk_missed_late(struct wk_link *link, uint32_t fragment, uint64_t round);
-/* What was trained so far is nobody's any more. */
-void wk_missed_forget(struct wk_link *link, uint32_t fragment);
-/* link_recover.c */
-void wk_recover_on_peers(struct wk_link *link, int64_t now_ns, uint32_t shard, const struct dl_wire_peers *peers);
-void wk_recover_on_held(struct wk_link *link, const struct dl_wire_held *held);
-void wk_recover_on_welcome(struct wk_link *link, int64_t now_ns, uint32_t shard);
-void wk_recover_forget(struct wk_link *link, uint32_t shard);
-bool wk_recover_asks(const struct wk_link *link); /* HELLO's `recover`. */
-/* The next message about recovery on this connection; false: none. */
-bool wk_recover_send(struct wk_link *link, uint32_t shard);
-/* Looks whether the next thing to do is to fetch. False: recovery is over, or was never on; or it waits, until
- * `*until_ns`. */
-bool wk_recover_step(struct wk_link *link, int64_t now_ns, int64_t *until_ns);
-bool wk_recover_is_over(const struct wk_link *link);
-/* Before the base copy is made: a peer is asked first, since it takes as long for its snapshot. False:
- * nobody is to be asked. */
-bool wk_recover_goes_first(struct wk_link *link, int64_t now_ns, struct wk_step *step);
-/* Whether the job's budget is spent by now, if every learner has gone on like this one since the last report. */
-bool wk_budget_is_spent(const struct wk_link *link);
-bool wk_stop_reached(struct wk_link *link, int64_t now_ns);
-int64_t wk_stop_deadline(const struct wk_link *link, int64_t now_ns);
-/* Whether the trainer stands at a boundary until some shard's next PULL. */
-bool wk_stands_for_pull(const struct wk_link *link);
-/* The next TAPE of a connection up to `position`, into link->message; false: all that is sent. */
-bool wk_tape_send(struct wk_link *link, struct wk_conn *conn, uint64_t position);
-/* A shard says what it has durable: after a (re)connect, when what it lacks is sent again, and later on. */
-void wk_tape_welcomed(struct wk_link *link, struct wk_conn *conn, uint64_t acked);
-void wk_tape_acked(struct wk_link *link, struct wk_conn *conn, uint64_t acked);
-/* link_lease.c */
-void wk_lease_welcomed(struct wk_link *link);
-void wk_lease_boundary(struct wk_link *link);
-bool wk_lease_send(struct wk_link *link, int64_t now_ns, uint32_t shard);
-void wk_lease_report(const struct wk_link *link, uint32_t shard, struct dl_wire_meta *meta);
-bool wk_lease_is_stopped(const struct wk_link *link); /* Its next data must wait until others have finished a pass. */
-void wk_lease_received(struct wk_link *link, int64_t now_ns, const struct dl_wire_lease *lease);
-/* Others have this learner's data by now. */
-void wk_lease_lost(struct wk_link *link);
-/* Whether a joined learner waits for its first lease, and until when at most. */
-bool wk_lease_awaited(struct wk_link *link, int64_t now_ns, int64_t *until_ns);
-int64_t wk_lease_deadline(const struct wk_link *link);
-const char *wk_lease_check(const struct wk_link *link);
-void wk_on_welcome(struct wk_link *link, int64_t now_ns, uint32_t shard, const struct dl_wire_welcome *welcome);
+
+/* The fragments of one shard: shard, shard + shards, ... */
+#define WK_FOR_SHARD(link, shard, p) for (uint32_t p = (shard); p < wk_fragment_count(link); p += (link)->shards)
 
 #endif

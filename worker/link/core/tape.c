@@ -1,10 +1,12 @@
 /* wk_link, the tape: what asynchrony decided for this learner, on its way to every shard. */
+#include "worker/link/core/tape.h"
+
 #include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "common/mem.h"
-#include "worker/link/core/state.h"
+#include "worker/link/core/notes.h"
 
 static struct wk_record *record_at(const struct wk_link *link, uint64_t position)
 {
@@ -16,7 +18,7 @@ static void forget_durable(struct wk_link *link)
 {
     uint64_t acked = UINT64_MAX;
     for (uint32_t i = 0; i < link->shards; i++) {
-        acked = DL_MIN(acked, link->conns[i].tape_acked);
+        acked = DL_MIN(acked, link->tape.acked[i]);
     }
     link->tape.first = DL_MAX(link->tape.first, DL_MIN(acked, link->tape.made) + 1);
 }
@@ -43,11 +45,11 @@ void wk_link_tape(struct wk_link *link, const char *kind, uint32_t fragment, uin
 {
     size_t length = strlen(kind);
     assert(length >= 1 && length < DL_TAPE_KIND_MAX);
-    if (link->role != DL_ROLE_LEARNER) {
+    if (link->identity.role != DL_ROLE_LEARNER) {
         return; /* Nothing depends on an observer. */
     }
     struct dl_tape_entry entry = {
-        .seq = ++link->tape.seq, .step = link->step, .a = a, .b = b, .c = c, .fragment = fragment};
+        .seq = ++link->tape.seq, .step = link->boundary.step, .a = a, .b = b, .c = c, .fragment = fragment};
     memcpy(entry.kind, kind, length + 1);
     snprintf(entry.text, sizeof entry.text, "%s", text == NULL ? "" : text);
     add(link, 0, &entry);
@@ -111,29 +113,29 @@ bool wk_link_tape_next(const struct wk_link *link, uint64_t *position, struct dl
     return true;
 }
 
-bool wk_tape_send(struct wk_link *link, struct wk_conn *conn, uint64_t position)
+bool wk_tape_send(struct wk_link *link, uint32_t shard, uint64_t position, struct dl_wire_message *out)
 {
-    uint64_t at = DL_MAX(conn->tape_sent + 1, link->tape.first);
+    uint64_t at = DL_MAX(link->tape.sent[shard] + 1, link->tape.first);
     if (at > position) {
         return false;
     }
-    link->message.type = DL_WIRE_TAPE;
-    conn->tape_sent = fill(link, at, position, &link->message.as.tape) - 1;
+    out->type = DL_WIRE_TAPE;
+    link->tape.sent[shard] = fill(link, at, position, &out->as.tape) - 1;
     return true;
 }
 
-void wk_tape_acked(struct wk_link *link, struct wk_conn *conn, uint64_t acked)
+void wk_tape_acked(struct wk_link *link, uint32_t shard, uint64_t acked)
 {
-    conn->tape_acked = DL_MAX(conn->tape_acked, DL_MIN(acked, conn->tape_sent));
+    link->tape.acked[shard] = DL_MAX(link->tape.acked[shard], DL_MIN(acked, link->tape.sent[shard]));
     forget_durable(link);
 }
 
-void wk_tape_welcomed(struct wk_link *link, struct wk_conn *conn, uint64_t acked)
+void wk_tape_welcomed(struct wk_link *link, uint32_t shard, uint64_t acked)
 {
-    conn->tape_acked = conn->tape_sent = DL_MIN(acked, link->tape.made);
-    if (conn->tape_acked + 1 < link->tape.first && link->tape.lost == 0) {
+    link->tape.acked[shard] = link->tape.sent[shard] = DL_MIN(acked, link->tape.made);
+    if (link->tape.acked[shard] + 1 < link->tape.first && link->tape.lost == 0) {
         /* A syncer whose tape was lost: what it had acknowledged is gone here as well. */
-        link->tape.lost = link->tape.first - conn->tape_acked - 1;
+        link->tape.lost = link->tape.first - link->tape.acked[shard] - 1;
     }
     forget_durable(link);
 }

@@ -1,0 +1,122 @@
+/* Decides when to connect to a shard and when to give a connection up, and tells the other modules of its loss. */
+#include <string.h>
+
+#include "common/mem.h"
+#include "worker/link/core/conn.h"
+#include "worker/link/core/ending.h"
+#include "worker/link/core/failover.h"
+#include "worker/link/core/fragment.h"
+#include "worker/link/core/inbound.h"
+#include "worker/link/core/job.h"
+#include "worker/link/core/lease.h"
+#include "worker/link/core/recover_internal.h"
+#include "worker/link/core/send.h"
+#include "worker/link/core/waits.h"
+
+/* Everything that lived on the connection ends with it: pulls, waits and partial transfers. */
+static void lose(struct wk_link *link, int64_t now_ns, uint32_t shard, const char *why)
+{
+    wk_send_on_lost(link, shard); /* First, because the shell no longer reads the bytes of any push. */
+    wk_inbound_on_lost(link, shard);
+    wk_recover_forget(link, shard);
+    wk_fragments_on_lost(link, shard);
+    wk_waits_end_shard(link, shard);
+    wk_failover_on_lost(link, shard);
+    if (link->conns[shard].stopped || link->out[shard].goodbye_sent || link->ending.leaving ||
+        link->ending.outcome.end != WK_END_NONE) {
+        wk_conn_end(link, now_ns, shard);
+        return;
+    }
+    if (link->job.main == DL_MAIN_YES) {
+        wk_job_on_main(link, shard, DL_MAIN_NO); /* The syncer chooses another one. */
+    }
+    wk_conn_retry(link, now_ns, shard, why);
+}
+
+void wk_link_on_connected(struct wk_link *link, int64_t now_ns, uint32_t shard)
+{
+    wk_conn_on_connected(link, now_ns, shard);
+    wk_send_on_connected(link, now_ns, shard);
+}
+
+void wk_link_on_disconnected(struct wk_link *link, int64_t now_ns, uint32_t shard, const char *why)
+{
+    const struct wk_conn *conn = &link->conns[shard];
+    if (conn->state != WK_CONN_IDLE && conn->state != WK_CONN_OVER) {
+        lose(link, now_ns, shard, why);
+    }
+}
+
+void wk_link_on_denied(struct wk_link *link, int64_t now_ns, uint32_t shard, const char *why)
+{
+    wk_end(link, WK_END_REFUSED, "shard %u: %s", shard, why);
+    wk_link_on_disconnected(link, now_ns, shard, why);
+}
+
+static bool may_connect(const struct wk_link *link, uint32_t shard)
+{
+    /* Shard 0 says first who this learner is, or that its place is taken: then no other shard has given it away. */
+    bool known = link->terms.welcomed || link->identity.role == DL_ROLE_EVALUATOR;
+    return link->ending.outcome.end == WK_END_NONE && !link->ending.leaving && (shard == 0 || known);
+}
+
+bool wk_link_wants_close(const struct wk_link *link, uint32_t shard)
+{
+    return link->conns[shard].close_wanted;
+}
+
+void wk_link_next_act(struct wk_link *link, int64_t now_ns, uint32_t shard, struct wk_act *act)
+{
+    const struct wk_conn *conn = &link->conns[shard];
+    act->type = WK_ACT_NONE;
+    act->message = &link->message;
+    if (conn->close_wanted) {
+        act->type = WK_ACT_CLOSE;
+        memcpy(act->text, conn->close_text, sizeof act->text);
+        lose(link, now_ns, shard, act->text);
+    } else if (conn->state == WK_CONN_IDLE && may_connect(link, shard) && now_ns >= conn->retry_ns) {
+        wk_conn_on_connecting(link, now_ns, shard);
+        act->type = WK_ACT_CONNECT;
+    } else {
+        act->type = wk_send_next(link, now_ns, shard, &link->message, &act->chunk);
+    }
+}
+
+void wk_link_tick(struct wk_link *link, int64_t now_ns)
+{
+    for (uint32_t i = 0; i < link->shards; i++) {
+        const struct wk_conn *conn = &link->conns[i];
+        bool greeting = conn->state == WK_CONN_CONNECTING || conn->state == WK_CONN_GREETING;
+        if (greeting && now_ns - conn->since_ns >= (int64_t)WK_GREETING_MS * WK_NS_PER_MS) {
+            wk_close(link, i, "no WELCOME within %d s of connecting", WK_GREETING_MS / 1000);
+        }
+        if (conn->state == WK_CONN_READY && now_ns - conn->heard_ns >= (int64_t)conn->timeout_ms * WK_NS_PER_MS) {
+            wk_close(link, i, "nothing was heard for %u ms", conn->timeout_ms);
+        }
+    }
+}
+
+int64_t wk_link_deadline(const struct wk_link *link)
+{
+    int64_t deadline_ns = INT64_MAX;
+    for (uint32_t i = 0; i < link->shards; i++) {
+        const struct wk_conn *conn = &link->conns[i];
+        int64_t at_ns = INT64_MAX;
+        switch (conn->state) {
+        case WK_CONN_IDLE: at_ns = may_connect(link, i) ? conn->retry_ns : INT64_MAX; break;
+        case WK_CONN_CONNECTING:
+        case WK_CONN_GREETING: at_ns = conn->since_ns + (int64_t)WK_GREETING_MS * WK_NS_PER_MS; break;
+        case WK_CONN_READY:
+            at_ns = DL_MIN(link->out[i].sent_ns + (int64_t)conn->heartbeat_ms * WK_NS_PER_MS,
+                           conn->heard_ns + (int64_t)conn->timeout_ms * WK_NS_PER_MS);
+            if (link->out[i].goodbye_sent) {
+                at_ns = conn->heard_ns + (int64_t)conn->timeout_ms * WK_NS_PER_MS;
+            }
+            break;
+        case WK_CONN_OVER:
+        case WK_CONN_STATES: break;
+        }
+        deadline_ns = DL_MIN(deadline_ns, at_ns);
+    }
+    return DL_MIN(deadline_ns, wk_lease_deadline(link));
+}
