@@ -1,5 +1,6 @@
 /* The processes of a run: started, watched, ended. */
-#include <fcntl.h>
+#include "operator/local/children.h"
+
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,8 +12,12 @@
 #include "common/env.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
-#include "common/os/file.h"
-#include "operator/local/supervisor_internal.h"
+#include "operator/local/demand.h"
+#include "operator/local/endpoints.h"
+#include "operator/local/launch.h"
+#include "operator/local/listen.h"
+#include "operator/local/outcome.h"
+#include "operator/local/ranks.h"
 #include "operator/process/strays.h"
 
 #define LAST_WORDS_LINES 10
@@ -20,9 +25,9 @@
 
 static struct op_child *free_place(struct op_supervisor *s)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        if (!s->children[i].is_used) {
-            return &s->children[i];
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        if (!s->children->items[i].is_used) {
+            return &s->children->items[i];
         }
     }
     return NULL;
@@ -60,16 +65,16 @@ static void start(struct op_supervisor *s, const struct op_change *change)
     enum dl_rc rc = child != NULL ? op_launch(s, &started, &err) : DL_ENOMEM;
     if (rc != DL_OK) {
         op_events_add(&s->events, s->now_ns, "note", started.name, "cannot be started: %s", err.text);
-        op_plan_on_start_failed(s->planner, &s->wanted, change, s->now_ns);
+        op_plan_on_start_failed(s->planner, &s->demand->wanted, change, s->now_ns);
         return;
     }
     *child = started;
     const char *what = change->reason != OP_REASON_REPLACEMENT ? "started" : "started again";
-    if (child->kind == OP_LEARNER && s->tallies[child->id].ended_itself) {
+    if (child->kind == OP_LEARNER && s->children->tallies[child->id].ended_itself) {
         what = "started again, since it ended before the job was over";
     }
     char devices[OP_DEVICES_TEXT_MAX], ranks[40] = "";
-    struct op_sizes sizes = s->wanted.pools[change->pool].sizes;
+    struct op_sizes sizes = s->demand->wanted.pools[change->pool].sizes;
     if (child->kind == OP_LEARNER && sizes.min < sizes.max) {
         snprintf(ranks, sizeof ranks, ", %u of %u ranks", child->rank_count, sizes.max);
     }
@@ -78,14 +83,14 @@ static void start(struct op_supervisor *s, const struct op_change *change)
                   (unsigned long long)child->incarnation, (int)child->pid, ranks, has_devices ? ", GPU " : "",
                   has_devices ? devices : "");
     if (child->kind == OP_LEARNER) {
-        s->tallies[child->id].starts++;
+        s->children->tallies[child->id].starts++;
     }
 }
 
 static struct op_child *find_exact(struct op_supervisor *s, const struct op_change *change)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        struct op_child *child = &s->children[i];
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        struct op_child *child = &s->children->items[i];
         if (child->is_used && child->kind == change->kind && child->id == s->first_id + change->id &&
             child->incarnation == change->incarnation) {
             return child;
@@ -94,15 +99,20 @@ static struct op_child *find_exact(struct op_supervisor *s, const struct op_chan
     return NULL;
 }
 
-struct op_child *op_children_find(struct op_supervisor *s, enum op_kind kind, uint32_t id)
+static struct op_child *find(const struct op_supervisor *s, enum op_kind kind, uint32_t id)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        struct op_child *child = &s->children[i];
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        struct op_child *child = &s->children->items[i];
         if (child->is_used && child->kind == kind && child->id == id && child->state != OP_ENDED) {
             return child;
         }
     }
     return NULL;
+}
+
+const struct op_child *op_children_find(const struct op_supervisor *s, enum op_kind kind, uint32_t id)
+{
+    return find(s, kind, id);
 }
 
 static void stop(struct op_supervisor *s, struct op_child *child, enum op_reason reason)
@@ -118,8 +128,8 @@ static void stop(struct op_supervisor *s, struct op_child *child, enum op_reason
 
 void op_children_stop_all(struct op_supervisor *s)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        stop(s, s->children[i].is_used ? &s->children[i] : NULL, OP_REASON_STOP_REQUESTED);
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        stop(s, s->children->items[i].is_used ? &s->children->items[i] : NULL, OP_REASON_STOP_REQUESTED);
     }
 }
 
@@ -137,8 +147,8 @@ static void kill_child(struct op_supervisor *s, struct op_child *child)
 
 static void command_syncers(struct op_supervisor *s, const char *command, enum op_reason reason)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        struct op_child *child = &s->children[i];
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        struct op_child *child = &s->children->items[i];
         if (child->is_used && child->kind == OP_SYNCER && child->state == OP_RUNNING &&
             op_poller_command(s->poller, child->id, command, s->now_ns) && !child->was_told) {
             child->was_told = true;
@@ -213,10 +223,9 @@ static void show_last_words(struct op_supervisor *s, const struct op_child *chil
     char log[OP_PATH_MAX], words[OP_LAST_WORDS_MAX];
     op_launch_log(s, child, child->failed_rank, log);
     op_log_tail(log, child->ranks[child->failed_rank].log_from, LAST_WORDS_LINES, words, sizeof words);
-    if (words[0] == 0 || strcmp(words, s->last_words) == 0) {
+    if (words[0] == 0 || !op_outcome_keep_last_words(s, words)) {
         return;
     }
-    memcpy(s->last_words, words, sizeof words);
     char *rest = words;
     for (char *line; (line = strsep(&rest, "\n")) != NULL;) {
         op_events_add(&s->events, s->now_ns, "output", "", "  | %s", line);
@@ -255,24 +264,8 @@ static void find_reason(const struct op_supervisor *s, const struct op_child *ch
 static void explain(struct op_supervisor *s, const struct op_child *child, const char *how, const char *reason)
 {
     bool is_final = child->end == OP_END_EXIT && (child->code == DL_EXIT_USAGE || child->code == DL_EXIT_REFUSED);
-    if (s->failure[0] == 0 || is_final) {
-        snprintf(s->failure, sizeof s->failure, "%s %s%s%.*s", child->name, how, reason[0] != 0 ? ": " : "",
-                 REASON_BYTES, reason);
-    }
-}
-
-/* A syncer leaves its last status beside its state; polling may have missed how the job ended. */
-static void hear_last_word(struct op_supervisor *s, const struct op_child *child)
-{
-    char name[64], path[OP_PATH_MAX];
-    DL_AUTO_FREE char *text = NULL;
-    size_t size = 0;
-    struct dl_err err;
-    snprintf(name, sizeof name, "state/shard-%u/status.json", child->id);
-    op_rundir_path(&s->dir, name, path);
-    if (dl_file_read(path, DL_JSON_BYTES_MAX, &text, &size, &err) == DL_OK &&
-        op_poller_put(s->poller, child->id, text, size, s->now_ns, &err) == DL_OK) {
-        op_watch_status(s);
+    if (s->outcome->failure[0] == 0 || is_final) {
+        op_outcome_set_failure(s, "%s %s%s%.*s", child->name, how, reason[0] != 0 ? ": " : "", REASON_BYTES, reason);
     }
 }
 
@@ -314,10 +307,10 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     }
     bool is_clean = child->end == OP_END_EXIT && child->code == 0;
     if (child->kind == OP_LEARNER) {
-        s->tallies[child->id].ended_itself = is_clean && !was_asked;
+        s->children->tallies[child->id].ended_itself = is_clean && !was_asked;
     }
     if (child->kind == OP_LEARNER && !was_asked && !is_clean) {
-        struct op_tally *tally = &s->tallies[child->id];
+        struct op_tally *tally = &s->children->tallies[child->id];
         tally->crashes += op_end_is_crash(child->end, child->code) ? 1 : 0;
         tally->disruptions += op_end_is_crash(child->end, child->code) ? 0 : 1;
     }
@@ -333,31 +326,32 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     if (is_trainer && is_crash) {
         show_last_words(s, child);
     }
-    if (child->kind == OP_SYNCER) {
-        hear_last_word(s, child);
-    }
 }
 
-void op_children_reap(struct op_supervisor *s)
+const struct op_child *op_children_reap(struct op_supervisor *s, uint32_t *cursor)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        struct op_child *child = &s->children[i];
+    while (*cursor < s->children->capacity) {
+        struct op_child *child = &s->children->items[(*cursor)++];
         if (child->is_used && child->state != OP_ENDED && op_ranks_reap(child, WNOHANG)) {
             on_end(s, child);
+            return child;
         }
     }
+    return NULL;
 }
 
-uint32_t op_children_observe(struct op_supervisor *s)
+uint32_t op_children_observe(struct op_supervisor *s, const struct dl_job_status *status)
 {
     uint32_t count = 0;
-    s->progress.upload = observe_upload(s);
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        const struct op_child *child = &s->children[i];
+    struct op_progress progress = s->outcome->progress;
+    progress.upload = observe_upload(s);
+    op_outcome_set_progress(s, &progress);
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        const struct op_child *child = &s->children->items[i];
         if (!child->is_used) {
             continue;
         }
-        struct op_instance *instance = &s->instances[count++];
+        struct op_instance *instance = &s->children->instances[count++];
         *instance = (struct op_instance){
             .kind = child->kind,
             .pool = child->pool,
@@ -373,8 +367,7 @@ uint32_t op_children_observe(struct op_supervisor *s)
             .code = child->code,
             .size = child->rank_count,
         };
-        const struct dl_learner_status *seen =
-            child->kind == OP_LEARNER ? dl_status_learner(&s->view->status, child->id) : NULL;
+        const struct dl_learner_status *seen = child->kind == OP_LEARNER ? dl_status_learner(status, child->id) : NULL;
         if (seen != NULL && strcmp(seen->uid, child->uid) == 0) {
             instance->behind = seen->behind;
             instance->step = seen->step;
@@ -384,21 +377,10 @@ uint32_t op_children_observe(struct op_supervisor *s)
     return count;
 }
 
-/* Until a learner has joined, a program of the user's own is likely to fail each time: then two tries are enough. From
- * now on it gets as many as any other, and those that were given up get another chance. */
-void op_children_trust(struct op_supervisor *s)
-{
-    if (s->options->trainer != NULL && !s->has_any_joined) {
-        s->has_any_joined = true;
-        s->wanted.limits.learner_crashes_max = OP_LEARNER_CRASHES_MAX;
-        s->wanted.generation++;
-    }
-}
-
 bool op_children_awaiting_port(const struct op_supervisor *s)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        const struct op_child *child = &s->children[i];
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        const struct op_child *child = &s->children->items[i];
         if (child->is_used && child->kind == OP_SYNCER && child->state == OP_RUNNING && !child->is_ready) {
             return true;
         }
@@ -408,50 +390,113 @@ bool op_children_awaiting_port(const struct op_supervisor *s)
 
 void op_children_find_ports(struct op_supervisor *s)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        struct op_child *child = &s->children[i];
-        if (!child->is_used || child->kind != OP_SYNCER || child->state == OP_ENDED || child->is_ready) {
-            continue;
-        }
-        char name[48], path[OP_PATH_MAX], text[64] = "";
-        snprintf(name, sizeof name, "ports/shard-%u", child->id);
-        op_rundir_path(&s->dir, name, path);
-        DL_AUTO_FD int fd = open(path, O_RDONLY | O_CLOEXEC);
-        ssize_t got = fd >= 0 ? read(fd, text, sizeof text - 1) : 0;
-        char *end = got > 0 ? strchr(text, '\n') : NULL;
-        if (end == NULL) {
-            continue;
-        }
-        *end = 0;
-        snprintf(s->addresses[child->id], sizeof s->addresses[0], "%s", text);
-        struct dl_err err;
-        if (op_poller_set_address(s->poller, child->id, text, &err) == DL_OK) {
-            child->is_ready = true;
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        struct op_child *child = &s->children->items[i];
+        if (child->is_used && child->kind == OP_SYNCER && child->state != OP_ENDED && !child->is_ready) {
+            child->is_ready = op_endpoints_read_port(s, child->id);
         }
     }
-    bool all = true;
-    for (uint32_t i = 0; i < s->spec->syncer.shards; i++) {
-        all = all && s->addresses[i][0] != 0;
-    }
-    if (all && !s->wanted.endpoints_known) {
+    bool are_known = op_endpoints_are_known(s);
+    if (are_known && !s->demand->wanted.endpoints_known) {
         op_listen_route(s);
     }
-    s->wanted.endpoints_known = all;
+    op_demand_set_endpoints_known(s, are_known);
 }
 
-void op_children_kill_all(struct op_supervisor *s)
+static void note_joined(struct op_supervisor *s, const struct op_child *child, bool was_there)
 {
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        if (s->children[i].is_used) {
-            kill_child(s, &s->children[i]);
+    if (was_there) {
+        op_events_add(&s->events, s->now_ns, "joined", child->name, "is connected again");
+    } else {
+        op_events_add(&s->events, s->now_ns, "joined", child->name, "joined %.1f s after its start",
+                      (double)(s->now_ns - child->started_ns) * 1e-9);
+    }
+}
+
+void op_children_on_status(struct op_supervisor *s, const struct dl_job_status *status)
+{
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        struct op_child *child = &s->children->items[i];
+        if (!child->is_used || child->kind != OP_LEARNER || child->state == OP_ENDED) {
+            continue;
+        }
+        const struct dl_learner_status *seen = dl_status_learner(status, child->id);
+        if (seen != NULL && seen->state_from > 0 && !child->has_state && strcmp(seen->uid, child->uid) == 0) {
+            child->has_state = true;
+            op_events_add(&s->events, s->now_ns, "recovered", child->name, "took over the state of learner %u",
+                          seen->state_from - 1);
+        }
+        bool is_connected = seen != NULL && seen->link == DL_LINK_CONNECTED && strcmp(seen->uid, child->uid) == 0;
+        if (is_connected == child->is_connected) {
+            continue;
+        }
+        bool was_there = child->has_joined;
+        child->is_connected = is_connected;
+        child->has_joined = was_there || is_connected;
+        if (is_connected) {
+            op_demand_trust(s);
+            note_joined(s, child, was_there);
+            child->connected_ns = s->now_ns;
+        } else if (child->state == OP_RUNNING && s->plan.phase == OP_JOB_RUNNING) {
+            op_events_add(&s->events, s->now_ns, "lost", child->name, "is not connected any more");
         }
     }
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        struct op_child *child = &s->children[i];
+}
+
+void op_children_on_download(struct op_supervisor *s, uint32_t id, uint32_t tenths)
+{
+    struct op_child *child = find(s, OP_LEARNER, id);
+    if (child != NULL && !child->has_state && tenths != child->download_tenths) {
+        child->download_tenths = tenths;
+        op_events_add(&s->events, s->now_ns, "download", child->name, "has downloaded %u %% of the model", 10 * tenths);
+    }
+}
+
+void op_children_bound_logs(struct op_supervisor *s)
+{
+    char path[OP_PATH_MAX];
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        const struct op_child *child = &s->children->items[i];
+        for (uint32_t rank = 0; child->is_used && rank < child->rank_count; rank++) {
+            op_launch_log(s, child, rank, path);
+            op_log_bound(path, OP_LOG_BYTES_MAX);
+        }
+    }
+}
+
+static void kill_all(struct op_supervisor *s)
+{
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        if (s->children->items[i].is_used) {
+            kill_child(s, &s->children->items[i]);
+        }
+    }
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        struct op_child *child = &s->children->items[i];
         if (child->is_used && child->state != OP_ENDED) {
             while (!op_ranks_reap(child, 0)) {
             }
             child->state = OP_ENDED;
         }
     }
+}
+
+enum dl_rc op_children_init(struct op_supervisor *s, struct dl_err *err)
+{
+    /* Ended ones wait to be forgotten beside their successors. */
+    uint32_t capacity = 2 * (s->spec->syncer.shards + s->spec->learners.max + 1);
+    s->children->items = calloc(capacity, sizeof *s->children->items);
+    s->children->instances = calloc(capacity, sizeof *s->children->instances);
+    if (s->children->items == NULL || s->children->instances == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "no memory to supervise %u learners", s->spec->learners.max);
+    }
+    s->children->capacity = capacity;
+    return DL_OK;
+}
+
+void op_children_release(struct op_supervisor *s)
+{
+    kill_all(s);
+    free(s->children->instances);
+    free(s->children->items);
 }

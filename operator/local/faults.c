@@ -1,6 +1,8 @@
 /* What is done to the processes of a run on purpose and lasts for a while: they stand still, their connections are
  * slow, they cannot write. All of it ends with its time, with the process, or with the run, whichever is first. If this
  * program is killed, the kernel ends its children, so that none is left standing still. */
+#include "operator/local/faults.h"
+
 #include <errno.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -9,7 +11,8 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
-#include "operator/local/supervisor_internal.h"
+#include "operator/local/children.h"
+#include "operator/local/endpoints.h"
 #include "operator/process/sockets.h"
 
 #define SLOW_NS (50 * DL_NS_PER_MS)             /* A slow learner stands still for so long, and works for so long. */
@@ -40,7 +43,7 @@ static void syncer_ports(const struct op_supervisor *s, struct op_ports *out)
 {
     *out = (struct op_ports){.count = 0};
     for (uint32_t i = 0; i < s->spec->syncer.shards; i++) {
-        const char *colon = strrchr(s->addresses[i], ':');
+        const char *colon = strrchr(s->endpoints->addresses[i], ':');
         if (colon != NULL) {
             out->ports[out->count++] = (uint16_t)strtoul(colon + 1, NULL, 10);
         }
@@ -105,8 +108,8 @@ static enum dl_rc limit_files(const struct op_child *child, rlim_t bytes, rlim_t
 
 bool op_faults_has(const struct op_supervisor *s, const struct op_child *child)
 {
-    for (uint32_t i = 0; i < s->fault_count; i++) {
-        if (strcmp(s->faults[i].uid, child->uid) == 0) {
+    for (uint32_t i = 0; i < s->faults->count; i++) {
+        if (strcmp(s->faults->items[i].uid, child->uid) == 0) {
             return true;
         }
     }
@@ -157,23 +160,23 @@ static void undo(struct op_supervisor *s, const struct op_fault *fault)
 enum dl_rc op_faults_begin(struct op_supervisor *s, enum op_chaos_type type, const struct op_child *child,
                            double seconds, struct dl_err *err)
 {
-    if (s->fault_count == OP_FAULTS_MAX) {
+    if (s->faults->count == OP_FAULTS_MAX) {
         return dl_err_set(err, DL_EFULL, "%d disturbances at a time are the most", OP_FAULTS_MAX);
     }
-    struct op_fault *fault = &s->faults[s->fault_count];
+    struct op_fault *fault = &s->faults->items[s->faults->count];
     *fault = (struct op_fault){
         .type = type, .kind = child->kind, .id = child->id, .until_ns = s->now_ns + (int64_t)(seconds * 1e9)};
     memcpy(fault->uid, child->uid, sizeof fault->uid);
     enum dl_rc rc = carry_on(s, fault, child, err);
-    s->fault_count += rc == DL_OK ? 1 : 0;
+    s->faults->count += rc == DL_OK ? 1 : 0;
     return rc;
 }
 
 void op_faults_turn(struct op_supervisor *s, bool ends_all)
 {
     struct dl_err err;
-    for (uint32_t i = s->fault_count; i-- > 0;) {
-        struct op_fault *fault = &s->faults[i];
+    for (uint32_t i = s->faults->count; i-- > 0;) {
+        struct op_fault *fault = &s->faults->items[i];
         const struct op_child *child = victim_of(s, fault);
         bool is_over = ends_all || child == NULL || child->state != OP_RUNNING || s->now_ns >= fault->until_ns;
         if (!is_over && s->now_ns >= fault->due_ns) {
@@ -181,7 +184,7 @@ void op_faults_turn(struct op_supervisor *s, bool ends_all)
         }
         if (is_over) {
             undo(s, fault);
-            *fault = s->faults[--s->fault_count];
+            *fault = s->faults->items[--s->faults->count];
         }
     }
 }
@@ -189,8 +192,8 @@ void op_faults_turn(struct op_supervisor *s, bool ends_all)
 int64_t op_faults_next_ns(const struct op_supervisor *s)
 {
     int64_t next_ns = INT64_MAX;
-    for (uint32_t i = 0; i < s->fault_count; i++) {
-        next_ns = DL_MIN(next_ns, DL_MIN(s->faults[i].due_ns, s->faults[i].until_ns));
+    for (uint32_t i = 0; i < s->faults->count; i++) {
+        next_ns = DL_MIN(next_ns, DL_MIN(s->faults->items[i].due_ns, s->faults->items[i].until_ns));
     }
     return next_ns;
 }

@@ -1,4 +1,6 @@
 /* What is left to do once all processes of a run are gone: a sample, the weights, the report, and the last words. */
+#include "operator/local/finish.h"
+
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,16 +13,21 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/storage_notices.h"
-#include "operator/local/supervisor_internal.h"
+#include "operator/local/demand.h"
+#include "operator/local/display.h"
+#include "operator/local/outcome.h"
+#include "operator/local/report.h"
+#include "operator/local/signals.h"
+#include "operator/local/watch.h"
 #include "operator/process/process.h"
 #include "operator/run/exporter.h"
 
 #define SAMPLE_SECONDS_MAX 120
 
-int op_finish_code(const struct op_supervisor *s)
+int op_finish_code(const struct op_supervisor *s, bool lacks_weights)
 {
     if (s->plan.phase == OP_JOB_SUCCEEDED) {
-        return s->lacks_weights ? DL_EXIT_FAILED : DL_EXIT_OK;
+        return lacks_weights ? DL_EXIT_FAILED : DL_EXIT_OK;
     }
     if (s->plan.phase == OP_JOB_STOPPED) {
         return DL_EXIT_SAVED; /* Killed or not: what was merged is on disk. */
@@ -84,10 +91,12 @@ static char *make_sample(struct op_supervisor *s)
     int64_t until_ns = dl_now_ns() + SAMPLE_SECONDS_MAX * DL_NS_PER_SECOND;
     int status = 0;
     while (waitpid(pid, &status, WNOHANG) != pid) {
-        struct curl_waitfd fds[1] = {{.fd = s->signal_fd, .events = CURL_WAIT_POLLIN}};
+        struct curl_waitfd fds[1] = {{.fd = s->signals->fd, .events = CURL_WAIT_POLLIN}};
         op_poller_wait(s->poller, fds, 1, 100);
-        op_supervisor_read_signals(s);
-        if (dl_now_ns() >= until_ns || s->interrupts > 0) {
+        if (op_signals_read(s)) {
+            op_display_on_resize(s);
+        }
+        if (dl_now_ns() >= until_ns || s->signals->interrupts > 0) {
             kill(pid, SIGKILL);
         }
     }
@@ -152,10 +161,10 @@ static void keep_history(const struct op_supervisor *s)
 
 static void explain_failure(const struct op_supervisor *s)
 {
-    fprintf(stderr, "diloco run: the job failed (%s)%s%s\n", s->plan.message, s->failure[0] != 0 ? ": " : "",
-            s->failure);
-    if (s->last_words[0] != 0) {
-        fprintf(stderr, "\n%s\n\n", s->last_words);
+    fprintf(stderr, "diloco run: the job failed (%s)%s%s\n", s->plan.message, s->outcome->failure[0] != 0 ? ": " : "",
+            s->outcome->failure);
+    if (s->outcome->last_words[0] != 0) {
+        fprintf(stderr, "\n%s\n\n", s->outcome->last_words);
     }
     fprintf(stderr, "  logs: %s/logs/\n", s->dir.path);
 }
@@ -169,18 +178,19 @@ static void explain_upload(const struct op_supervisor *s)
     }
 }
 
-void op_finish(struct op_supervisor *s)
+bool op_finish(struct op_supervisor *s)
 {
+    bool lacks_weights = false;
     DL_AUTO_FREE char *sample = NULL;
     if (s->plan.phase == OP_JOB_SUCCEEDED && s->options->sample != NULL) {
         sample = make_sample(s);
     }
-    bool is_wanted = s->wanted.wish != OP_WISH_KILL || s->plan.phase == OP_JOB_SUCCEEDED;
-    if (s->has_any_joined && s->options->trainer != NULL && is_wanted) {
-        s->lacks_weights = !export_weights(s);
+    bool is_wanted = s->demand->wanted.wish != OP_WISH_KILL || s->plan.phase == OP_JOB_SUCCEEDED;
+    if (s->demand->has_any_joined && s->options->trainer != NULL && is_wanted) {
+        lacks_weights = !export_weights(s);
     }
-    if (s->plan.phase == OP_JOB_SUCCEEDED && !s->lacks_weights && s->spec->bucket.url[0] != 0) {
-        s->lacks_weights = !upload_weights(s);
+    if (s->plan.phase == OP_JOB_SUCCEEDED && !lacks_weights && s->spec->bucket.url[0] != 0) {
+        lacks_weights = !upload_weights(s);
     }
     keep_history(s);
     struct dl_err err = {.text = ""};
@@ -195,10 +205,11 @@ void op_finish(struct op_supervisor *s)
     if (sample != NULL) {
         printf("\nsample:\n%s\n", sample);
     }
-    dl_audit_print(&s->view->status.audit, "", stdout);
+    dl_audit_print(&s->watch->view->status.audit, "", stdout);
     printf("report: %s/report.md\n", s->dir.path);
     if (s->plan.phase == OP_JOB_STOPPED) {
         printf("go on:  diloco run --resume %s\n", s->dir.path);
     }
     fflush(stdout);
+    return !lacks_weights;
 }

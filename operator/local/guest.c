@@ -1,4 +1,6 @@
 /* The supervisor under `diloco join`: it runs only learners, leases their ids from a remote job, and follows it. */
+#include "operator/local/guest.h"
+
 #include <inttypes.h>
 #include <string.h>
 #include <sys/random.h>
@@ -9,12 +11,14 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/file.h"
-#include "operator/local/supervisor_internal.h"
+#include "operator/local/children.h"
+#include "operator/local/demand.h"
+#include "operator/local/launch.h"
+#include "operator/local/outcome.h"
+#include "operator/local/watch.h"
+#include "operator/view/render.h"
 
 #define HOLDER_FILE "holder" /* Lets a restart in the same folder take its learner ids back at once. */
-#define TOKEN_FILE "tokens/site"
-#define CA_FILE "ca.pem"
-#define RESULT_FILE "learner-result"
 #define PAGE_BYTES 96
 /* Status requests share the link with training. */
 #define POLL_NS (4 * DL_NS_PER_SECOND)
@@ -23,8 +27,8 @@
 
 static const char *page(const struct op_supervisor *s, const char *name, uint32_t learners, char out[PAGE_BYTES])
 {
-    snprintf(out, PAGE_BYTES, "%s?holder=%" PRIu64 "&learners=%u&first=%u", name, s->guest.holder, learners,
-             s->guest.has_ids ? s->first_id : 0);
+    snprintf(out, PAGE_BYTES, "%s?holder=%" PRIu64 "&learners=%u&first=%u", name, s->guest->holder, learners,
+             s->guest->has_ids ? s->first_id : 0);
     return out;
 }
 
@@ -47,10 +51,10 @@ static bool choose_holder(struct op_supervisor *s)
     struct dl_err err;
     if (s->options->dir != NULL) {
         snprintf(path, sizeof path, "%s/" HOLDER_FILE, s->options->dir);
-        s->guest.holder = dl_file_read(path, PAGE_BYTES, &text, &size, &err) == DL_OK ? strtoull(text, NULL, 10) : 0;
+        s->guest->holder = dl_file_read(path, PAGE_BYTES, &text, &size, &err) == DL_OK ? strtoull(text, NULL, 10) : 0;
     }
-    if (s->guest.holder == 0) {
-        (void)!getrandom(&s->guest.holder, sizeof s->guest.holder, 0);
+    if (s->guest->holder == 0) {
+        (void)!getrandom(&s->guest->holder, sizeof s->guest->holder, 0);
     }
     return text != NULL;
 }
@@ -74,9 +78,9 @@ static enum dl_rc lease_ids(struct op_supervisor *s, struct dl_err *err)
     }
     s->first_id = (uint32_t)first;
     s->life = DL_MAX(s->life + 1, (uint32_t)dl_credential_now()); /* Orders the starts of an id across machines. */
-    s->guest.has_ids = true;
-    s->guest.may_be_displaced = false;
-    s->guest.full = (struct dl_err){0};
+    s->guest->has_ids = true;
+    s->guest->may_be_displaced = false;
+    s->guest->full = (struct dl_err){0};
     op_poller_set_page(s->poller, page(s, "status", join->learners, path));
     return DL_OK;
 }
@@ -86,35 +90,23 @@ enum dl_rc op_guest_open(struct op_supervisor *s, struct dl_err *err)
     const struct dl_invitation *invitation = &s->options->join->invitation;
     char holder[24];
     bool is_again = choose_holder(s);
-    snprintf(holder, sizeof holder, "%" PRIu64 "\n", s->guest.holder);
+    snprintf(holder, sizeof holder, "%" PRIu64 "\n", s->guest->holder);
     s->first_id = invitation->first_learner;
     enum dl_rc rc = op_poller_new_remote(invitation, &s->poller, err);
     rc = rc == DL_OK ? lease_ids(s, err) : rc;
     rc = rc == DL_ETIMEOUT ? DL_OK : rc; /* The job may not have started yet. */
-    s->guest.home = (struct op_home){.poller = s->poller, .spec = s->options->join->spec};
+    s->guest->home = (struct op_home){.poller = s->poller, .spec = s->options->join->spec};
     if (rc == DL_OK) {
         rc = is_again ? op_rundir_open(s->options->dir, &s->dir, err)
                       : op_rundir_create(s->options->dir, s->spec->name, 0, &s->dir, err);
     }
     rc = rc == DL_OK ? op_rundir_lock(&s->dir, &s->lock_fd, err) : rc;
     rc = rc == DL_OK ? op_rundir_write(&s->dir, HOLDER_FILE, holder, 0666, err) : rc;
-    rc = rc == DL_OK ? op_rundir_write(&s->dir, RESULT_FILE, "", 0666, err) : rc; /* An earlier join's is outdated. */
-    rc = rc == DL_OK ? op_rundir_write(&s->dir, TOKEN_FILE, invitation->token, 0600, err) : rc;
-    return rc == DL_OK && invitation->ca != NULL ? op_rundir_write(&s->dir, CA_FILE, invitation->ca, 0666, err) : rc;
-}
-
-void op_guest_describe(const struct op_supervisor *s, struct op_environment *environment)
-{
-    const struct dl_invitation *invitation = &s->options->join->invitation;
-    DL_AUTO_FREE char *endpoints = dl_invitation_endpoints(invitation);
-    environment->has_failed = environment->has_failed || endpoints == NULL;
-    op_environment_set(environment, DL_ENV_ENDPOINTS, "%s", endpoints != NULL ? endpoints : "");
-    op_environment_set(environment, DL_ENV_TOKEN_FILE, "%s/" TOKEN_FILE, s->dir.path);
-    op_environment_set(environment, DL_ENV_RESULT_FILE, "%s/" RESULT_FILE, s->dir.path);
-    op_environment_set(environment, DL_ENV_SITE, "%s", invitation->site);
-    if (invitation->ca != NULL) {
-        op_environment_set(environment, DL_ENV_CA_FILE, "%s/" CA_FILE, s->dir.path);
-    }
+    rc = rc == DL_OK ? op_rundir_write(&s->dir, OP_SITE_RESULT_FILE, "", 0666, err)
+                     : rc; /* An earlier join's is outdated. */
+    rc = rc == DL_OK ? op_rundir_write(&s->dir, OP_SITE_TOKEN_FILE, invitation->token, 0600, err) : rc;
+    return rc == DL_OK && invitation->ca != NULL ? op_rundir_write(&s->dir, OP_SITE_CA_FILE, invitation->ca, 0666, err)
+                                                 : rc;
 }
 
 /* --- following the job -------------------------------------------------------------------------------------------- */
@@ -132,17 +124,15 @@ static bool has_model(const struct dl_job_status *status)
 static bool report_downloads(struct op_supervisor *s)
 {
     bool is_joining = false;
-    for (uint32_t id = s->first_id; id < s->first_id + s->replicas; id++) {
-        struct op_child *child = op_children_find(s, OP_LEARNER, id);
-        const struct dl_learner_status *seen = &s->tallies[id].current;
+    for (uint32_t id = s->first_id; id < s->first_id + s->demand->replicas; id++) {
+        const struct op_child *child = op_children_find(s, OP_LEARNER, id);
+        const struct dl_learner_status *seen = &s->watch->work[id].current;
         bool is_connected = child != NULL && child->is_connected;
         is_joining = is_joining || !is_connected || seen->download < 1;
         uint32_t tenths =
             is_connected && seen->download > 0 && seen->download < 1 ? (uint32_t)(10 * seen->download) : 0;
-        if (tenths > 0 && !child->has_state && tenths != child->download_tenths) {
-            child->download_tenths = tenths;
-            op_events_add(&s->events, s->now_ns, "download", child->name, "has downloaded %u %% of the model",
-                          10 * tenths);
+        if (tenths > 0) {
+            op_children_on_download(s, id, tenths);
         }
     }
     return is_joining;
@@ -155,8 +145,8 @@ static void check_lease(struct op_supervisor *s, const struct op_home_news *news
     uint32_t connected = 0;
     bool has_failed = false;
     const struct dl_job_status *view = op_poller_view(s->poller, 0, s->now_ns, false);
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        const struct op_child *child = &s->children[i];
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        const struct op_child *child = &s->children->items[i];
         connected += child->is_used && child->is_connected ? 1 : 0;
         /* A program of the user's own reports a refusal with any exit code, but only a live job can have refused. */
         bool has_exited = child->is_used && child->state == OP_ENDED && child->end == OP_END_EXIT;
@@ -164,16 +154,16 @@ static void check_lease(struct op_supervisor *s, const struct op_home_news *news
             has_failed || (has_exited && (child->code == DL_EXIT_REFUSED || (child->code != 0 && view != NULL)));
     }
     if (was_away || view == NULL) {
-        s->guest.may_be_displaced = true;
-        s->guest.away_ns = s->now_ns;
-    } else if (connected == s->replicas && s->now_ns - s->guest.away_ns > SETTLE_NS) {
-        s->guest.may_be_displaced = false;
+        s->guest->may_be_displaced = true;
+        s->guest->away_ns = s->now_ns;
+    } else if (connected == s->demand->replicas && s->now_ns - s->guest->away_ns > SETTLE_NS) {
+        s->guest->may_be_displaced = false;
     }
-    if (s->guest.has_ids && (news->is_full || (has_failed && s->guest.may_be_displaced))) {
+    if (s->guest->has_ids && (news->is_full || (has_failed && s->guest->may_be_displaced))) {
         op_events_add(&s->events, s->now_ns, "note", "",
                       "this machine has lost its learner ids, and asks for new ones");
-        s->guest.has_ids = false;
-        s->wanted.generation++;
+        s->guest->has_ids = false;
+        op_demand_retry(s);
         op_poller_set_page(s->poller, "status");
     }
 }
@@ -181,8 +171,8 @@ static void check_lease(struct op_supervisor *s, const struct op_home_news *news
 static bool has_children(const struct op_supervisor *s)
 {
     bool has = false;
-    for (uint32_t i = 0; i < s->child_capacity; i++) {
-        has = has || s->children[i].is_used;
+    for (uint32_t i = 0; i < s->children->capacity; i++) {
+        has = has || s->children->items[i].is_used;
     }
     return has;
 }
@@ -191,21 +181,21 @@ static bool has_children(const struct op_supervisor *s)
 static void renew_lease(struct op_supervisor *s, struct op_home_news *news)
 {
     bool is_open = news->is_heard && !news->is_refused && news->result < 0;
-    if (!s->guest.has_ids && is_open && !has_children(s) && s->now_ns >= s->guest.lease_due_ns) {
-        s->guest.lease_due_ns = s->now_ns + POLL_NS;
-        (void)!lease_ids(s, &s->guest.full);
+    if (!s->guest->has_ids && is_open && !has_children(s) && s->now_ns >= s->guest->lease_due_ns) {
+        s->guest->lease_due_ns = s->now_ns + POLL_NS;
+        (void)!lease_ids(s, &s->guest->full);
     }
-    news->is_heard = news->is_heard && s->guest.has_ids;
+    news->is_heard = news->is_heard && s->guest->has_ids;
 }
 
 /* Says why this machine is waiting. It is also the error once --wait has passed. */
 static void explain_wait(const struct op_supervisor *s, struct dl_err *why)
 {
-    const struct op_guest *policy = &s->guest.policy;
+    const struct op_guest *policy = &s->guest->policy;
     if (policy->is_stopped) {
         dl_err_set(why, DL_AGAIN, "job %s was stopped by its owner", s->spec->name);
-    } else if (s->guest.full.rc != DL_OK && (policy->error[0] == 0 || op_poller_is_refused(s->poller, 0))) {
-        *why = s->guest.full;
+    } else if (s->guest->full.rc != DL_OK && (policy->error[0] == 0 || op_poller_is_refused(s->poller, 0))) {
+        *why = s->guest->full;
     } else if (policy->error[0] != 0 && !op_poller_is_refused(s->poller, 0)) {
         (void)unreachable(s, policy->error, why);
     } else {
@@ -213,77 +203,77 @@ static void explain_wait(const struct op_supervisor *s, struct dl_err *why)
     }
 }
 
-static void wait_for_home(struct op_supervisor *s)
+static void wait_for_home(struct op_supervisor *s, struct op_progress *progress)
 {
     struct dl_err why = {0};
     char limit[32];
-    if (s->guest.policy.state != OP_HOME_CONNECTED) {
+    if (s->guest->policy.state != OP_HOME_CONNECTED) {
         explain_wait(s, &why);
     }
-    if (why.rc != DL_OK && why.rc != s->guest.waits_for) {
+    if (why.rc != DL_OK && why.rc != s->guest->waits_for) {
         op_format_seconds(s->options->join->wait_seconds, limit, sizeof limit);
         op_events_add(&s->events, s->now_ns, "warning", "", "waiting up to %s: %s", limit, why.text);
     }
-    s->guest.waits_for = why.rc != DL_OK || s->guest.policy.state == OP_HOME_CONNECTED ? why.rc : s->guest.waits_for;
-    if (why.rc == DL_OK || (double)s->guest.policy.silent_ns * 1e-9 < s->options->join->wait_seconds) {
+    s->guest->waits_for = why.rc != DL_OK || s->guest->policy.state == OP_HOME_CONNECTED ? why.rc : s->guest->waits_for;
+    if (why.rc == DL_OK || (double)s->guest->policy.silent_ns * 1e-9 < s->options->join->wait_seconds) {
         return;
     }
-    if (s->guest.policy.is_stopped) {
-        s->progress.result = DL_STOP_REQUESTED;
+    if (s->guest->policy.is_stopped) {
+        progress->result = DL_STOP_REQUESTED;
     } else {
-        s->guest.end = why;
+        s->guest->end = why;
     }
 }
 
 /* Returns whether a learner has reported the job's end, which this machine had not heard of. */
-static bool take_learners_result(struct op_supervisor *s)
+static bool take_learners_result(struct op_supervisor *s, struct op_progress *progress)
 {
     char path[OP_PATH_MAX];
     DL_AUTO_FREE char *text = NULL;
     size_t size = 0;
     struct dl_err err;
-    op_rundir_path(&s->dir, RESULT_FILE, path);
+    op_rundir_path(&s->dir, OP_SITE_RESULT_FILE, path);
     if (dl_file_read(path, 2 * sizeof err.text, &text, &size, &err) != DL_OK) {
         return false;
     }
     char *rest = text;
     const char *name = strsep(&rest, "\n");
-    if (rest == NULL || !op_guest_take_result(name, &s->progress)) {
+    if (rest == NULL || !op_guest_take_result(name, progress)) {
         return false;
     }
-    if (s->progress.result != DL_STOP_SUCCEEDED) {
-        snprintf(s->failure, sizeof s->failure, "%s", strsep(&rest, "\n"));
+    if (progress->result != DL_STOP_SUCCEEDED) {
+        op_outcome_set_failure(s, "%s", strsep(&rest, "\n"));
     }
     return true;
 }
 
-static void follow_home(struct op_supervisor *s)
+static void follow_home(struct op_supervisor *s, struct op_progress *progress)
 {
-    struct op_guest *policy = &s->guest.policy;
+    struct op_guest *policy = &s->guest->policy;
     struct op_home_news news;
     struct dl_err err;
-    if (op_home_refresh(&s->guest.home, s->now_ns) && op_supervisor_write_job(s, &err) != DL_OK) {
+    if (op_home_refresh(&s->guest->home, s->now_ns) && op_supervisor_write_job(s, &err) != DL_OK) {
         op_events_add(&s->events, s->now_ns, "warning", "", "job.json keeps its old settings: %s", err.text);
     }
     int64_t wall_ns = dl_wall_ns(); /* The monotonic clock stands still while a machine sleeps. */
-    op_home_news(&s->guest.home, s->now_ns, &news);
+    op_home_news(&s->guest->home, s->now_ns, &news);
     check_lease(s, &news, policy->followed_ns != 0 && wall_ns - policy->followed_ns > POLL_NS);
     renew_lease(s, &news);
-    s->progress.result = op_guest_follow(policy, &news, wall_ns);
+    progress->result = op_guest_follow(policy, &news, wall_ns);
     const struct dl_job_status *last = op_poller_view(s->poller, 0, s->now_ns, true);
-    s->progress.finishing =
+    progress->finishing =
         last != NULL && !policy->is_stopped && (last->phase == DL_STATUS_FINISHING || last->phase == DL_STATUS_ENDED);
-    policy->has_finished = s->plan.running == 0 && s->tallies[s->first_id].ended_itself;
-    if (take_learners_result(s)) {
+    policy->has_finished = s->plan.running == 0 && s->children->tallies[s->first_id].ended_itself;
+    if (take_learners_result(s, progress)) {
         return;
     }
-    op_guest_infer_end(policy, &s->progress);
-    if (s->progress.result > DL_STOP_REQUESTED && last != NULL) {
-        snprintf(s->failure, sizeof s->failure, "%s", last->message);
+    op_guest_infer_end(policy, progress);
+    if (progress->result > DL_STOP_REQUESTED && last != NULL) {
+        op_outcome_set_failure(s, "%s", last->message);
     } else if (policy->state == OP_HOME_REFUSED) {
-        dl_err_set(&s->guest.end, DL_EGONE, "%s", policy->error);
-    } else if (s->progress.result < 0) {
-        wait_for_home(s);
+        dl_err_set(&s->guest->end, DL_EGONE, "%s", policy->error);
+    } else if (progress->result < 0) {
+        wait_for_home(s, progress);
     }
 }
 
@@ -299,16 +289,18 @@ bool op_guest_awaits_shards(const struct op_supervisor *s)
 
 void op_guest_turn(struct op_supervisor *s)
 {
-    bool is_busy = report_downloads(s) || s->progress.finishing;
+    bool is_busy = report_downloads(s) || s->outcome->progress.finishing;
     op_poller_set_interval(s->poller, is_busy ? POLL_BUSY_NS : POLL_NS);
-    if (s->progress.result < 0 && s->wanted.wish == OP_WISH_NONE) {
-        follow_home(s);
-        s->wanted.wish = s->guest.end.rc != DL_OK ? OP_WISH_STOP : OP_WISH_NONE;
+    if (s->outcome->progress.result < 0 && s->demand->wanted.wish == OP_WISH_NONE) {
+        struct op_progress progress = s->outcome->progress;
+        follow_home(s, &progress);
+        op_outcome_set_progress(s, &progress);
+        op_demand_set_wish(s, s->guest->end.rc != DL_OK ? OP_WISH_STOP : OP_WISH_NONE);
     }
-    s->wanted.suspend = !s->guest.has_ids || op_guest_is_paused(&s->guest.policy);
-    s->wanted.endpoints_known =
-        s->guest.policy.state == OP_HOME_CONNECTED && (!s->options->join->needs_model || has_model(&s->view->status));
-    if (s->wanted.wish == OP_WISH_STOP) {
+    op_demand_set_suspended(s, !s->guest->has_ids || op_guest_is_paused(&s->guest->policy));
+    op_demand_set_endpoints_known(s, s->guest->policy.state == OP_HOME_CONNECTED &&
+                                         (!s->options->join->needs_model || has_model(&s->watch->view->status)));
+    if (s->demand->wanted.wish == OP_WISH_STOP) {
         op_children_stop_all(s); /* No syncer will tell them, since the job goes on. */
     }
 }
@@ -318,11 +310,11 @@ void op_guest_turn(struct op_supervisor *s)
 void op_guest_leave(struct op_supervisor *s)
 {
     char path[PAGE_BYTES];
-    bool goes_on = s->guest.has_ids && s->wanted.wish != OP_WISH_KILL;
+    bool goes_on = s->guest->has_ids && s->demand->wanted.wish != OP_WISH_KILL;
     for (uint32_t shard = 0; goes_on && shard < s->spec->syncer.shards; shard++) {
         bool is_up = op_poller_error(s->poller, shard)[0] == 0;
         DL_AUTO_FREE char *text = is_up ? op_poller_fetch(s->poller, shard, page(s, "seats", 0, path)) : NULL;
-        goes_on = text != NULL || s->progress.result >= 0;
+        goes_on = text != NULL || s->outcome->progress.result >= 0;
     }
 }
 
@@ -330,18 +322,19 @@ enum dl_rc op_guest_finish(struct op_supervisor *s, struct dl_err *err)
 {
     op_guest_leave(s);
     struct op_home_news news;
-    op_home_news(&s->guest.home, s->now_ns, &news);
-    if (s->progress.result < 0 && news.is_refused) { /* The learners may have noticed first. */
+    op_home_news(&s->guest->home, s->now_ns, &news);
+    if (s->outcome->progress.result < 0 && news.is_refused) { /* The learners may have noticed first. */
         return dl_err_set(err, DL_EGONE, "%s", news.error);
     }
-    if (s->guest.end.rc != DL_OK) {
-        *err = s->guest.end;
+    if (s->guest->end.rc != DL_OK) {
+        *err = s->guest->end;
         return err->rc;
     }
     if (s->plan.phase == OP_JOB_FAILED) {
-        fprintf(stderr, "diloco join: %s\n%s\nlogs: %s/logs/\n", s->failure[0] != 0 ? s->failure : s->plan.message,
-                s->last_words, s->dir.path);
-    } else if (s->progress.result < 0) {
+        fprintf(stderr, "diloco join: %s\n%s\nlogs: %s/logs/\n",
+                s->outcome->failure[0] != 0 ? s->outcome->failure : s->plan.message, s->outcome->last_words,
+                s->dir.path);
+    } else if (s->outcome->progress.result < 0) {
         printf("this machine has left job %s\n", s->spec->name);
     } else {
         printf("job %s %s\n", s->spec->name,

@@ -1,5 +1,7 @@
 /* What the processes of a run are started with: a program, its arguments, and the environment by which it finds the job
  * (common/env.h). diloco-worker and programs of the user's own are told the same. */
+#include "operator/local/launch.h"
+
 #include <netinet/in.h>
 #include <stdio.h>
 #include <string.h>
@@ -10,9 +12,12 @@
 #include "common/clock.h"
 #include "common/env.h"
 #include "common/mem.h"
-#include "operator/local/supervisor_internal.h"
+#include "operator/local/demand.h"
+#include "operator/local/endpoints.h"
+#include "operator/local/ranks.h"
 #include "operator/process/environment.h"
 #include "operator/process/process.h"
+#include "operator/process/strays.h"
 
 #define ARGUMENTS_MAX 48
 
@@ -52,8 +57,8 @@ static void syncer_command(const struct op_supervisor *s, const struct op_child 
     option(command, "--shard", command->id);
     /* Once known, the address stays: learners that train on will find the shard there again. */
     uint32_t port = s->spec->syncer.port != 0 ? s->spec->syncer.port + child->id : 0;
-    if (s->addresses[child->id][0] != 0) {
-        snprintf(command->listen, sizeof command->listen, "%s", s->addresses[child->id]);
+    if (s->endpoints->addresses[child->id][0] != 0) {
+        snprintf(command->listen, sizeof command->listen, "%s", s->endpoints->addresses[child->id]);
     } else {
         snprintf(command->listen, sizeof command->listen, "127.0.0.1:%u", port);
     }
@@ -70,7 +75,7 @@ static void syncer_command(const struct op_supervisor *s, const struct op_child 
     op_rundir_path(&s->dir, name, command->port);
     unlink(command->port);
     option(command, "--port-file", command->port);
-    if (s->ca[0] != 0) {
+    if (s->endpoints->ca[0] != 0) {
         argument(command, "--tls");
     }
     option(command, "--log-level", s->options->log_level);
@@ -114,12 +119,18 @@ static enum dl_rc write_token(const struct op_supervisor *s, const struct op_chi
     return rc == DL_OK ? op_rundir_write(&s->dir, name, text, 0600, err) : rc;
 }
 
-void op_launch_endpoints(const struct op_supervisor *s, char out[OP_ENDPOINTS_BYTES_MAX])
+/* Under `diloco join`, the job's syncers are those of the invitation. */
+static void describe_site(const struct op_supervisor *s, struct op_environment *environment)
 {
-    size_t used = 0;
-    for (uint32_t i = 0; i < s->spec->syncer.shards; i++) {
-        used += (size_t)snprintf(out + used, (size_t)OP_ENDPOINTS_BYTES_MAX - used, "%sws%s://%s", i > 0 ? "," : "",
-                                 s->ca[0] != 0 ? "s" : "", s->addresses[i]);
+    const struct dl_invitation *invitation = &s->options->join->invitation;
+    DL_AUTO_FREE char *endpoints = dl_invitation_endpoints(invitation);
+    environment->has_failed = environment->has_failed || endpoints == NULL;
+    op_environment_set(environment, DL_ENV_ENDPOINTS, "%s", endpoints != NULL ? endpoints : "");
+    op_environment_set(environment, DL_ENV_TOKEN_FILE, "%s/" OP_SITE_TOKEN_FILE, s->dir.path);
+    op_environment_set(environment, DL_ENV_RESULT_FILE, "%s/" OP_SITE_RESULT_FILE, s->dir.path);
+    op_environment_set(environment, DL_ENV_SITE, "%s", invitation->site);
+    if (invitation->ca != NULL) {
+        op_environment_set(environment, DL_ENV_CA_FILE, "%s/" OP_SITE_CA_FILE, s->dir.path);
     }
 }
 
@@ -128,7 +139,7 @@ static void describe_job(const struct op_supervisor *s, const struct op_child *c
                          struct op_environment *environment)
 {
     char endpoints[OP_ENDPOINTS_BYTES_MAX] = "", token[64];
-    op_launch_endpoints(s, endpoints);
+    op_endpoints_text(s, endpoints);
     op_environment_set(environment, DL_ENV_JOB, "%s", s->spec->name);
     op_environment_set(environment, DL_ENV_ENDPOINTS, "%s", endpoints);
     op_environment_set(environment, DL_ENV_RUN, "%s", s->dir.path);
@@ -143,17 +154,17 @@ static void describe_job(const struct op_supervisor *s, const struct op_child *c
         const struct dl_pool_spec *pool = &s->spec->learners.pools[child->pool];
         op_environment_set(environment, DL_ENV_LEARNER, "%u", child->id);
         op_environment_set(environment, DL_ENV_GRACE_SECONDS, "%lld",
-                           (long long)(s->wanted.limits.grace_ns / DL_NS_PER_SECOND));
+                           (long long)(s->demand->wanted.limits.grace_ns / DL_NS_PER_SECOND));
         op_environment_set(environment, DL_ENV_POOL, "%s", pool->name);
         if (pool->site[0] != 0) {
             op_environment_set(environment, DL_ENV_SITE, "%s", pool->site);
         }
-        op_environment_set(environment, DL_ENV_THREADS, "%u", s->threads);
+        op_environment_set(environment, DL_ENV_THREADS, "%u", s->demand->threads);
     } else {
         op_environment_set(environment, DL_ENV_EXPORT_FOLDER, "owned");
     }
     if (s->options->join != NULL) {
-        op_guest_describe(s, environment);
+        describe_site(s, environment);
     }
 }
 
@@ -166,13 +177,13 @@ bool op_launch_devices(const struct op_supervisor *s, const struct op_child *chi
     uint32_t ranks = DL_MAX(trainer->ranks.max, 1u);
     /* An evaluator gets a GPU that the learners leave free, if there is one. */
     uint32_t each = child->kind == OP_LEARNER ? ranks : 1;
-    uint32_t number = child->kind == OP_LEARNER ? child->id - s->first_id : s->replicas * ranks;
+    uint32_t number = child->kind == OP_LEARNER ? child->id - s->first_id : s->demand->replicas * ranks;
     const char *visible = getenv(op_devices_variable());
     if (visible == NULL) {
-        return op_devices_choose(s->devices, each, number, out);
+        return op_devices_choose(s->launch->devices, each, number, out);
     }
     /* A single learner keeps all that it was given: one process may use several GPUs. */
-    return (s->replicas > 1 || number > 0) && op_devices_choose_among(visible, each, number, out);
+    return (s->demand->replicas > 1 || number > 0) && op_devices_choose_among(visible, each, number, out);
 }
 
 /* What makes a program of the user's own behave among others on this machine, unless the user has chosen otherwise. */
@@ -190,7 +201,7 @@ static void advise_trainer(const struct op_supervisor *s, const struct op_child 
         op_environment_offer(environment, DL_ENV_LIBRARY, "%s", library);
     }
     /* PyTorch would take every core. */
-    uint32_t threads = s->threads / DL_MAX(s->options->trainer->ranks.max, 1u);
+    uint32_t threads = s->demand->threads / DL_MAX(s->options->trainer->ranks.max, 1u);
     op_environment_offer(environment, "OMP_NUM_THREADS", "%u", DL_MAX(threads, 1u));
     op_environment_offer(environment, "PYTHONUNBUFFERED", "1"); /* Logs show what happens now. */
 }
@@ -279,4 +290,17 @@ enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_
         }
     }
     return rc;
+}
+
+enum dl_rc op_launch_prepare_trainer(struct op_supervisor *s, struct dl_err *err)
+{
+    char run[OP_PATH_MAX + 16];
+    s->launch->devices = op_devices_count(OP_DEVICES_FOLDER);
+    if (s->launch->devices == 0) {
+        s->launch->devices =
+            op_devices_count_amd(OP_DEVICES_FOLDER, OP_DEVICES_DRM_FOLDER, getenv("ROCR_VISIBLE_DEVICES"));
+    }
+    snprintf(run, sizeof run, DL_ENV_RUN "=%s", s->dir.path);
+    enum dl_rc rc = op_trainer_save(s->options->trainer, &s->dir, err);
+    return rc == DL_OK ? op_strays_guard((const char *const[]){run, NULL}, &s->launch->guard_fd, err) : rc;
 }

@@ -1,9 +1,11 @@
 /* `diloco run --listen`: runs the gateway through which remote sites reach the syncers of this machine. */
+#include "operator/local/listen.h"
+
 #include <sys/resource.h>
 
 #include "common/clock.h"
 #include "common/mem.h"
-#include "operator/local/supervisor_internal.h"
+#include "operator/local/endpoints.h"
 #include "operator/run/shards.h"
 #include "syncer/gateway/gateway.h"
 
@@ -25,26 +27,26 @@ enum dl_rc op_listen_start(struct op_supervisor *s, struct dl_err *err)
         (void)setrlimit(RLIMIT_NOFILE, &files);
     }
     enum dl_rc rc = op_rundir_read_token(&s->dir, secret, err);
-    rc = rc == DL_OK ? sy_gateway_start(address, secret, &s->gateway, err) : rc;
+    rc = rc == DL_OK ? sy_gateway_start(address, secret, &s->listen->gateway, err) : rc;
     if (rc != DL_OK) {
         return dl_err_wrap(err, "--listen");
     }
     op_events_add(&s->events, s->now_ns, "note", "", "listening for remote learners on %s: see `diloco invite`",
-                  sy_gateway_address(s->gateway));
-    return op_rundir_write(&s->dir, OP_GATEWAY_FILE, sy_gateway_address(s->gateway), 0666, err);
+                  sy_gateway_address(s->listen->gateway));
+    return op_rundir_write(&s->dir, OP_GATEWAY_FILE, sy_gateway_address(s->listen->gateway), 0666, err);
 }
 
 void op_listen_route(struct op_supervisor *s)
 {
     char endpoints[OP_ENDPOINTS_BYTES_MAX];
     struct dl_err err;
-    op_launch_endpoints(s, endpoints);
-    if (s->gateway != NULL && sy_gateway_set_shards(s->gateway, endpoints, &err) != DL_OK) {
+    op_endpoints_text(s, endpoints);
+    if (s->listen->gateway != NULL && sy_gateway_set_shards(s->listen->gateway, endpoints, &err) != DL_OK) {
         op_events_add(&s->events, s->now_ns, "warning", "", "remote learners cannot join: %s", err.text);
     }
 }
 
 void op_listen_stop(struct op_supervisor *s)
 {
-    sy_gateway_stop(dl_take(s->gateway), DRAIN_NS);
+    sy_gateway_stop(dl_take(s->listen->gateway), DRAIN_NS);
 }

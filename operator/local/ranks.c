@@ -1,11 +1,11 @@
 /* The processes of one child of the supervisor. Most have one; a learner with --nproc has several, its ranks, which
  * live and end together. */
+#include "operator/local/ranks.h"
+
 #include <errno.h>
 #include <signal.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include "operator/local/supervisor_internal.h"
 
 void op_ranks_signal(const struct op_child *child, int number)
 {

@@ -1,4 +1,6 @@
 /* What is left of a run for people (report.md, validation.svg) and for programs (report.json, --results). */
+#include "operator/local/report.h"
+
 #include <errno.h>
 #include <math.h>
 #include <stdio.h>
@@ -10,10 +12,15 @@
 #include "common/spec/unit.h"
 #include "common/text/json.h"
 #include "operator/chaos/chaos_report.h"
-#include "operator/local/supervisor_internal.h"
+#include "operator/local/children.h"
+#include "operator/local/demand.h"
+#include "operator/local/disturb.h"
+#include "operator/local/outcome.h"
+#include "operator/local/watch.h"
 #include "operator/run/estimate.h"
 #include "operator/view/evaluations.h"
 #include "operator/view/measure.h"
+#include "operator/view/render.h"
 #include "operator/view/report_chart.h"
 
 #define TIMELINE_MAX 200
@@ -32,21 +39,22 @@ struct summary {
 
 static bool gather(struct op_supervisor *s, struct summary *summary)
 {
-    *summary = (struct summary){.tokens = s->view->status.tokens};
+    *summary = (struct summary){.tokens = s->watch->view->status.tokens};
     op_estimate_make(s->spec, &summary->estimate);
     if (!op_evaluations_read(s->dir.path, &summary->points, &summary->point_count)) {
-        summary->points = calloc(s->view->point_count + 1, sizeof *summary->points);
+        summary->points = calloc(s->watch->view->point_count + 1, sizeof *summary->points);
         if (summary->points == NULL) {
             return false;
         }
-        memcpy(summary->points, s->view->points, s->view->point_count * sizeof *summary->points);
-        summary->point_count = s->view->point_count;
+        memcpy(summary->points, s->watch->view->points, s->watch->view->point_count * sizeof *summary->points);
+        summary->point_count = s->watch->view->point_count;
     }
-    summary->wall_seconds = (double)(s->end_ns - s->start_ns) * 1e-9;
-    summary->training_seconds = s->first_step_ns != 0 ? (double)(s->end_ns - s->first_step_ns) * 1e-9 : 0;
+    summary->wall_seconds = (double)(s->watch->end_ns - s->start_ns) * 1e-9;
+    summary->training_seconds =
+        s->watch->first_step_ns != 0 ? (double)(s->watch->end_ns - s->watch->first_step_ns) * 1e-9 : 0;
     summary->tokens_per_second = summary->wall_seconds > 0 ? (double)summary->tokens / summary->wall_seconds : 0;
-    for (uint32_t i = 0; i < s->drill_count && summary->drill == NULL; i++) {
-        summary->drill = s->drills[i].change.learners > 0 ? &s->drills[i] : NULL;
+    for (uint32_t i = 0; i < s->disturb->drill_count && summary->drill == NULL; i++) {
+        summary->drill = s->disturb->drills[i].change.learners > 0 ? &s->disturb->drills[i] : NULL;
     }
     return true;
 }
@@ -61,26 +69,26 @@ static double last_loss(const struct summary *summary)
     return summary->point_count > 0 ? summary->points[summary->point_count - 1].loss : NAN;
 }
 
-static uint64_t steps_of(const struct op_tally *tally)
+static uint64_t steps_of(const struct op_work *work)
 {
-    return tally->steps + tally->current.step;
+    return work->steps + work->current.step;
 }
 
-static uint64_t tokens_of(const struct op_tally *tally)
+static uint64_t tokens_of(const struct op_work *work)
 {
-    return tally->tokens + tally->current.tokens;
+    return work->tokens + work->current.tokens;
 }
 
-static uint64_t merged_of(const struct op_tally *tally)
+static uint64_t merged_of(const struct op_work *work)
 {
-    return tally->merged + tally->current.pushes_merged;
+    return work->merged + work->current.pushes_merged;
 }
 
 /* --- report.md --- */
 
 static void write_figures(FILE *out, const struct op_supervisor *s, const struct summary *summary)
 {
-    const struct dl_job_status *status = &s->view->status;
+    const struct dl_job_status *status = &s->watch->view->status;
     char wall[32], parameters[32], tokens[32], rate[32], moved_in[32], moved_out[32];
     op_format_seconds(summary->wall_seconds, wall, sizeof wall);
     op_format_count((double)summary->estimate.parameters, parameters, sizeof parameters);
@@ -102,7 +110,7 @@ static void write_figures(FILE *out, const struct op_supervisor *s, const struct
                 (unsigned long long)summary->estimate.parameters);
     }
     fprintf(out, "| learners | %u wanted at the end, quorum %u, %llu joins (of learners and the evaluator) |\n",
-            s->replicas, status->quorum_need, (unsigned long long)status->joins);
+            s->demand->replicas, status->quorum_need, (unsigned long long)status->joins);
     fprintf(out, "| rounds merged | %llu on %u syncer shard%s, %s%u fragments |\n", (unsigned long long)status->round,
             s->spec->syncer.shards, s->spec->syncer.shards == 1 ? "" : "s",
             s->spec->sync.tuned.fragments ? "up to " : "", s->spec->sync.fragments);
@@ -129,22 +137,23 @@ static void write_learners(FILE *out, const struct op_supervisor *s)
             "| --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
             dl_unit_name(s->spec->training.unit), dl_unit_name(s->spec->training.unit));
     for (uint32_t id = 0; id < DL_SPEC_LEARNERS_MAX; id++) {
-        const struct op_tally *tally = &s->tallies[id];
-        if (tally->starts == 0 && tally->tokens_per_second <= 0) {
+        const struct op_tally *tally = &s->children->tallies[id];
+        const struct op_work *work = &s->watch->work[id];
+        if (tally->starts == 0 && work->tokens_per_second <= 0) {
             continue;
         }
         char share[16];
-        op_format_share(dl_status_learner_share(&s->view->status, id), share, sizeof share);
+        op_format_share(dl_status_learner_share(&s->watch->view->status, id), share, sizeof share);
         fprintf(out, "| %u | %u | %u | %u | %llu | %llu | %.0f | %llu | %s |\n", id, tally->starts, tally->disruptions,
-                tally->crashes, (unsigned long long)steps_of(tally), (unsigned long long)tokens_of(tally),
-                tally->tokens_per_second, (unsigned long long)merged_of(tally), share);
+                tally->crashes, (unsigned long long)steps_of(work), (unsigned long long)tokens_of(work),
+                work->tokens_per_second, (unsigned long long)merged_of(work), share);
     }
     fprintf(out, "\nWhat became of pushes:");
     const char *before = "";
     for (int i = 0; i < DL_VERDICT_COUNT; i++) {
-        if (s->view->status.verdicts[i] > 0) {
+        if (s->watch->view->status.verdicts[i] > 0) {
             fprintf(out, "%s %s %llu", before, dl_verdict_name((enum dl_verdict)i),
-                    (unsigned long long)s->view->status.verdicts[i]);
+                    (unsigned long long)s->watch->view->status.verdicts[i]);
             before = ",";
         }
     }
@@ -169,12 +178,12 @@ static void write_sites(FILE *out, const struct dl_sites *sites)
 
 static void write_drills(FILE *out, const struct op_supervisor *s)
 {
-    if (s->drill_count == 0) {
+    if (s->disturb->drill_count == 0) {
         return;
     }
     fprintf(out, "## Learners killed on purpose\n\n");
-    for (uint32_t i = 0; i < s->drill_count; i++) {
-        const struct op_drill *drill = &s->drills[i];
+    for (uint32_t i = 0; i < s->disturb->drill_count; i++) {
+        const struct op_drill *drill = &s->disturb->drills[i];
         fprintf(out, "- learner %u at %.1f s", drill->victim, drill->at_seconds);
         if (drill->change.learners > 0) {
             fprintf(
@@ -196,9 +205,9 @@ static void write_drills(FILE *out, const struct op_supervisor *s)
 
 static void write_chaos(FILE *out, const struct op_supervisor *s)
 {
-    if (s->record->begin_ns != 0) {
+    if (s->disturb->record.begin_ns != 0) {
         fprintf(out, "## Disturbed on purpose\n\n```\n");
-        op_chaos_report_text(s->record, &s->chaos, out);
+        op_chaos_report_text(&s->disturb->record, &s->disturb->chaos, out);
         fprintf(out, "```\n\n");
     }
 }
@@ -245,7 +254,7 @@ static void write_markdown(FILE *out, const struct op_supervisor *s, const struc
 {
     fprintf(out, "# Run of job %s\n\n", s->spec->name);
     if (s->plan.phase == OP_JOB_FAILED) {
-        fprintf(out, "**Failed: %s.** %s\n\n", s->plan.message, s->failure);
+        fprintf(out, "**Failed: %s.** %s\n\n", s->plan.message, s->outcome->failure);
     }
     write_figures(out, s, summary);
     if (summary->point_count > 1) {
@@ -253,14 +262,14 @@ static void write_markdown(FILE *out, const struct op_supervisor *s, const struc
         op_chart_text(out, summary->points, summary->point_count);
         fprintf(out, "```\n\n");
     }
-    if (s->view->status.audit.known) {
+    if (s->watch->view->status.audit.known) {
         fprintf(out, "## Audit\n\n");
-        dl_audit_print(&s->view->status.audit, "- ", out);
+        dl_audit_print(&s->watch->view->status.audit, "- ", out);
         fprintf(out, "\n");
     }
     write_chaos(out, s);
     write_drills(out, s);
-    write_sites(out, &s->view->status.sites);
+    write_sites(out, &s->watch->view->status.sites);
     write_learners(out, s);
     uint32_t warnings = s->options->warnings != NULL ? s->options->warnings->count : 0;
     fprintf(out, "%s", warnings > 0 ? "## Warnings about the job\n\n" : "");
@@ -281,8 +290,9 @@ static void put_learners(struct dl_json_out *out, const struct op_supervisor *s)
 {
     dl_json_array_begin(out, "learners");
     for (uint32_t id = 0; id < DL_SPEC_LEARNERS_MAX; id++) {
-        const struct op_tally *tally = &s->tallies[id];
-        if (tally->starts == 0 && tally->tokens_per_second <= 0) {
+        const struct op_tally *tally = &s->children->tallies[id];
+        const struct op_work *work = &s->watch->work[id];
+        if (tally->starts == 0 && work->tokens_per_second <= 0) {
             continue;
         }
         dl_json_object_begin(out, NULL);
@@ -290,10 +300,10 @@ static void put_learners(struct dl_json_out *out, const struct op_supervisor *s)
         dl_json_put_u64(out, "starts", tally->starts);
         dl_json_put_u64(out, "disruptions", tally->disruptions);
         dl_json_put_u64(out, "crashes", tally->crashes);
-        dl_json_put_u64(out, "steps", steps_of(tally));
-        dl_json_put_u64(out, "tokens", tokens_of(tally));
-        dl_json_put_u64(out, "pushesMerged", merged_of(tally));
-        dl_json_put_double(out, "mergedShare", dl_status_learner_share(&s->view->status, id));
+        dl_json_put_u64(out, "steps", steps_of(work));
+        dl_json_put_u64(out, "tokens", tokens_of(work));
+        dl_json_put_u64(out, "pushesMerged", merged_of(work));
+        dl_json_put_double(out, "mergedShare", dl_status_learner_share(&s->watch->view->status, id));
         dl_json_object_end(out);
     }
     dl_json_array_end(out);
@@ -302,8 +312,8 @@ static void put_learners(struct dl_json_out *out, const struct op_supervisor *s)
 static void put_drills(struct dl_json_out *out, const struct op_supervisor *s)
 {
     dl_json_array_begin(out, "kills");
-    for (uint32_t i = 0; i < s->drill_count; i++) {
-        const struct op_drill *drill = &s->drills[i];
+    for (uint32_t i = 0; i < s->disturb->drill_count; i++) {
+        const struct op_drill *drill = &s->disturb->drills[i];
         bool is_known = drill->change.learners > 0;
         dl_json_object_begin(out, NULL);
         dl_json_put_u64(out, "learner", drill->victim);
@@ -327,7 +337,7 @@ static char *report_json(const struct op_supervisor *s, const struct summary *su
     dl_json_put_text(&out, "job", s->spec->name);
     dl_json_put_text(&out, "phase", op_job_phase_name(s->plan.phase));
     dl_json_put_text(&out, "reason", op_reason_name(s->plan.reason));
-    dl_json_put_text(&out, "failure", s->failure[0] != 0 ? s->failure : NULL);
+    dl_json_put_text(&out, "failure", s->outcome->failure[0] != 0 ? s->outcome->failure : NULL);
     dl_json_put_double(&out, "wallSeconds", summary->wall_seconds);
     dl_json_put_double(&out, "secondsFromFirstStep", summary->training_seconds);
     if (s->options->trainer == NULL) {
@@ -341,7 +351,7 @@ static char *report_json(const struct op_supervisor *s, const struct summary *su
     put_learners(&out, s);
     put_drills(&out, s);
     dl_json_object_begin(&out, "status");
-    dl_status_put(&s->view->status, &out);
+    dl_status_put(&s->watch->view->status, &out);
     dl_json_object_end(&out);
     dl_json_object_end(&out);
     return dl_json_finish(&out);
@@ -361,11 +371,11 @@ static char *results_json(const struct op_supervisor *s, const struct summary *s
                        "the other learners' step rate before the kill", summary->drill->change.ratio);
     }
     double warmup_pace = 0;
-    if (op_stages_least(&s->stages, &warmup_pace)) {
+    if (op_stages_least(&s->watch->stages, &warmup_pace)) {
         op_measure_put(&out, "warmup_pace_min", warmup_pace, "ratio", "steps a second after the warm-up", warmup_pace);
     }
     op_measure_put(&out, "tokens_per_second", summary->tokens_per_second, "tokens/s", NULL, 0);
-    op_measure_put(&out, "rounds", (double)s->view->status.round, "rounds", NULL, 0);
+    op_measure_put(&out, "rounds", (double)s->watch->view->status.round, "rounds", NULL, 0);
     dl_json_array_end(&out);
     return dl_json_finish(&out);
 }

@@ -62,6 +62,10 @@ ORDER = {
         "workers", "agents", "spares", "start", "assign", "pods", "syncers", "export",
         "saved", "status", "intake", "reconcile", "controller",
     ],
+    "operator/local": [
+        "options", "context", "demand", "outcome", "endpoints", "listen", "ranks", "launch", "children", "faults",
+        "watch", "disturb", "guest", "signals", "display", "commands", "report", "finish", "supervisor",
+    ],
     "syncer/core": [
         "gap", "tuner", "load", "guard", "divergence", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
@@ -92,6 +96,8 @@ WRITERS = {
     "conns": ("conn",), "checkpoints": ("checkpoint",), "sockets": ("socket",), "past": ("history",),
     "mirrors": ("quantize",), "replication": ("replicate",), "takeover": ("takeover", "shell"),
 }
+# Folder -> the variable whose member MODULE only the module of that name may write.
+OWNED_THROUGH = {"operator/controller": "job", "operator/local": "s"}
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
         "syncer/failover/election.c", "syncer/failover/record.c", "operator/reconcile", "operator/render", "sim")
@@ -130,7 +136,6 @@ def goes_up(name, target):
         return False
     source, included = module_of(name, order), module_of(target, order)
     return source not in order or included not in order[:order.index(source) + 1]
-JOB_WRITES = [re.compile(pattern.pattern.replace("server->", "job->")) for pattern in WRITES]
 
 
 def foreign_writes(name, text):
@@ -144,13 +149,15 @@ def foreign_writes(name, text):
             yield f"{name}:{number}: writes server->{member}, which belongs to {' and '.join(writers)}"
 
 
-def foreign_job_writes(name, text):
-    """Where a module of the controller writes a job's state that another one owns: job->MODULE is MODULE's."""
-    order = ORDER["operator/controller"]
-    for match in (match for pattern in JOB_WRITES for match in pattern.finditer(text)):
-        if match["member"] in order and match["member"] != module_of(name, order):
+def foreign_module_writes(name, text, folder):
+    """Where a module writes state that another one owns: job->MODULE is MODULE's."""
+    order, variable = ORDER[folder], OWNED_THROUGH[folder]
+    patterns = (pattern.pattern.replace("server->", rf"\b{variable}->") for pattern in WRITES)
+    for match in (match for pattern in patterns for match in re.finditer(pattern, text)):
+        member = match["member"]
+        if member in order and member != module_of(name, order):
             number = text.count("\n", 0, match.start()) + 1
-            yield f"{name}:{number}: writes job->{match['member']}, which belongs to {match['member']}"
+            yield f"{name}:{number}: writes {variable}->{member}, which belongs to {member}"
 
 
 def main():
@@ -164,8 +171,8 @@ def main():
         text = path.read_text(encoding="utf-8")
         if within(name, "syncer/server"):
             faults += foreign_writes(name, text)
-        if within(name, "operator/controller"):
-            faults += foreign_job_writes(name, text)
+        if room in OWNED_THROUGH:
+            faults += foreign_module_writes(name, text, room)
         for number, line in enumerate(text.splitlines(), 1):
             match = INCLUDE.match(line) or EMBED.search(line)
             if not match:

@@ -141,6 +141,9 @@ echo '#include "syncer/server/rounds.h"' > "$copy/upward/syncer/server/conn.c"
 expect RED "layers: a server module includes a higher one" "$here/layers.py" "$copy/upward"
 printf '#include <stdio.h>\nserver->lifetime->ended = true;\n' > "$copy/upward/syncer/server/conn.c"
 expect RED "layers: a server module writes the state of another" "$here/layers.py" "$copy/upward"
+mkdir -p "$copy/owned/operator/local"
+printf '#include <stdio.h>\ns->demand->replicas = 0;\n' > "$copy/owned/operator/local/watch.c"
+expect RED "layers: a module of the supervisor writes the state of another" "$here/layers.py" "$copy/owned"
 planted_import() { # planted_import MODULE STATEMENT
     rm -rf "$copy/imports" && mkdir -p "$copy/imports/worker" && cp -r worker/python "$copy/imports/worker" &&
         echo "$2" >> "$copy/imports/worker/python/diloco/$1" && "$here/python_layers.py" "$copy/imports"

@@ -5,13 +5,13 @@
 
 #include "common/mem.h"
 #include "common/os/file.h"
-#include "operator/local/supervisor_internal.h"
+#include "operator/local/display.h"
 
 #define WARNINGS_FILE "logs/warnings.txt"
 #define WRITTEN_FILE "logs/files.txt" /* The files that learners wrote, by which the package warns of shared ones. */
 #define WARNINGS_BYTES_MAX 65536
 
-void op_trainer_warnings_reset(const struct op_supervisor *s)
+void op_display_reset_warnings(const struct op_supervisor *s)
 {
     char path[OP_PATH_MAX];
     op_rundir_path(&s->dir, WARNINGS_FILE, path);
@@ -33,7 +33,7 @@ static void show(struct op_supervisor *s, const char *line, size_t length)
     }
 }
 
-void op_trainer_warnings_show(struct op_supervisor *s)
+void op_display_read_warnings(struct op_supervisor *s)
 {
     char path[OP_PATH_MAX];
     DL_AUTO_FREE char *text = NULL;
@@ -43,10 +43,10 @@ void op_trainer_warnings_show(struct op_supervisor *s)
     if (dl_file_read(path, WARNINGS_BYTES_MAX, &text, &size, &err) != DL_OK) {
         return; /* Most runs have none. */
     }
-    for (size_t at = s->warnings_shown_bytes; at < size; at++) {
+    for (size_t at = s->display->warnings_shown_bytes; at < size; at++) {
         if (text[at] == '\n') {
-            show(s, text + s->warnings_shown_bytes, at - s->warnings_shown_bytes);
-            s->warnings_shown_bytes = at + 1;
+            show(s, text + s->display->warnings_shown_bytes, at - s->display->warnings_shown_bytes);
+            s->display->warnings_shown_bytes = at + 1;
         } else if ((unsigned char)text[at] < ' ') {
             text[at] = ' ';
         }

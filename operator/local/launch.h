@@ -1,0 +1,28 @@
+/* Starts a child's processes, with their command line and environment. */
+#ifndef OP_LOCAL_LAUNCH_H
+#define OP_LOCAL_LAUNCH_H
+
+#include "operator/local/context.h"
+#include "operator/local/ranks.h"
+#include "operator/process/devices.h"
+
+/* The files in the folder of `diloco join` that its learners use. */
+#define OP_SITE_TOKEN_FILE "tokens/site"
+#define OP_SITE_CA_FILE "ca.pem"
+#define OP_SITE_RESULT_FILE "learner-result"
+
+struct op_local_launch {
+    uint32_t devices; /* GPUs of this machine. */
+    int guard_fd;     /* Holds the process that ends a trainer's processes when this one dies (op_strays); -1: none. */
+};
+
+/* Call once before the first start, if the run has a custom trainer. */
+DL_MUST_CHECK enum dl_rc op_launch_prepare_trainer(struct op_supervisor *s, struct dl_err *err);
+/* Starts the child's `rank_count` processes. After a failure none is left. */
+DL_MUST_CHECK enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_err *err);
+/* The GPUs that a trainer's process is told to use. False: it is told nothing, since there are too few, or the user has
+ * chosen. */
+bool op_launch_devices(const struct op_supervisor *s, const struct op_child *child, char out[OP_DEVICES_TEXT_MAX]);
+void op_launch_log(const struct op_supervisor *s, const struct op_child *child, uint32_t rank, char out[OP_PATH_MAX]);
+
+#endif
