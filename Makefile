@@ -23,7 +23,9 @@
 #
 # Test; ONLY="core spec" selects test programs, and CASE=word selects cases
 #   make test              unit tests, and integration tests that cover each feature once
-#   make test-full         make test, the other integration tests, the cluster, sanitizers and lint, as in CI (root)
+#   make test-full         make test, the other integration tests, the cluster, sanitizers and lint (root)
+#   make test-ci           what CI runs: the part of test-full that fits 55 minutes, chosen by the change (root; CI_BASE=commit)
+#   make durations         record the durations of the last make test-full, which set timeouts and CI's choice
 #   make test-quick        changed unit tests, one short run and the linters
 #   make unit              unit tests
 #   make sanitize          unit tests under the address, undefined behavior and thread sanitizers
@@ -127,7 +129,7 @@ INTEGRATION := $(sort $(wildcard tests/integration/test_*.py tests/integration/t
 
 ARCHIVES := $(foreach c,$(COMPONENTS),$(if $(SRC_$(c)),$(BUILD)/lib/$(c).a))
 
-.PHONY: all programs library help deps demo demo-pytorch demo-jax demo-sites test test-full test-quick test-long unit unit-programs integration fuzz sanitize compile-commands sim sim-selftest test-compat bench bench-baseline bench-deps experiment experiment-guard experiment-long lint lint-selftest manifests \
+.PHONY: all programs library help deps demo demo-pytorch demo-jax demo-sites test test-full test-ci durations test-quick test-long unit unit-programs integration fuzz sanitize compile-commands sim sim-selftest test-compat bench bench-baseline bench-deps experiment experiment-guard experiment-long lint lint-selftest manifests \
   bench-operator results images test-cluster demo-cluster docs pictures release wheel test-upgrade install clean FORCE
 all: programs library
 programs: $(PROGRAMS)
@@ -315,11 +317,15 @@ integration: programs library $(TOOL_BIN) $(AGENT)
 
 # Named together, the tiers share one schedule, which runs each test once.
 test:
-	@$(if $(filter test-full,$(MAKECMDGOALS)),:,tests/run_all.sh basic)
-test-full:
-	@tests/run_all.sh full
+	@$(if $(filter test-full test-ci,$(MAKECMDGOALS)),:,tests/run_all.sh basic)
+test-full test-ci:
+	@tests/run_all.sh $(@:test-%=%)
+durations:
+	@tests/integration/lib/durations.py record build
 
 # Kubernetes' own gang scheduling needs a newer release than conda-forge has, so this builds one from source.
+test-long: export TEST_SECONDS := 7200
+test-long: export UNIT_TIMEOUT_SECONDS := 7200
 test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
 	@$(MAKE) --no-print-directory test-compat demo-jax
@@ -444,12 +450,12 @@ test-cluster-long:
 	@tests/deps.sh build demo test cluster push registry
 	@tests/cluster/build_tools.sh --addons
 	@$(MAKE) --no-print-directory -j$$(nproc) IMAGE_TAG=test images
-	@CLUSTER_TEST_SECONDS=1200 tests/cluster/run.py --build $(BUILD) tests/cluster/long_*.py
+	@TEST_SECONDS=3600 tests/cluster/run.py --build $(BUILD) tests/cluster/long_*.py
 
 soak-cluster:
 	@tests/deps.sh build demo test cluster
 	@$(MAKE) --no-print-directory -j$$(nproc) IMAGE_TAG=test images
-	@CLUSTER_TEST_SECONDS=$$((600 + 120 * $(or $(DISRUPTIONS),50))) tests/cluster/run.py --build $(BUILD) tests/cluster/soak.py
+	@TEST_SECONDS=$$((1800 + 360 * $(or $(DISRUPTIONS),50))) tests/cluster/run.py --build $(BUILD) tests/cluster/soak.py
 
 demo-cluster:
 	@tests/deps.sh build demo cluster

@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# Runs `make test` (run_all.sh basic) or `make test-full` (run_all.sh full), from installing packages on. The full run
-# has the steps of the basic one and adds the rest. Closes with "test: N passed, N failed, N skipped", which counts the
-# cases of the test steps, and any other step only if it fails.
+# Runs `make test` (run_all.sh basic), `make test-full` (full) or `make test-ci` (ci), from installing packages on. The
+# last two add to the steps of the first. Closes with "test: N passed, N failed, N skipped", which counts the cases of
+# the test steps, and any other step only if it fails.
+#
+# `ci` always runs the sanitizers, lint, the compatibility fixtures and one cluster test. ci/plan.py fills the rest of
+# CI_MINUTES with the other tests.
 #
 # Cluster tests use Kubernetes' own timeouts, so nothing of equal priority runs beside them. The compiler, the static
 # analysis and the unit tests that use no clock fill the gaps at the lowest priority. A step's output goes to
@@ -12,15 +15,20 @@ tier=${1:-}
 steps=(pytorch build build-unit integration unit)
 case $tier in
     basic) ;;
-    full)
-        steps+=(tools build-address build-sanitized cluster integration-full unit-address unit-thread)
-        steps+=(untimed untimed-address untimed-thread lint lint-selftest)
-        ;;
-    *) echo "usage: run_all.sh basic|full" >&2 && exit 2 ;;
+    full) own_steps=(cluster integration-full) self_test=(lint-selftest) ;;
+    ci) own_steps=(cluster-job compatibility) self_test=() ;;
+    *) echo "usage: run_all.sh basic|full|ci" >&2 && exit 2 ;;
 esac
+if [ "$tier" != basic ]; then
+    steps+=(tools build-address build-sanitized "${own_steps[@]}" unit-address unit-thread)
+    steps+=(untimed untimed-address untimed-thread lint "${self_test[@]}")
+fi
+# The last test must start early enough for its estimate to be off, and for the cluster to be taken down.
+deadline=$(($(date +%s) + ${CI_MINUTES:-55} * 60 - 120))
 PATH=$PATH:/usr/sbin:/sbin # Debian gives ordinary users no path to nginx and tc.
 
 run() { make --no-print-directory -j"$(nproc)" "$@"; }
+chosen() { awk -v kind="$1" '$1 == "run" && $2 == kind { print $3 }' build/log/test-plan.log | xargs; } # chosen KIND
 perform() {
     if [[ $1 == build* ]]; then
         # Huge pages spare the compiler many page faults.
@@ -39,9 +47,14 @@ perform() {
         integration-full) INTEGRATION_JOBS=${INTEGRATION_JOBS:-4} TIER=full run integration ;;
         unit) UNIT_JOBS=${UNIT_JOBS:-3} run unit ;; # Many wait for timers.
         cluster) run test-cluster ;;
+        cluster-job) run test-cluster ONLY="$(tests/ci/plan.py always cluster)" ;;
+        compatibility) INTEGRATION_JOBS=3 TIER=full run integration ONLY="$(tests/ci/plan.py always integration)" ;;
+        cluster-chosen) run test-cluster ONLY="$(chosen cluster)" ;;
+        integration-chosen) INTEGRATION_JOBS=4 TIER=full run integration ONLY="$(chosen integration)" ;;
+        lint-chosen) run lint-selftest ;;
         unit-*) run SAN="${1#unit-}" unit ;;
         untimed*) # At the lowest priority, a program may stand still for most of the run.
-            UNIT_PART=untimed UNIT_TIMEOUT_SECONDS=5400 run SAN="$(cut -s -d - -f 2 <<< "$1")" unit ;;
+            UNIT_PART=untimed UNIT_TIMEOUT_SECONDS=${UNIT_TIMEOUT_SECONDS:-5400} run SAN="$(cut -s -d - -f 2 <<< "$1")" unit ;;
         *) run "$1" ;;
     esac
 }
@@ -59,7 +72,7 @@ in_order() { # in_order STEP...
         echo "== $step: $result, from $start, $(cat "build/log/test-$step.time")" | tee "build/log/test-$step.end"
     done
 }
-export -f run perform in_order
+export -f run chosen perform in_order
 
 # A lane is a session of its own. Linux shares CPUs between sessions first, so its autogroup gets the priority too.
 lane() { # lane NICENESS STEP...: runs the steps in the background
@@ -82,6 +95,7 @@ if [ "$tier" = basic ]; then
     wait "$unit_programs"
     in_order unit
 else
+    [ "$tier" = full ] || export UNIT_TIMEOUT_SECONDS=1500
     tests/deps.sh cache || exit 1
     lane 0 pytorch tools
     lane 0 build-address
@@ -91,19 +105,31 @@ else
     in_order build
     lane 19 build-unit build-sanitized untimed untimed-address untimed-thread
     unit_programs=$!
-    lane 19 lint-selftest lint # lint comes last because it can use all CPUs.
-    in_order cluster integration integration-full
+    lane 19 "${self_test[@]}" lint # lint comes last because it can use all CPUs.
+    in_order "${own_steps[0]}" integration "${own_steps[1]}"
     wait "$unit_programs"
     export UNIT_PART=timed
     lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.
     UNIT_JOBS=${UNIT_JOBS:-2} in_order unit unit-thread
 fi
 wait
+if [ "$tier" = ci ]; then
+    echo "== the fixed steps took $((SECONDS / 60)) min $((SECONDS % 60)) s"
+    tests/ci/plan.py fill $((deadline - $(date +%s))) > build/log/test-plan.log || exit 1
+    grep -v '^LEFT OUT' build/log/test-plan.log
+    for kind in lint cluster integration; do
+        if [ -n "$(chosen $kind)" ]; then
+            steps+=("$kind-chosen")
+            TEST_DEADLINE=$deadline in_order "$kind-chosen"
+        fi
+    done
+    grep '^LEFT OUT' build/log/test-plan.log
+fi
 
 echo "== all of it took $((SECONDS / 60)) min $((SECONDS % 60)) s"
 passed=0 failed=0 skipped=0 failed_logs=()
 for step in "${steps[@]}"; do
-    grep -ahE '^ *SKIP|FLAKY' "build/log/test-$step.log" | cut -c 1-400
+    grep -ahE '^ *(SKIP|LEFT OUT)|FLAKY' "build/log/test-$step.log" | cut -c 1-400
 done
 for step in "${steps[@]}"; do
     read -r ok bad left_out < <(sed -nE 's/^[a-z-]+: ([0-9]+) passed, ([0-9]+) failed(, ([0-9]+) skipped)?$/\1 \2 \4/p' \

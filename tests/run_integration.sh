@@ -6,7 +6,9 @@
 # "integration: N passed, N failed, N skipped", which counts cases.
 #   CASE=WORD              runs only the tests of a file whose names hold the word
 #   TIER=basic or full     runs only the cases of that tier (integration/tiers.txt)
-#   TEST_TRIES=2           tries a failed file once more, unless a sanitizer reported; if it then passes it is FLAKY
+#   TEST_TRIES=2           tries a failed case once more, and calls it FLAKY if it then passes
+#   TEST_DEADLINE=TIME     runs the files in the given order, and leaves out the cases that would end after that time
+#   TEST_SECONDS=N         replaces the timeout of each case (integration/lib/durations.py)
 #   INTEGRATION_JOBS=2     runs so many files at a time; they wait more than they compute
 set -u
 build=$1
@@ -37,7 +39,7 @@ if [[ " $*" == *"/test_jax_"* ]]; then
 fi
 
 run_one() {
-    local test=$1 name log start took try status counts runner TIMEFORMAT='CPU %0U + %0S s'
+    local test=$1 name log start took status counts runner TIMEFORMAT='CPU %0U + %0S s'
     name=$(basename "$test" | sed 's/\.[a-z]*$//')
     log="$build/log/integration-$name${TIER:+-$TIER}.log"
     case "$test" in
@@ -46,47 +48,45 @@ run_one() {
         *.py) runner=(/usr/bin/python3 "$test") ;;
         *) runner=(bash "$test") ;;
     esac
-    for ((try = 1; ; try++)); do
-        start=$(date +%s%N)
-        # The bound only turns a hang into a failure: a busy machine may need many times what a quiet one does.
-        { time timeout --kill-after=10 "${INTEGRATION_TIMEOUT_SECONDS:-1800}" "${runner[@]}" --build "$build" \
-            > "$log" 2>&1 < /dev/null; } 2> "$results/cpu-$name"
-        status=$?
-        took=$((($(date +%s%N) - start) / 1000000))
-        counts=$(sed -nE "s/^$name: ([0-9]+) passed, ([0-9]+) failed, ([0-9]+) skipped\$/\\1 \\2 \\3/p" "$log" | tail -n 1)
-        if [ -z "$counts" ] && [ "$status" -eq 0 ] && grep -q '^def test_' "$test"; then
-            echo "$name defines cases, but did not run them with main of lib/ensemble.py" >> "$log"
-            status=1
-        fi
-        if grep -aqE '(ERROR|WARNING): [A-Za-z]+Sanitizer|Sanitizer:DEADLYSIGNAL|:[0-9]+: runtime error: ' "$log"; then
-            status=sanitizer
-        fi
-        if [ "$status" = 0 ]; then
-            printf '  ok   %-28s %6d ms  %-16s %s%s\n' "$name" "$took" "$(cat "$results/cpu-$name")" "$(tail -n 1 "$log")" \
-                "$([ "$try" -gt 1 ] && echo '  FLAKY: failed at first, see above')"
-            sed -n "s/^SKIP /  SKIP $name, /p" "$log"
-            [ -n "${CASE:-}" ] || echo "$took" > "${log%.log}.passed"
-            echo "${counts:-1 0 0}" > "$results/counts-$name"
-            return
-        fi
-        [ "$status" != sanitizer ] && [ "$try" -lt "${TEST_TRIES:-1}" ] || break
-        mv "$log" "${log%.log}.try$try.log"
-        show_failure "$name" "${log%.log}.try$try.log"
-    done
-    show_failure "$name" "$log"
-    awk '{ print $1 + 0, ($2 > 0 ? $2 : 1), $3 + 0 }' <<< "$counts" > "$results/counts-$name"
+    if [ -n "${TEST_DEADLINE:-}" ] && [ "$(date +%s)" -ge "$TEST_DEADLINE" ]; then
+        echo "  LEFT OUT $name"
+        echo "0 0 0" > "$results/counts-$name"
+        return
+    fi
+    start=$(date +%s%N)
+    { time timeout --kill-after=10 "$(awk -v name="$name" '$1 == name { print $2 }' "$results/limits")" \
+        "${runner[@]}" --build "$build" > "$log" 2>&1 < /dev/null; } 2> "$results/cpu-$name"
+    status=$?
+    took=$((($(date +%s%N) - start) / 1000000))
+    counts=$(sed -nE "s/^$name: ([0-9]+) passed, ([0-9]+) failed, ([0-9]+) skipped\$/\\1 \\2 \\3/p" "$log" | tail -n 1)
+    if [ -z "$counts" ] && [ "$status" -eq 0 ] && grep -q '^def test_' "$test"; then
+        echo "$name defines cases, but did not run them with main of lib/ensemble.py" >> "$log"
+        status=1
+    fi
+    if grep -aqE '(ERROR|WARNING): [A-Za-z]+Sanitizer|Sanitizer:DEADLYSIGNAL|:[0-9]+: runtime error: ' "$log"; then
+        status=sanitizer
+    fi
+    if [ "$status" = 0 ]; then
+        printf '  ok   %-28s %6d ms  %-16s %s\n' "$name" "$took" "$(cat "$results/cpu-$name")" "$(tail -n 1 "$log")"
+        sed -nE "s/^(SKIP|LEFT OUT|FLAKY) /  \\1 $name, /p; s/^FAIL (test_.*, line )/  first try of \\1/p" "$log"
+        echo "${counts:-1 0 0}" > "$results/counts-$name"
+    else
+        printf '  FAIL %s (again: make integration ONLY=%s, and CASE=NAME for one test; log: %s)\n%s\n' "$name" "${name#test_}" \
+            "$log" "$(tail -n 80 "$log")"
+        awk '{ print $1 + 0, ($2 > 0 ? $2 : 1), $3 + 0 }' <<< "$counts" > "$results/counts-$name"
+    fi
 }
-show_failure() { # show_failure NAME LOG
-    printf '  FAIL %s (again: make integration ONLY=%s, and CASE=NAME for one test; log: %s)\n%s\n' "$1" "${1#test_}" "$2" \
-        "$(tail -n 80 "$2")"
-}
-export -f run_one show_failure
+export -f run_one
+/usr/bin/python3 -I "$(dirname "$0")/integration/lib/durations.py" limits integration "$@" > "$results/limits" || exit 1
 
-# The longest go first, so that none is left over for the end.
-for test in "$@"; do
-    name=$(basename "$test" | sed 's/\.[a-z]*$//')
-    echo "$(cat "$build/log/integration-$name${TIER:+-$TIER}.passed" 2> /dev/null || echo 60000) $test"
-done | sort -k 1,1nr -k 2 | cut -d ' ' -f 2- |
+longest_first() { # longest_first TEST...: so that no long one is left over for the end
+    local test name
+    for test; do
+        name=$(basename "$test" | sed 's/\.[a-z]*$//')
+        echo "$(awk -v name="$name" '$1 == name { print $2 }' "$results/limits") $test"
+    done | sort -k 1,1nr -k 2 | cut -d ' ' -f 2-
+}
+if [ -n "${TEST_DEADLINE:-}" ]; then printf '%s\n' "$@"; else longest_first "$@"; fi |
     xargs -r -P "${INTEGRATION_JOBS:-2}" -I{} bash -c 'run_one "$1"' run_one {}
 # A file that left no counts has failed.
 find "$results" -name 'counts-*' -exec cat {} + | awk -v files=$# '

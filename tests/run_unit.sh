@@ -2,7 +2,8 @@
 # Runs unit test programs, two at a time: run_unit.sh BUILD PROGRAM...
 #
 # One that fails is shown with what it said and how to run it again. It is never retried, because a race may show
-# only once. Closes with "unit: N passed, N failed, N skipped", which counts cases.
+# only once. Each case has a timeout (integration/lib/durations.py). Closes with
+# "unit: N passed, N failed, N skipped", which counts cases.
 #   CASE=WORD       runs only the cases whose names hold the word (unit.h)
 #   CHANGED=1       leaves out a program that has passed since it, or a file that tests read, was last changed
 #   UNIT_JOBS=2     runs so many programs at a time
@@ -17,7 +18,7 @@ export results
 trap 'rm -rf "$results"' EXIT
 
 part_of() { # part_of PROGRAM: prints "timed" if it imports a clock, timeout or network function, else "untimed"
-    local timed='p?poll|epoll_p?wait|select|[a-z_]*sleep|alarm|clock_gettime|gettimeofday|time|timerfd_|[a-z_]*timed|socket|lws_|curl_'
+    local timed='p?poll|epoll_p?wait|select|[a-z_]*sleep|alarm|clock_gettime|gettimeofday|time\b|timerfd_|[a-z_]*timed|socket|lws_|curl_'
     if nm -Du "$1" | grep -qE " (__)?($timed)"; then echo timed; else echo untimed; fi
 }
 case ${UNIT_PART:-} in
@@ -30,21 +31,29 @@ case ${UNIT_PART:-} in
 esac
 
 run_one() {
-    local program=$1 name log start status took
+    local program=$1 name log start status took limit=UNIT_CASE_SECONDS TIMEFORMAT='%0U %0S' user system
     name=$(basename "$program")
     log=$log_folder/unit-$name.log
     start=$(date +%s%N)
-    # The bound only turns a hang into a failure: a busy machine may need many times what a quiet one does.
-    timeout "${UNIT_TIMEOUT_SECONDS:-1200}" "$program" > "$log" 2>&1
+    rm -f "$log_folder/unit-$name.untimed"
+    if [ "${UNIT_PART:-}" = untimed ]; then
+        limit=UNIT_CASE_CPU_SECONDS
+        touch "$log_folder/unit-$name.untimed"
+    fi
+    # The outer timeout is for a program without cases, and for a deadlock, which uses no CPU time.
+    { time timeout "${UNIT_TIMEOUT_SECONDS:-1200}" env "$limit=$(awk -v name="$name" '$1 == name { print $2 }' "$results/limits")" \
+        "$program" > "$log" 2>&1; } 2> "$results/cpu-$name"
     status=$?
+    read -r user system < <(tail -n 1 "$results/cpu-$name")
     took=$((($(date +%s%N) - start) / 1000000))
     if [ "$status" -eq 0 ]; then
         printf '  ok   %-28s %8s asserts %6d ms\n' "$name" "$(awk '$1 == "asserts" { print $2 }' "$log")" "$took"
         sed -n "s/^SKIP /  SKIP $name, /p" "$log"
-        [ -n "${CASE:-}" ] || printf '%s %s\n' "$took" "$(digest "$program")" > "$log_folder/unit-$name.passed"
+        [ -n "${CASE:-}" ] || echo "$took $(digest "$program") $((user + system))" > "$log_folder/unit-$name.passed"
     else
         printf '  FAIL %s (again: %s; log: %s)\n%s\n' "$name" "make unit ONLY=$name${SAN:+ SAN=$SAN}${CASE:+ CASE='$CASE'}" \
-            "$log" "$(tail -n 60 "$log")"
+            "$log" "$(grep -av '^\(case .*\)\?$' "$log" | tail -n 60)"
+        [ "$status" -lt 124 ] || echo "  FAIL $name timed out or crashed (status $status) in $(grep -a '^case ' "$log" | tail -n 1)"
         rm -f "$log_folder/unit-$name.passed"
     fi
     # CUnit's summary counts a skipped case as passed. A program without that summary is one case.
@@ -61,6 +70,8 @@ digest() { { cat "$1"; echo "$data"; } | sha256sum | cut -d ' ' -f 1; }
 data=$(find crds docs helm tests/fuzz/corpus -type f -print0 2> /dev/null | LC_ALL=C sort -z | xargs -0 -r cat | sha256sum)
 export data
 export -f run_one digest
+
+/usr/bin/python3 -I "$(dirname "$0")/integration/lib/durations.py" limits "unit${SAN:+-$SAN}" "$@" > "$results/limits" || exit 1
 
 # The longest go first, so that none is left over for the end.
 programs=()

@@ -9,7 +9,7 @@ then left out. A cluster that was brought up by hand (cluster.py up) is used and
 A test is a program that exits 0 only when what it claims held. After the tests the logs of every container that ran
 are searched for reports of sanitizers. Closes with "cluster: N passed, N failed, N skipped"; a test skips a scenario by
 printing a line that begins with "NOT RUN". TEST_TRIES=2 tries a failed test once more and says so, unless a sanitizer
-reported.
+reported. TEST_SECONDS and TEST_DEADLINE are as in run_integration.sh.
 
 Tests run side by side, each with its own operator and namespaces, except as ALONE and CHANGE_NODES say.
 """
@@ -29,9 +29,9 @@ import time
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from lib import cluster, daemons, kube, nodes  # noqa: E402
 from lib.settings import HERE, KUBECONFIG, ROOT, STATE, fail, say, tools  # noqa: E402
+import durations  # noqa: E402
 from patience import Patience  # noqa: E402
 
-TEST_SECONDS = int(os.environ.get("CLUSTER_TEST_SECONDS", "600"))
 IMAGES = ("diloco-operator", "diloco-syncer", "diloco-worker")
 # These install the whole chart, or controllers that act on every namespace.
 ALONE = {"test_lifecycle", "test_helm_upgrade", "test_helm_failover", "soak", "long_addons", "long_submit"}
@@ -46,7 +46,11 @@ REPORT_LINES = 25  # Enough for the stacks of the access and the free.
 
 
 def run_test(test, log_dir, environment):
-    """Whether it held; its output goes to a log of its own and is shown when it did not."""
+    """Whether it held, or None if it was left out; its output goes to a log of its own and is shown when it did not."""
+    name = test.stem.removeprefix("test_")
+    if not durations.fits("cluster", name):
+        print(f"  LEFT OUT cluster/{test.stem}", flush=True)
+        return None
     for attempt in range(int(os.environ.get("TEST_TRIES", "1"))):
         if INTERRUPTED.is_set():
             break
@@ -55,7 +59,7 @@ def run_test(test, log_dir, environment):
         with open(log, "w", encoding="utf-8") as out:
             process = subprocess.Popen([sys.executable, test, "--build", log_dir.parents[1]], stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT,
                                        env=environment, start_new_session=True)
-            patience = Patience(TEST_SECONDS)
+            patience = Patience(durations.limit("cluster", name), ample=1)
             try:
                 while process.poll() is None and not patience.is_over() and not INTERRUPTED.is_set():
                     time.sleep(0.2)
@@ -68,6 +72,7 @@ def run_test(test, log_dir, environment):
         took = time.monotonic() - started
         has_report = any(REPORT.search(line) for line in lines)
         if code == 0 and lines and not has_report:
+            (log_dir / f"{test.stem}.passed").write_text(f"{took:.1f}")
             flaky = "  FLAKY: failed at first, see above" if attempt else ""
             print(f"  ok   {test.stem:<28} {took:6.1f} s  {lines[-1]}{flaky}", flush=True)
             for line in lines:

@@ -6,6 +6,7 @@ import pathlib
 import subprocess
 import sys
 import tempfile
+import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE))
@@ -31,7 +32,7 @@ def suite(listed="", **files):
 
 def run(folder, runner="integration", **settings):
     """Returns whether the runner passed, and its output."""
-    environment = {**os.environ, "CASE": "", "TIER": "", "TEST_TRIES": "1", **settings}
+    environment = {**os.environ, **dict.fromkeys(("CASE", "TIER", "TEST_TRIES", "TEST_DEADLINE"), ""), **settings}
     done = subprocess.run([HERE.parent / f"run_{runner}.sh", folder, *sorted(folder.glob("test_*"))], cwd=folder,
                           env=environment, capture_output=True, text=True, check=False)
     return done.returncode == 0, done.stdout + done.stderr
@@ -69,16 +70,37 @@ def test_skips_are_counted_apart(build):
 
 
 def test_only_ordinary_integration_failures_are_retried(build):
-    with suite(a={"one": FAILS_ONCE.format("a bad moment")}) as folder:
+    with suite(a={"one": FAILS_ONCE.format("a bad moment"), "two": "open('once', 'x')"}) as folder:
         passed, output = run(folder, TEST_TRIES="2")
         check(passed and "FLAKY" in output, output)
-        check("a bad moment" in (folder / "log/integration-test_a.try1.log").read_text(), "the first log is lost")
+        check("a bad moment" in output, "the first failure is lost")
     with suite(a={"one": FAILS_ONCE.format("WARNING: Thread" + "Sanitizer: data race")}) as folder:
         check(not run(folder, TEST_TRIES="2")[0], "a sanitizer report is retried")
     with suite() as folder:
         (folder / "test_unit").write_text("#!/bin/sh\n[ -e tried ] || { touch tried; exit 1; }\n")
         (folder / "test_unit").chmod(0o755)
         check(not run(folder, "unit", TEST_TRIES="2")[0] and (folder / "tried").exists(), "a unit test is retried")
+
+
+def test_a_case_that_hangs_fails_alone(build):
+    with suite(a={"one": "__import__('time').sleep(3600)", "two": "pass"}) as folder:
+        done = subprocess.run([sys.executable, folder / "test_a.py"], env={"TEST_SECONDS": "0.2"},
+                              capture_output=True, text=True, check=False)
+        check("FAIL test_one, line 3: TimedOut" in done.stdout and "1 passed, 1 failed" in done.stdout, done.stdout)
+    with suite() as folder:
+        cases = 'static void hang(void) { pause(); }\nUNIT_MAIN("a", {"waits for good", hang})'
+        subprocess.run(["gcc", "-I", HERE.parent / "unit", "-o", folder / "test_a", "-x", "c", "-", "-lcunit"],
+                       input=f'#include "unit.h"\n{cases}', text=True, check=True)
+        passed, output = run(folder, "unit", TEST_SECONDS="1", UNIT_TIMEOUT_SECONDS="600")
+        check(not passed and "(status 137) in case waits for good" in output, output)
+
+
+def test_cases_that_would_end_after_the_deadline_are_named(build):
+    with suite(a={"one": "assert False"}) as folder:
+        for seconds, line in ((-1, "LEFT OUT test_a\n"), (59, "LEFT OUT test_a, test_one\n")):
+            passed, output = run(folder, TEST_DEADLINE=str(int(time.time()) + seconds))
+            check(passed and line in output and output.endswith("0 passed, 0 failed, 0 skipped\n"), output)
+        check(not run(folder, TEST_DEADLINE=str(int(time.time()) + 3600))[0], "a case that fits is left out")
 
 
 if __name__ == "__main__":

@@ -8,10 +8,12 @@
 
 #include <CUnit/Basic.h>
 #include <CUnit/CUnit.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
 /* For the inner loops of reference arithmetic, which run on one thread. */
@@ -55,15 +57,52 @@ struct unit_case {
     void (*run)(void);
 };
 
+static const struct unit_case *unit_cases;
+
+/* Kills the program if the case that starts now takes longer than the runner allows. A program that runs at the lowest
+ * priority is limited in CPU time, and any other in wall-clock time. */
+static inline void unit_start_timeout(void)
+{
+    static timer_t timer;
+    static bool has_timer;
+    const char *cpu = getenv("UNIT_CASE_CPU_SECONDS");
+    const char *seconds = cpu != NULL ? cpu : getenv("UNIT_CASE_SECONDS");
+    if (seconds == NULL) {
+        return;
+    }
+    struct sigevent event = {.sigev_notify = SIGEV_SIGNAL, .sigev_signo = SIGKILL};
+    has_timer =
+        has_timer || timer_create(cpu != NULL ? CLOCK_PROCESS_CPUTIME_ID : CLOCK_MONOTONIC, &event, &timer) == 0;
+    struct itimerspec limit = {.it_value.tv_sec = strtol(seconds, NULL, 10) * (cpu != NULL ? 1 : unit_slowness())};
+    if (!has_timer || timer_settime(timer, 0, &limit, NULL) != 0) {
+        perror("cannot set the timeout of a case");
+        exit(2);
+    }
+}
+
+/* CUnit calls this for every case. The printed name tells the runner which case was killed or crashed. */
+static inline void unit_run_current(void)
+{
+    const struct unit_case *current = unit_cases;
+    while (strcmp(current->name, CU_get_current_test()->pName) != 0) {
+        current++;
+    }
+    printf("\ncase %s\n", current->name);
+    fflush(stdout);
+    unit_start_timeout();
+    current->run();
+}
+
 static inline int unit_main(const char *suite_name, const struct unit_case *cases, size_t count)
 {
     if (CU_initialize_registry() != CUE_SUCCESS) {
         return 2;
     }
+    unit_cases = cases;
     CU_pSuite suite = CU_add_suite(suite_name, NULL, NULL);
     const char *wanted = getenv("CASE") == NULL ? "" : getenv("CASE");
     for (size_t i = 0; suite != NULL && i < count; i++) {
-        if (strstr(cases[i].name, wanted) != NULL && CU_add_test(suite, cases[i].name, cases[i].run) == NULL) {
+        if (strstr(cases[i].name, wanted) != NULL && CU_add_test(suite, cases[i].name, unit_run_current) == NULL) {
             fprintf(stderr, "cannot add test %s\n", cases[i].name);
             return 2;
         }

@@ -10,7 +10,6 @@ Every wait is bounded; leaving the block ends all processes. A failed wait raise
 import functools
 import http.client
 import json
-import os
 import pathlib
 import shutil
 import signal
@@ -18,11 +17,10 @@ import subprocess
 import sys
 import tempfile
 import time
-import traceback
 import urllib.request
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
-import tiers  # noqa: E402
+from cases import Skipped, main  # noqa: E402, F401
 from patience import AMPLE, Patience, stretched  # noqa: E402
 
 
@@ -254,50 +252,6 @@ def check(condition, what):
         raise Failure(what)
 
 
-class Skipped(Exception):
-    pass
-
-
 def skip(reason):
     """Ends a test that cannot run on this machine. It counts as skipped, not as passed."""
     raise Skipped(reason)
-
-
-def main(tests):
-    """Runs the tests whose names hold a word of the command line, or of CASE (default: all): PROGRAM
-    --build DIR [WORD...]. TIER=basic or TIER=full runs only the tests of that tier."""
-    arguments = sys.argv[1:] + os.environ.get("CASE", "").split()
-    build = "build/release"
-    if "--build" in arguments:
-        at = arguments.index("--build")
-        build = arguments[at + 1]
-        del arguments[at:at + 2]
-    passed = failed = skipped = 0
-    file, names = pathlib.Path(sys.argv[0]).resolve(), [test.__name__ for test in tests]
-    for name in sorted(set(tiers.defined(file)) - {*names, tiers.WHOLE}):
-        failed += 1
-        print(f"FAIL {name} is not passed to main, so no tier runs it", flush=True)
-    if tier := os.environ.pop("TIER", ""):
-        names = tiers.select(file, tier, names)
-    for test in tests:
-        name = test.__name__
-        if name not in names or arguments and not any(word in name for word in arguments):
-            continue
-        start, cpu = time.monotonic(), sum(os.times()[:4])
-        try:
-            test(build)
-            passed += 1
-            print(f"ok   {name} ({time.monotonic() - start:.1f} s, CPU {sum(os.times()[:4]) - cpu:.1f} s)", flush=True)
-        except Skipped as reason:
-            skipped += 1
-            print(f"SKIP {name}: {reason}", flush=True)
-        except Exception as error:  # Whatever went wrong, the other tests are run, too.
-            failed += 1
-            line = next((frame.lineno for frame in reversed(traceback.extract_tb(error.__traceback__))
-                         if os.path.basename(frame.filename) == os.path.basename(sys.argv[0])), 0)
-            print(f"FAIL {name}, line {line}: {type(error).__name__}: {error}", flush=True)
-    if passed + failed + skipped == 0:
-        print(f"no test is called {' or '.join(arguments)}; there are: {' '.join(test.__name__ for test in tests)}")
-    program = os.path.basename(sys.argv[0]).removesuffix(".py")
-    print(f"{program}: {passed} passed, {failed} failed, {skipped} skipped")
-    sys.exit(0 if failed == 0 and passed + skipped > 0 else 1)
