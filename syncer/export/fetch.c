@@ -9,6 +9,7 @@
 #include "common/clock.h"
 #include "common/curl.h"
 #include "common/mem.h"
+#include "common/os/atomic_file.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
 #include "common/os/stop_signals.h"
@@ -21,6 +22,10 @@
 #define METADATA_BYTES_MAX (UINT64_C(1) << 30)
 #define VALID_SECONDS 900 /* Clocks may differ by this much. */
 #define TIMEOUT_MS 30000L
+#define HEADER_BYTES 4096u /* The start of a fragment's file, with the checksums of its content. */
+#define TAPE_FILE "tape.db"
+#define STAMP_FILE ".stamp"
+#define STAMP_MAX 32
 #define PROGRESS_NS (2 * DL_NS_PER_SECOND)
 
 struct fetch {
@@ -30,8 +35,11 @@ struct fetch {
     uint32_t chunk_size; /* Shrinks after a failure, because a server gives each response only a few seconds. */
     struct dl_buf body;
     uint64_t done_bytes, total_bytes;
+    uint64_t received_bytes; /* Without what an earlier attempt left. */
+    bool has_scratch;        /* An earlier attempt left something, or this one has written to it. */
     int64_t started_ns, reported_ns;
     char checkpoint[SY_TRANSFER_NAME_MAX];
+    char stamp[STAMP_MAX]; /* Of a finished export. */
     char scratch[PATH_MAX], last_fragment[PATH_MAX], dirs[DL_SPEC_SHARDS_MAX][PATH_MAX];
 };
 
@@ -87,47 +95,117 @@ static enum dl_rc ask(struct fetch *fetch, uint32_t shard, const char *name, str
 
 static void report(struct fetch *fetch, size_t more_bytes)
 {
+    if (fetch->total_bytes == 0) {
+        return;
+    }
     int64_t now_ns = dl_now_ns();
     fetch->done_bytes += more_bytes;
-    if (now_ns - fetch->reported_ns >= PROGRESS_NS || fetch->done_bytes == fetch->total_bytes) {
+    if (more_bytes > 0 && (now_ns - fetch->reported_ns >= PROGRESS_NS || fetch->done_bytes == fetch->total_bytes)) {
         double done = (double)fetch->done_bytes / 1e6, total = (double)fetch->total_bytes / 1e6;
         fprintf(stderr, "downloaded %.1f of %.1f MB (%.0f%%), %.1f MB/s\n", done, total, 100 * done / total,
-                done * 1e9 / (double)(now_ns - fetch->started_ns));
+                (double)fetch->received_bytes * 1e3 / (double)(now_ns - fetch->started_ns));
         fetch->reported_ns = now_ns;
     }
 }
 
-/* Downloads a file, or its first `bytes_max` bytes, to `path`. */
+/* Downloads a file, or its first `bytes_max` bytes, to `path`. It continues a file that is there. */
 static enum dl_rc download(struct fetch *fetch, uint32_t shard, const char *name, uint64_t bytes_max,
                            char path[PATH_MAX], struct dl_err *err)
 {
-    DL_AUTO_FILE FILE *file = NULL;
-    struct sy_transfer_request request = {.verb = SY_TRANSFER_READ};
-    do {
+    if (!sy_transfer_is_name(name)) {
+        return dl_err_set(err, DL_EINVAL, "'%.80s' is not a valid name", name);
+    }
+    DL_AUTO_FD int fd = open(dl_path_join(fetch->dirs[shard], name, path), O_WRONLY | O_CREAT | O_CLOEXEC, 0666);
+    off_t kept_bytes = fd >= 0 ? lseek(fd, 0, SEEK_END) : -1;
+    if (kept_bytes < 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "writing %s", path);
+    }
+    struct sy_transfer_request request = {.verb = SY_TRANSFER_READ, .offset = (uint64_t)kept_bytes};
+    report(fetch, request.offset);
+    for (bool is_whole = false; !is_whole && request.offset < bytes_max;) {
         request.size = (uint32_t)DL_MIN(bytes_max - request.offset, SY_TRANSFER_CHUNK_MAX);
-        enum dl_rc rc = ask(fetch, shard, name, &request, err); /* This also rejects a name that is a path. */
+        enum dl_rc rc = ask(fetch, shard, name, &request, err);
         if (rc != DL_OK) {
             return rc;
         }
-        file = file != NULL ? file : fopen(dl_path_join(fetch->dirs[shard], name, path), "we");
-        if (file == NULL || fwrite(fetch->body.data, 1, fetch->body.size, file) != fetch->body.size ||
-            fflush(file) != 0) {
+        if (dl_write_all(fd, fetch->body.data, fetch->body.size, (off_t)request.offset) < 0) {
             return dl_err_errno(err, dl_file_rc(errno), errno, "writing %s", path);
         }
+        is_whole = fetch->body.size < request.size;
         request.offset += fetch->body.size;
-        if (fetch->total_bytes > 0) {
-            report(fetch, fetch->body.size);
-        }
-    } while (fetch->body.size == request.size && request.offset < bytes_max);
+        fetch->received_bytes += fetch->body.size;
+        report(fetch, fetch->body.size);
+    }
     return DL_OK;
 }
 
+/* Removes the fragments' files from all shards' folders, except the one that is being read. */
+static void remove_fragments(const struct fetch *fetch)
+{
+    for (uint32_t s = 0; s < fetch->options->shards; s++) {
+        char path[PATH_MAX];
+        DL_AUTO_DIR DIR *folder = opendir(fetch->dirs[s]);
+        for (const struct dirent *entry; folder != NULL && (entry = readdir(folder)) != NULL;) {
+            dl_path_join(fetch->dirs[s], entry->d_name, path);
+            if (strncmp(entry->d_name, TAPE_FILE, strlen(TAPE_FILE)) != 0 && strcmp(path, fetch->last_fragment) != 0) {
+                unlink(path);
+            }
+        }
+    }
+}
+
+/* A download that can be resumed keeps its files until the last one is here, and then makes room for the export. */
 static enum dl_rc download_fragment(void *context, const struct sy_export_file *file, struct dl_err *err)
 {
     struct fetch *fetch = context;
-    unlink(fetch->last_fragment);
+    if (!fetch->options->resumes) {
+        unlink(fetch->last_fragment);
+    }
     fetch->total_bytes = file->total_bytes;
-    return download(fetch, file->shard, file->name, file->bytes, fetch->last_fragment, err);
+    fetch->has_scratch = true;
+    enum dl_rc rc = download(fetch, file->shard, file->name, file->bytes, fetch->last_fragment, err);
+    if (rc == DL_OK && fetch->done_bytes >= fetch->total_bytes) {
+        remove_fragments(fetch);
+    }
+    return rc;
+}
+
+/* DL_ECONFLICT: the snapshot has no such file, or another one of this name. */
+static enum dl_rc compare_header(struct fetch *fetch, uint32_t shard, const char *name, const char *path,
+                                 struct dl_err *err)
+{
+    char header[HEADER_BYTES];
+    DL_AUTO_FD int fd = open(path, O_RDONLY | O_CLOEXEC);
+    ssize_t size = fd >= 0 ? dl_read_all(fd, header, sizeof header, 0) : -1;
+    if (size <= 0 || !sy_transfer_is_name(name) || strncmp(name, TAPE_FILE, strlen(TAPE_FILE)) == 0) {
+        return DL_ECONFLICT;
+    }
+    struct sy_transfer_request request = {.verb = SY_TRANSFER_READ, .size = (uint32_t)size};
+    enum dl_rc rc = ask(fetch, shard, name, &request, err);
+    bool is_same =
+        rc == DL_OK && fetch->body.size == (size_t)size && memcmp(header, fetch->body.data, (size_t)size) == 0;
+    return is_same || (rc != DL_OK && rc != DL_EIO) ? rc : DL_ECONFLICT;
+}
+
+/* Empties a shard's folder, except for what an earlier attempt has downloaded of the same versions. */
+static enum dl_rc prepare_folder(struct fetch *fetch, uint32_t shard, struct dl_err *err)
+{
+    DL_AUTO_DIR DIR *folder = fetch->options->resumes ? opendir(fetch->dirs[shard]) : NULL;
+    if (folder == NULL) {
+        return dl_folder_reset(fetch->dirs[shard], err);
+    }
+    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
+        char path[PATH_MAX];
+        dl_path_join(fetch->dirs[shard], entry->d_name, path);
+        enum dl_rc rc = entry->d_name[0] != '.' ? compare_header(fetch, shard, entry->d_name, path, err) : DL_OK;
+        if (rc == DL_ECONFLICT) {
+            rc = unlink(path) == 0 ? DL_OK : dl_err_errno(err, dl_file_rc(errno), errno, "removing %s", path);
+        }
+        if (rc != DL_OK) {
+            return rc;
+        }
+    }
+    return DL_OK;
 }
 
 /* Opens all snapshots before any download, so that they are close in time. Only shard 0 knows checkpoints by name; the
@@ -159,8 +237,8 @@ static enum dl_rc export_snapshots(struct fetch *fetch, struct sy_exported *out,
         char name[32], path[PATH_MAX];
         snprintf(name, sizeof name, "shard-%u", s);
         export.dirs[s] = dl_path_join(fetch->scratch, name, fetch->dirs[s]);
-        rc = dl_folder_reset(export.dirs[s], err);
-        rc = rc == DL_OK ? download(fetch, s, "tape.db", METADATA_BYTES_MAX, path, err) : rc;
+        rc = prepare_folder(fetch, s, err);
+        rc = rc == DL_OK ? download(fetch, s, TAPE_FILE, METADATA_BYTES_MAX, path, err) : rc;
     }
     return rc == DL_OK ? sy_export_weights(&export, out, err) : rc;
 }
@@ -174,8 +252,20 @@ static struct fetch *fetch_new(const struct sy_fetch_options *options)
         fetch->started_ns = dl_now_ns();
         dl_buf_init(&fetch->body, SY_TRANSFER_BODY_MAX);
         dl_path_join(options->out, ".diloco-download", fetch->scratch);
+        fetch->has_scratch = access(fetch->scratch, F_OK) == 0;
     }
     return fetch;
+}
+
+static void fetch_end(struct fetch *fetch, enum dl_rc rc)
+{
+    if (fetch->options->resumes && fetch->has_scratch && rc != DL_OK && rc != DL_ECORRUPT) {
+        fprintf(stderr, "the partial download stays in %s, and the next export to that folder resumes it\n",
+                fetch->scratch);
+    } else {
+        dl_folder_remove(fetch->scratch);
+    }
+    dl_buf_release(&fetch->body);
 }
 
 enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_exported *out, struct dl_err *err)
@@ -194,19 +284,26 @@ enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_ex
         struct dl_err ignored; /* A snapshot that stays open expires. */
         (void)ask_once(fetch, s, &(struct sy_transfer_request){.verb = SY_TRANSFER_CLOSE}, &ignored);
     }
-    dl_folder_remove(fetch->scratch);
-    dl_buf_release(&fetch->body);
+    fetch_end(fetch, rc);
     return rc;
 }
 
 /* --- finished exports --- */
 
+/* Leaves the listing in fetch->body. The stamp is empty if the server is too old to send one. */
+static enum dl_rc ask_listing(struct fetch *fetch, char stamp[STAMP_MAX], struct dl_err *err)
+{
+    enum dl_rc rc = ask(fetch, 0, "", &(struct sy_transfer_request){.verb = SY_TRANSFER_OPEN, .size = CHUNK_MIN}, err);
+    const char *found = rc == DL_OK && fetch->body.size > 0 ? strstr(fetch->body.data, SY_TRANSFER_STAMP) : NULL;
+    snprintf(stamp, STAMP_MAX, "%s", found != NULL ? found : "");
+    return rc;
+}
+
 /* Leaves the names of the files in `files`, each followed by a zero. */
 static enum dl_rc list_export(struct fetch *fetch, struct dl_buf *files, bool *has_label, struct dl_err *err)
 {
     bool has_weights = false;
-    struct sy_transfer_request request = {.verb = SY_TRANSFER_OPEN, .size = CHUNK_MIN};
-    enum dl_rc rc = ask(fetch, 0, "", &request, err);
+    enum dl_rc rc = ask_listing(fetch, fetch->stamp, err);
     char *rest = rc == DL_OK && fetch->body.size > 0 ? fetch->body.data : NULL;
     for (char *name; (name = strsep(&rest, "\n")) != NULL;) {
         uint64_t run = 0;
@@ -226,15 +323,32 @@ static enum dl_rc list_export(struct fetch *fetch, struct dl_buf *files, bool *h
     return rc == DL_OK && !has_weights ? dl_err_set(err, DL_ENOTFOUND, "the folder holds no weights") : rc;
 }
 
+/* Empties the scratch folder, unless it holds parts of this very export. */
+static enum dl_rc prepare_scratch(const struct fetch *fetch, struct dl_err *err)
+{
+    char path[PATH_MAX], before[STAMP_MAX];
+    dl_file_peek(AT_FDCWD, dl_path_join(fetch->scratch, STAMP_FILE, path), before, sizeof before);
+    if (fetch->options->resumes && before[0] != 0 && strcmp(before, fetch->stamp) == 0) {
+        return DL_OK;
+    }
+    enum dl_rc rc = dl_folder_reset(fetch->scratch, err);
+    return rc == DL_OK ? dl_atomic_file_put(path, fetch->stamp, strlen(fetch->stamp), err) : rc;
+}
+
 /* The files replace those of an earlier download only once all of them are here. */
 static enum dl_rc download_export(struct fetch *fetch, const struct dl_buf *files, struct dl_err *err)
 {
-    char from[PATH_MAX], to[PATH_MAX];
+    char from[PATH_MAX], to[PATH_MAX], stamp[STAMP_MAX];
     const char *end = files->data + files->size;
     enum dl_rc rc = DL_OK;
+    fetch->has_scratch = true;
     for (const char *name = files->data; rc == DL_OK && name < end; name += strlen(name) + 1) {
         fprintf(stderr, "downloading %s\n", name);
         rc = download(fetch, 0, name, UINT64_MAX, from, err);
+    }
+    rc = rc == DL_OK ? ask_listing(fetch, stamp, err) : rc;
+    if (rc == DL_OK && strcmp(stamp, fetch->stamp) != 0) {
+        return dl_err_set(err, DL_EGONE, "the export was replaced during the download");
     }
     for (const char *name = files->data; rc == DL_OK && name < end; name += strlen(name) + 1) {
         rc = dl_path_sync(dl_path_join(fetch->scratch, name, from), err);
@@ -262,15 +376,14 @@ enum dl_rc sy_fetch_export(const struct sy_fetch_options *options, const char *j
     if (rc == DL_OK && dl_make_folders(options->out, 0755) != 0) {
         rc = dl_err_errno(err, dl_file_rc(errno), errno, "creating %s", options->out);
     }
-    rc = rc == DL_OK ? dl_folder_reset(fetch->scratch, err) : rc;
+    rc = rc == DL_OK ? prepare_scratch(fetch, err) : rc;
     rc = rc == DL_OK && has_label ? download(fetch, 0, DL_EXPORT_LABEL, DL_EXPORT_LABEL_BYTES_MAX, path, err) : rc;
     if (!dl_export_label_read(fetch->scratch, &label)) {
         snprintf(label.job, sizeof label.job, "%s", job);
     }
     rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, DL_EXPORT_EXCLUSIVE, path, err) : rc;
     rc = rc == DL_OK ? download_export(fetch, &files, err) : rc;
-    dl_folder_remove(fetch->scratch);
+    fetch_end(fetch, rc);
     dl_buf_release(&files);
-    dl_buf_release(&fetch->body);
     return rc;
 }

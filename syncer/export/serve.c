@@ -4,12 +4,14 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <string.h>
 #include <sys/stat.h>
 
+#include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/net/serve.h"
@@ -105,15 +107,22 @@ static enum dl_rc list_folder(const char *folder, char *payload, size_t room, si
     if (listing == NULL) {
         return dl_err_errno(err, dl_file_rc(errno), errno, "reading %s", folder);
     }
+    uint64_t stamp = 0;
     for (const struct dirent *entry; *size < room && (entry = readdir(listing)) != NULL;) {
         struct stat info;
         if (entry->d_name[0] != '.' && sy_transfer_is_name(entry->d_name) &&
             fstatat(dirfd(listing), entry->d_name, &info, 0) == 0) {
             *size += (size_t)snprintf(payload + *size, room - *size, "%s%s\n", entry->d_name,
                                       S_ISDIR(info.st_mode) ? "/" : "");
+            const int64_t facts[] = {info.st_size, info.st_mtim.tv_sec, info.st_mtim.tv_nsec};
+            uint64_t of_name = dl_hash64(entry->d_name, strlen(entry->d_name), 0);
+            stamp += S_ISDIR(info.st_mode) ? 0 : dl_hash64(facts, sizeof facts, of_name);
         }
     }
     closedir(listing);
+    if (*size < room) {
+        *size += (size_t)snprintf(payload + *size, room - *size, SY_TRANSFER_STAMP "%016" PRIx64 "\n", stamp);
+    }
     return *size < room ? DL_OK : dl_err_set(err, DL_EINVAL, "%s has too many files", folder);
 }
 

@@ -1,6 +1,6 @@
 /* sy_transfer: the messages with which an export reads a snapshot over HTTP (serve.h answers, fetch.h asks).
  *
- * From outside a cluster, pods are reached through the API server's proxy. It drops the Authorization header and does
+ * From outside a cluster, pods are reached through the API server. Its proxy drops the Authorization header and does
  * not verify the pod, so TLS and bearer tokens cannot protect the weights end to end. Instead each request is signed
  * with the job's secret (HMAC-SHA256), and each response is encrypted (AES-256-GCM) under a key that is derived from
  * the secret and the request:
@@ -15,6 +15,7 @@
 #include "common/buf.h"
 
 #define SY_TRANSFER_PAGE "export"
+#define SY_TRANSFER_STAMP "# "
 #define SY_TRANSFER_QUERY_MAX 240
 #define SY_TRANSFER_NAME_MAX 64
 #define SY_TRANSFER_CHUNK_MAX (4u << 20)
@@ -27,7 +28,8 @@ enum sy_transfer_verb {
 };
 
 /* A server of finished exports has no sessions. There `session` is the run whose subfolder is meant, or 0 for the top
- * folder, and OPEN returns up to `size` bytes of its listing: a name per line, with "/" after those of subfolders. */
+ * folder, and OPEN returns up to `size` bytes of its listing: a name per line, with "/" after those of subfolders.
+ * A last line that begins with SY_TRANSFER_STAMP changes whenever a file does. Older servers send none. */
 struct sy_transfer_request {
     enum sy_transfer_verb verb;
     uint64_t session; /* Chosen at random by the client. Every request may be repeated. */
