@@ -1,4 +1,4 @@
-/* Reads a job in a cluster: its object, and its syncers' status through the API server's proxy. */
+/* Reads a job in a cluster: its object, and its syncers' pages through the API server. */
 #include "operator/cli/cluster.h"
 
 #include <openssl/crypto.h>
@@ -18,8 +18,13 @@
 
 #define ANSWER_MS 5000
 #define WAIT_NS (15 * DL_NS_PER_SECOND)
+#define START_NS (300 * DL_NS_PER_SECOND)
+#define START_POLL_US 500000
 #define FOLLOW_MS 300000  /* A dead connection is noticed no later. */
 #define ORDER_SECONDS 300 /* Clocks may differ by so much. */
+
+/* How a port of the job's pods has been reached so far. */
+enum route { ROUTE_UNKNOWN, ROUTE_PROXY, ROUTE_FORWARD };
 
 struct op_cluster {
     struct op_loop *loop;
@@ -27,10 +32,12 @@ struct op_cluster {
     char namespace[DL_SPEC_NAME_MAX], job[DL_SPEC_NAME_MAX];
     char uid[OP_POD_UID_MAX];     /* The job's, once it was read. */
     struct op_recorder *recorder; /* NULL until something is noted. */
+    enum route health_route, export_route;
 };
 
 struct answer {
     bool is_there;
+    bool is_from_pod;
     enum dl_rc rc;
     struct dl_err err;
     char *text; /* Owned. */
@@ -109,6 +116,7 @@ void op_cluster_select(struct op_cluster *cluster, const char *job)
 {
     snprintf(cluster->job, sizeof cluster->job, "%s", job);
     cluster->uid[0] = 0;
+    cluster->health_route = cluster->export_route = ROUTE_UNKNOWN;
 }
 
 const char *op_cluster_namespace(const struct op_cluster *cluster)
@@ -122,6 +130,7 @@ static void on_answer(void *context, const struct op_result *result)
 {
     struct answer *answer = context;
     answer->is_there = true;
+    answer->is_from_pod = op_result_is_from_pod(result);
     answer->rc = result->rc;
     answer->err = result->err;
     if (result->rc == DL_OK) {
@@ -132,17 +141,6 @@ static void on_answer(void *context, const struct op_result *result)
         answer->size = result->size;
         answer->rc = answer->text != NULL ? DL_OK : DL_ENOMEM;
     }
-}
-
-/* Asks a syncer for one of its pages. */
-static void ask_shard(struct op_cluster *cluster, uint32_t shard, const char *page, struct answer *answer, uint64_t *id)
-{
-    char pod[OP_CHILD_NAME_MAX];
-    snprintf(pod, sizeof pod, "%s-syncer-%u", cluster->job, shard);
-    struct op_reply_to to = {.done = on_answer, .context = answer, .id = id};
-    answer->rc =
-        op_api_pod_proxy(cluster->client, cluster->namespace, pod, OP_HEALTH_PORT, page, ANSWER_MS, to, &answer->err);
-    answer->is_there = answer->rc != DL_OK;
 }
 
 /* Waits until all requests are answered, and cancels those in `ids` that are not by the end of the bound. */
@@ -274,13 +272,109 @@ bool op_cluster_is_over(const char *phase)
     return strcmp(phase, "Succeeded") == 0 || strcmp(phase, "Stopped") == 0 || strcmp(phase, "Failed") == 0;
 }
 
-static void ask_shards(struct op_cluster *cluster, uint32_t shards, const char *page, struct answer *answers)
+/* --- pages of pods --- */
+
+struct question {
+    const char *pod; /* NULL: the syncers from `first_shard` on. */
+    uint32_t first_shard, count;
+    uint16_t port;
+    const char *page;
+    int64_t timeout_ms;
+    bool is_once; /* It has an effect, so it is not sent the other way when its fate is unknown. */
+};
+
+/* Asks, by one route, all pods whose answer is not there yet. */
+static void ask_by(struct op_cluster *cluster, enum route route, const struct question *question,
+                   struct answer *answers)
 {
     uint64_t ids[DL_SPEC_SHARDS_MAX] = {0};
-    for (uint32_t i = 0; i < shards; i++) {
-        ask_shard(cluster, i, page, &answers[i], &ids[i]);
+    for (uint32_t i = 0; i < question->count; i++) {
+        char syncer[OP_CHILD_NAME_MAX];
+        struct answer *answer = &answers[i];
+        struct op_reply_to to = {.done = on_answer, .context = answer, .id = &ids[i]};
+        if (!answer->is_there) {
+            snprintf(syncer, sizeof syncer, "%s-syncer-%u", cluster->job, question->first_shard + i);
+            answer->rc = (route == ROUTE_FORWARD ? op_api_pod_forward : op_api_pod_proxy)(
+                cluster->client, cluster->namespace, question->pod != NULL ? question->pod : syncer, question->port,
+                question->page, question->timeout_ms, to, &answer->err);
+            answer->is_there = answer->rc != DL_OK;
+        }
     }
-    wait_for(cluster, answers, ids, shards);
+    wait_for(cluster, answers, ids, question->count);
+}
+
+/* A firewall in front of the nodes looks like this, and so does a role without pods/proxy. */
+static bool may_be_blocked(const struct answer *answer)
+{
+    return !answer->is_from_pod && (answer->rc == DL_ENET || answer->rc == DL_ETIMEOUT || answer->rc == DL_EDENIED);
+}
+
+/* A denial says less than a failure of the other route, which may pass. */
+static void explain_both(const struct question *question, struct answer *proxied, const struct answer *forwarded)
+{
+    const struct dl_err first = proxied->err;
+    if (forwarded->rc == DL_EDENIED && proxied->rc != DL_EDENIED) {
+        dl_err_set(&proxied->err, proxied->rc,
+                   "%.250s. If a firewall is the cause, open port %u to the API server, or grant get and create on "
+                   "pods/portforward",
+                   first.text, question->port);
+    } else {
+        proxied->rc = proxied->rc == DL_EDENIED && may_be_blocked(forwarded) ? forwarded->rc : proxied->rc;
+        dl_err_set(&proxied->err, proxied->rc, "%.220s; and %.250s", first.text, forwarded->err.text);
+    }
+}
+
+/* pods/proxy comes first, because it keeps its connection. Port forwarding is tried where that fails, and becomes the
+ * only route if the proxy has never worked. */
+static void ask_pods(struct op_cluster *cluster, const struct question *question, struct answer *answers)
+{
+    enum route *route = question->port == OP_EXPORT_PORT ? &cluster->export_route : &cluster->health_route;
+    ask_by(cluster, *route, question, answers);
+    if (*route == ROUTE_FORWARD || question->is_once) {
+        return;
+    }
+    struct answer forwarded[DL_SPEC_SHARDS_MAX];
+    for (uint32_t i = 0; i < question->count; i++) {
+        *route = answers[i].is_from_pod ? ROUTE_PROXY : *route;
+        forwarded[i] = (struct answer){.is_there = !may_be_blocked(&answers[i])};
+    }
+    ask_by(cluster, ROUTE_FORWARD, question, forwarded);
+    for (uint32_t i = 0; i < question->count; i++) {
+        if (forwarded[i].is_from_pod) {
+            answers[i] = forwarded[i];
+            *route = *route == ROUTE_UNKNOWN ? ROUTE_FORWARD : *route;
+        } else if (may_be_blocked(&answers[i])) {
+            explain_both(question, &answers[i], &forwarded[i]);
+        }
+    }
+}
+
+static struct question to_syncers(uint32_t first_shard, uint32_t count, const char *page)
+{
+    return (struct question){
+        .first_shard = first_shard, .count = count, .port = OP_HEALTH_PORT, .page = page, .timeout_ms = ANSWER_MS};
+}
+
+static void ask_shards(struct op_cluster *cluster, uint32_t shards, const char *page, struct answer *answers)
+{
+    const struct question question = to_syncers(0, shards, page);
+    ask_pods(cluster, &question, answers);
+}
+
+static enum dl_rc ask_syncer(struct op_cluster *cluster, struct question question, char **text, struct dl_err *err)
+{
+    struct answer answer = {.rc = DL_AGAIN};
+    ask_pods(cluster, &question, &answer);
+    if (answer.rc == DL_ENOTFOUND && answer.is_from_pod) {
+        return dl_err_set(err, DL_EUNSUPPORTED, "the image of syncer %u of job %s is too old for this command",
+                          question.first_shard, cluster->job);
+    }
+    if (answer.rc != DL_OK) {
+        *err = answer.err;
+        return dl_err_wrap(err, "syncer %u of job %s", question.first_shard, cluster->job);
+    }
+    *text = answer.text;
+    return DL_OK;
 }
 
 enum dl_rc op_cluster_ask(struct op_cluster *cluster, const char *page, char **text, struct dl_err *err)
@@ -291,33 +385,70 @@ enum dl_rc op_cluster_ask(struct op_cluster *cluster, const char *page, char **t
 enum dl_rc op_cluster_ask_shard(struct op_cluster *cluster, uint32_t shard, const char *page, char **text,
                                 struct dl_err *err)
 {
-    struct answer answer = {.rc = DL_AGAIN};
-    uint64_t id = 0;
-    ask_shard(cluster, shard, page, &answer, &id);
-    wait_for(cluster, &answer, &id, 1);
-    if (answer.rc != DL_OK) {
-        free(answer.text);
-        *err = answer.err;
-        return dl_err_wrap(err, "job %s", cluster->job);
-    }
-    *text = answer.text;
-    return DL_OK;
+    return ask_syncer(cluster, to_syncers(shard, 1, page), text, err);
 }
 
-enum dl_rc op_cluster_proxy(struct op_cluster *cluster, const char *pod, uint16_t port, const char *page,
-                            struct dl_buf *body, struct dl_err *err)
+/* DL_OK: the job's syncers should be up, now or soon. */
+static enum dl_rc expect_syncers(struct op_cluster *cluster, struct dl_err *err)
+{
+    DL_AUTO_JSON cJSON *job = NULL;
+    enum dl_rc rc = op_cluster_job(cluster, &job, err);
+    const char *phase = dl_json_text(dl_json_member(job, "status"), "phase", "");
+    return op_cluster_is_over(phase) || strcmp(phase, "Suspended") == 0
+               ? dl_err_set(err, DL_EINVAL, "job %s is %s, so its syncers are not running", cluster->job, phase)
+               : rc;
+}
+
+enum dl_rc op_cluster_await_shard(struct op_cluster *cluster, uint32_t shard, const char *page, char **text,
+                                  struct dl_err *err)
+{
+    const struct question question = to_syncers(shard, 1, page);
+    int64_t until_ns = dl_now_ns() + START_NS;
+    for (bool has_told = false;; has_told = true) {
+        enum dl_rc rc = ask_syncer(cluster, question, text, err);
+        if (rc == DL_OK || rc == DL_EDENIED || rc == DL_EUNSUPPORTED || dl_now_ns() > until_ns) {
+            return rc;
+        }
+        const struct dl_err unheard = *err;
+        if (expect_syncers(cluster, err) != DL_OK) {
+            return err->rc;
+        }
+        if (!has_told) {
+            fprintf(stderr, "waiting for %s\n", unheard.text);
+        }
+        usleep(START_POLL_US);
+    }
+}
+
+static void ask_export_port(struct op_cluster *cluster, const char *pod, const char *page, int64_t timeout_ms,
+                            struct answer *answer)
+{
+    const struct question question = {
+        .pod = pod, .count = 1, .port = OP_EXPORT_PORT, .page = page, .timeout_ms = timeout_ms};
+    ask_pods(cluster, &question, answer);
+}
+
+enum dl_rc op_cluster_download(struct op_cluster *cluster, const char *pod, const char *page, struct dl_buf *body,
+                               struct dl_err *err)
 {
     struct answer answer = {.rc = DL_AGAIN};
-    uint64_t id = 0;
-    struct op_reply_to to = {.done = on_answer, .context = &answer, .id = &id};
-    enum dl_rc rc =
-        op_api_pod_proxy(cluster->client, cluster->namespace, pod, port, page, WAIT_NS / DL_NS_PER_MS, to, err);
-    rc = settle(cluster, rc, &answer, &id, err);
-    if (rc == DL_OK) {
+    ask_export_port(cluster, pod, page, WAIT_NS / DL_NS_PER_MS, &answer);
+    if (answer.rc == DL_OK) {
         dl_buf_append(body, answer.text, answer.size);
+    } else {
+        *err = answer.err;
     }
     free(answer.text);
-    return rc;
+    return answer.rc;
+}
+
+enum dl_rc op_cluster_try_download(struct op_cluster *cluster, struct dl_err *err)
+{
+    struct answer answer = {.rc = DL_AGAIN};
+    ask_export_port(cluster, NULL, "healthz", ANSWER_MS, &answer); /* Its refusal shows that it was reached. */
+    free(answer.text);
+    *err = answer.err;
+    return answer.is_from_pod ? DL_OK : answer.rc;
 }
 
 enum dl_rc op_cluster_ban(struct op_cluster *cluster, bool is_evaluator, uint32_t id, struct dl_err *err)
@@ -364,8 +495,13 @@ enum dl_rc op_cluster_command(struct op_cluster *cluster, uint32_t shard, struct
         return dl_err_set(err, DL_EINVAL, "a name has only the characters A-Z a-z 0-9 . _ -");
     }
     snprintf(page, sizeof page, DL_COMMAND_PAGE "?order=%s", order);
-    if (op_cluster_ask_shard(cluster, shard, page, &text, err) != DL_OK) {
-        return dl_err_wrap(err, "syncer %u is not running, or its image is too old for this command", shard);
+    DL_AUTO_FREE char *health = NULL;
+    struct question question = to_syncers(shard, 1, page);
+    question.is_once = true; /* So a harmless request finds the route first. */
+    rc = cluster->health_route == ROUTE_UNKNOWN ? op_cluster_ask_shard(cluster, shard, "healthz", &health, err) : DL_OK;
+    rc = rc == DL_OK ? ask_syncer(cluster, question, &text, err) : rc;
+    if (rc != DL_OK) {
+        return rc == DL_EUNSUPPORTED || rc == DL_EDENIED ? rc : dl_err_wrap(err, "the job must be running");
     }
     char *body = NULL;
     unsigned long status = strtoul(text, &body, 10);

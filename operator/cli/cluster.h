@@ -1,5 +1,5 @@
 /* op_cluster: where a job in a cluster stands, as `kubectl` would ask. It reads the job's object, and its syncers'
- * status through the API server, which takes the right to get decoupleddilocojobs and pods/proxy.
+ * pages through the API server: by pods/proxy, or by pods/portforward where that fails.
  *
  * One thread; every wait is bounded. */
 #ifndef OP_CLI_CLUSTER_H
@@ -47,9 +47,15 @@ DL_MUST_CHECK enum dl_rc op_cluster_ask(struct op_cluster *cluster, const char *
 DL_MUST_CHECK enum dl_rc op_cluster_ask_shard(struct op_cluster *cluster, uint32_t shard, const char *page, char **text,
                                               struct dl_err *err);
 
-/* Sends GET /`page` to a port of any pod, and appends the response to `body`. */
-DL_MUST_CHECK enum dl_rc op_cluster_proxy(struct op_cluster *cluster, const char *pod, uint16_t port, const char *page,
-                                          struct dl_buf *body, struct dl_err *err);
+/* The same, but it waits some minutes for a syncer that is starting, and says so on standard error. */
+DL_MUST_CHECK enum dl_rc op_cluster_await_shard(struct op_cluster *cluster, uint32_t shard, const char *page,
+                                                char **text, struct dl_err *err);
+
+/* Sends GET /`page` to the export port of any pod, and appends the response to `body`. */
+DL_MUST_CHECK enum dl_rc op_cluster_download(struct op_cluster *cluster, const char *pod, const char *page,
+                                             struct dl_buf *body, struct dl_err *err);
+/* Checks that the first syncer's export port can be reached. */
+DL_MUST_CHECK enum dl_rc op_cluster_try_download(struct op_cluster *cluster, struct dl_err *err);
 
 /* Reads the job's object, or another one of its namespace; the caller frees. */
 DL_MUST_CHECK enum dl_rc op_cluster_job(struct op_cluster *cluster, cJSON **out, struct dl_err *err);

@@ -8,6 +8,7 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/text/quantity.h"
+#include "common/text/quote.h"
 #include "common/text/time_text.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/options.h"
@@ -64,10 +65,14 @@ static enum dl_rc send_order(const struct job *job, uint32_t shard, const struct
     DL_AUTO_FREE char *text = NULL;
     dl_grant_order_make(job->secret, grant, dl_credential_now(), order);
     snprintf(path, sizeof path, "/invitations?order=%s", order);
-    enum dl_rc rc = job->cluster != NULL ? op_cluster_ask_shard(job->cluster, shard, path + 1, &text, err)
-                                         : op_shard_ask(&job->dir, shard, false, path, &text, err);
+    /* A job has its address before its syncers listen. A revocation does not wait, so that it reaches the others. */
+    enum dl_rc rc = job->cluster == NULL ? op_shard_ask(&job->dir, shard, false, path, &text, err)
+                    : grant->is_revoked  ? op_cluster_ask_shard(job->cluster, shard, path + 1, &text, err)
+                                         : op_cluster_await_shard(job->cluster, shard, path + 1, &text, err);
     if (rc != DL_OK) {
-        return dl_err_wrap(err, "syncer %u must be running, in a version that supports invitations", shard);
+        return job->cluster != NULL
+                   ? rc
+                   : dl_err_wrap(err, "syncer %u must be running, in a version that supports invitations", shard);
     }
     rc = dl_json_parse(text, strlen(text), response, err);
     return rc == DL_OK ? dl_grants_parse(dl_json_text(*response, "grants", ""), grants, err) : rc;
@@ -163,7 +168,7 @@ static enum dl_rc find_url(const struct job *job, const char *given, char out[DL
         return dl_err_set(err, DL_EINVAL,
                           "the run does not listen for remote learners: stop it, then run "
                           "`diloco run --resume %s --listen '*:7443'`",
-                          job->dir.path);
+                          DL_SHELL_WORD(job->dir.path));
     }
     const char *port = strrchr(address, ':');
     if (port != NULL && strspn(address, "*0.:[]") > (size_t)(port - address)) { /* All interfaces. */
@@ -235,7 +240,7 @@ static enum dl_rc invite(const struct arguments *arguments, const struct job *jo
     printf("%s: site %s may run %u learner%s through %s until %s\n"
            "Send the file as you would a password. The site runs: diloco join %s [-- PROGRAM ARGS...]\n",
            path, grant.site, grant.learners, grant.learners == 1 ? "" : "s", invitation.url, expiry_of(&grant, until),
-           basename(path));
+           DL_SHELL_WORD(basename(path)));
     if (arguments->url == NULL && job->cluster == NULL) {
         puts("That is this machine's own address. If the site reaches it by another one, add --url to either command.");
     }

@@ -13,6 +13,7 @@
 #include "common/os/stop_signals.h"
 #include "common/spec/document.h"
 #include "common/text/json.h"
+#include "common/text/quote.h"
 #include "common/text/utf8.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/download.h"
@@ -358,21 +359,13 @@ static enum dl_rc start_job(struct op_cluster *cluster, struct op_submission sub
 
 static void print_word(const char *option, const char *word)
 {
-    if (word == NULL) {
-        return;
+    if (word != NULL) {
+        printf(" %s %s", option, DL_SHELL_WORD(word));
     }
-    bool is_plain = word[strcspn(word, " \t\n'\"\\$`&|;<>()*?[]{}!#~")] == 0;
-    printf(" %s %s", option, is_plain ? "" : "'");
-    for (; *word != 0; word++) {
-        if (*word == '\'') {
-            fputs("'\\'", stdout);
-        }
-        putchar(*word);
-    }
-    fputs(is_plain ? "" : "'", stdout);
 }
 
-static void print_next_steps(const struct op_cluster_place *place, const struct run *run, bool has_ended)
+static void print_next_steps(const struct op_cluster_place *place, const struct run *run, bool has_ended,
+                             bool has_weights)
 {
     static const char *const commands[] = {"diloco top", "diloco logs", "diloco export", "kubectl delete"};
     char final[sizeof run->folder + 8];
@@ -380,7 +373,9 @@ static void print_next_steps(const struct op_cluster_place *place, const struct 
     printf("job %s stays in the cluster:\n", run->job);
     for (size_t i = has_ended ? 2 : 0; i < DL_COUNT_OF(commands); i++) { /* The first two need pods. */
         printf("  %s ddj/%s", commands[i], run->job);
-        print_word("--out", strstr(commands[i], "export") != NULL ? final : NULL);
+        bool is_export = strstr(commands[i], "export") != NULL;
+        print_word("--run", is_export && has_weights ? "first" : NULL); /* This resumes our own download. */
+        print_word("--out", is_export ? final : NULL);
         print_word("-n", place->namespace);
         print_word("--context", place->context);
         print_word("--kubeconfig", place->kubeconfig);
@@ -416,7 +411,7 @@ static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct a
                          &(struct op_download_options){.job = run->job, .folder = final, .is_from_claim = true}, err);
     }
     if (!is_deleted && (rc != DL_OK || !has_weights)) {
-        print_next_steps(&arguments->place, run, end != OP_FOLLOW_DETACHED);
+        print_next_steps(&arguments->place, run, end != OP_FOLLOW_DETACHED, has_weights);
     }
     rmdir(run->folder); /* This fails, as it should, if the folder holds anything. */
     return rc;

@@ -14,7 +14,9 @@
 #include "operator/render/export_pod.h"
 #include "syncer/export/fetch.h"
 
-#define ATTEMPTS 3 /* The job may change its phase, and with it its pods, during a download. */
+#define ATTEMPTS 3                         /* The job may change its phase, and with it its pods, during a download. */
+#define PROGRESS_BYTES (UINT64_C(1) << 30) /* An attempt that gets this far counts only toward ATTEMPTS_MAX. */
+#define ATTEMPTS_MAX 100
 #define START_NS (600 * DL_NS_PER_SECOND)
 #define POLL_US 500000
 
@@ -22,6 +24,8 @@ struct download {
     struct op_cluster *cluster;
     const char *job;
     uint32_t shards;
+    uint64_t run;                              /* Whose export is copied from the output claim. */
+    uint64_t received_bytes;                   /* Of the current attempt. */
     const char *image, *pull_secrets, *secret; /* Set if the job is gone, for the reader of its output claim. */
     struct source {
         char pod[OP_CHILD_NAME_MAX];
@@ -185,7 +189,8 @@ static void delete_readers(struct download *download)
 static enum dl_rc get(void *context, uint32_t shard, const char *page, struct dl_buf *body, struct dl_err *err)
 {
     struct download *download = context;
-    enum dl_rc rc = op_cluster_proxy(download->cluster, download->sources[shard].pod, OP_EXPORT_PORT, page, body, err);
+    enum dl_rc rc = op_cluster_download(download->cluster, download->sources[shard].pod, page, body, err);
+    download->received_bytes += body->size;
     download->sources[shard].is_unreachable = rc == DL_ENET;
     if (rc == DL_ENOTFOUND || rc == DL_EINVAL) { /* The pod is gone, or has no address any more. */
         rc = err->rc = DL_EGONE;
@@ -193,7 +198,7 @@ static enum dl_rc get(void *context, uint32_t shard, const char *page, struct dl
     return rc;
 }
 
-static enum dl_rc attempt(struct download *download, const struct sy_fetch_options *fetch, struct dl_err *err)
+static enum dl_rc export_shards(struct download *download, const struct sy_fetch_options *fetch, struct dl_err *err)
 {
     struct sy_exported made = {0};
     enum dl_rc rc = DL_OK;
@@ -205,8 +210,40 @@ static enum dl_rc attempt(struct download *download, const struct sy_fetch_optio
         sy_exported_print(&made, fetch->out);
     }
     free(made.clock);
-    delete_readers(download);
     return rc;
+}
+
+/* Each attempt has a pod of its own, because the Secret of the same name outlives the last one for a moment. */
+static enum dl_rc copy_output(struct download *download, const struct sy_fetch_options *fetch, struct dl_err *err)
+{
+    uint32_t random = 0;
+    if (getrandom(&random, sizeof random, 0) != (ssize_t)sizeof random) {
+        return dl_err_set(err, DL_EIO, "no random numbers for the name of a pod");
+    }
+    snprintf(download->sources[0].pod, sizeof download->sources[0].pod, "%s-download-%06" PRIx32, download->job,
+             random & 0xffffff);
+    enum dl_rc rc = start_reader(download, 0, "", err);
+    rc = rc == DL_OK ? sy_fetch_export(fetch, download->job, download->run, err) : rc;
+    if (rc == DL_OK) {
+        puts(fetch->out);
+    }
+    return rc;
+}
+
+static enum dl_rc run_attempts(struct download *download, const struct sy_fetch_options *fetch, struct dl_err *err)
+{
+    for (int attempts = 1, fruitless = 0;; attempts++) {
+        download->received_bytes = 0;
+        enum dl_rc rc =
+            download->image != NULL ? copy_output(download, fetch, err) : export_shards(download, fetch, err);
+        delete_readers(download);
+        fruitless = download->received_bytes < PROGRESS_BYTES ? fruitless + 1 : 0;
+        bool may_pass = rc == DL_EGONE || rc == DL_ENET || (rc == DL_ETIMEOUT && download->received_bytes > 0);
+        if (!may_pass || fruitless == ATTEMPTS || attempts == ATTEMPTS_MAX || dl_stop_signal_is_pending()) {
+            return rc;
+        }
+        fprintf(stderr, "%s; trying again\n", err->text);
+    }
 }
 
 /* Finds the image that can read the job's output claim. Leaves `err` as it is if there is no such claim. */
@@ -236,26 +273,20 @@ static enum dl_rc find_output(struct op_cluster *cluster, const char *job, cJSON
 static enum dl_rc download_output(struct op_cluster *cluster, const struct op_download_options *options,
                                   struct dl_err *err)
 {
-    uint64_t random[4];
+    uint64_t random[3];
     char secret[DL_SECRET_BYTES_MAX];
     cJSON *claim = NULL;
-    struct download download = {.cluster = cluster, .job = options->job, .shards = 1, .secret = secret};
+    struct download download = {
+        .cluster = cluster, .job = options->job, .shards = 1, .run = options->run, .secret = secret};
     if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random) {
         return dl_err_set(err, DL_EIO, "no random numbers for a secret");
     }
     snprintf(secret, sizeof secret, "%016" PRIx64 "%016" PRIx64 "%016" PRIx64, random[0], random[1], random[2]);
-    snprintf(download.sources[0].pod, sizeof download.sources[0].pod, "%s-download-%06" PRIx64, options->job,
-             random[3] & 0xffffff);
     const struct sy_fetch_options fetch = {
-        .shards = 1, .secret = secret, .out = options->folder, .get = get, .context = &download};
+        .shards = 1, .secret = secret, .out = options->folder, .resumes = true, .get = get, .context = &download};
     dl_stop_signals_block();
     enum dl_rc rc = find_output(cluster, options->job, &claim, &download, err);
-    rc = rc == DL_OK ? start_reader(&download, 0, "", err) : rc;
-    rc = rc == DL_OK ? sy_fetch_export(&fetch, options->job, options->run, err) : rc;
-    if (rc == DL_OK) {
-        puts(options->folder);
-    }
-    delete_readers(&download);
+    rc = rc == DL_OK ? run_attempts(&download, &fetch, err) : rc;
     cJSON_Delete(claim);
     explicit_bzero(secret, sizeof secret);
     return rc;
@@ -279,14 +310,11 @@ enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_opti
                                            .secret = secret,
                                            .checkpoint = options->checkpoint,
                                            .out = options->folder,
+                                           .resumes = true,
                                            .get = get,
                                            .context = &download};
     dl_stop_signals_block();
-    rc = attempt(&download, &fetch, err);
-    for (int i = 1; i < ATTEMPTS && (rc == DL_EGONE || rc == DL_ENET) && !dl_stop_signal_is_pending(); i++) {
-        fprintf(stderr, "%s; starting over\n", err->text);
-        rc = attempt(&download, &fetch, err);
-    }
+    rc = run_attempts(&download, &fetch, err);
     explicit_bzero(secret, sizeof secret);
     return rc;
 }

@@ -1,6 +1,6 @@
 /* op_download: `diloco export` for a job in a cluster, in any phase.
  *
- * It reads each shard through the API server's proxy: from its syncer if that is ready, and otherwise from a reader pod
+ * It reads each shard through the API server: from its syncer if that is ready, and otherwise from a reader pod
  * on its volume (operator/render/export_pod.h). Once the job is gone, a reader on its output claim serves
  * the final weights. It never changes the job. One thread. */
 #ifndef OP_CLI_DOWNLOAD_H
@@ -16,7 +16,7 @@ struct op_download_options {
 };
 
 /* Writes the weights to the folder, and prints progress. Blocks SIGINT and SIGTERM, so that its pods are deleted after
- * an interruption too. */
+ * an interruption too. It resumes an earlier download into the same folder. */
 DL_MUST_CHECK enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_options *options,
                                      struct dl_err *err);
 

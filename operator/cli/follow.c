@@ -26,6 +26,7 @@
 #define CRASHES_KEPT 64
 #define TAIL_BYTES 4096
 #define TURN_MS 50
+#define DOWNLOAD_TRIES 3
 
 struct follow {
     struct op_cluster *cluster;
@@ -34,10 +35,12 @@ struct follow {
     struct op_saved_logs *logs;
     bool has_told_unsaved, has_shown_absent;
     int64_t started_ns, pods_due_ns, line_due_ns, problem_due_ns;
-    char phase[24], shown_phase[24], problem[OP_CONDITION_MESSAGE_MAX + 64];
+    char phase[24], shown_phase[24], problem[DL_MAX(OP_CONDITION_MESSAGE_MAX, DL_ERR_TEXT_MAX) + 96];
     uint64_t crashes[CRASHES_KEPT]; /* Hashes of the errors that were shown, so that each is shown once. */
     uint32_t crash_count;
     int audit_warnings; /* How many were shown. */
+    bool has_weights;   /* False for a job that joins another one. */
+    uint32_t download_tries;
 };
 
 int op_follow_open_signals(void)
@@ -140,6 +143,7 @@ static enum dl_rc read_job(struct follow *follow, struct dl_err *err)
     }
     const cJSON *status = cJSON_GetObjectItemCaseSensitive(job, "status"), *condition;
     snprintf(follow->phase, sizeof follow->phase, "%s", dl_json_text(status, "phase", ""));
+    follow->has_weights = dl_json_text(dl_json_member(job, "spec"), "invitation", "")[0] == 0;
     if (op_cluster_is_over(follow->phase)) {
         say_problem(follow, follow->phase, dl_json_text(status, "message", ""));
     } else if (status == NULL && dl_now_ns() - follow->started_ns > UNCLAIMED_NS) {
@@ -217,6 +221,20 @@ static void follow_pods(struct follow *follow)
     }
 }
 
+/* Tries the path of the final download as soon as the syncers run, while there is time to repair it. */
+static void try_download(struct follow *follow)
+{
+    struct dl_err err;
+    if (follow->download_tries == DOWNLOAD_TRIES || !follow->has_weights || strcmp(follow->phase, "Running") != 0) {
+        return;
+    }
+    if (op_cluster_try_download(follow->cluster, &err) == DL_OK) {
+        follow->download_tries = DOWNLOAD_TRIES;
+    } else if (++follow->download_tries == DOWNLOAD_TRIES) {
+        say_problem(follow, "warning: the job trains, but its weights cannot be downloaded from here", err.text);
+    }
+}
+
 static void show_progress(struct follow *follow)
 {
     struct op_view *view = follow->view;
@@ -256,6 +274,7 @@ static enum dl_rc watch(struct follow *follow, int signals, enum op_follow_end *
         }
         if (rc == DL_OK) {
             show_progress(follow);
+            try_download(follow);
         } else if ((rc == DL_ENET || rc == DL_ETIMEOUT) && dl_now_ns() - heard_ns < OUTAGE_NS) {
             say_problem(follow, "retrying", err->text);
         } else {

@@ -168,3 +168,18 @@ enum dl_rc op_api_pod_proxy(struct op_client *client, const char *namespace, con
     struct op_request request = {.method = "GET", .timeout_ms = timeout_ms, .is_once = true};
     return send_to(client, &path, request, NULL, to, err);
 }
+
+enum dl_rc op_api_pod_forward(struct op_client *client, const char *namespace, const char *pod, uint16_t port,
+                              const char *path_below, int64_t timeout_ms, struct op_reply_to to, struct dl_err *err)
+{
+    char number[8], page[OP_PATH_BYTES_MAX];
+    snprintf(number, sizeof number, "%u", port);
+    snprintf(page, sizeof page, "/%s", path_below);
+    struct op_path path;
+    op_path_init(&path);
+    op_path_object(&path, &op_res_pods, namespace, pod);
+    op_path_segment(&path, "portforward");
+    op_path_query(&path, "ports", number);
+    struct op_request request = {.method = "GET", .timeout_ms = timeout_ms, .is_once = true, .forwarded_page = page};
+    return send_to(client, &path, request, NULL, to, err);
+}

@@ -65,4 +65,10 @@ DL_MUST_CHECK enum dl_rc op_api_pod_proxy(struct op_client *client, const char *
                                           uint16_t port, const char *path, int64_t timeout_ms, struct op_reply_to to,
                                           struct dl_err *err);
 
+/* The same through pods/portforward (forward.h). It works where the API server reaches only the kubelet, but each
+ * request takes a new connection. `path` is sent as it is. One try. */
+DL_MUST_CHECK enum dl_rc op_api_pod_forward(struct op_client *client, const char *namespace, const char *pod,
+                                            uint16_t port, const char *path, int64_t timeout_ms, struct op_reply_to to,
+                                            struct dl_err *err);
+
 #endif

@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <openssl/crypto.h>
+#include <openssl/evp.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -225,25 +226,39 @@ static bool set_blob(CURL *easy, CURLoption option, const char *text)
     return curl_easy_setopt(easy, option, &blob) == CURLE_OK;
 }
 
-static bool set_authorization(const struct op_auth *auth, CURL *easy, struct curl_slist **headers)
+/* Returns "user:password" in base64, which the caller wipes. */
+static char *encode_password(const struct op_config *config)
 {
-    const struct op_config *config = auth->config;
-    if (auth->token.text != NULL) {
-        size_t size = strlen(auth->token.text) + 32;
-        char *line = malloc(size);
-        if (line == NULL) {
-            return false;
-        }
-        snprintf(line, size, "Authorization: Bearer %s", auth->token.text);
-        struct curl_slist *grown = curl_slist_append(*headers, line);
-        wipe(&line);
-        *headers = grown != NULL ? grown : *headers;
-        return grown != NULL;
+    char *plain = NULL;
+    int size = asprintf(&plain, "%s:%s", config->username, config->password != NULL ? config->password : "");
+    if (size < 0) {
+        return NULL;
     }
-    return config->username == NULL ||
-           (curl_easy_setopt(easy, CURLOPT_HTTPAUTH, (long)CURLAUTH_BASIC) == CURLE_OK &&
-            curl_easy_setopt(easy, CURLOPT_USERNAME, config->username) == CURLE_OK &&
-            curl_easy_setopt(easy, CURLOPT_PASSWORD, config->password != NULL ? config->password : "") == CURLE_OK);
+    char *coded = malloc((size_t)size / 3 * 4 + 5);
+    if (coded != NULL) {
+        EVP_EncodeBlock((unsigned char *)coded, (const unsigned char *)plain, size);
+    }
+    wipe(&plain);
+    return coded;
+}
+
+/* The header is written here, and not by libcurl, because port forwarding sends it too. */
+static bool set_authorization(const struct op_auth *auth, struct curl_slist **headers)
+{
+    bool has_token = auth->token.text != NULL;
+    if (!has_token && auth->config->username == NULL) {
+        return true;
+    }
+    char *coded = has_token ? NULL : encode_password(auth->config), *line = NULL;
+    const char *value = has_token ? auth->token.text : coded;
+    if (value == NULL || asprintf(&line, "Authorization: %s %s", has_token ? "Bearer" : "Basic", value) < 0) {
+        line = NULL;
+    }
+    struct curl_slist *grown = line != NULL ? curl_slist_append(*headers, line) : NULL;
+    wipe(&line);
+    wipe(&coded);
+    *headers = grown != NULL ? grown : *headers;
+    return grown != NULL;
 }
 
 /* libcurl takes the name to expect from the URL alone: with another name the URL keeps it and the connection goes to
@@ -258,6 +273,6 @@ enum dl_rc op_auth_apply(const struct op_auth *auth, CURL *easy, struct curl_sli
                   (auth->cert.text == NULL || set_blob(easy, CURLOPT_SSLCERT_BLOB, auth->cert.text)) &&
                   (auth->key.text == NULL || set_blob(easy, CURLOPT_SSLKEY_BLOB, auth->key.text)) &&
                   (config->proxy_url == NULL || curl_easy_setopt(easy, CURLOPT_PROXY, config->proxy_url) == CURLE_OK) &&
-                  set_authorization(auth, easy, headers);
+                  set_authorization(auth, headers);
     return is_set ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the credentials of a request");
 }

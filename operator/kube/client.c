@@ -85,6 +85,7 @@ static void destroy(struct op_call *call)
     free(call->path);
     free(call->content_type);
     free(call->body);
+    free(call->forwarded_page);
     dl_buf_release(&call->answer);
     free(call);
 }
@@ -203,7 +204,7 @@ static bool retry(struct op_call *call, const struct op_result *result, int64_t 
     return true;
 }
 
-static void on_transfer(void *context, CURLcode code, int64_t now_ns)
+void op_call_end(void *context, CURLcode code, int64_t now_ns)
 {
     struct op_call *call = context;
     struct op_client *client = call->client;
@@ -433,13 +434,16 @@ static bool copy_request(struct op_call *call, const struct op_request *request)
         memcpy(call->body, request->body, request->size);
         call->body[request->size] = 0;
     }
+    call->forwarded_page = request->forwarded_page != NULL ? strdup(request->forwarded_page) : NULL;
+    call->request.forwarded_page = call->forwarded_page;
     call->request.path = call->path;
     call->request.content_type = call->content_type;
     call->request.body = call->body;
     call->request.timeout_ms = request->timeout_ms > 0 ? request->timeout_ms : OP_CLIENT_TIMEOUT_MS;
     call->request.is_repeatable = request->is_repeatable || strcmp(request->method, "GET") == 0 ||
                                   strcmp(request->method, "PUT") == 0 || strcmp(request->method, "DELETE") == 0;
-    return call->path != NULL && call->content_type != NULL && (request->body == NULL || call->body != NULL);
+    return call->path != NULL && call->content_type != NULL && (request->body == NULL || call->body != NULL) &&
+           (request->forwarded_page == NULL || call->forwarded_page != NULL);
 }
 
 static enum dl_rc send_call(struct op_client *client, const struct op_request *request, bool is_foreign,
@@ -459,7 +463,9 @@ static enum dl_rc send_call(struct op_client *client, const struct op_request *r
     call->client = client;
     call->id = ++client->last_id;
     call->is_foreign = is_foreign;
-    call->transfer = (struct op_transfer){.done = on_transfer, .context = call};
+    bool is_forwarded = request->forwarded_page != NULL;
+    call->transfer = (struct op_transfer){
+        .done = is_forwarded ? op_call_on_connected : op_call_end, .context = call, .stays = is_forwarded};
     call->bound = (struct op_timer){.fire = on_bound, .context = call};
     call->pause = (struct op_timer){.fire = on_pause_over, .context = call};
     call->deadline_ns = dl_now_ns() + call->request.timeout_ms * DL_NS_PER_MS;

@@ -64,6 +64,8 @@ struct op_result {
 };
 
 bool op_result_is_quota(const struct op_result *result); /* A 403 because of a ResourceQuota. */
+/* After a request to a pod: the pod itself answered, and not the API server with a Status or a 5xx of its proxy. */
+bool op_result_is_from_pod(const struct op_result *result);
 
 typedef void op_result_fn(void *context, const struct op_result *result);
 /* Bytes of an answer 2xx as they arrive. Called within libcurl: may call everything of the client, lines and
@@ -82,6 +84,8 @@ struct op_request {
     bool is_background; /* Gives way to other requests, but for every OP_CLIENT_BACKGROUND_SHARE-th: events. */
     bool is_unguarded;  /* A write that the guard does not stop: leases. */
     bool is_once;       /* Is never tried again by the client. */
+    /* Not NULL: `path` is a pod's portforward, and the result is the pod's response to a GET of this. Copied. */
+    const char *forwarded_page;
     op_result_fn *done; /* NULL: nobody wants to know. */
     void *context;
     /* Streams: not counted in in_flight_max, no retry, `timeout_ms` bounds the whole, `idle_ms` the silence. */

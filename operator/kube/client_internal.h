@@ -1,5 +1,5 @@
-/* What the parts of op_client share: client.c keeps calls in order, client_transfer.c moves bytes, client_result.c
- * reads answers. Loop's thread. */
+/* What the parts of op_client share: client.c keeps calls in order, client_transfer.c and client_forward.c move bytes,
+ * client_result.c reads answers. Loop's thread. */
 #ifndef OP_KUBE_CLIENT_INTERNAL_H
 #define OP_KUBE_CLIENT_INTERNAL_H
 
@@ -27,7 +27,7 @@ struct op_call {
     uint64_t id;
     enum op_call_phase phase;
     struct op_request request; /* Text points to what follows, except for the method, which is a constant. */
-    char *path, *content_type, *body;
+    char *path, *content_type, *body, *forwarded_page;
     bool is_foreign;   /* It goes to another server: without credentials, in a lane of its own. */
     bool is_cancelled; /* Within libcurl; ends as soon as that is left. */
     bool was_rejected; /* A 401 came. */
@@ -37,6 +37,8 @@ struct op_call {
     struct op_timer bound; /* Deadline and idle watchdog. */
     struct op_timer pause; /* When it is tried again. */
     struct op_transfer transfer;
+    struct op_tunnel *tunnel;  /* With `forwarded_page`, once it is connected. */
+    unsigned forwarded_status; /* libcurl does not see that response. */
     struct curl_slist *headers;
     struct dl_buf answer;
     bool is_too_large;
@@ -80,6 +82,13 @@ struct op_client {
 /* client.c: op_fetch's way in; `request->path` is the whole URL. */
 DL_MUST_CHECK enum dl_rc op_client_fetch(struct op_client *client, const struct op_request *request, size_t bytes_max,
                                          uint64_t *id, struct dl_err *err);
+
+/* client.c: the call's transfer has ended. It is tried again or finished, and may be gone afterwards. */
+void op_call_end(void *context, CURLcode code, int64_t now_ns);
+
+/* client_forward.c: takes over the connection that libcurl has made; gives it up. */
+void op_call_on_connected(void *context, CURLcode code, int64_t now_ns);
+void op_call_close_tunnel(struct op_call *call);
 
 /* client_transfer.c: hands the call to libcurl; takes its handle and headers away again. */
 DL_MUST_CHECK enum dl_rc op_call_launch(struct op_call *call, struct dl_err *err);

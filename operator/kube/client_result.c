@@ -105,8 +105,10 @@ static void read_status(struct op_call *call, struct op_result *result, cJSON **
 
 void op_call_read(struct op_call *call, CURLcode code, struct op_result *result, cJSON **tree)
 {
-    long status = 0;
-    curl_easy_getinfo(call->transfer.easy, CURLINFO_RESPONSE_CODE, &status);
+    long status = call->forwarded_status;
+    if (call->forwarded_page == NULL) {
+        curl_easy_getinfo(call->transfer.easy, CURLINFO_RESPONSE_CODE, &status);
+    }
     *tree = NULL;
     *result = (struct op_result){
         .transport = (int)code,
@@ -141,6 +143,11 @@ void op_call_read(struct op_call *call, CURLcode code, struct op_result *result,
 bool op_result_is_quota(const struct op_result *result)
 {
     return result->status == 403 && strstr(result->message, "exceeded quota") != NULL;
+}
+
+bool op_result_is_from_pod(const struct op_result *result)
+{
+    return result->transport == 0 && result->status >= 200 && result->status < 500 && result->message[0] == 0;
 }
 
 bool op_call_may_retry(const struct op_call *call, const struct op_result *result)

@@ -88,6 +88,10 @@ static enum dl_rc prepare(struct op_call *call, CURL *easy, struct dl_err *err)
         curl_easy_setopt(easy, CURLOPT_CONNECT_TO, client->connect_to) != CURLE_OK) {
         return dl_err_set(err, DL_ENOMEM, "no memory for a request");
     }
+    if (call->forwarded_page != NULL && (curl_easy_setopt(easy, CURLOPT_CONNECT_ONLY, 1L) != CURLE_OK ||
+                                         curl_easy_setopt(easy, CURLOPT_HTTPPROXYTUNNEL, 1L) != CURLE_OK)) {
+        return dl_err_set(err, DL_EUNSUPPORTED, "this libcurl cannot forward ports");
+    }
     return op_auth_apply(client->auth, easy, &call->headers, err);
 }
 
@@ -95,6 +99,7 @@ enum dl_rc op_call_launch(struct op_call *call, struct dl_err *err)
 {
     dl_buf_clear(&call->answer);
     call->is_too_large = false;
+    call->forwarded_status = 0;
     call->curl_error[0] = 0;
     CURL *easy = call->transfer.easy =
         dl_curl_new(&(struct dl_curl_options){.uses_proxy = !call->is_foreign, .error = call->curl_error});
@@ -113,6 +118,7 @@ enum dl_rc op_call_launch(struct op_call *call, struct dl_err *err)
 
 void op_call_land(struct op_call *call)
 {
+    op_call_close_tunnel(call);
     op_transfer_remove(call->client->loop, &call->transfer);
     curl_easy_cleanup(call->transfer.easy);
     call->transfer.easy = NULL;

@@ -243,7 +243,9 @@ static void serve_transfers(struct op_loop *loop)
         if (message->msg == CURLMSG_DONE &&
             curl_easy_getinfo(message->easy_handle, CURLINFO_PRIVATE, &owner) == CURLE_OK && owner != NULL) {
             struct op_transfer *transfer = (struct op_transfer *)(void *)owner;
-            op_transfer_remove(loop, transfer);
+            if (!transfer->stays) {
+                op_transfer_remove(loop, transfer);
+            }
             transfer->done(transfer->context, code, loop->now_ns);
         }
     }

@@ -50,6 +50,7 @@ struct op_transfer {
     CURL *easy;
     void (*done)(void *context, CURLcode code, int64_t now_ns);
     void *context;
+    bool stays;    /* Is not taken off before `done`, since that would close a CURLOPT_CONNECT_ONLY connection. */
     bool is_added; /* Private. */
 };
 
