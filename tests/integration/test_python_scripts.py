@@ -5,12 +5,14 @@ import gc
 import itertools
 import json
 import pathlib
+import random
 import time
 
 from lib.ensemble import check, main
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, refusal, torch
 
 # isort: split
+import numpy
 import safetensors.torch
 from torch.utils.data import DataLoader, DistributedSampler, WeightedRandomSampler
 
@@ -84,6 +86,61 @@ def test_an_order_has_a_memory_limit(_build):
         check(len(own.at(0, 9)) == len(own.at(order.UNLEASED_FIRST + 77, 9)) == 9, "forgotten or unleased positions")
     finally:
         order.KEPT_MAX = kept
+
+
+class Counted:
+    """Notes each pass that any copy draws. Its order depends on a counter and on `draw`."""
+
+    passes = []
+
+    def __init__(self, generator, draw):
+        self.generator, self.draw, self.count, self.items = generator, draw, 0, list(range(50))
+
+    def __iter__(self):
+        self.count += 1
+        Counted.passes.append(self.count)
+        return iter([item + self.count for item in self.draw(self)])
+
+
+def test_a_joiner_skips_the_earlier_passes_of_a_sampler(_build):
+    def shuffled_in_place(own):  # The list is state that is not handed over.
+        random.shuffle(own.items)
+        return own.items
+
+    rows = [(lambda: None, lambda _: torch.randperm(50).tolist()),
+            (lambda: None, lambda _: random.sample(range(50), 50)),
+            (lambda: None, lambda _: numpy.random.permutation(50).tolist()),
+            (torch.Generator, lambda own: torch.randperm(50, generator=own.generator).tolist()),
+            (lambda: random.Random(1), lambda own: own.generator.sample(range(50), 50)),
+            (lambda: numpy.random.default_rng(1), lambda own: own.generator.permutation(50).tolist()),
+            (lambda: None, shuffled_in_place)]
+    for row, (generator, draw) in enumerate(rows):
+        old, joiner = (order.ScriptOrder(Counted(generator(), draw), DataLoader([]), None, False, False) for _ in "ab")
+        old.at(0, 60 * 50)
+        joiner.restore(json.loads(json.dumps(old.capture())))
+        expected = old.at(59 * 50 + 7, 100)
+        Counted.passes.clear()
+        check(joiner.at(59 * 50 + 7, 100) == expected, f"row {row}: another order")
+        check(len(Counted.passes) == (62 if draw is shuffled_in_place else 4), f"row {row}: {Counted.passes}")
+        check(joiner.at(120, 40) == old.at(120, 40), f"row {row}: a lease that has come back")
+        check(joiner.at(70 * 50, 9) == old.at(70 * 50, 9), f"row {row}: a later pass")
+
+
+def test_a_restart_gets_the_state_of_its_sampler(build):
+    def script():
+        loader = DataLoader(range(10**6), 10, sampler=Counted(None, lambda _: torch.randperm(50).tolist()))
+        with diloco.Learner(linear(), data=loader) as learner:
+            while learner.info.step < 150 or learner.info.updates_total < 3:
+                for _ in loader:
+                    learner.step(10)
+                    time.sleep(0.005)
+        return Counted.passes
+
+    with Job(build, learners=1, interval=4) as job:
+        Counted.passes.clear()
+        first, second = job.train(script, "first"), job.train(script, "second")
+        check(first[:30] == list(range(1, 31)) and second[1] > 1, f"{first}, {second}")
+        check("cannot continue" not in job.log("second.0"), job.log("second.0"))
 
 
 def test_a_loader_that_is_not_read_is_an_error(build):
@@ -317,6 +374,7 @@ def test_released_import_paths(_build):
 
 if __name__ == "__main__":
     main([test_learners_share_the_order_of_the_script, test_an_order_has_a_memory_limit,
+          test_a_joiner_skips_the_earlier_passes_of_a_sampler, test_a_restart_gets_the_state_of_its_sampler,
           test_a_loader_that_is_not_read_is_an_error, test_a_schedule_free_optimizer_exports_its_average,
           test_a_joiner_gets_inner_optimizers_and_a_frozen_scheduler, test_state_outside_the_state_dict_is_reported,
           test_a_model_is_exported_by_its_own_method, test_unfreezing_that_was_not_foreseen_is_an_error_at_once,

@@ -58,6 +58,7 @@ class Member(BaseMember):
                     self._has_masters = bool(which.get("masters"))  # Merges are written into these.
                     self._copies.add(() if self._has_masters else self._family.roots)
                     self._state = TrainingState(tensors, self.ranks, self._family, scheduler, scaler, state or {})
+                    data.add_state(self._state.registry)
                 memory.check(self._exchange, self.ranks)
                 with self._copies.following((entry.in_model for entry in tensors), self._state and self._state.has_received):
                     self._join_any_version(functools.partial(self._join, model, role, data, tokenizer), choose)

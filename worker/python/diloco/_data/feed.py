@@ -7,6 +7,7 @@ from typing import Any
 import torch
 
 from .._core.ledger import Leases
+from .._core.registry import Entry, Registry
 from ..data import Sampler
 from ..ranks import Ranks
 from . import fingerprint
@@ -51,6 +52,22 @@ class Feed:
             link.call("pace_data", self._source._pass_length())
             link.call("describe_data", self._source.identity().encode())
 
+    def add_state(self, registry: Registry) -> None:
+        """Call on every rank before joining. A joiner that misses this state only takes longer."""
+        def capture(_is_late: bool) -> Any:
+            return None if (order := self._script_order()) is None else order.capture()
+
+        def restore(captured: Any) -> bool:
+            if (order := self._script_order()) is not None:
+                order.restore(captured)
+            return True
+
+        registry["order"] = Entry(list, capture, restore)
+
+    def _script_order(self) -> ScriptOrder | None:
+        order = self._source._order if isinstance(self._source, Sampler) else None
+        return order if isinstance(order, ScriptOrder) else None
+
     def begin(self, learner: Any, model: torch.nn.Module) -> None:
         """Call on every rank after joining."""
         has_ranks = learner.ranks.size > 1
@@ -71,8 +88,8 @@ class Feed:
 
     def script_pass_length(self) -> int:
         """Return the length of a pass if the script's own sampler permutes the data; otherwise 0."""
-        order = self._source._order if isinstance(self._source, Sampler) else None
-        return (order.length or 0) if isinstance(order, ScriptOrder) and order.is_shuffle else 0
+        order = self._script_order()
+        return (order.length or 0) if order is not None and order.is_shuffle else 0
 
     def tokens_of_all_ranks(self, tokens: int) -> int:
         """Return the tokens of the learner's step, given this rank's. Call on every rank."""

@@ -6,7 +6,9 @@ from __future__ import annotations
 import array
 import collections
 import contextlib
+import copy
 import itertools
+import zlib
 from collections.abc import Iterator, Sequence, Sized
 from typing import Any
 
@@ -15,11 +17,15 @@ import torch
 from .. import chance
 from .._core import library
 from .._core.ledger import JobOrder  # noqa: F401
-from . import fingerprint
+from . import fingerprint, sampler_state
+from .sampler_state import PassStart
 
 UNLEASED_FIRST = 1 << 60  # WK_UNLEASED_FIRST: a learner without a lease gets random positions from here on.
 CHUNK = 4096  # Positions that are drawn from a script's sampler at a time.
 KEPT_MAX = 1 << 24  # Indices that stay in memory, for leases that come back from lost learners.
+STARTS_MAX = 3  # Starts of passes that are remembered: the latest, and earlier ones for leases that come back.
+HANDED_BYTES_MAX = 26_000  # Compressed by a quarter, they share 32 KiB with the schedule (_core/handover.py).
+DIGESTED = 32  # Draws at each end of a pass's first chunk that identify the pass.
 
 
 class TorchOrder:
@@ -45,8 +51,10 @@ class TorchOrder:
 
 
 class ScriptOrder:
-    """What the script's own sampler yields, pass after pass. Every learner draws all passes from the first one on, so
-    a sampler with a state gives them the same. It sees the global generators as if nothing else drew from them.
+    """What the script's own sampler yields, pass after pass. Every learner draws every pass, so a sampler with a
+    state gives them the same. It sees the global generators as if nothing else drew from them.
+
+    A joiner gets the sampler's state at the start of recent passes, and so skips all earlier ones.
 
     Args:
         sampler: Yields indices, or whole batches.
@@ -73,6 +81,9 @@ class ScriptOrder:
         self._iterator: Iterator[Any] = iter(())
         self._peeked: list[Any] = []  # The next item; empty when the pass is complete.
         self._has_warned = False
+        self._dataset = loader.dataset
+        self._initial: sampler_state.State = {}  # At the start of the first pass.
+        self._starts: list[PassStart] = []
 
     @property
     def length(self) -> int | None:
@@ -87,7 +98,23 @@ class ScriptOrder:
         self._draw_until(1)
         return fingerprint.digest([self.length, list(self._chunks[0][2])])
 
+    def capture(self) -> dict[str, Any]:
+        """Return the latest starts of passes, as JSON data."""
+        starts = [start.packed(self._initial) for start in self._starts]
+        while len(repr(starts)) > HANDED_BYTES_MAX:
+            del starts[0]
+        return {"word": self.word, "starts": starts}
+
+    def restore(self, captured: Any) -> None:
+        """Take over what another learner has captured, if it has the same order."""
+        self._draw_until(1)
+        with contextlib.suppress(LookupError, TypeError, ValueError, zlib.error):  # Then every pass is drawn.
+            if captured["word"] == self.word:
+                self._starts = [PassStart.unpack(start, self._initial) for start in captured["starts"][-STARTS_MAX:]]
+
     def at(self, first: int, count: int) -> list[Any]:
+        if first < UNLEASED_FIRST:
+            self._seek(first)
         self._draw_until(first + count if first < UNLEASED_FIRST else 1)
         oldest, found = self._chunks[0][0], list[Any]()
         if first < oldest and not self._has_warned:
@@ -99,18 +126,63 @@ class ScriptOrder:
             found += items[position - start:position - start + count - len(found)]
         return found
 
+    def _seek(self, position: int) -> None:
+        """Continue at the known start of a pass before `position`, unless drawing on gets there as soon."""
+        start = next((start for start in reversed(self._starts) if start.first <= position), None)
+        if start is None or (start.first <= self._end and position >= self._chunks[0][0]):
+            return
+        if self._reproduces(start):
+            self._move_to(start)
+            return
+        self._starts = []
+        library.log.warning("%s cannot continue from the state of another learner, so joining draws all its earlier "
+                            "passes again. Derive each pass from set_epoch, or keep the state in attributes that are "
+                            "numbers or random generators, equal on all ranks", type(self._sampler).__name__)
+
+    def _reproduces(self, start: PassStart) -> bool:
+        """Try a state on a copy, since a failed attempt would change whatever that state leaves out."""
+        trial = copy.copy(self)
+        trial._states, trial._starts = dict(self._states), []
+        try:
+            trial._sampler = copy.deepcopy(self._sampler, {id(one): one for one in (self._dataset, *self._states)})
+            trial._move_to(start)
+            trial._draw_until(start.first + 1)
+        except Exception:  # A sampler may hold anything, and may not expect this state.
+            return False
+        return trial._starts[-1].digest == start.digest
+
+    def _move_to(self, start: PassStart) -> None:
+        with self._own_generators():
+            self._iterator = iter(())  # Runs the `finally` clauses of an unfinished pass.
+            sampler_state.restore(self._sampler, self._worker_seeds, start.state)
+        self._chunks, self._peeked, self._kept = collections.deque(), [], 0
+        self._number, self._end = start.number - 1, start.first
+
+    def _remember(self, start: PassStart) -> None:
+        """Keep the latest start, and earlier ones far enough apart to reach back KEPT_MAX positions."""
+        if self._starts and start.first <= self._starts[-1].first:
+            return
+        is_close = len(self._starts) > 1 and self._starts[-1].first - self._starts[-2].first < KEPT_MAX
+        self._starts = [*(self._starts[:-1] if is_close else self._starts), start][-STARTS_MAX:]
+
     def _draw_until(self, end: int) -> None:
         while self._end < end:
-            if not self._peeked:
-                self._number, self._pass_first = self._number + 1, self._end
+            state = None
             with self._own_generators():
                 if not self._peeked:
+                    self._number, self._pass_first = self._number + 1, self._end
+                    state = sampler_state.capture(self._sampler, self._worker_seeds)
                     self._begin_pass()
                 drawn = self._peeked + list(itertools.islice(self._iterator, CHUNK + 1 - len(self._peeked)))
             items, self._peeked = drawn[:CHUNK], drawn[CHUNK:]
             if not items:
                 raise library.Error(f"{type(self._sampler).__name__} yields nothing in pass {self._number + 1} over "
                                     "the data: every iteration over the sampler must start a new pass")
+            if state is not None and self._number == 0:
+                self._initial = state
+            elif state is not None:
+                digest = fingerprint.digest([items[:DIGESTED], items[-DIGESTED:]])
+                self._remember(PassStart(self._number, self._end, digest, state))
             self._keep(items)
             if not self._peeked:
                 self._last_length = self._end - self._pass_first
