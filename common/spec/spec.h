@@ -33,6 +33,7 @@
 
 enum dl_data_format { DL_DATA_AUTO, DL_DATA_TEXT, DL_DATA_JSONL, DL_DATA_BYTES, DL_DATA_BIN_U16, DL_DATA_BIN_U32 };
 enum dl_budget_unit { DL_UNIT_TOKENS, DL_UNIT_SAMPLES };
+enum dl_stage { DL_STAGE_AUTO, DL_STAGE_PRETRAINING, DL_STAGE_FINE_TUNING }; /* Stored and sent: never renumber. */
 enum dl_inner_type { DL_INNER_ADAMW, DL_INNER_MUON };
 enum dl_layout_kind { DL_LAYOUT_BALANCED, DL_LAYOUT_STRIDED, DL_LAYOUT_LAYER, DL_LAYOUT_TENSOR };
 enum dl_sync_mode { DL_SYNC_DECOUPLED, DL_SYNC_SYNCHRONOUS };
@@ -51,6 +52,7 @@ enum dl_merge_rule {                    /* Stored with jobs: never renumber. See
                          3,                /* The mean of orthogonalized outer gradients, with a scheduled momentum. */
                      DL_RULE_MEASURED = 4, /* The same exchange, but the syncer measures the gain of each tensor. */
                      DL_RULE_COMPACT = 5,  /* Like that, with a 16-bit momentum and an 8-bit residual. */
+                     DL_RULE_FAITHFUL = 6, /* Like that, but the step amplifies only what the learners learned. */
 };
 /* Wire values: never renumber. */
 enum dl_codec { DL_CODEC_NONE, DL_CODEC_BF16, DL_CODEC_INT8, DL_CODEC_INT4, DL_CODEC_INT2 };
@@ -106,6 +108,7 @@ struct dl_training_spec {
     uint64_t token_budget;    /* Over all learners; reached: the job has succeeded. */
     uint64_t round_budget;    /* Rounds over all fragments and shards; 0: none. */
     enum dl_budget_unit unit; /* What token_budget and all other token counts stand for. */
+    enum dl_stage stage;
     uint64_t seed;
     uint32_t batch_sequences; /* Sequences a learner trains on in one inner step. */
     uint32_t threads;         /* Compute threads of a learner; 0: (cores / learners on this machine), at least 1. */
@@ -159,7 +162,7 @@ struct dl_sync_spec {
     enum dl_merge_rule rule;     /* No field of the manifest: dl_rule_resolve sets it. */
     /* Fields that the manifest leaves to the syncer (syncer/core/tuner.h). They hold the values for fast links. */
     struct dl_sync_tuned {
-        bool interval, overlap, compression, broadcast_compression, apply, staleness_max;
+        bool interval, overlap, compression, broadcast_compression, apply, staleness_max, outer_rate;
         bool outer, method, fragments, layout; /* These are left to DL_RULE_ORTHOGONAL, and false with other rules. */
     } tuned;
 };

@@ -6,7 +6,7 @@
 
 static uint64_t arrays_bytes(const struct dl_sync_spec *sync, uint64_t padded_elements)
 {
-    return padded_elements * (sync->rule == DL_RULE_COMPACT ? sizeof(uint16_t) : dl_outer_arrays(sync) * sizeof(float));
+    return padded_elements * (sync->rule >= DL_RULE_COMPACT ? sizeof(uint16_t) : dl_outer_arrays(sync) * sizeof(float));
 }
 
 uint64_t sy_outer_state_bytes(const struct dl_sync_spec *sync, uint64_t padded_elements)
@@ -16,14 +16,14 @@ uint64_t sy_outer_state_bytes(const struct dl_sync_spec *sync, uint64_t padded_e
 
 uint64_t sy_outer_residual_bytes(const struct dl_sync_spec *sync, uint64_t padded_elements)
 {
-    return dl_codec_bytes(sync->rule == DL_RULE_COMPACT ? DL_CODEC_INT8 : DL_CODEC_NONE, padded_elements);
+    return dl_codec_bytes(sync->rule >= DL_RULE_COMPACT ? DL_CODEC_INT8 : DL_CODEC_NONE, padded_elements);
 }
 
 struct sy_outer_state sy_outer_state_in(const struct dl_sync_spec *sync, uint64_t padded_elements, void *stored,
                                         void *residual)
 {
     uint64_t steps = dl_le_get((const uint8_t *)stored + arrays_bytes(sync, padded_elements), 8);
-    if (sync->rule == DL_RULE_COMPACT) {
+    if (sync->rule >= DL_RULE_COMPACT) {
         return (struct sy_outer_state){.compact_momentum = stored, .compact_residual = residual, .steps = steps};
     }
     return (struct sy_outer_state){.first = dl_outer_arrays(sync) > 0 ? stored : NULL,

@@ -2,7 +2,7 @@
  *
  * The stored state is the momentum or first moment, AdamW's second moment, and a trailer that begins with the count of
  * steps (little-endian). The residual of the update stream is kept apart from it. All of these are float32 and zero at
- * first. DL_RULE_COMPACT has the momentum in bfloat16 and the residual in the int8 codec instead. Pure; any thread. */
+ * first. From DL_RULE_COMPACT on, the momentum is in bfloat16 and the residual in the int8 codec. Pure; any thread. */
 #ifndef DL_SYNCER_MERGE_STATE_H
 #define DL_SYNCER_MERGE_STATE_H
 
