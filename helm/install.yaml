@@ -1405,6 +1405,9 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
     verbs: [create, patch]
+  - apiGroups: [""]
+    resources: [events]   # What node autoscalers and the kubelet say about pods that do not run yet.
+    verbs: [list, watch]
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]

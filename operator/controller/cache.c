@@ -13,6 +13,10 @@
 #include "operator/controller/life.h"
 #include "operator/render/export_pod.h"
 
+/* Events that came before their pod are kept for this long. Most of them are about pods that are gone. */
+#define EARLY_EVENTS_NS (600 * OP_SECOND)
+#define EARLY_EVENTS_MAX 4096
+
 struct op_bucket *op_cache_bucket(const struct op_controller *c, const char *job_uid)
 {
     return op_map_get(&c->cache->buckets, job_uid);
@@ -149,6 +153,8 @@ void op_cache_on_pod(struct op_controller *c, const struct op_object *object)
         held->name = copy + strlen(object->namespace) + 1;
         held->pod = pod;
         held->restarts_told = pod.restarts;
+        DL_AUTO_FREE struct op_pod_events *early = op_map_remove(&c->cache->early_events, pod.uid);
+        held->events = early != NULL ? *early : held->events;
         const char *job_name =
             dl_json_text(dl_json_member(dl_json_member(object->json, "metadata"), "labels"), OP_LABEL_JOB, "");
         if (!bucket_add(c, held, object->namespace, job_name)) {
@@ -171,6 +177,59 @@ void op_cache_on_pod_gone(struct op_controller *c, const char *namespace, const 
     if (op_key_write(key, namespace, name)) {
         free(op_map_remove(&c->cache->export_pods, key));
         remove_pod(c, key);
+    }
+}
+
+/* --- events --- */
+
+static void free_values(struct op_map *map)
+{
+    size_t place = 0;
+    const char *key;
+    void *value;
+    while (op_map_next(map, &place, &key, &value)) {
+        free(value);
+    }
+    op_map_release(map);
+}
+
+static bool may_be_ours(const char *pod)
+{
+    return strstr(pod, "-learner-") != NULL || strstr(pod, "-syncer-") != NULL || strstr(pod, "-spare-") != NULL ||
+           strstr(pod, "-evaluator-") != NULL;
+}
+
+static void keep_early_event(struct op_controller *c, const char *uid, const cJSON *event)
+{
+    struct op_map *early = &c->cache->early_events;
+    struct dl_err err;
+    int64_t now_ns = op_loop_now_ns(c->loop);
+    if (now_ns - c->cache->early_events_ns > EARLY_EVENTS_NS || early->count >= EARLY_EVENTS_MAX) {
+        free_values(early);
+    }
+    c->cache->early_events_ns = early->count == 0 ? now_ns : c->cache->early_events_ns;
+    struct op_pod_events *events = op_map_get(early, uid);
+    if (events != NULL) {
+        (void)op_pod_events_add(events, event);
+        return;
+    }
+    events = calloc(1, sizeof *events);
+    if (events == NULL || !op_pod_events_add(events, event) || op_map_put(early, uid, events, &err) != DL_OK) {
+        free(events);
+    }
+}
+
+void op_cache_on_event(struct op_controller *c, const struct op_object *object)
+{
+    const cJSON *about = dl_json_member(object->json, "involvedObject");
+    const char *name = dl_json_text(about, "name", ""), *uid = dl_json_text(about, "uid", "");
+    struct op_held_pod *held = op_cache_pod(c, object->namespace, name);
+    if (held != NULL && strcmp(held->pod.uid, uid) == 0) {
+        if (op_pod_events_add(&held->events, object->json)) {
+            op_controller_wake(c, held->bucket->job_key, 0);
+        }
+    } else if (may_be_ours(name)) {
+        keep_early_event(c, uid, object->json);
     }
 }
 
@@ -404,12 +463,10 @@ void op_cache_release(struct op_controller *c)
         }
         op_map_release(buckets[i]);
     }
-    struct op_map *plain[] = {&c->cache->nodes, &c->cache->sets, &c->cache->export_pods, &c->cache->addresses};
+    struct op_map *plain[] = {&c->cache->nodes, &c->cache->sets, &c->cache->export_pods, &c->cache->addresses,
+                              &c->cache->early_events};
     for (size_t i = 0; i < DL_COUNT_OF(plain); i++) {
-        for (place = 0; op_map_next(plain[i], &place, &key, &value);) {
-            free(value);
-        }
-        op_map_release(plain[i]);
+        free_values(plain[i]);
     }
     for (place = 0; op_map_next(&c->cache->claims, &place, &key, &value);) {
         claims_free(value);

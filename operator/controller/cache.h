@@ -9,6 +9,7 @@
 #include "operator/kube/map.h"
 #include "operator/kube/reflector.h"
 #include "operator/reconcile/agent.h"
+#include "operator/reconcile/pod_events.h"
 
 struct op_bucket;
 
@@ -27,6 +28,7 @@ struct op_held_pod {
     struct op_bucket *bucket;
     uint32_t index; /* Its place in the bucket. */
     struct op_pod pod;
+    struct op_pod_events events;
     int64_t deleted_ns;     /* When its deletion was asked for; 0: it was not. */
     int64_t token_ns;       /* When its token is next sent to the server; INT64_MAX: it is there, or on its way. */
     bool is_forced;         /* That deletion does not wait for the kubelet. */
@@ -59,6 +61,8 @@ struct op_cache {
     struct op_map nodes;             /* By name. */
     struct op_map sets;              /* By "namespace/name". */
     struct op_map claims, addresses; /* By job key. An address is empty while it is pending. */
+    struct op_map early_events;      /* By pod uid: events that came before their pod. free() releases them. */
+    int64_t early_events_ns;         /* When the first of those came. */
     uint64_t capacity_changes;
 };
 
@@ -68,6 +72,7 @@ struct op_held_pod *op_cache_pod(const struct op_controller *c, const char *name
 void op_cache_write_end(const struct op_held_pod *held, char *out, size_t size);
 void op_cache_on_pod(struct op_controller *c, const struct op_object *object);
 void op_cache_on_pod_gone(struct op_controller *c, const char *namespace, const char *name);
+void op_cache_on_event(struct op_controller *c, const struct op_object *object);
 void op_cache_on_set(struct op_controller *c, const struct op_object *object);
 void op_cache_on_set_gone(struct op_controller *c, const char *namespace, const char *name);
 /* `service` NULL: it is gone. */

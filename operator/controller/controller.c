@@ -28,7 +28,7 @@
 #define TURNS_MAX 64 /* So many jobs are looked at before the network gets its turn again. */
 
 struct op_watches {
-    struct op_reflector *reflectors[OP_SPACES_MAX * 6 + 1];
+    struct op_reflector *reflectors[OP_SPACES_MAX * 7 + 1];
     uint32_t reflector_count;
     uint32_t needed_synced; /* The first ones, without which nothing is planned. */
     uint32_t first_of_claims;
@@ -84,6 +84,18 @@ static void on_pod(void *context, const struct op_object *object)
 static void on_pod_gone(void *context, const char *namespace, const char *name)
 {
     op_cache_on_pod_gone(context, namespace, name);
+}
+
+static void on_event(void *context, const struct op_object *object)
+{
+    op_cache_on_event(context, object);
+}
+
+static void on_event_gone(void *context, const char *namespace, const char *name)
+{
+    (void)context; /* Events expire, but what they said stays with the pod. */
+    (void)namespace;
+    (void)name;
 }
 
 static void on_node(void *context, const struct op_object *object)
@@ -180,6 +192,8 @@ struct watch {
 };
 
 #define OURS OP_LABEL_MANAGED_BY "=" OP_MANAGER
+/* Events have no labels. This leaves out the most frequent ones that say nothing new. */
+#define POD_EVENTS "involvedObject.kind=Pod,reason!=Scheduled,reason!=Created,reason!=Started,reason!=Killing"
 
 static const struct watch watches[] = {
     {&op_res_jobs, true, NULL, on_job, on_job_gone},
@@ -189,6 +203,7 @@ static const struct watch watches[] = {
     {&op_res_config_maps, false, OURS, on_owned, on_spec_gone},
     /* A StatefulSet gives its claims only the labels of its selector. */
     {&op_res_claims, false, OP_LABEL_ROLE "=syncer", on_claim, on_claim_gone},
+    {&op_res_core_events, false, NULL, on_event, on_event_gone},
 };
 
 static enum dl_rc add_watch(struct op_controller *c, const struct watch *watch, const char *namespace,
@@ -198,6 +213,7 @@ static enum dl_rc add_watch(struct op_controller *c, const struct watch *watch, 
         .resource = watch->resource,
         .namespace = namespace,
         .label_selector = watch->selector,
+        .field_selector = watch->resource == &op_res_core_events ? POD_EVENTS : NULL,
         .context = c,
         .changed = watch->changed,
         .gone = watch->gone,

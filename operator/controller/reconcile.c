@@ -74,6 +74,7 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
         };
         context.template_digest = t->job->pool_digests[context.pool];
         op_pod_instance(pod, &context, instance);
+        op_pod_events_apply(&held->events, instance);
         if (context.learner != NULL) {
             op_agent_see_step(&held->agent, instance->step, t->now_ns);
         }
@@ -84,6 +85,7 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
             op_guest_observe(t->job->guest, pod, instance->connected);
         }
     }
+    op_instances_share_promises(instances, count);
     return count;
 }
 

@@ -21,6 +21,7 @@ const struct op_resource op_res_ingresses = {"networking.k8s.io", "v1", "ingress
 const struct op_resource op_res_http_routes = {"gateway.networking.k8s.io", "v1", "httproutes", "HTTPRoute", true};
 const struct op_resource op_res_leases = {"coordination.k8s.io", "v1", "leases", "Lease", true};
 const struct op_resource op_res_events = {"events.k8s.io", "v1", "events", "Event", true};
+const struct op_resource op_res_core_events = {"", "v1", "events", "Event", true};
 
 void op_path_init(struct op_path *path)
 {

@@ -155,6 +155,11 @@ bool op_planner_is_due(struct op_planner *planner, int64_t at_ns)
     return planner->now_ns >= at_ns;
 }
 
+bool op_planner_awaits_node(struct op_planner *planner, const struct op_instance *instance)
+{
+    return instance->state == OP_PENDING && !op_planner_is_due(planner, instance->node_due_ns);
+}
+
 void op_planner_end(struct op_planner *planner, enum op_job_phase outcome, enum op_reason reason)
 {
     if (planner->is_ending) {

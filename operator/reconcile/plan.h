@@ -35,6 +35,7 @@
  *                room for more (size.h). It grows only while no other learner is starting. Its pods may stay for
  *                its next incarnation if that starts soon. Under Kueue a learner is never stopped for a resize, which
  *                would cost its quota or its place in the queue.
+ *   Autoscalers  No timer withdraws a pod while an autoscaler says that its node is on its way.
  *   Joining      A learner that twice ends with 0 without having joined is given up. One that runs without joining is
  *                reported, and later restarted (plan_join.c).
  *   Templates    An instance that has never run is replaced when its template changes. One that runs is left alone.
@@ -104,7 +105,12 @@ struct op_instance {
     bool disrupted;     /* Will be taken away soon: DisruptionTarget, a spot taint. */
     bool has_notice;    /* Its node is certain to end within minutes. */
     bool unschedulable; /* With OP_PENDING. */
-    uint64_t behind;    /* Versions of a fragment that a learner has yet to apply, the most over fragments. */
+    /* What autoscalers and the kubelet report (pod_events.h). */
+    int64_t node_due_ns; /* With OP_PENDING: a node is on its way, until then at most; 0: none is. */
+    bool is_refused;     /* With OP_PENDING: an autoscaler has said that it adds no node. */
+    bool is_pulling;     /* With OP_STARTING: an image is being pulled. */
+    bool awaits_spares;  /* One of its spare pods is getting its node or its image. */
+    uint64_t behind;     /* Versions of a fragment that a learner has yet to apply, the most over fragments. */
     double tokens_per_second;
     bool is_watched; /* Learners: the syncers are heard, so `step` shows whether it trains. */
     uint64_t step;

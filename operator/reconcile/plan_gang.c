@@ -132,6 +132,9 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.disrupted = sum.disrupted || pod->disrupted;
         sum.has_notice = sum.has_notice || pod->has_notice;
         sum.unschedulable = sum.unschedulable || (pod->state == OP_PENDING && pod->unschedulable);
+        sum.node_due_ns = DL_MAX(sum.node_due_ns, pod->node_due_ns);
+        sum.is_refused = sum.is_refused || pod->is_refused;
+        sum.is_pulling = sum.is_pulling || pod->is_pulling;
         sum.step = DL_MAX(sum.step, pod->step);
         sum.behind = DL_MAX(sum.behind, pod->behind);
         sum.tokens_per_second += pod->tokens_per_second;
@@ -206,7 +209,7 @@ static bool is_stuck(struct op_planner *planner, struct op_slot *slot, const str
         op_planner_wake(planner, until_ns);
         return false;
     }
-    return true;
+    return !op_planner_awaits_node(planner, gang);
 }
 
 /* Withdraws a learner that did not find room for all its pods, and sets its next attempt. Two jobs that hold half of a

@@ -109,6 +109,8 @@ bool op_planner_withdraw(struct op_planner *planner, struct op_slot *slot, enum 
 void op_planner_wake(struct op_planner *planner, int64_t at_ns);
 /* Whether the time has come. If not, the planner is woken then. */
 bool op_planner_is_due(struct op_planner *planner, int64_t at_ns);
+/* Whether a node is on its way for this pending instance. If so, the planner is woken when it is overdue. */
+bool op_planner_awaits_node(struct op_planner *planner, const struct op_instance *instance);
 void op_planner_end(struct op_planner *planner, enum op_job_phase outcome, enum op_reason reason);
 
 /* plan_end.c */

@@ -135,7 +135,8 @@ static void start_small(struct op_planner *planner, struct op_slot *slot, const 
     const struct op_instance *current = slot->current;
     int64_t since_ns = DL_MAX(current->since_ns, slot->expected_since_ns); /* The API server's clock may lag. */
     int64_t wait_ns = DL_MIN(planner->wanted->limits.settle_ns, pool->gang_pending_ns / 2);
-    if ((!current->unschedulable && !pool->is_all_or_none) || !op_planner_is_due(planner, since_ns + wait_ns)) {
+    if ((!current->unschedulable && !pool->is_all_or_none) || !op_planner_is_due(planner, since_ns + wait_ns) ||
+        op_planner_awaits_node(planner, current)) {
         return;
     }
     uint32_t size = fit(planner, slot, current->room);
@@ -178,7 +179,7 @@ static void grow(struct op_planner *planner, struct op_slot *slot, bool may_star
         .started_ns = slot->was_started_here ? current->started_ns : planner->now_ns,
         .now_ns = planner->now_ns,
         .settle_ns = limits->settle_ns,
-        .has_spares = planner->wanted->rooms == NULL && current->room > current->size,
+        .has_spares = planner->wanted->rooms == NULL && current->room > current->size && !current->awaits_spares,
         .spare_ns_max = planner->wanted->pools[slot->pool].gang_pending_ns,
     };
     int64_t due_ns = op_sizing_on_connected(&slot->sizing, &sight);

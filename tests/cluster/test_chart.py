@@ -200,7 +200,7 @@ def taken_by_the_server():
 
 ALLOWED = ["create secrets", "list pods", "watch pods", "delete pods", "create pods", "watch statefulsets.apps",
            "patch statefulsets.apps", "create persistentvolumeclaims", "delete persistentvolumeclaims",
-           "watch persistentvolumeclaims", "patch pods", "patch services", "patch configmaps",
+           "watch persistentvolumeclaims", "patch pods", "watch events", "patch services", "patch configmaps",
            "create networkpolicies.networking.k8s.io", "create poddisruptionbudgets.policy", "create events.events.k8s.io",
            "patch decoupleddilocojobs.diloco.dev/status", "delete decoupleddilocojobs.diloco.dev"]
 FORBIDDEN = ["get configmaps", "get secrets", "list secrets", "watch secrets", "patch secrets", "update secrets", "delete secrets", "create pods/exec",

@@ -94,6 +94,9 @@ made, never read: a job's token is known to its own pods, and follows from the k
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [create, patch]
+- apiGroups: [""]
+  resources: [events]   # What node autoscalers and the kubelet say about pods that do not run yet.
+  verbs: [list, watch]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

@@ -1,0 +1,131 @@
+/* Folds Kubernetes events into what is known about a pod's start (see pod_events.h). */
+#include "operator/reconcile/pod_events.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "common/hash/hash.h"
+#include "common/mem.h"
+#include "common/text/time_text.h"
+
+static bool is(const cJSON *event, const char *key, const char *value)
+{
+    return strcmp(dl_json_text(event, key, ""), value) == 0;
+}
+
+/* Reporters use either the older fields of an Event or the newer ones. */
+static int64_t time_of(const cJSON *event)
+{
+    int64_t older_ns = dl_time_or_zero(dl_json_text(event, "lastTimestamp", ""));
+    int64_t newer_ns = dl_time_or_zero(dl_json_text(dl_json_member(event, "series"), "lastObservedTime", ""));
+    newer_ns = newer_ns != 0 ? newer_ns : dl_time_or_zero(dl_json_text(event, "eventTime", ""));
+    return DL_MAX(older_ns, newer_ns);
+}
+
+static bool is_from(const cJSON *event, const char *part)
+{
+    return strstr(dl_json_text(dl_json_member(event, "source"), "component", ""), part) != NULL ||
+           strstr(dl_json_text(event, "reportingComponent", ""), part) != NULL;
+}
+
+/* Managed builds of Karpenter have other names, but the same wording. */
+static bool is_refusal(const cJSON *event, const char *message)
+{
+    static const char karpenter[] = "Failed to schedule pod";
+    return is(event, "reason", "NotTriggerScaleUp") || is(event, "reason", "FailedScaleUp") ||
+           (is(event, "reason", "FailedScheduling") && strncmp(message, karpenter, strlen(karpenter)) == 0);
+}
+
+static void add_promise(struct op_pod_events *events, int64_t at_ns)
+{
+    bool is_first = events->first_promise_ns <= events->refusal_ns || at_ns < events->first_promise_ns;
+    events->first_promise_ns = is_first && at_ns > events->refusal_ns ? at_ns : events->first_promise_ns;
+    events->promise_ns = DL_MAX(events->promise_ns, at_ns);
+}
+
+static void add_refusal(struct op_pod_events *events, int64_t at_ns, const char *message)
+{
+    if (at_ns >= events->refusal_ns) {
+        events->refusal_ns = at_ns;
+        events->first_promise_ns = events->first_promise_ns > at_ns ? events->first_promise_ns : events->promise_ns;
+        snprintf(events->refusal, sizeof events->refusal, "%s", message);
+    }
+}
+
+static bool add_kubelets(struct op_pod_events *events, const cJSON *event, int64_t at_ns)
+{
+    const char *path = dl_json_text(dl_json_member(event, "involvedObject"), "fieldPath", "");
+    uint64_t container = dl_hash64(path, strlen(path), 0);
+    bool is_warning = is(event, "type", "Warning");
+    bool begins_pull = is(event, "reason", "Pulling");
+    bool ends_pull = is(event, "reason", "Pulled") || (is_warning && is(event, "reason", "Failed"));
+    if (begins_pull && at_ns >= events->pulling_ns) {
+        events->pulling_ns = at_ns;
+        events->pulling_container = container;
+    }
+    if (ends_pull && at_ns >= events->pulled_ns) {
+        events->pulled_ns = at_ns;
+        events->pulled_container = container;
+    }
+    if (is_warning && at_ns >= events->warning_ns) {
+        events->warning_ns = at_ns;
+        snprintf(events->warning_reason, sizeof events->warning_reason, "%s", dl_json_text(event, "reason", ""));
+        snprintf(events->warning, sizeof events->warning, "%s", dl_json_text(event, "message", ""));
+    }
+    return begins_pull || ends_pull || is_warning;
+}
+
+bool op_pod_events_add(struct op_pod_events *events, const cJSON *event)
+{
+    const char *message = dl_json_text(event, "message", "");
+    int64_t at_ns = time_of(event);
+    if (is(event, "reason", "TriggeredScaleUp") || is(event, "reason", "Nominated")) {
+        add_promise(events, at_ns);
+        return true;
+    }
+    if (is_refusal(event, message)) {
+        add_refusal(events, at_ns, message);
+        return true;
+    }
+    return is_from(event, "kubelet") && add_kubelets(events, event, at_ns);
+}
+
+int64_t op_pod_events_node_due_ns(const struct op_pod_events *events)
+{
+    return events->promise_ns > events->refusal_ns ? events->first_promise_ns + OP_NODE_PROVISION_NS : 0;
+}
+
+bool op_pod_events_is_refused(const struct op_pod_events *events)
+{
+    return events->refusal_ns != 0 && events->refusal_ns >= events->promise_ns;
+}
+
+bool op_pod_events_is_pulling(const struct op_pod_events *events)
+{
+    return events->pulling_ns > events->pulled_ns ||
+           (events->pulling_ns == events->pulled_ns && events->pulling_container != events->pulled_container);
+}
+
+void op_pod_events_apply(const struct op_pod_events *events, struct op_instance *instance)
+{
+    instance->node_due_ns = op_pod_events_node_due_ns(events);
+    instance->is_refused = instance->state == OP_PENDING && op_pod_events_is_refused(events);
+    instance->is_pulling = instance->state == OP_STARTING && op_pod_events_is_pulling(events);
+}
+
+void op_instances_share_promises(struct op_instance *instances, uint32_t count)
+{
+    int64_t due_ns[DL_SPEC_POOLS_MAX] = {0};
+    for (const struct op_instance *it = instances; it < instances + count; it++) {
+        if (it->kind == OP_LEARNER) {
+            due_ns[it->pool] = DL_MAX(due_ns[it->pool], it->node_due_ns);
+        }
+    }
+    for (struct op_instance *it = instances; it < instances + count; it++) {
+        if (it->state != OP_PENDING) {
+            it->node_due_ns = 0;
+        } else if (it->kind == OP_LEARNER && it->node_due_ns == 0 && !it->is_refused) {
+            it->node_due_ns = due_ns[it->pool];
+        }
+    }
+}
