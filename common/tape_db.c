@@ -30,6 +30,19 @@ static enum dl_rc switch_to_migrated_copy(struct dl_tape_db *tape, struct dl_err
     return DL_OK;
 }
 
+/* Lets queries read a table that an older tape lacks as an empty one. */
+static enum dl_rc stand_in_for(const struct dl_tape_db *tape, const char *table, const char *columns,
+                               struct dl_err *err)
+{
+    char sql[128];
+    snprintf(sql, sizeof sql, "CREATE TEMP TABLE %s(%s)", table, columns);
+    bool exists =
+        sqlite3_table_column_metadata(tape->db, "main", table, NULL, NULL, NULL, NULL, NULL, NULL) == SQLITE_OK;
+    return exists || sqlite3_exec(tape->db, sql, NULL, NULL, NULL) == SQLITE_OK
+               ? DL_OK
+               : dl_tape_db_fail(tape, "the schema", err);
+}
+
 enum dl_rc dl_tape_db_open(struct dl_tape_db *tape, const char *folder, struct dl_err *err)
 {
     char path[PATH_BYTES_MAX];
@@ -51,14 +64,8 @@ enum dl_rc dl_tape_db_open(struct dl_tape_db *tape, const char *folder, struct d
     }
     enum dl_rc rc = dl_tape_schema_check(schema, folder, err);
     rc = rc == DL_OK && schema < DL_TAPE_SCHEMA_READABLE ? switch_to_migrated_copy(tape, err) : rc;
-    /* Older tapes were never pruned. */
-    if (rc == DL_OK &&
-        sqlite3_table_column_metadata(tape->db, "main", "pruned", NULL, NULL, NULL, NULL, NULL, NULL) != SQLITE_OK &&
-        sqlite3_exec(tape->db, "CREATE TEMP TABLE pruned(fragment, version, tokens, step)", NULL, NULL, NULL) !=
-            SQLITE_OK) {
-        return dl_tape_db_fail(tape, "the schema", err);
-    }
-    return rc;
+    rc = rc == DL_OK ? stand_in_for(tape, "pruned", "fragment, version, tokens, step", err) : rc;
+    return rc == DL_OK ? stand_in_for(tape, "earlier_layouts", "last_checkpoint, tensors", err) : rc;
 }
 
 void dl_tape_db_close(struct dl_tape_db *tape)

@@ -40,6 +40,11 @@ DL_MUST_CHECK enum dl_rc dl_tape_check_owner(const char *folder, const char *key
                                              const char *wanted, struct dl_err *err);
 DL_MUST_CHECK enum dl_rc dl_tape_check_revision(uint32_t stored, uint32_t wanted, struct dl_err *err);
 
+/* In a query of `layout`: the tensor table of the checkpoint whose id is bound to ?1 (syncer/store/layout.c). */
+#define DL_TAPE_CHECKPOINT_TENSORS                                                                                     \
+    "coalesce((SELECT e.tensors FROM earlier_layouts e WHERE last_checkpoint >= ?1 ORDER BY last_checkpoint), "        \
+    "tensors)"
+
 /* A query that finalizes itself at the end of its scope: DL_AUTO_QUERY *row = NULL; */
 #define DL_AUTO_QUERY __attribute__((cleanup(dl_tape_db_finalize))) sqlite3_stmt
 void dl_tape_db_finalize(sqlite3_stmt **query);

@@ -137,6 +137,9 @@ static const char retired_tables[] =
     " UNION ALL SELECT first, count, 'dropped', 0, -1 FROM dropped"
     " UNION ALL SELECT first, count, 'counted', 0, -1 FROM retired;";
 
+static const char earlier_layouts[] =
+    "CREATE TABLE earlier_layouts(last_checkpoint INTEGER PRIMARY KEY, tensors BLOB NOT NULL);";
+
 static const struct migration {
     int schema; /* The migration runs on databases below this schema. */
     const char *sql;
@@ -160,6 +163,8 @@ static const struct migration {
     {9, "ALTER TABLE commits ADD COLUMN slow_decay REAL NOT NULL DEFAULT 0", NULL},
     {10, retention_tables, NULL},
     {10, retired_tables, NULL},
+    {10, earlier_layouts, NULL},
+    {10, "INSERT INTO meta SELECT 'last_epoch_before_10', coalesce(max(epoch), 0) FROM epochs", NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */

@@ -1,15 +1,12 @@
-/* Parses a model description, converts exchanged tensors to their own dtypes, and writes the described files. */
+/* Parses a model description, converts exchanged tensors to their own dtypes, and lists the described files. */
 #include "common/tensor/description.h"
 
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 #include <zlib.h>
 
-#include "common/log.h"
 #include "common/mem.h"
-#include "common/os/atomic_file.h"
 #include "common/tensor/reader.h"
 
 #define RECORDS_MAX (8 * DL_TENSORS_MAX)
@@ -93,10 +90,14 @@ static enum dl_rc count_records(struct dl_bytes_view bytes, const struct dl_tens
         return dl_err_set(err, DL_ENOMEM, "no memory to check the model description");
     }
     struct dl_reader reader = {.at = bytes.bytes, .left = bytes.size};
+    uint32_t files = 0;
     for (*count = 0; reader.left > 0; ++*count) {
         struct record record;
         if (*count == RECORDS_MAX || !read_record(&reader, &record)) {
             return dl_err_set(err, DL_EPROTO, "record %u of the model description is malformed", *count);
+        }
+        if (record.kind == DL_DESCRIBED_FILE && ++files > DL_DESCRIBED_FILES_MAX) {
+            return dl_err_set(err, DL_EPROTO, "the model description has more than %d files", DL_DESCRIBED_FILES_MAX);
         }
         if (record.source == DL_DESCRIBED_NO_SOURCE) {
             continue;
@@ -156,18 +157,18 @@ enum dl_rc dl_description_apply(struct dl_bytes_view bytes, const struct dl_tens
         return rc;
     }
     out->tensors = calloc(count + 1, sizeof *out->tensors);
-    out->files = calloc(count + 1, sizeof *out->files);
     out->converted = calloc(count + 1, sizeof *out->converted);
-    bool has_memory = out->tensors != NULL && out->files != NULL && out->converted != NULL;
+    bool has_memory = out->tensors != NULL && out->converted != NULL;
     struct dl_reader reader = {.at = bytes.bytes, .left = bytes.size};
     struct record record;
     while (has_memory && reader.left > 0 && read_record(&reader, &record)) {
-        bool is_file = record.kind == DL_DESCRIBED_FILE, has_source = record.source != DL_DESCRIBED_NO_SOURCE;
+        bool has_source = record.source != DL_DESCRIBED_NO_SOURCE;
+        if (record.kind == DL_DESCRIBED_FILE) {
+            continue;
+        }
         if (!has_source && record.item.bytes == 0 && record.elements > 0) {
-            ++*(is_file ? &out->missing_files : &out->missing_tensors);
+            out->missing_tensors++;
             out->first_missing = out->first_missing == NULL ? record.item.name : out->first_missing;
-        } else if (is_file) {
-            out->files[out->file_count++] = record.item;
         } else {
             if (has_source && !has_exact_data(&record, values[record.source])) {
                 has_memory = convert(&record, values[record.source], &out->converted[out->tensor_count]);
@@ -185,54 +186,42 @@ void dl_description_release(struct dl_description *description)
     }
     free(description->converted);
     free(description->tensors);
-    free(description->files);
     *description = (struct dl_description){0};
 }
 
 /* --- files -------------------------------------------------------------------------------------------------------- */
 
-/* A learner may add data files to the folder, but neither code nor anything that replaces the weights. */
-static bool is_data_file(const char *name)
+void dl_description_files(struct dl_bytes_view bytes, struct dl_described_files *out)
 {
-    static const char letters[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-";
-    static const char *const suffixes[] = {".json", ".txt", ".model", ".jinja", ".tiktoken", ".spm", ".codes"};
-    const char *suffix = strrchr(name, '.');
-    size_t length = strspn(name, letters);
-    bool is_known = false;
-    for (size_t i = 0; suffix != NULL && i < DL_COUNT_OF(suffixes); i++) {
-        is_known = is_known || strcmp(suffix, suffixes[i]) == 0;
-    }
-    return is_known && name[0] != '.' && name[length] == 0 && length < DL_TENSOR_NAME_MAX &&
-           strstr(name, ".index.") == NULL;
-}
-
-static enum dl_rc write_file(const struct dl_safetensors_item *item, const char *path, struct dl_err *err)
-{
-    uLongf size = item->shape[0];
-    DL_AUTO_FREE uint8_t *content = malloc(size + 1);
-    if (content == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "no memory to write %s", path);
-    }
-    if (uncompress(content, &size, item->data, item->bytes) != Z_OK) {
-        return dl_err_set(err, DL_ECORRUPT, "write %s: its content in the model description is damaged", path);
-    }
-    return dl_atomic_file_put(path, content, size, err);
-}
-
-enum dl_rc dl_description_write_files(const struct dl_description *description, const char *folder, struct dl_err *err)
-{
-    enum dl_rc rc = DL_OK;
-    for (uint32_t i = 0; rc == DL_OK && i < description->file_count; i++) {
-        const struct dl_safetensors_item *item = &description->files[i];
-        bool misleads = description->missing_tensors > 0 && strcmp(item->name, "config.json") == 0;
-        char path[PATH_MAX];
-        if (!is_data_file(item->name)) {
-            dl_warn("the model's file %.128s is not exported: only configuration and tokenizer data are", item->name);
-        } else if (snprintf(path, sizeof path, "%s/%s", folder, item->name) >= (int)sizeof path) {
-            rc = dl_err_set(err, DL_EINVAL, "the path of %.80s... is too long", folder);
-        } else if (!misleads && access(path, F_OK) != 0) {
-            rc = write_file(item, path, err);
+    struct dl_reader reader = {.at = bytes.bytes, .left = bytes.size};
+    struct record record;
+    out->count = 0;
+    while (out->count < DL_DESCRIBED_FILES_MAX && reader.left > 0 && read_record(&reader, &record)) {
+        if (record.kind == DL_DESCRIBED_FILE) {
+            out->items[out->count++] = (struct dl_described_file){.name = record.item.name,
+                                                                  .size = record.elements,
+                                                                  .checksum = record.checksum,
+                                                                  .compressed = {record.item.data, record.item.bytes}};
         }
     }
-    return rc;
+}
+
+const struct dl_described_file *dl_described_files_find(const struct dl_described_files *files, const char *name)
+{
+    for (uint32_t i = 0; i < files->count; i++) {
+        if (strcmp(files->items[i].name, name) == 0) {
+            return &files->items[i];
+        }
+    }
+    return NULL;
+}
+
+bool dl_described_file_equals(const struct dl_described_file *a, const struct dl_described_file *b)
+{
+    if (a->checksum != 0 && b->checksum != 0) {
+        return a->checksum == b->checksum;
+    }
+    const struct dl_bytes_view x = a->compressed, y = b->compressed;
+    return a->size == b->size &&
+           (x.size == 0 || y.size == 0 || (x.size == y.size && memcmp(x.bytes, y.bytes, x.size) == 0));
 }

@@ -9,10 +9,11 @@
  *
  * A tensor is converted from the exchanged tensor with index `source`. `data` holds its exact bytes instead if there is
  * no source, or if the source's CRC-32 is still `checksum`: a constant that float32 cannot represent stays exact.
- * A file has dtype U8, its length as the only extent, and zlib-compressed data. A record with neither source nor data
- * stands for something that was too large to include.
+ * A file has dtype U8, its length as the only extent, and zlib-compressed data. Its `checksum` is the CRC-32 of the
+ * content that it had when the learner joined; older learners give 0. A record with neither source nor data stands for
+ * something that was too large to include.
  *
- * Descriptions are untrusted input. Any thread. */
+ * Descriptions are untrusted input. Pure; any thread. */
 #ifndef DL_COMMON_TENSOR_DESCRIPTION_H
 #define DL_COMMON_TENSOR_DESCRIPTION_H
 
@@ -20,6 +21,7 @@
 
 #define DL_DESCRIBED_NO_SOURCE UINT32_MAX
 #define DL_DESCRIBED_FILE_BYTES_MAX (UINT64_C(256) << 20)
+#define DL_DESCRIBED_FILES_MAX 128
 
 enum dl_described_kind {
     DL_DESCRIBED_TENSOR,
@@ -29,11 +31,21 @@ enum dl_described_kind {
 
 struct dl_description {
     struct dl_safetensors_item *tensors; /* Ready to be written. */
-    struct dl_safetensors_item *files;   /* `data` is still compressed; shape[0] is the file's length. */
-    uint32_t tensor_count, file_count;
-    uint32_t missing_tensors, missing_files;
-    const char *first_missing; /* NULL: the model is complete. */
+    uint32_t tensor_count, missing_tensors;
+    const char *first_missing; /* NULL: no tensor is missing. */
     void **converted;          /* For each of `tensors` the memory that it owns, or NULL. */
+};
+
+struct dl_described_file { /* Borrows from the description. */
+    const char *name;
+    uint64_t size;
+    uint32_t checksum;
+    struct dl_bytes_view compressed; /* Empty: the file was too large to include. */
+};
+
+struct dl_described_files {
+    uint32_t count;
+    struct dl_described_file items[DL_DESCRIBED_FILES_MAX];
 };
 
 /* Applies a description to the exchanged `tensors` and their `values`. The result borrows from `bytes` and `values`;
@@ -43,9 +55,11 @@ DL_MUST_CHECK enum dl_rc dl_description_apply(struct dl_bytes_view bytes, const 
                                               struct dl_description *out, struct dl_err *err);
 void dl_description_release(struct dl_description *description);
 
-/* Writes the described files into `folder`. Files that exist are kept, since the training script may have saved them.
- * config.json is left out when tensors are missing: from_pretrained would fill those with random values. */
-DL_MUST_CHECK enum dl_rc dl_description_write_files(const struct dl_description *description, const char *folder,
-                                                    struct dl_err *err);
+/* Lists a description's files, as far as it is well-formed. */
+void dl_description_files(struct dl_bytes_view bytes, struct dl_described_files *out);
+/* NULL: there is no such file. */
+const struct dl_described_file *dl_described_files_find(const struct dl_described_files *files, const char *name);
+/* Whether two learners joined with the same content in this file. */
+bool dl_described_file_equals(const struct dl_described_file *a, const struct dl_described_file *b);
 
 #endif

@@ -1,4 +1,4 @@
-/* Reads a model description from the file beside the state folders, or else from the event tape. */
+/* Reads a model description from the event tape, and completes it from the file beside the state folders. */
 #include "syncer/export/described.h"
 
 #include <errno.h>
@@ -33,17 +33,59 @@ static struct dl_bytes_view map_file(const char *state_dir, struct sy_described 
     return (struct dl_bytes_view){out->mapped, out->mapped_bytes};
 }
 
-enum dl_rc sy_described_init(const struct dl_tape_db *tape, const struct dl_layout *layout, const float *const *values,
-                             struct sy_described *out, struct dl_err *err)
+static void choose_files(struct dl_bytes_view sent, struct dl_bytes_view complete, struct dl_described_files *out)
+{
+    struct dl_described_files local;
+    dl_description_files(sent, out);
+    dl_description_files(complete, &local);
+    bool is_same_stage = true;
+    for (uint32_t i = 0; i < out->count; i++) {
+        const struct dl_described_file *file = dl_described_files_find(&local, out->items[i].name);
+        bool is_same = file != NULL && dl_described_file_equals(file, &out->items[i]);
+        out->items[i] = is_same ? *file : out->items[i];
+        is_same_stage = is_same_stage && is_same;
+    }
+    if (is_same_stage) {
+        *out = local;
+    }
+}
+
+/* Leaves config.json out when tensors are missing, since from_pretrained would fill those with random values. */
+static void note_missing(const struct dl_description *model, struct dl_described_files *files)
+{
+    const char *first = model->first_missing;
+    uint32_t missing = 0, kept = 0;
+    for (uint32_t i = 0; i < files->count; i++) {
+        const struct dl_described_file file = files->items[i];
+        missing += file.compressed.size == 0;
+        first = first == NULL && file.compressed.size == 0 ? file.name : first;
+        if (model->missing_tensors == 0 || strcmp(file.name, "config.json") != 0) {
+            files->items[kept++] = file;
+        }
+    }
+    files->count = kept;
+    if (first != NULL) {
+        dl_warn("the export lacks %u frozen tensors and %u files that the syncers never had, such as %.128s: load it "
+                "into the base model with strict=False, or save the model in the training script",
+                model->missing_tensors, missing, first);
+    }
+}
+
+enum dl_rc sy_described_init(const struct dl_tape_db *tape, uint64_t checkpoint, const struct dl_layout *layout,
+                             const float *const *values, struct sy_described *out, struct dl_err *err)
 {
     *out = (struct sy_described){0};
-    enum dl_rc rc = dl_tape_db_query(tape, "SELECT tensors FROM layout", &out->row, err);
-    if (rc != DL_OK || sqlite3_step(out->row) != SQLITE_ROW) {
-        return rc != DL_OK ? rc : dl_tape_db_fail(tape, "the layout", err);
+    enum dl_rc rc = dl_tape_db_query(tape, "SELECT " DL_TAPE_CHECKPOINT_TENSORS " FROM layout", &out->row, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    sqlite3_bind_int64(out->row, 1, checkpoint != 0 ? (sqlite3_int64)checkpoint : INT64_MAX);
+    if (sqlite3_step(out->row) != SQLITE_ROW) {
+        return dl_tape_db_fail(tape, "the layout", err);
     }
     const uint8_t *table = sqlite3_column_blob(out->row, 0);
-    const struct dl_bytes_view found[] = {map_file(tape->folder, out),
-                                          dl_tensors_description(table, (size_t)sqlite3_column_bytes(out->row, 0))};
+    const struct dl_bytes_view sent = dl_tensors_description(table, (size_t)sqlite3_column_bytes(out->row, 0));
+    struct dl_bytes_view found[] = {map_file(tape->folder, out), sent};
     struct dl_description *model = &out->model;
     for (size_t i = 0; i < DL_COUNT_OF(found) && rc == DL_OK && model->tensors == NULL; i++) {
         if (found[i].size > 0) {
@@ -51,13 +93,13 @@ enum dl_rc sy_described_init(const struct dl_tape_db *tape, const struct dl_layo
         }
         if (rc == DL_EPROTO) {
             dl_warn("%s; the export ignores this description and may not load as the trainer's model", err->text);
+            found[i].size = 0;
             rc = DL_OK;
         }
     }
-    if (rc == DL_OK && model->first_missing != NULL) {
-        dl_warn("the export lacks %u frozen tensors and %u files that the syncers never had, such as %.128s: load it "
-                "into the base model with strict=False, or save the model in the training script",
-                model->missing_tensors, model->missing_files, model->first_missing);
+    if (rc == DL_OK) {
+        choose_files(found[1], found[0], &out->files);
+        note_missing(model, &out->files);
     }
     return rc;
 }

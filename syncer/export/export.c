@@ -16,6 +16,7 @@
 #include "common/tensor/layout.h"
 #include "common/tensor/safetensors.h"
 #include "syncer/export/described.h"
+#include "syncer/export/files.h"
 #include "syncer/export/tensors.h"
 #include "syncer/store/chain.h"
 
@@ -30,7 +31,9 @@ struct job {
     const struct sy_export_options *options;
     struct dl_tape_db tapes[DL_SPEC_SHARDS_MAX];
     char name[DL_SPEC_NAME_MAX];
-    const char *out; /* The folder that has been claimed for the export. */
+    const char *out;     /* The folder that has been claimed for the export. */
+    bool had_export;     /* It holds a complete export from before. */
+    uint64_t checkpoint; /* The id of the one that is exported; 0: the newest versions. */
     struct dl_layout *layout;
     uint64_t versions[DL_SPEC_FRAGMENTS_MAX]; /* To be read; 0: the fragment has none. */
     uint64_t total_bytes;                     /* The size of their files. */
@@ -391,14 +394,14 @@ static enum dl_rc write_weights(const struct job *job, const float *const *tenso
     uint32_t pairs = checkpoint[0] != 0 ? 4 : 3;
     struct sy_described described;
     const struct dl_description *model = &described.model;
-    enum dl_rc rc = sy_described_init(&job->tapes[0], job->layout, tensors, &described, err);
+    enum dl_rc rc = sy_described_init(&job->tapes[0], job->checkpoint, job->layout, tensors, &described, err);
     if (rc == DL_OK && model->tensor_count == 0) {
         rc = dl_safetensors_write_folder(out, bytes_max, job->layout->tensors, tensors, job->layout->tensor_count,
                                          metadata, pairs, files, err);
     } else if (rc == DL_OK) {
         rc = dl_safetensors_write_items(out, bytes_max, model->tensors, model->tensor_count, metadata, pairs, files,
                                         err);
-        rc = rc == DL_OK ? dl_description_write_files(model, out, err) : rc;
+        rc = rc == DL_OK ? sy_export_files(&described.files, out, job->had_export, err) : rc;
     }
     sy_described_release(&described);
     return rc;
@@ -453,8 +456,7 @@ static enum dl_rc make_label(const struct job *job, uint64_t id, struct dl_expor
     return rc;
 }
 
-static enum dl_rc export_job(struct job *job, uint64_t id, char *checkpoint, struct sy_exported *out,
-                             struct dl_err *err)
+static enum dl_rc export_job(struct job *job, char *checkpoint, struct sy_exported *out, struct dl_err *err)
 {
     assert(job->layout != NULL);
     DL_AUTO_FREE float *fragment = dl_alloc_aligned(job->layout->padded_elements_max * sizeof(float));
@@ -463,7 +465,7 @@ static enum dl_rc export_job(struct job *job, uint64_t id, char *checkpoint, str
     }
     struct sy_tensors tensors;
     enum dl_rc rc = sy_tensors_init(job->layout, dl_machine_memory() / 4 * 3, job->out, &tensors, err);
-    rc = rc == DL_OK ? read_all(job, id, tensors.values, fragment, err) : rc;
+    rc = rc == DL_OK ? read_all(job, job->checkpoint, tensors.values, fragment, err) : rc;
     if (rc == DL_OK) {
         out->clock = clock_text(job);
         rc = out->clock == NULL
@@ -486,12 +488,14 @@ enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_
         free(job);
         return rc != DL_OK ? rc : dl_err_set(err, DL_ENOMEM, "exporting: no memory");
     }
-    struct dl_export_label label;
+    struct dl_export_label label, earlier;
     rc = open_job(job, options, err);
     rc = rc == DL_OK ? make_label(job, id, &label, err) : rc;
     rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, options->policy, out->folder, err) : rc;
     job->out = out->folder;
-    rc = rc == DL_OK ? export_job(job, id, checkpoint, out, err) : rc;
+    job->had_export = rc == DL_OK && dl_export_label_read(out->folder, &earlier) && earlier.tokens > 0;
+    job->checkpoint = id;
+    rc = rc == DL_OK ? export_job(job, checkpoint, out, err) : rc;
     rc = rc == DL_OK ? dl_export_label_write(out->folder, &label, err) : rc;
     close_all(job);
     free(job);

@@ -31,7 +31,7 @@ static enum dl_rc execute(const struct dl_tape_db *tape, struct dl_err *err, con
 static enum dl_rc copy_metadata(const struct dl_tape_db *tape, const char *path, struct dl_err *err)
 {
     static const char *const tables[] = {
-        "meta", "epochs", "totals", "layout", "specs", "checkpoints", "checkpoint_fragments"};
+        "meta", "epochs", "totals", "layout", "specs", "checkpoints", "checkpoint_fragments", "earlier_layouts"};
     int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0640); /* This connection may not create databases. */
     if (fd < 0) {
         return dl_err_errno(err, dl_file_rc(errno), errno, "creating %s", path);
@@ -42,7 +42,7 @@ static enum dl_rc copy_metadata(const struct dl_tape_db *tape, const char *path,
                             "CREATE TABLE copy.commits AS SELECT * FROM main.commits WHERE 0",
                             path);
     for (size_t i = 0; rc == DL_OK && i < DL_COUNT_OF(tables); i++) {
-        rc = execute(tape, err, "CREATE TABLE copy.%s AS SELECT * FROM main.%s", tables[i], tables[i]);
+        rc = execute(tape, err, "CREATE TABLE copy.%s AS SELECT * FROM %s", tables[i], tables[i]);
     }
     return rc;
 }

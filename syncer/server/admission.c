@@ -1,5 +1,5 @@
 /* Presents a HELLO to the core's admission rules (syncer/core/admission.h) and carries out their ruling: disconnects
- * outvoted members, switches the layout, and stores the job's tensor table and data identity. */
+ * outvoted members, switches the layout, and stores the job's tensors, model description and data identity. */
 #include "syncer/server/admission.h"
 
 #include "syncer/core/admission.h"
@@ -15,6 +15,7 @@
 #include "syncer/server/conn.h"
 #include "syncer/server/fragments.h"
 #include "syncer/server/layout.h"
+#include "syncer/server/tape.h"
 #include "syncer/server/weights_only.h"
 
 /* Compares a built-in trainer's tensors with those that follow from the syncer's manifest. */
@@ -116,6 +117,10 @@ static enum dl_rc keep_tensors(struct sy_server *server, const struct dl_wire_he
         memcpy(server->admission->layout_from, hello->uid, sizeof server->admission->layout_from);
         rc = sy_server_use_layout(server, dl_take(*theirs), err);
     }
+    if (is_new || describes_job) { /* The proposal may be for other tensors. */
+        sy_describers_release(&server->admission->describers);
+        server->admission->describers = (struct sy_describers){0};
+    }
     bool is_stored =
         rc == DL_OK && server->store != NULL && (is_new || describes_job || adds_description(server, hello));
     return is_stored ? sy_store_set_layout(server->store, &table, err) : rc;
@@ -202,4 +207,89 @@ bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, s
     }
     dl_layout_free(theirs);
     return rc == DL_OK;
+}
+
+/* --- the model's description -------------------------------------------------------------------------------------- */
+
+static bool has_description(const struct sy_conn *conn, struct sy_store_layout *stored)
+{
+    const struct sy_server *server = conn->server;
+    return conn->role == DL_ROLE_LEARNER && !conn->is_weights_only && server->options->shard == 0 &&
+           server->store != NULL && sy_store_get_layout(server->store, stored) == DL_OK;
+}
+
+/* Returns whether the learner's description has become the job's. */
+static bool adopt_description(struct sy_conn *conn)
+{
+    struct sy_server *server = conn->server;
+    struct sy_describers *describers = &server->admission->describers;
+    struct sy_store_layout table;
+    if (!has_description(conn, &table) || describers->stances[conn->learner] != SY_STANCE_PROPOSES) {
+        return false;
+    }
+    bool connected[DL_SPEC_LEARNERS_MAX] = {false};
+    for (const struct sy_conn *other = server->conns->first; other != NULL; other = other->next) {
+        if (other->member != SY_NO_MEMBER && other->role == DL_ROLE_LEARNER) {
+            connected[other->learner] = true;
+        }
+    }
+    if (!sy_describers_is_decided(describers, connected)) {
+        return false;
+    }
+    struct dl_err err;
+    table.tensors = describers->proposal;
+    table.tensors_bytes = describers->proposal_bytes;
+    if (sy_store_set_layout(server->store, &table, &err) != DL_OK) {
+        dl_warn_some("exports keep the model's earlier description: %s", err.text);
+        return false;
+    }
+    sy_describers_adopted(describers);
+    if (sy_tape_note(conn, "described", 0, "")) {
+        dl_info("exports now have the model's description from learner=%u uid=%s", conn->learner, conn->uid);
+    }
+    return true;
+}
+
+static bool is_alone(const struct sy_conn *conn)
+{
+    for (const struct sy_conn *other = conn->server->conns->first; other != NULL; other = other->next) {
+        if (other != conn && other->member != SY_NO_MEMBER && other->role == DL_ROLE_LEARNER) {
+            return false;
+        }
+    }
+    return true;
+}
+
+void sy_server_compare_description(struct sy_conn *conn, const struct dl_wire_hello *hello)
+{
+    struct sy_server *server = conn->server;
+    struct sy_store_layout stored;
+    if (!has_description(conn, &stored)) {
+        return;
+    }
+    const struct sy_describer who = {.learner = conn->learner,
+                                     .is_owners = server->spec->sync.trust == DL_TRUST_OPEN
+                                                      ? conn->learner == DL_OWNERS_LEARNER
+                                                      : conn->credential.holder != DL_HOLDER_SITE,
+                                     .table = {hello->tensors, hello->tensors_bytes}};
+    const char *contradiction = sy_describers_join(&server->admission->describers, &who,
+                                                   (struct dl_bytes_view){stored.tensors, stored.tensors_bytes});
+    char file[DL_TENSOR_NAME_MAX]; /* Adopting frees the stored table. */
+    snprintf(file, sizeof file, "%s", contradiction != NULL ? contradiction : "");
+    bool is_new_stage = adopt_description(conn) && is_alone(conn);
+    if (file[0] != 0 && !is_new_stage && sy_tape_note(conn, "disagrees", hello->step, file)) {
+        dl_warn("learners disagree about the model: %s differs at learner=%u uid=%s. Exports get the one that most of "
+                "the owner's learners have; run the same script and library versions everywhere",
+                file, conn->learner, conn->uid);
+    }
+}
+
+void sy_server_review_description(struct sy_conn *conn)
+{
+    (void)adopt_description(conn);
+}
+
+void sy_server_release_admission(struct sy_server *server)
+{
+    sy_describers_release(&server->admission->describers);
 }

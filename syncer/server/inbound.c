@@ -87,6 +87,7 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
     }
     sy_tape_join(conn, hello, welcome);
     note_join(conn, hello, welcome);
+    sy_server_compare_description(conn, hello);
     drop_refusal(server->conns, hello->uid);
     sy_past_joined(conn);
     sy_conn_send(conn, message);
@@ -419,6 +420,7 @@ static enum dl_rc on_learner_message(struct sy_conn *conn, const struct dl_wire_
     } else if (message->type == DL_WIRE_META) {
         sy_core_on_meta(server->core, server->now_ns, conn->member, &message->as.meta);
     } else if (message->type == DL_WIRE_PUSH) {
+        sy_server_review_description(conn);
         return on_push(conn, &message->as.push, err);
     } else if (message->type == DL_WIRE_TAPE) {
         return sy_tape_take(conn, &message->as.tape, err);

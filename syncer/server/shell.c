@@ -535,6 +535,7 @@ static void release(struct sy_server *server, bool has_run)
     }
     sy_sockets_close(server);
     sy_mirrors_free(server);
+    sy_server_release_admission(server);
     sy_server_close_state(server);
     /* Other shards may still be sending their final versions through this gateway. */
     sy_gateway_stop(server->shell->gateway,

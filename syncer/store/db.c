@@ -135,36 +135,6 @@ static enum dl_rc limit_window(struct sy_store *store, struct dl_err *err)
     return rc;
 }
 
-static enum dl_rc read_layout(struct sy_store *store, struct dl_err *err)
-{
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "SELECT kind, fragments, hash, tensors FROM layout", &statement, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    int code = sqlite3_step(statement);
-    if (code == SQLITE_DONE) {
-        return DL_OK;
-    }
-    if (code != SQLITE_ROW) {
-        return db_fail(store, "reading the layout", err);
-    }
-    int bytes = sqlite3_column_bytes(statement, 3);
-    store->tensors = malloc(bytes == 0 ? 1 : (size_t)bytes);
-    if (store->tensors == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "reading the layout: no memory");
-    }
-    memcpy(store->tensors, sqlite3_column_blob(statement, 3), (size_t)bytes);
-    store->layout = (struct sy_store_layout){.kind = (enum dl_layout_kind)sqlite3_column_int(statement, 0),
-                                             .fragments = (uint32_t)sqlite3_column_int(statement, 1),
-                                             .hash = column_hex(statement, 2),
-                                             .tensors = store->tensors,
-                                             .tensors_bytes = (size_t)bytes};
-    store->has_layout = true;
-    store->layout_is_durable = true;
-    return DL_OK;
-}
-
 /* Runs inside the opening's transaction, so a later refusal rolls the migration back too. */
 static enum dl_rc migrate(struct sy_store *store, struct dl_err *err)
 {
@@ -220,7 +190,7 @@ enum dl_rc sy_store_db_begin_epoch(struct sy_store *store, struct dl_err *err)
         rc = sy_store_db_end(store, begin_epoch_in_transaction(store, err), err);
     }
     if (rc == DL_OK) {
-        rc = read_layout(store, err);
+        rc = sy_store_layout_read(store, err);
     }
     if (rc == DL_OK) {
         rc = sy_store_totals_read(store, err);
@@ -240,20 +210,6 @@ enum dl_rc sy_store_db_check_epoch(struct sy_store *store, struct dl_err *err)
                         "state folder %s was opened by a later syncer (epoch %s, ours is %" PRIu64
                         "): this process must end",
                         store->dir, text, store->epoch);
-    }
-    return rc;
-}
-
-static enum dl_rc write_layout(struct sy_store *store, struct dl_err *err)
-{
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO layout VALUES(1, ?, ?, ?, ?)", &statement, err);
-    if (rc == DL_OK) {
-        sqlite3_bind_int(statement, 1, (int)store->layout.kind);
-        bind_u64(statement, 2, store->layout.fragments);
-        bind_hex(statement, 3, store->layout.hash);
-        sqlite3_bind_blob64(statement, 4, store->layout.tensors, store->layout.tensors_bytes, SQLITE_STATIC);
-        rc = run(store, statement, "writing the layout", err);
     }
     return rc;
 }
@@ -519,7 +475,7 @@ static enum dl_rc commit_in_transaction(struct sy_store *store, const struct sy_
 {
     enum dl_rc rc = sy_store_db_check_epoch(store, err);
     if (rc == DL_OK && !store->layout_is_durable && store->has_layout) {
-        rc = write_layout(store, err);
+        rc = sy_store_layout_write(store, err);
     }
     for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
         rc = commit_one(store, &commits[i], &written[i], err);

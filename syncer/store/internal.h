@@ -181,6 +181,13 @@ DL_MUST_CHECK enum dl_rc sy_store_totals_write(struct sy_store *store, const str
 DL_MUST_CHECK enum dl_rc sy_store_members_write(struct sy_store *store, const struct sy_store_member *members,
                                                 uint32_t count, struct dl_err *err);
 
+/* --- layout.c: each function is a part of a transaction ----------------------------------------------------------- */
+
+DL_MUST_CHECK enum dl_rc sy_store_layout_read(struct sy_store *store, struct dl_err *err);
+DL_MUST_CHECK enum dl_rc sy_store_layout_write(struct sy_store *store, struct dl_err *err);
+/* Makes a checkpoint's tensor table the current one. */
+DL_MUST_CHECK enum dl_rc sy_store_layout_roll_back(struct sy_store *store, uint64_t checkpoint, struct dl_err *err);
+
 /* --- db.c --------------------------------------------------------------------------------------------------------- */
 
 DL_MUST_CHECK enum dl_rc sy_store_db_open(struct sy_store *store, const char *vfs, struct dl_err *err);

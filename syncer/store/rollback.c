@@ -291,6 +291,7 @@ static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoin
     if (rc == DL_OK && store->shard == 0) {
         rc = exec(store, ledger_sql, "taking data back", err);
     }
+    rc = rc == DL_OK ? sy_store_layout_roll_back(store, to->id, err) : rc;
     rc = rc == DL_OK ? write_rest(store, to, err) : rc;
     if (rc == DL_OK) {
         store->totals = totals;

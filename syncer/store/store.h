@@ -16,7 +16,8 @@
  * Tables of tape.db. common/tape_schema.c defines and migrates them. Hashes and nonces are texts of 16 hex digits,
  * 64-bit counters are SQLite integers.
  *
- *   db.c            meta, layout           the job, the shard, and how the model is cut into fragments
+ *   layout.c        layout, earlier_layouts     how the model is cut into fragments, and its description
+ *   db.c            meta                   the job and the shard
  *                   epochs                 each opening of the folder
  *                   commits, participants  each version, and whose pushes were merged into it
  *                   guard                  what merged pushes were like, to judge the next ones
@@ -256,7 +257,7 @@ struct sy_store_version { /* What the database says of a fragment's newest versi
     uint64_t delta_bytes; /* sy_store_load: read on top of a whole file. */
 };
 
-struct sy_store_layout { /* How the model is cut into fragments. `tensors` is valid until the store is closed. */
+struct sy_store_layout { /* How the model is cut into fragments. `tensors` is valid until the layout changes. */
     enum dl_layout_kind kind;
     uint32_t fragments;
     uint64_t hash;
@@ -281,7 +282,7 @@ void sy_store_get_totals(const struct sy_store *store, struct sy_store_totals *t
 
 /* DL_ENOTFOUND: there was no commit yet. */
 DL_MUST_CHECK enum dl_rc sy_store_get_layout(const struct sy_store *store, struct sy_store_layout *out);
-/* Keeps a copy of the layout. It becomes durable with the first commit. */
+/* Keeps a copy of the layout. It becomes durable with the next commit; existing checkpoints keep theirs. */
 DL_MUST_CHECK enum dl_rc sy_store_set_layout(struct sy_store *store, const struct sy_store_layout *layout,
                                              struct dl_err *err);
 

@@ -2,9 +2,12 @@
 """The export is the whole model, and every step reaches it: buffers, frozen weights, files, large fragments."""
 import functools
 import os
+import pathlib
+import subprocess
 import time
 
 from lib.ensemble import check, main
+from lib.patience import stretched
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, refusal, shard, torch
 
 # isort: split
@@ -14,7 +17,7 @@ import transformers
 from torch import nn
 from transformers import GPT2LMHeadModel
 
-from diloco._model import description, unexchanged
+from diloco._model import description, pretrained, unexchanged
 
 RESNET = "hf-hub:timm/resnet18.a1_in1k@491b427b45c94c7fb0e78b5474cc919aff584bbf"
 
@@ -219,6 +222,51 @@ def test_config_and_tokenizer_come_from_the_syncer(build):
         check(loaded == [True, ["GPT2LMHeadModel"], [5]], f"{loaded}")
 
 
+def test_files_belong_to_the_weights_beside_them(build):
+    """A second stage changes a file. Its checkpoint and a rollback give the first one's, and edits are kept."""
+    class Saved(str):
+        def save_pretrained(self, folder):
+            pathlib.Path(folder, "config.json").write_text(self)
+
+    def start(number, text):
+        job.fork_learner(text, number, lambda: fit(normalized(), regression, tokenizer=Saved(text)))
+        job.until(lambda: (job.learner(number) or {}).get("step", 0) > 30, f"steps of {text}")
+
+    def export(*arguments):
+        command = [job.bin / "diloco-export", "--state-dir", job.folder / "state-0", *arguments]
+        return subprocess.check_output(command, timeout=stretched(60), stderr=subprocess.STDOUT, text=True)
+
+    with Job(build, learners=3, interval=4) as job:
+        final = job.folder / "final"
+        start(0, "first")
+        job.post("/checkpoint?name=early")
+        job.until(lambda: '"early"' in job.get("/checkpoints"), "the checkpoint")
+        start(1, "second")
+        check("disagree about the model: config.json" in job.log("syncer-0"), "no warning")
+        export("--out", final)
+        check((final / "config.json").read_text() == "first", "half of the learners have changed it")
+        job.processes["first.0"].kill()
+        job.until(lambda: "description from learner=1" in job.log("syncer-0"), "the second description")
+        merged = job.status()["round"]
+        job.until(lambda: job.status()["round"] > merged + 2, "its commit")
+        job.post("/finish")
+        job.result("second.0")
+        (final / "config.json").write_text("edited")
+        job.export(as_local_run=True)
+        check((final / "config.json").read_text() == "second", "the first stage's file")
+        check((final / "config.json.edited").read_text() == "edited" and ".edited" in job.export_log, job.export_log)
+        export("--out", job.folder / "early", "--checkpoint", "early")
+        export("--roll-back", "early")
+        export("--out", final)
+        check([(folder / "config.json").read_text() for folder in (job.folder / "early", final)] == ["first"] * 2,
+              "the checkpoint has the second stage's file")
+        for text, found in (("a", "a"), ("a", "mine"), ("b", "b")):  # What learners save follows the same rule.
+            pretrained.save_part(Saved(text), final)
+            check((final / "config.json").read_text() == found, f"saving {text}")
+            (final / "config.json").write_text("mine")
+        check([path.read_text() for path in sorted(final.glob("*.edited*"))] == ["edited", "mine"], "the copies")
+
+
 def test_fine_tuning_resnet18(build):
     """Two learners fine-tune timm/resnet18.a1_in1k, with a frozen last stage, on noisy stripes in four directions.
 
@@ -265,4 +313,5 @@ if __name__ == "__main__":
           test_frozen_weights_on_both_sides_of_the_limit, test_other_frozen_weights_are_refused,
           test_tensors_that_change_outside_the_exchange, test_a_job_that_began_without_buffers,
           test_steps_after_the_end_are_undone, test_merged_steps_add_up_below_the_precision_of_bfloat16,
-          test_config_and_tokenizer_come_from_the_syncer, test_fine_tuning_resnet18])
+          test_config_and_tokenizer_come_from_the_syncer, test_files_belong_to_the_weights_beside_them,
+          test_fine_tuning_resnet18])

@@ -370,7 +370,50 @@ static void test_rolls_back(void)
     remove_dir();
 }
 
+static void set_table(struct sy_store *store, uint8_t stage)
+{
+    struct dl_err err;
+    const struct sy_store_layout layout = {.fragments = 2, .tensors = &stage, .tensors_bytes = 1};
+    CU_ASSERT_EQUAL_FATAL(sy_store_set_layout(store, &layout, &err), DL_OK);
+}
+
+static uint8_t table_after_rollback(struct sy_store *store, uint64_t id, const struct dl_layout *layout)
+{
+    struct dl_err err;
+    struct sy_store_layout stored;
+    CU_ASSERT_EQUAL_FATAL(sy_store_roll_back(store, id, layout, 1, &err), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(sy_store_get_layout(store, &stored), DL_OK);
+    return stored.tensors[0];
+}
+
+static void test_a_checkpoint_keeps_its_tensor_table(void)
+{
+    snprintf(dir, sizeof dir, "/tmp/diloco-test-pin-XXXXXX");
+    CU_ASSERT_PTR_NOT_NULL_FATAL(mkdtemp(dir));
+    struct sy_store *store = open_store();
+    struct dl_layout *layout = two_fragments();
+    struct dl_err err;
+    for (uint8_t stage = 1; stage <= 5; stage++) {
+        set_table(store, stage);
+        merge(store, stage, "a", 0, 0);
+        if (stage != 3) {
+            pin(store, 10u * stage, stage, 50u * stage);
+            pin(store, 10u * stage + 1, stage, 50u * stage);
+        }
+    }
+    CU_ASSERT(sy_store_unpin(store, 21, &err) == DL_OK && sy_store_unpin(store, 40, &err) == DL_OK &&
+              sy_store_unpin(store, 41, &err) == DL_OK);
+    static const uint8_t visited[] = {51, 20, 50, 10, 10, 11, 51, 20};
+    for (size_t i = 0; i < sizeof visited; i++) {
+        CU_ASSERT_EQUAL(table_after_rollback(store, visited[i], layout), visited[i] / 10);
+    }
+    sy_store_close(store);
+    dl_layout_free(layout);
+    remove_dir();
+}
+
 UNIT_MAIN("checkpoint", {"everyone", test_a_cut_is_told_to_everyone_and_closed_by_everyone},
           {"by a marker", test_a_marker_makes_the_cut_and_later_ones_hear_of_it},
           {"nobody there", test_nobody_there_and_a_restart}, {"pinned versions stay", test_pinned_versions_stay},
-          {"fenced", test_pins_are_fenced}, {"rolls back", test_rolls_back})
+          {"fenced", test_pins_are_fenced}, {"rolls back", test_rolls_back},
+          {"a checkpoint keeps its tensor table", test_a_checkpoint_keeps_its_tensor_table})

@@ -1,9 +1,15 @@
-/* Model descriptions: how they travel with the tensor table, what they yield, and that bad ones are rejected. */
+/* Model descriptions: how they travel with the tensor table, what they yield, whose is stored, how their files reach
+ * an export's folder, and that bad ones are rejected. */
 #include <zlib.h>
 
 #include "common/le.h"
 #include "common/mem.h"
+#include "common/os/atomic_file.h"
+#include "common/os/file.h"
+#include "common/os/folder.h"
 #include "common/tensor/description.h"
+#include "syncer/core/admission_describers.h"
+#include "syncer/export/files.h"
 #include "tests/unit/unit.h"
 
 static const struct dl_tensor tensor = {.name = "w", .rank = 1, .shape = {2}};
@@ -84,26 +90,166 @@ static void test_malformed(void)
     }
 }
 
+/* Adds a file of two characters. */
+static void add_file(const char *name, const char *content)
+{
+    uint8_t packed[32];
+    uLongf packed_bytes = sizeof packed;
+    CU_ASSERT_EQUAL(compress(packed, &packed_bytes, (const uint8_t *)content, 2), Z_OK);
+    add(DL_DESCRIBED_FILE, name, "U8", DL_DESCRIBED_NO_SOURCE, crc32(0, (const uint8_t *)content, 2), packed,
+        packed_bytes);
+}
+
+/* Describes a model with these two files; NULL: it lacks one. */
+static void describe(const char *config, const char *vocabulary)
+{
+    begin();
+    if (config != NULL) {
+        add_file("config.json", config);
+    }
+    if (vocabulary != NULL) {
+        add_file("vocab.txt", vocabulary);
+    }
+}
+
+static char folder[PATH_MAX];
+
+static void export_files(bool had_export)
+{
+    struct dl_described_files files;
+    dl_description_files((struct dl_bytes_view){bytes, size}, &files);
+    CU_ASSERT_EQUAL(sy_export_files(&files, folder, had_export, NULL), DL_OK);
+}
+
+/* "" for a file that does not exist. */
+static bool holds(const char *name, const char *content)
+{
+    char path[PATH_MAX], found[16];
+    return strcmp(dl_file_peek(AT_FDCWD, dl_path_join(folder, name, path), found, sizeof found), content) == 0;
+}
+
+static void edit(const char *name, const char *content)
+{
+    char path[PATH_MAX];
+    CU_ASSERT_EQUAL(dl_atomic_file_put(dl_path_join(folder, name, path), content, strlen(content), NULL), DL_OK);
+}
+
 static void test_only_data_files_are_written(void)
 {
     static const char *const names[] = {"config.json", "a/b.json", "code.py", ".json", "model.safetensors.index.json"};
-    uint8_t packed[32];
-    uLongf packed_bytes = sizeof packed;
-    CU_ASSERT_EQUAL(compress(packed, &packed_bytes, (const uint8_t *)"{}", 2), Z_OK);
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", folder, NULL), DL_OK);
     begin();
     for (size_t i = 0; i < DL_COUNT_OF(names); i++) {
-        add(DL_DESCRIBED_FILE, names[i], "U8", DL_DESCRIBED_NO_SOURCE, 0, packed, packed_bytes);
+        add_file(names[i], "{}");
     }
-    char folder[] = "/tmp/diloco-description-XXXXXX", path[64];
-    struct dl_description model;
-    CU_ASSERT_FATAL(apply(size, &model) == DL_OK && mkdtemp(folder) != NULL);
-    snprintf(path, sizeof path, "%s/config.json", folder);
-    for (model.missing_tensors = 0; model.missing_tensors < 2; model.missing_tensors++) {
-        CU_ASSERT_EQUAL(dl_description_write_files(&model, folder, NULL), DL_OK);
-        CU_ASSERT_EQUAL(unlink(path) == 0, model.missing_tensors == 0);
+    export_files(false);
+    for (size_t i = 0; i < DL_COUNT_OF(names); i++) {
+        CU_ASSERT(holds(names[i], i == 0 ? "{}" : ""));
     }
-    CU_ASSERT_EQUAL(rmdir(folder), 0);
-    dl_description_release(&model);
+    dl_folder_remove(folder);
+}
+
+static void test_files_follow_the_weights_and_edits_are_kept(void)
+{
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", folder, NULL), DL_OK);
+    edit("vocab.txt", "script");
+    describe("c1", "v1");
+    export_files(false);
+    CU_ASSERT(holds("config.json", "c1") && holds("vocab.txt", "script"));
+    describe("c2", "v1");
+    export_files(true);
+    CU_ASSERT(holds("config.json", "c2") && holds("config.json.edited", "") && holds("vocab.txt", "script"));
+    edit("config.json", "mine");
+    export_files(true);
+    CU_ASSERT(holds("config.json", "mine"));
+    describe("c3", NULL);
+    export_files(true);
+    CU_ASSERT(holds("config.json", "c3") && holds("config.json.edited", "mine"));
+    CU_ASSERT(holds("vocab.txt", "") && holds("vocab.txt.edited", "script"));
+    describe(NULL, NULL);
+    export_files(true);
+    CU_ASSERT(holds("config.json", "") && holds("config.json.edited-2", ""));
+    edit("config.json", "unlisted"); /* As an earlier version has left it. */
+    describe("c4", NULL);
+    export_files(true);
+    CU_ASSERT(holds("config.json", "c4") && holds("config.json.edited-2", "unlisted"));
+    CU_ASSERT(holds("config.json.edited", "mine"));
+    dl_folder_remove(folder);
+}
+
+static void test_a_download_keeps_edits(void)
+{
+    static char listed[] = "config.json\0lineage.json";
+    const struct dl_buf names = {.data = listed, .size = sizeof listed};
+    char from[PATH_MAX];
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", folder, NULL), DL_OK);
+    edit("config.json", "new");
+    edit("lineage.json", "label");
+    memcpy(from, folder, sizeof from);
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", folder, NULL), DL_OK);
+    edit("config.json", "mine");
+    CU_ASSERT_EQUAL(sy_export_files_copy(from, &names, folder, NULL), DL_OK);
+    CU_ASSERT(holds("config.json", "new") && holds("config.json.edited", "mine") && holds("lineage.json", ""));
+    dl_folder_remove(from);
+    dl_folder_remove(folder);
+}
+
+struct job {
+    struct sy_describers describers;
+    bool connected[DL_SPEC_LEARNERS_MAX];
+    uint8_t stored[2048];
+    size_t stored_bytes;
+    bool was_contradicted;
+};
+
+/* Returns whether the proposal has become the stored table. */
+static bool review(struct job *job)
+{
+    bool is_decided = sy_describers_is_decided(&job->describers, job->connected);
+    if (is_decided) {
+        job->stored_bytes = job->describers.proposal_bytes;
+        memcpy(job->stored, job->describers.proposal, job->stored_bytes);
+        sy_describers_adopted(&job->describers);
+    }
+    return is_decided;
+}
+
+/* A learner joins with the last description that was made. */
+static bool join(struct job *job, uint32_t learner, bool is_owners)
+{
+    DL_AUTO_FREE uint8_t *table = NULL;
+    size_t table_bytes = 0;
+    CU_ASSERT_EQUAL_FATAL(dl_tensors_encode(&tensor, 1, &table, &table_bytes, NULL), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(dl_tensors_describe(&table, &table_bytes, (struct dl_bytes_view){bytes, size}, NULL), DL_OK);
+    const struct sy_describer who = {.learner = learner, .is_owners = is_owners, .table = {table, table_bytes}};
+    job->connected[learner] = true;
+    job->was_contradicted =
+        sy_describers_join(&job->describers, &who, (struct dl_bytes_view){job->stored, job->stored_bytes}) != NULL;
+    return review(job);
+}
+
+static void test_the_owners_majority_describes_the_model(void)
+{
+    struct job job = {0};
+    describe("c1", NULL);
+    CU_ASSERT(join(&job, 0, true) && !join(&job, 1, true) && !job.was_contradicted);
+    describe("c1", "v1");
+    CU_ASSERT(!join(&job, 500, false) && join(&job, 2, true) && !job.was_contradicted);
+    describe("c1", NULL);
+    CU_ASSERT(!join(&job, 0, true) && !job.was_contradicted);
+    size = 0;
+    CU_ASSERT(!join(&job, 3, true) && !job.was_contradicted);
+    describe("c2", "v1");
+    CU_ASSERT(!join(&job, 0, true) && job.was_contradicted);
+    job.connected[1] = false;
+    CU_ASSERT(!review(&job));
+    job.connected[2] = false;
+    CU_ASSERT(review(&job) && !join(&job, 1, true) && !job.was_contradicted);
+    memset(job.connected, 0, sizeof job.connected);
+    describe("c3", "v1");
+    CU_ASSERT(!join(&job, 500, false) && !join(&job, 501, false) && job.was_contradicted);
+    CU_ASSERT(join(&job, 0, true));
+    sy_describers_release(&job.describers);
 }
 
 static void test_table(void)
@@ -125,4 +271,8 @@ static void test_table(void)
 }
 
 UNIT_MAIN("description", {"conversions", test_conversions}, {"malformed", test_malformed},
-          {"only data files are written", test_only_data_files_are_written}, {"table", test_table})
+          {"only data files are written", test_only_data_files_are_written},
+          {"files follow the weights, and edits are kept", test_files_follow_the_weights_and_edits_are_kept},
+          {"a download keeps edits", test_a_download_keeps_edits},
+          {"the owner's majority describes the model", test_the_owners_majority_describes_the_model},
+          {"table", test_table})

@@ -49,6 +49,7 @@ class Description:
         bare = parameters.bare_names(model)
         self._unwrapped = [module for name, module in model.named_modules() if not name or not bare(name + ".")][-1]
         self._is_adapter = hasattr(self._unwrapped, "peft_config")  # Its base model is published elsewhere.
+        self._checksums: dict[str, int] = {}  # Of the files as they were sent, which ties both descriptions together.
 
     def limited(self) -> bytes:
         """Return the description for the syncers."""
@@ -78,7 +79,8 @@ class Description:
         for name, content in self._files() if self._ranks.is_leader else ():
             packed = zlib.compress(content)
             left -= len(packed)
-            yield _record(FILE, name, "U8", [len(content)], packed if left >= 0 else b"")
+            checksum = self._checksums.setdefault(name, zlib.crc32(content))
+            yield _record(FILE, name, "U8", [len(content)], packed if left >= 0 else b"", checksum=checksum)
         left = allowance
         # In a job without buffers, the values from before training would pass for trained ones.
         is_outdated = allowance < math.inf and not any(entry.is_buffer for entry in self._tensors)

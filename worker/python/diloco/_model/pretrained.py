@@ -5,12 +5,16 @@ file of that name would open `final` with random weights, so it gets the folder 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import hashlib
+import itertools
 import json
 import os
 import pathlib
+import re
 import struct
 import tempfile
+import zlib
 from collections.abc import Iterator
 from typing import Any
 
@@ -23,6 +27,8 @@ from .unexchanged import raw
 
 EXPORTED = "model.safetensors"
 _RIVALS = ("model.safetensors.index.json", "pytorch_model.bin", "pytorch_model.bin.index.json")
+_WEIGHTS = (".safetensors", ".bin", ".pt", ".pth")
+_SAVED_LIST, _EXPORTED_LIST = ".saved", ".exported"  # The checksums of what learners and the exporter have written.
 
 
 def is_transformers(model: Any) -> bool:
@@ -72,12 +78,41 @@ def save_part(part: Any, folder: pathlib.Path) -> None:
 
 
 def move_files(draft: pathlib.Path, folder: pathlib.Path) -> None:
-    """All learners save the same at the same time, so each file is put in place when it is complete."""
-    for path in sorted(draft.rglob("*")):
-        target = folder / path.relative_to(draft)
-        (target if path.is_dir() else target.parent).mkdir(parents=True, exist_ok=True)
-        if not path.is_dir():
+    """Put saved files in place, each when it is complete. Files that were edited after an earlier stage of the run are
+    treated as syncer/export/files.h describes."""
+    folder.mkdir(parents=True, exist_ok=True)
+    with open(folder / _SAVED_LIST, "a+") as listing:
+        fcntl.flock(listing, fcntl.LOCK_EX)  # All learners save at the same time.
+        saved, exported = _checksums(folder / _SAVED_LIST), _checksums(folder / _EXPORTED_LIST)
+        for path in sorted(draft.rglob("*")):
+            name = path.relative_to(draft).as_posix()
+            target = folder / name
+            (target if path.is_dir() else target.parent).mkdir(parents=True, exist_ok=True)
+            if path.is_dir():
+                continue
+            if path.suffix not in _WEIGHTS:
+                wanted = zlib.crc32(path.read_bytes())
+                found = zlib.crc32(target.read_bytes()) if target.is_file() else wanted
+                is_edited = found not in (wanted, saved.get(name), exported.get(name))
+                if is_edited and wanted == saved.get(name):
+                    continue
+                if is_edited:
+                    _set_aside(target)
+                print(f"{wanted:08x} {name}", file=listing, flush=True)
             os.replace(path, target)
+
+
+def _checksums(listing: pathlib.Path) -> dict[str, int]:
+    """Return the last checksum that a list has for each name."""
+    text = listing.read_text(errors="replace") if listing.is_file() else ""
+    return {name: int(digits, 16) for digits, name in re.findall(r"^([0-9a-f]{8}) (.+)$", text, re.MULTILINE)}
+
+
+def _set_aside(path: pathlib.Path) -> None:
+    names = (path.with_name(f"{path.name}.edited{f'-{number}' * (number > 1)}") for number in itertools.count(1))
+    kept = path.rename(next(name for name in names if not name.exists()))
+    log.warning("%s does not describe the weights that were just trained, and may have your changes: it is now %s",
+                path, kept)
 
 
 @contextlib.contextmanager

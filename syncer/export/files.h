@@ -1,0 +1,31 @@
+/* sy_export_files: puts a model's configuration and tokenizer files beside its exported weights.
+ *
+ * The folder may hold an earlier export of the same run, whose files may be outdated, or edited by the user. To tell
+ * these apart, an export lists its files' checksums in SY_EXPORT_FILES_LIST, and the next one merges three ways:
+ *
+ *     the file in the folder is       and the model's file       then
+ *     as it was exported              has changed or is gone     it is replaced or removed
+ *     different                       is as it was exported      it stays
+ *     different                       has changed or is gone     it is renamed to NAME.edited, with a warning
+ *
+ * Does I/O. */
+#ifndef DL_SYNCER_EXPORT_FILES_H
+#define DL_SYNCER_EXPORT_FILES_H
+
+#include "common/buf.h"
+#include "common/tensor/description.h"
+
+/* One line for each file: its CRC-32 as eight hex digits, a space, and its name. The Python package reads it, too. */
+#define SY_EXPORT_FILES_LIST ".exported"
+
+/* Without `had_export`, a file that is in the folder and not on its list stays: the training script has saved it. */
+DL_MUST_CHECK enum dl_rc sy_export_files(const struct dl_described_files *files, const char *folder, bool had_export,
+                                         struct dl_err *err);
+
+/* Whether this file of an export is one of the model's configuration and tokenizer files. */
+bool sy_export_is_model_file(const char *name);
+/* As sy_export_files, with those files of an export in the folder `from`. Each of its `names` ends with a zero. */
+DL_MUST_CHECK enum dl_rc sy_export_files_copy(const char *from, const struct dl_buf *names, const char *folder,
+                                              struct dl_err *err);
+
+#endif
