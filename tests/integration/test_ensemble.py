@@ -82,7 +82,7 @@ def test_finishes_by_budget(build):
         check(0 < accepted <= len(tape.participants) + fragments, f"{accepted} accepted, {len(tape.participants)} merged")
         check(status["joins"] == 4, f"{status['joins']} joins")
         # On a busy machine, a push that waits too long for its round is replaced by a fresh one, and the job's end
-        # abandons those that still wait. Both are rare.
+        # abandons those that still wait. Both are rare, and test_core_sim.c allows neither in virtual time.
         allowed = {"below_quorum": 3 * fragments}
         wrong = {name: count for name, count in status["verdicts"].items()
                  if count > allowed.get(name, 0) and name not in ("accepted", "late", "nothing")}

@@ -12,6 +12,7 @@ import signal
 import tempfile
 import time
 import types
+import unittest.mock
 
 from lib.ensemble import check, main
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, refusal, shard, torch
@@ -228,6 +229,28 @@ def test_a_rollback_ignores_the_position_of_a_learner_that_left_early(_build):
         check(files.load_position(100) == {"tokens": 100, "final": False}, "optimizer state of the abandoned steps")
 
 
+def test_a_kill_loses_at_most_the_default_save_interval(_build):
+    """In virtual time, with steps of 1/32 s. `lags` yields the steps that a kill after each step would lose."""
+    def lags(save_seconds):
+        now = [0.0]
+
+        def capture():
+            now[0] += save_seconds.pop(0) if len(save_seconds) > 1 else save_seconds[0]
+            return {}
+
+        with tempfile.TemporaryDirectory() as folder, \
+                unittest.mock.patch.object(state_files, "time", types.SimpleNamespace(monotonic=lambda: now[0])):
+            files = state_files.StateFiles(pathlib.Path(folder), 0, [])
+            for step in range(1, 200):
+                now[0] += 1 / 32
+                files.save_position(capture, step)
+                yield step - files.load_position(step)["tokens"]
+
+    check(max(lags([0.0])) == 3, "a fast disk saves every 0.1 s")
+    check(max(lags([0.0, 5.0, 0.0])) == 3, "one slow write lengthens the interval")
+    check(max(lags([0.01])) == 63, "saving on a slow disk takes 0.5 % of the time")
+
+
 def test_the_optimizer_file_of_an_earlier_stop_is_not_loaded(_build):
     def train(learner, tokens, stops=False):
         files = state_files.StateFiles(folder, learner, [("optional/rest", 8)])
@@ -323,4 +346,5 @@ if __name__ == "__main__":
           test_the_schedule_continues_after_a_kill, test_containers_and_limits, test_unsupported_setups_are_named,
           test_the_join_timeout_is_the_jobs, test_a_script_that_ends_early_keeps_its_state,
           test_settings_come_from_the_syncer, test_the_optimizer_file_of_an_earlier_stop_is_not_loaded,
-          test_a_rollback_ignores_the_position_of_a_learner_that_left_early])
+          test_a_rollback_ignores_the_position_of_a_learner_that_left_early,
+          test_a_kill_loses_at_most_the_default_save_interval])

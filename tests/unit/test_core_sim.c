@@ -585,6 +585,37 @@ static void test_synchronous_form_goes_at_the_slowest_ones_speed(void)
     dl_spec_free(spec);
 }
 
+/* Real processes cannot show this, because a busy machine makes a push wait until it is replaced. */
+static void test_an_undisturbed_job_discards_no_push(void)
+{
+    for (uint64_t seed = 1; seed <= 10; seed++) {
+        struct dl_spec *spec = new_spec();
+        spec->learners.replicas = 3;
+        spec->training.token_budget = 3 * STEP_TOKENS * (200 + seed);
+        spec->sync.fragments = 4;
+        spec->sync.interval = 8;
+        spec->sync.warmup.steps = 40;
+        spec->sync.warmup.interval = 2;
+        struct sim_config config = {.seed = seed, .spec = spec, .step_tokens = STEP_TOKENS};
+        sim_faults_none(&config.faults);
+        config.faults.step_seconds = 0.1;
+        struct sim_world *world = NULL;
+        struct dl_err err;
+        bool over = false;
+        CU_ASSERT_EQUAL_FATAL(sim_world_new(&config, &world, &err), DL_OK);
+        CU_ASSERT_FATAL(sim_world_run(world, 100 * SECOND, &over, &err) == DL_OK && over);
+        struct sy_core_view view;
+        sy_core_view(sim_world_core(world, 0), sim_world_now(world), &view);
+        CU_ASSERT(view.verdicts[DL_VERDICT_ACCEPTED] > 200);
+        for (int verdict = 0; verdict < DL_VERDICT_COUNT; verdict++) {
+            CU_ASSERT(view.verdicts[verdict] == 0 || verdict == DL_VERDICT_ACCEPTED || verdict == DL_VERDICT_LATE ||
+                      verdict == DL_VERDICT_NOTHING);
+        }
+        sim_world_free(world);
+        dl_spec_free(spec);
+    }
+}
+
 /* --- the job's data ----------------------------------------------------------------------------------------------- */
 
 static struct sim_world *tame_world(struct dl_spec *spec)
@@ -686,4 +717,5 @@ UNIT_MAIN("core_sim", {"faults, then the job finishes", test_faults_then_finish}
           {"synchronous form", test_synchronous_form_goes_at_the_slowest_ones_speed},
           {"warm-up is held up by nobody", test_warmup_is_held_up_by_nobody_for_long},
           {"warm-up is not held up on purpose", test_warmup_is_not_held_up_on_purpose},
+          {"an undisturbed job discards no push", test_an_undisturbed_job_discards_no_push},
           {"cut off", test_cut_off_and_cut_off_for_too_long}, {"restarts", test_data_over_restarts})
