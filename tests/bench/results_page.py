@@ -180,11 +180,13 @@ def loss(path: pathlib.Path) -> Section:
                 f"{row['traffic_saving']:.1f}"]
 
     shown = [rows[name] for name in LOSS_ROWS if name in rows and "rule" not in rows[name]]
+    run = rows["default"]["runs"][0]
+    size = f"{run['parameters'] / 1000:.0f} k parameters, {run['steps']} steps"
     decoupling = {"ratio": rows["default"]["value"] / rows["data_parallel_outer_step"]["value"]}
     return Section(
         "loss", title,
-        f"**Loss.** At equal tokens, four learners of a small text model end {gap(rows['default'])} the loss of tuned "
-        "data-parallel AdamW. The gain comes from the outer step, which was tuned on this model: they end "
+        f"**Loss.** At equal tokens, four learners of a text model ({size}) end {gap(rows['default'])} the loss of "
+        "tuned data-parallel AdamW. The gain comes from the outer step, which was tuned on this model: they end "
         f"{gap(decoupling)} data-parallel training with the same step.",
         "Validation loss, in percent of the baseline's",
         [("Baseline", 100, False), *((row["method"], 100 * row["ratio"], True) for row in shown)],
