@@ -502,7 +502,8 @@ static enum dl_rc start(struct sim_actor *actor, const struct sim_entry *entry, 
 {
     struct wk_progress progress = {.tokens_all = entry->b,
                                    .budget = number_after(entry->text, " budget="),
-                                   .step_tokens = number_after(entry->text, " step_tokens=")};
+                                   .step_tokens = number_after(entry->text, " step_tokens="),
+                                   .ramps_to_peak = number_after(entry->text, " ramp=") == 0};
     wk_trainer_remember(actor->trainer, &actor->history);
     wk_trainer_start(actor->trainer, &progress);
     struct wk_dataset_view data;

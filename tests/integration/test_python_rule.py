@@ -86,6 +86,30 @@ def test_only_the_step_itself_sees_the_scaled_rate(_build):
     partial.close()
 
 
+def test_a_joiners_fresh_optimizer_is_ramped(_build):
+    def lengths(optimizer, is_late=True):
+        """Returns the lengths of steps on noise, in those of a warm Adam."""
+        adapter, found = Adapter(), []
+        adapter.begin(Family(optimizer), [(weight, weight), (torch.zeros(1),) * 2], is_late)
+        for step in range(30):
+            before, weight.grad = weight.detach().clone(), torch.randn_like(weight)
+            if not 2 <= step < 8:  # A gradient scaler skips these.
+                optimizer.step()
+                found.append((weight - before).std().item() / (0.1 / 1.9) ** 0.5)
+            check(adapter.applied() == 1 and optimizer.param_groups[0]["lr"] == 1, "the ramp shows outside the step")
+        check(not optimizer._optimizer_step_pre_hooks, "the hooks outlast the ramp")
+        adapter.close()
+        return found
+
+    torch.manual_seed(0)
+    weight = torch.nn.Parameter(torch.zeros(4096))
+    ramped = lengths(warm := torch.optim.Adam([weight], lr=1))
+    check(min(ramped) > 0.5 and max(ramped) < 1.25 and ramped[-1] > 1, ramped)
+    check(min(lengths(warm)) > 0.9, "an optimizer with state was ramped")
+    check(lengths(torch.optim.Adam([weight], lr=1), is_late=False)[0] > 4, "the job's first learner was ramped")
+    check(min(lengths(torch.optim.SGD([weight], lr=1))) > 4, "SGD was ramped")
+
+
 def test_a_long_job_scales_the_steps_and_raises_the_gain(build):
     def train(passes_optimizer):
         model = torch.nn.Linear(8, 8)
@@ -114,4 +138,5 @@ def test_a_long_job_scales_the_steps_and_raises_the_gain(build):
 
 if __name__ == "__main__":
     main([test_a_long_job_scales_the_steps_and_raises_the_gain, test_tensor_operations_agree_with_the_library,
-          test_fused_experts_are_found_and_divided, test_only_the_step_itself_sees_the_scaled_rate])
+          test_fused_experts_are_found_and_divided, test_only_the_step_itself_sees_the_scaled_rate,
+          test_a_joiners_fresh_optimizer_is_ramped])

@@ -245,13 +245,13 @@ static void test_late_joiner(void)
     wk_trainer_start(trainer, &(struct wk_progress){.tokens_all = 60 * 2 * 128});
     CU_ASSERT_EQUAL(wk_trainer_place(trainer), 60 * 2 * 128);
     CU_ASSERT_EQUAL(step_at(trainer, 0, &step, &err), DL_OK);
-    CU_ASSERT_DOUBLE_EQUAL(step.learning_rate, 0.01 / WK_SCHEDULE_RAMP_STEPS, 1e-9);
-    for (uint32_t i = 1; i < WK_SCHEDULE_RAMP_STEPS; i++) {
-        CU_ASSERT_EQUAL(step_at(trainer, 0, &step, &err), DL_OK);
-    }
     struct dl_inner_spec inner = spec->training.inner;
     inner.decay_steps = (uint32_t)dl_training_steps(&spec->training, 2);
-    CU_ASSERT_EQUAL(step.learning_rate, wk_adamw_rate(&inner, 60 + WK_SCHEDULE_RAMP_STEPS));
+    CU_ASSERT_EQUAL(step.learning_rate, wk_adamw_rate(&inner, 61) / 4);
+    for (uint32_t i = 0; i < WK_SCHEDULE_RAMP_STEPS; i++) {
+        CU_ASSERT_EQUAL(step_at(trainer, 0, &step, &err), DL_OK);
+    }
+    CU_ASSERT_EQUAL(step.learning_rate, wk_adamw_rate(&inner, 61 + WK_SCHEDULE_RAMP_STEPS));
     wk_trainer_free(trainer);
     drop_spec(spec);
 }
@@ -302,6 +302,26 @@ static void test_schedule(void)
     CU_ASSERT_DOUBLE_EQUAL(wk_schedule_next(&s), 0.01, 1e-12);
 }
 
+/* On noise, step t of a fresh Adam is sqrt((1 + b^t) / (1 - b^t)) times as long as a warm one's. */
+static void test_a_joiners_steps_are_as_long_as_the_others(void)
+{
+    for (uint64_t place = 200; place < 1000; place += 350) {
+        struct wk_schedule warm, fresh, older;
+        wk_schedule_init(&warm, &scheduled, 4);
+        fresh = older = warm;
+        wk_schedule_join(&warm, &(struct wk_progress){.tokens_all = place * 64});
+        wk_schedule_skip_ramp(&warm);
+        wk_schedule_join(&fresh, &(struct wk_progress){.tokens_all = place * 64});
+        wk_schedule_join(&older, &(struct wk_progress){.tokens_all = place * 64, .ramps_to_peak = true});
+        for (int t = 1; t < 2 * WK_SCHEDULE_RAMP_STEPS; t++) {
+            double rate = wk_schedule_next(&warm), excess = sqrt((1 + pow(0.9, t)) / (1 - pow(0.9, t)));
+            double length = excess * wk_schedule_next(&fresh) / rate;
+            CU_ASSERT(length > 0.5 && length < 1.15);
+            CU_ASSERT_EQUAL(wk_schedule_next(&older), fmin(rate, t / 20.0));
+        }
+    }
+}
+
 /* Two learners of one job, started with other manifests: one when 2 learners were wanted, one when 6 were.
  * An ensemble of three trains 48 tokens while each of them makes a step; the rates stay together, with
  * decaySteps set and without. */
@@ -318,7 +338,8 @@ static void test_learners_of_one_job_have_the_same_rate(void)
         for (uint64_t tokens = 0, step = 0; tokens < 64000; tokens += 48, step++) {
             double rate = wk_schedule_next(&early);
             if (step == 200) {
-                wk_schedule_join(&late, &(struct wk_progress){tokens, 64000, 32});
+                wk_schedule_join(&late,
+                                 &(struct wk_progress){.tokens_all = tokens, .budget = 64000, .step_tokens = 32});
                 wk_schedule_skip_ramp(&late);
             }
             if (step >= 200) {
@@ -541,6 +562,7 @@ static void test_arguments(void)
 
 UNIT_MAIN("train", {"learns", test_learns}, {"same bits", test_same_bits},
           {"Muon learns and hands over its state", test_muon}, {"late joiner", test_late_joiner},
+          {"a joiner's steps are as long as the others'", test_a_joiners_steps_are_as_long_as_the_others},
           {"gives up between layers", test_gives_up_between_layers}, {"schedule", test_schedule},
           {"same rate for all", test_learners_of_one_job_have_the_same_rate}, {"not finite", test_not_finite},
           {"bad data", test_bad_data}, {"sampling", test_sampling}, {"arguments", test_arguments},

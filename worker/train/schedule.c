@@ -33,6 +33,7 @@ void wk_schedule_join(struct wk_schedule *schedule, const struct wk_progress *pr
     schedule->heard_tokens = progress->tokens_all;
     move(schedule, progress->tokens_all);
     schedule->ramp_steps = schedule->place >= schedule->step_tokens ? WK_SCHEDULE_RAMP_STEPS : 0;
+    schedule->ramps_to_peak = progress->ramps_to_peak;
 }
 
 void wk_schedule_skip_ramp(struct wk_schedule *schedule)
@@ -78,9 +79,12 @@ double wk_schedule_next(struct wk_schedule *schedule)
     schedule->place += schedule->pace;
     schedule->own_steps++;
     double rate = wk_adamw_rate(&inner, DL_MAX(schedule->place / schedule->step_tokens, UINT64_C(1)));
-    if (schedule->own_steps < schedule->ramp_steps) {
-        double cap = inner.learning_rate * (double)schedule->own_steps / (double)schedule->ramp_steps;
-        return DL_MIN(rate, cap);
+    if (schedule->own_steps > schedule->ramp_steps) {
+        return rate;
     }
-    return rate;
+    if (schedule->ramps_to_peak) {
+        double cap = inner.learning_rate * (double)schedule->own_steps / (double)schedule->ramp_steps;
+        return schedule->own_steps < schedule->ramp_steps ? DL_MIN(rate, cap) : rate;
+    }
+    return rate * (schedule->own_steps <= 4 ? 0.25 : schedule->own_steps <= 10 ? 0.5 : 0.75);
 }

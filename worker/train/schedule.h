@@ -12,8 +12,8 @@
  * two-hundredth of the schedule.
  *
  * A late joiner's AdamW moments are zero, and its first updates would be as long as the rate in every coordinate.
- * So its rate is capped by a short ramp of its own, WK_SCHEDULE_RAMP_STEPS from zero to the peak, unless it took
- * over a peer's moments.
+ * So its first WK_SCHEDULE_RAMP_STEPS have a reduced rate, unless it took over a peer's moments. The stages are those of
+ * worker/python/diloco/_core/ramp.py, which derives them.
  *
  * Pure; one thread. Layer: worker/train. */
 #ifndef WK_TRAIN_SCHEDULE_H
@@ -31,6 +31,8 @@ struct wk_progress {      /* How far the ensemble is, as the syncer says it. */
     uint64_t tokens_all;  /* Trained by all. */
     uint64_t budget;      /* The job's tokens; 0: as in the learner's own manifest. */
     uint64_t step_tokens; /* Tokens of one step of all learners, as the job began; 0: likewise. */
+    /* Only for replays of older learners, whose ramp rose to the peak rate and so did little late in the decay. */
+    bool ramps_to_peak;
 };
 
 struct wk_schedule {
@@ -42,6 +44,7 @@ struct wk_schedule {
     uint64_t heard_tokens;
     uint64_t own_steps;
     uint32_t ramp_steps; /* 0: none. */
+    bool ramps_to_peak;
 };
 
 /* At place 0 of the job that the manifest describes. */

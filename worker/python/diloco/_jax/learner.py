@@ -24,6 +24,7 @@ from .._core.tensors import frozen_word
 from . import arrays, tensors
 from .exchange import Exchange
 from .processes import Processes
+from .ramp import Ramp, is_fresh
 from .sampler import Sampler
 from .state import State
 
@@ -170,6 +171,9 @@ class Learner(BaseLearner, JaxMember):
 
     def _begin_training(self) -> None:
         self._exchange.compile([INT4] if self.info.ensemble_step else [INT4, INT2])  # The defaults of fast links.
+        is_ramped = self.info.tokens_all > 0 and is_fresh(self._state.leaves)
+        self._ramp = Ramp([one.index for one in self._exchange.tensors if is_ramped and not one.is_buffer])
+        self._ramp.remember(self._exchange.leaves)
         self._exchange.is_training, self._notice = True, Notice(has_peers=self.ranks.size > 1)
         if self._data is not None:
             self._data.begin(Leases(self, self.ranks.size > 1))
@@ -219,6 +223,7 @@ class Learner(BaseLearner, JaxMember):
         if self.ended is not None:
             self._restore()
             return self._trees()
+        self._ramp.shorten(self._exchange.leaves)
         self._steps, tokens = self._steps + 1, int(tokens)
         if self._steps == FROZEN_CHECKED_AT:
             self._check_frozen()
@@ -236,6 +241,8 @@ class Learner(BaseLearner, JaxMember):
         self._state.follow(self.progress, self.info)
         if self._data is not None:
             self._data.fill()
+        if self.ended is None:
+            self._ramp.remember(self._exchange.leaves)
         return self._trees()
 
     def finish(self) -> None:

@@ -1,8 +1,8 @@
 """The only module that hooks a script's optimizers or writes their learning rates.
 
 The groups always hold the script's own rates, except inside `optimizer.step()` and outside its closure. There the rates
-are multiplied by one factor: the job's step scale, or 0 while a joiner does not know its rate yet. So schedulers,
-loggers and saved state never see the factor."""
+are multiplied by one factor: the job's step scale and a fresh optimizer's ramp, or 0 while a joiner does not know its
+rate yet. So schedulers, loggers and saved state never see the factor."""
 from __future__ import annotations
 
 import importlib
@@ -12,6 +12,7 @@ from typing import Any
 
 import torch
 
+from .._core import ramp
 from .._core.library import log
 from ..shards import local
 from . import family
@@ -40,6 +41,7 @@ class _Hooks:
 
     def __init__(self, optimizer: Any, factor: Callable[[], float]) -> None:
         self.applied, self.silent_steps, self._factor = 1.0, 0, factor
+        self._ramp, self._ramp_steps = 1.0, ramp.STEPS
         self._optimizer, self._depth = optimizer, 0  # A subclass's step may call its base's, which has the hooks too.
         self._saved: list[tuple[dict[str, Any], Any, Any]] = []
         self._handles = [optimizer.register_step_pre_hook(self._before), optimizer.register_step_post_hook(self._after)]
@@ -48,6 +50,19 @@ class _Hooks:
         """Undo a step that raised an exception, and so never came to its second hook."""
         self._depth = 0
         self._restore()
+
+    @property
+    def is_ramping(self) -> bool:
+        return self._ramp < 1
+
+    def begin_ramp(self) -> None:
+        self._ramp, self._ramp_steps = ramp.factor(0), 0
+
+    def end_step(self) -> None:
+        """Call once per training step. Steps are counted here, since a compiled hook would depend on the count."""
+        self.reset()
+        self._ramp_steps += self.silent_steps == 0
+        self._ramp, self.silent_steps = ramp.factor(self._ramp_steps), self.silent_steps + 1
 
     def remove(self) -> None:
         self.reset()
@@ -59,7 +74,7 @@ class _Hooks:
         if self._depth > 1:
             return None
         self.applied, self.silent_steps = self._factor(), 0
-        if self.applied == 1:
+        if self.applied * self._ramp == 1:
             return None
         self._shrink()
         if callable(options.get("closure")):
@@ -84,13 +99,13 @@ class _Hooks:
     def _shrink(self) -> None:
         for group in self._optimizer.param_groups:
             if (own := group.get("lr")) is not None:
-                group["lr"] = own * self.applied
+                group["lr"] = own * (self.applied * self._ramp)
                 self._saved.append((group, own, group["lr"]))
 
     def _restore(self) -> None:
         for group, own, scaled in self._saved:
             is_changed = group["lr"] is not scaled and self.applied > 0  # By the optimizer itself.
-            group["lr"] = group["lr"] / self.applied if is_changed else own
+            group["lr"] = group["lr"] / (self.applied * self._ramp) if is_changed else own
         self._saved.clear()
 
 
@@ -110,10 +125,11 @@ class Adapter:
         self._watch: Any = None  # The hook on all optimizers of the process, in the first steps.
         self._steps = 0
 
-    def begin(self, optimizers: family.Family, trained: list[tuple[Any, Any]]) -> None:
+    def begin(self, optimizers: family.Family, trained: list[tuple[Any, Any]], is_late: bool = False) -> None:
         """Start scaling and watching. `trained` has each parameter and the tensor that is exchanged for it.
 
-        Steps are scaled only if every optimizer has hooks and rates, and together they hold all parameters."""
+        Steps are scaled only if every optimizer has hooks and rates, and together they hold all parameters.
+        `is_late`: the job has trained already, so fresh optimizers are ramped."""
         self._members, self._parameters = optimizers.members, [parameter for parameter, _ in trained]
         self._devices = [local(parameter).device for parameter in self._parameters]
         groups = [group for optimizer in optimizers.leaves for group in optimizer.param_groups]
@@ -122,6 +138,9 @@ class Adapter:
                 and all(any(id(form) in held for form in forms) for forms in trained)):
             self._scaled = set(map(id, optimizers.leaves))
             self._hook(optimizers.leaves)
+        for optimizer in filter(_needs_ramp, optimizers.leaves if is_late else ()):
+            self._hook([optimizer])
+            self._hooks[id(optimizer)].begin_ramp()
         register = getattr(importlib.import_module("torch.optim.optimizer"), "register_optimizer_step_pre_hook", None)
         self._watch = register(_uncompiled(self._before_any_step)) if register else None  # From PyTorch 2.0 on.
 
@@ -132,14 +151,14 @@ class Adapter:
 
     def release(self) -> None:
         self._is_held = None
-        for key in self._hooks.keys() - self._scaled:
-            self._hooks.pop(key).remove()
+        self._unhook_idle()
 
     def applied(self) -> float:
         """Call once per training step. Return the scale that the optimizers' last steps had."""
         for hooks in self._hooks.values():
-            hooks.reset()
-            hooks.silent_steps += 1
+            hooks.end_step()
+        if self._is_held is None:
+            self._unhook_idle()
         return max(((hooks.applied or self.scale) if hooks.silent_steps <= SILENT_STEPS_MAX else 1.0
                     for key, hooks in self._hooks.items() if key in self._scaled), default=1.0)
 
@@ -159,14 +178,20 @@ class Adapter:
         return family.Family(found).roots
 
     def close(self) -> None:
-        self._scaled = set()
-        self.release()
+        self._scaled, self._is_held = set(), None
+        while self._hooks:
+            self._hooks.popitem()[1].remove()
         self._stop_watching()
 
     def _hook(self, optimizers: Iterable[Any]) -> None:
         for optimizer in optimizers:
             if id(optimizer) not in self._hooks:
                 self._hooks[id(optimizer)] = _Hooks(optimizer, self._factor_of(id(optimizer)))
+
+    def _unhook_idle(self) -> None:
+        for key in self._hooks.keys() - self._scaled:
+            if not self._hooks[key].is_ramping:
+                self._hooks.pop(key).remove()
 
     def _factor_of(self, key: int) -> Callable[[], float]:
         return lambda: 0.0 if self._is_held and self._is_held() else self.scale if key in self._scaled else 1.0
@@ -184,6 +209,15 @@ class Adapter:
                         "before that call", devices[0])
             for member in self._members:  # The learner has created their state. Loading puts it beside the parameters.
                 member.load_state_dict(member.state_dict())
+
+
+def _needs_ramp(optimizer: Any) -> bool:
+    """SGD's first steps are short by themselves. A captured CUDA graph would keep the factor for good."""
+    return (_takes_hooks(optimizer) and not isinstance(optimizer, torch.optim.SGD)
+            and all(isinstance(group.get("lr"), _RATE) and not group.get("capturable")
+                    for group in optimizer.param_groups)
+            and not any(isinstance(value, torch.Tensor) and local(value).any()
+                        for state in optimizer.state.values() if isinstance(state, dict) for value in state.values()))
 
 
 def _takes_hooks(optimizer: Any) -> bool:
