@@ -192,6 +192,10 @@ struct dl_pool_spec {
         uint32_t max; /* Learners of the pool, `replicas` included. */
         uint32_t pending_seconds, cooldown_seconds;
     } scavenge;
+    struct {
+        char pool[DL_SPEC_NAME_MAX]; /* Takes this pool's learners while they get no nodes; empty: none does. */
+        uint32_t max;
+    } fallback;
     uint32_t pods_per_learner; /* On a cluster; on one machine a learner is one process. */
     /* An elastic pool's learners have min_pods, min_pods + pods_step, ... pods_per_learner pods. 0: not elastic. */
     uint32_t min_pods, pods_step;
