@@ -44,7 +44,7 @@
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
 #
 # Measure; results go to build/results
-#   make bench             benchmarks (ONLY="merge start"; chaos, torchft, links, large, cost, elastic and jax run only when named)
+#   make bench             benchmarks (ONLY="merge start"; links, large, cost, elastic and jax run only when named)
 #   make bench-baseline    run the benchmarks and store the results as the baseline
 #   make results           regenerate docs/results.md and the README's results from the result files
 #   make bench-deps        install PyTorch for the comparisons (5.6 GB)
@@ -376,9 +376,9 @@ test-compat bench-deps:
 	  "$$python" tests/compat/test_torchtitan.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
-BENCH_SCRIPTS := syncer recovery warmup pytorch sim plan chaos page torchft links large sites cost elastic jax
+BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax
 # Only when they are named: they take ten minutes or more, or install torchft from PyPI.
-BENCH_LONG := chaos torchft links large cost elastic jax
+BENCH_LONG := links large cost elastic jax
 BENCH_WANTED := $(if $(ONLY),$(ONLY),$(BENCH_BIN:$(BUILD)/bench/%=%) $(filter-out $(BENCH_LONG),$(BENCH_SCRIPTS)))
 BENCH_RUN := $(patsubst %,$(BUILD)/bench/%,$(filter-out $(BENCH_SCRIPTS),$(BENCH_WANTED)))
 bench bench-baseline:

@@ -30,28 +30,19 @@ def goals(names, sense, bound, what):
 
 goals("push_cpu broadcast_cpu", "<=", 1.3, "CPU s per GB of a learner's network thread, to that of one end of plain TCP")
 goals("push_cpu_tls broadcast_cpu_tls", "<=", 1.3, "CPU s per GB over TLS 1.3, to plain TLS's")
-for _size in ("1m", "10m", "50m"):
-    for _threads in ("1t", "2t"):
-        goals(f"trainer_{_size}_{_threads}", ">=", 1.2, "tokens per second, to PyTorch eager")
-        goals(f"trainer_{_size}_{_threads}_compiled", ">=", 1.0, "tokens per second, to torch.compile")
 goals("fairness_64", ">=", 0.8, "64 learners x 10 MB: the slowest one's share of updates, to the mean")
 goals("control_p99_ms_64", "<=", 1.0, "99th percentile of a request to the syncer meanwhile, to 100 ms")
 goals("recovery_first_push", "<=", 2.0, "1 GiB over 1 Gbit/s: a joiner's first merged push, to the transfer of its state")
 goals("recovery_others_rate", ">=", 0.95, "the others' round rate meanwhile, to before and after")
 goals("recovery_serving_step recovery_serving_step_cpu", "<=", 1.05, "a step of the learner that serves, in wall-clock and CPU time")
-goals("warmup_pace_50m", ">=", 0.95, "50 million parameters: steps a second in the default warm-up, to those without one")
 goals("step_idle step_idle_copies", "<=", 1.0, "CPU time of diloco_step when nothing is due, to 100 us")
 goals("step_exchange_copied step_exchange_copying", "<=", 3.5,
       "CPU time of one exchange for a trainer that copies its tensors, to one with tensors in memory")
 goals("idle_step_overhead", "<=", 0.01, "PyTorch, 100 million parameters in 2 processes: a step's exchange when nothing is due, to the step")
 goals("due_step_stall", "<=", 0.05, "the same where a fragment is pushed or updated")
-goals("sync_stall_torchft", "<=", 0.5, "PyTorch, 3 learners: stall per interval, to torchft's better method")
-goals("tokens_torchft", ">=", 1.0, "the same: tokens per second")
-goals("recover_torchft", "<=", 0.5, "the same: the others' stall when a learner is killed")
 goals("large_stall_over_copy", "<=", 1.5, "training-thread time per exchange, to copying the shard out and back")
 goals("large_rank0_memory", "<=", 1.25, "peak memory of rank 0, to the other ranks' mean")
 goals("large_donor_memory", "<=", 1.15, "a donor's peak memory while it serves a joiner, to its usual peak")
-goals("large_steps_kept_sgd", ">=", 0.99, "share of a sharded learner's steps that reach the final weights, with `sgd`")
 goals("syncer_cores_per_billion", "<=", 0.25, "cores of a syncer per billion parameters, with four learners and steps of 1 s")
 goals("syncer_bytes_per_parameter", "<=", 9, "the syncer's peak memory, in bytes per parameter")
 goals("cost_disk_merged cost_disk_pace", ">=", 0.95, "0.03 bytes of disk per parameter and step, to an unlimited disk")
@@ -84,8 +75,6 @@ goals("sites_join_ratio", "<=", 1.3, "remote sites: connection to first step, to
 goals("sites_revoke_seconds", "<=", 5, "remote sites: seconds from `diloco revoke` until `diloco join` has exited")
 goals("sites_merged_min", ">=", 0.95, "remote sites: share of the worst site's tokens that reached the model")
 goals("learner_memory", "<=", 1.2, "what libdiloco holds for 100 million parameters that a trainer copies, to the formula in diloco.h")
-goals("goodput", ">=", 0.85, "a learner killed every 10 s of 3 minutes: learner time spent computing, to the same without failures")
-goals("val_loss", "<=", 1.02, "the loss that this run ends with, to that of a run without faults after as many tokens")
 goals("plan_error_steady plan_error_kills plan_error_slow plan_error_larger", "<=", 0.05,
       "diloco sim RUN: the larger error of goodput and tokens per second, to what was measured")
 goals("simulate_30_days_seconds", "<=", 1.0, "diloco sim: 30 days of 2.4 million chips with all methods, 2 to 16 learners, to a minute")

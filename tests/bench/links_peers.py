@@ -21,12 +21,13 @@ import time
 import torch
 from torch import distributed, nn
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "integration"))
-from bench_torchft import LENGTH, Model, join_torchft
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path[:0] = [str(ROOT / folder) for folder in ("tests/integration", "worker/python", "docs/examples")]
 from figures import note
 from lib import shaped, wan
 from lib.ensemble import Ensemble, check, manifest
-from text import Text
+from text import LENGTH, Text
+from train import Model
 
 LEARNERS, BATCH, STEP_SECONDS, LEARNING_RATE = 4, 4, 0.15, 0.006
 DDP_STEPS, STEPS, SNAPSHOT_STEPS = 200, 480, 10
@@ -43,6 +44,35 @@ FORKS.set_forkserver_preload(["torch", "torch._dynamo"])
 def make_model():
     torch.manual_seed(1)
     return Model(width=48, layers=2, heads=2)
+
+
+def halves(model):
+    """The model as two fragments, which torchft wants as separate modules."""
+    half = len(model.blocks) // 2
+    rest = nn.ModuleList([model.embed, *model.blocks[half:], model.norm, model.head])
+    rest.register_parameter("place", model.place)
+    return [nn.ModuleList(model.blocks[:half]), rest]
+
+
+def join_torchft(model, optimizer, number, address, interval, delay, rate, momentum):
+    """Makes the optimizer's step run torchft's streaming DiLoCo. The caller must keep the result alive."""
+    from torch.distributed import TCPStore
+    from torchft.local_sgd import DiLoCo
+    from torchft.manager import Manager
+    from torchft.process_group import ProcessGroupGloo
+    limit = datetime.timedelta(seconds=60)
+    store = TCPStore(address, 0, is_master=True, wait_for_workers=False)
+    manager = Manager(pg=ProcessGroupGloo(timeout=limit), load_state_dict=model.load_state_dict,
+                      state_dict=model.state_dict, min_replica_size=1, use_async_quorum=False,
+                      replica_id=f"learner_{number}", store_addr=address, store_port=store.port, rank=0, world_size=1,
+                      lighthouse_addr=os.environ["LIGHTHOUSE"], timeout=limit, quorum_timeout=limit, hostname=address,
+                      heartbeat_interval=datetime.timedelta(seconds=1),
+                      init_sync=False)  # All begin with the same weights.
+    parts = halves(model)
+    outer = [torch.optim.SGD(part.parameters(), lr=rate, momentum=momentum, nesterov=momentum > 0) for part in parts]
+    DiLoCo(manager, parts, optimizer, outer, sync_every=interval, pin_memory=False,
+           fragment_sync_delay=delay).__enter__()
+    return manager, store
 
 
 def loss_of(model, batch):
@@ -74,8 +104,7 @@ def learn(method, number, host, address, folder, environment):
         learner = diloco.Learner(model)
     else:
         interval, delay, rate, momentum = map(float, method.split(":")[1:])
-        _kept = join_torchft(model, optimizer, number, True, address, int(interval), int(delay), rate, momentum,
-                             heartbeat=1)
+        _kept = join_torchft(model, optimizer, number, address, int(interval), int(delay), rate, momentum)
     chance, snapshots, began = torch.Generator().manual_seed(number), [], time.monotonic()
     for step in itertools.count(1):
         due = time.monotonic() + STEP_SECONDS

@@ -16,12 +16,12 @@ run() {
     case $1 in
         pytorch | syncer) python=$(tests/pytorch.sh) || return ;;
         jax) python=$(tests/jax.sh) || return ;;
-        torchft | links | large | elastic)
+        links | large | elastic)
             python=$(tests/pytorch.sh torchft==0.2.0 opentelemetry-exporter-otlp-proto-http==1.45.3) || return ;;
     esac
     [ -e "tests/bench/bench_$1.c" ] || command=("$python" "tests/bench/bench_$1.py" --build "$build")
     case $1 in
-        syncer | torchft) with_reno "${command[@]}" ;;
+        syncer) with_reno "${command[@]}" ;;
         *) "${command[@]}" ;;
     esac
 }
