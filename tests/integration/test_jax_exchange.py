@@ -124,6 +124,34 @@ def test_pieces_layouts_buffers_and_mixing():
     check(np.allclose(found["kernel"], 1.25 * kernel) and found["stats"]["count"] == 6, f"mixing: {found['stats']}")
 
 
+@in_fork(devices=1, optimizes=True)
+def test_scanned_layers_are_exchanged_like_a_list_and_in_place():
+    up, scale = normal(64, 8, 4, 16), normal(64, 8)
+    stacked = {"blocks": {"scale": jnp.asarray(scale), "up": jnp.asarray(up)}, "head": jnp.ones((4, 4))}
+    listed = {**stacked, "blocks": [{"scale": jnp.asarray(scale[:, i]), "up": jnp.asarray(up[:, i])} for i in range(8)]}
+    check("no axis 2" in refusal(tensors.describe, stacked, layers={"blocks": 2}), "a wrong axis")
+    found = []
+    for params, layers in ((stacked, {"blocks": 1}), (listed, None)):
+        described = tensors.describe(params, layers=layers)[0]
+        own = exchange.Exchange(described, jax.tree.leaves(params), Orders())
+        pieces = (library.Piece * 3)(*(library.Piece(i, 0, 0, size) for i, size in ((2, 64), (3, 4096), (4, 64))))
+
+        def run(kind, values, own=own, pieces=pieces, **fields):
+            own.lead(library.Task(kind=kind, codec=FLOAT32, piece_count=3, pieces=pieces, size=values.nbytes,
+                                  bytes=values.ctypes.data, **fields))
+            return values
+
+        base = np.sin(np.arange(18 * BLOCK, dtype=np.float32) ** 2)
+        run(library.STAGE, base)
+        pushed, own.donates = run(library.PUSH, np.empty_like(base), side=128), bool(layers)
+        address = own.leaves[1].unsafe_buffer_pointer()
+        run(library.APPLY, base)
+        check(not layers or own.leaves[1].unsafe_buffer_pointer() == address, "the stack was copied")
+        found.append(([(one.name, one.shape, one.layer) for one in described], pushed.tobytes(), own.leaves))
+    check(found[0][:2] == found[1][:2], f"other tensors or another push: {found[0][0]}")
+    check((found[0][2][1] == np.stack(found[1][2][1::2], 1)).all() and (found[0][2][1] != up).any(), "other weights")
+
+
 def test_the_selftest_passes_and_finds_a_fault(build):
     environment = {**os.environ, "DILOCO_PYTHON": sys.executable,
                    "PYTHONPATH": str(pathlib.Path(diloco.__file__).parents[1]),
@@ -144,4 +172,5 @@ def test_the_selftest_passes_and_finds_a_fault(build):
 
 if __name__ == "__main__":
     main([test_codecs_and_sums_have_the_bits_of_the_library, test_a_round_keeps_any_sharding,
-          test_pieces_layouts_buffers_and_mixing, test_the_selftest_passes_and_finds_a_fault])
+          test_pieces_layouts_buffers_and_mixing, test_scanned_layers_are_exchanged_like_a_list_and_in_place,
+          test_the_selftest_passes_and_finds_a_fault])

@@ -35,12 +35,13 @@ class _Flight:
 
 
 class Exchange(Tasks):
-    """Exchanges `tensors`. Tasks read the list `leaves`, and put new arrays into it; no array of the script changes."""
+    """Exchanges `tensors`. Tasks read the list `leaves`, and put new arrays into it."""
 
     def __init__(self, tensors: list[Tensor], leaves: list[Any], ranks: Orders) -> None:
         super().__init__(ranks)
         self.tensors, self.leaves = tensors, leaves
         self.is_training = False  # Another step follows what is written now.
+        self.donates = False  # Whether a new leaf takes over the memory of the old one, which is deleted.
 
     def close(self) -> None:
         self.is_closed = True
@@ -114,14 +115,15 @@ class Exchange(Tasks):
             _copy.lower(flight.base).compile()
 
     def _apply(self, task: Task, flight: _Flight) -> None:
-        layout, leaves = flight.layout, self._operands(flight.layout)
-        indices = [piece.tensor.index for piece in layout.pieces]
+        layout = flight.layout
+        slots = {index: slot for slot, index in enumerate(dict.fromkeys(one.tensor.index for one in layout.pieces))}
+        leaves = [arrays.on_mesh(self.leaves[index], layout.mesh) for index in slots]
         anchor, flight.anchor = flight.base if flight.anchor is None else flight.anchor, None
-        results = programs.apply(
-            [None if index == before else leaf for leaf, index, before in zip(leaves, indices, [None, *indices])],
-            flight.base, anchor, np.int32(task.flags), np.float32(task.alpha), np.bool_(self.is_training), ZERO, layout,
+        results = (programs.apply_in_place if self.donates else programs.apply)(
+            leaves, flight.base, anchor, np.int32(task.flags), np.float32(task.alpha), np.bool_(self.is_training), ZERO,
+            layout, tuple(slots[piece.tensor.index] for piece in layout.pieces),
             tuple(None if layout.mesh is None else leaf.sharding for leaf in leaves))
-        for index, result in zip(dict.fromkeys(indices), results):
+        for index, result in zip(slots, results):
             self.leaves[index] = arrays.placed_like(result, self.leaves[index])
 
 

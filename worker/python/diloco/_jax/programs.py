@@ -42,7 +42,7 @@ class Piece(NamedTuple):
         return tensors.is_matrix(self.tensor.role, self.tensor.shape)
 
     def read(self, leaf: jax.Array) -> jax.Array:
-        values = arrays.take(leaf.transpose(self.tensor.axes), self.first, self.size).astype(jnp.float32)
+        values = arrays.take(self.tensor.of(leaf), self.first, self.size).astype(jnp.float32)
         values = jnp.sqrt(values) if self.tensor.is_variance else values
         return jnp.where(jnp.abs(values) > tensors.MAGNITUDE_MAX, 0, values) if self.tensor.is_buffer else values
 
@@ -122,15 +122,14 @@ def stage(update: jax.Array, base: jax.Array | None, carried: jax.Array | None, 
     return arrays.constrained(fresh, layout.sharding), arrays.constrained(anchor, layout.sharding)
 
 
-@_program("shardings")
-def apply(leaves: Sequence[Any], base: jax.Array, anchor: jax.Array, flags: jax.Array, alpha: jax.Array,
-          is_training: jax.Array, zero: jax.Array, layout: Layout, shardings: tuple[Any, ...]) -> list[jax.Array]:
-    """Return the new leaves. A leaf of None stands for the one before, of which there are several pieces."""
-    results: list[jax.Array] = []
-    for piece, leaf, fresh, old, sharding in zip(layout.pieces, leaves, layout.values(base), layout.values(anchor),
-                                                 shardings):
-        leaf, tensor = results.pop() if leaf is None else leaf, piece.tensor
-        own, turned = piece.read(leaf), leaf.transpose(tensor.axes)
+def _apply(leaves: Sequence[jax.Array], base: jax.Array, anchor: jax.Array, flags: jax.Array, alpha: jax.Array,
+           is_training: jax.Array, zero: jax.Array, layout: Layout, slots: tuple[int, ...],
+           shardings: tuple[Any, ...]) -> list[jax.Array]:
+    """Return the new leaves. `slots` says which of them each piece belongs to."""
+    results = list(leaves)
+    for piece, slot, fresh, old in zip(layout.pieces, slots, layout.values(base), layout.values(anchor)):
+        leaf, tensor = results[slot], piece.tensor
+        own, turned = piece.read(leaf), tensor.of(leaf)
         moved, rebased = fresh + (own - old), fresh if tensor.is_buffer else own + (fresh - old)
         if tensor.role == library.BUFFER:
             clamped = moved.clip(jnp.minimum(own, fresh), jnp.maximum(own, fresh))
@@ -140,9 +139,12 @@ def apply(leaves: Sequence[Any], base: jax.Array, anchor: jax.Array, flags: jax.
         values = jnp.where(flags & library.MIX != 0, mixed, jnp.where(flags & library.REBASE != 0, rebased, fresh))
         if tensor.is_buffer:
             values = _buffer(tensor, values, own, arrays.take(turned, piece.first, piece.size), is_training)
-        inverse = [tensor.axes.index(axis) for axis in range(leaf.ndim)]
-        results.append(arrays.constrained(arrays.put(turned, piece.first, values).transpose(inverse), sharding))
+        results[slot] = arrays.constrained(tensor.into(leaf, arrays.put(turned, piece.first, values)), shardings[slot])
     return results
+
+
+apply = _program("slots", "shardings")(_apply)
+apply_in_place = _program("slots", "shardings", donate_argnames="leaves")(_apply)
 
 
 def _buffer(tensor: Tensor, values: jax.Array, own: jax.Array, exact: jax.Array, is_training: jax.Array) -> jax.Array:

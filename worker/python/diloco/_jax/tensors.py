@@ -8,7 +8,7 @@ import hashlib
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -21,7 +21,9 @@ from . import arrays
 
 @dataclasses.dataclass(unsafe_hash=True)
 class Tensor:
-    """A leaf as the job sees it. Equal tensors of different layers compare equal, and so share compiled programs."""
+    """A leaf, or one layer of a stack, as the job sees it.
+
+    Equal tensors of different layers compare equal, and so share compiled programs."""
 
     name: str = dataclasses.field(compare=False)
     index: int = dataclasses.field(compare=False)  # Among the tree's leaves.
@@ -32,11 +34,31 @@ class Tensor:
     role: int
     experts: int
     is_variance: bool
+    place: tuple[int, int] | None = None  # In a stack of layers: its axis, and the index along that.
     layer: int = dataclasses.field(default=0, compare=False)
 
     @property
     def is_buffer(self) -> bool:
         return self.role in (library.BUFFER, library.DISCRETE)
+
+    def of(self, leaf: jax.Array) -> jax.Array:
+        """Inside a program, return this tensor's values with their axes in the job's order."""
+        if self.place is not None:
+            leaf = jax.lax.index_in_dim(leaf, self.place[1], self.place[0], keepdims=False)
+        return leaf.transpose(self.axes)
+
+    def into(self, leaf: jax.Array, values: jax.Array) -> jax.Array:
+        """The reverse of `of`: return the leaf with these values."""
+        values = values.transpose([self.axes.index(axis) for axis in range(values.ndim)])
+        return values if self.place is None else jax.lax.dynamic_update_index_in_dim(leaf, values, *self.place[::-1])
+
+
+class Kinds(NamedTuple):
+    """Paths whose role follows from the model's own types. The script's declarations come first."""
+
+    embeddings: frozenset[str] = frozenset()
+    buffers: frozenset[str] = frozenset()
+    frozen: frozenset[str] = frozenset()
 
 
 def named_leaves(tree: Any) -> list[tuple[str, Any]]:
@@ -77,21 +99,49 @@ def _renamed(names: Mapping[str, Any], shapes: dict[str, tuple[int, ...]]) -> di
     return found
 
 
-def describe(params: Any, *, embeddings: Iterable[str] = (), buffers: Iterable[str] = (), frozen: Iterable[str] = (),
-             experts: Mapping[str, int] | None = None,
+def _unstacked(leaves: list[tuple[str, Any]], layers: Mapping[str, int],
+               fixed: set[str]) -> list[tuple[int, str, tuple[int, ...], tuple[int, int] | None]]:
+    """Return the index, name, shape and place of each tensor. Stacked layers get the names and the order that a list
+    of layers would have: "blocks.up" becomes "blocks.0.up", "blocks.1.up" and so on."""
+    stacked = {path: (pattern, axis) for pattern, axis in layers.items()
+               for path in _matches("layers", [pattern], [path for path, _ in leaves]) - fixed}
+    found, starts = [], dict[str, int]()
+    for index, (path, leaf) in enumerate(leaves):
+        shape = np.shape(leaf)
+        if path not in stacked:
+            found.append(((index, 0), (index, path, shape, None)))
+            continue
+        (pattern, axis), parts = stacked[path], path.split(".")
+        if not 0 <= axis < len(shape):
+            raise Error(f"layers: {path} has the shape {shape}, and so no axis {axis}. Give the axis that is scanned")
+        prefixes = (".".join(parts[:count]) for count in range(1, len(parts) + 1))
+        prefix = next(prefix for prefix in prefixes if fnmatch.fnmatchcase(prefix, pattern))
+        found += [((starts.setdefault(prefix, index), number),
+                   (index, f"{prefix}.{number}{path[len(prefix):]}", shape[:axis] + shape[axis + 1:], (axis, number)))
+                  for number in range(shape[axis])]
+    return [tensor for _, tensor in sorted(found, key=lambda entry: entry[0])]
+
+
+def describe(params: Any, kinds: Kinds | None = None, *, embeddings: Iterable[str] = (), buffers: Iterable[str] = (),
+             frozen: Iterable[str] = (), experts: Mapping[str, int] | None = None,
+             layers: Mapping[str, int] | None = None,
              names: Mapping[str, Any] | None = None) -> tuple[list[Tensor], list[Tensor]]:
     """Return the exchanged tensors in the job's order, and the frozen ones. The arguments are those of Learner."""
-    leaves = named_leaves(params)
+    if layers and names:
+        raise Error("layers= and names= cannot be combined: beside PyTorch learners, keep one leaf for each layer")
+    leaves, kinds = named_leaves(params), kinds or Kinds()
     paths = [path for path, _ in leaves]
     heads, averaged = _matches("embeddings", embeddings, paths), _matches("buffers", buffers, paths)
-    fixed = _matches("frozen", frozen, paths)
+    fixed = _matches("frozen", frozen, paths) | (kinds.frozen - averaged)
+    heads, averaged = heads | kinds.embeddings, averaged | kinds.buffers
     stacks = {path: count for pattern, count in (experts or {}).items()
               for path in _matches("experts", [pattern], paths)}
     renamed = _renamed(names or {}, {path: np.shape(leaf) for path, leaf in leaves})
     exchanged, unexchanged = [], []
-    for index, (path, leaf) in enumerate(leaves):
-        own, dtype = np.shape(leaf), getattr(leaf, "dtype", None)
-        name, axes, shape = renamed.get(path) or (re.sub(r"[^\w./-]", "_", path, flags=re.ASCII), range(len(own)), own)
+    for index, name, own, place in _unstacked(leaves, layers or {}, fixed):
+        path, leaf = leaves[index]
+        dtype = getattr(leaf, "dtype", None)
+        name, axes, shape = renamed.get(path) or (re.sub(r"[^\w./-]", "_", name, flags=re.ASCII), range(len(own)), own)
         role = library.EMBEDDING if path in heads else library.WEIGHT
         if path in averaged and str(dtype) in tensors.DTYPES and not jnp.issubdtype(dtype, jnp.complexfloating):
             role = library.BUFFER if jnp.issubdtype(dtype, jnp.floating) else library.DISCRETE
@@ -105,7 +155,7 @@ def describe(params: Any, *, embeddings: Iterable[str] = (), buffers: Iterable[s
         tensor = Tensor(name, index, tuple(axes), shape, (math.prod(own[:-1]), own[-1]) if is_kernel else shape, dtype,
                         role, stacks.get(path, 0),
                         role == library.BUFFER and (last == "var" or name.endswith(".var.value")
-                                                    or tensors.VARIANCE.search(last) is not None))
+                                                    or tensors.VARIANCE.search(last) is not None), place)
         if path in fixed:
             unexchanged.append(tensor)
         elif math.prod(own) > 0:
@@ -116,6 +166,23 @@ def describe(params: Any, *, embeddings: Iterable[str] = (), buffers: Iterable[s
         raise Error("the parameters have no leaf that is trained")
     tensors.set_layers(exchanged)
     return tensors.in_order_of_use(exchanged), unexchanged
+
+
+def refuse_replicas(exchanged: list[Tensor], leaves: Sequence[Any]) -> None:
+    """Raise if the leaves have a leading axis of copies, one on each local device, as jax.pmap needs them."""
+    count = jax.local_device_count()
+    weights = [leaves[one.index] for one in exchanged if not one.is_buffer]
+    if count == 1 or not all(isinstance(leaf, jax.Array) and leaf.shape[:1] == (count,) and leaf.is_fully_addressable
+                             and leaf.sharding.shard_shape(leaf.shape)[0] == 1 for leaf in weights):
+        return
+    for leaf in sorted(weights, key=np.size):
+        first, second = (np.asarray(shard.data) for shard in leaf.addressable_shards[:2])
+        if not np.array_equal(first, second):
+            return
+        if first.min() < first.max():
+            raise Error(f"the parameters have a leading axis of {count} copies, as for jax.pmap, which merges would "
+                        "move apart. Pass them through flax.jax_utils.unreplicate and replicate the results, or use "
+                        "jax.jit with a NamedSharding")
 
 
 def description(exchanged: list[Tensor]) -> bytes:
