@@ -118,9 +118,10 @@ struct sy_conn {
     uint64_t turn_sent;          /* When it last sent a chunk: see sy_turn_may_send. */
     uint64_t bytes_out;
     uint64_t heartbeats;
-    int64_t heartbeat_ns; /* When the last one was due. */
-    char tuned[96];       /* The settings that the tape last recorded for it. */
-    int64_t evaluated_ns; /* When its last evaluation came. */
+    int64_t heartbeat_ns;      /* When the last one was due. */
+    uint64_t heartbeat_tokens; /* The job's tokens in the last one that was sent. */
+    char tuned[96];            /* The settings that the tape last recorded for it. */
+    int64_t evaluated_ns;      /* When its last evaluation came. */
     struct sy_conn_failover failover;
     uint16_t close_code;
     char close_text[120];

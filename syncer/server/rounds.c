@@ -32,6 +32,7 @@
 #include "syncer/server/times.h"
 #include "syncer/server/totals.h"
 #include "syncer/server/transmit.h"
+#include "syncer/server/watchdog.h"
 
 /* `admission` 0: any. */
 static struct sy_incoming *find_push(const struct sy_server *server, uint32_t fragment, uint64_t round, uint32_t member,
@@ -363,6 +364,7 @@ static void send_stop(const struct sy_action *action, struct sy_conn *conn)
     if (conn != NULL) {
         struct dl_wire_message message = {.type = DL_WIRE_STOP};
         message.as.stop = action->as.stop;
+        sy_conn_report_spent_budget(conn);
         sy_conn_send_last(conn, &message);
     }
 }

@@ -21,6 +21,7 @@
 #define HELLO_NS (10 * DL_NS_PER_SECOND) /* Time from the upgrade until a complete HELLO must be here. */
 /* A proxy takes nothing while a slow link drains its buffers, so it gets this many timeouts. */
 #define PROXY_TIMEOUTS 10
+#define SLOW_LINK_REPORTS 100 /* Extra heartbeats over a job's token budget on a slow link, at most. */
 
 /* Tells whether the peer's kernel has taken any data since the last call: a slow link is no reason to close. */
 static bool socket_moves(struct sy_conn *conn)
@@ -42,9 +43,7 @@ static bool socket_moves(struct sy_conn *conn)
 /* Shows the learner that the syncer lives, with the job's progress. */
 static void send_heartbeat(struct sy_conn *conn, const struct sy_core_view *view)
 {
-    if (conn->control_count > 0) {
-        return; /* The messages that wait show it as well. */
-    }
+    conn->heartbeat_tokens = view->tokens;
     struct dl_wire_message message = {.type = DL_WIRE_HEARTBEAT};
     message.as.heartbeat = (struct dl_wire_heartbeat){.sequence = ++conn->heartbeats,
                                                       .step = view->step,
@@ -52,6 +51,25 @@ static void send_heartbeat(struct sy_conn *conn, const struct sy_core_view *view
                                                       .main = (uint8_t)sy_core_main(conn->server->core, conn->member),
                                                       .sent_ns = (uint64_t)conn->server->now_ns};
     sy_conn_send(conn, &message);
+}
+
+void sy_conn_report_spent_budget(struct sy_conn *conn)
+{
+    struct sy_core_view view;
+    sy_core_view(conn->server->core, conn->server->now_ns, &view);
+    uint64_t budget = conn->server->spec->training.token_budget;
+    if (conn->heartbeats > 0 && conn->heartbeat_tokens < budget && view.tokens >= budget) {
+        send_heartbeat(conn, &view);
+    }
+}
+
+/* A short job reports its progress several times a second. A slow link has room only for the larger advances. */
+static bool is_spared(const struct sy_conn *conn, int64_t now_ns, const struct sy_core_view *view)
+{
+    const struct dl_spec *spec = conn->server->spec;
+    return (conn->update.flags & DL_UPDATE_QUANTIZED) != 0 &&
+           now_ns - conn->heartbeat_ns < (int64_t)(spec->sync.heartbeat_seconds * 5e8) &&
+           view->tokens <= conn->heartbeat_tokens + spec->training.token_budget / SLOW_LINK_REPORTS;
 }
 
 void sy_conn_tick(struct sy_conn *conn, int64_t now_ns, const struct sy_core_view *heartbeat)
@@ -83,13 +101,12 @@ void sy_conn_tick(struct sy_conn *conn, int64_t now_ns, const struct sy_core_vie
             sy_core_on_heard(conn->server->core, now_ns, conn->member);
         }
     }
-    /* A short job reports its progress several times a second, which a slow link has no room for. */
-    bool is_spared = (conn->update.flags & DL_UPDATE_QUANTIZED) != 0 &&
-                     now_ns - conn->heartbeat_ns < (int64_t)(conn->server->spec->sync.heartbeat_seconds * 5e8);
-    if (heartbeat != NULL && !is_spared) {
+    if (heartbeat != NULL && !is_spared(conn, now_ns, heartbeat)) {
         conn->heartbeat_ns = now_ns;
         sy_tape_tuning(conn, &heartbeat->tuning);
-        send_heartbeat(conn, heartbeat);
+        if (conn->control_count == 0) { /* Messages that wait also show that the syncer lives. */
+            send_heartbeat(conn, heartbeat);
+        }
     }
     const char *lapsed = sy_access_lapsed(conn);
     if (lapsed != NULL) {
