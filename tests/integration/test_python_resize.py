@@ -16,6 +16,7 @@ from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, DistributedSampler
 
 from diloco._model import unexchanged
+from diloco._core.checks import decay_end
 from diloco._state.pace import JobPace
 from diloco._state.schedule import Schedule
 
@@ -76,6 +77,8 @@ def half_cosine(step, num_training_steps):
 
 
 SCHEDULERS = {
+    "late decay": lambda optimizer: lr_scheduler.LambdaLR(
+        optimizer, lambda step: max(0, min((step + 1) / 10, 1, (LENGTH - step) / 40))),
     "cosine": lambda optimizer: lr_scheduler.CosineAnnealingLR(optimizer, LENGTH),
     "one cycle": lambda optimizer: lr_scheduler.OneCycleLR(optimizer, 1.0, LENGTH + 1, cycle_momentum=False),
     "warm-up and decay": lambda optimizer: lr_scheduler.SequentialLR(optimizer, [
@@ -136,10 +139,30 @@ def test_schedules_of_known_length_follow_the_job(_build):
             check(rates[-1] < 1e-3 and not heard, f"{name} ends with {rates[-1]}: {heard}")
 
 
+def test_a_late_decay_is_reached_with_a_share_of_the_steps(_build):
+    rates, heard = run(SCHEDULERS["late decay"], EVEN[3::4], steps=LENGTH / 4)
+    check(rates[len(rates) // 2] == 1 and rates[-1] == 0 and not heard, f"{rates}: {heard}")
+
+
+def test_the_end_of_a_decay_is_found_from_its_values(_build):
+    def strict(step):
+        assert step <= 400
+        return min(1, (400 - step) / 80)
+
+    rows = [(strict, 400), (lambda step: 1 - step / 400, 400), (lambda step: 1 + math.cos(math.pi * step / 400), 400),
+            (lambda step: max(0.1, min(step / 50, 1, (10**6 - step) / 10**5)), 990_000),
+            (lambda _: 1, 0), (lambda step: min(step / 10, 1), 0), (lambda step: 0.9 ** step, 0),
+            (lambda step: (1 + step) ** -0.5, 0), (lambda step: 0.1 ** min(step // 100, 2), 0),
+            (lambda step: 1 + math.cos(math.pi * (step % 100) / 100), 0),
+            (lambda step: min(1, max(0.5, 2 - step / 100), 5 - step / 200), 0)]
+    for row, (schedule, end) in enumerate(rows):
+        check((found := decay_end(schedule, 10**7)) == end, f"row {row}: {found}")
+
+
 def test_other_schedules_warn_early(_build):
     early, progress = UNEVEN[:90], [0.5]
     for make, steps, text in (
-            (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: 1 - step / LENGTH), LENGTH, "drifted"),
+            (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: (1 + step) ** -0.5), LENGTH, "drifted"),
             (lambda optimizer: lr_scheduler.ExponentialLR(optimizer, 0.99), LENGTH, "drifted"),
             (SCHEDULERS["cosine"], 100 * LENGTH, "lasts 200 steps, but the job's budget lasts about 20000"),
             (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda _: 1 - progress[0]), LENGTH, None),
@@ -154,4 +177,5 @@ def test_other_schedules_warn_early(_build):
 
 if __name__ == "__main__":
     main([test_a_resized_learner_continues, test_schedules_of_known_length_follow_the_job,
+          test_a_late_decay_is_reached_with_a_share_of_the_steps, test_the_end_of_a_decay_is_found_from_its_values,
           test_other_schedules_warn_early])

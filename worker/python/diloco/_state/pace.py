@@ -1,7 +1,8 @@
 """Keeps per-step learning-rate schedulers in step with the job's tokens.
 
 A scheduler counts one learner's steps, which says little about the job once learners come, go or shrink. If its length
-is known, it is stepped ahead or held back so that it ends with the budget. Otherwise the script is warned of a drift.
+is declared, or shows in the values of its function, it is stepped ahead or held back so that it ends with the budget.
+Otherwise the script is warned of a drift.
 """
 from __future__ import annotations
 
@@ -11,11 +12,13 @@ from typing import Any, NamedTuple
 import torch
 from torch.optim import lr_scheduler
 
+from .._core.checks import decay_end
 from .._core.library import log
 from .._optim.adapter import set_rates
 
 REPLAY_MAX = 10_000_000  # Scheduler steps.
 STRETCH_MAX = 8  # A length that is further from the job's than this factor is not meant to be the job's.
+SEARCH_MAX = 1024  # The end of a function's decay is sought up to this multiple of the job's length.
 SLACK = 0.01  # Share of the remaining length by which a scheduler may be off, so an undisturbed job is left alone.
 MEASURED_STEPS = 16  # Steps may differ in size.
 MISMATCH_MAX = 1.25
@@ -67,6 +70,16 @@ def _length_of(scheduler: Any) -> int:
     return 0
 
 
+def _measured_length(scheduler: Any, limit: int) -> int:
+    """Like `_length_of`, for a schedule that is a function of the step."""
+    if isinstance(scheduler, lr_scheduler.SequentialLR):
+        last = _measured_length(scheduler._schedulers[-1], limit)
+        return last and int(max(scheduler._milestones, default=0)) + last
+    if isinstance(scheduler, lr_scheduler.LambdaLR):
+        return max(decay_end(factor, limit) for factor in {id(one): one for one in scheduler.lr_lambdas}.values())
+    return 0
+
+
 def _decays_by_position(scheduler: Any, length: int) -> bool:
     if isinstance(scheduler, lr_scheduler.SequentialLR):
         return _decays_by_position(scheduler._schedulers[-1], length - max(scheduler._milestones, default=0))
@@ -104,7 +117,8 @@ class Pace:
 
     def __init__(self, scheduler: Any, is_alone: bool) -> None:
         self.scheduler, self.length = scheduler, _length_of(scheduler) if is_alone else 0
-        self.follows = self._fits = self.has_warned = False
+        self.follows = self._fits = self.has_warned = self._followed = False
+        self._may_measure = is_alone and not self.length
         self._planned = 0.0  # The job's length in scheduler steps, as measured when it began.
         self._first = self._last = _Snapshot(scheduler)
         self._position: int | None = None
@@ -118,7 +132,8 @@ class Pace:
     def restore(self, captured: list[Any], is_steady: bool) -> None:
         """Continue from another process, so that even the first step has the right rate."""
         (follows, fits, planned), self._is_restored = captured, True
-        self.follows, self._planned = self.length > 0 and bool(follows or (fits and not is_steady)), float(planned)
+        self._followed, self._planned = bool(follows or (fits and not is_steady)), float(planned)
+        self.follows = self.length > 0 and self._followed
 
     def step(self, job: JobPace) -> None:
         """Call after each training step."""
@@ -133,6 +148,8 @@ class Pace:
             self.length, self.follows = 0, False
         if self._move:
             steps = job.steps * self._move
+            if self._may_measure:
+                self._measure(steps)
             self._fits = self.length / STRETCH_MAX <= steps <= self.length * STRETCH_MAX
             self.follows = self.follows or (self._fits and not job.is_steady)
             if not self.follows and not self._is_judged and self._steps >= MEASURED_STEPS:
@@ -152,6 +169,12 @@ class Pace:
         for _ in range(min(position - position_of(self.scheduler), REPLAY_MAX)):
             hold_at_end(self.scheduler)
             self.scheduler.step()
+
+    def _measure(self, steps: float) -> None:
+        """A decay that ends well before the job does may be meant to, and is left alone."""
+        self._may_measure, length = False, _measured_length(self.scheduler, round(SEARCH_MAX * steps))
+        if length > 0 and (self._followed or length * MISMATCH_MAX >= steps):
+            self.length, self.follows = length, self._followed
 
     def _follow(self, progress: float) -> None:
         target, position = progress * self.length, position_of(self.scheduler)

@@ -1,0 +1,182 @@
+"""Checks what the job assumes about a script, in the same way for every framework. Each looks at what the script does.
+
+What cannot be checked is a warning that says how to make it checkable. The syncer judges what needs several learners
+or the job's end (audit.py)."""
+from __future__ import annotations
+
+import enum
+import hashlib
+import math
+from collections.abc import Callable, Iterator
+
+from .library import Info, log
+from .orders import Orders
+
+FIRST_BATCH, LAST_BATCH = 2, 9  # The steps whose batches the syncer compares between learners.
+# With fewer steps than this, a model is usually short of updates rather than of data, so it matters that each of N
+# learners takes only an Nth of them.
+FEW_STEPS = 200
+LATE = 0.98  # The progress by which any decay has begun.
+LOSSES_COMPARED = 8  # Steps. First losses are equal on all ranks if the output layer starts at zero.
+GRID = 200  # A schedule is sampled at distances of one such part of the step.
+FLAT = 1e-4  # The share of its fall that a decay still has ahead at nine tenths of its length, at least.
+
+
+class Data(enum.Enum):
+    """Who gives each learner its own batches."""
+
+    JOB = enum.auto()
+    SCRIPT = enum.auto()  # It has said so with data=False.
+    UNKNOWN = enum.auto()
+
+
+class Rate(enum.Enum):
+    """What sets the learning rate."""
+
+    WATCHED = enum.auto()  # A schedule that follows the job or warns by itself, or one that is to be left alone.
+    COUNTER = enum.auto()  # A schedule that counts this learner's steps, and whose course cannot be seen.
+    SCRIPT = enum.auto()
+
+
+class Checks:
+    """The checks of one learner. Only its leading process has them.
+
+    Args:
+        note: Adds an entry to the tape: its kind, three numbers and a text.
+        is_restart: Whether the job had trained before this learner joined.
+    """
+
+    def __init__(self, data: Data, is_restart: bool, note: Callable[[bytes, int, int, int, None], object]) -> None:
+        self._data, self._is_restart, self._note = data, is_restart, note
+        self._steps = 0
+        self._digests: list[str] = []
+        self._lowest, self._peak = math.inf, -math.inf
+        self._said: set[str] = set()
+
+    @property
+    def wants_batch(self) -> bool:
+        """Whether `see` should be called for the current step. Its later calls may get activations, not the batch."""
+        return self._data is not Data.JOB and len(self._digests) <= self._steps + 1 - FIRST_BATCH and self.is_early
+
+    @property
+    def is_early(self) -> bool:
+        return self._steps < LAST_BATCH
+
+    def see(self, digest: str) -> None:
+        self._digests.append(digest)
+
+    def step(self, info: Info, tokens: int, progress: float, rate: float | None, source: Rate) -> None:
+        """Call after each step, in which all ranks together have trained `tokens` at the learning rate `rate`."""
+        self._steps += 1
+        if self._steps == LAST_BATCH and self._has_seen_batches:
+            text = f"[{len(self._digests)}" + "".join(f"{digest!r}," for digest in self._digests)
+            self._note(b"batches", int(hashlib.sha256(text.encode()).hexdigest()[:16], 16) >> 2, 0, 0, None)
+        if rate is not None:
+            self._lowest, self._peak = min(self._lowest, rate), max(self._peak, rate)
+        if self._steps < LAST_BATCH:
+            return
+        is_shared = info.learners > 1
+        if self._steps == LAST_BATCH and is_shared and 0 < info.token_budget < FEW_STEPS * tokens * info.learners:
+            self._warn(f"each of {info.learners} learners takes only about "
+                       f"{float(f'{info.token_budget / tokens / info.learners:.2g}'):.0f} steps, which may be too few "
+                       f"to match the script alone: divide the batch size by {info.learners}, or raise "
+                       "training.tokenBudget")
+        if self._data is not Data.JOB and (is_shared or self._is_restart):
+            self._check_data()
+        if source is Rate.COUNTER and (is_shared or self._peak < 0):
+            self._warn("the learning rate schedule counts this learner's steps, so the job cannot check that it ends "
+                       "with the budget: pass its length as schedule_steps=")
+        elif source is Rate.SCRIPT and is_shared and progress >= LATE and self._lowest < self._peak == rate:
+            self._warn("the learning rate has warmed up, but is still at its peak as the budget ends. If its schedule "
+                       "has a decay, compute it from learner.progress instead of a loop counter")
+
+    @property
+    def _has_seen_batches(self) -> bool:
+        return len(set(self._digests)) > 1  # Constant digests are of something else than the batch.
+
+    def _check_data(self) -> None:
+        if self._data is Data.UNKNOWN:
+            self._warn("coverage is not checked, so learners may repeat some data and miss the rest: pass the loader "
+                       "as data=, or data=False if the script draws other batches on each learner")
+        if not self._has_seen_batches:
+            self._warn("the job cannot see the batches, so it cannot check that learners do not train on identical "
+                       "batches: pass the loader as data=, or each batch as learner.step(..., batch=batch)")
+
+    def _warn(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            log.warning("%s", text)
+
+
+class DataParallelism:
+    """Finds out how many ranks train on data of their own, where neither a wrapper nor the script says so. Ranks with
+    the same batches have the same losses. All ranks call `step` together, until `is_settled`.
+
+    Args:
+        are_whole: Whether every rank holds the whole model. Otherwise a loss may be a part or a placeholder.
+    """
+
+    def __init__(self, ranks: Orders, are_whole: bool) -> None:
+        self._ranks, self._are_whole = ranks, are_whole
+        self._losses: list[list[float]] = []
+        self.is_settled = False
+
+    def step(self, loss: float) -> int:
+        """Return the number as far as it is known, given this rank's loss or NaN."""
+        self._losses.append(self._ranks.gather_numbers(loss))
+        size = self._ranks.size
+        count = len({own for own in zip(*self._losses) if all(map(math.isfinite, own))})
+        is_sure = self._are_whole and count > 1 and size % count == 0
+        self.is_settled = (is_sure and count == size) or len(self._losses) == LOSSES_COMPARED
+        if self.is_settled and not is_sure and (self._are_whole or count > 1) and self._ranks.is_leader:
+            log.warning("it is unknown how many of this learner's %d ranks train on data of their own, so only the "
+                        "tokens of rank 0 count: pass that number as diloco.Learner(..., data_parallel=N)", size)
+        return count if is_sure and self.is_settled else 1
+
+
+def check_total(ranks: Orders, tokens: int, records: int) -> None:
+    """Warn if `tokens` cannot be what all processes together have trained on `records`. They call this together."""
+    counts = ranks.gather_numbers(tokens)
+    if ranks.is_leader and ranks.size > 1 and (len(set(counts)) > 1 or 0 < tokens < records):
+        log.warning("the processes of this learner pass %s as tokens, so the job miscounts its budget: each must pass "
+                    "the tokens of all processes together", sorted({int(count) for count in counts}))
+
+
+def decay_end(schedule: Callable[[int], float], limit: int) -> int:
+    """Return the step at which a function of the step has gradually fallen to its lowest value.
+
+    It is 0 if there is no such step up to `limit`, as with a constant rate, a staircase, restarts, or a decay that only
+    approaches its floor."""
+    def at(step: int) -> float:
+        try:
+            return max(float(schedule(step)), 0.0)
+        except Exception:  # A schedule may refuse steps beyond its end in any way.
+            return math.inf
+
+    def is_falling(step: int) -> bool:
+        return at(step + 1) < at(step)
+
+    def grid(step: int) -> Iterator[int]:
+        while step <= limit:
+            yield step
+            step += 1 + step // GRID
+
+    peak, low, end = at(1), 0, 0
+    if at(1) != peak:  # It has a state, which further calls would disturb.
+        return 0
+    for step in grid(1):
+        if is_falling(step):
+            low = step
+        elif low or at(step) == math.inf:
+            end = step
+            break
+        peak = max(peak, at(step))
+    if not (low and end):
+        return 0
+    while end - low > 1:
+        middle = (low + end) // 2
+        low, end = (middle, end) if is_falling(middle) else (low, middle)
+    floor = at(end)
+    is_gradual = is_falling(end - 2) and at(end * 9 // 10) - floor > FLAT * (peak - floor)
+    restarts = (peak + floor) / 2 < at(end + 1) < math.inf
+    return end if is_gradual and not restarts and all(at(step) >= floor for step in grid(end)) else 0
