@@ -50,7 +50,7 @@ def batches() -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
 def main() -> None:
     torch.set_num_threads(1)
     model = Model()
-    learner = diloco.Learner(model)  # (*) Takes over the ensemble's parameters.
+    learner = diloco.Learner(model, data=False)  # (*) Takes over the ensemble's parameters.
     optimizer = torch.optim.AdamW(model.parameters(), lr=0.004, betas=(0.8, 0.95))
     for step, (inputs, targets) in enumerate(batches()):
         loss = torch.nn.functional.cross_entropy(model(inputs).flatten(0, 1), targets.flatten())

@@ -77,7 +77,7 @@ class TrainerCallback(transformers.TrainerCallback):
         is_trainers = lr_scheduler is not self._script_scheduler
         self._schedule = Schedule(trainer, self._plan, is_trainers)
         self._driver = Driver(model, self._plan, trainer.callback_handler.callbacks, **{
-            "data": self._source, "data_parallel": _data_parallel(trainer),
+            "data": self._source if self._share_data else False, "data_parallel": _data_parallel(trainer),
             "optimizer": optimizer, "scheduler": False if self._schedule.drives_rate else None,
             "tokenizer": processing_class, **self._others})
         self.learner = self._driver.learner

@@ -8,6 +8,7 @@ import torch
 
 from . import chance, parameters
 from ._core import library
+from ._core.checks import DataParallelism, Rate
 from ._core.epochs import STEPS_MIN, Epochs
 from ._core.learner import BaseLearner
 from ._core.notice import Notice
@@ -71,7 +72,7 @@ class Learner(BaseLearner, Member):
 
     model          a module, or a list of this rank's pipeline stages
     data           the DataLoader that training reads, or its diloco.Sampler or diloco.Stream: the job trains on each
-                   item once before any comes again
+                   item once before any comes again. False: the script draws other batches on each learner
     optimizer      one, or several in any container. Their state comes from a running learner, a part at each of
                    its steps, or from the file that was saved when the job was stopped. In long runs they step
                    at a share of their rate, which the job's momentum makes up for
@@ -87,14 +88,16 @@ class Learner(BaseLearner, Member):
     embeddings     names of the input embeddings and the output head; default: found by the types of modules
     experts        {name: count} for parameters that fuse several experts along their first dimension; default: those
                    with three dimensions, except convolutions
-    data_parallel  how many processes train on data of their own; default: found for FSDP and DDP, else 1"""
+    data_parallel  how many processes train on data of their own; default: what FSDP, DDP or the loader says, or
+                   else the number of processes whose first losses differ"""
 
-    _loading = _epochs = None
+    _loading = _epochs = _parallelism = None
 
     def __init__(self, model, *, data=None, optimizer=None, group=None, masters=None, buffers=(), embeddings=None,
                  data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None, state=None):
         model = stages.as_module(model)
         self._shares = data_parallel or (data_parallel_size(model) if hasattr(model, "modules") else 1)
+        given, data = data, None if data is False else data
         self._loader = _loader_of(data)
         self._data = data = Feed(data if library.in_job() else None, self._shares)
         try:
@@ -118,12 +121,21 @@ class Learner(BaseLearner, Member):
             if self.info.learner or self.info.tokens_all:
                 chance.diverge(self.info.learner, self.info.tokens_all)
             self._refuse_loading(model)
-            data.begin(self, model)
+            data.begin(self)
+            if not data_parallel and self._shares == 1 and self.ranks.size > 1:
+                self._find_data_parallelism()
             if self.ranks.is_leader:
-                self._begin_audit()
+                self._begin_audit(given)
                 outcome.watch_torch_save()
         self._model, self._steps = model, 0
         self._loss = LateLoss()
+
+    def _find_data_parallelism(self):
+        """For a script that runs its own collectives."""
+        self._data.data_parallel = self._data.shares()
+        if self._data.data_parallel == 1:
+            is_sharded = self.ranks.any(any(hasattr(entry.tensor, "to_local") for entry in self._exchange.tensors))
+            self._parallelism = DataParallelism(self.ranks, not (is_sharded or self._sharded or self._has_stages))
 
     @property
     def is_main(self) -> bool:
@@ -173,11 +185,12 @@ class Learner(BaseLearner, Member):
             if loader is not None and type(loader) is ours:  # A Stream may have restored it.
                 _set_class(loader, kind)
 
-    def step(self, tokens, loss=None):
+    def step(self, tokens, loss=None, *, batch=None):
         """Call after each step of the optimiser, on every process. False: the job is over, leave the loop.
 
         tokens  that this process has trained in this step; samples, if the job has training.unit: samples
-        loss    this step's, a number or a tensor; None: not known"""
+        loss    this step's, a number or a tensor; None: not known
+        batch   without `data`, this step's tensors, so that the job can warn of identical batches in a compiled model"""
         used = self._data.trained() if self.ended is None else 0
         if self.in_job and self.ended is None:
             self._may_load()
@@ -188,6 +201,9 @@ class Learner(BaseLearner, Member):
                 with on_host():
                     self._exchange.holdings.warn_of_diverging_copies()
             number = self._loss_of_all_ranks(loss)
+            if self._parallelism is not None and not self._parallelism.is_settled:
+                own = local(loss.detach()) if isinstance(loss, torch.Tensor) else loss
+                self._data.data_parallel = self._parallelism.step(math.nan if own is None else float(own))
             tokens = self._data.tokens_of_all_ranks(int(tokens))
             self._notice.step(self.ranks)
             self._state.stepped(tokens, self.info)
@@ -195,7 +211,7 @@ class Learner(BaseLearner, Member):
                 self._copies.add(unknown)
             scale = self._state.adapter.applied()
             if self._audit is not None:
-                self._report()
+                self._report(tokens, batch)
             self._advance(tokens, lambda: self._step(tokens, number, used, scale))
             self._raise_if_lost()
             if self.ended is None:
@@ -207,7 +223,7 @@ class Learner(BaseLearner, Member):
             self._undo_step()
         return self.ended is None and not (self._epochs and self._epochs.is_over and self._loader is None)
 
-    def _report(self):
+    def _report(self, tokens, batch):
         """Tell the audit of a step, before the push that may follow it."""
         state = self._state
         if self._steps % LOOKS_EVERY == 1:
@@ -216,6 +232,9 @@ class Learner(BaseLearner, Member):
         is_paced = (self._epochs and self._epochs.sets_rate(rate)) or (schedule and schedule.follows_job)
         self._audit.step(rate, self.progress, is_paced=bool(is_paced), is_adrift=bool(schedule and schedule.is_adrift),
                          is_main=bool(self.info.is_main), lost=state.registry.lost)
+        self._data.show_batch(self._checks, self._model, batch)
+        is_watched = is_paced or schedule is None or schedule.names()
+        self._checks.step(self.info, tokens, self.progress, rate, Rate.WATCHED if is_watched else Rate.SCRIPT)
 
     def _advance(self, tokens, step):
         """The leader tells libdiloco of a step, and all processes do what is due."""

@@ -73,7 +73,8 @@ class LightningCallback(pl.Callback):
 
     def _join(self, trainer, module):
         return Driver(trainer.strategy.model, self._loop.plan(), [*trainer.callbacks, module],
-                      **{"data": self._loop.data, "optimizer": trainer.optimizers, **self._others})
+                      **{"data": False if self._loop.data is None else self._loop.data,
+                         "optimizer": trainer.optimizers, **self._others})
 
     def on_train_start(self, trainer, module):
         if self._loop is not None:

@@ -11,6 +11,7 @@ from typing import Any
 
 from . import library
 from .audit import Audit
+from .checks import Checks, Data
 from .member import BaseMember
 from .progress import Progress
 
@@ -29,6 +30,7 @@ class BaseLearner(BaseMember):
     _progress: Progress
     _notice: Any = None
     _audit: Audit | None = None
+    _checks: Checks  # Set together with `_audit`.
     _steps, _steps_after_end, _scale_told = 0, 0, 1.0
     _vote_due: float | None = None  # The time of the next vote, once the script has called `finish`.
 
@@ -43,6 +45,11 @@ class BaseLearner(BaseMember):
         """Calls of `step` so far, including those of the learner whose state this one continues. Use it in place of a
         loop counter, which starts over in every process."""
         return self._steps if self._state is None else self._state.steps
+
+    @property
+    def is_main_learner(self) -> bool:
+        """Like `is_main`, but true in all processes of that learner, for a collective save. True outside a job."""
+        return not self.in_job or bool(self.info.is_main and (self.ended is None or self.has_result))
 
     def finish(self) -> None:
         """Ask the job to end as a success before its budget is spent, as for early stopping. Call on every process.
@@ -86,10 +93,14 @@ class BaseLearner(BaseMember):
 
     def _is_chosen(self) -> bool:
         """Return whether this is the job's one process for logging and saving."""
-        return bool(self.info.is_main and self.ranks.is_leader and (self.ended is None or self.has_result))
+        return bool(self.is_main_learner and self.ranks.is_leader)
 
-    def _begin_audit(self) -> None:
-        self._audit = Audit(self.info.learner, functools.partial(self._link.call, "note"))
+    def _begin_audit(self, data: Any = None) -> None:
+        """Call on the leader, with the script's `data` argument."""
+        note = functools.partial(self._link.call, "note")
+        self._audit = Audit(self.info.learner, note)
+        self._checks = Checks(Data.UNKNOWN if data is None else Data.SCRIPT if data is False else Data.JOB,
+                              self.info.tokens_all > 0, note)
 
     def _step(self, tokens: int, loss: float, used: int, scale: float) -> int:
         if scale != self._scale_told:

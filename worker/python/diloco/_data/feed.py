@@ -6,6 +6,7 @@ from typing import Any
 
 import torch
 
+from .._core.checks import Checks
 from .._core.ledger import Leases
 from .._core.registry import Entry, Registry
 from ..data import Sampler
@@ -14,22 +15,20 @@ from . import fingerprint
 from .order import ScriptOrder
 from .stream import Stream
 
-_FINGERPRINT_STEPS = 8
-
 
 class Feed:
     """The calls that a Learner makes, in their order."""
 
     def __init__(self, data: Any, data_parallel: int) -> None:
         self._source = None if data is None else Sampler.of(data)
-        self._data_parallel = data_parallel
-        self._inputs: _FirstInputs | None = None
+        self.data_parallel = data_parallel
+        self._hooks: list[Any] | None = None  # None before the first step.
 
     def prepare(self, ranks: Ranks) -> None:
         """Call on every rank before joining."""
         self._ranks = ranks
         if isinstance(self._source, Stream):
-            self._source.prepare(ranks, self._data_parallel)
+            self._source.prepare(ranks, self.data_parallel)
         elif self._source is not None:
             self._source._prepare(ranks.gather_objects)
 
@@ -68,20 +67,37 @@ class Feed:
         order = self._source._order if isinstance(self._source, Sampler) else None
         return order if isinstance(order, ScriptOrder) else None
 
-    def begin(self, learner: Any, model: torch.nn.Module) -> None:
+    def begin(self, learner: Any) -> None:
         """Call on every rank after joining."""
         has_ranks = learner.ranks.size > 1
         if isinstance(self._source, Stream):
             self._source.begin(Leases(learner, has_ranks and not self._source.only_leader_reads))
         elif self._source is not None:
             self._source.begin(Leases(learner, has_ranks).take, has_ranks)
-        elif learner.ranks.is_leader:
-            self._inputs = _FirstInputs(model, learner._link)
+
+    def shares(self) -> int:
+        """Return into how many shares the loader is known to divide a learner's data."""
+        if isinstance(self._source, Stream):
+            return self._source._survey.shares.size if self._source._survey and self._source._ranks else 1
+        return 1 if self._source is None else int(self._source.ranks)
+
+    def show_batch(self, checks: Checks, model: torch.nn.Module, batch: Any) -> None:
+        """Call on rank 0 after a step, with its batch if the script has passed it. Otherwise hooks see the model's
+        inputs. They come after the first step, because torch.cuda.make_graphed_callables refuses a module with any."""
+        if batch is not None and checks.wants_batch:
+            checks.see(fingerprint.digest(batch))
+        if self._hooks is None:
+            is_needed = self._source is None and batch is None
+            self._hooks = [_InputHook(checks).register(module) for module in _entry_points(model) if is_needed]
+        elif not checks.is_early:
+            self._remove_hooks()
+
+    def _remove_hooks(self) -> None:
+        while self._hooks:
+            self._hooks.pop().remove()
 
     def trained(self) -> int:
         """Return how many positions the step that has just ended has used."""
-        if self._inputs is not None and not self._inputs.step():
-            self._inputs = None
         if isinstance(self._source, Sampler) and self._ranks.is_leader:
             self._source._check_read()
         return 0 if self._source is None else int(self._source.trained())
@@ -94,10 +110,10 @@ class Feed:
     def tokens_of_all_ranks(self, tokens: int) -> int:
         """Return the tokens of the learner's step, given this rank's. Call on every rank."""
         if self._ranks.size == 1:
-            return tokens * self._data_parallel
+            return tokens * self.data_parallel
         counts = self._ranks.gather_numbers(tokens)
         # Under model parallelism several ranks see the same batch, and which ones is not known here.
-        return int(sum(counts) if self._data_parallel == self._ranks.size else counts[0] * self._data_parallel)
+        return int(sum(counts) if self.data_parallel == self._ranks.size else counts[0] * self.data_parallel)
 
     def fill(self) -> None:
         """Call on every rank after a step."""
@@ -108,47 +124,14 @@ class Feed:
         """Call when the learner has left the job."""
         if isinstance(self._source, Stream):
             self._source.end()
-        if self._inputs is not None:
-            self._inputs.remove()
-            self._inputs = None
-
-
-class _FirstInputs:
-    """Sends the syncer a digest of the model's inputs in the first steps, so that it can warn of identical batches.
-
-    It starts after the first step, because torch.cuda.make_graphed_callables refuses a module with hooks."""
-
-    def __init__(self, model: torch.nn.Module, link: Any) -> None:
-        self._model, self._link, self._steps = model, link, -1
-        self._digests: list[str] = []
-        self._hooks: list[Any] = []
-
-    def see(self, inputs: list[Any]) -> None:
-        if len(self._digests) <= self._steps:  # Later calls of a step may get activations, which dropout changes.
-            self._digests.append(fingerprint.digest(inputs))
-
-    def step(self) -> bool:
-        """Note the end of a step. Return whether more steps are needed."""
-        self._steps += 1
-        if self._steps == 0:
-            self._hooks = [_InputHook(self).register(module) for module in _entry_points(self._model)]
-        if self._steps < _FINGERPRINT_STEPS:
-            return True
-        self.remove()
-        if len(set(self._digests)) > 1:  # Constant digests mean that the batch is not visible in the arguments.
-            self._link.call("note", b"batches", int(fingerprint.digest(self._digests), 16) >> 2, 0, 0, None)
-        return False
-
-    def remove(self) -> None:
-        for hook in self._hooks:
-            hook.remove()
+        self._remove_hooks()
 
 
 class _InputHook:
     """A forward pre-hook that does nothing in compiled code, or in a copy of the model."""
 
-    def __init__(self, inputs: _FirstInputs | None = None) -> None:
-        self._inputs = inputs
+    def __init__(self, checks: Checks | None = None) -> None:
+        self._checks = checks
 
     def register(self, module: torch.nn.Module) -> Any:
         if int(torch.__version__.split(".")[0]) < 2:
@@ -156,9 +139,11 @@ class _InputHook:
         return module.register_forward_pre_hook(self, with_kwargs=True)
 
     def __call__(self, _module: torch.nn.Module, *arguments: Any) -> None:
-        if not _is_compiling() and self._inputs is not None and torch.is_grad_enabled() and not _is_capturing():
+        if _is_compiling() or self._checks is None:
+            return
+        if self._checks.wants_batch and torch.is_grad_enabled() and not _is_capturing():
             with contextlib.suppress(RuntimeError):  # Tensors inside vmap or a tracer have no values to read.
-                self._inputs.see(list(arguments))
+                self._checks.see(fingerprint.digest(list(arguments)))
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _InputHook, ()
