@@ -114,7 +114,8 @@ class Learner(BaseLearner, Member):
             self._exchange.is_training = True
             self._notice = Notice(has_peers=self.ranks.size > 1)
             self._state.adapter.begin(self._family, [(entry.in_model, entry.tensor) for entry in self._exchange.tensors
-                                                     if not entry.is_buffer and not entry.is_absent])
+                                                     if not entry.is_buffer and not entry.is_absent],
+                                      is_late=self.info.tokens_all > 0)
             known = {id(entry.in_model) for entry in self._exchange.tensors}
             self._frozen = [tensor for tensor in model.parameters() if id(tensor) not in known]
             # The first learner keeps the script's numbers. One that comes again draws others than before.
