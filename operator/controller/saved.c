@@ -17,9 +17,7 @@ static void put_lasting(const struct op_job *job, struct dl_json_out *out)
 {
     dl_json_put_bool(out, "failoverByDefault", job->life->fails_over_by_default);
     op_failover_save(job->failover_core, out);
-    dl_json_put_bool(out, "sizing", job->sizing->autosize.is_enabled);
-    dl_json_put_u64(out, "sizedFor", job->sizing->autosize.parameters);
-    dl_json_put_u64(out, "volumeGi", job->sizing->autosize.volume_gib);
+    op_sizing_save(job, out);
     dl_json_put_u64(out, "tokenBudget", job->life->trained_budget.tokens);
     dl_json_put_u64(out, "roundBudget", job->life->trained_budget.rounds);
 }

@@ -78,6 +78,14 @@ bool op_sizing_learn(struct op_job *job, bool is_export, const struct op_pending
                                        is_export ? &job->sizing->export_violations : &job->sizing->syncer_violations);
 }
 
+void op_sizing_save(const struct op_job *job, struct dl_json_out *out)
+{
+    const struct op_autosize *autosize = &job->sizing->autosize;
+    dl_json_put_bool(out, "sizing", autosize->is_enabled);
+    dl_json_put_u64(out, "sizedFor", autosize->parameters);
+    dl_json_put_u64(out, "volumeGi", autosize->volume_gib);
+}
+
 void op_sizing_restore(const struct op_controller *c, struct op_job *job, const cJSON *saved)
 {
     struct op_autosize *autosize = &job->sizing->autosize;

@@ -29,6 +29,7 @@ void op_sizing_on_spec(struct op_job *job, const struct dl_spec *spec, uint64_t 
 /* As op_request_learn_violations, for a syncer's pod or an export pod. */
 bool op_sizing_learn(struct op_job *job, bool is_export, const struct op_pending *action,
                      const struct op_result *result);
+void op_sizing_save(const struct op_job *job, struct dl_json_out *out);
 void op_sizing_restore(const struct op_controller *c, struct op_job *job, const cJSON *saved);
 void op_sizing_restore_violations(struct op_job *job, const cJSON *saved);
 
