@@ -7,6 +7,7 @@
 
 #include "operator/render/objects.h"
 
+#define USER_ID 65532 /* The unprivileged user that the images run as. */
 #define JOB_FOLDER "/etc/diloco/job"
 #define TOKEN_FOLDER "/etc/diloco/token"
 #define JOB_FILE "/etc/diloco/job/job.json"
@@ -78,6 +79,12 @@ void op_render_storage_rules(const struct op_render *render, cJSON *policy);
 void op_render_export_policy(const struct op_render *render, cJSON *policy);
 /* Removes a policy's egress rules, so that those of the namespace decide. */
 void op_render_ingress_only(cJSON *policy);
+
+/* objects_volumes.c */
+/* Sets `fsGroup` so that it changes none of a user's claims. Call when the pod has all its mounts. */
+void op_render_volume_group(const struct op_render *render, cJSON *spec, enum op_kind kind);
+/* Makes the container's mounts of claims read-only, except for the output. */
+void op_render_claims_read_only(const cJSON *spec, cJSON *container);
 
 /* objects_set.c */
 /* Completes a StatefulSet whose pod template is rendered. `claim` is the spec of its claim template. */

@@ -17,7 +17,6 @@
 #include "operator/render/objects_internal.h"
 #include "operator/render/resources.h"
 
-#define USER_ID 65532    /* The unprivileged user that the images run as. */
 #define GRACE_SECONDS 15 /* The shortest notice that GKE gives. */
 #define GONE_SECONDS 30  /* How long a pod stays bound to a node that is not ready or unreachable. */
 #define TERMINATION_LOG "/dev/termination-log"
@@ -248,9 +247,6 @@ static void secure_pod(const struct op_render *render, cJSON *spec, bool is_own_
         op_tree_number_if_missing(context, "runAsUser", USER_ID);
         op_tree_number_if_missing(context, "runAsGroup", USER_ID);
     }
-    if (sets_ids) {
-        op_tree_number_if_missing(context, "fsGroup", USER_ID);
-    }
     op_tree_text_if_missing(op_tree_object(context, "seccompProfile"), "type", "RuntimeDefault");
     op_tree_bool_if_missing(spec, "automountServiceAccountToken", false);
     op_tree_bool_if_missing(spec, "enableServiceLinks", false);
@@ -440,6 +436,7 @@ enum dl_rc op_render_syncer_template(const struct op_render *render, cJSON *into
     complete_pod(render, spec, secret, true);
     op_render_syncer_placement(render, spec);
     add_syncer_container(render, spec);
+    op_render_volume_group(render, spec, OP_SYNCER);
     static const char *const owned[] = {"metadata", "spec"};
     for (size_t i = 0; i < DL_COUNT_OF(owned); i++) {
         op_tree_set(into, owned[i], cJSON_DetachItemFromObjectCaseSensitive(tree, owned[i]));
@@ -552,6 +549,7 @@ static void turn_into_evaluator(const struct op_render *render, cJSON *spec)
         drop_accelerators(init);
     }
     cJSON_DeleteItemFromObjectCaseSensitive(spec, "resourceClaims");
+    op_render_claims_read_only(spec, container);
     op_render_output(render->spec->name, spec, container, false);
 }
 
@@ -605,6 +603,7 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         op_render_variable(container, DL_ENV_GRACE_SECONDS, grace, NULL);
         op_render_trainer(render, spec, container);
     }
+    op_render_volume_group(render, spec, kind);
     op_render_order_variables(container, template_variables);
 }
 

@@ -167,8 +167,9 @@ static enum dl_rc complete_pool(const struct op_submission *submission, cJSON *p
                           "--data: the template of pool %s already mounts " OP_DATA_PATH "; use one of them",
                           dl_json_text(pool, "name", ""));
     }
-    op_tree_text(op_tree_object(op_render_volume(pod, "diloco-data"), "persistentVolumeClaim"), "claimName",
-                 submission->data_claim);
+    cJSON *claim = op_tree_object(op_render_volume(pod, "diloco-data"), "persistentVolumeClaim");
+    op_tree_text(claim, "claimName", submission->data_claim);
+    op_tree_bool(claim, "readOnly", true); /* Without this, the kubelet applies fsGroup to every file. */
     return DL_OK;
 }
 

@@ -293,7 +293,8 @@ def test_manifests_keep_the_job_and_identify_the_code(build):
             pod,
         )
         check(learner(job)["envFrom"] == [{"secretRef": {"name": "keys"}}], pod)
-        check({"name": "diloco-data", "persistentVolumeClaim": {"claimName": "corpus"}} in pod["volumes"], pod)
+        claim = {"claimName": "corpus", "readOnly": True}
+        check({"name": "diloco-data", "persistentVolumeClaim": claim} in pod["volumes"], pod)
         (me.folder.parent / "printed.yaml").write_text(me.done.stdout)
         said = me.call("check", "--cluster", "../printed.yaml")
         check(re.search(r"learners +3 ", said.stdout) and said.returncode == 0, said.stdout + said.stderr)

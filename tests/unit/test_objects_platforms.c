@@ -105,6 +105,42 @@ static void test_avoided_nodes_restrict_every_term(void)
     cJSON_Delete(pod);
 }
 
+#define CLAIMED(mount, more)                                                                                           \
+    POOL("", "containers: [{name: learner, volumeMounts: [{name: d, mountPath: /data" mount "}]}], "                   \
+             "volumes: [{name: d, persistentVolumeClaim: {claimName: corpus}}]" more)
+
+static void test_no_pod_changes_a_users_claim(void)
+{
+    static const struct {
+        const char *manifest;
+        enum op_kind kind;
+        bool is_read_only;
+        double group; /* 0: no fsGroup. */
+    } rows[] = {
+        {CLAIMED(", readOnly: true", ""), OP_LEARNER, true, 65532},
+        {CLAIMED("", ""), OP_LEARNER, false, 0},
+        {CLAIMED("", ""), OP_EVALUATOR, true, 65532},
+        {CLAIMED(", readOnly: true", ", initContainers: [{name: i, volumeMounts: [{name: d, mountPath: /d}]}]"),
+         OP_LEARNER, false, 0},
+        {CLAIMED("", ", securityContext: {fsGroup: 7}"), OP_LEARNER, false, 7},
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        struct dl_spec *spec = parse(rows[i].manifest);
+        cJSON *pod = pod_of(spec, rows[i].kind, 0);
+        const cJSON *volumes = at(pod, "spec.volumes");
+        CU_ASSERT_EQUAL(cJSON_IsTrue(at(with(volumes, "name", "d"), "persistentVolumeClaim.readOnly")),
+                        rows[i].is_read_only);
+        CU_ASSERT_PTR_NULL(at(with(volumes, "name", "diloco-output"), "persistentVolumeClaim.readOnly"));
+        bool has_group = rows[i].group > 0;
+        CU_ASSERT(has_group ? is_number(pod, "spec.securityContext.fsGroup", rows[i].group)
+                            : at(pod, "spec.securityContext.fsGroup") == NULL &&
+                                  is_number(pod, "spec.securityContext.supplementalGroups.0", 65532));
+        CU_ASSERT(is_number(with(volumes, "name", "diloco-token"), "secret.defaultMode", has_group ? 0440 : 0444));
+        cJSON_Delete(pod);
+        dl_spec_free(spec);
+    }
+}
+
 static void test_evaluator_claims_no_gpu(void)
 {
     struct dl_spec *spec = parse(
@@ -271,5 +307,6 @@ UNIT_MAIN("objects_platforms", {"sizing fills in only what is omitted", test_siz
           {"variables follow what they refer to", test_variables_follow_what_they_refer_to},
           {"a Volcano group has priority and resources", test_volcano_group},
           {"avoided nodes restrict every term", test_avoided_nodes_restrict_every_term},
+          {"no pod changes a user's claim", test_no_pod_changes_a_users_claim},
           {"the evaluator claims no GPU", test_evaluator_claims_no_gpu}, {"OpenShift and Autopilot", test_platforms},
           {"syncers are sized for the model", test_syncers_are_sized_for_the_model})
