@@ -1,9 +1,9 @@
-/* The contract between the operator and diloco-agent, which runs the trainer in each pod of an elastic learner.
+/* The contract between the operator and diloco-agent, which runs the command of a custom trainer.
  *
- * Orders arrive in a pod annotation, which the kubelet projects into a file:
+ * In an elastic learner, orders arrive in a pod annotation, which the kubelet projects into a file:
  *
  *     run INCARNATION [NAME=VALUE...]    Start the command, with these environment variables.
- *     stop INCARNATION SECONDS           Send it SIGTERM, and kill all that is left after SECONDS.
+ *     stop INCARNATION SECONDS           Deliver a notice, and kill all that is left after SECONDS.
  *
  * Any HTTP request is answered with "POD_UID INCARNATION STATE". A request for DL_AGENT_EXIT also makes an agent whose
  * command has ended exit with that code. That needs no credentials: the agent would soon do so anyway. */
@@ -12,6 +12,9 @@
 
 #define DL_AGENT_PORT 7004
 #define DL_AGENT_ORDER_MAX 1024
+
+/* Names a folder. A process that trains creates a file there, named after its pid, to get SIGTERM first. */
+#define DL_AGENT_TRAINERS "DILOCO_TRAINERS_DIR"
 
 #define DL_AGENT_RUN "run"
 #define DL_AGENT_STOP "stop"

@@ -1,8 +1,16 @@
-/* diloco-agent: the first process in each pod of an elastic learner. It restarts the trainer with another rank and
- * world size when the operator says so, and the pod keeps its devices and caches. common/agent.h has the contract.
+/* diloco-agent: the first process in the pods of a custom trainer. It reaps orphans and delivers the termination notice.
+ * In an elastic learner it also restarts the trainer with another rank and world size when the operator says so, and
+ * the pod keeps its devices and caches. common/agent.h has the contract.
  *
  *     diloco-agent install PATH
+ *     diloco-agent supervise COMMAND...
  *     diloco-agent run ORDER_FILE PORT LINGER_SECONDS COMMAND...
+ *
+ * Forwarding SIGTERM to the command is not enough: a shell dies without passing it on, and torchrun kills its workers
+ * soon after. Sending it to all processes would end `tee` under the trainer, and a wrapper that does pass it on would
+ * deliver a second one, which ends a trainer at once. So the diloco package registers each process that trains. These
+ * get the notice first, and all others once they have left. If none has registered, the command gets it, and then each
+ * process whose parent has died.
  *
  * It runs in the user's image, so it is linked statically and uses nothing but libc. */
 #include <dirent.h>
@@ -31,14 +39,25 @@
 #define TICK_MS 100
 #define IDLE_MS_MAX 600000 /* The operator assigns or deletes an idle pod long before. */
 #define CLIENTS_MAX 8      /* A further connection replaces the oldest. */
+#define FLUSH_MS 2000      /* For a wrapper to end by itself, and a pipe to deliver the trainer's last lines. */
+#define TOLD_MAX 1024      /* Living processes that have had SIGTERM. Further ones wait until some have ended. */
+#define DEPTH_MAX 256      /* Of the process tree. */
+#define STAT_MAX 512
 #define EXIT_NOT_STARTED 127
 #define EXIT_SIGNAL 128
 
 enum state { IDLE, RUNNING, STOPPING, ENDED };
 enum { SIGNALS, LISTENER, CLIENTS }; /* Indexes into `watched`. */
 
+enum notice { NO_NOTICE, TO_TRAINERS, TO_ALL, TO_CHILDREN }; /* Who gets SIGTERM now. */
+
 struct agent {
-    const char *order_file;
+    const char *order_file; /* NULL: the command runs once. */
+    char trainers[32];      /* The folder in which trainers register; "": there is none. */
+    enum notice notice;
+    int64_t flushed_ms; /* When TO_ALL begins to send. */
+    pid_t told[TOLD_MAX];
+    size_t told_count;
     char **command;
     int64_t linger_ms;
     char order[DL_AGENT_ORDER_MAX];
@@ -77,6 +96,119 @@ static bool read_text(const char *path, char *text, size_t size)
     return length >= 0;
 }
 
+/* --- processes --- */
+
+/* Returns the part of /proc/PID/stat that begins "STATE PARENT", or NULL if the process is gone. */
+static const char *read_stat(pid_t pid, char stat[STAT_MAX])
+{
+    char path[32];
+    snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
+    const char *name_end = read_text(path, stat, STAT_MAX) ? strrchr(stat, ')') : NULL;
+    return name_end != NULL && strlen(name_end) > strlen(") S ") ? name_end + strlen(") ") : NULL;
+}
+
+static bool has_ended(pid_t pid)
+{
+    char stat[STAT_MAX];
+    const char *fields = read_stat(pid, stat);
+    return fields == NULL || fields[0] == 'Z';
+}
+
+static bool is_descendant(pid_t pid, int depth)
+{
+    for (; depth > 0 && pid > 0; depth--) {
+        char stat[STAT_MAX];
+        const char *fields = read_stat(pid, stat);
+        pid = fields != NULL ? (pid_t)strtol(fields + 1, NULL, 10) : 0;
+        if (pid == getpid()) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Visits the descendants down to `depth` that have an entry in `folder`. A pod may share its process namespace. */
+static void for_each_process(struct agent *agent, const char *folder, int depth, void (*visit)(struct agent *, pid_t))
+{
+    DIR *entries = opendir(folder);
+    for (struct dirent *entry; entries != NULL && (entry = readdir(entries)) != NULL;) {
+        pid_t pid = (pid_t)strtol(entry->d_name, NULL, 10);
+        if (is_descendant(pid, depth)) {
+            visit(agent, pid);
+        }
+    }
+    if (entries != NULL) {
+        closedir(entries);
+    }
+}
+
+static void kill_process(struct agent *agent, pid_t pid)
+{
+    (void)agent;
+    kill(pid, SIGKILL);
+}
+
+/* --- the notice --- */
+
+static void open_registry(struct agent *agent)
+{
+    snprintf(agent->trainers, sizeof agent->trainers, "/tmp/diloco-trainers-XXXXXX");
+    if (mkdtemp(agent->trainers) == NULL || setenv(DL_AGENT_TRAINERS, agent->trainers, 1) != 0) {
+        fprintf(stderr, "diloco-agent: SIGTERM will go to the command first, since /tmp is not writable: %s\n",
+                strerror(errno));
+        agent->trainers[0] = 0;
+    }
+}
+
+static void clear_registry(const struct agent *agent)
+{
+    DIR *entries = opendir(agent->trainers);
+    for (struct dirent *entry; entries != NULL && (entry = readdir(entries)) != NULL;) {
+        unlinkat(dirfd(entries), entry->d_name, 0);
+    }
+    if (entries != NULL) {
+        closedir(entries);
+    }
+}
+
+static void tell_once(struct agent *agent, pid_t pid)
+{
+    for (size_t i = 0; i < agent->told_count; i++) {
+        if (agent->told[i] == pid) {
+            return;
+        }
+    }
+    if (agent->told_count < TOLD_MAX) {
+        agent->told[agent->told_count++] = pid;
+        kill(pid, SIGTERM);
+    }
+}
+
+static void give_notice(struct agent *agent)
+{
+    if (agent->notice == NO_NOTICE) {
+        for_each_process(agent, agent->trainers, DEPTH_MAX, tell_once);
+        agent->notice = agent->told_count > 0 ? TO_TRAINERS : TO_CHILDREN;
+    }
+}
+
+static void pass_on_notice(struct agent *agent)
+{
+    for (size_t i = agent->told_count; i-- > 0;) {
+        if (has_ended(agent->told[i])) {
+            agent->told[i] = agent->told[--agent->told_count];
+        }
+    }
+    if (agent->notice == TO_TRAINERS && agent->told_count == 0) {
+        agent->notice = TO_ALL;
+        agent->flushed_ms = now_ms() + FLUSH_MS;
+    } else if (agent->notice == TO_ALL && now_ms() >= agent->flushed_ms) {
+        for_each_process(agent, "/proc", DEPTH_MAX, tell_once);
+    } else if (agent->notice == TO_CHILDREN) {
+        for_each_process(agent, "/proc", 1, tell_once);
+    }
+}
+
 /* --- the command --- */
 
 static void enter(struct agent *agent, enum state state, int64_t for_ms)
@@ -104,6 +236,9 @@ static void become_command(struct agent *agent)
 static void start(struct agent *agent)
 {
     agent->wants_start = false;
+    agent->notice = NO_NOTICE;
+    agent->told_count = 0;
+    clear_registry(agent);
     agent->child = fork();
     if (agent->child == 0) {
         become_command(agent);
@@ -113,26 +248,6 @@ static void start(struct agent *agent)
         exit(EXIT_NOT_STARTED);
     }
     agent->state = RUNNING;
-}
-
-/* Orphans become our children, so repeating this reaches all descendants, and nothing else in a shared namespace. */
-static void kill_children(void)
-{
-    DIR *processes = opendir("/proc");
-    for (struct dirent *entry; processes != NULL && (entry = readdir(processes)) != NULL;) {
-        char path[32], stat[512];
-        long pid = strtol(entry->d_name, NULL, 10);
-        snprintf(path, sizeof path, "/proc/%ld/stat", pid);
-        const char *name_end = pid > 0 && read_text(path, stat, sizeof stat) ? strrchr(stat, ')') : NULL;
-        const size_t parent_offset = strlen(") S ");
-        if (name_end != NULL && strlen(name_end) > parent_offset &&
-            strtol(name_end + parent_offset, NULL, 10) == getpid()) {
-            kill((pid_t)pid, SIGKILL);
-        }
-    }
-    if (processes != NULL) {
-        closedir(processes);
-    }
 }
 
 /* Returns whether any descendant is left. */
@@ -149,18 +264,11 @@ static bool reap(struct agent *agent)
     return ended == 0;
 }
 
-/* A second SIGTERM would end a trainer before it has pushed its last work. */
-static void ask_to_stop(struct agent *agent)
-{
-    if (agent->state == RUNNING && agent->child > 0 && !agent->is_terminating) {
-        kill(agent->child, SIGTERM);
-    }
-}
-
 static void read_order(struct agent *agent)
 {
     char order[DL_AGENT_ORDER_MAX], *rest = NULL;
-    if (!read_text(agent->order_file, order, sizeof order) || strcmp(order, agent->order) == 0) {
+    if (agent->order_file == NULL || !read_text(agent->order_file, order, sizeof order) ||
+        strcmp(order, agent->order) == 0) {
         return;
     }
     bool is_run = strncmp(order, DL_AGENT_RUN " ", strlen(DL_AGENT_RUN " ")) == 0;
@@ -173,7 +281,7 @@ static void read_order(struct agent *agent)
     memcpy(agent->order, order, sizeof order);
     agent->incarnation = strtoull(order + strcspn(order, " "), &rest, 10);
     agent->wants_start = is_run;
-    ask_to_stop(agent);
+    give_notice(agent);
     enter(agent, STOPPING, strtol(rest, NULL, 10) * INT64_C(1000));
 }
 
@@ -181,20 +289,25 @@ static void read_order(struct agent *agent)
 static bool advance(struct agent *agent)
 {
     bool has_descendants = reap(agent), is_due = now_ms() >= agent->until_ms;
-    if (agent->is_terminating && agent->child == 0) {
+    /* After a notice a trainer may outlive its wrapper. The kubelet's grace period limits the wait. */
+    if (agent->is_terminating && agent->child == 0 && (!has_descendants || agent->notice == NO_NOTICE)) {
         return false;
     }
-    if (agent->state == RUNNING && agent->child == 0) {
+    pass_on_notice(agent);
+    if (agent->state == RUNNING && agent->child == 0 && !agent->is_terminating) {
+        if (agent->order_file == NULL) {
+            return false;
+        }
         enter(agent, ENDED, agent->linger_ms);
     } else if (agent->state == STOPPING && !has_descendants) {
         agent->code = EXIT_SIGNAL + SIGTERM;
         enter(agent, IDLE, IDLE_MS_MAX);
-    } else if (agent->state == STOPPING && (is_due || agent->child == 0)) {
-        kill_children();
-    } else if (is_due && (agent->state == IDLE || agent->state == ENDED)) {
+    } else if (agent->state == STOPPING && is_due) {
+        for_each_process(agent, "/proc", DEPTH_MAX, kill_process);
+    } else if (is_due && !agent->is_terminating && (agent->state == IDLE || agent->state == ENDED)) {
         return false;
     }
-    if (agent->state == IDLE && agent->wants_start) {
+    if (agent->state == IDLE && agent->wants_start && !agent->is_terminating) {
         start(agent);
     }
     return true;
@@ -220,7 +333,7 @@ static void take_signals(struct agent *agent)
     while (read(agent->watched[SIGNALS].fd, &signal, sizeof signal) == (ssize_t)sizeof signal) {
         int number = (int)signal.ssi_signo;
         if (number == SIGTERM) {
-            ask_to_stop(agent);
+            give_notice(agent);
         } else if (number != SIGCHLD && agent->child > 0) {
             kill(agent->child, number);
         }
@@ -300,34 +413,38 @@ static void serve(struct agent *agent)
 
 /* --- commands --- */
 
-static int run(char **arguments)
+static int supervise(struct agent *agent, const char *port)
 {
-    struct agent agent = {.order_file = arguments[0],
-                          .linger_ms = strtol(arguments[2], NULL, 10) * INT64_C(1000),
-                          .command = arguments + 3};
     for (size_t i = 0; i < CLIENTS + CLIENTS_MAX; i++) {
-        agent.watched[i] = (struct pollfd){.fd = -1, .events = POLLIN};
+        agent->watched[i] = (struct pollfd){.fd = -1, .events = POLLIN};
     }
-    agent.watched[SIGNALS].fd = watch_signals();
-    if (agent.watched[SIGNALS].fd < 0 || prctl(PR_SET_CHILD_SUBREAPER, 1UL) != 0) {
-        complain("cannot supervise", agent.command[0]);
+    agent->watched[SIGNALS].fd = watch_signals();
+    if (agent->watched[SIGNALS].fd < 0 || prctl(PR_SET_CHILD_SUBREAPER, 1UL) != 0) {
+        complain("cannot supervise", agent->command[0]);
         return EXIT_FAILURE;
     }
-    agent.watched[LISTENER].fd = listen_at(arguments[1]);
-    read_order(&agent);
-    if (agent.order[0] == 0) {
+    agent->watched[LISTENER].fd = port != NULL ? listen_at(port) : -1;
+    read_order(agent);
+    if (agent->order_file != NULL && agent->order[0] == 0) {
         fprintf(stderr, "error diloco-agent: %s has no order; the pod's annotations must not be removed\n",
-                agent.order_file);
+                agent->order_file);
         return DL_EXIT_USAGE;
     }
-    while (advance(&agent)) {
-        if (poll(agent.watched, CLIENTS + CLIENTS_MAX, TICK_MS) > 0) {
-            take_signals(&agent);
-            serve(&agent);
-        }
-        read_order(&agent);
+    open_registry(agent);
+    if (agent->order_file == NULL) {
+        start(agent);
     }
-    return agent.code;
+    while (advance(agent)) {
+        bool awaits_signal = agent->order_file == NULL && agent->notice == NO_NOTICE;
+        if (poll(agent->watched, CLIENTS + CLIENTS_MAX, awaits_signal ? -1 : TICK_MS) > 0) {
+            take_signals(agent);
+            serve(agent);
+        }
+        read_order(agent);
+    }
+    clear_registry(agent);
+    rmdir(agent->trainers);
+    return agent->code;
 }
 
 static int install(const char *path)
@@ -349,9 +466,15 @@ int main(int argc, char **argv)
     if (argc == 3 && strcmp(argv[1], "install") == 0) {
         return install(argv[2]);
     }
-    if (argc > 5 && strcmp(argv[1], "run") == 0) {
-        return run(argv + 2);
+    if (argc > 2 && strcmp(argv[1], "supervise") == 0) {
+        return supervise(&(struct agent){.command = argv + 2}, NULL);
     }
-    fprintf(stderr, "usage: diloco-agent install PATH | run ORDER_FILE PORT LINGER_SECONDS COMMAND...\n");
+    if (argc > 5 && strcmp(argv[1], "run") == 0) {
+        int64_t linger_ms = strtol(argv[4], NULL, 10) * INT64_C(1000);
+        return supervise(&(struct agent){.order_file = argv[2], .linger_ms = linger_ms, .command = argv + 5}, argv[3]);
+    }
+    fprintf(
+        stderr,
+        "usage: diloco-agent install PATH | supervise COMMAND... | run ORDER_FILE PORT LINGER_SECONDS COMMAND...\n");
     return DL_EXIT_USAGE;
 }

@@ -2,8 +2,9 @@
 
     python3 start.py --code FOLDER [--requirements FILE] -- COMMAND...
 
-Unpacks the code into the working folder, installs the requirements, and runs the command (launcher.py). It lies
-beside the Python package, in a volume that outlives a restart of the container. Standard library only.
+Unpacks the code into the working folder, installs the requirements, and becomes the command, under
+diloco-agent. It lies beside the Python package, in a volume that outlives a restart of the container.
+Standard library only.
 """
 
 import argparse
@@ -12,12 +13,11 @@ import os
 import shutil
 import signal
 import site
+import subprocess
 import sys
 import tarfile
 import venv
 from pathlib import Path
-
-import launcher
 
 HERE = Path(__file__).resolve().parent
 EXIT_USAGE = 2  # The operator does not restart a learner that exits with this.
@@ -50,10 +50,7 @@ def install(requirements: str) -> None:
         (packages / "image.pth").write_text(
             "".join(f"import site; site.addsitedir({path!r})\n" for path in image), encoding="utf-8")
         pip = [str(folder / "bin" / "python"), "-m", "pip", "install", "--no-cache-dir", "--disable-pip-version-check"]
-        code, is_stopped = launcher.run([*pip, "--requirement", requirements], HERE)
-        if is_stopped:
-            sys.exit(128 + signal.SIGTERM)
-        if code != 0:
+        if subprocess.run([*pip, "--requirement", requirements], check=False).returncode != 0:
             hint = "" if shutil.which("git") else NO_GIT
             sys.exit(f"pip could not install {requirements}; its messages are above{hint}")
         (folder / "hook").mkdir()
@@ -65,7 +62,6 @@ def install(requirements: str) -> None:
 
 
 def main() -> None:
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # Process 1 would ignore it.
     parser = argparse.ArgumentParser()
     parser.add_argument("--code", type=Path, required=True)
     parser.add_argument("--requirements")
@@ -78,8 +74,10 @@ def main() -> None:
     prepend("PYTHONPATH", HERE / "python")
     if options.requirements:
         install(options.requirements)
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the command would inherit that.
+        signal.signal(number, signal.SIG_DFL)
     try:
-        sys.exit(launcher.run(command, HERE)[0])
+        os.execvp(command[0], command)
     except OSError as error:
         print(f"cannot run {command[0]} in the learner's image: {error.strerror}", file=sys.stderr)
         sys.exit(EXIT_USAGE)

@@ -1,5 +1,5 @@
-/* Renders what lets the pods of an elastic learner outlive a resize: the agent in front of the trainer's command, and
- * the patches that give it orders (common/agent.h). */
+/* Puts diloco-agent in front of a custom trainer's command, and renders the orders by which the pods of an elastic
+ * learner outlive a resize (common/agent.h). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -17,6 +17,14 @@
 #define ORDER_FOLDER "/etc/diloco/agent"
 #define ORDER_FILE "order"
 
+#if defined(__aarch64__)
+#define ARCHITECTURE "arm64"
+#elif defined(__x86_64__)
+#define ARCHITECTURE "amd64"
+#else
+#define ARCHITECTURE ""
+#endif
+
 /* The kubelet resolves $(NAME) and field references once, and a variable that the template sets must stay as it is. */
 static bool depends_on_size(const char *template_json)
 {
@@ -31,11 +39,18 @@ static bool depends_on_size(const char *template_json)
     return strstr(template_json, "['diloco.dev/") != NULL || strstr(template_json, "google.com/tpu") != NULL;
 }
 
-/* A gang scheduler's group is for one incarnation, and an image's entrypoint is unknown. */
-static bool resizes_in_place(const struct dl_pool_spec *pool, const cJSON *container)
+/* A gang scheduler's group is for one incarnation. */
+static bool resizes_in_place(const struct dl_pool_spec *pool)
 {
     return pool->min_pods != 0 && pool->min_pods < pool->pods_per_learner && pool->gang.scheduler == DL_GANG_NONE &&
-           cJSON_GetArraySize(dl_json_member(container, "command")) > 0 && !depends_on_size(pool->template_json);
+           !depends_on_size(pool->template_json);
+}
+
+/* Our images may exist only for the operator's architecture, and a trainer in its own image must run without them. */
+static bool may_lack_our_images(const cJSON *spec)
+{
+    const char *wanted = dl_json_text(dl_json_member(spec, "nodeSelector"), "kubernetes.io/arch", ARCHITECTURE);
+    return strcmp(wanted, ARCHITECTURE) != 0 && op_render_package_container(spec) == NULL;
 }
 
 static void add_installer(const struct op_render *render, cJSON *spec, cJSON *learner)
@@ -62,35 +77,45 @@ static void add_order_file(cJSON *spec, cJSON *learner)
     op_render_mount(learner, ORDER_VOLUME, ORDER_FOLDER, true);
 }
 
-static void wrap_command(cJSON *learner)
+static void wrap_command(cJSON *learner, const char *const *words, int count)
 {
-    char port[16], linger[16];
-    snprintf(port, sizeof port, "%d", DL_AGENT_PORT);
-    snprintf(linger, sizeof linger, "%d", DL_AGENT_LINGER_SECONDS);
-    const char *const words[] = {AGENT_FOLDER "/" AGENT, "run", ORDER_FOLDER "/" ORDER_FILE, port, linger};
-    cJSON *command = cJSON_CreateStringArray(words, (int)DL_COUNT_OF(words)), *own = op_tree_array(learner, "command");
+    cJSON *command = cJSON_CreateStringArray(words, count), *own = op_tree_array(learner, "command");
     while (command != NULL && own->child != NULL) { /* Debian 12's cJSON_InsertItemInArray fails except at index 0. */
         cJSON_AddItemToArray(command, cJSON_DetachItemFromArray(own, 0));
     }
     op_tree_set(learner, "command", command);
 }
 
-void op_render_agent(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
-                     cJSON *root, cJSON *container)
+static void follow_orders(const struct op_render *render, const struct op_pod_id *pod, cJSON *root, cJSON *container)
 {
-    if (!resizes_in_place(pool, container)) {
-        return;
-    }
-    char order[DL_AGENT_ORDER_MAX];
+    char order[DL_AGENT_ORDER_MAX], port[16], linger[16];
     cJSON *spec = op_tree_object(root, "spec");
     cJSON *annotations = op_tree_object(op_tree_object(root, "metadata"), "annotations");
     snprintf(order, sizeof order, DL_AGENT_RUN " %" PRIu64, pod->incarnation);
     op_tree_text(annotations, OP_ANNOTATION_ORDER, order);
     op_tree_digits(annotations, OP_ANNOTATION_TOKEN,
                    render->first_kept != NULL ? render->first_kept->token_generation : pod->incarnation);
-    add_installer(render, spec, container);
     add_order_file(spec, container);
-    wrap_command(container);
+    snprintf(port, sizeof port, "%d", DL_AGENT_PORT);
+    snprintf(linger, sizeof linger, "%d", DL_AGENT_LINGER_SECONDS);
+    const char *const words[] = {AGENT_FOLDER "/" AGENT, "run", ORDER_FOLDER "/" ORDER_FILE, port, linger};
+    wrap_command(container, words, (int)DL_COUNT_OF(words));
+}
+
+void op_render_agent(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
+                     cJSON *root, cJSON *container)
+{
+    cJSON *spec = op_tree_object(root, "spec");
+    bool has_command = cJSON_GetArraySize(dl_json_member(container, "command")) > 0; /* An entrypoint is unknown. */
+    if (!has_command || (!resizes_in_place(pool) && may_lack_our_images(spec))) {
+        return;
+    }
+    add_installer(render, spec, container);
+    if (resizes_in_place(pool)) {
+        follow_orders(render, pod, root, container);
+    } else {
+        wrap_command(container, (const char *const[]){AGENT_FOLDER "/" AGENT, "supervise"}, 2);
+    }
 }
 
 /* With the UID, the API server refuses the patch for another pod of the same name. */

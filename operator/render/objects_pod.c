@@ -19,6 +19,7 @@
 
 #define GRACE_SECONDS 15 /* The shortest notice that GKE gives. */
 #define GONE_SECONDS 30  /* How long a pod stays bound to a node that is not ready or unreachable. */
+#define TORCHRUN_SHUTDOWN_SECONDS 30
 #define TERMINATION_LOG "/dev/termination-log"
 #define DNS_NAME_MAX 253
 #define ENDPOINTS_MAX (DL_SPEC_SHARDS_MAX * 200)
@@ -590,6 +591,8 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         op_render_spare(render, pod, from, root, container);
     } else if (is_gang(pod, from)) {
         op_render_gang(render, pod, from, root, container);
+    }
+    if (!pod->is_spare && !is_own_image) {
         op_render_agent(render, pod, from, root, container);
     }
     if (is_own_image && dl_is_bucket_url(render->spec->training.initial_weights)) {
@@ -601,6 +604,10 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         char grace[16];
         snprintf(grace, sizeof grace, "%d", grace_seconds(spec));
         op_render_variable(container, DL_ENV_GRACE_SECONDS, grace, NULL);
+        /* torchrun kills its workers 30 s after a SIGTERM of its own, which it gets where there is no agent. */
+        if (grace_seconds(spec) > TORCHRUN_SHUTDOWN_SECONDS) {
+            op_render_variable(container, "TORCH_ELASTIC_SHUTDOWN_TIMEOUT", grace, NULL);
+        }
         op_render_trainer(render, spec, container);
     }
     op_render_volume_group(render, spec, kind);

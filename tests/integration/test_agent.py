@@ -1,5 +1,6 @@
 """Runs diloco-agent as a pod would: orders arrive in a file that is replaced, and its state is read over HTTP."""
 import contextlib
+import itertools
 import os
 import pathlib
 import socket
@@ -20,6 +21,26 @@ child = subprocess.Popen(["sleep", "600"], start_new_session=True)
 print("start", os.environ["SIZE"], os.getpid(), child.pid, flush=True)
 time.sleep(600)
 """
+# Needs a while to leave after SIGTERM, and a second one would end it at once.
+ORDERLY = """
+import os, pathlib, signal, sys, time
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+if sys.argv[1] == "registered":
+    pathlib.Path(os.environ["DILOCO_TRAINERS_DIR"], str(os.getpid())).touch()
+print("start", flush=True)
+signal.sigwait({signal.SIGTERM})
+signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+time.sleep(0.4)
+print("left", flush=True)
+"""
+WRAPPERS = (
+    ('cd . && "$@"; exit', "registered"),
+    ('cd . && "$@"; exit', "unregistered"),
+    ('"$@" | cat', "registered"),
+    ("trap : TERM; \"$@\"; sleep 600", "registered"),
+    ("\"$@\" & trap 'sleep 0.1; kill $!' TERM; wait; wait", "registered"),
+    ("\"$@\" & trap 'sleep 0.1; kill $!' TERM; wait; wait", "unregistered"),
+)
 
 
 class Pod:
@@ -45,14 +66,15 @@ class Pod:
 
 
 @contextlib.contextmanager
-def running(build, *command, linger=600):
+def running(build, *command, linger=600, is_elastic=True):
     with tempfile.TemporaryDirectory(prefix="diloco-test-") as name:
         pod = Pod(pathlib.Path(name))
         subprocess.run([f"{build}/tools/diloco-agent", "install", pod.folder / "agent"], check=True)
         pod.order("run 1")
+        mode = ["run", pod.folder / "order", str(pod.port), str(linger)] if is_elastic else ["supervise"]
         with (pod.folder / "log").open("w") as log:
             pod.agent = subprocess.Popen(
-                [pod.folder / "agent", "run", pod.folder / "order", str(pod.port), str(linger), *command],
+                [pod.folder / "agent", *mode, *command],
                 stdout=log, env=os.environ | {"DILOCO_UID": "pod", "SIZE": "4"})
         try:
             yield pod
@@ -88,11 +110,26 @@ def test_the_trainer_gets_one_sigterm(build):
         check(pod.lines().count(["term"]) == 1, f"signals: {pod.lines()}")
 
 
+def test_a_notice_reaches_the_trainer_once_behind_a_shell(build):
+    for is_resize, (wrapper, kind) in itertools.product((False, True), WRAPPERS):
+        with running(build, "sh", "-c", wrapper, "sh", sys.executable, "-c", ORDERLY, kind, is_elastic=is_resize) as pod:
+            wait(pod.lines, 30, "the start")
+            if is_resize:
+                pod.order("stop 1 600")
+                pod.reaches("1 idle")
+            else:
+                pod.agent.terminate()
+                pod.agent.wait(30)
+            check(pod.lines() == [["start"], ["left"]], f"{wrapper}, {kind}, resize: {is_resize}: {pod.lines()}")
+
+
 def test_the_pod_ends_with_the_trainers_code(build):
     with running(build, "sh", "-c", "exit 3") as pod:
         pod.reaches("1 ended")
         pod.ask("exit")
         check(pod.agent.wait(30) == 3, "a dismissed agent lost the code")
+    with running(build, "sh", "-c", "exit 3", is_elastic=False) as pod:
+        check(pod.agent.wait(30) == 3, "an agent without orders lost the code")
     with running(build, "sh", "-c", "kill -SEGV $$", linger=0) as pod:
         check(pod.agent.wait(30) == 139, "an agent without an operator lost the signal")
     with running(build, "/missing", linger=0) as pod:

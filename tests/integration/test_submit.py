@@ -103,7 +103,7 @@ def learner(job, pool=0):
 
 
 def command_in_a_pod(build, folder, job, parts):
-    """Returns the container's command with its volumes as folders, expanded as the kubelet does it."""
+    """Returns the container's command with volumes as folders, expanded as the kubelet does it, under the agent."""
     paths = {
         "/opt/diloco/start.py": folder / "package/start.py",
         "/etc/diloco/code": folder / "code",
@@ -121,7 +121,8 @@ def command_in_a_pod(build, folder, job, parts):
         re.sub(r"\$\$|\$\(HOME\)", lambda found: "$" if found[0] == "$$" else "/home", word)
         for word in learner(job)["command"]
     ]
-    return [*(str(paths.get(word, word)) for word in words[:4]), *words[4:]]
+    agent = [str(Path(build).resolve() / "tools/diloco-agent"), "supervise"]
+    return [*agent, *(str(paths.get(word, word)) for word in words[:4]), *words[4:]]
 
 
 def start_as_in_a_pod(build, folder, job, parts):

@@ -90,11 +90,11 @@ static void test_only_the_pods_own_answer_counts(void)
     CU_ASSERT(op_agent_is_in(&agent, 7, OP_AGENT_IDLE) && !op_agent_is_in(&agent, 8, OP_AGENT_IDLE));
 }
 
-static void test_a_pod_that_cannot_follow_a_resize_gets_no_agent(void)
+static void test_a_pod_that_cannot_follow_a_resize_gets_no_orders(void)
 {
     static const struct {
         const char *pool, *container;
-        bool has_agent;
+        bool takes_orders;
     } rows[] = {
         {"minPodsPerLearner: 1", "command: [torchrun, a.py]", true},
         {"minPodsPerLearner: 1", "command: [sh, -c, 'run $PET_NNODES ${PET_NODE_RANK}']", true},
@@ -119,7 +119,10 @@ static void test_a_pod_that_cannot_follow_a_resize_gets_no_agent(void)
         struct op_pod_id pod = {.kind = OP_LEARNER, .incarnation = 1, .pods = 2};
         DL_AUTO_FREE char *rendered = NULL;
         CU_ASSERT_EQUAL_FATAL(op_render_pod(&render, &pod, 0, &rendered, NULL), DL_OK);
-        if ((strstr(rendered, "diloco-agent") != NULL) != rows[i].has_agent) {
+        bool has_command = strstr(rows[i].container, "command") != NULL;
+        if ((strstr(rendered, "diloco-agent\",\"run\"") != NULL) != rows[i].takes_orders ||
+            (strstr(rendered, OP_ANNOTATION_ORDER) != NULL) != rows[i].takes_orders ||
+            (strstr(rendered, "diloco-agent\",\"supervise\"") != NULL) != (has_command && !rows[i].takes_orders)) {
             printf("\n%s; %s\n", rows[i].pool, rows[i].container);
             CU_FAIL("the wrong pods have an agent");
         }
@@ -131,4 +134,4 @@ UNIT_MAIN("agent", {"a pod is silent after ten seconds", test_a_pod_is_silent_af
           {"the operator's own trouble silences nobody", test_the_operators_own_trouble_silences_nobody},
           {"an ended trainer waits for word of the other pods", test_an_ended_trainer_waits_for_word_of_the_other_pods},
           {"only the pod's own answer counts", test_only_the_pods_own_answer_counts},
-          {"a pod that cannot follow a resize gets no agent", test_a_pod_that_cannot_follow_a_resize_gets_no_agent})
+          {"a pod that cannot follow a resize gets no orders", test_a_pod_that_cannot_follow_a_resize_gets_no_orders})

@@ -141,6 +141,19 @@ static void test_no_pod_changes_a_users_claim(void)
     }
 }
 
+static void test_a_trainer_gets_the_whole_grace_period(void)
+{
+    cJSON *pod = learner_of(POOL("", TRAINER(", args: [a.py]") ", terminationGracePeriodSeconds: 120"), false);
+    CU_ASSERT(is_text(pod, "spec.containers.0.command.1", "supervise"));
+    CU_ASSERT(is_text(pod, "spec.containers.0.command.2", "torchrun") &&
+              is_text(pod, "spec.containers.0.args.0", "a.py"));
+    CU_ASSERT(is_text(variable(pod, "TORCH_ELASTIC_SHUTDOWN_TIMEOUT"), "value", "120"));
+    cJSON_Delete(pod);
+    pod = learner_of(POOL("", TRAINER("") ", nodeSelector: {kubernetes.io/arch: s390x}"), false);
+    CU_ASSERT(is_text(pod, "spec.containers.0.command.0", "torchrun") && at(pod, "spec.initContainers") == NULL);
+    cJSON_Delete(pod);
+}
+
 static void test_evaluator_claims_no_gpu(void)
 {
     struct dl_spec *spec = parse(
@@ -308,5 +321,6 @@ UNIT_MAIN("objects_platforms", {"sizing fills in only what is omitted", test_siz
           {"a Volcano group has priority and resources", test_volcano_group},
           {"avoided nodes restrict every term", test_avoided_nodes_restrict_every_term},
           {"no pod changes a user's claim", test_no_pod_changes_a_users_claim},
+          {"a trainer gets the whole grace period", test_a_trainer_gets_the_whole_grace_period},
           {"the evaluator claims no GPU", test_evaluator_claims_no_gpu}, {"OpenShift and Autopilot", test_platforms},
           {"syncers are sized for the model", test_syncers_are_sized_for_the_model})

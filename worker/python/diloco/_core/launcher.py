@@ -1,4 +1,4 @@
-"""Tells the launcher of a submitted job (images/launcher.py) which processes train, and so get its SIGTERM first."""
+"""Tells diloco-agent (images/agent.c) which processes train, and so get its SIGTERM first."""
 
 import contextlib
 import os
@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def register() -> None:
-    """Register this process. An unregistered one gets the signal together with its wrappers, so errors are ignored."""
+    """Register this process. An unregistered one gets the signal from or after its wrappers, so errors are ignored."""
     if folder := os.environ.get("DILOCO_TRAINERS_DIR"):
         with contextlib.suppress(OSError):
             (Path(folder) / str(os.getpid())).touch()
