@@ -42,7 +42,7 @@ static const char help[] =
     "  --syncer-cpu-max N       most CPU (default 2)\n"
     "  --syncer-storage-max N   largest volume (default 500Gi)\n"
     "  --scavenge-priority-class NAME  PriorityClass of pools that scavenge and name none\n"
-    "  --platform NAME          kubernetes (default), openshift or autopilot: adapts pods to its admission rules\n"
+    "  --platform NAME          kubernetes (default), openshift, autopilot or eks-auto: adapts pods to its rules\n"
     "  --leader-elect           enable leader election (default)\n"
     "  --no-leader-elect        disable it, for a single replica\n"
     "  --lease-namespace NS     namespace of the lease and the signing key (default: the operator's own)\n"

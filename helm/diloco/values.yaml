@@ -20,7 +20,8 @@ syncerSizing:
   maxCpu: "2"
   maxStorage: 500Gi
 
-# kubernetes, openshift (no fixed user or group IDs) or autopilot (only affinity keys that GKE Autopilot allows). Empty: detect OpenShift.
+# kubernetes, openshift (no fixed user or group IDs), autopilot or eks-auto (only affinity keys that GKE Autopilot or EKS Auto Mode
+# allows). Empty: detect OpenShift and EKS Auto Mode.
 platform: ""
 
 nameOverride: ""

@@ -6,6 +6,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/machine.h"
+#include "common/spec/document.h"
 #include "common/spec/rule.h"
 #include "common/spec/unit.h"
 #include "common/spec/warmup.h"
@@ -15,6 +16,7 @@
 #include "operator/run/estimate.h"
 #include "operator/run/preflight.h"
 #include "operator/run/trainer.h"
+#include "operator/submit/manifests.h"
 #include "operator/view/render.h"
 
 #define DATA_LINES_MAX 8 /* Names of data that are listed. */
@@ -183,6 +185,19 @@ static enum dl_rc check_here(const struct dl_spec *spec, struct dl_err *err)
     return rc;
 }
 
+/* Checks the job that `diloco submit` would create. */
+static enum dl_rc check_submission(const struct dl_spec *spec, const struct dl_buf *document, char *const *program,
+                                   struct dl_err *err)
+{
+    cJSON *job = NULL;
+    const struct op_submission submission = {
+        .document = document->data, .spec = spec, .name = spec->name, .command = program};
+    enum dl_rc rc = document->failed ? dl_err_set(err, DL_ENOMEM, "no memory for the job")
+                                     : op_manifests_job(&submission, &job, err);
+    cJSON_Delete(job);
+    return rc;
+}
+
 static const char help[] =
     "usage: diloco check [--cluster] JOB.yaml [-- PROGRAM ARGS...]\n"
     "\n"
@@ -287,16 +302,19 @@ int op_cmd_check(int argc, char **argv)
     struct dl_err err = {.text = ""};
     static struct dl_spec_warnings warnings;
     struct dl_spec *spec = NULL;
-    enum dl_rc rc = dl_spec_load(arguments.job, &spec, &warnings, &err);
+    struct dl_buf document;
+    dl_buf_init(&document, DL_JSON_BYTES_MAX);
+    enum dl_rc rc = dl_spec_load_document(arguments.job, &document, &spec, &warnings, &err);
     if (rc == DL_OK) {
         (spec->training.data.paths.count > 0 && program == NULL ? print_summary : print_foreign)(spec);
         op_cli_print_warnings(&warnings);
     }
     if (rc == DL_OK && arguments.is_for_cluster) {
-        rc = op_render_check(spec, &err);
+        rc = program != NULL ? check_submission(spec, &document, program, &err) : op_render_check(spec, &err);
     } else if (rc == DL_OK) {
         rc = program != NULL ? check_trainer_here(spec, program, &err) : check_here(spec, &err);
     }
+    dl_buf_release(&document);
     dl_spec_free(spec);
     if (rc == DL_OK && arguments.predicts) {
         return predict_share(&arguments);

@@ -1,16 +1,27 @@
 /* What the pods of learners and their spares are rendered from (see workers.h). */
 #include "operator/controller/workers.h"
 
+#include "operator/controller/cache.h"
+
 struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, const char *avoided[OP_SUSPECT_NODES_MAX])
 {
-    bool can_avoid = avoids_nodes && t->c->options.render.platform != OP_PLATFORM_AUTOPILOT;
-    return (struct op_render){.spec = t->spec,
-                              .job_uid = t->job->uid,
-                              .options = &t->c->options.render,
-                              .avoided_nodes = avoided,
-                              .avoided_count = can_avoid ? op_planner_avoided_nodes(t->job->planner, avoided) : 0,
-                              .guest = t->job->guest,
-                              .range_violations = t->job->workers->violations};
+    struct op_render render = {.spec = t->spec,
+                               .job_uid = t->job->uid,
+                               .options = &t->c->options.render,
+                               .avoided_nodes = avoided,
+                               .guest = t->job->guest,
+                               .range_violations = t->job->workers->violations};
+    bool can_avoid = avoids_nodes && render.options->platform != OP_PLATFORM_AUTOPILOT;
+    uint32_t count = can_avoid ? op_planner_avoided_nodes(t->job->planner, avoided) : 0;
+    const struct op_map *nodes = &t->c->cache->nodes; /* Empty if the operator may not read them. */
+    for (uint32_t i = 0; i < count; i++) {
+        const struct op_node *node = op_map_get(nodes, avoided[i]);
+        if (node != NULL || nodes->count == 0) { /* Excluding a deleted node by name would only stop Karpenter. */
+            render.avoided_marks[render.avoided_count] = node != NULL && node->mark[0] != 0 ? node->mark : NULL;
+            avoided[render.avoided_count++] = avoided[i];
+        }
+    }
+    return render;
 }
 
 bool op_workers_learn(struct op_job *job, const struct op_pending *action, const struct op_result *result)

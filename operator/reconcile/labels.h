@@ -36,6 +36,7 @@
 #define OP_ANNOTATION_PULL_SECRETS "diloco.dev/pull-secrets" /* On the output claim, for the pod that reads it. */
 #define OP_ANNOTATION_GENERATION "diloco.dev/job-generation"
 #define OP_ANNOTATION_ADMITTED "diloco.dev/admitted-at" /* On the StatefulSet: when a rejected pod became admissible. */
+#define OP_LABEL_NODE "diloco.dev/node" /* On a node: a random value that Karpenter assigns (objects_placement.c). */
 #define OP_ANNOTATION_AVOIDS "diloco.dev/avoided-nodes" /* On a learner's pod: how many nodes its affinity excludes. */
 #define OP_ANNOTATION_ORDER "diloco.dev/order"          /* On a pod with an agent: see common/agent.h. */
 #define OP_ANNOTATION_ASSIGNED "diloco.dev/assigned-at" /* When such a pod moved to its incarnation. */

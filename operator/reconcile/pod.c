@@ -31,6 +31,11 @@ static void copy(char *out, size_t size, const char *text)
     snprintf(out, size, "%s", text);
 }
 
+static bool starts_with(const char *text, const char *start)
+{
+    return strncmp(text, start, strlen(start)) == 0;
+}
+
 static bool number_of(const cJSON *labels, const char *key, uint64_t *out)
 {
     return dl_whole_parse(text_of(labels, key), UINT64_MAX, out);
@@ -391,9 +396,9 @@ bool op_pod_is_outdated(const struct op_pod *pod, uint64_t template_digest)
 /* --- nodes --- */
 
 const struct op_spot_label op_spot_labels[] = {
-    {"cloud.google.com/gke-spot", "true"},         {"cloud.google.com/gke-preemptible", "true"},
-    {"cloud.google.com/gke-provisioning", "spot"}, {"eks.amazonaws.com/capacityType", "SPOT"},
-    {"karpenter.sh/capacity-type", "spot"},        {"kubernetes.azure.com/scalesetpriority", "spot"},
+    {"cloud.google.com/gke-spot", "true", false},         {"cloud.google.com/gke-preemptible", "true", false},
+    {"cloud.google.com/gke-provisioning", "spot", false}, {"eks.amazonaws.com/capacityType", "SPOT", false},
+    {"karpenter.sh/capacity-type", "spot", false},        {"kubernetes.azure.com/scalesetpriority", "spot", true},
 };
 const uint32_t op_spot_label_count = DL_COUNT_OF(op_spot_labels);
 
@@ -434,6 +439,21 @@ static bool is_vanishing_taint(const char *key)
     return false;
 }
 
+/* AKS announces a preemption in a node condition, and its own drain often comes too late. One condition covers all of
+ * Azure's scheduled events, with the kind first in its message. A freeze lasts seconds, and AKS has minutes to drain
+ * the node before a reboot or redeployment. */
+static bool has_azure_notice(const cJSON *status)
+{
+    static const char *const types[] = {"PreemptionScheduled", "PreemptScheduled", "TerminateScheduled"};
+    const cJSON *any = condition_of(status, "VMEventScheduled");
+    const char *message = is_true(any) ? text_of(any, "message") : "";
+    bool has = starts_with(message, "Preempt") || starts_with(message, "Terminate");
+    for (size_t i = 0; i < DL_COUNT_OF(types); i++) {
+        has = has || is_true(condition_of(status, types[i]));
+    }
+    return has;
+}
+
 bool op_node_read(const cJSON *object, struct op_node *out)
 {
     const cJSON *metadata = dl_json_member(object, "metadata"), *spec = dl_json_member(object, "spec"), *item;
@@ -444,6 +464,8 @@ bool op_node_read(const cJSON *object, struct op_node *out)
     for (uint32_t i = 0; i < op_spot_label_count; i++) {
         out->is_spot = out->is_spot || strcmp(text_of(labels, op_spot_labels[i].key), op_spot_labels[i].value) == 0;
     }
+    copy(out->mark, sizeof out->mark, text_of(labels, OP_LABEL_NODE));
+    out->is_terminating = out->is_vanishing = has_azure_notice(status);
     cJSON_ArrayForEach(item, dl_json_member(spec, "taints"))
     {
         const char *key = text_of(item, "key");

@@ -80,10 +80,11 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out);
 
 struct op_node {
     char name[OP_NODE_NAME_MAX];
+    char mark[64];       /* Its value of OP_LABEL_NODE, or "". */
     bool is_ready;       /* Its kubelet reports, and says so. */
     bool is_usable;      /* Ready, and pods may be placed there. */
     bool is_spot;        /* Labels of GKE, EKS, Karpenter or AKS say so. */
-    bool is_vanishing;   /* A taint says that it is about to be taken away. */
+    bool is_vanishing;   /* A taint or condition says that it is about to be taken away. */
     bool is_terminating; /* The provider has given its final notice. */
     int64_t notice_ns;   /* When the operator first saw that, by the wall clock. Not set by op_node_read. */
     bool is_shut_down;   /* It is not ready, and the cloud provider or an administrator confirms that it is off. */
@@ -105,6 +106,7 @@ bool op_pod_keeps_node(const struct op_pod *pod, const struct op_node *node);
 
 struct op_spot_label { /* A label by which a provider marks nodes that may be taken away. */
     const char *key, *value;
+    bool is_always_tainted; /* The provider also sets a taint of that key on all of them. */
 };
 extern const struct op_spot_label op_spot_labels[];
 extern const uint32_t op_spot_label_count;

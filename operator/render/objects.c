@@ -254,14 +254,14 @@ enum dl_rc op_render_check(const struct dl_spec *spec, struct dl_err *err)
 
 enum dl_rc op_platform_parse(const char *name, enum op_platform *out, struct dl_err *err)
 {
-    static const char *const names[] = {"kubernetes", "openshift", "autopilot"};
+    static const char *const names[] = {"kubernetes", "openshift", "autopilot", "eks-auto"};
     for (size_t i = 0; i < DL_COUNT_OF(names); i++) {
         if (strcmp(name, names[i]) == 0) {
             *out = (enum op_platform)i;
             return DL_OK;
         }
     }
-    return dl_err_set(err, DL_EINVAL, "unknown platform '%s': use kubernetes, openshift or autopilot", name);
+    return dl_err_set(err, DL_EINVAL, "unknown platform '%s': use kubernetes, openshift, autopilot or eks-auto", name);
 }
 
 /* --- the owned objects --- */

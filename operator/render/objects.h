@@ -47,6 +47,7 @@ enum op_platform {
     OP_PLATFORM_KUBERNETES,
     OP_PLATFORM_OPENSHIFT, /* Assigns user and group IDs itself, and rejects pods that set them. */
     OP_PLATFORM_AUTOPILOT, /* GKE Autopilot rejects node affinity on keys outside its allowlist. */
+    OP_PLATFORM_EKS_AUTO,  /* EKS Auto Mode starts no node for a pod that names a label of managed node groups. */
 };
 DL_MUST_CHECK enum dl_rc op_platform_parse(const char *name, enum op_platform *out, struct dl_err *err);
 
@@ -65,8 +66,9 @@ struct op_render {
     const struct dl_spec *spec;
     const char *job_uid;
     const struct op_object_options *options;
-    const struct op_syncer_set *set;  /* For OP_OWNED_SET; NULL: a new StatefulSet. */
-    const char *const *avoided_nodes; /* For a learner's pod: names of nodes that it must not run on. */
+    const struct op_syncer_set *set;                 /* For OP_OWNED_SET; NULL: a new StatefulSet. */
+    const char *const *avoided_nodes;                /* For a learner's pod: names of nodes that it must not run on. */
+    const char *avoided_marks[OP_SUSPECT_NODES_MAX]; /* Their values of OP_LABEL_NODE; NULL: the node has none. */
     uint32_t avoided_count;
     const char *kept_node;           /* For a learner's pod: the node that it prefers; NULL: none. */
     const struct op_pod *first_kept; /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */

@@ -115,6 +115,8 @@ void op_render_order_variables(cJSON *container, int template_count);
 /* objects_placement.c */
 /* `seconds` 0: without a time limit. A template's own toleration of `key` wins. */
 void op_render_toleration(cJSON *spec, const char *key, const char *effect, double seconds);
+/* Lets a pod onto the spot nodes that its template selects, or onto any if it scavenges. */
+void op_render_spot_tolerations(cJSON *spec, bool is_scavenging);
 void op_render_syncer_placement(const struct op_render *render, cJSON *spec);
 void op_render_learner_placement(const struct op_render *render, const struct op_pod_id *pod,
                                  const struct dl_pool_spec *pool, cJSON *root);

@@ -2,6 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "common/mem.h"
+#include "common/text/json.h"
 #include "operator/reconcile/pod.h"
 #include "operator/render/objects_internal.h"
 
@@ -24,14 +26,16 @@ void op_render_toleration(cJSON *spec, const char *key, const char *effect, doub
     }
 }
 
-/* Learners of one job prefer different nodes, so that a lost node takes few of them along. */
+/* Learners of one job prefer different nodes, so that a lost node takes few of them along. Karpenter treats
+ * the preference as a rule and buys a node for every `maxSkew` learners, so that covers all of them. The scheduler
+ * still scores emptier nodes higher. */
 static void spread(const struct op_render *render, cJSON *spec)
 {
     if (cJSON_GetObjectItemCaseSensitive(spec, "topologySpreadConstraints") != NULL) {
         return;
     }
     cJSON *rule = op_tree_append(op_tree_array(spec, "topologySpreadConstraints"));
-    op_tree_number(rule, "maxSkew", 1);
+    op_tree_number(rule, "maxSkew", DL_MAX(render->spec->learners.max, 1u));
     op_tree_text(rule, "topologyKey", "kubernetes.io/hostname");
     op_tree_text(rule, "whenUnsatisfiable", "ScheduleAnyway");
     cJSON *labels = op_tree_object(op_tree_object(rule, "labelSelector"), "matchLabels");
@@ -59,6 +63,49 @@ static void exclude(cJSON *rules, const char *key, const char *value)
     op_tree_set(rule, "values", cJSON_CreateStringArray(&value, 1));
 }
 
+static bool selects(const cJSON *spec, const struct op_spot_label *label)
+{
+    const cJSON *affinity = dl_json_member(dl_json_member(spec, "affinity"), "nodeAffinity"), *term, *rule, *value;
+    const cJSON *required = dl_json_member(affinity, "requiredDuringSchedulingIgnoredDuringExecution");
+    bool does = strcmp(dl_json_text(dl_json_member(spec, "nodeSelector"), label->key, ""), label->value) == 0;
+    cJSON_ArrayForEach(term, dl_json_member(required, "nodeSelectorTerms"))
+    {
+        cJSON_ArrayForEach(rule, dl_json_member(term, "matchExpressions"))
+        {
+            bool is_about_label = strcmp(dl_json_text(rule, "key", ""), label->key) == 0 &&
+                                  strcmp(dl_json_text(rule, "operator", ""), "In") == 0;
+            cJSON_ArrayForEach(value, dl_json_member(rule, "values"))
+            {
+                does =
+                    does || (is_about_label && cJSON_IsString(value) && strcmp(value->valuestring, label->value) == 0);
+            }
+        }
+    }
+    return does;
+}
+
+void op_render_spot_tolerations(cJSON *spec, bool is_scavenging)
+{
+    bool wants_spot = is_scavenging;
+    for (uint32_t i = 0; i < op_spot_label_count; i++) {
+        wants_spot = wants_spot || selects(spec, &op_spot_labels[i]);
+    }
+    /* Other taints are an administrator's choice, which only a scavenging pool is meant to override. */
+    for (uint32_t i = 0; wants_spot && i < op_spot_label_count; i++) {
+        if (is_scavenging || op_spot_labels[i].is_always_tainted) {
+            op_render_toleration(spec, op_spot_labels[i].key, "NoSchedule", 0);
+        }
+    }
+}
+
+/* Managed builds of Karpenter reject a pod that names a label of their provider's domain which they do not set. */
+static bool needs_exclusion(const struct op_render *render, const struct op_spot_label *label)
+{
+    bool is_rejected =
+        render->options->platform == OP_PLATFORM_EKS_AUTO && strstr(label->key, "eks.amazonaws.com/") != NULL;
+    return !label->is_always_tainted && !is_rejected;
+}
+
 /* Keeps syncers off spot nodes. On Autopilot a pod only gets one by asking for it. */
 void op_render_syncer_placement(const struct op_render *render, cJSON *spec)
 {
@@ -68,23 +115,36 @@ void op_render_syncer_placement(const struct op_render *render, cJSON *spec)
     }
     cJSON *rules = op_tree_array(cJSON_GetArrayItem(required_terms(spec), 0), "matchExpressions");
     for (uint32_t i = 0; i < op_spot_label_count; i++) {
-        exclude(rules, op_spot_labels[i].key, op_spot_labels[i].value);
+        if (needs_exclusion(render, &op_spot_labels[i])) {
+            exclude(rules, op_spot_labels[i].key, op_spot_labels[i].value);
+        }
     }
 }
 
-/* The exclusion is required, not preferred: a broken node is empty and has the image, so it scores highest. */
+/* The exclusion is required, not preferred: a broken node is empty and has the image, so it scores highest.
+ *
+ * Karpenter provisions nothing for a pod that excludes a node by its name or host name. But when a pod says NotIn
+ * about a label that no node pool defines, Karpenter gives the new node that label with a random value. So every
+ * learner names OP_LABEL_NODE, and the nodes that are launched for learners can be told apart by it. */
 static void avoid_nodes(const struct op_render *render, cJSON *root)
 {
     char count[16];
     cJSON *terms = required_terms(op_tree_object(root, "spec")), *term;
     cJSON_ArrayForEach(term, terms)
     {
+        exclude(op_tree_array(term, "matchExpressions"), OP_LABEL_NODE, "none");
         for (uint32_t i = 0; i < render->avoided_count; i++) { /* A field selector takes exactly one value. */
-            exclude(op_tree_array(term, "matchFields"), "metadata.name", render->avoided_nodes[i]);
+            if (render->avoided_marks[i] != NULL) {
+                exclude(op_tree_array(term, "matchExpressions"), OP_LABEL_NODE, render->avoided_marks[i]);
+            } else {
+                exclude(op_tree_array(term, "matchFields"), "metadata.name", render->avoided_nodes[i]);
+            }
         }
     }
-    snprintf(count, sizeof count, "%u", render->avoided_count);
-    op_tree_text(op_tree_object(op_tree_object(root, "metadata"), "annotations"), OP_ANNOTATION_AVOIDS, count);
+    if (render->avoided_count > 0) {
+        snprintf(count, sizeof count, "%u", render->avoided_count);
+        op_tree_text(op_tree_object(op_tree_object(root, "metadata"), "annotations"), OP_ANNOTATION_AVOIDS, count);
+    }
 }
 
 /* This is a preference, because another pod may have taken the node since the learner's last pod left it. */
@@ -116,14 +176,11 @@ void op_render_learner_placement(const struct op_render *render, const struct op
     } else if (pod->pods <= 1 && !pod->is_spare) {
         spread(render, spec);
     }
-    if (render->avoided_count > 0) {
+    if (render->options->platform != OP_PLATFORM_AUTOPILOT) {
         avoid_nodes(render, root);
     }
-    if (!pool->scavenge.enabled) {
-        return;
+    op_render_spot_tolerations(spec, pool->scavenge.enabled);
+    if (pool->scavenge.enabled) {
+        op_render_low_priority(render, spec);
     }
-    for (uint32_t i = 0; i < op_spot_label_count; i++) {
-        op_render_toleration(spec, op_spot_labels[i].key, "NoSchedule", 0);
-    }
-    op_render_low_priority(render, spec);
 }

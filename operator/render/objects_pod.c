@@ -261,6 +261,15 @@ static void allow_scale_down(cJSON *metadata)
                             "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes", "diloco-tmp");
 }
 
+/* Moving a syncer pauses all merging until its volume is attached elsewhere, which no saved node is worth. Unlike a
+ * disruption budget, these annotations do not hold up `kubectl drain`. */
+static void forbid_consolidation(cJSON *metadata)
+{
+    cJSON *annotations = op_tree_object(metadata, "annotations");
+    op_tree_text_if_missing(annotations, "cluster-autoscaler.kubernetes.io/safe-to-evict", "false");
+    op_tree_text_if_missing(annotations, "karpenter.sh/do-not-disrupt", "true");
+}
+
 /* A mesh injects an init container that needs NET_ADMIN, which the admission policy rejects, and a proxy that would
  * encrypt all traffic a second time. A template can opt back in. */
 static void opt_out_of_meshes(cJSON *metadata)
@@ -430,6 +439,9 @@ enum dl_rc op_render_syncer_template(const struct op_render *render, cJSON *into
     op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_SPEC,
                  digest); /* A change of the spec changes the template, so the set restarts its pods. */
     allow_scale_down(metadata);
+    if (render->spec->invitation[0] == 0) { /* A relay has no state. */
+        forbid_consolidation(metadata);
+    }
     opt_out_of_meshes(metadata);
     cJSON *spec = op_tree_object(tree, "spec");
     char secret[OP_CHILD_NAME_MAX];
@@ -572,6 +584,7 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
     op_tree_text(spec, "restartPolicy", "OnFailure"); /* A crashed container is first restarted in its place. */
     if (kind == OP_EVALUATOR) {
         turn_into_evaluator(render, spec);
+        op_render_spot_tolerations(spec, false);
     } else {
         op_render_learner_placement(render, pod, from, root);
     }

@@ -177,6 +177,7 @@ def platforms():
     openshift = render("--api-versions", "security.openshift.io/v1")
     expect("runAsUser: " in default and not re.search(r"(runAsUser|runAsGroup|fsGroup): ", openshift), "fixed IDs on OpenShift")
     expect("--platform=openshift" in openshift and "port: 5353" in openshift, "OpenShift is not detected")
+    expect("--platform=eks-auto" in render("--api-versions", "eks.amazonaws.com/v1/NodeClass"), "EKS Auto Mode is not detected")
     expect("--platform=autopilot" in render("--set", "platform=autopilot"), "the operator is not told its platform")
     denied = render("--set", f"networkPolicy.defaultDenyNamespaces={{{SPACE},{OTHER}}}")
     expect(kinds(denied).count("NetworkPolicy") == kinds(default).count("NetworkPolicy") + 2, "no policies for learners")

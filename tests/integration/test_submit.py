@@ -318,6 +318,19 @@ def test_manifests_keep_the_job_and_identify_the_code(build):
         check(me.render()[0] != job, "edited code has the same ConfigMaps")
 
 
+def test_check_accepts_what_submit_accepts(build):
+    pools = {
+        "{name: p, replicas: 1, podsPerLearner: 2}": 0,
+        "{name: p, replicas: 1, template: {spec: {containers: [{name: trainer}]}}}": 2,
+    }
+    for pool, code in pools.items():
+        with project(build, {"job.yaml": JOB.replace("{replicas: 3}", f"{{pools: [{pool}]}}")}) as me:
+            for command in (["check", "--cluster"], ["submit", "--dry-run"]):
+                done = me.call(*command, "job.yaml", "--", "torchrun", "train.py")
+                check(done.returncode == code, f"{pool}: {done}")
+            check(me.call("check", "--cluster", "job.yaml").returncode == 2, f"{pool} passes without a command")
+
+
 def test_bad_input_is_refused(build):
     with project(
         build,

@@ -154,6 +154,49 @@ static void test_a_trainer_gets_the_whole_grace_period(void)
     cJSON_Delete(pod);
 }
 
+/* Karpenter ignores a pod with required matchFields or a host name, and buys a node for every maxSkew pods. */
+static void test_karpenter_can_provision_for_learners(void)
+{
+    struct dl_spec *spec = parse("  learners: {replicas: 3, max: 5}\n");
+    struct op_render render = {.spec = spec,
+                               .job_uid = "uid-1",
+                               .options = &options,
+                               .avoided_nodes = (const char *const[]){"n1"},
+                               .avoided_marks = {"4711"}};
+    for (; render.avoided_count <= 1; render.avoided_count++) {
+        DL_AUTO_FREE char *text = NULL;
+        const struct op_pod_id id = {.kind = OP_LEARNER, .incarnation = 1, .pods = 1};
+        CU_ASSERT_EQUAL_FATAL(op_render_pod(&render, &id, 0, &text, NULL), DL_OK);
+        cJSON *pod = cJSON_Parse(text);
+        const cJSON *rules = at(pod, "spec." TERMS ".0.matchExpressions");
+        CU_ASSERT_PTR_NULL(strstr(text, "matchFields"));
+        CU_ASSERT_EQUAL(cJSON_GetArraySize(rules), (int)render.avoided_count + 1);
+        CU_ASSERT(is_text(rules, "0.key", OP_LABEL_NODE) && is_text(rules, "0.operator", "NotIn"));
+        CU_ASSERT_EQUAL(is_text(rules, "1.values.0", "4711"), render.avoided_count == 1);
+        CU_ASSERT_EQUAL(strstr(text, OP_ANNOTATION_AVOIDS) != NULL, render.avoided_count == 1);
+        CU_ASSERT(is_number(pod, "spec.topologySpreadConstraints.0.maxSkew", 5));
+        cJSON_Delete(pod);
+    }
+    dl_spec_free(spec);
+}
+
+static void test_a_fixed_pool_tolerates_the_spot_nodes_that_it_selects(void)
+{
+    static const char *const manifests[] = {
+        POOL("", "nodeSelector: {kubernetes.azure.com/scalesetpriority: regular}"),
+        POOL("", "nodeSelector: {kubernetes.azure.com/scalesetpriority: spot}"),
+        POOL("", "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: "
+                 "[{matchExpressions: [{key: karpenter.sh/capacity-type, operator: In, values: [spot]}]}]}}}")};
+    for (size_t i = 0; i < 2 * DL_COUNT_OF(manifests); i++) {
+        struct dl_spec *spec = parse(manifests[i / 2]);
+        cJSON *pod = pod_of(spec, i % 2 == 0 ? OP_LEARNER : OP_EVALUATOR, 0);
+        CU_ASSERT_EQUAL(with(at(pod, "spec.tolerations"), "key", "kubernetes.azure.com/scalesetpriority") != NULL,
+                        i >= 2);
+        cJSON_Delete(pod);
+        dl_spec_free(spec);
+    }
+}
+
 static void test_evaluator_claims_no_gpu(void)
 {
     struct dl_spec *spec = parse(
@@ -170,7 +213,7 @@ static void test_evaluator_claims_no_gpu(void)
 
 static void test_platforms(void)
 {
-    static const char *const names[] = {"openshift", "autopilot", "kubernetes"};
+    static const char *const names[] = {"openshift", "autopilot", "eks-auto", "kubernetes"};
     struct dl_err err;
     struct dl_spec *spec =
         parse("  syncer: {template: {metadata: {annotations: {sidecar.istio.io/inject: 'true'}}}}\n");
@@ -182,6 +225,11 @@ static void test_platforms(void)
         CU_ASSERT_EQUAL(strstr(syncer, ":65532") == NULL, i == 0);
         CU_ASSERT_EQUAL(strstr(learner, ":65532") == NULL, i == 0);
         CU_ASSERT_EQUAL(strstr(syncer, "nodeAffinity") == NULL, i == 1);
+        CU_ASSERT_EQUAL(strstr(learner, "nodeAffinity") == NULL, i == 1);
+        CU_ASSERT_EQUAL(strstr(syncer, "eks.amazonaws.com") == NULL, i == 1 || i == 2);
+        CU_ASSERT(is_text(set, "spec.template.metadata.annotations.[karpenter.sh/do-not-disrupt]", "true"));
+        CU_ASSERT(is_text(set, "spec.template.metadata.annotations.[cluster-autoscaler.kubernetes.io/safe-to-evict]",
+                          "false"));
         CU_ASSERT_PTR_NULL(at(set, "spec.template.metadata.labels.[sidecar.istio.io/inject]"));
         cJSON_Delete(set);
         cJSON_Delete(pod);
@@ -322,5 +370,8 @@ UNIT_MAIN("objects_platforms", {"sizing fills in only what is omitted", test_siz
           {"avoided nodes restrict every term", test_avoided_nodes_restrict_every_term},
           {"no pod changes a user's claim", test_no_pod_changes_a_users_claim},
           {"a trainer gets the whole grace period", test_a_trainer_gets_the_whole_grace_period},
-          {"the evaluator claims no GPU", test_evaluator_claims_no_gpu}, {"OpenShift and Autopilot", test_platforms},
+          {"Karpenter can provision for learners", test_karpenter_can_provision_for_learners},
+          {"a fixed pool tolerates the spot nodes that it selects",
+           test_a_fixed_pool_tolerates_the_spot_nodes_that_it_selects},
+          {"the evaluator claims no GPU", test_evaluator_claims_no_gpu}, {"managed platforms", test_platforms},
           {"syncers are sized for the model", test_syncers_are_sized_for_the_model})

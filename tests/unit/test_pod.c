@@ -286,6 +286,28 @@ static void test_nodes(void)
     }
 }
 
+static void test_azure_gives_notice_in_a_condition(void)
+{
+    static const struct {
+        const char *type, *status, *message;
+        bool is_notice;
+    } rows[] = {
+        {"VMEventScheduled", "True", "Preempt Scheduled: Mon, 02 Mar 2026 19:01:45 GMT", true},
+        {"VMEventScheduled", "True", "Terminate Scheduled: Mon, 02 Mar 2026 19:01:45 GMT", true},
+        {"VMEventScheduled", "True", "Freeze Scheduled: Mon, 02 Mar 2026 19:01:45 GMT", false},
+        {"VMEventScheduled", "False", "Preempt Scheduled", false},
+        {"PreemptionScheduled", "True", "", true},
+    };
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        char more[256];
+        struct op_node node;
+        snprintf(more, sizeof more, "True\"},{\"type\":\"%s\",\"message\":\"%s\",\"status\":\"%s", rows[i].type,
+                 rows[i].message, rows[i].status);
+        read_node("", "", more, "", &node);
+        CU_ASSERT(node.is_ready && node.is_terminating == rows[i].is_notice && node.is_usable != rows[i].is_notice);
+    }
+}
+
 static void test_only_a_final_notice_ends_a_pod_and_only_an_earlier_one(void)
 {
     static const char *const taints[] = {
@@ -321,6 +343,7 @@ static void test_changes_of_capacity(void)
 
 UNIT_MAIN("pod", {"ways in which a pod goes", test_pods}, {"details", test_details}, {"last words", test_last_words},
           {"foreign pods", test_foreign_pods_are_not_ours}, {"nodes", test_nodes},
+          {"Azure gives notice in a condition", test_azure_gives_notice_in_a_condition},
           {"changes of capacity", test_changes_of_capacity},
           {"only a final notice ends a pod, and only an earlier one",
            test_only_a_final_notice_ends_a_pod_and_only_an_earlier_one})

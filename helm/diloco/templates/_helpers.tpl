@@ -35,9 +35,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 {{- end -}}
 
-{{/* kubernetes, openshift or autopilot. Autopilot cannot be told from other GKE clusters reliably, so it is never detected. */}}
+{{/* kubernetes, openshift, autopilot or eks-auto. Autopilot cannot be told from other GKE clusters reliably, so it is never detected. */}}
 {{- define "diloco.platform" -}}
-{{- .Values.platform | default (ternary "openshift" "kubernetes" (.Capabilities.APIVersions.Has "security.openshift.io/v1")) -}}
+{{- $other := ternary "eks-auto" "kubernetes" (.Capabilities.APIVersions.Has "eks.amazonaws.com/v1/NodeClass") -}}
+{{- .Values.platform | default (ternary "openshift" $other (.Capabilities.APIVersions.Has "security.openshift.io/v1")) -}}
 {{- end -}}
 
 {{/* An egress rule for DNS. Policies see the port of the server's pod, which is 5353 on OpenShift. */}}
