@@ -112,7 +112,8 @@ def test_the_trainer_gets_one_sigterm(build):
 
 def test_a_notice_reaches_the_trainer_once_behind_a_shell(build):
     for is_resize, (wrapper, kind) in itertools.product((False, True), WRAPPERS):
-        with running(build, "sh", "-c", wrapper, "sh", sys.executable, "-c", ORDERLY, kind, is_elastic=is_resize) as pod:
+        command = ["sh", "-c", wrapper, "sh", sys.executable, "-c", ORDERLY, kind]
+        with running(build, *command, is_elastic=is_resize) as pod:
             wait(pod.lines, 30, "the start")
             if is_resize:
                 pod.order("stop 1 600")
