@@ -372,6 +372,17 @@ static enum dl_rc hand_over(struct sim_actor *actor, const struct sim_entry *ent
     return DL_OK;
 }
 
+/* Returns whether the text ended with the suffix. */
+static bool cut_suffix(char *text, const char *suffix)
+{
+    char *found = strstr(text, suffix);
+    if (found == NULL || strcmp(found, suffix) != 0) {
+        return false;
+    }
+    *found = 0;
+    return true;
+}
+
 static enum dl_rc snapshot(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)
 {
     uint32_t shard = entry->fragment % actor->record->shards;
@@ -386,9 +397,9 @@ static enum dl_rc snapshot(struct sim_actor *actor, const struct sim_entry *entr
                                                    .tape_acked = view.tape_made};
     if (entry->text != NULL) {
         char codec[DL_TAPE_TEXT_MAX];
-        size_t length = strcspn(entry->text, " ");
-        bool is_orthogonal = strcmp(entry->text + length, WK_TAPE_ORTHOGONAL) == 0;
-        snprintf(codec, sizeof codec, "%.*s", is_orthogonal ? (int)length : DL_TAPE_TEXT_MAX - 1, entry->text);
+        snprintf(codec, sizeof codec, "%s", entry->text);
+        actor->message.as.pull.is_faithful = cut_suffix(codec, WK_TAPE_FAITHFUL);
+        bool is_orthogonal = cut_suffix(codec, WK_TAPE_ORTHOGONAL);
         actor->message.as.pull.flags = DL_PULL_ADAPTIVE | (is_orthogonal ? DL_PULL_ORTHOGONAL : 0);
         actor->message.as.pull.min_base = entry->a;
         if (!read_codec(codec, &actor->message.as.pull.codec)) {

@@ -91,8 +91,13 @@ static const struct dl_wire_field welcome_fields[] = {
 };
 
 static const struct dl_wire_field welcome_options[] = {
-    U32(welcome, features, 0, UINT32_MAX), TEXT(welcome, settings),           U64(welcome, run, 0, UINT64_MAX),
-    U32(welcome, term, 0, UINT32_MAX),     U8(welcome, main, 0, DL_MAIN_YES),
+    U32(welcome, features, 0, UINT32_MAX),
+    TEXT(welcome, settings),
+    U64(welcome, run, 0, UINT64_MAX),
+    U32(welcome, term, 0, UINT32_MAX),
+    U8(welcome, main, 0, DL_MAIN_YES),
+    COUNTER(welcome, job_steps),
+    U32(welcome, training, 0, DL_SPEC_LEARNERS_MAX),
 };
 
 static const struct dl_wire_field refuse_fields[] = {
@@ -131,6 +136,10 @@ static const struct dl_wire_field pull_options[] = {
     U8(pull, codec, 0, DL_CODEC_INT2),
     COUNTER(pull, min_base),
     U8(pull, step_scale, 0, 100),
+    U8(pull, is_faithful, 0, 1),
+    U8(pull, stage, 0, 1 + DL_STAGE_FINE_TUNING),
+    COUNTER(pull, job_steps),
+    U32(pull, training, 0, DL_SPEC_LEARNERS_MAX),
 };
 
 static const struct dl_wire_field push_fields[] = {
@@ -151,6 +160,7 @@ static const struct dl_wire_field push_fields[] = {
 static const struct dl_wire_field push_options[] = {
     COUNTER(push, sent_ns),
     U8(push, step_scale, 0, 100),
+    U8(push, stage, 0, 1 + DL_STAGE_FINE_TUNING),
 };
 
 static const struct dl_wire_field push_none_fields[] = {

@@ -89,9 +89,10 @@
 #define DL_FEATURE_FAILOVER 16u  /* The learner keeps RECORDs, and refuses a syncer of an earlier term. */
 #define DL_FEATURE_STREAM 32u    /* The learner follows DL_UPDATE_EXACT. */
 #define DL_FEATURE_FLUSH 64u     /* The syncer pulls every fragment of a learner that reports `is_leaving`. */
+#define DL_FEATURE_FAITHFUL 128u /* The learner follows a PULL's `is_faithful`, and repeats its `stage` in PUSHes. */
 #define DL_FEATURES                                                                                                    \
     (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER |    \
-     DL_FEATURE_STREAM | DL_FEATURE_FLUSH)
+     DL_FEATURE_STREAM | DL_FEATURE_FLUSH | DL_FEATURE_FAITHFUL)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -261,6 +262,8 @@ struct dl_wire_welcome {
     uint64_t run;                     /* Shard 0: the run's id, as in common/lineage.h. */
     uint32_t term;                    /* The fencing token: it grows with every failover of this shard. */
     uint8_t main;                     /* enum dl_main */
+    uint64_t job_steps;               /* As in PULL. */
+    uint32_t training;
 };
 
 struct dl_wire_refuse {
@@ -301,9 +304,13 @@ struct dl_wire_pull {
     uint32_t pull_within_steps, update_within_steps, wait_ms;
     uint64_t tape_acked; /* As in WELCOME. */
     /* Optional fields. */
-    uint8_t codec;      /* enum dl_codec of the push. */
-    uint64_t min_base;  /* Take the snapshot once this version is applied. 0: the pull only ends a wait. */
-    uint8_t step_scale; /* The learner should multiply its learning rate by so many percent; 0: nothing is asked. */
+    uint8_t codec;       /* enum dl_codec of the push. */
+    uint64_t min_base;   /* Take the snapshot once this version is applied. 0: the pull only ends a wait. */
+    uint8_t step_scale;  /* The learner should multiply its learning rate by so many percent; 0: nothing is asked. */
+    uint8_t is_faithful; /* 1: the push is for DL_RULE_FAITHFUL. */
+    uint8_t stage;       /* From the shard that decides it: 1 + enum dl_stage. */
+    uint64_t job_steps;  /* The job's count of steps. */
+    uint32_t training;   /* The learners that train now, at all sites. */
 };
 
 /* What a learner says of a push. The same facts go with it from the message through core and merge
@@ -329,6 +336,7 @@ struct dl_wire_push {
     /* Optional fields. */
     uint64_t sent_ns;   /* The sender's clock, for dl_meter. */
     uint8_t step_scale; /* The percent of its learning rate that the trainer applies; 0: all of it. */
+    uint8_t stage;      /* That of the last PULL that had one, for the other shards. */
 };
 
 struct dl_wire_push_none {

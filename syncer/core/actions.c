@@ -41,6 +41,7 @@ bool sy_core_next_action(struct sy_core *core, struct sy_action *action)
                                                 .codec = queued->codec,
                                                 .min_base = queued->tokens,
                                                 .step_scale = sy_core_step_scale(core, queued->member),
+                                                .is_faithful = sy_core_is_faithful(core, queued->member),
                                                 .pull_within_steps = queued->pull_within_steps,
                                                 .update_within_steps = queued->update_within_steps,
                                                 .wait_ms = queued->wait_ms};

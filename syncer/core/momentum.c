@@ -22,6 +22,12 @@ bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t m)
     return is_wanted && core->shard.has_matrices && can_orthogonalize(core, m);
 }
 
+bool sy_core_is_faithful(const struct sy_core *core, uint32_t m)
+{
+    return core->shard.spec->sync.rule >= DL_RULE_FAITHFUL &&
+           (core->roster.members[m].features & DL_FEATURE_FAITHFUL) != 0;
+}
+
 /* The interval in force stands for the pushes' steps, which a learner could misreport to flush the momentum. */
 static uint32_t interval_of(const struct sy_core *core)
 {

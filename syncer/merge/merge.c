@@ -239,22 +239,26 @@ static struct sy_squares plan_steps(struct sy_merge *merge, const struct dl_sync
         struct sy_slice_plan *plan = &merge->slices[s];
         struct sy_momentum momentum = job->momentum;
         bool is_matrix = dl_tensor_is_matrix(&merge->layout->tensors[plan->slice->tensor]);
+        const struct sy_sample sample = {.job = job, .slice = plan->slice, .rule = sync->rule};
         if (sync->rule >= DL_RULE_MEASURED && !plan->is_buffer) {
-            momentum = sy_momentum_fit(momentum, sy_sample_spread(job, plan->slice, plan->factors), is_matrix);
+            struct sy_radial radial = {0};
+            bool is_faithful = sync->rule >= DL_RULE_FAITHFUL;
+            struct sy_spread spread = sy_sample_spread(&sample, plan->factors, is_faithful ? &radial : NULL);
+            momentum = sy_momentum_fit(momentum, spread, is_matrix);
+            plan->decay = is_faithful ? sy_decay_plan(radial, momentum) : (struct sy_decay){0};
         }
         plan->outer = outer_factors(sync, job, momentum);
         plan->stream = sy_stream_step_of(sync, momentum, job->delta_codec);
         if (job->parts != NULL) {
             job->parts[s] = (struct sy_stream_part){.blocks = sy_slice_blocks(plan->slice), .step = plan->stream};
         }
-        double weights = plan->is_buffer ? 0 : sy_sample_parameters(job, plan->slice);
+        double weights = plan->is_buffer ? 0 : sy_sample_parameters(&sample);
         squares.weights += weights;
         bool is_adapter = sy_is_adapter(&merge->layout->tensors[plan->slice->tensor]);
         squares.matrices += is_matrix && !is_adapter ? weights : 0;
         squares.pushes += is_matrix && !is_adapter ? plan->radius * plan->radius : 0;
         if (is_matrix && job->momentum.raw > 0) { /* Only while that still decides about orthogonalizing. */
-            squares.trained +=
-                (is_adapter || sy_sample_looks_trained(job, plan->slice) ? 1 : -1) * (double)plan->slice->count;
+            squares.trained += (is_adapter || sy_sample_looks_trained(&sample) ? 1 : -1) * (double)plan->slice->count;
         }
     }
     return squares;

@@ -4,6 +4,8 @@
 #include <math.h>
 #include <string.h>
 
+#include "common/hash/hash.h"
+#include "common/le.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 #include "common/widest.h"
@@ -23,9 +25,17 @@ static uint64_t sample_count(const struct dl_slice *slice)
     return DL_MIN(sy_slice_blocks(slice), (uint64_t)SY_SAMPLE_BLOCKS);
 }
 
-static struct block sampled(const struct dl_slice *slice, uint64_t i)
+/* The slice is cut into equal stretches, and each gives one block. */
+static struct block sampled(const struct sy_sample *sample, uint64_t i)
 {
-    uint64_t within = i * sy_slice_blocks(slice) / sample_count(slice) * DL_BLOCK;
+    const struct dl_slice *slice = sample->slice;
+    uint64_t blocks = sy_slice_blocks(slice), count = sample_count(slice), index = i * blocks / count;
+    if (sample->rule >= DL_RULE_FAITHFUL && blocks > count) {
+        uint8_t key[8];
+        dl_le_put(key, i, sizeof key);
+        index += dl_hash64(key, sizeof key, 0) % ((i + 1) * blocks / count - index);
+    }
+    uint64_t within = index * DL_BLOCK;
     return (struct block){slice->fragment_offset + within, (size_t)DL_MIN(slice->count - within, (uint64_t)DL_BLOCK)};
 }
 
@@ -49,13 +59,14 @@ static void prefetch(const void *block, size_t bytes)
     }
 }
 
-static uint64_t offset_ahead(const struct dl_slice *slice, uint64_t i)
+static uint64_t offset_ahead(const struct sy_sample *sample, uint64_t i)
 {
-    return sampled(slice, DL_MIN(i + SAMPLES_AHEAD, sample_count(slice) - 1)).offset;
+    return sampled(sample, DL_MIN(i + SAMPLES_AHEAD, sample_count(sample->slice) - 1)).offset;
 }
 
-struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors)
+struct sy_spread sy_sample_spread(const struct sy_sample *sample, const float *factors, struct sy_radial *radial)
 {
+    const struct sy_merge_job *job = sample->job;
     double weights = 0, weight_squares = 0, push_squares = 0, mean_squares = 0;
     for (uint32_t m = 0; m < job->push_count; m++) {
         weights += job->pushes[m].weight;
@@ -63,9 +74,9 @@ struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct d
     for (uint32_t m = 0; m < job->push_count; m++) {
         weight_squares += job->pushes[m].weight / weights * (job->pushes[m].weight / weights);
     }
-    for (uint64_t i = 0; weight_squares < 1 && i < sample_count(slice); i++) {
-        const struct block block = sampled(slice, i);
-        uint64_t ahead = offset_ahead(slice, i);
+    for (uint64_t i = 0; (weight_squares < 1 || radial != NULL) && i < sample_count(sample->slice); i++) {
+        const struct block block = sampled(sample, i);
+        uint64_t ahead = offset_ahead(sample, i);
         _Alignas(64) float values[DL_BLOCK], mean[DL_BLOCK] = {0};
         for (uint32_t m = 0; m < job->push_count; m++) {
             const struct sy_push *push = &job->pushes[m];
@@ -81,18 +92,23 @@ struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct d
             push_squares += (double)factors[m] * (double)factors[m] / (push->weight / weights) * block_squares(values);
         }
         mean_squares += block_squares(mean);
+        if (radial != NULL) {
+            sy_radial_add(radial, mean, job->theta + sy_merge_place(job, block.offset));
+        }
     }
     double learners = 1 / weight_squares;
     return (struct sy_spread){push_squares > 0 ? sqrt(fmax(fmin(push_squares / mean_squares, learners), 1)) : 1,
                               learners};
 }
 
-double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slice *slice)
+double sy_sample_parameters(const struct sy_sample *sample)
 {
+    const struct sy_merge_job *job = sample->job;
+    const struct dl_slice *slice = sample->slice;
     double squares = 0;
     for (uint64_t i = 0; i < sample_count(slice); i++) {
-        prefetch(job->theta + sy_merge_place(job, offset_ahead(slice, i)), DL_BLOCK * sizeof(float));
-        squares += block_squares(job->theta + sy_merge_place(job, sampled(slice, i).offset));
+        prefetch(job->theta + sy_merge_place(job, offset_ahead(sample, i)), DL_BLOCK * sizeof(float));
+        squares += block_squares(job->theta + sy_merge_place(job, sampled(sample, i).offset));
     }
     return squares * (double)sy_slice_blocks(slice) / (double)sample_count(slice);
 }
@@ -108,11 +124,13 @@ DL_WIDEST static void add_powers(const float *restrict values, size_t count, dou
     }
 }
 
-bool sy_sample_looks_trained(const struct sy_merge_job *job, const struct dl_slice *slice)
+bool sy_sample_looks_trained(const struct sy_sample *sample)
 {
+    const struct sy_merge_job *job = sample->job;
+    const struct dl_slice *slice = sample->slice;
     double count = 0, second = 0, fourth = 0, seconds[DL_BLOCK] = {0}, fourths[DL_BLOCK] = {0};
     for (uint64_t i = 0; i < sample_count(slice); i++) {
-        const struct block block = sampled(slice, i);
+        const struct block block = sampled(sample, i);
         add_powers(job->theta + sy_merge_place(job, block.offset), block.elements, seconds, fourths);
         count += (double)block.elements;
     }

@@ -1,4 +1,4 @@
-/* sy_sample: estimates the norms in one slice of a merge from evenly spaced blocks.
+/* sy_sample: estimates the norms in one slice of a merge from blocks that are spread over it.
  *
  * The step of DL_RULE_MEASURED depends on the norm of the merged gradient, so it needs that norm first. A sample spares
  * the merge a second pass over the pushes. A slice of up to SY_SAMPLE_BLOCKS blocks is measured whole.
@@ -7,20 +7,29 @@
 #ifndef DL_SYNCER_MERGE_SAMPLE_H
 #define DL_SYNCER_MERGE_SAMPLE_H
 
+#include "syncer/merge/decay.h"
 #include "syncer/merge/merge.h"
 
 #define SY_SAMPLE_BLOCKS 256
 
+struct sy_sample {
+    const struct sy_merge_job *job;
+    const struct dl_slice *slice;
+    /* Before DL_RULE_FAITHFUL the blocks are evenly spaced, which in many matrices always hits the same columns. */
+    enum dl_merge_rule rule;
+};
+
 /* The ratio is sqrt(sum w |q|^2 / |sum w q|^2) for the pushes q with the normalized weights w: 1 if they are equal, and
  * sqrt(M) if M of equal weight are unrelated. It is clamped to that range, so that pushes which cancel each other
- * cannot raise the gain. `factors` are those of the weighted mean, with clipping. */
-struct sy_spread sy_sample_spread(const struct sy_merge_job *job, const struct dl_slice *slice, const float *factors);
+ * cannot raise the gain. `factors` are those of the weighted mean, with clipping. The sampled blocks of that mean are
+ * added to `radial`, unless it is NULL. */
+struct sy_spread sy_sample_spread(const struct sy_sample *sample, const float *factors, struct sy_radial *radial);
 
 /* Returns the sum of squares of the slice's parameters before the merge. */
-double sy_sample_parameters(const struct sy_merge_job *job, const struct dl_slice *slice);
+double sy_sample_parameters(const struct sy_sample *sample);
 
 /* Whether those parameters have heavier tails than a random initialization gives them. */
-bool sy_sample_looks_trained(const struct sy_merge_job *job, const struct dl_slice *slice);
+bool sy_sample_looks_trained(const struct sy_sample *sample);
 
 /* Whether the tensor has the shape of a low-rank adapter's factor. It adds to frozen weights that the syncer does not
  * have, so its own norm and its distribution say nothing about how far the model has moved. */

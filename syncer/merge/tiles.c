@@ -182,6 +182,10 @@ static void step_exact(const struct run *run, const struct tile *part, float *fi
 static void step(const struct run *run, const struct tile *part, float *values)
 {
     const struct sy_outer_state *outer = run->job->outer;
+    if (part->plan->decay.scale > 0) {
+        sy_decay_correct(&part->plan->decay, run->job->theta + part->place, outer->compact_momentum + part->offset,
+                         part->elements, values);
+    }
     if (run->job->delta_codec != DL_CODEC_NONE) {
         step_quantized(run, part, values);
     } else if (outer->compact_momentum != NULL) {

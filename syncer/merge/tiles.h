@@ -11,6 +11,7 @@
 #ifndef DL_SYNCER_MERGE_TILES_H
 #define DL_SYNCER_MERGE_TILES_H
 
+#include "syncer/merge/decay.h"
 #include "syncer/merge/kernels.h"
 #include "syncer/merge/merge.h"
 
@@ -28,6 +29,7 @@ struct sy_slice_plan {
     double radius;       /* sum w |x| / sum w */
     double reach;        /* The length that the mean direction would have if all learners agreed. */
     float *factors;      /* What each push is multiplied by. */
+    struct sy_decay decay;
     struct sy_outer_factors outer;
     struct sy_stream_step stream;
 };

@@ -112,6 +112,14 @@ def test_pieces_layouts_buffers_and_mixing():
     pushed = run(library.PUSH, side=128)
     check(np.allclose(pushed, flat(gradient.ravel()[:64], gradient.ravel()[96:], 0 * kernel, [0] * 3, 0), atol=1e-3),
           "push")
+    own.leaves[1] = jax.device_put(0.5 * stack - moved, sharding)
+    gradient, base = stack - (0.5 * stack - moved), np.asarray(stack).ravel()
+    for first, count, rows in ((0, 1, 4), (96, 1, 2), (128, 2, 8)):
+        library.call("orthogonalize_faithfully", gradient.ravel()[first:].ctypes.data, base[first:].ctypes.data, count,
+                     rows, 16, 128)
+    check(np.allclose(run(library.PUSH, side=128, flags=library.FAITHFUL),
+                      flat(gradient.ravel()[:64], gradient.ravel()[96:], 0 * kernel, [0] * 3, 0), atol=1e-3), "decay")
+    own.leaves[1] = jax.device_put(stack - moved, sharding)
     merged = flat(np.ones(64), np.ones(288), 2 * kernel.T, [-0.01, 3, 1], 8.2)
     found = update(merged, flags=library.REBASE)
     check((found["kernel"] == kernel + (2 * kernel - kernel)).all(), "the transposed kernel")

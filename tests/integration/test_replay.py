@@ -390,7 +390,8 @@ def test_the_default_rule_with_a_small_model(build, is_rule_3=False):
         check(rows(e, "select kind, fragments < 24 from layout") == [(3, 1)], "tensors are split")
         scales = rows(e, "select distinct a from entries where kind = 'scale'")
         check(scales == ([(40,)] if is_rule_3 else []), f"the steps were scaled to {scales} percent")
-        check(rows(e, "select 1 from entries where text like 'int_ orthogonal'"), "no push was orthogonalized")
+        form = "orthogonal" if is_rule_3 else "orthogonal faithful"
+        check(rows(e, f"select 1 from entries where text like 'int_ {form}'"), "no push was orthogonalized")
         gain, raw = rows(e, "select max(gain), max(raw) from commits")[0]
         check(gain > 3 and raw == 0 if is_rule_3 else 1 < gain <= 1.65 and raw == 1, f"gain {gain}, raw share {raw}")
 

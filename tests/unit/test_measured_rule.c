@@ -62,8 +62,23 @@ static void test_a_large_slice_is_sampled_from_end_to_end(void)
     for (uint64_t i = slice.count / 2; i < slice.count; i++) {
         theta[i] = 2;
     }
-    CU_ASSERT_DOUBLE_EQUAL(sy_sample_parameters(&(struct sy_merge_job){.theta = theta}, &slice),
-                           2.0 * (double)slice.count, 1);
+    const struct sy_sample sample = {&(struct sy_merge_job){.theta = theta}, &slice, DL_RULE_DEFAULT};
+    CU_ASSERT_DOUBLE_EQUAL(sy_sample_parameters(&sample), 2.0 * (double)slice.count, 1);
+}
+
+/* Evenly spaced blocks of this matrix all lie in its first 256 columns. */
+static void test_the_sample_reads_all_columns(void)
+{
+    enum { COLUMNS = 4 * DL_BLOCK };
+    const struct dl_slice slice = {.count = SY_SAMPLE_BLOCKS * COLUMNS};
+    DL_AUTO_FREE float *theta = floats(slice.count);
+    for (uint64_t i = 0; i < slice.count; i++) {
+        theta[i] = i % COLUMNS < DL_BLOCK ? 0 : 2;
+    }
+    struct sy_sample sample = {&(struct sy_merge_job){.theta = theta}, &slice, DL_RULE_FAITHFUL};
+    CU_ASSERT_DOUBLE_EQUAL(sy_sample_parameters(&sample) / (double)slice.count, 3, 0.3);
+    sample.rule = DL_RULE_COMPACT; /* Its tapes must still replay. */
+    CU_ASSERT_EQUAL(sy_sample_parameters(&sample), 0);
 }
 
 static const struct sy_momentum_round fine_tuning = {
@@ -127,18 +142,19 @@ static void test_pretrained_weights_must_keep_moving(void)
     const struct dl_slice slice = {.count = 40 * DL_BLOCK + 7};
     DL_AUTO_FREE float *theta = floats(41 * DL_BLOCK);
     const struct sy_merge_job job = {.theta = theta};
+    const struct sy_sample sample = {&job, &slice, DL_RULE_DEFAULT};
     uint64_t state = 1;
-    CU_ASSERT_FALSE(sy_sample_looks_trained(&job, &slice)); /* Zeros. */
+    CU_ASSERT_FALSE(sy_sample_looks_trained(&sample)); /* Zeros. */
     for (uint64_t i = 0; i < slice.count; i++) {
         for (int term = 0; term < 12; term++) { /* Nearly normal. */
             theta[i] += noise(&state);
         }
     }
-    CU_ASSERT_FALSE(sy_sample_looks_trained(&job, &slice));
+    CU_ASSERT_FALSE(sy_sample_looks_trained(&sample));
     for (uint64_t i = 0; i < slice.count; i += 4) {
         theta[i] *= 2;
     }
-    CU_ASSERT_TRUE(sy_sample_looks_trained(&job, &slice));
+    CU_ASSERT_TRUE(sy_sample_looks_trained(&sample));
 
     const struct sy_squares fast = {.matrices = 1e4, .pushes = 81, .trained = 1};
     CU_ASSERT_FALSE(sy_momentum_is_pretraining(fast, 100, 4));
@@ -189,6 +205,7 @@ static void test_adapters_are_no_evidence_of_pretraining(void)
 UNIT_MAIN("measured_rule",
           {"each tensor gets the gain of its own spread", test_each_tensor_gets_the_gain_of_its_own_spread},
           {"a large slice is sampled from end to end", test_a_large_slice_is_sampled_from_end_to_end},
+          {"the sample reads all columns", test_the_sample_reads_all_columns},
           {"matrices that are not orthogonalized keep their norm",
            test_matrices_that_are_not_orthogonalized_keep_their_norm},
           {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},

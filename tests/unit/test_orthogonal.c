@@ -25,7 +25,7 @@ static void run(float *in_place, struct wk_matrices shape, uint32_t side)
 {
     DL_AUTO_FREE float *scratch = malloc(wk_orthogonal_scratch(shape, side) * sizeof *scratch);
     CU_ASSERT_PTR_NOT_NULL_FATAL(scratch);
-    wk_orthogonalize(in_place, shape, side, scratch);
+    wk_orthogonalize(in_place, NULL, shape, side, scratch);
 }
 
 static bool same_bits(const void *one, const void *other, size_t count)
@@ -113,7 +113,7 @@ static void test_a_fragment_is_divided_where_experts_and_rows_end(void)
     draw(expected, 1280);
     DL_AUTO_FREE float *scratch = malloc(wk_fragment_orthogonal_scratch(&layout, 0, 128) * sizeof *scratch);
     CU_ASSERT_PTR_NOT_NULL_FATAL(scratch);
-    wk_fragment_orthogonalize(&layout, 0, values, 128, scratch);
+    wk_fragment_orthogonalize(&layout, 0, values, NULL, 128, scratch);
     run(expected, (struct wk_matrices){1, 3, 16}, 128);
     run(expected + 48, (struct wk_matrices){2, 8, 16}, 128);
     run(expected + 304, (struct wk_matrices){1, 4, 16}, 128);
@@ -130,7 +130,42 @@ static void test_the_work_stays_below_a_hundredth_of_training(void)
     }
 }
 
+/* The base has few large singular values, so decay that went through the iteration would change its shape. */
+static void test_weight_decay_passes_unchanged(void)
+{
+    enum { ROWS = 40, COLUMNS = 50, COUNT = ROWS * COLUMNS };
+    const struct wk_matrices shape = {1, ROWS, COLUMNS};
+    static float base[COUNT], scratch[ROOM], decayed[COUNT];
+    double along = 0, squares = 0, error = 0;
+    draw(values, COUNT);
+    for (size_t i = 0; i < COUNT; i++) {
+        base[i] = (float)(i / COLUMNS % 3 + 1) * (float)(i % 7) - 4.5f;
+        along += (double)(values[i] * base[i]);
+        squares += (double)(base[i] * base[i]);
+    }
+    for (size_t i = 0; i < COUNT; i++) {
+        expected[i] = values[i] - (float)(along / squares) * base[i];
+        decayed[i] = expected[i] + 0.01f * base[i];
+        values[i] = expected[i] - 0.01f * base[i];
+    }
+    run(expected, shape, 128);
+    wk_orthogonalize(decayed, base, shape, 128, scratch);
+    for (size_t i = 0; i < COUNT; i++) {
+        error = fmax(error, fabs((double)(decayed[i] - expected[i] - 0.01f * base[i])));
+    }
+    CU_ASSERT(error < 1e-5);
+
+    memcpy(expected, values, sizeof *values * COUNT); /* Growth is orthogonalized with the rest. */
+    run(expected, shape, 128);
+    wk_orthogonalize(values, base, shape, 128, scratch);
+    for (size_t i = 0; i < COUNT; i++) {
+        error = fmax(error, fabs((double)(values[i] - expected[i])));
+    }
+    CU_ASSERT(error < 1e-5);
+}
+
 UNIT_MAIN("orthogonal", {"singular values are evened out", test_singular_values_are_evened_out},
+          {"weight decay passes unchanged", test_weight_decay_passes_unchanged},
           {"all instruction sets give equal bits", test_all_instruction_sets_give_equal_bits},
           {"a large matrix is divided into blocks of rows", test_a_large_matrix_is_divided_into_blocks_of_rows},
           {"what has no direction stays as it is", test_what_has_no_direction_stays_as_it_is},

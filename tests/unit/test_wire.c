@@ -106,7 +106,14 @@ static void fill_transfers(enum dl_wire_type type, bool high, uint64_t counter)
     uint32_t fragment = high ? DL_SPEC_FRAGMENTS_MAX - 1 : 0, u32 = high ? UINT32_MAX : 0;
     uint64_t u64 = high ? UINT64_MAX : 0, bytes = high ? DL_TENSOR_ELEMENTS_MAX * 4 : 1;
     if (type == DL_WIRE_PULL) {
-        sent.as.pull = (struct dl_wire_pull){counter, fragment, counter, high ? 7 : 0, u32, u32, u32, counter, 0, 0, 0};
+        sent.as.pull = (struct dl_wire_pull){.round = counter,
+                                             .fragment = fragment,
+                                             .version = counter,
+                                             .flags = high ? 7 : 0,
+                                             .pull_within_steps = u32,
+                                             .update_within_steps = u32,
+                                             .wait_ms = u32,
+                                             .tape_acked = counter};
     } else if (type == DL_WIRE_PUSH) {
         sent.as.push = (struct dl_wire_push){u64,
                                              counter,
@@ -115,6 +122,7 @@ static void fill_transfers(enum dl_wire_type type, bool high, uint64_t counter)
                                              high ? DL_CODEC_INT4 : 0,
                                              bytes,
                                              counter,
+                                             0,
                                              0,
                                              0};
     } else if (type == DL_WIRE_PUSH_NONE) {

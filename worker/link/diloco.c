@@ -319,6 +319,8 @@ static void fill_info(struct diloco *d, struct diloco_info *into)
         .tokens_all = view.tokens_all,
         .token_budget = view.token_budget,
         .learners = view.learners,
+        .learners_training = view.learners_training,
+        .job_steps = view.job_steps,
         .step_tokens = view.step_tokens,
         .run = view.run,
         .refused = view.refused,

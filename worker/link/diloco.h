@@ -141,6 +141,11 @@ struct diloco_info {        /* After a step or a join. */
     /* 1 on one learner at a time, for logging and saving: the one that has been connected for longest. Its successor
      * learns of it with the next heartbeat. With a syncer too old to choose, it is learner 0. */
     uint32_t is_main, reserved;
+    /* The steps that the job has merged, as the mean over the learners that trained at the time. Unlike any learner's
+     * own count, it goes on steadily when learners come and go. 0 with an older syncer, as is the next field. */
+    uint64_t job_steps;
+    uint32_t learners_training; /* Those that train now, at all sites, as last heard. */
+    uint32_t reserved_too;
 };
 
 DILOCO_API int diloco_open(const struct diloco_options *options, struct diloco **out, struct diloco_error *error);
@@ -224,6 +229,7 @@ enum diloco_task_flag {
     DILOCO_TASK_REBASE = 8,
     /* parameters = alpha * parameters + (1 - alpha) * (base, plus parameters - anchor if DILOCO_TASK_MERGED) */
     DILOCO_TASK_MIX = 16,
+    DILOCO_TASK_FAITHFUL = 32, /* PUSH: `side` asks for diloco_orthogonalize_faithfully. */
 };
 
 struct diloco_task {
@@ -248,6 +254,11 @@ struct diloco_task {
  * a process holds; a convolution counts as [outputs, the rest]. Needs no handle; any thread. */
 DILOCO_API int diloco_orthogonalize(float *values, uint64_t count, uint64_t rows, uint64_t columns, uint32_t side,
                                     struct diloco_error *error);
+
+/* The same for an outer gradient whose base copy is `base`, in the same shape. The part that shrinks the base, which is
+ * what weight decay does, stays as it is, so that the syncer can apply it once. */
+DILOCO_API int diloco_orthogonalize_faithfully(float *values, const float *base, uint64_t count, uint64_t rows,
+                                               uint64_t columns, uint32_t side, struct diloco_error *error);
 
 enum diloco_shards_ability {
     DILOCO_ORTHOGONALIZES = 1, /* `begin` follows a task's `side`. Without it, this learner's pushes get no momentum. */

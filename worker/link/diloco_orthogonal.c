@@ -39,18 +39,31 @@ int diloco_scale_steps(struct diloco *d, double scale, struct diloco_error *erro
     return DILOCO_CONTINUE;
 }
 
-int diloco_orthogonalize(float *values, uint64_t count, uint64_t rows, uint64_t columns, uint32_t side,
+static int orthogonalize(float *values, const float *base, struct wk_matrices shape, uint32_t side,
                          struct diloco_error *error)
 {
-    if (values == NULL || side == 0 || rows == 0 || columns == 0 || rows > DL_TENSOR_ELEMENTS_MAX / columns) {
+    if (values == NULL || side == 0 || shape.rows == 0 || shape.columns == 0 ||
+        shape.rows > DL_TENSOR_ELEMENTS_MAX / shape.columns) {
         return wk_set_error(error, DILOCO_EINVAL, "orthogonalize: values, a shape and a task's side are needed");
     }
-    const struct wk_matrices shape = {.count = count, .rows = rows, .columns = columns};
     uint64_t bytes = wk_orthogonal_scratch(shape, side) * sizeof(float);
     DL_AUTO_FREE float *scratch = dl_alloc_large(bytes);
     if (scratch == NULL) {
         return wk_set_error(error, DILOCO_ENOMEM, "orthogonalize: no memory for %llu bytes", (unsigned long long)bytes);
     }
-    wk_orthogonalize(values, shape, side, scratch);
+    wk_orthogonalize(values, base, shape, side, scratch);
     return DILOCO_CONTINUE;
+}
+
+int diloco_orthogonalize(float *values, uint64_t count, uint64_t rows, uint64_t columns, uint32_t side,
+                         struct diloco_error *error)
+{
+    return orthogonalize(values, NULL, (struct wk_matrices){count, rows, columns}, side, error);
+}
+
+int diloco_orthogonalize_faithfully(float *values, const float *base, uint64_t count, uint64_t rows, uint64_t columns,
+                                    uint32_t side, struct diloco_error *error)
+{
+    return base == NULL ? wk_set_error(error, DILOCO_EINVAL, "orthogonalize faithfully: the base copy is needed")
+                        : orthogonalize(values, base, (struct wk_matrices){count, rows, columns}, side, error);
 }

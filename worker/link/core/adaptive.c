@@ -10,14 +10,12 @@
 
 #include "common/spec/table.h"
 #include "worker/link/core/fragment.h"
-#include "worker/link/core/job.h"
 #include "worker/link/core/waits.h"
 
 void wk_adaptive_on_pull(struct wk_link *link, const struct dl_wire_pull *pull)
 {
     struct wk_fragment *fragment = &link->fragments[pull->fragment];
     wk_waits_end_pull(link, wk_shard_of(link, pull->fragment));
-    wk_job_on_step_scale(link, wk_shard_of(link, pull->fragment), pull->step_scale);
     fragment->is_final = (pull->flags & DL_PULL_FINAL) != 0;
     bool is_answered = fragment->push.pending && fragment->push.head.facts.base_version >= pull->min_base;
     if (pull->min_base > 0 && !is_answered) {

@@ -73,6 +73,7 @@ static void on_pull(struct wk_link *link, uint32_t shard, const struct dl_wire_p
         return;
     }
     wk_tape_acked(link, shard, pull->tape_acked);
+    wk_job_on_pull(link, pull);
     if ((pull->flags & DL_PULL_ADAPTIVE) != 0) {
         wk_adaptive_on_pull(link, pull);
         return;
@@ -158,7 +159,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
         if (!greeting) {
             wk_close(link, shard, "protocol error: WELCOME twice");
         } else if (wk_failover_admits(link, shard, &message->as.welcome)) {
-            wk_job_on_count(link, message->as.welcome.step, message->as.welcome.tokens);
+            wk_job_on_welcome(link, shard, &message->as.welcome);
             wk_on_welcome(link, now_ns, shard, &message->as.welcome);
         }
         break;

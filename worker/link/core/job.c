@@ -35,11 +35,25 @@ void wk_job_on_main(struct wk_link *link, uint32_t shard, uint8_t main)
     }
 }
 
-/* Shards may estimate the run's length differently, and one that has just restarted has no estimate. */
-void wk_job_on_step_scale(struct wk_link *link, uint32_t shard, uint8_t percent)
+/* The syncer may have been rolled back, so the stage is forgotten until a pull names it again. */
+void wk_job_on_welcome(struct wk_link *link, uint32_t shard, const struct dl_wire_welcome *welcome)
 {
-    if (shard == 0 && percent > 0) {
-        link->job.scale_asked = percent;
+    wk_job_on_count(link, welcome->step, welcome->tokens);
+    link->job.stage = 0;
+    if (shard == 0) {
+        link->job.job_steps = welcome->job_steps;
+        link->job.training = welcome->training;
+    }
+}
+
+/* Shards count and estimate by themselves, so only shard 0 is heeded. Just after a restart it has no step scale. */
+void wk_job_on_pull(struct wk_link *link, const struct dl_wire_pull *pull)
+{
+    link->job.stage = pull->stage > 0 ? pull->stage : link->job.stage;
+    if (wk_shard_of(link, pull->fragment) == 0) {
+        link->job.scale_asked = pull->step_scale > 0 ? pull->step_scale : link->job.scale_asked;
+        link->job.job_steps = pull->job_steps;
+        link->job.training = pull->training;
     }
 }
 

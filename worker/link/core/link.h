@@ -168,13 +168,16 @@ enum wk_step_type {
     WK_STEP_DONE,     /* Over: see wk_link_outcome. */
 };
 
-#define WK_TAPE_ORTHOGONAL " orthogonal" /* Follows the codec in the tape's entry of such a snapshot. */
+/* These follow the codec in the tape's entry of such a snapshot, in this order. */
+#define WK_TAPE_ORTHOGONAL " orthogonal"
+#define WK_TAPE_FAITHFUL " faithful"
 
 struct wk_step {
     enum wk_step_type type;
     uint32_t fragment, slot;
     enum dl_codec codec; /* APPLY: of the update. SNAPSHOT: to encode with. */
     uint32_t side;       /* SNAPSHOT, ENCODE: orthogonalize in blocks of this size (orthogonal.h); 0: do not. */
+    bool is_faithful;    /* SNAPSHOT, ENCODE: the push is for DL_RULE_FAITHFUL. */
     bool later;          /* SNAPSHOT, ENCODE, APPLY: the work may go on over this boundary. */
     bool staged;         /* APPLY: the update was staged in the background; only the parameters remain to be changed. */
     float alpha;         /* APPLY: parameters <- alpha * parameters + (1 - alpha) * new. */
@@ -295,8 +298,8 @@ void wk_link_outcome(const struct wk_link *link, struct wk_outcome *outcome);
 struct wk_link_view {
     uint32_t learner, shards, connected;
     uint64_t step, tokens;
-    uint64_t ensemble_step, tokens_all, token_budget, step_tokens, run;
-    uint32_t learners;
+    uint64_t ensemble_step, tokens_all, token_budget, step_tokens, run, job_steps;
+    uint32_t learners, learners_training;
     uint64_t updates_applied, pushes_sent;
     int64_t progress_ns; /* When the first state last moved in either direction; 0: never. */
     uint64_t last_round;

@@ -64,6 +64,22 @@ static double norm_of(const float *values, size_t count)
     return sqrt((sums[0] + sums[1]) + (sums[2] + sums[3]));
 }
 
+/* The multiple of `base` by which the block shrinks the elements that it changes; 0 if it does not. */
+static float shrinkage_of(const float *block, const float *base, size_t count)
+{
+    double along[4] = {0}, squares[4] = {0};
+    for (size_t at = 0; at < count; at += 4) {
+        for (size_t i = 0; i < 4; i++) {
+            double held = at + i < count && block[at + i] != 0 ? (double)base[at + i] : 0;
+            along[i] += held != 0 ? held * (double)block[at + i] : 0;
+            squares[i] += held * held;
+        }
+    }
+    float share = (float)(((along[0] + along[1]) + (along[2] + along[3])) /
+                          ((squares[0] + squares[1]) + (squares[2] + squares[3])));
+    return share > 0 && isfinite(share) ? share : 0;
+}
+
 /* One iteration from `x` to `next`, which are n by m. `squares` has room for two n by n matrices. */
 static void iterate(const float *x, float *next, size_t n, size_t m, float *squares)
 {
@@ -81,20 +97,28 @@ static void iterate(const float *x, float *next, size_t n, size_t m, float *squa
 }
 
 /* Works on a zero-padded copy, which is transposed if the block is tall, so that the Gram matrix is the smaller one. */
-static void orthogonalize_block(float *block, size_t rows, size_t columns, float *scratch)
+static void orthogonalize_block(float *block, const float *base, size_t rows, size_t columns, float *scratch)
 {
-    double norm = norm_of(block, rows * columns);
-    if (DL_MIN(rows, columns) < 2 || !(norm > NORM_MIN && norm < 1 / NORM_MIN)) {
+    if (DL_MIN(rows, columns) < 2) {
         return;
     }
     size_t n = padded(DL_MIN(rows, columns)), m = padded(DL_MAX(rows, columns));
     size_t row_stride = rows > columns ? 1 : m, column_stride = rows > columns ? m : 1;
     float *x = scratch, *next = scratch + n * m;
+    float shrinkage = base != NULL ? shrinkage_of(block, base, rows * columns) : 0;
+    for (size_t i = 0; shrinkage > 0 && i < rows * columns; i++) {
+        next[i] = block[i] != 0 ? block[i] - shrinkage * base[i] : 0;
+    }
+    const float *rest = shrinkage > 0 ? next : block;
+    double norm = norm_of(rest, rows * columns);
+    if (!(norm > NORM_MIN && norm < 1 / NORM_MIN)) {
+        return;
+    }
     float scale = (float)(1 / norm); /* The iteration needs singular values of at most 1. */
     memset(x, 0, n * m * sizeof *x);
     for (size_t r = 0; r < rows; r++) {
         for (size_t c = 0; c < columns; c++) {
-            x[r * row_stride + c * column_stride] = scale * block[r * columns + c];
+            x[r * row_stride + c * column_stride] = scale * rest[r * columns + c];
         }
     }
     for (int iteration = 0; iteration < ITERATIONS; iteration++) {
@@ -106,12 +130,14 @@ static void orthogonalize_block(float *block, size_t rows, size_t columns, float
     scale = (float)(norm / norm_of(x, n * m));
     for (size_t r = 0; r < rows; r++) {
         for (size_t c = 0; c < columns; c++) {
-            block[r * columns + c] = scale * x[r * row_stride + c * column_stride];
+            size_t i = r * columns + c;
+            float value = scale * x[r * row_stride + c * column_stride];
+            block[i] = shrinkage > 0 && block[i] != 0 ? value + shrinkage * base[i] : value;
         }
     }
 }
 
-void wk_orthogonalize(float *values, struct wk_matrices shape, uint32_t side, float *scratch)
+void wk_orthogonalize(float *values, const float *base, struct wk_matrices shape, uint32_t side, float *scratch)
 {
     size_t area = (size_t)(shape.rows * shape.columns);
     uint64_t blocks = block_count(shape, side);
@@ -126,7 +152,8 @@ void wk_orthogonalize(float *values, struct wk_matrices shape, uint32_t side, fl
         }
         for (uint64_t b = 0; b < blocks; b++) {
             size_t rows = (size_t)(shape.rows / blocks + (b < shape.rows % blocks));
-            orthogonalize_block(block, rows, (size_t)shape.columns, scratch);
+            orthogonalize_block(block, base != NULL ? base + (block - values) : NULL, rows, (size_t)shape.columns,
+                                scratch);
             block += rows * shape.columns;
         }
     }
@@ -178,14 +205,15 @@ uint64_t wk_fragment_orthogonal_scratch(const struct dl_layout *layout, uint32_t
     return most;
 }
 
-void wk_fragment_orthogonalize(const struct dl_layout *layout, uint32_t p, float *values, uint32_t side, float *scratch)
+void wk_fragment_orthogonalize(const struct dl_layout *layout, uint32_t p, float *values, const float *base,
+                               uint32_t side, float *scratch)
 {
     const struct dl_fragment *fragment = &layout->fragments[p];
     for (uint32_t s = 0; s < fragment->slice_count; s++) {
         const struct dl_slice *slice = &layout->slices[fragment->first_slice + s];
         for (struct rows rows = rows_of(layout, slice); rows.first < rows.end;) {
-            float *first = values + slice->fragment_offset + (rows.first * rows.columns - slice->tensor_offset);
-            wk_orthogonalize(first, take_matrices(&rows), side, scratch);
+            uint64_t first = slice->fragment_offset + (rows.first * rows.columns - slice->tensor_offset);
+            wk_orthogonalize(values + first, base != NULL ? base + first : NULL, take_matrices(&rows), side, scratch);
         }
     }
 }

@@ -4,6 +4,10 @@
  * settled along those directions, so an outer momentum would overshoot there. Muon's Newton-Schulz iteration evens the
  * singular values out. Every block then gets its L2 norm back, so the guard and the codecs see the usual scale.
  *
+ * Weight decay must pass unchanged, or the syncer could not apply it once (syncer/merge/decay.h). So for
+ * DL_RULE_FAITHFUL, the multiple of the base copy by which a block shrinks it is set aside, and added back afterwards.
+ * Elements that have not changed take no part in that.
+ *
  * The library links no BLAS, and replay needs equal bits on every instruction set, so the products are computed here.
  * Pure; any thread; no allocation. */
 #ifndef DL_WORKER_LINK_CORE_ORTHOGONAL_H
@@ -24,12 +28,13 @@ uint32_t wk_orthogonal_side(uint64_t tokens);
 uint64_t wk_orthogonal_scratch(struct wk_matrices shape, uint32_t side);
 
 /* Orthogonalizes each matrix in place, in blocks of rows if both its sides exceed `side`. These stay as they are: a
- * single row or column, a block that is zero or not finite, and an expert that moved far less than the busiest one. */
-void wk_orthogonalize(float *values, struct wk_matrices shape, uint32_t side, float *scratch);
+ * single row or column, a block that is zero or not finite, and an expert that moved far less than the busiest one.
+ * `base` is the base copy of the same elements, or NULL for the rules before DL_RULE_FAITHFUL. */
+void wk_orthogonalize(float *values, const float *base, struct wk_matrices shape, uint32_t side, float *scratch);
 
 /* The same two functions for the matrices in a fragment's padded array. A convolution counts as [outputs, the rest]. */
 uint64_t wk_fragment_orthogonal_scratch(const struct dl_layout *layout, uint32_t fragment, uint32_t side);
-void wk_fragment_orthogonalize(const struct dl_layout *layout, uint32_t fragment, float *values, uint32_t side,
-                               float *scratch);
+void wk_fragment_orthogonalize(const struct dl_layout *layout, uint32_t fragment, float *values, const float *base,
+                               uint32_t side, float *scratch);
 
 #endif

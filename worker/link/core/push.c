@@ -84,17 +84,20 @@ static void begin_snapshot(struct wk_link *link, uint32_t p, uint64_t round, boo
         .adaptive = adaptive,
         .pending = adaptive,
         .side = adaptive && (fragment->pull.flags & DL_PULL_ORTHOGONAL) != 0 ? wk_orthogonal_side(fragment->tokens) : 0,
+        .is_faithful = adaptive && fragment->pull.is_faithful != 0,
         .head = {.round = round,
                  .fragment = p,
                  .facts = wk_push_facts(link, p, fragment->version),
                  .codec = (uint8_t)codec,
                  .step_scale = link->boundary.scale_applied,
+                 .stage = link->job.stage,
                  .bytes = dl_codec_bytes(codec, link->terms.layout->fragments[p].padded_elements)},
     };
     step->type = WK_STEP_SNAPSHOT;
     step->fragment = p;
     step->codec = codec;
     step->side = fragment->push.side;
+    step->is_faithful = fragment->push.is_faithful;
 }
 
 /* The copy under way is encoded at the next boundary; earlier when an update comes, for that changes the base copy. */
@@ -111,6 +114,7 @@ bool wk_push_next_encode(struct wk_link *link, struct wk_step *step)
             step->fragment = p;
             step->codec = (enum dl_codec)fragment->push.head.codec;
             step->side = fragment->push.side;
+            step->is_faithful = fragment->push.is_faithful;
             return true;
         }
     }
@@ -223,8 +227,8 @@ static void note_snapshot(struct wk_link *link, uint32_t p)
     struct wk_push *push = &link->fragments[p].push;
     const struct dl_wire_push *head = &push->head;
     char form[DL_TAPE_TEXT_MAX];
-    snprintf(form, sizeof form, "%s%s", dl_spec_enum_name("sync.compression", head->codec),
-             push->side > 0 ? WK_TAPE_ORTHOGONAL : "");
+    snprintf(form, sizeof form, "%s%s%s", dl_spec_enum_name("sync.compression", head->codec),
+             push->side > 0 ? WK_TAPE_ORTHOGONAL : "", push->is_faithful ? WK_TAPE_FAITHFUL : "");
     wk_link_tape(link, "snapshot", p, head->facts.base_version, head->round, head->facts.steps,
                  push->adaptive ? form : NULL);
     push->snapshot_round = head->round;

@@ -89,14 +89,15 @@ struct wk_push {
     enum wk_push_state state;
     struct dl_wire_push head;
     bool seed;
-    bool dropped;    /* Nobody needs it any more, but a thread still works on its bytes. */
-    bool kept;       /* Sent in full: its bytes stay, and say what the snapshot was. */
-    bool missed;     /* SNAPSHOT: its round is over already. */
-    bool adaptive;   /* It answers a pull with DL_PULL_ADAPTIVE. */
-    bool pending;    /* It is adaptive, and neither its rejection nor the loss of the connection has ended it. */
-    uint32_t side;   /* As in struct wk_step. */
-    uint64_t offset; /* Bytes sent. */
-    uint64_t order;  /* First come, first sent. */
+    bool dropped;     /* Nobody needs it any more, but a thread still works on its bytes. */
+    bool kept;        /* Sent in full: its bytes stay, and say what the snapshot was. */
+    bool missed;      /* SNAPSHOT: its round is over already. */
+    bool adaptive;    /* It answers a pull with DL_PULL_ADAPTIVE. */
+    bool pending;     /* It is adaptive, and neither its rejection nor the loss of the connection has ended it. */
+    uint32_t side;    /* As in struct wk_step, */
+    bool is_faithful; /* and this too. */
+    uint64_t offset;  /* Bytes sent. */
+    uint64_t order;   /* First come, first sent. */
     /* The round that the snapshot was taken for, as the tape names it. `head.round` is a later one when the push missed
      * that round and is offered again. */
     uint64_t snapshot_round;
@@ -266,6 +267,9 @@ struct wk_job {
     uint32_t refused;    /* Pushes in a row, for what was in them. */
     uint8_t main;        /* enum dl_main */
     uint8_t scale_asked; /* The step scale in percent, as on the wire. */
+    uint8_t stage;       /* As on the wire. */
+    uint64_t job_steps;  /* The job's count of steps, */
+    uint32_t training;   /* and the learners that train. */
     int64_t progress_ns; /* As in struct wk_link_view. */
 };
 

@@ -485,7 +485,9 @@ static enum dl_rc encode_here(struct wk_store *store, const struct wk_step *step
         return DL_OK;
     }
     uint64_t elements = store->layout->fragments[p].padded_elements;
-    uint64_t bytes = (elements + wk_fragment_orthogonal_scratch(store->layout, p, step->side)) * sizeof(float);
+    bool decodes_base = step->is_faithful && store->bases[p].codec != DL_CODEC_NONE;
+    uint64_t arrays = decodes_base ? 2 : 1;
+    uint64_t bytes = (arrays * elements + wk_fragment_orthogonal_scratch(store->layout, p, step->side)) * sizeof(float);
     struct wk_memory gradient = {.bytes = NULL};
     if (take_memory(store, &store->originals[p], dl_codec_bytes(WK_ORIGINAL_CODEC, elements)) == NULL ||
         take_memory(store, &gradient, bytes) == NULL) {
@@ -494,7 +496,13 @@ static enum dl_rc encode_here(struct wk_store *store, const struct wk_step *step
     }
     wk_fragment_encode(&store->stage, p, values, base_of(store, p), DL_CODEC_NONE, gradient.bytes);
     dl_codec_encode(WK_ORIGINAL_CODEC, floats_of(&gradient), elements / DL_BLOCK, store->originals[p].bytes);
-    wk_fragment_orthogonalize(store->layout, p, floats_of(&gradient), step->side, floats_of(&gradient) + elements);
+    const float *base = step->is_faithful ? floats_of(&store->bases[p].memory) : NULL;
+    if (decodes_base) {
+        dl_codec_decode_past(base_of(store, p), elements, floats_of(&gradient) + elements);
+        base = floats_of(&gradient) + elements;
+    }
+    wk_fragment_orthogonalize(store->layout, p, floats_of(&gradient), base, step->side,
+                              floats_of(&gradient) + arrays * elements);
     dl_codec_encode(step->codec, floats_of(&gradient), elements / DL_BLOCK, store->pushes[p].bytes);
     put_away(store, &gradient);
     return DL_OK;

@@ -7,7 +7,8 @@ static uint32_t flags_of(const struct wk_step *step)
 {
     bool mixes = !step->keeps && (step->rebase || step->alpha > 0);
     return (step->is_difference ? DILOCO_TASK_DIFFERENCE : 0u) | (step->rebase ? DILOCO_TASK_MERGED : 0u) |
-           (step->keeps ? DILOCO_TASK_REBASE : 0u) | (mixes ? DILOCO_TASK_MIX : 0u);
+           (step->keeps ? DILOCO_TASK_REBASE : 0u) | (mixes ? DILOCO_TASK_MIX : 0u) |
+           (step->is_faithful ? DILOCO_TASK_FAITHFUL : 0u);
 }
 
 bool wk_tasks_begin(const struct diloco_shards *shards, struct wk_stage *stage, enum diloco_task_kind kind,

@@ -53,6 +53,8 @@ void wk_link_view(const struct wk_link *link, struct wk_link_view *view)
         .tokens_all = link->job.tokens,
         .token_budget = link->terms.token_budget,
         .learners = link->terms.learners,
+        .learners_training = link->job.training,
+        .job_steps = link->job.job_steps,
         .step_tokens = link->terms.step_tokens,
         .run = link->terms.run,
         .refused = link->job.refused,

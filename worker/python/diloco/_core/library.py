@@ -18,7 +18,7 @@ WEIGHT, EMBEDDING, BUFFER, DISCRETE = range(4)  # enum diloco_tensor_role
 COPIED, COPYING = 0, 1  # enum diloco_copy
 PUSH, STAGE, APPLY, READ_BASE, RESTORE = range(5)  # enum diloco_task_kind
 SETTINGS_MAX, REFUSAL_MAX = 8192, 320  # DILOCO_SETTINGS_MAX, DILOCO_REFUSAL_MAX
-OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX = 1, 2, 4, 8, 16  # enum diloco_task_flag
+OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX, FAITHFUL = 1, 2, 4, 8, 16, 32  # enum diloco_task_flag
 ORTHOGONALIZES = 1  # enum diloco_shards_ability
 
 log = logging.getLogger("diloco")
@@ -92,7 +92,8 @@ class Info(ctypes.Structure):
                 ("recovered_from", ctypes.c_int32), ("recovered_step", ctypes.c_uint64),
                 ("step_tokens", ctypes.c_uint64), ("refused", ctypes.c_uint32), ("settings_changes", ctypes.c_uint32),
                 ("run", ctypes.c_uint64), ("step_scale", ctypes.c_double), ("is_main", ctypes.c_uint32),
-                ("reserved", ctypes.c_uint32)]
+                ("reserved", ctypes.c_uint32), ("job_steps", ctypes.c_uint64), ("learners_training", ctypes.c_uint32),
+                ("reserved_too", ctypes.c_uint32)]
 
 
 class ErrorText(ctypes.Structure):
@@ -175,6 +176,7 @@ FUNCTIONS = {
     "diloco_register": [HANDLE, TEXT, ctypes.c_void_p, ctypes.c_int, ctypes.POINTER(U64), ctypes.c_int, U32, ERROR],
     "diloco_declare_experts": [HANDLE, TEXT, U32, ERROR],
     "diloco_orthogonalize": [ctypes.c_void_p, U64, U64, U64, U32, ERROR],
+    "diloco_orthogonalize_faithfully": [ctypes.c_void_p, ctypes.c_void_p, U64, U64, U64, U32, ERROR],
     "diloco_describe_model": [HANDLE, TEXT, U64, ERROR],
     "diloco_lease_data": [HANDLE, U32, ERROR],
     "diloco_pace_data": [HANDLE, U64, ERROR],

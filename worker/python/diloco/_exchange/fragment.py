@@ -48,13 +48,14 @@ class Fragment:
         self._encode(codec, values[:self.share.whole_count], encoded)
         loose.copy_(values[self.share.whole_count:])
 
-    def subtract(self, base: torch.Tensor, values: torch.Tensor, side: int, original: torch.Tensor | None) -> None:
+    def subtract(self, base: torch.Tensor, values: torch.Tensor, task: library.Task,
+                 original: torch.Tensor | None) -> None:
         """Turn parameters into their outer gradient. If `original` is given, it gets that, and `values` gets it
         orthogonalized."""
         torch.sub(base, values, out=values)
         if original is not None:
             original.copy_(values)
-            self._matrices.orthogonalize(values, side)
+            self._matrices.orthogonalize(values, task.side, base if task.flags & library.FAITHFUL else None)
 
     def stage(self, task: library.Task, update: torch.Tensor, push: Push | None, anchor: torch.Tensor) -> None:
         """Advance the base copy by the message `update`, and fill `anchor` for `write`. For weights that are rebased it

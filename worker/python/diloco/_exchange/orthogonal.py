@@ -27,39 +27,54 @@ class Matrices:
         self._cuts = [(strips, list(_stacks(cut.inner, tensors[cut.tensor])))
                       for cut, strips in cuts if strips[0].is_owned]
 
-    def orthogonalize(self, flat: torch.Tensor, side: int) -> None:
-        """Change the rank's array `flat` in place. `side` is that of struct diloco_task."""
+    def orthogonalize(self, flat: torch.Tensor, side: int, base: torch.Tensor | None) -> None:
+        """Change the rank's array `flat` in place. `side` is the task's, and a faithful one has the `base` copy."""
         for strips, own in self._cuts:
-            is_dense = len(strips) == 1
-            dense = flat.narrow(0, strips[0].offset, strips[0].count) if is_dense else _gather(strips, flat)
+            dense, held = _gather(strips, flat), None if base is None else _gather(strips, base)
             for stack in own:
-                if flat.device.type == "cpu":
-                    library.call("orthogonalize", dense.data_ptr() + 4 * stack.offset, stack.count, stack.rows,
-                                 stack.columns, side)
+                values, shape = _matrices(dense, stack), (stack.count, stack.rows, stack.columns)
+                if flat.device.type != "cpu":
+                    orthogonalize(values, side, None if held is None else _matrices(held, stack))
+                elif held is None:
+                    library.call("orthogonalize", values.data_ptr(), *shape, side)
                 else:
-                    values = dense.narrow(0, stack.offset, stack.count * stack.rows * stack.columns)
-                    orthogonalize(values.view(stack.count, stack.rows, stack.columns), side)
-            for strip in () if is_dense else strips:
+                    library.call("orthogonalize_faithfully", values.data_ptr(), _matrices(held, stack).data_ptr(),
+                                 *shape, side)
+            for strip in () if len(strips) == 1 else strips:
                 strip.of_flat(flat).copy_(strip.of_cut(dense))
 
 
-def orthogonalize(matrices: torch.Tensor, side: int) -> None:
-    """Do what diloco_orthogonalize does to a stack of matrices, on any device."""
+def orthogonalize(matrices: torch.Tensor, side: int, base: torch.Tensor | None = None) -> None:
+    """Do what diloco_orthogonalize does to a stack of matrices, on any device; faithfully if `base` is given."""
     _, rows, columns = matrices.shape
-    norms = _norms(matrices)
+    norms, count = _norms(matrices), block_count(rows, columns, side)
     is_idle = norms < IDLE_NORM * norms.amax()
-    for block in matrices.tensor_split(block_count(rows, columns, side), dim=1):
+    bases = [None] * count if base is None else base.tensor_split(count, dim=1)
+    for block, held in zip(matrices.tensor_split(count, dim=1), bases):
         if min(block.shape[1:]) < 2:
             continue
-        wide = block.mT if block.shape[1] > columns else block
-        norm = _norms(wide)
-        x = (wide / norm).to(_product_type(matrices.device))
+        decay = 0.0 if held is None else _decay(block, held)
+        rest, is_tall = block - decay, block.shape[1] > columns
+        norm = _norms(rest)
+        x = ((rest.mT if is_tall else rest) / norm).to(_product_type(matrices.device))
         for _ in range(ITERATIONS):
             gram = x @ x.mT
             x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=CUBIC, alpha=QUINTIC), x, beta=LINEAR)
-        x = x.float()
+        x = (x.mT if is_tall else x).float()
         x *= norm / x.norm(dim=(1, 2), keepdim=True)
-        wide.copy_(torch.where(is_idle | ~((norm > NORM_MIN) & (norm < 1 / NORM_MIN)), wide, x))
+        block.copy_(torch.where(is_idle | ~((norm > NORM_MIN) & (norm < 1 / NORM_MIN)), block, x.add_(decay)))
+
+
+def _decay(matrices: torch.Tensor, base: torch.Tensor) -> torch.Tensor:
+    """Return the part of each matrix that shrinks the elements of `base` that it changes."""
+    held = base * (matrices != 0)
+    share = (matrices * held).sum(dim=(1, 2), keepdim=True) / held.square().sum(dim=(1, 2), keepdim=True)
+    return held.mul_(share.nan_to_num_(0, 0, 0).clamp_(min=0))
+
+
+def _matrices(dense: torch.Tensor, stack: Stack) -> torch.Tensor:
+    values = dense.narrow(0, stack.offset, stack.count * stack.rows * stack.columns)
+    return values.view(stack.count, stack.rows, stack.columns)
 
 
 def _norms(matrices: torch.Tensor) -> torch.Tensor:
@@ -76,6 +91,9 @@ def _product_type(device: torch.device) -> torch.dtype:
 
 
 def _gather(strips: Sequence[Strip], flat: torch.Tensor) -> torch.Tensor:
+    """Return a cut's elements in row-major order: a view of a single strip, or else a copy."""
+    if len(strips) == 1:
+        return flat.narrow(0, strips[0].offset, strips[0].count)
     dense = flat.new_empty(sum(strip.count for strip in strips))
     for strip in strips:
         strip.of_cut(dense).copy_(strip.of_flat(flat))

@@ -132,7 +132,7 @@ class ShardExchange(Tasks):
         is_early = self.on_device or (original is not None and not device.is_host)
         if is_push and is_early:
             base = fragment.base if self.on_device else device.upload(fragment.base)
-            fragment.subtract(base, values, task.side, original)
+            fragment.subtract(base, values, task, original)
         size = _relay.message_bytes(fragment.share, task.codec)
         if self.on_device:
             kept = device.scratch(size, torch.uint8)
@@ -151,7 +151,7 @@ class ShardExchange(Tasks):
         def job() -> None:
             device.wait(ticket)
             if is_push and not is_early:
-                fragment.subtract(fragment.base, arriving, task.side, original)
+                fragment.subtract(fragment.base, arriving, task, original)
             if not self.on_device:
                 fragment.encode(task.codec, arriving, message)
             flight.relay.gather(task.codec, message, data, is_push)

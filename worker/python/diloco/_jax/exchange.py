@@ -93,14 +93,15 @@ class Exchange(Tasks):
         if task.kind == library.READ_BASE:
             data = programs.read(self._operands(flight.layout), flight.base, ZERO, flight.layout, task.codec)
         else:
-            data, flight.carried = self._push(flight, task.side, task.codec)
+            data, flight.carried = self._push(flight, task.side, task.codec, bool(task.flags & library.FAITHFUL))
         flight.downloads.add(task.bytes, data)
 
-    def _push(self, flight: _Flight, side: int, codec: int) -> tuple[jax.Array, jax.Array]:
+    def _push(self, flight: _Flight, side: int, codec: int, is_faithful: bool = False) -> tuple[jax.Array, jax.Array]:
         layout, is_first, flight.has_pushed = flight.layout, not flight.has_pushed, True
         originals = programs.differences(self._operands(layout), flight.base, layout)
-        gradients = [orthogonalized(piece, original, side, layout.sharding, is_first)
-                     for piece, original in zip(layout.pieces, originals)]
+        bases = layout.split(flight.base) if side or is_first else originals  # Without a side, nothing reads them.
+        gradients = [orthogonalized(piece, original, base, is_faithful, side, layout.sharding, is_first)
+                     for piece, original, base in zip(layout.pieces, originals, bases)]
         return programs.push(gradients, originals, np.bool_(side), ZERO, layout, codec)
 
     def _stage(self, task: Task, flight: _Flight) -> None:

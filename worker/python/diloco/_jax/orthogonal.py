@@ -9,6 +9,7 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 
 from .._core import arithmetic, tensors
 from .._core.arithmetic import CUBIC, IDLE_NORM, ITERATIONS, LINEAR, NORM_MIN, QUINTIC, SIDES
@@ -16,13 +17,16 @@ from . import arrays
 from .programs import Piece
 
 
-def orthogonalized(piece: Piece, gradient: jax.Array, side: int, sharding: Any, is_first: bool) -> jax.Array:
-    """The first push compiles the program for every side, since the syncer may ask for any of them at any time."""
+def orthogonalized(piece: Piece, gradient: jax.Array, base: jax.Array, is_faithful: bool, side: int, sharding: Any,
+                   is_first: bool) -> jax.Array:
+    """`base` is the piece's base copy. The first push compiles the program for every side, since the syncer may ask
+    for any of them at any time."""
     if not piece.is_matrix:
         return gradient
+    operands = gradient, base, np.bool_(is_faithful)
     for plan in {_plan(piece, one) for one in SIDES} if is_first else ():
-        _orthogonalize.lower(gradient, plan, sharding).compile()
-    return _orthogonalize(gradient, _plan(piece, side), sharding) if side else gradient
+        _orthogonalize.lower(*operands, plan, sharding).compile()
+    return _orthogonalize(*operands, _plan(piece, side), sharding) if side else gradient
 
 
 def _plan(piece: Piece, side: int) -> tuple[tuple[arithmetic.Stack, int], ...]:
@@ -35,20 +39,31 @@ def _plan(piece: Piece, side: int) -> tuple[tuple[arithmetic.Stack, int], ...]:
     return tuple((stack, arithmetic.block_count(stack.rows, columns, side)) for stack in stacks)
 
 
-@functools.partial(jax.jit, static_argnums=(1, 2))
-def _orthogonalize(gradient: jax.Array, plan: tuple[tuple[arithmetic.Stack, int], ...], sharding: Any) -> jax.Array:
-    """Do what diloco_orthogonalize does. Matrices of one shape share this program."""
-    flat = gradient.reshape(-1)
+@functools.partial(jax.jit, static_argnums=(3, 4))
+def _orthogonalize(gradient: jax.Array, base: jax.Array, is_faithful: jax.Array,
+                   plan: tuple[tuple[arithmetic.Stack, int], ...], sharding: Any) -> jax.Array:
+    """Do what diloco_orthogonalize or its faithful form does. Matrices of one shape share this program."""
+    flat, held = gradient.reshape(-1), jnp.where(is_faithful, base, 0).reshape(-1)
     for stack, blocks in plan:
-        matrices = flat[stack.offset:][:stack.count * stack.rows * stack.columns].reshape(stack.count, stack.rows, -1)
+        matrices, bases = (array[stack.offset:][:stack.count * stack.rows * stack.columns].reshape(
+            stack.count, stack.rows, -1) for array in (flat, held))
         rows, longer = divmod(stack.rows, blocks)
-        halves = zip(jnp.split(matrices, [longer * (rows + 1)], axis=1), (rows + 1, rows))
-        result = jnp.concatenate([_iterate(half.reshape(-1, height, stack.columns)).reshape(half.shape)
-                                  for half, height in halves if half.size], axis=1)
+        halves = zip(*(jnp.split(array, [longer * (rows + 1)], axis=1) for array in (matrices, bases)))
+        result = jnp.concatenate([
+            _spare_decay(*(array.reshape(-1, height, stack.columns) for array in half)).reshape(half[0].shape)
+            for half, height in zip(halves, (rows + 1, rows)) if half[0].size], axis=1)
         if stack.count > 1:
             result = jnp.where(_norms(matrices) < IDLE_NORM * _norms(matrices).max(), matrices, result)
         flat = arrays.put(flat, stack.offset, result.reshape(-1))
     return arrays.constrained(flat.reshape(gradient.shape), sharding)
+
+
+def _spare_decay(blocks: jax.Array, base: jax.Array) -> jax.Array:
+    """Orthogonalize all but the part of each block that shrinks the elements of `base` that it changes."""
+    held = jnp.where(blocks != 0, base, 0)
+    share = (blocks * held).sum(axis=(1, 2), keepdims=True) / jnp.square(held).sum(axis=(1, 2), keepdims=True)
+    decay = held * jnp.where(jnp.isfinite(share) & (share > 0), share, 0)
+    return _iterate(blocks - decay) + decay
 
 
 def _iterate(blocks: jax.Array) -> jax.Array:
