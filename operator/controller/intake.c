@@ -8,6 +8,7 @@
 #include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/sizing.h"
 #include "common/spec/model_config.h"
 #include "operator/controller/admission.h"
 #include "operator/controller/export.h"
@@ -96,7 +97,7 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     job->wanted.syncers_by_set = true;
     job->wanted.incarnation_base = job->life->incarnation_base;
     struct op_render render = {.spec = spec, .job_uid = job->uid, .options = &c->options.render};
-    uint64_t template_digest = op_syncer_template_digest(&render);
+    uint64_t template_digest = op_syncer_template_digest(&render) + DL_SIZING_VERSION;
     op_sizing_on_spec(job, spec, template_digest, omits_volume);
     op_syncer_set_on_spec(&job->set, job->generation, template_digest);
     job->wanted.generation = crash_digest(spec, job->set.template_digest);

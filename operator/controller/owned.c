@@ -53,7 +53,8 @@ static bool is_resize_refusal(const struct op_job *job, const struct op_result *
 {
     bool is_refused = result->rc == DL_EDENIED || result->rc == DL_EINVAL;
     return is_refused && (job->resize->is_needed || strstr(result->message, "can not be less than") != NULL ||
-                          strstr(result->message, "spec is immutable") != NULL);
+                          strstr(result->message, "spec is immutable") != NULL ||
+                          strstr(result->message, "must support resize") != NULL);
 }
 
 static void forget_refusal(struct op_job *job, enum op_owned owned)
@@ -202,6 +203,12 @@ static void send_owned(struct turn *t, enum op_owned owned)
                                .guest = job->guest,
                                .has_trained = job->progress->has_trained,
                                .range_violations = job->sizing->syncer_violations};
+    struct dl_spec for_output; /* That claim differs from a syncer's only in its size. */
+    if (owned == OP_OWNED_OUTPUT) {
+        for_output = *t->spec;
+        op_sizing_output(t, for_output.syncer.storage_size);
+        render.spec = &for_output;
+    }
     if (op_render_owned(&render, owned, token, t->plan.syncers_wanted, &text, &err) != DL_OK) {
         op_problem_set(&job->spec_problem, "InvalidSpec", "%s", err.text); /* It stays until the spec changes. */
         return;

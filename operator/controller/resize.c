@@ -17,10 +17,13 @@ static void after_resize(struct op_controller *c, struct op_job *job, const stru
 {
     struct op_job_resize *resize = job->resize;
     resize->pending--;
-    if (result->rc != DL_OK) {
+    /* The output claim may be an earlier job's, and larger. */
+    bool is_done = result->rc == DL_OK ||
+                   (action->owned == OP_OWNED_OUTPUT && strstr(result->message, "can not be less than") != NULL);
+    if (!is_done) {
         resize->retry_ns = op_loop_now_ns(c->loop) + RESIZE_RETRY_NS;
     }
-    if (result->rc != DL_OK && result->rc != DL_ENOTFOUND) { /* A missing claim is expanded once it exists. */
+    if (!is_done && result->rc != DL_ENOTFOUND) { /* A missing claim is expanded once it exists. */
         resize->refused++;
         op_problem_set(&resize->problem, "VolumeResizeFailed",
                        "claim %s keeps its size: %.200s (use a storage class with allowVolumeExpansion, or restore "
@@ -32,7 +35,8 @@ static void after_resize(struct op_controller *c, struct op_job *job, const stru
     op_controller_wake(c, job->key, 0);
 }
 
-static void expand(struct op_controller *c, struct op_job *job, const char *claim, const char *size)
+static void expand(struct op_controller *c, struct op_job *job, enum op_owned owned, const char *claim,
+                   const char *size)
 {
     char text[128];
     struct dl_err err;
@@ -42,6 +46,7 @@ static void expand(struct op_controller *c, struct op_job *job, const char *clai
         return;
     }
     job->resize->pending++;
+    action->owned = owned;
     snprintf(action->name, sizeof action->name, "%s", claim);
     snprintf(text, sizeof text, "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"%s\"}}}}", size);
     struct op_ref ref = {.resource = &op_res_claims, .namespace = job->namespace, .name = action->name};
@@ -90,11 +95,12 @@ void op_resize_claims(struct turn *t)
             set->storage_class);
         return;
     }
-    char claim[OP_CHILD_NAME_MAX];
+    char claim[OP_CHILD_NAME_MAX], output_size[sizeof t->spec->syncer.storage_size];
     for (uint32_t shard = 0; shard < job->wanted.shards; shard++) {
         op_state_claim_name(job->name, shard, op_failover_term(job->failover_core, shard).claim, claim);
-        expand(t->c, job, claim, size);
+        expand(t->c, job, OP_OWNED_SET, claim, size);
     }
     op_owned_name(OP_OWNED_OUTPUT, job->name, job->uid, claim);
-    expand(t->c, job, claim, size);
+    op_sizing_output(t, output_size);
+    expand(t->c, job, OP_OWNED_OUTPUT, claim, output_size);
 }

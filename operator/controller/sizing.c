@@ -6,7 +6,16 @@
 #include "common/mem.h"
 #include "operator/controller/life.h"
 #include "operator/reconcile/admission.h"
-#include "operator/render/resources.h"
+
+/* An earlier version may have requested more memory than this one would. */
+static void inherit_memory(struct op_job *job)
+{
+    struct op_autosize *autosize = &job->sizing->autosize;
+    if (job->sizing->is_inherited && job->set.observed != NULL) {
+        autosize->memory_mib = autosize->omits_memory ? job->set.observed->memory_mib : 0;
+        job->sizing->is_inherited = false;
+    }
+}
 
 bool op_sizing_parse(struct turn *t)
 {
@@ -18,6 +27,7 @@ bool op_sizing_parse(struct turn *t)
         op_problem_set(&t->job->spec_problem, "InvalidSpec", "%s", err.text);
         return false;
     }
+    inherit_memory(t->job);
     /* An export pod has the syncers' resources, and may be the first to meet a LimitRange's default limit. */
     uint32_t violations =
         t->job->sizing->syncer_violations |
@@ -30,14 +40,20 @@ bool op_sizing_parse(struct turn *t)
     return true;
 }
 
+static uint64_t known_parameters(const struct op_job *job)
+{
+    /* The StatefulSet may be newer than the saved state. */
+    uint64_t known = DL_MAX(job->sizing->parameters, job->set.observed != NULL ? job->set.observed->sized_for : 0);
+    return job->built_in_parameters != 0 ? job->built_in_parameters : DL_MAX(known, job->sizing->autosize.parameters);
+}
+
 bool op_sizing_update(struct turn *t, uint64_t reported)
 {
     struct op_job *job = t->job;
     const struct op_autosize_caps *caps = &t->c->options.render.caps;
     job->sizing->parameters = reported != 0 ? reported : job->sizing->parameters;
-    /* The StatefulSet may be newer than the saved state. */
-    uint64_t known = DL_MAX(job->sizing->parameters, job->set.observed != NULL ? job->set.observed->sized_for : 0);
-    uint64_t parameters = job->built_in_parameters != 0 ? job->built_in_parameters : known;
+    uint64_t parameters = known_parameters(job);
+    inherit_memory(job);
     struct dl_spec *written = NULL;
     struct dl_err err;
     if (parameters == job->sizing->parameters_checked ||
@@ -55,8 +71,7 @@ bool op_sizing_update(struct turn *t, uint64_t reported)
     job->set.sized_for = job->sizing->autosize.is_enabled ? job->sizing->autosize.parameters : 0;
     if (op_sizing_parse(t)) {
         job->sizing->parameters_checked = parameters;
-        op_problem_of_syncer_size(t->spec, parameters, &job->sizing->problem);
-        op_autosize_problem(&job->sizing->autosize, caps, written, &job->sizing->problem);
+        op_autosize_problem(&job->sizing->autosize, caps, t->spec, parameters, &job->sizing->problem);
     }
     dl_spec_free(written);
     return grows;
@@ -78,21 +93,35 @@ bool op_sizing_learn(struct op_job *job, bool is_export, const struct op_pending
                                        is_export ? &job->sizing->export_violations : &job->sizing->syncer_violations);
 }
 
+void op_sizing_output(const struct turn *t, char out[sizeof t->spec->syncer.storage_size])
+{
+    op_autosize_output(&t->job->sizing->autosize, t->spec, known_parameters(t->job), out);
+}
+
 void op_sizing_save(const struct op_job *job, struct dl_json_out *out)
 {
     const struct op_autosize *autosize = &job->sizing->autosize;
     dl_json_put_bool(out, "sizing", autosize->is_enabled);
     dl_json_put_u64(out, "sizedFor", autosize->parameters);
     dl_json_put_u64(out, "volumeGi", autosize->volume_gib);
+    dl_json_put_u64(out, "outputGi", autosize->output_gib);
+    if (!job->sizing->is_inherited) {
+        dl_json_put_u64(out, "memoryMi", autosize->memory_mib);
+    }
 }
 
 void op_sizing_restore(const struct op_controller *c, struct op_job *job, const cJSON *saved)
 {
     struct op_autosize *autosize = &job->sizing->autosize;
-    autosize->is_enabled =
-        dl_json_bool(saved, "sizing", !job->life->has_phase) && c->options.render.caps.memory_bytes > 0;
+    job->sizing->is_inherited = job->life->has_phase && dl_json_member(saved, "memoryMi") == NULL;
     autosize->parameters = dl_json_u64(saved, "sizedFor", 0);
+    autosize->memory_mib = dl_json_u64(saved, "memoryMi", 0);
     autosize->volume_gib = dl_json_u64(saved, "volumeGi", 0);
+    autosize->output_gib = dl_json_u64(saved, "outputGi", autosize->volume_gib); /* They used to be the same. */
+    /* An earlier version found that this job's model needs no sizing, which would restart its syncers. */
+    bool is_settled = job->sizing->is_inherited && autosize->parameters == 0 && job->life->reported_rounds > 0;
+    autosize->is_enabled =
+        dl_json_bool(saved, "sizing", !job->life->has_phase) && c->options.render.caps.memory_bytes > 0 && !is_settled;
 }
 
 void op_sizing_restore_violations(struct op_job *job, const cJSON *saved)

@@ -15,6 +15,7 @@ struct op_job_sizing {
     struct op_autosize autosize;
     uint64_t parameters;         /* The model's size as the syncers reported it; 0: unknown. */
     uint64_t parameters_checked; /* The size that `problem` is about. UINT64_MAX: the spec has changed since. */
+    bool is_inherited;           /* An operator that saved no memory request made the StatefulSet. */
     struct op_problem problem;
     uint32_t syncer_violations, export_violations; /* See reconcile/admission.h. */
 };
@@ -29,6 +30,8 @@ void op_sizing_on_spec(struct op_job *job, const struct dl_spec *spec, uint64_t 
 /* As op_request_learn_violations, for a syncer's pod or an export pod. */
 bool op_sizing_learn(struct op_job *job, bool is_export, const struct op_pending *action,
                      const struct op_result *result);
+/* Writes the size of the output claim. Call after op_sizing_parse. */
+void op_sizing_output(const struct turn *t, char out[sizeof t->spec->syncer.storage_size]);
 void op_sizing_save(const struct op_job *job, struct dl_json_out *out);
 void op_sizing_restore(const struct op_controller *c, struct op_job *job, const cJSON *saved);
 void op_sizing_restore_violations(struct op_job *job, const cJSON *saved);

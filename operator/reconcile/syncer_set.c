@@ -7,10 +7,23 @@
 
 #include "common/text/json.h"
 #include "operator/reconcile/pod.h"
+#include "operator/reconcile/quantity.h"
 
 static const cJSON *nested(const cJSON *object, const char *outer, const char *inner)
 {
     return cJSON_GetObjectItemCaseSensitive(cJSON_GetObjectItemCaseSensitive(object, outer), inner);
+}
+
+static uint64_t memory_mib_of(const cJSON *template)
+{
+    const cJSON *container;
+    cJSON_ArrayForEach(container, nested(template, "spec", "containers"))
+    {
+        if (strcmp(dl_json_text(container, "name", ""), "syncer") == 0) {
+            return (uint64_t)op_quantity(dl_json_text(nested(container, "resources", "requests"), "memory", "0")) >> 20;
+        }
+    }
+    return 0;
 }
 
 void op_observed_set_read(const cJSON *object, struct op_observed_set *out)
@@ -22,6 +35,7 @@ void op_observed_set_read(const cJSON *object, struct op_observed_set *out)
     out->template_digest = strtoull(dl_json_text(annotations, OP_ANNOTATION_TEMPLATE, "0"), NULL, 16);
     out->generation = strtoll(dl_json_text(annotations, OP_ANNOTATION_GENERATION, "0"), NULL, 10);
     out->sized_for = strtoull(dl_json_text(annotations, OP_ANNOTATION_SIZED_FOR, "0"), NULL, 10);
+    out->memory_mib = memory_mib_of(nested(object, "spec", "template"));
     out->revision = op_revision_digest(dl_json_text(status, "updateRevision", ""));
     out->rolls = strcmp(dl_json_text(nested(object, "spec", "updateStrategy"), "type", ""), "OnDelete") != 0;
     out->is_rolling = out->rolls && strcmp(dl_json_text(status, "currentRevision", ""),

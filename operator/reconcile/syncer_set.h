@@ -23,11 +23,12 @@
 struct op_observed_set {
     uint64_t template_digest; /* This and `generation` are 0 if an older operator wrote it. */
     int64_t generation;
-    uint64_t sized_for; /* Parameters, as in autosize.h. */
-    uint64_t revision;  /* op_revision_digest of the template that new pods get. */
-    bool rolls;         /* Its strategy is RollingUpdate. */
-    bool is_rolling;    /* A rolling update is unfinished. */
-    bool is_observed;   /* Its controller has seen this version of it. */
+    uint64_t sized_for;  /* Parameters, as in autosize.h. */
+    uint64_t memory_mib; /* What its template requests for the syncer. */
+    uint64_t revision;   /* op_revision_digest of the template that new pods get. */
+    bool rolls;          /* Its strategy is RollingUpdate. */
+    bool is_rolling;     /* A rolling update is unfinished. */
+    bool is_observed;    /* Its controller has seen this version of it. */
     char terms[DL_TERMS_TEXT_MAX];
     struct op_term shards[DL_SPEC_SHARDS_MAX];
     bool is_direct; /* It records the shards' claims, so the operator runs the pods itself (failover_pods.c). */

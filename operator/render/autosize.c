@@ -1,12 +1,15 @@
-/* Derives the syncers' resources from the estimates of resources.h (see autosize.h). */
+/* Derives the syncers' resources from the model of common/sizing.h (see autosize.h). */
 #include "operator/render/autosize.h"
 
 #include <inttypes.h>
 #include <math.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "common/env.h"
 #include "common/mem.h"
+#include "common/sizing.h"
+#include "common/spec/model_config.h"
 #include "operator/reconcile/admission.h"
 #include "operator/render/objects_internal.h"
 #include "operator/render/resources.h"
@@ -14,42 +17,38 @@
 #define MIB 0x1p20
 #define GIB 0x1p30
 #define INITIAL_PARAMETERS_MAX 2000000 /* Such a model fits into the default request. */
-#define MEMORY_HEADROOM 1.5            /* For the uncompressed first upload, and for mirrors. */
-#define VOLUME_HEADROOM 1.25
 #define PARAMETERS_PER_CORE 5e8
 #define CORES_MIN 0.1
 
-static const cJSON *syncer_container(cJSON *template)
+static double gib_of(uint64_t bytes)
 {
-    return op_tree_named(op_tree_array(op_tree_object(template, "spec"), "containers"), "syncer");
+    return ceil((double)bytes / GIB);
 }
 
-static bool omits_memory(const struct dl_spec *spec)
+/* What rendering requests by itself. It knows the built-in model. */
+static double initial_memory(const struct dl_spec *spec)
 {
-    cJSON *template = cJSON_Parse(spec->syncer.template_json);
-    bool omits = op_container_request(syncer_container(template), "memory") <= 0;
-    cJSON_Delete(template);
-    return omits;
+    uint64_t parameters = op_spec_has_evaluator(spec) ? dl_model_parameters(&spec->training.model) : 0;
+    return (double)op_syncer_default_request_bytes(spec, parameters);
 }
 
-static double memory_wanted(const struct dl_spec *spec, uint64_t parameters)
+/* The largest model whose checkpoints the volume in the spec holds. */
+static uint64_t parameters_within_volume(const struct dl_spec *spec)
 {
-    return MEMORY_HEADROOM * (double)op_syncer_default_request_bytes(spec, parameters);
-}
-
-static double volume_wanted(const struct dl_spec *spec, uint64_t parameters)
-{
-    return VOLUME_HEADROOM * (double)op_syncer_needs(spec, parameters, 0).disk_bytes;
+    const uint64_t billion = 1000000000;
+    double fixed = (double)dl_sizing_of(spec, 0, 0).volume_request;
+    double per_billion = (double)dl_sizing_of(spec, billion, 0).volume_request - fixed;
+    return (uint64_t)(fmax(op_quantity(spec->syncer.storage_size) - fixed, 0) / per_billion * (double)billion);
 }
 
 void op_autosize_on_spec(struct op_autosize *sizing, const struct dl_spec *spec, bool omits_volume)
 {
-    const uint64_t billion = 1000000000;
-    double volume_max = op_quantity(spec->syncer.storage_size) / volume_wanted(spec, billion) * (double)billion;
     sizing->omits_volume = omits_volume;
+    sizing->omits_memory = op_syncer_memory(spec) <= 0;
+    sizing->written_bytes = op_quantity(spec->syncer.storage_size);
     sizing->initial_max = spec->invitation[0] != 0 ? UINT64_MAX
-                          : omits_memory(spec)     ? INITIAL_PARAMETERS_MAX
-                          : omits_volume           ? (uint64_t)volume_max
+                          : sizing->omits_memory   ? INITIAL_PARAMETERS_MAX
+                          : omits_volume           ? parameters_within_volume(spec)
                                                    : UINT64_MAX;
 }
 
@@ -61,8 +60,11 @@ bool op_autosize_is_due(const struct op_autosize *sizing, uint64_t parameters)
 void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps *caps, const struct dl_spec *spec,
                       uint64_t parameters)
 {
-    uint64_t gib = (uint64_t)fmin(ceil(volume_wanted(spec, parameters) / GIB), caps->volume_bytes / GIB);
+    /* The learners are counted only now, so that scaling a job never restarts its syncers. */
+    const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);
+    uint64_t gib = (uint64_t)fmin(gib_of(needs.volume_request), caps->volume_bytes / GIB);
     sizing->parameters = parameters;
+    sizing->memory_mib = DL_MAX(sizing->memory_mib, needs.memory_request >> 20);
     sizing->volume_gib = DL_MAX(sizing->volume_gib, gib);
 }
 
@@ -79,13 +81,17 @@ static void request(cJSON *container, const char *resource, const char *amount, 
     }
 }
 
-static void request_resources(const struct dl_spec *spec, uint64_t parameters, const struct op_autosize_caps *caps,
-                              uint32_t violations, cJSON *container)
+static void request_resources(const struct op_autosize *sizing, const struct op_autosize_caps *caps,
+                              const struct dl_spec *spec, uint32_t violations, cJSON *container)
 {
     char amount[32];
-    if ((violations & OP_RANGE_MEMORY_TOO_SMALL) == 0) {
-        snprintf(amount, sizeof amount, "%.0fMi", fmin(memory_wanted(spec, parameters), caps->memory_bytes) / MIB);
-        request(container, "memory", amount, (violations & OP_RANGE_MEMORY_ABOVE_LIMIT) != 0);
+    uint64_t parameters = sizing->is_enabled ? sizing->parameters : 0;
+    double memory = parameters != 0 ? (double)op_syncer_default_request_bytes(spec, parameters) : initial_memory(spec);
+    bool is_sized = parameters != 0 || (double)sizing->memory_mib * MIB > memory;
+    if (is_sized && (violations & OP_RANGE_MEMORY_TOO_SMALL) == 0) {
+        memory = fmax(memory, (double)sizing->memory_mib * MIB);
+        snprintf(amount, sizeof amount, "%.0fMi", (parameters != 0 ? fmin(memory, caps->memory_bytes) : memory) / MIB);
+        request(container, "memory", amount, parameters != 0 && (violations & OP_RANGE_MEMORY_ABOVE_LIMIT) != 0);
     }
     double cores = fmin((double)parameters / spec->syncer.shards / PARAMETERS_PER_CORE, caps->cores);
     if (cores > CORES_MIN && (violations & (OP_RANGE_CPU_TOO_SMALL | OP_RANGE_CPU_TOO_LARGE)) == 0) {
@@ -97,10 +103,11 @@ static void request_resources(const struct dl_spec *spec, uint64_t parameters, c
 bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint32_t range_violations,
                        struct dl_spec *spec)
 {
-    if (!sizing->is_enabled || sizing->initial_max == UINT64_MAX) {
+    if (sizing->initial_max == UINT64_MAX || (!sizing->is_enabled && sizing->memory_mib == 0)) {
         return true;
     }
-    if (sizing->omits_volume && (double)sizing->volume_gib * GIB > op_quantity(spec->syncer.storage_size)) {
+    if (sizing->is_enabled && sizing->omits_volume &&
+        (double)sizing->volume_gib * GIB > op_quantity(spec->syncer.storage_size)) {
         snprintf(spec->syncer.storage_size, sizeof spec->syncer.storage_size, "%" PRIu64 "Gi", sizing->volume_gib);
     }
     char number[24];
@@ -112,13 +119,11 @@ bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosiz
         return true;
     }
     cJSON *container = op_render_container(op_tree_object(template, "spec"), "syncer");
-    if (!op_spec_has_evaluator(spec)) {
+    if (sizing->is_enabled && !op_spec_has_evaluator(spec)) {
         snprintf(number, sizeof number, "%" PRIu64, DL_MAX(sizing->initial_max, sizing->parameters));
         op_render_variable(container, DL_ENV_PARAMETERS_MAX, number, NULL);
     }
-    if (sizing->parameters != 0) {
-        request_resources(spec, sizing->parameters, caps, range_violations, container);
-    }
+    request_resources(sizing, caps, spec, range_violations, container);
     char *text = container != NULL ? cJSON_PrintUnformatted(template) : NULL;
     cJSON_Delete(template);
     if (text != NULL) {
@@ -128,32 +133,82 @@ bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosiz
     return text != NULL;
 }
 
-void op_autosize_problem(const struct op_autosize *sizing, const struct op_autosize_caps *caps,
-                         const struct dl_spec *spec, struct op_problem *out)
+void op_autosize_output(const struct op_autosize *sizing, const struct dl_spec *spec, uint64_t parameters,
+                        char out[sizeof spec->syncer.storage_size])
 {
-    uint64_t parameters = sizing->parameters;
-    if (!sizing->is_enabled || parameters == 0) {
-        return;
+    double gib = fmax(gib_of(dl_sizing_of(spec, parameters, 0).output_request),
+                      sizing->omits_volume ? (double)sizing->output_gib : 0);
+    if (gib * GIB > sizing->written_bytes || sizing->omits_volume) {
+        snprintf(out, sizeof spec->syncer.storage_size, "%.0fGi", fmax(gib, ceil(sizing->written_bytes / GIB)));
+    } else {
+        memcpy(out, spec->syncer.storage_size, sizeof spec->syncer.storage_size);
     }
-    double memory_max = omits_memory(spec) ? caps->memory_bytes : HUGE_VAL;
-    double volume_max =
-        sizing->omits_volume ? fmax(caps->volume_bytes, op_quantity(spec->syncer.storage_size)) : HUGE_VAL;
-    double memory = memory_wanted(spec, parameters), volume = volume_wanted(spec, parameters);
-    DL_AUTO_FREE struct dl_spec *trial = malloc(sizeof *trial);
-    if (trial == NULL || (memory / MEMORY_HEADROOM <= memory_max && volume / VOLUME_HEADROOM <= volume_max)) {
-        return;
-    }
-    *trial = *spec;
-    char advice[96] = "Set";
-    while (trial->syncer.shards++ < DL_MIN(spec->sync.fragments, (uint32_t)DL_SPEC_SHARDS_MAX)) {
-        if (memory_wanted(trial, parameters) <= memory_max && volume_wanted(trial, parameters) <= volume_max) {
-            snprintf(advice, sizeof advice, "Create the job again with spec.syncer.shards: %u, or set",
-                     trial->syncer.shards);
-            break;
+}
+
+/* --- advice --- */
+
+struct room { /* Of one shard, in bytes. */
+    double memory, volume;
+};
+
+/* Finds the fewest fragments, and then shards, with which a new job fits. Returns false if there are none. */
+static bool find_split(const struct dl_spec *spec, uint64_t parameters, struct room room, struct dl_spec *out)
+{
+    *out = *spec;
+    for (uint32_t fragments = spec->sync.fragments; fragments <= DL_SPEC_FRAGMENTS_MAX; fragments *= 2) {
+        out->sync.fragments = fragments;
+        for (uint32_t shards = spec->syncer.shards; shards <= DL_MIN(fragments, (uint32_t)DL_SPEC_SHARDS_MAX);
+             shards++) {
+            out->syncer.shards = shards;
+            const struct dl_sizing needs = dl_sizing_of(out, parameters, spec->learners.replicas);
+            if ((double)needs.memory_request <= room.memory && gib_of(needs.volume_request) * GIB <= room.volume) {
+                return true;
+            }
         }
     }
-    op_problem_set(out, "SyncerTooSmall",
-                   "%" PRIu64 " parameters need more than the chart's syncerSizing allows for one shard. %s %.0fGi of "
-                   "memory in spec.syncer.template and spec.syncer.storage.size: %.0fGi",
-                   parameters, advice, ceil(memory / GIB), ceil(volume / GIB));
+    return false;
+}
+
+static void advise_split(const struct dl_spec *spec, uint64_t parameters, struct room room, char *out, size_t size)
+{
+    DL_AUTO_FREE struct dl_spec *split = malloc(sizeof *split);
+    if (split != NULL && find_split(spec, parameters, room, split)) {
+        char fragments[48] = "";
+        if (split->sync.fragments != spec->sync.fragments) {
+            snprintf(fragments, sizeof fragments, " and spec.sync.fragments: %u", split->sync.fragments);
+        }
+        snprintf(out, size, ". Or create the job again with spec.syncer.shards: %u%s", split->syncer.shards, fragments);
+    }
+}
+
+void op_autosize_problem(const struct op_autosize *sizing, const struct op_autosize_caps *caps,
+                         const struct dl_spec *spec, uint64_t parameters, struct op_problem *out)
+{
+    const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);
+    const struct room given = {op_syncer_memory(spec) > 0 ? op_syncer_memory(spec) : initial_memory(spec),
+                               op_quantity(spec->syncer.storage_size)};
+    bool is_sized = sizing->is_enabled && sizing->parameters != 0;
+    const struct room most = {is_sized && sizing->omits_memory ? caps->memory_bytes : given.memory,
+                              is_sized && sizing->omits_volume ? fmax(caps->volume_bytes, given.volume) : given.volume};
+    /* A user may choose a volume for fewer checkpoints, but the chart's limit must not choose it silently. */
+    bool is_volume_capped = is_sized && sizing->omits_volume && (double)needs.volume_request > most.volume;
+    bool is_memory_capped = is_sized && sizing->omits_memory && (double)needs.memory_least > most.memory;
+    char memory[96] = "", volume[64] = "", split[128] = "";
+    if ((double)needs.memory_least > given.memory) {
+        snprintf(memory, sizeof memory, "; give container syncer %.0fGi of memory in spec.syncer.template",
+                 gib_of(needs.memory_request));
+    }
+    if ((double)needs.volume_least > given.volume || is_volume_capped) {
+        snprintf(volume, sizeof volume, "; set spec.syncer.storage.size to %.0fGi", gib_of(needs.volume_request));
+    }
+    out->reason[0] = 0;
+    if (memory[0] == 0 && volume[0] == 0) {
+        return;
+    }
+    bool is_capped = is_memory_capped || is_volume_capped;
+    if (is_capped) {
+        advise_split(spec, parameters, most, split, sizeof split);
+    }
+    op_problem_set(out, "SyncerTooSmall", "the syncers are too small for %" PRIu64 " parameters%s%s%s%s", parameters,
+                   is_capped ? ", at the limits of the chart's syncerSizing" : "", memory, volume, split);
 }

@@ -4,7 +4,8 @@
  * small, and are told the largest model that they may accept. A syncer asks the learner of a larger one to retry, and
  * reports its size. The operator then restarts the syncers with more resources, before any weights are uploaded.
  *
- * The result is written into the parsed spec, so everything that is rendered from the spec follows it.
+ * The amounts come from common/sizing.h. They are written into the parsed spec, so everything that is rendered from the
+ * spec follows them.
  *
  * Pure; any thread. */
 #ifndef OP_RENDER_AUTOSIZE_H
@@ -19,10 +20,13 @@ struct op_autosize_caps { /* For one shard. A `memory_bytes` of 0 turns sizing o
 
 struct op_autosize {
     bool is_enabled;      /* False for jobs that are older than sizing: they keep their resources. */
-    bool omits_volume;    /* The manifest has no syncer.storage.size. */
+    bool omits_volume;    /* The manifest has no syncer.storage.size, */
+    bool omits_memory;    /* or no memory for the syncers. */
+    double written_bytes; /* The manifest's syncer.storage.size, or its default. */
     uint64_t initial_max; /* The largest model that needs no sizing. UINT64_MAX: the job sets all resources. */
     uint64_t parameters;  /* The model that the syncers are sized for; 0: they have their initial size. */
-    uint64_t volume_gib;  /* Chosen with `parameters` and then kept, because claims cannot shrink. 0: the default. */
+    /* What the job has been given, by this or an earlier version. It never gets less. 0: the default. */
+    uint64_t memory_mib, volume_gib, output_gib;
 };
 
 /* Call for every generation of the job, before op_autosize_apply changes that spec. */
@@ -38,9 +42,14 @@ void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps 
 bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint32_t range_violations,
                        struct dl_spec *spec);
 
-/* Sets `*out` to SyncerTooSmall, with the number of shards to set, if the caps are too low for the model. `spec` is
- * one that op_autosize_apply has not changed. */
+/* Writes the size of the output claim: room for the export of the whole model, and at least the manifest's
+ * syncer.storage.size. `parameters` 0: unknown. */
+void op_autosize_output(const struct op_autosize *sizing, const struct dl_spec *spec, uint64_t parameters,
+                        char out[sizeof spec->syncer.storage_size]);
+
+/* Sets `*out` to SyncerTooSmall, with what to set, if the syncers' memory or volumes cannot hold the model, and clears
+ * it otherwise. `spec` is one that op_autosize_apply has completed. */
 void op_autosize_problem(const struct op_autosize *sizing, const struct op_autosize_caps *caps,
-                         const struct dl_spec *spec, struct op_problem *out);
+                         const struct dl_spec *spec, uint64_t parameters, struct op_problem *out);
 
 #endif

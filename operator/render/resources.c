@@ -1,24 +1,14 @@
-/* Adds up Kubernetes resource requests, and compares a syncer's resources with its model. */
+/* Adds up Kubernetes resource requests, and finds a syncer's memory (see resources.h). */
 #include "operator/render/resources.h"
 
-#include <inttypes.h>
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "common/mem.h"
-#include "common/spec/model_config.h"
-#include "common/spec/rule.h"
-#include "common/tensor/codec.h"
-#include "common/tensor/layout.h"
+#include "common/sizing.h"
 #include "operator/render/objects_internal.h"
-
-#define MIB (UINT64_C(1) << 20)
-#define PROCESS_BYTES (64 * MIB) /* A syncer without a model. */
-#define VERSIONS_KEPT 2
-#define CHECKPOINTS_KEPT 5
-#define SCRATCH_FRAGMENTS 3
 
 /* `kind` is "requests" or "limits". */
 static const cJSON *resource_list(const cJSON *container, const char *kind)
@@ -82,63 +72,14 @@ void op_pod_requests(const cJSON *pod_spec, uint32_t pods, cJSON *out)
     }
 }
 
-struct op_syncer_needs op_syncer_needs(const struct dl_spec *spec, uint64_t parameters, uint32_t learners)
+double op_syncer_memory(const struct dl_spec *spec)
 {
-    uint64_t fragments = DL_MAX(spec->sync.fragments, 1u), shards = DL_MAX(spec->syncer.shards, 1u);
-    uint64_t fragment_elements = (parameters / fragments + DL_BLOCK - 1) / DL_BLOCK * DL_BLOCK;
-    uint64_t shard_elements = (fragments + shards - 1) / shards * fragment_elements;
-    uint64_t state_bytes = shard_elements * sizeof(float) * dl_syncer_arrays(&spec->sync);
-    enum dl_codec update_codec = dl_sync_streams(&spec->sync) ? DL_CODEC_INT8 : spec->sync.broadcast_compression;
-    return (struct op_syncer_needs){
-        .memory_bytes = state_bytes + dl_codec_bytes(update_codec, shard_elements) +
-                        learners * dl_codec_bytes(spec->sync.compression, fragment_elements) +
-                        SCRATCH_FRAGMENTS * sizeof(float) * fragment_elements,
-        .disk_bytes =
-            state_bytes * (spec->syncer.checkpoint_seconds > 0 ? VERSIONS_KEPT + CHECKPOINTS_KEPT : VERSIONS_KEPT),
-    };
+    DL_AUTO_JSON cJSON *template = cJSON_Parse(spec->syncer.template_json);
+    const cJSON *container = op_tree_named(dl_json_member(dl_json_member(template, "spec"), "containers"), "syncer");
+    return amount(container, "limits", "memory", amount(container, "requests", "memory", 0));
 }
 
-/* Counts one push per fragment rather than one per learner, so that scaling a job never restarts its syncers. */
 uint64_t op_syncer_default_request_bytes(const struct dl_spec *spec, uint64_t parameters)
 {
-    uint64_t rclone_bytes = spec->bucket.url[0] != 0 ? 256 * MIB : 0;
-    return PROCESS_BYTES + rclone_bytes + op_syncer_needs(spec, parameters, spec->sync.fragments).memory_bytes;
-}
-
-/* The memory that a syncer can count on: its limit, or else its request. */
-static double syncer_memory_bytes(const struct dl_spec *spec, uint64_t built_in_parameters)
-{
-    cJSON *template = cJSON_Parse(spec->syncer.template_json);
-    const cJSON *container = op_tree_named(op_tree_array(op_tree_object(template, "spec"), "containers"), "syncer");
-    double by_default = (double)op_syncer_default_request_bytes(spec, built_in_parameters);
-    double bytes = amount(container, "limits", "memory", amount(container, "requests", "memory", by_default));
-    cJSON_Delete(template);
-    return bytes;
-}
-
-/* Rounds an estimate up to whole GiB, with a quarter of headroom. */
-static uint64_t recommended_gib(uint64_t bytes)
-{
-    return (bytes + bytes / 4) / (1024 * MIB) + 1;
-}
-
-void op_problem_of_syncer_size(const struct dl_spec *spec, uint64_t parameters, struct op_problem *out)
-{
-    char memory[160] = "", disk[128] = "";
-    uint64_t built_in = op_spec_has_evaluator(spec) ? dl_model_parameters(&spec->training.model) : 0;
-    parameters = built_in != 0 ? built_in : parameters;
-    struct op_syncer_needs needs = op_syncer_needs(spec, parameters, spec->learners.replicas);
-    if ((double)needs.memory_bytes > syncer_memory_bytes(spec, built_in)) {
-        snprintf(memory, sizeof memory, "; give container syncer %" PRIu64 "Gi of memory in spec.syncer.template",
-                 recommended_gib(needs.memory_bytes));
-    }
-    if ((double)needs.disk_bytes > op_quantity(spec->syncer.storage_size)) {
-        snprintf(disk, sizeof disk, "; set spec.syncer.storage.size to %" PRIu64 "Gi",
-                 recommended_gib(needs.disk_bytes));
-    }
-    out->reason[0] = 0;
-    if (memory[0] != 0 || disk[0] != 0) {
-        op_problem_set(out, "SyncerTooSmall", "the syncers are too small for %" PRIu64 " parameters%s%s", parameters,
-                       memory, disk);
-    }
+    return dl_sizing_of(spec, parameters, 0).memory_request;
 }

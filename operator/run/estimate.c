@@ -2,11 +2,11 @@
 #include "operator/run/estimate.h"
 
 #include "common/mem.h"
+#include "common/sizing.h"
 #include "common/spec/model_config.h"
 #include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/tensor/layout.h"
-#include "operator/render/resources.h"
 
 /* Values kept for the backward pass, per token: some ten vectors of the width, four of the MLP's, attention's rows,
  * logits. */
@@ -65,6 +65,6 @@ void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
     out->up_bytes = steady.up * fragments / interval;
     out->down_bytes = steady.down * fragments / interval;
     uint64_t shards = DL_MAX(spec->syncer.shards, 1u);
-    out->syncer_bytes = op_syncer_needs(spec, parameters, (uint32_t)replicas).memory_bytes;
+    out->syncer_bytes = dl_sizing_of(spec, parameters, (uint32_t)replicas).memory_least;
     out->total_bytes_least = replicas * out->learner_bytes_least + out->evaluator_bytes + shards * out->syncer_bytes;
 }

@@ -14,7 +14,7 @@
 #include "common/net/listen.h"
 #include "common/os/disk.h"
 #include "common/os/machine.h"
-#include "common/spec/rule.h"
+#include "common/sizing.h"
 #include "common/tensor/safetensors.h"
 #include "operator/run/estimate.h"
 
@@ -134,12 +134,13 @@ static enum dl_rc check_ports(const struct dl_spec *spec, struct dl_err *err)
 
 /* --- where the run is to be kept --- */
 
-/* Two versions of the model with the outer optimiser's state, and the weights at the end. */
+/* The live versions of all shards, and the weights at the end. */
 static uint64_t disk_bytes_least(const struct dl_spec *spec)
 {
     struct op_estimate estimate;
     op_estimate_make(spec, &estimate);
-    return estimate.parameters * sizeof(float) * (2 * dl_syncer_arrays(&spec->sync) + 1);
+    const struct dl_sizing needs = dl_sizing_of(spec, estimate.parameters, 0);
+    return spec->syncer.shards * needs.volume_live + needs.weights;
 }
 
 /* Where a limit is too low no program ends: its writes fail, it waits, and the run would stand still. */

@@ -11,8 +11,8 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/machine.h"
+#include "common/sizing.h"
 #include "common/spec/model_config.h"
-#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "syncer/core/admission.h"
 #include "syncer/server/fragments.h"
@@ -62,15 +62,11 @@ static uint64_t mirror_limit(const struct sy_server *server)
 /* Counts what every merge needs. Pushes and mirrors adapt to the memory that is left. */
 enum dl_rc sy_server_check_memory(const struct sy_server *server, const struct dl_layout *layout, struct dl_err *err)
 {
-    const struct dl_sync_spec *sync = &server->spec->sync;
-    enum dl_codec codec = dl_sync_version_codec(sync);
     uint64_t elements = 0, left = dl_machine_memory();
     for (uint32_t p = server->options->shard; p < layout->fragment_count; p += server->spec->syncer.shards) {
         elements += layout->fragments[p].padded_elements;
     }
-    uint64_t needed = sizeof(float) * (elements + layout->padded_elements_max) + sy_outer_state_bytes(sync, elements) +
-                      (dl_sync_streams(sync) ? sy_outer_residual_bytes(sync, elements) : 0) +
-                      (codec == DL_CODEC_NONE ? 0 : dl_codec_bytes(codec, elements));
+    uint64_t needed = dl_sizing_arrays(&server->spec->sync, elements, layout->padded_elements_max);
     if (needed <= left) {
         return DL_OK;
     }

@@ -112,10 +112,64 @@ static void test_syncers_are_sized_once_for_the_reported_model(void)
     CU_ASSERT_FALSE(contains(&w, JOB, "SyncerTooSmall"));
 
     w.syncer_says = training; /* From here on, only the saved state knows the model's size. */
-    w.options.render.caps.memory_bytes = 0x1p33;
+    w.options.render.caps.memory_bytes = 0x1p32;
     restart(&w);
-    UNTIL(&w, says(&w, "Degraded", "True/SyncerTooSmall") && contains(&w, SET, "8192Mi"));
-    CU_ASSERT(contains(&w, JOB, "spec.syncer.shards: 4") && contains(&w, SET, "OnDelete"));
+    UNTIL(&w, says(&w, "Degraded", "True/SyncerTooSmall") && contains(&w, SET, "4096Mi"));
+    CU_ASSERT(contains(&w, JOB, "spec.syncer.shards: 3") && contains(&w, SET, "OnDelete"));
+    world_stop(&w);
+}
+
+/* Makes the job look as the previous version left it, and starts this version with the same images. */
+static void upgrade(struct world *w, const char *saved, const char *memory)
+{
+    char text[1024];
+    op_controller_free(w->controller);
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
+    DL_AUTO_JSON cJSON *job = fake_api_get(w->rig.api, JOB);
+    DL_AUTO_FREE char *manifest = cJSON_PrintUnformatted(job);
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse_stored(manifest, strlen(manifest), "the job", &spec, &err), DL_OK);
+    const struct op_render render = {.spec = spec,
+                                     .job_uid = dl_json_text(dl_json_member(job, "metadata"), "uid", ""),
+                                     .options = &w->options.render};
+    unsigned long long digest = op_syncer_template_digest(&render);
+    dl_spec_free(spec);
+    snprintf(text, sizeof text,
+             "{\"metadata\":{\"annotations\":{\"" OP_ANNOTATION_TEMPLATE "\":\"%016llx\"}},\"spec\":{\"template\":{"
+             "\"spec\":{\"containers\":[{\"name\":\"syncer\",\"resources\":{\"requests\":{\"memory\":\"%s\"}}}]}}}}",
+             digest, memory);
+    fake_api_patch(w->rig.api, SET, text);
+    snprintf(text, sizeof text, "{\"status\":{\"syncer\":{\"round\":9},\"controllerState\":\"%s\"}}", saved);
+    fake_api_patch(w->rig.api, JOB, text);
+    start_controller(w);
+    UNTIL(w, contains(w, SET, "OnDelete") && contains(w, SET, "DILOCO_SHARD") && contains(w, JOB, "memoryMi"));
+}
+
+static void test_an_upgrade_shrinks_and_restarts_nothing(void)
+{
+    struct world w;
+    world_start(&w);
+    w.options.render.caps = caps;
+    w.syncer_says = "{\"phase\":\"Training\",\"round\":9,\"parameters\":1000000000}";
+    restart(&w);
+    put_job(&w, CUSTOM(""));
+    UNTIL(&w, contains(&w, SET, "2000m") && contains(&w, JOB, "sizedFor\\\":1000000000"));
+    upgrade(&w, "{\\\"sizing\\\":true,\\\"sizedFor\\\":1000000000,\\\"volumeGi\\\":98}", "25Gi");
+    CU_ASSERT(contains(&w, SET, "25600Mi") && contains(&w, JOB, "volumeGi\\\":98") &&
+              contains(&w, JOB, "outputGi\\\":98"));
+    CU_ASSERT_FALSE(contains(&w, JOB, "SyncerTooSmall"));
+    world_stop(&w);
+
+    world_start(&w); /* The default volume used to be enough for this model. */
+    w.options.render.caps = caps;
+    restart(&w);
+    put_job(&w, CUSTOM("") ",\"syncer\":{\"template\":{\"spec\":{\"containers\":[{\"name\":\"syncer\",\"resources\":{"
+                           "\"requests\":{\"memory\":\"4Gi\"}}}]}}}");
+    UNTIL(&w, says(&w, "phase", "Running"));
+    w.syncer_says = "{\"phase\":\"Training\",\"round\":9,\"parameters\":200000000}";
+    upgrade(&w, "{\\\"sizing\\\":true,\\\"sizedFor\\\":0,\\\"parameters\\\":200000000}", "4Gi");
+    UNTIL(&w, contains(&w, JOB, "parameters\\\":200000000"));
+    CU_ASSERT_FALSE(contains(&w, SET, OP_ANNOTATION_SIZED_FOR) || contains(&w, JOB, "SyncerTooSmall"));
     world_stop(&w);
 }
 
@@ -198,6 +252,7 @@ UNIT_MAIN("controller_healing", {"only edits restart syncers", test_only_edits_r
           {"an unreadable key is not replaced", test_unreadable_key_is_not_replaced},
           {"an undersized syncer is named, and its claim grows", test_undersized_syncer_is_named_and_its_claim_grows},
           {"syncers are sized once for the reported model", test_syncers_are_sized_once_for_the_reported_model},
+          {"an upgrade shrinks and restarts nothing", test_an_upgrade_shrinks_and_restarts_nothing},
           {"older jobs are not sized", test_older_jobs_are_not_sized},
           {"a syncer leaves only a node that is off", test_syncer_leaves_only_a_node_that_is_off},
           {"a learner leaves a terminating node", test_learner_leaves_a_terminating_node},

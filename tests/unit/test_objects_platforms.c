@@ -1,7 +1,5 @@
 /* Tests what rendered pods offer to GPU trainers, queues, meshes and managed platforms, and how syncers are sized. */
 #include "common/mem.h"
-#include "operator/reconcile/admission.h"
-#include "operator/render/resources.h"
 #include "tests/unit/objects_rig.h"
 
 #define POOL(fields, spec) "  learners: {pools: [{name: p, replicas: 1, " fields "template: {spec: {" spec "}}}]}\n"
@@ -238,72 +236,6 @@ static void test_platforms(void)
     dl_spec_free(spec);
 }
 
-static void test_syncers_are_sized_for_the_model(void)
-{
-    struct op_problem problem;
-    struct dl_spec *spec = parse("");
-    spec->training.model.width = 2048; /* About 1.2 billion parameters, at 12 bytes each and more. */
-    spec->training.model.layers = 24;
-    spec->training.model.ffn_width = 5472;
-    spec->sync.outer.type = DL_OUTER_NESTEROV;
-    cJSON *set = part_of(spec, OP_OWNED_SET, 1);
-    double request = op_container_request(at(set, "spec.template.spec.containers.0"), "memory");
-    CU_ASSERT(request > 14e9 && request < 20e9);
-    op_problem_of_syncer_size(spec, 0, &problem);
-    CU_ASSERT(strstr(problem.message, "storage.size") != NULL && strstr(problem.message, "memory") == NULL);
-    cJSON_Delete(set);
-    dl_spec_free(spec);
-
-    spec = parse(POOL("", TRAINER("")) "  syncer: {storage: {size: 1Ti}, template: {spec: {containers: [{name: syncer, "
-                                       "resources: {limits: {memory: 16Gi}}}]}}}\n");
-    op_problem_of_syncer_size(spec, 7000000000, &problem);
-    CU_ASSERT(strstr(problem.message, "storage.size") == NULL && strstr(problem.message, "memory") != NULL);
-    op_problem_of_syncer_size(spec, 500000000, &problem);
-    CU_ASSERT_STRING_EQUAL(problem.reason, "");
-    dl_spec_free(spec);
-}
-
-#define SYNCER "spec.template.spec.containers.0."
-
-/* Renders the StatefulSet of a custom job whose learners have reported this many parameters. */
-static cJSON *sized_set(const char *rest, bool omits_volume, uint64_t parameters, uint32_t violations)
-{
-    static const struct op_autosize_caps caps = {.memory_bytes = 0x1p35, .cores = 2, .volume_bytes = 200 * 0x1p30};
-    struct op_autosize sizing = {.is_enabled = true};
-    struct dl_spec *spec = parse(rest);
-    op_autosize_on_spec(&sizing, spec, omits_volume);
-    if (op_autosize_is_due(&sizing, parameters)) {
-        op_autosize_grow(&sizing, &caps, spec, parameters);
-    }
-    CU_ASSERT(op_autosize_apply(&sizing, &caps, violations, spec));
-    cJSON *set = part_of(spec, OP_OWNED_SET, 1);
-    dl_spec_free(spec);
-    return set;
-}
-
-static void test_sizing_fills_in_only_what_is_omitted(void)
-{
-    const char *volume = "spec.volumeClaimTemplates.0.spec.resources.requests.storage";
-    cJSON *set = sized_set(POOL("", TRAINER("")), true, 100000000, 0);
-    double request = op_container_request(at(set, "spec.template.spec.containers.0"), "memory");
-    CU_ASSERT(request > 1.8e9 && request < 2.6e9 && at(set, SYNCER "resources.limits") == NULL);
-    CU_ASSERT(is_text(set, SYNCER "resources.requests.cpu", "200m") && is_text(set, volume, "20Gi"));
-    cJSON_Delete(set);
-
-    uint32_t violations = op_range_violations("must be less than or equal to memory limit of 256Mi, "
-                                              "maximum cpu usage per Container is 1, but limit is 2");
-    set = sized_set(POOL("", TRAINER("")), true, 8000000000, violations);
-    CU_ASSERT(is_text(set, SYNCER "resources.limits.memory", "32768Mi") && is_text(set, volume, "200Gi"));
-    CU_ASSERT_PTR_NULL(at(set, SYNCER "resources.requests.cpu"));
-    cJSON_Delete(set);
-
-    set = sized_set(POOL("", TRAINER("")) "  syncer: {template: {spec: {containers: [{name: syncer, resources: "
-                                          "{limits: {memory: 1Gi}}}]}}}\n",
-                    false, 8000000000, 0);
-    CU_ASSERT(at(set, SYNCER "resources.requests.memory") == NULL && is_text(set, volume, "20Gi"));
-    cJSON_Delete(set);
-}
-
 static void test_a_stock_image_gets_the_package_and_a_user(void)
 {
     struct dl_spec *spec =
@@ -360,7 +292,7 @@ static void test_bucket_secret_is_mounted(void)
     dl_spec_free(spec);
 }
 
-UNIT_MAIN("objects_platforms", {"sizing fills in only what is omitted", test_sizing_fills_in_only_what_is_omitted},
+UNIT_MAIN("objects_platforms",
           {"a stock image gets the package and a user", test_a_stock_image_gets_the_package_and_a_user},
           {"syncer names leave room for the search domain", test_syncer_names_leave_room_for_the_search_domain},
           {"the bucket's Secret is mounted", test_bucket_secret_is_mounted},
@@ -373,5 +305,4 @@ UNIT_MAIN("objects_platforms", {"sizing fills in only what is omitted", test_siz
           {"Karpenter can provision for learners", test_karpenter_can_provision_for_learners},
           {"a fixed pool tolerates the spot nodes that it selects",
            test_a_fixed_pool_tolerates_the_spot_nodes_that_it_selects},
-          {"the evaluator claims no GPU", test_evaluator_claims_no_gpu}, {"managed platforms", test_platforms},
-          {"syncers are sized for the model", test_syncers_are_sized_for_the_model})
+          {"the evaluator claims no GPU", test_evaluator_claims_no_gpu}, {"managed platforms", test_platforms})

@@ -1,0 +1,30 @@
+/* dl_sizing: the memory and disk that one syncer needs for a model, and the room for its export.
+ *
+ * The operator's requests, claims and advice, the checks of `diloco run` and of the syncer, and the tables of
+ * docs/capacity-planning.md all come from here. `make bench ONLY=cost` compares it with real syncers.
+ * Pure; any thread. */
+#ifndef DL_COMMON_SIZING_H
+#define DL_COMMON_SIZING_H
+
+#include "common/spec/spec.h"
+
+/* Raise this with any change of the results. It keeps an upgraded operator from restarting syncers for them. */
+#define DL_SIZING_VERSION 1
+
+struct dl_sizing {           /* All in bytes, and for the shard with the most fragments. */
+    uint64_t memory_least;   /* The model's arrays, and one open round. */
+    uint64_t memory_request; /* What a syncer should be given, including its process and headroom. */
+    uint64_t volume_live;    /* The versions that training cannot do without. */
+    uint64_t volume_least;   /* Those, and room for a few checkpoints if the job makes any. */
+    uint64_t volume_request; /* What holds all checkpoints that are kept, including headroom. */
+    uint64_t weights;        /* An export of the whole model. */
+    uint64_t output_request; /* Room to write it, beside an earlier one. */
+};
+
+/* `parameters` 0: the model is not known yet. `learners` 0: a request that does not depend on their number. */
+struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, uint32_t learners);
+
+/* The memory without which a shard of so many elements cannot merge at all. `largest` is its largest fragment. */
+uint64_t dl_sizing_arrays(const struct dl_sync_spec *sync, uint64_t elements, uint64_t largest);
+
+#endif
