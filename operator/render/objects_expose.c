@@ -52,9 +52,7 @@ void op_render_public_service(const struct op_render *render, cJSON *root)
     if (expose->type == DL_EXPOSE_LOAD_BALANCER) {
         set_unless_empty(spec, "loadBalancerClass", expose->class_name);
     }
-    if (!is_backend) {
-        annotate(expose, root);
-    }
+    annotate(expose, root); /* Also behind an Ingress, since some controllers read a backend's timeouts from here. */
 }
 
 void op_render_ingress(const struct op_render *render, cJSON *root)
