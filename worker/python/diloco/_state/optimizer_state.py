@@ -15,6 +15,7 @@ from ..parameters import Exchanged
 from ..ranks import Ranks
 from ..shards import Box, Held, box_of, local
 
+SAMPLES = 16  # Elements by which the ranks compare their copies of a tensor.
 SCHEDULED = ("params", "param_names", "lr", "initial_lr")  # Keys of a group that are not this module's to restore.
 
 
@@ -81,7 +82,7 @@ class OptimizerState:
 
     def __init__(self, optimizer: Any, tensors: list[Exchanged], ranks: Ranks, is_new: bool = False) -> None:
         self.optimizer, self._is_new = optimizer, is_new or not any(optimizer.state.values())
-        self._origin = self._settings()
+        self._origin, self._is_per_rank = self._settings(), False
         kind = type(optimizer).__name__
         if kind == "ZeroRedundancyOptimizer":
             reason = "each rank keeps a part of it outside DTensors"
@@ -103,7 +104,7 @@ class OptimizerState:
         states = {name: self.optimizer.state.get(owner) for name, owner in self._owners.items()}
         scalars = {name: {key: value for key, value in state.items() if _is_scalar(value)} if state else None
                    for name, state in states.items()}
-        return {"origin": self._origin, "settings": self._settings(),
+        return {"origin": self._origin, "settings": self._settings(), "per_rank": self._is_per_rank,
                 "scalars": [scalars.get(name, {}) for name in self._names]}
 
     def restore(self, captured: dict[str, Any], with_settings: bool) -> None:
@@ -129,6 +130,23 @@ class OptimizerState:
             for state in self.optimizer.state.values():
                 if "step" in state:
                     state["step"] *= 0
+
+    def compare_copies(self, ranks: Ranks) -> None:
+        """Call on all ranks after some steps. An optimizer that shards its state by itself has tensors of equal shapes
+        on all ranks, which look like copies until they have values. Rank 0's must not replace the others."""
+        copies = [tensor for tensor in self.tensors if tensor.is_replicated]
+        if ranks.size == 1 or not copies:
+            return
+        samples = torch.zeros(len(copies), SAMPLES, device="cpu")
+        for row, values in zip(samples, (tensor.local.detach().flatten() for tensor in copies)):
+            row.copy_(values[torch.arange(SAMPLES, device=values.device) * len(values) // SAMPLES])
+        everybody = ranks.gather(samples.nan_to_num(0))
+        differs = (everybody.amax(0) - everybody.amin(0)).amax(1) > 0.5 * everybody.abs().amax((0, 2))
+        self._is_per_rank = bool(differs.any())
+        if self._is_per_rank and ranks.is_leader:
+            log.warning("the state of %s starts fresh after a restart, since the ranks hold different values for %s: "
+                        "keep sharded state in DTensors", type(self.optimizer).__name__,
+                        copies[int(differs.nonzero()[0])].name)
 
     def left_out(self, entries: list[Exchanged]) -> str | None:
         """Name a tensor that the optimizer has by now, but that is not among `tensors`."""

@@ -28,6 +28,7 @@ from .schedule import Schedule
 from .state_exchange import StateExchange
 
 STRAY_CHECKS = (2, 16, 128)  # Steps. An average may be updated rarely.
+COPIES_COMPARED_AT = 2  # A step after which every moment has values.
 # Their state is moving averages of gradients, which a joiner soon has by itself.
 FORGETFUL = {getattr(torch.optim, name, None) for name in ("Adam", "AdamW", "Muon", "RMSprop", "SGD")}
 
@@ -84,6 +85,7 @@ class TrainingState(Handover):
         self._late: LatePosition | None = None
         self.has_epochs = False
         self._own_steps = 0
+        self._per_rank: set[int] = set()  # Optimizers for which only rank 0's own state has arrived.
         self._fill_registry()
 
     def _fill_registry(self) -> None:
@@ -145,9 +147,11 @@ class TrainingState(Handover):
                         "learners the same optimizers, schedulers, scalers and state=") from error
         if self._ranks.is_leader:
             log.info("state that survives a restart: %s", ", ".join(["the step count", *self.registry.names]))
-        for state in self._optimizers:
+        for number, state in enumerate(self._optimizers):
             if not has_tensors or self._has_skipped:
                 state.reset(is_damaged=is_touched and not has_tensors)
+            elif number in self._per_rank:
+                state.reset(is_damaged=True)
             elif self._ranks.any(any(entry.local.isnan().any() for entry in state.tensors)):
                 log.warning("the state of %s contains NaN and starts fresh", type(state.optimizer).__name__)
                 state.reset(is_damaged=True)
@@ -155,9 +159,11 @@ class TrainingState(Handover):
                 examine(state.optimizer, self._ranks, info.recovered_from)
 
     def _restore_optimizers(self, captured: Any) -> bool:
+        self._per_rank = {number for number, own in enumerate(captured or ()) if own.get("per_rank")}
         for state, own in zip(self._optimizers if self._has_tensors else (), captured or ()):
             state.restore({**own, "scalars": []} if self._has_skipped else own, with_settings=self._is_trusted)
-        return self._has_tensors or not any(state.tensors for state in self._optimizers)  # Plain SGD loses nothing.
+        has_state = any(state.tensors for state in self._optimizers)  # Plain SGD loses nothing.
+        return (self._has_tensors and not self._per_rank) or not has_state
 
     def _restore_schedule(self, captured: Any) -> bool:
         assert self.schedule is not None
@@ -172,6 +178,8 @@ class TrainingState(Handover):
             self._load_scalers(captures=self._ranks.is_leader)
         for state in self._declared:
             state.forget()
+        for optimizer in self._optimizers if self._own_steps == COPIES_COMPARED_AT else ():
+            optimizer.compare_copies(self._ranks)
         if self._is_under_way and self._own_steps in STRAY_CHECKS and self._strays.have_changed():
             self.registry.lost.append("a copy of the weights")
             log.warning("a copy of the weights, such as a moving average, starts over from the initial weights in a "
