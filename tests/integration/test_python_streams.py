@@ -452,6 +452,38 @@ def test_learners_share_a_plain_stream(build):
         check(len(kill_and_replace(job, lambda: DataLoader(Plain(), 1), ranks=1)) > 450, "too few items count")
 
 
+class Packer:
+    """No dataset, but an iterator with a state. It packs numbers in pairs."""
+
+    def __init__(self, numbers):
+        self.numbers, self.at = numbers, 0
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        if self.at >= len(self.numbers):
+            raise StopIteration
+        self.at += 2
+        return list(self.numbers[self.at - 2:self.at])
+
+    def state_dict(self):
+        return {"at": self.at}
+
+    def load_state_dict(self, state):
+        self.at = state["at"]
+
+
+def test_any_resumable_iterator_is_data(build):
+    def sharded():
+        return diloco.Shards(lambda index, count: Packer(range(index, 6400, count)), 32)
+
+    check(next(iter(sharded())) == [0, 1], "outside a job, one rank reads everything")
+    for make, ranks in ((lambda: Packer(range(6400)), 1), (sharded, 2)):
+        with WarmJob(build, tokens=600, mode="synchronous", overlap=0) as job:
+            check(len(kill_and_replace(job, make, ranks)) > 540, f"{ranks} ranks: too few items count")
+
+
 def test_identical_batches_are_reported(build):
     """Without data=, a shuffled loader differs between learners, and a loader with its own generator does not."""
     def start(number, seed, name="learner"):
@@ -480,4 +512,5 @@ if __name__ == "__main__":
           test_readers_with_other_settings_see_the_same_order, test_ranks_get_the_batches_that_the_script_gives_them,
           test_unequal_learners_train_each_item_once_through_resizes,
           test_a_job_that_counts_batches_keeps_its_ledger, test_learners_share_a_plain_stream,
+          test_any_resumable_iterator_is_data,
           test_identical_batches_are_reported, test_a_part_that_ends_in_the_last_round_is_followed_by_a_leased_one])

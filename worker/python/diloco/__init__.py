@@ -9,12 +9,13 @@ from ._core import last_words as _last_words, run_warnings as _run_warnings
 from ._core.library import Error, JobAbsent, JobFailed, Refused, in_job, log as _log
 
 if TYPE_CHECKING:
+    from ._data.sharded import Shards
     from ._data.stream import Stream
     from .data import Sampler
     from .evaluator import Evaluator
     from .learner import Learner
 
-__all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Stream"]
+__all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Shards", "Stream"]
 
 sys.meta_path.append(_moved.Finder())
 if in_job():
@@ -23,7 +24,7 @@ _log.addFilter(_run_warnings.forward)
 
 # What needs PyTorch or another framework is imported on first use.
 _LATER = {"Evaluator": ".evaluator", "Learner": ".learner", "Sampler": ".data", "Stream": "._data.stream",
-          "TrainerCallback": ".huggingface", "LightningCallback": ".lightning"}
+          "Shards": "._data.sharded", "TrainerCallback": ".huggingface", "LightningCallback": ".lightning"}
 
 
 def __getattr__(name):

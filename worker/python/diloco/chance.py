@@ -3,17 +3,13 @@ draw the same batches, and together learn no more than one of them."""
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import random
 import sys
 from collections.abc import Callable, Iterator
 
 import torch
 
-
-def mixed(*numbers):
-    """A seed of 63 bits that depends on all of `numbers`."""
-    return int.from_bytes(hashlib.sha256(repr(numbers).encode()).digest()[:8], "little") >> 1
+from ._core.stream_reader import mixed as mixed
 
 
 def diverge(*who):

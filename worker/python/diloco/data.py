@@ -93,12 +93,12 @@ class Sampler(torch.utils.data.Sampler):
         """`ends_steps`: the loop takes a step after its last batch. `batches`: it reads so many of each pass."""
         if isinstance(data, (cls, Stream)):
             return data
-        if loaders.is_stream(data := loaders.inside(data)):
+        if loaders.is_stream(data := loaders.inside(data)) or loaders.is_resumable(data):
             return Stream(data, accumulate=accumulate)
         if not isinstance(data, DataLoader):
             raise TypeError(f"data is a {type(data).__name__}: a DataLoader or a diloco.Sampler is needed. Pass the "
-                            "loader inside a wrapper, and put a dataset in a DataLoader and a generator function in an "
-                            "IterableDataset")
+                            "loader inside a wrapper, and put a dataset in a DataLoader and a generator function in "
+                            "diloco.Shards")
         slot = loaders.SamplerSlot(data)
         if not isinstance(slot.sampler, cls):
             size = slot.size * max(slot.processes, 1)

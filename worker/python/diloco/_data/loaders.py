@@ -11,6 +11,7 @@ from torch.utils.data import BatchSampler, DistributedSampler, IterableDataset, 
 
 from .. import chance
 from .._core.job import admits_older_packages, planned_learners
+from .._core.resumable import has_state, override as override
 from .order import JobOrder, ScriptOrder, TorchOrder
 
 _CHOSEN_SEED_MAX = 1 << 32  # PyTorch seeds itself with a larger number.
@@ -48,17 +49,18 @@ def is_stream(data: object) -> bool:
     return isinstance(data, IterableDataset) or isinstance(getattr(data, "dataset", None), IterableDataset)
 
 
+def is_resumable(data: object) -> bool:
+    """Tell whether `data` is a loader of the script's own kind that can save its position."""
+    is_torchs = isinstance(data, (torch.utils.data.DataLoader, torch.utils.data.Dataset, torch.utils.data.Sampler))
+    return isinstance(data, Iterable) and has_state(data) and hasattr(data, "__dict__") and not is_torchs
+
+
 def ignore_saved_position(loader: Any) -> None:
     """Keep a StatefulDataLoader from skipping ahead to a local checkpoint: the ledger decides where to resume."""
     loader = unwrap(loader)
     if is_a(loader, "torchdata", "StatefulDataLoader"):
         forget_iterator(loader)
         loader.load_state_dict = lambda _state: None
-
-
-def override(loader: Any, **methods: Any) -> None:
-    """Replace methods of a loader that the script already holds. Python looks __iter__ up on the class."""
-    loader.__class__ = type(type(loader).__name__, (type(loader),), methods)
 
 
 def forget_iterator(loader: Any) -> None:

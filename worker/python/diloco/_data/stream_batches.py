@@ -5,7 +5,6 @@ the items that it has read itself, up to a batch. Only the surplus goes to ranks
 """
 from __future__ import annotations
 
-import dataclasses
 import functools
 import pickle
 from collections.abc import Callable
@@ -15,19 +14,10 @@ import torch
 from torch.utils.data._utils.pin_memory import pin_memory
 
 from .. import chance
+from .._core.stream import Batch
 from .stream_lanes import Block, LaneReader, Layout, Shares, packed
 from .stream_parts import Items
 from .stream_reader import check_empty
-
-
-@dataclasses.dataclass
-class Batch:
-    """What the loop gets in one iteration."""
-
-    read: Callable[[], Any]  # Reads the value again.
-    taken: int  # Positions that count with this batch, including empty ones before it.
-    epoch: int
-    value: Any  # END if it has to be read again.
 
 
 class _Cut(NamedTuple):

@@ -25,9 +25,9 @@ from torch.utils.data import DataLoader, IterableDataset, get_worker_info
 from torch.utils.data._utils import worker as worker_module
 
 from .. import chance
+from .._core.bookmarks import Bookmarks, Place
 from ..ranks import Ranks
 from . import fingerprint
-from .bookmarks import Bookmarks, Place
 from .stream_parts import Items, unchanged
 from .stream_reader import END, EXCLUSIVE_PARTS_MIN, HOLE, Reader, check_empty
 
@@ -103,7 +103,7 @@ class _Lane:
 
     def __init__(self, items: Items, layout: Layout, lane: int) -> None:
         self._parts, self._layout, self._lane = items.parts.copy() if layout.lanes > 1 else items.parts, layout, lane
-        self.source = self._parts.source
+        self.shuffles_shards = self._parts.shuffles_shards
 
     def open(self, count: int, index: int, epoch: int, seed: int) -> tuple[Any, Any]:
         lanes = self._layout.lanes

@@ -17,6 +17,7 @@ from typing import Any
 
 from torch.utils.data import DataLoader
 
+from .._core.resumable import BaseShards, Opened, clone as clone, has_state
 from . import fingerprint
 from .loaders import forget_iterator, is_a
 
@@ -148,6 +149,24 @@ class _ShardList(Source):
             urls[index * len(urls) // count:(index + 1) * len(urls) // count])
 
 
+class _Function(Source):
+    """A diloco.Shards."""
+
+    def __init__(self, dataset: Any) -> None:
+        super().__init__(dataset)
+        self._rank, self._ranks = dataset.rank, dataset.ranks
+
+    def shards_per_rank(self, ranks: int) -> int:
+        return int(self.dataset.count // ranks)
+
+    def unsplit(self) -> Split | None:
+        split, self._rank, self._ranks = (self._rank, self._ranks), 0, 1
+        return split
+
+    def part(self, count: int, index: int, epoch: int) -> Any:
+        return Opened(self.dataset.open(index * self._ranks + self._rank, count * self._ranks))
+
+
 class Parts:
     """A loader, taken apart into its source and the layers around it."""
 
@@ -168,8 +187,12 @@ class Parts:
             self.source = _ShardList(loader)
             self.source.shuffles_shards = loader.seed is not None or any(map(_is_shuffle, self._layers[-1].pipeline))
         else:
-            self.source = Source(loader)
+            self.source = _Function(loader) if isinstance(loader, BaseShards) else Source(loader)
         self.ranks = 1  # How many ranks read the stream.
+
+    @property
+    def shuffles_shards(self) -> bool:
+        return self.source.shuffles_shards
 
     def most(self) -> int:
         """Return the largest number of parts that still gives every worker of every rank a shard."""
@@ -315,17 +338,6 @@ class Items:
 
 def unchanged(value: Any) -> Any:
     return value
-
-
-def clone(value: Any) -> Any:
-    """Return a shallow copy without calling the pickling hooks that copy.copy would."""
-    result = object.__new__(type(value))
-    vars(result).update(vars(value))
-    return result
-
-
-def has_state(value: object) -> bool:
-    return hasattr(value, "state_dict") and hasattr(value, "load_state_dict")
 
 
 def _file_names(value: Any) -> list[str]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from .._core.library import log
+from .._core.stream import warn_of_varying_start
 from ..ranks import Ranks
 from . import fingerprint
 from .stream_lanes import Layout, Shares, probe
@@ -56,11 +56,6 @@ def survey(parts: Parts, ranks: Ranks | None, data_parallel: int, seed: int) -> 
     if any(splits) or (ranks is not None and data_parallel not in (1, ranks.size)):
         raise NoItems("it is unknown which ranks need the same batches. Say so with split_dataset_by_node")
     return Survey(items, Shares(ranks, [rank % data_parallel for rank in range(len(splits))]), content)
-
-
-def warn_of_varying_start() -> None:
-    log.warning("the stream starts with a different batch each time. Random augmentation is harmless, but if its order "
-                "varies, learners will repeat some items and miss others: seed it in __iter__")
 
 
 def _look(items: Items, has_ranks: bool, seed: int) -> tuple[str | None, str | None]:

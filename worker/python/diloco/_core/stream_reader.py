@@ -1,0 +1,195 @@
+"""Finds the batch that belongs to a ledger position, in a stream that can only be read forwards.
+
+Parts are numbered through all passes over the data. Their lengths are unknown until they have been read, so there are
+two ways to lay them out on the ledger:
+
+    exclusive   |part 0 ........|part 1 ........|   Part p starts at p * SPAN and the rest of its span stays empty.
+                                                    A lease is a whole span, so only one learner opens each part.
+    shared      |part 0|part 1|part 2|              No gaps. Every learner reads on and skips the leases of the others.
+"""
+from __future__ import annotations
+
+import abc
+import contextlib
+import copy
+import hashlib
+import itertools
+from collections.abc import Iterator
+from typing import Any, Protocol
+
+from . import library
+from .bookmarks import Bookmarks, Place
+
+SPAN = 1 << 24
+EXCLUSIVE_PARTS_MIN = 16  # With fewer, some learners would start the next pass while much of this one is unread.
+END = object()  # Returned in place of a batch beyond the end of a part.
+HOLE = object()  # Returned for an empty position inside a part.
+_LONG_SKIP = 10_000  # Batches. Skipping more deserves an explanation.
+
+
+class Openable(Protocol):
+    """A stream in parts."""
+
+    @property
+    def shuffles_shards(self) -> bool:
+        """Whether even the first pass visits the parts in random order."""
+
+    def open(self, count: int, index: int, epoch: int, seed: int, /) -> tuple[Any, Any]:
+        """Return an iterable over part `index` of `count`, and what has its `state_dict`, or None."""
+
+
+def mixed(*numbers: object) -> int:
+    """Return a seed of 63 bits that depends on all of `numbers`."""
+    return int.from_bytes(hashlib.sha256(repr(numbers).encode()).digest()[:8], "little") >> 1
+
+
+def check_empty(empty: int, parts: int) -> None:
+    """Raise if `empty` parts in a row without a batch must have included a whole pass over `parts`."""
+    if empty > 2 * parts:
+        raise library.Error("the stream yields no batches: every iteration over the dataset must start from its "
+                            "beginning, and with drop_last=True a shard must fill at least one batch")
+
+
+class BaseReader(abc.ABC):
+    """Reads the batches of one rank or one lane. The same position gives the same batch on every learner."""
+
+    span, pass_length = SPAN, 0  # The latter is known once the first pass has ended.
+
+    def __init__(self, parts: Openable, count: int, seed: int, rank_seed: int) -> None:
+        self._parts, self._count, self._seed, self._rank_seed = parts, count, seed, rank_seed
+        self.is_exclusive = False
+        self.pool: Any = None  # Ranks that have to finish each part together.
+        self.bookmarks: Bookmarks | None = None
+        self.bookmark_every = 1
+        self.place = Place(0, 0, 0)  # Where the next batch comes from.
+        self._batches: Iterator[Any] | None = None
+        self._state_holder: Any = None
+        self._trusts_state = True
+        self._restored: Place | None = None  # The loader is one batch past this place, so its state is not saved there.
+
+    @abc.abstractmethod
+    def digest(self, batch: Any) -> str:
+        """Return a text that is equal for equal batches."""
+
+    @abc.abstractmethod
+    def _seeded(self, seed: int) -> contextlib.AbstractContextManager[None]:
+        """Seed the global random generators for a block."""
+
+    @property
+    def epoch(self) -> int:
+        return self.place.part // self._count
+
+    def read(self, position: int) -> Any:
+        """Return the batch at `position`, or END if that lies in the empty rest of a span."""
+        if self._batches is None or position != self.place.position:
+            self._seek(position)
+        empty_parts = 0
+        while True:
+            batch = self._next()
+            if batch is not END:
+                empty_parts = 0
+                if self.place.position > position:
+                    return batch
+            elif self.is_exclusive:
+                return END
+            else:
+                empty_parts += 1
+                check_empty(empty_parts, self._count)
+                self._open(Place(self.place.position, self.place.part + 1, 0))
+                if self.bookmarks is not None:
+                    self.bookmarks.save(self.place)
+
+    def close(self) -> None:
+        """Drop the open part, which stops its workers."""
+        self._batches = self._state_holder = None
+
+    def _seek(self, position: int) -> None:
+        """Go to the nearest known place at or before `position`."""
+        part = position // self.span if self.is_exclusive else 0
+        start = Place(part * self.span, part, 0)
+        if not start.position <= self.place.position <= position:
+            self.close()
+        nearest = start if self._batches is None else self.place
+        for place in self.bookmarks.between(nearest.position, position) if self.bookmarks is not None else ():
+            if place.batch == 0:
+                self._open(place)
+                break
+            # Restoring a state may reread the open part, so it only pays if there is no way to read on.
+            if (self._batches is None or place.part != self.place.part) and self._restore(place):
+                break
+        if self._batches is None:
+            self._open(start)
+        if position - self.place.position > _LONG_SKIP:
+            library.log.warning("skipping %d batches to reach this learner's place in the stream. Small shards or a "
+                                "state_dict() make that fast: see diloco.Shards", position - self.place.position)
+
+    def _open(self, place: Place, state: object = None) -> None:
+        self.close()
+        epoch, index = divmod(place.part, self._count)
+        if epoch > 0 and index == 0:
+            self.pass_length = (place.position - place.batch) // epoch
+        if epoch > 0 or self._parts.shuffles_shards:
+            index = library.shuffled(self._seed, self._count, place.part, 1)[0]
+        with self._seeded(mixed(self._rank_seed, place.part)):
+            loader, holder = self._parts.open(self._count, index, epoch, mixed(self._seed, place.part))
+            if state is not None:
+                holder.load_state_dict(state)
+            self._batches = iter(loader)
+        if self.pool is not None:
+            self._batches, holder = _pooled(self._batches, self.pool), None
+        self.place, self._state_holder = place, holder
+
+    def _restore(self, place: Place) -> bool:
+        """Open a bookmark with a state. A state that misses a buffer would shift every later position, so the next
+        batch has to be the one that followed when the state was saved."""
+        if not self._trusts_state or self.bookmarks is None:
+            return False
+        saved = self.bookmarks.load(place)
+        if saved is None:
+            return False
+        self._open(place, saved["state"])
+        batch = self._draw()
+        if self._batches is not None and self.digest(batch) == saved["next"]:
+            self._batches = itertools.chain([batch], self._batches)
+            self._restored = place
+            return True
+        library.log.warning("the stream's state_dict() does not reproduce its next batch, so resuming has to reread "
+                            "data. Include buffers and random generators in the state")
+        self._trusts_state = False
+        self.close()
+        return False
+
+    def _draw(self) -> Any:
+        assert self._batches is not None
+        with self._seeded(mixed(self._rank_seed, self.place.part, self.place.batch)):
+            return next(self._batches, END)
+
+    def _next(self) -> Any:
+        place, state = self.place, None
+        is_due = place.batch > 0 and place.batch % self.bookmark_every == 0 and place != self._restored
+        if is_due and self._state_holder is not None and self._trusts_state:
+            state = copy.deepcopy(self._state_holder.state_dict())
+        batch = self._draw()
+        if batch is not END:
+            self.place = Place(place.position + 1, place.part, place.batch + 1)
+            if state is not None and self.bookmarks is not None:
+                self.bookmarks.save(place, {"state": state, "next": self.digest(batch)})
+        return batch
+
+
+def _pooled(batches: Iterator[Any], ranks: Any) -> Iterator[Any]:
+    """Yield equally many batches on all ranks. Shards differ in length, so a rank that runs out gets batches from the
+    others. Only a last round that cannot serve every rank is dropped."""
+    spare: list[Any] = []  # The same on all ranks.
+    while True:
+        own = list(itertools.islice(batches, 1))
+        if all(ranks.gather_numbers(len(own))):
+            yield own[0]
+            continue
+        more = [batch for offered in ranks.gather_objects(own) for batch in offered]
+        if not more:
+            return
+        spare += more
+        if len(spare) >= ranks.size:
+            yield spare[ranks.rank]
+            del spare[:ranks.size]
