@@ -221,16 +221,20 @@ def refusals():
               "other frozen weights")
 
 
-def never_waits():
+def waits_for_the_step_before():
     """Arrays pretend that the device is busy. Afterwards the script stops early."""
     learner = diloco.jax.Learner({"w": jnp.ones(4)}, optax.scale_by_schedule(float).init(None), schedule_steps=10)
-    (params, opt_state), loss = learner.initial(), jnp.float32(1.5)
-    waits = mock.Mock(side_effect=AssertionError("a step waits for the device"))
-    with mock.patch.multiple(type(loss), is_ready=lambda _: False, block_until_ready=waits, _value=property(waits),
-                             __array__=waits):
-        for _ in range(5):
+    (params, opt_state), losses, awaited = learner.initial(), [jnp.float32(step) for step in range(5)], []
+    reads = mock.Mock(side_effect=AssertionError("a step reads from the device"))
+    with mock.patch.multiple(type(losses[0]), is_ready=lambda _: False, _value=property(reads), __array__=reads,
+                             block_until_ready=lambda array: awaited.append(id(array))):
+        for step, loss in enumerate(losses):
             time.sleep(0.1)  # Saving the position becomes due.
             params, opt_state = learner.step(params, opt_state, tokens=1, loss=loss, learning_rate=loss)
+            check(awaited == [*map(id, losses[:step])], f"step {step} has waited for {len(awaited)} arrays")
+        for _ in range(3):
+            params, opt_state = learner.step(params, opt_state, tokens=1)
+        check(len(awaited) == 7, "steps without a loss run ahead")
     learner.finish()  # The vote leaves with the next push, after over 10 s of idle steps.
     with mock.patch("diloco._core.learner.IDLE_SECONDS_MAX", 9):
         params, opt_state = learner.step({"w": params["w"] + 0.01}, opt_state, tokens=1)
@@ -264,8 +268,8 @@ def alone():
     check([evaluator.wait(), evaluator.wait()] == [True, False] and evaluator.params is params, "the evaluator")
 
 
-def test_mistakes_are_refused_and_idle_steps_do_not_wait(build):
-    for function in (refusals, never_waits):
+def test_mistakes_are_refused_and_the_loop_stays_one_step_ahead(build):
+    for function in (refusals, waits_for_the_step_before):
         with Job(build, learners=1, interval=1000, warmup={"steps": 0}, timeoutSeconds=120) as job:
             job.start_jax("learner", 0, function)
             job.result("learner.0", 300)
@@ -275,4 +279,4 @@ def test_mistakes_are_refused_and_idle_steps_do_not_wait(build):
 
 if __name__ == "__main__":
     main([test_different_meshes_and_processes_train_one_model, test_restarts_continue_on_another_mesh,
-          test_the_watchdog_ends_a_hung_learner, test_mistakes_are_refused_and_idle_steps_do_not_wait])
+          test_the_watchdog_ends_a_hung_learner, test_mistakes_are_refused_and_the_loop_stays_one_step_ahead])

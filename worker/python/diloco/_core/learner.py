@@ -95,7 +95,7 @@ class BaseLearner(BaseMember):
         """Return whether this is the job's one process for logging and saving."""
         return bool(self.is_main_learner and self.ranks.is_leader)
 
-    def _begin_audit(self, data: Any = None) -> None:
+    def _begin_audit(self, data: Any) -> None:
         """Call on the leader, with the script's `data` argument."""
         note = functools.partial(self._link.call, "note")
         self._audit = Audit(self.info.learner, note)

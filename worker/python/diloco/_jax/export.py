@@ -6,13 +6,12 @@ import os
 import pathlib
 from typing import Any
 
-import jax
 import jax.numpy as jnp
 import numpy as np
 
 from .._core.library import Error
 from .._core.tensors import DTYPES
-from . import arrays, tensors
+from . import arrays, tensors, trees
 
 
 def _stored(path: pathlib.Path) -> dict[str, np.ndarray]:
@@ -35,8 +34,9 @@ def load(path: str | os.PathLike[str], params: Any, **declarations: Any) -> Any:
 
     Args:
         path: The export's folder, such as RUN/final, or its safetensors file.
-        params: A pytree of arrays or jax.ShapeDtypeStruct, which gives the structure and the shardings.
-        declarations: `buffers`, `frozen` and `names`, as given to the Learner. Frozen leaves stay as they are.
+        params: A pytree of arrays or jax.ShapeDtypeStruct, which gives the structure and the shardings. An
+            NNX module is updated in place.
+        declarations: `buffers`, `frozen`, `layers` and `names`, as given to the Learner. Frozen leaves stay.
 
     Raises:
         Error: If the export cannot be read, lacks a tensor, or has it in another shape.
@@ -44,13 +44,20 @@ def load(path: str | os.PathLike[str], params: Any, **declarations: Any) -> Any:
     place = pathlib.Path(path)
     files = sorted(place.glob("*.safetensors")) or [place / "model.safetensors"] if place.is_dir() else [place]
     stored = {name: values for file in files for name, values in _stored(file).items()}
-    leaves, structure = jax.tree.flatten(params)
-    for tensor in tensors.describe(params, **declarations)[0]:
+    tree, parts = trees.Tree(params, "params"), dict[int, list[np.ndarray]]()
+    leaves = tree.leaves(params)
+    for tensor in tensors.describe(trees.pytree(params), trees.kinds(params), **declarations)[0]:
         leaf, values = leaves[tensor.index], stored.get(tensor.name)
         if values is None or values.shape != tensor.exported_shape:
             raise Error(f"{tensor.name} has the shape {tensor.exported_shape} here, and in {place} it "
                         + ("is missing" if values is None else f"has {values.shape}"))
-        values = values.reshape([leaf.shape[axis] for axis in tensor.axes]).transpose(np.argsort(tensor.axes))
+        if tensor.place is None:
+            values = values.reshape([leaf.shape[axis] for axis in tensor.axes]).transpose(np.argsort(tensor.axes))
+        else:
+            parts.setdefault(tensor.index, []).append(values)
+            if len(parts[tensor.index]) < leaf.shape[tensor.place[0]]:
+                continue
+            values = np.stack(parts.pop(tensor.index), tensor.place[0])
         with arrays.own_settings():
             leaves[tensor.index] = arrays.like(values, leaf)
-    return structure.unflatten(leaves)
+    return tree.result(leaves)

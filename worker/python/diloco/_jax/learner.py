@@ -13,6 +13,7 @@ import jax.numpy as jnp
 
 from .._core import audit, library
 from .._core.arithmetic import INT2, INT4
+from .._core.checks import Rate, check_total
 from .._core.evaluator import BaseEvaluator
 from .._core.learner import BaseLearner
 from .._core.ledger import Leases
@@ -21,14 +22,16 @@ from .._core.member import BaseMember
 from .._core.notice import Notice
 from .._core.progress import Progress
 from .._core.tensors import frozen_word
-from . import arrays, tensors
+from . import arrays, tensors, trees
 from .exchange import Exchange
-from .processes import Processes
+from .lead import Lead
+from .processes import Processes, forward_notice
 from .ramp import Ramp, is_fresh
 from .sampler import Sampler
 from .state import State
+from .stream import JaxStream, digest
 
-LATE_MAX = 256  # Numbers that wait for the device; far more than the steps that JAX enqueues ahead.
+LATE_MAX = 256  # Numbers that wait for the device; far more than the loop's lead.
 FROZEN_CHECKED_AT = 16  # A step at which the learning rate is above zero.
 
 
@@ -47,32 +50,25 @@ class _Late:
             value.copy_to_host_async()
         if value is not None:
             self._values.append(value)
-        if not self._values or self.is_pending():
+        if not self._values or self._is_pending():
             return None
         value = self._values.popleft()
         return None if isinstance(value, jax.Array) and value.is_deleted() else float(jax.device_get(value))
 
-    def is_pending(self) -> bool:
+    def _is_pending(self) -> bool:
         return any(isinstance(one, jax.Array) and not one.is_deleted() and not one.is_ready()
                    for one in list(self._values)[:1])
-
-
-def _leaves(tree: Any, structure: Any, what: str) -> list[Any]:
-    leaves, found = jax.tree.flatten(tree)
-    if found != structure:
-        raise Error(f"{what} must keep the structure that the learner was created with, {structure}, but is {found}")
-    if leaves and isinstance(leaves[0], jax.core.Tracer):
-        raise Error("call learner.step between two calls of the compiled step, not inside jax.jit")
-    return leaves
 
 
 class JaxMember(BaseMember):
     """Joins the job with a pytree."""
 
-    def _declare(self, params: Any, declarations: dict[str, Any]) -> None:
-        exchanged, self._frozen = tensors.describe(params, **declarations)
+    def _declare(self, params: Any, declarations: dict[str, Any], optimizer: Any = None) -> None:
+        exchanged, self._frozen = tensors.describe(trees.pytree(params), trees.kinds(params, optimizer), **declarations)
         self._attach(Processes())
-        leaves, self._structure = jax.tree.flatten(params)
+        self._tree = trees.Tree(params, "params")
+        leaves = self._tree.leaves(params)
+        tensors.refuse_replicas(exchanged, leaves)
         for one in exchanged:
             leaf = leaves[one.index]
             devices = leaf.sharding.device_set if isinstance(leaf, jax.Array) else ()
@@ -86,7 +82,7 @@ class JaxMember(BaseMember):
         with arrays.own_settings():
             return tensors.digests(self._frozen, self._exchange.leaves)
 
-    def _join(self, role: int, data: Sampler | None = None, is_busy: Callable[[], bool] | None = None) -> None:
+    def _join(self, role: int, data: Any = None, is_busy: Callable[[], bool] | None = None) -> None:
         described = tensors.description(self._exchange.tensors) if role == library.LEARNER else b""
         backend = jax.default_backend()
         self._connect(role, f"jax {jax.__version__} {backend} x{jax.device_count()}", frozen_word(self._digests),
@@ -106,14 +102,17 @@ class Learner(BaseLearner, JaxMember):
     have the wildcards of a shell.
 
     Args:
-        params: Any pytree of arrays, with any sharding.
-        opt_state: The optimizer's state, which joiners and restarts take over.
-        data: The sampler that the loop reads.
+        params: Any pytree of arrays, with any sharding, or an NNX module, which is updated in place.
+        opt_state: The optimizer's state or the nnx.Optimizer, which joiners and restarts take over.
+        data: What the loop reads: a Sampler, a Shards, or an iterable with a state, such as a Grain dataset. False:
+            the script draws other batches on each learner.
         schedule_steps: The length of the Optax schedules in `opt_state`. They then follow the job's progress.
         embeddings: Patterns for input embeddings and the output head, which are not orthogonalized.
         buffers: Patterns for statistics that no optimizer updates, such as "batch_stats". They are averaged.
         frozen: Patterns for leaves that are not exchanged. Floating-point ones must be equal on all learners.
-        experts: {pattern: count} for leaves that stack so many experts or layers along their first axis.
+        experts: {pattern: count} for leaves that stack so many experts along their first axis.
+        layers: {pattern: axis} for scanned layers. Each is exchanged and exported as if they were in a list.
+        donate: Whether `step` may delete the parameters that it is given, which spares a copy of each stack.
         names: {name: path, (path, axes) or (path, axes, shape)} for a job with PyTorch learners, in the order of their
             parameters. The leaf is transposed by `axes`, and then reshaped.
 
@@ -123,35 +122,43 @@ class Learner(BaseLearner, JaxMember):
     """
 
     _LOOP_ENDS = "learner.ended is set, as learner.range does"
-    _data: Sampler | None = None
+    _data: Sampler | JaxStream | None = None
     _initial: Any  # The trees, until the script has fetched them.
     _unfetched: Any  # Meanwhile, the leaves that joining has changed; None for each other one.
     _is_finishing = False
 
-    def __init__(self, params: Any, opt_state: Any = None, *, data: Sampler | None = None,
+    def __init__(self, params: Any, opt_state: Any = None, *, data: Any = None,
                  schedule_steps: int | None = None, embeddings: Iterable[str] = (), buffers: Iterable[str] = (),
                  frozen: Iterable[str] = (), experts: Mapping[str, int] | None = None,
-                 names: Mapping[str, Any] | None = None) -> None:
+                 names: Mapping[str, Any] | None = None, layers: Mapping[str, int] | None = None,
+                 donate: bool = False) -> None:
         super().__init__()
         self._progress, self._initial, self._unfetched = Progress(0), (params, opt_state), None
         if not self.in_job:
             return
-        if not isinstance(data, (Sampler, type(None))):
-            raise Error(f"data is a {type(data).__name__}: pass the diloco.jax.Sampler that the loader reads")
-        self._data, self._losses, self._rates, self._is_paced = data, _Late(), _Late(), schedule_steps is not None
+        if data is not None and data is not False:
+            self._data = data if isinstance(data, Sampler) else JaxStream(data)
+        self._losses, self._rates, self._device, self._is_paced = _Late(), _Late(), Lead(), schedule_steps is not None
         try:
             self._declare(params, {"embeddings": embeddings, "buffers": buffers, "frozen": frozen, "experts": experts,
-                                   "names": names})
+                                   "names": names, "layers": layers}, opt_state)
             self._check_state(opt_state)
             self._state = State(opt_state, self.ranks, schedule_steps)
-            self._state_structure = jax.tree.structure(opt_state)
-            given = jax.tree.leaves(self._initial)
-            self._join(library.LEARNER, data, self._losses.is_pending)
+            self._state_tree = trees.Tree(opt_state, "opt_state")
+            given = list(self._exchange.leaves), self._state_tree.leaves(opt_state)
+            if isinstance(self._data, JaxStream):
+                self._data.prepare(self.ranks)
+            self._join(library.LEARNER, self._data, self._device.is_device_busy)
             self._begin_state()
             self._initial, self._progress = self._trees(), Progress(self.info.tokens_all)
-            self._unfetched = [None if new is old else new for new, old in zip(jax.tree.leaves(self._initial), given)]
+            self._unfetched = [None if new is old or tree.is_in_place else new for tree, news, olds in zip(
+                (self._tree, self._state_tree), (self._exchange.leaves, self._state.leaves), given)
+                for new, old in zip(news, olds)]
+            self._exchange.donates = donate
             if self.ended is None:
-                self._begin_training()
+                self._begin_training(data)
+            if self.info.learner or self.info.tokens_all:  # The first learner keeps the script's keys.
+                trees.diverge(params, self.info.learner, self.info.tokens_all)
         except BaseException:
             self.close()
             raise
@@ -169,17 +176,18 @@ class Learner(BaseLearner, JaxMember):
                     raise Error(f"opt_state keeps a copy of the weights in {name}, which merges would not update. Use "
                                 "another optimizer, or put a moving average into params and list it in buffers=")
 
-    def _begin_training(self) -> None:
+    def _begin_training(self, data: Any) -> None:
         self._exchange.compile([INT4] if self.info.ensemble_step else [INT4, INT2])  # The defaults of fast links.
         is_ramped = self.info.tokens_all > 0 and is_fresh(self._state.leaves)
         self._ramp = Ramp([one.index for one in self._exchange.tensors if is_ramped and not one.is_buffer])
         self._ramp.remember(self._exchange.leaves)
         self._exchange.is_training, self._notice = True, Notice(has_peers=self.ranks.size > 1)
+        forward_notice(self._notice)
         if self._data is not None:
             self._data.begin(Leases(self, self.ranks.size > 1))
         if self.ranks.is_leader:
             audit.share(jax.config.jax_compilation_cache_dir)
-            self._begin_audit()
+            self._begin_audit(data)
 
     @property
     def is_main(self) -> bool:
@@ -188,11 +196,12 @@ class Learner(BaseLearner, JaxMember):
 
     def initial(self) -> tuple[Any, Any]:
         """Return the parameters and the optimizer state to start from: the job's, or outside a job those that were
-        given. Without this call, the first `step` returns them, and that step's work is lost."""
+        given. Without this call, the first `step` returns them, and that step's work is lost. NNX objects have
+        them already."""
         if self._initial is None:
             raise Error("call learner.initial() once, before the first step")
-        trees, self._initial, self._unfetched = self._initial, None, None
-        return trees
+        initial, self._initial, self._unfetched = self._initial, None, None
+        return initial
 
     def range(self, steps: int) -> Iterator[int]:
         """Yield the number of each step until the job ends; `range(steps)` outside a job."""
@@ -204,15 +213,17 @@ class Learner(BaseLearner, JaxMember):
                 raise Error("call learner.step in every iteration over learner.range, or the job cannot end")
 
     def step(self, params: Any, opt_state: Any = None, *, tokens: int, loss: Any = None,
-             learning_rate: Any = None) -> tuple[Any, Any]:
-        """Report an optimizer step, and return the trees to continue with. The arguments are not donated.
+             learning_rate: Any = None, batch: Any = None) -> tuple[Any, Any]:
+        """Report an optimizer step, and return the trees to continue with.
 
+        It waits until the devices have done the step before, so that the loop stays within one step of them.
         Once `ended` is set and `has_result` is true, the result has the job's final parameters.
 
         Args:
             tokens: How many all processes together have trained in this step.
             loss: A scalar, which is read at a later step if the device has not computed it yet.
             learning_rate: The same, for the job's audit.
+            batch: Without `data`, this step's arrays, so that the job can warn of identical batches.
         """
         self._initial = None
         if not self.in_job:
@@ -223,8 +234,11 @@ class Learner(BaseLearner, JaxMember):
         if self.ended is not None:
             self._restore()
             return self._trees()
+        self._device.step(loss, self._exchange.leaves[self._exchange.tensors[0].index])
         self._ramp.shorten(self._exchange.leaves)
         self._steps, tokens = self._steps + 1, int(tokens)
+        if self._steps == 1:
+            check_total(self.ranks, tokens, 0 if self._data is None else self._data.batch_size)
         if self._steps == FROZEN_CHECKED_AT:
             self._check_frozen()
         used = 0 if self._data is None else self._data.trained()
@@ -234,6 +248,10 @@ class Learner(BaseLearner, JaxMember):
         if self._audit is not None:
             self._audit.step(rate, self.progress, is_paced=self._is_paced, is_main=bool(self.info.is_main),
                              lost=self._state.registry.lost)
+            if batch is not None and self._checks.wants_batch:
+                self._checks.see(digest(batch))
+            source = Rate.WATCHED if self._is_paced else Rate.COUNTER if self._state.has_schedule else Rate.SCRIPT
+            self._checks.step(self.info, tokens, self.progress, rate, source)
         self._advance(tokens, functools.partial(self._step, tokens, math.nan if number is None else number, used, 1.0))
         if self._is_finishing:
             super().finish()
@@ -251,14 +269,14 @@ class Learner(BaseLearner, JaxMember):
         self._is_finishing = True  # The job's only learner waits for the end, and needs the trees of a step for that.
 
     def _adopt(self, params: Any, opt_state: Any) -> None:
-        leaves = [*_leaves(params, self._structure, "params"), *_leaves(opt_state, self._state_structure, "opt_state")]
+        leaves = [*self._tree.leaves(params), *self._state_tree.leaves(opt_state)]
         if self._unfetched is not None:
             leaves = [own if joined is None else joined for own, joined in zip(leaves, self._unfetched)]
-        count, self._unfetched = self._structure.num_leaves, None
+        count, self._unfetched = self._tree.structure.num_leaves, None
         self._exchange.leaves, self._state.leaves = leaves[:count], leaves[count:]
 
     def _trees(self) -> tuple[Any, Any]:
-        return self._structure.unflatten(self._exchange.leaves), self._state_structure.unflatten(self._state.leaves)
+        return self._tree.result(self._exchange.leaves), self._state_tree.result(self._state.leaves)
 
     def _advance(self, tokens: int, step: Callable[[], int]) -> None:
         self._lead(step)
@@ -279,7 +297,8 @@ class Learner(BaseLearner, JaxMember):
         changed = [name for name, digest in self._frozen_digests().items() if digest != self._digests.get(name)]
         if changed:
             raise Error(f"{changed[0]} is listed in frozen=, but has changed, so each learner would have its own. "
-                        "Give it optax.set_to_zero(); optax.masked lets its gradient through")
+                        "Give it optax.set_to_zero(); optax.masked lets its gradient through. In NNX, a parameter "
+                        "outside the optimizer's wrt is frozen, unless it is listed in buffers=")
 
     def _is_finite(self) -> bool:
         with arrays.own_settings():
@@ -306,7 +325,7 @@ class Evaluator(BaseEvaluator, JaxMember):
             evaluator.report(validation_loss(evaluator.params), sequences=256)
 
     Args:
-        declarations: `embeddings`, `buffers`, `frozen`, `experts` and `names`, as the learners give them.
+        declarations: `embeddings`, `buffers`, `frozen`, `experts`, `layers` and `names`, as the learners give them.
     """
 
     def __init__(self, params: Any, **declarations: Any) -> None:
@@ -320,7 +339,14 @@ class Evaluator(BaseEvaluator, JaxMember):
             self.close()
             raise
 
+    def wait(self, every: float = 0.0) -> bool:
+        """Wait for new parameters, and until `every` seconds after the last ones. False: the job is over."""
+        has_new = super().wait(every)
+        if self.in_job:
+            self._tree.result(self._exchange.leaves)  # Updates an NNX module.
+        return has_new
+
     @property
     def params(self) -> Any:
         """The parameters as of the last `wait`. Do not donate them."""
-        return self._structure.unflatten(self._exchange.leaves) if self.in_job else self._params
+        return self._tree.result(self._exchange.leaves) if self.in_job else self._params

@@ -3,7 +3,9 @@ from __future__ import annotations
 
 import ast
 import atexit
+import io
 import os
+import pickle
 import socket
 import sys
 from typing import Any
@@ -12,7 +14,8 @@ import jax
 import numpy as np
 from jax.experimental import multihost_utils
 
-from .._core.library import Error, Refused
+from .._core.library import Error, Refused, in_job
+from .._core.notice import Notice
 from .._core.orders import Orders
 from .._runtime.control import Control, source_address
 from . import arrays
@@ -43,10 +46,36 @@ def _launch() -> dict[str, Any]:
 
 def initialize(**options: Any) -> None:
     """Call jax.distributed.initialize for a learner of several processes; do nothing for one. Call it before any other
-    use of JAX. `options` override the arguments that are derived from the environment."""
+    use of JAX. `options` override the arguments that are derived from the environment.
+
+    Outside a job, the processes also find each other by `options`, or as JAX detects them under Slurm or on TPUs."""
     if launch := _launch():
         jax.distributed.initialize(**{**launch, **options})
         atexit.register(_exit_after_failure)
+    elif not in_job() and _has_others(options):
+        jax.distributed.initialize(**options)
+
+
+def _has_others(options: dict[str, Any]) -> bool:
+    """Return whether jax.distributed.initialize would look for other processes. Alone, it would raise."""
+    from jax._src.clusters import ClusterEnv  # No public function detects a cluster without joining it.
+    if options.get("coordinator_address") or os.environ.get("JAX_COORDINATOR_ADDRESS"):
+        return True
+    if (method := options.get("cluster_detection_method")) is not None:
+        return bool(method != "deactivate")
+    found = next((kind for kind in ClusterEnv._cluster_types if not kind.opt_in_only_method and kind.is_env_present()),
+                 None)
+    return found is not None and found.get_process_count() > 1
+
+
+def forward_notice(notice: Notice) -> None:
+    """Let JAX's preemption check, which Orbax asks, report a notice. JAX's own handler of SIGTERM has been replaced."""
+    original = multihost_utils.reached_preemption_sync_point
+
+    def reached(step_id: int) -> bool:
+        return (notice.is_heeded if jax.process_count() > 1 else notice.came) or original(step_id)
+
+    multihost_utils.reached_preemption_sync_point = reached
 
 
 def _exit_after_failure() -> None:
@@ -69,6 +98,12 @@ class Processes(Orders):
         if self.size > 1:
             with self._together("connect to the others"):
                 self._use(Control(self.rank, self.size, _own_address(), TIMEOUT_SECONDS, _gather), TIMEOUT_SECONDS)
+
+    def gather_objects(self, thing: Any) -> list[Any]:
+        """Return every process's argument. Not for use between orders."""
+        with self._together("hear from the others"):
+            everybody = io.BytesIO(self._control.gather(pickle.dumps(thing)))
+        return [pickle.load(everybody) for _ in range(self.size)]
 
 
 def _gather(thing: Any) -> list[Any]:

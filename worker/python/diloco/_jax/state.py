@@ -68,7 +68,8 @@ class State(Handover):
         expendable = set(jax.tree.leaves(_states(numbered, FORGETFUL)))
         if schedule_steps is not None and not (self._counts and schedule_steps > 0):
             raise Error(f"schedule_steps={schedule_steps} needs a positive length, and an Optax schedule in opt_state. "
-                        "Compute any other schedule from learner.progress")
+                        "For NNX, pass the model and the nnx.Optimizer themselves. Compute any other schedule from "
+                        "learner.progress")
         self._indices = [index for index, leaf in enumerate(self.leaves) if index not in self._counts and leaf.size]
         self._indices.sort(key=lambda index: index not in expendable)
         self._forms = [jax.eval_shape(_raw, self.leaves[index]) for index in self._indices]
@@ -83,6 +84,10 @@ class State(Handover):
         self.registry["opt_state"] = Entry(lambda: ["opt_state"] * bool(self._indices), lambda _: None, self._restore)
         self.registry["counts"] = Entry(lambda: ["the schedule"] * bool(self._counts), self._capture,
                                         self._restore_counts)
+
+    @property
+    def has_schedule(self) -> bool:
+        return bool(self._counts)
 
     # --- the leader ---
 

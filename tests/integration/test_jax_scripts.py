@@ -1,0 +1,180 @@
+#!/usr/bin/env python3
+"""JAX as scripts use it: the checks of all frameworks, whole NNX objects with scanned layers, Grain, Orbax and pmap."""
+import collections
+import functools
+import os
+import signal
+import time
+from unittest import mock
+
+from lib import scenarios
+from lib.ensemble import check, main
+from lib.jax_jobs import Job, diloco, jax, refusal, whole, with_devices
+
+# isort: split
+import grain
+import jax.numpy as jnp
+import numpy as np
+import optax
+from flax import nnx
+from jax.experimental import multihost_utils
+from jax.sharding import Mesh, NamedSharding, PartitionSpec
+
+from lib.ledger import ledger
+
+STEPS, RECORDS = 120, 1600
+
+
+def script(data):
+    sampler, params = diloco.jax.Sampler(10**6, scenarios.BATCH), jnp.linspace(0, 1, 4)
+    learner, batches = diloco.jax.Learner(params, data=data and sampler), sampler.batches()
+
+    def step(values, rate, shows_batch):
+        nonlocal params
+        next(batches)
+        params = learner.step(params - rate * np.float32(values), tokens=len(values), learning_rate=rate,
+                              batch=np.array(values) if shows_batch else None)[0]
+
+    return learner, step
+
+
+def test_the_scenarios_of_all_frameworks(build):
+    scenarios.run_all(functools.partial(Job, build), Job.start_jax, script)
+
+
+class Model(nnx.Module):
+    def __init__(self, rngs):
+        self.embed, self.norm = nnx.Embed(8, 8, rngs=rngs), nnx.BatchNorm(8, use_bias=False, use_scale=False, rngs=rngs)
+        self.blocks, self.fixed = nnx.Param(jax.random.normal(rngs(), (2, 8, 8)) / 4), nnx.Param(jnp.arange(8.0))
+        self.dropout = nnx.Dropout(0.01, rngs=rngs)
+
+    def __call__(self, tokens):
+        x = self.dropout(self.norm(self.embed(tokens)))
+        return jax.lax.scan(lambda x, kernel: (x + x @ kernel, None), x, self.blocks[...])[0] + self.fixed[...] / 8
+
+
+TRAINED = nnx.All(nnx.Param, nnx.Not(nnx.PathContains("fixed")))
+
+
+def loss_of(model):
+    return optax.softmax_cross_entropy_with_integer_labels(model(jnp.arange(8)), jnp.arange(8)[::-1]).mean()
+
+
+def values(model):
+    return [leaf.tolist() for leaf in whole(nnx.state(model, nnx.Any(nnx.Param, nnx.BatchStat)))]
+
+
+def train_nnx(notice_at=None):
+    @nnx.jit
+    def train_step(model, optimizer):
+        loss, gradients = nnx.value_and_grad(loss_of, argnums=nnx.DiffState(0, TRAINED))(model)
+        optimizer.update(model, gradients)
+        return loss
+
+    model = Model(nnx.Rngs(0))
+    optimizer = nnx.Optimizer(model, optax.adam(optax.linear_schedule(0.03, 0, 2 * STEPS)), wrt=TRAINED)
+    with diloco.jax.Learner(model, optimizer, schedule_steps=2 * STEPS, layers={"blocks": 0}, donate=True) as learner:
+        facts = {"roles": {one.name: one.role for one in learner._exchange.tensors}, "first": int(optimizer.step[...]),
+                 "key": jax.random.key_data(model.dropout.rngs.key[...]).tolist(), "preempted": []}
+        for step in learner.range(STEPS):
+            if step == notice_at:
+                os.kill(os.getpid(), signal.SIGTERM)
+            learner.step(model, optimizer, tokens=8, loss=train_step(model, optimizer))
+            facts["preempted"] += [step] * multihost_utils.reached_preemption_sync_point(step)
+            time.sleep(0.01)
+    return {**facts, "count": int(optimizer.opt_state[-1].count[...]), "values": values(model)}
+
+
+def load_nnx(folder):
+    model = diloco.jax.load(folder, Model(nnx.Rngs(1)), layers={"blocks": 0}, frozen=["fixed"])
+    return values(model), float(nnx.jit(loss_of)(model))
+
+
+def test_nnx_objects_train_in_place_through_a_preemption(build):
+    with Job(build, 8 * STEPS, learners=1, fragments=2, interval=8, timeoutSeconds=120, finishSeconds=120) as job:
+        job.start_jax("first", 0, functools.partial(train_nnx, notice_at=40))
+        first = job.result("first.0", 300)
+        job.start_jax("second", 0, train_nnx)
+        second = job.result("second.0", 300)
+        check(first["roles"] == {"blocks.0.value": 0, "blocks.1.value": 0, "embed.embedding.value": 1,
+                                 "norm.mean.value": 2, "norm.var.value": 2}, first["roles"])
+        check((first["preempted"], second["preempted"]) == ([40], []), f"{first['preempted']}, {second['preempted']}")
+        check(second["first"] == 41 and second["count"] == 2 * STEPS, f"{second['first']}, {second['count']}")
+        check(first["key"] != second["key"], "the restart repeats its dropout masks")
+        loaded, loss = job.call(functools.partial(load_nnx, job.export()))
+        check(loaded == second["values"] and loss < 0.5, f"the export has a loss of {loss}, or other weights")
+
+
+def shard(index, count):
+    """Shards differ in length, and are filtered and prefetched."""
+    records = grain.MapDataset.range(RECORDS)[index::count].shuffle(seed=index)
+    return records.to_iter_dataset(grain.ReadOptions(1, 4)).filter(lambda record: record % 7 > 0).batch(1)
+
+
+def read(make, dies_at=None):
+    """Notes each record before its step is reported."""
+    data = make()
+    sharding = NamedSharding(Mesh(np.array(jax.devices()), ("data",)), PartitionSpec())
+    params, move = jax.jit(lambda: jnp.linspace(0, 1, 4), out_shardings=sharding)(), jax.jit(lambda x: x + 0.001)
+    with diloco.jax.Learner(params, data=data) as learner:
+        seen = open(f"{os.environ['DILOCO_UID']}.{jax.process_index()}.items", "a", buffering=1)
+        while learner.ended is None:
+            for batch in data:
+                print(*batch, file=seen)
+                params = learner.step(move(params), tokens=len(batch) * jax.process_count())[0]
+                if learner.info.step == dies_at:
+                    os.kill(os.getpid(), signal.SIGKILL)
+                time.sleep(0.002)
+                if learner.ended:
+                    break
+    return learner.is_main_learner
+
+
+def test_grain_data_is_read_once_through_a_kill(build):
+    wanted = {record for record in range(RECORDS) if record % 7}
+    for make, processes in ((lambda: shard(0, 1), 1), (lambda: diloco.jax.Shards(shard, 32), 2)):
+        with Job(build, len(wanted) + 150, learners=1, interval=8, fragments=1, warmup={"steps": 0},
+                 timeoutSeconds=120) as job:
+            job.start_jax("killed", 0, functools.partial(read, make, dies_at=300), processes=processes)
+            for rank in range(processes):
+                job.wait_exit(f"killed.{rank}", 300, code=None)
+            job.start_jax("back", 0, functools.partial(read, make), processes=processes)
+            check(all(job.result(f"back.{rank}", 300) for rank in range(processes)), "a process is not in the main one")
+            seen = {path.name: [*map(int, path.read_text().split())] for path in job.folder.glob("*.items")}
+            counts = collections.Counter(record for records in seen.values() for record in records)
+            check(len(wanted - set(counts)) <= 0.01 * len(wanted), f"{len(wanted - set(counts))} records were missed")
+            check(counts.total() < len(wanted) + 300 and len(seen["killed.0.items"]) == 300, f"{counts.total()} read")
+            check(ledger(job)[2] and "bookmark" not in job.log("back.0"), job.log("back.0"))
+            check(processes > 1 or any(job.folder.glob("bookmarks/*/*-0-288")), "no bookmark with Grain's state")
+
+
+def replicas():
+    pmapped = jax.pmap(lambda _: {"kernel": jnp.arange(6.0).reshape(2, 3), "bias": jnp.zeros(3)})(np.zeros(2))
+    check("jax.pmap" in refusal(diloco.jax.Learner, pmapped), "copies")
+    diloco.jax.Learner(jax.pmap(lambda own: jnp.arange(3.0) + own)(np.arange(2.0))).close()  # A real axis.
+
+
+def initializes():
+    with mock.patch("jax.distributed.initialize") as original:
+        diloco.jax.initialize(initialization_timeout=5)
+        check(not original.called, "a single process has looked for others")
+        diloco.jax.initialize(coordinator_address="127.0.0.1:1", num_processes=2, process_id=0)
+        with mock.patch.dict(os.environ, SLURM_JOB_ID="1", SLURM_STEP_NODELIST="a", SLURM_NTASKS="2", SLURM_PROCID="0",
+                             SLURM_LOCALID="0"):
+            diloco.jax.initialize()
+            os.environ["DILOCO_JOB"] = "job"
+            diloco.jax.initialize()
+        check(original.call_count == 2, original.call_args_list)
+
+
+def test_pmap_is_refused_and_a_script_finds_its_processes_outside_a_job(build):
+    with Job(build, learners=1) as job:
+        job.start_jax("learner", 0, replicas, devices=2)
+        job.result("learner.0", 300)
+        job.call(functools.partial(with_devices, initializes, 1))
+
+
+if __name__ == "__main__":
+    main([test_the_scenarios_of_all_frameworks, test_nnx_objects_train_in_place_through_a_preemption,
+          test_grain_data_is_read_once_through_a_kill,
+          test_pmap_is_refused_and_a_script_finds_its_processes_outside_a_job])
