@@ -72,8 +72,10 @@ spec:
               message: "sync.apply: rebase and sync.applyAlpha exclude each other"
             - rule: "(self.sync.mode == 'decoupled' && self.sync.applyAlpha == 0.0 && (!has(self.sync.apply) || self.sync.apply == 'rebase')) || ((!has(self.sync.compression) || self.sync.compression != 'int2') && (!has(self.sync.broadcastCompression) || self.sync.broadcastCompression in ['none', 'bf16']))"
               message: "sync.compression: int2 and an integer sync.broadcastCompression need mode: decoupled and apply: rebase"
-            - rule: "(has(self.sync.interval) ? self.sync.interval : 24) == (has(oldSelf.sync.interval) ? oldSelf.sync.interval : 24)"
-              message: "spec.sync.interval is fixed once the job exists; make a new job instead"
+            - rule: "self.sync.trafficBudget == 0.0 || (self.sync.mode == 'decoupled' && self.sync.applyAlpha == 0.0 && (!has(self.sync.apply) || self.sync.apply == 'rebase'))"
+              message: "sync.trafficBudget needs mode: decoupled and apply: rebase, where the interval can be tuned"
+            - rule: "has(self.sync.interval) || (has(self.sync.interval) ? self.sync.interval : 24) == (has(oldSelf.sync.interval) ? oldSelf.sync.interval : 24)"
+              message: "spec.sync.interval can be changed, but not removed"
             - rule: "(has(self.sync.overlap) ? self.sync.overlap : 2) == (has(oldSelf.sync.overlap) ? oldSelf.sync.overlap : 2)"
               message: "spec.sync.overlap is fixed once the job exists; make a new job instead"
             - rule: "(has(self.sync.apply) ? self.sync.apply : 'overwrite') == (has(oldSelf.sync.apply) ? oldSelf.sync.apply : 'overwrite')"
@@ -581,14 +583,18 @@ spec:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
                   interval:
-                    description: "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners, or as slow links require."
+                    description: "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners at one site, or as slow links require."
                     type: integer
                     format: int64
                     minimum: 1
                     maximum: 1048576
-                    x-kubernetes-validations:
-                    - rule: "self == oldSelf"
-                      message: "fixed once the job exists; make a new job instead"
+                  trafficBudget:
+                    description: "Gigabytes an hour that pushes and updates of other sites may take. The interval is lengthened to stay within it, even beyond sync.interval; 0: no limit."
+                    type: number
+                    format: double
+                    minimum: 0
+                    maximum: 1000000000
+                    default: 0
                   overlap:
                     description: "Training steps that an exchange may take before its result is due. Omitted: 2 plus the measured delay."
                     type: integer

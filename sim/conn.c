@@ -78,6 +78,7 @@ static int64_t serialize(struct sim_world *world, struct sim_learner *learner, b
     struct sim_pipe *pipe = up ? &learner->up : &learner->down;
     double bytes = packet == NULL ? 0 : (double)(packet->size + packet->chunk_bytes);
     world->counts.bytes += (uint64_t)bytes;
+    world->counts.remote_bytes += learner->is_remote ? (uint64_t)bytes : 0;
     if (packet != NULL && world->config.parameters > 0) {
         /* Data scale with the model, which is padded by about a block per fragment. Other messages do not. */
         double elements = world->config.parameters / world->layout->fragment_count + DL_BLOCK;

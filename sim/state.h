@@ -119,6 +119,7 @@ struct sim_pipe { /* One direction of a learner's link. */
 };
 
 struct sim_learner {
+    bool is_remote;
     struct sim_pipe up, down;
     struct sim_mirror { /* What its shards hold of its base copies. */
         uint64_t epoch, version, copy;

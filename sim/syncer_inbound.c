@@ -35,6 +35,9 @@ static void on_hello(struct sim_world *world, uint32_t c, const struct dl_wire_h
     uint64_t nonce = hello->nonce;
     const struct sy_application application = {.hello = hello, .layout_hash = world->layout->hash};
     struct sy_ruling ruling;
+    if (hello->role == DL_ROLE_LEARNER && hello->learner >= 0) {
+        sy_core_set_remote(syncer->core, (uint32_t)hello->learner, world->learners[conn->learner].is_remote);
+    }
     if (sy_core_on_application(syncer->core, &application, &ruling, &refuse) != DL_OK ||
         sy_core_on_hello(syncer->core, world->now_ns, hello, &member, &answer.as.welcome, &refuse) != DL_OK) {
         answer.type = DL_WIRE_REFUSE;

@@ -202,6 +202,11 @@ void sim_world_set_bandwidth(struct sim_world *world, uint32_t n, double up, dou
     world->learners[n].down.bytes_per_second = down;
 }
 
+void sim_world_set_remote(struct sim_world *world, uint32_t n, bool is_remote)
+{
+    world->learners[n].is_remote = is_remote;
+}
+
 void sim_world_set_speed(struct sim_world *world, uint32_t n, double factor)
 {
     world->learners[n].speed = factor;

@@ -98,6 +98,8 @@ void sim_world_set_link(struct sim_world *world, uint32_t learner, double chunk_
 
 /* Limits its link to so many bytes per second in each direction, for all messages and shards together. 0: no limit. */
 void sim_world_set_bandwidth(struct sim_world *world, uint32_t learner, double up, double down);
+/* From its next HELLO on, it counts as a learner at another site. */
+void sim_world_set_remote(struct sim_world *world, uint32_t learner, bool is_remote);
 
 struct sim_learner_view {
     bool alive;
@@ -125,6 +127,7 @@ struct sim_counts { /* What really happened. */
     uint64_t sequences, unleased, leases, returns, shortened, counted;
     uint64_t carried, differences;    /* Late pushes kept for the next round; quantized differences applied. */
     uint64_t bytes;                   /* Sent in both directions. */
+    uint64_t remote_bytes;            /* The part of them between sites. */
     uint64_t copies;                  /* Snapshots whose parameters were copied while the trainer went on. */
     uint64_t takeovers, stale_routes; /* The latter are connections to a replaced syncer that runs. */
     uint64_t ahead;                   /* Steps that trained on data taken before the step before them. */

@@ -24,6 +24,7 @@
 #define IS_FIXED(name) "spec.sync." name " is fixed once the job exists; make a new job instead"
 #define TOKENS_ONLY "the built-in trainer counts tokens: remove unit, or data.paths if you use your own trainer"
 
+#define NEEDS_TUNING "sync.trafficBudget needs mode: decoupled and apply: rebase, where the interval can be tuned"
 #define NEEDS_HOST "syncer.expose.type Ingress and Gateway need syncer.expose.host"
 #define NEEDS_GATEWAY "syncer.expose.type Gateway needs syncer.expose.gateway"
 #define HAS_NO_SYNCERS                                                                                                 \
@@ -71,7 +72,13 @@ const struct dl_rule dl_spec_rules[] = {
      "((!has(self.sync.compression) || self.sync.compression != 'int2') && "
      "(!has(self.sync.broadcastCompression) || self.sync.broadcastCompression in ['none', 'bf16']))",
      "sync.compression: int2 and an integer sync.broadcastCompression need mode: decoupled and apply: rebase"},
-    {"spec", SAME("interval", "24"), IS_FIXED("interval")},
+    {"spec",
+     "self.sync.trafficBudget == 0.0 || (self.sync.mode == 'decoupled' && self.sync.applyAlpha == 0.0 && "
+     "(!has(self.sync.apply) || self.sync.apply == 'rebase'))",
+     NEEDS_TUNING},
+    /* The syncers would keep the recorded value. */
+    {"spec", "has(self.sync.interval) || " SAME("interval", "24"),
+     "spec.sync.interval can be changed, but not removed"},
     {"spec", SAME("overlap", "2"), IS_FIXED("overlap")},
     {"spec", SAME("apply", "'overwrite'"), IS_FIXED("apply")},
     {"spec", SAME("compression", "'int8'"), IS_FIXED("compression")},
@@ -209,6 +216,9 @@ static enum dl_rc check_sync(const struct dl_spec *spec, struct dl_err *err)
     if (s->apply == DL_APPLY_REBASE && s->apply_alpha > 0) {
         return dl_err_set(err, DL_EINVAL, "spec.sync: apply rebase and applyAlpha %g exclude each other",
                           s->apply_alpha);
+    }
+    if (!dl_sync_is_adaptive(s) && s->traffic_budget > 0) {
+        return dl_err_set(err, DL_EINVAL, "spec." NEEDS_TUNING);
     }
     if (!dl_sync_is_adaptive(s) && (s->compression == DL_CODEC_INT2 || s->broadcast_compression > DL_CODEC_BF16)) {
         return dl_err_set(err, DL_EINVAL,

@@ -134,6 +134,7 @@ struct dl_sync_spec {
     } warmup;
     struct dl_count_or_percent quorum; /* K; percent: of learners.replicas. */
     enum dl_trust trust;
+    double traffic_budget; /* Gigabytes an hour to and from other sites; 0: none. */
     struct {
         enum dl_grace_mode mode;
         double margin;      /* gamma */

@@ -172,9 +172,14 @@ const struct dl_field dl_spec_fields[] = {
         "for a small model."),
     ENUM("sync.layout", sync.layout, layouts, "balanced", FROZEN,
          "How tensors are assigned to fragments. Omitted: tensor for a small model, else balanced."),
-    U32("sync.interval", sync.interval, "24", 1, 1 << 20, FROZEN,
-        "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners, or as slow "
+    U32("sync.interval", sync.interval, "24", 1, 1 << 20, 0,
+        "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners at one site, "
+        "or as slow "
         "links require."),
+    F64("sync.trafficBudget", sync.traffic_budget, "0", 0, 1e9, PLAIN | DL_FIELD_ADDED,
+        "Gigabytes an hour that pushes and updates of other sites may take. The interval is lengthened to stay within "
+        "it, "
+        "even beyond sync.interval; 0: no limit."),
     U32("sync.overlap", sync.overlap, "2", 0, 1 << 20, FROZEN,
         "Training steps that an exchange may take before its result is due. Omitted: 2 plus the measured delay."),
     I64("sync.warmup.steps", sync.warmup.steps, "-1", DL_WARMUP_BY_LENGTH, 1 << 24, FROZEN,

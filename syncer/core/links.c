@@ -3,6 +3,7 @@
 
 #include "common/mem.h"
 #include "common/spec/rule.h"
+#include "syncer/merge/median.h"
 
 #define RETUNE_SECONDS 1.0
 #define WARNING_SECONDS 3600.0
@@ -13,18 +14,26 @@
 #define OUTAGE_SECONDS_MAX 21600.0  /* Limits what a claimed step time can achieve. */
 #define EXCHANGE_SECONDS_MAX 3600.0 /* The same for the claimed time of a snapshot and an update. */
 #define DELIVERY_MARGIN 2.0
-#define MIRRORS_MAX 4 /* Where the update stream can serve all further learners. */
+#define FASTEST 64.0  /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
+#define MIRRORS_MAX 4 /* As long as the update stream can serve further learners. */
 
 void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout, uint64_t mirror_bytes_max)
 {
     const struct sy_shard *shard = links->shard;
+    uint64_t all_elements = 0;
+    for (uint32_t p = 0; p < layout->fragment_count; p++) {
+        all_elements += layout->fragments[p].padded_elements;
+    }
     links->work.elements = links->work.buffer_elements = 0;
     for (uint32_t i = 0; i < shard->fragment_count; i++) {
         uint64_t elements = layout->fragments[sy_fragment_index(shard, i)].padded_elements;
         links->work.elements += elements;
         links->work.buffer_elements += shard->fragments[i].has_buffers ? elements : 0;
     }
-    links->mirrors_max = mirror_bytes_max / DL_MAX(links->work.elements * sizeof(float), UINT64_C(1));
+    links->work.budget_bytes_per_second =
+        shard->spec->sync.traffic_budget * 1e9 / 3600 * (double)links->work.elements / (double)all_elements;
+    links->mirrors_fit = mirror_bytes_max / DL_MAX(links->work.elements * sizeof(float), UINT64_C(1));
+    links->mirrors_max = links->mirrors_fit;
     if (dl_sync_streams(&shard->spec->sync) && links->work.buffer_elements < links->work.elements / 4) {
         links->mirrors_max = DL_MIN(links->mirrors_max, (uint64_t)MIRRORS_MAX);
     }
@@ -198,6 +207,7 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
             input->may_mirror = (mirrors < links->mirrors_max && !is_settled) || sy_links_has_mirror(links, m);
             input->is_streaming = trained && plan->on_stream && !plan->is_slow;
             input->down_bytes_per_second = measured_rate(input) == 0 ? assumed : input->down_bytes_per_second;
+            input->is_remote = roster->is_remote[roster->members[m].learner];
             members[count++] = m;
         }
     }
@@ -214,6 +224,32 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
         adopt_plan(links, members[k], plan);
     }
     return tuning;
+}
+
+/* The quorum's fastest learners make rounds due. There is no hysteresis here, which could exceed the traffic budget. */
+static double pace_seconds(const struct sy_links *links)
+{
+    double *seconds = links->shard->scratch;
+    uint32_t count = 0;
+    for (uint32_t m = 0; m < links->roster->end; m++) {
+        const struct sy_report *report = &links->reports->members[m];
+        if (sy_is_training(&links->roster->members[m]) && report->speed_seconds > 0) {
+            seconds[count++] = fmax(report->speed_seconds, links->work.step_seconds / FASTEST);
+        }
+    }
+    return count > 0 ? sy_select(seconds, count, DL_MIN(DL_MAX(links->roster->quorum, 1u), count) - 1)
+                     : links->work.step_seconds;
+}
+
+bool sy_links_span_sites(const struct sy_links *links)
+{
+    const struct sy_roster *roster = links->roster;
+    for (uint32_t m = 0; roster->had_remote && m < roster->end; m++) {
+        if (sy_is_learner(&roster->members[m]) && roster->is_remote[roster->members[m].learner]) {
+            return true;
+        }
+    }
+    return false;
 }
 
 void sy_links_invalidate(struct sy_links *links)
@@ -233,6 +269,7 @@ void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_second
     step_seconds = step_seconds > 0 ? step_seconds : sy_typical_step_seconds(links->reports);
     (void)follow(&links->work.step_seconds, step_seconds > 0 ? step_seconds : ASSUMED_STEP_SECONDS);
     links->retune_ns = links->shard->now_ns + sy_ns(RETUNE_SECONDS);
+    links->work.pace_seconds = pace_seconds(links);
     links->work.fragments = links->shard->fragment_count;
     links->work.sync_seconds = sync_seconds;
     links->work.interval = interval;

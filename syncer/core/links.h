@@ -23,8 +23,8 @@ struct sy_links {
     struct sy_load load;
     struct sy_link *inputs; /* learners.max each: the tuner's input and output. */
     struct sy_link_plan *outputs;
-    uint64_t mirrors_max;
-    int64_t retune_ns; /* When the tuner runs next. */
+    uint64_t mirrors_fit, mirrors_max; /* How many fit into memory, and how many any slow link may have. */
+    int64_t retune_ns;                 /* When the tuner runs next. */
 };
 
 /* The interval in force, disregarding warm-up. */
@@ -42,7 +42,8 @@ void sy_links_heartbeat(struct sy_links *links, uint32_t m, const struct dl_wire
 void sy_links_push_begins(struct sy_links *links, uint32_t m, uint64_t sent_ns);
 void sy_links_push_ends(struct sy_links *links, uint32_t m, uint64_t sent_ns, uint64_t bytes);
 
-void sy_links_invalidate(struct sy_links *links); /* The plans are due at once. */
+bool sy_links_span_sites(const struct sy_links *links); /* A learner at another site is connected. */
+void sy_links_invalidate(struct sy_links *links);       /* The plans are due at once. */
 bool sy_links_are_due(const struct sy_links *links, uint32_t interval);
 /* Plans all links for the wanted interval. The other arguments are as in sy_workload. */
 void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_seconds, bool may_be_fine_tuning);

@@ -18,8 +18,11 @@
 #define LOAD_STREAM 0.6   /* Without a mirror, a learner needs the rest to catch up on deltas that it has missed. */
 #define LOAD_STAY 0.4     /* Leaving the stream costs a whole model and a mirror, so it has hysteresis. */
 #define LOAD_DISK 0.75    /* Snapshots get the rest. */
+#define LOAD_BUDGET 0.95  /* The rest of the traffic budget is for control messages and headers. */
 #define SIMILAR 1.5
 #define INTERVAL_MAX 4096
+#define BUDGET_INTERVAL_MAX (1 << 20) /* As for sync.interval. */
+#define RAISES_MAX 8
 
 static double transfer_bytes(const struct sy_workload *work, enum dl_codec codec)
 {
@@ -142,7 +145,7 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     /* Waiting gives the lower loss only while it affords about as many syncs as overlapping does. */
     double measured = work->sync_seconds / work->step_seconds;
     plan.overlaps_warmup =
-        wait * (1 - share) > share * sync->interval ||
+        work->is_over_budget || wait * (1 - share) > share * sync->interval ||
         fmax(measured, LOAD_DISK * disk) * (1 - share) > share * DL_MAX(sync->warmup.interval, CYCLE_STEPS + 1u);
     if (!plan.on_stream) {
         plan_slow_updates(sync, work, link, interval, down, &plan);
@@ -209,8 +212,17 @@ static enum dl_codec choose_stream(const struct dl_sync_spec *sync, const struct
     return stream_codec(sync, work, wanted, interval);
 }
 
-struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_workload *work, const struct sy_link *links,
-                         uint32_t count, struct sy_link_plan *plans)
+static bool spans_sites(const struct sy_link *links, uint32_t count)
+{
+    bool any = false;
+    for (uint32_t i = 0; i < count; i++) {
+        any |= links[i].is_remote;
+    }
+    return any;
+}
+
+static struct sy_tuning plan_job(const struct dl_sync_spec *sync, const struct sy_workload *work,
+                                 const struct sy_link *links, uint32_t count, struct sy_link_plan *plans)
 {
     assert(count <= DL_SPEC_LEARNERS_MAX && (count == 0 || work->step_seconds > 0));
     struct sy_tuning tuning = {.interval = sync->interval,
@@ -225,7 +237,8 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
     struct sy_link_plan pace = plan_links(sync, work, wanted, links, count, plans);
     bool is_disk_slow =
         pace.on_stream && LOAD_DISK * disk_steps(sync, work, DL_CODEC_INT4) > LOAD_FINE * sync->interval;
-    if (sync->tuned.interval && (pace.is_slow || is_disk_slow) && wanted > half) {
+    if (sync->tuned.interval && (pace.is_slow || is_disk_slow) && wanted > half && !work->is_over_budget &&
+        !spans_sites(links, count)) {
         /* Bytes that quantization saves go into a shorter interval, which makes up for the sparser warm-up. */
         wanted = half;
         pace = plan_links(sync, work, wanted, links, count, plans);
@@ -245,7 +258,7 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
                    : own == disk             ? SY_LIMIT_DISK
                                              : SY_LIMIT_CPU;
     tuning.is_overloaded = tuning.limit > SY_LIMIT_LINK && own > sync->interval;
-    tuning.interval = sync->tuned.interval ? carried : DL_MIN(carried, sync->interval);
+    tuning.interval = sync->tuned.interval ? carried : DL_MIN(carried, DL_MAX(sync->interval, wanted));
     tuning.compression = pace.up;
     tuning.broadcast_compression = pace.on_stream ? tuning.stream : pace.down;
     tuning.overlaps_warmup = pace.overlaps_warmup;
@@ -264,6 +277,41 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
     }
     if (sync->tuned.overlap) {
         tuning.overlap += (uint32_t)fmin(round(delay), tuning.interval / 2.0);
+    }
+    return tuning;
+}
+
+/* Bytes to and from other sites in one interval. A learner on the stream needs the deltas of the rounds that it skips. */
+static double site_bytes(const struct sy_workload *work, const struct sy_link *links, const struct sy_link_plan *plans,
+                         uint32_t count)
+{
+    double bytes = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        const struct sy_link_plan *plan = &plans[i];
+        double down =
+            plan->on_stream ? stream_bytes(work, plan->down) : transfer_bytes(work, plan->down) / plan->stride;
+        bytes += links[i].is_remote ? transfer_bytes(work, plan->up) / plan->stride + down : 0;
+    }
+    return bytes;
+}
+
+/* A longer interval can bring finer codecs and fewer skipped rounds, so the budget is checked again after each raise. */
+struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_workload *work, const struct sy_link *links,
+                         uint32_t count, struct sy_link_plan *plans)
+{
+    struct sy_tuning tuning = plan_job(sync, work, links, count, plans);
+    struct sy_workload raised = *work;
+    for (uint32_t i = 0; i < RAISES_MAX && work->budget_bytes_per_second > 0; i++) {
+        double steps =
+            site_bytes(work, links, plans, count) / (LOAD_BUDGET * work->budget_bytes_per_second) / work->pace_seconds;
+        /* While learners wait for warm-up syncs, these have the wanted interval. */
+        bool is_wanted = !raised.is_over_budget && !tuning.overlaps_warmup && work->interval < sync->interval;
+        if (steps <= (is_wanted ? work->interval : tuning.interval)) {
+            break;
+        }
+        raised.interval = (uint32_t)fmin(ceil(steps), BUDGET_INTERVAL_MAX);
+        raised.is_over_budget = true;
+        tuning = plan_job(sync, &raised, links, count, plans);
     }
     return tuning;
 }

@@ -19,9 +19,12 @@ struct sy_workload {
     double sync_seconds; /* How long learners wait for a warm-up sync of all fragments. 0: unknown. */
     uint32_t interval;   /* sync.interval, or that of the current warm-up stage. */
     uint32_t quorum;
-    double disk_bytes_per_second; /* 0: unlimited. */
-    double cpu_interval;          /* The shortest interval that the syncer's CPU carries. */
-    bool may_be_fine_tuning;      /* The merge rule has not found the job to be pretraining. */
+    double disk_bytes_per_second;   /* 0: unlimited. */
+    double cpu_interval;            /* The shortest interval that the syncer's CPU carries. */
+    bool may_be_fine_tuning;        /* The merge rule has not found the job to be pretraining. */
+    double pace_seconds;            /* The step time of the learners that make rounds due, which traffic follows. */
+    double budget_bytes_per_second; /* This shard's share of sync.trafficBudget. 0: none. */
+    bool is_over_budget;            /* `interval` was raised to keep that. Only sy_tune sets this. */
 };
 
 struct sy_link {
@@ -31,6 +34,7 @@ struct sy_link {
     bool may_stream;         /* The learner can follow the update stream. */
     bool is_streaming;       /* It does so now, as a fast link. */
     bool may_mirror;         /* The syncer has memory for a mirror of this learner's base copy. */
+    bool is_remote;          /* It leads to another site, so its traffic is billed. */
 };
 
 /* How long one exchange of all fragments stalls the trainer. */

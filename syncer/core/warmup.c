@@ -57,7 +57,7 @@ void sy_warm_measure(struct sy_warmup *warmup)
 void sy_warm_estimate_run(struct sy_warmup *warmup)
 {
     const struct dl_training_spec *training = &warmup->shard->spec->training;
-    double tokens = sy_typical_step_tokens(warmup->reports) * DL_MAX(warmup->roster->wanted, 1u);
+    double tokens = sy_typical_step_tokens(warmup->reports) * sy_roster_capacity(warmup->roster);
     double steps = tokens >= 1 && training->round_budget == 0 ? ceil((double)training->token_budget / tokens) : 0;
     warmup->run_steps = (uint32_t)fmin(steps, UINT32_MAX);
 }
@@ -78,10 +78,12 @@ uint64_t sy_warm_step(const struct sy_warmup *warmup)
     return DL_MAX(warmup->claims->step, warmup->synced_steps);
 }
 
-/* The interval after the warm-up. The tuner lengthens it again where links, syncers or snapshots cannot keep up. */
+/* The interval after the warm-up. The tuner lengthens it again where links, syncers or snapshots cannot keep up.
+ * Many learners gain a little loss from a shorter one, which is not worth several times the billed traffic of sites. */
 static uint32_t full_interval(const struct sy_warmup *warmup)
 {
-    return dl_sync_interval_in_run(sync_of(warmup), warmup->roster->connected, warmup->run_steps);
+    uint32_t learners = sy_links_span_sites(warmup->links) ? 1 : warmup->roster->connected;
+    return dl_sync_interval_in_run(sync_of(warmup), learners, warmup->run_steps);
 }
 
 static uint32_t stage_interval(const struct sy_warmup *warmup)

@@ -144,7 +144,7 @@ CHANGES = [
     ("seed", {"training": {"seed": 2}}, "spec.training.seed"),
     ("fragments", {"sync": {"fragments": 12}}, "spec.sync.fragments"),
     ("layout", {"sync": {"layout": "layer"}}, "spec.sync.layout"),
-    ("interval", {"sync": {"interval": 48}}, "spec.sync.interval"),
+    ("interval", {"sync": {"interval": 48}}, None),
     ("overlap", {"sync": {"overlap": 3}}, "spec.sync.overlap"),
     ("warm-up", {"sync": {"warmup": {"steps": 10}}}, "spec.sync.warmup"),
     ("mode", {"sync": {"mode": "synchronous"}}, "spec.sync.mode"),

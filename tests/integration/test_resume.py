@@ -86,13 +86,13 @@ def test_what_may_change(build):
         run.process.send_signal(signal.SIGINT)
         run.exit(30, code=STOPPED)
         before = run.report()["tokens"]
-        job["spec"]["sync"]["interval"] = 16
-        (run.folder / "other.json").write_text(json.dumps(job))
-        check("spec.sync.interval cannot change" in run.ask("run", "--resume", "run", "other.json", code=2), "a frozen field")
+        other = {**job, "spec": {**job["spec"], "sync": {**job["spec"]["sync"], "overlap": 5}}}
+        (run.folder / "other.json").write_text(json.dumps(other))
+        check("spec.sync.overlap cannot change" in run.ask("run", "--resume", "run", "other.json", code=2), "a frozen field")
         check("no run" in run.ask("run", "--resume", ".", "job.json", code=2), "a folder without a run")
         check("--dir" in run.ask("run", "--resume", "run", "--dir", "x", code=2), "two folders")
-        # More learners and a budget: these may change.
-        job["spec"]["sync"]["interval"] = 8
+        # More learners, a budget and the interval: these may change.
+        job["spec"]["sync"]["interval"] = 16
         job["spec"]["learners"]["replicas"] = 3
         job["spec"]["training"]["tokenBudget"] = before + 100000
         (run.folder / "more.json").write_text(json.dumps(job))

@@ -219,7 +219,7 @@ def test_a_refusal_changes_nothing(build):
 
         command, manifest = (f"{build}/bin/diloco", "run", "--no-tty", "--resume", run), run.parent / "manifest.json"
         refused("no checkpoint 'none'", *command, "--checkpoint", "none")
-        refused("cannot change", *command, changed_manifest(run, sync={"interval": 7}))
+        refused("cannot change", *command, changed_manifest(run, sync={"overlap": 5}))
         refused("cannot change", *syncer_command(build, run, changed_manifest(run, sync={"fragments": 3}), state(run)))
         refused("belongs to job", *syncer_command(build, run, changed_manifest(run, name="other"), state(run)))
         refused("belongs to shard", *syncer_command(build, run, manifest, state(run), shard=1))

@@ -511,6 +511,8 @@ static void test_frozen_fields(void)
     after->learners.replicas += 3;
     after->training.token_budget *= 2; /* The default warm-up follows it, and is no change of the job. */
     after->sync.finish_seconds += 1;
+    after->sync.interval *= 4;
+    after->sync.traffic_budget = 100;
     CU_ASSERT_EQUAL(dl_spec_check_frozen(before, after, &err), DL_OK);
     after->training.model.rope_theta = 5;
     CU_ASSERT_EQUAL(dl_spec_check_frozen(before, after, &err), DL_EINVAL);

@@ -1,0 +1,103 @@
+/* Tests whole jobs of 13 learners in virtual time: how slow links share the rounds, and what other sites' traffic costs.
+ * The simulated model has 7.3 M parameters in 4 fragments, and a step takes half a second. */
+#include <math.h>
+
+#include "common/mem.h"
+#include "sim/world.h"
+#include "tests/unit/unit.h"
+
+#define SECOND INT64_C(1000000000)
+#define MBIT 125000.0
+#define LEARNERS 13
+#define FAR 6 /* The last learners. */
+
+struct job {
+    struct dl_spec *spec;
+    struct sim_world *world;
+    struct sy_core_view view;
+    struct sy_member_view members[LEARNERS]; /* By learner id. */
+};
+
+static struct job start(const char *sync, double far_mbit, bool is_remote)
+{
+    char text[512];
+    struct job job = {0};
+    struct dl_err err;
+    int size = snprintf(text, sizeof text,
+                        "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: sim}\nspec:\n"
+                        "  training: {tokenBudget: 1G, batchSequences: 4, model: {sequenceLength: 32}}\n"
+                        "  learners: {replicas: %d, max: %d}\n  sync: {fragments: 4, %s}\n",
+                        LEARNERS, LEARNERS, sync);
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, (size_t)size, "sim", &job.spec, NULL, &err), DL_OK);
+    struct sim_config config = {.seed = 1, .spec = job.spec, .step_tokens = 128, .is_prediction = true};
+    sim_faults_none(&config.faults);
+    config.faults.step_seconds = 0.5;
+    config.faults.step_jitter = 0.02;
+    config.faults.delay_seconds = 0.02;
+    CU_ASSERT_EQUAL_FATAL(sim_world_new(&config, &job.world, &err), DL_OK);
+    for (uint32_t n = LEARNERS - FAR; n < LEARNERS; n++) {
+        sim_world_set_bandwidth(job.world, n, far_mbit * MBIT, far_mbit * MBIT);
+        sim_world_set_remote(job.world, n, is_remote);
+    }
+    return job;
+}
+
+static void run_until(struct job *job, int64_t seconds)
+{
+    struct dl_err err;
+    bool over = false;
+    CU_ASSERT_EQUAL_FATAL(sim_world_run(job->world, seconds * SECOND, &over, &err), DL_OK);
+    const struct sy_core *core = sim_world_core(job->world, 0);
+    sy_core_view(core, sim_world_now(job->world), &job->view);
+    struct sy_member_view member;
+    for (uint32_t m = 0; sy_core_member(core, m, &member); m++) {
+        job->members[member.learner] = member;
+    }
+}
+
+static void end(struct job *job)
+{
+    sim_world_free(job->world);
+    dl_spec_free(job->spec);
+}
+
+static void test_sites_keep_the_full_interval(void)
+{
+    static const struct {
+        const char *sync;
+        double mbit;
+    } rows[] = {{"warmup: {steps: 0}", 0}, {"warmup: {steps: 0}, quorum: 13", 5}};
+    for (size_t i = 0; i < 2 * DL_COUNT_OF(rows); i++) {
+        bool is_remote = i % 2 == 1;
+        struct job job = start(rows[i / 2].sync, rows[i / 2].mbit, is_remote);
+        run_until(&job, 100);
+        CU_ASSERT(is_remote ? job.view.tuning.interval == 24 : job.view.tuning.interval <= 12);
+        end(&job);
+    }
+}
+
+/* Without a budget, the sites' traffic is 27 GB an hour at an interval of 24, and far more in the warm-up. */
+static void test_the_traffic_budget_is_kept(void)
+{
+    static const struct {
+        const char *sync;
+        double budget;
+    } rows[] = {{"trafficBudget: 4, warmup: {steps: 0}", 4},
+                {"trafficBudget: 4, interval: 10, warmup: {steps: 0}", 4},
+                {"trafficBudget: 30", 30}};
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        struct job job = start(rows[i].sync, 0, true);
+        int64_t seconds = (int64_t)(1200 / rows[i].budget);
+        sim_world_set_speed(job.world, 0, 0.5); /* It sets the pace. */
+        run_until(&job, 20);
+        uint64_t before = sim_world_counts(job.world)->remote_bytes;
+        run_until(&job, 20 + seconds);
+        double gigabytes = (double)(sim_world_counts(job.world)->remote_bytes - before) / 1e9 * 3600 / (double)seconds;
+        printf("%.2f GB an hour at interval %u ", gigabytes, job.view.tuning.interval);
+        CU_ASSERT(gigabytes > 0.75 * rows[i].budget && gigabytes < rows[i].budget);
+        end(&job);
+    }
+}
+
+UNIT_MAIN("shared_links", {"sites keep the full interval", test_sites_keep_the_full_interval},
+          {"the traffic budget is kept", test_the_traffic_budget_is_kept})
