@@ -186,6 +186,29 @@ static bool ration_mirrors(struct sy_links *links, const uint32_t *members, uint
     return is_denied;
 }
 
+/* A link that cannot carry every delta at the job's interval would fall behind the stream for good, and then get whole
+ * versions. So it gets a mirror after all, if one fits. Returns whether any does. */
+static bool add_mirrors(struct sy_links *links, const uint32_t *members, uint32_t count, uint32_t interval)
+{
+    uint64_t mirrors = 0;
+    for (uint32_t m = 0; m < links->roster->end; m++) {
+        mirrors += sy_links_has_mirror(links, m);
+    }
+    for (uint32_t k = 0; k < count; k++) {
+        const struct sy_link_plan *plan = &links->outputs[k];
+        mirrors += plan->down > DL_CODEC_BF16 && !plan->on_stream && !sy_links_has_mirror(links, members[k]);
+    }
+    bool is_added = false;
+    for (uint32_t k = 0; k < count && mirrors < links->mirrors_fit; k++) {
+        const struct sy_link_plan *plan = &links->outputs[k];
+        if (plan->on_stream && plan->is_slow && plan->busy_steps > interval) {
+            is_added = links->inputs[k].may_mirror = true;
+            mirrors++;
+        }
+    }
+    return is_added;
+}
+
 /* Plans the learners that train, which set the job's pace, or those that are still joining. */
 static struct sy_tuning plan_group(struct sy_links *links, bool trained)
 {
@@ -213,6 +236,10 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
     }
     struct sy_tuning tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
     if (ration_mirrors(links, members, count, mirrors)) {
+        tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
+    }
+    uint32_t interval = trained ? tuning.interval : links->tuning.interval;
+    if (sy_roster_training(roster) > 0 && add_mirrors(links, members, count, interval)) {
         tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
     }
     for (uint32_t k = 0; k < count; k++) {

@@ -61,6 +61,21 @@ static void end(struct job *job)
     dl_spec_free(job->spec);
 }
 
+static void test_equal_slow_links_get_equal_shares(void)
+{
+    struct job job = start("warmup: {steps: 0}", 2, false);
+    run_until(&job, 300);
+    uint64_t least = UINT64_MAX, most = 0;
+    for (uint32_t n = LEARNERS - FAR; n < LEARNERS; n++) {
+        printf("%llu ", (unsigned long long)job.members[n].pushes_merged);
+        least = DL_MIN(least, job.members[n].pushes_merged);
+        most = DL_MAX(most, job.members[n].pushes_merged);
+    }
+    CU_ASSERT(most > 40 && (double)least > 0.8 * (double)most);
+    CU_ASSERT_EQUAL(job.view.tuning.interval, 128 / LEARNERS); /* The fast majority does not notice. */
+    end(&job);
+}
+
 static void test_sites_keep_the_full_interval(void)
 {
     static const struct {
@@ -99,5 +114,6 @@ static void test_the_traffic_budget_is_kept(void)
     }
 }
 
-UNIT_MAIN("shared_links", {"sites keep the full interval", test_sites_keep_the_full_interval},
+UNIT_MAIN("shared_links", {"equal slow links get equal shares", test_equal_slow_links_get_equal_shares},
+          {"sites keep the full interval", test_sites_keep_the_full_interval},
           {"the traffic budget is kept", test_the_traffic_budget_is_kept})
