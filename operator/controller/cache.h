@@ -10,6 +10,7 @@
 #include "operator/kube/reflector.h"
 #include "operator/reconcile/agent.h"
 #include "operator/reconcile/pod_events.h"
+#include "operator/reconcile/pod_start.h"
 
 struct op_bucket;
 
@@ -29,6 +30,7 @@ struct op_held_pod {
     uint32_t index; /* Its place in the bucket. */
     struct op_pod pod;
     struct op_pod_events events;
+    struct op_pod_start start;
     int64_t deleted_ns;     /* When its deletion was asked for; 0: it was not. */
     int64_t token_ns;       /* When its token is next sent to the server; INT64_MAX: it is there, or on its way. */
     bool is_forced;         /* That deletion does not wait for the kubelet. */

@@ -79,7 +79,7 @@ static void note_problem(struct turn *t, const struct op_held_pod *held)
         op_cache_write_end(held, text, sizeof text);
         op_problem_set(&t->job->export->problem, "ExportFailed", "%s (the volumes are kept and it is retried)", text);
     }
-    op_problem_of_pod(&held->pod, held->name, false, t->wall_ns, &t->problem);
+    op_problem_of_pod(&held->pod, &held->events, held->name, false, t->wall_ns, &t->problem);
     op_deletion_note_stranded(t, held);
 }
 

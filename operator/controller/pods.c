@@ -27,6 +27,12 @@ static void say_why(struct turn *t, const struct op_change *change, const struct
     if (held->deleted_ns != 0 || pod->is_leaving) {
         return; /* An event has said so before. */
     }
+    if (held->start.is_stuck) {
+        char text[OP_CONDITION_MESSAGE_MAX];
+        op_pod_start_explain(pod, &held->events, held->name, t->wall_ns, text, sizeof text);
+        op_job_event(t->c, t->job, true, "StartFailed", "Replace", "%s", text);
+        return;
+    }
     bool has_ended = pod->phase == OP_POD_SUCCEEDED || pod->phase == OP_POD_FAILED || pod->is_done ||
                      change->reason == OP_REASON_NONE;
     if (change->type == OP_FORGET && has_ended) {
@@ -166,6 +172,20 @@ static void tell_excluded(const struct turn *t)
                          "the model does not fit, raise minPodsPerLearner",
                          t->wanted.pools[i].name, pool->excluded, (double)pool->excluded_ns / 60e9);
         }
+    }
+}
+
+void op_pods_limit_start(const struct turn *t, struct op_held_pod *held, struct op_instance *instance)
+{
+    struct op_job *job = t->job;
+    uint32_t failed_starts = op_planner_failed_starts(job->planner, held->pod.id);
+    int64_t due_ns = op_pod_start_judge(&held->start, &held->pod, &held->events, failed_starts, t->wall_ns, instance);
+    if (due_ns != INT64_MAX) {
+        op_controller_wake(t->c, job->key, t->now_ns + (due_ns - t->wall_ns));
+    }
+    if (held->pod.kind == OP_LEARNER && (instance->is_rejected || instance->end == OP_END_STUCK)) {
+        op_pod_start_explain(&held->pod, &held->events, held->name, t->wall_ns, job->pods->failed_start,
+                             sizeof job->pods->failed_start);
     }
 }
 

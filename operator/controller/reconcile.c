@@ -75,6 +75,7 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
         context.template_digest = t->job->pool_digests[context.pool];
         op_pod_instance(pod, &context, instance);
         op_pod_events_apply(&held->events, instance);
+        op_pods_limit_start(t, held, instance);
         if (context.learner != NULL) {
             op_agent_see_step(&held->agent, instance->step, t->now_ns);
         }

@@ -103,8 +103,8 @@ static void find_problem(struct turn *t)
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         const struct op_held_pod *held = t->bucket->pods[i];
         uint32_t pool = op_wanted_pool_index(&job->wanted, held->pod.pool);
-        op_problem_of_pod(&held->pod, held->name, held->pod.kind == OP_LEARNER && t->plan.pools[pool].scavenged > 0,
-                          t->wall_ns, &t->problem);
+        op_problem_of_pod(&held->pod, &held->events, held->name,
+                          held->pod.kind == OP_LEARNER && t->plan.pools[pool].scavenged > 0, t->wall_ns, &t->problem);
     }
     if (t->wanted.keeps_syncers) {
         op_guest_problem(job->guest, &t->problem);
@@ -112,6 +112,10 @@ static void find_problem(struct turn *t)
     find_syncer_problem(t);
     if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->pods->last_words[0] != 0) {
         op_problem_set(&t->problem, "CrashLoop", "%s", job->pods->last_words); /* The pod that showed it may be gone. */
+    }
+    if (t->problem.reason[0] == 0 && t->plan.phase == OP_JOB_RUNNING && job->planner != NULL &&
+        op_planner_has_failing_starts(job->planner)) {
+        op_problem_set(&t->problem, "StartFailed", "%s", job->pods->failed_start);
     }
     if (lacks_syncers && t->problem.reason[0] == 0 && job->owned->done[OP_OWNED_SET] != 0) {
         op_problem_set(&t->problem, "SyncersMissing",

@@ -30,10 +30,12 @@ void op_problem_set(struct op_problem *problem, const char *reason, const char *
 enum op_refusal { OP_REFUSED_QUOTA, OP_REFUSED_FORBIDDEN, OP_REFUSED_CONFLICT, OP_REFUSED_INVALID, OP_REFUSED_OTHER };
 void op_problem_of_refusal(enum op_refusal refusal, const char *what, const char *text, struct op_problem *out);
 
+struct op_pod_events; /* pod_events.h */
+
 /* Call it for every pod of a job: `*problem` then holds the worst that any of them shows. `name` is the pod's.
  * `is_extra`: the pod belongs to a pool that scavenges and may wait for room, which is no problem. */
-void op_problem_of_pod(const struct op_pod *pod, const char *name, bool is_extra, int64_t now_ns,
-                       struct op_problem *worst);
+void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *events, const char *name, bool is_extra,
+                       int64_t now_ns, struct op_problem *worst);
 
 /* A pod with a syncer's volume depends on a node that does not respond. `more` continues that sentence. */
 void op_problem_of_lost_node(const char *pod, const char *node, const char *more, struct op_problem *out);

@@ -235,7 +235,7 @@ static void fresh_chance(struct op_planner *planner, struct op_slot *slot)
 {
     slot->given_up = false;
     slot->is_finished = false;
-    slot->crashes = slot->short_lives = slot->absent_exits = 0;
+    slot->crashes = slot->short_lives = slot->absent_exits = slot->failed_starts = 0;
     slot->next_start_ns = planner->now_ns;
 }
 

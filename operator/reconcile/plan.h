@@ -20,7 +20,8 @@
  *                than 10 s back off, whatever ended them.
  *   Failure      When a syncer is given up, or all learners are, the job fails with that reason.
  *   Retry        While another learner is healthy, one that used up its budget gets another attempt every `retry_ns`.
- *   Nodes        New learners avoid a node on which learners keep crashing, for a limited time (plan_nodes.c).
+ *   Nodes        New learners avoid a node on which learners keep crashing or cannot start, for a limited time
+ *                (plan_nodes.c). Failed starts back off, but use up no budget.
  *   Shards       When one shard of the syncer succeeds, the others are told to finish; one that is down is started
  *                again for that, within `finish_ns`.
  *   Scale-down   Those learners go first that do not run, then those that are not ready, then the disrupted, the
@@ -85,6 +86,7 @@ enum op_end {
     OP_END_PREEMPTED,
     OP_END_NODE_LOST,
     OP_END_NODE_SHUTDOWN,
+    OP_END_STUCK, /* It stayed on its node for too long without running (pod_start.h). */
     OP_END_DELETED,
 };
 
@@ -122,7 +124,7 @@ struct op_instance {
     const char *node;  /* Borrowed; NULL: none. For an ended gang, the node of the pod that failed first. */
     bool avoids_nodes; /* It was started with some nodes excluded. */
     bool is_outdated;  /* It has never run, and its template has changed since it was created. */
-    bool is_rejected;  /* With OP_ENDED: its node could not provide its devices. */
+    bool is_rejected;  /* With OP_ENDED: its node refused, evicted or killed it before its first step. */
     uint32_t size;     /* A learner's pods, or its ranks on one machine. */
     uint32_t room;     /* On a cluster: its pods and spare pods that have a node and can keep it. */
     /* op_instances_join sets these, for learners of several pods. */
@@ -325,6 +327,11 @@ bool op_planner_wants(const struct op_planner *planner, enum op_kind kind, uint3
 
 /* Why an instance will not be started again (BadInput, Refused, CrashLoop), or OP_REASON_NONE. */
 enum op_reason op_planner_given_up(const struct op_planner *planner, enum op_kind kind, uint32_t id);
+
+/* How many incarnations of a learner in a row were stuck or rejected. Its next step resets that. */
+uint32_t op_planner_failed_starts(const struct op_planner *planner, uint32_t id);
+/* Whether a wanted learner has failed to start repeatedly. */
+bool op_planner_has_failing_starts(const struct op_planner *planner);
 
 /* Lists the nodes that new learners should avoid and returns their number. Names are borrowed until the next plan. */
 uint32_t op_planner_avoided_nodes(const struct op_planner *planner, const char *names[OP_SUSPECT_NODES_MAX]);

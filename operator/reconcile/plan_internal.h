@@ -27,6 +27,7 @@ struct op_slot {
     int64_t seen_started_ns;
     int64_t next_start_ns;
     uint32_t crashes, short_lives; /* In a row. */
+    uint32_t failed_starts;        /* As in op_planner_failed_starts. */
     bool is_watched; /* Its health is judged by its steps, since a learner that hangs or loads also runs. */
     uint64_t step;
     int64_t stepping_since_ns;                /* When `step` first rose after the last end; 0: it has not. */
@@ -166,6 +167,8 @@ bool op_slot_is_shrunk(const struct op_wanted *wanted, const struct op_slot *slo
 /* plan_nodes.c */
 /* Counts crashes of learners against a node. NULL is fine. */
 void op_planner_blame_node(struct op_planner *planner, const char *node, uint32_t crashes, int64_t at_ns);
+/* Has new learners avoid a node at once. */
+void op_planner_avoid_node(struct op_planner *planner, const char *node);
 /* Forgives nodes, withdraws learners whose node ends or that find no other, and retries those that were given up. */
 void op_planner_heal(struct op_planner *planner);
 

@@ -59,6 +59,7 @@ void op_planner_restart_absent(struct op_planner *planner)
                                            (current->join_ns << DL_MIN(slot->absent_restarts, DOUBLINGS_MAX))) &&
             op_planner_withdraw(planner, slot, OP_REASON_NOT_JOINED)) {
             slot->absent_restarts++;
+            op_planner_avoid_node(planner, current->node); /* Its network or a device may be what blocks. */
         }
     }
 }

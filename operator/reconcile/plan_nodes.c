@@ -14,7 +14,9 @@
 #define SECOND INT64_C(1000000000)
 #define CRASHES_TO_AVOID 3
 #define SUSPECT_NS (1800 * SECOND) /* A node is forgiven this long after its last crash. */
-#define ELSEWHERE_NS (30 * SECOND) /* How long a learner may be unschedulable with nodes excluded. */
+/* How long a learner may be unschedulable with nodes excluded, unless an autoscaler has promised it one. */
+#define ELSEWHERE_NS (30 * SECOND)
+#define FAILED_STARTS_TO_REPORT 2
 
 static struct op_suspect_node *find_suspect(const struct op_planner *planner, const char *node)
 {
@@ -62,6 +64,26 @@ void op_planner_blame_node(struct op_planner *planner, const char *node, uint32_
     suspect->last_crash_ns = at_ns;
 }
 
+void op_planner_avoid_node(struct op_planner *planner, const char *node)
+{
+    op_planner_blame_node(planner, node, CRASHES_TO_AVOID, planner->now_ns);
+}
+
+uint32_t op_planner_failed_starts(const struct op_planner *planner, uint32_t id)
+{
+    return id < planner->learner_count ? planner->learners[id].failed_starts : 0;
+}
+
+bool op_planner_has_failing_starts(const struct op_planner *planner)
+{
+    bool has = false;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        const struct op_slot *slot = &planner->learners[i];
+        has = has || (slot->exists && !slot->leaving && slot->failed_starts >= FAILED_STARTS_TO_REPORT);
+    }
+    return has;
+}
+
 uint32_t op_planner_avoided_nodes(const struct op_planner *planner, const char *names[OP_SUSPECT_NODES_MAX])
 {
     uint32_t count = 0;
@@ -78,7 +100,7 @@ static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot
     const struct op_instance *current = slot->current;
     if (current != NULL && current->avoids_nodes && current->state == OP_PENDING && current->unschedulable &&
         !slot->leaving && op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) &&
-        op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
+        !op_planner_awaits_node(planner, current) && op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
         slot->takes_any_node = true;
     }
 }

@@ -28,6 +28,7 @@ bool op_end_is_crash(enum op_end end, int code)
     case OP_END_PREEMPTED:
     case OP_END_NODE_LOST:
     case OP_END_NODE_SHUTDOWN:
+    case OP_END_STUCK:
     case OP_END_DELETED: return false;
     }
     return true;
@@ -75,6 +76,9 @@ static void blame_node(struct op_planner *planner, const struct op_slot *slot, c
     bool is_crash = instance->end != OP_END_OUT_OF_MEMORY && op_end_is_crash(instance->end, instance->code);
     if (slot->kind == OP_LEARNER && !slot->leaving && (is_crash || instance->is_rejected)) {
         op_planner_blame_node(planner, instance->node, ends, planner->now_ns);
+    }
+    if (instance->end == OP_END_STUCK) {
+        op_planner_avoid_node(planner, instance->node);
     }
 }
 
@@ -245,7 +249,9 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
         if (is_newest) {
             blame_node(planner, slot, &seen, 1 + seen.restarts - DL_MIN(slot->restarts, seen.restarts));
             op_planner_size_on_end(planner, slot, &seen);
-            count_end(planner, slot, seen.end, seen.code, lived_ns);
+            bool is_failed_start = seen.is_rejected || seen.end == OP_END_STUCK;
+            slot->failed_starts += is_failed_start ? 1 : 0;
+            count_end(planner, slot, seen.end, seen.code, is_failed_start ? 0 : lived_ns);
             if (op_planner_counts_out(planner, slot, &seen)) {
                 give_up(planner, slot, OP_REASON_NOT_JOINED);
             }
@@ -267,8 +273,9 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
         return;
     case OP_RUNNING:
         if (is_newest && is_healthy(planner, slot, instance)) {
-            slot->crashes = slot->short_lives = 0;
+            slot->crashes = slot->short_lives = slot->failed_starts = 0;
         }
+        slot->failed_starts = is_newest && instance->step > 0 ? 0 : slot->failed_starts;
         break;
     case OP_PENDING:
     case OP_STARTING:
@@ -321,7 +328,7 @@ static void settle(struct op_planner *planner, struct op_slot *slot)
     }
     if (slot->leaving && slot->current == NULL && !slot->expected && slot->alive == 0) {
         slot->exists = slot->leaving = slot->given_up = false;
-        slot->crashes = slot->short_lives = slot->absent_exits = 0;
+        slot->crashes = slot->short_lives = slot->absent_exits = slot->failed_starts = 0;
     }
 }
 

@@ -224,7 +224,11 @@ static void read_init_containers(const cJSON *status, struct op_pod *out)
     }
     const cJSON *state = dl_json_member(blocking, "state");
     out->has_failed_init = has_failed_in(blocking, dl_json_member(state, "terminated") != NULL ? "state" : "lastState");
+    out->runs_init = dl_json_member(state, "running") != NULL;
     if (!out->has_failed_init && dl_json_member(state, "waiting") == NULL) {
+        if (out->runs_init) {
+            snprintf(out->message, sizeof out->message, "init container %.48s", text_of(blocking, "name"));
+        }
         return;
     }
     char message[OP_POD_MESSAGE_MAX];
@@ -256,6 +260,7 @@ static void read_gates(const cJSON *spec, struct op_pod *out)
 static void read_placement(const cJSON *status, struct op_pod *out)
 {
     const cJSON *scheduled = condition_of(status, "PodScheduled");
+    out->placed_ns = is_true(scheduled) ? dl_time_or_zero(text_of(scheduled, "lastTransitionTime")) : 0;
     if (scheduled == NULL || is_true(scheduled) || strcmp(text_of(scheduled, "reason"), "Unschedulable") != 0) {
         return;
     }
@@ -276,6 +281,7 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out)
     out->phase = phase_of(text_of(status, "phase"));
     out->created_ns = dl_time_or_zero(text_of(metadata, "creationTimestamp"));
     out->is_leaving = cJSON_IsString(dl_json_member(metadata, "deletionTimestamp"));
+    out->leave_due_ns = dl_time_or_zero(text_of(metadata, "deletionTimestamp"));
     out->avoids_nodes = dl_json_member(dl_json_member(metadata, "annotations"), OP_ANNOTATION_AVOIDS) != NULL;
     const cJSON *disruption = condition_of(status, "DisruptionTarget");
     out->is_disrupted = is_true(disruption);
@@ -294,7 +300,11 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out)
     if (out->reason[0] == 0 && out->is_disrupted) {
         copy(out->reason, sizeof out->reason, text_of(disruption, "reason"));
     }
-    if (out->phase == OP_POD_FAILED && out->message[0] == 0) {
+    /* The reasons for a refusal are many, and include one for each kind of resource. */
+    out->was_refused = out->phase == OP_POD_FAILED && starts_with(text_of(status, "message"), "Pod was rejected");
+    bool is_kubelets_verdict = out->was_refused || strcmp(text_of(status, "reason"), "Evicted") == 0;
+    if (out->phase == OP_POD_FAILED &&
+        (out->message[0] == 0 || (is_kubelets_verdict && text_of(status, "message")[0] != 0))) {
         copy(out->message, sizeof out->message, text_of(status, "message"));
     }
     out->since_ns = out->since_ns != 0 ? out->since_ns : out->created_ns;
@@ -540,7 +550,7 @@ static void set_end(const struct op_pod *pod, struct op_instance *out)
     }
     if (pod->is_out_of_memory) {
         out->end = OP_END_OUT_OF_MEMORY;
-    } else if (has_failed && (pod->is_disrupted || !pod->has_ended)) {
+    } else if (has_failed && (pod->is_disrupted || pod->was_refused || !pod->has_ended)) {
         out->end = OP_END_EVICTED; /* It was ended from outside, for a reason that this table does not know. */
     } else if (pod->is_released) {
         out->end = OP_END_DELETED;
@@ -558,8 +568,8 @@ bool op_pod_keeps_node(const struct op_pod *pod, const struct op_node *node)
             return false;
         }
     }
-    return pod->node[0] != 0 && !pod->is_leaving && !pod->is_disrupted && pod->phase != OP_POD_UNKNOWN &&
-           (node == NULL || node->is_usable);
+    return pod->node[0] != 0 && !pod->was_refused && !pod->is_leaving && !pod->is_disrupted &&
+           pod->phase != OP_POD_UNKNOWN && (node == NULL || node->is_usable);
 }
 
 /* Whether a pod is lost with its node. While the learner still talks to the syncers it lives, whatever is said of its
@@ -616,6 +626,19 @@ static bool has_notice(const struct op_pod *pod, const struct op_node *node)
     return node != NULL && node->is_terminating && pod->created_ns <= node->notice_ns;
 }
 
+/* Whether the pod's own node has ended it before it trained, as it may do to every replacement: at admission, for its
+ * disk or memory use, or after a failed probe. */
+static bool is_rejected(const struct op_pod *pod, const struct op_instance *instance)
+{
+    if (pod->was_refused || strcmp(pod->reason, "UnexpectedAdmissionError") == 0) {
+        return true;
+    }
+    bool is_evicted = strcmp(pod->reason, "Evicted") == 0 || strcmp(pod->reason, "DeadlineExceeded") == 0;
+    bool is_killed =
+        instance->end == OP_END_EXIT && instance->code > 128 && !op_end_is_crash(OP_END_EXIT, instance->code);
+    return instance->state == OP_ENDED && instance->step == 0 && !pod->is_leaving && (is_evicted || is_killed);
+}
+
 void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *context, struct op_instance *out)
 {
     *out = (struct op_instance){
@@ -640,12 +663,12 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .node = pod->node,
         .avoids_nodes = pod->avoids_nodes,
         .is_outdated = pod->kind != OP_SYNCER && op_pod_is_outdated(pod, context->template_digest),
-        .is_rejected = strcmp(pod->reason, "UnexpectedAdmissionError") == 0,
         .pods = pod->pods,
         .size = pod->pods,
         .room = op_pod_keeps_node(pod, context->node) && !context->is_silent ? 1 : 0,
     };
     set_end(pod, out);
+    out->is_rejected = is_rejected(pod, out);
     const struct dl_learner_status *learner = context->learner;
     if (learner != NULL) {
         out->connected = learner->link == DL_LINK_CONNECTED;

@@ -53,6 +53,8 @@ struct op_pod {
     bool is_done;            /* Our container has ended for good, although sidecars may keep the pod Running. */
     bool has_failed_init;    /* `code`, `restarts` and `message` describe an init container that failed. */
     bool is_retrying_init;   /* That init container is running again. */
+    bool runs_init;          /* An init container, named in `message`, is running. */
+    bool was_refused;        /* The kubelet did not admit it. */
     bool is_disrupted;       /* Condition DisruptionTarget. */
     bool is_up;              /* Our container runs. */
     bool has_ended;          /* Our container has ended and `code` is valid, now or in its last life. */
@@ -61,6 +63,8 @@ struct op_pod {
     uint32_t restarts;
     uint32_t join_seconds; /* How long a learner may run without joining; 0: no limit. */
     int64_t created_ns, started_ns, since_ns;
+    int64_t placed_ns;                 /* When it was bound to its node; 0: unknown. */
+    int64_t leave_due_ns;              /* When its grace period ends; 0: it is not leaving. */
     char reason[OP_POD_REASON_MAX];    /* Why the pod is in its state: Evicted, PreemptionByScheduler, ... */
     char waiting[OP_POD_REASON_MAX];   /* Why our container does not run: ImagePullBackOff, CrashLoopBackOff, ... */
     char message[OP_POD_MESSAGE_MAX];  /* What keeps it from running, or its last error. */

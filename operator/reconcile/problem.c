@@ -6,9 +6,12 @@
 
 #include "common/mem.h"
 #include "operator/reconcile/conditions.h"
+#include "operator/reconcile/pod_start.h"
 
-/* A container that takes longer to be created waits for a volume or the network. */
-#define CREATING_NS INT64_C(60000000000)
+#define SECOND INT64_C(1000000000)
+#define STARTING_NS (60 * SECOND)     /* From a pod's placement until it is reported, */
+#define PROGRESSING_NS (900 * SECOND) /* unless it is pulling an image or running an init container. */
+#define IGNORED_NS (300 * SECOND)     /* A scheduler says nothing while it provisions a pod's volumes. */
 
 void op_problem_set(struct op_problem *problem, const char *reason, const char *fmt, ...)
 {
@@ -102,6 +105,7 @@ static const struct {
     {"ErrImagePull", "ImagePullFailed", "check the image's name and pull secrets"},
     {"ImagePullBackOff", "ImagePullFailed", "check the image's name and pull secrets"},
     {"ErrImageNeverPull", "ImagePullFailed", "the image is not on the node and must not be pulled"},
+    {"ImageInspectError", "ImagePullFailed", "check the node's container runtime"},
     {"InvalidImageName", "ImagePullFailed", "correct the image's name"},
     {"CreateContainerConfigError", "ContainerConfigError", "check user, secrets and config maps of the template"},
     {"CreateContainerError", "ContainerConfigError", "check command and mounts of the template"},
@@ -134,8 +138,8 @@ static const char *advice_on_gate(const struct op_pod *pod)
 /* A higher number is worse. The same problem is worse for a syncer than for a learner. */
 static int weight_of(const char *reason)
 {
-    static const char *const order[] = {"Queued",        "Unschedulable",   "CrashLoop",           "StartSlow",
-                                        "VolumePending", "ImagePullFailed", "ContainerConfigError"};
+    static const char *const order[] = {"StopSlow",  "Queued",        "Unschedulable",   "CrashLoop",
+                                        "StartSlow", "VolumePending", "ImagePullFailed", "ContainerConfigError"};
     for (int i = 0; i < (int)DL_COUNT_OF(order); i++) {
         if (strcmp(reason, order[i]) == 0) {
             return i + 1;
@@ -144,22 +148,57 @@ static int weight_of(const char *reason)
     return 0;
 }
 
-static bool is_of_volume(const char *message)
+static bool is_of_volume(const struct op_pod *pod)
 {
-    return strstr(message, "PersistentVolumeClaim") != NULL || strstr(message, "persistentvolumeclaim") != NULL ||
-           strstr(message, "volume node affinity") != NULL || strstr(message, "persistent volumes to bind") != NULL;
+    return pod->is_far_from_volume || strstr(pod->message, "PersistentVolumeClaim") != NULL ||
+           strstr(pod->message, "persistentvolumeclaim") != NULL ||
+           strstr(pod->message, "persistent volumes to bind") != NULL;
 }
 
-void op_problem_of_pod(const struct op_pod *pod, const char *name, bool is_extra, int64_t now_ns,
-                       struct op_problem *worst)
+static void find_unplaced(const struct op_pod *pod, const struct op_pod_events *events, const char *name,
+                          int64_t now_ns, struct op_problem *found)
+{
+    if (pod->is_unschedulable && now_ns >= op_pod_events_node_due_ns(events)) {
+        bool is_refused = op_pod_events_is_refused(events);
+        op_problem_set(found, is_of_volume(pod) ? "VolumePending" : "Unschedulable", "pod %s: %s%s%s", name,
+                       pod->message, is_refused ? " The autoscaler says: " : "", is_refused ? events->refusal : "");
+    } else if (!pod->is_unschedulable && !pod->is_gated && pod->node[0] == 0 && pod->waiting[0] == 0 &&
+               pod->created_ns != 0 && now_ns - pod->created_ns >= IGNORED_NS) {
+        op_problem_set(found, "Unschedulable", "pod %s: no scheduler has placed or refused it (check schedulerName)",
+                       name);
+    }
+}
+
+static void find_slow_start(const struct op_pod *pod, const struct op_pod_events *events, const char *name,
+                            int64_t now_ns, struct op_problem *found)
+{
+    char text[OP_CONDITION_MESSAGE_MAX];
+    bool is_placed = pod->node[0] != 0 || pod->waiting[0] != 0;
+    bool is_progressing = pod->runs_init || op_pod_events_is_pulling(events);
+    int64_t since_ns = DL_MAX(pod->created_ns, pod->placed_ns);
+    /* A container that has ended is between two starts, unless the kubelet cannot create the next one. */
+    bool is_restarting = pod->has_ended && (pod->waiting[0] == 0 || strcmp(pod->waiting, "CrashLoopBackOff") == 0);
+    if (is_placed && !is_restarting &&
+        now_ns - DL_MAX(since_ns, pod->since_ns) >= (is_progressing ? PROGRESSING_NS : STARTING_NS)) {
+        op_pod_start_explain(pod, events, name, now_ns, text, sizeof text);
+        op_problem_set(found, "StartSlow", "%s (kubectl describe pod %s)", text, name);
+    }
+}
+
+void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *events, const char *name, bool is_extra,
+                       int64_t now_ns, struct op_problem *worst)
 {
     struct op_problem found = {.reason = ""};
+    if (op_pod_is_overdue(pod, now_ns) && strcmp(events->warning_reason, "FailedKillPod") == 0 &&
+        worst->reason[0] == 0) {
+        op_problem_set(worst, "StopSlow", "pod %s on node %s cannot be stopped: %s (restart or remove the node)", name,
+                       pod->node, events->warning);
+    }
     if (pod->is_leaving || pod->phase == OP_POD_SUCCEEDED || pod->phase == OP_POD_FAILED || pod->is_up) {
         return;
     }
-    if (pod->is_unschedulable && !is_extra) {
-        bool is_volume = is_of_volume(pod->message);
-        op_problem_set(&found, is_volume ? "VolumePending" : "Unschedulable", "pod %s: %s", name, pod->message);
+    if (!is_extra) {
+        find_unplaced(pod, events, name, now_ns, &found);
     }
     if (pod->is_gated && !is_extra) {
         op_problem_set(&found, "Queued", "pod %s waits at scheduling gate %s (%s)", name, pod->message,
@@ -173,12 +212,8 @@ void op_problem_of_pod(const struct op_pod *pod, const char *name, bool is_extra
                            advice_on(i, pod->message));
         }
     }
-    if (found.reason[0] == 0 && strcmp(pod->waiting, "ContainerCreating") == 0 &&
-        now_ns - pod->created_ns >= CREATING_NS) {
-        op_problem_set(&found, "StartSlow",
-                       "pod %s: its container is being made for over a minute: a large image, or a config map, secret "
-                       "or volume that is not there (kubectl describe pod %s)",
-                       name, name);
+    if (found.reason[0] == 0) {
+        find_slow_start(pod, events, name, now_ns, &found);
     }
     if (weight_of(found.reason) > weight_of(worst->reason)) {
         *worst = found;

@@ -6,6 +6,7 @@
 
 #include "common/text/json.h"
 #include "operator/reconcile/conditions.h"
+#include "operator/reconcile/pod_events.h"
 #include "tests/unit/unit.h"
 
 #define S INT64_C(1000000000)
@@ -334,11 +335,14 @@ static const struct problem_row problem_rows[] = {
     {"leaves", {.is_leaving = true, .waiting = "ErrImagePull"}, false, ""},
 };
 
+static const struct op_pod_events no_events;
+
 static void test_problems(void)
 {
     for (size_t i = 0; i < sizeof problem_rows / sizeof problem_rows[0]; i++) {
         struct op_problem worst = {.reason = ""};
-        op_problem_of_pod(&problem_rows[i].pod, "demo-learner-0-1", problem_rows[i].is_extra, 1000 * S, &worst);
+        op_problem_of_pod(&problem_rows[i].pod, &no_events, "demo-learner-0-1", problem_rows[i].is_extra, 1000 * S,
+                          &worst);
         bool ok = strcmp(worst.reason, problem_rows[i].reason) == 0 &&
                   (worst.reason[0] == 0 || strstr(worst.message, "demo-learner-0-1") != NULL);
         if (!ok) {
@@ -348,15 +352,15 @@ static void test_problems(void)
     }
     struct op_problem worst = {.reason = ""};
     const struct op_pod queued = {.is_gated = true, .message = "kueue.x-k8s.io/admission", .pods = 4};
-    op_problem_of_pod(&queued, "a", false, 1000 * S, &worst);
+    op_problem_of_pod(&queued, &no_events, "a", false, 1000 * S, &worst);
     CU_ASSERT_PTR_NOT_NULL(strstr(worst.message, "raise the quota or lower podsPerLearner"));
     /* The worst stays. */
-    op_problem_of_pod(&problem_rows[1].pod, "a", false, 1000 * S, &worst);
-    op_problem_of_pod(&problem_rows[6].pod, "b", false, 1000 * S, &worst);
+    op_problem_of_pod(&problem_rows[1].pod, &no_events, "a", false, 1000 * S, &worst);
+    op_problem_of_pod(&problem_rows[6].pod, &no_events, "b", false, 1000 * S, &worst);
     CU_ASSERT_STRING_EQUAL(worst.reason, "ImagePullFailed");
     struct op_pod root = {.waiting = "CreateContainerConfigError",
                           .message = "container has runAsNonRoot and image will run as root"};
-    op_problem_of_pod(&root, "c", false, 1000 * S, &worst);
+    op_problem_of_pod(&root, &no_events, "c", false, 1000 * S, &worst);
     CU_ASSERT_PTR_NOT_NULL(strstr(worst.message, "USER 1000"));
 }
 
