@@ -10,6 +10,7 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/text/json.h"
+#include "common/text/quote.h"
 #include "operator/controller/controller.h"
 #include "operator/kube/api.h"
 #include "operator/kube/events.h"
@@ -67,6 +68,17 @@ enum dl_rc op_cluster_place_check(const struct op_cluster_place *place, const ch
                ? dl_err_set(err, DL_EINVAL, "%s is for a job in a cluster: name it as ddj/JOB, or leave that out",
                             option)
                : DL_OK;
+}
+
+void op_cluster_place_print(const struct op_cluster_place *place, FILE *out)
+{
+    const char *const options[][2] = {
+        {"-n", place->namespace}, {"--context", place->context}, {"--kubeconfig", place->kubeconfig}};
+    for (size_t i = 0; i < DL_COUNT_OF(options); i++) {
+        if (options[i][1] != NULL) {
+            fprintf(out, " %s %s", options[i][0], DL_SHELL_WORD(options[i][1]));
+        }
+    }
 }
 
 enum dl_rc op_cluster_open(const struct op_config *config, const char *namespace, const char *job,

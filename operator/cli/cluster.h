@@ -5,6 +5,8 @@
 #ifndef OP_CLI_CLUSTER_H
 #define OP_CLI_CLUSTER_H
 
+#include <stdio.h>
+
 #include "common/auth/command.h"
 #include "common/auth/credential.h"
 #include "common/buf.h"
@@ -28,6 +30,8 @@ struct op_cluster_place {
 /* DL_EINVAL: a place was said for what is no job in a cluster (`job` NULL), where it means nothing. */
 DL_MUST_CHECK enum dl_rc op_cluster_place_check(const struct op_cluster_place *place, const char *job,
                                                 struct dl_err *err);
+/* Prints the options that lead another command to the same place, each with a space before it. */
+void op_cluster_place_print(const struct op_cluster_place *place, FILE *out);
 /* Reads the configuration, and then does as op_cluster_open. */
 DL_MUST_CHECK enum dl_rc op_cluster_open_at(const struct op_cluster_place *place, const char *job,
                                             struct op_cluster **out, struct dl_err *err);

@@ -4,6 +4,7 @@
 
 #include "common/clock.h"
 #include "common/exit_codes.h"
+#include "common/text/quote.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/options.h"
 #include "operator/cli/rollback.h"
@@ -22,17 +23,15 @@ static const char rollback_help[] =
 /* Says what a failure has left behind, and what to type next. */
 static void advise(const char *job, const struct op_cluster_place *place, const struct op_rollback *rollback)
 {
-    char where[DL_SPEC_NAME_MAX + 8] = "";
-    if (place->namespace != NULL) {
-        snprintf(where, sizeof where, " -n %s", place->namespace);
-    }
     if (rollback->is_suspended) {
         fprintf(stderr, "Job %s stays suspended. %s\n", job,
                 rollback->is_begun ? "Type the command again to complete it, and do not resume the job before."
                                    : "Mend that and type the command again, or let the job go on as it was:");
     }
     if (rollback->is_suspended && !rollback->is_begun) {
-        fprintf(stderr, "  kubectl patch ddj/%s%s --type=merge -p '%s'\n", job, where, OP_ROLLBACK_RESUME);
+        fprintf(stderr, "  kubectl patch ddj/%s", job);
+        op_cluster_place_print(place, stderr);
+        fprintf(stderr, " --type=merge -p %s\n", DL_SHELL_WORD(OP_ROLLBACK_RESUME));
     }
 }
 

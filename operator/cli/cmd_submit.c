@@ -357,13 +357,6 @@ static enum dl_rc start_job(struct op_cluster *cluster, struct op_submission sub
     return dl_err_set(err, DL_EEXISTS, "no job was created; the last name tried was %s", run->job);
 }
 
-static void print_word(const char *option, const char *word)
-{
-    if (word != NULL) {
-        printf(" %s %s", option, DL_SHELL_WORD(word));
-    }
-}
-
 static void print_next_steps(const struct op_cluster_place *place, const struct run *run, bool has_ended,
                              bool has_weights)
 {
@@ -373,12 +366,10 @@ static void print_next_steps(const struct op_cluster_place *place, const struct 
     printf("job %s stays in the cluster:\n", run->job);
     for (size_t i = has_ended ? 2 : 0; i < DL_COUNT_OF(commands); i++) { /* The first two need pods. */
         printf("  %s ddj/%s", commands[i], run->job);
-        bool is_export = strstr(commands[i], "export") != NULL;
-        print_word("--run", is_export && has_weights ? "first" : NULL); /* This resumes our own download. */
-        print_word("--out", is_export ? final : NULL);
-        print_word("-n", place->namespace);
-        print_word("--context", place->context);
-        print_word("--kubeconfig", place->kubeconfig);
+        if (strstr(commands[i], "export") != NULL) { /* With --run, it resumes our own download. */
+            printf("%s --out %s", has_weights ? " --run first" : "", DL_SHELL_WORD(final));
+        }
+        op_cluster_place_print(place, stdout);
         putchar('\n');
     }
 }

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/text/quote.h"
 #include "operator/local/children.h"
 #include "operator/local/endpoints.h"
 #include "operator/local/signals.h"
@@ -119,7 +120,7 @@ void op_display_tell_page(struct op_supervisor *s)
     if (s->endpoints->ca[0] == 0 && op_rundir_credential(&s->dir, &reader, token, &err) == DL_OK) {
         snprintf(line, sizeof line, "live page: http://%s/#token=%s", s->endpoints->addresses[0], token);
     } else {
-        snprintf(line, sizeof line, "live page: diloco dashboard %s", s->dir.path);
+        snprintf(line, sizeof line, "live page: diloco dashboard %s", DL_SHELL_WORD(s->dir.path));
     }
     op_terminal_say(&s->display->terminal, line);
 }

@@ -11,6 +11,7 @@
 #include "common/merged_share.h"
 #include "common/spec/unit.h"
 #include "common/text/json.h"
+#include "common/text/quote.h"
 #include "operator/chaos/chaos_report.h"
 #include "operator/local/children.h"
 #include "operator/local/demand.h"
@@ -214,7 +215,8 @@ static void write_chaos(FILE *out, const struct op_supervisor *s)
 
 static void write_timeline(FILE *out, const struct op_supervisor *s)
 {
-    fprintf(out, "## What happened when\n\n```\n");
+    struct dl_buf text;
+    dl_buf_init(&text, TIMELINE_MAX * 2 * sizeof(struct op_event));
     uint64_t first = op_events_first(&s->events);
     uint32_t written = 0;
     for (uint64_t i = first; i < s->events.count; i++) {
@@ -223,38 +225,53 @@ static void write_timeline(FILE *out, const struct op_supervisor *s)
             continue;
         }
         if (written++ == TIMELINE_MAX) {
-            fprintf(out, "... (all of it: events.jsonl)\n");
+            dl_buf_puts(&text, "... (all of it: events.jsonl)\n");
             break;
         }
-        fprintf(out, "%8.2f s  %s%s%s\n", event->seconds, event->who, event->who[0] != 0 ? " " : "", event->text);
+        dl_buf_printf(&text, "%8.2f s  %s%s%s\n", event->seconds, event->who, event->who[0] != 0 ? " " : "",
+                      event->text);
     }
-    fprintf(out, "```\n\n");
+    fprintf(out, "## What happened when\n\n");
+    dl_markdown_block(out, text.data != NULL ? text.data : "");
+    dl_buf_release(&text);
 }
 
 static void write_files(FILE *out, const struct op_supervisor *s)
 {
     const char *dir = s->dir.path;
-    fprintf(out, "## Files\n\n");
+    fprintf(out, "## Files\n\n- weights: ");
     if (s->options->trainer != NULL) {
-        fprintf(out, "- weights: `%s/final`, under the names that the program gave; its command line: `trainer.json`\n",
-                dir);
+        dl_markdown_code(out, "%s/final", dir);
+        fprintf(out, ", under the names that the program gave; its command line: `trainer.json`");
     } else {
-        fprintf(out,
-                "- weights: `%s/final/model.safetensors`, architecture: `%s/final/config.json` (opens in "
-                "transformers)\n"
-                "- a sample: `diloco generate %s --prompt \"The word \"`\n",
-                dir, dir, dir);
+        dl_markdown_code(out, "%s/final/model.safetensors", dir);
+        fprintf(out, ", architecture: ");
+        dl_markdown_code(out, "%s/final/config.json", dir);
+        fprintf(out, " (opens in transformers)\n- a sample: ");
+        dl_markdown_code(out, "diloco generate %s --prompt \"The word \"", DL_SHELL_WORD(dir));
     }
-    fprintf(out, "- the whole run in a browser: `diloco dashboard %s`\n", dir);
-    fprintf(out, "- the job as run: `job.json`; validation losses: `final/evaluations.jsonl`; logs: `logs/`; events: "
+    fprintf(out, "\n- the whole run in a browser: ");
+    dl_markdown_code(out, "diloco dashboard %s", DL_SHELL_WORD(dir));
+    fprintf(out, "\n- the job as run: `job.json`; validation losses: `final/evaluations.jsonl`; logs: `logs/`; events: "
                  "`events.jsonl`; this report for programs: `report.json`\n\n");
+}
+
+/* The failure may quote anything that the trainer printed. */
+static void write_failure(FILE *out, const struct op_supervisor *s)
+{
+    fprintf(out, "**Failed: ");
+    dl_markdown_text(out, s->plan.message);
+    fprintf(out, ".**\n\n");
+    if (s->outcome->failure[0] != 0) {
+        dl_markdown_block(out, s->outcome->failure);
+    }
 }
 
 static void write_markdown(FILE *out, const struct op_supervisor *s, const struct summary *summary, const char *sample)
 {
     fprintf(out, "# Run of job %s\n\n", s->spec->name);
     if (s->plan.phase == OP_JOB_FAILED) {
-        fprintf(out, "**Failed: %s.** %s\n\n", s->plan.message, s->outcome->failure);
+        write_failure(out, s);
     }
     write_figures(out, s, summary);
     if (summary->point_count > 1) {
@@ -274,11 +291,14 @@ static void write_markdown(FILE *out, const struct op_supervisor *s, const struc
     uint32_t warnings = s->options->warnings != NULL ? s->options->warnings->count : 0;
     fprintf(out, "%s", warnings > 0 ? "## Warnings about the job\n\n" : "");
     for (uint32_t i = 0; i < warnings; i++) {
-        fprintf(out, "- warning: %s\n", s->options->warnings->text[i]);
+        fprintf(out, "- warning: ");
+        dl_markdown_text(out, s->options->warnings->text[i]);
+        fprintf(out, "\n");
     }
     fprintf(out, "%s", warnings > 0 ? "\n" : "");
     if (sample != NULL) {
-        fprintf(out, "## Sample\n\n```\n%s\n```\n\n", sample);
+        fprintf(out, "## Sample\n\n");
+        dl_markdown_block(out, sample);
     }
     write_timeline(out, s);
     write_files(out, s);

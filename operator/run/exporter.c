@@ -14,6 +14,7 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/spec/spec.h"
+#include "common/text/quote.h"
 #include "operator/run/preflight.h"
 #include "operator/run/shards.h"
 
@@ -99,7 +100,7 @@ enum dl_rc op_export_roll_back(const struct op_rundir *dir, const char *wanted, 
                    ? err->rc
                    : dl_err_set(err, code == DL_EXIT_USAGE ? DL_EINVAL : DL_EIO,
                                 "resume at checkpoint %s: see above; `diloco checkpoint %s --list` says what there is",
-                                name, dir->path);
+                                name, DL_SHELL_WORD(dir->path));
     }
     memcpy(to, name, strlen(name) + 1);
     return DL_OK;
