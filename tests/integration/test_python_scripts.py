@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 """A hand-written loop keeps its samplers, optimizers and saving method in a job, or is told that it cannot."""
+import cProfile
 import functools
 import gc
 import itertools
@@ -253,6 +254,34 @@ def test_a_move_of_the_weights_survives_any_optimizer(_build):
     WeightCopies().add([Constrained(linear().parameters())])
 
 
+def test_the_search_for_copies_is_linear(_build):
+    class Listing(Masters):
+        """Also has a list of tensors that resemble no parameter, and names its copies in reverse order."""
+
+        def __init__(self, parameters):
+            super().__init__(parameters)
+            self.noise = [torch.randn_like(own) for own in self.copies]
+            self.backward = self.copies[::-1]
+            del self.copies
+
+        def step(self):
+            torch._foreach_copy_([own.data for own in self.param_groups[0]["params"]], self.backward[::-1])
+
+    def calls(count):
+        torch.manual_seed(0)
+        parameters, copies = [torch.nn.Parameter(torch.randn(8, 8)) for _ in range(count)], WeightCopies()
+        optimizer = Listing(parameters)
+        with cProfile.Profile() as profile:
+            copies.add([optimizer])
+        with copies.following(parameters):
+            torch._foreach_zero_([own.data for own in parameters])
+        check(all(own.abs().max() < 1e-5 for own in optimizer.backward), "a copy did not follow its weights")
+        return sum(entry.callcount for entry in profile.getstats())
+
+    few, many = calls(20), calls(200)
+    check(many <= 12 * few, f"{few} calls for 20 tensors, and {many} for 200")
+
+
 def test_a_schedule_free_optimizer_exports_its_average(build):
     """It is found even if it is not passed."""
     def script(is_passed):
@@ -378,4 +407,5 @@ if __name__ == "__main__":
           test_a_loader_that_is_not_read_is_an_error, test_a_schedule_free_optimizer_exports_its_average,
           test_a_joiner_gets_inner_optimizers_and_a_frozen_scheduler, test_state_outside_the_state_dict_is_reported,
           test_a_model_is_exported_by_its_own_method, test_unfreezing_that_was_not_foreseen_is_an_error_at_once,
-          test_released_import_paths, test_a_move_of_the_weights_survives_any_optimizer])
+          test_released_import_paths, test_a_move_of_the_weights_survives_any_optimizer,
+          test_the_search_for_copies_is_linear])

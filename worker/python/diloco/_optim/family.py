@@ -78,9 +78,9 @@ class Family:
         held = {id(one) for root in everybody.values() for one in inside(root)[1:]}
         self.roots = [one for key, one in everybody.items() if key not in held] or self.named
         self.leaves = [one for one in everybody.values() if len(inside(one)) == 1]
-        by_state = {id(one.state): one for one in self.named}
+        by_state, named = {id(one.state): one for one in self.named}, set(map(id, self.named))
         self.others = [one for one in everybody.values() if by_state.setdefault(id(one.state), one) is one
-                       and not any(one is named for named in self.named)]
+                       and id(one) not in named]
         self.members = [*self.named, *self.others]
 
 

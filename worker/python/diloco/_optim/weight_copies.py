@@ -7,8 +7,10 @@ A schedule-free optimizer also trains at other weights than its result, and `eva
 exchange sees the result, so that is what the job merges and exports."""
 from __future__ import annotations
 
+import bisect
 import collections
 import contextlib
+import functools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
@@ -25,6 +27,8 @@ SHIFT = 0.1  # The experiment moves a weight by this share of its tensor's root 
 UNDONE_MAX = 0.05
 GRADIENT = 1e-8  # Some optimizers divide by the gradient's norm.
 ELEMENTS_MIN = 2  # The pattern of a move alternates between rows.
+NEIGHBORS = 4  # A tensor is compared with so many parameters in each direction, not with all.
+CANDIDATES_MAX = 32  # Each costs an experiment.
 Copies = list[tuple[torch.Tensor, Path]]  # Parameters, and where their copies are.
 
 
@@ -72,27 +76,58 @@ def _is_close(copy: torch.Tensor, parameter: torch.Tensor) -> bool:
     return bool((local(copy.detach()).to(own).flatten() - own).norm() <= own.norm() / 2 + GRADIENT ** 0.5)
 
 
+def _sum(tensor: torch.Tensor) -> float:
+    return float(local(tensor.detach()).sum(dtype=torch.float32))
+
+
+class _SameSize:
+    """The parameters of one size, among which a tensor that names no parameter may have its original."""
+
+    def __init__(self, parameters: list[torch.Tensor]) -> None:
+        self._parameters = parameters
+        self._by_sum = sorted((_sum(tensor), place) for place, tensor in enumerate(parameters))
+        self._next: dict[Path, int] = {}
+        self._places = {id(tensor): place for place, tensor in enumerate(parameters)}
+
+    def likely(self, name: Path, value: torch.Tensor) -> list[torch.Tensor]:
+        """Return those that follow the last match in the group `name`, and then those with the nearest sums."""
+        first, middle = self._next.get(name, 0), bisect.bisect(self._by_sum, (_sum(value), -1))
+        nearest = sorted(place for _, place in self._by_sum[max(middle - NEIGHBORS, 0):middle + NEIGHBORS])
+        following = range(first, min(first + NEIGHBORS, len(self._parameters)))
+        return [self._parameters[place] for place in dict.fromkeys((*following, *nearest))]
+
+    def matched(self, name: Path, parameter: torch.Tensor) -> None:
+        self._next[name] = self._places[id(parameter)] + 1
+
+
 def _candidates(optimizer: Any) -> tuple[list[Copies], bool]:
     """Return the groups of tensors that are shaped like the parameters, first all those that also have their values.
     The flag says whether the optimizer holds anything that could contain the weights."""
     parameters, groups, is_suspect = _parameters(optimizer), dict[Path, Copies](), False
     ids, close, largest = set(map(id, parameters)), set(), max(local(tensor).numel() for tensor in parameters)
+    by_size, taken = collections.defaultdict(list), set[tuple[Path, int]]()
+    for tensor in parameters:
+        by_size[local(tensor).numel()].append(tensor)
+    same_size = functools.cache(lambda size: _SameSize(by_size[size]))
     for path, value in family.walk(optimizer):
         if not isinstance(value, torch.Tensor) or not value.is_floating_point():
             continue
-        name = tuple(key if isinstance(key, str) else None for key in path)
+        name, size = tuple(key if isinstance(key, str) else None for key in path), local(value).numel()
         group, owners = groups.setdefault(name, []), [key for key in path if id(key) in ids]
         is_suspect |= not owners and value.numel() >= largest
-        taken = {id(tensor) for tensor, _ in group}
-        for tensor in owners or (one for one in parameters if id(one) not in taken):
-            resembles = local(value).numel() == local(tensor).numel() and _is_close(value, tensor)
+        for tensor in owners or [one for one in same_size(size).likely(name, value) if (name, id(one)) not in taken]:
+            resembles = size == local(tensor).numel() and _is_close(value, tensor)
             if resembles and local(tensor.detach()).abs().sum() > GRADIENT ** 0.5 * tensor.numel():
                 close.add(name)
             if value.shape == tensor.shape and (owners or resembles):
                 group.append((tensor, path))
+                taken.add((name, id(tensor)))
+                if not owners:
+                    same_size(size).matched(name, tensor)
                 break
     together = [pair for name in groups if name in close for pair in groups[name]]
-    return [group for group in (together, *groups.values()) if group], is_suspect or bool(close)
+    largest_first = sorted(groups.values(), key=len, reverse=True)[:CANDIDATES_MAX]
+    return [group for group in (together, *largest_first) if group], is_suspect or bool(close)
 
 
 def _along_pattern(tensor: torch.Tensor) -> float:
