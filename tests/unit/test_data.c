@@ -12,12 +12,15 @@
 #include "common/hash/permutation.h"
 #include "common/le.h"
 #include "common/mem.h"
+#include "common/os/atomic_file.h"
+#include "common/os/folder.h"
 #include "tests/unit/data_rig.h"
 #include "worker/data/data_stream.h"
 #include "worker/data/dataset.h"
 #include "worker/data/dictzip.h"
 #include "worker/data/gunzip.h"
 #include "worker/data/token_file.h"
+#include "worker/data/token_stream.h"
 #include "worker/link/diloco.h"
 
 /* One gzip member, appended at `*used`; with an extra field, as dictzip writes it, when asked. */
@@ -224,6 +227,66 @@ static void test_shared_copy(void)
     snprintf(command, sizeof command, "rm -r '%s'", cache);
     CU_ASSERT_EQUAL(system(command), 0);
     clean();
+}
+
+/* All kinds of files give the same tokens when none stays mapped, with and without a cache. */
+static void test_files_beyond_the_mappings(void)
+{
+    enum { SIZE = 5000, ROOM = 8000, FILES = 3, ALL = FILES * SIZE };
+    DL_AUTO_FREE uint8_t *bytes = pattern(SIZE);
+    uint8_t packed[ROOM];
+    char cache[PATH_MAX];
+    struct dl_err err;
+    size_t used = 0;
+    pack(bytes, SIZE, false, packed, ROOM, &used);
+    const char *names[FILES] = {write_file("a.gz", packed, used), write_file("b.txt", bytes, SIZE), NULL};
+    used = 0;
+    bytes[7] = '!';
+    pack(bytes, SIZE, false, packed, ROOM, &used);
+    names[2] = write_file("c.gz", packed, used);
+    const struct dl_path_list list = {FILES, (char **)(uintptr_t)names};
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", cache, &err), DL_OK);
+    static uint32_t tokens[3][ALL];
+    for (int way = 0; way < 3; way++) {
+        struct wk_token_stream stream = {0};
+        const struct wk_token_options options = {
+            .format = DL_DATA_TEXT, .text_field = "text", .mapped_max = way == 0 ? FILES : 0};
+        setenv(DL_ENV_CACHE, way == 2 ? cache : "", 1);
+        CU_ASSERT_EQUAL(wk_file_list_add(&stream.names, &list, NULL, &err), DL_OK);
+        CU_ASSERT_EQUAL_FATAL(wk_token_stream_open(&stream, &options, 256, &(uint64_t){0}, &err), DL_OK);
+        CU_ASSERT((stream.file[2].bytes != NULL) == (way == 0) && (stream.spool.fd >= 0) == (way == 1));
+        CU_ASSERT_EQUAL(wk_token_stream_read(&stream, 3, ALL - 3, 256, tokens[way], &err), DL_OK);
+        CU_ASSERT(memcmp(tokens[way], tokens[0], sizeof tokens[0]) == 0 && tokens[way][2 * SIZE + 4] == '!');
+        if (way == 2) {
+            CU_ASSERT_EQUAL(truncate(names[1], 10), 0);
+            CU_ASSERT_EQUAL(wk_token_stream_read(&stream, SIZE, 20, 256, tokens[way], &err), DL_EIO);
+        }
+        wk_token_stream_close(&stream);
+    }
+    unsetenv(DL_ENV_CACHE);
+    dl_folder_remove(cache);
+    clean();
+}
+
+static void test_an_existing_folder_is_no_pattern(void)
+{
+    static const char *const names[] = {"run?", "run2", "exp[lr=0.1]", "a\\b"};
+    char root[PATH_MAX], paths_of[DL_COUNT_OF(names)][PATH_MAX], path[PATH_MAX];
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", root, &err), DL_OK);
+    for (size_t i = 0; i < DL_COUNT_OF(names); i++) {
+        CU_ASSERT_EQUAL(mkdir(dl_path_join(root, names[i], paths_of[i]), 0700), 0);
+        CU_ASSERT_EQUAL(dl_atomic_file_put(dl_path_join(paths_of[i], "a.txt", path), "a", 1, &err), DL_OK);
+    }
+    for (size_t i = 0; i <= DL_COUNT_OF(names); i++) {
+        struct wk_file_list found = {0};
+        bool is_literal = i < DL_COUNT_OF(names);
+        dl_path_join(is_literal ? paths_of[i] : root, is_literal ? "*.txt" : "ru*/*.txt", path);
+        CU_ASSERT_EQUAL_FATAL(wk_file_list_add(&found, &(struct dl_path_list){1, (char *[]){path}}, NULL, &err), DL_OK);
+        CU_ASSERT(is_literal ? found.count == 1 && strstr(found.paths[0], names[i]) != NULL : found.count == 2);
+        wk_file_list_release(&found);
+    }
+    dl_folder_remove(root);
 }
 
 /* Every cut of a gzip file, and every flipped byte, is refused or gives the very same content. */
@@ -568,7 +631,9 @@ static void test_the_same_order_for_all_trainers(void)
 }
 
 UNIT_MAIN("data", {"text", test_text}, {"gzip", test_gzip}, {"dictzip", test_dictzip},
-          {"shared copy", test_shared_copy}, {"damaged gzip", test_damaged_gzip}, {"token files", test_token_files},
-          {"hostile files", test_hostile_files}, {"dataset", test_dataset}, {"dataset limits", test_dataset_limits},
-          {"permutation", test_permutation}, {"positions", test_positions}, {"any position", test_any_position},
+          {"shared copy", test_shared_copy}, {"files beyond the mappings", test_files_beyond_the_mappings},
+          {"an existing folder is no pattern", test_an_existing_folder_is_no_pattern},
+          {"damaged gzip", test_damaged_gzip}, {"token files", test_token_files}, {"hostile files", test_hostile_files},
+          {"dataset", test_dataset}, {"dataset limits", test_dataset_limits}, {"permutation", test_permutation},
+          {"positions", test_positions}, {"any position", test_any_position},
           {"the same order for all trainers", test_the_same_order_for_all_trainers})

@@ -14,10 +14,13 @@
 
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 #include "worker/data/cache.h"
 #include "worker/data/jsonl.h"
 #include "worker/data/names.h"
 #include "worker/data/unpack.h"
+
+#define PLACES_MAX 3
 
 /* --- mapping --- */
 
@@ -139,16 +142,29 @@ static enum dl_rc prepare(struct wk_token_file *file, const struct wk_token_opti
     return rc == DL_OK && holds_lines(file, options) ? convert(file, options, WK_PACKED_NOT, place, err) : rc;
 }
 
-/* /var/tmp comes before /tmp, which is often in memory. Memory is the last resort, for read-only containers. */
-static enum dl_rc prepare_alone(struct wk_token_file *file, const struct wk_token_options *options, struct dl_err *err)
+/* The places to try for a scratch file. /var/tmp comes before /tmp, which is often in memory. Memory is the last
+ * resort, for read-only containers. */
+static size_t scratch_places(struct wk_spool_place out[PLACES_MAX])
 {
     const char *chosen = getenv("TMPDIR");
     bool is_chosen = chosen != NULL && chosen[0] != 0;
-    enum dl_rc rc = prepare(file, options, (struct wk_spool_place){.folder = is_chosen ? chosen : "/var/tmp"}, err);
-    if (rc == DL_EFULL && !is_chosen) {
-        rc = prepare(file, options, (struct wk_spool_place){.folder = "/tmp"}, err);
+    size_t count = 0;
+    out[count++] = (struct wk_spool_place){.folder = is_chosen ? chosen : "/var/tmp"};
+    if (!is_chosen) {
+        out[count++] = (struct wk_spool_place){.folder = "/tmp"};
     }
-    return rc == DL_EFULL ? prepare(file, options, (struct wk_spool_place){0}, err) : rc;
+    out[count++] = (struct wk_spool_place){0};
+    return count;
+}
+
+static enum dl_rc prepare_alone(struct wk_token_file *file, const struct wk_token_options *options, struct dl_err *err)
+{
+    struct wk_spool_place places[PLACES_MAX];
+    enum dl_rc rc = DL_EFULL;
+    for (size_t i = 0, count = scratch_places(places); rc == DL_EFULL && i < count; i++) {
+        rc = prepare(file, options, places[i], err);
+    }
+    return rc;
 }
 
 /* --- the copy that the processes of a run share --- */
@@ -198,10 +214,12 @@ static enum dl_rc prepare_shared(struct wk_token_file *file, const struct wk_tok
         return prepare_alone(file, options, err);
     }
     enum dl_rc rc = DL_OK;
-    if (!adopt(file, entry.path)) {
+    bool is_cached = adopt(file, entry.path);
+    if (!is_cached) {
         rc = prepare(file, options, (struct wk_spool_place){.file = entry.draft}, err);
-        (void)wk_cache_finish(&entry, rc == DL_OK);
+        is_cached = wk_cache_finish(&entry, rc == DL_OK);
     }
+    file->cached = is_cached ? strdup(entry.path) : NULL;
     wk_cache_close(&entry);
     return rc == DL_EFULL ? prepare_alone(file, options, err) : rc;
 }
@@ -212,6 +230,49 @@ enum dl_rc wk_content_open(struct wk_token_file *file, const struct wk_token_opt
     if (rc != DL_OK || options->format == DL_DATA_BYTES) {
         return rc;
     }
-    bool is_ready = wk_look_packing(file->bytes, file->size) == WK_PACKED_NOT && !holds_lines(file, options);
-    return is_ready ? DL_OK : prepare_shared(file, options, err);
+    file->is_prepared = wk_look_packing(file->bytes, file->size) != WK_PACKED_NOT || holds_lines(file, options);
+    return file->is_prepared ? prepare_shared(file, options, err) : DL_OK;
+}
+
+/* --- without a mapping --- */
+
+static enum dl_rc move_to_spool(struct wk_token_file *file, const struct wk_token_options *options,
+                                struct wk_spool *spool, struct dl_err *err)
+{
+    struct wk_spool_place places[PLACES_MAX];
+    enum dl_rc rc = DL_OK;
+    for (size_t i = 0, count = scratch_places(places); spool->fd < 0 && i < count; i++) {
+        rc = wk_spool_init(spool, file->path, places[i], options->unpacked_bytes_max, err);
+    }
+    if (rc != DL_OK) {
+        return rc;
+    }
+    spool->source = file->path;
+    file->spool = spool;
+    file->spool_offset = spool->size;
+    file->is_in_memory = spool->is_in_memory;
+    return wk_spool_append(spool, file->bytes, file->size, err);
+}
+
+enum dl_rc wk_content_unmap(struct wk_token_file *file, const struct wk_token_options *options, struct wk_spool *spool,
+                            struct dl_err *err)
+{
+    enum dl_rc rc = file->is_prepared && file->cached == NULL ? move_to_spool(file, options, spool, err) : DL_OK;
+    wk_content_close(file);
+    return rc;
+}
+
+enum dl_rc wk_content_read(const struct wk_token_file *file, uint64_t offset, size_t size, void *out,
+                           struct dl_err *err)
+{
+    const char *path = file->cached != NULL ? file->cached : file->path;
+    DL_AUTO_FD int fd = file->spool == NULL ? open(path, O_RDONLY | O_CLOEXEC) : -1;
+    if (file->spool == NULL && fd < 0) {
+        return open_error(err, path);
+    }
+    ssize_t got = dl_read_all(fd >= 0 ? fd : file->spool->fd, out, size, (off_t)(file->spool_offset + offset));
+    if (got < 0) {
+        return dl_err_errno(err, DL_EIO, errno, "data file %s cannot be read", path);
+    }
+    return (size_t)got == size ? DL_OK : dl_err_set(err, DL_EIO, "data file %s has shrunk during the run", path);
 }

@@ -12,4 +12,12 @@ DL_MUST_CHECK enum dl_rc wk_content_open(struct wk_token_file *file, const struc
                                          struct dl_err *err);
 void wk_content_close(struct wk_token_file *file);
 
+/* Gives up the mapping. A copy that has no path is appended to `spool`, which must outlive the file. The spool is made
+ * when it is first needed; until then its descriptor is -1. DL_EFULL: there is no room for the copy. */
+DL_MUST_CHECK enum dl_rc wk_content_unmap(struct wk_token_file *file, const struct wk_token_options *options,
+                                          struct wk_spool *spool, struct dl_err *err);
+/* Reads bytes of the content of an unmapped file. */
+DL_MUST_CHECK enum dl_rc wk_content_read(const struct wk_token_file *file, uint64_t offset, size_t size, void *out,
+                                         struct dl_err *err);
+
 #endif

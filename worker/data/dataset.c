@@ -11,6 +11,8 @@
 #include "common/mem.h"
 #include "worker/data/token_stream.h"
 
+#define MAPPED_MAX 30000 /* For each of the two streams. Linux lets a process have 65,530 mappings. */
+
 struct wk_dataset {
     uint32_t vocab_size;
     struct wk_token_stream training;
@@ -50,8 +52,10 @@ static void report_skipped(const struct wk_token_stream *stream, const char *fie
 static enum dl_rc open_streams(struct wk_dataset *dataset, const struct dl_data_spec *data, uint64_t unpacked_bytes_max,
                                struct dl_err *err)
 {
-    struct wk_token_options options = {
-        .format = data->format, .text_field = data->text_field, .unpacked_bytes_max = unpacked_bytes_max};
+    struct wk_token_options options = {.format = data->format,
+                                       .text_field = data->text_field,
+                                       .unpacked_bytes_max = unpacked_bytes_max,
+                                       .mapped_max = MAPPED_MAX};
     uint64_t check_bytes = WK_DATASET_CHECK_BYTES_MAX;
     enum dl_rc rc = wk_token_stream_open(&dataset->training, &options, dataset->vocab_size, &check_bytes, err);
     if (rc == DL_OK && dataset->validation.names.count > 0) {

@@ -16,7 +16,10 @@
 
 #include "common/array.h"
 #include "common/mem.h"
+#include "common/text/quote.h"
 #include "worker/data/names.h"
+
+#define LISTED_MAX (10 * WK_FILES_MAX) /* With the files that turn out to be ignored. */
 
 void wk_file_list_release(struct wk_file_list *list)
 {
@@ -27,12 +30,17 @@ void wk_file_list_release(struct wk_file_list *list)
     *list = (struct wk_file_list){0};
 }
 
+static enum dl_rc too_many(struct dl_err *err)
+{
+    return dl_err_set(err, DL_EINVAL,
+                      "the data are more than %d files: join them into larger ones (text and bare tokens with cat)",
+                      WK_FILES_MAX);
+}
+
 static enum dl_rc append(struct wk_file_list *list, const char *path, struct dl_err *err)
 {
-    if (list->count == WK_FILES_MAX) {
-        return dl_err_set(err, DL_EINVAL,
-                          "the data are more than %d files: join them into larger ones (text and bare tokens with cat)",
-                          WK_FILES_MAX);
+    if (list->count == LISTED_MAX) {
+        return too_many(err);
     }
     if (!dl_array_reserve(list->paths, list->capacity, list->count + 1)) {
         return dl_err_set(err, DL_ENOMEM, "no memory for the list of data files");
@@ -203,10 +211,28 @@ static void drop_others(struct wk_file_list *list, uint32_t first)
 
 /* --- one path --- */
 
+/* A path that exists stands for itself, and so do the leading folders of a pattern. They include the manifest's folder,
+ * whose name was never meant as a pattern. */
+static char *escape_existing_folders(const char *pattern)
+{
+    char folder[PATH_MAX];
+    size_t literal = 0;
+    for (const char *slash = strchr(pattern, '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
+        snprintf(folder, sizeof folder, "%.*s", (int)(slash + 1 - pattern), pattern);
+        literal = access(folder, F_OK) == 0 ? (size_t)(slash - pattern) : literal;
+    }
+    struct dl_buf escaped;
+    dl_buf_init(&escaped, 2 * PATH_MAX);
+    dl_pattern_literal(pattern, literal, &escaped);
+    dl_buf_puts(&escaped, pattern + literal);
+    return dl_buf_take(&escaped);
+}
+
 static enum dl_rc add_pattern(struct wk_file_list *list, const char *pattern, struct dl_err *err)
 {
     glob_t found = {0};
-    int code = glob(pattern, GLOB_NOSORT, NULL, &found);
+    DL_AUTO_FREE char *escaped = escape_existing_folders(pattern);
+    int code = escaped != NULL ? glob(escaped, GLOB_NOSORT, NULL, &found) : GLOB_NOSPACE;
     enum dl_rc rc = code == 0 ? DL_OK
                     : code == GLOB_NOSPACE
                         ? dl_err_set(err, DL_ENOMEM, "no memory for the files that match %s", pattern)
@@ -306,5 +332,6 @@ enum dl_rc wk_file_list_add(struct wk_file_list *list, const struct dl_path_list
     for (uint32_t i = 0; rc == DL_OK && i < paths->count; i++) {
         rc = add_path(list, paths->items[i], err);
     }
-    return rc == DL_OK ? drop_repeats(list, others, err) : rc;
+    rc = rc == DL_OK ? drop_repeats(list, others, err) : rc;
+    return rc == DL_OK && list->count > WK_FILES_MAX ? too_many(err) : rc;
 }

@@ -10,8 +10,7 @@
 #include "common/err.h"
 #include "common/path_list.h"
 
-/* Each file takes one of the 65530 mappings that Linux lets a process have. */
-#define WK_FILES_MAX 32000
+#define WK_FILES_MAX 200000 /* Not counting ignored ones. */
 #define WK_FOLDER_DEPTH_MAX 16
 
 struct wk_file_list {

@@ -6,6 +6,7 @@
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "common/le.h"
@@ -157,13 +158,18 @@ enum dl_rc wk_token_file_open(const char *path, const struct wk_token_options *o
 void wk_token_file_close(struct wk_token_file *file)
 {
     wk_content_close(file);
+    free(dl_take(file->cached));
 }
 
 /* --- tokens --- */
 
-static uint32_t token_at(const struct wk_token_file *file, uint64_t index)
+static uint64_t offset_of(const struct wk_token_file *file, uint64_t index)
 {
-    const uint8_t *at = file->bytes + file->first_token + index * file->token_bytes;
+    return file->first_token + index * file->token_bytes;
+}
+
+static uint32_t token_at(const struct wk_token_file *file, const uint8_t *at)
+{
     switch (file->token_bytes) {
     case 1: return at[0];
     case 2: return (uint32_t)at[0] | (uint32_t)at[1] << 8;
@@ -171,24 +177,30 @@ static uint32_t token_at(const struct wk_token_file *file, uint64_t index)
     }
 }
 
-static enum dl_rc outside(const struct wk_token_file *file, uint64_t index, uint32_t vocab_size, struct dl_err *err)
+static enum dl_rc outside(const struct wk_token_file *file, uint32_t token, uint64_t index, uint32_t vocab_size,
+                          struct dl_err *err)
 {
     return dl_err_set(err, DL_EINVAL,
                       "data file %s (%s): token %u at byte %" PRIu64
                       " is not below spec.training.model.vocabSize %u; set it "
                       "to the size of the vocabulary that the data were tokenized with",
-                      file->path, file->kind, token_at(file, index),
-                      (uint64_t)file->first_token + index * file->token_bytes, vocab_size);
+                      file->path, file->kind, token, offset_of(file, index), vocab_size);
 }
 
 enum dl_rc wk_token_file_read(const struct wk_token_file *file, uint64_t first, uint64_t count, uint32_t vocab_size,
                               uint32_t *out, struct dl_err *err)
 {
     assert(first <= file->tokens && count <= file->tokens - first);
+    /* An unmapped file is read into the end of `out`. Widening then never overwrites a token that is still needed. */
+    size_t size = count * file->token_bytes;
+    uint8_t *bytes = file->bytes != NULL ? file->bytes + offset_of(file, first) : (uint8_t *)(out + count) - size;
+    if (file->bytes == NULL && wk_content_read(file, offset_of(file, first), size, bytes, err) != DL_OK) {
+        return err->rc;
+    }
     for (uint64_t i = 0; i < count; i++) {
-        uint32_t token = token_at(file, first + i);
+        uint32_t token = token_at(file, bytes + i * file->token_bytes);
         if (token >= vocab_size) {
-            return outside(file, first + i, vocab_size, err);
+            return outside(file, token, first + i, vocab_size, err);
         }
         out[i] = token;
     }
@@ -203,8 +215,9 @@ enum dl_rc wk_token_file_check(const struct wk_token_file *file, uint64_t first,
         return DL_OK;
     }
     for (uint64_t i = 0; i < count; i++) {
-        if (token_at(file, first + i) >= vocab_size) {
-            return outside(file, first + i, vocab_size, err);
+        uint32_t token = token_at(file, file->bytes + offset_of(file, first + i));
+        if (token >= vocab_size) {
+            return outside(file, token, first + i, vocab_size, err);
         }
     }
     return DL_OK;

@@ -20,15 +20,20 @@
 #include "common/err.h"
 #include "common/spec/spec.h"
 #include "worker/data/jsonl.h"
+#include "worker/data/spool.h"
 #include "worker/data/token_header.h"
 
 struct wk_token_file {
     const char *path; /* Borrowed. */
     const char *kind; /* For people: "text", "jsonl", "uint16", "llm.c", ... */
-    uint8_t *bytes;   /* Mapped content, with a header if it has one. */
+    uint8_t *bytes;   /* Mapped content, with a header if it has one. NULL once it is unmapped. */
     size_t size;
     size_t mapped;                /* Bytes of the mapping. */
     bool is_in_memory;            /* The mapped file is not on a disk. */
+    bool is_prepared;             /* The content is a copy: unpacked, or extracted. */
+    char *cached;                 /* The path of that copy, if the cache has it. Owned. */
+    const struct wk_spool *spool; /* Otherwise this holds the copy once it is unmapped, */
+    uint64_t spool_offset;        /* from here on. */
     struct wk_jsonl_counts jsonl; /* All 0 unless the text was taken out of JSON lines. */
     uint32_t token_bytes;         /* 1, 2 or 4 */
     size_t first_token;           /* Byte at which tokens start. */
@@ -39,6 +44,7 @@ struct wk_token_options {
     enum dl_data_format format;
     const char *text_field;      /* The field of JSON lines that holds the text. */
     uint64_t unpacked_bytes_max; /* What may be held in memory when no disk takes it. */
+    uint32_t mapped_max;         /* Files of a stream that stay mapped. Others are opened for each read. */
 };
 
 /* Opens a file as the options say; auto: by its content, then by its name. Errors name the file and what to write in
@@ -54,7 +60,7 @@ void wk_token_file_close(struct wk_token_file *file);
 DL_MUST_CHECK enum dl_rc wk_token_file_read(const struct wk_token_file *file, uint64_t first, uint64_t count,
                                             uint32_t vocab_size, uint32_t *out, struct dl_err *err);
 
-/* Looks at tokens `first` .. first+count-1, as wk_token_file_read does, without copying any. */
+/* Looks at tokens `first` .. first+count-1, of a mapped file, as wk_token_file_read does, without copying any. */
 DL_MUST_CHECK enum dl_rc wk_token_file_check(const struct wk_token_file *file, uint64_t first, uint64_t count,
                                              uint32_t vocab_size, struct dl_err *err);
 

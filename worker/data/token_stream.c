@@ -1,5 +1,5 @@
-/* Many files as one array of tokens: each is mapped and closed, so that their number costs neither
- * descriptors nor memory. */
+/* Many files as one array of tokens: each is mapped and closed, so that their number costs neither descriptors nor
+ * memory. Mappings are limited too, so the files after the first `mapped_max` are opened for each read. */
 #include "worker/data/token_stream.h"
 
 #include <assert.h>
@@ -7,6 +7,7 @@
 
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "worker/data/content.h"
 
 /* Samples of a file's content: enough to notice another file, and a few pages of each to read. Their number depends on
  * the file alone, so that the hash of the first files stays the same when others are appended. */
@@ -64,6 +65,7 @@ static enum dl_rc check(const struct wk_token_stream *stream, const struct wk_to
 enum dl_rc wk_token_stream_open(struct wk_token_stream *stream, const struct wk_token_options *options,
                                 uint32_t vocab_size, uint64_t *check_bytes, struct dl_err *err)
 {
+    stream->spool.fd = -1;
     stream->file = calloc((size_t)stream->names.count + 1, sizeof *stream->file);
     stream->starts = calloc((size_t)stream->names.count + 1, sizeof *stream->starts);
     stream->contents = calloc((size_t)stream->names.count + 1, sizeof *stream->contents);
@@ -81,12 +83,13 @@ enum dl_rc wk_token_stream_open(struct wk_token_stream *stream, const struct wk_
         stream->files++;
         stream->tokens += file->tokens;
         stream->starts[i + 1] = stream->tokens;
-        stream->unpacked_bytes += file->is_in_memory ? file->size : 0;
         rc = check(stream, file, vocab_size, check_bytes, err);
         rc = rc == DL_OK ? sample(stream, file, vocab_size, err) : rc;
+        rc = rc == DL_OK && i >= options->mapped_max ? wk_content_unmap(file, &left, &stream->spool, err) : rc;
         if (rc != DL_OK) {
             return rc;
         }
+        stream->unpacked_bytes += file->is_in_memory ? file->size : 0;
         stream->contents[i + 1] = stream->content;
     }
     return DL_OK;
@@ -96,6 +99,9 @@ void wk_token_stream_close(struct wk_token_stream *stream)
 {
     for (uint32_t i = 0; i < stream->files; i++) {
         wk_token_file_close(&stream->file[i]);
+    }
+    if (stream->file != NULL) {
+        wk_spool_release(&stream->spool);
     }
     free(stream->file);
     free(stream->starts);

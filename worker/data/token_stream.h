@@ -17,8 +17,9 @@ struct wk_token_stream {
     uint64_t *starts; /* First token of each file; the last: all tokens. */
     uint64_t tokens;
     uint64_t unpacked_bytes;
-    uint64_t content;   /* Hash of samples of its tokens. */
-    uint64_t *contents; /* The same after none, one, two, ... of the files. */
+    uint64_t content;      /* Hash of samples of its tokens. */
+    uint64_t *contents;    /* The same after none, one, two, ... of the files. */
+    struct wk_spool spool; /* For the unpacked copies of files that are not mapped. */
 };
 
 /* Opens the files of `stream->names`, which is filled, and looks at as many tokens as `*check_bytes` allows, which is
