@@ -28,8 +28,8 @@
 
 #define WK_MANIFEST_HEADER_BYTES 24
 #define WK_MANIFEST_BYTES_MAX (64u << 20)
-#define WK_STATE_NAME_MAX 160 /* Bytes with the terminating zero. */
-#define WK_STATES_MAX (2 * DL_TENSORS_MAX + 64)
+#define WK_STATE_NAME_MAX 160              /* Bytes with the terminating zero. */
+#define WK_STATES_MAX (8 * DL_TENSORS_MAX) /* PyTorch's AdamW has three tensors for each parameter. */
 
 struct wk_manifest_fragment {
     uint64_t version, round; /* Version 0: not offered, though its bytes are there. */
