@@ -14,6 +14,7 @@
 #include "common/os/folder.h"
 #include "common/os/stop_signals.h"
 #include "common/text/time_text.h"
+#include "syncer/export/files.h"
 #include "syncer/export/transfer.h"
 
 #define TRIES 7
@@ -350,7 +351,11 @@ static enum dl_rc download_export(struct fetch *fetch, const struct dl_buf *file
     if (rc == DL_OK && strcmp(stamp, fetch->stamp) != 0) {
         return dl_err_set(err, DL_EGONE, "the export was replaced during the download");
     }
+    rc = rc == DL_OK ? sy_export_files_copy(fetch->scratch, files, fetch->options->out, err) : rc;
     for (const char *name = files->data; rc == DL_OK && name < end; name += strlen(name) + 1) {
+        if (sy_export_is_model_file(name)) {
+            continue;
+        }
         rc = dl_path_sync(dl_path_join(fetch->scratch, name, from), err);
         if (rc == DL_OK && rename(from, dl_path_join(fetch->options->out, name, to)) != 0) {
             rc = dl_err_errno(err, dl_file_rc(errno), errno, "writing %s", to);
