@@ -166,7 +166,8 @@ static void test_an_export_from_shards_resumes(void)
     const uint64_t all = w.received;
     enum { SAME, OTHER_VERSIONS, SAME_NAMES, CASES };
     for (int before = SAME; before < CASES; before++) {
-        CU_ASSERT_EQUAL(export_shards(&w, before == OTHER_VERSIONS ? "kept" : NULL, all * 3 / 4), DL_EGONE);
+        uint64_t before_last_file = all - 16384; /* It has 14 KB, whatever size the tapes have. */
+        CU_ASSERT_EQUAL(export_shards(&w, before == OTHER_VERSIONS ? "kept" : NULL, before_last_file), DL_EGONE);
         if (before == SAME_NAMES) {
             damage_kept_headers(&w);
         }
