@@ -127,6 +127,17 @@ static const struct dl_spec *find_spec(const struct sim_record *record, const st
     return sim_record_spec_by_hash(record, 0, &found);
 }
 
+/* Whether the process is from before untouched weights were kept exactly: see wk_store_fill_zeros. */
+static bool fills_zeros(const struct sim_incarnation_record *who)
+{
+    for (uint32_t i = 0; i < who->count; i++) {
+        if (strcmp(who->entries[i].kind, "start") == 0) {
+            return who->entries[i].text == NULL || strstr(who->entries[i].text, " zeros=1") == NULL;
+        }
+    }
+    return false;
+}
+
 static enum dl_rc open_actor(struct sim_actor *actor, uint32_t threads, struct dl_err *err)
 {
     if (actor->spec->training.data.paths.count == 0) {
@@ -156,7 +167,11 @@ static enum dl_rc open_actor(struct sim_actor *actor, uint32_t threads, struct d
         return rc;
     }
     actor->store = wk_store_new(wk_model_parameters(model), wk_model_tensor_count(model));
-    return actor->store == NULL ? dl_err_set(err, DL_ENOMEM, "replay: no memory") : join(actor, err);
+    if (actor->store == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "replay: no memory");
+    }
+    wk_store_fill_zeros(actor->store, fills_zeros(actor->who));
+    return join(actor, err);
 }
 
 enum dl_rc sim_actor_new(struct sim_record *record, uint32_t incarnation, uint32_t threads,
@@ -215,7 +230,10 @@ static enum dl_rc receive(struct sim_actor *actor, uint32_t shard, const struct 
         } else if (at == 0) {
             /* The syncer's mirror had the same bits as the learner's base copy. */
             const void *mirror = update->base_version != 0 ? wk_store_push(actor->store, update->fragment, true) : NULL;
-            dl_mirror_encode((enum dl_codec)update->codec, version->values, mirror,
+            const struct dl_encoder encoder = {
+                (enum dl_codec)update->codec,
+                sim_record_commit(actor->record, update->fragment, update->version)->fills_zeros};
+            dl_mirror_encode(encoder, version->values, mirror,
                              actor->record->layout->fragments[update->fragment].padded_elements / DL_BLOCK, slot);
         }
         at += chunk;

@@ -69,6 +69,7 @@ struct sim_commit { /* A row of table `commits`: a version of a fragment. */
     bool is_kept;        /* Its files still exist. */
     enum dl_codec codec; /* The codec of its delta; DL_CODEC_NONE: its step was exact. */
     bool recovered;
+    bool fills_zeros; /* Its syncer did so in 2-bit differences: see struct dl_encoder. */
     struct sy_momentum momentum;
     bool wanted; /* The replay makes this version again. */
     uint32_t first_push, push_count;

@@ -19,7 +19,8 @@ struct tape {
     struct sim_record *record;
     struct dl_tape_db db;
     uint32_t shard;
-    uint32_t *incarnations; /* Maps the ids of this tape to indices of the record. */
+    uint64_t last_filling_epoch; /* See sim_commit.fills_zeros. */
+    uint32_t *incarnations;      /* Maps the ids of this tape to indices of the record. */
     uint64_t incarnation_rows;
 };
 
@@ -67,7 +68,10 @@ void *sim_record_grow(void **array, uint32_t *count, size_t size)
 static enum dl_rc read_meta(struct tape *tape, struct dl_err *err)
 {
     DL_AUTO_QUERY *row = NULL;
-    enum dl_rc rc = dl_tape_db_query(&tape->db, "SELECT value FROM meta WHERE key = 'shard'", &row, err);
+    enum dl_rc rc = dl_tape_db_query(&tape->db,
+                                     "SELECT value, (SELECT value FROM meta WHERE key = 'last_epoch_before_10')"
+                                     " FROM meta WHERE key = 'shard'",
+                                     &row, err);
     if (rc != DL_OK) {
         return rc;
     }
@@ -75,6 +79,7 @@ static enum dl_rc read_meta(struct tape *tape, struct dl_err *err)
         return dl_tape_db_fail(&tape->db, "meta", err);
     }
     tape->shard = u32(row, 0);
+    tape->last_filling_epoch = sqlite3_column_type(row, 1) == SQLITE_NULL ? UINT64_MAX : u64(row, 1);
     return DL_OK;
 }
 
@@ -305,6 +310,7 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
                                       .is_kept = u32(row, 6) != 0,
                                       .codec = (enum dl_codec)DL_MIN(u32(row, 11), (uint32_t)DL_CODEC_INT2),
                                       .recovered = sqlite3_column_int(row, 7) != 0,
+                                      .fills_zeros = u64(row, 3) <= tape->last_filling_epoch,
                                       .momentum = {.boost = sqlite3_column_double(row, 8),
                                                    .gain = sqlite3_column_double(row, 9),
                                                    .decay = sqlite3_column_double(row, 10),

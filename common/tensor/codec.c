@@ -41,18 +41,25 @@ void dl_codec_encode(enum dl_codec codec, const float *values, size_t blocks, ui
 
 void dl_codec_encode_delta(enum dl_codec codec, struct dl_encoded base, const float *theta, size_t blocks, uint8_t *out)
 {
+    dl_codec_encode_with((struct dl_encoder){.codec = codec}, base, theta, blocks, out);
+}
+
+void dl_codec_encode_with(struct dl_encoder encoder, struct dl_encoded base, const float *values, size_t blocks,
+                          uint8_t *out)
+{
+    size_t kernel = encoder.fills_zeros && encoder.codec == DL_CODEC_INT2 ? DL_CODEC_INT2_FILLING : encoder.codec;
     if (base.codec == DL_CODEC_NONE) {
-        kernels()->encode[codec]((const float *)(const void *)base.bytes, theta, blocks, out);
+        kernels()->encode[kernel]((const float *)(const void *)base.bytes, values, blocks, out);
         return;
     }
-    if (base.codec == DL_CODEC_BF16) {
-        kernels()->encode_from_bf16[codec](base.bytes, theta, blocks, out);
+    if (base.codec == DL_CODEC_BF16 && kernel != DL_CODEC_INT2_FILLING) {
+        kernels()->encode_from_bf16[kernel](base.bytes, values, blocks, out);
         return;
     }
     for (size_t b = 0; b < blocks; b++) {
-        _Alignas(64) float values[DL_BLOCK];
-        dl_codec_decode(base.codec, base.bytes + b * dl_codec_block_bytes(base.codec), 1, values);
-        kernels()->encode[codec](values, theta + b * DL_BLOCK, 1, out + b * dl_codec_block_bytes(codec));
+        _Alignas(64) float decoded[DL_BLOCK];
+        dl_codec_decode(base.codec, base.bytes + b * dl_codec_block_bytes(base.codec), 1, decoded);
+        kernels()->encode[kernel](decoded, values + b * DL_BLOCK, 1, out + b * dl_codec_block_bytes(encoder.codec));
     }
 }
 

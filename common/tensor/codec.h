@@ -11,11 +11,14 @@
  * int2: each block holds two bfloat16 magnitudes, low then high, followed by 64 bytes. Bits 2k and 2k + 1 of byte i
  * hold element i + 64k: the first selects the high magnitude, the second negates. codec_int2.inc fits the magnitudes.
  *
+ * Every codec keeps a zero, so that a weight that no learner changes stays as it is.
+ *
  * Run-time choice between AVX-512, AVX2 and portable code with equal bits (common/isa.h). Pure; any thread; no
  * allocation. */
 #ifndef DL_COMMON_TENSOR_CODEC_H
 #define DL_COMMON_TENSOR_CODEC_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -40,6 +43,15 @@ struct dl_encoded {
 };
 void dl_codec_encode_delta(enum dl_codec codec, struct dl_encoded base, const float *theta, size_t blocks,
                            uint8_t *out);
+
+/* Before merge rule 6, int2 gave a zero the low magnitude. Older jobs and tapes depend on those bits. */
+struct dl_encoder {
+    enum dl_codec codec;
+    bool fills_zeros;
+};
+/* dl_codec_encode_delta, or dl_codec_encode if `base` is {DL_CODEC_NONE, NULL}. */
+void dl_codec_encode_with(struct dl_encoder encoder, struct dl_encoded base, const float *values, size_t blocks,
+                          uint8_t *out);
 
 void dl_codec_decode(enum dl_codec codec, const uint8_t *encoded, size_t blocks, float *values);
 

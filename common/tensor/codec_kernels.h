@@ -7,9 +7,10 @@
 #include <stdint.h>
 
 #define DL_CODEC_COUNT 5
+#define DL_CODEC_INT2_FILLING DL_CODEC_COUNT /* The last of `encode`: see struct dl_encoder. */
 
 struct dl_codec_kernels { /* Indexed by enum dl_codec. */
-    void (*encode[DL_CODEC_COUNT])(const float *base, const float *values, size_t blocks, uint8_t *out);
+    void (*encode[DL_CODEC_COUNT + 1])(const float *base, const float *values, size_t blocks, uint8_t *out);
     void (*encode_from_bf16[DL_CODEC_COUNT])(const uint8_t *base, const float *values, size_t blocks, uint8_t *out);
     void (*decode[DL_CODEC_COUNT])(const uint8_t *encoded, size_t blocks, float *values);
     void (*add_block)(float *values, const float *block);

@@ -350,6 +350,7 @@ ENCODE_BLOCKS(bf16, DL_BLOCK * 2)
 ENCODE_BLOCKS(int8, 4 + DL_BLOCK)
 ENCODE_BLOCKS(int4, 4 + HALF)
 ENCODE_BLOCKS(int2, 4 + QUARTER)
+ENCODE_BLOCKS(int2_filling, 4 + QUARTER)
 
 #define ENCODE(name)                                                                                                   \
     static void encode_##name(const float *base, const float *values, size_t blocks, uint8_t *out)                     \
@@ -366,6 +367,11 @@ ENCODE(int8)
 ENCODE(int4)
 ENCODE(int2)
 
+static void encode_int2_filling(const float *base, const float *values, size_t blocks, uint8_t *out)
+{
+    encode_int2_filling_blocks(BASE_FLOAT32, base, values, blocks, out);
+}
+
 static void add_block(float *restrict values, const float *restrict block)
 {
     for (size_t i = 0; i < DL_BLOCK; i++) {
@@ -374,7 +380,7 @@ static void add_block(float *restrict values, const float *restrict block)
 }
 
 const struct dl_codec_kernels KERNELS = {
-    .encode = {encode_none, encode_bf16, encode_int8, encode_int4, encode_int2},
+    .encode = {encode_none, encode_bf16, encode_int8, encode_int4, encode_int2, encode_int2_filling},
     .encode_from_bf16 = {encode_none_from_bf16, encode_bf16_from_bf16, encode_int8_from_bf16, encode_int4_from_bf16,
                          encode_int2_from_bf16},
     .decode = {decode_none, decode_bf16, decode_int8, decode_int4, decode_int2},

@@ -9,14 +9,11 @@
 #include "common/tensor/codec.h"
 
 /* Encodes `version`, or its difference from `mirror` unless that is NULL. */
-static inline void dl_mirror_encode(enum dl_codec codec, const float *version, const float *mirror, size_t blocks,
+static inline void dl_mirror_encode(struct dl_encoder encoder, const float *version, const float *mirror, size_t blocks,
                                     uint8_t *out)
 {
-    if (mirror != NULL) {
-        dl_codec_encode_delta(codec, (struct dl_encoded){DL_CODEC_NONE, (const uint8_t *)version}, mirror, blocks, out);
-    } else {
-        dl_codec_encode(codec, version, blocks, out);
-    }
+    const struct dl_encoded base = {DL_CODEC_NONE, mirror != NULL ? (const uint8_t *)version : NULL};
+    dl_codec_encode_with(encoder, base, mirror != NULL ? mirror : version, blocks, out);
 }
 
 /* Advances a mirror or a base copy by the bytes of dl_mirror_encode. */

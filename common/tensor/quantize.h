@@ -8,6 +8,9 @@
 
 #define DL_INFINITE_BITS INT32_C(0x7f800000)
 #define DL_QUANTIZE_SMALLEST 0x1p-100f /* Below it 127 / magnitude might leave float32. */
+/* A difference below this share of the largest one beside it counts as zero. Rebasing a small weight from one lossy
+ * base copy onto another leaves such a rounding error, which 2 bits and orthogonalization would amplify. */
+#define DL_NEGLIGIBLE 0x1p-20f
 /* 1.5 * 2^23: adding it leaves the nearest integer in the low bits, ties to even. */
 #define DL_QUANTIZE_ROUND 12582912.0f
 

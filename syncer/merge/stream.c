@@ -51,7 +51,8 @@ void sy_stream_encode(const struct sy_stream_step *step, const struct sy_stream_
 {
     size_t count = arrays->blocks * DL_BLOCK;
     propose(*step, count, arrays->momentum, arrays->residual, values);
-    dl_codec_encode(step->codec, values, arrays->blocks, delta);
+    dl_codec_encode_with((struct dl_encoder){step->codec, arrays->fills_zeros}, (struct dl_encoded){0}, values,
+                         arrays->blocks, delta);
     dl_codec_decode(step->codec, delta, arrays->blocks, values);
     settle(*step, count, arrays->theta, arrays->momentum, arrays->residual, values);
 }
@@ -115,8 +116,8 @@ void sy_stream_encode_compact(const struct sy_stream_step *step, const struct sy
         uint8_t *encoded = arrays->residual + dl_codec_bytes(DL_CODEC_INT8, at);
         dl_codec_decode(DL_CODEC_BF16, (const uint8_t *)(arrays->momentum + at), here, momentum);
         dl_codec_decode(DL_CODEC_INT8, encoded, here, residual);
-        sy_stream_encode(step, &(struct sy_stream_arrays){arrays->theta + at, momentum, residual, here}, values + at,
-                         delta + dl_codec_bytes(step->codec, at));
+        const struct sy_stream_arrays wide = {arrays->theta + at, momentum, residual, here, arrays->fills_zeros};
+        sy_stream_encode(step, &wide, values + at, delta + dl_codec_bytes(step->codec, at));
         sy_stream_round_momentum(momentum, here, arrays->steps, arrays->momentum + at);
         dl_codec_encode(DL_CODEC_INT8, residual, here, encoded);
     }

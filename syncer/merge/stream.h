@@ -32,6 +32,7 @@ struct sy_stream_arrays { /* The same `blocks` blocks of each. */
     const float *theta;
     float *momentum, *residual;
     size_t blocks;
+    bool fills_zeros; /* Before DL_RULE_FAITHFUL: see struct dl_encoder. */
 };
 
 struct sy_stream_compact { /* The same with the momentum in bfloat16 and the residual in DL_CODEC_INT8. */
@@ -40,6 +41,7 @@ struct sy_stream_compact { /* The same with the momentum in bfloat16 and the res
     uint8_t *residual;
     size_t blocks;
     uint64_t steps; /* Earlier outer steps. */
+    bool fills_zeros;
 };
 
 struct sy_stream_step sy_stream_step_of(const struct dl_sync_spec *sync, struct sy_momentum momentum,

@@ -140,6 +140,7 @@ static void step_quantized(const struct run *run, const struct tile *part, float
     const struct sy_outer_state *outer = job->outer;
     uint8_t delta[STRIP_BLOCKS * (DL_BLOCK + sizeof(float))];
     assert(!part->plan->is_buffer && part->plan->gain == 1);
+    bool fills_zeros = run->tiles->sync->rule < DL_RULE_FAITHFUL;
     clear_gap(values, part);
     if (outer->compact_momentum != NULL) {
         struct sy_stream_compact arrays = {.theta = job->theta + part->place,
@@ -147,13 +148,15 @@ static void step_quantized(const struct run *run, const struct tile *part, float
                                            .residual =
                                                outer->compact_residual + dl_codec_bytes(DL_CODEC_INT8, part->offset),
                                            .blocks = part->blocks,
-                                           .steps = outer->steps};
+                                           .steps = outer->steps,
+                                           .fills_zeros = fills_zeros};
         sy_stream_encode_compact(&part->plan->stream, &arrays, values, delta);
     } else {
         struct sy_stream_arrays arrays = {.theta = job->theta + part->place,
                                           .momentum = outer->first + part->offset,
                                           .residual = outer->residual + part->offset,
-                                          .blocks = part->blocks};
+                                          .blocks = part->blocks,
+                                          .fills_zeros = fills_zeros};
         sy_stream_encode(&part->plan->stream, &arrays, values, delta);
     }
     job->emit_delta(job->context, part->offset, delta, part->blocks);

@@ -89,7 +89,8 @@ uint8_t *sy_quantize_chunk(struct sy_conn *conn, size_t *size, bool *is_last)
     uint8_t *data = buffer + LWS_PRE + HEAD_BYTES;
     bool is_difference = conn->update.base_version != 0;
     *is_last = first + count == frames->padded_elements;
-    dl_mirror_encode(codec, values, is_difference ? mirror : NULL, count / DL_BLOCK, data);
+    const struct dl_encoder encoder = {.codec = codec};
+    dl_mirror_encode(encoder, values, is_difference ? mirror : NULL, count / DL_BLOCK, data);
     if (mirror != NULL) {
         dl_mirror_advance((struct dl_encoded){codec, data}, is_difference, count / DL_BLOCK, mirror);
         conn->mirror->version = *is_last ? frames->version : 0;

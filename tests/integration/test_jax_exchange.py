@@ -40,6 +40,7 @@ def test_codecs_and_sums_have_the_bits_of_the_library():
     values = normal(1024, BLOCK) * 2.0 ** RANDOM.integers(-140, 120, (1024, 1)).astype(np.float32)
     values[0], values[1], values[2], values[3, 5], values[4, 9], values[5, 1:] = 0, -0.0, 1.5, np.nan, -np.inf, 0
     values[6] = np.arange(BLOCK) / 2 - 63.5  # Ties.
+    values[7:64, ::9] *= 2.0 ** -RANDOM.integers(10, 200, (57, 1))  # Zeros, and what may count as one.
     for number, name in enumerate(selftest.CODECS):
         data = jax.jit(codec.encode, static_argnums=0)(number, values, codec.ZERO)
         expected = selftest.encoded(number, values)
@@ -112,8 +113,9 @@ def test_pieces_layouts_buffers_and_mixing():
     pushed = run(library.PUSH, side=128)
     check(np.allclose(pushed, flat(gradient.ravel()[:64], gradient.ravel()[96:], 0 * kernel, [0] * 3, 0), atol=1e-3),
           "push")
-    own.leaves[1] = jax.device_put(0.5 * stack - moved, sharding)
-    gradient, base = stack - (0.5 * stack - moved), np.asarray(stack).ravel()
+    trained = np.where(np.arange(16) % 5 == 0, stack, 0.5 * stack - moved)  # Some columns are frozen.
+    own.leaves[1] = jax.device_put(trained, sharding)
+    gradient, base = stack - trained, np.asarray(stack).ravel()
     for first, count, rows in ((0, 1, 4), (96, 1, 2), (128, 2, 8)):
         library.call("orthogonalize_faithfully", gradient.ravel()[first:].ctypes.data, base[first:].ctypes.data, count,
                      rows, 16, 128)

@@ -31,12 +31,14 @@ def test_tensor_operations_agree_with_the_library(build):
         library.call("orthogonalize", theirs.data_ptr(), *shape, 32)
         check(torch.allclose(ours, theirs, atol=1e-3), f"{shape}: {(ours - theirs).abs().max()}")
         base = torch.randn(shape)
-        ours = 0.1 * torch.randn(shape) + 0.05 * base
+        is_trained = torch.rand(shape) < 0.7
+        ours = (0.1 * torch.randn(shape) + 0.05 * base) * is_trained
         theirs, plain = ours.clone(), ours.clone()
         orthogonal.orthogonalize(ours, 32, base)
         orthogonal.orthogonalize(plain, 32)
         library.call("orthogonalize_faithfully", theirs.data_ptr(), base.data_ptr(), *shape, 32)
         check(torch.allclose(ours, theirs, atol=1e-3), f"{shape} with decay: {(ours - theirs).abs().max()}")
+        check(not ours[~is_trained].any() and not theirs[~is_trained].any(), f"{shape}: untouched weights are pushed")
         check(shape[1] == 1 or not torch.allclose(ours, plain, atol=1e-2), f"{shape}: the base copy has no effect")
     for scale in (1e-33, 1e-25, 1e25, 1e31):  # Both leave the first and the last alone.
         ours = torch.randn(1, 20, 50) * scale

@@ -98,7 +98,7 @@ static void reference_quantised(const float *values, int limit, int nibbles, uin
 static void reference_int2(const float *values, uint8_t *out)
 {
     float largest = 0, means[2] = {0};
-    int finite = 1, magnitudes[DL_BLOCK], squares = 0;
+    int finite = 1, magnitudes[DL_BLOCK], squares = 0, has_zero = 0;
     for (int i = 0; i < DL_BLOCK; i++) {
         finite = finite && isfinite(values[i]);
         largest = fmaxf(largest, fabsf(values[i]));
@@ -112,6 +112,7 @@ static void reference_int2(const float *values, uint8_t *out)
     for (int i = 0; i < DL_BLOCK; i++) {
         magnitudes[i] = (int)lrintf(fabsf(values[i]) * (2047 / largest));
         squares += magnitudes[i] * magnitudes[i];
+        has_zero = has_zero || fabsf(values[i]) * (2047 / largest) <= 0x1p-9f;
     }
     int threshold = 0;
     for (int iteration = 0; iteration < 2; iteration++) {
@@ -122,7 +123,7 @@ static void reference_int2(const float *values, uint8_t *out)
             counts[magnitudes[i] >= threshold]++;
         }
         for (int k = 0; k < 2; k++) {
-            means[k] = counts[k] > 0 ? (float)sums[k] / (float)counts[k] : 0;
+            means[k] = counts[k] > 0 && (k == 1 || !has_zero) ? (float)sums[k] / (float)counts[k] : 0;
             memcpy(out + 2 * k, &(uint16_t){(uint16_t)(bits_of(means[k] * (largest / 2047)) >> 16)}, 2);
         }
     }

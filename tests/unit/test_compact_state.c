@@ -138,7 +138,8 @@ static void step_edge_cases(struct blocks *blocks)
             blocks->values[i] = sizes[i / DL_BLOCK] * sinf((float)(i * (steps + 1)));
         }
         sy_stream_encode_compact(
-            &step, &(struct sy_stream_compact){blocks->theta, blocks->momentum, blocks->residual, EDGE_BLOCKS, steps},
+            &step,
+            &(struct sy_stream_compact){blocks->theta, blocks->momentum, blocks->residual, EDGE_BLOCKS, steps, false},
             blocks->values, blocks->delta);
     }
 }

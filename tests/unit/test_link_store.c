@@ -403,7 +403,7 @@ static void exchange_in_two_bits(float *global, bool trains)
         global[i] -= spare[i];
     }
     uint8_t *slot = wk_store_slot(store, 0, 0, dl_codec_bytes(DL_CODEC_INT2, elements_of(0)));
-    dl_mirror_encode(DL_CODEC_INT2, global, base[0], blocks, slot);
+    dl_mirror_encode((struct dl_encoder){.codec = DL_CODEC_INT2}, global, base[0], blocks, slot);
     dl_mirror_advance((struct dl_encoded){DL_CODEC_INT2, slot}, true, blocks, base[0]);
     wk_store_apply(store, &step);
     wk_store_finish(store);

@@ -31,7 +31,8 @@ static void advance(struct model *model, const struct sy_stream_part *with, size
     float values[ELEMENTS];
     draw(version, values);
     for (size_t i = 0, at = 0; i < count; at += with[i++].blocks * DL_BLOCK) {
-        const struct sy_stream_arrays arrays = {model->theta + at, model->momentum + at, residual + at, with[i].blocks};
+        const struct sy_stream_arrays arrays = {model->theta + at, model->momentum + at, residual + at, with[i].blocks,
+                                                false};
         sy_stream_encode(&with[i].step, &arrays, values + at, delta + dl_codec_bytes(with[i].step.codec, at));
     }
     memcpy(model->theta, values, sizeof values);

@@ -101,7 +101,7 @@ static void note_start(struct learner *l)
     uint64_t hash = dl_spec_to_json(l->session.spec, &spec, &err) == DL_OK ? dl_hash64(spec, strlen(spec), 0) : 0;
     snprintf(text, sizeof text,
              "spec=%016" PRIx64 " sequences=%" PRIu64 " step_tokens=%" PRIu64 " budget=%" PRIu64
-             " ramp=1 settings=%016" PRIx64,
+             " ramp=1 zeros=1 settings=%016" PRIx64,
              hash, data.training_sequences, l->info.step_tokens, l->info.token_budget,
              dl_settings_digest(l->session.spec, DL_SETTINGS_TRAINER));
     note(l, "start", l->info.learner, l->info.tokens_all, l->info.ensemble_step, text);

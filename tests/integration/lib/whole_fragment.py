@@ -50,7 +50,8 @@ class WholeFragment:
         for tensor, there, here, role in self.places:
             own, new = tensors[tensor].view(-1)[there], self.base[here]
             if flags & library.MIX:
-                new = alpha * own + (1 - alpha) * (new + (own - self.anchor[here]) if flags & library.MERGED else new)
+                new = new + (own - self.anchor[here]) if flags & library.MERGED else new
+                new = torch.where(new == own, own, alpha * own + (1 - alpha) * new)
             elif flags & library.REBASE and role == library.BUFFER:
                 new = torch.stack([own, new, new + (own - self.anchor[here])]).median(dim=0).values
             elif flags & library.REBASE and role != library.DISCRETE:

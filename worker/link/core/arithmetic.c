@@ -95,7 +95,8 @@ static void mix_piece(void *context, const struct piece *piece)
         if (apply->rebase) {
             next += now - (base[i] - pushed[i]);
         }
-        piece->theta[i] = apply->alpha * now + (1.0f - apply->alpha) * next;
+        bool stays = next == now && !apply->mixes_equal_values;
+        piece->theta[i] = stays ? now : apply->alpha * now + (1.0f - apply->alpha) * next;
     }
 }
 
@@ -266,7 +267,7 @@ void wk_fragment_take(const struct wk_stage *stage, uint32_t p, float *values, s
 
 struct snapshot {
     struct dl_encoded base;
-    enum dl_codec codec;
+    struct dl_encoder encoder;
     uint8_t *out;
     bool pads_with_zeros;
 };
@@ -274,10 +275,10 @@ struct snapshot {
 static void snapshot_piece(void *context, const struct piece *piece)
 {
     const struct snapshot *snapshot = context;
-    size_t block_bytes = dl_codec_block_bytes(snapshot->codec), whole = piece->count / DL_BLOCK;
+    size_t block_bytes = dl_codec_block_bytes(snapshot->encoder.codec), whole = piece->count / DL_BLOCK;
     struct dl_encoded base = at_block(snapshot->base, piece->offset);
     uint8_t *out = snapshot->out + piece->offset / DL_BLOCK * block_bytes;
-    dl_codec_encode_delta(snapshot->codec, base, piece->theta, whole, out);
+    dl_codec_encode_with(snapshot->encoder, base, piece->theta, whole, out);
     if (whole < piece->blocks) {
         /* The tensor ends inside this block: what follows it there is not ours to read. The padding takes the
          * base copy's values, so that its difference is zero. */
@@ -286,14 +287,15 @@ static void snapshot_piece(void *context, const struct piece *piece)
             dl_codec_decode(base.codec, at_block(base, whole * DL_BLOCK).bytes, 1, last);
         }
         memcpy(last, piece->theta + whole * DL_BLOCK, (piece->count - whole * DL_BLOCK) * sizeof(float));
-        dl_codec_encode_delta(snapshot->codec, at_block(base, whole * DL_BLOCK), last, 1, out + whole * block_bytes);
+        dl_codec_encode_with(snapshot->encoder, at_block(base, whole * DL_BLOCK), last, 1, out + whole * block_bytes);
     }
 }
 
 void wk_fragment_encode(const struct wk_stage *stage, uint32_t p, float *values, struct dl_encoded base,
                         enum dl_codec codec, uint8_t *out)
 {
-    struct snapshot snapshot = {.base = base, .codec = codec, .out = out, .pads_with_zeros = stage->pads_with_zeros};
+    struct snapshot snapshot = {
+        .base = base, .encoder = {codec, stage->fills_zeros}, .out = out, .pads_with_zeros = stage->pads_with_zeros};
     for_each_piece(stage, p, values, WHOLE_SLICES, snapshot_piece, &snapshot);
 }
 

@@ -18,6 +18,7 @@ struct wk_apply {
     float *correction;       /* What rebasing adds to the weights, if it was computed beforehand. */
     bool rebase, is_difference;
     float alpha;
+    bool mixes_equal_values; /* As older learners did, although rounding changes such a weight. */
 };
 
 /* Copies the parameters to a padded array, whose gaps stay as they are. */

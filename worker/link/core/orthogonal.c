@@ -6,6 +6,7 @@
 
 #include "common/isa.h"
 #include "common/mem.h"
+#include "common/tensor/quantize.h"
 #include "worker/link/core/product.h"
 
 /* An iteration maps each singular value s to LINEAR s + CUBIC s^3 + QUINTIC s^5. Tapes depend on these constants. */
@@ -64,6 +65,18 @@ static double norm_of(const float *values, size_t count)
     return sqrt((sums[0] + sums[1]) + (sums[2] + sums[3]));
 }
 
+/* Sets the differences to zero that only rounding has left. */
+static void drop_negligible(float *block, size_t count)
+{
+    float largest = 0;
+    for (size_t i = 0; i < count; i++) {
+        largest = DL_MAX(largest, fabsf(block[i]));
+    }
+    for (size_t i = 0; isfinite(largest) && i < count; i++) {
+        block[i] = fabsf(block[i]) <= DL_NEGLIGIBLE * largest ? 0 : block[i];
+    }
+}
+
 /* The multiple of `base` by which the block shrinks the elements that it changes; 0 if it does not. */
 static float shrinkage_of(const float *block, const float *base, size_t count)
 {
@@ -105,6 +118,9 @@ static void orthogonalize_block(float *block, const float *base, size_t rows, si
     size_t n = padded(DL_MIN(rows, columns)), m = padded(DL_MAX(rows, columns));
     size_t row_stride = rows > columns ? 1 : m, column_stride = rows > columns ? m : 1;
     float *x = scratch, *next = scratch + n * m;
+    if (base != NULL) {
+        drop_negligible(block, rows * columns);
+    }
     float shrinkage = base != NULL ? shrinkage_of(block, base, rows * columns) : 0;
     for (size_t i = 0; shrinkage > 0 && i < rows * columns; i++) {
         next[i] = block[i] != 0 ? block[i] - shrinkage * base[i] : 0;
@@ -126,6 +142,13 @@ static void orthogonalize_block(float *block, const float *base, size_t rows, si
         float *spare = x;
         x = next;
         next = spare;
+    }
+    for (size_t r = 0; base != NULL && r < rows; r++) {
+        for (size_t c = 0; c < columns; c++) {
+            if (block[r * columns + c] == 0) {
+                x[r * row_stride + c * column_stride] = 0;
+            }
+        }
     }
     scale = (float)(norm / norm_of(x, n * m));
     for (size_t r = 0; r < rows; r++) {

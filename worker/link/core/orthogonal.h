@@ -6,7 +6,8 @@
  *
  * Weight decay must pass unchanged, or the syncer could not apply it once (syncer/merge/decay.h). So for
  * DL_RULE_FAITHFUL, the multiple of the base copy by which a block shrinks it is set aside, and added back afterwards.
- * Elements that have not changed take no part in that.
+ * Elements that have not changed take no part in that. The iteration mixes all elements, so these are set to zero again
+ * before the norm is restored: frozen and pruned weights stay as they are.
  *
  * The library links no BLAS, and replay needs equal bits on every instruction set, so the products are computed here.
  * Pure; any thread; no allocation. */

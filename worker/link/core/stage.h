@@ -18,6 +18,7 @@
 
 struct wk_stage {
     bool pads_with_zeros;           /* See wk_store_pad_with_zeros. */
+    bool fills_zeros;               /* See wk_store_fill_zeros. */
     const struct dl_layout *layout; /* Borrowed. */
     float **tensors;                /* Owned; entries are the trainer's arrays. */
     bool copies;                    /* The trainer copies by `memory`; `tensors` has nothing. */

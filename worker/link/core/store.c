@@ -81,6 +81,11 @@ void wk_store_pad_with_zeros(struct wk_store *store, bool pads_with_zeros)
     store->stage.pads_with_zeros = pads_with_zeros;
 }
 
+void wk_store_fill_zeros(struct wk_store *store, bool fills_zeros)
+{
+    store->stage.fills_zeros = fills_zeros;
+}
+
 static bool is_sharded(const struct wk_store *store)
 {
     return store->shards.begin != NULL;
@@ -347,6 +352,7 @@ static struct wk_apply operands_of(struct wk_store *store, const struct wk_step 
         .correction = step->staged ? floats_of(&store->scratch[step->fragment]) : NULL,
         .rebase = step->rebase,
         .alpha = step->alpha,
+        .mixes_equal_values = store->stage.fills_zeros,
     };
 }
 
@@ -503,7 +509,8 @@ static enum dl_rc encode_here(struct wk_store *store, const struct wk_step *step
     }
     wk_fragment_orthogonalize(store->layout, p, floats_of(&gradient), base, step->side,
                               floats_of(&gradient) + arrays * elements);
-    dl_codec_encode(step->codec, floats_of(&gradient), elements / DL_BLOCK, store->pushes[p].bytes);
+    dl_codec_encode_with((struct dl_encoder){step->codec, store->stage.fills_zeros}, (struct dl_encoded){0},
+                         floats_of(&gradient), elements / DL_BLOCK, store->pushes[p].bytes);
     put_away(store, &gradient);
     return DL_OK;
 }

@@ -44,6 +44,8 @@ void wk_store_defer_from(struct wk_store *store, uint64_t elements, bool only_co
 /* For a replay: learners from before the adaptive exchange also push their base copy's padding, which the update stream
  * leaves nonzero. */
 void wk_store_pad_with_zeros(struct wk_store *store, bool pads_with_zeros);
+/* For a replay: older learners changed untouched weights when they encoded 2 bits, or mixed with alpha. */
+void wk_store_fill_zeros(struct wk_store *store, bool fills_zeros);
 /* The first copy that failed, or NULL. What the tensors hold is unknown then, and no function below touches them. */
 const struct dl_err *wk_store_fault(const struct wk_store *store);
 /* Copies a part of the optimiser's state that the trainer keeps for itself (wk_stage_state). */

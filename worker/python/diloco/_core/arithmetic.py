@@ -8,6 +8,8 @@ from collections.abc import Iterator
 FLOAT32, BF16, INT8, INT4, INT2 = range(5)  # enum diloco_codec
 BLOCK = 256
 BLOCK_BYTES = (1024, 512, 260, 132, 68)
+NEGLIGIBLE = 2.0 ** -20  # A difference below this share of the largest one beside it counts as zero.
+INT2_ZERO = 2048 * NEGLIGIBLE
 LIMITS = {INT8: 127.0, INT4: 7.0, INT2: 2047.0}  # The integer that stands for a block's largest magnitude.
 SMALLEST = 2.0 ** -100  # A block below this encodes as zeros.
 HIGH_HALF = -1 << 16

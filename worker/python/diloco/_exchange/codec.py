@@ -9,7 +9,7 @@ import math
 
 import torch
 
-from .._core import library
+from .._core import arithmetic, library
 from .._core.arithmetic import BF16, BLOCK, BLOCK_BYTES, FLOAT32, HIGH_HALF, INT2, INT4, INT8, LIMITS, SMALLEST
 
 CHUNK_BLOCKS = 1 << 18  # Bounds each temporary tensor to 256 MiB. Every chunk repeats up to 70 kernel launches.
@@ -78,9 +78,10 @@ def _quantize(codec: int, values: torch.Tensor) -> tuple[torch.Tensor, torch.Ten
     limit, is_broken = torch.full_like(largest, LIMITS[codec]), ~largest.isfinite()
     is_blank = is_broken | (largest < SMALLEST)
     scale = (largest / limit).masked_fill_(is_blank, 0).masked_fill_(is_broken, math.nan)
-    rounded = (values * (limit / largest)).round_().masked_fill_(is_blank, 0)
+    scaled = values * (limit / largest)
     if codec == INT2:
-        return _two_bits(rounded, scale, is_blank)
+        return _two_bits(scaled, scale, is_blank)
+    rounded = scaled.round_().masked_fill_(is_blank, 0)
     body = rounded.to(torch.int8)
     if codec == INT4:
         low, high = body.chunk(2, dim=1)
@@ -88,20 +89,21 @@ def _quantize(codec: int, values: torch.Tensor) -> tuple[torch.Tensor, torch.Ten
     return scale.view(torch.int32), body
 
 
-def _two_bits(rounded: torch.Tensor, scale: torch.Tensor, is_blank: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+def _two_bits(scaled: torch.Tensor, scale: torch.Tensor, is_blank: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
     """Fit two magnitudes per block as codec_int2.inc does. Sums are of integers, so their order does not matter."""
     def total(integers: torch.Tensor) -> torch.Tensor:
         return integers.sum(dim=1, keepdim=True, dtype=torch.int32).float()
 
-    is_negative = rounded.view(torch.int32) < 0  # Includes what was rounded to -0.
-    magnitudes = rounded.abs_().int()
+    is_negative = scaled.masked_fill_(is_blank, 0).view(torch.int32) < 0  # Includes -0.
+    has_zero = scaled.abs_().amin(dim=1, keepdim=True) <= arithmetic.INT2_ZERO
+    magnitudes = scaled.round_().int()
     everything = total(magnitudes)
     threshold = (total(magnitudes * magnitudes) * (1 / BLOCK)).sqrt()
     for _ in range(2):
         is_high = magnitudes >= threshold.int()
         count, above = total(is_high), total(magnitudes * is_high)
         low, high = (everything - above) / (BLOCK - count).clamp_(min=1), above / count
-        threshold = (low + high) * 0.5
+        threshold = (low.masked_fill_(has_zero, 0) + high) * 0.5
     low, high = (torch.where(is_blank, scale, level * scale).view(torch.int32) for level in (low, high))
     a, b, c, d = (is_negative.to(torch.int8) << 1 | is_high & ~is_blank).chunk(4, dim=1)
     return low >> 16 | high & HIGH_HALF, a | b << 2 | c << 4 | d << 6

@@ -153,7 +153,8 @@ def _apply(task: library.Task, role: int, strip: Strip, own: torch.Tensor, base:
 
     if task.flags & library.MIX:
         target = of(base) + (own - of(anchor)) if task.flags & library.MERGED else of(base)
-        own.mul_(task.alpha).add_(target * ctypes.c_float(1 - task.alpha).value)
+        mixed = (own * task.alpha).add_(target * ctypes.c_float(1 - task.alpha).value)
+        own.copy_(torch.where(target == own, own, mixed))  # Rounding would change a weight that nobody trains.
     elif not task.flags & library.REBASE or role == library.DISCRETE:
         own.copy_(of(base))
     elif role == library.BUFFER:

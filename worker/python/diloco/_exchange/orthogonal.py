@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 import torch
 
 from .. import shards
-from .._core import library
+from .._core import arithmetic, library
 from .._core.arithmetic import CUBIC, IDLE_NORM, ITERATIONS, LINEAR, NORM_MIN, QUINTIC, Stack, block_count, stacks
 from ..parameters import Exchanged
 from .strips import Share, Strip
@@ -53,7 +53,8 @@ def orthogonalize(matrices: torch.Tensor, side: int, base: torch.Tensor | None =
     for block, held in zip(matrices.tensor_split(count, dim=1), bases):
         if min(block.shape[1:]) < 2:
             continue
-        decay = 0.0 if held is None else _decay(block, held)
+        is_untouched = _is_negligible(block)
+        decay = 0.0 if held is None else _decay(block, held.masked_fill(is_untouched, 0))
         rest, is_tall = block - decay, block.shape[1] > columns
         norm = _norms(rest)
         x = ((rest.mT if is_tall else rest) / norm).to(_product_type(matrices.device))
@@ -61,13 +62,19 @@ def orthogonalize(matrices: torch.Tensor, side: int, base: torch.Tensor | None =
             gram = x @ x.mT
             x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=CUBIC, alpha=QUINTIC), x, beta=LINEAR)
         x = (x.mT if is_tall else x).float()
+        if held is not None:
+            x.masked_fill_(is_untouched, 0)
         x *= norm / x.norm(dim=(1, 2), keepdim=True)
         block.copy_(torch.where(is_idle | ~((norm > NORM_MIN) & (norm < 1 / NORM_MIN)), block, x.add_(decay)))
 
 
-def _decay(matrices: torch.Tensor, base: torch.Tensor) -> torch.Tensor:
-    """Return the part of each matrix that shrinks the elements of `base` that it changes."""
-    held = base * (matrices != 0)
+def _is_negligible(matrices: torch.Tensor) -> torch.Tensor:
+    magnitudes = matrices.abs()
+    return magnitudes <= arithmetic.NEGLIGIBLE * magnitudes.amax(dim=(1, 2), keepdim=True)
+
+
+def _decay(matrices: torch.Tensor, held: torch.Tensor) -> torch.Tensor:
+    """Return the part of each matrix that shrinks `held`, the base copy of the elements that it changes."""
     share = (matrices * held).sum(dim=(1, 2), keepdim=True) / held.square().sum(dim=(1, 2), keepdim=True)
     return held.mul_(share.nan_to_num_(0, 0, 0).clamp_(min=0))
 

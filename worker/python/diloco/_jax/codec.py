@@ -12,6 +12,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax import lax
 
+from .._core import arithmetic
 from .._core.arithmetic import BF16, BLOCK, BLOCK_BYTES, FLOAT32, HIGH_HALF, INT2, INT4, INT8, LIMITS, SMALLEST
 
 ZERO = np.int32(0)  # Programs get this as an argument, so that the compiler does not know its value.
@@ -65,28 +66,32 @@ def encode(codec: int, values: jax.Array, zero: jax.Array) -> jax.Array:
     is_broken = ~jnp.isfinite(largest)
     is_blank = is_broken | (largest < SMALLEST)
     scale = jnp.where(is_broken, jnp.nan, jnp.where(is_blank, 0, largest / limit))
-    rounded = jnp.where(is_blank, 0, jnp.round(values * (limit / largest)))
-    head, body = _two_bits(rounded, scale, is_blank) if codec == INT2 else (_bits(scale), rounded.astype(jnp.int8))
+    scaled = jnp.where(is_blank, 0, values * (limit / largest))
+    if codec == INT2:
+        head, body = _two_bits(scaled, scale, is_blank)
+    else:
+        head, body = _bits(scale), jnp.round(scaled).astype(jnp.int8)
     if codec == INT4:
         low, high = jnp.split(body, 2, axis=-1)
         body = low & 15 | high << 4
     return jnp.concatenate([(head >> 8 * jnp.arange(4, dtype=jnp.int32)).astype(jnp.int8), body], axis=-1)
 
 
-def _two_bits(rounded: jax.Array, scale: jax.Array, is_blank: jax.Array) -> tuple[jax.Array, jax.Array]:
+def _two_bits(scaled: jax.Array, scale: jax.Array, is_blank: jax.Array) -> tuple[jax.Array, jax.Array]:
     """Fit two magnitudes per block as codec_int2.inc does. Sums are of integers, so their order does not matter."""
     def total(integers: jax.Array) -> jax.Array:
         return integers.sum(axis=-1, keepdims=True, dtype=jnp.int32).astype(jnp.float32)
 
-    magnitudes = jnp.abs(rounded).astype(jnp.int32)
+    magnitudes = jnp.round(jnp.abs(scaled)).astype(jnp.int32)
+    has_zero = jnp.abs(scaled).min(axis=-1, keepdims=True) <= arithmetic.INT2_ZERO
     threshold = jnp.sqrt(total(magnitudes * magnitudes) * (1 / BLOCK))
     for _ in range(2):
         is_high = magnitudes >= threshold.astype(jnp.int32)
         count, above = total(is_high), total(jnp.where(is_high, magnitudes, 0))
-        low, high = (total(magnitudes) - above) / jnp.maximum(BLOCK - count, 1), above / count
+        low, high = jnp.where(has_zero, 0, total(magnitudes) - above) / jnp.maximum(BLOCK - count, 1), above / count
         threshold = (low + high) * 0.5
     low, high = (_bits(jnp.where(is_blank, scale, level * scale)) for level in (low, high))
-    codes = (_bits(rounded) < 0).astype(jnp.int8) << 1 | (is_high & ~is_blank).astype(jnp.int8)
+    codes = (_bits(scaled) < 0).astype(jnp.int8) << 1 | (is_high & ~is_blank).astype(jnp.int8)
     a, b, c, d = jnp.split(codes, 4, axis=-1)
     return low >> 16 | high & HIGH_HALF, a | b << 2 | c << 4 | d << 6
 

@@ -12,7 +12,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from .._core import arithmetic, tensors
-from .._core.arithmetic import CUBIC, IDLE_NORM, ITERATIONS, LINEAR, NORM_MIN, QUINTIC, SIDES
+from .._core.arithmetic import CUBIC, IDLE_NORM, ITERATIONS, LINEAR, NEGLIGIBLE, NORM_MIN, QUINTIC, SIDES
 from . import arrays
 from .programs import Piece
 
@@ -50,7 +50,8 @@ def _orthogonalize(gradient: jax.Array, base: jax.Array, is_faithful: jax.Array,
         rows, longer = divmod(stack.rows, blocks)
         halves = zip(*(jnp.split(array, [longer * (rows + 1)], axis=1) for array in (matrices, bases)))
         result = jnp.concatenate([
-            _spare_decay(*(array.reshape(-1, height, stack.columns) for array in half)).reshape(half[0].shape)
+            _spare_decay(is_faithful, *(array.reshape(-1, height, stack.columns) for array in half))
+            .reshape(half[0].shape)
             for half, height in zip(halves, (rows + 1, rows)) if half[0].size], axis=1)
         if stack.count > 1:
             result = jnp.where(_norms(matrices) < IDLE_NORM * _norms(matrices).max(), matrices, result)
@@ -58,26 +59,27 @@ def _orthogonalize(gradient: jax.Array, base: jax.Array, is_faithful: jax.Array,
     return arrays.constrained(flat.reshape(gradient.shape), sharding)
 
 
-def _spare_decay(blocks: jax.Array, base: jax.Array) -> jax.Array:
+def _spare_decay(is_faithful: jax.Array, blocks: jax.Array, base: jax.Array) -> jax.Array:
     """Orthogonalize all but the part of each block that shrinks the elements of `base` that it changes."""
-    held = jnp.where(blocks != 0, base, 0)
+    is_untouched = is_faithful & (jnp.abs(blocks) <= NEGLIGIBLE * jnp.abs(blocks).max(axis=(1, 2), keepdims=True))
+    held = jnp.where(is_untouched, 0, base)
     share = (blocks * held).sum(axis=(1, 2), keepdims=True) / jnp.square(held).sum(axis=(1, 2), keepdims=True)
     decay = held * jnp.where(jnp.isfinite(share) & (share > 0), share, 0)
-    return _iterate(blocks - decay) + decay
+    return _iterate(blocks - decay, is_untouched) + decay
 
 
-def _iterate(blocks: jax.Array) -> jax.Array:
+def _iterate(blocks: jax.Array, is_untouched: jax.Array) -> jax.Array:
     if min(blocks.shape[1:]) < 2:
         return blocks
     if blocks.shape[1] > blocks.shape[2]:
-        return _iterate(blocks.mT).mT
+        return _iterate(blocks.mT, is_untouched.mT).mT
 
     def iteration(_: int, x: jax.Array) -> jax.Array:
         gram = x @ x.mT
         return LINEAR * x + (CUBIC * gram + QUINTIC * gram @ gram) @ x
 
     norms = _norms(blocks)
-    x = jax.lax.fori_loop(0, ITERATIONS, iteration, blocks / norms)
+    x = jnp.where(is_untouched, 0, jax.lax.fori_loop(0, ITERATIONS, iteration, blocks / norms))
     return jnp.where((norms > NORM_MIN) & (norms < 1 / NORM_MIN), x * (norms / _norms(x)), blocks)
 
 

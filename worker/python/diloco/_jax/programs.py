@@ -136,6 +136,7 @@ def _apply(leaves: Sequence[jax.Array], base: jax.Array, anchor: jax.Array, flag
             rebased = jnp.where(jnp.isfinite(moved), clamped, fresh)
         target = jnp.where(flags & library.MERGED != 0, moved, fresh)
         mixed = _codec.opaque(alpha * own, zero) + _codec.opaque((1 - alpha) * target, zero)
+        mixed = jnp.where(target == own, own, mixed)  # Rounding would change a weight that nobody trains.
         values = jnp.where(flags & library.MIX != 0, mixed, jnp.where(flags & library.REBASE != 0, rebased, fresh))
         if tensor.is_buffer:
             values = _buffer(tensor, values, own, arrays.take(turned, piece.first, piece.size), is_training)
