@@ -7,7 +7,9 @@ import itertools
 import json
 import pathlib
 import random
+import tempfile
 import time
+from unittest import mock
 
 from lib.ensemble import check, main
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, refusal, torch
@@ -18,6 +20,7 @@ import safetensors.torch
 from torch.utils.data import DataLoader, DistributedSampler, WeightedRandomSampler
 
 from diloco import _moved
+from diloco._core.bookmarks import Bookmarks
 from diloco._data import order
 from diloco._optim.weight_copies import WeightCopies
 from lib.number_learner import train_on_numbers
@@ -125,6 +128,21 @@ def test_a_joiner_skips_the_earlier_passes_of_a_sampler(_build):
         check(len(Counted.passes) == (62 if draw is shuffled_in_place else 4), f"row {row}: {Counted.passes}")
         check(joiner.at(120, 40) == old.at(120, 40), f"row {row}: a lease that has come back")
         check(joiner.at(70 * 50, 9) == old.at(70 * 50, 9), f"row {row}: a later pass")
+
+
+def test_a_rank_with_its_own_seed_continues_from_its_bookmark(_build):
+    def make(seed):
+        sampler = Counted(None, lambda _: torch.randperm(50).tolist())
+        own = order.ScriptOrder(sampler, DataLoader([]), None, False, False)
+        own.seed, own.bookmarks = seed, Bookmarks(folder, str(seed))
+        return own
+
+    with tempfile.TemporaryDirectory() as folder, mock.patch.object(order, "BOOKMARK_POSITIONS", 8 * 50):
+        leader, old, joiner = make(0), make(1), make(1)
+        expected = [one.at(59 * 50, 50) for one in (leader, old)][1]
+        joiner.restore(leader.capture())
+        Counted.passes.clear()
+        check(joiner.at(59 * 50, 50) == expected and Counted.passes == [57, 57, 58, 59, 60], Counted.passes)
 
 
 def test_a_restart_gets_the_state_of_its_sampler(build):
@@ -404,6 +422,7 @@ def test_released_import_paths(_build):
 if __name__ == "__main__":
     main([test_learners_share_the_order_of_the_script, test_an_order_has_a_memory_limit,
           test_a_joiner_skips_the_earlier_passes_of_a_sampler, test_a_restart_gets_the_state_of_its_sampler,
+          test_a_rank_with_its_own_seed_continues_from_its_bookmark,
           test_a_loader_that_is_not_read_is_an_error, test_a_schedule_free_optimizer_exports_its_average,
           test_a_joiner_gets_inner_optimizers_and_a_frozen_scheduler, test_state_outside_the_state_dict_is_reported,
           test_a_model_is_exported_by_its_own_method, test_unfreezing_that_was_not_foreseen_is_an_error_at_once,

@@ -28,6 +28,12 @@ class Place(NamedTuple):
     batch: int
 
 
+def default_folder() -> str | None:
+    """Return a folder that outlives this process, if there is one."""
+    kept = os.environ.get("DILOCO_RUN") or os.environ.get("DILOCO_STATE_DIR")
+    return os.path.join(kept, "bookmarks") if kept else None
+
+
 class _PlainUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         raise pickle.UnpicklingError(f"the state holds a {module}.{name}, but may only have numbers, text, bytes and "

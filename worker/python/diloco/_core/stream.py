@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from . import library
-from .bookmarks import Bookmarks
+from .bookmarks import Bookmarks, default_folder
 from .ledger import Leases
 from .resumable import has_state, override
 from .stream_reader import END, EXCLUSIVE_PARTS_MIN, HOLE, check_empty, mixed
@@ -45,8 +45,7 @@ class BaseStream:
     _ranks: Any  # Those that read together, or None.
 
     def __init__(self, loader: Any, bookmarks: str | os.PathLike[str] | None) -> None:
-        kept = os.environ.get("DILOCO_RUN") or os.environ.get("DILOCO_STATE_DIR")
-        self._loader, self._folder = loader, bookmarks or (os.path.join(kept, "bookmarks") if kept else None)
+        self._loader, self._folder = loader, bookmarks or default_folder()
         self.epoch_batches: int | None = None  # None: an iteration ends with the job's pass over the data.
         self._leases: Leases | None = None
         self._pending: collections.deque[Batch] = collections.deque()  # Yielded, and not counted as trained yet.

@@ -2,10 +2,12 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from typing import Any
 
 import torch
 
+from .._core.bookmarks import Bookmarks, default_folder
 from .._core.checks import Checks
 from .._core.ledger import Leases
 from .._core.registry import Entry, Registry
@@ -69,7 +71,10 @@ class Feed:
 
     def begin(self, learner: Any) -> None:
         """Call on every rank after joining."""
-        has_ranks = learner.ranks.size > 1
+        has_ranks, order, folder = learner.ranks.size > 1, self._script_order(), default_folder()
+        if order is not None and folder is not None:
+            key = order.word, os.environ.get("DILOCO_JOB"), learner.ranks.rank, learner.ranks.size
+            order.bookmarks = Bookmarks(folder, fingerprint.digest(key))
         if isinstance(self._source, Stream):
             self._source.begin(Leases(learner, has_ranks and not self._source.only_leader_reads))
         elif self._source is not None:

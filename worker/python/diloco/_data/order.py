@@ -16,6 +16,7 @@ import torch
 
 from .. import chance
 from .._core import library
+from .._core.bookmarks import Bookmarks, Place
 from .._core.ledger import JobOrder  # noqa: F401
 from . import fingerprint, sampler_state
 from .sampler_state import PassStart
@@ -25,6 +26,7 @@ CHUNK = 4096  # Positions that are drawn from a script's sampler at a time.
 KEPT_MAX = 1 << 24  # Indices that stay in memory, for leases that come back from lost learners.
 STARTS_MAX = 3  # Starts of passes that are remembered: the latest, and earlier ones for leases that come back.
 HANDED_BYTES_MAX = 26_000  # Compressed by a quarter, they share 32 KiB with the schedule (_core/handover.py).
+BOOKMARK_POSITIONS = 1 << 18  # The least distance between two starts that a rank saves.
 DIGESTED = 32  # Draws at each end of a pass's first chunk that identify the pass.
 
 
@@ -54,7 +56,8 @@ class ScriptOrder:
     """What the script's own sampler yields, pass after pass. Every learner draws every pass, so a sampler with a
     state gives them the same. It sees the global generators as if nothing else drew from them.
 
-    A joiner gets the sampler's state at the start of recent passes, and so skips all earlier ones.
+    A joiner gets the sampler's state at the start of recent passes, and so skips all earlier ones. That state is rank
+    0's, so a rank with draws of its own uses its `bookmarks` instead.
 
     Args:
         sampler: Yields indices, or whole batches.
@@ -83,7 +86,10 @@ class ScriptOrder:
         self._has_warned = False
         self._dataset = loader.dataset
         self._initial: sampler_state.State = {}  # At the start of the first pass.
+        self._first_digest = ""
         self._starts: list[PassStart] = []
+        self.bookmarks: Bookmarks | None = None
+        self._bookmarked = 0
 
     @property
     def length(self) -> int | None:
@@ -103,13 +109,13 @@ class ScriptOrder:
         starts = [start.packed(self._initial) for start in self._starts]
         while len(repr(starts)) > HANDED_BYTES_MAX:
             del starts[0]
-        return {"word": self.word, "starts": starts}
+        return {"word": self.word, "first": self._first_digest, "starts": starts}
 
     def restore(self, captured: Any) -> None:
-        """Take over what another learner has captured, if it has the same order."""
+        """Take over what another learner has captured, if this rank has drawn the same so far."""
         self._draw_until(1)
         with contextlib.suppress(LookupError, TypeError, ValueError, zlib.error):  # Then every pass is drawn.
-            if captured["word"] == self.word:
+            if (captured["word"], captured["first"]) == (self.word, self._first_digest):
                 self._starts = [PassStart.unpack(start, self._initial) for start in captured["starts"][-STARTS_MAX:]]
 
     def at(self, first: int, count: int) -> list[Any]:
@@ -129,20 +135,30 @@ class ScriptOrder:
     def _seek(self, position: int) -> None:
         """Continue at the known start of a pass before `position`, unless drawing on gets there as soon."""
         start = next((start for start in reversed(self._starts) if start.first <= position), None)
-        if start is None or (start.first <= self._end and position >= self._chunks[0][0]):
-            return
-        if self._reproduces(start):
+        is_far = start is None and position > self._end + BOOKMARK_POSITIONS
+        start = self._saved(position) if is_far else start
+        is_nearer = start is not None and (start.first > self._end or position < self._chunks[0][0])
+        if start is not None and is_nearer and self._reproduces(start):
             self._move_to(start)
-            return
-        self._starts = []
-        library.log.warning("%s cannot continue from the state of another learner, so joining draws all its earlier "
-                            "passes again. Derive each pass from set_epoch, or keep the state in attributes that are "
-                            "numbers or random generators, equal on all ranks", type(self._sampler).__name__)
+        elif is_nearer or (is_far and position > self._end + 2 * (self.length or position)):
+            self._starts = []
+            library.log.warning("%s has no state that it can continue from, so joining draws all its earlier passes "
+                                "again. Keep its state in attributes that are numbers or random generators. If its "
+                                "draws differ between ranks, set DILOCO_STATE_DIR to a shared folder",
+                                type(self._sampler).__name__)
+
+    def _saved(self, position: int) -> PassStart | None:
+        """Return this rank's last bookmark before `position`."""
+        if self.bookmarks is not None:
+            for place in self.bookmarks.between(0, position):
+                with contextlib.suppress(TypeError, ValueError, zlib.error):  # It is damaged, or has been pruned.
+                    return PassStart.unpack(self.bookmarks.load(place), self._initial)
+        return None
 
     def _reproduces(self, start: PassStart) -> bool:
         """Try a state on a copy, since a failed attempt would change whatever that state leaves out."""
         trial = copy.copy(self)
-        trial._states, trial._starts = dict(self._states), []
+        trial._states, trial._starts, trial.bookmarks = dict(self._states), [], None
         try:
             trial._sampler = copy.deepcopy(self._sampler, {id(one): one for one in (self._dataset, *self._states)})
             trial._move_to(start)
@@ -164,6 +180,9 @@ class ScriptOrder:
             return
         is_close = len(self._starts) > 1 and self._starts[-1].first - self._starts[-2].first < KEPT_MAX
         self._starts = [*(self._starts[:-1] if is_close else self._starts), start][-STARTS_MAX:]
+        if self.bookmarks is not None and start.first >= self._bookmarked + BOOKMARK_POSITIONS:
+            self._bookmarked = start.first
+            self.bookmarks.save(Place(start.first, start.number, 0), start.packed(self._initial))
 
     def _draw_until(self, end: int) -> None:
         while self._end < end:
@@ -178,11 +197,12 @@ class ScriptOrder:
             if not items:
                 raise library.Error(f"{type(self._sampler).__name__} yields nothing in pass {self._number + 1} over "
                                     "the data: every iteration over the sampler must start a new pass")
-            if state is not None and self._number == 0:
-                self._initial = state
-            elif state is not None:
+            if state is not None:
                 digest = fingerprint.digest([items[:DIGESTED], items[-DIGESTED:]])
-                self._remember(PassStart(self._number, self._end, digest, state))
+                if self._number == 0:
+                    self._initial, self._first_digest = state, digest
+                else:
+                    self._remember(PassStart(self._number, self._end, digest, state))
             self._keep(items)
             if not self._peeked:
                 self._last_length = self._end - self._pass_first
