@@ -15,6 +15,8 @@ FLOORS = [0, 0.1, 0.3, 0.6, 1]  # The final rate, as a share of the peak.
 BETAS = [0.4, 0.6, 0.8, 0.9, 0.95, 0.98]
 SMALL = {"width": 48, "layers": 2, "heads": 3, "sequenceLength": 64}
 LARGE = {"width": 128, "layers": 3, "heads": 4, "sequenceLength": 64, "ffnWidth": 384}  # Ten times the parameters.
+# 5.2 M parameters. No constant of the outer step is tuned on it.
+HELD_OUT = {"width": 256, "layers": 6, "heads": 8, "sequenceLength": 64, "ffnWidth": 768}
 
 SYNCHRONOUS = {"mode": "synchronous", "quorum": "100%", "merge": {"method": "mean"}}
 PLAIN_STEP = {"outerOptimizer": {"type": "sgd"}}
@@ -119,6 +121,10 @@ MODES = {
     **pair("data_parallel_long", "default_long", "2,400 steps", steps=2400, floor=0, **FIXED_BETA1),
     "faults": variation("2,400 steps with faults", "default_long", "data_parallel_long", steps=2400, sync=TWO_BITS,
                         kills=11, slowdown=2),
+    **pair("data_parallel_long_m16", "long_m16", "16 learners, 2,400 steps", learners=16, steps=2400, floor=0, pace=0.1,
+           **FIXED_BETA1),
+    **pair("data_parallel_5m", "5m", "5 M parameters, 1,000 steps", model=HELD_OUT, steps=1000, rate=0.0016, pace=0.8,
+           **FIXED_BETA1),
     **pair("data_parallel_10k", "default_10k", "10,000 steps", steps=10000, floor=0, **FIXED_BETA1),
     "low_traffic": variation("10,000 steps, 2 bits, interval 160, no sync warm-up", "data_parallel_10k",
                              "data_parallel_10k", steps=10000, floor=0,
@@ -142,10 +148,11 @@ MODES = {
 QUICK = ["default", "plain_step", "default_beta1", "data_parallel_outer_step", "data_parallel_muon", "decoupled_muon",
          "plain_step_muon", "default_m8", "default_m16", "default_m32",
          *(task + kind for task in ("sgd", "early_finish", "fresh_head", "resnet_sgd") for kind in ("", "_plain"))]
+TWO_SEEDS = ["default_10k", "long_m16", "low_traffic"]
 THREE_SEEDS = [*QUICK, "default_long", "faults", "moe_decoupled", "vision_decoupled", "resnet_decoupled",
                "full_finetune", "lora", "lora_plain"]
 PLANS = {
     "quick": dict.fromkeys(QUICK, 3),
-    "long": dict.fromkeys(MODES, 1) | dict.fromkeys(THREE_SEEDS, 3),
+    "long": dict.fromkeys(MODES, 1) | dict.fromkeys(TWO_SEEDS, 2) | dict.fromkeys(THREE_SEEDS, 3),
     "pytorch": dict.fromkeys(["pytorch", "half_pytorch"], 3),
 }

@@ -5,7 +5,9 @@ import ctypes
 import functools
 import os
 import pathlib
+import re
 import subprocess
+import tempfile
 
 import numpy as np
 
@@ -21,7 +23,7 @@ class Momentum(ctypes.Structure):
 
 class Squares(ctypes.Structure):
     """struct sy_squares"""
-    _fields_ = [(name, ctypes.c_double) for name in ("weights", "matrices", "pushes", "trained")]
+    _fields_ = [(name, ctypes.c_double) for name in ("weights", "matrices", "pushes", "trained", "zeros")]
 
 
 class Spread(ctypes.Structure):
@@ -40,13 +42,27 @@ def library() -> ctypes.CDLL:
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     built = "build/release/lib"
     subprocess.run(["gcc", "-O2", "-shared", "-fPIC", "-I.", "-D_GNU_SOURCE", "-o", f"{built}/simulator_shim.so",
-                    "tests/experiment/simulator_shim.c", "syncer/merge/momentum.c", f"{built}/worker.a",
+                    "tests/experiment/simulator_shim.c", "syncer/merge/decay.c", f"{built}/worker.a",
                     f"{built}/common.a", "-lopenblas", "-lz", "-lcjson", "-lyaml", "-lcrypto", "-lm"],
                    cwd=ROOT, check=True)
-    shim = ctypes.CDLL(str(ROOT / built / "simulator_shim.so"))
-    shim.sy_momentum_schedule_measured.restype = shim.sy_momentum_fit.restype = Momentum
-    shim.sy_momentum_is_pretraining.restype = ctypes.c_bool
-    return shim
+    return ctypes.CDLL(str(ROOT / built / "simulator_shim.so"))
+
+
+@functools.cache
+def schedule(changes: str = "") -> ctypes.CDLL:
+    """syncer/merge/momentum.c with other values for some constants, as in "FADE_SHARE:1e-9,RAMP_MERGES:1"."""
+    source = (ROOT / "syncer/merge/momentum.c").read_text()
+    for name, _, value in (change.partition(":") for change in changes.split(",") if change):
+        source, count = re.subn(rf"^#define {name} \S+", f"#define {name} {float(value)}", source, flags=re.MULTILINE)
+        if count != 1:
+            raise SystemExit(f"syncer/merge/momentum.c has no constant {name}")
+    with tempfile.NamedTemporaryFile(suffix=".so") as built:
+        subprocess.run(["gcc", "-shared", "-fPIC", "-I.", "-o", built.name, "-xc", "-", "-lm"], input=source, text=True,
+                       cwd=ROOT, check=True)
+        loaded = ctypes.CDLL(built.name)
+    loaded.sy_momentum_schedule_measured.restype = loaded.sy_momentum_fit.restype = Momentum
+    loaded.sy_momentum_is_pretraining.restype = ctypes.c_bool
+    return loaded
 
 
 def address(array: np.ndarray) -> ctypes.c_void_p:
@@ -55,20 +71,34 @@ def address(array: np.ndarray) -> ctypes.c_void_p:
 
 def orthogonalized(matrix: np.ndarray) -> np.ndarray:
     result = np.array(matrix, np.float32, order="C")
-    if library().shim_orthogonalize(address(result), *result.shape) != 0:
+    if library().shim_orthogonalize(address(result), None, *result.shape) != 0:
         raise MemoryError
     return result
 
 
+def in_blocks(values: np.ndarray) -> np.ndarray:
+    padded = np.zeros(-(-values.size // 256) * 256, np.float32)
+    padded[:values.size] = values.ravel()
+    return padded
+
+
 def quantized(values: np.ndarray, codec: str) -> np.ndarray:
-    padded = np.pad(values.ravel(), (0, -values.size % 256)).astype(np.float32)
+    padded = in_blocks(values)
     library().shim_quantize(CODECS.index(codec), address(padded), len(padded) // 256)
     return padded[:values.size].reshape(values.shape)
 
 
-def is_pretraining(matrices: float, pushes: float, trained: float, steps: int, interval: int) -> bool:
-    return library().sy_momentum_is_pretraining(Squares(matrices=matrices, pushes=pushes, trained=trained),
-                                                ctypes.c_double(steps), ctypes.c_double(interval))
+def with_decay_once(gradient: np.ndarray, version: np.ndarray, buffer: np.ndarray, step: Momentum) -> np.ndarray:
+    padded, theta = in_blocks(gradient), in_blocks(version)
+    halves = (in_blocks(buffer).view(np.uint32) >> 16).astype(np.uint16)
+    library().shim_decay(address(padded), address(theta), address(halves), len(padded) // 256, step)
+    return padded[:gradient.size].reshape(gradient.shape)
+
+
+def is_pretraining(matrices: float, pushes: float, trained: float, steps: int, interval: int,
+                   changes: str = "") -> bool:
+    return schedule(changes).sy_momentum_is_pretraining(Squares(matrices=matrices, pushes=pushes, trained=trained),
+                                                        ctypes.c_double(steps), ctypes.c_double(interval))
 
 
 def trained_elements(matrix: np.ndarray) -> int:
@@ -86,9 +116,9 @@ def spread(pushes: np.ndarray, weights: list[float]) -> Spread:
     return Spread(float(np.clip(ratio, 1, learners)) ** 0.5, learners)
 
 
-def momentum(measured_spread: Spread, is_matrix: bool, **facts: float) -> Momentum:
-    schedule = library().sy_momentum_schedule_measured(ctypes.byref(Round(capable=1, **facts)))
-    return library().sy_momentum_fit(schedule, measured_spread, is_matrix)
+def momentum(measured_spread: Spread, is_matrix: bool, changes: str = "", **facts: float) -> Momentum:
+    scheduled = schedule(changes).sy_momentum_schedule_measured(ctypes.byref(Round(capable=1, **facts)))
+    return schedule(changes).sy_momentum_fit(scheduled, measured_spread, is_matrix)
 
 
 def outer_step(gradient: np.ndarray, buffer: np.ndarray, step: Momentum) -> np.ndarray:

@@ -22,7 +22,11 @@ from simulator_tasks import CACHE, TASKS
 @dataclasses.dataclass
 class Run:
     task: str = "text"
-    rule: str = "default"  # Or dp, plain (outerOptimizer.type: sgd), or mean (SparseLoCo: no momentum).
+    # Or 5 (that merge rule), dp, plain (outerOptimizer.type: sgd), nesterov, or mean (SparseLoCo: no momentum).
+    rule: str = "default"
+    stage: str = "auto"  # As training.stage.
+    changes: str = ""  # Other constants for the default step, as in FADE_SHARE:1e-9,RAMP_MERGES:1.
+    outer_rate: float = 0.2  # For nesterov, whose momentum is 0.9.
     seed: int = 1
     learners: int = 4
     batch: int = 8  # Per learner.
@@ -49,9 +53,14 @@ def norm(x):
     return torch.linalg.vector_norm(x, dim=(-2, -1), keepdim=True).clamp_min(1e-30)
 
 
-def orthogonalized(delta, side=128):
+def orthogonalized(delta, side=128, base=None):
     if delta.shape[1] > side < delta.shape[2]:
-        return torch.cat([orthogonalized(part) for part in delta.tensor_split(-(-delta.shape[1] // side), 1)], 1)
+        count = -(-delta.shape[1] // side)
+        bases = [None] * count if base is None else base.tensor_split(count)
+        return torch.cat([orthogonalized(part, side, own) for part, own in zip(delta.tensor_split(count, 1), bases)], 1)
+    if base is not None:
+        decay = ((delta * base).sum((1, 2), True) / norm(base) / norm(base)).clamp_min(0) * base
+        return orthogonalized(delta - decay, side) + decay
     if delta.shape[1] > delta.shape[2]:
         return orthogonalized(delta.mT).mT
     x = delta / norm(delta)
@@ -119,14 +128,18 @@ def compressed(run, values):
 class Job:
     """Decides for all tensors when learners begin to orthogonalize."""
 
-    def __init__(self):
-        self.squares, self.orthogonalizes = {}, False
+    def __init__(self, run):
+        self.run, self.squares, self.orthogonalizes = run, {}, run.stage == "pretraining"
+        self.is_decided = run.stage != "auto"
 
     def measure(self, name, version, pushes, step, interval):
+        if self.is_decided:
+            return
         self.squares[name] = (version.square().sum().item(), pushes.flatten(1).norm(dim=1).mean().item() ** 2,
                               product.trained_elements(version.numpy()))
         if None not in self.squares.values():
-            self.orthogonalizes |= product.is_pretraining(*map(sum, zip(*self.squares.values())), step, interval)
+            sums = map(sum, zip(*self.squares.values()))
+            self.is_decided = self.orthogonalizes = product.is_pretraining(*sums, step, interval, self.run.changes)
 
 
 class Merged:
@@ -144,14 +157,22 @@ class Merged:
         """Run a round, and return what each learner's rebase adds to its parameters."""
         delta, run = self.version - theta, self.run
         is_orthogonal = self.is_matrix and self.job.orthogonalizes
-        wanted = (orthogonalized(delta) if is_orthogonal else delta) + run.remember * self.unpushed
+        base = self.version if run.rule == "default" else None
+        wanted = (orthogonalized(delta, base=base) if is_orthogonal else delta) + run.remember * self.unpushed
         pushes = torch.stack([compressed(run, push) for push in wanted])
         self.unpushed = wanted - pushes if run.keep < 1 or not is_orthogonal else 0
-        self.unsent = self.unsent + (self.measured(pushes, step) if run.rule == "default" else self.plain(pushes))
+        is_measured = run.rule in ("default", "5")
+        self.unsent = self.unsent + (self.measured(pushes, step) if is_measured else self.other(pushes))
         move = compressed(run, self.unsent)
         self.unsent -= move
         self.version -= move
         return delta - move
+
+    def other(self, pushes):
+        merged = self.plain(pushes)
+        if self.run.rule != "nesterov":
+            return merged
+        return self.run.outer_rate * (merged + 0.9 * self.momentum.mul_(0.9).add_(merged))
 
     def plain(self, pushes):
         if self.is_embedding or self.run.rule == "mean":
@@ -166,6 +187,7 @@ class Merged:
         momentum = product.momentum(
             product.spread(pushes.numpy(), [1] * len(pushes)),
             self.is_matrix,
+            run.changes,
             merges=self.merges,
             orthogonal=self.job.orthogonalizes,
             steps=interval,
@@ -175,7 +197,10 @@ class Merged:
         if self.is_matrix:
             self.job.measure(self.name, self.version, pushes, step, max(step - self.measured_step, interval))
             self.measured_step = step
-        return torch.from_numpy(product.outer_step(pushes.mean(0).numpy(), self.momentum.numpy(), momentum))
+        mean = pushes.mean(0).numpy()
+        if run.rule == "default":
+            mean = product.with_decay_once(mean, self.version.numpy(), self.momentum.numpy(), momentum)
+        return torch.from_numpy(product.outer_step(mean, self.momentum.numpy(), momentum))
 
 
 def simulate(run):
@@ -183,7 +208,7 @@ def simulate(run):
     task, count = TASKS[run.task](run.task), 1 if run.rule == "dp" else run.learners
     theta = {name: value.expand(count, *value.shape).clone().requires_grad_() for name, value in task.weights.items()}
     moments = {name: torch.zeros(2, *value.shape) for name, value in theta.items()}
-    job = Job()
+    job = Job(run)
     merged = {name: Merged(run, job, name, value) for name, value in task.weights.items()}
     order = torch.cat([torch.randperm(task.size) for _ in range(-(-run.steps * run.learners * run.batch // task.size))])
     with torch.random.fork_rng():
