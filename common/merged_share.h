@@ -8,6 +8,7 @@
 
 /* Values of "degraded" in /status, which become reasons of the condition Degraded. */
 #define DL_DEGRADED_STALLED "MergingStopped"
+#define DL_DEGRADED_WORSE "ModelGetsWorse"
 #define DL_DEGRADED_LOW_SHARE "LowMergedShare"
 #define DL_DEGRADED_DISK "SyncerDiskTooSlow"
 #define DL_DEGRADED_CPU "SyncerCPUTooSlow"

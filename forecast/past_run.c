@@ -51,7 +51,7 @@ static enum dl_rc read_totals(struct tape *tape, struct dl_err *err)
         " (SELECT max(wall_ns) FROM commits WHERE round > 0), t.tokens, t.tokens_merged, t.rounds_merged,"
         " (SELECT value FROM counters WHERE name = 'busy_ns'), (SELECT value FROM counters WHERE name = 'possible_ns'),"
         " coalesce((SELECT value FROM counters WHERE name = 'warmup_steps'),"
-        " (SELECT value FROM meta WHERE key = 'warmup_steps')) FROM totals t",
+        " (SELECT value FROM meta WHERE key = 'warmup_steps')), (SELECT max(seq) > count(*) FROM events) FROM totals t",
         &row, err);
     if (rc != DL_OK) {
         return rc;
@@ -59,6 +59,10 @@ static enum dl_rc read_totals(struct tape *tape, struct dl_err *err)
     if (sqlite3_step(row) != SQLITE_ROW || sqlite3_column_type(row, 1) == SQLITE_NULL ||
         sqlite3_column_double(row, 2) <= 0) {
         return dl_err_set(err, DL_ENOTFOUND, "%s has merged nothing yet: there is nothing to compare with",
+                          tape->folder);
+    }
+    if (sqlite3_column_int(row, 8) != 0) {
+        return dl_err_set(err, DL_ENOTFOUND, "the tape of %s no longer has the run's first events: use a shorter run",
                           tape->folder);
     }
     tape->first_ns = sqlite3_column_int64(row, 0);

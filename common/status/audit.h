@@ -17,6 +17,7 @@ enum dl_audit_topic {
     DL_AUDIT_ZERO_RATE,
     DL_AUDIT_STATE,
     DL_AUDIT_FILES,
+    DL_AUDIT_MODEL,
     DL_AUDIT_TOPICS
 };
 

@@ -36,6 +36,7 @@ static void combine_job(struct dl_job_status *all, const struct dl_job_status *o
     if (all->warning[0] == 0 || (all->degraded[0] == 0 && one->degraded[0] != 0)) {
         memcpy(all->degraded, one->degraded, sizeof all->degraded);
         memcpy(all->warning, one->warning, sizeof all->warning);
+        memcpy(all->roll_back_to, one->roll_back_to, sizeof all->roll_back_to);
     }
     all->loss = knows_more && !isnan(one->loss) ? one->loss : all->loss;
     all->tuning = one->tuning.interval > all->tuning.interval ? one->tuning : all->tuning;

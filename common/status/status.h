@@ -122,8 +122,9 @@ struct dl_job_status {
     uint64_t epoch;
     enum dl_status_phase phase;
     char message[DL_WIRE_TEXT_MAX];
-    char warning[DL_STATUS_WARNING_MAX]; /* What is wrong although the job goes on; empty: nothing. */
-    char degraded[DL_STATUS_WORD_MAX];   /* The condition reason, if the warning means that training is lost. */
+    char warning[DL_STATUS_WARNING_MAX];   /* What is wrong although the job goes on; empty: nothing. */
+    char degraded[DL_STATUS_WORD_MAX];     /* The condition reason, if the warning means that training is lost. */
+    char roll_back_to[DL_STATUS_WORD_MAX]; /* The checkpoint that the warning advises to go back to; empty: none. */
     uint64_t round, step, tokens, token_budget;
     enum dl_budget_unit unit;
     double tokens_merged, tokens_lost; /* Lost NaN: the syncer does not report it. */
@@ -146,7 +147,8 @@ struct dl_job_status {
     struct dl_spread recent[DL_STAGES];
     double grace_seconds;
     uint64_t bytes_in, bytes_out, push_bytes, store_bytes, resident_bytes;
-    uint64_t parameters; /* Size of the whole model; 0 until a learner has joined. */
+    uint64_t bucket_bytes_per_week; /* Uploads at their current size and pace; 0: unknown, or none. */
+    uint64_t parameters;            /* Size of the whole model; 0 until a learner has joined. */
     double uptime_seconds;
     enum dl_final_upload final_upload;
     int result; /* enum dl_stop_result, or DL_STATUS_RESULT_NONE. */

@@ -13,6 +13,7 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/storage_notices.h"
+#include "common/text/quote.h"
 #include "operator/local/demand.h"
 #include "operator/local/display.h"
 #include "operator/local/outcome.h"
@@ -120,7 +121,7 @@ static bool export_weights(const struct op_supervisor *s)
     int code = op_export_run(&s->dir, (const char *const[]){"--out", out, NULL}, &err);
     if (code != DL_EXIT_OK) {
         fprintf(stderr, "diloco run: the weights are not written%s%s; `diloco export %s --out DIR` does it later\n",
-                err.text[0] != 0 ? ": " : "", err.text, s->dir.path);
+                err.text[0] != 0 ? ": " : "", err.text, DL_SHELL_WORD(s->dir.path));
     }
     return code == DL_EXIT_OK;
 }
@@ -135,7 +136,7 @@ static bool upload_weights(const struct op_supervisor *s)
     fflush(stdout);
     if (dl_bucket_upload_final(s->spec, folder, &made, &err) != DL_OK) {
         fprintf(stderr, "diloco run: %s\nThe weights are in %s; `diloco run --resume %s` retries the upload.\n",
-                err.text, folder, s->dir.path);
+                err.text, folder, DL_SHELL_WORD(s->dir.path));
         return false;
     }
     if (made.is_subfolder) {
@@ -178,6 +179,18 @@ static void explain_upload(const struct op_supervisor *s)
     }
 }
 
+static void advise_rollback(const struct op_supervisor *s)
+{
+    for (uint32_t shard = 0; shard < s->spec->syncer.shards; shard++) {
+        const struct dl_job_status *last = op_poller_view(s->poller, shard, s->now_ns, true);
+        if (last != NULL && last->roll_back_to[0] != 0) {
+            printf("roll back: diloco run --resume %s --checkpoint %s\n", DL_SHELL_WORD(s->dir.path),
+                   DL_SHELL_WORD(last->roll_back_to));
+            return;
+        }
+    }
+}
+
 bool op_finish(struct op_supervisor *s)
 {
     bool lacks_weights = false;
@@ -207,8 +220,9 @@ bool op_finish(struct op_supervisor *s)
     }
     dl_audit_print(&s->watch->view->status.audit, "", stdout);
     printf("report: %s/report.md\n", s->dir.path);
+    advise_rollback(s);
     if (s->plan.phase == OP_JOB_STOPPED) {
-        printf("go on:  diloco run --resume %s\n", s->dir.path);
+        printf("go on:  diloco run --resume %s\n", DL_SHELL_WORD(s->dir.path));
     }
     fflush(stdout);
     return !lacks_weights;

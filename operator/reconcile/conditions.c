@@ -83,10 +83,26 @@ static bool has_stopped_merging(const struct op_facts *facts)
     return loses_work(facts) && strcmp(facts->view->degraded, DL_DEGRADED_STALLED) == 0;
 }
 
+static bool gets_worse(const struct op_facts *facts)
+{
+    return loses_work(facts) && strcmp(facts->view->degraded, DL_DEGRADED_WORSE) == 0;
+}
+
+/* The syncers' warning, and the command that follows its advice. */
+static const char *advice_of(const struct dl_job_status *view, char out[OP_CONDITION_MESSAGE_MAX])
+{
+    if (view->roll_back_to[0] == 0) {
+        return view->warning;
+    }
+    snprintf(out, OP_CONDITION_MESSAGE_MAX, "%.256s: kubectl diloco rollback ddj/%s --checkpoint %s", view->warning,
+             view->job, view->roll_back_to);
+    return out;
+}
+
 /* Only known words become reasons, since the API server refuses a status with a malformed one. */
 static const char *degraded_reason(const struct op_facts *facts)
 {
-    static const char *const reasons[] = {DL_DEGRADED_STALLED, DL_DEGRADED_DISK, DL_DEGRADED_CPU};
+    static const char *const reasons[] = {DL_DEGRADED_STALLED, DL_DEGRADED_WORSE, DL_DEGRADED_DISK, DL_DEGRADED_CPU};
     for (size_t i = 0; i < DL_COUNT_OF(reasons); i++) {
         if (strcmp(facts->view->degraded, reasons[i]) == 0) {
             return reasons[i];
@@ -98,17 +114,19 @@ static const char *degraded_reason(const struct op_facts *facts)
 #define EXITED_ABSENT                                                                                                  \
     "exited with 0 without joining the job: it must create a diloco.Learner, and a wrapper must pass on its exit code"
 
-static const char *plan_message(const struct op_facts *facts)
+static const char *plan_message(const struct op_facts *facts, char out[OP_CONDITION_MESSAGE_MAX])
 {
     if (facts->plan->reason == OP_REASON_NOT_JOINED) {
         return "the script " EXITED_ABSENT;
     }
     if (facts->plan->reason != OP_REASON_SYNCER_FAILED) {
-        return facts->plan->message;
+        return facts->plan->reason == OP_REASON_COMPLETED && gets_worse(facts) ? advice_of(facts->view, out)
+                                                                               : facts->plan->message;
     }
     /* A syncer may exit before its last status is read. */
-    return has_stopped_merging(facts) ? facts->view->warning
-                                      : "a syncer ended the job because the training did not reach the model";
+    return has_stopped_merging(facts) || gets_worse(facts)
+               ? advice_of(facts->view, out)
+               : "a syncer ended the job because the training did not reach the model";
 }
 
 /* Fewer learners run than the job's minimum. None at all is below any minimum. */
@@ -182,6 +200,10 @@ static struct verdict of_progressing(const struct op_facts *facts, enum op_job_p
 static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phase phase)
 {
     const struct op_plan *plan = facts->plan;
+    char advice[OP_CONDITION_MESSAGE_MAX];
+    if (phase == OP_JOB_RUNNING && gets_worse(facts) && plan->syncers_ready == facts->wanted->shards) {
+        return verdict(OP_TRUE, DL_DEGRADED_WORSE, "%s", advice_of(facts->view, advice));
+    }
     if (is_hindered(facts, phase)) {
         return verdict(OP_TRUE, facts->problem->reason, "%s", facts->problem->message);
     }
@@ -241,7 +263,7 @@ static struct verdict of_end(const struct op_facts *facts, enum op_job_phase pha
         return verdict(OP_FALSE, "NotFinished", "the job is %s", op_job_phase_name(phase));
     }
     return verdict((which == DL_CONDITION_SUCCEEDED) == is_success ? OP_TRUE : OP_FALSE,
-                   op_reason_name(facts->plan->reason), "%s", plan_message(facts));
+                   op_reason_name(facts->plan->reason), "%s", plan_message(facts, (char[OP_CONDITION_MESSAGE_MAX]){0}));
 }
 
 static struct verdict judge(const struct op_facts *facts, enum op_job_phase phase, enum dl_condition which)
@@ -404,7 +426,7 @@ static void put_message(const struct op_facts *facts, struct dl_json_out *out)
     } else if (phase == OP_JOB_RUNNING && loses_work(facts)) {
         snprintf(text, sizeof text, "%.320s", facts->view->warning);
     } else {
-        snprintf(text, sizeof text, "%.320s", plan_message(facts));
+        snprintf(text, sizeof text, "%s", plan_message(facts, (char[OP_CONDITION_MESSAGE_MAX]){0}));
     }
     dl_json_put_text(out, "message", text);
 }

@@ -370,6 +370,17 @@ static void paint_tuning(struct painter *p)
     }
 }
 
+static void paint_bucket(struct painter *p)
+{
+    char bytes[32];
+    if (p->view->status.bucket_bytes_per_week > 0 && p->frame->line_count + 1 < p->options->height) {
+        op_format_count((double)p->view->status.bucket_bytes_per_week, bytes, sizeof bytes);
+        begin_line(p);
+        put(p, "bucket: %s bytes of uploads per week", bytes);
+        end_line(p);
+    }
+}
+
 static bool is_measured(const struct dl_network_status *network)
 {
     return network->up_bytes_per_second > 0 || network->down_bytes_per_second > 0;
@@ -510,6 +521,7 @@ void op_render_frame(const struct op_view *view, const struct op_render_options 
     paint_validation(&painter);
     paint_data(&painter);
     paint_tuning(&painter);
+    paint_bucket(&painter);
     paint_sites(&painter);
     /* The last line stays free, so that the terminal never scrolls. */
     uint32_t left = options->height > frame->line_count + 1 ? options->height - frame->line_count - 1 : 0;

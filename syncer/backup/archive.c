@@ -1,6 +1,9 @@
 /* Writes and deletes checkpoints in a bucket, in an order that is safe to interrupt (see archive.h). */
 #include "syncer/backup/archive.h"
 
+#include <dirent.h>
+#include <sys/stat.h>
+
 #include "common/lineage.h"
 #include "common/log.h"
 #include "common/mem.h"
@@ -91,7 +94,24 @@ enum dl_rc sy_archive_mark(const struct sy_archive *archive, uint64_t id, const 
     return dl_bucket_touch(&archive->bucket, sy_catalog_path(&archive->catalog, id, archive->shard, mark, path), err);
 }
 
-enum dl_rc sy_archive_upload(const struct sy_archive *archive, uint64_t id, struct dl_err *err)
+static uint64_t bytes_of_files(const char *folder)
+{
+    uint64_t bytes = 0;
+    DIR *listing = opendir(folder);
+    if (listing == NULL) {
+        return 0;
+    }
+    for (const struct dirent *entry; (entry = readdir(listing)) != NULL;) {
+        struct stat file;
+        if (fstatat(dirfd(listing), entry->d_name, &file, 0) == 0 && S_ISREG(file.st_mode)) {
+            bytes += (uint64_t)file.st_size;
+        }
+    }
+    closedir(listing);
+    return bytes;
+}
+
+enum dl_rc sy_archive_upload(const struct sy_archive *archive, uint64_t id, uint64_t *bytes, struct dl_err *err)
 {
     char folder[PATH_MAX], path[SY_CATALOG_PATH_MAX], started[SY_CATALOG_MARK_MAX];
     int64_t started_ns = dl_now_ns();
@@ -106,11 +126,12 @@ enum dl_rc sy_archive_upload(const struct sy_archive *archive, uint64_t id, stru
     rc = rc == DL_OK ? dl_bucket_upload(&archive->bucket, folder, path, err) : rc;
     rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc; /* The upload may have taken long. */
     rc = rc == DL_OK ? sy_archive_mark(archive, id, SY_MARK_DONE, err) : rc;
-    dl_folder_remove(folder);
     if (rc == DL_OK) {
-        dl_info("checkpoint uploaded to=%s/%s seconds=%.1f", archive->bucket.url, path,
-                (double)(dl_now_ns() - started_ns) / 1e9);
+        *bytes = bytes_of_files(folder);
+        dl_info("checkpoint uploaded to=%s/%s seconds=%.1f bytes=%llu", archive->bucket.url, path,
+                (double)(dl_now_ns() - started_ns) / 1e9, (unsigned long long)*bytes);
     }
+    dl_folder_remove(folder);
     return rc;
 }
 

@@ -29,8 +29,9 @@ DL_MUST_CHECK enum dl_rc sy_archive_list(struct sy_archive *archive, struct dl_e
 DL_MUST_CHECK enum dl_rc sy_archive_list_own(struct sy_archive *archive, struct dl_err *err);
 DL_MUST_CHECK enum dl_rc sy_archive_mark(const struct sy_archive *archive, uint64_t id, const char *mark,
                                          struct dl_err *err);
-/* Uploads this shard's part of a checkpoint. */
-DL_MUST_CHECK enum dl_rc sy_archive_upload(const struct sy_archive *archive, uint64_t id, struct dl_err *err);
+/* Uploads this shard's part of a checkpoint, which has `*bytes`. */
+DL_MUST_CHECK enum dl_rc sy_archive_upload(const struct sy_archive *archive, uint64_t id, uint64_t *bytes,
+                                           struct dl_err *err);
 /* Deletes all shards' parts of a checkpoint. */
 DL_MUST_CHECK enum dl_rc sy_archive_delete(const struct sy_archive *archive, uint64_t id, struct dl_err *err);
 

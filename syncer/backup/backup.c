@@ -12,6 +12,7 @@
 #include "syncer/export/serve.h"
 
 #define RESTORE_SHOWN_NS (300 * DL_NS_PER_SECOND)
+#define NO_ROOM "the volume has no room for another checkpoint: raise syncer.storage.size, or remove named ones"
 
 struct sy_backup {
     struct sy_backup_options options;
@@ -21,7 +22,7 @@ struct sy_backup {
     struct sy_export_server *server;
     const char *refusal;
     uint64_t restored; /* The checkpoint that this process restored; 0: none. */
-    int64_t started_ns;
+    int64_t started_ns, due_ns;
     char warning[DL_ERR_TEXT_MAX + sizeof DL_WARNING_UPLOAD];
 };
 
@@ -180,15 +181,31 @@ void sy_backup_set_disk_short(struct sy_backup *backup, bool is_short)
     }
 }
 
+void sy_backup_set_due(struct sy_backup *backup, int64_t due_ns)
+{
+    if (backup != NULL) {
+        backup->due_ns = due_ns;
+    }
+}
+
+uint64_t sy_backup_bytes_per_week(const struct sy_backup *backup)
+{
+    struct sy_uploader_status status = {0};
+    if (backup != NULL && backup->uploader != NULL) {
+        sy_uploader_status(backup->uploader, &status);
+    }
+    return status.bytes_per_week;
+}
+
 const char *sy_backup_warning(struct sy_backup *backup)
 {
     char path[SY_CATALOG_PATH_MAX];
     struct sy_uploader_status status;
+    if (backup != NULL && backup->is_disk_short) {
+        return backup->has_bucket ? DL_WARNING_UPLOAD NO_ROOM : NO_ROOM;
+    }
     if (backup == NULL || backup->uploader == NULL) {
         return "";
-    }
-    if (backup->is_disk_short) {
-        return DL_WARNING_UPLOAD "the volume has no room for another checkpoint: raise syncer.storage.size";
     }
     sy_uploader_status(backup->uploader, &status);
     backup->warning[0] = 0;
@@ -221,11 +238,14 @@ void sy_backup_metrics(const struct sy_backup *backup, struct dl_metrics *metric
         sy_uploader_status(backup->uploader, &status);
     }
     int64_t lag_ns = status.behind_since_ns != 0 ? dl_now_ns() - status.behind_since_ns : 0;
+    if (backup != NULL && backup->due_ns != 0) {
+        lag_ns = DL_MAX(lag_ns, dl_now_ns() - backup->due_ns - status.rest_ns);
+    }
     dl_metrics_family(metrics, "diloco_bucket_uploads_total", "counter", "Checkpoints uploaded by this shard.");
     dl_metrics_value(metrics, (double)status.uploads, (char *)NULL);
     dl_metrics_family(metrics, "diloco_bucket_failures_total", "counter", "Failed attempts to update the bucket.");
     dl_metrics_value(metrics, (double)status.failures, (char *)NULL);
     dl_metrics_family(metrics, "diloco_bucket_lag_seconds", "gauge",
-                      "Time spent waiting for the next complete checkpoint in the bucket; 0 if it has the newest.");
+                      "How long merged work or a checkpoint has been overdue in the bucket; 0 if on schedule.");
     dl_metrics_value(metrics, (double)lag_ns / 1e9, (char *)NULL);
 }

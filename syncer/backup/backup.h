@@ -55,6 +55,9 @@ enum dl_final_upload sy_backup_final(const struct sy_backup *backup, uint64_t *c
 
 /* Tells whether automatic checkpoints are skipped for lack of disk space, which leaves the bucket behind. */
 void sy_backup_set_disk_short(struct sy_backup *backup, bool is_short);
+/* Tells when the oldest merged work that the bucket lacks should have had its checkpoint; 0: it lacks none. */
+void sy_backup_set_due(struct sy_backup *backup, int64_t due_ns);
+uint64_t sy_backup_bytes_per_week(const struct sy_backup *backup); /* See struct sy_uploader_status. */
 /* Returns the warning for /status, or "". It is valid until the next call. */
 const char *sy_backup_warning(struct sy_backup *backup);
 /* Returns the last upload's error or "", valid until the next call of either function, and the newest complete

@@ -116,6 +116,16 @@ static const struct sy_catalog_entry *newest_complete(const struct sy_catalog *c
     return NULL;
 }
 
+bool sy_catalog_has(const struct sy_catalog *catalog, uint64_t id)
+{
+    for (uint32_t i = 0; i < catalog->count; i++) {
+        if (catalog->entries[i].id == id) {
+            return true;
+        }
+    }
+    return false;
+}
+
 uint64_t sy_catalog_complete(const struct sy_catalog *catalog)
 {
     const struct sy_catalog_entry *entry = newest_complete(catalog);
@@ -138,20 +148,23 @@ static bool is_newest_of_its_job(const struct sy_catalog *catalog, const struct 
     return true;
 }
 
-uint64_t sy_catalog_expired(const struct sy_catalog *catalog, uint32_t keep)
+uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_retention *retention, uint32_t keep)
 {
-    uint32_t newer_complete = 0;
+    uint64_t ids[SY_CATALOG_MAX], partial = 0;
+    uint32_t count = 0, complete = 0;
     for (const struct sy_catalog_entry *entry = catalog->entries; entry < catalog->entries + catalog->count; entry++) {
         if (!sy_catalog_is_ours(catalog, entry)) {
             continue;
         }
-        bool is_complete = sy_catalog_is_complete(catalog, entry);
-        if (is_complete ? newer_complete >= keep && !is_newest_of_its_job(catalog, entry) : newer_complete > 0) {
-            return entry->id;
+        if (!sy_catalog_is_complete(catalog, entry)) {
+            partial = complete > 0 ? entry->id : partial;
+        } else if (complete++ == 0 || !is_newest_of_its_job(catalog, entry)) {
+            ids[SY_CATALOG_MAX - ++count] = entry->id;
         }
-        newer_complete += is_complete ? 1 : 0;
     }
-    return 0;
+    uint64_t victim =
+        sy_retention_victim(retention, ids + SY_CATALOG_MAX - count, count, sy_retention_bucket_room(keep));
+    return victim != 0 ? victim : partial;
 }
 
 enum sy_catalog_step sy_catalog_next(const struct sy_catalog *catalog, const uint64_t *local, uint32_t local_count,

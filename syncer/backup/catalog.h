@@ -16,6 +16,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "syncer/store/retention.h"
+
 #define SY_CATALOG_FOLDER "checkpoints"
 #define SY_CATALOG_MAX 2048 /* Beyond this, the oldest checkpoints are ignored until others are deleted. */
 #define SY_CATALOG_PATH_MAX 128
@@ -57,19 +59,20 @@ bool sy_catalog_is_complete(const struct sy_catalog *catalog, const struct sy_ca
 /* Whether our run or an ancestor wrote it. For a partial upload, which nobody can restore, our job is enough. */
 bool sy_catalog_is_ours(const struct sy_catalog *catalog, const struct sy_catalog_entry *entry);
 
+bool sy_catalog_has(const struct sy_catalog *catalog, uint64_t id); /* Complete or not. */
 /* Returns the newest complete checkpoint, or 0. */
 uint64_t sy_catalog_complete(const struct sy_catalog *catalog);
 /* Whether that checkpoint is another run's. Uploads would then change what its owner restores. */
 bool sy_catalog_is_taken(const struct sy_catalog *catalog);
 
-/* Returns one of our checkpoints to delete, or 0: a complete one beyond the newest `keep`, or a superseded partial one.
- * The newest one of each earlier job stays, because that job may only be suspended. */
-uint64_t sy_catalog_expired(const struct sy_catalog *catalog, uint32_t keep);
+/* Returns one of our checkpoints to delete, or 0: a superseded partial one, or a complete one for which `keep` leaves
+ * no room. The newest one of each earlier job stays, because that job may only be suspended. */
+uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_retention *retention, uint32_t keep);
 
 enum sy_catalog_step {
-    SY_CATALOG_IDLE, /* There is nothing to do until the shard has a new checkpoint. */
-    SY_CATALOG_WAIT, /* Other shards have to act first. */
-    SY_CATALOG_UPLOAD,
+    SY_CATALOG_IDLE,   /* There is nothing to do until the shard has a new checkpoint. */
+    SY_CATALOG_WAIT,   /* Other shards have to act first. */
+    SY_CATALOG_UPLOAD, /* Some shard has started it, or else it is this shard's newest. */
     SY_CATALOG_SKIP,
 };
 

@@ -8,6 +8,8 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "syncer/export/export.h"
+#include "syncer/store/checkpoint.h"
+#include "syncer/store/store.h"
 
 #define SLEEP_US 100000
 #define PAUSE_MIN_NS DL_NS_PER_SECOND
@@ -15,6 +17,8 @@
 #define PAUSE_FINAL_NS (300 * DL_NS_PER_MS)
 #define RELEASE_NS (5 * DL_NS_PER_SECOND) /* Well within a pod's grace period. */
 #define SLOWEST_SHARD 3                   /* Another shard's upload may take this many times as long as ours. */
+#define REST_UPLOADS 3                    /* The rest after an upload, in multiples of its duration. */
+#define WEEK_SECONDS (7 * 86400.0)
 
 struct request {
     uint64_t number;
@@ -28,6 +32,9 @@ struct sy_uploader {
     atomic_bool is_stopping;
     uint64_t local[SY_EXPORT_CHECKPOINTS_MAX]; /* The shard's checkpoints, newest first. */
     uint32_t local_count;
+    struct sy_retention retention;
+    int64_t rested_ns;      /* When the rest after the last upload ends. */
+    int64_t look_ns;        /* When to look at the bucket although nothing is new here. */
     uint64_t settled;       /* The newest of them when there was last nothing to do; UINT64_MAX: look again. */
     struct request request; /* The one that is being served. */
     int64_t progress_ns;    /* When it came, or the last upload ended. */
@@ -96,6 +103,7 @@ static enum dl_rc list_local(struct sy_uploader *uploader, struct dl_err *err)
         uploader->local[uploader->local_count++] = (uint64_t)sqlite3_column_int64(rows, 0);
     }
     sqlite3_finalize(rows);
+    rc = rc == DL_OK ? sy_retention_read(tape.db, &uploader->retention, err) : rc;
     dl_tape_db_close(&tape);
     return rc;
 }
@@ -128,11 +136,11 @@ static enum dl_rc refresh(struct sy_uploader *uploader, struct dl_err *err)
 }
 
 /* Shard 0 applies the retention limit for all shards. */
-static enum dl_rc prune(struct sy_archive *archive, struct dl_err *err)
+static enum dl_rc prune(struct sy_archive *archive, const struct sy_retention *retention, struct dl_err *err)
 {
     enum dl_rc rc = DL_OK;
     for (uint32_t left = archive->shard == 0 ? archive->catalog.count : 0; rc == DL_OK && left > 0; left--) {
-        uint64_t id = sy_catalog_expired(&archive->catalog, archive->spec->bucket.keep);
+        uint64_t id = sy_catalog_expired(&archive->catalog, retention, archive->spec->bucket.keep);
         if (id == 0) {
             break;
         }
@@ -144,18 +152,46 @@ static enum dl_rc prune(struct sy_archive *archive, struct dl_err *err)
 
 static enum dl_rc upload(struct sy_uploader *uploader, uint64_t id, struct dl_err *err)
 {
+    struct sy_uploader_status *status = &uploader->status;
     int64_t begun_ns = dl_now_ns();
-    enum dl_rc rc = sy_archive_upload(uploader->archive, id, err);
-    uploader->status.uploads += rc == DL_OK ? 1 : 0;
+    uint64_t bytes = 0;
+    enum dl_rc rc = sy_archive_upload(uploader->archive, id, &bytes, err);
     uploader->progress_ns = dl_now_ns();
     uploader->upload_ns = uploader->progress_ns - begun_ns;
+    if (rc == DL_OK) {
+        double gap = uploader->archive->spec->syncer.checkpoint_seconds;
+        status->uploads++;
+        status->rest_ns = REST_UPLOADS * uploader->upload_ns;
+        double period = DL_MAX(gap, (double)(uploader->upload_ns + status->rest_ns) / 1e9);
+        status->bytes_per_week = gap > 0 ? (uint64_t)((double)bytes * WEEK_SECONDS / period) : 0;
+        uploader->rested_ns = uploader->progress_ns + status->rest_ns;
+    }
     return rc;
+}
+
+/* A resting shard still joins an upload that another one has started. */
+static bool should_rest(const struct sy_uploader *uploader, uint64_t id)
+{
+    bool is_wanted = uploader->request.is_final || sy_catalog_has(&uploader->archive->catalog, id);
+    for (uint32_t i = 0; i < uploader->local_count && uploader->local[i] > uploader->status.complete; i++) {
+        is_wanted = is_wanted || !sy_checkpoint_is_automatic(uploader->local[i]);
+    }
+    return !is_wanted && dl_now_ns() < uploader->rested_ns;
+}
+
+static enum dl_rc rest(struct sy_uploader *uploader)
+{
+    uploader->settled = uploader->local[0];
+    uploader->look_ns = DL_MIN(uploader->rested_ns, dl_now_ns() + PAUSE_MAX_NS);
+    uploader->status.behind_since_ns = 0;
+    return DL_OK;
 }
 
 /* DL_AGAIN: it is the turn of other shards, or the lease is not ours yet. */
 static enum dl_rc advance(struct sy_uploader *uploader, struct dl_err *err)
 {
     uint64_t id = 0;
+    uploader->look_ns = INT64_MAX;
     enum dl_rc rc = refresh(uploader, err);
     if (rc != DL_OK) {
         return rc;
@@ -164,7 +200,7 @@ static enum dl_rc advance(struct sy_uploader *uploader, struct dl_err *err)
     case SY_CATALOG_IDLE: uploader->settled = uploader->local[0]; break;
     case SY_CATALOG_WAIT: return DL_AGAIN;
     case SY_CATALOG_SKIP: return sy_archive_mark(uploader->archive, id, SY_MARK_SKIPPED, err);
-    case SY_CATALOG_UPLOAD: return upload(uploader, id, err);
+    case SY_CATALOG_UPLOAD: return should_rest(uploader, id) ? rest(uploader) : upload(uploader, id, err);
     }
     return DL_OK;
 }
@@ -192,6 +228,7 @@ static enum dl_rc step(struct sy_uploader *uploader, struct dl_err *err)
 {
     take_request(uploader);
     bool is_final = uploader->status.final == DL_FINAL_UPLOAD_RUNNING;
+    uploader->settled = dl_now_ns() < uploader->look_ns ? uploader->settled : UINT64_MAX;
     enum dl_rc rc = list_local(uploader, err);
     if (rc == DL_OK && uploader->local[0] == uploader->settled && uploader->status.error[0] == 0 && !is_final) {
         return DL_OK;
@@ -199,7 +236,7 @@ static enum dl_rc step(struct sy_uploader *uploader, struct dl_err *err)
     rc = rc == DL_OK ? advance(uploader, err) : rc;
     rc = is_final ? judge_final(uploader, rc, err) : rc;
     /* Pruning comes second, so that credentials which may not delete still get checkpoints uploaded. */
-    return rc == DL_OK ? prune(uploader->archive, err) : rc;
+    return rc == DL_OK ? prune(uploader->archive, &uploader->retention, err) : rc;
 }
 
 static void *run(void *argument)

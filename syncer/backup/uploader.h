@@ -1,7 +1,10 @@
 /* sy_uploader: a thread that copies a shard's checkpoints to the bucket and applies the retention limit.
  *
  * It finds checkpoints by reading tape.db, as any outside reader would. No round ever waits for it, whatever the bucket
- * does. Failures are retried with backoff. */
+ * does. Failures are retried with backoff.
+ *
+ * Each upload is a whole copy, and buckets may bill for deleted ones too. So automatic checkpoints are uploaded during
+ * at most a quarter of the time, and those in between are skipped. Requested and last checkpoints do not wait. */
 #ifndef SY_BACKUP_UPLOADER_H
 #define SY_BACKUP_UPLOADER_H
 
@@ -14,6 +17,8 @@ struct sy_uploader_status {
     uint64_t uploads, failures;
     uint64_t complete;       /* The newest complete checkpoint in the bucket. */
     int64_t behind_since_ns; /* Since when a checkpoint has been waiting for the bucket (monotonic); 0: none is. */
+    int64_t rest_ns;         /* How long automatic checkpoints wait after the last upload. */
+    uint64_t bytes_per_week; /* If uploads go on like the last one, at the schedule's longest gap. */
     enum dl_final_upload final;
     uint64_t final_checkpoint;   /* The id that shard 0 has announced for it; 0: none yet. */
     char error[DL_ERR_TEXT_MAX]; /* Empty if the last attempt succeeded. */

@@ -258,7 +258,8 @@ void sy_core_on_delta(struct sy_core *core, uint32_t fragment, enum dl_codec cod
 uint32_t sy_core_deltas_kept(const struct sy_core *core, uint32_t fragment);
 /* Call before sy_core_on_committed with the norms that the merge has measured. */
 void sy_core_on_squares(struct sy_core *core, uint32_t fragment, struct sy_squares squares);
-/* Names the newest checkpoint of at most sy_core_view.good_tokens, for the message of a job that has diverged. */
+/* Names the newest checkpoint of at most sy_core_view.good_tokens, for the message of a model that has gone bad. */
+#define SY_CORE_CHECKPOINT_MAX 32
 void sy_core_set_good_checkpoint(struct sy_core *core, const char *id);
 /* Measurements of the syncer's own disk and CPU (load.h). */
 void sy_core_on_write(struct sy_core *core, uint64_t bytes, int64_t ns);
@@ -387,8 +388,10 @@ struct sy_core_view {
     double waited_others_seconds, waited_merges_seconds; /* The same as counters, which begin with this process. */
     double reported_seconds; /* The learners' time of which these tell, and `computed_seconds`: it grows with them. */
     bool has_diverged;       /* See divergence.h. */
-    uint64_t good_tokens;    /* When the training loss was last near its best. */
-    float loss;              /* Mean over learners of their last losses, token-weighted. */
+    uint64_t proven_tokens;  /* The same. */
+    uint64_t good_tokens;    /* If the model goes bad, a checkpoint with at most so many is the one to go back to. */
+    char roll_back_to[SY_CORE_CHECKPOINT_MAX]; /* That checkpoint's id, if the warning advises it; else empty. */
+    float loss;                                /* Mean over learners of their last losses, token-weighted. */
     bool evaluated;
     struct dl_wire_evaluation first_evaluation, last_evaluation;
     uint64_t verdicts[DL_VERDICT_COUNT];

@@ -12,15 +12,69 @@
 #define RESTRAIN_SYNCS 4.0 /* From the full step to the plain one. */
 #define ACCEPT_SYNCS 32.0  /* A rise that lasts so long is accepted, and the full step takes as long to return. */
 #define GROWTH_MAX 3.0
+#define RECOVERED_SHARE 0.2
+#define COLLAPSE_SYNCS 8.0 /* The restraint has then had time to act. */
+#define TRIAL_SYNCS 16.0
+#define HOPEFUL_SHARE 0.02 /* A diverged model that steadily improves so much in half a trial gets another. */
 
 bool sy_loss_is_far_above(double loss, double than)
 {
     return !(loss <= than + FAR_SHARE * fabs(than) + LOSS_NOISE);
 }
 
+bool sy_loss_has_recovered(double loss, double than)
+{
+    return loss <= than + RECOVERED_SHARE * fabs(than) + LOSS_NOISE;
+}
+
+/* The average lags, so the newest loss must be good, too. */
+static bool is_near(const struct sy_divergence *state, const struct sy_divergence_merge *merge, double than)
+{
+    return fmax(state->loss, merge->loss) <= than + NEAR_SHARE * fabs(than) + LOSS_NOISE;
+}
+
+bool sy_divergence_has_collapsed(const struct sy_divergence *state)
+{
+    return state->risen_syncs >= COLLAPSE_SYNCS;
+}
+
 bool sy_divergence_is_plain(const struct sy_divergence *state)
 {
     return state->growth >= GROWTH_MAX && state->loss > state->first_loss;
+}
+
+bool sy_divergence_is_hopeless(const struct sy_divergence *state, uint32_t fragments, struct sy_divergence_trial *trial)
+{
+    trial->syncs = sy_divergence_is_plain(state) ? trial->syncs + 1.0 / fragments : 0;
+    if (trial->syncs <= TRIAL_SYNCS / 2) {
+        trial->halfway_loss = trial->lowest_loss = state->loss;
+        trial->has_relapsed = false;
+    }
+    double margin = HOPEFUL_SHARE * fabs(trial->halfway_loss);
+    trial->lowest_loss = fmin(trial->lowest_loss, state->loss);
+    trial->has_relapsed = trial->has_relapsed || state->loss > trial->lowest_loss + margin;
+    if (trial->syncs >= TRIAL_SYNCS && !trial->has_relapsed && state->loss < trial->halfway_loss - margin) {
+        trial->syncs = 0;
+    }
+    return trial->syncs >= TRIAL_SYNCS;
+}
+
+static void follow_best(struct sy_divergence *state, const struct sy_divergence_merge *merge, double step)
+{
+    if (state->revision == 0 || state->syncs <= SETTLE_SYNCS) {
+        state->best = state->usual = state->reference;
+    } else if (state->revision != merge->revision) {
+        state->rebase_syncs = state->syncs + 2 * AVERAGE_SYNCS_MAX;
+    }
+    state->revision = merge->revision;
+    state->best = state->syncs < state->rebase_syncs ? state->loss : fmin(state->best, state->loss);
+    state->usual = fmin(state->loss, state->usual + (state->loss - state->usual) * step / ACCEPT_SYNCS);
+    bool has_risen = state->risen_syncs > 0 ? !sy_loss_has_recovered(state->loss, state->best)
+                                            : sy_loss_is_far_above(state->loss, state->best);
+    state->risen_syncs = has_risen ? state->risen_syncs + step : 0;
+    if (!has_risen && is_near(state, merge, state->usual)) {
+        state->proven_tokens = fmax(state->proven_tokens, (double)merge->tried_tokens);
+    }
 }
 
 void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergence_merge *merge)
@@ -40,11 +94,10 @@ void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergen
     if (state->high_syncs >= ACCEPT_SYNCS && !sy_divergence_is_plain(state)) {
         state->reference = state->loss;
     }
-    /* The average lags, so the newest loss must be good, too. */
-    double near = state->reference + NEAR_SHARE * fabs(state->reference) + LOSS_NOISE;
-    if (state->loss <= near && merge->loss <= near) {
+    if (is_near(state, merge, state->reference)) {
         state->good_tokens = (double)merge->tokens;
         state->good_norm = merge->norm;
     }
     state->good_norm = state->good_norm > 0 ? state->good_norm : merge->norm;
+    follow_best(state, merge, step);
 }

@@ -5,6 +5,9 @@
  * cause, and the new level becomes the reference. The model has diverged only if its loss is also above the
  * job's first, and the L2 norm of the weights exploded as the loss rose.
  *
+ * A loss that stays far above its best, without such an explosion, is a collapse. It fails no job, but it is reported,
+ * and the last checkpoint before it is kept. New data (training.data.revision) sets a new best.
+ *
  * Pure; no allocation. Times are counted in syncs: one merge of every fragment. */
 #ifndef DL_SYNCER_CORE_DIVERGENCE_H
 #define DL_SYNCER_CORE_DIVERGENCE_H
@@ -16,25 +19,43 @@ struct sy_divergence { /* All zero at first. It is saved with the job's totals. 
     double syncs;      /* That were observed. */
     double loss;       /* A moving average of the training loss. */
     double first_loss;
-    double reference;   /* The lowest average since the last rise was accepted. */
-    double good_norm;   /* The weights' L2 norm when the loss was last near the reference, */
-    double good_tokens; /* and the job's tokens then. */
-    double high_syncs;  /* For which the loss has been far above the reference. */
-    double growth;      /* The largest norm of that time over good_norm. */
-    double restraint;   /* From 0, the full outer step, to 1, the plain step. */
+    double reference;     /* The lowest average since the last rise was accepted. */
+    double good_norm;     /* The weights' L2 norm when the loss was last near the reference, */
+    double good_tokens;   /* and the job's tokens then. */
+    double high_syncs;    /* For which the loss has been far above the reference. */
+    double growth;        /* The largest norm of that time over good_norm. */
+    double restraint;     /* From 0, the full outer step, to 1, the plain step. */
+    double best;          /* The lowest average on the current data. */
+    double usual;         /* Follows the average down at once, and up slowly. */
+    double risen_syncs;   /* Since the loss rose far above the best; 0: it has not, or has come back. */
+    double proven_tokens; /* Weights up to these tokens have since trained with a loss near the usual one. */
+    double revision;      /* Of the data; 0: `best` and `usual` are not set yet. */
+    double rebase_syncs;  /* Until then the average still moves to the level of new data. */
 };
 
 struct sy_divergence_merge { /* What is known after one merge. */
     double loss;             /* The typical learner's; finite. */
     double norm;             /* 0: unknown. */
     uint64_t tokens;
-    uint32_t fragments;
+    uint64_t tried_tokens; /* Learners have trained on the weights up to these tokens; 0: none may count as proven. */
+    uint32_t fragments, revision;
+};
+
+struct sy_divergence_trial { /* The time that a diverged model gets to recover. All zero at first; not saved. */
+    double syncs, halfway_loss, lowest_loss;
+    bool has_relapsed;
 };
 
 void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergence_merge *merge);
 bool sy_divergence_is_plain(const struct sy_divergence *state); /* The model has plainly diverged. */
+bool sy_divergence_has_collapsed(const struct sy_divergence *state);
+/* Call after each observation. Returns true once the model has plainly diverged for long, and does not improve. */
+bool sy_divergence_is_hopeless(const struct sy_divergence *state, uint32_t fragments,
+                               struct sy_divergence_trial *trial);
 
 /* Whether `loss` is above `than` by more than noise explains. Losses may be negative. */
 bool sy_loss_is_far_above(double loss, double than);
+/* Whether a loss that was far above `than` has come back. */
+bool sy_loss_has_recovered(double loss, double than);
 
 #endif

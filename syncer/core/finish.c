@@ -23,11 +23,12 @@
 
 static void end(struct sy_core *core)
 {
-    if (sy_stall_spoils_result(&core->stall, core->rounds.merged)) {
-        sy_stall_text(&core->stall, core->shard.stop_text, sizeof core->shard.stop_text);
+    bool has_stalled = sy_stall_spoils_result(&core->stall, core->rounds.merged);
+    if (core->shard.stop_result == DL_STOP_SUCCEEDED && sy_losses_spoil_result(&core->losses)) {
+        sy_losses_failure_text(&core->losses, core->shard.stop_text, sizeof core->shard.stop_text);
         core->shard.stop_result = DL_STOP_FAILED;
-    } else if (core->shard.stop_result == DL_STOP_SUCCEEDED && sy_losses_have_diverged(&core->losses)) {
-        sy_losses_divergence_text(&core->losses, core->shard.stop_text, sizeof core->shard.stop_text);
+    } else if (has_stalled) {
+        sy_stall_text(&core->stall, core->shard.stop_text, sizeof core->shard.stop_text);
         core->shard.stop_result = DL_STOP_FAILED;
     }
     for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
@@ -110,6 +111,15 @@ static int64_t active_deadline(const struct sy_core *core)
     return seconds > 0 && core->shard.started && !core->shard.finishing
                ? core->shard.started_ns + sy_ns((double)seconds)
                : INT64_MAX;
+}
+
+void sy_finish_check_model(struct sy_core *core)
+{
+    char text[DL_WIRE_TEXT_MAX];
+    if (!core->shard.finishing && !core->shard.draining && sy_losses_are_hopeless(&core->losses)) {
+        sy_losses_failure_text(&core->losses, text, sizeof text);
+        sy_finish_begin(core, DL_STOP_FAILED, text);
+    }
 }
 
 void sy_finish_check_budget(struct sy_core *core)

@@ -5,6 +5,7 @@
 #include "syncer/core/state.h"
 
 void sy_finish_begin(struct sy_core *core, enum dl_stop_result result, const char *text);
+void sy_finish_check_model(struct sy_core *core);  /* Fails the job at once if more training is of no use. */
 void sy_finish_check_budget(struct sy_core *core); /* Begins to finish when a budget or the deadline is reached. */
 void sy_finish_run(struct sy_core *core);          /* After every event while the job is finishing. */
 void sy_finish_progress(struct sy_core *core, uint32_t local, uint32_t m); /* A transfer has moved. */

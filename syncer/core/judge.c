@@ -71,6 +71,9 @@ void sy_judge_refused(struct sy_core *core, uint32_t m, enum dl_verdict verdict)
 {
     core->guard.learners[core->roster.members[m].learner].refused++;
     note_refusal(core, m, verdict);
+    if (verdict == DL_VERDICT_NOT_FINITE) {
+        sy_nans_rejected(&core->losses.nans, &core->reports, m);
+    }
 }
 
 static void refuse(struct sy_core *core, uint32_t local, const struct sy_candidate *push)
@@ -142,6 +145,7 @@ void sy_judge_merged(struct sy_core *core, uint32_t local)
     for (uint32_t i = 0; i < core->candidate_count; i++) {
         const struct sy_candidate *push = &core->candidates[i];
         sy_claims_merged(&core->claims, push->member, &core->rounds.at[local].answers[push->member].push.facts);
+        sy_nans_merged(&core->losses.nans, &core->roster, push->member);
         sy_admission_merged(core, push->learner);
         steps = DL_MAX(steps, push->steps);
     }

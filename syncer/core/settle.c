@@ -44,6 +44,7 @@ void sy_settle(struct sy_core *core)
     if (sy_roster_count_remote(&core->roster)) {
         sy_pace_forgive(&core->pace);
     }
+    sy_finish_check_model(core);
     if (shard->phase != SY_ENDED && !shard->draining) {
         sy_lease_plan(&core->leases);
         sy_finish_check_budget(core);

@@ -196,6 +196,12 @@ static void describe_training(const struct sy_core *core, char *text, size_t siz
 /* Describes what is wrong although the training goes on. Returns sy_core_view.degraded. */
 static const char *describe_trouble(const struct sy_core *core, char *text, size_t size)
 {
+    bool has_failed = core->shard.phase == SY_ENDED && core->shard.stop_result == DL_STOP_FAILED;
+    bool gives_nan = !core->stall.is_reported && sy_nans_spoil_result(&core->losses.nans);
+    if (gives_nan || (has_failed && sy_losses_spoil_result(&core->losses))) {
+        sy_losses_failure_text(&core->losses, text, size);
+        return DL_DEGRADED_WORSE;
+    }
     if (core->stall.is_reported) {
         sy_stall_text(&core->stall, text, size);
         return DL_DEGRADED_STALLED;
@@ -208,7 +214,7 @@ static const char *describe_trouble(const struct sy_core *core, char *text, size
         size_t at = strlen(text);
         snprintf(text + at, size - at, "%s%s", at > 0 ? "; " : "", shortfall);
     }
-    return reason;
+    return sy_losses_have_collapsed(&core->losses) ? DL_DEGRADED_WORSE : reason;
 }
 
 void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_view *view)
@@ -239,7 +245,8 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
         .first_evaluation = core->losses.first_evaluation,
         .last_evaluation = core->losses.last_evaluation,
         .has_diverged = sy_losses_have_diverged(&core->losses),
-        .good_tokens = (uint64_t)core->losses.divergence.good_tokens,
+        .proven_tokens = (uint64_t)core->losses.divergence.proven_tokens,
+        .good_tokens = sy_losses_good_tokens(&core->losses),
         .joins = core->roster.joins,
         .refusals = core->roster.refusals,
         .recoveries = core->peers.recoveries,
@@ -265,5 +272,8 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
     } else {
         view->degraded = describe_trouble(core, view->warning, sizeof view->warning);
         sy_batches_warning(&core->batches, view->warning, sizeof view->warning);
+    }
+    if (view->degraded != NULL && strcmp(view->degraded, DL_DEGRADED_WORSE) == 0) {
+        memcpy(view->roll_back_to, core->losses.good_checkpoint, sizeof view->roll_back_to);
     }
 }

@@ -19,6 +19,7 @@
 #include "syncer/export/files.h"
 #include "syncer/export/tensors.h"
 #include "syncer/store/chain.h"
+#include "syncer/store/checkpoint.h"
 
 #define PATH_BYTES 4096
 #define TRIES 20 /* How often the newest versions are looked up again when one was replaced while it was read. */
@@ -158,6 +159,11 @@ static enum dl_rc read_list(const struct job *job, struct sy_export_checkpoint *
         }
         read_losses(job, s, all, *count);
     }
+    struct sy_retention retention = {0};
+    rc = rc == DL_OK ? sy_retention_read(job->tapes[0].db, &retention, err) : rc;
+    for (uint32_t i = 0; i < *count; i++) {
+        all[i].is_last_good = all[i].id == retention.good;
+    }
     return rc;
 }
 
@@ -253,7 +259,8 @@ enum dl_rc sy_export_job(const struct sy_export_options *options, char name[DL_S
     return rc;
 }
 
-/* Finds the newest checkpoint that is in all shards and has a loss near the lowest one. NULL: no loss is known. */
+/* Finds the newest checkpoint that is in all shards and has a loss near the lowest one. Without validation
+ * losses it is the last one after which training went well. NULL: there is none. */
 static const struct sy_export_checkpoint *find_good(const struct sy_export_checkpoint *all, uint32_t count,
                                                     uint32_t shards)
 {
@@ -262,7 +269,8 @@ static const struct sy_export_checkpoint *find_good(const struct sy_export_check
         best = all[i].shards == shards ? fmin(best, all[i].loss) : best;
     }
     for (uint32_t i = 0; i < count; i++) {
-        if (all[i].shards == shards && all[i].loss <= best + GOOD_SHARE * fabs(best)) {
+        bool is_good = isinf(best) ? all[i].is_last_good : all[i].loss <= best + GOOD_SHARE * fabs(best);
+        if (all[i].shards == shards && is_good) {
             return &all[i];
         }
     }

@@ -49,6 +49,7 @@ struct sy_export_checkpoint { /* A checkpoint over all shards. */
     uint32_t shards;         /* Shards that have their part of the checkpoint. */
     bool is_complete;        /* It also says where the learners were. */
     bool is_automatic;       /* The syncer made the checkpoint by itself. */
+    bool is_last_good;       /* See syncer/store/retention.h. */
     double loss;             /* Validation loss, the highest that a shard knows; NaN: unknown. */
     char *clock;             /* The version of each fragment, "v7.7.6"; "?" where a shard lacks its part. */
 };

@@ -181,6 +181,15 @@ static void visit_outer_step(struct codec *codec, struct sy_store_totals *totals
     }
 }
 
+static void visit_collapse(struct codec *codec, struct sy_divergence *state)
+{
+    double *const reals[] = {&state->best,          &state->usual,    &state->risen_syncs,
+                             &state->proven_tokens, &state->revision, &state->rebase_syncs};
+    for (size_t i = 0; i < DL_COUNT_OF(reals); i++) {
+        real(codec, reals[i]);
+    }
+}
+
 static void visit_member(struct codec *codec, struct sy_store_member *member)
 {
     text(codec, member->uid, sizeof member->uid);
@@ -225,6 +234,9 @@ static void visit(struct codec *codec, struct sy_failover_record *record)
     long_text(codec, &record->invitations);
     if (codec->out != NULL || *codec->at != 0) { /* The first version's records end here. */
         visit_outer_step(codec, &record->totals);
+    }
+    if (codec->out != NULL || *codec->at != 0) {
+        visit_collapse(codec, &record->totals.divergence);
     }
 }
 

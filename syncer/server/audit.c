@@ -7,6 +7,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/merged_share.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
 #include "syncer/core/admission.h"
@@ -113,6 +114,10 @@ void sy_auditor_status(const struct sy_server *server, const struct sy_core_view
     const struct dl_coverage coverage = sy_core_coverage(server->core, audit->items);
     const struct sy_audit_job job = job_of(server, view);
     sy_audit_judge(audit, &job, &coverage, out);
+    bool is_worse = view->degraded != NULL && strcmp(view->degraded, DL_DEGRADED_WORSE) == 0;
+    if (is_worse && view->phase == SY_ENDED && view->stop_result != DL_STOP_FAILED) { /* A failure says it itself. */
+        snprintf(out->warnings[DL_AUDIT_MODEL], DL_AUDIT_TEXT_MAX, "%s", view->warning);
+    }
 }
 
 void sy_auditor_tick(struct sy_server *server, const struct sy_core_view *view)

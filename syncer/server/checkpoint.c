@@ -10,7 +10,7 @@
  *   all markers have come    The store gets where each learner was, and which pushes were on their way.
  *
  * People ask for checkpoints, and shard 0 also begins some by itself ("automatic"), so that there is always one to go
- * back to. keep.h says when, and which of these stay. */
+ * back to. syncer/store/retention.h says when, and which of these stay. */
 #include "syncer/server/checkpoint.h"
 
 #include <cjson/cJSON.h>
@@ -22,6 +22,7 @@
 #include <sys/statvfs.h>
 
 #include "common/array.h"
+#include "common/checkpoint_space.h"
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
@@ -29,10 +30,14 @@
 #include "syncer/server/files.h"
 #include "syncer/server/fragments.h"
 #include "syncer/server/incoming.h"
-#include "syncer/server/keep.h"
 #include "syncer/server/lifetime.h"
+#include "syncer/store/checkpoint.h"
 
-static enum dl_rc begin(struct sy_server *server, const char *name, bool is_automatic, uint64_t *id,
+/* A new automatic checkpoint is added before an old one goes. */
+#define SY_CHECKPOINTS_MAX (DL_CHECKPOINTS_REQUESTED_MAX + DL_CHECKPOINTS_KEPT + 1)
+#define UNSCHEDULED_GAP_NS (3600 * DL_NS_PER_SECOND) /* Without automatic checkpoints, the bucket lags after this. */
+
+static enum dl_rc begin(struct sy_server *server, const char *name, enum sy_checkpoint_kind kind, uint64_t *id,
                         struct dl_err *err);
 
 struct sy_checkpoints {
@@ -41,11 +46,12 @@ struct sy_checkpoints {
     bool durable[SY_CHECKPOINTS_MAX];                    /* The entry of the same index in `list` is durable. */
     /* An evaluation that was made after the checkpoint is in its loss. */
     bool judged[SY_CHECKPOINTS_MAX];
-    uint64_t last_number; /* The number in the newest checkpoint's id. */
-    /* When the next automatic checkpoint is due; 0: not computed yet. */
-    int64_t due_ns;
-    /* There was too little room on the disk when the last one was due. */
-    bool was_short;
+    uint64_t last_id; /* The newest that was used. */
+    struct sy_retention retention;
+    int64_t due_ns;               /* When the next automatic checkpoint is due; 0: not computed yet. */
+    bool is_thinned;              /* The log has said that the volume holds fewer checkpoints than it should. */
+    uint64_t uploaded;            /* The bucket's newest complete checkpoint. */
+    int64_t unsaved_ns;           /* Since when there is merged work that the bucket lacks; 0: there is none. */
     char name[SY_STORE_NAME_MAX]; /* Name of the checkpoint that is being begun. */
     /* Collected for the newest checkpoint until all markers have come. */
     uint32_t learner_count, push_count, push_capacity;
@@ -106,10 +112,10 @@ enum dl_rc sy_checkpoints_open(struct sy_server *server, struct dl_err *err)
         all->durable[i] = all->judged[i] = true;
     }
     if (all->count > 0) {
-        all->last_number = all->list[all->count - 1].id & ((UINT64_C(1) << SY_CHECKPOINT_COUNTER_BITS) - 1);
-        sy_core_restore_cut(server->core, all->list[all->count - 1].id);
+        all->last_id = all->list[all->count - 1].id;
+        sy_core_restore_cut(server->core, all->last_id);
     }
-    return rc;
+    return rc == DL_OK ? sy_store_retention(server->store, &all->retention, err) : rc;
 }
 
 void sy_checkpoints_close(struct sy_server *server)
@@ -219,17 +225,110 @@ static void *copy_of(const void *from, size_t size)
 
 /* --- those that nobody asked for ---------------------------------------------------------------------------------- */
 
-/* Removes the automatic checkpoints that are not kept any more now that there is the one named `newest`. */
-static void thin_out(struct sy_server *server, uint64_t newest)
+/* Lists the automatic checkpoints in ascending order, and returns their count. */
+static uint32_t list_automatic(const struct sy_checkpoints *all, uint64_t ids[SY_CHECKPOINTS_MAX])
 {
-    struct sy_checkpoints *all = server->checkpoints;
-    struct dl_err err;
-    for (uint32_t i = sy_checkpoint_is_automatic(newest) ? all->count : 0; i-- > 0;) {
-        bool is_over = all->list[i].is_automatic && !sy_keep_stays(all->list[i].id, newest);
-        if (is_over && sy_checkpoint_remove(server, all->list[i].id, &err) != DL_OK) {
-            dl_warn("checkpoint not removed error=\"%s\"", err.text);
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < all->count; i++) {
+        if (all->list[i].is_automatic) {
+            ids[count++] = all->list[i].id;
         }
     }
+    return count;
+}
+
+static uint32_t count_automatic(const struct sy_checkpoints *all)
+{
+    uint64_t ids[SY_CHECKPOINTS_MAX];
+    return list_automatic(all, ids);
+}
+
+/* The newest automatic checkpoint that no rollback has undone; NULL: none. */
+static const struct sy_store_checkpoint *last_automatic(const struct sy_checkpoints *all)
+{
+    for (uint32_t i = all->count; i-- > 0;) {
+        if (all->list[i].is_automatic && !sy_retention_is_abandoned(&all->retention, all->list[i].id)) {
+            return &all->list[i];
+        }
+    }
+    return NULL;
+}
+
+/* Whether training has gone well since the last automatic checkpoint. */
+static bool confirms_last(const struct sy_server *server)
+{
+    struct sy_core_view view;
+    sy_core_view(server->core, server->now_ns, &view);
+    const struct sy_store_checkpoint *last = last_automatic(server->checkpoints);
+    return last == NULL || last->tokens <= view.proven_tokens;
+}
+
+/* How many more checkpoints the volume has room for. */
+static double free_copies(const struct sy_server *server)
+{
+    struct statvfs disk;
+    double one = (double)sy_store_bytes(server->store) / (SY_STORE_KEEP + server->checkpoints->count);
+    bool is_known = one > 0 && statvfs(server->options->state_dir, &disk) == 0;
+    return is_known ? (double)disk.f_bavail * (double)disk.f_frsize / one : (double)INFINITY;
+}
+
+/* How many automatic checkpoints may stay once there is a new one; 0: there is no room for it. */
+static uint32_t room_for_next(struct sy_server *server, bool confirms)
+{
+    struct sy_checkpoints *all = server->checkpoints;
+    uint32_t count = count_automatic(all), limit = sy_retention_limit(count, free_copies(server), confirms);
+    bool is_thinned = limit < DL_MIN(count + 1, (uint32_t)DL_CHECKPOINTS_KEPT);
+    if (is_thinned && (!all->is_thinned || limit == 0)) {
+        dl_warn("the volume has room for %u of %d automatic checkpoints: raise syncer.storage.size folder=%s", limit,
+                DL_CHECKPOINTS_KEPT, server->options->state_dir);
+    }
+    all->is_thinned = is_thinned;
+    sy_backup_set_disk_short(server->options->backup, limit == 0);
+    return limit;
+}
+
+static void thin_out(struct sy_server *server, uint32_t limit)
+{
+    struct sy_checkpoints *all = server->checkpoints;
+    uint64_t ids[SY_CHECKPOINTS_MAX];
+    struct dl_err err;
+    const struct sy_retention_room room = {limit, limit};
+    for (uint64_t id; (id = sy_retention_victim(&all->retention, ids, list_automatic(all, ids), room)) != 0;) {
+        if (sy_checkpoint_remove(server, id, &err) != DL_OK) {
+            dl_warn("checkpoint not removed error=\"%s\"", err.text);
+            return;
+        }
+    }
+}
+
+static enum dl_rc confirm(struct sy_store *store, const void *data, struct dl_err *err)
+{
+    return sy_store_confirm(store, *(const uint64_t *)data, err);
+}
+
+static void confirmed(struct sy_server *server, const void *data, const struct dl_err *error)
+{
+    (void)server;
+    (void)data;
+    if (error->rc != DL_OK) {
+        dl_warn("the last good checkpoint is not recorded error=\"%s\"", error->text);
+    }
+}
+
+/* Call before the new automatic checkpoint `id` is added. Returns how many may stay with it. */
+static uint32_t prepare_automatic(struct sy_server *server, uint64_t id)
+{
+    struct sy_checkpoints *all = server->checkpoints;
+    const struct sy_store_checkpoint *last = last_automatic(all);
+    bool confirms = sy_retention_confirms(id);
+    if (confirms && last != NULL && last->id > all->retention.good) {
+        all->retention.good = last->id;
+        const struct sy_record record = {.run = confirm, .done = confirmed, .data = copy_of(&last->id, sizeof id)};
+        (void)sy_server_submit_write(server, &record);
+    }
+    uint32_t limit = room_for_next(server, confirms);
+    /* Other shards follow shard 0 even without room, as do last checkpoints. */
+    return limit > 0 ? limit : confirms ? 1 : 2;
 }
 
 static enum dl_rc judge(struct sy_store *store, const void *data, struct dl_err *err)
@@ -264,83 +363,115 @@ static void judge_all(struct sy_server *server, const struct dl_wire_evaluation 
     }
 }
 
-/* Whether there is room on the disk for another checkpoint. If not, the room is left for new versions,
- * which are needed more. */
-static bool has_room(struct sy_server *server)
-{
-    struct sy_checkpoints *all = server->checkpoints;
-    struct statvfs disk;
-    uint64_t one = sy_store_bytes(server->store) / (2 + all->count);
-    bool is_short = statvfs(server->options->state_dir, &disk) == 0 && disk.f_bavail * disk.f_frsize < 3 * one;
-    if (is_short && !all->was_short) {
-        dl_warn("no checkpoints are made by themselves: the disk has less than three times the model free folder=%s",
-                server->options->state_dir);
-    }
-    all->was_short = is_short;
-    sy_backup_set_disk_short(server->options->backup, is_short);
-    return !is_short;
-}
-
-/* Time until the next automatic checkpoint. */
-static int64_t interval_ns(const struct sy_server *server)
-{
-    const struct sy_checkpoints *all = server->checkpoints;
-    int64_t most_ns = (int64_t)(server->spec->syncer.checkpoint_seconds * 1e9);
-    for (uint32_t i = 0; i < all->count; i++) {
-        if (all->list[i].is_automatic) {
-            return sy_keep_interval(dl_wall_ns() - all->list[i].wall_ns, most_ns);
-        }
-    }
-    return sy_keep_interval(0, most_ns);
-}
-
+/* Tells the core which checkpoint to name if the model goes bad. */
 static void name_good(struct sy_server *server, uint64_t good_tokens)
 {
     const struct sy_checkpoints *all = server->checkpoints;
     char id[SY_CHECKPOINT_ID_MAX] = "";
+    double best = INFINITY;
     for (uint32_t i = 0; i < all->count; i++) {
-        if (all->durable[i] && all->list[i].tokens <= good_tokens) {
-            sy_checkpoint_id_text(all->list[i].id, id);
+        const struct sy_store_checkpoint *one = &all->list[i];
+        if (!all->durable[i] || one->tokens > good_tokens || sy_retention_is_abandoned(&all->retention, one->id)) {
+            continue;
+        }
+        best = fmin(best, one->loss);
+        if (isnan(one->loss) || !sy_loss_is_far_above(one->loss, best)) {
+            sy_checkpoint_id_text(one->id, id);
         }
     }
     sy_core_set_good_checkpoint(server->core, id);
 }
 
+static int64_t gap_ns(const struct sy_server *server, uint64_t id)
+{
+    int64_t most_ns = (int64_t)(server->spec->syncer.checkpoint_seconds * 1e9);
+    return most_ns > 0 ? sy_retention_gap_ns(id, most_ns) : UNSCHEDULED_GAP_NS;
+}
+
+/* Converts a checkpoint's time to the loop's clock. */
+static int64_t made_ns(const struct sy_server *server, const struct sy_store_checkpoint *one)
+{
+    return server->now_ns - DL_MAX(dl_wall_ns() - one->wall_ns, INT64_C(0));
+}
+
+/* Tells the backup since when merged work has been overdue in the bucket, whatever keeps it from getting there. */
+static void watch_bucket(struct sy_server *server, const struct sy_core_view *view)
+{
+    struct sy_checkpoints *all = server->checkpoints;
+    uint64_t before = all->uploaded;
+    if (sy_backup_progress(server->options->backup, &all->uploaded) == NULL) {
+        return;
+    }
+    all->last_id = DL_MAX(all->last_id, all->uploaded); /* A new volume continues the ticks of the lost one. */
+    const struct sy_store_checkpoint *saved = find(all, all->uploaded);
+    if (view->rounds_merged == (saved != NULL ? saved->rounds_merged : 0)) {
+        all->unsaved_ns = 0;
+    } else if (all->unsaved_ns == 0) {
+        all->unsaved_ns = server->now_ns;
+    } else if (all->uploaded != before) {
+        all->unsaved_ns = DL_MAX(all->unsaved_ns, saved != NULL ? made_ns(server, saved) : server->now_ns);
+    }
+    sy_backup_set_due(server->options->backup,
+                      all->unsaved_ns != 0 ? all->unsaved_ns + gap_ns(server, all->last_id) : 0);
+}
+
+/* The schedule continues over a restart, or frequent restarts would prevent all checkpoints. */
+static int64_t first_due_ns(const struct sy_server *server, const struct sy_core_view *view)
+{
+    const struct sy_checkpoints *all = server->checkpoints;
+    /* After a rollback there are fewer rounds than in the newest checkpoint, which a restore would bring back. */
+    if (all->count > 0 && view->rounds_merged < all->list[all->count - 1].rounds_merged) {
+        return server->now_ns;
+    }
+    int64_t due_ns = server->now_ns + gap_ns(server, 0);
+    for (uint32_t i = 0; i < all->count; i++) {
+        if (sy_retention_is_same_tick(all->list[i].id, all->last_id)) {
+            return DL_MAX(due_ns, made_ns(server, &all->list[i]) + gap_ns(server, all->last_id));
+        }
+    }
+    return due_ns;
+}
+
 void sy_checkpoints_tick(struct sy_server *server, const struct sy_core_view *view)
 {
     struct sy_checkpoints *all = server->checkpoints;
-    if (server->store == NULL || server->lifetime->leaving || server->lifetime->ended) {
+    if (server->store == NULL) {
+        return;
+    }
+    watch_bucket(server, view);
+    if (server->lifetime->leaving || server->lifetime->ended) {
         return;
     }
     if (view->evaluated) {
         judge_all(server, &view->last_evaluation);
     }
-    if (view->has_diverged) { /* New checkpoints would displace the good ones. */
-        name_good(server, view->good_tokens);
-        return;
-    }
+    name_good(server, view->good_tokens);
     bool is_training = view->phase == SY_WARMUP || view->phase == SY_TRAINING;
     if (server->options->shard != 0 || server->spec->syncer.checkpoint_seconds <= 0 || !is_training) {
         return;
     }
-    /* After a rollback there are fewer rounds than in the newest checkpoint, which a restore would bring back. */
-    if (all->due_ns == 0) {
-        bool is_undone = all->count > 0 && view->rounds_merged < all->list[all->count - 1].rounds_merged;
-        all->due_ns = server->now_ns + (is_undone ? 0 : interval_ns(server));
-    }
+    all->due_ns = all->due_ns != 0 ? all->due_ns : first_due_ns(server, view);
     bool has_news = all->count == 0 || view->rounds_merged != all->list[all->count - 1].rounds_merged;
-    if (server->now_ns < all->due_ns || !has_news) {
+    /* A restore must not bring back a model that has diverged. */
+    if (server->now_ns < all->due_ns || !has_news || view->has_diverged) {
         return;
     }
-    all->due_ns = server->now_ns + interval_ns(server);
     struct dl_err err;
     uint64_t id = 0;
-    if (has_room(server) && begin(server, "", true, &id, &err) != DL_OK) {
+    if (room_for_next(server, confirms_last(server)) > 0 &&
+        begin(server, "", SY_CHECKPOINT_SCHEDULED, &id, &err) != DL_OK) {
         dl_warn("no checkpoint was made error=\"%s\"", err.text);
     }
+    all->due_ns = server->now_ns + gap_ns(server, id); /* A failure is soon tried again. */
 }
 
 /* --- actions of the core ------------------------------------------------------------------------------------------ */
+
+static bool is_full(const struct sy_checkpoints *all, bool is_automatic)
+{
+    return all->count == SY_CHECKPOINTS_MAX ||
+           (!is_automatic && all->count - count_automatic(all) >= DL_CHECKPOINTS_REQUESTED_MAX);
+}
 
 void sy_checkpoint_cut(struct sy_server *server, uint64_t id)
 {
@@ -350,8 +481,9 @@ void sy_checkpoint_cut(struct sy_server *server, uint64_t id)
     all->learner_count = all->push_count = 0;
     bool has_state = server->store != NULL;
     struct sy_store_checkpoint *made = &all->list[all->count];
-    if (all->count == SY_CHECKPOINTS_MAX) {
-        dl_warn("checkpoint not kept: there are %d already, remove some", SY_CHECKPOINTS_MAX);
+    all->last_id = DL_MAX(all->last_id, id);
+    if (is_full(all, sy_checkpoint_is_automatic(id))) {
+        dl_warn("checkpoint not kept: there are %d already, remove some", DL_CHECKPOINTS_REQUESTED_MAX);
         return;
     }
     *made = (struct sy_store_checkpoint){.id = id,
@@ -371,11 +503,12 @@ void sy_checkpoint_cut(struct sy_server *server, uint64_t id)
         dl_warn("checkpoint not kept: this shard has nothing durable yet");
         return;
     }
+    uint32_t limit = made->is_automatic ? prepare_automatic(server, id) : SY_CHECKPOINTS_MAX;
     const struct sy_record record = {.run = pin, .done = pinned, .data = copy_of(made, sizeof *made)};
     if (sy_server_submit_write(server, &record)) {
         all->durable[all->count] = all->judged[all->count] = false;
         all->count++;
-        thin_out(server, id);
+        thin_out(server, limit);
     }
 }
 
@@ -458,21 +591,25 @@ static enum dl_rc check_begin(struct sy_server *server, const char *name, uint64
             return dl_err_set(err, DL_EINVAL, "this shard has no state yet: wait for the first round");
         }
     }
-    if (server->checkpoints->count == SY_CHECKPOINTS_MAX) {
-        return dl_err_set(err, DL_EINVAL, "there are %d checkpoints already: remove some", SY_CHECKPOINTS_MAX);
-    }
     return DL_OK;
 }
 
-static enum dl_rc begin(struct sy_server *server, const char *name, bool is_automatic, uint64_t *id, struct dl_err *err)
+static enum dl_rc begin(struct sy_server *server, const char *name, enum sy_checkpoint_kind kind, uint64_t *id,
+                        struct dl_err *err)
 {
     enum dl_rc rc = check_begin(server, name, *id, err);
     if (rc != DL_OK) {
         return rc;
     }
+    if (is_full(server->checkpoints, kind != SY_CHECKPOINT_REQUESTED)) {
+        return dl_err_set(err, DL_EINVAL, "there are %d checkpoints besides the automatic ones: remove some",
+                          DL_CHECKPOINTS_REQUESTED_MAX);
+    }
     if (*id == 0) {
-        server->checkpoints->last_number = sy_keep_next_number(server->checkpoints->last_number, is_automatic);
-        *id = server->epoch << SY_CHECKPOINT_COUNTER_BITS | server->checkpoints->last_number;
+        *id = sy_retention_next_id(&(struct sy_checkpoint_order){.kind = kind,
+                                                                 .confirms = confirms_last(server),
+                                                                 .epoch = server->epoch,
+                                                                 .last = server->checkpoints->last_id});
     }
     snprintf(server->checkpoints->name, sizeof server->checkpoints->name, "%s", name);
     (void)sy_core_on_cut(server->core, server->now_ns, *id);
@@ -485,7 +622,7 @@ enum dl_rc sy_checkpoint_begin(struct sy_server *server, const char *name, uint6
 {
     return server->lifetime->leaving || server->lifetime->ended
                ? dl_err_set(err, DL_EINVAL, "the syncer is about to leave")
-               : begin(server, name, false, id, err);
+               : begin(server, name, SY_CHECKPOINT_REQUESTED, id, err);
 }
 
 enum dl_rc sy_checkpoint_begin_final(struct sy_server *server, const struct sy_core_view *view, uint64_t *id,
@@ -501,7 +638,7 @@ enum dl_rc sy_checkpoint_begin_final(struct sy_server *server, const struct sy_c
     if (*id == 0 && is_current) {
         *id = newest->id;
     }
-    return find(server->checkpoints, *id) != NULL ? DL_OK : begin(server, "", true, id, err);
+    return find(server->checkpoints, *id) != NULL ? DL_OK : begin(server, "", SY_CHECKPOINT_FINAL, id, err);
 }
 
 enum dl_rc sy_checkpoint_await(const struct sy_server *server, uint64_t id)

@@ -5,8 +5,6 @@
 #include "syncer/server/incoming.h"
 #include "syncer/server/process.h"
 
-/* Checkpoints that can be kept at once; before another one is made, one has to be removed. */
-#define SY_CHECKPOINTS_MAX 128
 #define SY_CUT_PUSHES_MAX 65536 /* Pushes on their way that one checkpoint can hold. */
 #define SY_CHECKPOINT_ID_MAX 48
 

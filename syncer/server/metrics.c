@@ -85,6 +85,8 @@ static void write_progress(struct dl_metrics *m, const struct dl_job_status *sta
 {
     gauge(m, "diloco_merging_stopped", "1 while learners train but a fragment is no longer merged.",
           strcmp(status->degraded, DL_DEGRADED_STALLED) == 0 ? 1 : 0);
+    gauge(m, "diloco_model_gets_worse", "1 while the loss stays far above its best.",
+          strcmp(status->degraded, DL_DEGRADED_WORSE) == 0 ? 1 : 0);
     if (status->validation_last.known) {
         gauge(m, "diloco_validation_loss", "Last validation loss of the global model.", status->validation_last.loss);
     }

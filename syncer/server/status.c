@@ -178,6 +178,7 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
         .bytes_out = server->counters.bytes_out,
         .push_bytes = server->incoming->bytes,
         .store_bytes = server->store == NULL ? 0 : sy_store_bytes(server->store),
+        .bucket_bytes_per_week = sy_backup_bytes_per_week(server->options->backup),
         .resident_bytes = resident_bytes(),
         .parameters = DL_MAX(server->fragments->layout != NULL ? server->fragments->layout->elements : 0,
                              server->admission->parameters_waiting),
@@ -211,6 +212,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     SET_TEXT(status->message, view.message);
     sy_status_warning(&view, other_warning(server), sy_takeover_warning(server), status->warning);
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
+    SET_TEXT(status->roll_back_to, view.roll_back_to);
     static const char *const limits[] = {"", "link", "disk", "cpu"};
     SET_TEXT(status->tuning.limit, limits[view.tuning.limit]);
     SET_TEXT(status->tuning.compression, codec_name(view.tuning.compression));

@@ -1,5 +1,7 @@
 /* Checkpoints in the store: versions that are kept until the checkpoint is deleted, where learners were, and which
  * pushes were on their way. */
+#include "syncer/store/checkpoint.h"
+
 #include <inttypes.h>
 #include <math.h>
 #include <stdlib.h>
@@ -185,7 +187,8 @@ static enum dl_rc unpin_body(struct sy_store *store, const void *arg, struct dl_
 {
     static const char *const deletions[] = {
         "DELETE FROM checkpoint_fragments WHERE id = ?", "DELETE FROM checkpoint_learners WHERE id = ?",
-        "DELETE FROM checkpoint_channels WHERE id = ?", "DELETE FROM checkpoint_losses WHERE id = ?",
+        "DELETE FROM checkpoint_channels WHERE id = ?",  "DELETE FROM checkpoint_losses WHERE id = ?",
+        "DELETE FROM checkpoint_unseen WHERE id = ?",    "DELETE FROM good_checkpoints WHERE id = ?",
         "DELETE FROM checkpoints WHERE id = ?"};
     uint64_t id = *(const uint64_t *)arg;
     enum dl_rc rc = DL_OK;
@@ -207,6 +210,55 @@ enum dl_rc sy_store_unpin(struct sy_store *store, uint64_t id, struct dl_err *er
     }
     pthread_mutex_unlock(&store->lock);
     return rc == DL_OK ? DL_OK : dl_err_wrap(err, "removing a checkpoint");
+}
+
+/* --- retention ---------------------------------------------------------------------------------------------------- */
+
+static enum dl_rc confirm_body(struct sy_store *store, const void *arg, struct dl_err *err)
+{
+    return run_each(store, "INSERT OR IGNORE INTO good_checkpoints SELECT id FROM checkpoints WHERE id = ?1",
+                    *(const uint64_t *)arg, "confirming a checkpoint", err);
+}
+
+enum dl_rc sy_store_confirm(struct sy_store *store, uint64_t id, struct dl_err *err)
+{
+    pthread_mutex_lock(&store->lock);
+    enum dl_rc rc = in_transaction(store, confirm_body, &id, err);
+    pthread_mutex_unlock(&store->lock);
+    return rc;
+}
+
+enum dl_rc sy_retention_read(sqlite3 *db, struct sy_retention *out, struct dl_err *err)
+{
+    AUTO_STATEMENT *rollbacks = NULL;
+    AUTO_STATEMENT *good = NULL;
+    *out = (struct sy_retention){0};
+    if (sqlite3_table_column_metadata(db, "main", "rollbacks", "seq", NULL, NULL, NULL, NULL, NULL) == SQLITE_ERROR) {
+        return DL_OK;
+    }
+    int code =
+        sqlite3_prepare_v2(db, "SELECT target, newest FROM rollbacks ORDER BY seq DESC LIMIT ?", -1, &rollbacks, NULL);
+    code = code == SQLITE_OK ? sqlite3_bind_int(rollbacks, 1, SY_RETENTION_ROLLBACKS_MAX) : code;
+    for (code = code == SQLITE_OK ? sqlite3_step(rollbacks) : code; code == SQLITE_ROW;
+         code = sqlite3_step(rollbacks)) {
+        out->rollbacks[out->rollback_count++] =
+            (struct sy_rollback){column_u64(rollbacks, 0), column_u64(rollbacks, 1)};
+    }
+    code = code == SQLITE_DONE ? sqlite3_prepare_v2(db, "SELECT id FROM good_checkpoints ORDER BY id", -1, &good, NULL)
+                               : code;
+    for (code = code == SQLITE_OK ? sqlite3_step(good) : code; code == SQLITE_ROW; code = sqlite3_step(good)) {
+        out->good = sy_retention_is_abandoned(out, column_u64(good, 0)) ? out->good : column_u64(good, 0);
+    }
+    return code == SQLITE_DONE ? DL_OK
+                               : dl_err_set(err, DL_EIO, "reading which checkpoints are good: %s", sqlite3_errmsg(db));
+}
+
+enum dl_rc sy_store_retention(struct sy_store *store, struct sy_retention *out, struct dl_err *err)
+{
+    pthread_mutex_lock(&store->lock);
+    enum dl_rc rc = sy_retention_read(store->db, out, err);
+    pthread_mutex_unlock(&store->lock);
+    return rc;
 }
 
 /* --- listing ------------------------------------------------------------------------------------------------------ */

@@ -15,21 +15,6 @@ static const char drop_sql[] =
     "INSERT INTO returned SELECT ?1, first + count - ?1 FROM returned WHERE first < ?1 AND first + count > ?1;"
     "DELETE FROM returned WHERE first < ?1;";
 
-/* Runs statements that are separated by semicolons, each with `value` as ?1. */
-static enum dl_rc run_each(struct sy_store *store, const char *sql, uint64_t value, struct dl_err *err)
-{
-    enum dl_rc rc = DL_OK;
-    while (rc == DL_OK && *sql != 0) {
-        AUTO_STATEMENT *statement = NULL;
-        if (sqlite3_prepare_v2(store->db, sql, -1, &statement, &sql) != SQLITE_OK) {
-            return db_fail(store, "preparing a query", err);
-        }
-        bind_u64(statement, 1, value);
-        rc = run(store, statement, "leaving data of an older revision", err);
-    }
-    return rc;
-}
-
 static enum dl_rc read_newest(struct sy_store *store, struct sy_store_data *out, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
@@ -91,7 +76,9 @@ static enum dl_rc open_data(struct sy_store *store, uint32_t revision, struct sy
     if (rc == DL_OK && revision > out->revision) {
         rc = begin_revision(store, revision, out, err);
     }
-    return rc == DL_OK && out->first > 0 ? run_each(store, drop_sql, out->first, err) : rc;
+    return rc == DL_OK && out->first > 0
+               ? run_each(store, drop_sql, out->first, "leaving data of an older revision", err)
+               : rc;
 }
 
 enum dl_rc sy_store_open_data(struct sy_store *store, uint32_t revision, struct sy_store_data *out, struct dl_err *err)

@@ -199,7 +199,9 @@ enum dl_rc sy_store_read_ledger(struct sy_store *store, uint32_t holders, struct
         rc = read_number(store, "SELECT coalesce(max(first + count), 0) FROM leases", &state->positions, err);
     }
     if (rc == DL_OK) {
-        rc = read_number(store, "SELECT coalesce(sum(counted), 0) FROM leases", &state->counted, err);
+        rc = read_number(store,
+                         "SELECT coalesce(sum(counted), 0) + (SELECT coalesce(sum(count), 0) FROM retired) FROM leases",
+                         &state->counted, err);
     }
     if (rc == DL_OK) {
         rc = read_number(store, "SELECT coalesce(sum(count), 0) FROM dropped", &state->dropped, err);

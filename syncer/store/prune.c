@@ -1,9 +1,11 @@
-/* Keeps tape.db within its window, by deleting the oldest rows of `commits`, `participants` and `entries`.
+/* Keeps tape.db within its window, by deleting the oldest rows of `commits`, `participants`, `entries` and
+ * `events`. retire.c then does the same for leases.
  *
  * A rollback still has to know what the history of a checkpoint has merged (rollback.c). So deleted participants are
  * summed up in `pruned` and `pruned_leases`, under the next bound: a version at which such a history can end. */
 #include "common/mem.h"
 #include "syncer/store/internal.h"
+#include "syncer/store/retire.h"
 #include "syncer/store/sql.h"
 
 /* A pass takes 1/32 of each fragment's versions, but none that can still be pinned or recovered. */
@@ -58,6 +60,13 @@ static const char delete_rows[] =
     "DELETE FROM entries WHERE (incarnation, seq) IN (SELECT id, seq FROM firsts CROSS JOIN entries"
     " ON incarnation = id AND seq < first);";
 
+/* One event stays for each KiB of the window (?1), and all rollbacks. Processes go once nothing refers to them. */
+static const char delete_events[] =
+    "DELETE FROM events WHERE seq <= (SELECT max(seq) FROM events) - ?1 / 1024 AND kind <> 'rolled_back';"
+    "DELETE FROM incarnations WHERE id < (SELECT max(id) FROM incarnations) - (SELECT count(*) FROM members)"
+    " AND (uid, nonce) NOT IN (SELECT uid, nonce FROM members)"
+    " AND NOT EXISTS(SELECT 1 FROM entries WHERE incarnation = id);";
+
 static const char drop_tables[] =
     "DROP TABLE repeated; DROP TABLE bounds; DROP TABLE sums; DROP TABLE cursors; DROP TABLE firsts;";
 
@@ -71,6 +80,8 @@ static enum dl_rc prune(struct sy_store *store, struct dl_err *err)
     for (size_t i = 0; rc == DL_OK && cuts > 0 && i < DL_COUNT_OF(steps); i++) {
         rc = exec(store, steps[i], "pruning", err);
     }
+    rc = rc == DL_OK ? run_each(store, delete_events, store->window_bytes, "pruning", err) : rc;
+    rc = rc == DL_OK && cuts > 0 && store->shard == 0 ? sy_store_retire_leases(store, err) : rc;
     return rc == DL_OK ? exec(store, "DROP TABLE cuts", "pruning", err) : rc;
 }
 

@@ -6,7 +6,9 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "syncer/store/ancestry.h"
 #include "syncer/store/internal.h"
+#include "syncer/store/retire.h"
 #include "syncer/store/sql.h"
 
 struct pinned { /* A version that belongs to the checkpoint, read into memory. */
@@ -109,115 +111,21 @@ static enum dl_rc revive(struct sy_store *store, uint64_t id, const struct dl_la
     return rc;
 }
 
-/* --- which versions belong to the checkpoint's history ------------------------------------------------------------ */
-
-static enum dl_rc add_stretch(struct sy_store *store, uint32_t fragment, uint64_t low, uint64_t high,
-                              struct dl_err *err)
-{
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT INTO temp.surviving VALUES(?, ?, ?)", &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, fragment);
-        bind_u64(statement, 2, low);
-        bind_u64(statement, 3, high);
-        rc = run(store, statement, "noting what survives", err);
-    }
-    return rc;
-}
-
-/* Some versions repeat an older one, because a file was damaged or the job was rolled back. Finds the newest of these
- * up to `version` (`*made`) and the version that it repeats (`*source`). 0: there is none. */
-static enum dl_rc find_source(struct sy_store *store, uint32_t fragment, uint64_t version, uint64_t *made,
-                              uint64_t *source, struct dl_err *err)
-{
-    AUTO_STATEMENT *statement = NULL;
-    *made = *source = 0;
-    enum dl_rc rc =
-        prepare(store,
-                "SELECT r.version, coalesce((SELECT max(o.version) FROM commits o WHERE o.fragment = r.fragment"
-                " AND o.version < r.version AND o.hash = r.hash AND o.round = r.round), 0)"
-                " FROM commits r WHERE r.fragment = ? AND r.version <= ? AND r.recovered = 1"
-                " ORDER BY r.version DESC LIMIT 1",
-                &statement, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    bind_u64(statement, 1, fragment);
-    bind_u64(statement, 2, version);
-    int code = sqlite3_step(statement);
-    if (code == SQLITE_ROW) {
-        *made = column_u64(statement, 0);
-        *source = column_u64(statement, 1);
-    }
-    return code == SQLITE_ROW || code == SQLITE_DONE ? DL_OK : db_fail(store, "following a version back", err);
-}
-
-/* Notes the versions from which this one came. These are not simply all older ones: an earlier roll-back has left some
- * behind. For example, after version 5 a roll-back repeated version 3 as version 6:
- *
- *   1 - 2 - 3 - 4 - 5
- *           |
- *           6 - 7        the history of 7 is 1 to 3, 6 and 7 */
-static enum dl_rc note_history(struct sy_store *store, uint32_t fragment, uint64_t version, struct dl_err *err)
-{
-    enum dl_rc rc = DL_OK;
-    while (rc == DL_OK && version > 0) {
-        uint64_t made = 0, source = 0;
-        rc = find_source(store, fragment, version, &made, &source, err);
-        if (rc == DL_OK) {
-            rc = add_stretch(store, fragment, DL_MAX(made, UINT64_C(1)), version, err);
-        }
-        version = source;
-    }
-    return rc;
-}
-
-#define SURVIVING(table) " FROM temp.surviving JOIN " table " USING(fragment) WHERE version BETWEEN low AND high"
-
-/* Notes the history of all the checkpoint's versions in `surviving`, and which data their pushes had seen in `seen`. */
-static enum dl_rc note_surviving(struct sy_store *store, const struct sy_store_checkpoint *to, struct dl_err *err)
-{
-    enum dl_rc rc = exec(store,
-                         "CREATE TEMP TABLE IF NOT EXISTS surviving(fragment INTEGER, low INTEGER, high INTEGER);"
-                         "CREATE TEMP TABLE IF NOT EXISTS seen(uid TEXT, nonce TEXT, lease INTEGER, cursor INTEGER);"
-                         "DELETE FROM temp.surviving; DELETE FROM temp.seen;",
-                         "noting what survives", err);
-    for (uint32_t i = 0; rc == DL_OK && i < to->fragment_count; i++) {
-        rc = note_history(store, to->fragments[i].fragment, to->fragments[i].version, err);
-    }
-    if (rc == DL_OK) {
-        rc = exec(store,
-                  "INSERT INTO temp.seen SELECT uid, nonce, lease, max(cursor) FROM ("
-                  " SELECT uid, nonce, lease, cursor" SURVIVING(
-                      "participants") " UNION ALL"
-                                      " SELECT uid, nonce, lease, cursor" SURVIVING(
-                                          "pruned_leases") ") WHERE lease > 0 GROUP BY 1, 2, 3;"
-                                                           "CREATE INDEX IF NOT EXISTS temp.seen_by ON seen(uid, "
-                                                           "nonce, lease);",
-                  "noting what survives", err);
-    }
-    return rc;
-}
-
 /* --- counters and the ledger -------------------------------------------------------------------------------------- */
 
-/* Finds out how much of each lease still counts (`kept`). A lease counts in full if a surviving push has seen a later
- * lease of the same process. Otherwise the pushes that name the lease say how much of it they have seen. Everything
- * else goes back to the queue, unless it had gone back before: nobody holds a lease any more. */
-static const char ledger_sql[] =
-    "CREATE TEMP TABLE IF NOT EXISTS kept(lease INTEGER PRIMARY KEY, counted INTEGER);"
-    "DELETE FROM temp.kept;"
-    "INSERT INTO temp.kept SELECT lease, CASE WHEN uid = '' THEN counted" /* It was counted before a failover. */
-    " WHEN counted = count AND EXISTS(SELECT 1 FROM temp.seen s WHERE"
-    " s.uid = l.uid AND s.nonce = l.nonce AND s.lease > l.lease) THEN count ELSE min(counted, coalesce((SELECT "
-    "max(cursor)"
-    " FROM temp.seen s WHERE s.uid = l.uid AND s.nonce = l.nonce AND s.lease = l.lease), 0)) END FROM leases l;"
-    "INSERT INTO returned SELECT l.first + k.counted,"
-    " CASE l.state WHEN 'returned' THEN l.counted ELSE l.count END - k.counted FROM leases l JOIN temp.kept k "
-    "USING(lease)"
-    " WHERE CASE l.state WHEN 'returned' THEN l.counted ELSE l.count END > k.counted;"
-    "UPDATE leases SET counted = (SELECT k.counted FROM temp.kept k WHERE k.lease = leases.lease);"
-    "UPDATE leases SET state = CASE WHEN counted = count THEN 'counted' ELSE 'returned' END;";
+/* Finds out how much of each lease still counts (`kept`). Everything else goes back to the queue, unless it had gone
+ * back before: nobody holds a lease any more. */
+static const char ledger_sql[] = SY_NOTE_SEEN(
+    "participants") "CREATE TEMP TABLE IF NOT EXISTS kept(lease INTEGER PRIMARY KEY, counted INTEGER);"
+                    "DELETE FROM temp.kept;"
+                    "INSERT INTO temp.kept SELECT lease, " SY_SEEN_POSITIONS " FROM leases l;"
+                    "INSERT INTO returned SELECT l.first + k.counted,"
+                    " CASE l.state WHEN 'returned' THEN l.counted ELSE l.count END - k.counted FROM leases l JOIN "
+                    "temp.kept k "
+                    "USING(lease)"
+                    " WHERE CASE l.state WHEN 'returned' THEN l.counted ELSE l.count END > k.counted;"
+                    "UPDATE leases SET counted = (SELECT k.counted FROM temp.kept k WHERE k.lease = leases.lease);"
+                    "UPDATE leases SET state = CASE WHEN counted = count THEN 'counted' ELSE 'returned' END;";
 
 static enum dl_rc read_sums(struct sy_store *store, struct sy_store_totals *totals, struct dl_err *err)
 {
@@ -225,7 +133,7 @@ static enum dl_rc read_sums(struct sy_store *store, struct sy_store_totals *tota
     static const char sql[] =
         "SELECT coalesce(sum(tokens), 0) + coalesce((SELECT value FROM meta WHERE key = 'merged_before'), 0),"
         " coalesce(max(step), 0) FROM (SELECT " SY_STORE_COUNTED_TOKENS
-        " AS tokens, step" SURVIVING("participants") " UNION ALL SELECT tokens, step" SURVIVING("pruned") ")";
+        " AS tokens, step" SY_SURVIVING("participants") " UNION ALL SELECT tokens, step" SY_SURVIVING("pruned") ")";
     enum dl_rc rc = prepare(store, sql, &statement, err);
     if (rc == DL_OK && sqlite3_step(statement) != SQLITE_ROW) {
         rc = db_fail(store, "summing what survives", err);
@@ -272,6 +180,10 @@ static enum dl_rc write_rest(struct sy_store *store, const struct sy_store_check
     return rc;
 }
 
+/* Whoever goes back to a checkpoint has found it good. */
+static const char retention_sql[] = "INSERT INTO rollbacks(target, newest) SELECT ?1, max(id) FROM checkpoints;"
+                                    "INSERT OR IGNORE INTO good_checkpoints VALUES(?1);";
+
 /* Sets the counters and the ledger to what the checkpoint's history says. */
 static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoint *to, struct dl_err *err)
 {
@@ -282,7 +194,7 @@ static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoin
     /* Evaluations stay as they are here; write_rest sees to them. */
     totals.first_evaluation.known = totals.last_evaluation.known = false;
     enum dl_rc rc = sy_store_db_check_epoch(store, err);
-    rc = rc == DL_OK ? note_surviving(store, to, err) : rc;
+    rc = rc == DL_OK ? sy_store_note_ancestors(store, to->id, err) : rc;
     rc = rc == DL_OK ? read_sums(store, &totals, err) : rc;
     if (rc == DL_OK) {
         totals.tokens_merged = totals.tokens_merged_sum / DL_MAX(to->fragment_count, 1u);
@@ -290,7 +202,9 @@ static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoin
     }
     if (rc == DL_OK && store->shard == 0) {
         rc = exec(store, ledger_sql, "taking data back", err);
+        rc = rc == DL_OK ? sy_store_return_retired(store, to->id, err) : rc;
     }
+    rc = rc == DL_OK ? run_each(store, retention_sql, to->id, "noting the roll-back", err) : rc;
     rc = rc == DL_OK ? sy_store_layout_roll_back(store, to->id, err) : rc;
     rc = rc == DL_OK ? write_rest(store, to, err) : rc;
     if (rc == DL_OK) {

@@ -94,6 +94,22 @@ static inline enum dl_rc run(struct sy_store *store, sqlite3_stmt *statement, co
     return rc;
 }
 
+/* Runs statements that are separated by semicolons, each with `value` as ?1. */
+static inline enum dl_rc run_each(struct sy_store *store, const char *sql, uint64_t value, const char *what,
+                                  struct dl_err *err)
+{
+    enum dl_rc rc = DL_OK;
+    while (rc == DL_OK && *sql != 0) {
+        AUTO_STATEMENT *statement = NULL;
+        if (sqlite3_prepare_v2(store->db, sql, -1, &statement, &sql) != SQLITE_OK) {
+            return db_fail(store, "preparing a query", err);
+        }
+        bind_u64(statement, 1, value);
+        rc = run(store, statement, what, err);
+    }
+    return rc;
+}
+
 static inline enum dl_rc read_number(struct sy_store *store, const char *sql, uint64_t *out, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;

@@ -24,7 +24,7 @@
  *                   events                 joins, leaves and the like
  *   learner_tape.c  specs                  the job as JSON; one row per change
  *                   incarnations, entries  learner processes, and what their parameters depend on (docs/tape.md)
- *   ledger.c        leases                 each range of the data that was ever leased
+ *   ledger.c        leases                 each range of the data that was leased, until it retires
  *                   returned               ranges that were given back uncounted, and wait for another learner
  *                   data, dropped          which data the positions belong to; ranges left over when they were changed
  *                   coverage               a view: where each position is
@@ -33,6 +33,8 @@
  *   checkpoint.c    checkpoints, checkpoint_fragments           checkpoints, and the versions that they pin
  *                   checkpoint_losses                           their validation losses, as far as they are known
  *                   checkpoint_learners, checkpoint_channels    where learners were, and pushes that were on their way
+ *                   good_checkpoints, rollbacks                 what their retention depends on (retention.h)
+ *   retire.c        retired, checkpoint_unseen                  what is left of old leases
  *   prune.c         pruned, pruned_leases  sums of the participants that have left the window
  *
  * Old members are pruned, and a checkpoint's rows go with it.
@@ -219,7 +221,7 @@ struct sy_store_checkpoint { /* One checkpoint, as far as this shard's fragments
     uint64_t id;
     /* Validation loss, the higher one of the evaluations before and after the checkpoint; NaN: unknown. */
     double loss;
-    bool is_automatic; /* The syncer made the checkpoint by itself, and will remove it (syncer/server/keep.h). */
+    bool is_automatic; /* The syncer made the checkpoint by itself, and will remove it (retention.h). */
     char name[SY_STORE_NAME_MAX];
     int64_t wall_ns;
     uint64_t rounds_merged, tokens;

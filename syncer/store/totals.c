@@ -7,7 +7,7 @@
 #include "syncer/store/internal.h"
 #include "syncer/store/sql.h"
 
-#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + 24)
+#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + 40)
 
 /* --- counters that have a name ------------------------------------------------------------------------------------ */
 
@@ -48,6 +48,12 @@ static uint32_t list(struct sy_store_totals *totals, struct counter counters[COU
     add(counters, &count, "divergence.", "high_syncs", &totals->divergence.high_syncs);
     add(counters, &count, "divergence.", "growth", &totals->divergence.growth);
     add(counters, &count, "divergence.", "restraint", &totals->divergence.restraint);
+    add(counters, &count, "divergence.", "best", &totals->divergence.best);
+    add(counters, &count, "divergence.", "usual", &totals->divergence.usual);
+    add(counters, &count, "divergence.", "risen_syncs", &totals->divergence.risen_syncs);
+    add(counters, &count, "divergence.", "proven_tokens", &totals->divergence.proven_tokens);
+    add(counters, &count, "divergence.", "revision", &totals->divergence.revision);
+    add(counters, &count, "divergence.", "rebase_syncs", &totals->divergence.rebase_syncs);
     for (uint32_t i = 0; i < SY_STORE_LEAVES; i++) {
         add(counters, &count, "leaves.", leave_names[i], &totals->leaves[i]);
     }

@@ -88,6 +88,18 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning}
       exp_annotations: {summary: 'A job has failed; kubectl get ddj -A -o wide says which and why. Needs metrics.serviceMonitor.'}
+- name: the model collapses
+  interval: 1m
+  input_series:
+  - {series: 'diloco_model_gets_worse{namespace="team",diloco_job="a",pod="s0"}', values: '0x10 1x20'}
+  - {series: 'diloco_model_gets_worse{namespace="team",diloco_job="a",pod="s1"}', values: '0x11 1x19'}
+  alert_rule_test:
+  - {eval_time: 14m, alertname: DilocoModelGetsWorse, exp_alerts: []}
+  - eval_time: 20m
+    alertname: DilocoModelGetsWorse
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: team, diloco_job: a}
+      exp_annotations: {summary: 'The loss of job team/a stays far above its best; kubectl describe ddj names the checkpoint to roll back to.'}
 - name: uploads fall behind
   interval: 1m
   input_series:
@@ -98,7 +110,7 @@ tests:
     alertname: DilocoBucketLags
     exp_alerts:
     - exp_labels: {severity: warning, namespace: a, pod: s}
-      exp_annotations: {summary: 'a/s has been uploading a checkpoint for two hours.'}
+      exp_annotations: {summary: 'The backup of a/s is two hours overdue; kubectl diloco status says why.'}
 - name: no operator works
   interval: 1m
   input_series:

@@ -197,10 +197,10 @@ def test_some_are_made_by_themselves_and_the_last_good_one_is_found(build):
                    learners={"replicas": 2, "max": 2})
     with Run(build, job, PACED) as run:
         def ids():
-            return [one for one in automatic(run)[1] if int(one.split(".")[1]) >= 21] if rounds(run) > 0 else None
-        wait(ids, 90, "the eleventh checkpoint")
+            return [one for one in automatic(run)[1] if int(one.split(".")[1]) >= 14 * 16] if rounds(run) > 0 else None
+        wait(ids, 90, "the fifteenth checkpoint")
         every, whole = automatic(run)
-        check(3 <= len(whole) <= 5 and len(every) <= 7, f"{every} {whole}")
+        check(10 <= len(whole) <= 12 and len(every) <= 14 and whole[-1] == "1.1", f"{every} {whole}")
         wait(lambda: "-" not in [line.split()[-3] for line in run.ask("checkpoint", "run", "--list").splitlines()[3:]], 30,
              "the losses of all but the newest")
         run.process.kill()

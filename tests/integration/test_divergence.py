@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A job whose model diverges ends as Failed, and names a checkpoint that it can continue from."""
+"""A job whose model diverges stops long before its budget, and names a checkpoint that it can continue from."""
 import json
 import os
 import pathlib
@@ -38,9 +38,11 @@ def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build, shard
 
         train(200, 1, "--dir", "run")
         before = final_loss()
-        output = train(400, 10, "--resume", "run", code=1)
+        output = train(1000, 10, "--resume", "run", code=1)
         named = re.search(r"the model has diverged: .* roll back to checkpoint ([\w.-]*\w)", output)
         check(named and "no checkpoint is older" not in output, output)
+        check(json.loads((folder / "run/status.json").read_text())["tokens"] < 900 * STEP_TOKENS, "it trained on")
+        check(re.search(rf"roll back: diloco run --resume \S*run --checkpoint {named[1]}$", output, re.M), output)
         train(400, 1, "--resume", "run", "--checkpoint", named[1])
         check(final_loss() < before, f"the loss is {final_loss()} after the rollback, and was {before}")
 

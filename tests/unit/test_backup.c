@@ -30,6 +30,11 @@ static void parse(const char *listing, uint32_t shards)
     }
 }
 
+static uint64_t expired(uint32_t keep)
+{
+    return sy_catalog_expired(&catalog, &(struct sy_retention){0}, keep);
+}
+
 static void test_urls(void)
 {
     static const char *const valid[][2] = {{"s3://runs", ":s3:runs"},
@@ -57,10 +62,10 @@ static void test_complete_and_expired(void)
           2);
     CU_ASSERT(catalog.count == 4 && !catalog.is_foreign);
     CU_ASSERT_EQUAL(sy_catalog_complete(&catalog), ID(1, 11));
-    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 1), ID(1, 9));
-    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 5), ID(1, 3));
+    CU_ASSERT_EQUAL(expired(1), ID(1, 9));
+    CU_ASSERT_EQUAL(expired(5), ID(1, 3));
     parse("1.1/shard-0-of-2.done\n1.3/shard-1-of-2.done\n", 2);
-    CU_ASSERT(sy_catalog_complete(&catalog) == 0 && sy_catalog_expired(&catalog, 1) == 0);
+    CU_ASSERT(sy_catalog_complete(&catalog) == 0 && expired(1) == 0);
     parse("1.1/shard-0-of-2.done\n", 1);
     CU_ASSERT(catalog.is_foreign && sy_catalog_complete(&catalog) == 0);
 }
@@ -77,17 +82,17 @@ static enum sy_catalog_step next(uint64_t local)
 static void test_other_runs(void)
 {
     parse(DONE("1.1", "b-9") DONE("1.3", "b-9"), 1);
-    CU_ASSERT(sy_catalog_is_taken(&catalog) && sy_catalog_expired(&catalog, 1) == 0);
+    CU_ASSERT(sy_catalog_is_taken(&catalog) && expired(1) == 0);
     parse(DONE("1.1", "a-9"), 1); /* The same secret, but another state folder. */
     CU_ASSERT(sy_catalog_is_taken(&catalog));
     parse(DONE("1.1", "b-9") STARTED("1.3", "b-9") DONE("2.5", "a-7") DONE("2.7", "a-7"), 1);
-    CU_ASSERT(!sy_catalog_is_taken(&catalog) && sy_catalog_expired(&catalog, 2) == 0);
-    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 1), ID(2, 5));
+    CU_ASSERT(!sy_catalog_is_taken(&catalog) && expired(2) == 0);
+    CU_ASSERT_EQUAL(expired(1), ID(2, 5));
 
     parse(DONE("1.1", "b-7") DONE("1.3", "b-7") DONE("102.5", "a-7"), 1); /* We were restored from 1.3. */
-    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 1), ID(1, 1));
+    CU_ASSERT_EQUAL(expired(1), ID(1, 1));
     parse(DONE("1.3", "b-7") DONE("102.5", "a-7"), 1);
-    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, 1), 0);
+    CU_ASSERT_EQUAL(expired(1), 0);
 
     parse(STARTED("5.1", "b-9"), 1);
     CU_ASSERT(!sy_catalog_is_taken(&catalog) && next(ID(1, 1)) == SY_CATALOG_UPLOAD);

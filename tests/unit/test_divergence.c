@@ -13,12 +13,17 @@ struct stage { /* Loss and norm move linearly to these values. */
     double loss, norm;
 };
 
+static uint32_t revision = 1;
+static bool was_hopeless; /* At any time in the last course. */
+
 /* Begins at a loss of `first` and a norm of 1. Returns the largest restraint. */
 static double follow(struct sy_divergence *state, double first, const struct stage *stages, size_t count)
 {
     struct stage from = {0, first, 1};
     double restraint = 0;
     uint64_t tokens = 0;
+    struct sy_divergence_trial trial = {0};
+    was_hopeless = false;
     for (size_t s = 0; s < count; from = stages[s++]) {
         for (uint32_t i = 1; i <= stages[s].syncs * FRAGMENTS; i++) {
             double share = (double)i / (stages[s].syncs * FRAGMENTS);
@@ -27,7 +32,10 @@ static double follow(struct sy_divergence *state, double first, const struct sta
                 state, &(struct sy_divergence_merge){.loss = from.loss + share * (stages[s].loss - from.loss),
                                                      .norm = from.norm + share * (stages[s].norm - from.norm),
                                                      .tokens = tokens,
-                                                     .fragments = FRAGMENTS});
+                                                     .tried_tokens = tokens - 1,
+                                                     .fragments = FRAGMENTS,
+                                                     .revision = revision});
+            was_hopeless = was_hopeless || sy_divergence_is_hopeless(state, FRAGMENTS, &trial);
             restraint = fmax(restraint, state->restraint);
         }
     }
@@ -54,6 +62,8 @@ static void test_only_an_explosion_counts_as_diverged(void)
         struct sy_divergence state = {0};
         CU_ASSERT_EQUAL(follow(&state, rows[i].first, rows[i].stages, 3) == 1, rows[i].is_restrained);
         CU_ASSERT_EQUAL(sy_divergence_is_plain(&state), rows[i].has_diverged);
+        bool has_exploded = rows[i].stages[1].norm == 40 || rows[i].has_diverged;
+        CU_ASSERT(has_exploded || !was_hopeless);
     }
 }
 
@@ -71,6 +81,44 @@ static void test_good_tokens_end_where_the_rise_began(void)
     CU_ASSERT_EQUAL(state.good_tokens, 50 * FRAGMENTS);
 }
 
-UNIT_MAIN("divergence", {"only an explosion counts as diverged", test_only_an_explosion_counts_as_diverged},
+static void test_a_divergence_is_hopeless_unless_it_improves(void)
+{
+    struct sy_divergence lasting = {0}, improving = {0};
+    (void)follow(&lasting, 5, (const struct stage[]){{50, 2, 4}, {10, 90, 40}, {32, 90, 40}}, 3);
+    CU_ASSERT_TRUE(was_hopeless);
+    (void)follow(&improving, 5, (const struct stage[]){{50, 2, 4}, {1, 90, 4}, {12, 80, 12}, {60, 10, 40}}, 4);
+    CU_ASSERT(sy_divergence_is_plain(&improving) && !was_hopeless);
+}
+
+static void test_a_collapse_is_remembered_until_the_loss_returns(void)
+{
+    struct sy_divergence state = {0};
+    (void)follow(&state, 7, (const struct stage[]){{50, 1.1, 4}, {1, 3, 4}, {5000, 3, 4}}, 3);
+    CU_ASSERT(sy_divergence_has_collapsed(&state) && !sy_divergence_is_plain(&state));
+    CU_ASSERT(state.proven_tokens >= 49 * FRAGMENTS && state.proven_tokens <= 51 * FRAGMENTS);
+    (void)follow(&state, 3, (const struct stage[]){{10, 1.2, 4}, {20, 1.2, 4}}, 2);
+    CU_ASSERT_FALSE(sy_divergence_has_collapsed(&state));
+}
+
+static void test_intended_rises_are_no_collapse(void)
+{
+    struct sy_divergence mix = {0}, spike = {0}, data = {0};
+    (void)follow(&mix, 5, (const struct stage[]){{50, 2, 4}, {1, 2.6, 4}, {200, 2.6, 4}}, 3);
+    CU_ASSERT(!sy_divergence_has_collapsed(&mix) && mix.proven_tokens > 250 * FRAGMENTS);
+    (void)follow(&spike, 5, (const struct stage[]){{50, 2, 4}, {1, 8, 4}, {1, 2, 4}}, 3);
+    CU_ASSERT_FALSE(sy_divergence_has_collapsed(&spike));
+    (void)follow(&data, 5, (const struct stage[]){{50, 1, 4}}, 1);
+    revision++;
+    (void)follow(&data, 4, (const struct stage[]){{100, 4, 4}}, 1);
+    CU_ASSERT_FALSE(sy_divergence_has_collapsed(&data));
+    (void)follow(&data, 9, (const struct stage[]){{20, 9, 4}}, 1);
+    CU_ASSERT_TRUE(sy_divergence_has_collapsed(&data));
+}
+
+UNIT_MAIN("divergence",
+          {"a divergence is hopeless unless it improves", test_a_divergence_is_hopeless_unless_it_improves},
+          {"a collapse is remembered until the loss returns", test_a_collapse_is_remembered_until_the_loss_returns},
+          {"intended rises are no collapse", test_intended_rises_are_no_collapse},
+          {"only an explosion counts as diverged", test_only_an_explosion_counts_as_diverged},
           {"the full step returns if it was not the cause", test_the_full_step_returns_if_it_was_not_the_cause},
           {"good tokens end where the rise began", test_good_tokens_end_where_the_rise_began})

@@ -106,12 +106,15 @@ static void play(uint64_t window_bytes, int outcome[3][3])
         run.version++;
         memset(run.learners, 0, sizeof run.learners);
         outcome[part][0] = count_rows("SELECT tokens_merged FROM totals");
-        outcome[part][1] = count_rows("SELECT sum(lease * counted) FROM leases");
+        /* The sum of all counted positions tells whether they are the same ones. */
+        outcome[part][1] =
+            count_rows("SELECT sum(count * first + count * (count - 1) / 2) FROM coverage WHERE what = 'counted'");
         outcome[part][2] = (int)run.store->totals.step;
         CU_ASSERT_EQUAL(count_rows("SELECT count(*) FROM coverage_faults"), 0);
     }
     int bytes = count_rows("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
     CU_ASSERT(window_bytes == 0 ? bytes > 3 * (int)WINDOW : bytes < 1.1 * WINDOW);
+    CU_ASSERT_EQUAL(count_rows("SELECT count(*) FROM leases") < (int)run.leases / 2, window_bytes > 0);
     CU_ASSERT(count_rows("SELECT count(*) FROM entries WHERE a = (SELECT max(a) FROM entries)") == LEARNERS);
     sy_store_close(run.store);
     remove_dir();

@@ -86,6 +86,12 @@ spec:
       labels: {severity: critical}
       annotations:
         summary: {{ "Job {{ $labels.namespace }}/{{ $labels.diloco_job }} trains, but a fragment is no longer merged; kubectl diloco status names the cause." | quote }}
+    - alert: DilocoModelGetsWorse
+      expr: max by (namespace, diloco_job) (diloco_model_gets_worse) == 1
+      for: 5m
+      labels: {severity: critical}
+      annotations:
+        summary: {{ "The loss of job {{ $labels.namespace }}/{{ $labels.diloco_job }} stays far above its best; kubectl describe ddj names the checkpoint to roll back to." | quote }}
     - alert: DilocoLowMergedShare
       expr: min by (namespace, diloco_job, learner, pool, site, remedy) (diloco_learner_low_merged_ratio)
       for: 10m
@@ -102,7 +108,7 @@ spec:
       expr: diloco_bucket_lag_seconds > 7200
       labels: {severity: warning}
       annotations:
-        summary: {{ "{{ $labels.namespace }}/{{ $labels.pod }} has been uploading a checkpoint for two hours." | quote }}
+        summary: {{ "The backup of {{ $labels.namespace }}/{{ $labels.pod }} is two hours overdue; kubectl diloco status says why." | quote }}
     - alert: DilocoJobFailed
       expr: max(diloco_jobs{phase="Failed"}) > max(diloco_jobs{phase="Failed"} offset 10m)
       labels: {severity: warning}
