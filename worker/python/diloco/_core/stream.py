@@ -41,7 +41,7 @@ class BaseStream:
     lease_step: int
     _step_batches: int
     _reader: Any  # Has the attributes of a BaseReader.
-    _count: int  # Of parts.
+    _count: int  # The number of parts.
     _ranks: Any  # Those that read together, or None.
 
     def __init__(self, loader: Any, bookmarks: str | os.PathLike[str] | None) -> None:

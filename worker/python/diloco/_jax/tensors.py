@@ -105,7 +105,7 @@ def _unstacked(leaves: list[tuple[str, Any]], layers: Mapping[str, int],
     of layers would have: "blocks.up" becomes "blocks.0.up", "blocks.1.up" and so on."""
     stacked = {path: (pattern, axis) for pattern, axis in layers.items()
                for path in _matches("layers", [pattern], [path for path, _ in leaves]) - fixed}
-    found, starts = [], dict[str, int]()
+    found, starts = list[tuple[tuple[int, int], Any]](), dict[str, int]()
     for index, (path, leaf) in enumerate(leaves):
         shape = np.shape(leaf)
         if path not in stacked:
