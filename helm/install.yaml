@@ -276,6 +276,14 @@ spec:
                     x-kubernetes-validations:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
+                  stage:
+                    description: "The default outer step orthogonalizes only in pretraining. auto: decided once, from the weights."
+                    type: string
+                    enum:
+                    - auto
+                    - pretraining
+                    - fine-tuning
+                    default: auto
                   roundBudget:
                     description: "Rounds that a syncer merges before the job ends; 0: no limit."
                     type: integer
@@ -876,7 +884,7 @@ spec:
                     default: {}
                     properties:
                       type:
-                        description: "Optimizer that applies the merged outer gradient. Omitted: learners orthogonalize their outer gradients and the syncer adds a scheduled momentum; but sgd with merge.method rda, and where learners overwrite."
+                        description: "Optimizer that applies the merged outer gradient. Omitted: a scheduled momentum, on orthogonalized outer gradients in pretraining; but sgd with merge.method rda, and where learners overwrite."
                         type: string
                         enum:
                         - nesterov
@@ -887,7 +895,7 @@ spec:
                         - rule: "self == oldSelf"
                           message: "fixed once the job exists; make a new job instead"
                       learningRate:
-                        description: "Outer learning rate; sgd with 1 applies the merged outer gradient unchanged."
+                        description: "Outer learning rate. Omitted: 1, or for nesterov 2 (1 - momentum) with rda and 3 (1 - momentum) with mean, at most 1."
                         x-kubernetes-preserve-unknown-fields: true
                         pattern: '^(0|[1-9][0-9]{0,15})(\.[0-9]{1,16})?$'
                         maxProperties: 0
@@ -899,9 +907,8 @@ spec:
                         - pattern: '^(10(\.(0*))?|[0-9]{1,1}(\.[0-9]+)?)$'
                         minimum: 1e-06
                         maximum: 10
-                        default: 1
                       momentum:
-                        description: "Nesterov momentum, or the beta1 coefficient of AdamW and Lion. For Nesterov in short runs, use 0.5."
+                        description: "Nesterov momentum, or the beta1 coefficient of AdamW and Lion."
                         x-kubernetes-preserve-unknown-fields: true
                         pattern: '^(0|[1-9][0-9]{0,15})(\.[0-9]{1,16})?$'
                         maxProperties: 0

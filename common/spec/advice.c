@@ -8,6 +8,7 @@
 
 #include "common/mem.h"
 #include "common/spec/internal.h"
+#include "common/spec/rule.h"
 
 #define ROUNDS_FOR_MOMENTUM 200 /* Rounds of a fragment below which outer momentum of 0.8 and more harms. */
 #define ROUNDS_MIN 4            /* Below so many rounds of a fragment learners have hardly trained together. */
@@ -15,10 +16,11 @@
     0.1 /* Outer rate of adamw and lion from which every parameter jumps by more than most of them are. */
 #define SGD_RATE_MAX 1.0
 #define NESTEROV_RATE_MAX 1.0
-#define OUTER_RATE_MIN 0.1 /* Below this rate of sgd and nesterov the ensemble follows its learners too slowly. */
-#define OVERLAP_SHARE 4    /* An interval's part that overlap may take without a word. */
-#define TRUST_QUORUM_MIN 3 /* Pushes of which one liar is no half. */
-#define LEASE_STEPS 128    /* As many steps' data as a lease has by default. */
+#define NESTEROV_GAIN_MAX 8.0 /* The DiLoCo papers' settings give 7, and the default step stays below that. */
+#define OUTER_RATE_MIN 0.1    /* Below this rate of sgd and nesterov the ensemble follows its learners too slowly. */
+#define OVERLAP_SHARE 4       /* An interval's part that overlap may take without a word. */
+#define TRUST_QUORUM_MIN 3    /* Pushes of which one liar is no half. */
+#define LEASE_STEPS 128       /* As many steps' data as a lease has by default. */
 
 struct advice {
     const struct dl_spec *spec;
@@ -68,6 +70,8 @@ static void on_outer_rate(const struct advice *a)
 {
     const struct dl_sync_spec *s = &a->spec->sync;
     double rate = s->outer.learning_rate;
+    double lengthening = s->merge.method == DL_MERGE_RDA ? sqrt(fmin(DL_MAX(a->spec->learners.replicas, 1u), 16)) : 1;
+    double lasting = dl_outer_gain(s) * lengthening;
     const char *path = "spec.sync.outerOptimizer.learningRate";
     switch (s->outer.type) {
     case DL_OUTER_ADAMW:
@@ -92,6 +96,12 @@ static void on_outer_rate(const struct advice *a)
             advise(a, path,
                    " %g: with momentum %g a lasting direction is taken %.0f times over; use 0.7, or at most %g", rate,
                    s->outer.momentum, rate / (1 - s->outer.momentum), NESTEROV_RATE_MAX);
+        } else if (lasting > NESTEROV_GAIN_MAX) {
+            advise(
+                a, path,
+                " %g: with momentum %g and this merge, a lasting direction is taken up to %.0f times over; use %.2g, "
+                "or omit it in a new job",
+                rate, s->outer.momentum, lasting, dl_outer_default_rate(s));
         }
         break;
     }
@@ -102,6 +112,15 @@ static void on_outer_rate(const struct advice *a)
             " %g: the global model follows its learners over %.0f rounds, and each round throws away most of what they "
             "did; use %g to 1",
             rate, 1 / effective, s->outer.type == DL_OUTER_SGD ? 0.5 : 0.1);
+    }
+}
+
+static void on_stage(const struct advice *a)
+{
+    if (a->spec->training.stage != DL_STAGE_AUTO && a->spec->sync.rule < DL_RULE_ORTHOGONAL) {
+        advise(a, "spec.training.stage",
+               " acts only on the default outer step, which this job does not use; remove it, or omit "
+               "sync.outerOptimizer.type and sync.merge.method in a new job");
     }
 }
 
@@ -284,7 +303,7 @@ void dl_spec_advise(const struct dl_spec *spec, struct dl_spec_warnings *out)
         {on_momentum, true},   {on_outer_rate, false}, {on_inner_warmup, true}, {on_budget, true},
         {on_fragments, false}, {on_overlap, false},    {on_warmup, true},       {on_grace, false},
         {on_quorum, false},    {on_pools, false},      {on_staleness, false},   {on_lease, true},
-        {on_weights, false},   {on_trust, false},
+        {on_weights, false},   {on_trust, false},      {on_stage, false},
     };
     bool is_built_in = spec->training.data.paths.count > 0;
     struct advice advice = {

@@ -1,6 +1,7 @@
 /* Chooses a job's merge rule (rule.h). */
 #include "common/spec/rule.h"
 
+#include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -10,6 +11,10 @@
 #define LEARNER_STEPS 128u /* The learners' count times the interval, above which they drift too far apart. */
 #define RUN_SYNCS 16u      /* In a shorter run, too much would depend on the last round, which is a plain mean. */
 #define INTERVAL_MIN 4u
+/* How often Nesterov applies a merged gradient where its rate is left open. This is near the default step's gain with
+ * four to eight learners, of which RDA already supplies a part. Tapes omit such a rate, and so depend on these. */
+#define NESTEROV_GAIN_RDA 2.0
+#define NESTEROV_GAIN_MEAN 3.0
 
 static bool leaves_merge_open(const struct dl_sync_spec *sync)
 {
@@ -23,6 +28,17 @@ static enum dl_merge_rule earlier_rule(const struct dl_sync_tuned *tuned)
     bool omits =
         tuned->interval || tuned->overlap || tuned->compression || tuned->broadcast_compression || tuned->apply;
     return omits ? DL_RULE_IDLE_EXPERTS : DL_RULE_PLAIN;
+}
+
+double dl_outer_default_rate(const struct dl_sync_spec *sync)
+{
+    double gain = sync->merge.method == DL_MERGE_RDA ? NESTEROV_GAIN_RDA : NESTEROV_GAIN_MEAN;
+    return sync->outer.type == DL_OUTER_NESTEROV ? fmin(gain * (1 - sync->outer.momentum), 1) : 1;
+}
+
+double dl_outer_gain(const struct dl_sync_spec *sync)
+{
+    return sync->outer.learning_rate / (sync->outer.type == DL_OUTER_NESTEROV ? 1 - sync->outer.momentum : 1);
 }
 
 enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before, bool is_recorded,
@@ -43,6 +59,7 @@ enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const s
                           "spec.sync: the merge rule cannot change once the job exists: put outerOptimizer.type, "
                           "merge.method, mode and apply back, or start a new run");
     }
+    sync->outer.learning_rate = sync->tuned.outer_rate ? dl_outer_default_rate(sync) : sync->outer.learning_rate;
     if (!is_orthogonal) {
         sync->rule = before != NULL ? before->sync.rule : earlier_rule(&sync->tuned);
         sync->tuned.outer = sync->tuned.method = sync->tuned.fragments = sync->tuned.layout = false;
@@ -63,6 +80,10 @@ enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, str
     sync->merge.method = sync->tuned.method ? kept->merge.method : sync->merge.method;
     sync->fragments = sync->tuned.fragments ? kept->fragments : sync->fragments;
     sync->layout = sync->tuned.layout ? kept->layout : sync->layout;
+    if (sync->tuned.outer_rate && !kept->tuned.outer_rate && kept->outer.learning_rate > 0) { /* 0: not recorded. */
+        sync->outer.learning_rate = kept->outer.learning_rate;
+        sync->tuned.outer_rate = false;
+    }
     sync->tuned.outer &= kept->tuned.outer;
     sync->tuned.fragments &= kept->tuned.fragments;
     sync->tuned.layout &= kept->tuned.layout;

@@ -35,6 +35,11 @@ uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners
 /* The same in a run of so many steps per learner; 0: unknown. */
 uint32_t dl_sync_interval_in_run(const struct dl_sync_spec *sync, uint32_t learners, uint64_t steps);
 
+/* The outer learning rate of a manifest that omits it. */
+double dl_outer_default_rate(const struct dl_sync_spec *sync);
+/* How often sgd or nesterov apply each merged gradient in all. RDA lengthens it before, by up to sqrt(learners). */
+double dl_outer_gain(const struct dl_sync_spec *sync);
+
 /* The number of arrays of outer optimizer state beside the parameters: 0 to 2. */
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync);
 

@@ -166,7 +166,7 @@ static void put_number(struct dl_buf *out, unsigned depth, const struct dl_field
         put_pattern(out, depth, dl_range_at_most, field->max);
     }
     put_bounds(out, depth, field);
-    if (field->preset != NULL) {
+    if (field->preset != NULL && !dl_field_is_tunable(field)) {
         line(out, depth, "default: %.15g", strtod(field->preset, NULL));
     }
 }

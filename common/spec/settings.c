@@ -30,7 +30,9 @@ static unsigned group_of(const char *path)
         return DL_SETTINGS_OPTIMIZER;
     }
     bool is_shared = begins_with(path, "training.") || begins_with(path, "sync.");
-    return is_shared && strcmp(path, "training.threads") != 0 ? DL_SETTINGS_OTHER : 0;
+    /* Only the syncers act on the stage, and older learners would refuse a job that requires it of them. */
+    return is_shared && strcmp(path, "training.threads") != 0 && strcmp(path, "training.stage") != 0 ? DL_SETTINGS_OTHER
+                                                                                                     : 0;
 }
 
 /* Writes PATH=VALUE. Returns false for a field that is not a setting of `groups`. */

@@ -19,6 +19,7 @@ static const char *const trusts[] = {"known", "open", "full", NULL};
 static const char *const methods[] = {"mean", "rda", NULL};
 static const char *const embedding_methods[] = {"average", "rda", NULL};
 static const char *const weightings[] = {"tokens", "equal", NULL};
+static const char *const stages[] = {"auto", "pretraining", "fine-tuning", NULL};
 static const char *const outers[] = {"nesterov", "sgd", "adamw", "lion", NULL};
 static const char *const codecs[] = {"none", "bf16", "int8", "int4", "int2", NULL};
 static const char *const gangs[] = {"none", "kubernetes", "volcano", "coscheduling", "kueue", NULL};
@@ -80,6 +81,8 @@ const struct dl_field dl_spec_fields[] = {
         "Total tokens to train on, over all learners. The job succeeds when they are used up."),
     ENUM("training.unit", training.unit, dl_unit_names, "tokens", FROZEN | DL_FIELD_ADDED,
          "What tokenBudget and the job's progress count. samples: items such as images; needs a custom trainer."),
+    ENUM("training.stage", training.stage, stages, "auto", DL_FIELD_ADDED,
+         "The default outer step orthogonalizes only in pretraining. auto: decided once, from the weights."),
     U64("training.roundBudget", training.round_budget, "0", 0, 0,
         "Rounds that a syncer merges before the job ends; 0: no limit."),
     U64("training.seed", training.seed, "1", 0, FROZEN, "Random seed for the initial weights and the data order."),
@@ -224,12 +227,13 @@ const struct dl_field dl_spec_fields[] = {
     F64("sync.merge.normLimit", sync.merge.norm_limit, "20", 1, 1e9, 0,
         "Outer gradients above this multiple of the typical L2 norm are clipped, and rejected if that persists."),
     ENUM("sync.outerOptimizer.type", sync.outer.type, outers, "sgd", FROZEN,
-         "Optimizer that applies the merged outer gradient. Omitted: learners orthogonalize their outer gradients and "
-         "the syncer adds a scheduled momentum; but sgd with merge.method rda, and where learners overwrite."),
+         "Optimizer that applies the merged outer gradient. Omitted: a scheduled momentum, on orthogonalized outer "
+         "gradients in pretraining; but sgd with merge.method rda, and where learners overwrite."),
     F64("sync.outerOptimizer.learningRate", sync.outer.learning_rate, "1", 1e-6, 10, 0,
-        "Outer learning rate; sgd with 1 applies the merged outer gradient unchanged."),
+        "Outer learning rate. Omitted: 1, or for nesterov 2 (1 - momentum) with rda and 3 (1 - momentum) with mean, "
+        "at most 1."),
     F64("sync.outerOptimizer.momentum", sync.outer.momentum, "0.9", 0, 0.9999, 0,
-        "Nesterov momentum, or the beta1 coefficient of AdamW and Lion. For Nesterov in short runs, use 0.5."),
+        "Nesterov momentum, or the beta1 coefficient of AdamW and Lion."),
     F64("sync.outerOptimizer.beta2", sync.outer.beta2, "0.95", 0, 0.99999, 0,
         "The beta2 coefficient of AdamW and Lion."),
     F64("sync.outerOptimizer.epsilon", sync.outer.epsilon, "1e-8", 1e-16, 1, 0, "Epsilon of AdamW."),

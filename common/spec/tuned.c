@@ -16,6 +16,7 @@ static const struct {
     {"sync.apply", offsetof(struct dl_sync_tuned, apply)},
     {"sync.merge.stalenessMax", offsetof(struct dl_sync_tuned, staleness_max)},
     {"sync.outerOptimizer.type", offsetof(struct dl_sync_tuned, outer)},
+    {"sync.outerOptimizer.learningRate", offsetof(struct dl_sync_tuned, outer_rate)},
     {"sync.merge.method", offsetof(struct dl_sync_tuned, method)},
     {"sync.fragments", offsetof(struct dl_sync_tuned, fragments)},
     {"sync.layout", offsetof(struct dl_sync_tuned, layout)},

@@ -8,8 +8,10 @@
 #include "common/os/machine.h"
 #include "common/spec/document.h"
 #include "common/spec/rule.h"
+#include "common/spec/table.h"
 #include "common/spec/unit.h"
 #include "common/spec/warmup.h"
+#include "common/tensor/codec.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/options.h"
 #include "operator/render/objects.h"
@@ -69,6 +71,37 @@ static void print_learners(const struct dl_spec *spec)
            spec->syncer.shards, plural(spec->syncer.shards));
 }
 
+static double bits_of(enum dl_codec codec)
+{
+    return 8.0 * (double)dl_codec_block_bytes(codec) / DL_BLOCK;
+}
+
+static void print_outer_step(const struct dl_spec *spec)
+{
+    const struct dl_sync_spec *sync = &spec->sync;
+    const char *type = dl_spec_enum_name("sync.outerOptimizer.type", (int)sync->outer.type);
+    double gain = dl_outer_gain(sync), most = gain * sqrt(DL_MAX(spec->learners.replicas, 1u));
+    printf("%-22s ", "outer step");
+    if (sync->rule >= DL_RULE_ORTHOGONAL) {
+        printf("the default: its gain is measured; stage %s\n",
+               dl_spec_enum_name("training.stage", (int)spec->training.stage));
+    } else if (sync->outer.type == DL_OUTER_ADAMW || sync->outer.type == DL_OUTER_LION) {
+        printf("%s at rate %g\n", type, sync->outer.learning_rate);
+    } else if (sync->merge.method == DL_MERGE_RDA && most > gain) {
+        printf("%s at rate %g: a gain of %.3g, and up to %.3g with rda\n", type, sync->outer.learning_rate, gain, most);
+    } else {
+        printf("%s at rate %g: a gain of %.3g\n", type, sync->outer.learning_rate, gain);
+    }
+    enum dl_codec down = dl_fast_update_codec(sync, interval_of(spec));
+    double up_bits = bits_of(dl_fast_push_codec(sync, interval_of(spec), down));
+    printf("%-22s %.3g bits a parameter up and %.3g down in each exchange", "  its traffic", up_bits, bits_of(down));
+    double times = (up_bits + bits_of(down)) / (2 * bits_of(dl_metered_codec(interval_of(spec))));
+    if (times > 1) {
+        printf(", %.2g times the default's", times);
+    }
+    printf("\n");
+}
+
 /* A trainer of the user's own brings its tensors and data. */
 static void print_foreign(const struct dl_spec *spec)
 {
@@ -77,6 +110,7 @@ static void print_foreign(const struct dl_spec *spec)
     printf("%-22s %s\n%-22s %s\n", "job", spec->name, "model",
            "that of a trainer of your own: its sizes are not known here");
     print_learners(spec);
+    print_outer_step(spec);
     printf("%-22s %s %s; %s%u fragment%s, every %u step%s\n", "budget", budget, dl_unit_name(spec->training.unit),
            up_to(spec), spec->sync.fragments, plural(spec->sync.fragments), interval_of(spec),
            plural(interval_of(spec)));
@@ -110,6 +144,7 @@ static void print_summary(const struct dl_spec *spec)
         printf("%-22s and %u more\n", "", paths->count - DATA_LINES_MAX);
     }
     print_learners(spec);
+    print_outer_step(spec);
     printf("%-22s %llu a learner, %llu over all\n", "tokens a step", (unsigned long long)estimate.tokens_per_step,
            (unsigned long long)estimate.tokens_per_learner_step_all);
     if (training->token_budget > 0) {

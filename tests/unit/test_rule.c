@@ -45,6 +45,35 @@ static void test_explicit_fields_win(void)
     }
 }
 
+static void test_nesterov_gets_a_rate_for_its_momentum(void)
+{
+    static const struct {
+        const char *sync;
+        double rate;
+    } cases[] = {{"outerOptimizer: {type: nesterov}", 0.2},
+                 {"outerOptimizer: {type: nesterov}, merge: {method: mean}", 0.3},
+                 {"outerOptimizer: {type: nesterov, momentum: 0.3}", 1},
+                 {"outerOptimizer: {type: sgd}", 1},
+                 {"", 1},
+                 {"outerOptimizer: {type: nesterov, learningRate: 1}", 1}};
+    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
+        struct dl_err err;
+        struct dl_spec *spec = must(job("", cases[i].sync, &err)), *stored = NULL;
+        struct dl_spec *restored = must(job("", "", &err));
+        DL_AUTO_FREE char *taped = NULL;
+        CU_ASSERT_EQUAL_FATAL(dl_spec_to_tape_json(spec, &taped, &err), DL_OK);
+        CU_ASSERT_EQUAL_FATAL(dl_spec_parse_recorded(taped, strlen(taped), "tape", &stored, &err), DL_OK);
+        CU_ASSERT_DOUBLE_EQUAL(spec->sync.outer.learning_rate, cases[i].rate, 1e-12);
+        CU_ASSERT_EQUAL(stored->sync.outer.learning_rate, spec->sync.outer.learning_rate);
+        restored->sync.outer.momentum = spec->sync.outer.momentum; /* The last case is what older jobs have stored. */
+        CU_ASSERT_EQUAL(dl_rule_adopt(restored, stored, &err), DL_OK);
+        CU_ASSERT_EQUAL(restored->sync.outer.learning_rate, spec->sync.outer.learning_rate);
+        dl_spec_free(spec);
+        dl_spec_free(stored);
+        dl_spec_free(restored);
+    }
+}
+
 static void test_a_later_rule_is_refused(void)
 {
     struct dl_err err;
@@ -156,8 +185,8 @@ static void test_the_schedule(void)
     CU_ASSERT_EQUAL(sy_step_scale_percent(1e12), 40);
 }
 
-UNIT_MAIN("rule", {"explicit fields win", test_explicit_fields_win},
-          {"a later rule is refused", test_a_later_rule_is_refused},
+UNIT_MAIN("rule", {"nesterov gets a rate for its momentum", test_nesterov_gets_a_rate_for_its_momentum},
+          {"explicit fields win", test_explicit_fields_win}, {"a later rule is refused", test_a_later_rule_is_refused},
           {"a restored job keeps its rule", test_a_restored_job_keeps_its_rule},
           {"only the tape names the measured rule", test_only_the_tape_names_the_measured_rule},
           {"small tensors stay whole", test_small_tensors_stay_whole},

@@ -283,6 +283,8 @@ static void test_warnings_name_numbers_that_would_do(void)
         {"  sync: {outerOptimizer: {learningRate: 1.5}}\n", "learningRate 1.5: each round goes beyond"},
         {"  sync: {outerOptimizer: {learningRate: 0.05}}\n", "follows its learners over 20 rounds"},
         {"  sync: {outerOptimizer: {type: nesterov, learningRate: 2, momentum: 0.5}}\n", "taken 4 times over; use 0.7"},
+        {"  sync: {outerOptimizer: {type: nesterov, learningRate: 1}}\n  learners: {replicas: 8}\n",
+         "taken up to 28 times over; use 0.2"},
         {"  sync: {interval: 300, fragments: 8, warmup: {steps: 0}}\n",
          "synced 3 times at its own pace; use an interval of at most 244, or a budget of at least 1228"},
         {"  sync: {overlap: 8, apply: overwrite}\n",
