@@ -140,6 +140,11 @@ static const char retired_tables[] =
 static const char earlier_layouts[] =
     "CREATE TABLE earlier_layouts(last_checkpoint INTEGER PRIMARY KEY, tensors BLOB NOT NULL);";
 
+/* The counter `orthogonalizes` was 1 for what is now DL_STAGE_PRETRAINING. */
+static const char stage_tables[] =
+    "CREATE TABLE checkpoint_stages(id INTEGER PRIMARY KEY, stage INTEGER NOT NULL, job_steps REAL NOT NULL);"
+    "UPDATE counters SET name = 'stage' WHERE name = 'orthogonalizes';";
+
 static const struct migration {
     int schema; /* The migration runs on databases below this schema. */
     const char *sql;
@@ -165,6 +170,7 @@ static const struct migration {
     {10, retired_tables, NULL},
     {10, earlier_layouts, NULL},
     {10, "INSERT INTO meta SELECT 'last_epoch_before_10', coalesce(max(epoch), 0) FROM epochs", NULL},
+    {10, stage_tables, NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */

@@ -67,6 +67,8 @@ const struct dl_record_field dl_job_record = DL_TABLE(
              METRIC("diloco_tokens_merged_total", "Tokens carried by merged pushes, averaged over fragments.")),
     DL_VALUE("tokensLost", tokens_lost, MEAN, UNKNOWN),
     MERGED_SHARE(METRIC("diloco_merged_ratio", "Share of the trained tokens that reached the model.")),
+    DL_VALUE("jobSteps", job_steps, OPTIONAL),
+    DL_VALUE("stage", stage, OPTIONAL),
     DL_GROUP("tuning", DL_FIELDS(
         DL_VALUE("interval", tuning.interval),
         DL_VALUE("overlap", tuning.overlap),

@@ -128,6 +128,8 @@ struct dl_job_status {
     uint64_t round, step, tokens, token_budget;
     enum dl_budget_unit unit;
     double tokens_merged, tokens_lost; /* Lost NaN: the syncer does not report it. */
+    uint64_t job_steps;                /* The job's own count; 0: the syncer does not report it. */
+    char stage[DL_STATUS_WORD_MAX];    /* As in training.stage, or "undecided"; empty: the merge rule has none. */
     struct dl_tuning_status tuning;
     double loss, goodput;                      /* NaN: unknown. */
     double computed_seconds, possible_seconds; /* The learners' time that goodput is the ratio of; 0: unknown. */

@@ -366,6 +366,9 @@ static void paint_tuning(struct painter *p)
         if (tuning->limit[0] != 0) {
             put(p, ", limited by %s", tuning->limit);
         }
+        if (p->view->status.stage[0] != 0) {
+            put(p, "; stage %s", p->view->status.stage);
+        }
         end_line(p);
     }
 }

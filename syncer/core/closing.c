@@ -106,6 +106,7 @@ static void close_round(struct sy_core *core, uint32_t local)
         sy_lease_count(&core->leases, &round->participants[k]);
     }
     assert(round->outstanding == 0 && round->participant_count >= 1);
+    sy_steps_count(&core->steps, round);
     sy_round_move(round, SY_ROUND_MERGING);
     round->closed_ns = shard->now_ns;
     round->deadline_ns = round->soften_ns = INT64_MAX;

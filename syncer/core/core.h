@@ -147,7 +147,9 @@ struct sy_core_totals { /* Counters over the whole job. */
     int64_t away_ns;               /* To restore: how long ago they were saved. Learners have trained on since. */
     uint64_t leaves[5];            /* By enum sy_leave. */
     uint64_t verdicts[DL_VERDICT_COUNT];
-    bool evaluated, orthogonalizes;
+    double job_steps;    /* See steps.h. */
+    enum dl_stage stage; /* As decided (stage.h). */
+    bool evaluated;
     struct dl_wire_evaluation first_evaluation, last_evaluation;
     struct sy_divergence divergence;
 };
@@ -375,7 +377,10 @@ struct sy_core_view {
     uint32_t connected, wanted;      /* Learners. */
     bool is_warm;                    /* Interval warm-up is over. */
     uint32_t quorum_have, quorum_need;
-    uint64_t step; /* Furthest learner's t_m. */
+    uint64_t step;       /* Furthest learner's t_m. */
+    uint64_t job_steps;  /* See steps.h. */
+    bool has_stage;      /* The merge rule tells pretraining from fine-tuning, */
+    enum dl_stage stage; /* and this is in force. */
     uint64_t rounds_merged;
     uint64_t tokens;         /* Trained by all incarnations, as reported, each token once. */
     uint64_t tokens_merged;  /* Carried by merged pushes, averaged over the shard's fragments. */

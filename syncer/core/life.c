@@ -48,6 +48,8 @@ static void lay_out(struct sy_core *core, struct arena *arena)
     TAKE(core->work.members, slots);
     TAKE(core->leases.members, slots);
     TAKE(core->batches.members, slots);
+    TAKE(core->steps.counted, slots);
+    TAKE(core->stage.repeated, slots);
     TAKE(core->pace.members, slots);
     TAKE(core->warmup.members, slots);
     TAKE(core->cut.is_open, slots);
@@ -94,6 +96,8 @@ static void connect_modules(struct sy_core *core)
     core->leases.passes = (struct sy_passes){.claims = claims, .ledger = &core->leases.ledger, .limit = SY_NO_LIMIT};
     core->losses = (struct sy_losses){.claims = claims};
     core->batches = (struct sy_batches){.roster = roster};
+    core->steps = (struct sy_steps){.claims = claims};
+    core->stage = (struct sy_stage){.roster = roster};
     core->pace = (struct sy_pace){.roster = roster, .links = links};
     core->warmup = (struct sy_warmup){.shard = shard,
                                       .roster = roster,
@@ -185,6 +189,7 @@ void sy_core_free(struct sy_core *core)
 void sy_core_set_layout(struct sy_core *core, const struct dl_layout *layout, uint64_t mirror_bytes_max)
 {
     sy_shard_set_layout(&core->shard, layout);
+    sy_stage_set_layout(&core->stage, layout);
     sy_links_set_layout(&core->links, layout, mirror_bytes_max);
     core->guard.fragment_count = core->shard.fragment_count;
 }

@@ -76,6 +76,8 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
         sy_work_unrecorded(&core->work, m, hello->tokens - undone_tokens);
     }
     sy_lease_assign(&core->leases, m);
+    sy_steps_assign(&core->steps, m, hello->step);
+    core->stage.repeated[m] = 0;
     sy_pace_clear(&core->pace, m);
     sy_warm_assign(&core->warmup, m);
     core->peers.members[m] = (struct sy_peer){0};
@@ -143,6 +145,8 @@ static void fill_welcome(struct sy_core *core, const struct sy_member *member, s
     welcome->tokens = core->claims.tokens;
     welcome->token_budget = shard->spec->training.token_budget;
     welcome->learners = core->roster.wanted;
+    welcome->job_steps = sy_steps_now(&core->steps);
+    welcome->training = sy_roster_training(&core->roster);
     welcome->step_tokens = core->step_tokens;
     welcome->pull_within_steps = limits.pull_within_steps;
     welcome->update_within_steps = limits.update_within_steps;

@@ -18,7 +18,8 @@ static bool can_orthogonalize(const struct sy_core *core, uint32_t m)
 
 bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t m)
 {
-    bool is_wanted = is_measured(core) ? core->orthogonalizes : core->shard.spec->sync.rule == DL_RULE_ORTHOGONAL;
+    bool is_wanted = is_measured(core) ? sy_stage_in_force(&core->stage) == DL_STAGE_PRETRAINING
+                                       : core->shard.spec->sync.rule == DL_RULE_ORTHOGONAL;
     return is_wanted && core->shard.has_matrices && can_orthogonalize(core, m);
 }
 
@@ -42,10 +43,15 @@ static double progress_of(const struct sy_core *core)
                 training->round_budget > 0 ? rounds / (double)training->round_budget : 0);
 }
 
-/* The steps that each learner takes for so many tokens. Its own step count begins anew when it is replaced. */
+/* The steps that each of the wanted learners takes for so many tokens. */
 static double steps_for(const struct sy_core *core, uint64_t tokens)
 {
     return (double)tokens / (fmax(sy_typical_step_tokens(&core->reports), 1) * DL_MAX(core->roster.wanted, 1u));
+}
+
+static double elapsed_steps(const struct sy_core *core)
+{
+    return core->shard.spec->sync.rule >= DL_RULE_FAITHFUL ? core->steps.merged : steps_for(core, core->claims.tokens);
 }
 
 uint8_t sy_core_step_scale(struct sy_core *core, uint32_t m)
@@ -94,7 +100,7 @@ static struct sy_momentum schedule(const struct sy_core *core, uint32_t local)
                                             .capable = capable / weight,
                                             .restraint = core->losses.divergence.restraint,
                                             .steps = interval_of(core),
-                                            .elapsed_steps = steps_for(core, core->claims.tokens),
+                                            .elapsed_steps = elapsed_steps(core),
                                             .progress = progress_of(core)};
     return is_measured(core) ? sy_momentum_schedule_measured(&facts) : sy_momentum_schedule(&facts);
 }
@@ -102,17 +108,14 @@ static struct sy_momentum schedule(const struct sy_core *core, uint32_t local)
 void sy_core_on_squares(struct sy_core *core, uint32_t fragment, struct sy_squares squares)
 {
     struct sy_fragment *merged = &core->shard.fragments[sy_fragment_local(&core->shard, fragment)];
+    squares.zeros = fmax(squares.zeros, merged->squares.zeros); /* Only the first merge can see them. */
     merged->squares = squares;
     merged->is_measured = true;
-    double steps = steps_for(core, core->claims.tokens);
+    double steps = elapsed_steps(core);
     /* Learners that gave up waiting for a sync have pushed more steps than the interval. */
     double pushed_steps = fmax(steps - merged->measured_steps, DL_MAX(interval_of(core), 1u));
     merged->measured_steps = steps;
-    if (is_measured(core) && !core->orthogonalizes &&
-        sy_momentum_is_pretraining(sy_shard_squares(&core->shard), steps, pushed_steps)) {
-        core->orthogonalizes = true;
-        sy_queue_note(&core->queue, false, "outer gradients are orthogonalized from now on step=%.0f", steps);
-    }
+    sy_stage_update(&core->stage, steps, pushed_steps);
 }
 
 struct sy_momentum sy_core_momentum(const struct sy_core *core, uint32_t fragment)

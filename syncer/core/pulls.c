@@ -171,7 +171,8 @@ void sy_pulls_tune(struct sy_core *core)
 {
     uint32_t interval = sy_warm_target(&core->warmup);
     if (sy_links_are_due(&core->links, interval)) {
-        bool may_be_fine_tuning = core->shard.spec->sync.rule >= DL_RULE_MEASURED && !core->orthogonalizes;
+        bool may_be_fine_tuning =
+            core->shard.spec->sync.rule >= DL_RULE_MEASURED && sy_stage_in_force(&core->stage) != DL_STAGE_PRETRAINING;
         sy_links_tune(&core->links, interval, sy_warm_sync_seconds(&core->warmup), may_be_fine_tuning);
         sy_exchange_replan(&core->exchange);
         sy_warm_estimate_run(&core->warmup);

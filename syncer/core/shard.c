@@ -62,6 +62,7 @@ struct sy_squares sy_shard_squares(const struct sy_shard *shard)
         sum.matrices += fragment->squares.matrices;
         sum.pushes += fragment->squares.pushes;
         sum.trained += fragment->squares.trained;
+        sum.zeros += fragment->squares.zeros;
     }
     return sum;
 }

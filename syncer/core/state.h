@@ -9,6 +9,8 @@
 #include "syncer/core/leases.h"
 #include "syncer/core/losses.h"
 #include "syncer/core/peers.h"
+#include "syncer/core/stage.h"
+#include "syncer/core/steps.h"
 #include "syncer/core/warmup.h"
 #include "syncer/core/work.h"
 
@@ -44,7 +46,6 @@ struct sy_core {
     bool was_rolled_back;
     uint64_t step_tokens; /* Tokens of one step of all learners, as the job began. */
     uint8_t step_scale;   /* See sy_core_step_scale; 0: not known yet. */
-    bool orthogonalizes;  /* DL_RULE_MEASURED: the job has turned out to be pretraining. */
     void *memory;         /* Holds all arrays. */
 
     struct sy_queue queue;
@@ -62,6 +63,8 @@ struct sy_core {
     struct sy_leases leases;
     struct sy_losses losses;
     struct sy_batches batches;
+    struct sy_steps steps;
+    struct sy_stage stage;
     struct sy_pace pace;
     struct sy_warmup warmup;
     struct sy_cut cut;

@@ -25,7 +25,8 @@ void sy_core_get_totals(const struct sy_core *core, struct sy_core_totals *out)
         .evaluated = core->losses.evaluated,
         .first_evaluation = core->losses.first_evaluation,
         .last_evaluation = core->losses.last_evaluation,
-        .orthogonalizes = core->orthogonalizes,
+        .job_steps = core->steps.merged,
+        .stage = core->stage.decided,
         .divergence = core->losses.divergence,
     };
     memcpy(out->leaves, core->roster.leaves, sizeof out->leaves);
@@ -53,7 +54,10 @@ void sy_core_restore_totals(struct sy_core *core, const struct sy_core_totals *t
     core->losses.evaluated = totals->evaluated;
     core->losses.first_evaluation = totals->first_evaluation;
     core->losses.last_evaluation = totals->last_evaluation;
-    core->orthogonalizes = totals->orthogonalizes;
+    /* Earlier versions kept no count, and the furthest learner's step is the nearest to it. */
+    core->steps.merged = totals->job_steps > 0 || totals->rounds_merged == 0 ? totals->job_steps : (double)totals->step;
+    core->stage.decided = totals->stage;
+    core->stage.judged_steps = core->steps.merged;
     core->losses.divergence = totals->divergence;
     memcpy(core->roster.leaves, totals->leaves, sizeof core->roster.leaves);
     memcpy(core->rounds.verdicts, totals->verdicts, sizeof core->rounds.verdicts);
@@ -92,6 +96,7 @@ void sy_core_restore_incarnation(struct sy_core *core, const struct sy_core_inca
         sy_reports_restore(&core->reports, m, from);
         sy_exchange_restore(&core->exchange, m);
         sy_claims_assign(&core->claims, m, from->step, from->tokens);
+        sy_steps_assign(&core->steps, m, from->step);
         sy_work_restore(&core->work, m, from->pushes_merged);
     }
 }

@@ -175,7 +175,7 @@ static void visit_outer_step(struct codec *codec, struct sy_store_totals *totals
     double *const reals[] = {&state->syncs,      &state->loss,      &state->first_loss,
                              &state->reference,  &state->good_norm, &state->good_tokens,
                              &state->high_syncs, &state->growth,    &state->restraint};
-    number(codec, &totals->orthogonalizes);
+    number(codec, &totals->stage);
     for (size_t i = 0; i < DL_COUNT_OF(reals); i++) {
         real(codec, reals[i]);
     }
@@ -237,6 +237,7 @@ static void visit(struct codec *codec, struct sy_failover_record *record)
     }
     if (codec->out != NULL || *codec->at != 0) {
         visit_collapse(codec, &record->totals.divergence);
+        real(codec, &record->totals.job_steps);
     }
 }
 

@@ -254,6 +254,7 @@ static struct sy_squares plan_steps(struct sy_merge *merge, const struct dl_sync
         }
         double weights = plan->is_buffer ? 0 : sy_sample_parameters(&sample);
         squares.weights += weights;
+        squares.zeros += is_matrix && weights == 0 ? (double)plan->slice->count : 0;
         bool is_adapter = sy_is_adapter(&merge->layout->tensors[plan->slice->tensor]);
         squares.matrices += is_matrix && !is_adapter ? weights : 0;
         squares.pushes += is_matrix && !is_adapter ? plan->radius * plan->radius : 0;

@@ -35,8 +35,7 @@
 #define PRETRAINING_DISTANCE 0.3
 #define FAST_DISTANCE 0.2
 #define FAST_STEPS 24.0
-#define TRAINED_STEPS 200.0 /* Pretrained weights are exempt this long: Adam's first steps move them far, too. */
-#define STRAIGHT_STEPS 8.0  /* The inner momentum keeps its direction for about so long. */
+#define STRAIGHT_STEPS 8.0 /* The inner momentum keeps its direction for about so long. */
 /* Fine-tuning gets the whole gain where two learners' pushes have this cosine. At a well-tuned rate it is about 0.2. */
 #define AGREEMENT_FULL 0.4
 
@@ -115,7 +114,7 @@ struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread sp
  * several of them if they are short. */
 bool sy_momentum_is_pretraining(struct sy_squares squares, double steps, double interval)
 {
-    if (squares.trained > 0 && steps < TRAINED_STEPS) {
+    if (squares.trained > 0 && steps < SY_TRAINED_STEPS) {
         return false;
     }
     double distance = fmin(FAST_DISTANCE * sqrt(fmax(steps / FAST_STEPS, 1)), PRETRAINING_DISTANCE);

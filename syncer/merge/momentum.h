@@ -25,6 +25,7 @@ struct sy_squares {  /* Squared L2 norms that a merge has measured in its fragme
     double matrices; /* Those that can be orthogonalized, */
     double pushes;   /* and the typical push in them. */
     double trained;  /* How many more of their elements are in matrices that look trained than in others (sample.h). */
+    double zeros;    /* Their elements in slices that are zero. */
 };
 
 struct sy_spread { /* How much a round's pushes differ in one slice (sample.h). */
@@ -51,6 +52,8 @@ struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round); 
  * the same bits everywhere. */
 struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round);
 struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread spread, bool is_matrix);
+
+#define SY_TRAINED_STEPS 200.0 /* Pretrained weights are exempt this long: Adam's first steps move them far, too. */
 
 /* Whether learners should orthogonalize from now on: `squares` are those of all fragments, a learner has taken `steps`,
  * and one push covers `interval` of them. */

@@ -150,6 +150,7 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
         .round = view->rounds_merged,
         .step = view->step,
         .tokens = view->tokens,
+        .job_steps = view->job_steps,
         .token_budget = server->spec->training.token_budget,
         .unit = server->spec->training.unit,
         .tokens_merged = (double)view->tokens_merged,
@@ -213,6 +214,10 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     sy_status_warning(&view, other_warning(server), sy_takeover_warning(server), status->warning);
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
     SET_TEXT(status->roll_back_to, view.roll_back_to);
+    if (view.has_stage) {
+        SET_TEXT(status->stage,
+                 view.stage == DL_STAGE_AUTO ? "undecided" : dl_spec_enum_name("training.stage", (int)view.stage));
+    }
     static const char *const limits[] = {"", "link", "disk", "cpu"};
     SET_TEXT(status->tuning.limit, limits[view.tuning.limit]);
     SET_TEXT(status->tuning.compression, codec_name(view.tuning.compression));

@@ -67,6 +67,20 @@ static enum dl_rc judge_body(struct sy_store *store, const void *arg, struct dl_
     return rc;
 }
 
+/* Keeps what the outer step's schedule depends on, as of the last commit. */
+static enum dl_rc pin_stage(struct sy_store *store, uint64_t id, struct dl_err *err)
+{
+    AUTO_STATEMENT *statement = NULL;
+    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO checkpoint_stages VALUES(?, ?, ?)", &statement, err);
+    if (rc == DL_OK) {
+        bind_u64(statement, 1, id);
+        bind_u64(statement, 2, store->totals.stage);
+        sqlite3_bind_double(statement, 3, store->totals.job_steps);
+        rc = run(store, statement, "writing a checkpoint's stage", err);
+    }
+    return rc;
+}
+
 static enum dl_rc pin_body(struct sy_store *store, const void *arg, struct dl_err *err)
 {
     const struct sy_store_checkpoint *checkpoint = arg;
@@ -82,6 +96,7 @@ static enum dl_rc pin_body(struct sy_store *store, const void *arg, struct dl_er
         rc = run(store, statement, "writing a checkpoint", err);
     }
     rc = rc == DL_OK ? pin_fragments(store, checkpoint, err) : rc;
+    rc = rc == DL_OK ? pin_stage(store, checkpoint->id, err) : rc;
     return rc == DL_OK && !isnan(checkpoint->loss) ? judge_body(store, checkpoint, err) : rc;
 }
 
@@ -189,7 +204,7 @@ static enum dl_rc unpin_body(struct sy_store *store, const void *arg, struct dl_
         "DELETE FROM checkpoint_fragments WHERE id = ?", "DELETE FROM checkpoint_learners WHERE id = ?",
         "DELETE FROM checkpoint_channels WHERE id = ?",  "DELETE FROM checkpoint_losses WHERE id = ?",
         "DELETE FROM checkpoint_unseen WHERE id = ?",    "DELETE FROM good_checkpoints WHERE id = ?",
-        "DELETE FROM checkpoints WHERE id = ?"};
+        "DELETE FROM checkpoint_stages WHERE id = ?",    "DELETE FROM checkpoints WHERE id = ?"};
     uint64_t id = *(const uint64_t *)arg;
     enum dl_rc rc = DL_OK;
     for (size_t i = 0; rc == DL_OK && i < DL_COUNT_OF(deletions); i++) {

@@ -145,6 +145,21 @@ static enum dl_rc read_sums(struct sy_store *store, struct sy_store_totals *tota
     return rc;
 }
 
+/* A checkpoint from before schema 10 has no record. The stage then stays, and the steps are estimated at the start. */
+static enum dl_rc read_stage(struct sy_store *store, uint64_t id, struct sy_store_totals *totals, struct dl_err *err)
+{
+    AUTO_STATEMENT *statement = NULL;
+    enum dl_rc rc = prepare(store, "SELECT stage, job_steps FROM checkpoint_stages WHERE id = ?", &statement, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    bind_u64(statement, 1, id);
+    int code = sqlite3_step(statement);
+    totals->stage = code == SQLITE_ROW ? column_u64(statement, 0) : totals->stage;
+    totals->job_steps = code == SQLITE_ROW ? sqlite3_column_double(statement, 1) : 0;
+    return code == SQLITE_ROW || code == SQLITE_DONE ? DL_OK : db_fail(store, "reading the checkpoint's stage", err);
+}
+
 /* Forgets later evaluations and all learner processes, and notes the roll-back as an event. */
 static enum dl_rc write_rest(struct sy_store *store, const struct sy_store_checkpoint *to, struct dl_err *err)
 {
@@ -196,6 +211,7 @@ static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoin
     enum dl_rc rc = sy_store_db_check_epoch(store, err);
     rc = rc == DL_OK ? sy_store_note_ancestors(store, to->id, err) : rc;
     rc = rc == DL_OK ? read_sums(store, &totals, err) : rc;
+    rc = rc == DL_OK ? read_stage(store, to->id, &totals, err) : rc;
     if (rc == DL_OK) {
         totals.tokens_merged = totals.tokens_merged_sum / DL_MAX(to->fragment_count, 1u);
         rc = sy_store_totals_write(store, &totals, err);

@@ -151,7 +151,8 @@ struct sy_store_totals { /* Counters of the whole job, as of one commit. */
     int64_t wall_ns;                  /* Only read: when the newest version was committed; 0: there is none. */
     uint64_t leaves[SY_STORE_LEAVES]; /* goodbye, preempted, lost, superseded, protocol */
     uint64_t verdicts[DL_VERDICT_COUNT];
-    uint64_t orthogonalizes; /* 1: DL_RULE_MEASURED has begun to ask for orthogonalized pushes. */
+    double job_steps; /* See syncer/core/steps.h. */
+    uint64_t stage;   /* The enum dl_stage that was decided. */
     struct sy_divergence divergence;
     struct sy_store_evaluation first_evaluation, last_evaluation;
 };

@@ -7,7 +7,7 @@
 #include "syncer/store/internal.h"
 #include "syncer/store/sql.h"
 
-#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + 40)
+#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + 41)
 
 /* --- counters that have a name ------------------------------------------------------------------------------------ */
 
@@ -38,7 +38,8 @@ static uint32_t list(struct sy_store_totals *totals, struct counter counters[COU
     add(counters, &count, "", "learners_written", &totals->learners_written);
     add(counters, &count, "", "busy_ns", &totals->busy_ns);
     add(counters, &count, "", "possible_ns", &totals->possible_ns);
-    add(counters, &count, "", "orthogonalizes", &totals->orthogonalizes);
+    add(counters, &count, "", "job_steps", &totals->job_steps);
+    add(counters, &count, "", "stage", &totals->stage);
     add(counters, &count, "divergence.", "syncs", &totals->divergence.syncs);
     add(counters, &count, "divergence.", "loss", &totals->divergence.loss);
     add(counters, &count, "divergence.", "first_loss", &totals->divergence.first_loss);

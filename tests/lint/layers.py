@@ -70,7 +70,7 @@ ORDER = {
         "gap", "tuner", "load", "guard", "divergence", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
         "cycle", "exchange", "updates", "stream", "peers",
-        "claims", "stall", "work", "passes", "leases", "nans", "losses", "batches",
+        "claims", "stall", "work", "passes", "leases", "nans", "losses", "batches", "steps", "stage",
         "pace", "warmup", "grace", "cut", "ballot",
         "state", "admission", "momentum", "judge", "pulls", "closing", "flush", "seed", "finish", "settle",
         "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life", "coverage", "audit",

@@ -238,17 +238,20 @@ static void merge(struct sy_store *store, uint64_t version, const char *uid, uin
         struct sy_store_participant who = {
             .nonce = 1, .facts.step = 5 * version, .facts.tokens = 10, .facts.lease = lease, .facts.cursor = cursor};
         snprintf(who.uid, sizeof who.uid, "%s", uid);
-        const struct sy_store_commit one = {
-            .fragment = fragment,
-            .version = version,
-            .round = 2 * version + fragment,
-            .parameters = parameters,
-            .parameters_bytes = sizeof parameters,
-            .state = state,
-            .state_bytes = sizeof state,
-            .participants = &who,
-            .participant_count = 1,
-            .totals = {.next_round = 100 + version, .rounds_merged = 2 * version, .tokens = 50 * version}};
+        const struct sy_store_commit one = {.fragment = fragment,
+                                            .version = version,
+                                            .round = 2 * version + fragment,
+                                            .parameters = parameters,
+                                            .parameters_bytes = sizeof parameters,
+                                            .state = state,
+                                            .state_bytes = sizeof state,
+                                            .participants = &who,
+                                            .participant_count = 1,
+                                            .totals = {.job_steps = 1.5 * (double)version,
+                                                       .stage = version > 2 ? DL_STAGE_PRETRAINING : DL_STAGE_AUTO,
+                                                       .next_round = 100 + version,
+                                                       .rounds_merged = 2 * version,
+                                                       .tokens = 50 * version}};
         struct dl_err err;
         CU_ASSERT_EQUAL_FATAL(sy_store_commit(store, &one, 1, &err), DL_OK);
         sy_store_tidy(store);
@@ -349,6 +352,7 @@ static void test_rolls_back(void)
     store = open_store();
     sy_store_get_totals(store, &totals);
     CU_ASSERT(totals.tokens == 100 && totals.step == 10);
+    CU_ASSERT(totals.job_steps == 3 && totals.stage == DL_STAGE_AUTO);
     empty_queue(store); /* All of it is leased again. */
     lease(store, 4, 40, 60, "c");
     lease(store, 5, 100, 200, "d");
@@ -360,6 +364,7 @@ static void test_rolls_back(void)
     check_ledger(store, 300, 100, 1);
     sy_store_get_totals(store, &totals);
     CU_ASSERT(totals.tokens == 130 && totals.tokens_merged_sum == 60); /* Without versions 3 and 4. */
+    CU_ASSERT(totals.job_steps == 9 && totals.stage == DL_STAGE_PRETRAINING);
     CU_ASSERT_EQUAL_FATAL(sy_store_roll_back(store, 7, layout, 1, &err), DL_OK);
     check_content(store, 9, 2);
     check_ledger(store, 300, 40, 2);

@@ -44,7 +44,8 @@ static struct sy_failover_record example(const struct dl_spec *spec)
                                        .sync = spec->sync,
                                        .totals = {.tokens = 900,
                                                   .tokens_merged_sum = 1600,
-                                                  .orthogonalizes = 1,
+                                                  .stage = DL_STAGE_PRETRAINING,
+                                                  .job_steps = 12.5,
                                                   .divergence = {.restraint = 0.5},
                                                   .last_evaluation = {.known = true, .loss = 1.0 / 3}},
                                        .members = &member,
@@ -121,7 +122,7 @@ static void test_record_of_the_first_version_is_read(void)
     dl_mac(SECRET, fields, mac);
     snprintf(text, sizeof text, "%s %s", mac, fields);
     CU_ASSERT_EQUAL_FATAL(sy_failover_record_decode(text, SECRET, &got, &err), DL_OK);
-    CU_ASSERT(got.totals.tokens == 900 && got.totals.orthogonalizes == 0 && got.totals.divergence.syncs == 0);
+    CU_ASSERT(got.totals.tokens == 900 && got.totals.stage == DL_STAGE_AUTO && got.totals.divergence.syncs == 0);
     CU_ASSERT_STRING_EQUAL(got.invitations, "last");
     sy_failover_record_release(&got);
 }
@@ -177,7 +178,7 @@ static void check_imported(const char *folder)
     CU_ASSERT_EQUAL_FATAL(sy_store_open(&options, &store, &err), DL_OK);
     sy_store_get_totals(store, &totals);
     CU_ASSERT(totals.tokens == 900 && sy_store_step_tokens(store) == 64);
-    CU_ASSERT(totals.orthogonalizes == 1 && totals.divergence.restraint == 0.5);
+    CU_ASSERT(totals.stage == DL_STAGE_PRETRAINING && totals.job_steps == 12.5 && totals.divergence.restraint == 0.5);
     CU_ASSERT_EQUAL(sy_store_epoch(store), 7 + 2 * SY_STORE_EPOCH_GAP + 1);
     CU_ASSERT(sy_store_open_data(store, 2, &data, &err) == DL_OK && data.first == 200 &&
               strcmp(data.identity, "new") == 0);

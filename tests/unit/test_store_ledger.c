@@ -275,7 +275,7 @@ static void test_other_schemas(void)
 static void test_tables_belong_to_a_schema(void)
 {
     static const int schema = 10;
-    static const char tables[] = "0a3044d372027119";
+    static const char tables[] = "3889b683481f97ad";
     static const char query[] = "SELECT group_concat(sql, ';') FROM (SELECT sql FROM sqlite_master ORDER BY name)";
     struct dl_err err;
     new_dir();

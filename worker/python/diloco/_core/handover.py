@@ -68,7 +68,7 @@ class Handover(abc.ABC):
         """Note a step in which all ranks together have trained `tokens`."""
         self._raise_failure()
         if not self._has_stepped and self.steps == 0 and tokens > 0:
-            self.steps = info.tokens_all // (tokens * max(info.learners, 1))
+            self.steps = info.job_steps or info.tokens_all // (tokens * info.sharing_learners)
         self.steps, self._has_stepped = self.steps + 1, True
 
     def close(self) -> None:

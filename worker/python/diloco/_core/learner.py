@@ -59,7 +59,7 @@ class BaseLearner(BaseMember):
         if not self.in_job or self.ended is not None or self._vote_due is not None:
             return
         self._vote_due = 0.0
-        if self.info.learners <= 1:
+        if self.info.sharing_learners == 1:
             self._await_end()
         if self.ended is not None:
             self._steps_after_end = -1  # The script goes on until `step` returns False, as it should.

@@ -95,6 +95,11 @@ class Info(ctypes.Structure):
                 ("reserved", ctypes.c_uint32), ("job_steps", ctypes.c_uint64), ("learners_training", ctypes.c_uint32),
                 ("reserved_too", ctypes.c_uint32)]
 
+    @property
+    def sharing_learners(self) -> int:
+        """The learners that share the budget: the wanted ones, or those that train if sites have added more."""
+        return int(max(self.learners, self.learners_training, 1))
+
 
 class ErrorText(ctypes.Structure):
     """struct diloco_error"""

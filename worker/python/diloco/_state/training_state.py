@@ -192,11 +192,11 @@ class TrainingState(Handover):
     def follow(self, progress: float, step_tokens: float, info: Info) -> None:
         """Keep the schedule with the job's `progress`. `step_tokens` is the mean of this process's steps."""
         if self.schedule is not None and info.token_budget and step_tokens > 0:
-            steps = info.token_budget / (step_tokens * max(info.learners, 1))
+            steps = info.token_budget / (step_tokens * info.sharing_learners)
             self.schedule.follow(self._pace(progress, steps, info))
 
     def _pace(self, progress: float, steps: float, info: Info) -> JobPace:
-        return JobPace(progress, steps, info.learners <= 1 and not self._is_resized, self.has_epochs)
+        return JobPace(progress, steps, info.sharing_learners == 1 and not self._is_resized, self.has_epochs)
 
     def has_received(self, tensor: torch.Tensor) -> bool:
         """Return whether `begin` has filled this part of an optimizer's tensor from a peer or a file."""

@@ -55,7 +55,7 @@ class Plan:
         own, length = self.place + 1, self.length
         self.measure(self._learner._progress.own / self._steps)
         place = self._job_place()
-        if self._learner.info.learners <= 1 and self.length == length:  # Steps may differ in size.
+        if self._learner.info.sharing_learners == 1 and self.length == length:  # Steps may differ in size.
             slack = length if length == self.script_steps else 2 + round(DRIFT_MAX * length)
             place = min(max(own, place - slack), place + slack)
         self.place = min(max(self.place, place), self.length)

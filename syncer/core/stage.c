@@ -1,0 +1,118 @@
+/* Decides between pretraining and fine-tuning (stage.h). */
+#include "syncer/core/stage.h"
+
+/* Random weights may still be in a warm-up of their learning rate, the longest of which last about 8,000 steps. */
+#define RANDOM_STEPS 10000.0
+
+static uint64_t columns_of(const struct dl_tensor *matrix)
+{
+    return dl_tensor_elements(matrix) / matrix->shape[0];
+}
+
+/* Whether `left` times `right` is a product through a narrower dimension. */
+static bool is_low_rank(const struct dl_tensor *left, const struct dl_tensor *right)
+{
+    uint64_t rank = right->shape[0];
+    return columns_of(left) == rank && rank < left->shape[0] && rank < columns_of(right);
+}
+
+/* The deciding shard holds the start of the first matrix. With factors it is the second, which begins at zero. */
+void sy_stage_set_layout(struct sy_stage *stage, const struct dl_layout *layout)
+{
+    const struct dl_tensor *first = NULL, *first_factor = NULL, *unpaired = NULL;
+    uint32_t matrices = 0, factors = 0;
+    for (const struct dl_tensor *one = layout->tensors; one < layout->tensors + layout->tensor_count; one++) {
+        if (!dl_tensor_is_matrix(one)) {
+            continue;
+        }
+        bool is_second = unpaired != NULL && (is_low_rank(unpaired, one) || is_low_rank(one, unpaired));
+        first = first != NULL ? first : one;
+        first_factor = first_factor == NULL && is_second ? one : first_factor;
+        unpaired = is_second ? NULL : one;
+        factors += is_second ? 2 : 0;
+        matrices++;
+    }
+    /* A transformer's feed-forward layers have such shapes too, but are half of its matrices at most. */
+    stage->has_factors = 2 * factors > matrices;
+    const struct dl_tensor *witness = stage->has_factors ? first_factor : first;
+    stage->is_decider = false;
+    for (uint32_t i = 0; i < stage->roster->shard->fragment_count; i++) {
+        const struct dl_fragment *fragment = &layout->fragments[sy_fragment_index(stage->roster->shard, i)];
+        for (uint32_t s = fragment->first_slice; s < fragment->first_slice + fragment->slice_count; s++) {
+            const struct dl_slice *slice = &layout->slices[s];
+            stage->is_decider |= &layout->tensors[slice->tensor] == witness && slice->tensor_offset == 0;
+        }
+    }
+}
+
+enum dl_stage sy_stage_in_force(const struct sy_stage *stage)
+{
+    enum dl_stage declared = stage->roster->shard->spec->training.stage;
+    return declared != DL_STAGE_AUTO ? declared : stage->decided;
+}
+
+static bool is_faithful(const struct sy_stage *stage)
+{
+    return stage->roster->shard->spec->sync.rule >= DL_RULE_FAITHFUL;
+}
+
+uint8_t sy_stage_announced(const struct sy_stage *stage)
+{
+    return is_faithful(stage) && stage->is_decider ? (uint8_t)(1 + stage->decided) : 0;
+}
+
+/* Takes the stage that most learners repeat. Returns false if all of them are too old for that. */
+static bool follow(const struct sy_stage *stage, enum dl_stage *found)
+{
+    const struct sy_roster *roster = stage->roster;
+    uint32_t able = 0, votes[2 + DL_STAGE_FINE_TUNING] = {0};
+    for (uint32_t m = 0; m < roster->end; m++) {
+        if (sy_is_training(&roster->members[m]) && (roster->members[m].features & DL_FEATURE_FAITHFUL) != 0) {
+            able++;
+            votes[stage->repeated[m]]++;
+        }
+    }
+    for (enum dl_stage one = DL_STAGE_AUTO; one <= DL_STAGE_FINE_TUNING; one++) {
+        *found = 2 * votes[1 + one] > able ? one : *found;
+    }
+    return able > 0 || sy_roster_training(roster) == 0;
+}
+
+/* An adapter adds to frozen weights that the syncer does not have, so its own norm says nothing about how far the model
+ * has moved. It is known by a factor that begins at zero, whatever its rank. */
+static enum dl_stage judge(struct sy_stage *stage, double steps, double interval)
+{
+    struct sy_squares squares = sy_shard_squares(stage->roster->shard);
+    if (is_faithful(stage) && stage->has_factors && squares.zeros > 0) {
+        return DL_STAGE_FINE_TUNING;
+    }
+    if (sy_momentum_is_pretraining(squares, steps, interval)) {
+        return DL_STAGE_PRETRAINING;
+    }
+    if (!is_faithful(stage) || !(squares.weights > 0)) {
+        return DL_STAGE_AUTO;
+    }
+    /* Weights that were random at that deadline come to look trained later on. */
+    bool was_trained = squares.trained > 0 && stage->judged_steps < SY_TRAINED_STEPS;
+    stage->judged_steps = steps;
+    return steps >= (was_trained ? SY_TRAINED_STEPS : RANDOM_STEPS) ? DL_STAGE_FINE_TUNING : DL_STAGE_AUTO;
+}
+
+void sy_stage_update(struct sy_stage *stage, double steps, double interval)
+{
+    const struct sy_shard *shard = stage->roster->shard;
+    if (shard->spec->sync.rule < DL_RULE_MEASURED || !shard->has_matrices ||
+        shard->spec->training.stage != DL_STAGE_AUTO) {
+        return;
+    }
+    enum dl_stage found = stage->decided;
+    bool follows = is_faithful(stage) && !stage->is_decider && follow(stage, &found);
+    found = follows || found != DL_STAGE_AUTO ? found : judge(stage, steps, interval);
+    if (found != stage->decided && found == DL_STAGE_PRETRAINING) {
+        sy_queue_note(shard->queue, false, "outer gradients are orthogonalized from now on step=%.0f", steps);
+    } else if (found != stage->decided && found == DL_STAGE_FINE_TUNING) {
+        sy_queue_note(shard->queue, false, "the job is taken for fine-tuning; training.stage overrides that step=%.0f",
+                      steps);
+    }
+    stage->decided = found;
+}

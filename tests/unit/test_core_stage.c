@@ -1,0 +1,168 @@
+/* Tests the job's count of steps (syncer/core/steps.h), and how its stage is decided (syncer/core/stage.h). */
+#include "tests/unit/core_rig.h"
+
+#define MATRIX(tensor, rows, columns)                                                                                  \
+    {                                                                                                                  \
+        .name = tensor, .rank = 2, .shape = { rows, columns }                                                          \
+    }
+static const struct dl_tensor whole[] = {MATRIX("qkv", 192, 64), MATRIX("out", 64, 64), MATRIX("up", 256, 64),
+                                         MATRIX("down", 64, 256)};
+static const struct dl_tensor adapters[] = {MATRIX("k.a", 24, 64), MATRIX("k.b", 32, 24), MATRIX("q.a", 24, 64),
+                                            MATRIX("q.b", 64, 24)};
+/* The larger matrix is fragment 0. */
+static const struct dl_tensor decided_elsewhere[] = {MATRIX("small", 64, 64), MATRIX("large", 192, 64)};
+
+static const struct sy_squares slow = {.weights = 1, .matrices = 1, .pushes = 1e-5};
+static const struct sy_squares fast = {.weights = 1, .matrices = 1, .pushes = 0.1};
+
+struct job {
+    struct rig *rig;
+    uint32_t learners;
+    struct sy_squares squares; /* What each merge measures. */
+    uint8_t repeated[4];       /* The stage in each learner's pushes. */
+    struct dl_wire_pull pull;  /* The last one. */
+};
+
+/* This shard has fragment 0, and nothing else. */
+static struct job start(struct rig *rig, const struct dl_tensor *tensors, uint32_t count, uint32_t shards,
+                        uint32_t learners)
+{
+    struct dl_layout *layout = NULL;
+    rig->features = DL_FEATURE_OPTIONS | DL_FEATURE_FAITHFUL;
+    rig->spec->sync.fragments = rig->spec->syncer.shards = shards;
+    rig->spec->learners.replicas = 1;
+    rig_start(rig);
+    CU_ASSERT_EQUAL_FATAL(dl_layout_new(tensors, count, shards, DL_LAYOUT_TENSOR, &layout, NULL), DL_OK);
+    sy_core_set_layout(rig->core, layout, 0);
+    dl_layout_free(layout);
+    rig->spec->sync.fragments = 1; /* The rig's learners know no others. */
+    rig_seed(rig, learners);
+    return (struct job){.rig = rig, .learners = learners, .squares = slow};
+}
+
+static void train(struct job *job, uint32_t steps)
+{
+    struct rig *rig = job->rig;
+    for (uint64_t end = rig->members[0].step + steps; rig->members[0].step < end;) {
+        job->pull = rig_open_round(rig, job->learners);
+        for (uint32_t m = 0; m < job->learners; m++) {
+            struct dl_wire_push push = rig_push_of(rig, m, 0, job->pull.round);
+            push.stage = job->repeated[m];
+            CU_ASSERT_EQUAL_FATAL(rig_announce(rig, m, &push), DL_VERDICT_ACCEPTED);
+        }
+        for (uint32_t m = 0; m < job->learners; m++) {
+            rig_received(rig, m, 0, job->pull.round, 1);
+        }
+        sy_core_on_squares(rig->core, 0, job->squares);
+        rig_commit(rig, 0);
+        for (uint32_t m = 0; m < job->learners; m++) {
+            rig_apply(rig, m, 0);
+        }
+    }
+}
+
+static struct rig *waiting_for_all(void)
+{
+    struct rig *rig = rig_spec();
+    rig->spec->sync.grace.mode = DL_GRACE_FIXED;
+    return rig;
+}
+
+static void test_steps_do_not_depend_on_the_number_of_learners(void)
+{
+    struct job job = start(waiting_for_all(), whole, 4, 1, 1);
+    struct rig *rig = job.rig;
+    train(&job, 400);
+    for (uint32_t m = 1; m < 4; m++) { /* They come from a site, so the job still wants one. */
+        CU_ASSERT_EQUAL(rig_join(rig, (int32_t)m), m);
+        CU_ASSERT_EQUAL(rig->welcome.job_steps, 400);
+        rig_apply(rig, m, 0);
+        rig_meta(rig, m);
+    }
+    job.learners = 4;
+    train(&job, 400);
+    CU_ASSERT_EQUAL(job.pull.training, 4);
+    CU_ASSERT_DOUBLE_EQUAL(rig_view(rig).job_steps, (double)rig->members[0].step, 8);
+    sy_core_on_scale(rig->core, rig->now_ns, 8);
+    rig_event(rig);
+    train(&job, 80);
+    CU_ASSERT_DOUBLE_EQUAL(job.pull.job_steps, (double)rig->members[0].step, 16);
+
+    struct sy_core_totals totals;
+    sy_core_get_totals(rig->core, &totals);
+    struct rig *restarted = rig_start(rig_spec());
+    sy_core_restore_totals(restarted->core, &totals);
+    CU_ASSERT_EQUAL(rig_view(restarted).job_steps, rig_view(rig).job_steps);
+    rig_free(restarted);
+    rig_free(rig);
+}
+
+/* Returns the stage after so many steps with the first measurements, and 400 with the second. */
+static enum dl_stage stage_after(struct rig *rig, const struct dl_tensor *tensors, struct sy_squares first,
+                                 uint32_t steps, struct sy_squares second)
+{
+    struct job job = start(rig, tensors, 4, 1, 1);
+    job.squares = first;
+    train(&job, steps);
+    job.squares = second;
+    train(&job, 400);
+    enum dl_stage stage = rig_view(rig).stage;
+    rig_free(rig);
+    return stage;
+}
+
+static void test_the_stage_is_decided_once(void)
+{
+    struct sy_squares trained = slow, trained_fast = fast, zero = fast;
+    trained.trained = trained_fast.trained = zero.zeros = 1;
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, slow, 8, slow), DL_STAGE_AUTO);
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, fast, 24, trained), DL_STAGE_PRETRAINING);
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, trained, 240, trained_fast), DL_STAGE_FINE_TUNING);
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, trained_fast, 8, trained_fast), DL_STAGE_PRETRAINING);
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, slow, 240, trained), DL_STAGE_AUTO); /* A long warm-up. */
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, slow, 2000, fast), DL_STAGE_PRETRAINING);
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, slow, 10100, fast), DL_STAGE_FINE_TUNING);
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), adapters, zero, 8, fast), DL_STAGE_FINE_TUNING);
+    CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, zero, 8, fast), DL_STAGE_PRETRAINING); /* Its "down" is zero. */
+
+    struct rig *old = rig_spec();
+    old->spec->sync.rule = DL_RULE_COMPACT;
+    CU_ASSERT_EQUAL(stage_after(old, whole, trained, 240, trained_fast), DL_STAGE_PRETRAINING);
+}
+
+static void test_a_declared_stage_wins(void)
+{
+    for (enum dl_stage stage = DL_STAGE_PRETRAINING; stage <= DL_STAGE_FINE_TUNING; stage++) {
+        struct rig *rig = rig_spec();
+        struct sy_squares opposite = stage == DL_STAGE_PRETRAINING ? slow : fast;
+        rig->spec->training.stage = stage;
+        CU_ASSERT_EQUAL(stage_after(rig, whole, opposite, 8, opposite), stage);
+    }
+}
+
+static void test_other_shards_follow_most_learners(void)
+{
+    struct job job = start(waiting_for_all(), decided_elsewhere, 2, 2, 3);
+    job.squares = fast;
+    job.repeated[0] = 1 + DL_STAGE_PRETRAINING;
+    job.repeated[1] = job.repeated[2] = 1 + DL_STAGE_AUTO;
+    train(&job, 80);
+    CU_ASSERT(rig_view(job.rig).stage == DL_STAGE_AUTO && job.pull.stage == 0);
+    job.squares = slow;
+    job.repeated[1] = 1 + DL_STAGE_PRETRAINING;
+    train(&job, 8);
+    CU_ASSERT_EQUAL(rig_view(job.rig).stage, DL_STAGE_PRETRAINING);
+    rig_free(job.rig);
+
+    job = start(rig_spec(), whole, 4, 1, 1); /* The deciding shard does not listen to them. */
+    job.repeated[0] = 1 + DL_STAGE_PRETRAINING;
+    train(&job, 80);
+    CU_ASSERT(rig_view(job.rig).stage == DL_STAGE_AUTO && job.pull.stage == 1 + DL_STAGE_AUTO);
+    rig_free(job.rig);
+}
+
+UNIT_MAIN("core_stage",
+          {"steps do not depend on the number of learners", test_steps_do_not_depend_on_the_number_of_learners},
+          {"the stage is decided once", test_the_stage_is_decided_once},
+          {"a declared stage wins", test_a_declared_stage_wins},
+          {"other shards follow most learners", test_other_shards_follow_most_learners})
