@@ -55,7 +55,8 @@ struct op_result {
     int transport; /* CURLcode of the last try; 0: an answer came. */
     int status;    /* HTTP status of the last try; 0: none. */
     uint32_t tries;
-    const char *body; /* Zero-terminated; "" when there is none. */
+    bool is_forward_refused; /* The response is not the pod's, but that of a server on the way. */
+    const char *body;        /* Zero-terminated; "" when there is none. */
     size_t size;
     const char *reason; /* The reason in a Status object: "AlreadyExists", "Forbidden", ...; "" when there is none. */
     const char *message;

@@ -55,6 +55,7 @@ static CURLcode exchange(struct op_call *call)
         return rc == DL_ENET ? CURLE_RECV_ERROR : rc == DL_ENOMEM ? CURLE_OUT_OF_MEMORY : CURLE_WEIRD_SERVER_REPLY;
     }
     call->forwarded_status = forward->status;
+    call->is_forward_refused = !forward->is_upgraded;
     dl_buf_append(&call->answer, forward->body, forward->body_bytes);
     call->is_too_large = call->answer.failed;
     return call->answer.failed ? CURLE_WRITE_ERROR : CURLE_OK;
@@ -81,7 +82,7 @@ static bool begin(struct op_call *call)
     dl_buf_printf(&target, "%s%s", host + host_bytes, call->path);
     dl_buf_printf(&headers, "User-Agent: %s\r\n", call->client->user_agent);
     for (const struct curl_slist *line = call->headers; line != NULL; line = line->next) {
-        if (strchr(line->data, ' ') != NULL) { /* A line without a value only keeps libcurl from adding its own. */
+        if (strncmp(line->data, "Authorization:", 14) == 0) { /* The kubelet would refuse our Accept with 406. */
             dl_buf_printf(&headers, "%s\r\n", line->data);
         }
     }

@@ -39,6 +39,7 @@ struct op_call {
     struct op_transfer transfer;
     struct op_tunnel *tunnel;  /* With `forwarded_page`, once it is connected. */
     unsigned forwarded_status; /* libcurl does not see that response. */
+    bool is_forward_refused;
     struct curl_slist *headers;
     struct dl_buf answer;
     bool is_too_large;

@@ -114,6 +114,7 @@ void op_call_read(struct op_call *call, CURLcode code, struct op_result *result,
         .transport = (int)code,
         .status = (int)status,
         .tries = call->tries,
+        .is_forward_refused = call->is_forward_refused,
         .body = call->answer.data != NULL ? call->answer.data : "",
         .size = call->answer.size,
         .reason = "",
@@ -147,7 +148,8 @@ bool op_result_is_quota(const struct op_result *result)
 
 bool op_result_is_from_pod(const struct op_result *result)
 {
-    return result->transport == 0 && result->status >= 200 && result->status < 500 && result->message[0] == 0;
+    return result->transport == 0 && result->status >= 200 && result->status < 500 && result->message[0] == 0 &&
+           !result->is_forward_refused;
 }
 
 bool op_call_may_retry(const struct op_call *call, const struct op_result *result)

@@ -24,14 +24,14 @@ struct op_forward_options {
 
 struct op_forward {
     struct dl_buf out; /* Bytes to send. The caller clears it once they are sent. */
-    /* After DL_OK: the pod's response, or the one with which the API server refused. `body` is zero-terminated. */
+    bool is_upgraded;  /* The API server and the kubelet have accepted the WebSocket. */
+    /* After DL_OK: the pod's response, or the one with which they refused. `body` is zero-terminated. */
     unsigned status;
     const char *body;
     size_t body_bytes;
     /* Private. */
     const char *page;
     uint8_t mask[4];
-    bool is_upgraded;
     struct dl_ws_parser parser;
     int channel;             /* Of the current message; -1 between messages. */
     struct dl_buf handshake; /* The API server's response. */

@@ -162,6 +162,9 @@ static bool answer(void *context, struct fake_conn *conn, const struct fake_requ
         strstr(request->query, "ports=700") == NULL) {
         return false;
     }
+    if (w->forward_status == 406) {
+        return fake_answer(conn, 406, "the kubelet refuses in plain text", 0);
+    }
     return w->forward_status == 101 ? forward_port(w, conn)
                                     : fake_answer_status(conn, w->forward_status, "Failure", "not for you", 0);
 }
@@ -258,6 +261,8 @@ static void test_a_closed_path_names_both_remedies(void)
     w.forward_status = 403;
     CU_ASSERT_EQUAL(op_cluster_try_download(w.cluster, &w.err), DL_ENET);
     CU_ASSERT(strstr(w.err.text, "open port 7002") != NULL && strstr(w.err.text, "pods/portforward") != NULL);
+    w.forward_status = 406;
+    CU_ASSERT_EQUAL(op_cluster_try_download(w.cluster, &w.err), DL_ENET);
     w.forward_status = 101;
     CU_ASSERT_EQUAL(op_cluster_try_download(w.cluster, &w.err), DL_OK);
     world_stop(&w);
