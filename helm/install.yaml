@@ -1134,7 +1134,7 @@ spec:
                         maxLength: 255
                         default: ""
                       annotations:
-                        description: "Annotations of the Ingress, the HTTPRoute, or otherwise the Service."
+                        description: "Annotations of the Service, and of its Ingress or HTTPRoute."
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
               bucket:

@@ -291,7 +291,7 @@ const struct dl_field dl_spec_fields[] = {
     TEXT("syncer.expose.gateway", syncer.expose.gateway, "", DL_FIELD_ADDED,
          "Gateway with an HTTPS listener on port 443, as NAME or NAMESPACE/NAME."),
     {"syncer.expose.annotations", DL_FIELD_RAW, AT(syncer.expose.annotations_json), 0, NULL, NULL, 0, 0, DL_FIELD_ADDED,
-     "Annotations of the Ingress, the HTTPRoute, or otherwise the Service."},
+     "Annotations of the Service, and of its Ingress or HTTPRoute."},
 
     TEXT("bucket.url", bucket.url, "", DL_FIELD_ADDED,
          "Where checkpoints and final weights are uploaded, in a folder named after the job: s3://BUCKET/PATH, "
