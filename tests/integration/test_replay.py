@@ -400,6 +400,19 @@ def test_a_stored_job_keeps_rule_3_and_its_step_scale(build):
     test_the_default_rule_with_a_small_model(build, is_rule_3=True)
 
 
+def test_shards_share_one_stage(build):
+    """One shard decides, and only the learners can tell the other."""
+    with Ensemble(build, job(syncer={"shards": 2})) as e:
+        e.start_syncers()
+        for n in range(2):
+            e.start_learner(n, extra=["--step-seconds", 0.006])
+
+        def statuses():
+            return [json.loads(e.get("/status", shard)) for shard in range(2)]
+        e.wait(lambda: all(status.get("stage") == "pretraining" for status in statuses()), 60, "both shards' stage")
+        check(all(0 < status["jobSteps"] <= status["step"] for status in statuses()), f"{statuses()}")
+
+
 def test_forms_that_wait(build):
     """Synchronous rounds after interval warm-up, AdamW as the outer optimiser, alpha."""
     spec = job(sync={"mode": "synchronous", "applyAlpha": 0.25, "interval": 4, "fragments": 2,
@@ -424,5 +437,5 @@ def test_work_in_the_background(build):
 if __name__ == "__main__":
     main([test_faulty_run_replays_to_the_bit, test_two_shards_rebase_and_bf16, test_forms_that_wait,
           test_two_bits_both_ways, test_from_a_checkpoint, test_what_cannot_be_executed_says_why,
-          test_work_in_the_background, test_the_default_rule_with_a_small_model,
+          test_work_in_the_background, test_the_default_rule_with_a_small_model, test_shards_share_one_stage,
           test_a_stored_job_keeps_rule_3_and_its_step_scale])
