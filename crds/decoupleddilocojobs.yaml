@@ -963,7 +963,7 @@ spec:
                     - Never
                     default: Auto
                   checkpointSeconds:
-                    description: "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Five are kept; 0: disabled."
+                    description: "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Twelve are kept; 0: disabled."
                     type: number
                     format: double
                     minimum: 0
@@ -1044,7 +1044,7 @@ spec:
                     maxLength: 255
                     default: ""
                   keep:
-                    description: "Number of complete checkpoints kept in the bucket."
+                    description: "Number of complete checkpoints kept in the bucket. From 5 on, a long run keeps up to 12 to reach back."
                     type: integer
                     format: int64
                     minimum: 1

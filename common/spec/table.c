@@ -270,7 +270,7 @@ const struct dl_field dl_spec_fields[] = {
          "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: only in jobs "
          "created with version 0.2.0 or later."),
     F64("syncer.checkpointSeconds", syncer.checkpoint_seconds, "3600", 0, 1e6, PLAIN,
-        "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Five are kept; 0: "
+        "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Twelve are kept; 0: "
         "disabled."),
     BOOL("syncer.keepPushes", syncer.keep_pushes, "false",
          "Stores every merged outer gradient, so that `diloco replay --verify-only` can verify all merges. They are "
@@ -301,7 +301,8 @@ const struct dl_field dl_spec_fields[] = {
     TEXT("bucket.secretName", bucket.secret_name, "", DL_FIELD_ADDED,
          "Secret whose keys become environment variables for rclone, such as AWS_ACCESS_KEY_ID; empty: the pod's "
          "workload identity. Local runs use their own environment."),
-    U32("bucket.keep", bucket.keep, "5", 1, 1000, DL_FIELD_ADDED, "Number of complete checkpoints kept in the bucket."),
+    U32("bucket.keep", bucket.keep, "5", 1, 1000, DL_FIELD_ADDED,
+        "Number of complete checkpoints kept in the bucket. From 5 on, a long run keeps up to 12 to reach back."),
 
     U32("learners.min", learners.min, "1", 0, DL_SPEC_LEARNERS_MAX, 0,
         "The job is reported as degraded when fewer learners are connected."),
