@@ -66,6 +66,13 @@ ORDER = {
         "options", "context", "demand", "outcome", "endpoints", "listen", "ranks", "launch", "children", "faults",
         "watch", "disturb", "guest", "signals", "display", "commands", "report", "finish", "supervisor",
     ],
+    "worker/link/core": [
+        "link", "offer", "hang", "product", "orthogonal",
+        "state", "notes", "conn", "job", "ending", "waits", "tape", "failover", "flush",
+        "fragment", "missed", "adaptive", "deferred", "push", "update",
+        "lease", "recover", "welcome", "inbound", "send", "connect", "step", "view", "life",
+        "stage", "tasks", "arithmetic", "store",
+    ],
     "syncer/core": [
         "gap", "tuner", "load", "guard", "divergence", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
@@ -98,6 +105,12 @@ WRITERS = {
 }
 # Folder -> the variable whose member MODULE only the module of that name may write.
 OWNED_THROUGH = {"operator/controller": "job", "operator/local": "s"}
+# The same for wk_link, whose initial values life.c sets.
+LINK_WRITERS = {
+    **dict.fromkeys(("fragments", "pushes"), ("fragment", "missed", "adaptive", "deferred", "push", "update")),
+    "identity": ("life",), "shards": ("life",), "terms": ("welcome",), "boundary": ("step",), "data": ("lease",),
+    "conns": ("conn",), "contact": ("conn",), "out": ("send",), "evaluations": ("send",), "in": ("inbound",),
+}
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
         "syncer/failover/election.c", "syncer/failover/record.c", "operator/reconcile", "operator/render", "sim")
@@ -160,6 +173,19 @@ def foreign_module_writes(name, text, folder):
             yield f"{name}:{number}: writes {variable}->{member}, which belongs to {member}"
 
 
+LINK_WRITES = [re.compile(pattern.pattern.replace("server->", "link->")) for pattern in WRITES]
+
+
+def foreign_link_writes(name, text):
+    """Where a module of the learner's core writes state that another one owns."""
+    module = module_of(name, ORDER["worker/link/core"])
+    for match in (match for pattern in LINK_WRITES for match in pattern.finditer(text)):
+        writers = LINK_WRITERS.get(match["member"], (match["member"],))
+        if module not in (*writers, "life"):
+            number = text.count("\n", 0, match.start()) + 1
+            yield f"{name}:{number}: writes link->{match['member']}, which belongs to {' and '.join(writers)}"
+
+
 def main():
     root = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ".")
     faults = []
@@ -173,6 +199,8 @@ def main():
             faults += foreign_writes(name, text)
         if room in OWNED_THROUGH:
             faults += foreign_module_writes(name, text, room)
+        if within(name, "worker/link/core"):
+            faults += foreign_link_writes(name, text)
         for number, line in enumerate(text.splitlines(), 1):
             match = INCLUDE.match(line) or EMBED.search(line)
             if not match:
