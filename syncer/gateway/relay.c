@@ -13,15 +13,13 @@
 #include "common/mem.h"
 #include "common/net/socket.h"
 #include "syncer/gateway/request.h"
+#include "syncer/gateway/window.h"
 
 #define TLS_HANDSHAKE_RECORD 0x16
 /* Only a backstop, since learners and syncers time out silent connections themselves. */
 #define IDLE_NS (900 * DL_NS_PER_SECOND)
 #define RESPONSE_NS (60 * DL_NS_PER_SECOND)
 #define FINISH_NS (5 * DL_NS_PER_SECOND)
-/* A shard is near, so a small window is fast enough. A large one would queue seconds of a slow link's data in front of
- * the shard's control messages. */
-#define SHARD_WINDOW_BYTES (64 * 1024)
 
 /* Waits until a blocked call can proceed. `other` may be NULL. */
 static bool await(struct sy_side *side, struct sy_side *other)
@@ -146,7 +144,6 @@ static bool connect_to(struct sy_side *shard, const struct addrinfo *address)
     }
     dl_socket_prepare(shard->fd, address->ai_addr);
     dl_socket_wish(shard->fd, IPPROTO_TCP, TCP_NODELAY, 1);
-    dl_socket_wish(shard->fd, SOL_SOCKET, SO_RCVBUF, SHARD_WINDOW_BYTES);
     shard->events = POLLOUT;
     return (connect(shard->fd, address->ai_addr, address->ai_addrlen) == 0 || errno == EINPROGRESS) &&
            await(shard, NULL) && getsockopt(shard->fd, SOL_SOCKET, SO_ERROR, &error, &size) == 0 && error == 0;
@@ -189,16 +186,17 @@ void sy_side_close(struct sy_side *side)
 
 /* --- forwarding --------------------------------------------------------------------------------------------------- */
 
-/* Returns whether any bytes moved. Bytes for a broken side are dropped, so that its last words are still read. */
-static bool copy_some(struct sy_side *from, struct sy_side *to)
+/* Returns how many bytes moved. Bytes for a broken side are dropped, so that its last words are still read. */
+static size_t copy_some(struct sy_side *from, struct sy_side *to)
 {
     if (from->sent == from->size) {
         from->sent = from->size = 0;
         fill(from, SY_SIDE_BYTES);
     }
     ssize_t put = from->sent < from->size ? write_some(to, from->bytes + from->sent, from->size - from->sent) : 0;
-    from->sent = put < 0 ? from->size : from->sent + (size_t)put;
-    return put != 0;
+    size_t moved = put < 0 ? from->size - from->sent : (size_t)put;
+    from->sent += moved;
+    return moved;
 }
 
 static bool is_drained(const struct sy_side *side)
@@ -209,11 +207,19 @@ static bool is_drained(const struct sy_side *side)
 static void relay_websocket(struct sy_side *client, struct sy_side *shard)
 {
     client->sent = client->size; /* The request's head. */
+    struct sy_window window;
+    int64_t last_ns = dl_now_ns();
+    sy_window_init(&window, shard->fd, last_ns);
     for (;;) {
+        int64_t now_ns = dl_now_ns();
+        window.behind_ns += shard->sent < shard->size ? now_ns - last_ns : 0;
+        last_ns = now_ns;
+        sy_window_adjust(&window, shard->fd, now_ns);
         client->events = shard->events = 0;
-        client->deadline_ns = dl_now_ns() + IDLE_NS;
-        bool has_moved = copy_some(client, shard);
-        has_moved = copy_some(shard, client) || has_moved;
+        client->deadline_ns = now_ns + IDLE_NS;
+        size_t up = copy_some(client, shard), down = copy_some(shard, client);
+        bool has_moved = up + down > 0;
+        window.bytes += down;
         if (is_drained(client) || is_drained(shard) || (!has_moved && !await(client, shard))) {
             break;
         }
