@@ -59,6 +59,7 @@ static const struct dl_wire_field hello_fields[] = {
 static const struct dl_wire_field hello_options[] = {
     U32(hello, features, 0, UINT32_MAX),
     U8(hello, quantized, 0, 1),
+    U64(hello, cut_epoch, 0, UINT64_MAX),
 };
 
 static const struct dl_wire_field welcome_fields[] = {
@@ -98,6 +99,7 @@ static const struct dl_wire_field welcome_options[] = {
     U8(welcome, main, 0, DL_MAIN_YES),
     COUNTER(welcome, job_steps),
     U32(welcome, training, 0, DL_SPEC_LEARNERS_MAX),
+    U64(welcome, session, 0, UINT64_MAX),
 };
 
 static const struct dl_wire_field refuse_fields[] = {
@@ -313,6 +315,11 @@ static const struct dl_wire_field record_fields[] = {
     TEXT(record, text),
 };
 
+static const struct dl_wire_field resume_fields[] = {
+    U64(resume, session, 1, UINT64_MAX),
+    COUNTER(resume, received),
+};
+
 static const struct dl_wire_format formats[] = {
     [DL_WIRE_HELLO] = {"hello", hello_fields, DL_COUNT_OF(hello_fields), DL_WIRE_HELLO_PAYLOAD_MAX, hello_options,
                        DL_COUNT_OF(hello_options)},
@@ -337,6 +344,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_HELD] = CONTROL("held", held_fields),
     [DL_WIRE_RECOVERED] = CONTROL("recovered", recovered_fields),
     [DL_WIRE_RECORD] = CONTROL("record", record_fields),
+    [DL_WIRE_RESUME] = CONTROL("resume", resume_fields),
 };
 
 /* The longest message that is not HELLO must fit: a full list of fragments and a text. */

@@ -36,6 +36,7 @@
  *     EVALUATION (evaluators)     ->
  *     MARKER                      <->    MARKER (a checkpoint's cut, before anything that depends on what follows it)
  *                                 <-     RECORD (kept for a replacement syncer, which asks for it before any WELCOME)
+ *     RESUME                      <->    RESUME (instead of HELLO and WELCOME: a session goes on after a cut)
  *     HEARTBEAT                   <->    HEARTBEAT
  *     GOODBYE                     ->  or <-  STOP
  * Nothing has to be sent again after a reconnect: counters of a fragment grow until an update of it is applied, so the
@@ -117,6 +118,7 @@ enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELD = 20,
                     DL_WIRE_RECOVERED = 21,
                     DL_WIRE_RECORD = 22,
+                    DL_WIRE_RESUME = 23,
 };
 
 enum dl_role { DL_ROLE_LEARNER = 0, DL_ROLE_EVALUATOR = 1 }; /* Evaluators observe: never pulled, never in a quorum. */
@@ -224,8 +226,9 @@ struct dl_wire_hello {
     const uint8_t *tensors; /* dl_tensors_encode; borrowed: on decoding points into the message. */
     uint32_t tensors_bytes;
     /* Optional fields. */
-    uint32_t features; /* DL_FEATURE_* */
-    uint8_t quantized; /* 1: some version that it holds came with DL_UPDATE_QUANTIZED. */
+    uint32_t features;  /* DL_FEATURE_* */
+    uint8_t quantized;  /* 1: some version that it holds came with DL_UPDATE_QUANTIZED. */
+    uint64_t cut_epoch; /* The epoch of the last connection that was lost in the middle of a transfer; 0: none was. */
 };
 
 struct dl_wire_welcome {
@@ -264,6 +267,7 @@ struct dl_wire_welcome {
     uint8_t main;                     /* enum dl_main */
     uint64_t job_steps;               /* As in PULL. */
     uint32_t training;
+    uint64_t session; /* A random id with which this connection can be resumed; 0: it cannot. */
 };
 
 struct dl_wire_refuse {
@@ -485,6 +489,11 @@ struct dl_wire_record {
     char text[DL_WIRE_RECORD_PART_MAX];
 };
 
+struct dl_wire_resume {
+    uint64_t session;  /* As in WELCOME. */
+    uint64_t received; /* Whole messages that the sender has received in the session, except for RESUME. */
+};
+
 struct dl_wire_header {
     enum dl_wire_type type;
     uint32_t payload_bytes;
@@ -516,6 +525,7 @@ struct dl_wire_message {
         struct dl_wire_held held;
         struct dl_wire_recovered recovered;
         struct dl_wire_record record;
+        struct dl_wire_resume resume;
     } as;
 };
 

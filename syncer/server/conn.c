@@ -187,6 +187,7 @@ void sy_conn_closed(struct sy_conn *conn)
     sy_conn_release_queues(conn);
     sy_conn_release_left(conn);
     sy_receive_release(&conn->receive);
+    dl_backlog_release(&conn->session.backlog);
     if (conn->prev != NULL) {
         conn->prev->next = conn->next;
     } else {
@@ -234,6 +235,13 @@ void sy_conn_release_queues(struct sy_conn *conn)
     conn->control_bytes = 0;
     free(dl_take(conn->farewell));
     sy_conn_drop_updates(conn);
+}
+
+void sy_conn_wake(struct sy_conn *conn)
+{
+    if (conn->wsi != NULL) {
+        lws_callback_on_writable(conn->wsi);
+    }
 }
 
 void sy_conn_heard(struct sy_conn *conn)

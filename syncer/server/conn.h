@@ -29,6 +29,8 @@ void sy_conn_closed(struct sy_conn *conn);
 void sy_conn_end(struct sy_conn *conn, int why, uint16_t close_code, const char *text);
 /* Tells the core of one leave that came up while its actions were carried out. */
 void sy_conn_tell_leaves(struct sy_server *server);
+/* Asks for a turn to write, if there is a socket. */
+void sy_conn_wake(struct sy_conn *conn);
 /* Something came from the peer, so it is alive. */
 void sy_conn_heard(struct sy_conn *conn);
 /* Forgets all versions that are being sent or wait. */

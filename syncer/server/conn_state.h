@@ -6,6 +6,7 @@
 
 #include "common/auth/credential.h"
 #include "common/buf.h"
+#include "common/wire/backlog.h"
 #include "common/wire/ws.h"
 #include "syncer/core/core.h"
 #include "syncer/failover/election.h"
@@ -52,10 +53,20 @@ struct sy_conn_failover {
     struct dl_buf arriving; /* of which so much has come. */
 };
 
+struct sy_session {    /* See resume.h. */
+    uint64_t id;       /* 0: the connection cannot be resumed. */
+    uint64_t received; /* Messages. */
+    struct dl_backlog backlog;
+    int64_t expires_ns;            /* While there is no socket. */
+    bool is_answer_due;            /* RESUME goes out before anything else. */
+    struct dl_wire_resume request; /* What a new connection has asked for. */
+};
+
 struct sy_conn {
     struct sy_conn *prev, *next;
     struct sy_server *server;
-    struct lws *wsi;
+    struct lws *wsi; /* NULL: the socket is gone. A session may wait for another one. */
+    struct sy_session session;
     enum sy_conn_state state;
     char peer[64];
     int64_t opened_ns, heard_ns;

@@ -22,6 +22,7 @@
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/layout.h"
+#include "syncer/server/resume.h"
 #include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
 #include "syncer/server/times.h"
@@ -90,6 +91,7 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
     sy_server_compare_description(conn, hello);
     drop_refusal(server->conns, hello->uid);
     sy_past_joined(conn);
+    sy_resume_grant(conn, hello, welcome);
     sy_conn_send(conn, message);
 }
 
@@ -337,6 +339,7 @@ static enum dl_rc admit(void *context, enum dl_wire_type type, struct dl_err *er
     const struct sy_conn *conn = context;
     switch (type) {
     case DL_WIRE_HELLO: return conn->state == SY_CONN_OPEN ? DL_OK : dl_err_set(err, DL_EPROTO, "a second hello");
+    case DL_WIRE_RESUME: return conn->state == SY_CONN_OPEN ? DL_OK : dl_err_set(err, DL_EPROTO, "resume after hello");
     case DL_WIRE_RECORD:
         return conn->failover.is_asked ? DL_OK : dl_err_set(err, DL_EPROTO, "a record that nobody asked for");
     case DL_WIRE_META:
@@ -443,6 +446,7 @@ static enum dl_rc control(void *context, const struct dl_wire_message *message, 
     struct sy_server *server = conn->server;
     switch (message->type) {
     case DL_WIRE_HELLO: on_hello(conn, &message->as.hello); return DL_OK;
+    case DL_WIRE_RESUME: sy_resume_on_request(conn, &message->as.resume); return DL_OK;
     case DL_WIRE_RECORD: return sy_takeover_on_record(conn, &message->as.record, err);
     case DL_WIRE_META:
     case DL_WIRE_PUSH:
@@ -509,6 +513,7 @@ void sy_conn_receive(struct sy_conn *conn, const uint8_t *bytes, size_t size, bo
         return;
     }
     server->counters.messages_in += last ? 1 : 0;
+    conn->session.received += last ? 1 : 0;
     enum dl_rc rc = sy_receive_feed(&conn->receive, &sink, &server->inbound->scratch, bytes, size, last, &err);
     if (rc != DL_OK && !refuse_version(conn)) {
         bool faultless = rc == DL_EFULL;

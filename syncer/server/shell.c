@@ -38,6 +38,7 @@
 #include "syncer/server/quantize.h"
 #include "syncer/server/reader.h"
 #include "syncer/server/replicate.h"
+#include "syncer/server/resume.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/state.h"
@@ -131,8 +132,17 @@ static bool is_its_turn(struct sy_conn *conn)
     return false;
 }
 
-static bool on_writeable(struct sy_conn *conn)
+static bool on_writeable(struct ws_session *session)
 {
+    struct sy_conn *resumed = sy_resume_find(session->conn);
+    if (resumed != NULL) {
+        if (resumed->wsi != NULL) {
+            ((struct ws_session *)lws_wsi_user(resumed->wsi))->conn = NULL;
+        }
+        sy_resume_take_over(resumed, session->conn);
+        session->conn = resumed;
+    }
+    struct sy_conn *conn = session->conn;
     return sy_socket_take(conn) && (!is_its_turn(conn) || sy_conn_writeable(conn));
 }
 
@@ -165,6 +175,9 @@ static int ws_callback(struct lws *wsi, enum lws_callback_reasons reason, void *
         break;
     case LWS_CALLBACK_RECEIVE:
         server->now_ns = dl_now_ns();
+        if (session->conn == NULL) {
+            return -1;
+        }
         session->conn->is_deaf = true;
         sy_conn_end(session->conn, SY_LEAVE_PROTOCOL, LWS_CLOSE_STATUS_PROTOCOL_ERR,
                     "frames came before the upgrade was answered");
@@ -172,14 +185,17 @@ static int ws_callback(struct lws *wsi, enum lws_callback_reasons reason, void *
         break;
     case LWS_CALLBACK_SERVER_WRITEABLE:
         server->now_ns = dl_now_ns();
-        alive = session->conn == NULL || on_writeable(session->conn);
+        alive = session->conn == NULL || on_writeable(session);
         break;
     case LWS_CALLBACK_CLOSED:
         server->now_ns = dl_now_ns();
         if (session->conn != NULL) {
             session->conn->wsi = NULL;
             sy_socket_drain(session->conn);
-            sy_conn_closed(dl_take(session->conn));
+            struct sy_conn *conn = dl_take(session->conn);
+            if (!sy_resume_suspend(conn)) {
+                sy_conn_closed(conn);
+            }
             sy_server_actions(server);
         }
         break;
@@ -306,6 +322,7 @@ static void on_tick(lws_sorted_usec_list_t *timer)
             server->shell->heartbeat_tokens = view.tokens;
             server->shell->heartbeat_due_ns = server->now_ns + (int64_t)(server->spec->sync.heartbeat_seconds * 1e9);
         }
+        sy_resume_expire(server, server->now_ns);
         for (struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
             sy_conn_tick(conn, server->now_ns, beat ? &view : NULL);
         }
@@ -530,6 +547,7 @@ static void release(struct sy_server *server, bool has_run)
     sy_health_stop(server);
     if (server->context != NULL) {
         sy_lifetime_on_destroy(server);
+        sy_resume_expire(server, INT64_MAX);
         /* Also closes the connections, and the descriptors that it has adopted. */
         lws_context_destroy(server->context);
     }

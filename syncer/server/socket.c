@@ -111,6 +111,21 @@ void sy_socket_finish(struct sy_conn *conn)
     }
 }
 
+void sy_socket_detach(struct sy_conn *conn)
+{
+    stop_reading(conn);
+    conn->wsi = NULL;
+    conn->ssl = NULL;
+    conn->fd = -1;
+    conn->is_over = conn->pong_due = false;
+    conn->blocked_ns = 0;
+    conn->loan.rc = DL_OK;
+    conn->loan.beside_bytes = 0;
+    conn->parser = (struct dl_ws_parser){.message_max = conn->parser.message_max, .from_client = true};
+    sy_receive_release(&conn->receive);
+    sy_receive_init(&conn->receive);
+}
+
 /* Lends the connection to another thread, which receives the rest of the chunk's data. Returns false
  * when it stays here. */
 bool sy_socket_lend(struct sy_conn *conn)

@@ -14,6 +14,8 @@ void sy_sockets_close(struct sy_server *server); /* Call after libwebsockets has
 bool sy_socket_take(struct sy_conn *conn);
 /* Nothing more is read or written. libwebsockets closes the connection soon. */
 void sy_socket_finish(struct sy_conn *conn);
+/* Forgets the socket, and the part of a message that has come on it. The connection may take another one. */
+void sy_socket_detach(struct sy_conn *conn);
 /* Drops the chunk that is being received. On return no thread writes to its place any more. */
 void sy_socket_drop_chunk(struct sy_conn *conn);
 /* Counts what other threads have received for the connection. Returns true when there was something

@@ -26,6 +26,12 @@
 #include "syncer/server/weights_only.h"
 #include "syncer/versions/frames.h"
 
+/* What is sent to a suspended session waits for its next socket. */
+static bool is_gone(const struct sy_conn *conn)
+{
+    return conn->wsi == NULL && conn->session.id == 0;
+}
+
 /* Encodes a message with room for the WebSocket header. NULL: it cannot be sent, which is logged. */
 static struct sy_control *encode(const struct sy_conn *conn, const struct dl_wire_message *message)
 {
@@ -49,7 +55,7 @@ static struct sy_control *encode(const struct sy_conn *conn, const struct dl_wir
 
 void sy_conn_send(struct sy_conn *conn, const struct dl_wire_message *message)
 {
-    struct sy_control *control = conn->wsi == NULL ? NULL : encode(conn, message);
+    struct sy_control *control = is_gone(conn) ? NULL : encode(conn, message);
     if (control == NULL) {
         return;
     }
@@ -67,7 +73,7 @@ void sy_conn_send(struct sy_conn *conn, const struct dl_wire_message *message)
     conn->last = control;
     conn->control_count++;
     conn->control_bytes += control->size;
-    lws_callback_on_writable(conn->wsi);
+    sy_conn_wake(conn);
 }
 
 /* --- which version of which fragment ------------------------------------------------------------------------------ */
@@ -97,9 +103,9 @@ void sy_conn_send_last(struct sy_conn *conn, const struct dl_wire_message *messa
         give_up_held(conn, i);
     }
     free(conn->farewell);
-    conn->farewell = conn->wsi == NULL ? NULL : encode(conn, message);
+    conn->farewell = is_gone(conn) ? NULL : encode(conn, message);
     if (conn->farewell != NULL) {
-        lws_callback_on_writable(conn->wsi);
+        sy_conn_wake(conn);
     }
 }
 
@@ -110,13 +116,13 @@ static bool sends_quantized(const struct sy_conn *conn)
 
 void sy_conn_want(struct sy_conn *conn, uint32_t local)
 {
-    if (conn->wsi == NULL || conn->state != SY_CONN_JOINED) {
+    if (is_gone(conn) || conn->state != SY_CONN_JOINED) {
         return;
     }
     const struct sy_frames *frames = conn->server->fragments->held[local].frames;
     /* If that version has just become durable it is not given up, since `is_held` is false by now. */
     give_up_held(conn, local);
-    lws_callback_on_writable(conn->wsi);
+    sy_conn_wake(conn);
     if (frames != NULL && ((conn->sending == frames && !sends_quantized(conn)) || conn->parked[local] == frames)) {
         return;
     }
@@ -139,7 +145,7 @@ void sy_conn_lacks(struct sy_conn *conn, uint32_t local)
 
 void sy_conn_offer(struct sy_conn *conn, uint32_t local)
 {
-    if (conn->wsi == NULL || conn->state != SY_CONN_JOINED || conn->farewell != NULL || conn->offered[local]) {
+    if (is_gone(conn) || conn->state != SY_CONN_JOINED || conn->farewell != NULL || conn->offered[local]) {
         return;
     }
     if (conn->is_weights_only) {
@@ -147,7 +153,7 @@ void sy_conn_offer(struct sy_conn *conn, uint32_t local)
     }
     conn->offered[local] = true;
     conn->offered_count++;
-    lws_callback_on_writable(conn->wsi);
+    sy_conn_wake(conn);
 }
 
 /* Takes the fragment off the lists and returns what to send of it: the durable version before one that is not. It is
@@ -288,7 +294,25 @@ static bool write_bytes(struct sy_conn *conn, uint8_t *bytes, size_t size, struc
 {
     sy_count_traffic(conn, (struct sy_traffic){.bytes_out = size});
     conn->server->counters.messages_out++;
+    dl_backlog_add(&conn->session.backlog, bytes, size, NULL, 0);
     return write_frame(conn, DL_WS_BINARY, bytes, size, frames);
+}
+
+/* After a cut: answers RESUME, and then sends the next message that the learner has not received. */
+static bool write_again(struct sy_conn *conn)
+{
+    static_assert(DL_WS_HEAD_MAX <= DL_BACKLOG_ROOM, "room for a frame's head");
+    struct sy_session *session = &conn->session;
+    if (session->is_answer_due) {
+        struct dl_wire_message message = {.type = DL_WIRE_RESUME, .as.resume = {session->id, session->received}};
+        DL_AUTO_FREE struct sy_control *answer = encode(conn, &message);
+        session->is_answer_due = false;
+        return answer != NULL && write_frame(conn, DL_WS_BINARY, answer->bytes + LWS_PRE, answer->size, NULL);
+    }
+    size_t size = 0;
+    uint8_t *bytes = dl_backlog_next(&session->backlog, &size);
+    sy_count_traffic(conn, (struct sy_traffic){.bytes_out = size});
+    return write_frame(conn, DL_WS_BINARY, bytes, size, NULL);
 }
 
 static bool write_control(struct sy_conn *conn)
@@ -406,10 +430,10 @@ bool sy_conn_writeable(struct sy_conn *conn)
     conn->blocked_ns = 0;
     bool written = true;
     struct sy_frames **finished = released(conn);
-    if (conn->left.bytes > 0) {
+    if (conn->left.bytes > 0 || conn->session.is_answer_due || conn->session.backlog.again != NULL) {
         conn->blocked_ns = conn->server->now_ns;
         lws_callback_on_writable(conn->wsi);
-        return write_left(conn);
+        return conn->left.bytes > 0 ? write_left(conn) : write_again(conn);
     }
     if (conn->first == NULL && conn->sending == NULL && finished == NULL && conn->state == SY_CONN_JOINED) {
         begin_update(conn);

@@ -88,6 +88,11 @@ void wk_conn_set_report_due(struct wk_link *link, uint32_t shard, bool is_due)
     link->conns[shard].report_due = is_due;
 }
 
+void wk_conn_on_transfer_cut(struct wk_link *link, uint32_t shard)
+{
+    link->conns[shard].cut_epoch = link->conns[shard].epoch;
+}
+
 void wk_conn_reset_backoff(struct wk_link *link, uint32_t shard)
 {
     link->conns[shard].attempts = 0;

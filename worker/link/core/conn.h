@@ -18,6 +18,7 @@ void wk_conn_end(struct wk_link *link, int64_t now_ns, uint32_t shard);
 
 void wk_conn_set_meta_due(struct wk_link *link, uint32_t shard, bool is_due); /* Evaluators never send META. */
 void wk_conn_set_report_due(struct wk_link *link, uint32_t shard, bool is_due);
+void wk_conn_on_transfer_cut(struct wk_link *link, uint32_t shard); /* The next HELLO asks for a session. */
 void wk_conn_reset_backoff(struct wk_link *link, uint32_t shard);
 /* A shard that was never reached counts as lost from the first call on. */
 void wk_conn_start_clock(struct wk_link *link, int64_t now_ns, uint32_t shard);

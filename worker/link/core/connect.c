@@ -13,9 +13,26 @@
 #include "worker/link/core/send.h"
 #include "worker/link/core/waits.h"
 
+static bool is_transferring(const struct wk_link *link, uint32_t shard)
+{
+    bool any = false;
+    WK_FOR_SHARD(link, shard, p)
+    {
+        const struct wk_fragment *fragment = &link->fragments[p];
+        any |= fragment->push.state == WK_PUSH_SENDING;
+        for (uint32_t i = 0; i < WK_SLOTS; i++) {
+            any |= fragment->slots[i].state == WK_SLOT_RECEIVING;
+        }
+    }
+    return any;
+}
+
 /* Everything that lived on the connection ends with it: pulls, waits and partial transfers. */
 static void lose(struct wk_link *link, int64_t now_ns, uint32_t shard, const char *why)
 {
+    if (is_transferring(link, shard)) {
+        wk_conn_on_transfer_cut(link, shard);
+    }
     wk_send_on_lost(link, shard); /* First, because the shell no longer reads the bytes of any push. */
     wk_inbound_on_lost(link, shard);
     wk_recover_forget(link, shard);

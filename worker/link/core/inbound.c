@@ -188,6 +188,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
         break;
     case DL_WIRE_MARKER: wk_job_on_marker(link, &message->as.marker); break;
     case DL_WIRE_RECORD: wk_failover_on_record(link, shard, &message->as.record); break;
+    case DL_WIRE_RESUME: break; /* The shell resumes sessions by itself. */
     case DL_WIRE_HELLO:
     case DL_WIRE_RECOVERED:
     case DL_WIRE_META:

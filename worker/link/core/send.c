@@ -41,6 +41,7 @@ static void make_hello(const struct wk_link *link, uint32_t shard, struct dl_wir
     memcpy(hello->pool, link->identity.pool, sizeof hello->pool);
     memcpy(hello->site, link->identity.site, sizeof hello->site);
     hello->shard = shard;
+    hello->cut_epoch = link->conns[shard].cut_epoch;
     hello->step = link->boundary.step;
     hello->tokens = link->boundary.tokens;
     hello->recover = wk_recover_asks(link);

@@ -42,7 +42,8 @@ struct wk_conn {
     int64_t heard_ns;
     uint32_t heartbeat_ms, timeout_ms;
     uint64_t epoch;
-    uint32_t features; /* From the last WELCOME. */
+    uint64_t cut_epoch; /* As in HELLO. */
+    uint32_t features;  /* From the last WELCOME. */
 };
 
 struct wk_contact {    /* What the connections share. */

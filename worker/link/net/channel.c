@@ -20,7 +20,20 @@ static_assert(DL_WIRE_CONTROL_PAYLOAD_MAX >= TLS_RECORD_BYTES, "a record's data 
 
 /* --- ending ------------------------------------------------------------------------------------------------------ */
 
-static void close_channel(struct wk_channel *channel)
+/* The memory of the chunk that was lent may change again. */
+static void give_back(struct wk_channel *channel)
+{
+    struct wk_hub *hub = channel->hub;
+    pthread_mutex_lock(&hub->lock);
+    int32_t seed = wk_link_on_chunk_sent(hub->link, channel->now_ns, channel->shard);
+    if (seed >= 0) {
+        wk_store_seed_sent(hub->store, (uint32_t)seed);
+    }
+    pthread_cond_broadcast(&hub->changed);
+    pthread_mutex_unlock(&hub->lock);
+}
+
+static void close_socket(struct wk_channel *channel)
 {
     wk_resolve_free(dl_take(channel->resolve));
     if (channel->addresses != NULL) {
@@ -37,9 +50,23 @@ static void close_channel(struct wk_channel *channel)
     wk_rx_reset(&channel->rx);
 }
 
+static void close_channel(struct wk_channel *channel)
+{
+    close_socket(channel);
+    wk_net_session_end(&channel->session);
+}
+
 void wk_channel_fail(struct wk_channel *channel, const struct dl_err *err)
 {
     struct wk_hub *hub = channel->hub;
+    if (err->rc == DL_ENET && wk_net_session_on_cut(&channel->session)) {
+        bool was_lent = wk_outbox_is_lent(&channel->out);
+        close_socket(channel);
+        if (was_lent) {
+            give_back(channel); /* The backlog has a copy. */
+        }
+        return;
+    }
     close_channel(channel);
     pthread_mutex_lock(&hub->lock);
     if (err->rc == DL_EDENIED) {
@@ -57,7 +84,12 @@ static enum dl_rc on_message(void *context, const struct dl_wire_message *messag
 {
     struct wk_channel *channel = context;
     struct wk_hub *hub = channel->hub;
-    (void)err;
+    if (message->type == DL_WIRE_RESUME) {
+        return wk_net_session_on_resume(&channel->session, &message->as.resume, err);
+    }
+    if (message->type == DL_WIRE_WELCOME) {
+        wk_net_session_on_welcome(&channel->session, message->as.welcome.session);
+    }
     pthread_mutex_lock(&hub->lock);
     wk_link_on_message(hub->link, channel->now_ns, channel->shard, message);
     pthread_cond_broadcast(&hub->changed);
@@ -133,19 +165,6 @@ void wk_channel_mask_key(struct wk_channel *channel, uint8_t key[4])
     memcpy(key, channel->random + channel->random_left, 4);
 }
 
-/* The memory of the chunk that was lent may change again. */
-static void give_back(struct wk_channel *channel)
-{
-    struct wk_hub *hub = channel->hub;
-    pthread_mutex_lock(&hub->lock);
-    int32_t seed = wk_link_on_chunk_sent(hub->link, channel->now_ns, channel->shard);
-    if (seed >= 0) {
-        wk_store_seed_sent(hub->store, (uint32_t)seed);
-    }
-    pthread_cond_broadcast(&hub->changed);
-    pthread_mutex_unlock(&hub->lock);
-}
-
 bool wk_channel_flush(struct wk_channel *channel)
 {
     while (!wk_outbox_is_empty(&channel->out)) {
@@ -212,6 +231,7 @@ static void send_chunk(struct wk_channel *channel)
     uint8_t *at = wk_outbox_space(&channel->out);
     size_t head = dl_ws_head(DL_WS_BINARY, CHUNK_HEAD_BYTES + bytes, key, at);
     dl_wire_chunk_head(chunk->transfer, chunk->offset, data, chunk->bytes, at + head);
+    dl_backlog_add(&channel->session.backlog, at + head, CHUNK_HEAD_BYTES, data, bytes);
     head += CHUNK_HEAD_BYTES;
     /* With TLS what is written at once is a record of its own: the head shares it with the first of the data. */
     size_t beside = channel->stream.ssl == NULL ? 0 : DL_MIN(bytes, TLS_RECORD_BYTES - head);
@@ -222,6 +242,51 @@ static void send_chunk(struct wk_channel *channel)
     } else {
         wk_outbox_lend(&channel->out, data + beside, bytes - beside);
     }
+}
+
+/* --- resuming a session ------------------------------------------------------------------------------------------ */
+
+static enum dl_rc ask_to_resume(struct wk_channel *channel, struct dl_err *err)
+{
+    size_t bytes = 0;
+    channel->message.type = DL_WIRE_RESUME;
+    channel->message.as.resume =
+        (struct dl_wire_resume){.session = channel->session.id, .received = channel->session.received};
+    enum dl_rc rc = dl_wire_encode(&channel->message, wk_outbox_space(&channel->out) + DL_WS_HEAD_MAX,
+                                   channel->out.capacity - DL_WS_HEAD_MAX, &bytes, err);
+    if (rc == DL_OK) {
+        frame_message(channel, bytes);
+    }
+    return rc;
+}
+
+/* Does the next step after a cut; false when that has to wait. Messages are sent again like chunks, with a zero mask. */
+static bool catch_up(struct wk_channel *channel)
+{
+    static const uint8_t key[4] = {0};
+    struct wk_net_session *session = &channel->session;
+    if (session->state == WK_NET_SESSION_CUT) {
+        session->state = WK_NET_SESSION_RESUMING;
+        wk_channel_begin_connect(channel);
+        return true;
+    }
+    if (session->state == WK_NET_SESSION_RESUMING) {
+        return false;
+    }
+    size_t size = 0;
+    struct dl_err err;
+    const uint8_t *message = dl_backlog_next(&session->backlog, &size);
+    wk_outbox_put(&channel->out, dl_ws_head(DL_WS_BINARY, size, key, wk_outbox_space(&channel->out)));
+    wk_outbox_lend(&channel->out, message, size);
+    if (wk_outbox_keep(&channel->out, &err) != DL_OK) {
+        wk_channel_fail(channel, &err);
+    }
+    return true;
+}
+
+bool wk_channel_has_unsent(const struct wk_channel *channel)
+{
+    return !wk_outbox_is_empty(&channel->out) || wk_net_session_is_behind(&channel->session);
 }
 
 /* --- acts -------------------------------------------------------------------------------------------------------- */
@@ -243,6 +308,10 @@ static bool do_act(struct wk_channel *channel)
     enum dl_rc rc = DL_OK;
     struct dl_err err;
     pthread_mutex_lock(&hub->lock);
+    if (wk_net_session_is_behind(&channel->session) && !wk_link_wants_close(hub->link, channel->shard)) {
+        pthread_mutex_unlock(&hub->lock);
+        return catch_up(channel);
+    }
     wk_link_next_act(hub->link, channel->now_ns, channel->shard, &channel->act);
     if (channel->act.type == WK_ACT_SEND) {
         /* Encoded under the lock: the message is the link's. */
@@ -264,6 +333,7 @@ static bool do_act(struct wk_channel *channel)
         if (rc != DL_OK) {
             wk_channel_fail(channel, &err);
         } else {
+            dl_backlog_add(&channel->session.backlog, wk_outbox_space(&channel->out) + DL_WS_HEAD_MAX, bytes, NULL, 0);
             frame_message(channel, bytes);
         }
         return true;
@@ -283,6 +353,7 @@ static enum dl_rc on_control(struct wk_channel *channel, struct dl_err *err)
         channel->pong_bytes = parser->control_bytes;
         channel->pong_due = true;
     } else if (parser->opcode == DL_WS_CLOSE) {
+        wk_net_session_end(&channel->session);
         int reason = parser->control_bytes > 2 ? (int)parser->control_bytes - 2 : 0;
         return dl_err_set(err, DL_ENET, "the syncer closed the connection (%u) %.*s", dl_ws_close_code(parser), reason,
                           (const char *)parser->control + 2);
@@ -300,7 +371,10 @@ static enum dl_rc feed(struct wk_channel *channel, uint8_t *bytes, size_t size, 
         switch (event) {
         case DL_WS_EVENT_MORE: return DL_OK;
         case DL_WS_EVENT_DATA: rc = wk_rx_bytes(&channel->rx, data, data_bytes, err); break;
-        case DL_WS_EVENT_END: rc = wk_rx_end(&channel->rx, err); break;
+        case DL_WS_EVENT_END:
+            channel->session.received += channel->session.state != WK_NET_SESSION_RESUMING;
+            rc = wk_rx_end(&channel->rx, err);
+            break;
         case DL_WS_EVENT_CONTROL: rc = on_control(channel, err); break;
         case DL_WS_EVENT_BROKEN: rc = DL_EPROTO; break;
         }
@@ -387,10 +461,17 @@ void wk_channel_upgraded(struct wk_channel *channel, uint8_t *bytes, size_t size
     channel->state = WK_CHANNEL_OPEN;
     dl_socket_shorten_queue(channel->stream.fd);
     channel->parser = (struct dl_ws_parser){.message_max = WK_WS_MESSAGE_MAX};
-    pthread_mutex_lock(&channel->hub->lock);
-    wk_link_on_connected(channel->hub->link, channel->now_ns, channel->shard);
-    pthread_mutex_unlock(&channel->hub->lock);
-    if (feed(channel, bytes, size, &err) != DL_OK) {
+    enum dl_rc rc = DL_OK;
+    if (channel->session.state != WK_NET_SESSION_RESUMING) {
+        pthread_mutex_lock(&channel->hub->lock);
+        wk_link_on_connected(channel->hub->link, channel->now_ns, channel->shard);
+        pthread_mutex_unlock(&channel->hub->lock);
+    } else if (!wk_outbox_is_empty(&channel->out)) {
+        rc = dl_err_set(&err, DL_EPROTO, "the upgrade was answered before it was sent");
+    } else {
+        rc = ask_to_resume(channel, &err);
+    }
+    if (rc != DL_OK || feed(channel, bytes, size, &err) != DL_OK) {
         wk_channel_fail(channel, &err);
         return;
     }

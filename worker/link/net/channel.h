@@ -11,6 +11,7 @@
 #include "worker/link/net/outbox.h"
 #include "worker/link/net/receive.h"
 #include "worker/link/net/resolve.h"
+#include "worker/link/net/session.h"
 #include "worker/link/net/stream.h"
 #include "worker/link/net/upgrade.h"
 
@@ -58,6 +59,7 @@ struct wk_channel {
     size_t in_have; /* Only while upgrading. */
     uint8_t in[WK_IN_BYTES + 1];
     struct wk_outbox out;
+    struct wk_net_session session;
     uint8_t pong[DL_WS_CONTROL_MAX]; /* Answers the last ping, between two frames. */
     size_t pong_bytes;
     bool pong_due;
@@ -72,6 +74,8 @@ void wk_channel_release(struct wk_channel *channel);
 void wk_channel_allow_recovery(struct wk_channel *channel, int64_t now_ns);
 /* Writes what is pending, and does as many acts as the connection takes. */
 void wk_channel_service(struct wk_channel *channel, int64_t now_ns);
+/* Whether some message that the link has handed over is not written yet. */
+bool wk_channel_has_unsent(const struct wk_channel *channel);
 /* What to poll for; false: nothing. */
 bool wk_channel_poll(const struct wk_channel *channel, struct pollfd *poll);
 void wk_channel_ready(struct wk_channel *channel, int64_t now_ns, short revents);

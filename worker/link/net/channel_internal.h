@@ -5,7 +5,7 @@
 #include "worker/link/net/channel.h"
 
 /* channel.c */
-/* Closes the connection and tells the link why. */
+/* Closes the connection and tells the link why, unless its session can be resumed. */
 void wk_channel_fail(struct wk_channel *channel, const struct dl_err *err);
 /* Four bytes that nobody can foresee. */
 void wk_channel_mask_key(struct wk_channel *channel, uint8_t key[4]);

@@ -54,7 +54,7 @@ void wk_outbox_parts(const struct wk_outbox *box, struct wk_outbox_parts *parts)
     };
 }
 
-static bool is_lent(const struct wk_outbox *box)
+bool wk_outbox_is_lent(const struct wk_outbox *box)
 {
     return box->data != NULL && box->copy == NULL;
 }
@@ -62,7 +62,7 @@ static bool is_lent(const struct wk_outbox *box)
 /* Forgets the data behind the box's own bytes. True: it was lent, and may change again. */
 static bool let_go(struct wk_outbox *box)
 {
-    bool lent = is_lent(box);
+    bool lent = wk_outbox_is_lent(box);
     box->data = NULL;
     box->data_bytes = 0;
     free(dl_take(box->copy));
@@ -84,7 +84,7 @@ bool wk_outbox_sent(struct wk_outbox *box, size_t bytes)
 
 enum dl_rc wk_outbox_keep(struct wk_outbox *box, struct dl_err *err)
 {
-    if (!is_lent(box)) {
+    if (!wk_outbox_is_lent(box)) {
         return DL_OK;
     }
     box->copy = malloc(box->data_bytes);

@@ -32,6 +32,7 @@ DL_MUST_CHECK enum dl_rc wk_outbox_init(struct wk_outbox *box, size_t capacity, 
 void wk_outbox_release(struct wk_outbox *box); /* Zeroed or initialised. */
 
 bool wk_outbox_is_empty(const struct wk_outbox *box);
+bool wk_outbox_is_lent(const struct wk_outbox *box); /* It holds data that has yet to be given back. */
 /* Returns room for `capacity` bytes. The box must be empty. */
 uint8_t *wk_outbox_space(struct wk_outbox *box);
 /* Says that the first `bytes` of that room are to be written. */

@@ -78,7 +78,7 @@ static int64_t serve(struct wk_net *net, int64_t now_ns)
     for (uint32_t i = 0; i < hub->shards; i++) {
         wk_channel_service(&net->channels[i], now_ns);
         deadline_ns = DL_MIN(deadline_ns, wk_channel_deadline(&net->channels[i]));
-        unsent += !wk_outbox_is_empty(&net->channels[i].out);
+        unsent += wk_channel_has_unsent(&net->channels[i]);
     }
     pthread_mutex_lock(&hub->lock);
     /* A heartbeat behind a full socket stays overdue, and must not make this thread spin until the socket drains. */
