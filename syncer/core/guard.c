@@ -53,6 +53,11 @@
  * threshold rises only beyond it, and without a jump, or an honest learner that is out of step would be rejected. */
 #define PLATEAU 0.1
 #define HARDLY_ANY 0.05
+/* Over so many pushes, the mean cosine of noise with its round has a standard error of 0.003. */
+#define IN_ROUND_OVER 128.0
+#define IN_ROUND_PROOF 0.015
+#define IN_ROUND_UNIT 0x1p-18
+#define AGREES_WELL 0.15
 #define SUPPORT_MIN 32 /* With fewer nonzero elements to compare with, a cosine is mostly chance. */
 
 enum dl_rc sy_guard_init(struct sy_guard *guard, uint32_t fragments, uint64_t seed, struct dl_err *err)
@@ -359,6 +364,21 @@ static double sample_weight(const struct sy_guard *guard, const struct sy_candid
     return push->peer_steps > 0 ? fmin((double)push->peer_steps / guard->fragment_count, 1) : 1;
 }
 
+/* Whether the learner has shown that it reacts to the model, although it hardly agrees with the others. */
+static bool is_proven(const struct sy_guard_learner *who)
+{
+    return who->in_round * IN_ROUND_UNIT >= IN_ROUND_PROOF;
+}
+
+/* The proof is kept, because the others take the model ever further from where its own optimizer would. It ends when
+ * the learner agrees well, so that one which then turns into noise is noticed. */
+static void sample_in_round(struct sy_guard_learner *who, const struct sy_candidate *push, double weight)
+{
+    double mean = who->in_round * IN_ROUND_UNIT;
+    mean += is_proven(who) ? 0 : weight / IN_ROUND_OVER * ((double)push->in_round - mean);
+    who->in_round = (int16_t)(who->agreement > AGREES_WELL ? 0 : lrint(fmax(mean, -IN_ROUND_PROOF) / IN_ROUND_UNIT));
+}
+
 static void take_sample(struct sy_guard *guard, const struct sy_candidate *push)
 {
     struct sy_guard_learner *who = &guard->learners[push->learner];
@@ -368,6 +388,7 @@ static void take_sample(struct sy_guard *guard, const struct sy_candidate *push)
     double off = push->agreement - who->agreement;
     who->agreement += rate * off;
     who->variance = (1 - rate) * (who->variance + rate * off * off);
+    sample_in_round(who, push, weight);
 }
 
 /* Whoever contradicts its own last push has lost what standing it had. */
@@ -394,9 +415,6 @@ static void compare(const struct sy_guard *guard, uint32_t fragment, struct sy_c
     const struct sy_guard_fragment *before = &guard->fragments[fragment];
     uint32_t known = DL_MIN(before->directions, (uint32_t)SY_GUARD_DIRECTIONS);
     int32_t sum[SY_DIRECTION] = {0}, others[SY_DIRECTION];
-    for (uint32_t i = 0; i < known; i++) {
-        add(sum, &before->direction[i], guard->learners[before->learner[i]].distrusted ? 0 : 1);
-    }
     for (uint32_t i = 0; i < count; i++) {
         if (speaks(guard, &pushes[i])) {
             add(sum, pushes[i].direction, 1);
@@ -407,11 +425,14 @@ static void compare(const struct sy_guard *guard, uint32_t fragment, struct sy_c
         if (push->direction == NULL) {
             continue;
         }
-        bool is_trusted = !guard->learners[push->learner].distrusted, is_known;
+        bool is_known;
         memcpy(others, sum, sizeof others);
         add(others, push->direction, speaks(guard, push) ? -1 : 0);
-        for (uint32_t k = 0; k < known && is_trusted; k++) {
-            add(others, &before->direction[k], before->learner[k] == push->learner ? -1 : 0);
+        push->in_round = (float)cosine(push->direction, others, &is_known);
+        for (uint32_t k = 0; k < known; k++) {
+            if (before->learner[k] != push->learner && !guard->learners[before->learner[k]].distrusted) {
+                add(others, &before->direction[k], 1);
+            }
         }
         push->agreement = cosine(push->direction, others, &is_known);
         push->is_compared = is_known;
@@ -548,8 +569,9 @@ static void judge_direction(struct sy_guard *guard, uint32_t fragment, struct sy
         bool is_slow = is_much_slower(&pushes[i]) || (pushes[i].is_late && !is_open);
         double margin = CERTAINTY * error * (!who->distrusted ? 1 : is_slow ? 0.5 : 0);
         double needed = fmin(agreement_needed(usual, is_open, who->distrusted), shared);
-        double least = is_slow ? fmin(needed, SETTLED) : needed;
+        double least = is_slow || is_proven(who) ? fmin(needed, SETTLED) : needed;
         who->distrusted = who->samples >= SAMPLES_MIN && who->agreement + margin < least;
+        who->in_round = who->distrusted && is_proven(who) ? 0 : who->in_round;
     }
     settle_contradiction(guard, is_present);
     for (uint32_t i = 0; i < count; i++) {

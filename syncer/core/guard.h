@@ -9,7 +9,9 @@
  * Direction: learners that train the same model on like data agree, a little in each push and surely over many.
  * A push's direction is sketched by SY_DIRECTION of its elements, and the running mean of its cosine with those
  * of the others says whether a learner pulls with them. One that pulls the other way, or nowhere, is refused
- * until it agrees again.
+ * until it agrees again. On a plateau, learners with fresh optimizers agree on moves that an older optimizer no longer
+ * makes, and beside them the older learner seems to pull nowhere. But unlike noise, its pushes still agree with those of
+ * the same round, because all react to the same model. So that is measured too, and clears it.
  *
  * With sync.trust open, many learners may lie and know of each other. Then the sum of what they push says nothing:
  * equal lies add up, and honest noise does not. So each push is compared with every other one, each learner has one
@@ -75,6 +77,7 @@ struct sy_guard_learner { /* By learner id, whichever process has it. */
     uint32_t refused;           /* Pushes in a row that this guard refused. */
     double agreement, variance; /* Running mean of the cosine, and how it varies. */
     float reach;                /* How long its merged pushes have been, in what is usual; 0: none yet. */
+    int16_t in_round;           /* A slower running mean of the cosine with its own round only, in units of 2^-18. */
     bool distrusted;
 };
 
@@ -113,6 +116,7 @@ struct sy_candidate { /* A push of a round that is about to close. */
     double agreement; /* Cosine with what the others push, where it could be compared. */
     bool is_compared;
     bool is_outlier; /* Its norm exceeds sync.merge.normLimit times the baseline. */
+    float in_round;  /* Cosine with the other pushes of this round; 0: there are none, or sync.trust is open. */
 };
 
 uint32_t sy_guard_count_present(const bool is_present[DL_SPEC_LEARNERS_MAX]);

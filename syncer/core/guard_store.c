@@ -41,7 +41,8 @@ static size_t save_learners(const struct sy_guard *guard, uint8_t *out)
         dl_le_put(at, id, 4);
         dl_le_put(at + 4, who->samples, 2);
         dl_le_put(at + 6, who->distrusted ? 1 : 0, 2);
-        dl_le_put(at + 8, who->merged, 8);
+        dl_le_put(at + 8, who->merged, 6);
+        dl_le_put(at + 14, (uint16_t)who->in_round, 2); /* Zeros in what older versions have stored. */
         dl_le_put(at + 16, who->refused, 4);
         uint32_t reach;
         memcpy(&reach, &who->reach, sizeof reach);
@@ -109,7 +110,8 @@ static bool restore_learners(struct sy_guard *guard, const uint8_t *bytes, size_
         if (id < DL_SPEC_LEARNERS_MAX) {
             guard->learners[id] = (struct sy_guard_learner){.samples = (uint32_t)dl_le_get(at + 4, 2),
                                                             .distrusted = dl_le_get(at + 6, 2) != 0,
-                                                            .merged = dl_le_get(at + 8, 8),
+                                                            .merged = dl_le_get(at + 8, 6),
+                                                            .in_round = (int16_t)dl_le_get(at + 14, 2),
                                                             .refused = (uint32_t)dl_le_get(at + 16, 4),
                                                             .agreement = get_real(at + 24),
                                                             .variance = get_real(at + 32)};

@@ -150,6 +150,49 @@ static void test_a_slow_learner_is_heard_to_the_end(void)
     CU_ASSERT_EQUAL(world.refused[LEARNERS - 1], 0);
 }
 
+/* On a plateau, two joiners with fresh optimizers share a lasting direction, and learner 0 has `opposed` of it. It
+ * shares `reaction` with them in each round, which the next round takes back. The cosines are those of a real run. */
+static void train_beside_joiners(double opposed, double reaction, uint32_t rounds)
+{
+    for (uint32_t r = 0; r < rounds; r++) {
+        for (uint32_t id = 0; id < 3; id++) {
+            push(id, id, id == 0 ? opposed : 0.6, usual_norm(), STEPS);
+            for (uint32_t k = 0; k < SY_DIRECTION; k++) {
+                double value = world.directions[id].values[k], sign = (k / 2 + r) % 2 == 0 ? 1 : -1;
+                value += 24 * sign * (id == 0 ? reaction : 0.33);
+                world.directions[id].values[k] = (int8_t)fmin(fmax(rint(value), -127), 127);
+            }
+        }
+        close_round(3);
+    }
+}
+
+static void test_agreement_leaves_no_credit_for_noise(void)
+{
+    start(3);
+    train(3, 3, 0.8, 200);
+    for (uint32_t r = 0; r < 60; r++) {
+        for (uint32_t id = 0; id < 3; id++) {
+            push(id, id, id == 0 ? 0 : 0.8, usual_norm(), STEPS);
+        }
+        close_round(3);
+    }
+    CU_ASSERT_TRUE(world.refused[0] > 15);
+}
+
+static void test_joiners_do_not_outvote_an_earlier_learner(void)
+{
+    start(3);
+    train_beside_joiners(0.05, 0.3, 50);
+    train_beside_joiners(-0.06, 0, 300); /* The joiners take the model away from it. */
+    CU_ASSERT_EQUAL(world.refused[0], 0);
+    train_beside_joiners(-0.4, 0, 50); /* Clear opposition ends its allowance. */
+    uint32_t merged = world.merged[0];
+    train_beside_joiners(0, 0, 300);
+    CU_ASSERT_TRUE(world.refused[0] > 300 && world.merged[0] < merged + 25);
+    CU_ASSERT_EQUAL(world.refused[1] + world.refused[2], 0);
+}
+
 /* Syncs all fragments after each of `steps` steps. The last learner has `shared` in common with the others. */
 static void sync_every_step(uint32_t learners, double shared, uint32_t steps)
 {
@@ -578,6 +621,8 @@ static void test_claimed_steps_do_not_steer_the_momentum(void)
 UNIT_MAIN("guard", {"a settled loss", test_learners_of_a_settled_loss_lose_nothing},
           {"healthy learners lose nothing", test_healthy_learners_lose_nothing},
           {"a slow learner is heard to the end", test_a_slow_learner_is_heard_to_the_end},
+          {"joiners do not outvote an earlier learner", test_joiners_do_not_outvote_an_earlier_learner},
+          {"agreement leaves no credit for noise", test_agreement_leaves_no_credit_for_noise},
           {"an unusual batch counts once", test_an_unusual_batch_counts_once},
           {"who pulls the other way is refused", test_who_pulls_the_other_way_is_refused},
           {"liars who agree do not win open training", test_liars_who_agree_do_not_win_open_training},
