@@ -25,7 +25,7 @@ struct download {
     const char *job;
     uint32_t shards;
     uint64_t run;                              /* Whose export is copied from the output claim. */
-    uint64_t received_bytes;                   /* Of the current attempt. */
+    uint64_t received_bytes;                   /* Each attempt counts from 0. */
     const char *image, *pull_secrets, *secret; /* Set if the job is gone, for the reader of its output claim. */
     struct source {
         char pod[OP_CHILD_NAME_MAX];

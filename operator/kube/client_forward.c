@@ -12,7 +12,7 @@
 
 struct op_tunnel {
     struct op_forward forward;
-    size_t sent; /* Of forward.out. */
+    size_t sent; /* So many bytes of forward.out have left. */
     struct op_fd fd;
 };
 

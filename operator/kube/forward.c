@@ -9,7 +9,7 @@
 
 #define KEY_BYTES 16
 #define PORT_BYTES 2
-#define TEXT_BYTES_MAX ((size_t)256 * 1024) /* Of a request, a head or an error. */
+#define TEXT_BYTES_MAX ((size_t)256 * 1024) /* Bounds a request, a head and an error text. */
 
 enum channel { DATA, ERROR };
 

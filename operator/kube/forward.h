@@ -15,7 +15,7 @@
 #define OP_FORWARD_RANDOM_BYTES 20 /* The handshake's key, and a mask. */
 
 struct op_forward_options {
-    const char *host, *target; /* Of the request to the API server. */
+    const char *host, *target; /* They address the API server. */
     const char *headers;       /* More lines for it, each with "\r\n". */
     const char *page;          /* The target of the request to the pod. Borrowed until the release. */
     size_t body_bytes_max;
@@ -33,7 +33,7 @@ struct op_forward {
     const char *page;
     uint8_t mask[4];
     struct dl_ws_parser parser;
-    int channel;             /* Of the current message; -1 between messages. */
+    int channel;             /* The current message's; -1 between messages. */
     struct dl_buf handshake; /* The API server's response. */
     struct dl_buf channels[2];
 };

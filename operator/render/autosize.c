@@ -147,7 +147,7 @@ void op_autosize_output(const struct op_autosize *sizing, const struct dl_spec *
 
 /* --- advice --- */
 
-struct room { /* Of one shard, in bytes. */
+struct room { /* What one shard has, in bytes. */
     double memory, volume;
 };
 

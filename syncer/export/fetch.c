@@ -40,7 +40,7 @@ struct fetch {
     bool has_scratch;        /* An earlier attempt left something, or this one has written to it. */
     int64_t started_ns, reported_ns;
     char checkpoint[SY_TRANSFER_NAME_MAX];
-    char stamp[STAMP_MAX]; /* Of a finished export. */
+    char stamp[STAMP_MAX]; /* Identifies a finished export. */
     char scratch[PATH_MAX], last_fragment[PATH_MAX], dirs[DL_SPEC_SHARDS_MAX][PATH_MAX];
 };
 

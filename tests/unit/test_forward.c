@@ -1,4 +1,4 @@
-/* Tests requests to a job's pods where the API server's proxy cannot reach them, and the protocol of port forwarding. */
+/* Tests port forwarding, and requests to a job's pods where the API server's proxy cannot reach them. */
 #include <string.h>
 
 #include "operator/cli/cluster.h"

@@ -16,7 +16,7 @@
 
 #define SYNCER "spec.template.spec.containers.0"
 #define VOLUME "spec.volumeClaimTemplates.0.spec.resources.requests.storage"
-#define USABLE 0.93 /* Of a volume with ext4. */
+#define USABLE 0.93 /* The share of a volume that ext4 leaves. */
 
 static const struct op_autosize_caps caps = {.memory_bytes = 0x1p35, .cores = 2, .volume_bytes = 500 * 0x1p30};
 
