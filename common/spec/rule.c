@@ -128,11 +128,6 @@ uint32_t dl_outer_arrays(const struct dl_sync_spec *sync)
     return 2;
 }
 
-uint32_t dl_syncer_arrays(const struct dl_sync_spec *sync)
-{
-    return 1 + dl_outer_arrays(sync) + dl_sync_streams(sync);
-}
-
 enum dl_codec dl_metered_codec(uint32_t interval)
 {
     return interval >= INT4_STEPS ? DL_CODEC_INT4 : DL_CODEC_INT2;

@@ -43,10 +43,6 @@ double dl_outer_gain(const struct dl_sync_spec *sync);
 /* The number of arrays of outer optimizer state beside the parameters: 0 to 2. */
 uint32_t dl_outer_arrays(const struct dl_sync_spec *sync);
 
-/* The float32 arrays that a syncer holds at most: the parameters, that state, and the update stream's residual. The
- * deltas that it stores with a version take about as much room. DL_RULE_COMPACT, which only tapes name, needs less. */
-uint32_t dl_syncer_arrays(const struct dl_sync_spec *sync);
-
 /* The codec of pushes and deltas on a fast link, where the manifest leaves it open. Fast links are metered, too, so
  * they get no more bits than the loss needs at this interval. */
 enum dl_codec dl_metered_codec(uint32_t interval);
