@@ -2,7 +2,7 @@
 from collections.abc import Callable
 
 import test_gangs
-from lib import addons, kube
+from lib import addons, api, kube
 from lib.addons import Object, applied, resource
 from lib.kube import Namespace, Release, check, uid, wait
 from test_gangs import FOREVER, JOB, status, trains
@@ -59,7 +59,7 @@ def kueue_admits_preempts_and_readmits() -> None:
         wait("no workload is left", 60, lambda: not admitted(), every=2)
 
 
-def node_pool() -> list[Object]:
+def node_pool(consolidate_after: str = "5s") -> list[Object]:
     """At most three spot nodes of four cores."""
     required = {"karpenter.sh/capacity-type": "spot", "karpenter.kwok.sh/instance-cpu": "4",
                 "kubernetes.io/os": "linux"}
@@ -68,7 +68,7 @@ def node_pool() -> list[Object]:
     return [resource("karpenter.kwok.sh/v1alpha1", "KWOKNodeClass", "any"),
             resource("karpenter.sh/v1", "NodePool", "spot", spec={
                 "template": {"spec": node}, "limits": {"cpu": 12},
-                "disruption": {"consolidateAfter": "5s", "budgets": [{"nodes": "100%"}]}})]
+                "disruption": {"consolidateAfter": consolidate_after, "budgets": [{"nodes": "100%"}]}})]
 
 
 def karpenter_adds_and_removes_nodes() -> None:
@@ -101,6 +101,55 @@ def karpenter_adds_and_removes_nodes() -> None:
         check(uid(namespace.learners(JOB)[0]) == steady, "the steady learner was replaced")
 
 
+def spot_job(replicas: int, cpu: str) -> Object:
+    spot = kube.pod_template(cpu=cpu, nodeSelector={"karpenter.sh/capacity-type": "spot"})
+    spot["spec"]["containers"][0]["resources"]["requests"]["cpu"] = cpu
+    return dict(kube.job(JOB, replicas=replicas, training=FOREVER,
+                         pools=[{"name": "spot", "replicas": replicas, "template": spot}]))
+
+
+def nodes_of_learners(namespace: Namespace) -> list[str]:
+    addons.simulate_kubelets(namespace)
+    return [pod["spec"]["nodeName"] for pod in namespace.running(JOB).values()]
+
+
+def remove_nodes(namespace: Namespace) -> None:
+    """Only a running Karpenter removes the finalizers of its nodes."""
+    namespace.kubectl("delete", "ddj", JOB)
+    kube.kubectl("delete", "nodeclaims", "--all", "--wait=false")
+    wait("the nodes are gone", 120, lambda: not addons.simulate_kubelets(namespace), every=1)
+
+
+def karpenter_buys_only_the_nodes_that_requests_need() -> None:
+    """Empty nodes stay for longer than the test, so every node that was ordered is counted."""
+    with Release("diloco", "diloco-system", replicas=1), addons.karpenter(), applied(*node_pool("10m")), \
+            Namespace("packed", all_nodes=True) as namespace:
+        namespace.apply(spot_job(3, "1"))
+        wait("three learners run", 120, lambda: len(nodes_of_learners(namespace)) == 3, every=1)
+        claims = kube.kubectl("get", "nodeclaims", "-o", "name").stdout.split()
+        check(len(claims) == 1, f"three learners that fit one node ordered {claims}")
+        remove_nodes(namespace)
+
+
+def karpenter_replaces_a_bad_node() -> None:
+    crashed = {"phase": "Failed", "conditions": [],
+               "containerStatuses": [{"name": "learner", "state": {"terminated": {"exitCode": 1}}}]}
+    with Release("diloco", "diloco-system", replicas=1), addons.karpenter(), applied(*node_pool("10m")), \
+            Namespace("avoiding", all_nodes=True) as namespace:
+        namespace.apply(spot_job(1, "3"))
+        bad = wait("a learner runs", 120, lambda: nodes_of_learners(namespace), every=1)[0]
+        check("diloco.dev/node" in api.get("node", bad)["metadata"]["labels"], "Karpenter has not labeled the node")
+
+        def has_moved() -> bool:
+            nodes = nodes_of_learners(namespace)
+            if nodes == [bad]:
+                api.patch_status("pod", namespace.running(JOB)[0]["metadata"]["name"], crashed, namespace.name)
+            return nodes not in ([], [bad])
+        wait("the learner runs on a new node", 180, has_moved, every=1)
+        check(api.get("node", bad), "the bad node is gone, so nothing had to avoid it")
+        remove_nodes(namespace)
+
+
 def the_gateway_api_accepts_the_route() -> None:
     definition = addons.folder() / "gateway-api-module/config/crd/standard/gateway.networking.k8s.io_httproutes.yaml"
     expose = {"type": "Gateway", "host": "train.invalid", "gateway": "infra/edge"}
@@ -114,4 +163,6 @@ def the_gateway_api_accepts_the_route() -> None:
 
 
 if __name__ == "__main__":
-    kube.main(kueue_admits_preempts_and_readmits, karpenter_adds_and_removes_nodes, the_gateway_api_accepts_the_route)
+    kube.main(kueue_admits_preempts_and_readmits, karpenter_adds_and_removes_nodes,
+              karpenter_buys_only_the_nodes_that_requests_need, karpenter_replaces_a_bad_node,
+              the_gateway_api_accepts_the_route)
