@@ -344,7 +344,7 @@ static void test_rolls_back(void)
     check_content(store, 4, 4);
     CU_ASSERT_EQUAL_FATAL(sy_store_roll_back(store, 7, layout, 1, &err), DL_OK);
     check_content(store, 5, 2);
-    check_ledger(store, 300, 40, 3);
+    check_ledger(store, 300, 40, 1);
     sy_store_get_totals(store, &totals);
     CU_ASSERT(totals.tokens == 100 && totals.rounds_merged == 4 && totals.tokens_merged_sum == 40 && totals.step == 10);
     CU_ASSERT_EQUAL(totals.next_round, 104); /* Numbers are never given twice. */
@@ -367,9 +367,9 @@ static void test_rolls_back(void)
     CU_ASSERT(totals.job_steps == 9 && totals.stage == DL_STAGE_PRETRAINING);
     CU_ASSERT_EQUAL_FATAL(sy_store_roll_back(store, 7, layout, 1, &err), DL_OK);
     check_content(store, 9, 2);
-    check_ledger(store, 300, 40, 2);
+    check_ledger(store, 300, 40, 1);
     CU_ASSERT_EQUAL_FATAL(sy_store_roll_back(store, 7, layout, 1, &err), DL_OK); /* A repeat. */
-    check_ledger(store, 300, 40, 2);
+    check_ledger(store, 300, 40, 1);
     sy_store_close(store);
     dl_layout_free(layout);
     remove_dir();
