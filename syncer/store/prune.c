@@ -8,11 +8,13 @@
 #include "syncer/store/retire.h"
 #include "syncer/store/sql.h"
 
-/* A pass takes 1/32 of each fragment's versions, but none that can still be pinned or recovered. */
+/* A pass takes 1/32 of each fragment's versions, but none that can still be pinned or recovered. After a
+ * failover the versions do not begin at 1. */
 static const char choose_cuts[] =
     "CREATE TEMP TABLE cuts AS SELECT fragment, low, min(low + (high - low) / 32 + 1, in_use - 1) AS cut FROM ("
     " SELECT fragment, max(version) AS high,"
-    "  coalesce((SELECT max(version) FROM pruned WHERE fragment = c.fragment), 0) AS low,"
+    "  coalesce((SELECT max(version) FROM pruned WHERE fragment = c.fragment),"
+    "   (SELECT min(version) - 1 FROM commits WHERE fragment = c.fragment)) AS low,"
     "  coalesce((SELECT version FROM commits INDEXED BY commits_kept_versions WHERE fragment = c.fragment AND kept = 1"
     "   AND file <> '' ORDER BY version DESC LIMIT 1 OFFSET 1), 0) AS in_use"
     " FROM commits c INDEXED BY commits_kept_versions WHERE kept = 1 GROUP BY fragment) WHERE cut > low;";
