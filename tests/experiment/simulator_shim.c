@@ -1,4 +1,4 @@
-/* Gives simulator.py and liars.py the product's orthogonalization, codecs and treatment of weight decay on flat arrays. */
+/* Gives simulator.py and liars.py the product's orthogonalization, codecs and weight decay on flat arrays. */
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 #include "syncer/merge/decay.h"
