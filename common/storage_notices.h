@@ -23,6 +23,8 @@ enum dl_final_upload {
 
 /* The answer to /status while a replacement syncer waits for learners. */
 #define DL_NOTICE_ELECTING "waiting for a learner with weights"
+/* Begins the answer to /status while a syncer reads its state. Its progress may follow. */
+#define DL_NOTICE_RESTORING "restoring the state"
 
 /* Part of the error of an export from a volume that has no version of any fragment. */
 #define DL_EXPORT_NO_WEIGHTS "the syncer holds no weights yet"

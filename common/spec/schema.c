@@ -432,6 +432,8 @@ static const char status_after_phase[] =
     "                        shrunk: {type: integer, format: int64, description: Running below podsPerLearner.}\n"
     "                      required: [name]\n"
     "                  remote: {type: integer, format: int64, description: Connected by invitation.}\n"
+    "                  lostSeconds: {type: integer, format: int64, description: Training of learners that ended while "
+    "a syncer was away.}\n"
     "              sites:\n"
     "                type: array\n"
     "                x-kubernetes-list-type: atomic\n"

@@ -131,7 +131,8 @@ const struct dl_record_field dl_job_record = DL_TABLE(
     DL_GROUP("failover", DL_FIELDS(
         KNOWN(failover.known),
         DL_VALUE("term", failover.term),
-        DL_VALUE("hasCheckpoint", failover.has_checkpoint)), SHARD_ONLY, OPTIONAL),
+        DL_VALUE("hasCheckpoint", failover.has_checkpoint),
+        DL_VALUE("fromLearners", failover.is_from_learners)), SHARD_ONLY, OPTIONAL),
     DL_VALUE("verdicts", verdicts[0], .keys = dl_verdict_names, SUM,
              METRIC_BY("diloco_pushes_total", "verdict", "Pushes by verdict.")),
     DL_VALUE("joins", joins, LARGEST, METRIC("diloco_joins_total", "Learners and evaluators that joined.")),

@@ -107,7 +107,8 @@ struct dl_data_status { /* The job's data, in sequences. */
 struct dl_failover_status { /* Known if the shard prepares for a failover. */
     bool known;
     uint32_t term;
-    bool has_checkpoint; /* The bucket has a complete checkpoint. */
+    bool has_checkpoint;   /* The bucket has a complete checkpoint. */
+    bool is_from_learners; /* The state folder began with a learner's weights, in a takeover. */
 };
 
 struct dl_spread { /* The seconds that a stage took in recent rounds. */

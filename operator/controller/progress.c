@@ -165,6 +165,7 @@ static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns
         job->progress->heard_ns = now_ns; /* Once a shard has ended, the view from before stays. */
     } else if (heard > 0 && op_poll_combine(job->progress->poll, &job->progress->view, &err) == DL_OK) {
         job->progress->heard_ns = now_ns;
+        job->progress->fragments = job->progress->view.fragment_count;
         free(job->progress->view.fragments); /* The operator does not read the fragments. */
         job->progress->view.fragments = NULL;
         job->progress->view.fragment_count = 0;

@@ -38,6 +38,7 @@ struct op_job_progress {
     uint32_t poll_failures; /* Polls in a row that no shard answered. */
     char poll_error[200];   /* Why the last of them failed. */
     struct dl_job_status view;
+    uint32_t fragments;       /* Their number, since `view` drops them. */
     int64_t order_due_ns;     /* When the syncers are next told to end the job. */
     bool has_trained;         /* A round has been merged, so the volumes hold something worth keeping. */
     bool has_volumes;         /* A syncer was scheduled, so its storage class can provide volumes. */

@@ -201,6 +201,7 @@ static bool plan(struct turn *t)
     } else if (op_progress_is_heard(t)) {
         t->wanted.remote_learners = job->progress->view.remote;
     }
+    t->wanted.is_status_stale = !op_progress_is_heard(t);
     op_syncers_assess_risk(t);
     t->wanted.holds_learners = t->risk != OP_RISK_NONE;
     op_progress_observe(t);
@@ -210,6 +211,8 @@ static bool plan(struct turn *t)
     op_progress_read(job, t->bucket, t->now_ns, &progress);
     if (job->guest != NULL) {
         find_guest_end(t, &progress);
+    } else {
+        op_syncers_follow_outage(t, &progress, instances, count);
     }
     op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
     if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !op_job_is_over(t->plan.phase)) {

@@ -11,12 +11,14 @@
 #include "operator/controller/pods.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/sizing.h"
+#include "operator/controller/syncers.h"
 #include "operator/controller/token.h"
 
 static void put_lasting(const struct op_job *job, struct dl_json_out *out)
 {
     dl_json_put_bool(out, "failoverByDefault", job->life->fails_over_by_default);
     op_failover_save(job->failover_core, out);
+    op_outage_save(&job->syncers->outage, out);
     op_sizing_save(job, out);
     dl_json_put_u64(out, "tokenBudget", job->life->trained_budget.tokens);
     dl_json_put_u64(out, "roundBudget", job->life->trained_budget.rounds);
@@ -42,6 +44,7 @@ void op_saved_load_lasting(const struct op_controller *c, struct op_job *job)
     op_life_restore(job, saved);
     op_sizing_restore(c, job, saved);
     op_failover_restore(job->failover_core, saved, job->life->reported_rounds);
+    op_syncers_restore(job, saved);
     cJSON_Delete(saved);
 }
 

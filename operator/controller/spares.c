@@ -46,13 +46,6 @@ static bool is_room(const struct turn *t, const struct op_held_pod *held)
            (!pod->is_spare || has_image) && !op_agents_is_silent(t, held);
 }
 
-static bool is_on_its_way(const struct turn *t, const struct op_held_pod *held)
-{
-    const struct op_pod_events *events = &held->events;
-    return held->pod.node[0] == 0 ? t->wall_ns < op_pod_events_node_due_ns(events)
-                                  : !held->pod.is_up && op_pod_events_is_pulling(events);
-}
-
 void op_spares_add_room(const struct turn *t, struct op_instance *instances, uint32_t count)
 {
     for (uint32_t i = 0; i < count_of(t->spares); i++) {
@@ -60,7 +53,7 @@ void op_spares_add_room(const struct turn *t, struct op_instance *instances, uin
         for (struct op_instance *it = instances; it < instances + count; it++) {
             if (it->kind == OP_LEARNER && is_of(&held->pod, it->id, it->incarnation)) {
                 it->room += is_room(t, held) ? 1 : 0;
-                it->awaits_spares = it->awaits_spares || is_on_its_way(t, held);
+                it->awaits_spares = it->awaits_spares || op_pod_is_coming(&held->pod, &held->events, t->wall_ns);
             }
         }
     }

@@ -22,6 +22,7 @@
 #include "operator/controller/resize.h"
 #include "operator/controller/saved.h"
 #include "operator/controller/sizing.h"
+#include "operator/controller/syncers.h"
 #include "operator/controller/token.h"
 #include "operator/kube/api.h"
 #include "operator/kube/queue.h"
@@ -303,6 +304,9 @@ void op_status_say(struct turn *t)
         .plan = &t->plan,
         .view = op_progress_is_heard(t) ? &job->progress->view : NULL,
         .problem = &t->problem,
+        .lacks_weights = t->lacks_weights,
+        .lost_seconds = job->syncers->outage.lost_seconds,
+        .lost_tokens = job->syncers->outage.lost_tokens,
         .learners_min = job->learners_min,
         .active = (t->bucket != NULL ? t->bucket->count - kept : 0) + (t->spares != NULL ? t->spares->count : 0),
         .generation = job->generation,

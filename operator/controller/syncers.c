@@ -86,7 +86,11 @@ static bool look(const struct op_controller *c, const struct op_job *job, struct
         .wall_ns = dl_wall_ns(),
     };
     for (; bucket != NULL && seen->pod_count < bucket->count; seen->pod_count++) {
-        sight->pods[seen->pod_count] = &bucket->pods[seen->pod_count]->pod;
+        const struct op_held_pod *held = bucket->pods[seen->pod_count];
+        sight->pods[seen->pod_count] = &held->pod;
+        if (held->pod.kind == OP_SYNCER && held->pod.id < seen->shards) {
+            seen->is_coming[held->pod.id] = op_pod_is_coming(&held->pod, &held->events, seen->wall_ns);
+        }
     }
     for (uint32_t i = 0; claims != NULL && i < claims->count; i++) {
         const struct op_claim *claim = &claims->items[i]; /* A deleted job of this name may have left some. */
@@ -118,15 +122,51 @@ void op_syncers_on_poll(struct op_controller *c, struct op_job *job, const char 
     const struct op_held_pod *held = find_pod(c, job, uid);
     job->set.observed = NULL; /* It is valid only during a turn. */
     if (held != NULL && look(c, job, &sight)) {
-        bool is_electing = view == NULL && strstr(result->body, DL_NOTICE_ELECTING) != NULL;
-        op_failover_on_poll(job->failover_core, &sight.seen, &held->pod, view, is_electing);
+        op_failover_on_poll(job->failover_core, &sight.seen, &held->pod, view, result->body);
     }
 }
 
 void op_syncers_assess_risk(struct turn *t)
 {
     __attribute__((cleanup(sight_release))) struct sight sight = {0};
-    t->risk = look(t->c, t->job, &sight) ? op_failover_observe(t->job->failover_core, &sight.seen) : OP_RISK_NONE;
+    if (look(t->c, t->job, &sight)) {
+        t->risk = op_failover_observe(t->job->failover_core, &sight.seen);
+        t->availability = op_failover_availability(t->job->failover_core, &sight.seen);
+    }
+}
+
+void op_syncers_follow_outage(struct turn *t, const struct op_progress *progress, const struct op_instance *instances,
+                              uint32_t count)
+{
+    struct op_job *job = t->job;
+    const struct op_job_progress *heard = job->progress;
+    struct op_outage_sight sight = {
+        .availability = t->availability,
+        .view = op_progress_is_heard(t) && heard->view.shards_heard >= job->wanted.shards ? &heard->view : NULL,
+        .view_ns = t->wall_ns - (t->now_ns - heard->heard_ns),
+        .fragments = heard->fragments,
+        .instances = instances,
+        .instance_count = count,
+        .patience_ns = job->learner_patience_ns,
+        .now_ns = t->wall_ns,
+        .is_ending = progress->succeeded,
+    };
+    for (uint32_t i = 0; i < job->wanted.shards; i++) {
+        sight.is_ending = sight.is_ending || heard->shards[i].result != DL_STATUS_RESULT_NONE;
+    }
+    struct op_outage_news news = op_outage_follow(&job->syncers->outage, &sight);
+    t->wanted.holds_work = news.holds_work;
+    if (news.lost > 0) {
+        op_job_event(t->c, job, true, "WorkLost", "Reconcile",
+                     "%u of the learners ended while a syncer was away, which lost about %.0f s of training each "
+                     "(status.learners.lostSeconds has the total)",
+                     news.lost, (double)news.outage_ns / 1e9);
+    }
+}
+
+void op_syncers_restore(struct op_job *job, const cJSON *saved)
+{
+    op_outage_restore(&job->syncers->outage, saved);
 }
 
 /* --- applying --- */
@@ -276,8 +316,9 @@ void op_syncers_fail_over(struct turn *t)
     carry_out(t, &plan);
     bool is_refused = job->syncers->refusal.reason[0] != 0;
     t->failover = is_refused ? job->syncers->refusal : plan.problem;
+    t->lacks_weights = plan.lacks_weights;
     t->is_failover_underway = plan.is_underway && !is_refused;
-    if (plan.is_urgent || t->risk != OP_RISK_NONE) {
+    if (plan.is_urgent || t->risk != OP_RISK_NONE || t->wanted.holds_work) {
         op_progress_hurry(job, t->now_ns + 2 * WATCH_NS); /* Polls do not back off now. */
         op_controller_wake(t->c, job->key, t->now_ns + WATCH_NS);
     } else if (plan.next_ns != INT64_MAX) {

@@ -15,13 +15,18 @@ struct op_job_syncers {
     int64_t due_ns;            /* Monotonic; the same requests are not sent again earlier. */
     uint64_t sent;             /* A digest of the last ones. */
     struct op_problem refusal; /* Why the server refused one. */
+    struct op_outage outage;
 };
 
 /* `view` NULL: the pod of this uid gave no status. */
 void op_syncers_on_poll(struct op_controller *c, struct op_job *job, const char *uid, const struct dl_job_status *view,
                         const struct op_result *result);
-/* Sets `t->risk`. Call before the job is planned. */
+/* Sets `t->risk` and `t->availability`. Call before the job is planned. */
 void op_syncers_assess_risk(struct turn *t);
+/* Call after that. Tells the planner of unmerged work, and reports work that is lost. */
+void op_syncers_follow_outage(struct turn *t, const struct op_progress *progress, const struct op_instance *instances,
+                              uint32_t count);
+void op_syncers_restore(struct op_job *job, const cJSON *saved);
 /* Plans the syncers' failover into `t->failover`, and carries that out. */
 void op_syncers_fail_over(struct turn *t);
 void op_syncers_maintain(struct turn *t);

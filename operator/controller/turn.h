@@ -19,6 +19,8 @@ struct turn {
     struct dl_spec *spec; /* Parsed only when something has to be rendered; NULL until then. */
     struct op_problem problem;
     enum op_risk risk;
+    enum op_availability availability;
+    bool lacks_weights;         /* A syncer is loading them, or waiting for them. */
     struct op_problem failover; /* What a failover is waiting for. */
     bool is_failover_underway;  /* That is no obstacle. */
     bool is_exporting;

@@ -171,6 +171,9 @@ static struct verdict of_ready(const struct op_facts *facts, enum op_job_phase p
         return verdict(OP_FALSE, "WaitingForLearners", "%u/%u learners connected, at least %u wanted", plan->connected,
                        plan->desired, DL_MAX(facts->learners_min, 1u));
     }
+    if (facts->lacks_weights || (facts->view != NULL && facts->view->phase == DL_STATUS_SEEDING)) {
+        return verdict(OP_FALSE, "WaitingForWeights", "a syncer has no weights yet, so nothing is merged");
+    }
     return verdict(OP_TRUE, "Training", "%u/%u learners connected", plan->connected, plan->desired);
 }
 
@@ -317,6 +320,9 @@ static void put_learners(const struct op_facts *facts, struct dl_json_out *out)
     dl_json_put_u64(out, "running", plan->running);
     dl_json_put_u64(out, "connected", plan->connected);
     dl_json_put_u64(out, "remote", facts->wanted->remote_learners);
+    if (facts->lost_seconds > 0) {
+        dl_json_put_u64(out, "lostSeconds", (uint64_t)ceil(facts->lost_seconds));
+    }
     dl_json_array_begin(out, "pools");
     for (uint32_t i = 0; i < facts->wanted->pool_count; i++) {
         dl_json_object_begin(out, NULL);
@@ -389,7 +395,8 @@ static void put_syncer(const struct op_facts *facts, struct dl_json_out *out)
     if (should_merge && facts->plan->syncers_ready < facts->wanted->shards) {
         dl_json_put_text(out, "mergedShare", NULL);
     } else if (view != NULL) {
-        put_number_text(out, "mergedShare", dl_merged_share(view->tokens_merged, view->tokens_lost), 3);
+        double lost = view->tokens_lost + facts->lost_tokens;
+        put_number_text(out, "mergedShare", dl_merged_share(view->tokens_merged, lost), 3);
     }
     dl_json_object_end(out);
 }

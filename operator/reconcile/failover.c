@@ -8,12 +8,13 @@
 
 #define SILENCE_NS (15 * SECOND)
 #define UNANSWERED_MIN 3
-/* A reboot, or an autoscaler that brings a node to the volume's zone, may take this long. A move that could lose
- * merged rounds waits for it. */
+/* A reboot may take this long. A move that could lose merged rounds waits for it, and for a node that an autoscaler
+ * brings to the volume's zone. */
 #define PATIENCE_NS (300 * SECOND)
 /* Each recent failover doubles the waits, in case the cause follows the syncer from node to node. */
 #define RECENT_NS (3600 * SECOND)
 #define DOUBLINGS_MAX 6u
+#define NEW_POD_NS (60 * SECOND)
 #define FIRST_POD_NS (30 * SECOND)  /* A pod that is created so soon after its claim is the first to mount it. */
 #define NODE_GRACE_NS (60 * SECOND) /* Nodes that fail together are all marked within this time. */
 
@@ -162,11 +163,14 @@ static bool is_trial_due(const struct op_failover_facts *facts)
         return false;
     }
     uint32_t doublings = DL_MIN(recent_at(shard, sight->wall_ns), DOUBLINGS_MAX);
-    int64_t wait_ns = facts->pod->is_far_from_volume ? DL_MIN(PATIENCE_NS, sight->learner_patience_ns / 2) : SILENCE_NS;
+    bool is_coming = sight->is_coming[facts->index];
     if (op_failover_has_witness(facts) || shard->has_remote_standby) {
-        return lost_for_ns(facts) >= wait_ns << doublings;
+        /* The other half of the learners' patience is for the replacement's node, image and election. */
+        int64_t latest_ns = DL_MAX(sight->learner_patience_ns / 2, SILENCE_NS);
+        int64_t wait_ns = (facts->pod->is_far_from_volume ? PATIENCE_NS : SILENCE_NS) << doublings;
+        return lost_for_ns(facts) >= (is_coming ? latest_ns : DL_MIN(wait_ns, latest_ns));
     }
-    return may_restore(facts) && lost_for_ns(facts) >= PATIENCE_NS << doublings;
+    return may_restore(facts) && !is_coming && lost_for_ns(facts) >= PATIENCE_NS << doublings;
 }
 
 /* --- how a trial ends --- */
@@ -295,6 +299,8 @@ static void find_problem(const struct op_failover_facts *facts, struct op_failov
         op_problem_set(&plan->problem, missing, "pod %s: %s", name, pod->message);
     } else if (shard->is_electing) {
         op_problem_set(&plan->problem, "SyncerFailover", "pod %s is waiting for a learner with the weights", name);
+    } else if (shard->loading[0] != 0 && pod != NULL && facts->sight->wall_ns - pod->started_ns >= SILENCE_NS) {
+        op_problem_set(&plan->problem, "SyncerLoading", "pod %s is %s", name, shard->loading);
     } else if (is_trial && facts->sight->wants_syncers) {
         op_problem_set(&plan->problem, "SyncerFailover", "pod %s %s", name,
                        shard->has_weights ? "is behind its old volume, and returns to it if that comes back first"
@@ -317,8 +323,12 @@ void op_failover_plan(struct op_failover *failover, const struct op_failover_sig
             op_failover_plan_claims(&facts, failover->is_direct, plan);
             op_failover_plan_pod(&facts, failover->is_direct, plan);
         }
-        plan->is_urgent =
-            plan->is_urgent || is_trial || facts.is_suspect || facts.is_doomed || facts.shard->is_electing;
+        bool is_starting = facts.shard->is_electing || facts.shard->loading[0] != 0;
+        /* Polls have backed off while its predecessor was away. */
+        bool is_new = facts.pod != NULL && facts.pod->is_up && !facts.shard->is_serving &&
+                      sight->wall_ns - facts.pod->started_ns < NEW_POD_NS;
+        plan->is_urgent = plan->is_urgent || is_trial || facts.is_suspect || facts.is_doomed || is_starting || is_new;
+        plan->lacks_weights = plan->lacks_weights || is_starting || (is_trial && !facts.shard->has_weights);
         if (plan->problem.reason[0] == 0 || plan->is_underway) {
             struct op_failover_plan own = {0};
             find_problem(&facts, &own);

@@ -20,6 +20,7 @@
 #define OP_RECONCILE_FAILOVER_H
 
 #include "operator/reconcile/conditions.h"
+#include "operator/reconcile/outage.h"
 #include "operator/reconcile/syncer_set.h"
 
 #define OP_KEEP_CLAIM_NS INT64_C(86400000000000) /* A claim that is left behind is kept for a day, */
@@ -42,7 +43,8 @@ struct op_failover_sight { /* A job as the operator sees it. All pointers are bo
     const void *nodes;
     bool is_enabled, is_suspended;
     bool has_ended[DL_SPEC_SHARDS_MAX]; /* The shard has reported the job's result. */
-    int64_t learner_patience_ns;        /* sync.joinTimeoutSeconds, after which learners exit and lose their weights. */
+    bool is_coming[DL_SPEC_SHARDS_MAX]; /* Its pod's node is on its way, or its image is being pulled. */
+    int64_t learner_patience_ns;        /* sync.joinTimeoutSeconds, after which sites stop their learners. */
     int64_t now_ns, wall_ns;
     /* From the job's plan, so only op_failover_plan reads these. */
     enum op_job_phase phase;
@@ -75,6 +77,7 @@ struct op_failover_plan {
     int64_t next_ns;           /* Wall clock; INT64_MAX: only when something changes. */
     struct op_problem problem; /* What a shard is waiting for. */
     bool is_underway;          /* `problem` only says that a failover is under way, so any obstacle says more. */
+    bool lacks_weights;        /* Some shard is known to have none yet. */
 };
 
 enum op_risk {
@@ -87,14 +90,16 @@ struct op_failover;                        /* Opaque. */
 struct op_failover *op_failover_new(void); /* NULL: no memory. */
 void op_failover_free(struct op_failover *failover);
 
-/* Takes in the outcome of a poll of `pod`. `status` NULL: it gave none, and `is_electing` if that is because it is
- * waiting for a learner with weights. */
+/* Takes in the outcome of a poll of `pod`. `status` NULL: it gave none, and `notice` is what it said instead, if
+ * anything (common/storage_notices.h). */
 void op_failover_on_poll(struct op_failover *failover, const struct op_failover_sight *sight, const struct op_pod *pod,
-                         const struct dl_job_status *status, bool is_electing);
+                         const struct dl_job_status *status, const char *notice);
 
 /* Call before the job is planned: at any risk, the planner must leave running learners alone. */
 enum op_risk op_failover_observe(struct op_failover *failover, const struct op_failover_sight *sight);
-/* Call afterwards, with the same sight. Then write op_failover_record to the StatefulSet. */
+/* Whether the shards can take the learners' work. Call after op_failover_observe. */
+enum op_availability op_failover_availability(struct op_failover *failover, const struct op_failover_sight *sight);
+/* Call after the job is planned, with the same sight. Then write op_failover_record to the StatefulSet. */
 void op_failover_plan(struct op_failover *failover, const struct op_failover_sight *sight,
                       struct op_failover_plan *plan);
 void op_failover_record(const struct op_failover *failover, const struct op_failover_sight *sight,

@@ -49,6 +49,10 @@ struct op_failover_facts op_failover_facts_of(struct op_failover *failover, cons
         shard->unanswered = 0;
         shard->sample_ns = 0;
         shard->is_electing = shard->is_serving = false;
+        shard->loading[0] = 0;
+    }
+    if (sight->is_coming[index]) { /* A pod that is still on its way cannot answer. */
+        shard->answered_ns = sight->now_ns;
     }
     facts.silent_ns = sight->now_ns - shard->answered_ns;
     facts.node = pod != NULL ? node_of(sight, pod) : NULL;
@@ -181,16 +185,19 @@ static void take_progress(const struct op_failover_facts *facts, uint64_t round)
 }
 
 void op_failover_on_poll(struct op_failover *failover, const struct op_failover_sight *sight, const struct op_pod *pod,
-                         const struct dl_job_status *status, bool is_electing)
+                         const struct dl_job_status *status, const char *notice)
 {
     if (pod->id >= sight->shards || !op_failover_reserve(failover, sight->shards)) {
         return;
     }
     const struct op_failover_facts facts = op_failover_facts_of(failover, sight, pod->id);
     struct op_failover_shard *shard = facts.shard;
-    shard->is_electing = is_electing;
+    const char *loading = status == NULL ? strstr(notice, DL_NOTICE_RESTORING) : NULL;
+    loading = loading != NULL ? loading : "";
+    snprintf(shard->loading, sizeof shard->loading, "%.*s", (int)strcspn(loading, "\n\\\""), loading);
+    shard->is_electing = status == NULL && strstr(notice, DL_NOTICE_ELECTING) != NULL;
     shard->is_serving = status != NULL && shows_weights(status);
-    shard->unanswered = status != NULL || is_electing ? 0 : shard->unanswered + 1;
+    shard->unanswered = status != NULL || shard->is_electing || loading[0] != 0 ? 0 : shard->unanswered + 1;
     shard->answered_ns = shard->unanswered == 0 ? sight->now_ns : shard->answered_ns;
     if (!shard->is_serving) {
         return;
@@ -202,7 +209,9 @@ void op_failover_on_poll(struct op_failover *failover, const struct op_failover_
     } else if (pod->claim == shard->at.claim) {
         shard->has_weights = true;
         shard->trial_round = status->round;
-        shard->is_from_learners = shard->is_from_learners || strstr(status->warning, DL_WARNING_FAILOVER) != NULL;
+        /* Older syncers say so only in a warning, for five minutes. */
+        shard->is_from_learners = shard->is_from_learners || status->failover.is_from_learners ||
+                                  strstr(status->warning, DL_WARNING_FAILOVER) != NULL;
     }
 }
 
@@ -231,6 +240,27 @@ static enum op_risk risk_of(const struct op_failover_facts *facts)
         return OP_RISK_NONE;
     }
     return is_certain ? OP_RISK_CERTAIN : OP_RISK_POSSIBLE;
+}
+
+static enum op_availability availability_of(const struct op_failover_facts *facts)
+{
+    const struct op_failover_shard *shard = facts->shard;
+    const struct op_pod *pod = facts->pod;
+    bool is_replaced = pod != NULL && (pod->claim != shard->at.claim || (pod->has_term && pod->term < shard->at.term));
+    if (pod == NULL || !pod->is_up || pod->is_leaving || is_replaced || shard->is_electing || shard->loading[0] != 0) {
+        return OP_SYNCERS_DOWN;
+    }
+    return shard->is_serving ? OP_SYNCERS_UP : facts->is_suspect ? OP_SYNCERS_DOWN : OP_SYNCERS_UNSURE;
+}
+
+enum op_availability op_failover_availability(struct op_failover *failover, const struct op_failover_sight *sight)
+{
+    enum op_availability worst = OP_SYNCERS_UP;
+    for (uint32_t i = 0; i < sight->shards && i < failover->count; i++) {
+        const struct op_failover_facts facts = op_failover_facts_of(failover, sight, i);
+        worst = DL_MAX(worst, availability_of(&facts));
+    }
+    return worst;
 }
 
 enum op_risk op_failover_observe(struct op_failover *failover, const struct op_failover_sight *sight)

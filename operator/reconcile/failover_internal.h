@@ -35,6 +35,7 @@ struct op_failover_shard {
     uint32_t pod; /* Digest of its uid. */
     uint32_t unanswered;
     bool is_electing, is_serving; /* At the last poll it was waiting for weights, or had them. */
+    char loading[64];             /* What it said if it was reading its state; otherwise empty. */
     int64_t answered_ns;          /* Monotonic; initially when the pod was first seen, or found missing. */
     uint64_t pod_round, sample_round;
     int64_t sample_ns;

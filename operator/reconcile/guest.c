@@ -31,7 +31,9 @@ int op_guest_follow(struct op_guest *guest, const struct op_home_news *news, int
         return has_ended ? news->result : -1;
     }
     guest->silent_ns += gap_ns > 0 && gap_ns <= AWAKE_GAP_NS ? gap_ns : 0;
-    bool is_long = (double)guest->silent_ns * 1e-9 > OP_GUEST_PAUSE_TIMEOUTS * news->timeout_seconds;
+    double patience_seconds =
+        DL_MAX(OP_GUEST_PAUSE_TIMEOUTS * news->timeout_seconds, guest->is_stopped ? 0 : news->join_timeout_seconds);
+    bool is_long = (double)guest->silent_ns * 1e-9 > patience_seconds;
     guest->state = news->is_refused ? OP_HOME_REFUSED : is_long ? OP_HOME_UNREACHABLE : OP_HOME_UNKNOWN;
     snprintf(guest->error, sizeof guest->error, "%s", news->error);
     return -1;
@@ -104,6 +106,7 @@ void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted)
         wanted->learner_ids = guest->learners;
         wanted->learners_max = DL_MIN(wanted->learners_max, guest->learners);
     }
+    wanted->holds_work = guest->state == OP_HOME_UNKNOWN && !guest->is_stopped && !wanted->suspend;
     if (op_guest_is_paused(guest) && !wanted->suspend) {
         wanted->suspend = wanted->keeps_syncers = true;
     }

@@ -3,10 +3,14 @@
  *
  *     The home                          The site's learners
  *     answers                           run, and are replaced
- *     is silent, or was stopped         run on for OP_GUEST_PAUSE_TIMEOUTS, but none starts; then they are stopped
+ *     is silent                         run on for sync.joinTimeoutSeconds, but none starts; then they are stopped
+ *     was stopped                       likewise, for OP_GUEST_PAUSE_TIMEOUTS
  *     answers again                     start again
  *     refuses the invitation            are stopped
  *     has succeeded or failed           end with that result
+ *
+ * A silent home may be loading its state or failing over, and the site's learners may have its only weights. The home
+ * starts a failover within half of that time (failover.c).
  *
  * The operator neither reads Secrets nor connects to hosts that users name. So a guest's StatefulSet runs diloco-relay
  * in place of a syncer. The relay mounts the invitation and serves the home's /status with one more member, `relay`,
@@ -18,7 +22,7 @@
 
 #include "operator/reconcile/conditions.h"
 
-/* In units of sync.timeoutSeconds. Long enough for a syncer to be rescheduled, which learners train through. */
+/* In units of sync.timeoutSeconds. No site stops its learners sooner. */
 #define OP_GUEST_PAUSE_TIMEOUTS 20
 
 enum op_home_state {
@@ -49,7 +53,7 @@ struct op_home_news { /* The outcome of the latest requests. */
     bool is_full;     /* Other machines have the learner ids that this one asked for. */
     bool is_spent;
     int result; /* enum dl_stop_result; negative: the job goes on. */
-    double timeout_seconds;
+    double timeout_seconds, join_timeout_seconds;
     char error[OP_CONDITION_MESSAGE_MAX];
 };
 

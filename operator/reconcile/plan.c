@@ -107,13 +107,20 @@ void op_planner_make_slots(struct op_planner *planner, const struct op_wanted *w
     grow(&planner->syncers, &planner->syncer_count, OP_SYNCER, syncers);
 }
 
+/* The other reasons cannot wait, or make way for the syncer itself. */
+static bool is_held(const struct op_wanted *wanted, const struct op_slot *slot, enum op_reason reason)
+{
+    bool can_wait = reason == OP_REASON_SCALE_DOWN || reason == OP_REASON_RESIZE || reason == OP_REASON_SUSPENDED;
+    return wanted->holds_learners || (wanted->holds_work && can_wait && !slot->is_new);
+}
+
 bool op_planner_add(struct op_planner *planner, enum op_change_type type, const struct op_slot *slot,
                     uint64_t incarnation, enum op_reason reason)
 {
     struct op_plan *plan = planner->plan;
     bool is_running = slot->kind == OP_LEARNER && slot->current != NULL && slot->current->state == OP_RUNNING &&
                       slot->current->incarnation == incarnation;
-    if (planner->wanted->holds_learners && is_running && (type == OP_STOP || type == OP_KILL)) {
+    if (is_running && (type == OP_STOP || type == OP_KILL) && is_held(planner->wanted, slot, reason)) {
         return false;
     }
     if (plan->change_count == OP_PLAN_CHANGES_MAX) {
@@ -425,6 +432,7 @@ static void describe(struct op_planner *planner, struct op_plan *plan)
         snprintf(plan->message, sizeof plan->message, "%s",
                  planner->wanted->keeps_syncers    ? "learners are paused"
                  : planner->wanted->holds_learners ? "waiting until a syncer has stored the learners' weights"
+                 : planner->wanted->holds_work     ? "waiting until the syncers have merged the learners' work"
                  : plan->is_uploading              ? "uploading the last checkpoint"
                  : planner->is_upload_missed       ? "suspended, but " DL_UPLOAD_MISSED ", so keep the volumes"
                                                    : "suspended as asked");

@@ -43,7 +43,8 @@
  *   Quota        While a syncer lacks quota nothing else starts, and the evaluator and the learners are withdrawn one
  *                at a time, in the order of a scale-down.
  *   Hold         While learners have the only current copy of some weights, none that runs is stopped or resized, and
- *                a suspension or the end of the job waits.
+ *                a suspension or the end of the job waits. While they have work that a syncer has yet to merge
+ *                (outage.h), resizes, scale-downs and a suspension wait for those that have joined.
  *   End          The syncers report that the job has ended. Then nothing is started any more; everything is given
  *                `finish_ns` to end by itself, then asked, then killed.
  *
@@ -189,6 +190,8 @@ struct op_wanted {
     bool endpoints_known; /* Learners have somewhere to connect to. */
     bool needs_quota;     /* A syncer cannot be created until other pods leave. */
     bool holds_learners;  /* They have the only current copy of some weights. */
+    bool holds_work;      /* They have trained without a syncer, and that is not merged yet. */
+    bool is_status_stale; /* What the syncers said of the learners may no longer be true. */
     enum op_stop_wish wish;
     uint64_t incarnation_base; /* First incarnations are above it: an earlier planner may have given the lower ones. */
     /* Nodes added, freed or removed so far. A change ends the backoff of scavenging pools. */

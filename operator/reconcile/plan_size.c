@@ -205,7 +205,7 @@ void op_planner_resize(struct op_planner *planner, bool may_start)
         if (current->state == OP_PENDING && may_start && may_resize) {
             start_small(planner, slot, pool);
         } else if (current->state == OP_RUNNING && current->connected) {
-            grow(planner, slot, may_start && may_resize);
+            grow(planner, slot, may_start && may_resize && !planner->wanted->is_status_stale);
         }
         bool is_staying = current->state == OP_RUNNING && slot->counted != slot->incarnation;
         if (is_staying && may_resize && !planner->wanted->needs_quota && !op_planner_is_last(planner) &&

@@ -106,6 +106,14 @@ bool op_pod_events_is_pulling(const struct op_pod_events *events)
            (events->pulling_ns == events->pulled_ns && events->pulling_container != events->pulled_container);
 }
 
+bool op_pod_is_coming(const struct op_pod *pod, const struct op_pod_events *events, int64_t now_ns)
+{
+    if (pod->node[0] == 0) {
+        return now_ns < op_pod_events_node_due_ns(events);
+    }
+    return pod->phase == OP_POD_PENDING && op_pod_events_is_pulling(events) && now_ns < events->pulling_ns + OP_PULL_NS;
+}
+
 void op_pod_events_apply(const struct op_pod_events *events, struct op_instance *instance)
 {
     instance->node_due_ns = op_pod_events_node_due_ns(events);

@@ -16,6 +16,8 @@
 
 /* Both autoscalers give up on a node after 15 minutes. One more lets them say so. */
 #define OP_NODE_PROVISION_NS INT64_C(960000000000)
+/* A pull reports no progress, so one that takes longer than this no longer counts as under way. */
+#define OP_PULL_NS INT64_C(1800000000000)
 
 struct op_pod_events {                    /* Zero: nothing was reported. */
     int64_t first_promise_ns, promise_ns; /* The first promise of a node since the last refusal, and the latest. */
@@ -35,6 +37,8 @@ int64_t op_pod_events_node_due_ns(const struct op_pod_events *events);
 /* Whether an autoscaler's last word was that it adds no node. */
 bool op_pod_events_is_refused(const struct op_pod_events *events);
 bool op_pod_events_is_pulling(const struct op_pod_events *events);
+/* Whether the pod's node is on its way, or its image is being pulled. */
+bool op_pod_is_coming(const struct op_pod *pod, const struct op_pod_events *events, int64_t now_ns);
 
 /* Adds this knowledge to the result of op_pod_instance. */
 void op_pod_events_apply(const struct op_pod_events *events, struct op_instance *instance);

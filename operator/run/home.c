@@ -46,7 +46,8 @@ void op_home_news(const struct op_home *home, int64_t now_ns, struct op_home_new
 {
     *out = (struct op_home_news){.is_heard = true,
                                  .result = op_poller_result(home->poller),
-                                 .timeout_seconds = home->spec->sync.timeout_seconds};
+                                 .timeout_seconds = home->spec->sync.timeout_seconds,
+                                 .join_timeout_seconds = home->spec->sync.join_timeout_seconds};
     for (uint32_t shard = 0; shard < home->spec->syncer.shards; shard++) {
         const struct dl_job_status *last = op_poller_view(home->poller, shard, now_ns, true);
         const char *error = op_poller_error(home->poller, shard);

@@ -2,6 +2,7 @@
 #include "syncer/failover/import.h"
 
 #include <errno.h>
+#include <stdio.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -12,6 +13,7 @@
 #include "common/spec/rule.h"
 
 #define PROVISIONAL_FILE "takeover"
+#define CONFIRMED_FILE "taken-over"
 
 static enum dl_rc put_file(const char *state_dir, const char *name, const char *text, struct dl_err *err)
 {
@@ -71,7 +73,17 @@ enum dl_rc sy_import(const char *state_dir, struct dl_spec *spec, const struct s
 
 enum dl_rc sy_import_confirm(const char *state_dir, struct dl_err *err)
 {
-    return remove_file(state_dir, PROVISIONAL_FILE, err);
+    char from[PATH_MAX], to[PATH_MAX];
+    if (rename(dl_path_join(state_dir, PROVISIONAL_FILE, from), dl_path_join(state_dir, CONFIRMED_FILE, to)) != 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "renaming %s", from);
+    }
+    return dl_path_sync(state_dir, err);
+}
+
+bool sy_import_is_confirmed(const char *state_dir)
+{
+    char path[PATH_MAX];
+    return access(dl_path_join(state_dir, CONFIRMED_FILE, path), F_OK) == 0;
 }
 
 /* The next opening of the store removes the files of versions, since the new database does not name them. */

@@ -17,6 +17,8 @@ DL_MUST_CHECK enum dl_rc sy_import(const char *state_dir, struct dl_spec *spec, 
                                    uint32_t terms, struct dl_err *err);
 /* Call once all weights are durable, and before any are sent. */
 DL_MUST_CHECK enum dl_rc sy_import_confirm(const char *state_dir, struct dl_err *err);
+/* Whether the folder's first weights came from a learner. */
+bool sy_import_is_confirmed(const char *state_dir);
 /* Empties a provisional folder, and leaves any other as it is. */
 DL_MUST_CHECK enum dl_rc sy_import_discard(const char *state_dir, struct dl_err *err);
 

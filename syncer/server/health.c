@@ -10,6 +10,7 @@
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -21,6 +22,7 @@
 #include "common/net/serve.h"
 #include "common/storage_notices.h"
 #include "syncer/server/access.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/http.h"
 #include "syncer/server/pages.h"
 #include "syncer/server/rounds.h"
@@ -51,6 +53,7 @@ struct sy_health {
     atomic_bool is_ending;
     _Atomic(const char *) unready; /* What /readyz says; NULL: the syncer is ready. */
     atomic_bool is_electing;
+    atomic_uint restored, to_restore;      /* Fragments, until the loop runs; otherwise `to_restore` is 0. */
     _Atomic(struct lws_context *) context; /* Wakes the network thread; NULL while its loop does not run. */
     atomic_int_fast64_t turned_ns;         /* When the loop last turned. */
     atomic_uint wanted;                    /* Pages that are to be made: a bit each. */
@@ -166,6 +169,12 @@ static bool on_request(void *context, const char *path, struct dl_answer *answer
     struct sy_health *health = context;
     struct lws_context *loop = atomic_load(&health->context);
     const char *unready = atomic_load(&health->unready);
+    char progress[64];
+    if (atomic_load(&health->to_restore) > 0) {
+        snprintf(progress, sizeof progress, DL_NOTICE_RESTORING ": %u of %u fragments\n",
+                 atomic_load(&health->restored), atomic_load(&health->to_restore));
+        unready = progress;
+    }
     int page = health->is_private ? -1 : sy_page_find(path);
     if (page >= 0 && loop != NULL) {
         atomic_fetch_or(&health->wanted, 1u << page);
@@ -257,7 +266,7 @@ enum dl_rc sy_health_start(struct sy_server *server, int listener, struct dl_err
     }
     health->is_private = server->options->is_private;
     health->secret = server->options->token;
-    atomic_init(&health->unready, "restoring the state\n");
+    atomic_init(&health->unready, DL_NOTICE_RESTORING "\n");
     pthread_mutex_init(&health->lock, NULL);
     enum dl_rc rc = dl_serve_new(listener, on_request, health, &health->serve, err);
     health->wake_fd = rc == DL_OK ? eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK) : -1;
@@ -278,6 +287,14 @@ enum dl_rc sy_health_start(struct sy_server *server, int listener, struct dl_err
     return DL_OK;
 }
 
+void sy_health_restoring(struct sy_server *server, uint32_t fragments_done)
+{
+    if (server->health != NULL) {
+        atomic_store(&server->health->restored, fragments_done);
+        atomic_store(&server->health->to_restore, server->fragments->count);
+    }
+}
+
 void sy_health_turn(struct sy_server *server)
 {
     struct sy_health *health = server->health;
@@ -286,6 +303,7 @@ void sy_health_turn(struct sy_server *server)
     }
     atomic_store(&health->turned_ns, dl_now_ns());
     atomic_store(&health->unready, sy_unready_text(server));
+    atomic_store(&health->to_restore, 0);
     atomic_store(&health->is_electing, server->is_electing);
     atomic_store(&health->context, server->is_electing ? NULL : server->context);
     unsigned wanted = atomic_exchange(&health->wanted, 0);

@@ -6,7 +6,7 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/wire/parts.h"
-#include "syncer/failover/record.h"
+#include "syncer/failover/import.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
 #include "syncer/server/fragments.h"
@@ -29,6 +29,7 @@ struct sy_replication {
     uint64_t required; /* Every learner is to have at least this record, which has the last ban or invitation. */
     uint64_t access_changes, rounds; /* As of the newest record. */
     int64_t due_ns;
+    bool is_from_learners;
 };
 
 enum dl_rc sy_replicate_open(struct sy_server *server, struct dl_err *err)
@@ -40,6 +41,7 @@ enum dl_rc sy_replicate_open(struct sy_server *server, struct dl_err *err)
     if (server->replication == NULL) {
         return dl_err_set(err, DL_ENOMEM, "starting: no memory");
     }
+    sy_replicate_read_source(server);
     return sy_store_export_origin(server->store, &server->replication->origin, err);
 }
 
@@ -152,6 +154,18 @@ void sy_replicate_lease(struct sy_conn *conn)
         build(server);
         send_record(conn);
     }
+}
+
+void sy_replicate_read_source(struct sy_server *server)
+{
+    if (server->replication != NULL) {
+        server->replication->is_from_learners = sy_import_is_confirmed(server->options->state_dir);
+    }
+}
+
+bool sy_replicate_is_from_learners(const struct sy_server *server)
+{
+    return server->replication != NULL && server->replication->is_from_learners;
 }
 
 bool sy_replicate_is_standby(const struct sy_conn *conn)

@@ -12,6 +12,9 @@ void sy_replicate_close(struct sy_server *server);
 void sy_replicate_tick(struct sy_server *server, const struct sy_core_view *view);
 /* Call before a LEASE is sent, so that a successor does not lease the same data to somebody else. */
 void sy_replicate_lease(struct sy_conn *conn);
+/* Whether the state folder began with a takeover. Call the first when one has been confirmed. */
+void sy_replicate_read_source(struct sy_server *server);
+bool sy_replicate_is_from_learners(const struct sy_server *server);
 /* Whether a replacement syncer could continue from this learner alone. */
 bool sy_replicate_is_standby(const struct sy_conn *conn);
 

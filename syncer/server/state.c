@@ -23,6 +23,7 @@
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/fragments.h"
+#include "syncer/server/health.h"
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/layout.h"
@@ -64,6 +65,7 @@ static enum dl_rc restore_fragments(struct sy_server *server, struct dl_err *err
     for (uint32_t i = 0; server->fragments->layout != NULL && i < server->fragments->count; i++) {
         char damage[DL_ERR_TEXT_MAX] = "";
         struct sy_frames *frames = NULL;
+        sy_health_restoring(server, i);
         enum dl_rc rc = sy_pipeline_restore(server->pipeline, i, &frames, damage, err);
         if (rc == DL_ENOTFOUND) {
             continue;

@@ -233,6 +233,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
         (void)sy_backup_progress(server->options->backup, &uploaded);
         status->failover =
             (struct dl_failover_status){.known = true, .term = server->options->term, .has_checkpoint = uploaded != 0};
+        status->failover.is_from_learners = sy_replicate_is_from_learners(server);
     }
     if (server->options->shard == 0) { /* It keeps the ledger for all shards. */
         status->data =

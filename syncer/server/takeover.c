@@ -8,6 +8,7 @@
 #include "common/wire/parts.h"
 #include "syncer/failover/import.h"
 #include "syncer/server/fragments.h"
+#include "syncer/server/replicate.h"
 #include "syncer/server/transmit.h"
 
 #define SHOWN_NS (300 * DL_NS_PER_SECOND)
@@ -162,6 +163,7 @@ void sy_takeover_on_seed(struct sy_server *server, const char *uid)
         return;
     }
     takeover->seeded_ns = server->now_ns;
+    sy_replicate_read_source(server);
     snprintf(takeover->warning, sizeof takeover->warning,
              DL_WARNING_FAILOVER "shard %u continues from a learner's weights. It has lost its outer momentum, guard "
                                  "statistics, event tape and local checkpoints%s",

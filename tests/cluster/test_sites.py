@@ -23,7 +23,8 @@ PUBLIC = f"{JOB}-public"
 def publish(home: Namespace) -> None:
     """Go from an Ingress to a load balancer. The cluster has a controller for neither, so we assign the address."""
     ingress = {"type": "Ingress", "host": "train.invalid", "className": "nginx"}
-    home.apply(kube.job(JOB, replicas=1, shards=2, training=ENDLESS, syncer={"expose": ingress}))
+    home.apply(kube.job(JOB, replicas=1, shards=2, training=ENDLESS, syncer={"expose": ingress},
+                        sync={"joinTimeoutSeconds": 80}))  # A site waits this long for a suspended home.
     await_rounds(home)
     check(home.get("ingress", PUBLIC) and progress(home, "url") == "https://train.invalid", "no Ingress")
     patch(home, syncer={"expose": {"type": "LoadBalancer", "host": None, "className": None}})

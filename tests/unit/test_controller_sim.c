@@ -1,34 +1,15 @@
 /* Runs the real controller through failovers in virtual time (virtual_cluster.h): drawn faults, and known incidents.
  * SIM_SEEDS=N draws more; SIM_SEED=N runs one seed and tells its story. */
-#include "common/log.h"
 #include "operator/reconcile/failover.h"
 #include "tests/unit/unit.h"
-#include "tests/unit/virtual_cluster.h"
+#include "tests/unit/virtual_cloud.h"
 
-#define TURNS_PER_SECOND 3
-#define FOR_GOOD 1000000
 #define FIRST_CLAIM "state-demo-syncer-0"
+/* Requests and watches lag, so the operator may act on an outage this late, or miss one this short. */
+#define UNNOTICED_SECONDS 20
 
-static struct op_controller *controller;
 static char fault[256];
-
-static void start_operator(void)
-{
-    static const struct op_controller_options options = {
-        .render = {.syncer_image = "s", .worker_image = "w"}, .key_namespace = "a", .key_name = "key"};
-    struct dl_err err;
-    CU_ASSERT_FATAL(controller != NULL || op_controller_new(NULL, &options, &controller, &err) == DL_OK);
-}
-
-static void stop_operator(void)
-{
-    op_controller_free(dl_take(controller));
-}
-
-static struct object *job(void)
-{
-    return find(&op_res_jobs, "demo");
-}
+static bool was_watched; /* Neither the operator nor the API server has been down. */
 
 static bool is_in(const char *phase)
 {
@@ -37,15 +18,13 @@ static bool is_in(const char *phase)
 
 static bool is_degraded(const char *reason, const char *part)
 {
-    const cJSON *item;
-    cJSON_ArrayForEach(item, at(job()->json, "status", "conditions"))
-    {
-        if (strcmp(dl_json_text(item, "type", ""), "Degraded") == 0) {
-            return strcmp(dl_json_text(item, "reason", ""), reason) == 0 &&
-                   strstr(dl_json_text(item, "message", ""), part) != NULL;
-        }
-    }
-    return false;
+    return has_condition("Degraded", reason, part);
+}
+
+static int lost_seconds(void)
+{
+    const cJSON *lost = at(dl_json_member(job()->json, "status"), "learners", "lostSeconds");
+    return lost != NULL ? lost->valueint : 0;
 }
 
 static int count_claims(int shard)
@@ -74,6 +53,8 @@ static void check_safety(void)
                      world.newest[shard], kept);
         } else if (count_claims(shard) > OP_SHARD_CLAIMS_MAX + 1) { /* The watch may lag by one. */
             snprintf(fault, sizeof fault, "shard %d has %d claims", shard, count_claims(shard));
+        } else if (world.longest_stopped > UNNOTICED_SECONDS) {
+            snprintf(fault, sizeof fault, "a learner was stopped with %d s of unmerged work", world.longest_stopped);
         }
         if (fault[0] != 0) {
             tell("FAULT: %s", fault);
@@ -84,43 +65,17 @@ static void check_safety(void)
 static void pass(int seconds)
 {
     for (int turn = 0; turn < seconds * TURNS_PER_SECOND; turn++) {
-        api.now_ns += S / TURNS_PER_SECOND + 1;
-        api_turn();
-        if (turn % TURNS_PER_SECOND == 0) {
-            run_world();
-        }
+        pass_turn(turn);
         check_safety();
     }
 }
 
-#define WITHIN(seconds, condition)                                                                                     \
-    do {                                                                                                               \
-        for (int left_ = (seconds); left_ > 0 && !(condition); left_--) {                                              \
-            pass(1);                                                                                                   \
-        }                                                                                                              \
-        CU_ASSERT(condition);                                                                                          \
-    } while (0)
-
 static void begin(uint64_t seed, struct world settings)
 {
-    dl_log_init("demo", "operator", DL_LOG_ERROR);
-    api = (struct api){.now_ns = 1800000000 * S, .tells = getenv("SIM_SEED") != NULL};
-    dl_rng_init(&api.rng, seed, 0);
-    world = settings;
+    begin_world(seed, &settings);
     fault[0] = 0;
-    for (int i = 0; i < NODES; i++) {
-        world.nodes[i] = (struct node){.grace = 40 + draw(15), .is_ready = true, .takes_syncers = true};
-        report_node(i);
-    }
-    for (int s = 0; s < SHARDS; s++) {
-        world.checkpoints[s] = world.newest[s] = world.exported[s] = NONE;
-    }
-    create(&op_res_jobs, "demo",
-           json_of("{'spec':{'training':{'tokenBudget':1000,'data':{'paths':['x']}},'syncer':{'shards':%d},'learners':{"
-                   "'min':1,'max':4,'replicas':%d,'pools':[{'name':'p','replicas':1,'template':{'spec':{'containers':[{"
-                   "'name':'learner','image':'i','command':['train']}]}}}]}}}",
-                   world.shards, world.replicas));
-    start_operator();
+    was_watched = true;
+    create_job(4, "{'name':'p','replicas':1," PLAIN_TEMPLATE "}");
 }
 
 static void suspend(bool is_suspended)
@@ -148,16 +103,13 @@ static bool finish(void)
                      world.exported[s]);
         }
     }
+    if (fault[0] == 0 && was_watched && world.longest_lost > 3 * UNNOTICED_SECONDS && lost_seconds() == 0) {
+        snprintf(fault, sizeof fault, "%d s of work were lost, and the status does not say so", world.longest_lost);
+    }
     if (fault[0] != 0) {
         printf("\n%s\n", fault);
     }
-    stop_operator();
-    for (int i = 0; i < api.object_count; i++) {
-        cJSON_Delete(api.objects[i].json);
-    }
-    for (int i = 0; i < CALLS_MAX; i++) {
-        cJSON_Delete(api.calls[i].id != 0 ? api.calls[i].body : NULL);
-    }
+    end_world();
     return fault[0] == 0;
 }
 
@@ -197,6 +149,7 @@ enum trouble {
     BUCKET,
     QUOTA,
     OPERATOR,
+    SLOW_RESTART,
     TROUBLES
 };
 
@@ -206,6 +159,7 @@ static void cause(enum trouble trouble)
     const struct process *syncer = syncer_of(draw(world.shards));
     int node = syncer != NULL && draw(3) > 0 ? syncer->node : draw(NODES);
     tell("trouble %d, node %d", trouble, node);
+    was_watched = was_watched && trouble != API_OUTAGE && trouble != OPERATOR;
     switch (trouble) {
     case REBOOT: world.nodes[node].down = 30 + draw(120); break;
     case NODE_OUTAGE: world.nodes[node].down = 100 + draw(900); break;
@@ -223,6 +177,14 @@ static void cause(enum trouble trouble)
     case BUCKET: world.is_bucket_down = !world.is_bucket_down; break;
     case QUOTA: api.has_full_quota = true; break;
     case OPERATOR: stop_operator(); break;
+    case SLOW_RESTART:
+        world.load_seconds = 30 + draw(200);
+        if (syncer != NULL) {
+            delete_object(syncer->pod, false);
+        }
+        pass(draw(100));
+        cause((enum trouble)(PREEMPTION + draw(NO_PLACE - PREEMPTION)));
+        break;
     case TROUBLES: break;
     }
 }
@@ -247,7 +209,7 @@ static void test_faults_lose_no_weights_and_then_the_job_finishes(void)
     const char *one = getenv("SIM_SEED"), *many = getenv("SIM_SEEDS");
     uint64_t first = one != NULL ? strtoull(one, NULL, 10) : 1;
     uint64_t count = one != NULL ? 1 : many != NULL ? strtoull(many, NULL, 10) : UNIT_SEEDS(60, 16);
-    int replaced = 0;
+    int replaced = 0, lost = 0;
     for (uint64_t seed = first; seed < first + count; seed++) {
         begin(seed, (struct world){.shards = 1 + (int)(seed % 2),
                                    .has_bucket = seed / 2 % 2,
@@ -266,13 +228,14 @@ static void test_faults_lose_no_weights_and_then_the_job_finishes(void)
         mend(1);
         api.is_slow = world.is_bucket_down = false;
         bool holds = finish();
+        lost += was_watched && world.longest_lost > 3 * UNNOTICED_SECONDS ? 1 : 0;
         replaced += world.volume_count > world.shards ? 1 : 0;
         if (!holds) {
             printf("repeat with SIM_SEED=%llu CASE=then\n", (unsigned long long)seed);
         }
         CU_ASSERT(holds);
     }
-    printf("(%d of %d seeds started a replacement) ", replaced, (int)count);
+    printf("(%d of %d seeds started a replacement, and %d lost work) ", replaced, (int)count, lost);
     CU_ASSERT(count < 10 || replaced > (int)count / 5);
 }
 
@@ -437,6 +400,68 @@ static void test_a_job_that_finishes_across_a_partition_succeeds(void)
     CU_ASSERT(finish());
 }
 
+/* The only learner has one of its two pods. The node for the other comes while no syncer runs. */
+static void test_a_resize_waits_until_the_returning_syncer_has_merged(void)
+{
+    begin_world(1, &(struct world){.shards = 1, .replicas = 1, .budget = FOR_GOOD, .has_local_volumes = true});
+    begin_cloud(KARPENTER, 20, 0);
+    cloud.groups[SPOT].quota = 1;
+    fault[0] = 0;
+    create_job(4, "{'name':'p','replicas':1,'podsPerLearner':2,'minPodsPerLearner':1," IN_GROUP("spot") "}");
+    WITHIN(300, world.newest[0] >= 50);
+    int resizes = *recorded("Resize");
+    world.nodes[1].takes_syncers = world.nodes[2].takes_syncers = world.nodes[3].takes_syncers = false;
+    world.nodes[0].down = FOR_GOOD;
+    WITHIN(100, *recorded("TermRaised") == 1);
+    cloud.groups[SPOT].quota = 2;
+    pass(120);
+    world.nodes[0].down = 0;
+    WITHIN(30, *recorded("FailoverReverted") == 1);
+    int round = world.newest[0];
+    WITHIN(60, *recorded("Resize") > resizes);
+    CU_ASSERT(world.newest[0] > round);
+    WITHIN(60, count_training("spot") == 2);
+    CU_ASSERT(world.longest_lost == 0 && lost_seconds() == 0);
+    world.budget = 0;
+    CU_ASSERT(finish());
+}
+
+static void test_a_syncer_that_loads_for_minutes_is_waited_for_and_lost_work_is_reported(void)
+{
+    train(1, 2, false);
+    world.load_seconds = 13 * 60;
+    delete_object(pod_of(syncer_of(0)), false);
+    WITHIN(30, is_degraded("SyncerLoading", "1 of 2 fragments"));
+    PATCH_WITH(job(), "{'spec':{'learners':{'replicas':%d}}}", world.replicas = 1);
+    pass(300);
+    stop_operator();
+    start_operator();
+    pass(100);
+    CU_ASSERT(count_claims(0) == 1 && find(&op_res_pods, "demo-learner-1-1") != NULL && lost_seconds() == 0);
+    CU_ASSERT(!has_condition("Ready", "Training", ""));
+    delete_object(find(&op_res_pods, "demo-learner-0-1"), false);
+    WITHIN(20, *recorded("WorkLost") == 1 && abs(lost_seconds() - world.longest_lost) <= 5);
+    WITHIN(450, find(&op_res_pods, "demo-learner-1-1") == NULL);
+    pass(10);
+    double share = strtod(text_at(dl_json_member(job()->json, "status"), "syncer", "mergedShare"), NULL);
+    CU_ASSERT(share > 0.1 && share < 0.5 && *recorded("WorkLost") == 1);
+    CU_ASSERT(finish());
+}
+
+static void test_a_failover_waits_for_a_node_that_comes_to_the_volume(void)
+{
+    train(1, 2, false);
+    world.nodes[0].takes_syncers = false;
+    delete_object(pod_of(syncer_of(0)), false);
+    pass(10);
+    record_event(find(&op_res_pods, "demo-syncer-0"), "cluster-autoscaler", "Normal", "TriggeredScaleUp", "");
+    pass(600);
+    world.nodes[0].takes_syncers = true;
+    WITHIN(30, is_on_first_claim());
+    CU_ASSERT_EQUAL(*recorded("TermRaised"), 0);
+    CU_ASSERT(finish());
+}
+
 /* Leaves the job as an older operator did after so many steps of a failover: raising the term, deleting the claim, and
  * deleting the pod. That operator may have given up the last durable copy. */
 static void fail_over_as_before(int steps, bool has_finalizer)
@@ -499,19 +524,23 @@ static void test_the_status_names_a_claim_that_is_stuck_and_lost_state(void)
     CU_ASSERT(finish());
 }
 
-UNIT_MAIN("controller_sim",
-          {"faults lose no weights, and then the job finishes", test_faults_lose_no_weights_and_then_the_job_finishes},
-          {"a lost node costs no round, and its claim is kept for a day",
-           test_a_lost_node_costs_no_round_and_its_claim_is_kept_for_a_day},
-          {"the other shard keeps running, and kept claims are bounded",
-           test_the_other_shard_keeps_running_and_kept_claims_are_bounded},
-          {"a syncer that answers, or whose node is ready, stays",
-           test_a_syncer_that_answers_or_whose_node_is_ready_stays},
-          {"a zone outage goes back to the volume", test_a_zone_outage_goes_back_to_the_volume},
-          {"learners with the only copy are held", test_learners_with_the_only_copy_are_held},
-          {"a full quota waits and deletes nothing", test_a_full_quota_waits_and_deletes_nothing},
-          {"an older checkpoint yields to the volume", test_an_older_checkpoint_yields_to_the_volume},
-          {"a job that finishes across a partition succeeds", test_a_job_that_finishes_across_a_partition_succeeds},
-          {"an older operator's failover is completed", test_an_older_operators_failover_is_completed},
-          {"the status names a claim that is stuck, and lost state",
-           test_the_status_names_a_claim_that_is_stuck_and_lost_state})
+UNIT_MAIN(
+    "controller_sim",
+    {"faults lose no weights, and then the job finishes", test_faults_lose_no_weights_and_then_the_job_finishes},
+    {"a lost node costs no round, and its claim is kept for a day",
+     test_a_lost_node_costs_no_round_and_its_claim_is_kept_for_a_day},
+    {"the other shard keeps running, and kept claims are bounded",
+     test_the_other_shard_keeps_running_and_kept_claims_are_bounded},
+    {"a syncer that answers, or whose node is ready, stays", test_a_syncer_that_answers_or_whose_node_is_ready_stays},
+    {"a zone outage goes back to the volume", test_a_zone_outage_goes_back_to_the_volume},
+    {"learners with the only copy are held", test_learners_with_the_only_copy_are_held},
+    {"a full quota waits and deletes nothing", test_a_full_quota_waits_and_deletes_nothing},
+    {"an older checkpoint yields to the volume", test_an_older_checkpoint_yields_to_the_volume},
+    {"a job that finishes across a partition succeeds", test_a_job_that_finishes_across_a_partition_succeeds},
+    {"a resize waits until the returning syncer has merged", test_a_resize_waits_until_the_returning_syncer_has_merged},
+    {"a syncer that loads for minutes is waited for, and lost work is reported",
+     test_a_syncer_that_loads_for_minutes_is_waited_for_and_lost_work_is_reported},
+    {"a failover waits for a node that comes to the volume", test_a_failover_waits_for_a_node_that_comes_to_the_volume},
+    {"an older operator's failover is completed", test_an_older_operators_failover_is_completed},
+    {"the status names a claim that is stuck, and lost state",
+     test_the_status_names_a_claim_that_is_stuck_and_lost_state})

@@ -207,7 +207,9 @@ static void test_import_balances_and_only_a_provisional_folder_is_discarded(void
     CU_ASSERT_EQUAL(sy_import(folder, spec, &record, 1, &err), DL_OK);
     CU_ASSERT_EQUAL(sy_import_discard(folder, &err), DL_OK);
     CU_ASSERT_EQUAL(sy_import(folder, spec, &record, 2, &err), DL_OK);
+    CU_ASSERT_FALSE(sy_import_is_confirmed(folder));
     CU_ASSERT(sy_import_confirm(folder, &err) == DL_OK && sy_import_discard(folder, &err) == DL_OK);
+    CU_ASSERT(sy_import_is_confirmed(folder));
     check_imported(folder);
     CU_ASSERT_EQUAL_FATAL(dl_tape_db_open(&tape, folder, &err), DL_OK);
     CU_ASSERT(dl_lineage_run(&tape, &run, &err) == DL_OK && run == 42);

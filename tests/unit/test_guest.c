@@ -5,10 +5,13 @@
 
 #define SECOND INT64_C(1000000000)
 #define PAUSE_SECONDS (OP_GUEST_PAUSE_TIMEOUTS * 15)
+#define JOIN_SECONDS 1800
 
 static const struct op_home_news answers = {.is_heard = true, .result = -1, .timeout_seconds = 15};
-static const struct op_home_news silent = {.result = -1, .timeout_seconds = 15, .error = "no route"};
-static const struct op_home_news stopped = {.is_heard = true, .result = DL_STOP_REQUESTED, .timeout_seconds = 15};
+static const struct op_home_news silent = {
+    .result = -1, .timeout_seconds = 15, .join_timeout_seconds = JOIN_SECONDS, .error = "no route"};
+static const struct op_home_news stopped = {
+    .is_heard = true, .result = DL_STOP_REQUESTED, .timeout_seconds = 15, .join_timeout_seconds = JOIN_SECONDS};
 
 static struct op_guest guest;
 static int64_t now;
@@ -34,12 +37,26 @@ static void test_silence_and_stops_pause_until_an_answer(void)
 {
     for (int is_stop = 0; is_stop < 2; is_stop++) {
         begin();
-        CU_ASSERT_EQUAL(after(PAUSE_SECONDS - 1, is_stop ? &stopped : &silent), OP_HOME_UNKNOWN);
+        CU_ASSERT_EQUAL(is_stop ? after(PAUSE_SECONDS - 1, &stopped) : after(JOIN_SECONDS - 1, &silent),
+                        OP_HOME_UNKNOWN);
         CU_ASSERT_EQUAL(after(2, is_stop ? &stopped : &silent), OP_HOME_UNREACHABLE);
         CU_ASSERT(op_guest_is_paused(&guest) && guest.is_stopped == (is_stop != 0));
         CU_ASSERT(after(1, &answers) == OP_HOME_CONNECTED && !guest.is_stopped);
         CU_ASSERT_EQUAL(after(1, &silent), OP_HOME_UNKNOWN);
     }
+}
+
+/* The home waits five minutes for its volume's zone, boots and pulls for 20, and holds an election of two. */
+static void test_learners_stay_for_a_failover(void)
+{
+    struct op_wanted wanted = {.endpoints_known = true};
+    begin();
+    (void)after(300 + 1200 + 120, &silent);
+    op_guest_restrict(&guest, &wanted);
+    CU_ASSERT(wanted.holds_work && !wanted.suspend && !wanted.endpoints_known);
+    (void)after(1, &answers);
+    op_guest_restrict(&guest, &wanted);
+    CU_ASSERT_FALSE(wanted.holds_work);
 }
 
 static void test_own_sleep_and_clock_steps_are_not_silence(void)
@@ -99,6 +116,7 @@ static void test_a_learners_result_counts_unless_it_is_a_stop(void)
 }
 
 UNIT_MAIN("guest", {"silence and stops pause a site until an answer", test_silence_and_stops_pause_until_an_answer},
+          {"learners stay for a failover", test_learners_stay_for_a_failover},
           {"its own sleep and clock steps are not silence", test_own_sleep_and_clock_steps_are_not_silence},
           {"other results and refusals count at once", test_other_results_and_refusals_count_at_once},
           {"a learner's result counts unless it is a stop", test_a_learners_result_counts_unless_it_is_a_stop},

@@ -18,7 +18,8 @@
 #include "operator/render/objects_internal.h"
 
 #define S DL_NS_PER_SECOND
-#define OBJECTS_MAX 512
+#define OBJECTS_MAX 1024
+#define REASONS_MAX 64
 #define CALLS_MAX 256
 
 struct object {
@@ -58,10 +59,15 @@ static struct api {
     int reflector_count;
     struct op_timer *timer;
     bool is_down, is_slow, has_full_quota, tells;
+    struct {
+        char name[48];
+        int count;
+    } reasons[REASONS_MAX]; /* Of the events that the operator has recorded. */
 } api;
 
 /* The cluster around the API server defines these. */
 bool is_protected(const struct object *object);
+void on_deletion_by_operator(const struct object *object);
 enum dl_rc ask_syncer(const char *pod, char *body, size_t size);
 
 static int draw(int bound)
@@ -79,6 +85,19 @@ static void DL_PRINTF(1, 2) tell(const char *fmt, ...)
         printf("\n");
     }
     va_end(args);
+}
+
+/* How many events of this reason the operator has recorded. */
+static int *recorded(const char *reason)
+{
+    int i = 0;
+    while (api.reasons[i].name[0] != 0 && strcmp(api.reasons[i].name, reason) != 0) {
+        if (++i == REASONS_MAX) {
+            abort();
+        }
+    }
+    snprintf(api.reasons[i].name, sizeof api.reasons[i].name, "%s", reason);
+    return &api.reasons[i].count;
 }
 
 /* --- objects --- */
@@ -128,16 +147,25 @@ static void touch(struct object *object)
     object->is_unseen = true;
 }
 
-static struct object *create(const struct op_resource *resource, const char *name, cJSON *json)
+/* The place of an earlier object of this name, or else of one whose end the watches have shown, or else a new one. */
+static struct object *find_place(const struct op_resource *resource, const char *name)
 {
-    struct object *object = api.objects;
-    while (object < api.objects + api.object_count &&
-           (object->resource != resource || strcmp(object->name, name) != 0)) {
-        object++;
+    struct object *unused = NULL;
+    for (struct object *it = api.objects; it < api.objects + api.object_count; it++) {
+        if (it->resource == resource && strcmp(it->name, name) == 0) {
+            return it;
+        }
+        unused = unused == NULL && it->json == NULL && (!it->is_unseen || api.reflector_count == 0) ? it : unused;
     }
-    if (object == api.objects + api.object_count && ++api.object_count == OBJECTS_MAX) {
+    if (unused == NULL && api.object_count == OBJECTS_MAX) {
         abort();
     }
+    return unused != NULL ? unused : &api.objects[api.object_count++];
+}
+
+static struct object *create(const struct op_resource *resource, const char *name, cJSON *json)
+{
+    struct object *object = find_place(resource, name);
     char uid[16];
     *object = (struct object){.resource = resource, .json = json, .id = ++api.serial};
     snprintf(object->name, sizeof object->name, "%s", name);
@@ -181,7 +209,7 @@ static void change(struct object *object, const cJSON *changes, bool replaces_sp
 /* Parses JSON that is written with single quotes. */
 static cJSON *DL_PRINTF(1, 2) json_of(const char *fmt, ...)
 {
-    char text[1024];
+    char text[2048];
     va_list args;
     va_start(args, fmt);
     vsnprintf(text, sizeof text, fmt, args);
@@ -240,6 +268,7 @@ static enum dl_rc execute(struct call *call)
         return DL_ECONFLICT;
     }
     if (call->verb == DELETE) {
+        on_deletion_by_operator(object);
         delete_object(object, call->is_forced);
     } else if (call->body != NULL) {
         change(object, call->body, call->verb == APPLY && call->resource == &op_res_stateful_sets);
@@ -249,7 +278,8 @@ static enum dl_rc execute(struct call *call)
 
 static void answer(struct call *slot)
 {
-    char body[2048] = "";
+    static char body[32768];
+    body[0] = 0;
     struct call call = *slot;
     slot->id = 0;
     enum dl_rc rc = call.verb == FETCH ? ask_syncer(call.name, body, sizeof body)
@@ -499,6 +529,7 @@ void op_record(struct op_recorder *recorder, const struct op_subject *about, con
     vsnprintf(note, sizeof note, note_format, args);
     va_end(args);
     tell("%s: %s", reason, note);
+    ++*recorded(reason);
 }
 // NOLINTEND(misc-unused-parameters,readability-inconsistent-declaration-parameter-name)
 

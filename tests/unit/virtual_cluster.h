@@ -1,32 +1,39 @@
 /* The cluster around virtual_api.h, a second at a time: four nodes in two zones, their kubelets, the scheduler, the
- * StatefulSet's controller, volumes, a bucket, and syncers and learners whose weights are a count of rounds. */
+ * StatefulSet's controller, volumes, a bucket, and syncers and learners whose weights are a count of rounds.
+ * virtual_cloud.h adds nodes that come and go. */
 #ifndef DL_TESTS_UNIT_VIRTUAL_CLUSTER_H
 #define DL_TESTS_UNIT_VIRTUAL_CLUSTER_H
 
 #include "common/hash/hash.h"
+#include "common/log.h"
 #include "tests/unit/virtual_api.h"
 
 #define NODES 4
+#define NODES_MAX (NODES + 128) /* The others are the cloud's. */
 #define SHARDS 2
-#define PROCESSES_MAX 32
+#define PROCESSES_MAX 160
 #define VOLUMES_MAX 128
 #define NONE (-1) /* As a count of rounds: no weights. */
 #define ELECTION_SECONDS 120
+#define TURNS_PER_SECOND 3
+#define FOR_GOOD 1000000
 
 struct volume {
     int claim_id, shard, node, round;
-    bool is_finished;
+    bool is_finished, is_from_learners;
 };
 
 struct process { /* A pod's container on a node. It outlives its pod while the kubelet is cut off. */
     int pod_id;  /* 0: the slot is free. */
+    struct object *pod;
     char name[OP_CHILD_NAME_MAX];
     int node, restarts, age, pause;
-    bool is_syncer, is_up, is_reported, is_done;
+    bool is_syncer, is_spare, is_up, is_reported, is_done;
     const char *last_word;
-    int shard, term, seeded_age; /* A syncer. */
+    int shard, term, load_seconds; /* A syncer. */
     struct volume *volume;
-    int rounds[SHARDS], terms[SHARDS], alone; /* A learner. */
+    int learner, rounds[SHARDS], terms[SHARDS]; /* A learner. */
+    int unmerged;                               /* Seconds that it has trained since all shards last took its work. */
     struct process *syncers[SHARDS];
 };
 
@@ -34,22 +41,31 @@ struct node {
     int down, cut; /* Seconds for which it stays off, or out of reach of the control plane and the operator. */
     int silent, grace;
     bool is_ready, takes_syncers;
+    bool is_preparing; /* It starts no container yet. */
 };
 
 static struct world {
-    struct node nodes[NODES];
+    struct node nodes[NODES_MAX];
     struct process processes[PROCESSES_MAX];
+    int process_count;
     struct volume volumes[VOLUMES_MAX];
     int volume_count, shards, budget, replicas;
     bool has_local_volumes, has_bucket, is_bucket_down;
     int checkpoints[SHARDS], bucket_terms[SHARDS];
-    int newest[SHARDS];            /* The most rounds that a syncer has stored before its pod was deleted. */
-    int exported[SHARDS];          /* The rounds of the volume that the export has read. */
-    int syncer_node, learner_node; /* Where the scheduler prefers them; NONE: anywhere. */
+    int newest[SHARDS];             /* The most rounds that a syncer has stored before its pod was deleted. */
+    int exported[SHARDS];           /* The rounds of the volume that the export has read. */
+    int syncer_node, learner_node;  /* Where the scheduler prefers them; NONE: anywhere. */
+    int load_seconds, join_seconds; /* A syncer reads its volume, and a new learner gets the model, for so long. */
+    int longest_lost;               /* The most unmerged seconds that have ended with a learner, */
+    int longest_stopped;            /* and with one that the operator stopped on a healthy node. */
+    int poll_seconds;               /* The operator's; 0: its default. */
+    void (*run_more)(void);         /* Called every second; NULL is fine. */
 } world;
 
+static struct op_controller *controller; /* NULL: the operator is down. */
+
 #define EACH_PROCESS(it)                                                                                               \
-    for (struct process *it = world.processes; it < world.processes + PROCESSES_MAX; it++)                             \
+    for (struct process *it = world.processes; it < world.processes + world.process_count; it++)                       \
         if (it->pod_id != 0)
 
 static const char *label_of(const struct object *object, const char *key)
@@ -60,7 +76,13 @@ static const char *label_of(const struct object *object, const char *key)
 static int node_of(const struct object *pod)
 {
     const char *name = text_at(pod->json, "spec", "nodeName");
-    return name[0] != 0 ? name[1] - '0' : NONE;
+    return name[0] != 0 ? (int)strtol(name + 1, NULL, 10) : NONE;
+}
+
+/* The cloud's group that a pod asks for; empty: none. */
+static const char *group_of(const struct object *pod)
+{
+    return text_at(cJSON_GetObjectItemCaseSensitive(pod->json, "spec"), "nodeSelector", "group");
 }
 
 static struct object *claim_of(const struct object *pod)
@@ -81,8 +103,7 @@ static struct volume *volume_of(const struct object *claim)
 
 static struct object *pod_of(const struct process *process)
 {
-    struct object *pod = find(&op_res_pods, process->name);
-    return pod != NULL && pod->id == process->pod_id ? pod : NULL;
+    return process->pod->json != NULL && process->pod->id == process->pod_id ? process->pod : NULL;
 }
 
 bool is_protected(const struct object *object)
@@ -100,6 +121,16 @@ bool is_protected(const struct object *object)
 static bool is_connected(int node)
 {
     return world.nodes[node].down == 0 && world.nodes[node].cut == 0;
+}
+
+void on_deletion_by_operator(const struct object *object)
+{
+    EACH_PROCESS(it)
+    {
+        if (it->pod_id == object->id && it->is_up && !is_leaving(object) && is_connected(it->node)) {
+            world.longest_stopped = DL_MAX(world.longest_stopped, it->unmerged);
+        }
+    }
 }
 
 /* --- the control plane --- */
@@ -122,9 +153,12 @@ static void watch_node(int index)
         node->is_ready = !node->is_ready;
         report_node(index);
     }
+    if (node->silent < node->grace + 300) {
+        return;
+    }
     EACH_OBJECT(pod, &op_res_pods)
     {
-        if (node->silent >= node->grace + 300 && node_of(pod) == index && !is_leaving(pod)) {
+        if (node_of(pod) == index && !is_leaving(pod)) {
             delete_object(pod, false);
         }
     }
@@ -162,6 +196,16 @@ static void run_set(struct object *set)
     }
 }
 
+static void mark_unschedulable(struct object *pod, const char *why)
+{
+    if (at(pod->json, "status", "conditions") == NULL) {
+        PATCH_WITH(pod,
+                   "{'status':{'conditions':[{'type':'PodScheduled','status':'False','reason':'Unschedulable','"
+                   "lastTransitionTime':'%s','message':'%s'}]}}",
+                   now_text(), why);
+    }
+}
+
 static void schedule_pod(struct object *pod)
 {
     bool is_syncer = strcmp(label_of(pod, OP_LABEL_ROLE), "syncer") == 0;
@@ -187,18 +231,14 @@ static void schedule_pod(struct object *pod)
         tell("%s is placed on node %d", pod->name, node);
         return;
     }
-    if (at(pod->json, "status", "conditions") == NULL) {
-        PATCH_WITH(pod,
-                   "{'status':{'conditions':[{'type':'PodScheduled','status':'False','reason':'Unschedulable','"
-                   "lastTransitionTime':'%s','message':'%s'}]}}",
-                   now_text(), volume != NULL ? "volume node affinity conflict" : "no node matches");
-    }
+    mark_unschedulable(pod, volume != NULL ? "volume node affinity conflict" : "no node matches");
 }
 
 /* --- kubelets --- */
 
 static void end_process(struct process *process, const char *last_word)
 {
+    world.longest_lost = DL_MAX(world.longest_lost, process->unmerged);
     process->is_up = process->is_reported = false;
     process->last_word = last_word;
     process->pause = 10;
@@ -244,7 +284,8 @@ static void start_container(const struct object *pod, struct process *process)
     process->restarts += process->last_word != NULL ? 1 : 0;
     process->is_up = true;
     process->is_reported = false;
-    process->age = process->alone = process->seeded_age = 0;
+    process->age = process->unmerged = 0;
+    process->load_seconds = process->is_syncer && process->volume->round != NONE ? world.load_seconds : 0;
     for (int s = 0; s < SHARDS; s++) {
         process->rounds[s] = NONE;
         process->terms[s] = 0;
@@ -270,24 +311,29 @@ static void run_export_pod(struct object *pod)
 static void run_pod(struct object *pod)
 {
     struct process *process = world.processes, *unused = NULL;
-    for (; process < world.processes + PROCESSES_MAX && process->pod_id != pod->id; process++) {
+    const struct process *end = world.processes + world.process_count;
+    for (; process < end && process->pod_id != pod->id; process++) {
         unused = process->pod_id == 0 ? process : unused;
     }
     if (is_leaving(pod)) {
         erase(pod);
     } else if (label_of(pod, OP_LABEL_ROLE)[0] == 0) {
         run_export_pod(pod);
-    } else if (process < world.processes + PROCESSES_MAX) {
+    } else if (process < end) {
         if (!process->is_up && !process->is_done && process->pause-- <= 0) {
             start_container(pod, process);
         }
         if (!process->is_reported && (process->is_up || process->last_word != NULL)) {
             report_process(pod, process);
         }
-    } else if (unused != NULL) {
+    } else if (!world.nodes[node_of(pod)].is_preparing && (unused != NULL || world.process_count < PROCESSES_MAX)) {
+        unused = unused != NULL ? unused : &world.processes[world.process_count++];
         struct volume *volume = volume_of(claim_of(pod));
         *unused = (struct process){.pod_id = pod->id,
+                                   .pod = pod,
                                    .node = node_of(pod),
+                                   .learner = (int)strtol(label_of(pod, OP_LABEL_LEARNER), NULL, 10),
+                                   .is_spare = strcmp(label_of(pod, OP_LABEL_ROLE), OP_ROLE_SPARE) == 0,
                                    .is_syncer = volume != NULL,
                                    .volume = volume,
                                    .shard = volume != NULL ? volume->shard : 0,
@@ -303,6 +349,11 @@ static bool is_following(const struct process *learner, const struct process *sy
     return !learner->is_syncer && learner->is_up && learner->syncers[syncer->shard] == syncer;
 }
 
+static bool is_loading(const struct process *syncer)
+{
+    return syncer->age < syncer->load_seconds;
+}
+
 static void find_weights(struct process *syncer)
 {
     struct volume *volume = syncer->volume;
@@ -311,7 +362,7 @@ static void find_weights(struct process *syncer)
     {
         if (is_following(learner, syncer) && syncer->age >= 4) {
             volume->round = DL_MAX(volume->round, has_trained ? learner->rounds[syncer->shard] : 0);
-            syncer->seeded_age = volume->round != NONE && has_trained ? syncer->age : 0;
+            volume->is_from_learners = volume->round != NONE && has_trained;
         }
     }
     if (volume->round == NONE && has_trained && (syncer->term == 0 || syncer->age >= ELECTION_SECONDS)) {
@@ -362,20 +413,21 @@ static void run_syncer(struct process *syncer)
 /* A learner keeps a connection for as long as it works, and otherwise finds the pod that DNS names. */
 static void run_learner(struct process *learner)
 {
-    bool is_alone = false;
+    bool is_alone = false, has_weights = true;
     EACH_PROCESS(it)
     {
         if (it->is_syncer && it->is_up && learner->syncers[it->shard] == NULL && pod_of(it) != NULL &&
-            it->term >= learner->terms[it->shard]) {
+            !is_loading(it) && it->term >= learner->terms[it->shard]) {
             learner->syncers[it->shard] = it;
         }
     }
     for (int s = 0; s < world.shards; s++) {
-        is_alone = is_alone || learner->syncers[s] == NULL;
+        is_alone = is_alone || learner->syncers[s] == NULL || learner->syncers[s]->volume->round == NONE;
+        has_weights = has_weights && learner->rounds[s] != NONE;
     }
-    learner->alone = is_alone ? learner->alone + 1 : 0;
-    if (learner->is_done || learner->alone > 1800) {
-        end_process(learner, learner->is_done ? "succeeded" : "");
+    learner->unmerged = is_alone && has_weights && !learner->is_done ? learner->unmerged + 1 : 0;
+    if (learner->is_done) {
+        end_process(learner, "succeeded");
     }
 }
 
@@ -383,26 +435,30 @@ enum dl_rc ask_syncer(const char *pod, char *body, size_t size)
 {
     EACH_PROCESS(syncer)
     {
-        if (!syncer->is_up || strcmp(syncer->name, pod) != 0 || pod_of(syncer) == NULL || !is_connected(syncer->node)) {
+        if (!syncer->is_syncer || !syncer->is_up || strcmp(syncer->name, pod) != 0 || pod_of(syncer) == NULL ||
+            !is_connected(syncer->node)) {
             continue;
         }
         const struct volume *volume = syncer->volume;
-        if (volume->round == NONE) {
-            snprintf(body, size, DL_NOTICE_ELECTING);
+        if (volume->round == NONE || is_loading(syncer)) {
+            snprintf(body, size,
+                     volume->round == NONE ? DL_NOTICE_ELECTING : DL_NOTICE_RESTORING ": 1 of 2 fragments\n");
             return DL_ENET;
         }
         cJSON *status = json_of(
-            "{'job':'demo','shard':%d,'shards':%d,'phase':'%s','round':%d,'learnersWanted':%d,'warning':'%s','failover'"
-            ":{'term':%d,'hasCheckpoint':%s}}",
+            "{'job':'demo','shard':%d,'shards':%d,'phase':'%s','round':%d,'learnersWanted':%d,'tokensMerged':%d,'"
+            "tokensLost':0,'failover':{'term':%d,'hasCheckpoint':%s,'fromLearners':%s}}",
             syncer->shard, world.shards, volume->is_finished ? "Finishing" : "Training", volume->round, world.replicas,
-            syncer->seeded_age > 0 && syncer->age < syncer->seeded_age + 300 ? DL_WARNING_FAILOVER : "", syncer->term,
-            world.checkpoints[syncer->shard] != NONE ? "true" : "false");
+            2 * volume->round, syncer->term, world.checkpoints[syncer->shard] != NONE ? "true" : "false",
+            volume->is_from_learners ? "true" : "false");
+        cJSON_AddItemToArray(op_tree_array(status, "fragments"), json_of("{'fragment':%d,'version':1}", syncer->shard));
         EACH_PROCESS(it)
         {
             if (is_following(it, syncer)) {
                 cJSON_AddItemToArray(op_tree_array(status, "learners"),
-                                     json_of("{'learner':%c,'uid':'u%d','state':'connected','standby':true}",
-                                             it->name[strlen("demo-learner-")], it->pod_id));
+                                     json_of("{'learner':%d,'uid':'u%d','state':'connected','standby':true,'"
+                                             "tokensPerSecond':%d}",
+                                             it->learner, it->pod_id, it->age >= world.join_seconds));
             }
         }
         bool fits = cJSON_PrintPreallocated(status, body, (int)size, false);
@@ -423,9 +479,10 @@ static void run_control_plane(void)
     }
     EACH_OBJECT(pod, &op_res_pods)
     {
-        if (node_of(pod) == NONE) {
+        int node = node_of(pod);
+        if (node == NONE && group_of(pod)[0] == 0) {
             schedule_pod(pod);
-        } else if (is_connected(node_of(pod))) {
+        } else if (node != NONE && is_connected(node)) {
             run_pod(pod);
         }
     }
@@ -442,6 +499,9 @@ static void run_world(void)
     if (!api.is_down) {
         run_control_plane();
     }
+    if (world.run_more != NULL) {
+        world.run_more();
+    }
     EACH_PROCESS(it)
     {
         bool is_orphan = pod_of(it) == NULL && is_connected(it->node) && !api.is_down;
@@ -450,7 +510,7 @@ static void run_world(void)
         }
         it->pod_id = is_orphan ? 0 : it->pod_id;
         it->age++;
-        if (it->is_up) {
+        if (it->is_up && !it->is_spare) {
             it->is_syncer ? run_syncer(it) : run_learner(it);
         }
     }
@@ -459,5 +519,118 @@ static void run_world(void)
         node->cut -= node->cut > 0 ? 1 : 0;
     }
 }
+
+/* --- a run --- */
+
+static inline void start_operator(void)
+{
+    const struct op_controller_options options = {.render = {.syncer_image = "s", .worker_image = "w"},
+                                                  .key_namespace = "a",
+                                                  .key_name = "key",
+                                                  .poll_ns = world.poll_seconds * S};
+    struct dl_err err;
+    if (controller == NULL && op_controller_new(NULL, &options, &controller, &err) != DL_OK) {
+        abort();
+    }
+}
+
+static inline void stop_operator(void)
+{
+    op_controller_free(dl_take(controller));
+}
+
+/* With SIM_SEED in the environment, the run tells its story. */
+static inline void begin_world(uint64_t seed, const struct world *settings)
+{
+    dl_log_init("demo", "operator", DL_LOG_ERROR);
+    api = (struct api){.now_ns = 1800000000 * S, .tells = getenv("SIM_SEED") != NULL};
+    dl_rng_init(&api.rng, seed, 0);
+    world = *settings;
+    for (int i = 0; i < NODES; i++) {
+        world.nodes[i] = (struct node){.grace = 40 + draw(15), .is_ready = true, .takes_syncers = true};
+        report_node(i);
+    }
+    for (int s = 0; s < SHARDS; s++) {
+        world.checkpoints[s] = world.newest[s] = world.exported[s] = NONE;
+    }
+}
+
+/* `pools` is the content of that list. The job has `world.replicas` learners. */
+static inline void create_job(int learners_max, const char *pools)
+{
+    create(&op_res_jobs, "demo",
+           json_of("{'spec':{'training':{'tokenBudget':1000,'data':{'paths':['x']}},'sync':{'fragments':2},'syncer':{'"
+                   "shards':%d},'learners':{'min':1,'max':%d,'replicas':%d,'pools':[%s]}}}",
+                   world.shards, learners_max, world.replicas, pools));
+    start_operator();
+}
+
+static inline void end_world(void)
+{
+    stop_operator();
+    for (int i = 0; i < api.object_count; i++) {
+        cJSON_Delete(api.objects[i].json);
+    }
+    for (int i = 0; i < CALLS_MAX; i++) {
+        cJSON_Delete(api.calls[i].id != 0 ? api.calls[i].body : NULL);
+    }
+}
+
+static inline void pass_turn(int turn)
+{
+    api.now_ns += S / TURNS_PER_SECOND + 1;
+    api_turn();
+    if (turn % TURNS_PER_SECOND == 0) {
+        run_world();
+    }
+}
+
+static inline void pass_seconds(int seconds)
+{
+    for (int turn = 0; turn < seconds * TURNS_PER_SECOND; turn++) {
+        pass_turn(turn);
+    }
+}
+
+static inline struct object *job(void)
+{
+    return find(&op_res_jobs, "demo");
+}
+
+static inline bool has_condition(const char *type, const char *reason, const char *part)
+{
+    const cJSON *item;
+    cJSON_ArrayForEach(item, at(job()->json, "status", "conditions"))
+    {
+        if (strcmp(dl_json_text(item, "type", ""), type) == 0) {
+            return strcmp(dl_json_text(item, "reason", ""), reason) == 0 &&
+                   strstr(dl_json_text(item, "message", ""), part) != NULL;
+        }
+    }
+    return false;
+}
+
+/* Learners' pods that train in a group of the cloud, or on the fixed nodes for "". */
+static inline int count_training(const char *group)
+{
+    int count = 0;
+    EACH_PROCESS(it)
+    {
+        count += it->is_up && it->syncers[0] != NULL && it->age >= world.join_seconds && pod_of(it) != NULL &&
+                 strcmp(group_of(it->pod), group) == 0;
+    }
+    return count;
+}
+
+/* For a test that has a function pass(seconds). */
+#define WITHIN(seconds, condition)                                                                                     \
+    do {                                                                                                               \
+        for (int left_ = (seconds); left_ > 0 && !(condition); left_--) {                                              \
+            pass(1);                                                                                                   \
+        }                                                                                                              \
+        CU_ASSERT(condition);                                                                                          \
+    } while (0)
+
+#define PLAIN_TEMPLATE "'template':{'spec':{'containers':[{'name':'learner','image':'i','command':['train']}]}}"
 
 #endif
