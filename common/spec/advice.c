@@ -253,6 +253,14 @@ static void on_pools(const struct advice *a)
     for (uint32_t i = 0; i < l->pool_count; i++) {
         const struct dl_pool_spec *pool = &l->pools[i];
         reach += DL_MAX(pool->replicas, pool->scavenge.enabled ? pool->scavenge.max : 0u);
+        if (pool->fallback.pool[0] != 0 && (pool->fallback.max == 0 || pool->replicas == 0)) {
+            advise(a, "spec.learners.pools",
+                   ": pool %s never falls back, since that takes fallback.max and replicas above 0", pool->name);
+        } else if (pool->fallback.max > 0 && l->replicas == l->max) {
+            advise(a, "spec.learners.max",
+                   " %u: while pool %s falls back, a pending pod takes one learner's place; use %u", l->max, pool->name,
+                   l->max + 1);
+        }
     }
     if (reach > l->max) {
         advise(a, "spec.learners.max",

@@ -30,6 +30,7 @@
 #define HAS_NO_SYNCERS                                                                                                 \
     "invitation excludes syncer.shards, syncer.expose and bucket.url: the inviting job has the syncers"
 #define POOL_SIZES "minPodsPerLearner must be podsPerLearner or below it by a multiple of podsPerLearnerStep"
+#define POOL_FALLBACK "with fallback.max, fallback.pool must name another pool that has no fallback itself"
 
 /* They stand at `spec`, or at what has no default of its own: the API server checks the defaults of an object before it
  * fills in the defaults inside it. */
@@ -53,6 +54,10 @@ const struct dl_rule dl_spec_rules[] = {
      "(p.minPodsPerLearner <= p.podsPerLearner && "
      "(p.podsPerLearner - p.minPodsPerLearner) % p.podsPerLearnerStep == 0))",
      POOL_SIZES},
+    {"spec",
+     "!has(self.learners.pools) || self.learners.pools.all(p, p.fallback.max == 0 || (has(p.fallback.pool) && "
+     "self.learners.pools.exists(q, q.name == p.fallback.pool && q.fallback.max == 0)))",
+     POOL_FALLBACK},
     {"spec", "type(self.sync.quorum) != int || self.sync.quorum <= self.learners.max",
      "sync.quorum must not exceed learners.max"},
     {"spec", "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= self.learners.max",
@@ -160,6 +165,16 @@ static enum dl_rc share_out_replicas(struct dl_learners_spec *l, bool has_replic
     return DL_OK;
 }
 
+static bool can_take_fallback(const struct dl_learners_spec *l, const char *name)
+{
+    for (uint32_t i = 0; i < l->pool_count; i++) {
+        if (strcmp(l->pools[i].name, name) == 0) {
+            return l->pools[i].fallback.max == 0;
+        }
+    }
+    return false;
+}
+
 static enum dl_rc check_learners(struct dl_spec *spec, bool has_replicas, struct dl_err *err)
 {
     struct dl_learners_spec *l = &spec->learners;
@@ -177,6 +192,10 @@ static enum dl_rc check_learners(struct dl_spec *spec, bool has_replicas, struct
         if (min != 0 && (min > max || (max - min) % pool->pods_step != 0)) {
             return dl_err_set(err, DL_EINVAL, "spec.learners.pools[%s]: " POOL_SIZES "; they are %u, %u and %u",
                               pool->name, min, max, pool->pods_step);
+        }
+        if (pool->fallback.max > 0 && !can_take_fallback(l, pool->fallback.pool)) {
+            return dl_err_set(err, DL_EINVAL, "spec.learners.pools[%s]: " POOL_FALLBACK "; it is '%s'", pool->name,
+                              pool->fallback.pool);
         }
     }
     const struct dl_count_or_percent quorums[] = {spec->sync.quorum, spec->sync.warmup.quorum};

@@ -41,6 +41,7 @@ static const struct {
     {"spec.learners", "The processes that train."},
     {"spec.learners.pools", "Groups of learners that share a pod template, such as on-demand and spot."},
     {"spec.learners.pools.scavenge", "Extra learners that run while the cluster has spare capacity."},
+    {"spec.learners.pools.fallback", "Where the pool's learners run while it has no capacity."},
     {"spec.learners.pools.gang", "Gang scheduling for learners with several pods."},
 };
 
@@ -430,6 +431,8 @@ static const char status_after_phase[] =
     "replicas.'}\n"
     "                        pods: {type: integer, format: int64, description: Pods of the running learners.}\n"
     "                        shrunk: {type: integer, format: int64, description: Running below podsPerLearner.}\n"
+    "                        fallback: {type: integer, format: int64, description: Replicas in the fallback pool.}\n"
+    "                        message: {type: string, description: Why they are there.}\n"
     "                      required: [name]\n"
     "                  remote: {type: integer, format: int64, description: Connected by invitation.}\n"
     "                  lostSeconds: {type: integer, format: int64, description: Training of learners that ended while "

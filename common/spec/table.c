@@ -332,8 +332,13 @@ const struct dl_field dl_pool_fields[] = {
     U32("scavenge.max", scavenge.max, "0", 0, DL_SPEC_LEARNERS_MAX, 0,
         "Maximum size of the pool when it scales up onto spare capacity; 0: disabled."),
     U32("scavenge.pendingSeconds", scavenge.pending_seconds, "120", 1, 86400, 0,
-        "Seconds after which an extra learner that cannot be scheduled is removed."),
+        "Seconds after which a learner without a node counts as having none, unless an autoscaler has promised one. An "
+        "extra learner is then removed."),
     U32("scavenge.cooldownSeconds", scavenge.cooldown_seconds, "60", 1, 86400, 0, "Seconds between scale-ups."),
+    {"fallback.pool", DL_FIELD_STRING, AT(fallback.pool), sizeof(((struct dl_pool_spec *)0)->fallback.pool), NULL, NULL,
+     0, 0, DL_FIELD_ADDED, "Name of the pool that runs this pool's replicas while they get no nodes."},
+    U32("fallback.max", fallback.max, "0", 0, DL_SPEC_LEARNERS_MAX, DL_FIELD_ADDED,
+        "Most learners that the fallback pool takes at a time; 0: disabled."),
     ENUM("gang.scheduler", gang.scheduler, gangs, "none", 0,
          "Gang scheduler for the pods of a learner; none: pods are scheduled individually."),
     {"gang.queue", DL_FIELD_STRING, AT(gang.queue), sizeof(((struct dl_pool_spec *)0)->gang.queue), NULL, NULL, 0, 0, 0,
@@ -342,7 +347,8 @@ const struct dl_field dl_pool_fields[] = {
      NULL, NULL, 0, 0, 0,
      "Node label, such as topology.kubernetes.io/zone, whose value must be the same for all pods of a learner."},
     U32("gang.pendingSeconds", gang.pending_seconds, "300", 1, 86400, 0,
-        "Seconds after which the pods of a partly scheduled learner are deleted, to be retried later."),
+        "Seconds after which the pods of a partly scheduled learner are deleted, to be retried later, unless an "
+        "autoscaler has promised their nodes."),
     {"template", DL_FIELD_RAW, AT(template_json), 0, NULL, NULL, 0, 0, 0, "PodTemplateSpec of the pool's learners."},
 };
 const size_t dl_pool_field_count = DL_COUNT_OF(dl_pool_fields);

@@ -31,7 +31,7 @@ spec:
           - name: data
             persistentVolumeClaim: {claimName: training-data, readOnly: true}
     - name: spot               # one pod per learner, so that a preemption stops nobody else
-      scavenge: {max: 13, pendingSeconds: 300, cooldownSeconds: 60}
+      scavenge: {max: 13}
       template:
         spec:
           priorityClassName: diloco-scavenged

@@ -1,4 +1,4 @@
-# Three steady learners and up to 13 more on EC2 Spot nodes that Karpenter brings up for them. Notice: 120 s; Karpenter then taints the
+# Three steady learners and 4 to 13 more on EC2 Spot nodes that Karpenter brings up for them. Notice: 120 s; Karpenter then taints the
 # node karpenter.sh/disrupted and drains it. Managed node groups: nodeSelector {eks.amazonaws.com/capacityType: SPOT} instead.
 # The toleration is for a NodePool that taints its spot nodes; leave it out when yours does not.
 apiVersion: diloco.dev/v1alpha1
@@ -17,7 +17,7 @@ spec:
   learners:
     min: 2
     max: 16
-    replicas: 3
+    replicas: 7
     pools:
     - name: steady
       replicas: 3
@@ -32,7 +32,9 @@ spec:
           - name: data
             persistentVolumeClaim: {claimName: training-data, readOnly: true}
     - name: spot               # one pod per learner, so that a preemption stops nobody else
-      scavenge: {max: 13, pendingSeconds: 180, cooldownSeconds: 60}
+      replicas: 4
+      fallback: {pool: steady, max: 4}   # without spot capacity these four run there, at the on-demand price
+      scavenge: {max: 13}
       template:
         spec:
           priorityClassName: diloco-scavenged

@@ -189,6 +189,22 @@ void op_pods_limit_start(const struct turn *t, struct op_held_pod *held, struct 
     }
 }
 
+static void tell_fallbacks(const struct turn *t)
+{
+    for (uint32_t i = 0; i < t->wanted.pool_count; i++) {
+        const struct op_plan_pool *pool = &t->plan.pools[i];
+        const struct op_wanted_pool *wanted = &t->wanted.pools[i];
+        if (pool->lent > 0 && pool->lent_before == 0) {
+            op_job_event(t->c, t->job, true, "FallbackStarted", wanted->name,
+                         "pool %s gets no nodes, so up to %u of its learners run in pool %s", wanted->name,
+                         wanted->fallback_max, t->wanted.pools[wanted->fallback_pool].name);
+        } else if (pool->lent == 0 && pool->lent_before > 0) {
+            op_job_event(t->c, t->job, false, "FallbackEnded", wanted->name, "pool %s no longer uses its fallback",
+                         wanted->name);
+        }
+    }
+}
+
 void op_pods_carry_out(struct turn *t)
 {
     if (t->job->guest == NULL) {
@@ -197,6 +213,7 @@ void op_pods_carry_out(struct turn *t)
     tell_leaving(t);
     tell_restarts(t);
     tell_excluded(t);
+    tell_fallbacks(t);
     for (uint32_t i = 0; i < t->plan.change_count; i++) {
         const struct op_change *change = &t->plan.changes[i];
         switch (change->type) {

@@ -105,7 +105,9 @@ static void find_problem(struct turn *t)
         const struct op_held_pod *held = t->bucket->pods[i];
         uint32_t pool = op_wanted_pool_index(&job->wanted, held->pod.pool);
         op_problem_of_pod(&held->pod, &held->events, held->name,
-                          held->pod.kind == OP_LEARNER && t->plan.pools[pool].scavenged > 0, t->wall_ns, &t->problem);
+                          held->pod.kind == OP_LEARNER &&
+                              (t->plan.pools[pool].scavenged > 0 || t->plan.pools[pool].is_covered),
+                          t->wall_ns, &t->problem);
     }
     if (t->wanted.keeps_syncers) {
         op_guest_problem(job->guest, &t->problem);
@@ -285,6 +287,19 @@ static void describe_end(struct turn *t)
     }
 }
 
+/* An autoscaler's reason says more than the scheduler's. It stands while the autoscaler tries again. */
+static void find_shortages(const struct turn *t, const char *shortages[DL_SPEC_POOLS_MAX])
+{
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_held_pod *held = t->bucket->pods[i];
+        if (held->pod.kind != OP_LEARNER || !held->pod.is_unschedulable) {
+            continue;
+        }
+        const char **why = &shortages[op_wanted_pool_index(&t->wanted, held->pod.pool)];
+        *why = held->events.refusal[0] != 0 ? held->events.refusal : *why != NULL ? *why : held->pod.message;
+    }
+}
+
 void op_status_say(struct turn *t)
 {
     struct op_job *job = t->job;
@@ -313,6 +328,7 @@ void op_status_say(struct turn *t)
         .started_ns = job->life->started_ns,
         .now_ns = t->wall_ns,
     };
+    find_shortages(t, facts.shortages);
     enum op_job_phase phase = op_facts_phase(&facts);
     op_life_on_phase(job, phase, t->wall_ns);
     facts.started_ns = job->life->started_ns;

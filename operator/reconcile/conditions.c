@@ -312,6 +312,20 @@ static void put_number_text(struct dl_json_out *out, const char *key, double val
     dl_json_put_text(out, key, isfinite(value) ? text : NULL);
 }
 
+static void put_fallback(const struct op_facts *facts, uint32_t pool, struct dl_json_out *out)
+{
+    const char *why = facts->shortages[pool];
+    char text[OP_CONDITION_MESSAGE_MAX];
+    uint32_t lent = facts->plan->pools[pool].lent;
+    dl_json_put_u64(out, "fallback", lent);
+    if (lent > 0) {
+        snprintf(text, sizeof text, "pool %s has %u of its learners: %s",
+                 facts->wanted->pools[facts->wanted->pools[pool].fallback_pool].name, lent,
+                 why != NULL ? why : "they return as their replacements begin to train");
+        dl_json_put_text(out, "message", text);
+    }
+}
+
 static void put_learners(const struct op_facts *facts, struct dl_json_out *out)
 {
     const struct op_plan *plan = facts->plan;
@@ -333,6 +347,7 @@ static void put_learners(const struct op_facts *facts, struct dl_json_out *out)
         dl_json_put_u64(out, "scavenged", plan->pools[i].scavenged);
         dl_json_put_u64(out, "pods", plan->pools[i].size);
         dl_json_put_u64(out, "shrunk", plan->pools[i].shrunk);
+        put_fallback(facts, i, out);
         dl_json_object_end(out);
     }
     dl_json_array_end(out);

@@ -67,8 +67,9 @@ struct op_facts {
     const char *saved_state;          /* For status.controllerState; NULL removes it. */
     const char *url;                  /* Where invited learners connect; NULL: nowhere. */
     bool has_started_syncers;
-    bool lacks_weights;               /* A syncer is loading them, or waiting for them. */
-    double lost_seconds, lost_tokens; /* Training that no syncer has heard of (outage.h). */
+    bool lacks_weights;                       /* A syncer is loading them, or waiting for them. */
+    double lost_seconds, lost_tokens;         /* Training that no syncer has heard of (outage.h). */
+    const char *shortages[DL_SPEC_POOLS_MAX]; /* Why a pool that falls back gets no nodes; NULL: unknown. */
     uint32_t learners_min;
     uint32_t active; /* Pods that exist, in any state. */
     int64_t generation;

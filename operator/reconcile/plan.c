@@ -327,6 +327,7 @@ static void run(struct op_planner *planner)
     planner->upload_since_ns = 0;
     planner->is_upload_over = planner->is_upload_missed = false;
     op_planner_heal(planner);
+    op_planner_fall_back(planner);
     op_planner_scavenge(planner);
     op_planner_scale(planner);
     op_planner_free_quota(planner);
@@ -401,7 +402,7 @@ static void count_learners(const struct op_planner *planner, struct op_plan *pla
     }
 }
 
-static void describe_learners(struct op_plan *plan)
+static void describe_learners(const struct op_wanted *wanted, struct op_plan *plan)
 {
     uint32_t shrunk = 0;
     for (uint32_t i = 0; i < DL_SPEC_POOLS_MAX; i++) {
@@ -411,6 +412,13 @@ static void describe_learners(struct op_plan *plan)
         snprintf(plan->message, sizeof plan->message, "%u/%u learners connected", plan->connected, plan->desired);
     if (shrunk > 0) {
         snprintf(plan->message + used, sizeof plan->message - (size_t)used, ", %u below full size", shrunk);
+    }
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        size_t length = strlen(plan->message);
+        if (plan->pools[i].lent > 0) {
+            snprintf(plan->message + length, sizeof plan->message - length, ", %u in pool %s in place of %s",
+                     plan->pools[i].lent, wanted->pools[wanted->pools[i].fallback_pool].name, wanted->pools[i].name);
+        }
     }
 }
 
@@ -444,7 +452,7 @@ static void describe(struct op_planner *planner, struct op_plan *plan)
     } else {
         plan->phase = OP_JOB_RUNNING;
         plan->reason = plan->connected < plan->desired ? OP_REASON_WAITING : OP_REASON_NONE;
-        describe_learners(plan);
+        describe_learners(planner->wanted, plan);
     }
 }
 

@@ -37,6 +37,9 @@
  *                its next incarnation if that starts soon. Under Kueue a learner is never stopped for a resize, which
  *                would cost its quota or its place in the queue.
  *   Autoscalers  No timer withdraws a pod while an autoscaler says that its node is on its way.
+ *   Scavenging   A pool asks for more learners in growing steps while each of them has a node or is promised one.
+ *                Those that get none are withdrawn, and the pool backs off (plan_pools.c).
+ *   Fallback     Another pool runs substitutes for replicas that get no node, until those train (plan_fallback.c).
  *   Joining      A learner that twice ends with 0 without having joined is given up. One that runs without joining is
  *                reported, and later restarted (plan_join.c).
  *   Templates    An instance that has never run is replaced when its template changes. One that runs is left alone.
@@ -162,6 +165,7 @@ struct op_wanted_pool {
     bool scavenges;
     uint32_t scavenge_max; /* Learners of this pool, the steady ones included. */
     int64_t pending_ns, cooldown_ns;
+    uint32_t fallback_pool, fallback_max; /* Where substitutes for its replicas run, and how many at most; 0: none. */
     int64_t gang_pending_ns; /* Bound of the time for which a learner holds room for only some of its pods. */
     struct op_sizes sizes;
     bool is_queued;      /* Kueue admits each incarnation anew, at one size. */
@@ -282,10 +286,12 @@ struct op_change {
 
 struct op_plan_pool {
     uint32_t desired, running, connected;
-    uint32_t scavenged;    /* So many of `desired` are beyond the pool's replicas. */
-    uint32_t size, shrunk; /* The running learners' sizes added up; how many of them are below the full size. */
-    uint32_t excluded;     /* Not 0: this call has excluded the sizes up to this one, */
-    int64_t excluded_ns;   /* for so long. */
+    uint32_t scavenged;         /* So many of `desired` are beyond the pool's replicas. */
+    uint32_t lent, lent_before; /* Its replicas that have a substitute in its fallback pool; and before this call. */
+    bool is_covered;            /* All that lack a node have one. */
+    uint32_t size, shrunk;      /* The running learners' sizes added up; how many of them are below the full size. */
+    uint32_t excluded;          /* Not 0: this call has excluded the sizes up to this one, */
+    int64_t excluded_ns;        /* for so long. */
 };
 
 enum op_absence { OP_ABSENCE_NONE, OP_ABSENCE_RUNS, OP_ABSENCE_EXITS }; /* What a learner does instead of joining. */

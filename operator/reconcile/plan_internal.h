@@ -51,10 +51,17 @@ struct op_slot {
 struct op_scavenging {
     uint32_t extra; /* Learners beyond the pool's replicas. */
     int64_t grown_ns, backoff_until_ns;
+    uint32_t step;     /* Learners that the last growth added; 0: it has failed, or there was none. */
     uint32_t failures; /* In a row. */
     bool has_grown;
     bool last_failed;
-    bool has_adopted; /* A learner that an earlier planner started has appeared, and `extra` may not cover it. */
+    bool is_autoscaled; /* An autoscaler has answered one of its pods. */
+    bool has_adopted;   /* A learner that an earlier planner started has appeared, and `extra` may not cover it. */
+};
+
+struct op_fallback {
+    uint32_t lent;    /* Replicas that have a substitute in the fallback pool. */
+    uint32_t doubled; /* So many of those are also asked for in their own pool. */
 };
 
 struct op_suspect_node {
@@ -70,6 +77,7 @@ struct op_planner {
     struct op_slot *syncers, *learners;
     struct op_slot evaluator;
     struct op_scavenging scavenging[DL_SPEC_POOLS_MAX];
+    struct op_fallback fallbacks[DL_SPEC_POOLS_MAX];
     struct op_size_record size_records[DL_SPEC_POOLS_MAX];
     bool is_started;
     bool had_syncers; /* All were ready once: learners that run train on without them. */
@@ -171,6 +179,28 @@ void op_planner_blame_node(struct op_planner *planner, const char *node, uint32_
 void op_planner_avoid_node(struct op_planner *planner, const char *node);
 /* Forgives nodes, withdraws learners whose node ends or that find no other, and retries those that were given up. */
 void op_planner_heal(struct op_planner *planner);
+
+/* plan_supply.c */
+enum op_supply {
+    OP_SUPPLY_PLACED, /* The learner has all its nodes. */
+    OP_SUPPLY_COMING,
+    OP_SUPPLY_NONE,
+    OP_SUPPLY_OPEN, /* It is too early to tell, or the learner has another problem. */
+    OP_SUPPLY_COUNT
+};
+struct op_census { /* Of a pool's learners. */
+    uint32_t members, training;
+    uint32_t with[OP_SUPPLY_COUNT];
+};
+bool op_slot_is_member(const struct op_slot *slot, uint32_t pool);
+/* Call these two only for a pool that is wanted. */
+enum op_supply op_planner_supply(struct op_planner *planner, const struct op_slot *slot);
+struct op_census op_planner_census(struct op_planner *planner, uint32_t pool);
+
+/* plan_fallback.c */
+/* Call before op_planner_scavenge. */
+void op_planner_fall_back(struct op_planner *planner);
+uint32_t op_planner_substitutes_in(const struct op_planner *planner, uint32_t pool);
 
 /* plan_pools.c */
 void op_planner_scavenge(struct op_planner *planner);

@@ -5,63 +5,122 @@
 #include "common/mem.h"
 #include "operator/reconcile/plan_internal.h"
 
-#define SCAVENGE_BACKOFF_DOUBLINGS_MAX 6 /* 64 times the cooldown. */
+/* The back-off of a scavenging pool reaches 64 cooldowns, and ends when a node appears. Behind an autoscaler none
+ * appears unless a pod asks, and the autoscaler has a back-off of its own. */
+#define DOUBLINGS_MAX 6u
+#define AUTOSCALED_DOUBLINGS_MAX 1u
+#define PROMISED_GROWTH 16u /* Steps of 1, 16 and 256 learners. */
 /* After a pod is gone, its quota has to be released and the syncer's admission checked again. */
 #define QUOTA_SETTLE_NS INT64_C(6000000000)
-
-static bool is_member(const struct op_slot *slot, uint32_t pool)
-{
-    return slot->exists && !slot->leaving && slot->pool == pool;
-}
 
 static uint32_t count_members(const struct op_planner *planner, uint32_t pool)
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < planner->learner_count; i++) {
-        count += is_member(&planner->learners[i], pool) ? 1 : 0;
+        count += op_slot_is_member(&planner->learners[i], pool) ? 1 : 0;
     }
     return count;
 }
 
-/* --- scavenging: while all of a pool's learners run, add one more; take back one that finds no place --- */
+static void retire(struct op_slot *slot)
+{
+    slot->leaving = true;
+    slot->withdrawals = 0;
+    if (!op_slot_is_up(slot)) {
+        slot->exists = slot->leaving = slot->given_up = false;
+        slot->crashes = slot->short_lives = 0;
+    }
+}
 
-static void take_back(struct op_planner *planner, uint32_t pool)
+/* The learners that a pool has without scavenging. */
+static uint32_t base_size(const struct op_planner *planner, uint32_t pool)
+{
+    const struct op_fallback *fallback = &planner->fallbacks[pool];
+    return planner->wanted->pools[pool].replicas - fallback->lent + fallback->doubled +
+           op_planner_substitutes_in(planner, pool);
+}
+
+/* The places of learners_max that are left for scavenging. */
+static uint32_t spare_places(const struct op_planner *planner)
+{
+    uint32_t spare = planner->wanted->learners_max;
+    for (uint32_t pool = 0; pool < planner->wanted->pool_count; pool++) {
+        spare -= DL_MIN(spare, base_size(planner, pool));
+    }
+    return spare;
+}
+
+/* --- scavenging ---
+ *
+ * Only a pending pod shows whether there is capacity. A pool asks for one learner, and for more after each cooldown in
+ * which all got a node or the promise of one. It does not wait for boots and image pulls, so these overlap. Learners
+ * that get no node are withdrawn as soon as that is known. The last one stays for `pending_ns`, in case the autoscaler
+ * tries again, and then the pool backs off and begins with one. */
+
+static void back_off(struct op_planner *planner, uint32_t pool, bool is_last)
 {
     struct op_scavenging *state = &planner->scavenging[pool];
-    const struct op_wanted_pool *wanted = &planner->wanted->pools[pool];
-    state->extra--;
+    uint32_t doublings = DL_MIN(state->failures, state->is_autoscaled ? AUTOSCALED_DOUBLINGS_MAX : DOUBLINGS_MAX);
+    state->backoff_until_ns = planner->now_ns + (planner->wanted->pools[pool].cooldown_ns << doublings);
+    state->failures += is_last ? 1 : 0;
     state->last_failed = true;
-    int64_t wait_ns = wanted->cooldown_ns;
-    for (uint32_t i = 0; i < state->failures && i < SCAVENGE_BACKOFF_DOUBLINGS_MAX; i++) {
-        wait_ns *= 2;
+    state->step = 0;
+}
+
+static void take_back(struct op_planner *planner, uint32_t pool, uint32_t lacking)
+{
+    struct op_scavenging *state = &planner->scavenging[pool];
+    for (uint32_t i = planner->learner_count; i-- > 0 && state->extra > 0;) {
+        struct op_slot *slot = &planner->learners[i];
+        const struct op_instance *current = slot->current;
+        if (!op_slot_is_member(slot, pool) || op_planner_supply(planner, slot) != OP_SUPPLY_NONE) {
+            continue;
+        }
+        state->is_autoscaled = state->is_autoscaled || (current != NULL && current->is_refused);
+        if (lacking == 1 && current != NULL &&
+            !op_planner_is_due(planner, current->since_ns + planner->wanted->pools[pool].pending_ns)) {
+            return;
+        }
+        retire(slot);
+        state->extra--;
+        back_off(planner, pool, --lacking == 0 || state->extra == 0);
+        if (current != NULL && current->pods_placed > 0) {
+            return; /* The room that it frees may complete another learner. */
+        }
     }
-    state->failures++;
-    state->backoff_until_ns = planner->now_ns + wait_ns;
+}
+
+/* A promise is cheap to test, since an autoscaler answers in seconds. Learners of several pods that compete for the
+ * nodes at hand would each get some, so those are added one at a time. */
+static uint32_t next_step(const struct op_planner *planner, uint32_t pool, bool is_promised)
+{
+    uint32_t step = planner->scavenging[pool].step;
+    step = is_promised ? PROMISED_GROWTH * step : planner->wanted->pools[pool].sizes.max > 1 ? 1 : 2 * step;
+    return DL_MAX(step, 1u);
 }
 
 /* A pool that grew beyond learners_max would take the place of another pool's learner. */
-static bool is_job_full(const struct op_planner *planner)
+static uint32_t room_to_grow(const struct op_planner *planner, uint32_t pool)
 {
-    uint32_t total = planner->wanted->remote_learners;
+    const struct op_wanted_pool *wanted = &planner->wanted->pools[pool];
+    uint32_t taken = planner->wanted->remote_learners, spare = spare_places(planner);
     for (uint32_t i = 0; i < planner->wanted->pool_count; i++) {
-        total += planner->wanted->pools[i].replicas + planner->scavenging[i].extra;
+        taken += planner->scavenging[i].extra;
     }
-    return total >= planner->wanted->learners_max;
+    uint32_t size = wanted->replicas + planner->scavenging[pool].extra;
+    return DL_MIN(spare - DL_MIN(spare, taken), wanted->scavenge_max - DL_MIN(wanted->scavenge_max, size));
 }
 
 /* Makes the scavenged counts cover adopted learners and fit the limits, which may have been lowered. */
 static void settle_extras(struct op_planner *planner)
 {
-    uint32_t spare = planner->wanted->learners_max;
-    for (uint32_t pool = 0; pool < planner->wanted->pool_count; pool++) {
-        spare -= DL_MIN(spare, planner->wanted->pools[pool].replicas);
-    }
+    uint32_t spare = spare_places(planner);
     for (uint32_t pool = 0; pool < planner->wanted->pool_count; pool++) {
         struct op_scavenging *state = &planner->scavenging[pool];
         const struct op_wanted_pool *wanted = &planner->wanted->pools[pool];
         if (state->has_adopted) { /* The saved count lags behind the pods. */
             uint32_t adopted = count_members(planner, pool);
-            state->extra = DL_MAX(state->extra, adopted - DL_MIN(adopted, wanted->replicas));
+            state->extra = DL_MAX(state->extra, adopted - DL_MIN(adopted, base_size(planner, pool)));
             state->has_adopted = false;
         }
         state->extra = DL_MIN(state->extra, wanted->scavenge_max - DL_MIN(wanted->scavenge_max, wanted->replicas));
@@ -77,29 +136,13 @@ static void scavenge_pool(struct op_planner *planner, uint32_t pool)
     if (!wanted->scavenges) {
         return;
     }
-    uint32_t members = 0, running = 0;
-    for (uint32_t i = 0; i < planner->learner_count; i++) {
-        const struct op_slot *slot = &planner->learners[i];
-        if (!is_member(slot, pool)) {
-            continue;
-        }
-        members++;
-        const struct op_instance *current = slot->current;
-        /* Free capacity goes to shrunken learners first. */
-        running += current != NULL && current->state == OP_RUNNING && !op_slot_is_shrunk(planner->wanted, slot) ? 1 : 0;
-        if (current != NULL && current->state == OP_PENDING && current->unschedulable) {
-            int64_t until_ns = current->since_ns + wanted->pending_ns;
-            if (planner->now_ns >= until_ns && state->extra > 0) {
-                take_back(planner, pool);
-                return; /* One goes at a time, since the room that it frees has to be seen first. */
-            }
-            if (planner->now_ns < until_ns) {
-                op_planner_wake(planner, until_ns);
-            }
-        }
+    struct op_census census = op_planner_census(planner, pool);
+    if (census.with[OP_SUPPLY_NONE] > 0) {
+        take_back(planner, pool, census.with[OP_SUPPLY_NONE]);
+        return;
     }
-    uint32_t size = wanted->replicas + state->extra;
-    if (members != size || running != size || size >= wanted->scavenge_max || is_job_full(planner)) {
+    uint32_t size = base_size(planner, pool) + state->extra, room = room_to_grow(planner, pool);
+    if (census.members != size || census.with[OP_SUPPLY_OPEN] > 0 || room == 0 || planner->fallbacks[pool].lent > 0) {
         return;
     }
     int64_t due_ns =
@@ -111,7 +154,8 @@ static void scavenge_pool(struct op_planner *planner, uint32_t pool)
     }
     state->failures = state->last_failed ? state->failures : 0;
     state->last_failed = false;
-    state->extra++;
+    state->step = DL_MIN(next_step(planner, pool, census.with[OP_SUPPLY_COMING] > 0), room);
+    state->extra += state->step;
     state->has_grown = true;
     state->grown_ns = planner->now_ns;
 }
@@ -140,10 +184,10 @@ static int victim_rank(const struct op_slot *slot)
         return 0;
     }
     if (slot->current->state == OP_PENDING && slot->current->unschedulable) {
-        return 1;
+        return slot->current->node_due_ns == 0 ? 1 : 2;
     }
     bool is_ready = slot->current->state == OP_RUNNING && slot->current->ready;
-    return !is_ready ? 2 : (slot->current->disrupted ? 3 : 4);
+    return !is_ready ? 3 : (slot->current->disrupted ? 4 : 5);
 }
 
 static bool goes_before(const struct op_slot *a, const struct op_slot *b)
@@ -167,21 +211,12 @@ static bool goes_before(const struct op_slot *a, const struct op_slot *b)
     return a->id > b->id;
 }
 
-static void retire(struct op_slot *slot)
-{
-    slot->leaving = true;
-    if (!op_slot_is_up(slot)) {
-        slot->exists = slot->leaving = slot->given_up = false;
-        slot->crashes = slot->short_lives = 0;
-    }
-}
-
 static void choose_victim(struct op_planner *planner, uint32_t pool)
 {
     struct op_slot *victim = NULL;
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
-        if (is_member(slot, pool) && (victim == NULL || goes_before(slot, victim))) {
+        if (op_slot_is_member(slot, pool) && (victim == NULL || goes_before(slot, victim))) {
             victim = slot;
         }
     }
@@ -227,14 +262,14 @@ void op_planner_scale(struct op_planner *planner)
     for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
         uint32_t desired = 0;
         if (pool < wanted->pool_count) {
-            desired = wanted->pools[pool].replicas + planner->scavenging[pool].extra;
-            desired = DL_MIN(desired, room);
-            planner->plan->pools[pool].desired = desired;
-            planner->plan->pools[pool].scavenged =
-                desired > wanted->pools[pool].replicas ? desired - wanted->pools[pool].replicas : 0;
+            struct op_plan_pool *shown = &planner->plan->pools[pool];
+            uint32_t base = base_size(planner, pool);
+            desired = DL_MIN(base + planner->scavenging[pool].extra, room);
+            shown->desired = desired - DL_MIN(desired, planner->fallbacks[pool].doubled);
+            shown->scavenged = desired - DL_MIN(desired, base);
+            planner->plan->desired += shown->desired;
         }
         room -= desired;
-        planner->plan->desired += desired;
         uint32_t members = count_members(planner, pool);
         for (; members > desired; members--) {
             choose_victim(planner, pool);
@@ -311,6 +346,12 @@ void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct o
         pool->scavenge_max = from->scavenge.max;
         pool->pending_ns = (int64_t)from->scavenge.pending_seconds * INT64_C(1000000000);
         pool->cooldown_ns = (int64_t)from->scavenge.cooldown_seconds * INT64_C(1000000000);
+        for (uint32_t k = 0; k < spec->learners.pool_count; k++) {
+            if (strcmp(spec->learners.pools[k].name, from->fallback.pool) == 0) {
+                pool->fallback_pool = k;
+                pool->fallback_max = from->fallback.max;
+            }
+        }
         pool->gang_pending_ns = (int64_t)from->gang.pending_seconds * INT64_C(1000000000);
         pool->sizes = (struct op_sizes){.min = from->min_pods != 0 ? from->min_pods : from->pods_per_learner,
                                         .max = from->pods_per_learner,

@@ -1,4 +1,4 @@
-/* Saves and restores the part of the planner's memory that pods do not show: scavenged counts, crash counts, backoff,
+/* Saves and restores the part of the planner's memory that pods do not show: scavenged and lent counts, crash counts, backoff,
  * suspect nodes, excluded sizes and the decision to end. Pools and enums are stored by name, because the next reader
  * may be another version of the operator, or see an edited spec. */
 #include <string.h>
@@ -19,7 +19,8 @@ static const struct dl_record_field slot_record = DL_TABLE(
 #define DL_RECORD struct op_scavenging
 static const struct dl_record_field scavenging_record = DL_TABLE(
     DL_VALUE("extra", extra), DL_VALUE("grown", grown_ns), DL_VALUE("failures", failures),
-    DL_VALUE("lastFailed", last_failed), DL_VALUE("backoffUntil", backoff_until_ns));
+    DL_VALUE("lastFailed", last_failed), DL_VALUE("backoffUntil", backoff_until_ns), DL_VALUE("step", step),
+    DL_VALUE("autoscaled", is_autoscaled));
 #undef DL_RECORD
 
 #define DL_RECORD struct op_size_record
@@ -57,6 +58,13 @@ static void save_scavenging(const struct op_planner *planner, const struct op_wa
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
         if (wanted->pools[i].scavenges) {
             dl_record_put_object(&scavenging_record, wanted->pools[i].name, &planner->scavenging[i], DL_FORM_JOB, out);
+        }
+    }
+    dl_json_object_end(out);
+    dl_json_object_begin(out, "lent");
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        if (planner->fallbacks[i].lent > 0) {
+            dl_json_put_u64(out, wanted->pools[i].name, planner->fallbacks[i].lent);
         }
     }
     dl_json_object_end(out);
@@ -161,6 +169,9 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
         dl_record_parse(&scavenging_record, dl_json_member(pools, wanted->pools[i].name), &planner->scavenging[i]);
         planner->scavenging[i].has_grown = planner->scavenging[i].grown_ns != 0;
+        planner->scavenging[i].step = DL_MIN(planner->scavenging[i].step, (uint32_t)DL_SPEC_LEARNERS_MAX);
+        uint32_t lent = dl_json_u32(dl_json_member(saved, "lent"), wanted->pools[i].name, 0);
+        planner->fallbacks[i].lent = DL_MIN(lent, wanted->pools[i].fallback_max);
         dl_record_parse(&size_record, dl_json_member(sizes, wanted->pools[i].name), &planner->size_records[i]);
     }
     op_planner_make_slots(planner, wanted, NULL, 0);

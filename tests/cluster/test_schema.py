@@ -95,6 +95,7 @@ REFUSED = {
     "replicas beyond max": (LEAST + "  learners: {max: 3, replicas: 4}\n", "replicas"),
     "pools beyond max": (LEAST + "  learners: {max: 3, pools: [{name: a, replicas: 2}, {name: b, replicas: 2}]}\n", "replicas"),
     "two pools of one name": (LEAST + "  learners: {pools: [{name: a, replicas: 1}, {name: a, replicas: 1}]}\n", "pools[1]"),
+    "unknown fallback": (LEAST + "  learners: {pools: [{name: a, replicas: 1, fallback: {pool: b, max: 1}}]}\n", "fallback.pool"),
     "minimum above the size": (LEAST + "  learners: {pools: [{name: a, replicas: 1, podsPerLearner: 2, minPodsPerLearner: 3}]}\n", "minPodsPerLearner"),
     "minimum off the steps": (LEAST + "  learners: {pools: [{name: a, replicas: 1, podsPerLearner: 4, minPodsPerLearner: 1, podsPerLearnerStep: 2}]}\n",
                               "podsPerLearnerStep"),

@@ -102,7 +102,11 @@ static void manifest_with(const struct dl_field *field, bool is_pool, const char
     if (is_pool) {
         /* The last pool takes what is left, so the one that is looked at comes before it. */
         dl_buf_puts(out, "  training: {tokenBudget: 1000000}\n  learners:\n    min: 0\n    pools:\n    - ");
-        append_entry(out, path, value, quote);
+        if (strcmp(path, "fallback.max") == 0) { /* It is not valid alone. */
+            dl_buf_printf(out, "fallback: {pool: last, max: %s}\n", value);
+        } else {
+            append_entry(out, path, value, quote);
+        }
         dl_buf_printf(out, "%s    - name: last\n", strcmp(path, "name") != 0 ? "      name: first\n" : "");
     } else if (strncmp(path, "training.", 9) == 0) {
         dl_buf_printf(out, "  training:\n%s    ", is_budget ? "" : "    tokenBudget: 1000000\n");

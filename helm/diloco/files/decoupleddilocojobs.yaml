@@ -58,6 +58,8 @@ spec:
               message: "learners.replicas must not exceed learners.max"
             - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || (p.minPodsPerLearner <= p.podsPerLearner && (p.podsPerLearner - p.minPodsPerLearner) % p.podsPerLearnerStep == 0))"
               message: "minPodsPerLearner must be podsPerLearner or below it by a multiple of podsPerLearnerStep"
+            - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.fallback.max == 0 || (has(p.fallback.pool) && self.learners.pools.exists(q, q.name == p.fallback.pool && q.fallback.max == 0)))"
+              message: "with fallback.max, fallback.pool must name another pool that has no fallback itself"
             - rule: "type(self.sync.quorum) != int || self.sync.quorum <= self.learners.max"
               message: "sync.quorum must not exceed learners.max"
             - rule: "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= self.learners.max"
@@ -1134,7 +1136,7 @@ spec:
                               maximum: 1024
                               default: 0
                             pendingSeconds:
-                              description: "Seconds after which an extra learner that cannot be scheduled is removed."
+                              description: "Seconds after which a learner without a node counts as having none, unless an autoscaler has promised one. An extra learner is then removed."
                               type: integer
                               format: int64
                               minimum: 1
@@ -1147,6 +1149,22 @@ spec:
                               minimum: 1
                               maximum: 86400
                               default: 60
+                        fallback:
+                          type: object
+                          description: "Where the pool's learners run while it has no capacity."
+                          default: {}
+                          properties:
+                            pool:
+                              description: "Name of the pool that runs this pool's replicas while they get no nodes."
+                              type: string
+                              maxLength: 63
+                            max:
+                              description: "Most learners that the fallback pool takes at a time; 0: disabled."
+                              type: integer
+                              format: int64
+                              minimum: 0
+                              maximum: 1024
+                              default: 0
                         gang:
                           type: object
                           description: "Gang scheduling for learners with several pods."
@@ -1171,7 +1189,7 @@ spec:
                               type: string
                               maxLength: 319
                             pendingSeconds:
-                              description: "Seconds after which the pods of a partly scheduled learner are deleted, to be retried later."
+                              description: "Seconds after which the pods of a partly scheduled learner are deleted, to be retried later, unless an autoscaler has promised their nodes."
                               type: integer
                               format: int64
                               minimum: 1
@@ -1218,8 +1236,11 @@ spec:
                         scavenged: {type: integer, format: int64, description: 'Desired in excess of replicas.'}
                         pods: {type: integer, format: int64, description: Pods of the running learners.}
                         shrunk: {type: integer, format: int64, description: Running below podsPerLearner.}
+                        fallback: {type: integer, format: int64, description: Replicas in the fallback pool.}
+                        message: {type: string, description: Why they are there.}
                       required: [name]
                   remote: {type: integer, format: int64, description: Connected by invitation.}
+                  lostSeconds: {type: integer, format: int64, description: Training of learners that ended while a syncer was away.}
               sites:
                 type: array
                 x-kubernetes-list-type: atomic
