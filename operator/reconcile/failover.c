@@ -100,7 +100,7 @@ static void go_back(const struct op_failover_facts *facts, bool is_empty, struct
 {
     struct op_failover_shard *shard = facts->shard;
     struct op_term at = shard->at;
-    shard->empty = is_empty && !op_failover_has_witness(facts) ? at.claim : shard->empty;
+    shard->empty = is_empty && !op_failover_may_be_seeded(facts) ? at.claim : shard->empty;
     move(facts, (struct op_term){.term = at.term + 1, .claim = at.fallback, .fallback = at.fallback});
     tell(facts, "FailoverReverted", "has no newer weights, and goes back to", plan);
 }

@@ -114,6 +114,18 @@ bool op_failover_has_witness(const struct op_failover_facts *facts)
     return false;
 }
 
+bool op_failover_may_be_seeded(const struct op_failover_facts *facts)
+{
+    for (uint32_t i = 0; i < facts->sight->pod_count; i++) {
+        const struct op_pod *pod = facts->sight->pods[i];
+        if (pod->kind == OP_LEARNER && pod->started_ns <= facts->shard->heard_ns &&
+            is_on_ready_nodes(facts->sight, pod)) {
+            return true;
+        }
+    }
+    return op_failover_has_witness(facts);
+}
+
 static const struct op_pod *pod_of(const struct op_failover_sight *sight, const struct dl_learner_status *learner)
 {
     for (uint32_t i = 0; i < sight->pod_count; i++) {

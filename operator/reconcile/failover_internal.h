@@ -68,6 +68,8 @@ struct op_failover_facts op_failover_facts_of(struct op_failover *failover, cons
                                               uint32_t index);
 /* Whether a learner that was a standby still runs, and the nodes of all its pods are ready. */
 bool op_failover_has_witness(const struct op_failover_facts *facts);
+/* Whether a learner from before the trial still runs. Any of them may yet bring it weights, not only a witness. */
+bool op_failover_may_be_seeded(const struct op_failover_facts *facts);
 /* The rounds that the fallback would hold if its syncer had gone on until this wall time. */
 uint64_t op_failover_round_at(const struct op_failover_shard *shard, int64_t wall_ns);
 /* Whether the StatefulSet's controller has seen the shard's current term. */
