@@ -59,7 +59,7 @@ static bool read_record(struct dl_reader *reader, struct record *record)
     for (size_t i = 0; i < DL_COUNT_OF(dtypes); i++) {
         record->dtype = strcmp(dtypes[i].name, item->dtype) == 0 ? &dtypes[i] : record->dtype;
     }
-    if (record->kind > DL_DESCRIBED_FILE || item->name[0] == 0 || record->dtype == NULL ||
+    if (record->kind > DL_DESCRIBED_BOUNDS || item->name[0] == 0 || record->dtype == NULL ||
         item->rank > DL_SAFETENSORS_RANK_MAX) {
         return false;
     }
@@ -77,6 +77,9 @@ static bool read_record(struct dl_reader *reader, struct record *record)
     if (record->kind == DL_DESCRIBED_FILE) {
         return !reader->overran && item->rank == 1 && record->elements <= DL_DESCRIBED_FILE_BYTES_MAX &&
                record->source == DL_DESCRIBED_NO_SOURCE;
+    }
+    if (record->kind == DL_DESCRIBED_BOUNDS) {
+        return !reader->overran && item->bytes == 2 * sizeof(float);
     }
     return !reader->overran && (item->bytes == 0 || item->bytes == record->elements * record->dtype->bytes);
 }
@@ -99,7 +102,7 @@ static enum dl_rc count_records(struct dl_bytes_view bytes, const struct dl_tens
         if (record.kind == DL_DESCRIBED_FILE && ++files > DL_DESCRIBED_FILES_MAX) {
             return dl_err_set(err, DL_EPROTO, "the model description has more than %d files", DL_DESCRIBED_FILES_MAX);
         }
-        if (record.source == DL_DESCRIBED_NO_SOURCE) {
+        if (record.source == DL_DESCRIBED_NO_SOURCE || record.kind == DL_DESCRIBED_BOUNDS) {
             continue;
         }
         if (record.source >= tensor_count || dl_tensor_elements(&tensors[record.source]) != record.elements) {
@@ -163,7 +166,7 @@ enum dl_rc dl_description_apply(struct dl_bytes_view bytes, const struct dl_tens
     struct record record;
     while (has_memory && reader.left > 0 && read_record(&reader, &record)) {
         bool has_source = record.source != DL_DESCRIBED_NO_SOURCE;
-        if (record.kind == DL_DESCRIBED_FILE) {
+        if (record.kind == DL_DESCRIBED_FILE || record.kind == DL_DESCRIBED_BOUNDS) {
             continue;
         }
         if (!has_source && record.item.bytes == 0 && record.elements > 0) {
@@ -177,6 +180,36 @@ enum dl_rc dl_description_apply(struct dl_bytes_view bytes, const struct dl_tens
         }
     }
     return has_memory ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory to apply the model description");
+}
+
+/* Gives the item a clamped copy of its float32 values. False: no memory. */
+static bool clamp(struct dl_safetensors_item *item, const void *bounds, void **owned)
+{
+    float low_high[2], *clamped = *owned = malloc(item->bytes);
+    const float *values = item->data;
+    memcpy(low_high, bounds, sizeof low_high);
+    for (uint64_t i = 0; clamped != NULL && i < item->bytes / sizeof(float); i++) {
+        clamped[i] = values[i] < low_high[0] ? low_high[0] : values[i] > low_high[1] ? low_high[1] : values[i];
+    }
+    item->data = clamped;
+    return clamped != NULL;
+}
+
+enum dl_rc dl_description_clamp(struct dl_bytes_view bytes, const float *const *values, uint32_t tensor_count,
+                                struct dl_description *model, struct dl_err *err)
+{
+    struct dl_reader reader = {.at = bytes.bytes, .left = bytes.size};
+    struct record record;
+    while (reader.left > 0 && read_record(&reader, &record)) {
+        bool is_bounds = record.kind == DL_DESCRIBED_BOUNDS && record.source < tensor_count;
+        for (uint32_t i = 0; is_bounds && i < model->tensor_count; i++) { /* A tied weight has several names. */
+            if (model->tensors[i].data == values[record.source] &&
+                !clamp(&model->tensors[i], record.item.data, &model->converted[i])) {
+                return dl_err_set(err, DL_ENOMEM, "no memory to clamp %.128s", model->tensors[i].name);
+            }
+        }
+    }
+    return DL_OK;
 }
 
 void dl_description_release(struct dl_description *description)

@@ -11,7 +11,7 @@
  * no source, or if the source's CRC-32 is still `checksum`: a constant that float32 cannot represent stays exact.
  * A file has dtype U8, its length as the only extent, and zlib-compressed data. Its `checksum` is the CRC-32 of the
  * content that it had when the learner joined; older learners give 0. A record with neither source nor data stands for
- * something that was too large to include.
+ * something that was too large to include. Bounds are two F32, the lowest and the highest value of their source.
  *
  * Descriptions are untrusted input. Pure; any thread. */
 #ifndef DL_COMMON_TENSOR_DESCRIPTION_H
@@ -27,6 +27,7 @@ enum dl_described_kind {
     DL_DESCRIBED_TENSOR,
     DL_DESCRIBED_SQUARED, /* The source holds square roots: a variance, which must not become negative. */
     DL_DESCRIBED_FILE,
+    DL_DESCRIBED_BOUNDS,
 };
 
 struct dl_description {
@@ -53,6 +54,9 @@ struct dl_described_files {
 DL_MUST_CHECK enum dl_rc dl_description_apply(struct dl_bytes_view bytes, const struct dl_tensor *tensors,
                                               const float *const *values, uint32_t tensor_count,
                                               struct dl_description *out, struct dl_err *err);
+/* Clamps the tensors of `model`, which was made of the same `values`, to the bounds in the description `bytes`. */
+DL_MUST_CHECK enum dl_rc dl_description_clamp(struct dl_bytes_view bytes, const float *const *values,
+                                              uint32_t tensor_count, struct dl_description *model, struct dl_err *err);
 void dl_description_release(struct dl_description *description);
 
 /* Lists a description's files, as far as it is well-formed. */

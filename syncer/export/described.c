@@ -100,6 +100,7 @@ enum dl_rc sy_described_init(const struct dl_tape_db *tape, uint64_t checkpoint,
     if (rc == DL_OK) {
         choose_files(found[1], found[0], &out->files);
         note_missing(model, &out->files);
+        rc = dl_description_clamp(found[found[1].size > 0 ? 1 : 0], values, layout->tensor_count, model, err);
     }
     return rc;
 }

@@ -72,6 +72,19 @@ def test_a_round_keeps_any_sharding():
         check(not before.is_deleted(), "an array of the script was donated")
 
 
+@in_fork(devices=1)
+def test_updates_are_clipped_to_bounds():
+    params = {"scale": jnp.ones(BLOCK)}
+    check("bounds: " in refusal(tensors.describe, params, bounds={"scale": (1, 0)}), "an empty range")
+    own = exchange.Exchange(tensors.describe(params, bounds={"scale": (0.25, None)})[0], [params["scale"]], Orders())
+    update, pieces = normal(BLOCK), (library.Piece * 1)(library.Piece(0, 0, 0, BLOCK))
+    for kind in (library.STAGE, library.APPLY):
+        own.lead(library.Task(kind=kind, codec=FLOAT32, piece_count=1, pieces=pieces, size=update.nbytes,
+                              bytes=update.ctypes.data))
+    check(np.array_equal(own.leaves[0], update.clip(min=0.25)), f"{own.leaves[0].min()}")
+    check(tensors.description(own.tensors).endswith(np.float32([0.25, np.inf]).tobytes()), "the export has no bounds")
+
+
 @in_fork(devices=2)
 def test_pieces_layouts_buffers_and_mixing():
     """One fragment has two pieces of a stack of experts, a transposed kernel, a variance and a counter."""
@@ -183,4 +196,4 @@ def test_the_selftest_passes_and_finds_a_fault(build):
 if __name__ == "__main__":
     main([test_codecs_and_sums_have_the_bits_of_the_library, test_a_round_keeps_any_sharding,
           test_pieces_layouts_buffers_and_mixing, test_scanned_layers_are_exchanged_like_a_list_and_in_place,
-          test_the_selftest_passes_and_finds_a_fault])
+          test_updates_are_clipped_to_bounds, test_the_selftest_passes_and_finds_a_fault])

@@ -1,5 +1,6 @@
 /* Model descriptions: how they travel with the tensor table, what they yield, whose is stored, how their files reach
  * an export's folder, and that bad ones are rejected. */
+#include <math.h>
 #include <zlib.h>
 
 #include "common/le.h"
@@ -71,6 +72,23 @@ static void test_conversions(void)
     CU_ASSERT(unit_same_bits(model.tensors[2].data, (const int8_t[]){-3, 127}, 2));
     CU_ASSERT(unit_same_bits(model.tensors[3].data, "ab", 2));
     CU_ASSERT(model.missing_tensors == 1 && strcmp(model.first_missing, "absent") == 0);
+    dl_description_release(&model);
+}
+
+static void test_bounds(void)
+{
+    struct dl_description model;
+    begin();
+    add(DL_DESCRIBED_TENSOR, "tied", "F32", 0, 0, "", 0);
+    add(DL_DESCRIBED_BOUNDS, "w", "F32", 0, 0, (const float[]){0.01f, INFINITY}, 8);
+    add(DL_DESCRIBED_BOUNDS, "none", "F32", 1, 0, (const float[]){0, 0}, 8);
+    CU_ASSERT_FATAL(apply(size, &model) == DL_OK && model.tensor_count == 2);
+    CU_ASSERT_EQUAL(
+        dl_description_clamp((struct dl_bytes_view){bytes, size}, (const float *const[]){values}, 1, &model, NULL),
+        DL_OK);
+    for (uint32_t i = 0; i < model.tensor_count; i++) {
+        CU_ASSERT(unit_same_bits(model.tensors[i].data, (const float[]){0.01f, 300}, 8));
+    }
     dl_description_release(&model);
 }
 
@@ -270,7 +288,7 @@ static void test_table(void)
     CU_ASSERT_EQUAL(count, 1);
 }
 
-UNIT_MAIN("description", {"conversions", test_conversions}, {"malformed", test_malformed},
+UNIT_MAIN("description", {"conversions", test_conversions}, {"bounds", test_bounds}, {"malformed", test_malformed},
           {"only data files are written", test_only_data_files_are_written},
           {"files follow the weights, and edits are kept", test_files_follow_the_weights_and_edits_are_kept},
           {"a download keeps edits", test_a_download_keeps_edits},

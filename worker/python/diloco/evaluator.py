@@ -17,5 +17,6 @@ class Evaluator(BaseEvaluator, Member):
     Arguments are a Learner's. Of several processes all call each function, and the first one's loss is reported.
     Without DILOCO_JOB in the environment `wait` returns True once, so that the model is evaluated as it is."""
 
-    def __init__(self, model, *, group=None, masters=None, buffers=(), embeddings=None):
-        super().__init__(model, library.EVALUATOR, group=group, masters=masters, buffers=buffers, embeddings=embeddings)
+    def __init__(self, model, *, group=None, masters=None, buffers=(), embeddings=None, bounds=None):
+        super().__init__(model, library.EVALUATOR, group=group, masters=masters, buffers=buffers, embeddings=embeddings,
+                         bounds=bounds)

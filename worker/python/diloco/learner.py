@@ -88,13 +88,16 @@ class Learner(BaseLearner, Member):
     embeddings     names of the input embeddings and the output head; default: found by the types of modules
     experts        {name: count} for parameters that fuse several experts along their first dimension; default: those
                    with three dimensions, except convolutions
+    bounds         {name: (lowest, highest)} for parameters that the script clamps; None: no limit. Merged weights and
+                   the export are clamped, too
     data_parallel  how many processes train on data of their own; default: what FSDP, DDP or the loader says, or
                    else the number of processes whose first losses differ"""
 
     _loading = _epochs = _parallelism = None
 
     def __init__(self, model, *, data=None, optimizer=None, group=None, masters=None, buffers=(), embeddings=None,
-                 data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None, state=None):
+                 data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None, state=None,
+                 bounds=None):
         model = stages.as_module(model)
         self._shares = data_parallel or (data_parallel_size(model) if hasattr(model, "modules") else 1)
         given, data = data, None if data is False else data
@@ -103,7 +106,7 @@ class Learner(BaseLearner, Member):
         try:
             super().__init__(model, library.LEARNER, group=group, data=data, optimizer=optimizer, masters=masters,
                              buffers=buffers, embeddings=embeddings, scheduler=scheduler, scaler=scaler,
-                             experts=experts, tokenizer=tokenizer, state=state)
+                             experts=experts, tokenizer=tokenizer, state=state, bounds=bounds)
         except library.Refused as error:
             if error.reason != "data":
                 raise
@@ -191,7 +194,7 @@ class Learner(BaseLearner, Member):
 
         tokens  that this process has trained in this step; samples, if the job has training.unit: samples
         loss    this step's, a number or a tensor; None: not known
-        batch   without `data`, this step's tensors, so that the job can warn of identical batches in a compiled model"""
+        batch   without `data`, this step's tensors, so that the job can warn of identical batches"""
         used = self._data.trained() if self.ended is None else 0
         if self.in_job and self.ended is None:
             self._may_load()

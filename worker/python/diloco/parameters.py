@@ -11,7 +11,7 @@ import torch
 
 from ._core import library
 from ._core.library import Error
-from ._core.tensors import NAME, in_order_of_use, is_matrix, set_layers
+from ._core.tensors import NAME, checked_bounds, in_order_of_use, is_matrix, set_layers
 from ._model import fsdp1, stages
 from ._model.mirrors import BufferMirror, ParameterMirror
 from .shards import Box, Held, local
@@ -37,6 +37,7 @@ class Exchanged:
     is_discrete: bool = False  # A buffer of integers or flags.
     is_absent: bool = False  # Only other processes of the learner hold it.
     experts: int = 0  # It is a stack of so many experts' matrices, along its first dimension.
+    bounds: tuple[float, float] | None = None  # Every update and the export are clamped to these.
 
     @property
     def is_matrix(self) -> bool:
@@ -63,6 +64,12 @@ class Exchanged:
         if self.is_buffer:
             return library.DISCRETE if self.is_discrete else library.BUFFER
         return library.EMBEDDING if self.is_embedding else library.WEIGHT
+
+    def clamp(self) -> None:
+        """Bring this rank's values within `bounds`, which the outer step may have crossed. Needs torch.no_grad."""
+        if self.bounds is not None and not self.is_absent:
+            for tensor in (self.tensor,) if self.live is self.tensor else (self.tensor, self.live):
+                local(tensor).clamp_(*self.bounds)
 
 
 def bare_names(model):
@@ -160,13 +167,14 @@ def is_dense(tensor):
 
 
 def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True, in_place=(), ranks=None,
-              experts=None):
+              experts=None, bounds=None):
     """The tensors that the ensemble shares, in the order of the model.
 
     masters     {name: tensor}: float32 copies of parameters that have a lower precision, as the optimiser keeps them
     buffers     names of non-persistent buffers and frozen parameters that are averaged too
     embeddings  names of the input embeddings and the output head; default: found by the types of modules
     experts     {name: count} for parameters that fuse several experts; default: see experts_of
+    bounds      {name: (lowest, highest)} for parameters that must stay in a range
     all_buffers False: only the named buffers, which gives the layout of version 0.1
     in_place    ids of parameters that have no master weights anywhere, and so may have 16 bits
     ranks       all of them call this together, and get the tensors of all
@@ -186,6 +194,10 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
         names[id(everything[name])] for name in embeddings_of(model, union) if name in everything}
     named = {name: everything[name] for name in names.values() if everything[name].requires_grad}
     stacks = experts_of(model, named) if experts is None else {bare(name): count for name, count in experts.items()}
+    ranges = {names.get(id(everything.get(bare(name))), bare(name)): checked_bounds(name, given)
+              for name, given in (bounds or {}).items()}
+    if unknown := ranges.keys() - union(dict.fromkeys(named)).keys():
+        raise Error(f"bounds: the model has no parameter {min(unknown)} that is trained")
     averaged = _buffers(model, wanted, all_buffers)
     known = set(union(dict.fromkeys([*named, *(entry.name for entry in averaged)])))
     for what, names in (("masters", set(masters)), ("buffers", wanted), ("embeddings", special or set()),
@@ -216,7 +228,7 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
         if master is not None and master.shape != tensor.shape:
             raise Error(f"{name}: its master has the shape {tuple(master.shape)}, not {tuple(tensor.shape)}")
         tensors.append(Exchanged(name, values, None if master is None else tensor, name in heads, mirror=mirror,
-                                 experts=0 if name in heads else stacks.get(name, 0)))
+                                 experts=0 if name in heads else stacks.get(name, 0), bounds=ranges.get(name)))
     tensors = _with_absent(tensors, union)
     if not tensors:
         raise Error("the model has no parameter that is trained (requires_grad)")
@@ -227,7 +239,8 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
 
 def _with_absent(tensors, union):
     """`tensors` together with those that only other processes hold, in the order of the whole model."""
-    mine, flags = {entry.name: entry for entry in tensors}, ("is_embedding", "is_buffer", "is_discrete", "experts")
+    mine = {entry.name: entry for entry in tensors}
+    flags = ("is_embedding", "is_buffer", "is_discrete", "experts", "bounds")
     described = union({entry.name: (tuple(entry.tensor.shape), {flag: getattr(entry, flag) for flag in flags})
                        for entry in tensors})
     return [mine.get(name) or Exchanged(name, Held(torch.empty(0), shape, Box((0,), (0,))), is_absent=True, **kind)

@@ -18,7 +18,7 @@ VARIANCE = re.compile(r"(?:^|_)(?:running|moving|ema)_var(?:iance)?$")
 MAGNITUDE_MAX = 1e15
 CHUNK, ROW = 1 << 22, 1 << 11  # Elements of a frozen tensor that its digest sums at a time, and in one row.
 # The records of a model's description; common/tensor/description.h defines them.
-TENSOR, SQUARED, FILE = range(3)
+TENSOR, SQUARED, FILE, BOUNDS = range(4)
 NO_SOURCE, RANK_MAX = 0xFFFFFFFF, 8
 DTYPES = {"float32": "F32", "float64": "F64", "float16": "F16", "bfloat16": "BF16", "float8_e4m3fn": "F8_E4M3",
           "float8_e5m2": "F8_E5M2", "complex64": "C64", "bool": "BOOL", "uint8": "U8", "int8": "I8", "int16": "I16",
@@ -61,6 +61,23 @@ def set_layers(tensors: list[Any]) -> None:
 def frozen_word(digests: dict[str, bytes]) -> str:
     """Return the word of the trainer's name by which the syncer compares the learners' frozen tensors."""
     return f" frozen={hashlib.sha256(repr(sorted(digests.items())).encode()).hexdigest()[:16]}" if digests else ""
+
+
+def checked_bounds(name: str, given: Any) -> tuple[float, float]:
+    """Return the lowest and the highest value of an entry of `bounds=`, in which None stands for no limit."""
+    try:
+        low, high = given
+        low, high = -math.inf if low is None else float(low), math.inf if high is None else float(high)
+        struct.pack("<2f", low, high)
+    except (TypeError, ValueError, OverflowError):
+        low = high = math.nan
+    if not low <= high:
+        raise library.Error(f"bounds: {name} needs (lowest, highest), each a float32 number or None, not {given!r}")
+    return low, high
+
+
+def bounds_record(name: str, source: int, bounds: tuple[float, float]) -> bytes:
+    return record(BOUNDS, name, "F32", [2], struct.pack("<2f", *bounds), source=source)
 
 
 def record(kind: int, name: str, dtype: str, shape: Sequence[int], data: bytes, *, source: int = NO_SOURCE,

@@ -188,6 +188,8 @@ class ShardExchange(Tasks):
         reshard(self._sharded)
         with self.copies.following(entry.in_model for entry in flight.entries if self.has_joined):
             fragment.write(task, base, anchor, self.is_training)
+            for entry in flight.entries:
+                entry.clamp()
         for entry in flight.entries:
             _forget_float8_scale(entry.in_model)
         device.publish(self._sharded)

@@ -113,6 +113,7 @@ class Learner(BaseLearner, JaxMember):
         experts: {pattern: count} for leaves that stack so many experts along their first axis.
         layers: {pattern: axis} for scanned layers. Each is exchanged and exported as if they were in a list.
         donate: Whether `step` may delete the parameters that it is given, which spares a copy of each stack.
+        bounds: {pattern: (lowest, highest)} for leaves that the script clips. Merges and the export are clipped, too.
         names: {name: path, (path, axes) or (path, axes, shape)} for a job with PyTorch learners, in the order of their
             parameters. The leaf is transposed by `axes`, and then reshaped.
 
@@ -131,6 +132,7 @@ class Learner(BaseLearner, JaxMember):
                  schedule_steps: int | None = None, embeddings: Iterable[str] = (), buffers: Iterable[str] = (),
                  frozen: Iterable[str] = (), experts: Mapping[str, int] | None = None,
                  names: Mapping[str, Any] | None = None, layers: Mapping[str, int] | None = None,
+                 bounds: Mapping[str, Any] | None = None,
                  donate: bool = False) -> None:
         super().__init__()
         self._progress, self._initial, self._unfetched = Progress(0), (params, opt_state), None
@@ -141,7 +143,7 @@ class Learner(BaseLearner, JaxMember):
         self._losses, self._rates, self._device, self._is_paced = _Late(), _Late(), Lead(), schedule_steps is not None
         try:
             self._declare(params, {"embeddings": embeddings, "buffers": buffers, "frozen": frozen, "experts": experts,
-                                   "names": names, "layers": layers}, opt_state)
+                                   "names": names, "layers": layers, "bounds": bounds}, opt_state)
             self._check_state(opt_state)
             self._state = State(opt_state, self.ranks, schedule_steps)
             self._state_tree = trees.Tree(opt_state, "opt_state")
@@ -325,7 +327,7 @@ class Evaluator(BaseEvaluator, JaxMember):
             evaluator.report(validation_loss(evaluator.params), sequences=256)
 
     Args:
-        declarations: `embeddings`, `buffers`, `frozen`, `experts`, `layers` and `names`, as the learners give them.
+        declarations: `embeddings`, `buffers`, `frozen`, `experts`, `layers`, `bounds` and `names`, as for learners.
     """
 
     def __init__(self, params: Any, **declarations: Any) -> None:

@@ -138,6 +138,8 @@ def _apply(leaves: Sequence[jax.Array], base: jax.Array, anchor: jax.Array, flag
         mixed = _codec.opaque(alpha * own, zero) + _codec.opaque((1 - alpha) * target, zero)
         mixed = jnp.where(target == own, own, mixed)  # Rounding would change a weight that nobody trains.
         values = jnp.where(flags & library.MIX != 0, mixed, jnp.where(flags & library.REBASE != 0, rebased, fresh))
+        if tensor.bounds:
+            values = values.clip(*tensor.bounds)
         if tensor.is_buffer:
             values = _buffer(tensor, values, own, arrays.take(turned, piece.first, piece.size), is_training)
         results[slot] = arrays.constrained(tensor.into(leaf, arrays.put(turned, piece.first, values)), shardings[slot])

@@ -35,6 +35,7 @@ class Tensor:
     experts: int
     is_variance: bool
     place: tuple[int, int] | None = None  # In a stack of layers: its axis, and the index along that.
+    bounds: tuple[float, float] | None = None  # Every update and the export are clamped to these.
     layer: int = dataclasses.field(default=0, compare=False)
 
     @property
@@ -124,7 +125,7 @@ def _unstacked(leaves: list[tuple[str, Any]], layers: Mapping[str, int],
 
 def describe(params: Any, kinds: Kinds | None = None, *, embeddings: Iterable[str] = (), buffers: Iterable[str] = (),
              frozen: Iterable[str] = (), experts: Mapping[str, int] | None = None,
-             layers: Mapping[str, int] | None = None,
+             layers: Mapping[str, int] | None = None, bounds: Mapping[str, Any] | None = None,
              names: Mapping[str, Any] | None = None) -> tuple[list[Tensor], list[Tensor]]:
     """Return the exchanged tensors in the job's order, and the frozen ones. The arguments are those of Learner."""
     if layers and names:
@@ -136,6 +137,10 @@ def describe(params: Any, kinds: Kinds | None = None, *, embeddings: Iterable[st
     heads, averaged = heads | kinds.embeddings, averaged | kinds.buffers
     stacks = {path: count for pattern, count in (experts or {}).items()
               for path in _matches("experts", [pattern], paths)}
+    ranges = {path: tensors.checked_bounds(pattern, given) for pattern, given in (bounds or {}).items()
+              for path in _matches("bounds", [pattern], paths)}
+    if untrained := ranges.keys() & (fixed | averaged):
+        raise Error(f"bounds: {min(untrained)} is not trained")
     renamed = _renamed(names or {}, {path: np.shape(leaf) for path, leaf in leaves})
     exchanged, unexchanged = [], []
     for index, name, own, place in _unstacked(leaves, layers or {}, fixed):
@@ -155,7 +160,8 @@ def describe(params: Any, kinds: Kinds | None = None, *, embeddings: Iterable[st
         tensor = Tensor(name, index, tuple(axes), shape, (math.prod(own[:-1]), own[-1]) if is_kernel else shape, dtype,
                         role, stacks.get(path, 0),
                         role == library.BUFFER and (last == "var" or name.endswith(".var.value")
-                                                    or tensors.VARIANCE.search(last) is not None), place)
+                                                    or tensors.VARIANCE.search(last) is not None),
+                        place, ranges.get(path))
         if path in fixed:
             unexchanged.append(tensor)
         elif math.prod(own) > 0:
@@ -186,9 +192,10 @@ def refuse_replicas(exchanged: list[Tensor], leaves: Sequence[Any]) -> None:
 
 
 def description(exchanged: list[Tensor]) -> bytes:
-    """Return what lets the exporter give each tensor its own shape and dtype."""
+    """Return what lets the exporter give each tensor its own shape, dtype and bounds."""
     return b"".join(tensors.record(tensors.SQUARED if one.is_variance else tensors.TENSOR, one.name,
                                    tensors.DTYPES[str(one.dtype)], one.exported_shape, b"", source=source)
+                    + (tensors.bounds_record(one.name, source, one.bounds) if one.bounds else b"")
                     for source, one in enumerate(exchanged))
 
 

@@ -18,7 +18,7 @@ import torch
 from .. import parameters
 from .._core import job
 from .._core.library import log
-from .._core.tensors import DTYPES, FILE, NO_SOURCE, RANK_MAX, SQUARED, TENSOR, record as _record
+from .._core.tensors import DTYPES, FILE, NO_SOURCE, RANK_MAX, SQUARED, TENSOR, bounds_record, record as _record
 from ..ranks import Ranks
 from ..shards import local
 from . import fsdp1, pretrained, stages
@@ -49,7 +49,7 @@ class Description:
         bare = parameters.bare_names(model)
         self._unwrapped = [module for name, module in model.named_modules() if not name or not bare(name + ".")][-1]
         self._is_adapter = hasattr(self._unwrapped, "peft_config")  # Its base model is published elsewhere.
-        self._checksums: dict[str, int] = {}  # Of the files as they were sent, which ties both descriptions together.
+        self._checksums: dict[str, int] = {}  # Files keep those that were sent, which links both descriptions.
 
     def limited(self) -> bytes:
         """Return the description for the syncers."""
@@ -81,6 +81,9 @@ class Description:
             left -= len(packed)
             checksum = self._checksums.setdefault(name, zlib.crc32(content))
             yield _record(FILE, name, "U8", [len(content)], packed if left >= 0 else b"", checksum=checksum)
+        for source, entry in enumerate(self._tensors):
+            if entry.bounds is not None:
+                yield bounds_record(entry.name, source, entry.bounds)
         left = allowance
         # In a job without buffers, the values from before training would pass for trained ones.
         is_outdated = allowance < math.inf and not any(entry.is_buffer for entry in self._tensors)
