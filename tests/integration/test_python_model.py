@@ -18,6 +18,7 @@ from torch import nn
 from transformers import GPT2LMHeadModel
 
 from diloco._model import description, pretrained, unexchanged
+from diloco._optim import adapter, family, rare_rows
 
 RESNET = "hf-hub:timm/resnet18.a1_in1k@491b427b45c94c7fb0e78b5474cc919aff584bbf"
 
@@ -267,6 +268,52 @@ def test_files_belong_to_the_weights_beside_them(build):
         check([path.read_text() for path in sorted(final.glob("*.edited*"))] == ["edited", "mine"], "the copies")
 
 
+def test_bounds_hold_and_averaged_masks_are_reported(build):
+    """Outer momentum carries a parameter across its floor. Each learner prunes another weight."""
+    def train(number):
+        model = normalized()
+        model.scale = nn.Parameter(torch.ones(4))
+        model.register_buffer("mask", torch.ones(8))
+        for bounds in ({"scale": (1, 0)}, {"scale": 0.5}, {"mask": (0, 1)}):
+            check("bounds: " in refusal(lambda bounds=bounds: diloco.Learner(model, bounds=bounds)), f"{bounds}")
+        lowest = 1.0
+        with diloco.Learner(model, bounds={"scale": (0.25, None)}) as learner, torch.no_grad():
+            while learner.step(tokens=1):
+                lowest = min(lowest, model.scale.min().item())
+                model.scale.sub_(0.05).clamp_(min=0.25)
+                model.mask[:2], model.mask[2:4] = 0, torch.tensor([number, 1 - number])
+                model(torch.randn(4, 8))
+        return lowest
+
+    outer = {"type": "nesterov", "learningRate": 1, "momentum": 0.9}
+    with Job(build, 16, outerOptimizer=outer, quorum=2, **{**LOSSLESS, "interval": 2}) as job:
+        for number in (0, 1):
+            job.fork_learner(f"learner{number}", number, functools.partial(train, number))
+        lowest = [job.result(f"learner{number}.0") for number in (0, 1)]
+        check(min(lowest) == 0.25 and job.export()["scale"].min() == 0.25, f"{lowest}, {job.export()['scale']}")
+        warnings = [line for line in job.log("learner0.0").splitlines() if "looks like a mask" in line]
+        check(len(warnings) == 1 and warnings[0].startswith("mask "), f"{warnings}")
+
+
+def test_rare_rows_keep_their_step(_build):
+    """Among four learners, a row that occurs once moves almost four times as far, and one in every batch as usual."""
+    def moved(learners):
+        table, hooks = nn.Embedding.from_pretrained(torch.zeros(3, 2), freeze=False, sparse=True), adapter.Adapter()
+        optimizer = torch.optim.SparseAdam(table.parameters(), lr=0.1)
+        hooks.begin(family.Family(optimizer), [(table.weight, table.weight)])
+        hooks.rare_rows.learners = learners
+        for step in range(1, 201):
+            table(torch.tensor([0, 0, 1] if step == 200 else [0, 0])).sum().backward()
+            optimizer.step()
+            optimizer.zero_grad()
+        hooks.close()
+        return table.weight.detach()[:, 0]
+
+    share = 1 - (1 - 1 / 200) ** rare_rows.ROUND_STEPS
+    expected = moved(1) * torch.tensor([1, (1 - (1 - share) ** 4) / share, 0])
+    check_close({"rows": moved(4)}, {"rows": expected}, "four learners", 1e-4)
+
+
 def test_fine_tuning_resnet18(build):
     """Two learners fine-tune timm/resnet18.a1_in1k, with a frozen last stage, on noisy stripes in four directions.
 
@@ -314,4 +361,4 @@ if __name__ == "__main__":
           test_tensors_that_change_outside_the_exchange, test_a_job_that_began_without_buffers,
           test_steps_after_the_end_are_undone, test_merged_steps_add_up_below_the_precision_of_bfloat16,
           test_config_and_tokenizer_come_from_the_syncer, test_files_belong_to_the_weights_beside_them,
-          test_fine_tuning_resnet18])
+          test_bounds_hold_and_averaged_masks_are_reported, test_rare_rows_keep_their_step, test_fine_tuning_resnet18])

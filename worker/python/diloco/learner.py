@@ -246,6 +246,7 @@ class Learner(BaseLearner, Member):
         with self._exchange.transfers.held():
             self._lead(step)
         self._state.adapter.scale = self.info.step_scale if self.ended is None else 1.0
+        self._state.adapter.rare_rows.learners = self.info.learners_training if self.ended is None else 1
         self._exchange.transfers.check()
         self._progress.step(tokens, self.info.tokens_all)
         if self._epochs is not None:

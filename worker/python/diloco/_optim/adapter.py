@@ -16,6 +16,7 @@ from .._core import ramp
 from .._core.library import log
 from ..shards import local
 from . import family
+from .rare_rows import RareRows
 
 SILENT_STEPS_MAX = 16  # A gradient scaler skips some steps. Longer silence means that the hooks are bypassed.
 TINY = 1e-30  # A learning rate that changes no parameter. Some optimizers divide by the rate.
@@ -114,11 +115,14 @@ class Adapter:
 
     Attributes:
         scale: The step scale that the job asks for.
+        rare_rows: Lengthens the steps of sparse embeddings.
     """
 
     def __init__(self) -> None:
         self.scale = 1.0
+        self.rare_rows = RareRows()
         self._hooks: dict[int, _Hooks] = {}
+        self._sparse_hooks: list[Any] = []
         self._scaled: set[int] = set()
         self._is_held: Callable[[], bool] | None = None
         self._stepped: dict[int, Any] = {}
@@ -141,6 +145,10 @@ class Adapter:
         for optimizer in filter(_needs_ramp, optimizers.leaves if is_late else ()):
             self._hook([optimizer])
             self._hooks[id(optimizer)].begin_ramp()
+        for optimizer in filter(_takes_hooks, optimizers.leaves):
+            if isinstance(optimizer, torch.optim.SparseAdam):
+                self._sparse_hooks += [optimizer.register_step_pre_hook(self.rare_rows.before),
+                                       optimizer.register_step_post_hook(self.rare_rows.after)]
         register = getattr(importlib.import_module("torch.optim.optimizer"), "register_optimizer_step_pre_hook", None)
         self._watch = register(_uncompiled(self._before_any_step)) if register else None  # From PyTorch 2.0 on.
 
@@ -179,6 +187,8 @@ class Adapter:
 
     def close(self) -> None:
         self._scaled, self._is_held = set(), None
+        while self._sparse_hooks:
+            self._sparse_hooks.pop().remove()
         while self._hooks:
             self._hooks.popitem()[1].remove()
         self._stop_watching()
