@@ -376,9 +376,9 @@ test-compat bench-deps:
 	  "$$python" tests/compat/test_torchtitan.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
-BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax
+BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax autoscale
 # Only when they are named: they take ten minutes or more, or install torchft from PyPI.
-BENCH_LONG := links large cost elastic jax
+BENCH_LONG := links large cost elastic jax autoscale
 BENCH_WANTED := $(if $(ONLY),$(ONLY),$(BENCH_BIN:$(BUILD)/bench/%=%) $(filter-out $(BENCH_LONG),$(BENCH_SCRIPTS)))
 BENCH_RUN := $(patsubst %,$(BUILD)/bench/%,$(filter-out $(BENCH_SCRIPTS),$(BENCH_WANTED)))
 bench bench-baseline:

@@ -1,0 +1,76 @@
+#!/usr/bin/env python3
+"""Measures how the real controller orders nodes, in virtual time, behind models of Cluster Autoscaler and Karpenter.
+
+    bench_autoscale.py --build DIR
+
+Each figure is the worst of its cases, and none depends on the machine. The baseline is a Deployment that always asks
+for the maximum, on the same day of each preemption trace. Figures go to build/results/autoscale.json."""
+import argparse
+import concurrent.futures
+import itertools
+import json
+import pathlib
+import random
+import subprocess
+from typing import Any
+
+import elastic_trace
+from figures import note
+
+AUTOSCALERS = ("cluster-autoscaler", "karpenter")
+BOOT, PULL = 210, 120
+RAMP_BOOTS = (120, BOOT, 600)
+FALLBACK_NODES = 13
+DAY = 86400
+
+
+def play(build: pathlib.Path, scenario: str, autoscaler: str, nodes: int, *, boot: int = BOOT, trace: str = "") -> Any:
+    command = [build / "tools/autoscale", scenario, autoscaler, str(nodes), str(boot), str(PULL)]
+    return json.loads(subprocess.run(command, input=trace, stdout=subprocess.PIPE, text=True, check=True).stdout)
+
+
+def draw_stock(name: str) -> tuple[int, str]:
+    """Return a trace's number of machines, and a day of it as the tool reads it. Its regions form one node group."""
+    facts, chance = elastic_trace.TRACES[name], random.Random(f"{name} 1")
+    changes = sorted((round(at), region, count) for region in range(facts.regions)
+                     for at, count in elastic_trace.counts_of_region(chance, facts, DAY))
+    counts = [facts.machines] * facts.regions
+    machines = sum(counts)
+    lines = [f"0 {machines}\n"]
+    for at, region, count in changes:
+        counts[region] = count
+        lines.append(f"{at} {sum(counts)}\n")
+    return machines, "".join([*lines, f"{DAY} 0\n"])
+
+
+def play_day(build: pathlib.Path, name: str, autoscaler: str) -> tuple[float, float, float]:
+    """Return the used node time over the baseline's, the idle share, and the pending pod time over the baseline's."""
+    machines, trace = draw_stock(name)
+    ours, baseline = (play(build, who, autoscaler, machines, trace=trace) for who in ("operator", "deployment"))
+    print(f"{name}, {autoscaler}: seconds {ours}, and with a Deployment {baseline}", flush=True)
+    return ours["used"] / baseline["used"], ours["idle"] / ours["paid"], ours["pending"] / baseline["pending"]
+
+
+def figure(name: str, value: float, unit: str) -> dict[str, Any]:
+    return {"name": name, "value": round(value, 4), "unit": unit, "ratio": round(value, 4), "ratio_to": unit}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--build", type=pathlib.Path, required=True)
+    build = parser.parse_args().build
+    lines = [figure(f"ramp_boots_{nodes}", max(play(build, "ramp", autoscaler, nodes, boot=boot)["seconds"] / boot
+                                               for autoscaler in AUTOSCALERS for boot in RAMP_BOOTS), "boots")
+             for nodes in (13, 100)]
+    seconds = max(play(build, "fallback", autoscaler, FALLBACK_NODES)["seconds"] for autoscaler in AUTOSCALERS)
+    lines.append(figure("fallback_boots", seconds / BOOT, "boots"))
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        days = list(pool.map(lambda case: play_day(build, *case), itertools.product(elastic_trace.TRACES, AUTOSCALERS)))
+    used, idle, pending = zip(*days)
+    lines += [figure("spot_hours_used", min(used), "of the Deployment's"),
+              figure("paid_idle_share", max(idle), "share"), figure("pending_pod_hours", max(pending), "times")]
+    note(build, "autoscale", lines)
+
+
+if __name__ == "__main__":
+    main()
