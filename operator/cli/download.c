@@ -24,7 +24,7 @@ struct download {
     struct op_cluster *cluster;
     const char *job;
     uint32_t shards;
-    uint64_t run;                              /* Whose export is copied from the output claim. */
+    uint64_t run;                              /* Names the export to copy from the output claim. */
     uint64_t received_bytes;                   /* Each attempt counts from 0. */
     const char *image, *pull_secrets, *secret; /* Set if the job is gone, for the reader of its output claim. */
     struct source {
