@@ -7,6 +7,7 @@ import argparse
 import concurrent.futures
 import dataclasses
 import json
+import math
 import pathlib
 import resource
 import statistics
@@ -28,6 +29,7 @@ SMALL_PARAMETERS = 70_000
 SEEDS = 3
 # A shorter budget would shorten the interval. The warm-up takes 5/8 of it; four intervals and a restart follow.
 BILLION_STEPS, BILLION_MEASURED = 416, (270, 366)
+SIZING_CHECKPOINTS = 15  # Three more than a syncer keeps.
 
 
 def figure(name: str, value: float, unit: str, reference: float, of: str) -> dict[str, Any]:
@@ -96,8 +98,7 @@ def tape(build: pathlib.Path) -> Figures:
     def bytes_after(e: Ensemble, rounds: int) -> float:
         e.wait(lambda: e.status()["round"] >= rounds, 1800, f"{rounds} rounds", every=1)
         report(e)
-        return int(subprocess.run(["du", "-sk", e.folder / "state-0"], stdout=subprocess.PIPE,
-                                  check=False).stdout.split()[0]) / 1024  # It fails if a file has just gone.
+        return used_bytes(e.folder / "state-0") / 2**20
 
     with sleepers(build, 8, 6144, 0.001) as e:
         half, whole = ((bytes_after(e, rounds), e.status()["residentBytes"] / 2**20) for rounds in (100_000, 200_000))
@@ -160,8 +161,56 @@ def billion_tls(build: pathlib.Path) -> Figures:
     return billion(build, has_tls=True)
 
 
+def used_bytes(folder: pathlib.Path) -> int:
+    usage = subprocess.run(["du", "-sk", folder], capture_output=True, check=False)  # It fails if a file has just gone.
+    return 1024 * int(usage.stdout.split()[0])
+
+
+def given_over_peak(build: pathlib.Path, parameters: int, shards: int, is_nesterov: bool,
+                    slowness: float = 1) -> tuple[float, float]:
+    """Return the memory and the volume that a syncer is given, over its peaks once its checkpoints have filled up.
+
+    As in a long run, no two checkpoints share a file: the update stream writes a whole one every eight intervals."""
+    interval_seconds, intervals_apart = slowness * (12 if is_nesterov else 3), 1 if is_nesterov else 9
+    job, learners = manifest("unused"), 4
+    job["spec"].update(
+        training={"tokenBudget": "1T"}, learners={"replicas": learners},
+        sync={"warmup": {"steps": 4}, **({"outerOptimizer": {"type": "nesterov"}} if is_nesterov else {})},
+        syncer={"shards": shards, "checkpointSeconds": math.ceil(interval_seconds * intervals_apart)})
+    with Ensemble(build, job, text=False) as e:
+        syncers = [e.start_syncer(shard).pid for shard in range(shards)]
+        for learner in range(learners):
+            start_tool(e, f"learner-{learner}", "weightless", learner, parameters, interval_seconds / 24)
+        made, disk_peak = set[str](), 0
+
+        def has_filled_up() -> bool:
+            nonlocal disk_peak
+            disk_peak = max(disk_peak, *(used_bytes(e.folder / f"state-{shard}") for shard in range(shards)))
+            made.update(one["id"] for one in json.loads(e.get("/checkpoints", timeout=30))["checkpoints"])
+            return len(made) >= SIZING_CHECKPOINTS
+
+        e.wait(has_filled_up, 1800, f"{SIZING_CHECKPOINTS} checkpoints", every=0.5)
+        status, memory_peak = report(e), max(map(peak_bytes, syncers))
+        given = subprocess.run([build / "tools" / "sizing", e.job_file, str(status["parameters"])],
+                               stdout=subprocess.PIPE, check=True)
+        request, volume = map(int, given.stdout.split())
+        print(f"{shards=} {is_nesterov=} {request=} {memory_peak=} {volume=} {disk_peak=}", flush=True)
+        check(status["round"] * shards >= 0.7 * 24 * intervals_apart * (SIZING_CHECKPOINTS - 1),
+              "the machine is too slow for this schedule, so checkpoints share files")
+        return request / memory_peak, volume / disk_peak
+
+
+def sizing(build: pathlib.Path) -> Figures:
+    """The volume is the one for the model, before the operator raises a small one to 20Gi."""
+    runs = [given_over_peak(build, 2 * 10**8, shards, is_nesterov)
+            for shards in (1, 4) for is_nesterov in (False, True)]
+    return [{"name": f"sizing_{kind}_{pick.__name__}", "value": pick(ratios), "unit": "times", "ratio": pick(ratios),
+             "ratio_to": "the measured peak"}
+            for kind, ratios in zip(("memory", "disk"), zip(*runs)) for pick in (min, max)]
+
+
 def main() -> None:
-    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, tape, billion, billion_tls)}
+    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, tape, billion, billion_tls, sizing)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
     parser.add_argument("parts", nargs="*", default=list(parts), help=f"of {', '.join(parts)}")
