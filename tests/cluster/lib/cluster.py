@@ -14,7 +14,7 @@ import urllib.error
 import urllib.request
 
 from lib import daemons, dns, machine, nodes, pki, volumes
-from lib.settings import HERE, HOST_IP, KUBECONFIG, NODES, POD_CIDR, ROOT, SERVICE_CIDR, STATE, fail, say, tools
+from lib.settings import API_SERVER_GID, HERE, HOST_IP, KUBECONFIG, NODES, POD_CIDR, ROOT, SERVICE_CIDR, STATE, fail, say, tools
 
 PACKAGES = "etcd-server containerd runc containernetworking-plugins iptables conntrack iproute2"
 FACTS = STATE / "cluster.json"
@@ -87,7 +87,8 @@ def start_control_plane(bin_dir, port):
         f"--requestheader-client-ca-file={keys}/ca.crt", "--requestheader-allowed-names=front-proxy",
         "--requestheader-username-headers=X-Remote-User", "--requestheader-group-headers=X-Remote-Group",
         "--requestheader-extra-headers-prefix=X-Remote-Extra-", f"--proxy-client-cert-file={keys}/front.crt",
-        f"--proxy-client-key-file={keys}/front.key", "--enable-aggregator-routing=true", "--profiling=false"])
+        f"--proxy-client-key-file={keys}/front.key", "--enable-aggregator-routing=true", "--profiling=false"],
+        group=API_SERVER_GID)
     trusted = ssl.create_default_context(cafile=str(keys / "ca.crt"))
     daemons.wait("API server", 120, lambda: answers(f"https://{HOST_IP}:{port}/readyz", trusted))
     daemons.start("kube-controller-manager", [
@@ -115,6 +116,10 @@ def build_images(bin_dir):
     return [images / "pause.tar", images / "coredns.tar"]
 
 
+def has_started(node):
+    return "Starting Kubelet Plugin Manager" in (STATE / "logs" / f"kubelet-{node}.log").read_text(errors="replace")
+
+
 def start_nodes(bin_dir):
     nodes.write_network()
     for node in NODES:
@@ -126,6 +131,8 @@ def start_nodes(bin_dir):
         nodes.import_image(archive)
     for node in NODES:
         nodes.start_kubelet(bin_dir, node, free_port(HOST_IP))
+        # Each kubelet replaces the same socket for device plugins, and exits if the other does so at that moment.
+        daemons.wait(f"the kubelet of {node}", 60, lambda node=node: has_started(node))
     daemons.start("kube-proxy", [
         bin_dir / "kube-proxy", f"--kubeconfig={STATE}/pki/proxy.kubeconfig", f"--hostname-override={NODES[0]}",
         f"--cluster-cidr={POD_CIDR}", "--proxy-mode=iptables", f"--bind-address={HOST_IP}",

@@ -41,7 +41,7 @@ def alive(pid):
         return False
 
 
-def start(name, command, environment=None):
+def start(name, command, environment=None, group=None):
     """Starts `command` as a daemon; its output goes to logs/NAME.log."""
     join = roots()[0] / "daemons" / "cgroup.procs"
     (STATE / "logs").mkdir(exist_ok=True)
@@ -50,7 +50,7 @@ def start(name, command, environment=None):
         process = subprocess.Popen(
             # The shell joins the cgroup before the program runs, so that no child can be outside of it.
             ["/bin/sh", "-c", 'echo $$ > "$0" && exec "$@"', str(join), *map(str, command)],
-            stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
+            stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, group=group,
             env={"GOGC": "300", **os.environ, **(environment or {})})
     (STATE / "run" / f"{name}.pid").write_text(str(process.pid))
     return process.pid

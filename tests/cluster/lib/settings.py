@@ -22,6 +22,7 @@ API_SERVICE_IP = "10.248.0.1"
 DNS_IP = "10.248.0.10"
 NODES = ("node-a", "node-b")  # node-a keeps the cluster DNS; node-b is the one that tests stop.
 CGROUP = "diloco-cluster"  # All processes, daemons and pods alike, are in this cgroup: what is in it is ours to end.
+API_SERVER_GID = 10247  # A firewall rule tells the API server's packets from the kubelets' by this group.
 STORAGE_CLASS = "diloco-test"
 VOLUMES = 90  # Directories of this machine, offered as PersistentVolumes that any uid may write to.
 VOLUMES_DIR = STATE / "volumes"

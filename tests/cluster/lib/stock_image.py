@@ -17,25 +17,30 @@ LOADED = """
 import ctypes, ssl, sysconfig, torch, numpy, typing_extensions
 print(sysconfig.get_path("stdlib"), *torch.__path__, *numpy.__path__, typing_extensions.__file__)
 """
+STANDARD = "import sysconfig; print(sysconfig.get_path('stdlib'))"
 UNUSED = {"test", "tests", "include", "bin"}
 
 
-def make(reference):
-    """Makes the image known to the first node, as if it had been pulled before."""
+def make(reference, trainer=None):
+    """Makes the image known to the first node, as if it had been pulled before. The program `trainer` replaces PyTorch
+    for tests that need none."""
     if reference in nodes.ctr(NODES[0], "images", "list", "--quiet").stdout.split():
         return
     files = {Path(PYTHON)}
-    for root in map(Path, kube.run(PYTHON, "-c", LOADED).stdout.split()):
+    for root in map(Path, kube.run(PYTHON, "-c", STANDARD if trainer else LOADED).stdout.split()):
         files |= {
             path
             for path in (root, *root.rglob("*"))
             if path.is_file() and path.suffix != ".a" and not UNUSED & set(path.relative_to(root).parts)
         }
     programs = [path for path in files if path.suffix == ".so" or path == Path(PYTHON)]
+    programs += [trainer] if trainer else []
     files |= {Path(library) for program in programs for library in build_oci.libraries(program)}
     layer = build_oci.Layer()
     layer.text("etc/passwd", "root:x:0:0:root:/root:/bin/sh\n")
     layer.text("usr/lib/python3/dist-packages/torch/bin/torch_shm_manager", "")  # PyTorch checks that it exists.
+    if trainer:
+        layer.file(f"usr/bin/{trainer.name}", trainer)
     for path in files:
         layer.file(str(path), path)
     raw = layer.tar()
