@@ -1,4 +1,4 @@
-/* diloco-agent: the first process in the pods of a custom trainer. It reaps orphans and delivers the termination notice.
+/* diloco-agent: the first process in a custom trainer's pods. It reaps orphans and delivers the termination notice.
  * In an elastic learner it also restarts the trainer with another rank and world size when the operator says so, and
  * the pod keeps its devices and caches. common/agent.h has the contract.
  *
@@ -41,7 +41,7 @@
 #define CLIENTS_MAX 8      /* A further connection replaces the oldest. */
 #define FLUSH_MS 2000      /* For a wrapper to end by itself, and a pipe to deliver the trainer's last lines. */
 #define TOLD_MAX 1024      /* Living processes that have had SIGTERM. Further ones wait until some have ended. */
-#define DEPTH_MAX 256      /* Of the process tree. */
+#define DEPTH_MAX 256      /* The deepest process tree that is searched. */
 #define STAT_MAX 512
 #define EXIT_NOT_STARTED 127
 #define EXIT_SIGNAL 128
