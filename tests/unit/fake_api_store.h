@@ -21,7 +21,9 @@
 #include <unistd.h>
 
 #include "common/buf.h"
+#include "common/clock.h"
 #include "common/mem.h"
+#include "common/text/time_text.h"
 #include "operator/kube/config.h"
 #include "operator/kube/map.h"
 
@@ -208,6 +210,12 @@ static inline void fake_set_text(cJSON *object, const char *key, const char *val
     cJSON_AddStringToObject(object, key, value);
 }
 
+static inline void fake_set_now(cJSON *object, const char *key)
+{
+    char now[DL_TIME_TEXT_MAX];
+    fake_set_text(object, key, dl_time_text(dl_wall_ns(), 0, now));
+}
+
 static inline void fake_set_number(cJSON *object, const char *key, double value)
 {
     cJSON_DeleteItemFromObjectCaseSensitive(object, key);
@@ -276,6 +284,9 @@ static inline struct fake_object *fake_create(struct fake_api *api, const struct
         fake_set_text(metadata, "uid", uid);
     }
     fake_set_text(metadata, "creationTimestamp", "2026-01-01T00:00:00Z");
+    if (cJSON_GetObjectItemCaseSensitive(cJSON_GetObjectItemCaseSensitive(json, "spec"), "containers") != NULL) {
+        fake_set_now(metadata, "creationTimestamp"); /* The operator reports a pod that is old and has no node. */
+    }
     fake_set_number(metadata, "generation", 1);
     fake_stamp(api, object);
     enum dl_rc rc = op_map_put(&api->by_key, key, object, NULL);
@@ -440,7 +451,7 @@ static inline struct fake_outcome fake_delete(struct fake_api *api, struct fake_
     bool lingers = api->pods_linger && strcmp(object->collection, "/api/v1/pods") == 0 && !is_at_once;
     if (lingers || cJSON_GetArraySize(cJSON_GetObjectItemCaseSensitive(metadata, "finalizers")) > 0) {
         if (cJSON_GetObjectItemCaseSensitive(metadata, "deletionTimestamp") == NULL) {
-            fake_set_text(metadata, "deletionTimestamp", "2026-01-01T00:00:00Z");
+            fake_set_now(metadata, "deletionTimestamp");
             fake_stamp(api, object);
             fake_tell(api, "MODIFIED", object);
         }
