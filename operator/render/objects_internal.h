@@ -81,10 +81,8 @@ void op_render_export_policy(const struct op_render *render, cJSON *policy);
 void op_render_ingress_only(cJSON *policy);
 
 /* objects_volumes.c */
-/* Sets `fsGroup` so that it changes none of a user's claims. Call when the pod has all its mounts. */
-void op_render_volume_group(const struct op_render *render, cJSON *spec, enum op_kind kind);
-/* Makes the container's mounts of claims read-only, except for the output. */
-void op_render_claims_read_only(const cJSON *spec, cJSON *container);
+/* Sets `fsGroup`, and keeps it off the volumes that nobody writes to. Call when the pod has all its mounts. */
+void op_render_volume_group(const struct op_render *render, cJSON *spec);
 
 /* objects_set.c */
 /* Completes a StatefulSet whose pod template is rendered. `claim` is the spec of its claim template. */

@@ -449,7 +449,7 @@ enum dl_rc op_render_syncer_template(const struct op_render *render, cJSON *into
     complete_pod(render, spec, secret, true);
     op_render_syncer_placement(render, spec);
     add_syncer_container(render, spec);
-    op_render_volume_group(render, spec, OP_SYNCER);
+    op_render_volume_group(render, spec);
     static const char *const owned[] = {"metadata", "spec"};
     for (size_t i = 0; i < DL_COUNT_OF(owned); i++) {
         op_tree_set(into, owned[i], cJSON_DetachItemFromObjectCaseSensitive(tree, owned[i]));
@@ -562,7 +562,6 @@ static void turn_into_evaluator(const struct op_render *render, cJSON *spec)
         drop_accelerators(init);
     }
     cJSON_DeleteItemFromObjectCaseSensitive(spec, "resourceClaims");
-    op_render_claims_read_only(spec, container);
     op_render_output(render->spec->name, spec, container, false);
 }
 
@@ -623,7 +622,7 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         }
         op_render_trainer(render, spec, container);
     }
-    op_render_volume_group(render, spec, kind);
+    op_render_volume_group(render, spec);
     op_render_order_variables(container, template_variables);
 }
 

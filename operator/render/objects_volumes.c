@@ -29,11 +29,9 @@ static enum access access_to(const cJSON *spec, const char *volume)
     return access;
 }
 
-/* Marks the volumes that nobody writes to. Returns whether the kubelet would still change a claim. */
-static bool mark_read_only(cJSON *spec)
+static void mark_read_only(cJSON *spec)
 {
     static const char *const sources[] = {"persistentVolumeClaim", "csi", "fc", "iscsi"};
-    bool has_writable_claim = false;
     cJSON *volume;
     cJSON_ArrayForEach(volume, dl_json_member(spec, "volumes"))
     {
@@ -43,42 +41,14 @@ static bool mark_read_only(cJSON *spec)
                 op_tree_bool(op_tree_object(volume, sources[i]), "readOnly", true);
             }
         }
-        const cJSON *claim = dl_json_member(volume, "persistentVolumeClaim");
-        has_writable_claim |= access == WRITABLE && claim != NULL && !dl_json_bool(claim, "readOnly", false);
-    }
-    return has_writable_claim;
-}
-
-void op_render_claims_read_only(const cJSON *spec, cJSON *container)
-{
-    cJSON *mount;
-    cJSON_ArrayForEach(mount, dl_json_member(container, "volumeMounts"))
-    {
-        const cJSON *volume = op_tree_named(dl_json_member(spec, "volumes"), dl_json_text(mount, "name", ""));
-        if (dl_json_member(volume, "persistentVolumeClaim") != NULL &&
-            strcmp(dl_json_text(mount, "mountPath", ""), OP_OUTPUT_PATH) != 0) {
-            op_tree_bool(mount, "readOnly", true);
-        }
     }
 }
 
-void op_render_volume_group(const struct op_render *render, cJSON *spec, enum op_kind kind)
+void op_render_volume_group(const struct op_render *render, cJSON *spec)
 {
-    bool has_writable_claim = mark_read_only(spec);
-    cJSON *context = op_tree_object(spec, "securityContext");
-    if (render->options->platform == OP_PLATFORM_OPENSHIFT || dl_json_member(context, "fsGroup") != NULL) {
-        return;
+    mark_read_only(spec);
+    /* A new claim belongs to root, so a pod that mounts it for writing needs the group. */
+    if (render->options->platform != OP_PLATFORM_OPENSHIFT) {
+        op_tree_number_if_missing(op_tree_object(spec, "securityContext"), "fsGroup", USER_ID);
     }
-    /* Syncers and the evaluator write to new claims of ours, which belong to root. */
-    if (kind != OP_LEARNER || !has_writable_claim) {
-        op_tree_number(context, "fsGroup", USER_ID);
-        return;
-    }
-    /* Files that already belong to the group stay accessible. The token is root's, and only this pod mounts it. */
-    cJSON *group = cJSON_CreateNumber(USER_ID);
-    if (!cJSON_AddItemToArray(op_tree_array(context, "supplementalGroups"), group)) {
-        cJSON_Delete(group);
-    }
-    op_tree_number(cJSON_GetObjectItemCaseSensitive(op_render_volume(spec, "diloco-token"), "secret"), "defaultMode",
-                   0444);
 }
