@@ -83,8 +83,9 @@ def interleave(queues, cost):
         yield test, reason
 
 
-def ranking(changed, commit, table, cost):
-    """{test: reason} for all tests outside the fixed steps, the most important first."""
+def ranking(changed, base, commit, table, cost):
+    """{test: reason} for all tests outside the fixed steps, the most important first. The base orders the tests of a
+    rule, so that a test which has failed also runs for the commit that fixes it."""
     nearest, others = {}, {}
     for path in sorted(changed):
         if test_of(path) in cost:
@@ -92,8 +93,8 @@ def ranking(changed, commit, table, cost):
         for number, rule in enumerate(rule for rule in table if rule.matches(path)):
             (others if number else nearest)[f"affected by {rule.patterns[0]}"] = rule.tests
     order = {}
-    for queues in (nearest, others, {"rotation": list(cost)}):
-        for test, reason in interleave({reason: rotated(tests, commit) for reason, tests in queues.items()}, cost):
+    for queues, seed in ((nearest, base), (others, base), ({"rotation": list(cost)}, commit)):
+        for test, reason in interleave({reason: rotated(tests, seed) for reason, tests in queues.items()}, cost):
             order.setdefault(test, reason)
     return {test: reason for test, reason in order.items() if cost[test] and test not in ALWAYS}
 
@@ -130,7 +131,7 @@ def base_commit():
 def print_plan(seconds):
     base, cost = base_commit(), costs()
     changed = git("diff", "--name-only", "--no-renames", base) if base else []
-    order = ranking(changed, "".join(git("rev-parse", "HEAD")), rules(), cost)
+    order = ranking(changed, base, "".join(git("rev-parse", "HEAD")), rules(), cost)
     chosen = fill(order, cost, seconds)
     since = base[:10] if base else "an unknown base"
     print(f"== {len(changed)} files changed since {since}; {max(seconds, 0):.0f} s are left")

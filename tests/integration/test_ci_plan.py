@@ -17,7 +17,7 @@ COST, RULES = plan.costs(), plan.rules()
 
 
 def chosen(changed, commit, seconds=SECONDS):
-    return plan.fill(plan.ranking(changed, commit, RULES, COST), COST, seconds)
+    return plan.fill(plan.ranking(changed, f"{commit}~", commit, RULES, COST), COST, seconds)
 
 
 def files(*folders):
