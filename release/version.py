@@ -49,8 +49,13 @@ def main():
     protocol, schema = (re.search(rf"#define {name} (\d+)", (ROOT / header).read_text(encoding="utf-8"))[1] for name, header in
                         (("DL_WIRE_VERSION", "common/wire/wire.h"), ("DL_TAPE_SCHEMA", "common/tape_schema.h")))
     row = f"| {version} | This one | {protocol} | {schema} |"
-    if row not in (ROOT / "docs/compatibility.md").read_text(encoding="utf-8"):
+    table = (ROOT / "docs/compatibility.md").read_text(encoding="utf-8")
+    if row not in table:
         sys.exit(f"version: the table of versions in docs/compatibility.md lacks the row {row}")
+    for commit, *formats in re.findall(rf"^\| {re.escape(version)} \| `(\w+)` \| (\d+) \| (\d+) \|$", table, re.M):
+        if formats != [protocol, schema]:
+            sys.exit(f"version: {version} was released at {commit} with protocol {formats[0]} and state schema {formats[1]}. "
+                     f"Protocol {protocol} with schema {schema} needs a new number: run release/version.py NUMBER")
     print(version)
 
 

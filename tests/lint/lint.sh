@@ -33,6 +33,7 @@ gate_layers() { python3 "$here/layers.py" "$root" && python3 "$here/python_layer
 gate_banned() { python3 "$here/banned.py" "$root"; }
 gate_documents() { python3 "$here/documents.py" "$root"; }
 gate_results() { python3 "$here/../bench/results_page.py" --check "$root"; }
+gate_version() { python3 release/version.py; }
 gate_words() { python3 "$here/words.py" "$root"; }
 gate_headers() { # Each header compiles alone; the public one also as C++.
     local failed=0 count=0 header
@@ -119,7 +120,7 @@ gate_mypy() {
 gate_shellcheck() { { new_files '*.sh'; new_files '*.bash'; } | xargs -r shellcheck --external-sources; }
 
 gates=("$@")
-[ ${#gates[@]} -gt 0 ] || gates=(format layers banned documents results words headers shell ruff mypy shellcheck cppcheck tidy)
+[ ${#gates[@]} -gt 0 ] || gates=(format layers banned documents results version words headers shell ruff mypy shellcheck cppcheck tidy)
 status=0
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT

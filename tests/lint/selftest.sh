@@ -102,6 +102,10 @@ expect GREEN "results without a fault" gate results
 sed -i -E 's/[0-9.]+ times/999 times/' "$copy/README.md"
 expect RED "results: a figure in the README differs" gate results
 cp README.md "$copy/"
+expect GREEN "version without a fault" gate version
+sed -i -E 's/^(\| [0-9.]+ \|) This one (\| [0-9]+ \|) [0-9]+ \|$/\1 `0000000` \2 1 |\n&/' "$copy/docs/compatibility.md"
+expect RED "version: a new schema keeps a released number" gate version
+cp docs/compatibility.md "$copy/docs/"
 opening='/* Shows that a file whose words are in order passes. */'
 words() { # words GREEN|RED WHAT TEXT: a file of tests/ with this text
     printf '%s\n' "$3" > "$copy/tests/planted.c"
