@@ -1,8 +1,8 @@
 /* op_outage: protects the work that learners do while a syncer is away, and counts what is lost of it.
  *
  * Learners train on without their syncers, and each is then the only holder of its steps. A learner that stops pushes
- * them only to syncers that it is connected to. So the operator resizes, removes and suspends no learner from the moment
- * that a syncer is in doubt until that work is merged:
+ * them only to syncers that it is connected to. So the operator resizes, removes and suspends no learner from the
+ * moment that a syncer is in doubt until that work is merged:
  *
  *     steady --> a syncer is away --> all are back --> the learners are back --> each fragment is merged --> steady
  *
@@ -24,7 +24,7 @@ struct op_outage {                    /* Zero: nothing has happened. */
     uint32_t holders;                 /* Learners that were connected when all was well, and still run. */
     double tokens_per_second;         /* Their mean. */
     int64_t since_ns;                 /* When the current outage began; 0: there is none. */
-    double lost_seconds, lost_tokens; /* Of all learners and outages of the job. */
+    double lost_seconds, lost_tokens; /* Sums over all learners and outages of the job. */
     /* The rest is not saved. */
     int64_t well_ns;       /* When all was last well; 0: not in this process. */
     int64_t back_ns;       /* When the syncers were back; 0: they are not. */

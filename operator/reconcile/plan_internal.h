@@ -188,7 +188,7 @@ enum op_supply {
     OP_SUPPLY_OPEN, /* It is too early to tell, or the learner has another problem. */
     OP_SUPPLY_COUNT
 };
-struct op_census { /* Of a pool's learners. */
+struct op_census { /* Counts a pool's learners by state. */
     uint32_t members, training;
     uint32_t with[OP_SUPPLY_COUNT];
 };

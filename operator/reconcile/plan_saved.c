@@ -1,6 +1,6 @@
-/* Saves and restores the part of the planner's memory that pods do not show: scavenged and lent counts, crash counts, backoff,
- * suspect nodes, excluded sizes and the decision to end. Pools and enums are stored by name, because the next reader
- * may be another version of the operator, or see an edited spec. */
+/* Saves and restores the part of the planner's memory that pods do not show: scavenged and lent counts, crash counts,
+ * backoff, suspect nodes, excluded sizes and the decision to end. Pools and enums are stored by name, because the next
+ * reader may be another version of the operator, or see an edited spec. */
 #include <string.h>
 
 #include "common/mem.h"

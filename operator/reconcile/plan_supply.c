@@ -31,7 +31,8 @@ enum op_supply op_planner_supply(struct op_planner *planner, const struct op_slo
     if (current->state == OP_PENDING) {
         return supply_of_pending(planner, slot);
     }
-    /* Nodes are not ordered for a trainer that crashes or cannot start, and free capacity goes to shrunken learners first. */
+    /* Nodes are not ordered for a trainer that crashes or cannot start, and free capacity goes to
+     * shrunken learners first. */
     bool has_failed = slot->crashes > 0 || slot->failed_starts > 0;
     bool is_well = current->state == OP_RUNNING || (current->state == OP_STARTING && !has_failed);
     return is_well && !op_slot_is_shrunk(planner->wanted, slot) ? OP_SUPPLY_PLACED : OP_SUPPLY_OPEN;

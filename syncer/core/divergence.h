@@ -29,7 +29,7 @@ struct sy_divergence { /* All zero at first. It is saved with the job's totals. 
     double usual;         /* Follows the average down at once, and up slowly. */
     double risen_syncs;   /* Since the loss rose far above the best; 0: it has not, or has come back. */
     double proven_tokens; /* Weights up to these tokens have since trained with a loss near the usual one. */
-    double revision;      /* Of the data; 0: `best` and `usual` are not set yet. */
+    double revision;      /* The data's revision; 0: `best` and `usual` are not set yet. */
     double rebase_syncs;  /* Until then the average still moves to the level of new data. */
 };
 

@@ -6,12 +6,12 @@
  * long, and then decide everything with one push. When most learners' norms rise together, the baseline follows at
  * once (guard_vote.h).
  *
- * Direction: learners that train the same model on like data agree, a little in each push and surely over many.
- * A push's direction is sketched by SY_DIRECTION of its elements, and the running mean of its cosine with those
- * of the others says whether a learner pulls with them. One that pulls the other way, or nowhere, is refused
- * until it agrees again. On a plateau, learners with fresh optimizers agree on moves that an older optimizer no longer
- * makes, and beside them the older learner seems to pull nowhere. But unlike noise, its pushes still agree with those of
- * the same round, because all react to the same model. So that is measured too, and clears it.
+ * Direction: learners that train the same model on like data agree, a little in each push and surely over many. A
+ * push's direction is sketched by SY_DIRECTION of its elements, and the running mean of its cosine with those of the
+ * others says whether a learner pulls with them. One that pulls the other way, or nowhere, is refused until it agrees
+ * again. On a plateau, learners with fresh optimizers agree on moves that an older optimizer no longer makes, and
+ * beside them the older learner seems to pull nowhere. But unlike noise, its pushes still agree with those of the same
+ * round, because all react to the same model. So that is measured too, and clears it.
  *
  * With sync.trust open, many learners may lie and know of each other. Then the sum of what they push says nothing:
  * equal lies add up, and honest noise does not. So each push is compared with every other one, each learner has one

@@ -1,8 +1,8 @@
 /* sy_window: sizes the receive window of the gateway's connection to a shard.
  *
  * What waits in that window lies in front of the shard's control messages, so it is small while the client is slow. But
- * a shard in another zone then sends only 64 KiB per round trip. So once that is the limit, the kernel sizes the window,
- * which unlike SO_RCVBUF is not bounded by net.core.rmem_max. Owned by the connection's thread. */
+ * a shard in another zone then sends only 64 KiB per round trip. So once that is the limit, the kernel sizes the
+ * window, which unlike SO_RCVBUF is not bounded by net.core.rmem_max. Owned by the connection's thread. */
 #ifndef SY_GATEWAY_WINDOW_H
 #define SY_GATEWAY_WINDOW_H
 

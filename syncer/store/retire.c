@@ -18,7 +18,7 @@ static const char begin_edges[] =
     "   GROUP BY id, at HAVING sum(step) <> 0)) WHERE inside <> before) WHERE inside;"
     "INSERT INTO parts SELECT 0, first, count, 1 FROM retired;";
 
-/* Of the pushes that remain, only each connection's first matters here: it has seen all earlier leases. The last
+/* Only each connection's first remaining push matters here: it has seen all earlier leases. The last
  * lease and the last position stay, since the ledger continues after them. A pass is bounded, as rounds wait for it. */
 static const char choose_leases[] =
     "CREATE TEMP TABLE earliest AS SELECT fragment, min(version) AS version, uid, nonce, lease, cursor"

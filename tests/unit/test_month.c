@@ -48,7 +48,7 @@ static struct {
     struct sy_retention retention;
     int64_t now_ns, round_ns, due_ns;
     uint64_t version, nonces, leases, positions, last_id;
-    float loss;          /* Of the weights, and stored as their first element. */
+    float loss;          /* The weights' loss, stored as their first element. */
     double worst_ratio;  /* See check_reach. */
     uint64_t revived_id; /* The first checkpoint after the rollback. */
 } job;

@@ -62,7 +62,7 @@ static struct api {
     struct {
         char name[48];
         int count;
-    } reasons[REASONS_MAX]; /* Of the events that the operator has recorded. */
+    } reasons[REASONS_MAX]; /* They come from the events that the operator has recorded. */
 } api;
 
 /* The cluster around the API server defines these. */

@@ -11,8 +11,8 @@
  * later moves the place, and corrects that pace, when the two have drifted apart by more than a fiftieth, or by a
  * two-hundredth of the schedule.
  *
- * A late joiner's AdamW moments are zero, and its first updates would be as long as the rate in every coordinate.
- * So its first WK_SCHEDULE_RAMP_STEPS have a reduced rate, unless it took over a peer's moments. The stages are those of
+ * A late joiner's AdamW moments are zero, and its first updates would be as long as the rate in every coordinate. So
+ * its first WK_SCHEDULE_RAMP_STEPS have a reduced rate, unless it took over a peer's moments. The stages are those of
  * worker/python/diloco/_core/ramp.py, which derives them.
  *
  * Pure; one thread. Layer: worker/train. */

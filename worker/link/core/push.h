@@ -4,7 +4,7 @@
 
 #include "worker/link/core/state.h"
 
-void wk_push_on_pull(struct wk_link *link, const struct dl_wire_pull *pull); /* Of the basic exchange, or a seed. */
+void wk_push_on_pull(struct wk_link *link, const struct dl_wire_pull *pull); /* For the basic exchange and seeds. */
 
 /* Each returns true when `step` says what the trainer has to do next. */
 bool wk_push_next_seed(struct wk_link *link, struct wk_step *step);

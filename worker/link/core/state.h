@@ -261,7 +261,7 @@ struct wk_terms { /* From WELCOME. */
 };
 
 struct wk_job {
-    uint64_t step, tokens;        /* Of all learners. */
+    uint64_t step, tokens;        /* Sums over all learners. */
     uint64_t heard_tokens;        /* This learner's own tokens when a syncer last reported those. */
     struct dl_wire_marker marker; /* The newest heard of, and where this learner was then; id 0: none. */
     uint64_t verdicts[DL_VERDICT_COUNT];
@@ -297,7 +297,7 @@ struct wk_wait { /* The trainer waits for at most `wait_ms` once its step reache
     bool is_set;
     uint64_t by_step;
     uint32_t wait_ms;
-    uint64_t round; /* Of the update that is awaited. */
+    uint64_t round; /* The round whose update is awaited. */
 };
 
 struct wk_waits {

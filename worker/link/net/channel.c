@@ -260,7 +260,8 @@ static enum dl_rc ask_to_resume(struct wk_channel *channel, struct dl_err *err)
     return rc;
 }
 
-/* Does the next step after a cut; false when that has to wait. Messages are sent again like chunks, with a zero mask. */
+/* Does the next step after a cut; false when that has to wait. Messages are sent again like chunks, with a zero
+ * mask. */
 static bool catch_up(struct wk_channel *channel)
 {
     static const uint8_t key[4] = {0};
