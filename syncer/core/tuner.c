@@ -281,7 +281,7 @@ static struct sy_tuning plan_job(const struct dl_sync_spec *sync, const struct s
     return tuning;
 }
 
-/* Bytes to and from other sites in one interval. A learner on the stream needs the deltas of the rounds that it skips. */
+/* Bytes to and from other sites in one interval. A learner on the stream also needs the deltas of skipped rounds. */
 static double site_bytes(const struct sy_workload *work, const struct sy_link *links, const struct sy_link_plan *plans,
                          uint32_t count)
 {
@@ -295,7 +295,7 @@ static double site_bytes(const struct sy_workload *work, const struct sy_link *l
     return bytes;
 }
 
-/* A longer interval can bring finer codecs and fewer skipped rounds, so the budget is checked again after each raise. */
+/* A longer interval can bring finer codecs and fewer skipped rounds, so the budget is checked after each raise. */
 struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_workload *work, const struct sy_link *links,
                          uint32_t count, struct sy_link_plan *plans)
 {

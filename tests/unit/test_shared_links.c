@@ -1,4 +1,4 @@
-/* Tests whole jobs of 13 learners in virtual time: how slow links share the rounds, and what other sites' traffic costs.
+/* Tests whole jobs of 13 learners in virtual time: how slow links share the rounds, and the traffic between sites.
  * The simulated model has 7.3 M parameters in 4 fragments, and a step takes half a second. */
 #include <math.h>
 
