@@ -6,6 +6,8 @@
 
 #include "common/mem.h"
 #include "common/merged_share.h"
+#include "common/spec/rule.h"
+#include "common/tensor/codec.h"
 #include "forecast/answer.h"
 
 #define NEVER_SECONDS 1e15
@@ -65,6 +67,31 @@ static enum dl_rc print_margin(const struct sim_question *question, double merge
     return DL_OK;
 }
 
+/* The traffic of one learner in both directions, on a link that does not limit it. */
+static double gigabytes_an_hour(const struct sim_question *question, uint32_t interval)
+{
+    const struct dl_sync_spec *sync = &question->spec->sync;
+    enum dl_codec down = dl_fast_update_codec(sync, interval), up = dl_fast_push_codec(sync, interval, down);
+    double bytes =
+        question->plan.parameters / DL_BLOCK * (double)(dl_codec_block_bytes(up) + dl_codec_block_bytes(down));
+    return bytes / 1e9 * 3600 / (interval * question->said[SIM_STEP]);
+}
+
+static void print_site_traffic(const struct sim_question *question)
+{
+    const struct dl_sync_spec *sync = &question->spec->sync;
+    double each = gigabytes_an_hour(question, sync->interval);
+    printf("%-22s %.4g GB an hour for each learner at another site, at interval %u\n", "between sites", each,
+           sync->interval);
+    if (sync->traffic_budget > 0) {
+        printf("%-22s sync.trafficBudget pays for about %.0f of them; more lengthen the interval\n", "",
+               floor(sync->traffic_budget / each));
+    } else if (sync->warmup.steps != 0) {
+        printf("%-22s up to %.4g in the warm-up; sync.trafficBudget sets a limit\n", "",
+               gigabytes_an_hour(question, sync->warmup.interval));
+    }
+}
+
 static enum dl_rc print_share(struct sim_question *question, struct dl_err *err)
 {
     struct sim_result result;
@@ -80,6 +107,7 @@ static enum dl_rc print_share(struct sim_question *question, struct dl_err *err)
     } else {
         printf("%-22s %.0f %% predicted after warm-up\n", "merged share", 100 * result.merged);
     }
+    print_site_traffic(question);
     if (!advice.is_tuned) {
         return print_margin(question, result.merged, err);
     }

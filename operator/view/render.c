@@ -497,6 +497,20 @@ static void paint_sites(struct painter *p)
     }
 }
 
+static void paint_site_traffic(struct painter *p)
+{
+    const struct dl_sites *sites = &p->view->status.sites;
+    double bytes = 0;
+    for (uint32_t i = 0; i < sites->count; i++) {
+        bytes += sites->items[i].is_remote ? sites->items[i].bytes_per_hour : 0;
+    }
+    if (bytes > 0 && p->frame->line_count + 1 < p->options->height) {
+        begin_line(p);
+        put(p, "traffic between sites: %.*f GB an hour", bytes < 1e10 ? 3 : 0, bytes / 1e9);
+        end_line(p);
+    }
+}
+
 static void paint_events(struct painter *p, uint32_t lines)
 {
     const struct op_view *view = p->view;
@@ -526,6 +540,7 @@ void op_render_frame(const struct op_view *view, const struct op_render_options 
     paint_tuning(&painter);
     paint_bucket(&painter);
     paint_sites(&painter);
+    paint_site_traffic(&painter);
     /* The last line stays free, so that the terminal never scrolls. */
     uint32_t left = options->height > frame->line_count + 1 ? options->height - frame->line_count - 1 : 0;
     uint32_t events = DL_MIN(view->event_count, DL_MAX(left / 3, DL_MIN(left, 3u)));

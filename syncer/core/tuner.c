@@ -312,6 +312,7 @@ struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_worklo
         raised.interval = (uint32_t)fmin(ceil(steps), BUDGET_INTERVAL_MAX);
         raised.is_over_budget = true;
         tuning = plan_job(sync, &raised, links, count, plans);
+        tuning.limit = tuning.limit == SY_LIMIT_NONE ? SY_LIMIT_BUDGET : tuning.limit;
     }
     return tuning;
 }

@@ -55,7 +55,7 @@ struct sy_link_plan {
     double delay_steps;     /* Round trip and transfer time of one exchange. */
 };
 
-enum sy_limit { SY_LIMIT_NONE, SY_LIMIT_LINK, SY_LIMIT_DISK, SY_LIMIT_CPU };
+enum sy_limit { SY_LIMIT_NONE, SY_LIMIT_BUDGET, SY_LIMIT_LINK, SY_LIMIT_DISK, SY_LIMIT_CPU };
 
 struct sy_tuning {
     enum sy_limit limit;  /* What makes the interval longer than wanted. */

@@ -40,6 +40,7 @@
 #include "syncer/server/replicate.h"
 #include "syncer/server/resume.h"
 #include "syncer/server/rounds.h"
+#include "syncer/server/sites.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/state.h"
 #include "syncer/server/status.h"
@@ -343,6 +344,7 @@ static void on_tick(lws_sorted_usec_list_t *timer)
             dl_warn("the learners with weights have left during the takeover, which begins anew after a restart");
             sy_server_leave(server);
         }
+        sy_sites_tick(server);
         sy_tls_tick(server);
         sy_cpu_tick(server);
         sy_timer_set_conns_due(server,

@@ -24,6 +24,8 @@
 
 _Static_assert(DL_GRANT_IDS_MAX == DL_SPEC_LEARNERS_MAX, "grants cover learner ids");
 
+#define SAMPLE_NS (600 * DL_NS_PER_SECOND) /* Several intervals, even with long steps. */
+
 struct sy_sites {
     struct dl_grants grants;
     struct dl_err last_order;
@@ -35,6 +37,10 @@ struct sy_sites {
     } outdated[DL_GRANTS_MAX];
     struct sy_seat seats[DL_GRANT_IDS_MAX];
     int64_t next_poll_ns[DL_GRANT_IDS_MAX]; /* By a machine's first learner id: when its next request is overdue. */
+    struct traffic_sample {
+        int64_t at_ns;                    /* 0: the start of the process. */
+        uint64_t bytes[DL_GRANT_IDS_MAX]; /* By learner id. */
+    } older, newer;
 };
 
 /* Compares the job with the one that the tape had when each invitation was written. */
@@ -222,6 +228,31 @@ bool sy_sites_await_end(const struct sy_server *server)
 
 /* --- figures ------------------------------------------------------------------------------------------------------ */
 
+static uint64_t bytes_of(const struct sy_server *server, uint32_t learner)
+{
+    return server->counters.traffic[learner].bytes_in + server->counters.traffic[learner].bytes_out;
+}
+
+void sy_sites_tick(struct sy_server *server)
+{
+    struct sy_sites *sites = server->sites;
+    if (server->now_ns - DL_MAX(sites->newer.at_ns, server->started_ns) < SAMPLE_NS) {
+        return;
+    }
+    sites->older = sites->newer;
+    sites->newer.at_ns = server->now_ns;
+    for (uint32_t id = 0; id < DL_GRANT_IDS_MAX; id++) {
+        sites->newer.bytes[id] = bytes_of(server, id);
+    }
+}
+
+static double bytes_per_hour(const struct sy_server *server, uint32_t learner)
+{
+    const struct traffic_sample *since = &server->sites->older;
+    int64_t ns = DL_MAX(server->now_ns - DL_MAX(since->at_ns, server->started_ns), DL_NS_PER_SECOND);
+    return (double)(bytes_of(server, learner) - since->bytes[learner]) * 3600 * DL_NS_PER_SECOND / (double)ns;
+}
+
 /* Names each learner id's site after its newest process. Processes from before a restart have no site of their own. */
 static void name_sites(const struct sy_server *server, const char *names[DL_GRANT_IDS_MAX])
 {
@@ -265,6 +296,7 @@ static bool add_learners(const struct sy_server *server, struct dl_sites *sites)
             is_counted[view.learner] = true;
             part.bytes_in = server->counters.traffic[view.learner].bytes_in;
             part.bytes_out = server->counters.traffic[view.learner].bytes_out;
+            part.bytes_per_hour = bytes_per_hour(server, view.learner);
         }
         is_whole = dl_sites_add(sites, &part);
     }

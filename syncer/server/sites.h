@@ -26,6 +26,7 @@ char *sy_sites_invitations_json(const struct sy_server *server);
 DL_MUST_CHECK enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
                                        struct sy_seat_claim *claim, struct dl_err *err);
 uint32_t sy_sites_connected(const struct sy_server *server); /* Remote learners. */
+void sy_sites_tick(struct sy_server *server);                /* Samples the traffic counters, for their rates. */
 /* Whether a remote site still has to learn that the job has ended. */
 bool sy_sites_await_end(const struct sy_server *server);
 

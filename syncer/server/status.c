@@ -218,7 +218,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
         SET_TEXT(status->stage,
                  view.stage == DL_STAGE_AUTO ? "undecided" : dl_spec_enum_name("training.stage", (int)view.stage));
     }
-    static const char *const limits[] = {"", "link", "disk", "cpu"};
+    static const char *const limits[] = {"", "budget", "link", "disk", "cpu"};
     SET_TEXT(status->tuning.limit, limits[view.tuning.limit]);
     SET_TEXT(status->tuning.compression, codec_name(view.tuning.compression));
     SET_TEXT(status->tuning.broadcast_compression, codec_name(view.tuning.broadcast_compression));

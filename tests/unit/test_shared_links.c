@@ -110,6 +110,7 @@ static void test_the_traffic_budget_is_kept(void)
         double gigabytes = (double)(sim_world_counts(job.world)->remote_bytes - before) / 1e9 * 3600 / (double)seconds;
         printf("%.2f GB an hour at interval %u ", gigabytes, job.view.tuning.interval);
         CU_ASSERT(gigabytes > 0.75 * rows[i].budget && gigabytes < rows[i].budget);
+        CU_ASSERT_EQUAL(job.view.tuning.limit, SY_LIMIT_BUDGET);
         end(&job);
     }
 }
