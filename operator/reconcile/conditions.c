@@ -94,7 +94,7 @@ static const char *advice_of(const struct dl_job_status *view, char out[OP_CONDI
     if (view->roll_back_to[0] == 0) {
         return view->warning;
     }
-    snprintf(out, OP_CONDITION_MESSAGE_MAX, "%.256s: kubectl diloco rollback ddj/%s --checkpoint %s", view->warning,
+    snprintf(out, OP_CONDITION_MESSAGE_MAX, "%.250s: kubectl diloco rollback ddj/%s --checkpoint %s", view->warning,
              view->job, view->roll_back_to);
     return out;
 }

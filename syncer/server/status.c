@@ -213,7 +213,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     SET_TEXT(status->message, view.message);
     sy_status_warning(&view, other_warning(server), sy_takeover_warning(server), status->warning);
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
-    SET_TEXT(status->roll_back_to, view.roll_back_to);
+    snprintf(status->roll_back_to, sizeof status->roll_back_to, "%.*s", DL_STATUS_WORD_MAX - 1, view.roll_back_to);
     if (view.has_stage) {
         SET_TEXT(status->stage,
                  view.stage == DL_STAGE_AUTO ? "undecided" : dl_spec_enum_name("training.stage", (int)view.stage));
