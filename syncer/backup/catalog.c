@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <string.h>
 
+#include "common/checkpoint_space.h"
 #include "common/mem.h"
 #include "syncer/store/store.h"
 
@@ -152,18 +153,21 @@ uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_re
 {
     uint64_t ids[SY_CATALOG_MAX], partial = 0;
     uint32_t count = 0, complete = 0;
+    const struct sy_retention_room room = sy_retention_bucket_room(keep);
     for (const struct sy_catalog_entry *entry = catalog->entries; entry < catalog->entries + catalog->count; entry++) {
         if (!sy_catalog_is_ours(catalog, entry)) {
             continue;
         }
+        /* Retention would take a named checkpoint for a spare. It stays on top while it is among the newest `keep`. */
+        bool is_asked_for =
+            !sy_checkpoint_is_automatic(entry->id) && complete < keep && room.needed >= DL_CHECKPOINTS_KEPT;
         if (!sy_catalog_is_complete(catalog, entry)) {
             partial = complete > 0 ? entry->id : partial;
-        } else if (complete++ == 0 || !is_newest_of_its_job(catalog, entry)) {
+        } else if (complete++ == 0 || !(is_asked_for || is_newest_of_its_job(catalog, entry))) {
             ids[SY_CATALOG_MAX - ++count] = entry->id;
         }
     }
-    uint64_t victim =
-        sy_retention_victim(retention, ids + SY_CATALOG_MAX - count, count, sy_retention_bucket_room(keep));
+    uint64_t victim = sy_retention_victim(retention, ids + SY_CATALOG_MAX - count, count, room);
     return victim != 0 ? victim : partial;
 }
 

@@ -79,6 +79,15 @@ static enum sy_catalog_step next(uint64_t local)
     return sy_catalog_next(&catalog, &local, 1, &id);
 }
 
+static void test_a_named_checkpoint_outlives_the_next_upload(void)
+{
+    parse(DONE("1.1", "a-7") DONE("1.33", "a-7") DONE("1.49", "a-7") DONE("1.65", "a-7") DONE("1.66", "a-7")
+              DONE("1.81", "a-7"),
+          1);
+    CU_ASSERT(catalog.count == 6 && expired(5) == 0);
+    CU_ASSERT_EQUAL(expired(4), ID(1, 66));
+}
+
 static void test_other_runs(void)
 {
     parse(DONE("1.1", "b-9") DONE("1.3", "b-9"), 1);
@@ -238,6 +247,7 @@ static void test_scratch_file(void)
 
 UNIT_MAIN("backup", {"bucket URLs become rclone paths", test_urls},
           {"only checkpoints that every shard finished count", test_complete_and_expired},
+          {"a named checkpoint outlives the next upload", test_a_named_checkpoint_outlives_the_next_upload},
           {"a run prunes only its own lineage", test_other_runs}, {"commands need the job's secret", test_commands},
           {"shards with slow uploads complete the same checkpoints", test_slow_shards_agree},
           {"requests need the job's secret", test_requests}, {"responses are encrypted and verified", test_responses},
