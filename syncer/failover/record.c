@@ -238,6 +238,8 @@ static void visit(struct codec *codec, struct sy_failover_record *record)
     if (codec->out != NULL || *codec->at != 0) {
         visit_collapse(codec, &record->totals.divergence);
         real(codec, &record->totals.job_steps);
+        real(codec, &record->sync.outer.learning_rate);
+        flag(codec, &record->sync.tuned.outer_rate);
     }
 }
 

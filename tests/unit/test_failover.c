@@ -68,6 +68,8 @@ static void test_record_survives_the_wire_and_cannot_be_changed(void)
     struct dl_spec *spec = new_spec();
     struct sy_failover_record sent = example(spec), got = {0};
     struct dl_buf text = {0}, joined = {0}, again = {0};
+    sent.sync.outer.learning_rate = 0.7;
+    sent.sync.tuned.outer_rate = false;
     sent.invitations = memset(invitations, 'x', sizeof invitations - 1);
     CU_ASSERT_EQUAL_FATAL(sy_failover_record_encode(&sent, SECRET, &text, &err), DL_OK);
     for (size_t at = 0; at < text.size;) {
@@ -77,6 +79,7 @@ static void test_record_survives_the_wire_and_cannot_be_changed(void)
     CU_ASSERT_EQUAL(dl_parts_join(&joined, &part, &err), DL_EPROTO);
     CU_ASSERT_EQUAL_FATAL(sy_failover_record_decode(joined.data, SECRET, &got, &err), DL_OK);
     CU_ASSERT_STRING_EQUAL(got.members[0].uid, sent.members[0].uid);
+    CU_ASSERT(got.sync.outer.learning_rate == 0.7 && !got.sync.tuned.outer_rate);
     CU_ASSERT(got.members[0].nonce == UINT64_MAX && got.totals.last_evaluation.loss == 1.0 / 3);
     CU_ASSERT_EQUAL(sy_failover_record_encode(&got, SECRET, &again, &err), DL_OK);
     CU_ASSERT_STRING_EQUAL(again.data, text.data);
