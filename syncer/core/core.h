@@ -394,6 +394,7 @@ struct sy_core_view {
     double reported_seconds; /* The learners' time of which these tell, and `computed_seconds`: it grows with them. */
     bool has_diverged;       /* See divergence.h. */
     uint64_t proven_tokens;  /* The same. */
+    bool is_spoiled;         /* The model has diverged or gives NaN, so no checkpoint of it is good. */
     uint64_t good_tokens;    /* If the model goes bad, a checkpoint with at most so many is the one to go back to. */
     char roll_back_to[SY_CORE_CHECKPOINT_MAX]; /* That checkpoint's id, if the warning advises it; else empty. */
     float loss;                                /* Mean over learners of their last losses, token-weighted. */

@@ -33,7 +33,11 @@ void sy_nans_rejected(struct sy_nans *nans, const struct sy_reports *reports, ui
         const struct sy_member *peer = &roster->members[other];
         do_all_fail = do_all_fail && (!sy_is_training(peer) || nans->learners[peer->learner].fails);
     }
-    nans->all_have_failed = nans->all_have_failed || do_all_fail;
+    uint32_t failing = 0; /* While the others are away, one faulty GPU says nothing about the weights. */
+    for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX; i++) {
+        failing += nans->learners[i].fails ? 1 : 0;
+    }
+    nans->all_have_failed = nans->all_have_failed || (do_all_fail && failing >= DL_MIN(roster->wanted, 2u));
 }
 
 void sy_nans_merged(struct sy_nans *nans, const struct sy_roster *roster, uint32_t m)

@@ -248,6 +248,7 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
         .first_evaluation = core->losses.first_evaluation,
         .last_evaluation = core->losses.last_evaluation,
         .has_diverged = sy_losses_have_diverged(&core->losses),
+        .is_spoiled = sy_losses_spoil_result(&core->losses),
         .proven_tokens = (uint64_t)core->losses.divergence.proven_tokens,
         .good_tokens = sy_losses_good_tokens(&core->losses),
         .joins = core->roster.joins,

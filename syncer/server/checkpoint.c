@@ -260,7 +260,7 @@ static bool confirms_last(const struct sy_server *server)
     struct sy_core_view view;
     sy_core_view(server->core, server->now_ns, &view);
     const struct sy_store_checkpoint *last = last_automatic(server->checkpoints);
-    return last == NULL || last->tokens <= view.proven_tokens;
+    return last == NULL || (!view.is_spoiled && last->tokens <= view.proven_tokens);
 }
 
 /* How many more checkpoints the volume has room for. */
@@ -490,7 +490,7 @@ void sy_checkpoint_cut(struct sy_server *server, uint64_t id)
                                          .wall_ns = dl_wall_ns(),
                                          .rounds_merged = view.rounds_merged,
                                          .tokens = view.tokens,
-                                         .loss = view.evaluated ? view.last_evaluation.loss : NAN,
+                                         .loss = view.evaluated && !view.is_spoiled ? view.last_evaluation.loss : NAN,
                                          .is_automatic = sy_checkpoint_is_automatic(id),
                                          .fragment_count = server->fragments->count};
     snprintf(made->name, sizeof made->name, "%s", all->name);

@@ -56,7 +56,7 @@ static bool has_failed_with_nan(const struct rig *rig)
     struct sy_core_view view = rig_view(rig);
     return view.phase == SY_ENDED && view.stop_result == DL_STOP_FAILED && strcmp(view.roll_back_to, "1.17") == 0 &&
            strstr(view.message, "the model gives NaN") != NULL && strstr(view.message, "to checkpoint 1.17") != NULL &&
-           strcmp(view.degraded, DL_DEGRADED_WORSE) == 0;
+           strcmp(view.degraded, DL_DEGRADED_WORSE) == 0 && view.is_spoiled;
 }
 
 static void test_a_job_stops_when_restarts_do_not_help(void)
@@ -99,6 +99,21 @@ static void test_faulty_learners_fail_no_job(void)
     rig_free(rig);
 }
 
+static void test_a_faulty_learner_fails_no_job_while_the_others_are_away(void)
+{
+    struct rig *rig = start(2);
+    train(rig, 100, 0);
+    sy_core_on_leave(rig->core, rig->now_ns, 1, SY_LEAVE_GOODBYE);
+    rig_event(rig);
+    for (int i = 0; i < 5; i++) {
+        train(rig, 20, 1);
+        restart(rig, 0);
+    }
+    struct sy_core_view view = rig_view(rig);
+    CU_ASSERT(view.phase != SY_ENDED && !view.is_spoiled && view.verdicts[DL_VERDICT_NOT_FINITE] >= 5);
+    rig_free(rig);
+}
+
 static void test_a_stranger_fails_no_open_job(void)
 {
     struct rig *rig = start(1);
@@ -115,4 +130,5 @@ static void test_a_stranger_fails_no_open_job(void)
 UNIT_MAIN("core_nans", {"a job stops when restarts do not help", test_a_job_stops_when_restarts_do_not_help},
           {"a job that ends with NaN has failed", test_a_job_that_ends_with_nan_has_failed},
           {"faulty learners fail no job", test_faulty_learners_fail_no_job},
+          {"a lone faulty learner fails no job", test_a_faulty_learner_fails_no_job_while_the_others_are_away},
           {"a stranger fails no open job", test_a_stranger_fails_no_open_job})
