@@ -50,7 +50,10 @@ static bool resizes_in_place(const struct dl_pool_spec *pool)
 static bool may_lack_our_images(const cJSON *spec)
 {
     const char *wanted = dl_json_text(dl_json_member(spec, "nodeSelector"), "kubernetes.io/arch", ARCHITECTURE);
-    return strcmp(wanted, ARCHITECTURE) != 0 && op_render_package_container(spec) == NULL;
+    DL_AUTO_FREE char *affinity = cJSON_PrintUnformatted(dl_json_member(spec, "affinity"));
+    bool names_only_others = affinity != NULL && strstr(affinity, "kubernetes.io/arch\"") != NULL &&
+                             strstr(affinity, "\"" ARCHITECTURE "\"") == NULL;
+    return (names_only_others || strcmp(wanted, ARCHITECTURE) != 0) && op_render_package_container(spec) == NULL;
 }
 
 static void add_installer(const struct op_render *render, cJSON *spec, cJSON *learner)

@@ -146,6 +146,12 @@ static void test_a_trainer_gets_the_whole_grace_period(void)
     pod = learner_of(POOL("", TRAINER("") ", nodeSelector: {kubernetes.io/arch: s390x}"), false);
     CU_ASSERT(is_text(pod, "spec.containers.0.command.0", "torchrun") && at(pod, "spec.initContainers") == NULL);
     cJSON_Delete(pod);
+    pod = learner_of(POOL("", TRAINER("") ", affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: "
+                                          "{nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/arch, "
+                                          "operator: In, values: [s390x]}]}]}}}"),
+                     false);
+    CU_ASSERT(is_text(pod, "spec.containers.0.command.0", "torchrun") && at(pod, "spec.initContainers") == NULL);
+    cJSON_Delete(pod);
 }
 
 /* Karpenter ignores a pod with required matchFields or a host name, and buys a node for every maxSkew pods. */
