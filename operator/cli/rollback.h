@@ -13,7 +13,8 @@
 #include "operator/cli/cluster.h"
 #include "operator/render/rollback_pod.h"
 
-#define OP_ROLLBACK_WAIT_NS (600 * DL_NS_PER_SECOND)
+#define OP_ROLLBACK_WAIT_NS                                                                                            \
+    (2400 * DL_NS_PER_SECOND) /* In an outage, a suspension waits for sync.joinTimeoutSeconds. */
 /* Patches the job so that it goes on, and forgets that a rollback had suspended it. */
 #define OP_ROLLBACK_RESUME                                                                                             \
     "{\"metadata\":{\"annotations\":{\"" OP_ANNOTATION_ROLLBACK "\":null}},\"spec\":{\"suspend\":false}}"
