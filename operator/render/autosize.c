@@ -136,9 +136,9 @@ bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosiz
 void op_autosize_output(const struct op_autosize *sizing, const struct dl_spec *spec, uint64_t parameters,
                         char out[sizeof spec->syncer.storage_size])
 {
-    double gib = fmax(gib_of(dl_sizing_of(spec, parameters, 0).output_request),
-                      sizing->omits_volume ? (double)sizing->output_gib : 0);
-    if (gib * GIB > sizing->written_bytes || sizing->omits_volume) {
+    uint64_t needed = dl_sizing_of(spec, parameters, 0).output_request;
+    double gib = fmax(gib_of(needed), sizing->omits_volume ? (double)sizing->output_gib : 0);
+    if ((double)needed > sizing->written_bytes || sizing->omits_volume) {
         snprintf(out, sizeof spec->syncer.storage_size, "%.0fGi", fmax(gib, ceil(sizing->written_bytes / GIB)));
     } else {
         memcpy(out, spec->syncer.storage_size, sizeof spec->syncer.storage_size);
@@ -191,7 +191,8 @@ void op_autosize_problem(const struct op_autosize *sizing, const struct op_autos
     const struct room most = {is_sized && sizing->omits_memory ? caps->memory_bytes : given.memory,
                               is_sized && sizing->omits_volume ? fmax(caps->volume_bytes, given.volume) : given.volume};
     /* A user may choose a volume for fewer checkpoints, but the chart's limit must not choose it silently. */
-    bool is_volume_capped = is_sized && sizing->omits_volume && (double)needs.volume_request > most.volume;
+    bool is_volume_capped = is_sized && sizing->omits_volume && (double)needs.volume_request > most.volume &&
+                            given.volume + GIB > caps->volume_bytes;
     bool is_memory_capped = is_sized && sizing->omits_memory && (double)needs.memory_least > most.memory;
     char memory[96] = "", volume[64] = "", split[128] = "";
     if ((double)needs.memory_least > given.memory) {
