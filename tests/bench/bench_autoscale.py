@@ -67,7 +67,7 @@ def main() -> None:
     with concurrent.futures.ThreadPoolExecutor() as pool:
         days = list(pool.map(lambda case: play_day(build, *case), itertools.product(elastic_trace.TRACES, AUTOSCALERS)))
     used, idle, pending = zip(*days)
-    lines += [figure("spot_hours_used", min(used), "of the Deployment's"),
+    lines += [figure("spot_hours_used", min(used), "share"),
               figure("paid_idle_share", max(idle), "share"), figure("pending_pod_hours", max(pending), "times")]
     note(build, "autoscale", lines)
 

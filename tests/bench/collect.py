@@ -73,6 +73,11 @@ for figure, bounds, meaning in (
     for trace, least in zip(("trickle", "zonal", "regions"), bounds):
         goals(f"preempt_{figure}_{trace}", ">=", least, f"preemptions without notice: {meaning}")
 goals("elastic_loss", "<=", 1.01, "preemptions: final loss of the worst trace, to an undisturbed run at equal tokens")
+goals("ramp_boots_13", "<=", 2.5, "time to fill a scavenging pool of 13 nodes, in boot times")
+goals("ramp_boots_100", "<=", 3.5, "time to fill a scavenging pool of 100 nodes, in boot times")
+goals("spot_hours_used", ">=", 0.95, "spot node time used in a day, to a Deployment that always asks for the maximum")
+goals("paid_idle_share", "<=", 0.02, "share of the ordered nodes' ready time without a pod")
+goals("fallback_boots", "<=", 2, "time from a reported stock-out to full strength, in boot times")
 goals("sites_join_ratio", "<=", 1.3, "remote sites: connection to first step, to the link's time for the model")
 goals("sites_revoke_seconds", "<=", 5, "remote sites: seconds from `diloco revoke` until `diloco join` has exited")
 goals("sites_merged_min", ">=", 0.95, "remote sites: share of the worst site's tokens that reached the model")

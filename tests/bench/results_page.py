@@ -294,6 +294,21 @@ def overhead(figure: Figures) -> Section:
          + figure.source("large pytorch syncer transport")])
 
 
+def autoscaling(figure: Figures) -> list[str]:
+    return ["## How fast a spot pool fills",
+            "The real controller runs in virtual time behind models of Cluster Autoscaler and Karpenter. Nodes boot in "
+            "210 s, or in 120 to 600 s for the ramps, and pull for 120 s. Each figure is the worst of its cases. The "
+            "baseline is a Deployment that always asks for the maximum, over a day of each preemption trace.",
+            table(["Figure", "Result"], [
+                ["Filling 13 nodes; 100 nodes",
+                 f"{figure('ramp_boots_13'):.1f}; {figure('ramp_boots_100'):.1f} boot times"],
+                ["From a stock-out to full strength in a fallback pool", f"{figure('fallback_boots'):.1f} boot times"],
+                ["Spot node time used", f"{percent(figure('spot_hours_used'), 1)} of the baseline's"],
+                ["Time that pods are pending", f"{percent(figure('pending_pod_hours'), 0)} of the baseline's"],
+                ["Time that ordered nodes are ready without a pod", percent(figure("paid_idle_share"), 1)]]),
+            figure.source("autoscale")]
+
+
 def goals(figure: Figures) -> list[str]:
     met, missed, missing = sort_goals(figure.stored["figures"])
     return ["## Goals",
@@ -347,7 +362,7 @@ def generate(root: pathlib.Path) -> dict[str, str]:
                  *([image(section, "results")] if section.bars else []), *section.blocks]
         link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
         bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
-    page += [*syncer(figure), *goals(figure)]
+    page += [*syncer(figure), *autoscaling(figure), *goals(figure)]
     block = "\n".join(["", image(sections[0], "docs/results"), "", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:
