@@ -44,7 +44,7 @@
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
 #
 # Measure; results go to build/results
-#   make bench             benchmarks (ONLY="merge start"; links, large, cost, elastic and jax run only when named)
+#   make bench             benchmarks (ONLY="merge start"; links, large, cost, elastic, jax and autoscale run only when named)
 #   make bench-baseline    run the benchmarks and store the results as the baseline
 #   make results           regenerate docs/results.md and the README's results from the result files
 #   make bench-deps        install PyTorch for the comparisons (5.6 GB)
