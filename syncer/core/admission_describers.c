@@ -48,7 +48,8 @@ static void propose(struct sy_describers *all, const struct sy_describer *who, b
         }
         change_stances(all, SY_STANCE_PROPOSES, SY_STANCE_NONE);
         free(all->proposal);
-        all->proposal = memcpy(copy, who->table.bytes, who->table.size);
+        memcpy(copy, who->table.bytes, who->table.size);
+        all->proposal = copy;
         all->proposal_bytes = who->table.size;
     }
     all->only_adds = only_adds;
