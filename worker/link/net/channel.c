@@ -458,7 +458,7 @@ static void read_frames(struct wk_channel *channel)
 
 void wk_channel_upgraded(struct wk_channel *channel, uint8_t *bytes, size_t size)
 {
-    struct dl_err err;
+    struct dl_err err = {.rc = DL_OK};
     channel->state = WK_CHANNEL_OPEN;
     dl_socket_shorten_queue(channel->stream.fd);
     channel->parser = (struct dl_ws_parser){.message_max = WK_WS_MESSAGE_MAX};
