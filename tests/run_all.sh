@@ -111,6 +111,7 @@ else
     export UNIT_PART=timed
     lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.
     UNIT_JOBS=${UNIT_JOBS:-2} in_order unit unit-thread
+    unset UNIT_PART
 fi
 wait
 if [ "$tier" = ci ]; then

@@ -145,7 +145,7 @@ def run_all(tests, build, log_dir, own, environment):
         passed, failed = results.count(True), results.count(False)
         if own:
             say(f"CPU: {daemons.cpu_seconds():.0f} s in daemons and pods, {sum(os.times()[:4]):.0f} s in tests")
-            if search_logs(log_dir, len(tests) > 5):
+            if search_logs(log_dir, passed + failed > 5):
                 passed += 1
             else:
                 failed += 1
