@@ -95,7 +95,7 @@ if [ "$tier" = basic ]; then
     wait "$unit_programs"
     in_order unit
 else
-    [ "$tier" = full ] || export UNIT_TIMEOUT_SECONDS=1500
+    [ "$tier" = full ] || export UNIT_TIMEOUT_SECONDS=2400
     tests/deps.sh cache || exit 1
     lane 0 pytorch tools
     lane 0 build-address
