@@ -1,4 +1,4 @@
-/* Keeps the kubelet from changing the users' data.
+/* Keeps the kubelet from changing the volumes that a pod only reads, such as a user's dataset.
  *
  * With `fsGroup`, the kubelet gives every file of a volume to that group and makes it group-writable, permanently. It
  * spares a volume only if its source says `readOnly`: a read-only mount is not enough. */
