@@ -65,12 +65,19 @@ def search_settings(train: Callable[[Point], Run], start: Point, betas: list[flo
         tried[untried[0]] = train(untried[0])
 
 
+def published_baselines(path: pathlib.Path) -> dict[str, dict[str, Any]]:
+    """Return the rows of a results file that use no outer step, and so hold for every merge rule."""
+    rows = {row["name"].removeprefix("val_loss_"): row for row in json.loads(path.read_text())}
+    return {name: rows[name] for name, mode in MODES.items() if name in rows and mode.together and not mode.outer_step}
+
+
 class Experiment:
     """Runs what a row needs, each run only once."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         self.rows: dict[str, dict[str, Any]] = {}
+        self.published = published_baselines(options.baselines) if options.baselines else {}
         options.runs.parent.mkdir(parents=True, exist_ok=True)
         options.runs.open("a" if options.resume else "w").close()
 
@@ -86,7 +93,8 @@ class Experiment:
         run = {"mode": name, "steps": options.steps or mode.steps, "seed": seed, **point._asdict(), "changes": changes}
         job = job_of(mode, run["steps"], seed, point)
         merge(job["spec"], changes)
-        for earlier in map(json.loads, options.runs.read_text().splitlines()):
+        published = [one for one in self.published.get(name, {}).get("runs", []) if one["halfway"] is not None]
+        for earlier in [*published, *map(json.loads, options.runs.read_text().splitlines())]:
             if key_of(earlier) == key_of(run):
                 return earlier
         cpu_before = sum(os.times()[:4])
@@ -110,6 +118,9 @@ class Experiment:
             runs = [self.train(name, seed + 1, point) for seed in range(mode.search_seeds if mode.together else 1)]
             return point._asdict() | {"loss": mean(runs, "loss")}
 
+        if name in self.published:
+            tried = [run | {"beta1": run["beta1"] or mode.beta1} for run in self.published[name]["tried"]]
+            return [run for run in tried if beta1 in (None, run["beta1"])]
         if self.options.rates:
             return [train(Point(rate, mode.floor, mode.beta1)) for rate in self.options.rates]
         if mode.rate_of:
@@ -169,6 +180,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--limit", type=float, default=3600, help="seconds that a run may take")
     parser.add_argument("--runs", type=pathlib.Path, default="build/results/experiment_runs.jsonl")
     parser.add_argument("--resume", action="store_true")
+    parser.add_argument("--baselines", type=pathlib.Path, help="take data-parallel searches and runs from this file")
     parser.add_argument("--out", type=pathlib.Path, default="build/results/experiment.json")
     options = parser.parse_args()
     if unknown := set(options.only or ()) - set(MODES):
