@@ -202,11 +202,9 @@ enum dl_rc dl_credential_check(const char *secret, const char *text, uint64_t no
     if (!is_good) {
         return dl_err_set(err, DL_EDENIED, "the bearer token is missing or wrong");
     }
-    if (read.expires != 0 && now >= read.expires) {
-        return read.holder == DL_HOLDER_SITE
-                   ? dl_err_set(err, DL_EDENIED, DL_INVITATION_EXPIRED)
-                   : dl_err_set(err, DL_EDENIED, "this %s's token has expired: ask for a new one",
-                                holders[read.holder]);
+    /* An invitation can be renewed, so its grant says when it expires (grants.h). */
+    if (read.holder != DL_HOLDER_SITE && read.expires != 0 && now >= read.expires) {
+        return dl_err_set(err, DL_EDENIED, "this %s's token has expired: ask for a new one", holders[read.holder]);
     }
     *out = read;
     return DL_OK;

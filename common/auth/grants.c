@@ -82,6 +82,11 @@ enum dl_rc dl_grants_put(struct dl_grants *grants, const struct dl_grant *grant,
 {
     const struct dl_grant *known = dl_grants_find(grants, grant->serial);
     if (known != NULL) {
+        bool renews = !known->is_revoked && !grant->is_revoked && grant->expires > known->expires;
+        if (renews && !dl_grant_is_active(known, now) && overlaps(grants, known, true, now)) {
+            return dl_err_set(err, DL_ECONFLICT, "its learner ids have gone to another invitation: write a new one");
+        }
+        grants->items[known - grants->items].expires = renews ? grant->expires : known->expires;
         grants->items[known - grants->items].is_revoked |= grant->is_revoked;
         return DL_OK;
     }

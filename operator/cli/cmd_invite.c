@@ -26,6 +26,7 @@ static const char invite_help[] =
     "  --site NAME      the site's name, e.g. lab-b\n"
     "  --learners N     how many learners it may run (default: 1)\n"
     "  --for TIME       lifetime, e.g. 90m, 12h or 30d (default: 30d)\n"
+    "  --renew          extend the site's invitations to that time from now; the site keeps its file and learners\n"
     "  --out FILE       where to write it (default: NAME.invitation)\n"
     "  --url URL        the job's address as the site sees it, e.g. https://train.example.org\n"
     "  --ca FILE        the CA of a proxy that terminates TLS, unless it is a public one\n"
@@ -43,6 +44,7 @@ struct arguments {
     const char *run, *site, *out, *url, *ca;
     uint32_t learners;
     double seconds;
+    bool renews;
     struct op_cluster_place place;
 };
 
@@ -88,7 +90,9 @@ static enum dl_rc store_grant(const struct job *job, const struct dl_grant *gran
         enum dl_rc rc = send_order(job, shard, grant, &grants, &response, err);
         const struct dl_grant *stored = dl_grants_find(&grants, grant->serial);
         const char *why = dl_json_text(response, "error", "");
-        if (rc == DL_OK && (stored == NULL || stored->is_revoked != grant->is_revoked || why[0] != 0)) {
+        bool is_stored = stored != NULL && stored->is_revoked == grant->is_revoked &&
+                         (grant->is_revoked || stored->expires >= grant->expires);
+        if (rc == DL_OK && (!is_stored || why[0] != 0)) {
             rc = dl_err_set(err, DL_EIO, "syncer %u did not store the change: %s", shard,
                             why[0] != 0 ? why : "try again");
         }
@@ -251,18 +255,42 @@ static enum dl_rc invite(const struct arguments *arguments, const struct job *jo
     return DL_OK;
 }
 
+/* An expired invitation is only revived if the site has no newer one. */
+static enum dl_rc renew(const struct arguments *arguments, const struct job *job, struct dl_err *err)
+{
+    char until[DL_TIME_TEXT_MAX];
+    uint64_t now = dl_credential_now();
+    bool is_newest = true, has_any = false;
+    for (uint32_t i = job->grants.count; i-- > 0;) {
+        struct dl_grant grant = job->grants.items[i];
+        if (strcmp(grant.site, arguments->site) != 0) {
+            continue;
+        }
+        if (!grant.is_revoked && (is_newest || dl_grant_is_active(&grant, now))) {
+            grant.expires = DL_MAX(grant.expires, now + (uint64_t)arguments->seconds);
+            if (store_grant(job, &grant, err) != DL_OK) {
+                return dl_err_wrap(err, "not renewed on every shard");
+            }
+            printf("renewed: site %s, learners %u-%u, until %s\n", grant.site, grant.first,
+                   grant.first + grant.learners - 1, expiry_of(&grant, until));
+            has_any = true;
+        }
+        is_newest = false;
+    }
+    return has_any ? DL_OK
+                   : dl_err_set(err, DL_ENOTFOUND, "site '%s' has no invitation to renew: see `diloco invitations`",
+                                arguments->site);
+}
+
 int op_cmd_invite(int argc, char **argv)
 {
     struct arguments arguments = {0};
     const char *learners = "1", *lifetime = "30d";
     const struct dl_option options[] = {
-        {"site", .text = &arguments.site},
-        {"learners", .text = &learners},
-        {"for", .text = &lifetime},
-        {"out", .text = &arguments.out},
-        {"url", .text = &arguments.url},
-        {"ca", .text = &arguments.ca},
-        {0},
+        {"site", .text = &arguments.site}, {"learners", .text = &learners},
+        {"for", .text = &lifetime},        {"renew", .flag = &arguments.renews},
+        {"out", .text = &arguments.out},   {"url", .text = &arguments.url},
+        {"ca", .text = &arguments.ca},     {0},
     };
     const struct op_syntax syntax = {.command = "invite",
                                      .help = invite_help,
@@ -290,8 +318,12 @@ int op_cmd_invite(int argc, char **argv)
         arguments.seconds > LIFETIME_SECONDS_MAX) {
         return op_cli_usage("invite", "--for '%s': use a time from 1s to 3650d", lifetime);
     }
+    if (arguments.renews &&
+        (arguments.out != NULL || arguments.url != NULL || arguments.ca != NULL || strcmp(learners, "1") != 0)) {
+        return op_cli_usage("invite", "--renew changes only the lifetime: for anything else, write a new invitation");
+    }
     arguments.run = parsed.first;
-    return with_job("invite", &arguments, invite);
+    return with_job("invite", &arguments, arguments.renews ? renew : invite);
 }
 
 /* --- diloco invitations, diloco revoke ---------------------------------------------------------------------------- */

@@ -64,9 +64,6 @@ static enum dl_rc lease_ids(struct op_supervisor *s, struct dl_err *err)
 {
     const struct op_join *join = s->options->join;
     char path[PAGE_BYTES];
-    if (dl_credential_now() >= join->invitation.expires) {
-        return dl_err_set(err, DL_EGONE, DL_INVITATION_EXPIRED);
-    }
     DL_AUTO_FREE char *text = op_poller_fetch(s->poller, 0, page(s, "seats", join->learners, path));
     if (text == NULL) {
         const char *why = op_poller_error(s->poller, 0);

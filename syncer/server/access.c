@@ -8,8 +8,10 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/text/time_text.h"
 #include "syncer/core/admission.h"
 #include "syncer/failover/import.h"
 #include "syncer/server/conn.h"
@@ -21,6 +23,7 @@
 /* Connections that one credential may have open: the old one and the new one of a process that connects again, and as
  * many of the process that takes its place. */
 #define CONNECTIONS_MAX 4
+#define EXPIRY_WARNING_SECONDS (4 * UINT64_C(86400)) /* Longer than a weekend. */
 
 static const char *const roles[SY_ROLES] = {[DL_ROLE_LEARNER] = "learner", [DL_ROLE_EVALUATOR] = "evaluator"};
 
@@ -61,7 +64,8 @@ const char *sy_access_withdrawn(const struct sy_server *server, const struct dl_
         const struct dl_grant *grant = grant_of(server, credential);
         return grant == NULL       ? "the job has no record of the invitation: ask its owner for a new one"
                : grant->is_revoked ? "the invitation was revoked: ask the job's owner for a new one"
-                                   : NULL;
+               : !dl_grant_is_active(grant, dl_credential_now()) ? DL_INVITATION_EXPIRED
+                                                                 : NULL;
     }
     enum dl_role role = credential->holder == DL_HOLDER_LEARNER ? DL_ROLE_LEARNER : DL_ROLE_EVALUATOR;
     bool is_banned = is_member(credential) && credential->id < DL_SPEC_LEARNERS_MAX &&
@@ -262,9 +266,30 @@ enum dl_rc sy_access_ban(struct sy_server *server, enum dl_role role, uint32_t i
 
 const char *sy_access_lapsed(const struct sy_conn *conn)
 {
-    bool is_site = conn->credential.holder == DL_HOLDER_SITE;
-    if (conn->credential.expires != 0 && dl_credential_now() >= conn->credential.expires) {
-        return is_site ? DL_INVITATION_EXPIRED : "its token has expired";
+    if (conn->credential.holder == DL_HOLDER_SITE) {
+        return sy_access_withdrawn(conn->server, &conn->credential);
     }
-    return is_site ? sy_access_withdrawn(conn->server, &conn->credential) : NULL;
+    bool has_expired = conn->credential.expires != 0 && dl_credential_now() >= conn->credential.expires;
+    return has_expired ? "its token has expired" : NULL;
+}
+
+const char *sy_access_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX])
+{
+    uint64_t now = dl_credential_now();
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
+        bool is_site = conn->state == SY_CONN_JOINED && conn->credential.holder == DL_HOLDER_SITE;
+        const struct dl_grant *grant = is_site ? grant_of(server, &conn->credential) : NULL;
+        if (grant == NULL || !dl_grant_is_active(grant, now)) {
+            continue;
+        }
+        uint64_t lifetime = grant->expires - DL_MIN(grant->serial / 1000000, grant->expires);
+        if (grant->expires - now <= DL_MIN(EXPIRY_WARNING_SECONDS, lifetime / 2)) {
+            char until[DL_TIME_TEXT_MAX];
+            snprintf(out, DL_WIRE_TEXT_MAX,
+                     "the invitation of site %s expires at %s: run `diloco invite` with --site %s --renew", grant->site,
+                     dl_time_text((int64_t)grant->expires * DL_NS_PER_SECOND, 0, until), grant->site);
+            return out;
+        }
+    }
+    return "";
 }

@@ -243,6 +243,14 @@ static int get(struct sy_server *server, struct lws *wsi, struct sy_http_session
     if (strcmp(path, "/healthz") == 0) {
         return answer_text(wsi, session, HTTP_STATUS_OK, "ok\n");
     }
+    struct dl_credential credential;
+    struct dl_err err;
+    bool has_token = sy_access_check(server, wsi, &credential, &err) == DL_OK;
+    /* Even for open pages, because the gateway forwards every request whose token has a valid signature. */
+    const char *withdrawn = has_token ? sy_access_withdrawn(server, &credential) : NULL;
+    if (withdrawn != NULL) {
+        return answer_text(wsi, session, HTTP_STATUS_UNAUTHORIZED, withdrawn);
+    }
     if (strcmp(path, "/readyz") == 0) {
         const char *unready = sy_unready_text(server);
         return answer_text(wsi, session, unready == NULL ? HTTP_STATUS_OK : HTTP_STATUS_SERVICE_UNAVAILABLE,
@@ -262,16 +270,8 @@ static int get(struct sy_server *server, struct lws *wsi, struct sy_http_session
         return get_invitations(server, wsi, session);
     }
     int page = sy_page_find(path);
-    struct dl_credential credential;
-    struct dl_err err;
-    bool has_token = sy_access_check(server, wsi, &credential, &err) == DL_OK;
     if (!has_token && page >= 0 && (server->options->is_private || sy_pages[page].is_guarded)) {
         return answer_text(wsi, session, HTTP_STATUS_UNAUTHORIZED, err.text);
-    }
-    /* Even for open pages, because the gateway forwards every request whose token has a valid signature. */
-    const char *withdrawn = has_token ? sy_access_withdrawn(server, &credential) : NULL;
-    if (withdrawn != NULL) {
-        return answer_text(wsi, session, HTTP_STATUS_UNAUTHORIZED, withdrawn);
     }
     bool is_status = strcmp(path, "/status") == 0;
     if (has_token && credential.holder == DL_HOLDER_SITE && (is_status || strcmp(path, "/seats") == 0)) {

@@ -198,10 +198,11 @@ void sy_status_warning(const struct sy_core_view *view, const char *other, const
     snprintf(out, DL_STATUS_WARNING_MAX, "%s%s%s", first, first[0] != 0 && second[0] != 0 ? "; " : "", second);
 }
 
-static const char *other_warning(const struct sy_server *server)
+static const char *other_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX])
 {
     bool is_refusing = server->conns->refusal[0] != 0 && server->now_ns - server->conns->refusal_ns < REFUSAL_SHOWN_NS;
-    return is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
+    const char *warning = is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
+    return warning[0] != 0 ? warning : sy_access_warning(server, out);
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)
@@ -211,7 +212,8 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     *status = numbers_of(server, &view);
     SET_TEXT(status->job, server->spec->name);
     SET_TEXT(status->message, view.message);
-    sy_status_warning(&view, other_warning(server), sy_takeover_warning(server), status->warning);
+    sy_status_warning(&view, other_warning(server, (char[DL_WIRE_TEXT_MAX]){0}), sy_takeover_warning(server),
+                      status->warning);
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
     snprintf(status->roll_back_to, sizeof status->roll_back_to, "%.*s", DL_STATUS_WORD_MAX - 1, view.roll_back_to);
     if (view.has_stage) {

@@ -131,6 +131,8 @@ def test_errors_are_named(build):
             check("is damaged" in home.ask("join", "damaged", code=INVALID), f"accepted: {damaged[:40]}")
         wait(lambda: "has expired" in get(home.address, "/shards/0/readyz", brief)[1], 20, "the expiry")
         check("has expired: ask" in home.ask("join", "brief.invitation", code=REFUSED), "expired")
+        check("renewed: site brief" in home.ask("invite", "run", "--site", "brief", "--renew"), "not renewed")
+        wait(lambda: "has expired" not in get(home.address, "/shards/0/readyz", brief)[1], 20, "the renewal")
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))
             url = f"127.0.0.1:{closed.getsockname()[1]}"

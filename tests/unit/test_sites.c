@@ -37,6 +37,21 @@ static void test_grants(void)
     CU_ASSERT_EQUAL(dl_grants_parse("lab.1023.2.1.5.a\n", &restored, &error), DL_ECORRUPT);
 }
 
+static void test_renewal(void)
+{
+    static struct dl_grants grants;
+    struct dl_grant longer = lab, other = lab;
+    longer.expires = 4 * NOW;
+    CU_ASSERT(dl_grants_put(&grants, &lab, NOW, &error) == DL_OK &&
+              dl_grants_put(&grants, &longer, NOW, &error) == DL_OK);
+    CU_ASSERT(dl_grants_put(&grants, &lab, NOW, &error) == DL_OK && grants.items[0].expires == 4 * NOW); /* A replay. */
+    other.serial++;
+    other.expires = longer.expires = 8 * NOW;
+    CU_ASSERT_EQUAL(dl_grants_put(&grants, &other, 5 * NOW, &error), DL_OK);
+    CU_ASSERT_EQUAL(dl_grants_put(&grants, &longer, 5 * NOW, &error), DL_ECONFLICT);
+    CU_ASSERT(grants.count == 2 && !dl_grant_is_active(&grants.items[0], 5 * NOW));
+}
+
 static void test_orders(void)
 {
     char order[DL_GRANT_ORDER_BYTES];
@@ -251,8 +266,9 @@ static void test_remote_joiner_gets_one_copy(void)
 }
 
 UNIT_MAIN("sites", {"grants never overlap, and a revocation is final", test_grants},
-          {"a changed or old order is refused", test_orders}, {"machines share an invitation's ids", test_seats},
-          {"URLs are completed or refused", test_urls}, {"an invitation survives a mail", test_mailed_invitations},
+          {"an invitation is renewed", test_renewal}, {"a changed or old order is refused", test_orders},
+          {"machines share an invitation's ids", test_seats}, {"URLs are completed or refused", test_urls},
+          {"an invitation survives a mail", test_mailed_invitations},
           {"sites see no templates or buckets", test_shared_job},
           {"learners and shards add up to sites", test_site_rows},
           {"donors are of the same site, and the quorum counts remote learners", test_donors_and_quorum},
