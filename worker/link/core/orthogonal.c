@@ -118,14 +118,16 @@ static void orthogonalize_block(float *block, const float *base, size_t rows, si
     size_t n = padded(DL_MIN(rows, columns)), m = padded(DL_MAX(rows, columns));
     size_t row_stride = rows > columns ? 1 : m, column_stride = rows > columns ? m : 1;
     float *x = scratch, *next = scratch + n * m;
+    float shrinkage = 0;
     if (base != NULL) {
         drop_negligible(block, rows * columns);
+        shrinkage = shrinkage_of(block, base, rows * columns);
     }
-    float shrinkage = base != NULL ? shrinkage_of(block, base, rows * columns) : 0;
-    for (size_t i = 0; shrinkage > 0 && i < rows * columns; i++) {
+    const bool shrinks = base != NULL && shrinkage > 0;
+    for (size_t i = 0; shrinks && i < rows * columns; i++) {
         next[i] = block[i] != 0 ? block[i] - shrinkage * base[i] : 0;
     }
-    const float *rest = shrinkage > 0 ? next : block;
+    const float *rest = shrinks ? next : block;
     double norm = norm_of(rest, rows * columns);
     if (!(norm > NORM_MIN && norm < 1 / NORM_MIN)) {
         return;
@@ -155,7 +157,7 @@ static void orthogonalize_block(float *block, const float *base, size_t rows, si
         for (size_t c = 0; c < columns; c++) {
             size_t i = r * columns + c;
             float value = scale * x[r * row_stride + c * column_stride];
-            block[i] = shrinkage > 0 && block[i] != 0 ? value + shrinkage * base[i] : value;
+            block[i] = shrinks && block[i] != 0 ? value + shrinkage * base[i] : value;
         }
     }
 }
