@@ -199,8 +199,11 @@ def test_some_are_made_by_themselves_and_the_last_good_one_is_found(build):
         def ids():
             return [one for one in automatic(run)[1] if int(one.split(".")[1]) >= 14 * 16] if rounds(run) > 0 else None
         wait(ids, 90, "the fifteenth checkpoint")
-        every, whole = automatic(run)
-        check(10 <= len(whole) <= 12 and len(every) <= 14 and whole[-1] == "1.1", f"{every} {whole}")
+
+        def is_thinned():  # A listing reads the shards one after the other, and may fall between an addition and a removal.
+            every, whole = automatic(run)
+            return 10 <= len(whole) <= 12 and len(every) <= 14 and whole[-1] == "1.1"
+        wait(is_thinned, 30, "10 to 12 checkpoints, the first among them")
         wait(lambda: "-" not in [line.split()[-3] for line in run.ask("checkpoint", "run", "--list").splitlines()[3:]], 30,
              "the losses of all but the newest")
         run.process.kill()
