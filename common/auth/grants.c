@@ -8,6 +8,7 @@
 #include "common/buf.h"
 #include "common/mem.h"
 
+#define EXPIRY_WARNING_SECONDS (4 * UINT64_C(86400)) /* Longer than a weekend. */
 #define LINE_BYTES 128
 #define ORDER_SECONDS 600 /* Allows for clock skew. */
 #define LIST_ORDER "list"
@@ -21,6 +22,12 @@ bool dl_site_name_is_valid(const char *name)
 bool dl_grant_is_active(const struct dl_grant *grant, uint64_t now)
 {
     return !grant->is_revoked && now < grant->expires;
+}
+
+bool dl_grant_expires_soon(const struct dl_grant *grant, uint64_t now)
+{
+    uint64_t lifetime = grant->expires - DL_MIN(grant->serial / 1000000, grant->expires);
+    return dl_grant_is_active(grant, now) && grant->expires - now <= DL_MIN(EXPIRY_WARNING_SECONDS, lifetime / 2);
 }
 
 bool dl_grant_covers(const struct dl_grant *grant, uint32_t learner)

@@ -32,6 +32,8 @@ struct dl_grants {
 /* A DNS label that starts with a letter. */
 bool dl_site_name_is_valid(const char *name);
 bool dl_grant_is_active(const struct dl_grant *grant, uint64_t now);
+/* Whether it is active, and has at most four days and at most half of its lifetime left. */
+bool dl_grant_expires_soon(const struct dl_grant *grant, uint64_t now);
 bool dl_grant_covers(const struct dl_grant *grant, uint32_t learner);
 
 /* The grant with this serial number, and the newest one that covers this learner id. NULL: none. */
@@ -41,7 +43,7 @@ const struct dl_grant *dl_grants_of_learner(const struct dl_grants *grants, uint
 /* Sets `grant->first` to free ids, none below `learners_max`: those belong to the job's own learners. */
 DL_MUST_CHECK enum dl_rc dl_grants_place(const struct dl_grants *grants, uint32_t learners_max, uint64_t now,
                                          struct dl_grant *grant, struct dl_err *err);
-/* Adds or revokes a grant. DL_ECONFLICT: an active grant has some of its ids. DL_EFULL: too many are active. */
+/* Adds, renews or revokes a grant. DL_ECONFLICT: an active grant has some of its ids. DL_EFULL: too many are active. */
 DL_MUST_CHECK enum dl_rc dl_grants_put(struct dl_grants *grants, const struct dl_grant *grant, uint64_t now,
                                        struct dl_err *err);
 

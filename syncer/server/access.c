@@ -23,7 +23,6 @@
 /* Connections that one credential may have open: the old one and the new one of a process that connects again, and as
  * many of the process that takes its place. */
 #define CONNECTIONS_MAX 4
-#define EXPIRY_WARNING_SECONDS (4 * UINT64_C(86400)) /* Longer than a weekend. */
 
 static const char *const roles[SY_ROLES] = {[DL_ROLE_LEARNER] = "learner", [DL_ROLE_EVALUATOR] = "evaluator"};
 
@@ -279,11 +278,7 @@ const char *sy_access_warning(const struct sy_server *server, char out[DL_WIRE_T
     for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
         bool is_site = conn->state == SY_CONN_JOINED && conn->credential.holder == DL_HOLDER_SITE;
         const struct dl_grant *grant = is_site ? grant_of(server, &conn->credential) : NULL;
-        if (grant == NULL || !dl_grant_is_active(grant, now)) {
-            continue;
-        }
-        uint64_t lifetime = grant->expires - DL_MIN(grant->serial / 1000000, grant->expires);
-        if (grant->expires - now <= DL_MIN(EXPIRY_WARNING_SECONDS, lifetime / 2)) {
+        if (grant != NULL && dl_grant_expires_soon(grant, now)) {
             char until[DL_TIME_TEXT_MAX];
             snprintf(out, DL_WIRE_TEXT_MAX,
                      "the invitation of site %s expires at %s: run `diloco invite` with --site %s --renew", grant->site,

@@ -12,6 +12,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE))
@@ -89,6 +90,23 @@ def test_sites_join_and_are_revoked(build):
         check(min(cloud["bytesIn"], cloud["bytesOut"], cloud["tokensMerged"]) > 0, f"the report has {cloud}")
         check("| cloud | 3 |" in home.read("run/report.md"), "report.md has no row for the site")
         check(report["validationLossLast"] < report["validationLossFirst"], "the model did not learn")
+
+
+def test_an_invitation_is_renewed_without_a_restart(build):
+    with Home(build, job(replicas=0)) as home:
+        home.listen("--", *PROGRAM)
+        home.invite("lab", "--for", "40s")
+        expired = time.time() + 43
+        home.join("lab", "--", *PROGRAM)
+        home.await_merge(500)
+        uid = home.learner(500)["uid"]
+        wait(lambda: "--site lab --renew" in home.status().get("warning", ""), 40, "the warning")
+        home.ask("invite", "run", "--site", "lab", "--renew")
+        wait(lambda: "--renew" not in home.status().get("warning", ""), 20, "the end of the warning")
+        home.ask("kill", "run", "syncer", 0)
+        wait(lambda: time.time() > expired and home.status()["epoch"] == 2, 60, "the first expiry, and a new syncer")
+        home.await_merge(500)
+        check(home.learner(500)["uid"] == uid, "the learner was restarted")
 
 
 def refusal_of(home, token, **hello):
@@ -272,4 +290,4 @@ def test_gateway_inside_a_syncer(build):
 if __name__ == "__main__":
     main([test_sites_join_and_are_revoked, test_errors_are_named, test_nginx_terminates_tls_and_is_reloaded,
           test_connect_proxy_and_own_program, test_slurm_example_and_outages, test_gateway_inside_a_syncer,
-          test_last_status_arrives_whole])
+          test_last_status_arrives_whole, test_an_invitation_is_renewed_without_a_restart])

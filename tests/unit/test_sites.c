@@ -52,6 +52,18 @@ static void test_renewal(void)
     CU_ASSERT(grants.count == 2 && !dl_grant_is_active(&grants.items[0], 5 * NOW));
 }
 
+static void test_expiry_warning(void)
+{
+    const uint64_t day = 86400;
+    struct dl_grant month = {.serial = NOW * UINT64_C(1000000), .expires = NOW + 30 * day}, brief = month;
+    brief.expires = NOW + 2 * day;
+    CU_ASSERT(!dl_grant_expires_soon(&month, NOW + 26 * day - 1) && dl_grant_expires_soon(&month, NOW + 26 * day));
+    CU_ASSERT(!dl_grant_expires_soon(&brief, NOW + day - 1) && dl_grant_expires_soon(&brief, NOW + day));
+    CU_ASSERT(!dl_grant_expires_soon(&month, NOW + 30 * day));
+    month.is_revoked = true;
+    CU_ASSERT(!dl_grant_expires_soon(&month, NOW + 29 * day));
+}
+
 static void test_orders(void)
 {
     char order[DL_GRANT_ORDER_BYTES];
@@ -266,9 +278,9 @@ static void test_remote_joiner_gets_one_copy(void)
 }
 
 UNIT_MAIN("sites", {"grants never overlap, and a revocation is final", test_grants},
-          {"an invitation is renewed", test_renewal}, {"a changed or old order is refused", test_orders},
-          {"machines share an invitation's ids", test_seats}, {"URLs are completed or refused", test_urls},
-          {"an invitation survives a mail", test_mailed_invitations},
+          {"an invitation is renewed", test_renewal}, {"its expiry is announced", test_expiry_warning},
+          {"a changed or old order is refused", test_orders}, {"machines share an invitation's ids", test_seats},
+          {"URLs are completed or refused", test_urls}, {"an invitation survives a mail", test_mailed_invitations},
           {"sites see no templates or buckets", test_shared_job},
           {"learners and shards add up to sites", test_site_rows},
           {"donors are of the same site, and the quorum counts remote learners", test_donors_and_quorum},
