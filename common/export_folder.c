@@ -98,6 +98,14 @@ enum dl_rc dl_export_label_write(const char *folder, const struct dl_export_labe
 
 /* --- folders --- */
 
+bool dl_export_folder_has_config(const char *folder)
+{
+    char path[PATH_MAX];
+    struct dl_export_label label;
+    return dl_export_label_read(folder, &label) && label.tokens > 0 &&
+           access(dl_path_join(folder, "config.json", path), F_OK) == 0;
+}
+
 /* Finds a file with weights. `*modified_ns` stays 0 if there is none. */
 static enum dl_rc find_weights(const char *folder, char path[PATH_MAX], uint64_t *modified_ns, struct dl_err *err)
 {

@@ -1,6 +1,7 @@
 /* Maps each operation on a bucket to an rclone command (see bucket.h). */
 #include "common/bucket/bucket.h"
 
+#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
@@ -221,6 +222,25 @@ static enum dl_rc make_room(const struct dl_bucket *bucket, uint64_t run, bool *
     return rc;
 }
 
+/* Uploads configuration and tokenizer files. The user may have edited the bucket's, so those that differ are renamed. */
+static enum dl_rc upload_small_files(const struct dl_bucket *bucket, const char *from, const char *to,
+                                     struct dl_err *err)
+{
+    char suffix[48];
+    snprintf(suffix, sizeof suffix, "--suffix=.replaced-%" PRId64, dl_wall_ns() / DL_NS_PER_SECOND);
+    const char *const words[] = {"copy",
+                                 "--checksum",
+                                 suffix,
+                                 ("--filter=- /" DL_EXPORT_LABEL),
+                                 ("--filter=- " MODEL_INDEX),
+                                 "--filter=+ /*.{json,txt,model,jinja,tiktoken,spm,codes}",
+                                 "--filter=- **",
+                                 from,
+                                 to,
+                                 NULL};
+    return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
+}
+
 static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folder, const char *path, struct dl_err *err)
 {
     struct location source, target;
@@ -238,6 +258,7 @@ static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folde
     /* The index of an earlier upload would name a mix of old and new files. */
     enum dl_rc rc = dl_bucket_delete(bucket, path, MODEL_INDEX, err);
     rc = rc == DL_OK ? dl_rclone_run(bucket, label, REQUEST_NS, NULL, err) : rc;
+    rc = rc == DL_OK ? upload_small_files(bucket, from, to, err) : rc;
     rc = rc == DL_OK ? dl_rclone_run(bucket, parts, TRANSFER_NS, NULL, err) : rc;
     return rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;
 }

@@ -387,15 +387,16 @@ static enum dl_rc read_all(struct job *job, uint64_t id, float *const *tensors, 
     return rc;
 }
 
-static enum dl_rc write_weights(const struct job *job, const float *const *tensors, char *clock, char *checkpoint,
-                                uint32_t *files, struct dl_err *err)
+static enum dl_rc write_weights(const struct job *job, const float *const *tensors, char *checkpoint,
+                                struct sy_exported *exported, struct dl_err *err)
 {
+    uint32_t *files = &exported->files;
     char name[DL_SPEC_NAME_MAX];
     static char format[] = "format", pt[] = "pt", job_key[] = "job", checkpoint_key[] = "checkpoint",
                 versions[] = "versions";
     snprintf(name, sizeof name, "%s", job->name);
     const struct dl_safetensors_pair metadata[] = {
-        {format, pt}, {job_key, name}, {versions, clock}, {checkpoint_key, checkpoint}};
+        {format, pt}, {job_key, name}, {versions, exported->clock}, {checkpoint_key, checkpoint}};
     const char *out = job->out;
     uint64_t bytes_max =
         job->options->file_bytes_max != 0 ? job->options->file_bytes_max : DL_SAFETENSORS_FILE_BYTES_MAX;
@@ -410,20 +411,21 @@ static enum dl_rc write_weights(const struct job *job, const float *const *tenso
         rc = dl_safetensors_write_items(out, bytes_max, model->tensors, model->tensor_count, metadata, pairs, files,
                                         err);
         rc = rc == DL_OK ? sy_export_files(&described.files, out, job->had_export, err) : rc;
+        exported->has_config = dl_described_files_find(&described.files, "config.json") != NULL;
     }
     sy_described_release(&described);
     return rc;
 }
 
-/* Writes the configuration of the job's model, if the tensors are that model's. Trainers of other models may have put
- * theirs there. */
+/* Writes the configuration of the job's model, if the tensors are that model's and their trainer described none. */
 static enum dl_rc write_config(const struct job *job, bool *is_there, struct dl_err *err)
 {
     char path[PATH_BYTES];
     snprintf(path, sizeof path, "%s/config.json", job->out);
     struct dl_spec *spec = NULL;
     enum dl_rc rc = dl_tape_db_job(&job->tapes[0], &spec, err);
-    if (rc == DL_OK && dl_model_config_fits(&spec->training.model, job->layout->tensors, job->layout->tensor_count)) {
+    if (rc == DL_OK && !*is_there && !dl_export_folder_has_config(job->out) &&
+        dl_model_config_fits(&spec->training.model, job->layout->tensors, job->layout->tensor_count)) {
         rc = dl_model_config_write(&spec->training.model, path, err);
     }
     *is_there = access(path, F_OK) == 0;
@@ -476,9 +478,8 @@ static enum dl_rc export_job(struct job *job, char *checkpoint, struct sy_export
     rc = rc == DL_OK ? read_all(job, job->checkpoint, tensors.values, fragment, err) : rc;
     if (rc == DL_OK) {
         out->clock = clock_text(job);
-        rc = out->clock == NULL
-                 ? dl_err_set(err, DL_ENOMEM, "no memory")
-                 : write_weights(job, (const float *const *)tensors.values, out->clock, checkpoint, &out->files, err);
+        rc = out->clock == NULL ? dl_err_set(err, DL_ENOMEM, "no memory")
+                                : write_weights(job, (const float *const *)tensors.values, checkpoint, out, err);
     }
     rc = rc == DL_OK ? write_config(job, &out->has_config, err) : rc;
     sy_tensors_release(&tensors);
@@ -496,7 +497,7 @@ enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_
         free(job);
         return rc != DL_OK ? rc : dl_err_set(err, DL_ENOMEM, "exporting: no memory");
     }
-    struct dl_export_label label, earlier;
+    struct dl_export_label label = {0}, earlier = {0};
     rc = open_job(job, options, err);
     rc = rc == DL_OK ? make_label(job, id, &label, err) : rc;
     rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, options->policy, out->folder, err) : rc;
@@ -504,6 +505,9 @@ enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_
     job->had_export = rc == DL_OK && dl_export_label_read(out->folder, &earlier) && earlier.tokens > 0;
     job->checkpoint = id;
     rc = rc == DL_OK ? export_job(job, checkpoint, out, err) : rc;
+    if (rc == DL_OK && job->had_export && earlier.tokens != label.tokens) {
+        rc = sy_export_retire_saved_weights(out->folder, err);
+    }
     rc = rc == DL_OK ? dl_export_label_write(out->folder, &label, err) : rc;
     close_all(job);
     free(job);

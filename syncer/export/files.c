@@ -4,8 +4,10 @@
 #include <errno.h>
 #include <inttypes.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <zlib.h>
 
+#include "common/clock.h"
 #include "common/export_folder.h"
 #include "common/log.h"
 #include "common/mem.h"
@@ -165,6 +167,46 @@ enum dl_rc sy_export_files(const struct dl_described_files *files, const char *f
     }
     dl_buf_release(&target.list);
     return rc;
+}
+
+/* --- weights that learners have saved ----------------------------------------------------------------------------- */
+
+/* 0: there is no such file. */
+static int64_t modified_ns(const char *path)
+{
+    struct stat info;
+    return lstat(path, &info) == 0 && S_ISREG(info.st_mode)
+               ? info.st_mtim.tv_sec * DL_NS_PER_SECOND + info.st_mtim.tv_nsec
+               : 0;
+}
+
+enum dl_rc sy_export_retire_saved_weights(const char *folder, struct dl_err *err)
+{
+    char path[PATH_MAX], retired[PATH_MAX + 16];
+    DL_AUTO_FREE char *text = NULL;
+    size_t size = 0;
+    int64_t label_ns = modified_ns(dl_path_join(folder, DL_EXPORT_LABEL, path));
+    enum dl_rc rc =
+        dl_file_read(dl_path_join(folder, SY_EXPORT_SAVED_WEIGHTS_LIST, path), LIST_BYTES_MAX, &text, &size, err);
+    if (rc != DL_OK) {
+        return rc == DL_ENOTFOUND ? DL_OK : rc;
+    }
+    char *rest = text;
+    for (const char *name; (name = strsep(&rest, "\n")) != NULL;) {
+        int64_t saved_ns = strstr(name, "..") == NULL ? modified_ns(dl_path_join(folder, name, path)) : 0;
+        if (saved_ns == 0 || saved_ns >= label_ns) {
+            continue;
+        }
+        snprintf(retired, sizeof retired, "%s.outdated", path);
+        if (rename(path, retired) != 0) {
+            return dl_err_errno(err, dl_file_rc(errno), errno, "renaming %s", path);
+        }
+        dl_warn(
+            "%s has other weights than were just exported, and is now %s. Learners save it again when the run ends; "
+            "until then, load model.safetensors into the model with strict=False",
+            path, retired);
+    }
+    return DL_OK;
 }
 
 /* --- files of another export -------------------------------------------------------------------------------------- */

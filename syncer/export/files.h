@@ -22,6 +22,13 @@
 DL_MUST_CHECK enum dl_rc sy_export_files(const struct dl_described_files *files, const char *folder, bool had_export,
                                          struct dl_err *err);
 
+/* The weights that learners have saved beside the export, such as a PEFT adapter: one relative path on each line. */
+#define SY_EXPORT_SAVED_WEIGHTS_LIST ".saved-weights"
+
+/* Call after exporting other weights than the folder's label describes, and before replacing the label. Renames the
+ * listed files that are older than the label to NAME.outdated, with a warning. */
+DL_MUST_CHECK enum dl_rc sy_export_retire_saved_weights(const char *folder, struct dl_err *err);
+
 /* Whether this file of an export is one of the model's configuration and tokenizer files. */
 bool sy_export_is_model_file(const char *name);
 /* As sy_export_files, with those files of an export in the folder `from`. Each of its `names` ends with a zero. */

@@ -173,6 +173,13 @@ def test_a_run_finishes_from_the_bucket_and_another_starts_from_its_weights(buil
             for name in ("model.safetensors", "config.json"):
                 uploaded = s3.files / "team a/test/final" / name
                 check(uploaded.read_bytes() == (run.dir / "final" / name).read_bytes(), f"{name} differs")
+            in_bucket, at_home = s3.files / "team a/test/final", run.dir / "final/config.json"
+            (in_bucket / "config.json").write_text("edited in the bucket")
+            at_home.write_text(edited := at_home.read_text() + " ")
+            run.ask("run", "--resume", "run")
+            check(at_home.read_text() == edited == (in_bucket / "config.json").read_text(), "an edit is lost")
+            kept = [path.read_text() for path in in_bucket.glob("*.replaced-*")]
+            check(kept == ["edited in the bucket"], f"the bucket has kept {kept}")
             s3.stop()
             check("retries the upload" in run.ask("run", "--resume", "run", code=1), "a failed upload went unnoticed")
             s3.start()

@@ -1,6 +1,7 @@
 /* Model descriptions: how they travel with the tensor table, what they yield, whose is stored, how their files reach
  * an export's folder, and that bad ones are rejected. */
 #include <math.h>
+#include <sys/stat.h>
 #include <zlib.h>
 
 #include "common/le.h"
@@ -195,6 +196,25 @@ static void test_files_follow_the_weights_and_edits_are_kept(void)
     dl_folder_remove(folder);
 }
 
+static void test_outdated_adapters_are_renamed(void)
+{
+    char path[PATH_MAX];
+    const struct timespec long_ago[2] = {{.tv_sec = 1}, {.tv_sec = 1}};
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", folder, NULL), DL_OK);
+    edit("lineage.json", "label");
+    CU_ASSERT_EQUAL(sy_export_retire_saved_weights(folder, NULL), DL_OK);
+    edit(SY_EXPORT_SAVED_WEIGHTS_LIST, "old.bin\nnew.bin\ngone.bin\n");
+    static const char *const names[] = {"old.bin", "unlisted.bin", "new.bin"};
+    for (size_t i = 0; i < DL_COUNT_OF(names); i++) {
+        edit(names[i], "weights");
+        CU_ASSERT(i == 2 || utimensat(AT_FDCWD, dl_path_join(folder, names[i], path), long_ago, 0) == 0);
+    }
+    CU_ASSERT_EQUAL(sy_export_retire_saved_weights(folder, NULL), DL_OK);
+    CU_ASSERT(holds("old.bin", "") && holds("old.bin.outdated", "weights"));
+    CU_ASSERT(holds("new.bin", "weights") && holds("unlisted.bin", "weights"));
+    dl_folder_remove(folder);
+}
+
 static void test_a_download_keeps_edits(void)
 {
     static char listed[] = "config.json\0lineage.json";
@@ -292,5 +312,6 @@ UNIT_MAIN("description", {"conversions", test_conversions}, {"bounds", test_boun
           {"only data files are written", test_only_data_files_are_written},
           {"files follow the weights, and edits are kept", test_files_follow_the_weights_and_edits_are_kept},
           {"a download keeps edits", test_a_download_keeps_edits},
+          {"outdated adapters are renamed", test_outdated_adapters_are_renamed},
           {"the owner's majority describes the model", test_the_owners_majority_describes_the_model},
           {"table", test_table})

@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/export_folder.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/spec/model_config.h"
@@ -48,7 +49,8 @@ enum dl_rc wk_model_export(struct wk_model *model, const char *directory, struct
     rc = dl_safetensors_write_folder(directory, DL_SAFETENSORS_FILE_BYTES_MAX, model->tensors,
                                      (const float *const *)model->parameters, model->tensor_count, metadata, 1, &files,
                                      err);
-    return rc == DL_OK ? dl_model_config_write(&model->spec, config, err) : rc;
+    return rc == DL_OK && !dl_export_folder_has_config(directory) ? dl_model_config_write(&model->spec, config, err)
+                                                                  : rc;
 }
 
 /* A tied model has one matrix for both ends: a file with a different second one would lose it silently. */

@@ -29,6 +29,7 @@ EXPORTED = "model.safetensors"
 _RIVALS = ("model.safetensors.index.json", "pytorch_model.bin", "pytorch_model.bin.index.json")
 _WEIGHTS = (".safetensors", ".bin", ".pt", ".pth")
 _SAVED_LIST, _EXPORTED_LIST = ".saved", ".exported"  # The checksums of what learners and the exporter have written.
+_WEIGHTS_LIST = ".saved-weights"  # The exporter renames these files when they no longer match its weights.
 
 
 def is_transformers(model: Any) -> bool:
@@ -99,7 +100,16 @@ def move_files(draft: pathlib.Path, folder: pathlib.Path) -> None:
                 if is_edited:
                     _set_aside(target)
                 print(f"{wanted:08x} {name}", file=listing, flush=True)
+            else:
+                _list_weights(folder / _WEIGHTS_LIST, name)
             os.replace(path, target)
+
+
+def _list_weights(listing: pathlib.Path, name: str) -> None:
+    with open(listing, "a+") as file:
+        file.seek(0)
+        if name not in file.read().splitlines():
+            print(name, file=file)
 
 
 def _checksums(listing: pathlib.Path) -> dict[str, int]:
