@@ -145,6 +145,13 @@ def test_pieces_layouts_buffers_and_mixing():
     run(library.RESTORE)
     found = update(seed, flags=library.MIX, alpha=0.25)
     check(np.allclose(found["kernel"], 1.25 * kernel) and found["stats"]["count"] == 6, f"mixing: {found['stats']}")
+    variance = np.float32([2, 3, 5])  # In float32, 2 is not the square of its root.
+    own.is_training, own.leaves[3] = True, jnp.asarray(variance)
+    found = update(flat(np.ones(64), np.ones(288), kernel.T, np.sqrt(variance), 5))
+    check((found["stats"]["var"] == variance).all(), "a merge has rounded a variance that it did not change")
+    own.is_training = False
+    run(library.RESTORE)
+    check((own.leaves[3] == np.sqrt(variance) ** 2).all(), f"the final variance is not the export's: {own.leaves[3]}")
 
 
 @in_fork(devices=1, optimizes=True)

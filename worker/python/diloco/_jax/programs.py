@@ -152,12 +152,13 @@ apply_in_place = _program("slots", "shardings", donate_argnames="leaves")(_apply
 
 def _buffer(tensor: Tensor, values: jax.Array, own: jax.Array, exact: jax.Array, is_training: jax.Array) -> jax.Array:
     """Convert merged values back. Unchanged ones stay exact, and so do counters and positive statistics while the
-    script still computes with them."""
+    script still computes with them. A variance can differ from the square of its root, which the export holds, so it
+    stays exact only that long, too."""
     keeps = values == own
     if tensor.role == library.DISCRETE:
         keeps, values = keeps | is_training, jnp.round(values)
     elif tensor.is_variance:
-        values = values * values
+        keeps, values = keeps & is_training, values * values
     else:
         keeps |= is_training & (values <= 0) & (own > 0).all()
     return jnp.where(keeps, exact, values.astype(exact.dtype))

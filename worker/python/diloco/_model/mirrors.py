@@ -56,6 +56,8 @@ class BufferMirror:
         keep = self._agrees(values, own, view)
         if is_training and not self.is_variance:  # The script may take the root or logarithm of a positive statistic.
             keep |= (values <= 0) & (own > 0).all()
+        elif not is_training and self.is_variance:  # The export holds the square of the root, which can differ.
+            keep &= own == view(self._initial)
         if keep.device.type == "cpu" and keep.all():  # Elsewhere the question would make the host wait.
             return
         is_shared = live is not self._original or 0 in live.stride()  # For example a view of the last batch.
