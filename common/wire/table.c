@@ -5,6 +5,7 @@
 
 #include "common/mem.h"
 #include "common/tensor/layout.h"
+#include "common/wire/relay.h"
 
 #define BYTES_MAX (DL_TENSOR_ELEMENTS_MAX * sizeof(float))
 #define MILLISECONDS_MAX (24u * 3600 * 1000)
@@ -192,6 +193,7 @@ static const struct dl_wire_field update_options[] = {
     U8(update, flags, 0, DL_UPDATE_REBASE | DL_UPDATE_RESET | DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT),
     COUNTER(update, base_version),
     COUNTER(update, sent_ns),
+    U8(update, relayed, 0, DL_RELAYED_SUPPLIED),
 };
 
 static const struct dl_wire_field evaluation_fields[] = {
@@ -300,6 +302,11 @@ static const struct dl_wire_field held_fields[] = {
     U64(held, content_hash, 0, UINT64_MAX),
 };
 
+static const struct dl_wire_field held_options[] = {
+    U8(held, relayed, 0, DL_RELAYED_DONE),
+    U64(held, offset, 0, BYTES_MAX),
+};
+
 static const struct dl_wire_field recovered_fields[] = {
     U32(recovered, learner, 0, DL_SPEC_LEARNERS_MAX - 1),
     U64(recovered, nonce, 0, UINT64_MAX),
@@ -341,7 +348,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_LEASE] = EXTENDED("lease", lease_fields, lease_options),
     [DL_WIRE_MARKER] = CONTROL("marker", marker_fields),
     [DL_WIRE_PEERS] = CONTROL("peers", peers_fields),
-    [DL_WIRE_HELD] = CONTROL("held", held_fields),
+    [DL_WIRE_HELD] = EXTENDED("held", held_fields, held_options),
     [DL_WIRE_RECOVERED] = CONTROL("recovered", recovered_fields),
     [DL_WIRE_RECORD] = CONTROL("record", record_fields),
     [DL_WIRE_RESUME] = CONTROL("resume", resume_fields),

@@ -370,6 +370,7 @@ struct dl_wire_update {
     uint8_t flags;         /* DL_UPDATE_* */
     uint64_t base_version; /* The bytes are a difference, to be added to the learner's copy of this version. */
     uint64_t sent_ns;      /* The sender's clock, for dl_meter. */
+    uint8_t relayed;       /* See relay.h. */
 };
 
 /* Whether the receiver is left with a copy that only approximates the version. */
@@ -470,6 +471,9 @@ struct dl_wire_held {
     uint32_t fragment;
     uint64_t version;
     uint64_t content_hash;
+    /* Optional fields, for a relay's answer to an UPDATE (relay.h). */
+    uint8_t relayed;
+    uint64_t offset;
 };
 
 /* A joiner tells from whom it has taken over optimiser state. */

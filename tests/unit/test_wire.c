@@ -130,8 +130,14 @@ static void fill_transfers(enum dl_wire_type type, bool high, uint64_t counter)
     } else if (type == DL_WIRE_RESULT) {
         sent.as.result = (struct dl_wire_result){counter, fragment, high ? DL_VERDICT_COUNT - 1 : 0, 0};
     } else {
-        sent.as.update = (struct dl_wire_update){
-            u64, fragment, high ? COUNTER_MAX : 1, counter, high, bytes, u64, high ? DL_SPEC_LEARNERS_MAX : 0, 0, 0, 0};
+        sent.as.update = (struct dl_wire_update){.transfer = u64,
+                                                 .fragment = fragment,
+                                                 .version = high ? COUNTER_MAX : 1,
+                                                 .round = counter,
+                                                 .codec = high,
+                                                 .bytes = bytes,
+                                                 .content_hash = u64,
+                                                 .participants = high ? DL_SPEC_LEARNERS_MAX : 0};
     }
 }
 
@@ -200,7 +206,8 @@ static void fill(enum dl_wire_type type, bool high)
         break;
     case DL_WIRE_PEERS: fill_peers(&sent.as.peers, high); break;
     case DL_WIRE_HELD:
-        sent.as.held = (struct dl_wire_held){high ? DL_SPEC_FRAGMENTS_MAX - 1 : 0, counter, high ? UINT64_MAX : 0};
+        sent.as.held =
+            (struct dl_wire_held){high ? DL_SPEC_FRAGMENTS_MAX - 1 : 0, counter, high ? UINT64_MAX : 0, 0, 0};
         break;
     case DL_WIRE_RECOVERED:
         sent.as.recovered = (struct dl_wire_recovered){.learner = high ? DL_SPEC_LEARNERS_MAX - 1 : 0,
