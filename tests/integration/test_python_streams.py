@@ -28,6 +28,7 @@ from diloco._core import ledger as ledger_client
 from diloco._data import stream_lanes
 from diloco._data.stream_reader import SPAN
 from diloco.ranks import Ranks
+from lib.drawn_loop import Shards
 from lib.ensemble import check, main
 from lib.ledger import ledger
 from lib.number_learner import train_on_numbers
@@ -484,6 +485,17 @@ def test_any_resumable_iterator_is_data(build):
             check(len(kill_and_replace(job, make, ranks)) > 540, f"{ranks} ranks: too few items count")
 
 
+def test_ranks_whose_shares_end_at_different_steps(build):
+    def make():
+        return OwnLoader(Shards([range(8) if os.environ["RANK"] == "0" else range(8, 20)]), 2)
+
+    with WarmJob(build, tokens=64, learners=1, mode="synchronous", overlap=0) as job:
+        job.fork_learner("two", 0, lambda: train_on_numbers(make), ranks=2)
+        for rank in range(2):
+            job.result(f"two.{rank}")
+        check(set(itertools.chain(*trained_by(job, "two"))) == set(range(20)), f"{trained_by(job, 'two')}")
+
+
 def test_identical_batches_are_reported(build):
     """Without data=, a shuffled loader differs between learners, and a loader with its own generator does not."""
     def start(number, seed, name="learner"):
@@ -512,5 +524,5 @@ if __name__ == "__main__":
           test_readers_with_other_settings_see_the_same_order, test_ranks_get_the_batches_that_the_script_gives_them,
           test_unequal_learners_train_each_item_once_through_resizes,
           test_a_job_that_counts_batches_keeps_its_ledger, test_learners_share_a_plain_stream,
-          test_any_resumable_iterator_is_data,
+          test_any_resumable_iterator_is_data, test_ranks_whose_shares_end_at_different_steps,
           test_identical_batches_are_reported, test_a_part_that_ends_in_the_last_round_is_followed_by_a_leased_one])

@@ -45,10 +45,12 @@ class Leases:
             learner._link.call("trained", 0)
 
     def set_pass(self, positions: int) -> None:
-        """Tell the job how many positions one pass over the data has, once that is known."""
+        """Tell the job how many positions one pass over the data has, once that is known. This is no collective,
+        since the ranks may find the ends of their shares at different steps."""
         if positions > 0 and self._pass == 0:
             self._pass = positions
-            self._run(lambda link: link.call("pace_data", positions))
+            if (owner := self._owner()) is not None and owner._link is not None:
+                owner._link.call("pace_data", positions)
 
     @property
     def are_granted(self) -> bool:
