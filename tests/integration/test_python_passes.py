@@ -8,7 +8,7 @@ import pathlib
 import time
 
 from lib.ensemble import check, main
-from lib.torch_jobs import Job, diloco, torch
+from lib.torch_jobs import LOSSLESS, Job, diloco, torch
 
 # isort: split
 import datasets
@@ -27,6 +27,10 @@ class Prefetcher:
     def __iter__(self):
         for batch, _ in itertools.pairwise(itertools.chain(self.loader, [None])):
             yield batch
+
+
+class OwnLoader(DataLoader):
+    """A subclass is counted in batches, not in blocks."""
 
 
 def train(make, number, count):
@@ -48,8 +52,8 @@ def train(make, number, count):
     return seen
 
 
-def check_one_pass(build, make, items, learners, batch):
-    with Job(build, items, learners=learners) as job:
+def check_one_pass(build, make, items, learners, batch, **sync):
+    with Job(build, items, learners=learners, **sync) as job:
         for number in range(learners):
             job.fork_learner(f"l{number}", number, functools.partial(train, make, number, learners))
         seen = [job.result(f"l{number}.0") for number in range(learners)]
@@ -78,6 +82,13 @@ def test_a_stream_read_with_a_smaller_batch(build):
     check_one_pass(build, lambda number: DataLoader(Shards([range(960)]), 16 >> number), 960, learners=2, batch=16)
 
 
+def test_a_stream_that_nobody_reads_beyond(build):
+    """The job ends in the step that trains on the last batch, so the audit needs the length of the pass by then."""
+    for loader in (DataLoader, OwnLoader):
+        check_one_pass(build, lambda _, loader=loader: loader(Shards([range(40)]), 8), 40, learners=1, batch=8,
+                       **LOSSLESS)
+
+
 def test_uneven_shards_with_drop_last(build):
     ends = list(itertools.accumulate(30 + 7 * (index % 5) for index in range(20)))
     shards = [range(*pair) for pair in itertools.pairwise([0, *ends])]
@@ -102,5 +113,5 @@ def test_mixed_streams_end_where_they_do_alone(build):
 
 if __name__ == "__main__":
     main([test_unequal_learners_with_prefetching_wrapped_loaders, test_a_tiny_dataset,
-          test_a_stream_read_with_a_smaller_batch, test_uneven_shards_with_drop_last,
-          test_mixed_streams_end_where_they_do_alone])
+          test_a_stream_read_with_a_smaller_batch, test_a_stream_that_nobody_reads_beyond,
+          test_uneven_shards_with_drop_last, test_mixed_streams_end_where_they_do_alone])

@@ -7,6 +7,7 @@ import dataclasses
 import functools
 import os
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -52,6 +53,7 @@ class BaseStream:
         self._again: collections.deque[Batch] = collections.deque()  # To be yielded before anything new.
         self._drawn = self._first_drawn = self._steps = self._lookahead = self._epoch = 0
         self._is_iterating = self._has_iterated = self._was_leased = False
+        self._reading_thread = 0
         self._open: Iterator[Any] | None = None  # Serves a script that calls next() on the loader itself.
 
     def _take_over(self, leases: Leases, bookmarks: Bookmarks) -> None:
@@ -94,7 +96,13 @@ class BaseStream:
             self._step_batches, self._lookahead = drawn, max(0, self._first_drawn - drawn)
         is_steady = self._steps > 1 and self._is_iterating
         count = len(self._pending) - self._lookahead if is_steady else min(self._step_batches, len(self._pending))
-        return sum(self._pending.popleft().taken for _ in range(count))
+        taken = sum(self._pending.popleft().taken for _ in range(count))
+        # The job may end in this step, and needs the length of a pass to check its coverage. Looking any earlier would
+        # overwrite the batch of a loader that reuses its buffers.
+        if not self._pending and self._reading_thread == threading.get_ident() and self._reader.is_in_last_part:
+            self._reader.look_for_end()
+            self._leases.set_pass(self._pass_length())
+        return taken
 
     def _pass_length(self) -> int:
         return int(self._count * self._reader.span if self._reader.is_exclusive else self._reader.pass_length)
@@ -148,6 +156,7 @@ class BaseStream:
     def _take(self, leases: Leases) -> Batch:
         """Take positions from the ledger until one holds a batch or a block."""
         taken, empty_parts, part_has_ended, span = 0, 0, False, self._reader.span
+        self._reading_thread = threading.get_ident()
         while True:
             expects_lease = self._was_leased and (self._reader.is_exclusive or leases.are_granted)
             leased, count = leases.next_position(wait=expects_lease)

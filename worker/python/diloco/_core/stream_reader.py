@@ -64,6 +64,7 @@ class BaseReader(abc.ABC):
         self.place = Place(0, 0, 0)  # Where the next batch comes from.
         self._batches: Iterator[Any] | None = None
         self._state_holder: Any = None
+        self._ahead: tuple[Any, Any] | None = None  # What `_pull` has returned for `place`.
         self._trusts_state = True
         self._restored: Place | None = None  # The loader is one batch past this place, so its state is not saved there.
 
@@ -78,6 +79,18 @@ class BaseReader(abc.ABC):
     @property
     def epoch(self) -> int:
         return self.place.part // self._count
+
+    @property
+    def is_in_last_part(self) -> bool:
+        """Whether the end of the open part will tell the length of a pass."""
+        return not self.is_exclusive and self.place.part == self._count - 1
+
+    def look_for_end(self) -> None:
+        """In the last part, read the next batch early, and set `pass_length` if there is none."""
+        if self._batches is not None and self._ahead is None:
+            self._ahead = self._pull()
+            if self._ahead[1] is END:
+                self.pass_length = self.place.position
 
     def read(self, position: int) -> Any:
         """Return the batch at `position`, or END if that lies in the empty rest of a span."""
@@ -101,7 +114,7 @@ class BaseReader(abc.ABC):
 
     def close(self) -> None:
         """Drop the open part, which stops its workers."""
-        self._batches = self._state_holder = None
+        self._batches = self._state_holder = self._ahead = None
 
     def _seek(self, position: int) -> None:
         """Go to the nearest known place at or before `position`."""
@@ -164,12 +177,16 @@ class BaseReader(abc.ABC):
         with self._seeded(mixed(self._rank_seed, self.place.part, self.place.batch)):
             return next(self._batches, END)
 
-    def _next(self) -> Any:
+    def _pull(self) -> tuple[Any, Any]:
+        """Return the loader's state if a bookmark is due, and its next batch."""
         place, state = self.place, None
         is_due = place.batch > 0 and place.batch % self.bookmark_every == 0 and place != self._restored
         if is_due and self._state_holder is not None and self._trusts_state:
             state = copy.deepcopy(self._state_holder.state_dict())
-        batch = self._draw()
+        return state, self._draw()
+
+    def _next(self) -> Any:
+        place, (state, batch), self._ahead = self.place, self._ahead or self._pull(), None
         if batch is not END:
             self.place = Place(place.position + 1, place.part, place.batch + 1)
             if state is not None and self.bookmarks is not None:

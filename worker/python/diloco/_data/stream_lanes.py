@@ -167,10 +167,24 @@ class LaneReader:
         self._round = -1  # The one that the sizes and values belong to.
         self._sizes: list[int] = []
         self._values: dict[int, Any] = {}
+        self._ahead: tuple[list[int], dict[int, Any]] | None = None  # Those of the next round.
 
     @property
     def epoch(self) -> int:
         return self.place.part // self._layout.parts
+
+    @property
+    def is_in_last_part(self) -> bool:
+        """Whether the end of the open part will tell the length of a pass."""
+        return not self.is_exclusive and self.place.part == self._layout.parts - 1
+
+    def look_for_end(self) -> None:
+        """In the last part, read the next round once this one is used up, and set `pass_length` if there is none."""
+        used = (self.place.position - self._start.position - 1) % self._layout.lanes + 1
+        if self._sizes and self._ahead is None and max(self._sizes[used:], default=-1) < 0:
+            sizes, _ = self._ahead = self._read_round()
+            if max(sizes) < 0:
+                self.pass_length = self._start.position + (-1 - min(sizes)) * self._layout.lanes
 
     def read(self, position: int) -> Any:
         """Return the Block at `position`, a HOLE, or END if that lies in the empty rest of a span."""
@@ -192,7 +206,7 @@ class LaneReader:
 
     def close(self) -> None:
         """Drop the open part, which stops its workers."""
-        self._rounds, self._sizes, self._values = None, [], {}
+        self._rounds, self._sizes, self._values, self._ahead = None, [], {}, None
 
     def _seek(self, position: int) -> None:
         if self.is_exclusive:
@@ -230,20 +244,25 @@ class LaneReader:
 
     def _read_until(self, position: int) -> int | None:
         """Read the round of `position`. If the part ends before it, return the part's number of rounds."""
-        assert self._rounds is not None
         while not self._sizes or max(self._sizes) >= 0:
             if self._round == (position - self._start.position) // self._layout.lanes:
                 return None
-            sizes, self._values = [0] * self._layout.lanes, {}
-            for _ in range(max(self._workers, 1)):
-                for lane, size, value in next(self._rounds):
-                    sizes[lane], self._values[lane] = size, value
-            if self._shares.ranks is not None:
-                everybody = self._shares.ranks.gather(torch.tensor(sizes, device="cpu")).tolist()
-                of_share = dict(zip(self._shares.of_rank, everybody))
-                sizes = [of_share[lane % self._shares.size][lane] for lane in range(self._layout.lanes)]
-            self._round, self._sizes = self._round + 1, sizes
+            self._sizes, self._values = self._ahead or self._read_round()
+            self._round, self._ahead = self._round + 1, None
         return -1 - min(self._sizes)
+
+    def _read_round(self) -> tuple[list[int], dict[int, Any]]:
+        """Return the sizes of all lanes, and the values of this rank's."""
+        assert self._rounds is not None
+        sizes, values = [0] * self._layout.lanes, {}
+        for _ in range(max(self._workers, 1)):
+            for lane, size, value in next(self._rounds):
+                sizes[lane], values[lane] = size, value
+        if self._shares.ranks is not None:
+            everybody = self._shares.ranks.gather(torch.tensor(sizes, device="cpu")).tolist()
+            of_share = dict(zip(self._shares.of_rank, everybody))
+            sizes = [of_share[lane % self._shares.size][lane] for lane in range(self._layout.lanes)]
+        return sizes, values
 
 
 def probe(items: Items, seed: int) -> str:
