@@ -197,6 +197,10 @@ static bool plan(struct turn *t)
     t->wanted.needs_quota = lacks_syncers && job->admission->needs_quota;
     t->wanted.evaluator = job->wanted.evaluator && job->owned->done[OP_OWNED_OUTPUT] != 0; /* It mounts that claim. */
     if (job->guest != NULL) {
+        int64_t held_until_ns = op_guest_limit_hold(job->guest, job->learner_patience_ns, t->now_ns);
+        if (held_until_ns != 0) {
+            op_controller_wake(t->c, job->key, held_until_ns);
+        }
         op_guest_restrict(job->guest, &t->wanted);
     } else if (op_progress_is_heard(t)) {
         t->wanted.remote_learners = job->progress->view.remote;

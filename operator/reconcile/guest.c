@@ -17,6 +17,11 @@ const char *op_home_state_name(enum op_home_state state)
     return state_names[state];
 }
 
+static double patience_seconds(double timeout_seconds, double join_timeout_seconds)
+{
+    return DL_MAX(OP_GUEST_PAUSE_TIMEOUTS * timeout_seconds, join_timeout_seconds);
+}
+
 int op_guest_follow(struct op_guest *guest, const struct op_home_news *news, int64_t now_ns)
 {
     int64_t gap_ns = guest->followed_ns != 0 ? now_ns - guest->followed_ns : 0;
@@ -31,9 +36,8 @@ int op_guest_follow(struct op_guest *guest, const struct op_home_news *news, int
         return has_ended ? news->result : -1;
     }
     guest->silent_ns += gap_ns > 0 && gap_ns <= AWAKE_GAP_NS ? gap_ns : 0;
-    double patience_seconds =
-        DL_MAX(OP_GUEST_PAUSE_TIMEOUTS * news->timeout_seconds, guest->is_stopped ? 0 : news->join_timeout_seconds);
-    bool is_long = (double)guest->silent_ns * 1e-9 > patience_seconds;
+    bool is_long = (double)guest->silent_ns * 1e-9 >
+                   patience_seconds(news->timeout_seconds, guest->is_stopped ? 0 : news->join_timeout_seconds);
     guest->state = news->is_refused ? OP_HOME_REFUSED : is_long ? OP_HOME_UNREACHABLE : OP_HOME_UNKNOWN;
     snprintf(guest->error, sizeof guest->error, "%s", news->error);
     return -1;
@@ -61,12 +65,27 @@ void op_guest_put(const struct op_guest *guest, struct dl_json_out *out)
     dl_json_object_end(out);
 }
 
+static int64_t patience_in(const char *manifest)
+{
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
+    if (dl_spec_parse_stored(manifest, strlen(manifest), "the invitation", &spec, &err) != DL_OK) {
+        return 0; /* op_guest_spec reports that. */
+    }
+    double seconds = patience_seconds(spec->sync.timeout_seconds, spec->sync.join_timeout_seconds);
+    dl_spec_free(spec);
+    return (int64_t)(seconds * 1e9);
+}
+
 static void read_invitation(struct op_guest *guest, const cJSON *relay)
 {
     DL_AUTO_FREE char *endpoints = strdup(dl_json_text(relay, "endpoints", ""));
     DL_AUTO_FREE char *manifest = strdup(dl_json_text(relay, "manifest", ""));
     if (endpoints == NULL || manifest == NULL || manifest[0] == 0) {
         return;
+    }
+    if (guest->manifest == NULL || strcmp(guest->manifest, manifest) != 0) {
+        guest->patience_ns = patience_in(manifest);
     }
     op_guest_release(guest);
     guest->endpoints = dl_take(endpoints);
@@ -98,6 +117,15 @@ bool op_guest_is_paused(const struct op_guest *guest)
     return guest->state == OP_HOME_UNREACHABLE || guest->state == OP_HOME_REFUSED;
 }
 
+int64_t op_guest_limit_hold(struct op_guest *guest, int64_t own_patience_ns, int64_t now_ns)
+{
+    bool is_unknown = guest->state == OP_HOME_UNKNOWN;
+    guest->unknown_since_ns = !is_unknown ? 0 : guest->unknown_since_ns != 0 ? guest->unknown_since_ns : now_ns;
+    int64_t due_ns = guest->unknown_since_ns + (guest->patience_ns != 0 ? guest->patience_ns : own_patience_ns);
+    guest->is_overdue = is_unknown && now_ns >= due_ns;
+    return is_unknown && !guest->is_overdue ? due_ns : 0;
+}
+
 void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted)
 {
     wanted->is_guest = true;
@@ -106,7 +134,8 @@ void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted)
         wanted->learner_ids = guest->learners;
         wanted->learners_max = DL_MIN(wanted->learners_max, guest->learners);
     }
-    wanted->holds_work = guest->state == OP_HOME_UNKNOWN && !guest->is_stopped && !wanted->suspend;
+    wanted->holds_work =
+        guest->state == OP_HOME_UNKNOWN && !guest->is_overdue && !guest->is_stopped && !wanted->suspend;
     if (op_guest_is_paused(guest) && !wanted->suspend) {
         wanted->suspend = wanted->keeps_syncers = true;
     }

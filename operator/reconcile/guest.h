@@ -45,6 +45,10 @@ struct op_guest {
     bool is_spent;     /* Its budget was used up when it last answered. */
     int64_t silent_ns; /* For how long it has not answered, while this machine was awake. */
     int64_t followed_ns;
+    /* Only in the operator: */
+    int64_t patience_ns;      /* For how long learners wait for a silent home; 0: its manifest is not known. */
+    int64_t unknown_since_ns; /* Since when the state has been OP_HOME_UNKNOWN; 0: it is not. */
+    bool is_overdue;          /* It has been for longer than that. */
 };
 
 struct op_home_news { /* The outcome of the latest requests. */
@@ -70,6 +74,10 @@ void op_guest_read(struct op_guest *guest, const cJSON *status);
 
 /* Whether the learners have to stop until the home admits them again. */
 bool op_guest_is_paused(const struct op_guest *guest);
+/* A relay that is down, or keeps restarting, never reports a long silence. So the operator times OP_HOME_UNKNOWN too,
+ * with `own_patience_ns` until it knows the home's. Call before op_guest_restrict. Returns when the hold on the learners
+ * ends, or 0 if there is none. */
+int64_t op_guest_limit_hold(struct op_guest *guest, int64_t own_patience_ns, int64_t now_ns);
 /* Restricts `wanted`, as made from the spec, to what the invitation and the home allow. */
 void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted);
 /* A home answers only briefly after its end, so a site can miss the result. Its learners are told as well, and write

@@ -59,6 +59,42 @@ static void test_learners_stay_for_a_failover(void)
     CU_ASSERT_FALSE(wanted.holds_work);
 }
 
+static bool holds_after(int seconds)
+{
+    struct op_wanted wanted = {0};
+    (void)op_guest_limit_hold(&guest, 100 * SECOND, now);
+    now += seconds * SECOND;
+    int64_t due_ns = op_guest_limit_hold(&guest, 100 * SECOND, now);
+    op_guest_restrict(&guest, &wanted);
+    CU_ASSERT(!wanted.suspend && wanted.holds_work == (due_ns > now));
+    return wanted.holds_work;
+}
+
+static void hear_relay(const char *home)
+{
+    cJSON *status = cJSON_CreateObject(), *relay = cJSON_AddObjectToObject(status, "relay");
+    cJSON_AddStringToObject(relay, "home", home);
+    cJSON_AddStringToObject(relay, "manifest",
+                            "{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: big}, spec: "
+                            "{training: {tokenBudget: 1000, data: {paths: [x]}}, sync: {joinTimeoutSeconds: 7200}}}");
+    op_guest_read(&guest, status);
+    cJSON_Delete(status);
+}
+
+static void test_the_hold_ends_although_the_relay_is_down(void)
+{
+    guest = (struct op_guest){0}; /* A new operator has not heard the relay, so it has only the site's own limit. */
+    now = SECOND;
+    CU_ASSERT(holds_after(99) && !holds_after(1));
+    hear_relay("connected");
+    CU_ASSERT_FALSE(holds_after(1));
+    hear_relay("unknown");
+    CU_ASSERT(holds_after(7000));
+    hear_relay("unknown"); /* A restarted relay counts the silence from zero. */
+    CU_ASSERT(holds_after(199) && !holds_after(1));
+    op_guest_release(&guest);
+}
+
 static void test_own_sleep_and_clock_steps_are_not_silence(void)
 {
     begin();
@@ -120,4 +156,5 @@ UNIT_MAIN("guest", {"silence and stops pause a site until an answer", test_silen
           {"its own sleep and clock steps are not silence", test_own_sleep_and_clock_steps_are_not_silence},
           {"other results and refusals count at once", test_other_results_and_refusals_count_at_once},
           {"a learner's result counts unless it is a stop", test_a_learners_result_counts_unless_it_is_a_stop},
-          {"a missed end needs a used budget", test_a_missed_end_needs_a_used_budget})
+          {"a missed end needs a used budget", test_a_missed_end_needs_a_used_budget},
+          {"the hold ends although the relay is down", test_the_hold_ends_although_the_relay_is_down})
