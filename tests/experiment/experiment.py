@@ -93,7 +93,7 @@ class Experiment:
         run = {"mode": name, "steps": options.steps or mode.steps, "seed": seed, **point._asdict(), "changes": changes}
         job = job_of(mode, run["steps"], seed, point)
         merge(job["spec"], changes)
-        published = [one for one in self.published.get(name, {}).get("runs", []) if one["halfway"] is not None]
+        published = [one for one in self.published.get(name, {}).get("runs", []) if "halfway" in one]
         for earlier in [*published, *map(json.loads, options.runs.read_text().splitlines())]:
             if key_of(earlier) == key_of(run):
                 return earlier
@@ -119,7 +119,7 @@ class Experiment:
             return point._asdict() | {"loss": mean(runs, "loss")}
 
         if name in self.published:
-            tried = [run | {"beta1": run["beta1"] or mode.beta1} for run in self.published[name]["tried"]]
+            tried = [run | {"beta1": run.get("beta1", mode.beta1)} for run in self.published[name]["tried"]]
             return [run for run in tried if beta1 in (None, run["beta1"])]
         if self.options.rates:
             return [train(Point(rate, mode.floor, mode.beta1)) for rate in self.options.rates]
