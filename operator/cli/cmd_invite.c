@@ -1,21 +1,18 @@
 /* diloco invite, invitations and revoke: manage the remote sites of a run or of a job in a cluster. */
 #include <string.h>
+#include <unistd.h>
 
-#include "common/auth/grants.h"
-#include "common/auth/invitation.h"
 #include "common/clock.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
-#include "common/os/file.h"
 #include "common/text/quantity.h"
 #include "common/text/quote.h"
 #include "common/text/time_text.h"
 #include "operator/cli/cli.h"
+#include "operator/cli/inviter.h"
 #include "operator/cli/options.h"
-#include "operator/run/shards.h"
 
 #define LIFETIME_SECONDS_MAX (3650 * 86400.0)
-#define CA_BYTES_MAX (DL_INVITATION_BYTES_MAX / 2)
 #define RIGHTS "The job must be running. In a cluster, you need permission to get its Secret and pods/proxy.\n"
 
 static const char invite_help[] =
@@ -48,93 +45,14 @@ struct arguments {
     struct op_cluster_place place;
 };
 
-/* --- talking to the job's syncers --------------------------------------------------------------------------------- */
-
-struct job {
-    struct op_cluster *cluster; /* NULL: a run, in `dir`. */
-    struct op_rundir dir;
-    char secret[DL_SECRET_BYTES_MAX];
-    struct dl_grants grants; /* According to shard 0. */
-    char *manifest;
-    struct dl_spec *spec;
-};
-
-/* Sends an order to one shard, and reads its grants. The caller deletes `*response`. */
-static enum dl_rc send_order(const struct job *job, uint32_t shard, const struct dl_grant *grant,
-                             struct dl_grants *grants, cJSON **response, struct dl_err *err)
-{
-    char order[DL_GRANT_ORDER_BYTES], path[DL_GRANT_ORDER_BYTES + 32];
-    DL_AUTO_FREE char *text = NULL;
-    dl_grant_order_make(job->secret, grant, dl_credential_now(), order);
-    snprintf(path, sizeof path, "/invitations?order=%s", order);
-    /* A job has its address before its syncers listen. A revocation does not wait, so that it reaches the others. */
-    enum dl_rc rc = job->cluster == NULL ? op_shard_ask(&job->dir, shard, false, path, &text, err)
-                    : grant->is_revoked  ? op_cluster_ask_shard(job->cluster, shard, path + 1, &text, err)
-                                         : op_cluster_await_shard(job->cluster, shard, path + 1, &text, err);
-    if (rc != DL_OK) {
-        return job->cluster != NULL
-                   ? rc
-                   : dl_err_wrap(err, "syncer %u must be running, in a version that supports invitations", shard);
-    }
-    rc = dl_json_parse(text, strlen(text), response, err);
-    return rc == DL_OK ? dl_grants_parse(dl_json_text(*response, "grants", ""), grants, err) : rc;
-}
-
-/* A new grant stops at the first failure, since shard 0 decides conflicts. A revocation reaches every shard it can. */
-static enum dl_rc store_grant(const struct job *job, const struct dl_grant *grant, struct dl_err *err)
-{
-    enum dl_rc result = DL_OK;
-    for (uint32_t shard = 0; shard < job->spec->syncer.shards && (result == DL_OK || grant->is_revoked); shard++) {
-        struct dl_grants grants = {0};
-        cJSON *response = NULL;
-        enum dl_rc rc = send_order(job, shard, grant, &grants, &response, err);
-        const struct dl_grant *stored = dl_grants_find(&grants, grant->serial);
-        const char *why = dl_json_text(response, "error", "");
-        bool is_stored = stored != NULL && stored->is_revoked == grant->is_revoked &&
-                         (grant->is_revoked || stored->expires >= grant->expires);
-        if (rc == DL_OK && (!is_stored || why[0] != 0)) {
-            rc = dl_err_set(err, DL_EIO, "syncer %u did not store the change: %s", shard,
-                            why[0] != 0 ? why : "try again");
-        }
-        cJSON_Delete(response);
-        result = rc != DL_OK ? rc : result;
-    }
-    return result;
-}
-
-static enum dl_rc open_job(const struct arguments *arguments, struct job *job, struct dl_err *err)
-{
-    cJSON *response = NULL;
-    const char *name = op_cli_job(arguments->run);
-    enum dl_rc rc = op_cluster_place_check(&arguments->place, name, err);
-    if (rc == DL_OK && name != NULL) {
-        rc = op_cluster_open_at(&arguments->place, name, &job->cluster, err);
-        rc = rc == DL_OK ? op_cluster_secret(job->cluster, job->secret, err) : rc;
-    } else if (rc == DL_OK) {
-        rc = op_rundir_open(arguments->run, &job->dir, err);
-        rc = rc == DL_OK ? op_rundir_read_token(&job->dir, job->secret, err) : rc;
-    }
-    rc = rc == DL_OK ? send_order(job, 0, &(struct dl_grant){0}, &job->grants, &response, err) : rc;
-    job->manifest = strdup(dl_json_text(response, "manifest", ""));
-    cJSON_Delete(response);
-    if (job->manifest == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "no memory for the job");
-    }
-    return rc == DL_OK ? dl_spec_parse_stored(job->manifest, strlen(job->manifest), "the syncer's job", &job->spec, err)
-                       : rc;
-}
-
 static int with_job(const char *command, const struct arguments *arguments,
-                    enum dl_rc (*act)(const struct arguments *, const struct job *, struct dl_err *))
+                    enum dl_rc (*act)(const struct arguments *, const struct op_inviter *, struct dl_err *))
 {
-    struct job job = {0};
+    struct op_inviter job;
     struct dl_err err = {.text = ""};
-    enum dl_rc rc = open_job(arguments, &job, &err);
+    enum dl_rc rc = op_inviter_open(arguments->run, &arguments->place, &job, &err);
     rc = rc == DL_OK ? act(arguments, &job, &err) : rc;
-    explicit_bzero(job.secret, sizeof job.secret);
-    dl_spec_free(job.spec);
-    free(job.manifest);
-    op_cluster_close(job.cluster);
+    op_inviter_close(&job);
     return rc == DL_OK ? DL_EXIT_OK : op_cli_fail(command, &err);
 }
 
@@ -145,118 +63,40 @@ static const char *expiry_of(const struct dl_grant *grant, char text[DL_TIME_TEX
 
 /* --- diloco invite ------------------------------------------------------------------------------------------------ */
 
-static enum dl_rc url_of_cluster(struct op_cluster *cluster, char out[DL_INVITATION_URL_MAX], struct dl_err *err)
-{
-    cJSON *object = NULL;
-    enum dl_rc rc = op_cluster_job(cluster, &object, err);
-    const cJSON *status = cJSON_GetObjectItemCaseSensitive(object, "status");
-    const char *url = dl_json_text(cJSON_GetObjectItemCaseSensitive(status, "syncer"), "url", "");
-    if (rc == DL_OK && url[0] == 0) {
-        rc = dl_err_set(err, DL_EINVAL,
-                        "the job has no public address: set spec.syncer.expose and wait for "
-                        "status.syncer.url, or pass --url");
-    }
-    rc = rc == DL_OK ? dl_invitation_url(url, out, err) : rc;
-    cJSON_Delete(object);
-    return rc;
-}
-
-static enum dl_rc find_url(const struct job *job, const char *given, char out[DL_INVITATION_URL_MAX],
-                           struct dl_err *err)
-{
-    char address[OP_GATEWAY_ADDRESS_MAX], host[HOST_NAME_MAX + 1] = "", url[sizeof host + sizeof address];
-    if (job->cluster != NULL) {
-        return given != NULL ? dl_invitation_url(given, out, err) : url_of_cluster(job->cluster, out, err);
-    }
-    if (!op_shards_gateway(&job->dir, address)) {
-        return dl_err_set(err, DL_EINVAL,
-                          "the run does not listen for remote learners: stop it, then run "
-                          "`diloco run --resume %s --listen '*:7443'`",
-                          DL_SHELL_WORD(job->dir.path));
-    }
-    const char *port = strrchr(address, ':');
-    if (port != NULL && strspn(address, "*0.:[]") > (size_t)(port - address)) { /* All interfaces. */
-        (void)gethostname(host, sizeof host - 1);
-    }
-    snprintf(url, sizeof url, "%s%s", host, host[0] != 0 ? port : address);
-    return dl_invitation_url(given != NULL ? given : url, out, err);
-}
-
-static enum dl_rc read_ca(const char *path, char **out, struct dl_err *err)
-{
-    size_t size = 0;
-    enum dl_rc rc = dl_file_read(path, CA_BYTES_MAX, out, &size, err);
-    if (rc == DL_OK && (strstr(*out, "-----BEGIN CERTIFICATE-----") == NULL || strstr(*out, "PRIVATE KEY") != NULL)) {
-        return dl_err_set(err, DL_EINVAL, "--ca %s must hold PEM certificates and no private key", path);
-    }
-    return rc;
-}
-
-static enum dl_rc write_invitation(const struct arguments *arguments, const struct job *job,
-                                   const struct dl_grant *grant, const char *path, struct dl_invitation *invitation,
-                                   struct dl_err *err)
-{
-    DL_AUTO_FREE char *ca = NULL;
-    const struct dl_credential credential = {
-        .holder = DL_HOLDER_SITE, .id = grant->first, .generation = grant->serial, .expires = grant->expires};
-    *invitation = (struct dl_invitation){.shards = job->spec->syncer.shards,
-                                         .first_learner = grant->first,
-                                         .learners = grant->learners,
-                                         .expires = grant->expires,
-                                         .manifest = job->manifest};
-    snprintf(invitation->job, sizeof invitation->job, "%s", job->spec->name);
-    snprintf(invitation->site, sizeof invitation->site, "%s", grant->site);
-    enum dl_rc rc = find_url(job, arguments->url, invitation->url, err);
-    rc = rc == DL_OK && arguments->ca != NULL ? read_ca(arguments->ca, &ca, err) : rc;
-    rc = rc == DL_OK ? dl_credential_make(job->secret, &credential, invitation->token, err) : rc;
-    if (rc != DL_OK) {
-        return rc;
-    }
-    invitation->ca = ca;
-    DL_AUTO_FREE char *text = dl_invitation_text(invitation);
-    invitation->ca = NULL;
-    if (text == NULL || strlen(text) >= DL_INVITATION_BYTES_MAX) {
-        return dl_err_set(err, DL_EINVAL, "the invitation would exceed 1 MiB: list folders in training.data.paths");
-    }
-    return op_cli_write_private(path, text, err);
-}
-
-static enum dl_rc invite(const struct arguments *arguments, const struct job *job, struct dl_err *err)
+static enum dl_rc invite(const struct arguments *arguments, const struct op_inviter *job, struct dl_err *err)
 {
     char name[DL_SITE_NAME_MAX + 16], until[DL_TIME_TEXT_MAX];
-    struct dl_invitation invitation;
-    const struct dl_learners_spec *learners = &job->spec->learners;
-    uint64_t now = dl_credential_now();
-    struct dl_grant grant = {
-        .learners = arguments->learners, .serial = dl_generation_now(), .expires = now + (uint64_t)arguments->seconds};
-    snprintf(grant.site, sizeof grant.site, "%s", arguments->site);
-    snprintf(name, sizeof name, "%s.invitation", grant.site);
+    const struct op_invitation_request request = {.site = arguments->site,
+                                                  .url = arguments->url,
+                                                  .ca = arguments->ca,
+                                                  .learners = arguments->learners,
+                                                  .seconds = arguments->seconds};
+    struct op_invitation_draft draft;
+    const struct dl_grant *grant = &draft.grant;
+    snprintf(name, sizeof name, "%s.invitation", arguments->site);
     const char *path = arguments->out != NULL ? arguments->out : name;
-    enum dl_rc rc = dl_grants_place(&job->grants, learners->max, now, &grant, err);
-    rc = rc == DL_OK ? write_invitation(arguments, job, &grant, path, &invitation, err) : rc;
+    enum dl_rc rc = op_inviter_draft(job, &request, &draft, err);
+    rc = rc == DL_OK ? op_cli_write_private(path, draft.text, err) : rc;
+    free(draft.text);
     if (rc != DL_OK) {
         return rc == DL_EEXISTS ? dl_err_wrap(err, "choose another --out") : rc;
     }
-    if (store_grant(job, &grant, err) != DL_OK) {
+    if (op_inviter_store(job, grant, err) != DL_OK) {
         unlink(path);
         return err->rc;
     }
     printf("%s: site %s may run %u learner%s through %s until %s\n"
            "Send the file as you would a password. The site runs: diloco join %s [-- PROGRAM ARGS...]\n",
-           path, grant.site, grant.learners, grant.learners == 1 ? "" : "s", invitation.url, expiry_of(&grant, until),
+           path, grant->site, grant->learners, grant->learners == 1 ? "" : "s", draft.url, expiry_of(grant, until),
            DL_SHELL_WORD(basename(path)));
     if (arguments->url == NULL && job->cluster == NULL) {
         puts("That is this machine's own address. If the site reaches it by another one, add --url to either command.");
-    }
-    if (learners->replicas + grant.learners > learners->max) {
-        fprintf(stderr, "warning: learners.max is %u and the job has %u learners of its own, so not all can join\n",
-                learners->max, learners->replicas);
     }
     return DL_OK;
 }
 
 /* An expired invitation is only revived if the site has no newer one. */
-static enum dl_rc renew(const struct arguments *arguments, const struct job *job, struct dl_err *err)
+static enum dl_rc renew(const struct arguments *arguments, const struct op_inviter *job, struct dl_err *err)
 {
     char until[DL_TIME_TEXT_MAX];
     uint64_t now = dl_credential_now();
@@ -268,7 +108,7 @@ static enum dl_rc renew(const struct arguments *arguments, const struct job *job
         }
         if (!grant.is_revoked && (is_newest || dl_grant_is_active(&grant, now))) {
             grant.expires = DL_MAX(grant.expires, now + (uint64_t)arguments->seconds);
-            if (store_grant(job, &grant, err) != DL_OK) {
+            if (op_inviter_store(job, &grant, err) != DL_OK) {
                 return dl_err_wrap(err, "not renewed on every shard");
             }
             printf("renewed: site %s, learners %u-%u, until %s\n", grant.site, grant.first,
@@ -285,7 +125,7 @@ static enum dl_rc renew(const struct arguments *arguments, const struct job *job
 int op_cmd_invite(int argc, char **argv)
 {
     struct arguments arguments = {0};
-    const char *learners = "1", *lifetime = "30d";
+    const char *learners = "1", *lifetime = OP_INVITATION_LIFETIME;
     const struct dl_option options[] = {
         {"site", .text = &arguments.site}, {"learners", .text = &learners},
         {"for", .text = &lifetime},        {"renew", .flag = &arguments.renews},
@@ -328,7 +168,7 @@ int op_cmd_invite(int argc, char **argv)
 
 /* --- diloco invitations, diloco revoke ---------------------------------------------------------------------------- */
 
-static enum dl_rc list(const struct arguments *arguments, const struct job *job, struct dl_err *err)
+static enum dl_rc list(const struct arguments *arguments, const struct op_inviter *job, struct dl_err *err)
 {
     (void)arguments;
     (void)err;
@@ -360,7 +200,7 @@ int op_cmd_invitations(int argc, char **argv)
     return with_job("invitations", &arguments, list);
 }
 
-static enum dl_rc revoke_grants(const struct arguments *arguments, const struct job *job, struct dl_err *err)
+static enum dl_rc revoke_grants(const struct arguments *arguments, const struct op_inviter *job, struct dl_err *err)
 {
     uint32_t learner = 0, count = 0;
     enum dl_rc rc = DL_OK;
@@ -372,7 +212,7 @@ static enum dl_rc revoke_grants(const struct arguments *arguments, const struct 
         }
         count++;
         grant.is_revoked = true;
-        if (store_grant(job, &grant, err) == DL_OK) {
+        if (op_inviter_store(job, &grant, err) == DL_OK) {
             printf("revoked: site %s, learners %u-%u\n", grant.site, grant.first, grant.first + grant.learners - 1);
         } else {
             rc = dl_err_wrap(err, "not revoked on every shard, so repeat this command");

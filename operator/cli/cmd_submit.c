@@ -19,6 +19,7 @@
 #include "operator/cli/download.h"
 #include "operator/cli/follow.h"
 #include "operator/cli/options.h"
+#include "operator/cli/submit_join.h"
 #include "operator/controller/controller.h"
 #include "operator/run/preflight.h"
 #include "operator/submit/manifests.h"
@@ -28,8 +29,17 @@
 #define TEXT_OF(number) #number
 #define NUMBER(macro) TEXT_OF(macro)
 
+#define JOIN_HELP                                                                                                      \
+    "To add learners to a job in another cluster, which needs syncer.expose. You need permission to get its Secret.\n" \
+    "  --join CONTEXT/JOB     that job, by its kubeconfig context and its name\n"                                      \
+    "  --join-namespace NAME  its namespace (default: -n, or its context's)\n"                                         \
+    "  --site NAME            this cluster's name in that job (default: --context)\n"                                  \
+    "  --learners N           how many are invited, and started without a manifest (default: 1, or the manifest's)\n"  \
+    "  --url URL              its address as seen from here (default: its own)\n"
+
 static const char help[] =
     "usage: diloco submit JOB.yaml [options] -- PROGRAM ARGS...\n"
+    "       diloco submit [JOB.yaml] --join CONTEXT/JOB [options] -- PROGRAM ARGS...\n"
     "\n"
     "Train on Kubernetes with the code in the working folder. Creates the next free job <name>-<n>, shows its\n"
     "progress, and saves the learners' output and the weights in runs/<name>-<n>. The folder may hold " NUMBER(
@@ -47,7 +57,7 @@ static const char help[] =
                          "  --dry-run            print the manifests, under the job's own name, without contacting the "
                          "cluster\n"
                          "  --no-tty             print plain lines instead of the live view\n"
-                         "\n" OP_CLUSTER_HELP "\n"
+                         "\n" JOIN_HELP "\n" OP_CLUSTER_HELP "\n"
                          "\n"
                          "Ctrl-C detaches with exit status 5, and the job keeps running.\n";
 
@@ -55,6 +65,7 @@ struct arguments {
     const char *manifest;
     struct op_submission submission;
     struct op_cluster_place place;
+    struct op_submit_join join;
     bool is_dry_run, is_plain;
 };
 
@@ -89,6 +100,11 @@ static int parse(int argc, char **argv, struct arguments *out)
         {"data", .text = &submission->data_claim, .is_single = true},
         {"env-from", .text = &submission->secret, .is_single = true},
         {"gpus", .text = &gpus},
+        {"join", .text = &out->join.target, .is_single = true},
+        {"join-namespace", .text = &out->join.namespace},
+        {"site", .text = &out->join.site},
+        {"learners", .text = &out->join.learners},
+        {"url", .text = &out->join.url},
         {"dry-run", .flag = &out->is_dry_run},
         {"no-tty", .flag = &out->is_plain},
         {0},
@@ -98,7 +114,6 @@ static int parse(int argc, char **argv, struct arguments *out)
                                      .options = options,
                                      .place = &out->place,
                                      .program = &submission->command,
-                                     .operands_min = 1,
                                      .operands_max = 1,
                                      .usage = "name a manifest and a command, as in: job.yaml -- python3 train.py"};
     struct op_parsed parsed;
@@ -117,7 +132,14 @@ static int parse(int argc, char **argv, struct arguments *out)
         return op_cli_usage("submit", "--gpus %s: give a number from 1 to %d", gpus, GPUS_MAX);
     }
     out->manifest = parsed.first;
-    return submission->command != NULL ? OP_CLI_RUN : op_cli_usage("submit", "%s", syntax.usage);
+    if (submission->command == NULL || (out->manifest == NULL && out->join.target == NULL)) {
+        return op_cli_usage("submit", "%s", syntax.usage);
+    }
+    if (out->is_dry_run && out->join.target != NULL) {
+        return op_cli_usage("submit", "--join needs both clusters: for manifests, use `diloco invite` and name its "
+                                      "Secret in spec.invitation");
+    }
+    return op_submit_join_parse(&out->join, &out->place);
 }
 
 /* --- the code --- */
@@ -298,7 +320,7 @@ static enum dl_rc create(struct op_cluster *cluster, const struct op_resource *r
     return rc;
 }
 
-/* The job comes first so that it owns its code. Its pods wait for the ConfigMaps. */
+/* The job comes first so that it owns its code and its invitation. Its pods wait for those. */
 static enum dl_rc create_objects(struct op_cluster *cluster, const struct op_submission *submission, struct dl_err *err)
 {
     char uid[OP_POD_UID_MAX] = "";
@@ -313,9 +335,12 @@ static enum dl_rc create_objects(struct op_cluster *cluster, const struct op_sub
     for (uint32_t i = 0; rc == DL_OK && i < op_manifests_part_count(submission); i++) {
         rc = create(cluster, &op_res_config_maps, op_manifests_part(submission, i, uid), NULL, err);
     }
+    if (rc == DL_OK && submission->invitation != NULL) {
+        rc = create(cluster, &op_res_secrets, op_manifests_invitation(submission, uid), NULL, err);
+    }
     struct dl_err undone;
     if (rc != DL_OK && op_cluster_delete_job(cluster, uid, &undone) != DL_OK) {
-        fprintf(stderr, "job %s lacks its code, and could not be deleted: %s\n", submission->name, undone.text);
+        fprintf(stderr, "job %s is incomplete, and could not be deleted: %s\n", submission->name, undone.text);
         return err->rc = DL_EIO;
     }
     return rc;
@@ -408,7 +433,22 @@ static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct a
     return rc;
 }
 
-static enum dl_rc submit(const struct arguments *arguments, int *code, struct dl_err *err)
+static enum dl_rc start_guest(struct op_cluster *cluster, struct arguments *arguments, struct run *run,
+                              struct dl_err *err)
+{
+    struct op_submission submission = arguments->submission;
+    if (op_submit_join_invite(&arguments->join, &arguments->place, submission.spec, err) != DL_OK) {
+        return err->rc;
+    }
+    submission.invitation = arguments->join.invitation.text;
+    enum dl_rc rc = start_job(cluster, submission, run, err);
+    if (rc != DL_OK) {
+        op_submit_join_revoke(&arguments->join);
+    }
+    return rc;
+}
+
+static enum dl_rc submit(struct arguments *arguments, int *code, struct dl_err *err)
 {
     const struct op_submission *submission = &arguments->submission;
     struct op_cluster *cluster = NULL;
@@ -416,7 +456,10 @@ static enum dl_rc submit(const struct arguments *arguments, int *code, struct dl
     enum dl_rc rc = op_cluster_open_at(&arguments->place, submission->name, &cluster, err);
     rc = rc == DL_OK ? require_object(cluster, &op_res_claims, submission->data_claim, err) : rc;
     rc = rc == DL_OK ? require_object(cluster, &op_res_secrets, submission->secret, err) : rc;
-    rc = rc == DL_OK ? start_job(cluster, *submission, &run, err) : rc;
+    if (rc == DL_OK) {
+        rc = arguments->join.target != NULL ? start_guest(cluster, arguments, &run, err)
+                                            : start_job(cluster, *submission, &run, err);
+    }
     rc = rc == DL_OK ? follow_and_download(cluster, arguments, &run, code, err) : rc;
     op_cluster_close(cluster);
     return rc;
@@ -437,6 +480,20 @@ static enum dl_rc choose_namespace(struct arguments *arguments, struct dl_err *e
     return DL_OK;
 }
 
+/* The caller frees `*document` and `*spec`. */
+static enum dl_rc load(const struct arguments *arguments, char **document, struct dl_spec **spec,
+                       struct dl_spec_warnings *warnings, struct dl_err *err)
+{
+    if (arguments->join.target != NULL) {
+        return op_submit_join_load(&arguments->join, arguments->manifest, document, spec, warnings, err);
+    }
+    struct dl_buf text;
+    dl_buf_init(&text, DL_JSON_BYTES_MAX);
+    enum dl_rc rc = dl_spec_load_document(arguments->manifest, &text, spec, warnings, err);
+    *document = dl_buf_take(&text);
+    return rc == DL_OK && *document == NULL ? dl_err_set(err, DL_ENOMEM, "no memory for the job") : rc;
+}
+
 int op_cmd_submit(int argc, char **argv)
 {
     struct arguments arguments = {0};
@@ -448,14 +505,12 @@ int op_cmd_submit(int argc, char **argv)
     static struct dl_spec_warnings warnings;
     struct dl_err err = {.text = ""};
     struct dl_spec *spec = NULL;
-    struct dl_buf document;
+    DL_AUTO_FREE char *document = NULL;
     struct op_submission *submission = &arguments.submission;
-    dl_buf_init(&document, DL_JSON_BYTES_MAX);
-    enum dl_rc rc = dl_spec_load_document(arguments.manifest, &document, &spec, &warnings, &err);
-    rc = rc == DL_OK && document.failed ? dl_err_set(&err, DL_ENOMEM, "no memory for the job") : rc;
+    enum dl_rc rc = load(&arguments, &document, &spec, &warnings, &err);
     if (rc == DL_OK) {
         op_cli_print_warnings(&warnings);
-        submission->document = document.data;
+        submission->document = document;
         submission->spec = spec;
         submission->name = spec->name;
         rc = choose_namespace(&arguments, &err);
@@ -465,7 +520,7 @@ int op_cmd_submit(int argc, char **argv)
         rc = arguments.is_dry_run ? dry_run(submission, &err) : submit(&arguments, &code, &err);
     }
     free(submission->code.data);
-    dl_buf_release(&document);
+    op_submit_join_release(&arguments.join);
     dl_spec_free(spec);
     return rc == DL_OK ? code : op_cli_fail("submit", &err);
 }

@@ -39,6 +39,33 @@ static cJSON *name_object(const struct op_submission *submission, cJSON *root, c
     return metadata;
 }
 
+static void set_owner(const struct op_submission *submission, cJSON *metadata, const char *job_uid)
+{
+    if (job_uid != NULL) {
+        cJSON *owner = op_tree_append(op_tree_array(metadata, "ownerReferences"));
+        op_tree_text(owner, "apiVersion", DL_SPEC_API_VERSION);
+        op_tree_text(owner, "kind", DL_SPEC_KIND);
+        op_tree_text(owner, "name", submission->name);
+        op_tree_text(owner, "uid", job_uid);
+    }
+}
+
+static const char *invitation_name(const struct op_submission *submission, char out[OP_CHILD_NAME_MAX])
+{
+    snprintf(out, OP_CHILD_NAME_MAX, "%s-invitation", submission->name);
+    return out;
+}
+
+cJSON *op_manifests_invitation(const struct op_submission *submission, const char *job_uid)
+{
+    char name[OP_CHILD_NAME_MAX];
+    cJSON *root = cJSON_Parse(submission->invitation);
+    if (root != NULL) {
+        set_owner(submission, name_object(submission, root, invitation_name(submission, name)), job_uid);
+    }
+    return root;
+}
+
 cJSON *op_manifests_part(const struct op_submission *submission, uint32_t index, const char *job_uid)
 {
     char name[OP_CHILD_NAME_MAX];
@@ -56,13 +83,7 @@ cJSON *op_manifests_part(const struct op_submission *submission, uint32_t index,
     cJSON *metadata = name_object(submission, root, name);
     op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_INSTANCE, submission->name);
     op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_COMPONENT, "code");
-    if (job_uid != NULL) {
-        cJSON *owner = op_tree_append(op_tree_array(metadata, "ownerReferences"));
-        op_tree_text(owner, "apiVersion", DL_SPEC_API_VERSION);
-        op_tree_text(owner, "kind", DL_SPEC_KIND);
-        op_tree_text(owner, "name", submission->name);
-        op_tree_text(owner, "uid", job_uid);
-    }
+    set_owner(submission, metadata, job_uid);
     op_tree_bool(root, "immutable", true);
     snprintf(name, sizeof name, "part-%03u", index);
     op_tree_text(op_tree_object(root, "binaryData"), name, encoded);
@@ -211,6 +232,10 @@ enum dl_rc op_manifests_job(const struct op_submission *submission, cJSON **out,
     cJSON_Delete(written);
     if (submission->bucket_url != NULL) {
         op_tree_text(op_tree_object(op_tree_object(job, "spec"), "bucket"), "url", submission->bucket_url);
+    }
+    if (submission->invitation != NULL) {
+        op_tree_text(op_tree_object(job, "spec"), "invitation",
+                     invitation_name(submission, (char[OP_CHILD_NAME_MAX]){0}));
     }
     cJSON *pools = op_tree_array(op_tree_object(op_tree_object(job, "spec"), "learners"), "pools");
     if (cJSON_GetArraySize(pools) == 0) {

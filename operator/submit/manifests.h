@@ -20,6 +20,7 @@ struct op_submission {
     const char *namespace;  /* NULL: the objects name none. */
     char *const *command;   /* Ends with NULL. */
     const char *bucket_url; /* Replaces spec.bucket.url unless it is NULL. */
+    const char *invitation; /* The file of an invitation, for a job that joins another; or NULL. */
     struct op_archive code;
     const char *image, *requirements, *data_claim, *secret; /* Each may be NULL. */
     uint32_t gpus;                                          /* 0: as in the template. */
@@ -31,5 +32,7 @@ DL_MUST_CHECK enum dl_rc op_manifests_job(const struct op_submission *submission
 uint32_t op_manifests_part_count(const struct op_submission *submission);
 /* Renders the ConfigMap with one part of the code. With a `job_uid`, it is deleted with the job. NULL: no memory. */
 cJSON *op_manifests_part(const struct op_submission *submission, uint32_t index, const char *job_uid);
+/* The same for the Secret with the invitation. */
+cJSON *op_manifests_invitation(const struct op_submission *submission, const char *job_uid);
 
 #endif

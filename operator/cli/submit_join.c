@@ -1,0 +1,91 @@
+/* Finds the job that a submission joins, and has it invite the submission's site (see submit_join.h). */
+#include "operator/cli/submit_join.h"
+
+#include <string.h>
+
+#include "common/mem.h"
+#include "common/os/file.h"
+#include "common/text/quantity.h"
+#include "operator/cli/cli.h"
+#include "operator/submit/guest.h"
+
+int op_submit_join_parse(struct op_submit_join *join, const struct op_cluster_place *here)
+{
+    if (join->target == NULL) {
+        bool has_others = join->namespace != NULL || join->site != NULL || join->learners != NULL || join->url != NULL;
+        return has_others ? op_cli_usage("submit", "--join-namespace, --site, --learners and --url need --join")
+                          : OP_CLI_RUN;
+    }
+    const char *slash = strrchr(join->target, '/'); /* The names of EKS's contexts have one, too. */
+    if (slash == NULL || slash == join->target || slash[1] == 0 || strlen(slash + 1) >= DL_SPEC_NAME_MAX ||
+        (size_t)(slash - join->target) >= sizeof join->context) {
+        return op_cli_usage("submit", "--join '%s': name a kubeconfig context and a job in it, as in west/mine-1",
+                            join->target);
+    }
+    snprintf(join->context, sizeof join->context, "%.*s", (int)(slash - join->target), join->target);
+    snprintf(join->job, sizeof join->job, "ddj/%s", slash + 1);
+    join->site = join->site != NULL ? join->site : here->context;
+    if (join->site == NULL || !dl_site_name_is_valid(join->site)) {
+        return op_cli_usage("submit",
+                            "name this cluster with --site: up to %d lowercase letters, digits and inner hyphens, "
+                            "starting with a letter",
+                            DL_SITE_NAME_MAX - 1);
+    }
+    const uint32_t most = DL_GRANT_IDS_MAX - DL_GRANT_IDS_FIRST;
+    if (join->learners != NULL && !op_cli_count(join->learners, most, &join->count)) {
+        return op_cli_usage("submit", "--learners %s: give a number from 1 to %u", join->learners, most);
+    }
+    return OP_CLI_RUN;
+}
+
+enum dl_rc op_submit_join_load(const struct op_submit_join *join, const char *manifest, char **document,
+                               struct dl_spec **spec, struct dl_spec_warnings *warnings, struct dl_err *err)
+{
+    DL_AUTO_FREE char *written = NULL;
+    size_t size = 0;
+    if (manifest != NULL && dl_file_read(manifest, DL_JSON_BYTES_MAX, &written, &size, err) != DL_OK) {
+        return err->rc;
+    }
+    const struct op_guest_job job = {
+        .written = written, .home = op_cli_job(join->job), .site = join->site, .learners = DL_MAX(join->count, 1u)};
+    const char *origin = manifest != NULL ? manifest : "the joining job";
+    if (op_guest_job_document(&job, document, err) != DL_OK) {
+        return dl_err_wrap(err, "%s", origin);
+    }
+    return dl_spec_parse(*document, strlen(*document), origin, spec, warnings, err);
+}
+
+enum dl_rc op_submit_join_invite(struct op_submit_join *join, const struct op_cluster_place *here,
+                                 const struct dl_spec *spec, struct dl_err *err)
+{
+    const struct op_cluster_place there = {.namespace = join->namespace != NULL ? join->namespace : here->namespace,
+                                           .context = join->context,
+                                           .kubeconfig = here->kubeconfig};
+    struct op_invitation_request request = {
+        .site = join->site, .url = join->url, .learners = join->count > 0 ? join->count : op_guest_job_learners(spec)};
+    (void)!dl_seconds_parse(OP_INVITATION_LIFETIME, &request.seconds);
+    enum dl_rc rc = op_inviter_open(join->job, &there, &join->home, err);
+    rc = rc == DL_OK ? op_inviter_draft(&join->home, &request, &join->invitation, err) : rc;
+    rc = rc == DL_OK ? op_inviter_store(&join->home, &join->invitation.grant, err) : rc;
+    if (rc != DL_OK) {
+        return dl_err_wrap(err, "--join %s", join->target);
+    }
+    printf("%s has invited site %s with %u learner%s for " OP_INVITATION_LIFETIME ", through %s\n", join->target,
+           join->site, request.learners, request.learners == 1 ? "" : "s", join->invitation.url);
+    return DL_OK;
+}
+
+void op_submit_join_revoke(struct op_submit_join *join)
+{
+    struct dl_err err;
+    join->invitation.grant.is_revoked = true;
+    if (op_inviter_store(&join->home, &join->invitation.grant, &err) != DL_OK) {
+        fprintf(stderr, "warning: the unused invitation of site %s stays valid: %s\n", join->site, err.text);
+    }
+}
+
+void op_submit_join_release(struct op_submit_join *join)
+{
+    free(join->invitation.text);
+    op_inviter_close(&join->home);
+}

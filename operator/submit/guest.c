@@ -1,0 +1,53 @@
+/* Writes a joining job's document, or derives it from the user's (see guest.h). */
+#include "operator/submit/guest.h"
+
+#include <string.h>
+
+#include "common/mem.h"
+#include "operator/render/objects_internal.h"
+#include "operator/submit/yaml_tree.h"
+
+#define NAME_MAX_BYTES 40 /* Leaves room for the submission's number. */
+
+static cJSON *default_job(const struct op_guest_job *job)
+{
+    char name[2 * DL_SPEC_NAME_MAX];
+    snprintf(name, sizeof name, "%s-%s", job->home, job->site);
+    cJSON *root = cJSON_CreateObject();
+    op_tree_text(root, "apiVersion", DL_SPEC_API_VERSION);
+    op_tree_text(root, "kind", DL_SPEC_KIND);
+    op_tree_text(op_tree_object(root, "metadata"), "name", strlen(name) <= NAME_MAX_BYTES ? name : job->site);
+    cJSON *learners = op_tree_object(op_tree_object(root, "spec"), "learners");
+    op_tree_number(learners, "replicas", job->learners);
+    op_tree_number(learners, "max", job->learners);
+    return root;
+}
+
+enum dl_rc op_guest_job_document(const struct op_guest_job *job, char **out, struct dl_err *err)
+{
+    cJSON *root = job->written == NULL ? default_job(job) : NULL;
+    if (job->written != NULL && op_yaml_tree_parse(job->written, &root, err) != DL_OK) {
+        return err->rc;
+    }
+    if (cJSON_IsObject(root)) { /* The job's parser explains anything else. */
+        cJSON *spec = op_tree_object(root, "spec"), *syncer = cJSON_GetObjectItemCaseSensitive(spec, "syncer");
+        cJSON_DeleteItemFromObjectCaseSensitive(spec, "bucket");
+        cJSON_DeleteItemFromObjectCaseSensitive(syncer, "shards");
+        cJSON_DeleteItemFromObjectCaseSensitive(syncer, "expose");
+        op_tree_text(spec, "invitation", job->site); /* The submission replaces it with its own Secret's name. */
+    }
+    *out = cJSON_PrintUnformatted(root);
+    cJSON_Delete(root);
+    return *out != NULL ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the job");
+}
+
+uint32_t op_guest_job_learners(const struct dl_spec *spec)
+{
+    uint64_t reach = 0;
+    for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
+        const struct dl_pool_spec *pool = &spec->learners.pools[i];
+        reach += DL_MAX(pool->replicas, pool->scavenge.enabled ? pool->scavenge.max : 0u);
+        reach += pool->fallback.max > 0; /* A returning learner joins before its substitute leaves. */
+    }
+    return (uint32_t)DL_MAX(DL_MIN(reach, (uint64_t)spec->learners.max), UINT64_C(1));
+}
