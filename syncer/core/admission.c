@@ -209,7 +209,7 @@ static enum dl_rc check_manifest(const struct sy_core *core, const struct sy_app
 }
 
 /* Released Python packages recognize these texts by their first word. */
-static const char *data_remedy(const char *kept, const char *theirs)
+static const char *data_remedy(const char *kept, const char *theirs, bool is_site)
 {
     if (dl_data_identity_differs_in_layout(kept, theirs)) {
         return "the learner joins again with the job's layout";
@@ -217,7 +217,8 @@ static const char *data_remedy(const char *kept, const char *theirs)
     if (dl_data_identity_predates(kept, theirs)) {
         return "upgrade a package older than 0.2.0, or start a new job with DILOCO_LEDGER=0.1 on all learners";
     }
-    return "put them back, or raise spec.training.data.revision";
+    return is_site ? "copy the job's, or train on this site's own with data=False (callbacks: share_data=False)"
+                   : "put them back, or raise spec.training.data.revision";
 }
 
 static enum dl_rc deny_mismatch(const struct sy_core *core, const struct sy_application *application,
@@ -244,7 +245,8 @@ static enum dl_rc deny_mismatch(const struct sy_core *core, const struct sy_appl
     char differences[130];
     (void)dl_data_identity_differs(kept, theirs, differences, sizeof differences);
     return deny(refuse, code, "other data than the job's: %s; %s", differences,
-                is_final ? data_remedy(kept, theirs) : pending);
+                is_final ? data_remedy(kept, theirs, application->is_site && !sy_hello_is_built_in(application->hello))
+                         : pending);
 }
 
 /* --- events --- */

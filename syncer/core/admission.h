@@ -27,6 +27,7 @@ struct sy_application {
     uint64_t layout_hash;
     const char *layout_difference;   /* How its tensors differ from the job's, for the refusal; may be NULL. */
     const char *manifest_difference; /* Built-in trainer: how they differ from the manifest's; NULL if they do not. */
+    bool is_site;                    /* It has come with an invitation. */
 };
 
 /* What the shell must do before it passes an accepted HELLO to sy_core_on_hello. */

@@ -8,10 +8,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
-#include "common/text/time_text.h"
 #include "syncer/core/admission.h"
 #include "syncer/failover/import.h"
 #include "syncer/server/conn.h"
@@ -193,6 +191,9 @@ void sy_access_joined(struct sy_conn *conn, const struct dl_wire_hello *hello)
         known->newest = conn->generation;
         server->access->is_unsaved = true;
     }
+    if (conn->role == DL_ROLE_LEARNER) {
+        sy_sites_joined(server, conn->learner, hello->trainer);
+    }
 }
 
 char *sy_access_text(const struct sy_server *server)
@@ -270,21 +271,4 @@ const char *sy_access_lapsed(const struct sy_conn *conn)
     }
     bool has_expired = conn->credential.expires != 0 && dl_credential_now() >= conn->credential.expires;
     return has_expired ? "its token has expired" : NULL;
-}
-
-const char *sy_access_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX])
-{
-    uint64_t now = dl_credential_now();
-    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
-        bool is_site = conn->state == SY_CONN_JOINED && conn->credential.holder == DL_HOLDER_SITE;
-        const struct dl_grant *grant = is_site ? grant_of(server, &conn->credential) : NULL;
-        if (grant != NULL && dl_grant_expires_soon(grant, now)) {
-            char until[DL_TIME_TEXT_MAX];
-            snprintf(out, DL_WIRE_TEXT_MAX,
-                     "the invitation of site %s expires at %s: run `diloco invite` with --site %s --renew", grant->site,
-                     dl_time_text((int64_t)grant->expires * DL_NS_PER_SECOND, 0, until), grant->site);
-            return out;
-        }
-    }
-    return "";
 }

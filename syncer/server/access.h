@@ -23,8 +23,6 @@ bool sy_access_is_proved(const struct sy_server *server, const struct dl_wire_ma
 void sy_access_joined(struct sy_conn *conn, const struct dl_wire_hello *hello);
 /* Why the connection's credential has stopped being valid; NULL: it has not. */
 const char *sy_access_lapsed(const struct sy_conn *conn);
-/* Returns a warning if the invitation of a connected site expires soon, or "". */
-const char *sy_access_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX]);
 /* Whether it was banned and has not joined with a later credential since. */
 bool sy_access_is_banned(const struct sy_server *server, enum dl_role role, uint32_t id);
 /* Bans the credentials of a learner or evaluator up to this generation, or all but those that a person makes from now

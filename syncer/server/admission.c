@@ -44,10 +44,12 @@ static bool has_buffers(const struct dl_layout *layout)
     return false;
 }
 
-static enum dl_rc apply(struct sy_server *server, const struct dl_wire_hello *hello, const struct dl_layout *theirs,
+static enum dl_rc apply(const struct sy_conn *conn, const struct dl_wire_hello *hello, const struct dl_layout *theirs,
                         struct sy_ruling *ruling, struct dl_wire_refuse *refuse)
 {
-    struct sy_application application = {.hello = hello, .layout_hash = theirs->hash};
+    struct sy_server *server = conn->server;
+    struct sy_application application = {
+        .hello = hello, .layout_hash = theirs->hash, .is_site = conn->credential.holder == DL_HOLDER_SITE};
     struct dl_err from_manifest, from_job;
     char difference[2 * DL_WIRE_TEXT_MAX];
     if (sy_hello_is_built_in(hello) && compare_with_manifest(server->spec, theirs, &from_manifest) != DL_OK) {
@@ -195,7 +197,7 @@ bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, s
     if (rc == DL_AGAIN) {
         *refuse = (struct dl_wire_refuse){.code = DL_REFUSE_BUSY, .text = "waiting for the job's initial parameters"};
     } else {
-        rc = apply(server, hello, conn->is_weights_only ? server->fragments->layout : theirs, &ruling, refuse);
+        rc = apply(conn, hello, conn->is_weights_only ? server->fragments->layout : theirs, &ruling, refuse);
     }
     if (rc == DL_OK) {
         dismiss(server, &ruling);

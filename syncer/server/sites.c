@@ -4,12 +4,14 @@
 #include <string.h>
 
 #include "common/clock.h"
+#include "common/data_identity.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/spec/recorded.h"
 #include "common/spec/settings.h"
 #include "common/spec/shared.h"
 #include "common/tape_db.h"
+#include "common/text/time_text.h"
 #include "syncer/failover/import.h"
 #include "syncer/server/access_state.h"
 #include "syncer/server/files.h"
@@ -37,6 +39,7 @@ struct sy_sites {
     } outdated[DL_GRANTS_MAX];
     struct sy_seat seats[DL_GRANT_IDS_MAX];
     int64_t next_poll_ns[DL_GRANT_IDS_MAX]; /* By a machine's first learner id: when its next request is overdue. */
+    uint64_t codes[DL_GRANT_IDS_MAX];       /* By learner id: the digest of its script; 0: unknown. */
     struct traffic_sample {
         int64_t at_ns;                    /* 0: the start of the process. */
         uint64_t bytes[DL_GRANT_IDS_MAX]; /* By learner id. */
@@ -115,6 +118,58 @@ void sy_sites_close(struct sy_server *server)
 const struct dl_grants *sy_sites_grants(const struct sy_server *server)
 {
     return &server->sites->grants;
+}
+
+/* --- warnings ----------------------------------------------------------------------------------------------------- */
+
+void sy_sites_joined(struct sy_server *server, uint32_t learner, const char *trainer)
+{
+    server->sites->codes[learner] = dl_data_identity_number(trainer, "code", 16);
+}
+
+static uint64_t code_of(const struct sy_conn *conn)
+{
+    bool is_learner = conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER;
+    return is_learner ? conn->server->sites->codes[conn->learner] : 0;
+}
+
+/* Whether the owner has learners whose code is known, and none of them runs this. */
+static bool is_foreign(const struct sy_server *server, uint64_t code)
+{
+    bool has_other = false;
+    for (const struct sy_conn *conn = server->conns->first; code != 0 && conn != NULL; conn = conn->next) {
+        uint64_t own = conn->credential.holder != DL_HOLDER_SITE ? code_of(conn) : 0;
+        if (own == code) {
+            return false;
+        }
+        has_other = has_other || own != 0;
+    }
+    return has_other;
+}
+
+const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX])
+{
+    uint64_t now = dl_credential_now();
+    out[0] = 0;
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
+        bool is_site = conn->state == SY_CONN_JOINED && conn->credential.holder == DL_HOLDER_SITE;
+        const struct dl_grant *grant =
+            is_site ? dl_grants_find(&server->sites->grants, conn->credential.generation) : NULL;
+        if (grant != NULL && dl_grant_expires_soon(grant, now)) {
+            char until[DL_TIME_TEXT_MAX];
+            snprintf(out, DL_WIRE_TEXT_MAX,
+                     "the invitation of site %s expires at %s: run `diloco invite` with --site %s --renew", grant->site,
+                     dl_time_text((int64_t)grant->expires * DL_NS_PER_SECOND, 0, until), grant->site);
+            break;
+        }
+        if (grant != NULL && out[0] == 0 && is_foreign(server, code_of(conn))) {
+            snprintf(out, DL_WIRE_TEXT_MAX,
+                     "site %s runs other code than the job's owner, and its work is merged: compare the script and "
+                     "the modules that it imports from its folder",
+                     grant->site);
+        }
+    }
+    return out;
 }
 
 /* --- orders ------------------------------------------------------------------------------------------------------- */

@@ -4,6 +4,7 @@
 #define SY_SERVER_SITES_H
 
 #include "common/status/sites.h"
+#include "common/wire/wire.h"
 #include "syncer/server/seats.h"
 
 #define SY_INVITATIONS_PATH "/invitations" /* GET with ?order=, on both ports. */
@@ -25,6 +26,9 @@ char *sy_sites_invitations_json(const struct sy_server *server);
 /* Handles a site's request for the status or for learner ids. Holder 0 claims nothing. */
 DL_MUST_CHECK enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
                                        struct sy_seat_claim *claim, struct dl_err *err);
+void sy_sites_joined(struct sy_server *server, uint32_t learner, const char *trainer); /* As in its HELLO. */
+/* Returns a warning about a connected site, or "": its invitation expires soon, or its code is not the owner's. */
+const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX]);
 uint32_t sy_sites_connected(const struct sy_server *server); /* Remote learners. */
 void sy_sites_tick(struct sy_server *server);                /* Samples the traffic counters, for their rates. */
 /* Whether a remote site still has to learn that the job has ended. */

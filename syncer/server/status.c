@@ -202,7 +202,7 @@ static const char *other_warning(const struct sy_server *server, char out[DL_WIR
 {
     bool is_refusing = server->conns->refusal[0] != 0 && server->now_ns - server->conns->refusal_ns < REFUSAL_SHOWN_NS;
     const char *warning = is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
-    return warning[0] != 0 ? warning : sy_access_warning(server, out);
+    return warning[0] != 0 ? warning : sy_sites_warning(server, out);
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)

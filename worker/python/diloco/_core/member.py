@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from . import job, launcher, library
+from .code import code_word
 from .library import Error
 from .orders import FAILED, PATIENCE, READ, RESULT, WRITE
 from .tensors import registered_shape
@@ -64,7 +65,8 @@ class BaseMember:
         """Register the exchange's tensors, and join. `frozen` is the word of tensors.frozen_word."""
         if self.ranks.is_leader:
             with self._telling():
-                self._open(role, trainer[:TRAINER_MAX - len(frozen)] + frozen, described, data, busy)
+                words = code_word() + frozen
+                self._open(role, trainer[:TRAINER_MAX - len(words)] + words, described, data, busy)
         with _interruptible():
             self._call("join")
         self._read_settings()
