@@ -108,9 +108,9 @@ def test_other_code_and_other_data_are_named(build):
     os.environ["PYTHONPATH"] = str(HERE.parents[1] / "worker/python")
     with Home(build, job()) as home:
         for folder, activation, end in (("a", "ReLU", "\n"), ("same", "ReLU", "\r\n"), ("other", "Tanh", "\n")):
-            (home.folder / "code" / folder).mkdir(parents=True)
-            (home.folder / "code" / folder / "train.py").write_bytes(TRAIN.replace("\n", end).encode())
-            (home.folder / "code" / folder / "layers.py").write_text(f"import torch; activation = torch.nn.{activation}()")
+            (code := home.folder / "code" / folder).mkdir(parents=True)
+            (code / "train.py").write_bytes(TRAIN.replace("\n", end).encode())
+            (code / "layers.py").write_text(f"import torch; activation = torch.nn.{activation}()")
         home.listen("--", python, "code/a/train.py", "1000")
         home.await_merge(0)
         home.invite("copy")
