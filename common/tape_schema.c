@@ -145,6 +145,12 @@ static const char stage_tables[] =
     "CREATE TABLE checkpoint_stages(id INTEGER PRIMARY KEY, stage INTEGER NOT NULL, job_steps REAL NOT NULL);"
     "UPDATE counters SET name = 'stage' WHERE name = 'orthogonalizes';";
 
+/* syncer/store/bookmarks.c explains the holders. */
+static const char bookmark_tables[] =
+    "CREATE TABLE bookmarks(id INTEGER PRIMARY KEY, key INTEGER NOT NULL, position INTEGER NOT NULL,"
+    " state BLOB NOT NULL, UNIQUE(key, position));"
+    "CREATE TABLE held_bookmarks(holder INTEGER NOT NULL, bookmark INTEGER NOT NULL);";
+
 static const struct migration {
     int schema; /* The migration runs on databases below this schema. */
     const char *sql;
@@ -171,6 +177,7 @@ static const struct migration {
     {10, earlier_layouts, NULL},
     {10, "INSERT INTO meta SELECT 'last_epoch_before_10', coalesce(max(epoch), 0) FROM epochs", NULL},
     {10, stage_tables, NULL},
+    {10, bookmark_tables, NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */

@@ -327,6 +327,14 @@ static const struct dl_wire_field resume_fields[] = {
     COUNTER(resume, received),
 };
 
+static const struct dl_wire_field bookmark_fields[] = {
+    COUNTER(bookmark, key),
+    COUNTER(bookmark, position),
+    U32(bookmark, part.size, 0, DL_WIRE_RECORD_MAX),
+    U32(bookmark, part.offset, 0, DL_WIRE_RECORD_MAX),
+    TEXT(bookmark, part.text),
+};
+
 static const struct dl_wire_format formats[] = {
     [DL_WIRE_HELLO] = {"hello", hello_fields, DL_COUNT_OF(hello_fields), DL_WIRE_HELLO_PAYLOAD_MAX, hello_options,
                        DL_COUNT_OF(hello_options)},
@@ -352,6 +360,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_RECOVERED] = CONTROL("recovered", recovered_fields),
     [DL_WIRE_RECORD] = CONTROL("record", record_fields),
     [DL_WIRE_RESUME] = CONTROL("resume", resume_fields),
+    [DL_WIRE_BOOKMARK] = CONTROL("bookmark", bookmark_fields),
 };
 
 /* The longest message that is not HELLO must fit: a full list of fragments and a text. */

@@ -36,6 +36,7 @@
  *     EVALUATION (evaluators)     ->
  *     MARKER                      <->    MARKER (a checkpoint's cut, before anything that depends on what follows it)
  *                                 <-     RECORD (kept for a replacement syncer, which asks for it before any WELCOME)
+ *     BOOKMARK                    <->    BOOKMARK (a data iterator's state, to be stored or as asked for; shard 0 only)
  *     RESUME                      <->    RESUME (instead of HELLO and WELCOME: a session goes on after a cut)
  *     HEARTBEAT                   <->    HEARTBEAT
  *     GOODBYE                     ->  or <-  STOP
@@ -83,17 +84,18 @@
 #define DL_WIRE_OPTIONS_HEADER "Diloco-Options" /* With the value "1". */
 
 /* HELLO lists the features that a learner supports, and WELCOME those that the connection uses. */
-#define DL_FEATURE_OPTIONS 1u    /* Optional fields. */
-#define DL_FEATURE_ADAPTIVE 2u   /* The adaptive exchange of docs/protocol.md. */
-#define DL_FEATURE_SETTINGS 4u   /* The learner takes the job's settings from WELCOME. */
-#define DL_FEATURE_ORTHOGONAL 8u /* The learner follows DL_PULL_ORTHOGONAL. */
-#define DL_FEATURE_FAILOVER 16u  /* The learner keeps RECORDs, and refuses a syncer of an earlier term. */
-#define DL_FEATURE_STREAM 32u    /* The learner follows DL_UPDATE_EXACT. */
-#define DL_FEATURE_FLUSH 64u     /* The syncer pulls every fragment of a learner that reports `is_leaving`. */
-#define DL_FEATURE_FAITHFUL 128u /* The learner follows a PULL's `is_faithful`, and repeats its `stage` in PUSHes. */
+#define DL_FEATURE_OPTIONS 1u     /* Optional fields. */
+#define DL_FEATURE_ADAPTIVE 2u    /* The adaptive exchange of docs/protocol.md. */
+#define DL_FEATURE_SETTINGS 4u    /* The learner takes the job's settings from WELCOME. */
+#define DL_FEATURE_ORTHOGONAL 8u  /* The learner follows DL_PULL_ORTHOGONAL. */
+#define DL_FEATURE_FAILOVER 16u   /* The learner keeps RECORDs, and refuses a syncer of an earlier term. */
+#define DL_FEATURE_STREAM 32u     /* The learner follows DL_UPDATE_EXACT. */
+#define DL_FEATURE_FLUSH 64u      /* The syncer pulls every fragment of a learner that reports `is_leaving`. */
+#define DL_FEATURE_FAITHFUL 128u  /* The learner follows a PULL's `is_faithful`, and repeats its `stage` in PUSHes. */
+#define DL_FEATURE_BOOKMARKS 256u /* Shard 0 stores BOOKMARKs, and answers requests for them. */
 #define DL_FEATURES                                                                                                    \
     (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER |    \
-     DL_FEATURE_STREAM | DL_FEATURE_FLUSH | DL_FEATURE_FAITHFUL)
+     DL_FEATURE_STREAM | DL_FEATURE_FLUSH | DL_FEATURE_FAITHFUL | DL_FEATURE_BOOKMARKS)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -119,6 +121,7 @@ enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_RECOVERED = 21,
                     DL_WIRE_RECORD = 22,
                     DL_WIRE_RESUME = 23,
+                    DL_WIRE_BOOKMARK = 24,
 };
 
 enum dl_role { DL_ROLE_LEARNER = 0, DL_ROLE_EVALUATOR = 1 }; /* Evaluators observe: never pulled, never in a quorum. */
@@ -498,6 +501,14 @@ struct dl_wire_resume {
     uint64_t received; /* Whole messages that the sender has received in the session, except for RESUME. */
 };
 
+/* A part of what the reader `key` needs to open the job's data at `position`, which is opaque to syncers. With a
+ * `part.size` of 0 a learner asks for the nearest one at or before `position`. The answer repeats the request's key and
+ * position, and has that size if there is none. */
+struct dl_wire_bookmark {
+    uint64_t key, position;
+    struct dl_wire_record part;
+};
+
 struct dl_wire_header {
     enum dl_wire_type type;
     uint32_t payload_bytes;
@@ -530,6 +541,7 @@ struct dl_wire_message {
         struct dl_wire_recovered recovered;
         struct dl_wire_record record;
         struct dl_wire_resume resume;
+        struct dl_wire_bookmark bookmark;
     } as;
 };
 

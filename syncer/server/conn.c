@@ -199,6 +199,7 @@ void sy_conn_closed(struct sy_conn *conn)
     server->conns->count--;
     free(conn->transfers);
     dl_buf_release(&conn->failover.arriving);
+    dl_buf_release(&conn->bookmark);
     free(conn->wanted);
     free(conn->offered);
     free(conn->lacked);

@@ -134,6 +134,7 @@ struct sy_conn {
     char tuned[96];            /* The settings that the tape last recorded for it. */
     int64_t evaluated_ns;      /* When its last evaluation came. */
     struct sy_conn_failover failover;
+    struct dl_buf bookmark; /* The parts that have come of the one that it is sending. */
     uint16_t close_code;
     char close_text[120];
 };

@@ -16,6 +16,7 @@
 #include "syncer/core/admission.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
+#include "syncer/server/bookmarks.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/fragments.h"
@@ -352,6 +353,7 @@ static enum dl_rc admit(void *context, enum dl_wire_type type, struct dl_err *er
     case DL_WIRE_TAPE:
     case DL_WIRE_LEASE_REQUEST:
     case DL_WIRE_MARKER:
+    case DL_WIRE_BOOKMARK:
     case DL_WIRE_HELD:
     case DL_WIRE_RECOVERED:
         return conn->state == SY_CONN_JOINED ? DL_OK
@@ -418,6 +420,9 @@ static enum dl_rc on_learner_message(struct sy_conn *conn, const struct dl_wire_
     if (message->type == DL_WIRE_HELD) {
         return on_held(conn, &message->as.held, err);
     }
+    if (message->type == DL_WIRE_BOOKMARK) {
+        return sy_bookmarks_on_message(conn, &message->as.bookmark, err);
+    }
     if (message->type == DL_WIRE_RECOVERED) {
         on_recovered(conn, &message->as.recovered);
     } else if (message->type == DL_WIRE_META) {
@@ -454,6 +459,7 @@ static enum dl_rc control(void *context, const struct dl_wire_message *message, 
     case DL_WIRE_LEASE_REQUEST:
     case DL_WIRE_MARKER:
     case DL_WIRE_TAPE:
+    case DL_WIRE_BOOKMARK:
     case DL_WIRE_HELD:
     case DL_WIRE_RECOVERED: return on_learner_message(conn, message, err);
     case DL_WIRE_EVALUATION:

@@ -97,6 +97,7 @@ static enum dl_rc pin_body(struct sy_store *store, const void *arg, struct dl_er
     }
     rc = rc == DL_OK ? pin_fragments(store, checkpoint, err) : rc;
     rc = rc == DL_OK ? pin_stage(store, checkpoint->id, err) : rc;
+    rc = rc == DL_OK ? sy_store_bookmarks_hold(store, checkpoint->id, err) : rc;
     return rc == DL_OK && !isnan(checkpoint->loss) ? judge_body(store, checkpoint, err) : rc;
 }
 

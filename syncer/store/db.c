@@ -489,7 +489,7 @@ static enum dl_rc commit_in_transaction(struct sy_store *store, const struct sy_
     if (rc == DL_OK) {
         rc = sy_store_tape_write(store, err);
     }
-    return rc;
+    return rc == DL_OK ? sy_store_bookmarks_write(store, err) : rc;
 }
 
 enum dl_rc sy_store_db_commit(struct sy_store *store, const struct sy_store_commit *commits,
@@ -525,7 +525,7 @@ static enum dl_rc save_in_transaction(struct sy_store *store, const struct sy_st
     if (rc == DL_OK) {
         rc = sy_store_tape_write(store, err);
     }
-    return rc;
+    return rc == DL_OK ? sy_store_bookmarks_write(store, err) : rc;
 }
 
 enum dl_rc sy_store_db_save(struct sy_store *store, const struct sy_store_totals *totals,

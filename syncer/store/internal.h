@@ -54,6 +54,11 @@ struct sy_store_tapes {
     struct sy_store_block *writing;      /* Blocks that are in the transaction under way. */
 };
 
+struct sy_store_bookmarks { /* Those that wait for a commit, newest first. */
+    struct sy_store_bookmark *waiting;
+    size_t bytes;
+};
+
 struct sy_store_spare { /* A file that no version needs any more. */
     char file[SY_STORE_FILE_MAX];
     uint64_t bytes;
@@ -88,6 +93,7 @@ struct sy_store {
     const char *spec;            /* The job as JSON; only set while the folder is being opened. */
     uint64_t window_bytes;       /* 0: the tape is not pruned. */
     uint64_t prune_above_bytes;
+    struct sy_store_bookmarks bookmarks; /* Under events_lock. */
     uint32_t warmup_steps;
     uint64_t step_tokens;
     uint32_t event_count;
@@ -172,6 +178,14 @@ DL_MUST_CHECK enum dl_rc sy_store_tape_open(struct sy_store *store, struct dl_er
 DL_MUST_CHECK enum dl_rc sy_store_tape_write(struct sy_store *store, struct dl_err *err);
 void sy_store_tape_end(struct sy_store *store, bool durable);
 void sy_store_tape_close(struct sy_store *store);
+
+/* --- bookmarks.c -------------------------------------------------------------------------------------------------- */
+
+/* Writes the waiting bookmarks, after the transaction under way has counted its data. If that fails, they are lost. */
+DL_MUST_CHECK enum dl_rc sy_store_bookmarks_write(struct sy_store *store, struct dl_err *err);
+/* Part of a transaction. Keeps what a rollback to the checkpoint needs, for as long as the checkpoint exists. */
+DL_MUST_CHECK enum dl_rc sy_store_bookmarks_hold(struct sy_store *store, uint64_t checkpoint, struct dl_err *err);
+void sy_store_bookmarks_close(struct sy_store *store);
 
 /* --- totals.c: each function is a part of a transaction ----------------------------------------------------------- */
 

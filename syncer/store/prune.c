@@ -87,10 +87,11 @@ static enum dl_rc prune(struct sy_store *store, struct dl_err *err)
     return rc == DL_OK ? exec(store, "DROP TABLE cuts", "pruning", err) : rc;
 }
 
+/* Bookmarks have a limit of their own, and must not displace the history. */
 static enum dl_rc read_used_bytes(struct sy_store *store, uint64_t *bytes, struct dl_err *err)
 {
     return read_number(store,
-                       "SELECT (page_count - freelist_count) * page_size"
+                       "SELECT (page_count - freelist_count) * page_size - (SELECT total(length(state)) FROM bookmarks)"
                        " FROM pragma_page_count, pragma_freelist_count, pragma_page_size",
                        bytes, err);
 }

@@ -118,6 +118,7 @@ void sy_store_close(struct sy_store *store)
     sy_store_spares_remove(store);
     sqlite3_close(store->db);
     sy_store_tape_close(store);
+    sy_store_bookmarks_close(store);
     pthread_mutex_destroy(&store->lock);
     pthread_mutex_destroy(&store->events_lock);
     pthread_mutex_destroy(&store->spares_lock);

@@ -35,6 +35,7 @@
  *                   checkpoint_learners, checkpoint_channels    where learners were, and pushes that were on their way
  *                   good_checkpoints, rollbacks                 what their retention depends on (retention.h)
  *   retire.c        retired, checkpoint_unseen                  what is left of old leases
+ *   bookmarks.c     bookmarks, held_bookmarks                   states of data iterators, and what keeps old ones
  *   prune.c         pruned, pruned_leases  sums of the participants that have left the window
  *
  * Old members are pruned, and a checkpoint's rows go with it.

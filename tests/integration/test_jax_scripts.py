@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
 """JAX as scripts use it: the checks of all frameworks, whole NNX objects with scanned layers, Grain, Orbax and pmap."""
 import collections
+import contextlib
 import functools
 import os
 import signal
+import sqlite3
 import time
 from unittest import mock
 
@@ -111,8 +113,29 @@ def shard(index, count):
     return records.to_iter_dataset(grain.ReadOptions(1, 4)).filter(lambda record: record % 7 > 0).batch(1)
 
 
+class Counter:
+    """An endless shard, which notes the number of each batch that it reads."""
+
+    def __init__(self, index, _count):
+        self.index, self.at = index, 0
+
+    def __iter__(self):
+        with open(f"{os.environ['DILOCO_UID']}.read", "a", buffering=1) as noted:
+            while True:
+                print(self.at, file=noted)
+                self.at += 1
+                yield [self.index, self.at - 1]
+
+    def get_state(self):
+        return self.at
+
+    def set_state(self, state):
+        self.at = state
+
+
 def read(make, dies_at=None):
-    """Notes each record before its step is reported."""
+    """Notes each record before its step is reported. Learners share no folder."""
+    del os.environ["DILOCO_RUN"]
     data = make()
     sharding = NamedSharding(Mesh(np.array(jax.devices()), ("data",)), PartitionSpec())
     params, move = jax.jit(lambda: jnp.linspace(0, 1, 4), out_shardings=sharding)(), jax.jit(lambda x: x + 0.001)
@@ -145,7 +168,23 @@ def test_grain_data_is_read_once_through_a_kill(build):
             check(len(wanted - set(counts)) <= 0.01 * len(wanted), f"{len(wanted - set(counts))} records were missed")
             check(counts.total() < len(wanted) + 300 and len(seen["killed.0.items"]) == 300, f"{counts.total()} read")
             check(ledger(job)[2] and "bookmark" not in job.log("back.0"), job.log("back.0"))
-            check(processes > 1 or any(job.folder.glob("bookmarks/*/*-0-288")), "no bookmark with Grain's state")
+            with contextlib.closing(sqlite3.connect(job.folder / "state-0" / "tape.db")) as tape:
+                stored = tape.execute("SELECT count(*) FROM bookmarks WHERE length(state) > 100").fetchone()[0]
+            check(stored > 0 and "does not reproduce" not in job.log("back.0"), "no bookmark with Grain's state")
+
+
+def test_processes_that_lend_batches_continue_from_the_jobs_bookmarks(build):
+    with Job(build, 4 * 200, learners=1, interval=8, fragments=1, mode="synchronous", overlap=0, warmup={"steps": 0},
+             timeoutSeconds=120) as job:
+        for uid, dies_at in (("killed", 150), ("back", None)):
+            job.start_jax(uid, 0, functools.partial(read, lambda: diloco.jax.Shards(Counter, 32), dies_at), processes=2)
+            for rank in range(2):
+                job.wait_exit(f"{uid}.{rank}", 300, code=None if dies_at else 0)
+        start = ledger(job)[2][0]["counted"]
+        firsts = [(job.folder / f"back.{rank}.items").read_text().splitlines()[0] for rank in range(2)]
+        check(start > 100 and firsts == [f"0 {start}", f"1 {start}"], f"{start} steps count, and then came {firsts}")
+        reread = set(map(int, (job.folder / "back.read").read_text().split())) & set(range(1, start - 48))
+        check(not reread, f"the steps {sorted(reread)} were reread to reach {start}")
 
 
 def replicas():
@@ -177,4 +216,5 @@ def test_pmap_is_refused_and_a_script_finds_its_processes_outside_a_job(build):
 if __name__ == "__main__":
     main([test_the_scenarios_of_all_frameworks, test_nnx_objects_train_in_place_through_a_preemption,
           test_grain_data_is_read_once_through_a_kill,
+          test_processes_that_lend_batches_continue_from_the_jobs_bookmarks,
           test_pmap_is_refused_and_a_script_finds_its_processes_outside_a_job])

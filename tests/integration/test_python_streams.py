@@ -2,12 +2,15 @@
 """Streamed datasets on the job's ledger: learners train on different items, and a replacement resumes where merged work
 ended without reading the stream from its start."""
 import collections
+import contextlib
 import itertools
 import os
 import pathlib
 import random
 import re
 import signal
+import sqlite3
+import subprocess
 import sys
 import time
 
@@ -93,6 +96,13 @@ class Stateful(IterableDataset):
         self.next = state["next"]
 
 
+class Bulky(Stateful):
+    """Its state soon becomes too large for the job."""
+
+    def state_dict(self):
+        return {"next": self.next, "buffer": os.urandom(520 << 10 if self.next else 0).hex()}
+
+
 class Sharded(IterableDataset):
     """Splits itself between workers, and its shard() changes it in place."""
 
@@ -117,6 +127,7 @@ class Positions:
     """Stands in for a learner's leases: the positions from `first` on, with an outage at those in `away`."""
 
     learner, learners, are_granted = 0, 2, True
+    stored = {}  # The job's bookmarks, by key and position.
 
     def __init__(self, first=0, away=()):
         self.next, self.away = first, list(away)
@@ -138,12 +149,20 @@ class Positions:
     def history(self):
         return os.environ["KIND"]
 
+    def keep_bookmarks(self, unsent):
+        for key, (position, text) in unsent.items():
+            self.stored.setdefault(key, {})[position] = text
 
-def join(loader, uid, positions, first=None):
-    """`first` is the stream of the job's first learner, if that has other settings."""
+    def find_bookmarks(self, keys, position):
+        return [max(((at, text) for at, text in self.stored.get(key, {}).items() if at <= position), default=(0, ""))[1]
+                for key in keys]
+
+
+def join(loader, uid, positions, first=None, folder=None):
+    """`first` is the stream of the job's first learner, if that has other settings. By default it shares no folder."""
     os.environ["DILOCO_UID"] = uid
     random.seed(uid)
-    stream = diloco.Stream(loader, bookmarks="bookmarks")
+    stream = diloco.Stream(loader, bookmarks=folder)
     stream.prepare(Ranks(), 1)
     if first is not None:
         stream.adopt(dict([first.identity().split()[0].split("=")]))
@@ -156,11 +175,11 @@ def read_by(uid, folder=pathlib.Path()):
     return [int(line) for line in (folder / f"{uid}.read").read_text().split()]
 
 
-def check_kind(kind, make, items, resumes_quickly):
+def check_kind(kind, make, items, resumes_quickly, folder=None):
     """A pass holds every item once, and a replacement continues with exactly the batches that did not count."""
     os.environ["KIND"] = kind
     loader, batches, counted = make(), [], [0]
-    stream = join(loader, f"{kind}-first", Positions())
+    stream = join(loader, f"{kind}-first", Positions(), folder=folder)
     next(iter(loader))  # Scripts like to look at a batch.
     for batch in loader:
         batches.append([int(number) for number in batch["number"]])
@@ -170,7 +189,7 @@ def check_kind(kind, make, items, resumes_quickly):
     check(sorted(itertools.chain(*batches)) == list(items), f"{kind}: a pass does not hold each item once")
     stream.end()
     step, loader = len(batches) - 8, make()
-    successor = join(loader, f"{kind}-next", Positions(counted[step]))
+    successor = join(loader, f"{kind}-next", Positions(counted[step]), folder=folder)
     check(successor.identity() == stream.identity(), f"{kind}: {successor.identity()} and {stream.identity()}")
     resumed = [[int(number) for number in batch["number"]] for batch in itertools.islice(loader, 8)]
     successor.end()
@@ -193,6 +212,7 @@ def test_every_kind_of_stream_resumes(build):
         check_kind("plain", lambda: DataLoader(Plain(), BATCH), own, False)
         check_kind("workers", lambda: DataLoader(Plain(), 40, num_workers=2, persistent_workers=True), own, False)
         check_kind("state", lambda: DataLoader(Stateful(), BATCH), own, True)
+        check_kind("bulky", lambda: DataLoader(Bulky(), BATCH), own, True, folder="shared")
         check_kind("torchdata", lambda: StatefulDataLoader(Stateful(), BATCH, num_workers=1), own, True)
         check_kind("lossy", lambda: StatefulDataLoader(Stateful(lost=5), BATCH), own, False)
         unseeded = {join(DataLoader(parquet(6).shuffle()), "any", Positions()).identity() for _ in range(2)}
@@ -201,6 +221,7 @@ def test_every_kind_of_stream_resumes(build):
     with WarmJob(build) as job:
         job.call(scenarios)
         check(job.log("call").count("does not reproduce its next batch") == 1, "only the lossy state is reported")
+        check("the job stores at most 512 KiB" in job.log("call"), "the bulky state is not reported")
 
 
 def test_readers_with_other_settings_see_the_same_order(build):
@@ -271,6 +292,9 @@ def test_prefetching_outages_and_mistakes(build):
         empty = DataLoader(Plain(), 2000, drop_last=True)
         join(empty, "any", Positions())
         check(fails(lambda: list(empty), "yields no batches"), "an empty stream was accepted")
+        bulky = diloco.Shards(lambda _index, _count: Bulky(), 1)
+        join(bulky, "any", Positions())
+        check(fails(lambda: list(bulky), "the job stores at most 512 KiB"), "a state beyond the limit was accepted")
         crowd = Positions()
         crowd.learners = 17
         check(fails(lambda: join(DataLoader(tars(16)), "any", crowd), "too few for 17"), "parts would be repeated")
@@ -485,6 +509,64 @@ def test_any_resumable_iterator_is_data(build):
             check(len(kill_and_replace(job, make, ranks)) > 540, f"{ranks} ranks: too few items count")
 
 
+class NotedPacker(Packer):
+    def __next__(self):
+        noted(self.at)
+        return super().__next__()
+
+    def state_dict(self):
+        return {"at": self.at, "buffer": random.Random(self.at).randbytes(20_000).hex()}  # It takes several messages.
+
+
+def test_the_job_stores_the_state_of_an_iterator(build):
+    """Learners of two ranks share no folder. Each continues the first shard without rereading more than 48 steps."""
+    def make():
+        del os.environ["DILOCO_RUN"]
+        return diloco.Shards(lambda index, count: NotedPacker(range(index, 10**8, count)), 32)
+
+    def counted():
+        return sum(row["counted"] for row in ledger(job)[2]) // 2  # In steps.
+
+    def has_checkpoint():
+        with contextlib.closing(sqlite3.connect(f"file:{job.folder}/state-0/tape.db?mode=ro", uri=True)) as tape:
+            return tape.execute("SELECT count(*) FROM checkpoints WHERE name = 'good' AND complete").fetchone()[0]
+
+    def train(uid, steps):
+        start = counted()
+        job.fork_learner(uid, 0, lambda: train_on_numbers(make), ranks=2)
+        job.until(lambda: counted() >= start + steps, f"merged steps of {uid}")
+        check(min(trained_by(job, uid)[0]) == 64 * start, f"{uid} has not continued at step {start}")
+        reread = {at // 2 for at in read_by(uid, job.folder)} & set(range(4, start - 48))  # Joining probes four.
+        check(not reread, f"{uid} has reread the steps {sorted(reread)} to reach {start}")
+
+    def stop(uid):
+        job.stop_job()
+        for name in (f"{uid}.0", f"{uid}.1", "syncer-0"):
+            job.wait_exit(name, 60)
+
+    with WarmJob(build, learners=1, mode="synchronous", overlap=0, interval=16) as job:
+        train("first", 96)
+        job.post("/checkpoint?name=good")
+        job.until(has_checkpoint, "the checkpoint")
+        newest = counted()
+        job.until(lambda: counted() >= newest + 6 * 32, "so many steps that only the checkpoint needs its bookmarks")
+        for name in ("first.0", "first.1", "syncer-0"):
+            process = job.processes.pop(name)
+            process.kill()
+            process.wait(60)
+        job.start_syncer()
+        train("restarted", 16)
+        stop("restarted")
+        job.start_syncer()
+        train("resumed", 16)
+        stop("resumed")
+        subprocess.run([job.bin / "diloco-export", "--state-dir", job.folder / "state-0", "--shard", "0/1",
+                        "--roll-back", "good"], check=True, capture_output=True)
+        check(96 <= counted() <= newest, f"the rollback has kept {counted()} steps")
+        job.start_syncer()
+        train("rolled-back", 16)
+
+
 def test_ranks_whose_shares_end_at_different_steps(build):
     def make():
         return OwnLoader(Shards([range(8) if os.environ["RANK"] == "0" else range(8, 20)]), 2)
@@ -525,4 +607,5 @@ if __name__ == "__main__":
           test_unequal_learners_train_each_item_once_through_resizes,
           test_a_job_that_counts_batches_keeps_its_ledger, test_learners_share_a_plain_stream,
           test_any_resumable_iterator_is_data, test_ranks_whose_shares_end_at_different_steps,
+          test_the_job_stores_the_state_of_an_iterator,
           test_identical_batches_are_reported, test_a_part_that_ends_in_the_last_round_is_followed_by_a_leased_one])

@@ -70,7 +70,7 @@ ORDER = {
         "link", "offer", "hang", "product", "orthogonal",
         "state", "notes", "conn", "job", "ending", "waits", "tape", "failover", "flush",
         "fragment", "missed", "adaptive", "deferred", "push", "update",
-        "lease", "recover", "welcome", "inbound", "send", "connect", "step", "view", "life",
+        "lease", "bookmarks", "recover", "welcome", "inbound", "send", "connect", "step", "view", "life",
         "stage", "tasks", "arithmetic", "store",
     ],
     "syncer/core": [
@@ -88,7 +88,7 @@ ORDER = {
         "checkpoint", "final_upload", "history",
         "conn", "weights_only", "quantize", "transmit", "resume",
         "access", "admission", "watchdog", "replicate", "takeover",
-        "inbound", "rounds", "reader", "ending",
+        "bookmarks", "inbound", "rounds", "reader", "ending",
         "status", "metrics", "pages", "http", "health",
         "state", "shell",
     ],

@@ -1,5 +1,7 @@
 /* Tests how the learner's link core takes the job's data in leases, and goes on without one. */
+#include "common/wire/parts.h"
 #include "tests/unit/link_rig.h"
+#include "worker/link/core/bookmarks.h"
 
 /* --- the job's data ---------------------------------------------------------------------------------------------- */
 
@@ -269,10 +271,95 @@ static void test_leases_that_nobody_asked_for(void)
     end_data();
 }
 
+/* --- bookmarks --------------------------------------------------------------------------------------------------- */
+
+static char long_state[DL_WIRE_RECORD_MAX + 1];
+
+static void reconnect(uint32_t features)
+{
+    wk_link_on_disconnected(link_, now, 0, "cable");
+    now += 60000 * WK_NS_PER_MS;
+    connect(0);
+    welcome(0, 1, 1);
+    in.as.welcome.features = features;
+    say(0);
+}
+
+/* Returns NULL if everything else has gone out without one. */
+static const struct dl_wire_bookmark *next_bookmark(void)
+{
+    while (next_act(0) == WK_ACT_SEND) {
+        if (act.message->type == DL_WIRE_BOOKMARK) {
+            return &act.message->as.bookmark;
+        }
+    }
+    return NULL;
+}
+
+static bool sends_part(uint64_t position, uint32_t size, uint32_t offset)
+{
+    const struct dl_wire_bookmark *sent = next_bookmark();
+    return sent != NULL && sent->key == 7 && sent->position == position && sent->part.size == size &&
+           sent->part.offset == offset;
+}
+
+static size_t answer_with(uint64_t position, const char *state, size_t offset)
+{
+    in = (struct dl_wire_message){.type = DL_WIRE_BOOKMARK, .as.bookmark = {.key = 7, .position = position}};
+    offset = dl_parts_split(state, strlen(state), offset, &in.as.bookmark.part);
+    say(0);
+    return offset;
+}
+
+static void test_bookmarks_outlast_a_cut_and_have_a_limit(void)
+{
+    memset(long_state, 'x', DL_WIRE_RECORD_MAX);
+    join_for_data(1);
+    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    CU_ASSERT(wk_bookmarks_keep(link_, 7, 0, long_state) && sends_part(0, DL_WIRE_RECORD_MAX, 0));
+    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    CU_ASSERT(sends_part(0, DL_WIRE_RECORD_MAX, 0) && sends_part(0, DL_WIRE_RECORD_MAX, DL_WIRE_RECORD_PART_MAX - 1));
+    for (uint64_t position = 1; position <= 100; position++) {
+        CU_ASSERT(wk_bookmarks_keep(link_, 7, position, long_state));
+    }
+    CU_ASSERT(sends_part(101 - WK_BOOKMARKS_BYTES_MAX / DL_WIRE_RECORD_MAX, DL_WIRE_RECORD_MAX, 0));
+    reconnect(DL_FEATURE_OPTIONS); /* An older syncer would close the connection. */
+    wk_bookmarks_ask(link_, 7, 50);
+    CU_ASSERT(next_bookmark() == NULL && wk_bookmarks_answer(link_) != NULL && wk_bookmarks_answer(link_)[0] == 0);
+    end();
+}
+
+static void test_a_request_for_a_bookmark_gets_its_own_answer(void)
+{
+    memset(long_state, 'x', DL_WIRE_RECORD_MAX);
+    join_for_data(1);
+    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    wk_bookmarks_ask(link_, 7, 40);
+    CU_ASSERT(sends_part(40, 0, 0));
+    wk_bookmarks_ask(link_, 7, 50);
+    CU_ASSERT(sends_part(50, 0, 0));
+    answer_with(40, "too late", 0);
+    answer_with(50, long_state, 0);
+    CU_ASSERT_PTR_NULL(wk_bookmarks_answer(link_));
+    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    CU_ASSERT(sends_part(50, 0, 0));
+    for (size_t offset = 0; offset < DL_WIRE_RECORD_MAX;) {
+        offset = answer_with(50, long_state, offset);
+    }
+    CU_ASSERT(wk_bookmarks_answer(link_) != NULL && strcmp(wk_bookmarks_answer(link_), long_state) == 0);
+    wk_bookmarks_ask(link_, 7, 0);
+    CU_ASSERT(sends_part(0, 0, 0));
+    answer_with(0, "", 0);
+    CU_ASSERT(wk_bookmarks_answer(link_) != NULL && wk_bookmarks_answer(link_)[0] == 0);
+    end();
+}
+
 UNIT_MAIN("link: data", {"data is taken in order", test_data_is_taken_in_order},
           {"data taken ahead", test_data_taken_ahead_counts_when_it_is_trained_on},
           {"data taken far ahead", test_data_taken_far_ahead_is_never_counted_early},
           {"data without a lease", test_data_without_a_lease},
           {"the first lease", test_the_first_lease_is_not_waited_for_long},
           {"lost leases", test_lost_leases_drop_what_was_trained},
-          {"leases nobody asked for", test_leases_that_nobody_asked_for})
+          {"leases nobody asked for", test_leases_that_nobody_asked_for},
+          {"unsent bookmarks", test_bookmarks_outlast_a_cut_and_have_a_limit},
+          {"a request for a bookmark", test_a_request_for_a_bookmark_gets_its_own_answer})

@@ -3,6 +3,7 @@
 
 #include "common/hash/hash.h"
 #include "common/tape_schema.h"
+#include "syncer/store/bookmarks.h"
 #include "tests/unit/store_rig.h"
 
 static struct sy_lease lease_to(const char *uid, uint64_t nonce, uint64_t number, uint64_t first, uint64_t count)
@@ -275,7 +276,7 @@ static void test_other_schemas(void)
 static void test_tables_belong_to_a_schema(void)
 {
     static const int schema = 10;
-    static const char tables[] = "3889b683481f97ad";
+    static const char tables[] = "960bca10cad42b46";
     static const char query[] = "SELECT group_concat(sql, ';') FROM (SELECT sql FROM sqlite_master ORDER BY name)";
     struct dl_err err;
     new_dir();
@@ -303,9 +304,87 @@ static void test_tables_belong_to_a_schema(void)
     remove_dir();
 }
 
+/* --- bookmarks --------------------------------------------------------------------------------------------------- */
+
+/* The state is the position in decimal, padded to `size`. */
+static enum dl_rc keep_bookmark(struct sy_store *store, uint64_t key, uint64_t position, int size)
+{
+    struct dl_err err;
+    struct dl_buf text;
+    dl_buf_init(&text, DL_WIRE_RECORD_MAX + 1);
+    dl_buf_printf(&text, "%-*" PRIu64, size, position);
+    enum dl_rc rc = sy_store_keep_bookmark(store, key, position, &text, &err);
+    dl_buf_release(&text);
+    return rc;
+}
+
+/* Returns the position of the bookmark that is found, or -1. */
+static long found_bookmark(struct sy_store *store, uint64_t key, uint64_t position)
+{
+    struct dl_err err;
+    struct dl_buf text;
+    dl_buf_init(&text, DL_WIRE_RECORD_MAX + 1);
+    CU_ASSERT_EQUAL(sy_store_find_bookmark(store, key, position, &text, &err), DL_OK);
+    long found = text.size == 0 ? -1 : strtol(text.data, NULL, 10);
+    dl_buf_release(&text);
+    return found;
+}
+
+/* Learner "a" trains through a long lease, while "c" stalls in an earlier one. */
+static void test_bookmarks_are_kept_for_uncounted_data_and_checkpoints(void)
+{
+    struct dl_err err;
+    new_dir();
+    struct sy_store *store = reopen(NULL);
+    const struct sy_lease leases[] = {lease_to("c", 5, 1, 0, 100), lease_to("a", UINT64_MAX, 2, 100, 1000)};
+    CU_ASSERT_EQUAL(grant(store, leases, 2, &err), DL_OK);
+    CU_ASSERT(keep_bookmark(store, 1, 50, 0) == DL_OK && keep_bookmark(store, 1, 100, 0) == DL_OK);
+    CU_ASSERT_EQUAL(found_bookmark(store, 1, 60), -1);
+    const struct sy_store_checkpoint pin = {.id = 9, .fragment_count = 1, .fragments = {{0, 10}}};
+    for (uint64_t version = 1; version <= 40; version++) {
+        CU_ASSERT_EQUAL(keep_bookmark(store, 1, 100 + 10 * version, 0), DL_OK);
+        CU_ASSERT_EQUAL(commit_seen(store, version, 2, 10 * version + 5, &err), DL_OK);
+        CU_ASSERT(version != 11 || sy_store_pin(store, &pin, &err) == DL_OK); /* One commit after its cut. */
+    }
+    store = reopen(store);
+    CU_ASSERT(found_bookmark(store, 1, 49) == -1 && found_bookmark(store, 1, 99) == 50);
+    CU_ASSERT(found_bookmark(store, 1, 505) == 500 && found_bookmark(store, 2, 505) == -1);
+    CU_ASSERT_EQUAL(found_bookmark(store, 1, 205), 200);
+    CU_ASSERT_EQUAL(count_rows("SELECT count(*) FROM bookmarks"), 1 + 4 + 4);
+    CU_ASSERT(sy_store_unpin(store, 9, &err) == DL_OK && keep_bookmark(store, 1, 510, 0) == DL_OK);
+    CU_ASSERT_EQUAL(commit_seen(store, 41, 2, 405, &err), DL_OK);
+    CU_ASSERT(found_bookmark(store, 1, 205) == 50 && found_bookmark(store, 1, 505) == 500);
+    struct sy_store_data data;
+    CU_ASSERT(sy_store_open_data(store, 1, &data, &err) == DL_OK && sy_store_open_data(store, 2, &data, &err) == DL_OK);
+    CU_ASSERT_EQUAL(found_bookmark(store, 1, data.first + 5), -1);
+    sy_store_close(store);
+    remove_dir();
+}
+
+static void test_bookmarks_have_limits(void)
+{
+    struct dl_err err;
+    new_dir();
+    struct sy_store *store = reopen(NULL);
+    store->window_bytes = 4 * (uint64_t)DL_WIRE_RECORD_MAX;
+    uint64_t count = 0;
+    while (count < 100 && keep_bookmark(store, 1, count, DL_WIRE_RECORD_MAX) == DL_OK) {
+        count++;
+    }
+    CU_ASSERT_EQUAL(count, SY_BOOKMARKS_WAITING_BYTES / DL_WIRE_RECORD_MAX);
+    CU_ASSERT_EQUAL(commit(store, 0, 1, &err), DL_OK);
+    CU_ASSERT_EQUAL(count_rows("SELECT count(*) FROM bookmarks"), 3);
+    CU_ASSERT_EQUAL(found_bookmark(store, 1, 0), 0); /* The one that resumes the data goes last. */
+    CU_ASSERT_EQUAL(keep_bookmark(store, 1, count, DL_WIRE_RECORD_MAX), DL_OK);
+    sy_store_close(store);
+    remove_dir();
+}
+
 UNIT_MAIN("store_ledger", {"ledger", test_ledger},
           {"a shortened lease", test_a_shortened_lease_counts_no_further_than_its_end},
           {"coverage faults", test_coverage_faults},
           {"new revision of the data", test_data_of_a_new_revision_begin_at_the_high_water_mark},
           {"ledger on a failing disk", test_ledger_on_a_failing_disk}, {"ledger is fenced", test_ledger_is_fenced},
-          {"other schemas", test_other_schemas}, {"tables belong to a schema", test_tables_belong_to_a_schema})
+          {"other schemas", test_other_schemas}, {"tables belong to a schema", test_tables_belong_to_a_schema},
+          {"which bookmarks are kept", test_bookmarks_are_kept_for_uncounted_data_and_checkpoints},
+          {"limits of bookmarks", test_bookmarks_have_limits})

@@ -221,6 +221,11 @@ static void fill(enum dl_wire_type type, bool high)
         sent.as.record.size = sent.as.record.offset = high ? DL_WIRE_RECORD_MAX : 0;
         fill_text(sent.as.record.text, DL_WIRE_RECORD_PART_MAX, high, "");
         break;
+    case DL_WIRE_BOOKMARK:
+        sent.as.bookmark.key = sent.as.bookmark.position = counter;
+        sent.as.bookmark.part.size = sent.as.bookmark.part.offset = high ? DL_WIRE_RECORD_MAX : 0;
+        fill_text(sent.as.bookmark.part.text, DL_WIRE_RECORD_PART_MAX, high, "");
+        break;
     case DL_WIRE_RESUME: sent.as.resume = (struct dl_wire_resume){high ? UINT64_MAX : 1, counter}; break;
     case DL_WIRE_MARKER:
         sent.as.marker = (struct dl_wire_marker){.id = high ? UINT64_MAX : 1, .step = counter, .tokens = counter};
@@ -229,7 +234,7 @@ static void fill(enum dl_wire_type type, bool high)
 }
 
 #define FOR_EACH_CONTROL_TYPE(type)                                                                                    \
-    for (enum dl_wire_type type = DL_WIRE_HELLO; type <= DL_WIRE_RESUME; type++)                                       \
+    for (enum dl_wire_type type = DL_WIRE_HELLO; type <= DL_WIRE_BOOKMARK; type++)                                     \
         if (type != DL_WIRE_CHUNK && dl_wire_format_of(type) != NULL)
 
 /* What a receiver does with bytes that came as one message. */
@@ -393,7 +398,7 @@ static void test_header_refuses_oversize_and_nonsense(void)
     buffer[10] = 0;
     buffer[5] = 0;
     expect_header(DL_EPROTO);
-    buffer[5] = DL_WIRE_RESUME + 1;
+    buffer[5] = DL_WIRE_BOOKMARK + 1;
     expect_header(DL_EPROTO);
     buffer[5] = DL_WIRE_CHUNK; /* A chunk may be as long as a chunk's limit, and no longer. */
     memcpy(buffer + 8, (uint8_t[]){16, 0, 16, 0}, 4);

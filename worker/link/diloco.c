@@ -27,8 +27,7 @@ static struct timespec timespec_of(int64_t at_ns)
     return (struct timespec){.tv_sec = at_ns / DL_NS_PER_SECOND, .tv_nsec = at_ns % DL_NS_PER_SECOND};
 }
 
-/* Lets the network thread work, until something changes or the time has come. Called and returns with the lock held. */
-static void wait_until(struct wk_hub *hub, int64_t until_ns)
+void wk_wait_until(struct wk_hub *hub, int64_t until_ns)
 {
     wk_net_wake(hub);
     if (until_ns == INT64_MAX) {
@@ -204,7 +203,7 @@ static enum dl_rc boundary(struct diloco *d, int64_t until_ns, bool *done, struc
             }
             break;
         }
-        case WK_STEP_YIELD: wait_until(hub, now_ns + YIELD_NS); break;
+        case WK_STEP_YIELD: wk_wait_until(hub, now_ns + YIELD_NS); break;
         case WK_STEP_WAIT:
             until_ns = extend_join(d, now_ns, until_ns);
             if (now_ns >= until_ns) {
@@ -212,7 +211,7 @@ static enum dl_rc boundary(struct diloco *d, int64_t until_ns, bool *done, struc
             }
             if (!wk_recovery_boundary(&d->recovery, hub)) {
                 d->watchdog.waits_for_job = true;
-                wait_until(hub, DL_MIN(step.until_ns, until_ns));
+                wk_wait_until(hub, DL_MIN(step.until_ns, until_ns));
                 d->watchdog.waits_for_job = false;
             }
             break;
@@ -579,7 +578,7 @@ int diloco_data(struct diloco *d, uint64_t count, struct diloco_range *range, st
     struct wk_range got;
     pthread_mutex_lock(&d->hub.lock);
     for (int64_t until_ns = 0; wk_link_awaits_data(d->hub.link, dl_now_ns(), count, &until_ns);) {
-        wait_until(&d->hub, until_ns);
+        wk_wait_until(&d->hub, until_ns);
     }
     wk_link_data(d->hub.link, count, &got);
     bool asks = wk_link_asks_for_data(d->hub.link);
@@ -635,7 +634,7 @@ int diloco_poll(struct diloco *d, double timeout_seconds, struct diloco_info *in
         if (code != DILOCO_CONTINUE || now.updates_applied > d->updates_before || dl_now_ns() >= until_ns) {
             break;
         }
-        wait_until(&d->hub, until_ns);
+        wk_wait_until(&d->hub, until_ns);
     }
     pthread_mutex_unlock(&d->hub.lock);
     return code;
@@ -690,7 +689,7 @@ static bool wait_for_goodbye(struct diloco *d, int64_t until_ns, bool has_flushe
         if (dl_now_ns() >= until_ns) {
             return false;
         }
-        wait_until(hub, until_ns);
+        wk_wait_until(hub, until_ns);
     }
     int64_t closed_by_ns = has_flushed ? until_ns : DL_MIN(until_ns, dl_now_ns() + AFTER_GOODBYE_NS);
     for (;;) {
@@ -699,7 +698,7 @@ static bool wait_for_goodbye(struct diloco *d, int64_t until_ns, bool has_flushe
         if (view.connected == 0 || dl_now_ns() >= closed_by_ns) {
             return true;
         }
-        wait_until(hub, closed_by_ns);
+        wk_wait_until(hub, closed_by_ns);
     }
 }
 

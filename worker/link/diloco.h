@@ -400,6 +400,20 @@ DILOCO_API int diloco_data(struct diloco *d, uint64_t count, struct diloco_range
  * DILOCO_EINVAL: so many were not taken. */
 DILOCO_API int diloco_trained(struct diloco *d, uint64_t sequences, struct diloco_error *error);
 
+#define DILOCO_BOOKMARK_MAX (768u << 10)
+
+/* Stores with the job what one of the trainer's readers needs to open its data at a leased `position`, so that another
+ * learner can continue there. `key` names the reader, alike on all learners, and is below 2^62. `state` is 1 to
+ * DILOCO_BOOKMARK_MAX printable ASCII characters. It is copied, and durable no later than the next push of this learner
+ * that shard 0 merges. An older syncer stores nothing. */
+DILOCO_API int diloco_keep_bookmark(struct diloco *d, uint64_t key, uint64_t position, const char *state,
+                                    struct diloco_error *error);
+
+/* Fetches the state of `key` that is nearest at or before a leased `position`. `out` is empty if the job has none.
+ * DILOCO_ETIMEOUT: the syncer did not answer within 30 s; the handle stays usable. */
+DILOCO_API int diloco_find_bookmark(struct diloco *d, uint64_t key, uint64_t position, char *out, uint32_t size,
+                                    struct diloco_error *error);
+
 /* Which of `items` things lie at positions first .. first + count - 1 of a job's data, as the built-in trainer orders
  * them: each pass over all of them is a shuffle of its own, and depends on `seed` and `items` alone. Fills `out`
  * [count] with numbers below `items`. Needs no handle; any thread. */

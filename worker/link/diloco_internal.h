@@ -49,6 +49,8 @@ struct diloco {
 /* Fills `error` (NULL is fine) and returns `code`. */
 int wk_set_error(struct diloco_error *error, int code, const char *fmt, ...) DL_PRINTF(3, 4);
 int wk_from_err(struct diloco_error *error, const struct dl_err *err);
+/* Lets the network thread work, until something changes or the time has come. Called and returns with the lock held. */
+void wk_wait_until(struct wk_hub *hub, int64_t until_ns);
 /* DL_ENOMEM: the library's base copy cannot fit into memory. Logs a warning if it fits only as bfloat16. */
 DL_MUST_CHECK enum dl_rc wk_check_capacity(const struct diloco *d, struct dl_err *err);
 

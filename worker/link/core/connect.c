@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "worker/link/core/bookmarks.h"
 #include "worker/link/core/conn.h"
 #include "worker/link/core/ending.h"
 #include "worker/link/core/failover.h"
@@ -39,6 +40,7 @@ static void lose(struct wk_link *link, int64_t now_ns, uint32_t shard, const cha
     wk_fragments_on_lost(link, shard);
     wk_waits_end_shard(link, shard);
     wk_failover_on_lost(link, shard);
+    wk_bookmarks_on_lost(link, shard);
     if (link->conns[shard].stopped || link->out[shard].goodbye_sent || link->ending.leaving ||
         link->ending.outcome.end != WK_END_NONE) {
         wk_conn_end(link, now_ns, shard);

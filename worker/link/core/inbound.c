@@ -5,6 +5,7 @@
 
 #include "common/tensor/codec.h"
 #include "worker/link/core/adaptive.h"
+#include "worker/link/core/bookmarks.h"
 #include "worker/link/core/conn.h"
 #include "worker/link/core/ending.h"
 #include "worker/link/core/failover.h"
@@ -188,6 +189,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
         break;
     case DL_WIRE_MARKER: wk_job_on_marker(link, &message->as.marker); break;
     case DL_WIRE_RECORD: wk_failover_on_record(link, shard, &message->as.record); break;
+    case DL_WIRE_BOOKMARK: wk_bookmarks_on_message(link, shard, &message->as.bookmark); break;
     case DL_WIRE_RESUME: break; /* The shell resumes sessions by itself. */
     case DL_WIRE_HELLO:
     case DL_WIRE_RECOVERED:

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "worker/link/core/bookmarks.h"
 #include "worker/link/core/state.h"
 
 static enum dl_rc config_check(const struct wk_link_config *config, struct dl_err *err)
@@ -107,6 +108,7 @@ void wk_link_free(struct wk_link *link)
             dl_buf_release(&link->failover[i].record);
             dl_buf_release(&link->failover[i].arriving);
         }
+        wk_bookmarks_release(link);
         dl_layout_free(link->terms.layout);
         free(link->identity.tensors_wire);
         free(link->identity.tensors);

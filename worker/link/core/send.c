@@ -6,6 +6,7 @@
 
 #include "common/mem.h"
 #include "common/tensor/codec.h"
+#include "worker/link/core/bookmarks.h"
 #include "worker/link/core/conn.h"
 #include "worker/link/core/failover.h"
 #include "worker/link/core/flush.h"
@@ -259,7 +260,8 @@ static enum wk_act_type send_when_ready(struct wk_link *link, int64_t now_ns, ui
         sender->meta_was_last = true;
         return WK_ACT_SEND;
     }
-    if (wk_recover_send(link, shard, out) || send_none(link, shard, out) || send_evaluation(link, shard, out)) {
+    if (wk_recover_send(link, shard, out) || send_none(link, shard, out) || send_evaluation(link, shard, out) ||
+        wk_bookmarks_send(link, shard, out)) {
         return WK_ACT_SEND;
     }
     enum wk_act_type type = send_push(link, now_ns, shard, out, chunk);

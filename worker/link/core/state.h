@@ -220,6 +220,16 @@ struct wk_data {
     uint64_t unleased_first, leases, sequences, unleased, revoked;
 };
 
+enum wk_request { WK_REQUEST_NONE, WK_REQUEST_DUE, WK_REQUEST_SENT };
+
+struct wk_bookmarks {
+    struct wk_bookmark *first, *last; /* Unsent, except for the first `sent` characters of the first one. */
+    size_t bytes, sent;
+    enum wk_request request; /* The trainer's request for the bookmark of `key` at `position`. */
+    uint64_t key, position;
+    struct dl_buf answer;
+};
+
 struct wk_note {
     int level;
     char text[DL_ERR_TEXT_MAX];
@@ -336,6 +346,7 @@ struct wk_link {
     struct wk_ending ending;
     struct wk_tape tape;
     struct wk_data data; /* lease.c */
+    struct wk_bookmarks bookmarks;
     struct wk_recover recover;
     struct wk_notes notes;
     struct wk_evaluations evaluations; /* send.c */

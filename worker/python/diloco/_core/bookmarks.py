@@ -1,22 +1,31 @@
 """Bookmarks let a learner open a stream near a position instead of reading it from the start.
 
-They are a cache in a folder that learners may share. A missing or damaged bookmark only costs time.
+Readers, which may run in a DataLoader's workers, find them in a folder. Those that a reader publishes also go to the
+job, which stores them with the merged work, and from there into the folder of the learner that continues the stream.
+A missing or damaged bookmark only costs time.
 """
 from __future__ import annotations
 
+import base64
 import contextlib
+import hashlib
 import io
 import os
 import pathlib
 import pickle
 import re
+import struct
 import tempfile
 import uuid
+import zlib
 from typing import Any, NamedTuple
 
 from . import audit
-from .library import log
+from .library import Error, log
 
+STATE_BYTES_MAX = 512 << 10  # Compressed. As text, it has to fit DILOCO_BOOKMARK_MAX.
+_EXPANDED_BYTES_MAX = 256 << 20
+_PLACE = struct.Struct("<3Q")
 _KEPT = 256  # The newest ones reach back further than any lease that can still be returned.
 
 
@@ -41,19 +50,26 @@ class _PlainUnpickler(pickle.Unpickler):
 
 
 class Bookmarks:
-    """One file per place. The start of a part needs no content; other places hold a loader's state."""
+    """One file per place. The start of a part needs no content; other places hold a loader's state.
 
-    def __init__(self, folder: str | os.PathLike[str] | None, key: str) -> None:
+    Args:
+        key: Names the reader, alike on all learners.
+        is_strict: Whether a state that is too large for the job is an error, or stays in the folder with a warning.
+    """
+
+    def __init__(self, folder: str | os.PathLike[str] | None, key: str, is_strict: bool = False) -> None:
         if folder is None:
             self._temporary = tempfile.TemporaryDirectory(prefix="diloco-bookmarks-")
             folder = self._temporary.name
-        self._folder = pathlib.Path(folder, key)
-        self._can_write = True
+        self._folder, self._is_strict = pathlib.Path(folder, key), is_strict
+        self.number = int.from_bytes(hashlib.sha256(key.encode()).digest()[:8], "little") >> 2  # The job's key.
+        self.unsent: tuple[int, str] | None = None  # The position and text of the last one published.
+        self._can_dump = self._can_write = self._has_fitted = True
         audit.share(self._folder)
 
     def beside(self, name: str) -> Bookmarks:
         """Return separate bookmarks that last as long as these."""
-        return type(self)(self._folder.parent, f"{self._folder.name}-{name}")
+        return type(self)(self._folder.parent, f"{self._folder.name}-{name}", self._is_strict)
 
     def between(self, after: int, until: int) -> list[Place]:
         """Return the places with `after < position <= until`, nearest to `until` first."""
@@ -64,19 +80,61 @@ class Bookmarks:
     def load(self, place: Place) -> Any:
         """Return what was saved at `place`, or None. Loading never runs code from the file."""
         try:
-            return self._read(self._path(place))
-        except (OSError, EOFError, RuntimeError, LookupError, pickle.UnpicklingError):
+            return self._parse(self._path(place).read_bytes())
+        except (OSError, EOFError, RuntimeError, LookupError, ValueError, pickle.UnpicklingError):
             return None
 
-    def save(self, place: Place, content: object = None) -> None:
+    def save(self, place: Place, content: object = None) -> bytes | None:
+        """Write a bookmark to the folder. Return its bytes, or None if the content cannot be saved."""
+        try:
+            data = self._dump(content) if self._can_dump else None
+        except (RuntimeError, TypeError, AttributeError, pickle.PickleError) as error:
+            data, self._can_dump = None, False
+            log.warning("cannot save the stream's state, so resuming will reread more: %s", error)
+        if data is not None:
+            self._write(place, data)
+        return data
+
+    def publish(self, place: Place, content: object = None) -> None:
+        """Save a bookmark, and make it `unsent`.
+
+        Raises:
+            Error: If the bookmarks are strict, and the content is too large for the job.
+        """
+        if (data := self.save(place, content)) is None:
+            return
+        packed = zlib.compress(_PLACE.pack(*place) + data, 1)
+        if len(packed) <= STATE_BYTES_MAX and _PLACE.size + len(data) <= _EXPANDED_BYTES_MAX:
+            self.unsent = place.position, base64.b64encode(packed).decode()
+            return
+        text = (f"the state of the data iterator has {len(data) >> 10} KiB, or {len(packed) >> 10} KiB compressed, and "
+                f"the job stores at most {STATE_BYTES_MAX >> 10} KiB compressed: save offsets and seeds in place of "
+                "buffered items")
+        if self._is_strict:
+            raise Error(f"{text}, or give diloco.Shards an iterable without a state, which is reread after a restart")
+        if self._has_fitted:
+            log.warning("%s. Until then, a replacement that cannot read %s rereads more", text, self._folder.parent)
+        self._has_fitted = False
+
+    def take_unsent(self) -> tuple[int, str] | None:
+        unsent, self.unsent = self.unsent, None
+        return unsent
+
+    def receive(self, text: str) -> None:
+        """Write a bookmark that any learner has published to the folder."""
+        with contextlib.suppress(ValueError, zlib.error, struct.error):
+            data = zlib.decompressobj().decompress(base64.b64decode(text), _EXPANDED_BYTES_MAX)
+            self._write(Place(*_PLACE.unpack_from(data)), data[_PLACE.size:])
+
+    def _write(self, place: Place, data: bytes) -> None:
         if not self._can_write:
             return
         draft = self._folder / f"draft-{uuid.uuid4().hex}"
         try:
             self._folder.mkdir(parents=True, exist_ok=True)
-            self._write(content, draft)
+            draft.write_bytes(data)
             draft.replace(self._path(place))
-        except (OSError, RuntimeError, TypeError, AttributeError, pickle.PickleError) as error:
+        except OSError as error:
             self._can_write = False
             log.warning("cannot write stream bookmarks to %s, so resuming will reread more: %s", self._folder, error)
             return
@@ -86,13 +144,12 @@ class Bookmarks:
                 for path in sorted(paths, key=os.path.getmtime)[:-_KEPT]:
                     path.unlink()
 
-    def _read(self, path: pathlib.Path) -> Any:
-        with open(path, "rb") as file:
-            return _PlainUnpickler(file).load()
+    def _parse(self, data: bytes) -> Any:
+        return _PlainUnpickler(io.BytesIO(data)).load()
 
-    def _write(self, content: object, path: pathlib.Path) -> None:
-        _PlainUnpickler(io.BytesIO(data := pickle.dumps(content))).load()
-        path.write_bytes(data)
+    def _dump(self, content: object) -> bytes:
+        self._parse(data := pickle.dumps(content))
+        return data
 
     def _path(self, place: Place) -> pathlib.Path:
         return self._folder / "-".join(map(str, place))

@@ -14,6 +14,7 @@ from . import library
 _WAIT_SECONDS = 5.0  # For a lease that has been requested; as long as libdiloco waits for the first one.
 _POLL_SECONDS = 0.002
 _HISTORY_BYTES = 4096
+_BOOKMARK_BYTES = (768 << 10) + 1  # DILOCO_BOOKMARK_MAX, and a terminating zero.
 
 
 class JobOrder:
@@ -113,6 +114,27 @@ class Leases:
             return text.value.decode(errors="replace")
 
         return str(self._run(work))
+
+    def keep_bookmarks(self, unsent: dict[int, tuple[int, str]]) -> None:
+        """Store positions and texts with the job, by their keys. Only the leader's call has an effect."""
+        owner = self._owner()
+        if owner is not None and owner._link is not None:
+            for key, (position, text) in unsent.items():
+                owner._link.call("keep_bookmark", key, position, text.encode())
+
+    def find_bookmarks(self, keys: list[int], position: int) -> list[str]:
+        """Return the text of each key's nearest bookmark at or before `position`; empty if the job has none."""
+        def work(link: library.Link) -> list[str]:
+            texts, text = [], ctypes.create_string_buffer(_BOOKMARK_BYTES)
+            try:
+                for key in keys:
+                    link.call("find_bookmark", key, position, text, len(text))
+                    texts.append(text.value.decode(errors="replace"))
+            except library.JobAbsent as error:
+                library.log.warning("this learner rereads data to reach its place in the stream: %s", error)
+            return texts + [""] * (len(keys) - len(texts))
+
+        return list(self._run(work))
 
     def _run(self, work: Callable[[library.Link], Any]) -> Any:
         owner: Any = self._owner()

@@ -191,6 +191,8 @@ FUNCTIONS = {
     "diloco_join": [HANDLE, INFO, ERROR],
     "diloco_data": [HANDLE, U64, ctypes.POINTER(Range), ERROR],
     "diloco_data_before": [HANDLE, TEXT, U32, ERROR],
+    "diloco_keep_bookmark": [HANDLE, U64, U64, TEXT, ERROR],
+    "diloco_find_bookmark": [HANDLE, U64, U64, TEXT, U32, ERROR],
     "diloco_setting": [HANDLE, TEXT, TEXT, U32, ERROR],
     "diloco_note": [HANDLE, TEXT, U64, U64, U64, TEXT, ERROR],
     "diloco_refusal": [HANDLE, TEXT, U32, ERROR],

@@ -73,7 +73,8 @@ class BaseShards:
         Args:
             open: Returns the batches of shard `index` of `count`, for one pass and the same at every call. If that
                 iterable or its iterator has `state_dict` and `load_state_dict`, or `get_state` and `set_state`, a
-                replacement continues from a bookmark. Otherwise it rereads the shard up to its position.
+                replacement continues from the state that the job has stored, of at most 512 KiB compressed. Otherwise
+                it rereads the shard up to its position.
             count: The largest `count` that `open` supports.
             rank, ranks: This process among those of its learner that need different batches. By default all do.
 

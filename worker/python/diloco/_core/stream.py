@@ -18,6 +18,7 @@ from .resumable import has_state, override
 from .stream_reader import END, EXCLUSIVE_PARTS_MIN, HOLE, check_empty, mixed
 
 BOOKMARK_STEPS = 32
+_GATHER_STEPS = 16  # Several ranks hand their bookmarks to the leader at this interval, since that takes a collective.
 _KEPT_BATCHES = 16  # Untrained batches that stay in memory in case the loop is left and entered again.
 
 
@@ -54,6 +55,7 @@ class BaseStream:
         self._drawn = self._first_drawn = self._steps = self._lookahead = self._epoch = 0
         self._is_iterating = self._has_iterated = self._was_leased = False
         self._reading_thread = 0
+        self._following = self._unsent_steps = 0  # The position after the last one read; steps since the last send.
         self._open: Iterator[Any] | None = None  # Serves a script that calls next() on the loader itself.
 
     def _take_over(self, leases: Leases, bookmarks: Bookmarks) -> None:
@@ -89,6 +91,7 @@ class BaseStream:
         if not self._has_iterated:
             raise library.Error("this step's batch did not come from the job's data: create the loader's iterator "
                                 "after diloco.Learner(model, data=loader), and pass the loader that the loop reads")
+        self._send_bookmarks(self._leases)
         drawn, self._drawn, self._steps = self._drawn, 0, self._steps + 1
         if self._steps == 1:
             self._first_drawn = drawn
@@ -103,6 +106,32 @@ class BaseStream:
             self._reader.look_for_end()
             self._leases.set_pass(self._pass_length())
         return taken
+
+    def _take_unsent(self) -> dict[int, tuple[int, str]]:
+        return {one.number: unsent for one in self._reader.all_bookmarks() if (unsent := one.take_unsent())}
+
+    def _send_bookmarks(self, leases: Leases) -> None:
+        self._unsent_steps += 1
+        if self._ranks and self._unsent_steps < _GATHER_STEPS:
+            return
+        self._unsent_steps = 0
+        own = self._take_unsent()
+        if self._ranks:
+            own = {key: unsent for of_rank in self._ranks.gather_objects(own) for key, unsent in of_rank.items()}
+        if own:
+            leases.keep_bookmarks(own)
+
+    def _fetch_bookmarks(self, leases: Leases, position: int) -> None:
+        """Get the job's bookmarks for a position, unless it is near a start, or the reader gets there by reading on."""
+        start = position - position % self._reader.span if self._reader.is_exclusive else 0
+        if position - start < BOOKMARK_STEPS or start < self._following <= position:
+            return
+        own = {one.number: one for one in self._reader.all_bookmarks()}
+        keys = sorted(set().union(*self._ranks.gather_objects(list(own))) if self._ranks else own)
+        for key, text in zip(keys, leases.find_bookmarks(keys, position)):
+            if text and key in own:
+                own[key].receive(text)
+        self._reader.close()
 
     def _pass_length(self) -> int:
         return int(self._count * self._reader.span if self._reader.is_exclusive else self._reader.pass_length)
@@ -162,7 +191,11 @@ class BaseStream:
             leased, count = leases.next_position(wait=expects_lease)
             position = self._unleased(leases, part_has_ended) if leased is None else leased
             self._was_leased, taken = leased is not None, taken + count
-            value = self._reader.read(position)
+            if leased is not None:
+                self._fetch_bookmarks(leases, position)
+            value, self._following = self._reader.read(position), position + 1
+            if leased is None:  # The ledger never counts this position, so the job would keep its bookmarks for good.
+                self._take_unsent()
             leases.set_pass(self._pass_length())
             part_has_ended = value is END
             if value is HOLE:

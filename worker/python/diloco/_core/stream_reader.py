@@ -14,7 +14,7 @@ import contextlib
 import copy
 import hashlib
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
 from . import library
@@ -110,7 +110,11 @@ class BaseReader(abc.ABC):
                 check_empty(empty_parts, self._count)
                 self._open(Place(self.place.position, self.place.part + 1, 0))
                 if self.bookmarks is not None:
-                    self.bookmarks.save(self.place)
+                    self.bookmarks.publish(self.place)
+
+    def all_bookmarks(self) -> list[Bookmarks]:
+        """Return the bookmarks that this rank exchanges with the job. Their `unsent` has a ledger position."""
+        return [] if self.bookmarks is None else [self.bookmarks]
 
     def close(self) -> None:
         """Drop the open part, which stops its workers."""
@@ -123,7 +127,10 @@ class BaseReader(abc.ABC):
         if not start.position <= self.place.position <= position:
             self.close()
         nearest = start if self._batches is None else self.place
-        for place in self.bookmarks.between(nearest.position, position) if self.bookmarks is not None else ():
+        places = self.bookmarks.between(nearest.position, position) if self.bookmarks is not None else []
+        if self.pool is not None and position > nearest.position:
+            places = sorted(set(places).intersection(*self.pool.gather_objects(places)), reverse=True)
+        for place in places:
             if place.batch == 0:
                 self._open(place)
                 break
@@ -148,23 +155,32 @@ class BaseReader(abc.ABC):
             if state is not None:
                 holder.load_state_dict(state)
             self._batches = iter(loader)
-        if self.pool is not None:
-            self._batches, holder = _pooled(self._batches, self.pool), None
         self.place, self._state_holder = place, holder
+        if state is None:
+            self._join_pool()
+
+    def _join_pool(self) -> None:
+        def forget_state() -> None:  # A rank's own state does not tell what it has lent or borrowed.
+            self._state_holder = None
+
+        if self.pool is not None and self._batches is not None:
+            self._batches = _pooled(self._batches, self.pool, forget_state)
+
+    def _holds_in_pool(self, holds: bool) -> bool:
+        return holds if self.pool is None else all(self.pool.gather_numbers(holds))
 
     def _restore(self, place: Place) -> bool:
         """Open a bookmark with a state. A state that misses a buffer would shift every later position, so the next
         batch has to be the one that followed when the state was saved."""
-        if not self._trusts_state or self.bookmarks is None:
-            return False
-        saved = self.bookmarks.load(place)
-        if saved is None:
+        saved: Any = self.bookmarks.load(place) if self._trusts_state and self.bookmarks is not None else None
+        if not self._holds_in_pool(saved is not None):
             return False
         self._open(place, saved["state"])
         batch = self._draw()
-        if self._batches is not None and self.digest(batch) == saved["next"]:
+        if self._batches is not None and self._holds_in_pool(self.digest(batch) == saved["next"]):
             self._batches = itertools.chain([batch], self._batches)
             self._restored = place
+            self._join_pool()
             return True
         library.log.warning("the stream's state_dict() does not reproduce its next batch, so resuming has to reread "
                             "data. Include buffers and random generators in the state")
@@ -189,12 +205,12 @@ class BaseReader(abc.ABC):
         place, (state, batch), self._ahead = self.place, self._ahead or self._pull(), None
         if batch is not END:
             self.place = Place(place.position + 1, place.part, place.batch + 1)
-            if state is not None and self.bookmarks is not None:
-                self.bookmarks.save(place, {"state": state, "next": self.digest(batch)})
+            if state is not None and self._state_holder is not None and self.bookmarks is not None:
+                self.bookmarks.publish(place, {"state": state, "next": self.digest(batch)})
         return batch
 
 
-def _pooled(batches: Iterator[Any], ranks: Any) -> Iterator[Any]:
+def _pooled(batches: Iterator[Any], ranks: Any, on_lending: Callable[[], None]) -> Iterator[Any]:
     """Yield equally many batches on all ranks. Shards differ in length, so a rank that runs out gets batches from the
     others. Only a last round that cannot serve every rank is dropped."""
     spare: list[Any] = []  # The same on all ranks.
@@ -203,6 +219,7 @@ def _pooled(batches: Iterator[Any], ranks: Any) -> Iterator[Any]:
         if all(ranks.gather_numbers(len(own))):
             yield own[0]
             continue
+        on_lending()
         more = [batch for offered in ranks.gather_objects(own) for batch in offered]
         if not more:
             return

@@ -1,7 +1,7 @@
 """Bookmarks (_core/bookmarks.py) whose states may hold tensors."""
 from __future__ import annotations
 
-import pathlib
+import io
 from typing import Any
 
 import torch
@@ -11,8 +11,9 @@ from .._core.bookmarks import Place  # noqa: F401
 
 
 class Bookmarks(bookmarks.Bookmarks):
-    def _read(self, path: pathlib.Path) -> Any:
-        return torch.load(path, weights_only=True)
+    def _parse(self, data: bytes) -> Any:
+        return torch.load(io.BytesIO(data), weights_only=True)
 
-    def _write(self, content: object, path: pathlib.Path) -> None:
-        torch.save(content, path)
+    def _dump(self, content: object) -> bytes:
+        torch.save(content, buffer := io.BytesIO())
+        return buffer.getvalue()

@@ -15,7 +15,7 @@ import torch
 
 from .. import chance
 from .._core.job import admits_older_packages
-from .._core.resumable import clone
+from .._core.resumable import BaseShards, clone
 from .._core.stream import BOOKMARK_STEPS, BaseStream, Batch
 from ..ranks import Ranks
 from . import fingerprint, loaders
@@ -47,8 +47,8 @@ class Stream(BaseStream):
         parts: The most groups to split the shards into. Shuffle buffers only mix within a group. By default each
             group has one shard per worker of the job's first learner.
         seed: Seeds the order of the groups and the stream's random numbers. The same on every learner.
-        bookmarks: A folder for this run that outlives the learners. By default it is in the folder of `diloco run`,
-            or else in DILOCO_STATE_DIR.
+        bookmarks: A folder for this run that outlives the learners, for states that the job does not store. By
+            default it is in the folder of `diloco run`, or else in DILOCO_STATE_DIR.
 
     Raises:
         TypeError: If the loader does not read an IterableDataset.
@@ -121,7 +121,9 @@ class Stream(BaseStream):
             return
         rank = self._ranks.rank if self._ranks and self._batcher is None else 0
         key = (self.identity(), os.environ.get("DILOCO_JOB"), leases.history(), rank)
-        self._take_over(leases, Bookmarks(self._folder, fingerprint.digest(key)))
+        # Scripts for version 0.2 may have datasets whose state is too large for the job.
+        is_strict = isinstance(self._parts.source.dataset, BaseShards) or loaders.is_resumable(self._loader)
+        self._take_over(leases, Bookmarks(self._folder, fingerprint.digest(key), is_strict))
 
     # --- inside ---
 

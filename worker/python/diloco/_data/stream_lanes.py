@@ -119,8 +119,8 @@ class _Lane:
 
 @dataclasses.dataclass(eq=False)
 class _Rounds(IterableDataset[Any]):
-    """Yields a worker's share of each round, from `first` on and without end, as [lane, size, value] for each of its
-    lanes. The size of a lane that has ended is -1 minus its number of blocks."""
+    """Yields a worker's share of each round, from `first` on and without end, as [lane, size, value, bookmark] for
+    each of its lanes. The size of a lane that has ended is -1 minus its number of blocks."""
 
     readers: dict[int, Reader]
     first: int
@@ -137,14 +137,16 @@ class _Rounds(IterableDataset[Any]):
             yield entries
 
     def _read(self, lane: int, position: int) -> list[Any]:
+        reader = self.readers[lane]
         with _outside_worker():
-            items = self.readers[lane].read(position)
+            items = reader.read(position)
         if items is END:
-            return [lane, -1 - self.readers[lane].place.batch, None]
+            return [lane, -1 - reader.place.batch, None, None]
+        unsent = None if reader.bookmarks is None else reader.bookmarks.take_unsent()
         if self.collate is None:
-            return [lane, len(items), packed(items) if get_worker_info() else items]
+            return [lane, len(items), packed(items) if get_worker_info() else items, unsent]
         with chance.seeded(chance.mixed(self.seed, lane, position)):
-            return [lane, len(items), self.collate(items)]
+            return [lane, len(items), self.collate(items), unsent]
 
 
 class LaneReader:
@@ -168,6 +170,7 @@ class LaneReader:
         self._sizes: list[int] = []
         self._values: dict[int, Any] = {}
         self._ahead: tuple[list[int], dict[int, Any]] | None = None  # Those of the next round.
+        self._lane_bookmarks: dict[int, Bookmarks] = {}
 
     @property
     def epoch(self) -> int:
@@ -198,11 +201,18 @@ class LaneReader:
             check_empty(empty_parts, self._layout.parts)
             self._open(Place(self._start.position + length * self._layout.lanes, self._start.part + 1, 0), position)
             if self.bookmarks is not None and (self._shares.ranks is None or self._shares.ranks.is_leader):
-                self.bookmarks.save(self._start)
+                self.bookmarks.publish(self._start)
         self.place = Place(position + 1, self._start.part, 0)
         lane = (position - self._start.position) % self._layout.lanes
         size = self._sizes[lane]
         return HOLE if size < 0 else Block(position, size, lane % self._shares.size, self._values.get(lane))
+
+    def all_bookmarks(self) -> list[Bookmarks]:
+        """Return the bookmarks that this rank exchanges with the job. Their `unsent` has a ledger position."""
+        if self.bookmarks is None:
+            return []
+        starts = [] if self.is_exclusive else [self.bookmarks]
+        return [*starts, *map(self._bookmarks_of, self._lanes)]
 
     def close(self) -> None:
         """Drop the open part, which stops its workers."""
@@ -242,6 +252,13 @@ class LaneReader:
         reader.bookmarks = self.bookmarks.beside(f"lane{lane}") if self.bookmarks is not None else None
         return reader
 
+    def _bookmarks_of(self, lane: int) -> Bookmarks:
+        """Return this process's view of a lane's bookmarks. The lane's reader has its own, with its own positions."""
+        assert self.bookmarks is not None
+        if lane not in self._lane_bookmarks:
+            self._lane_bookmarks[lane] = self.bookmarks.beside(f"lane{lane}")
+        return self._lane_bookmarks[lane]
+
     def _read_until(self, position: int) -> int | None:
         """Read the round of `position`. If the part ends before it, return the part's number of rounds."""
         while not self._sizes or max(self._sizes) >= 0:
@@ -256,8 +273,11 @@ class LaneReader:
         assert self._rounds is not None
         sizes, values = [0] * self._layout.lanes, {}
         for _ in range(max(self._workers, 1)):
-            for lane, size, value in next(self._rounds):
+            for lane, size, value, unsent in next(self._rounds):
                 sizes[lane], values[lane] = size, value
+                if unsent is not None:
+                    start_of_round = self._start.position + unsent[0] % _LANE_SPAN * self._layout.lanes
+                    self._bookmarks_of(lane).unsent = start_of_round, unsent[1]
         if self._shares.ranks is not None:
             everybody = self._shares.ranks.gather(torch.tensor(sizes, device="cpu")).tolist()
             of_share = dict(zip(self._shares.of_rank, everybody))

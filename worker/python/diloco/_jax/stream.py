@@ -101,7 +101,7 @@ class JaxStream(BaseStream):
 
     def begin(self, leases: Leases) -> None:
         key = mixed(self._identity, os.environ.get("DILOCO_JOB"), leases.history(), self._rank)
-        self._take_over(leases, Bookmarks(self._folder, f"{key:x}"))
+        self._take_over(leases, Bookmarks(self._folder, f"{key:x}", is_strict=True))
 
     def fill(self) -> None:
         """Positions are taken as the loop reads."""
