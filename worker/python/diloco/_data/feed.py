@@ -94,7 +94,7 @@ class Feed:
         if self._hooks is None:
             is_needed = self._source is None and batch is None
             self._hooks = [_InputHook(checks).register(module) for module in _entry_points(model) if is_needed]
-        elif not checks.is_early:
+        elif self._hooks and not checks.is_early:
             self._remove_hooks()
 
     def _remove_hooks(self) -> None:

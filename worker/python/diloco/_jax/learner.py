@@ -43,6 +43,8 @@ class _Late:
 
     def next(self, value: Any) -> float | None:
         """Add a step's value, and return the oldest one that is ready."""
+        if value is None and not self._values:
+            return None
         if isinstance(value, jax.Array):
             if value.shape:
                 raise Error(f"loss and learning_rate must be scalars, not of the shape {value.shape}")
@@ -50,14 +52,16 @@ class _Late:
             value.copy_to_host_async()
         if value is not None:
             self._values.append(value)
-        if not self._values or self._is_pending():
+        oldest = self._values[0]
+        if not isinstance(oldest, jax.Array):
+            return float(self._values.popleft())
+        if oldest.is_deleted():
+            self._values.popleft()
             return None
-        value = self._values.popleft()
-        return None if isinstance(value, jax.Array) and value.is_deleted() else float(jax.device_get(value))
-
-    def _is_pending(self) -> bool:
-        return any(isinstance(one, jax.Array) and not one.is_deleted() and not one.is_ready()
-                   for one in list(self._values)[:1])
+        if not oldest.is_ready():
+            return None
+        with jax.transfer_guard_device_to_host("allow"):
+            return float(self._values.popleft())
 
 
 class JaxMember(BaseMember):

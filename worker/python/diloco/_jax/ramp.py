@@ -58,6 +58,8 @@ class Ramp:
 
     def shorten(self, leaves: list[Any]) -> None:
         """Call with the leaves that the step has returned. They are replaced in the list."""
+        if not self._before:
+            return
         factor, self._steps = np.float32(ramp.factor(self._steps)), self._steps + 1
         for index in list(self._before):
             with arrays.own_settings():

@@ -70,12 +70,13 @@ class Tree:
 
     def __init__(self, given: Any, what: str) -> None:
         self.structure: Any = jax.tree.structure(pytree(given))
-        self.is_in_place, self._what = _is_module(given) or _is_optimizer(given), what
+        self._is_module, self._what = _is_module(given), what
+        self.is_in_place = self._is_module or _is_optimizer(given)
         self._owner: Any = None
         self._held: list[Any] = []  # The owner's leaves.
 
     def leaves(self, given: Any) -> list[Any]:
-        leaves, found = jax.tree.flatten(pytree(given))
+        leaves, found = jax.tree.flatten(pytree(given) if self._is_module else given)
         if found != self.structure:
             raise Error(f"{self._what} must keep the structure that the learner was created with, {self.structure}, "
                         f"but is {found}")
