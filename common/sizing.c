@@ -6,17 +6,22 @@
 #include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/tensor/layout.h"
+#include "common/wire/backlog.h"
 
 #define MIB (UINT64_C(1) << 20)
 #define PROCESS_BYTES (64 * MIB) /* A syncer without a model. */
 #define RCLONE_BYTES (256 * MIB)
+#define SESSIONS 8             /* Of remote learners whose transfers a load balancer cuts. Each keeps a backlog. */
 #define TAPE_BYTES (128 * MIB) /* Its window, the history and SQLite's log. */
 
 /* Float32 fragments beside the one that a merge writes: older versions that are still being committed or sent, and the
  * uncompressed first upload. */
 #define SCRATCH_FRAGMENTS 3
 /* A request has room for so many pushes, or one for each of the shard's fragments, whatever the number of learners. */
-#define PUSHES_MIN 8
+#define PUSHES_MIN 8u
+/* The warm-up and the end pull all fragments at once. So many learners have room for that, and for a mirror if the job
+ * needs them. Beyond its limits, a syncer defers pushes to a later round and sends updates in bf16. */
+#define SERVED_LEARNERS 4u
 #define MEMORY_HEADROOM_PERCENT 25
 
 #define LIVE_COPIES 2            /* SY_STORE_KEEP */
@@ -59,31 +64,82 @@ static uint64_t copy_bytes(const struct dl_sync_spec *sync, uint64_t elements)
            (dl_sync_streams(sync) ? float_bytes(elements) : 0);
 }
 
-struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, uint32_t learners)
+struct shard {                   /* The one with the most fragments. */
+    uint64_t fragment, elements; /* Elements of one fragment, and of all. The rest is in bytes. */
+    uint64_t resident;           /* Arrays, scratch, and one delta of each fragment. */
+    uint64_t push;               /* One push. */
+    uint64_t pushes, mirrors;    /* What a request counts for them. */
+};
+
+/* Without the update stream, only a mirror lets a learner have quantized updates. The syncer chooses those unless
+ * float32 takes less than a quarter of the interval, which few links achieve with a large model. */
+static bool needs_mirrors(const struct dl_sync_spec *sync)
+{
+    return !dl_sync_streams(sync) &&
+           (sync->tuned.broadcast_compression || sync->broadcast_compression >= DL_CODEC_INT8);
+}
+
+static struct shard shard_of(const struct dl_spec *spec, uint64_t parameters, uint32_t learners)
 {
     const struct dl_sync_spec *sync = &spec->sync;
     uint64_t fragments = DL_MAX(sync->fragments, 1u), shards = DL_MAX(spec->syncer.shards, 1u);
     uint64_t fragment = (parameters / fragments + DL_BLOCK - 1) / DL_BLOCK * DL_BLOCK;
     uint64_t held = (fragments + shards - 1) / shards, elements = held * fragment;
-
+    uint64_t served = DL_MIN(learners, SERVED_LEARNERS);
     enum dl_codec updates = dl_fast_update_codec(sync, sync->interval);
     uint64_t push = dl_codec_bytes(dl_fast_push_codec(sync, sync->interval, updates), fragment);
-    uint64_t resident = dl_sizing_arrays(sync, elements, fragment) + SCRATCH_FRAGMENTS * float_bytes(fragment) +
-                        (dl_sync_streams(sync) ? dl_codec_bytes(updates, elements) : 0);
-    uint64_t pushes = DL_MAX(DL_MAX(held, (uint64_t)learners), (uint64_t)PUSHES_MIN);
+    return (struct shard){
+        .fragment = fragment,
+        .elements = elements,
+        .resident = dl_sizing_arrays(sync, elements, fragment) + SCRATCH_FRAGMENTS * float_bytes(fragment) +
+                    (dl_sync_streams(sync) ? dl_codec_bytes(updates, elements) : 0),
+        .push = push,
+        .pushes = DL_MAX(held * DL_MAX(served, UINT64_C(1)), (uint64_t)DL_MAX(learners, PUSHES_MIN)) * push,
+        .mirrors = needs_mirrors(sync) ? served * float_bytes(elements) : 0,
+    };
+}
 
-    uint64_t copy = copy_bytes(sync, elements);
+static uint64_t process_bytes(const struct dl_spec *spec)
+{
+    return PROCESS_BYTES + (spec->bucket.url[0] != 0 ? RCLONE_BYTES : 0) +
+           (spec->syncer.expose.type != DL_EXPOSE_NONE ? SESSIONS * (uint64_t)DL_BACKLOG_BYTES : 0);
+}
+
+static uint64_t left_after(uint64_t bytes, uint64_t taken)
+{
+    return bytes - DL_MIN(bytes, taken);
+}
+
+/* Pushes come first, then the mirrors that the request counts, and the two share the rest. A syncer that is too small
+ * still accepts pushes, since it could not merge otherwise. */
+struct dl_memory_limits dl_sizing_limits(const struct dl_spec *spec, uint64_t parameters, uint64_t available)
+{
+    uint32_t learners = DL_MAX(spec->learners.replicas, 1u);
+    const struct shard shard = shard_of(spec, parameters, learners);
+    uint64_t spare = left_after(available, shard.resident);
+    uint64_t one_round = learners * dl_codec_bytes(spec->sync.compression, shard.fragment); /* At the finest codec. */
+    uint64_t mirrors = DL_MIN(shard.mirrors, left_after(spare, shard.pushes));
+    mirrors += left_after(spare, shard.pushes + mirrors) / 2;
+    return (struct dl_memory_limits){.pushes = DL_MAX(spare - mirrors, DL_MIN(one_round, available / 2)),
+                                     .mirrors = mirrors};
+}
+
+struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, uint32_t learners)
+{
+    const struct shard shard = shard_of(spec, parameters, learners);
+    uint64_t copy = copy_bytes(&spec->sync, shard.elements);
     bool has_checkpoints = spec->syncer.checkpoint_seconds > 0;
     uint64_t kept = LIVE_COPIES + DL_CHECKPOINT_FREE_COPIES + (has_checkpoints ? DL_CHECKPOINTS_KEPT : 0u);
     uint64_t weights = parameters * sizeof(float);
     return (struct dl_sizing){
-        .memory_least = resident + learners * push,
-        .memory_request = PROCESS_BYTES + (spec->bucket.url[0] != 0 ? RCLONE_BYTES : 0) +
-                          with_headroom(resident + pushes * push, MEMORY_HEADROOM_PERCENT),
+        .memory_least = shard.resident + learners * shard.push,
+        .memory_request =
+            process_bytes(spec) + shard.mirrors + with_headroom(shard.resident + shard.pushes, MEMORY_HEADROOM_PERCENT),
+        .memory_mirrors = shard.mirrors,
         .volume_live = LIVE_COPIES * copy,
         .volume_least = (LIVE_COPIES + (has_checkpoints ? DL_CHECKPOINT_FREE_COPIES + CHECKPOINTS_LEAST : 0u)) * copy,
         .volume_request = TAPE_BYTES + with_headroom(kept * copy, DISK_HEADROOM_PERCENT),
         .weights = weights,
-        .output_request = with_headroom(EXPORT_COPIES * weights + float_bytes(fragment), DISK_HEADROOM_PERCENT),
+        .output_request = with_headroom(EXPORT_COPIES * weights + float_bytes(shard.fragment), DISK_HEADROOM_PERCENT),
     };
 }

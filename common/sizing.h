@@ -9,11 +9,12 @@
 #include "common/spec/spec.h"
 
 /* Raise this with any change of the results. It keeps an upgraded operator from restarting syncers for them. */
-#define DL_SIZING_VERSION 1
+#define DL_SIZING_VERSION 2
 
 struct dl_sizing {           /* All in bytes, and for the shard with the most fragments. */
     uint64_t memory_least;   /* The model's arrays, and one open round. */
     uint64_t memory_request; /* What a syncer should be given, including its process and headroom. */
+    uint64_t memory_mirrors; /* The part of that request without which updates only get larger. */
     uint64_t volume_live;    /* The versions that training cannot do without. */
     uint64_t volume_least;   /* Those, and room for a few checkpoints if the job makes any. */
     uint64_t volume_request; /* What holds all checkpoints that are kept, including headroom. */
@@ -23,6 +24,14 @@ struct dl_sizing {           /* All in bytes, and for the shard with the most fr
 
 /* `parameters` 0: the model is not known yet. `learners` 0: a request that does not depend on their number. */
 struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, uint32_t learners);
+
+struct dl_memory_limits { /* What a running syncer may take beside its arrays, in bytes. */
+    uint64_t pushes, mirrors;
+};
+
+/* Divides the memory that is `available` before the model is allocated. With that of the request, a syncer has room for
+ * all that the request counts. */
+struct dl_memory_limits dl_sizing_limits(const struct dl_spec *spec, uint64_t parameters, uint64_t available);
 
 /* The memory without which a shard of so many elements cannot merge at all. `largest` is its largest fragment. */
 uint64_t dl_sizing_arrays(const struct dl_sync_spec *sync, uint64_t elements, uint64_t largest);

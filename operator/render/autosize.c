@@ -161,7 +161,8 @@ static bool find_split(const struct dl_spec *spec, uint64_t parameters, struct r
              shards++) {
             out->syncer.shards = shards;
             const struct dl_sizing needs = dl_sizing_of(out, parameters, spec->learners.replicas);
-            if ((double)needs.memory_request <= room.memory && gib_of(needs.volume_request) * GIB <= room.volume) {
+            if ((double)(needs.memory_request - needs.memory_mirrors) <= room.memory &&
+                gib_of(needs.volume_request) * GIB <= room.volume) {
                 return true;
             }
         }

@@ -34,8 +34,8 @@ enum dl_rc sy_server_build_layout(const struct sy_server *server, const uint8_t 
 }
 
 /* How much memory all pushes together may use. By default there is room for one push of every learner for every
- * fragment at once, but for no more than half of the memory that is left. */
-static uint64_t push_limit(const struct sy_server *server)
+ * fragment at once, if there is `room` for that. */
+static uint64_t push_limit(const struct sy_server *server, uint64_t room)
 {
     if (server->options->push_bytes_max != 0) {
         return server->options->push_bytes_max;
@@ -48,15 +48,7 @@ static uint64_t push_limit(const struct sy_server *server)
             dl_codec_bytes(sy_buffer_codec(server->spec->sync.compression), elements) * server->spec->learners.max +
             dl_codec_bytes(DL_CODEC_NONE, elements);
     }
-    return DL_MIN(shard_bytes, dl_machine_memory() / 2);
-}
-
-/* Mirrors may use half of the memory that is left beside two versions of every fragment. */
-static uint64_t mirror_limit(const struct sy_server *server)
-{
-    uint64_t left = dl_machine_memory(),
-             versions = 2 * sizeof(float) * server->fragments->layout->elements / server->spec->syncer.shards;
-    return left > versions ? (left - versions) / 2 : 0;
+    return DL_MIN(shard_bytes, room);
 }
 
 /* Counts what every merge needs. Pushes and mirrors adapt to the memory that is left. */
@@ -78,6 +70,7 @@ enum dl_rc sy_server_check_memory(const struct sy_server *server, const struct d
 
 enum dl_rc sy_server_use_layout(struct sy_server *server, struct dl_layout *layout, struct dl_err *err)
 {
+    const struct dl_memory_limits limits = dl_sizing_limits(server->spec, layout->elements, dl_machine_memory());
     enum dl_rc rc = sy_pipeline_set_layout(server->pipeline, layout, err);
     if (rc != DL_OK) {
         dl_layout_free(layout);
@@ -85,8 +78,8 @@ enum dl_rc sy_server_use_layout(struct sy_server *server, struct dl_layout *layo
         return rc;
     }
     sy_fragments_set_layout(server, layout);
-    sy_incoming_set_limit(server, push_limit(server));
-    sy_core_set_layout(server->core, layout, mirror_limit(server));
+    sy_incoming_set_limit(server, push_limit(server, limits.pushes));
+    sy_core_set_layout(server->core, layout, limits.mirrors);
     dl_info("layout tensors=%u parameters=%" PRIu64 " fragments=%u largest=%" PRIu64 " hash=%016" PRIx64
             " push_bytes_max=%" PRIu64,
             layout->tensor_count, layout->elements, layout->fragment_count, layout->padded_elements_max, layout->hash,

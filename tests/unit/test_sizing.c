@@ -138,10 +138,35 @@ static void test_more_shards_need_less_memory(void)
     CU_ASSERT(given.memory < 17e9 && given.problem.reason[0] == 0);
 }
 
+/* A syncer whose limit is its request must not allow itself more, nor less than the request is for. */
+static void test_pushes_and_mirrors_stay_within_the_memory(void)
+{
+    static const char *const syncs[] = {"", "outerOptimizer: {type: nesterov}", "outerOptimizer: {type: adamw}"};
+    const uint64_t parameters = UINT64_C(6) << 30, elements = parameters / 6, mirror = 4 * elements;
+    for (size_t i = 0; i < DL_COUNT_OF(syncs); i++) {
+        struct dl_spec *spec = spec_of((struct job){.shards = 6, .sync = syncs[i]});
+        const struct dl_sizing needs = dl_sizing_of(spec, parameters, 4);
+        const uint64_t arrays = dl_sizing_arrays(&spec->sync, elements, elements / 4);
+        for (uint64_t memory = needs.memory_least; memory < 4 * needs.memory_request; memory += memory / 8) {
+            const struct dl_memory_limits limits = dl_sizing_limits(spec, parameters, memory);
+            CU_ASSERT(arrays + limits.pushes + limits.mirrors <= memory);
+            CU_ASSERT(limits.pushes >= 4 * dl_codec_bytes(DL_CODEC_INT4, elements / 4));
+        }
+        const struct dl_memory_limits limits = dl_sizing_limits(spec, parameters, needs.memory_request);
+        CU_ASSERT_EQUAL(limits.mirrors / mirror, i == 0 ? 0 : 4);
+        CU_ASSERT(limits.pushes >= 4 * dl_codec_bytes(i == 0 ? DL_CODEC_INT4 : DL_CODEC_INT8, elements));
+        CU_ASSERT(dl_sizing_limits(spec, parameters, arrays / 2).pushes > 0);
+        CU_ASSERT_EQUAL(dl_sizing_of(spec, parameters, 0).memory_mirrors, 0); /* A job that is sized keeps its size. */
+        spec->syncer.expose.type = DL_EXPOSE_INGRESS;
+        CU_ASSERT_EQUAL(dl_sizing_of(spec, parameters, 4).memory_request - needs.memory_request, 128 << 20);
+        dl_spec_free(spec);
+    }
+}
+
 static void test_only_what_is_omitted_is_filled_in(void)
 {
     struct given given = give((struct job){.parameters = 1e8});
-    CU_ASSERT(given.memory > 1e9 && given.memory < 1.3e9 && given.limit == 0);
+    CU_ASSERT(given.memory > 1.2e9 && given.memory < 1.5e9 && given.limit == 0);
     CU_ASSERT(given.cores == 0.2 && given.volume == 20 * 0x1p30 && given.output == given.volume);
 
     uint32_t violations = op_range_violations("must be less than or equal to memory limit of 256Mi, "
@@ -202,6 +227,7 @@ static void test_the_capacity_page_has_these_figures(void)
 
 UNIT_MAIN("sizing", {"every job fits or gets advice that works", test_every_job_fits_or_gets_advice_that_works},
           {"more shards need less memory", test_more_shards_need_less_memory},
+          {"pushes and mirrors stay within the memory", test_pushes_and_mirrors_stay_within_the_memory},
           {"only what is omitted is filled in", test_only_what_is_omitted_is_filled_in},
           {"the built-in model is known without sizing", test_the_built_in_model_is_known_without_sizing},
           {"the capacity page has these figures", test_the_capacity_page_has_these_figures})
