@@ -1,6 +1,7 @@
 /* Reads a job in a cluster: its object, and its syncers' pages through the API server. */
 #include "operator/cli/cluster.h"
 
+#include <assert.h>
 #include <openssl/crypto.h>
 #include <openssl/evp.h>
 #include <stdio.h>
@@ -291,6 +292,7 @@ struct question {
     uint32_t first_shard, count;
     uint16_t port;
     const char *page;
+    const char *const *pages; /* In place of `page`: one for each request. */
     int64_t timeout_ms;
     bool is_once; /* It has an effect, so it is not sent the other way when its fate is unknown. */
 };
@@ -308,7 +310,7 @@ static void ask_by(struct op_cluster *cluster, enum route route, const struct qu
             snprintf(syncer, sizeof syncer, "%s-syncer-%u", cluster->job, question->first_shard + i);
             answer->rc = (route == ROUTE_FORWARD ? op_api_pod_forward : op_api_pod_proxy)(
                 cluster->client, cluster->namespace, question->pod != NULL ? question->pod : syncer, question->port,
-                question->page, question->timeout_ms, to, &answer->err);
+                question->pages != NULL ? question->pages[i] : question->page, question->timeout_ms, to, &answer->err);
             answer->is_there = answer->rc != DL_OK;
         }
     }
@@ -432,32 +434,32 @@ enum dl_rc op_cluster_await_shard(struct op_cluster *cluster, uint32_t shard, co
     }
 }
 
-static void ask_export_port(struct op_cluster *cluster, const char *pod, const char *page, int64_t timeout_ms,
-                            struct answer *answer)
+enum dl_rc op_cluster_download(struct op_cluster *cluster, const char *pod, const char *const *pages,
+                               struct dl_buf *bodies, uint32_t count, struct dl_err *err)
 {
+    assert(count <= DL_SPEC_SHARDS_MAX);
+    struct answer answers[DL_SPEC_SHARDS_MAX] = {{0}};
     const struct question question = {
-        .pod = pod, .count = 1, .port = OP_EXPORT_PORT, .page = page, .timeout_ms = timeout_ms};
-    ask_pods(cluster, &question, answer);
-}
-
-enum dl_rc op_cluster_download(struct op_cluster *cluster, const char *pod, const char *page, struct dl_buf *body,
-                               struct dl_err *err)
-{
-    struct answer answer = {.rc = DL_AGAIN};
-    ask_export_port(cluster, pod, page, WAIT_NS / DL_NS_PER_MS, &answer);
-    if (answer.rc == DL_OK) {
-        dl_buf_append(body, answer.text, answer.size);
-    } else {
-        *err = answer.err;
+        .pod = pod, .count = count, .port = OP_EXPORT_PORT, .pages = pages, .timeout_ms = WAIT_NS / DL_NS_PER_MS};
+    ask_pods(cluster, &question, answers);
+    enum dl_rc rc = DL_OK;
+    for (uint32_t i = 0; i < count; i++) {
+        if (answers[i].rc == DL_OK) {
+            dl_buf_append(&bodies[i], answers[i].text, answers[i].size);
+        } else if (rc == DL_OK) {
+            rc = answers[i].rc;
+            *err = answers[i].err;
+        }
+        free(answers[i].text);
     }
-    free(answer.text);
-    return answer.rc;
+    return rc;
 }
 
 enum dl_rc op_cluster_try_download(struct op_cluster *cluster, struct dl_err *err)
 {
     struct answer answer = {.rc = DL_AGAIN};
-    ask_export_port(cluster, NULL, "healthz", ANSWER_MS, &answer); /* Its refusal shows that it was reached. */
+    const struct question question = {.count = 1, .port = OP_EXPORT_PORT, .page = "healthz", .timeout_ms = ANSWER_MS};
+    ask_pods(cluster, &question, &answer); /* Its refusal shows that it was reached. */
     free(answer.text);
     *err = answer.err;
     return answer.is_from_pod ? DL_OK : answer.rc;

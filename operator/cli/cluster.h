@@ -55,9 +55,10 @@ DL_MUST_CHECK enum dl_rc op_cluster_ask_shard(struct op_cluster *cluster, uint32
 DL_MUST_CHECK enum dl_rc op_cluster_await_shard(struct op_cluster *cluster, uint32_t shard, const char *page,
                                                 char **text, struct dl_err *err);
 
-/* Sends GET /`page` to the export port of any pod, and appends the response to `body`. */
-DL_MUST_CHECK enum dl_rc op_cluster_download(struct op_cluster *cluster, const char *pod, const char *page,
-                                             struct dl_buf *body, struct dl_err *err);
+/* Gets up to DL_SPEC_SHARDS_MAX pages at once from the export port of any pod, and appends each response to its body.
+ * Fails if any request does. */
+DL_MUST_CHECK enum dl_rc op_cluster_download(struct op_cluster *cluster, const char *pod, const char *const *pages,
+                                             struct dl_buf *bodies, uint32_t count, struct dl_err *err);
 /* Checks that the first syncer's export port can be reached. */
 DL_MUST_CHECK enum dl_rc op_cluster_try_download(struct op_cluster *cluster, struct dl_err *err);
 

@@ -186,11 +186,14 @@ static void delete_readers(struct download *download)
     }
 }
 
-static enum dl_rc get(void *context, uint32_t shard, const char *page, struct dl_buf *body, struct dl_err *err)
+static enum dl_rc get(void *context, uint32_t shard, const char *const *pages, struct dl_buf *bodies, uint32_t count,
+                      struct dl_err *err)
 {
     struct download *download = context;
-    enum dl_rc rc = op_cluster_download(download->cluster, download->sources[shard].pod, page, body, err);
-    download->received_bytes += body->size;
+    enum dl_rc rc = op_cluster_download(download->cluster, download->sources[shard].pod, pages, bodies, count, err);
+    for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
+        download->received_bytes += bodies[i].size;
+    }
     download->sources[shard].is_unreachable = rc == DL_ENET;
     if (rc == DL_ENOTFOUND || rc == DL_EINVAL) { /* The pod is gone, or has no address any more. */
         rc = err->rc = DL_EGONE;

@@ -20,6 +20,9 @@
 #define TRIES 7
 #define RETRY_US 100000u /* Doubles with each try. */
 #define CHUNK_MIN (128u << 10)
+#define WINDOW_MAX (SY_FETCH_PAGES_MAX * SY_TRANSFER_CHUNK_MAX)
+#define STREAK_MIN 4 /* Full windows in a row, after which the window doubles. */
+#define STREAK_MAX 256
 #define METADATA_BYTES_MAX (UINT64_C(1) << 30)
 #define VALID_SECONDS 900 /* Clocks may differ by this much. */
 #define TIMEOUT_MS 30000L
@@ -29,12 +32,18 @@
 #define STAMP_MAX 32
 #define PROGRESS_NS (2 * DL_NS_PER_SECOND)
 
+struct window {
+    uint32_t bytes; /* Requested at once. */
+    uint32_t streak, streak_needed;
+    bool is_untried; /* It has just grown. */
+};
+
 struct fetch {
     const struct sy_fetch_options *options;
     uint64_t session;
-    uint32_t opened;     /* Shards that hold a snapshot for us. */
-    uint32_t chunk_size; /* Shrinks after a failure, because a server gives each response only a few seconds. */
-    struct dl_buf body;
+    uint32_t opened; /* Shards that hold a snapshot for us. */
+    struct window window;
+    struct dl_buf body, chunks[SY_FETCH_PAGES_MAX];
     uint64_t done_bytes, total_bytes;
     uint64_t received_bytes; /* Without what an earlier attempt left. */
     bool has_scratch;        /* An earlier attempt left something, or this one has written to it. */
@@ -44,9 +53,8 @@ struct fetch {
     char scratch[PATH_MAX], last_fragment[PATH_MAX], dirs[DL_SPEC_SHARDS_MAX][PATH_MAX];
 };
 
-enum dl_rc sy_fetch_get_direct(void *context, uint32_t shard, const char *page, struct dl_buf *body, struct dl_err *err)
+static enum dl_rc get_page(const char *address, const char *page, struct dl_buf *body, struct dl_err *err)
 {
-    const char *address = ((const char *const *)context)[shard];
     char url[1024];
     long status = 0;
     snprintf(url, sizeof url, "http://%s/%s", address, page);
@@ -59,19 +67,62 @@ enum dl_rc sy_fetch_get_direct(void *context, uint32_t shard, const char *page, 
                                       status, body->size > 0 ? body->data : "");
 }
 
-/* Leaves the payload in fetch->body. */
+enum dl_rc sy_fetch_get_direct(void *context, uint32_t shard, const char *const *pages, struct dl_buf *bodies,
+                               uint32_t count, struct dl_err *err)
+{
+    enum dl_rc rc = DL_OK;
+    for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
+        rc = get_page(((const char *const *)context)[shard], pages[i], &bodies[i], err);
+    }
+    return rc;
+}
+
+static void window_on_full(struct window *window)
+{
+    window->is_untried = ++window->streak >= window->streak_needed && window->bytes < WINDOW_MAX;
+    if (window->is_untried) {
+        window->bytes *= 2;
+        window->streak = 0;
+    }
+}
+
+/* A size that fails at once is too much for the link, and is tried ever more rarely. */
+static void window_on_failure(struct window *window)
+{
+    uint32_t needed = window->is_untried ? DL_MIN(2 * window->streak_needed, (uint32_t)STREAK_MAX) : STREAK_MIN;
+    *window = (struct window){.bytes = DL_MAX(window->bytes / 2, CHUNK_MIN), .streak_needed = needed};
+}
+
+/* Cuts the request to the window, and sends it as one request per chunk. Leaves the payload in fetch->body. */
 static enum dl_rc ask_once(struct fetch *fetch, uint32_t shard, struct sy_transfer_request *request, struct dl_err *err)
 {
     const struct sy_fetch_options *options = fetch->options;
-    char query[SY_TRANSFER_QUERY_MAX], page[SY_TRANSFER_QUERY_MAX + sizeof SY_TRANSFER_PAGE];
+    char queries[SY_FETCH_PAGES_MAX][SY_TRANSFER_QUERY_MAX];
+    char texts[SY_FETCH_PAGES_MAX][SY_TRANSFER_QUERY_MAX + sizeof SY_TRANSFER_PAGE];
+    const char *pages[SY_FETCH_PAGES_MAX];
     request->session = fetch->session + shard;
     request->expires = (uint64_t)(dl_wall_ns() / DL_NS_PER_SECOND) + VALID_SECONDS;
-    request->size = DL_MIN(request->size, fetch->chunk_size);
-    sy_transfer_sign(options->secret, request, query);
-    snprintf(page, sizeof page, SY_TRANSFER_PAGE "?%s", query);
+    request->size = DL_MIN(request->size, fetch->window.bytes);
+    uint32_t count = DL_MAX((request->size + SY_TRANSFER_CHUNK_MAX - 1) / SY_TRANSFER_CHUNK_MAX, 1u);
+    for (uint32_t i = 0; i < count; i++) {
+        struct sy_transfer_request chunk = *request;
+        chunk.offset += (uint64_t)i * SY_TRANSFER_CHUNK_MAX;
+        chunk.size = DL_MIN(request->size - i * SY_TRANSFER_CHUNK_MAX, SY_TRANSFER_CHUNK_MAX);
+        sy_transfer_sign(options->secret, &chunk, queries[i]);
+        snprintf(texts[i], sizeof texts[i], SY_TRANSFER_PAGE "?%.*s", SY_TRANSFER_QUERY_MAX - 1, queries[i]);
+        pages[i] = texts[i];
+        dl_buf_clear(&fetch->chunks[i]);
+    }
     dl_buf_clear(&fetch->body);
-    enum dl_rc rc = options->get(options->context, shard, page, &fetch->body, err);
-    return rc == DL_OK ? sy_transfer_unseal(options->secret, query, &fetch->body, err) : rc;
+    enum dl_rc rc = options->get(options->context, shard, pages, fetch->chunks, count, err);
+    /* A short chunk is the end of the file. */
+    for (uint32_t i = 0; rc == DL_OK && i < count && fetch->body.size == (size_t)i * SY_TRANSFER_CHUNK_MAX; i++) {
+        rc = sy_transfer_unseal(options->secret, queries[i], &fetch->chunks[i], err);
+        if (rc == DL_OK) {
+            dl_buf_append(&fetch->body, fetch->chunks[i].data, fetch->chunks[i].size);
+        }
+    }
+    return rc == DL_OK && fetch->body.failed ? dl_err_set(err, DL_ENOMEM, "no memory for the download") : rc;
 }
 
 static enum dl_rc ask(struct fetch *fetch, uint32_t shard, const char *name, struct sy_transfer_request *request,
@@ -87,7 +138,7 @@ static enum dl_rc ask(struct fetch *fetch, uint32_t shard, const char *name, str
             return rc == DL_OK ? DL_OK : dl_err_wrap(err, "shard %u", shard);
         }
         if (request->verb == SY_TRANSFER_READ) {
-            fetch->chunk_size = DL_MAX(fetch->chunk_size / 2, CHUNK_MIN);
+            window_on_failure(&fetch->window);
         }
         usleep(RETRY_US << tries);
     }
@@ -124,7 +175,7 @@ static enum dl_rc download(struct fetch *fetch, uint32_t shard, const char *name
     struct sy_transfer_request request = {.verb = SY_TRANSFER_READ, .offset = (uint64_t)kept_bytes};
     report(fetch, request.offset);
     for (bool is_whole = false; !is_whole && request.offset < bytes_max;) {
-        request.size = (uint32_t)DL_MIN(bytes_max - request.offset, SY_TRANSFER_CHUNK_MAX);
+        request.size = (uint32_t)DL_MIN(bytes_max - request.offset, WINDOW_MAX);
         enum dl_rc rc = ask(fetch, shard, name, &request, err);
         if (rc != DL_OK) {
             return rc;
@@ -133,6 +184,9 @@ static enum dl_rc download(struct fetch *fetch, uint32_t shard, const char *name
             return dl_err_errno(err, dl_file_rc(errno), errno, "writing %s", path);
         }
         is_whole = fetch->body.size < request.size;
+        if (fetch->body.size == fetch->window.bytes) {
+            window_on_full(&fetch->window);
+        }
         request.offset += fetch->body.size;
         fetch->received_bytes += fetch->body.size;
         report(fetch, fetch->body.size);
@@ -249,9 +303,12 @@ static struct fetch *fetch_new(const struct sy_fetch_options *options)
     struct fetch *fetch = calloc(1, sizeof *fetch);
     if (fetch != NULL) {
         fetch->options = options;
-        fetch->chunk_size = SY_TRANSFER_CHUNK_MAX;
+        fetch->window = (struct window){.bytes = SY_TRANSFER_CHUNK_MAX, .streak_needed = STREAK_MIN};
         fetch->started_ns = dl_now_ns();
-        dl_buf_init(&fetch->body, SY_TRANSFER_BODY_MAX);
+        dl_buf_init(&fetch->body, (size_t)SY_FETCH_PAGES_MAX * SY_TRANSFER_BODY_MAX);
+        for (size_t i = 0; i < SY_FETCH_PAGES_MAX; i++) {
+            dl_buf_init(&fetch->chunks[i], SY_TRANSFER_BODY_MAX);
+        }
         dl_path_join(options->out, ".diloco-download", fetch->scratch);
         fetch->has_scratch = access(fetch->scratch, F_OK) == 0;
     }
@@ -267,6 +324,9 @@ static void fetch_end(struct fetch *fetch, enum dl_rc rc)
         dl_folder_remove(fetch->scratch);
     }
     dl_buf_release(&fetch->body);
+    for (size_t i = 0; i < SY_FETCH_PAGES_MAX; i++) {
+        dl_buf_release(&fetch->chunks[i]);
+    }
 }
 
 enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_exported *out, struct dl_err *err)

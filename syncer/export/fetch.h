@@ -1,16 +1,23 @@
 /* sy_fetch: exports a job's weights from the export servers of its shards (serve.h).
  *
  * It downloads one fragment at a time, without the optimizer state, and hands it to sy_export_weights, so the result
- * equals a local export. Progress goes to standard error. Blocks; one thread. */
+ * equals a local export. Progress goes to standard error. Blocks; one thread.
+ *
+ * Through port forwarding, each chunk has a new connection, whose handshakes and slow start take about 12 round trips.
+ * So a window of several chunks is requested at once. A server gives each response only a few seconds, and the window
+ * therefore adapts to the link. */
 #ifndef SY_EXPORT_FETCH_H
 #define SY_EXPORT_FETCH_H
 
 #include "common/buf.h"
 #include "syncer/export/export.h"
 
-/* Sends GET /`page` to a shard and appends the response to `body`. DL_ENET and DL_ETIMEOUT are retried. */
-typedef enum dl_rc sy_fetch_get_fn(void *context, uint32_t shard, const char *page, struct dl_buf *body,
-                                   struct dl_err *err);
+#define SY_FETCH_PAGES_MAX 8
+
+/* Sends GET requests for `count` pages to a shard, at the same time if it can, and appends each response to its body.
+ * Fails if any of them does. DL_ENET and DL_ETIMEOUT are retried. */
+typedef enum dl_rc sy_fetch_get_fn(void *context, uint32_t shard, const char *const *pages, struct dl_buf *bodies,
+                                   uint32_t count, struct dl_err *err);
 
 /* The transport for servers that are reachable directly. Its context is an array with each shard's "HOST:PORT". */
 sy_fetch_get_fn sy_fetch_get_direct;

@@ -1,4 +1,5 @@
-/* Tests that a download from real export servers resumes where it was interrupted, and never mixes two exports. */
+/* Tests that a download from real export servers resumes where it was interrupted, never mixes two exports, and adapts
+ * its window to the link. */
 #include <string.h>
 #include <sys/stat.h>
 
@@ -14,6 +15,7 @@
 
 #define SECRET "the secret of this test's job"
 #define SHARDS 2
+#define OUTAGE_CALLS 2
 #define WEIGHTS_BYTES (3 * SY_TRANSFER_CHUNK_MAX + 5)
 
 struct world {
@@ -21,19 +23,30 @@ struct world {
     struct sy_export_server *servers[SHARDS];
     struct sy_fetch_options fetch;
     uint64_t received, allowed; /* Bytes. The pod is gone once `allowed` have been received. */
+    uint32_t calls, failures;
+    uint32_t outage_call; /* Calls fail from this one on, until there have been OUTAGE_CALLS failures; 0: never. */
+    uint32_t carried_pages_max; /* A call with more pages times out; 0: none does. */
     struct dl_err err;
 };
 
-static enum dl_rc get(void *context, uint32_t shard, const char *page, struct dl_buf *body, struct dl_err *err)
+static enum dl_rc get(void *context, uint32_t shard, const char *const *pages, struct dl_buf *bodies, uint32_t count,
+                      struct dl_err *err)
 {
     struct world *w = context;
     const char *addresses[] = {w->addresses[0], w->addresses[1]};
-    bool is_closing = strstr(page, ".2.") == strchr(page, '.');
+    bool is_closing = strstr(pages[0], ".2.") == strchr(pages[0], '.');
     if (w->received >= w->allowed && !is_closing) {
         return dl_err_set(err, DL_EGONE, "the pod is gone");
     }
-    enum dl_rc rc = sy_fetch_get_direct(addresses, shard, page, body, err);
-    w->received += body->size;
+    bool is_down = ++w->calls >= w->outage_call && w->outage_call != 0 && w->failures < OUTAGE_CALLS;
+    if (is_down || (w->carried_pages_max != 0 && count > w->carried_pages_max)) {
+        w->failures++;
+        return dl_err_set(err, DL_ETIMEOUT, "too slow");
+    }
+    enum dl_rc rc = sy_fetch_get_direct(addresses, shard, pages, bodies, count, err);
+    for (uint32_t i = 0; i < count; i++) {
+        w->received += bodies[i].size;
+    }
     return rc;
 }
 
@@ -127,6 +140,52 @@ static void test_a_finished_export_resumes(void)
     }
 }
 
+/* A sparse file, in which each chunk begins with its number. The last one is short. */
+static void put_numbered_export(const struct world *w, uint32_t chunks)
+{
+    char path[PATH_MAX];
+    DL_AUTO_FD int fd = open(dl_path_join(w->folder, "model.safetensors", path), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+    for (uint32_t i = 0; i <= chunks; i++) {
+        CU_ASSERT(dl_write_all(fd, &i, sizeof i, (off_t)i * SY_TRANSFER_CHUNK_MAX) >= 0);
+    }
+}
+
+static bool has_numbered_export(const struct world *w, uint32_t chunks)
+{
+    char path[PATH_MAX];
+    DL_AUTO_FD int fd = open(dl_path_join(w->out, "model.safetensors", path), O_RDONLY | O_CLOEXEC);
+    bool is_right = lseek(fd, 0, SEEK_END) == (off_t)chunks * SY_TRANSFER_CHUNK_MAX + (off_t)sizeof chunks;
+    for (uint32_t i = 0, found = 0; is_right && i <= chunks; i++) {
+        is_right = dl_read_all(fd, &found, sizeof found, (off_t)i * SY_TRANSFER_CHUNK_MAX) > 0 && found == i;
+    }
+    return is_right;
+}
+
+static void test_the_window_adapts_to_the_link(void)
+{
+    static const struct {
+        uint32_t chunks, outage_call, carried_pages_max;
+        uint32_t calls, failures; /* Two of the calls list the folder. */
+    } rows[] = {
+        {38, 0, 0, 2 + 3 * 4 + 2, 0},                          /* Four each of 1, 2 and 4 chunks, and then 8. */
+        {9, 2, 0, 2 + OUTAGE_CALLS + 3 * 4 + 2, OUTAGE_CALLS}, /* Four each of 1/4, 1/2 and 1 chunk, and then 2. */
+        {20, 0, 1, 2 + 21 + 2, 2},                             /* Two chunks are tried after 4, and after 8 more. */
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        struct world w;
+        world_start(&w, 1);
+        w.outage_call = rows[i].outage_call;
+        w.carried_pages_max = rows[i].carried_pages_max;
+        put_numbered_export(&w, rows[i].chunks);
+        serve(&w, 0, (struct sy_export_server_options){.exports = w.folder});
+        CU_ASSERT_EQUAL(copy_export(&w, UINT64_MAX), DL_OK);
+        CU_ASSERT(has_numbered_export(&w, rows[i].chunks));
+        CU_ASSERT_EQUAL(w.calls, rows[i].calls);
+        CU_ASSERT_EQUAL(w.failures, rows[i].failures);
+        world_stop(&w);
+    }
+}
+
 static enum dl_rc export_shards(struct world *w, const char *checkpoint, uint64_t allowed)
 {
     struct sy_exported made;
@@ -181,4 +240,5 @@ static void test_an_export_from_shards_resumes(void)
 }
 
 UNIT_MAIN("fetch", {"a finished export resumes", test_a_finished_export_resumes},
+          {"the window adapts to the link", test_the_window_adapts_to_the_link},
           {"an export from shards resumes", test_an_export_from_shards_resumes})

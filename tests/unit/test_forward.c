@@ -235,19 +235,24 @@ static void test_a_proxy_that_has_worked_stays_the_first_choice(void)
 static void test_a_download_is_forwarded_over_tls(void)
 {
     struct world w;
-    struct dl_buf body;
+    struct dl_buf bodies[2];
+    const char *const pages[] = {"export?request=x", "status"}, *const broken[] = {"status", "unknown"};
     char folder[] = "/tmp/forward-tls-XXXXXX", ca[64];
     CU_ASSERT_PTR_NOT_NULL_FATAL(mkdtemp(folder));
     fake_certificate(folder, "server", "IP:127.0.0.1");
     snprintf(ca, sizeof ca, "%s/server.pem", folder);
     SSL_CTX *tls = fake_server_tls(folder, "server", false);
     world_start(&w, 503, tls, ca);
-    dl_buf_init(&body, 3 * LARGE_BYTES);
+    dl_buf_init(&bodies[0], 3 * LARGE_BYTES);
+    dl_buf_init(&bodies[1], LARGE_BYTES);
     for (size_t i = 1; i <= 2; i++) {
-        CU_ASSERT_EQUAL(op_cluster_download(w.cluster, "demo-syncer-0", "export?request=x", &body, &w.err), DL_OK);
-        CU_ASSERT_EQUAL(body.size, i * LARGE_BYTES);
+        CU_ASSERT_EQUAL(op_cluster_download(w.cluster, "demo-syncer-0", pages, bodies, 2, &w.err), DL_OK);
+        CU_ASSERT_EQUAL(bodies[0].size, i * LARGE_BYTES);
+        CU_ASSERT(bodies[1].size > 0 && bodies[1].data[0] == '{');
     }
-    dl_buf_release(&body);
+    CU_ASSERT_EQUAL(op_cluster_download(w.cluster, "demo-syncer-0", broken, bodies, 2, &w.err), DL_ENOTFOUND);
+    dl_buf_release(&bodies[0]);
+    dl_buf_release(&bodies[1]);
     world_stop(&w);
     SSL_CTX_free(tls);
     fake_certificate_remove(folder, "server");
