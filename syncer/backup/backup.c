@@ -181,6 +181,13 @@ void sy_backup_set_disk_short(struct sy_backup *backup, bool is_short)
     }
 }
 
+void sy_backup_set_model_bad(struct sy_backup *backup, bool is_bad)
+{
+    if (backup != NULL && backup->uploader != NULL) {
+        sy_uploader_set_model_bad(backup->uploader, is_bad);
+    }
+}
+
 void sy_backup_set_due(struct sy_backup *backup, int64_t due_ns)
 {
     if (backup != NULL) {

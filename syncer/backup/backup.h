@@ -55,6 +55,8 @@ enum dl_final_upload sy_backup_final(const struct sy_backup *backup, uint64_t *c
 
 /* Tells whether automatic checkpoints are skipped for lack of disk space, which leaves the bucket behind. */
 void sy_backup_set_disk_short(struct sy_backup *backup, bool is_short);
+/* Tells whether the model has diverged or collapsed. Its checkpoints then do not replace all earlier ones. */
+void sy_backup_set_model_bad(struct sy_backup *backup, bool is_bad);
 /* Tells when the oldest merged work that the bucket lacks should have had its checkpoint; 0: it lacks none. */
 void sy_backup_set_due(struct sy_backup *backup, int64_t due_ns);
 uint64_t sy_backup_bytes_per_week(const struct sy_backup *backup); /* See struct sy_uploader_status. */

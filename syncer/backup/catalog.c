@@ -149,11 +149,12 @@ static bool is_newest_of_its_job(const struct sy_catalog *catalog, const struct 
     return true;
 }
 
-uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_retention *retention, uint32_t keep)
+uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_retention *retention, uint32_t keep,
+                            bool is_model_bad)
 {
     uint64_t ids[SY_CATALOG_MAX], partial = 0;
     uint32_t count = 0, complete = 0;
-    const struct sy_retention_room room = sy_retention_bucket_room(keep);
+    struct sy_retention_room room = sy_retention_bucket_room(keep);
     for (const struct sy_catalog_entry *entry = catalog->entries; entry < catalog->entries + catalog->count; entry++) {
         if (!sy_catalog_is_ours(catalog, entry)) {
             continue;
@@ -167,7 +168,13 @@ uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_re
             ids[SY_CATALOG_MAX - ++count] = entry->id;
         }
     }
-    uint64_t victim = sy_retention_victim(retention, ids + SY_CATALOG_MAX - count, count, room);
+    const uint64_t *ascending = ids + SY_CATALOG_MAX - count;
+    struct sy_retention wary = *retention;
+    if (count > 0 && (is_model_bad || sy_retention_is_abandoned(retention, ascending[count - 1]))) {
+        room = sy_retention_bucket_room(DL_MAX(keep, 2u));
+        wary.good = DL_MAX(wary.good, ascending[0]); /* If the last good one is gone, the oldest is closest to it. */
+    }
+    uint64_t victim = sy_retention_victim(&wary, ascending, count, room);
     return victim != 0 ? victim : partial;
 }
 

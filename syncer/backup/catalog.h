@@ -66,8 +66,10 @@ uint64_t sy_catalog_complete(const struct sy_catalog *catalog);
 bool sy_catalog_is_taken(const struct sy_catalog *catalog);
 
 /* Returns one of our checkpoints to delete, or 0: a superseded partial one, or a complete one for which `keep` leaves
- * no room. The newest one of each earlier job stays, because that job may only be suspended. */
-uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_retention *retention, uint32_t keep);
+ * no room. The newest one of each earlier job stays, because that job may only be suspended. While the model is bad,
+ * or a rollback has undone the newest checkpoint, an earlier one stays beside it whatever `keep` is. */
+uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_retention *retention, uint32_t keep,
+                            bool is_model_bad);
 
 enum sy_catalog_step {
     SY_CATALOG_IDLE,   /* There is nothing to do until the shard has a new checkpoint. */

@@ -29,7 +29,7 @@ struct request {
 struct sy_uploader {
     struct sy_archive *archive;
     pthread_t thread;
-    atomic_bool is_stopping;
+    atomic_bool is_stopping, is_model_bad;
     uint64_t local[SY_EXPORT_CHECKPOINTS_MAX]; /* The shard's checkpoints, newest first. */
     uint32_t local_count;
     struct sy_retention retention;
@@ -136,11 +136,13 @@ static enum dl_rc refresh(struct sy_uploader *uploader, struct dl_err *err)
 }
 
 /* Shard 0 applies the retention limit for all shards. */
-static enum dl_rc prune(struct sy_archive *archive, const struct sy_retention *retention, struct dl_err *err)
+static enum dl_rc prune(const struct sy_uploader *uploader, struct dl_err *err)
 {
+    struct sy_archive *archive = uploader->archive;
     enum dl_rc rc = DL_OK;
     for (uint32_t left = archive->shard == 0 ? archive->catalog.count : 0; rc == DL_OK && left > 0; left--) {
-        uint64_t id = sy_catalog_expired(&archive->catalog, retention, archive->spec->bucket.keep);
+        uint64_t id = sy_catalog_expired(&archive->catalog, &uploader->retention, archive->spec->bucket.keep,
+                                         uploader->is_model_bad);
         if (id == 0) {
             break;
         }
@@ -236,7 +238,7 @@ static enum dl_rc step(struct sy_uploader *uploader, struct dl_err *err)
     rc = rc == DL_OK ? advance(uploader, err) : rc;
     rc = is_final ? judge_final(uploader, rc, err) : rc;
     /* Pruning comes second, so that credentials which may not delete still get checkpoints uploaded. */
-    return rc == DL_OK ? prune(uploader->archive, &uploader->retention, err) : rc;
+    return rc == DL_OK ? prune(uploader, err) : rc;
 }
 
 static void *run(void *argument)
@@ -278,6 +280,7 @@ enum dl_rc sy_uploader_start(struct sy_archive *archive, struct sy_uploader **ou
         return dl_err_set(err, DL_ENOMEM, "starting the uploader: no memory");
     }
     uploader->archive = archive;
+    uploader->is_model_bad = true;
     uploader->settled = UINT64_MAX;
     uploader->lease_deadline_ns = INT64_MAX;
     uploader->status.final = uploader->published.final = DL_FINAL_UPLOAD_DUE;
@@ -298,6 +301,11 @@ void sy_uploader_status(struct sy_uploader *uploader, struct sy_uploader_status 
     pthread_mutex_lock(&uploader->lock);
     *out = uploader->published;
     pthread_mutex_unlock(&uploader->lock);
+}
+
+void sy_uploader_set_model_bad(struct sy_uploader *uploader, bool is_bad)
+{
+    uploader->is_model_bad = is_bad;
 }
 
 void sy_uploader_set_final(struct sy_uploader *uploader, bool is_wanted, uint64_t checkpoint)

@@ -439,6 +439,7 @@ void sy_checkpoints_tick(struct sy_server *server, const struct sy_core_view *vi
         return;
     }
     watch_bucket(server, view);
+    sy_backup_set_model_bad(server->options->backup, view->is_spoiled || view->roll_back_to[0] != 0);
     if (server->lifetime->leaving || server->lifetime->ended) {
         return;
     }

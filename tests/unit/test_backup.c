@@ -32,7 +32,7 @@ static void parse(const char *listing, uint32_t shards)
 
 static uint64_t expired(uint32_t keep)
 {
-    return sy_catalog_expired(&catalog, &(struct sy_retention){0}, keep);
+    return sy_catalog_expired(&catalog, &(struct sy_retention){0}, keep, false);
 }
 
 static void test_urls(void)
@@ -86,6 +86,22 @@ static void test_a_named_checkpoint_outlives_the_next_upload(void)
           1);
     CU_ASSERT(catalog.count == 6 && expired(5) == 0);
     CU_ASSERT(expired(4) != 0); /* Below the default, `keep` is a limit on all checkpoints. */
+}
+
+static void test_a_bad_checkpoint_never_replaces_the_only_other_one(void)
+{
+    struct sy_retention retention = {.good = ID(1, 1)}; /* With `keep` 1, that one has left the bucket. */
+    parse(DONE("1.17", "a-7") DONE("1.35", "a-7"), 1);
+    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, &retention, 1, true), 0);
+    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, &retention, 1, false), ID(1, 17));
+    parse(DONE("1.17", "a-7") DONE("1.35", "a-7") DONE("1.1027", "a-7"), 1);
+    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, &retention, 1, true), ID(1, 35));
+
+    retention.rollbacks[retention.rollback_count++] = (struct sy_rollback){ID(1, 17), ID(1, 35)};
+    parse(DONE("1.17", "a-7") DONE("1.35", "a-7"), 1);
+    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, &retention, 1, false), 0);
+    parse(DONE("1.17", "a-7") DONE("2.49", "a-7"), 1);
+    CU_ASSERT_EQUAL(sy_catalog_expired(&catalog, &retention, 1, false), ID(1, 17));
 }
 
 static void test_other_runs(void)
@@ -248,6 +264,8 @@ static void test_scratch_file(void)
 UNIT_MAIN("backup", {"bucket URLs become rclone paths", test_urls},
           {"only checkpoints that every shard finished count", test_complete_and_expired},
           {"a named checkpoint outlives the next upload", test_a_named_checkpoint_outlives_the_next_upload},
+          {"a bad checkpoint never replaces the only other one",
+           test_a_bad_checkpoint_never_replaces_the_only_other_one},
           {"a run prunes only its own lineage", test_other_runs}, {"commands need the job's secret", test_commands},
           {"shards with slow uploads complete the same checkpoints", test_slow_shards_agree},
           {"requests need the job's secret", test_requests}, {"responses are encrypted and verified", test_responses},
