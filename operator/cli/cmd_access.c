@@ -40,7 +40,7 @@ static const char ban_help[] =
     "\n"
     "Disconnect a learner, or `evaluator`, and revoke its token. Its replacements are refused too, until you\n"
     "create a new token with `diloco token`. For a job in a cluster, you need permission to get the job's Secret\n"
-    "and pods/proxy.\n"
+    "and pods/proxy or pods/portforward.\n"
     "\n" OP_CLUSTER_HELP;
 
 struct arguments {

@@ -223,7 +223,7 @@ static const char status_help[] =
     "\n"
     "Show a job's progress and learners. RUN is a run folder (default: the newest one in ./runs). URL is a\n"
     "syncer's http:// or https:// address; separate several shards with commas. For a job in a cluster, you need\n"
-    "permission to get decoupleddilocojobs and pods/proxy.\n"
+    "permission to get decoupleddilocojobs, and pods/proxy or pods/portforward.\n"
     "\n"
     "  --json              print JSON\n"
     "  --token-file FILE   any token of the job, which also verifies an https:// syncer\n"
@@ -374,7 +374,8 @@ static const char stop_help[] =
     "usage: diloco stop RUN|ddj/JOB\n"
     "\n"
     "Stop a run gracefully: merge once more, upload a checkpoint if it has a bucket, and export the weights. It can\n"
-    "be resumed. For a job in a cluster, you need permission to get its Secret and pods/proxy.\n"
+    "be resumed. For a job in a cluster, you need permission to get its Secret, and pods/proxy or\n"
+    "pods/portforward.\n"
     "\n" OP_CLUSTER_HELP;
 
 static int stop_job(const struct op_cluster_place *place, const char *job)
