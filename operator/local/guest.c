@@ -11,6 +11,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/storage_notices.h"
 #include "operator/local/children.h"
 #include "operator/local/demand.h"
 #include "operator/local/launch.h"
@@ -20,6 +21,7 @@
 
 #define HOLDER_FILE "holder" /* Lets a restart in the same folder take its learner ids back at once. */
 #define PAGE_BYTES 96
+#define PROGRESS_NS (60 * DL_NS_PER_SECOND) /* Between two lines about a shard that is loading. */
 /* Status requests share the link with training. */
 #define POLL_NS (4 * DL_NS_PER_SECOND)
 #define POLL_BUSY_NS DL_NS_PER_SECOND
@@ -185,6 +187,11 @@ static void renew_lease(struct op_supervisor *s, struct op_home_news *news)
     news->is_heard = news->is_heard && s->guest->has_ids;
 }
 
+static bool is_loading(const struct op_guest *policy)
+{
+    return strstr(policy->error, DL_NOTICE_RESTORING) != NULL;
+}
+
 /* Says why this machine is waiting. It is also the error once --wait has passed. */
 static void explain_wait(const struct op_supervisor *s, struct dl_err *why)
 {
@@ -193,6 +200,8 @@ static void explain_wait(const struct op_supervisor *s, struct dl_err *why)
         dl_err_set(why, DL_AGAIN, "job %s was stopped by its owner", s->spec->name);
     } else if (s->guest->full.rc != DL_OK && (policy->error[0] == 0 || op_poller_is_refused(s->poller, 0))) {
         *why = s->guest->full;
+    } else if (is_loading(policy)) {
+        dl_err_set(why, DL_ENET, "job %s is starting: %s", s->spec->name, policy->error);
     } else if (policy->error[0] != 0 && !op_poller_is_refused(s->poller, 0)) {
         (void)unreachable(s, policy->error, why);
     } else {
@@ -207,7 +216,9 @@ static void wait_for_home(struct op_supervisor *s, struct op_progress *progress)
     if (s->guest->policy.state != OP_HOME_CONNECTED) {
         explain_wait(s, &why);
     }
-    if (why.rc != DL_OK && why.rc != s->guest->waits_for) {
+    bool has_progress = is_loading(&s->guest->policy) && s->now_ns >= s->guest->progress_due_ns;
+    if (why.rc != DL_OK && (why.rc != s->guest->waits_for || has_progress)) {
+        s->guest->progress_due_ns = s->now_ns + PROGRESS_NS;
         op_format_seconds(s->options->join->wait_seconds, limit, sizeof limit);
         op_events_add(&s->events, s->now_ns, "warning", "", "waiting up to %s: %s", limit, why.text);
     }

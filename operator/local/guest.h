@@ -9,7 +9,7 @@ struct op_local_guest {
     uint64_t holder; /* Identifies this machine's lease of learner ids. */
     bool has_ids;
     bool may_be_displaced; /* Contact was lost, and not all learners have been seen connected since. */
-    int64_t away_ns, lease_due_ns;
+    int64_t away_ns, lease_due_ns, progress_due_ns;
     enum dl_rc waits_for; /* The kind of the last warning about a wait. */
     struct op_home home;
     struct op_guest policy;

@@ -42,6 +42,9 @@ void op_render_public_service(const struct op_render *render, cJSON *root)
     op_tree_text(spec, "type", expose->type == DL_EXPOSE_LOAD_BALANCER ? "LoadBalancer" : "ClusterIP");
     op_tree_text(op_tree_object(spec, "selector"), OP_LABEL_JOB, render->spec->name);
     op_tree_text(op_tree_object(spec, "selector"), OP_LABEL_ROLE, "syncer");
+    if (render->spec->syncer.shards == 1) { /* No other gateway can tell sites how far the syncer has loaded. */
+        op_tree_bool(spec, "publishNotReadyAddresses", true);
+    }
     op_tree_text(port, "name", is_backend ? "http" : "tls");
     op_tree_text(port, "protocol", "TCP");
     op_tree_number(port, "port", is_backend ? HTTP_PORT : HTTPS_PORT);

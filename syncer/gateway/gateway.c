@@ -27,6 +27,7 @@
 #define STRANGERS_MAX 256
 #define REQUEST_NS (20 * DL_NS_PER_SECOND)
 #define SHARD_NS (10 * DL_NS_PER_SECOND)
+#define PEER_NS (3 * DL_NS_PER_SECOND) /* With SHARD_NS, less than a site waits for a response. */
 #define STACK_BYTES ((size_t)512 * 1024)
 #define REAP_MS 100
 #define UNSENT_BYTES (64 * 1024) /* Small, because the relay's buffers queue data too. */
@@ -52,8 +53,12 @@ struct sy_gateway {
     atomic_uint forwarding;
     LIST_HEAD(connection_list, connection) connections; /* Owned by the acceptor while it runs. */
     uint32_t connection_count;
-    pthread_mutex_t lock; /* Guards `strangers`. */
+    pthread_mutex_t lock; /* Guards the rest. */
     struct dl_conn_limit strangers;
+    bool is_in_syncer;
+    uint32_t own_shard;
+    sy_gateway_progress_fn *progress;
+    void *progress_context;
 };
 
 /* --- one connection ----------------------------------------------------------------------------------------------- */
@@ -86,6 +91,48 @@ static bool ask_shard(const struct sy_gateway *gateway, const struct sy_request 
            sy_side_write(shard, request->forward, strlen(request->forward)) && sy_side_read_head(shard);
 }
 
+/* Returns whether the shard is the one in this process, and is loading. */
+static bool describe_loading(struct sy_gateway *gateway, uint32_t shard, struct dl_err *answer)
+{
+    char progress[DL_ERR_TEXT_MAX / 2];
+    pthread_mutex_lock(&gateway->lock);
+    bool is_loading = gateway->progress != NULL && shard == gateway->own_shard;
+    if (is_loading) {
+        gateway->progress(gateway->progress_context, progress, sizeof progress);
+        dl_err_set(answer, DL_ENET, "shard %u is %s", shard, progress);
+    }
+    pthread_mutex_unlock(&gateway->lock);
+    return is_loading;
+}
+
+/* Asks the gateway of a shard that has not answered. Returns whether `peer` has an explanation for the client. */
+static bool ask_peer(struct sy_gateway *gateway, const struct sy_request *request, struct sy_side *peer,
+                     struct dl_http_head *response)
+{
+    pthread_mutex_lock(&gateway->lock);
+    bool has_peer = gateway->is_in_syncer && request->shard != gateway->own_shard;
+    pthread_mutex_unlock(&gateway->lock);
+    if (!has_peer || request->shard >= atomic_load(&gateway->shard_count)) {
+        return false;
+    }
+    sy_side_close(peer);
+    peer->has_ended = false;
+    peer->size = 0;
+    peer->deadline_ns = dl_now_ns() + PEER_NS;
+    return sy_side_connect(peer, gateway->shards[request->shard].host, strrchr(gateway->address, ':') + 1,
+                           gateway->client_tls, &gateway->expected) &&
+           sy_side_write(peer, request->ask_loading, strlen(request->ask_loading)) && sy_side_read_head(peer) &&
+           dl_http_parse(DL_HTTP_RESPONSE, peer->bytes, peer->size, response) == DL_OK && response->status == 503;
+}
+
+static bool get_response(struct sy_gateway *gateway, const struct sy_request *request, struct sy_side *shard,
+                         struct dl_http_head *response)
+{
+    return (ask_shard(gateway, request, shard) &&
+            dl_http_parse(DL_HTTP_RESPONSE, shard->bytes, shard->size, response) == DL_OK) ||
+           ask_peer(gateway, request, shard, response);
+}
+
 static void handle(struct connection *connection)
 {
     struct sy_gateway *gateway = connection->gateway;
@@ -96,8 +143,9 @@ static void handle(struct connection *connection)
     unsigned status = sy_request_route(client->bytes, gateway->secret, dl_credential_now(), &request, &answer);
     if (status != 0) {
         respond(client, status, answer.text);
-    } else if (!ask_shard(gateway, &request, shard) ||
-               dl_http_parse(DL_HTTP_RESPONSE, shard->bytes, shard->size, &response) != DL_OK) {
+    } else if (describe_loading(gateway, request.shard, &answer)) {
+        respond(client, 503, answer.text);
+    } else if (request.is_about_loading || !get_response(gateway, &request, shard, &response)) {
         respond(client, 503, "the syncer is not running");
     } else {
         if (response.status == DL_HTTP_SWITCHING) {
@@ -269,6 +317,16 @@ enum dl_rc sy_gateway_set_shards(struct sy_gateway *gateway, const char *endpoin
     enum dl_rc rc = dl_endpoints_parse(endpoints, DL_SPEC_SHARDS_MAX, gateway->shards, &count, err);
     atomic_store(&gateway->shard_count, count);
     return rc;
+}
+
+void sy_gateway_set_loading(struct sy_gateway *gateway, uint32_t shard, sy_gateway_progress_fn *progress, void *context)
+{
+    pthread_mutex_lock(&gateway->lock);
+    gateway->is_in_syncer = true;
+    gateway->own_shard = shard;
+    gateway->progress = progress;
+    gateway->progress_context = context;
+    pthread_mutex_unlock(&gateway->lock);
 }
 
 const char *sy_gateway_address(const struct sy_gateway *gateway)

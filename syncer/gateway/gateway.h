@@ -5,10 +5,14 @@
  * pin, and plain HTTP from a proxy that has terminated TLS.
  *
  * It has no state, so every syncer of a cluster runs one; on one machine `diloco run` does. Each connection has its own
- * thread, with all signals blocked. */
+ * thread, with all signals blocked.
+ *
+ * A shard that loads its state answers nothing for minutes. The gateway in its process then responds with the progress,
+ * and the other syncers' gateways ask that one, with GET /shards/N/loading. */
 #ifndef SY_GATEWAY_GATEWAY_H
 #define SY_GATEWAY_GATEWAY_H
 
+#include <stddef.h>
 #include <stdint.h>
 
 #include "common/err.h"
@@ -22,6 +26,12 @@ DL_MUST_CHECK enum dl_rc sy_gateway_start(const char *listen, const char *secret
                                           struct dl_err *err);
 /* `endpoints`: ws://HOST:PORT or wss://HOST:PORT of each shard, separated by commas. Call once. */
 DL_MUST_CHECK enum dl_rc sy_gateway_set_shards(struct sy_gateway *gateway, const char *endpoints, struct dl_err *err);
+/* Writes how far a shard has loaded its state. Called on the gateway's threads. */
+typedef void sy_gateway_progress_fn(void *context, char *out, size_t size);
+/* For a gateway within a syncer: `shard` is that syncer, and is loading until `progress` is set to NULL. The other
+ * shards' gateways must listen on the same port number. */
+void sy_gateway_set_loading(struct sy_gateway *gateway, uint32_t shard, sy_gateway_progress_fn *progress,
+                            void *context);
 const char *sy_gateway_address(const struct sy_gateway *gateway); /* HOST:PORT, with the real port. */
 
 /* Gives forwarded connections `drain_ns` to end, and cuts the rest. NULL is fine. */

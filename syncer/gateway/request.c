@@ -6,6 +6,7 @@
 #include "common/mem.h"
 #include "common/net/http.h"
 
+#define LOADING "/loading"
 #define ROUTE "/shards/"
 #define BEARER "Bearer "
 #define TARGET_MAX 512
@@ -76,5 +77,8 @@ unsigned sy_request_route(const char *text, const char *secret, uint64_t now, st
     }
     out->shard = (uint32_t)strtoul(number, NULL, 10);
     rebuild(&head, target, authorization, out->forward);
+    out->is_about_loading = strcmp(target, LOADING) == 0;
+    snprintf(path, sizeof path, ROUTE "%u" LOADING, out->shard);
+    rebuild(&head, path, authorization, out->ask_loading);
     return 0;
 }

@@ -11,6 +11,9 @@ struct sy_request {
     uint32_t shard;
     /* The head for the shard. It is rebuilt from known headers, so that a shard cannot read it differently. */
     char forward[SY_REQUEST_FORWARD_MAX];
+    /* The head that asks the gateway of the shard's own process how far it has loaded its state. */
+    char ask_loading[SY_REQUEST_FORWARD_MAX];
+    bool is_about_loading; /* The request is such a question. */
 };
 
 /* Returns 0 if the request is to be forwarded. Otherwise returns the HTTP status to answer, with the body in

@@ -164,6 +164,17 @@ static void carry_out_orders(struct sy_server *server, struct sy_health *health)
     pthread_mutex_unlock(&health->lock);
 }
 
+void sy_health_describe_restoring(void *health, char *out, size_t size)
+{
+    const struct sy_health *own = health;
+    unsigned count = own != NULL ? atomic_load(&own->to_restore) : 0;
+    if (count > 0) {
+        snprintf(out, size, DL_NOTICE_RESTORING ": %u of %u fragments", atomic_load(&own->restored), count);
+    } else {
+        snprintf(out, size, DL_NOTICE_RESTORING);
+    }
+}
+
 static bool on_request(void *context, const char *path, struct dl_answer *answer)
 {
     struct sy_health *health = context;
@@ -171,8 +182,8 @@ static bool on_request(void *context, const char *path, struct dl_answer *answer
     const char *unready = atomic_load(&health->unready);
     char progress[64];
     if (atomic_load(&health->to_restore) > 0) {
-        snprintf(progress, sizeof progress, DL_NOTICE_RESTORING ": %u of %u fragments\n",
-                 atomic_load(&health->restored), atomic_load(&health->to_restore));
+        sy_health_describe_restoring(health, progress, sizeof progress - 1);
+        memcpy(progress + strlen(progress), "\n", sizeof "\n");
         unready = progress;
     }
     int page = health->is_private ? -1 : sy_page_find(path);

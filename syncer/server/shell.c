@@ -486,7 +486,8 @@ static enum dl_rc start_gateway(struct sy_server *server, struct dl_err *err)
     if (rc != DL_OK) {
         return rc;
     }
-    dl_info("gateway listening on=%s", sy_gateway_address(server->shell->gateway));
+    sy_gateway_set_loading(server->shell->gateway, options->shard, sy_health_describe_restoring, server->health);
+    dl_info("gateway started on=%s", sy_gateway_address(server->shell->gateway));
     return sy_gateway_set_shards(server->shell->gateway, options->gateway_shards, err);
 }
 
@@ -503,6 +504,7 @@ static enum dl_rc start(struct sy_server *server, struct dl_err *err)
     if (rc == DL_OK) {
         rc = start_listening(server, err);
     }
+    rc = rc == DL_OK ? start_gateway(server, err) : rc;
     rc = rc == DL_OK ? sy_backup_prepare(server->options->backup, err) : rc;
     rc = rc == DL_OK ? sy_server_open_state(server, err) : rc;
     rc = rc == DL_OK ? sy_backup_start(server->options->backup, err) : rc;
@@ -511,7 +513,9 @@ static enum dl_rc start(struct sy_server *server, struct dl_err *err)
     if (rc == DL_OK) {
         rc = sy_pipeline_start(server->pipeline, wake, server->context, err);
     }
-    rc = rc == DL_OK ? start_gateway(server, err) : rc;
+    if (server->shell->gateway != NULL) {
+        sy_gateway_set_loading(server->shell->gateway, server->options->shard, NULL, NULL);
+    }
     if (rc == DL_OK && server->options->port_file != NULL) {
         rc = sy_write_port_file(server->options->port_file, server->shell->address, err);
     }

@@ -20,6 +20,7 @@ static void test_exposure_follows_the_spec(void)
     UNTIL(&w, contains(&w, SERVICE, "\"port\":80,\"targetPort\":7003") && contains(&w, POLICY, "\"port\":7003") &&
                   contains(&w, SET, "DILOCO_GATEWAY_SHARDS") && is_there(&w, JOB_FILE));
     CU_ASSERT(contains(&w, SERVICE, "\"k\":\"v\""));
+    CU_ASSERT(contains(&w, SERVICE, "\"publishNotReadyAddresses\":true"));
     CU_ASSERT_FALSE(contains(&w, JOB_FILE, "expose")); /* Older learners would reject the field. */
     CU_ASSERT_FALSE(contains(&w, SET, "DILOCO_CUSTOM_TRAINER"));
     fake_api_patch(w.rig.api, JOB,
