@@ -3,6 +3,7 @@
  *     FAULT_MODE=fsync  fsync and fdatasync fail with EIO
  *     FAULT_MODE=full   write and pwrite fail with ENOSPC, after half of it
  *     FAULT_MODE=stall  fsync and fdatasync last as long as there is a file $FAULT_GATE, but not longer than a minute
+ *     FAULT_MODE=short  every volume reports no free space as long as there is a file $FAULT_GATE
  *     FAULT_MODE=nolock no file can be locked, as on Lustre without -o flock
  *     FAULT_MODE=cut    the power fails in a write: of what was written since each file's last sync, sectors are lost
  *                       or torn at random; the process is gone
@@ -19,6 +20,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/statvfs.h>
 #include <sys/types.h>
 #include <unistd.h>
 
@@ -186,6 +188,19 @@ static int sync_fd(int fd, int (*real)(int))
     }
     return result;
 }
+
+#define STATVFS(name)                                                                                                  \
+    int name(const char *path, struct name *out)                                                                       \
+    {                                                                                                                  \
+        set_up();                                                                                                      \
+        int result = REAL(name)(path, out);                                                                            \
+        if (mode != NULL && strcmp(mode, "short") == 0 && gate != NULL && access(gate, F_OK) == 0) {                   \
+            out->f_bavail = 0;                                                                                         \
+        }                                                                                                              \
+        return result;                                                                                                 \
+    }
+STATVFS(statvfs)
+STATVFS(statvfs64)
 
 /* fcntl takes one more argument at most, which is as wide as a pointer. */
 #define LOCK(name)                                                                                                     \
