@@ -5,14 +5,16 @@
 computing. Figures go to build/results/cost.json."""
 import argparse
 import concurrent.futures
+import contextlib
 import dataclasses
 import json
-import math
 import pathlib
 import resource
+import sqlite3
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from typing import Any
 
@@ -29,7 +31,8 @@ SMALL_PARAMETERS = 70_000
 SEEDS = 3
 # A shorter budget would shorten the interval. The warm-up takes 5/8 of it; four intervals and a restart follow.
 BILLION_STEPS, BILLION_MEASURED = 416, (270, 366)
-SIZING_CHECKPOINTS = 15  # Three more than a syncer keeps.
+SIZING_PARAMETERS = 2 * 10**8
+CHECKPOINTS_KEPT = 12
 
 
 def figure(name: str, value: float, unit: str, reference: float, of: str) -> dict[str, Any]:
@@ -166,47 +169,80 @@ def used_bytes(folder: pathlib.Path) -> int:
     return 1024 * int(usage.stdout.split()[0])
 
 
-def given_over_peak(build: pathlib.Path, parameters: int, shards: int, is_nesterov: bool,
-                    slowness: float = 1) -> tuple[float, float]:
-    """Return the memory and the volume that a syncer is given, over its peaks once its checkpoints have filled up.
-
-    As in a long run, no two checkpoints share a file: the update stream writes a whole one every eight intervals."""
-    interval_seconds, intervals_apart = slowness * (12 if is_nesterov else 3), 1 if is_nesterov else 9
-    job, learners = manifest("unused"), 4
+def sizing_job(shards: int, is_nesterov: bool) -> dict[str, Any]:
+    job: dict[str, Any] = manifest("unused")
     job["spec"].update(
-        training={"tokenBudget": "1T"}, learners={"replicas": learners},
-        sync={"warmup": {"steps": 4}, **({"outerOptimizer": {"type": "nesterov"}} if is_nesterov else {})},
-        syncer={"shards": shards, "checkpointSeconds": math.ceil(interval_seconds * intervals_apart)})
+        training={"tokenBudget": "1T"}, learners={"replicas": 4}, syncer={"shards": shards},
+        sync={"warmup": {"steps": 4}, **({"outerOptimizer": {"type": "nesterov"}} if is_nesterov else {})})
+    return job
+
+
+def peaks(build: pathlib.Path, shards: int, is_nesterov: bool) -> dict[str, int]:
+    """Return the model's parameters, and the most memory and disk of any shard until its checkpoints have filled up.
+
+    As in a long run, no two checkpoints share a file: the update stream writes a whole one every eight intervals. So
+    that this holds on a slow machine too, the automatic checkpoints are begun from here, by rounds and not by time.
+    Memory is read after ten intervals. The disk does not depend on the learners, so one faster learner then goes on."""
+    job, interval_rounds = sizing_job(shards, is_nesterov), 24 // shards
+    job["spec"]["syncer"]["checkpointSeconds"] = 0
     with Ensemble(build, job, text=False) as e:
-        syncers = [e.start_syncer(shard).pid for shard in range(shards)]
-        for learner in range(learners):
-            start_tool(e, f"learner-{learner}", "weightless", learner, parameters, interval_seconds / 24)
-        made, disk_peak = set[str](), 0
+        syncers = [e.start_syncer(shard, timeout=60).pid for shard in range(shards)]
+        learners = range(job["spec"]["learners"]["replicas"])
+        for learner in learners:
+            start_tool(e, f"learner-{learner}", "weightless", learner, SIZING_PARAMETERS, 0.5)
+        found, due = {"memory": 0, "disk": 0}, interval_rounds
 
-        def has_filled_up() -> bool:
-            nonlocal disk_peak
-            disk_peak = max(disk_peak, *(used_bytes(e.folder / f"state-{shard}") for shard in range(shards)))
-            made.update(one["id"] for one in json.loads(e.get("/checkpoints", timeout=30))["checkpoints"])
-            return len(made) >= SIZING_CHECKPOINTS
+        def rounds() -> list[int]:
+            return [json.loads(e.get("/status", shard, 30))["round"] for shard in range(shards)]
 
-        e.wait(has_filled_up, 1800, f"{SIZING_CHECKPOINTS} checkpoints", every=0.5)
-        status, memory_peak = report(e), max(map(peak_bytes, syncers))
-        given = subprocess.run([build / "tools" / "sizing", e.job_file, str(status["parameters"])],
-                               stdout=subprocess.PIPE, check=True)
-        request, volume = map(int, given.stdout.split())
-        print(f"{shards=} {is_nesterov=} {request=} {memory_peak=} {volume=} {disk_peak=}", flush=True)
-        check(status["round"] * shards >= 0.7 * 24 * intervals_apart * (SIZING_CHECKPOINTS - 1),
-              "the machine is too slow for this schedule, so checkpoints share files")
-        return request / memory_peak, volume / disk_peak
+        def is_due() -> bool:
+            found["disk"] = max(found["disk"], *(used_bytes(e.folder / f"state-{shard}") for shard in range(shards)))
+            return min(rounds()) >= due
+
+        for tick in range(CHECKPOINTS_KEPT + 1):
+            e.wait(is_due, 600, f"round {due}", every=2)
+            e.post(f"/checkpoint?id=1.{16 * tick + 1}", timeout=30)  # The ids are those of syncer/store/retention.h.
+            if due >= 10 * interval_rounds and found["memory"] == 0:
+                found.update(memory=max(map(peak_bytes, syncers)), parameters=report(e)["parameters"])
+                for learner in learners:
+                    e.processes[f"learner-{learner}"].kill()
+                start_tool(e, "last-learner", "weightless", 0, SIZING_PARAMETERS, 0.25)
+            due += interval_rounds * (1 if is_nesterov else 9)
+        whole_files = query(e.folder / "state-0", "SELECT count(*) FROM commits WHERE kept = 1 AND file <> ''")
+        print(f"{shards=} {is_nesterov=} {whole_files=}", found, flush=True)
+        check(whole_files >= CHECKPOINTS_KEPT * interval_rounds, "checkpoints share files, or some were not kept")
+        return found
+
+
+def query(state: pathlib.Path, sql: str) -> int:
+    with contextlib.closing(sqlite3.connect(f"file:{state}/tape.db?mode=ro", uri=True)) as db:
+        return int(db.execute(sql).fetchone()[0])
+
+
+def given(build: pathlib.Path, job: dict[str, Any], parameters: int) -> dict[str, int]:
+    """The volume is the one for the model, before the operator raises a small one to 20Gi."""
+    with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
+        json.dump(job, file)
+        file.flush()
+        sizes = subprocess.check_output([build / "tools" / "sizing", file.name, str(parameters)])
+    return dict(zip(("memory", "disk"), map(int, sizes.split())))
 
 
 def sizing(build: pathlib.Path) -> Figures:
-    """The volume is the one for the model, before the operator raises a small one to 20Gi."""
-    runs = [given_over_peak(build, 2 * 10**8, shards, is_nesterov)
-            for shards in (1, 4) for is_nesterov in (False, True)]
-    return [{"name": f"sizing_{kind}_{pick.__name__}", "value": pick(ratios), "unit": "times", "ratio": pick(ratios),
-             "ratio_to": "the measured peak"}
-            for kind, ratios in zip(("memory", "disk"), zip(*runs)) for pick in (min, max)]
+    runs = {(shards, is_nesterov): peaks(build, shards, is_nesterov)
+            for is_nesterov in (False, True) for shards in (1, 4)}
+    found: Figures = []
+    for kind in ("memory", "disk"):
+        each = [{"name": f"sizing_{kind}_{'nesterov' if is_nesterov else 'default'}_{shards}",
+                 "value": peak[kind] / 1e9, "unit": "GB", "ratio_to": "the measured peak",
+                 "ratio": given(build, sizing_job(shards, is_nesterov), peak["parameters"])[kind] / peak[kind]}
+                for (shards, is_nesterov), peak in runs.items()]
+        for pick in (min, max):
+            ratio = pick(one["ratio"] for one in each)
+            found.append({**each[0], "name": f"sizing_{kind}_{pick.__name__}", "value": ratio, "unit": "times",
+                          "ratio": ratio})
+        found += each
+    return found
 
 
 def main() -> None:
