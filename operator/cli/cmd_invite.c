@@ -13,7 +13,9 @@
 #include "operator/cli/options.h"
 
 #define LIFETIME_SECONDS_MAX (3650 * 86400.0)
-#define RIGHTS "The job must be running. In a cluster, you need permission to get its Secret and pods/proxy.\n"
+#define RIGHTS                                                                                                         \
+    "The job must be running. In a cluster, you need permission to get its Secret, and pods/proxy or\n"                \
+    "pods/portforward.\n"
 
 static const char invite_help[] =
     "usage: diloco invite RUN|ddj/JOB --site NAME [options]\n"
