@@ -48,7 +48,7 @@ def test_uploads_rest_and_a_full_volume_is_thinned_and_reported(build):
         check(len(listed()) <= 2 and newest_round() > before, f"no new checkpoint replaced the old ones: {listed()}")
 
         def is_overdue_with_nothing_to_upload():
-            return listed()[-1]["uploaded"] and e.metrics()["diloco_bucket_lag_seconds"] > 2 and listed()[-1]["uploaded"]
+            return listed()[-1]["uploaded"] and e.metrics()["diloco_bucket_lag_seconds"] > 2
 
         e.wait(is_overdue_with_nothing_to_upload, 60, "the lag of the merged work", every=0.2)
         before = newest_round()

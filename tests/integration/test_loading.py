@@ -55,9 +55,9 @@ def test_every_gateway_tells_the_progress_of_a_loading_shard(build):
         check(ask(0, 1) == (503, "the syncer is not running\n"), "a dead shard is not named as such")
         stall_reading(e.folder / "state-1", fragment=3)
         e.start("syncer-1", syncer.args)
+        progress = (503, "shard 1 is restoring the state: 1 of 2 fragments\n")
         for gateway in (1, 0):
-            e.wait(lambda gateway=gateway: ask(gateway, 1) == (503, "shard 1 is restoring the state: 1 of 2 fragments\n"),
-                   60, f"the progress at gateway {gateway}")
+            e.wait(lambda gateway=gateway: ask(gateway, 1) == progress, 60, f"the progress at gateway {gateway}")
         check(ask(1, 0)[0] == 200, "the loading shard's gateway does not forward to the other shard")
 
 
