@@ -116,11 +116,13 @@ class Adapter:
     Attributes:
         scale: The step scale that the job asks for.
         rare_rows: Lengthens the steps of sparse embeddings.
+        declared: The objects in `state=`. One without rates, such as a moving average, only poses as an optimizer.
     """
 
     def __init__(self) -> None:
         self.scale = 1.0
         self.rare_rows = RareRows()
+        self.declared: list[Any] = []
         self._hooks: dict[int, _Hooks] = {}
         self._sparse_hooks: list[Any] = []
         self._scaled: set[int] = set()
@@ -178,6 +180,8 @@ class Adapter:
         self._stop_watching()
         trained = set(map(id, self._parameters))
         known = {id(one) for member in self._members for one in family.inside(member)}
+        known.update(id(one) for one in filter(family.is_optimizer, self.declared)
+                     if not any("lr" in group for group in one.param_groups))
         found = [one for key, one in self._stepped.items() if key not in known
                  and any(id(tensor) in trained for group in one.param_groups for tensor in group["params"])]
         if found and self._members:

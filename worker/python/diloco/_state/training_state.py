@@ -67,6 +67,7 @@ class TrainingState(Handover):
         if not isinstance(declared, Mapping):
             raise Error(f"state= got a {type(declared).__name__}: pass a dict, such as {{'ema': ema}}")
         self._declared = [Declared(name, declared[name], ranks) for name in sorted(declared)]
+        self.adapter.declared = list(declared.values())
         moments = [entry for state in self._optimizers for entry in state.tensors]
         others = [entry for state in self._declared for entry in state.tensors]
         shared: list[SharedTensor] = [*moments, *others]
