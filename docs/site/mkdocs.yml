@@ -39,6 +39,7 @@ nav: # reference.py generates docs/reference.
   - docs/pytorch.md
   - docs/accelerators.md
   - docs/trainers.md
+  - docs/torchtitan.md
   - docs/pytorch-data.md
   - docs/jax.md
   - docs/pytorch-reference.md
