@@ -46,14 +46,55 @@ static bool resizes_in_place(const struct dl_pool_spec *pool)
            !depends_on_size(pool->template_json);
 }
 
+static const char *const architecture_labels[] = {"kubernetes.io/arch", "beta.kubernetes.io/arch"};
+
+/* Whether a node selector term lists another architecture, or excludes ours. */
+static bool asks_for_another_architecture(const cJSON *term)
+{
+    const cJSON *rule, *value;
+    bool does = false;
+    cJSON_ArrayForEach(rule, dl_json_member(term, "matchExpressions"))
+    {
+        const char *key = dl_json_text(rule, "key", "");
+        if (strcmp(key, architecture_labels[0]) != 0 && strcmp(key, architecture_labels[1]) != 0) {
+            continue;
+        }
+        bool excludes = strcmp(dl_json_text(rule, "operator", ""), "NotIn") == 0;
+        cJSON_ArrayForEach(value, dl_json_member(rule, "values"))
+        {
+            bool is_ours = cJSON_IsString(value) && strcmp(value->valuestring, ARCHITECTURE) == 0;
+            does = does || is_ours == excludes;
+        }
+    }
+    return does;
+}
+
+static bool may_run_on_another_architecture(const cJSON *spec)
+{
+    for (size_t i = 0; i < DL_COUNT_OF(architecture_labels); i++) {
+        const char *selected = dl_json_text(dl_json_member(spec, "nodeSelector"), architecture_labels[i], "");
+        if (selected[0] != 0) {
+            return strcmp(selected, ARCHITECTURE) != 0;
+        }
+    }
+    const cJSON *affinity = dl_json_member(dl_json_member(spec, "affinity"), "nodeAffinity"), *item;
+    const cJSON *required = dl_json_member(affinity, "requiredDuringSchedulingIgnoredDuringExecution");
+    bool may = false;
+    cJSON_ArrayForEach(item, dl_json_member(required, "nodeSelectorTerms"))
+    {
+        may = may || asks_for_another_architecture(item);
+    }
+    cJSON_ArrayForEach(item, dl_json_member(affinity, "preferredDuringSchedulingIgnoredDuringExecution"))
+    {
+        may = may || asks_for_another_architecture(dl_json_member(item, "preference"));
+    }
+    return may;
+}
+
 /* Our images may exist only for the operator's architecture, and a trainer in its own image must run without them. */
 static bool may_lack_our_images(const cJSON *spec)
 {
-    const char *wanted = dl_json_text(dl_json_member(spec, "nodeSelector"), "kubernetes.io/arch", ARCHITECTURE);
-    DL_AUTO_FREE char *affinity = cJSON_PrintUnformatted(dl_json_member(spec, "affinity"));
-    bool names_only_others = affinity != NULL && strstr(affinity, "kubernetes.io/arch\"") != NULL &&
-                             strstr(affinity, "\"" ARCHITECTURE "\"") == NULL;
-    return (names_only_others || strcmp(wanted, ARCHITECTURE) != 0) && op_render_package_container(spec) == NULL;
+    return may_run_on_another_architecture(spec) && op_render_package_container(spec) == NULL;
 }
 
 static void add_installer(const struct op_render *render, cJSON *spec, cJSON *learner)

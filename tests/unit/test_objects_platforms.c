@@ -143,15 +143,43 @@ static void test_a_trainer_gets_the_whole_grace_period(void)
               is_text(pod, "spec.containers.0.args.0", "a.py"));
     CU_ASSERT(is_text(variable(pod, "TORCH_ELASTIC_SHUTDOWN_TIMEOUT"), "value", "120"));
     cJSON_Delete(pod);
-    pod = learner_of(POOL("", TRAINER("") ", nodeSelector: {kubernetes.io/arch: s390x}"), false);
-    CU_ASSERT(is_text(pod, "spec.containers.0.command.0", "torchrun") && at(pod, "spec.initContainers") == NULL);
-    cJSON_Delete(pod);
-    pod = learner_of(POOL("", TRAINER("") ", affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: "
-                                          "{nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/arch, "
-                                          "operator: In, values: [s390x]}]}]}}}"),
-                     false);
-    CU_ASSERT(is_text(pod, "spec.containers.0.command.0", "torchrun") && at(pod, "spec.initContainers") == NULL);
-    cJSON_Delete(pod);
+}
+
+#if defined(__aarch64__)
+#define OURS "arm64"
+#else
+#define OURS "amd64"
+#endif
+#define ON(placement) POOL("", TRAINER("") ", " placement)
+#define ARCH(rule) "{matchExpressions: [{key: kubernetes.io/arch, operator: " rule "}]}"
+#define REQUIRING(terms)                                                                                               \
+    "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [" terms "]}}}"
+
+static void test_a_trainer_that_asks_for_another_architecture_gets_no_agent(void)
+{
+    static const struct {
+        const char *manifest;
+        bool has_agent;
+    } rows[] = {
+        {ON("nodeSelector: {kubernetes.io/arch: s390x}"), false},
+        {ON("nodeSelector: {beta.kubernetes.io/arch: s390x}"), false},
+        {ON(REQUIRING(ARCH("In, values: [s390x]"))), false},
+        {ON(REQUIRING(ARCH("In, values: [" OURS "]"))), true},
+        {ON(REQUIRING(ARCH("In, values: [" OURS "]") ", " ARCH("In, values: [s390x]"))), false},
+        {ON(REQUIRING(ARCH("NotIn, values: [s390x]"))), true},
+        {ON(REQUIRING(ARCH("NotIn, values: [" OURS "]"))), false},
+        {ON(REQUIRING(ARCH("Exists"))), true},
+        {ON(REQUIRING(ARCH("In, values: [s390x, " OURS "]")) ", nodeSelector: {kubernetes.io/arch: " OURS "}"), true},
+        {ON("affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, preference: " ARCH(
+             "In, values: [s390x]") "}]}}"),
+         false},
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        cJSON *pod = learner_of(rows[i].manifest, false);
+        CU_ASSERT_EQUAL(is_text(pod, "spec.containers.0.command.0", "torchrun"), !rows[i].has_agent);
+        CU_ASSERT_EQUAL(at(pod, "spec.initContainers") != NULL, rows[i].has_agent);
+        cJSON_Delete(pod);
+    }
 }
 
 /* Karpenter ignores a pod with required matchFields or a host name, and buys a node for every maxSkew pods. */
@@ -297,6 +325,8 @@ static void test_bucket_secret_is_mounted(void)
 UNIT_MAIN("objects_platforms",
           {"a stock image gets the package and a user", test_a_stock_image_gets_the_package_and_a_user},
           {"syncer names leave room for the search domain", test_syncer_names_leave_room_for_the_search_domain},
+          {"a trainer that asks for another architecture gets no agent",
+           test_a_trainer_that_asks_for_another_architecture_gets_no_agent},
           {"the bucket's Secret is mounted", test_bucket_secret_is_mounted},
           {"one pod with eight GPUs", test_one_pod_with_eight_gpus},
           {"variables follow what they refer to", test_variables_follow_what_they_refer_to},
