@@ -68,6 +68,14 @@ static void quota_is_used_up(struct scene *s)
     no_syncer_yet(s);
     op_problem_of_refusal(OP_REFUSED_QUOTA, "Pod demo-learner-0-1", "exceeded quota", &s->problem);
 }
+static void replacement_lacks_weights(struct scene *s)
+{
+    s->facts.lacks_weights = true;
+}
+static void seeding(struct scene *s)
+{
+    s->view.phase = DL_STATUS_SEEDING;
+}
 static void below_minimum(struct scene *s)
 {
     s->plan.connected = 1;
@@ -154,6 +162,8 @@ static const struct row rows[] = {
     {"as it should be", as_it_should_be, "Running", "TTFFFF", DL_CONDITION_READY, "Training"},
     {"no syncer yet", no_syncer_yet, "Pending", "FTTFFF", DL_CONDITION_PROGRESSING, "Starting"},
     {"quota", quota_is_used_up, "Pending", "FFTFFF", DL_CONDITION_DEGRADED, "QuotaExceeded"},
+    {"a failover", replacement_lacks_weights, "Running", "FTFFFF", DL_CONDITION_READY, "WaitingForWeights"},
+    {"no learner has sent weights", seeding, "Running", "FTFFFF", DL_CONDITION_READY, "WaitingForWeights"},
     {"below the minimum", below_minimum, "Running", "FTTFFF", DL_CONDITION_DEGRADED, "BelowMinimum"},
     {"below the quorum", below_quorum, "Running", "FFTFFF", DL_CONDITION_DEGRADED, "WaitingForQuorum"},
     {"a learner given up", one_given_up, "Running", "TTTFFF", DL_CONDITION_DEGRADED, "LearnersGivenUp"},

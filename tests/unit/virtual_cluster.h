@@ -231,7 +231,9 @@ static void schedule_pod(struct object *pod)
         tell("%s is placed on node %d", pod->name, node);
         return;
     }
-    mark_unschedulable(pod, volume != NULL ? "volume node affinity conflict" : "no node matches");
+    mark_unschedulable(pod, /* The wording of Kubernetes 1.34. json_of would turn an apostrophe into a quote. */
+                       volume != NULL ? "didn\\u0027t match PersistentVolume\\u0027s node affinity"
+                                      : "no node matches");
 }
 
 /* --- kubelets --- */
