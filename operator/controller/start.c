@@ -221,6 +221,7 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
         struct op_render render = op_workers_render(t, change->avoids_nodes, avoided);
         render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_spares_kept_node(t, pod) : NULL;
         render.first_kept = first_kept;
+        render.needs_new_node = change->needs_new_node;
         if (pod->rank == 0) {
             tell_avoided(t, &render);
         }

@@ -18,6 +18,7 @@ struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, cons
         const struct op_node *node = op_map_get(nodes, avoided[i]);
         if (node != NULL || nodes->count == 0) { /* Excluding a deleted node by name would only stop Karpenter. */
             render.avoided_marks[render.avoided_count] = node != NULL && node->mark[0] != 0 ? node->mark : NULL;
+            render.avoided_hosts[render.avoided_count] = node != NULL && node->host[0] != 0 ? node->host : avoided[i];
             avoided[render.avoided_count++] = avoided[i];
         }
     }

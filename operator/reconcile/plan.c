@@ -135,6 +135,7 @@ bool op_planner_add(struct op_planner *planner, enum op_change_type type, const 
         .incarnation = incarnation,
         .reason = reason,
         .avoids_nodes = type == OP_START && slot->kind == OP_LEARNER && !slot->takes_any_node,
+        .needs_new_node = slot->needs_new_node,
     };
     return true;
 }
@@ -286,7 +287,8 @@ static void start(struct op_planner *planner, struct op_slot *slot)
     op_sizing_on_start(&slot->sizing, size);
     slot->incarnation = incarnation;
     slot->expected = slot->is_new = slot->was_started_here = true;
-    slot->seen = slot->is_whole = slot->takes_any_node = slot->has_joined = false;
+    slot->needed_new_node = slot->needs_new_node;
+    slot->seen = slot->is_whole = slot->takes_any_node = slot->needs_new_node = slot->has_joined = false;
     slot->half_since_ns = slot->absent_since_ns = slot->exited_since_ns = slot->kept_until_ns = 0;
     slot->restarts = 0;
     slot->expected_since_ns = planner->now_ns;

@@ -114,6 +114,7 @@ struct op_instance {
     /* What autoscalers and the kubelet report (pod_events.h). */
     int64_t node_due_ns; /* With OP_PENDING: a node is on its way, until then at most; 0: none is. */
     bool is_refused;     /* With OP_PENDING: an autoscaler has said that it adds no node. */
+    bool is_unsupported; /* With `is_refused`: the reason is that the pod names nodes. */
     bool is_pulling;     /* With OP_STARTING: an image is being pulled. */
     bool awaits_spares;  /* One of its spare pods is getting its node or its image. */
     uint64_t behind;     /* Versions of a fragment that a learner has yet to apply, the most over fragments. */
@@ -280,8 +281,9 @@ struct op_change {
     uint32_t pool, id;
     uint64_t incarnation;
     enum op_reason reason;
-    bool avoids_nodes; /* With OP_START: exclude op_planner_avoided_nodes. */
-    uint32_t size;     /* With OP_START of a learner: its pods, or its ranks on one machine. */
+    bool avoids_nodes;   /* With OP_START: exclude op_planner_avoided_nodes. */
+    bool needs_new_node; /* With `avoids_nodes`: no other node has room, and the autoscaler accepts no node names. */
+    uint32_t size;       /* With OP_START of a learner: its pods, or its ranks on one machine. */
 };
 
 struct op_plan_pool {

@@ -134,6 +134,7 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.unschedulable = sum.unschedulable || (pod->state == OP_PENDING && pod->unschedulable);
         sum.node_due_ns = DL_MAX(sum.node_due_ns, pod->node_due_ns);
         sum.is_refused = sum.is_refused || pod->is_refused;
+        sum.is_unsupported = sum.is_unsupported || pod->is_unsupported;
         sum.is_pulling = sum.is_pulling || pod->is_pulling;
         sum.step = DL_MAX(sum.step, pod->step);
         sum.behind = DL_MAX(sum.behind, pod->behind);

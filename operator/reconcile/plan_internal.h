@@ -24,6 +24,8 @@ struct op_slot {
     int64_t half_since_ns; /* Since when some of its pods have room and others find none; 0: they do not. */
     uint32_t withdrawals;  /* Times in a row that it was taken back for that. */
     bool takes_any_node;   /* It found no room outside the avoided nodes, so its next start excludes none. */
+    bool needs_new_node;   /* As in op_change, for its next start. */
+    bool needed_new_node;  /* The same for `incarnation`. */
     int64_t seen_started_ns;
     int64_t next_start_ns;
     uint32_t crashes, short_lives; /* In a row. */

@@ -95,13 +95,21 @@ uint32_t op_planner_avoided_nodes(const struct op_planner *planner, const char *
     return count;
 }
 
+/* A pod that excludes a node by name fits every other node that exists, but Karpenter buys none for it. So it gets a
+ * second try in the form that Karpenter serves (objects_placement.c), before the exclusion is dropped. */
 static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot *slot)
 {
     const struct op_instance *current = slot->current;
-    if (current != NULL && current->avoids_nodes && current->state == OP_PENDING && current->unschedulable &&
-        !slot->leaving && op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) &&
-        !op_planner_awaits_node(planner, current) && op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
-        slot->takes_any_node = true;
+    if (current == NULL || !current->avoids_nodes || current->state != OP_PENDING || !current->unschedulable ||
+        slot->leaving) {
+        return;
+    }
+    bool tries_again = current->is_unsupported && !slot->needed_new_node;
+    bool is_late =
+        op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) && !op_planner_awaits_node(planner, current);
+    if ((tries_again || is_late) && op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
+        slot->needs_new_node = tries_again;
+        slot->takes_any_node = !tries_again;
     }
 }
 

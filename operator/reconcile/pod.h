@@ -85,6 +85,7 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out);
 struct op_node {
     char name[OP_NODE_NAME_MAX];
     char mark[64];       /* Its value of OP_LABEL_NODE, or "". */
+    char host[64];       /* Its label kubernetes.io/hostname, or "". */
     bool is_ready;       /* Its kubelet reports, and says so. */
     bool is_usable;      /* Ready, and pods may be placed there. */
     bool is_spot;        /* Labels of GKE, EKS, Karpenter or AKS say so. */

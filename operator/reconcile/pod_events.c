@@ -118,6 +118,7 @@ void op_pod_events_apply(const struct op_pod_events *events, struct op_instance 
 {
     instance->node_due_ns = op_pod_events_node_due_ns(events);
     instance->is_refused = instance->state == OP_PENDING && op_pod_events_is_refused(events);
+    instance->is_unsupported = instance->is_refused && strstr(events->refusal, "matchFields") != NULL;
     instance->is_pulling = instance->state == OP_STARTING && op_pod_events_is_pulling(events);
 }
 

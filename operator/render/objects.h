@@ -69,7 +69,9 @@ struct op_render {
     const struct op_syncer_set *set;                 /* For OP_OWNED_SET; NULL: a new StatefulSet. */
     const char *const *avoided_nodes;                /* For a learner's pod: names of nodes that it must not run on. */
     const char *avoided_marks[OP_SUSPECT_NODES_MAX]; /* Their values of OP_LABEL_NODE; NULL: the node has none. */
+    const char *avoided_hosts[OP_SUSPECT_NODES_MAX]; /* Their host names. Needed only with `needs_new_node`. */
     uint32_t avoided_count;
+    bool needs_new_node;             /* As in op_change. */
     const char *kept_node;           /* For a learner's pod: the node that it prefers; NULL: none. */
     const struct op_pod *first_kept; /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */
     const struct op_guest *guest;    /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */

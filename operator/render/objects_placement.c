@@ -121,6 +121,31 @@ void op_render_syncer_placement(const struct op_render *render, cJSON *spec)
     }
 }
 
+/* Excludes a node that lacks OP_LABEL_NODE, such as one that was launched for other pods, without matchFields.
+ *
+ * The scheduler requires the label, which rules out all such nodes. Karpenter merges that rule into the NotIn about the
+ * same label, so it would take the empty bad node for a fit. It skips that node because of the preference, in which it
+ * accepts a host name. It follows only the first of the heaviest preferences. */
+static void require_labeled_node(const struct op_render *render, cJSON *spec)
+{
+    cJSON *term, *wish = cJSON_CreateObject();
+    cJSON_ArrayForEach(term, required_terms(spec))
+    {
+        cJSON *rule = op_tree_append(op_tree_array(term, "matchExpressions"));
+        op_tree_text(rule, "key", OP_LABEL_NODE);
+        op_tree_text(rule, "operator", "Exists");
+    }
+    op_tree_number(wish, "weight", 100);
+    for (uint32_t i = 0; i < render->avoided_count; i++) {
+        exclude(op_tree_array(op_tree_object(wish, "preference"), "matchExpressions"), "kubernetes.io/hostname",
+                render->avoided_hosts[i]);
+    }
+    cJSON *affinity = op_tree_object(op_tree_object(spec, "affinity"), "nodeAffinity");
+    if (!cJSON_InsertItemInArray(op_tree_array(affinity, "preferredDuringSchedulingIgnoredDuringExecution"), 0, wish)) {
+        cJSON_Delete(wish);
+    }
+}
+
 /* The exclusion is required, not preferred: a broken node is empty and has the image, so it scores highest.
  *
  * Karpenter provisions nothing for a pod that excludes a node by its name or host name. But when a pod says NotIn
@@ -136,10 +161,13 @@ static void avoid_nodes(const struct op_render *render, cJSON *root)
         for (uint32_t i = 0; i < render->avoided_count; i++) { /* A field selector takes exactly one value. */
             if (render->avoided_marks[i] != NULL) {
                 exclude(op_tree_array(term, "matchExpressions"), OP_LABEL_NODE, render->avoided_marks[i]);
-            } else {
+            } else if (!render->needs_new_node) {
                 exclude(op_tree_array(term, "matchFields"), "metadata.name", render->avoided_nodes[i]);
             }
         }
+    }
+    if (render->avoided_count > 0 && render->needs_new_node) {
+        require_labeled_node(render, op_tree_object(root, "spec"));
     }
     if (render->avoided_count > 0) {
         snprintf(count, sizeof count, "%u", render->avoided_count);

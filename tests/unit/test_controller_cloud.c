@@ -105,6 +105,47 @@ static void test_a_consolidated_learner_is_replaced(void)
     end_world();
 }
 
+/* Another workload keeps the node, which is ready and has room, so every replacement would return to it. */
+static void test_a_learner_leaves_a_broken_node_for_a_new_one(void)
+{
+    static const struct {
+        enum autoscaler autoscaler;
+        bool is_labeled;
+    } rows[] = {{CLUSTER_AUTOSCALER, false}, {KARPENTER, true}, {KARPENTER, false}};
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        begin(rows[i].autoscaler, 2);
+        cloud.broken = 1;
+        struct machine *broken = launch(SPOT);
+        broken->is_labeled = rows[i].is_labeled;
+        broken->is_shared = true;
+        pass(BOOT);
+        create_job(4, "{'name':'steady','replicas':1," PLAIN_TEMPLATE "},{'name':'p'," IN_GROUP("spot") "}");
+        WITHIN(90, has_condition("Degraded", "StartSlow", "FailedCreatePodSandBox"));
+        CU_ASSERT(has_condition("Degraded", "StartSlow", broken->name));
+        WITHIN(600, *recorded("StartFailed") == 1);
+        WITHIN(30 + START, count_training("spot") == 1);
+        pass(15);
+        CU_ASSERT(spot->ordered == 2 && pod_on(broken) == NULL && has_condition("Degraded", "AsWanted", ""));
+        end_world();
+    }
+}
+
+static void test_a_broken_node_is_tried_again_when_there_is_no_other(void)
+{
+    begin(KARPENTER, 1);
+    cloud.broken = spot->quota = 1;
+    struct machine *broken = launch(SPOT);
+    broken->is_labeled = false;
+    broken->is_shared = true;
+    pass(BOOT);
+    create_job(4, "{'name':'p'," IN_GROUP("spot") "}");
+    WITHIN(700, *recorded("StartFailed") == 1);
+    pass(5);
+    broken->is_broken = false;
+    WITHIN(60 + PULL + 30, count_training("spot") == 1);
+    end_world();
+}
+
 /* The cluster has a node for one of the learner's pods at once. */
 static void test_a_learner_of_several_pods_waits_for_its_slowest_node(void)
 {
@@ -176,13 +217,14 @@ static void test_a_fallback_keeps_its_bound_and_the_jobs_maximum(void)
     }
 }
 
-UNIT_MAIN("controller_cloud",
-          {"a pool fills in one boot and two cooldowns", test_a_pool_fills_in_one_boot_and_two_cooldowns},
-          {"without capacity few pods wait, and its return is noticed",
-           test_without_capacity_few_pods_wait_and_its_return_is_noticed},
-          {"a promise that is never kept ends", test_a_promise_that_is_never_kept_ends},
-          {"a consolidated learner is replaced", test_a_consolidated_learner_is_replaced},
-          {"a learner of several pods waits for its slowest node",
-           test_a_learner_of_several_pods_waits_for_its_slowest_node},
-          {"a pool falls back, and returns without a gap", test_a_pool_falls_back_and_returns_without_a_gap},
-          {"a fallback keeps its bound and the job's maximum", test_a_fallback_keeps_its_bound_and_the_jobs_maximum})
+UNIT_MAIN(
+    "controller_cloud", {"a pool fills in one boot and two cooldowns", test_a_pool_fills_in_one_boot_and_two_cooldowns},
+    {"without capacity few pods wait, and its return is noticed",
+     test_without_capacity_few_pods_wait_and_its_return_is_noticed},
+    {"a promise that is never kept ends", test_a_promise_that_is_never_kept_ends},
+    {"a consolidated learner is replaced", test_a_consolidated_learner_is_replaced},
+    {"a learner leaves a broken node for a new one", test_a_learner_leaves_a_broken_node_for_a_new_one},
+    {"a broken node is tried again when there is no other", test_a_broken_node_is_tried_again_when_there_is_no_other},
+    {"a learner of several pods waits for its slowest node", test_a_learner_of_several_pods_waits_for_its_slowest_node},
+    {"a pool falls back, and returns without a gap", test_a_pool_falls_back_and_returns_without_a_gap},
+    {"a fallback keeps its bound and the job's maximum", test_a_fallback_keeps_its_bound_and_the_jobs_maximum})

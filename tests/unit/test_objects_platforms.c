@@ -208,6 +208,32 @@ static void test_karpenter_can_provision_for_learners(void)
     dl_spec_free(spec);
 }
 
+static void test_karpenter_can_replace_a_node_without_our_label(void)
+{
+    struct dl_spec *spec = parse(ON("affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: "
+                                    "[{weight: 100, preference: " ARCH("Exists") "}]}}"));
+    const struct op_render render = {.spec = spec,
+                                     .job_uid = "uid-1",
+                                     .options = &options,
+                                     .avoided_nodes = (const char *const[]){"n1"},
+                                     .avoided_hosts = {"host-1"},
+                                     .avoided_count = 1,
+                                     .needs_new_node = true};
+    const struct op_pod_id id = {.kind = OP_LEARNER, .incarnation = 1, .pods = 1};
+    DL_AUTO_FREE char *text = NULL;
+    CU_ASSERT_EQUAL_FATAL(op_render_pod(&render, &id, 0, &text, NULL), DL_OK);
+    cJSON *pod = cJSON_Parse(text);
+    const cJSON *rules = at(pod, "spec." TERMS ".0.matchExpressions");
+    const cJSON *wishes = at(pod, "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution");
+    CU_ASSERT(strstr(text, "matchFields") == NULL && cJSON_GetArraySize(rules) == 2);
+    CU_ASSERT(is_text(rules, "0.operator", "NotIn") && is_text(rules, "1.operator", "Exists") &&
+              is_text(rules, "1.key", OP_LABEL_NODE));
+    CU_ASSERT(cJSON_GetArraySize(wishes) == 2 && is_number(wishes, "0.weight", 100) &&
+              is_text(wishes, "0.preference.matchExpressions.0.values.0", "host-1"));
+    cJSON_Delete(pod);
+    dl_spec_free(spec);
+}
+
 static void test_a_fixed_pool_tolerates_the_spot_nodes_that_it_selects(void)
 {
     static const char *const manifests[] = {
@@ -327,6 +353,7 @@ UNIT_MAIN("objects_platforms",
           {"syncer names leave room for the search domain", test_syncer_names_leave_room_for_the_search_domain},
           {"a trainer that asks for another architecture gets no agent",
            test_a_trainer_that_asks_for_another_architecture_gets_no_agent},
+          {"Karpenter can replace a node without our label", test_karpenter_can_replace_a_node_without_our_label},
           {"the bucket's Secret is mounted", test_bucket_secret_is_mounted},
           {"one pod with eight GPUs", test_one_pod_with_eight_gpus},
           {"variables follow what they refer to", test_variables_follow_what_they_refer_to},

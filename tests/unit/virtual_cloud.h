@@ -9,7 +9,8 @@
  *                         with NotTriggerScaleUp at each scan, thinned by client-go's spam filter.
  *     Karpenter           Nominated, at most every 2 minutes per pod and for 10 pods at once, even if the launch then
  *                         fails. After a stock-out it leaves the group alone for 3 minutes, with FailedScheduling at
- *                         most every 5 minutes per pod. */
+ *                         most every 5 minutes per pod. It refuses pods with required matchFields, and labels the nodes
+ *                         that it launches for learners. */
 #ifndef DL_TESTS_UNIT_VIRTUAL_CLOUD_H
 #define DL_TESTS_UNIT_VIRTUAL_CLOUD_H
 
@@ -41,7 +42,9 @@ struct machine {
     int boot_left, pull_left, empty_for;
     struct object *pod;
     int pod_id;
-    bool is_broken; /* It is Ready, but creates no pod sandbox. */
+    bool is_broken;  /* It is Ready, but creates no pod sandbox. */
+    bool is_labeled; /* It has OP_LABEL_NODE, with its name as the value. */
+    bool is_shared;  /* Other workloads keep it from being removed. */
 };
 
 struct asker { /* What an autoscaler remembers about a pod. */
@@ -151,7 +154,7 @@ static struct object *pod_on(const struct machine *machine)
                                                                                                      : NULL;
 }
 
-static void launch(enum group_index group)
+static struct machine *launch(enum group_index group)
 {
     struct machine *machine = cloud.machines + NODES;
     while (machine->state != OFF) {
@@ -163,9 +166,11 @@ static void launch(enum group_index group)
                                 .group = group,
                                 .boot_left = cloud.boot_seconds + draw(cloud.boot_spread + 1),
                                 .pull_left = cloud.pull_seconds,
-                                .is_broken = cloud.broken-- > 0};
+                                .is_broken = cloud.broken-- > 0,
+                                .is_labeled = cloud.autoscaler == KARPENTER};
     snprintf(machine->name, sizeof machine->name, "n%d-%d", (int)(machine - cloud.machines), ++api.serial);
     cloud.groups[group].ordered++;
+    return machine;
 }
 
 /* As in a preemption or a consolidation: the pod is evicted, and the node goes with it. */
@@ -212,8 +217,9 @@ static void run_machine(struct machine *machine)
         if (--machine->boot_left <= 0) {
             machine->state = READY;
             create(&op_res_nodes, machine->name,
-                   json_of("{'status':{'conditions':[{'type':'Ready','status':'True','lastTransitionTime':'%s'}]}}",
-                           now_text()));
+                   json_of("{'metadata':{'labels':{'%s':'%s'}},'status':{'conditions':[{'type':'Ready','status':'True',"
+                           "'lastTransitionTime':'%s'}]}}",
+                           machine->is_labeled ? OP_LABEL_NODE : "kubernetes.io/hostname", machine->name, now_text()));
         }
         return;
     }
@@ -223,7 +229,7 @@ static void run_machine(struct machine *machine)
     }
     bool is_preparing = machine->is_broken || machine->pull_left > 0;
     world.nodes[machine - cloud.machines].is_preparing = is_preparing;
-    machine->empty_for = has_pod ? 0 : machine->empty_for + 1;
+    machine->empty_for = has_pod || machine->is_shared ? 0 : machine->empty_for + 1;
     group->paid++;
     group->idle += has_pod ? 0 : 1;
     group->used += has_pod && !is_preparing ? 1 : 0;
@@ -234,18 +240,34 @@ static void run_machine(struct machine *machine)
 
 /* --- the scheduler --- */
 
-static bool excludes(const struct object *pod, const struct machine *machine)
+static const cJSON *required_rules(const struct object *pod, const char *kind)
 {
     const cJSON *required =
         at(at(pod->json, "spec", "affinity"), "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution");
-    const cJSON *term = cJSON_GetArrayItem(dl_json_member(required, "nodeSelectorTerms"), 0), *field;
-    cJSON_ArrayForEach(field, dl_json_member(term, "matchFields"))
+    return dl_json_member(cJSON_GetArrayItem(dl_json_member(required, "nodeSelectorTerms"), 0), kind);
+}
+
+static bool lists(const cJSON *rule, const struct machine *machine)
+{
+    const cJSON *value = cJSON_GetArrayItem(dl_json_member(rule, "values"), 0);
+    return value != NULL && strcmp(value->valuestring, machine->name) == 0;
+}
+
+/* A learner's rules are about the node's name and OP_LABEL_NODE. */
+static bool excludes(const struct object *pod, const struct machine *machine)
+{
+    const cJSON *rule;
+    bool does = false;
+    cJSON_ArrayForEach(rule, required_rules(pod, "matchFields"))
     {
-        if (strcmp(cJSON_GetArrayItem(dl_json_member(field, "values"), 0)->valuestring, machine->name) == 0) {
-            return true;
-        }
+        does = does || lists(rule, machine);
     }
-    return false;
+    cJSON_ArrayForEach(rule, required_rules(pod, "matchExpressions"))
+    {
+        bool needs_label = strcmp(dl_json_text(rule, "operator", ""), "Exists") == 0;
+        does = does || (machine->is_labeled ? lists(rule, machine) : needs_label);
+    }
+    return does;
 }
 
 /* Any pending pod may get a new node, not only the one for which it was ordered. */
@@ -283,6 +305,20 @@ static void rest_after_stock_out(struct group *group)
     group->failed_at = cloud.second;
     group->resting_until = cloud.second + group->rest;
     group->failing = 0;
+}
+
+static int drop_unsupported(struct object **pods, int count)
+{
+    int kept = 0;
+    for (int i = 0; i < count; i++) {
+        if (cloud.autoscaler == KARPENTER && required_rules(pods[i], "matchFields") != NULL) {
+            record_event(pods[i], "karpenter", "Warning", "FailedScheduling",
+                         "Failed to schedule pod, node selector term with matchFields is not supported");
+        } else {
+            pods[kept++] = pods[i];
+        }
+    }
+    return kept;
 }
 
 static void scan(enum group_index index, struct object *const *pods, int count)
@@ -329,7 +365,7 @@ static void run_group(enum group_index index)
     }
     group->waited += group->pending;
     if (cloud.second % SCAN_SECONDS == 0) {
-        scan(index, pending, group->pending);
+        scan(index, pending, drop_unsupported(pending, group->pending));
     }
 }
 
