@@ -1,14 +1,13 @@
-"""Runs Kueue and Karpenter's kwok provider as pods of the test cluster."""
+"""Runs Kueue, and Karpenter and Cluster Autoscaler with their kwok providers, as pods of the test cluster."""
 import contextlib
 import functools
 import json
 import pathlib
 import sys
-import time
 from collections.abc import Iterator
 from typing import Any
 
-from lib import api, kube, nodes
+from lib import kube, nodes
 from lib.kube import Namespace, kubectl, wait
 from lib.settings import HERE, ROOT, STATE
 
@@ -16,15 +15,15 @@ Object = dict[str, Any]
 
 
 @functools.cache
-def folder() -> pathlib.Path:
-    return pathlib.Path(kube.run(HERE / "build_tools.sh", "--addons", timeout=3600).stdout.splitlines()[-1])
+def folder(programs: str = "--addons") -> pathlib.Path:
+    return pathlib.Path(kube.run(HERE / "build_tools.sh", programs, timeout=3600).stdout.splitlines()[-1])
 
 
-def import_program(name: str) -> str:
+def import_program(program: pathlib.Path) -> str:
     """Give the nodes an image that has the program as /manager, and return its name."""
-    archive, reference = STATE / "images" / f"{name}.tar", f"localhost/{name}:test"
+    archive, reference = STATE / "images" / f"{program.name}.tar", f"localhost/{program.name}:test"
     kube.run(sys.executable, ROOT / "images" / "build_oci.py", "--single", archive, reference,
-             f"/manager={folder() / name}", "--", "/manager")
+             f"/manager={program}", "--", "/manager")
     nodes.import_image(archive)
     return reference
 
@@ -48,7 +47,7 @@ def applied(*sources: Object | pathlib.Path) -> Iterator[None]:
 @contextlib.contextmanager
 def kueue() -> Iterator[None]:
     """Install Kueue's own chart with its default configuration."""
-    repository, tag = import_program("kueue").split(":")
+    repository, tag = import_program(folder() / "kueue").split(":")
     values = {"image.repository": repository, "image.tag": tag, "image.pullPolicy": "Never",
               "podSecurityContext.runAsUser": 65532, "resources.requests.cpu": "100m"}
     with Namespace("kueue-system", text=False):
@@ -61,34 +60,40 @@ def kueue() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def karpenter() -> Iterator[None]:
-    module = folder() / "karpenter-module"
-    container = {"name": "karpenter", "image": import_program("kwok"), "args": ["--disable-leader-election"]}
-    binding = resource("rbac.authorization.k8s.io/v1", "ClusterRoleBinding", "karpenter",
+def autoscaler(program: str, arguments: list[str], *configuration: Object) -> Iterator[None]:
+    container = {"name": "autoscaler", "image": import_program(folder("--autoscalers") / program), "args": arguments}
+    binding = resource("rbac.authorization.k8s.io/v1", "ClusterRoleBinding", program,
                        roleRef={"kind": "ClusterRole", "name": "cluster-admin"},
-                       subjects=[{"kind": "ServiceAccount", "name": "default", "namespace": "karpenter"}])
-    with applied(module / "pkg/apis/crds", module / "kwok/apis/crds", binding), \
-            Namespace("karpenter", text=False, labels={"pod-security.kubernetes.io/enforce": "baseline"}) as namespace:
-        pod = resource("v1", "Pod", "karpenter", spec={"containers": [container]})
-        wait("Karpenter's pod is accepted", 30, lambda: namespace.apply(pod))
+                       subjects=[{"kind": "ServiceAccount", "name": "default", "namespace": program}])
+    with applied(binding), \
+            Namespace(program, text=False, labels={"pod-security.kubernetes.io/enforce": "baseline"}) as namespace:
+        for item in configuration:
+            namespace.apply(item)
+        pod = resource("v1", "Pod", program, spec={"containers": [container]})
+        wait("the autoscaler's pod is accepted", 30, lambda: namespace.apply(pod))
+        wait("the autoscaler runs", 60, lambda: kube.ready(namespace.get("pod", program)))
         yield
 
 
-def simulate_kubelets(namespace: Namespace) -> set[str]:
-    """Do one round of a kubelet's work for Karpenter's nodes, which have no machines. Return their names."""
-    now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-    ready = {"type": "Ready", "status": "True"}
-    names = {node["metadata"]["name"] for node in api.items("node", selector="karpenter.sh/nodepool")}
-    for name in names:
-        api.patch_status("node", name, {"conditions": [{**ready, "lastHeartbeatTime": now}]})
-    for pod in namespace.list("pods"):
-        name = pod["metadata"]["name"]
-        if pod["spec"].get("nodeName") not in names:
-            continue
-        if "deletionTimestamp" in pod["metadata"]:
-            namespace.kubectl("delete", "pod", name, "--force", "--ignore-not-found")
-        elif not kube.ready(pod):
-            container = {"name": "learner", "ready": True, "state": {"running": {"startedAt": now}}}
-            status = {"phase": "Running", "conditions": [ready], "containerStatuses": [container]}
-            api.patch_status("pod", name, status, namespace.name)
-    return names
+@contextlib.contextmanager
+def karpenter() -> Iterator[None]:
+    module = folder("--autoscalers") / "karpenter-module"
+    with applied(module / "pkg/apis/crds", module / "kwok/apis/crds"), \
+            autoscaler("karpenter", ["--disable-leader-election"]):
+        yield
+
+
+@contextlib.contextmanager
+def cluster_autoscaler(label: str, *templates: Object) -> Iterator[None]:
+    """Run Cluster Autoscaler with a node group for each of these nodes, named by their value of `label`."""
+    settings = {"apiVersion": "v1alpha1", "readNodesFrom": "configmap", "configmap": {"name": "templates"},
+                "nodegroups": {"fromNodeLabelKey": label}, "nodes": {"skipTaint": True}}
+    groups = {"apiVersion": "v1", "kind": "List", "items": templates}
+    try:
+        with autoscaler("cluster-autoscaler", ["--leader-elect=false"],
+                        resource("v1", "ConfigMap", "kwok-provider-config", data={"config": json.dumps(settings)}),
+                        resource("v1", "ConfigMap", "templates", data={"templates": json.dumps(groups)})):
+            yield
+    finally:
+        for template in templates:
+            kubectl("delete", "nodes", "-l", f"{label}={template['metadata']['labels'][label]}")
