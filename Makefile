@@ -34,7 +34,7 @@
 #   make lint-selftest     check that each linter finds a planted fault
 #   make test-cluster      tests on a local two-node Kubernetes cluster (root), or on KUBECONFIG's
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
-#   make test-cluster-long  real Kueue and Karpenter, jobs that end badly, and diloco submit with a real registry (root; needs Go)
+#   make test-cluster-long  real Kueue and autoscalers, jobs that end badly, and diloco submit with a real registry (root; needs Go)
 #   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      train with the wheel in a minimal Debian root, and after an install from git (root)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
@@ -449,6 +449,7 @@ test-cluster:
 test-cluster-long:
 	@tests/deps.sh build demo test cluster push registry
 	@tests/cluster/build_tools.sh --addons
+	@tests/cluster/build_tools.sh --autoscalers
 	@$(MAKE) --no-print-directory -j$$(nproc) IMAGE_TAG=test images
 	@TEST_SECONDS=3600 tests/cluster/run.py --build $(BUILD) tests/cluster/long_*.py
 
