@@ -239,7 +239,19 @@ def syncer(figure: Figures) -> list[str]:
         table(["Syncer of 1 B parameters", "Without TLS", "With TLS"],
               ([label, *(f"{figure(f'syncer_{name}{tls}'):{form}}" for tls in ("", "_tls"))]
                for label, name, form in rows)),
-        *cost(figure)]
+        *sizing(figure), *cost(figure)]
+
+
+def sizing(figure: Figures) -> list[str]:
+    def cell(name: str) -> str:
+        return f"{figure(name):.1f} GB; {figure(name, 'ratio'):.2f}"
+
+    return [
+        table(["Peak of a shard, 200 M parameters; default size over it", "Memory", "Volume"],
+              ([f"{step.title()}, {label}", *(cell(f"sizing_{kind}_{step}_{shards}") for kind in ("memory", "disk"))]
+               for step in ("default", "nesterov") for shards, label in ((1, "one shard"), (4, "four shards")))),
+        "Each row is one run on a busy machine, until 12 checkpoints are kept. Memory is read after ten intervals with "
+        "four learners. It includes mirrors with Nesterov; with the default step, those for slow links come on top."]
 
 
 def cost(figure: Figures) -> list[str]:
