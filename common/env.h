@@ -26,6 +26,7 @@
 #define DL_ENV_WAIT_FOR_STATE "DILOCO_WAIT_FOR_STATE" /* 1: a joiner takes all optimizer state; only users set it. */
 #define DL_ENV_RUN "DILOCO_RUN"                       /* On one machine: the run's folder. */
 #define DL_ENV_LIBRARY "DILOCO_LIBRARY"               /* On one machine: libdiloco.so of the same build. */
+#define DL_ENV_RELAY "DILOCO_RELAY" /* At a remote site: ws:// or wss://host:port of its relay, if it has one. */
 /* At a remote site: the file in which libdiloco leaves the job's result (operator/reconcile/guest.h). */
 #define DL_ENV_RESULT_FILE "DILOCO_RESULT_FILE"
 
@@ -38,6 +39,7 @@
 #define DL_ENV_RESULT_TOTALS "DILOCO_RESULT_TOTALS" /* If set, --result-file gets a second line with totals as JSON. */
 #define DL_ENV_GATEWAY_LISTEN "DILOCO_GATEWAY_LISTEN" /* HOST:PORT of its gateway for remote sites. */
 #define DL_ENV_GATEWAY_SHARDS "DILOCO_GATEWAY_SHARDS" /* Where the gateway finds the shards, as in DL_ENV_ENDPOINTS. */
+#define DL_ENV_RELAY_LISTEN "DILOCO_RELAY_LISTEN"     /* diloco-relay: HOST:PORT for the site's learners. */
 /* Each shard's term, by commas. If it is set, syncers prepare for a failover (syncer/failover/election.h). */
 #define DL_ENV_TERMS "DILOCO_TERMS"
 /* The largest model that the syncer is sized for. The learner of a larger one waits (operator/render/autosize.h). */

@@ -1,23 +1,28 @@
 /* diloco-relay: polls a remote job with a mounted invitation, and serves its status to the operator of this cluster
- * (operator/reconcile/guest.h). */
+ * (operator/reconcile/guest.h). It also runs the relay through which the site's learners share their updates. */
+#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "common/clock.h"
+#include "common/env.h"
 #include "common/exit_codes.h"
 #include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/os/machine.h"
 #include "common/os/stop_signals.h"
 #include "common/version.h"
 #include "operator/kube/serve.h"
 #include "operator/run/home.h"
+#include "syncer/site/relay.h"
 
 #define TURN_MS 100
 #define RELOAD_NS DL_NS_PER_SECOND
 #define POLL_NS (2 * DL_NS_PER_SECOND)
+#define MEMORY_SHARE 0.45 /* For the cache, which may briefly take twice this. */
 
 static const char help[] =
     "usage: diloco-relay FOLDER ADDRESS\n"
@@ -25,13 +30,17 @@ static const char help[] =
     "Polls the job whose invitation is mounted as a Secret in FOLDER, and serves its status at ADDRESS (HOST:PORT or\n"
     ":PORT). The operator starts it for jobs with spec.invitation.\n"
     "\n"
+    "If " DL_ENV_RELAY_LISTEN " is HOST:PORT, learners with " DL_ENV_RELAY
+    "=wss://HOST:PORT share their updates there.\n"
+    "\n"
     "Exit status: 5 asked to stop, 2 wrong arguments.\n";
 
 struct relay {
     const char *folder;
     uint64_t seen_digest, loaded_digest; /* Digests of the invitation's files. */
     struct op_guest guest;
-    struct op_home home; /* Its poller and spec are owned, and NULL without a valid invitation. */
+    struct op_home home;        /* Its poller and spec are owned, and NULL without a valid invitation. */
+    struct sy_site_relay *site; /* NULL: learners connect directly. */
     int result;
 };
 
@@ -45,8 +54,31 @@ static void follow(struct relay *relay, const struct op_home_news *news)
     }
 }
 
+static void start_site(struct relay *relay, const struct dl_invitation *invitation)
+{
+    char ca[PATH_MAX];
+    struct dl_err err;
+    snprintf(ca, sizeof ca, "%s/" DL_INVITATION_KEY_CA, relay->folder);
+    const struct sy_site_relay_options options = {.listen = getenv(DL_ENV_RELAY_LISTEN),
+                                                  .endpoints = relay->guest.endpoints,
+                                                  .token = invitation->token,
+                                                  .ca_file = invitation->ca != NULL ? ca : NULL,
+                                                  .cache_bytes_max =
+                                                      (uint64_t)(MEMORY_SHARE * (double)dl_machine_memory())};
+    if (options.listen == NULL || options.endpoints == NULL) {
+        return;
+    }
+    if (sy_site_relay_start(&options, &relay->site, &err) != DL_OK) {
+        dl_warn("learners connect directly error=\"%s\"", err.text);
+        return;
+    }
+    dl_info("relaying updates address=%s cache_mib=%" PRIu64, sy_site_relay_address(relay->site),
+            options.cache_bytes_max >> 20);
+}
+
 static void unload(struct relay *relay)
 {
+    sy_site_relay_stop(dl_take(relay->site), 0);
     op_poller_free(relay->home.poller);
     dl_spec_free(relay->home.spec);
     relay->home = (struct op_home){0};
@@ -74,6 +106,7 @@ static enum dl_rc load(struct relay *relay, const struct dl_invitation_parts *pa
                                          .has_ca = invitation.ca != NULL};
         relay->guest.manifest = dl_take(invitation.manifest);
         snprintf(relay->guest.job, sizeof relay->guest.job, "%s", invitation.job);
+        start_site(relay, &invitation);
     }
     dl_invitation_release(&invitation);
     return rc;
@@ -132,6 +165,9 @@ static void poll_home(struct relay *relay, int64_t now_ns)
     }
     op_home_news(&relay->home, now_ns, &news);
     follow(relay, &news);
+    if (relay->site != NULL && sy_site_relay_take_failure(relay->site, &err)) {
+        dl_warn("closed a learner's connection error=\"%s\"", err.text);
+    }
 }
 
 /* NULL: no memory. */

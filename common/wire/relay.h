@@ -13,6 +13,9 @@
 /* The relay adds this bit to HELLO, and removes it from WELCOME. It is not among a learner's DL_FEATURES. */
 #define DL_FEATURE_RELAY 0x10000u
 
+/* Updates of smaller fragments are sent at once: a delta fits TCP's first window, like an announcement. */
+#define DL_RELAY_ELEMENTS_MIN 32768
+
 /* In the relay's answer to the upgrade: its address on the way to the job. A learner that reaches the relay over
  * loopback serves its state there. */
 #define DL_RELAY_SOURCE_HEADER "Diloco-Source"

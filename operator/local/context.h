@@ -11,6 +11,11 @@
 #include "operator/run/poller.h"
 #include "operator/run/rundir.h"
 
+/* The files in the folder of `diloco join` that its learners use. */
+#define OP_SITE_TOKEN_FILE "tokens/site"
+#define OP_SITE_CA_FILE "ca.pem"
+#define OP_SITE_RESULT_FILE "learner-result"
+
 struct op_supervisor {
     const struct op_run_options *options;
     const struct dl_spec *spec;
@@ -32,6 +37,7 @@ struct op_supervisor {
     struct op_local_outcome *outcome;
     struct op_local_endpoints *endpoints;
     struct op_local_listen *listen;
+    struct op_local_relay *relay;
     struct op_local_launch *launch;
     struct op_local_children *children;
     struct op_local_faults *faults;

@@ -15,9 +15,11 @@
 #include "operator/local/demand.h"
 #include "operator/local/endpoints.h"
 #include "operator/local/ranks.h"
+#include "operator/local/relay.h"
 #include "operator/process/environment.h"
 #include "operator/process/process.h"
 #include "operator/process/strays.h"
+#include "syncer/site/relay.h"
 
 #define ARGUMENTS_MAX 48
 
@@ -131,6 +133,9 @@ static void describe_site(const struct op_supervisor *s, struct op_environment *
     op_environment_set(environment, DL_ENV_SITE, "%s", invitation->site);
     if (invitation->ca != NULL) {
         op_environment_set(environment, DL_ENV_CA_FILE, "%s/" OP_SITE_CA_FILE, s->dir.path);
+    }
+    if (s->relay->site != NULL) {
+        op_environment_set(environment, DL_ENV_RELAY, "ws://%s", sy_site_relay_address(s->relay->site));
     }
 }
 

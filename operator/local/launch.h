@@ -6,11 +6,6 @@
 #include "operator/local/ranks.h"
 #include "operator/process/devices.h"
 
-/* The files in the folder of `diloco join` that its learners use. */
-#define OP_SITE_TOKEN_FILE "tokens/site"
-#define OP_SITE_CA_FILE "ca.pem"
-#define OP_SITE_RESULT_FILE "learner-result"
-
 struct op_local_launch {
     uint32_t devices; /* GPUs of this machine. */
     int guard_fd;     /* Holds the process that ends a trainer's processes when this one dies (op_strays); -1: none. */

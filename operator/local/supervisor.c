@@ -22,6 +22,7 @@
 #include "operator/local/launch.h"
 #include "operator/local/listen.h"
 #include "operator/local/outcome.h"
+#include "operator/local/relay.h"
 #include "operator/local/signals.h"
 #include "operator/local/watch.h"
 #include "operator/run/control.h"
@@ -40,6 +41,7 @@ struct run { /* The memory of all modules, and what only the loop uses. */
     struct op_local_outcome outcome;
     struct op_local_endpoints endpoints;
     struct op_local_listen listen;
+    struct op_local_relay relay;
     struct op_local_launch launch;
     struct op_local_children children;
     struct op_local_faults faults;
@@ -72,6 +74,7 @@ static struct run *run_new(const struct op_run_options *options)
         .outcome = &run->outcome,
         .endpoints = &run->endpoints,
         .listen = &run->listen,
+        .relay = &run->relay,
         .launch = &run->launch,
         .children = &run->children,
         .faults = &run->faults,
@@ -214,6 +217,7 @@ static enum dl_rc set_up(struct run *run, struct dl_err *err)
     if (options->resume != NULL) {
         op_events_add(&s->events, s->now_ns, "resumed", "", "going on where the run was (life %u)", s->life);
     }
+    op_relay_start(s);
     op_demand_init(s, s->listen->gateway != NULL);
     op_watch_begin(s);
     note_trainer(s);
@@ -318,6 +322,7 @@ static void turn(struct run *run)
     }
     if (s->options->join != NULL) {
         op_guest_turn(s);
+        op_relay_turn(s);
     }
     op_display_read_warnings(s);
     op_disturb_turn(s);
@@ -350,6 +355,7 @@ enum dl_rc op_supervise(const struct op_run_options *options, int *exit_code, st
         op_control_close(&run->control, &s->dir);
         bool lacks_weights = false;
         if (options->join != NULL) {
+            op_relay_stop(s);
             rc = op_guest_finish(s, err);
         } else {
             lacks_weights = !op_finish(s);

@@ -314,16 +314,16 @@ static void complete_pod(const struct op_render *render, cJSON *spec, const char
 
 /* --- syncers --- */
 
-/* Sets `variable` to the addresses of the job's syncers. A resolver first appends the pod's own namespace domain, and
- * glibc gives up if the result is too long. The name then leaves out what that domain supplies. */
-static void add_endpoints(const struct op_render *render, cJSON *container, const char *variable)
+/* Sets `variable` to the addresses of the first `count` syncers. A resolver first appends the pod's own namespace
+ * domain, and glibc gives up if the result is too long. The name then leaves out what that domain supplies. */
+static void add_endpoints(const struct op_render *render, cJSON *container, const char *variable, uint32_t count)
 {
     DL_AUTO_FREE char *endpoints = calloc(1, ENDPOINTS_MAX);
     char service[OP_CHILD_NAME_MAX];
     op_owned_name(OP_OWNED_SERVICE, render->spec->name, render->job_uid, service);
     const char *namespace = render->spec->namespace_name;
     size_t used = 0;
-    for (uint32_t i = 0; endpoints != NULL && i < render->spec->syncer.shards; i++) {
+    for (uint32_t i = 0; endpoints != NULL && i < count; i++) {
         char host[3 * OP_CHILD_NAME_MAX];
         int relative = snprintf(host, sizeof host, "%s-%u.%s", service, i, service);
         if (snprintf(NULL, 0, "%s.%s.svc.%s.svc.cluster.local", host, namespace, namespace) <= DNS_NAME_MAX) {
@@ -376,7 +376,7 @@ static void run_syncer(const struct op_render *render, cJSON *spec, cJSON *conta
     op_render_variable(container, DL_ENV_RESULT_TOTALS, "1", NULL);
     if (render->spec->syncer.expose.type != DL_EXPOSE_NONE) {
         op_render_variable(container, DL_ENV_GATEWAY_LISTEN, OP_GATEWAY_LISTEN, NULL);
-        add_endpoints(render, container, DL_ENV_GATEWAY_SHARDS);
+        add_endpoints(render, container, DL_ENV_GATEWAY_SHARDS, render->spec->syncer.shards);
         if (!op_spec_has_evaluator(render->spec)) {
             op_render_variable(container, DL_ENV_CUSTOM_TRAINER, "1", NULL);
         }
@@ -387,6 +387,7 @@ static void run_relay(cJSON *spec, cJSON *container)
 {
     op_tree_set(container, "command", cJSON_CreateStringArray((const char *const[]){"/usr/bin/diloco-relay"}, 1));
     set_arguments(container, (const char *const[]){TOKEN_FOLDER, ":7001"}, 2);
+    op_render_variable(container, DL_ENV_RELAY_LISTEN, "*:7000", NULL);
     /* The ConfigMap is written from what the relay reports. */
     op_tree_bool(op_tree_object(op_render_volume(spec, "diloco-job"), "configMap"), "optional", true);
 }
@@ -484,7 +485,10 @@ static void add_worker_variables(const struct op_render *render, cJSON *containe
         op_render_variable(container, DL_ENV_ENDPOINTS, guest->endpoints, NULL);
         op_render_variable(container, DL_ENV_RESULT_FILE, TERMINATION_LOG, NULL);
     } else {
-        add_endpoints(render, container, DL_ENV_ENDPOINTS);
+        add_endpoints(render, container, DL_ENV_ENDPOINTS, render->spec->syncer.shards);
+    }
+    if (guest != NULL && guest->learners > 1) { /* The relay has the place of syncer 0. */
+        add_endpoints(render, container, DL_ENV_RELAY, 1);
     }
     if (guest != NULL && guest->has_ca) {
         op_render_variable(container, DL_ENV_CA_FILE, TOKEN_FOLDER "/" DL_INVITATION_KEY_CA, NULL);

@@ -3,6 +3,7 @@
 
 #include "common/mem.h"
 #include "common/spec/rule.h"
+#include "common/wire/relay.h"
 #include "syncer/merge/median.h"
 
 #define RETUNE_SECONDS 1.0
@@ -16,6 +17,12 @@
 #define DELIVERY_MARGIN 2.0
 #define FASTEST 64.0  /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
 #define MIRRORS_MAX 4 /* As long as the update stream can serve further learners. */
+
+/* Fragments with buffers are sent whole on the stream. */
+static bool stream_suits(const struct sy_links *links)
+{
+    return dl_sync_streams(&links->shard->spec->sync) && links->work.buffer_elements < links->work.elements / 4;
+}
 
 void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout, uint64_t mirror_bytes_max)
 {
@@ -34,7 +41,7 @@ void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout,
         shard->spec->sync.traffic_budget * 1e9 / 3600 * (double)links->work.elements / (double)all_elements;
     links->mirrors_fit = mirror_bytes_max / DL_MAX(links->work.elements * sizeof(float), UINT64_C(1));
     links->mirrors_max = links->mirrors_fit;
-    if (dl_sync_streams(&shard->spec->sync) && links->work.buffer_elements < links->work.elements / 4) {
+    if (stream_suits(links)) {
         links->mirrors_max = DL_MIN(links->mirrors_max, (uint64_t)MIRRORS_MAX);
     }
 }
@@ -209,6 +216,23 @@ static bool add_mirrors(struct sy_links *links, const uint32_t *members, uint32_
     return is_added;
 }
 
+static bool is_relayed(const struct sy_links *links, uint32_t m)
+{
+    const struct sy_member *member = &links->roster->members[m];
+    return sy_is_learner(member) && (member->features & DL_FEATURE_RELAY) != 0 && links->members[m].measured.may_stream;
+}
+
+/* Learners behind a relay share the stream's deltas, while each mirror's updates would cross the link by themselves. */
+static bool relays_share(const struct sy_links *links)
+{
+    uint32_t count = 0;
+    for (uint32_t m = 0; m < links->roster->end; m++) {
+        count += is_relayed(links, m);
+    }
+    return count > 1 && stream_suits(links) &&
+           links->work.elements >= (uint64_t)DL_RELAY_ELEMENTS_MIN * links->shard->fragment_count;
+}
+
 /* Plans the learners that train, which set the job's pace, or those that are still joining. */
 static struct sy_tuning plan_group(struct sy_links *links, bool trained)
 {
@@ -219,6 +243,7 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
         mirrors += sy_links_has_mirror(links, m);
     }
     double assumed = trained ? 0 : assumed_rate(links);
+    bool shares = relays_share(links);
     uint32_t count = 0, members[DL_SPEC_LEARNERS_MAX];
     for (uint32_t m = 0; m < roster->end; m++) {
         if (sy_is_learner(&roster->members[m]) && roster->members[m].trained == trained) {
@@ -226,7 +251,7 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
             *input = links->members[m].measured;
             /* A learner that is on the stream stays there, since a mirror would begin with a whole fragment. */
             const struct sy_link_plan *plan = &links->members[m].plan;
-            bool is_settled = trained && plan->on_stream && plan->is_slow;
+            bool is_settled = (trained && plan->on_stream && plan->is_slow) || (shares && is_relayed(links, m));
             input->may_mirror = (mirrors < links->mirrors_max && !is_settled) || sy_links_has_mirror(links, m);
             input->is_streaming = trained && plan->on_stream && !plan->is_slow;
             input->down_bytes_per_second = measured_rate(input) == 0 ? assumed : input->down_bytes_per_second;

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/wire/relay.h"
 
 void sy_roster_assign(struct sy_roster *roster, const struct sy_place *place, const struct dl_wire_hello *hello)
 {
@@ -47,7 +48,7 @@ void sy_roster_connect(struct sy_roster *roster, uint32_t m, const struct dl_wir
     member->is_leaving = false;
     member->admission = roster->next_admission++;
     member->incarnation = hello->incarnation;
-    member->features = hello->features & DL_FEATURES;
+    member->features = hello->features & (DL_FEATURES | DL_FEATURE_RELAY);
     if (!is_learner || !dl_sync_is_adaptive(&roster->shard->spec->sync)) {
         member->features &= ~DL_FEATURE_ADAPTIVE;
     }

@@ -52,15 +52,18 @@ struct sy_conn *sy_conn_new(struct sy_server *server, struct lws *wsi)
     bool *offered = calloc(server->fragments->capacity, sizeof *offered);
     bool *lacked = calloc(server->fragments->capacity, sizeof *lacked);
     struct sy_frames **parked = calloc(server->fragments->capacity, sizeof(struct sy_frames *));
+    struct sy_announced *announced = calloc(server->fragments->capacity, sizeof *announced);
     /* Room for one push per fragment, and for one of an earlier round whose chunks are still being dropped. */
     uint32_t transfers_max = 2 * server->fragments->capacity + 2;
     struct sy_transfer *transfers = calloc(transfers_max, sizeof *transfers);
-    if (conn == NULL || wanted == NULL || offered == NULL || lacked == NULL || parked == NULL || transfers == NULL) {
+    if (conn == NULL || wanted == NULL || offered == NULL || lacked == NULL || parked == NULL || announced == NULL ||
+        transfers == NULL) {
         free(conn);
         free(wanted);
         free(offered);
         free(lacked);
         free(parked);
+        free(announced);
         free(transfers);
         return NULL;
     }
@@ -70,6 +73,7 @@ struct sy_conn *sy_conn_new(struct sy_server *server, struct lws *wsi)
     conn->offered = offered;
     conn->lacked = lacked;
     conn->parked = parked;
+    conn->announced = announced;
     conn->transfers = transfers;
     conn->transfers_max = transfers_max;
     conn->member = SY_NO_MEMBER;
@@ -204,16 +208,20 @@ void sy_conn_closed(struct sy_conn *conn)
     free(conn->offered);
     free(conn->lacked);
     free(conn->parked);
+    free(conn->announced);
     free(conn);
 }
 
 void sy_conn_drop_updates(struct sy_conn *conn)
 {
     conn->wanted_count = conn->offered_count = conn->lacked_count = conn->parked_count = 0;
+    conn->announced_count = conn->supply_count = 0;
     sy_frames_drop(dl_take(conn->sending));
     for (uint32_t i = 0; i < conn->server->fragments->count; i++) {
         conn->wanted[i] = conn->offered[i] = conn->lacked[i] = false;
         sy_frames_drop(dl_take(conn->parked[i]));
+        sy_frames_drop(dl_take(conn->announced[i].frames));
+        sy_frames_drop(dl_take(conn->announced[i].supply));
     }
 }
 

@@ -46,6 +46,13 @@ struct sy_left {
     uint8_t *copy;            /* The bytes themselves, when no frames own them. */
 };
 
+struct sy_announced {         /* An update that a site's relay is not done with: see relayed.h. */
+    struct sy_frames *frames; /* NULL: there is none. */
+    struct sy_frames *supply; /* What the relay has asked for, until its sending begins at `first_chunk`. */
+    uint32_t first_chunk, requests;
+    bool is_supplied; /* `frames` were asked for. */
+};
+
 struct sy_conn_failover {
     struct sy_offer offer;  /* What its HELLO said. */
     uint64_t serial;        /* The newest record that it was sent; 0: none. */
@@ -123,6 +130,8 @@ struct sy_conn {
     struct sy_mirror *mirror;     /* The mirror that it advances, or NULL. */
     struct sy_frames **parked; /* All but the last chunk were sent; the last one waits until the version is durable. */
     uint32_t parked_count;
+    struct sy_announced *announced;
+    uint32_t announced_count, supply_count;
     struct sy_control *farewell; /* Sent after everything else: STOP. */
     int64_t blocked_ns;          /* Since when data have waited for the socket to take more; 0: nothing waits. */
     uint64_t acked_bytes;        /* How much the peer's TCP had acknowledged when we last looked. */

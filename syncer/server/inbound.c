@@ -23,6 +23,7 @@
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/layout.h"
+#include "syncer/server/relayed.h"
 #include "syncer/server/resume.h"
 #include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
@@ -376,6 +377,9 @@ static enum dl_rc on_held(struct sy_conn *conn, const struct dl_wire_held *held,
     struct sy_server *server = conn->server;
     if (!sy_is_ours(server, held->fragment)) {
         return dl_err_set(err, DL_EPROTO, "held: fragment %u is not of this shard", held->fragment);
+    }
+    if (held->relayed != 0) {
+        return sy_relayed_on_answer(conn, held, err);
     }
     const struct sy_frames *frames = server->fragments->held[sy_local_index(server, held->fragment)].frames;
     bool same = frames != NULL && frames->version == held->version && frames->content_hash == held->content_hash;

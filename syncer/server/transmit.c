@@ -18,9 +18,11 @@
 
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/wire/relay.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/fragments.h"
 #include "syncer/server/quantize.h"
+#include "syncer/server/relayed.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/times.h"
 #include "syncer/server/weights_only.h"
@@ -151,6 +153,9 @@ void sy_conn_offer(struct sy_conn *conn, uint32_t local)
     if (conn->is_weights_only) {
         return; /* Its update could be complete before the chunk that waits for the commit. */
     }
+    if ((conn->features & DL_FEATURE_RELAY) != 0) {
+        return; /* A relay caches only what is durable. */
+    }
     conn->offered[local] = true;
     conn->offered_count++;
     sy_conn_wake(conn);
@@ -197,6 +202,9 @@ static uint32_t newest_lacked(const struct sy_conn *conn)
 static void begin_update(struct sy_conn *conn)
 {
     struct sy_frames *frames = NULL;
+    if (sy_relayed_is_busy(conn)) {
+        return;
+    }
     while (frames == NULL && conn->lacked_count > 0) {
         frames = take_turn(conn, newest_lacked(conn));
     }
@@ -218,11 +226,24 @@ static void begin_update(struct sy_conn *conn)
                                                 .content_hash = frames->content_hash,
                                                 .participants = frames->participants};
     frames = sy_quantize_begin(conn, frames, &message.as.update);
-    if (frames != NULL) {
+    if (frames == NULL) {
+        return;
+    }
+    if (!sy_relayed_announce(conn, frames, &message.as.update)) {
         sy_weights_only_announce(conn, frames, &message.as.update);
         conn->sending = sy_frames_keep(frames);
         conn->sending_chunk = 0;
-        sy_conn_send(conn, &message);
+    }
+    sy_conn_send(conn, &message);
+}
+
+/* Announcements go first, so that the relay's answers travel while data do. */
+static void begin_transfer(struct sy_conn *conn)
+{
+    struct dl_wire_update supply;
+    begin_update(conn);
+    if (conn->first == NULL && conn->sending == NULL && sy_relayed_begin_supply(conn, &supply)) {
+        sy_conn_send(conn, &(struct dl_wire_message){.type = DL_WIRE_UPDATE, .as.update = supply});
     }
 }
 
@@ -419,10 +440,16 @@ static bool write_close(struct sy_conn *conn)
     return write_frame(conn, DL_WS_CLOSE, frame + LWS_PRE, size, NULL);
 }
 
+static bool is_farewell_due(const struct sy_conn *conn)
+{
+    return conn->farewell != NULL && conn->wanted_count == 0 && conn->announced_count == 0;
+}
+
 static bool has_something_to_send(const struct sy_conn *conn)
 {
     return conn->left.bytes > 0 || conn->pong_due || conn->first != NULL || conn->sending != NULL ||
-           conn->wanted_count > 0 || conn->offered_count > 0 || conn->farewell != NULL || released(conn) != NULL;
+           (conn->wanted_count > 0 && !sy_relayed_is_busy(conn)) || conn->offered_count > 0 || conn->supply_count > 0 ||
+           is_farewell_due(conn) || released(conn) != NULL;
 }
 
 bool sy_conn_writeable(struct sy_conn *conn)
@@ -436,7 +463,7 @@ bool sy_conn_writeable(struct sy_conn *conn)
         return conn->left.bytes > 0 ? write_left(conn) : write_again(conn);
     }
     if (conn->first == NULL && conn->sending == NULL && finished == NULL && conn->state == SY_CONN_JOINED) {
-        begin_update(conn);
+        begin_transfer(conn);
     }
     if (conn->pong_due && !conn->close_sent) {
         written = write_pong(conn);
@@ -446,7 +473,7 @@ bool sy_conn_writeable(struct sy_conn *conn)
         written = write_last_chunk(conn, finished);
     } else if (conn->sending != NULL && conn->state == SY_CONN_JOINED) {
         written = write_chunks(conn);
-    } else if (conn->farewell != NULL && conn->wanted_count == 0) {
+    } else if (is_farewell_due(conn)) {
         struct sy_control *control = dl_take(conn->farewell);
         written = write_bytes(conn, control->bytes + LWS_PRE, control->size, NULL);
         free(control);

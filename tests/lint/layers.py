@@ -26,6 +26,10 @@ MAY = {
     "syncer/versions": ("common", "syncer/core", "syncer/merge", "syncer/store"),
     "syncer/net": ("common",),
     "syncer/gateway": ("common", "syncer/net/listen.h"),
+    # The relay reaches the job as a learner does.
+    "syncer/site": ("common", "syncer/net/listen.h", "syncer/gateway/window.h", "worker/link/net/proxy.h",
+                    "worker/link/net/resolve.h", "worker/link/net/session.h", "worker/link/net/stream.h",
+                    "worker/link/net/upgrade.h"),
     "syncer/export": ("common", "syncer/store", "syncer/net/listen.h"),
     "syncer/failover": ("common", "syncer/core/gap.h", "syncer/store"),
     "syncer/backup": ("common", "syncer/store", "syncer/export"),
@@ -34,7 +38,7 @@ MAY = {
     "worker/link/core": ("common", "worker/link/diloco.h"),  # The header has what trainers and the core both see.
     "worker/link/net": ("common", "worker/link/core"),
     "worker/link/peers": ("common", "worker/link/core", "worker/link/net"),
-    "operator": ("common", "operator"),
+    "operator": ("common", "operator", "syncer/site/relay.h"),
     "operator/cli": ("common", "operator", "syncer/export/fetch.h"),
     "operator/kube": ("common",),
     "operator/reconcile": ("common",),
@@ -44,7 +48,7 @@ MAY = {
     "operator/view": ("common", "operator/reconcile", "operator/run"),
     "operator/chaos": ("common", "operator/reconcile", "operator/run", "operator/view"),
     "operator/local": ("common", "operator/reconcile", "operator/process", "operator/run", "operator/view",
-                       "operator/chaos", "syncer/gateway/gateway.h"),
+                       "operator/chaos", "syncer/gateway/gateway.h", "syncer/site/relay.h"),
     "operator/submit": ("common", "operator/reconcile", "operator/render", "operator/process", "operator/run"),
     "operator/controller": ("common", "operator/reconcile", "operator/render", "operator/kube"),
     "sim": ("common", "syncer/core", "syncer/failover/election.h", "worker/link/core", "worker/link/core/tape_pack.h"),
@@ -63,8 +67,8 @@ ORDER = {
         "saved", "status", "intake", "reconcile", "controller",
     ],
     "operator/local": [
-        "options", "context", "demand", "outcome", "endpoints", "listen", "ranks", "launch", "children", "faults",
-        "watch", "disturb", "guest", "signals", "display", "commands", "report", "finish", "supervisor",
+        "options", "context", "demand", "outcome", "endpoints", "listen", "relay", "ranks", "launch", "children",
+        "faults", "watch", "disturb", "guest", "signals", "display", "commands", "report", "finish", "supervisor",
     ],
     "worker/link/core": [
         "link", "offer", "hang", "product", "orthogonal",
@@ -86,7 +90,7 @@ ORDER = {
         "server", "seats", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
         "timer", "cpu", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
         "checkpoint", "final_upload", "history",
-        "conn", "weights_only", "quantize", "transmit", "resume",
+        "conn", "weights_only", "quantize", "relayed", "transmit", "resume",
         "access", "admission", "watchdog", "replicate", "takeover",
         "bookmarks", "inbound", "rounds", "reader", "ending",
         "status", "metrics", "pages", "http", "health",
@@ -114,7 +118,8 @@ LINK_WRITERS = {
 }
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
-        "syncer/failover/election.c", "syncer/failover/record.c", "operator/reconcile", "operator/render", "sim")
+        "syncer/failover/election.c", "syncer/failover/record.c", "syncer/site/cache.c", "syncer/site/lane.c",
+        "operator/reconcile", "operator/render", "sim")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}
 

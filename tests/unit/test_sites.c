@@ -4,6 +4,7 @@
 #include "common/mem.h"
 #include "common/spec/shared.h"
 #include "common/status/sites.h"
+#include "common/wire/relay.h"
 #include "syncer/server/seats.h"
 #include "tests/unit/core_rig.h"
 #include "tests/unit/unit.h"
@@ -277,6 +278,44 @@ static void test_remote_joiner_gets_one_copy(void)
     rig_free(rig);
 }
 
+/* The stream would fill 40 % of two learners' links, and `relayed` of them are behind a relay. */
+static uint32_t count_mirrors(uint32_t relayed)
+{
+    struct rig *rig = rig_start(rig_spec());
+    struct dl_fragment fragments[4];
+    for (size_t p = 0; p < DL_COUNT_OF(fragments); p++) {
+        fragments[p] = (struct dl_fragment){.elements = 1 << 20, .padded_elements = 1 << 20, .padded_weights = 1 << 20};
+    }
+    sy_core_set_layout(rig->core, &(struct dl_layout){.fragment_count = 4, .fragments = fragments}, UINT64_MAX);
+    rig_seed(rig, 1);
+    (void)rig_open_round(rig, 1);
+    uint32_t members[2];
+    for (uint32_t i = 0; i < 2; i++) {
+        rig->features = DL_FEATURES | (i < relayed ? DL_FEATURE_RELAY : 0);
+        members[i] = rig_join(rig, (int32_t)(500 + i));
+        CU_ASSERT_EQUAL((rig->welcome.features & DL_FEATURE_RELAY) != 0, i < relayed);
+    }
+    for (uint32_t i = 0; i < 2; i++) {
+        sy_core_on_heartbeat(rig->core, rig->now_ns, members[i],
+                             &(struct dl_wire_heartbeat){.down_bytes_per_second = 6800000});
+        rig_event(rig);
+    }
+    rig->now_ns += 2 * RIG_SECOND;
+    sy_core_tick(rig->core, rig->now_ns);
+    rig_event(rig);
+    uint32_t count =
+        (uint32_t)sy_core_has_mirror(rig->core, members[0]) + (uint32_t)sy_core_has_mirror(rig->core, members[1]);
+    rig_free(rig);
+    return count;
+}
+
+static void test_relayed_learners_stay_on_the_stream(void)
+{
+    CU_ASSERT_EQUAL(count_mirrors(0), 2);
+    CU_ASSERT_EQUAL(count_mirrors(1), 2);
+    CU_ASSERT_EQUAL(count_mirrors(2), 0);
+}
+
 UNIT_MAIN("sites", {"grants never overlap, and a revocation is final", test_grants},
           {"an invitation is renewed", test_renewal}, {"its expiry is announced", test_expiry_warning},
           {"a changed or old order is refused", test_orders}, {"machines share an invitation's ids", test_seats},
@@ -284,4 +323,5 @@ UNIT_MAIN("sites", {"grants never overlap, and a revocation is final", test_gran
           {"sites see no templates or buckets", test_shared_job},
           {"learners and shards add up to sites", test_site_rows},
           {"donors are of the same site, and the quorum counts remote learners", test_donors_and_quorum},
-          {"a remote joiner is sent each fragment once", test_remote_joiner_gets_one_copy})
+          {"a remote joiner is sent each fragment once", test_remote_joiner_gets_one_copy},
+          {"learners that share a relay stay on the update stream", test_relayed_learners_stay_on_the_stream})

@@ -108,6 +108,27 @@ static bool copy_text(const char *text, char **out)
     return text == NULL || *out != NULL;
 }
 
+/* The relay shows a key that is made from the site's token, which only it and the site's learners have. */
+static int set_relay(struct wk_hub *hub, const struct diloco_options *options, struct diloco_error *error)
+{
+    const char *url = getenv(DL_ENV_RELAY);
+    if (url == NULL || url[0] == 0 || options->token == NULL) {
+        return DILOCO_CONTINUE;
+    }
+    uint8_t seed[DL_SERVER_SEED_BYTES];
+    uint32_t count = 0;
+    struct dl_err err;
+    dl_secret_server_seed(options->token, seed);
+    hub->relay_key.is_only = true;
+    enum dl_rc rc = dl_server_key_fingerprint(seed, hub->relay_key.fingerprint, &err);
+    explicit_bzero(seed, sizeof seed);
+    if (rc != DL_OK || dl_endpoints_parse(url, 1, &hub->relay, &count, &err) != DL_OK) {
+        dl_err_wrap(&err, DL_ENV_RELAY);
+        return wk_from_err(error, &err);
+    }
+    return DILOCO_CONTINUE;
+}
+
 static int set_security(struct diloco *d, const struct diloco_options *options, struct diloco_error *error)
 {
     struct wk_hub *hub = &d->hub;
@@ -118,7 +139,7 @@ static int set_security(struct diloco *d, const struct diloco_options *options, 
     if ((options->cert_file == NULL) != (options->key_file == NULL)) {
         return wk_set_error(error, DILOCO_EINVAL, "open: a client certificate needs both cert_file and key_file");
     }
-    bool tls = false;
+    bool tls = hub->relay.tls;
     for (uint32_t i = 0; i < hub->shards; i++) {
         tls = tls || hub->endpoints[i].tls;
     }
@@ -149,6 +170,9 @@ static int fill(struct diloco *d, const struct diloco_options *options, struct d
         if (wk_proxy_find(endpoint->host, endpoint->tls, &d->hub.proxies[i], &err) != DL_OK) {
             code = wk_from_err(error, &err);
         }
+    }
+    if (code == DILOCO_CONTINUE) {
+        code = set_relay(&d->hub, options, error);
     }
     if (code == DILOCO_CONTINUE) {
         code = set_security(d, options, error);

@@ -4,7 +4,8 @@ environment alone, and then does what trainer.py does.
 
 Words after it change that: `wait=SECONDS` is the length of a step, `fail` and `usage` end it at once with a traceback
 or exit code 2, `idle` ends it with 0 without joining, `evaluate` makes it an evaluator, `after=SECONDS` saves something
-so long after the job, `wide` gives one tensor another shape in learner 1, `needs=N` fails with fewer ranks.
+so long after the job, `wide` gives one tensor another shape in learner 1, `needs=N` fails with fewer ranks,
+`large` trains a few weights of a model of 1 MiB.
 With several processes a learner the first one trains, and the others end with it."""
 import ctypes
 import os
@@ -17,6 +18,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 import trainer  # noqa: E402
 
 TENSORS = {"embed.weight": [64, 16], "block.0.weight": [16, 64], "block.1.weight": [16, 64], "head.bias": [64]}
+LARGE = {"tensors": {f"block.{i}.weight": [256, 256] for i in range(4)}, "value": 0.25, "moved": 300}
 EVALUATOR = 1  # enum diloco_role
 ENV = os.environ
 
@@ -30,7 +32,7 @@ def train(words):
     trainer.main({
         "library": ENV["DILOCO_LIBRARY"], "endpoints": ENV["DILOCO_ENDPOINTS"], "token": token(), "job": ENV["DILOCO_JOB"],
         "learner": int(ENV["DILOCO_LEARNER"]), "tensors": tensors, "step_seconds": float(words.get("wait", 0.01)),
-        "out": f"{ENV['DILOCO_RUN']}/{ENV['DILOCO_UID']}.json"})
+        "out": f"{ENV['DILOCO_RUN']}/{ENV['DILOCO_UID']}.json", **(LARGE if "large" in words else {})})
 
 
 def evaluate():

@@ -1,4 +1,5 @@
 """A TCP relay that a test can cut: learners connect to it instead of the syncer. Standard library only."""
+import math
 import pathlib
 import random
 import select
@@ -12,7 +13,7 @@ from patience import stretched  # noqa: E402
 
 class Relay:
     """Forwards connections to `target` ("host:port"). `cut()` resets every connection at once;
-    `cut_one()` a random one."""
+    `cut_one()` a random one. A connection is also cut before it carries more than `limit` bytes."""
 
     def __init__(self, target, seed=1):
         host, port = target.rsplit(":", 1)
@@ -24,6 +25,7 @@ class Relay:
         self.lock = threading.Lock()
         self.cuts = 0
         self.bytes = 0
+        self.limit = math.inf
         self.closing = False
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -45,12 +47,14 @@ class Relay:
             threading.Thread(target=self._pump, args=(pair,), daemon=True).start()
 
     def _pump(self, pair):
+        carried = 0
         try:
             while True:
                 readable, _, _ = select.select(pair, [], [], 60)
                 for source in readable:
                     data = source.recv(262144)
-                    if not data:
+                    carried += len(data)
+                    if not data or carried > self.limit:
                         return
                     self.bytes += len(data)
                     (pair[1] if source is pair[0] else pair[0]).sendall(data)

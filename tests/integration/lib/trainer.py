@@ -6,8 +6,9 @@ python3 trainer.py '{"library": .., "endpoints": .., "token": .., "job": .., "te
 256]}, "out": "a.json"}'
 
 At its end it writes to `out` what the library said and every tensor's bytes, as hexadecimal digits. Further
-keys: uid, learner, join_timeout, step_seconds, `value`, which all tensors hold at first, and `stay`, a file for
-which it waits before it closes its connection. Lines of the library's log go to stdout."""
+keys: uid, learner, join_timeout, step_seconds, `value`, which all tensors hold at first, `moved`, how many elements of
+each it changes, and `stay`, a file for which it waits before it closes its connection.
+Lines of the library's log go to stdout."""
 import ctypes
 import json
 import os
@@ -56,7 +57,7 @@ def main(wants):
         time.sleep(wants.get("step_seconds", 0.002))
         steps += 1
         for values in tensors.values():
-            for i in range(len(values)):
+            for i in range(wants.get("moved", len(values))):
                 values[i] += 1e-3 * (i % 7 - 2)
         result = library.diloco_step(handle, ctypes.c_uint64(1000), ctypes.c_float(1.0), None, ctypes.byref(error))
     with open(wants["out"], "w", encoding="ascii") as out:

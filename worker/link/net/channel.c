@@ -48,6 +48,7 @@ static void close_socket(struct wk_channel *channel)
     channel->connect_by_ns = INT64_MAX;
     channel->slot = NULL;
     wk_rx_reset(&channel->rx);
+    wk_detour_on_close(&channel->detour);
 }
 
 static void close_channel(struct wk_channel *channel)
@@ -59,6 +60,15 @@ static void close_channel(struct wk_channel *channel)
 void wk_channel_fail(struct wk_channel *channel, const struct dl_err *err)
 {
     struct wk_hub *hub = channel->hub;
+    if (channel->detour.is_taken) {
+        bool was_open = channel->state == WK_CHANNEL_OPEN;
+        wk_detour_on_failure(&channel->detour, channel->now_ns, was_open, err->rc == DL_ETIMEOUT);
+        if (!was_open) {
+            close_socket(channel);
+            wk_channel_connect_directly(channel);
+            return;
+        }
+    }
     if (err->rc == DL_ENET && wk_net_session_on_cut(&channel->session)) {
         bool was_lent = wk_outbox_is_lent(&channel->out);
         close_socket(channel);
@@ -456,11 +466,47 @@ static void read_frames(struct wk_channel *channel)
     }
 }
 
+static void note_route(struct wk_channel *channel)
+{
+    struct wk_hub *hub = channel->hub;
+    wk_detour_on_open(&channel->detour, channel->now_ns);
+    if (!channel->detour.is_taken && channel->session.state == WK_NET_SESSION_NONE) {
+        struct dl_err note;
+        dl_err_set(&note, DL_ENET, "shard %u: connected directly, since the site's relay at %s:%s does not work",
+                   channel->shard, hub->relay.host, hub->relay.port);
+        pthread_mutex_lock(&hub->lock);
+        wk_link_warn(hub->link, note.text);
+        pthread_mutex_unlock(&hub->lock);
+    }
+}
+
+/* Gives up a direct connection when the relay is back. A push is not cut for it, nor a learner that is ending. */
+static void return_to_relay(struct wk_channel *channel)
+{
+    struct wk_hub *hub = channel->hub;
+    struct wk_link_view view;
+    if (!wk_detour_probe(&channel->detour, &hub->relay, channel->now_ns) || wk_channel_has_unsent(channel)) {
+        return;
+    }
+    pthread_mutex_lock(&hub->lock);
+    wk_link_view(hub->link, &view);
+    pthread_mutex_unlock(&hub->lock);
+    if (!view.is_ending) {
+        const struct dl_err err = {.rc = DL_EGONE, .text = "the site's relay is back"};
+        wk_detour_on_return(&channel->detour);
+        say_close(channel);
+        wk_channel_fail(channel, &err);
+    }
+}
+
 void wk_channel_upgraded(struct wk_channel *channel, uint8_t *bytes, size_t size)
 {
     struct dl_err err = {.rc = DL_OK};
     channel->state = WK_CHANNEL_OPEN;
     dl_socket_shorten_queue(channel->stream.fd);
+    if (channel->hub->relay.host[0] != 0) {
+        note_route(channel);
+    }
     channel->parser = (struct dl_ws_parser){.message_max = WK_WS_MESSAGE_MAX};
     enum dl_rc rc = DL_OK;
     if (channel->session.state != WK_NET_SESSION_RESUMING) {
@@ -489,7 +535,7 @@ static void hear_out(struct wk_channel *channel)
     if (channel->state == WK_CHANNEL_OPEN) {
         read_frames(channel);
     }
-    if (channel->state != WK_CHANNEL_CLOSED) {
+    if (channel->deaf) {
         wk_channel_fail(channel, &err);
     }
 }
@@ -518,12 +564,18 @@ void wk_channel_service(struct wk_channel *channel, int64_t now_ns)
 {
     channel->now_ns = now_ns;
     if (channel->connect_by_ns <= now_ns) {
-        struct dl_err err;
-        dl_err_set(&err, DL_ETIMEOUT, "connect to %s:%s: no answer within %d s",
-                   channel->hub->endpoints[channel->shard].host, channel->hub->endpoints[channel->shard].port,
-                   WK_CONNECT_SECONDS);
-        wk_stream_close(&channel->stream);
-        wk_channel_try_next_address(channel, &err);
+        struct dl_err err = {.rc = DL_OK};
+        dl_err_set(&err, DL_ETIMEOUT, "connect to %s:%s: no answer within %d s", channel->endpoint.host,
+                   channel->endpoint.port, WK_CONNECT_SECONDS);
+        if (channel->detour.is_taken) {
+            wk_channel_fail(channel, &err);
+        } else {
+            wk_stream_close(&channel->stream);
+            wk_channel_try_next_address(channel, &err);
+        }
+    }
+    if (channel->detour.probe_ns <= now_ns) {
+        return_to_relay(channel);
     }
     for (;;) {
         if (channel->deaf) {
@@ -595,7 +647,7 @@ void wk_channel_ready(struct wk_channel *channel, int64_t now_ns, short revents)
 
 int64_t wk_channel_deadline(const struct wk_channel *channel)
 {
-    return channel->more_input ? INT64_MIN : channel->connect_by_ns;
+    return channel->more_input ? INT64_MIN : DL_MIN(channel->connect_by_ns, channel->detour.probe_ns);
 }
 
 /* --- life -------------------------------------------------------------------------------------------------------- */
@@ -606,6 +658,7 @@ enum dl_rc wk_channel_init(struct wk_channel *channel, struct wk_hub *hub, uint3
     channel->shard = shard;
     channel->stream.fd = -1;
     channel->connect_by_ns = INT64_MAX;
+    wk_detour_init(&channel->detour);
     enum dl_rc rc = wk_outbox_init(&channel->out, hub->out_bytes, err);
     if (rc != DL_OK) {
         return rc;

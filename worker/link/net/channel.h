@@ -7,6 +7,7 @@
 
 #include "common/hash/content.h"
 #include "common/wire/ws.h"
+#include "worker/link/net/detour.h"
 #include "worker/link/net/hub.h"
 #include "worker/link/net/outbox.h"
 #include "worker/link/net/receive.h"
@@ -60,6 +61,8 @@ struct wk_channel {
     uint8_t in[WK_IN_BYTES + 1];
     struct wk_outbox out;
     struct wk_net_session session;
+    struct wk_detour detour;
+    struct dl_endpoint endpoint;     /* The shard's, at the job or at the site's relay. */
     uint8_t pong[DL_WS_CONTROL_MAX]; /* Answers the last ping, between two frames. */
     size_t pong_bytes;
     bool pong_due;

@@ -1,21 +1,26 @@
 /* Opens a connection to a syncer shard, step by step: looks up the name, connects, secures, and upgrades to a
  * WebSocket. */
 #include <netdb.h>
+#include <netinet/tcp.h>
 #include <string.h>
 #include <sys/stat.h>
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/net/socket.h"
 #include "worker/link/net/channel_internal.h"
+
+#define RELAY_UNSENT_BYTES (128 * 1024)
 
 static const struct wk_proxy *proxy_of(const struct wk_channel *channel)
 {
-    return &channel->hub->proxies[channel->shard];
+    static const struct wk_proxy none;
+    return channel->detour.is_taken ? &none : &channel->hub->proxies[channel->shard];
 }
 
 static void begin_upgrade(struct wk_channel *channel)
 {
-    const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &channel->endpoint;
     uint8_t nonce[16];
     for (size_t i = 0; i < sizeof nonce; i += 4) {
         wk_channel_mask_key(channel, nonce + i);
@@ -30,7 +35,9 @@ static void begin_upgrade(struct wk_channel *channel)
         return;
     }
     channel->state = WK_CHANNEL_UPGRADING;
-    channel->connect_by_ns = INT64_MAX; /* From here the link's own bound holds. */
+    if (!channel->detour.is_taken) {
+        channel->connect_by_ns = INT64_MAX; /* From here the link's own bound holds. */
+    }
     wk_outbox_put(&channel->out, strlen((const char *)request));
     (void)wk_channel_flush(channel);
 }
@@ -60,12 +67,13 @@ static SSL_CTX *read_certificates(const struct wk_hub *hub)
 static void begin_secure(struct wk_channel *channel)
 {
     const struct wk_hub *hub = channel->hub;
-    const struct dl_endpoint *endpoint = &hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &channel->endpoint;
     struct dl_err err;
     channel->state = WK_CHANNEL_SECURING;
     SSL_CTX *renewed = endpoint->tls ? read_certificates(hub) : NULL;
     SSL_CTX *tls = renewed != NULL ? renewed : endpoint->tls ? hub->tls : NULL;
-    enum dl_rc rc = wk_stream_open(&channel->stream, channel->stream.fd, tls, endpoint->host, &hub->syncer, &err);
+    const struct dl_expected_server *server = channel->detour.is_taken ? &hub->relay_key : &hub->syncer;
+    enum dl_rc rc = wk_stream_open(&channel->stream, channel->stream.fd, tls, endpoint->host, server, &err);
     SSL_CTX_free(renewed); /* The connection keeps it as long as it lasts. */
     if (rc != DL_OK) {
         wk_channel_fail(channel, &err);
@@ -76,7 +84,7 @@ static void begin_secure(struct wk_channel *channel)
 
 static void begin_tunnel(struct wk_channel *channel)
 {
-    const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &channel->endpoint;
     struct dl_err err;
     wk_outbox_clear(&channel->out); /* What was to be said to an address that did not answer. */
     channel->in_have = 0;
@@ -96,7 +104,7 @@ static void begin_tunnel(struct wk_channel *channel)
 
 void wk_channel_read_tunnel(struct wk_channel *channel)
 {
-    const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &channel->endpoint;
     struct dl_err err;
     size_t got = 0, space = WK_IN_BYTES - channel->in_have;
     enum dl_rc rc = wk_stream_read(&channel->stream, NULL, 0, channel->in + channel->in_have, space, &got, &err);
@@ -123,7 +131,7 @@ void wk_channel_read_tunnel(struct wk_channel *channel)
 /* Host and port that the connection is made to. */
 static void next_hop(const struct wk_channel *channel, const char **host, const char **port)
 {
-    const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+    const struct dl_endpoint *endpoint = &channel->endpoint;
     bool is_direct = proxy_of(channel)->host[0] == 0;
     *host = is_direct ? endpoint->host : proxy_of(channel)->host;
     *port = is_direct ? endpoint->port : proxy_of(channel)->port;
@@ -144,7 +152,7 @@ void wk_channel_connected(struct wk_channel *channel)
     pthread_mutex_lock(&channel->hub->lock);
     channel->hub->socket_inodes[channel->shard] = inode;
     pthread_mutex_unlock(&channel->hub->lock);
-    if (channel->hub->connected != NULL) {
+    if (channel->hub->connected != NULL && !channel->detour.is_taken) {
         channel->hub->connected(channel->hub, fd);
     }
     if (proxy_of(channel)->host[0] != 0) {
@@ -164,7 +172,9 @@ void wk_channel_try_next_address(struct wk_channel *channel, const struct dl_err
         return;
     }
     channel->state = WK_CHANNEL_CONNECTING;
-    channel->connect_by_ns = channel->now_ns + WK_CONNECT_SECONDS * DL_NS_PER_SECOND;
+    if (!channel->detour.is_taken) {
+        channel->connect_by_ns = channel->now_ns + WK_CONNECT_SECONDS * DL_NS_PER_SECOND;
+    }
 }
 
 void wk_channel_resolved(struct wk_channel *channel)
@@ -184,7 +194,7 @@ void wk_channel_resolved(struct wk_channel *channel)
     wk_channel_try_next_address(channel, &err);
 }
 
-void wk_channel_begin_connect(struct wk_channel *channel)
+static void begin_resolve(struct wk_channel *channel)
 {
     const char *host, *port;
     struct dl_err err;
@@ -195,6 +205,40 @@ void wk_channel_begin_connect(struct wk_channel *channel)
     }
     channel->state = WK_CHANNEL_RESOLVING;
     wk_channel_resolved(channel);
+}
+
+void wk_channel_connect_directly(struct wk_channel *channel)
+{
+    channel->detour.is_taken = false;
+    channel->endpoint = channel->hub->endpoints[channel->shard];
+    begin_resolve(channel);
+}
+
+void wk_channel_begin_connect(struct wk_channel *channel)
+{
+    /* A learner has a session only with the syncer itself. */
+    if (channel->hub->relay.host[0] == 0 || channel->now_ns < channel->detour.avoid_ns ||
+        channel->session.state != WK_NET_SESSION_NONE) {
+        wk_channel_connect_directly(channel);
+        return;
+    }
+    channel->detour.is_taken = true;
+    channel->endpoint = channel->hub->relay;
+    snprintf(channel->endpoint.path, sizeof channel->endpoint.path, "/shards/%u", channel->shard);
+    channel->connect_by_ns = channel->now_ns + WK_CONNECT_SECONDS * DL_NS_PER_SECOND; /* For all steps together. */
+    begin_resolve(channel);
+}
+
+/* Even over loopback, the link behind a relay may be slow, and joiners on other machines must reach this learner. */
+static void on_relay_answer(struct wk_channel *channel, size_t size)
+{
+    int fd = channel->stream.fd;
+    DL_AUTO_FD int source = wk_detour_source(fd, (const char *)channel->in, size);
+    channel->connect_by_ns = INT64_MAX;
+    dl_socket_wish(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, RELAY_UNSENT_BYTES);
+    if (channel->hub->connected != NULL) {
+        channel->hub->connected(channel->hub, source >= 0 ? source : fd);
+    }
 }
 
 void wk_channel_read_upgrade(struct wk_channel *channel)
@@ -217,12 +261,15 @@ void wk_channel_read_upgrade(struct wk_channel *channel)
         return;
     }
     if (rc != DL_OK) {
-        const struct dl_endpoint *endpoint = &channel->hub->endpoints[channel->shard];
+        const struct dl_endpoint *endpoint = &channel->endpoint;
         dl_err_wrap(&err, "join at %s:%s", endpoint->host, endpoint->port);
         wk_channel_fail(channel, &err);
         return;
     }
     channel->features = wk_ws_offers_options((const char *)channel->in, used) ? DL_FEATURE_OPTIONS : 0;
+    if (channel->detour.is_taken) {
+        on_relay_answer(channel, used);
+    }
     size_t rest = channel->in_have - used;
     channel->in_have = 0;
     wk_channel_upgraded(channel, channel->in + used, rest);

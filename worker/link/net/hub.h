@@ -37,7 +37,9 @@ struct wk_hub {
     /* What it was made from, which others may renew; NULL: no such file. Owned. */
     char *ca_file, *cert_file, *key_file;
     struct dl_expected_server syncer; /* The key that the job's syncers show, by the token. */
-    struct wk_serve *serve;           /* NULL: this learner's state is not served. */
+    struct dl_endpoint relay;         /* The site's relay; without a host, there is none. */
+    struct dl_expected_server relay_key;
+    struct wk_serve *serve; /* NULL: this learner's state is not served. */
     /* The network thread calls it when a connection to a syncer stands, with its socket. NULL: nobody wants to know. */
     void (*connected)(struct wk_hub *hub, int fd);
     size_t out_bytes; /* Size of a connection's send buffer: the largest control message with its frame. */

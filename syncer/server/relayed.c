@@ -1,0 +1,112 @@
+/* Keeps announced updates until a site's relay has them, and supplies those that it lacks (relayed.h). */
+#include "syncer/server/relayed.h"
+
+#include <inttypes.h>
+
+#include "common/mem.h"
+#include "common/tensor/codec.h"
+#include "common/wire/relay.h"
+#include "syncer/server/conn.h"
+#include "syncer/server/fragments.h"
+
+/* Announcing ahead hides the relay's round trips. But it keeps old versions in memory, and on a slow link it chooses
+ * them long before they can leave. */
+#define AHEAD_COUNT 2
+#define AHEAD_BYTES (8u << 20)
+
+bool sy_relayed_announce(struct sy_conn *conn, struct sy_frames *frames, struct dl_wire_update *update)
+{
+    /* A lossy update follows one learner's mirror, so no other could use it. */
+    if ((conn->features & DL_FEATURE_RELAY) == 0 || dl_wire_update_is_lossy(update) ||
+        frames->padded_elements < DL_RELAY_ELEMENTS_MIN) {
+        return false;
+    }
+    conn->announced[sy_local_index(conn->server, frames->fragment)] =
+        (struct sy_announced){.frames = sy_frames_keep(frames)};
+    conn->announced_count++;
+    update->relayed = DL_RELAYED_ANNOUNCED;
+    return true;
+}
+
+bool sy_relayed_is_busy(const struct sy_conn *conn)
+{
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; conn->announced_count > 0 && i < conn->server->fragments->count; i++) {
+        const struct sy_frames *frames = conn->announced[i].frames;
+        if (frames != NULL && conn->wanted[i]) {
+            return true;
+        }
+        bytes += frames != NULL ? frames->bytes : 0;
+    }
+    return conn->announced_count >= AHEAD_COUNT && bytes >= AHEAD_BYTES;
+}
+
+static bool is_delta(const struct sy_frames *frames)
+{
+    return frames->codec > DL_CODEC_BF16;
+}
+
+/* The delta on `base`, if it is kept and leads towards a whole version. Otherwise the announced data. */
+static struct sy_frames *choose_supply(const struct sy_held_fragment *fragment, struct sy_frames *announced,
+                                       uint64_t base)
+{
+    struct sy_frames *delta = fragment->deltas[(base + 1) % SY_STREAM_KEPT_MAX];
+    bool leads_on = base != 0 && base < announced->version && delta != NULL && delta->version == base + 1;
+    return leads_on && !is_delta(announced) ? delta : announced;
+}
+
+enum dl_rc sy_relayed_on_answer(struct sy_conn *conn, const struct dl_wire_held *answer, struct dl_err *err)
+{
+    uint32_t local = sy_local_index(conn->server, answer->fragment);
+    struct sy_announced *announced = &conn->announced[local];
+    bool is_supplying = conn->sending != NULL && conn->sending->fragment == answer->fragment;
+    if (announced->frames == NULL || announced->supply != NULL || is_supplying) {
+        return dl_err_set(err, DL_EPROTO, "held: no update of fragment %u awaits an answer", answer->fragment);
+    }
+    sy_conn_wake(conn);
+    if (answer->relayed == DL_RELAYED_DONE) {
+        sy_server_progress(conn, answer->fragment);
+        sy_frames_drop(dl_take(announced->frames));
+        conn->announced_count--;
+        return DL_OK;
+    }
+    struct sy_frames *supply = choose_supply(&conn->server->fragments->held[local], announced->frames, answer->version);
+    if (announced->is_supplied || announced->requests++ > 2 * SY_STREAM_KEPT_MAX || answer->offset >= supply->bytes ||
+        answer->offset % supply->chunk_bytes != 0) {
+        return dl_err_set(err, DL_EPROTO, "held: fragment %u is asked for too often, or from byte %" PRIu64,
+                          answer->fragment, answer->offset);
+    }
+    announced->is_supplied = supply == announced->frames;
+    announced->supply = sy_frames_keep(supply);
+    announced->first_chunk = (uint32_t)(answer->offset / supply->chunk_bytes);
+    conn->supply_count++;
+    return DL_OK;
+}
+
+bool sy_relayed_begin_supply(struct sy_conn *conn, struct dl_wire_update *update)
+{
+    struct sy_announced *next = NULL;
+    for (uint32_t i = 0; conn->supply_count > 0 && i < conn->server->fragments->count; i++) {
+        struct sy_announced *at = &conn->announced[i];
+        next = at->supply != NULL && (next == NULL || at->frames->round < next->frames->round) ? at : next;
+    }
+    if (next == NULL) {
+        return false;
+    }
+    const struct sy_frames *frames = conn->sending = dl_take(next->supply);
+    conn->sending_chunk = next->first_chunk;
+    conn->supply_count--;
+    *update = conn->update = (struct dl_wire_update){
+        .transfer = frames->transfer,
+        .fragment = frames->fragment,
+        .version = frames->version,
+        .codec = (uint8_t)frames->codec,
+        .bytes = frames->bytes,
+        .content_hash = is_delta(frames) ? 0 : frames->content_hash,
+        .flags = is_delta(frames) ? DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT : 0,
+        .base_version = is_delta(frames) ? frames->version - 1 : 0,
+        .sent_ns = (uint64_t)conn->server->now_ns,
+        .relayed = DL_RELAYED_SUPPLIED,
+    };
+    return true;
+}

@@ -1,0 +1,281 @@
+/* Passes a learner's messages on, and turns the syncer's announcements into the updates that it expects (lane.h). */
+#include "syncer/site/lane.h"
+
+#include <inttypes.h>
+
+#include "common/mem.h"
+#include "common/tensor/codec.h"
+#include "common/wire/relay.h"
+
+#define CHUNK_HEAD_BYTES (DL_WIRE_HEADER_BYTES + DL_WIRE_CHUNK_PREFIX_BYTES)
+#define GROWTH_BYTES 256 /* More than a message grows when it is encoded again. */
+
+struct delivery { /* An announced update that the learner has not been sent completely. */
+    struct dl_content content;
+    struct sy_claim claim;
+    bool has_begun;
+    uint64_t sent;
+    TAILQ_ENTRY(delivery) others;
+};
+
+struct sy_lane {
+    struct sy_cache *cache;
+    sy_lane_send *send;
+    void *context;
+    bool is_relayed; /* The syncer announces updates. An older one sends them, and they pass like other messages. */
+    uint64_t epoch;
+    struct sy_lane_terms terms;
+    TAILQ_HEAD(delivery_list, delivery) deliveries; /* Oldest first, and at most one per fragment. */
+    struct dl_wire_message message;
+};
+
+struct sy_lane *sy_lane_new(struct sy_cache *cache, sy_lane_send *send, void *context)
+{
+    struct sy_lane *lane = calloc(1, sizeof *lane);
+    if (lane != NULL) {
+        lane->cache = cache;
+        lane->send = send;
+        lane->context = context;
+        TAILQ_INIT(&lane->deliveries);
+    }
+    return lane;
+}
+
+static void end_delivery(struct sy_lane *lane, struct delivery *delivery)
+{
+    sy_cache_remove(lane->cache, &delivery->claim);
+    TAILQ_REMOVE(&lane->deliveries, delivery, others);
+    free(delivery);
+}
+
+void sy_lane_free(struct sy_lane *lane)
+{
+    if (lane == NULL) {
+        return;
+    }
+    for (struct delivery *delivery = TAILQ_FIRST(&lane->deliveries), *next; delivery != NULL; delivery = next) {
+        next = TAILQ_NEXT(delivery, others);
+        end_delivery(lane, delivery);
+    }
+    free(lane);
+}
+
+struct sy_lane_terms sy_lane_terms(const struct sy_lane *lane)
+{
+    return lane->terms;
+}
+
+static enum dl_rc check_epoch(const struct sy_lane *lane, struct dl_err *err)
+{
+    return !lane->is_relayed || lane->epoch == lane->cache->epoch
+               ? DL_OK
+               : dl_err_set(err, DL_EGONE, "the syncer has restarted");
+}
+
+/* Sends `lane->message`, which took `size` bytes before it was changed. */
+static enum dl_rc send_message(struct sy_lane *lane, enum sy_toward toward, size_t size, struct dl_err *err)
+{
+    size_t used = 0;
+    DL_AUTO_FREE uint8_t *bytes = malloc(size + GROWTH_BYTES);
+    enum dl_rc rc = bytes != NULL ? dl_wire_encode(&lane->message, bytes, size + GROWTH_BYTES, &used, err)
+                                  : dl_err_set(err, DL_ENOMEM, "no memory for a message");
+    if (rc == DL_OK) {
+        lane->send(lane->context, toward, (struct sy_message_parts){.head = bytes, .head_bytes = used});
+    }
+    return rc;
+}
+
+/* --- messages that arrive ----------------------------------------------------------------------------------------- */
+
+/* Each of these returns DL_AGAIN if the message is to pass unchanged. */
+
+/* The fields of features that this program does not know would be lost here, so those features are not offered. */
+static enum dl_rc on_hello(struct sy_lane *lane, size_t size, struct dl_err *err)
+{
+    struct dl_wire_hello *hello = &lane->message.as.hello;
+    if ((hello->features & DL_FEATURE_OPTIONS) == 0) {
+        return DL_AGAIN;
+    }
+    hello->features = (hello->features & DL_FEATURES) | DL_FEATURE_RELAY;
+    return send_message(lane, SY_TOWARD_SYNCER, size, err);
+}
+
+static enum dl_rc on_welcome(struct sy_lane *lane, size_t size, struct dl_err *err)
+{
+    struct dl_wire_welcome *welcome = &lane->message.as.welcome;
+    lane->terms = (struct sy_lane_terms){.session = welcome->session, .timeout_ms = welcome->timeout_ms};
+    lane->is_relayed = (welcome->features & DL_FEATURE_RELAY) != 0;
+    lane->epoch = welcome->epoch;
+    if (lane->is_relayed) {
+        sy_cache_on_welcome(lane->cache, welcome);
+    }
+    welcome->features &= ~DL_FEATURE_RELAY;
+    welcome->session = 0;
+    return send_message(lane, SY_TOWARD_LEARNER, size, err);
+}
+
+static enum dl_rc on_update(struct sy_lane *lane, struct dl_err *err)
+{
+    const struct dl_wire_update *update = &lane->message.as.update;
+    struct delivery *delivery = TAILQ_FIRST(&lane->deliveries);
+    while (delivery != NULL && delivery->claim.update.fragment != update->fragment) {
+        delivery = TAILQ_NEXT(delivery, others);
+    }
+    if (!lane->is_relayed || (update->relayed == 0 && delivery == NULL)) {
+        return DL_AGAIN;
+    }
+    if ((update->relayed == DL_RELAYED_SUPPLIED) != (delivery != NULL) || dl_wire_update_is_lossy(update) ||
+        update->bytes % dl_codec_block_bytes((enum dl_codec)update->codec) != 0) {
+        return dl_err_set(err, DL_EPROTO, "an update of fragment %u is malformed or out of turn", update->fragment);
+    }
+    if (delivery != NULL) {
+        return sy_cache_on_supply(lane->cache, &delivery->claim, update, err);
+    }
+    delivery = dl_alloc_aligned(sizeof *delivery);
+    if (delivery == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "no memory for an update");
+    }
+    delivery->claim.update = *update;
+    dl_content_begin(&delivery->content);
+    TAILQ_INSERT_TAIL(&lane->deliveries, delivery, others);
+    sy_cache_add(lane->cache, &delivery->claim);
+    return DL_OK;
+}
+
+static enum dl_rc on_chunk(struct sy_lane *lane, const uint8_t *message, size_t size, struct dl_err *err)
+{
+    uint64_t transfer, offset;
+    const uint8_t *prefix = message + DL_WIRE_HEADER_BYTES, *data = message + CHUNK_HEAD_BYTES;
+    uint32_t bytes = (uint32_t)(size - CHUNK_HEAD_BYTES);
+    dl_wire_chunk_prefix(prefix, &transfer, &offset);
+    for (struct delivery *at = TAILQ_FIRST(&lane->deliveries); at != NULL; at = TAILQ_NEXT(at, others)) {
+        if (sy_cache_expects(lane->cache, &at->claim, transfer)) {
+            enum dl_rc rc = dl_wire_chunk_verify(message, prefix, data, bytes, err);
+            return rc == DL_OK ? sy_cache_on_chunk(lane->cache, &at->claim, offset, data, bytes, err) : rc;
+        }
+    }
+    return DL_AGAIN;
+}
+
+static enum dl_rc inspect(struct sy_lane *lane, enum sy_toward toward, const uint8_t *message, size_t size,
+                          struct dl_err *err)
+{
+    struct dl_wire_header header;
+    /* What cannot be read here is left to the receiver, which can say what is wrong. */
+    if (size < DL_WIRE_HEADER_BYTES || dl_wire_header_decode(message, &header, err) != DL_OK ||
+        header.payload_bytes != size - DL_WIRE_HEADER_BYTES) {
+        return DL_AGAIN;
+    }
+    if (toward == SY_TOWARD_LEARNER && header.type == DL_WIRE_CHUNK) {
+        return on_chunk(lane, message, size, err);
+    }
+    if (toward == SY_TOWARD_SYNCER ? header.type != DL_WIRE_HELLO
+                                   : header.type != DL_WIRE_WELCOME && header.type != DL_WIRE_UPDATE) {
+        return DL_AGAIN;
+    }
+    const uint8_t *payload = message + DL_WIRE_HEADER_BYTES;
+    enum dl_rc rc = dl_wire_verify(message, payload, header.payload_bytes, err);
+    rc = rc == DL_OK ? dl_wire_decode(header.type, payload, header.payload_bytes, &lane->message, err) : rc;
+    return rc != DL_OK                      ? rc
+           : header.type == DL_WIRE_HELLO   ? on_hello(lane, size, err)
+           : header.type == DL_WIRE_WELCOME ? on_welcome(lane, size, err)
+                                            : on_update(lane, err);
+}
+
+enum dl_rc sy_lane_receive(struct sy_lane *lane, enum sy_toward toward, const uint8_t *message, size_t size,
+                           struct dl_err *err)
+{
+    enum dl_rc rc = check_epoch(lane, err);
+    rc = rc == DL_OK ? inspect(lane, toward, message, size, err) : rc;
+    if (rc != DL_AGAIN) {
+        return rc;
+    }
+    lane->send(lane->context, toward, (struct sy_message_parts){.head = message, .head_bytes = size});
+    return DL_OK;
+}
+
+/* --- serving updates ---------------------------------------------------------------------------------------------- */
+
+static enum dl_rc answer(struct sy_lane *lane, struct dl_wire_held held, struct dl_err *err)
+{
+    lane->message.type = DL_WIRE_HELD;
+    lane->message.as.held = held;
+    return send_message(lane, SY_TOWARD_SYNCER, 0, err);
+}
+
+/* The learner measures its link by `sent_ns`. Data that were here already say nothing about it. */
+static enum dl_rc begin_delivery(struct sy_lane *lane, struct delivery *delivery, struct dl_err *err)
+{
+    const struct sy_claim *claim = &delivery->claim;
+    delivery->has_begun = true;
+    lane->message.type = DL_WIRE_UPDATE;
+    lane->message.as.update = claim->update;
+    lane->message.as.update.relayed = 0;
+    lane->message.as.update.sent_ns = claim->has_waited ? claim->blob->update.sent_ns : 0;
+    return send_message(lane, SY_TOWARD_LEARNER, 0, err);
+}
+
+/* The size of the next chunk: whole leaves of a version, or whole blocks of a delta. 0: its data are not here yet. */
+static uint32_t next_bytes(const struct delivery *delivery)
+{
+    const struct dl_wire_update *update = &delivery->claim.update;
+    uint64_t bytes = DL_MIN(delivery->claim.blob->filled - delivery->sent, (uint64_t)DL_WIRE_CHUNK_DATA_MAX);
+    uint64_t unit = update->base_version != 0 ? dl_codec_block_bytes((enum dl_codec)update->codec) : DL_LEAF_BYTES;
+    return (uint32_t)(delivery->sent + bytes == update->bytes ? bytes : bytes / unit * unit);
+}
+
+static enum dl_rc send_chunk(struct sy_lane *lane, struct delivery *delivery, uint32_t bytes, struct dl_err *err)
+{
+    const struct dl_wire_update *update = &delivery->claim.update;
+    const uint8_t *data = delivery->claim.blob->data + delivery->sent;
+    uint8_t head[CHUNK_HEAD_BYTES];
+    struct dl_leaves leaves;
+    dl_wire_chunk_begin(update->transfer, delivery->sent, bytes, head);
+    dl_leaves_begin(&leaves);
+    dl_leaves_add(&leaves, data, bytes);
+    dl_wire_chunk_end(&leaves, head);
+    delivery->sent += bytes;
+    bool is_last = delivery->sent == update->bytes;
+    if (update->base_version == 0) {
+        dl_content_add_leaves(&delivery->content, &leaves);
+        if (is_last && dl_content_result(&delivery->content) != update->content_hash) {
+            sy_cache_discard(lane->cache, &delivery->claim);
+            return dl_err_set(err, DL_ECORRUPT, "the cached version %" PRIu64 " of fragment %u is not the syncer's",
+                              update->version, update->fragment);
+        }
+    }
+    lane->send(lane->context, SY_TOWARD_LEARNER, (struct sy_message_parts){head, data, sizeof head, bytes});
+    if (!is_last) {
+        return DL_OK;
+    }
+    struct dl_wire_held done = {.fragment = update->fragment, .relayed = DL_RELAYED_DONE};
+    end_delivery(lane, delivery);
+    return answer(lane, done, err);
+}
+
+enum dl_rc sy_lane_turn(struct sy_lane *lane, bool has_room, struct dl_err *err)
+{
+    struct dl_wire_held request;
+    if (check_epoch(lane, err) != DL_OK) {
+        return DL_EGONE;
+    }
+    for (struct delivery *at = TAILQ_FIRST(&lane->deliveries); at != NULL; at = TAILQ_NEXT(at, others)) {
+        if (sy_cache_must_fetch(lane->cache, &at->claim, &request)) {
+            return answer(lane, request, err);
+        }
+    }
+    bool has_computed = sy_cache_compute(lane->cache);
+    for (struct delivery *at = TAILQ_FIRST(&lane->deliveries); has_room && at != NULL; at = TAILQ_NEXT(at, others)) {
+        if (at->claim.blob == NULL) {
+            continue;
+        }
+        if (!at->has_begun) {
+            return begin_delivery(lane, at, err);
+        }
+        uint32_t bytes = next_bytes(at);
+        if (bytes > 0) {
+            return send_chunk(lane, at, bytes, err);
+        }
+    }
+    return has_computed ? DL_OK : DL_AGAIN;
+}

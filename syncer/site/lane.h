@@ -1,0 +1,40 @@
+/* sy_lane: the messages of one learner and one shard on their way through a site's relay.
+ *
+ * Each learner keeps its own connection to the syncer, and its messages pass unchanged. Only updates differ: the
+ * syncer announces them, and the lane serves their data from the cache (common/wire/relay.h). The lane makes up no
+ * verdict or version, so its loss is that of a connection.
+ *
+ * Pure except for malloc. All lanes of a cache are used by one thread at a time. After an error, free the lane. */
+#ifndef DL_SYNCER_SITE_LANE_H
+#define DL_SYNCER_SITE_LANE_H
+
+#include "syncer/site/cache.h"
+
+struct sy_lane; /* Opaque. */
+
+enum sy_toward { SY_TOWARD_LEARNER, SY_TOWARD_SYNCER };
+
+struct sy_message_parts { /* One message in two pieces, of which the second may be empty. */
+    const uint8_t *head, *rest;
+    size_t head_bytes, rest_bytes;
+};
+/* Queues a copy of a message. */
+typedef void sy_lane_send(void *context, enum sy_toward toward, struct sy_message_parts message);
+
+struct sy_lane_terms { /* From WELCOME; zero before it. */
+    uint64_t session;  /* The relay resumes it, since only the relay can count its messages. */
+    uint32_t timeout_ms;
+};
+
+struct sy_lane *sy_lane_new(struct sy_cache *cache, sy_lane_send *send, void *context); /* NULL: no memory. */
+void sy_lane_free(struct sy_lane *lane);                                                /* NULL is fine. */
+struct sy_lane_terms sy_lane_terms(const struct sy_lane *lane);
+
+/* Takes a whole message. DL_EPROTO, DL_ECORRUPT, DL_ENOMEM; DL_EGONE: another syncer has taken this one's place. */
+DL_MUST_CHECK enum dl_rc sy_lane_receive(struct sy_lane *lane, enum sy_toward toward, const uint8_t *message,
+                                         size_t size, struct dl_err *err);
+/* Asks the syncer for what is missing, and sends the learner one more part of an update if `has_room`. Call it after
+ * every message and change of the cache. DL_OK: call again. DL_AGAIN: nothing could be done. Errors as above. */
+DL_MUST_CHECK enum dl_rc sy_lane_turn(struct sy_lane *lane, bool has_room, struct dl_err *err);
+
+#endif

@@ -1,0 +1,57 @@
+/* sy_leg: one of the two WebSockets of a learner's way through the relay: to the learner, or to the syncer.
+ *
+ * Owned by the thread of that connection. Opening blocks it, and nothing else does. */
+#ifndef DL_SYNCER_SITE_LEG_H
+#define DL_SYNCER_SITE_LEG_H
+
+#include "common/buf.h"
+#include "common/net/endpoint.h"
+#include "common/wire/ws.h"
+#include "syncer/site/lane.h"
+#include "worker/link/net/proxy.h"
+#include "worker/link/net/stream.h"
+
+#define SY_LEG_IN_BYTES 65536
+
+struct sy_leg {
+    struct wk_stream stream;
+    int cancel_fd;       /* Ends every wait once it is readable. */
+    int64_t deadline_ns; /* For the calls that block. */
+    bool is_deaf;        /* The peer takes no more bytes. What it has said can still be read. */
+    struct dl_ws_parser parser;
+    struct dl_buf message; /* The one that is arriving. */
+    struct dl_buf out;     /* Frames, of which the first `written` bytes have left. */
+    size_t written;
+    size_t parsed, size; /* `in` holds `size` bytes, and the first `parsed` are used. */
+    uint8_t in[SY_LEG_IN_BYTES + 1];
+};
+
+struct sy_route { /* The way to a shard. */
+    struct dl_endpoint endpoint;
+    struct wk_proxy proxy;
+    SSL_CTX *tls;
+    struct dl_expected_server server;
+    const char *token;
+};
+
+/* `peer` is whom the leg leads to. It has no socket yet. */
+void sy_leg_init(struct sy_leg *leg, enum sy_toward peer, int cancel_fd);
+void sy_leg_close(struct sy_leg *leg); /* It is as after sy_leg_init. */
+
+/* Both leave the peer's HTTP head in the first `parsed` bytes of `in`. */
+/* Takes over an accepted socket, which may be plain or TLS, and reads the request. */
+DL_MUST_CHECK enum dl_rc sy_leg_accept(struct sy_leg *leg, int fd, SSL_CTX *tls, struct dl_err *err);
+/* Connects, and upgrades with the Sec-WebSocket-Key `key`. */
+DL_MUST_CHECK enum dl_rc sy_leg_dial(struct sy_leg *leg, const struct sy_route *route, const char *key,
+                                     struct dl_err *err);
+/* Writes what is queued, and waits briefly for the peer to close: closing with unread input would discard output. */
+void sy_leg_finish(struct sy_leg *leg);
+
+/* Reads until there is an event. DL_OK: `*event` is DL_WS_EVENT_END, with the `message`, or DL_WS_EVENT_CONTROL.
+ * DL_AGAIN: nothing more has come. Either adds to `*bytes`. DL_ENET: the connection is gone. DL_EPROTO, DL_ENOMEM. */
+DL_MUST_CHECK enum dl_rc sy_leg_read(struct sy_leg *leg, enum dl_ws_event *event, uint64_t *bytes, struct dl_err *err);
+void sy_leg_queue(struct sy_leg *leg, enum dl_ws_opcode opcode, struct sy_message_parts payload);
+size_t sy_leg_queued(const struct sy_leg *leg);
+bool sy_leg_flush(struct sy_leg *leg); /* Returns whether the queue has shrunk. */
+
+#endif

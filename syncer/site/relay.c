@@ -1,0 +1,200 @@
+/* Accepts the connections of a site's learners, and runs a thread for each (relay.h). */
+#include "syncer/site/relay.h"
+
+#include <errno.h>
+#include <poll.h>
+#include <stdatomic.h>
+#include <string.h>
+#include <sys/eventfd.h>
+
+#include "common/auth/credential.h"
+#include "common/clock.h"
+#include "common/mem.h"
+#include "common/os/thread.h"
+#include "syncer/net/listen.h"
+#include "syncer/site/passage.h"
+
+#define CONNECTIONS_MAX 2048 /* As at the gateway. Further learners connect directly. */
+#define REAP_MS 100
+
+struct connection {
+    LIST_ENTRY(connection) others;
+    struct sy_site_relay *relay;
+    int fd;
+    pthread_t thread;
+    atomic_bool is_done;
+};
+
+struct sy_site_relay {
+    struct sy_site site;
+    char token[DL_SECRET_BYTES_MAX], address[SY_ADDRESS_MAX];
+    SSL_CTX *client_tls;
+    int listener;
+    pthread_t acceptor;
+    atomic_bool is_stopping;
+    atomic_uint running;
+    pthread_mutex_t lock;                               /* Guards `failure`. */
+    struct dl_err failure;                              /* DL_OK: there is none to report. */
+    LIST_HEAD(connection_list, connection) connections; /* Owned by the acceptor while it runs. */
+};
+
+static void *serve(void *argument)
+{
+    struct connection *connection = argument;
+    struct sy_site_relay *relay = connection->relay;
+    struct dl_err err;
+    if (sy_passage_run(&relay->site, connection->fd, &err) != DL_OK) {
+        pthread_mutex_lock(&relay->lock);
+        relay->failure = err;
+        pthread_mutex_unlock(&relay->lock);
+    }
+    atomic_fetch_sub(&relay->running, 1);
+    atomic_store(&connection->is_done, true);
+    return NULL;
+}
+
+static void admit(struct sy_site_relay *relay, int fd)
+{
+    struct connection *connection =
+        atomic_fetch_add(&relay->running, 1) < CONNECTIONS_MAX ? calloc(1, sizeof *connection) : NULL;
+    if (connection != NULL) {
+        connection->relay = relay;
+        connection->fd = fd;
+        if (dl_thread_start(&connection->thread, NULL, serve, connection) == 0) {
+            LIST_INSERT_HEAD(&relay->connections, connection, others);
+            return;
+        }
+    }
+    atomic_fetch_sub(&relay->running, 1);
+    free(connection);
+    close(fd);
+}
+
+static void reap(struct sy_site_relay *relay, bool all)
+{
+    for (struct connection *connection = LIST_FIRST(&relay->connections), *next; connection != NULL;
+         connection = next) {
+        next = LIST_NEXT(connection, others);
+        if (all || atomic_load(&connection->is_done)) {
+            pthread_join(connection->thread, NULL);
+            LIST_REMOVE(connection, others);
+            free(connection);
+        }
+    }
+}
+
+static void *accept_all(void *argument)
+{
+    struct sy_site_relay *relay = argument;
+    while (!atomic_load(&relay->is_stopping)) {
+        int fd = -1;
+        struct dl_err err;
+        (void)poll(&(struct pollfd){.fd = relay->listener, .events = POLLIN}, 1, REAP_MS);
+        reap(relay, false);
+        if (sy_listen_accept(relay->listener, &fd, &err) == DL_OK) {
+            admit(relay, fd);
+        }
+    }
+    return NULL;
+}
+
+static enum dl_rc add_shards(struct sy_site_relay *relay, const struct sy_site_relay_options *options,
+                             struct dl_err *err)
+{
+    struct dl_endpoint endpoints[DL_SPEC_SHARDS_MAX];
+    uint32_t count = 0;
+    enum dl_rc rc = dl_endpoints_parse(options->endpoints, DL_SPEC_SHARDS_MAX, endpoints, &count, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    relay->site.shards = calloc(count, sizeof *relay->site.shards);
+    if (relay->site.shards == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "no memory");
+    }
+    for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
+        struct sy_site_shard *shard = &relay->site.shards[relay->site.shard_count++];
+        pthread_mutex_init(&shard->lock, NULL);
+        shard->cache.bytes_max = options->cache_bytes_max / count;
+        shard->route = (struct sy_route){.endpoint = endpoints[i], .tls = relay->client_tls, .token = relay->token};
+        rc = wk_proxy_find(endpoints[i].host, endpoints[i].tls, &shard->route.proxy, err);
+        rc = rc == DL_OK ? dl_credential_server(relay->token, shard->route.server.fingerprint, err) : rc;
+    }
+    return rc;
+}
+
+static void release(struct sy_site_relay *relay)
+{
+    for (uint32_t i = 0; i < relay->site.shard_count; i++) {
+        sy_cache_release(&relay->site.shards[i].cache);
+        pthread_mutex_destroy(&relay->site.shards[i].lock);
+    }
+    free(relay->site.shards);
+    dl_cleanup_fd(&relay->listener);
+    dl_cleanup_fd(&relay->site.cancel_fd);
+    SSL_CTX_free(relay->site.tls);
+    SSL_CTX_free(relay->client_tls);
+    pthread_mutex_destroy(&relay->lock);
+    explicit_bzero(relay->token, sizeof relay->token);
+    free(relay);
+}
+
+enum dl_rc sy_site_relay_start(const struct sy_site_relay_options *options, struct sy_site_relay **out,
+                               struct dl_err *err)
+{
+    uint8_t seed[DL_SERVER_SEED_BYTES];
+    struct sy_site_relay *relay = calloc(1, sizeof *relay);
+    if (relay == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "no memory for the site's relay");
+    }
+    snprintf(relay->token, sizeof relay->token, "%s", options->token);
+    relay->listener = -1;
+    relay->site = (struct sy_site){.token = relay->token, .cancel_fd = eventfd(0, EFD_CLOEXEC)};
+    pthread_mutex_init(&relay->lock, NULL);
+    enum dl_rc rc = relay->site.cancel_fd >= 0 ? DL_OK : dl_err_errno(err, DL_EIO, errno, "open an eventfd");
+    dl_secret_server_seed(relay->token, seed);
+    rc = rc == DL_OK ? wk_tls_server_new(seed, &relay->site.tls, err) : rc;
+    explicit_bzero(seed, sizeof seed);
+    rc = rc == DL_OK ? wk_tls_new(options->ca_file, NULL, NULL, &relay->client_tls, err) : rc;
+    rc = rc == DL_OK ? add_shards(relay, options, err) : rc;
+    rc = rc == DL_OK ? sy_listen(options->listen, &relay->listener, relay->address, err) : rc;
+    int error = rc == DL_OK ? dl_thread_start(&relay->acceptor, NULL, accept_all, relay) : 0;
+    rc = error != 0 ? dl_err_errno(err, DL_ENOMEM, error, "start a thread") : rc;
+    if (rc != DL_OK) {
+        release(relay);
+        return dl_err_wrap(err, "start the site's relay");
+    }
+    *out = relay;
+    return DL_OK;
+}
+
+const char *sy_site_relay_address(const struct sy_site_relay *relay)
+{
+    return relay->address;
+}
+
+bool sy_site_relay_take_failure(struct sy_site_relay *relay, struct dl_err *err)
+{
+    pthread_mutex_lock(&relay->lock);
+    *err = relay->failure;
+    relay->failure.rc = DL_OK;
+    pthread_mutex_unlock(&relay->lock);
+    return err->rc != DL_OK;
+}
+
+void sy_site_relay_stop(struct sy_site_relay *relay, int64_t drain_ns)
+{
+    if (relay == NULL) {
+        return;
+    }
+    atomic_store(&relay->is_stopping, true);
+    pthread_join(relay->acceptor, NULL);
+    dl_cleanup_fd(&relay->listener);
+    relay->listener = -1;
+    int64_t deadline_ns = dl_now_ns() + drain_ns;
+    while (atomic_load(&relay->running) > 0 && dl_now_ns() < deadline_ns) {
+        (void)poll(NULL, 0, REAP_MS);
+    }
+    (void)eventfd_write(relay->site.cancel_fd, 1);
+    reap(relay, true);
+    release(relay);
+}

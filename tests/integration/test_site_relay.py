@@ -1,0 +1,100 @@
+#!/usr/bin/env python3
+"""The learners of a site share their updates through a relay, and do without it when it is away."""
+import array
+import json
+import pathlib
+import sys
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
+from lib.ensemble import check, main, wait  # noqa: E402
+from lib.program import LARGE  # noqa: E402
+from lib.relay import Relay  # noqa: E402
+from lib.sites import Home  # noqa: E402
+from test_sites import PROGRAM, free_address, job  # noqa: E402
+
+SCRIPT = ["--", *PROGRAM, "large"]
+FRAGMENT_BYTES, DELTA_BYTES = 4 * 65536, 132 * 256
+
+
+def large_job(shards):
+    made = job(interval=16, compression="int4", broadcastCompression="int4", finishSeconds=60)
+    made["spec"]["syncer"]["shards"] = shards
+    return made
+
+
+def check_models(home, learners):
+    """All learners end with the home learner's bits, and weights that none of them trained are as they began."""
+    ends = [json.loads(path.read_text())["tensors"] for path in home.folder.glob("*/*.[0-9]*.json")]
+    check(len(ends) == learners and all(end == ends[0] for end in ends), f"{len(ends)} learners ended, or they differ")
+    for values in (array.array("f", bytes.fromhex(text)) for text in ends[0].values()):
+        check(values[0] != LARGE["value"] and set(values[LARGE["moved"]:]) == {LARGE["value"]}, "wrong weights moved")
+
+
+def test_updates_and_joins_cross_the_link_once(build):
+    with Home(build, large_job(shards=2)) as home:
+        home.listen(*SCRIPT)
+        home.await_merge(0)
+        home.invite("lab", "--learners", 3)
+        home.join("lab", "--learners", "3", *SCRIPT)
+        for number in (500, 501, 502):
+            home.await_merge(number)
+        home.ask("kill", "lab", "learner", 501)
+        wait(lambda: home.learner(501)["uid"].endswith(".2"), 60, "the replacement")
+        home.await_merge(501)
+        home.finish("lab")
+        check_models(home, 4)
+        status = json.loads(home.read("run/report.json"))["status"]
+        sent = next(site["bytesOut"] for site in status["sites"] if site["site"] == "lab")
+        # Without the relay it is four models and three of each delta.
+        most = 2 * 4 * FRAGMENT_BYTES + 1.5 * status["round"] * DELTA_BYTES
+        check(4 * FRAGMENT_BYTES < sent < most, f"the site was sent {sent} bytes in {status['round']} rounds")
+
+
+def test_learners_outlast_their_relay_and_return_to_it(build):
+    with Home(build, large_job(shards=1)) as home:
+        home.listen(*SCRIPT)
+        home.await_merge(0)
+        link, address = Relay(home.address), free_address()  # Only the relay uses this link.
+        home.callback(link.close)
+        home.invite("lab", "--url", link.address)
+        relay = home.start_relay("lab", address)
+        home.join("lab", "--url", home.address, *SCRIPT, prefix=["env", f"DILOCO_RELAY=wss://{address}"])
+        home.await_merge(500)
+        wait(lambda: link.bytes > 3 * DELTA_BYTES, 60, "updates through the relay")
+        uid = home.learner(500)["uid"]
+
+        relay.kill()
+        relay.wait()
+        wait(lambda: "connected directly" in home.read("lab/logs/learner-500.log"), 60, "a direct connection")
+        home.await_merge(500)
+
+        home.start_relay("lab", address)
+        wait(lambda: "relay is back" in home.read("lab/logs/learner-500.log"), 60, "the learner's return")
+        before = link.bytes
+        wait(lambda: link.bytes > before + 6 * DELTA_BYTES, 60, "updates through the new relay")
+        home.await_merge(500)
+        check(home.learner(500)["uid"] == uid, "the learner was restarted")
+        home.finish("lab")
+        check_models(home, 2)
+
+
+def test_the_relay_resumes_a_session_that_is_cut(build):
+    with Home(build, large_job(shards=1)) as home:
+        home.listen("--log-level", "debug", *SCRIPT)
+        home.await_merge(0)
+        link, address = Relay(home.address), free_address()
+        home.callback(link.close)
+        link.limit = 1.5 * FRAGMENT_BYTES
+        home.invite("lab", "--url", link.address)
+        home.start_relay("lab", address)
+        home.join("lab", "--url", home.address, *SCRIPT, prefix=["env", f"DILOCO_RELAY=wss://{address}"])
+        wait(lambda: home.read("run/logs/syncer-0.log").count("resumed learner=500") > 1, 120, "two resumptions")
+        link.limit = float("inf")
+        home.await_merge(500)
+        home.finish("lab")
+        check_models(home, 2)
+
+
+if __name__ == "__main__":
+    main([test_updates_and_joins_cross_the_link_once, test_learners_outlast_their_relay_and_return_to_it,
+          test_the_relay_resumes_a_session_that_is_cut])
