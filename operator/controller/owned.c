@@ -294,7 +294,8 @@ void op_owned_keep(struct turn *t)
     for (int owned = 0; owned < OP_OWNED_COUNT; owned++) {
         if (wants_owned(t, (enum op_owned)owned)) {
             send_owned(t, (enum op_owned)owned);
-        } else if (owned >= OP_OWNED_PUBLIC) {
+        } else if (owned >= OP_OWNED_PUBLIC && !op_expose_needs(job->expose_type, (enum op_owned)owned)) {
+            /* A job that is over keeps its address: invitations hold it, and the budget may be raised. */
             unexpose(t, (enum op_owned)owned);
         }
     }

@@ -117,7 +117,7 @@ def three_sites_train_one_model() -> None:
             wait("diloco join ends", 60, lambda: process.poll() is not None)
             check(process.returncode == 0, f"diloco join ended with {process.returncode}")
         wait("the guest succeeds", 90, lambda: guest.phase(GUEST) == "Succeeded")
-        check(not guest.list("pvc") and not home.get("service", PUBLIC), "a claim or the load balancer is left")
+        check(not guest.list("pvc") and home.get("service", PUBLIC), "a claim is left, or the address is gone")
         last = (volume_of(home, f"{JOB}-output") / "evaluations.jsonl").read_text().splitlines()[-1]
         check(json.loads(last)["loss"] < 3.0, f"the model is poorly trained: {last}")  # ln 256 = 5.5
 

@@ -40,7 +40,11 @@ static void test_exposure_follows_the_spec(void)
 
     w.syncer_says = succeeded;
     w.workers_leave = true;
-    UNTIL(&w, says(&w, "phase", "Succeeded") && !is_there(&w, SERVICE));
+    UNTIL(&w, says(&w, "phase", "Succeeded"));
+    w.syncer_says = training;
+    w.workers_leave = false;
+    fake_api_patch(w.rig.api, JOB, EDIT("\"training\":{\"tokenBudget\":2000000000}"));
+    UNTIL(&w, !says(&w, "phase", "Succeeded") && contains(&w, JOB, "\"url\":\"https://[2001:db8::1]\""));
     world_stop(&w);
 }
 
@@ -105,6 +109,9 @@ static void test_guest_follows_its_home(void)
     CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "/etc/diloco/token/ca.pem"), 2);
     CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "\"DILOCO_RESULT_FILE\",\"value\":\"/dev/termination-log\""), 2);
     CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "\"DILOCO_LEARNER\",\"value\":\"501\""), 1);
+    CU_ASSERT_EQUAL(count_if(&w, PODS, pod_contains, "\"DILOCO_RELAY\",\"value\":\"wss://demo-syncer-0.demo-syncer."),
+                    2);
+    CU_ASSERT(contains(&w, SET, "\"DILOCO_RELAY_LISTEN\",\"value\":\"*:7000\""));
 
     w.syncer_says = RELAY(TRAINING, "unknown");
     restart_operator(&w);
@@ -175,7 +182,7 @@ static void test_guest_hears_the_result_from_a_learner(void)
 }
 
 UNIT_MAIN("controller_sites",
-          {"a job is published as its spec says, until it succeeds", test_exposure_follows_the_spec},
+          {"a job is published as its spec says, and keeps its address", test_exposure_follows_the_spec},
           {"a rejected Ingress is named and blocks no training", test_rejected_exposure},
           {"remote learners count towards min and max", test_remote_learners_count},
           {"a guest whose home is gone succeeds only if the budget was used", test_guest_misses_the_result},
