@@ -41,8 +41,8 @@ const char *dl_export_subfolder(uint64_t run, char out[DL_EXPORT_SUBFOLDER_MAX])
 bool dl_export_label_parse(const char *text, struct dl_export_label *out);
 /* Returns false if the folder has no valid label. */
 bool dl_export_label_read(const char *folder, struct dl_export_label *out);
-/* Whether a claimed folder has a config.json from an earlier export. The built-in model's cannot change during a run, so
- * that file stays, with the user's edits. */
+/* Whether a claimed folder has a config.json from an earlier export. The built-in model's cannot change during a run,
+ * so that file stays, with the user's edits. */
 bool dl_export_folder_has_config(const char *folder);
 /* Call after the weights are written. An unknown run gets no label. */
 DL_MUST_CHECK enum dl_rc dl_export_label_write(const char *folder, const struct dl_export_label *label,

@@ -222,7 +222,7 @@ static enum dl_rc make_room(const struct dl_bucket *bucket, uint64_t run, bool *
     return rc;
 }
 
-/* Uploads configuration and tokenizer files. The user may have edited the bucket's, so those that differ are renamed. */
+/* Uploads configuration and tokenizer files. The bucket's may have been edited, so those that differ are renamed. */
 static enum dl_rc upload_small_files(const struct dl_bucket *bucket, const char *from, const char *to,
                                      struct dl_err *err)
 {

@@ -75,8 +75,8 @@ void op_guest_read(struct op_guest *guest, const cJSON *status);
 /* Whether the learners have to stop until the home admits them again. */
 bool op_guest_is_paused(const struct op_guest *guest);
 /* A relay that is down, or keeps restarting, never reports a long silence. So the operator times OP_HOME_UNKNOWN too,
- * with `own_patience_ns` until it knows the home's. Call before op_guest_restrict. Returns when the hold on the learners
- * ends, or 0 if there is none. */
+ * with `own_patience_ns` until it knows the home's. Call before op_guest_restrict. Returns when the hold on the
+ * learners ends, or 0 if there is none. */
 int64_t op_guest_limit_hold(struct op_guest *guest, int64_t own_patience_ns, int64_t now_ns);
 /* Restricts `wanted`, as made from the spec, to what the invitation and the home allow. */
 void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted);

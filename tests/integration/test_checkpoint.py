@@ -200,7 +200,7 @@ def test_some_are_made_by_themselves_and_the_last_good_one_is_found(build):
             return [one for one in automatic(run)[1] if int(one.split(".")[1]) >= 14 * 16] if rounds(run) > 0 else None
         wait(ids, 90, "the fifteenth checkpoint")
 
-        def is_thinned():  # A listing reads the shards one after the other, and may fall between an addition and a removal.
+        def is_thinned():  # A listing is not atomic, and may fall between an addition and a removal.
             every, whole = automatic(run)
             return 10 <= len(whole) <= 12 and len(every) <= 14 and whole[-1] == "1.1"
         wait(is_thinned, 30, "10 to 12 checkpoints, the first among them")
