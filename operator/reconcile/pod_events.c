@@ -28,6 +28,13 @@ static bool is_from(const cJSON *event, const char *part)
            strstr(dl_json_text(event, "reportingComponent", ""), part) != NULL;
 }
 
+/* Karpenter's consolidation simulates pending pods too, and reports one that fits a booting node as a failure. */
+static bool is_promise(const cJSON *event, const char *message)
+{
+    return is(event, "reason", "TriggeredScaleUp") || is(event, "reason", "Nominated") ||
+           (is(event, "reason", "FailedScheduling") && strstr(message, "would schedule against uninitialized") != NULL);
+}
+
 /* Managed builds of Karpenter have other names, but the same wording. */
 static bool is_refusal(const cJSON *event, const char *message)
 {
@@ -79,7 +86,7 @@ bool op_pod_events_add(struct op_pod_events *events, const cJSON *event)
 {
     const char *message = dl_json_text(event, "message", "");
     int64_t at_ns = time_of(event);
-    if (is(event, "reason", "TriggeredScaleUp") || is(event, "reason", "Nominated")) {
+    if (is_promise(event, message)) {
         add_promise(events, at_ns);
         return true;
     }

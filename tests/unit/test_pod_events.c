@@ -48,6 +48,16 @@ static void test_the_last_answer_counts_in_any_order(void)
     }
 }
 
+static void test_consolidation_refuses_no_pod(void)
+{
+    static const char message[] = "Failed to schedule pod, would schedule against uninitialized nodeclaim/x";
+    struct op_pod_events events = {0};
+    CU_ASSERT(add(&events, NOMINATED(0)));
+    CU_ASSERT(add(&events, (struct event){120, "karpenter", "Warning", "FailedScheduling", message, ""}));
+    CU_ASSERT_FALSE(op_pod_events_is_refused(&events));
+    CU_ASSERT_EQUAL(op_pod_events_node_due_ns(&events), START + OP_NODE_PROVISION_NS);
+}
+
 static void test_the_scheduler_is_no_autoscaler(void)
 {
     struct op_pod_events events = {0};
@@ -88,4 +98,5 @@ static void test_a_pod_without_an_answer_shares_its_pools_promise(void)
 UNIT_MAIN("pod_events", {"the last answer counts, in any order", test_the_last_answer_counts_in_any_order},
           {"the scheduler is no autoscaler", test_the_scheduler_is_no_autoscaler},
           {"a pull lasts until its own container is done", test_a_pull_lasts_until_its_own_container_is_done},
-          {"a pod without an answer shares its pool's promise", test_a_pod_without_an_answer_shares_its_pools_promise})
+          {"a pod without an answer shares its pool's promise", test_a_pod_without_an_answer_shares_its_pools_promise},
+          {"consolidation refuses no pod", test_consolidation_refuses_no_pod})
