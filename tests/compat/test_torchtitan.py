@@ -147,7 +147,7 @@ def validate(export):
 
     def loss(weights):
         set_model_state_dict(model, weights, options=WHOLE)
-        trainer.train_step(iter([batch]))
+        trainer.train_step(trainer.microbatch_generator([batch]))
         return trainer.engine.loss.item()
 
     def newest(folder):
