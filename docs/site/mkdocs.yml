@@ -40,8 +40,10 @@ nav: # reference.py generates docs/reference.
   - docs/accelerators.md
   - docs/trainers.md
   - docs/torchtitan.md
+  - docs/nanochat.md
   - docs/pytorch-data.md
   - docs/jax.md
+  - docs/nnx.md
   - docs/pytorch-reference.md
   - docs/data.md
   - docs/kubernetes.md
