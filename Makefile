@@ -38,7 +38,7 @@
 #   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      train with the wheel in a minimal Debian root, and after an install from git (root)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
-#   make test-compat       load exported weights in transformers, and train with torchtitan
+#   make test-compat       load exported weights in transformers, and train with torchtitan, nanochat and Flax NNX
 #   make sim               seeded simulations (SEEDS=100000)
 #   make sim-selftest      check that the simulations find planted faults and cover every transition
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
@@ -372,13 +372,12 @@ test-compat bench-deps:
 	@tests/deps.sh build test
 	@$(MAKE) --no-print-directory -j$$(nproc) programs library $(TOOL_BIN)
 	@tests/compat/test_transformers.sh --build $(BUILD)
-	@$(if $(filter test-compat,$@),python=$$(tests/pytorch.sh torchtitan==0.4.0) && \
-	  "$$python" tests/compat/test_torchtitan.py --build $(BUILD))
+	@$(if $(filter test-compat,$@),tests/deps.sh demo && tests/bench/bench_frameworks.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
-BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax autoscale
+BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax frameworks autoscale
 # Only when they are named: they take ten minutes or more, or install torchft from PyPI.
-BENCH_LONG := links large cost elastic jax autoscale
+BENCH_LONG := links large cost elastic jax frameworks autoscale
 BENCH_WANTED := $(if $(ONLY),$(ONLY),$(BENCH_BIN:$(BUILD)/bench/%=%) $(filter-out $(BENCH_LONG),$(BENCH_SCRIPTS)))
 BENCH_RUN := $(patsubst %,$(BUILD)/bench/%,$(filter-out $(BENCH_SCRIPTS),$(BENCH_WANTED)))
 bench bench-baseline:

@@ -321,6 +321,17 @@ def autoscaling(figure: Figures) -> list[str]:
             figure.source("autoscale")]
 
 
+def frameworks(figure: Figures) -> list[str]:
+    pages = {"torchtitan": "torchtitan", "nanochat": "nanochat", "nnx": "Flax NNX"}
+    return ["## How the recipes train",
+            "Two learners share the batch of a tiny model for one pass of 600 steps, through a late join, a kill and a "
+            "resume. A learner that is alone keeps its half, and so takes more steps. Each row is one run.",
+            table(["Framework", "Loss, to training alone", "Documents trained once"],
+                  ([f"[{title}]({name}.md)", f"{figure(f'loss_{name}', 'ratio'):.3f}",
+                    percent(figure(f"items_once_{name}"), 1)] for name, title in pages.items())),
+            figure.source("frameworks")]
+
+
 def goals(figure: Figures) -> list[str]:
     met, missed, missing = sort_goals(figure.stored["figures"])
     return ["## Goals",
@@ -374,7 +385,7 @@ def generate(root: pathlib.Path) -> dict[str, str]:
                  *([image(section, "results")] if section.bars else []), *section.blocks]
         link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
         bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
-    page += [*syncer(figure), *autoscaling(figure), *goals(figure)]
+    page += [*syncer(figure), *autoscaling(figure), *frameworks(figure), *goals(figure)]
     block = "\n".join(["", image(sections[0], "docs/results"), "", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:

@@ -1,0 +1,32 @@
+#!/usr/bin/env python3
+"""Runs the recipes for torchtitan, nanochat and Flax NNX, each with its own Python: bench_frameworks.py --build DIR.
+
+Their tests write build/results/frameworks.json, whose figures tests/compat/recipes.py defines."""
+import argparse
+import pathlib
+import subprocess
+import sys
+
+TESTS = pathlib.Path(__file__).resolve().parents[1]
+ENVIRONMENTS = {"torchtitan": ["pytorch.sh", "torchtitan==0.4.0"],
+                "nanochat": ["pytorch.sh", "rustbpe==0.1.0", "tiktoken==0.11.0", "wandb==0.21.3"],
+                "nnx": ["jax.sh"]}
+
+
+def passes(name, build):
+    script, *packages = ENVIRONMENTS[name]
+    python = subprocess.check_output([TESTS / script, *packages], text=True).strip()
+    return subprocess.run([python, TESTS / "compat" / f"test_{name}.py", "--build", build], check=False).returncode == 0
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--build", default="build/release")
+    parser.add_argument("--parts", nargs="+", choices=ENVIRONMENTS, default=ENVIRONMENTS)
+    options = parser.parse_args()
+    if failed := [name for name in options.parts if not passes(name, options.build)]:
+        sys.exit(f"FAILED: {' '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()
