@@ -77,7 +77,7 @@ def node_pool(group: str, capacity: str = "spot", boot: int = BOOT, **spec: Obje
                 "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}
     node = {"nodeClassRef": {"group": "karpenter.kwok.sh", "kind": "KWOKNodeClass", "name": group},
             "requirements": [{"key": key, "operator": "In", "values": [value]} for key, value in required.items()],
-            "taints": [emulated.TAINT]}
+            "taints": [emulated.TAINT], "startupTaints": [emulated.STARTUP_TAINT]}
     node_class = resource("karpenter.kwok.sh/v1alpha1", "KWOKNodeClass", group,
                           spec={"nodeRegistrationDelay": f"{boot}s"})
     pool = resource("karpenter.sh/v1", "NodePool", group,

@@ -18,6 +18,8 @@ Object = dict[str, Any]
 
 GROUP = "test.diloco.dev/group"  # A label and a taint of every emulated node.
 TAINT = {"key": GROUP, "effect": "NoSchedule"}
+# Karpenter's kwok nodes register without conditions, so nothing else would keep pods off them until they are ready.
+STARTUP_TAINT = {"key": "test.diloco.dev/starting", "effect": "NoSchedule"}
 BOOT = "test.diloco.dev/boot-seconds"  # On a node that registers at once: for how long it is not ready.
 TRAINS = "test.diloco.dev/trains"  # On a pod: it runs as a copy on a real node. Others are only reported as running.
 CSI_NODES = "/apis/storage.k8s.io/v1/csinodes"
@@ -68,6 +70,11 @@ class Kubelets:
             self.first_ready.setdefault(labels[GROUP], time.monotonic())
             ready = {"type": "Ready", "status": "True", "lastHeartbeatTime": now(), "lastTransitionTime": now()}
             api.patch_status("node", name, {"conditions": [ready]})
+        taints = node["spec"].get("taints", [])
+        if kube.ready(node) and "karpenter.sh/registered" in labels and STARTUP_TAINT in taints:
+            api.request(f"{api.COLLECTIONS['node']}/{name}", "PATCH", {
+                "metadata": {"resourceVersion": node["metadata"]["resourceVersion"]},
+                "spec": {"taints": [taint for taint in taints if taint != STARTUP_TAINT]}})
 
     @staticmethod
     def run_pod(pod: Object) -> None:
