@@ -11,7 +11,7 @@
 #define MIB (UINT64_C(1) << 20)
 #define PROCESS_BYTES (64 * MIB) /* A syncer without a model. */
 #define RCLONE_BYTES (256 * MIB)
-#define SESSIONS 8             /* Of remote learners whose transfers a load balancer cuts. Each keeps a backlog. */
+#define SESSIONS 8             /* Remote learners whose transfers a load balancer cuts. Each keeps a backlog. */
 #define TAPE_BYTES (128 * MIB) /* Its window, the history and SQLite's log. */
 
 /* Float32 fragments beside the one that a merge writes: older versions that are still being committed or sent, and the
