@@ -498,7 +498,8 @@ static inline void rig_answer(struct rig_joiner *joiner, const struct dl_wire_me
     const struct wk_offer *mine = &joiner->current[p];
     bool same = said->as.held.version == mine->version && said->as.held.content_hash == mine->content_hash;
     make_message(&message, DL_WIRE_HELD);
-    message.as.held = (struct dl_wire_held){p, mine->version, mine->content_hash};
+    message.as.held =
+        (struct dl_wire_held){.fragment = p, .version = mine->version, .content_hash = mine->content_hash};
     rig_tell(joiner, &message);
     if (!same) {
         rig_send_update(joiner, p);
