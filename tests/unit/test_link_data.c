@@ -329,6 +329,26 @@ static void test_bookmarks_outlast_a_cut_and_have_a_limit(void)
     end();
 }
 
+static void test_bookmarks_do_not_starve_a_push(void)
+{
+    memset(long_state, 'x', DL_WIRE_RECORD_MAX);
+    join_for_data(1);
+    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    CU_ASSERT_PTR_NULL(next_bookmark());
+    CU_ASSERT(wk_bookmarks_keep(link_, 7, 0, long_state));
+    take(4);
+    train();
+    pull(0, 2, 1, 8);
+    CU_ASSERT_EQUAL(boundary(), WK_STEP_GO);
+    unsigned parts = 0;
+    while (next_act(0) == WK_ACT_SEND && act.message->type != DL_WIRE_PUSH) {
+        parts += act.message->type == DL_WIRE_BOOKMARK;
+    }
+    CU_ASSERT_EQUAL(act.type, WK_ACT_SEND);
+    CU_ASSERT_EQUAL(parts, 2); /* One before the tape that the push depends on, and one after it. */
+    end_data();
+}
+
 static void test_a_request_for_a_bookmark_gets_its_own_answer(void)
 {
     memset(long_state, 'x', DL_WIRE_RECORD_MAX);
@@ -362,4 +382,5 @@ UNIT_MAIN("link: data", {"data is taken in order", test_data_is_taken_in_order},
           {"lost leases", test_lost_leases_drop_what_was_trained},
           {"leases nobody asked for", test_leases_that_nobody_asked_for},
           {"unsent bookmarks", test_bookmarks_outlast_a_cut_and_have_a_limit},
+          {"bookmarks and pushes", test_bookmarks_do_not_starve_a_push},
           {"a request for a bookmark", test_a_request_for_a_bookmark_gets_its_own_answer})

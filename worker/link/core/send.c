@@ -260,11 +260,16 @@ static enum wk_act_type send_when_ready(struct wk_link *link, int64_t now_ns, ui
         sender->meta_was_last = true;
         return WK_ACT_SEND;
     }
-    if (wk_recover_send(link, shard, out) || send_none(link, shard, out) || send_evaluation(link, shard, out) ||
-        wk_bookmarks_send(link, shard, out)) {
+    if (wk_recover_send(link, shard, out) || send_none(link, shard, out) || send_evaluation(link, shard, out)) {
         return WK_ACT_SEND;
     }
-    enum wk_act_type type = send_push(link, now_ns, shard, out, chunk);
+    /* Bookmarks and pushes take turns, since either can fill a slow link. */
+    enum wk_act_type type = sender->is_push_due ? send_push(link, now_ns, shard, out, chunk) : WK_ACT_NONE;
+    sender->is_push_due = type == WK_ACT_NONE && wk_bookmarks_send(link, shard, out);
+    if (sender->is_push_due) {
+        return WK_ACT_SEND;
+    }
+    type = type == WK_ACT_NONE ? send_push(link, now_ns, shard, out, chunk) : type;
     if (type == WK_ACT_NONE &&
         (send_goodbye(link, shard, out) || send_meta(link, shard, out) || send_heartbeat(link, now_ns, shard, out))) {
         return WK_ACT_SEND;

@@ -55,6 +55,7 @@ struct wk_contact {    /* What the connections share. */
 
 struct wk_outgoing {
     bool hello_sent, goodbye_sent, meta_was_last;
+    bool is_push_due; /* A part of a bookmark has gone out since a push last had its turn. */
     int64_t sent_ns;
     uint64_t heartbeats, transfers, evaluations_sent;
     uint64_t marker_sent; /* On this connection; 0: none. */
