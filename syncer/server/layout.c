@@ -35,7 +35,7 @@ enum dl_rc sy_server_build_layout(const struct sy_server *server, const uint8_t 
 
 /* How much memory all pushes together may use. By default there is room for one push of every learner for every
  * fragment at once, if there is `room` for that. */
-static uint64_t push_limit(const struct sy_server *server, uint64_t room)
+static uint64_t push_limit(const struct sy_server *server, uint64_t room, uint64_t available)
 {
     if (server->options->push_bytes_max != 0) {
         return server->options->push_bytes_max;
@@ -48,7 +48,11 @@ static uint64_t push_limit(const struct sy_server *server, uint64_t room)
             dl_codec_bytes(sy_buffer_codec(server->spec->sync.compression), elements) * server->spec->learners.max +
             dl_codec_bytes(DL_CODEC_NONE, elements);
     }
-    return DL_MIN(shard_bytes, room);
+    /* `room` is for fragments of the mean size, and the round of the largest must fill too. */
+    uint64_t round =
+        DL_MAX(server->spec->learners.replicas, 1u) *
+        dl_codec_bytes(sy_buffer_codec(server->spec->sync.compression), server->fragments->layout->padded_elements_max);
+    return DL_MIN(shard_bytes, DL_MAX(room, DL_MIN(round, available / 2)));
 }
 
 /* Counts what every merge needs. Pushes and mirrors adapt to the memory that is left. */
@@ -70,7 +74,8 @@ enum dl_rc sy_server_check_memory(const struct sy_server *server, const struct d
 
 enum dl_rc sy_server_use_layout(struct sy_server *server, struct dl_layout *layout, struct dl_err *err)
 {
-    const struct dl_memory_limits limits = dl_sizing_limits(server->spec, layout->elements, dl_machine_memory());
+    uint64_t available = dl_machine_memory();
+    const struct dl_memory_limits limits = dl_sizing_limits(server->spec, layout->elements, available);
     enum dl_rc rc = sy_pipeline_set_layout(server->pipeline, layout, err);
     if (rc != DL_OK) {
         dl_layout_free(layout);
@@ -78,7 +83,7 @@ enum dl_rc sy_server_use_layout(struct sy_server *server, struct dl_layout *layo
         return rc;
     }
     sy_fragments_set_layout(server, layout);
-    sy_incoming_set_limit(server, push_limit(server, limits.pushes));
+    sy_incoming_set_limit(server, push_limit(server, limits.pushes, available));
     sy_core_set_layout(server->core, layout, limits.mirrors);
     dl_info("layout tensors=%u parameters=%" PRIu64 " fragments=%u largest=%" PRIu64 " hash=%016" PRIx64
             " push_bytes_max=%" PRIu64,
