@@ -37,7 +37,8 @@ static void answer(struct sy_conn *conn, const struct dl_wire_bookmark *request)
 /* Other learners hand the state to their loaders, which may unpickle it or open the files that it names. */
 static bool is_trusted(const struct sy_conn *conn)
 {
-    return conn->server->spec->sync.trust != DL_TRUST_OPEN || conn->learner == DL_OWNERS_LEARNER;
+    return conn->server->spec->sync.trust == DL_TRUST_OPEN ? conn->learner == DL_OWNERS_LEARNER
+                                                           : conn->credential.holder != DL_HOLDER_SITE;
 }
 
 enum dl_rc sy_bookmarks_on_message(struct sy_conn *conn, const struct dl_wire_bookmark *bookmark, struct dl_err *err)

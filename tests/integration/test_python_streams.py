@@ -96,6 +96,13 @@ class Stateful(IterableDataset):
         self.next = state["next"]
 
 
+class Picky(Stateful):
+    def load_state_dict(self, state):
+        if state["next"] > 100:
+            raise ValueError("the state is from another mount path")
+        super().load_state_dict(state)
+
+
 class Bulky(Stateful):
     """Its state soon becomes too large for the job."""
 
@@ -212,6 +219,7 @@ def test_every_kind_of_stream_resumes(build):
         check_kind("plain", lambda: DataLoader(Plain(), BATCH), own, False)
         check_kind("workers", lambda: DataLoader(Plain(), 40, num_workers=2, persistent_workers=True), own, False)
         check_kind("state", lambda: DataLoader(Stateful(), BATCH), own, True)
+        check_kind("picky", lambda: DataLoader(Picky(), BATCH), own, False)
         check_kind("bulky", lambda: DataLoader(Bulky(), BATCH), own, True, folder="shared")
         check_kind("torchdata", lambda: StatefulDataLoader(Stateful(), BATCH, num_workers=1), own, True)
         check_kind("lossy", lambda: StatefulDataLoader(Stateful(lost=5), BATCH), own, False)
@@ -220,7 +228,8 @@ def test_every_kind_of_stream_resumes(build):
 
     with WarmJob(build) as job:
         job.call(scenarios)
-        check(job.log("call").count("does not reproduce its next batch") == 1, "only the lossy state is reported")
+        check(job.log("call").count("does not reproduce its next batch") == 2, "only the lossy and picky states fail")
+        check(job.log("call").count("another mount path") == 1, "the loader's error is not shown")
         check("the job stores at most 512 KiB" in job.log("call"), "the bulky state is not reported")
 
 
@@ -578,6 +587,27 @@ def test_ranks_whose_shares_end_at_different_steps(build):
         check(set(itertools.chain(*trained_by(job, "two"))) == set(range(20)), f"{trained_by(job, 'two')}")
 
 
+def test_a_site_loads_no_state_from_the_job(build):
+    """A loader may unpickle its state, and a job's owner must not run code at a site."""
+    def make(**variables):
+        del os.environ["DILOCO_RUN"]
+        os.environ.update(variables)
+        return diloco.Shards(lambda index, count: NotedPacker(range(index, 10**8, count)), 32)
+
+    def counted():
+        return sum(row["counted"] for row in ledger(job)[2])
+
+    with WarmJob(build, learners=1, mode="synchronous", overlap=0, interval=16) as job:
+        job.fork_learner("home", 0, lambda: train_on_numbers(make))
+        job.until(lambda: counted() >= 96, "merged steps at home")
+        job.signal("home.0", signal.SIGKILL)
+        job.until(lambda: job.status()["connected"] == 0, "the loss of the learner")
+        start = counted()
+        job.fork_learner("site", 0, lambda: train_on_numbers(lambda: make(DILOCO_RESULT_FILE="result")))
+        job.until(lambda: counted() >= start + 32, "merged steps of the site")
+        check(set(range(0, 128, 2)) <= set(read_by("site", job.folder)), "the site has resumed from the job's state")
+
+
 def test_identical_batches_are_reported(build):
     """Without data=, a shuffled loader differs between learners, and a loader with its own generator does not."""
     def start(number, seed, name="learner"):
@@ -607,5 +637,5 @@ if __name__ == "__main__":
           test_unequal_learners_train_each_item_once_through_resizes,
           test_a_job_that_counts_batches_keeps_its_ledger, test_learners_share_a_plain_stream,
           test_any_resumable_iterator_is_data, test_ranks_whose_shares_end_at_different_steps,
-          test_the_job_stores_the_state_of_an_iterator,
+          test_the_job_stores_the_state_of_an_iterator, test_a_site_loads_no_state_from_the_job,
           test_identical_batches_are_reported, test_a_part_that_ends_in_the_last_round_is_followed_by_a_leased_one])

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import ctypes
 import json
+import os
 import threading
 import time
 import weakref
@@ -29,6 +30,11 @@ class JobOrder:
         if self._seed is None:
             return [position % self._items for position in range(first, first + count)]
         return list(library.shuffled(self._seed, self._items, first, count))
+
+
+def _is_at_site() -> bool:
+    """A loader may unpickle its state, so none passes between a job and a site: neither may run code at the other."""
+    return bool(os.environ.get("DILOCO_RESULT_FILE"))
 
 
 class Leases:
@@ -118,13 +124,15 @@ class Leases:
     def keep_bookmarks(self, unsent: dict[int, tuple[int, str]]) -> None:
         """Store positions and texts with the job, by their keys. Only the leader's call has an effect."""
         owner = self._owner()
-        if owner is not None and owner._link is not None:
+        if owner is not None and owner._link is not None and not _is_at_site():
             for key, (position, text) in unsent.items():
                 owner._link.call("keep_bookmark", key, position, text.encode())
 
     def find_bookmarks(self, keys: list[int], position: int) -> list[str]:
         """Return the text of each key's nearest bookmark at or before `position`; empty if the job has none."""
         def work(link: library.Link) -> list[str]:
+            if _is_at_site():
+                return [""] * len(keys)
             texts, text = [], ctypes.create_string_buffer(_BOOKMARK_BYTES)
             try:
                 for key in keys:

@@ -175,9 +175,14 @@ class BaseReader(abc.ABC):
         saved: Any = self.bookmarks.load(place) if self._trusts_state and self.bookmarks is not None else None
         if not self._holds_in_pool(saved is not None):
             return False
-        self._open(place, saved["state"])
-        batch = self._draw()
-        if self._batches is not None and self._holds_in_pool(self.digest(batch) == saved["next"]):
+        try:
+            self._open(place, saved["state"])
+            batch = self._draw()
+            is_next = self.digest(batch) == saved["next"]
+        except Exception as error:  # The state may be from a machine with other paths or workers.
+            library.log.warning("the stream has rejected its stored state: %r", error)
+            batch, is_next = END, False
+        if self._holds_in_pool(is_next) and self._batches is not None:
             self._batches = itertools.chain([batch], self._batches)
             self._restored = place
             self._join_pool()
