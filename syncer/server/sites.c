@@ -11,7 +11,6 @@
 #include "common/spec/settings.h"
 #include "common/spec/shared.h"
 #include "common/tape_db.h"
-#include "common/text/time_text.h"
 #include "syncer/failover/import.h"
 #include "syncer/server/access_state.h"
 #include "syncer/server/files.h"
@@ -156,15 +155,15 @@ const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TE
         const struct dl_grant *grant =
             is_site ? dl_grants_find(&server->sites->grants, conn->credential.generation) : NULL;
         if (grant != NULL && dl_grant_expires_soon(grant, now)) {
-            char until[DL_TIME_TEXT_MAX];
             snprintf(out, DL_WIRE_TEXT_MAX,
-                     "the invitation of site %s expires at %s: run `diloco invite` with --site %s --renew", grant->site,
-                     dl_time_text((int64_t)grant->expires * DL_NS_PER_SECOND, 0, until), grant->site);
+                     "the invitation of site %s expires soon (see `diloco invitations`): run `diloco invite` with "
+                     "--site %s --renew",
+                     grant->site, grant->site);
             break;
         }
         if (grant != NULL && out[0] == 0 && is_foreign(server, code_of(conn))) {
             snprintf(out, DL_WIRE_TEXT_MAX,
-                     "site %s runs other code than the job's owner, and its work is merged: compare the script and "
+                     "site %s runs other code than the job's owner: compare the script and "
                      "the modules that it imports from its folder",
                      grant->site);
         }

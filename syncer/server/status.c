@@ -189,20 +189,36 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
     };
 }
 
+static bool is_stalled(const struct sy_core_view *view)
+{
+    return view->degraded != NULL && strcmp(view->degraded, DL_DEGRADED_STALLED) == 0;
+}
+
 void sy_status_warning(const struct sy_core_view *view, const char *other, const char *failover,
                        char out[DL_STATUS_WARNING_MAX])
 {
     const char *trouble = view->warning[0] != 0 ? view->warning : other;
-    bool is_stalled = view->degraded != NULL && strcmp(view->degraded, DL_DEGRADED_STALLED) == 0;
-    const char *first = is_stalled ? trouble : failover, *second = is_stalled ? failover : trouble;
+    const char *first = is_stalled(view) ? trouble : failover, *second = is_stalled(view) ? failover : trouble;
     snprintf(out, DL_STATUS_WARNING_MAX, "%s%s%s", first, first[0] != 0 && second[0] != 0 ? "; " : "", second);
 }
 
-static const char *other_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX])
+static const char *other_warning(const struct sy_server *server)
 {
     bool is_refusing = server->conns->refusal[0] != 0 && server->now_ns - server->conns->refusal_ns < REFUSAL_SHOWN_NS;
-    const char *warning = is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
-    return warning[0] != 0 ? warning : sy_sites_warning(server, out);
+    return is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
+}
+
+/* No lasting warning may hide the one about a site, which may also explain it. A failover or a stall is more urgent. */
+static void write_warning(const struct sy_server *server, const struct sy_core_view *view,
+                          char out[DL_STATUS_WARNING_MAX])
+{
+    char text[DL_WIRE_TEXT_MAX], rest[DL_STATUS_WARNING_MAX];
+    const char *failover = sy_takeover_warning(server);
+    const char *site = failover[0] == 0 && !is_stalled(view) ? sy_sites_warning(server, text) : "";
+    sy_status_warning(view, other_warning(server), failover, rest);
+    const char *separator = site[0] != 0 && rest[0] != 0 ? "; " : "";
+    int room = DL_STATUS_WARNING_MAX - 1 - (int)(strlen(site) + strlen(separator));
+    (void)!snprintf(out, DL_STATUS_WARNING_MAX, "%s%s%.*s", site, separator, room, rest);
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)
@@ -212,8 +228,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     *status = numbers_of(server, &view);
     SET_TEXT(status->job, server->spec->name);
     SET_TEXT(status->message, view.message);
-    sy_status_warning(&view, other_warning(server, (char[DL_WIRE_TEXT_MAX]){0}), sy_takeover_warning(server),
-                      status->warning);
+    write_warning(server, &view, status->warning);
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
     snprintf(status->roll_back_to, sizeof status->roll_back_to, "%.*s", DL_STATUS_WORD_MAX - 1, view.roll_back_to);
     if (view.has_stage) {

@@ -121,7 +121,7 @@ def test_other_code_and_other_data_are_named(build):
         home.join("lab", "--", python, "code/other/train.py", "2000", name="refused")
         home.await_exit("refused", REFUSED, "data=False", 120)
         home.join("lab", "--", python, "code/other/train.py", "2000", "own")
-        home.await_merge(501)
+        wait(lambda: home.learner(501), 120, "the learner with its own data")  # The guard may refuse its pushes.
         for side in ("run", "lab"):
             wait(lambda at=side: "site lab runs other code" in home.read(f"{at}.out"), 60, f"the warning of {side}")
 
