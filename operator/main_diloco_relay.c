@@ -30,7 +30,7 @@ static const char help[] =
     "Polls the job whose invitation is mounted as a Secret in FOLDER, and serves its status at ADDRESS (HOST:PORT or\n"
     ":PORT). The operator starts it for jobs with spec.invitation.\n"
     "\n"
-    "If " DL_ENV_RELAY_LISTEN " is HOST:PORT, learners with " DL_ENV_RELAY
+    "If " DL_ENV_RELAY_LISTEN " is HOST:PORT and the invitation has several learners, those with\n" DL_ENV_RELAY
     "=wss://HOST:PORT share their updates there.\n"
     "\n"
     "Exit status: 5 asked to stop, 2 wrong arguments.\n";
@@ -65,7 +65,7 @@ static void start_site(struct relay *relay, const struct dl_invitation *invitati
                                                   .ca_file = invitation->ca != NULL ? ca : NULL,
                                                   .cache_bytes_max =
                                                       (uint64_t)(MEMORY_SHARE * (double)dl_machine_memory())};
-    if (options.listen == NULL || options.endpoints == NULL) {
+    if (options.listen == NULL || options.endpoints == NULL || invitation->learners < 2) {
         return;
     }
     if (sy_site_relay_start(&options, &relay->site, &err) != DL_OK) {

@@ -6,7 +6,8 @@
  *                                 <-     UPDATE, supplied, and its CHUNKs
  *     HELD, done                  ->     (the learner has been sent the update)
  *
- * The learner sees none of this. */
+ * In both UPDATEs a delta has a `content_hash`, too. Version and epoch do not identify it: two restores from one
+ * checkpoint repeat both. The learner sees none of this. */
 #ifndef DL_COMMON_WIRE_RELAY_H
 #define DL_COMMON_WIRE_RELAY_H
 

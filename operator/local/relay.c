@@ -21,6 +21,7 @@ void op_relay_start(struct op_supervisor *s)
     DL_AUTO_FREE char *endpoints = dl_invitation_endpoints(&join->invitation);
     op_rundir_path(&s->dir, OP_SITE_CA_FILE, ca);
     const struct sy_site_relay_options options = {.listen = "127.0.0.1:0",
+                                                  .is_plain = true,
                                                   .endpoints = endpoints,
                                                   .token = join->invitation.token,
                                                   .ca_file = join->invitation.ca != NULL ? ca : NULL,

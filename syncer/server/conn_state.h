@@ -132,6 +132,7 @@ struct sy_conn {
     uint32_t parked_count;
     struct sy_announced *announced;
     uint32_t announced_count, supply_count;
+    int64_t relay_ns;            /* Since when the relay has owed an answer. */
     struct sy_control *farewell; /* Sent after everything else: STOP. */
     int64_t blocked_ns;          /* Since when data have waited for the socket to take more; 0: nothing waits. */
     uint64_t acked_bytes;        /* How much the peer's TCP had acknowledged when we last looked. */

@@ -3,6 +3,7 @@
 
 #include <inttypes.h>
 
+#include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 #include "common/wire/relay.h"
@@ -13,6 +14,23 @@
  * them long before they can leave. */
 #define AHEAD_COUNT 2
 #define AHEAD_BYTES (8u << 20)
+#define SLOW_BYTES_PER_SECOND 125e3 /* A relay is silent while another learner's connection brings the data. */
+
+static bool is_delta(const struct sy_frames *frames)
+{
+    return frames->codec > DL_CODEC_BF16;
+}
+
+/* A delta has no content hash, but the checksums of its chunks cover all its data. */
+static uint64_t hash_of(const struct sy_frames *frames)
+{
+    uint64_t hash = 0;
+    for (uint32_t i = 0; is_delta(frames) && i < frames->chunk_count; i++) {
+        size_t size = 0;
+        hash = dl_hash64(sy_frames_chunk(frames, i, &size), DL_WIRE_HEADER_BYTES, hash);
+    }
+    return is_delta(frames) ? hash : frames->content_hash;
+}
 
 bool sy_relayed_announce(struct sy_conn *conn, struct sy_frames *frames, struct dl_wire_update *update)
 {
@@ -23,7 +41,8 @@ bool sy_relayed_announce(struct sy_conn *conn, struct sy_frames *frames, struct 
     }
     conn->announced[sy_local_index(conn->server, frames->fragment)] =
         (struct sy_announced){.frames = sy_frames_keep(frames)};
-    conn->announced_count++;
+    conn->relay_ns = conn->announced_count++ == 0 ? conn->server->now_ns : conn->relay_ns;
+    update->content_hash = hash_of(frames);
     update->relayed = DL_RELAYED_ANNOUNCED;
     return true;
 }
@@ -41,9 +60,17 @@ bool sy_relayed_is_busy(const struct sy_conn *conn)
     return conn->announced_count >= AHEAD_COUNT && bytes >= AHEAD_BYTES;
 }
 
-static bool is_delta(const struct sy_frames *frames)
+bool sy_relayed_is_overdue(struct sy_conn *conn, int64_t now_ns, int64_t timeout_ns)
 {
-    return frames->codec > DL_CODEC_BF16;
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; conn->announced_count > 0 && i < conn->server->fragments->count; i++) {
+        bytes += conn->announced[i].frames != NULL ? conn->announced[i].frames->bytes : 0;
+    }
+    if (conn->announced_count == 0 || conn->supply_count > 0 || conn->sending != NULL) {
+        conn->relay_ns = now_ns; /* It is the syncer's turn. */
+    }
+    double seconds = DL_MIN((double)bytes / SLOW_BYTES_PER_SECOND, conn->server->spec->sync.join_timeout_seconds);
+    return now_ns - conn->relay_ns > timeout_ns + (int64_t)(seconds * 1e9);
 }
 
 /* The delta on `base`, if it is kept and leads towards a whole version. Otherwise the announced data. */
@@ -63,6 +90,7 @@ enum dl_rc sy_relayed_on_answer(struct sy_conn *conn, const struct dl_wire_held 
     if (announced->frames == NULL || announced->supply != NULL || is_supplying) {
         return dl_err_set(err, DL_EPROTO, "held: no update of fragment %u awaits an answer", answer->fragment);
     }
+    conn->relay_ns = conn->server->now_ns;
     sy_conn_wake(conn);
     if (answer->relayed == DL_RELAYED_DONE) {
         sy_server_progress(conn, answer->fragment);
@@ -102,7 +130,7 @@ bool sy_relayed_begin_supply(struct sy_conn *conn, struct dl_wire_update *update
         .version = frames->version,
         .codec = (uint8_t)frames->codec,
         .bytes = frames->bytes,
-        .content_hash = is_delta(frames) ? 0 : frames->content_hash,
+        .content_hash = hash_of(frames),
         .flags = is_delta(frames) ? DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT : 0,
         .base_version = is_delta(frames) ? frames->version - 1 : 0,
         .sent_ns = (uint64_t)conn->server->now_ns,

@@ -81,7 +81,7 @@ static bool is_same(const struct dl_wire_update *held, const struct dl_wire_upda
 {
     return held->version == wanted->version && held->base_version == wanted->base_version &&
            held->codec == wanted->codec && held->bytes == wanted->bytes &&
-           (held->content_hash == 0 || held->content_hash == wanted->content_hash);
+           ((held->content_hash == 0 && !is_delta(held)) || held->content_hash == wanted->content_hash);
 }
 
 static bool holds(const struct sy_blob *blob, const struct dl_wire_update *update)
@@ -269,8 +269,11 @@ enum dl_rc sy_cache_on_supply(struct sy_cache *cache, const struct sy_claim *cla
     }
     struct sy_blob *blob = claim->blob != NULL ? keep(claim->blob) : new_blob(cache, update);
     if (blob == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "no memory for %" PRIu64 " bytes of fragment %u", update->bytes,
-                          update->fragment);
+        if (is_delta(update) && !is_delta(&claim->update)) {
+            drop(cache, dl_take(fragment->whole)); /* It cannot catch up, so the next request is for the version. */
+        }
+        end_fetch(cache, fragment);
+        return DL_EFULL;
     }
     blob->update = *update;
     fragment->arriving = blob;
@@ -318,7 +321,8 @@ static void drop_deltas(struct sy_cache *cache, struct sy_cached_fragment *fragm
 
 void sy_cache_discard(struct sy_cache *cache, const struct sy_claim *claim)
 {
-    /* A later version may have been computed from the wrong one. */
+    /* A later version may have been computed from the wrong one, and any delta may be the cause. */
+    drop_deltas(cache, &cache->fragments[claim->update.fragment]);
     drop(cache, dl_take(cache->fragments[claim->update.fragment].whole));
     cache->changes++;
 }

@@ -61,7 +61,8 @@ void sy_cache_remove(struct sy_cache *cache, struct sy_claim *claim);
 /* Returns whether the claim's connection has to send `request` to the syncer now. */
 bool sy_cache_must_fetch(struct sy_cache *cache, const struct sy_claim *claim, struct dl_wire_held *request);
 
-/* The answer to the request of a claim that is fetching. DL_EPROTO, DL_ENOMEM. */
+/* The answer to the request of a claim that is fetching. DL_EFULL: there is no room for its data, and the fetch is
+ * over. DL_EPROTO. */
 DL_MUST_CHECK enum dl_rc sy_cache_on_supply(struct sy_cache *cache, const struct sy_claim *claim,
                                             const struct dl_wire_update *update, struct dl_err *err);
 bool sy_cache_expects(const struct sy_cache *cache, const struct sy_claim *claim, uint64_t transfer);

@@ -15,6 +15,8 @@ struct delivery { /* An announced update that the learner has not been sent comp
     struct sy_claim claim;
     bool has_begun;
     uint64_t sent;
+    /* A supply for which the cache has no room. Meanwhile the claim is not in the cache. */
+    uint64_t uncached_transfer, uncached_bytes; /* The bytes that are still to come. */
     TAILQ_ENTRY(delivery) others;
 };
 
@@ -43,7 +45,9 @@ struct sy_lane *sy_lane_new(struct sy_cache *cache, sy_lane_send *send, void *co
 
 static void end_delivery(struct sy_lane *lane, struct delivery *delivery)
 {
-    sy_cache_remove(lane->cache, &delivery->claim);
+    if (delivery->uncached_bytes == 0) {
+        sy_cache_remove(lane->cache, &delivery->claim);
+    }
     TAILQ_REMOVE(&lane->deliveries, delivery, others);
     free(delivery);
 }
@@ -83,6 +87,67 @@ static enum dl_rc send_message(struct sy_lane *lane, enum sy_toward toward, size
         lane->send(lane->context, toward, (struct sy_message_parts){.head = bytes, .head_bytes = used});
     }
     return rc;
+}
+
+static enum dl_rc answer(struct sy_lane *lane, struct dl_wire_held held, struct dl_err *err)
+{
+    lane->message.type = DL_WIRE_HELD;
+    lane->message.as.held = held;
+    return send_message(lane, SY_TOWARD_SYNCER, 0, err);
+}
+
+/* The learner measures its link by `sent_ns`, which is 0 for data that were here already. */
+static enum dl_rc begin_delivery(struct sy_lane *lane, struct delivery *delivery, uint64_t sent_ns, struct dl_err *err)
+{
+    struct dl_wire_update *update = &lane->message.as.update;
+    delivery->has_begun = true;
+    lane->message.type = DL_WIRE_UPDATE;
+    *update = delivery->claim.update;
+    update->relayed = 0;
+    update->sent_ns = sent_ns;
+    update->content_hash = update->base_version == 0 ? update->content_hash : 0;
+    return send_message(lane, SY_TOWARD_LEARNER, 0, err);
+}
+
+static enum dl_rc complete_delivery(struct sy_lane *lane, struct delivery *delivery, struct dl_err *err)
+{
+    struct dl_wire_held done = {.fragment = delivery->claim.update.fragment, .relayed = DL_RELAYED_DONE};
+    end_delivery(lane, delivery);
+    return answer(lane, done, err);
+}
+
+/* --- supplies that do not fit the cache --------------------------------------------------------------------------- */
+
+/* The announced data go on to the learner as they come. A delta that only led towards them is dropped. */
+static enum dl_rc begin_uncached(struct sy_lane *lane, struct delivery *delivery, struct dl_wire_update supply,
+                                 struct dl_err *err)
+{
+    sy_cache_remove(lane->cache, &delivery->claim);
+    delivery->uncached_transfer = supply.transfer;
+    delivery->uncached_bytes = supply.bytes;
+    return supply.base_version == delivery->claim.update.base_version
+               ? begin_delivery(lane, delivery, supply.sent_ns, err)
+               : DL_OK;
+}
+
+static enum dl_rc on_uncached_chunk(struct sy_lane *lane, struct delivery *delivery, struct sy_message_parts chunk,
+                                    struct dl_err *err)
+{
+    if (chunk.rest_bytes > delivery->uncached_bytes) {
+        return dl_err_set(err, DL_EPROTO, "a chunk of fragment %u exceeds its transfer",
+                          delivery->claim.update.fragment);
+    }
+    if (delivery->has_begun) {
+        lane->send(lane->context, SY_TOWARD_LEARNER, chunk);
+    }
+    if (delivery->has_begun && chunk.rest_bytes == delivery->uncached_bytes) {
+        return complete_delivery(lane, delivery, err);
+    }
+    delivery->uncached_bytes -= chunk.rest_bytes;
+    if (delivery->uncached_bytes == 0) {
+        sy_cache_add(lane->cache, &delivery->claim);
+    }
+    return DL_OK;
 }
 
 /* --- messages that arrive ----------------------------------------------------------------------------------------- */
@@ -129,7 +194,8 @@ static enum dl_rc on_update(struct sy_lane *lane, struct dl_err *err)
         return dl_err_set(err, DL_EPROTO, "an update of fragment %u is malformed or out of turn", update->fragment);
     }
     if (delivery != NULL) {
-        return sy_cache_on_supply(lane->cache, &delivery->claim, update, err);
+        enum dl_rc rc = sy_cache_on_supply(lane->cache, &delivery->claim, update, err);
+        return rc == DL_EFULL ? begin_uncached(lane, delivery, *update, err) : rc;
     }
     delivery = dl_alloc_aligned(sizeof *delivery);
     if (delivery == NULL) {
@@ -149,6 +215,9 @@ static enum dl_rc on_chunk(struct sy_lane *lane, const uint8_t *message, size_t 
     uint32_t bytes = (uint32_t)(size - CHUNK_HEAD_BYTES);
     dl_wire_chunk_prefix(prefix, &transfer, &offset);
     for (struct delivery *at = TAILQ_FIRST(&lane->deliveries); at != NULL; at = TAILQ_NEXT(at, others)) {
+        if (at->uncached_bytes > 0 && at->uncached_transfer == transfer) {
+            return on_uncached_chunk(lane, at, (struct sy_message_parts){message, data, CHUNK_HEAD_BYTES, bytes}, err);
+        }
         if (sy_cache_expects(lane->cache, &at->claim, transfer)) {
             enum dl_rc rc = dl_wire_chunk_verify(message, prefix, data, bytes, err);
             return rc == DL_OK ? sy_cache_on_chunk(lane->cache, &at->claim, offset, data, bytes, err) : rc;
@@ -196,25 +265,6 @@ enum dl_rc sy_lane_receive(struct sy_lane *lane, enum sy_toward toward, const ui
 
 /* --- serving updates ---------------------------------------------------------------------------------------------- */
 
-static enum dl_rc answer(struct sy_lane *lane, struct dl_wire_held held, struct dl_err *err)
-{
-    lane->message.type = DL_WIRE_HELD;
-    lane->message.as.held = held;
-    return send_message(lane, SY_TOWARD_SYNCER, 0, err);
-}
-
-/* The learner measures its link by `sent_ns`. Data that were here already say nothing about it. */
-static enum dl_rc begin_delivery(struct sy_lane *lane, struct delivery *delivery, struct dl_err *err)
-{
-    const struct sy_claim *claim = &delivery->claim;
-    delivery->has_begun = true;
-    lane->message.type = DL_WIRE_UPDATE;
-    lane->message.as.update = claim->update;
-    lane->message.as.update.relayed = 0;
-    lane->message.as.update.sent_ns = claim->has_waited ? claim->blob->update.sent_ns : 0;
-    return send_message(lane, SY_TOWARD_LEARNER, 0, err);
-}
-
 /* The size of the next chunk: whole leaves of a version, or whole blocks of a delta. 0: its data are not here yet. */
 static uint32_t next_bytes(const struct delivery *delivery)
 {
@@ -245,12 +295,7 @@ static enum dl_rc send_chunk(struct sy_lane *lane, struct delivery *delivery, ui
         }
     }
     lane->send(lane->context, SY_TOWARD_LEARNER, (struct sy_message_parts){head, data, sizeof head, bytes});
-    if (!is_last) {
-        return DL_OK;
-    }
-    struct dl_wire_held done = {.fragment = update->fragment, .relayed = DL_RELAYED_DONE};
-    end_delivery(lane, delivery);
-    return answer(lane, done, err);
+    return is_last ? complete_delivery(lane, delivery, err) : DL_OK;
 }
 
 enum dl_rc sy_lane_turn(struct sy_lane *lane, bool has_room, struct dl_err *err)
@@ -260,7 +305,7 @@ enum dl_rc sy_lane_turn(struct sy_lane *lane, bool has_room, struct dl_err *err)
         return DL_EGONE;
     }
     for (struct delivery *at = TAILQ_FIRST(&lane->deliveries); at != NULL; at = TAILQ_NEXT(at, others)) {
-        if (sy_cache_must_fetch(lane->cache, &at->claim, &request)) {
+        if (at->uncached_bytes == 0 && sy_cache_must_fetch(lane->cache, &at->claim, &request)) {
             return answer(lane, request, err);
         }
     }
@@ -270,7 +315,7 @@ enum dl_rc sy_lane_turn(struct sy_lane *lane, bool has_room, struct dl_err *err)
             continue;
         }
         if (!at->has_begun) {
-            return begin_delivery(lane, at, err);
+            return begin_delivery(lane, at, at->claim.has_waited ? at->claim.blob->update.sent_ns : 0, err);
         }
         uint32_t bytes = next_bytes(at);
         if (bytes > 0) {

@@ -12,7 +12,6 @@
 #include "worker/link/net/resolve.h"
 #include "worker/link/net/upgrade.h"
 
-#define TLS_HANDSHAKE_RECORD 0x16
 #define MESSAGE_MAX (DL_WIRE_HEADER_BYTES + DL_WIRE_HELLO_PAYLOAD_MAX)
 #define QUEUE_MAX (2 * (size_t)MESSAGE_MAX)
 #define REQUEST_MAX 2048
@@ -154,11 +153,7 @@ static enum dl_rc read_head(struct sy_leg *leg, struct dl_err *err)
 
 enum dl_rc sy_leg_accept(struct sy_leg *leg, int fd, SSL_CTX *tls, struct dl_err *err)
 {
-    char first = 0;
-    leg->stream.fd = fd;
-    enum dl_rc rc = await(leg, fd, POLLIN, err);
-    bool is_tls = rc == DL_OK && recv(fd, &first, 1, MSG_PEEK) == 1 && first == TLS_HANDSHAKE_RECORD;
-    rc = rc == DL_OK ? wk_stream_accept(&leg->stream, fd, is_tls ? tls : NULL, err) : rc;
+    enum dl_rc rc = wk_stream_accept(&leg->stream, fd, tls, err);
     rc = rc == DL_OK ? shake_hands(leg, err) : rc;
     return rc == DL_OK ? read_head(leg, err) : rc;
 }

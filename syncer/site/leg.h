@@ -39,7 +39,7 @@ void sy_leg_init(struct sy_leg *leg, enum sy_toward peer, int cancel_fd);
 void sy_leg_close(struct sy_leg *leg); /* It is as after sy_leg_init. */
 
 /* Both leave the peer's HTTP head in the first `parsed` bytes of `in`. */
-/* Takes over an accepted socket, which may be plain or TLS, and reads the request. */
+/* Takes over an accepted socket, and reads the request. `tls` NULL: plain. */
 DL_MUST_CHECK enum dl_rc sy_leg_accept(struct sy_leg *leg, int fd, SSL_CTX *tls, struct dl_err *err);
 /* Connects, and upgrades with the Sec-WebSocket-Key `key`. */
 DL_MUST_CHECK enum dl_rc sy_leg_dial(struct sy_leg *leg, const struct sy_route *route, const char *key,

@@ -18,7 +18,7 @@ struct sy_site_shard {
 
 struct sy_site { /* What all passages share. */
     const char *token;
-    SSL_CTX *tls; /* For learners. */
+    SSL_CTX *tls; /* For learners; NULL: plain. */
     int cancel_fd;
     uint32_t shard_count;
     struct sy_site_shard *shards;

@@ -152,7 +152,7 @@ enum dl_rc sy_site_relay_start(const struct sy_site_relay_options *options, stru
     pthread_mutex_init(&relay->lock, NULL);
     enum dl_rc rc = relay->site.cancel_fd >= 0 ? DL_OK : dl_err_errno(err, DL_EIO, errno, "open an eventfd");
     dl_secret_server_seed(relay->token, seed);
-    rc = rc == DL_OK ? wk_tls_server_new(seed, &relay->site.tls, err) : rc;
+    rc = rc == DL_OK && !options->is_plain ? wk_tls_server_new(seed, &relay->site.tls, err) : rc;
     explicit_bzero(seed, sizeof seed);
     rc = rc == DL_OK ? wk_tls_new(options->ca_file, NULL, NULL, &relay->client_tls, err) : rc;
     rc = rc == DL_OK ? add_shards(relay, options, err) : rc;

@@ -1,7 +1,7 @@
 /* sy_site_relay: a site's relay, through which each update crosses the long link once (docs/sites.md, "The relay").
  *
- * Learners connect to it as they would to the gateway. It accepts plain connections, and TLS with a key that is made
- * from the invitation's token. It runs on threads of its own, with all signals blocked, and writes no file. */
+ * Learners connect to it as they would to the gateway. Its TLS key is made from the invitation's token. It runs on
+ * threads of its own, with all signals blocked, and writes no file. */
 #ifndef DL_SYNCER_SITE_RELAY_H
 #define DL_SYNCER_SITE_RELAY_H
 
@@ -14,6 +14,7 @@ struct sy_site_relay; /* Opaque. */
 
 struct sy_site_relay_options {
     const char *listen;    /* HOST:PORT, as sy_listen takes it. */
+    bool is_plain;         /* No TLS, for loopback. Otherwise it accepts only TLS. */
     const char *endpoints; /* The job's shards, as in DILOCO_ENDPOINTS. */
     const char *token;
     const char *ca_file;      /* NULL: the system's authorities. */

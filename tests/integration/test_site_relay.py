@@ -10,7 +10,7 @@ from lib.ensemble import check, main, wait  # noqa: E402
 from lib.program import LARGE  # noqa: E402
 from lib.relay import Relay  # noqa: E402
 from lib.sites import Home  # noqa: E402
-from test_sites import PROGRAM, free_address, job  # noqa: E402
+from test_sites import PROGRAM, free_address, get, job  # noqa: E402
 
 SCRIPT = ["--", *PROGRAM, "large"]
 FRAGMENT_BYTES, DELTA_BYTES = 4 * 65536, 132 * 256
@@ -56,7 +56,7 @@ def test_learners_outlast_their_relay_and_return_to_it(build):
         home.await_merge(0)
         link, address = Relay(home.address), free_address()  # Only the relay uses this link.
         home.callback(link.close)
-        home.invite("lab", "--url", link.address)
+        home.invite("lab", "--learners", 2, "--url", link.address)
         relay = home.start_relay("lab", address)
         home.join("lab", "--url", home.address, *SCRIPT, prefix=["env", f"DILOCO_RELAY=wss://{address}"])
         home.await_merge(500)
@@ -85,7 +85,7 @@ def test_the_relay_resumes_a_session_that_is_cut(build):
         link, address = Relay(home.address), free_address()
         home.callback(link.close)
         link.limit = 1.5 * FRAGMENT_BYTES
-        home.invite("lab", "--url", link.address)
+        home.invite("lab", "--learners", 2, "--url", link.address)
         home.start_relay("lab", address)
         home.join("lab", "--url", home.address, *SCRIPT, prefix=["env", f"DILOCO_RELAY=wss://{address}"])
         wait(lambda: home.read("run/logs/syncer-0.log").count("resumed learner=500") > 1, 120, "two resumptions")
@@ -95,6 +95,17 @@ def test_the_relay_resumes_a_session_that_is_cut(build):
         check_models(home, 2)
 
 
+def test_a_lone_learner_has_no_relay_port(build):
+    with Home(build, large_job(shards=1)) as home:
+        home.listen(*SCRIPT)
+        home.invite("lab")
+        home.write_secret("lab")
+        status = free_address()
+        home.start("relay", ["env", "DILOCO_RELAY_LISTEN=127.0.0.1:0", f"{home.diloco}-relay", "secret", status])
+        wait(lambda: json.loads(get(status, "/status")[1])["relay"]["home"] == "connected", 30, "the relay")
+        check("relaying updates" not in home.read("relay.out"), "it listens for learners")
+
+
 if __name__ == "__main__":
     main([test_updates_and_joins_cross_the_link_once, test_learners_outlast_their_relay_and_return_to_it,
-          test_the_relay_resumes_a_session_that_is_cut])
+          test_the_relay_resumes_a_session_that_is_cut, test_a_lone_learner_has_no_relay_port])

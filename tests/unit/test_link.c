@@ -1,6 +1,7 @@
 /* Tests the learner's link core: greeting, reconnecting, the end of a job, and any order of events. */
 #include "common/hash/rng.h"
 #include "tests/unit/link_rig.h"
+#include "worker/link/core/connect.h"
 
 /* --- greeting ----------------------------------------------------------------------------------------------------- */
 
@@ -344,6 +345,20 @@ static void test_failed_ends_at_once(void)
     end();
 }
 
+static void test_a_reconnect_waits_for_updates_and_spares_a_leave(void)
+{
+    begin(1);
+    join(1);
+    CU_ASSERT_TRUE(wk_link_may_reconnect(link_, 0));
+    announce(0, 0, 2, 5);
+    CU_ASSERT_FALSE(wk_link_may_reconnect(link_, 0));
+    (void)deliver(0, 0);
+    CU_ASSERT_TRUE(wk_link_may_reconnect(link_, 0));
+    wk_link_leave(link_, now, true, "preempted");
+    CU_ASSERT_FALSE(wk_link_may_reconnect(link_, 0));
+    end();
+}
+
 static void test_leave_sends_pushes_then_goodbye(void)
 {
     begin(1);
@@ -520,6 +535,7 @@ UNIT_MAIN("link", {"hello", test_hello_says_who_and_what_is_held},
           {"stop of all", test_done_when_every_shard_said_stop_after_last_updates},
           {"stop of shard 0", test_done_when_shard_0_said_stop_and_others_are_gone},
           {"failed", test_failed_ends_at_once}, {"leave", test_leave_sends_pushes_then_goodbye},
+          {"a reconnect waits for updates and spares a leave", test_a_reconnect_waits_for_updates_and_spares_a_leave},
           {"evaluator", test_evaluator_reports_to_every_shard_and_sends_nothing_else},
           {"random events", test_random_events_keep_every_invariant},
           {"wrong configurations", test_wrong_configurations})

@@ -139,6 +139,7 @@ static void on_send(void *context, enum sy_toward toward, struct sy_message_part
     const struct dl_wire_update *update = &message.as.update;
     CU_ASSERT_FATAL(message.type == DL_WIRE_UPDATE && update->relayed == 0);
     CU_ASSERT(update->base_version == 0 || update->base_version == learner->held[update->fragment]);
+    CU_ASSERT((update->content_hash == 0) == (update->base_version != 0));
     CU_ASSERT((update->flags & DL_UPDATE_REBASE) != 0); /* The announcement's flags, not those of the supply. */
     learner->receiving[update->fragment] = *update;
     learner->received[update->fragment] = 0;
@@ -169,8 +170,8 @@ static struct dl_wire_update update_of(uint32_t p, uint64_t version, bool is_del
                                    .version = version,
                                    .codec = is_delta ? DL_CODEC_INT4 : DL_CODEC_NONE,
                                    .bytes = is_delta ? delta_size() : whole_size(),
-                                   .content_hash =
-                                       is_delta ? 0 : dl_content_hash(world.values[p][version], whole_size()),
+                                   .content_hash = is_delta ? dl_content_hash(world.deltas[p][version], delta_size())
+                                                            : dl_content_hash(world.values[p][version], whole_size()),
                                    .flags = is_delta ? DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT : 0,
                                    .base_version = is_delta ? version - 1 : 0};
 }
@@ -452,7 +453,7 @@ static void test_any_schedule_with_cuts_delivers_exact_versions(void)
 {
     for (uint64_t seed = 0; seed < UNIT_SEEDS(60, 15); seed++) {
         begin(seed, 35);
-        world.cache.bytes_max = seed % 3 == 0 ? 4 * FRAGMENTS * whole_size() : UINT64_MAX;
+        world.cache.bytes_max = seed % 2 == 0 ? dl_rng_below(&world.rng, 2 * whole_size()) : UINT64_MAX;
         while (world.version[0] < VERSIONS && world.version[1] < VERSIONS) {
             struct learner *learner = &world.learners[dl_rng_below(&world.rng, LEARNERS)];
             switch (dl_rng_below(&world.rng, 8)) {
@@ -512,12 +513,54 @@ static void test_a_small_cache_keeps_deltas_before_versions(void)
     }
     CU_ASSERT_EQUAL(world.delta_bytes, 5 * FRAGMENTS * delta_size());
     end(DL_OK);
+}
 
-    begin(6, 50);
-    world.cache.bytes_max = whole_size() / 3;
-    stir(500);
-    CU_ASSERT_EQUAL(world.peak_bytes, 0);
-    end(DL_ENOMEM);
+static void test_what_does_not_fit_passes_uncached(void)
+{
+    for (uint64_t deltas = 0; deltas <= FRAGMENTS; deltas += FRAGMENTS) {
+        begin(6, 50);
+        world.cache.bytes_max = deltas * delta_size(); /* Twice this is less than a version. */
+        settle();
+        commit_all();
+        settle();
+        CU_ASSERT_EQUAL(world.whole_bytes, (uint64_t)LEARNERS * FRAGMENTS * whole_size());
+        CU_ASSERT_EQUAL(world.delta_bytes, (deltas > 0 ? 1u : LEARNERS) * FRAGMENTS * delta_size());
+        CU_ASSERT(world.peak_bytes <= 2 * world.cache.bytes_max + 1);
+        end(DL_OK);
+    }
+}
+
+static void test_a_version_is_fetched_whole_if_its_deltas_do_not_fit(void)
+{
+    begin(9, 50);
+    settle();
+    for (uint32_t i = 0; i < LEARNERS; i++) {
+        cut(&world.learners[i]);
+    }
+    world.cache.bytes_max = 0;
+    commit_all();
+    replace(&world.learners[0]);
+    settle();
+    CU_ASSERT(world.delta_bytes > 0 && world.whole_bytes == 2 * FRAGMENTS * whole_size());
+    end(DL_OK);
+}
+
+/* Two restores from one checkpoint have the same epoch. */
+static void test_a_delta_of_an_earlier_life_is_not_served(void)
+{
+    begin(10, 50);
+    settle();
+    commit_all();
+    settle();
+    world.version[0] = world.version[1] = 1;
+    commit_all();
+    for (struct learner *learner = world.learners; learner < world.learners + LEARNERS; learner++) {
+        learner->held[0] = learner->held[1] = 1;
+        reconnect(learner);
+    }
+    settle();
+    CU_ASSERT_EQUAL(world.delta_bytes, 2 * FRAGMENTS * delta_size());
+    end(DL_OK);
 }
 
 static void test_the_learner_sees_neither_the_feature_nor_the_session(void)
@@ -574,5 +617,8 @@ UNIT_MAIN(
     {"a version from before a rollback is never completed", test_a_version_from_before_a_rollback_is_never_completed},
     {"the model outlasts a restart of the syncer", test_the_model_outlasts_a_restart_of_the_syncer},
     {"a small cache keeps deltas before versions", test_a_small_cache_keeps_deltas_before_versions},
+    {"what does not fit passes uncached", test_what_does_not_fit_passes_uncached},
+    {"a version is fetched whole if its deltas do not fit", test_a_version_is_fetched_whole_if_its_deltas_do_not_fit},
+    {"a delta of an earlier life is not served", test_a_delta_of_an_earlier_life_is_not_served},
     {"the learner sees neither the feature nor the session", test_the_learner_sees_neither_the_feature_nor_the_session},
     {"data that were not asked for or damaged end the lane", test_data_that_were_not_asked_for_or_damaged_end_the_lane})

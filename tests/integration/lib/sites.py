@@ -61,11 +61,15 @@ class Home(contextlib.ExitStack):
         return self.start(name or site, [*prefix, self.diloco, "join", f"{site}.invitation", "--dir", name or site,
                                          *([] if "--" in arguments else self.paced), *arguments])
 
-    def start_relay(self, site, address, prefix=()):
-        """Starts the relay of a cluster, for learners with DILOCO_RELAY=wss://`address`."""
+    def write_secret(self, site):
+        """Mounts the invitation in the folder `secret`, as a kubelet would."""
         (self.folder / "secret").mkdir(exist_ok=True)
         for key, value in json.loads(self.read(f"{site}.invitation"))["stringData"].items():
             (self.folder / "secret" / key).write_text(value)
+
+    def start_relay(self, site, address, prefix=()):
+        """Starts the relay of a cluster, for learners with DILOCO_RELAY=wss://`address`."""
+        self.write_secret(site)
         relay = self.start("relay", [*prefix, "env", f"DILOCO_RELAY_LISTEN={address}", f"{self.diloco}-relay", "secret",
                                      "127.0.0.1:0"])
         wait(lambda: "relaying updates" in self.read("relay.out"), 30, "the relay")

@@ -1,4 +1,6 @@
 /* Decides when to connect to a shard and when to give a connection up, and tells the other modules of its loss. */
+#include "worker/link/core/connect.h"
+
 #include <string.h>
 
 #include "common/mem.h"
@@ -26,6 +28,12 @@ static bool is_transferring(const struct wk_link *link, uint32_t shard)
         }
     }
     return any;
+}
+
+bool wk_link_may_reconnect(const struct wk_link *link, uint32_t shard)
+{
+    return link->conns[shard].state == WK_CONN_READY && !link->conns[shard].stopped && !link->ending.leaving &&
+           link->ending.outcome.end == WK_END_NONE && !is_transferring(link, shard);
 }
 
 /* Everything that lived on the connection ends with it: pulls, waits and partial transfers. */

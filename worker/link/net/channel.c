@@ -9,6 +9,7 @@
 
 #include "common/mem.h"
 #include "common/net/socket.h"
+#include "worker/link/core/connect.h"
 
 #define TLS_RECORD_BYTES 16384
 /* A connection counts as fast when so many bytes come at once, within FAST_NS after those before them. */
@@ -35,6 +36,9 @@ static void give_back(struct wk_channel *channel)
 
 static void close_socket(struct wk_channel *channel)
 {
+    if (channel->detour.is_taken && channel->state == WK_CHANNEL_OPEN) {
+        wk_detour_on_break(&channel->detour, channel->now_ns);
+    }
     wk_resolve_free(dl_take(channel->resolve));
     if (channel->addresses != NULL) {
         freeaddrinfo(dl_take(channel->addresses));
@@ -60,14 +64,13 @@ static void close_channel(struct wk_channel *channel)
 void wk_channel_fail(struct wk_channel *channel, const struct dl_err *err)
 {
     struct wk_hub *hub = channel->hub;
-    if (channel->detour.is_taken) {
-        bool was_open = channel->state == WK_CHANNEL_OPEN;
-        wk_detour_on_failure(&channel->detour, channel->now_ns, was_open, err->rc == DL_ETIMEOUT);
-        if (!was_open) {
-            close_socket(channel);
-            wk_channel_connect_directly(channel);
-            return;
+    if (channel->detour.is_taken && channel->state != WK_CHANNEL_OPEN) {
+        if (err->rc == DL_ETIMEOUT) {
+            wk_detour_on_hang(&channel->detour, channel->now_ns);
         }
+        close_socket(channel);
+        wk_channel_connect_directly(channel);
+        return;
     }
     if (err->rc == DL_ENET && wk_net_session_on_cut(&channel->session)) {
         bool was_lent = wk_outbox_is_lent(&channel->out);
@@ -94,6 +97,7 @@ static enum dl_rc on_message(void *context, const struct dl_wire_message *messag
 {
     struct wk_channel *channel = context;
     struct wk_hub *hub = channel->hub;
+    wk_detour_on_message(&channel->detour, channel->now_ns, message->type);
     if (message->type == DL_WIRE_RESUME) {
         return wk_net_session_on_resume(&channel->session, &message->as.resume, err);
     }
@@ -480,20 +484,16 @@ static void note_route(struct wk_channel *channel)
     }
 }
 
-/* Gives up a direct connection when the relay is back. A push is not cut for it, nor a learner that is ending. */
+/* Gives up a direct connection, between two transfers, when the relay works again. */
 static void return_to_relay(struct wk_channel *channel)
 {
     struct wk_hub *hub = channel->hub;
-    struct wk_link_view view;
-    if (!wk_detour_probe(&channel->detour, &hub->relay, channel->now_ns) || wk_channel_has_unsent(channel)) {
-        return;
-    }
+    const struct wk_relay_target relay = {&hub->relay, channel->shard, hub->tls, &hub->relay_key, hub->token};
     pthread_mutex_lock(&hub->lock);
-    wk_link_view(hub->link, &view);
+    bool may_reconnect = wk_link_may_reconnect(hub->link, channel->shard) && !wk_channel_has_unsent(channel);
     pthread_mutex_unlock(&hub->lock);
-    if (!view.is_ending) {
+    if (wk_detour_probe(&channel->detour, &relay, channel->now_ns, may_reconnect)) {
         const struct dl_err err = {.rc = DL_EGONE, .text = "the site's relay is back"};
-        wk_detour_on_return(&channel->detour);
         say_close(channel);
         wk_channel_fail(channel, &err);
     }

@@ -2,6 +2,7 @@
 #include "worker/link/net/detour.h"
 
 #include <poll.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "common/clock.h"
@@ -14,80 +15,157 @@
 #define EARLY_NS (20 * DL_NS_PER_SECOND)
 #define BREAKS_MAX 3
 #define PROBE_NS (5 * DL_NS_PER_SECOND)
-/* A relay may listen and yet not work. Each return costs a reconnect, so their distance doubles, up to 43 minutes. */
+/* A relay may answer and yet not work. Each return costs a reconnect, so their distance doubles, up to 43 minutes. */
 #define DOUBLINGS_MAX 9u
 #define STEP_NS (200 * DL_NS_PER_MS)
-#define WAITS_MAX 10 /* Steps that one address gets. */
+#define SILENCE_NS (10 * DL_NS_PER_SECOND) /* Also the time that a probe gets. */
 
 void wk_detour_init(struct wk_detour *detour)
 {
-    *detour = (struct wk_detour){.avoid_ns = INT64_MIN, .probe_ns = INT64_MAX, .stream.fd = -1};
+    *detour = (struct wk_detour){.avoid_ns = INT64_MIN, .probe_ns = INT64_MAX, .probe.stream.fd = -1};
 }
 
 void wk_detour_on_open(struct wk_detour *detour, int64_t now_ns)
 {
-    detour->opened_ns = now_ns;
-    detour->probe_ns = detour->is_taken ? INT64_MAX : now_ns + (PROBE_NS << DL_MIN(detour->returns, DOUBLINGS_MAX));
+    int64_t due_ns = now_ns + (PROBE_NS << DL_MIN(detour->returns, DOUBLINGS_MAX));
+    detour->opened_ns = detour->heard_ns = now_ns;
+    detour->is_dismissed = false;
+    detour->probe_ns = detour->is_taken ? INT64_MAX : DL_MAX(due_ns, detour->avoid_ns);
+}
+
+void wk_detour_on_message(struct wk_detour *detour, int64_t now_ns, enum dl_wire_type type)
+{
+    detour->heard_ns = now_ns;
+    detour->is_dismissed |= type == DL_WIRE_REFUSE || type == DL_WIRE_STOP;
+}
+
+static void end_probe(struct wk_probe *probe)
+{
+    wk_resolve_free(dl_take(probe->resolve));
+    if (probe->addresses != NULL) {
+        freeaddrinfo(dl_take(probe->addresses));
+    }
+    wk_stream_close(&probe->stream);
+    probe->next_address = NULL;
+    probe->size = 0;
+    probe->state = WK_PROBE_NONE;
 }
 
 void wk_detour_on_close(struct wk_detour *detour)
 {
-    wk_resolve_free(dl_take(detour->resolve));
-    if (detour->addresses != NULL) {
-        freeaddrinfo(dl_take(detour->addresses));
-    }
-    detour->next_address = NULL;
-    wk_stream_close(&detour->stream);
+    end_probe(&detour->probe);
     detour->probe_ns = INT64_MAX;
 }
 
-void wk_detour_on_failure(struct wk_detour *detour, int64_t now_ns, bool was_open, bool has_hung)
+void wk_detour_on_hang(struct wk_detour *detour, int64_t now_ns)
 {
-    if (was_open && now_ns - detour->opened_ns >= EARLY_NS) {
+    detour->breaks = 0;
+    detour->avoid_ns = now_ns + AVOID_NS;
+}
+
+/* A connection has worked until its last message, however long the learner waited after that. */
+void wk_detour_on_break(struct wk_detour *detour, int64_t now_ns)
+{
+    if (detour->heard_ns - detour->opened_ns >= EARLY_NS) {
         detour->breaks = detour->returns = 0;
-    } else if (has_hung || (was_open && ++detour->breaks == BREAKS_MAX)) {
-        detour->breaks = 0;
-        detour->avoid_ns = now_ns + AVOID_NS;
+    } else if (!detour->is_dismissed && (now_ns - detour->heard_ns >= SILENCE_NS || ++detour->breaks == BREAKS_MAX)) {
+        wk_detour_on_hang(detour, now_ns);
     }
 }
 
-void wk_detour_on_return(struct wk_detour *detour)
+/* --- the probe: a connection that is closed after its upgrade, which the relay answers only with the syncer's --- */
+
+static enum dl_rc connect_next(struct wk_probe *probe, const struct dl_endpoint *to, struct dl_err *err)
 {
-    detour->returns++;
-    detour->avoid_ns = INT64_MIN;
+    probe->state = WK_PROBE_CONNECTING;
+    return wk_stream_connect(&probe->stream, &probe->next_address, to->host, to->port, err);
 }
 
-/* DL_OK: the port is open. DL_AGAIN: there is no answer yet. */
-static enum dl_rc step_probe(struct wk_detour *detour, const struct dl_endpoint *relay, struct dl_err *err)
+static enum dl_rc ask_to_upgrade(struct wk_probe *probe, const struct wk_relay_target *relay, struct dl_err *err)
 {
+    uint8_t nonce[16] = {0};
+    char path[sizeof relay->endpoint->path];
+    size_t sent = 0;
+    memcpy(nonce, &probe->end_ns, sizeof probe->end_ns);
+    wk_ws_key(nonce, probe->key);
+    snprintf(path, sizeof path, "/shards/%u", relay->shard);
+    probe->state = WK_PROBE_UPGRADING;
+    enum dl_rc rc = wk_ws_request(relay->endpoint->host, relay->endpoint->port, path, relay->token, probe->key,
+                                  probe->answer, sizeof probe->answer, err);
+    /* An empty socket takes all of it. */
+    return rc == DL_OK ? wk_stream_write(&probe->stream, (uint8_t *)probe->answer, strlen(probe->answer), &sent, err)
+                       : rc;
+}
+
+static enum dl_rc read_answer(struct wk_probe *probe, struct dl_err *err)
+{
+    size_t got = 0, used = 0;
+    enum dl_rc rc = wk_stream_read(&probe->stream, NULL, 0, (uint8_t *)probe->answer + probe->size,
+                                   sizeof probe->answer - probe->size, &got, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    probe->size += got;
+    rc = wk_ws_response(probe->answer, probe->size, probe->size == sizeof probe->answer, probe->key, &used, err);
+    if (rc == DL_OK) {
+        end_probe(probe);
+        probe->state = WK_PROBE_PASSED;
+    }
+    return rc;
+}
+
+/* DL_OK: the probe has got further. DL_AGAIN: it has to wait. */
+static enum dl_rc step_probe(struct wk_probe *probe, const struct wk_relay_target *relay, struct dl_err *err)
+{
+    const struct dl_endpoint *to = relay->endpoint;
     int fd = -1;
-    enum dl_rc rc = DL_OK;
-    if (detour->addresses == NULL) {
-        rc = detour->resolve == NULL ? wk_resolve_start(relay->host, relay->port, &detour->resolve, &fd, err) : rc;
-        rc = rc == DL_OK ? wk_resolve_take(detour->resolve, &detour->addresses, err) : rc;
-        detour->next_address = detour->addresses;
-    } else if (poll(&(struct pollfd){.fd = detour->stream.fd, .events = POLLOUT}, 1, 0) > 0) {
-        if (wk_stream_connected(&detour->stream, relay->host, relay->port, err) == DL_OK) {
-            return DL_OK;
+    enum dl_rc rc = DL_AGAIN;
+    switch (probe->state) {
+    case WK_PROBE_NONE:
+        probe->state = WK_PROBE_RESOLVING;
+        return wk_resolve_start(to->host, to->port, &probe->resolve, &fd, err);
+    case WK_PROBE_RESOLVING:
+        rc = wk_resolve_take(probe->resolve, &probe->addresses, err);
+        probe->next_address = probe->addresses;
+        return rc == DL_OK ? connect_next(probe, to, err) : rc;
+    case WK_PROBE_CONNECTING:
+        if (poll(&(struct pollfd){.fd = probe->stream.fd, .events = POLLOUT}, 1, 0) <= 0) {
+            return DL_AGAIN;
         }
-    } else if (++detour->waits < WAITS_MAX) {
-        return DL_AGAIN;
+        if (wk_stream_connected(&probe->stream, to->host, to->port, err) != DL_OK) {
+            return connect_next(probe, to, err);
+        }
+        probe->state = WK_PROBE_SECURING;
+        return wk_stream_open(&probe->stream, probe->stream.fd, to->tls ? relay->tls : NULL, to->host, relay->key, err);
+    case WK_PROBE_SECURING:
+        rc = wk_stream_handshake(&probe->stream, err);
+        return rc == DL_OK ? ask_to_upgrade(probe, relay, err) : rc;
+    case WK_PROBE_UPGRADING: return read_answer(probe, err);
+    case WK_PROBE_PASSED: break;
     }
-    wk_stream_close(&detour->stream);
-    detour->waits = 0;
-    rc = rc == DL_OK ? wk_stream_connect(&detour->stream, &detour->next_address, relay->host, relay->port, err) : rc;
-    return rc == DL_OK ? DL_AGAIN : rc;
+    return rc;
 }
 
-bool wk_detour_probe(struct wk_detour *detour, const struct dl_endpoint *relay, int64_t now_ns)
+bool wk_detour_probe(struct wk_detour *detour, const struct wk_relay_target *relay, int64_t now_ns, bool may_reconnect)
 {
+    struct wk_probe *probe = &detour->probe;
     struct dl_err ignored = {0};
-    enum dl_rc rc = step_probe(detour, relay, &ignored);
-    if (rc != DL_OK && rc != DL_AGAIN) {
-        wk_detour_on_close(detour);
+    detour->probe_ns = now_ns + STEP_NS;
+    if (probe->state == WK_PROBE_NONE && !may_reconnect) {
+        return false;
     }
-    detour->probe_ns = now_ns + (rc == DL_OK || rc == DL_AGAIN ? STEP_NS : PROBE_NS);
-    return rc == DL_OK;
+    probe->end_ns = probe->state == WK_PROBE_NONE ? now_ns + SILENCE_NS : probe->end_ns;
+    enum dl_rc rc = now_ns < probe->end_ns ? DL_OK : DL_ETIMEOUT;
+    while (rc == DL_OK) {
+        rc = step_probe(probe, relay, &ignored);
+    }
+    if (rc != DL_AGAIN) {
+        end_probe(probe);
+        detour->probe_ns = now_ns + PROBE_NS;
+    }
+    bool returns = probe->state == WK_PROBE_PASSED && may_reconnect;
+    detour->returns += returns;
+    return returns;
 }
 
 int wk_detour_source(int fd, const char *answer, size_t size)

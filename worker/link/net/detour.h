@@ -1,36 +1,64 @@
 /* wk_detour: whether a connection to a shard goes through the site's relay, or directly to the job.
  *
  * Every attempt tries the relay first, and the job at once if that fails. While connected directly, the learner probes
- * the relay's port and returns when it is open. Owned by the network thread. */
+ * the relay, and returns once that has answered an upgrade. Owned by the network thread. */
 #ifndef DL_WORKER_LINK_NET_DETOUR_H
 #define DL_WORKER_LINK_NET_DETOUR_H
 
 #include "common/net/endpoint.h"
 #include "worker/link/net/resolve.h"
 #include "worker/link/net/stream.h"
+#include "worker/link/net/upgrade.h"
 
-struct wk_detour {
-    bool is_taken;     /* The current connection or attempt is to the relay. */
-    int64_t avoid_ns;  /* The relay is not tried before this time. */
-    int64_t opened_ns; /* When the current connection was upgraded. */
-    uint32_t breaks;   /* Connections through the relay that broke early, in a row. */
-    uint32_t returns;  /* Direct connections that were given up since the relay last worked for long. */
-    int64_t probe_ns;  /* When the probe takes its next step; INT64_MAX: there is none. */
-    /* The probe. */
+struct wk_relay_target { /* All borrowed. */
+    const struct dl_endpoint *endpoint;
+    uint32_t shard;
+    SSL_CTX *tls;
+    const struct dl_expected_server *key;
+    const char *token;
+};
+
+enum wk_probe_state {
+    WK_PROBE_NONE,
+    WK_PROBE_RESOLVING,
+    WK_PROBE_CONNECTING,
+    WK_PROBE_SECURING,
+    WK_PROBE_UPGRADING,
+    WK_PROBE_PASSED,
+};
+
+struct wk_probe {
+    enum wk_probe_state state;
+    int64_t end_ns; /* When it is given up, or its result is too old. */
     struct wk_resolve *resolve;
     struct addrinfo *addresses, *next_address;
     struct wk_stream stream;
-    uint32_t waits;
+    char key[WK_WS_KEY_BYTES];
+    size_t size;
+    char answer[WK_WS_RESPONSE_MAX];
+};
+
+struct wk_detour {
+    bool is_taken;               /* The current connection or attempt is to the relay. */
+    bool is_dismissed;           /* The syncer has refused or stopped the learner on it. */
+    int64_t avoid_ns;            /* The relay is neither tried nor probed before this time. */
+    int64_t opened_ns, heard_ns; /* When the current connection was upgraded, and brought its last message. */
+    uint32_t breaks;             /* Connections through the relay that ended early, in a row. */
+    uint32_t returns;            /* Direct connections that were given up since the relay last worked for long. */
+    int64_t probe_ns;            /* When the probe takes its next step; INT64_MAX: there is none. */
+    struct wk_probe probe;
 };
 
 void wk_detour_init(struct wk_detour *detour);
 void wk_detour_on_open(struct wk_detour *detour, int64_t now_ns); /* Call only if there is a relay. */
+void wk_detour_on_message(struct wk_detour *detour, int64_t now_ns, enum dl_wire_type type);
 void wk_detour_on_close(struct wk_detour *detour);
-/* The attempt or connection through the relay has failed. One that hangs or keeps breaking is avoided for a while. */
-void wk_detour_on_failure(struct wk_detour *detour, int64_t now_ns, bool was_open, bool has_hung);
-/* Call at `probe_ns`. Returns whether the relay's port is open. */
-bool wk_detour_probe(struct wk_detour *detour, const struct dl_endpoint *relay, int64_t now_ns);
-void wk_detour_on_return(struct wk_detour *detour);
+/* A relay that hangs, or whose connections keep ending early, is avoided for a while. These report that an attempt had
+ * no answer in time, and that either side has ended an open connection. */
+void wk_detour_on_hang(struct wk_detour *detour, int64_t now_ns);
+void wk_detour_on_break(struct wk_detour *detour, int64_t now_ns);
+/* Call at `probe_ns`. Returns whether to give up the direct connection now, which needs `may_reconnect`. */
+bool wk_detour_probe(struct wk_detour *detour, const struct wk_relay_target *relay, int64_t now_ns, bool may_reconnect);
 
 /* Returns a socket that is bound to the address from which a relay on this machine reaches the job, as its answer to
  * the upgrade names it. -1: the relay is on another machine, or names none. */
