@@ -49,7 +49,7 @@ enum dl_rc sy_store_keep_bookmark(struct sy_store *store, uint64_t key, uint64_t
                                   struct dl_err *err)
 {
     size_t bytes = sizeof(struct sy_store_bookmark) + state->size;
-    DL_AUTO_FREE struct sy_store_bookmark *bookmark = malloc(bytes);
+    struct sy_store_bookmark *bookmark = malloc(bytes);
     if (bookmark == NULL) {
         return dl_err_set(err, DL_ENOMEM, WHAT ": no memory for %zu bytes", bytes);
     }
@@ -59,8 +59,10 @@ enum dl_rc sy_store_keep_bookmark(struct sy_store *store, uint64_t key, uint64_t
     bool has_room = store->bookmarks.bytes + bytes <= SY_BOOKMARKS_WAITING_BYTES;
     if (has_room) {
         bookmark->next = store->bookmarks.waiting;
-        store->bookmarks.waiting = dl_take(bookmark);
+        store->bookmarks.waiting = bookmark;
         store->bookmarks.bytes += bytes;
+    } else {
+        free(bookmark);
     }
     pthread_mutex_unlock(&store->events_lock);
     return has_room ? DL_OK : dl_err_set(err, DL_EFULL, WHAT ": too many wait for a commit");
