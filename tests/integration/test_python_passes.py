@@ -16,6 +16,7 @@ from lib.drawn_loop import Shards
 from torch.utils.data import DataLoader
 
 SPARE_STEPS = 4  # That each learner may take in the next pass.
+STEP_SECONDS = 0.06  # Those steps have to last until the job's end reaches a learner, also on a busy machine.
 
 
 class Prefetcher:
@@ -46,7 +47,7 @@ def train(make, number, count):
             for batch in loader:
                 seen += (batch["item"] if isinstance(batch, dict) else batch).tolist()
                 model.weight.data.mul_(0.99)
-                time.sleep(0.02 * (number + 1))
+                time.sleep(STEP_SECONDS * (number + 1))
                 if not learner.step(tokens=len(batch["item"] if isinstance(batch, dict) else batch)):
                     break
     return seen
