@@ -22,7 +22,7 @@
 /* The warm-up and the end pull all fragments at once. So many learners have room for that, and for a mirror if the job
  * needs them. Beyond its limits, a syncer defers pushes to a later round and sends updates in bf16. */
 #define SERVED_LEARNERS 4u
-/* It also covers the deltas for a learner that is away, up to 4 bytes per parameter, in place of a full sync. */
+/* The headroom also holds the deltas for an absent learner, which take up to 4 bytes per parameter. */
 #define MEMORY_HEADROOM_PERCENT 25
 
 #define LIVE_COPIES 2            /* SY_STORE_KEEP */

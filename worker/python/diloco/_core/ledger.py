@@ -33,7 +33,8 @@ class JobOrder:
 
 
 def _is_at_site() -> bool:
-    """A loader may unpickle its state, so none passes between a job and a site: neither may run code at the other."""
+    """Return whether this learner joined by invitation. It then exchanges no iterator state with the job, because a
+    loader that unpickles a state could run the other side's code."""
     return bool(os.environ.get("DILOCO_RESULT_FILE"))
 
 
