@@ -178,6 +178,8 @@ static const struct migration {
     {10, "INSERT INTO meta SELECT 'last_epoch_before_10', coalesce(max(epoch), 0) FROM epochs", NULL},
     {10, stage_tables, NULL},
     {10, bookmark_tables, NULL},
+    {11, "ALTER TABLE participants ADD COLUMN sum INTEGER NOT NULL DEFAULT 0", NULL},
+    {11, "ALTER TABLE participants ADD COLUMN spread TEXT NOT NULL DEFAULT ''", NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */

@@ -11,6 +11,7 @@
 #include "common/tensor/codec.h"
 #include "replay/state.h"
 #include "syncer/merge/buffers.h"
+#include "syncer/merge/sum.h"
 
 /* --- a merge ------------------------------------------------------------------------------------------------------ */
 
@@ -96,6 +97,9 @@ static enum dl_rc prepare_input(struct sim_replay *replay, const struct sim_comm
                           commit->round, commit->fragment, push->learner);
     }
     measure(replay, commit, codec, push, squares);
+    if (push->spread != NULL) {
+        sy_sum_scale_squares(push->spread, squares);
+    }
     double weight =
         sy_merge_weight(sync, push->facts.steps, push->facts.tokens, commit->version - 1 - push->facts.base_version);
     double norm = sy_norm_without_buffers(replay->record->layout, commit->fragment, squares);
@@ -105,7 +109,8 @@ static enum dl_rc prepare_input(struct sim_replay *replay, const struct sim_comm
                                          .weight = push->weight,
                                          .trimmed = push->trimmed,
                                          .sum_squares = squares,
-                                         .skips_buffers = push->skips_buffers};
+                                         .skips_buffers = push->skips_buffers,
+                                         .spread = push->spread};
     /* The syncer may have given the push less weight than the rules do (syncer/core/guard.h). The tape has that weight,
      * and the hash of the new version shows whether it is right. */
     bool weights = !(push->weight >= 0 && push->weight <= weight);
@@ -138,6 +143,7 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
     struct sim_version *after = &replay->versions[index];
     uint64_t elements = sim_replay_padded(replay, commit->fragment);
     enum dl_rc rc = sim_replay_new_version(replay, index, sync, err);
+    rc = rc == DL_OK ? sim_replay_add_sums(replay, commit, sync, err) : rc;
     for (uint32_t i = 0; rc == DL_OK && i < commit->push_count; i++) {
         rc = prepare_input(replay, commit, sync, i, err);
     }

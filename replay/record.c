@@ -296,6 +296,7 @@ void sim_record_free(struct sim_record *record)
     }
     for (uint32_t i = 0; i < record->push_count; i++) {
         free(record->pushes[i].encoded);
+        free(record->pushes[i].spread);
     }
     for (uint32_t i = 0; i < record->spec_count; i++) {
         dl_spec_free(record->specs[i].spec);

@@ -57,6 +57,9 @@ struct sim_push {                         /* A row of table `participants`: a pu
     double weight, norm;
     double trimmed; /* Share of the push's length that was not merged. */
     bool skips_buffers;
+    uint64_t sum;     /* Equal for the pushes that a site's relay has added up; 0: it came by itself. */
+    char *spread;     /* That sum's, or NULL. */
+    bool is_as_sent;  /* `encoded` is what the syncer received: in a sum, the data of all its pushes. */
     uint8_t *encoded; /* The push itself, from its snapshot until its merge. The replay sets and frees it. */
     uint64_t encoded_bytes;
     uint32_t codec; /* enum dl_codec of `encoded`. */

@@ -243,8 +243,10 @@ static enum dl_rc read_pushes(struct tape *tape, struct sim_commit *commit, sqli
             .weight = sqlite3_column_double(row, 7),
             .norm = sqlite3_column_double(row, 8),
             .trimmed = sqlite3_column_double(row, 9),
-            .skips_buffers = u32(row, 10) != 0};
-        if (push->incarnation == SIM_NO_INCARNATION) {
+            .skips_buffers = u32(row, 10) != 0,
+            .sum = u64(row, 11),
+            .spread = u64(row, 11) != 0 ? strdup(text(row, 12)) : NULL};
+        if (push->incarnation == SIM_NO_INCARNATION || (push->sum != 0 && push->spread == NULL)) {
             return no_memory(tape, err);
         }
         commit->push_count++;
@@ -265,19 +267,20 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
 {
     struct sim_record *record = tape->record;
     DL_AUTO_QUERY *row = NULL, *pushes = NULL, *column = NULL;
-    /* Older tapes lack the last column, or the last two, and those of the momentum and the delta. */
+    /* Older tapes lack the last columns, and those of the momentum and the delta. */
     static const char *const commits[] = {COMMITS_WITH("0, 0, 0, 0, 0, 0, 0"),
                                           COMMITS_WITH("boost, gain, decay, 0, 0, 0, 0"),
                                           COMMITS_WITH("boost, gain, decay, codec, drops_residual, 0, 0"),
                                           COMMITS_WITH("boost, gain, decay, codec, drops_residual, raw, 0"),
                                           COMMITS_WITH("boost, gain, decay, codec, drops_residual, raw, slow_decay")};
-    static const char *const queries[] = {PUSHES_WITH("0, 0"), PUSHES_WITH("trimmed, 0"),
-                                          PUSHES_WITH("trimmed, skips_buffers")};
+    static const char *const queries[] = {PUSHES_WITH("0, 0, 0"), PUSHES_WITH("trimmed, 0, 0"),
+                                          PUSHES_WITH("trimmed, skips_buffers, 0"),
+                                          PUSHES_WITH("trimmed, skips_buffers, sum, spread")};
     enum dl_rc rc = dl_tape_db_query(&tape->db,
                                      "SELECT count(*), (SELECT count(*) FROM pragma_table_info('commits')"
                                      " WHERE name IN ('gain', 'codec', 'raw', 'slow_decay'))"
                                      " FROM pragma_table_info('participants')"
-                                     " WHERE name IN ('trimmed', 'skips_buffers')",
+                                     " WHERE name IN ('trimmed', 'skips_buffers', 'sum')",
                                      &column, err);
     if (rc != DL_OK) {
         return rc;
@@ -285,7 +288,7 @@ static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
     if (sqlite3_step(column) != SQLITE_ROW) {
         return dl_tape_db_fail(&tape->db, "the tables' columns", err);
     }
-    const char *query = queries[DL_MIN(u32(column, 0), 2u)];
+    const char *query = queries[DL_MIN(u32(column, 0), 3u)];
     rc = dl_tape_db_query(&tape->db, commits[DL_MIN(u32(column, 1), 4u)], &row, err);
     if (rc == DL_OK) {
         rc = dl_tape_db_query(&tape->db, query, &pushes, err);

@@ -2,6 +2,7 @@
  *
  *   replay.c     which versions are wanted, what learners ask for, the main loop
  *   make.c       makes a version in the way in which it came about, and compares it with the tape
+ *   sums.c       repeats what sites' relays did to the pushes
  *   versions.c   memory of versions, and what is read from files */
 #ifndef DL_REPLAY_STATE_H
 #define DL_REPLAY_STATE_H
@@ -65,6 +66,11 @@ DL_MUST_CHECK enum dl_rc sim_replay_carry_residual(struct sim_replay *replay, ui
 /* Reads the pushes that the syncer kept into the record. DL_ENOTFOUND: they were not kept, or are damaged. */
 DL_MUST_CHECK enum dl_rc sim_replay_read_pushes(struct sim_replay *replay, const struct sim_commit *commit,
                                                 struct dl_err *err);
+
+/* --- sums.c ------------------------------------------------------------------------------------------------------- */
+/* Replaces the data of each push that came in a sum by those of the sum. */
+DL_MUST_CHECK enum dl_rc sim_replay_add_sums(struct sim_replay *replay, const struct sim_commit *commit,
+                                             const struct dl_sync_spec *sync, struct dl_err *err);
 
 /* --- make.c ------------------------------------------------------------------------------------------------------- */
 DL_MUST_CHECK enum dl_rc sim_replay_make(struct sim_replay *replay, uint32_t index, struct dl_err *err);

@@ -145,6 +145,7 @@ enum dl_rc sim_replay_read_pushes(struct sim_replay *replay, const struct sim_co
             return dl_err_set(err, k < count ? DL_ENOMEM : DL_ENOTFOUND, "the push of learner %u was not kept",
                               push->learner);
         }
+        push->is_as_sent = true;
         push->codec = kept[k].codec;
         push->encoded_bytes = kept[k].bytes;
         memcpy(push->encoded, kept[k].encoded, kept[k].bytes);

@@ -160,17 +160,13 @@ static const char *read_field(struct reader *reader, const struct dl_wire_field 
     if (field->kind == DL_WIRE_KIND_TAPE) {
         return read_tape(reader, field, (struct dl_tape_entry *)(void *)at, (uint8_t *)base + field->capacity);
     }
-    struct dl_wire_message *message = base;
-    if (!read_uint(reader, 4, &value)) {
+    const uint8_t *borrowed = read_uint(reader, 4, &value) ? take(reader, value) : NULL;
+    if (borrowed == NULL) {
         return "cut off";
     }
-    const uint8_t *tensors = take(reader, value);
-    if (tensors == NULL) {
-        return "cut off";
-    }
-    message->as.hello.tensors = tensors;
-    message->as.hello.tensors_bytes = (uint32_t)value;
-    return NULL;
+    *(const uint8_t **)(void *)at = borrowed;
+    store_number((uint8_t *)base + field->capacity, value, 4);
+    return value > field->most ? "too long" : NULL;
 }
 
 /* Reads the rest of the payload as optional fields. Absent ones become zero. */

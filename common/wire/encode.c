@@ -131,7 +131,6 @@ static enum dl_rc write_field(struct writer *writer, const struct dl_wire_format
     if (field->kind == DL_WIRE_KIND_NAME || field->kind == DL_WIRE_KIND_TEXT) {
         return write_string(writer, format, field, (const char *)at, err);
     }
-    const struct dl_wire_message *message = base;
     uint32_t count = (uint32_t)load_number((const uint8_t *)base + field->capacity, 4);
     if (field->kind == DL_WIRE_KIND_FRAGMENTS) {
         return write_fragments(writer, format, field, (const struct dl_wire_fragment *)(const void *)at, count, err);
@@ -142,11 +141,10 @@ static enum dl_rc write_field(struct writer *writer, const struct dl_wire_format
     if (field->kind == DL_WIRE_KIND_TAPE) {
         return write_tape(writer, format, (const struct dl_tape_entry *)(const void *)at, count, err);
     }
-    const uint8_t *tensors = message->as.hello.tensors;
     write_uint(writer, count, 4);
     uint8_t *out = claim(writer, count);
     if (out != NULL && count > 0) {
-        memcpy(out, tensors, count);
+        memcpy(out, *(const uint8_t *const *)(const void *)at, count);
     }
     return DL_OK;
 }

@@ -18,7 +18,7 @@ unsigned dl_wire_number_bytes(enum dl_wire_kind kind)
     case DL_WIRE_KIND_NAME:
     case DL_WIRE_KIND_TEXT:
     case DL_WIRE_KIND_FRAGMENTS:
-    case DL_WIRE_KIND_TENSORS:
+    case DL_WIRE_KIND_BYTES:
     case DL_WIRE_KIND_TAPE: return 0;
     }
     return 0;
@@ -51,7 +51,7 @@ bool dl_wire_number_in_range(const struct dl_wire_field *field, uint64_t bits)
     case DL_WIRE_KIND_NAME:
     case DL_WIRE_KIND_TEXT:
     case DL_WIRE_KIND_FRAGMENTS:
-    case DL_WIRE_KIND_TENSORS:
+    case DL_WIRE_KIND_BYTES:
     case DL_WIRE_KIND_TAPE: break;
     }
     assert(!"not a number");

@@ -28,7 +28,7 @@
 #define TEXT(m, f) {#f, DL_WIRE_KIND_TEXT, AT(m, f), SIZE(m, f), 0, 0}
 #define FRAGMENTS(m) \
     {"fragments", DL_WIRE_KIND_FRAGMENTS, AT(m, fragments), AT(m, fragment_count), 0, DL_SPEC_FRAGMENTS_MAX}
-#define TENSORS(m, most) {"tensors", DL_WIRE_KIND_TENSORS, AT(m, tensors), AT(m, tensors_bytes), 0, most}
+#define BYTES(m, f, most) {#f, DL_WIRE_KIND_BYTES, AT(m, f), AT(m, f##_bytes), 0, most}
 #define TAPE(m) {"entries", DL_WIRE_KIND_TAPE, AT(m, entries), AT(m, count), 0, DL_WIRE_TAPE_MAX}
 #define FRAGMENT(m) U32(m, fragment, 0, DL_SPEC_FRAGMENTS_MAX - 1)
 #define CONTROL(name, fields) {name, fields, DL_COUNT_OF(fields), DL_WIRE_CONTROL_PAYLOAD_MAX, NULL, 0}
@@ -54,7 +54,7 @@ static const struct dl_wire_field hello_fields[] = {
     TEXT(hello, serve),
     TEXT(hello, serve_fingerprint),
     FRAGMENTS(hello),
-    TENSORS(hello, DL_WIRE_HELLO_PAYLOAD_MAX),
+    BYTES(hello, tensors, DL_WIRE_HELLO_PAYLOAD_MAX),
 };
 
 static const struct dl_wire_field hello_options[] = {
@@ -164,6 +164,7 @@ static const struct dl_wire_field push_options[] = {
     COUNTER(push, sent_ns),
     U8(push, step_scale, 0, 100),
     U8(push, stage, 0, 1 + DL_STAGE_FINE_TUNING),
+    U8(push, is_held, 0, 1),
 };
 
 static const struct dl_wire_field push_none_fields[] = {
@@ -335,6 +336,17 @@ static const struct dl_wire_field bookmark_fields[] = {
     TEXT(bookmark, part.text),
 };
 
+static const struct dl_wire_field hold_fields[] = {
+    FRAGMENT(hold), U64(hold, transfer, 0, UINT64_MAX), COUNTER(hold, ticket), U8(hold, state, 1, DL_HOLD_WITHDRAWN),
+    F64(hold, weight),
+};
+
+static const struct dl_wire_field sum_fields[] = {
+    FRAGMENT(sum),
+    BYTES(sum, summands, DL_SUMMANDS_BYTES_MAX),
+    TEXT(sum, spread),
+};
+
 static const struct dl_wire_format formats[] = {
     [DL_WIRE_HELLO] = {"hello", hello_fields, DL_COUNT_OF(hello_fields), DL_WIRE_HELLO_PAYLOAD_MAX, hello_options,
                        DL_COUNT_OF(hello_options)},
@@ -361,6 +373,8 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_RECORD] = CONTROL("record", record_fields),
     [DL_WIRE_RESUME] = CONTROL("resume", resume_fields),
     [DL_WIRE_BOOKMARK] = CONTROL("bookmark", bookmark_fields),
+    [DL_WIRE_HOLD] = CONTROL("hold", hold_fields),
+    [DL_WIRE_SUM] = CONTROL("sum", sum_fields),
 };
 
 /* The longest message that is not HELLO must fit: a full list of fragments and a text. */

@@ -22,7 +22,7 @@ enum dl_wire_kind {
     DL_WIRE_KIND_NAME,      /* u16 length, bytes; not empty, no control characters. */
     DL_WIRE_KIND_TEXT,      /* As NAME, may be empty; on encoding, control characters become spaces. */
     DL_WIRE_KIND_FRAGMENTS, /* u32 count, then DL_WIRE_FRAGMENT_BYTES each; indices strictly ascending. */
-    DL_WIRE_KIND_TENSORS,   /* u32 length, bytes. */
+    DL_WIRE_KIND_BYTES,     /* u32 length, bytes. The message has a pointer to them. */
     DL_WIRE_KIND_TAPE,      /* u32 count, then each entry's fields. */
 };
 
@@ -30,7 +30,7 @@ struct dl_wire_field {
     const char *name;
     enum dl_wire_kind kind;
     uint32_t offset;   /* In struct dl_wire_message. */
-    uint32_t capacity; /* NAME, TEXT: bytes with the terminating zero. FRAGMENTS, TENSORS, TAPE: offset of the count. */
+    uint32_t capacity; /* NAME, TEXT: bytes with the terminating zero. FRAGMENTS, BYTES, TAPE: offset of the count. */
     int64_t least;
     uint64_t most;
 };

@@ -80,6 +80,7 @@
 #define DL_WIRE_PEERS_MAX 4             /* Named in one PEERS. */
 #define DL_WIRE_RECORD_PART_MAX 8192    /* Characters in one RECORD, with the terminating zero. */
 #define DL_WIRE_RECORD_MAX (768u << 10) /* Characters in a whole failover record. */
+#define DL_WIRE_SPREAD_MAX 8192         /* A character for each slice of a fragment, and the terminating zero. */
 
 #define DL_WIRE_OPTIONS_HEADER "Diloco-Options" /* With the value "1". */
 
@@ -122,6 +123,8 @@ enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_RECORD = 22,
                     DL_WIRE_RESUME = 23,
                     DL_WIRE_BOOKMARK = 24,
+                    DL_WIRE_HOLD = 25,
+                    DL_WIRE_SUM = 26,
 };
 
 enum dl_role { DL_ROLE_LEARNER = 0, DL_ROLE_EVALUATOR = 1 }; /* Evaluators observe: never pulled, never in a quorum. */
@@ -344,6 +347,7 @@ struct dl_wire_push {
     uint64_t sent_ns;   /* The sender's clock, for dl_meter. */
     uint8_t step_scale; /* The percent of its learning rate that the trainer applies; 0: all of it. */
     uint8_t stage;      /* That of the last PULL that had one, for the other shards. */
+    uint8_t is_held;    /* 1: a relay keeps the data back, to add them to those of others (relay.h). */
 };
 
 struct dl_wire_push_none {
@@ -509,6 +513,23 @@ struct dl_wire_bookmark {
     struct dl_wire_record part;
 };
 
+/* What has become of a push that a relay holds (relay.h). */
+struct dl_wire_hold {
+    uint32_t fragment;
+    uint64_t transfer; /* As in its PUSH. */
+    uint64_t ticket;   /* Names the push on all of the syncer's connections. */
+    uint8_t state;     /* DL_HOLD_* */
+    double weight;     /* Its weight in a sum. */
+};
+
+/* The CHUNKs of this connection's held push follow, and stand for all of these pushes (relay.h). */
+struct dl_wire_sum {
+    uint32_t fragment;
+    const uint8_t *summands; /* Borrowed: on decoding it points into the message. */
+    uint32_t summands_bytes;
+    char spread[DL_WIRE_SPREAD_MAX]; /* As in syncer/merge/sum.h; empty for a single push. */
+};
+
 struct dl_wire_header {
     enum dl_wire_type type;
     uint32_t payload_bytes;
@@ -542,6 +563,8 @@ struct dl_wire_message {
         struct dl_wire_record record;
         struct dl_wire_resume resume;
         struct dl_wire_bookmark bookmark;
+        struct dl_wire_hold hold;
+        struct dl_wire_sum sum;
     } as;
 };
 
@@ -553,8 +576,8 @@ DL_MUST_CHECK enum dl_rc dl_wire_header_decode(const uint8_t bytes[DL_WIRE_HEADE
 DL_MUST_CHECK enum dl_rc dl_wire_verify(const uint8_t header_bytes[DL_WIRE_HEADER_BYTES], const uint8_t *payload,
                                         size_t payload_bytes, struct dl_err *err);
 
-/* Decodes a verified control payload; every field is range-checked. Only `hello.tensors` points into `payload`.
- * DL_EPROTO: text names message and field. */
+/* Decodes a verified control payload; every field is range-checked. Only `hello.tensors` and `sum.summands` point into
+ * `payload`. DL_EPROTO: text names message and field. */
 DL_MUST_CHECK enum dl_rc dl_wire_decode(enum dl_wire_type type, const uint8_t *payload, size_t payload_bytes,
                                         struct dl_wire_message *out, struct dl_err *err);
 

@@ -58,6 +58,7 @@ static void add_participant(struct sy_core *core, uint32_t local, uint32_t m)
         .weight = push->weight,
         .trimmed = push->trimmed,
         .norm = push->norm,
+        .sum = push->sum,
     };
     sy_rules_of(&core->exchange, m)->discount(&core->exchange, local, &who);
     who.merged_tokens = sy_work_reaching_model(&who, core->shard.fragments[local].version);
@@ -68,22 +69,24 @@ static void add_participant(struct sy_core *core, uint32_t local, uint32_t m)
     round->participants[at] = who;
 }
 
-/* Connected learners come first, so that the pushes beyond a merge's room are of learners that have left. */
+/* A merge has room for learners.max pushes. Those beyond it are of learners that have left. */
+static void make_room(struct sy_core *core, uint32_t local)
+{
+    const struct sy_round *round = &core->rounds.at[local];
+    for (uint32_t m = core->roster.end; m-- > 0 && round->have > core->roster.learners_max;) {
+        if (round->answers[m].state == SY_ANSWER_RECEIVED && !core->roster.members[m].connected) {
+            sy_exchange_decide(&core->exchange, local, m, DL_VERDICT_ABORTED);
+        }
+    }
+}
+
 static void gather(struct sy_core *core, uint32_t local)
 {
     struct sy_round *round = &core->rounds.at[local];
     round->participant_count = 0;
-    for (int connected = 1; connected >= 0; connected--) {
-        for (uint32_t m = 0; m < core->roster.end; m++) {
-            if (round->answers[m].state != SY_ANSWER_RECEIVED ||
-                core->roster.members[m].connected != (connected == 1)) {
-                continue;
-            }
-            if (round->participant_count == core->roster.learners_max) {
-                sy_exchange_decide(&core->exchange, local, m, DL_VERDICT_ABORTED);
-            } else {
-                add_participant(core, local, m);
-            }
+    for (uint32_t m = 0; m < core->roster.end; m++) {
+        if (round->answers[m].state == SY_ANSWER_RECEIVED) {
+            add_participant(core, local, m);
         }
     }
 }
@@ -92,6 +95,7 @@ static void close_round(struct sy_core *core, uint32_t local)
 {
     const struct sy_shard *shard = &core->shard;
     struct sy_round *round = &core->rounds.at[local];
+    make_room(core, local);
     sy_judge(core, local);
     if (!has_quorum(core, local)) {
         /* Another push may still complete it. If none does, the round is given up and a fresh one comes. */

@@ -19,6 +19,7 @@
 #include "common/err.h"
 #include "common/spec/spec.h"
 #include "common/tensor/layout.h"
+#include "common/wire/relay.h"
 #include "common/wire/wire.h"
 #include "syncer/core/divergence.h"
 #include "syncer/core/guard.h"
@@ -55,6 +56,7 @@ struct sy_participant {
     double trimmed;         /* Share of the push's length that is not merged; 0: all of it is. */
     double norm;            /* Length of the push, as the shell measured it. */
     uint64_t merged_tokens; /* The part of facts.tokens that reaches the model. */
+    uint64_t sum;           /* Equal for pushes that came as one sum; 0: it came by itself. */
 };
 
 enum sy_action_type {
@@ -240,6 +242,22 @@ struct sy_measured {
 };
 void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t member, uint64_t round, uint32_t fragment,
                               bool intact, struct sy_measured measured);
+/* A site's relay may send the weighted mean of several pushes for each of them (common/wire/relay.h). Such a sum is
+ * merged for all of them or for none. In the second case those that are not at fault get DL_VERDICT_ABORTED. */
+bool sy_core_may_sum(const struct sy_core *core, uint32_t member);
+struct sy_summand {
+    uint32_t member;
+    uint64_t round;
+    int64_t held_ns; /* How long its data waited at the relay. */
+};
+struct sy_sum {
+    uint32_t fragment, count;
+    struct sy_summand summands[DL_SUMMANDS_MAX]; /* Different members. */
+};
+/* As sy_core_on_push_received. `measured.norm` is that of the typical summand. */
+void sy_core_on_sum_received(struct sy_core *core, int64_t now_ns, const struct sy_sum *sum, bool intact,
+                             struct sy_measured measured);
+void sy_core_on_sum_lost(struct sy_core *core, int64_t now_ns, const struct sy_sum *sum);
 /* The shell cannot take a push that was just accepted: it has no memory for it. The member is told. */
 void sy_core_on_push_dropped(struct sy_core *core, int64_t now_ns, uint32_t member, uint64_t round, uint32_t fragment);
 /* A PUSH_NONE came. */
@@ -287,6 +305,8 @@ bool sy_core_may_send_early(const struct sy_core *core, uint32_t member, uint32_
  * which may be older. Queues no actions. */
 bool sy_core_plan_update(struct sy_core *core, int64_t now_ns, uint32_t member, uint64_t mirrored,
                          struct dl_wire_update *update);
+/* For how long the work of a learner that is cut off is still wanted. */
+int64_t sy_core_outage_ns(const struct sy_core *core, uint32_t member);
 /* Whether the shell is to keep a mirror of the member's base copy. */
 bool sy_core_has_mirror(const struct sy_core *core, uint32_t member);
 void sy_core_on_recovered(struct sy_core *core, int64_t now_ns, uint32_t member,

@@ -183,6 +183,11 @@ bool sy_core_plan_update(struct sy_core *core, int64_t now_ns, uint32_t m, uint6
     return rules->plan_update(&core->exchange, m, mirrored, update);
 }
 
+int64_t sy_core_outage_ns(const struct sy_core *core, uint32_t m)
+{
+    return sy_links_outage_ns(&core->links, m);
+}
+
 bool sy_core_has_mirror(const struct sy_core *core, uint32_t m)
 {
     return sy_links_has_mirror(&core->links, m);

@@ -132,7 +132,7 @@ static void give_verdict(struct sy_exchange *exchange, uint32_t local, uint32_t 
                                               .verdict = (uint8_t)verdict});
 }
 
-static void forget_push(struct sy_exchange *exchange, uint32_t local, uint32_t m, enum dl_verdict verdict, bool tell)
+static void forget_one(struct sy_exchange *exchange, uint32_t local, uint32_t m, enum dl_verdict verdict, bool tell)
 {
     struct sy_answer *answer = &exchange->rounds->at[local].answers[m];
     assert(sy_answer_has_push(answer));
@@ -141,6 +141,18 @@ static void forget_push(struct sy_exchange *exchange, uint32_t local, uint32_t m
     sy_cycle_step(sy_cycle_of(exchange, local, m), SY_CYCLE_ON_RETURN, 0);
     give_verdict(exchange, local, m, verdict, tell);
     sy_exchange_reset_if_rejected(exchange, local, m, verdict);
+}
+
+/* The other pushes of its sum go too, since their data hold this one. */
+static void forget_push(struct sy_exchange *exchange, uint32_t local, uint32_t m, enum dl_verdict verdict, bool tell)
+{
+    const struct sy_answer *answers = exchange->rounds->at[local].answers;
+    forget_one(exchange, local, m, verdict, tell);
+    for (uint32_t k = 0; answers[m].push.sum != 0 && k < exchange->roster->end; k++) {
+        if (answers[k].push.sum == answers[m].push.sum && sy_answer_has_push(&answers[k])) {
+            forget_one(exchange, local, k, DL_VERDICT_ABORTED, true);
+        }
+    }
 }
 
 void sy_exchange_decide(struct sy_exchange *exchange, uint32_t local, uint32_t m, enum dl_verdict verdict)

@@ -92,7 +92,7 @@ bool sy_exchange_holds_predecessor(const struct sy_exchange *exchange, uint32_t 
 void sy_exchange_replan(struct sy_exchange *exchange); /* Call when the links have new plans. */
 
 /* --- pushes --- */
-/* Gives a held push its verdict and forgets it. */
+/* Gives a held push its verdict and forgets it. The other pushes of its sum are aborted. */
 void sy_exchange_decide(struct sy_exchange *exchange, uint32_t local, uint32_t m, enum dl_verdict verdict);
 /* Likewise, and the learner is not asked again soon. */
 void sy_exchange_refuse(struct sy_exchange *exchange, uint32_t local, uint32_t m, enum dl_verdict verdict);

@@ -23,6 +23,7 @@
 /* A first push is expected to be this share of its fragment's first values: in small models it was 0.002 to 0.15. */
 #define FIRST_SHARE 0.05
 #define FIRST_SHARE_MIN 0.0005
+#define FIRST_RMS 0.02
 /* How many times as many steps as the others a learner is believed to have made: at once, and after it has agreed with
  * them for long. Liars may pretend to become ever faster, and push the last update again and again: with 8 times, and
  * pushes that weigh at most 1.5 times what the others' do, two of eight cost 4 % of the loss. With 64 and half as many
@@ -77,6 +78,11 @@ void sy_guard_release(struct sy_guard *guard)
 }
 
 /* --- length ------------------------------------------------------------------------------------------------------- */
+
+double sy_guard_first_norm(uint64_t elements)
+{
+    return FIRST_RMS * sqrt((double)elements);
+}
 
 double sy_guard_limit_speed(const struct sy_guard_learner *who, enum dl_trust trust, double speed)
 {
@@ -409,6 +415,28 @@ static void look_back(struct sy_guard *guard, const struct sy_guard_fragment *be
     }
 }
 
+/* Whether that learner's push in this round is `push` itself, or has the same data. */
+static bool is_own(const struct sy_candidate *pushes, uint32_t count, const struct sy_candidate *push, uint32_t learner)
+{
+    for (uint32_t i = 0; push->sum != 0 && i < count; i++) {
+        if (pushes[i].learner == learner && pushes[i].sum == push->sum) {
+            return true;
+        }
+    }
+    return learner == push->learner;
+}
+
+/* How often the push's direction is among those of the round that speak. */
+static int32_t copies_of(const struct sy_guard *guard, const struct sy_candidate *pushes, uint32_t count,
+                         const struct sy_candidate *push)
+{
+    int32_t copies = push->sum == 0 && speaks(guard, push);
+    for (uint32_t i = 0; push->sum != 0 && i < count; i++) {
+        copies += pushes[i].sum == push->sum && speaks(guard, &pushes[i]);
+    }
+    return copies;
+}
+
 /* Each push against the sum of what the others, as far as they are trusted, push now and pushed last. */
 static void compare(const struct sy_guard *guard, uint32_t fragment, struct sy_candidate *pushes, uint32_t count)
 {
@@ -427,10 +455,10 @@ static void compare(const struct sy_guard *guard, uint32_t fragment, struct sy_c
         }
         bool is_known;
         memcpy(others, sum, sizeof others);
-        add(others, push->direction, speaks(guard, push) ? -1 : 0);
+        add(others, push->direction, -copies_of(guard, pushes, count, push));
         push->in_round = (float)cosine(push->direction, others, &is_known);
         for (uint32_t k = 0; k < known; k++) {
-            if (before->learner[k] != push->learner && !guard->learners[before->learner[k]].distrusted) {
+            if (!is_own(pushes, count, push, before->learner[k]) && !guard->learners[before->learner[k]].distrusted) {
                 add(others, &before->direction[k], 1);
             }
         }

@@ -18,6 +18,8 @@
  * vote, and the median of the cosines counts: liars are heard only once they are the majority. A push weighs no more
  * than the median of its round, and the merge cuts its slices to their usual length (merge.h).
  *
+ * A site's sum counts as that many equal pushes, which its learners could send anyway. They do not vouch for each other.
+ *
  * Where those present contradict each other without a majority, the one with the most merged pushes is believed.
  *
  * Pure, allocates when made only; saved with every version, so that a restart judges as if there had been none. */
@@ -104,6 +106,7 @@ struct sy_candidate { /* A push of a round that is about to close. */
     double share;                         /* What it weighs beside others' usual pushes; 0: unknown. */
     double first_norm;                    /* Length of the fragment's first values; 0: unknown. */
     const struct sy_direction *direction; /* NULL: not measured. */
+    uint64_t sum;                         /* Pushes of one sum share their direction; 0: it is in none. */
     bool is_known;                        /* It was judged before, and waits for others since. */
     bool is_late;    /* Its base is several versions old, so it need not agree with fresh pushes. */
     bool has_missed; /* The fragment's previous round merged nothing of this learner. */
@@ -119,6 +122,9 @@ struct sy_candidate { /* A push of a round that is about to close. */
     float in_round;  /* Cosine with the other pushes of this round; 0: there are none, or sync.trust is open. */
 };
 
+/* The least `first_norm` of a fragment: that of most models' initial weights. Adapters and output layers often begin at
+ * zero, and then their initial values do not say how long an honest first push may be. */
+double sy_guard_first_norm(uint64_t elements);
 uint32_t sy_guard_count_present(const bool is_present[DL_SPEC_LEARNERS_MAX]);
 /* Call before judging. Missing learners stay in the electorate for `patience_ns`, so that whoever connects first after
  * a restart or an outage is not a majority. */

@@ -36,6 +36,7 @@ static struct sy_candidate candidate_of(const struct sy_core *core, uint32_t loc
                                                            push->facts.tokens, version - push->facts.base_version),
                                  .first_norm = round->first_norm,
                                  .direction = push->direction,
+                                 .sum = push->sum,
                                  .is_late = push->facts.base_version + late_versions <= version,
                                  .has_missed = sy_cycle_of(&core->exchange, local, m)->merged_into < version,
                                  .is_known = push->is_judged};
@@ -109,6 +110,20 @@ static void update_electorate(struct sy_core *core, uint32_t local, uint32_t pre
                                sy_ns(ABSENT_TIMEOUTS * core->shard.spec->sync.timeout_seconds));
 }
 
+/* A push that passed falls with a refused one of its sum. Each then gets its own verdict. */
+static void dissolve_refused_sums(struct sy_core *core, uint32_t local, uint32_t count)
+{
+    struct sy_answer *answers = core->rounds.at[local].answers;
+    const struct sy_candidate *pushes = core->candidates;
+    for (uint32_t i = 0; i < count; i++) {
+        for (uint32_t k = 0; pushes[i].sum != 0 && pushes[i].finding != SY_GUARD_FINE && k < count; k++) {
+            if (pushes[k].sum == pushes[i].sum) {
+                answers[pushes[k].member].push.sum = 0;
+            }
+        }
+    }
+}
+
 void sy_judge(struct sy_core *core, uint32_t local)
 {
     bool is_present[DL_SPEC_LEARNERS_MAX] = {false};
@@ -123,6 +138,7 @@ void sy_judge(struct sy_core *core, uint32_t local)
     }
     update_electorate(core, local, sy_guard_count_present(is_present));
     sy_guard_judge(&core->guard, local, core->candidates, count, is_present, &core->shard.spec->sync);
+    dissolve_refused_sums(core, local, count);
     core->candidate_count = 0;
     for (uint32_t i = 0; i < count; i++) {
         const struct sy_candidate *push = &core->candidates[i];
@@ -132,6 +148,8 @@ void sy_judge(struct sy_core *core, uint32_t local)
         offered->weight = push->weight;
         if (push->finding != SY_GUARD_FINE) {
             refuse(core, local, push);
+        } else if (offered->sum != push->sum) {
+            sy_exchange_decide(&core->exchange, local, push->member, DL_VERDICT_ABORTED);
         } else {
             core->candidates[core->candidate_count++] = *push;
         }

@@ -17,6 +17,7 @@
 #define DELIVERY_MARGIN 2.0
 #define FASTEST 64.0  /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
 #define MIRRORS_MAX 4 /* As long as the update stream can serve further learners. */
+#define SHARED_PUSHES 16.0 /* The length of that running mean. */
 
 /* Fragments with buffers are sent whole on the stream. */
 static bool stream_suits(const struct sy_links *links)
@@ -108,6 +109,12 @@ void sy_links_push_ends(struct sy_links *links, uint32_t m, uint64_t sent_ns, ui
     if (dl_meter_transfer(&link->up, links->shard->now_ns, sent_ns, bytes)) {
         take_rate(links, &link->measured.up_bytes_per_second, link->up.bytes_per_second);
     }
+}
+
+void sy_links_push_shared(struct sy_links *links, uint32_t m, uint32_t summands)
+{
+    double *shared = &links->members[m].measured.shared;
+    *shared += (1 - 1.0 / summands - *shared) / SHARED_PUSHES;
 }
 
 /* --- limits that follow from them --- */

@@ -41,6 +41,7 @@ void sy_links_heartbeat(struct sy_links *links, uint32_t m, const struct dl_wire
 /* A push begins and ends to arrive. `sent_ns` is the learner's stamp on it, or 0. */
 void sy_links_push_begins(struct sy_links *links, uint32_t m, uint64_t sent_ns);
 void sy_links_push_ends(struct sy_links *links, uint32_t m, uint64_t sent_ns, uint64_t bytes);
+void sy_links_push_shared(struct sy_links *links, uint32_t m, uint32_t summands); /* 1: it came by itself. */
 
 bool sy_links_span_sites(const struct sy_links *links); /* A learner at another site is connected. */
 void sy_links_invalidate(struct sy_links *links);       /* The plans are due at once. */

@@ -9,9 +9,6 @@
 
 #define TOKENS_PER_STEP_MAX (UINT64_C(1) << 40)
 #define ABSURD 64 /* A push with this many times the believable tokens is malformed. Its weight is bounded later. */
-/* The root mean square of most models' initial weights. Adapters and output layers often begin at zero, and then their
- * initial values do not say how long an honest first push may be. */
-#define FIRST_RMS 0.02
 
 /* --- announced --- */
 
@@ -179,18 +176,10 @@ static struct sy_answer *arriving(struct sy_core *core, uint32_t local, uint32_t
     return sy_answer_is_arriving(answer) && answer->push.round == round ? answer : NULL;
 }
 
-void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t m, uint64_t round_number,
-                              uint32_t fragment, bool intact, struct sy_measured measured)
+static void receive(struct sy_core *core, uint32_t local, uint32_t m, bool intact, struct sy_measured measured)
 {
-    sy_event(core, now_ns);
-    sy_roster_heard(&core->roster, m);
-    uint32_t local = sy_fragment_local(&core->shard, fragment);
-    struct sy_answer *answer = arriving(core, local, m, round_number);
-    if (answer == NULL) {
-        return;
-    }
     struct sy_round *round = &core->rounds.at[local];
-    sy_links_push_ends(&core->links, m, answer->push.sent_ns, answer->push.bytes);
+    struct sy_answer *answer = &round->answers[m];
     if (!intact || !isfinite(measured.norm) || measured.norm < 0 || measured.is_no_start) {
         const struct sy_member *member = &core->roster.members[m];
         enum dl_verdict verdict = !intact                ? DL_VERDICT_CHECKSUM
@@ -198,21 +187,72 @@ void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t m, 
                                                          : DL_VERDICT_NOT_FINITE;
         core->seed.is_wrong |= intact && measured.is_no_start;
         sy_queue_note(&core->queue, true, "push refused learner=%u uid=%.40s round=%llu fragment=%u verdict=%s",
-                      member->learner, member->uid, (unsigned long long)round_number, fragment,
-                      dl_verdict_name(verdict));
+                      member->learner, member->uid, (unsigned long long)answer->push.round,
+                      sy_fragment_index(&core->shard, local), dl_verdict_name(verdict));
         if (intact) {
             sy_judge_refused(core, m, verdict);
         }
         sy_exchange_refuse(&core->exchange, local, m, verdict);
-    } else {
-        bool is_seed = round->state == SY_ROUND_SEEDING;
-        sy_exchange_received(&core->exchange, local, m);
-        answer->push.norm = measured.norm;
-        answer->push.direction = measured.direction;
-        round->first_norm =
-            fmax(is_seed ? measured.norm : round->first_norm, FIRST_RMS * sqrt((double)measured.elements));
-        if (is_seed) {
-            sy_seed_received(core, local);
+        return;
+    }
+    bool is_seed = round->state == SY_ROUND_SEEDING;
+    sy_exchange_received(&core->exchange, local, m);
+    answer->push.norm = measured.norm;
+    answer->push.direction = measured.direction;
+    round->first_norm = fmax(is_seed ? measured.norm : round->first_norm, sy_guard_first_norm(measured.elements));
+    if (is_seed) {
+        sy_seed_received(core, local);
+    }
+}
+
+void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t m, uint64_t round, uint32_t fragment,
+                              bool intact, struct sy_measured measured)
+{
+    const struct sy_sum single = {.fragment = fragment, .count = 1, .summands = {{.member = m, .round = round}}};
+    sy_core_on_sum_received(core, now_ns, &single, intact, measured);
+}
+
+/* The guard can clear a learner only by its own pushes. */
+bool sy_core_may_sum(const struct sy_core *core, uint32_t m)
+{
+    const struct sy_guard_learner *who = &core->guard.learners[core->roster.members[m].learner];
+    return !who->distrusted && who->refused == 0 && sy_shard_is_seeded(&core->shard);
+}
+
+void sy_core_on_sum_received(struct sy_core *core, int64_t now_ns, const struct sy_sum *sum, bool intact,
+                             struct sy_measured measured)
+{
+    sy_event(core, now_ns);
+    uint32_t local = sy_fragment_local(&core->shard, sum->fragment), awaited = 0;
+    for (const struct sy_summand *one = sum->summands; one < sum->summands + sum->count; one++) {
+        sy_roster_heard(&core->roster, one->member);
+        awaited += arriving(core, local, one->member, one->round) != NULL;
+    }
+    if (awaited < sum->count) {
+        if (awaited > 0) {
+            sy_core_on_sum_lost(core, now_ns, sum);
+        }
+        return;
+    }
+    uint64_t number = sum->count > 1 ? ++core->rounds.sums : 0;
+    for (const struct sy_summand *one = sum->summands; one < sum->summands + sum->count; one++) {
+        struct sy_offered_push *push = &core->rounds.at[local].answers[one->member].push;
+        uint64_t begun_ns = push->sent_ns == 0 ? 0 : push->sent_ns + (uint64_t)one->held_ns;
+        sy_links_push_ends(&core->links, one->member, begun_ns, push->bytes);
+        sy_links_push_shared(&core->links, one->member, sum->count);
+        receive(core, local, one->member, intact, measured);
+        push->sum = number;
+    }
+    sy_settle(core);
+}
+
+void sy_core_on_sum_lost(struct sy_core *core, int64_t now_ns, const struct sy_sum *sum)
+{
+    sy_event(core, now_ns);
+    uint32_t local = sy_fragment_local(&core->shard, sum->fragment);
+    for (const struct sy_summand *one = sum->summands; one < sum->summands + sum->count; one++) {
+        if (arriving(core, local, one->member, one->round) != NULL) {
+            sy_exchange_decide(&core->exchange, local, one->member, DL_VERDICT_ABORTED);
         }
     }
     sy_settle(core);

@@ -48,9 +48,14 @@ void sy_roster_connect(struct sy_roster *roster, uint32_t m, const struct dl_wir
     member->is_leaving = false;
     member->admission = roster->next_admission++;
     member->incarnation = hello->incarnation;
-    member->features = hello->features & (DL_FEATURES | DL_FEATURE_RELAY);
-    if (!is_learner || !dl_sync_is_adaptive(&roster->shard->spec->sync)) {
+    member->features = hello->features & (DL_FEATURES | DL_FEATURES_OF_RELAY);
+    const struct dl_sync_spec *sync = &roster->shard->spec->sync;
+    if (!is_learner || !dl_sync_is_adaptive(sync)) {
         member->features &= ~DL_FEATURE_ADAPTIVE;
+    }
+    /* Only the default rule merges by the mean. Among untrusted learners, each one's vote needs its own push. */
+    if (!sy_is_adaptive(member) || sync->rule < DL_RULE_FAITHFUL || sync->trust == DL_TRUST_OPEN) {
+        member->features &= ~DL_FEATURE_SUMS;
     }
     member->heard_ns = roster->shard->now_ns;
     snprintf(member->pool, sizeof member->pool, "%s", hello->pool);

@@ -37,6 +37,7 @@ struct sy_offered_push {
     int64_t announced_ns;
     double norm;
     const struct sy_direction *direction; /* Owned by the shell, as long as it holds the push. */
+    uint64_t sum;                         /* Equal for pushes that came as one sum; 0: it came by itself. */
     bool was_carried;                     /* It was announced before the open round began. */
     bool is_judged;
     double trimmed, weight; /* As judged. */
@@ -80,7 +81,7 @@ struct sy_rounds {
     const struct sy_shard *shard;
     struct sy_round at[DL_SPEC_FRAGMENTS_MAX];
     uint32_t *pushes_held; /* By member, over all fragments. */
-    uint64_t next_round, orders, merged;
+    uint64_t next_round, orders, merged, sums;
     /* Every PUSH and PUSH_NONE gets exactly one verdict. */
     uint64_t messages, verdicts[DL_VERDICT_COUNT];
     struct sy_round_means means;

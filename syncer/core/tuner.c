@@ -156,7 +156,8 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
         plan.up = DL_MAX(plan.up, choose_codec(work, up, steps));
     }
     double up_steps = transfer_steps(work, plan.up, up);
-    plan.delay_steps = link->rtt_seconds / work->step_seconds + (up_steps + down_steps) / work->fragments;
+    double round_trips = link->shared > 0 ? 2 : 1; /* A relay asks before it adds a push up. */
+    plan.delay_steps = round_trips * link->rtt_seconds / work->step_seconds + (up_steps + down_steps) / work->fragments;
     plan.busy_steps = fmin(fmax(up_steps, down_steps * (plan.on_stream ? LOAD_MAX / LOAD_STREAM : 1)), INTERVAL_MAX);
     plan.steps = plan.busy_steps / LOAD_MAX;
     plan.is_too_slow = plan.steps > (sync->tuned.interval ? SY_SLOWEST_INTERVALS : 1 / LOAD_MAX) * sync->interval;
@@ -281,16 +282,18 @@ static struct sy_tuning plan_job(const struct dl_sync_spec *sync, const struct s
     return tuning;
 }
 
-/* Bytes to and from other sites in one interval. A learner on the stream also needs the deltas of skipped rounds. */
+/* Bytes to and from other sites in one interval. A learner on the stream also needs the deltas of skipped rounds.
+ * Learners whose pushes a relay adds up share those deltas too. */
 static double site_bytes(const struct sy_workload *work, const struct sy_link *links, const struct sy_link_plan *plans,
                          uint32_t count)
 {
     double bytes = 0;
     for (uint32_t i = 0; i < count; i++) {
         const struct sy_link_plan *plan = &plans[i];
+        double own = 1 - links[i].shared;
         double down =
-            plan->on_stream ? stream_bytes(work, plan->down) : transfer_bytes(work, plan->down) / plan->stride;
-        bytes += links[i].is_remote ? transfer_bytes(work, plan->up) / plan->stride + down : 0;
+            plan->on_stream ? own * stream_bytes(work, plan->down) : transfer_bytes(work, plan->down) / plan->stride;
+        bytes += links[i].is_remote ? own * transfer_bytes(work, plan->up) / plan->stride + down : 0;
     }
     return bytes;
 }

@@ -239,7 +239,7 @@ static struct sy_squares plan_steps(struct sy_merge *merge, const struct dl_sync
         struct sy_slice_plan *plan = &merge->slices[s];
         struct sy_momentum momentum = job->momentum;
         bool is_matrix = dl_tensor_is_matrix(&merge->layout->tensors[plan->slice->tensor]);
-        const struct sy_sample sample = {.job = job, .slice = plan->slice, .rule = sync->rule};
+        const struct sy_sample sample = {.job = job, .slice = plan->slice, .rule = sync->rule, .index = s};
         if (sync->rule >= DL_RULE_MEASURED && !plan->is_buffer) {
             struct sy_radial radial = {0};
             bool is_faithful = sync->rule >= DL_RULE_FAITHFUL;

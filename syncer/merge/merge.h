@@ -60,6 +60,7 @@ struct sy_push {
     /* One value per slice of the fragment, by dl_codec_sum_squares over its blocks; finite. */
     const double *sum_squares;
     bool skips_buffers; /* Only its weights are merged: see sy_buffers_accept. */
+    const char *spread; /* `encoded` is a site's sum with this spread, which `sum_squares` include (sum.h). Or NULL. */
 };
 
 /* One merge. */

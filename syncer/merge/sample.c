@@ -89,7 +89,8 @@ struct sy_spread sy_sample_spread(const struct sy_sample *sample, const float *f
             memset(values + block.elements, 0, (DL_BLOCK - block.elements) * sizeof *values);
             add_scaled(mean, values, factors[m]);
             /* The factor is the weight times the share that clipping leaves, and only that share is squared. */
-            push_squares += (double)factors[m] * (double)factors[m] / (push->weight / weights) * block_squares(values);
+            push_squares += (double)factors[m] * (double)factors[m] / (push->weight / weights) * block_squares(values) *
+                            sy_spread_squared(push->spread, sample->index);
         }
         mean_squares += block_squares(mean);
         if (radial != NULL) {

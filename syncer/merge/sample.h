@@ -17,7 +17,18 @@ struct sy_sample {
     const struct dl_slice *slice;
     /* Before DL_RULE_FAITHFUL the blocks are evenly spaced, which in many matrices always hits the same columns. */
     enum dl_merge_rule rule;
+    uint32_t index; /* The slice's place in its fragment. */
 };
+
+/* A site's spread has a character for each slice (sum.h), which stands for a ratio from 1 up in steps of 0.05. */
+#define SY_SPREAD_LEAST '!'
+#define SY_SPREAD_STEPS 20.0
+
+static inline double sy_spread_squared(const char *spread, uint32_t slice)
+{
+    double ratio = spread == NULL ? 1 : 1 + (spread[slice] - SY_SPREAD_LEAST) / SY_SPREAD_STEPS;
+    return ratio * ratio;
+}
 
 /* The ratio is sqrt(sum w |q|^2 / |sum w q|^2) for the pushes q with the normalized weights w: 1 if they are equal, and
  * sqrt(M) if M of equal weight are unrelated. It is clamped to that range, so that pushes which cancel each other

@@ -14,6 +14,7 @@
 #include "common/net/socket.h"
 #include "common/tensor/codec.h"
 #include "syncer/core/admission.h"
+#include "syncer/merge/sum.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
 #include "syncer/server/bookmarks.h"
@@ -25,6 +26,7 @@
 #include "syncer/server/layout.h"
 #include "syncer/server/relayed.h"
 #include "syncer/server/resume.h"
+#include "syncer/server/sums.h"
 #include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
 #include "syncer/server/times.h"
@@ -239,6 +241,9 @@ static enum dl_rc on_push(struct sy_conn *conn, const struct dl_wire_push *annou
         return dl_err_set(err, DL_EPROTO, "push: depends on entry %" PRIu64 " of the tape, %" PRIu64 " have come",
                           announced->tape, conn->tape_received);
     }
+    if (announced->is_held != 0 && (conn->features & DL_FEATURE_SUMS) == 0) {
+        return dl_err_set(err, DL_EPROTO, "push: this job takes no sums");
+    }
     struct sy_incoming *push = NULL;
     enum dl_verdict verdict =
         sy_core_on_push(server->core, server->now_ns, conn->member, announced, expected_bytes(conn, announced));
@@ -251,6 +256,9 @@ static enum dl_rc on_push(struct sy_conn *conn, const struct dl_wire_push *annou
     conn->transfers[conn->transfer_count++] = (struct sy_transfer){
         .id = announced->transfer, .bytes = announced->bytes, .fragment = announced->fragment, .push = push};
     conn->transfer_ns = server->now_ns;
+    if (announced->is_held != 0) {
+        sy_sums_on_push(conn, &conn->transfers[conn->transfer_count - 1]);
+    }
     return DL_OK;
 }
 
@@ -261,7 +269,7 @@ static enum dl_rc chunk_begin(void *context, uint64_t id, uint64_t offset, uint3
 {
     struct sy_conn *conn = context;
     const struct sy_transfer *transfer = find_transfer(conn, id);
-    if (transfer == NULL) {
+    if (transfer == NULL || (transfer->push != NULL && sy_incoming_is_held(transfer->push))) {
         return dl_err_set(err, DL_EPROTO, "chunk of transfer %" PRIu64 ", which is not under way", id);
     }
     uint64_t left = transfer->bytes - transfer->received;
@@ -281,10 +289,14 @@ static enum dl_rc chunk_begin(void *context, uint64_t id, uint64_t offset, uint3
 }
 
 /* All bytes of a push are there: tells the core its norm. */
-static void push_is_complete(struct sy_conn *conn, struct sy_incoming *push)
+static void push_is_complete(struct sy_conn *conn, struct sy_transfer transfer)
 {
     struct sy_server *server = conn->server;
+    struct sy_incoming *push = transfer.push;
     push->complete = true;
+    if (push->summed != NULL) {
+        sy_sum_scale_squares(push->summed->spread, push->slice_squares);
+    }
     sy_times_pushed(server, push->begun_ns);
     struct sy_measured measured = {.norm = sy_incoming_norm(server, push),
                                    .elements = server->fragments->layout->fragments[push->fragment].elements};
@@ -296,6 +308,10 @@ static void push_is_complete(struct sy_conn *conn, struct sy_incoming *push)
         sy_direction_take(push->codec, push->encoded, server->fragments->layout, push->fragment,
                           sy_core_seed(server->core), &push->direction);
         measured.direction = &push->direction;
+    }
+    if (push->summed != NULL) {
+        sy_sums_on_complete(conn, &transfer, measured);
+        return;
     }
     if (push->intact) {
         sy_checkpoint_in_flight(server, push);
@@ -325,9 +341,10 @@ static enum dl_rc chunk_end(void *context, uint64_t id, const uint8_t *data, uin
     }
     transfer->received += bytes;
     if (transfer->received == transfer->bytes) {
+        const struct sy_transfer ended = *transfer;
         *transfer = conn->transfers[--conn->transfer_count];
         if (push != NULL) {
-            push_is_complete(conn, push);
+            push_is_complete(conn, ended);
         }
     }
     return DL_OK;
@@ -355,6 +372,8 @@ static enum dl_rc admit(void *context, enum dl_wire_type type, struct dl_err *er
     case DL_WIRE_LEASE_REQUEST:
     case DL_WIRE_MARKER:
     case DL_WIRE_BOOKMARK:
+    case DL_WIRE_HOLD:
+    case DL_WIRE_SUM:
     case DL_WIRE_HELD:
     case DL_WIRE_RECOVERED:
         return conn->state == SY_CONN_JOINED ? DL_OK
@@ -427,6 +446,9 @@ static enum dl_rc on_learner_message(struct sy_conn *conn, const struct dl_wire_
     if (message->type == DL_WIRE_BOOKMARK) {
         return sy_bookmarks_on_message(conn, &message->as.bookmark, err);
     }
+    if (message->type == DL_WIRE_HOLD || message->type == DL_WIRE_SUM) {
+        return sy_sums_on_message(conn, message, err);
+    }
     if (message->type == DL_WIRE_RECOVERED) {
         on_recovered(conn, &message->as.recovered);
     } else if (message->type == DL_WIRE_META) {
@@ -464,6 +486,8 @@ static enum dl_rc control(void *context, const struct dl_wire_message *message, 
     case DL_WIRE_MARKER:
     case DL_WIRE_TAPE:
     case DL_WIRE_BOOKMARK:
+    case DL_WIRE_HOLD:
+    case DL_WIRE_SUM:
     case DL_WIRE_HELD:
     case DL_WIRE_RECOVERED: return on_learner_message(conn, message, err);
     case DL_WIRE_EVALUATION:

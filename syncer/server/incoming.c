@@ -14,7 +14,7 @@
 bool sy_conn_awaits_push(const struct sy_conn *conn)
 {
     for (uint32_t i = 0; i < conn->transfer_count; i++) {
-        if (conn->transfers[i].push != NULL) {
+        if (conn->transfers[i].push != NULL && !sy_incoming_is_held(conn->transfers[i].push)) {
             return true;
         }
     }
@@ -68,7 +68,8 @@ struct sy_incoming *sy_incoming_new(struct sy_server *server, struct sy_conn *co
                                  .begun_ns = server->now_ns,
                                  .bytes = announced->bytes,
                                  .encoded = encoded,
-                                 .slice_squares = squares};
+                                 .slice_squares = squares,
+                                 .ticket = announced->is_held != 0 ? ++server->incoming->tickets : 0};
     snprintf(push->uid, sizeof push->uid, "%s", conn->uid);
     state->pushes = push;
     server->incoming->bytes += push->bytes;
@@ -76,13 +77,34 @@ struct sy_incoming *sy_incoming_new(struct sy_server *server, struct sy_conn *co
     return push;
 }
 
-void sy_incoming_drop(struct sy_server *server, struct sy_incoming *push)
+static void release_data(struct sy_server *server, struct sy_incoming *push)
 {
-    struct sy_held_fragment *state = &server->fragments->held[sy_local_index(server, push->fragment)];
     struct sy_conn *conn = sy_conn_of_member(server, push->member);
     if (conn != NULL && conn->admission == push->admission) {
         forget_push(conn, push);
     }
+    if (push->summed == NULL || --push->summed->references == 0) {
+        sy_buffers_give(server->buffers, push->encoded);
+        free(push->slice_squares);
+        free(push->summed);
+    }
+}
+
+void sy_incoming_share(struct sy_server *server, struct sy_incoming *push, const struct sy_incoming *carrier)
+{
+    release_data(server, push);
+    push->encoded = carrier->encoded;
+    push->slice_squares = carrier->slice_squares;
+    push->summed = carrier->summed;
+    push->summed->references++;
+    push->direction = carrier->direction;
+    push->complete = true;
+}
+
+void sy_incoming_drop(struct sy_server *server, struct sy_incoming *push)
+{
+    struct sy_held_fragment *state = &server->fragments->held[sy_local_index(server, push->fragment)];
+    release_data(server, push);
     for (struct sy_incoming **at = &state->pushes; *at != NULL; at = &(*at)->next) {
         if (*at == push) {
             *at = push->next;
@@ -90,8 +112,6 @@ void sy_incoming_drop(struct sy_server *server, struct sy_incoming *push)
         }
     }
     server->incoming->bytes -= push->bytes;
-    sy_buffers_give(server->buffers, push->encoded);
-    free(push->slice_squares);
     free(push);
 }
 

@@ -26,6 +26,7 @@
 #include "syncer/server/incoming.h"
 #include "syncer/server/quantize.h"
 #include "syncer/server/replicate.h"
+#include "syncer/server/sums.h"
 #include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
 #include "syncer/server/timer.h"
@@ -130,6 +131,8 @@ static void merge(struct sy_server *server, const struct sy_action *action)
         who->weight = from->weight;
         who->norm = from->norm;
         who->trimmed = from->trimmed;
+        who->sum = from->sum;
+        who->spread = from->sum != 0 ? push->summed->spread : NULL;
         who->skips_buffers = push->is_weights_only || from->weight <= 0 ||
                              !sy_buffers_accept(&state->buffers, task->version, from->facts.base_version);
         tokens += from->merged_tokens;
@@ -300,7 +303,7 @@ static void tell_result(struct sy_server *server, const struct sy_action *action
                  dl_verdict_name((enum dl_verdict)result->verdict));
         /* The verdict "duplicate" is about another push than the one that is kept. */
         if (push != NULL && result->verdict != DL_VERDICT_DUPLICATE && !push->in_task) {
-            sy_incoming_drop(server, push);
+            sy_sums_drop(server, conn, push);
         }
     }
     if (conn != NULL) {

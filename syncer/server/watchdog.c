@@ -16,6 +16,7 @@
 #include "syncer/server/incoming.h"
 #include "syncer/server/relayed.h"
 #include "syncer/server/socket.h"
+#include "syncer/server/sums.h"
 #include "syncer/server/tape.h"
 #include "syncer/server/transmit.h"
 
@@ -118,7 +119,7 @@ void sy_conn_tick(struct sy_conn *conn, int64_t now_ns, const struct sy_core_vie
     }
     if (sy_conn_awaits_push(conn) && now_ns - conn->transfer_ns > timeout_ns) {
         sy_conn_end(conn, SY_LEAVE_LOST, LWS_CLOSE_STATUS_POLICY_VIOLATION, "a push stands still");
-    } else if (sy_relayed_is_overdue(conn, now_ns, PROXY_TIMEOUTS * timeout_ns)) {
+    } else if (sy_relayed_is_overdue(conn, now_ns, PROXY_TIMEOUTS * timeout_ns) || sy_sums_are_overdue(conn, now_ns)) {
         sy_conn_end(conn, SY_LEAVE_LOST, LWS_CLOSE_STATUS_POLICY_VIOLATION, "its relay does not answer");
     } else if (conn->blocked_ns != 0 && now_ns - conn->blocked_ns > timeout_ns / 2) {
         bool is_proxied = conn->credential.holder == DL_HOLDER_SITE;

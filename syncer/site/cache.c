@@ -37,7 +37,7 @@ static struct sy_blob *keep(struct sy_blob *blob)
 
 static struct sy_blob *new_blob(struct sy_cache *cache, const struct dl_wire_update *update)
 {
-    if ((cache->bytes + update->bytes) / 2 > cache->bytes_max) {
+    if (!sy_cache_has_room(cache, update->bytes)) {
         return NULL;
     }
     struct sy_blob *blob = calloc(1, sizeof *blob);

@@ -43,6 +43,7 @@ struct sy_cached_fragment {
 struct sy_cache {       /* Zeroed but for `bytes_max`: empty. */
     uint64_t bytes_max; /* Beyond this, only data that are claimed stay. Beyond twice this, none are taken. */
     uint64_t bytes;
+    uint64_t reserved; /* For pushes that are held (gather.h). They count towards the second limit. */
     uint64_t epoch;   /* The syncer's. */
     uint64_t changes; /* Grows whenever another claim may be able to proceed. */
     LIST_HEAD(sy_blob_list, sy_blob) computing;
@@ -50,6 +51,11 @@ struct sy_cache {       /* Zeroed but for `bytes_max`: empty. */
 };
 
 void sy_cache_release(struct sy_cache *cache); /* Call when no claim is left. */
+
+static inline bool sy_cache_has_room(const struct sy_cache *cache, uint64_t bytes)
+{
+    return (cache->bytes + cache->reserved + bytes) / 2 <= cache->bytes_max;
+}
 
 /* After a rollback or a failover, a version number can stand for other data. So a new epoch drops the deltas, and the
  * versions that the syncer no longer has. The others stay: they are checked against the content hash when served. */

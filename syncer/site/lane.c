@@ -1,7 +1,9 @@
-/* Passes a learner's messages on, and turns the syncer's announcements into the updates that it expects (lane.h). */
+/* Passes a learner's messages on, turns the syncer's announcements into the updates that it expects, and leaves its
+ * pushes to gather.c (lane.h). */
 #include "syncer/site/lane.h"
 
 #include <inttypes.h>
+#include <string.h>
 
 #include "common/mem.h"
 #include "common/tensor/codec.h"
@@ -28,14 +30,21 @@ struct sy_lane {
     uint64_t epoch;
     struct sy_lane_terms terms;
     TAILQ_HEAD(delivery_list, delivery) deliveries; /* Oldest first, and at most one per fragment. */
+    struct sy_gather *gather;
+    struct sy_sender sender;
+    uint8_t *tensors; /* Those of HELLO, until WELCOME. */
+    size_t tensors_bytes;
+    bool has_gathered, is_parting;
+    struct dl_wire_goodbye goodbye;
     struct dl_wire_message message;
 };
 
-struct sy_lane *sy_lane_new(struct sy_cache *cache, sy_lane_send *send, void *context)
+struct sy_lane *sy_lane_new(struct sy_gather *gather, sy_lane_send *send, void *context)
 {
     struct sy_lane *lane = calloc(1, sizeof *lane);
     if (lane != NULL) {
-        lane->cache = cache;
+        lane->gather = gather;
+        lane->cache = gather->cache;
         lane->send = send;
         lane->context = context;
         TAILQ_INIT(&lane->deliveries);
@@ -61,6 +70,8 @@ void sy_lane_free(struct sy_lane *lane)
         next = TAILQ_NEXT(delivery, others);
         end_delivery(lane, delivery);
     }
+    sy_gather_leave(&lane->sender);
+    free(lane->tensors);
     free(lane);
 }
 
@@ -71,6 +82,9 @@ struct sy_lane_terms sy_lane_terms(const struct sy_lane *lane)
 
 static enum dl_rc check_epoch(const struct sy_lane *lane, struct dl_err *err)
 {
+    if (lane->has_gathered && lane->sender.gather == NULL) {
+        return dl_err_set(err, DL_EGONE, "another connection has taken this one's place");
+    }
     return !lane->is_relayed || lane->epoch == lane->cache->epoch
                ? DL_OK
                : dl_err_set(err, DL_EGONE, "the syncer has restarted");
@@ -161,7 +175,13 @@ static enum dl_rc on_hello(struct sy_lane *lane, size_t size, struct dl_err *err
     if ((hello->features & DL_FEATURE_OPTIONS) == 0) {
         return DL_AGAIN;
     }
-    hello->features = (hello->features & DL_FEATURES) | DL_FEATURE_RELAY;
+    free(lane->tensors);
+    lane->tensors = hello->tensors_bytes > 0 ? malloc(hello->tensors_bytes) : NULL;
+    lane->tensors_bytes = lane->tensors != NULL ? hello->tensors_bytes : 0;
+    if (lane->tensors != NULL) {
+        memcpy(lane->tensors, hello->tensors, hello->tensors_bytes);
+    }
+    hello->features = (hello->features & DL_FEATURES) | DL_FEATURES_OF_RELAY;
     return send_message(lane, SY_TOWARD_SYNCER, size, err);
 }
 
@@ -174,7 +194,17 @@ static enum dl_rc on_welcome(struct sy_lane *lane, size_t size, struct dl_err *e
     if (lane->is_relayed) {
         sy_cache_on_welcome(lane->cache, welcome);
     }
-    welcome->features &= ~DL_FEATURE_RELAY;
+    if (lane->is_relayed && (welcome->features & DL_FEATURE_SUMS) != 0) {
+        /* If this fails, the learner's pushes pass. It reports another layout itself. */
+        const struct dl_bytes_view tensors = {lane->tensors, lane->tensors_bytes};
+        if (sy_gather_join(lane->gather, &lane->sender, welcome, tensors, err) == DL_ENOMEM) {
+            return DL_ENOMEM;
+        }
+        lane->has_gathered = lane->sender.gather != NULL;
+    }
+    free(dl_take(lane->tensors));
+    lane->tensors_bytes = 0;
+    welcome->features &= ~DL_FEATURES_OF_RELAY;
     welcome->session = 0;
     return send_message(lane, SY_TOWARD_LEARNER, size, err);
 }
@@ -226,6 +256,42 @@ static enum dl_rc on_chunk(struct sy_lane *lane, const uint8_t *message, size_t 
     return DL_AGAIN;
 }
 
+static enum dl_rc on_push_chunk(struct sy_lane *lane, const uint8_t *message, size_t size, struct dl_err *err)
+{
+    const uint8_t *prefix = message + DL_WIRE_HEADER_BYTES;
+    struct sy_chunk chunk = {.data = message + CHUNK_HEAD_BYTES, .bytes = (uint32_t)(size - CHUNK_HEAD_BYTES)};
+    dl_wire_chunk_prefix(prefix, &chunk.transfer, &chunk.offset);
+    if (!sy_gather_holds(&lane->sender, chunk.transfer)) {
+        return DL_AGAIN;
+    }
+    enum dl_rc rc = dl_wire_chunk_verify(message, prefix, chunk.data, chunk.bytes, err);
+    return rc == DL_OK ? sy_gather_on_chunk(&lane->sender, chunk, err) : rc;
+}
+
+static enum dl_rc on_push_message(struct sy_lane *lane, size_t size, struct dl_err *err)
+{
+    struct dl_wire_message *message = &lane->message;
+    if (message->type == DL_WIRE_HOLD) {
+        sy_gather_on_hold(&lane->sender, &message->as.hold);
+        return DL_OK;
+    }
+    if (message->type == DL_WIRE_PUSH) {
+        message->as.push.is_held = sy_gather_on_push(&lane->sender, &message->as.push);
+        return message->as.push.is_held != 0 ? send_message(lane, SY_TOWARD_SYNCER, size, err) : DL_AGAIN;
+    }
+    sy_gather_observe(&lane->sender, message);
+    lane->is_parting |= message->type == DL_WIRE_GOODBYE;
+    lane->goodbye = message->type == DL_WIRE_GOODBYE ? message->as.goodbye : lane->goodbye;
+    return message->type == DL_WIRE_GOODBYE ? DL_OK : DL_AGAIN;
+}
+
+static bool concerns_pushes(enum sy_toward toward, enum dl_wire_type type)
+{
+    return toward == SY_TOWARD_LEARNER
+               ? type == DL_WIRE_PULL || type == DL_WIRE_HOLD
+               : type == DL_WIRE_META || type == DL_WIRE_PUSH || type == DL_WIRE_PUSH_NONE || type == DL_WIRE_GOODBYE;
+}
+
 static enum dl_rc inspect(struct sy_lane *lane, enum sy_toward toward, const uint8_t *message, size_t size,
                           struct dl_err *err)
 {
@@ -235,17 +301,22 @@ static enum dl_rc inspect(struct sy_lane *lane, enum sy_toward toward, const uin
         header.payload_bytes != size - DL_WIRE_HEADER_BYTES) {
         return DL_AGAIN;
     }
-    if (toward == SY_TOWARD_LEARNER && header.type == DL_WIRE_CHUNK) {
-        return on_chunk(lane, message, size, err);
+    bool gathers = lane->sender.gather != NULL, is_about_pushes = gathers && concerns_pushes(toward, header.type);
+    if (header.type == DL_WIRE_CHUNK) {
+        return toward == SY_TOWARD_LEARNER ? on_chunk(lane, message, size, err)
+               : gathers                   ? on_push_chunk(lane, message, size, err)
+                                           : DL_AGAIN;
     }
-    if (toward == SY_TOWARD_SYNCER ? header.type != DL_WIRE_HELLO
-                                   : header.type != DL_WIRE_WELCOME && header.type != DL_WIRE_UPDATE) {
+    if (!is_about_pushes &&
+        (toward == SY_TOWARD_SYNCER ? header.type != DL_WIRE_HELLO
+                                    : header.type != DL_WIRE_WELCOME && header.type != DL_WIRE_UPDATE)) {
         return DL_AGAIN;
     }
     const uint8_t *payload = message + DL_WIRE_HEADER_BYTES;
     enum dl_rc rc = dl_wire_verify(message, payload, header.payload_bytes, err);
     rc = rc == DL_OK ? dl_wire_decode(header.type, payload, header.payload_bytes, &lane->message, err) : rc;
     return rc != DL_OK                      ? rc
+           : is_about_pushes                ? on_push_message(lane, size, err)
            : header.type == DL_WIRE_HELLO   ? on_hello(lane, size, err)
            : header.type == DL_WIRE_WELCOME ? on_welcome(lane, size, err)
                                             : on_update(lane, err);
@@ -323,4 +394,37 @@ enum dl_rc sy_lane_turn(struct sy_lane *lane, bool has_room, struct dl_err *err)
         }
     }
     return has_computed ? DL_OK : DL_AGAIN;
+}
+
+/* --- sending pushes ----------------------------------------------------------------------------------------------- */
+
+enum dl_rc sy_lane_turn_up(struct sy_lane *lane, bool has_room, struct dl_err *err)
+{
+    struct sy_chunk chunk;
+    uint8_t head[CHUNK_HEAD_BYTES];
+    if (check_epoch(lane, err) != DL_OK) {
+        return DL_EGONE;
+    }
+    switch (lane->has_gathered ? sy_gather_next(&lane->sender, has_room, &lane->message, &chunk) : SY_OUT_NOTHING) {
+    case SY_OUT_MESSAGE:
+        return send_message(lane, SY_TOWARD_SYNCER, DL_SUMMANDS_BYTES_MAX + sizeof lane->message.as.sum, err);
+    case SY_OUT_CHUNK:
+        dl_wire_chunk_head(chunk.transfer, chunk.offset, chunk.data, chunk.bytes, head);
+        lane->send(lane->context, SY_TOWARD_SYNCER,
+                   (struct sy_message_parts){head, chunk.data, sizeof head, chunk.bytes});
+        return DL_OK;
+    case SY_OUT_NOTHING: break;
+    }
+    if (!lane->is_parting || !sy_gather_is_settled(&lane->sender)) {
+        return DL_AGAIN;
+    }
+    lane->is_parting = false;
+    lane->message.type = DL_WIRE_GOODBYE;
+    lane->message.as.goodbye = lane->goodbye;
+    return send_message(lane, SY_TOWARD_SYNCER, sizeof lane->goodbye, err);
+}
+
+bool sy_lane_is_parting(const struct sy_lane *lane)
+{
+    return lane->is_parting;
 }

@@ -1,14 +1,14 @@
 /* sy_lane: the messages of one learner and one shard on their way through a site's relay.
  *
- * Each learner keeps its own connection to the syncer, and its messages pass unchanged. Only updates differ: the
- * syncer announces them, and the lane serves their data from the cache (common/wire/relay.h). The lane makes up no
- * verdict or version, so its loss is that of a connection.
+ * Each learner keeps its own connection to the syncer, and its messages pass unchanged. Only the data of updates and
+ * pushes differ (common/wire/relay.h): the first come from the cache, and the second are added to those of other lanes.
+ * The lane makes up no verdict or version, so its loss is that of a connection.
  *
- * Pure except for malloc. All lanes of a cache are used by one thread at a time. After an error, free the lane. */
+ * Pure except for malloc. All lanes of a shard are used by one thread at a time. After an error, free the lane. */
 #ifndef DL_SYNCER_SITE_LANE_H
 #define DL_SYNCER_SITE_LANE_H
 
-#include "syncer/site/cache.h"
+#include "syncer/site/gather.h"
 
 struct sy_lane; /* Opaque. */
 
@@ -26,8 +26,8 @@ struct sy_lane_terms { /* From WELCOME; zero before it. */
     uint32_t timeout_ms;
 };
 
-struct sy_lane *sy_lane_new(struct sy_cache *cache, sy_lane_send *send, void *context); /* NULL: no memory. */
-void sy_lane_free(struct sy_lane *lane);                                                /* NULL is fine. */
+struct sy_lane *sy_lane_new(struct sy_gather *gather, sy_lane_send *send, void *context); /* NULL: no memory. */
+void sy_lane_free(struct sy_lane *lane);                                                  /* NULL is fine. */
 struct sy_lane_terms sy_lane_terms(const struct sy_lane *lane);
 
 /* Takes a whole message. DL_EPROTO, DL_ECORRUPT, DL_ENOMEM; DL_EGONE: another syncer has taken this one's place. */
@@ -36,5 +36,9 @@ DL_MUST_CHECK enum dl_rc sy_lane_receive(struct sy_lane *lane, enum sy_toward to
 /* Asks the syncer for what is missing, and sends the learner one more part of an update if `has_room`. Call it after
  * every message and change of the cache. DL_OK: call again. DL_AGAIN: nothing could be done. Errors as above. */
 DL_MUST_CHECK enum dl_rc sy_lane_turn(struct sy_lane *lane, bool has_room, struct dl_err *err);
+/* The same for the pushes that are held, and the way to the syncer. Time can make them due, too. */
+DL_MUST_CHECK enum dl_rc sy_lane_turn_up(struct sy_lane *lane, bool has_room, struct dl_err *err);
+/* Whether the learner's GOODBYE waits behind its pushes. Nothing more may be read from it meanwhile. */
+bool sy_lane_is_parting(const struct sy_lane *lane);
 
 #endif

@@ -22,6 +22,7 @@
 #define WELCOME_MS 60000 /* Only a backstop: the learner gives up sooner. */
 #define TICK_MS 250
 #define DOWN_QUEUE_BYTES (4u << 20) /* Above a chunk from the cache, so that a slow learner holds up no fetch. */
+#define CONTROL_QUEUE_BYTES 16384
 #define BLOCKED_TIMEOUTS 4          /* A sharded trainer stops reading while it applies updates. */
 
 struct sy_passage {
@@ -34,6 +35,7 @@ struct sy_passage {
     struct sy_window window;           /* What waits in the learner's socket lies in front of its control messages. */
     int64_t now_ns, heard_ns, told_ns; /* When the syncer's bytes last came, and the learner was last sent some. */
     bool has_moved;
+    size_t sum_bytes; /* So much may be queued for the syncer while a sum's chunk is. */
     struct sy_leg learner, syncer;
     struct dl_wire_message resume;
 };
@@ -45,6 +47,12 @@ static void send_message(void *context, enum sy_toward toward, struct sy_message
         dl_backlog_add(&passage->session.backlog, message.head, message.head_bytes, message.rest, message.rest_bytes);
     }
     sy_leg_queue(toward == SY_TOWARD_SYNCER ? &passage->syncer : &passage->learner, DL_WS_BINARY, message);
+}
+
+static void lock(struct sy_passage *passage)
+{
+    pthread_mutex_lock(&passage->shard->lock);
+    passage->shard->gather.now_ns = dl_now_ns();
 }
 
 static void unlock(struct sy_passage *passage)
@@ -113,7 +121,7 @@ static enum dl_rc on_message(struct sy_passage *passage, enum sy_toward toward, 
         return on_resume(passage, bytes, message->size, err);
     }
     passage->session.received += toward == SY_TOWARD_LEARNER;
-    pthread_mutex_lock(&passage->shard->lock);
+    lock(passage);
     enum dl_rc rc = sy_lane_receive(passage->lane, toward, bytes, message->size, err);
     unlock(passage);
     if (passage->session.state == WK_NET_SESSION_NONE) {
@@ -150,9 +158,11 @@ static enum dl_rc forward(struct sy_passage *passage, enum sy_toward toward, str
     return opcode == DL_WS_CLOSE ? dl_err_set(err, DL_ENET, "the connection was closed") : DL_OK;
 }
 
+/* A sum's chunk does not hold the learner up, or its next push would miss the others'. */
 static bool takes_from_learner(const struct sy_passage *passage)
 {
-    return sy_leg_queued(&passage->syncer) == 0 && !is_resuming(passage);
+    return sy_leg_queued(&passage->syncer) <= passage->sum_bytes && !is_resuming(passage) &&
+           !sy_lane_is_parting(passage->lane);
 }
 
 static bool takes_from_syncer(const struct sy_passage *passage)
@@ -160,12 +170,18 @@ static bool takes_from_syncer(const struct sy_passage *passage)
     return sy_leg_queued(&passage->learner) < DOWN_QUEUE_BYTES;
 }
 
-static enum dl_rc serve_updates(struct sy_passage *passage, struct dl_err *err)
+static enum dl_rc turn_lane(struct sy_passage *passage, struct dl_err *err)
 {
-    pthread_mutex_lock(&passage->shard->lock);
+    bool has_room = sy_leg_queued(&passage->syncer) == 0;
+    lock(passage);
     enum dl_rc rc = sy_lane_turn(passage->lane, sy_leg_queued(&passage->learner) == 0, err);
-    unlock(passage);
     passage->has_moved |= rc == DL_OK;
+    rc = rc == DL_OK || rc == DL_AGAIN ? sy_lane_turn_up(passage->lane, has_room, err) : rc;
+    passage->has_moved |= rc == DL_OK;
+    unlock(passage);
+    if (has_room) {
+        passage->sum_bytes = rc == DL_OK ? sy_leg_queued(&passage->syncer) + CONTROL_QUEUE_BYTES : 0;
+    }
     return rc == DL_AGAIN ? DL_OK : rc;
 }
 
@@ -217,7 +233,7 @@ static enum dl_rc turn(struct sy_passage *passage, struct dl_err *err)
     sy_window_adjust(&passage->window, passage->learner.stream.fd, now_ns);
     enum dl_rc rc = takes_from_learner(passage) ? forward(passage, SY_TOWARD_SYNCER, err) : DL_OK;
     rc = rc == DL_OK && takes_from_syncer(passage) ? forward(passage, SY_TOWARD_LEARNER, err) : rc;
-    rc = rc == DL_OK && !is_resuming(passage) ? serve_updates(passage, err) : rc;
+    rc = rc == DL_OK && !is_resuming(passage) ? turn_lane(passage, err) : rc;
     rc = rc == DL_OK ? watch(passage, err) : rc;
     if (passage->learner.out.failed || passage->syncer.out.failed) {
         return dl_err_set(err, DL_ENOMEM, "no memory for the messages that wait");
@@ -235,13 +251,13 @@ static enum dl_rc pump(struct sy_passage *passage, struct dl_err *err)
     struct sy_site_shard *shard = passage->shard;
     passage->now_ns = passage->heard_ns = passage->told_ns = dl_now_ns();
     sy_window_init(&passage->window, passage->learner.stream.fd, passage->now_ns);
-    pthread_mutex_lock(&shard->lock);
+    lock(passage);
     LIST_INSERT_HEAD(&shard->passages, passage, others);
     unlock(passage);
     enum dl_rc rc;
     while ((rc = turn(passage, err)) == DL_OK && await_work(passage)) {
     }
-    pthread_mutex_lock(&shard->lock);
+    lock(passage);
     LIST_REMOVE(passage, others);
     sy_lane_free(dl_take(passage->lane));
     unlock(passage);
@@ -293,7 +309,7 @@ static enum dl_rc serve(const struct sy_site *site, struct sy_passage *passage, 
         return DL_OK;
     }
     passage->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    passage->lane = passage->wake_fd >= 0 ? sy_lane_new(&passage->shard->cache, send_message, passage) : NULL;
+    passage->lane = passage->wake_fd >= 0 ? sy_lane_new(&passage->shard->gather, send_message, passage) : NULL;
     if (passage->lane == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory or file descriptor for another connection");
     }

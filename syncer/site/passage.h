@@ -12,6 +12,7 @@ struct sy_site_shard {
     struct sy_route route;
     pthread_mutex_t lock; /* Guards the rest, and every call on a lane. */
     struct sy_cache cache;
+    struct sy_gather gather;
     uint64_t changes_told; /* The cache's count when the passages were last woken. */
     LIST_HEAD(sy_passage_list, sy_passage) passages;
 };

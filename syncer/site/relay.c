@@ -115,6 +115,7 @@ static enum dl_rc add_shards(struct sy_site_relay *relay, const struct sy_site_r
         struct sy_site_shard *shard = &relay->site.shards[relay->site.shard_count++];
         pthread_mutex_init(&shard->lock, NULL);
         shard->cache.bytes_max = options->cache_bytes_max / count;
+        shard->gather.cache = &shard->cache;
         shard->route = (struct sy_route){.endpoint = endpoints[i], .tls = relay->client_tls, .token = relay->token};
         rc = wk_proxy_find(endpoints[i].host, endpoints[i].tls, &shard->route.proxy, err);
         rc = rc == DL_OK ? dl_credential_server(relay->token, shard->route.server.fingerprint, err) : rc;
@@ -125,6 +126,7 @@ static enum dl_rc add_shards(struct sy_site_relay *relay, const struct sy_site_r
 static void release(struct sy_site_relay *relay)
 {
     for (uint32_t i = 0; i < relay->site.shard_count; i++) {
+        sy_gather_release(&relay->site.shards[i].gather);
         sy_cache_release(&relay->site.shards[i].cache);
         pthread_mutex_destroy(&relay->site.shards[i].lock);
     }

@@ -217,9 +217,9 @@ enum dl_rc sy_store_db_check_epoch(struct sy_store *store, struct dl_err *err)
 static enum dl_rc write_participants(struct sy_store *store, const struct sy_store_commit *commit, struct dl_err *err)
 {
     AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc =
-        prepare(store, "INSERT OR REPLACE INTO participants VALUES(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-                &statement, err);
+    enum dl_rc rc = prepare(
+        store, "INSERT OR REPLACE INTO participants VALUES(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+        &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < commit->participant_count; i++) {
         const struct sy_store_participant *who = &commit->participants[i];
         bind_u64(statement, 1, commit->fragment);
@@ -238,6 +238,8 @@ static enum dl_rc write_participants(struct sy_store *store, const struct sy_sto
         bind_u64(statement, 14, who->facts.cursor);
         sqlite3_bind_double(statement, 15, who->trimmed);
         bind_u64(statement, 16, who->skips_buffers);
+        bind_u64(statement, 17, who->sum);
+        bind_text(statement, 18, who->spread != NULL ? who->spread : "");
         rc = run(store, statement, "writing participants", err);
     }
     return rc;

@@ -176,6 +176,8 @@ struct sy_store_participant {
     double weight, norm;
     double trimmed; /* Share of the push's length that was not merged. */
     bool skips_buffers;
+    uint64_t sum;       /* Equal for the pushes that a site's relay has added up; 0: it came by itself. */
+    const char *spread; /* That sum's (syncer/merge/sum.h), or NULL. Borrowed. */
 };
 
 struct sy_store_content { /* What a file that is begun will hold. */

@@ -95,7 +95,8 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
                                                .weight = input->who.weight,
                                                .trimmed = input->who.trimmed,
                                                .sum_squares = input->slice_squares,
-                                               .skips_buffers = input->who.skips_buffers};
+                                               .skips_buffers = input->who.skips_buffers,
+                                               .spread = input->who.spread};
     }
     const struct dl_sync_spec *sync = &pipeline->options.spec->sync;
     struct sy_outer_state outer = sy_outer_state_in(sync, current->padded, current->state, current->residual);

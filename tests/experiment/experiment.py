@@ -93,7 +93,7 @@ class Experiment:
         run = {"mode": name, "steps": options.steps or mode.steps, "seed": seed, **point._asdict(), "changes": changes}
         job = job_of(mode, run["steps"], seed, point)
         merge(job["spec"], changes)
-        published = [one for one in self.published.get(name, {}).get("runs", []) if "halfway" in one]
+        published = [{"beta1": mode.beta1} | one for one in self.published.get(name, {}).get("runs", [])]
         for earlier in [*published, *map(json.loads, options.runs.read_text().splitlines())]:
             if key_of(earlier) == key_of(run):
                 return earlier
@@ -142,15 +142,16 @@ class Experiment:
         all_reduce = 4 * (mode.learners - 1) * runs[0]["parameters"] * runs[0]["steps"]
         row = {"name": f"val_loss_{name}", "value": mean(runs, "loss"), "unit": "nats", "method": mode.text,
                "spread": max(losses) - min(losses), **point_of(runs[0])._asdict(), "runs": runs,
-               "halfway": mean(runs, "halfway"),
                "traffic_saving": 1 if mode.together else all_reduce / mean(runs, "bytes"),
                "bytes_per_token": (all_reduce if mode.together else mean(runs, "bytes")) / mean(runs, "tokens"),
                "syncs": runs[0]["steps"] if mode.together else mean(runs, "syncs"),
                "tried": [{key: run[key] for key in (*Point._fields, "loss")} for run in self.search(name)]}
-        row |= {key: mean(runs, key) for key in ("accuracy", "expert_load_min", "expert_load_max") if key in runs[0]}
+        row |= {key: mean(runs, key) for key in ("halfway", "accuracy", "expert_load_min", "expert_load_max")
+                if all(key in run for run in runs)}
         if baseline:
-            row |= {"ratio_to": baseline["name"], "ratio": row["value"] / baseline["value"],
-                    "halfway_ratio": row["halfway"] / baseline["halfway"]}
+            row |= {"ratio_to": baseline["name"], "ratio": row["value"] / baseline["value"]}
+            if "halfway" in row and "halfway" in baseline:
+                row["halfway_ratio"] = row["halfway"] / baseline["halfway"]
             if mode.scavengers:
                 row["time_ratio"] = mean(runs, "seconds") / mean(baseline["runs"], "seconds")
         if name not in self.rows or seeds > len(self.rows[name]["runs"]):

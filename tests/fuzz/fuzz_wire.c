@@ -28,7 +28,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         check_header(data + 1, size - 1);
         return 0;
     }
-    if (type > DL_WIRE_BOOKMARK || type == DL_WIRE_CHUNK ||
+    if (type > DL_WIRE_SUM || type == DL_WIRE_CHUNK ||
         dl_wire_decode(type, data + 1, size - 1, &message, &err) != DL_OK) {
         return 0;
     }

@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
-"""The learners of a site share their updates through a relay, and do without it when it is away."""
+"""The learners of a site share their updates and pushes through a relay, and do without it when it is away."""
 import array
+import contextlib
 import json
 import pathlib
+import sqlite3
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
@@ -41,6 +43,7 @@ def test_updates_and_joins_cross_the_link_once(build):
         home.ask("kill", "lab", "learner", 501)
         wait(lambda: home.learner(501)["uid"].endswith(".2"), 60, "the replacement")
         home.await_merge(501)
+        await_sums(home, 3)
         home.finish("lab")
         check_models(home, 4)
         status = json.loads(home.read("run/report.json"))["status"]
@@ -48,6 +51,52 @@ def test_updates_and_joins_cross_the_link_once(build):
         # Without the relay it is four models and three of each delta.
         most = 2 * 4 * FRAGMENT_BYTES + 1.5 * status["round"] * DELTA_BYTES
         check(4 * FRAGMENT_BYTES < sent < most, f"the site was sent {sent} bytes in {status['round']} rounds")
+        pushed = next(site["bytesIn"] for site in status["sites"] if site["site"] == "lab")
+        merged = sum(rows(home, "SELECT count(*) FROM participants WHERE learner >= 500", shard)[0][0] for shard in (0, 1))
+        check(0 < pushed < 0.75 * merged * DELTA_BYTES, f"the site sent {pushed} bytes for {merged} pushes")
+
+
+def rows(home, query, shard=0):
+    with contextlib.closing(sqlite3.connect(f"file:{home.folder}/run/state/shard-{shard}/tape.db?mode=ro", uri=True)) as tape:
+        return tape.execute(query).fetchall()
+
+
+def await_sums(home, learners):
+    """Waits for three more versions that were each made with one sum of so many learners."""
+    query = f"SELECT 1 FROM participants WHERE sum > 0 GROUP BY fragment, version, sum HAVING count(*) = {learners}"
+    before = len(rows(home, query))
+    wait(lambda: len(rows(home, query)) >= before + 3, 90, f"sums of {learners} pushes")
+
+
+def test_a_site_pushes_one_sum_and_the_run_replays(build):
+    """The built-in trainer, through the loss of a learner and of the relay."""
+    made = job(interval=8, fragments=1, warmup={"steps": 0}, finishSeconds=60)
+    made["spec"]["syncer"] = {"shards": 1, "keepPushes": True}
+    made["spec"]["training"]["model"] |= {"width": 48, "heads": 3, "layers": 1}
+    with Home(build, made) as home:
+        home.listen()
+        home.await_merge(0)
+        link, address = Relay(home.address), free_address()
+        home.callback(link.close)
+        home.invite("lab", "--learners", 3, "--url", link.address)
+        relay = home.start_relay("lab", address)
+        home.join("lab", "--learners", "3", "--url", home.address, prefix=["env", f"DILOCO_RELAY=wss://{address}"])
+        await_sums(home, 3)
+        home.ask("kill", "lab", "learner", 501)
+        wait(lambda: home.learner(501)["uid"].endswith(".2"), 60, "the replacement")
+        await_sums(home, 3)
+        relay.kill()
+        relay.wait()
+        home.start_relay("lab", address)
+        await_sums(home, 3)
+        home.finish("lab")
+        check(not rows(home, "SELECT * FROM coverage_faults"), "data were lost or counted twice")
+        check(not rows(home, "SELECT 1 FROM participants GROUP BY uid, nonce, fragment, base_version HAVING count(*) > 1"),
+              "work was merged twice")
+        spreads = {character for spread, in rows(home, "SELECT spread FROM participants") for character in spread}
+        check("!" < max(spreads) <= "0", f"the spreads {spreads} are not those of three different pushes")
+        for options in ((), ("--verify-only",)):
+            home.ask("replay", "run", "--quiet", *options)
 
 
 def test_learners_outlast_their_relay_and_return_to_it(build):
@@ -107,5 +156,6 @@ def test_a_lone_learner_has_no_relay_port(build):
 
 
 if __name__ == "__main__":
-    main([test_updates_and_joins_cross_the_link_once, test_learners_outlast_their_relay_and_return_to_it,
+    main([test_updates_and_joins_cross_the_link_once, test_a_site_pushes_one_sum_and_the_run_replays,
+          test_learners_outlast_their_relay_and_return_to_it,
           test_the_relay_resumes_a_session_that_is_cut, test_a_lone_learner_has_no_relay_port])

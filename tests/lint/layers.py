@@ -27,7 +27,8 @@ MAY = {
     "syncer/net": ("common",),
     "syncer/gateway": ("common", "syncer/net/listen.h"),
     # The relay reaches the job as a learner does.
-    "syncer/site": ("common", "syncer/net/listen.h", "syncer/gateway/window.h", "worker/link/net/proxy.h",
+    "syncer/site": ("common", "syncer/core/guard.h", "syncer/merge", "syncer/net/listen.h", "syncer/gateway/window.h",
+                    "worker/link/net/proxy.h",
                     "worker/link/net/resolve.h", "worker/link/net/session.h", "worker/link/net/stream.h",
                     "worker/link/net/upgrade.h"),
     "syncer/export": ("common", "syncer/store", "syncer/net/listen.h"),
@@ -90,7 +91,7 @@ ORDER = {
         "server", "seats", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
         "timer", "cpu", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
         "checkpoint", "final_upload", "history",
-        "conn", "weights_only", "quantize", "relayed", "transmit", "resume",
+        "conn", "weights_only", "quantize", "relayed", "transmit", "sums", "resume",
         "access", "admission", "watchdog", "replicate", "takeover",
         "bookmarks", "inbound", "rounds", "reader", "ending",
         "status", "metrics", "pages", "http", "health",
@@ -119,6 +120,7 @@ LINK_WRITERS = {
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
         "syncer/failover/election.c", "syncer/failover/record.c", "syncer/site/cache.c", "syncer/site/lane.c",
+        "syncer/site/gather.c", "syncer/site/screen.c",
         "operator/reconcile", "operator/render", "sim")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}

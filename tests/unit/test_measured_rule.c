@@ -62,7 +62,7 @@ static void test_a_large_slice_is_sampled_from_end_to_end(void)
     for (uint64_t i = slice.count / 2; i < slice.count; i++) {
         theta[i] = 2;
     }
-    const struct sy_sample sample = {&(struct sy_merge_job){.theta = theta}, &slice, DL_RULE_DEFAULT};
+    const struct sy_sample sample = {&(struct sy_merge_job){.theta = theta}, &slice, DL_RULE_DEFAULT, 0};
     CU_ASSERT_DOUBLE_EQUAL(sy_sample_parameters(&sample), 2.0 * (double)slice.count, 1);
 }
 
@@ -75,7 +75,7 @@ static void test_the_sample_reads_all_columns(void)
     for (uint64_t i = 0; i < slice.count; i++) {
         theta[i] = i % COLUMNS < DL_BLOCK ? 0 : 2;
     }
-    struct sy_sample sample = {&(struct sy_merge_job){.theta = theta}, &slice, DL_RULE_FAITHFUL};
+    struct sy_sample sample = {&(struct sy_merge_job){.theta = theta}, &slice, DL_RULE_FAITHFUL, 0};
     CU_ASSERT_DOUBLE_EQUAL(sy_sample_parameters(&sample) / (double)slice.count, 3, 0.3);
     sample.rule = DL_RULE_COMPACT; /* Its tapes must still replay. */
     CU_ASSERT_EQUAL(sy_sample_parameters(&sample), 0);
@@ -142,7 +142,7 @@ static void test_pretrained_weights_must_keep_moving(void)
     const struct dl_slice slice = {.count = 40 * DL_BLOCK + 7};
     DL_AUTO_FREE float *theta = floats(41 * DL_BLOCK);
     const struct sy_merge_job job = {.theta = theta};
-    const struct sy_sample sample = {&job, &slice, DL_RULE_DEFAULT};
+    const struct sy_sample sample = {&job, &slice, DL_RULE_DEFAULT, 0};
     uint64_t state = 1;
     CU_ASSERT_FALSE(sy_sample_looks_trained(&sample)); /* Zeros. */
     for (uint64_t i = 0; i < slice.count; i++) {

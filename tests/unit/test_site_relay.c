@@ -43,6 +43,7 @@ static struct world {
     uint32_t features_asked;
 } world;
 
+static struct sy_gather gather = {.cache = &world.cache};
 static struct dl_wire_message message;
 static struct dl_err err;
 
@@ -253,7 +254,7 @@ static enum dl_rc from_syncer(struct learner *learner)
 static void connect_with(struct learner *learner, uint32_t features)
 {
     cut(learner);
-    learner->lane = sy_lane_new(&world.cache, on_send, learner);
+    learner->lane = sy_lane_new(&gather, on_send, learner);
     message = (struct dl_wire_message){.type = DL_WIRE_WELCOME};
     struct dl_wire_welcome *welcome = &message.as.welcome;
     *welcome = (struct dl_wire_welcome){.epoch = world.epoch,
@@ -569,7 +570,7 @@ static void test_the_learner_sees_neither_the_feature_nor_the_session(void)
     struct learner *learner = &world.learners[0];
     CU_ASSERT(learner->welcome.features == DL_FEATURE_OPTIONS && learner->welcome.session == 0);
     CU_ASSERT(sy_lane_terms(learner->lane).session == 7 && sy_lane_terms(learner->lane).timeout_ms == 9);
-    static const uint32_t offered[][2] = {{0, 0}, {DL_FEATURES | 1u << 30, DL_FEATURES | DL_FEATURE_RELAY}};
+    static const uint32_t offered[][2] = {{0, 0}, {DL_FEATURES | 1u << 30, DL_FEATURES | DL_FEATURES_OF_RELAY}};
     for (size_t i = 0; i < DL_COUNT_OF(offered); i++) {
         message.type = DL_WIRE_HELLO;
         message.as.hello = (struct dl_wire_hello){.uid = "u",

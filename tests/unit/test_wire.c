@@ -9,6 +9,7 @@
 #include "common/hash/rng.h"
 #include "common/mem.h"
 #include "common/tensor/layout.h"
+#include "common/wire/relay.h"
 #include "common/wire/table.h"
 #include "common/wire/wire.h"
 #include "tests/unit/unit.h"
@@ -124,6 +125,7 @@ static void fill_transfers(enum dl_wire_type type, bool high, uint64_t counter)
                                              counter,
                                              0,
                                              0,
+                                             0,
                                              0};
     } else if (type == DL_WIRE_PUSH_NONE) {
         sent.as.push_none = (struct dl_wire_push_none){counter, fragment, high ? DL_VERDICT_COUNT - 1 : 0};
@@ -226,6 +228,15 @@ static void fill(enum dl_wire_type type, bool high)
         sent.as.bookmark.part.size = sent.as.bookmark.part.offset = high ? DL_WIRE_RECORD_MAX : 0;
         fill_text(sent.as.bookmark.part.text, DL_WIRE_RECORD_PART_MAX, high, "");
         break;
+    case DL_WIRE_HOLD:
+        sent.as.hold.ticket = counter;
+        sent.as.hold.state = high ? DL_HOLD_WITHDRAWN : DL_HOLD_AWAITED;
+        break;
+    case DL_WIRE_SUM:
+        sent.as.sum.summands = tensor_bytes;
+        sent.as.sum.summands_bytes = high ? DL_SUMMAND_BYTES : 0;
+        fill_text(sent.as.sum.spread, DL_WIRE_SPREAD_MAX, high, "");
+        break;
     case DL_WIRE_RESUME: sent.as.resume = (struct dl_wire_resume){high ? UINT64_MAX : 1, counter}; break;
     case DL_WIRE_MARKER:
         sent.as.marker = (struct dl_wire_marker){.id = high ? UINT64_MAX : 1, .step = counter, .tokens = counter};
@@ -234,7 +245,7 @@ static void fill(enum dl_wire_type type, bool high)
 }
 
 #define FOR_EACH_CONTROL_TYPE(type)                                                                                    \
-    for (enum dl_wire_type type = DL_WIRE_HELLO; type <= DL_WIRE_BOOKMARK; type++)                                     \
+    for (enum dl_wire_type type = DL_WIRE_HELLO; type <= DL_WIRE_SUM; type++)                                          \
         if (type != DL_WIRE_CHUNK && dl_wire_format_of(type) != NULL)
 
 /* What a receiver does with bytes that came as one message. */
@@ -278,6 +289,10 @@ static void test_round_trip_of_every_type_at_its_extremes(void)
                 CU_ASSERT_EQUAL(memcmp(got.as.hello.tensors, tensor_bytes, got.as.hello.tensors_bytes), 0);
                 CU_ASSERT_PTR_EQUAL(got.as.hello.tensors + got.as.hello.tensors_bytes, buffer + used);
                 got.as.hello.tensors = tensor_bytes;
+            }
+            if (type == DL_WIRE_SUM) {
+                CU_ASSERT_EQUAL(memcmp(got.as.sum.summands, tensor_bytes, got.as.sum.summands_bytes), 0);
+                got.as.sum.summands = tensor_bytes;
             }
             /* NaN's bits are kept as well: both were zeroed, so padding agrees. */
             CU_ASSERT_EQUAL(memcmp(&got, &sent, sizeof sent), 0);
@@ -398,7 +413,7 @@ static void test_header_refuses_oversize_and_nonsense(void)
     buffer[10] = 0;
     buffer[5] = 0;
     expect_header(DL_EPROTO);
-    buffer[5] = DL_WIRE_BOOKMARK + 1;
+    buffer[5] = DL_WIRE_SUM + 1;
     expect_header(DL_EPROTO);
     buffer[5] = DL_WIRE_CHUNK; /* A chunk may be as long as a chunk's limit, and no longer. */
     memcpy(buffer + 8, (uint8_t[]){16, 0, 16, 0}, 4);

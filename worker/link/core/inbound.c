@@ -201,6 +201,8 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
     case DL_WIRE_GOODBYE:
     case DL_WIRE_TAPE:
     case DL_WIRE_LEASE_REQUEST:
+    case DL_WIRE_HOLD:
+    case DL_WIRE_SUM:
         wk_close(link, shard, "protocol error: %s is not for learners", dl_wire_type_name(message->type));
         break;
     }
