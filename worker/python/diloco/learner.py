@@ -243,7 +243,7 @@ class Learner(BaseLearner, Member):
 
     def _advance(self, tokens, step):
         """The leader tells libdiloco of a step, and all processes do what is due."""
-        with self._exchange.transfers.held():
+        with self._exchange.transfers:
             self._lead(step)
         self._state.adapter.scale = self.info.step_scale if self.ended is None else 1.0
         self._state.adapter.rare_rows.learners = self.info.learners_training if self.ended is None else 1

@@ -64,9 +64,11 @@ class BaseMember:
     def _connect(self, role: int, trainer: str, frozen: str, described: bytes, data: Any, busy: BusyCheck) -> None:
         """Register the exchange's tensors, and join. `frozen` is the word of tensors.frozen_word."""
         if self.ranks.is_leader:
-            with self._telling():
+            try:
                 words = code_word() + frozen
                 self._open(role, trainer[:TRAINER_MAX - len(words)] + words, described, data, busy)
+            except BaseException as error:
+                raise self._tell(error) from None
         with _interruptible():
             self._call("join")
         self._read_settings()
@@ -104,17 +106,14 @@ class BaseMember:
         if data is not None:
             data.register(self._link)
 
-    @contextlib.contextmanager
-    def _telling(self) -> Iterator[None]:
-        """What goes wrong at the leader is raised in the other processes, too."""
-        try:
-            yield
-        except BaseException as error:
-            failure, self._exchange.failure = self._exchange.failure or error, None
-            with contextlib.suppress(Error):  # When another process is the reason, there may be nobody to tell.
-                self.ranks.order(FAILED, getattr(failure, "code", Error.code),
-                                 more=f"{getattr(failure, 'words', '')}\n{failure}".encode())
-            raise failure from None
+    def _tell(self, error: BaseException) -> BaseException:
+        """Raise in the other processes what has gone wrong at the leader, and return it."""
+        failure: BaseException = self._exchange.failure or error
+        self._exchange.failure = None
+        with contextlib.suppress(Error):  # When another process is the reason, there may be nobody to tell.
+            self.ranks.order(FAILED, getattr(failure, "code", Error.code),
+                             more=f"{getattr(failure, 'words', '')}\n{failure}".encode())
+        return failure
 
     def _call(self, name: str, *arguments: Any) -> None:
         """Calls a function of libdiloco that tells the job's state."""
@@ -142,9 +141,11 @@ class BaseMember:
         if not self.ranks.is_leader:
             return self._obey()
         self.ranks.begin()
-        with self._telling():
+        try:
             result, more = work()
             self.ranks.order(RESULT, result, self.info, more)
+        except BaseException as error:
+            raise self._tell(error) from None
         return result, more
 
     def _obey(self) -> tuple[int, bytes]:

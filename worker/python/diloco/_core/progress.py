@@ -15,6 +15,7 @@ class Progress:
         self._own_at_report = 0
         # A median, because one pause of this learner, say to evaluate, makes the others look very fast.
         self._paces = collections.deque([0.0], maxlen=5)
+        self._pace = 0.0
 
     @property
     def certain(self) -> int:
@@ -27,6 +28,7 @@ class Progress:
         if reported > self._reported and self.own > self._own_at_report:
             others = max(self._others, reported - self.own)
             self._paces.append((others - self._others) / (self.own - self._own_at_report))
+            self._pace = statistics.median_low(self._paces)
             self._reported, self._others, self._own_at_report = reported, others, self.own
-        unreported = statistics.median_low(self._paces) * (self.own - self._own_at_report)
+        unreported = self._pace * (self.own - self._own_at_report)
         self.tokens = max(self.tokens, reported, self.own + self._others + unreported)

@@ -1,10 +1,9 @@
 """The transfer thread of a rank, which runs jobs in order beside the training."""
 from __future__ import annotations
 
-import contextlib
 import queue
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 HOLD_SECONDS_MAX = 0.05  # libdiloco may be waiting for a job that is held.
 
@@ -20,14 +19,17 @@ class Transfers:
         self._failure: Exception | None = None
         self._may_run = threading.Event()
         self._may_run.set()
+        self._is_held = False
 
-    @contextlib.contextmanager
-    def held(self) -> Iterator[None]:
+    def __enter__(self) -> None:
         """Delay the start of jobs, which would compete with the caller for the interpreter lock and for memory."""
-        self._may_run.clear()
-        try:
-            yield
-        finally:
+        self._is_held = True
+        if self._finished < self._added:  # Most steps have no job, and then spare the event's lock.
+            self._may_run.clear()
+
+    def __exit__(self, *_: object) -> None:
+        self._is_held = False
+        if not self._may_run.is_set():
             self._may_run.set()
 
     def add(self, job: Callable[[], None]) -> int:
@@ -35,6 +37,8 @@ class Transfers:
         self.check()
         if self._added == 0:
             threading.Thread(target=self._run, name="diloco-transfer", daemon=True).start()
+        if self._is_held:
+            self._may_run.clear()
         self._added += 1
         self._jobs.put(job)
         return self._added
@@ -50,7 +54,7 @@ class Transfers:
         """Like `wait`, for the thread that may hold the jobs. The default is all of them."""
         number = self._added if number is None else number
         if self._finished < number:
-            self._may_run.set()
+            self.__exit__()
         self.wait(number)
 
     def check(self) -> None:
@@ -65,7 +69,7 @@ class Transfers:
     def _run(self) -> None:
         while (job := self._jobs.get()) is not None:
             if not self._may_run.wait(HOLD_SECONDS_MAX):
-                self._may_run.set()
+                self.__exit__()
             try:
                 if self._failure is None:
                     job()

@@ -62,8 +62,10 @@ class _Hooks:
     def end_step(self) -> None:
         """Call once per training step. Steps are counted here, since a compiled hook would depend on the count."""
         self.reset()
-        self._ramp_steps += self.silent_steps == 0
-        self._ramp, self.silent_steps = ramp.factor(self._ramp_steps), self.silent_steps + 1
+        if self._ramp < 1:
+            self._ramp_steps += self.silent_steps == 0
+            self._ramp = ramp.factor(self._ramp_steps)
+        self.silent_steps += 1
 
     def remove(self) -> None:
         self.reset()
@@ -167,7 +169,7 @@ class Adapter:
         """Call once per training step. Return the scale that the optimizers' last steps had."""
         for hooks in self._hooks.values():
             hooks.end_step()
-        if self._is_held is None:
+        if self._is_held is None and len(self._hooks) > len(self._scaled):
             self._unhook_idle()
         return max(((hooks.applied or self.scale) if hooks.silent_steps <= SILENT_STEPS_MAX else 1.0
                     for key, hooks in self._hooks.items() if key in self._scaled), default=1.0)
