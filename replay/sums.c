@@ -24,9 +24,8 @@ static enum dl_rc add_sum(const struct dl_fragment *fragment, const struct dl_sy
             return dl_err_set(err, DL_EINVAL, "learner %u's push does not fit its sum", push->learner);
         }
         kept = push->is_as_sent ? push : kept;
-        summands[count++] = (struct sy_push){.codec = (enum dl_codec)push->codec,
-                                             .encoded = push->encoded,
-                                             .weight = sy_sum_weight(sync, &push->facts)};
+        summands[count++] = (struct sy_push){
+            .codec = (enum dl_codec)push->codec, .encoded = push->encoded, .weight = sy_sum_weight(sync, &push->facts)};
     }
     DL_AUTO_FREE uint8_t *sum = malloc(first->encoded_bytes);
     if (sum == NULL) {

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Prints the path of a Python that has JAX, Flax, Optax and Grain, and no PyTorch, for tests and benchmarks: jax.sh
+# Prints the path of a Python that has JAX, Flax, Optax, Grain and Orbax, and no PyTorch, for tests: jax.sh
 #
 # The environment is made from PyPI in build/venv-jax when it is missing, and kept between runs (0.9 GB). It has no
 # accelerator plugin.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=$PWD/build/venv-jax
-packages=(jax==0.10.2 jaxlib==0.10.2 flax==0.12.8 optax==0.2.9 grain==0.2.19)
+packages=(jax==0.10.2 jaxlib==0.10.2 flax==0.12.8 optax==0.2.9 grain==0.2.19 orbax-checkpoint==0.12.13)
 mkdir -p build
 exec 9> "$venv.lock" # Tests run side by side, and one of them makes it.
 flock 9

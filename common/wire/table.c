@@ -337,7 +337,7 @@ static const struct dl_wire_field bookmark_fields[] = {
 };
 
 static const struct dl_wire_field hold_fields[] = {
-    FRAGMENT(hold), U64(hold, transfer, 0, UINT64_MAX), COUNTER(hold, ticket), U8(hold, state, 1, DL_HOLD_WITHDRAWN),
+    FRAGMENT(hold),    U64(hold, transfer, 0, UINT64_MAX), COUNTER(hold, ticket), U8(hold, state, 1, DL_HOLD_WITHDRAWN),
     F64(hold, weight),
 };
 

@@ -15,8 +15,8 @@
 #define OUTAGE_SECONDS_MAX 21600.0  /* Limits what a claimed step time can achieve. */
 #define EXCHANGE_SECONDS_MAX 3600.0 /* The same for the claimed time of a snapshot and an update. */
 #define DELIVERY_MARGIN 2.0
-#define FASTEST 64.0  /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
-#define MIRRORS_MAX 4 /* As long as the update stream can serve further learners. */
+#define FASTEST 64.0       /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
+#define MIRRORS_MAX 4      /* As long as the update stream can serve further learners. */
 #define SHARED_PUSHES 16.0 /* The length of that running mean. */
 
 /* Fragments with buffers are sent whole on the stream. */

@@ -101,7 +101,8 @@ static struct sy_momentum schedule(const struct sy_core *core, uint32_t local)
                                             .restraint = core->losses.divergence.restraint,
                                             .steps = interval_of(core),
                                             .elapsed_steps = elapsed_steps(core),
-                                            .progress = progress_of(core)};
+                                            .progress = progress_of(core),
+                                            .is_faithful = core->shard.spec->sync.rule >= DL_RULE_FAITHFUL};
     return is_measured(core) ? sy_momentum_schedule_measured(&facts) : sy_momentum_schedule(&facts);
 }
 

@@ -8,8 +8,8 @@
 #define GAIN_FIRST 1.25
 #define GAIN_LATER 1.65
 #define GAIN_STEPS 2000.0
-/* DL_RULE_MEASURED has no step scale. Its long runs are limited by noise, and need less gain. */
-#define MEASURED_GAIN_FIRST 1.3
+#define MEASURED_GAIN 1.3
+/* Only before DL_RULE_FAITHFUL, where the gain multiplies weight decay, do long runs need less of it. */
 #define MEASURED_GAIN_LATER 0.9
 #define MEASURED_GAIN_FROM 1000.0 /* It falls over GAIN_STEPS from this step on. */
 #define LEARNERS_MAX 16.0         /* More learners were not tried, and raise the gain no further. */
@@ -27,6 +27,7 @@
 /* The first rounds are almost plain, since a short fine-tuning run could not recover from overshooting. */
 #define RAMP_MERGES 12.0
 #define FADE_SHARE 0.4        /* Over this last share of the budget, the step fades to the plain mean. */
+#define FADE_HORIZONS 5.0     /* With DL_RULE_FAITHFUL it takes at most so many of the momentum's time constants. */
 #define UNSCALED_STEPS 1600.0 /* Runs up to this length keep their learning rate. */
 #define STEP_SCALE_MIN 0.4
 
@@ -50,11 +51,18 @@ static double gain_after(double steps, double first, double later)
     return first + (later - first) * fmin(fmax(steps, 0) / GAIN_STEPS, 1);
 }
 
+static double fade_share(const struct sy_momentum_round *round)
+{
+    double step_share = round->progress / fmax(round->elapsed_steps, 1);
+    return round->is_faithful && step_share > 0 ? fmin(FADE_HORIZONS * horizon_of(round) * step_share, FADE_SHARE)
+                                                : FADE_SHARE;
+}
+
 /* The schedule of both rules, for a spread of 1 and with the given share of its strength. */
 static struct sy_momentum schedule(const struct sy_momentum_round *round, double share, double gain)
 {
-    double strength =
-        share * fmin((double)round->merges / RAMP_MERGES, 1) * fmin(fmax(1 - round->progress, 0) / FADE_SHARE, 1);
+    double strength = share * fmin((double)round->merges / RAMP_MERGES, 1) *
+                      fmin(fmax(1 - round->progress, 0) / fade_share(round), 1);
     return (struct sy_momentum){.boost = strength / (1 + round->elapsed_steps / BOOST_STEPS),
                                 .gain = strength * gain,
                                 .decay = fmax(exp(-round->steps / horizon_of(round)), DECAY_MIN)};
@@ -78,7 +86,9 @@ struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round)
 
 struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round)
 {
-    double gain = gain_after(round->elapsed_steps - MEASURED_GAIN_FROM, MEASURED_GAIN_FIRST, MEASURED_GAIN_LATER);
+    double gain = round->is_faithful
+                      ? MEASURED_GAIN
+                      : gain_after(round->elapsed_steps - MEASURED_GAIN_FROM, MEASURED_GAIN, MEASURED_GAIN_LATER);
     struct sy_momentum step = schedule(round, round->capable * (1 - round->restraint), gain);
     double horizon = horizon_of(round);
     step.slow_decay = fmax(exp(-round->steps / fmin(4 * horizon, horizon + SLOW_HORIZON_MORE)), SLOW_DECAY_MIN);

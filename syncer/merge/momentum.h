@@ -43,6 +43,7 @@ struct sy_momentum_round { /* What the schedule depends on. */
     double steps;          /* That its pushes cover. */
     double elapsed_steps;  /* That a learner has taken since the job began. */
     double progress;       /* The share of the budget that is used. */
+    bool is_faithful;      /* DL_RULE_FAITHFUL, under which the gain does not multiply weight decay. */
 };
 
 struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round); /* For DL_RULE_ORTHOGONAL. */

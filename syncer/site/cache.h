@@ -44,8 +44,8 @@ struct sy_cache {       /* Zeroed but for `bytes_max`: empty. */
     uint64_t bytes_max; /* Beyond this, only data that are claimed stay. Beyond twice this, none are taken. */
     uint64_t bytes;
     uint64_t reserved; /* For pushes that are held (gather.h). They count towards the second limit. */
-    uint64_t epoch;   /* The syncer's. */
-    uint64_t changes; /* Grows whenever another claim may be able to proceed. */
+    uint64_t epoch;    /* The syncer's. */
+    uint64_t changes;  /* Grows whenever another claim may be able to proceed. */
     LIST_HEAD(sy_blob_list, sy_blob) computing;
     struct sy_cached_fragment fragments[DL_SPEC_FRAGMENTS_MAX];
 };

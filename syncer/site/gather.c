@@ -9,9 +9,9 @@
 #include "common/tensor/codec.h"
 #include "syncer/merge/sum.h"
 
-#define SIMILAR 1.5       /* A learner whose steps take longer than this many times the first one's is not awaited. */
-#define WAIT_STEPS 1.25   /* Each answers a pull at its next step boundary. */
-#define SLACK_NS 50e6     /* For the scheduler. */
+#define SIMILAR 1.5     /* A learner whose steps take longer than this many times the first one's is not awaited. */
+#define WAIT_STEPS 1.25 /* Each answers a pull at its next step boundary. */
+#define SLACK_NS 50e6   /* For the scheduler. */
 #define STEP_NS_MAX 3.6e12
 #define STEPS_IN_MEAN 4
 
@@ -154,7 +154,8 @@ static enum dl_rc begin_epoch(struct sy_gather *gather, const struct dl_wire_wel
     sy_gather_release(gather);
     enum dl_rc rc = dl_tensors_decode(table.bytes, table.size, &tensors, &count, err);
     if (rc == DL_OK) {
-        rc = dl_layout_new(tensors, count, welcome->fragments_total, (enum dl_layout_kind)welcome->layout, &layout, err);
+        rc =
+            dl_layout_new(tensors, count, welcome->fragments_total, (enum dl_layout_kind)welcome->layout, &layout, err);
     }
     if (rc != DL_OK) {
         return rc;

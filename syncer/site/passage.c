@@ -23,7 +23,7 @@
 #define TICK_MS 250
 #define DOWN_QUEUE_BYTES (4u << 20) /* Above a chunk from the cache, so that a slow learner holds up no fetch. */
 #define CONTROL_QUEUE_BYTES 16384
-#define BLOCKED_TIMEOUTS 4          /* A sharded trainer stops reading while it applies updates. */
+#define BLOCKED_TIMEOUTS 4 /* A sharded trainer stops reading while it applies updates. */
 
 struct sy_passage {
     LIST_ENTRY(sy_passage) others;

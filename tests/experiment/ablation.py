@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Removes each constant of the default outer step in turn, and prints the change in loss on the simulator's tasks.
 
-Each cell is the mean over --seeds, in percent of the same seed's loss with all constants. Needs PyTorch 2 and a build."""
+Each figure is the mean over --seeds, in percent of that seed's loss with all constants. Needs PyTorch 2 and a build."""
 from __future__ import annotations
 
 import argparse
@@ -18,27 +18,26 @@ TASKS = {
     "MLP, SGD": Run(task="bytes", opt="sgd", rate=0.6, learners=8, batch=32, clip=0, decay=1e-4),
     "regression": Run(task="regress", batch=32),
     "MiniLM": Run(task="bert", steps=100, batch=8, rate=0.0025),
-    "MLP, 5,000 steps": Run(task="bytes", batch=64, steps=5000, decay=0.1),
-    "MLP, 5,000 steps, interval 160": Run(task="bytes", batch=64, steps=5000, decay=0.1, interval=160, warm=0),
+    "MLP, 3,000 steps": Run(task="bytes", batch=64, steps=3000, decay=0.1),
+    "MLP, 3,000 steps, interval 160": Run(task="bytes", batch=64, steps=3000, decay=0.1, interval=160, warm=0),
     "MLP, 32 learners": Run(task="bytes", batch=16, rate=0.02, learners=32),
-    "text, 4,000 steps": Run(steps=4000, decay=0.1),
 }
 SHORT = ["text", "MLP", "MLP, SGD", "regression", "MiniLM"]
-LONG, SPARSE = "MLP, 5,000 steps", "MLP, 5,000 steps, interval 160"
+LONG, SPARSE = "MLP, 3,000 steps", "MLP, 3,000 steps, interval 160"
 # The change to syncer/merge/momentum.c, and the tasks that reach the constant.
 REMOVALS = {
-    "the gain's fall": ("MEASURED_GAIN_LATER:1.3", [LONG, SPARSE, "text, 4,000 steps"]),
-    "the higher first gain": ("MEASURED_GAIN_FIRST:0.9", [*SHORT, LONG]),
+    "the gain above the spread": ("MEASURED_GAIN:1", SHORT),
     "the spread's limit": ("LEARNERS_MAX:1e9", ["MLP, 32 learners"]),
-    "the boost": ("BOOST_STEPS:1e-9", [*SHORT, LONG]),
-    "the boost's fall": ("BOOST_STEPS:1e9", [*SHORT, LONG, SPARSE]),
-    "the horizon's growth": ("HORIZON_SHARE:0", [*SHORT, LONG, SPARSE]),
-    "the longer horizon without `O`": ("SLOW_HORIZON_MORE:0", [*SHORT, LONG]),
-    "the limit on that horizon": ("SLOW_HORIZON_MORE:1e9", [LONG, SPARSE]),
+    "the boost": ("BOOST_STEPS:1e-9", SHORT),
+    "the boost's fall": ("BOOST_STEPS:1e9", [*SHORT, LONG]),
+    "the horizon's growth": ("HORIZON_SHARE:0", [*SHORT, LONG]),
+    "the longer horizon without `O`": ("SLOW_HORIZON_MORE:0", SHORT),
+    "the limit on that horizon": ("SLOW_HORIZON_MORE:1e9", [LONG]),
     "the least decay": ("DECAY_MIN:0", [SPARSE]),
     "the least decay without `O`": ("SLOW_DECAY_MIN:0", [*SHORT, SPARSE]),
-    "the ramp": ("RAMP_MERGES:1", [*SHORT, SPARSE]),
-    "the fade": ("FADE_SHARE:1e-9", [*SHORT, LONG]),
+    "the ramp": ("RAMP_MERGES:1", SHORT),
+    "the fade": ("FADE_SHARE:1e-9", SHORT),
+    "the fade's limit": ("FADE_HORIZONS:1e9", [LONG, SPARSE]),
     "the lower distance of a fast start": ("FAST_DISTANCE:0.3", SHORT),
     "straight steps": ("STRAIGHT_STEPS:0", SHORT),
     "the gain by agreement": ("AGREEMENT_FULL:1e-9", SHORT),

@@ -34,7 +34,8 @@ class Spread(ctypes.Structure):
 class Round(ctypes.Structure):
     """struct sy_momentum_round"""
     _fields_ = [("merges", ctypes.c_uint64), *((name, ctypes.c_double) for name in (
-        "learners", "orthogonal", "capable", "restraint", "step_scale", "steps", "elapsed_steps", "progress"))]
+        "learners", "orthogonal", "capable", "restraint", "step_scale", "steps", "elapsed_steps", "progress")),
+        ("is_faithful", ctypes.c_bool)]
 
 
 @functools.cache

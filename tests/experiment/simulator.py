@@ -193,6 +193,7 @@ class Merged:
             steps=interval,
             elapsed_steps=step,
             progress=step / (run.budget or run.steps),
+            is_faithful=run.rule == "default",
         )
         if self.is_matrix:
             self.job.measure(self.name, self.version, pushes, step, max(step - self.measured_step, interval))

@@ -121,6 +121,25 @@ static void test_the_slow_momentum_lags_by_at_most_100_steps_more(void)
     }
 }
 
+/* Rule 5 lowers the gain to 0.9, and fades it over the last 40 % of any run. */
+static void test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end(void)
+{
+    static const struct {
+        bool is_faithful;
+        double steps, of, gain;
+    } cases[] = {{true, 320, 400, 0.65},     {false, 320, 400, 0.65},       {true, 8000, 10000, 1.3},
+                 {false, 8000, 10000, 0.45}, {true, 1e6 - 1250, 1e6, 0.65}, {true, 8000, INFINITY, 1.3}};
+    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
+        const struct sy_momentum_round round = {.merges = 100,
+                                                .capable = 1,
+                                                .steps = 24,
+                                                .elapsed_steps = cases[i].steps,
+                                                .progress = cases[i].steps / cases[i].of,
+                                                .is_faithful = cases[i].is_faithful};
+        CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule_measured(&round).gain, cases[i].gain, 1e-9);
+    }
+}
+
 static void test_only_weights_that_move_far_are_orthogonalized(void)
 {
     const struct sy_squares one_percent = {.matrices = 1e4, .pushes = 1};
@@ -210,6 +229,8 @@ UNIT_MAIN("measured_rule",
            test_matrices_that_are_not_orthogonalized_keep_their_norm},
           {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},
           {"the slow momentum lags by at most 100 steps more", test_the_slow_momentum_lags_by_at_most_100_steps_more},
+          {"a long run keeps its gain until five horizons before its end",
+           test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end},
           {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
           {"pretrained weights must keep moving", test_pretrained_weights_must_keep_moving},
           {"short runs sync more often", test_short_runs_sync_more_often},
