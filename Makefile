@@ -375,13 +375,13 @@ test-compat bench-deps:
 	@$(if $(filter test-compat,$@),tests/deps.sh demo && tests/bench/bench_frameworks.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
-BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax frameworks autoscale
+BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax frameworks autoscale regions
 # Only when they are named: they take ten minutes or more, or install torchft from PyPI.
-BENCH_LONG := links large cost elastic jax frameworks autoscale
+BENCH_LONG := links large cost elastic jax frameworks autoscale regions
 BENCH_WANTED := $(if $(ONLY),$(ONLY),$(BENCH_BIN:$(BUILD)/bench/%=%) $(filter-out $(BENCH_LONG),$(BENCH_SCRIPTS)))
 BENCH_RUN := $(patsubst %,$(BUILD)/bench/%,$(filter-out $(BENCH_SCRIPTS),$(BENCH_WANTED)))
 bench bench-baseline:
-	@tests/deps.sh build demo test $(filter page sites,$(BENCH_WANTED))
+	@tests/deps.sh build demo test $(filter page sites regions,$(BENCH_WANTED))
 	@$(MAKE) -s --no-print-directory -j$$(nproc) programs library $(BENCH_RUN) $(TOOL_BIN)
 	@mkdir -p build/results
 	@tests/bench/steadiness.py

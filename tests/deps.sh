@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that the project needs: deps.sh [GROUP...], groups build, demo, pytorch, test, fuzz,
-# lint, cache, page, sites, vision, cluster, push and registry (default: those of `make test-full`). Says what each
+# lint, cache, page, sites, regions, vision, cluster, push and registry (default: those of `make test-full`). Says what each
 # missing one is for. Needs root or sudo only when something is missing.
 set -euo pipefail
 
@@ -51,6 +51,7 @@ test nginx                   a proxy that terminates TLS in front of a job
 sites python3                make demo-sites
 sites iproute2               links between namespaces
 sites iptables               NAT for one of them
+regions iperf3               the yardstick of make bench ONLY=regions
 page chromium                tests of the live page, and its pictures
 page fonts-inter             letters in those pictures
 cluster etcd-server         state of the test cluster

@@ -25,8 +25,10 @@
 #define DL_FEATURE_SUMS 0x20000u
 #define DL_FEATURES_OF_RELAY (DL_FEATURE_RELAY | DL_FEATURE_SUMS)
 
-/* Updates and pushes of smaller fragments are sent at once: they fit TCP's first window, like an announcement. */
+/* Updates of smaller fragments are sent at once: a delta fits TCP's first window, like an announcement. */
 #define DL_RELAY_ELEMENTS_MIN 32768
+/* Pushes of smaller fragments are not held: they take about one packet. */
+#define DL_SUM_ELEMENTS_MIN 4096
 
 /* In the relay's answer to the upgrade: its address on the way to the job. A learner that reaches the relay over
  * loopback serves its state there. */

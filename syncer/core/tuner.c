@@ -9,6 +9,7 @@
 #include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "common/wire/meter.h"
+#include "common/wire/relay.h"
 #include "syncer/merge/median.h"
 
 #define LOAD_MAX 0.9      /* Share of a link that the exchange may fill. The rest absorbs variation. */
@@ -288,11 +289,12 @@ static double site_bytes(const struct sy_workload *work, const struct sy_link *l
                          uint32_t count)
 {
     double bytes = 0;
+    bool are_announced = work->elements >= (uint64_t)DL_RELAY_ELEMENTS_MIN * work->fragments;
     for (uint32_t i = 0; i < count; i++) {
         const struct sy_link_plan *plan = &plans[i];
         double own = 1 - links[i].shared;
-        double down =
-            plan->on_stream ? own * stream_bytes(work, plan->down) : transfer_bytes(work, plan->down) / plan->stride;
+        double down = plan->on_stream ? (are_announced ? own : 1) * stream_bytes(work, plan->down)
+                                      : transfer_bytes(work, plan->down) / plan->stride;
         bytes += links[i].is_remote ? own * transfer_bytes(work, plan->up) / plan->stride + down : 0;
     }
     return bytes;

@@ -72,10 +72,16 @@ void sy_warm_connect(struct sy_warmup *warmup, uint32_t m)
     warmup->members[m].wait_seconds = -1;
 }
 
-/* A restarted learner counts from step 0 again, so the syncs may have covered more steps than any learner. */
+/* A restarted learner counts from step 0 again, so the syncs may have covered more steps than any learner.
+ *
+ * The default length is a share of the run that learners.replicas would have. Where sites shorten the run, each step
+ * counts for more, or the warm-up could last through all of it. */
 uint64_t sy_warm_step(const struct sy_warmup *warmup)
 {
-    return DL_MAX(warmup->claims->step, warmup->synced_steps);
+    uint64_t step = DL_MAX(warmup->claims->step, warmup->synced_steps), due = dl_warmup_share(warmup->run_steps);
+    bool is_shortened = sync_of(warmup)->warmup.steps == DL_WARMUP_BY_LENGTH && warmup->plan.count > 0 && due > 0 &&
+                        due < warmup->plan.stages[0].end && sy_links_span_sites(warmup->links);
+    return is_shortened ? (uint64_t)((double)step * (double)warmup->plan.stages[0].end / (double)due) : step;
 }
 
 /* The interval after the warm-up. The tuner lengthens it again where links, syncers or snapshots cannot keep up.

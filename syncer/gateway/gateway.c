@@ -39,6 +39,8 @@ struct connection {
     pthread_t thread;
     atomic_bool is_done;
     struct sy_side client, shard;
+    LIST_ENTRY(connection) bonded; /* While the client has a bond, which has this id. */
+    char bond_id[SY_BOND_ID_BYTES];
 };
 
 struct sy_gateway {
@@ -55,6 +57,7 @@ struct sy_gateway {
     uint32_t connection_count;
     pthread_mutex_t lock; /* Guards the rest. */
     struct dl_conn_limit strangers;
+    struct connection_list bonds;
     bool is_in_syncer;
     uint32_t own_shard;
     sy_gateway_progress_fn *progress;
@@ -105,32 +108,129 @@ static bool describe_loading(struct sy_gateway *gateway, uint32_t shard, struct 
     return is_loading;
 }
 
-/* Asks the gateway of a shard that has not answered. Returns whether `peer` has an explanation for the client. */
+/* Whether another process has both that shard and a gateway. */
+static bool has_peer(struct sy_gateway *gateway, uint32_t shard)
+{
+    pthread_mutex_lock(&gateway->lock);
+    bool is_other = gateway->is_in_syncer && shard != gateway->own_shard;
+    pthread_mutex_unlock(&gateway->lock);
+    return is_other && shard < atomic_load(&gateway->shard_count);
+}
+
+/* Sends that gateway the request for a bond, or else the question why its shard has not answered. */
 static bool ask_peer(struct sy_gateway *gateway, const struct sy_request *request, struct sy_side *peer,
                      struct dl_http_head *response)
 {
-    pthread_mutex_lock(&gateway->lock);
-    bool has_peer = gateway->is_in_syncer && request->shard != gateway->own_shard;
-    pthread_mutex_unlock(&gateway->lock);
-    if (!has_peer || request->shard >= atomic_load(&gateway->shard_count)) {
-        return false;
-    }
+    bool is_bond = request->bond[0] != 0;
+    const char *head = is_bond ? request->to_peer : request->ask_loading;
     sy_side_close(peer);
     peer->has_ended = false;
     peer->size = 0;
-    peer->deadline_ns = dl_now_ns() + PEER_NS;
+    peer->deadline_ns = dl_now_ns() + PEER_NS + (is_bond ? SHARD_NS : 0);
     return sy_side_connect(peer, gateway->shards[request->shard].host, strrchr(gateway->address, ':') + 1,
                            gateway->client_tls, &gateway->expected) &&
-           sy_side_write(peer, request->ask_loading, strlen(request->ask_loading)) && sy_side_read_head(peer) &&
-           dl_http_parse(DL_HTTP_RESPONSE, peer->bytes, peer->size, response) == DL_OK && response->status == 503;
+           sy_side_write(peer, head, strlen(head)) && sy_side_read_head(peer) &&
+           dl_http_parse(DL_HTTP_RESPONSE, peer->bytes, peer->size, response) == DL_OK &&
+           (is_bond || response->status == 503);
 }
 
 static bool get_response(struct sy_gateway *gateway, const struct sy_request *request, struct sy_side *shard,
                          struct dl_http_head *response)
 {
-    return (ask_shard(gateway, request, shard) &&
+    bool is_elsewhere = has_peer(gateway, request->shard);
+    return (!(is_elsewhere && request->bond[0] != 0) && ask_shard(gateway, request, shard) &&
             dl_http_parse(DL_HTTP_RESPONSE, shard->bytes, shard->size, response) == DL_OK) ||
-           ask_peer(gateway, request, shard, response);
+           (is_elsewhere && ask_peer(gateway, request, shard, response));
+}
+
+/* --- bonds: a load balancer spreads their members, so the gateway nearest to the shard puts them together --- */
+
+/* Answers with the shard's response and the bond's id. Without memory for a bond, the connection stays a plain one. */
+static bool begin_bond(struct connection *connection, const struct sy_request *request, size_t head_bytes)
+{
+    struct sy_side *client = &connection->client, *shard = &connection->shard;
+    struct sy_bond *bond = sy_bond_new(false);
+    if (bond == NULL) {
+        return true;
+    }
+    char line[sizeof SY_BOND_HEADER + SY_BOND_ID_BYTES + 8];
+    snprintf(line, sizeof line, SY_BOND_HEADER ": %s\r\n\r\n", request->bond);
+    shard->sent = head_bytes;
+    if (!sy_side_write(client, shard->bytes, head_bytes - strlen("\r\n")) ||
+        !sy_side_write(client, line, strlen(line)) || !sy_side_hand_over(client, bond)) {
+        sy_bond_free(bond);
+        return false;
+    }
+    client->bond = bond;
+    memcpy(connection->bond_id, request->bond, sizeof connection->bond_id);
+    pthread_mutex_lock(&connection->gateway->lock);
+    LIST_INSERT_HEAD(&connection->gateway->bonds, connection, bonded);
+    pthread_mutex_unlock(&connection->gateway->lock);
+    return true;
+}
+
+static void end_bond(struct connection *connection)
+{
+    if (connection->client.bond != NULL) {
+        pthread_mutex_lock(&connection->gateway->lock);
+        LIST_REMOVE(connection, bonded);
+        pthread_mutex_unlock(&connection->gateway->lock);
+        sy_bond_free(dl_take(connection->client.bond));
+    }
+}
+
+/* Call with the lock. */
+static struct sy_bond *find_bond(const struct sy_gateway *gateway, const char *id)
+{
+    const struct connection *first = LIST_FIRST(&gateway->bonds);
+    while (first != NULL && CRYPTO_memcmp(first->bond_id, id, SY_BOND_ID_BYTES) != 0) {
+        first = LIST_NEXT(first, bonded);
+    }
+    return first != NULL ? first->client.bond : NULL;
+}
+
+/* The shard has admitted the first connection, and only its client knows the id. False: there is no such bond. */
+static bool join_bond(struct connection *connection, const struct sy_request *request)
+{
+    struct sy_gateway *gateway = connection->gateway;
+    char accept[WK_WS_ACCEPT_BYTES], response[256];
+    pthread_mutex_lock(&gateway->lock);
+    bool is_known = find_bond(gateway, request->bond) != NULL;
+    pthread_mutex_unlock(&gateway->lock);
+    wk_ws_accept(request->key, accept);
+    snprintf(response, sizeof response,
+             "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+             "Sec-WebSocket-Accept: %s\r\nSec-WebSocket-Protocol: " DL_WIRE_SUBPROTOCOL "\r\n" SY_BOND_HEADER
+             ": %s\r\n\r\n",
+             accept, request->bond);
+    if (is_known && sy_side_write(&connection->client, response, strlen(response))) {
+        stop_counting(connection);
+        pthread_mutex_lock(&gateway->lock);
+        struct sy_bond *bond = find_bond(gateway, request->bond);
+        (void)(bond != NULL && sy_side_hand_over(&connection->client, bond));
+        pthread_mutex_unlock(&gateway->lock);
+    }
+    return is_known;
+}
+
+/* --- requests --- */
+
+static void forward(struct connection *connection, const struct sy_request *request,
+                    const struct dl_http_head *response)
+{
+    struct sy_gateway *gateway = connection->gateway;
+    bool is_upgrade = response->status == DL_HTTP_SWITCHING;
+    if (is_upgrade) {
+        stop_counting(connection); /* The shard limits the WebSockets of each token. */
+    }
+    atomic_fetch_add(&gateway->forwarding, 1);
+    if (!is_upgrade || request->bond[0] == 0 || has_peer(gateway, request->shard) ||
+        begin_bond(connection, request, response->bytes)) {
+        sy_relay(&connection->client, &connection->shard, response);
+    }
+    sy_side_finish(&connection->client);
+    end_bond(connection);
+    atomic_fetch_sub(&gateway->forwarding, 1);
 }
 
 static void handle(struct connection *connection)
@@ -145,16 +245,15 @@ static void handle(struct connection *connection)
         respond(client, status, answer.text);
     } else if (describe_loading(gateway, request.shard, &answer)) {
         respond(client, 503, answer.text);
+    } else if (request.joins && !has_peer(gateway, request.shard)) {
+        if (join_bond(connection, &request)) {
+            return;
+        }
+        respond(client, 404, "there is no such bond");
     } else if (request.is_about_loading || !get_response(gateway, &request, shard, &response)) {
         respond(client, 503, "the syncer is not running");
     } else {
-        if (response.status == DL_HTTP_SWITCHING) {
-            stop_counting(connection); /* The shard limits the WebSockets of each token. */
-        }
-        atomic_fetch_add(&gateway->forwarding, 1);
-        sy_relay(client, shard, &response);
-        sy_side_finish(client);
-        atomic_fetch_sub(&gateway->forwarding, 1);
+        forward(connection, &request, &response);
         return;
     }
     sy_side_finish(client);

@@ -2,6 +2,7 @@
 #include "syncer/gateway/relay.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <netdb.h>
 #include <netinet/tcp.h>
 #include <openssl/err.h>
@@ -27,7 +28,9 @@ static bool await(struct sy_side *side, struct sy_side *other)
     struct pollfd fds[3] = {{.fd = side->cancel_fd, .events = POLLIN}, {.fd = -1}, {.fd = -1}};
     struct sy_side *sides[] = {side, other};
     for (size_t i = 0; i < DL_COUNT_OF(sides); i++) {
-        if (sides[i] != NULL && sides[i]->events != 0) {
+        if (sides[i] != NULL && sides[i]->bond != NULL) {
+            fds[i + 1] = (struct pollfd){.fd = sy_bond_fd(sides[i]->bond), .events = POLLIN};
+        } else if (sides[i] != NULL && sides[i]->events != 0) {
             fds[i + 1] = (struct pollfd){.fd = sides[i]->fd, .events = sides[i]->events};
             sides[i]->events = 0;
         }
@@ -53,14 +56,27 @@ static ssize_t outcome(struct sy_side *side, ssize_t result, short event)
     return is_blocked ? 0 : -1;
 }
 
+static ssize_t outcome_of_bond(enum dl_rc rc, size_t bytes)
+{
+    return rc == DL_OK ? (ssize_t)bytes : rc == DL_AGAIN ? 0 : -1;
+}
+
+static ssize_t read_some(struct sy_side *side, char *into, size_t size)
+{
+    struct dl_err ignored;
+    if (side->bond != NULL) {
+        enum dl_rc rc = sy_bond_read(side->bond, (uint8_t *)into, size, &size, &ignored);
+        return outcome_of_bond(rc, size);
+    }
+    return outcome(side, side->ssl != NULL ? SSL_read(side->ssl, into, (int)size) : recv(side->fd, into, size, 0),
+                   POLLIN);
+}
+
 /* Appends what has arrived to `bytes`, up to a total of `most`. */
 static void fill(struct sy_side *side, size_t most)
 {
     for (ssize_t got = 1; got > 0 && side->size < most && !side->has_ended;) {
-        char *at = side->bytes + side->size;
-        size_t room = most - side->size;
-        got =
-            outcome(side, side->ssl != NULL ? SSL_read(side->ssl, at, (int)room) : recv(side->fd, at, room, 0), POLLIN);
+        got = read_some(side, side->bytes + side->size, most - side->size);
         side->size += got > 0 ? (size_t)got : 0;
         side->has_ended = got < 0;
     }
@@ -69,6 +85,11 @@ static void fill(struct sy_side *side, size_t most)
 
 static ssize_t write_some(struct sy_side *side, const char *bytes, size_t size)
 {
+    struct dl_err ignored;
+    if (side->bond != NULL) {
+        enum dl_rc rc = sy_bond_write(side->bond, (const uint8_t *)bytes, size, &size, &ignored);
+        return outcome_of_bond(rc, size);
+    }
     ssize_t put =
         side->ssl != NULL ? SSL_write(side->ssl, bytes, (int)size) : send(side->fd, bytes, size, MSG_NOSIGNAL);
     return outcome(side, put, POLLOUT);
@@ -164,8 +185,23 @@ bool sy_side_connect(struct sy_side *shard, const char *host, const char *port, 
     return is_connected && (tls == NULL || shake_hands(shard, tls, expected));
 }
 
+/* The acceptor may still shut the socket down by the old descriptor, so that stays open. */
+bool sy_side_hand_over(struct sy_side *client, struct sy_bond *bond)
+{
+    struct wk_stream stream = {.fd = fcntl(client->fd, F_DUPFD_CLOEXEC, 0), .ssl = dl_take(client->ssl)};
+    if (stream.fd < 0 || (stream.ssl != NULL && SSL_set_fd(stream.ssl, stream.fd) != 1)) {
+        wk_stream_close(&stream);
+        return false;
+    }
+    return sy_bond_add(bond, stream, (const uint8_t *)client->bytes, 0);
+}
+
 void sy_side_finish(struct sy_side *side)
 {
+    if (side->bond != NULL) {
+        sy_bond_finish(side->bond, side->cancel_fd, dl_now_ns() + FINISH_NS);
+        return;
+    }
     if (side->ssl != NULL && !side->has_ended) {
         (void)SSL_shutdown(side->ssl);
         ERR_clear_error();
@@ -215,6 +251,9 @@ static void relay_websocket(struct sy_side *client, struct sy_side *shard)
         window.behind_ns += shard->sent < shard->size ? now_ns - last_ns : 0;
         last_ns = now_ns;
         sy_window_adjust(&window, shard->fd, now_ns);
+        if (client->bond != NULL) {
+            sy_bond_turn(client->bond, now_ns);
+        }
         client->events = shard->events = 0;
         client->deadline_ns = now_ns + IDLE_NS;
         size_t up = copy_some(client, shard), down = copy_some(shard, client);

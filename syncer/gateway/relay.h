@@ -9,13 +9,15 @@
 
 #include "common/auth/server_key.h"
 #include "common/net/http.h"
+#include "syncer/gateway/bond.h"
 
 #define SY_SIDE_BYTES 65536
 
 struct sy_side {
-    int fd;        /* Non-blocking; -1: none. */
-    int cancel_fd; /* Ends every wait once it is readable. */
-    SSL *ssl;      /* NULL: plain. */
+    int fd;               /* Non-blocking; -1: none. */
+    int cancel_fd;        /* Ends every wait once it is readable. */
+    struct sy_bond *bond; /* Not NULL: it has taken the connection over, and `fd` only refers to the same socket. */
+    SSL *ssl;             /* NULL: plain. */
     int64_t deadline_ns;
     short events; /* What the blocked reads and writes wait for. */
     bool has_ended;
@@ -31,6 +33,8 @@ bool sy_side_connect(struct sy_side *shard, const char *host, const char *port, 
 /* Reads until `bytes`, which is then zero-terminated, holds an HTTP head. */
 bool sy_side_read_head(struct sy_side *side);
 bool sy_side_write(struct sy_side *side, const char *bytes, size_t size);
+/* Makes the connection a member of the bond. The client has sent nothing beyond its request. */
+bool sy_side_hand_over(struct sy_side *client, struct sy_bond *bond);
 /* Waits briefly for the peer to close, because closing with unread input would discard unsent output. */
 void sy_side_finish(struct sy_side *side);
 void sy_side_close(struct sy_side *side);

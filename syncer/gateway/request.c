@@ -27,8 +27,9 @@ static unsigned answer_with(struct dl_err *answer, unsigned status, const char *
 static void rebuild(const struct dl_http_head *head, const char *target, const char *authorization,
                     char out[SY_REQUEST_FORWARD_MAX])
 {
-    static const char *const kept[] = {"Upgrade", "Sec-WebSocket-Key", "Sec-WebSocket-Version",
-                                       "Sec-WebSocket-Protocol"};
+    static const char *const kept[] = {
+        "Upgrade",      "Sec-WebSocket-Key", "Sec-WebSocket-Version", "Sec-WebSocket-Protocol",
+        SY_BOND_HEADER, SY_BOND_JOIN_HEADER};
     _Static_assert(TARGET_MAX + DL_SECRET_BYTES_MAX + DL_COUNT_OF(kept) * 2 * VALUE_MAX + 128 < SY_REQUEST_FORWARD_MAX,
                    "the head always fits");
     char value[VALUE_MAX];
@@ -42,6 +43,21 @@ static void rebuild(const struct dl_http_head *head, const char *target, const c
         }
     }
     snprintf(out + used, SY_REQUEST_FORWARD_MAX - used, "\r\n");
+}
+
+static bool read_random(const struct dl_http_head *head, const char *name, char out[SY_BOND_ID_BYTES])
+{
+    return dl_http_header(head, name, out, SY_BOND_ID_BYTES) && strlen(out) == SY_BOND_ID_BYTES - 1;
+}
+
+static void read_bond(const struct dl_http_head *head, struct sy_request *out)
+{
+    out->joins = read_random(head, SY_BOND_JOIN_HEADER, out->bond);
+    if (!(out->joins || read_random(head, SY_BOND_HEADER, out->bond)) ||
+        !read_random(head, "Sec-WebSocket-Key", out->key)) {
+        out->joins = false;
+        out->bond[0] = 0;
+    }
 }
 
 unsigned sy_request_route(const char *text, const char *secret, uint64_t now, struct sy_request *out,
@@ -77,6 +93,8 @@ unsigned sy_request_route(const char *text, const char *secret, uint64_t now, st
     }
     out->shard = (uint32_t)strtoul(number, NULL, 10);
     rebuild(&head, target, authorization, out->forward);
+    rebuild(&head, path, authorization, out->to_peer);
+    read_bond(&head, out);
     out->is_about_loading = strcmp(target, LOADING) == 0;
     snprintf(path, sizeof path, ROUTE "%u" LOADING, out->shard);
     rebuild(&head, path, authorization, out->ask_loading);

@@ -3,6 +3,8 @@
 #define SY_GATEWAY_REQUEST_H
 
 #include "common/auth/credential.h"
+#include "syncer/gateway/bond.h"
+#include "worker/link/net/upgrade.h"
 
 #define SY_REQUEST_HEAD_MAX 16384
 #define SY_REQUEST_FORWARD_MAX 2048
@@ -14,6 +16,11 @@ struct sy_request {
     /* The head that asks the gateway of the shard's own process how far it has loaded its state. */
     char ask_loading[SY_REQUEST_FORWARD_MAX];
     bool is_about_loading; /* The request is such a question. */
+    /* The request asks for a bond with this id, or joins it (bond.h). Empty: neither. */
+    char bond[SY_BOND_ID_BYTES];
+    bool joins;
+    char key[WK_WS_KEY_BYTES];
+    char to_peer[SY_REQUEST_FORWARD_MAX]; /* The head for the gateway of the shard's own process. */
 };
 
 /* Returns 0 if the request is to be forwarded. Otherwise returns the HTTP status to answer, with the body in

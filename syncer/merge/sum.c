@@ -15,8 +15,8 @@
 
 bool sy_sum_suits(const struct dl_fragment *fragment)
 {
-    return fragment->padded_elements >= DL_RELAY_ELEMENTS_MIN &&
-           fragment->padded_weights == fragment->padded_elements && fragment->slice_count < DL_WIRE_SPREAD_MAX;
+    return fragment->padded_elements >= DL_SUM_ELEMENTS_MIN && fragment->padded_weights == fragment->padded_elements &&
+           fragment->slice_count < DL_WIRE_SPREAD_MAX;
 }
 
 static void normalize(const struct sy_push *pushes, uint32_t count, float factors[DL_SUMMANDS_MAX])

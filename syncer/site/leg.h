@@ -4,9 +4,12 @@
 #ifndef DL_SYNCER_SITE_LEG_H
 #define DL_SYNCER_SITE_LEG_H
 
+#include <poll.h>
+
 #include "common/buf.h"
 #include "common/net/endpoint.h"
 #include "common/wire/ws.h"
+#include "syncer/gateway/bond.h"
 #include "syncer/site/lane.h"
 #include "worker/link/net/proxy.h"
 #include "worker/link/net/stream.h"
@@ -14,7 +17,11 @@
 #define SY_LEG_IN_BYTES 65536
 
 struct sy_leg {
-    struct wk_stream stream;
+    struct wk_stream stream; /* With a bond, that owns it, and only `fd` may be used, to ask about the link. */
+    struct sy_bond *bond;    /* NULL: the link is short, or the gateway is too old. */
+    char bond_id[SY_BOND_ID_BYTES];
+    int64_t round_trip_ns;
+    uint64_t bytes;      /* Read and written. */
     int cancel_fd;       /* Ends every wait once it is readable. */
     int64_t deadline_ns; /* For the calls that block. */
     bool is_deaf;        /* The peer takes no more bytes. What it has said can still be read. */
@@ -44,6 +51,9 @@ DL_MUST_CHECK enum dl_rc sy_leg_accept(struct sy_leg *leg, int fd, SSL_CTX *tls,
 /* Connects, and upgrades with the Sec-WebSocket-Key `key`. */
 DL_MUST_CHECK enum dl_rc sy_leg_dial(struct sy_leg *leg, const struct sy_route *route, const char *key,
                                      struct dl_err *err);
+/* Connects, and gives the connection to the bond of `first`. */
+DL_MUST_CHECK enum dl_rc sy_leg_join(struct sy_leg *leg, const struct sy_route *route, const struct sy_leg *first,
+                                     struct dl_err *err);
 /* Writes what is queued, and waits briefly for the peer to close: closing with unread input would discard output. */
 void sy_leg_finish(struct sy_leg *leg);
 
@@ -53,5 +63,8 @@ DL_MUST_CHECK enum dl_rc sy_leg_read(struct sy_leg *leg, enum dl_ws_event *event
 void sy_leg_queue(struct sy_leg *leg, enum dl_ws_opcode opcode, struct sy_message_parts payload);
 size_t sy_leg_queued(const struct sy_leg *leg);
 bool sy_leg_flush(struct sy_leg *leg); /* Returns whether the queue has shrunk. */
+/* What to poll for. Call sy_leg_wake afterwards. */
+struct pollfd sy_leg_interest(const struct sy_leg *leg, bool reads);
+void sy_leg_wake(struct sy_leg *leg, int64_t now_ns);
 
 #endif

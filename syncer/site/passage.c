@@ -15,6 +15,7 @@
 #include "common/net/socket.h"
 #include "common/wire/relay.h"
 #include "syncer/gateway/window.h"
+#include "syncer/site/widen.h"
 #include "worker/link/net/session.h"
 #include "worker/link/net/upgrade.h"
 
@@ -37,6 +38,7 @@ struct sy_passage {
     bool has_moved;
     size_t sum_bytes; /* So much may be queued for the syncer while a sum's chunk is. */
     struct sy_leg learner, syncer;
+    struct sy_widener widener;
     struct dl_wire_message resume;
 };
 
@@ -76,6 +78,7 @@ static enum dl_rc ask_to_resume(struct sy_passage *passage, struct dl_err *err)
     passage->session.state = WK_NET_SESSION_RESUMING;
     passage->resume.type = DL_WIRE_RESUME;
     passage->resume.as.resume = (struct dl_wire_resume){passage->session.id, passage->session.received};
+    sy_widener_stop(&passage->widener);
     sy_leg_close(&passage->syncer);
     passage->syncer.deadline_ns = dl_now_ns() + OPEN_NS;
     enum dl_rc rc = sy_leg_dial(&passage->syncer, &passage->shard->route, passage->key, err);
@@ -202,21 +205,14 @@ static enum dl_rc watch(struct sy_passage *passage, struct dl_err *err)
     return passage->now_ns - alive_ns < limit_ns ? DL_OK : dl_err_set(err, DL_ENET, "the connection stands still");
 }
 
-static struct pollfd interest(const struct sy_leg *leg, bool reads)
-{
-    bool writes = sy_leg_queued(leg) > 0 || (reads && leg->stream.wants_write);
-    short events = (short)((reads ? POLLIN : 0) | (writes ? POLLOUT : 0));
-    return (struct pollfd){.fd = events != 0 ? leg->stream.fd : -1, .events = events};
-}
-
 /* False: the relay is stopping. */
 static bool await_work(struct sy_passage *passage)
 {
     eventfd_t count;
     struct pollfd fds[] = {{.fd = passage->learner.cancel_fd, .events = POLLIN},
                            {.fd = passage->wake_fd, .events = POLLIN},
-                           interest(&passage->learner, takes_from_learner(passage)),
-                           interest(&passage->syncer, takes_from_syncer(passage))};
+                           sy_leg_interest(&passage->learner, takes_from_learner(passage)),
+                           sy_leg_interest(&passage->syncer, takes_from_syncer(passage))};
     (void)poll(fds, DL_COUNT_OF(fds), passage->has_moved ? 0 : TICK_MS);
     if (fds[1].revents != 0) {
         (void)eventfd_read(passage->wake_fd, &count);
@@ -230,6 +226,8 @@ static enum dl_rc turn(struct sy_passage *passage, struct dl_err *err)
     passage->window.behind_ns += takes_from_learner(passage) ? 0 : now_ns - passage->now_ns;
     passage->now_ns = now_ns;
     passage->has_moved = false;
+    sy_leg_wake(&passage->syncer, now_ns);
+    sy_widener_turn(&passage->widener, &passage->syncer, &passage->shard->route, now_ns);
     sy_window_adjust(&passage->window, passage->learner.stream.fd, now_ns);
     enum dl_rc rc = takes_from_learner(passage) ? forward(passage, SY_TOWARD_SYNCER, err) : DL_OK;
     rc = rc == DL_OK && takes_from_syncer(passage) ? forward(passage, SY_TOWARD_LEARNER, err) : rc;
@@ -332,6 +330,7 @@ enum dl_rc sy_passage_run(const struct sy_site *site, int fd, struct dl_err *err
     sy_leg_init(&passage->syncer, SY_TOWARD_SYNCER, site->cancel_fd);
     enum dl_rc rc = serve(site, passage, fd, err);
     sy_leg_close(&passage->learner);
+    sy_widener_stop(&passage->widener);
     sy_leg_close(&passage->syncer);
     wk_net_session_end(&passage->session);
     dl_cleanup_fd(&passage->wake_fd);

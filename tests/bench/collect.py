@@ -83,6 +83,12 @@ goals("fallback_boots", "<=", 2, "time from a reported stock-out to full strengt
 goals("sites_join_ratio", "<=", 1.3, "remote sites: connection to first step, to the link's time for the model")
 goals("sites_revoke_seconds", "<=", 5, "remote sites: seconds from `diloco revoke` until `diloco join` has exited")
 goals("sites_merged_min", ">=", 0.95, "remote sites: share of the worst site's tokens that reached the model")
+goals("site_copies_up site_copies_down", "<=", 1.2, "bytes of a site of four learners, to those of a lone learner")
+goals("site_rejoin_copies", "<=", 0.05, "models that cross the link for a replacement")
+goals("far_throughput far_throughput_lossy", ">=", 0.8, "a site's download 100 ms away, to iperf3 with eight streams")
+goals("site_loss", "<=", 1.01, "final loss of a site's learners, to the same learners at home")
+goals("site_merged_relay_kills", ">=", 0.97, "merged share of a site whose relay is killed every 20 rounds")
+goals("relay_bytes_per_parameter", "<=", 9, "the relay's peak memory, in bytes per parameter")
 goals("learner_memory", "<=", 1.2, "what libdiloco holds for 100 million parameters that a trainer copies, to the formula in diloco.h")
 goals("plan_error_steady plan_error_kills plan_error_slow plan_error_larger", "<=", 0.05,
       "diloco sim RUN: the larger error of goodput and tokens per second, to what was measured")

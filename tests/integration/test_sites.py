@@ -181,16 +181,16 @@ def test_last_status_arrives_whole(build):
         check(len(last) > 4096 and json.loads(last)["phase"] == "Ended", f"the last status is {last[:200]}")
 
 
-def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return f"127.0.0.1:{free.getsockname()[1]}"
+def free_address(host="127.0.0.1"):
+    with socket.create_server((host, 0)) as free:
+        return f"{host}:{free.getsockname()[1]}"
 
 
-def start_nginx(home):
+def start_nginx(home, host="127.0.0.1"):
     """Starts nginx with the configuration that the manual prints. Returns the process and its address."""
     subprocess.run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key.pem -out cert.pem "
-                   "-addext subjectAltName=IP:127.0.0.1".split(), cwd=home.folder, check=True, capture_output=True)
-    address = free_address()
+                   f"-addext subjectAltName=IP:{host}".split(), cwd=home.folder, check=True, capture_output=True)
+    address = free_address(host)
     server = re.search(r"```nginx\n(.*?)```", (DOCS / "sites.md").read_text(), re.S)[1]
     server = server.replace("127.0.0.1:7443", home.address).replace("listen 443", f"listen {address}")
     (home.folder / "nginx.conf").write_text(NGINX % server)

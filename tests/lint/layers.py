@@ -25,10 +25,10 @@ MAY = {
     "syncer/store": ("common", "syncer/core", "syncer/merge/stream.h"),
     "syncer/versions": ("common", "syncer/core", "syncer/merge", "syncer/store"),
     "syncer/net": ("common",),
-    "syncer/gateway": ("common", "syncer/net/listen.h"),
+    "syncer/gateway": ("common", "syncer/net/listen.h", "worker/link/net/stream.h", "worker/link/net/upgrade.h"),
     # The relay reaches the job as a learner does.
     "syncer/site": ("common", "syncer/core/guard.h", "syncer/merge", "syncer/net/listen.h", "syncer/gateway/window.h",
-                    "worker/link/net/proxy.h",
+                    "syncer/gateway/bond.h", "worker/link/net/proxy.h",
                     "worker/link/net/resolve.h", "worker/link/net/session.h", "worker/link/net/stream.h",
                     "worker/link/net/upgrade.h"),
     "syncer/export": ("common", "syncer/store", "syncer/net/listen.h"),

@@ -9,7 +9,7 @@
 #include "tests/unit/unit.h"
 
 #define LEARNERS 4
-#define ELEMENTS ((size_t)DL_RELAY_ELEMENTS_MIN)
+#define ELEMENTS ((size_t)DL_SUM_ELEMENTS_MIN)
 #define BLOCKS (ELEMENTS / DL_BLOCK)
 #define BYTES (BLOCKS * 260) /* int8 */
 #define SECOND INT64_C(1000000000)

@@ -258,6 +258,37 @@ static void test_donors_and_quorum(void)
     rig_free(rig);
 }
 
+/* The budget is 1,600 steps of one learner. Returns how far the warm-up has come after ten steps of four. */
+static unsigned long warmup_after_ten_steps(bool are_remote)
+{
+    struct rig *rig = rig_spec();
+    rig->features = DL_FEATURES;
+    rig->spec->learners.replicas = 1;
+    rig->spec->training.token_budget = 1600 * RIG_STEP_TOKENS;
+    rig->spec->sync.warmup.steps = DL_WARMUP_BY_LENGTH;
+    rig_start(rig);
+    sy_core_restore_warmup(rig->core, 600);
+    for (uint32_t learner = 1; learner < 4; learner++) {
+        sy_core_set_remote(rig->core, learner, are_remote);
+    }
+    rig_seed(rig, 4);
+    for (uint32_t i = 0; i < 40; i++) {
+        rig->now_ns += rig->step_ns;
+        rig_step(rig, i % 4);
+    }
+    const struct sy_core_view view = rig_view(rig);
+    const char *step = strstr(view.message, "warm-up step ");
+    CU_ASSERT_PTR_NOT_NULL_FATAL(step);
+    rig_free(rig);
+    return strtoul(step + strlen("warm-up step "), NULL, 10);
+}
+
+static void test_sites_shorten_the_warmup_with_the_run(void)
+{
+    CU_ASSERT_EQUAL(warmup_after_ten_steps(false), 10);
+    CU_ASSERT_EQUAL(warmup_after_ten_steps(true), 40);
+}
+
 static void test_remote_joiner_gets_one_copy(void)
 {
     struct rig *rig = rig_start(rig_spec());
@@ -323,5 +354,6 @@ UNIT_MAIN("sites", {"grants never overlap, and a revocation is final", test_gran
           {"sites see no templates or buckets", test_shared_job},
           {"learners and shards add up to sites", test_site_rows},
           {"donors are of the same site, and the quorum counts remote learners", test_donors_and_quorum},
+          {"sites shorten the warm-up with the run", test_sites_shorten_the_warmup_with_the_run},
           {"a remote joiner is sent each fragment once", test_remote_joiner_gets_one_copy},
           {"learners that share a relay stay on the update stream", test_relayed_learners_stay_on_the_stream})

@@ -76,7 +76,7 @@ class Host:
 
     def __enter__(self):
         prepare_hub()
-        near, far = self._tuns = _open_tun(self.name), _open_tun(f"{self.name}-far")
+        self._tuns = _open_tun(self.name), _open_tun(f"{self.name}-far")
         _ip("netns", "add", self.name)
         _ip("link", "set", f"{self.name}-far", "netns", self.name, "name", DEVICE)
         _ip("link", "set", self.name, "up")
@@ -84,16 +84,23 @@ class Host:
         _ip("-n", self.name, "link", "set", "lo", "up")
         _ip("-n", self.name, "addr", "add", f"{self.address}/16", "dev", DEVICE)
         _ip("-n", self.name, "link", "set", DEVICE, "up")
+        self._connect()
+        return self
+
+    def _connect(self):
+        near, far = self._tuns
         self._threads = [threading.Thread(target=self._carry, args=way, daemon=True)
                          for way in ((far, near, "up"), (near, far, "down"))]
         for thread in self._threads:
             thread.start()
-        return self
 
-    def __exit__(self, *_):
+    def _disconnect(self):
         self._closing = True
         for thread in self._threads:
             thread.join()
+
+    def __exit__(self, *_):
+        self._disconnect()
         for tun in self._tuns:
             os.close(tun)
         _ip("netns", "del", self.name)
@@ -112,3 +119,33 @@ class Host:
                     in_flight.append((free_at + shape.rtt_ms / 2000, packet))
             while in_flight and in_flight[0][0] <= time.monotonic():
                 self.bytes[direction] += os.write(target, in_flight.popleft()[1])
+
+
+class FarHost(Host):
+    """A host behind a link of unlimited bandwidth. TCP has the defaults of Linux 6: CUBIC, and buffers of 4 and 6 MiB.
+
+    Packets have 9,000 bytes, so that two cores can carry gigabits."""
+
+    def __init__(self, build, rtt_ms, loss=0):
+        super().__init__(Shape(up=0, down=0, rtt_ms=rtt_ms, loss=loss))
+        self._tool = pathlib.Path(build).resolve() / "tools/line"
+
+    def _connect(self):
+        for prefix, device, peer, source in (([], self.name, self.address, HUB), (self.prefix, DEVICE, HUB, self.address)):
+            for command in (["ip", "link", "set", device, "mtu", "9000", "txqueuelen", "10000"],
+                            ["ip", "route", "replace", peer, "dev", device, "src", source, "congctl", "cubic"],
+                            ["sh", "-c", "cd /proc/sys/net/ipv4; echo 4096 131072 6291456 > tcp_rmem; "
+                                         "echo 4096 16384 4194304 > tcp_wmem"]):
+                subprocess.run([*prefix, *command], check=True)
+        self._line = subprocess.Popen([self._tool, *map(str, (*self._tuns, self.shape.rtt_ms / 2, self.shape.loss))],
+                                      pass_fds=self._tuns)
+
+    def _disconnect(self):
+        self._line.kill()
+        self._line.wait()
+
+    def count(self):
+        """Returns the bytes that have crossed the link so far, with TCP and IP headers."""
+        row = next(line for line in pathlib.Path("/proc/self/net/dev").read_text().splitlines() if f"{self.name}:" in line)
+        words = row.partition(":")[2].split()
+        return {"up": int(words[0]), "down": int(words[8])}

@@ -54,15 +54,20 @@ enum dl_rc wk_ws_request(const char *host, const char *port, const char *path, c
     return DL_OK;
 }
 
-static enum dl_rc check_accepted(const struct dl_http_head *head, const char *key, struct dl_err *err)
+void wk_ws_accept(const char *key, char accept[WK_WS_ACCEPT_BYTES])
 {
     char joined[128];
     snprintf(joined, sizeof joined, "%s258EAFA5-E914-47DA-95CA-C5AB0DC85B11", key);
     unsigned char digest[SHA_DIGEST_LENGTH];
-    char expected[32], value[32];
     WK_DELAY_FORKS();
     SHA1((const unsigned char *)joined, strlen(joined), digest);
-    EVP_EncodeBlock((unsigned char *)expected, digest, sizeof digest);
+    EVP_EncodeBlock((unsigned char *)accept, digest, sizeof digest);
+}
+
+static enum dl_rc check_accepted(const struct dl_http_head *head, const char *key, struct dl_err *err)
+{
+    char expected[WK_WS_ACCEPT_BYTES], value[32];
+    wk_ws_accept(key, expected);
     if (!dl_http_header(head, "Sec-WebSocket-Accept", value, sizeof value) || strcmp(value, expected) != 0) {
         return dl_err_set(err, DL_EPROTO, "upgrade: the answer does not belong to this request (Sec-WebSocket-Accept)");
     }

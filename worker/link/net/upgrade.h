@@ -20,6 +20,10 @@
 /* Sec-WebSocket-Key for 16 random bytes. */
 void wk_ws_key(const uint8_t nonce[16], char key[WK_WS_KEY_BYTES]);
 
+/* Sec-WebSocket-Accept for that key. */
+#define WK_WS_ACCEPT_BYTES 29
+void wk_ws_accept(const char *key, char accept[WK_WS_ACCEPT_BYTES]);
+
 /* The upgrade request, zero-terminated; DL_EINVAL when it does not fit or a part would break it up. `token` may be
  * NULL. */
 DL_MUST_CHECK enum dl_rc wk_ws_request(const char *host, const char *port, const char *path, const char *token,

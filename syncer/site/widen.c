@@ -1,0 +1,61 @@
+/* Measures a leg's bytes per round trip, and dials the other members of its bond (widen.h). */
+#include "syncer/site/widen.h"
+
+#include <sys/eventfd.h>
+
+#include "common/clock.h"
+#include "common/mem.h"
+#include "common/os/thread.h"
+
+/* Linux's buffers allow some megabytes. But a loss of one packet in 10,000 holds CUBIC to little more than this. */
+#define ROUND_TRIP_BYTES (128 * 1024)
+#define DIAL_NS (20 * DL_NS_PER_SECOND)
+
+/* A member that cannot be added is done without. */
+static void *dial(void *argument)
+{
+    const struct sy_widener *widener = argument;
+    struct dl_err ignored;
+    DL_AUTO_FREE struct sy_leg *member = malloc(sizeof *member);
+    if (member != NULL) {
+        sy_leg_init(member, SY_TOWARD_SYNCER, widener->cancel_fd);
+        member->deadline_ns = dl_now_ns() + DIAL_NS;
+        (void)!sy_leg_join(member, widener->route, widener->leg, &ignored);
+        sy_leg_close(member);
+    }
+    return NULL;
+}
+
+void sy_widener_turn(struct sy_widener *widener, const struct sy_leg *leg, const struct sy_route *route, int64_t now_ns)
+{
+    int64_t took_ns = now_ns - widener->since_ns;
+    if (leg->bond == NULL || widener->has_begun || took_ns < leg->round_trip_ns) {
+        return;
+    }
+    double per_round_trip = (double)(leg->bytes - widener->since_bytes) * (double)leg->round_trip_ns / (double)took_ns;
+    widener->since_ns = now_ns;
+    widener->since_bytes = leg->bytes;
+    if (per_round_trip < ROUND_TRIP_BYTES) {
+        return;
+    }
+    widener->has_begun = true;
+    widener->leg = leg;
+    widener->route = route;
+    widener->cancel_fd = eventfd(0, EFD_CLOEXEC);
+    while (widener->cancel_fd >= 0 && widener->thread_count < DL_COUNT_OF(widener->threads) &&
+           dl_thread_start(&widener->threads[widener->thread_count], NULL, dial, widener) == 0) {
+        widener->thread_count++;
+    }
+}
+
+void sy_widener_stop(struct sy_widener *widener)
+{
+    if (widener->has_begun && widener->cancel_fd >= 0) {
+        (void)eventfd_write(widener->cancel_fd, 1);
+        for (uint32_t i = 0; i < widener->thread_count; i++) {
+            pthread_join(widener->threads[i], NULL);
+        }
+        close(widener->cancel_fd);
+    }
+    *widener = (struct sy_widener){0};
+}

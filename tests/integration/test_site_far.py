@@ -1,0 +1,92 @@
+#!/usr/bin/env python3
+"""A far site's relay spreads a learner's traffic over several connections, through proxies and load balancers."""
+import base64
+import contextlib
+import os
+import signal
+import socket
+import struct
+import subprocess
+
+from lib import shaped, wan
+from lib.ensemble import TEXT, Ensemble, check, main, manifest, stretched, wait
+from lib.sites import Home
+from test_loading import HOSTS, free_ports
+from test_site_relay import SCRIPT, await_sums, check_models, large_job
+from test_sites import start_nginx
+
+MEMBERS = 8
+
+
+def connections(host):
+    listed = subprocess.check_output([*host.prefix, "ss", "-Htn", "state", "established", "dst", wan.HUB], text=True)
+    return len(listed.splitlines())
+
+
+def test_a_far_site_widens_its_link_through_nginx(build):
+    with Home(build, large_job(shards=1)) as home:
+        host = home.enter_context(wan.FarHost(build, rtt_ms=60))
+        home.listen(*SCRIPT)
+        home.await_merge(0)
+        nginx, address = start_nginx(home, wan.HUB)
+        home.invite("lab", "--learners", 2, "--url", address, "--ca", "cert.pem")
+        home.join("lab", "--learners", "2", *SCRIPT, prefix=host.prefix)
+        wait(lambda: connections(host) > MEMBERS, 60, "the connections of a whole bond")
+        await_sums(home, 2)
+        before = home.learner(500)
+        nginx.send_signal(signal.SIGHUP)
+        wait(lambda: home.learner(500)["admission"] > before["admission"], 60, "a connection through the new worker")
+        await_sums(home, 2)
+        check(home.learner(500)["uid"] == before["uid"], "the reload restarted the learner")
+        home.finish("lab")
+        check_models(home, 3)
+
+
+def frame(opcode, payload):
+    return bytes([0x80 | opcode, 0x80 | len(payload), 0, 0, 0, 0]) + payload
+
+
+def test_the_members_of_a_bond_may_reach_any_gateway(build):
+    job = manifest(TEXT, syncer={"shards": 2})
+    with Ensemble(build, job, tls=True) as e, contextlib.ExitStack() as stack:
+        port, gateway_port = free_ports(2)
+        e.addresses = [f"{host}:{port}" for host in HOSTS]
+        for shard, host in enumerate(HOSTS):
+            e.start_syncer(shard, prefix=["env", f"DILOCO_GATEWAY_LISTEN={host}:{gateway_port}",
+                                          f"DILOCO_GATEWAY_SHARDS={e.endpoints()}"])
+
+        def upgrade(gateway, header, bond):
+            """Returns the socket, or the status of a refusal."""
+            member = stack.enter_context(socket.create_connection((HOSTS[gateway], gateway_port), stretched(20)))
+            member.sendall(f"GET /shards/1/v1/connect HTTP/1.1\r\nHost: job\r\nUpgrade: websocket\r\n"
+                           f"Connection: Upgrade\r\nSec-WebSocket-Key: {bond}\r\nSec-WebSocket-Version: 13\r\n"
+                           f"Sec-WebSocket-Protocol: diloco.v1\r\nAuthorization: Bearer {e.token}\r\n"
+                           f"{header}: {bond}\r\n\r\n".encode())
+            head = b""
+            while not head.endswith(b"\r\n\r\n"):
+                head += member.recv(1) or b"\r\n\r\n"
+            status = int(head.split()[1])
+            check(status != 101 or f"Diloco-Bond: {bond}\r\n".encode() in head, f"the answer names no bond: {head}")
+            return member if status == 101 else status
+
+        for first in (0, 1):
+            bond, unknown = (base64.b64encode(os.urandom(16)).decode() for _ in range(2))
+            members = [wait(lambda first=first, bond=bond: (one := upgrade(first, "Diloco-Bond", bond)) != 503 and one,
+                            30, "the shard"),
+                       *(upgrade(gateway, "Diloco-Bond-Join", bond) for gateway in (0, 1))]
+            check(upgrade(first, "Diloco-Bond-Join", unknown) == 404, "an unknown bond was joined")
+            ping = frame(9, b"in order")
+            for number in (2, 1, 0):
+                members[number].sendall(frame(2, struct.pack("<I", number) + ping[5 * number:5 * number + 5]))
+            pong = b"\x82\x0e" + struct.pack("<I", 0) + b"\x8a\x08in order"
+            answer = b""
+            while len(answer) < len(pong):
+                answer = (answer + members[0].recv(len(pong) - len(answer))).removeprefix(b"\x82\x00")
+            check(answer == pong, f"the shard answered {answer}")
+            members[1].close()
+            check(members[2].recv(9) in (b"", b"\x82\x00"), "the bond outlasts a member")
+
+
+if __name__ == "__main__":
+    shaped.enter()
+    main([test_a_far_site_widens_its_link_through_nginx, test_the_members_of_a_bond_may_reach_any_gateway])
