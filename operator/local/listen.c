@@ -9,7 +9,7 @@
 #include "operator/run/shards.h"
 #include "syncer/gateway/gateway.h"
 
-#define FILES_WANTED (3 * SY_GATEWAY_CONNECTIONS_MAX)
+#define FILES_WANTED (SY_GATEWAY_FILES_MAX + 2048)
 #define DRAIN_NS (2 * DL_NS_PER_SECOND)
 
 enum dl_rc op_listen_start(struct op_supervisor *s, struct dl_err *err)

@@ -236,6 +236,7 @@ enum dl_verdict sy_core_on_push(struct sy_core *core, int64_t now_ns, uint32_t m
 struct sy_measured {
     double norm;       /* Length of the push; not finite when any element is not. */
     uint64_t elements; /* How many parameters the fragment has; 0: unknown. */
+    double spread;     /* For a sum: `norm`, which is its typical push's, over its own. See sy_candidate. */
     bool is_no_start;  /* A first state that cannot be the job's. */
     const struct sy_direction
         *direction; /* Taken with sy_core_seed; stays until the push's memory goes. NULL: unknown. */
@@ -254,7 +255,7 @@ struct sy_sum {
     uint32_t fragment, count;
     struct sy_summand summands[DL_SUMMANDS_MAX]; /* Different members. */
 };
-/* As sy_core_on_push_received. `measured.norm` is that of the typical summand. */
+/* As sy_core_on_push_received. */
 void sy_core_on_sum_received(struct sy_core *core, int64_t now_ns, const struct sy_sum *sum, bool intact,
                              struct sy_measured measured);
 void sy_core_on_sum_lost(struct sy_core *core, int64_t now_ns, const struct sy_sum *sum);

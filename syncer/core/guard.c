@@ -344,9 +344,13 @@ static void add(int32_t sum[SY_DIRECTION], const struct sy_direction *direction,
     }
 }
 
-/* In integers but for the last line, so that it has equal bits everywhere. 0 when it cannot be known. */
-static double cosine(const struct sy_direction *direction, const int32_t sum[SY_DIRECTION], bool *is_known)
+/* Sums in integers, so that it has equal bits everywhere. 0 when it cannot be known.
+ *
+ * A push of a site's sum differs from that sum's direction by a part that nobody has seen. It is taken to be unrelated
+ * to all else, except that it cancels among the site's pushes, if `has_site` says that the others are in `sum`. */
+static double cosine(const struct sy_candidate *push, const int32_t sum[SY_DIRECTION], bool has_site, bool *is_known)
 {
+    const struct sy_direction *direction = push->direction;
     int64_t dot = 0, own = 0, all = 0, support = 0;
     for (uint32_t k = 0; k < SY_DIRECTION; k++) {
         dot += (int64_t)direction->values[k] * sum[k];
@@ -355,7 +359,8 @@ static double cosine(const struct sy_direction *direction, const int32_t sum[SY_
         support += sum[k] != 0 ? 1 : 0;
     }
     *is_known = own > 0 && support >= SUPPORT_MIN;
-    return *is_known ? (double)dot / (sqrt((double)own) * sqrt((double)all)) : 0;
+    double unseen = fmax(push->spread * push->spread - 1, 0) * (double)own, cancelled = has_site ? unseen : 0;
+    return *is_known ? ((double)dot - cancelled) / (sqrt((double)own + unseen) * sqrt((double)all + cancelled)) : 0;
 }
 
 static bool speaks(const struct sy_guard *guard, const struct sy_candidate *push)
@@ -407,34 +412,12 @@ static void look_back(struct sy_guard *guard, const struct sy_guard_fragment *be
             int32_t last[SY_DIRECTION] = {0};
             bool is_known;
             add(last, &before->direction[at], 1);
-            if (cosine(push->direction, last, &is_known) < TURNED) {
+            if (cosine(push, last, false, &is_known) < TURNED) {
                 guard->learners[push->learner].merged = 0;
             }
             return;
         }
     }
-}
-
-/* Whether that learner's push in this round is `push` itself, or has the same data. */
-static bool is_own(const struct sy_candidate *pushes, uint32_t count, const struct sy_candidate *push, uint32_t learner)
-{
-    for (uint32_t i = 0; push->sum != 0 && i < count; i++) {
-        if (pushes[i].learner == learner && pushes[i].sum == push->sum) {
-            return true;
-        }
-    }
-    return learner == push->learner;
-}
-
-/* How often the push's direction is among those of the round that speak. */
-static int32_t copies_of(const struct sy_guard *guard, const struct sy_candidate *pushes, uint32_t count,
-                         const struct sy_candidate *push)
-{
-    int32_t copies = push->sum == 0 && speaks(guard, push);
-    for (uint32_t i = 0; push->sum != 0 && i < count; i++) {
-        copies += pushes[i].sum == push->sum && speaks(guard, &pushes[i]);
-    }
-    return copies;
 }
 
 /* Each push against the sum of what the others, as far as they are trusted, push now and pushed last. */
@@ -455,14 +438,14 @@ static void compare(const struct sy_guard *guard, uint32_t fragment, struct sy_c
         }
         bool is_known;
         memcpy(others, sum, sizeof others);
-        add(others, push->direction, -copies_of(guard, pushes, count, push));
-        push->in_round = (float)cosine(push->direction, others, &is_known);
+        add(others, push->direction, speaks(guard, push) ? -1 : 0);
+        push->in_round = (float)cosine(push, others, speaks(guard, push), &is_known);
         for (uint32_t k = 0; k < known; k++) {
-            if (!is_own(pushes, count, push, before->learner[k]) && !guard->learners[before->learner[k]].distrusted) {
+            if (before->learner[k] != push->learner && !guard->learners[before->learner[k]].distrusted) {
                 add(others, &before->direction[k], 1);
             }
         }
-        push->agreement = cosine(push->direction, others, &is_known);
+        push->agreement = cosine(push, others, speaks(guard, push), &is_known);
         push->is_compared = is_known;
     }
 }
@@ -495,7 +478,7 @@ static void ask_each(const struct sy_guard *guard, const struct sy_guard_fragmen
         int32_t other[SY_DIRECTION] = {0};
         bool is_known;
         add(other, others[i], 1);
-        votes[known] = cosine(push->direction, other, &is_known);
+        votes[known] = cosine(push, other, false, &is_known);
         known += is_known ? 1 : 0;
     }
     push->agreement = sy_median(votes, known);

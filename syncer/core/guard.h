@@ -18,7 +18,8 @@
  * vote, and the median of the cosines counts: liars are heard only once they are the majority. A push weighs no more
  * than the median of its round, and the merge cuts its slices to their usual length (merge.h).
  *
- * A site's sum counts as that many equal pushes, which its learners could send anyway. They do not vouch for each other.
+ * The pushes of a site's sum are judged as typical ones, which follow from the sum and its spread. A site that claims
+ * another spread looks as it would if its learners sent other pushes.
  *
  * Where those present contradict each other without a majority, the one with the most merged pushes is believed.
  *
@@ -106,7 +107,8 @@ struct sy_candidate { /* A push of a round that is about to close. */
     double share;                         /* What it weighs beside others' usual pushes; 0: unknown. */
     double first_norm;                    /* Length of the fragment's first values; 0: unknown. */
     const struct sy_direction *direction; /* NULL: not measured. */
-    uint64_t sum;                         /* Pushes of one sum share their direction; 0: it is in none. */
+    double spread;                        /* That of its sum, by which `direction` is shortened; 0: it is in none. */
+    uint64_t sum;                         /* The caller's. */
     bool is_known;                        /* It was judged before, and waits for others since. */
     bool is_late;    /* Its base is several versions old, so it need not agree with fresh pushes. */
     bool has_missed; /* The fragment's previous round merged nothing of this learner. */
@@ -138,6 +140,11 @@ void sy_guard_judge(struct sy_guard *guard, uint32_t fragment, struct sy_candida
 double sy_guard_speed(const struct sy_guard_learner *who, enum dl_trust trust);
 /* `speed`, as far as any learner with so many merged pushes is believed. */
 double sy_guard_limit_speed(const struct sy_guard_learner *who, enum dl_trust trust, double speed);
+/* Whether its next push may be in a site's sum. A refused learner can only be cleared by pushes of its own. */
+static inline bool sy_guard_may_sum(const struct sy_guard_learner *who)
+{
+    return !who->distrusted && who->refused == 0;
+}
 /* They are merged. */
 void sy_guard_remember(struct sy_guard *guard, uint32_t fragment, const struct sy_candidate *pushes, uint32_t count);
 

@@ -36,6 +36,7 @@ static struct sy_candidate candidate_of(const struct sy_core *core, uint32_t loc
                                                            push->facts.tokens, version - push->facts.base_version),
                                  .first_norm = round->first_norm,
                                  .direction = push->direction,
+                                 .spread = push->spread,
                                  .sum = push->sum,
                                  .is_late = push->facts.base_version + late_versions <= version,
                                  .has_missed = sy_cycle_of(&core->exchange, local, m)->merged_into < version,

@@ -198,6 +198,7 @@ static void receive(struct sy_core *core, uint32_t local, uint32_t m, bool intac
     bool is_seed = round->state == SY_ROUND_SEEDING;
     sy_exchange_received(&core->exchange, local, m);
     answer->push.norm = measured.norm;
+    answer->push.spread = measured.spread;
     answer->push.direction = measured.direction;
     round->first_norm = fmax(is_seed ? measured.norm : round->first_norm, sy_guard_first_norm(measured.elements));
     if (is_seed) {
@@ -212,11 +213,11 @@ void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t m, 
     sy_core_on_sum_received(core, now_ns, &single, intact, measured);
 }
 
-/* The guard can clear a learner only by its own pushes. */
+/* The last rounds have no next one to take a sum that waited too long. */
 bool sy_core_may_sum(const struct sy_core *core, uint32_t m)
 {
-    const struct sy_guard_learner *who = &core->guard.learners[core->roster.members[m].learner];
-    return !who->distrusted && who->refused == 0 && sy_shard_is_seeded(&core->shard);
+    return sy_guard_may_sum(&core->guard.learners[core->roster.members[m].learner]) &&
+           sy_shard_is_seeded(&core->shard) && !core->shard.finishing;
 }
 
 void sy_core_on_sum_received(struct sy_core *core, int64_t now_ns, const struct sy_sum *sum, bool intact,

@@ -35,7 +35,7 @@ struct sy_offered_push {
     uint64_t sent_ns; /* The learner's clock; 0: unknown. */
     struct dl_push_facts facts;
     int64_t announced_ns;
-    double norm;
+    double norm, spread;
     const struct sy_direction *direction; /* Owned by the shell, as long as it holds the push. */
     uint64_t sum;                         /* Equal for pushes that came as one sum; 0: it came by itself. */
     bool was_carried;                     /* It was announced before the open round began. */

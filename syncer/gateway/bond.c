@@ -28,6 +28,7 @@ struct member {
     size_t number_bytes;
     uint8_t *piece; /* and its bytes that are parsed, and not read yet. */
     size_t piece_bytes;
+    bool has_payload; /* Some of them were read. */
     size_t parsed, in_bytes, written, out_bytes;
     uint8_t in[IN_BYTES], out[FRAME_BYTES];
 };
@@ -41,7 +42,8 @@ struct sy_bond {
     struct member *members[SY_BOND_MEMBERS_MAX];
     uint32_t next_in, next_out; /* Numbers of pieces. They wrap around. */
     uint32_t writer;
-    bool is_ending; /* A member has ended, so nothing more is written. */
+    bool is_ending;   /* A member has ended, so nothing more is written. */
+    bool is_read_out; /* The piece that ends the peer's stream has had its turn. */
     int64_t now_ns;
 };
 
@@ -124,19 +126,18 @@ static bool is_flushed(const struct member *member)
     return member->written == member->out_bytes;
 }
 
-/* Frames to the gateway have a mask of zeros, like a learner's chunks. */
+/* `bytes` NULL: an empty message. Frames to the gateway have a mask of zeros, like a learner's chunks. */
 static void send_piece(struct sy_bond *bond, struct member *member, const uint8_t *bytes, size_t size)
 {
     static const uint8_t zeros[4] = {0};
-    size_t used =
-        dl_ws_head(DL_WS_BINARY, size > 0 ? NUMBER_BYTES + size : 0, bond->is_client ? zeros : NULL, member->out);
-    if (size > 0) {
+    size_t payload = bytes != NULL ? NUMBER_BYTES + size : 0;
+    size_t used = dl_ws_head(DL_WS_BINARY, payload, bond->is_client ? zeros : NULL, member->out);
+    if (bytes != NULL) {
         dl_le_put(member->out + used, bond->next_out++, NUMBER_BYTES);
         memcpy(member->out + used + NUMBER_BYTES, bytes, size);
-        used += NUMBER_BYTES + size;
     }
     member->written = 0;
-    member->out_bytes = used;
+    member->out_bytes = used + payload;
     member->written_ns = bond->now_ns;
     flush(bond, member);
 }
@@ -204,8 +205,10 @@ static bool advance(struct sy_bond *bond, struct member *member)
     member->has_ended =
         event == DL_WS_EVENT_BROKEN || (event == DL_WS_EVENT_CONTROL && member->parser.opcode == DL_WS_CLOSE);
     if (event == DL_WS_EVENT_END) {
+        bond->is_read_out |= has_number(member) && !member->has_payload;
         bond->next_in += has_number(member);
         member->number_bytes = 0;
+        member->has_payload = false;
     }
     if (event == DL_WS_EVENT_MORE && member->may_read) {
         size_t got = 0;
@@ -237,6 +240,7 @@ static size_t read_member(struct sy_bond *bond, struct member *member, uint8_t *
             }
         } else if (has_number(member)) {
             got += take(member, into + got, size - got);
+            member->has_payload = true;
         } else {
             member->number_bytes +=
                 take(member, member->number + member->number_bytes, NUMBER_BYTES - member->number_bytes);
@@ -245,7 +249,7 @@ static size_t read_member(struct sy_bond *bond, struct member *member, uint8_t *
     return got;
 }
 
-/* The end of the other members tells the peer. Their pieces are still read, for the peer may have ended in order. */
+/* A member was cut. The end of the others tells the peer. */
 static void end_writing(struct sy_bond *bond)
 {
     bond->is_ending = true;
@@ -270,9 +274,10 @@ enum dl_rc sy_bond_read(struct sy_bond *bond, uint8_t *into, size_t size, size_t
     if (ended > 0) {
         end_writing(bond);
     }
-    return *got > 0                            ? DL_OK
-           : ended > 0 && stuck == bond->count ? dl_err_set(err, DL_ENET, "the peer closed the connection")
-                                               : DL_AGAIN;
+    return *got > 0 ? DL_OK
+           : bond->is_read_out || (ended > 0 && stuck == bond->count)
+               ? dl_err_set(err, DL_ENET, "the peer closed the connection")
+               : DL_AGAIN;
 }
 
 /* --- the end --- */
@@ -286,18 +291,27 @@ static bool await(struct sy_bond *bond, int cancel_fd, int64_t deadline_ns)
     return is_ready;
 }
 
-void sy_bond_finish(struct sy_bond *bond, int cancel_fd, int64_t deadline_ns)
+/* Throws away what comes, until the peer's stream has ended. */
+static void drain(struct sy_bond *bond, int cancel_fd, int64_t deadline_ns)
 {
     uint8_t unread[FRAME_BYTES];
     struct dl_err ignored;
     size_t got;
-    for (uint32_t i = 0; i < bond->count; i++) {
-        while (!is_flushed(bond->members[i]) && await(bond, cancel_fd, deadline_ns)) {
+    enum dl_rc rc;
+    do {
+        rc = sy_bond_read(bond, unread, sizeof unread, &got, &ignored);
+    } while (rc == DL_OK ? dl_now_ns() < deadline_ns : rc == DL_AGAIN && await(bond, cancel_fd, deadline_ns));
+}
+
+void sy_bond_finish(struct sy_bond *bond, int cancel_fd, int64_t deadline_ns)
+{
+    for (uint32_t i = 0, count = bond->count; count > 0 && i <= count && !bond->is_ending; i++) {
+        struct member *member = bond->members[i % count];
+        if (i == count && is_flushed(member)) {
+            send_piece(bond, member, member->in, 0);
+        }
+        while (!is_flushed(member) && await(bond, cancel_fd, deadline_ns)) {
         }
     }
-    end_writing(bond);
-    for (enum dl_rc rc = DL_OK;
-         rc == DL_OK ? dl_now_ns() < deadline_ns : rc == DL_AGAIN && await(bond, cancel_fd, deadline_ns);) {
-        rc = sy_bond_read(bond, unread, sizeof unread, &got, &ignored);
-    }
+    drain(bond, cancel_fd, deadline_ns);
 }

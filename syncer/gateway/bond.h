@@ -1,9 +1,9 @@
 /* sy_bond: one byte stream over several connections, for links on which one TCP window is the limit.
  *
  * Each member is a WebSocket, so that proxies pass it. Its messages are pieces of the stream: a number (u32), which
- * counts over all members, and the bytes. An empty message only keeps the member alive. A piece goes to a member that
+ * counts over all members, and the bytes. An empty message only keeps the member alive, and a number without bytes ends the stream. A piece goes to a member that
  * can take it now, and is read when its turn has come. Until then it waits in the socket, so the bond needs no buffer
- * for reordering. When one member ends, all do.
+ * for reordering. When one member is cut, all are.
  *
  * A site's relay asks for a bond with SY_BOND_HEADER in an upgrade, and the gateway repeats that header in its answer.
  * Upgrades with SY_BOND_JOIN_HEADER and the same random value then add members.
@@ -12,12 +12,14 @@
 #ifndef SY_GATEWAY_BOND_H
 #define SY_GATEWAY_BOND_H
 
+#include "common/clock.h"
 #include "worker/link/net/stream.h"
 
 #define SY_BOND_HEADER "Diloco-Bond"
 #define SY_BOND_JOIN_HEADER "Diloco-Bond-Join"
 #define SY_BOND_ID_BYTES 25 /* 16 random bytes in base64, with the terminating zero. */
 #define SY_BOND_MEMBERS_MAX 8
+#define SY_BOND_FINISH_NS (30 * DL_NS_PER_SECOND) /* For the last pieces on a slow link. */
 
 struct sy_bond; /* Opaque. */
 
@@ -37,7 +39,8 @@ DL_MUST_CHECK enum dl_rc sy_bond_read(struct sy_bond *bond, uint8_t *into, size_
                                       struct dl_err *err);
 DL_MUST_CHECK enum dl_rc sy_bond_write(struct sy_bond *bond, const uint8_t *bytes, size_t size, size_t *sent,
                                        struct dl_err *err);
-/* Sends what waits, ends the stream, and waits for the peer's end: until the deadline, or `cancel_fd` is readable. */
+/* Sends what waits, ends the stream, and waits for the peer's end: until the deadline, or `cancel_fd` is readable.
+ * Proxies drop what they hold once either side closes, so no member is closed before the peer has read all. */
 void sy_bond_finish(struct sy_bond *bond, int cancel_fd, int64_t deadline_ns);
 
 #endif

@@ -41,6 +41,7 @@ struct connection {
     struct sy_side client, shard;
     LIST_ENTRY(connection) bonded; /* While the client has a bond, which has this id. */
     char bond_id[SY_BOND_ID_BYTES];
+    uint32_t member_count; /* That have joined it. */
 };
 
 struct sy_gateway {
@@ -54,10 +55,11 @@ struct sy_gateway {
     atomic_bool is_stopping;
     atomic_uint forwarding;
     LIST_HEAD(connection_list, connection) connections; /* Owned by the acceptor while it runs. */
-    uint32_t connection_count;
+    atomic_uint connection_count;
     pthread_mutex_t lock; /* Guards the rest. */
     struct dl_conn_limit strangers;
     struct connection_list bonds;
+    uint32_t member_count;
     bool is_in_syncer;
     uint32_t own_shard;
     sy_gateway_progress_fn *progress;
@@ -117,30 +119,36 @@ static bool has_peer(struct sy_gateway *gateway, uint32_t shard)
     return is_other && shard < atomic_load(&gateway->shard_count);
 }
 
-/* Sends that gateway the request for a bond, or else the question why its shard has not answered. */
-static bool ask_peer(struct sy_gateway *gateway, const struct sy_request *request, struct sy_side *peer,
-                     struct dl_http_head *response)
+/* Sends `head` to that gateway. It has PEER_NS to accept the connection, and `more_ns` beyond that to answer. */
+static bool ask_peer(struct sy_gateway *gateway, uint32_t shard, const char *head, int64_t more_ns,
+                     struct sy_side *peer)
 {
-    bool is_bond = request->bond[0] != 0;
-    const char *head = is_bond ? request->to_peer : request->ask_loading;
-    sy_side_close(peer);
-    peer->has_ended = false;
-    peer->size = 0;
-    peer->deadline_ns = dl_now_ns() + PEER_NS + (is_bond ? SHARD_NS : 0);
-    return sy_side_connect(peer, gateway->shards[request->shard].host, strrchr(gateway->address, ':') + 1,
-                           gateway->client_tls, &gateway->expected) &&
-           sy_side_write(peer, head, strlen(head)) && sy_side_read_head(peer) &&
-           dl_http_parse(DL_HTTP_RESPONSE, peer->bytes, peer->size, response) == DL_OK &&
-           (is_bond || response->status == 503);
+    peer->deadline_ns = dl_now_ns() + PEER_NS;
+    if (!sy_side_connect(peer, gateway->shards[shard].host, strrchr(gateway->address, ':') + 1, gateway->client_tls,
+                         &gateway->expected)) {
+        return false;
+    }
+    peer->deadline_ns += more_ns;
+    return sy_side_write(peer, head, strlen(head)) && sy_side_read_head(peer);
 }
 
+static bool parse_response(const struct sy_side *shard, struct dl_http_head *response)
+{
+    return dl_http_parse(DL_HTTP_RESPONSE, shard->bytes, shard->size, response) == DL_OK;
+}
+
+/* A bond goes to the shard's own gateway. Where a firewall is in the way, its first connection stays a plain one. That
+ * gateway can also explain why its shard does not answer. */
 static bool get_response(struct sy_gateway *gateway, const struct sy_request *request, struct sy_side *shard,
                          struct dl_http_head *response)
 {
     bool is_elsewhere = has_peer(gateway, request->shard);
-    return (!(is_elsewhere && request->bond[0] != 0) && ask_shard(gateway, request, shard) &&
-            dl_http_parse(DL_HTTP_RESPONSE, shard->bytes, shard->size, response) == DL_OK) ||
-           (is_elsewhere && ask_peer(gateway, request, shard, response));
+    if (is_elsewhere && request->bond[0] != 0 && ask_peer(gateway, request->shard, request->to_peer, SHARD_NS, shard)) {
+        return parse_response(shard, response);
+    }
+    return !request->joins && ((ask_shard(gateway, request, shard) && parse_response(shard, response)) ||
+                               (is_elsewhere && ask_peer(gateway, request->shard, request->ask_loading, 0, shard) &&
+                                parse_response(shard, response) && response->status == 503));
 }
 
 /* --- bonds: a load balancer spreads their members, so the gateway nearest to the shard puts them together --- */
@@ -149,7 +157,7 @@ static bool get_response(struct sy_gateway *gateway, const struct sy_request *re
 static bool begin_bond(struct connection *connection, const struct sy_request *request, size_t head_bytes)
 {
     struct sy_side *client = &connection->client, *shard = &connection->shard;
-    struct sy_bond *bond = sy_bond_new(false);
+    struct sy_bond *bond = sy_side_reserve(client) ? sy_bond_new(false) : NULL;
     if (bond == NULL) {
         return true;
     }
@@ -174,28 +182,31 @@ static void end_bond(struct connection *connection)
     if (connection->client.bond != NULL) {
         pthread_mutex_lock(&connection->gateway->lock);
         LIST_REMOVE(connection, bonded);
+        connection->gateway->member_count -= connection->member_count;
         pthread_mutex_unlock(&connection->gateway->lock);
         sy_bond_free(dl_take(connection->client.bond));
     }
 }
 
 /* Call with the lock. */
-static struct sy_bond *find_bond(const struct sy_gateway *gateway, const char *id)
+static struct connection *find_bond(const struct sy_gateway *gateway, const char *id)
 {
-    const struct connection *first = LIST_FIRST(&gateway->bonds);
+    struct connection *first = LIST_FIRST(&gateway->bonds);
     while (first != NULL && CRYPTO_memcmp(first->bond_id, id, SY_BOND_ID_BYTES) != 0) {
         first = LIST_NEXT(first, bonded);
     }
-    return first != NULL ? first->client.bond : NULL;
+    return first;
 }
 
-/* The shard has admitted the first connection, and only its client knows the id. False: there is no such bond. */
+/* The shard has admitted the first connection, and only its client knows the id. False: there is no such bond, or
+ * no room. */
 static bool join_bond(struct connection *connection, const struct sy_request *request)
 {
     struct sy_gateway *gateway = connection->gateway;
     char accept[WK_WS_ACCEPT_BYTES], response[256];
     pthread_mutex_lock(&gateway->lock);
-    bool is_known = find_bond(gateway, request->bond) != NULL;
+    bool is_known = find_bond(gateway, request->bond) != NULL && gateway->member_count < SY_GATEWAY_MEMBERS_MAX &&
+                    sy_side_reserve(&connection->client);
     pthread_mutex_unlock(&gateway->lock);
     wk_ws_accept(request->key, accept);
     snprintf(response, sizeof response,
@@ -206,8 +217,11 @@ static bool join_bond(struct connection *connection, const struct sy_request *re
     if (is_known && sy_side_write(&connection->client, response, strlen(response))) {
         stop_counting(connection);
         pthread_mutex_lock(&gateway->lock);
-        struct sy_bond *bond = find_bond(gateway, request->bond);
-        (void)(bond != NULL && sy_side_hand_over(&connection->client, bond));
+        struct connection *first = find_bond(gateway, request->bond);
+        if (first != NULL && sy_side_hand_over(&connection->client, first->client.bond)) {
+            first->member_count++;
+            gateway->member_count++;
+        }
         pthread_mutex_unlock(&gateway->lock);
     }
     return is_known;
@@ -245,11 +259,13 @@ static void handle(struct connection *connection)
         respond(client, status, answer.text);
     } else if (describe_loading(gateway, request.shard, &answer)) {
         respond(client, 503, answer.text);
+    } else if (request.joins && gateway->connection_count > SY_GATEWAY_CONNECTIONS_MAX / 2) {
+        respond(client, 503, "the remaining room is for learners' first connections");
     } else if (request.joins && !has_peer(gateway, request.shard)) {
         if (join_bond(connection, &request)) {
             return;
         }
-        respond(client, 404, "there is no such bond");
+        respond(client, 404, "there is no such bond, or no room");
     } else if (request.is_about_loading || !get_response(gateway, &request, shard, &response)) {
         respond(client, 503, "the syncer is not running");
     } else {
@@ -287,6 +303,7 @@ static void discard(struct connection *connection)
     stop_counting(connection);
     sy_side_close(&connection->client);
     sy_side_close(&connection->shard);
+    dl_cleanup_fd(&connection->client.spare_fd);
     free(connection);
 }
 
@@ -302,7 +319,7 @@ static void admit(struct sy_gateway *gateway, int fd)
     }
     connection->gateway = gateway;
     connection->client.fd = fd;
-    connection->shard.fd = -1;
+    connection->shard.fd = connection->client.spare_fd = -1;
     connection->client.cancel_fd = connection->shard.cancel_fd = gateway->cancel_fd;
     connection->client.deadline_ns = dl_now_ns() + REQUEST_NS;
     dl_socket_wish(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES);

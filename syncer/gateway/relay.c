@@ -159,6 +159,8 @@ static bool connect_to(struct sy_side *shard, const struct addrinfo *address)
     int error = 0;
     socklen_t size = sizeof error;
     sy_side_close(shard);
+    shard->has_ended = false;
+    shard->size = 0;
     shard->fd = socket(address->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (shard->fd < 0) {
         return false;
@@ -186,10 +188,17 @@ bool sy_side_connect(struct sy_side *shard, const char *host, const char *port, 
 }
 
 /* The acceptor may still shut the socket down by the old descriptor, so that stays open. */
+bool sy_side_reserve(struct sy_side *client)
+{
+    client->spare_fd = fcntl(client->fd, F_DUPFD_CLOEXEC, 0);
+    return client->spare_fd >= 0;
+}
+
 bool sy_side_hand_over(struct sy_side *client, struct sy_bond *bond)
 {
-    struct wk_stream stream = {.fd = fcntl(client->fd, F_DUPFD_CLOEXEC, 0), .ssl = dl_take(client->ssl)};
-    if (stream.fd < 0 || (stream.ssl != NULL && SSL_set_fd(stream.ssl, stream.fd) != 1)) {
+    struct wk_stream stream = {.fd = client->spare_fd, .ssl = dl_take(client->ssl)};
+    client->spare_fd = -1;
+    if (stream.ssl != NULL && SSL_set_fd(stream.ssl, stream.fd) != 1) {
         wk_stream_close(&stream);
         return false;
     }
@@ -199,7 +208,7 @@ bool sy_side_hand_over(struct sy_side *client, struct sy_bond *bond)
 void sy_side_finish(struct sy_side *side)
 {
     if (side->bond != NULL) {
-        sy_bond_finish(side->bond, side->cancel_fd, dl_now_ns() + FINISH_NS);
+        sy_bond_finish(side->bond, side->cancel_fd, dl_now_ns() + SY_BOND_FINISH_NS);
         return;
     }
     if (side->ssl != NULL && !side->has_ended) {

@@ -15,6 +15,7 @@
 
 struct sy_side {
     int fd;               /* Non-blocking; -1: none. */
+    int spare_fd;         /* See sy_side_reserve; -1: none. */
     int cancel_fd;        /* Ends every wait once it is readable. */
     struct sy_bond *bond; /* Not NULL: it has taken the connection over, and `fd` only refers to the same socket. */
     SSL *ssl;             /* NULL: plain. */
@@ -33,6 +34,8 @@ bool sy_side_connect(struct sy_side *shard, const char *host, const char *port, 
 /* Reads until `bytes`, which is then zero-terminated, holds an HTTP head. */
 bool sy_side_read_head(struct sy_side *side);
 bool sy_side_write(struct sy_side *side, const char *bytes, size_t size);
+/* Gets the descriptor for sy_side_hand_over, which then cannot fail for lack of one. */
+bool sy_side_reserve(struct sy_side *client);
 /* Makes the connection a member of the bond. The client has sent nothing beyond its request. */
 bool sy_side_hand_over(struct sy_side *client, struct sy_bond *bond);
 /* Waits briefly for the peer to close, because closing with unread input would discard unsent output. */

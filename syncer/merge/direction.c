@@ -67,3 +67,10 @@ void sy_direction_take(enum dl_codec codec, const uint8_t *encoded, const struct
         out->values[k] = (int8_t)lrintf(fminf(fmaxf(value, -127.0f), 127.0f));
     }
 }
+
+void sy_direction_shorten(struct sy_direction *direction, double spread)
+{
+    for (uint32_t k = 0; spread > 1 && k < SY_DIRECTION; k++) {
+        direction->values[k] = (int8_t)lrint(direction->values[k] / spread);
+    }
+}

@@ -25,5 +25,7 @@ struct sy_direction {
  * count as zeros. */
 void sy_direction_take(enum dl_codec codec, const uint8_t *encoded, const struct dl_layout *layout, uint32_t fragment,
                        uint64_t seed, struct sy_direction *out);
+/* Makes the sketch of a site's sum the mean of its pushes' sketches, given its spread. */
+void sy_direction_shorten(struct sy_direction *direction, double spread);
 
 #endif

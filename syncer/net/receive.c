@@ -32,6 +32,13 @@ static void start_over(struct sy_receive *receive)
     }
 }
 
+bool sy_receive_is_in_transfer(const struct sy_receive *receive, uint64_t transfer)
+{
+    uint64_t current, offset;
+    dl_wire_chunk_prefix(receive->prefix, &current, &offset);
+    return receive->chunk_begun && current == transfer;
+}
+
 void sy_receive_drop_chunk(struct sy_receive *receive)
 {
     receive->into = NULL;

@@ -67,5 +67,6 @@ void sy_receive_placed(struct sy_receive *receive, size_t bytes);
 
 /* Drops the rest of the current chunk, because its buffer is about to be freed. */
 void sy_receive_drop_chunk(struct sy_receive *receive);
+bool sy_receive_is_in_transfer(const struct sy_receive *receive, uint64_t transfer); /* The current chunk is of it. */
 
 #endif

@@ -97,7 +97,7 @@ struct sy_conn *sy_conn_new(struct sy_server *server, struct lws *wsi)
 /* Drops the pushes that are not complete: they end with their connection. Complete ones stay in their round. */
 static void abort_transfers(struct sy_conn *conn)
 {
-    sy_socket_drop_chunk(conn);
+    sy_socket_drop_chunk(conn, NULL);
     for (uint32_t i = 0; i < conn->transfer_count; i++) {
         if (conn->transfers[i].push != NULL) {
             sy_incoming_drop(conn->server, conn->transfers[i].push);

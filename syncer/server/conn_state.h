@@ -50,6 +50,7 @@ struct sy_announced {         /* An update that a site's relay is not done with:
     struct sy_frames *frames; /* NULL: there is none. */
     struct sy_frames *supply; /* What the relay has asked for, until its sending begins at `first_chunk`. */
     uint32_t first_chunk, requests;
+    int64_t announced_ns;
     bool is_supplied; /* `frames` were asked for. */
 };
 
@@ -132,6 +133,7 @@ struct sy_conn {
     uint32_t parked_count;
     struct sy_announced *announced;
     uint32_t announced_count, supply_count;
+    uint64_t more_ahead_bytes;   /* That may be announced, because the link has proved fast. */
     int64_t relay_ns;            /* Since when the relay has owed an answer. */
     struct sy_control *farewell; /* Sent after everything else: STOP. */
     int64_t blocked_ns;          /* Since when data have waited for the socket to take more; 0: nothing waits. */

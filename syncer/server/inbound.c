@@ -14,7 +14,6 @@
 #include "common/net/socket.h"
 #include "common/tensor/codec.h"
 #include "syncer/core/admission.h"
-#include "syncer/merge/sum.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
 #include "syncer/server/bookmarks.h"
@@ -294,9 +293,6 @@ static void push_is_complete(struct sy_conn *conn, struct sy_transfer transfer)
     struct sy_server *server = conn->server;
     struct sy_incoming *push = transfer.push;
     push->complete = true;
-    if (push->summed != NULL) {
-        sy_sum_scale_squares(push->summed->spread, push->slice_squares);
-    }
     sy_times_pushed(server, push->begun_ns);
     struct sy_measured measured = {.norm = sy_incoming_norm(server, push),
                                    .elements = server->fragments->layout->fragments[push->fragment].elements};
@@ -331,9 +327,9 @@ static enum dl_rc chunk_end(void *context, uint64_t id, const uint8_t *data, uin
         return DL_OK;
     }
     struct sy_incoming *push = transfer->push;
-    if (push != NULL && data != NULL) {
+    if (push != NULL) {
         sy_server_progress(conn, push->fragment);
-        if (intact) {
+        if (intact && data != NULL) {
             sy_incoming_measure(server, push, transfer->received, bytes);
         } else {
             push->intact = false;

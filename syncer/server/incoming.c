@@ -27,7 +27,7 @@ static void forget_push(struct sy_conn *conn, const struct sy_incoming *push)
     for (uint32_t i = 0; i < conn->transfer_count; i++) {
         if (conn->transfers[i].push == push) {
             conn->transfers[i].push = NULL;
-            sy_socket_drop_chunk(conn);
+            sy_socket_drop_chunk(conn, &conn->transfers[i]);
         }
     }
 }

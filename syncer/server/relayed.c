@@ -3,6 +3,7 @@
 
 #include <inttypes.h>
 
+#include "common/clock.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
@@ -11,9 +12,11 @@
 #include "syncer/server/fragments.h"
 
 /* Announcing ahead hides the relay's round trips. But it keeps old versions in memory, and on a slow link it chooses
- * them long before they can leave. */
+ * them long before they can leave. So the allowance grows like TCP's window, while the relay is done promptly. */
 #define AHEAD_COUNT 2
 #define AHEAD_BYTES (8u << 20)
+#define MORE_AHEAD_BYTES_MAX (UINT64_C(128) << 20)
+#define PROMPT_NS (2 * DL_NS_PER_SECOND)
 #define SLOW_BYTES_PER_SECOND 125e3 /* A relay is silent while another learner's connection brings the data. */
 
 static bool is_delta(const struct sy_frames *frames)
@@ -40,7 +43,7 @@ bool sy_relayed_announce(struct sy_conn *conn, struct sy_frames *frames, struct 
         return false;
     }
     conn->announced[sy_local_index(conn->server, frames->fragment)] =
-        (struct sy_announced){.frames = sy_frames_keep(frames)};
+        (struct sy_announced){.frames = sy_frames_keep(frames), .announced_ns = conn->server->now_ns};
     conn->relay_ns = conn->announced_count++ == 0 ? conn->server->now_ns : conn->relay_ns;
     update->content_hash = hash_of(frames);
     update->relayed = DL_RELAYED_ANNOUNCED;
@@ -57,7 +60,7 @@ bool sy_relayed_is_busy(const struct sy_conn *conn)
         }
         bytes += frames != NULL ? frames->bytes : 0;
     }
-    return conn->announced_count >= AHEAD_COUNT && bytes >= AHEAD_BYTES;
+    return conn->announced_count >= AHEAD_COUNT && bytes >= AHEAD_BYTES + conn->more_ahead_bytes;
 }
 
 bool sy_relayed_is_overdue(struct sy_conn *conn, int64_t now_ns, int64_t timeout_ns)
@@ -93,6 +96,10 @@ enum dl_rc sy_relayed_on_answer(struct sy_conn *conn, const struct dl_wire_held 
     conn->relay_ns = conn->server->now_ns;
     sy_conn_wake(conn);
     if (answer->relayed == DL_RELAYED_DONE) {
+        conn->more_ahead_bytes =
+            conn->server->now_ns - announced->announced_ns < PROMPT_NS
+                ? DL_MIN(conn->more_ahead_bytes + 2 * announced->frames->bytes, MORE_AHEAD_BYTES_MAX)
+                : conn->more_ahead_bytes / 2;
         sy_server_progress(conn, answer->fragment);
         sy_frames_drop(dl_take(announced->frames));
         conn->announced_count--;

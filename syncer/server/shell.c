@@ -370,7 +370,7 @@ static uint32_t limit_files(struct sy_server *server)
     struct rlimit limit;
     uint32_t visitors_max = VISITORS_MIN;
     if (getrlimit(RLIMIT_NOFILE, &limit) == 0) {
-        rlim_t for_gateway = server->options->gateway_listen != NULL ? 2 * SY_GATEWAY_CONNECTIONS_MAX : 0;
+        rlim_t for_gateway = server->options->gateway_listen != NULL ? SY_GATEWAY_FILES_MAX : 0;
         limit.rlim_cur = DL_MIN(limit.rlim_max, for_gateway + (rlim_t)DL_MAX(FILES_MIN, server->conns->max * 2 + 256));
         (void)setrlimit(RLIMIT_NOFILE, &limit);
         rlim_t left = limit.rlim_cur > server->conns->max ? limit.rlim_cur - server->conns->max : 0;

@@ -180,12 +180,14 @@ struct sy_conn *sy_sockets_next(struct sy_sockets *sockets)
     return conn;
 }
 
-void sy_socket_drop_chunk(struct sy_conn *conn)
+void sy_socket_drop_chunk(struct sy_conn *conn, const struct sy_transfer *transfer)
 {
     if (conn->server->sockets->intake != NULL) {
         sy_intake_recall(conn->server->sockets->intake, &conn->loan);
     }
-    sy_receive_drop_chunk(&conn->receive);
+    if (transfer == NULL || sy_receive_is_in_transfer(&conn->receive, transfer->id)) {
+        sy_receive_drop_chunk(&conn->receive);
+    }
 }
 
 void sy_socket_served(struct sy_conn *conn, enum dl_rc rc)

@@ -17,7 +17,7 @@ void sy_socket_finish(struct sy_conn *conn);
 /* Forgets the socket, and the part of a message that has come on it. The connection may take another one. */
 void sy_socket_detach(struct sy_conn *conn);
 /* Drops the chunk that is being received. On return no thread writes to its place any more. */
-void sy_socket_drop_chunk(struct sy_conn *conn);
+void sy_socket_drop_chunk(struct sy_conn *conn, const struct sy_transfer *transfer); /* NULL: of any. */
 /* Counts what other threads have received for the connection. Returns true when there was something
  * since the last call. */
 bool sy_socket_hear(struct sy_conn *conn);

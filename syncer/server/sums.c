@@ -152,6 +152,11 @@ void sy_sums_on_complete(struct sy_conn *conn, const struct sy_transfer *transfe
         tell(conn, transfer, DL_HOLD_DROPPED);
         return;
     }
+    double own_norm = measured.norm;
+    sy_sum_scale_squares(carrier->summed->spread, carrier->slice_squares);
+    measured.norm = sy_incoming_norm(server, carrier);
+    measured.spread = own_norm > 0 ? measured.norm / own_norm : 1;
+    sy_direction_shorten(&carrier->direction, measured.spread);
     for (uint32_t i = 0; i < sum.count; i++) {
         if (pushes[i] != carrier) {
             sy_incoming_share(server, pushes[i], carrier);

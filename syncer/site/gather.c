@@ -9,9 +9,10 @@
 #include "common/tensor/codec.h"
 #include "syncer/merge/sum.h"
 
-#define SIMILAR 1.5     /* A learner whose steps take longer than this many times the first one's is not awaited. */
-#define WAIT_STEPS 1.25 /* Each answers a pull at its next step boundary. */
-#define SLACK_NS 50e6   /* For the scheduler. */
+#define SIMILAR 1.5       /* A learner whose steps take longer than this many times the first one's is not awaited. */
+#define WAIT_STEPS 1.25   /* Each answers a pull at its next step boundary. */
+#define WARMUP_STEPS 0.25 /* There they are at their boundaries already, and everybody waits for the merge. */
+#define SLACK_NS 50e6     /* For the scheduler. */
 #define STEP_NS_MAX 3.6e12
 #define STEPS_IN_MEAN 4
 
@@ -206,6 +207,7 @@ void sy_gather_observe(struct sy_sender *sender, const struct dl_wire_message *m
         sender->is_absent = false;
     } else if (message->type == DL_WIRE_PULL) {
         sender->is_pulled[message->as.pull.fragment] |= message->as.pull.min_base != 0;
+        sender->is_in_warmup = (message->as.pull.flags & DL_PULL_WARMUP) != 0;
     } else if (message->type == DL_WIRE_PUSH_NONE) {
         sender->is_pulled[message->as.push_none.fragment] = false;
     } else {
@@ -217,6 +219,12 @@ void sy_gather_observe(struct sy_sender *sender, const struct dl_wire_message *m
 static bool has_company(const struct sy_sender *sender)
 {
     return LIST_FIRST(&sender->gather->senders) != sender || LIST_NEXT(sender, others) != NULL;
+}
+
+/* Updates keep the rest, since one that finds no room crosses the link once per learner. */
+static bool has_room_for(const struct sy_cache *cache, uint64_t bytes)
+{
+    return cache->reserved + bytes <= cache->bytes_max / 2 && sy_cache_has_room(cache, bytes);
 }
 
 bool sy_gather_on_push(struct sy_sender *sender, const struct dl_wire_push *push)
@@ -233,7 +241,7 @@ bool sy_gather_on_push(struct sy_sender *sender, const struct dl_wire_push *push
     if (earlier != NULL || sender->is_leaving || !has_company(sender) || push->facts.base_version == 0 ||
         fragment == NULL || !sy_sum_suits(fragment) ||
         push->bytes != dl_codec_bytes((enum dl_codec)push->codec, fragment->padded_elements) ||
-        !sy_cache_has_room(gather->cache, push->bytes)) {
+        !has_room_for(gather->cache, push->bytes)) {
         return false;
     }
     struct sy_hold *hold = malloc(sizeof *hold);
@@ -333,10 +341,11 @@ static bool is_awaited(const struct sy_sender *sender, const struct sy_hold *fir
 static bool is_due(const struct sy_hold *first)
 {
     const struct sy_gather *gather = first->sender->gather;
+    double steps = first->sender->is_in_warmup ? WARMUP_STEPS : WAIT_STEPS;
     double waited_ns = (double)(gather->now_ns - DL_MAX(first->filled_ns, first->answered_ns)) -
                        2 * (double)(first->answered_ns - first->announced_ns) - SLACK_NS;
     for (const struct sy_sender *at = LIST_FIRST(&gather->senders); at != NULL; at = LIST_NEXT(at, others)) {
-        if (is_awaited(at, first) && waited_ns < WAIT_STEPS * (double)DL_MAX(at->step_ns, first->sender->step_ns)) {
+        if (is_awaited(at, first) && waited_ns < steps * (double)DL_MAX(at->step_ns, first->sender->step_ns)) {
             return false;
         }
     }

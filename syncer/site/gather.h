@@ -18,7 +18,7 @@ struct sy_sender {            /* One learner's connection. Zeroed: its pushes pa
     LIST_ENTRY(sy_sender) others;
     uint32_t learner;
     int64_t step_ns; /* A running mean. */
-    bool is_leaving;
+    bool is_leaving, is_in_warmup;
     bool is_absent; /* It was waited for in vain, and has not reported a step since. */
     bool is_pulled[DL_SPEC_FRAGMENTS_MAX];
     uint64_t backlog_bytes;                  /* Of the sums that its connection has yet to send. */

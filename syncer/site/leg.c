@@ -25,7 +25,6 @@ void sy_leg_init(struct sy_leg *leg, enum sy_toward peer, int cancel_fd)
 {
     leg->stream = (struct wk_stream){.fd = -1};
     leg->bond = NULL;
-    leg->bytes = 0;
     leg->cancel_fd = cancel_fd;
     leg->is_deaf = false;
     leg->parser = (struct dl_ws_parser){.message_max = MESSAGE_MAX, .from_client = peer == SY_TOWARD_LEARNER};
@@ -70,7 +69,6 @@ enum dl_rc sy_leg_read(struct sy_leg *leg, enum dl_ws_event *event, uint64_t *by
         leg->parsed = 0;
         leg->size = rc == DL_OK ? got : 0;
         *bytes += leg->size;
-        leg->bytes += leg->size;
         if (rc != DL_OK) {
             return rc;
         }
@@ -107,7 +105,6 @@ bool sy_leg_flush(struct sy_leg *leg)
         const uint8_t *next = (uint8_t *)leg->out.data + leg->written;
         rc = leg->bond != NULL ? sy_bond_write(leg->bond, next, sy_leg_queued(leg), &sent, &ignored)
                                : wk_stream_write(&leg->stream, next, sy_leg_queued(leg), &sent, &ignored);
-        leg->bytes += rc == DL_OK ? sent : 0;
         leg->written += rc == DL_OK ? sent : 0;
         leg->is_deaf = rc != DL_OK && rc != DL_AGAIN;
     }
@@ -318,6 +315,7 @@ enum dl_rc sy_leg_join(struct sy_leg *leg, const struct sy_route *route, const s
         return rc != DL_OK ? rc : dl_err_set(err, DL_EPROTO, "the gateway does not know the bond");
     }
     dl_socket_wish(leg->stream.fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, MEMBER_UNSENT_BYTES);
+    dl_socket_wish(first->stream.fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, MEMBER_UNSENT_BYTES);
     rc = hand_over(leg, first->bond, err);
     leg->stream = (struct wk_stream){.fd = -1};
     return rc;
@@ -334,11 +332,11 @@ void sy_leg_finish(struct sy_leg *leg)
         (void)sy_leg_flush(leg);
         room = sy_leg_interest(leg, false);
     } while (!leg->out.failed && sy_leg_queued(leg) > 0 && await(leg, room.fd, room.events, &ignored) == DL_OK);
-    leg->deadline_ns = dl_now_ns() + CLOSE_NS;
     if (leg->bond != NULL) {
-        sy_bond_finish(leg->bond, leg->cancel_fd, leg->deadline_ns);
+        sy_bond_finish(leg->bond, leg->cancel_fd, dl_now_ns() + SY_BOND_FINISH_NS);
         return;
     }
+    leg->deadline_ns = dl_now_ns() + CLOSE_NS;
     (void)shutdown(fd, SHUT_WR);
     while (await(leg, fd, POLLIN, &ignored) == DL_OK && recv(fd, leg->in, SY_LEG_IN_BYTES, 0) > 0) {
     }

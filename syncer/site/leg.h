@@ -21,7 +21,6 @@ struct sy_leg {
     struct sy_bond *bond;    /* NULL: the link is short, or the gateway is too old. */
     char bond_id[SY_BOND_ID_BYTES];
     int64_t round_trip_ns;
-    uint64_t bytes;      /* Read and written. */
     int cancel_fd;       /* Ends every wait once it is readable. */
     int64_t deadline_ns; /* For the calls that block. */
     bool is_deaf;        /* The peer takes no more bytes. What it has said can still be read. */

@@ -227,7 +227,9 @@ static enum dl_rc turn(struct sy_passage *passage, struct dl_err *err)
     passage->now_ns = now_ns;
     passage->has_moved = false;
     sy_leg_wake(&passage->syncer, now_ns);
-    sy_widener_turn(&passage->widener, &passage->syncer, &passage->shard->route, now_ns);
+    if (passage->session.id == 0) { /* Otherwise connections get cut, and the backlog covers only one window. */
+        sy_widener_turn(&passage->widener, &passage->syncer, &passage->shard->route, now_ns);
+    }
     sy_window_adjust(&passage->window, passage->learner.stream.fd, now_ns);
     enum dl_rc rc = takes_from_learner(passage) ? forward(passage, SY_TOWARD_SYNCER, err) : DL_OK;
     rc = rc == DL_OK && takes_from_syncer(passage) ? forward(passage, SY_TOWARD_LEARNER, err) : rc;

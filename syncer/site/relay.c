@@ -6,6 +6,7 @@
 #include <stdatomic.h>
 #include <string.h>
 #include <sys/eventfd.h>
+#include <sys/resource.h>
 
 #include "common/auth/credential.h"
 #include "common/clock.h"
@@ -15,6 +16,7 @@
 #include "syncer/site/passage.h"
 
 #define CONNECTIONS_MAX 2048 /* As at the gateway. Further learners connect directly. */
+#define FILES_WANTED ((rlim_t)CONNECTIONS_MAX * (SY_BOND_MEMBERS_MAX + 4))
 #define REAP_MS 100
 
 struct connection {
@@ -147,6 +149,11 @@ enum dl_rc sy_site_relay_start(const struct sy_site_relay_options *options, stru
     struct sy_site_relay *relay = calloc(1, sizeof *relay);
     if (relay == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory for the site's relay");
+    }
+    struct rlimit files;
+    if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur < FILES_WANTED) {
+        files.rlim_cur = DL_MIN(files.rlim_max, FILES_WANTED);
+        (void)setrlimit(RLIMIT_NOFILE, &files);
     }
     snprintf(relay->token, sizeof relay->token, "%s", options->token);
     relay->listener = -1;

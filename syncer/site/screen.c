@@ -44,7 +44,8 @@ void sy_screen_judge(struct sy_screen *screen, uint32_t fragment, struct sy_scre
     }
     sy_guard_judge(&screen->guard, fragment / screen->shards, candidates, count, is_present, &rules);
     for (uint32_t i = 0; i < count; i++) {
-        pushes[i].passes = candidates[i].finding == SY_GUARD_FINE && candidates[i].trimmed == 0;
+        pushes[i].passes = candidates[i].finding == SY_GUARD_FINE && candidates[i].trimmed == 0 &&
+                           candidates[i].weight == pushes[i].push.weight;
         if (candidates[i].finding == SY_GUARD_FINE) {
             candidates[passed++] = candidates[i];
         }

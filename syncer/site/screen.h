@@ -1,4 +1,4 @@
-/* sy_screen: keeps pushes that the guard would clip or reject out of a site's sums.
+/* sy_screen: keeps pushes that the guard would clip, weigh down or reject out of a site's sums.
  *
  * It runs the syncer's guard on the site's learners. A push that fails is not dropped: it goes to the syncer by itself,
  * which knows more, and decides. So a diverged learner costs the site some traffic, but none of the others' work.

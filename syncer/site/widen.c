@@ -1,6 +1,8 @@
 /* Measures a leg's bytes per round trip, and dials the other members of its bond (widen.h). */
 #include "syncer/site/widen.h"
 
+#include <linux/tcp.h>
+#include <netinet/in.h>
 #include <sys/eventfd.h>
 
 #include "common/clock.h"
@@ -9,6 +11,7 @@
 
 /* Linux's buffers allow some megabytes. But a loss of one packet in 10,000 holds CUBIC to little more than this. */
 #define ROUND_TRIP_BYTES (128 * 1024)
+#define MEASURED_ROUND_TRIPS 2
 #define DIAL_NS (20 * DL_NS_PER_SECOND)
 
 /* A member that cannot be added is done without. */
@@ -29,12 +32,15 @@ static void *dial(void *argument)
 void sy_widener_turn(struct sy_widener *widener, const struct sy_leg *leg, const struct sy_route *route, int64_t now_ns)
 {
     int64_t took_ns = now_ns - widener->since_ns;
-    if (leg->bond == NULL || widener->has_begun || took_ns < leg->round_trip_ns) {
+    struct tcp_info info = {0};
+    if (leg->bond == NULL || widener->has_begun || took_ns < MEASURED_ROUND_TRIPS * leg->round_trip_ns ||
+        getsockopt(leg->stream.fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof info}) != 0) {
         return;
     }
-    double per_round_trip = (double)(leg->bytes - widener->since_bytes) * (double)leg->round_trip_ns / (double)took_ns;
+    uint64_t delivered = info.tcpi_bytes_acked + info.tcpi_bytes_received;
+    double per_round_trip = (double)(delivered - widener->since_bytes) * (double)leg->round_trip_ns / (double)took_ns;
     widener->since_ns = now_ns;
-    widener->since_bytes = leg->bytes;
+    widener->since_bytes = delivered;
     if (per_round_trip < ROUND_TRIP_BYTES) {
         return;
     }

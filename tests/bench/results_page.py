@@ -306,6 +306,25 @@ def overhead(figure: Figures) -> Section:
          + figure.source("large pytorch syncer transport")])
 
 
+def regions(figure: Figures) -> list[str]:
+    def throughput(name: str) -> str:
+        return f"{figure(name):,.0f} Mbit/s; {figure(name, 'ratio'):.2f} of iperf3 with eight streams"
+
+    return ["## What a site costs",
+            "Four learners share a relay, 100 ms from their job. TCP has Linux's default settings, and packets of "
+            "9,000 bytes. For the loss, they train the text model for 400 steps. Otherwise they sleep, with 100 M "
+            "parameters, or 2 M for the kills. Loss and downloads are means of three runs.",
+            table(["Figure", "Result"], [
+                ["Bytes up; down", f"{figure('site_copies_up'):.2f}; {figure('site_copies_down'):.2f} of a lone learner's"],
+                ["Models that cross the link for a replacement", f"{figure('site_rejoin_copies'):.2f}"],
+                ["Downloading the model", throughput("far_throughput")],
+                ["The same with 0.01 % packet loss", throughput("far_throughput_lossy")],
+                ["Final loss", f"{figure('site_loss'):.3f} of the same learners' at home"],
+                ["Merged share, with the relay killed every 20 rounds", percent(figure("site_merged_relay_kills"), 1)],
+                ["The relay's peak memory", f"{figure('relay_bytes_per_parameter'):.1f} bytes per parameter"]]),
+            figure.source("regions")]
+
+
 def autoscaling(figure: Figures) -> list[str]:
     return ["## How fast a spot pool fills",
             "The real controller runs in virtual time behind models of Cluster Autoscaler and Karpenter. Nodes boot in "
@@ -385,7 +404,7 @@ def generate(root: pathlib.Path) -> dict[str, str]:
                  *([image(section, "results")] if section.bars else []), *section.blocks]
         link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
         bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
-    page += [*syncer(figure), *autoscaling(figure), *frameworks(figure), *goals(figure)]
+    page += [*syncer(figure), *regions(figure), *autoscaling(figure), *frameworks(figure), *goals(figure)]
     block = "\n".join(["", image(sections[0], "docs/results"), "", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:

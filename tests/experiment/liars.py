@@ -2,13 +2,14 @@
 """What learners that lie together do to a model, with the syncer's own judgement of pushes (syncer/core/guard.c).
 
     liars.py [--trust known,open,full] [--liars 1,2] [--quorum 4,1] [--attacks NAME,NAME] [--rounds N] [--seeds N]
-             [--slow N] [--span N] [--late-liars] [--out FILE]
+             [--slow N] [--span N] [--late-liars] [--sites true|inflated] [--out FILE]
 
 Eight learners train a small network on English text, round by round, in one process: so that a busy machine changes
 nothing, and each row gives the same figures again. A round has at least `quorum` pushes, by chance more, and those of
 all liars. Each row is held against the same training without the liars. --slow puts N honest learners on slow links:
 they push every --span rounds, as in syncer/core/exchange_adaptive.c. With --late-liars the liars pretend to be one
-round late.
+round late. With --sites, the honest learners but the first push one sum, and the liars another, with its true spread or
+the largest that the syncer accepts.
 Needs numpy, dict-gcide and a build."""
 import argparse
 import ctypes
@@ -36,8 +37,9 @@ TRUSTS = ["known", "open", "full"]  # enum dl_trust
 
 class Push(ctypes.Structure):
     _fields_ = [("learner", ctypes.c_uint32), ("is_heard", ctypes.c_uint32), ("steps", ctypes.c_uint32),
-                ("is_late", ctypes.c_uint32), ("has_missed", ctypes.c_uint32), ("norm", ctypes.c_double), ("weight", ctypes.c_double),
-                ("trimmed", ctypes.c_double), ("direction", ctypes.c_int8 * SKETCH)]
+                ("is_late", ctypes.c_uint32), ("has_missed", ctypes.c_uint32), ("sum", ctypes.c_uint32),
+                ("norm", ctypes.c_double), ("weight", ctypes.c_double),
+                ("trimmed", ctypes.c_double), ("spread", ctypes.c_double), ("direction", ctypes.c_int8 * SKETCH)]
 
 
 def build_guard(folder):
@@ -119,7 +121,21 @@ def clip(pushes, name, trust):
     return np.array([norm * delta[name] / max(length(delta[name]), 1e-30) for norm, (_, delta) in zip(norms, pushes)])
 
 
-def judge(guard, fragment, deltas, first, trust, speeds, spans, late):
+def add_up(deltas, sites, inflating):
+    """As syncer/merge/sum.c. Returns the deltas, and for each learner in a sum its number and its tensors' spreads."""
+    deltas, sums = dict(deltas), {}
+    for number, site in enumerate(sites, 1):
+        members = [n for n in site if n in deltas]
+        if len(members) > 1:
+            stacks = {name: np.array([deltas[n][name] for n in members], np.float64) for name in SHAPES}
+            spreads = {name: len(members)**0.5 if site is inflating else product.spread(stack, [1] * len(members)).ratio
+                       for name, stack in stacks.items()}
+            deltas |= dict.fromkeys(members, {name: stack.mean(0) for name, stack in stacks.items()})
+            sums |= dict.fromkeys(members, (number, spreads))
+    return list(deltas.items()), sums
+
+
+def judge(guard, fragment, deltas, first, trust, speeds, spans, late, sums):
     """`speeds`: how many times as many steps as usual each learner claims, and as many tokens. `spans`: the rounds
     that its pushes cover. `late`: the learners whose pushes have an old base."""
     pushes = (Push * len(deltas))()
@@ -129,10 +145,16 @@ def judge(guard, fragment, deltas, first, trust, speeds, spans, late):
         push.learner, push.norm, push.weight, push.steps = learner, length(flat), speeds[learner], int(STEPS * speeds[learner])
         push.steps, push.is_late, push.has_missed = push.steps * spans[learner], learner in late, spans[learner] > 1
         push.direction[:] = np.clip(np.rint(flat[places] * (32 / max(length(flat[places]) / SKETCH**0.5, 1e-30))), -127, 127).astype(int).tolist()
+        if learner in sums:
+            push.sum, spreads = sums[learner]
+            push.norm = length([spreads[name] * length(delta[name]) for name in FRAGMENTS[fragment]])
+            push.spread = push.norm / max(length(flat), 1e-30) or 1
+            push.direction[:] = [round(value / push.spread) for value in push.direction]
     guard.liars_judge(fragment, TRUSTS.index(trust), LEARNERS, STEPS, first, pushes, len(deltas))
     for push in pushes:
         push.trimmed = max(push.trimmed, 1 - FULL_INTERVALS / spans[push.learner])
-    return [(push, delta) for push, (_, delta) in zip(pushes, deltas) if push.is_heard]
+    spoiled = {push.sum for push in pushes if push.sum and not push.is_heard}
+    return [(push, delta) for push, (_, delta) in zip(pushes, deltas) if push.is_heard and push.sum not in spoiled]
 
 
 def train(guard, text, options, attack, liars, quorum, trust, seed):
@@ -171,14 +193,16 @@ def train(guard, text, options, attack, liars, quorum, trust, seed):
         coming = set(chance.permutation(honest)[:chance.integers(min(quorum, honest), honest + 1)]) | set(range(honest, LEARNERS))
         deltas = [(n, {name: lie(attack, delta[name], outer.get(name, delta[name]), theta[name], name, number) for name in SHAPES} if n >= honest else delta)
                   for n, delta in deltas if n in coming | slow]
+        sites = [[n for n in site if guard.liars_may_sum(n)] for site in (range(1, honest), range(honest, LEARNERS))]
+        deltas, sums = add_up(deltas, sites, sites[1] if options.sites == "inflated" else None) if options.sites else (deltas, {})
         for f, names in enumerate(FRAGMENTS):
-            heard = judge(guard, f, deltas, first[f], trust, speeds, spans, late) if deltas else []
+            heard = judge(guard, f, deltas, first[f], trust, speeds, spans, late, sums) if deltas else []
             slow_merged += [any(push.learner == n for push, _ in heard) for n, _ in deltas if n in slow]
             merged += sum(push.learner >= honest for push, _ in heard)
             for name in names if heard else []:
                 clipped, weights = clip(heard, name, trust), [push.weight for push, _ in heard]
                 outer[name] = np.average(clipped, 0, weights).astype(np.float32)
-                spread = product.spread(clipped, weights)
+                spread = product.spread(clipped, weights, [sums[push.learner][1][name] if push.sum else 1 for push, _ in heard])
                 momentum = product.momentum(spread, name in MATRICES, merges=number + 1, orthogonal=1,
                                             steps=STEPS, elapsed_steps=step, progress=(number + 1) / rounds)
                 theta[name] = theta[name] - product.outer_step(outer[name], buffers[name], momentum)
@@ -198,6 +222,7 @@ def main():
     parser.add_argument("--slow", type=int, default=0)
     parser.add_argument("--span", type=int, default=2)
     parser.add_argument("--late-liars", action="store_true")
+    parser.add_argument("--sites", choices=["true", "inflated"], help="jobs with trust: open take no sums")
     parser.add_argument("--out", default="build/results/liars.json")
     options = parser.parse_args()
     results, references, text = [], {}, read_text()

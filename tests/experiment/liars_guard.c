@@ -16,9 +16,15 @@ int liars_start(uint32_t fragments)
     return sy_guard_init(&guard, fragments, 1, &err);
 }
 
+int liars_may_sum(uint32_t learner);
+int liars_may_sum(uint32_t learner)
+{
+    return sy_guard_may_sum(&guard.learners[learner]);
+}
+
 struct liars_push { /* As liars.py fills it. */
-    uint32_t learner, is_heard, steps, is_late, has_missed;
-    double norm, weight, trimmed;
+    uint32_t learner, is_heard, steps, is_late, has_missed, sum;
+    double norm, weight, trimmed, spread;
     struct sy_direction direction;
 };
 
@@ -43,6 +49,7 @@ void liars_judge(uint32_t fragment, uint32_t trust, uint32_t learners, uint32_t 
                                               .weight = pushes[i].weight,
                                               .share = pushes[i].weight, /* That of the others is 1. */
                                               .first_norm = first_norm,
+                                              .spread = pushes[i].spread,
                                               .direction = &pushes[i].direction};
     }
     sy_guard_judge(&guard, fragment, candidates, count, is_present, &sync);

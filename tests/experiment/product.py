@@ -109,10 +109,10 @@ def trained_elements(matrix: np.ndarray) -> int:
     return matrix.size if is_trained else -matrix.size
 
 
-def spread(pushes: np.ndarray, weights: list[float]) -> Spread:
-    """What sy_sample_spread measures, without sampling."""
+def spread(pushes: np.ndarray, weights: list[float], of_sums: list[float] | None = None) -> Spread:
+    """What sy_sample_spread measures, without sampling. `of_sums` are the spreads of the sums that they came in."""
     flat, shares = pushes.reshape(len(pushes), -1), np.array(weights) / sum(weights)
-    ratio = shares @ np.square(flat).sum(1) / (np.square(shares @ flat).sum() + 1e-30)
+    ratio = shares @ (np.square(flat).sum(1) * np.square(of_sums or 1)) / (np.square(shares @ flat).sum() + 1e-30)
     learners = 1 / (shares @ shares)
     return Spread(float(np.clip(ratio, 1, learners)) ** 0.5, learners)
 

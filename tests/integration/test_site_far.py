@@ -13,7 +13,7 @@ from lib.ensemble import TEXT, Ensemble, check, main, manifest, stretched, wait
 from lib.sites import Home
 from test_loading import HOSTS, free_ports
 from test_site_relay import SCRIPT, await_sums, check_models, large_job
-from test_sites import start_nginx
+from test_sites import job, start_nginx
 
 MEMBERS = 8
 
@@ -21,6 +21,14 @@ MEMBERS = 8
 def connections(host):
     listed = subprocess.check_output([*host.prefix, "ss", "-Htn", "state", "established", "dst", wan.HUB], text=True)
     return len(listed.splitlines())
+
+
+def read_until_closed(member):
+    """The shard closes a connection without a HELLO, too, but says so first."""
+    said = b""
+    while more := member.recv(100):
+        said += more
+    return said.replace(b"\x82\x00", b"")
 
 
 def test_a_far_site_widens_its_link_through_nginx(build):
@@ -42,13 +50,30 @@ def test_a_far_site_widens_its_link_through_nginx(build):
         check_models(home, 3)
 
 
+def test_sums_of_several_fragments_cross_a_slow_link_together(build):
+    """The warm-up pushes all fragments at once, so that one sum ends while another's chunks are on their way."""
+    made = job(interval=8, fragments=4, warmup={"steps": 200, "interval": 4}, finishSeconds=60)
+    made["spec"]["syncer"]["shards"] = 1
+    made["spec"]["training"]["model"] |= {"width": 96, "heads": 4}
+    with Home(build, made, step_seconds=0.2) as home:
+        host = home.enter_context(wan.Host(wan.Shape(up=8, down=40, rtt_ms=20)))
+        home.listen(host=wan.HUB)
+        home.invite("lab", "--learners", 3)
+        home.join("lab", "--learners", "3", prefix=host.prefix)
+        for _ in range(5):
+            await_sums(home, 3)
+        verdicts = home.status()["verdicts"]
+        check(not any(verdicts[name] for name in ("checksum", "malformed", "not_finite")), f"verdicts: {verdicts}")
+        home.finish("lab")
+        home.ask("replay", "run", "--quiet")
+
+
 def frame(opcode, payload):
     return bytes([0x80 | opcode, 0x80 | len(payload), 0, 0, 0, 0]) + payload
 
 
 def test_the_members_of_a_bond_may_reach_any_gateway(build):
-    job = manifest(TEXT, syncer={"shards": 2})
-    with Ensemble(build, job, tls=True) as e, contextlib.ExitStack() as stack:
+    with Ensemble(build, manifest(TEXT, syncer={"shards": 2}), tls=True) as e, contextlib.ExitStack() as stack:
         port, gateway_port = free_ports(2)
         e.addresses = [f"{host}:{port}" for host in HOSTS]
         for shard, host in enumerate(HOSTS):
@@ -81,12 +106,13 @@ def test_the_members_of_a_bond_may_reach_any_gateway(build):
             pong = b"\x82\x0e" + struct.pack("<I", 0) + b"\x8a\x08in order"
             answer = b""
             while len(answer) < len(pong):
-                answer = (answer + members[0].recv(len(pong) - len(answer))).removeprefix(b"\x82\x00")
+                answer = (answer + (members[0].recv(len(pong) - len(answer)) or b"?")).removeprefix(b"\x82\x00")
             check(answer == pong, f"the shard answered {answer}")
             members[1].close()
-            check(members[2].recv(9) in (b"", b"\x82\x00"), "the bond outlasts a member")
+            check(read_until_closed(members[0]) + read_until_closed(members[2]) == b"", "the bond outlasts a member")
 
 
 if __name__ == "__main__":
     shaped.enter()
-    main([test_a_far_site_widens_its_link_through_nginx, test_the_members_of_a_bond_may_reach_any_gateway])
+    main([test_a_far_site_widens_its_link_through_nginx, test_sums_of_several_fragments_cross_a_slow_link_together,
+          test_the_members_of_a_bond_may_reach_any_gateway])

@@ -1,4 +1,6 @@
 /* Tests a bond (syncer/gateway/bond.h) over socket pairs, whose small buffers make its members block in turn. */
+#include <poll.h>
+#include <pthread.h>
 #include <sys/socket.h>
 
 #include "common/clock.h"
@@ -25,7 +27,7 @@ static void add_member(void)
     int fds[2];
     CU_ASSERT_EQUAL_FATAL(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds), 0);
     for (int side = 0; side < 2; side++) {
-        int size = 4096 * (int)(1 + members);
+        int size = members % 2 == 0 ? 16384 : 20000;
         CU_ASSERT_EQUAL(setsockopt(fds[side], SOL_SOCKET, SO_SNDBUF, &size, sizeof size), 0);
         ends[side].fds[members] = fds[side];
         CU_ASSERT_FATAL(sy_bond_add(ends[side].bond, (struct wk_stream){.fd = fds[side]}, stream, 0));
@@ -109,17 +111,28 @@ static void test_the_windows_add_up(void)
     CU_ASSERT(in_flight[0] > 0 && in_flight[1] >= SY_BOND_MEMBERS_MAX * in_flight[0]);
 }
 
-static void test_what_was_sent_before_the_end_is_read(void)
+static void *finish(void *bond)
 {
+    sy_bond_finish(bond, -1, dl_now_ns() + SY_BOND_FINISH_NS);
+    return NULL;
+}
+
+/* The reader waits only on the bond's descriptor. A proxy would drop the unread bytes if a member ended before. */
+static void test_no_member_ends_before_all_is_read(void)
+{
+    pthread_t thread;
     begin(4);
     write_some(&ends[1], BYTES);
-    while (ends[0].read < ends[1].written - 100) {
-        sy_bond_turn(ends[1].bond, 0);
-        CU_ASSERT_NOT_EQUAL_FATAL(read_some(&ends[0], DL_MIN(ends[1].written - 100 - ends[0].read, 999u)), DL_ENET);
+    CU_ASSERT_EQUAL_FATAL(pthread_create(&thread, NULL, finish, ends[1].bond), 0);
+    for (enum dl_rc rc; (rc = read_some(&ends[0], 999)) != DL_ENET;) {
+        CU_ASSERT_FATAL(rc == DL_OK || poll(&(struct pollfd){sy_bond_fd(ends[0].bond), POLLIN, 0}, 1, 30000) == 1);
     }
-    sy_bond_finish(ends[1].bond, -1, dl_now_ns());
-    CU_ASSERT(read_some(&ends[0], BYTES) == DL_OK && ends[0].read == ends[1].written);
-    CU_ASSERT_EQUAL(read_some(&ends[0], BYTES), DL_ENET);
+    CU_ASSERT_EQUAL(ends[0].read, ends[1].written);
+    for (uint32_t i = 0; i < members; i++) {
+        CU_ASSERT_EQUAL(poll(&(struct pollfd){ends[0].fds[i], POLLRDHUP, 0}, 1, 0), 0);
+    }
+    finish(ends[0].bond);
+    pthread_join(thread, NULL);
     end();
 }
 
@@ -158,6 +171,6 @@ static void test_idle_members_are_kept_alive(void)
 
 UNIT_MAIN("bond", {"bytes arrive in order while members join", test_bytes_arrive_in_order_while_members_join},
           {"the windows add up", test_the_windows_add_up},
-          {"what was sent before the end is read", test_what_was_sent_before_the_end_is_read},
+          {"no member ends before all is read", test_no_member_ends_before_all_is_read},
           {"one cut ends the bond on both sides", test_one_cut_ends_the_bond_on_both_sides},
           {"idle members are kept alive", test_idle_members_are_kept_alive})

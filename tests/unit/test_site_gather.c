@@ -24,6 +24,7 @@ static struct world {
     size_t table_bytes;
     struct dl_rng rng;
     uint64_t round;
+    uint32_t pull_flags, extra_weight[LEARNERS];
     float common[ELEMENTS];
     uint8_t data[LEARNERS][BYTES];
     /* What the syncer has seen in this round. Sets of learners are bit masks. */
@@ -93,7 +94,7 @@ static void pull(uint32_t learners)
     }
     for (uint32_t n = 0; n < LEARNERS; n++) {
         message.type = DL_WIRE_PULL;
-        message.as.pull = (struct dl_wire_pull){.round = world.round, .min_base = 1};
+        message.as.pull = (struct dl_wire_pull){.round = world.round, .flags = world.pull_flags, .min_base = 1};
         if ((learners >> n & 1) != 0) {
             sy_gather_observe(&world.senders[n], &message);
         }
@@ -112,7 +113,8 @@ static bool announce(uint32_t n, uint64_t base)
 
 static void answer(uint32_t n, uint8_t state)
 {
-    sy_gather_on_hold(&world.senders[n], &(struct dl_wire_hold){0, world.round, ticket_of(n), state, 1 + n});
+    sy_gather_on_hold(&world.senders[n],
+                      &(struct dl_wire_hold){0, world.round, ticket_of(n), state, 4 + n + world.extra_weight[n]});
 }
 
 /* `scale` multiplies the push, and `agrees` the part that all share. */
@@ -153,7 +155,7 @@ static void check_data(uint32_t carrier)
     uint32_t count = 0;
     for (uint32_t n = 0; n < LEARNERS; n++) {
         if ((world.sending[carrier] >> n & 1) != 0) {
-            pushes[count++] = (struct sy_push){.codec = DL_CODEC_INT8, .encoded = world.data[n], .weight = 1 + n};
+            pushes[count++] = (struct sy_push){.codec = DL_CODEC_INT8, .encoded = world.data[n], .weight = 4 + n};
         }
     }
     if (count > 1) {
@@ -265,6 +267,27 @@ static void test_a_diverged_learner_goes_alone(void)
     }
 }
 
+/* In a sum, the syncer could not limit its weight. */
+static void test_a_heavy_push_goes_alone(void)
+{
+    begin(1);
+    world.extra_weight[2] = 60;
+    pull(ALL);
+    push(ALL);
+    CU_ASSERT(run(0) == 0xb && world.sum_count == 2);
+    end();
+}
+
+static void test_the_warmup_waits_less(void)
+{
+    begin(1);
+    world.pull_flags = DL_PULL_WARMUP;
+    pull(ALL);
+    push(0x7);
+    CU_ASSERT(run(0.2) == 0 && run(0.2) == 0x7);
+    end();
+}
+
 static void test_only_pushes_on_one_base_that_the_syncer_awaits_are_added(void)
 {
     for (uint32_t variant = 0; variant < 3; variant++) {
@@ -294,7 +317,7 @@ static void test_a_leaving_learner_is_not_kept_waiting(void)
 static void test_pushes_pass_without_room_or_company(void)
 {
     begin(1);
-    world.cache.bytes_max = BYTES;
+    world.cache.bytes_max = 4 * BYTES;
     pull(ALL);
     push(0x3);
     CU_ASSERT(!announce(2, 1) && !announce(3, 1) && run(0) == 0x3);
@@ -343,6 +366,8 @@ UNIT_MAIN("site_gather", {"a site sends one sum once all have pushed", test_a_si
           {"nobody waits for a learner that is slow or not pulled",
            test_nobody_waits_for_a_learner_that_is_slow_or_not_pulled},
           {"a diverged learner goes alone", test_a_diverged_learner_goes_alone},
+          {"a heavy push goes alone", test_a_heavy_push_goes_alone},
+          {"the warm-up waits less", test_the_warmup_waits_less},
           {"only pushes on one base that the syncer awaits are added",
            test_only_pushes_on_one_base_that_the_syncer_awaits_are_added},
           {"a leaving learner is not kept waiting", test_a_leaving_learner_is_not_kept_waiting},

@@ -221,28 +221,67 @@ static void test_a_waiting_sum_falls_with_a_replaced_learner(void)
     rig_free(rig);
 }
 
-/* The site pushes noise, and two equal pushes of it would agree perfectly with each other. */
-static void test_the_pushes_of_a_sum_do_not_vouch_for_each_other(void)
+/* Eight learners have a part in common, and the ninth opposes it. Judges them until it is refused, with or without a
+ * sum of the eight. Returns the rounds that this took. */
+static uint32_t judge_majority(bool is_summed, double *agreement)
 {
-    struct rig *rig = start(LEARNERS);
-    static struct sy_direction directions[3];
-    for (uint32_t i = 0; i < 3; i++) {
-        uint64_t round = rig_open_round(rig, LEARNERS).round;
+    enum { SITE = 8 };
+    static struct sy_guard guard;
+    static struct sy_direction directions[SITE + 2];
+    const struct dl_sync_spec sync = {.trust = DL_TRUST_KNOWN, .merge.norm_limit = 20};
+    bool is_present[DL_SPEC_LEARNERS_MAX] = {false};
+    struct sy_candidate round[SITE + 1] = {0};
+    struct dl_err err;
+    uint32_t rounds = 0;
+    dl_rng_init(&rng, 7, 0);
+    CU_ASSERT_EQUAL_FATAL(sy_guard_init(&guard, 1, 1, &err), DL_OK);
+    for (; rounds < 50 && round[SITE].finding == SY_GUARD_FINE; rounds++) {
+        double squares = 0, mean_squares = 0;
         for (uint32_t k = 0; k < SY_DIRECTION; k++) {
-            float home = 10 * noise();
-            directions[0].values[k] = (int8_t)(home + 10 * noise());
-            directions[1].values[k] = (int8_t)(home + 10 * noise());
-            directions[2].values[k] = (int8_t)(14 * noise());
+            float common = 10 * noise(), mean = 0;
+            for (uint32_t m = 0; m <= SITE; m++) {
+                int8_t value = directions[m].values[k] = (int8_t)((m < SITE ? common : -common) + 20 * noise());
+                mean += m < SITE ? (float)value / SITE : 0;
+                squares += m < SITE ? (double)value * value / SITE : 0;
+            }
+            directions[SITE + 1].values[k] = (int8_t)lrintf(mean);
+            mean_squares += (double)(mean * mean);
         }
-        struct sy_sum sum = announce_site(rig, round);
-        deliver(rig, &sum, &directions[2]);
-        push_alone(rig, 0, round, &directions[0]);
-        push_alone(rig, 1, round, &directions[1]);
-        commit(rig);
+        for (uint32_t m = 0; m <= SITE; m++) {
+            bool is_in_sum = is_summed && m < SITE;
+            is_present[m] = true;
+            round[m] = (struct sy_candidate){.learner = m,
+                                             .steps = 8,
+                                             .peer_steps = 8,
+                                             .norm = 1,
+                                             .weight = 1,
+                                             .direction = &directions[is_in_sum ? SITE + 1 : m],
+                                             .spread = is_in_sum ? sqrt(squares / mean_squares) : 0};
+        }
+        sy_guard_judge(&guard, 0, round, SITE + 1, is_present, &sync);
+        CU_ASSERT_EQUAL(round[0].finding, SY_GUARD_FINE);
     }
-    struct sy_member_view home, site;
-    CU_ASSERT_FATAL(sy_core_member(rig->core, 0, &home) && sy_core_member(rig->core, 2, &site));
-    CU_ASSERT(rig_version(rig, 0) == 4 && home.agreement > 0.1 && site.agreement != 0 && fabs(site.agreement) < 0.07);
+    *agreement = guard.learners[0].agreement;
+    sy_guard_release(&guard);
+    return rounds;
+}
+
+static void test_the_guard_judges_a_sum_like_its_pushes(void)
+{
+    double apart, summed;
+    uint32_t rounds = judge_majority(false, &apart);
+    CU_ASSERT_EQUAL(judge_majority(true, &summed), rounds);
+    CU_ASSERT(rounds <= 4);
+    CU_ASSERT(apart > 0.25 && fabs(summed - apart) < 0.06); /* Equal pushes would agree at over 0.9. */
+}
+
+static void test_the_last_rounds_take_no_sums(void)
+{
+    struct rig *rig = start(1);
+    CU_ASSERT_TRUE(sy_core_may_sum(rig->core, 2));
+    sy_core_on_stop_request(rig->core, rig->now_ns, DL_STOP_REQUESTED, "");
+    rig_event(rig);
+    CU_ASSERT_FALSE(sy_core_may_sum(rig->core, 2));
     rig_free(rig);
 }
 
@@ -290,7 +329,8 @@ UNIT_MAIN("sums", {"a sum is the weighted mean", test_a_sum_is_the_weighted_mean
           {"no round closes within a sum", test_no_round_closes_within_a_sum},
           {"a sum with a lost push is not merged", test_a_sum_with_a_lost_push_is_not_merged},
           {"a waiting sum falls with a replaced learner", test_a_waiting_sum_falls_with_a_replaced_learner},
-          {"the pushes of a sum do not vouch for each other", test_the_pushes_of_a_sum_do_not_vouch_for_each_other},
+          {"the guard judges a sum like its pushes", test_the_guard_judges_a_sum_like_its_pushes},
+          {"the last rounds take no sums", test_the_last_rounds_take_no_sums},
           {"a refused push takes its sum, but not the others' work",
            test_a_refused_push_takes_its_sum_but_not_the_others_work},
           {"only trusted jobs with the default rule take sums", test_only_trusted_jobs_with_the_default_rule_take_sums})

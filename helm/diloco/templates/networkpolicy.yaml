@@ -76,10 +76,11 @@ spec:
     matchLabels: {diloco.dev/role: syncer}
   policyTypes: [Egress]
   egress:
-  - to:      # each syncer forwards invited learners to the other shards
+  - to:      # each syncer forwards invited learners to the other shards and their gateways
     - podSelector: {matchLabels: {diloco.dev/role: syncer}}
     ports:
     - {port: 7000, protocol: TCP}
+    - {port: 7003, protocol: TCP}
   {{- include "diloco.dnsRule" $ | nindent 2 }}
 {{- end }}
 {{- if $.Values.networkPolicy.bucketEgress }}
