@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that the project needs: deps.sh [GROUP...], groups build, demo, pytorch, test, fuzz,
-# lint, cache, page, sites, regions, vision, cluster, push and registry (default: those of `make test-full`). Says what each
-# missing one is for. Needs root or sudo only when something is missing.
+# lint, cache, page, sites, regions, vision, cluster, push and registry (default: those of `make test-full`). Says what
+# each missing one is for. Needs root or sudo only when something is missing.
 set -euo pipefail
 
 packages() {

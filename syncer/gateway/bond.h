@@ -1,9 +1,9 @@
 /* sy_bond: one byte stream over several connections, for links on which one TCP window is the limit.
  *
  * Each member is a WebSocket, so that proxies pass it. Its messages are pieces of the stream: a number (u32), which
- * counts over all members, and the bytes. An empty message only keeps the member alive, and a number without bytes ends the stream. A piece goes to a member that
- * can take it now, and is read when its turn has come. Until then it waits in the socket, so the bond needs no buffer
- * for reordering. When one member is cut, all are.
+ * counts over all members, and the bytes. An empty message only keeps the member alive, and a number without bytes ends
+ * the stream. A piece goes to a member that can take it now, and is read when its turn has come. Until then it waits in
+ * the socket, so the bond needs no buffer for reordering. When one member is cut, all are.
  *
  * A site's relay asks for a bond with SY_BOND_HEADER in an upgrade, and the gateway repeats that header in its answer.
  * Upgrades with SY_BOND_JOIN_HEADER and the same random value then add members.

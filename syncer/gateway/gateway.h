@@ -4,8 +4,8 @@
  * has a token of the job. The shard decides what that token may do. The port accepts both TLS, with the key that tokens
  * pin, and plain HTTP from a proxy that has terminated TLS.
  *
- * It has no state beyond its connections, so every syncer of a cluster runs one; on one machine `diloco run` does. Each connection has its own
- * thread, with all signals blocked.
+ * It has no state beyond its connections, so every syncer of a cluster runs one; on one machine `diloco run` does.
+ * Each connection has its own thread, with all signals blocked.
  *
  * A shard that loads its state answers nothing for minutes. The gateway in its process then responds with the progress,
  * and the other syncers' gateways ask that one, with GET /shards/N/loading. */

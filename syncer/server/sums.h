@@ -1,7 +1,7 @@
 /* The pushes that a site's relay holds back, and the sums that stand for their data (common/wire/relay.h).
  *
  * Each push is announced, judged and counted as its learner's own. A sum only supplies their data, and only for pushes
- * under the same credential. So a site can do nothing with it that its learners could not do with pushes of their own. */
+ * under the same credential. So it gives a site no power beyond that of its learners' own pushes. */
 #ifndef SY_SERVER_SUMS_H
 #define SY_SERVER_SUMS_H
 

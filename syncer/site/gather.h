@@ -1,8 +1,8 @@
 /* sy_gather: holds the pushes of a site's learners back until they can cross the long link as one sum.
  *
- * A PUSH goes on at once, so each learner's tape, lease and verdict stay its own. Only its data wait (common/wire/relay.h).
- * They wait for the learners that were pulled too and are about as fast, and for little more than one of their steps.
- * Whatever goes wrong later, the learners keep their work, as after any lost push.
+ * A PUSH goes on at once, so each learner's tape, lease and verdict stay its own. Only its data wait
+ * (common/wire/relay.h): for the learners that were pulled too and are about as fast, and for little more than one of
+ * their steps. Whatever goes wrong later, the learners keep their work, as after any lost push.
  *
  * Pure except for malloc; one thread at a time. When another sender may be able to proceed, `cache->changes` grows. */
 #ifndef DL_SYNCER_SITE_GATHER_H
@@ -21,7 +21,7 @@ struct sy_sender {            /* One learner's connection. Zeroed: its pushes pa
     bool is_leaving, is_in_warmup;
     bool is_absent; /* It was waited for in vain, and has not reported a step since. */
     bool is_pulled[DL_SPEC_FRAGMENTS_MAX];
-    uint64_t backlog_bytes;                  /* Of the sums that its connection has yet to send. */
+    uint64_t backlog_bytes;                  /* Bytes of sums that its connection has yet to send. */
     TAILQ_HEAD(sy_hold_list, sy_hold) holds; /* Oldest first, and at most one per fragment. */
 };
 
@@ -36,7 +36,7 @@ struct sy_gather { /* For one shard. Zeroed but for `cache`: empty. */
 
 void sy_gather_release(struct sy_gather *gather);
 
-/* The syncer has granted DL_FEATURE_SUMS. `tensors` are those of the learner's HELLO. Senders of another epoch leave. */
+/* The syncer has granted DL_FEATURE_SUMS. `tensors` come from the learner's HELLO. Senders of other epochs leave. */
 DL_MUST_CHECK enum dl_rc sy_gather_join(struct sy_gather *gather, struct sy_sender *sender,
                                         const struct dl_wire_welcome *welcome, struct dl_bytes_view tensors,
                                         struct dl_err *err);

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures a site of four learners that is 100 ms from its job, with real TCP and TLS. Writes build/results/regions.json.
+"""Measures a site of four learners 100 ms from its job, with real TCP and TLS. Writes build/results/regions.json.
 
     traffic     bytes over the link, beside a site of one learner, and the relay's memory
-    throughput  the site's download of the model, beside iperf3 with eight streams for as many bytes; needs a quiet machine
+    throughput  the site's download of the model, beside iperf3 with eight streams for as many bytes (run it alone)
     kills       the site's merged share while its relay is killed again and again
     loss        the built-in trainer's final loss at the site, beside the same learners at home
 
@@ -202,7 +202,8 @@ def final_loss(options: argparse.Namespace, seed: int, is_far: bool) -> float:
         loss = float(json.loads(home.read("run/final/evaluations.jsonl").splitlines()[-1])["loss"])
         summed, = sqlite3.connect(home.folder / "run/state/shard-0/tape.db").execute(
             "SELECT avg(sum > 0) FROM participants").fetchone()
-    print(f"seed {seed}, {'at the site' if is_far else 'at home'}: {loss:.4f}, {summed:.0%} of pushes in sums", flush=True)
+    place = "at the site" if is_far else "at home"
+    print(f"seed {seed}, {place}: {loss:.4f}, {summed:.0%} of pushes in sums", flush=True)
     return loss
 
 
@@ -219,7 +220,7 @@ def main() -> None:
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts)
     parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2, 3], help="for throughput, the repetitions")
     parser.add_argument("--parameters", type=int, default=100_000_000)
-    parser.add_argument("--step-seconds", type=float, default=2, help="halved for the kills, and a quarter for the loss")
+    parser.add_argument("--step-seconds", type=float, default=2, help="half for the kills, a quarter for the loss")
     parser.add_argument("--learn", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.learn:

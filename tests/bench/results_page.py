@@ -315,7 +315,8 @@ def regions(figure: Figures) -> list[str]:
             "9,000 bytes. For the loss, they train the text model for 400 steps. Otherwise they sleep, with 100 M "
             "parameters, or 2 M for the kills. Loss and downloads are means of three runs.",
             table(["Figure", "Result"], [
-                ["Bytes up; down", f"{figure('site_copies_up'):.2f}; {figure('site_copies_down'):.2f} of a lone learner's"],
+                ["Bytes up; down",
+                 f"{figure('site_copies_up'):.2f}; {figure('site_copies_down'):.2f} of a lone learner's"],
                 ["Models that cross the link for a replacement", f"{figure('site_rejoin_copies'):.2f}"],
                 ["Downloading the model", throughput("far_throughput")],
                 ["The same with 0.01 % packet loss", throughput("far_throughput_lossy")],

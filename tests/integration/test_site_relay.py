@@ -52,12 +52,14 @@ def test_updates_and_joins_cross_the_link_once(build):
         most = 2 * 4 * FRAGMENT_BYTES + 1.5 * status["round"] * DELTA_BYTES
         check(4 * FRAGMENT_BYTES < sent < most, f"the site was sent {sent} bytes in {status['round']} rounds")
         pushed = next(site["bytesIn"] for site in status["sites"] if site["site"] == "lab")
-        merged = sum(rows(home, "SELECT count(*) FROM participants WHERE learner >= 500", shard)[0][0] for shard in (0, 1))
+        count = "SELECT count(*) FROM participants WHERE learner >= 500"
+        merged = sum(rows(home, count, shard)[0][0] for shard in (0, 1))
         check(0 < pushed < 0.75 * merged * DELTA_BYTES, f"the site sent {pushed} bytes for {merged} pushes")
 
 
 def rows(home, query, shard=0):
-    with contextlib.closing(sqlite3.connect(f"file:{home.folder}/run/state/shard-{shard}/tape.db?mode=ro", uri=True)) as tape:
+    uri = f"file:{home.folder}/run/state/shard-{shard}/tape.db?mode=ro"
+    with contextlib.closing(sqlite3.connect(uri, uri=True)) as tape:
         return tape.execute(query).fetchall()
 
 
@@ -91,7 +93,8 @@ def test_a_site_pushes_one_sum_and_the_run_replays(build):
         await_sums(home, 3)
         home.finish("lab")
         check(not rows(home, "SELECT * FROM coverage_faults"), "data were lost or counted twice")
-        check(not rows(home, "SELECT 1 FROM participants GROUP BY uid, nonce, fragment, base_version HAVING count(*) > 1"),
+        twice = "SELECT 1 FROM participants GROUP BY uid, nonce, fragment, base_version HAVING count(*) > 1"
+        check(not rows(home, twice),
               "work was merged twice")
         spreads = {character for spread, in rows(home, "SELECT spread FROM participants") for character in spread}
         check("!" < max(spreads) <= "0", f"the spreads {spreads} are not those of three different pushes")

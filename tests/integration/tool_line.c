@@ -1,5 +1,5 @@
-/* line FD FD DELAY-MS LOSS: carries packets between two TUN devices after DELAY-MS each way, and drops the share LOSS of
- * them. It does not limit the bandwidth. For lib/wan.py, whose own loop is too slow for gigabits. */
+/* line FD FD DELAY-MS LOSS: carries packets between two TUN devices after DELAY-MS each way, and drops the share LOSS
+ * of them. It does not limit the bandwidth. For lib/wan.py, whose own loop is too slow for gigabits. */
 #include <fcntl.h>
 #include <poll.h>
 #include <signal.h>

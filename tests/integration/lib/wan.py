@@ -131,7 +131,8 @@ class FarHost(Host):
         self._tool = pathlib.Path(build).resolve() / "tools/line"
 
     def _connect(self):
-        for prefix, device, peer, source in (([], self.name, self.address, HUB), (self.prefix, DEVICE, HUB, self.address)):
+        ends = ([], self.name, self.address, HUB), (self.prefix, DEVICE, HUB, self.address)
+        for prefix, device, peer, source in ends:
             for command in (["ip", "link", "set", device, "mtu", "9000", "txqueuelen", "10000"],
                             ["ip", "route", "replace", peer, "dev", device, "src", source, "congctl", "cubic"],
                             ["sh", "-c", "cd /proc/sys/net/ipv4; echo 4096 131072 6291456 > tcp_rmem; "
@@ -146,6 +147,7 @@ class FarHost(Host):
 
     def count(self):
         """Returns the bytes that have crossed the link so far, with TCP and IP headers."""
-        row = next(line for line in pathlib.Path("/proc/self/net/dev").read_text().splitlines() if f"{self.name}:" in line)
+        lines = pathlib.Path("/proc/self/net/dev").read_text().splitlines()
+        row = next(line for line in lines if f"{self.name}:" in line)
         words = row.partition(":")[2].split()
         return {"up": int(words[0]), "down": int(words[8])}
