@@ -83,6 +83,9 @@ static void print_site_traffic(const struct sim_question *question)
     double each = gigabytes_an_hour(question, sync->interval);
     printf("%-22s %.4g GB an hour for each learner at another site, at interval %u\n", "between sites", each,
            sync->interval);
+    if (dl_sync_allows_sums(sync)) {
+        printf("%-22s the learners behind one relay count as one\n", "");
+    }
     if (sync->traffic_budget > 0) {
         printf("%-22s sync.trafficBudget pays for about %.0f of them; more lengthen the interval\n", "",
                floor(sync->traffic_budget / each));

@@ -105,6 +105,12 @@ bool dl_sync_streams(const struct dl_sync_spec *sync)
            (sync->tuned.broadcast_compression || sync->broadcast_compression >= DL_CODEC_INT8);
 }
 
+/* Only the default rule merges by the mean. Among untrusted learners, each one's vote needs its own push. */
+bool dl_sync_allows_sums(const struct dl_sync_spec *sync)
+{
+    return dl_sync_is_adaptive(sync) && sync->rule >= DL_RULE_FAITHFUL && sync->trust != DL_TRUST_OPEN;
+}
+
 uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners)
 {
     return dl_sync_interval_in_run(sync, learners, 0);

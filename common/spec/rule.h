@@ -29,6 +29,9 @@ void dl_rule_untape(char *json);
  * outer weight decay, keeps them exact. */
 bool dl_sync_streams(const struct dl_sync_spec *sync);
 
+/* Whether a site's relay may send one sum for the pushes of its learners (common/wire/relay.h). */
+bool dl_sync_allows_sums(const struct dl_sync_spec *sync);
+
 /* The interval that so many learners should have after the warm-up, where links and syncers carry it. */
 uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners);
 

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/wire/relay.h"
 
 void sy_roster_assign(struct sy_roster *roster, const struct sy_place *place, const struct dl_wire_hello *hello)
@@ -53,8 +54,7 @@ void sy_roster_connect(struct sy_roster *roster, uint32_t m, const struct dl_wir
     if (!is_learner || !dl_sync_is_adaptive(sync)) {
         member->features &= ~DL_FEATURE_ADAPTIVE;
     }
-    /* Only the default rule merges by the mean. Among untrusted learners, each one's vote needs its own push. */
-    if (!sy_is_adaptive(member) || sync->rule < DL_RULE_FAITHFUL || sync->trust == DL_TRUST_OPEN) {
+    if (!sy_is_adaptive(member) || !dl_sync_allows_sums(sync)) {
         member->features &= ~DL_FEATURE_SUMS;
     }
     member->heard_ns = roster->shard->now_ns;

@@ -27,7 +27,7 @@
 #define STRANGERS_MAX 256
 #define REQUEST_NS (20 * DL_NS_PER_SECOND)
 #define SHARD_NS (10 * DL_NS_PER_SECOND)
-#define PEER_NS (3 * DL_NS_PER_SECOND) /* With SHARD_NS, less than a site waits for a response. */
+#define PEER_NS (3 * DL_NS_PER_SECOND) /* Leaves time for a plain connection before a relay gives up. */
 #define STACK_BYTES ((size_t)512 * 1024)
 #define REAP_MS 100
 #define UNSENT_BYTES (64 * 1024) /* Small, because the relay's buffers queue data too. */

@@ -18,7 +18,7 @@
 #include "common/err.h"
 
 #define SY_GATEWAY_CONNECTIONS_MAX 2048 /* Each takes two file descriptors, or four with a bond (bond.h). */
-#define SY_GATEWAY_MEMBERS_MAX 2048     /* That have joined those bonds. */
+#define SY_GATEWAY_MEMBERS_MAX 1024     /* That have joined those bonds. */
 #define SY_GATEWAY_FILES_MAX (4 * SY_GATEWAY_CONNECTIONS_MAX + SY_GATEWAY_MEMBERS_MAX)
 
 struct sy_gateway; /* Opaque. */

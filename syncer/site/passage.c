@@ -24,6 +24,9 @@
 #define TICK_MS 250
 #define DOWN_QUEUE_BYTES (4u << 20) /* Above a chunk from the cache, so that a slow learner holds up no fetch. */
 #define CONTROL_QUEUE_BYTES 16384
+/* A session's backlog covers only one window, so a bond that is cut loses its transfers. That is rare once a
+ * connection has lasted so long. */
+#define UNCUT_NS (300 * DL_NS_PER_SECOND)
 #define BLOCKED_TIMEOUTS 4 /* A sharded trainer stops reading while it applies updates. */
 
 struct sy_passage {
@@ -35,6 +38,7 @@ struct sy_passage {
     struct wk_net_session session;
     struct sy_window window;           /* What waits in the learner's socket lies in front of its control messages. */
     int64_t now_ns, heard_ns, told_ns; /* When the syncer's bytes last came, and the learner was last sent some. */
+    int64_t dialed_ns;
     bool has_moved;
     size_t sum_bytes; /* So much may be queued for the syncer while a sum's chunk is. */
     struct sy_leg learner, syncer;
@@ -86,7 +90,7 @@ static enum dl_rc ask_to_resume(struct sy_passage *passage, struct dl_err *err)
     if (rc == DL_OK) {
         sy_leg_queue(&passage->syncer, DL_WS_BINARY, (struct sy_message_parts){.head = bytes, .head_bytes = size});
     }
-    passage->heard_ns = dl_now_ns();
+    passage->heard_ns = passage->dialed_ns = dl_now_ns();
     passage->has_moved = true;
     return rc;
 }
@@ -227,7 +231,7 @@ static enum dl_rc turn(struct sy_passage *passage, struct dl_err *err)
     passage->now_ns = now_ns;
     passage->has_moved = false;
     sy_leg_wake(&passage->syncer, now_ns);
-    if (passage->session.id == 0) { /* Otherwise connections get cut, and the backlog covers only one window. */
+    if (passage->session.id == 0 || now_ns - passage->dialed_ns > UNCUT_NS) {
         sy_widener_turn(&passage->widener, &passage->syncer, &passage->shard->route, now_ns);
     }
     sy_window_adjust(&passage->window, passage->learner.stream.fd, now_ns);
@@ -249,7 +253,7 @@ static enum dl_rc turn(struct sy_passage *passage, struct dl_err *err)
 static enum dl_rc pump(struct sy_passage *passage, struct dl_err *err)
 {
     struct sy_site_shard *shard = passage->shard;
-    passage->now_ns = passage->heard_ns = passage->told_ns = dl_now_ns();
+    passage->now_ns = passage->heard_ns = passage->told_ns = passage->dialed_ns = dl_now_ns();
     sy_window_init(&passage->window, passage->learner.stream.fd, passage->now_ns);
     lock(passage);
     LIST_INSERT_HEAD(&shard->passages, passage, others);

@@ -3,6 +3,7 @@
 
 #include <linux/tcp.h>
 #include <netinet/in.h>
+#include <stdatomic.h>
 #include <sys/eventfd.h>
 
 #include "common/clock.h"
@@ -13,6 +14,9 @@
 #define ROUND_TRIP_BYTES (128 * 1024)
 #define MEASURED_ROUND_TRIPS 2
 #define DIAL_NS (20 * DL_NS_PER_SECOND)
+#define DIALS_MAX 64 /* At once. A gateway drops the oldest of too many unanswered connections from one address. */
+
+static atomic_uint dials;
 
 /* A member that cannot be added is done without. */
 static void *dial(void *argument)
@@ -26,6 +30,7 @@ static void *dial(void *argument)
         (void)!sy_leg_join(member, widener->route, widener->leg, &ignored);
         sy_leg_close(member);
     }
+    atomic_fetch_sub(&dials, 1);
     return NULL;
 }
 
@@ -44,14 +49,20 @@ void sy_widener_turn(struct sy_widener *widener, const struct sy_leg *leg, const
     if (per_round_trip < ROUND_TRIP_BYTES) {
         return;
     }
+    const uint32_t wanted = DL_COUNT_OF(widener->threads);
+    if (atomic_fetch_add(&dials, wanted) + wanted > DIALS_MAX) {
+        atomic_fetch_sub(&dials, wanted);
+        return;
+    }
     widener->has_begun = true;
     widener->leg = leg;
     widener->route = route;
     widener->cancel_fd = eventfd(0, EFD_CLOEXEC);
-    while (widener->cancel_fd >= 0 && widener->thread_count < DL_COUNT_OF(widener->threads) &&
+    while (widener->cancel_fd >= 0 && widener->thread_count < wanted &&
            dl_thread_start(&widener->threads[widener->thread_count], NULL, dial, widener) == 0) {
         widener->thread_count++;
     }
+    atomic_fetch_sub(&dials, wanted - widener->thread_count);
 }
 
 void sy_widener_stop(struct sy_widener *widener)

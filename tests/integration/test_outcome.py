@@ -125,6 +125,7 @@ def test_check_predicts_the_merged_share(build: str) -> None:
     share, text = predict({}, "190M")
     check(share >= 95 and "tunes this itself" in text, text)
     check("77.34 GB an hour for each learner" in text, text)  # 4.125 bits each way, 75 times an hour.
+    check("behind one relay count as one" in text, text)
     share, text = predict({"apply": "overwrite"}, "190M")
     check(share < 50 and "leave the sync settings out" in text, text)
     check("cannot carry the job" in predict({}, "1M")[1], "a link that is far too slow is named")
