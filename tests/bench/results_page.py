@@ -323,7 +323,8 @@ def regions(figure: Figures) -> list[str]:
                 ["Final loss", f"{figure('site_loss'):.3f} of the same learners' at home"],
                 ["Merged share, with the relay killed every 20 rounds", percent(figure("site_merged_relay_kills"), 1)],
                 ["The relay's peak memory", f"{figure('relay_bytes_per_parameter'):.1f} bytes per parameter"]]),
-            figure.source("regions")]
+            "The download lasts seconds, of which the first three go to widening the link. After that the cores are "
+            "the limit, since the relay also hands the model to each learner. " + figure.source("regions")]
 
 
 def autoscaling(figure: Figures) -> list[str]:
