@@ -13,6 +13,10 @@
 #define DL_EXPORT_LABEL_BYTES_MAX 4096
 #define DL_EXPORT_SUBFOLDER "run-" /* Followed by the id of the run whose export it holds. */
 #define DL_EXPORT_SUBFOLDER_MAX 32
+/* One line for each file: its CRC-32 as eight hex digits, a space, and its name. The Python package reads it, too. */
+#define DL_EXPORT_FILES_LIST ".exported"
+/* The weights that learners have saved beside the export, such as a PEFT adapter: one relative path on each line. */
+#define DL_EXPORT_SAVED_WEIGHTS_LIST ".saved-weights"
 
 struct dl_export_label {
     char job[DL_SPEC_NAME_MAX];

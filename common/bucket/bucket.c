@@ -5,16 +5,19 @@
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "common/bucket/rclone.h"
 #include "common/bucket/url.h"
 #include "common/clock.h"
 #include "common/export_folder.h"
+#include "common/os/folder.h"
 
 #define REQUEST_NS (300 * DL_NS_PER_SECOND)
 #define TRANSFER_NS (24 * 3600 * DL_NS_PER_SECOND) /* rclone itself gives up much sooner on a stalled connection. */
 #define FINAL "final"
 #define FINAL_LISTING_BYTES_MAX (4u << 20)
+#define REPLACED ".replaced-%" PRId64
 #define MODEL_FILE "/model.safetensors"
 #define MODEL_INDEX "/model.safetensors.index.json"
 
@@ -227,7 +230,7 @@ static enum dl_rc upload_small_files(const struct dl_bucket *bucket, const char 
                                      struct dl_err *err)
 {
     char suffix[48];
-    snprintf(suffix, sizeof suffix, "--suffix=.replaced-%" PRId64, dl_wall_ns() / DL_NS_PER_SECOND);
+    snprintf(suffix, sizeof suffix, "--suffix=" REPLACED, dl_wall_ns() / DL_NS_PER_SECOND);
     const char *const words[] = {"copy",
                                  "--checksum",
                                  suffix,
@@ -239,6 +242,30 @@ static enum dl_rc upload_small_files(const struct dl_bucket *bucket, const char 
                                  to,
                                  NULL};
     return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
+}
+
+/* Renames the files on one of the earlier upload's lists that `folder` no longer has, since they belong to older
+ * weights. A line of that list has the name from `column` on. */
+static enum dl_rc retire_listed(const struct dl_bucket *bucket, const char *folder, const char *path, const char *list,
+                                size_t column, struct dl_err *err)
+{
+    char own[PATH_MAX], from[PATH_MAX], to[PATH_MAX + 32];
+    struct dl_buf text;
+    dl_buf_init(&text, FINAL_LISTING_BYTES_MAX);
+    enum dl_rc rc = dl_bucket_read(bucket, dl_path_join(path, list, from), &text, err);
+    char *rest = text.size > 0 ? text.data : NULL;
+    for (const char *line; rc == DL_OK && (line = strsep(&rest, "\n")) != NULL;) {
+        if (strlen(line) <= column || strstr(line, "..") != NULL ||
+            access(dl_path_join(folder, line + column, own), F_OK) == 0) {
+            continue;
+        }
+        snprintf(to, sizeof to, "%s" REPLACED, dl_path_join(path, line + column, from),
+                 dl_wall_ns() / DL_NS_PER_SECOND);
+        rc = dl_bucket_move(bucket, from, to, err);
+        rc = rc == DL_ENOTFOUND ? DL_OK : rc;
+    }
+    dl_buf_release(&text);
+    return rc;
 }
 
 static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folder, const char *path, struct dl_err *err)
@@ -258,6 +285,8 @@ static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folde
     /* The index of an earlier upload would name a mix of old and new files. */
     enum dl_rc rc = dl_bucket_delete(bucket, path, MODEL_INDEX, err);
     rc = rc == DL_OK ? dl_rclone_run(bucket, label, REQUEST_NS, NULL, err) : rc;
+    rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_FILES_LIST, sizeof "01234567", err) : rc;
+    rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_SAVED_WEIGHTS_LIST, 0, err) : rc;
     rc = rc == DL_OK ? upload_small_files(bucket, from, to, err) : rc;
     rc = rc == DL_OK ? dl_rclone_run(bucket, parts, TRANSFER_NS, NULL, err) : rc;
     return rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;

@@ -153,7 +153,7 @@ enum dl_rc sy_export_files(const struct dl_described_files *files, const char *f
     char path[PATH_MAX];
     DL_AUTO_FREE char *text = NULL;
     size_t size = 0;
-    enum dl_rc rc = dl_file_read(dl_path_join(folder, SY_EXPORT_FILES_LIST, path), LIST_BYTES_MAX, &text, &size, err);
+    enum dl_rc rc = dl_file_read(dl_path_join(folder, DL_EXPORT_FILES_LIST, path), LIST_BYTES_MAX, &text, &size, err);
     if (rc != DL_OK && rc != DL_ENOTFOUND) {
         return rc;
     }
@@ -187,7 +187,7 @@ enum dl_rc sy_export_retire_saved_weights(const char *folder, struct dl_err *err
     size_t size = 0;
     int64_t label_ns = modified_ns(dl_path_join(folder, DL_EXPORT_LABEL, path));
     enum dl_rc rc =
-        dl_file_read(dl_path_join(folder, SY_EXPORT_SAVED_WEIGHTS_LIST, path), LIST_BYTES_MAX, &text, &size, err);
+        dl_file_read(dl_path_join(folder, DL_EXPORT_SAVED_WEIGHTS_LIST, path), LIST_BYTES_MAX, &text, &size, err);
     if (rc != DL_OK) {
         return rc == DL_ENOTFOUND ? DL_OK : rc;
     }

@@ -13,20 +13,15 @@
 #define DL_SYNCER_EXPORT_FILES_H
 
 #include "common/buf.h"
+#include "common/export_folder.h"
 #include "common/tensor/description.h"
-
-/* One line for each file: its CRC-32 as eight hex digits, a space, and its name. The Python package reads it, too. */
-#define SY_EXPORT_FILES_LIST ".exported"
 
 /* Without `had_export`, a file that is in the folder and not on its list stays: the training script has saved it. */
 DL_MUST_CHECK enum dl_rc sy_export_files(const struct dl_described_files *files, const char *folder, bool had_export,
                                          struct dl_err *err);
 
-/* The weights that learners have saved beside the export, such as a PEFT adapter: one relative path on each line. */
-#define SY_EXPORT_SAVED_WEIGHTS_LIST ".saved-weights"
-
 /* Call after exporting other weights than the folder's label describes, and before replacing the label. Renames the
- * listed files that are older than the label to NAME.outdated, with a warning. */
+ * files of DL_EXPORT_SAVED_WEIGHTS_LIST that are older than the label to NAME.outdated, with a warning. */
 DL_MUST_CHECK enum dl_rc sy_export_retire_saved_weights(const char *folder, struct dl_err *err);
 
 /* Whether this file of an export is one of the model's configuration and tokenizer files. */

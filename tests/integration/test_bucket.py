@@ -176,10 +176,18 @@ def test_a_run_finishes_from_the_bucket_and_another_starts_from_its_weights(buil
             in_bucket, at_home = s3.files / "team a/test/final", run.dir / "final/config.json"
             (in_bucket / "config.json").write_text("edited in the bucket")
             at_home.write_text(edited := at_home.read_text() + " ")
+            for name in ("old.jinja", "adapter.bin", "notes.txt"):  # The last one is the user's.
+                (in_bucket / name).write_text(name)
+            (in_bucket / ".exported").write_text("00000000 config.json\n00000000 old.jinja\n")
+            (in_bucket / ".saved-weights").write_text("adapter.bin\ngone.bin\n")
+            s3.stop()  # It caches its listings.
+            s3.start()
             run.ask("run", "--resume", "run")
             check(at_home.read_text() == edited == (in_bucket / "config.json").read_text(), "an edit is lost")
-            kept = [path.read_text() for path in in_bucket.glob("*.replaced-*")]
-            check(kept == ["edited in the bucket"], f"the bucket has kept {kept}")
+            kept = sorted(path.read_text() for path in in_bucket.glob("*.replaced-*"))
+            check(kept == ["adapter.bin", "edited in the bucket", "old.jinja"], f"the bucket has kept {kept}")
+            stayed = [name for name in ("old.jinja", "adapter.bin", "notes.txt") if (in_bucket / name).exists()]
+            check(stayed == ["notes.txt"], f"{stayed} are beside the new weights")
             s3.stop()
             check("retries the upload" in run.ask("run", "--resume", "run", code=1), "a failed upload went unnoticed")
             s3.start()

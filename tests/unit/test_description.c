@@ -203,7 +203,7 @@ static void test_outdated_adapters_are_renamed(void)
     CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", folder, NULL), DL_OK);
     edit("lineage.json", "label");
     CU_ASSERT_EQUAL(sy_export_retire_saved_weights(folder, NULL), DL_OK);
-    edit(SY_EXPORT_SAVED_WEIGHTS_LIST, "old.bin\nnew.bin\ngone.bin\n");
+    edit(DL_EXPORT_SAVED_WEIGHTS_LIST, "old.bin\nnew.bin\ngone.bin\n");
     static const char *const names[] = {"old.bin", "unlisted.bin", "new.bin"};
     for (size_t i = 0; i < DL_COUNT_OF(names); i++) {
         edit(names[i], "weights");
