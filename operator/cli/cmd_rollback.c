@@ -65,7 +65,7 @@ int op_cmd_rollback(int argc, char **argv)
         return op_cli_usage("rollback",
                             "%s is no job in a cluster (ddj/JOB); for a run on this machine: diloco run "
                             "--resume %s --checkpoint good",
-                            parsed.first, parsed.first);
+                            parsed.first, DL_SHELL_WORD(parsed.first));
     }
     struct op_cluster *cluster = NULL;
     struct op_rollback rollback = {.checkpoint = checkpoint != NULL ? checkpoint : "good",

@@ -313,6 +313,7 @@ void op_status_say(struct turn *t)
     uint32_t kept = t->wanted.keeps_syncers ? op_turn_count_syncers(t) : 0;
     struct op_facts facts = {
         .job = job->name,
+        .namespace = job->namespace,
         .wanted = &t->wanted,
         .url = has_url ? url : NULL,
         .has_started_syncers = job->progress->has_started_syncers,

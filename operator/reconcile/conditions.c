@@ -89,13 +89,18 @@ static bool gets_worse(const struct op_facts *facts)
 }
 
 /* The syncers' warning, and the command that follows its advice. */
-static const char *advice_of(const struct dl_job_status *view, char out[OP_CONDITION_MESSAGE_MAX])
+static const char *advice_of(const struct op_facts *facts, char out[OP_CONDITION_MESSAGE_MAX])
 {
+    const struct dl_job_status *view = facts->view;
     if (view->roll_back_to[0] == 0) {
         return view->warning;
     }
-    snprintf(out, OP_CONDITION_MESSAGE_MAX, "%.250s: kubectl diloco rollback ddj/%s --checkpoint %s", view->warning,
-             view->job, view->roll_back_to);
+    char command[OP_CONDITION_MESSAGE_MAX - 100];
+    snprintf(command, sizeof command, ": kubectl diloco rollback ddj/%.63s -n %.63s --checkpoint %s", facts->job,
+             facts->namespace, view->roll_back_to);
+    size_t length = (size_t)snprintf(out, OP_CONDITION_MESSAGE_MAX, "%.*s",
+                                     (int)(OP_CONDITION_MESSAGE_MAX - 1 - strlen(command)), view->warning);
+    memcpy(out + length, command, strlen(command) + 1);
     return out;
 }
 
@@ -120,12 +125,12 @@ static const char *plan_message(const struct op_facts *facts, char out[OP_CONDIT
         return "the script " EXITED_ABSENT;
     }
     if (facts->plan->reason != OP_REASON_SYNCER_FAILED) {
-        return facts->plan->reason == OP_REASON_COMPLETED && gets_worse(facts) ? advice_of(facts->view, out)
+        return facts->plan->reason == OP_REASON_COMPLETED && gets_worse(facts) ? advice_of(facts, out)
                                                                                : facts->plan->message;
     }
     /* A syncer may exit before its last status is read. */
     return has_stopped_merging(facts) || gets_worse(facts)
-               ? advice_of(facts->view, out)
+               ? advice_of(facts, out)
                : "a syncer ended the job because the training did not reach the model";
 }
 
@@ -205,7 +210,7 @@ static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phas
     const struct op_plan *plan = facts->plan;
     char advice[OP_CONDITION_MESSAGE_MAX];
     if (phase == OP_JOB_RUNNING && gets_worse(facts) && plan->syncers_ready == facts->wanted->shards) {
-        return verdict(OP_TRUE, DL_DEGRADED_WORSE, "%s", advice_of(facts->view, advice));
+        return verdict(OP_TRUE, DL_DEGRADED_WORSE, "%s", advice_of(facts, advice));
     }
     if (is_hindered(facts, phase)) {
         return verdict(OP_TRUE, facts->problem->reason, "%s", facts->problem->message);

@@ -59,7 +59,7 @@ struct op_conditions {
 void op_conditions_read(const cJSON *status, struct op_conditions *out);
 
 struct op_facts {
-    const char *job;
+    const char *job, *namespace;
     const struct op_wanted *wanted;
     const struct op_plan *plan;
     const struct dl_job_status *view; /* What the syncers say; NULL: they were not heard. */

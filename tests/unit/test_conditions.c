@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/merged_share.h"
 #include "common/text/json.h"
 #include "operator/reconcile/conditions.h"
 #include "operator/reconcile/pod_events.h"
@@ -39,6 +40,7 @@ static void scene_init(struct scene *s)
     s->plan.syncers_ready = 1;
     snprintf(s->plan.message, sizeof s->plan.message, "4/4 learners connected");
     s->facts = (struct op_facts){.job = "demo",
+                                 .namespace = "team",
                                  .wanted = &s->wanted,
                                  .plan = &s->plan,
                                  .view = &s->view,
@@ -288,6 +290,15 @@ static void test_status_object(void)
     cJSON_Delete(tree);
 }
 
+static void advised_to_roll_back(struct scene *s)
+{
+    s->plan.phase = OP_JOB_FAILED;
+    s->plan.reason = OP_REASON_SYNCER_FAILED;
+    snprintf(s->view.degraded, sizeof s->view.degraded, DL_DEGRADED_WORSE);
+    snprintf(s->view.warning, sizeof s->view.warning, "the loss has risen");
+    snprintf(s->view.roll_back_to, sizeof s->view.roll_back_to, "1.17");
+}
+
 static void test_message(void)
 {
     static const struct {
@@ -299,6 +310,8 @@ static void test_message(void)
         {"below the quorum", below_quorum, "WaitingForQuorum 1/2 learners"},
         {"problem", image_cannot_be_pulled, "ImagePullFailed: pod x: ErrImagePull"},
         {"suspending", suspending, "1 pods are still there"},
+        {"rollback", advised_to_roll_back,
+         "the loss has risen: kubectl diloco rollback ddj/demo -n team --checkpoint 1.17"},
     };
     for (size_t i = 0; i < sizeof messages / sizeof messages[0]; i++) {
         struct scene s;
