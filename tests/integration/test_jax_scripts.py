@@ -4,6 +4,7 @@ import collections
 import contextlib
 import functools
 import os
+import pathlib
 import signal
 import sqlite3
 import time
@@ -18,6 +19,7 @@ import grain
 import jax.numpy as jnp
 import numpy as np
 import optax
+import orbax.checkpoint as ocp
 from flax import nnx
 from jax.experimental import multihost_utils
 from jax.sharding import Mesh, NamedSharding, PartitionSpec
@@ -105,6 +107,57 @@ def test_nnx_objects_train_in_place_through_a_preemption(build):
         check(first["key"] != second["key"], "the restart repeats its dropout masks")
         loaded, loss = job.call(functools.partial(load_nnx, job.export()))
         check(loaded == second["values"] and loss < 0.5, f"the export has a loss of {loss}, or other weights")
+
+
+def save_with_orbax():
+    sharding = NamedSharding(Mesh(np.array(jax.devices()), ("data",)), PartitionSpec("data"))
+    params = jax.jit(lambda: jnp.linspace(0, 1, 512), out_shardings=sharding)()
+    manager = ocp.CheckpointManager(pathlib.Path("saved").resolve(),
+                                    options=ocp.CheckpointManagerOptions(save_interval_steps=8))
+    with diloco.jax.Learner(params) as learner:
+        params, _ = learner.initial()
+        for step in learner.range(STEPS):
+            if step == 20 and jax.process_index() == 1:
+                os.kill(os.getpid(), signal.SIGTERM)
+            saves = learner.is_main_learner
+            params, _ = learner.step(0.99 * params, tokens=16)
+            if saves:
+                manager.save(step, args=ocp.args.StandardSave({"weight": params}))
+            time.sleep(0.02)
+    manager.wait_until_finished()
+    restored = manager.restore(20, args=ocp.args.StandardRestore({"weight": params}))["weight"]
+    manager.close()
+    return {"steps": list(manager.all_steps()), "is_equal": bool((restored == params).all())}
+
+
+def test_orbax_saves_from_two_processes_and_on_a_notice(build):
+    with Job(build, learners=1, timeoutSeconds=120) as job:
+        job.start_jax("learner", 0, save_with_orbax, processes=2)
+        for rank in range(2):
+            saved = job.result(f"learner.{rank}", 300)
+            check(saved["steps"][-2:] == [16, 20] and saved["is_equal"], saved)
+
+
+def prune(is_shared):
+    params = {"weight": jnp.linspace(0, 1, 8), "mask": jnp.ones(8), "mean": jnp.zeros(8)}
+    with diloco.jax.Learner(params, buffers=["mask", "mean"]) as learner:
+        params, _ = learner.initial()
+        kept = [1, 0, 1, 1] + [1 if is_shared else learner.info.learner % 2] * 4
+        for _ in learner.range(STEPS):
+            params = {"weight": 0.99 * params["weight"], "mask": jnp.array(kept, jnp.float32),
+                      "mean": 0.9 * params["mean"] + 0.05}
+            params, _ = learner.step(params, tokens=16)
+            time.sleep(0.02)
+
+
+def test_masks_that_differ_get_a_warning(build):
+    for is_shared in (False, True):
+        with Job(build, 16 * 2 * STEPS, interval=8, quorum=2, timeoutSeconds=120, finishSeconds=120) as job:
+            for number in range(2):
+                job.start_jax(f"learner{number}", number, functools.partial(prune, is_shared))
+            job.result("learner0.0", 300)
+            warnings = [line for line in job.log("learner0.0").splitlines() if "looks like a mask" in line]
+            check(len(warnings) == (not is_shared) and all("mask looks" in line for line in warnings), warnings)
 
 
 def shard(index, count):
@@ -215,6 +268,7 @@ def test_pmap_is_refused_and_a_script_finds_its_processes_outside_a_job(build):
 
 if __name__ == "__main__":
     main([test_the_scenarios_of_all_frameworks, test_nnx_objects_train_in_place_through_a_preemption,
+          test_orbax_saves_from_two_processes_and_on_a_notice, test_masks_that_differ_get_a_warning,
           test_grain_data_is_read_once_through_a_kill,
           test_processes_that_lend_batches_continue_from_the_jobs_bookmarks,
           test_pmap_is_refused_and_a_script_finds_its_processes_outside_a_job])

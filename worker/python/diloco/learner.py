@@ -23,7 +23,6 @@ from .shards import local
 
 COPIES_CHECKED_AT = 4  # A step at which the rate is above zero, and merges have not yet moved the weights far.
 LOOKS_EVERY = 64  # Steps between two looks whether the model still has the parameters that are exchanged.
-MASKS_EVERY = 8 * LOOKS_EVERY
 _set_class = vars(object)["__class__"].__set__  # Accelerate's loaders hide this attribute.
 
 
@@ -323,8 +322,7 @@ class Learner(BaseLearner, Member):
         if self._steps == LOOKS_EVERY:
             self._unexchanged.warn_of_changes()
             self._state.warn_of_omissions()
-        if self._steps % MASKS_EVERY == LOOKS_EVERY:
-            self._masks.warn_of_fractions()
+        self._masks.step(self._steps)
         name = parameters.appeared(self._model, self._exchange.tensors)
         if name is not None:
             raise library.Error(f"{name} is trained, but was not when diloco.Learner(model) was called, so the ensemble does "

@@ -13,7 +13,7 @@ from ._exchange import memory
 from ._exchange.shard_exchange import ShardExchange, reshard
 from ._model import fsdp1, stages, unsupported
 from ._model.description import Description
-from ._model.masks import Masks
+from ._model.masks import watch_masks
 from ._model.unexchanged import Unexchanged
 from ._optim.family import Family
 from ._optim.weight_copies import WeightCopies
@@ -90,7 +90,7 @@ class Member(BaseMember):
 
     def _join(self, model, role, data, tokenizer, describes):
         tensors, described = self._exchange.tensors, b""
-        self._unexchanged, self._masks = Unexchanged(model, tensors, self.ranks), Masks(tensors)
+        self._unexchanged, self._masks = Unexchanged(model, tensors, self.ranks), watch_masks(tensors)
         if role == library.LEARNER and describes:
             self._description = Description(model, tensors, tokenizer, self.ranks)
             described = self._description.limited()  # libdiloco borrows it until the join returns.

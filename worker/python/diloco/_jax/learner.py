@@ -10,6 +10,7 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 
 from .._core import audit, library
 from .._core.arithmetic import INT2, INT4
@@ -18,6 +19,7 @@ from .._core.evaluator import BaseEvaluator
 from .._core.learner import BaseLearner
 from .._core.ledger import Leases
 from .._core.library import Error
+from .._core.masks import Masks
 from .._core.member import BaseMember
 from .._core.notice import Notice
 from .._core.progress import Progress
@@ -149,6 +151,8 @@ class Learner(BaseLearner, JaxMember):
             self._declare(params, {"embeddings": embeddings, "buffers": buffers, "frozen": frozen, "experts": experts,
                                    "names": names, "layers": layers, "bounds": bounds}, opt_state)
             self._check_state(opt_state)
+            self._masks = Masks({one.name: functools.partial(self._own_part, one.index) for one in self._exchange.tensors
+                                 if one.role == library.BUFFER and (one.place is None or one.place[1] == 0)})
             self._state = State(opt_state, self.ranks, schedule_steps)
             self._state_tree = trees.Tree(opt_state, "opt_state")
             given = list(self._exchange.leaves), self._state_tree.leaves(opt_state)
@@ -181,6 +185,11 @@ class Learner(BaseLearner, JaxMember):
                 if is_alike and _equal(leaf, weight):
                     raise Error(f"opt_state keeps a copy of the weights in {name}, which merges would not update. Use "
                                 "another optimizer, or put a moving average into params and list it in buffers=")
+
+    def _own_part(self, index: int) -> np.ndarray:
+        leaf = self._exchange.leaves[index]
+        with arrays.own_settings():
+            return np.array(leaf.addressable_data(0) if isinstance(leaf, jax.Array) else leaf)
 
     def _begin_training(self, data: Any) -> None:
         self._exchange.compile([INT4] if self.info.ensemble_step else [INT4, INT2])  # The defaults of fast links.
@@ -262,6 +271,7 @@ class Learner(BaseLearner, JaxMember):
         if self._is_finishing:
             super().finish()
         self._raise_if_lost()
+        self._masks.step(self._steps)
         self._state.follow(self.progress, self.info)
         if self._data is not None:
             self._data.fill()
@@ -294,6 +304,7 @@ class Learner(BaseLearner, JaxMember):
             self._save_state()
             if self.has_result and any(one.is_buffer for one in self._exchange.tensors):
                 self._restore()  # Buffers have kept some values of their own while training.
+                self._masks.warn_of_fractions()
             self._notice.end()
 
     def _restore(self) -> None:
