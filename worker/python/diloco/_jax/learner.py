@@ -151,7 +151,8 @@ class Learner(BaseLearner, JaxMember):
             self._declare(params, {"embeddings": embeddings, "buffers": buffers, "frozen": frozen, "experts": experts,
                                    "names": names, "layers": layers, "bounds": bounds}, opt_state)
             self._check_state(opt_state)
-            self._masks = Masks({one.name: functools.partial(self._own_part, one.index) for one in self._exchange.tensors
+            self._masks = Masks({one.name: functools.partial(self._own_part, one.index)
+                                 for one in self._exchange.tensors
                                  if one.role == library.BUFFER and (one.place is None or one.place[1] == 0)})
             self._state = State(opt_state, self.ranks, schedule_steps)
             self._state_tree = trees.Tree(opt_state, "opt_state")
