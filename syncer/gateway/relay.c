@@ -196,7 +196,8 @@ bool sy_side_reserve(struct sy_side *client)
 
 bool sy_side_hand_over(struct sy_side *client, struct sy_bond *bond)
 {
-    struct wk_stream stream = {.fd = client->spare_fd, .ssl = dl_take(client->ssl)};
+    struct wk_stream stream = {.fd = client->spare_fd, .ssl = client->ssl};
+    client->ssl = NULL;
     client->spare_fd = -1;
     if (stream.ssl != NULL && SSL_set_fd(stream.ssl, stream.fd) != 1) {
         wk_stream_close(&stream);
