@@ -141,6 +141,7 @@ def test_syncer_away_for_longer_than_a_lease(build):
         for n in range(2):
             e.start_learner(n, extra=["--step-seconds", 0.02])
         e.wait(lambda: e.status()["round"] >= 8, 60, "rounds")
+        e.wait(lambda: sum(one["pushesMerged"] > 0 for one in e.status()["learners"]) == 2, 60, "both learners' pushes")
         e.signal("syncer-0", signal.SIGKILL)
         e.wait_exit("syncer-0", 5, code=-signal.SIGKILL)
         e.wait(lambda: all("without a lease" in e.log(f"learner-{n}") for n in range(2)), 30, "leases to run out")

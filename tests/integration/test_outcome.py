@@ -6,6 +6,7 @@ import pathlib
 import re
 import signal
 import subprocess
+import time
 import sys
 import urllib.request
 
@@ -104,6 +105,7 @@ def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> 
         e.start_syncer(0)
         e.post(f"/finish?tokens={budget}")
         e.wait(lambda: "role=evaluator" in e.log("syncer-0").split(" listening ")[-1], 60, "the evaluator")
+        time.sleep(10)  # The longest backoff. Otherwise the shard can be gone before learner 1 tries again.
         e.signal("learner-0", signal.SIGCONT)
         e.wait(lambda: e.log("syncer-0").count("joined learner=0 role=learner") > 1, 60, "learner 0's return")
         e.signal("learner-1", signal.SIGCONT)  # The shard does not wait for it if learner 0 brings enough.
