@@ -70,6 +70,7 @@ static void undo_shrinkage(float *values, size_t blocks, uint8_t *scratch)
 
 void sy_sum_encode(const struct sy_push *pushes, uint32_t count, struct sy_blocks blocks, uint8_t *out)
 {
+    assert(count > 0);
     const struct sy_merge_kernels *kernels = DL_ISA_PICK(&sy_merge_portable, &sy_merge_avx2, &sy_merge_avx512);
     enum dl_codec codec = pushes[0].codec;
     size_t block_bytes = dl_codec_block_bytes(codec);
