@@ -40,7 +40,7 @@ struct sy_passage {
     int64_t now_ns, heard_ns, told_ns; /* When the syncer's bytes last came, and the learner was last sent some. */
     int64_t dialed_ns;
     bool has_moved;
-    size_t sum_bytes; /* So much may be queued for the syncer while a sum's chunk is. */
+    size_t sum_bytes; /* While a sum's chunk is queued, the learner is read until the queue has this size. */
     struct sy_leg learner, syncer;
     struct sy_widener widener;
     struct dl_wire_message resume;

@@ -14,7 +14,7 @@
 #define ROUND_TRIP_BYTES (128 * 1024)
 #define MEASURED_ROUND_TRIPS 2
 #define DIAL_NS (20 * DL_NS_PER_SECOND)
-#define DIALS_MAX 64 /* At once. A gateway drops the oldest of too many unanswered connections from one address. */
+#define DIALS_MAX 64 /* Limits concurrent dials, since a gateway drops unanswered connections beyond its limit. */
 
 static atomic_uint dials;
 

@@ -313,7 +313,8 @@ def regions(figure: Figures) -> list[str]:
     return ["## What a site costs",
             "Four learners share a relay, 100 ms from their job. TCP has Linux's default settings, and packets of "
             "9,000 bytes. For the loss, they train the text model for 400 steps. Otherwise they sleep, with 100 M "
-            "parameters, or 2 M for the kills. Loss and downloads are means of three runs.",
+            "parameters, or 2 M for the kills, and the job has no sync warm-up. Loss and downloads are means of three "
+            "runs.",
             table(["Figure", "Result"], [
                 ["Bytes up; down",
                  f"{figure('site_copies_up'):.2f}; {figure('site_copies_down'):.2f} of a lone learner's"],
