@@ -270,10 +270,11 @@ static double cross_entropy(float *row, uint32_t vocab, uint32_t target, float s
     double sum = 0;
     for (uint32_t start = 0; start < vocab; start += SUM_BLOCK) {
         uint32_t n = vocab - start < SUM_BLOCK ? vocab - start : SUM_BLOCK;
+        float *block = row + start; /* A 32-bit sum as the index could wrap, and so would not be vectorized. */
         for (uint32_t i = 0; i < n; i++) {
-            row[start + i] = exp_one(row[start + i] - best);
+            block[i] = exp_one(block[i] - best);
         }
-        sum += (double)sum_of(row + start, n);
+        sum += (double)sum_of(block, n);
     }
     if (scale != 0) {
         float factor = (float)((double)scale / sum);
