@@ -14,6 +14,7 @@
 #include "common/os/atomic_file.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
+#include "common/tensor/layout.h"
 #include "common/tensor/safetensors.h"
 #include "common/text/json.h"
 
@@ -42,10 +43,44 @@ bool dl_export_is_weights(const char *name)
     return fnmatch("model*.safetensors", name, FNM_PATHNAME) == 0;
 }
 
+bool dl_export_is_data_file(const char *name)
+{
+    static const char letters[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-";
+    char suffix[DL_TENSOR_NAME_MAX + 2];
+    const char *dot = strrchr(name, '.');
+    size_t length = strspn(name, letters);
+    if (dot == NULL || name[0] == '.' || name[length] != 0 || length >= DL_TENSOR_NAME_MAX) {
+        return false;
+    }
+    snprintf(suffix, sizeof suffix, ",%s,", dot + 1);
+    return strstr("," DL_EXPORT_DATA_SUFFIXES ",", suffix) != NULL && strstr(name, ".index.") == NULL;
+}
+
 const char *dl_export_subfolder(uint64_t run, char out[DL_EXPORT_SUBFOLDER_MAX])
 {
     snprintf(out, DL_EXPORT_SUBFOLDER_MAX, DL_EXPORT_SUBFOLDER "%" PRIu64, run);
     return out;
+}
+
+/* --- lists --- */
+
+const char *dl_export_next_file(char **text, uint32_t *checksum)
+{
+    for (char *line, *end = NULL; (line = strsep(text, "\n")) != NULL;) {
+        *checksum = (uint32_t)strtoul(line, &end, 16);
+        if (end == line + DL_EXPORT_CHECKSUM_DIGITS && *end == ' ' && dl_export_is_data_file(end + 1)) {
+            return end + 1;
+        }
+    }
+    return NULL;
+}
+
+const char *dl_export_next_saved_weights(char **text)
+{
+    const char *line;
+    while ((line = strsep(text, "\n")) != NULL && (line[0] == 0 || strstr(line, "..") != NULL)) {
+    }
+    return line;
 }
 
 /* --- labels --- */

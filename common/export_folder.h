@@ -15,6 +15,8 @@
 #define DL_EXPORT_SUBFOLDER_MAX 32
 /* One line for each file: its CRC-32 as eight hex digits, a space, and its name. The Python package reads it, too. */
 #define DL_EXPORT_FILES_LIST ".exported"
+#define DL_EXPORT_CHECKSUM_DIGITS 8
+#define DL_EXPORT_DATA_SUFFIXES "json,txt,model,jinja,tiktoken,spm,codes"
 /* The weights that learners have saved beside the export, such as a PEFT adapter: one relative path on each line. */
 #define DL_EXPORT_SAVED_WEIGHTS_LIST ".saved-weights"
 
@@ -39,7 +41,14 @@ enum dl_export_step dl_export_decide(const struct dl_export_label *found, uint64
 
 /* Whether a file name is that of exported weights. */
 bool dl_export_is_weights(const char *name);
+/* Whether a learner may add this file: configuration or tokenizer data, but neither code nor weights. */
+bool dl_export_is_data_file(const char *name);
 const char *dl_export_subfolder(uint64_t run, char out[DL_EXPORT_SUBFOLDER_MAX]); /* Returns `out`. */
+
+/* Each returns the next name of a list, or NULL at its end, and skips what is malformed or leads out of the folder.
+ * They cut `*text`, which may be NULL, into lines. */
+const char *dl_export_next_file(char **text, uint32_t *checksum); /* Of DL_EXPORT_FILES_LIST. */
+const char *dl_export_next_saved_weights(char **text);
 
 /* Returns false if `text` is not a label. */
 bool dl_export_label_parse(const char *text, struct dl_export_label *out);

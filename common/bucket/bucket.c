@@ -236,7 +236,7 @@ static enum dl_rc upload_small_files(const struct dl_bucket *bucket, const char 
                                  suffix,
                                  ("--filter=- /" DL_EXPORT_LABEL),
                                  ("--filter=- " MODEL_INDEX),
-                                 "--filter=+ /*.{json,txt,model,jinja,tiktoken,spm,codes}",
+                                 ("--filter=+ /*.{" DL_EXPORT_DATA_SUFFIXES "}"),
                                  "--filter=- **",
                                  from,
                                  to,
@@ -244,22 +244,27 @@ static enum dl_rc upload_small_files(const struct dl_bucket *bucket, const char 
     return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
 }
 
+static const char *next_exported(char **text)
+{
+    uint32_t checksum;
+    return dl_export_next_file(text, &checksum);
+}
+
 /* Renames the files on one of the earlier upload's lists that `folder` no longer has, since they belong to older
- * weights. A line of that list has the name from `column` on. */
+ * weights. */
 static enum dl_rc retire_listed(const struct dl_bucket *bucket, const char *folder, const char *path, const char *list,
-                                size_t column, struct dl_err *err)
+                                const char *(*next)(char **), struct dl_err *err)
 {
     char own[PATH_MAX], from[PATH_MAX], to[PATH_MAX + 32];
     struct dl_buf text;
     dl_buf_init(&text, FINAL_LISTING_BYTES_MAX);
     enum dl_rc rc = dl_bucket_read(bucket, dl_path_join(path, list, from), &text, err);
     char *rest = text.size > 0 ? text.data : NULL;
-    for (const char *line; rc == DL_OK && (line = strsep(&rest, "\n")) != NULL;) {
-        if (strlen(line) <= column || strstr(line, "..") != NULL ||
-            access(dl_path_join(folder, line + column, own), F_OK) == 0) {
+    for (const char *name; rc == DL_OK && (name = next(&rest)) != NULL;) {
+        if (access(dl_path_join(folder, name, own), F_OK) == 0) {
             continue;
         }
-        snprintf(to, sizeof to, "%s" REPLACED, dl_path_join(path, line + column, from),
+        snprintf(to, sizeof to, "%s" REPLACED, dl_path_join(path, name, from),
                  dl_wall_ns() / DL_NS_PER_SECOND);
         rc = dl_bucket_move(bucket, from, to, err);
         rc = rc == DL_ENOTFOUND ? DL_OK : rc;
@@ -285,8 +290,8 @@ static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folde
     /* The index of an earlier upload would name a mix of old and new files. */
     enum dl_rc rc = dl_bucket_delete(bucket, path, MODEL_INDEX, err);
     rc = rc == DL_OK ? dl_rclone_run(bucket, label, REQUEST_NS, NULL, err) : rc;
-    rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_FILES_LIST, sizeof "01234567", err) : rc;
-    rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_SAVED_WEIGHTS_LIST, 0, err) : rc;
+    rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_FILES_LIST, next_exported, err) : rc;
+    rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_SAVED_WEIGHTS_LIST, dl_export_next_saved_weights, err) : rc;
     rc = rc == DL_OK ? upload_small_files(bucket, from, to, err) : rc;
     rc = rc == DL_OK ? dl_rclone_run(bucket, parts, TRANSFER_NS, NULL, err) : rc;
     return rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;

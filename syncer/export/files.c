@@ -15,8 +15,7 @@
 #include "common/os/file.h"
 #include "common/os/folder.h"
 
-#define DIGITS 8
-#define LIST_BYTES_MAX ((size_t)DL_DESCRIBED_FILES_MAX * (DIGITS + 2 + DL_TENSOR_NAME_MAX))
+#define LIST_BYTES_MAX ((size_t)DL_DESCRIBED_FILES_MAX * (DL_EXPORT_CHECKSUM_DIGITS + 2 + DL_TENSOR_NAME_MAX))
 #define EDITED_MAX 1000
 
 struct target {
@@ -26,30 +25,12 @@ struct target {
     struct dl_buf list;               /* The new list. */
 };
 
-/* A learner may add data files to the folder, but neither code nor anything that replaces the weights. */
-static bool is_data_file(const char *name)
-{
-    static const char letters[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-";
-    static const char *const suffixes[] = {".json", ".txt", ".model", ".jinja", ".tiktoken", ".spm", ".codes"};
-    const char *suffix = strrchr(name, '.');
-    size_t length = strspn(name, letters);
-    bool is_known = false;
-    for (size_t i = 0; suffix != NULL && i < DL_COUNT_OF(suffixes); i++) {
-        is_known = is_known || strcmp(suffix, suffixes[i]) == 0;
-    }
-    return is_known && name[0] != '.' && name[length] == 0 && length < DL_TENSOR_NAME_MAX &&
-           strstr(name, ".index.") == NULL;
-}
-
 /* `out` borrows from `text`, which is cut into lines. */
 static void parse_list(char *text, struct dl_described_files *out)
 {
-    char *line = NULL, *end = NULL;
-    while (out->count < DL_DESCRIBED_FILES_MAX && (line = strsep(&text, "\n")) != NULL) {
-        uint32_t checksum = (uint32_t)strtoul(line, &end, 16);
-        if (end == line + DIGITS && *end == ' ' && is_data_file(end + 1)) {
-            out->items[out->count++] = (struct dl_described_file){.name = end + 1, .checksum = checksum};
-        }
+    struct dl_described_file file = {0};
+    while (out->count < DL_DESCRIBED_FILES_MAX && (file.name = dl_export_next_file(&text, &file.checksum)) != NULL) {
+        out->items[out->count++] = file;
     }
 }
 
@@ -131,7 +112,7 @@ static enum dl_rc merge_files(struct target *target, const struct dl_described_f
     enum dl_rc rc = DL_OK;
     for (uint32_t i = 0; rc == DL_OK && i < files->count; i++) {
         const struct dl_described_file *file = &files->items[i];
-        if (!is_data_file(file->name)) {
+        if (!dl_export_is_data_file(file->name)) {
             dl_warn("the model's file %.128s is not exported: only configuration and tokenizer data are", file->name);
         } else if (file->compressed.size > 0) {
             rc = update_file(target, file, err);
@@ -192,8 +173,8 @@ enum dl_rc sy_export_retire_saved_weights(const char *folder, struct dl_err *err
         return rc == DL_ENOTFOUND ? DL_OK : rc;
     }
     char *rest = text;
-    for (const char *name; (name = strsep(&rest, "\n")) != NULL;) {
-        int64_t saved_ns = strstr(name, "..") == NULL ? modified_ns(dl_path_join(folder, name, path)) : 0;
+    for (const char *name; (name = dl_export_next_saved_weights(&rest)) != NULL;) {
+        int64_t saved_ns = modified_ns(dl_path_join(folder, name, path));
         if (saved_ns == 0 || saved_ns >= label_ns) {
             continue;
         }
@@ -213,7 +194,7 @@ enum dl_rc sy_export_retire_saved_weights(const char *folder, struct dl_err *err
 
 bool sy_export_is_model_file(const char *name)
 {
-    return is_data_file(name) && strcmp(name, DL_EXPORT_LABEL) != 0;
+    return dl_export_is_data_file(name) && strcmp(name, DL_EXPORT_LABEL) != 0;
 }
 
 /* The caller frees out->compressed, also after an error. */
