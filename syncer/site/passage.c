@@ -24,9 +24,6 @@
 #define TICK_MS 250
 #define DOWN_QUEUE_BYTES (4u << 20) /* Above a chunk from the cache, so that a slow learner holds up no fetch. */
 #define CONTROL_QUEUE_BYTES 16384
-/* A session's backlog covers only one window, so a bond that is cut loses its transfers. That is rare once a
- * connection has lasted so long. */
-#define UNCUT_NS (300 * DL_NS_PER_SECOND)
 #define BLOCKED_TIMEOUTS 4 /* A sharded trainer stops reading while it applies updates. */
 
 struct sy_passage {
@@ -231,9 +228,9 @@ static enum dl_rc turn(struct sy_passage *passage, struct dl_err *err)
     passage->now_ns = now_ns;
     passage->has_moved = false;
     sy_leg_wake(&passage->syncer, now_ns);
-    if (passage->session.id == 0 || now_ns - passage->dialed_ns > UNCUT_NS) {
-        sy_widener_turn(&passage->widener, &passage->syncer, &passage->shard->route, now_ns);
-    }
+    sy_widener_turn(&passage->widener, &passage->syncer, &passage->shard->route,
+                    (struct sy_link_reading){
+                        .now_ns = now_ns, .dialed_ns = passage->dialed_ns, .is_resumable = passage->session.id != 0});
     sy_window_adjust(&passage->window, passage->learner.stream.fd, now_ns);
     enum dl_rc rc = takes_from_learner(passage) ? forward(passage, SY_TOWARD_SYNCER, err) : DL_OK;
     rc = rc == DL_OK && takes_from_syncer(passage) ? forward(passage, SY_TOWARD_LEARNER, err) : rc;

@@ -13,6 +13,9 @@
 /* Linux's buffers allow some megabytes. But a loss of one packet in 10,000 holds CUBIC to little more than this. */
 #define ROUND_TRIP_BYTES (128 * 1024)
 #define MEASURED_ROUND_TRIPS 2
+/* A session's backlog covers only one window, so a bond that is cut loses its transfers. That is rare once a
+ * connection has lasted so long. */
+#define UNCUT_NS (300 * DL_NS_PER_SECOND)
 #define DIAL_NS (20 * DL_NS_PER_SECOND)
 #define DIALS_MAX 64 /* Limits concurrent dials, since a gateway drops unanswered connections beyond its limit. */
 
@@ -34,19 +37,28 @@ static void *dial(void *argument)
     return NULL;
 }
 
-void sy_widener_turn(struct sy_widener *widener, const struct sy_leg *leg, const struct sy_route *route, int64_t now_ns)
+bool sy_widener_measure(struct sy_widener *widener, struct sy_link_reading reading)
 {
-    int64_t took_ns = now_ns - widener->since_ns;
+    double round_trips = (double)(reading.now_ns - widener->since_ns) / (double)reading.round_trip_ns;
+    uint64_t bytes = reading.delivered - widener->since_bytes;
+    widener->since_ns = reading.now_ns;
+    widener->since_bytes = reading.delivered;
+    return (double)bytes >= ROUND_TRIP_BYTES * round_trips &&
+           (!reading.is_resumable || reading.now_ns - reading.dialed_ns > UNCUT_NS);
+}
+
+void sy_widener_turn(struct sy_widener *widener, const struct sy_leg *leg, const struct sy_route *route,
+                     struct sy_link_reading reading)
+{
     struct tcp_info info = {0};
-    if (leg->bond == NULL || widener->has_begun || took_ns < MEASURED_ROUND_TRIPS * leg->round_trip_ns ||
+    if (leg->bond == NULL || widener->has_begun ||
+        reading.now_ns - widener->since_ns < MEASURED_ROUND_TRIPS * leg->round_trip_ns ||
         getsockopt(leg->stream.fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof info}) != 0) {
         return;
     }
-    uint64_t delivered = info.tcpi_bytes_acked + info.tcpi_bytes_received;
-    double per_round_trip = (double)(delivered - widener->since_bytes) * (double)leg->round_trip_ns / (double)took_ns;
-    widener->since_ns = now_ns;
-    widener->since_bytes = delivered;
-    if (per_round_trip < ROUND_TRIP_BYTES) {
+    reading.round_trip_ns = leg->round_trip_ns;
+    reading.delivered = info.tcpi_bytes_acked + info.tcpi_bytes_received;
+    if (!sy_widener_measure(widener, reading)) {
         return;
     }
     const uint32_t wanted = DL_COUNT_OF(widener->threads);

@@ -20,9 +20,17 @@ struct sy_widener { /* Zeroed: it has not measured or added anything. */
     pthread_t threads[SY_BOND_MEMBERS_MAX - 1];
 };
 
-/* Call at every turn of a leg. */
+struct sy_link_reading {
+    int64_t now_ns, dialed_ns, round_trip_ns;
+    uint64_t delivered; /* Bytes in both directions since it was dialed. */
+    bool is_resumable;  /* The syncer has granted a session, because it has seen this learner's transfers cut. */
+};
+
+/* Ends a measurement, and returns whether the link needs more connections. Pure. */
+bool sy_widener_measure(struct sy_widener *widener, struct sy_link_reading reading);
+/* Call at every turn of a leg. It completes `reading` from the leg. */
 void sy_widener_turn(struct sy_widener *widener, const struct sy_leg *leg, const struct sy_route *route,
-                     int64_t now_ns);
+                     struct sy_link_reading reading);
 /* Call before that leg is closed. The widener is then as new. */
 void sy_widener_stop(struct sy_widener *widener);
 

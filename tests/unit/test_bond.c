@@ -7,6 +7,7 @@
 #include "common/hash/rng.h"
 #include "common/mem.h"
 #include "syncer/gateway/bond.h"
+#include "syncer/site/widen.h"
 #include "tests/unit/unit.h"
 
 #define BYTES (2u << 20)
@@ -169,8 +170,36 @@ static void test_idle_members_are_kept_alive(void)
     end();
 }
 
+/* Returns the second of a link's first hour in which it is widened, or 0. It is dialed on day 30, 100 ms away. */
+static int widened_at(uint64_t bytes_per_second, bool is_resumable)
+{
+    const int64_t dialed_ns = DL_NS_PER_SECOND * 30 * 86400;
+    struct sy_widener widener = {0};
+    for (int second = 0; second < 3600; second++) {
+        struct sy_link_reading reading = {.now_ns = dialed_ns + second * DL_NS_PER_SECOND,
+                                          .dialed_ns = dialed_ns,
+                                          .round_trip_ns = 100 * DL_NS_PER_MS,
+                                          .delivered = (uint64_t)second * bytes_per_second,
+                                          .is_resumable = is_resumable};
+        if (sy_widener_measure(&widener, reading)) {
+            return second;
+        }
+    }
+    return 0;
+}
+
+static void test_only_a_fast_link_is_widened_and_after_a_cut_only_later(void)
+{
+    CU_ASSERT_EQUAL(widened_at(2000000, false), 1);
+    CU_ASSERT_EQUAL(widened_at(2000000, true), 301);
+    CU_ASSERT_EQUAL(widened_at(1000000, false), 0);
+    CU_ASSERT_EQUAL(widened_at(1000000, true), 0);
+}
+
 UNIT_MAIN("bond", {"bytes arrive in order while members join", test_bytes_arrive_in_order_while_members_join},
           {"the windows add up", test_the_windows_add_up},
           {"no member ends before all is read", test_no_member_ends_before_all_is_read},
           {"one cut ends the bond on both sides", test_one_cut_ends_the_bond_on_both_sides},
-          {"idle members are kept alive", test_idle_members_are_kept_alive})
+          {"idle members are kept alive", test_idle_members_are_kept_alive},
+          {"only a fast link is widened, and after a cut only later",
+           test_only_a_fast_link_is_widened_and_after_a_cut_only_later})
