@@ -38,6 +38,7 @@ class Mode:
     against: str | None = "data_parallel"  # The row that the ratio is to.
     learners: int = 4
     steps: int = 400
+    batch: int = BATCH  # Sequences per learner and step of the built-in trainer.
     together: bool = False  # One process takes the batches of all learners: data-parallel without a network.
     model: dict[str, Any] = dataclasses.field(default_factory=SMALL.copy)
     muon: bool = False
@@ -63,8 +64,8 @@ class Mode:
 
 def job_of(mode: Mode, steps: int, seed: int, point: Point) -> dict[str, Any]:
     training: dict[str, Any] = {
-        "tokenBudget": steps * mode.learners * BATCH * mode.model["sequenceLength"], "seed": seed, "threads": 1,
-        "batchSequences": BATCH * mode.learners if mode.together else BATCH, "evaluationSeconds": 0,
+        "tokenBudget": steps * mode.learners * mode.batch * mode.model["sequenceLength"], "seed": seed, "threads": 1,
+        "batchSequences": mode.batch * (mode.learners if mode.together else 1), "evaluationSeconds": 0,
         "model": dict(mode.model),
         "data": {"paths": [DICTIONARY], "validationFraction": 0.01,
                  "validationSequences": 512},
@@ -123,8 +124,8 @@ MODES = {
                         kills=11, slowdown=2),
     **pair("data_parallel_long_m16", "long_m16", "16 learners, 2,400 steps", learners=16, steps=2400, floor=0, pace=0.1,
            **FIXED_BETA1),
-    **pair("data_parallel_5m", "5m", "5 M parameters, 1,000 steps", model=HELD_OUT, steps=1000, rate=0.0016, pace=0.8,
-           **FIXED_BETA1),
+    **pair("data_parallel_5m", "5m", "5 M parameters, 1,000 steps", model=HELD_OUT, steps=1000, batch=4, rate=0.0016,
+           pace=0.5, **FIXED_BETA1),
     **pair("data_parallel_10k", "default_10k", "10,000 steps", steps=10000, floor=0, **FIXED_BETA1),
     "low_traffic": variation("10,000 steps, 2 bits, interval 160, no sync warm-up", "data_parallel_10k",
                              "data_parallel_10k", steps=10000, floor=0,
