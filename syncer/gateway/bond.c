@@ -10,12 +10,14 @@
 #include "common/clock.h"
 #include "common/le.h"
 #include "common/mem.h"
+#include "common/net/socket.h"
 #include "common/wire/ws.h"
 
 #define FRAME_BYTES 16384 /* One TLS record. */
 #define NUMBER_BYTES 4
 #define PIECE_BYTES (FRAME_BYTES - DL_WS_HEAD_MAX - NUMBER_BYTES)
 #define IN_BYTES 65536
+#define EARLY_BYTES (3 << 20)
 #define KEEPALIVE_NS (4 * DL_NS_PER_SECOND)
 
 struct member {
@@ -75,6 +77,14 @@ void sy_bond_free(struct sy_bond *bond)
     free(bond);
 }
 
+/* Linux enlarges a receive buffer as fast as it is read, and early pieces are not read. SO_RCVBUF is limited to
+ * net.core.rmem_max, but a high SO_RCVLOWAT enlarges the buffer up to tcp_rmem's limit, and it stays so. */
+static void make_room_for_early_pieces(int fd)
+{
+    dl_socket_wish(fd, SOL_SOCKET, SO_RCVLOWAT, EARLY_BYTES);
+    dl_socket_wish(fd, SOL_SOCKET, SO_RCVLOWAT, 1);
+}
+
 /* A new socket is writable, and that event wakes the bond's owner. */
 bool sy_bond_add(struct sy_bond *bond, struct wk_stream stream, const uint8_t *early, size_t size)
 {
@@ -82,6 +92,9 @@ bool sy_bond_add(struct sy_bond *bond, struct wk_stream stream, const uint8_t *e
     uint32_t index = atomic_load(&bond->added);
     struct member *member = index < SY_BOND_MEMBERS_MAX && size <= IN_BYTES ? calloc(1, sizeof *member) : NULL;
     if (member != NULL) {
+        if (index > 0) {
+            make_room_for_early_pieces(stream.fd);
+        }
         member->stream = stream;
         member->parser = (struct dl_ws_parser){.message_max = FRAME_BYTES, .from_client = !bond->is_client};
         member->may_read = member->may_write = true;

@@ -1,4 +1,5 @@
 /* Tests a bond (syncer/gateway/bond.h) over socket pairs, whose small buffers make its members block in turn. */
+#include <netinet/in.h>
 #include <poll.h>
 #include <pthread.h>
 #include <sys/socket.h>
@@ -170,6 +171,26 @@ static void test_idle_members_are_kept_alive(void)
     end();
 }
 
+static int option_of(int fd, int name)
+{
+    int value = 0;
+    CU_ASSERT_EQUAL(getsockopt(fd, SOL_SOCKET, name, &value, &(socklen_t){sizeof value}), 0);
+    return value;
+}
+
+static void test_an_added_member_has_room_for_early_pieces(void)
+{
+    struct sy_bond *bond = sy_bond_new(true);
+    int fds[2];
+    for (int i = 0; i < 2; i++) {
+        fds[i] = socket(AF_INET, SOCK_STREAM, IPPROTO_TCP);
+        CU_ASSERT_FATAL(bond != NULL && sy_bond_add(bond, (struct wk_stream){.fd = fds[i]}, stream, 0));
+    }
+    CU_ASSERT(option_of(fds[1], SO_RCVBUF) > 4 * option_of(fds[0], SO_RCVBUF));
+    CU_ASSERT_EQUAL(option_of(fds[1], SO_RCVLOWAT), 1);
+    sy_bond_free(bond);
+}
+
 /* Returns the second of a link's first hour in which it is widened, or 0. It is dialed on day 30, 100 ms away. */
 static int widened_at(uint64_t bytes_per_second, bool is_resumable)
 {
@@ -201,5 +222,6 @@ UNIT_MAIN("bond", {"bytes arrive in order while members join", test_bytes_arrive
           {"no member ends before all is read", test_no_member_ends_before_all_is_read},
           {"one cut ends the bond on both sides", test_one_cut_ends_the_bond_on_both_sides},
           {"idle members are kept alive", test_idle_members_are_kept_alive},
+          {"an added member has room for early pieces", test_an_added_member_has_room_for_early_pieces},
           {"only a fast link is widened, and after a cut only later",
            test_only_a_fast_link_is_widened_and_after_a_cut_only_later})
