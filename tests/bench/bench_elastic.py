@@ -108,16 +108,18 @@ def measure(options, run):
     folder = pathlib.Path(tempfile.mkdtemp(prefix=f"elastic-{run}-"))
     print(f"{run}: logs are in {folder}", flush=True)
     trace = elastic_trace.draw(run.trace, run.seed, options.machines, options.seconds)
-    scale = 1e9 * options.speed * elastic_trainer.count_parameters() / PARAMETERS
-    network = Network(trace, LAN_GBITS * scale, run.wan_gbits * scale, SYNCER_GBITS * scale, options.speed)
+    size = elastic_trainer.count_parameters() / PARAMETERS
+    rates = (1e9 * options.speed * size * gbits for gbits in (LAN_GBITS, run.wan_gbits, SYNCER_GBITS))
+    network = Network(options.build, trace, *rates, options.speed)
     before, started, is_disturbed = cpu_ticks(), time.monotonic(), run.system != "undisturbed"
     with SYSTEMS[run.system](options, run, trace, network, folder) as system:
         began = replay(system, trace.events if is_disturbed else (), trace.seconds * is_disturbed)
         kept, lost = system.kept_steps() / trace.available_steps(), system.lost_steps()
+        terabytes_per_hour = network.bytes_between_regions() / size / 1e12 / (trace.seconds / 3600)
         final = None if run.variant else system.final_weights()
     busy = busy_since(before)
     model = elastic_trainer.make_model(run.seed)
-    result = {"kept": kept if is_disturbed else None, "lost_steps": lost,
+    result = {"kept": kept if is_disturbed else None, "lost_steps": lost, "traffic": terabytes_per_hour,
               "final_loss": final and validation_loss(model, final), "crashes": system.crashes,
               "busy": busy, "load": os.getloadavg()[1], "wall_seconds": time.monotonic() - started}
     print(f"{run}: {json.dumps(result)}", flush=True)
@@ -155,7 +157,7 @@ def stored_result(options, run):
     """Returns None unless the run is stored and its times can be trusted."""
     path = options.stored / f"{run}.json"
     result = json.loads(path.read_text()) if path.exists() else None
-    return result if result and result["busy"] <= options.busy_max else None
+    return result if result and "traffic" in result and result["busy"] <= options.busy_max else None
 
 
 def figures(options):
@@ -179,6 +181,9 @@ def figures(options):
         for system in set(found) - {"undisturbed"}:
             name = "preempt_kept" if system == "ours" else f"preempt_kept_{system}"
             yield line(f"{name}_{suffix}", [result["kept"] for result in found[system]], "share", "available time")
+        for system in {"ours", "diloco"} & set(found) if TRACES[trace].regions > 1 else ():
+            yield line(f"preempt_traffic_{system}_{suffix}", [result["traffic"] for result in found[system]], "TB/h",
+                       "one")
         if variant == "notice" and "ours" in found:
             yield line(f"preempt_lost_steps_{suffix}", [result["lost_steps"] for result in found["ours"]], "steps",
                        "one")

@@ -14,6 +14,7 @@ import argparse
 import array
 import ctypes
 import json
+import operator
 import os
 import pathlib
 import random
@@ -96,6 +97,9 @@ def traffic(options: argparse.Namespace) -> list[Figure]:
             action()
             return [{way: host.count()[way] - old[way] for way in old} for host, old in zip(hosts, before)]
 
+        def merged() -> list[int]:
+            return [home.learner(number)["pushesMerged"] for number in range(500, 501 + LEARNERS)]
+
         def replace() -> None:
             home.ask("kill", "site", "learner", 501)
             wait(lambda: home.learner(501)["uid"].endswith(".2"), 120, "the replacement", every=0.5)
@@ -108,7 +112,9 @@ def traffic(options: argparse.Namespace) -> list[Figure]:
         home.join("lone", *program, prefix=hosts[0].prefix)
         home.join("site", "--learners", str(LEARNERS), *program, prefix=hosts[1].prefix)
         await_pushes(home, range(500, 501 + LEARNERS))
+        before = merged()
         one, four = bytes_during(lambda: await_rounds(home, 2 * FRAGMENTS))
+        print("merged pushes of the lone learner and the site's:", *map(operator.sub, merged(), before), flush=True)
         meanwhile, rejoining = bytes_during(replace)
         # Updates go on meanwhile. The lone learner's link shows what those take.
         extra = max(rejoining["down"] - meanwhile["down"], 0)

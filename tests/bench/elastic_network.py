@@ -3,13 +3,19 @@
     machine --LAN--+                      +--LAN-- machine
     services ------+ region 0 --WAN-- core --WAN-- region 1
 
-The services (syncer, lighthouse) run in the caller's namespace. It needs root, which a user namespace provides."""
+Each WAN link is a pair of TAP devices with tool_line.c between them, which delays its packets. The services (syncer,
+lighthouse) run in the caller's namespace. It needs root, which a user namespace provides."""
 import ctypes
+import fcntl
 import os
 import pathlib
+import struct
 import subprocess
 
+from elastic_trace import ROUND_TRIP
+
 CLONE_NEWNET = 0x40000000
+TUNSETIFF, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x0002, 0x1000
 SERVICES = "10.0.0.1"
 libc = ctypes.CDLL(None, use_errno=True)
 
@@ -47,10 +53,19 @@ def limit(device, bits):
     return f"qdisc add dev {device} root tbf rate {bits:.0f}bit burst {max(4000, bits / 800):.0f} latency 300ms"
 
 
+def start_line(build: pathlib.Path, ends: tuple[str, str], seconds: float) -> subprocess.Popen[bytes]:
+    """Creates two devices with a one-way delay between them. They last as long as this process."""
+    taps = [os.open("/dev/net/tun", os.O_RDWR) for _ in ends]
+    for tap, name in zip(taps, ends):
+        fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TAP | IFF_NO_PI))
+    return subprocess.Popen([build / "tools" / "line", *map(str, (*taps, 1000 * seconds, 0))], pass_fds=taps)
+
+
 class Network:
     """Moves the calling process, which must have no threads yet, to a namespace of its own. Rates are in bit/s."""
 
-    def __init__(self, trace, lan, wan, services, speed):
+    def __init__(self, build, trace, lan, wan, services, speed):
+        self.lines = []
         self.paths = [create() for _ in range(trace.machines)]
         hub = create()
         links, limits = ["link set dev lo up", "link add name core up type bridge"], []
@@ -61,9 +76,11 @@ class Network:
             limits.extend(limit(end, bits) for end in ([near] if where else [near, far]))
 
         for region in range(trace.regions):
-            links.append(f"link add name region{region} up type bridge")
-            cable(f"up{region}", f"region{region}", f"down{region}", wan)
-            links.append(f"link set dev down{region} master core up")
+            up, down = f"up{region}", f"down{region}"
+            self.lines.append(start_line(build, (up, down), ROUND_TRIP / 4 / speed))
+            links += [f"link add name region{region} up type bridge", f"link set dev {up} master region{region} up",
+                      f"link set dev {down} master core up"]
+            limits += [limit(up, wan), limit(down, wan)]
         cable("port", "region0", "eth0", services)
         links += connect(SERVICES, speed)
         for machine, path in enumerate(self.paths):
@@ -75,6 +92,12 @@ class Network:
             batch("ip", ["link set dev lo up", *connect(address(machine), speed)])
             batch("tc", [limit("eth0", lan)])
         enter(hub)
+
+    @staticmethod
+    def bytes_between_regions() -> int:
+        """Counts each byte once, where it leaves its region."""
+        rows = (line.partition(":") for line in pathlib.Path("/proc/self/net/dev").read_text().splitlines())
+        return sum(int(counts.split()[8]) for name, _, counts in rows if name.strip().startswith("up"))
 
     @staticmethod
     def plug(machine, is_in):
