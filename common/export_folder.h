@@ -45,9 +45,9 @@ bool dl_export_is_weights(const char *name);
 bool dl_export_is_data_file(const char *name);
 const char *dl_export_subfolder(uint64_t run, char out[DL_EXPORT_SUBFOLDER_MAX]); /* Returns `out`. */
 
-/* Each returns the next name of a list, or NULL at its end, and skips what is malformed or leads out of the folder.
- * They cut `*text`, which may be NULL, into lines. */
-const char *dl_export_next_file(char **text, uint32_t *checksum); /* Of DL_EXPORT_FILES_LIST. */
+/* Each returns the next name in one of the two lists, or NULL at its end, and skips what is malformed or leads out of
+ * the folder. They cut `*text`, which may be NULL, into lines. */
+const char *dl_export_next_file(char **text, uint32_t *checksum);
 const char *dl_export_next_saved_weights(char **text);
 
 /* Returns false if `text` is not a label. */

@@ -264,8 +264,7 @@ static enum dl_rc retire_listed(const struct dl_bucket *bucket, const char *fold
         if (access(dl_path_join(folder, name, own), F_OK) == 0) {
             continue;
         }
-        snprintf(to, sizeof to, "%s" REPLACED, dl_path_join(path, name, from),
-                 dl_wall_ns() / DL_NS_PER_SECOND);
+        snprintf(to, sizeof to, "%s" REPLACED, dl_path_join(path, name, from), dl_wall_ns() / DL_NS_PER_SECOND);
         rc = dl_bucket_move(bucket, from, to, err);
         rc = rc == DL_ENOTFOUND ? DL_OK : rc;
     }
@@ -291,7 +290,9 @@ static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folde
     enum dl_rc rc = dl_bucket_delete(bucket, path, MODEL_INDEX, err);
     rc = rc == DL_OK ? dl_rclone_run(bucket, label, REQUEST_NS, NULL, err) : rc;
     rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_FILES_LIST, next_exported, err) : rc;
-    rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_SAVED_WEIGHTS_LIST, dl_export_next_saved_weights, err) : rc;
+    rc = rc == DL_OK
+             ? retire_listed(bucket, folder, path, DL_EXPORT_SAVED_WEIGHTS_LIST, dl_export_next_saved_weights, err)
+             : rc;
     rc = rc == DL_OK ? upload_small_files(bucket, from, to, err) : rc;
     rc = rc == DL_OK ? dl_rclone_run(bucket, parts, TRANSFER_NS, NULL, err) : rc;
     return rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;
