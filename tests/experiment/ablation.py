@@ -26,7 +26,7 @@ SHORT = ["text", "MLP", "MLP, SGD", "regression", "MiniLM"]
 LONG, SPARSE = "MLP, 3,000 steps", "MLP, 3,000 steps, interval 160"
 # The change to syncer/merge/momentum.c, and the tasks that reach the constant.
 REMOVALS = {
-    "the gain above the spread": ("MEASURED_GAIN:1", SHORT),
+    "the gain above the spread": ("MEASURED_GAIN:1", [*SHORT, LONG, SPARSE, "MLP, 32 learners"]),
     "the spread's limit": ("LEARNERS_MAX:1e9", ["MLP, 32 learners"]),
     "the boost": ("BOOST_STEPS:1e-9", SHORT),
     "the boost's fall": ("BOOST_STEPS:1e9", [*SHORT, LONG]),
@@ -52,10 +52,13 @@ def loss(task: str, seed: int, changes: str) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=2)
-    seeds = range(1, parser.parse_args().seeds + 1)
+    parser.add_argument("constants", nargs="*", default=REMOVALS, help=f"default: all of {', '.join(REMOVALS)}")
+    options = parser.parse_args()
+    seeds = range(1, options.seeds + 1)
     torch.set_num_threads(1)
     torch.set_flush_denormal(True)
-    for name, (changes, tasks) in REMOVALS.items():
+    for name in options.constants:
+        changes, tasks = REMOVALS[name]
         for task in tasks:
             rises = [100 * (loss(task, seed, changes) / loss(task, seed, "") - 1) for seed in seeds]
             print(f"Without {name}: {task}: {statistics.fmean(rises):+.2f} % ({min(rises):+.2f} to {max(rises):+.2f})",
