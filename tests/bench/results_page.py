@@ -131,6 +131,7 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
         return (row for row in rows if any(row[1:]))
 
     rivals = list(SYSTEMS)[1:]
+    is_delayed = all(figure.has(f"preempt_traffic_ours_regions{suffix}") for suffix in VARIANTS)
     losses = [f"{figure(f'elastic_loss_{trace}'):.3f} on {trace}" for trace in TRACES]
     lost = [f"{figure(name, 'max'):.1f} steps on {trace}" for trace in TRACES
             if figure.has(name := f"preempt_lost_steps_{trace}_notice")]
@@ -146,7 +147,8 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
         ["Six machines replay two hours of [spot traces](../tests/bench/README.md#preemptions), with one learner per "
          "machine and default settings. A small model trains, with the step, start and transfer times of 8 B "
          "parameters. Lost machines fall silent, without notice unless stated. Each cell is the mean (range) of "
-         "three seeds.",
+         "three seeds. Regions are 100 ms apart"
+         + ("." if is_delayed else ", except in the rows with notice or 40 Gbit/s, and for the final loss."),
          table(["Kept work", *SYSTEMS.values()], by_case(kept, list(SYSTEMS))),
          table(["Time to the same validation loss, over ours", *(SYSTEMS[rival] for rival in rivals)],
                by_case(lambda rival, case: f"preempt_speedup_{rival}_{case}", rivals)),
@@ -154,6 +156,9 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
          "at a constant learning rate, so a slightly lower loss counts as a large speedup. Our final loss over an "
          f"undisturbed run's is {', '.join(losses)}."
          + (f" With notice, our worst run lost {', '.join(lost)}." if lost else ""),
+         f"Between the regions we move {spread('preempt_traffic_ours_regions')} TB an hour, and torchft's DiLoCo "
+         f"{spread('preempt_traffic_diloco_regions')}, scaled to 8 B parameters. That includes joins and all headers. "
+         "Our learners connect directly, without a [relay](sites.md#the-relay).",
          "`diloco sim` extends the kept work to the traces' full size. It is optimistic: for example, it leaves out "
          "the time in `learner.step` and the first transfer of the weights.",
          table(["Simulated: six machines / full size", *(SYSTEMS[system] for system in SIMULATED)], (
@@ -324,8 +329,9 @@ def regions(figure: Figures) -> list[str]:
                 ["Final loss", f"{figure('site_loss'):.3f} of the same learners' at home"],
                 ["Merged share, with the relay killed every 20 rounds", percent(figure("site_merged_relay_kills"), 1)],
                 ["The relay's peak memory", f"{figure('relay_bytes_per_parameter'):.1f} bytes per parameter"]]),
-            "The download lasts seconds, of which the first three go to widening the link. After that the cores are "
-            "the limit, since the relay also hands the model to each learner. " + figure.source("regions")]
+            "The download lasts eight seconds, of which three go to opening connections and to their slow start. After "
+            "that the two cores are the limit, since they also put the model into each learner's memory. "
+            + figure.source("regions")]
 
 
 def autoscaling(figure: Figures) -> list[str]:
