@@ -295,7 +295,7 @@ demo-sites:
 	/usr/bin/python3 tests/bench/bench_sites.py --build $(BUILD)
 
 # Under the thread sanitizer: the programs that have threads.
-THREADED := blas diloco diloco_memory diloco_refused diloco_trouble example gemm generate intake jobs kernels link_io local merge merge_bits model model_steps peers pool push serve server server_loop train
+THREADED := adamw blas bond diloco diloco_memory diloco_refused diloco_trouble example gemm generate intake jobs kernels link_io local merge merge_bits model model_steps peers pool push serve server server_loop train
 ifeq ($(SAN),thread)
   UNIT_BIN := $(filter $(THREADED:%=$(BUILD)/unit/%),$(UNIT_BIN))
 endif
@@ -331,7 +331,7 @@ test-long:
 	@$(MAKE) --no-print-directory test-compat demo-jax
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
-	@SIM_SEEDS=60 PASS_SEEDS=24 $(MAKE) --no-print-directory SAN=address unit ONLY="core_pace controller_sim passes"
+	@SIM_SEEDS=60 PASS_SEEDS=24 $(MAKE) --no-print-directory SAN=address unit ONLY="core_pace controller_sim guard_honest passes"
 	@SIM_SEEDS=2000 $(MAKE) --no-print-directory SAN=address unit ONLY=core_sim
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)

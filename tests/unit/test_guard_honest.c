@@ -258,13 +258,18 @@ static uint32_t run_plateau(double rate, uint64_t seed, struct tally *tally)
     return longest;
 }
 
+#define PLATEAU_SEEDS 20
+
 static void test_learner_out_of_step_survives_a_plateau(void)
 {
     struct tally tally = {0};
     uint32_t longest = 0;
+    const char *many = getenv("SIM_SEEDS");
+    uint64_t seeds = many != NULL ? DL_MIN(strtoull(many, NULL, 10), (unsigned long long)PLATEAU_SEEDS)
+                                  : UNIT_SEEDS(PLATEAU_SEEDS, 4);
     draw_noises();
     /* Its mean cosine is down to -0.08, as in real runs. */
-    for (uint64_t seed = 1; seed <= UNIT_SEEDS(20, 4); seed++) {
+    for (uint64_t seed = 1; seed <= seeds; seed++) {
         uint32_t series = run_plateau(10 * (double)seed, seed, &tally);
         longest = DL_MAX(longest, series);
     }
