@@ -42,9 +42,8 @@ void sy_writer_init(struct sy_writer *writer, const struct dl_bucket *bucket, ui
         .own = {.job = strtoull(mac, NULL, 16) | 1, .duration_ns = lease_seconds * DL_NS_PER_SECOND}};
 }
 
-/* A damaged object counts as no lease. Its holder, if there is one, writes it again. */
-static enum dl_rc read_record(const struct sy_writer *writer, const char *name, struct sy_writer_record *out,
-                              struct dl_err *err)
+static enum dl_rc read_once(const struct sy_writer *writer, const char *name, struct sy_writer_record *out,
+                            struct dl_err *err)
 {
     struct dl_buf text;
     struct dl_err ignored;
@@ -59,6 +58,15 @@ static enum dl_rc read_record(const struct sy_writer *writer, const char *name, 
     cJSON_Delete(root);
     dl_buf_release(&text);
     return rc;
+}
+
+/* Some stores return part of an object while it is rewritten. One that stays damaged counts as missing, and its holder,
+ * if there is one, writes it again. */
+static enum dl_rc read_record(const struct sy_writer *writer, const char *name, struct sy_writer_record *out,
+                              struct dl_err *err)
+{
+    enum dl_rc rc = read_once(writer, name, out, err);
+    return rc == DL_OK && out->job == 0 ? read_once(writer, name, out, err) : rc;
 }
 
 static enum dl_rc write_record(const struct sy_writer *writer, const char *name, struct dl_err *err)
@@ -106,6 +114,11 @@ enum dl_rc sy_writer_fence(const struct sy_writer *writer, struct dl_err *err)
     return rc == DL_OK ? write_record(writer, name, err) : rc;
 }
 
+static bool is_own(const struct sy_writer *writer, const struct sy_writer_record *record)
+{
+    return record->job == writer->own.job && (writer->shard != 0 || record->opening == writer->own.opening);
+}
+
 enum dl_rc sy_writer_look(struct sy_writer *writer, struct dl_err *err)
 {
     struct sy_writer_record record, before = writer->seen;
@@ -115,12 +128,16 @@ enum dl_rc sy_writer_look(struct sy_writer *writer, struct dl_err *err)
     if (rc != DL_OK) {
         return rc;
     }
+    bool was_foreign = !writer->is_held && !is_own(writer, &before);
+    if (record.job == 0 && was_foreign && dl_now_ns() - writer->seen_since_ns <= before.duration_ns) {
+        record = before; /* Another's lease does not end by being unreadable. */
+    }
     bool has_changed = record.written_ns != before.written_ns || record.opening != before.opening;
     writer->stale_opening = before.job == 0 && record.final != 0 ? record.opening : writer->stale_opening;
     record.final = record.opening == writer->stale_opening ? 0 : record.final;
     writer->seen = record;
     writer->seen_since_ns = has_changed ? dl_now_ns() : writer->seen_since_ns;
-    bool is_ours = record.job == writer->own.job && (writer->shard != 0 || record.opening == writer->own.opening);
+    bool is_ours = is_own(writer, &record);
     writer->is_held = writer->is_held && (is_ours || record.job == 0);
     if (record.job == 0) {
         return dl_bucket_check_exists(&writer->bucket, err);

@@ -3,7 +3,9 @@
 
 #include "common/bucket/bucket.h"
 #include "common/bucket/secret.h"
+#include "common/clock.h"
 #include "common/os/folder.h"
+#include "syncer/backup/writer.h"
 #include "tests/unit/unit.h"
 
 static char folder[PATH_MAX];
@@ -67,5 +69,39 @@ static void test_a_file_that_appears_while_it_is_read(void)
     dl_folder_remove(folder);
 }
 
+static void write_lease(const char *name, int64_t written_ns)
+{
+    char text[256];
+    snprintf(text, sizeof text,
+             "{\"job\":\"3\",\"opening\":\"4\",\"writtenNs\":\"%lld\",\"termNs\":\"600000000000\"}\n",
+             (long long)written_ns);
+    write_file(name, text);
+}
+
+/* The Nth read gets the file rclone.N, or nothing. */
+static void test_a_torn_read_frees_no_lease(void)
+{
+    struct dl_bucket bucket;
+    struct sy_writer writer;
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(dl_folder_temporary(P_tmpdir, folder, &err), DL_OK);
+    write_file("rclone", "#!/bin/sh\nread n < \"$0.n\"\necho $((n + 1)) > \"$0.n\"\n"
+                         "[ -e \"$0.$n\" ] && read -r line < \"$0.$n\" && echo \"$line\"\nexit 0\n");
+    write_file("rclone.n", "1\n");
+    write_file("rclone.1", "{\"job\":\n");
+    write_lease("rclone.2", dl_wall_ns());
+    write_lease("rclone.5", dl_wall_ns() + 1);
+    setenv("PATH", folder, 1);
+    unsetenv(DL_ENV_BUCKET_SECRET);
+    CU_ASSERT_EQUAL_FATAL(dl_bucket_init(&bucket, "s3://runs", "http://127.0.0.1:1", &err), DL_OK);
+    sy_writer_init(&writer, &bucket, 45, 0, folder, "secret");
+    CU_ASSERT_EQUAL(sy_writer_look(&writer, &err), DL_AGAIN);
+    CU_ASSERT_EQUAL(sy_writer_look(&writer, &err), DL_AGAIN);
+    CU_ASSERT_EQUAL(sy_writer_look(&writer, &err), DL_ECONFLICT);
+    CU_ASSERT_EQUAL(sy_writer_look(&writer, &err), DL_ECONFLICT);
+    dl_folder_remove(folder);
+}
+
 UNIT_MAIN("bucket_secret", {"a file that appears while it is read", test_a_file_that_appears_while_it_is_read},
+          {"a torn read frees no lease", test_a_torn_read_frees_no_lease},
           {"rotated keys reach the next transfer", test_rotated_keys_reach_the_next_transfer})
