@@ -34,6 +34,31 @@ static void test_seeding_from_one_learner(void)
     rig_free(rig);
 }
 
+/* The learner with the newest weights was elected. Another one seeds only if that stays away. */
+static void test_a_takeover_waits_for_the_elected_seeder(void)
+{
+    for (int32_t last = 0; last < 2; last++) {
+        struct rig *rig = rig_spec();
+        const struct sy_core_config config = {
+            .spec = rig->spec, .epoch = 7, .term = 1, .takeover = {.first_version = 1000, .seeder_nonce = 101}};
+        uint32_t member;
+        CU_ASSERT_EQUAL_FATAL(sy_core_new(&config, &rig->core, NULL), DL_OK);
+        for (int32_t learner = 0; learner <= last; learner++) {
+            rig->members[learner] = (struct rig_member){.version = {5, 5, 5, 5}};
+            CU_ASSERT_EQUAL_FATAL(rig_rejoin(rig, (uint32_t)learner, learner, &member), DL_OK);
+            CU_ASSERT_EQUAL(rig_pull(rig, member, 0) != NULL, learner == 1);
+        }
+        if (last == 0) {
+            rig_tick(rig, (int64_t)(rig->spec->sync.timeout_seconds * 0.5e9));
+            CU_ASSERT_PTR_NULL(rig_pull(rig, 0, 0));
+            rig_meta(rig, 0);
+            rig_tick(rig, (int64_t)(rig->spec->sync.timeout_seconds * 0.6e9));
+            CU_ASSERT_PTR_NOT_NULL(rig_pull(rig, 0, 0));
+        }
+        rig_free(rig);
+    }
+}
+
 static void test_lost_seeder_is_replaced_for_all_fragments(void)
 {
     struct rig *rig = rig_start(rig_spec());
@@ -738,6 +763,7 @@ UNIT_MAIN(
     {"token rate with long steps", test_token_rate_with_long_steps},
     {"token rate of a learner that stands still", test_token_rate_of_a_learner_that_stands_still},
     {"seeding", test_seeding_from_one_learner}, {"lost seeder", test_lost_seeder_is_replaced_for_all_fragments},
+    {"a takeover waits for the elected seeder", test_a_takeover_waits_for_the_elected_seeder},
     {"seeder stands still", test_seeder_that_stands_still_is_replaced},
     {"a useless seeder", test_a_useless_seeder_holds_nobody_up},
     {"the first state waits", test_the_first_state_waits_for_a_second_learner},
