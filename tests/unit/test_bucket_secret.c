@@ -1,4 +1,5 @@
-/* Tests that rclone gets the current content of a mounted Secret, and is retried after a race. A script stands in. */
+/* Tests that rclone gets the current content of a mounted Secret, and reads that race with a writer. A script stands
+ * in. */
 #include <sys/stat.h>
 
 #include "common/bucket/bucket.h"
