@@ -363,8 +363,8 @@ def frameworks(figure: Figures) -> list[str]:
 def goals(figure: Figures) -> list[str]:
     met, missed, missing = sort_goals(figure.stored["figures"])
     return ["## Goals",
-            f"Of the {len(GOALS)} goals in `tests/bench/collect.py`, the stored figures meet {len(met)} and miss "
-            f"{len(missed)}; {len(missing)} have no figure. Paths that no default job takes have no speed goals: "
+            f"Of the {len(GOALS)} goals in `tests/bench/collect.py`, the stored figures meet {len(met)}, miss "
+            f"{len(missed)} and lack {len(missing)}. Paths that no default job takes have no speed goals: "
             "`sgd`, float32 pushes and RDA.",
             table(["Missed", "Meaning", "Figure", "Goal"],
                   ([f"`{name}`", GOALS[name][2], f"{figure(name, 'ratio'):.4g}",

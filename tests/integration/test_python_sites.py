@@ -7,7 +7,7 @@ from lib.ensemble import TEXT, check, main, manifest, wait
 from lib.sites import Home
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-STEPS = 300
+STEPS = 1200
 SCRIPT = f"""
 import pathlib, time
 import torch
@@ -19,9 +19,6 @@ optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3)
 scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, {STEPS})
 learner = diloco.Learner(model, optimizer=optimizer)
 pathlib.Path(f"started-{{learner.info.learner}}").touch()
-with learner.paused():
-    while len(list(pathlib.Path().glob("started-*"))) < 3:
-        time.sleep(0.1)
 while True:
     x = torch.randn(4, 32)
     loss = (model(x) - x).square().mean()
