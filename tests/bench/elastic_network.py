@@ -6,16 +6,16 @@
 Each WAN link is a pair of TAP devices with tool_line.c between them, which delays its packets. The services (syncer,
 lighthouse) run in the caller's namespace. It needs root, which a user namespace provides."""
 import ctypes
-import fcntl
 import os
 import pathlib
-import struct
 import subprocess
+import sys
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "integration"))
 from elastic_trace import ROUND_TRIP
+from lib import wan as devices
 
 CLONE_NEWNET = 0x40000000
-TUNSETIFF, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x0002, 0x1000
 SERVICES = "10.0.0.1"
 libc = ctypes.CDLL(None, use_errno=True)
 
@@ -55,9 +55,7 @@ def limit(device, bits):
 
 def start_line(build: pathlib.Path, ends: tuple[str, str], seconds: float) -> subprocess.Popen[bytes]:
     """Creates two devices with a one-way delay between them. They last as long as this process."""
-    taps = [os.open("/dev/net/tun", os.O_RDWR) for _ in ends]
-    for tap, name in zip(taps, ends):
-        fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TAP | IFF_NO_PI))
+    taps = [devices.open_tun(name, devices.IFF_TAP) for name in ends]
     return subprocess.Popen([build / "tools" / "line", *map(str, (*taps, 1000 * seconds, 0))], pass_fds=taps)
 
 
@@ -93,11 +91,9 @@ class Network:
             batch("tc", [limit("eth0", lan)])
         enter(hub)
 
-    @staticmethod
-    def bytes_between_regions() -> int:
+    def bytes_between_regions(self) -> int:
         """Counts each byte once, where it leaves its region."""
-        rows = (line.partition(":") for line in pathlib.Path("/proc/self/net/dev").read_text().splitlines())
-        return sum(int(counts.split()[8]) for name, _, counts in rows if name.strip().startswith("up"))
+        return sum(devices.device_bytes(f"up{region}")[1] for region in range(len(self.lines)))
 
     @staticmethod
     def plug(machine, is_in):

@@ -27,7 +27,7 @@ HUB = "10.78.0.1"
 DEVICE = "wan"  # The name of the link inside each host.
 MTU = 1500
 QUEUE_SECONDS, QUEUE_PACKETS = 0.1, 16  # A link queues the larger of the two, and drops what comes beyond.
-TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+TUNSETIFF, IFF_TUN, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x0001, 0x0002, 0x1000
 _numbers = itertools.count(1)
 
 
@@ -44,10 +44,17 @@ def _ip(*words):
     subprocess.run(["ip", *words], check=True)
 
 
-def _open_tun(name):
+def open_tun(name, kind=IFF_TUN):
     tun = os.open("/dev/net/tun", os.O_RDWR)
-    fcntl.ioctl(tun, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TUN | IFF_NO_PI))
+    fcntl.ioctl(tun, TUNSETIFF, struct.pack("16sH22x", name.encode(), kind | IFF_NO_PI))
     return tun
+
+
+def device_bytes(name):
+    """Returns the bytes that a device of this namespace has received and sent."""
+    rows = (line.partition(":") for line in pathlib.Path("/proc/self/net/dev").read_text().splitlines())
+    words = next(counts.split() for device, _, counts in rows if device.strip() == name)
+    return int(words[0]), int(words[8])
 
 
 def prepare_hub():
@@ -76,7 +83,7 @@ class Host:
 
     def __enter__(self):
         prepare_hub()
-        self._tuns = _open_tun(self.name), _open_tun(f"{self.name}-far")
+        self._tuns = open_tun(self.name), open_tun(f"{self.name}-far")
         _ip("netns", "add", self.name)
         _ip("link", "set", f"{self.name}-far", "netns", self.name, "name", DEVICE)
         _ip("link", "set", self.name, "up")
@@ -147,7 +154,5 @@ class FarHost(Host):
 
     def count(self):
         """Returns the bytes that have crossed the link so far, with TCP and IP headers."""
-        lines = pathlib.Path("/proc/self/net/dev").read_text().splitlines()
-        row = next(line for line in lines if f"{self.name}:" in line)
-        words = row.partition(":")[2].split()
-        return {"up": int(words[0]), "down": int(words[8])}
+        up, down = device_bytes(self.name)
+        return {"up": up, "down": down}
