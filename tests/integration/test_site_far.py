@@ -12,10 +12,11 @@ from lib import shaped, wan
 from lib.ensemble import TEXT, Ensemble, check, main, manifest, stretched, wait
 from lib.sites import Home
 from test_loading import HOSTS, free_ports
-from test_site_relay import SCRIPT, await_sums, check_models, large_job
-from test_sites import job, start_nginx
+from test_site_relay import await_sums, check_models, large_job
+from test_sites import PROGRAM, job, start_nginx
 
 MEMBERS = 8
+SCRIPT = ["--", *PROGRAM, "huge"]
 
 
 def connections(host):

@@ -19,6 +19,8 @@ import trainer  # noqa: E402
 
 TENSORS = {"embed.weight": [64, 16], "block.0.weight": [16, 64], "block.1.weight": [16, 64], "head.bias": [64]}
 LARGE = {"tensors": {f"block.{i}.weight": [256, 256] for i in range(4)}, "value": 0.25, "moved": 300}
+# 8 MB, so that a join outlasts TCP's slow start.
+HUGE = {**LARGE, "tensors": {f"block.{i}.weight": [1024, 512] for i in range(4)}}
 EVALUATOR = 1  # enum diloco_role
 ENV = os.environ
 
@@ -32,7 +34,8 @@ def train(words):
     trainer.main({
         "library": ENV["DILOCO_LIBRARY"], "endpoints": ENV["DILOCO_ENDPOINTS"], "token": token(), "job": ENV["DILOCO_JOB"],
         "learner": int(ENV["DILOCO_LEARNER"]), "tensors": tensors, "step_seconds": float(words.get("wait", 0.01)),
-        "out": f"{ENV['DILOCO_RUN']}/{ENV['DILOCO_UID']}.json", **(LARGE if "large" in words else {})})
+        "out": f"{ENV['DILOCO_RUN']}/{ENV['DILOCO_UID']}.json",
+        **(LARGE if "large" in words else HUGE if "huge" in words else {})})
 
 
 def evaluate():
