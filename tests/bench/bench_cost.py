@@ -97,18 +97,6 @@ def crowd(build: pathlib.Path) -> Figures:
         return [figure("merged_1000", status["mergedShare"], "of tokens", 1, "trained tokens")]
 
 
-def tape(build: pathlib.Path) -> Figures:
-    def bytes_after(e: Ensemble, rounds: int) -> float:
-        e.wait(lambda: e.status()["round"] >= rounds, 1800, f"{rounds} rounds", every=1)
-        report(e)
-        return used_bytes(e.folder / "state-0") / 2**20
-
-    with sleepers(build, 8, 6144, 0.001) as e:
-        half, whole = ((bytes_after(e, rounds), e.status()["residentBytes"] / 2**20) for rounds in (100_000, 200_000))
-        return [figure(name, late, "MiB", early, "after 100,000 rounds")
-                for name, early, late in zip(("tape_growth", "memory_growth"), half, whole)]
-
-
 def billion(build: pathlib.Path, has_tls: bool = False) -> Figures:
     """Four learners with steps of 1 s, and a syncer with a disk. Its peak memory includes the start and the warm-up."""
     job, learners, step_tokens = manifest("unused"), 4, 65536
@@ -246,7 +234,7 @@ def sizing(build: pathlib.Path) -> Figures:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, tape, billion, billion_tls, sizing)}
+    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, billion, billion_tls, sizing)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
     parser.add_argument("parts", nargs="*", default=list(parts), help=f"of {', '.join(parts)}")
