@@ -130,7 +130,7 @@ fi
 echo "== all of it took $((SECONDS / 60)) min $((SECONDS % 60)) s"
 passed=0 failed=0 skipped=0 failed_logs=()
 for step in "${steps[@]}"; do
-    grep -ahE '^ *(SKIP|LEFT OUT)|FLAKY' "build/log/test-$step.log" | cut -c 1-400
+    grep -ahE '^ *(SKIP|LEFT OUT)' "build/log/test-$step.log" | cut -c 1-400
 done
 for step in "${steps[@]}"; do
     read -r ok bad left_out < <(sed -nE 's/^[a-z-]+: ([0-9]+) passed, ([0-9]+) failed(, ([0-9]+) skipped)?$/\1 \2 \4/p' \

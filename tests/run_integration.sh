@@ -6,7 +6,6 @@
 # "integration: N passed, N failed, N skipped", which counts cases.
 #   CASE=WORD              runs only the tests of a file whose names hold the word
 #   TIER=basic or full     runs only the cases of that tier (integration/tiers.txt)
-#   TEST_TRIES=2           tries a failed case once more, and calls it FLAKY if it then passes
 #   TEST_DEADLINE=TIME     runs the files in the given order, and leaves out the cases that would end after that time
 #   TEST_SECONDS=N         replaces the timeout of each case (integration/lib/durations.py)
 #   INTEGRATION_JOBS=2     runs so many files at a time; they wait more than they compute
@@ -68,7 +67,7 @@ run_one() {
     fi
     if [ "$status" = 0 ]; then
         printf '  ok   %-28s %6d ms  %-16s %s\n' "$name" "$took" "$(cat "$results/cpu-$name")" "$(tail -n 1 "$log")"
-        sed -nE "s/^(SKIP|LEFT OUT|FLAKY) /  \\1 $name, /p; s/^FAIL (test_.*, line )/  first try of \\1/p" "$log"
+        sed -nE "s/^(SKIP|LEFT OUT) /  \\1 $name, /p" "$log"
         echo "${counts:-1 0 0}" > "$results/counts-$name"
     else
         printf '  FAIL %s (again: make integration ONLY=%s, and CASE=NAME for one test; log: %s)\n%s\n' "$name" "${name#test_}" \

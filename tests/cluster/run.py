@@ -8,8 +8,7 @@ then left out. A cluster that was brought up by hand (cluster.py up) is used and
 
 A test is a program that exits 0 only when what it claims held. After the tests the logs of every container that ran
 are searched for reports of sanitizers. Closes with "cluster: N passed, N failed, N skipped"; a test skips a scenario by
-printing a line that begins with "NOT RUN". TEST_TRIES=2 tries a failed test once more and says so, unless a sanitizer
-reported. TEST_SECONDS and TEST_DEADLINE are as in run_integration.sh.
+printing a line that begins with "NOT RUN". TEST_SECONDS and TEST_DEADLINE are as in run_integration.sh.
 
 Tests run side by side, each with its own operator and namespaces, except as ALONE and CHANGE_NODES say.
 """
@@ -52,39 +51,35 @@ def run_test(test, log_dir, environment):
     if not durations.fits("cluster", name):
         print(f"  LEFT OUT cluster/{test.stem}", flush=True)
         return None
-    for attempt in range(int(os.environ.get("TEST_TRIES", "1"))):
-        if INTERRUPTED.is_set():
-            break
-        log = log_dir / (f"{test.stem}.try{attempt + 1}.log" if attempt else f"{test.stem}.log")
-        started = time.monotonic()
-        with open(log, "w", encoding="utf-8") as out:
-            process = subprocess.Popen([sys.executable, test, "--build", log_dir.parents[1]], stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT,
-                                       env=environment, start_new_session=True)
-            patience = Patience(durations.limit("cluster", name), ample=1)
-            try:
-                while process.poll() is None and not patience.is_over() and not INTERRUPTED.is_set():
-                    time.sleep(0.2)
-                code = process.returncode if process.returncode is not None else f"no end within {patience.so_far()} s"
-            finally:
-                if process.poll() is None:
-                    os.killpg(process.pid, signal.SIGKILL)
-                    process.wait()
-        lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
-        took = time.monotonic() - started
-        has_report = any(REPORT.search(line) for line in lines)
-        if code == 0 and lines and not has_report:
-            (log_dir / f"{test.stem}.passed").write_text(f"{took:.1f}")
-            flaky = "  FLAKY: failed at first, see above" if attempt else ""
-            print(f"  ok   {test.stem:<28} {took:6.1f} s  {lines[-1]}{flaky}", flush=True)
-            for line in lines:
-                if line.startswith("NOT RUN"):
-                    SKIPPED.append(line)
-                    print(f"  SKIP {test.stem}, {line}", flush=True)
-            return True
-        print(f"  FAIL {test.stem} ({took:.1f} s, {code}; log: {log})")
-        print("\n".join(lines[-250:]), flush=True)
-        if has_report:
-            break
+    if INTERRUPTED.is_set():
+        return False
+    log = log_dir / f"{test.stem}.log"
+    started = time.monotonic()
+    with open(log, "w", encoding="utf-8") as out:
+        process = subprocess.Popen([sys.executable, test, "--build", log_dir.parents[1]], stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT,
+                                   env=environment, start_new_session=True)
+        patience = Patience(durations.limit("cluster", name), ample=1)
+        try:
+            while process.poll() is None and not patience.is_over() and not INTERRUPTED.is_set():
+                time.sleep(0.2)
+            code = process.returncode if process.returncode is not None else f"no end within {patience.so_far()} s"
+        finally:
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+    lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
+    took = time.monotonic() - started
+    has_report = any(REPORT.search(line) for line in lines)
+    if code == 0 and lines and not has_report:
+        (log_dir / f"{test.stem}.passed").write_text(f"{took:.1f}")
+        print(f"  ok   {test.stem:<28} {took:6.1f} s  {lines[-1]}", flush=True)
+        for line in lines:
+            if line.startswith("NOT RUN"):
+                SKIPPED.append(line)
+                print(f"  SKIP {test.stem}, {line}", flush=True)
+        return True
+    print(f"  FAIL {test.stem} ({took:.1f} s, {code}; log: {log})")
+    print("\n".join(lines[-250:]), flush=True)
     return False
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The test runners lose no case between the tiers, count skips, and retry only what they may."""
+"""The test runners lose no case between the tiers, count skips, and try each test once."""
 import contextlib
 import os
 import pathlib
@@ -32,7 +32,7 @@ def suite(listed="", **files):
 
 def run(folder, runner="integration", **settings):
     """Returns whether the runner passed, and its output."""
-    environment = {**os.environ, **dict.fromkeys(("CASE", "TIER", "TEST_TRIES", "TEST_DEADLINE"), ""), **settings}
+    environment = {**os.environ, **dict.fromkeys(("CASE", "TIER", "TEST_DEADLINE"), ""), **settings}
     done = subprocess.run([HERE.parent / f"run_{runner}.sh", folder, *sorted(folder.glob("test_*"))], cwd=folder,
                           env=environment, capture_output=True, text=True, check=False)
     return done.returncode == 0, done.stdout + done.stderr
@@ -69,17 +69,16 @@ def test_skips_are_counted_apart(build):
         check(passed and "no disk" in output and output.endswith("1 passed, 0 failed, 2 skipped\n"), output)
 
 
-def test_only_ordinary_integration_failures_are_retried(build):
+def test_a_failure_or_a_sanitizer_report_is_final(build):
     with suite(a={"one": FAILS_ONCE.format("a bad moment"), "two": "open('once', 'x')"}) as folder:
-        passed, output = run(folder, TEST_TRIES="2")
-        check(passed and "FLAKY" in output, output)
-        check("a bad moment" in output, "the first failure is lost")
-    with suite(a={"one": FAILS_ONCE.format("WARNING: Thread" + "Sanitizer: data race")}) as folder:
-        check(not run(folder, TEST_TRIES="2")[0], "a sanitizer report is retried")
+        passed, output = run(folder)
+        check(not passed and "a bad moment" in output and output.endswith("1 passed, 1 failed, 0 skipped\n"), output)
+    with suite(a={"one": "print('WARNING: Thread' + 'Sanitizer: data race')"}) as folder:
+        check(not run(folder)[0], "a sanitizer report passes")
     with suite() as folder:
         (folder / "test_unit").write_text("#!/bin/sh\n[ -e tried ] || { touch tried; exit 1; }\n")
         (folder / "test_unit").chmod(0o755)
-        check(not run(folder, "unit", TEST_TRIES="2")[0] and (folder / "tried").exists(), "a unit test is retried")
+        check(not run(folder, "unit")[0] and (folder / "tried").exists(), "a unit test is retried")
 
 
 def test_a_case_that_hangs_fails_alone(build):

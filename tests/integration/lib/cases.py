@@ -58,16 +58,11 @@ def run(test, build, file):
 
 
 def outcome(test, build, file):
-    """As `run`, but observes TEST_DEADLINE and TEST_TRIES."""
+    """As `run`, but observes TEST_DEADLINE."""
     if not durations.fits("integration", durations.case_name(file, test.__name__)):
         print(f"LEFT OUT {test.__name__}", flush=True)
         return "left out"
-    result = run(test, build, file)
-    if result == "failed" and os.environ.get("TEST_TRIES") == "2":
-        result = run(test, build, file)
-        if result == "passed":
-            print(f"FLAKY {test.__name__}: passed at the second try", flush=True)
-    return result
+    return run(test, build, file)
 
 
 def main(tests):
