@@ -8,11 +8,14 @@
 #define GAIN_FIRST 1.25
 #define GAIN_LATER 1.65
 #define GAIN_STEPS 2000.0
+/* DL_RULE_MEASURED multiplies weight decay by the gain, so its long runs need less of it. */
 #define MEASURED_GAIN 1.3
-/* Only before DL_RULE_FAITHFUL, where the gain multiplies weight decay, do long runs need less of it. */
 #define MEASURED_GAIN_LATER 0.9
 #define MEASURED_GAIN_FROM 1000.0 /* It falls over GAIN_STEPS from this step on. */
 #define LEARNERS_MAX 16.0         /* More learners were not tried, and raise the gain no further. */
+/* With DL_RULE_FAITHFUL the gain is the spread. A push of more steps than these falls further behind data-parallel
+ * training, and gets up to twice that after GAIN_STEPS. */
+#define GAIN_INTERVAL 24.0
 /* The boost helps while the loss falls quickly, and later only adds noise. It has halved after so many steps. */
 #define BOOST_STEPS 300.0
 /* The momentum's time constant in steps grows with the run. */
@@ -87,7 +90,7 @@ struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round)
 struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round)
 {
     double gain = round->is_faithful
-                      ? MEASURED_GAIN
+                      ? gain_after(round->elapsed_steps, 1, fmax(2 * round->steps / (round->steps + GAIN_INTERVAL), 1))
                       : gain_after(round->elapsed_steps - MEASURED_GAIN_FROM, MEASURED_GAIN, MEASURED_GAIN_LATER);
     struct sy_momentum step = schedule(round, round->capable * (1 - round->restraint), gain);
     double horizon = horizon_of(round);

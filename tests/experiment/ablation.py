@@ -20,13 +20,14 @@ TASKS = {
     "MiniLM": Run(task="bert", steps=100, batch=8, rate=0.0025),
     "MLP, 3,000 steps": Run(task="bytes", batch=64, steps=3000, decay=0.1),
     "MLP, 3,000 steps, interval 160": Run(task="bytes", batch=64, steps=3000, decay=0.1, interval=160, warm=0),
+    "text, no warm-up": Run(warm=0),
     "MLP, 32 learners": Run(task="bytes", batch=16, rate=0.02, learners=32),
 }
 SHORT = ["text", "MLP", "MLP, SGD", "regression", "MiniLM"]
 LONG, SPARSE = "MLP, 3,000 steps", "MLP, 3,000 steps, interval 160"
 # The change to syncer/merge/momentum.c, and the tasks that reach the constant.
 REMOVALS = {
-    "the gain above the spread": ("MEASURED_GAIN:1", [*SHORT, LONG, SPARSE, "MLP, 32 learners"]),
+    "the gain for long intervals": ("GAIN_INTERVAL:1e9", [SPARSE]),
     "the spread's limit": ("LEARNERS_MAX:1e9", ["MLP, 32 learners"]),
     "the boost": ("BOOST_STEPS:1e-9", SHORT),
     "the boost's fall": ("BOOST_STEPS:1e9", [*SHORT, LONG]),
@@ -35,7 +36,7 @@ REMOVALS = {
     "the limit on that horizon": ("SLOW_HORIZON_MORE:1e9", [LONG]),
     "the least decay": ("DECAY_MIN:0", [SPARSE]),
     "the least decay without `O`": ("SLOW_DECAY_MIN:0", [*SHORT, SPARSE]),
-    "the ramp": ("RAMP_MERGES:1", SHORT),
+    "the ramp": ("RAMP_MERGES:1", [*SHORT, SPARSE, "text, no warm-up"]),
     "the fade": ("FADE_SHARE:1e-9", SHORT),
     "the fade's limit": ("FADE_HORIZONS:1e9", [LONG, SPARSE]),
     "the lower distance of a fast start": ("FAST_DISTANCE:0.3", SHORT),

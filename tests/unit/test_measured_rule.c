@@ -127,8 +127,8 @@ static void test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end(vo
     static const struct {
         bool is_faithful;
         double steps, of, gain;
-    } cases[] = {{true, 320, 400, 0.65},     {false, 320, 400, 0.65},       {true, 8000, 10000, 1.3},
-                 {false, 8000, 10000, 0.45}, {true, 1e6 - 1250, 1e6, 0.65}, {true, 8000, INFINITY, 1.3}};
+    } cases[] = {{true, 320, 400, 0.5},      {false, 320, 400, 0.65},      {true, 8000, 10000, 1},
+                 {false, 8000, 10000, 0.45}, {true, 1e6 - 1250, 1e6, 0.5}, {true, 8000, INFINITY, 1}};
     for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
         const struct sy_momentum_round round = {.merges = 100,
                                                 .capable = 1,
@@ -137,6 +137,22 @@ static void test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end(vo
                                                 .progress = cases[i].steps / cases[i].of,
                                                 .is_faithful = cases[i].is_faithful};
         CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule_measured(&round).gain, cases[i].gain, 1e-9);
+    }
+}
+
+static void test_long_intervals_get_up_to_twice_the_gain_in_long_runs(void)
+{
+    static const struct {
+        double interval, steps, gain;
+    } cases[] = {{8, 1e6, 1},     {24, 1e6, 1},   {72, 0, 1},    {72, 1000, 1.25},
+                 {72, 2000, 1.5}, {72, 1e6, 1.5}, {1e9, 1e12, 2}};
+    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
+        const struct sy_momentum_round round = {.merges = 100,
+                                                .capable = 1,
+                                                .steps = cases[i].interval,
+                                                .elapsed_steps = cases[i].steps,
+                                                .is_faithful = true};
+        CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule_measured(&round).gain, cases[i].gain, 1e-6);
     }
 }
 
@@ -221,18 +237,18 @@ static void test_adapters_are_no_evidence_of_pretraining(void)
     world_release(&world);
 }
 
-UNIT_MAIN("measured_rule",
-          {"each tensor gets the gain of its own spread", test_each_tensor_gets_the_gain_of_its_own_spread},
-          {"a large slice is sampled from end to end", test_a_large_slice_is_sampled_from_end_to_end},
-          {"the sample reads all columns", test_the_sample_reads_all_columns},
-          {"matrices that are not orthogonalized keep their norm",
-           test_matrices_that_are_not_orthogonalized_keep_their_norm},
-          {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},
-          {"the slow momentum lags by at most 100 steps more", test_the_slow_momentum_lags_by_at_most_100_steps_more},
-          {"a long run keeps its gain until five horizons before its end",
-           test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end},
-          {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
-          {"pretrained weights must keep moving", test_pretrained_weights_must_keep_moving},
-          {"short runs sync more often", test_short_runs_sync_more_often},
-          {"adapters are no evidence of pretraining", test_adapters_are_no_evidence_of_pretraining},
-          {"many learners sync more often", test_many_learners_sync_more_often})
+UNIT_MAIN(
+    "measured_rule", {"each tensor gets the gain of its own spread", test_each_tensor_gets_the_gain_of_its_own_spread},
+    {"a large slice is sampled from end to end", test_a_large_slice_is_sampled_from_end_to_end},
+    {"the sample reads all columns", test_the_sample_reads_all_columns},
+    {"matrices that are not orthogonalized keep their norm", test_matrices_that_are_not_orthogonalized_keep_their_norm},
+    {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},
+    {"the slow momentum lags by at most 100 steps more", test_the_slow_momentum_lags_by_at_most_100_steps_more},
+    {"a long run keeps its gain until five horizons before its end",
+     test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end},
+    {"long intervals get up to twice the gain in long runs", test_long_intervals_get_up_to_twice_the_gain_in_long_runs},
+    {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
+    {"pretrained weights must keep moving", test_pretrained_weights_must_keep_moving},
+    {"short runs sync more often", test_short_runs_sync_more_often},
+    {"adapters are no evidence of pretraining", test_adapters_are_no_evidence_of_pretraining},
+    {"many learners sync more often", test_many_learners_sync_more_often})
