@@ -393,7 +393,7 @@ def test_the_default_rule_with_a_small_model(build, is_rule_3=False):
         form = "orthogonal" if is_rule_3 else "orthogonal faithful"
         check(rows(e, f"select 1 from entries where text like 'int_ {form}'"), "no push was orthogonalized")
         gain, raw = rows(e, "select max(gain), max(raw) from commits")[0]
-        check(gain > 3 and raw == 0 if is_rule_3 else 1 < gain <= 1.65 and raw == 1, f"gain {gain}, raw share {raw}")
+        check(gain > 3 and raw == 0 if is_rule_3 else gain == 1 and raw == 1, f"gain {gain}, raw share {raw}")
 
 
 def test_a_stored_job_keeps_rule_3_and_its_step_scale(build):
