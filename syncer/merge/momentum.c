@@ -13,8 +13,8 @@
 #define MEASURED_GAIN_LATER 0.9
 #define MEASURED_GAIN_FROM 1000.0 /* It falls over GAIN_STEPS from this step on. */
 #define LEARNERS_MAX 16.0         /* More learners were not tried, and raise the gain no further. */
-/* With DL_RULE_FAITHFUL the gain is the spread. A push of more steps than these falls further behind data-parallel
- * training, and gets up to twice that after GAIN_STEPS. */
+/* With DL_RULE_FAITHFUL the gain equals the spread up to this interval. An outer gradient grows more slowly than its
+ * interval, so longer intervals get up to twice that gain, phased in over GAIN_STEPS. */
 #define GAIN_INTERVAL 24.0
 /* The boost helps while the loss falls quickly, and later only adds noise. It has halved after so many steps. */
 #define BOOST_STEPS 300.0
