@@ -47,7 +47,7 @@ def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None]
     subprocess.run([ensemble.bin / "diloco-export", "--state-dir", ensemble.folder / "state-0", "--checkpoint", HALFWAY,
                     "--out", ensemble.folder / HALFWAY], check=True, stdout=subprocess.DEVNULL)
     return {"seconds": ended - first_step, "tokens": status["tokens"], "furthest_step": status["step"],
-            "halfway_tokens": halfway_tokens,
+            "halfway_tokens": halfway_tokens, "stage": status.get("stage"),
             "syncs": status["round"] / len(status["fragments"]), "parameters": status["parameters"],
             "bytes": status["bytesIn"] + status["bytesOut"], "merged": status["tokensMerged"] / status["tokens"],
             "verdicts": {name: count for name, count in status["verdicts"].items() if count},

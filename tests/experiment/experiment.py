@@ -100,7 +100,7 @@ class Experiment:
         cpu_before = sum(os.times()[:4])
         if mode.example:
             import pytorch_runs
-            run |= pytorch_runs.run(options.build, mode, job, options.limit)
+            run |= pytorch_runs.run(options.build, mode, job, changes, options.limit)
         else:
             run |= builtin_runs.run(options.build, mode, job, options.limit, self.weights(run))
         run |= {"cpu_seconds": sum(os.times()[:4]) - cpu_before, "load": os.getloadavg()[0]}

@@ -17,7 +17,7 @@ from safetensors.torch import load_file, save_file
 
 import diloco
 from builtin_runs import HALFWAY, watch
-from lib.ensemble import TEXT, check
+from lib.ensemble import TEXT, check, merge
 from modes import DICTIONARY, Mode
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "docs" / "examples"))
@@ -86,8 +86,11 @@ def loading(learner: Any, model: Any, folder: pathlib.Path) -> Any:
     return learner
 
 
-def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, Any]:
-    """Return the example's validation figures with the syncer's counts. `job` gives seed, rate, length and sync."""
+def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], limit: float) -> dict[str, Any]:
+    """Return the example's validation figures with the syncer's counts.
+
+    `job` gives seed, rate, length and sync. The example has a manifest of its own, which gets `changes` too.
+    """
     script, arguments, batch, item_tokens = TASKS[mode.example]
     example, join = importlib.import_module(script), diloco.Learner
     training, processes = job["spec"]["training"], job["spec"]["learners"]["replicas"]
@@ -120,6 +123,7 @@ def run(build: str, mode: Mode, job: dict[str, Any], limit: float) -> dict[str, 
 
     ensemble = WarmJob(build, tokens * mode.budget_factor, processes)
     ensemble.job["spec"]["sync"] = job["spec"]["sync"]  # Without the settings that tests get.
+    merge(ensemble.job["spec"], changes)
     ensemble.job_file.write_text(json.dumps(ensemble.job))
     with ensemble:
         with gzip.open(DICTIONARY) as dictionary:
