@@ -123,7 +123,7 @@ MODES = {
     "faults": variation("2,400 steps with faults", "default_long", "data_parallel_long", steps=2400, sync=TWO_BITS,
                         kills=11, slowdown=2),
     **pair("data_parallel_long_m16", "long_m16", "16 learners, 2,400 steps", learners=16, steps=2400, floor=0, pace=0.1,
-           **FIXED_BETA1),
+           search_seeds=2, **FIXED_BETA1),
     **pair("data_parallel_5m", "5m", "5 M parameters, 1,000 steps", model=HELD_OUT, steps=1000, batch=4, rate=0.0016,
            pace=0.5, **FIXED_BETA1),
     **pair("data_parallel_10k", "default_10k", "10,000 steps", steps=10000, floor=0, **FIXED_BETA1),
