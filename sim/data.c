@@ -44,6 +44,9 @@ static bool take(struct sim_world *world, uint32_t n, uint64_t missing, int64_t 
             sim_tape_done(world, n, "data", DL_TAPE_NO_FRAGMENT, range.lease);
             learner->source = range.lease;
         }
+        if (world->config.finds_pass && range.lease > 0 && range.first + range.count >= world->config.pass) {
+            wk_link_pace_data(learner->link, world->config.pass);
+        }
         missing -= range.count;
         world->counts.sequences += range.count;
         world->counts.unleased += range.lease == 0 ? range.count : 0;

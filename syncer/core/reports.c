@@ -6,6 +6,7 @@
 #include "common/mem.h"
 
 #define SPEED_STEPS 32u
+#define FIRST_STEP_FACTOR 4     /* A first step that is longer than this many second ones included start-up work. */
 #define RATE_WINDOW_SECONDS 5.0 /* The token rate is measured over at least this time */
 #define RATE_WINDOW_STEPS 8u    /* and these steps, and over at most twice that. */
 #define RATE_SETTLED_STEPS 2    /* A process's first steps say little: caches fill, and others join and load data. */
@@ -105,8 +106,12 @@ bool sy_reports_step_time(struct sy_reports *reports, uint32_t m, uint64_t step_
     if (step_ns == 0) {
         return false;
     }
-    bool is_first = !(report->step_seconds > 0);
     double seconds = sy_seconds((int64_t)DL_MIN(step_ns, (uint64_t)INT64_MAX));
+    if (report->speed_steps == 1 && report->step_seconds > FIRST_STEP_FACTOR * seconds) {
+        report->step_seconds = -1; /* Minutes of compiling would stay in the averages for a hundred steps. */
+        report->speed_steps = 0;
+    }
+    bool is_first = !(report->step_seconds > 0);
     sy_mean_add(&report->step_seconds, seconds);
     report->speed_steps = DL_MIN(report->speed_steps + 1, SPEED_STEPS);
     report->speed_seconds += (seconds - report->speed_seconds) / report->speed_steps;

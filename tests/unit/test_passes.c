@@ -24,6 +24,7 @@ struct job {
     uint64_t seed, items;
     uint32_t learners, passes;
     enum trouble trouble; /* For learner 1, after a third of the last pass. */
+    bool is_stream;       /* The length of a pass is unknown until a learner reaches its end. */
 };
 
 struct outcome {
@@ -54,6 +55,7 @@ static struct outcome run(struct job job)
                                 .spec = spec,
                                 .step_tokens = STEP_TOKENS,
                                 .pass = job.items,
+                                .finds_pass = job.is_stream,
                                 .is_prediction = job.items * job.learners > 4000 && job.trouble == NONE};
     sim_faults_none(&config.faults);
     config.faults.step_seconds = STEP_SECONDS;
@@ -117,15 +119,24 @@ static void test_unequal_learners_miss_nothing(void)
 {
     const char *text = getenv("PASS_SEEDS");
     for (uint64_t seed = 1; seed <= (text == NULL ? UNIT_SEEDS(24, 6) : strtoull(text, NULL, 10)); seed++) {
-        struct job job = seed == 1 ? (struct job){1, 200, 16, 1, NONE} : draw(seed, 200, NONE);
+        struct job job = seed == 1 ? (struct job){1, 200, 16, 1, NONE, false} : draw(seed, 200, NONE);
         struct outcome outcome = run(job);
         CU_ASSERT(outcome.missed == 0 && outcome.repeated <= margin(job) && outcome.counts.unleased == 0);
     }
 }
 
+static void test_a_stream_of_unknown_length_repeats_as_little(void)
+{
+    for (uint64_t seed = 1; seed <= UNIT_SEEDS(24, 6); seed++) {
+        struct job job = {seed, 200 + 37 * seed, 2 + (uint32_t)(seed % 3), 1, NONE, true};
+        struct outcome outcome = run(job);
+        CU_ASSERT(outcome.missed == 0 && outcome.repeated <= margin(job));
+    }
+}
+
 static void test_a_large_job_needs_few_more_leases(void)
 {
-    struct job job = {1, getenv("PASS_SEEDS") == NULL ? 100000 : 1000000, 16, 1, NONE};
+    struct job job = {1, getenv("PASS_SEEDS") == NULL ? 100000 : 1000000, 16, 1, NONE, false};
     struct outcome outcome = run(job);
     CU_ASSERT(outcome.missed == 0 && outcome.repeated <= margin(job));
     CU_ASSERT(outcome.counts.leases < job.items / SY_LEASE_STEPS / BATCH + UINT64_C(32) * job.learners);
@@ -165,10 +176,29 @@ static void test_steps_past_a_shortened_lease_do_not_raise_the_price_of_a_positi
     CU_ASSERT_DOUBLE_EQUAL(passes.tokens / passes.positions, (double)STEP_TOKENS / BATCH, 1e-9);
 }
 
+static struct sy_report after_steps(int64_t first_ns, int64_t second_ns)
+{
+    struct sy_report report = {.step_seconds = -1};
+    struct sy_reports reports = {.members = &report};
+    (void)sy_reports_step_time(&reports, 0, (uint64_t)first_ns);
+    (void)sy_reports_step_time(&reports, 0, (uint64_t)second_ns);
+    return report;
+}
+
+/* Leases are sized by speed, so the others would get the share of a learner that has compiled its model. */
+static void test_a_long_first_step_does_not_count_for_the_speed(void)
+{
+    struct sy_report compiled = after_steps(120 * SECOND, SECOND), uneven = after_steps(2 * SECOND, SECOND);
+    CU_ASSERT(compiled.step_seconds == 1 && compiled.speed_seconds == 1);
+    CU_ASSERT(uneven.step_seconds > 1.5 && uneven.speed_seconds == 1.5);
+}
+
 UNIT_MAIN("passes",
           {"steps past a shortened lease do not raise the price of a position",
            test_steps_past_a_shortened_lease_do_not_raise_the_price_of_a_position},
           {"unequal learners miss nothing", test_unequal_learners_miss_nothing},
+          {"a long first step does not count for the speed", test_a_long_first_step_does_not_count_for_the_speed},
+          {"a stream of unknown length repeats as little", test_a_stream_of_unknown_length_repeats_as_little},
           {"a large job needs few more leases", test_a_large_job_needs_few_more_leases},
           {"the rest of a slow learner goes to the others", test_the_rest_of_a_slow_learner_goes_to_the_others},
           {"a failure repeats only the margin", test_a_failure_repeats_only_the_margin})
