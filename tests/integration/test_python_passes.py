@@ -16,7 +16,8 @@ from lib.drawn_loop import Shards
 from torch.utils.data import DataLoader
 
 SPARE_STEPS = 4  # That each learner may take in the next pass.
-STEP_SECONDS = 0.06  # Those steps have to last until the job's end reaches a learner, also on a busy machine.
+STEP_SECONDS = 0.06
+SPARE_STEP_SECONDS = 0.5  # Like real steps, these outlast the job's last rounds, also on a busy machine.
 
 
 class Prefetcher:
@@ -34,7 +35,14 @@ class OwnLoader(DataLoader):
     """A subclass is counted in batches, not in blocks."""
 
 
-def train(make, number, count):
+def count_trained(items):
+    """Adds to the items that all learners have trained on, and returns the sum."""
+    with open("trained", "ab", buffering=0) as counter:
+        counter.write(bytes(items))
+        return counter.tell()
+
+
+def train(make, number, count, budget):
     """Learner n takes n + 1 times as long for a step as learner 0, which joins first."""
     while number > 0 and not pathlib.Path("ready-0").exists():
         time.sleep(0.01)
@@ -45,10 +53,11 @@ def train(make, number, count):
             time.sleep(0.01)
         while not learner.ended:
             for batch in loader:
-                seen += (batch["item"] if isinstance(batch, dict) else batch).tolist()
+                items = (batch["item"] if isinstance(batch, dict) else batch).tolist()
+                seen += items
                 model.weight.data.mul_(0.99)
-                time.sleep(STEP_SECONDS * (number + 1))
-                if not learner.step(tokens=len(batch["item"] if isinstance(batch, dict) else batch)):
+                time.sleep(STEP_SECONDS * (number + 1) if count_trained(len(items)) <= budget else SPARE_STEP_SECONDS)
+                if not learner.step(tokens=len(items)):
                     break
     return seen
 
@@ -56,7 +65,7 @@ def train(make, number, count):
 def check_one_pass(build, make, items, learners, batch, **sync):
     with Job(build, items, learners=learners, **sync) as job:
         for number in range(learners):
-            job.fork_learner(f"l{number}", number, functools.partial(train, make, number, learners))
+            job.fork_learner(f"l{number}", number, functools.partial(train, make, number, learners, items))
         seen = [job.result(f"l{number}.0") for number in range(learners)]
         job.wait_exit("syncer-0", 60)
         audit = json.loads((job.folder / "state-0" / "status.json").read_text())["audit"]
