@@ -262,6 +262,8 @@ def test_a_diverged_learner_changes_nothing(build):
         honest = e.job_file
         for n in range(3):
             if n == 2:
+                # A fragment's very first push has nothing to be compared with, and may only be clipped.
+                e.wait(lambda: e.status()["round"] > 16, 60, "merges of every fragment")
                 e.job_file = e.folder / "diverged.json"
                 e.job["spec"]["training"]["innerOptimizer"]["learningRate"] = 10
                 e.job_file.write_text(json.dumps(e.job))
