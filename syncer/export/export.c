@@ -312,7 +312,8 @@ enum dl_rc sy_export_find(const struct sy_export_options *options, bool whole, u
     }
     if (is_good && good == NULL) {
         return dl_err_set(err, DL_ENOTFOUND,
-                          "no checkpoint is known to be good: none has a validation loss. Name one: `diloco checkpoint "
+                          "no checkpoint is known to be good: none has a validation loss, or enough normal training "
+                          "after it. Name one: `diloco checkpoint "
                           "RUN --list` says which there are");
     }
     if (*id != 0 && whole && !is_whole) {

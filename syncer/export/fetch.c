@@ -317,6 +317,10 @@ static struct fetch *fetch_new(const struct sy_fetch_options *options)
 
 static void fetch_end(struct fetch *fetch, enum dl_rc rc)
 {
+    for (uint32_t s = 0; s < fetch->opened; s++) {
+        struct dl_err ignored; /* A snapshot that stays open expires. */
+        (void)ask_once(fetch, s, &(struct sy_transfer_request){.verb = SY_TRANSFER_CLOSE}, &ignored);
+    }
     if (fetch->options->resumes && fetch->has_scratch && rc != DL_OK && rc != DL_ECORRUPT) {
         fprintf(stderr, "the partial download stays in %s, and the next export to that folder resumes it\n",
                 fetch->scratch);
@@ -341,10 +345,40 @@ enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_ex
         rc = dl_err_errno(err, dl_file_rc(errno), errno, "creating %s", options->out);
     }
     rc = rc == DL_OK ? export_snapshots(fetch, out, err) : rc;
-    for (uint32_t s = 0; s < fetch->opened; s++) {
-        struct dl_err ignored; /* A snapshot that stays open expires. */
-        (void)ask_once(fetch, s, &(struct sy_transfer_request){.verb = SY_TRANSFER_CLOSE}, &ignored);
+    fetch_end(fetch, rc);
+    return rc;
+}
+
+static enum dl_rc read_metadata(struct fetch *fetch, struct sy_fetch_metadata *metadata, struct dl_err *err)
+{
+    char path[PATH_MAX];
+    size_t size = 0;
+    const struct sy_export_options folder = {.dirs = {fetch->scratch}, .dir_count = 1};
+    snprintf(metadata->checkpoint, sizeof metadata->checkpoint, "%.*s", SY_EXPORT_TEXT_MAX - 1, fetch->checkpoint);
+    memcpy(fetch->dirs[0], fetch->scratch, sizeof fetch->scratch);
+    enum dl_rc rc = dl_folder_reset(fetch->scratch, err);
+    if (rc == DL_OK && metadata->wants_list) {
+        rc = download(fetch, 0, TAPE_FILE, METADATA_BYTES_MAX, path, err);
+        rc = rc == DL_OK ? sy_export_list(&folder, &metadata->list, &metadata->count, err) : rc;
     }
+    if (rc == DL_OK && metadata->wants_history) {
+        rc = download(fetch, 0, SY_TRANSFER_HISTORY, METADATA_BYTES_MAX, path, err);
+        rc = rc == DL_OK    ? dl_file_read(path, METADATA_BYTES_MAX, &metadata->history, &size, err)
+             : rc == DL_EIO ? dl_err_wrap(err, "the run has no history yet, or its syncer image is too old to serve it")
+                            : rc;
+    }
+    return rc;
+}
+
+enum dl_rc sy_fetch_metadata(const struct sy_fetch_options *options, struct sy_fetch_metadata *metadata,
+                             struct dl_err *err)
+{
+    DL_AUTO_FREE struct fetch *fetch = fetch_new(options);
+    if (fetch == NULL || getrandom(&fetch->session, sizeof fetch->session, 0) < 0) {
+        return dl_err_errno(err, DL_ENOMEM, errno, "starting the download");
+    }
+    enum dl_rc rc = open_snapshots(fetch, err);
+    rc = rc == DL_OK ? read_metadata(fetch, metadata, err) : rc;
     fetch_end(fetch, rc);
     return rc;
 }

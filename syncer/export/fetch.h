@@ -38,6 +38,19 @@ struct sy_fetch_options {
 DL_MUST_CHECK enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_exported *out,
                                           struct dl_err *err);
 
+struct sy_fetch_metadata {
+    bool wants_list, wants_history;
+    char checkpoint[SY_EXPORT_TEXT_MAX]; /* The id of `options->checkpoint`. */
+    struct sy_export_checkpoint *list;   /* The caller frees it with sy_export_free. */
+    uint32_t count;
+    char *history; /* The dashboard's JSON. The caller frees it. */
+};
+
+/* Reads what the first shard knows about the run, without any weights (`shards` is 1). `options->out` is a folder for
+ * temporary files. DL_ENOTFOUND: there is no such checkpoint, or no state. */
+DL_MUST_CHECK enum dl_rc sy_fetch_metadata(const struct sy_fetch_options *options, struct sy_fetch_metadata *metadata,
+                                           struct dl_err *err);
+
 /* Copies a finished export from a server of exports (`shards` is 1): that of `run`, or with 0 the one in the top
  * folder. It names the other runs there on standard error. DL_ENOTFOUND: there are no weights. DL_EEXISTS: `out`
  * holds another run's. */

@@ -82,6 +82,9 @@ static enum dl_rc open_session(const struct sy_export_server_options *options,
         close_session(slot);
         return rc;
     }
+    char from[PATH_MAX], to[PATH_MAX]; /* A young run has no history, and an export needs none. */
+    (void)!link(dl_path_join(options->state_dir, SY_TRANSFER_HISTORY, from),
+                dl_path_join(slot->folder, SY_TRANSFER_HISTORY, to));
     slot->is_open = true;
     slot->id = request->session;
     dl_info("export started checkpoint=%s", request->name[0] != 0 ? slot->checkpoint : "-");

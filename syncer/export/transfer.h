@@ -14,6 +14,7 @@
 
 #include "common/buf.h"
 
+#define SY_TRANSFER_HISTORY "history.json" /* The dashboard's data, which a snapshot may include. */
 #define SY_TRANSFER_PAGE "export"
 #define SY_TRANSFER_STAMP "# "
 #define SY_TRANSFER_QUERY_MAX 240
