@@ -313,6 +313,11 @@ static bool is_degraded(const struct op_job *job)
     return job->status->conditions.items[DL_CONDITION_DEGRADED].status == OP_TRUE;
 }
 
+static bool has_failed(const struct op_job *job)
+{
+    return job->life->has_phase && job->life->phase == OP_JOB_FAILED;
+}
+
 static bool has_lost_a_syncer(const struct op_job *job)
 {
     return job->progress->has_started_syncers &&
@@ -322,7 +327,7 @@ static bool has_lost_a_syncer(const struct op_job *job)
 
 /* Only jobs in trouble have a series. The label `namespace` would be overwritten with the operator's own. */
 static void write_troubled(const struct op_controller *c, struct dl_metrics *metrics,
-                           bool (*is_troubled)(const struct op_job *job))
+                           bool (*is_troubled)(const struct op_job *job), int condition)
 {
     size_t place = 0;
     const char *key;
@@ -331,7 +336,7 @@ static void write_troubled(const struct op_controller *c, struct dl_metrics *met
         const struct op_job *job = value;
         if (is_troubled(job)) {
             dl_metrics_value(metrics, 1, "job_namespace", job->namespace, "diloco_job", job->name, "reason",
-                             job->status->conditions.items[DL_CONDITION_DEGRADED].reason, (char *)NULL);
+                             job->status->conditions.items[condition].reason, (char *)NULL);
         }
     }
 }
@@ -351,10 +356,12 @@ void op_controller_metrics(const struct op_controller *c, struct dl_metrics *met
         dl_metrics_value(metrics, (double)phases[i], "phase", op_job_phase_name((enum op_job_phase)i), (char *)NULL);
     }
     dl_metrics_family(metrics, "diloco_job_degraded", "gauge", "1 for each job whose condition Degraded is True.");
-    write_troubled(c, metrics, is_degraded);
+    write_troubled(c, metrics, is_degraded, DL_CONDITION_DEGRADED);
     dl_metrics_family(metrics, "diloco_job_syncer_down", "gauge",
                       "1 for each job that has run and now lacks a syncer.");
-    write_troubled(c, metrics, has_lost_a_syncer);
+    write_troubled(c, metrics, has_lost_a_syncer, DL_CONDITION_DEGRADED);
+    dl_metrics_family(metrics, "diloco_job_failed", "gauge", "1 for each job whose phase is Failed.");
+    write_troubled(c, metrics, has_failed, DL_CONDITION_FAILED);
     dl_metrics_family(metrics, "diloco_pods", "gauge", "Pods of jobs.");
     dl_metrics_value(metrics, (double)c->cache->pods.count, (char *)NULL);
     op_reconcile_metrics_write(&c->watches->counts, metrics);

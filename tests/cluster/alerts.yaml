@@ -80,14 +80,14 @@ tests:
 - name: a job has failed
   interval: 1m
   input_series:
-  - {series: 'diloco_jobs{phase="Failed",pod="operator-1"}', values: '1x20 2x40'}
+  - {series: 'diloco_job_failed{job_namespace="team",diloco_job="a",reason="CrashLoop"}', values: '_x20 1x40'}
   alert_rule_test:
   - {eval_time: 15m, alertname: DilocoJobFailed, exp_alerts: []}
-  - eval_time: 25m
+  - eval_time: 55m
     alertname: DilocoJobFailed
     exp_alerts:
-    - exp_labels: {severity: warning}
-      exp_annotations: {summary: 'A job has failed; kubectl get ddj -A -o wide says which and why. Needs metrics.serviceMonitor.'}
+    - exp_labels: {severity: warning, job_namespace: team, diloco_job: a}
+      exp_annotations: {summary: 'Job team/a has failed; kubectl describe ddj says why. Needs metrics.serviceMonitor.'}
 - name: the model collapses
   interval: 1m
   input_series:

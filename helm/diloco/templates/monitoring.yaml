@@ -110,10 +110,10 @@ spec:
       annotations:
         summary: {{ "The backup of {{ $labels.namespace }}/{{ $labels.pod }} is two hours overdue; kubectl diloco status says why." | quote }}
     - alert: DilocoJobFailed
-      expr: max(diloco_jobs{phase="Failed"}) > max(diloco_jobs{phase="Failed"} offset 10m)
+      expr: max by (job_namespace, diloco_job) (diloco_job_failed)
       labels: {severity: warning}
       annotations:
-        summary: A job has failed; kubectl get ddj -A -o wide says which and why. Needs metrics.serviceMonitor.
+        summary: {{ "Job {{ $labels.job_namespace }}/{{ $labels.diloco_job }} has failed; kubectl describe ddj says why. Needs metrics.serviceMonitor." | quote }}
 ---
 {{- end }}
 {{- end }}
