@@ -47,8 +47,9 @@ struct relay {
 static void follow(struct relay *relay, const struct op_home_news *news)
 {
     enum op_home_state before = relay->guest.state;
+    bool had_error = relay->guest.error[0] != 0;
     relay->result = op_guest_follow(&relay->guest, news, dl_now_ns());
-    if (relay->guest.state != before) {
+    if (relay->guest.state != before || (!had_error && relay->guest.error[0] != 0)) {
         dl_info("home %s job=%s error=\"%s\"", op_home_state_name(relay->guest.state), relay->guest.job,
                 relay->guest.error);
     }

@@ -165,6 +165,10 @@ void op_intake_reopen(struct op_job *job)
     op_pods_restore_last_words(job, NULL);
     op_export_forget(job);
     op_life_reopen(job);
+    if (job->guest != NULL) { /* What the last relay reported would end the job again. */
+        op_guest_release(job->guest);
+        *job->guest = (struct op_guest){.state = OP_HOME_UNKNOWN};
+    }
     job->pod_problem.reason[0] = 0;
     job->wanted.incarnation_base = job->life->incarnation_base;
 }

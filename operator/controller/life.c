@@ -126,8 +126,10 @@ bool op_life_is_continued(const struct op_job *job)
     }
     bool has_more = is_raised(job->life->trained_budget.tokens, job->budget.tokens) ||
                     is_raised(job->life->trained_budget.rounds, job->budget.rounds);
-    bool is_wanted = job->life->phase == OP_JOB_STOPPED ? is_edited && (has_more || job->wanted.suspend) : has_more;
-    return is_wanted && job->guest == NULL && job->spec_problem.reason[0] == 0;
+    /* A site cannot see that the inviting job's budget was raised, so it resumes as a stopped job does. */
+    bool may_have_work = job->life->phase == OP_JOB_STOPPED || job->guest != NULL;
+    bool is_wanted = may_have_work ? is_edited && (has_more || job->wanted.suspend) : has_more;
+    return is_wanted && job->spec_problem.reason[0] == 0;
 }
 
 static void after_fill(struct op_controller *c, struct op_job *job, const struct op_pending *action,

@@ -109,7 +109,10 @@ static void find_problem(struct turn *t)
                               (t->plan.pools[pool].scavenged > 0 || t->plan.pools[pool].is_covered),
                           t->wall_ns, &t->problem);
     }
-    if (t->wanted.keeps_syncers) {
+    /* Running learners ride out a short silence, but a site without any is told at once why none starts. */
+    bool is_idle_site = job->guest != NULL && t->plan.running == 0 &&
+                        (t->plan.phase == OP_JOB_PENDING || t->plan.phase == OP_JOB_RUNNING);
+    if (t->wanted.keeps_syncers || is_idle_site) {
         op_guest_problem(job->guest, &t->problem);
     }
     find_syncer_problem(t);

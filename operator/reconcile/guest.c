@@ -178,6 +178,9 @@ void op_guest_problem(const struct op_guest *guest, struct op_problem *problem)
         op_problem_set(problem, "HomeUnreachable",
                        "job %s is suspended, over or unreachable: %s (learners resume when it answers)", guest->job,
                        guest->error);
+    } else if (guest->state == OP_HOME_UNKNOWN && guest->error[0] != 0 && !guest->is_stopped) {
+        op_problem_set(problem, "HomeUnreachable", "cannot connect to job %s: %s (learners start when it answers)",
+                       guest->job, guest->error);
     }
 }
 

@@ -156,6 +156,26 @@ static void test_guest_misses_the_result(void)
     world_stop(&w);
 }
 
+static void test_guest_explains_its_wait_and_resumes(void)
+{
+    struct world w;
+    world_start(&w);
+    w.syncer_says = RELAY(TRAINING, "unknown");
+    put_job(&w, "\"invitation\":\"big-lab\"");
+    UNTIL(&w, says(&w, "Degraded", "True/HomeUnreachable") && contains(&w, JOB, "connect to job big: because"));
+    w.syncer_says = RELAY("\"phase\":\"Ended\",\"result\":\"succeeded\"", "connected");
+    w.workers_leave = true;
+    UNTIL(&w, says(&w, "phase", "Succeeded") && count_pods(&w, "demo") == 0);
+    w.syncer_says = RELAY(TRAINING, "connected");
+    w.workers_leave = false;
+    fake_api_patch(w.rig.api, JOB, EDIT("\"suspend\":true"));
+    UNTIL(&w, says(&w, "phase", "Suspended"));
+    fake_api_patch(w.rig.api, JOB, EDIT("\"suspend\":false"));
+    UNTIL(&w, says(&w, "phase", "Running") && count_pods(&w, "learner") == 1);
+    UNTIL(&w, !says(&w, "Degraded", "True/HomeUnreachable"));
+    world_stop(&w);
+}
+
 static bool end_learner(struct world *w, const char *name, const char *status)
 {
     char path[256];
@@ -186,5 +206,6 @@ UNIT_MAIN("controller_sites",
           {"a rejected Ingress is named and blocks no training", test_rejected_exposure},
           {"remote learners count towards min and max", test_remote_learners_count},
           {"a guest whose home is gone succeeds only if the budget was used", test_guest_misses_the_result},
+          {"a guest says why it cannot connect, and resumes after its end", test_guest_explains_its_wait_and_resumes},
           {"a guest hears the result from a learner", test_guest_hears_the_result_from_a_learner},
           {"a guest starts, pauses, resumes and ends with its home", test_guest_follows_its_home})
