@@ -593,10 +593,10 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
     }
     cJSON *container = op_render_container(spec, op_kind_name(kind));
     int template_variables = cJSON_GetArraySize(dl_json_member(container, "env"));
-    complete_container(render, container, render->options->worker_image, is_own_image);
     if (!is_own_image) {
         op_render_trainer_resources(render, spec, container);
     }
+    complete_container(render, container, render->options->worker_image, is_own_image);
     op_render_package(render, spec, container);
     add_worker_variables(render, container);
     if (kind == OP_LEARNER) {

@@ -1,6 +1,7 @@
 /* Renders the environment that a custom trainer needs in its container: resources for its accelerators,
  * torchrun's process count, shared memory, a user name and writable caches. Whatever the template sets wins. */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "common/mem.h"
@@ -61,9 +62,18 @@ static void request(cJSON *container, const char *resource, double amount, const
 void op_render_trainer_resources(const struct op_render *render, cJSON *spec, cJSON *container)
 {
     bool has_devices = tolerate_devices(spec, container);
+    double count = count_accelerators(container);
+    /* The pod does not say what a resource claim holds. Its process count is the best estimate of its GPUs. */
+    if (count == 0 && cJSON_GetArraySize(dl_json_member(dl_json_member(container, "resources"), "claims")) > 0) {
+        const cJSON *processes = op_tree_named(dl_json_member(container, "env"), "PET_NPROC_PER_NODE");
+        count = (double)strtol(dl_json_text(processes, "value", ""), NULL, 10);
+        op_render_toleration(spec, "nvidia.com/gpu", "NoSchedule", 0);
+        op_render_toleration(spec, "amd.com/gpu", "NoSchedule", 0);
+        has_devices = true;
+    }
     /* Without requests the pod is evicted first, and a quota refuses it. A LimitRange that objects has defaults. */
     if (has_devices && render->range_violations == 0 && dl_json_member(spec, "resources") == NULL) {
-        double count = DL_MAX(count_accelerators(container), 1.0);
+        count = DL_MAX(count, 1.0);
         request(container, "cpu", count * MILLICORES_EACH, "m");
         request(container, "memory", count * MIB_EACH, "Mi");
     }

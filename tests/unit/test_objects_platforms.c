@@ -135,6 +135,45 @@ static void test_no_pod_changes_a_read_only_claim(void)
     }
 }
 
+static void test_one_claim_holds_data_and_results(void)
+{
+#define TEAM(name, more) "{name: " name ", persistentVolumeClaim: {claimName: team" more "}}"
+#define BOTH(data, out, volumes)                                                                                       \
+    POOL("", "containers: [{name: learner, volumeMounts: [{mountPath: /data, name: " data                              \
+             "}, {mountPath: /results, name: " out "}]}], volumes: [" volumes "]")
+    static const char *const manifests[] = {
+        BOTH("a, readOnly: true", "a", TEAM("a", "")),
+        BOTH("a", "b", TEAM("a", ", readOnly: true") ", " TEAM("b", "")),
+        BOTH("b", "a", TEAM("a", "") ", " TEAM("b", ", readOnly: true")),
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(manifests); i++) {
+        struct dl_spec *spec = parse(manifests[i]);
+        cJSON *pod = pod_of(spec, OP_LEARNER, 0), *evaluator = pod_of(spec, OP_EVALUATOR, 0);
+        const cJSON *volumes = at(pod, "spec.volumes"), *mounts = at(pod, "spec.containers.0.volumeMounts");
+        CU_ASSERT(with(volumes, "name", "b") == NULL && with(mounts, "name", "b") == NULL);
+        CU_ASSERT(cJSON_IsTrue(at(mounts, "0.readOnly")) && at(mounts, "1.readOnly") == NULL);
+        CU_ASSERT_PTR_NULL(at(with(volumes, "name", "a"), "persistentVolumeClaim.readOnly"));
+        CU_ASSERT_PTR_NULL(at(pod, "spec.securityContext.fsGroup"));
+        CU_ASSERT(is_number(with(volumes, "name", "diloco-token"), "secret.defaultMode", 0444));
+        CU_ASSERT(cJSON_IsTrue(at(with(at(evaluator, "spec.volumes"), "name", "a"), "persistentVolumeClaim.readOnly")));
+        CU_ASSERT(is_number(evaluator, "spec.securityContext.fsGroup", 65532));
+        cJSON_Delete(pod);
+        cJSON_Delete(evaluator);
+        dl_spec_free(spec);
+    }
+}
+
+static void test_requests_follow_claimed_gpus(void)
+{
+    cJSON *pod = learner_of(POOL("", "containers: [{name: learner, command: [x], resources: {claims: [{name: g}]}, "
+                                     "env: [{name: PET_NPROC_PER_NODE, value: '8'}]}], resourceClaims: [{name: g}]"),
+                            false);
+    CU_ASSERT(is_text(pod, "spec.containers.0.resources.requests.cpu", "4000m"));
+    CU_ASSERT(is_text(pod, "spec.containers.0.resources.requests.memory", "16384Mi"));
+    CU_ASSERT_PTR_NOT_NULL(with(at(pod, "spec.tolerations"), "key", "nvidia.com/gpu"));
+    cJSON_Delete(pod);
+}
+
 static void test_a_trainer_gets_the_whole_grace_period(void)
 {
     cJSON *pod = learner_of(POOL("", TRAINER(", args: [a.py]") ", terminationGracePeriodSeconds: 120"), false);
@@ -360,6 +399,8 @@ UNIT_MAIN("objects_platforms",
           {"a Volcano group has priority and resources", test_volcano_group},
           {"avoided nodes restrict every term", test_avoided_nodes_restrict_every_term},
           {"no pod changes a read-only claim", test_no_pod_changes_a_read_only_claim},
+          {"one claim holds data and results", test_one_claim_holds_data_and_results},
+          {"requests follow claimed GPUs", test_requests_follow_claimed_gpus},
           {"a trainer gets the whole grace period", test_a_trainer_gets_the_whole_grace_period},
           {"Karpenter can provision for learners", test_karpenter_can_provision_for_learners},
           {"a fixed pool tolerates the spot nodes that it selects",
