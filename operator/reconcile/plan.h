@@ -38,7 +38,7 @@
  *                would cost its quota or its place in the queue.
  *   Autoscalers  No timer withdraws a pod while an autoscaler says that its node is on its way.
  *   Scavenging   A pool asks for more learners in growing steps while each of them has a node or is promised one.
- *                Those that get none are withdrawn, and the pool backs off (plan_pools.c).
+ *                Those that get none are withdrawn, and the pool backs off (plan_scavenge.c).
  *   Fallback     Another pool runs substitutes for replicas that get no node, until those train (plan_fallback.c).
  *   Joining      A learner that twice ends with 0 without having joined is given up. One that runs without joining is
  *                reported, and later restarted (plan_join.c).

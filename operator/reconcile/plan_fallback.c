@@ -12,8 +12,10 @@
  *
  * Pending pods count towards `learners_max`. Where that leaves no room, the last one is not substituted. Scavenged
  * learners never are. */
+#include "operator/reconcile/plan_fallback.h"
+
 #include "common/mem.h"
-#include "operator/reconcile/plan_internal.h"
+#include "operator/reconcile/plan_supply.h"
 
 static uint32_t minus(uint32_t a, uint32_t b)
 {

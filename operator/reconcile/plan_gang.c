@@ -1,12 +1,17 @@
 /* Learners of several pods. Joins what is observed of a learner's pods into the one instance that the rest of the
  * planner knows, and decides when a learner that is not whole has to go. A model that is sharded over pods trains with
  * all of them or not at all, so a learner is never mended: all its ranks stop, and a new incarnation starts. */
+#include "operator/reconcile/plan_gang.h"
+
 #include <stdlib.h>
 
 #include "common/exit_codes.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
-#include "operator/reconcile/plan_internal.h"
+#include "operator/reconcile/plan_backoff.h"
+#include "operator/reconcile/plan_changes.h"
+#include "operator/reconcile/plan_size.h"
+#include "operator/reconcile/plan_slot.h"
 
 #define WITHDRAWN_DOUBLINGS_MAX 3 /* The longest wait between two attempts is 8 times the time of one. */
 
@@ -169,14 +174,30 @@ uint32_t op_instances_join(struct op_instance *instances, uint32_t count, int64_
 
 /* --- judging --- */
 
+void op_gang_on_start(struct op_slot *slot)
+{
+    slot->gang.is_whole = false;
+    slot->gang.half_since_ns = 0;
+}
+
+void op_gang_on_whole(struct op_slot *slot)
+{
+    slot->gang.is_whole = true;
+}
+
+void op_gang_forget_withdrawals(struct op_slot *slot)
+{
+    slot->gang.withdrawals = 0;
+}
+
 /* Whether the pods that are missing were there, or had time enough to appear. */
 static bool is_incomplete(struct op_planner *planner, const struct op_slot *slot, const struct op_instance *gang)
 {
     if (gang->pods_seen >= gang->pods) {
         return false;
     }
-    int64_t until_ns = slot->expected_since_ns + planner->wanted->limits.expect_ns;
-    if (!slot->is_whole && planner->now_ns < until_ns) {
+    int64_t until_ns = slot->life.expected_since_ns + planner->wanted->limits.expect_ns;
+    if (!slot->gang.is_whole && planner->now_ns < until_ns) {
         op_planner_wake(planner, until_ns);
         return false;
     }
@@ -198,14 +219,14 @@ static bool is_left_behind(struct op_planner *planner, const struct op_instance 
 static bool is_stuck(struct op_planner *planner, struct op_slot *slot, const struct op_instance *gang)
 {
     bool is_half = gang->state == OP_PENDING && gang->unschedulable && gang->pods_placed > 0;
-    if (!is_half || slot->pool >= planner->wanted->pool_count) {
-        slot->half_since_ns = 0;
+    if (!is_half || slot->life.pool >= planner->wanted->pool_count) {
+        slot->gang.half_since_ns = 0;
         return false;
     }
-    if (slot->half_since_ns == 0) {
-        slot->half_since_ns = planner->now_ns;
+    if (slot->gang.half_since_ns == 0) {
+        slot->gang.half_since_ns = planner->now_ns;
     }
-    int64_t until_ns = slot->half_since_ns + planner->wanted->pools[slot->pool].gang_pending_ns;
+    int64_t until_ns = slot->gang.half_since_ns + planner->wanted->pools[slot->life.pool].gang_pending_ns;
     if (planner->now_ns < until_ns) {
         op_planner_wake(planner, until_ns);
         return false;
@@ -217,16 +238,15 @@ static bool is_stuck(struct op_planner *planner, struct op_slot *slot, const str
  * place each would try again at the same time for ever, so the wait differs between them by up to a half. */
 static void withdraw(struct op_planner *planner, struct op_slot *slot)
 {
-    op_planner_add(planner, OP_STOP, slot, slot->incarnation, OP_REASON_UNSCHEDULABLE);
-    const uint64_t who[] = {slot->id, slot->incarnation, (uint64_t)planner->started_ns};
-    int64_t wait_ns = planner->wanted->pools[slot->pool].gang_pending_ns
-                      << DL_MIN(slot->withdrawals, (uint32_t)WITHDRAWN_DOUBLINGS_MAX);
-    slot->withdrawals++;
-    slot->half_since_ns = 0;
-    slot->counted = slot->incarnation;
-    slot->seen = false;
-    slot->reason = OP_REASON_REPLACEMENT;
-    slot->next_start_ns = planner->now_ns + wait_ns + (int64_t)(dl_hash64(who, sizeof who, 0) % 1024) * wait_ns / 2048;
+    op_planner_add(planner, OP_STOP, slot, slot->life.incarnation, OP_REASON_UNSCHEDULABLE);
+    const uint64_t who[] = {slot->id, slot->life.incarnation, (uint64_t)planner->started_ns};
+    int64_t wait_ns = planner->wanted->pools[slot->life.pool].gang_pending_ns
+                      << DL_MIN(slot->gang.withdrawals, (uint32_t)WITHDRAWN_DOUBLINGS_MAX);
+    slot->gang.withdrawals++;
+    slot->gang.half_since_ns = 0;
+    op_slot_on_end(slot);
+    op_backoff_until(slot,
+                     planner->now_ns + wait_ns + (int64_t)(dl_hash64(who, sizeof who, 0) % 1024) * wait_ns / 2048);
 }
 
 void op_planner_judge_gang(struct op_planner *planner, struct op_slot *slot, struct op_instance *gang)
@@ -245,21 +265,22 @@ void op_planner_judge_gang(struct op_planner *planner, struct op_slot *slot, str
         gang->since_ns = gang->first_left_ns;
     } else if (gang->state != OP_ENDED && is_stuck(planner, slot, gang)) {
         withdraw(planner, slot);
-        slot->next_start_ns =
-            op_planner_size_on_withdrawal(planner, slot, gang) ? planner->now_ns : slot->next_start_ns;
+        if (op_planner_size_on_withdrawal(planner, slot, gang)) {
+            op_backoff_until(slot, planner->now_ns);
+        }
         gang->state = OP_TERMINATING;
     }
-    slot->is_whole = slot->is_whole || gang->pods_seen >= gang->pods;
-    slot->withdrawals = gang->state == OP_RUNNING ? 0 : slot->withdrawals;
+    slot->gang.is_whole = slot->gang.is_whole || gang->pods_seen >= gang->pods;
+    slot->gang.withdrawals = gang->state == OP_RUNNING ? 0 : slot->gang.withdrawals;
 }
 
 void op_planner_retry_gangs(struct op_planner *planner)
 {
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
-        if (slot->withdrawals > 0 && slot->counted == slot->incarnation) {
-            slot->withdrawals = 0;
-            slot->next_start_ns = planner->now_ns;
+        if (slot->gang.withdrawals > 0 && op_slot_is_closed(slot)) {
+            slot->gang.withdrawals = 0;
+            op_backoff_until(slot, planner->now_ns);
         }
     }
 }

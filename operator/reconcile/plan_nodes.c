@@ -4,19 +4,21 @@
  * crash there until the learner is given up. Such a node is excluded for a while. The crashes may also be the
  * trainer's own fault, so a learner that finds no other node is started again without the exclusion: a broken job
  * still uses up its budget and fails. */
+#include "operator/reconcile/plan_nodes.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "common/mem.h"
-#include "operator/reconcile/plan_internal.h"
+#include "operator/reconcile/plan_changes.h"
+#include "operator/reconcile/plan_size.h"
+#include "operator/reconcile/plan_slot.h"
 
 #define SECOND INT64_C(1000000000)
 #define CRASHES_TO_AVOID 3
 #define SUSPECT_NS (1800 * SECOND) /* A node is forgiven this long after its last crash. */
 /* How long a learner may be unschedulable with nodes excluded, unless an autoscaler has promised it one. */
 #define ELSEWHERE_NS (30 * SECOND)
-#define FAILED_STARTS_TO_REPORT 2
 
 static struct op_suspect_node *find_suspect(const struct op_planner *planner, const char *node)
 {
@@ -69,21 +71,6 @@ void op_planner_avoid_node(struct op_planner *planner, const char *node)
     op_planner_blame_node(planner, node, CRASHES_TO_AVOID, planner->now_ns);
 }
 
-uint32_t op_planner_failed_starts(const struct op_planner *planner, uint32_t id)
-{
-    return id < planner->learner_count ? planner->learners[id].failed_starts : 0;
-}
-
-bool op_planner_has_failing_starts(const struct op_planner *planner)
-{
-    bool has = false;
-    for (uint32_t i = 0; i < planner->learner_count; i++) {
-        const struct op_slot *slot = &planner->learners[i];
-        has = has || (slot->exists && !slot->leaving && slot->failed_starts >= FAILED_STARTS_TO_REPORT);
-    }
-    return has;
-}
-
 uint32_t op_planner_avoided_nodes(const struct op_planner *planner, const char *names[OP_SUSPECT_NODES_MAX])
 {
     uint32_t count = 0;
@@ -95,31 +82,40 @@ uint32_t op_planner_avoided_nodes(const struct op_planner *planner, const char *
     return count;
 }
 
+void op_planner_forgive_nodes(struct op_planner *planner)
+{
+    planner->suspect_count = 0;
+}
+
+void op_placement_on_start(struct op_slot *slot)
+{
+    slot->placement = (struct op_slot_placement){.needed_new_node = slot->placement.needs_new_node};
+}
+
 /* A pod that excludes a node by name fits every other node that exists, but Karpenter buys none for it. So it gets a
  * second try in the form that Karpenter serves (objects_placement.c), before the exclusion is dropped. */
 static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot *slot)
 {
-    const struct op_instance *current = slot->current;
+    const struct op_instance *current = slot->seen.current;
     if (current == NULL || !current->avoids_nodes || current->state != OP_PENDING || !current->unschedulable ||
-        slot->leaving) {
+        op_slot_is(slot, OP_SLOT_LEAVING)) {
         return;
     }
-    bool tries_again = current->is_unsupported && !slot->needed_new_node;
+    bool tries_again = current->is_unsupported && !slot->placement.needed_new_node;
     bool is_late =
         op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) && !op_planner_awaits_node(planner, current);
     if ((tries_again || is_late) && op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
-        slot->needs_new_node = tries_again;
-        slot->takes_any_node = !tries_again;
+        slot->placement.needs_new_node = tries_again;
+        slot->placement.takes_any_node = !tries_again;
     }
 }
 
 /* Not every provider drains the node, and only SIGTERM makes a learner push its last work. */
 static void withdraw_on_notice(struct op_planner *planner, struct op_slot *slot)
 {
-    const struct op_instance *current = slot->current;
-    if (current != NULL && current->has_notice && current->state != OP_TERMINATING &&
-        slot->counted != slot->incarnation && !slot->leaving && !slot->given_up &&
-        op_planner_withdraw(planner, slot, OP_REASON_NODE_TERMINATING)) {
+    const struct op_instance *current = slot->seen.current;
+    if (current != NULL && current->has_notice && current->state != OP_TERMINATING && !op_slot_is_closed(slot) &&
+        op_slot_is(slot, OP_SLOT_WANTED) && op_planner_withdraw(planner, slot, OP_REASON_NODE_TERMINATING)) {
         op_planner_size_on_end(planner, slot, current);
     }
 }
@@ -128,7 +124,7 @@ static void withdraw_on_notice(struct op_planner *planner, struct op_slot *slot)
 static bool has_healthy_learner(struct op_planner *planner)
 {
     for (uint32_t i = 0; i < planner->learner_count; i++) {
-        const struct op_instance *current = planner->learners[i].current;
+        const struct op_instance *current = planner->learners[i].seen.current;
         if (current != NULL && current->state == OP_RUNNING &&
             op_planner_is_due(planner, current->started_ns + planner->wanted->limits.healthy_ns)) {
             return true;
@@ -142,10 +138,10 @@ static bool is_retried(struct op_planner *planner, const struct op_slot *slot)
     if (planner->wanted->limits.retry_ns == 0) {
         return false;
     }
-    if (slot->reason == OP_REASON_REFUSED) {
-        return planner->wanted->is_guest && op_planner_is_due(planner, slot->next_start_ns);
+    if (slot->life.reason == OP_REASON_REFUSED) {
+        return planner->wanted->is_guest && op_planner_is_due(planner, slot->backoff.next_start_ns);
     }
-    return slot->reason == OP_REASON_CRASH_LOOP && op_planner_is_due(planner, slot->next_start_ns) &&
+    return slot->life.reason == OP_REASON_CRASH_LOOP && op_planner_is_due(planner, slot->backoff.next_start_ns) &&
            has_healthy_learner(planner);
 }
 
@@ -159,9 +155,9 @@ void op_planner_heal(struct op_planner *planner)
         struct op_slot *slot = &planner->learners[i];
         withdraw_if_unschedulable(planner, slot);
         withdraw_on_notice(planner, slot);
-        if (slot->given_up && is_retried(planner, slot)) {
-            slot->given_up = false; /* The count stays, so one more crash gives it up again. */
-            slot->reason = OP_REASON_REPLACEMENT;
+        if (op_slot_is(slot, OP_SLOT_GIVEN_UP) && is_retried(planner, slot)) {
+            /* The count stays, so one more crash gives it up again. */
+            op_slot_move(slot, OP_SLOT_WANTED, OP_REASON_REPLACEMENT);
         }
     }
 }

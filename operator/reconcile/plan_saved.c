@@ -5,15 +5,17 @@
 
 #include "common/mem.h"
 #include "common/text/record.h"
-#include "operator/reconcile/plan_internal.h"
+#include "operator/reconcile/plan_ending.h"
+#include "operator/reconcile/plan_nodes.h"
+#include "operator/reconcile/plan_slot.h"
 
 #define SAVED_SLOTS_MAX 128 /* Per kind. Further instances get a new crash budget after a restart. */
 
 /* clang-format off */
 #define DL_RECORD struct op_slot
 static const struct dl_record_field slot_record = DL_TABLE(
-    DL_VALUE("crashes", crashes), DL_VALUE("shortLives", short_lives), DL_VALUE("withdrawals", withdrawals),
-    DL_VALUE("nextStart", next_start_ns));
+    DL_VALUE("crashes", backoff.crashes), DL_VALUE("shortLives", backoff.short_lives), DL_VALUE("withdrawals", gang.withdrawals),
+    DL_VALUE("nextStart", backoff.next_start_ns));
 #undef DL_RECORD
 
 #define DL_RECORD struct op_scavenging
@@ -36,16 +38,17 @@ static void save_slots(const struct op_slot *slots, uint32_t count, enum op_kind
     dl_json_array_begin(out, op_kind_name(kind));
     for (uint32_t i = 0, saved = 0; i < count && saved < SAVED_SLOTS_MAX; i++) {
         const struct op_slot *slot = &slots[i];
-        if (!slot->exists || slot->leaving || (slot->crashes == 0 && slot->withdrawals == 0 && !slot->given_up)) {
+        if (!op_slot_is_kept(slot) ||
+            (slot->backoff.crashes == 0 && slot->gang.withdrawals == 0 && !op_slot_is(slot, OP_SLOT_GIVEN_UP))) {
             continue;
         }
         saved++;
         dl_json_object_begin(out, NULL);
         dl_json_put_u64(out, "id", slot->id);
-        dl_json_put_text(out, "pool", slot->pool < wanted->pool_count ? wanted->pools[slot->pool].name : "");
+        dl_json_put_text(out, "pool", slot->life.pool < wanted->pool_count ? wanted->pools[slot->life.pool].name : "");
         dl_record_put(&slot_record, slot, DL_FORM_JOB, out);
-        if (slot->given_up) {
-            dl_json_put_text(out, "givenUp", op_reason_name(slot->reason));
+        if (op_slot_is(slot, OP_SLOT_GIVEN_UP)) {
+            dl_json_put_text(out, "givenUp", op_reason_name(slot->life.reason));
         }
         dl_json_object_end(out);
     }
@@ -86,10 +89,10 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
 {
     dl_json_put_u64(out, "spec", planner->generation);
     dl_json_put_bool(out, "hadSyncers", planner->had_syncers);
-    dl_json_put_bool(out, "hadRemote", planner->had_remote);
+    dl_json_put_bool(out, "hadRemote", planner->ending.had_remote);
     dl_json_put_bool(out, "suspended", planner->is_suspended);
-    if (planner->is_upload_over) {
-        dl_json_put_bool(out, "uploadMissed", planner->is_upload_missed);
+    if (planner->upload.is_over) {
+        dl_json_put_bool(out, "uploadMissed", planner->upload.is_missed);
     }
     save_scavenging(planner, wanted, out);
     save_sizes(planner, wanted, out);
@@ -104,13 +107,13 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
         dl_json_object_end(out);
     }
     dl_json_object_end(out);
-    if (planner->is_ending) {
+    if (planner->ending.is_ending) {
         dl_json_object_begin(out, "ending");
-        dl_json_put_text(out, "outcome", op_job_phase_name(planner->outcome));
-        dl_json_put_text(out, "reason", op_reason_name(planner->outcome_reason));
-        dl_json_put_i64(out, "since", planner->ending_since_ns);
-        dl_json_put_bool(out, "askSyncers", planner->ask_syncers);
-        dl_json_put_bool(out, "atOnce", planner->at_once);
+        dl_json_put_text(out, "outcome", op_job_phase_name(planner->ending.outcome));
+        dl_json_put_text(out, "reason", op_reason_name(planner->ending.reason));
+        dl_json_put_i64(out, "since", planner->ending.since_ns);
+        dl_json_put_bool(out, "askSyncers", planner->ending.ask_syncers);
+        dl_json_put_bool(out, "atOnce", planner->ending.at_once);
         dl_json_object_end(out);
     }
 }
@@ -135,12 +138,13 @@ static void restore_slots(struct op_planner *planner, const struct op_wanted *wa
         if (slot == NULL) {
             continue;
         }
-        slot->exists = true;
-        slot->pool = kind == OP_LEARNER ? op_wanted_pool_index(wanted, dl_json_text(item, "pool", "")) : 0;
+        op_slot_move(slot, OP_SLOT_WANTED, OP_REASON_REPLACEMENT);
+        op_slot_assign(slot, kind == OP_LEARNER ? op_wanted_pool_index(wanted, dl_json_text(item, "pool", "")) : 0);
         dl_record_parse(&slot_record, item, slot);
         enum op_reason reason = read_reason(item, "givenUp");
-        slot->given_up = reason != OP_REASON_NONE;
-        slot->reason = slot->given_up ? reason : OP_REASON_REPLACEMENT;
+        if (reason != OP_REASON_NONE) {
+            op_slot_move(slot, OP_SLOT_GIVEN_UP, reason);
+        }
     }
 }
 
@@ -150,9 +154,9 @@ static void restore_ending(struct op_planner *planner, const cJSON *ending)
     for (size_t i = 0; i < DL_COUNT_OF(outcomes); i++) {
         if (strcmp(dl_json_text(ending, "outcome", ""), op_job_phase_name(outcomes[i])) == 0) {
             op_planner_end(planner, outcomes[i], read_reason(ending, "reason"));
-            planner->ending_since_ns = dl_json_ns(ending, "since");
-            planner->ask_syncers = dl_json_bool(ending, "askSyncers", false);
-            planner->at_once = dl_json_bool(ending, "atOnce", false);
+            planner->ending.since_ns = dl_json_ns(ending, "since");
+            planner->ending.ask_syncers = dl_json_bool(ending, "askSyncers", false);
+            planner->ending.at_once = dl_json_bool(ending, "atOnce", false);
         }
     }
 }
@@ -162,10 +166,10 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     const cJSON *pools = dl_json_member(saved, "scavenging"), *sizes = dl_json_member(saved, "sizes"), *node;
     planner->generation = dl_json_u64(saved, "spec", 0);
     planner->had_syncers = dl_json_bool(saved, "hadSyncers", false);
-    planner->had_remote = dl_json_bool(saved, "hadRemote", false);
+    planner->ending.had_remote = dl_json_bool(saved, "hadRemote", false);
     planner->is_suspended = dl_json_bool(saved, "suspended", false);
-    planner->is_upload_over = cJSON_HasObjectItem(saved, "uploadMissed");
-    planner->is_upload_missed = dl_json_bool(saved, "uploadMissed", false);
+    planner->upload.is_over = cJSON_HasObjectItem(saved, "uploadMissed");
+    planner->upload.is_missed = dl_json_bool(saved, "uploadMissed", false);
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
         dl_record_parse(&scavenging_record, dl_json_member(pools, wanted->pools[i].name), &planner->scavenging[i]);
         planner->scavenging[i].has_grown = planner->scavenging[i].grown_ns != 0;

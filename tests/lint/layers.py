@@ -61,6 +61,13 @@ MAY = {
 }
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
 ORDER = {
+    "operator/reconcile": [
+        "size", "plan", "plan_state", "plan_slot", "plan_changes", "plan_ending", "plan_backoff", "plan_size",
+        "plan_nodes", "plan_join", "plan_gang", "plan_supply", "plan_fallback", "plan_pools", "plan_scavenge",
+        "plan_quota", "plan_observe", "plan_shutdown", "plan_report", "plan_saved", "planner",
+        "quantity", "admission", "agent", "poll", "labels", "claim", "outage", "pod", "pod_events", "pod_start",
+        "storage_problem", "export", "syncer_set", "conditions", "problem", "guest", "failover",
+    ],
     "operator/controller": [
         "options", "context", "job", "request", "life", "cache", "turn",
         "sizing", "token", "progress", "deletion", "resize", "owned", "expose", "admission",
@@ -194,6 +201,22 @@ def foreign_link_writes(name, text):
             yield f"{name}:{number}: writes link->{match['member']}, which belongs to {' and '.join(writers)}"
 
 
+PLANNER_WRITES = [re.compile(pattern.pattern.replace("server->", rf"\b{path}")) for pattern in WRITES for path in (
+    r"(?:slot|victim)->", r"planner->(?:evaluator|\w+ers\[\w+\])\.", r"planner->(?!evaluator\b|\w+ers\b|plan\b)")]
+
+
+def foreign_planner_writes(name, text, state):
+    """Where a module of the planner writes a member that `state`, the text of plan_state.h, gives to another one."""
+    module = pathlib.Path(name).stem
+    owners = {member: owner for members, owner in re.findall(r"(.*;) +/\* (plan_\w+) \*/", state)
+              for member in re.findall(r"(\w+)[,;[]", members)}
+    for match in (match for pattern in PLANNER_WRITES for match in pattern.finditer(text)):
+        owner = owners.get(match["member"], "planner")
+        if module not in (owner, "plan_saved") and not match[0].startswith("free("):
+            number = text.count("\n", 0, match.start()) + 1
+            yield f"{name}:{number}: writes {match['member']}, which belongs to {owner}"
+
+
 def main():
     root = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ".")
     faults = []
@@ -207,6 +230,8 @@ def main():
             faults += foreign_writes(name, text)
         if room in OWNED_THROUGH:
             faults += foreign_module_writes(name, text, room)
+        if name.startswith("operator/reconcile/plan"):
+            faults += foreign_planner_writes(name, text, path.with_name("plan_state.h").read_text(encoding="utf-8"))
         if within(name, "worker/link/core"):
             faults += foreign_link_writes(name, text)
         for number, line in enumerate(text.splitlines(), 1):

@@ -153,6 +153,12 @@ expect RED "layers: a link module writes the state of another" "$here/layers.py"
 mkdir -p "$copy/owned/operator/local"
 printf '#include <stdio.h>\ns->demand->replicas = 0;\n' > "$copy/owned/operator/local/watch.c"
 expect RED "layers: a module of the supervisor writes the state of another" "$here/layers.py" "$copy/owned"
+mkdir -p "$copy/planner/operator/reconcile"
+cp operator/reconcile/plan_state.h "$copy/planner/operator/reconcile"
+echo 'slot->life.reason = 0;' > "$copy/planner/operator/reconcile/plan_slot.c"
+expect GREEN "layers: a planner module writes its own state" "$here/layers.py" "$copy/planner"
+cp "$copy/planner/operator/reconcile/"plan_{slot,pools}.c
+expect RED "layers: a planner module writes the state of another" "$here/layers.py" "$copy/planner"
 planted_import() { # planted_import MODULE STATEMENT
     rm -rf "$copy/imports" && mkdir -p "$copy/imports/worker" && cp -r worker/python "$copy/imports/worker" &&
         echo "$2" >> "$copy/imports/worker/python/diloco/$1" && "$here/python_layers.py" "$copy/imports"

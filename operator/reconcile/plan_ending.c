@@ -1,0 +1,152 @@
+/* Derives the result of a job from its syncers, its learners and its deadline (see plan_ending.h). */
+#include "operator/reconcile/plan_ending.h"
+
+#include "common/wire/wire.h"
+#include "operator/reconcile/plan_changes.h"
+#include "operator/reconcile/plan_slot.h"
+
+void op_planner_end(struct op_planner *planner, enum op_job_phase outcome, enum op_reason reason)
+{
+    if (planner->ending.is_ending) {
+        return;
+    }
+    planner->ending.is_ending = true;
+    planner->ending.outcome = outcome;
+    planner->ending.reason = reason;
+    planner->ending.since_ns = planner->now_ns;
+}
+
+static void end_by_result(struct op_planner *planner, int result)
+{
+    switch ((enum dl_stop_result)result) {
+    case DL_STOP_SUCCEEDED: op_planner_end(planner, OP_JOB_SUCCEEDED, OP_REASON_COMPLETED); return;
+    case DL_STOP_REQUESTED: op_planner_end(planner, OP_JOB_STOPPED, OP_REASON_STOP_REQUESTED); return;
+    case DL_STOP_TIMEOUT: op_planner_end(planner, OP_JOB_FAILED, OP_REASON_TIMED_OUT); return;
+    case DL_STOP_FAILED: op_planner_end(planner, OP_JOB_FAILED, OP_REASON_SYNCER_FAILED); return;
+    }
+}
+
+bool op_planner_is_last(const struct op_planner *planner)
+{
+    return planner->progress->finishing || planner->progress->succeeded;
+}
+
+/* A shard that has succeeded waits for the others, with a bound, since they have to merge what they
+ * hold once more, too. */
+static bool is_success_complete(struct op_planner *planner)
+{
+    bool all = true;
+    for (uint32_t i = 0; i < planner->wanted->shards && i < planner->syncer_count; i++) {
+        all = all && op_slot_is(&planner->syncers[i], OP_SLOT_FINISHED);
+    }
+    int64_t until_ns = planner->ending.succeeded_since_ns + planner->wanted->limits.finish_ns;
+    if (!all && planner->now_ns < until_ns) {
+        op_planner_wake(planner, until_ns);
+        return false;
+    }
+    return true;
+}
+
+static void end_by_syncers(struct op_planner *planner)
+{
+    for (uint32_t i = 0; i < planner->wanted->shards && i < planner->syncer_count; i++) {
+        const struct op_slot *slot = &planner->syncers[i];
+        if (op_slot_is(slot, OP_SLOT_GIVEN_UP)) {
+            op_planner_end(planner, OP_JOB_FAILED, slot->life.reason);
+            planner->ending.at_once = true;
+        } else if (op_slot_is(slot, OP_SLOT_FINISHED) && op_planner_is_last(planner)) {
+            if (is_success_complete(planner)) {
+                op_planner_end(planner, OP_JOB_SUCCEEDED, OP_REASON_COMPLETED);
+            }
+        } else if (op_slot_is(slot, OP_SLOT_FINISHED)) {
+            /* Somebody asked this shard to stop, so the others have to be told. */
+            op_planner_end(planner, OP_JOB_STOPPED, OP_REASON_STOP_REQUESTED);
+            planner->ending.ask_syncers = true;
+        }
+    }
+}
+
+static void end_by_learners(struct op_planner *planner)
+{
+    uint32_t existing = 0, given_up = 0;
+    enum op_reason reason = OP_REASON_NONE;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        const struct op_slot *slot = &planner->learners[i];
+        if (op_slot_is_kept(slot)) {
+            existing++;
+            given_up += op_slot_is(slot, OP_SLOT_GIVEN_UP) ? 1 : 0;
+            reason = op_slot_is(slot, OP_SLOT_GIVEN_UP) ? slot->life.reason : reason;
+        }
+    }
+    planner->ending.had_remote = planner->ending.had_remote || planner->wanted->remote_learners > 0;
+    bool goes_on = planner->ending.had_remote || (planner->wanted->is_guest && reason == OP_REASON_REFUSED);
+    if (existing > 0 && existing == given_up && !goes_on) {
+        op_planner_end(planner, OP_JOB_FAILED, reason);
+        planner->ending.at_once = true;
+    }
+}
+
+static void spread_success(struct op_planner *planner)
+{
+    const struct op_progress *progress = planner->progress;
+    bool any = progress->succeeded;
+    for (uint32_t i = 0; i < planner->wanted->shards && i < planner->syncer_count; i++) {
+        any = any || (op_slot_is(&planner->syncers[i], OP_SLOT_FINISHED) && op_planner_is_last(planner));
+    }
+    if (any && planner->ending.succeeded_since_ns == 0) {
+        planner->ending.succeeded_since_ns = planner->now_ns;
+    }
+    if (progress->succeeded && progress->result < 0 && !planner->ending.ask_syncers) {
+        struct op_slot everyone = {.kind = OP_SYNCER};
+        op_planner_add(planner, OP_FINISH_JOB, &everyone, 0, OP_REASON_COMPLETED);
+    }
+}
+
+void op_planner_decide_end(struct op_planner *planner)
+{
+    const struct op_wanted *wanted = planner->wanted;
+    spread_success(planner);
+    if (planner->progress->result >= 0) {
+        /* The token budget may have been reached while the request to stop was on its way: then the
+         * job has succeeded. */
+        if (planner->ending.is_ending && planner->ending.outcome == OP_JOB_STOPPED &&
+            planner->progress->result == DL_STOP_SUCCEEDED) {
+            planner->ending.outcome = OP_JOB_SUCCEEDED;
+            planner->ending.reason = OP_REASON_COMPLETED;
+        }
+        end_by_result(planner, planner->progress->result);
+    }
+    if (!planner->ending.is_ending && wanted->wish != OP_WISH_NONE) {
+        op_planner_end(planner, OP_JOB_STOPPED, OP_REASON_STOP_REQUESTED);
+        planner->ending.ask_syncers = true;
+    }
+    if (!planner->ending.is_ending && wanted->deadline_ns > 0) {
+        int64_t until_ns = planner->started_ns + wanted->deadline_ns;
+        if (planner->now_ns >= until_ns) {
+            op_planner_end(planner, OP_JOB_FAILED, OP_REASON_DEADLINE_EXCEEDED);
+            planner->ending.ask_syncers = true;
+        } else {
+            op_planner_wake(planner, until_ns);
+        }
+    }
+    if (!planner->ending.is_ending) {
+        end_by_syncers(planner);
+    }
+    if (!planner->ending.is_ending && !planner->progress->finishing) {
+        end_by_learners(planner);
+    }
+}
+
+void op_planner_complete_end(struct op_planner *planner)
+{
+    planner->ending.is_over = true;
+    const struct op_slot *evaluator = &planner->evaluator;
+    bool has_failed =
+        op_slot_is(evaluator, OP_SLOT_GIVEN_UP) || (evaluator->life.incarnation > 0 && evaluator->seen.last_code != 0);
+    bool is_needed = planner->wanted->evaluator && !planner->wanted->evaluator_is_optional;
+    if (planner->ending.outcome == OP_JOB_SUCCEEDED && is_needed && has_failed) {
+        bool was_killed = planner->wanted->wish == OP_WISH_KILL; /* By whoever wanted that: going on exports them. */
+        planner->ending.outcome = was_killed ? OP_JOB_STOPPED : OP_JOB_FAILED;
+        planner->ending.reason = was_killed ? OP_REASON_STOP_REQUESTED : OP_REASON_EVALUATOR_FAILED;
+    }
+}

@@ -1,0 +1,15 @@
+/* Decides when a job ends, and with what result. plan_shutdown.h then takes it down. */
+#ifndef OP_RECONCILE_PLAN_ENDING_H
+#define OP_RECONCILE_PLAN_ENDING_H
+
+#include "operator/reconcile/plan_state.h"
+
+/* Begins the end of the job, unless it has begun. */
+void op_planner_end(struct op_planner *planner, enum op_job_phase outcome, enum op_reason reason);
+void op_planner_decide_end(struct op_planner *planner);
+/* Makes the result final. Call once every instance is gone. */
+void op_planner_complete_end(struct op_planner *planner);
+/* Whether the token budget is reached: running instances finish, no others are started. */
+bool op_planner_is_last(const struct op_planner *planner);
+
+#endif

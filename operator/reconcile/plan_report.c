@@ -1,0 +1,101 @@
+/* Counts the instances of a job by state, and words its phase (see plan_report.h). */
+#include "operator/reconcile/plan_report.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "common/mem.h"
+#include "operator/reconcile/plan_join.h"
+#include "operator/reconcile/plan_size.h"
+#include "operator/reconcile/plan_slot.h"
+
+static void count_learners(const struct op_planner *planner, struct op_plan *plan)
+{
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        const struct op_slot *slot = &planner->learners[i];
+        if (op_slot_is(slot, OP_SLOT_FREE)) {
+            continue;
+        }
+        const struct op_instance *current = slot->seen.current;
+        bool is_down = current == NULL || current->state != OP_RUNNING;
+        plan->crash_looping += is_down && slot->backoff.crashes > 1 && !op_slot_is(slot, OP_SLOT_GIVEN_UP) ? 1 : 0;
+        if (current == NULL) {
+            if (op_slot_is(slot, OP_SLOT_GIVEN_UP)) {
+                plan->given_up++;
+                plan->given_up_id = slot->id;
+                plan->given_up_reason = slot->life.reason;
+            }
+            plan->starting += op_slot_is_expected(slot) ? 1 : 0;
+            plan->waiting += !op_slot_is(slot, OP_SLOT_GIVEN_UP) && !op_slot_is_expected(slot) ? 1 : 0;
+            continue;
+        }
+        struct op_plan_pool *pool = &plan->pools[DL_MIN(slot->life.pool, (uint32_t)DL_SPEC_POOLS_MAX - 1)];
+        uint32_t running = current->state == OP_RUNNING ? 1 : 0, connected = running && current->connected ? 1 : 0;
+        plan->running += running;
+        plan->connected += connected;
+        pool->running += running;
+        pool->connected += connected;
+        pool->size += running ? current->size : 0;
+        pool->shrunk += running && op_slot_is_shrunk(planner->wanted, slot) ? 1 : 0;
+        plan->starting += current->state == OP_PENDING || current->state == OP_STARTING ? 1 : 0;
+        plan->terminating += current->state == OP_TERMINATING ? 1 : 0;
+    }
+    for (uint32_t i = 0; i < planner->wanted->shards && i < planner->syncer_count; i++) {
+        const struct op_instance *current = planner->syncers[i].seen.current;
+        plan->syncers_ready += current != NULL && current->state == OP_RUNNING && current->ready ? 1 : 0;
+    }
+}
+
+static void describe_learners(const struct op_wanted *wanted, struct op_plan *plan)
+{
+    uint32_t shrunk = 0;
+    for (uint32_t i = 0; i < DL_SPEC_POOLS_MAX; i++) {
+        shrunk += plan->pools[i].shrunk;
+    }
+    int used =
+        snprintf(plan->message, sizeof plan->message, "%u/%u learners connected", plan->connected, plan->desired);
+    if (shrunk > 0) {
+        snprintf(plan->message + used, sizeof plan->message - (size_t)used, ", %u below full size", shrunk);
+    }
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        size_t length = strlen(plan->message);
+        if (plan->pools[i].lent > 0) {
+            snprintf(plan->message + length, sizeof plan->message - length, ", %u in pool %s in place of %s",
+                     plan->pools[i].lent, wanted->pools[wanted->pools[i].fallback_pool].name, wanted->pools[i].name);
+        }
+    }
+}
+
+void op_planner_report(struct op_planner *planner, struct op_plan *plan)
+{
+    count_learners(planner, plan);
+    op_planner_report_exits(planner, plan);
+    planner->had_syncers = planner->had_syncers || plan->syncers_ready >= planner->wanted->shards;
+    if (planner->ending.is_over || planner->ending.is_ending) {
+        plan->phase = planner->ending.is_over ? planner->ending.outcome : OP_JOB_FINISHING;
+        plan->reason = planner->ending.reason;
+        snprintf(plan->message, sizeof plan->message, "%s", op_reason_name(planner->ending.reason));
+    } else if (planner->wanted->suspend) {
+        uint32_t up = op_slots_up(planner->learners, planner->learner_count) +
+                      (planner->wanted->keeps_syncers ? 0 : op_slots_up(planner->syncers, planner->syncer_count)) +
+                      (op_slot_is_up(&planner->evaluator) ? 1 : 0);
+        plan->phase = up > 0 ? OP_JOB_SUSPENDING : OP_JOB_SUSPENDED;
+        plan->reason = OP_REASON_SUSPENDED;
+        snprintf(plan->message, sizeof plan->message, "%s",
+                 planner->wanted->keeps_syncers    ? "learners are paused"
+                 : planner->wanted->holds_learners ? "waiting until a syncer has stored the learners' weights"
+                 : planner->wanted->holds_work     ? "waiting until the syncers have merged the learners' work"
+                 : plan->is_uploading              ? "uploading the last checkpoint"
+                 : planner->upload.is_missed       ? "suspended, but " DL_UPLOAD_MISSED ", so keep the volumes"
+                                                   : "suspended as asked");
+    } else if (plan->syncers_ready < planner->wanted->shards) {
+        plan->phase = plan->running > 0 && planner->had_syncers ? OP_JOB_RUNNING : OP_JOB_PENDING;
+        plan->reason = OP_REASON_WAITING;
+        snprintf(plan->message, sizeof plan->message, "%u/%u syncers ready", plan->syncers_ready,
+                 planner->wanted->shards);
+    } else {
+        plan->phase = OP_JOB_RUNNING;
+        plan->reason = plan->connected < plan->desired ? OP_REASON_WAITING : OP_REASON_NONE;
+        describe_learners(planner->wanted, plan);
+    }
+}

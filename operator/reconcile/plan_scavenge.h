@@ -1,0 +1,13 @@
+/* Decides how many learners a pool has beyond its replicas. */
+#ifndef OP_RECONCILE_PLAN_SCAVENGE_H
+#define OP_RECONCILE_PLAN_SCAVENGE_H
+
+#include "operator/reconcile/plan_state.h"
+
+/* A learner that an earlier planner started has appeared in this pool. */
+void op_scavenge_on_adopted(struct op_planner *planner, uint32_t pool);
+/* Nodes were added or freed, which ends every backoff. */
+void op_scavenge_on_capacity(struct op_planner *planner);
+void op_planner_scavenge(struct op_planner *planner);
+
+#endif

@@ -1,0 +1,167 @@
+/* What the planner remembers between two calls. Any of its modules may read all of it, but only the module named
+ * beside a member writes that member; tests/lint/layers.py checks this. plan_saved.c may restore any of them. */
+#ifndef OP_RECONCILE_PLAN_STATE_H
+#define OP_RECONCILE_PLAN_STATE_H
+
+#include "operator/reconcile/plan.h"
+
+/* What is to become of a slot. plan_slot.c has the allowed transitions. */
+enum op_slot_state {
+    OP_SLOT_FREE,
+    OP_SLOT_WANTED,   /* Its instance runs, or is started after a backoff. */
+    OP_SLOT_GIVEN_UP, /* It keeps its place, but is not started again. */
+    OP_SLOT_FINISHED, /* Its instance has done its work. */
+    OP_SLOT_LEAVING,  /* It was chosen to go, and is asked to stop until it is gone. */
+    OP_SLOT_STATE_COUNT
+};
+
+enum op_visibility {
+    OP_UNSEEN,
+    OP_EXPECTED, /* The instance was started and has not been observed yet. */
+    OP_SEEN,
+};
+
+struct op_slot_life {
+    enum op_slot_state state;
+    enum op_reason reason; /* Why it was given up, or why the next start is made. */
+    uint32_t pool;
+    uint64_t incarnation; /* The newest one that was started; 0: none yet. The members below describe it. */
+    uint64_t counted;     /* Ends up to this incarnation have been dealt with. */
+    enum op_visibility visibility;
+    int64_t expected_since_ns, started_ns;
+    bool was_started_here; /* This planner has started it. */
+    bool is_new;           /* Learners: it has also never been connected. */
+};
+
+struct op_slot_seen {
+    /* These two are valid during one call of the planner. */
+    const struct op_instance *current; /* The instance of the newest incarnation, if it is alive. */
+    uint32_t alive;    /* Observed instances of any incarnation that are pending, starting, running or terminating. */
+    uint32_t restarts; /* Restarts in place of the newest incarnation that have been dealt with. */
+    int last_code;     /* Exit code of the last end; -1 for a disruption. */
+};
+
+struct op_slot_backoff {
+    int64_t next_start_ns;
+    uint32_t crashes, short_lives; /* In a row. */
+    uint32_t failed_starts;        /* As in op_planner_failed_starts. */
+    bool is_watched; /* Its health is judged by its steps, since a learner that hangs or loads also runs. */
+    uint64_t step;
+    int64_t stepping_since_ns; /* When `step` first rose after the last end; 0: it has not. */
+};
+
+struct op_slot_join {
+    bool has_joined;                          /* The syncers have listed the newest incarnation. */
+    int64_t absent_since_ns, exited_since_ns; /* Since when it has run, or been over, without that; 0: it has not. */
+    uint32_t absent_exits, absent_restarts;   /* Incarnations in a row that ended, or were stopped, without it. */
+};
+
+struct op_slot_placement {
+    bool takes_any_node;  /* It found no room outside the avoided nodes, so its next start excludes none. */
+    bool needs_new_node;  /* As in op_change, for its next start. */
+    bool needed_new_node; /* The same for the newest incarnation. */
+};
+
+struct op_slot_gang {
+    /* All of the newest pods have been observed, or some are gone already: one that is missing will not appear. */
+    bool is_whole;
+    int64_t half_since_ns; /* Since when some of its pods have room and others find none; 0: they do not. */
+    uint32_t withdrawals;  /* Times in a row that it was taken back for that. */
+};
+
+struct op_slot_size {
+    struct op_sizing sizing;
+    uint32_t room;           /* The room for its next start on a cluster; 0: unknown. */
+    uint32_t spares;         /* Spare pods that it should have. */
+    int64_t moving_until_ns; /* Until then at most, it is on its way back to its nodes. */
+    int64_t kept_until_ns;   /* Until then at most, the pods of the newest incarnation wait for the next one. */
+    bool keeps_pods;
+};
+
+/* A slot has room for one instance at a time: one shard's syncer, one learner id, or the evaluator. */
+struct op_slot {
+    enum op_kind kind;
+    uint32_t id;
+    struct op_slot_life life;           /* plan_slot */
+    struct op_slot_seen seen;           /* plan_observe */
+    struct op_slot_backoff backoff;     /* plan_backoff */
+    struct op_slot_join join;           /* plan_join */
+    struct op_slot_placement placement; /* plan_nodes */
+    struct op_slot_gang gang;           /* plan_gang */
+    struct op_slot_size size;           /* plan_size */
+};
+
+struct op_scavenging {
+    uint32_t extra; /* Learners beyond the pool's replicas. */
+    int64_t grown_ns, backoff_until_ns;
+    uint32_t step;     /* Learners that the last growth added; 0: it has failed, or there was none. */
+    uint32_t failures; /* In a row. */
+    bool has_grown;
+    bool last_failed;
+    bool is_autoscaled; /* An autoscaler has answered one of its pods. */
+    bool has_adopted;   /* A learner that an earlier planner started has appeared, and `extra` may not cover it. */
+};
+
+struct op_fallback {
+    uint32_t lent;    /* Replicas that have a substitute in the fallback pool. */
+    uint32_t doubled; /* So many of those are also asked for in their own pool. */
+};
+
+struct op_suspect_node {
+    char name[OP_NODE_NAME_MAX];
+    uint32_t crashes;
+    int64_t last_crash_ns;
+};
+
+struct op_quota {
+    int64_t withdrawn_ns; /* When the last instance that gave its quota to a syncer was gone. */
+    bool is_withdrawing;  /* Some instance was still leaving at the previous call. */
+};
+
+struct op_ending {
+    bool is_ending, is_over;
+    enum op_job_phase outcome;
+    enum op_reason reason;
+    int64_t since_ns;
+    bool ask_syncers;           /* The planner has to tell the syncers that the job ends. */
+    bool at_once;               /* There is nothing to wait for: everyone is asked to stop now. */
+    int64_t succeeded_since_ns; /* When a shard was first seen to have succeeded; 0: not yet. */
+    bool had_remote;            /* Invited learners have joined. They may be cut off now and return later. */
+};
+
+struct op_upload {
+    int64_t since_ns; /* Since when the syncers are kept for their last upload; 0: they are not. */
+    bool is_over;     /* The syncers of a suspended job were let go. */
+    bool is_missed;   /* The bucket then lacked their last checkpoint. */
+};
+
+struct op_planner {
+    /* The slots grow with what is wanted and seen. */
+    uint32_t syncer_count, learner_count; /* plan_slot */
+    struct op_slot *syncers, *learners;   /* plan_slot */
+    struct op_slot evaluator;             /* plan_slot */
+    /* There is room for OP_SUSPECT_NODES_MAX suspects, allocated at the first crash. */
+    uint32_t suspect_count;                                /* plan_nodes */
+    struct op_suspect_node *suspects;                      /* plan_nodes */
+    struct op_scavenging scavenging[DL_SPEC_POOLS_MAX];    /* plan_scavenge */
+    struct op_fallback fallbacks[DL_SPEC_POOLS_MAX];       /* plan_fallback */
+    struct op_size_record size_records[DL_SPEC_POOLS_MAX]; /* plan_size */
+    struct op_quota quota;                                 /* plan_quota */
+    struct op_ending ending;                               /* plan_ending */
+    struct op_upload upload;                               /* plan_shutdown */
+    /* All syncers were ready once: learners that run train on without them. */
+    bool had_syncers; /* plan_report */
+
+    /* planner.c writes the rest. */
+    bool is_started;
+    bool is_suspended; /* The job is suspended, so every end is wanted. */
+    int64_t started_ns;
+    uint64_t generation, capacity_changes;
+    /* These are valid during one call of the planner. */
+    const struct op_wanted *wanted;
+    const struct op_progress *progress;
+    int64_t now_ns;
+    struct op_plan *plan;
+};
+
+#endif
