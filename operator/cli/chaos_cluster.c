@@ -155,6 +155,10 @@ static enum dl_rc bear_with(struct disturber *d, enum dl_rc rc)
 static enum dl_rc follow(struct disturber *d, int signals, struct dl_err *err)
 {
     enum dl_rc rc = bear_with(d, watch(d, err));
+    if (rc == DL_OK && d->view->is_over) {
+        return dl_err_set(err, DL_EINVAL, "job %s is %s, so it has no pods to disturb: see `diloco status`",
+                          d->view->job, d->view->phase);
+    }
     while (rc == DL_OK && !d->view->is_over) {
         const struct op_chaos_action *action = op_chaos_take(&d->plan, NAN, seconds_of(d));
         rc = action != NULL ? bear_with(d, disturb(d, action, err)) : DL_OK;

@@ -12,6 +12,7 @@
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "common/text/quote.h"
+#include "operator/cli/phase.h"
 #include "operator/controller/controller.h"
 #include "operator/kube/api.h"
 #include "operator/kube/events.h"
@@ -250,8 +251,9 @@ enum dl_rc op_cluster_secret(struct op_cluster *cluster, char out[DL_SECRET_BYTE
     }
     op_owned_name(OP_OWNED_TOKEN, cluster->job,
                   dl_json_text(cJSON_GetObjectItemCaseSensitive(job, "metadata"), "uid", ""), name);
+    rc = op_phase_require_home(job, err);
     cJSON_Delete(job);
-    rc = op_cluster_get(cluster, &op_res_secrets, name, &secret, err);
+    rc = rc == DL_OK ? op_cluster_get(cluster, &op_res_secrets, name, &secret, err) : rc;
     if (rc != DL_OK) {
         return rc == DL_ENOTFOUND
                    ? dl_err_set(err, rc, "job %s has no secret yet: it has never run, or no operator is running",
@@ -375,6 +377,37 @@ static void ask_shards(struct op_cluster *cluster, uint32_t shards, const char *
     ask_pods(cluster, &question, answers);
 }
 
+/* DL_OK: the job's syncers should be up, now or soon. */
+static enum dl_rc expect_syncers(struct op_cluster *cluster, struct dl_err *err)
+{
+    DL_AUTO_JSON cJSON *job = NULL;
+    enum dl_rc rc = op_cluster_job(cluster, &job, err);
+    return rc == DL_OK ? op_phase_require_syncers(job, err) : rc;
+}
+
+/* Replaces the API server's error for a pod that is missing or shutting down with what the job's status says. */
+static enum dl_rc explain_silence(struct op_cluster *cluster, uint32_t shard, const struct answer *answer,
+                                  struct dl_err *err)
+{
+    DL_AUTO_JSON cJSON *job = NULL;
+    bool is_absent = answer->rc == DL_ENOTFOUND || answer->rc == DL_EINVAL;
+    enum dl_rc rc = answer->is_from_pod || answer->rc == DL_EDENIED ? DL_AGAIN : op_cluster_job(cluster, &job, err);
+    if (rc != DL_ENOTFOUND &&
+        (rc != DL_OK || !(is_absent || op_phase_is_at_rest(job) || op_phase_is(job, "Finishing")))) {
+        *err = answer->err;
+        return dl_err_wrap(err, "syncer %u of job %s", shard, cluster->job);
+    }
+    rc = rc == DL_OK ? op_phase_require_syncers(job, err) : rc;
+    if (rc != DL_OK) {
+        return rc;
+    }
+    return dl_err_set(
+        err, DL_EINVAL,
+        "syncer %u of job %s is not running (%s: %.200s); try again later, or see `kubectl describe ddj %s`", shard,
+        cluster->job, op_phase_of(job),
+        dl_json_text(dl_json_member(job, "status"), "message", "no operator has taken it"), cluster->job);
+}
+
 static enum dl_rc ask_syncer(struct op_cluster *cluster, struct question question, char **text, struct dl_err *err)
 {
     struct answer answer = {.rc = DL_AGAIN};
@@ -384,8 +417,7 @@ static enum dl_rc ask_syncer(struct op_cluster *cluster, struct question questio
                           question.first_shard, cluster->job);
     }
     if (answer.rc != DL_OK) {
-        *err = answer.err;
-        return dl_err_wrap(err, "syncer %u of job %s", question.first_shard, cluster->job);
+        return explain_silence(cluster, question.first_shard, &answer, err);
     }
     *text = answer.text;
     return DL_OK;
@@ -400,17 +432,6 @@ enum dl_rc op_cluster_ask_shard(struct op_cluster *cluster, uint32_t shard, cons
                                 struct dl_err *err)
 {
     return ask_syncer(cluster, to_syncers(shard, 1, page), text, err);
-}
-
-/* DL_OK: the job's syncers should be up, now or soon. */
-static enum dl_rc expect_syncers(struct op_cluster *cluster, struct dl_err *err)
-{
-    DL_AUTO_JSON cJSON *job = NULL;
-    enum dl_rc rc = op_cluster_job(cluster, &job, err);
-    const char *phase = dl_json_text(dl_json_member(job, "status"), "phase", "");
-    return op_cluster_is_over(phase) || strcmp(phase, "Suspended") == 0
-               ? dl_err_set(err, DL_EINVAL, "job %s is %s, so its syncers are not running", cluster->job, phase)
-               : rc;
 }
 
 enum dl_rc op_cluster_await_shard(struct op_cluster *cluster, uint32_t shard, const char *page, char **text,
@@ -428,7 +449,7 @@ enum dl_rc op_cluster_await_shard(struct op_cluster *cluster, uint32_t shard, co
             return err->rc;
         }
         if (!has_told) {
-            fprintf(stderr, "waiting for %s\n", unheard.text);
+            fprintf(stderr, "waiting for the syncers: %s\n", unheard.text);
         }
         usleep(START_POLL_US);
     }
@@ -485,8 +506,8 @@ enum dl_rc op_cluster_ban(struct op_cluster *cluster, bool is_evaluator, uint32_
     ask_shards(cluster, shards, page, answers);
     for (uint32_t i = 0; i < shards; i++) {
         if (answers[i].rc != DL_OK && rc == DL_OK) {
-            *err = answers[i].err;
-            rc = dl_err_wrap(err, "syncer %u of job %s, which has not banned it (try again)", i, cluster->job);
+            explain_silence(cluster, i, &answers[i], err);
+            rc = dl_err_wrap(err, "the ban is incomplete");
         }
         free(answers[i].text);
     }
@@ -515,8 +536,9 @@ enum dl_rc op_cluster_command(struct op_cluster *cluster, uint32_t shard, struct
     rc = cluster->health_route == ROUTE_UNKNOWN ? op_cluster_ask_shard(cluster, shard, "healthz", &health, err) : DL_OK;
     rc = rc == DL_OK ? ask_syncer(cluster, question, &text, err) : rc;
     if (rc != DL_OK) {
-        return rc == DL_EUNSUPPORTED || rc == DL_EDENIED ? rc : dl_err_wrap(err, "the job must be running");
+        return rc;
     }
+    assert(text != NULL);
     char *body = NULL;
     unsigned long status = strtoul(text, &body, 10);
     body += strspn(body, " ");
@@ -595,7 +617,9 @@ enum dl_rc op_cluster_read(struct op_cluster *cluster, struct op_view *view, str
     if (rc == DL_OK && combined.shards_heard > 0) {
         rc = op_view_from_status(view, &combined, err);
     } else if (rc == DL_OK) {
-        rc = view_of_object(job, answers[0].err.text, view, err);
+        rc = view_of_object(
+            job, answers[0].rc == DL_ENOTFOUND || answers[0].rc == DL_EINVAL ? "none is running" : answers[0].err.text,
+            view, err);
     }
     snprintf(view->job, sizeof view->job, "%s", cluster->job);
     for (uint32_t i = 0; answers != NULL && i < shards; i++) {
@@ -608,31 +632,34 @@ enum dl_rc op_cluster_read(struct op_cluster *cluster, struct op_view *view, str
 
 /* --- pods --- */
 
-static enum dl_rc list_pods(struct op_cluster *cluster, struct answer *answer, struct dl_err *err)
+enum dl_rc op_cluster_list(struct op_cluster *cluster, const struct op_resource *resource, char **text,
+                           struct dl_err *err)
 {
+    struct answer answer = {.rc = DL_AGAIN};
     struct op_path path;
     char selector[DL_SPEC_NAME_MAX + 32];
     uint64_t id = 0;
-    struct op_request request = {.method = "GET", .done = on_answer, .context = answer};
+    struct op_request request = {.method = "GET", .done = on_answer, .context = &answer};
     snprintf(selector, sizeof selector, OP_LABEL_JOB "=%s", cluster->job);
     op_path_init(&path);
-    op_path_collection(&path, &op_res_pods, cluster->namespace);
-    op_path_query(&path, "labelSelector", selector);
+    op_path_collection(&path, resource, cluster->namespace);
+    op_path_query(&path, "labelSelector", resource == &op_res_pods ? selector : NULL);
     enum dl_rc rc = op_path_text(&path, &request.path, err);
     rc = rc == DL_OK ? op_client_send(cluster->client, &request, &id, err) : rc;
     op_path_release(&path);
-    return settle(cluster, rc, answer, &id, err);
+    rc = settle(cluster, rc, &answer, &id, err);
+    *text = answer.text;
+    return rc;
 }
 
 enum dl_rc op_cluster_pods(struct op_cluster *cluster, struct op_cluster_pod **out, uint32_t *count, struct dl_err *err)
 {
-    struct answer answer = {.rc = DL_AGAIN};
+    DL_AUTO_FREE char *text = NULL;
     cJSON *tree = NULL;
     *out = NULL;
     *count = 0;
-    enum dl_rc rc = list_pods(cluster, &answer, err);
-    rc = rc == DL_OK ? dl_json_parse(answer.text, answer.size, &tree, err) : rc;
-    free(answer.text);
+    enum dl_rc rc = op_cluster_list(cluster, &op_res_pods, &text, err);
+    rc = rc == DL_OK ? dl_json_parse(text, strlen(text), &tree, err) : rc;
     const cJSON *items = cJSON_GetObjectItemCaseSensitive(tree, "items"), *item;
     int size = cJSON_GetArraySize(items);
     if (rc == DL_OK && size > 0) {
@@ -673,6 +700,12 @@ enum dl_rc op_cluster_delete_pod(struct op_cluster *cluster, const struct op_clu
 enum dl_rc op_cluster_end_pod(struct op_cluster *cluster, const char *name, struct dl_err *err)
 {
     return delete_object(cluster, &op_res_pods, name, NULL, err);
+}
+
+enum dl_rc op_cluster_delete(struct op_cluster *cluster, const struct op_resource *resource, const char *name,
+                             struct dl_err *err)
+{
+    return delete_object(cluster, resource, name, NULL, err);
 }
 
 enum dl_rc op_cluster_delete_job(struct op_cluster *cluster, const char *uid, struct dl_err *err)

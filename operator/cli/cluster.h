@@ -69,6 +69,11 @@ DL_MUST_CHECK enum dl_rc op_cluster_get(struct op_cluster *cluster, const struct
 /* The same as text: a tree of dl_json_parse cannot be written again. */
 DL_MUST_CHECK enum dl_rc op_cluster_get_text(struct op_cluster *cluster, const struct op_resource *resource,
                                              const char *name, char **out, struct dl_err *err);
+/* Lists the namespace's objects of a kind, but of its pods only the job's. The caller frees the JSON. */
+DL_MUST_CHECK enum dl_rc op_cluster_list(struct op_cluster *cluster, const struct op_resource *resource, char **text,
+                                         struct dl_err *err);
+DL_MUST_CHECK enum dl_rc op_cluster_delete(struct op_cluster *cluster, const struct op_resource *resource,
+                                           const char *name, struct dl_err *err);
 /* Changes the job by a JSON merge patch. */
 DL_MUST_CHECK enum dl_rc op_cluster_patch_job(struct op_cluster *cluster, const char *patch, struct dl_err *err);
 DL_MUST_CHECK enum dl_rc op_cluster_delete_job(struct op_cluster *cluster, const char *uid, struct dl_err *err);

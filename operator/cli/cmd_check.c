@@ -345,6 +345,8 @@ int op_cmd_check(int argc, char **argv)
         op_cli_print_warnings(&warnings);
     }
     if (rc == DL_OK && arguments.is_for_cluster) {
+        DL_AUTO_JSON cJSON *written = cJSON_Parse(document.data);
+        op_manifests_warn(written, stderr);
         rc = program != NULL ? check_submission(spec, &document, program, &err) : op_render_check(spec, &err);
     } else if (rc == DL_OK) {
         rc = program != NULL ? check_trainer_here(spec, program, &err) : check_here(spec, &err);

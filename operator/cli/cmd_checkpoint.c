@@ -12,9 +12,9 @@
 #include "common/text/json.h"
 #include "common/text/url.h"
 #include "operator/cli/cli.h"
+#include "operator/cli/cluster_checkpoints.h"
 #include "operator/cli/download.h"
 #include "operator/cli/options.h"
-#include "operator/cli/rollback.h"
 #include "operator/run/checkpoints.h"
 #include "operator/run/exporter.h"
 #include "operator/run/rundir.h"
@@ -34,7 +34,7 @@ static const char checkpoint_help[] =
     "pods/portforward.\n"
     "\n"
     "  --name NAME   name the new checkpoint\n"
-    "  --list        list the checkpoints, newest first; also works after a local run has ended\n"
+    "  --list        list the checkpoints; without running syncers, this needs the permissions of `export`\n"
     "  --remove ID   remove a checkpoint, by id or name, while the run is active\n"
     "\n" OP_CLUSTER_HELP;
 static const char export_help[] =
@@ -237,7 +237,8 @@ static int checkpoint_in_cluster(const struct arguments *arguments, const char *
     target.shards = op_cluster_shards(object);
     cJSON_Delete(object);
     if (rc == DL_OK) {
-        rc = arguments->is_list ? op_rollback_list(target.cluster, &err) : make_or_drop(&target, arguments, &err);
+        rc = arguments->is_list ? op_cluster_checkpoints_print(target.cluster, &err)
+                                : make_or_drop(&target, arguments, &err);
     }
     op_cluster_close(target.cluster);
     return rc == DL_OK ? DL_EXIT_OK : op_cli_fail("checkpoint", &err);

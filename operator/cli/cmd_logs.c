@@ -9,11 +9,12 @@
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "operator/cli/cli.h"
+#include "operator/cli/job_folder.h"
 #include "operator/cli/options.h"
+#include "operator/cli/phase.h"
 #include "operator/cli/pod_log.h"
 #include "operator/cli/saved_logs.h"
 #include "operator/run/control.h"
-#include "operator/run/preflight.h"
 
 #define FILE_POLL_US 250000
 #define POD_POLL_US 1000000
@@ -122,21 +123,31 @@ static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wan
     return rc == DL_ENOTFOUND || rc == DL_EINVAL ? DL_AGAIN : rc; /* The pod is gone, or its container is restarting. */
 }
 
+static enum dl_rc print_saved(const cJSON *job, const char *folder, const struct wanted *wanted, struct dl_err *err)
+{
+    enum dl_rc rc = follow_run(folder, wanted, err);
+    if (!op_saved_logs_reach(folder, dl_json_text(dl_json_member(job, "status"), "completionTime", ""))) {
+        fprintf(stderr,
+                "warning: this is the copy in %s, which ends where `diloco submit` detached. The job is now %s and its "
+                "pods are gone; `diloco status` says why\n",
+                folder, op_phase_of(job));
+    }
+    return rc;
+}
+
 static enum dl_rc follow_job(struct op_cluster *cluster, const struct wanted *wanted, struct dl_err *err)
 {
     struct stream stream = {.pod_uid = ""};
     int64_t heard_ns = dl_now_ns();
     for (bool is_first = true;; is_first = false, usleep(POD_POLL_US)) {
-        cJSON *job = NULL;
+        DL_AUTO_JSON cJSON *job = NULL;
         enum dl_rc rc = op_cluster_job(cluster, &job, err);
-        bool is_over = op_cluster_is_over(dl_json_text(cJSON_GetObjectItemCaseSensitive(job, "status"), "phase", ""));
-        const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(job, "metadata");
-        char folder[OP_PATH_MAX];
-        snprintf(folder, sizeof folder, OP_RUNS_FOLDER "/%s", dl_json_text(metadata, "name", ""));
-        bool is_saved = is_first && is_over && op_saved_logs_are_of(folder, dl_json_text(metadata, "uid", ""));
-        cJSON_Delete(job);
-        if (is_saved) {
-            return follow_run(folder, wanted, err);
+        bool is_over = op_cluster_is_over(op_phase_of(job));
+        bool may_be_saved = is_first && (is_over || (op_phase_is_at_rest(job) && !wanted->follows));
+        char folder[OP_JOB_FOLDER_MAX];
+        if (may_be_saved && op_saved_logs_are_of(op_job_folder(job, folder),
+                                                 dl_json_text(dl_json_member(job, "metadata"), "uid", ""))) {
+            return print_saved(job, folder, wanted, err);
         }
         if (rc == DL_ENOTFOUND && !is_first) {
             return DL_OK;
@@ -153,11 +164,13 @@ static enum dl_rc follow_job(struct op_cluster *cluster, const struct wanted *wa
         if (is_over || !wanted->follows) {
             return rc == DL_OK || (wanted->follows && stream.pod_uid[0] != 0)
                        ? DL_OK
-                       : dl_err_set(err, DL_ENOTFOUND, "learner %u has no pod with a log%s", wanted->learner,
-                                    is_over ? ", because the job has ended (see kubectl describe ddj)" : "");
+                       : dl_err_set(err, DL_ENOTFOUND,
+                                    "learner %u has no pod with a log, and the job is %s: `diloco status` says why, "
+                                    "and `diloco submit` saves the output while it is attached",
+                                    wanted->learner, op_phase_of(job));
         }
         if (rc == DL_AGAIN && is_first) {
-            fprintf(stderr, "waiting for learner %u to start\n", wanted->learner);
+            fprintf(stderr, "waiting for learner %u to start; the job is %s\n", wanted->learner, op_phase_of(job));
         }
     }
 }

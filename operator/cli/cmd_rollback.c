@@ -6,6 +6,7 @@
 #include "common/exit_codes.h"
 #include "common/text/quote.h"
 #include "operator/cli/cli.h"
+#include "operator/cli/cluster_checkpoints.h"
 #include "operator/cli/options.h"
 #include "operator/cli/rollback.h"
 
@@ -16,8 +17,9 @@ static const char rollback_help[] =
     "it again. You need permission to patch the job, to get its StatefulSet and pods/log, and to get, create and\n"
     "delete pods. For a local run, use: diloco run --resume RUN --checkpoint ID\n"
     "\n"
-    "  --checkpoint ID   id or name (default: `good`, the newest checkpoint with a low validation loss)\n"
-    "  --list            list the checkpoints of a running job\n"
+    "  --checkpoint ID   id or name (default: `good`, the newest checkpoint with a low validation loss, or\n"
+    "                    without evaluations the last one after which the training loss stayed normal)\n"
+    "  --list            list the checkpoints\n"
     "\n" OP_CLUSTER_HELP;
 
 /* Says what a failure has left behind, and what to type next. */
@@ -72,7 +74,7 @@ int op_cmd_rollback(int argc, char **argv)
                                    .wait_ns = OP_ROLLBACK_WAIT_NS};
     enum dl_rc rc = op_cluster_open_at(&place, job, &cluster, &err);
     if (rc == DL_OK) {
-        rc = is_list ? op_rollback_list(cluster, &err) : op_rollback_run(cluster, &rollback, &err);
+        rc = is_list ? op_cluster_checkpoints_print(cluster, &err) : op_rollback_run(cluster, &rollback, &err);
     }
     op_cluster_close(cluster);
     if (rc == DL_OK) {

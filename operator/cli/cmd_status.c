@@ -8,10 +8,12 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/text/quantity.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/cluster.h"
 #include "operator/cli/follow.h"
 #include "operator/cli/options.h"
+#include "operator/cli/phase.h"
 #include "operator/run/control.h"
 #include "operator/run/poller.h"
 #include "operator/run/preflight.h"
@@ -247,6 +249,11 @@ int op_cmd_status(int argc, char **argv)
         DL_AUTO_FREE char *text = op_view_to_json(view);
         puts(text != NULL ? text : "{}");
     } else if (rc == DL_OK) {
+        DL_AUTO_JSON cJSON *job = NULL;
+        if (!view->status.audit.known && source.cluster != NULL &&
+            op_cluster_job(source.cluster, &job, &err) == DL_OK) {
+            op_follow_read_audit(dl_json_member(dl_json_member(job, "status"), "syncer"), &view->status.audit);
+        }
         print_frame(view);
     }
     op_view_free(view);
@@ -313,21 +320,52 @@ static int tell(const char *command, const char *run, const char *line)
 }
 
 static const char scale_help[] =
-    "usage: diloco scale RUN N\n"
+    "usage: diloco scale RUN|ddj/JOB N\n"
     "       diloco scale RUN --learner ID --nproc N\n"
     "\n"
     "Change the number of learners to N, between 0 and the job's learners.max.\n"
     "\n"
     "Or give one learner room for N ranks. Further ranks are killed at once, as by a preemption. The learner\n"
-    "continues with the largest size that the run's --nproc allows, or waits, and grows when N is raised.";
+    "continues with the largest size that the run's --nproc allows, or waits, and grows when N is raised.\n"
+    "\n" OP_CLUSTER_HELP;
+
+static int scale_job(const struct op_cluster_place *place, const char *name, const char *count)
+{
+    uint64_t replicas = 0;
+    if (count == NULL || !dl_whole_parse(count, DL_SPEC_LEARNERS_MAX, &replicas)) {
+        return op_cli_usage("scale", "for a job in a cluster, give only its number of learners, up to %d",
+                            DL_SPEC_LEARNERS_MAX);
+    }
+    char patch[64];
+    struct op_cluster *cluster = NULL;
+    struct dl_err err = {.text = ""};
+    DL_AUTO_JSON cJSON *job = NULL;
+    snprintf(patch, sizeof patch, "{\"spec\":{\"learners\":{\"replicas\":%u}}}", (unsigned)replicas);
+    enum dl_rc rc = op_cluster_open_at(place, name, &cluster, &err);
+    rc = rc == DL_OK ? op_cluster_job(cluster, &job, &err) : rc;
+    if (rc == DL_OK && op_cluster_is_over(op_phase_of(job))) { /* Any edit would restart a Failed job. */
+        rc = dl_err_set(&err, DL_EINVAL, "job %s is %s: first use `diloco submit --resume %s %s`", name,
+                        op_phase_of(job), name, op_phase_resume_options(job));
+    }
+    rc = rc == DL_OK ? op_cluster_patch_job(cluster, patch, &err) : rc;
+    op_cluster_close(cluster);
+    if (rc != DL_OK) {
+        return op_cli_fail("scale", &err);
+    }
+    printf("job %s is scaled to %u%s\n", name, (unsigned)replicas,
+           op_phase_is_at_rest(job) ? ", and stays suspended" : "");
+    return DL_EXIT_OK;
+}
 
 int op_cmd_scale(int argc, char **argv)
 {
     char line[128];
-    if (argc == 3 && argv[1][0] != '-' && strncmp(argv[2], "--", 2) != 0 && strcmp(argv[2], "-h") != 0) {
+    if (argc == 3 && argv[1][0] != '-' && op_cli_job(argv[1]) == NULL && strncmp(argv[2], "--", 2) != 0 &&
+        strcmp(argv[2], "-h") != 0) {
         snprintf(line, sizeof line, "scale %s", argv[2]);
         return tell("scale", argv[1], line);
     }
+    struct op_cluster_place place = {0};
     const char *learner = NULL, *ranks = NULL;
     const struct dl_option options[] = {
         {"learner", .text = &learner},
@@ -337,14 +375,23 @@ int op_cmd_scale(int argc, char **argv)
     const struct op_syntax syntax = {.command = "scale",
                                      .help = scale_help,
                                      .options = options,
+                                     .place = &place,
                                      .operands_min = 1,
-                                     .operands_max = 1,
+                                     .operands_max = 2,
                                      .usage = "name a run and a number of learners, or a run, --learner and --nproc"};
     struct op_parsed parsed;
     if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
         return parsed.code;
     }
-    if (learner == NULL || ranks == NULL) {
+    struct dl_err err;
+    const char *job = op_cli_job(parsed.first), *count = parsed.operands.count == 2 ? parsed.operands.items[1] : NULL;
+    if (job != NULL) {
+        return scale_job(&place, job, learner == NULL && ranks == NULL ? count : NULL);
+    }
+    if (op_cluster_place_check(&place, NULL, &err) != DL_OK) {
+        return op_cli_fail("scale", &err);
+    }
+    if (learner == NULL || ranks == NULL || count != NULL) {
         return op_cli_usage("scale", "%s", syntax.usage);
     }
     snprintf(line, sizeof line, "nproc %.32s %.32s", learner, ranks);

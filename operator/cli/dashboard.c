@@ -13,6 +13,8 @@
 #include "common/os/file.h"
 #include "common/page/page.h"
 #include "common/text/json.h"
+#include "operator/cli/download.h"
+#include "operator/cli/phase.h"
 #include "operator/kube/loop.h"
 #include "operator/kube/serve.h"
 #include "operator/run/control.h"
@@ -31,6 +33,10 @@ struct job {
     char *texts[2]; /* Whole, recent; as they were told last. */
     int64_t made_ns[2];
     char *rebuilt; /* The history of a run that kept none; reconstructing it reads the whole tape. */
+    /* The outcome of reading the volume of a job at rest, which takes a pod, and the job's generation then. */
+    char *stored;
+    struct dl_err stored_err;
+    uint64_t stored_generation;
 };
 
 struct op_dashboard {
@@ -62,11 +68,19 @@ static enum dl_rc rebuild(struct job *job, char **text, struct dl_err *err)
     return *text != NULL ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the history");
 }
 
+static void mark_ended(char *history)
+{
+    static const char unfinished[] = "\"ended\":false";
+    char *ended = strstr(history, unfinished);
+    if (ended != NULL) {
+        memcpy(ended, "\"ended\":true ", sizeof unfinished - 1);
+    }
+}
+
 /* The syncer has written it last when the run ended, or before it was killed. */
 static enum dl_rc read_left(struct job *job, char **text, struct dl_err *err)
 {
     const struct op_rundir *dir = &job->source.dir;
-    static const char unfinished[] = "\"ended\":false";
     char path[OP_PATH_MAX];
     size_t size = 0;
     op_rundir_path(dir, "state/shard-0/" OP_HISTORY_FILE, path);
@@ -81,18 +95,46 @@ static enum dl_rc read_left(struct job *job, char **text, struct dl_err *err)
     if (rc == DL_ENOTFOUND) {
         return dl_err_set(err, rc, "%s has no history yet: the run has only begun", dir->path);
     }
-    char *ended = rc == DL_OK && is_over(dir) ? strstr(*text, unfinished) : NULL;
-    if (ended != NULL) {
-        memcpy(ended, "\"ended\":true ", sizeof unfinished - 1);
+    if (rc == DL_OK && is_over(dir)) {
+        mark_ended(*text);
     }
     return rc;
+}
+
+static enum dl_rc ask_cluster(struct job *job, const char *page, char **text, struct dl_err *err)
+{
+    DL_AUTO_JSON cJSON *object = NULL;
+    enum dl_rc rc = op_cluster_ask(job->source.cluster, page, text, err);
+    if (rc == DL_OK) {
+        return rc;
+    }
+    if (op_cluster_job(job->source.cluster, &object, err) != DL_OK || op_phase_require_home(object, err) != DL_OK ||
+        !op_phase_is_at_rest(object)) {
+        return err->rc;
+    }
+    uint64_t generation = dl_json_u64(dl_json_member(object, "status"), "observedGeneration", 1);
+    if (generation != job->stored_generation) {
+        struct sy_fetch_metadata found = {.wants_history = true};
+        if (op_download_metadata(job->source.cluster, NULL, &found, &job->stored_err) == DL_OK) {
+            mark_ended(found.history);
+        }
+        free(job->stored);
+        job->stored = found.history;
+        job->stored_generation = generation;
+    }
+    if (job->stored == NULL) {
+        *err = job->stored_err;
+        return err->rc;
+    }
+    *text = strdup(job->stored);
+    return *text != NULL ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the history");
 }
 
 static enum dl_rc ask(struct job *job, bool recent, char **text, struct dl_err *err)
 {
     const char *path = recent ? "/history-recent" : "/history";
     if (job->source.cluster != NULL) {
-        return op_cluster_ask(job->source.cluster, path + 1, text, err);
+        return ask_cluster(job, path + 1, text, err);
     }
     return op_shard_ask(&job->source.dir, 0, false, path, text, err) == DL_OK ? DL_OK : read_left(job, text, err);
 }
@@ -201,6 +243,16 @@ static enum dl_rc make_token(char out[TOKEN_TEXT], struct dl_err *err)
     return DL_OK;
 }
 
+/* Reading a volume takes longer than a request may. The page keeps asking, so a failure is only reported. */
+static void preload(struct job *job)
+{
+    DL_AUTO_FREE char *text = NULL;
+    struct dl_err err;
+    if (job->source.cluster != NULL && ask_cluster(job, "history-recent", &text, &err) != DL_OK) {
+        fprintf(stderr, "warning: %s\n", err.text);
+    }
+}
+
 enum dl_rc op_dashboard_new(const struct op_dashboard_job *jobs, uint32_t count, const char *address,
                             struct op_dashboard **out, struct dl_err *err)
 {
@@ -212,6 +264,7 @@ enum dl_rc op_dashboard_new(const struct op_dashboard_job *jobs, uint32_t count,
     }
     for (dashboard->count = 0; dashboard->count < count; dashboard->count++) {
         dashboard->jobs[dashboard->count].source = jobs[dashboard->count];
+        preload(&dashboard->jobs[dashboard->count]);
     }
     enum dl_rc rc = make_token(dashboard->token, err);
     rc = rc == DL_OK ? dl_page_policy(dl_page_html, policy, err) : rc;
@@ -239,6 +292,7 @@ void op_dashboard_free(struct op_dashboard *dashboard)
         free(dashboard->jobs[i].texts[0]);
         free(dashboard->jobs[i].texts[1]);
         free(dashboard->jobs[i].rebuilt);
+        free(dashboard->jobs[i].stored);
     }
     free(dashboard);
 }

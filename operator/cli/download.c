@@ -9,10 +9,11 @@
 #include "common/env.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
+#include "common/os/folder.h"
 #include "common/os/stop_signals.h"
+#include "operator/cli/phase.h"
 #include "operator/reconcile/admission.h"
 #include "operator/render/export_pod.h"
-#include "syncer/export/fetch.h"
 
 #define ATTEMPTS 3                         /* The job may change its phase, and with it its pods, during a download. */
 #define PROGRESS_BYTES (UINT64_C(1) << 30) /* An attempt that gets this far counts only toward ATTEMPTS_MAX. */
@@ -102,6 +103,9 @@ static enum dl_rc create_reader(const struct download *download, uint32_t shard,
     enum dl_rc rc = download->image == NULL
                         ? op_cluster_get_text(download->cluster, &op_res_stateful_sets, name, &set, err)
                         : DL_OK;
+    if (rc == DL_ENOTFOUND) {
+        return dl_err_set(err, rc, "job %s has no state yet: it has never run", download->job);
+    }
     rc = rc == DL_OK ? create_pod(download, &pod, set, err) : rc;
     if (rc == DL_EDENIED && op_range_violations(err->text) != 0) {
         pod.keeps_resources = true;
@@ -145,6 +149,7 @@ static enum dl_rc start_reader(struct download *download, uint32_t shard, const 
         } else if (seen.pod.phase == OP_POD_FAILED || seen.pod.phase == OP_POD_SUCCEEDED) {
             rc = is_created ? explain_end(download, source->pod, &seen.pod, err)
                             : op_cluster_end_pod(download->cluster, source->pod, err);
+            rc = rc == DL_ENOTFOUND ? DL_OK : rc; /* The previous command has just deleted it. */
         } else if (seen.pod.message[0] != 0 && strcmp(told, seen.pod.message) != 0) {
             memcpy(told, seen.pod.message, sizeof told);
             fprintf(stderr, "pod %s is waiting: %s\n", source->pod, told);
@@ -295,12 +300,57 @@ static enum dl_rc download_output(struct op_cluster *cluster, const struct op_do
     return rc;
 }
 
+/* A reader would wait in vain for the volume of a syncer that has never started. Older operators do not report that. */
+static enum dl_rc require_state(const cJSON *job, struct dl_err *err)
+{
+    if (!dl_json_bool(dl_json_member(dl_json_member(job, "status"), "syncer"), "started", true)) {
+        return dl_err_set(err, DL_EINVAL,
+                          "the job is %s and has no state yet: its syncers have never run (see `kubectl describe ddj`)",
+                          op_phase_of(job));
+    }
+    return op_phase_require_home(job, err);
+}
+
+enum dl_rc op_download_metadata(struct op_cluster *cluster, const char *checkpoint, struct sy_fetch_metadata *metadata,
+                                struct dl_err *err)
+{
+    DL_AUTO_JSON cJSON *job = NULL;
+    char secret[DL_SECRET_BYTES_MAX], folder[PATH_MAX];
+    const char *temporary = getenv("TMPDIR");
+    enum dl_rc rc = op_cluster_job(cluster, &job, err);
+    rc = rc == DL_OK ? require_state(job, err) : rc;
+    rc = rc == DL_OK ? op_cluster_secret(cluster, secret, err) : rc;
+    rc = rc == DL_OK ? dl_folder_temporary(temporary != NULL && temporary[0] == '/' ? temporary : "/tmp", folder, err)
+                     : rc;
+    if (rc != DL_OK) {
+        return err->rc = rc == DL_ENOTFOUND ? DL_EINVAL : rc;
+    }
+    struct download download = {.cluster = cluster,
+                                .job = dl_json_text(dl_json_member(job, "metadata"), "name", ""),
+                                .shards = op_cluster_shards(job)};
+    const struct sy_fetch_options fetch = {
+        .shards = 1, .secret = secret, .checkpoint = checkpoint, .out = folder, .get = get, .context = &download};
+    const sigset_t signals = dl_stop_signals_block();
+    rc = DL_EGONE; /* The pod that served the final export may be about to leave. */
+    for (int i = 0; i < ATTEMPTS && (rc == DL_EGONE || rc == DL_ENET) && (i == 0 || !dl_stop_signal_is_pending());
+         i++) {
+        rc = find_source(&download, 0, err);
+        rc = rc == DL_OK ? sy_fetch_metadata(&fetch, metadata, err) : rc;
+        delete_readers(&download);
+    }
+    dl_folder_remove(folder);
+    explicit_bzero(secret, sizeof secret);
+    pthread_sigmask(SIG_UNBLOCK, &signals, NULL);
+    return rc;
+}
+
 enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_options *options, struct dl_err *err)
 {
     cJSON *object = NULL;
     char secret[DL_SECRET_BYTES_MAX];
     enum dl_rc rc = op_cluster_job(cluster, &object, err);
     struct download download = {.cluster = cluster, .job = options->job, .shards = op_cluster_shards(object)};
+    rc = rc == DL_OK && !options->is_from_claim ? require_state(object, err) : rc;
     cJSON_Delete(object);
     if ((rc == DL_ENOTFOUND && options->checkpoint == NULL) || (rc == DL_OK && options->is_from_claim)) {
         return download_output(cluster, options, err);

@@ -7,6 +7,7 @@
 #define OP_CLI_DOWNLOAD_H
 
 #include "operator/cli/cluster.h"
+#include "syncer/export/fetch.h"
 
 struct op_download_options {
     const char *job, *folder;
@@ -19,5 +20,10 @@ struct op_download_options {
  * an interruption too. It resumes an earlier download into the same folder. */
 DL_MUST_CHECK enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_options *options,
                                      struct dl_err *err);
+
+/* Reads checkpoints or the history from the first shard, in the same way. `checkpoint` may be NULL. DL_ENOTFOUND comes
+ * only from the shard: it has no such checkpoint, or no state. */
+DL_MUST_CHECK enum dl_rc op_download_metadata(struct op_cluster *cluster, const char *checkpoint,
+                                              struct sy_fetch_metadata *metadata, struct dl_err *err);
 
 #endif

@@ -40,7 +40,7 @@ struct follow {
     uint32_t crash_count;
     int audit_warnings; /* How many were shown. */
     bool has_weights;   /* False for a job that joins another one. */
-    uint32_t download_tries;
+    uint32_t download_tries, outdated;
 };
 
 int op_follow_open_signals(void)
@@ -112,26 +112,45 @@ static void say_problem(struct follow *follow, const char *reason, const char *m
     }
 }
 
+void op_follow_read_audit(const cJSON *syncer, struct dl_audit *out)
+{
+    *out = (struct dl_audit){.known = dl_json_text(syncer, "audit", NULL) != NULL};
+    snprintf(out->summary, sizeof out->summary, "%s", dl_json_text(syncer, "audit", ""));
+    for (int i = 0; i < DL_AUDIT_TOPICS; i++) {
+        const char *warning = cJSON_GetStringValue(cJSON_GetArrayItem(dl_json_member(syncer, "auditWarnings"), i));
+        snprintf(out->warnings[i], sizeof out->warnings[i], "%s", warning != NULL ? warning : "");
+    }
+    dl_audit_make_plain(out);
+}
+
 /* Shows the audit whenever it has gained a warning, and when the job is over. */
 static void show_audit(struct follow *follow, const cJSON *syncer)
 {
-    bool is_over = op_cluster_is_over(follow->phase);
-    const cJSON *warnings = dl_json_member(syncer, "auditWarnings"), *warning;
-    const char *summary = dl_json_text(syncer, "audit", NULL);
+    struct dl_audit audit;
     char line[DL_AUDIT_TEXT_MAX + 16];
-    if (summary == NULL || (!is_over && cJSON_GetArraySize(warnings) <= follow->audit_warnings)) {
+    int count = cJSON_GetArraySize(dl_json_member(syncer, "auditWarnings"));
+    op_follow_read_audit(syncer, &audit);
+    if (!audit.known || (!op_cluster_is_over(follow->phase) && count <= follow->audit_warnings)) {
         return;
     }
-    follow->audit_warnings = cJSON_GetArraySize(warnings);
-    snprintf(line, sizeof line, "audit: %s", summary);
-    op_log_make_plain(line);
+    follow->audit_warnings = count;
+    snprintf(line, sizeof line, "audit: %s", audit.summary);
     op_terminal_say(&follow->terminal, line);
-    cJSON_ArrayForEach(warning, warnings)
-    {
-        snprintf(line, sizeof line, "warning: %s", cJSON_IsString(warning) ? warning->valuestring : "");
-        op_log_make_plain(line);
+    for (int i = 0; i < count && i < DL_AUDIT_TOPICS; i++) {
+        snprintf(line, sizeof line, "warning: %.*s", DL_AUDIT_TEXT_MAX, audit.warnings[i]);
         op_terminal_say(&follow->terminal, line);
     }
+}
+
+static void show_rollout(struct follow *follow, const cJSON *learners)
+{
+    char line[64];
+    uint32_t outdated = dl_json_u32(learners, "outdated", 0);
+    if (outdated != follow->outdated && strcmp(follow->phase, "Running") == 0) {
+        snprintf(line, sizeof line, "rollout: %u outdated learner%s left", outdated, outdated == 1 ? "" : "s");
+        op_terminal_say(&follow->terminal, line);
+    }
+    follow->outdated = outdated;
 }
 
 static enum dl_rc read_job(struct follow *follow, struct dl_err *err)
@@ -161,6 +180,10 @@ static enum dl_rc read_job(struct follow *follow, struct dl_err *err)
         }
     }
     show_audit(follow, dl_json_member(status, "syncer"));
+    show_rollout(follow, dl_json_member(status, "learners"));
+    if (op_cluster_is_over(follow->phase)) {
+        op_saved_logs_finish(follow->logs, dl_json_text(status, "completionTime", ""));
+    }
     cJSON_Delete(job);
     return DL_OK;
 }
@@ -269,7 +292,6 @@ static enum dl_rc watch(struct follow *follow, int signals, enum op_follow_end *
             *out = strcmp(follow->phase, "Succeeded") == 0 ? OP_FOLLOW_SUCCEEDED
                    : strcmp(follow->phase, "Stopped") == 0 ? OP_FOLLOW_STOPPED
                                                            : OP_FOLLOW_FAILED;
-            op_saved_logs_drain(follow->logs);
             return DL_OK;
         }
         if (rc == DL_OK) {

@@ -10,6 +10,9 @@ int op_follow_open_signals(void);
 /* Waits until the next frame is due. True: the user wants to leave. */
 bool op_follow_wait(int signals, struct op_terminal *terminal);
 
+/* Reads the audit from a job's `status.syncer`. That does not name the warnings' topics, so it is only fit to print. */
+void op_follow_read_audit(const cJSON *syncer, struct dl_audit *out);
+
 enum op_follow_end { OP_FOLLOW_SUCCEEDED, OP_FOLLOW_STOPPED, OP_FOLLOW_FAILED, OP_FOLLOW_DELETED, OP_FOLLOW_DETACHED };
 
 /* Shows a job in a cluster, with its problems and the last output of learners that crash or do not join. It saves their

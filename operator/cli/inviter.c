@@ -24,7 +24,7 @@ static enum dl_rc send_order(const struct op_inviter *job, uint32_t shard, const
                     : grant->is_revoked  ? op_cluster_ask_shard(job->cluster, shard, path + 1, &text, err)
                                          : op_cluster_await_shard(job->cluster, shard, path + 1, &text, err);
     if (rc != DL_OK) {
-        return job->cluster != NULL
+        return job->cluster != NULL || rc != DL_EINVAL
                    ? rc
                    : dl_err_wrap(err, "syncer %u must be running, in a version that supports invitations", shard);
     }

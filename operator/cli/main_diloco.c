@@ -23,6 +23,7 @@ static const char kubectl_help[] =
     "kubectl diloco: inspect and manage the DecoupledDiLoCoJobs of a cluster\n"
     "\n"
     "  kubectl diloco submit JOB.yaml -- PROGRAM ARGS  train with the code in this folder\n"
+    "  kubectl diloco submit --resume JOB              attach, or give it new code, arguments or a budget\n"
     "  kubectl diloco logs JOB [--learner N]           follow a learner's output\n"
     "  kubectl diloco status JOB [--json]              show a job's progress and learners\n"
     "  kubectl diloco top JOB                          watch the status live\n"
@@ -49,13 +50,14 @@ static const char help[] =
     "  diloco run JOB.yaml -- PROGRAM ARGS   train on this machine with your own program\n"
     "  diloco run --resume RUN [JOB.yaml]    resume a run\n"
     "  diloco submit JOB.yaml -- PROGRAM     train on Kubernetes with the code in this folder\n"
+    "  diloco submit --resume JOB            attach to that job, or give it new code, arguments or a budget\n"
     "  diloco check [--cluster] JOB.yaml     validate a job and estimate its resources\n"
     "  diloco selftest [options]             check the exchange on this machine's accelerators\n"
     "  diloco status [RUN|URL|ddj/JOB]       show progress and learners\n"
     "  diloco top [RUN|URL|ddj/JOB]          watch the status live\n"
     "  diloco logs [RUN|ddj/JOB]             follow a learner's output\n"
     "  diloco dashboard [RUN|ddj/JOB]...     open the dashboard in a browser\n"
-    "  diloco scale RUN N                    change the number of learners, or one learner's ranks\n"
+    "  diloco scale RUN|ddj/JOB N            change the number of learners, or one learner's ranks\n"
     "  diloco kill RUN learner ID [SIGNAL]   send a signal to a learner or a syncer\n"
     "  diloco chaos RUN|ddj/JOB [options]    inject faults and report their effect\n"
     "  diloco stop RUN|ddj/JOB               stop a run gracefully and export its weights\n"
@@ -95,6 +97,24 @@ static const struct {
     {"submit", op_cmd_submit},     {"logs", op_cmd_logs},
 };
 
+/* Says what to use instead if a command for local runs is given a job in a cluster. */
+static int refuse_job(int argc, char **argv)
+{
+    static const char *const instead[][2] = {
+        {"run", "use `diloco submit --resume JOB`"},
+        {"kill", "use `kubectl delete pod` or `diloco chaos`"},
+        {"generate", "use `diloco export ddj/JOB --out DIR`, and then `diloco generate DIR`"},
+        {"replay", "repeat it with `diloco run` to replay it"},
+    };
+    const char *what = argc > 2 && strcmp(argv[1], "--resume") == 0 ? argv[2] : argv[1];
+    for (size_t i = 0; op_cluster_job_name(what) != NULL && i < DL_COUNT_OF(instead); i++) {
+        if (strcmp(argv[0], instead[i][0]) == 0 && access(what, F_OK) != 0) {
+            return op_cli_usage(argv[0], "%s is a job in a cluster: %s", what, instead[i][1]);
+        }
+    }
+    return OP_CLI_RUN;
+}
+
 int main(int argc, char **argv)
 {
     dl_open_standard_files();
@@ -105,6 +125,11 @@ int main(int argc, char **argv)
     if (argc < 2) {
         fputs(usage, stderr);
         return DL_EXIT_USAGE;
+    }
+    if (argc == 3 && strcmp(argv[1], "help") == 0) {
+        static char option[] = "--help";
+        argv[1] = argv[2];
+        argv[2] = option;
     }
     const char *name = argv[1];
     if (strcmp(name, "help") == 0 || strcmp(name, "--help") == 0 || strcmp(name, "-h") == 0) {
@@ -117,7 +142,8 @@ int main(int argc, char **argv)
     }
     for (size_t i = 0; i < DL_COUNT_OF(commands); i++) {
         if (strcmp(name, commands[i].name) == 0) {
-            return commands[i].run(argc - 1, argv + 1);
+            int code = refuse_job(argc - 1, argv + 1);
+            return code == OP_CLI_RUN ? commands[i].run(argc - 1, argv + 1) : code;
         }
     }
     fprintf(stderr, "diloco: there is no command '%s'; see `diloco help`\n", name);

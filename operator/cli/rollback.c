@@ -2,7 +2,6 @@
 #include "operator/cli/rollback.h"
 
 #include <inttypes.h>
-#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,9 +10,9 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/text/json.h"
-#include "common/text/time_text.h"
+#include "operator/cli/cluster_checkpoints.h"
+#include "operator/cli/phase.h"
 #include "operator/render/rollback_pod.h"
-#include "operator/run/checkpoints.h"
 
 #define POLL_NS (500 * DL_NS_PER_MS)
 #define RUN_NS (12 * 3600 * DL_NS_PER_SECOND) /* A large model is read from its disks as a whole. */
@@ -65,77 +64,6 @@ static bool is_away(enum dl_rc rc)
     return rc == DL_ENET || rc == DL_ETIMEOUT;
 }
 
-/* --- which checkpoint --- */
-
-static bool has_loss(const char *list)
-{
-    cJSON *root = cJSON_Parse(list);
-    const cJSON *item;
-    bool has = false;
-    cJSON_ArrayForEach(item, dl_json_member(root, "checkpoints"))
-    {
-        has = has || cJSON_IsNumber(dl_json_member(item, "loss"));
-    }
-    cJSON_Delete(root);
-    return has;
-}
-
-/* Finds out before the job is suspended whether there is such a checkpoint. When no syncer answers, the pod will
- * say. */
-static enum dl_rc choose(struct turn *t, struct dl_err *err)
-{
-    DL_AUTO_FREE char *list = NULL;
-    struct dl_err unheard;
-    const char *wanted = t->wanted->checkpoint;
-    t->checkpoint = wanted;
-    if (op_cluster_ask(t->cluster, "checkpoints", &list, &unheard) != DL_OK) {
-        return DL_OK;
-    }
-    enum dl_rc rc = op_checkpoint_find(list, wanted, t->id, err);
-    if (rc == DL_OK) {
-        t->checkpoint = t->id;
-    } else if (rc == DL_ENOTFOUND && strcmp(wanted, "good") != 0) {
-        return dl_err_set(err, rc, "job %s has no checkpoint '%.64s': see --list", t->job, wanted);
-    } else if (rc == DL_ENOTFOUND) {
-        return has_loss(list) ? DL_OK
-                              : dl_err_set(err, rc,
-                                           "no checkpoint of job %s is known to be good, since none has a validation "
-                                           "loss: choose one of --list with --checkpoint",
-                                           t->job);
-    }
-    return rc;
-}
-
-enum dl_rc op_rollback_list(struct op_cluster *cluster, struct dl_err *err)
-{
-    DL_AUTO_FREE char *text = NULL;
-    cJSON *root = NULL;
-    const cJSON *item;
-    enum dl_rc rc = op_cluster_ask(cluster, "checkpoints", &text, err);
-    rc = rc == DL_OK ? dl_json_parse(text, strlen(text), &root, err) : rc;
-    if (rc != DL_OK) {
-        return rc;
-    }
-    printf("%-10s %-20s %-20s %14s %8s\n", "ID", "NAME", "TIME", "TOKENS", "LOSS");
-    cJSON_ArrayForEach(item, dl_json_member(root, "checkpoints"))
-    {
-        char when[DL_TIME_TEXT_MAX], loss[24] = "-";
-        const char *name = dl_json_text(item, "name", "");
-        double value = dl_json_double(item, "loss", NAN);
-        if (!isnan(value)) {
-            snprintf(loss, sizeof loss, "%.4f", value);
-        }
-        printf("%-10s %-20s %-20s %14" PRIu64 " %8s\n", dl_json_text(item, "id", "?"),
-               name[0] != 0                             ? name
-               : dl_json_bool(item, "automatic", false) ? "(automatic)"
-                                                        : "-",
-               dl_time_text((int64_t)dl_json_u64(item, "seconds", 0) * DL_NS_PER_SECOND, 0, when),
-               dl_json_u64(item, "tokens", 0), loss);
-    }
-    cJSON_Delete(root);
-    return DL_OK;
-}
-
 /* --- the job --- */
 
 static enum dl_rc look_at_job(struct turn *t, struct dl_err *err)
@@ -153,12 +81,19 @@ static enum dl_rc look_at_job(struct turn *t, struct dl_err *err)
     const char *before = dl_json_text(dl_json_member(metadata, "annotations"), OP_ANNOTATION_ROLLBACK, "");
     t->is_repeat = is_suspended && before[0] != 0;
     t->was_suspended = is_suspended;
-    t->resumes = !is_suspended || strcmp(before, RESUMES) == 0;
+    t->resumes = t->wanted->resumes || (!is_suspended && strcmp(phase, "Stopped") != 0) || strcmp(before, RESUMES) == 0;
     if (dl_json_member(metadata, "deletionTimestamp") != NULL) {
         rc = dl_err_set(err, DL_EINVAL, "job %s is being deleted", t->job);
-    } else if (op_cluster_is_over(phase) && strcmp(phase, "Failed") != 0) { /* Suspending reopens a Failed job. */
-        rc = dl_err_set(err, DL_EINVAL, "job %s is over (%s): set spec.suspend and raise its budget first", t->job,
-                        phase);
+    } else if (op_phase_require_home(job, err) != DL_OK) {
+        rc = err->rc;
+    } else if (strcmp(phase, "Succeeded") == 0) { /* Suspending reopens only a Failed or Stopped job. */
+        rc = dl_err_set(
+            err, DL_EINVAL,
+            "job %s is over (Succeeded). Use `diloco export --checkpoint ID` for earlier weights, or `diloco submit "
+            "--resume %s --checkpoint ID --budget N` with a higher budget to train on from them",
+            t->job, t->job);
+    } else if (strcmp(phase, "Finishing") == 0 && !is_suspended) {
+        rc = dl_err_set(err, DL_EINVAL, "job %s is Finishing: try again once it has ended", t->job);
     }
     cJSON_Delete(job);
     return rc;
@@ -441,7 +376,8 @@ enum dl_rc op_rollback_run(struct op_cluster *cluster, struct op_rollback *rollb
     enum dl_rc rc = look_at_job(&t, err);
     if (rc == DL_OK && !t.is_repeat) { /* What cannot work is refused before anything is changed. */
         DL_AUTO_FREE char *unused = NULL;
-        rc = t.was_suspended ? DL_OK : choose(&t, err);
+        rc = t.was_suspended ? DL_OK : op_cluster_checkpoint_find(cluster, t.checkpoint, t.id, err);
+        t.checkpoint = t.id[0] != 0 ? t.id : t.checkpoint; /* Otherwise the pod looks it up. */
         rc = rc == DL_OK ? render(&t, 0, "", &unused, err) : rc;
         rc = rc == DL_OK ? suspend(&t, err) : rc;
     }
@@ -455,7 +391,8 @@ enum dl_rc op_rollback_run(struct op_cluster *cluster, struct op_rollback *rollb
     rc = rc == DL_OK ? change_shards(&t, err) : rc;
     rc = rc == DL_OK ? release(&t, err) : rc;
     if (rc == DL_OK) {
-        say(t.resumes ? "the job goes on" : "the job stays suspended, as it was");
+        say(t.resumes ? "the job goes on"
+                      : "the job stays suspended; to train on: diloco submit --resume JOB --continue");
     }
     return rc;
 }

@@ -20,15 +20,13 @@
     "{\"metadata\":{\"annotations\":{\"" OP_ANNOTATION_ROLLBACK "\":null}},\"spec\":{\"suspend\":false}}"
 
 struct op_rollback {
-    const char *checkpoint; /* An id, a name, or "good": the newest with a low validation loss. */
+    const char *checkpoint; /* An id, a name, or "good". */
     int64_t wait_ns;        /* Most time for the job's pods to go, and again for ours to start. */
+    bool resumes;           /* The job continues afterwards even if it was suspended or stopped. */
     /* What a failure leaves behind. */
     bool is_suspended; /* The job stays suspended. */
     bool is_begun;     /* Its state may have changed in part. It must not go on before a rollback has succeeded. */
 };
 DL_MUST_CHECK enum dl_rc op_rollback_run(struct op_cluster *cluster, struct op_rollback *rollback, struct dl_err *err);
-
-/* Prints the checkpoints of a job whose syncers run. */
-DL_MUST_CHECK enum dl_rc op_rollback_list(struct op_cluster *cluster, struct dl_err *err);
 
 #endif

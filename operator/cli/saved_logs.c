@@ -14,6 +14,8 @@
 #define DRAIN_TURN_MS 50
 #define TAIL_LINES 20
 #define JOB_UID_FILE "logs/job-uid"
+#define END_FILE "logs/.end"
+#define POSITION_FILE "logs/.position-" /* With a pod's UID: the last saved timestamp, for the next attach. */
 
 struct stream {
     char pod_uid[OP_POD_UID_MAX]; /* Empty: this place is free. */
@@ -58,7 +60,14 @@ static void close_stream(struct op_saved_logs *logs, struct stream *stream)
 void op_saved_logs_free(struct op_saved_logs *logs)
 {
     for (size_t i = 0; logs != NULL && i < PODS_MAX; i++) {
-        close_stream(logs, &logs->streams[i]);
+        struct stream *stream = &logs->streams[i];
+        if (stream->pod_uid[0] != 0) {
+            char name[sizeof POSITION_FILE + OP_POD_UID_MAX];
+            struct dl_err ignored; /* Without the file, lines are saved twice. */
+            snprintf(name, sizeof name, POSITION_FILE "%.*s", OP_POD_UID_MAX, stream->pod_uid);
+            (void)!op_rundir_write(&logs->dir, name, stream->log.written, 0644, &ignored);
+        }
+        close_stream(logs, stream);
     }
     free(logs);
 }
@@ -91,6 +100,18 @@ static enum dl_rc make_folder(struct op_saved_logs *logs, const char *job_uid, s
     return rc;
 }
 
+void op_saved_logs_mark(struct op_cluster *cluster, const char *folder)
+{
+    struct op_saved_logs *logs = NULL;
+    struct dl_err ignored; /* Without the mark, the next attach takes another folder. */
+    DL_AUTO_JSON cJSON *job = NULL;
+    if (op_cluster_job(cluster, &job, &ignored) == DL_OK &&
+        op_saved_logs_new(cluster, folder, &logs, &ignored) == DL_OK && logs != NULL) {
+        (void)make_folder(logs, dl_json_text(dl_json_member(job, "metadata"), "uid", ""), &ignored);
+    }
+    op_saved_logs_free(logs);
+}
+
 static enum dl_rc open_stream(struct op_saved_logs *logs, const struct op_pod *pod, struct dl_err *err)
 {
     struct stream *stream = find_stream(logs, "");
@@ -101,6 +122,10 @@ static enum dl_rc open_stream(struct op_saved_logs *logs, const struct op_pod *p
         return err->rc;
     }
     *stream = (struct stream){.restarts = 0};
+    char name[sizeof POSITION_FILE + OP_POD_UID_MAX], position[OP_PATH_MAX];
+    snprintf(name, sizeof name, POSITION_FILE "%s", pod->uid);
+    op_rundir_path(&logs->dir, name, position);
+    dl_file_peek(AT_FDCWD, position, stream->log.written, sizeof stream->log.written);
     log_path(logs, pod, stream->path);
     stream->log.file = fopen(stream->path, "ae");
     if (stream->log.file == NULL) {
@@ -167,7 +192,7 @@ enum dl_rc op_saved_logs_update(struct op_saved_logs *logs, const struct op_clus
     return worst;
 }
 
-void op_saved_logs_drain(struct op_saved_logs *logs)
+void op_saved_logs_finish(struct op_saved_logs *logs, const char *completion_time)
 {
     int64_t until_ns = dl_now_ns() + DRAIN_NS;
     for (size_t i = 0; i < PODS_MAX; i++) {
@@ -175,6 +200,17 @@ void op_saved_logs_drain(struct op_saved_logs *logs)
             op_cluster_turn(logs->cluster, DRAIN_TURN_MS);
         }
     }
+    struct dl_err ignored; /* Without the file, the copy counts as partial. */
+    if (logs->has_folder) {
+        (void)!op_rundir_write(&logs->dir, END_FILE, completion_time, 0644, &ignored);
+    }
+}
+
+bool op_saved_logs_reach(const char *folder, const char *completion_time)
+{
+    char path[OP_PATH_MAX], found[OP_POD_LOG_STAMP_BYTES];
+    snprintf(path, sizeof path, "%s/" END_FILE, folder);
+    return access(path, F_OK) == 0 && strcmp(dl_file_peek(AT_FDCWD, path, found, sizeof found), completion_time) == 0;
 }
 
 void op_saved_logs_tail(const struct op_saved_logs *logs, uint32_t learner, char *out, size_t size)

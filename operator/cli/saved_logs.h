@@ -17,12 +17,16 @@ void op_saved_logs_free(struct op_saved_logs *logs); /* NULL is fine. */
  * output is not saved; the rest still is. */
 DL_MUST_CHECK enum dl_rc op_saved_logs_update(struct op_saved_logs *logs, const struct op_cluster_pod *pods,
                                               uint32_t count, struct dl_err *err);
-/* Waits a few seconds for the last lines of pods that have ended. */
-void op_saved_logs_drain(struct op_saved_logs *logs);
+/* Waits a few seconds for the last lines of pods that have ended, and records that the copy reaches the job's end,
+ * which is named by its `status.completionTime`. */
+void op_saved_logs_finish(struct op_saved_logs *logs, const char *completion_time);
+bool op_saved_logs_reach(const char *folder, const char *completion_time);
 
 /* Writes the last lines that a learner's first pod has printed; "" if there are none. */
 void op_saved_logs_tail(const struct op_saved_logs *logs, uint32_t learner, char *out, size_t size);
 
+/* Marks a run folder as the job's although no learner's output was saved, so that the next attach finds it. */
+void op_saved_logs_mark(struct op_cluster *cluster, const char *folder);
 /* Whether this run folder holds the output of the job with this UID. */
 bool op_saved_logs_are_of(const char *folder, const char *job_uid);
 

@@ -12,8 +12,9 @@
 int op_submit_join_parse(struct op_submit_join *join, const struct op_cluster_place *here)
 {
     if (join->target == NULL) {
-        bool has_others = join->namespace != NULL || join->site != NULL || join->learners != NULL || join->url != NULL;
-        return has_others ? op_cli_usage("submit", "--join-namespace, --site, --learners and --url need --join")
+        bool has_others = join->namespace != NULL || join->site != NULL || join->learners != NULL ||
+                          join->url != NULL || join->ca != NULL;
+        return has_others ? op_cli_usage("submit", "--join-namespace, --site, --ca, --learners and --url need --join")
                           : OP_CLI_RUN;
     }
     const char *slash = strrchr(join->target, '/'); /* The names of EKS's contexts have one, too. */
@@ -61,8 +62,10 @@ enum dl_rc op_submit_join_invite(struct op_submit_join *join, const struct op_cl
     const struct op_cluster_place there = {.namespace = join->namespace != NULL ? join->namespace : here->namespace,
                                            .context = join->context,
                                            .kubeconfig = here->kubeconfig};
-    struct op_invitation_request request = {
-        .site = join->site, .url = join->url, .learners = join->count > 0 ? join->count : op_guest_job_learners(spec)};
+    struct op_invitation_request request = {.site = join->site,
+                                            .url = join->url,
+                                            .ca = join->ca,
+                                            .learners = join->count > 0 ? join->count : op_guest_job_learners(spec)};
     (void)!dl_seconds_parse(OP_INVITATION_LIFETIME, &request.seconds);
     enum dl_rc rc = op_inviter_open(join->job, &there, &join->home, err);
     rc = rc == DL_OK ? op_inviter_draft(&join->home, &request, &join->invitation, err) : rc;

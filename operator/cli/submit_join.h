@@ -8,7 +8,7 @@
 
 struct op_submit_join {
     /* The options; NULL: not given. */
-    const char *target, *namespace, *site, *learners, *url;
+    const char *target, *namespace, *site, *learners, *url, *ca;
     /* What follows from them. */
     char context[PATH_MAX], job[sizeof "ddj/" + DL_SPEC_NAME_MAX];
     uint32_t count; /* 0: as many as the manifest runs. */

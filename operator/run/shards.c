@@ -10,6 +10,7 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/spec/spec.h"
+#include "common/text/quote.h"
 #include "operator/run/certificates.h"
 
 #define TIMEOUT_MS 10000L
@@ -61,7 +62,8 @@ enum dl_rc op_shard_ask(const struct op_rundir *dir, uint32_t shard, bool post, 
     struct dl_curl_options request = {
         .url = url, .token = token, .timeout_ms = TIMEOUT_MS, .is_post = post, .body = &body};
     if (dl_curl_perform(request, is_tls ? ca : NULL, &status, err) != DL_OK) {
-        rc = dl_err_wrap(err, "asking %s (does the run go on?)", url);
+        rc = dl_err_wrap(err, "syncer %u does not answer (if the run has ended, first use `diloco run --resume %s`)",
+                         shard, DL_SHELL_WORD(dir->path));
     }
     char *text = dl_buf_take(&body);
     if (rc == DL_OK && (text == NULL || status / 100 != 2)) {

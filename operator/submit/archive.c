@@ -9,7 +9,7 @@
 #include "common/os/file.h"
 
 #define BLOCK_BYTES 512
-#define TAR_BYTES_MAX (64u << 20)
+#define TAR_BYTES_MAX ((OP_CODE_UNPACKED_MIB_MAX + 64u) << 20)
 #define FILE_TIME 946684800u /* The year 2000. Building a wheel fails for files from before 1980. */
 #define GZIP_WINDOW_BITS (15 + 16)
 
@@ -41,7 +41,7 @@ static enum dl_rc put_file(struct dl_buf *tar, const struct op_file *file, struc
 {
     DL_AUTO_FREE char *content = NULL;
     size_t size = 0;
-    enum dl_rc rc = dl_file_read(file->path, (size_t)OP_CODE_MIB_MAX << 20, &content, &size, err);
+    enum dl_rc rc = dl_file_read(file->path, (size_t)OP_CODE_UNPACKED_MIB_MAX << 20, &content, &size, err);
     if (rc != DL_OK) {
         return rc;
     }

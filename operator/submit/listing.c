@@ -17,7 +17,7 @@
 #include "operator/run/preflight.h"
 #include "operator/submit/credentials.h"
 
-#define BYTES_MAX ((uint64_t)OP_CODE_MIB_MAX << 20)
+#define BYTES_MAX ((uint64_t)OP_CODE_UNPACKED_MIB_MAX << 20)
 #define NAMES_BYTES_MAX (256u << 20)
 #define NESTING_MAX 8             /* Repositories within repositories. */
 #define ENTRIES_SEARCHED_MAX 1000 /* For Python code in an ignored folder, which may be a data set. */
@@ -265,7 +265,7 @@ static int by_falling_size(const void *a, const void *b)
     return (first < second) - (first > second);
 }
 
-static enum dl_rc refuse_size(struct op_listing *listing, FILE *notices, struct dl_err *err)
+enum dl_rc op_listing_refuse(struct op_listing *listing, size_t packed_bytes, FILE *notices, struct dl_err *err)
 {
     qsort(listing->files, listing->count, sizeof *listing->files, by_falling_size);
     fputs("the largest files are:\n", notices);
@@ -274,9 +274,11 @@ static enum dl_rc refuse_size(struct op_listing *listing, FILE *notices, struct 
     }
     return dl_err_set(
         err, DL_EINVAL,
-        "the working folder has %.1f MiB in %zu files, and the limit is %d MiB in %d files. List what "
+        "the working folder %s %.1f MiB in %zu files, and the limit is %d MiB packed, from %d MiB in %d files. List "
+        "what "
         "is not code in .gitignore (tracked files also need `git rm --cached`), and mount data with --data",
-        (double)listing->bytes / 0x1p20, listing->count, OP_CODE_MIB_MAX, OP_CODE_FILES_MAX);
+        packed_bytes > 0 ? "packs to" : "has", (double)(packed_bytes > 0 ? packed_bytes : listing->bytes) / 0x1p20,
+        listing->count, OP_CODE_MIB_MAX, OP_CODE_UNPACKED_MIB_MAX, OP_CODE_FILES_MAX);
 }
 
 enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err *err)
@@ -302,7 +304,7 @@ enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err 
     qsort(out->files, out->count, sizeof *out->files, by_path);
     remove_stray_links(out, notices); /* A link to an ignored data set must not count toward the limit. */
     if (out->bytes > BYTES_MAX || out->count > OP_CODE_FILES_MAX) {
-        return refuse_size(out, notices, err);
+        return op_listing_refuse(out, 0, notices, err);
     }
     rc = remove_credentials(out, notices, err);
     remove_stray_links(out, notices);

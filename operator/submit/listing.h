@@ -12,8 +12,9 @@
 
 #include "common/err.h"
 
-/* The code is stored in the API server, which is not made for more. */
+/* The code is stored in the API server, which is not made for more than this once packed. */
 #define OP_CODE_MIB_MAX 8
+#define OP_CODE_UNPACKED_MIB_MAX 256 /* It is packed in memory. */
 #define OP_CODE_FILES_MAX 10000
 
 struct op_file {
@@ -34,6 +35,9 @@ struct op_listing {
  * too. */
 DL_MUST_CHECK enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err *err);
 void op_listing_release(struct op_listing *listing);
+
+/* Names the largest files, which changes their order, and returns DL_EINVAL. `packed_bytes` 0: not packed yet. */
+enum dl_rc op_listing_refuse(struct op_listing *listing, size_t packed_bytes, FILE *notices, struct dl_err *err);
 
 bool op_listing_has(const struct op_listing *listing, const char *path);
 

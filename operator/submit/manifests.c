@@ -14,9 +14,37 @@
 #define PART_BYTES ((size_t)180 * 1024)
 #define CODE_PATH "/etc/diloco/code"
 #define WORK_PATH "/workdir"
-#define GPU "nvidia.com/gpu"
+#define PROCESSES "PET_NPROC_PER_NODE"
 #define STORAGE "ephemeral-storage"
 #define STORAGE_REQUEST "4Gi" /* Several learners still fit on a node with a disk of 20 GiB. */
+
+cJSON *op_manifests_pools(const cJSON *job)
+{
+    return cJSON_GetObjectItemCaseSensitive(dl_json_member(dl_json_member(job, "spec"), "learners"), "pools");
+}
+
+const cJSON *op_manifests_pod(const cJSON *pool)
+{
+    return dl_json_member(dl_json_member(pool, "template"), "spec");
+}
+
+cJSON *op_manifests_learner(const cJSON *pool)
+{
+    return op_tree_named(dl_json_member(op_manifests_pod(pool), "containers"), "learner");
+}
+
+cJSON *op_manifests_secret_source(const cJSON *container, const char *secret)
+{
+    cJSON *source;
+    cJSON_ArrayForEach(source, dl_json_member(container, "envFrom"))
+    {
+        if (strcmp(dl_json_text(dl_json_member(source, "secretRef"), "name", ""), secret) == 0 &&
+            dl_json_member(source, "prefix") == NULL) {
+            return source;
+        }
+    }
+    return NULL;
+}
 
 uint32_t op_manifests_part_count(const struct op_submission *submission)
 {
@@ -128,14 +156,14 @@ static bool set_command(const struct op_submission *submission, cJSON *container
 /* The pod's own volumes are replaced, since the manifest may be the output of an earlier --dry-run. */
 static void add_code(const struct op_submission *submission, cJSON *pod, cJSON *container)
 {
-    cJSON *projected = op_tree_object(op_render_volume(pod, "diloco-code"), "projected");
+    cJSON *projected = op_tree_object(op_render_volume(pod, OP_CODE_VOLUME), "projected");
     op_tree_set(projected, "sources", cJSON_CreateArray());
     for (uint32_t i = 0; i < op_manifests_part_count(submission); i++) {
         char name[OP_CHILD_NAME_MAX];
         part_name(submission, i, name);
         op_tree_text(op_tree_object(op_tree_append(op_tree_array(projected, "sources")), "configMap"), "name", name);
     }
-    op_render_mount(container, "diloco-code", CODE_PATH, true);
+    op_render_mount(container, OP_CODE_VOLUME, CODE_PATH, true);
     if (op_render_mount(container, "diloco-work", WORK_PATH, false) != NULL) {
         op_tree_object(op_render_volume(pod, "diloco-work"), "emptyDir");
     }
@@ -158,6 +186,54 @@ static void request_storage(const cJSON *pool, cJSON *container)
     }
 }
 
+static const cJSON *claims_of(const cJSON *container)
+{
+    return dl_json_member(dl_json_member(container, "resources"), "claims");
+}
+
+static void count_claimed_gpus(const struct op_submission *submission, const cJSON *pod, cJSON *container)
+{
+    int count = 0;
+    const cJSON *use;
+    cJSON_ArrayForEach(use, claims_of(container))
+    {
+        const cJSON *claim = op_tree_named(dl_json_member(pod, "resourceClaims"), dl_json_text(use, "name", ""));
+        const cJSON *gpus =
+            dl_json_member(submission->claimed_gpus, dl_json_text(claim, "resourceClaimTemplateName", ""));
+        if (dl_json_member(use, "request") != NULL) { /* The container gets only a part of the claim. */
+            return;
+        }
+        count += gpus != NULL ? gpus->valueint : 0;
+    }
+    if (count > 0) {
+        char text[16];
+        snprintf(text, sizeof text, "%d", count);
+        op_render_variable(container, PROCESSES, text, NULL);
+    }
+}
+
+void op_manifests_warn(const cJSON *job, FILE *file)
+{
+    const cJSON *pool;
+    cJSON_ArrayForEach(pool, op_manifests_pools(job))
+    {
+        const cJSON *learner = op_manifests_learner(pool);
+        if (cJSON_GetArraySize(claims_of(learner)) > 0 &&
+            op_tree_named(dl_json_member(learner, "env"), PROCESSES) == NULL &&
+            dl_json_member(dl_json_member(dl_json_member(learner, "resources"), "limits"), OP_SUBMIT_GPU) == NULL) {
+            fprintf(file,
+                    "warning: pool %s has resource claims with an unknown number of GPUs. Set " PROCESSES
+                    " in its template, or torchrun starts one process and the requests suit one GPU\n",
+                    dl_json_text(pool, "name", ""));
+        }
+    }
+}
+
+static bool has_code(const cJSON *pool)
+{
+    return op_tree_named(dl_json_member(op_manifests_pod(pool), "volumes"), OP_CODE_VOLUME) != NULL;
+}
+
 static enum dl_rc complete_pool(const struct op_submission *submission, cJSON *pool, struct dl_err *err)
 {
     cJSON *pod = op_tree_object(op_tree_object(pool, "template"), "spec");
@@ -165,30 +241,38 @@ static enum dl_rc complete_pool(const struct op_submission *submission, cJSON *p
     if (submission->image != NULL) {
         op_tree_text(container, "image", submission->image);
     }
-    op_tree_text_if_missing(container, "image", OP_DEFAULT_IMAGE);
-    if (!set_command(submission, container)) {
-        return dl_err_set(err, DL_ENOMEM, "no memory for the command");
+    if (submission->command != NULL) {
+        op_tree_text_if_missing(container, "image", OP_DEFAULT_IMAGE);
+        if (!set_command(submission, container)) {
+            return dl_err_set(err, DL_ENOMEM, "no memory for the command");
+        }
     }
-    add_code(submission, pod, container);
-    request_storage(pool, container);
+    if (submission->command != NULL || (has_code(pool) && submission->code.size > 0)) {
+        add_code(submission, pod, container);
+    }
+    if (!submission->omits_storage) {
+        request_storage(pool, container);
+    }
+    count_claimed_gpus(submission, pod, container);
     if (submission->gpus > 0) {
         cJSON *resources = op_tree_object(container, "resources");
-        cJSON_DeleteItemFromObjectCaseSensitive(cJSON_GetObjectItemCaseSensitive(resources, "requests"), GPU);
-        op_tree_number(op_tree_object(resources, "limits"), GPU, submission->gpus);
+        cJSON_DeleteItemFromObjectCaseSensitive(cJSON_GetObjectItemCaseSensitive(resources, "requests"), OP_SUBMIT_GPU);
+        op_tree_number(op_tree_object(resources, "limits"), OP_SUBMIT_GPU, submission->gpus);
     }
-    if (submission->secret != NULL) {
+    if (submission->secret != NULL && op_manifests_secret_source(container, submission->secret) == NULL) {
         op_tree_text(op_tree_object(op_tree_append(op_tree_array(container, "envFrom")), "secretRef"), "name",
                      submission->secret);
     }
     if (submission->data_claim == NULL) {
         return DL_OK;
     }
-    if (op_render_mount(container, "diloco-data", OP_DATA_PATH, true) == NULL) {
+    if (op_tree_named(dl_json_member(container, "volumeMounts"), OP_DATA_VOLUME) == NULL &&
+        op_render_mount(container, OP_DATA_VOLUME, OP_DATA_PATH, true) == NULL) {
         return dl_err_set(err, DL_EINVAL,
                           "--data: the template of pool %s already mounts " OP_DATA_PATH "; use one of them",
                           dl_json_text(pool, "name", ""));
     }
-    cJSON *claim = op_tree_object(op_render_volume(pod, "diloco-data"), "persistentVolumeClaim");
+    cJSON *claim = op_tree_object(op_render_volume(pod, OP_DATA_VOLUME), "persistentVolumeClaim");
     op_tree_text(claim, "claimName", submission->data_claim);
     op_tree_bool(claim, "readOnly", true); /* Without this, the kubelet applies fsGroup to every file. */
     return DL_OK;
@@ -206,16 +290,20 @@ static cJSON *copy_job(const struct op_submission *submission, cJSON *written)
         op_tree_set(metadata, kept[i],
                     cJSON_DetachItemFromObjectCaseSensitive(op_tree_object(written, "metadata"), kept[i]));
     }
+    if (submission->record != NULL) {
+        op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_SUBMISSION, submission->record);
+    }
     op_tree_set(root, "spec", cJSON_DetachItemFromObjectCaseSensitive(written, "spec"));
     return root;
 }
 
-static enum dl_rc validate(const cJSON *job, struct dl_err *err)
+static enum dl_rc validate(const cJSON *job, bool is_stored, struct dl_err *err)
 {
     struct dl_spec *spec = NULL;
     DL_AUTO_FREE char *text = cJSON_PrintUnformatted(job);
-    enum dl_rc rc = text != NULL ? dl_spec_parse(text, strlen(text), "the submitted job", &spec, NULL, err)
-                                 : dl_err_set(err, DL_ENOMEM, "no memory for the job");
+    enum dl_rc rc = text == NULL ? dl_err_set(err, DL_ENOMEM, "no memory for the job")
+                    : is_stored  ? dl_spec_parse_stored(text, strlen(text), "the changed job", &spec, err)
+                                 : dl_spec_parse(text, strlen(text), "the submitted job", &spec, NULL, err);
     rc = rc == DL_OK ? op_render_check(spec, err) : rc;
     dl_spec_free(spec);
     return rc;
@@ -237,21 +325,34 @@ enum dl_rc op_manifests_job(const struct op_submission *submission, cJSON **out,
         op_tree_text(op_tree_object(job, "spec"), "invitation",
                      invitation_name(submission, (char[OP_CHILD_NAME_MAX]){0}));
     }
-    cJSON *pools = op_tree_array(op_tree_object(op_tree_object(job, "spec"), "learners"), "pools");
-    if (cJSON_GetArraySize(pools) == 0) {
-        pool = op_tree_append(pools);
+    bool changes_all = submission->command != NULL || submission->image != NULL || submission->gpus > 0 ||
+                       submission->secret != NULL || submission->data_claim != NULL;
+    if (changes_all && cJSON_GetArraySize(op_manifests_pools(job)) == 0) {
+        pool = op_tree_append(op_tree_array(op_tree_object(op_tree_object(job, "spec"), "learners"), "pools"));
         op_tree_text(pool, "name", submission->spec->learners.pools[0].name);
         op_tree_number(pool, "replicas", submission->spec->learners.pools[0].replicas);
     }
-    cJSON_ArrayForEach(pool, pools)
+    cJSON_ArrayForEach(pool, op_manifests_pools(job))
     {
-        rc = rc == DL_OK ? complete_pool(submission, pool, err) : rc;
+        rc = rc == DL_OK && (changes_all || (has_code(pool) && submission->code.size > 0))
+                 ? complete_pool(submission, pool, err)
+                 : rc;
     }
-    rc = rc == DL_OK ? validate(job, err) : rc;
+    rc = rc == DL_OK ? validate(job, submission->is_stored, err) : rc;
     if (rc != DL_OK) {
         cJSON_Delete(job);
         return rc;
     }
     *out = job;
     return DL_OK;
+}
+
+enum dl_rc op_manifests_print(const struct op_submission *submission, const cJSON *job, FILE *file, struct dl_err *err)
+{
+    enum dl_rc rc = op_yaml_tree_print(job, file, err);
+    for (uint32_t i = 0; rc == DL_OK && i < op_manifests_part_count(submission); i++) {
+        DL_AUTO_JSON cJSON *part = op_manifests_part(submission, i, NULL);
+        rc = op_yaml_tree_print(part, file, err);
+    }
+    return rc;
 }

@@ -363,7 +363,9 @@ def test_bad_input_is_refused(build):
         refused("job.yaml -- python3 train.py \udcff", "not UTF-8")
         me.render(command=["python3", "train.py", "local.txt"])
         check("local.txt, which the learners will not have" in me.done.stderr, me.done.stderr)
-        me.write({"weights/big.pt": bytes(7 << 20), "corpus.txt": bytes(2 << 20)})
+        me.write({"weights/big.pt": bytes(7 << 20), "corpus.txt": bytes(20 << 20)})
+        check("corpus.txt" in me.shipped(), "the limit counts unpacked bytes")
+        me.write({"weights/big.pt": os.urandom(7 << 20), "corpus.txt": os.urandom(2 << 20)})
         refused(
             "job.yaml -- python3 train.py", "7.0 MiB  weights/big.pt\n      2.0 MiB  corpus.txt", "the limit is 8 MiB"
         )

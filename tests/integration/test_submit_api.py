@@ -117,14 +117,17 @@ def test_output_is_kept_after_the_job_has_ended(build):
         for what in ("runs/mine-1", "ddj/mine-1"):
             done = me.call("logs", what)
             check(done.stdout == expected, f"{what}: {done}")
+        check(not done.stderr, done.stderr)
+        server.job["status"]["completionTime"] = "2026-01-02T00:00:00Z"
+        check("detached" in me.call("logs", "ddj/mine-1").stderr, "a stale copy passes for the whole output")
         server.job["metadata"]["uid"] = "another"
         check("first life" not in me.call("logs", "ddj/mine-1").stdout, "another job's output is shown")
 
 
 def test_the_audit_is_shown_as_plain_text(build):
     with project(build) as me, cluster(me.folder.parent):
-        said = submit(me)
-        check(re.search("audit: 1 restart\n.*warning: no.* fix\n", said) and "\033" not in said, said)
+        for said in (submit(me), me.call("status", "ddj/mine-1").stdout):
+            check(re.search("audit: 1 restart\n.*warning: no.* fix\n", said) and "\033" not in said, said)
 
 
 if __name__ == "__main__":

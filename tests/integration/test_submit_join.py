@@ -94,7 +94,10 @@ def test_one_command_invites_and_starts_a_site(build):
         home.join("east", "--", *PROGRAM)
         home.await_merge(500)
 
-        check("created job mine-1" in (said := submit("job.yaml", "--site", "north")), said)
+        me.write({"../ca.pem": (authority := "-----BEGIN CERTIFICATE-----\nprivate\n")})
+        check("created job mine-1" in (said := submit("job.yaml", "--site", "north", "--ca", "../ca.pem")), said)
+        secret = east.objects["/api/v1/namespaces/one/secrets/mine-1-invitation"]
+        check(secret["stringData"]["ca.pem"] == authority, "the invitation lacks the CA")
         spec = east.job["spec"]
         check("bucket" not in spec and spec["syncer"] == {} and spec["invitation"] == "mine-1-invitation", spec)
         me.write({"job.yaml": re.sub("name: mine", f"name: {'x' * 45}", JOB)})  # No room for the number.

@@ -70,8 +70,7 @@ static bool play_cluster(void *context, struct fake_conn *conn, const struct fak
 static void world_start(struct world *w, const char *job)
 {
     *w = (struct world){.err = {.text = ""}, .pod_status = DONE};
-    w->checkpoints =
-        "{\"checkpoints\":[{\"id\":\"1.9\",\"name\":\"\"},{\"id\":\"1.7\",\"name\":\"early\",\"loss\":2.5}]}";
+    w->checkpoints = "{\"checkpoints\":[{\"id\":\"1.9\",\"name\":\"\"},{\"id\":\"1.7\",\"name\":\"early\"}]}";
     w->api = fake_api_start(NULL);
     w->api->hook = play_cluster;
     w->api->hook_context = w;
@@ -182,8 +181,7 @@ static void test_what_cannot_work_changes_nothing(void)
     } rows[] = {
         {"{\"status\":{\"phase\":\"Running\"}}", "late", "{\"checkpoints\":[{\"id\":\"1.7\"}]}", "no checkpoint 'late'",
          true},
-        {"{\"status\":{\"phase\":\"Running\"}}", "good", "{\"checkpoints\":[{\"id\":\"1.7\"}]}", "known to be good",
-         true},
+        {"{\"status\":{\"phase\":\"Running\"}}", "good", "{\"checkpoints\":[]}", "no checkpoint 'good'", true},
         {"{\"status\":{\"phase\":\"Succeeded\"}}", "good", NULL, "is over", true},
         {"{\"metadata\":{\"deletionTimestamp\":\"2026-01-01T00:00:00Z\"}}", "good", NULL, "being deleted", true},
         {"{\"spec\":{\"suspend\":true}}", "good", NULL, "has never run", false},
