@@ -31,6 +31,9 @@
 /* The earlier export, the new one, and the scratch file of a model that does not fit into the writer's memory. */
 #define EXPORT_COPIES 3
 
+#define RELAY_BYTES_PER_PARAMETER 6 /* The model in float32, and the latest deltas. */
+#define TLS_SECONDS_PER_BYTE 2e-9   /* Measured on a 2 GHz Xeon. */
+
 static uint64_t with_headroom(uint64_t bytes, uint64_t percent)
 {
     return bytes + bytes / 100 * percent;
@@ -143,4 +146,42 @@ struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, u
         .weights = weights,
         .output_request = with_headroom(EXPORT_COPIES * weights + float_bytes(shard.fragment), DISK_HEADROOM_PERCENT),
     };
+}
+
+struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t parameters, double step_seconds)
+{
+    const struct dl_sync_spec *sync = &spec->sync;
+    enum dl_codec updates = dl_fast_update_codec(sync, sync->interval);
+    struct dl_traffic traffic = {.up = dl_codec_bytes(dl_fast_push_codec(sync, sync->interval, updates), parameters),
+                                 .down = dl_codec_bytes(updates, parameters),
+                                 .relay_cache = RELAY_BYTES_PER_PARAMETER * parameters};
+    if (step_seconds > 0 && parameters > 0) {
+        double share = (double)shard_of(spec, parameters, 0).elements / (double)parameters;
+        traffic.learner_load =
+            (double)(traffic.up + traffic.down) * TLS_SECONDS_PER_BYTE / (sync->interval * step_seconds);
+        traffic.shard_load = traffic.learner_load * share * DL_MAX(spec->learners.replicas, 1u);
+    }
+    return traffic;
+}
+
+bool dl_sizing_fits(const struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits)
+{
+    const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);
+    return needs.memory_request <= limits->memory && needs.volume_request <= limits->volume &&
+           dl_sizing_traffic(spec, parameters, limits->step_seconds).shard_load <= DL_SIZING_LOAD_MAX;
+}
+
+bool dl_sizing_choose_shards(struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits)
+{
+    struct dl_spec trial = *spec;
+    uint32_t own = DL_MAX(spec->sync.fragments, 1u);
+    for (trial.syncer.shards = 1; trial.syncer.shards <= DL_SPEC_SHARDS_MAX; trial.syncer.shards++) {
+        for (trial.sync.fragments = own; trial.sync.fragments <= DL_SPEC_FRAGMENTS_MAX; trial.sync.fragments += own) {
+            if (dl_sizing_fits(&trial, parameters, limits)) {
+                *spec = trial;
+                return true;
+            }
+        }
+    }
+    return false;
 }

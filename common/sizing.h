@@ -25,6 +25,29 @@ struct dl_sizing {           /* All in bytes, and for the shard with the most fr
 /* `parameters` 0: the model is not known yet. `learners` 0: a request that does not depend on their number. */
 struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, uint32_t learners);
 
+#define DL_SIZING_MEMORY_MAX "32Gi" /* The most that the operator gives a syncer by default. */
+#define DL_SIZING_VOLUME_MAX "500Gi"
+#define DL_SIZING_LOAD_MAX 0.7 /* A network thread needs slack, because pushes arrive unevenly. */
+
+struct dl_traffic {
+    uint64_t up, down;               /* Bytes of one learner in each interval, on a link that does not limit them. */
+    uint64_t relay_cache;            /* Bytes that a site's relay keeps if it has room. */
+    double learner_load, shard_load; /* The busy share of a network thread with TLS. */
+};
+
+/* `step_seconds` 0: unknown, and the loads are 0. */
+struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t parameters, double step_seconds);
+
+struct dl_shard_limits {
+    uint64_t memory, volume; /* Bytes. */
+    double step_seconds;
+};
+
+/* Sets the fewest shards, and then the fewest fragments from the job's own upward, with which a syncer stays within the
+ * limits and DL_SIZING_LOAD_MAX. False: no number does, and `spec` is unchanged. */
+bool dl_sizing_choose_shards(struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits);
+bool dl_sizing_fits(const struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits);
+
 struct dl_memory_limits { /* What a running syncer may take beside its arrays, in bytes. */
     uint64_t pushes, mirrors;
 };

@@ -14,6 +14,7 @@
 #include "common/exit_codes.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/sizing.h"
 #include "common/text/options.h"
 #include "common/version.h"
 #include "operator/cli/cli.h"
@@ -183,9 +184,11 @@ static enum dl_rc take_arguments(struct program *p, struct op_client_options *cl
         rc = split_spaces(p, err);
     }
     struct op_autosize_caps caps = {0};
-    rc = rc == DL_OK ? parse_cap("syncer-memory-max", a->memory_max, "32Gi", &caps.memory_bytes, err) : rc;
+    rc =
+        rc == DL_OK ? parse_cap("syncer-memory-max", a->memory_max, DL_SIZING_MEMORY_MAX, &caps.memory_bytes, err) : rc;
     rc = rc == DL_OK ? parse_cap("syncer-cpu-max", a->cpu_max, "2", &caps.cores, err) : rc;
-    rc = rc == DL_OK ? parse_cap("syncer-storage-max", a->storage_max, "500Gi", &caps.volume_bytes, err) : rc;
+    rc = rc == DL_OK ? parse_cap("syncer-storage-max", a->storage_max, DL_SIZING_VOLUME_MAX, &caps.volume_bytes, err)
+                     : rc;
     const char *via = a->status_via != NULL ? a->status_via : "direct";
     p->options.via_proxy = strcmp(via, "proxy") == 0;
     if (rc == DL_OK && !p->options.via_proxy && strcmp(via, "direct") != 0) {

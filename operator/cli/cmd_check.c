@@ -12,6 +12,8 @@
 #include "common/spec/unit.h"
 #include "common/spec/warmup.h"
 #include "common/tensor/codec.h"
+#include "common/text/quantity.h"
+#include "operator/cli/check_sizes.h"
 #include "operator/cli/cli.h"
 #include "operator/cli/options.h"
 #include "operator/render/objects.h"
@@ -21,6 +23,7 @@
 #include "operator/submit/manifests.h"
 #include "operator/view/render.h"
 
+#define PARAMETERS_MAX 1e14
 #define DATA_LINES_MAX 8 /* Names of data that are listed. */
 
 static uint32_t interval_of(const struct dl_spec *spec)
@@ -103,12 +106,12 @@ static void print_outer_step(const struct dl_spec *spec)
 }
 
 /* A trainer of the user's own brings its tensors and data. */
-static void print_foreign(const struct dl_spec *spec)
+static void print_foreign(const struct dl_spec *spec, const char *parameters)
 {
     char budget[32];
     op_format_count((double)spec->training.token_budget, budget, sizeof budget);
-    printf("%-22s %s\n%-22s %s\n", "job", spec->name, "model",
-           "that of a trainer of your own: its sizes are not known here");
+    printf("%-22s %s\n%-22s %s%s\n", "job", spec->name, "model", parameters != NULL ? parameters : "",
+           parameters != NULL ? " parameters" : "that of a trainer of your own: add --parameters N for its sizes");
     print_learners(spec);
     print_outer_step(spec);
     printf("%-22s %s %s; %s%u fragment%s, every %u step%s\n", "budget", budget, dl_unit_name(spec->training.unit),
@@ -240,13 +243,13 @@ static const char help[] =
     "a manifest as for `kubectl apply`; `-` reads standard input, and FILE#NAME selects one of several jobs.\n"
     "Name your training program after `--`, as for `diloco run`.\n"
     "\n"
-    "  --cluster   check the job for a cluster, ignoring this machine's data, memory, disk and ports\n"
+    "  --cluster       check the job for a cluster, ignoring this machine's data, memory, disk and ports\n"
+    "  --parameters N  size of a custom trainer's model, such as 70B: prints shards, memory, volumes and traffic\n"
     "\n"
     "To predict the share of the training that reaches the model:\n"
     "  --link N        bandwidth of each learner in bit/s, such as 100M\n"
     "  --step TIME     duration of an inner step, such as 2s\n"
     "  --latency TIME  one-way latency to the syncer\n"
-    "  --parameters N  size of a custom trainer's model, such as 1B\n"
     "With these, to recommend how to divide the job's pods into learners:\n"
     "  --mtbi TIME     mean time between interruptions of one accelerator, such as 12h\n"
     "  --return TIME   mean time until a lost machine is replaced [10min]\n"
@@ -260,6 +263,7 @@ enum forecast_option { LINK, STEP, LATENCY, PARAMETERS, MTBI, RETURN, MACHINE, M
 
 struct arguments {
     const char *forecast[FORECAST_OPTIONS];
+    double parameters, step_seconds; /* 0: not given. */
     bool predicts;
     const char *job;
     char *const *program; /* The words behind `--`; NULL: there are none. */
@@ -296,7 +300,15 @@ static int parse(int argc, char **argv, struct arguments *out)
     }
     out->job = out->job == NULL ? parsed.first : out->job;
     for (int i = 0; i < FORECAST_OPTIONS; i++) {
-        out->predicts = out->predicts || out->forecast[i] != NULL;
+        out->predicts = out->predicts || (i != PARAMETERS && out->forecast[i] != NULL);
+    }
+    const char *size = out->forecast[PARAMETERS], *step = out->forecast[STEP];
+    if (size != NULL &&
+        (!dl_count_parse(size, &out->parameters) || out->parameters < 1 || out->parameters > PARAMETERS_MAX)) {
+        return op_cli_usage("check", "--parameters %s: give the model's size, such as 8B", size);
+    }
+    if (step != NULL && !dl_seconds_parse(step, &out->step_seconds)) {
+        return op_cli_usage("check", "--step %s: give a duration, such as 2s", step);
     }
     if (out->predicts && (strcmp(out->job, "-") == 0 || (out->program != NULL && out->forecast[PARAMETERS] == NULL))) {
         return op_cli_usage("check",
@@ -326,6 +338,18 @@ static int predict_share(const struct arguments *arguments)
     return op_cmd_sim(count, (char **)words);
 }
 
+static void print_job(const struct dl_spec *spec, const struct arguments *arguments)
+{
+    if (spec->training.data.paths.count > 0 && arguments->program == NULL) {
+        print_summary(spec);
+    } else {
+        print_foreign(spec, arguments->forecast[PARAMETERS]);
+    }
+    if (arguments->parameters > 0) {
+        op_check_print_sizes(spec, (uint64_t)arguments->parameters, arguments->step_seconds);
+    }
+}
+
 int op_cmd_check(int argc, char **argv)
 {
     struct arguments arguments = {0};
@@ -341,13 +365,17 @@ int op_cmd_check(int argc, char **argv)
     dl_buf_init(&document, DL_JSON_BYTES_MAX);
     enum dl_rc rc = dl_spec_load_document(arguments.job, &document, &spec, &warnings, &err);
     if (rc == DL_OK) {
-        (spec->training.data.paths.count > 0 && program == NULL ? print_summary : print_foreign)(spec);
+        print_job(spec, &arguments);
         op_cli_print_warnings(&warnings);
     }
     if (rc == DL_OK && arguments.is_for_cluster) {
         DL_AUTO_JSON cJSON *written = cJSON_Parse(document.data);
         op_manifests_warn(written, stderr);
         rc = program != NULL ? check_submission(spec, &document, program, &err) : op_render_check(spec, &err);
+    } else if (rc == DL_OK && program == NULL && spec->training.data.paths.count == 0) {
+        printf("%-22s your own, since the job names no training.data.paths; add it after -- to check it too\n",
+               "program");
+        rc = op_preflight_trainer(spec, OP_RUNS_FOLDER, &err);
     } else if (rc == DL_OK) {
         rc = program != NULL ? check_trainer_here(spec, program, &err) : check_here(spec, &err);
     }

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """An option that would have no effect is refused, and the command says what it is for."""
 import pathlib
+import re
 import subprocess
 import sys
 
@@ -40,5 +41,29 @@ def test_a_manifest_is_named_in_any_way(build):
         check(done.returncode == 0, f"{arguments}: exit code {done.returncode}, {done.stderr}")
 
 
+def diloco(build, *arguments, text=None):
+    return subprocess.check_output([pathlib.Path(build) / "bin" / "diloco", *arguments], input=text, text=True, timeout=60)
+
+
+def test_help_takes_a_command(build):
+    for command in set(re.findall(r"^  diloco (\w+)", diloco(build, "help"), re.M)):
+        check(diloco(build, "help", command) == diloco(build, command, "--help"), command)
+
+
+def test_check_sizes_a_custom_model(build):
+    def sizes(parameters, more=""):
+        job = "{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: a}, " \
+              f"spec: {{training: {{tokenBudget: 1000000}}, learners: {{replicas: 4}}{more}}}}}"
+        return diloco(build, "check", "-", "--parameters", parameters, text=job)
+
+    said = sizes("1B")  # 16 copies of 10 bytes per parameter with headroom, and 4.125 bits each way.
+    check("a volume of 164.0 GiB" in said and "0.516 GB up" in said and " enough " in said, said)
+    shards, fragments = map(int, re.search(r"shards: (\d+), sync.fragments: (\d+)", sizes("70B")).groups())
+    for count, verdict in ((shards, " enough "), (shards - 1, " too few ")):
+        said = sizes("70B", f", syncer: {{shards: {count}}}, sync: {{fragments: {fragments}}}")
+        check(verdict in said, said)
+
+
 if __name__ == "__main__":
-    main([test_options_without_effect_are_refused, test_a_manifest_is_named_in_any_way])
+    main([test_options_without_effect_are_refused, test_a_manifest_is_named_in_any_way, test_help_takes_a_command,
+          test_check_sizes_a_custom_model])
