@@ -20,6 +20,8 @@ struct dl_curl_options {
  * outlive it. NULL or false: no memory. */
 CURL *dl_curl_new(const struct dl_curl_options *options);
 bool dl_curl_set_token(CURL *easy, const char *token);
+/* Replaces the machine's CA bundle with the certificates in `pem`, which is copied. */
+bool dl_curl_set_ca(CURL *easy, const char *pem);
 
 /* Accepts the server by its key alone: a syncer that makes its own TLS key (common/auth/server_key.h) has no name that
  * a certificate could show. `token` is a credential of the job, or its secret. */

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "common/clock.h"
+#include "common/curl.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/file.h"
@@ -269,7 +270,7 @@ enum dl_rc op_auth_apply(const struct op_auth *auth, CURL *easy, struct curl_sli
     long verify = config->insecure_skip_tls_verify ? 0L : 1L;
     bool is_set = curl_easy_setopt(easy, CURLOPT_SSL_VERIFYPEER, verify) == CURLE_OK &&
                   curl_easy_setopt(easy, CURLOPT_SSL_VERIFYHOST, verify * 2) == CURLE_OK &&
-                  (auth->ca.text == NULL || set_blob(easy, CURLOPT_CAINFO_BLOB, auth->ca.text)) &&
+                  (auth->ca.text == NULL || dl_curl_set_ca(easy, auth->ca.text)) &&
                   (auth->cert.text == NULL || set_blob(easy, CURLOPT_SSLCERT_BLOB, auth->cert.text)) &&
                   (auth->key.text == NULL || set_blob(easy, CURLOPT_SSLKEY_BLOB, auth->key.text)) &&
                   (config->proxy_url == NULL || curl_easy_setopt(easy, CURLOPT_PROXY, config->proxy_url) == CURLE_OK) &&

@@ -193,12 +193,11 @@ static bool use_proxy(CURL *easy)
 
 static bool prepare_remote(CURL *easy, const struct dl_invitation *invitation)
 {
-    struct curl_blob ca = {invitation->ca, invitation->ca != NULL ? strlen(invitation->ca) : 0, CURL_BLOB_COPY};
     bool is_loopback = strstr(invitation->url, "//127.") != NULL || strstr(invitation->url, "//localhost:") != NULL;
     return curl_easy_setopt(easy, CURLOPT_TIMEOUT_MS, REMOTE_TIMEOUT_MS) == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_FAILONERROR, 0L) == CURLE_OK &&
            (is_loopback ? curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK : use_proxy(easy)) &&
-           (ca.data == NULL || curl_easy_setopt(easy, CURLOPT_CAINFO_BLOB, &ca) == CURLE_OK);
+           (invitation->ca == NULL || dl_curl_set_ca(easy, invitation->ca));
 }
 
 enum dl_rc op_poller_new_remote(const struct dl_invitation *invitation, struct op_poller **out, struct dl_err *err)

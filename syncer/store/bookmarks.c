@@ -17,10 +17,16 @@ struct sy_store_bookmark {
 
 #define PRESENT "position >= (SELECT coalesce(max(first), 0) FROM data)"
 
+#if SQLITE_VERSION_NUMBER >= 3035000
+#define MATERIALIZED "MATERIALIZED"
+#else
+#define MATERIALIZED "" /* It is only a hint to the query planner. */
+#endif
+
 /* A bookmark serves the positions up to its reader's next one. It is `needed` while one of those is not counted, and
  * `resumes` if a run of such positions begins there. */
 #define WITH_USES                                                                                                      \
-    "WITH gaps(first, until) AS MATERIALIZED (SELECT first + counted, first + count FROM leases"                       \
+    "WITH gaps(first, until) AS " MATERIALIZED " (SELECT first + counted, first + count FROM leases"                   \
     " WHERE state = 'held' AND count > counted UNION ALL SELECT first, first + count FROM returned"                    \
     " UNION ALL SELECT coalesce(max(first + count), 0), ~(1 << 63) FROM leases),"                                      \
     " spans AS (SELECT id, position, lead(position, 1, ~(1 << 63)) OVER (PARTITION BY key ORDER BY position) AS until" \

@@ -284,40 +284,51 @@ static void note_dropped(struct sy_store *store, const char *file)
     }
 }
 
-/* Runs an UPDATE or DELETE that returns `file` and `delta`. The database does not name them any more; once the
- * transaction is durable they can be removed. */
-static enum dl_rc drop_files(struct sy_store *store, sqlite3_stmt *statement, struct dl_err *err)
+static enum dl_rc prepare_with(struct sy_store *store, const char *sql, const uint64_t *values, int count,
+                               sqlite3_stmt **out, struct dl_err *err)
 {
-    int code = sqlite3_step(statement);
-    for (; code == SQLITE_ROW; code = sqlite3_step(statement)) {
-        note_dropped(store, (const char *)sqlite3_column_text(statement, 0));
-        note_dropped(store, (const char *)sqlite3_column_text(statement, 1));
+    enum dl_rc rc = prepare(store, sql, out, err);
+    for (int i = 0; rc == DL_OK && i < count; i++) {
+        bind_u64(*out, i + 1, values[i]);
     }
-    return code == SQLITE_DONE ? DL_OK : db_fail(store, "dropping old versions", err);
+    return rc;
+}
+
+/* Runs `query`, which returns `file` and `delta`, and then `change`, which drops the same rows. Both take `values` as
+ * parameters. Once the transaction is durable, the files can be removed. RHEL 9's SQLite has no RETURNING clause. */
+static enum dl_rc drop_files(struct sy_store *store, const char *query, const char *change, const uint64_t *values,
+                             int count, struct dl_err *err)
+{
+    AUTO_STATEMENT *rows = NULL;
+    AUTO_STATEMENT *statement = NULL;
+    enum dl_rc rc = prepare_with(store, query, values, count, &rows, err);
+    int code = rc == DL_OK ? sqlite3_step(rows) : SQLITE_DONE;
+    if (code == SQLITE_DONE) {
+        return rc;
+    }
+    for (; code == SQLITE_ROW; code = sqlite3_step(rows)) {
+        note_dropped(store, (const char *)sqlite3_column_text(rows, 0));
+        note_dropped(store, (const char *)sqlite3_column_text(rows, 1));
+    }
+    rc = code == SQLITE_DONE ? prepare_with(store, change, values, count, &statement, err)
+                             : db_fail(store, "finding old versions", err);
+    return rc == DL_OK ? run(store, statement, "dropping old versions", err) : rc;
 }
 
 /* A version goes when SY_STORE_KEEP later ones are whole, unless a checkpoint's chain passes through it. */
 enum dl_rc sy_store_db_drop_old(struct sy_store *store, uint32_t fragment, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
 #define LATER_WHOLE                                                                                                    \
     " FROM commits later INDEXED BY commits_kept_versions WHERE later.kept = 1 AND later.fragment = commits.fragment"  \
     " AND later.version > commits.version AND later.file <> ''"
-    enum dl_rc rc = prepare(store,
-                            "UPDATE commits INDEXED BY commits_kept_versions SET kept = 0"
-                            " WHERE kept = 1 AND fragment BETWEEN ?1 AND ?2 AND (SELECT count(*)" LATER_WHOLE ") >= ?3"
-                            " AND NOT EXISTS (SELECT 1 FROM checkpoint_fragments pinned"
-                            "  WHERE pinned.fragment = commits.fragment AND pinned.version >= commits.version"
-                            "  AND pinned.version < (SELECT min(later.version)" LATER_WHOLE "))"
-                            " RETURNING file, delta",
-                            &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, fragment == SY_STORE_EVERY_FRAGMENT ? 0 : fragment);
-        bind_u64(statement, 2, fragment);
-        bind_u64(statement, 3, SY_STORE_KEEP);
-        rc = drop_files(store, statement, err);
-    }
-    return rc;
+#define WHERE_OLD                                                                                                      \
+    " WHERE kept = 1 AND fragment BETWEEN ?1 AND ?2 AND (SELECT count(*)" LATER_WHOLE ") >= ?3"                        \
+    " AND NOT EXISTS (SELECT 1 FROM checkpoint_fragments pinned"                                                       \
+    "  WHERE pinned.fragment = commits.fragment AND pinned.version >= commits.version"                                 \
+    "  AND pinned.version < (SELECT min(later.version)" LATER_WHOLE "))"
+    const uint64_t values[] = {fragment == SY_STORE_EVERY_FRAGMENT ? 0 : fragment, fragment, SY_STORE_KEEP};
+    return drop_files(store, "SELECT file, delta FROM commits INDEXED BY commits_kept_versions" WHERE_OLD,
+                      "UPDATE commits INDEXED BY commits_kept_versions SET kept = 0" WHERE_OLD, values, 3, err);
 }
 
 static enum dl_rc snapshot_in_transaction(struct sy_store *store, const struct sy_store_content *content,
@@ -352,15 +363,9 @@ enum dl_rc sy_store_db_snapshot(struct sy_store *store, const struct sy_store_co
 /* When a version is committed again it has a new file, and the first one is removed. */
 static enum dl_rc drop_replaced(struct sy_store *store, const struct sy_store_commit *commit, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc =
-        prepare(store, "DELETE FROM commits WHERE fragment = ? AND version = ? RETURNING file, delta", &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, commit->fragment);
-        bind_u64(statement, 2, commit->version);
-        rc = drop_files(store, statement, err);
-    }
-    return rc;
+    const uint64_t values[] = {commit->fragment, commit->version};
+    return drop_files(store, "SELECT file, delta FROM commits WHERE fragment = ? AND version = ?",
+                      "DELETE FROM commits WHERE fragment = ? AND version = ?", values, 2, err);
 }
 
 static void forget_written_events(struct sy_store *store)

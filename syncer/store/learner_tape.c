@@ -129,7 +129,7 @@ bool sy_store_tape(struct sy_store *store, uint32_t incarnation, const struct dl
 
 /* --- writing, as a part of a commit ------------------------------------------------------------------------------- */
 
-static enum dl_rc write_incarnation(struct sy_store *store, sqlite3_stmt *statement,
+static enum dl_rc write_incarnation(struct sy_store *store, sqlite3_stmt *statement, sqlite3_stmt *find,
                                     const struct sy_store_incarnation *who, uint64_t *row, struct dl_err *err)
 {
     sqlite3_bind_text(statement, 1, who->uid, -1, SQLITE_TRANSIENT);
@@ -141,13 +141,14 @@ static enum dl_rc write_incarnation(struct sy_store *store, sqlite3_stmt *statem
     }
     sqlite3_bind_text(statement, 4, who->trainer, -1, SQLITE_TRANSIENT);
     sqlite3_bind_int64(statement, 5, (sqlite3_int64)who->committing);
-    int code = sqlite3_step(statement);
-    if (code == SQLITE_ROW) {
-        *row = (uint64_t)sqlite3_column_int64(statement, 0);
-        code = sqlite3_step(statement);
+    enum dl_rc rc = run(store, statement, "writing an incarnation", err);
+    bind_text(find, 1, who->uid);
+    bind_hex(find, 2, who->nonce);
+    if (rc == DL_OK && sqlite3_step(find) != SQLITE_ROW) {
+        rc = db_fail(store, "finding an incarnation", err);
     }
-    enum dl_rc rc = code == SQLITE_DONE ? DL_OK : db_fail(store, "writing an incarnation", err);
-    sqlite3_reset(statement);
+    *row = rc == DL_OK ? column_u64(find, 0) : *row;
+    sqlite3_reset(find);
     return rc;
 }
 
@@ -175,13 +176,15 @@ static enum dl_rc write_incarnations(struct sy_store *store, uint32_t count, str
                             " VALUES(?, ?, ?, ?, ?) ON CONFLICT(uid, nonce) DO UPDATE SET"
                             " learner = coalesce(excluded.learner, learner),"
                             " trainer = CASE excluded.trainer WHEN '' THEN trainer ELSE excluded.trainer END,"
-                            " recorded = max(recorded, excluded.recorded) RETURNING id",
+                            " recorded = max(recorded, excluded.recorded)",
                             &statement, err);
+    AUTO_STATEMENT *find = NULL;
+    rc = rc == DL_OK ? prepare(store, "SELECT id FROM incarnations WHERE uid = ? AND nonce = ?", &find, err) : rc;
     struct sy_store_incarnation who;
     for (uint32_t i = next_changed(store, 0, count, &who); rc == DL_OK && i < count;
          i = next_changed(store, i + 1, count, &who)) {
         uint64_t row = who.row;
-        rc = write_incarnation(store, statement, &who, &row, err);
+        rc = write_incarnation(store, statement, find, &who, &row, err);
         pthread_mutex_lock(&store->events_lock);
         store->tapes.incarnations[i].row = row;
         pthread_mutex_unlock(&store->events_lock);
