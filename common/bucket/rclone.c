@@ -11,12 +11,12 @@
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
-#include <sys/syscall.h>
 #include <sys/wait.h>
 
 #include "common/bucket/secret.h"
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "common/os/stop_signals.h"
 
 #define POLL_MS 100
@@ -167,7 +167,7 @@ __attribute__((no_sanitize("address", "thread"))) static int exec_child(void *ar
     setpriority(PRIO_PROCESS, 0, NICENESS);
     if (dup2(child->input, STDIN_FILENO) >= 0 && dup2(child->output, STDOUT_FILENO) >= 0 &&
         dup2(child->log, STDERR_FILENO) >= 0) {
-        syscall(SYS_close_range, STDERR_FILENO + 1, ~0u, 0);
+        dl_close_from(STDERR_FILENO + 1);
         execvpe(child->argv[0], (char *const *)child->argv, (char *const *)child->environment);
     }
     return EXIT_NO_PROGRAM;

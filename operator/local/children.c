@@ -12,6 +12,7 @@
 #include "common/env.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "operator/local/demand.h"
 #include "operator/local/endpoints.h"
 #include "operator/local/launch.h"
@@ -289,7 +290,7 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     if (WIFSIGNALED(status)) {
         child->end = OP_END_SIGNAL;
         child->code = WTERMSIG(status);
-        const char *name = sigabbrev_np(child->code);
+        const char *name = dl_signal_name(child->code);
         snprintf(how, sizeof how, "was killed by SIG%s", name != NULL ? name : "?");
     } else {
         child->end = OP_END_EXIT;

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/os/compat.h"
 #include "operator/local/children.h"
 #include "operator/local/demand.h"
 #include "operator/local/disturb.h"
@@ -68,9 +69,10 @@ static char *answer_kill(struct op_supervisor *s, const char *kind_text, const c
     if (child == NULL) {
         return asprintf(&answer, "error: no %s %lu runs\n", kind_text, id) < 0 ? NULL : answer;
     }
-    op_events_add(&s->events, s->now_ns, "chaos", child->name, "SIG%s on request", sigabbrev_np(number));
+    op_events_add(&s->events, s->now_ns, "chaos", child->name, "SIG%s on request", dl_signal_name(number));
     op_ranks_signal(child, number);
-    return asprintf(&answer, "ok: SIG%s sent to %s (pid %d)\n", sigabbrev_np(number), child->name, (int)child->pid) < 0
+    return asprintf(&answer, "ok: SIG%s sent to %s (pid %d)\n", dl_signal_name(number), child->name, (int)child->pid) <
+                   0
                ? NULL
                : answer;
 }

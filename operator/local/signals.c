@@ -9,6 +9,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "operator/local/demand.h"
 #include "operator/local/watch.h"
 
@@ -47,7 +48,7 @@ void op_signals_interrupt(struct op_supervisor *s, int number)
     s->signals->interrupts++;
     bool is_first = s->signals->interrupts == 1 && !s->watch->is_lingering; /* Those that linger do so after the job. */
     op_demand_set_wish(s, is_first ? OP_WISH_STOP : OP_WISH_KILL);
-    op_events_add(&s->events, s->now_ns, "stop", "", "SIG%s: %s%s", sigabbrev_np(number),
+    op_events_add(&s->events, s->now_ns, "stop", "", "SIG%s: %s%s", dl_signal_name(number),
                   !is_first                  ? "killing"
                   : s->options->join != NULL ? "leaving"
                                              : "ending",

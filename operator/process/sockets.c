@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "common/os/folder.h"
 
 static bool has_port(const struct op_ports *ports, uint16_t port)
@@ -74,7 +75,7 @@ static enum dl_rc look_into(struct search *search, pid_t pid, struct dl_err *err
 {
     char path[32];
     snprintf(path, sizeof path, "/proc/%d/fd", (int)pid);
-    /* The wrappers of these calls need glibc 2.36, and the wheel has to run with 2.34. */
+    /* The wrappers of these calls need glibc 2.36. */
     DL_AUTO_FD int process = (int)syscall(SYS_pidfd_open, pid, 0);
     DL_AUTO_DIR DIR *folder = opendir(path);
     enum dl_rc rc = DL_OK; /* A process that has ended has no connections. */
@@ -85,7 +86,9 @@ static enum dl_rc look_into(struct search *search, pid_t pid, struct dl_err *err
         DL_AUTO_FD int fd = (int)syscall(SYS_pidfd_getfd, process, (int)strtol(entry->d_name, NULL, 10), 0);
         if (fd >= 0) {
             disturb(search, fd);
-        } else if (errno == EPERM || errno == ENOSYS) {
+        } else if (errno == ENOSYS) {
+            rc = dl_err_set(err, DL_EDENIED, "cutting or slowing a connection needs Linux 5.6 or newer");
+        } else if (errno == EPERM) {
             rc = dl_err_errno(err, DL_EDENIED, errno, "reach the connections of process %d", (int)pid);
         }
     }

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/compat.h"
 
 #define ENVIRONMENT_BYTES_MAX (256u << 10) /* What is behind is not looked at. */
 #define ROUNDS_MAX 50                      /* Processes may start others while they are being killed. */
@@ -88,7 +89,7 @@ enum dl_rc op_strays_guard(const char *const *items, int *fd, struct dl_err *err
     if (pid == 0) {
         /* Nothing of the run is kept open: neither its lock nor the pipe that reads what it says. */
         int own = dup2(ends[0], 0);
-        close_range(1, ~0U, 0);
+        dl_close_from(1);
         guard(items, own);
         _exit(0);
     }

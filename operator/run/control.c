@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "common/text/quantity.h"
 
 #define SOCKET_NAME "control.sock"
@@ -230,7 +231,7 @@ int op_signal_parse(const char *text)
     }
     const char *name = strncmp(text, "SIG", 3) == 0 ? text + 3 : text;
     for (int number = 1; number < 32; number++) {
-        const char *abbreviation = sigabbrev_np(number);
+        const char *abbreviation = dl_signal_name(number);
         if (abbreviation != NULL && strcmp(abbreviation, name) == 0) {
             return number;
         }

@@ -5,6 +5,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "tests/unit/unit.h"
 #include "worker/link/activity.h"
 
@@ -133,7 +134,7 @@ static void test_doubt_delays_the_verdict(void)
 
 static void test_activity_includes_children(void)
 {
-    const struct wk_activity before = wk_activity_read(gettid(), NULL, 0);
+    const struct wk_activity before = wk_activity_read(dl_thread_id(), NULL, 0);
     CU_ASSERT(before.is_known && before.is_runnable && !wk_activity_read(0, NULL, 0).is_known);
     pid_t child = fork();
     if (child == 0) {
@@ -146,7 +147,7 @@ static void test_activity_includes_children(void)
     int64_t until_ns = dl_now_ns() + MINUTE * S;
     do {
         poll(NULL, 0, 10);
-        after = wk_activity_read(gettid(), NULL, 0);
+        after = wk_activity_read(dl_thread_id(), NULL, 0);
     } while ((after.child_cpu_ns == before.child_cpu_ns || after.cpu_ns == before.cpu_ns) && dl_now_ns() < until_ns);
     kill(child, SIGKILL);
     waitpid(child, NULL, 0);

@@ -8,6 +8,7 @@
 #include "common/clock.h"
 #include "common/env.h"
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "common/wire/table.h"
 #include "worker/link/diloco_internal.h"
 #include "worker/link/net/channel.h"
@@ -461,7 +462,7 @@ int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_inf
         fill_info(d, info);
         code = end_of(d, error);
     } else {
-        d->watchdog.trainer = gettid();
+        d->watchdog.trainer = dl_thread_id();
         wk_link_on_step(d->hub.link, dl_now_ns(), tokens, loss);
         code = finish_call(d, INT64_MAX, info, error);
     }

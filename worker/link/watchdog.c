@@ -14,6 +14,7 @@
 #include "common/clock.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "common/os/thread.h"
 #include "common/text/time_text.h"
 #include "worker/link/activity.h"
@@ -55,7 +56,7 @@ static void *print_report(void *argument)
         raise(report->stack_signal);
     } else {
         sigaction(SIGRTMAX, &(struct sigaction){.sa_handler = print_stack, .sa_flags = SA_RESTART}, NULL);
-        tgkill(getpid(), report->trainer, SIGRTMAX);
+        syscall(SYS_tgkill, getpid(), report->trainer, SIGRTMAX);
         for (int ms = 0; ms < STACK_WAIT_MS && !atomic_load(&has_printed_stack); ms++) {
             poll(NULL, 0, 1);
         }
@@ -122,7 +123,7 @@ static void *watchdog_main(void *argument)
     while (!watchdog->stops) {
         int64_t due_ns = dl_now_ns() + wk_hang_period_ns(&watchdog->hang);
         const struct timespec due = {.tv_sec = due_ns / DL_NS_PER_SECOND, .tv_nsec = due_ns % DL_NS_PER_SECOND};
-        if (pthread_cond_clockwait(&watchdog->stopped, &hub->lock, CLOCK_MONOTONIC, &due) != 0) {
+        if (pthread_cond_timedwait(&watchdog->stopped, &hub->lock, &due) != 0) {
             check(watchdog, hub);
         }
     }
@@ -148,9 +149,13 @@ void wk_watchdog_start(struct wk_watchdog *watchdog, struct wk_hub *hub)
     if (watchdog->hang.limit_ns == 0) {
         return;
     }
-    watchdog->trainer = gettid();
+    watchdog->trainer = dl_thread_id();
     watchdog->hub = hub;
-    pthread_cond_init(&watchdog->stopped, NULL);
+    pthread_condattr_t monotonic;
+    pthread_condattr_init(&monotonic);
+    pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
+    pthread_cond_init(&watchdog->stopped, &monotonic);
+    pthread_condattr_destroy(&monotonic);
     int status = dl_thread_start(&watchdog->thread, NULL, watchdog_main, watchdog);
     if (status != 0) {
         pthread_cond_destroy(&watchdog->stopped);

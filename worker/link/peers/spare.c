@@ -5,6 +5,7 @@
 #include <sys/mman.h>
 
 #include "common/mem.h"
+#include "common/os/compat.h"
 #include "common/os/machine.h"
 
 #define SLICE_BYTES ((uint64_t)16 << 20) /* A multiple of the size of huge pages. */
