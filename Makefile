@@ -53,6 +53,7 @@
 #   make experiment-guard  the effect of malicious learners (ROWS="rate m4")
 #
 # Variables: SAN=address|undefined|thread (address includes undefined)  DEBUG=1  V=1 (show commands)  PREFIX=/usr/local
+#            CC, CPPFLAGS, CFLAGS, LDFLAGS and PKG_CONFIG_PATH, also from the environment
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := all
@@ -67,7 +68,9 @@ PREFIX ?= /usr/local
 VARIANT := $(if $(FUZZ),fuzz,$(if $(SAN),san-$(SAN),$(if $(DEBUG),debug,release)))
 BUILD := build/$(VARIANT)
 Q := $(if $(V),,@)
-CC := gcc
+ifeq ($(origin CC),default)
+  CC := gcc
+endif
 
 # Warnings are errors with the compiler that CI uses, GCC 12. Other versions warn about other things.
 WERROR := $(if $(filter 12,$(shell $(CC) -dumpversion 2> /dev/null)),-Werror)
@@ -75,7 +78,7 @@ WARN := -Wall -Wextra $(WERROR) -Wshadow -Wconversion -Wstrict-prototypes -Wmiss
   -Wwrite-strings -Wformat=2 -Wundef -Wswitch-enum
 HARDEN := -D_FORTIFY_SOURCE=2 -fstack-protector-strong
 CFLAGS_ALL := -std=gnu11 -g -fPIC -pthread -I. -D_GNU_SOURCE -ffp-contract=off -fno-math-errno $(WARN)
-LDFLAGS_ALL := -pthread -Wl,-z,relro,-z,now
+LDFLAGS_ALL := -pthread -Wl,-z,relro,-z,now $(LDFLAGS)
 ifneq ($(FUZZ),)
   CC := clang
   # The compiler of all other builds warns; this one is silent.
@@ -92,16 +95,18 @@ else ifneq ($(DEBUG),)
 else
   CFLAGS_ALL += -O2 $(HARDEN)
 endif
-# Fedora keeps cblas.h in a folder of its own.
-CFLAGS_ALL += $(addprefix -isystem ,$(wildcard /usr/include/openblas)) $(CFLAGS)
+# Assertions stay in every build, although conda's compilers ask for NDEBUG.
+CFLAGS_ALL += $(filter-out -DNDEBUG,$(CPPFLAGS) $(CFLAGS))
 # Numeric kernels: worth -O3, and still without contraction or reassociation, so that bits agree between machines.
 KERNEL_CFLAGS := $(if $(SAN)$(DEBUG)$(FUZZ),,-O3)
 
-# Debian 12 packages llhttp only as sources, which are compiled in. Other systems have a library.
-LLHTTP_SRC := $(if $(wildcard /usr/include/llhttp.h),,$(wildcard /usr/share/llhttp/*.c))
-LLHTTP_CFLAGS := $(if $(LLHTTP_SRC),-isystem /usr/share/include/llhttp)
-LLHTTP_LIBS := $(if $(LLHTTP_SRC),,-lllhttp)
-LIBS := -lwebsockets -lcurl -lyaml -lcjson -lopenblas -lsqlite3 -lssl -lcrypto -lz -lzstd -llzma -lm $(LLHTTP_LIBS)
+# release/check_build_deps.sh writes the libraries' flags into this folder, so only recipes may use these variables.
+FOUND := $(BUILD)/libraries
+found = $(strip $(shell cat $(FOUND)/$(1)))
+LIBS_CFLAGS = $(call found,cflags)
+LIBS = $(call found,libs)
+LLHTTP_CFLAGS = $(call found,llhttp-cflags)
+LLHTTP_LIBS = $(call found,llhttp-libs)
 
 # A component is all sources below its folder; main_*.c are programs.
 sources = $(shell find $(1) -name '*.c' ! -name 'main_*.c' 2>/dev/null | LC_ALL=C sort)
@@ -140,11 +145,19 @@ help:
 
 # --- compiling -----------------------------------------------------------------------------------------------------------
 
+# Writes a text to the target unless it is there already, so that only a change rebuilds what depends on it.
+record = mkdir -p $(@D); text='$(subst ','\'',$(strip $(1)))'; echo "$$text" | cmp -s - $@ || echo "$$text" > $@
+
+# Names all missing packages before the first file is compiled.
+$(FOUND)/toolchain: FORCE
+	@$(call record,$(CC) $(CPPFLAGS) $(CFLAGS) $(LDFLAGS) $(PKG_CONFIG) $(PKG_CONFIG_PATH) $(CONDA_PREFIX))
+$(FOUND)/checked: release/check_build_deps.sh release/fetch_sources.sh $(FOUND)/toolchain
+	@CC='$(CC)' bash $< $(FOUND) && touch $@
+
 # Objects depend on the flags that they were built with.
-CODE_FLAGS := $(filter-out -Werror,$(CC) $(CFLAGS_ALL) $(KERNEL_CFLAGS))
-$(BUILD)/flags: FORCE
-	@mkdir -p $(@D)
-	@echo '$(CODE_FLAGS)' | cmp -s - $@ || echo '$(CODE_FLAGS)' > $@
+CODE_FLAGS := $(filter-out -Werror,$(CC) $(CFLAGS_ALL) $(KERNEL_CFLAGS) $(LDFLAGS))
+$(BUILD)/flags: $(FOUND)/checked FORCE
+	@$(call record,$(CODE_FLAGS) $(LIBS_CFLAGS))
 
 # Kernels are named by their folder.
 $(BUILD)/obj/syncer/merge/%.o $(BUILD)/obj/common/tensor/codec%.o $(BUILD)/obj/worker/model/%.o \
@@ -166,51 +179,54 @@ $(BUILD)/obj/tests/unit/test_example.o: CFLAGS_ALL += -Iworker/link
 $(BUILD)/obj/%.o: %.c $(BUILD)/flags
 	@mkdir -p $(@D)
 	@echo "  CC   $<"
-	$(Q)$(CC) $(CFLAGS_ALL) $(OPTIMIZE) -MMD -MP -c -o $@ $<
+	$(Q)$(CC) $(CFLAGS_ALL) $(LIBS_CFLAGS) $(OWN_CFLAGS) $(OPTIMIZE) -MMD -MP -c -o $@ $<
 
-LLHTTP_OBJECTS := $(patsubst /usr/share/%.c,$(BUILD)/obj/%.o,$(LLHTTP_SRC))
-$(BUILD)/lib/common.a $(BUILD)/lib/libdiloco.a: $(LLHTTP_OBJECTS)
-$(BUILD)/obj/common/net/http.o: CFLAGS_ALL += $(LLHTTP_CFLAGS)
-$(LLHTTP_OBJECTS): $(BUILD)/obj/%.o: /usr/share/%.c $(BUILD)/flags
+# llhttp and cJSON are compiled in where the system has no library of them.
+COMPILED_IN := $(patsubst %,$(BUILD)/obj/libraries/%.o,llhttp api http cJSON)
+$(BUILD)/lib/common.a $(BUILD)/lib/libdiloco.a: $(COMPILED_IN)
+$(BUILD)/obj/common/net/http.o: OWN_CFLAGS = $(LLHTTP_CFLAGS)
+$(BUILD)/obj/common/net/http.o: $(FOUND)/llhttp-cflags
+$(COMPILED_IN:$(BUILD)/obj/%.o=$(BUILD)/%.c) $(FOUND)/llhttp-cflags: $(FOUND)/checked ;
+$(COMPILED_IN): $(BUILD)/obj/%.o: $(BUILD)/%.c $(BUILD)/flags
 	@mkdir -p $(@D)
 	@echo "  CC   $<"
-	$(Q)$(CC) $(CFLAGS_ALL) $(LLHTTP_CFLAGS) -w -c -o $@ $<
+	$(Q)$(CC) $(CFLAGS_ALL) $(LLHTTP_CFLAGS) -w -MMD -MP -c -o $@ $<
 
 $(BUILD)/obj/common/page/page.o: common/page/index.html # It holds the file.
 # ccache cannot see that dependency.
 $(BUILD)/obj/common/page/page.o: export CCACHE_DISABLE := 1
 
 # Every source with the flags that it is compiled with here.
-compile-commands:
+compile-commands: $(FOUND)/checked
 	@{ echo '['; separator=; for file in $(foreach c,$(COMPONENTS),$(SRC_$(c))) $(PROGRAM_SRC) $(UNIT_SRC) $(FUZZ_SRC) $(BENCH_SRC) $(TOOL_SRC); do \
 	  printf '%s{"directory": "%s", "file": "%s", "command": "%s"}' "$$separator" '$(CURDIR)' "$$file" \
-	    '$(CC) $(CFLAGS_ALL) $(LLHTTP_CFLAGS) -c '"$$file"; separator=$$',\n'; done; echo; echo ']'; } > compile_commands.json
+	    '$(CC) $(CFLAGS_ALL) $(LIBS_CFLAGS) $(LLHTTP_CFLAGS) -c '"$$file"; separator=$$',\n'; done; echo; echo ']'; } > compile_commands.json
 
 define archive_rule
 $(BUILD)/lib/$(1).a: $(call objects,$(SRC_$(1)))
 	@mkdir -p $$(@D)
 	@rm -f $$@
-	$$(Q)ar rcsD $$@ $$^
+	$$(Q)$(AR) rcsD $$@ $$^
 endef
 $(foreach c,$(COMPONENTS),$(eval $(call archive_rule,$(c))))
 
 $(BUILD)/lib/libdiloco.a: $(call objects,$(LIB_SRC))
 	@mkdir -p $(@D)
 	@rm -f $@
-	$(Q)ar rcsD $@ $^
+	$(Q)$(AR) rcsD $@ $^
 
 # Only the public functions (diloco_*) are visible from outside the shared library, and of common/ it has what it uses.
 $(BUILD)/lib/libdiloco.so: $(call objects,$(call sources,worker/link)) $(BUILD)/lib/common.a worker/link/libdiloco.map
 	@mkdir -p $(@D)
 	$(Q)$(CC) -shared $(LDFLAGS_ALL) -Wl,--version-script=worker/link/libdiloco.map -Wl,-soname,libdiloco.so.0 -o $@ \
-	  $(filter %.o %.a,$^) -lssl -lcrypto -lm $(LLHTTP_LIBS)
+	  $(filter %.o %.a,$^) $(call found,openssl-libs) -lm $(LLHTTP_LIBS)
 	$(Q)ln -sf libdiloco.so $@.0 # Under the name that programs load, so that they also start with this folder.
 
 define program_rule
 $(call program_name,$(1)): $(call objects,$(1)) $(ARCHIVES)
 	@mkdir -p $$(@D)
 	@echo "  LD   $$@"
-	$$(Q)$(CC) $(LDFLAGS_ALL) $(if $(SAN),,-pie) -o $$@ $$< -Wl,--as-needed -Wl,--start-group $(ARCHIVES) -Wl,--end-group $(LIBS)
+	$$(Q)$(CC) $$(LDFLAGS_ALL) $(if $(SAN),,-pie) -o $$@ $$< -Wl,--as-needed -Wl,--start-group $(ARCHIVES) -Wl,--end-group $$(LIBS)
 endef
 $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 
@@ -433,7 +449,7 @@ images: programs library $(AGENT)
 push: export PUSH_TAG := $(if $(filter file,$(origin IMAGE_TAG)),,$(IMAGE_TAG))
 push:
 	@images/push.sh --check
-	@! command -v dpkg-query > /dev/null || tests/deps.sh build push
+	@tests/deps.sh build push
 	@$(MAKE) --no-print-directory -s -j$$(nproc) all $(AGENT)
 	@images/push.sh $(BUILD)
 

@@ -4,6 +4,7 @@
 FROM debian:12-slim AS build
 WORKDIR /src
 COPY tests/deps.sh tests/deps.sh
+COPY release/check_build_deps.sh release/fetch_sources.sh release/
 RUN apt-get update && apt-get install -y --no-install-recommends make && tests/deps.sh build && rm -rf /var/lib/apt/lists/*
 COPY Makefile ./
 COPY release release

@@ -2,17 +2,11 @@
 
 .PHONY: stage-wheel test-install
 
-# Names all missing packages before the first file is compiled.
-$(BUILD)/flags: | $(BUILD)/deps-checked
-$(BUILD)/deps-checked: release/check_build_deps.sh
-	@CC='$(CC)' bash $<
-	@mkdir -p $(@D) && touch $@
-
 release: all $(AGENT)
 	@release/build.sh $(BUILD)
 
 wheel:
-	@! command -v dpkg-query > /dev/null || tests/deps.sh build wheel
+	@tests/deps.sh build wheel
 	@release/wheel.sh $(BUILD)/wheel
 
 # For release/hatch_build.py.
@@ -34,7 +28,7 @@ install: all
 	ln -sf libdiloco.so.0 $(INSTALL_ROOT)/lib/libdiloco.so
 	install -D -m 644 -t $(INSTALL_ROOT)/include worker/link/diloco.h
 	install -D -m 644 release/diloco.pc.in $(INSTALL_ROOT)/lib/pkgconfig/diloco.pc
-	sed -i "s/@VERSION@/$$(cut -s -d '"' -f 2 common/version.h)/; s/@LLHTTP_LIBS@/$(LLHTTP_LIBS)/" \
+	sed -i "s/@VERSION@/$$(cut -s -d '"' -f 2 common/version.h)/; s|@LLHTTP_LIBS@|$(LLHTTP_LIBS)|" \
 	  $(INSTALL_ROOT)/lib/pkgconfig/diloco.pc
 	install -D -m 644 release/completion.bash $(INSTALL_ROOT)/share/bash-completion/completions/diloco
 	ln -sf diloco $(INSTALL_ROOT)/share/bash-completion/completions/kubectl-diloco

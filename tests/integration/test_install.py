@@ -45,11 +45,29 @@ def test_make_install(_build):
 
 def test_missing_headers_name_their_packages(_build):
     with tempfile.TemporaryDirectory() as folder:
-        shell("mkdir curl; echo '#define LIBCURL_VERSION_NUM 0x075100' > curl/curl.h; echo '#error' > yaml.h", folder)
+        shell("mkdir curl; echo '#define LIBCURL_VERSION_NUM 0x074400' > curl/curl.h; echo '#error' > yaml.h", folder)
         said = shell('CPATH=$PWD make -C "$ROOT" BUILD="$PWD/build"', folder, 2)
-        check("apt-get install libcurl4-openssl-dev libyaml-dev\n" in said and "7.85 or newer" in said, said)
+        check("apt-get install libcurl4-openssl-dev libyaml-dev\n" in said and "7.74 or newer" in said, said)
+        for advice in ("dnf install libcurl-devel libyaml-devel ", "pkg-config libcurl yaml\n", "-f environment.yml"):
+            check(advice in said, said)
         check("  CC " not in said, f"the build started: {said}")
 
 
+def test_the_users_compiler_flags_and_libraries_are_used(_build):
+    with tempfile.TemporaryDirectory() as folder:
+        shell(r"""mkdir -p usr/bin usr/include usr/lib/pkgconfig; ln -s "$(command -v gcc)" usr/bin/gcc
+            echo 'int yaml_parser_parse(void) { return 0; }' | cc -shared -x c - -o usr/lib/libown.so
+            printf 'Name: y\nDescription: y\nVersion: 1\nCflags: -I%s/include\nLibs: -L%s/lib -lown\n' \
+                "$PWD/usr" "$PWD/usr" > usr/lib/pkgconfig/yaml-0.1.pc""", folder)
+        commands = shell("""export CC=$PWD/usr/bin/gcc CFLAGS=-DMINE CPPFLAGS='-DNDEBUG -DOURS' LDFLAGS=-Wl,-O1
+            make -sC "$ROOT" BUILD="$PWD/build" "$PWD/build/flags"; make -nC "$ROOT" BUILD="$PWD/build" """, folder)
+        for target, words in (("obj/common/text/yaml.o", {"-DMINE", "-DOURS", f"-isystem{folder}/usr/include"}),
+                              ("bin/diloco", {"-Wl,-O1", "-lown", f"-Wl,-rpath,{folder}/usr/lib"}),
+                              ("lib/libdiloco.so", {"-Wl,-O1"})):
+            command = next(line for line in commands.splitlines() if f"-o {folder}/build/{target} " in line).split()
+            check(command[0] == f"{folder}/usr/bin/gcc" and words <= {*command} and "-DNDEBUG" not in command, command)
+
+
 if __name__ == "__main__":
-    main([test_make_install, test_missing_headers_name_their_packages])
+    main([test_make_install, test_the_users_compiler_flags_and_libraries_are_used,
+          test_missing_headers_name_their_packages])
