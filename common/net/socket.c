@@ -1,8 +1,8 @@
 /* Chooses congestion control for sockets that stay within the machine. */
 #include "common/net/socket.h"
 
+#include <linux/tcp.h>
 #include <netinet/in.h>
-#include <netinet/tcp.h>
 
 #define LOOPBACK_NET 127
 #define UNSENT_BYTES_MAX (256 * 1024)
@@ -50,6 +50,16 @@ int64_t dl_socket_recovery_ns(int fd)
     }
     int64_t us = RECOVERY_TIMEOUTS * (info.tcpi_rtt + 4 * (int64_t)info.tcpi_rttvar);
     return us < RECOVERY_US_MIN ? 0 : 1000 * (us < RECOVERY_US_MAX ? us : RECOVERY_US_MAX);
+}
+
+bool dl_socket_acked_bytes(int fd, uint64_t *out)
+{
+    struct tcp_info info = {0};
+    if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof info}) != 0) {
+        return false;
+    }
+    *out = info.tcpi_bytes_acked;
+    return true;
 }
 
 void dl_socket_wish(int fd, int level, int name, int value)

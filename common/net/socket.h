@@ -33,6 +33,9 @@ void dl_socket_shorten_queue(int fd);
  * from the measured round trip, so it does not grow while a peer is dead. 0: negligible, or unknown. */
 int64_t dl_socket_recovery_ns(int fd);
 
+/* Reads how many bytes the peer has acknowledged. Returns false if `fd` is no TCP socket. */
+bool dl_socket_acked_bytes(int fd, uint64_t *out);
+
 /* Sets an option that is for speed, or for noticing sooner that a peer is dead or a port free: without it
  * things still work. */
 void dl_socket_wish(int fd, int level, int name, int value);

@@ -2,8 +2,6 @@
 #include "syncer/server/watchdog.h"
 
 #include <linux/sockios.h>
-#include <linux/tcp.h>
-#include <netinet/in.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
@@ -28,17 +26,15 @@
 /* Tells whether the peer's kernel has taken any data since the last call: a slow link is no reason to close. */
 static bool socket_moves(struct sy_conn *conn)
 {
-    struct tcp_info info;
-    socklen_t size = sizeof info;
+    uint64_t acked = 0;
     int waiting = 0;
     int fd = lws_get_socket_fd(conn->wsi);
-    memset(&info, 0, sizeof info);
-    if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &size) != 0 || ioctl(fd, SIOCOUTQ, &waiting) != 0) {
+    if (!dl_socket_acked_bytes(fd, &acked) || ioctl(fd, SIOCOUTQ, &waiting) != 0) {
         return false;
     }
     /* With an empty send queue it is not the peer that holds things up. */
-    bool moves = info.tcpi_bytes_acked != conn->acked_bytes || waiting == 0;
-    conn->acked_bytes = info.tcpi_bytes_acked;
+    bool moves = acked != conn->acked_bytes || waiting == 0;
+    conn->acked_bytes = acked;
     return moves;
 }
 

@@ -21,11 +21,12 @@ enum dl_rc sy_store_db_open(struct sy_store *store, const char *vfs, struct dl_e
 {
     char path[SY_STORE_PATH_MAX];
     snprintf(path, sizeof path, "%s/tape.db", store->dir);
-    int flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_FULLMUTEX | SQLITE_OPEN_EXRESCODE;
+    int flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_FULLMUTEX;
     if (sqlite3_open_v2(path, &store->db, flags, vfs) != SQLITE_OK) {
         return store->db == NULL ? dl_err_set(err, DL_ENOMEM, "opening %s: no memory", path)
                                  : db_fail(store, "opening the database", err);
     }
+    sqlite3_extended_result_codes(store->db, 1);
     sqlite3_busy_timeout(store->db, BUSY_MS);
     enum dl_rc rc = exec(store, "PRAGMA journal_mode = WAL", "switching to a write-ahead log", err);
     if (rc == DL_OK) {
