@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 value: -10
 preemptionPolicy: Never
@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
     pod-security.kubernetes.io/enforce: restricted
 ---
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   podSelector:
@@ -80,7 +80,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   maxUnavailable: 1
@@ -101,7 +101,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 automountServiceAccountToken: false
 ---
@@ -115,7 +115,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   group: diloco.dev
@@ -811,7 +811,7 @@ spec:
                         maximum: 3600
                         default: -1
                   trust:
-                    description: "known: participants trust each other, and a single faulty or malicious learner is rejected. open: participants are untrusted; pushes have about equal weight, a majority decides which are merged, and learner 0, which should be yours, provides the initial weights. Use a sync.quorum of at least 3 and more than twice the expected number of malicious learners. full: like known, but a learner may count as 64 rather than 8 times as fast as the others, for a large machine among small ones."
+                    description: "known: pushes with absurd norms or NaN are rejected, and so are those of an invited site that keep opposing the others, unless you vouch for it. open: participants are untrusted; pushes have about equal weight, a majority decides which are merged, and learner 0, which should be yours, provides the initial weights. Use a sync.quorum of at least 3 and more than twice the expected number of malicious learners. full: like known, but no site is rejected for its direction, and a learner may count as 64 rather than 8 times as fast as the others, for a large machine among small ones."
                     type: string
                     enum:
                     - known
@@ -1409,7 +1409,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 rules:
   - apiGroups: [diloco.dev]
@@ -1455,7 +1455,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [""]
@@ -1471,7 +1471,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -1489,7 +1489,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -1506,7 +1506,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-jobs}
 subjects:
@@ -1524,7 +1524,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-nodes}
 subjects:
@@ -1543,7 +1543,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -1571,7 +1571,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: diloco-operator-lease}
 subjects:
@@ -1590,7 +1590,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   selector:
@@ -1610,7 +1610,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   replicas: 2
@@ -1625,7 +1625,7 @@ spec:
         app.kubernetes.io/name: diloco
         app.kubernetes.io/instance: diloco
         app.kubernetes.io/component: operator
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/part-of: diloco
       annotations:
         kubectl.kubernetes.io/default-container: operator
@@ -1641,7 +1641,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: diloco-operator:0.3.0
+        image: diloco-operator:0.4.0
         imagePullPolicy: IfNotPresent
         args:
         - --leader-elect
@@ -1649,8 +1649,8 @@ spec:
         - --lease-name=diloco-operator
         - --metrics-listen=:8080
         - --health-listen=:8081
-        - --syncer-image=diloco-syncer:0.3.0
-        - --worker-image=diloco-worker:0.3.0
+        - --syncer-image=diloco-syncer:0.4.0
+        - --worker-image=diloco-worker:0.4.0
         - --image-pull-policy=IfNotPresent
         - --syncer-memory-max=32Gi
         - --syncer-cpu-max=2
@@ -1707,7 +1707,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 ---
 # Source: diloco/templates/podpolicy.yaml
@@ -1719,7 +1719,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1775,7 +1775,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1836,7 +1836,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-objects
@@ -1851,7 +1851,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-pods

@@ -95,6 +95,7 @@ enum dl_rc dl_grants_put(struct dl_grants *grants, const struct dl_grant *grant,
         }
         grants->items[known - grants->items].expires = renews ? grant->expires : known->expires;
         grants->items[known - grants->items].is_revoked |= grant->is_revoked;
+        grants->items[known - grants->items].is_vouched |= grant->is_vouched;
         return DL_OK;
     }
     if (overlaps(grants, grant, true, now)) {
@@ -118,8 +119,9 @@ enum dl_rc dl_grants_put(struct dl_grants *grants, const struct dl_grant *grant,
 
 static void write_grant(const struct dl_grant *grant, char out[LINE_BYTES])
 {
+    char active = grant->is_vouched ? 'v' : 'a';
     snprintf(out, LINE_BYTES, "%s.%" PRIu32 ".%" PRIu32 ".%" PRIu64 ".%" PRIu64 ".%c", grant->site, grant->first,
-             grant->learners, grant->serial, grant->expires, grant->is_revoked ? 'r' : 'a');
+             grant->learners, grant->serial, grant->expires, grant->is_revoked ? 'r' : active);
 }
 
 /* Reads the grant that `text` starts with. Returns its length, or 0 unless it is exactly what write_grant writes. */
@@ -130,6 +132,7 @@ static size_t read_grant(const char *text, struct dl_grant *out)
     int count = sscanf(text, "%32[^.].%4" SCNu32 ".%4" SCNu32 ".%19" SCNu64 ".%19" SCNu64 ".%c", grant.site,
                        &grant.first, &grant.learners, &grant.serial, &grant.expires, &state);
     grant.is_revoked = state == 'r';
+    grant.is_vouched = state == 'v';
     write_grant(&grant, line);
     if (count != 6 || strncmp(text, line, strlen(line)) != 0 || !dl_site_name_is_valid(grant.site) ||
         grant.learners == 0 || grant.first + grant.learners > DL_GRANT_IDS_MAX) {

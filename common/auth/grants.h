@@ -2,7 +2,7 @@
  *
  * A grant gives a site a range of learner ids. The site's token carries only the grant's serial number, so it is
  * worthless unless the syncer has that grant. `diloco invite` and `diloco revoke` send the same order to every shard.
- * Orders are idempotent and a revocation is final, so replaying one changes nothing.
+ * Orders are idempotent and revoking and vouching are final, so replaying one changes nothing.
  *
  * Times are seconds since 1970. Pure; any thread. */
 #ifndef DL_COMMON_GRANTS_H
@@ -22,6 +22,7 @@ struct dl_grant {
     uint64_t serial; /* dl_generation_now() at its creation. */
     uint64_t expires;
     bool is_revoked;
+    bool is_vouched; /* The owner has exempted its learners from the guard's direction check. */
 };
 
 struct dl_grants {
@@ -43,7 +44,8 @@ const struct dl_grant *dl_grants_of_learner(const struct dl_grants *grants, uint
 /* Sets `grant->first` to free ids, none below `learners_max`: those belong to the job's own learners. */
 DL_MUST_CHECK enum dl_rc dl_grants_place(const struct dl_grants *grants, uint32_t learners_max, uint64_t now,
                                          struct dl_grant *grant, struct dl_err *err);
-/* Adds, renews or revokes a grant. DL_ECONFLICT: an active grant has some of its ids. DL_EFULL: too many are active. */
+/* Adds, renews, vouches for or revokes a grant. DL_ECONFLICT: an active grant has some of its ids.
+ * DL_EFULL: too many are active. */
 DL_MUST_CHECK enum dl_rc dl_grants_put(struct dl_grants *grants, const struct dl_grant *grant, uint64_t now,
                                        struct dl_err *err);
 

@@ -206,11 +206,13 @@ const struct dl_field dl_spec_fields[] = {
     F64("sync.grace.maxSeconds", sync.grace.max_seconds, "-1", -1, 3600, PLAIN,
         "Maximum grace window in seconds; -1: the duration of sync.overlap if adaptive, 5 if fixed."),
     ENUM("sync.trust", sync.trust, trusts, "known", 0,
-         "known: participants trust each other, and a single faulty or malicious learner is rejected. open: "
+         "known: pushes with absurd norms or NaN are rejected, and so are those of an invited site that keep opposing "
+         "the others, unless you vouch for it. open: "
          "participants are untrusted; pushes have about equal weight, a majority decides which are merged, and learner "
          "0, which should be yours, provides the initial weights. Use a sync.quorum of at least 3 and more than twice "
-         "the expected number of malicious learners. full: like known, but a learner may count as 64 rather than 8 "
-         "times as fast as the others, for a large machine among small ones."),
+         "the expected number of malicious learners. full: like known, but no site is rejected for its direction, "
+         "and a learner may count as 64 rather than 8 times as fast as the others, for a large machine among small "
+         "ones."),
     ENUM("sync.merge.method", sync.merge.method, methods, "rda", FROZEN,
          "How outer gradients are merged. mean: weighted mean. rda (radial-directional averaging): averages norms and "
          "directions separately, so the update does not shrink when learners disagree. Omitted: mean with the default "

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "common/merged_share.h"
 #include "common/status/status.h"
 
 /* The job has succeeded only when all shards have. The enum's order is the order of harm. */
@@ -33,7 +34,8 @@ static void combine_job(struct dl_job_status *all, const struct dl_job_status *o
     if (one->phase < all->phase || (one->phase == all->phase && knows_more)) {
         memcpy(all->message, one->message, sizeof all->message);
     }
-    if (all->warning[0] == 0 || (all->degraded[0] == 0 && one->degraded[0] != 0)) {
+    bool yields = one->warning[0] != 0 && strncmp(all->warning, DL_WARNING_DISSENT, strlen(DL_WARNING_DISSENT)) == 0;
+    if (all->warning[0] == 0 || yields || (all->degraded[0] == 0 && one->degraded[0] != 0)) {
         memcpy(all->degraded, one->degraded, sizeof all->degraded);
         memcpy(all->warning, one->warning, sizeof all->warning);
         memcpy(all->roll_back_to, one->roll_back_to, sizeof all->roll_back_to);

@@ -34,6 +34,7 @@ int op_cmd_token(int argc, char **argv);
 int op_cmd_ban(int argc, char **argv);
 int op_cmd_invite(int argc, char **argv);
 int op_cmd_invitations(int argc, char **argv);
+int op_cmd_vouch(int argc, char **argv);
 int op_cmd_revoke(int argc, char **argv);
 int op_cmd_join(int argc, char **argv);
 

@@ -1,4 +1,4 @@
-/* diloco invite, invitations and revoke: manage the remote sites of a run or of a job in a cluster. */
+/* diloco invite, invitations, vouch and revoke: manage the remote sites of a run or of a job in a cluster. */
 #include <string.h>
 #include <unistd.h>
 
@@ -38,6 +38,12 @@ static const char revoke_help[] =
     "\n"
     "Revoke all invitations of a site, or the one that covers a learner id, and disconnect their learners.\n" RIGHTS
     "\n" OP_CLUSTER_HELP;
+static const char vouch_help[] =
+    "usage: diloco vouch RUN|ddj/JOB SITE\n"
+    "\n"
+    "Merge a site's pushes even if their direction disagrees with the others', as it does when its data differs.\n"
+    "Norms and NaN are still checked, but the site can then damage the model. This covers the site's active\n"
+    "invitations, until they are revoked.\n" RIGHTS "\n" OP_CLUSTER_HELP;
 
 struct arguments {
     const char *run, *site, *out, *url, *ca;
@@ -168,7 +174,7 @@ int op_cmd_invite(int argc, char **argv)
     return with_job("invite", &arguments, arguments.renews ? renew : invite);
 }
 
-/* --- diloco invitations, diloco revoke ---------------------------------------------------------------------------- */
+/* --- diloco invitations, diloco revoke, diloco vouch -------------------------------------------------------------- */
 
 static enum dl_rc list(const struct arguments *arguments, const struct op_inviter *job, struct dl_err *err)
 {
@@ -180,8 +186,8 @@ static enum dl_rc list(const struct arguments *arguments, const struct op_invite
         const struct dl_grant *grant = &job->grants.items[i];
         const char *state = dl_grant_is_active(grant, dl_credential_now()) ? "active" : "expired";
         snprintf(ids, sizeof ids, "%u-%u", grant->first, grant->first + grant->learners - 1);
-        printf("%-20s %8u  %-9s  %-7s  %s\n", grant->site, grant->learners, ids, grant->is_revoked ? "revoked" : state,
-               expiry_of(grant, until));
+        printf("%-20s %8u  %-9s  %-7s  %s%s\n", grant->site, grant->learners, ids,
+               grant->is_revoked ? "revoked" : state, expiry_of(grant, until), grant->is_vouched ? "  vouched" : "");
     }
     return DL_OK;
 }
@@ -225,11 +231,37 @@ static enum dl_rc revoke_grants(const struct arguments *arguments, const struct 
                                   arguments->site);
 }
 
-int op_cmd_revoke(int argc, char **argv)
+static enum dl_rc vouch(const struct arguments *arguments, const struct op_inviter *job, struct dl_err *err)
+{
+    if (!job->takes_vouches) {
+        return dl_err_set(err, DL_EINVAL, "this job checks the direction of every learner, because %s",
+                          job->spec->sync.trust == DL_TRUST_OPEN
+                              ? "sync.trust is open"
+                              : "it began before version 0.4.0: export it, and start a new job from those weights");
+    }
+    bool has_any = false;
+    for (uint32_t i = 0; i < job->grants.count; i++) {
+        struct dl_grant grant = job->grants.items[i];
+        if (strcmp(grant.site, arguments->site) != 0 || !dl_grant_is_active(&grant, dl_credential_now())) {
+            continue;
+        }
+        has_any = grant.is_vouched = true;
+        if (op_inviter_store(job, &grant, err) != DL_OK) {
+            return dl_err_wrap(err, "not stored on every shard, so repeat this command");
+        }
+        printf("vouched: site %s, learners %u-%u\n", grant.site, grant.first, grant.first + grant.learners - 1);
+    }
+    return has_any ? DL_OK
+                   : dl_err_set(err, DL_ENOTFOUND, "site '%s' has no active invitation: see `diloco invitations`",
+                                arguments->site);
+}
+
+static int with_site(const char *command, const char *help, int argc, char **argv,
+                     enum dl_rc (*act)(const struct arguments *, const struct op_inviter *, struct dl_err *))
 {
     struct arguments arguments = {0};
-    const struct op_syntax syntax = {.command = "revoke",
-                                     .help = revoke_help,
+    const struct op_syntax syntax = {.command = command,
+                                     .help = help,
                                      .place = &arguments.place,
                                      .operands_min = 2,
                                      .operands_max = 2,
@@ -240,5 +272,15 @@ int op_cmd_revoke(int argc, char **argv)
     }
     arguments.run = parsed.first;
     arguments.site = parsed.operands.items[1];
-    return with_job("revoke", &arguments, revoke_grants);
+    return with_job(command, &arguments, act);
+}
+
+int op_cmd_revoke(int argc, char **argv)
+{
+    return with_site("revoke", revoke_help, argc, argv, revoke_grants);
+}
+
+int op_cmd_vouch(int argc, char **argv)
+{
+    return with_site("vouch", vouch_help, argc, argv, vouch);
 }

@@ -10,6 +10,7 @@
 #include "operator/run/shards.h"
 
 #define CA_BYTES_MAX (DL_INVITATION_BYTES_MAX / 2)
+#define WITH_VOUCHES "grantsWithVouches" /* Only a job that takes vouches answers with this member. */
 
 /* Sends an order to one shard, and reads its grants. The caller deletes `*response`. */
 static enum dl_rc send_order(const struct op_inviter *job, uint32_t shard, const struct dl_grant *grant,
@@ -29,7 +30,8 @@ static enum dl_rc send_order(const struct op_inviter *job, uint32_t shard, const
                    : dl_err_wrap(err, "syncer %u must be running, in a version that supports invitations", shard);
     }
     rc = dl_json_parse(text, strlen(text), response, err);
-    return rc == DL_OK ? dl_grants_parse(dl_json_text(*response, "grants", ""), grants, err) : rc;
+    const char *lines = dl_json_text(*response, WITH_VOUCHES, dl_json_text(*response, "grants", ""));
+    return rc == DL_OK ? dl_grants_parse(lines, grants, err) : rc;
 }
 
 enum dl_rc op_inviter_store(const struct op_inviter *job, const struct dl_grant *grant, struct dl_err *err)
@@ -41,8 +43,9 @@ enum dl_rc op_inviter_store(const struct op_inviter *job, const struct dl_grant 
         enum dl_rc rc = send_order(job, shard, grant, &grants, &response, err);
         const struct dl_grant *stored = dl_grants_find(&grants, grant->serial);
         const char *why = dl_json_text(response, "error", "");
-        bool is_stored = stored != NULL && stored->is_revoked == grant->is_revoked &&
-                         (grant->is_revoked || stored->expires >= grant->expires);
+        bool is_stored =
+            stored != NULL && stored->is_revoked == grant->is_revoked &&
+            (grant->is_revoked || (stored->expires >= grant->expires && (stored->is_vouched || !grant->is_vouched)));
         if (rc == DL_OK && (!is_stored || why[0] != 0)) {
             rc = dl_err_set(err, DL_EIO, "syncer %u did not store the change: %s", shard,
                             why[0] != 0 ? why : "try again");
@@ -68,6 +71,7 @@ enum dl_rc op_inviter_open(const char *run, const struct op_cluster_place *place
         rc = rc == DL_OK ? op_rundir_read_token(&job->dir, job->secret, err) : rc;
     }
     rc = rc == DL_OK ? send_order(job, 0, &(struct dl_grant){0}, &job->grants, &response, err) : rc;
+    job->takes_vouches = cJSON_HasObjectItem(response, WITH_VOUCHES);
     job->manifest = strdup(dl_json_text(response, "manifest", ""));
     cJSON_Delete(response);
     if (job->manifest == NULL) {

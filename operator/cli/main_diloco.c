@@ -36,6 +36,7 @@ static const char kubectl_help[] =
     "  kubectl diloco chaos JOB --yes                  delete random pods and report the effect\n"
     "  kubectl diloco invite JOB --site NAME           let another site add learners\n"
     "  kubectl diloco invitations JOB                  list the invitations\n"
+    "  kubectl diloco vouch JOB SITE                   trust a site whose data differs\n"
     "  kubectl diloco revoke JOB SITE                  revoke a site's invitations\n"
     "  kubectl diloco token JOB --learner N            create an access token\n"
     "  kubectl diloco ban JOB LEARNER                  disconnect a learner and revoke its token\n"
@@ -69,6 +70,7 @@ static const char help[] =
     "  diloco sim --chips N --mtbi TIME      simulate the cost of failures and suggest a number of learners\n"
     "  diloco invite RUN|ddj/JOB --site NAME let another site add learners\n"
     "  diloco invitations [RUN|ddj/JOB]      list the invitations\n"
+    "  diloco vouch RUN|ddj/JOB SITE         trust a site whose data differs\n"
     "  diloco revoke RUN|ddj/JOB SITE        revoke a site's invitations\n"
     "  diloco join FILE [-- PROGRAM ARGS]    add learners on this machine to a remote job\n"
     "  diloco token [RUN] --learner N        create an access token\n"
@@ -95,6 +97,7 @@ static const struct {
     {"invite", op_cmd_invite},     {"invitations", op_cmd_invitations},
     {"revoke", op_cmd_revoke},     {"join", op_cmd_join},
     {"submit", op_cmd_submit},     {"logs", op_cmd_logs},
+    {"vouch", op_cmd_vouch},
 };
 
 /* Says what to use instead if a command for local runs is given a job in a cluster. */

@@ -121,6 +121,7 @@ struct sy_core_config {
     uint32_t shard;             /* Holds the fragments p with p mod shards == shard. */
     uint64_t epoch;             /* Incarnation of this syncer process. */
     bool was_rolled_back;       /* A rollback or a restore has discarded training that learners may still hold. */
+    bool allows_different_data; /* False in jobs that began before 0.4.0, which check every learner's direction. */
     /* Chooses the elements that directions are sketched by, where none was restored: random, and told to nobody. */
     uint64_t seed;
     /* In a job of three learners or more, the first state waits so long for a second learner: the first one may have
@@ -315,6 +316,13 @@ void sy_core_on_recovered(struct sy_core *core, int64_t now_ns, uint32_t member,
 /* Call before a learner's HELLO. A remote learner exchanges state only with those of its site, and while it trains it
  * counts as a wanted learner for the quorum. */
 void sy_core_set_remote(struct sy_core *core, uint32_t learner, bool is_remote);
+/* Whether the job exempts its owner's learners from the guard's direction check, and those that the owner vouches for.
+ * Call sy_core_set_vouched before a remote learner's HELLO, and when it changes. */
+bool sy_core_takes_vouches(const struct sy_core *core);
+void sy_core_set_vouched(struct sy_core *core, uint32_t learner, bool is_vouched);
+/* Whether a member's pushes have lately kept disagreeing with the others', and what happens to such pushes. */
+enum sy_dissent { SY_DISSENT_NONE, SY_DISSENT_MERGED, SY_DISSENT_REFUSED };
+enum sy_dissent sy_core_dissent(const struct sy_core *core, uint32_t member);
 /* So many learners are wanted from now on (at most learners.max): a quorum in percent follows, as does goodput. */
 void sy_core_on_scale(struct sy_core *core, int64_t now_ns, uint32_t learners);
 /* Ask everyone to stop: SUCCEEDED and REQUESTED merge once more first (bounded by

@@ -586,7 +586,8 @@ static void judge_direction(struct sy_guard *guard, uint32_t fragment, struct sy
     }
     settle_contradiction(guard, is_present);
     for (uint32_t i = 0; i < count; i++) {
-        if (pushes[i].finding == SY_GUARD_FINE && guard->learners[pushes[i].learner].distrusted) {
+        if (pushes[i].finding == SY_GUARD_FINE && !pushes[i].is_exempt &&
+            guard->learners[pushes[i].learner].distrusted) {
             pushes[i].finding = SY_GUARD_AGAINST;
         }
     }

@@ -13,6 +13,9 @@
  * beside them the older learner seems to pull nowhere. But unlike noise, its pushes still agree with those of the same
  * round, because all react to the same model. So that is measured too, and clears it.
  *
+ * A minority with different data must oppose the rest near their joint optimum, so the caller can exempt a learner. It
+ * is still measured, and has no say about others while it is distrusted, but its direction refuses nothing.
+ *
  * With sync.trust open, many learners may lie and know of each other. Then the sum of what they push says nothing:
  * equal lies add up, and honest noise does not. So each push is compared with every other one, each learner has one
  * vote, and the median of the cosines counts: liars are heard only once they are the majority. A push weighs no more
@@ -112,6 +115,7 @@ struct sy_candidate { /* A push of a round that is about to close. */
     bool is_known;                        /* It was judged before, and waits for others since. */
     bool is_late;    /* Its base is several versions old, so it need not agree with fresh pushes. */
     bool has_missed; /* The fragment's previous round merged nothing of this learner. */
+    bool is_exempt;  /* Its direction alone does not refuse it. */
     /* The judgement. */
     enum sy_guard_finding { SY_GUARD_FINE, SY_GUARD_TOO_LONG, SY_GUARD_AGAINST } finding;
     double believed;  /* Steps that it is believed to have made. */
@@ -141,9 +145,9 @@ double sy_guard_speed(const struct sy_guard_learner *who, enum dl_trust trust);
 /* `speed`, as far as any learner with so many merged pushes is believed. */
 double sy_guard_limit_speed(const struct sy_guard_learner *who, enum dl_trust trust, double speed);
 /* Whether its next push may be in a site's sum. A refused learner can only be cleared by pushes of its own. */
-static inline bool sy_guard_may_sum(const struct sy_guard_learner *who)
+static inline bool sy_guard_may_sum(const struct sy_guard_learner *who, bool is_exempt)
 {
-    return !who->distrusted && who->refused == 0;
+    return (is_exempt || !who->distrusted) && who->refused == 0;
 }
 /* They are merged. */
 void sy_guard_remember(struct sy_guard *guard, uint32_t fragment, const struct sy_candidate *pushes, uint32_t count);

@@ -2,12 +2,59 @@
 #include "syncer/core/judge.h"
 
 #include "common/mem.h"
+#include "common/merged_share.h"
 #include "syncer/core/admission.h"
 #include "syncer/merge/median.h"
 #include "syncer/merge/merge.h"
 
 #define ABSENT_SHARE 0.02   /* Share of the token budget that may stay unmerged for lack of missing learners' votes. */
 #define ABSENT_TIMEOUTS 2.0 /* A missing learner counts against a majority for this many sync.timeoutSeconds. */
+#define DISSENTS_TOLD 4     /* Consecutive pushes, since one can fail the direction check by chance. */
+#define DISSENT_SHOWN 128   /* Pushes. With different data the check fails on and off, and the warning should not. */
+
+bool sy_core_takes_vouches(const struct sy_core *core)
+{
+    return core->allows_different_data && core->shard.spec->sync.trust != DL_TRUST_OPEN;
+}
+
+void sy_core_set_vouched(struct sy_core *core, uint32_t learner, bool is_vouched)
+{
+    core->is_vouched[learner] = is_vouched;
+}
+
+bool sy_judge_is_exempt(const struct sy_core *core, uint32_t m)
+{
+    uint32_t learner = core->roster.members[m].learner;
+    bool is_trusted =
+        !core->roster.is_remote[learner] || core->is_vouched[learner] || core->shard.spec->sync.trust == DL_TRUST_FULL;
+    return is_trusted && sy_core_takes_vouches(core);
+}
+
+enum sy_dissent sy_core_dissent(const struct sy_core *core, uint32_t m)
+{
+    if (!sy_is_learner(&core->roster.members[m]) || core->conduct[m].dissent_shown == 0) {
+        return SY_DISSENT_NONE;
+    }
+    return sy_judge_is_exempt(core, m) ? SY_DISSENT_MERGED : SY_DISSENT_REFUSED;
+}
+
+/* A push that is refused for its norm does not count: different data does not explain that. */
+static void note_dissent(struct sy_core *core, const struct sy_candidate *push)
+{
+    struct sy_conduct *conduct = &core->conduct[push->member];
+    const struct sy_guard_learner *who = &core->guard.learners[push->learner];
+    bool dissents = who->distrusted && push->finding != SY_GUARD_TOO_LONG;
+    conduct->dissents = (uint8_t)(dissents ? DL_MIN(conduct->dissents + 1, DISSENTS_TOLD) : 0);
+    if (conduct->dissents < DISSENTS_TOLD) {
+        conduct->dissent_shown = (uint8_t)DL_MAX(conduct->dissent_shown - 1, 0);
+        return;
+    }
+    if (conduct->dissent_shown == 0 && push->is_exempt) {
+        sy_queue_note(&core->queue, true, DL_WARNING_DISSENT " learner=%u agreement=%.3f", push->learner,
+                      who->agreement);
+    }
+    conduct->dissent_shown = DISSENT_SHOWN;
+}
 
 /* Steps that learners have made on the fragment, as they report: the lower median. 0: there is one at most to go by. */
 static uint32_t usual_steps(struct sy_core *core, uint32_t local)
@@ -40,6 +87,7 @@ static struct sy_candidate candidate_of(const struct sy_core *core, uint32_t loc
                                  .sum = push->sum,
                                  .is_late = push->facts.base_version + late_versions <= version,
                                  .has_missed = sy_cycle_of(&core->exchange, local, m)->merged_into < version,
+                                 .is_exempt = sy_judge_is_exempt(core, m),
                                  .is_known = push->is_judged};
 }
 
@@ -147,6 +195,9 @@ void sy_judge(struct sy_core *core, uint32_t local)
         offered->is_judged = true;
         offered->trimmed = push->trimmed;
         offered->weight = push->weight;
+        if (!push->is_known) {
+            note_dissent(core, push);
+        }
         if (push->finding != SY_GUARD_FINE) {
             refuse(core, local, push);
         } else if (offered->sum != push->sum) {

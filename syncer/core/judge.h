@@ -4,6 +4,8 @@
 
 #include "syncer/core/state.h"
 
+/* Whether the member's pushes are merged whatever their direction. */
+bool sy_judge_is_exempt(const struct sy_core *core, uint32_t m);
 /* Refuses the pushes that are absurd or pull the other way, and bounds the others. */
 void sy_judge(struct sy_core *core, uint32_t local);
 /* A push was refused before it came to that. The others do not wait for its learner either. */

@@ -216,7 +216,7 @@ void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t m, 
 /* The last rounds have no next one to take a sum that waited too long. */
 bool sy_core_may_sum(const struct sy_core *core, uint32_t m)
 {
-    return sy_guard_may_sum(&core->guard.learners[core->roster.members[m].learner]) &&
+    return sy_guard_may_sum(&core->guard.learners[core->roster.members[m].learner], sy_judge_is_exempt(core, m)) &&
            sy_shard_is_seeded(&core->shard) && !core->shard.finishing;
 }
 

@@ -17,6 +17,8 @@
 struct sy_conduct { /* How a member's pushes have fared. */
     uint64_t refused;
     uint8_t refused_as;                           /* The enum dl_verdict of the last refusal. */
+    uint8_t dissents;                             /* Consecutive pushes that failed the direction check; saturates. */
+    uint8_t dissent_shown;                        /* The warning lasts for so many more pushes. */
     uint8_t step_scale;                           /* As its last push said. */
     uint32_t final_pushes[DL_SPEC_FRAGMENTS_MAX]; /* Since the job began to finish. */
 };
@@ -44,6 +46,7 @@ struct sy_core {
     uint64_t epoch;
     uint32_t term;
     bool was_rolled_back;
+    bool allows_different_data;
     uint64_t step_tokens; /* Tokens of one step of all learners, as the job began. */
     uint8_t step_scale;   /* See sy_core_step_scale; 0: not known yet. */
     void *memory;         /* Holds all arrays. */
@@ -73,6 +76,7 @@ struct sy_core {
     struct sy_conduct *conduct;      /* By member. */
     struct sy_candidate *candidates; /* The pushes of a round that closes; after sy_judge those that passed. */
     uint32_t candidate_count;
+    bool is_vouched[DL_SPEC_LEARNERS_MAX]; /* By learner id. */
     struct sy_seed seed;
     struct sy_finish finish;
 };

@@ -25,6 +25,7 @@
 #include "syncer/server/layout.h"
 #include "syncer/server/relayed.h"
 #include "syncer/server/resume.h"
+#include "syncer/server/sites.h"
 #include "syncer/server/sums.h"
 #include "syncer/server/takeover.h"
 #include "syncer/server/tape.h"
@@ -130,6 +131,7 @@ static void take_hello(struct sy_conn *conn, const struct dl_wire_hello *hello)
     uint32_t member = SY_NO_MEMBER;
     if (hello->role == DL_ROLE_LEARNER && hello->learner >= 0) {
         sy_core_set_remote(server->core, (uint32_t)hello->learner, conn->credential.holder == DL_HOLDER_SITE);
+        sy_core_set_vouched(server->core, (uint32_t)hello->learner, sy_sites_is_vouched(server, &conn->credential));
     }
     enum dl_rc rc = sy_core_on_hello(server->core, server->now_ns, hello, &member, &answer.as.welcome, &refuse);
     if (rc == DL_OK) {

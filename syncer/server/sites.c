@@ -119,6 +119,12 @@ const struct dl_grants *sy_sites_grants(const struct sy_server *server)
     return &server->sites->grants;
 }
 
+bool sy_sites_is_vouched(const struct sy_server *server, const struct dl_credential *credential)
+{
+    const struct dl_grant *grant = dl_grants_find(&server->sites->grants, credential->generation);
+    return credential->holder == DL_HOLDER_SITE && grant != NULL && grant->is_vouched;
+}
+
 /* --- warnings ----------------------------------------------------------------------------------------------------- */
 
 void sy_sites_joined(struct sy_server *server, uint32_t learner, const char *trainer)
@@ -161,6 +167,13 @@ const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TE
                      grant->site, grant->site);
             break;
         }
+        if (grant != NULL && sy_core_takes_vouches(server->core) &&
+            sy_core_dissent(server->core, conn->member) == SY_DISSENT_REFUSED) {
+            snprintf(out, DL_WIRE_TEXT_MAX,
+                     "pushes of site %s disagree with the others' and are refused: if you trust it and its data "
+                     "differs, run `diloco vouch RUN|ddj/JOB %s`",
+                     grant->site, grant->site);
+        }
         if (grant != NULL && out[0] == 0 && is_foreign(server, code_of(conn))) {
             snprintf(out, DL_WIRE_TEXT_MAX,
                      "site %s runs other code than the job's owner: compare the script and "
@@ -201,11 +214,27 @@ void sy_sites_order(struct sy_server *server, const struct dl_grant *grant)
         dl_error("invitation not stored site=%s error=\"%s\"", grant->site, sites->last_order.text);
         return;
     }
-    dl_info("invitation %s site=%s first=%u learners=%u", grant->is_revoked ? "revoked" : "added", grant->site,
-            grant->first, grant->learners);
+    dl_info("invitation %s site=%s first=%u learners=%u%s", grant->is_revoked ? "revoked" : "added", grant->site,
+            grant->first, grant->learners, grant->is_vouched ? " vouched=true" : "");
+    /* The ids of an invitation that has ended may belong to another site by now. */
+    const struct dl_grant *stored = dl_grants_find(&sites->grants, grant->serial);
+    bool is_vouched = stored->is_vouched && dl_grant_is_active(stored, dl_credential_now());
+    for (uint32_t id = stored->first; is_vouched && dl_grant_covers(stored, id); id++) {
+        sy_core_set_vouched(server->core, id, true);
+    }
     for (uint32_t id = grant->first; grant->is_revoked && dl_grant_covers(grant, id); id++) {
         sites->seats[id].until_ns = sites->next_poll_ns[id] = 0;
     }
+}
+
+/* Commands before 0.4.0 take the line of a vouched grant for damage. */
+static char *text_without_vouches(const struct dl_grants *grants)
+{
+    struct dl_grants plain = *grants;
+    for (uint32_t i = 0; i < plain.count; i++) {
+        plain.items[i].is_vouched = false;
+    }
+    return dl_grants_text(&plain);
 }
 
 char *sy_sites_invitations_json(const struct sy_server *server)
@@ -214,12 +243,16 @@ char *sy_sites_invitations_json(const struct sy_server *server)
     struct dl_json_out out;
     DL_AUTO_FREE char *manifest = NULL;
     DL_AUTO_FREE char *grants = dl_grants_text(&server->sites->grants);
-    if (grants == NULL || dl_spec_shared_json(server->spec, &manifest, &err) != DL_OK) {
+    DL_AUTO_FREE char *plain = text_without_vouches(&server->sites->grants);
+    if (grants == NULL || plain == NULL || dl_spec_shared_json(server->spec, &manifest, &err) != DL_OK) {
         return NULL;
     }
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
-    dl_json_put_text(&out, "grants", grants);
+    dl_json_put_text(&out, "grants", plain);
+    if (sy_core_takes_vouches(server->core)) {
+        dl_json_put_text(&out, "grantsWithVouches", grants);
+    }
     dl_json_put_text(&out, "manifest", manifest);
     dl_json_put_text(&out, "error", server->sites->last_order.text);
     dl_json_object_end(&out);

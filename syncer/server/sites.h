@@ -16,6 +16,7 @@ void sy_sites_close(struct sy_server *server);
 const struct dl_grants *sy_sites_grants(const struct sy_server *server);
 /* Whether the invitation's copy of the settings that such a trainer reads differs from the job's current ones. */
 bool sy_sites_is_outdated(const struct sy_server *server, const struct dl_grant *grant, bool is_built_in);
+bool sy_sites_is_vouched(const struct sy_server *server, const struct dl_credential *credential);
 
 /* Carries out a verified order. Connections of a revoked invitation end at their next tick. */
 void sy_sites_order(struct sy_server *server, const struct dl_grant *grant);
@@ -27,7 +28,8 @@ char *sy_sites_invitations_json(const struct sy_server *server);
 DL_MUST_CHECK enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
                                        struct sy_seat_claim *claim, struct dl_err *err);
 void sy_sites_joined(struct sy_server *server, uint32_t learner, const char *trainer); /* As in its HELLO. */
-/* Returns a warning about a connected site, or "": its invitation expires soon, or its code is not the owner's. */
+/* Returns a warning about a connected site, or "": its invitation expires soon, its pushes are refused for their
+ * direction, or its code is not the owner's. */
 const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX]);
 uint32_t sy_sites_connected(const struct sy_server *server); /* Remote learners. */
 void sy_sites_tick(struct sy_server *server);                /* Samples the traffic counters, for their rates. */

@@ -208,6 +208,19 @@ static const char *other_warning(const struct sy_server *server)
     return is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
 }
 
+static void write_dissent(const struct sy_server *server, char out[DL_STATUS_WARNING_MAX])
+{
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
+        if (conn->state == SY_CONN_JOINED && sy_core_dissent(server->core, conn->member) == SY_DISSENT_MERGED) {
+            snprintf(out, DL_STATUS_WARNING_MAX,
+                     DL_WARNING_DISSENT ", from learner %u: that is normal if its data differs; otherwise check its "
+                                        "loss and code, or remove it with `diloco ban`",
+                     conn->learner);
+            return;
+        }
+    }
+}
+
 /* No lasting warning may hide the one about a site, which may also explain it. A failover or a stall is more urgent. */
 static void write_warning(const struct sy_server *server, const struct sy_core_view *view,
                           char out[DL_STATUS_WARNING_MAX])
@@ -219,6 +232,9 @@ static void write_warning(const struct sy_server *server, const struct sy_core_v
     const char *separator = site[0] != 0 && rest[0] != 0 ? "; " : "";
     int room = DL_STATUS_WARNING_MAX - 1 - (int)(strlen(site) + strlen(separator));
     (void)!snprintf(out, DL_STATUS_WARNING_MAX, "%s%s%.*s", site, separator, room, rest);
+    if (out[0] == 0) {
+        write_dissent(server, out);
+    }
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)

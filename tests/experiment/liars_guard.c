@@ -19,7 +19,7 @@ int liars_start(uint32_t fragments)
 int liars_may_sum(uint32_t learner);
 int liars_may_sum(uint32_t learner)
 {
-    return sy_guard_may_sum(&guard.learners[learner]);
+    return sy_guard_may_sum(&guard.learners[learner], false);
 }
 
 struct liars_push { /* As liars.py fills it. */

@@ -103,7 +103,7 @@ def test_one_command_invites_and_starts_a_site(build):
         me.write({"job.yaml": re.sub("name: mine", f"name: {'x' * 45}", JOB)})  # No room for the number.
         check("metadata.name" in (said := submit("job.yaml", "--site", "south")), said)
         listed = home.ask("invitations", "run")
-        check(re.search(r"east +2 .* active.*\nnorth .* active.*\nsouth .* revoked", listed), listed)
+        check(re.search(r"east +2 .* active.* vouched\nnorth .* active.* vouched\nsouth .* revoked", listed), listed)
 
 
 def test_other_code_and_other_data_are_named(build):

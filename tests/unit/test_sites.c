@@ -43,9 +43,11 @@ static void test_renewal(void)
     static struct dl_grants grants;
     struct dl_grant longer = lab, other = lab;
     longer.expires = 4 * NOW;
+    longer.is_vouched = true;
     CU_ASSERT(dl_grants_put(&grants, &lab, NOW, &error) == DL_OK &&
               dl_grants_put(&grants, &longer, NOW, &error) == DL_OK);
     CU_ASSERT(dl_grants_put(&grants, &lab, NOW, &error) == DL_OK && grants.items[0].expires == 4 * NOW); /* A replay. */
+    CU_ASSERT_TRUE(grants.items[0].is_vouched);
     other.serial++;
     other.expires = longer.expires = 8 * NOW;
     CU_ASSERT_EQUAL(dl_grants_put(&grants, &other, 5 * NOW, &error), DL_OK);

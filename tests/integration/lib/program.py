@@ -5,7 +5,7 @@ environment alone, and then does what trainer.py does.
 Words after it change that: `wait=SECONDS` is the length of a step, `fail` and `usage` end it at once with a traceback
 or exit code 2, `idle` ends it with 0 without joining, `evaluate` makes it an evaluator, `after=SECONDS` saves something
 so long after the job, `wide` gives one tensor another shape in learner 1, `needs=N` fails with fewer ranks,
-`large` trains a few weights of a model of 1 MiB.
+`large` trains a few weights of a model of 1 MiB, `oppose=ID` makes that learner move them the other way.
 With several processes a learner the first one trains, and the others end with it."""
 import ctypes
 import os
@@ -34,6 +34,7 @@ def train(words):
     trainer.main({
         "library": ENV["DILOCO_LIBRARY"], "endpoints": ENV["DILOCO_ENDPOINTS"], "token": token(), "job": ENV["DILOCO_JOB"],
         "learner": int(ENV["DILOCO_LEARNER"]), "tensors": tensors, "step_seconds": float(words.get("wait", 0.01)),
+        "opposes": words.get("oppose") == ENV["DILOCO_LEARNER"],
         "out": f"{ENV['DILOCO_RUN']}/{ENV['DILOCO_UID']}.json",
         **(LARGE if "large" in words else HUGE if "huge" in words else {})})
 

@@ -56,9 +56,10 @@ def main(wants):
     while result == 0:
         time.sleep(wants.get("step_seconds", 0.002))
         steps += 1
+        rate = -1e-3 if wants.get("opposes") else 1e-3
         for values in tensors.values():
             for i in range(wants.get("moved", len(values))):
-                values[i] += 1e-3 * (i % 7 - 2)
+                values[i] += rate * (i % 7 - 2)
         result = library.diloco_step(handle, ctypes.c_uint64(1000), ctypes.c_float(1.0), None, ctypes.byref(error))
     with open(wants["out"], "w", encoding="ascii") as out:
         json.dump({"result": result, "text": error.text.decode(), "steps": steps,
