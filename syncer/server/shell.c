@@ -211,6 +211,8 @@ static int ws_callback(struct lws *wsi, enum lws_callback_reasons reason, void *
 static void accept_some(struct sy_server *server, int fd)
 {
     int most = server->options->is_secure ? ACCEPTED_A_TURN_SECURE : ACCEPTED_A_TURN;
+    /* If TLS is allowed, libwebsockets 4.0 waits for a handshake even on a server without it. */
+    lws_adoption_type type = LWS_ADOPT_SOCKET | LWS_ADOPT_HTTP | (server->options->is_secure ? LWS_ADOPT_ALLOW_SSL : 0);
     for (int i = 0; i < most; i++) {
         int accepted = -1;
         struct dl_err err;
@@ -224,7 +226,8 @@ static void accept_some(struct sy_server *server, int fd)
         }
         server->now_ns = dl_now_ns();
         /* libwebsockets closes the descriptor when this fails. */
-        struct lws *wsi = lws_adopt_socket_vhost(server->shell->vhost, accepted);
+        struct lws *wsi = lws_adopt_descriptor_vhost(server->shell->vhost, type,
+                                                     (lws_sock_file_fd_type){.sockfd = accepted}, NULL, NULL);
         if (wsi != NULL) {
             sy_visitor_came(server, wsi);
         }
