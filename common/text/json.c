@@ -46,7 +46,7 @@ static char *quote_integers(const char *text, size_t size)
             }
             continue;
         }
-        size_t length = 0;
+        size_t length = 1;
         bool is_integer = true;
         while (i + length < size && is_number_part(text[i + length])) {
             is_integer = is_integer && is_number_start(text[i + length]);
