@@ -123,7 +123,7 @@ static inline bool fake_on_hello(struct fake_conn *conn, const struct dl_wire_he
     welcome->timeout_ms = syncer->timeout_ms;
     welcome->step = 17;
     welcome->tokens = 1000;
-    welcome->token_budget = 5000;
+    welcome->token_budget = UINT64_C(1) << 50; /* A learner that has spent it pauses during an outage. */
     welcome->learners = 2;
     struct dl_wire_fragment held[DL_SPEC_FRAGMENTS_MAX];
     uint32_t held_count = syncer->last_hello.fragment_count;
