@@ -242,10 +242,14 @@ void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job
     judge_rate(audit, job, out);
     judge_zero_rate(audit, out);
     if (audit->lost[0] != 0) {
-        WARN(out, DL_AUDIT_STATE,
-             "learner %u joined the running job without: %s. Pass such objects as Learner(state=...); if no other "
-             "learner was running, set DILOCO_STATE_DIR or run more learners",
-             audit->lost_learner, audit->lost);
+        /* Learners name what they have registered, and besides that only a copy of the weights that they have found. */
+        const char *advice = strstr(audit->lost, "a copy of the weights") != NULL
+                                 ? "Pass such objects as Learner(state=...); if no other learner was running, set "
+                                   "DILOCO_STATE_DIR or run more learners"
+                                 : "A rollback or a restore always resets these. To keep them through other restarts, "
+                                   "set DILOCO_STATE_DIR or run more learners";
+        WARN(out, DL_AUDIT_STATE, "learner %u joined the running job without: %s. %s", audit->lost_learner, audit->lost,
+             advice);
     }
     if (audit->shared_files > 0) {
         WARN(out, DL_AUDIT_FILES,

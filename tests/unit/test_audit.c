@@ -121,6 +121,18 @@ static void test_a_file_is_shared_unless_one_learner_or_the_main_role_writes_it(
     CU_ASSERT_PTR_NOT_NULL(strstr(out.warnings[DL_AUDIT_FILES], "0 and 1 wrote the same file, a??2J?b?????.pt:"));
 }
 
+static void test_the_advice_fits_the_lost_state(void)
+{
+    (void)run_cosine(1, 0, false);
+    report(0, 1, (struct dl_tape_entry){.kind = "audit_lost", .text = "AdamW"});
+    struct dl_audit found = verdict(BUDGET);
+    const char *text = found.warnings[DL_AUDIT_STATE];
+    CU_ASSERT(strstr(text, "A rollback") != NULL && strstr(text, "state=") == NULL);
+    report(0, 1, (struct dl_tape_entry){.kind = "audit_lost", .text = "a copy of the weights"});
+    found = verdict(BUDGET);
+    CU_ASSERT(strstr(found.warnings[DL_AUDIT_STATE], "state=") != NULL);
+}
+
 static void test_findings_survive_a_restart_and_the_combining_of_shards(void)
 {
     (void)run_cosine(0.5, 0, false);
@@ -263,7 +275,7 @@ static void test_missed_items_are_warned_of_when_the_job_has_succeeded(void)
     CU_ASSERT_EQUAL(sy_coverage_items("items=7 seed=1"), 7);
 }
 
-UNIT_MAIN("audit",
+UNIT_MAIN("audit", {"the advice fits the lost state", test_the_advice_fits_the_lost_state},
           {"only a schedule that misses the budget is warned of",
            test_only_a_schedule_that_misses_the_budget_is_warned_of},
           {"a drift is warned of while the learner reports it", test_a_drift_is_warned_of_while_the_learner_reports_it},
