@@ -19,7 +19,7 @@ from ._data.stream import Stream
 from ._model import pretrained
 from ._model.description import exported_config
 from ._trainers import tokens as counting
-from ._trainers import trainer_folders
+from ._trainers import older_trainer, trainer_folders
 from ._trainers.driver import Driver
 from ._trainers.plan import Plan
 from ._trainers.trainer_schedule import Lengths, Schedule
@@ -129,7 +129,9 @@ class TrainerCallback(transformers.TrainerCallback):
 
     def _attach(self, trainer):
         self._trainer, self._lengths, self._plan = trainer, Lengths(trainer), None
-        self._script_scheduler = None if trainer._created_lr_scheduler else trainer.lr_scheduler
+        # Before transformers 5.2, the attribute is set only after on_init_end.
+        self._script_scheduler = None if getattr(trainer, "_created_lr_scheduler", False) else trainer.lr_scheduler
+        older_trainer.add_length_hook(trainer)
         trainer_folders.separate(trainer)
         self._wrap_lengths(trainer)
         self._wrap_events(trainer)

@@ -8,6 +8,7 @@ from typing import Any
 from torch.optim.lr_scheduler import LambdaLR
 
 from .._optim.adapter import set_rates
+from .older_trainer import set_intervals
 from .plan import Plan
 
 _LOOP_EPOCHS = 10**9
@@ -110,7 +111,7 @@ class Schedule:
 
     def _rebuild(self) -> None:
         trainer, self._length = self._trainer, self._plan.length
-        trainer.state.compute_steps(trainer.args, self._length)  # Intervals may be fractions of the length.
+        set_intervals(trainer, self._length)
         if not self.drives_rate:
             return
         trainer.lr_scheduler = None

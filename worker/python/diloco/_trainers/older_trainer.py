@@ -1,0 +1,64 @@
+"""Supplies what the Trainer of transformers 4.48 lacks: its training loop computes lengths and intervals inline."""
+from __future__ import annotations
+
+import functools
+import math
+import sys
+from typing import Any
+
+from transformers.trainer_utils import has_length
+
+
+def set_intervals(trainer: Any, length: int) -> None:
+    """Convert the logging, evaluation and saving intervals that are fractions of the length into steps."""
+    if hasattr(trainer.state, "compute_steps"):
+        trainer.state.compute_steps(trainer.args, length)
+        return
+    for name in ("logging_steps", "eval_steps", "save_steps"):
+        if 0 < (fraction := getattr(trainer.args, name) or 0) < 1:
+            setattr(trainer.state, name, math.ceil(fraction * length))
+
+
+def add_length_hook(trainer: Any) -> None:
+    """Make the training loop take its lengths from `trainer.set_initial_training_values`, as later versions do.
+
+    The loop derives its number of epochs from `args.max_steps`, after it has made the loader and before it makes the
+    scheduler. For that moment, `max_steps` is set to give the epochs that the hook asks for."""
+    if hasattr(trainer, "set_initial_training_values"):
+        return
+    loop, get_loader = trainer._inner_training_loop, trainer.get_train_dataloader
+    create, count_tokens = trainer.create_optimizer_and_scheduler, trainer.num_tokens
+
+    def first_loader() -> Any:
+        trainer.get_train_dataloader = get_loader
+        args, loader = trainer.args, get_loader()
+        epochs, epoch_steps, _, _, length = trainer.set_initial_training_values(args, loader)
+        max_steps = args.max_steps
+
+        def create_for_length(num_training_steps: int) -> None:
+            args.max_steps, trainer.create_optimizer_and_scheduler, trainer.num_tokens = max_steps, create, count_tokens
+            create(num_training_steps=length)
+
+        if has_length(loader):
+            args.max_steps, trainer.create_optimizer_and_scheduler = epochs * epoch_steps, create_for_length
+            trainer.num_tokens = lambda batches, _steps: count_tokens(batches, length)
+        return loader
+
+    @functools.wraps(loop)
+    def hooked_loop(*arguments: Any, **options: Any) -> Any:
+        nonlocal get_loader  # The script may have replaced it since.
+        get_loader, trainer.get_train_dataloader = trainer.get_train_dataloader, first_loader
+        return loop(*arguments, **options)
+
+    trainer._inner_training_loop = hooked_loop
+    trainer.set_initial_training_values = functools.partial(_lengths, trainer)
+
+
+def _lengths(trainer: Any, args: Any, loader: Any) -> tuple[int, int, None, int, int]:
+    """Return the epochs, the steps per epoch, an unused field, the samples and the steps."""
+    step_samples = trainer._train_batch_size * args.gradient_accumulation_steps * args.world_size
+    if not has_length(loader):
+        return sys.maxsize, args.max_steps, None, args.max_steps * step_samples, args.max_steps
+    epoch_steps = max(len(loader) // args.gradient_accumulation_steps, 1)
+    steps = args.max_steps if args.max_steps > 0 else math.ceil(args.num_train_epochs * epoch_steps)
+    return math.ceil(steps / epoch_steps), epoch_steps, None, steps * step_samples, steps
