@@ -53,6 +53,34 @@ def test_example_trains(build):
         check(len(tensors["embed.weight"]) == 2 * 4 * 64 * 32 and "mix.weight_hh_l0" in tensors and "head.bias" in tensors, f"{list(tensors)}")
 
 
+TWO_RANKS = """import sys, torch, diloco
+torch.distributed.init_process_group("gloo", init_method="file://" + sys.argv[1], rank=int(sys.argv[2]), world_size=2)
+model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(8, 8))
+optimizer = torch.optim.AdamW(model.parameters(), lr=0.02)
+learner = diloco.Learner(model, data=False, optimizer=optimizer)
+while not learner.ended:
+    loss = model(torch.randn(16, 8)).square().mean()
+    loss.backward(); optimizer.step(); optimizer.zero_grad()
+    learner.step(tokens=5000, loss=loss)
+print("norm", model.module.weight.norm().item(), learner.ended)
+"""
+
+
+def test_two_ranks_train(build):
+    """With the system's PyTorch, which is 1.13 on Debian 12."""
+    job = {"apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "pytorch"},
+           "spec": {"syncer": {"shards": 1}, "training": {"tokenBudget": 1000000}, "learners": {"replicas": 1}}}
+    with Ensemble(build, job, text=False) as e:
+        e.start_syncers()
+        set_job(e, build, "pytorch")
+        for rank in "01":
+            e.start(rank, ["env", "GLOO_SOCKET_IFNAME=lo", sys.executable, "-c", TWO_RANKS, e.folder / "store", rank])
+        for rank in "01":
+            e.wait_exit(rank, 120)
+        norms = {float(re.search(r"norm (\S+) the job has succeeded", e.log(rank))[1]) for rank in "01"}
+        check(len(norms) == 1 and max(norms) < 0.5, f"{norms}; it begins at about 1.6")
+
+
 def test_what_is_wrong_is_said(build):
     """Without a variable, and with another job's name."""
     job = {"metadata": {"name": "pytorch"}, "spec": {"syncer": {"shards": 1}}}
@@ -69,4 +97,4 @@ def test_what_is_wrong_is_said(build):
 
 
 if __name__ == "__main__":
-    main([test_example_runs_alone, test_example_trains, test_what_is_wrong_is_said])
+    main([test_example_runs_alone, test_example_trains, test_two_ranks_train, test_what_is_wrong_is_said])
