@@ -65,8 +65,8 @@ static void note_missing(const struct dl_description *model, struct dl_described
     }
     files->count = kept;
     if (first != NULL) {
-        dl_warn("the export lacks %u frozen tensors and %u files that the syncers never had, such as %.128s: load it "
-                "into the base model with strict=False, or save the model in the training script",
+        dl_warn("the export lacks %u frozen tensors and %u files that the syncers never had, such as %.128s: take them "
+                "from the base model, or save the model in the training script",
                 model->missing_tensors, missing, first);
     }
 }
@@ -102,11 +102,12 @@ enum dl_rc sy_described_init(const struct dl_tape_db *tape, uint64_t checkpoint,
         note_missing(model, &out->files);
         rc = dl_description_clamp(found[found[1].size > 0 ? 1 : 0], values, layout->tensor_count, model, err);
     }
-    return rc;
+    return rc == DL_OK ? sy_adapter_init(model, &out->files, &out->adapter, err) : rc;
 }
 
 void sy_described_release(struct sy_described *described)
 {
+    sy_adapter_release(&described->adapter);
     dl_description_release(&described->model);
     dl_tape_db_finalize(&described->row);
     if (described->mapped != NULL) {

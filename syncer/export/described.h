@@ -9,10 +9,12 @@
 
 #include "common/tape_db.h"
 #include "common/tensor/description.h"
+#include "syncer/export/adapter.h"
 
 struct sy_described {
     struct dl_description model; /* Without tensors when the job has no usable description. */
     struct dl_described_files files;
+    struct sy_adapter adapter;
     sqlite3_stmt *row; /* `model` and `files` borrow from this row and from the mapped file. */
     void *mapped;
     size_t mapped_bytes;

@@ -411,6 +411,8 @@ static enum dl_rc write_weights(const struct job *job, const float *const *tenso
     } else if (rc == DL_OK) {
         rc = dl_safetensors_write_items(out, bytes_max, model->tensors, model->tensor_count, metadata, pairs, files,
                                         err);
+        rc = rc == DL_OK ? sy_adapter_write(&described.adapter, out, metadata, pairs, err) : rc;
+        exported->has_adapter = described.adapter.tensor_count > 0;
         rc = rc == DL_OK ? sy_export_files(&described.files, out, job->had_export, err) : rc;
         exported->has_config = dl_described_files_find(&described.files, "config.json") != NULL;
     }
@@ -521,6 +523,10 @@ void sy_exported_print(const struct sy_exported *exported, const char *folder)
     if (exported->files > 1) {
         printf(", in %u files", exported->files);
     }
-    puts(exported->has_config ? "" : ", under the names that the trainer gave");
+    if (exported->has_adapter) {
+        puts(", and the adapter in PEFT's format");
+    } else {
+        puts(exported->has_config ? "" : ", under the names that the trainer gave");
+    }
     fflush(stdout);
 }

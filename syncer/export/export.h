@@ -71,6 +71,7 @@ struct sy_exported {
     char folder[PATH_MAX]; /* `out`, or this run's subfolder of it. */
     char *clock;           /* The versions as text, "v7.7.6"; the caller's to free, also after an error. */
     uint32_t files;        /* 1: model.safetensors; more: several, and model.safetensors.index.json. */
+    bool has_adapter;      /* PEFT opens the folder. */
     bool has_config;       /* config.json is there, too: the job's model's, or what its trainer had put there. */
 };
 

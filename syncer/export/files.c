@@ -78,7 +78,8 @@ static enum dl_rc update_file(struct target *target, const struct dl_described_f
     const struct dl_described_file *before = dl_described_files_find(&target->before, file->name);
     dl_buf_printf(&target->list, "%08" PRIx32 " %s\n", wanted, file->name);
     enum dl_rc rc = checksum_of(path, &found, err);
-    if (rc == DL_OK && (found == wanted || (before != NULL ? before->checksum == wanted : !target->had_export))) {
+    bool is_scripts = !target->had_export && strcmp(file->name, SY_ADAPTER_CONFIG) != 0;
+    if (rc == DL_OK && (found == wanted || (before != NULL ? before->checksum == wanted : is_scripts))) {
         return DL_OK;
     }
     if (rc == DL_OK && (before == NULL || found != before->checksum)) {
@@ -184,10 +185,41 @@ enum dl_rc sy_export_retire_saved_weights(const char *folder, struct dl_err *err
         }
         dl_warn(
             "%s has other weights than were just exported, and is now %s. Learners save it again when the run ends; "
-            "until then, load model.safetensors into the model with strict=False",
+            "until then, model.safetensors has the trained tensors under the names of the state dict",
             path, retired);
     }
     return DL_OK;
+}
+
+static bool is_saved_by_learners(const char *folder, const char *name)
+{
+    char path[PATH_MAX];
+    struct dl_err ignored;
+    DL_AUTO_FREE char *text = NULL;
+    size_t size = 0;
+    dl_path_join(folder, DL_EXPORT_SAVED_WEIGHTS_LIST, path);
+    char *rest = dl_file_read(path, LIST_BYTES_MAX, &text, &size, &ignored) == DL_OK ? text : NULL;
+    const char *listed;
+    while ((listed = dl_export_next_saved_weights(&rest)) != NULL && strcmp(listed, name) != 0) {
+    }
+    return listed != NULL;
+}
+
+enum dl_rc sy_export_spare_foreign_adapter(const char *folder, struct dl_err *err)
+{
+    char path[PATH_MAX];
+    struct dl_err ignored;
+    struct dl_export_label label;
+    struct dl_safetensors *file = NULL;
+    if (access(dl_path_join(folder, SY_ADAPTER_WEIGHTS, path), F_OK) != 0 ||
+        is_saved_by_learners(folder, SY_ADAPTER_WEIGHTS)) {
+        return DL_OK;
+    }
+    const char *job = dl_safetensors_open(path, &file, &ignored) == DL_OK ? dl_safetensors_metadata(file, "job") : NULL;
+    bool is_ours =
+        job != NULL && dl_export_label_read(folder, &label) && label.tokens > 0 && strcmp(job, label.job) == 0;
+    dl_safetensors_close(file);
+    return is_ours ? DL_OK : set_aside(path, err);
 }
 
 /* --- files of another export -------------------------------------------------------------------------------------- */
@@ -221,7 +253,9 @@ enum dl_rc sy_export_files_copy(const char *from, const struct dl_buf *names, co
     struct dl_described_files files = {0};
     enum dl_rc rc = DL_OK;
     for (size_t at = 0; rc == DL_OK && at < names->size; at += strlen(names->data + at) + 1) {
-        if (sy_export_is_model_file(names->data + at)) {
+        if (strcmp(names->data + at, SY_ADAPTER_WEIGHTS) == 0) { /* The caller moves it into the folder next. */
+            rc = sy_export_spare_foreign_adapter(folder, err);
+        } else if (sy_export_is_model_file(names->data + at)) {
             rc = files.count < DL_DESCRIBED_FILES_MAX
                      ? describe_file(from, names->data + at, &files.items[files.count++], err)
                      : dl_err_set(err, DL_EFULL, "the export has more than %d data files", DL_DESCRIBED_FILES_MAX);

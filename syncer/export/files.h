@@ -16,13 +16,21 @@
 #include "common/export_folder.h"
 #include "common/tensor/description.h"
 
-/* Without `had_export`, a file that is in the folder and not on its list stays: the training script has saved it. */
+#define SY_ADAPTER_CONFIG "adapter_config.json"
+#define SY_ADAPTER_WEIGHTS "adapter_model.safetensors"
+
+/* Without `had_export`, a file that is in the folder and not on its list stays: the training script has saved it. The
+ * exception is SY_ADAPTER_CONFIG, since another adapter's would silently scale the weights. */
 DL_MUST_CHECK enum dl_rc sy_export_files(const struct dl_described_files *files, const char *folder, bool had_export,
                                          struct dl_err *err);
 
 /* Call after exporting other weights than the folder's label describes, and before replacing the label. Renames the
  * files of DL_EXPORT_SAVED_WEIGHTS_LIST that are older than the label to NAME.outdated, with a warning. */
 DL_MUST_CHECK enum dl_rc sy_export_retire_saved_weights(const char *folder, struct dl_err *err);
+
+/* Call before writing SY_ADAPTER_WEIGHTS. Renames a file of that name to NAME.edited, with a warning, unless the run's
+ * learners or an earlier export into this folder have written it. */
+DL_MUST_CHECK enum dl_rc sy_export_spare_foreign_adapter(const char *folder, struct dl_err *err);
 
 /* Whether this file of an export is one of the model's configuration and tokenizer files. */
 bool sy_export_is_model_file(const char *name);

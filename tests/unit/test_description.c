@@ -11,6 +11,7 @@
 #include "common/os/folder.h"
 #include "common/tensor/description.h"
 #include "syncer/core/admission_describers.h"
+#include "syncer/export/adapter.h"
 #include "syncer/export/files.h"
 #include "tests/unit/unit.h"
 
@@ -215,6 +216,36 @@ static void test_outdated_adapters_are_renamed(void)
     dl_folder_remove(folder);
 }
 
+static void test_a_bad_adapter_loses_its_configuration(void)
+{
+    static const char *const maps[] = {"{\"required\":{\"a\":\"w\"},\"optional\":{\"b\":\"gone\"}}",
+                                       "{\"required\":{\"a\":\"w\",\"b\":\"gone\"},\"optional\":{}}",
+                                       "{\"required\":{\"a\":1},\"optional\":{}}",
+                                       "{\"required\":[\"w\"],\"optional\":{}}",
+                                       "{\"required\":{},\"optional\":{}}",
+                                       "[]",
+                                       "{"};
+    for (size_t i = 0; i < DL_COUNT_OF(maps); i++) {
+        uint8_t packed[128];
+        uLongf packed_size = sizeof packed;
+        CU_ASSERT_EQUAL_FATAL(compress(packed, &packed_size, (const uint8_t *)maps[i], strlen(maps[i])), Z_OK);
+        struct dl_described_files files = {
+            .count = 2,
+            .items = {{.name = SY_ADAPTER_NAMES, .size = strlen(maps[i]), .compressed = {packed, packed_size}},
+                      {.name = SY_ADAPTER_CONFIG}}};
+        struct dl_description model;
+        struct sy_adapter adapter;
+        struct dl_err err;
+        begin();
+        CU_ASSERT_EQUAL_FATAL(apply(size, &model), DL_OK);
+        CU_ASSERT_EQUAL(sy_adapter_init(&model, &files, &adapter, &err), DL_OK);
+        CU_ASSERT(adapter.tensor_count == (i == 0) && files.count == (i == 0));
+        CU_ASSERT(i > 0 || (strcmp(adapter.tensors[0].name, "a") == 0 && adapter.tensors[0].data == values));
+        sy_adapter_release(&adapter);
+        dl_description_release(&model);
+    }
+}
+
 static void test_a_download_keeps_edits(void)
 {
     static char listed[] = "config.json\0lineage.json";
@@ -311,6 +342,7 @@ static void test_table(void)
 UNIT_MAIN("description", {"conversions", test_conversions}, {"bounds", test_bounds}, {"malformed", test_malformed},
           {"only data files are written", test_only_data_files_are_written},
           {"files follow the weights, and edits are kept", test_files_follow_the_weights_and_edits_are_kept},
+          {"a bad adapter loses its configuration", test_a_bad_adapter_loses_its_configuration},
           {"a download keeps edits", test_a_download_keeps_edits},
           {"outdated adapters are renamed", test_outdated_adapters_are_renamed},
           {"the owner's majority describes the model", test_the_owners_majority_describes_the_model},

@@ -21,7 +21,7 @@ from .._core.library import log
 from .._core.tensors import DTYPES, FILE, NO_SOURCE, RANK_MAX, SQUARED, TENSOR, bounds_record, record as _record
 from ..ranks import Ranks
 from ..shards import local
-from . import fsdp1, pretrained, stages
+from . import adapter, fsdp1, pretrained, stages
 from .mirrors import BufferMirror
 from .unexchanged import is_parameter, raw, whole
 
@@ -50,6 +50,21 @@ class Description:
         self._unwrapped = [module for name, module in model.named_modules() if not name or not bare(name + ".")][-1]
         self._is_adapter = hasattr(self._unwrapped, "peft_config")  # Its base model is published elsewhere.
         self._checksums: dict[str, int] = {}  # Files keep those that were sent, which links both descriptions.
+        self._adapter_files: list[tuple[str, bytes]] = []
+        self._adapter = self._describe_adapter() if ranks.any(self._is_adapter) else None
+
+    def _describe_adapter(self) -> adapter.Names | None:
+        trained = {entry.name for entry in self._tensors if not entry.is_buffer}
+        try:
+            names = adapter.names(self._unwrapped, self._state_dict(), trained)
+            self._adapter_files = adapter.files(self._unwrapped, names)
+        except Exception as error:  # Neither training nor the state dict's export depends on PEFT's format.
+            names = None
+            if self._ranks.is_leader:
+                log.warning("exports from the syncers will have the adapter's state dict, but will not open in PEFT "
+                            "(%r): on a cluster, call save_pretrained in the script", error)
+        agreed: adapter.Names | None = self._ranks.gather_objects(names)[0]
+        return agreed
 
     def limited(self) -> bytes:
         """Return the description for the syncers."""
@@ -123,10 +138,11 @@ class Description:
         by_id = {id(entry.in_model): i for i, entry in enumerate(self._tensors)}
         by_name = {entry.name: i for i, entry in enumerate(self._tensors) if entry.in_model is not None}
         unused = {i for i, entry in enumerate(self._tensors) if not entry.is_buffer and not entry.is_absent}
+        in_adapter = {name for names in self._adapter or () for name in names.values()}
         for name, tensor in self._state_dict().items():
             source = by_id[id(tensor)] = by_name.get(name, by_id.get(id(tensor), NO_SOURCE))
             unused.discard(source)
-            if source != NO_SOURCE or not self._is_adapter:
+            if source != NO_SOURCE or not self._is_adapter or name in in_adapter:
                 yield name, tensor, source
         for i in sorted(unused):  # A state dict hook hides or converts these.
             yield self._tensors[i].name, self._tensors[i].tensor, i
@@ -140,7 +156,7 @@ class Description:
                 if isinstance(tensor, torch.Tensor)}  # safetensors cannot hold a module's extra state.
 
     def _files(self) -> list[tuple[str, bytes]]:
-        """Return the files of configuration and tokenizer, smallest first."""
+        """Return the files of an adapter, and then those of configuration and tokenizer, smallest first."""
         model, parts = self._unwrapped, [self._tokenizer]
         if pretrained.is_transformers(model) and not self._is_adapter:
             parts += [exported_config(model), getattr(model, "generation_config", None)]
@@ -153,4 +169,4 @@ class Description:
                         files += [(at.name, at.read_bytes()) for at in pathlib.Path(folder).iterdir() if at.is_file()]
             except (OSError, ValueError, TypeError, NotImplementedError) as error:
                 log.warning("the export will lack the files of %s: %s", type(part).__name__, error)
-        return sorted(files, key=lambda file: (len(file[1]), file[0]))
+        return self._adapter_files + sorted(files, key=lambda file: (len(file[1]), file[0]))

@@ -22,6 +22,7 @@ import torch
 
 from .._core.library import log
 from .._data.loaders import is_a
+from . import adapter
 from .fsdp1 import is_flattened
 from .unexchanged import raw
 
@@ -51,13 +52,14 @@ def save_own_format(model: Any, tokenizer: Any, run: str | os.PathLike[str]) -> 
     """Save a model that `has_own_format` in the folder of `diloco run`, and check the result."""
     kind = type(model).__name__
     if is_sharded(model):
-        log.warning("a sharded %s is not exported in its own format: save it in the script after training", kind)
+        if not hasattr(model, "peft_config"):  # The exporter writes an adapter.
+            log.warning("a sharded %s is not exported in its own format: save it in the script after training", kind)
         return
     try:
         with tempfile.TemporaryDirectory(dir=run) as name:
             draft = pathlib.Path(name)
             with _in_subfolders(model):
-                model.save_pretrained(name)
+                _save(model, draft)
             folder = "final" if _fits_beside_export(model, draft) else "whole"
             if folder == "final":
                 (draft / EXPORTED).unlink(missing_ok=True)
@@ -74,8 +76,17 @@ def save_part(part: Any, folder: pathlib.Path) -> None:
     """Save a configuration, a tokenizer or a model, if it has a method for that."""
     if hasattr(part, "save_pretrained"):
         with tempfile.TemporaryDirectory(dir=folder.parent) as draft:
-            part.save_pretrained(draft)
+            _save(part, pathlib.Path(draft))
             move_files(pathlib.Path(draft), folder)
+
+
+def _save(part: Any, draft: pathlib.Path) -> None:
+    part.save_pretrained(str(draft))
+    # PEFT writes sets in any order, which the exporter would take for an edit.
+    configs = getattr(part, "peft_config", {})
+    is_known = len(configs) == 1 or ("default" in configs and not is_transformers(part))  # Which one is at the top.
+    if is_known and (draft / adapter.CONFIG).exists():
+        (draft / adapter.CONFIG).write_bytes(adapter.config_file(part))
 
 
 def move_files(draft: pathlib.Path, folder: pathlib.Path) -> None:
