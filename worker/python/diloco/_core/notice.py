@@ -1,8 +1,6 @@
 """The notice of a preemption, which reaches a learner as SIGTERM."""
 from __future__ import annotations
 
-import ctypes
-import multiprocessing.util
 import os
 import signal
 import socket
@@ -12,12 +10,18 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
+from . import loader_workers
 from .library import Error
 from .watchdog import main_thread_has_run
 
-PR_SET_PDEATHSIG = 1  # From <linux/prctl.h>.
 FLUSH_SHARE, FLUSH_SECONDS_MIN = 2 / 3, 2.0  # The rest of the grace period is for saving state.
 BLOCKED_SECONDS_MIN, POLL_SECONDS = 5.0, 0.25
+
+
+def _is_expected() -> bool:
+    """Return whether this is the main thread of a process in which a Notice handles the signal."""
+    owner = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    return isinstance(owner, Notice) and owner._is_installed()
 
 
 class Notice:
@@ -29,7 +33,7 @@ class Notice:
     step. It then ends two step times after the signal."""
 
     def __init__(self, has_peers: bool = False) -> None:
-        self.came = self.is_heeded = self._shields = self._has_wakeup = False
+        self.came = self.is_heeded = self._has_wakeup = False
         try:
             self._grace = float(os.environ.get("DILOCO_GRACE_SECONDS") or 15)
         except ValueError as error:
@@ -39,7 +43,7 @@ class Notice:
         self._replace(signal.SIG_DFL, self._note)
         # Python loses signals that come to a new process before it is complete, so they wait until then.
         os.register_at_fork(before=self._hold, after_in_parent=self._let, after_in_child=self._end_in_child)
-        multiprocessing.util.register_after_fork(self, Notice._shield_loader_worker)
+        loader_workers.shield(_is_expected)
         if has_peers and self._is_installed():
             reader, self._writer = socket.socketpair()
             self._writer.setblocking(False)
@@ -92,7 +96,6 @@ class Notice:
         return threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == self._note
 
     def _hold(self) -> None:
-        self._shields = self._is_installed()
         self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
 
     def _let(self) -> None:
@@ -101,16 +104,6 @@ class Notice:
     def _end_in_child(self) -> None:
         self.end()
         self._let()
-
-    def _shield_loader_worker(self) -> None:
-        """torchrun sends SIGTERM to a rank's whole process group, and a DataLoader raises if that ends its workers.
-        The learner could then neither leave in order nor save its state. So they leave the group, and die with it."""
-        target = getattr(multiprocessing.current_process(), "_target", None)
-        is_worker = getattr(target, "__name__", "") == "_worker_loop"
-        if not (self._shields and is_worker):
-            return
-        if ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)) == 0:
-            os.setpgid(0, 0)
 
     @staticmethod
     def _replace(old: Any, new: Any) -> None:

@@ -125,6 +125,11 @@ class Stream(BaseStream):
         is_strict = isinstance(self._parts.source.dataset, BaseShards) or loaders.is_resumable(self._loader)
         self._take_over(leases, Bookmarks(self._folder, fingerprint.digest(key), is_strict))
 
+    def end(self) -> None:
+        super().end()
+        if self._batcher is not None:
+            self._batcher.reader.end()
+
     # --- inside ---
 
     def _count_blocks(self, found: Survey, layout: Layout) -> None:

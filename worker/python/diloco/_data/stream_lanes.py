@@ -13,9 +13,11 @@ and spread the lanes over the processes that they have. Parts lie on the ledger 
 from __future__ import annotations
 
 import contextlib
+import copy
 import dataclasses
 import io
 import itertools
+import multiprocessing
 import pickle
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -122,31 +124,42 @@ class _Rounds(IterableDataset[Any]):
     """Yields a worker's share of each round, from `first` on and without end, as [lane, size, value, bookmark] for
     each of its lanes. The size of a lane that has ended is -1 minus its number of blocks."""
 
-    readers: dict[int, Reader]
-    first: int
+    items: Items
+    layout: Layout
+    bookmarks: dict[int, Bookmarks | None]  # For each lane of this rank.
+    first: torch.Tensor  # The part and the round. Workers that outlast a part share this memory.
     seed: int
-    collate: Callable[[list[Any]], Any] | None
+    collates: bool
 
     def __iter__(self) -> Iterator[list[list[Any]]]:
-        worker = get_worker_info()
-        lanes = list(self.readers)[worker.id::worker.num_workers] if worker else list(self.readers)
+        worker, items, (part, first) = get_worker_info(), self.items, self.first.tolist()
+        lanes = list(self.bookmarks)[worker.id::worker.num_workers] if worker else list(self.bookmarks)
+        if self.first.is_shared():  # As in a new worker, nothing that the last part did to the dataset remains.
+            with contextlib.suppress(RuntimeError):  # Locks and shared values cannot be copied.
+                items = copy.deepcopy(items)
+        readers = {lane: self._reader(items, lane) for lane in lanes}
         ended: dict[int, list[Any]] = {}
-        for position in itertools.count(self.first):
-            entries = [ended.get(lane) or self._read(lane, position) for lane in lanes]
+        for position in itertools.count(part * _LANE_SPAN + first):
+            entries = [ended.get(lane) or self._read(readers[lane], lane, position, items.collate) for lane in lanes]
             ended = {entry[0]: entry for entry in entries if entry[1] < 0}
             yield entries
 
-    def _read(self, lane: int, position: int) -> list[Any]:
-        reader = self.readers[lane]
+    def _reader(self, items: Items, lane: int) -> Reader:
+        reader = Reader(_Lane(items, self.layout, lane), self.layout.parts, self.seed, chance.mixed(self.seed, lane))
+        reader.is_exclusive, reader.span, reader.bookmark_every = True, _LANE_SPAN, _BOOKMARK_BLOCKS
+        reader.bookmarks = copy.copy(self.bookmarks[lane])
+        return reader
+
+    def _read(self, reader: Reader, lane: int, position: int, collate: Callable[[list[Any]], Any]) -> list[Any]:
         with _outside_worker():
             items = reader.read(position)
         if items is END:
             return [lane, -1 - reader.place.batch, None, None]
         unsent = None if reader.bookmarks is None else reader.bookmarks.take_unsent()
-        if self.collate is None:
+        if not self.collates:
             return [lane, len(items), packed(items) if get_worker_info() else items, unsent]
         with chance.seeded(chance.mixed(self.seed, lane, position)):
-            return [lane, len(items), self.collate(items), unsent]
+            return [lane, len(items), collate(items), unsent]
 
 
 class LaneReader:
@@ -166,6 +179,7 @@ class LaneReader:
         self._lanes = range(shares.own, layout.lanes, shares.size)
         self._workers = min(items.workers, len(self._lanes))
         self._rounds: Iterator[Any] | None = None
+        self._persistent: Any = None  # A DataLoader whose workers read one part after another.
         self._round = -1  # The one that the sizes and values belong to.
         self._sizes: list[int] = []
         self._values: dict[int, Any] = {}
@@ -215,8 +229,13 @@ class LaneReader:
         return [*starts, *map(self._bookmarks_of, self._lanes)]
 
     def close(self) -> None:
-        """Drop the open part, which stops its workers."""
+        """Drop the open part, which stops forked workers."""
         self._rounds, self._sizes, self._values, self._ahead = None, [], {}, None
+
+    def end(self) -> None:
+        """Stop all workers."""
+        self.close()
+        self._persistent = None
 
     def _seek(self, position: int) -> None:
         if self.is_exclusive:
@@ -238,19 +257,23 @@ class LaneReader:
         self._start, self._round, self.place = start, first - 1, Place(position, start.part, 0)
         if self.epoch > 0 and start.part % self._layout.parts == 0:
             self.pass_length = start.position // self.epoch
-        rounds = _Rounds({lane: self._lane_reader(lane) for lane in self._lanes}, start.part * _LANE_SPAN + first,
-                         self._seed, self._items.collate if self._collates else None)
-        options = self._items.worker_options() if self._workers else {}
+        loader = self._persistent if self._persistent is not None else self._new_loader()
+        loader.dataset.first[0], loader.dataset.first[1] = start.part, first
         with chance.seeded(chance.mixed(self._seed, start.part)):
-            self._rounds = iter(DataLoader(rounds, None, num_workers=self._workers, collate_fn=unchanged,
-                                           pin_memory=self._collates and self._items.pins, **options))
+            self._rounds = iter(loader)
 
-    def _lane_reader(self, lane: int) -> Reader:
-        reader = Reader(_Lane(self._items, self._layout, lane), self._layout.parts, self._seed,
-                        chance.mixed(self._seed, lane))
-        reader.is_exclusive, reader.span, reader.bookmark_every = True, _LANE_SPAN, _BOOKMARK_BLOCKS
-        reader.bookmarks = self.bookmarks.beside(f"lane{lane}") if self.bookmarks is not None else None
-        return reader
+    def _new_loader(self) -> Any:
+        """A worker that is not forked takes seconds to import the script, so it stays for the following parts."""
+        options = self._items.worker_options() if self._workers else {}
+        stays = bool(options) and (options["multiprocessing_context"] or multiprocessing).get_start_method() != "fork"
+        first: Any = torch.zeros(2, dtype=torch.int64, device="cpu")
+        bookmarks = {lane: self.bookmarks and self.bookmarks.beside(f"lane{lane}") for lane in self._lanes}
+        rounds = _Rounds(self._items, self._layout, bookmarks, first.share_memory_() if stays else first, self._seed,
+                         self._collates)
+        loader = DataLoader(rounds, None, num_workers=self._workers, collate_fn=unchanged, persistent_workers=stays,
+                            pin_memory=self._collates and self._items.pins, **options)
+        self._persistent = loader if stays else None
+        return loader
 
     def _bookmarks_of(self, lane: int) -> Bookmarks:
         """Return this process's view of a lane's bookmarks. The lane's reader has its own, with its own positions."""
@@ -289,5 +312,5 @@ def probe(items: Items, seed: int) -> str:
     """Return a digest of the stream's first items, as this rank alone would read them."""
     reader = LaneReader(items, Layout(items.parts_max(1), 1, _PROBE_ITEMS), Shares(None, [0]), seed, collates=False)
     block = reader.read(0)
-    reader.close()
+    reader.end()
     return fingerprint.digest(block.items() if isinstance(block, Block) else [])
