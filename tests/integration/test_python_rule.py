@@ -56,12 +56,19 @@ def test_fused_experts_are_found_and_divided(_build):
     found = {entry.name: entry.experts for entry in parameters.exchanged(model, experts={"layer.stacked": 4})}
     check(found["layer.stacked"] == 4 and found["layer.fused"] == 0, found)
 
+    others = torch.nn.ModuleDict({"normed": torch.nn.utils.parametrizations.weight_norm(torch.nn.Conv1d(4, 4, 3)),
+                                  "own": torch.nn.ParameterDict({
+        "w13": torch.zeros(4, 2, 32, 16), "kernel": torch.zeros(4, 4, 3, 3), "patches": torch.zeros(8, 3, 16, 16)})})
+    found = {entry.name: entry.experts for entry in parameters.exchanged(others) if entry.experts}
+    check(found == {"own.w13": 4}, found)
+
     def stacks(shape, start, size):
         entry = types.SimpleNamespace(tensor=torch.empty(shape), experts=4)
         return [tuple(vars(stack).values()) for stack in orthogonal._stacks(shards.Box(start, size), entry)]
 
     check(stacks((4, 6, 10), (2, 0, 0), (2, 6, 10)) == [(0, 2, 6, 10)], "sharded by experts")
     check(stacks((4, 6, 10), (0, 3, 0), (4, 3, 10)) == [(0, 4, 3, 10)], "sharded within each expert")
+    check(stacks((4, 2, 6, 10), (2, 0, 3, 0), (2, 2, 3, 10)) == [(0, 2, 6, 10)], "two matrices in each expert")
     check(stacks((24, 10), (4, 0), (17, 10)) == [(0, 1, 2, 10), (20, 2, 6, 10), (140, 1, 3, 10)], "sharded by rows")
     check(stacks((4, 6, 10), (35,), (90,)) == [(5, 1, 2, 10), (25, 1, 6, 10)], "flattened")
 

@@ -87,7 +87,7 @@ class Learner(BaseLearner, Member):
     buffers        names of non-persistent buffers and frozen parameters that are averaged like persistent buffers
     embeddings     names of the input embeddings and the output head; default: found by the types of modules
     experts        {name: count} for parameters that fuse several experts along their first dimension; default: those
-                   with three dimensions, except convolutions
+                   with three or more dimensions, except convolutions
     bounds         {name: (lowest, highest)} for parameters that the script clamps; None: no limit. Merged weights and
                    the export are clamped, too
     data_parallel  how many processes train on data of their own; default: what FSDP, DDP or the loader says, or

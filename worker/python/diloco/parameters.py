@@ -19,6 +19,7 @@ from .shards import Box, Held, local
 # What wrappers put into the names of parameters. DDP's "module." is found by the wrapper's type, since a model may have
 # a part of that name.
 WRAPPED = re.compile(r"(?:^|(?<=\.))(?:_orig_mod|_fsdp_wrapped_module|_checkpoint_wrapped_module)\.")
+WINDOW_MAX, PATCH_MAX = 16, 32
 HALF_TYPES = (torch.bfloat16, torch.float16)
 BUFFER_TYPES = (*HALF_TYPES, torch.float32, torch.float64, torch.bool, torch.uint8, torch.int8, torch.int16, torch.int32,
                 torch.int64)
@@ -120,12 +121,17 @@ def embeddings_of(model, union):
 
 
 def experts_of(model: torch.nn.Module, named: dict[str, torch.Tensor]) -> dict[str, int]:
-    """The number of experts in each of the `named` parameters that has three dimensions and is no convolution."""
+    """The number of experts in each of the `named` parameters with three or more dimensions, except kernels."""
     bare = bare_names(model)
-    convolutions = {bare(f"{prefix}.weight" if prefix else "weight") for prefix, module in model.named_modules()
-                    if hasattr(module, "kernel_size")}
-    return {name: tensor.shape[0] for name, tensor in named.items()
-            if len(tensor.shape) == 3 and min(tensor.shape) > 1 and name not in convolutions}
+    convolutions = tuple(bare(f"{prefix}.{key}" if prefix else key) for prefix, module in model.named_modules()
+                         if hasattr(module, "kernel_size") for key in ("weight", "parametrizations.weight"))
+
+    def is_kernel(name, shape):  # Functional convolutions have no module. Their windows are small, or square patches.
+        is_window = max(shape[-2:]) < WINDOW_MAX or shape[-2] == shape[-1] <= PATCH_MAX
+        return name.startswith(convolutions) or (len(shape) > 3 and is_window and "expert" not in name)
+
+    return {name: tensor.shape[0] for name, tensor in named.items() if len(shape := tensor.shape) >= 3
+            and min(shape[0], *shape[-2:]) > 1 and not is_kernel(name, shape)}
 
 
 def _places(model, keys_of):
