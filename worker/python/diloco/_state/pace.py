@@ -66,7 +66,9 @@ def _length_of(scheduler: Any) -> int:
             isinstance(scheduler, lr_scheduler.LinearLR) and scheduler.end_factor < scheduler.start_factor):
         return int(scheduler.total_iters)
     if isinstance(scheduler, lr_scheduler.LambdaLR):  # The schedules of transformers are partial functions.
-        return int(getattr(scheduler.lr_lambdas[0], "keywords", {}).get("num_training_steps") or 0)
+        given = getattr(scheduler.lr_lambdas[0], "keywords", {})
+        phases = [given.get(f"num_{phase}_steps") for phase in ("warmup", "stable", "decay")]
+        return int(given.get("num_training_steps") or (0 if None in phases else sum(filter(None, phases))))
     return 0
 
 
