@@ -2,6 +2,8 @@
 from __future__ import annotations
 
 import collections
+import functools
+import inspect
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -21,6 +23,31 @@ def is_optimizer(value: object) -> bool:
 def has_modes(optimizer: Any) -> bool:
     """Return whether an optimizer switches between training and evaluation, as schedule-free ones do."""
     return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
+
+
+def builtin_class(optimizer: Any) -> type | None:
+    """Return the class of torch.optim whose code an optimizer runs. A subclass counts if it overrides no method but
+    the constructor."""
+    kind: Any = type(optimizer)
+    return _builtin_parent(kind)
+
+
+@functools.lru_cache(maxsize=64)
+def _builtin_parent(kind: type) -> type | None:
+    parent = next((one for one in kind.__mro__ if f"{one.__module__}.".startswith("torch.optim.")), None)
+    if parent is None or parent is torch.optim.Optimizer:
+        return None
+    methods = [name for name, _ in inspect.getmembers(parent, inspect.isfunction) if name != "__init__"]
+    # PyTorch wraps `step` for each class. A script's own wrapper may have a __wrapped__ too, and is not removed.
+    unwrap = functools.partial(inspect.unwrap, stop=lambda one: not getattr(one, "__globals__", {}).get(
+        "__name__", "").startswith("torch."))
+    return parent if all(unwrap(getattr(kind, name)) is unwrap(getattr(parent, name)) for name in methods) else None
+
+
+def is_builtin(optimizer: Any) -> bool:
+    """Return whether only the code of torch.optim changes the weights. torchtitan's container just steps its parts."""
+    return all(builtin_class(one) or (type(one).__name__ == "OptimizersContainer"
+                                      and type(one).__module__.startswith("torchtitan.")) for one in inside(optimizer))
 
 
 def _children(value: Any) -> Mapping[Any, Any]:

@@ -174,7 +174,7 @@ def _try(optimizer: Any, copies: Copies, share: float) -> _Trial:
 
 def _find(optimizer: Any) -> Copies | None:
     """Return the optimizer's copies of the weights, or None if it cannot take a step on its own."""
-    if all(type(one).__module__.startswith("torch.optim.") for one in family.inside(optimizer)):
+    if family.is_builtin(optimizer):
         return []
     try:
         still = _try(optimizer, [], 0)  # Momentum may move the weights in any case.

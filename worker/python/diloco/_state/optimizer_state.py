@@ -185,7 +185,7 @@ class OptimizerState:
 
     def _starts_at_zero(self) -> bool:
         """Return whether the probed state, with its step count zeroed, acts exactly like no state."""
-        return (self.is_shared and type(self.optimizer).__module__.startswith("torch.optim.")
+        return (self.is_shared and family.builtin_class(self.optimizer) is not None
                 and not any(group.get("dampening") for group in self.optimizer.param_groups)
                 and not any(isinstance(value, torch.Tensor) and local(value).any()
                             for state in self.optimizer.state.values() for key, value in state.items()
@@ -231,4 +231,4 @@ class OptimizerState:
     def _may_move(self, tensor: torch.Tensor) -> bool:
         """Return whether probing could change a parameter: an unknown optimizer may divide by the gradient's norm,
         and epsilon vanishes in float16."""
-        return tensor.dtype == torch.float16 or not type(self.optimizer).__module__.startswith("torch.optim.")
+        return tensor.dtype == torch.float16 or family.builtin_class(self.optimizer) is None

@@ -15,7 +15,7 @@ from .._core.state_files import StateFiles
 from .._exchange.devices import device_of
 from .._optim import objects
 from .._optim.adapter import Adapter
-from .._optim.family import Family, walk
+from .._optim.family import Family, builtin_class, walk
 from ..optimizer import examine
 from ..parameters import Exchanged
 from ..ranks import Ranks
@@ -30,7 +30,7 @@ from .state_exchange import StateExchange
 STRAY_CHECKS = (2, 16, 128)  # Steps. An average may be updated rarely.
 COPIES_COMPARED_AT = 2  # A step after which every moment has values.
 # Their state is moving averages of gradients, which a joiner soon has by itself.
-FORGETFUL = {getattr(torch.optim, name, None) for name in ("Adam", "AdamW", "Muon", "RMSprop", "SGD")}
+FORGETFUL = {getattr(torch.optim, name, None) for name in ("Adam", "AdamW", "Muon", "RMSprop", "SGD")} - {None}
 
 
 def _find_scalers() -> list[Any]:
@@ -79,8 +79,9 @@ class TrainingState(Handover):
         numbers = {entry.name: i for i, entry in enumerate(tensors)}
         groups = [*(numbers[entry.parameter] for entry in moments),
                   *range(len(tensors), len(tensors) + len(others) + 1)]
+        is_forgetful = all(builtin_class(state.optimizer) in FORGETFUL for state in self._optimizers)
         super().__init__([(entry.name, 4 * math.prod(entry.shape)) for entry in shared], groups, len(declared),
-                         len(moments) if all(type(state.optimizer) in FORGETFUL for state in self._optimizers) else 0)
+                         len(moments) if is_forgetful else 0)
         self._has_file = bool(self._optimizers or shared)
         self._is_resized = False
         self._late: LatePosition | None = None
