@@ -4,6 +4,7 @@ torchtitan does not support CPUs, so its device module, attention kernel and gra
 import functools
 import json
 import os
+import runpy
 import sys
 from pathlib import Path
 from unittest import mock
@@ -27,6 +28,7 @@ utils.device_type, utils.get_local_device = "cpu", lambda: torch.device("cpu")
 utils.device_module = mock.Mock(get_device_name=lambda _: "cpu", memory_stats=lambda _: {}, current_device=lambda: 0,
                                 get_device_properties=lambda _: mock.Mock(total_memory=1 << 30))
 
+from diloco._optim import family
 from diloco.torchtitan import configure
 from torchtitan import train
 from torchtitan.components.checkpointer import CheckpointManager
@@ -161,6 +163,20 @@ def validate(export):
     return losses
 
 
+def load_converted(export):
+    """Starts the next stage from an export."""
+    sys.argv = ["to_dcp", str(export), "converted"]
+    runpy.run_module("diloco.to_dcp", run_name="__main__")
+    prepare_cpu()
+    config = tiny(1)
+    config.checkpointer = CheckpointManager.Config(folder="next", initial_load_path=os.path.abspath("converted"))
+    trainer = config.build()
+    check(trainer.engine.load_checkpoint(), "nothing was loaded")
+    check(family.is_builtin(trainer.engine.optim.optimizers), "every start would take trial steps")
+    torch.save(get_model_state_dict(trainer.engine.model_parts[0], options=WHOLE), "loaded.pt")
+    trainer.close()
+
+
 def test_a_disturbed_job_matches_torchtitan_alone(build):
     with RecipeJob(build) as job:
         write_assets(job.folder)
@@ -196,6 +212,8 @@ def test_learners_share_the_whole_stream(build):
         log = job.log("second.0")
         check("starts over" not in log and "trains the model too" not in log, "the moving average was not handed over")
         check_close(job.export(), job.load("second.0.pt"), "the export")
+        job.call(functools.partial(load_converted, job.folder / "final"))
+        check_close(job.load("loaded.pt"), job.load("second.0.pt"), "the converted export")
         texts = [text for path in job.folder.glob("*.seen") for text in path.read_text().split()]
         check(len(set(texts)) == len(texts) >= 160, f"{len(set(texts))} of {len(texts)} documents are distinct")
 

@@ -17,7 +17,7 @@ LAYERS = [
     "_exchange",
     "_state",
     "member learner evaluator",
-    "_trainers huggingface lightning torchtitan _selftest __init__",
+    "_trainers huggingface lightning torchtitan to_dcp _selftest __init__",
 ]
 LEVELS = {name: level for level, names in enumerate(LAYERS) for name in names.split()}
 
