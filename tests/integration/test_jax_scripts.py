@@ -20,7 +20,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 import orbax.checkpoint as ocp
-from flax import nnx
+from flax import linen, nnx
 from jax.experimental import multihost_utils
 from jax.sharding import Mesh, NamedSharding, PartitionSpec
 
@@ -92,6 +92,38 @@ def train_nnx(notice_at=None):
 def load_nnx(folder):
     model = diloco.jax.load(folder, Model(nnx.Rngs(1)), layers={"blocks": 0}, frozen=["fixed"])
     return values(model), float(nnx.jit(loss_of)(model))
+
+
+def normalized():
+    return nnx.Sequential(nnx.BatchNorm(4, rngs=nnx.Rngs(0)), nnx.Linear(4, 4, rngs=nnx.Rngs(0)))
+
+
+def averaged(params):
+    """Joins, and returns for each averaged tensor whether it is a variance."""
+    with diloco.jax.Learner(params, data=False) as learner:
+        params = learner.initial()[0]
+        while learner.info.updates_total < 4:
+            params = learner.step(params, tokens=1)[0]
+        return [one.is_variance for one in learner._exchange.tensors if one.is_buffer]
+
+
+def test_batch_statistics_are_averaged_however_they_are_passed(build):
+    def as_version_0_3():
+        with mock.patch("diloco._jax.trees.statistics", return_value=frozenset()):
+            return averaged(ways["state"]())
+
+    ways = {"module": normalized, "state": lambda: nnx.state(normalized()),
+            "split": lambda: nnx.split(normalized(), nnx.Param, ...)[1:], "nested": lambda: {"model": normalized()},
+            "linen": lambda: linen.BatchNorm(use_running_average=False).init(jax.random.key(0), jnp.ones((2, 4)))}
+    for name, make in ways.items():
+        with Job(build, learners=1, fragments=1) as job:
+            job.start_jax(name, 0, lambda make=make: averaged(make()))
+            check(job.result(f"{name}.0") == [False, True], name)
+    with Job(build, learners=1, fragments=1) as job:
+        for name, function in (("older", as_version_0_3), ("newer", lambda: averaged(ways["state"]()))):
+            job.start_jax(name, 0, function)
+            check(job.result(f"{name}.0") == [], "a stored job has changed its roles")
+        check("batch statistics as weights" in job.log("newer.0"), job.log("newer.0"))
 
 
 def test_nnx_objects_train_in_place_through_a_preemption(build):
@@ -268,6 +300,7 @@ def test_pmap_is_refused_and_a_script_finds_its_processes_outside_a_job(build):
 
 if __name__ == "__main__":
     main([test_the_scenarios_of_all_frameworks, test_nnx_objects_train_in_place_through_a_preemption,
+          test_batch_statistics_are_averaged_however_they_are_passed,
           test_orbax_saves_from_two_processes_and_on_a_notice, test_masks_that_differ_get_a_warning,
           test_grain_data_is_read_once_through_a_kill,
           test_processes_that_lend_batches_continue_from_the_jobs_bookmarks,

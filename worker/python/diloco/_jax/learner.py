@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import builtins
 import collections
+import contextlib
 import functools
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -71,6 +72,11 @@ class JaxMember(BaseMember):
 
     def _declare(self, params: Any, declarations: dict[str, Any], optimizer: Any = None) -> None:
         exchanged, self._frozen = tensors.describe(trees.pytree(params), trees.kinds(params, optimizer), **declarations)
+        self._as_declared = None  # The layout up to version 0.3, if it differs.
+        if trees.statistics(params):
+            with contextlib.suppress(Error):
+                earlier = tensors.describe(params, **declarations)[0]
+                self._as_declared = earlier if earlier != exchanged else None
         self._attach(Processes())
         self._tree = trees.Tree(params, "params")
         leaves = self._tree.leaves(params)
@@ -91,8 +97,17 @@ class JaxMember(BaseMember):
     def _join(self, role: int, data: Any = None, is_busy: Callable[[], bool] | None = None) -> None:
         described = tensors.description(self._exchange.tensors) if role == library.LEARNER else b""
         backend = jax.default_backend()
-        self._connect(role, f"jax {jax.__version__} {backend} x{jax.device_count()}", frozen_word(self._digests),
-                      described, data, lambda: None if backend == "cpu" else is_busy)
+        try:
+            self._connect(role, f"jax {jax.__version__} {backend} x{jax.device_count()}", frozen_word(self._digests),
+                          described, data, lambda: None if backend == "cpu" else is_busy)
+        except library.Refused as refusal:
+            if refusal.reason != "tensors" or self._as_declared is None:
+                raise
+            self._close_link()
+            self._exchange, self._as_declared = Exchange(self._as_declared, self._exchange.leaves, self.ranks), None
+            self._join(role, data, is_busy)
+            library.log.warning("this job began with batch statistics as weights and keeps them so, which can make a "
+                                "variance negative. A new job averages them")
 
 
 class Learner(BaseLearner, JaxMember):

@@ -37,7 +37,7 @@ def pytree(given: Any) -> Any:
 def kinds(params: Any, optimizer: Any = None) -> Kinds:
     """What the optimizer updates is trained, other parameters are frozen, and all other variables are averaged."""
     if not _is_module(params):
-        return Kinds()
+        return Kinds(buffers=statistics(params))
     nnx = _nnx()
 
     def paths(tree: Any) -> frozenset[str]:
@@ -48,6 +48,19 @@ def kinds(params: Any, optimizer: Any = None) -> Kinds:
     tables = [node.embedding for _, node in nnx.iter_graph(params) if isinstance(node, nnx.Embed)]
     embeddings = paths(nnx.state(params, lambda _, variable: any(variable is table for table in tables)))
     return Kinds(embeddings, everything - parameters - trained, parameters - trained)
+
+
+def statistics(params: Any) -> frozenset[str]:
+    """Return the paths of a pytree that Flax marks as batch statistics: NNX by their type, and Linen by collection."""
+    def is_statistic(node: Any) -> bool:
+        return _nnx() is not None and isinstance(node, _nnx().BatchStat)
+
+    if _is_module(params):
+        return frozenset()
+    marks = [is_statistic(node) for node in jax.tree.leaves(params, is_leaf=is_statistic)
+             for _ in jax.tree.leaves(node)]
+    return frozenset(path for (path, _), is_marked in zip(named_leaves(params), marks)
+                     if is_marked or "batch_stats" in path.split(".")[:-1])
 
 
 def diverge(params: Any, *who: int) -> None:
