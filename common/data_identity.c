@@ -37,6 +37,9 @@ static bool is_key(const char *key, size_t length, const char *name)
 static void add(struct list *list, const char *key, size_t key_length, const char *kept, size_t kept_length,
                 const char *theirs, size_t theirs_length)
 {
+    if (!list->is_for_programs && is_key(key, key_length, "near")) { /* It differs together with the content. */
+        return;
+    }
     char item[256];
     const char *mark = list->used > 0 ? "; " : "";
     /* Its values are hashes, which tell a reader nothing. */
@@ -67,8 +70,9 @@ static bool compare(const char *words, const char *others, bool only_missing, st
         const char *here = word[key] == '=' ? word + key + 1 : word + key;
         size_t here_length = size - (size_t)(here - word);
         bool is_same = there != NULL && there_length == here_length && memcmp(there, here, here_length) == 0;
-        /* A learner whose items are augmented at random cannot tell their content. */
-        bool is_unknown = there == NULL && is_key(word, key, "content");
+        /* A learner whose items are augmented at random cannot tell their content, and older ones give no
+         * approximation of it. */
+        bool is_unknown = there == NULL && (is_key(word, key, "content") || is_key(word, key, "near"));
         if (size > 0 && !is_same && !is_unknown && (there == NULL || !only_missing)) {
             differs = true;
             bool is_layout = there != NULL && is_key(word, key, "layout");

@@ -70,6 +70,7 @@ class Sampler(torch.utils.data.Sampler):
                              f"{ranks}: at least one of each is needed")
         self.dataset, self.shuffle, self.seed, self.ranks, self.rank = dataset, shuffle, seed, ranks, rank
         self._order, self._word = JobOrder(self.items, seed if shuffle else None), None
+        self._job_content = ""
         self._batch_items, self._ahead_batches = batch_size * ranks, ahead
         self._set_accumulation(accumulate)
         self._slot = self._original = None  # Where this stands in a loader, and for which sampler.
@@ -162,11 +163,27 @@ class Sampler(torch.utils.data.Sampler):
 
     def identity(self):
         """Words by which a learner with other data is recognised."""
+        return f"items={self.items} {self._word or self._order.word}{self._job_content or self._content()}"
+
+    def _content(self):
         content = ""
         # A script's sampler may use other keys than numbers.
         with contextlib.suppress(*((Exception,) if isinstance(self._order, ScriptOrder) else ())):
             content = fingerprint.of_items(self.dataset, self.items)
-        return f"items={self.items} {self._word or self._order.word}{content}"
+            if content and (near := fingerprint.approximate(self.dataset, self.items)):
+                content += f" near={near}"
+        return content
+
+    def _adopt_content(self, differences, gather):
+        """Takes the job's words for data that differ from its own only by rounding. Returns whether it has."""
+        if "near" not in differences or self._job_content:
+            return False
+        content, _, near = gather(self._content())[0].partition(" near=")
+        if "content" not in differences and differences["near"] == "none":  # Older syncers need every word to match.
+            self._job_content = content
+        elif "content" in differences and fingerprint.differ_by_rounding(near, differences["near"]):
+            self._job_content = f" content={differences['content']} near={differences['near']}"
+        return bool(self._job_content)
 
     def _pass_length(self):
         return (self._order.length or 0) if isinstance(self._order, ScriptOrder) else self.items
@@ -188,9 +205,11 @@ class Sampler(torch.utils.data.Sampler):
         order.word = "order=own" + fingerprint.digest(list(dict.fromkeys(digests)))
 
     def _adopt(self, differences, gather):
-        """Returns whether this learner can join again, after the job has refused it for its order alone.
+        """Returns whether this learner can join again, after the job has refused it for its order or for rounding.
 
         One shuffle is as good as another, so the job's takes over. Any other sampler stays the script's."""
+        if self._adopt_content(differences, gather):
+            return True
         key, value = next(((key, value) for key, value in differences.items() if value != "none"), (None, None))
         is_scripts = any(kind in differences.get("order", "") + self._order.word for kind in ("torch", "own"))
         if key is None or self._word is not None or not differences.keys() <= {"seed", "order"} or not is_scripts:

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import ctypes
 import hashlib
+import math
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -11,6 +12,7 @@ import torch
 from .. import chance
 
 _ITEM_READS = 8  # Three items that are flipped at random look constant over this many reads once in 2^21 starts.
+_ROUNDING = 0.02  # The relative difference that kernels in bfloat16 may cause.
 
 
 def digest(value: object) -> str:
@@ -34,6 +36,33 @@ def of_items(dataset: Any, items: int) -> str:
         if len(digests) > 1:
             return ""
     return f" content={digests.pop()[:16]}"
+
+
+def approximate(dataset: Any, items: int) -> str:
+    """Return the value of the identity's word `near`, or nothing unless items are dicts with floats among other fields.
+
+    Learners may have computed those floats on different hardware. The value has a digest of the other fields, one of
+    everything, and the sum of each item's floats."""
+    def is_float(value: Any) -> bool:
+        return isinstance(value, float) or (getattr(value, "ndim", 1) == 0 and "float" in str(value.dtype))
+
+    with chance.seeded(0):
+        probes = [dataset[index] for index in sorted({0, items // 2, items - 1})]
+    if not all(isinstance(item, dict) and 0 < sum(map(is_float, item.values())) < len(item) for item in probes):
+        return ""
+    others = [{key: None if is_float(value) else value for key, value in item.items()} for item in probes]
+    sums = (sum(map(float, filter(is_float, item.values()))) for item in probes)
+    return ":".join([digest(others)[:12], digest(probes)[:6], *(f"{value:.4g}" for value in sums)])
+
+
+def differ_by_rounding(first: str, second: str) -> bool:
+    """Compare two results of `approximate`."""
+    ours, theirs = first.split(":"), second.split(":")
+    try:
+        return len(ours) == len(theirs) > 2 and ours[0] == theirs[0] and all(
+            math.isclose(float(a), float(b), rel_tol=_ROUNDING) for a, b in zip(ours[2:], theirs[2:]))
+    except ValueError:
+        return False
 
 
 def _chunks(value: Any, mappings: Any) -> Iterator[bytes]:
