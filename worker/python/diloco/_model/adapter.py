@@ -1,6 +1,7 @@
 """Describes a PEFT adapter to the exporter, which writes it in PEFT's format (syncer/export/adapter.h)."""
 from __future__ import annotations
 
+import contextlib
 import copy
 import importlib
 import json
@@ -76,7 +77,10 @@ def names(model: Any, state: dict[str, torch.Tensor], trained: set[str]) -> Name
         if model.peft_config.keys() & name.split("."):
             raise ValueError(f"{name} is trained, but PEFT does not save it with the adapter {chosen!r}")
         required[prefix + name] = name  # The script has unfrozen it. PEFT would omit it, but does load it.
-    return Names(required, {key: name for key, name in saved("auto").items() if key not in required})
+    optional = {}
+    with contextlib.suppress(Exception):  # PEFT may ask the Hub for the base model's size, which a pod may not reach.
+        optional = {key: name for key, name in saved("auto").items() if key not in required}
+    return Names(required, optional)
 
 
 def _chosen(model: Any) -> str:
