@@ -7,6 +7,7 @@ import json
 import pathlib
 import sys
 import tempfile
+import warnings
 
 import safetensors.torch
 
@@ -32,6 +33,7 @@ def _main() -> None:
     parser.add_argument("export", type=pathlib.Path, help="the folder with model.safetensors or its index")
     parser.add_argument("out", type=pathlib.Path, help="a new folder for the checkpoint")
     options = parser.parse_args()
+    warnings.filterwarnings("ignore", "torch.distributed is disabled")
     try:
         print(f"{options.out}: {_convert(options.export, options.out)} tensors")
     except (OSError, ValueError, KeyError, safetensors.SafetensorError) as error:
