@@ -388,6 +388,7 @@ test-compat bench-deps:
 	@tests/deps.sh build test
 	@$(MAKE) --no-print-directory -j$$(nproc) programs library $(TOOL_BIN)
 	@tests/compat/test_transformers.sh --build $(BUILD)
+	@$(if $(filter test-compat,$@),tests/compat/test_libraries.sh --build $(BUILD))
 	@$(if $(filter test-compat,$@),tests/deps.sh demo && tests/bench/bench_frameworks.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
