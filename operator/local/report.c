@@ -171,8 +171,10 @@ static void write_sites(FILE *out, const struct dl_sites *sites)
     for (uint32_t i = 0; i < sites->count; i++) {
         struct op_site_cells cells;
         op_format_site(&sites->items[i], &cells);
-        fprintf(out, "| %s | %s | %s | %s | %s | %s | %s | %s |\n", sites->items[i].name, cells.invited, cells.up,
-                cells.down, cells.rtt, cells.sent, cells.received, cells.merged);
+        fputs("| ", out);
+        dl_markdown_text(out, sites->items[i].name);
+        fprintf(out, " | %s | %s | %s | %s | %s | %s | %s |\n", cells.invited, cells.up, cells.down, cells.rtt,
+                cells.sent, cells.received, cells.merged);
     }
     fprintf(out, "\n");
 }

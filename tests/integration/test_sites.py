@@ -43,7 +43,7 @@ def get(address, path, token=None, method="GET"):
 
 def test_sites_join_and_are_revoked(build):
     zoned = job(quorum="50%")
-    zoned["spec"]["learners"]["pools"] = [{"name": "own", "replicas": 1, "site": "zone"}]
+    zoned["spec"]["learners"]["pools"] = [{"name": "own", "replicas": 1, "site": "eu|spot"}]
     with Home(build, zoned) as home:
         home.listen()
         home.await_merge(0)
@@ -85,10 +85,11 @@ def test_sites_join_and_are_revoked(build):
         home.finish("cloud")
         report = json.loads(home.read("run/report.json"))
         sites = {site["site"]: site for site in report["status"]["sites"]}
-        check(list(sites) == ["zone", "cloud", "lab"], f"the report has the sites {list(sites)}")
+        check(list(sites) == ["eu|spot", "cloud", "lab"], f"the report has the sites {list(sites)}")
         cloud = sites["cloud"]
         check(min(cloud["bytesIn"], cloud["bytesOut"], cloud["tokensMerged"]) > 0, f"the report has {cloud}")
         check("| cloud | 3 |" in home.read("run/report.md"), "report.md has no row for the site")
+        check(r"| eu\|spot | - |" in home.read("run/report.md"), "a site's name is read as markup")
         check(report["validationLossLast"] < report["validationLossFirst"], "the model did not learn")
 
 
