@@ -433,6 +433,21 @@ static void test_a_busy_peer_is_not_waited_for(void)
     finish();
 }
 
+/* Unlike a busy peer, it says so before the joiner gives up on the fragments. */
+static void test_a_paused_peer_sends_joiners_on(void)
+{
+    for (int has_ended = 0; has_ended < 2; has_ended++) {
+        start(DL_CODEC_NONE);
+        a.busy = !has_ended;
+        wk_serve_pause(a.serve, dl_now_ns() - WK_SERVE_PAUSE_NS, has_ended ? dl_now_ns() : INT64_MAX);
+        rig_join(&joiner, both, NULL, 2);
+        rig_run(&joiner, both, 2, NULL);
+        rig_check(&joiner, has_ended ? &a : &b);
+        CU_ASSERT_EQUAL(joiner.sent, 0);
+        finish();
+    }
+}
+
 /* The syncer is not there to confirm anything: the state is taken, the fragments are its own to send. */
 static void test_a_ticket_of_another_job_is_refused(void)
 {
@@ -813,6 +828,7 @@ UNIT_MAIN("peers", {"state and fragments are taken over", test_state_and_fragmen
           {"values of no model are not taken", test_values_of_no_model_are_not_taken},
           {"half a state becomes zeros", test_half_a_state_becomes_zeros},
           {"a busy peer is not waited for", test_a_busy_peer_is_not_waited_for},
+          {"a paused peer sends joiners on", test_a_paused_peer_sends_joiners_on},
           {"a ticket of another job is refused", test_a_ticket_of_another_job_is_refused},
           {"a ticket is for one peer", test_a_ticket_is_for_one_peer},
           {"hostile answers are refused", test_hostile_answers_are_refused}, {"requests", test_requests},

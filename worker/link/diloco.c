@@ -463,6 +463,7 @@ int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_inf
         code = end_of(d, error);
     } else {
         d->watchdog.trainer = dl_thread_id();
+        wk_serve_pause(d->recovery.serve, 0, 0);
         wk_link_on_step(d->hub.link, dl_now_ns(), tokens, loss);
         code = finish_call(d, INT64_MAX, info, error);
     }
@@ -478,7 +479,9 @@ int diloco_pause(struct diloco *d, double seconds, struct diloco_error *error)
     struct wk_link_view view;
     pthread_mutex_lock(&d->hub.lock);
     wk_link_view(d->hub.link, &view);
-    wk_hang_declare(&d->watchdog.hang, view.step, (int64_t)(DL_MIN(seconds, WK_TIMEOUT_MAX_S) * 1e9));
+    int64_t now_ns = dl_now_ns(), pause_ns = (int64_t)(DL_MIN(seconds, WK_TIMEOUT_MAX_S) * 1e9);
+    wk_hang_declare(&d->watchdog.hang, view.step, pause_ns);
+    wk_serve_pause(d->recovery.serve, now_ns, now_ns + pause_ns);
     pthread_mutex_unlock(&d->hub.lock);
     return DILOCO_CONTINUE;
 }

@@ -150,6 +150,14 @@ void wk_serve_open(struct wk_serve *serve, const struct wk_snapshot_source *sour
     __atomic_store_n(&serve->open, true, __ATOMIC_RELEASE);
 }
 
+void wk_serve_pause(struct wk_serve *serve, int64_t from_ns, int64_t until_ns)
+{
+    if (serve != NULL) {
+        __atomic_store_n(&serve->pause_from_ns, from_ns, __ATOMIC_RELAXED);
+        __atomic_store_n(&serve->pause_until_ns, until_ns, __ATOMIC_RELEASE);
+    }
+}
+
 bool wk_serve_wants(const struct wk_serve *serve)
 {
     return serve != NULL && __atomic_load_n(&serve->filling, __ATOMIC_ACQUIRE) == FILL_LENT;
@@ -385,6 +393,14 @@ static bool is_too_slow(const struct client *client, int64_t now_ns)
            (double)client->taken < (double)WK_STATE_RATE_MIN * ((double)late_ns / 1e9);
 }
 
+/* A joiner that has some windows already keeps waiting, because it would have to begin again at another peer. */
+static bool waits_for_paused(const struct wk_serve *serve, const struct client *client, int64_t now_ns)
+{
+    return client->state == CLIENT_WAITING && !(client->request.is_window && client->request.window > 0) &&
+           now_ns < __atomic_load_n(&serve->pause_until_ns, __ATOMIC_ACQUIRE) &&
+           now_ns - __atomic_load_n(&serve->pause_from_ns, __ATOMIC_RELAXED) >= WK_SERVE_PAUSE_NS;
+}
+
 static void serve_client(struct wk_serve *serve, struct client *client, short revents, int64_t now_ns)
 {
     uint64_t bytes = serve->snapshot == NULL ? 0 : serve->snapshot->data_bytes;
@@ -404,7 +420,9 @@ static void serve_client(struct wk_serve *serve, struct client *client, short re
         case CLIENT_FREE: break;
         }
     }
-    if (client->state == CLIENT_WAITING && now_ns - client->since_ns >= limit_ns) {
+    if (waits_for_paused(serve, client, now_ns)) {
+        wk_client_refuse(client, 503, "the trainer is paused");
+    } else if (client->state == CLIENT_WAITING && now_ns - client->since_ns >= limit_ns) {
         wk_client_refuse(client, 503, "no step boundary in time");
     } else if (client->state != CLIENT_FREE && (now_ns - client->since_ns >= limit_ns || is_too_slow(client, now_ns))) {
         close_client(client);

@@ -34,6 +34,7 @@
 #define WK_SERVE_FILL_NS (60 * INT64_C(1000000000)) /* An asker waits at most so long, and as WK_PREPARE_RATE says. */
 #define WK_SERVE_NICE 15                            /* 1 Gbit/s takes a tenth of a core, where one is idle. */
 #define WK_SERVE_SHARE 60
+#define WK_SERVE_PAUSE_NS (3 * INT64_C(1000000000)) /* A shorter pause is worth waiting for. */
 
 struct wk_serve; /* Opaque. */
 
@@ -59,6 +60,9 @@ bool wk_serve_begin(struct wk_serve *serve, int connected_fd, char address[DL_WI
 /* From now on there is a state to serve. `source` is copied; what it points to is borrowed. `key` checks the tickets of
  * joiners. Trainer's thread. */
 void wk_serve_open(struct wk_serve *serve, const struct wk_snapshot_source *source, const char *key);
+/* The trainer takes no step in this time, so joiners are sent on to their next peer. Equal times end the pause. `serve`
+ * may be NULL. Any thread. */
+void wk_serve_pause(struct wk_serve *serve, int64_t from_ns, int64_t until_ns);
 /* Whether a snapshot waits to be filled: at a boundary, then wk_serve_fill (arguments as wk_snapshot_fill's). */
 bool wk_serve_wants(const struct wk_serve *serve);
 void wk_serve_fill(struct wk_serve *serve, const struct wk_offer *offers, uint64_t step, uint8_t *tape,

@@ -55,9 +55,10 @@ struct wk_serve {
     pthread_t thread;
     bool started, failed;
     char told[DL_WIRE_ADDRESS_MAX];
-    bool stop;   /* Atomic. */
-    bool open;   /* Atomic: `source` is there. */
-    int filling; /* Atomic: enum filling. */
+    bool stop;                             /* Atomic. */
+    bool open;                             /* Atomic: `source` is there. */
+    int filling;                           /* Atomic: enum filling. */
+    int64_t pause_from_ns, pause_until_ns; /* Atomic. */
     struct wk_snapshot_source source;
     char uid[DL_WIRE_UID_MAX];
     struct wk_snapshot *snapshot;
