@@ -277,6 +277,24 @@ def test_a_diverged_learner_changes_nothing(build):
         check(all(e.learner(n)["pushesRefused"] == 0 for n in (0, 1)), "nothing of the others is refused")
 
 
+def test_a_diverged_learner_that_comes_first_does_bounded_harm(build):
+    """It brings the initial weights and is in the first round, when no baseline exists and a push may get through."""
+    spec = manifest(TEXT, training={"tokenBudget": 10**9, "evaluationSeconds": 0.3}, learners={"replicas": 3})
+    with Ensemble(build, spec) as e:
+        e.start_syncer()
+        honest, e.job_file = e.job_file, e.folder / "diverged.json"
+        e.job["spec"]["training"]["innerOptimizer"]["learningRate"] = 10
+        e.job_file.write_text(json.dumps(e.job))
+        for n in (2, 0, 1):
+            e.start_learner(n, extra=("--step-seconds", 0.01, "--settings", "manifest"))
+            e.wait(lambda: e.learner(2), 60, "the diverged learner")
+            e.job_file = honest
+        e.start_evaluator()
+        e.wait(lambda: "pushes of learner 2 are refused" in e.status().get("warning", ""), 60, "a warning")
+        e.wait(lambda: e.status()["validation"]["last"]["loss"] < 2, 60, "a model that learns")
+        check(all(e.learner(n)["pushesRefused"] == 0 for n in (0, 1)), "nothing of the others is refused")
+
+
 class Babbler:
     """Sends valid messages with arbitrary content, as well as it can towards what the syncer has asked for."""
 

@@ -6,7 +6,6 @@ import pathlib
 import re
 import signal
 import subprocess
-import time
 import sys
 import urllib.request
 
@@ -14,7 +13,7 @@ from lib.ensemble import TEXT, Ensemble, check, main, manifest
 from test_run import PACED, STOPPED, Run, wait
 
 PROGRAM = str(pathlib.Path(__file__).resolve().parent / "lib" / "program.py")
-FAILED, REFUSED, MISSED = 1, 3, 6  # Exit codes.
+FAILED, REFUSED = 1, 3  # Exit codes.
 
 
 def test_a_job_that_merges_nothing_fails(build: str) -> None:
@@ -88,7 +87,8 @@ def test_a_shard_that_was_down_until_the_end_fails_the_job(build: str) -> None:
 
 
 def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> None:
-    """The order to finish reaches it before the learners do, which still hold the work that it missed."""
+    """The order to finish reaches it before the learners do, which still hold the work that it missed.
+    Learner 0 brings enough, so the shard ends without the slow learner 1, which still gets the final model."""
     budget, learners = 100000, ("learner-0", "learner-1")
     job = manifest(TEXT, training={"tokenBudget": budget}, syncer={"shards": 2},
                    sync={"timeoutSeconds": 60, "finishSeconds": 120})
@@ -96,7 +96,7 @@ def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> 
         e.start_syncers()
         e.start_evaluator()
         for n in range(2):
-            e.start_learner(n, extra=["--step-seconds", 0.02])
+            e.start_learner(n, extra=["--step-seconds", (0.02, 0.5)[n]])
         e.wait(lambda: e.status()["tokens"] > 0.7 * budget, 60, "most of the training")
         e.signal("syncer-0", signal.SIGKILL)
         e.wait(lambda: "the job is to end" in e.log("syncer-1"), 60, "the budget")
@@ -105,11 +105,13 @@ def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> 
         e.start_syncer(0)
         e.post(f"/finish?tokens={budget}")
         e.wait(lambda: "role=evaluator" in e.log("syncer-0").split(" listening ")[-1], 60, "the evaluator")
-        time.sleep(10)  # The longest backoff. Otherwise the shard can be gone before learner 1 tries again.
+        e.signal("evaluator", signal.SIGSTOP)  # Its open connection keeps the shard up for the late learner.
         e.signal("learner-0", signal.SIGCONT)
-        e.wait(lambda: e.log("syncer-0").count("joined learner=0 role=learner") > 1, 60, "learner 0's return")
-        e.signal("learner-1", signal.SIGCONT)  # The shard does not wait for it if learner 0 brings enough.
-        check(e.wait_exit("learner-1", 120, code=None) in (0, MISSED), "learner 1 failed")
+        e.wait(lambda: "to=Ended" in e.log("syncer-0"), 60, "the end of shard 0")
+        e.signal("learner-1", signal.SIGCONT)
+        e.wait_exit("learner-1", 120)
+        check("joined learner=1 " in e.log("syncer-0").split("to=Ended")[-1], "learner 1 was not late")
+        e.signal("evaluator", signal.SIGCONT)
         for name in ("learner-0", "syncer-0", "syncer-1"):
             e.wait_exit(name, 120)
         check("merging has stopped" not in e.log("syncer-0"), "the missed work was not merged")

@@ -7,7 +7,7 @@ import json
 import pathlib
 import time
 
-from lib.ensemble import check, main
+from lib.ensemble import check, main, stretched
 from lib.torch_jobs import LOSSLESS, Job, diloco, torch
 
 # isort: split
@@ -18,6 +18,7 @@ from torch.utils.data import DataLoader
 SPARE_STEPS = 4  # That each learner may take in the next pass.
 STEP_SECONDS = 0.06
 SPARE_STEP_SECONDS = 0.5  # Like real steps, these outlast the job's last rounds, also on a busy machine.
+ENDING_SECONDS = 2  # Short steps go on until the last rounds are over, so their bound is a time.
 
 
 class Prefetcher:
@@ -84,6 +85,32 @@ def test_unequal_learners_with_prefetching_wrapped_loaders(build):
     check_one_pass(build, make, 1000, learners=3, batch=8)
 
 
+def train_with_short_steps(budget):
+    """Returns the items that it trained on, and the times of its steps beyond the budget."""
+    model, loader, seen, spare = torch.nn.Linear(4, 4), DataLoader(range(budget), 4, shuffle=True), [], []
+    with diloco.Learner(model, data=loader) as learner:
+        while not learner.ended:
+            for batch in loader:
+                seen += batch.tolist()
+                spare += [time.monotonic()] if count_trained(len(batch)) > budget else []
+                model.weight.data.mul_(0.99)
+                time.sleep(0.02)
+                if not learner.step(tokens=len(batch)):
+                    break
+    return seen, spare
+
+
+def test_short_steps_repeat_data_only_while_the_job_ends(build):
+    items, learners = 1000, range(2)
+    with Job(build, items, learners=len(learners)) as job:
+        for number in learners:
+            job.fork_learner(f"l{number}", number, functools.partial(train_with_short_steps, items))
+        seen, spare = (sum(lists, []) for lists in zip(*(job.result(f"l{n}.0") for n in learners), strict=True))
+    check(len(set(seen)) >= 0.99 * items, f"{len(set(seen))} of {items} items")
+    seconds = max(spare, default=0) - min(spare, default=0)
+    check(seconds <= stretched(ENDING_SECONDS), f"{len(spare)} steps in the next pass took {seconds:.1f} s")
+
+
 def test_a_tiny_dataset(build):
     check_one_pass(build, lambda _: DataLoader(range(200), 4, shuffle=True), 200, learners=4, batch=4)
 
@@ -124,4 +151,5 @@ def test_mixed_streams_end_where_they_do_alone(build):
 if __name__ == "__main__":
     main([test_unequal_learners_with_prefetching_wrapped_loaders, test_a_tiny_dataset,
           test_a_stream_read_with_a_smaller_batch, test_a_stream_that_nobody_reads_beyond,
-          test_uneven_shards_with_drop_last, test_mixed_streams_end_where_they_do_alone])
+          test_uneven_shards_with_drop_last, test_mixed_streams_end_where_they_do_alone,
+          test_short_steps_repeat_data_only_while_the_job_ends])

@@ -85,7 +85,8 @@ static void test_a_named_checkpoint_outlives_the_next_upload(void)
               DONE("1.81", "a-7"),
           1);
     CU_ASSERT(catalog.count == 6 && expired(5) == 0);
-    CU_ASSERT(expired(4) != 0); /* Below the default, `keep` is a limit on all checkpoints. */
+    /* Below the default, `keep` is a limit on all checkpoints. Removing the oldest leaves the smallest gap. */
+    CU_ASSERT_EQUAL(expired(4), ID(1, 1));
 }
 
 static void test_a_bad_checkpoint_never_replaces_the_only_other_one(void)
