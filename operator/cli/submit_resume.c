@@ -296,7 +296,7 @@ static enum dl_rc change_job(struct resuming *r, const char *folder, struct dl_e
         return rc;
     }
     if (r->change.is_any) {
-        op_resume_enable_rollout(&r->resume, r->wanted);
+        op_resume_enable_rollout(r->wanted);
         retire_code(r);
     }
     annotate(r);
@@ -349,7 +349,7 @@ enum dl_rc op_submit_resume(struct op_cluster *cluster, const struct op_resume_o
     r.submission.name = options->job;
     enum dl_rc rc = prepare(&r, given, err);
     if (rc == DL_OK && options->is_dry_run) {
-        op_resume_enable_rollout(&r.resume, r.wanted);
+        op_resume_enable_rollout(r.wanted);
         annotate(&r);
         rc = op_manifests_print(&r.submission, r.wanted, stdout, err);
     } else if (rc == DL_OK) {

@@ -278,11 +278,11 @@ enum dl_rc op_resume_edit(struct op_resume *resume, const char *manifest, uint64
     return DL_OK;
 }
 
-void op_resume_enable_rollout(const struct op_resume *resume, cJSON *job)
+void op_resume_enable_rollout(cJSON *job)
 {
-    if (dl_json_member(dl_json_member(dl_json_member(resume->record, "fields"), "learners"), "updateStrategy") ==
-        NULL) {
-        op_tree_text(op_tree_object(op_tree_object(job, "spec"), "learners"), "updateStrategy", "RollingUpdate");
+    cJSON *learners = op_tree_object(op_tree_object(job, "spec"), "learners");
+    if (strcmp(dl_json_text(learners, "updateStrategy", ""), "OnDelete") != 0) {
+        op_tree_text(learners, "updateStrategy", "RollingUpdate");
     }
 }
 

@@ -45,8 +45,8 @@ struct op_resume_change {
 DL_MUST_CHECK enum dl_rc op_resume_compare(const cJSON *before, const cJSON *after, struct op_resume_change *out,
                                            struct dl_err *err);
 
-/* Has the operator replace the learners of `job`, unless the last manifest chose a strategy. */
-void op_resume_enable_rollout(const struct op_resume *resume, cJSON *job);
+/* Has the operator replace the learners of `job`, unless its owner chose OnDelete. */
+void op_resume_enable_rollout(cJSON *job);
 
 /* Returns the JSON merge patch from one object to another, which the caller frees. */
 cJSON *op_resume_patch(const cJSON *before, const cJSON *after);
