@@ -10,9 +10,16 @@
 #include "common/mem.h"
 #include "common/spec/internal.h"
 
-#define REPLICAS                                                                                                       \
-    "(has(self.learners.replicas) ? self.learners.replicas : "                                                         \
-    "has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)"
+#define POOL_SUM                                                                                                       \
+    "(has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)"
+#define REPLICAS "(has(self.learners.replicas) ? self.learners.replicas : " POOL_SUM ")"
+/* The operator may have derived learners.replicas from the pools. It updates the value only after an edit of the pools
+ * is stored, so the bounds in that edit must not be held against the old value. The API server's cost limit rules out
+ * a sum over the old pools. */
+#define FOLLOWS_POOLS                                                                                                  \
+    "oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && "                                \
+    "has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && "        \
+    "(!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools)"
 
 /* Tuned fields have no default in the API server (tuned.c). */
 #define SYNC_OF(object, name, preset) "(has(" object ".sync." name ") ? " object ".sync." name " : " preset ")"
@@ -47,8 +54,10 @@ const struct dl_rule dl_spec_rules[] = {
     {"spec.training", "self.data.format != 'text' || self.model.vocabSize >= 256",
      "model.vocabSize must be at least 256 for data of format text"},
     {"spec.training", "self.unit == 'tokens' || !has(self.data.paths) || self.data.paths.size() == 0", TOKENS_ONLY},
-    {"spec", "self.learners.min <= " REPLICAS, "learners.min must not exceed learners.replicas"},
-    {"spec", REPLICAS " <= self.learners.max", "learners.replicas must not exceed learners.max"},
+    {"spec", "self.learners.min <= " REPLICAS " || (" FOLLOWS_POOLS " && self.learners.min <= " POOL_SUM ")",
+     "learners.min must not exceed learners.replicas"},
+    {"spec", REPLICAS " <= self.learners.max || (" FOLLOWS_POOLS " && " POOL_SUM " <= self.learners.max)",
+     "learners.replicas must not exceed learners.max"},
     {"spec",
      "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || "
      "(p.minPodsPerLearner <= p.podsPerLearner && "

@@ -95,6 +95,9 @@ static void put_rule(struct dl_buf *out, unsigned depth, const char *cel, const 
 {
     text_line(out, depth, "- rule", cel);
     text_line(out, depth, "  message", text);
+    if (strstr(cel, "oldSelf.hasValue()") != NULL) { /* Otherwise the rule would not apply to new jobs. */
+        line(out, depth, "  optionalOldSelf: true");
+    }
 }
 
 /* The rules whose `self` is the object at `at` (NULL: a single value, which has none), and that it must not change when
@@ -389,6 +392,8 @@ static const char head[] =
     "    - {name: Merged, type: string, jsonPath: .status.syncer.mergedShare, description: Share of trained tokens "
     "that reached the model.}\n"
     "    - {name: Desired, type: integer, jsonPath: .status.learners.desired, priority: 1}\n"
+    "    - {name: Outdated, type: integer, jsonPath: .status.learners.outdated, priority: 1}\n"
+    "    - {name: Restarts, type: integer, jsonPath: .status.learners.restarts, priority: 1}\n"
     "    - {name: Message, type: string, jsonPath: .status.message, priority: 1}\n"
     "    - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}\n"
     "    schema:\n"
@@ -434,6 +439,11 @@ static const char status_after_phase[] =
     "                        fallback: {type: integer, format: int64, description: Replicas in the fallback pool.}\n"
     "                        message: {type: string, description: Why they are there.}\n"
     "                      required: [name]\n"
+    "                  outdated: {type: integer, format: int64, description: Learners that an edit has yet to "
+    "replace.}\n"
+    "                  restarts: {type: integer, format: int64, description: Restarts after failures and "
+    "disruptions.}\n"
+    "                  lastEnd: {type: string, description: When and why a learner last ended unexpectedly.}\n"
     "                  remote: {type: integer, format: int64, description: Connected by invitation.}\n"
     "                  lostSeconds: {type: integer, format: int64, description: Training of learners that ended while "
     "a syncer was away.}\n"

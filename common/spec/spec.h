@@ -209,8 +209,11 @@ struct dl_pool_spec {
     char *template_json; /* PodTemplateSpec as written, or NULL. Owned by the spec. */
 };
 
+enum dl_update_strategy { DL_UPDATE_AUTO, DL_UPDATE_ROLLING, DL_UPDATE_ON_DELETE };
+
 struct dl_learners_spec {
     uint32_t min, max, replicas;
+    enum dl_update_strategy update_strategy;
     uint32_t pool_count; /* At least 1: without pools in the manifest, one named "default". */
     struct dl_pool_spec pools[DL_SPEC_POOLS_MAX];
 };

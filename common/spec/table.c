@@ -24,6 +24,7 @@ static const char *const outers[] = {"nesterov", "sgd", "adamw", "lion", NULL};
 static const char *const codecs[] = {"none", "bf16", "int8", "int4", "int2", NULL};
 static const char *const gangs[] = {"none", "kubernetes", "volcano", "coscheduling", "kueue", NULL};
 static const char *const failovers[] = {"Auto", "Always", "Never", NULL};
+static const char *const updates[] = {"Auto", "RollingUpdate", "OnDelete", NULL};
 static const char *const exposures[] = {"None", "LoadBalancer", "Ingress", "Gateway", "ClusterIP", NULL};
 static const char *const applies[] = {"overwrite", "rebase", NULL};
 
@@ -311,6 +312,10 @@ const struct dl_field dl_spec_fields[] = {
     U32("learners.max", learners.max, "16", 1, DL_SPEC_LEARNERS_MAX, 0, "Maximum number of learners."),
     U32("learners.replicas", learners.replicas, "1", 0, DL_SPEC_LEARNERS_MAX, 0,
         "Desired number of learners. Omitted: the sum over the pools, or 1."),
+    ENUM("learners.updateStrategy", learners.update_strategy, updates, "Auto", DL_FIELD_ADDED,
+         "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a "
+         "time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in jobs created with version 0.3.0 "
+         "or earlier."),
 };
 const size_t dl_spec_field_count = DL_COUNT_OF(dl_spec_fields);
 

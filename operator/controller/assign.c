@@ -48,7 +48,7 @@ static void after_assignment(struct op_controller *c, struct op_job *job, const 
         held->orders.has_failed = result->rc != DL_OK;
         held->orders.incarnation = result->rc == DL_OK ? held->orders.incarnation : 0;
     }
-    if (result->rc != DL_OK) {
+    if (result->rc != DL_OK || action->change.pool == OP_POOL_NONE) {
         op_start_refused(c, job, &action->change);
     } else if (job->planner != NULL) {
         start_the_rest(c, job, &action->change);
@@ -67,7 +67,7 @@ static void assign(struct turn *t, const struct op_change *change, const struct 
         op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
         return;
     }
-    action->change = *change;
+    op_request_note_change(action, t->job, change);
     op_request_patch_pod(action, t->job->namespace, held->name, patch);
 }
 
@@ -76,7 +76,8 @@ bool op_assign(struct turn *t, const struct op_change *change)
     struct op_held_pod *kept[DL_SPEC_PODS_MAX] = {NULL};
     for (uint32_t i = 0; change->kind == OP_LEARNER && t->bucket != NULL && i < t->bucket->count; i++) {
         struct op_held_pod *held = t->bucket->pods[i];
-        if (held->pod.id == change->id && op_agents_is_free(t, held)) {
+        if (held->pod.id == change->id && op_wanted_pool_index(&t->wanted, held->pod.pool) == change->pool &&
+            op_agents_is_free(t, held)) {
             kept[held->pod.rank] = held;
         }
     }

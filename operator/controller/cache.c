@@ -168,6 +168,7 @@ void op_cache_on_pod(struct op_controller *c, const struct op_object *object)
         }
     }
     held->pod = pod;
+    op_pod_events_restore_reason(&held->events, &held->pod);
     op_controller_wake(c, held->bucket->job_key, 0);
 }
 
@@ -226,6 +227,7 @@ void op_cache_on_event(struct op_controller *c, const struct op_object *object)
     struct op_held_pod *held = op_cache_pod(c, object->namespace, name);
     if (held != NULL && strcmp(held->pod.uid, uid) == 0) {
         if (op_pod_events_add(&held->events, object->json)) {
+            op_pod_events_restore_reason(&held->events, &held->pod);
             op_controller_wake(c, held->bucket->job_key, 0);
         }
     } else if (may_be_ours(name)) {

@@ -11,11 +11,11 @@
 #include "common/sizing.h"
 #include "common/spec/model_config.h"
 #include "operator/controller/admission.h"
+#include "operator/controller/ends.h"
 #include "operator/controller/export.h"
 #include "operator/controller/expose.h"
 #include "operator/controller/life.h"
 #include "operator/controller/owned.h"
-#include "operator/controller/pods.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/resize.h"
 #include "operator/controller/saved.h"
@@ -39,7 +39,7 @@ struct whole_job { /* One allocation holds a job and the state of its modules. *
     struct op_job_admission admission;
     struct op_job_workers workers;
     struct op_job_spares spares;
-    struct op_job_pods pods;
+    struct op_job_ends ends;
     struct op_job_syncers syncers;
     struct op_job_export export;
     struct op_job_status status;
@@ -62,7 +62,7 @@ static void job_free(struct op_job *job)
 }
 
 /* Writes the manifest as dl_spec reads it, without what the server has added to the object. */
-static char *make_manifest(const struct op_object *object, size_t *size)
+static char *make_manifest(const struct op_object *object, struct op_replicas replicas, size_t *size)
 {
     struct op_slice whole = {object->text, object->size}, spec = {0};
     if (!op_slice_member(whole, "spec", &spec)) {
@@ -74,6 +74,14 @@ static char *make_manifest(const struct op_object *object, size_t *size)
                   "{\"apiVersion\":\"" DL_SPEC_API_VERSION "\",\"kind\":\"" DL_SPEC_KIND
                   "\",\"metadata\":{\"name\":\"%s\",\"namespace\":\"%s\"},\"spec\":",
                   object->name, object->namespace);
+    struct op_slice learners, stale;
+    if (replicas.step == OP_REPLICAS_DERIVE && op_slice_member(spec, "learners", &learners) &&
+        op_slice_member(learners, "replicas", &stale)) {
+        size_t before = (size_t)(stale.text - spec.text);
+        dl_buf_append(&buf, spec.text, before);
+        dl_buf_printf(&buf, "%u", replicas.pool_sum);
+        spec = (struct op_slice){stale.text + stale.size, spec.size - before - stale.size};
+    }
     dl_buf_append(&buf, spec.text, spec.size);
     dl_buf_puts(&buf, "}");
     *size = buf.size;
@@ -85,15 +93,18 @@ static uint64_t crash_digest(const struct dl_spec *spec, uint64_t syncer_templat
 {
     uint64_t digest = syncer_template_digest; /* It includes op_spec_digest. */
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
-        const char *template = spec->learners.pools[i].template_json;
-        digest = template != NULL ? dl_hash64(template, strlen(template), digest) : digest;
+        digest += op_pod_revision(spec, OP_LEARNER, i); /* The order of the pools does not matter. */
     }
     return digest;
 }
 
 static void take_spec(const struct op_controller *c, struct op_job *job, const struct dl_spec *spec, bool omits_volume)
 {
+    uint64_t crash_digest_before = job->wanted.generation;
     op_wanted_from_spec(spec, spec->learners.replicas, &job->wanted);
+    if (job->planner != NULL) {
+        op_planner_follow_pools(job->planner, &job->wanted);
+    }
     job->wanted.syncers_by_set = true;
     job->wanted.incarnation_base = job->life->incarnation_base;
     struct op_render render = {.spec = spec, .job_uid = job->uid, .options = &c->options.render};
@@ -101,6 +112,12 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     op_sizing_on_spec(job, spec, template_digest, omits_volume);
     op_syncer_set_on_spec(&job->set, job->generation, template_digest);
     job->wanted.generation = crash_digest(spec, job->set.template_digest);
+    if (job->wanted.generation != crash_digest_before) {
+        op_workers_on_new_templates(job);
+        job->pod_problem.reason[0] = 0;
+    }
+    job->update_strategy = spec->learners.update_strategy;
+    job->evaluator_revision = op_pod_revision(spec, OP_EVALUATOR, 0);
     job->has_evaluator = op_spec_has_evaluator(spec);
     job->built_in_parameters = job->has_evaluator ? dl_model_parameters(&spec->training.model) : 0;
     job->wanted.evaluator = job->has_evaluator;
@@ -108,6 +125,7 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     job->has_gangs = op_spec_has_gangs(spec);
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
         job->pool_digests[i] = op_pool_digest(&render, i);
+        job->revisions[i] = op_pod_revision(spec, OP_LEARNER, i);
         job->gangs[i].scheduler = spec->learners.pools[i].gang.scheduler;
     }
     if (c->options.limits.expect_ns != 0) {
@@ -132,12 +150,10 @@ static void read_spec(const struct op_controller *c, struct op_job *job, const s
     struct dl_spec *spec = NULL;
     struct dl_err err = {.text = "it has no spec"};
     free(job->manifest);
-    job->manifest = make_manifest(object, &job->manifest_size);
+    op_life_on_spec(job, object->json);
+    job->manifest = make_manifest(object, job->life->replicas, &job->manifest_size);
     job->manifest_hash = job->manifest != NULL ? dl_hash64(job->manifest, job->manifest_size, 0) : 0;
-    const cJSON *learners = dl_json_member(dl_json_member(object->json, "spec"), "learners");
-    job->has_replicas = dl_json_member(learners, "replicas") != NULL;
     op_owned_on_spec(job);
-    op_life_on_spec(job);
     job->spec_problem.reason[0] = 0;
     if (job->manifest == NULL ||
         dl_spec_parse_stored(job->manifest, job->manifest_size, "the job", &spec, &err) != DL_OK) {
@@ -162,7 +178,7 @@ void op_intake_reopen(struct op_job *job)
 {
     op_planner_free(dl_take(job->planner));
     op_progress_reset(job);
-    op_pods_restore_last_words(job, NULL);
+    op_ends_restore(job, NULL);
     op_export_forget(job);
     op_life_reopen(job);
     if (job->guest != NULL) { /* What the last relay reported would end the job again. */
@@ -196,7 +212,7 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
                            .admission = &whole->admission,
                            .workers = &whole->workers,
                            .spares = &whole->spares,
-                           .pods = &whole->pods,
+                           .ends = &whole->ends,
                            .syncers = &whole->syncers,
                            .export = &whole->export,
                            .status = &whole->status};
@@ -210,6 +226,7 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
     op_progress_init(job, status);
     op_owned_init(job);
     op_status_init(job, status);
+    op_ends_init(job, status);
     return job;
 }
 
@@ -235,6 +252,7 @@ void op_intake_on_job(struct op_controller *c, const struct op_object *object)
             return;
         }
     }
+    snprintf(job->resource_version, sizeof job->resource_version, "%s", dl_json_text(metadata, "resourceVersion", ""));
     if (!is_new && job->generation == generation && job->is_leaving == is_leaving) {
         return; /* The spec is the same: most likely this is our own write of the status. */
     }

@@ -16,6 +16,7 @@ struct op_budget { /* 0: no limit. */
 struct op_job {
     char key[OP_KEY_MAX];
     char namespace[DL_SPEC_NAME_MAX], name[DL_SPEC_NAME_MAX], uid[OP_POD_UID_MAX];
+    char resource_version[48];
     bool is_leaving; /* The job is being deleted; the cluster deletes what it owns. */
 
     /* From the spec (intake.c). */
@@ -24,12 +25,12 @@ struct op_job {
     uint64_t manifest_hash;
     int64_t generation;
     bool has_evaluator, has_gangs, has_bucket;
-    bool has_replicas; /* The spec has learners.replicas. */
     uint32_t replicas, learners_min;
     struct {
         enum dl_gang_scheduler scheduler;
-    } gangs[DL_SPEC_POOLS_MAX]; /* By pool. */
-    uint64_t pool_digests[DL_SPEC_POOLS_MAX];
+    } gangs[OP_POOL_NONE + 1]; /* By pool. */
+    uint64_t pool_digests[OP_POOL_NONE + 1], revisions[OP_POOL_NONE + 1], evaluator_revision;
+    enum dl_update_strategy update_strategy;
     uint64_t built_in_parameters; /* 0 for a custom model. */
     struct op_budget budget;
     int64_t ttl_seconds, learner_patience_ns;
@@ -57,7 +58,7 @@ struct op_job {
     struct op_job_admission *admission;
     struct op_job_workers *workers;
     struct op_job_spares *spares;
-    struct op_job_pods *pods;
+    struct op_job_ends *ends;
     struct op_job_syncers *syncers;
     struct op_job_export *export;
     struct op_job_status *status;

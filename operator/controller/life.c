@@ -62,6 +62,7 @@ void op_life_restore(struct op_job *job, const cJSON *saved)
     job->life->trained_budget = (struct op_budget){.tokens = dl_json_u64(saved, "tokenBudget", job->budget.tokens),
                                                    .rounds = dl_json_u64(saved, "roundBudget", job->budget.rounds)};
     job->life->fails_over_by_default = dl_json_bool(saved, "failoverByDefault", !job->life->has_phase);
+    job->life->rolls_by_default = dl_json_bool(saved, "rollsByDefault", !job->life->has_phase);
 }
 
 char *op_life_take_saved(struct op_job *job)
@@ -69,9 +70,17 @@ char *op_life_take_saved(struct op_job *job)
     return dl_take(job->life->saved_state);
 }
 
-void op_life_on_spec(struct op_job *job)
+void op_life_on_spec(struct op_job *job, const cJSON *object)
 {
     job->life->problem.reason[0] = 0;
+    job->life->replicas = op_replicas_decide(object);
+    job->life->fill_due_ns = 0;
+}
+
+bool op_life_rolls(const struct op_job *job)
+{
+    return job->update_strategy == DL_UPDATE_ROLLING ||
+           (job->update_strategy == DL_UPDATE_AUTO && job->life->rolls_by_default);
 }
 
 void op_life_start(struct op_job *job, int64_t wall_ns)
@@ -135,26 +144,46 @@ bool op_life_is_continued(const struct op_job *job)
 static void after_fill(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                        const struct op_result *result)
 {
-    (void)action;
-    job->life->is_filling = result->rc == DL_OK; /* Until the watch shows the new spec. */
-    job->life->problem.reason[0] = 0;
-    if (result->rc != DL_OK && result->rc != DL_ENOTFOUND) {
-        op_request_problem(result, "spec.learners.replicas", &job->life->problem);
-        op_controller_wake(c, job->key, op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS);
+    struct op_job_life *life = job->life;
+    life->is_filling = false;
+    life->problem.reason[0] = 0;
+    if (result->rc == DL_OK || result->rc == DL_ENOTFOUND) {
+        life->replicas.step = action->generation == job->generation ? OP_REPLICAS_KEEP : life->replicas.step;
+    } else if (result->rc == DL_ECONFLICT) { /* The watch will show the newer version. */
+        life->fill_due_ns = op_loop_now_ns(c->loop) + OP_SECOND / 4;
+    } else {
+        op_request_problem(result, "spec.learners.replicas", &life->problem);
+        life->fill_due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
     }
+    op_controller_wake(c, job->key, 0);
 }
 
 void op_life_fill_replicas(struct op_controller *c, struct op_job *job)
 {
-    char text[192];
+    const struct op_replicas replicas = job->life->replicas;
+    if (replicas.step == OP_REPLICAS_KEEP || job->life->is_filling) {
+        return;
+    }
+    if (op_loop_now_ns(c->loop) < job->life->fill_due_ns) {
+        op_controller_wake(c, job->key, job->life->fill_due_ns);
+        return;
+    }
+    char text[320], sum[16] = "null", spec[64] = "";
     struct dl_err err = {.text = "no memory"};
     struct op_pending *action = op_request_new(c, job, after_fill);
     if (action == NULL) {
         return;
     }
     job->life->is_filling = true;
-    snprintf(text, sizeof text, "{\"metadata\":{\"uid\":\"%s\"},\"spec\":{\"learners\":{\"replicas\":%u}}}", job->uid,
-             job->replicas);
+    if (replicas.step == OP_REPLICAS_DERIVE) {
+        snprintf(sum, sizeof sum, "\"%u\"", replicas.pool_sum);
+        snprintf(spec, sizeof spec, ",\"spec\":{\"learners\":{\"replicas\":%u}}", replicas.pool_sum);
+    }
+    /* The version keeps this from overwriting a value that the owner has set meanwhile. */
+    snprintf(text, sizeof text,
+             "{\"metadata\":{\"uid\":\"%s\",\"resourceVersion\":\"%s\",\"annotations\":{\"" OP_ANNOTATION_POOL_SUM
+             "\":%s}}%s}",
+             job->uid, job->resource_version, sum, spec);
     struct op_ref ref = {.resource = &op_res_jobs, .namespace = job->namespace, .name = job->name};
     op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
 }

@@ -6,6 +6,7 @@
 
 #include "operator/controller/context.h"
 #include "operator/controller/job.h"
+#include "operator/reconcile/replicas.h"
 
 struct op_job_life {
     int64_t created_ns, started_ns, completed_ns; /* Wall clock, as in the object. */
@@ -15,7 +16,10 @@ struct op_job_life {
     int64_t ended_generation;        /* The generation in which the job ended. A later one resumes a Failed job. */
     struct op_budget trained_budget; /* The last one that it trained toward. A higher one continues a finished job. */
     bool fails_over_by_default;      /* It was created under an operator that knows failover, so Auto turns it on. */
+    bool rolls_by_default;           /* The same for rolling updates. */
     uint64_t incarnation_base;
+    struct op_replicas replicas; /* What is still to be written. */
+    int64_t fill_due_ns;
     bool is_filling, is_deleting; /* learners.replicas is being written into the spec; its ttl has passed. */
     struct op_problem problem;    /* The server has refused to write learners.replicas. */
     /* From the status of an earlier process. */
@@ -32,7 +36,9 @@ void op_life_read(struct op_job *job, const cJSON *object);
 void op_life_restore(struct op_job *job, const cJSON *saved);
 /* Hands over status.controllerState of an earlier process, once. The caller frees it; NULL: there is none. */
 char *op_life_take_saved(struct op_job *job);
-void op_life_on_spec(struct op_job *job);
+void op_life_on_spec(struct op_job *job, const cJSON *object);
+/* Whether edits replace the running learners of this job. */
+bool op_life_rolls(const struct op_job *job);
 /* Starts the clock of a job that is not suspended. */
 void op_life_start(struct op_job *job, int64_t wall_ns);
 void op_life_on_training(struct op_job *job);
@@ -43,7 +49,7 @@ void op_life_on_written(struct op_job *job, enum op_job_phase phase);
 void op_life_reopen(struct op_job *job);
 /* Whether the spec asks a job that is over to go on. An edit of a finished job's TTL, say, does not. */
 bool op_life_is_continued(const struct op_job *job);
-/* Writes learners.replicas into the spec where it is missing: the scale subresource reads it there. */
+/* Keeps a derived learners.replicas current (reconcile/replicas.h). */
 void op_life_fill_replicas(struct op_controller *c, struct op_job *job);
 void op_life_delete_job(struct op_controller *c, struct op_job *job);
 

@@ -24,6 +24,8 @@
 #define OP_OWNED_HELD 4    /* As a digest: the StatefulSet was switched to OnDelete, and nothing else. */
 #define OP_OWNED_DELETED 6 /* As a digest: the request deletes the object. */
 
+/* The API server may still carry out a request of the previous operator for so long. */
+#define LATE_REQUEST_NS (60 * OP_SECOND)
 /* After a start of the operator, jobs have their objects applied one after the other, this far apart. */
 #define ADOPT_NS INT64_C(200000000)
 
@@ -91,6 +93,10 @@ static void after_owned(struct op_controller *c, struct op_job *job, const struc
         forget_refusal(job, owned);
         op_controller_wake(c, job->key, 0);
         return;
+    }
+    if (result->rc == DL_ENET || result->rc == DL_ETIMEOUT) { /* The request may have taken effect all the same. */
+        job->owned->done[owned] = job->owned->done[owned] != 0 ? OP_OWNED_UNKNOWN : 0;
+        job->owned->exposed |= owned >= OP_OWNED_PUBLIC ? 1u << owned : 0;
     }
     char what[OP_CHILD_NAME_MAX + 32];
     snprintf(what, sizeof what, "%s %s", op_owned_kinds[owned].kind, action->name);
@@ -271,6 +277,24 @@ static void adopt_objects(struct turn *t)
     op_controller_wake(t->c, job->key, 0); /* Pods may be created from now on. */
 }
 
+/* A job that was edited around a restart of the operator may have requests of both processes under way. If the older
+ * one arrives last, it undoes the edit. */
+static void recheck_objects(struct turn *t)
+{
+    struct op_job_owned *owned = t->job->owned;
+    if (owned->first_turn_ns == 0) {
+        owned->first_turn_ns = t->now_ns;
+    }
+    int64_t due_ns = owned->first_turn_ns + LATE_REQUEST_NS;
+    bool may_be_undone = owned->applied_ns >= owned->first_turn_ns && owned->applied_ns < due_ns &&
+                         t->job->set.reported_generation != 0 && t->job->life->told_generation != t->job->generation;
+    if (may_be_undone && t->now_ns >= due_ns) {
+        distrust_parts(t->job);
+    } else if (may_be_undone) {
+        op_controller_wake(t->c, t->job->key, due_ns);
+    }
+}
+
 void op_owned_keep(struct turn *t)
 {
     struct op_job *job = t->job;
@@ -284,6 +308,7 @@ void op_owned_keep(struct turn *t)
     if (job->owned->applied_ns != 0 && t->now_ns - job->owned->applied_ns >= OP_RESYNC_NS) {
         distrust_parts(job);
     }
+    recheck_objects(t);
     adopt_objects(t);
     uint64_t hash = objects_hash(t);
     if (hash == job->owned->hash || !op_sizing_parse(t)) {
@@ -329,6 +354,15 @@ void op_owned_on_spec(struct op_job *job)
 void op_owned_renew_token(struct op_job *job)
 {
     job->owned->done[OP_OWNED_TOKEN] = job->owned->hash = 0;
+}
+
+void op_owned_save(const struct op_job *job, struct dl_json_out *out)
+{
+    for (int owned = OP_OWNED_PUBLIC; owned < OP_OWNED_COUNT; owned++) {
+        if ((job->owned->exposed & 1u << owned) != 0) {
+            dl_json_put_bool(out, op_owned_kinds[owned].kind, true);
+        }
+    }
 }
 
 void op_owned_restore(struct op_job *job, const cJSON *saved)

@@ -14,6 +14,7 @@ struct op_job_owned {
     uint64_t done[OP_OWNED_COUNT]; /* Digest of the object that the server has. */
     uint64_t sent[OP_OWNED_COUNT]; /* Digest of the object that is being sent; 0: none. */
     int64_t due_ns, applied_ns;    /* Monotonic. */
+    int64_t first_turn_ns;         /* When this process first looked after them. */
     uint32_t failures, refused;    /* Failures in a row; a bit for each object that was refused. */
     uint32_t exposed;              /* A bit for each object of spec.syncer.expose that was created and not deleted. */
     struct op_problem problem;     /* What the server refused. */
@@ -30,6 +31,7 @@ void op_owned_init(struct op_job *job);
 void op_owned_on_spec(struct op_job *job);
 /* Creates the job's Secret again, unless it exists. */
 void op_owned_renew_token(struct op_job *job);
+void op_owned_save(const struct op_job *job, struct dl_json_out *out);
 void op_owned_restore(struct op_job *job, const cJSON *saved);
 
 #endif

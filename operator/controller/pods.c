@@ -1,17 +1,18 @@
-/* Carries out a job's plan, tells why by events, and remembers how pods have failed (see pods.h). */
+/* Carries out a job's plan, and tells why by events (see pods.h). */
 #include "operator/controller/pods.h"
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "common/auth/credential.h"
-#include "common/exit_codes.h"
 #include "common/mem.h"
 #include "operator/controller/agents.h"
 #include "operator/controller/assign.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/deletion.h"
+#include "operator/controller/ends.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
@@ -19,67 +20,6 @@
 #include "operator/controller/start.h"
 #include "operator/controller/token.h"
 #include "operator/kube/api.h"
-#include "operator/reconcile/storage_problem.h"
-
-static void say_why(struct turn *t, const struct op_change *change, const struct op_held_pod *held)
-{
-    const struct op_pod *pod = &held->pod;
-    if (held->deleted_ns != 0 || pod->is_leaving) {
-        return; /* An event has said so before. */
-    }
-    if (held->start.is_stuck) {
-        char text[OP_CONDITION_MESSAGE_MAX];
-        op_pod_start_explain(pod, &held->events, held->name, t->wall_ns, text, sizeof text);
-        op_job_event(t->c, t->job, true, "StartFailed", "Replace", "%s", text);
-        return;
-    }
-    bool has_ended = pod->phase == OP_POD_SUCCEEDED || pod->phase == OP_POD_FAILED || pod->is_done ||
-                     change->reason == OP_REASON_NONE;
-    if (change->type == OP_FORGET && has_ended) {
-        if (pod->phase != OP_POD_SUCCEEDED && !(pod->phase == OP_POD_RUNNING && pod->is_done && pod->code == 0)) {
-            char text[OP_CONDITION_MESSAGE_MAX];
-            op_cache_write_end(held, text, sizeof text);
-            op_job_event(t->c, t->job, true, pod->reason[0] != 0 ? pod->reason : "Ended", "Replace", "%s", text);
-        }
-        return;
-    }
-    op_job_event(t->c, t->job, change->reason == OP_REASON_NODE_LOST, op_reason_name(change->reason), "Stop",
-                 "%s is asked to stop (%s)", held->name, op_reason_name(change->reason));
-}
-
-/* Tells by an event that somebody else takes a pod away. This is the time to say so: when it is
- * replaced, it is gone. */
-static void tell_leaving(const struct turn *t)
-{
-    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
-        struct op_held_pod *held = t->bucket->pods[i];
-        const struct op_pod *pod = &held->pod;
-        /* The StatefulSet removes a syncer's pod when the job is suspended. */
-        bool is_of_set = pod->kind == OP_SYNCER && !pod->is_disrupted;
-        if (!pod->is_leaving || held->is_told || held->deleted_ns != 0 || is_of_set) {
-            continue;
-        }
-        held->is_told = true;
-        op_job_event(t->c, t->job, false, pod->reason[0] != 0 ? pod->reason : "Deleted", "Replace",
-                     "%s is taken away%s%s%s", held->name, pod->node[0] != 0 ? " from node " : "", pod->node,
-                     pod->is_disrupted ? "" : ": somebody deletes it");
-    }
-}
-
-/* A container that the kubelet restarts in place, such as a hung learner's, would leave no trace in the job. */
-static void tell_restarts(const struct turn *t)
-{
-    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
-        struct op_held_pod *held = t->bucket->pods[i];
-        const struct op_pod *pod = &held->pod;
-        if (pod->restarts > held->restarts_told && pod->has_ended && op_end_is_crash(OP_END_EXIT, pod->code)) {
-            char text[OP_CONDITION_MESSAGE_MAX];
-            op_cache_write_end(held, text, sizeof text);
-            op_job_event(t->c, t->job, true, "Restarted", "Restart", "%s", text);
-        }
-        held->restarts_told = pod->restarts;
-    }
-}
 
 static void after_token(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                         const struct op_result *result)
@@ -147,7 +87,7 @@ static void remove_pods(struct turn *t, const struct op_change *change)
         const struct op_pod *pod = &held->pod;
         if (pod->kind == change->kind && pod->id == change->id && pod->incarnation == change->incarnation &&
             !op_agents_release(t, held, is_stuck)) {
-            say_why(t, change, held);
+            op_ends_tell_removal(t, change, held);
             op_deletion_ask(t->c, t->job, held, is_stuck && pod->pods > 1);
         }
     }
@@ -183,10 +123,6 @@ void op_pods_limit_start(const struct turn *t, struct op_held_pod *held, struct 
     if (due_ns != INT64_MAX) {
         op_controller_wake(t->c, job->key, t->now_ns + (due_ns - t->wall_ns));
     }
-    if (held->pod.kind == OP_LEARNER && (instance->is_rejected || instance->end == OP_END_STUCK)) {
-        op_pod_start_explain(&held->pod, &held->events, held->name, t->wall_ns, job->pods->failed_start,
-                             sizeof job->pods->failed_start);
-    }
 }
 
 static void tell_fallbacks(const struct turn *t)
@@ -205,13 +141,35 @@ static void tell_fallbacks(const struct turn *t)
     }
 }
 
+/* A refusal is otherwise forgotten with the next pod that is created, and there may be none: the request has succeeded
+ * on a retry, or the job was scaled down to what its quota admits. */
+static void forget_old_refusal(const struct turn *t)
+{
+    const struct op_plan *plan = &t->plan;
+    bool has_evaluator = false;
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        has_evaluator =
+            has_evaluator || (t->bucket->pods[i]->pod.kind == OP_EVALUATOR && t->bucket->pods[i]->pod.is_up);
+    }
+    bool is_complete = plan->change_count + plan->waiting + plan->starting == 0 && has_evaluator == t->wanted.evaluator;
+    if (is_complete &&
+        strcmp(t->job->pod_problem.reason, "GangSchedulerMissing") != 0) { /* That one is about pods that run. */
+        t->job->pod_problem.reason[0] = 0;
+    }
+}
+
 void op_pods_carry_out(struct turn *t)
 {
+    forget_old_refusal(t);
     if (t->job->guest == NULL) {
         give_tokens(t);
     }
-    tell_leaving(t);
-    tell_restarts(t);
+    op_ends_tell(t);
+    if (t->plan.rollout.loses_state) {
+        op_job_event(t->c, t->job, true, "OptimizerStateLost", "Replace",
+                     "the only learner is replaced, and there is no room to start its successor beside it: the weights "
+                     "are kept, but the optimizer state only if DILOCO_STATE_DIR is on a volume");
+    }
     tell_excluded(t);
     tell_fallbacks(t);
     for (uint32_t i = 0; i < t->plan.change_count; i++) {
@@ -230,42 +188,4 @@ void op_pods_carry_out(struct turn *t)
         case OP_FINISH_JOB: order_finish(t); break;
         }
     }
-}
-
-/* Whether another pod of the same learner ended before this one, whose end then says little. */
-static bool is_echo(const struct turn *t, const struct op_pod *pod)
-{
-    for (uint32_t i = 0; i < t->bucket->count && pod->pods > 1; i++) {
-        const struct op_pod *other = &t->bucket->pods[i]->pod;
-        if (other->kind == pod->kind && other->id == pod->id && other->incarnation == pod->incarnation &&
-            other->has_ended && other->since_ns < pod->since_ns) {
-            return true;
-        }
-    }
-    return false;
-}
-
-void op_pods_note_last_words(const struct turn *t)
-{
-    struct op_job *job = t->job;
-    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
-        const struct op_pod *pod = &t->bucket->pods[i]->pod;
-        bool is_failure =
-            pod->has_ended && !pod->is_up && (pod->is_out_of_memory || op_end_is_crash(OP_END_EXIT, pod->code));
-        bool is_final = pod->code == DL_EXIT_USAGE || pod->code == DL_EXIT_REFUSED;
-        if (!pod->is_up && op_missing_state_reason(pod) != NULL) { /* The cause, should the learners give up. */
-            op_cache_write_end(t->bucket->pods[i], job->pods->last_words, sizeof job->pods->last_words);
-            return;
-        }
-        if (is_failure && (is_final || !job->pods->is_last_word_final) && !is_echo(t, pod)) {
-            op_cache_write_end(t->bucket->pods[i], job->pods->last_words, sizeof job->pods->last_words);
-            job->pods->is_last_word_final = is_final;
-        }
-    }
-}
-
-void op_pods_restore_last_words(struct op_job *job, const cJSON *saved)
-{
-    snprintf(job->pods->last_words, sizeof job->pods->last_words, "%s", dl_json_text(saved, "lastError", ""));
-    job->pods->is_last_word_final = dl_json_bool(saved, "lastErrorIsFinal", false);
 }

@@ -11,6 +11,7 @@
 #include "operator/controller/agents.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/deletion.h"
+#include "operator/controller/ends.h"
 #include "operator/controller/export.h"
 #include "operator/controller/expose.h"
 #include "operator/controller/intake.h"
@@ -25,6 +26,7 @@
 #include "operator/controller/syncers.h"
 #include "operator/controller/token.h"
 #include "operator/controller/turn.h"
+#include "operator/controller/workers.h"
 
 #define SYNCERS_FIRST_NS                                                                                               \
     (2 * OP_SECOND) /* Learners' pods wait this long at most for the StatefulSet to create the syncers'. */
@@ -70,12 +72,14 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
             .syncers_heard = op_progress_is_heard(t),
             .is_silent = op_agents_is_silent(t, held),
             .is_idle = op_agent_is_in(&held->agent, pod->incarnation, OP_AGENT_IDLE),
-            .pool = op_wanted_pool_index(&t->job->wanted, pod->pool),
+            .pool = pod->kind == OP_LEARNER ? op_wanted_pool_index(&t->job->wanted, pod->pool) : 0,
         };
         context.template_digest = t->job->pool_digests[context.pool];
         op_pod_instance(pod, &context, instance);
         op_pod_events_apply(&held->events, instance);
+        instance->is_edited = op_workers_is_edited(t->job, pod);
         op_pods_limit_start(t, held, instance);
+        op_ends_observe(t, held, instance);
         if (context.learner != NULL) {
             op_agent_see_step(&held->agent, instance->step, t->now_ns);
         }
@@ -195,7 +199,9 @@ static bool plan(struct turn *t)
     t->wanted = job->wanted;
     t->wanted.endpoints_known = job->wanted.endpoints_known && !op_spares_are_leaving(t);
     t->wanted.needs_quota = lacks_syncers && job->admission->needs_quota;
-    t->wanted.evaluator = job->wanted.evaluator && job->owned->done[OP_OWNED_OUTPUT] != 0; /* It mounts that claim. */
+    t->wanted.rolls = op_life_rolls(job);
+    t->wanted.is_quota_full = strcmp(job->pod_problem.reason, "QuotaExceeded") == 0;
+    t->wanted.holds_evaluator = job->owned->done[OP_OWNED_OUTPUT] == 0; /* It mounts that claim. */
     if (job->guest != NULL) {
         int64_t held_until_ns = op_guest_limit_hold(job->guest, job->learner_patience_ns, t->now_ns);
         if (held_until_ns != 0) {
@@ -211,13 +217,14 @@ static bool plan(struct turn *t)
     op_progress_observe(t);
     count = op_instances_join(instances, observe(t, instances), t->wall_ns);
     op_spares_add_room(t, instances, count);
-    op_pods_note_last_words(t);
+    op_ends_note_last_words(t);
     op_progress_read(job, t->bucket, t->now_ns, &progress);
     if (job->guest != NULL) {
         find_guest_end(t, &progress);
     } else {
         op_syncers_follow_outage(t, &progress, instances, count);
     }
+    t->is_finishing = progress.finishing;
     op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
     if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !op_job_is_over(t->plan.phase)) {
         op_life_on_training(job);
@@ -248,9 +255,7 @@ static void turn_of_job(struct turn *t)
         op_status_say(t);
         return;
     }
-    if (!job->has_replicas && !job->life->is_filling) {
-        op_life_fill_replicas(t->c, job);
-    }
+    op_life_fill_replicas(t->c, job);
     op_progress_poll(t->c, job, t->now_ns, op_syncers_on_poll);
     if (!plan(t)) {
         op_controller_wake(t->c, job->key, t->now_ns + OP_SECOND);

@@ -18,9 +18,18 @@ struct op_pending *op_request_new(struct op_controller *c, const struct op_job *
     if (job != NULL) {
         snprintf(action->job_key, sizeof action->job_key, "%s", job->key);
         snprintf(action->job_uid, sizeof action->job_uid, "%s", job->uid);
+        action->generation = job->generation;
     }
     LIST_INSERT_HEAD(&c->actions, action, all);
     return action;
+}
+
+void op_request_note_change(struct op_pending *action, const struct op_job *job, const struct op_change *change)
+{
+    action->change = *change;
+    if (change->pool != OP_POOL_NONE) {
+        memcpy(action->pool, job->wanted.pools[change->pool].name, sizeof action->pool);
+    }
 }
 
 void op_request_free(struct op_pending *action)
@@ -50,6 +59,9 @@ void op_request_done(void *context, const struct op_result *result)
     struct op_pending *action = context;
     struct op_job *job = op_job_find(action->controller, action->job_key);
     bool is_wanted = action->job_key[0] == 0 || (job != NULL && strcmp(job->uid, action->job_uid) == 0);
+    if (job != NULL && action->pool[0] != 0) {
+        action->change.pool = op_wanted_pool_index(&job->wanted, action->pool);
+    }
     if (is_wanted && action->done != NULL) {
         action->done(action->controller, job, action, result);
     }

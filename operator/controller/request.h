@@ -20,11 +20,13 @@ struct op_pending {
     uint64_t id;
     op_answer_fn *done; /* NULL: the answer does not matter. */
     char job_key[OP_KEY_MAX], job_uid[OP_POD_UID_MAX];
+    int64_t generation; /* The job's, when the request was made. */
     /* The sender's notes for `done`. */
     char name[OP_CHILD_NAME_MAX]; /* Name of the object that it is about. */
     enum op_owned owned;
     uint64_t digest;
-    struct op_change change;
+    struct op_change change; /* Set by op_request_note_change. */
+    char pool[DL_SPEC_NAME_MAX];
     const char *version;       /* Tried for a PodGroup. */
     uint32_t rank;             /* The created pod's place among those of its learner. */
     uint32_t known_violations; /* Those of a LimitRange that the pod was rendered with. */
@@ -34,6 +36,8 @@ struct op_pending {
 };
 
 struct op_pending *op_request_new(struct op_controller *c, const struct op_job *job, op_answer_fn *done);
+/* Notes the start that the request belongs to. `done` gets its pool's index as of the answer, or OP_POOL_NONE. */
+void op_request_note_change(struct op_pending *action, const struct op_job *job, const struct op_change *change);
 void op_request_free(struct op_pending *action);
 void op_request_release(struct op_controller *c);
 struct op_reply_to op_request_reply_to(struct op_pending *action);

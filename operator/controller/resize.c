@@ -66,6 +66,18 @@ void op_resize_notice_pod(struct turn *t, struct op_held_pod *held)
     }
 }
 
+/* The StatefulSet shows only the first size, to which an edit may return after the claims have grown. */
+static bool was_expanded(const struct turn *t, double bytes)
+{
+    const struct op_job_claims *claims = op_map_get(&t->c->cache->claims, t->job->key);
+    for (uint32_t i = 0; claims != NULL && i < claims->count; i++) {
+        if (claims->items[i].bytes > bytes && !claims->items[i].is_leaving) {
+            return true;
+        }
+    }
+    return false;
+}
+
 void op_resize_claims(struct turn *t)
 {
     struct op_job *job = t->job;
@@ -83,7 +95,8 @@ void op_resize_claims(struct turn *t)
     resize->generation = job->generation;
     resize->retry_ns = 0;
     resize->refused = 0;
-    resize->is_needed = is_other_class || op_quantity(size) != op_quantity(set->size);
+    resize->is_needed =
+        is_other_class || op_quantity(size) != op_quantity(set->size) || was_expanded(t, op_quantity(size));
     if (!resize->is_needed) {
         resize->problem.reason[0] = 0;
         return;

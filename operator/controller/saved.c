@@ -6,9 +6,9 @@
 
 #include "common/log.h"
 #include "common/mem.h"
+#include "operator/controller/ends.h"
 #include "operator/controller/life.h"
 #include "operator/controller/owned.h"
-#include "operator/controller/pods.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/syncers.h"
@@ -17,8 +17,10 @@
 static void put_lasting(const struct op_job *job, struct dl_json_out *out)
 {
     dl_json_put_bool(out, "failoverByDefault", job->life->fails_over_by_default);
+    dl_json_put_bool(out, "rollsByDefault", job->life->rolls_by_default);
     op_failover_save(job->failover_core, out);
     op_outage_save(&job->syncers->outage, out);
+    op_owned_save(job, out);
     op_sizing_save(job, out);
     dl_json_put_u64(out, "tokenBudget", job->life->trained_budget.tokens);
     dl_json_put_u64(out, "roundBudget", job->life->trained_budget.rounds);
@@ -44,6 +46,7 @@ void op_saved_load_lasting(const struct op_controller *c, struct op_job *job)
     op_life_restore(job, saved);
     op_sizing_restore(c, job, saved);
     op_failover_restore(job->failover_core, saved, job->life->reported_rounds);
+    op_owned_restore(job, saved);
     op_syncers_restore(job, saved);
     cJSON_Delete(saved);
 }
@@ -61,20 +64,12 @@ char *op_saved_write(const struct op_job *job)
     dl_json_put_u64(&out, "parameters", job->sizing->parameters);
     dl_json_put_text(&out, "keyId", job->token->key_id);
     dl_json_put_u64(&out, "limitRange", job->sizing->syncer_violations);
-    for (int owned = OP_OWNED_PUBLIC; owned < OP_OWNED_COUNT; owned++) {
-        if ((job->owned->exposed & 1u << owned) != 0) {
-            dl_json_put_bool(&out, op_owned_kinds[owned].kind, true);
-        }
-    }
     if (job->guest != NULL && op_guest_is_paused(job->guest)) {
         struct op_guest pause = *job->guest;
         pause.endpoints = pause.manifest = NULL; /* The relay repeats these. */
         op_guest_put(&pause, &out);
     }
-    if (job->pods->last_words[0] != 0) {
-        dl_json_put_text(&out, "lastError", job->pods->last_words);
-        dl_json_put_bool(&out, "lastErrorIsFinal", job->pods->is_last_word_final);
-    }
+    op_ends_save(job, &out);
     dl_json_object_end(&out);
     return dl_json_finish(&out);
 }
@@ -95,10 +90,9 @@ void op_saved_load(struct op_job *job)
     op_progress_restore(job, saved);
     op_token_restore(job, saved);
     op_sizing_restore_violations(job, saved);
-    op_owned_restore(job, saved);
     if (job->guest != NULL) {
         op_guest_read(job->guest, saved);
     }
-    op_pods_restore_last_words(job, saved);
+    op_ends_restore(job, saved);
     cJSON_Delete(saved);
 }

@@ -106,6 +106,9 @@ static uint32_t list_nodes(const struct turn *t, const struct op_change *change,
 
 void op_spares_keep_nodes(struct turn *t, const struct op_change *change)
 {
+    if (change->pool == OP_POOL_NONE) {
+        return;
+    }
     struct op_sizes sizes = t->job->wanted.pools[change->pool].sizes;
     struct op_kept_nodes **link = find_kept(t->job, change->id), *before = *link;
     if (change->kind != OP_LEARNER || sizes.min >= sizes.max ||

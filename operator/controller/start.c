@@ -75,6 +75,10 @@ static void after_group(struct op_controller *c, struct op_job *job, const struc
     if (job->planner == NULL) {
         return; /* The job is over. */
     }
+    if (action->digest != job->revisions[change->pool]) { /* The pool was edited, so the group may not fit its pods. */
+        op_start_refused(c, job, change);
+        return;
+    }
     if (result->rc == DL_OK || result->rc == DL_EEXISTS) {
         c->group_versions[scheduler] = action->version;
         go_on(c, job, change, NULL);
@@ -123,7 +127,7 @@ static void after_first_pod(struct op_controller *c, struct op_job *job, const s
 
 void op_start_tell_shrunk(struct op_controller *c, struct op_job *job, const struct op_change *change)
 {
-    uint32_t full = job->wanted.pools[change->pool].sizes.max;
+    uint32_t full = change->pool != OP_POOL_NONE ? job->wanted.pools[change->pool].sizes.max : 0;
     if (change->kind == OP_LEARNER && change->size < full) {
         op_job_event(c, job, false, "Shrunk", "Start", "learner %u starts with %u of %u pods", change->id, change->size,
                      full);
@@ -155,7 +159,7 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         /* Nobody knows whether the pod was created: the watch will tell, or it is asked for again after a while. */
         return;
     }
-    if (!op_workers_learn(job, action, result)) {
+    if (action->generation == job->generation && !op_workers_learn(job, action, result)) {
         char what[OP_CHILD_NAME_MAX + 8];
         snprintf(what, sizeof what, "Pod %s", action->name);
         op_request_problem(result, what, &job->pod_problem);
@@ -172,7 +176,7 @@ static void request_pod(struct op_controller *c, struct op_job *job, const struc
         op_plan_on_start_failed(job->planner, &job->wanted, change, dl_wall_ns());
         return;
     }
-    action->change = *change;
+    op_request_note_change(action, job, change);
     action->rank = pod->rank;
     action->known_violations = job->workers->violations;
     op_pod_name(job->name, pod, action->name);
@@ -189,9 +193,10 @@ static void request_group(struct op_controller *c, struct op_job *job, const str
         op_plan_on_start_failed(job->planner, &job->wanted, change, dl_wall_ns());
         return;
     }
-    action->change = *change;
+    op_request_note_change(action, job, change);
     op_group_name(job->name, change->id, change->incarnation, action->name);
     action->version = version;
+    action->digest = job->revisions[change->pool];
     struct op_resource resource = group_resource(op_group_kinds[job->gangs[change->pool].scheduler].group, version);
     struct op_ref ref = {.resource = &resource, .namespace = job->namespace, .name = action->name};
     op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);

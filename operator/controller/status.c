@@ -8,15 +8,16 @@
 #include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/merged_share.h"
 #include "operator/controller/admission.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/deletion.h"
+#include "operator/controller/ends.h"
 #include "operator/controller/export.h"
 #include "operator/controller/expose.h"
 #include "operator/controller/life.h"
 #include "operator/controller/owned.h"
-#include "operator/controller/pods.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/request.h"
 #include "operator/controller/resize.h"
@@ -79,6 +80,17 @@ static bool track_silent_syncers(struct turn *t)
     return failures >= OP_SILENT_POLLS && failures > status->excused_polls + 1 && !op_progress_is_heard(t);
 }
 
+/* Learners with different data disagree for a whole run, which must not keep the job Degraded and its alert firing. */
+static void take_warning(struct turn *t, const char *warning)
+{
+    if (strncmp(warning, DL_WARNING_DISSENT, strlen(DL_WARNING_DISSENT)) != 0) {
+        op_problem_set(&t->problem, op_warning_reason(warning), "%s", warning);
+    } else if (!t->job->status->has_told_dissent) {
+        t->job->status->has_told_dissent = true;
+        op_job_event(t->c, t->job, true, "LearnersDisagree", "Reconcile", "%s", warning);
+    }
+}
+
 static void find_problem(struct turn *t)
 {
     struct op_job *job = t->job;
@@ -105,7 +117,7 @@ static void find_problem(struct turn *t)
         const struct op_held_pod *held = t->bucket->pods[i];
         uint32_t pool = op_wanted_pool_index(&job->wanted, held->pod.pool);
         op_problem_of_pod(&held->pod, &held->events, held->name,
-                          held->pod.kind == OP_LEARNER &&
+                          held->pod.kind == OP_LEARNER && pool != OP_POOL_NONE &&
                               (t->plan.pools[pool].scavenged > 0 || t->plan.pools[pool].is_covered),
                           t->wall_ns, &t->problem);
     }
@@ -116,12 +128,12 @@ static void find_problem(struct turn *t)
         op_guest_problem(job->guest, &t->problem);
     }
     find_syncer_problem(t);
-    if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->pods->last_words[0] != 0) {
-        op_problem_set(&t->problem, "CrashLoop", "%s", job->pods->last_words); /* The pod that showed it may be gone. */
+    if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->ends->last_words[0] != 0) {
+        op_problem_set(&t->problem, "CrashLoop", "%s", job->ends->last_words); /* The pod that showed it may be gone. */
     }
     if (t->problem.reason[0] == 0 && t->plan.phase == OP_JOB_RUNNING && job->planner != NULL &&
         op_planner_has_failing_starts(job->planner)) {
-        op_problem_set(&t->problem, "StartFailed", "%s", job->pods->failed_start);
+        op_problem_set(&t->problem, "StartFailed", "%s", job->ends->last_failure);
     }
     if (lacks_syncers && t->problem.reason[0] == 0 && job->owned->done[OP_OWNED_SET] != 0) {
         op_problem_set(&t->problem, "SyncersMissing",
@@ -138,11 +150,30 @@ static void find_problem(struct turn *t)
     }
     if (t->problem.reason[0] == 0 && op_progress_is_heard(t) && !op_job_is_over(t->plan.phase) &&
         job->progress->view.warning[0] != 0) {
-        op_problem_set(&t->problem, op_warning_reason(job->progress->view.warning), "%s", job->progress->view.warning);
+        take_warning(t, job->progress->view.warning);
     }
     if (t->problem.reason[0] == 0) {
         t->problem = job->resize->problem.reason[0] != 0 ? job->resize->problem : job->sizing->problem;
     }
+}
+
+/* While the syncers are well, a halted rollout explains more than the trouble of the learner that it waits for. */
+static void find_rollout_problem(struct turn *t)
+{
+    if (t->plan.rollout.wait == OP_ROLLOUT_FREE || t->wanted.is_status_stale || t->failover.reason[0] != 0) {
+        return;
+    }
+    struct op_problem cause = {.reason = ""};
+    bool has_pod = false;
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_held_pod *held = t->bucket->pods[i];
+        if (held->pod.kind == OP_LEARNER && held->pod.id == t->plan.rollout.awaited_id) {
+            has_pod = true;
+            op_problem_of_pod(&held->pod, &held->events, held->name, t->plan.rollout.wait != OP_ROLLOUT_NO_ROOM,
+                              t->wall_ns, &cause);
+        }
+    }
+    op_problem_of_rollout(&t->plan, has_pod ? &cause : &t->job->pod_problem, t->job->ends->last_failure, &t->problem);
 }
 
 static void tell_changes(struct turn *t, enum op_job_phase phase)
@@ -284,14 +315,14 @@ static void describe_end(struct turn *t)
         snprintf(text + used, size - used, "; %s", note);
     }
     if (t->plan.phase == OP_JOB_FAILED && t->plan.reason != OP_REASON_DEADLINE_EXCEEDED &&
-        t->job->pods->last_words[0] != 0) {
+        t->job->ends->last_words[0] != 0) {
         size_t used = strlen(text);
-        snprintf(text + used, size - used, ": %s", t->job->pods->last_words);
+        snprintf(text + used, size - used, ": %s", t->job->ends->last_words);
     }
 }
 
 /* An autoscaler's reason says more than the scheduler's. It stands while the autoscaler tries again. */
-static void find_shortages(const struct turn *t, const char *shortages[DL_SPEC_POOLS_MAX])
+static void find_shortages(const struct turn *t, const char *shortages[OP_POOL_NONE + 1])
 {
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         const struct op_held_pod *held = t->bucket->pods[i];
@@ -307,6 +338,7 @@ void op_status_say(struct turn *t)
 {
     struct op_job *job = t->job;
     find_problem(t);
+    find_rollout_problem(t);
     if (t->risk == OP_RISK_CERTAIN) {
         op_problem_add_risk(&t->problem);
     }
@@ -326,6 +358,9 @@ void op_status_say(struct turn *t)
         .lacks_weights = t->lacks_weights,
         .lost_seconds = job->syncers->outage.lost_seconds,
         .lost_tokens = job->syncers->outage.lost_tokens,
+        .restarts = job->ends->restarts,
+        .last_end = job->ends->last_end,
+        .last_failure = job->ends->last_failure,
         .learners_min = job->learners_min,
         .active = (t->bucket != NULL ? t->bucket->count - kept : 0) + (t->spares != NULL ? t->spares->count : 0),
         .generation = job->generation,

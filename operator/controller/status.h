@@ -15,6 +15,7 @@ struct op_job_status {
     uint32_t truths;    /* Two bits for each condition. */
     int64_t written_ns; /* Monotonic. */
     bool is_writing;
+    bool has_told_dissent;
     int64_t short_since_ns;     /* Since when there are too few syncer pods; 0: there are enough. */
     uint32_t excused_polls;     /* The failed polls in a row that came before the syncers were ready. */
     int64_t advised_generation; /* The generation whose advice has been given. */

@@ -23,6 +23,7 @@ struct turn {
     bool lacks_weights;         /* A syncer is loading them, or waiting for them. */
     struct op_problem failover; /* What a failover is waiting for. */
     bool is_failover_underway;  /* That is no obstacle. */
+    bool is_finishing;          /* The budget is reached, so learners end by themselves. */
     bool is_exporting;
     bool has_other_key; /* The job's secret was derived from a signing key that the operator no longer has. */
 };

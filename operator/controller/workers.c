@@ -2,6 +2,7 @@
 #include "operator/controller/workers.h"
 
 #include "operator/controller/cache.h"
+#include "operator/controller/life.h"
 
 struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, const char *avoided[OP_SUSPECT_NODES_MAX])
 {
@@ -28,4 +29,28 @@ struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, cons
 bool op_workers_learn(struct op_job *job, const struct op_pending *action, const struct op_result *result)
 {
     return op_request_learn_violations(action, result, &job->workers->violations);
+}
+
+bool op_workers_is_edited(const struct op_job *job, const struct op_pod *pod)
+{
+    if (pod->kind == OP_SYNCER) {
+        return false;
+    }
+    if (pod->revision == 0) { /* Its template is unknown, so it is replaced once when its job opts in. */
+        return op_life_rolls(job);
+    }
+    if (pod->kind == OP_EVALUATOR) {
+        return pod->revision != job->evaluator_revision;
+    }
+    uint32_t pool = op_wanted_pool_index(&job->wanted, pod->pool);
+    if (pool == OP_POOL_NONE || pod->revision != job->revisions[pool]) {
+        return true;
+    }
+    struct op_sizes sizes = job->wanted.pools[pool].sizes;
+    return pod->pods < sizes.min || (pod->pods - sizes.min) % sizes.step != 0;
+}
+
+void op_workers_on_new_templates(struct op_job *job)
+{
+    job->workers->violations = 0;
 }

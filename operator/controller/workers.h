@@ -17,5 +17,8 @@ struct op_job_workers {
 struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, const char *avoided[OP_SUSPECT_NODES_MAX]);
 /* As op_request_learn_violations. */
 bool op_workers_learn(struct op_job *job, const struct op_pending *action, const struct op_result *result);
+/* Whether an edit of the job has outdated this pod. */
+bool op_workers_is_edited(const struct op_job *job, const struct op_pod *pod);
+void op_workers_on_new_templates(struct op_job *job);
 
 #endif

@@ -6,6 +6,7 @@
 
 #include "common/terms.h"
 #include "common/text/time_text.h"
+#include "operator/reconcile/quantity.h"
 
 uint32_t op_claim_number(const char *name)
 {
@@ -22,7 +23,9 @@ bool op_claim_read(const cJSON *object, struct op_claim *out)
     const cJSON *metadata = dl_json_member(object, "metadata"), *labels = dl_json_member(metadata, "labels");
     const char *name = dl_json_text(metadata, "name", "");
     const char *until = dl_json_text(dl_json_member(metadata, "annotations"), OP_ANNOTATION_KEEP_UNTIL, NULL);
+    const cJSON *resources = dl_json_member(dl_json_member(object, "spec"), "resources");
     *out = (struct op_claim){
+        .bytes = op_quantity(dl_json_text(dl_json_member(resources, "requests"), "storage", "0")),
         .number = op_claim_number(name),
         .is_bound = dl_json_text(dl_json_member(object, "spec"), "volumeName", "")[0] != 0,
         .is_leaving = cJSON_IsString(dl_json_member(metadata, "deletionTimestamp")),

@@ -11,6 +11,8 @@
 #include "common/text/json.h"
 #include "common/text/time_text.h"
 
+#define FAILURES_TO_REPORT 2
+
 static const char *const truths[] = {"Unknown", "False", "True"};
 
 static enum op_truth truth_of(const char *text)
@@ -245,9 +247,15 @@ static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phas
     if (loses_work(facts)) {
         return verdict(OP_TRUE, degraded_reason(facts), "%s", facts->view->warning);
     }
+    const char *failure = facts->last_failure != NULL ? facts->last_failure : "";
+    const char *lead = failure[0] != 0 ? "; the job's last failure: " : "";
     if (plan->given_up > 0) {
-        return verdict(OP_TRUE, "LearnersGivenUp", "%u not started again, such as learner %u (%s)", plan->given_up,
-                       plan->given_up_id, op_reason_name(plan->given_up_reason));
+        return verdict(OP_TRUE, "LearnersGivenUp", "%u not started again, such as learner %u (%s)%s%s", plan->given_up,
+                       plan->given_up_id, op_reason_name(plan->given_up_reason), lead, failure);
+    }
+    if (plan->failures >= FAILURES_TO_REPORT) {
+        return verdict(OP_TRUE, "RepeatedFailures", "learner %u has failed %u times%s%s", plan->failing_id,
+                       plan->failures, lead, failure);
     }
     return verdict(OP_FALSE, "AsWanted", "%u/%u learners connected", plan->connected, plan->desired);
 }
@@ -339,6 +347,11 @@ static void put_learners(const struct op_facts *facts, struct dl_json_out *out)
     dl_json_put_u64(out, "running", plan->running);
     dl_json_put_u64(out, "connected", plan->connected);
     dl_json_put_u64(out, "remote", facts->wanted->remote_learners);
+    dl_json_put_u64(out, "outdated", plan->rollout.outdated);
+    dl_json_put_u64(out, "restarts", facts->restarts);
+    if (facts->last_end != NULL && facts->last_end[0] != 0) {
+        dl_json_put_text(out, "lastEnd", facts->last_end);
+    }
     if (facts->lost_seconds > 0) {
         dl_json_put_u64(out, "lostSeconds", (uint64_t)ceil(facts->lost_seconds));
     }

@@ -37,6 +37,10 @@ struct op_pod_events; /* pod_events.h */
 void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *events, const char *name, bool is_extra,
                        int64_t now_ns, struct op_problem *worst);
 
+/* Sets `out` if the plan's rollout has halted. `cause` is the awaited learner's own problem, and may be empty. */
+void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *cause, const char *last_failure,
+                           struct op_problem *out);
+
 /* A pod with a syncer's volume depends on a node that does not respond. `more` continues that sentence. */
 void op_problem_of_lost_node(const char *pod, const char *node, const char *more, struct op_problem *out);
 /* Says before `problem`, which may be empty, that only learners hold the current weights. */
@@ -67,9 +71,11 @@ struct op_facts {
     const char *saved_state;          /* For status.controllerState; NULL removes it. */
     const char *url;                  /* Where invited learners connect; NULL: nowhere. */
     bool has_started_syncers;
-    bool lacks_weights;                       /* A syncer is loading them, or waiting for them. */
-    double lost_seconds, lost_tokens;         /* Training that no syncer has heard of (outage.h). */
-    const char *shortages[DL_SPEC_POOLS_MAX]; /* Why a pool that falls back gets no nodes; NULL: unknown. */
+    bool lacks_weights;                      /* A syncer is loading them, or waiting for them. */
+    double lost_seconds, lost_tokens;        /* Training that no syncer has heard of (outage.h). */
+    const char *shortages[OP_POOL_NONE + 1]; /* Why a pool that falls back gets no nodes; NULL: unknown. */
+    uint64_t restarts;
+    const char *last_end, *last_failure; /* They describe learners; NULL or empty: there was none. */
     uint32_t learners_min;
     uint32_t active; /* Pods that exist, in any state. */
     int64_t generation;

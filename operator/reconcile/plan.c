@@ -65,6 +65,7 @@ bool op_end_is_crash(enum op_end end, int code)
     switch (end) {
     case OP_END_EXIT: return code > 128 ? is_fault_signal(code - 128) : code != DL_EXIT_OK && code != DL_EXIT_SAVED;
     case OP_END_SIGNAL: return is_fault_signal(code);
+    case OP_END_OVER_LIMIT:
     case OP_END_OUT_OF_MEMORY: return true;
     case OP_END_EVICTED:
     case OP_END_PREEMPTED:
@@ -83,7 +84,7 @@ uint32_t op_wanted_pool_index(const struct op_wanted *wanted, const char *name)
             return i;
         }
     }
-    return DL_SPEC_POOLS_MAX - 1; /* The pool no longer exists, so nobody is wanted there. */
+    return OP_POOL_NONE;
 }
 
 void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct op_wanted *wanted)
@@ -93,6 +94,7 @@ void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct o
     wanted->evaluator = true;
     wanted->learners_max = spec->learners.max;
     wanted->pool_count = spec->learners.pool_count;
+    wanted->quorum = dl_count_resolve(spec->sync.quorum, replicas);
     wanted->suspend = spec->suspend;
     wanted->deadline_ns = spec->active_deadline_seconds * INT64_C(1000000000);
     uint32_t left = DL_MIN(replicas, spec->learners.max);

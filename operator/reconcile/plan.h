@@ -8,7 +8,7 @@
  *
  * Rules:
  *
- *   Identity     A learner keeps its id and its pool for as long as it is wanted. Every start of it is a new
+ *   Identity     Pools are known by name. A learner keeps its id while it is wanted. Every start of it is a new
  *                incarnation. A new learner gets the lowest id that nobody has. An id has one instance at a time,
  *                except that a lost one may still exist.
  *   Ends         A disruption is replaced at once and costs nothing: SIGKILL, SIGTERM, eviction, preemption, a node
@@ -24,9 +24,9 @@
  *                (plan_nodes.c). Failed starts back off, but use up no budget.
  *   Shards       When one shard of the syncer succeeds, the others are told to finish; one that is down is started
  *                again for that, within `finish_ns`.
- *   Scale-down   Those learners go first that do not run, then those that are not ready, then the disrupted, the
- *                smallest, the most stale, the slowest, and last the highest id. A learner is asked to stop before it
- *                is stopped.
+ *   Scale-down   Those learners go first that do not run, then those that are not ready, then the disrupted, those
+ *                without merged work, the outdated, the smallest, the most stale, the slowest, and last the highest
+ *                id. A learner is asked to stop before it is stopped.
  *   Maximum      Instances that start, run or terminate are never more than `learners_max`, so a replacement waits
  *                for the place. Lost ones do not count: they are replaced without waiting for them to vanish.
  *   Gangs        A learner of several pods is one instance: it runs when all its pods run. When one of them fails, is
@@ -42,7 +42,8 @@
  *   Fallback     Another pool runs substitutes for replicas that get no node, until those train (plan_fallback.c).
  *   Joining      A learner that twice ends with 0 without having joined is given up. One that runs without joining is
  *                reported, and later restarted (plan_join.c).
- *   Templates    An instance that has never run is replaced when its template changes. One that runs is left alone.
+ *   Templates    An instance that has never run is replaced when its template changes. In a job that rolls,
+ *                the others follow a few at a time (plan_rollout.c).
  *   Quota        While a syncer lacks quota nothing else starts, and the evaluator and the learners are withdrawn one
  *                at a time, in the order of a scale-down.
  *   Hold         While learners have the only current copy of some weights, none that runs is stopped or resized, and
@@ -66,6 +67,7 @@
 
 #define OP_PLAN_CHANGES_MAX 128 /* A plan with more to do gives the rest at the next call, which is then due at once. */
 #define OP_PLAN_TEXT_MAX 256
+#define OP_POOL_NONE DL_SPEC_POOLS_MAX /* As a pool's index: the spec has no such pool. */
 #define OP_NODE_NAME_MAX 254
 #define OP_SUSPECT_NODES_MAX 16 /* Per job. One more replaces the entry that would expire first. */
 
@@ -86,6 +88,7 @@ enum op_end {
     OP_END_EXIT,   /* `code` is the exit code; 128 + n, as shells and container runtimes say, counts as signal n. */
     OP_END_SIGNAL, /* `code` is the signal's number. */
     OP_END_OUT_OF_MEMORY,
+    OP_END_OVER_LIMIT, /* The kubelet evicted it for exceeding its own storage limit. */
     OP_END_EVICTED,
     OP_END_PREEMPTED,
     OP_END_NODE_LOST,
@@ -97,7 +100,7 @@ enum op_end {
 /* One observed process or pod. */
 struct op_instance {
     enum op_kind kind;
-    uint32_t pool;        /* Learners: index into op_wanted.pools. */
+    uint32_t pool;        /* Learners: index into op_wanted.pools, or OP_POOL_NONE. */
     uint32_t id;          /* A syncer's shard, a learner's id, 0 for the evaluator. */
     uint64_t incarnation; /* >= 1 */
     enum op_instance_state state;
@@ -121,6 +124,7 @@ struct op_instance {
     double tokens_per_second;
     bool is_watched; /* Learners: the syncers are heard, so `step` shows whether it trains. */
     uint64_t step;
+    bool has_merged; /* Learners: a push of its current process has been merged. */
     enum op_end end; /* How it ended (OP_ENDED), or how its last life ended before it was restarted in place. */
     int code;
     uint32_t restarts; /* Times that it was started again in its place, under the same incarnation. */
@@ -129,7 +133,8 @@ struct op_instance {
     const char *node;  /* Borrowed; NULL: none. For an ended gang, the node of the pod that failed first. */
     bool avoids_nodes; /* It was started with some nodes excluded. */
     bool is_outdated;  /* It has never run, and its template has changed since it was created. */
-    bool is_rejected;  /* With OP_ENDED: its node refused, evicted or killed it before its first step. */
+    bool is_edited;    /* An edit of the job has changed what it would be created from. */
+    bool is_rejected;  /* With OP_ENDED: its node ended it, and may do so to every replacement (end_reasons.h). */
     uint32_t size;     /* A learner's pods, or its ranks on one machine. */
     uint32_t room;     /* On a cluster: its pods and spare pods that have a node and can keep it. */
     /* op_instances_join sets these, for learners of several pods. */
@@ -180,6 +185,7 @@ struct op_wanted {
     uint32_t shards;
     bool syncers_by_set; /* A StatefulSet keeps `syncers_wanted` syncers, so no change ever names one. */
     bool evaluator;
+    bool holds_evaluator;       /* It cannot be started yet. */
     bool evaluator_is_optional; /* It does not write the weights: a job may succeed without it. */
     uint32_t learners_max;
     uint32_t remote_learners; /* Connected by invitation. They count towards `learners_max`. */
@@ -189,6 +195,9 @@ struct op_wanted {
     bool keeps_syncers; /* With `suspend`: only learners stop. */
     uint32_t pool_count;
     struct op_wanted_pool pools[DL_SPEC_POOLS_MAX];
+    bool rolls;         /* Edits replace running learners. */
+    uint32_t quorum;    /* Learners that a round needs. */
+    bool is_quota_full; /* A quota has refused the last pod. */
     bool suspend;
     int64_t started_ns;   /* Start of the job; 0: the planner's first call. */
     int64_t deadline_ns;  /* Bound of the job's life from its start; 0: none. */
@@ -210,7 +219,7 @@ struct op_wanted {
  * that moves. */
 void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct op_wanted *wanted);
 
-/* Finds a pool by name. An unknown name gives an index at which no learner is wanted. */
+/* Finds a pool by name. An unknown name gives OP_POOL_NONE. */
 uint32_t op_wanted_pool_index(const struct op_wanted *wanted, const char *name);
 
 /* What the syncers say of the job as a whole. */
@@ -298,6 +307,22 @@ struct op_plan_pool {
 
 enum op_absence { OP_ABSENCE_NONE, OP_ABSENCE_RUNS, OP_ABSENCE_EXITS }; /* What a learner does instead of joining. */
 
+/* What keeps a rollout from replacing more learners. */
+enum op_rollout_wait {
+    OP_ROLLOUT_FREE,
+    OP_ROLLOUT_STARTING, /* A learner is on its way. The values below mean that the rollout has halted. */
+    OP_ROLLOUT_NO_ROOM,
+    OP_ROLLOUT_NOT_TRAINING,
+    OP_ROLLOUT_FAILING,
+};
+
+struct op_plan_rollout {
+    uint32_t outdated;
+    enum op_rollout_wait wait;
+    uint32_t awaited_id; /* The learner that it waits for; UINT32_MAX: none in particular. */
+    bool loses_state;    /* This plan stops the last learner that could pass on the optimizer state. */
+};
+
 struct op_plan {
     enum op_job_phase phase;
     enum op_reason reason;
@@ -308,6 +333,9 @@ struct op_plan {
     uint32_t crash_looping; /* Learners that are down after repeated crashes and will be tried again. */
     uint32_t given_up_id;   /* One of those given up, and why. */
     enum op_reason given_up_reason;
+    uint32_t restarts;             /* Restarts of learners after failures and disruptions, since the last plan. */
+    uint32_t failures, failing_id; /* The most recent failures that one learner has had, and that learner. */
+    struct op_plan_rollout rollout;
     enum op_absence absence;
     uint32_t absent_id; /* One learner of which that is true. */
     struct op_plan_pool pools[DL_SPEC_POOLS_MAX];
@@ -324,6 +352,10 @@ void op_planner_free(struct op_planner *planner); /* NULL is fine. */
 /* Makes the plan. `instances` may be in any order. Once a phase is terminal it stays. */
 void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, const struct op_progress *progress,
                   const struct op_instance *instances, uint32_t count, int64_t now_ns, struct op_plan *plan);
+
+/* Renumbers all that is remembered of pools to match `wanted`, by their names. Every plan does so first. Call it after
+ * an edit if the planner may be used before the next plan. */
+void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted *wanted);
 
 /* A planned start could not be made (no process, quota, 403): it is tried again after a backoff. */
 void op_plan_on_start_failed(struct op_planner *planner, const struct op_wanted *wanted, const struct op_change *start,

@@ -6,6 +6,7 @@
 #include "operator/reconcile/plan_slot.h"
 
 #define SHORT_LIFE_NS INT64_C(10000000000)
+#define FAILURES_KEPT_NS INT64_C(3600000000000)
 #define FAILED_STARTS_TO_REPORT 2
 
 void op_backoff_until(struct op_slot *slot, int64_t next_start_ns)
@@ -43,7 +44,7 @@ void op_backoff_forget_crashes(struct op_slot *slot)
 void op_backoff_reset(struct op_slot *slot)
 {
     op_backoff_forget_crashes(slot);
-    slot->backoff.failed_starts = 0;
+    slot->backoff.failed_starts = slot->backoff.failures = 0;
 }
 
 /* Follows the steps of a running instance, and returns whether it has worked for long enough to forget its crashes. */
@@ -66,7 +67,11 @@ static bool is_healthy(const struct op_planner *planner, struct op_slot *slot, c
 void op_backoff_on_running(const struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance)
 {
     if (is_healthy(planner, slot, instance)) {
-        op_backoff_reset(slot);
+        op_backoff_forget_crashes(slot);
+        slot->backoff.failed_starts = 0;
+    }
+    if (planner->now_ns - slot->backoff.failed_ns >= FAILURES_KEPT_NS) {
+        slot->backoff.failures = 0;
     }
     slot->backoff.failed_starts = instance->step > 0 ? 0 : slot->backoff.failed_starts;
 }
@@ -75,6 +80,27 @@ void op_backoff_on_stopped(struct op_slot *slot, bool is_failed_start)
 {
     slot->backoff.stepping_since_ns = 0;
     slot->backoff.failed_starts += is_failed_start ? 1 : 0;
+}
+
+void op_backoff_on_failures(const struct op_planner *planner, struct op_slot *slot, uint32_t count, bool is_by_kubelet)
+{
+    if (is_by_kubelet) { /* A disk may take longer to fill than a learner takes to count as healthy. */
+        slot->backoff.short_lives = DL_MAX(slot->backoff.short_lives, slot->backoff.failures);
+    }
+    slot->backoff.failures += count;
+    slot->backoff.failed_ns = planner->now_ns;
+}
+
+void op_backoff_on_interrupted(struct op_slot *slot)
+{
+    slot->backoff.is_interrupted = slot->kind == OP_LEARNER;
+}
+
+bool op_backoff_on_start(struct op_slot *slot)
+{
+    bool is_restart = slot->backoff.is_interrupted && slot->life.reason == OP_REASON_REPLACEMENT;
+    slot->backoff.is_interrupted = false;
+    return is_restart;
 }
 
 static uint32_t crashes_max(const struct op_limits *limits, enum op_kind kind)

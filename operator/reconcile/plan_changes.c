@@ -7,7 +7,8 @@
 /* The other reasons cannot wait, or make way for the syncer itself. */
 static bool is_held(const struct op_wanted *wanted, const struct op_slot *slot, enum op_reason reason)
 {
-    bool can_wait = reason == OP_REASON_SCALE_DOWN || reason == OP_REASON_RESIZE || reason == OP_REASON_SUSPENDED;
+    bool can_wait = reason == OP_REASON_SCALE_DOWN || reason == OP_REASON_RESIZE || reason == OP_REASON_SUSPENDED ||
+                    reason == OP_REASON_TEMPLATE_CHANGED;
     return wanted->holds_learners || (wanted->holds_work && can_wait && !slot->life.is_new);
 }
 

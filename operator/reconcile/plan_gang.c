@@ -134,6 +134,8 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.is_absent = sum.is_absent && pod->is_absent;
         sum.may_return = sum.may_return || pod->may_return;
         sum.is_outdated = sum.is_outdated || pod->is_outdated;
+        sum.is_edited = sum.is_edited || pod->is_edited;
+        sum.has_merged = sum.has_merged || pod->has_merged;
         sum.disrupted = sum.disrupted || pod->disrupted;
         sum.has_notice = sum.has_notice || pod->has_notice;
         sum.unschedulable = sum.unschedulable || (pod->state == OP_PENDING && pod->unschedulable);

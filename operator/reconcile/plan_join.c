@@ -5,6 +5,7 @@
 
 #include "common/exit_codes.h"
 #include "common/mem.h"
+#include "operator/reconcile/plan_backoff.h"
 #include "operator/reconcile/plan_changes.h"
 #include "operator/reconcile/plan_ending.h"
 #include "operator/reconcile/plan_nodes.h"
@@ -79,6 +80,7 @@ void op_planner_restart_absent(struct op_planner *planner)
                                            (current->join_ns << DL_MIN(slot->join.absent_restarts, DOUBLINGS_MAX))) &&
             op_planner_withdraw(planner, slot, OP_REASON_NOT_JOINED)) {
             slot->join.absent_restarts++;
+            op_backoff_on_interrupted(slot);
             op_planner_avoid_node(planner, current->node); /* Its network or a device may be what blocks. */
         }
     }

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "operator/reconcile/plan_backoff.h"
 #include "operator/reconcile/plan_changes.h"
 #include "operator/reconcile/plan_size.h"
 #include "operator/reconcile/plan_slot.h"
@@ -117,6 +118,7 @@ static void withdraw_on_notice(struct op_planner *planner, struct op_slot *slot)
     if (current != NULL && current->has_notice && current->state != OP_TERMINATING && !op_slot_is_closed(slot) &&
         op_slot_is(slot, OP_SLOT_WANTED) && op_planner_withdraw(planner, slot, OP_REASON_NODE_TERMINATING)) {
         op_planner_size_on_end(planner, slot, current);
+        op_backoff_on_interrupted(slot);
     }
 }
 

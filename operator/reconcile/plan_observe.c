@@ -15,11 +15,12 @@
 #include "operator/reconcile/plan_size.h"
 #include "operator/reconcile/plan_slot.h"
 
-/* Running out of memory is a matter of the pod's limit, so it does not count against the node. */
+/* Running out of memory or storage is a matter of the pod's limit, so it does not count against the node. */
 static void blame_node(struct op_planner *planner, const struct op_slot *slot, const struct op_instance *instance,
                        uint32_t ends)
 {
-    bool is_crash = instance->end != OP_END_OUT_OF_MEMORY && op_end_is_crash(instance->end, instance->code);
+    bool is_crash = instance->end != OP_END_OUT_OF_MEMORY && instance->end != OP_END_OVER_LIMIT &&
+                    op_end_is_crash(instance->end, instance->code);
     if (slot->kind == OP_LEARNER && !op_slot_is(slot, OP_SLOT_LEAVING) && (is_crash || instance->is_rejected)) {
         op_planner_blame_node(planner, instance->node, ends, planner->now_ns);
     }
@@ -72,10 +73,17 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, const st
     if (is_end_wanted(planner, slot)) {
         return;
     }
+    op_backoff_on_interrupted(slot);
+    if (ended->is_edited) {
+        return; /* Its replacement has another template, of which this end says nothing. */
+    }
     if (op_planner_excludes_size(planner, slot, end, code)) {
         op_backoff_forget_crashes(slot);
         op_backoff_double(planner, &planner->wanted->limits, slot, true);
     } else if (!take_final_exit(planner, slot, end, code)) {
+        if (is_failed_start || op_end_is_crash(end, code)) {
+            op_backoff_on_failures(planner, slot, 1, is_failed_start || end == OP_END_OVER_LIMIT);
+        }
         op_backoff_on_end(planner, slot, end, code, is_failed_start ? 0 : ended->since_ns - ended->started_ns);
     }
 }
@@ -93,7 +101,14 @@ static void count_restarts(struct op_planner *planner, struct op_slot *slot, con
     if (planner->ending.is_ending && slot->kind == OP_LEARNER) {
         finish(slot);
     }
-    if (!is_end_wanted(planner, slot) && !take_final_exit(planner, slot, instance->end, instance->code) &&
+    if (is_end_wanted(planner, slot)) {
+        return;
+    }
+    if (slot->kind == OP_LEARNER) {
+        planner->plan->restarts += more;
+        op_backoff_on_failures(planner, slot, more, false);
+    }
+    if (!instance->is_edited && !take_final_exit(planner, slot, instance->end, instance->code) &&
         op_end_is_crash(instance->end, instance->code)) {
         blame_node(planner, slot, instance, more);
         (void)op_backoff_on_crashes(planner, slot, more);
@@ -164,7 +179,9 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
     switch (seen.state) {
     case OP_ENDED:
         if (is_newest) {
-            blame_node(planner, slot, &seen, 1 + seen.restarts - DL_MIN(slot->seen.restarts, seen.restarts));
+            /* Crashes in place have been held against the node already, and kills have not. */
+            uint32_t blamed = seen.is_rejected && seen.step == 0 ? 0 : DL_MIN(slot->seen.restarts, seen.restarts);
+            blame_node(planner, slot, &seen, 1 + seen.restarts - blamed);
             op_planner_size_on_end(planner, slot, &seen);
             count_end(planner, slot, &seen);
             if (op_planner_counts_out(planner, slot, &seen)) {
@@ -207,6 +224,9 @@ static void observe_one(struct op_planner *planner, const struct op_instance *in
         op_planner_size_on_alive(slot, instance);
         slot->seen.current = instance;
         op_slot_on_seen(slot, instance->started_ns, instance->connected);
+        if (op_slot_is_staying(slot)) {
+            op_slot_assign(slot, instance->pool); /* Each plan decides anew which learners move. */
+        }
         if (instance->pods <= 1) {
             op_gang_on_whole(slot);
         }

@@ -2,6 +2,8 @@
  * there are too many. */
 #include "operator/reconcile/plan_pools.h"
 
+#include <assert.h>
+
 #include "common/mem.h"
 #include "operator/reconcile/plan_backoff.h"
 #include "operator/reconcile/plan_changes.h"
@@ -64,6 +66,12 @@ bool op_slot_goes_before(const struct op_slot *a, const struct op_slot *b)
     }
     if (rank_a > 0) {
         const struct op_instance *one = a->seen.current, *other = b->seen.current;
+        if (one->has_merged != other->has_merged) {
+            return other->has_merged;
+        }
+        if (one->is_edited != other->is_edited) {
+            return one->is_edited;
+        }
         if (one->size != other->size) {
             return one->size < other->size;
         }
@@ -75,24 +83,6 @@ bool op_slot_goes_before(const struct op_slot *a, const struct op_slot *b)
         }
     }
     return a->id > b->id;
-}
-
-static void choose_victim(struct op_planner *planner, uint32_t pool)
-{
-    struct op_slot *victim = NULL;
-    for (uint32_t i = 0; i < planner->learner_count; i++) {
-        struct op_slot *slot = &planner->learners[i];
-        if (op_slot_is_member(slot, pool) && (victim == NULL || op_slot_goes_before(slot, victim))) {
-            victim = slot;
-        }
-    }
-    if (victim != NULL) {
-        op_slot_retire(victim, OP_REASON_SCALE_DOWN);
-    }
-    if (victim != NULL && op_slot_is(victim, OP_SLOT_FREE) && pool < planner->wanted->pool_count &&
-        planner->wanted->pools[pool].scavenges) {
-        op_planner_wake(planner, planner->now_ns); /* It had no pod, so no event follows, but the pool may grow now. */
-    }
 }
 
 static uint32_t id_limit(const struct op_planner *planner)
@@ -116,31 +106,135 @@ static bool add_member(struct op_planner *planner, uint32_t pool)
     return false;
 }
 
-void op_planner_scale(struct op_planner *planner)
+struct scaling { /* The last entries stand for OP_POOL_NONE. */
+    uint32_t desired[DL_SPEC_POOLS_MAX + 1], members[DL_SPEC_POOLS_MAX + 1];
+    struct op_slot *donor;
+};
+
+static void choose_sizes(struct op_planner *planner, struct scaling *scaling)
+{
+    uint32_t room = DL_MIN(planner->wanted->learners_max, (uint32_t)DL_SPEC_LEARNERS_MAX);
+    for (uint32_t pool = 0; pool < planner->wanted->pool_count; pool++) {
+        struct op_plan_pool *shown = &planner->plan->pools[pool];
+        uint32_t base = op_pool_base_size(planner, pool);
+        uint32_t desired = DL_MIN(base + planner->scavenging[pool].extra, room);
+        shown->desired = desired - DL_MIN(desired, planner->fallbacks[pool].doubled);
+        shown->scavenged = desired - DL_MIN(desired, base);
+        planner->plan->desired += shown->desired;
+        scaling->desired[pool] = desired;
+        room -= desired;
+    }
+}
+
+/* Whether a rollout would keep this learner for the sake of its optimizer state. */
+static bool has_state(const struct op_planner *planner, const struct op_slot *slot)
+{
+    return planner->wanted->rolls && op_slot_is_staying(slot) && slot->seen.current->state == OP_RUNNING &&
+           !slot->life.is_new;
+}
+
+/* Whether this plan has taken substitutes out of the pool, which are no longer needed. */
+static bool releases_substitutes(const struct op_planner *planner, uint32_t pool)
+{
+    for (uint32_t i = 0; i < planner->wanted->pool_count; i++) {
+        const struct op_plan_pool *lender = &planner->plan->pools[i];
+        if (planner->wanted->pools[i].fallback_pool == pool && lender->lent < lender->lent_before) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Every plan has to choose the same one, or its replacement would be removed again. So speed does not count here. */
+static struct op_slot *choose_donor(struct op_planner *planner, const struct scaling *scaling)
 {
     const struct op_wanted *wanted = planner->wanted;
-    uint32_t room = DL_MIN(wanted->learners_max, (uint32_t)DL_SPEC_LEARNERS_MAX);
-    planner->plan->desired = 0;
+    uint32_t desired = planner->plan->desired;
+    if (desired == 0 || desired > wanted->quorum || desired + wanted->remote_learners >= wanted->learners_max) {
+        return NULL;
+    }
+    struct op_slot *donor = NULL;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        struct op_slot *slot = &planner->learners[i];
+        bool has_to_go = op_slot_is_outdated(slot) || scaling->desired[slot->life.pool] == 0;
+        if (has_to_go && has_state(planner, slot) && !releases_substitutes(planner, slot->life.pool) &&
+            (donor == NULL || (donor->seen.current->has_merged && !slot->seen.current->has_merged))) {
+            donor = slot;
+        }
+    }
+    return donor;
+}
+
+static struct op_slot *choose_victim(struct op_planner *planner, const struct scaling *scaling, uint32_t pool)
+{
+    struct op_slot *victim = NULL;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        struct op_slot *slot = &planner->learners[i];
+        if (op_slot_is_member(slot, pool) && slot != scaling->donor &&
+            (victim == NULL || op_slot_goes_before(slot, victim))) {
+            victim = slot;
+        }
+    }
+    assert(victim != NULL);
+    return victim;
+}
+
+/* Returns a pool that lacks learners, if the pools together lack at least `count`, and else OP_POOL_NONE. */
+static uint32_t find_vacancy(const struct scaling *scaling, uint32_t count)
+{
+    uint32_t vacancies = 0, found = OP_POOL_NONE;
+    for (uint32_t pool = DL_SPEC_POOLS_MAX; pool-- > 0;) {
+        if (scaling->members[pool] < scaling->desired[pool]) {
+            vacancies += scaling->desired[pool] - scaling->members[pool];
+            found = pool;
+        }
+    }
+    return vacancies >= count ? found : OP_POOL_NONE;
+}
+
+/* An edit that shrinks one pool and grows another, as a rename does, would stop all old learners before a new one runs.
+ * So the best of the surplus take the vacancies, as outdated members that the rollout replaces. */
+static void shrink(struct op_planner *planner, struct scaling *scaling, uint32_t pool)
+{
+    for (; scaling->members[pool] > scaling->desired[pool]; scaling->members[pool]--) {
+        struct op_slot *victim = choose_victim(planner, scaling, pool);
+        uint32_t vacancy = find_vacancy(scaling, scaling->members[pool] - scaling->desired[pool]);
+        if (vacancy != OP_POOL_NONE && has_state(planner, victim) && !releases_substitutes(planner, pool)) {
+            op_slot_assign(victim, vacancy);
+            scaling->members[vacancy]++;
+            continue;
+        }
+        op_slot_retire(victim, OP_REASON_SCALE_DOWN);
+        if (op_slot_is(victim, OP_SLOT_FREE) && pool < planner->wanted->pool_count &&
+            planner->wanted->pools[pool].scavenges) {
+            op_planner_wake(planner, planner->now_ns); /* It had no pod, so no event follows, but the pool may grow. */
+        }
+    }
+}
+
+struct op_slot *op_planner_scale(struct op_planner *planner)
+{
+    struct scaling scaling = {0};
     for (uint32_t i = id_limit(planner); i < planner->learner_count; i++) {
         op_slot_retire(&planner->learners[i], OP_REASON_SCALE_DOWN);
     }
-    for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
-        uint32_t desired = 0;
-        if (pool < wanted->pool_count) {
-            struct op_plan_pool *shown = &planner->plan->pools[pool];
-            uint32_t base = op_pool_base_size(planner, pool);
-            desired = DL_MIN(base + planner->scavenging[pool].extra, room);
-            shown->desired = desired - DL_MIN(desired, planner->fallbacks[pool].doubled);
-            shown->scavenged = desired - DL_MIN(desired, base);
-            planner->plan->desired += shown->desired;
-        }
-        room -= desired;
-        uint32_t members = op_pool_count_members(planner, pool);
-        for (; members > desired; members--) {
-            choose_victim(planner, pool);
-        }
-        while (members < desired && add_member(planner, pool)) {
-            members++;
+    choose_sizes(planner, &scaling);
+    scaling.donor = choose_donor(planner, &scaling);
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        struct op_slot *slot = &planner->learners[i];
+        if (slot == scaling.donor) {
+            op_slot_assign(slot, OP_POOL_NONE);
+        } else if (op_slot_is_kept(slot)) {
+            scaling.members[slot->life.pool]++;
         }
     }
+    for (uint32_t pool = 0; pool <= OP_POOL_NONE; pool++) {
+        shrink(planner, &scaling, pool);
+    }
+    for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
+        while (scaling.members[pool] < scaling.desired[pool] && add_member(planner, pool)) {
+            scaling.members[pool]++;
+        }
+    }
+    return scaling.donor;
 }

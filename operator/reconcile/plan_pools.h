@@ -12,6 +12,8 @@ bool op_slot_goes_before(const struct op_slot *a, const struct op_slot *b);
 /* Removes the slot from the job. It is free again once its instance is gone. */
 void op_slot_retire(struct op_slot *slot, enum op_reason reason);
 void op_slot_free_if_gone(struct op_slot *slot);
-void op_planner_scale(struct op_planner *planner);
+/* Returns the donor, or NULL. A job that cannot spare a learner has one during a rollout: an outdated learner that
+ * counts towards no pool, so that its replacement starts beside it. */
+struct op_slot *op_planner_scale(struct op_planner *planner);
 
 #endif

@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "common/mem.h"
 #include "operator/reconcile/plan_join.h"
 #include "operator/reconcile/plan_size.h"
 #include "operator/reconcile/plan_slot.h"
@@ -19,6 +18,10 @@ static void count_learners(const struct op_planner *planner, struct op_plan *pla
         const struct op_instance *current = slot->seen.current;
         bool is_down = current == NULL || current->state != OP_RUNNING;
         plan->crash_looping += is_down && slot->backoff.crashes > 1 && !op_slot_is(slot, OP_SLOT_GIVEN_UP) ? 1 : 0;
+        if (op_slot_is_kept(slot) && slot->backoff.failures > plan->failures) {
+            plan->failures = slot->backoff.failures;
+            plan->failing_id = slot->id;
+        }
         if (current == NULL) {
             if (op_slot_is(slot, OP_SLOT_GIVEN_UP)) {
                 plan->given_up++;
@@ -29,7 +32,9 @@ static void count_learners(const struct op_planner *planner, struct op_plan *pla
             plan->waiting += !op_slot_is(slot, OP_SLOT_GIVEN_UP) && !op_slot_is_expected(slot) ? 1 : 0;
             continue;
         }
-        struct op_plan_pool *pool = &plan->pools[DL_MIN(slot->life.pool, (uint32_t)DL_SPEC_POOLS_MAX - 1)];
+        struct op_plan_pool removed = {0},
+                            *pool = current->pool != OP_POOL_NONE ? &plan->pools[current->pool] : &removed;
+        plan->rollout.outdated += op_slot_is_kept(slot) && op_slot_is_outdated(slot) ? 1 : 0;
         uint32_t running = current->state == OP_RUNNING ? 1 : 0, connected = running && current->connected ? 1 : 0;
         plan->running += running;
         plan->connected += connected;
@@ -40,10 +45,7 @@ static void count_learners(const struct op_planner *planner, struct op_plan *pla
         plan->starting += current->state == OP_PENDING || current->state == OP_STARTING ? 1 : 0;
         plan->terminating += current->state == OP_TERMINATING ? 1 : 0;
     }
-    for (uint32_t i = 0; i < planner->wanted->shards && i < planner->syncer_count; i++) {
-        const struct op_instance *current = planner->syncers[i].seen.current;
-        plan->syncers_ready += current != NULL && current->state == OP_RUNNING && current->ready ? 1 : 0;
-    }
+    plan->syncers_ready = op_planner_count_ready_syncers(planner);
 }
 
 static void describe_learners(const struct op_wanted *wanted, struct op_plan *plan)
@@ -54,6 +56,10 @@ static void describe_learners(const struct op_wanted *wanted, struct op_plan *pl
     }
     int used =
         snprintf(plan->message, sizeof plan->message, "%u/%u learners connected", plan->connected, plan->desired);
+    if (plan->rollout.outdated > 0) {
+        used += snprintf(plan->message + used, sizeof plan->message - (size_t)used, ", %u outdated",
+                         plan->rollout.outdated);
+    }
     if (shrunk > 0) {
         snprintf(plan->message + used, sizeof plan->message - (size_t)used, ", %u below full size", shrunk);
     }

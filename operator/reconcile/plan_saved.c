@@ -14,8 +14,10 @@
 /* clang-format off */
 #define DL_RECORD struct op_slot
 static const struct dl_record_field slot_record = DL_TABLE(
-    DL_VALUE("crashes", backoff.crashes), DL_VALUE("shortLives", backoff.short_lives), DL_VALUE("withdrawals", gang.withdrawals),
-    DL_VALUE("nextStart", backoff.next_start_ns));
+    DL_VALUE("crashes", backoff.crashes), DL_VALUE("shortLives", backoff.short_lives),
+    DL_VALUE("withdrawals", gang.withdrawals), DL_VALUE("nextStart", backoff.next_start_ns),
+    DL_VALUE("failedStarts", backoff.failed_starts), DL_VALUE("failures", backoff.failures),
+    DL_VALUE("failed", backoff.failed_ns));
 #undef DL_RECORD
 
 #define DL_RECORD struct op_scavenging
@@ -32,14 +34,69 @@ static const struct dl_record_field size_record = DL_TABLE(
 #undef DL_RECORD
 /* clang-format on */
 
+/* A renamed pool looks like a new one. Unless it inherits the count, all its scavenged learners are stopped at once. */
+static void pass_on_scavenged(struct op_planner *planner, const struct op_wanted *wanted, uint32_t extra)
+{
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        if (wanted->pools[i].scavenges && !planner->scavenging[i].has_grown) {
+            planner->scavenging[i].extra += extra;
+            return;
+        }
+    }
+}
+
+void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted *wanted)
+{
+    bool is_same = true;
+    for (uint32_t i = 0; i < DL_SPEC_POOLS_MAX; i++) {
+        is_same = is_same && strcmp(planner->pool_names[i], i < wanted->pool_count ? wanted->pools[i].name : "") == 0;
+    }
+    if (is_same) {
+        return;
+    }
+    const struct op_planner before = *planner;
+    uint32_t orphans = 0;
+    memset(planner->pool_names, 0, sizeof planner->pool_names);
+    memset(planner->scavenging, 0, sizeof planner->scavenging);
+    memset(planner->fallbacks, 0, sizeof planner->fallbacks);
+    memset(planner->size_records, 0, sizeof planner->size_records);
+    memset(planner->rollout.goals, 0, sizeof planner->rollout.goals);
+    for (uint32_t from = 0; from < DL_SPEC_POOLS_MAX; from++) {
+        uint32_t to = op_wanted_pool_index(wanted, before.pool_names[from]);
+        if (to != OP_POOL_NONE) {
+            planner->scavenging[to] = before.scavenging[from];
+            planner->fallbacks[to] = before.fallbacks[from];
+            planner->size_records[to] = before.size_records[from];
+            planner->rollout.goals[to] = before.rollout.goals[from];
+        } else {
+            orphans += before.scavenging[from].extra;
+        }
+    }
+    pass_on_scavenged(planner, wanted, orphans);
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        memcpy(planner->pool_names[i], wanted->pools[i].name, sizeof planner->pool_names[i]);
+    }
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        struct op_slot *slot = &planner->learners[i];
+        if (slot->life.pool != OP_POOL_NONE) {
+            op_slot_assign(slot, op_wanted_pool_index(wanted, before.pool_names[slot->life.pool]));
+        }
+    }
+}
+
+static bool has_history(const struct op_slot *slot)
+{
+    return slot->backoff.crashes > 0 || slot->backoff.failures > 0 || slot->gang.withdrawals > 0 ||
+           op_slot_is(slot, OP_SLOT_GIVEN_UP);
+}
+
 static void save_slots(const struct op_slot *slots, uint32_t count, enum op_kind kind, const struct op_wanted *wanted,
                        struct dl_json_out *out)
 {
     dl_json_array_begin(out, op_kind_name(kind));
     for (uint32_t i = 0, saved = 0; i < count && saved < SAVED_SLOTS_MAX; i++) {
         const struct op_slot *slot = &slots[i];
-        if (!op_slot_is_kept(slot) ||
-            (slot->backoff.crashes == 0 && slot->gang.withdrawals == 0 && !op_slot_is(slot, OP_SLOT_GIVEN_UP))) {
+        if (!op_slot_is_kept(slot) || !has_history(slot)) {
             continue;
         }
         saved++;
@@ -85,6 +142,17 @@ static void save_sizes(const struct op_planner *planner, const struct op_wanted 
     dl_json_object_end(out);
 }
 
+static void save_rollout(const struct op_planner *planner, const struct op_wanted *wanted, struct dl_json_out *out)
+{
+    dl_json_object_begin(out, "rollout");
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        if (planner->rollout.goals[i] > 0) {
+            dl_json_put_u64(out, wanted->pools[i].name, planner->rollout.goals[i]);
+        }
+    }
+    dl_json_object_end(out);
+}
+
 void op_planner_save(const struct op_planner *planner, const struct op_wanted *wanted, struct dl_json_out *out)
 {
     dl_json_put_u64(out, "spec", planner->generation);
@@ -96,6 +164,7 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
     }
     save_scavenging(planner, wanted, out);
     save_sizes(planner, wanted, out);
+    save_rollout(planner, wanted, out);
     save_slots(planner->syncers, planner->syncer_count, OP_SYNCER, wanted, out);
     save_slots(planner->learners, planner->learner_count, OP_LEARNER, wanted, out);
     save_slots(&planner->evaluator, 1, OP_EVALUATOR, wanted, out);
@@ -164,6 +233,7 @@ static void restore_ending(struct op_planner *planner, const cJSON *ending)
 void op_planner_restore(struct op_planner *planner, const struct op_wanted *wanted, const cJSON *saved)
 {
     const cJSON *pools = dl_json_member(saved, "scavenging"), *sizes = dl_json_member(saved, "sizes"), *node;
+    op_planner_follow_pools(planner, wanted);
     planner->generation = dl_json_u64(saved, "spec", 0);
     planner->had_syncers = dl_json_bool(saved, "hadSyncers", false);
     planner->ending.had_remote = dl_json_bool(saved, "hadRemote", false);
@@ -176,6 +246,7 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
         planner->scavenging[i].step = DL_MIN(planner->scavenging[i].step, (uint32_t)DL_SPEC_LEARNERS_MAX);
         uint32_t lent = dl_json_u32(dl_json_member(saved, "lent"), wanted->pools[i].name, 0);
         planner->fallbacks[i].lent = DL_MIN(lent, wanted->pools[i].fallback_max);
+        planner->rollout.goals[i] = dl_json_u32(dl_json_member(saved, "rollout"), wanted->pools[i].name, 0);
         dl_record_parse(&size_record, dl_json_member(sizes, wanted->pools[i].name), &planner->size_records[i]);
     }
     op_planner_make_slots(planner, wanted, NULL, 0);

@@ -113,7 +113,9 @@ static void scavenge_pool(struct op_planner *planner, uint32_t pool)
         return;
     }
     uint32_t size = op_pool_base_size(planner, pool) + state->extra, room = room_to_grow(planner, pool);
-    if (census.members != size || census.with[OP_SUPPLY_OPEN] > 0 || room == 0 || planner->fallbacks[pool].lent > 0) {
+    /* The learners of a removed pool fill vacancies until they are replaced. */
+    bool is_full = census.members <= size && census.members + op_pool_count_members(planner, OP_POOL_NONE) >= size;
+    if (!is_full || census.with[OP_SUPPLY_OPEN] > 0 || room == 0 || planner->fallbacks[pool].lent > 0) {
         return;
     }
     int64_t due_ns =

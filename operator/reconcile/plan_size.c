@@ -229,7 +229,8 @@ void op_planner_resize(struct op_planner *planner, bool may_start)
         if (pool == NULL || current == NULL || !op_slot_is(slot, OP_SLOT_WANTED) || op_slot_is_closed(slot)) {
             continue;
         }
-        bool may_resize = !is_fixed(planner->wanted, pool);
+        /* A resize would give the learner the new template out of turn. */
+        bool may_resize = !is_fixed(planner->wanted, pool) && !(planner->wanted->rolls && op_slot_is_outdated(slot));
         if (current->state == OP_PENDING && may_start && may_resize) {
             start_small(planner, slot, pool);
         } else if (current->state == OP_RUNNING && current->connected) {

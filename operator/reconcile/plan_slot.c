@@ -93,6 +93,16 @@ uint32_t op_slots_up(const struct op_slot *slots, uint32_t count)
     return up;
 }
 
+uint32_t op_planner_count_ready_syncers(const struct op_planner *planner)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < planner->wanted->shards && i < planner->syncer_count; i++) {
+        const struct op_instance *current = planner->syncers[i].seen.current;
+        count += current != NULL && current->state == OP_RUNNING && current->ready ? 1 : 0;
+    }
+    return count;
+}
+
 /* --- the lifecycle --- */
 
 static const bool allowed[OP_SLOT_STATE_COUNT][OP_SLOT_STATE_COUNT] = {

@@ -54,7 +54,23 @@ static inline bool op_slot_is_closed(const struct op_slot *slot)
     return slot->life.counted == slot->life.incarnation;
 }
 
+/* Whether its instance comes from an earlier template, or runs in another pool than it should. */
+static inline bool op_slot_is_outdated(const struct op_slot *slot)
+{
+    const struct op_instance *current = slot->seen.current;
+    return current != NULL && (current->is_edited || (slot->kind == OP_LEARNER && current->pool != slot->life.pool));
+}
+
+/* Whether it is wanted, and has an instance that nobody has asked to stop. */
+static inline bool op_slot_is_staying(const struct op_slot *slot)
+{
+    const struct op_instance *current = slot->seen.current;
+    return op_slot_is(slot, OP_SLOT_WANTED) && current != NULL && current->state != OP_TERMINATING &&
+           !op_slot_is_closed(slot);
+}
+
 bool op_slot_is_up(const struct op_slot *slot); /* Whether it is observed alive, or was started and is expected. */
+uint32_t op_planner_count_ready_syncers(const struct op_planner *planner);
 uint32_t op_slots_up(const struct op_slot *slots, uint32_t count);
 
 #endif

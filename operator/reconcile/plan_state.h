@@ -24,9 +24,9 @@ enum op_visibility {
 struct op_slot_life {
     enum op_slot_state state;
     enum op_reason reason; /* Why it was given up, or why the next start is made. */
-    uint32_t pool;
-    uint64_t incarnation; /* The newest one that was started; 0: none yet. The members below describe it. */
-    uint64_t counted;     /* Ends up to this incarnation have been dealt with. */
+    uint32_t pool;         /* The pool that it counts towards. A rollout may have yet to move its instance there. */
+    uint64_t incarnation;  /* The newest one that was started; 0: none yet. The members below describe it. */
+    uint64_t counted;      /* Ends up to this incarnation have been dealt with. */
     enum op_visibility visibility;
     int64_t expected_since_ns, started_ns;
     bool was_started_here; /* This planner has started it. */
@@ -45,7 +45,10 @@ struct op_slot_backoff {
     int64_t next_start_ns;
     uint32_t crashes, short_lives; /* In a row. */
     uint32_t failed_starts;        /* As in op_planner_failed_starts. */
-    bool is_watched; /* Its health is judged by its steps, since a learner that hangs or loads also runs. */
+    uint32_t failures; /* Crashes and ends by its node, each within an hour of the last, however well it ran between. */
+    int64_t failed_ns;
+    bool is_interrupted; /* Its next start follows a failure or a disruption. */
+    bool is_watched;     /* Its health is judged by its steps, since a learner that hangs or loads also runs. */
     uint64_t step;
     int64_t stepping_since_ns; /* When `step` first rose after the last end; 0: it has not. */
 };
@@ -89,6 +92,8 @@ struct op_slot {
     struct op_slot_placement placement; /* plan_nodes */
     struct op_slot_gang gang;           /* plan_gang */
     struct op_slot_size size;           /* plan_size */
+    /* Since when its pushes have been merged without interruption; 0: they are not. */
+    int64_t training_since_ns; /* plan_rollout */
 };
 
 struct op_scavenging {
@@ -111,6 +116,11 @@ struct op_suspect_node {
     char name[OP_NODE_NAME_MAX];
     uint32_t crashes;
     int64_t last_crash_ns;
+};
+
+struct op_rollout {
+    uint32_t goals[DL_SPEC_POOLS_MAX]; /* So many up-to-date learners must train in each pool before the next wave. */
+    int64_t calm_since_ns;             /* Since when the spec is unchanged and all syncers are heard; 0: not so. */
 };
 
 struct op_quota {
@@ -146,9 +156,12 @@ struct op_planner {
     struct op_scavenging scavenging[DL_SPEC_POOLS_MAX];    /* plan_scavenge */
     struct op_fallback fallbacks[DL_SPEC_POOLS_MAX];       /* plan_fallback */
     struct op_size_record size_records[DL_SPEC_POOLS_MAX]; /* plan_size */
-    struct op_quota quota;                                 /* plan_quota */
-    struct op_ending ending;                               /* plan_ending */
-    struct op_upload upload;                               /* plan_shutdown */
+    struct op_rollout rollout;                             /* plan_rollout */
+    /* The pools that all indexes here refer to. */
+    char pool_names[DL_SPEC_POOLS_MAX][DL_SPEC_NAME_MAX]; /* plan_saved */
+    struct op_quota quota;                                /* plan_quota */
+    struct op_ending ending;                              /* plan_ending */
+    struct op_upload upload;                              /* plan_shutdown */
     /* All syncers were ready once: learners that run train on without them. */
     bool had_syncers; /* plan_report */
 

@@ -16,6 +16,7 @@
 #include "operator/reconcile/plan_pools.h"
 #include "operator/reconcile/plan_quota.h"
 #include "operator/reconcile/plan_report.h"
+#include "operator/reconcile/plan_rollout.h"
 #include "operator/reconcile/plan_scavenge.h"
 #include "operator/reconcile/plan_shutdown.h"
 #include "operator/reconcile/plan_size.h"
@@ -86,6 +87,7 @@ static void fresh_chances(struct op_planner *planner)
 {
     op_planner_visit_slots(planner, fresh_chance);
     op_planner_forgive_nodes(planner);
+    op_rollout_on_edit(planner);
     if (planner->wanted->rooms == NULL) { /* An edited template may fit; a local run's program stays the same. */
         op_planner_forget_sizes(planner);
     }
@@ -107,6 +109,7 @@ static void start(struct op_planner *planner, struct op_slot *slot)
         return;
     }
     planner->plan->changes[planner->plan->change_count - 1].size = size;
+    planner->plan->restarts += op_backoff_on_start(slot) ? 1 : 0;
     op_slot_on_start(slot, incarnation, planner->now_ns);
     op_planner_size_on_start(slot, size);
     op_placement_on_start(slot);
@@ -132,12 +135,19 @@ static bool is_exported(const struct op_planner *planner)
            slot->seen.last_code == DL_EXIT_OK;
 }
 
-static void replace_if_outdated(struct op_planner *planner, struct op_slot *slot)
+static void run_evaluator(struct op_planner *planner, bool may_start)
 {
-    const struct op_instance *current = slot->seen.current;
-    if (current != NULL && current->is_outdated && current->state != OP_TERMINATING &&
-        op_slot_is(slot, OP_SLOT_WANTED)) {
-        (void)op_planner_withdraw(planner, slot, OP_REASON_TEMPLATE_CHANGED);
+    struct op_slot *slot = &planner->evaluator;
+    if (planner->wanted->evaluator) {
+        op_slot_want(slot);
+    } else {
+        op_slot_retire(slot, OP_REASON_SCALE_DOWN);
+    }
+    op_rollout_replace_idle(planner, slot);
+    if (op_slot_is(slot, OP_SLOT_LEAVING) || op_slot_is(slot, OP_SLOT_GIVEN_UP)) {
+        op_planner_ask_or_kill(planner, slot, slot->life.reason);
+    } else if (may_start && !planner->wanted->holds_evaluator && !is_exported(planner) && is_startable(planner, slot)) {
+        start(planner, slot);
     }
 }
 
@@ -155,7 +165,7 @@ static void run(struct op_planner *planner)
         op_scavenge_on_capacity(planner);
     }
     op_planner_scavenge(planner);
-    op_planner_scale(planner);
+    struct op_slot *donor = op_planner_scale(planner);
     op_planner_free_quota(planner);
     for (uint32_t i = 0; i < wanted->shards && i < planner->syncer_count; i++) {
         op_slot_want(&planner->syncers[i]);
@@ -166,7 +176,7 @@ static void run(struct op_planner *planner)
     uint32_t taken = places_taken(planner);
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
-        replace_if_outdated(planner, slot);
+        op_rollout_replace_idle(planner, slot);
         if (op_slot_is(slot, OP_SLOT_LEAVING) || op_slot_is(slot, OP_SLOT_GIVEN_UP)) {
             op_planner_ask_or_kill(planner, slot, slot->life.reason);
         } else if (may_start && !op_planner_is_last(planner) && taken < wanted->learners_max &&
@@ -176,17 +186,9 @@ static void run(struct op_planner *planner)
         }
     }
     op_planner_restart_absent(planner);
+    op_planner_roll(planner, donor, may_start && !op_planner_is_last(planner));
     op_planner_resize(planner, may_start && !op_planner_is_last(planner));
-    if (wanted->evaluator) {
-        op_slot_want(&planner->evaluator);
-    }
-    replace_if_outdated(planner, &planner->evaluator);
-    if (op_slot_is(&planner->evaluator, OP_SLOT_GIVEN_UP)) {
-        op_planner_ask_or_kill(planner, &planner->evaluator, planner->evaluator.life.reason);
-    }
-    if (may_start && wanted->evaluator && !is_exported(planner) && is_startable(planner, &planner->evaluator)) {
-        start(planner, &planner->evaluator);
-    }
+    run_evaluator(planner, may_start);
 }
 
 void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, const struct op_progress *progress,
@@ -207,6 +209,7 @@ void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, co
     if (wanted->started_ns != 0) {
         planner->started_ns = wanted->started_ns; /* A resumed job has a new start time. */
     }
+    op_planner_follow_pools(planner, wanted);
     op_planner_make_slots(planner, wanted, instances, count);
     op_planner_observe(planner, instances, count);
     if (planner->generation != wanted->generation || (planner->is_suspended && !wanted->suspend)) {

@@ -14,6 +14,7 @@
 #include "common/text/quantity.h"
 #include "common/text/time_text.h"
 #include "operator/reconcile/claim.h"
+#include "operator/reconcile/end_reasons.h"
 
 #define HANG_SECONDS 90 /* The default of DILOCO_HANG_SECONDS, which scales the limit for joining too. */
 #define JOIN_FACTOR 20
@@ -149,7 +150,8 @@ static void read_end(const cJSON *terminated, struct op_pod *out)
 {
     out->has_ended = true;
     out->code = (int)dl_json_u32(terminated, "exitCode", 0);
-    out->is_out_of_memory = strcmp(text_of(terminated, "reason"), "OOMKilled") == 0;
+    copy(out->exit_reason, sizeof out->exit_reason, text_of(terminated, "reason"));
+    out->is_out_of_memory = strcmp(out->exit_reason, "OOMKilled") == 0;
     const char *message = text_of(terminated, "message");
     copy_last_words(out->message, sizeof out->message, message);
     if (!out->has_failed_init) {
@@ -302,10 +304,10 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out)
     }
     /* The reasons for a refusal are many, and include one for each kind of resource. */
     out->was_refused = out->phase == OP_POD_FAILED && starts_with(text_of(status, "message"), "Pod was rejected");
-    bool is_kubelets_verdict = out->was_refused || strcmp(text_of(status, "reason"), "Evicted") == 0;
-    if (out->phase == OP_POD_FAILED &&
-        (out->message[0] == 0 || (is_kubelets_verdict && text_of(status, "message")[0] != 0))) {
-        copy(out->message, sizeof out->message, text_of(status, "message"));
+    const char *verdict = dl_json_text(status, "message", out->is_disrupted ? text_of(disruption, "message") : "");
+    if ((out->phase == OP_POD_FAILED || out->is_done) && verdict[0] != 0 &&
+        (out->message[0] == 0 || out->reason[0] != 0)) {
+        copy(out->message, sizeof out->message, verdict);
     }
     out->since_ns = out->since_ns != 0 ? out->since_ns : out->created_ns;
     out->started_ns = out->started_ns != 0 ? out->started_ns : out->created_ns;
@@ -370,6 +372,7 @@ static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
         out->kind == OP_SYNCER
             ? op_revision_digest(text_of(dl_json_member(metadata, "labels"), OP_LABEL_REVISION))
             : strtoull(text_of(dl_json_member(metadata, "annotations"), OP_ANNOTATION_TEMPLATE), NULL, 16);
+    out->revision = strtoull(text_of(dl_json_member(metadata, "annotations"), OP_ANNOTATION_REVISION), NULL, 16);
     out->has_term =
         out->kind == OP_SYNCER &&
         dl_terms_read(text_of(dl_json_member(metadata, "annotations"), OP_ANNOTATION_TERMS), out->id, &out->term);
@@ -510,32 +513,13 @@ bool op_syncer_is_stranded(const struct op_pod *pod, const struct op_node *node)
 
 /* --- what it means --- */
 
-/* Reasons in a pod's status that say that it was ended from outside, and what they mean. */
-static const struct {
-    const char *reason;
-    enum op_end end;
-} ends[] = {
-    {"Evicted", OP_END_EVICTED},
-    {"EvictionByEvictionAPI", OP_END_EVICTED},
-    {"DeletionByTaintManager", OP_END_EVICTED},
-    {"TerminationByKubelet", OP_END_EVICTED},
-    {"Preempting", OP_END_PREEMPTED},
-    {"Preempted", OP_END_PREEMPTED},
-    {"PreemptionByScheduler", OP_END_PREEMPTED},
-    {"PreemptionByKubeScheduler", OP_END_PREEMPTED},
-    {"NodeLost", OP_END_NODE_LOST},
-    {"DeletionByPodGC", OP_END_NODE_LOST},
-    {"NodeShutdown", OP_END_NODE_SHUTDOWN},
-    {"Shutdown", OP_END_NODE_SHUTDOWN},
-    {"Terminated", OP_END_NODE_SHUTDOWN},
-    /* The node refused the pod; its container never ran. */
-    {"NodeAffinity", OP_END_EVICTED},
-    {"UnexpectedAdmissionError", OP_END_EVICTED},
-    {"OutOfcpu", OP_END_EVICTED},
-    {"OutOfmemory", OP_END_EVICTED},
-    {"OutOfpods", OP_END_EVICTED},
-    {"OutOfephemeral-storage", OP_END_EVICTED},
-};
+/* The pod's reason says more than its container's. A learner exits with 0 on SIGTERM, so that code proves nothing. */
+static const struct op_end_reason *find_end_reason(const struct op_pod *pod)
+{
+    bool is_over = pod->phase == OP_POD_FAILED || pod->is_done;
+    const struct op_end_reason *found = is_over ? op_end_reason_find(pod->reason, pod->message) : NULL;
+    return found != NULL ? found : op_end_reason_find(pod->exit_reason, "");
+}
 
 static void set_end(const struct op_pod *pod, struct op_instance *out)
 {
@@ -543,14 +527,9 @@ static void set_end(const struct op_pod *pod, struct op_instance *out)
     /* Our exit codes mean nothing to an init container: any failure of its own is an ordinary crash. */
     out->code = pod->has_failed_init && pod->code < 128 ? 1 : pod->code;
     bool has_failed = pod->phase == OP_POD_FAILED || (pod->is_done && pod->code != 0);
-    for (size_t i = 0; i < DL_COUNT_OF(ends) && has_failed; i++) {
-        if (strcmp(pod->reason, ends[i].reason) == 0) {
-            out->end = ends[i].end;
-            return;
-        }
-    }
-    if (pod->is_out_of_memory) {
-        out->end = OP_END_OUT_OF_MEMORY;
+    const struct op_end_reason *known = find_end_reason(pod);
+    if (known != NULL) {
+        out->end = known->end;
     } else if (has_failed && (pod->is_disrupted || pod->was_refused || !pod->has_ended)) {
         out->end = OP_END_EVICTED; /* It was ended from outside, for a reason that this table does not know. */
     } else if (pod->is_released) {
@@ -564,13 +543,8 @@ static void set_end(const struct op_pod *pod, struct op_instance *out)
 
 bool op_pod_keeps_node(const struct op_pod *pod, const struct op_node *node)
 {
-    for (size_t i = 0; i < DL_COUNT_OF(ends); i++) {
-        if (strcmp(pod->reason, ends[i].reason) == 0) {
-            return false;
-        }
-    }
-    return pod->node[0] != 0 && !pod->was_refused && !pod->is_leaving && !pod->is_disrupted &&
-           pod->phase != OP_POD_UNKNOWN && (node == NULL || node->is_usable);
+    return op_end_reason_find(pod->reason, "") == NULL && pod->node[0] != 0 && !pod->was_refused && !pod->is_leaving &&
+           !pod->is_disrupted && pod->phase != OP_POD_UNKNOWN && (node == NULL || node->is_usable);
 }
 
 /* Whether a pod is lost with its node. While the learner still talks to the syncers it lives, whatever is said of its
@@ -627,17 +601,16 @@ static bool has_notice(const struct op_pod *pod, const struct op_node *node)
     return node != NULL && node->is_terminating && pod->created_ns <= node->notice_ns;
 }
 
-/* Whether the pod's own node has ended it before it trained, as it may do to every replacement: at admission, for its
- * disk or memory use, or after a failed probe. */
+/* Whether the pod's own node has ended it, as it may do to every replacement: at admission, under pressure, or after a
+ * failed probe. */
 static bool is_rejected(const struct op_pod *pod, const struct op_instance *instance)
 {
-    if (pod->was_refused || strcmp(pod->reason, "UnexpectedAdmissionError") == 0) {
-        return true;
-    }
-    bool is_evicted = strcmp(pod->reason, "Evicted") == 0 || strcmp(pod->reason, "DeadlineExceeded") == 0;
+    const struct op_end_reason *known = find_end_reason(pod);
     bool is_killed =
         instance->end == OP_END_EXIT && instance->code > 128 && !op_end_is_crash(OP_END_EXIT, instance->code);
-    return instance->state == OP_ENDED && instance->step == 0 && !pod->is_leaving && (is_evicted || is_killed);
+    enum op_node_blame blame = known != NULL ? known->blame : is_killed ? OP_BLAME_BEFORE_FIRST_STEP : OP_BLAME_NEVER;
+    bool is_early = instance->state == OP_ENDED && instance->step == 0 && !pod->is_leaving;
+    return pod->was_refused || blame == OP_BLAME_ALWAYS || (blame == OP_BLAME_BEFORE_FIRST_STEP && is_early);
 }
 
 void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *context, struct op_instance *out)
@@ -673,6 +646,7 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
     const struct dl_learner_status *learner = context->learner;
     if (learner != NULL) {
         out->connected = learner->link == DL_LINK_CONNECTED;
+        out->has_merged = learner->pushes_merged > 0;
         out->behind = learner->behind;
         out->tokens_per_second = learner->tokens_per_second;
     }

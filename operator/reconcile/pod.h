@@ -26,6 +26,7 @@ struct op_pod {
     uint32_t id;              /* A learner's id, a syncer's shard. */
     uint64_t incarnation;     /* 1 for a syncer. */
     uint64_t template_digest; /* What it was rendered from: op_pool_digest, or a syncer's revision. 0: unknown. */
+    uint64_t revision;        /* Its op_pod_revision. 0: an older operator created it. */
     uint32_t rank, pods;      /* As in struct op_pod_id. */
     bool is_gang;             /* Its learner has several pods, or has shrunk to one. */
     bool is_spare;
@@ -63,12 +64,13 @@ struct op_pod {
     uint32_t restarts;
     uint32_t join_seconds; /* How long a learner may run without joining; 0: no limit. */
     int64_t created_ns, started_ns, since_ns;
-    int64_t placed_ns;                 /* When it was bound to its node; 0: unknown. */
-    int64_t leave_due_ns;              /* When its grace period ends; 0: it is not leaving. */
-    char reason[OP_POD_REASON_MAX];    /* Why the pod is in its state: Evicted, PreemptionByScheduler, ... */
-    char waiting[OP_POD_REASON_MAX];   /* Why our container does not run: ImagePullBackOff, CrashLoopBackOff, ... */
-    char message[OP_POD_MESSAGE_MAX];  /* What keeps it from running, or its last error. */
-    char last_word[OP_POD_REASON_MAX]; /* The job's result, as a syncer or a guest's learner left it. */
+    int64_t placed_ns;                   /* When it was bound to its node; 0: unknown. */
+    int64_t leave_due_ns;                /* When its grace period ends; 0: it is not leaving. */
+    char reason[OP_POD_REASON_MAX];      /* Why the pod is in its state: Evicted, PreemptionByScheduler, ... */
+    char exit_reason[OP_POD_REASON_MAX]; /* Why our container last ended: Error, OOMKilled, ... */
+    char waiting[OP_POD_REASON_MAX];     /* Why our container does not run: ImagePullBackOff, CrashLoopBackOff, ... */
+    char message[OP_POD_MESSAGE_MAX];    /* What keeps it from running, or its last error. */
+    char last_word[OP_POD_REASON_MAX];   /* The job's result, as a syncer or a guest's learner left it. */
 };
 
 /* Reads a Pod. False: it does not belong to a job, or its labels make no sense. */

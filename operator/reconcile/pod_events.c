@@ -59,6 +59,19 @@ static void add_refusal(struct op_pod_events *events, int64_t at_ns, const char 
     }
 }
 
+static bool is_evicted(const struct op_pod_events *events)
+{
+    return strcmp(events->warning_reason, "Evicted") == 0;
+}
+
+void op_pod_events_restore_reason(const struct op_pod_events *events, struct op_pod *pod)
+{
+    if (is_evicted(events) && pod->kind != OP_SYNCER && pod->reason[0] == 0) {
+        memcpy(pod->reason, events->warning_reason, sizeof pod->reason);
+        memcpy(pod->message, events->warning, sizeof pod->message);
+    }
+}
+
 static bool add_kubelets(struct op_pod_events *events, const cJSON *event, int64_t at_ns)
 {
     const char *path = dl_json_text(dl_json_member(event, "involvedObject"), "fieldPath", "");
@@ -74,7 +87,8 @@ static bool add_kubelets(struct op_pod_events *events, const cJSON *event, int64
         events->pulled_ns = at_ns;
         events->pulled_container = container;
     }
-    if (is_warning && at_ns >= events->warning_ns) {
+    /* An eviction is final, and the warnings that follow are its effects. */
+    if (is_warning && !is_evicted(events) && (at_ns >= events->warning_ns || is(event, "reason", "Evicted"))) {
         events->warning_ns = at_ns;
         snprintf(events->warning_reason, sizeof events->warning_reason, "%s", dl_json_text(event, "reason", ""));
         snprintf(events->warning, sizeof events->warning, "%s", dl_json_text(event, "message", ""));
@@ -131,7 +145,7 @@ void op_pod_events_apply(const struct op_pod_events *events, struct op_instance 
 
 void op_instances_share_promises(struct op_instance *instances, uint32_t count)
 {
-    int64_t due_ns[DL_SPEC_POOLS_MAX] = {0};
+    int64_t due_ns[OP_POOL_NONE + 1] = {0};
     for (const struct op_instance *it = instances; it < instances + count; it++) {
         if (it->kind == OP_LEARNER) {
             due_ns[it->pool] = DL_MAX(due_ns[it->pool], it->node_due_ns);

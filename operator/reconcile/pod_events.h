@@ -40,6 +40,8 @@ bool op_pod_events_is_pulling(const struct op_pod_events *events);
 /* Whether the pod's node is on its way, or its image is being pulled. */
 bool op_pod_is_coming(const struct op_pod *pod, const struct op_pod_events *events, int64_t now_ns);
 
+/* An evicted pod whose containers exit with 0 can be Succeeded, without a reason. This takes it from the event. */
+void op_pod_events_restore_reason(const struct op_pod_events *events, struct op_pod *pod);
 /* Adds this knowledge to the result of op_pod_instance. */
 void op_pod_events_apply(const struct op_pod_events *events, struct op_instance *instance);
 /* Call for all of a job's pods, before op_instances_join. A pending learner without an answer of its own gets the

@@ -38,6 +38,29 @@ void op_problem_add_risk(struct op_problem *problem)
                    has_cause ? cause.message : "a syncer has not stored them yet");
 }
 
+void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *cause, const char *last_failure,
+                           struct op_problem *out)
+{
+    const struct op_plan_rollout *rollout = &plan->rollout;
+    bool is_absent = plan->absence != OP_ABSENCE_NONE && plan->absent_id == rollout->awaited_id;
+    char text[128];
+    const char *why = text;
+    if (rollout->wait == OP_ROLLOUT_FAILING && last_failure[0] != 0) {
+        why = last_failure;
+    } else if (cause->reason[0] != 0) {
+        why = cause->message;
+    } else if (rollout->wait == OP_ROLLOUT_NO_ROOM) {
+        why = "there is no room for a new learner";
+    } else if (is_absent || rollout->wait > OP_ROLLOUT_NO_ROOM) {
+        snprintf(text, sizeof text, "learner %u %s (see diloco logs)", rollout->awaited_id,
+                 is_absent ? "does not join the job" : "has none of its work merged");
+    } else {
+        return;
+    }
+    op_problem_set(out, "RolloutHalted", "%u outdated and left running; fix or revert the edit: %s", rollout->outdated,
+                   why);
+}
+
 /* API servers quote the whole object that they refuse before they say why. */
 #define QUOTED_MAX 48
 

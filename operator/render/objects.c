@@ -170,12 +170,15 @@ static enum dl_rc spec_text(const struct dl_spec *spec, bool is_digest, char **o
     copy->ttl_seconds_after_finished = -1;
     copy->suspend = false;
     copy->syncer.port = 0;
+    copy->learners.update_strategy = DL_UPDATE_AUTO;
     copy->syncer.expose = (struct dl_expose_spec){0};
     for (uint32_t i = 0; i < copy->learners.pool_count; i++) {
         copy->learners.pools[i].template_json = NULL;
     }
     if (is_digest) {
-        copy->learners = (struct dl_learners_spec){.max = 1, .replicas = 1, .min = 1};
+        /* Syncers allocate their places for learners when they start. A relay has none. */
+        uint32_t max = spec->invitation[0] == 0 ? spec->learners.max : 1;
+        copy->learners = (struct dl_learners_spec){.max = max, .replicas = 1, .min = 1};
     } else {
         copy->syncer.failover = DL_FAILOVER_AUTO; /* Older images do not know the field. Syncers get terms instead. */
     }

@@ -100,6 +100,10 @@ DL_MUST_CHECK enum dl_rc op_render_check(const struct dl_spec *spec, struct dl_e
 /* A digest of what a user may have to correct if the pods of this pool cannot start. */
 uint64_t op_pool_digest(const struct op_render *render, uint32_t pool);
 
+/* A digest of the fields that a learner or evaluator gets only at its start. Unlike op_pool_digest, it does not depend
+ * on the operator's version or options. `pool` is 0 for the evaluator. */
+uint64_t op_pod_revision(const struct dl_spec *spec, enum op_kind kind, uint32_t pool);
+
 /* Renders a pod like those of the syncers' StatefulSet, for a dry run. */
 DL_MUST_CHECK enum dl_rc op_render_syncer_pod(const struct op_render *render, char **out, struct dl_err *err);
 
@@ -138,7 +142,7 @@ bool op_spec_has_gangs(const struct dl_spec *spec);
 bool op_spec_has_evaluator(const struct dl_spec *spec);
 
 /* A digest of all that syncers read at their start, so that a change restarts them. The number of learners is not part
- * of it. 0: no memory. */
+ * of it, but their maximum is. 0: no memory. */
 uint64_t op_spec_digest(const struct dl_spec *spec);
 
 /* A digest of the syncers' rendered pod template. 0: the template is invalid, or there is no memory. */

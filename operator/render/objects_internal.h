@@ -47,6 +47,9 @@ void op_render_secure_container(cJSON *container, bool is_own_image);
 /* Adds a comma-separated list of names, which may be NULL, to the pod's imagePullSecrets. */
 void op_render_pull_secrets(cJSON *spec, const char *names);
 
+/* Whether a pool's template, which may be NULL, brings its own trainer. */
+bool op_template_is_custom(const char *template_json);
+
 /* Gives a container a variable unless the template has set it: `value`, or what stands at `field` of the pod. */
 void op_render_variable(cJSON *container, const char *name, const char *value, const char *field);
 

@@ -8,7 +8,6 @@
 #include "common/auth/invitation.h"
 #include "common/bucket/url.h"
 #include "common/env.h"
-#include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/spec/model_config.h"
 #include "common/text/json.h"
@@ -70,7 +69,7 @@ static enum dl_rc check_images(const cJSON *tree, const char *own, const char *w
     return DL_OK;
 }
 
-static bool is_custom(const char *template_json)
+bool op_template_is_custom(const char *template_json)
 {
     cJSON *tree = template_json != NULL ? cJSON_Parse(template_json) : NULL;
     const cJSON *container = op_tree_named(dl_json_member(dl_json_member(tree, "spec"), "containers"), "learner");
@@ -82,7 +81,7 @@ static bool is_custom(const char *template_json)
 bool op_spec_has_evaluator(const struct dl_spec *spec)
 {
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
-        if (is_custom(spec->learners.pools[i].template_json)) {
+        if (op_template_is_custom(spec->learners.pools[i].template_json)) {
             return false;
         }
     }
@@ -96,25 +95,6 @@ bool op_spec_has_gangs(const struct dl_spec *spec)
         has = has || spec->learners.pools[i].pods_per_learner > 1;
     }
     return has;
-}
-
-uint64_t op_pool_digest(const struct op_render *render, uint32_t pool)
-{
-    const struct dl_pool_spec *from = &render->spec->learners.pools[pool];
-    cJSON *tree = cJSON_Parse(from->template_json);
-    const cJSON *container = op_tree_named(dl_json_member(dl_json_member(tree, "spec"), "containers"), "learner");
-    bool uses_worker_image =
-        dl_json_member(container, "image") == NULL || op_render_package_container(dl_json_member(tree, "spec")) != NULL;
-    const char *texts[] = {from->template_json,           from->gang.queue,
-                           from->gang.topology_key,       render->options->pull_policy,
-                           render->options->pull_secrets, uses_worker_image ? render->options->worker_image : NULL};
-    const uint32_t numbers[] = {from->pods_per_learner, (uint32_t)from->gang.scheduler};
-    uint64_t digest = dl_hash64(numbers, sizeof numbers, 0);
-    for (size_t i = 0; i < DL_COUNT_OF(texts); i++) {
-        digest = texts[i] != NULL ? dl_hash64(texts[i], strlen(texts[i]), digest) : digest;
-    }
-    cJSON_Delete(tree);
-    return digest;
 }
 
 /* --- containers --- */
@@ -580,7 +560,7 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
     cJSON *spec = op_tree_object(root, "spec");
     enum op_kind kind = pod->kind;
     const struct dl_pool_spec *from = &render->spec->learners.pools[pool];
-    bool is_own_image = kind == OP_EVALUATOR || !is_custom(from->template_json);
+    bool is_own_image = kind == OP_EVALUATOR || !op_template_is_custom(from->template_json);
     char name[OP_CHILD_NAME_MAX];
     op_pod_name(render->spec->name, pod, name);
     complete_pod(render, spec, name, is_own_image);
@@ -650,6 +630,8 @@ static cJSON *render_pod(const struct op_render *render, const struct op_pod_id 
     char digest[24];
     snprintf(digest, sizeof digest, "%016" PRIx64, op_pool_digest(render, pool));
     op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_TEMPLATE, digest);
+    snprintf(digest, sizeof digest, "%016" PRIx64, op_pod_revision(render->spec, pod->kind, pool));
+    op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_REVISION, digest);
     op_tree_text(metadata, "name", name);
     op_tree_text(metadata, "namespace", render->spec->namespace_name);
     op_render_owner(render, metadata);
@@ -676,7 +658,7 @@ enum dl_rc op_render_pod(const struct op_render *render, const struct op_pod_id 
     if (pod->kind == OP_SYNCER || pool >= learners->pool_count) {
         return dl_err_set(err, DL_EINVAL, "no pod of kind %s in pool %u", op_kind_name(pod->kind), pool);
     }
-    if (is_gang(pod, &learners->pools[pool]) && !is_custom(learners->pools[pool].template_json)) {
+    if (is_gang(pod, &learners->pools[pool]) && !op_template_is_custom(learners->pools[pool].template_json)) {
         return dl_err_set(
             err, DL_EINVAL,
             "spec.learners.pools[%s].podsPerLearner: the built-in trainer runs in one pod; set 1, or give "

@@ -47,8 +47,7 @@ def the_evaluator_is_gone() -> None:
         namespace.apply(kube.job(JOB, replicas=1, training=ENDLESS))
         await_rounds(namespace)
         nowhere = kube.pod_template(nodeSelector={"diloco.dev/nowhere": "true"})
-        patch(namespace, learners={"pools": [{"name": "steady", "template": nowhere}]})
-        kube.evict(namespace.name, evaluators()[0]["metadata"]["name"])
+        patch(namespace, learners={"updateStrategy": "OnDelete", "pools": [{"name": "steady", "template": nowhere}]})
         wait("its successor finds no node", 60, lambda: [pod["spec"].get("nodeName") for pod in evaluators()] == [None])
         finish_and_expire(namespace)
 

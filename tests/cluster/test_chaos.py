@@ -48,7 +48,8 @@ def banned(namespace, release, build, learner):
         kube.kubectl("-n", release.namespace, "delete", "pod", pod["metadata"]["name"], "--grace-period=1", "--wait=false")
     wait("another operator leads", 90, lambda: release.holder() not in ("", holder))
     # The new operator remembers that it gave up on the learner. An edited template makes it try again.
-    edit = [{"op": "add", "path": "/spec/learners/pools/0/template/metadata", "value": {"labels": {"edited": "yes"}}}]
+    edit = [{"op": "add", "path": "/spec/learners/pools/0/template/metadata", "value": {"labels": {"edited": "yes"}}},
+            {"op": "add", "path": "/spec/learners/updateStrategy", "value": "OnDelete"}]
     namespace.kubectl("patch", "ddj", JOB, "--type=json", "-p", json.dumps(edit))
     wait("its successor is refused as well", 90, lambda: refused() - before and is_out())
     now = {key: uid(pod) for key, pod in namespace.learners(JOB).items()}

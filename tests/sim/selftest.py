@@ -63,6 +63,10 @@ FAULTS = (
      "if (state->has_adopted) {", "if (!ON && state->has_adopted) {"),
     ("plan_seeds", "operator/reconcile/plan_gang.c", "a learner that lacks a pod is kept",
      "    if (is_incomplete(planner, slot, gang)) {", "    if (!ON && is_incomplete(planner, slot, gang)) {"),
+    ("controller_edits", "operator/reconcile/replicas.c", "a derived number of learners does not follow the pools",
+     "return strtoull(recorded, NULL, 10) != sum", "return !ON && strtoull(recorded, NULL, 10) != sum"),
+    ("controller_edits", "operator/reconcile/plan_slot.c", "a learner keeps the index of its pool through an edit",
+     "    slot->life.pool = pool;", "    slot->life.pool = ON && op_slot_is_up(slot) ? slot->life.pool : pool;"),
     ("plan_seeds", "operator/reconcile/pod.c", "a learner is replaced because its kubelet is silent",
      "if (!is_silent || (context->syncers_heard && is_heard)) {", "if (!is_silent || (!ON && context->syncers_heard && is_heard)) {"),
 )

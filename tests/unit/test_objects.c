@@ -85,12 +85,14 @@ static void test_spec_of_processes(void)
 
 static void test_digest_is_of_what_syncers_read(void)
 {
-    struct dl_spec *one = parse("  learners: {replicas: 2}\n"), *scaled = parse("  learners: {replicas: 5, max: 9}\n");
+    struct dl_spec *one = parse("  learners: {replicas: 2}\n"), *scaled = parse("  learners: {replicas: 5}\n");
     struct dl_spec *suspended = parse("  suspend: true\n"), *other = parse("  sync: {grace: {maxSeconds: 9}}\n");
     CU_ASSERT_EQUAL(op_spec_digest(one), op_spec_digest(scaled));
     CU_ASSERT_EQUAL(op_spec_digest(one), op_spec_digest(suspended));
     CU_ASSERT_NOT_EQUAL(op_spec_digest(one), op_spec_digest(other));
     CU_ASSERT_NOT_EQUAL(op_spec_digest(one), 0);
+    scaled->learners.max++; /* Running syncers would refuse the additional learner. */
+    CU_ASSERT_NOT_EQUAL(op_spec_digest(one), op_spec_digest(scaled));
     dl_spec_free(one);
     dl_spec_free(scaled);
     dl_spec_free(suspended);

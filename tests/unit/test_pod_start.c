@@ -113,11 +113,11 @@ static void test_a_node_that_ends_a_pod_before_its_first_step_has_rejected_it(vo
 {
     static const struct {
         const char *phase, *status, *words;
-        bool is_always; /* It cannot have trained. */
+        bool is_always; /* The node is at fault even if the learner has trained. */
     } ends[] = {
         {"Failed", "'reason':'OutOfnvidia.com/gpu','message':'Pod was rejected: no GPU'," KILLED, "gpu: Pod was", true},
         {"Failed", "'reason':'TopologyAffinityError','message':'Pod was rejected: NUMA'", "NUMA", true},
-        {"Failed", "'reason':'Evicted','message':'low on ephemeral-storage'," KILLED, "Evicted: low on", false},
+        {"Failed", "'reason':'Evicted','message':'low on ephemeral-storage'," KILLED, "Evicted: low on", true},
         {"Running", KILLED, "ended with 137", false},
     };
     for (size_t i = 0; i < 2 * DL_COUNT_OF(ends); i++) {

@@ -15,6 +15,7 @@
 #include "operator/kube/api.h"
 #include "operator/kube/events.h"
 #include "operator/kube/reflector.h"
+#include "operator/reconcile/quantity.h"
 #include "operator/render/objects_internal.h"
 
 #define S DL_NS_PER_SECOND
@@ -245,6 +246,11 @@ static void delete_object(struct object *object, bool is_forced)
 
 /* --- requests and watches --- */
 
+static double storage_of(const cJSON *claim)
+{
+    return op_quantity(text_at(at(claim, "spec", "resources"), "requests", "storage"));
+}
+
 static enum dl_rc execute(struct call *call)
 {
     struct object *object = find(call->resource, call->name);
@@ -263,15 +269,22 @@ static enum dl_rc execute(struct call *call)
         return object == NULL ? DL_ENOTFOUND : DL_EEXISTS;
     }
     const char *uid = call->verb == DELETE ? call->uid : text_at(call->body, "metadata", "uid");
+    const char *version = call->verb == DELETE ? call->version : text_at(call->body, "metadata", "resourceVersion");
     if ((uid[0] != 0 && strcmp(uid, text_at(object->json, "metadata", "uid")) != 0) ||
-        (call->version[0] != 0 && strcmp(call->version, text_at(object->json, "metadata", "resourceVersion")) != 0)) {
+        (version[0] != 0 && strcmp(version, text_at(object->json, "metadata", "resourceVersion")) != 0)) {
         return DL_ECONFLICT;
+    }
+    if (storage_of(call->body) > 0 && storage_of(call->body) < storage_of(object->json)) {
+        return DL_EINVAL;
     }
     if (call->verb == DELETE) {
         on_deletion_by_operator(object);
         delete_object(object, call->is_forced);
     } else if (call->body != NULL) {
-        change(object, call->body, call->verb == APPLY && call->resource == &op_res_stateful_sets);
+        if (call->verb == APPLY) { /* It removes the annotations that it no longer has. */
+            cJSON_DeleteItemFromObjectCaseSensitive(op_tree_object(object->json, "metadata"), "annotations");
+        }
+        change(object, call->body, call->verb == APPLY && call->resource != &op_res_claims);
     }
     return DL_OK;
 }
@@ -290,8 +303,13 @@ static void answer(struct call *slot)
     if (call.verb == GET) { /* The operator's signing key. */
         snprintf(body, sizeof body, "{\"data\":{\"key\":\"%043d=\"}}", 0);
     }
+    if (call.verb == CREATE && call.resource == &op_res_pods) { /* Kueue admits every pod. */
+        snprintf(body, sizeof body, "{\"metadata\":{\"labels\":{\"kueue.x-k8s.io/managed\":\"true\"}}}");
+    }
     if (call.to.done != NULL) {
-        const char *message = rc == DL_EDENIED ? "exceeded quota" : "";
+        const char *message = rc == DL_EDENIED  ? "exceeded quota"
+                              : rc == DL_EINVAL ? "field can not be less than previous value"
+                                                : "";
         call.to.done(
             call.to.context,
             &(struct op_result){.rc = rc, .body = body, .size = strlen(body), .reason = "", .message = message});

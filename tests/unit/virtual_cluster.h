@@ -34,6 +34,8 @@ struct process { /* A pod's container on a node. It outlives its pod while the k
     struct volume *volume;
     int learner, rounds[SHARDS], terms[SHARDS]; /* A learner. */
     int unmerged;                               /* Seconds that it has trained since all shards last took its work. */
+    int speedup;
+    bool is_diverged; /* Its pushes are refused. */
     struct process *syncers[SHARDS];
 };
 
@@ -50,6 +52,9 @@ static struct world {
     int process_count;
     struct volume volumes[VOLUMES_MAX];
     int volume_count, shards, budget, replicas;
+    bool rolls_syncers;       /* The StatefulSet replaces the pods of an earlier template. */
+    const char *worker_image; /* The operator's; NULL: its first. */
+    const char *warning;      /* The syncers'; NULL: none. */
     bool has_local_volumes, has_bucket, is_bucket_down;
     int checkpoints[SHARDS], bucket_terms[SHARDS];
     int newest[SHARDS];             /* The most rounds that a syncer has stored before its pod was deleted. */
@@ -181,11 +186,17 @@ static void run_set(struct object *set)
         snprintf(claim_name, sizeof claim_name, "state-%s", name);
         struct object *pod = find(&op_res_pods, name), *claim = find(&op_res_claims, claim_name);
         bool is_wanted = shard < at(set->json, "spec", "replicas")->valueint;
-        if (pod != NULL && !is_wanted && at(pod->json, "metadata", "ownerReferences") == NULL && !is_leaving(pod)) {
+        bool is_rolled =
+            pod != NULL && world.rolls_syncers &&
+            strcmp(dl_json_text(at(set->json, "spec", "updateStrategy"), "type", ""), "RollingUpdate") == 0 &&
+            strcmp(label_of(pod, OP_LABEL_REVISION), text_at(set->json, "status", "updateRevision")) != 0;
+        if (pod != NULL && (!is_wanted || is_rolled) && at(pod->json, "metadata", "ownerReferences") == NULL &&
+            !is_leaving(pod)) {
             delete_object(pod, false);
         } else if (pod == NULL && is_wanted && claim == NULL) {
-            create(&op_res_claims, claim_name,
-                   json_of("{'metadata':{'labels':{'diloco.dev/job':'demo','diloco.dev/role':'syncer'}}}"));
+            claim = create(&op_res_claims, claim_name,
+                           cJSON_Duplicate(at(set->json, "spec", "volumeClaimTemplates")->child, true));
+            PATCH_WITH(claim, "{'metadata':{'labels':{'diloco.dev/job':'demo','diloco.dev/role':'syncer'}}}");
         } else if (pod == NULL && is_wanted && !is_leaving(claim)) {
             pod = create(&op_res_pods, name, cJSON_Duplicate(template, true));
             PATCH_WITH(pod,
@@ -255,7 +266,7 @@ static void report_process(struct object *pod, struct process *process)
 {
     char end[128] = "";
     if (process->last_word != NULL) {
-        bool is_success = strcmp(process->last_word, "succeeded") == 0;
+        bool is_success = strcmp(process->last_word, "succeeded") == 0 || strcmp(process->last_word, "stopped") == 0;
         snprintf(end, sizeof end, "'terminated':{'exitCode':%d,'message':'%s'}",
                  is_success                   ? 0
                  : process->last_word[0] != 0 ? 1
@@ -335,7 +346,7 @@ static void run_pod(struct object *pod)
                                    .pod = pod,
                                    .node = node_of(pod),
                                    .learner = (int)strtol(label_of(pod, OP_LABEL_LEARNER), NULL, 10),
-                                   .is_spare = strcmp(label_of(pod, OP_LABEL_ROLE), OP_ROLE_SPARE) == 0,
+                                   .is_spare = volume == NULL && strcmp(label_of(pod, OP_LABEL_ROLE), "learner") != 0,
                                    .is_syncer = volume != NULL,
                                    .volume = volume,
                                    .shard = volume != NULL ? volume->shard : 0,
@@ -453,14 +464,18 @@ enum dl_rc ask_syncer(const char *pod, char *body, size_t size)
             syncer->shard, world.shards, volume->is_finished ? "Finishing" : "Training", volume->round, world.replicas,
             2 * volume->round, syncer->term, world.checkpoints[syncer->shard] != NONE ? "true" : "false",
             volume->is_from_learners ? "true" : "false");
+        op_tree_text(status, "warning", world.warning != NULL ? world.warning : "");
         cJSON_AddItemToArray(op_tree_array(status, "fragments"), json_of("{'fragment':%d,'version':1}", syncer->shard));
         EACH_PROCESS(it)
         {
+            int steps = DL_MAX(it->age - world.join_seconds, 0);
             if (is_following(it, syncer)) {
                 cJSON_AddItemToArray(op_tree_array(status, "learners"),
                                      json_of("{'learner':%d,'uid':'u%d','state':'connected','standby':true,'"
-                                             "tokensPerSecond':%d}",
-                                             it->learner, it->pod_id, it->age >= world.join_seconds));
+                                             "tokensPerSecond':%d,'step':%d,'pushesMerged':%d}",
+                                             it->learner, it->pod_id,
+                                             it->age >= world.join_seconds ? 1 + it->speedup : 0, steps,
+                                             it->is_diverged ? 0 : steps));
             }
         }
         bool fits = cJSON_PrintPreallocated(status, body, (int)size, false);
@@ -526,10 +541,11 @@ static void run_world(void)
 
 static inline void start_operator(void)
 {
-    const struct op_controller_options options = {.render = {.syncer_image = "s", .worker_image = "w"},
-                                                  .key_namespace = "a",
-                                                  .key_name = "key",
-                                                  .poll_ns = world.poll_seconds * S};
+    const struct op_controller_options options = {
+        .render = {.syncer_image = "s", .worker_image = world.worker_image != NULL ? world.worker_image : "w"},
+        .key_namespace = "a",
+        .key_name = "key",
+        .poll_ns = world.poll_seconds * S};
     struct dl_err err;
     if (controller == NULL && op_controller_new(NULL, &options, &controller, &err) != DL_OK) {
         abort();
@@ -597,6 +613,18 @@ static inline void pass_seconds(int seconds)
 static inline struct object *job(void)
 {
     return find(&op_res_jobs, "demo");
+}
+
+/* A number in status.learners; NONE: it is missing. */
+static inline int learners_status(const char *key)
+{
+    const cJSON *item = at(dl_json_member(job()->json, "status"), "learners", key);
+    return item != NULL ? item->valueint : NONE;
+}
+
+static inline bool has_role(const struct object *pod, const char *role)
+{
+    return strcmp(label_of(pod, OP_LABEL_ROLE), role) == 0;
 }
 
 static inline bool has_condition(const char *type, const char *reason, const char *part)

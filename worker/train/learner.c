@@ -9,6 +9,7 @@
 
 #include "common/auth/grants.h"
 #include "common/clock.h"
+#include "common/env.h"
 #include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
@@ -139,7 +140,10 @@ static enum dl_rc prepare(struct learner *l, struct dl_err *err)
     const struct dl_spec *spec = l->session.spec;
     uint32_t threads = wk_session_threads(&l->session);
     uint64_t bytes;
-    if (l->session.args->learner >= (int32_t)spec->learners.max && l->session.args->learner < DL_GRANT_IDS_FIRST) {
+    /* The planner uses higher ids while other learners leave, and after the maximum was lowered. */
+    bool is_planned = getenv(DL_ENV_INCARNATION) != NULL;
+    if (!is_planned && l->session.args->learner >= (int32_t)spec->learners.max &&
+        l->session.args->learner < DL_GRANT_IDS_FIRST) {
         return dl_err_set(err, DL_EINVAL, "--learner %d: ids are below spec.learners.max %u", l->session.args->learner,
                           spec->learners.max);
     }

@@ -32,6 +32,8 @@ spec:
     - {name: Goodput, type: string, jsonPath: .status.syncer.goodput, description: Share of time spent training.}
     - {name: Merged, type: string, jsonPath: .status.syncer.mergedShare, description: Share of trained tokens that reached the model.}
     - {name: Desired, type: integer, jsonPath: .status.learners.desired, priority: 1}
+    - {name: Outdated, type: integer, jsonPath: .status.learners.outdated, priority: 1}
+    - {name: Restarts, type: integer, jsonPath: .status.learners.restarts, priority: 1}
     - {name: Message, type: string, jsonPath: .status.message, priority: 1}
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
     schema:
@@ -52,10 +54,12 @@ spec:
             x-kubernetes-validations:
             - rule: "self.invitation != '' || (has(self.training) && has(self.training.tokenBudget))"
               message: "training.tokenBudget is required, unless the job has an invitation"
-            - rule: "self.learners.min <= (has(self.learners.replicas) ? self.learners.replicas : has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)"
+            - rule: "self.learners.min <= (has(self.learners.replicas) ? self.learners.replicas : (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)) || (oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && (!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools) && self.learners.min <= (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1))"
               message: "learners.min must not exceed learners.replicas"
-            - rule: "(has(self.learners.replicas) ? self.learners.replicas : has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1) <= self.learners.max"
+              optionalOldSelf: true
+            - rule: "(has(self.learners.replicas) ? self.learners.replicas : (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)) <= self.learners.max || (oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && (!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools) && (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1) <= self.learners.max)"
               message: "learners.replicas must not exceed learners.max"
+              optionalOldSelf: true
             - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || (p.minPodsPerLearner <= p.podsPerLearner && (p.podsPerLearner - p.minPodsPerLearner) % p.podsPerLearnerStep == 0))"
               message: "minPodsPerLearner must be podsPerLearner or below it by a multiple of podsPerLearnerStep"
             - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.fallback.max == 0 || (has(p.fallback.pool) && self.learners.pools.exists(q, q.name == p.fallback.pool && q.fallback.max == 0)))"
@@ -1077,6 +1081,14 @@ spec:
                     format: int64
                     minimum: 0
                     maximum: 1024
+                  updateStrategy:
+                    description: "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in jobs created with version 0.3.0 or earlier."
+                    type: string
+                    enum:
+                    - Auto
+                    - RollingUpdate
+                    - OnDelete
+                    default: Auto
                   pools:
                     type: array
                     description: "Groups of learners that share a pod template, such as on-demand and spot."
@@ -1239,6 +1251,9 @@ spec:
                         fallback: {type: integer, format: int64, description: Replicas in the fallback pool.}
                         message: {type: string, description: Why they are there.}
                       required: [name]
+                  outdated: {type: integer, format: int64, description: Learners that an edit has yet to replace.}
+                  restarts: {type: integer, format: int64, description: Restarts after failures and disruptions.}
+                  lastEnd: {type: string, description: When and why a learner last ended unexpectedly.}
                   remote: {type: integer, format: int64, description: Connected by invitation.}
                   lostSeconds: {type: integer, format: int64, description: Training of learners that ended while a syncer was away.}
               sites:

@@ -2,6 +2,7 @@
 
 import gzip
 import hashlib
+import os
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -47,7 +48,7 @@ def make(reference, trainer=None):
     packed = SimpleNamespace(
         diff_id="sha256:" + hashlib.sha256(raw).hexdigest(), blob=gzip.compress(raw, 0), comment="PyTorch"
     )
-    archive = STATE / "stock.tar"
+    archive = STATE / f"stock-{os.getpid()}.tar"  # Tests run side by side.
     build_oci.write_image(archive, reference, [packed], [], user="0:0")
     imported = nodes.ctr(NODES[0], "images", "import", archive)
     archive.unlink()

@@ -29,13 +29,17 @@ def python():
     return path, {"/usr", "/lib", "/lib64", *folders, *map(os.path.realpath, folders)}  # Scripts name the real path.
 
 
+def build_wheel(folder):
+    # `make test-cluster` hands its settings on, and the wheel has its own.
+    outside = [word for name in ("MAKEFLAGS", "MFLAGS", "MAKEOVERRIDES") for word in ("-u", name)]
+    return kube.run("env", *outside, ROOT / "release" / "wheel.sh", folder, timeout=300).stdout.split()[-1]
+
+
 def make_image(reference, interpreter, user):
     """Makes the image known to both nodes, under the name that the job's manifest has."""
     folder = STATE / "trainer"
     folder.mkdir(exist_ok=True)
-    # `make test-cluster` hands its settings on, and the wheel has its own.
-    outside = [word for name in ("MAKEFLAGS", "MFLAGS", "MAKEOVERRIDES") for word in ("-u", name)]
-    wheel = kube.run("env", *outside, ROOT / "release" / "wheel.sh", folder, timeout=300).stdout.split()[-1]
+    wheel = build_wheel(folder)
     layer = build_oci.Layer()
     for path, content in build_oci.FILES.items():
         layer.text(path, content)

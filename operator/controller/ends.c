@@ -1,0 +1,204 @@
+/* Words and records the ends of pods (see ends.h). */
+#include "operator/controller/ends.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "common/exit_codes.h"
+#include "common/text/time_text.h"
+#include "operator/reconcile/end_reasons.h"
+#include "operator/reconcile/storage_problem.h"
+
+/* Whether another pod of the same learner ended before this one, whose end then says little. */
+static bool is_echo(const struct turn *t, const struct op_pod *pod)
+{
+    for (uint32_t i = 0; i < t->bucket->count && pod->pods > 1; i++) {
+        const struct op_pod *other = &t->bucket->pods[i]->pod;
+        if (other->kind == pod->kind && other->id == pod->id && other->incarnation == pod->incarnation &&
+            other->has_ended && other->since_ns < pod->since_ns) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* A container that fails its liveness probe looks like any other that was killed. Only an event tells them apart. */
+static bool has_failed_probe(const struct op_held_pod *held)
+{
+    return strcmp(held->events.warning_reason, "Unhealthy") == 0 && strstr(held->events.warning, "Readiness") == NULL &&
+           held->pod.reason[0] == 0 && !held->pod.is_out_of_memory && !op_end_is_crash(OP_END_EXIT, held->pod.code);
+}
+
+static void explain(const struct turn *t, const struct op_held_pod *held, char out[OP_CONDITION_MESSAGE_MAX])
+{
+    const struct op_pod *pod = &held->pod;
+    if (held->start.is_stuck) {
+        op_pod_start_explain(pod, &held->events, held->name, t->wall_ns, out, OP_CONDITION_MESSAGE_MAX);
+        return;
+    }
+    char cause[OP_POD_REASON_MAX + 32];
+    if (pod->reason[0] != 0 || !pod->has_ended) {
+        snprintf(cause, sizeof cause, "%s", pod->reason[0] != 0 ? pod->reason : "the kubelet gives no reason");
+    } else {
+        snprintf(cause, sizeof cause, "%s%sexit code %d", pod->exit_reason, pod->exit_reason[0] != 0 ? ", " : "",
+                 pod->code);
+    }
+    const char *detail = has_failed_probe(held) ? held->events.warning : pod->message;
+    struct op_problem text;
+    op_problem_set(&text, "", "pod %s on node %s: %s%s%s", held->name, pod->node, cause, detail[0] != 0 ? ": " : "",
+                   detail);
+    memcpy(out, text.message, OP_CONDITION_MESSAGE_MAX);
+}
+
+/* `cause` NULL: the pod shows it. */
+static void note_end(const struct turn *t, const struct op_held_pod *held, const char *cause)
+{
+    if (held->pod.kind != OP_LEARNER || (cause == NULL && is_echo(t, &held->pod))) {
+        return;
+    }
+    char time[DL_TIME_TEXT_MAX], text[OP_CONDITION_MESSAGE_MAX];
+    if (cause != NULL) {
+        snprintf(text, sizeof text, "pod %s on node %s: %s", held->name, held->pod.node, cause);
+    } else {
+        explain(t, held, text);
+    }
+    snprintf(t->job->ends->last_end, sizeof t->job->ends->last_end, "%.20s %.360s", dl_time_text(t->wall_ns, 0, time),
+             text);
+}
+
+void op_ends_observe(const struct turn *t, const struct op_held_pod *held, const struct op_instance *instance)
+{
+    const struct op_pod *pod = &held->pod;
+    bool is_fault =
+        instance->is_rejected || instance->end == OP_END_STUCK || op_end_is_crash(instance->end, instance->code);
+    bool is_failure = (instance->state == OP_ENDED && is_fault) || pod->restarts > held->restarts_told;
+    if (pod->kind == OP_LEARNER && is_failure && held->deleted_ns == 0 && !is_echo(t, pod)) {
+        explain(t, held, t->job->ends->last_failure);
+    }
+}
+
+static void tell_end(const struct turn *t, const struct op_held_pod *held, bool is_warning, const char *reason,
+                     const char *action)
+{
+    char text[OP_CONDITION_MESSAGE_MAX];
+    if (held->start.is_stuck || has_failed_probe(held) || !held->pod.has_ended) {
+        explain(t, held, text);
+    } else {
+        op_cache_write_end(held, text, sizeof text);
+    }
+    op_job_event(t->c, t->job, is_warning, reason, action, "%s", text);
+    note_end(t, held, NULL);
+}
+
+void op_ends_tell_removal(const struct turn *t, const struct op_change *change, const struct op_held_pod *held)
+{
+    const struct op_pod *pod = &held->pod;
+    if (held->deleted_ns != 0 || pod->is_leaving) {
+        return; /* An event has said so before. */
+    }
+    bool has_ended = pod->phase == OP_POD_SUCCEEDED || pod->phase == OP_POD_FAILED || pod->is_done ||
+                     change->reason == OP_REASON_NONE;
+    bool is_clean = pod->phase == OP_POD_SUCCEEDED || (pod->phase == OP_POD_RUNNING && pod->is_done && pod->code == 0);
+    if (held->start.is_stuck) {
+        tell_end(t, held, true, "StartFailed", "Replace");
+    } else if (change->type != OP_FORGET || !has_ended) {
+        const char *reason = op_reason_name(change->reason);
+        op_job_event(t->c, t->job, change->reason == OP_REASON_NODE_LOST, reason, "Stop", "%s is asked to stop (%s)",
+                     held->name, reason);
+        if (change->reason == OP_REASON_NODE_LOST || change->reason == OP_REASON_NODE_TERMINATING ||
+            change->reason == OP_REASON_NOT_JOINED) {
+            note_end(t, held, reason);
+        }
+    } else if (!is_clean || pod->reason[0] != 0) {
+        tell_end(t, held, true, pod->reason[0] != 0 ? pod->reason : "Ended", "Replace");
+    } else if (pod->kind == OP_LEARNER && t->plan.phase == OP_JOB_RUNNING && !t->is_finishing) {
+        tell_end(t, held, false, "Exited", "Replace");
+    }
+}
+
+/* Tells by an event that somebody else takes a pod away. This is the time to say so: when it is
+ * replaced, it is gone. */
+static void tell_leaving(const struct turn *t)
+{
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        struct op_held_pod *held = t->bucket->pods[i];
+        const struct op_pod *pod = &held->pod;
+        /* The StatefulSet removes a syncer's pod when the job is suspended. */
+        bool is_of_set = pod->kind == OP_SYNCER && !pod->is_disrupted;
+        if (!pod->is_leaving || held->is_told || held->deleted_ns != 0 || is_of_set) {
+            continue;
+        }
+        held->is_told = true;
+        const char *reason = pod->reason[0] != 0 ? pod->reason : "Deleted";
+        note_end(t, held, reason);
+        op_job_event(t->c, t->job, false, reason, "Replace", "%s is taken away%s%s%s", held->name,
+                     pod->node[0] != 0 ? " from node " : "", pod->node,
+                     pod->is_disrupted ? "" : ": somebody deletes it");
+    }
+}
+
+/* A container that the kubelet restarts in place, such as a hung learner's, would leave no trace in the job. */
+static void tell_restarts(const struct turn *t)
+{
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        struct op_held_pod *held = t->bucket->pods[i];
+        const struct op_pod *pod = &held->pod;
+        bool is_failure = pod->kind == OP_LEARNER || pod->is_out_of_memory || op_end_is_crash(OP_END_EXIT, pod->code);
+        if (pod->restarts > held->restarts_told && is_failure) {
+            tell_end(t, held, true, "Restarted", "Restart");
+        }
+        held->restarts_told = pod->restarts;
+    }
+}
+
+void op_ends_tell(const struct turn *t)
+{
+    t->job->ends->restarts += t->plan.restarts;
+    tell_leaving(t);
+    tell_restarts(t);
+}
+
+void op_ends_note_last_words(const struct turn *t)
+{
+    struct op_job *job = t->job;
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_pod *pod = &t->bucket->pods[i]->pod;
+        const struct op_end_reason *known = op_end_reason_find(pod->reason, pod->message);
+        bool is_over_limit = pod->is_out_of_memory || (known != NULL && known->end == OP_END_OVER_LIMIT);
+        bool is_failure = pod->has_ended && !pod->is_up && (is_over_limit || op_end_is_crash(OP_END_EXIT, pod->code));
+        bool is_final = pod->code == DL_EXIT_USAGE || pod->code == DL_EXIT_REFUSED;
+        if (!pod->is_up && op_missing_state_reason(pod) != NULL) { /* The cause, should the learners give up. */
+            op_cache_write_end(t->bucket->pods[i], job->ends->last_words, sizeof job->ends->last_words);
+            return;
+        }
+        if (is_failure && (is_final || !job->ends->is_last_word_final) && !is_echo(t, pod)) {
+            op_cache_write_end(t->bucket->pods[i], job->ends->last_words, sizeof job->ends->last_words);
+            job->ends->is_last_word_final = is_final;
+        }
+    }
+}
+
+void op_ends_init(struct op_job *job, const cJSON *status)
+{
+    const cJSON *learners = dl_json_member(status, "learners");
+    job->ends->restarts = dl_json_u64(learners, "restarts", 0);
+    snprintf(job->ends->last_end, sizeof job->ends->last_end, "%s", dl_json_text(learners, "lastEnd", ""));
+}
+
+void op_ends_save(const struct op_job *job, struct dl_json_out *out)
+{
+    if (job->ends->last_words[0] != 0) {
+        dl_json_put_text(out, "lastError", job->ends->last_words);
+        dl_json_put_bool(out, "lastErrorIsFinal", job->ends->is_last_word_final);
+    }
+    if (job->ends->last_failure[0] != 0) {
+        dl_json_put_text(out, "lastFailure", job->ends->last_failure);
+    }
+}
+
+void op_ends_restore(struct op_job *job, const cJSON *saved)
+{
+    snprintf(job->ends->last_words, sizeof job->ends->last_words, "%s", dl_json_text(saved, "lastError", ""));
+    job->ends->is_last_word_final = dl_json_bool(saved, "lastErrorIsFinal", false);
+    snprintf(job->ends->last_failure, sizeof job->ends->last_failure, "%s", dl_json_text(saved, "lastFailure", ""));
+}
