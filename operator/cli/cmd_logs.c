@@ -27,7 +27,7 @@ static const char help[] =
     "the newest one in ./runs). In a cluster, the output of a pod is deleted with it; `diloco submit`\n"
     "keeps a copy in ./runs, which is printed once the job has ended.\n"
     "\n"
-    "  --learner N   the learner's ID (default: 0)\n"
+    "  --learner N   the learner's ID (default: 0, or in a cluster the lowest one that has a pod)\n"
     "  --rank N      one of its processes, or in a cluster one of its pods (default: 0)\n"
     "  --no-follow   print what is there, and exit\n"
     "\n" OP_CLUSTER_HELP;
@@ -35,6 +35,7 @@ static const char help[] =
 struct wanted {
     uint32_t learner, rank;
     bool follows;
+    bool is_any; /* No learner was named. A rollout can leave a job without learner 0. */
 };
 
 /* --- a local run --- */
@@ -94,6 +95,15 @@ struct stream {
     struct op_pod_log log;
 };
 
+static uint32_t lowest_learner(const struct op_cluster_pod *pods, uint32_t count)
+{
+    uint32_t lowest = UINT32_MAX;
+    for (uint32_t i = 0; i < count; i++) {
+        lowest = pods[i].pod.kind == OP_LEARNER && !pods[i].pod.is_spare ? DL_MIN(lowest, pods[i].pod.id) : lowest;
+    }
+    return lowest;
+}
+
 /* Prints the log of the learner's newest pod. DL_AGAIN: it has none that has started. */
 static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wanted, struct stream *stream,
                             struct dl_err *err)
@@ -102,9 +112,10 @@ static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wan
     const struct op_cluster_pod *newest = NULL;
     uint32_t count = 0;
     enum dl_rc rc = op_cluster_pods(cluster, &pods, &count, err);
+    uint32_t learner = wanted->is_any ? lowest_learner(pods, count) : wanted->learner;
     for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
         const struct op_pod *pod = &pods[i].pod;
-        if (op_pod_has_log(pod) && pod->id == wanted->learner && pod->rank == wanted->rank &&
+        if (op_pod_has_log(pod) && pod->id == learner && pod->rank == wanted->rank &&
             (newest == NULL || pod->incarnation > newest->pod.incarnation)) {
             newest = &pods[i];
         }
@@ -185,7 +196,7 @@ int op_cmd_logs(int argc, char **argv)
 {
     struct op_cluster_place place = {0};
     struct wanted wanted = {.follows = true};
-    const char *learner = "0", *rank = "0";
+    const char *learner = NULL, *rank = "0";
     const struct dl_option options[] = {
         {"learner", .text = &learner},
         {"rank", .text = &rank},
@@ -203,6 +214,8 @@ int op_cmd_logs(int argc, char **argv)
     if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
         return parsed.code;
     }
+    wanted.is_any = learner == NULL;
+    learner = learner != NULL ? learner : "0";
     const char *wrong = !parse_index(learner, DL_SPEC_LEARNERS_MAX, &wanted.learner) ? learner
                         : !parse_index(rank, DL_SPEC_LEARNERS_MAX, &wanted.rank)     ? rank
                                                                                      : NULL;

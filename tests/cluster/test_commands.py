@@ -99,8 +99,8 @@ class Owner:
             return submit.said()
 
     def trains(self, line):
-        log = self.folder / f"runs/{JOB}/logs/learner-0.log"
-        return log.exists() and line in log.read_text().splitlines() and self.namespace.page(JOB)["connected"] == 1
+        logs = self.folder.glob(f"runs/{JOB}/logs/*.log")
+        return any(line in log.read_text().splitlines() for log in logs) and self.namespace.page(JOB)["connected"] == 1
 
     def check_dashboard(self, phase):
         with self.started("dashboard", f"ddj/{JOB}", "--no-open") as dashboard:
@@ -159,12 +159,16 @@ def go_through_the_phases(me, elsewhere, out):
     me.resume("../job.yaml", lambda: True)
     elsewhere.resume("", lambda: elsewhere.trains("version 1 $A"))
     check(namespace.job(JOB)["metadata"]["generation"] == generation, "the job was edited")
+    syncer = kube.uid(namespace.get("pod", f"{JOB}-syncer-0"))
+    (me.folder / "train.py").write_text(TRAIN.replace("version 1", "version 1b"))
+    me.resume("", lambda: me.trains("version 1b $A") and not namespace.job(JOB)["status"]["learners"].get("outdated"))
+    check(kube.uid(namespace.get("pod", f"{JOB}-syncer-0")) == syncer, "new code restarted the syncer")
 
     me.expect("stop", 0, "stopping")
     me.check_commands("Stopped")
     me.expect("status", 0, "audit: ")
     me.expect("logs", 0, "ends where `diloco submit` detached")
-    elsewhere.expect("submit --keep-code -- python3 train.py --broken", 1, "Failed: .*version 1 --broken")
+    elsewhere.expect("submit --keep-code -- python3 train.py --broken", 1, "Failed: .*version 1b --broken")
     me.check_commands("Failed")
 
     (me.folder / "train.py").write_text(TRAIN.replace("version 1", "version 2"))

@@ -124,6 +124,20 @@ def test_output_is_kept_after_the_job_has_ended(build):
         check("first life" not in me.call("logs", "ddj/mine-1").stdout, "another job's output is shown")
 
 
+def test_logs_find_a_learner_after_a_rollout(build):
+    class Replaced(Api):
+        def pod(self):
+            pod = super().pod()
+            pod["metadata"]["labels"]["diloco.dev/learner-id"] = "3"
+            return pod
+
+    with project(build) as me, cluster(me.folder.parent) as server:
+        submit(me)
+        server.RequestHandlerClass, server.job["status"] = Replaced, {"phase": "Running"}
+        check(me.call("logs", "ddj/mine-1", "--no-follow", "--learner", "0").returncode == 2, "learner 0 has no pod")
+        check("second life" in (done := me.call("logs", "ddj/mine-1", "--no-follow")).stdout, done)
+
+
 def test_the_audit_is_shown_as_plain_text(build):
     with project(build) as me, cluster(me.folder.parent):
         for said in (submit(me), me.call("status", "ddj/mine-1").stdout):
