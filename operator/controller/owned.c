@@ -79,8 +79,10 @@ static void after_owned(struct op_controller *c, struct op_job *job, const struc
         return;
     }
     bool is_deletion = action->digest == OP_OWNED_DELETED;
+    /* The status may record a route that an earlier process had no right to create. */
+    bool was_never_allowed = result->rc == DL_EDENIED && owned > OP_OWNED_PUBLIC && job->owned->done[owned] == 0;
     bool is_done = result->rc == DL_OK || (owned == OP_OWNED_TOKEN && result->rc == DL_EEXISTS) ||
-                   (is_deletion && result->rc == DL_ENOTFOUND);
+                   (is_deletion && (result->rc == DL_ENOTFOUND || was_never_allowed));
     if (owned == OP_OWNED_TOKEN && result->rc == DL_OK) {
         op_token_on_created(job);
     }
@@ -158,6 +160,7 @@ bool op_owned_exposes(const struct turn *t, enum op_owned owned)
 static void unexpose(struct turn *t, enum op_owned owned)
 {
     struct op_job *job = t->job;
+    job->owned->announced &= ~(1u << owned);
     bool is_watched = owned == OP_OWNED_PUBLIC && op_map_get(&t->c->cache->addresses, job->key) != NULL;
     if (job->owned->sent[owned] != 0) {
         job->owned->hash = 0; /* Look again after the answer. */
@@ -192,6 +195,12 @@ static void send_owned(struct turn *t, enum op_owned owned)
     DL_AUTO_FREE char *text = NULL;
     if (owned == OP_OWNED_TOKEN && (job->owned->done[owned] != 0 || !op_token_of_job(t->c, job->uid, token))) {
         job->owned->hash = job->owned->done[owned] != 0 ? job->owned->hash : 0;
+        return;
+    }
+    /* Routes are not watched, so the next operator could not find one that is missing from the status. */
+    if (owned > OP_OWNED_PUBLIC && ((job->owned->recorded | job->owned->exposed) & 1u << owned) == 0) {
+        job->owned->announced |= 1u << owned;
+        job->owned->hash = 0;
         return;
     }
     if (owned == OP_OWNED_SET && job->set.observed != NULL && job->set.observed->rolls &&
@@ -356,10 +365,20 @@ void op_owned_renew_token(struct op_job *job)
     job->owned->done[OP_OWNED_TOKEN] = job->owned->hash = 0;
 }
 
+uint32_t op_owned_to_save(const struct op_job *job)
+{
+    return job->owned->exposed | job->owned->announced;
+}
+
+void op_owned_on_saved(struct op_job *job, uint32_t saved)
+{
+    job->owned->recorded = saved;
+}
+
 void op_owned_save(const struct op_job *job, struct dl_json_out *out)
 {
     for (int owned = OP_OWNED_PUBLIC; owned < OP_OWNED_COUNT; owned++) {
-        if ((job->owned->exposed & 1u << owned) != 0) {
+        if ((op_owned_to_save(job) & 1u << owned) != 0) {
             dl_json_put_bool(out, op_owned_kinds[owned].kind, true);
         }
     }

@@ -17,6 +17,7 @@ struct op_job_owned {
     int64_t first_turn_ns;         /* When this process first looked after them. */
     uint32_t failures, refused;    /* Failures in a row; a bit for each object that was refused. */
     uint32_t exposed;              /* A bit for each object of spec.syncer.expose that was created and not deleted. */
+    uint32_t announced, recorded;  /* Likewise for those about to be created, and those that the status records. */
     struct op_problem problem;     /* What the server refused. */
     bool has_set;                  /* The StatefulSet was created, by this process or an earlier one. */
 };
@@ -31,6 +32,9 @@ void op_owned_init(struct op_job *job);
 void op_owned_on_spec(struct op_job *job);
 /* Creates the job's Secret again, unless it exists. */
 void op_owned_renew_token(struct op_job *job);
+/* Returns what op_owned_save would record. Pass it to op_owned_on_saved once that status is written. */
+uint32_t op_owned_to_save(const struct op_job *job);
+void op_owned_on_saved(struct op_job *job, uint32_t saved);
 void op_owned_save(const struct op_job *job, struct dl_json_out *out);
 void op_owned_restore(struct op_job *job, const cJSON *saved);
 

@@ -31,6 +31,7 @@ struct op_pending {
     uint32_t rank;             /* The created pod's place among those of its learner. */
     uint32_t known_violations; /* Those of a LimitRange that the pod was rendered with. */
     uint32_t shard;
+    uint32_t saved_objects;  /* The result of op_owned_to_save for the status that is being written. */
     enum op_job_phase phase; /* The phase in the status that is being written. */
     char problem[OP_CONDITION_REASON_MAX];
 };

@@ -223,6 +223,7 @@ static void after_status(struct op_controller *c, struct op_job *job, const stru
     job->status->is_writing = false;
     if (result->rc == DL_OK) {
         job->status->hash = action->digest;
+        op_owned_on_saved(job, action->saved_objects);
         op_life_on_written(job, action->phase);
         snprintf(job->status->problem, sizeof job->status->problem, "%s", action->problem);
         op_queue_forget(c->queue, job->key);
@@ -244,6 +245,7 @@ static void request(struct op_controller *c, struct op_job *job, const char *tex
         return;
     }
     action->phase = phase;
+    action->saved_objects = op_owned_to_save(job);
     action->digest = digest;
     snprintf(action->problem, sizeof action->problem, "%s", problem);
     job->status->is_writing = true;
@@ -271,8 +273,9 @@ static void write_status(struct turn *t, const struct op_facts *facts)
     if (is_first_look && !op_job_is_over(phase) && t->problem.reason[0] == 0) {
         return; /* The answer, or the end of the wait for it, leads back here. */
     }
-    bool is_news =
-        !job->life->has_phase || phase != job->life->phase || strcmp(job->status->problem, t->problem.reason) != 0;
+    bool is_news = !job->life->has_phase || phase != job->life->phase ||
+                   strcmp(job->status->problem, t->problem.reason) != 0 ||
+                   (job->owned->announced & ~job->owned->recorded) != 0;
     uint32_t truths = truths_of(&job->status->conditions);
     int64_t interval_ns =
         OP_STATUS_INTERVAL_NS + (truths != job->status->truths ? 0 : (int64_t)t->c->jobs.count * JOB_PACE_NS);
@@ -344,7 +347,7 @@ void op_status_say(struct turn *t)
     }
     describe_end(t);
     char url[OP_URL_MAX];
-    bool has_url = op_expose_write_url(t, url);
+    bool has_url = op_expose_write_url(t, url) && (job->owned->announced & ~job->owned->exposed) == 0;
     uint32_t kept = t->wanted.keeps_syncers ? op_turn_count_syncers(t) : 0;
     struct op_facts facts = {
         .job = job->name,

@@ -321,4 +321,27 @@ static void test_an_edited_job_settles_as_a_new_one(void)
     }
 }
 
-UNIT_MAIN("controller_edits", {"a job is edited, then settles as a new one", test_an_edited_job_settles_as_a_new_one})
+static void test_an_ingress_goes_whenever_the_operator_was_restarted(void)
+{
+    for (int turns = 1; turns < 12; turns++) {
+        begin_world(1, &(struct world){.shards = 1, .replicas = 1, .budget = FOR_GOOD, .run_more = run_more});
+        create_job(4, "{'name':'p'," PLAIN_TEMPLATE "}");
+        pass_seconds(30);
+        PATCH_WITH(job(), "{'spec':{'syncer':{'expose':{'type':'Ingress','host':'h'}}}}");
+        for (int turn = 0; turn < turns; turn++) {
+            pass_turn(turn);
+        }
+        CU_ASSERT(turns < 6 || find(&op_res_ingresses, "demo-public") != NULL);
+        stop_operator();
+        PATCH_WITH(job(), "{'spec':{'syncer':{'expose':null}}}");
+        start_operator();
+        pass_seconds(30);
+        CU_ASSERT_PTR_NULL(find(&op_res_ingresses, "demo-public"));
+        end_world();
+    }
+}
+
+UNIT_MAIN("controller_edits",
+          {"an Ingress goes whenever the operator was restarted",
+           test_an_ingress_goes_whenever_the_operator_was_restarted},
+          {"a job is edited, then settles as a new one", test_an_edited_job_settles_as_a_new_one})
