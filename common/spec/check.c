@@ -192,8 +192,10 @@ static enum dl_rc check_learners(struct dl_spec *spec, bool has_replicas, struct
         return rc;
     }
     if (l->min > l->replicas || l->replicas > l->max) {
-        return dl_err_set(err, DL_EINVAL, "spec.learners: min %u <= replicas %u <= max %u does not hold", l->min,
-                          l->replicas, l->max);
+        return dl_err_set(err, DL_EINVAL,
+                          "spec.learners: min %u <= replicas %u <= max %u does not hold; set spec.learners.%s, which "
+                          "has a default, to %u",
+                          l->min, l->replicas, l->max, l->min > l->replicas ? "min" : "max", l->replicas);
     }
     for (uint32_t i = 0; i < l->pool_count; i++) {
         const struct dl_pool_spec *pool = &l->pools[i];
