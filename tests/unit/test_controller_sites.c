@@ -23,6 +23,7 @@ static void test_exposure_follows_the_spec(void)
     CU_ASSERT(contains(&w, SERVICE, "\"publishNotReadyAddresses\":true"));
     CU_ASSERT_FALSE(contains(&w, JOB_FILE, "expose")); /* Older learners would reject the field. */
     CU_ASSERT_FALSE(contains(&w, SET, "DILOCO_CUSTOM_TRAINER"));
+    UNTIL(&w, contains(&w, JOB, "pool-replicas")); /* A pool may omit its replicas once the job has a number. */
     fake_api_patch(w.rig.api, JOB,
                    EDIT("\"learners\":{\"pools\":[{\"name\":\"default\",\"template\":{\"spec\":{\"containers\":"
                         "[{\"name\":\"learner\",\"command\":[\"train\"]}]}}}]}"));
