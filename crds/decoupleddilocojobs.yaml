@@ -1056,6 +1056,20 @@ spec:
                     minimum: 1
                     maximum: 1000
                     default: 5
+              evaluator:
+                type: object
+                default: {}
+                properties:
+                  command:
+                    description: "A script that reports the merged model's validation loss. It runs in one pod, from the first pool's template."
+                    type: array
+                    maxItems: 4096
+                    x-kubernetes-list-type: atomic
+                    items: {type: string, minLength: 1, maxLength: 255}
+                  resources:
+                    description: "Requests, limits and claims of that script's container. Omitted: the learner's, with its GPU count lowered to one."
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
               learners:
                 type: object
                 description: "The processes that train."
@@ -1089,6 +1103,13 @@ spec:
                     - RollingUpdate
                     - OnDelete
                     default: Auto
+                  afterTrainingSeconds:
+                    description: "How long your scripts may keep running once the budget is used, to save, evaluate or upload. A script that takes longer is stopped and reported."
+                    type: integer
+                    format: int64
+                    minimum: 1
+                    maximum: 604800
+                    default: 600
                   pools:
                     type: array
                     description: "Groups of learners that share a pod template, such as on-demand and spot."

@@ -119,18 +119,26 @@ static enum dl_rc read_paths(struct reader *r, const struct dl_field *field, con
                              const char *path)
 {
     struct dl_path_list *place = (struct dl_path_list *)(void *)((char *)r->spec + field->offset);
+    bool is_command = (field->flags & DL_FIELD_COMMAND) != 0;
     if (node->kind != DL_NODE_LIST) {
-        return fail(r, node, path, "a list of file names is expected");
+        return fail(r, node, path,
+                    is_command ? "a list is expected, as in [python3, evaluate.py]"
+                               : "a list of file names is expected");
     }
     DL_AUTO_FREE char **names = calloc(DL_SPEC_PATHS_MAX, sizeof *names); /* Borrowed from the nodes. */
     struct dl_path_list list = {.items = names};
     for (const struct dl_node *item = node->first; names != NULL && item != NULL; item = item->next) {
         if (item->kind != DL_NODE_SCALAR || item->text[0] == 0 || !dl_scalar_is_text(item->text, item->quoted)) {
-            return fail(r, item, path, "every entry must be a file name (a text: put numbers in quotes)");
+            return fail(r, item, path,
+                        is_command ? "every entry must be a non-empty string (put numbers in quotes)"
+                                   : "every entry must be a file name (a text: put numbers in quotes)");
         }
         if (list.count == DL_SPEC_PATHS_MAX || strlen(item->text) >= DL_PATH_BYTES_MAX) {
-            return fail(r, item, path,
-                        "at most 4096 names with at most 1023 characters each; name a folder or a pattern instead");
+            return fail(
+                r, item, path,
+                is_command
+                    ? "the command is too long; put it into a script"
+                    : "at most 4096 names with at most 1023 characters each; name a folder or a pattern instead");
         }
         names[list.count++] = item->text;
     }
@@ -398,6 +406,8 @@ void dl_spec_free(struct dl_spec *spec)
     }
     free(spec->training.data.paths.items);
     free(spec->training.data.validation_paths.items);
+    free(spec->evaluator.command.items);
+    free(spec->evaluator.resources_json);
     free(spec->syncer.template_json);
     free(spec->syncer.expose.annotations_json);
     free(spec);

@@ -29,7 +29,10 @@ static void allowed(const struct dl_field *field, struct dl_buf *out)
         break;
     case DL_FIELD_STRING: dl_buf_puts(out, "string"); break;
     case DL_FIELD_COUNT: dl_buf_printf(out, "count from 1 to %.0f, or \"1%%\" to \"100%%\"", field->max); break;
-    case DL_FIELD_PATHS: dl_buf_printf(out, "list of at most %d file names", DL_SPEC_PATHS_MAX); break;
+    case DL_FIELD_PATHS:
+        dl_buf_printf(out, "list of at most %d %s", DL_SPEC_PATHS_MAX,
+                      (field->flags & DL_FIELD_COMMAND) != 0 ? "strings" : "file names");
+        break;
     case DL_FIELD_RAW: dl_buf_puts(out, "object"); break;
     }
 }
@@ -68,6 +71,9 @@ static const struct section {
      "says which fields to look at first."},
     {"syncer.", "syncer", "The processes that merge."},
     {"bucket.", "bucket", "Object storage for [checkpoints and final weights](checkpoints.md)."},
+    {"evaluator.", "evaluator",
+     "An [evaluator](submit.md#validation-loss) for your own script on Kubernetes. `diloco run` ignores "
+     "these fields, and takes `--evaluator`."},
     {"learners.", "learners", "The number of learners."},
 };
 

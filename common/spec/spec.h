@@ -211,9 +211,12 @@ struct dl_pool_spec {
 
 enum dl_update_strategy { DL_UPDATE_AUTO, DL_UPDATE_ROLLING, DL_UPDATE_ON_DELETE };
 
+#define DL_AFTER_TRAINING_SECONDS 600 /* The default. */
+
 struct dl_learners_spec {
     uint32_t min, max, replicas;
     enum dl_update_strategy update_strategy;
+    uint32_t after_training_seconds;
     uint32_t pool_count; /* At least 1: without pools in the manifest, one named "default". */
     struct dl_pool_spec pools[DL_SPEC_POOLS_MAX];
 };
@@ -233,6 +236,11 @@ struct dl_expose_spec { /* How learners outside the cluster reach the syncers. *
     char host[DL_SPEC_TEXT_MAX], class_name[DL_SPEC_TEXT_MAX], tls_secret_name[DL_SPEC_TEXT_MAX];
     char gateway[DL_SPEC_TEXT_MAX]; /* NAME or NAMESPACE/NAME. */
     char *annotations_json;         /* Owned by the spec; may be NULL. */
+};
+
+struct dl_evaluator_spec {       /* A user's evaluator on a cluster. Both members are owned by the spec. */
+    struct dl_path_list command; /* Empty: there is none. */
+    char *resources_json;        /* May be NULL. */
 };
 
 struct dl_spec {
@@ -263,6 +271,7 @@ struct dl_spec {
         uint32_t keep;
     } bucket;
     struct dl_learners_spec learners;
+    struct dl_evaluator_spec evaluator;
 };
 
 /* Something valid that will probably disappoint; `text` says what, why, and which number would do. */

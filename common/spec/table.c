@@ -307,6 +307,13 @@ const struct dl_field dl_spec_fields[] = {
     U32("bucket.keep", bucket.keep, "5", 1, 1000, DL_FIELD_ADDED,
         "Number of complete checkpoints kept in the bucket. From 5 on, a long run keeps up to 12 to reach back."),
 
+    {"evaluator.command", DL_FIELD_PATHS, AT(evaluator.command), 0, NULL, NULL, 0, DL_SPEC_PATHS_MAX,
+     DL_FIELD_ADDED | DL_FIELD_COMMAND,
+     "A script that reports the merged model's validation loss. It runs in one pod, from the first pool's template."},
+    {"evaluator.resources", DL_FIELD_RAW, AT(evaluator.resources_json), 0, NULL, NULL, 0, 0, DL_FIELD_ADDED,
+     "Requests, limits and claims of that script's container. Omitted: the learner's, with its GPU count lowered to "
+     "one."},
+
     U32("learners.min", learners.min, "1", 0, DL_SPEC_LEARNERS_MAX, 0,
         "The job is reported as degraded when fewer learners are connected."),
     U32("learners.max", learners.max, "16", 1, DL_SPEC_LEARNERS_MAX, 0, "Maximum number of learners."),
@@ -316,6 +323,9 @@ const struct dl_field dl_spec_fields[] = {
          "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a "
          "time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in jobs created with version 0.3.0 "
          "or earlier."),
+    U32("learners.afterTrainingSeconds", learners.after_training_seconds, "600", 1, 604800, DL_FIELD_ADDED,
+        "How long your scripts may keep running once the budget is used, to save, evaluate or upload. A script that "
+        "takes longer is stopped and reported."),
 };
 const size_t dl_spec_field_count = DL_COUNT_OF(dl_spec_fields);
 

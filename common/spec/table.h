@@ -31,6 +31,8 @@ enum dl_field_type {
  * them too). dl_spec_to_json omits the field at its default, because older programs reject unknown fields. */
 #define DL_FIELD_ADDED 256u
 
+#define DL_FIELD_COMMAND 8192u /* A list of strings that are a program and its arguments, not file names. */
+
 /* An integer that may be abbreviated, as in 500M or 1.5T. Every match is an integer from 100 to below 10^18. */
 #define DL_FIELD_SUFFIXED 4096u
 #define DL_SUFFIXED_PATTERN "^([1-9][0-9]{0,5}([.][0-9]{1,3})?|0[.][1-9][0-9]{0,2})[kKMBGT]$"

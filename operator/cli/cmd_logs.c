@@ -115,7 +115,7 @@ static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wan
     uint32_t learner = wanted->is_any ? lowest_learner(pods, count) : wanted->learner;
     for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
         const struct op_pod *pod = &pods[i].pod;
-        if (op_pod_has_log(pod) && pod->id == learner && pod->rank == wanted->rank &&
+        if (pod->kind == OP_LEARNER && op_pod_has_log(pod) && pod->id == learner && pod->rank == wanted->rank &&
             (newest == NULL || pod->incarnation > newest->pod.incarnation)) {
             newest = &pods[i];
         }

@@ -24,6 +24,7 @@
 #include "operator/cli/submit_resume.h"
 #include "operator/controller/controller.h"
 #include "operator/run/preflight.h"
+#include "operator/run/trainer.h"
 #include "operator/submit/manifests.h"
 #include "operator/submit/resume.h"
 
@@ -62,6 +63,7 @@ static const char help[] =
     "  --requirements FILE  install these with pip whenever a pod starts\n"
     "  --data CLAIM         mount this PersistentVolumeClaim read-only at /data\n"
     "  --env-from SECRET    set environment variables from this Secret\n"
+    "  --evaluator COMMAND  report the merged model's validation loss with this script, in one more pod; \"\": none\n"
     "  --dry-run            print the manifests, under the job's own name; only --resume reads the cluster\n"
     "  --no-tty             print plain lines instead of the live view\n"
     "\n" RESUME_HELP "\n" JOIN_HELP "\n" OP_CLUSTER_HELP "\n"
@@ -69,7 +71,7 @@ static const char help[] =
     "Ctrl-C detaches with exit status 5, and the job keeps running.\n";
 
 struct arguments {
-    const char *manifest;
+    const char *manifest, *evaluator;
     struct op_submission submission;
     struct op_cluster_place place;
     struct op_submit_join join;
@@ -134,6 +136,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         {"requirements", .text = &submission->requirements, .is_single = true},
         {"data", .text = &submission->data_claim, .is_single = true},
         {"env-from", .text = &submission->secret, .is_single = true},
+        {"evaluator", .text = &out->evaluator},
         {"gpus", .text = &gpus},
         {"join", .text = &out->join.target, .is_single = true},
         {"join-namespace", .text = &out->join.namespace},
@@ -171,6 +174,9 @@ static int parse(int argc, char **argv, struct arguments *out)
     }
     if (gpus != NULL && !op_cli_count(gpus, GPUS_MAX, &submission->gpus)) {
         return op_cli_usage("submit", "--gpus %s: give a number from 1 to %d", gpus, GPUS_MAX);
+    }
+    if (out->evaluator != NULL && out->join.target != NULL) {
+        return op_cli_usage("submit", "a site's job cannot have an evaluator; give --evaluator to the inviting job");
     }
     out->manifest = parsed.first;
     if (out->resume.job != NULL) {
@@ -304,6 +310,19 @@ static void print_next_steps(const struct op_cluster_place *place, const struct 
     }
 }
 
+/* The API server silently drops fields that an older CRD lacks. */
+static void warn_of_dropped_evaluator(struct op_cluster *cluster, const struct op_submission *given)
+{
+    DL_AUTO_JSON cJSON *job = NULL;
+    struct dl_err ignored;
+    bool is_wanted = given->evaluator != NULL ? given->evaluator[0] != NULL
+                                              : given->spec != NULL && given->spec->evaluator.command.count > 0;
+    if (is_wanted && op_cluster_job(cluster, &job, &ignored) == DL_OK &&
+        dl_json_member(dl_json_member(job, "spec"), "evaluator") == NULL) {
+        fputs("warning: the job has no evaluator, because that needs the operator and CRD of 0.4.0 or later\n", stderr);
+    }
+}
+
 static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct arguments *arguments,
                                       const struct op_submitted *run, int *code, struct dl_err *err)
 {
@@ -312,6 +331,7 @@ static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct a
     printf("%s job %s in namespace %s; its output is saved in %s/logs until Ctrl-C detaches\n",
            is_new ? "created" : "attached to", run->job, op_cluster_namespace(cluster), run->folder);
     fflush(stdout);
+    warn_of_dropped_evaluator(cluster, &arguments->submission);
     enum dl_rc rc = op_follow_job(cluster, run->folder, arguments->is_plain, &end, err);
     bool is_deleted = end == OP_FOLLOW_DELETED;
     if (is_deleted) {
@@ -419,36 +439,49 @@ static enum dl_rc load(const struct arguments *arguments, char **document, struc
     return rc == DL_OK && *document == NULL ? dl_err_set(err, DL_ENOMEM, "no memory for the job") : rc;
 }
 
-int op_cmd_submit(int argc, char **argv)
+static int start(struct arguments *arguments)
 {
-    struct arguments arguments = {0};
-    int code = parse(argc, argv, &arguments);
-    if (code != OP_CLI_RUN) {
-        return code;
-    }
-    if (arguments.resume.job != NULL) {
-        return resume(&arguments);
-    }
-    code = DL_EXIT_OK;
+    int code = DL_EXIT_OK;
     static struct dl_spec_warnings warnings;
     struct dl_err err = {.text = ""};
     struct dl_spec *spec = NULL;
     DL_AUTO_FREE char *document = NULL;
-    struct op_submission *submission = &arguments.submission;
-    enum dl_rc rc = load(&arguments, &document, &spec, &warnings, &err);
+    struct op_submission *submission = &arguments->submission;
+    enum dl_rc rc = load(arguments, &document, &spec, &warnings, &err);
     if (rc == DL_OK) {
         op_cli_print_warnings(&warnings);
         submission->document = document;
         submission->spec = spec;
         submission->name = spec->name;
-        rc = choose_namespace(&arguments, &err);
+        rc = choose_namespace(arguments, &err);
     }
     rc = rc == DL_OK ? op_submit_code_pack(submission, submission->command, &err) : rc;
     if (rc == DL_OK) {
-        rc = arguments.is_dry_run ? dry_run(submission, &err) : submit(&arguments, &code, &err);
+        rc = arguments->is_dry_run ? dry_run(submission, &err) : submit(arguments, &code, &err);
     }
     free(submission->code.data);
-    op_submit_join_release(&arguments.join);
+    op_submit_join_release(&arguments->join);
     dl_spec_free(spec);
     return rc == DL_OK ? code : op_cli_fail("submit", &err);
+}
+
+int op_cmd_submit(int argc, char **argv)
+{
+    static char *const no_words[] = {NULL};
+    struct arguments arguments = {0};
+    struct op_trainer scripts = {0};
+    struct dl_err err;
+    int code = parse(argc, argv, &arguments);
+    if (code != OP_CLI_RUN) {
+        return code;
+    }
+    if (arguments.evaluator != NULL) {
+        if (arguments.evaluator[0] != 0 && op_trainer_split(arguments.evaluator, &scripts.evaluator, &err) != DL_OK) {
+            return op_cli_fail("submit", &err);
+        }
+        arguments.submission.evaluator = scripts.evaluator != NULL ? scripts.evaluator : no_words;
+    }
+    code = arguments.resume.job != NULL ? resume(&arguments) : start(&arguments);
+    op_trainer_release(&scripts);
+    return code;
 }

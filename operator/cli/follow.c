@@ -206,7 +206,10 @@ static void show_crash(struct follow *follow, const struct op_cluster_pod *pod)
     struct dl_buf text;
     struct dl_err err;
     dl_buf_init(&text, TRACEBACK_BYTES_MAX);
-    dl_buf_printf(&text, "learner %u exited with code %d%s. The last output of pod %s:\n", pod->pod.id, pod->pod.code,
+    char learner[32];
+    snprintf(learner, sizeof learner, "learner %u", pod->pod.id);
+    dl_buf_printf(&text, "%s exited with code %d%s. The last output of pod %s:\n",
+                  pod->pod.is_evaluator_script ? "the evaluator" : learner, pod->pod.code,
                   pod->pod.is_out_of_memory ? " (out of memory)" : "", pod->name);
     size_t heading = text.size;
     const struct op_log_query query = {
@@ -237,7 +240,7 @@ static void follow_pods(struct follow *follow)
     }
     for (uint32_t i = 0; i < count; i++) {
         const struct op_pod *pod = &pods[i].pod;
-        if (pod->kind == OP_LEARNER && pod->has_ended && !pod->has_failed_init &&
+        if ((pod->kind == OP_LEARNER || pod->is_evaluator_script) && pod->has_ended && !pod->has_failed_init &&
             (pod->is_out_of_memory || op_end_is_crash(OP_END_EXIT, pod->code))) {
             show_crash(follow, &pods[i]);
         }

@@ -38,5 +38,6 @@ struct op_log_query op_pod_log_resume(struct op_pod_log *log, const char *pod)
 
 bool op_pod_has_log(const struct op_pod *pod)
 {
-    return pod->kind == OP_LEARNER && (pod->is_up || (pod->has_ended && !pod->has_failed_init));
+    return (pod->kind == OP_LEARNER || pod->is_evaluator_script) &&
+           (pod->is_up || (pod->has_ended && !pod->has_failed_init));
 }

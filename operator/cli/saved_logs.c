@@ -86,7 +86,7 @@ static void log_path(const struct op_saved_logs *logs, const struct op_pod *pod,
 {
     char name[32];
     snprintf(name, sizeof name, "%s-%u", op_kind_name(OP_LEARNER), pod->id);
-    op_rundir_log(&logs->dir, name, pod->rank, out);
+    op_rundir_log(&logs->dir, pod->is_evaluator_script ? op_kind_name(OP_EVALUATOR) : name, pod->rank, out);
 }
 
 /* A job that never starts a learner leaves its run folder empty. */

@@ -59,6 +59,7 @@ enum dl_rc op_submit_code_pack(struct op_submission *submission, char *const *co
     struct op_listing listing;
     enum dl_rc rc = op_listing_make(stderr, &listing, err);
     rc = rc == DL_OK ? check_command(&listing, command, err) : rc;
+    rc = rc == DL_OK && submission->evaluator != NULL ? check_command(&listing, submission->evaluator, err) : rc;
     rc =
         rc == DL_OK && submission->requirements != NULL ? require_shipped(&listing, submission->requirements, err) : rc;
     rc = rc == DL_OK ? op_archive_make(&listing, &submission->code, err) : rc;

@@ -74,6 +74,8 @@ void op_ends_observe(const struct turn *t, const struct op_held_pod *held, const
     bool is_failure = (instance->state == OP_ENDED && is_fault) || pod->restarts > held->restarts_told;
     if (pod->kind == OP_LEARNER && is_failure && held->deleted_ns == 0 && !is_echo(t, pod)) {
         explain(t, held, t->job->ends->last_failure);
+    } else if (pod->kind == OP_EVALUATOR && is_failure && held->deleted_ns == 0) {
+        explain(t, held, t->job->ends->evaluator_failure);
     }
 }
 
@@ -171,7 +173,8 @@ void op_ends_note_last_words(const struct turn *t)
             op_cache_write_end(t->bucket->pods[i], job->ends->last_words, sizeof job->ends->last_words);
             return;
         }
-        if (is_failure && (is_final || !job->ends->is_last_word_final) && !is_echo(t, pod)) {
+        if (is_failure && !pod->is_evaluator_script && (is_final || !job->ends->is_last_word_final) &&
+            !is_echo(t, pod)) {
             op_cache_write_end(t->bucket->pods[i], job->ends->last_words, sizeof job->ends->last_words);
             job->ends->is_last_word_final = is_final;
         }
@@ -191,6 +194,9 @@ void op_ends_save(const struct op_job *job, struct dl_json_out *out)
         dl_json_put_text(out, "lastError", job->ends->last_words);
         dl_json_put_bool(out, "lastErrorIsFinal", job->ends->is_last_word_final);
     }
+    if (job->ends->evaluator_failure[0] != 0) {
+        dl_json_put_text(out, "evaluatorFailure", job->ends->evaluator_failure);
+    }
     if (job->ends->last_failure[0] != 0) {
         dl_json_put_text(out, "lastFailure", job->ends->last_failure);
     }
@@ -201,4 +207,6 @@ void op_ends_restore(struct op_job *job, const cJSON *saved)
     snprintf(job->ends->last_words, sizeof job->ends->last_words, "%s", dl_json_text(saved, "lastError", ""));
     job->ends->is_last_word_final = dl_json_bool(saved, "lastErrorIsFinal", false);
     snprintf(job->ends->last_failure, sizeof job->ends->last_failure, "%s", dl_json_text(saved, "lastFailure", ""));
+    snprintf(job->ends->evaluator_failure, sizeof job->ends->evaluator_failure, "%s",
+             dl_json_text(saved, "evaluatorFailure", ""));
 }

@@ -12,6 +12,7 @@ struct op_job_ends {
     bool is_last_word_final;
     char last_failure[OP_CONDITION_MESSAGE_MAX]; /* The last end of a learner that was its own fault or its node's. */
     char last_end[OP_CONDITION_MESSAGE_MAX];     /* The last one that the operator did not plan, with its time. */
+    char evaluator_failure[OP_CONDITION_MESSAGE_MAX];
     uint64_t restarts;
 };
 

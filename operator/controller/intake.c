@@ -95,7 +95,7 @@ static uint64_t crash_digest(const struct dl_spec *spec, uint64_t syncer_templat
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
         digest += op_pod_revision(spec, OP_LEARNER, i); /* The order of the pools does not matter. */
     }
-    return digest;
+    return digest + (spec->evaluator.command.count > 0 ? op_pod_revision(spec, OP_EVALUATOR, 0) : 0);
 }
 
 static void take_spec(const struct op_controller *c, struct op_job *job, const struct dl_spec *spec, bool omits_volume)
@@ -118,9 +118,9 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     }
     job->update_strategy = spec->learners.update_strategy;
     job->evaluator_revision = op_pod_revision(spec, OP_EVALUATOR, 0);
-    job->has_evaluator = op_spec_has_evaluator(spec);
-    job->built_in_parameters = job->has_evaluator ? dl_model_parameters(&spec->training.model) : 0;
-    job->wanted.evaluator = job->has_evaluator;
+    job->is_built_in = op_spec_is_built_in(spec);
+    job->built_in_parameters = job->is_built_in ? dl_model_parameters(&spec->training.model) : 0;
+    job->wanted.evaluator = job->is_built_in || spec->evaluator.command.count > 0;
     job->wanted.evaluator_is_optional = true; /* The weights come from the syncers' volumes. */
     job->has_gangs = op_spec_has_gangs(spec);
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
@@ -131,7 +131,7 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     if (c->options.limits.expect_ns != 0) {
         job->wanted.limits = c->options.limits;
     }
-    job->wanted.limits.linger_ns = job->has_evaluator ? 0 : OP_TRAINER_LINGER_NS;
+    job->wanted.limits.linger_ns = job->is_built_in ? 0 : spec->learners.after_training_seconds * OP_SECOND;
     job->wanted.limits.retry_ns = OP_CLUSTER_RETRY_NS;
     job->expose_type = spec->syncer.expose.type;
     op_expose_on_spec(job);

@@ -24,7 +24,7 @@ struct op_job {
     size_t manifest_size;
     uint64_t manifest_hash;
     int64_t generation;
-    bool has_evaluator, has_gangs, has_bucket;
+    bool is_built_in, has_gangs, has_bucket;
     uint32_t replicas, learners_min;
     struct {
         enum dl_gang_scheduler scheduler;

@@ -182,7 +182,7 @@ static bool wants_owned(const struct turn *t, enum op_owned owned)
     }
     if (owned == OP_OWNED_OUTPUT) {
         /* This claim outlives the job. With a class that cannot bind, it would block the corrected job too. */
-        return (t->job->has_evaluator && t->job->progress->has_volumes) || t->is_exporting;
+        return (t->job->is_built_in && t->job->progress->has_volumes) || t->is_exporting;
     }
     return owned != OP_OWNED_PEERS || t->job->has_gangs;
 }

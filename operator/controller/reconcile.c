@@ -201,7 +201,7 @@ static bool plan(struct turn *t)
     t->wanted.needs_quota = lacks_syncers && job->admission->needs_quota;
     t->wanted.rolls = op_life_rolls(job);
     t->wanted.is_quota_full = strcmp(job->pod_problem.reason, "QuotaExceeded") == 0;
-    t->wanted.holds_evaluator = job->owned->done[OP_OWNED_OUTPUT] == 0; /* It mounts that claim. */
+    t->wanted.holds_evaluator = job->is_built_in && job->owned->done[OP_OWNED_OUTPUT] == 0; /* It mounts that claim. */
     if (job->guest != NULL) {
         int64_t held_until_ns = op_guest_limit_hold(job->guest, job->learner_patience_ns, t->now_ns);
         if (held_until_ns != 0) {

@@ -182,6 +182,9 @@ static void tell_changes(struct turn *t, enum op_job_phase phase)
     if (!job->life->has_phase || job->life->phase != phase) {
         bool is_bad = phase == OP_JOB_FAILED;
         op_job_event(t->c, job, is_bad, op_job_phase_name(phase), "Reconcile", "%s", t->plan.message);
+        if (phase == OP_JOB_SUCCEEDED && t->plan.unfinished[0] != 0) {
+            op_job_event(t->c, job, true, "ScriptUnfinished", "Reconcile", "%s", t->plan.unfinished);
+        }
     }
     if (t->problem.reason[0] != 0 && strcmp(job->status->problem, t->problem.reason) != 0) {
         op_job_event(t->c, job, true, t->problem.reason, "Reconcile", "%s", t->problem.message);
@@ -317,6 +320,10 @@ static void describe_end(struct turn *t)
         size_t used = strlen(text);
         snprintf(text + used, size - used, "; %s", note);
     }
+    if (t->plan.phase == OP_JOB_SUCCEEDED && t->plan.unfinished[0] != 0) {
+        size_t used = strlen(text);
+        snprintf(text + used, size - used, "; %s", t->plan.unfinished);
+    }
     if (t->plan.phase == OP_JOB_FAILED && t->plan.reason != OP_REASON_DEADLINE_EXCEEDED &&
         t->job->ends->last_words[0] != 0) {
         size_t used = strlen(text);
@@ -364,6 +371,7 @@ void op_status_say(struct turn *t)
         .restarts = job->ends->restarts,
         .last_end = job->ends->last_end,
         .last_failure = job->ends->last_failure,
+        .evaluator_failure = job->ends->evaluator_failure[0] != 0 ? job->ends->evaluator_failure : NULL,
         .learners_min = job->learners_min,
         .active = (t->bucket != NULL ? t->bucket->count - kept : 0) + (t->spares != NULL ? t->spares->count : 0),
         .generation = job->generation,

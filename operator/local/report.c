@@ -99,6 +99,9 @@ static void write_figures(FILE *out, const struct op_supervisor *s, const struct
     op_format_count((double)status->bytes_out, moved_out, sizeof moved_out);
     fprintf(out, "| | |\n| --- | --- |\n");
     fprintf(out, "| result | %s (%s) |\n", op_job_phase_name(s->plan.phase), op_reason_name(s->plan.reason));
+    if (s->plan.phase == OP_JOB_SUCCEEDED && s->plan.unfinished[0] != 0) {
+        fprintf(out, "| warning | %s |\n", s->plan.unfinished);
+    }
     if (summary->point_count > 0) {
         fprintf(out, "| validation loss (nats a token) | %.4f at first, **%.4f** at last, %u evaluations |\n",
                 first_loss(summary), last_loss(summary), summary->point_count);

@@ -360,6 +360,9 @@ enum dl_rc op_supervise(const struct op_run_options *options, int *exit_code, st
         } else {
             lacks_weights = !op_finish(s);
         }
+        if (s->plan.phase == OP_JOB_SUCCEEDED && s->plan.unfinished[0] != 0) {
+            fprintf(stderr, "warning: %s\n", s->plan.unfinished);
+        }
         *exit_code = op_finish_code(s, lacks_weights);
         undo_failed_resume(run, *exit_code);
     } else {

@@ -259,9 +259,10 @@ void op_watch_lingering(struct op_supervisor *s)
     if (s->now_ns - s->watch->finishing_ns >= LINGERING_NS) {
         s->watch->is_lingering = true;
         op_events_add(&s->events, s->now_ns, "note", "",
-                      "%u learner%s still at work after the job's end, and may be for %d minutes; Ctrl-C ends this",
+                      "%u learner%s still at work after the job's end, and may be for %u s "
+                      "(learners.afterTrainingSeconds); Ctrl-C ends this",
                       s->plan.running, s->plan.running == 1 ? " is" : "s are",
-                      (int)(OP_TRAINER_LINGER_NS / DL_NS_PER_SECOND / 60));
+                      s->spec->learners.after_training_seconds);
     }
 }
 

@@ -257,6 +257,11 @@ static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phas
         return verdict(OP_TRUE, "RepeatedFailures", "learner %u has failed %u times%s%s", plan->failing_id,
                        plan->failures, lead, failure);
     }
+    if (plan->is_evaluator_given_up) {
+        return verdict(OP_TRUE, op_reason_name(OP_REASON_EVALUATOR_FAILED),
+                       "training continues without a validation loss: %s",
+                       facts->evaluator_failure != NULL ? facts->evaluator_failure : "the evaluator was given up");
+    }
     return verdict(OP_FALSE, "AsWanted", "%u/%u learners connected", plan->connected, plan->desired);
 }
 

@@ -76,6 +76,7 @@ struct op_facts {
     const char *shortages[OP_POOL_NONE + 1]; /* Why a pool that falls back gets no nodes; NULL: unknown. */
     uint64_t restarts;
     const char *last_end, *last_failure; /* They describe learners; NULL or empty: there was none. */
+    const char *evaluator_failure;       /* May be NULL. */
     uint32_t learners_min;
     uint32_t active; /* Pods that exist, in any state. */
     int64_t generation;

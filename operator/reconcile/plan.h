@@ -162,8 +162,7 @@ struct op_limits {
     int64_t settle_ns; /* How long room, or the lack of it, has to last before a learner is resized for it. */
 };
 extern const struct op_limits op_limits_default;
-#define OP_TRAINER_LINGER_NS INT64_C(600000000000) /* For limits.linger_ns. */
-#define OP_CLUSTER_RETRY_NS INT64_C(600000000000)  /* For limits.retry_ns. */
+#define OP_CLUSTER_RETRY_NS INT64_C(600000000000) /* For limits.retry_ns. */
 
 struct op_wanted_pool {
     char name[DL_SPEC_NAME_MAX];
@@ -327,6 +326,8 @@ struct op_plan {
     enum op_job_phase phase;
     enum op_reason reason;
     char message[OP_PLAN_TEXT_MAX];
+    char unfinished[OP_PLAN_TEXT_MAX / 2]; /* Names a script whose work after training was cut short, or is empty. */
+    bool is_evaluator_given_up;
     bool is_uploading; /* The syncers stay for their last upload. */
     bool is_resizing;  /* A learner is between two incarnations, and pending spare pods would take its nodes. */
     uint32_t desired, running, connected, starting, terminating, waiting, given_up; /* Numbers of learners. */

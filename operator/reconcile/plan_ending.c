@@ -150,3 +150,21 @@ void op_planner_complete_end(struct op_planner *planner)
         planner->ending.reason = was_killed ? OP_REASON_STOP_REQUESTED : OP_REASON_EVALUATOR_FAILED;
     }
 }
+
+bool op_planner_is_after_training(const struct op_planner *planner)
+{
+    return planner->wanted->limits.linger_ns > 0 &&
+           (planner->ending.is_ending ? planner->ending.outcome == OP_JOB_SUCCEEDED : op_planner_is_last(planner));
+}
+
+void op_planner_note_unfinished(struct op_planner *planner, const struct op_slot *slot, bool is_late)
+{
+    /* An evaluator is replaced until the job ends. A learner that never joined has nothing to save. */
+    bool has_work =
+        slot->kind == OP_EVALUATOR ? planner->ending.is_ending : slot->kind == OP_LEARNER && !slot->life.is_new;
+    if (has_work && op_slot_is(slot, OP_SLOT_WANTED) && op_planner_is_after_training(planner) &&
+        !planner->ending.unfinished.is_any) {
+        planner->ending.unfinished = (struct op_unfinished){
+            .is_any = true, .is_evaluator = slot->kind == OP_EVALUATOR, .is_late = is_late, .id = slot->id};
+    }
+}

@@ -12,4 +12,9 @@ void op_planner_complete_end(struct op_planner *planner);
 /* Whether the token budget is reached: running instances finish, no others are started. */
 bool op_planner_is_last(const struct op_planner *planner);
 
+/* Whether the budget is used, and users' scripts may be saving or evaluating. */
+bool op_planner_is_after_training(const struct op_planner *planner);
+/* Records that the slot's script ends before it is done, if that happens after training. */
+void op_planner_note_unfinished(struct op_planner *planner, const struct op_slot *slot, bool is_late);
+
 #endif

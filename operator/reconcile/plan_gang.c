@@ -10,6 +10,7 @@
 #include "common/mem.h"
 #include "operator/reconcile/plan_backoff.h"
 #include "operator/reconcile/plan_changes.h"
+#include "operator/reconcile/plan_ending.h"
 #include "operator/reconcile/plan_size.h"
 #include "operator/reconcile/plan_slot.h"
 
@@ -209,6 +210,9 @@ static bool is_incomplete(struct op_planner *planner, const struct op_slot *slot
 /* Whether some pods have ended in order and the others had time enough to follow. */
 static bool is_left_behind(struct op_planner *planner, const struct op_instance *gang)
 {
+    if (op_planner_is_after_training(planner)) {
+        return false; /* Often only the first rank saves or uploads. */
+    }
     int64_t until_ns = gang->first_left_ns + planner->wanted->limits.finish_ns;
     if (gang->first_left_ns != 0 && planner->now_ns < until_ns) {
         op_planner_wake(planner, until_ns);

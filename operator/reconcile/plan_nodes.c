@@ -147,6 +147,14 @@ static bool is_retried(struct op_planner *planner, const struct op_slot *slot)
            has_healthy_learner(planner);
 }
 
+/* The count stays, so one more crash gives it up again. */
+static void retry(struct op_planner *planner, struct op_slot *slot)
+{
+    if (op_slot_is(slot, OP_SLOT_GIVEN_UP) && is_retried(planner, slot)) {
+        op_slot_move(slot, OP_SLOT_WANTED, OP_REASON_REPLACEMENT);
+    }
+}
+
 void op_planner_heal(struct op_planner *planner)
 {
     while (planner->suspect_count > 0 &&
@@ -157,9 +165,7 @@ void op_planner_heal(struct op_planner *planner)
         struct op_slot *slot = &planner->learners[i];
         withdraw_if_unschedulable(planner, slot);
         withdraw_on_notice(planner, slot);
-        if (op_slot_is(slot, OP_SLOT_GIVEN_UP) && is_retried(planner, slot)) {
-            /* The count stays, so one more crash gives it up again. */
-            op_slot_move(slot, OP_SLOT_WANTED, OP_REASON_REPLACEMENT);
-        }
+        retry(planner, slot);
     }
+    retry(planner, &planner->evaluator);
 }

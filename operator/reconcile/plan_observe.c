@@ -70,6 +70,9 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, const st
     op_slot_on_end(slot);
     op_backoff_on_stopped(slot, is_failed_start);
     slot->seen.last_code = end == OP_END_EXIT || end == OP_END_SIGNAL ? code : -1;
+    if (end != OP_END_EXIT || code != DL_EXIT_OK) {
+        op_planner_note_unfinished(planner, slot, false);
+    }
     if (is_end_wanted(planner, slot)) {
         return;
     }
@@ -98,7 +101,9 @@ static void count_restarts(struct op_planner *planner, struct op_slot *slot, con
     uint32_t more = instance->restarts - slot->seen.restarts;
     slot->seen.restarts = instance->restarts;
     op_backoff_on_stopped(slot, false);
-    if (planner->ending.is_ending && slot->kind == OP_LEARNER) {
+    op_planner_note_unfinished(planner, slot, false);
+    bool is_script = slot->kind == OP_EVALUATOR && planner->wanted->limits.linger_ns > 0;
+    if (planner->ending.is_ending && (slot->kind == OP_LEARNER || is_script)) {
         finish(slot);
     }
     if (is_end_wanted(planner, slot)) {

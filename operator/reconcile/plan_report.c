@@ -72,10 +72,23 @@ static void describe_learners(const struct op_wanted *wanted, struct op_plan *pl
     }
 }
 
+static void describe_unfinished(const struct op_unfinished *unfinished, struct op_plan *plan)
+{
+    char learner[32];
+    snprintf(learner, sizeof learner, "learner %u", unfinished->id);
+    snprintf(plan->unfinished, sizeof plan->unfinished, "%s %s", unfinished->is_evaluator ? "the evaluator" : learner,
+             unfinished->is_late ? "was stopped in its work after training: raise learners.afterTrainingSeconds"
+                                 : "failed or was interrupted before it finished its work after training");
+}
+
 void op_planner_report(struct op_planner *planner, struct op_plan *plan)
 {
     count_learners(planner, plan);
     op_planner_report_exits(planner, plan);
+    plan->is_evaluator_given_up = op_slot_is(&planner->evaluator, OP_SLOT_GIVEN_UP);
+    if (planner->ending.unfinished.is_any) {
+        describe_unfinished(&planner->ending.unfinished, plan);
+    }
     planner->had_syncers = planner->had_syncers || plan->syncers_ready >= planner->wanted->shards;
     if (planner->ending.is_over || planner->ending.is_ending) {
         plan->phase = planner->ending.is_over ? planner->ending.outcome : OP_JOB_FINISHING;

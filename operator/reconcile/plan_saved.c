@@ -176,6 +176,13 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
         dl_json_object_end(out);
     }
     dl_json_object_end(out);
+    if (planner->ending.unfinished.is_any) {
+        dl_json_object_begin(out, "unfinished");
+        dl_json_put_bool(out, "evaluator", planner->ending.unfinished.is_evaluator);
+        dl_json_put_bool(out, "late", planner->ending.unfinished.is_late);
+        dl_json_put_u64(out, "id", planner->ending.unfinished.id);
+        dl_json_object_end(out);
+    }
     if (planner->ending.is_ending) {
         dl_json_object_begin(out, "ending");
         dl_json_put_text(out, "outcome", op_job_phase_name(planner->ending.outcome));
@@ -257,5 +264,10 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     {
         op_planner_blame_node(planner, node->string, dl_json_u32(node, "crashes", 0), dl_json_ns(node, "lastCrash"));
     }
+    const cJSON *unfinished = dl_json_member(saved, "unfinished");
+    planner->ending.unfinished = (struct op_unfinished){.is_any = unfinished != NULL,
+                                                        .is_evaluator = dl_json_bool(unfinished, "evaluator", false),
+                                                        .is_late = dl_json_bool(unfinished, "late", false),
+                                                        .id = dl_json_u32(unfinished, "id", 0)};
     restore_ending(planner, cJSON_GetObjectItemCaseSensitive(saved, "ending"));
 }

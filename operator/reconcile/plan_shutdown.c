@@ -83,6 +83,25 @@ static bool waits_for_upload(struct op_planner *planner, bool asks)
     return true;
 }
 
+static void stop_worker(struct op_planner *planner, const struct op_slot *slot, bool is_idle, int64_t due_ns)
+{
+    bool is_late = planner->now_ns >= due_ns;
+    if (is_late && !is_idle && slot->seen.current != NULL && slot->seen.current->state == OP_RUNNING) {
+        op_planner_note_unfinished(planner, slot, true);
+    }
+    if (is_late || is_idle) {
+        op_planner_ask_or_kill(planner, slot, planner->ending.reason);
+    }
+}
+
+/* An evaluator script that does not run when the job ends would wait for syncers that are gone. */
+static bool is_evaluator_idle(const struct op_planner *planner)
+{
+    const struct op_slot *slot = &planner->evaluator;
+    return planner->wanted->limits.linger_ns > 0 && slot->seen.current != NULL &&
+           (!op_slot_is(slot, OP_SLOT_WANTED) || slot->seen.current->state != OP_RUNNING);
+}
+
 void op_planner_tear_down(struct op_planner *planner)
 {
     const struct op_limits *limits = &planner->wanted->limits;
@@ -107,13 +126,9 @@ void op_planner_tear_down(struct op_planner *planner)
         const struct op_slot *slot = &planner->learners[i];
         bool has_time = planner->ending.outcome == OP_JOB_SUCCEEDED && planner->now_ns < ask_ns;
         bool is_idle = op_slot_is(slot, OP_SLOT_FINISHED) || (slot->life.is_new && syncers == 0 && !has_time);
-        if (planner->now_ns >= ask_learners_ns || is_idle) {
-            op_planner_ask_or_kill(planner, &planner->learners[i], planner->ending.reason);
-        }
+        stop_worker(planner, slot, is_idle, ask_learners_ns);
     }
-    if (planner->now_ns >= DL_MAX(ask_ns, ask_learners_ns)) {
-        op_planner_ask_or_kill(planner, &planner->evaluator, planner->ending.reason);
-    }
+    stop_worker(planner, &planner->evaluator, is_evaluator_idle(planner), DL_MAX(ask_ns, ask_learners_ns));
     bool is_syncers_turn = (learners == 0 && !evaluator) || planner->now_ns >= ask_ns;
     bool has_result = planner->progress->result >= 0; /* Before that, the last rounds are still to be merged. */
     if (is_syncers_turn && !planner->ending.at_once && !kill && (has_result || planner->now_ns < ask_ns)) {

@@ -128,6 +128,12 @@ struct op_quota {
     bool is_withdrawing;  /* Some instance was still leaving at the previous call. */
 };
 
+struct op_unfinished { /* The first script whose work after training was cut short. */
+    bool is_any, is_evaluator;
+    bool is_late; /* It exceeded limits.linger_ns. Otherwise it failed or lost its machine. */
+    uint32_t id;
+};
+
 struct op_ending {
     bool is_ending, is_over;
     enum op_job_phase outcome;
@@ -137,6 +143,7 @@ struct op_ending {
     bool at_once;               /* There is nothing to wait for: everyone is asked to stop now. */
     int64_t succeeded_since_ns; /* When a shard was first seen to have succeeded; 0: not yet. */
     bool had_remote;            /* Invited learners have joined. They may be cut off now and return later. */
+    struct op_unfinished unfinished;
 };
 
 struct op_upload {

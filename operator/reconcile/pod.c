@@ -290,7 +290,12 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out)
     read_placement(status, out);
     read_gates(dl_json_member(object, "spec"), out);
     bool is_export = strcmp(text_of(dl_json_member(metadata, "labels"), OP_LABEL_COMPONENT), OP_COMPONENT_EXPORT) == 0;
-    const cJSON *container = container_status(status, is_export ? OP_COMPONENT_EXPORT : op_kind_name(out->kind));
+    const char *learner = op_kind_name(OP_LEARNER);
+    out->is_evaluator_script =
+        out->kind == OP_EVALUATOR && strcmp(text_of(container_status(status, learner), "name"), learner) == 0;
+    const cJSON *container = container_status(status, is_export                  ? OP_COMPONENT_EXPORT
+                                                      : out->is_evaluator_script ? learner
+                                                                                 : op_kind_name(out->kind));
     if (container != NULL) {
         read_container(container, out);
     }

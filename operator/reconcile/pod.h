@@ -30,6 +30,7 @@ struct op_pod {
     uint32_t rank, pods;      /* As in struct op_pod_id. */
     bool is_gang;             /* Its learner has several pods, or has shrunk to one. */
     bool is_spare;
+    bool is_evaluator_script;    /* A user's evaluator, whose container is called "learner". */
     bool has_agent, is_released; /* Its agent was told to stop the trainer, and the pod may be used again. */
     /* Its incarnation, or that of the oldest pod that it works with: the syncers refuse a token once they have seen a
      * later one, and any pod may come to talk to them. */

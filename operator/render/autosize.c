@@ -28,7 +28,7 @@ static double gib_of(uint64_t bytes)
 /* What rendering requests by itself. It knows the built-in model. */
 static double initial_memory(const struct dl_spec *spec)
 {
-    uint64_t parameters = op_spec_has_evaluator(spec) ? dl_model_parameters(&spec->training.model) : 0;
+    uint64_t parameters = op_spec_is_built_in(spec) ? dl_model_parameters(&spec->training.model) : 0;
     return (double)op_syncer_default_request_bytes(spec, parameters);
 }
 
@@ -119,7 +119,7 @@ bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosiz
         return true;
     }
     cJSON *container = op_render_container(op_tree_object(template, "spec"), "syncer");
-    if (sizing->is_enabled && !op_spec_has_evaluator(spec)) {
+    if (sizing->is_enabled && !op_spec_is_built_in(spec)) {
         snprintf(number, sizeof number, "%" PRIu64, DL_MAX(sizing->initial_max, sizing->parameters));
         op_render_variable(container, DL_ENV_PARAMETERS_MAX, number, NULL);
     }

@@ -123,7 +123,7 @@ static void make_writer(const struct op_render *render, const struct op_pod *con
     if (render->spec->bucket.url[0] != 0) {
         add_option(container, "--upload", JOB_FILE);
     }
-    if (op_spec_has_evaluator(render->spec)) {
+    if (op_spec_is_built_in(render->spec)) {
         follow_evaluator(render->spec, spec);
     }
 }

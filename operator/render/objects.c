@@ -171,6 +171,7 @@ static enum dl_rc spec_text(const struct dl_spec *spec, bool is_digest, char **o
     copy->suspend = false;
     copy->syncer.port = 0;
     copy->learners.update_strategy = DL_UPDATE_AUTO;
+    copy->evaluator = (struct dl_evaluator_spec){0};
     copy->syncer.expose = (struct dl_expose_spec){0};
     for (uint32_t i = 0; i < copy->learners.pool_count; i++) {
         copy->learners.pools[i].template_json = NULL;
@@ -182,6 +183,7 @@ static enum dl_rc spec_text(const struct dl_spec *spec, bool is_digest, char **o
     } else {
         copy->syncer.failover = DL_FAILOVER_AUTO; /* Older images do not know the field. Syncers get terms instead. */
     }
+    copy->learners.after_training_seconds = DL_AFTER_TRAINING_SECONDS;
     /* The copy shares its other lists with the job's spec; only these two are its own. */
     struct dl_path_list paths = {0}, validation_paths = {0};
     enum dl_rc rc =
@@ -252,7 +254,7 @@ enum dl_rc op_render_check(const struct dl_spec *spec, struct dl_err *err)
         rc = op_render_pod(&render, &pod, i, &text, err);
         free(text);
     }
-    return rc;
+    return rc == DL_OK ? op_render_check_evaluator(spec, err) : rc;
 }
 
 enum dl_rc op_platform_parse(const char *name, enum op_platform *out, struct dl_err *err)

@@ -4,7 +4,7 @@
  * reference to the job. Pods satisfy the Pod Security level "restricted". A pool's PodTemplateSpec is the ground on
  * which its pods are built: what is set there stays, other containers are kept, and the container named "learner"
  * ("syncer" in the syncers' template) gets what is missing. A pool whose container "learner" brings its own `command`
- * or `args` trains by itself: it gets no arguments and no evaluator measures it; all learners get the variables below.
+ * or `args` trains by itself: it gets no arguments and no built-in evaluator; all learners get the variables below.
  *
  *   DILOCO_JOB, DILOCO_NAMESPACE      names
  *   DILOCO_ENDPOINTS                  wss://...,wss://...: one a syncer shard
@@ -40,6 +40,7 @@
 #define OP_GATEWAY_LISTEN "*:7003"
 #define OP_OUTPUT_PATH "/output"
 /* An init container of this name in a pool's template copies the Python package and start.py to OP_PACKAGE_PATH. */
+#define OP_START_SCRIPT OP_PACKAGE_PATH "/start.py" /* Unpacks submitted code, and runs the command after "--". */
 #define OP_PACKAGE_CONTAINER "diloco-package"
 #define OP_PACKAGE_PATH "/opt/diloco"
 
@@ -138,8 +139,8 @@ bool op_expose_needs(enum dl_expose_type type, enum op_owned owned);
 /* Whether learners of some pool have several pods. */
 bool op_spec_has_gangs(const struct dl_spec *spec);
 
-/* Whether the job has its own model and all pools run the built-in trainer, so that an evaluator can measure it. */
-bool op_spec_has_evaluator(const struct dl_spec *spec);
+/* Whether the job has its own model and all pools run the built-in trainer, and with it the built-in evaluator. */
+bool op_spec_is_built_in(const struct dl_spec *spec);
 
 /* A digest of all that syncers read at their start, so that a change restarts them. The number of learners is not part
  * of it, but their maximum is. 0: no memory. */

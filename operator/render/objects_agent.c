@@ -151,11 +151,12 @@ void op_render_agent(const struct op_render *render, const struct op_pod_id *pod
 {
     cJSON *spec = op_tree_object(root, "spec");
     bool has_command = cJSON_GetArraySize(dl_json_member(container, "command")) > 0; /* An entrypoint is unknown. */
-    if (!has_command || (!resizes_in_place(pool) && may_lack_our_images(spec))) {
+    bool resizes = pod->kind == OP_LEARNER && resizes_in_place(pool);
+    if (!has_command || (!resizes && may_lack_our_images(spec))) {
         return;
     }
     add_installer(render, spec, container);
-    if (resizes_in_place(pool)) {
+    if (resizes) {
         follow_orders(render, pod, root, container);
     } else {
         wrap_command(container, (const char *const[]){AGENT_FOLDER "/" AGENT, "supervise"}, 2);

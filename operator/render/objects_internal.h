@@ -108,6 +108,7 @@ void op_render_init_resources(const cJSON *learner, cJSON *init);
 /* Adds the requests and tolerations that a trainer needs for its accelerators, and hides those that it has not asked
  * for. */
 void op_render_trainer_resources(const struct op_render *render, cJSON *spec, cJSON *container);
+void op_render_one_accelerator(cJSON *container); /* Lowers its number of GPUs to one. */
 /* Adds what PyTorch expects of its container. */
 void op_render_trainer(const struct op_render *render, cJSON *spec, cJSON *container);
 /* Moves the container's first `template_count` variables, which came from the template, behind ours. */
@@ -128,5 +129,10 @@ DL_MUST_CHECK enum dl_rc op_render_syncer_template(const struct op_render *rende
 
 /* Mounts the output claim, which all jobs of this name share. */
 void op_render_output(const char *job, cJSON *spec, cJSON *container, bool is_read_only);
+
+/* objects_evaluator.c */
+void op_render_built_in_evaluator(const struct op_render *render, cJSON *spec);
+void op_render_script_evaluator(const struct op_render *render, cJSON *root);
+DL_MUST_CHECK enum dl_rc op_render_check_evaluator(const struct dl_spec *spec, struct dl_err *err);
 
 #endif

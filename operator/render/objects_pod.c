@@ -78,7 +78,7 @@ bool op_template_is_custom(const char *template_json)
     return is;
 }
 
-bool op_spec_has_evaluator(const struct dl_spec *spec)
+bool op_spec_is_built_in(const struct dl_spec *spec)
 {
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
         if (op_template_is_custom(spec->learners.pools[i].template_json)) {
@@ -336,7 +336,7 @@ static void request_syncer_memory(const struct dl_spec *spec, cJSON *container)
         return;
     }
     char amount[32];
-    uint64_t parameters = op_spec_has_evaluator(spec) ? dl_model_parameters(&spec->training.model) : 0;
+    uint64_t parameters = op_spec_is_built_in(spec) ? dl_model_parameters(&spec->training.model) : 0;
     snprintf(amount, sizeof amount, "%" PRIu64 "Mi", op_syncer_default_request_bytes(spec, parameters) >> 20);
     op_tree_text(op_tree_object(op_tree_object(container, "resources"), "requests"), "memory", amount);
 }
@@ -357,7 +357,7 @@ static void run_syncer(const struct op_render *render, cJSON *spec, cJSON *conta
     if (render->spec->syncer.expose.type != DL_EXPOSE_NONE) {
         op_render_variable(container, DL_ENV_GATEWAY_LISTEN, OP_GATEWAY_LISTEN, NULL);
         add_endpoints(render, container, DL_ENV_GATEWAY_SHARDS, render->spec->syncer.shards);
-        if (!op_spec_has_evaluator(render->spec)) {
+        if (!op_spec_is_built_in(render->spec)) {
             op_render_variable(container, DL_ENV_CUSTOM_TRAINER, "1", NULL);
         }
     }
@@ -509,46 +509,6 @@ void op_render_drop_hooks(cJSON *container)
     }
 }
 
-/* Removes extended resources and dynamic resource claims. */
-static void drop_accelerators(cJSON *container)
-{
-    static const char *const amounts[] = {"requests", "limits"};
-    for (size_t i = 0; i < DL_COUNT_OF(amounts); i++) {
-        cJSON *amount = cJSON_GetObjectItemCaseSensitive(dl_json_member(container, "resources"), amounts[i]);
-        for (cJSON *item = amount != NULL ? amount->child : NULL, *next; item != NULL; item = next) {
-            next = item->next;
-            if (item->string != NULL && strchr(item->string, '/') != NULL) { /* Extended resources have a domain. */
-                cJSON_Delete(cJSON_DetachItemViaPointer(amount, item));
-            }
-        }
-    }
-    cJSON_DeleteItemFromObjectCaseSensitive(cJSON_GetObjectItemCaseSensitive(container, "resources"), "claims");
-}
-
-/* The evaluator's pod starts from a learner's template. It keeps the data volumes and drops accelerators,
- * probes and helpers. */
-static void turn_into_evaluator(const struct op_render *render, cJSON *spec)
-{
-    cJSON *container = op_render_container(spec, "learner");
-    op_tree_text(container, "name", "evaluator");
-    cJSON *kept = cJSON_DetachItemViaPointer(op_tree_array(spec, "containers"), container);
-    cJSON_DeleteItemFromObjectCaseSensitive(spec, "containers");
-    if (kept != NULL && !cJSON_AddItemToArray(op_tree_array(spec, "containers"), kept)) {
-        cJSON_Delete(kept);
-        return;
-    }
-    op_render_drop_hooks(container);
-    cJSON_DeleteItemFromObjectCaseSensitive(container, "ports");
-    drop_accelerators(container);
-    cJSON *init;
-    cJSON_ArrayForEach(init, dl_json_member(spec, "initContainers"))
-    {
-        drop_accelerators(init);
-    }
-    cJSON_DeleteItemFromObjectCaseSensitive(spec, "resourceClaims");
-    op_render_output(render->spec->name, spec, container, false);
-}
-
 /* An elastic learner that has shrunk to one pod stays a gang: its command may use the rendezvous variables. */
 static bool is_gang(const struct op_pod_id *pod, const struct dl_pool_spec *pool)
 {
@@ -560,18 +520,21 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
     cJSON *spec = op_tree_object(root, "spec");
     enum op_kind kind = pod->kind;
     const struct dl_pool_spec *from = &render->spec->learners.pools[pool];
-    bool is_own_image = kind == OP_EVALUATOR || !op_template_is_custom(from->template_json);
+    bool is_own_image =
+        kind == OP_EVALUATOR ? render->spec->evaluator.command.count == 0 : !op_template_is_custom(from->template_json);
     char name[OP_CHILD_NAME_MAX];
     op_pod_name(render->spec->name, pod, name);
     complete_pod(render, spec, name, is_own_image);
     op_tree_text(spec, "restartPolicy", "OnFailure"); /* A crashed container is first restarted in its place. */
-    if (kind == OP_EVALUATOR) {
-        turn_into_evaluator(render, spec);
+    if (kind == OP_EVALUATOR && is_own_image) {
+        op_render_built_in_evaluator(render, spec);
         op_render_spot_tolerations(spec, false);
+    } else if (kind == OP_EVALUATOR) {
+        op_render_script_evaluator(render, root);
     } else {
         op_render_learner_placement(render, pod, from, root);
     }
-    cJSON *container = op_render_container(spec, op_kind_name(kind));
+    cJSON *container = op_render_container(spec, op_kind_name(is_own_image ? kind : OP_LEARNER));
     int template_variables = cJSON_GetArraySize(dl_json_member(container, "env"));
     if (!is_own_image) {
         op_render_trainer_resources(render, spec, container);
@@ -657,6 +620,9 @@ enum dl_rc op_render_pod(const struct op_render *render, const struct op_pod_id 
     const struct dl_learners_spec *learners = &render->spec->learners;
     if (pod->kind == OP_SYNCER || pool >= learners->pool_count) {
         return dl_err_set(err, DL_EINVAL, "no pod of kind %s in pool %u", op_kind_name(pod->kind), pool);
+    }
+    if (pod->kind == OP_EVALUATOR && op_render_check_evaluator(render->spec, err) != DL_OK) {
+        return err->rc;
     }
     if (is_gang(pod, &learners->pools[pool]) && !op_template_is_custom(learners->pools[pool].template_json)) {
         return dl_err_set(

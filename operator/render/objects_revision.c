@@ -59,15 +59,21 @@ static uint64_t add_built_in(uint64_t digest, const struct dl_spec *spec)
     return add_text(digest, dl_is_bucket_url(training->initial_weights) ? spec->bucket.secret_name : "");
 }
 
-/* A field counts only where it shapes the pod. */
-static uint64_t add_pool(uint64_t digest, const struct dl_pool_spec *pool)
+static uint64_t add_scheduling(uint64_t digest, const struct dl_pool_spec *pool)
 {
     enum dl_gang_scheduler scheduler = pool->gang.scheduler;
-    digest = add_text(digest, pool->site);
     digest = add_number(digest, pool->scavenge.enabled);
     if (scheduler == DL_GANG_VOLCANO || (scheduler == DL_GANG_KUEUE && pool->gang.queue[0] != 0)) {
         digest = add_text(add_number(digest, scheduler), pool->gang.queue);
     }
+    return digest;
+}
+
+/* A field counts only where it shapes the pod. */
+static uint64_t add_pool(uint64_t digest, const struct dl_pool_spec *pool)
+{
+    enum dl_gang_scheduler scheduler = pool->gang.scheduler;
+    digest = add_scheduling(add_text(digest, pool->site), pool);
     if (pool->pods_per_learner > 1) {
         digest = add_number(add_number(digest, pool->pods_per_learner), scheduler);
         digest = add_number(digest, scheduler == DL_GANG_NONE && pool->min_pods != 0 &&
@@ -83,6 +89,11 @@ uint64_t op_pod_revision(const struct dl_spec *spec, enum op_kind kind, uint32_t
     uint64_t digest = add_text(add_text(0, from->name), from->template_json != NULL ? from->template_json : "");
     digest = add_number(digest, spec->training.data.revision);
     digest = op_template_is_custom(from->template_json) ? digest : add_built_in(digest, spec);
+    if (kind == OP_EVALUATOR && spec->evaluator.command.count > 0) {
+        const char *resources = spec->evaluator.resources_json;
+        digest = add_text(add_paths(digest, &spec->evaluator.command), resources != NULL ? resources : "");
+        return add_scheduling(digest, from);
+    }
     if (kind == OP_EVALUATOR) {
         return add_number(add_number(digest, spec->training.evaluation_seconds),
                           spec->training.data.validation_sequences);

@@ -28,6 +28,17 @@ static double count_accelerators(const cJSON *container)
     return count;
 }
 
+void op_render_one_accelerator(cJSON *container)
+{
+    for (size_t i = 0; i < DL_COUNT_OF(accelerators); i++) {
+        if (op_container_request(container, accelerators[i]) > 1) {
+            cJSON *resources = op_tree_object(container, "resources");
+            cJSON_DeleteItemFromObjectCaseSensitive(op_tree_object(resources, "requests"), accelerators[i]);
+            op_tree_number(op_tree_object(resources, "limits"), accelerators[i], 1);
+        }
+    }
+}
+
 /* Nodes with devices are usually tainted with the resource's name, and the admission plugin that tolerates this is
  * optional. Returns whether the container has any such resource. */
 static bool tolerate_devices(cJSON *spec, const cJSON *container)

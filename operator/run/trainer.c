@@ -120,7 +120,7 @@ static enum dl_rc find_program(char **words, struct dl_err *err)
 
 /* --- making --- */
 
-static enum dl_rc split(const char *text, char ***out, struct dl_err *err)
+enum dl_rc op_trainer_split(const char *text, char ***out, struct dl_err *err)
 {
     wordexp_t words = {0};
     int code = wordexp(text, &words, WRDE_NOCMD);
@@ -150,7 +150,7 @@ enum dl_rc op_trainer_make(char *const *learner, const char *evaluator, struct o
     }
     enum dl_rc rc = copy_words(learner, count, &made.learner, err);
     rc = rc == DL_OK ? find_program(made.learner, err) : rc;
-    rc = rc == DL_OK && evaluator != NULL ? split(evaluator, &made.evaluator, err) : rc;
+    rc = rc == DL_OK && evaluator != NULL ? op_trainer_split(evaluator, &made.evaluator, err) : rc;
     if (rc == DL_OK && made.evaluator != NULL && (rc = find_program(made.evaluator, err)) != DL_OK) {
         dl_err_wrap(err, "--evaluator");
     }

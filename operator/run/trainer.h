@@ -32,6 +32,9 @@ DL_MUST_CHECK enum dl_rc op_trainer_make(char *const *learner, const char *evalu
                                          struct dl_err *err);
 void op_trainer_release(struct op_trainer *trainer);
 
+/* Splits the value of --evaluator, for the member of that name. */
+DL_MUST_CHECK enum dl_rc op_trainer_split(const char *text, char ***out, struct dl_err *err);
+
 /* Parses the value of --nproc: N, MIN:MAX or MIN:MAX:STEP. DL_EINVAL: the text says what is allowed. */
 DL_MUST_CHECK enum dl_rc op_trainer_parse_ranks(const char *text, struct op_sizes *out, struct dl_err *err);
 

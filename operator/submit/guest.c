@@ -32,6 +32,7 @@ enum dl_rc op_guest_job_document(const struct op_guest_job *job, char **out, str
     if (cJSON_IsObject(root)) { /* The job's parser explains anything else. */
         cJSON *spec = op_tree_object(root, "spec"), *syncer = cJSON_GetObjectItemCaseSensitive(spec, "syncer");
         cJSON_DeleteItemFromObjectCaseSensitive(spec, "bucket");
+        cJSON_DeleteItemFromObjectCaseSensitive(spec, "evaluator");
         cJSON_DeleteItemFromObjectCaseSensitive(syncer, "shards");
         cJSON_DeleteItemFromObjectCaseSensitive(syncer, "expose");
         op_tree_text(spec, "invitation", job->site); /* The submission replaces it with its own Secret's name. */

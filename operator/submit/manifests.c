@@ -138,7 +138,7 @@ static bool append_word(cJSON *words, const char *word)
 
 static bool set_command(const struct op_submission *submission, cJSON *container)
 {
-    static const char start[] = OP_PACKAGE_PATH "/start.py";
+    static const char start[] = OP_START_SCRIPT;
     op_tree_set(container, "command",
                 cJSON_CreateStringArray((const char *const[]){"python3", start, "--code", CODE_PATH}, 4));
     cJSON_DeleteItemFromObjectCaseSensitive(container, "args");
@@ -151,6 +151,18 @@ static bool set_command(const struct op_submission *submission, cJSON *container
     }
     op_tree_text(container, "workingDir", WORK_PATH);
     return is_set;
+}
+
+static enum dl_rc set_evaluator(char *const *command, cJSON *job, struct dl_err *err)
+{
+    cJSON *evaluator = op_tree_object(op_tree_object(job, "spec"), "evaluator");
+    cJSON_DeleteItemFromObjectCaseSensitive(evaluator, "command");
+    for (char *const *word = command; *word != NULL; word++) {
+        if (!append_word(op_tree_array(evaluator, "command"), *word)) {
+            return dl_err_set(err, DL_ENOMEM, "no memory for the evaluator's command");
+        }
+    }
+    return DL_OK;
 }
 
 /* The pod's own volumes are replaced, since the manifest may be the output of an earlier --dry-run. */
@@ -338,6 +350,7 @@ enum dl_rc op_manifests_job(const struct op_submission *submission, cJSON **out,
                  ? complete_pool(submission, pool, err)
                  : rc;
     }
+    rc = rc == DL_OK && submission->evaluator != NULL ? set_evaluator(submission->evaluator, job, err) : rc;
     rc = rc == DL_OK ? validate(job, submission->is_stored, err) : rc;
     if (rc != DL_OK) {
         cJSON_Delete(job);

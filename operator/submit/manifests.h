@@ -24,6 +24,7 @@ struct op_submission {
     const char *name;
     const char *namespace;  /* NULL: the objects name none. */
     char *const *command;   /* Ends with NULL. NULL: the pools keep their commands. */
+    char *const *evaluator; /* The same for spec.evaluator.command. An empty list removes it. */
     const char *bucket_url; /* Replaces spec.bucket.url unless it is NULL. */
     const char *invitation; /* The file of an invitation, for a job that joins another; or NULL. */
     struct op_archive code;

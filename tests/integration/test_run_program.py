@@ -178,6 +178,17 @@ def test_programs_may_save_after_the_job(build):
         check(run.report()["phase"] == "Succeeded", "the run did not succeed")
         check(all((run.dir / f"saved-{learner}").exists() for learner in (0, 1)), "a learner was ended before it had saved")
         check("still at work after the job's end" in run.text(), "no word about what is waited for")
+        check("work after training" not in run.text(), "a program that finished is reported")
+
+
+def test_program_that_exceeds_the_limit_after_training_is_reported(build):
+    job = own_job(**BRIEF)
+    job["spec"]["learners"]["afterTrainingSeconds"] = 1
+    job["spec"]["sync"]["finishSeconds"] = 5
+    with Run(build, job, ["--", *PROGRAM, PACE, "after=500"]) as run:
+        run.exit(120)
+        for text in (run.text(), (run.dir / "report.md").read_text()):
+            check("was stopped in its work after training: raise learners.afterTrainingSeconds" in text, text)
 
 
 def test_learner_with_other_tensors_is_named(build):
@@ -230,4 +241,4 @@ if __name__ == "__main__":
           test_program_that_never_joins_ends_the_run, test_kill_scale_stop_and_resume,
           test_processes_of_a_learner_live_and_end_together, test_a_learner_shrinks_and_grows, test_what_a_program_has_started_ends_with_it,
           test_evaluator_of_ones_own_reports_the_loss, test_programs_may_save_after_the_job, test_learner_with_other_tensors_is_named,
-          test_what_is_wrong_is_said_before_anything_starts])
+          test_program_that_exceeds_the_limit_after_training_is_reported, test_what_is_wrong_is_said_before_anything_starts])

@@ -118,6 +118,19 @@ def test_each_option_changes_alone_and_is_remembered(build):
                 check(pools(server) == fresh, f"{option}, {arguments}: {pools(server)}")
 
 
+def test_the_evaluator_is_remembered_until_it_is_removed(build):
+    with submitted(build, POOLS, {"--evaluator": "python3 train.py '$(A) b' 3"}) as (me, server):
+        before = copy.deepcopy(pools(server))
+        resume(me, "../job.yaml", "--budget", "1B")
+        spec = server.job["spec"]
+        check(spec["evaluator"] == {"command": ["python3", "train.py", "$$(A) b", "3"]}, spec)
+        for command, text in {"python3 absent.py": "does not exist", "a | b": "give one program"}.items():
+            done = me.call("submit", "--resume", "mine-1", "--evaluator", command)
+            check(done.returncode == 2 and text in done.stderr, done)
+        resume(me, "--evaluator", "")
+        check(not spec["evaluator"] and pools(server) == before, spec)
+
+
 def test_a_manifest_removes_only_what_it_had_set(build):
     with submitted(build, POOLS + "  activeDeadlineSeconds: 60\n") as (me, server):
         spec, (before,) = server.job["spec"], pools(server)

@@ -69,6 +69,9 @@ static inline cJSON *draw_value(const struct dl_field *field)
         return cJSON_CreateString(field->names[draw(names)]);
     case DL_FIELD_RAW: break;
     }
+    if (strcmp(field->path, "evaluator.resources") == 0) {
+        return json_of("{'limits':{'cpu':%d}}", 1 + draw(4));
+    }
     return strcmp(field->path, "template") == 0      ? draw_template(draw(4) > 0)
            : strstr(field->path, "template") != NULL ? json_of("{'metadata':{'labels':{'%s':'x'}}}", POOL_NAME)
                                                      : json_of("{'%s':'x'}", POOL_NAME);
@@ -122,6 +125,9 @@ static inline cJSON *draw_spec(void)
         bool is_custom = draw(4) > 0;
         for (int pools = 1 + draw(3); pools > 0; pools--) {
             cJSON_AddItemToArray(at(spec, "learners", "pools"), draw_pool(is_custom));
+        }
+        if (is_custom && draw(2) == 0) {
+            op_tree_set(spec, "evaluator", json_of("{'command':['evaluate']}"));
         }
         if (is_usable(spec)) {
             return spec;

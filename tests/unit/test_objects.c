@@ -282,7 +282,7 @@ static void test_own_trainer(void)
 {
     struct dl_spec *spec = parse("  learners:\n    pools:\n    - name: gpu\n      replicas: 1\n      template: {spec: "
                                  "{containers: [{name: learner, image: \"mine:1\", command: [python3, t.py]}]}}\n");
-    CU_ASSERT_FALSE(op_spec_has_evaluator(spec));
+    CU_ASSERT_FALSE(op_spec_is_built_in(spec));
     cJSON *tree = pod_of(spec, OP_LEARNER, 0);
     const cJSON *own = at(tree, "spec.containers.0");
     CU_ASSERT(is_text(own, "image", "mine:1"));
@@ -293,7 +293,7 @@ static void test_own_trainer(void)
     cJSON_Delete(tree);
     dl_spec_free(spec);
     spec = parse(with_template);
-    CU_ASSERT(op_spec_has_evaluator(spec));
+    CU_ASSERT(op_spec_is_built_in(spec));
     dl_spec_free(spec);
 }
 

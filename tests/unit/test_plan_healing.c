@@ -104,7 +104,7 @@ static void test_ended_job_is_not_started_again(void)
 {
     struct world w;
     world_init(&w, 1, 2, 4);
-    w.wanted.limits.linger_ns = OP_TRAINER_LINGER_NS;
+    w.wanted.limits.linger_ns = DL_AFTER_TRAINING_SECONDS * S;
     world_step(&w);
     w.progress.result = DL_STOP_SUCCEEDED;
     world_step(&w);

@@ -193,7 +193,7 @@ static void test_bounds_on_waits_are_few(void)
         count += tail != NULL && strcmp(path, periods[0]) != 0 && strcmp(path, periods[1]) != 0;
         CU_ASSERT(tail == NULL || dl_spec_fields[i].preset != NULL);
     }
-    CU_ASSERT(count > 0 && count <= 7);
+    CU_ASSERT(count == 8);
 }
 
 static void test_committed_reference_is_what_the_table_says(void)

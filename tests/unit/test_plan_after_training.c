@@ -1,0 +1,109 @@
+/* Ends users' scripts in every way after training, and checks that the plan names those that did not finish. */
+#include "common/mem.h"
+#include "tests/unit/plan_rig.h"
+
+#define LIMIT (7200 * S)
+
+static const struct script {
+    enum op_kind kind;
+    uint32_t id;
+    const char *name;
+} scripts[] = {{OP_LEARNER, 0, "learner 0"}, {OP_LEARNER, 1, "learner 1"}, {OP_EVALUATOR, 0, "the evaluator"}};
+
+/* Ends the job, and everything in it except one script. */
+static struct op_instance *leave_only(struct world *w, const struct script *script)
+{
+    world_init(w, 1, 2, 4);
+    w->wanted.limits.linger_ns = LIMIT;
+    w->wanted.evaluator_is_optional = true;
+    world_step(w);
+    world_step(w);
+    w->progress.result = 0;
+    world_step(w);
+    world_end(w, OP_SYNCER, 0, OP_END_EXIT, 0);
+    for (const struct script *other = scripts; other < scripts + DL_COUNT_OF(scripts); other++) {
+        if (other != script) {
+            world_end(w, other->kind, other->id, OP_END_EXIT, 0);
+        }
+    }
+    world_step(w);
+    return world_get(w, script->kind, script->id);
+}
+
+/* The report must survive a restart of the operator. `text` NULL: there is none. */
+static void expect_end(struct world *w, const struct script *script, enum op_end end, int code, const char *text)
+{
+    world_end(w, script->kind, script->id, end, code);
+    world_step(w);
+    DL_AUTO_FREE char *saved = planner_save(w->planner, &w->wanted);
+    planner_restart(&w->planner, &w->wanted, saved);
+    world_step(w);
+    const char *said = w->plan.unfinished;
+    CU_ASSERT_EQUAL(w->plan.phase, OP_JOB_SUCCEEDED);
+    CU_ASSERT(text == NULL ? said[0] == 0 : strstr(said, script->name) != NULL && strstr(said, text) != NULL);
+    world_release(w);
+}
+
+static void test_every_end(void)
+{
+    struct world w;
+    for (const struct script *script = scripts; script < scripts + DL_COUNT_OF(scripts); script++) {
+        leave_only(&w, script);
+        expect_end(&w, script, OP_END_EXIT, 0, NULL);
+        for (enum op_end end = OP_END_EXIT; end <= OP_END_DELETED; end++) {
+            leave_only(&w, script);
+            expect_end(&w, script, end, 1, "failed or was interrupted");
+        }
+        leave_only(&w, script)->restarts = 1;
+        world_step(&w);
+        CU_ASSERT_EQUAL(w.stops, 1);
+        expect_end(&w, script, OP_END_EXIT, 0, "failed or was interrupted");
+    }
+}
+
+static void expect_limit(struct world *w, const struct script *script)
+{
+    w->now += LIMIT - S;
+    world_step(w);
+    CU_ASSERT(w->stops == 0 && w->plan.phase == OP_JOB_FINISHING && w->plan.unfinished[0] == 0);
+    w->now += 2 * S;
+    world_step(w);
+    CU_ASSERT_EQUAL(w->stops, 1);
+    expect_end(w, script, OP_END_EXIT, 0, "afterTrainingSeconds");
+}
+
+static void test_limit(void)
+{
+    struct world w;
+    for (const struct script *script = scripts; script < scripts + DL_COUNT_OF(scripts); script++) {
+        leave_only(&w, script);
+        expect_limit(&w, script);
+    }
+}
+
+static void test_first_rank_works_alone(void)
+{
+    struct world w;
+    struct op_instance *learner = leave_only(&w, &scripts[0]), pods[2];
+    learner->pods = 2;
+    pods[0] = pods[1] = *learner;
+    pods[1].state = OP_ENDED;
+    pods[1].since_ns = w.now;
+    CU_ASSERT_EQUAL(op_instances_join(pods, 2, w.now), 1);
+    *learner = pods[0];
+    expect_limit(&w, &scripts[0]);
+}
+
+static void test_pending_evaluator(void)
+{
+    struct world w;
+    leave_only(&w, &scripts[2])->state = OP_PENDING;
+    world_step(&w);
+    CU_ASSERT_EQUAL(w.stops, 1);
+    expect_end(&w, &scripts[2], OP_END_DELETED, 0, "interrupted");
+}
+
+UNIT_MAIN("plan_after_training", {"every end but a clean exit is reported", test_every_end},
+          {"a script is stopped at the limit, and reported", test_limit},
+          {"the first rank may work after the other pods have ended", test_first_rank_works_alone},
+          {"an evaluator without a node does not delay the end", test_pending_evaluator})
