@@ -1,37 +1,39 @@
-# Three steady learners and up to 13 more on Azure Spot node pools. Notice: about 30 s, and often the node is gone without a drain; the
-# learner's connection tells sooner than the node's status.
+# Trains your PyTorch script on AKS, with one on-demand learner and four to twelve on spot GPUs. Not tested on a cloud.
+# Set the budget and the bucket, which must exist. Then, in the script's folder:
+#
+#     kubectl create secret generic bucket-keys --from-literal=RCLONE_AZUREBLOB_ACCOUNT=... --from-literal=RCLONE_AZUREBLOB_KEY=...
+#     diloco submit aks-spot.yaml --data CLAIM -- torchrun train.py
+#
+# `diloco submit` sets the image, the code and the command of both pools, and --gpus changes the GPUs per learner. To use
+# `kubectl apply` instead, add your own image and volumes, as in pytorch.yaml.
+#
+# Azure gives about 30 s of notice, and the node often disappears without a drain. AKS taints every Spot node, which keeps the pool
+# `steady` off them. Azure's guide to GPU node pools adds the taint sku=gpu, so both pools tolerate it.
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob
 metadata: {name: aks-spot}
 spec:
-  training:
-    tokenBudget: 2000000000
-    model: {vocabSize: 50304, width: 512, layers: 8, heads: 8, sequenceLength: 512}
-    data: {paths: [/data/tokens.bin], format: uint16}
-  sync:
-    quorum: 2
-    timeoutSeconds: 15       # a learner that vanished without a word counts as lost after this
-  syncer:
-    storage: {size: 20Gi}    # syncers avoid spot nodes automatically
+  training: {tokenBudget: 2B}
+  bucket:                      # Receives checkpoints and the final weights.
+    url: az://my-container/runs
+    secretName: bucket-keys
   learners:
-    min: 2
-    max: 16
-    replicas: 3
     pools:
-    - name: steady
-      replicas: 3
+    - name: steady             # Keeps training, and keeps the optimizer state, when all spot nodes are preempted at once.
+      replicas: 1
       template:
         spec:
+          tolerations:
+          - {key: sku, operator: Equal, value: gpu, effect: NoSchedule}
           containers:
           - name: learner
+            command: [torchrun, train.py]
             resources:
-              requests: {cpu: "4", memory: 6Gi}
-            volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
-          volumes:
-          - name: data
-            persistentVolumeClaim: {claimName: training-data, readOnly: true}
-    - name: spot               # one pod per learner, so that a preemption stops nobody else
-      scavenge: {max: 13}
+              limits: {nvidia.com/gpu: "1"}
+    - name: spot
+      replicas: 4
+      fallback: {pool: steady, max: 2}   # Without spot capacity, up to two of the four run on demand.
+      scavenge: {max: 12}                # Grows while it gets nodes, also from an autoscaler. Remove it for a fixed size.
       template:
         spec:
           priorityClassName: diloco-scavenged
@@ -39,11 +41,9 @@ spec:
           nodeSelector: {kubernetes.azure.com/scalesetpriority: spot}
           tolerations:
           - {key: kubernetes.azure.com/scalesetpriority, operator: Equal, value: spot, effect: NoSchedule}
+          - {key: sku, operator: Equal, value: gpu, effect: NoSchedule}
           containers:
           - name: learner
+            command: [torchrun, train.py]
             resources:
-              requests: {cpu: "4", memory: 6Gi}
-            volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
-          volumes:
-          - name: data
-            persistentVolumeClaim: {claimName: training-data, readOnly: true}
+              limits: {nvidia.com/gpu: "1"}

@@ -1,40 +1,43 @@
-# Three steady learners and 4 to 13 more on EC2 Spot nodes that Karpenter brings up for them. Notice: 120 s; Karpenter then taints the
-# node karpenter.sh/disrupted and drains it. Managed node groups: nodeSelector {eks.amazonaws.com/capacityType: SPOT} instead.
-# The toleration is for a NodePool that taints its spot nodes; leave it out when yours does not.
+# Trains your PyTorch script on EKS with Karpenter, with one on-demand learner and four to twelve on spot GPUs. Not tested on a cloud.
+# Set the budget and the bucket, which must exist. Then, in the script's folder:
+#
+#     kubectl create secret generic bucket-keys --from-literal=AWS_REGION=... \
+#       --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
+#     diloco submit eks-karpenter-spot.yaml --data CLAIM -- torchrun train.py
+#
+# `diloco submit` sets the image, the code and the command of both pools, and --gpus changes the GPUs per learner. To use
+# `kubectl apply` instead, add your own image and volumes, as in pytorch.yaml.
+#
+# EC2 gives 120 s of notice, and Karpenter then drains the node. The toleration matters only if your NodePool taints its spot nodes.
+# With managed node groups, use the label eks.amazonaws.com/capacityType and the value SPOT in both pools.
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob
 metadata: {name: eks-karpenter-spot}
 spec:
-  training:
-    tokenBudget: 2000000000
-    model: {vocabSize: 50304, width: 512, layers: 8, heads: 8, sequenceLength: 512}
-    data: {paths: [/data/tokens.bin], format: uint16}
-  sync:
-    quorum: 2
-    timeoutSeconds: 15       # a learner that vanished without a word counts as lost after this
-  syncer:
-    storage: {size: 20Gi}    # syncers avoid spot nodes automatically
+  training: {tokenBudget: 2B}
+  bucket:                      # Receives checkpoints and the final weights.
+    url: s3://my-bucket/runs
+    secretName: bucket-keys
   learners:
-    min: 2
-    max: 16
-    replicas: 7
     pools:
-    - name: steady
-      replicas: 3
+    - name: steady             # Keeps training, and keeps the optimizer state, when all spot nodes are preempted at once.
+      replicas: 1
       template:
         spec:
+          affinity:
+            nodeAffinity:      # Karpenter prefers spot to on-demand nodes if a NodePool allows both.
+              requiredDuringSchedulingIgnoredDuringExecution:
+                nodeSelectorTerms:
+                - matchExpressions: [{key: karpenter.sh/capacity-type, operator: NotIn, values: [spot]}]
           containers:
           - name: learner
+            command: [torchrun, train.py]
             resources:
-              requests: {cpu: "4", memory: 6Gi}
-            volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
-          volumes:
-          - name: data
-            persistentVolumeClaim: {claimName: training-data, readOnly: true}
-    - name: spot               # one pod per learner, so that a preemption stops nobody else
+              limits: {nvidia.com/gpu: "1"}
+    - name: spot
       replicas: 4
-      fallback: {pool: steady, max: 4}   # without spot capacity these four run there, at the on-demand price
-      scavenge: {max: 13}
+      fallback: {pool: steady, max: 2}   # Without spot capacity, up to two of the four run on demand.
+      scavenge: {max: 12}                # Grows while it gets nodes, also from an autoscaler. Remove it for a fixed size.
       template:
         spec:
           priorityClassName: diloco-scavenged
@@ -44,9 +47,6 @@ spec:
           - {key: karpenter.sh/capacity-type, operator: Equal, value: spot, effect: NoSchedule}
           containers:
           - name: learner
+            command: [torchrun, train.py]
             resources:
-              requests: {cpu: "4", memory: 6Gi}
-            volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
-          volumes:
-          - name: data
-            persistentVolumeClaim: {claimName: training-data, readOnly: true}
+              limits: {nvidia.com/gpu: "1"}

@@ -1,37 +1,42 @@
-# Three steady learners and up to 13 more on GKE Spot VMs. Notice: the node is shut down 30 s after the signal, of which ordinary
-# pods have 15. The taint is there when the node pool was made with it (Autopilot: always).
+# Trains your PyTorch script on GKE Standard, with one on-demand learner and four to twelve on spot GPUs. Not tested on a cloud.
+# Set the budget and the bucket, which must exist. Then, in the script's folder:
+#
+#     kubectl create secret generic bucket-keys --from-file=RCLONE_GCS_SERVICE_ACCOUNT_CREDENTIALS=key.json
+#     diloco submit gke-spot.yaml --data CLAIM -- torchrun train.py
+#
+# `diloco submit` sets the image, the code and the command of both pools, and --gpus changes the GPUs per learner. To use
+# `kubectl apply` instead, add your own image and volumes, as in pytorch.yaml.
+#
+# GKE shuts a Spot VM down 30 s after its notice, and gives ordinary pods 15 s of that. To choose a GPU type, add a label such as
+# cloud.google.com/gke-accelerator: nvidia-l4 to the nodeSelector of both pools.
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob
 metadata: {name: gke-spot}
 spec:
-  training:
-    tokenBudget: 2000000000
-    model: {vocabSize: 50304, width: 512, layers: 8, heads: 8, sequenceLength: 512}
-    data: {paths: [/data/tokens.bin], format: uint16}
-  sync:
-    quorum: 2
-    timeoutSeconds: 15       # a learner that vanished without a word counts as lost after this
-  syncer:
-    storage: {size: 20Gi}    # syncers avoid spot nodes automatically
+  training: {tokenBudget: 2B}
+  bucket:                      # Receives checkpoints and the final weights.
+    url: gs://my-bucket/runs
+    secretName: bucket-keys
   learners:
-    min: 2
-    max: 16
-    replicas: 3
     pools:
-    - name: steady
-      replicas: 3
+    - name: steady             # Keeps training, and keeps the optimizer state, when all spot nodes are preempted at once.
+      replicas: 1
       template:
         spec:
+          affinity:
+            nodeAffinity:      # A Spot node pool has a taint only if it was created with one.
+              requiredDuringSchedulingIgnoredDuringExecution:
+                nodeSelectorTerms:
+                - matchExpressions: [{key: cloud.google.com/gke-spot, operator: NotIn, values: ["true"]}]
           containers:
           - name: learner
+            command: [torchrun, train.py]
             resources:
-              requests: {cpu: "4", memory: 6Gi}
-            volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
-          volumes:
-          - name: data
-            persistentVolumeClaim: {claimName: training-data, readOnly: true}
-    - name: spot               # one pod per learner, so that a preemption stops nobody else
-      scavenge: {max: 13}
+              limits: {nvidia.com/gpu: "1"}
+    - name: spot
+      replicas: 4
+      fallback: {pool: steady, max: 2}   # Without spot capacity, up to two of the four run on demand.
+      scavenge: {max: 12}                # Grows while it gets nodes, also from an autoscaler. Remove it for a fixed size.
       template:
         spec:
           priorityClassName: diloco-scavenged
@@ -41,9 +46,6 @@ spec:
           - {key: cloud.google.com/gke-spot, operator: Equal, value: "true", effect: NoSchedule}
           containers:
           - name: learner
+            command: [torchrun, train.py]
             resources:
-              requests: {cpu: "4", memory: 6Gi}
-            volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
-          volumes:
-          - name: data
-            persistentVolumeClaim: {claimName: training-data, readOnly: true}
+              limits: {nvidia.com/gpu: "1"}

@@ -8,12 +8,6 @@ metadata: {name: sharded}
 spec:
   training:
     tokenBudget: 200000000000
-  sync:
-    fragments: 24
-    interval: 48
-    overlap: 4
-    quorum: 2
-    joinTimeoutSeconds: 3600
   syncer:
     shards: 4
     storage: {size: 500Gi, storageClassName: ssd}

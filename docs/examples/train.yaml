@@ -4,5 +4,4 @@ kind: DecoupledDiLoCoJob
 metadata: {name: train}
 spec:
   training: {tokenBudget: 1500000}
-  sync: {interval: 24, warmup: {steps: 100, interval: 4}}
   learners: {replicas: 4, max: 8}

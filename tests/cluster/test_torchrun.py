@@ -37,7 +37,7 @@ def sample(folders):
     pool = job["spec"]["learners"]["pools"][0]
     merge(job["spec"], {"syncer": {"shards": 1, "storage": {"size": "1Gi", "storageClassName": STORAGE_CLASS},
                                    "template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": NODES[0]}}}},
-                        "learners": {"min": 1, "replicas": 1}, "sync": {"quorum": 1}})
+                        "learners": {"min": 1, "replicas": 1}})
     pool["replicas"] = 1
     container = pool["template"]["spec"]["containers"][0]
     container["resources"] = {"limits": {GPU: "1", "memory": "2Gi", "cpu": "900m"}, "requests": {"cpu": "50m", "memory": "256Mi"}}

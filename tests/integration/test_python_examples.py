@@ -24,7 +24,7 @@ MOST_ADDED = 5
 def job(tokens):
     """The examples' job, shorter and with two learners."""
     text = (EXAMPLES / "train.yaml").read_text(encoding="utf-8")
-    for old, new in (("tokenBudget: 1500000", f"tokenBudget: {tokens}"), ("steps: 100", "steps: 10"), ("replicas: 4", "replicas: 2")):
+    for old, new in (("tokenBudget: 1500000", f"tokenBudget: {tokens}"), ("replicas: 4", "replicas: 2")):
         check(old in text, f"train.yaml does not say {old}")
         text = text.replace(old, new)
     return text

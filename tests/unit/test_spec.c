@@ -365,13 +365,14 @@ static void test_spot_samples_know_their_provider(void)
     static const struct {
         const char *path, *selector, *toleration;
         int notice_seconds;
+        const char *on_demand; /* What gets the fallback pool an on-demand GPU node. */
     } providers[] = {
         {"crds/samples/gke-spot.yaml", "{\"cloud.google.com/gke-spot\":\"true\"}",
-         "\"key\":\"cloud.google.com/gke-spot\"", 15},
+         "\"key\":\"cloud.google.com/gke-spot\"", 15, "gke-spot\",\"operator\":\"NotIn\""},
         {"crds/samples/eks-karpenter-spot.yaml", "{\"karpenter.sh/capacity-type\":\"spot\"}",
-         "\"key\":\"karpenter.sh/capacity-type\"", 120},
+         "\"key\":\"karpenter.sh/capacity-type\"", 120, "capacity-type\",\"operator\":\"NotIn\""},
         {"crds/samples/aks-spot.yaml", "{\"kubernetes.azure.com/scalesetpriority\":\"spot\"}",
-         "\"key\":\"kubernetes.azure.com/scalesetpriority\"", 30},
+         "\"key\":\"kubernetes.azure.com/scalesetpriority\"", 30, "\"key\":\"sku\""},
     };
     for (size_t i = 0; i < DL_COUNT_OF(providers); i++) {
         struct dl_spec *spec = NULL;
@@ -388,7 +389,12 @@ static void test_spot_samples_know_their_provider(void)
         CU_ASSERT_PTR_NOT_NULL_FATAL(seconds);
         long value = strtol(seconds + sizeof grace - 1, NULL, 10);
         CU_ASSERT(value >= 15 && value <= providers[i].notice_seconds);
-        CU_ASSERT_PTR_NULL(strstr(steady->template_json, "nodeSelector"));
+        CU_ASSERT_PTR_NULL(strstr(steady->template_json, "nodeSelector\""));
+        CU_ASSERT_PTR_NOT_NULL(strstr(steady->template_json, providers[i].on_demand));
+        CU_ASSERT_STRING_EQUAL(spot->fallback.pool, steady->name);
+        CU_ASSERT(spot->fallback.max > 0 && spot->fallback.max <= spot->replicas);
+        CU_ASSERT(spec->bucket.url[0] != 0);
+        CU_ASSERT(strstr(steady->template_json, "nvidia.com/gpu") && strstr(spot->template_json, "nvidia.com/gpu"));
         dl_spec_free(spec);
     }
 }
@@ -425,6 +431,9 @@ static void test_every_sample_is_accepted(void)
         }
         CU_ASSERT_EQUAL(warnings.count, 0); /* A sample shows how it is meant. */
         CU_ASSERT(spec->training.data.paths.count == 0 || spec->training.data.paths.items[0][0] == '/');
+        /* A sample for a custom trainer leaves the exchange to the tuner. */
+        const struct dl_sync_tuned *tuned = &spec->sync.tuned;
+        CU_ASSERT(spec->training.data.paths.count > 0 || (tuned->interval && tuned->overlap));
         dl_spec_free(spec);
     }
     CU_ASSERT(found.gl_pathc >= 13);
