@@ -23,55 +23,62 @@ validation:
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}
 nav: # reference.py generates docs/reference.
 - Overview: README.md
-- Concepts:
-  - docs/architecture.md
-  - docs/algorithm.md
-  - docs/slow-links.md
-  - docs/sites.md
-  - docs/failures.md
-  - SECURITY.md
-  - docs/compatibility.md
-  - docs/internals.md
-- Tasks:
-  - docs/quickstart.md
-  - docs/built-in-trainer.md
+- Get started:
   - docs/install.md
-  - docs/pytorch.md
+  - docs/quickstart.md
+  - docs/architecture.md
   - docs/accelerators.md
+- Adapt your script:
+  - docs/pytorch.md
+  - docs/pytorch-data.md
   - docs/trainers.md
   - docs/torchtitan.md
   - docs/nanochat.md
-  - docs/pytorch-data.md
   - docs/jax.md
   - docs/nnx.md
-  - docs/pytorch-reference.md
+  - docs/built-in-trainer.md
   - docs/data.md
+- Run a job:
   - docs/kubernetes.md
   - docs/submit.md
-  - docs/audit.md
   - docs/operations.md
-  - docs/dashboard.md
+  - docs/sites.md
   - docs/checkpoints.md
-  - docs/capacity-planning.md
+- Watch and fix:
+  - docs/dashboard.md
+  - docs/audit.md
   - docs/troubleshooting.md
-  - docs/debugging.md
+- Plan:
+  - docs/capacity-planning.md
+  - docs/slow-links.md
+  - docs/failures.md
+  - docs/quality.md
+  - docs/results.md
 - Reference:
   - docs/job-reference.md
+  - docs/pytorch-reference.md
   - docs/kubernetes-reference.md
   - docs/operations-reference.md
+  - docs/environment.md
   - docs/reference/python.md
   - docs/reference/c.md
   - docs/reference/commands.md
   - docs/reference/metrics.md
+  - SECURITY.md
+  - docs/compatibility.md
+  - CHANGELOG.md
+- For contributors:
+  - CONTRIBUTING.md
+  - docs/internals.md
+  - docs/algorithm.md
   - docs/protocol.md
   - docs/tape.md
-  - docs/results.md
-  - docs/quality.md
-  - docs/environment.md
-  - CHANGELOG.md
-- Contributing:
-  - CONTRIBUTING.md
+  - docs/debugging.md
+  - docs/releasing.md
   - tests/README.md
-  - tests/bench/README.md
   - tests/cluster/README.md
+  - tests/bench/README.md
+  - tests/bench/goals.md
+  - docs/experiments.md
+  - docs/simulator-accuracy.md
   - images/README.md

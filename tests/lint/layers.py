@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Who may include whom: layers.py ROOT. One table, by folder; docs/architecture.md explains it. Fails when it
+"""Who may include whom: layers.py ROOT. One table, by folder; docs/internals.md explains it. Fails when it
 looked at nothing."""
 import pathlib
 import re
