@@ -106,10 +106,10 @@ def failures(figure: Figures) -> Section:
         ["The simulation assumes 7 B parameters, steps of 10 s, and 20 minutes to replace a machine. "
          "[The cost of failures](failures.md) describes its model. These figures are from real processes:",
          table(["Event", "Result"], [
-             ["A joiner's first merged push, over the transfer time of its 1 GiB of state at 1 Gbit/s",
+             ["Time to a joiner's first merged push, relative to the transfer time of its 1 GiB of state at 1 Gbit/s",
               f"{figure('recovery_first_push'):.2f}"],
              ["The other learners' round rate meanwhile, on shared cores", percent(figure("recovery_others_rate"))],
-             ["A remote site's time to its first step, over its link's time for the model in float32",
+             ["A remote site's time to its first step, relative to the transfer time of the model in float32",
               f"{figure('sites_join_ratio'):.2f}"],
              ["Merged share of a site that was cut off for 20 s", percent(figure("sites_merged_min"))],
              ["`diloco revoke`, until the site has stopped", f"{figure('sites_revoke_seconds'):.1f} s"]]),
@@ -148,14 +148,16 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
         ["Six machines replay two hours of [spot traces](../tests/bench/README.md#preemptions), with one learner per "
          "machine and default settings. A small model trains, with the step, start and transfer times of 8 B "
          "parameters. Lost machines fall silent, without notice unless stated. Each cell is the mean (range) of "
-         "three seeds. Regions are 100 ms apart"
+         "three seeds. In the trace *trickle*, a few machines are lost at a time. In *zonal*, most are lost together, "
+         "and *regions* has three such zones. Kept work is the fraction of the steps that the available machines "
+         "could have taken which ends up in the model. Regions are 100 ms apart"
          + ("." if is_delayed else ", except in the rows with notice or 40 Gbit/s, and for the final loss."),
          table(["Kept work", *SYSTEMS.values()], by_case(kept, list(SYSTEMS))),
-         table(["Time to the same validation loss, over ours", *(SYSTEMS[rival] for rival in rivals)],
+         table(["Time to the same validation loss, relative to ours", *(SYSTEMS[rival] for rival in rivals)],
                by_case(lambda rival, case: f"preempt_speedup_{rival}_{case}", rivals)),
          "**Kept work is the safer guide.** The times include each system's optimizer, on one task whose loss flattens "
-         "at a constant learning rate, so a slightly lower loss counts as a large speedup. Our final loss over an "
-         f"undisturbed run's is {', '.join(losses)}."
+         "at a constant learning rate, so a slightly lower loss counts as a large speedup. Relative to an "
+         f"undisturbed run, our final loss is {', '.join(losses)}."
          + (f" With notice, our worst run lost {', '.join(lost)}." if lost else ""),
          f"Between the regions we move {spread('preempt_traffic_ours_regions')} TB an hour, and torchft's DiLoCo "
          f"{spread('preempt_traffic_diloco_regions')}, scaled to 8 B parameters. That includes joins and all headers. "
@@ -241,12 +243,13 @@ def syncer(figure: Figures) -> list[str]:
 
 def sizing(figure: Figures) -> list[str]:
     def cell(name: str) -> str:
-        return f"{figure(name):.1f} GB; {figure(name, 'ratio'):.2f}"
+        return f"{figure(name):.1f} GB ({figure(name, 'ratio'):.2f})"
 
     return [
-        table(["Peak of a shard, 200 M parameters; default size over it", "Memory", "Volume"],
+        table(["Peak of a shard, 200 M parameters", "Memory", "Volume"],
               ([f"{step.title()}, {label}", *(cell(f"sizing_{kind}_{step}_{shards}") for kind in ("memory", "disk"))]
                for step in ("default", "nesterov") for shards, label in ((1, "one shard"), (4, "four shards")))),
+        "In parentheses is the size that the operator provides by default, as a multiple of the peak. "
         "Each row is one run on a busy machine, until 12 checkpoints are kept. Memory is read after ten intervals with "
         "four learners. It includes mirrors with Nesterov; with the default step, those for slow links come on top."]
 
@@ -259,13 +262,14 @@ def cost(figure: Figures) -> list[str]:
         table(["At default settings", "Result"], [
             ["A whole run of 2,400 steps on fast links, with headers", f"{figure('cost_traffic_whole_run'):.0f} times "
              f"fewer bytes than a bf16 ring all-reduce; loss {times('traffic_loss')} of that with float32"],
-            ["600 steps with a disk of 0.03 bytes per parameter and step, over an unlimited disk",
+            ["600 steps with a disk of 0.03 bytes per parameter and step, relative to an unlimited disk",
              f"merged {times('disk_merged')}, pace {times('disk_pace')}, loss {times('disk_loss')}"],
             ["The syncer's peak memory with 64 learners of 10 M parameters at 2 Mbit/s",
              f"{figure('cost_memory_64'):.0f} MiB, {times('memory_64')} of that with 4"],
             ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)]]),
         "The first two rows are means of three seeds with the 68 k-parameter model, whose jobs filled both cores. The "
-        "slow disk costs loss because it allows no dense warm-up. The others are single runs with learners that sleep. "
+        "slow disk costs loss because it prevents the frequent merges of the sync warm-up. "
+        "The others are single runs with learners that sleep. "
         + figure.source("cost")]
 
 
@@ -315,10 +319,10 @@ def regions(figure: Figures) -> list[str]:
             table(["Figure", "Result"], [
                 ["Bytes up; down",
                  f"{figure('site_copies_up'):.2f}; {figure('site_copies_down'):.2f} of a lone learner's"],
-                ["Models that cross the link for a replacement", f"{figure('site_rejoin_copies'):.2f}"],
+                ["Model downloads over the link when a learner is replaced", f"{figure('site_rejoin_copies'):.2f}"],
                 ["Downloading the model", throughput("far_throughput")],
                 ["The same with 0.01 % packet loss", throughput("far_throughput_lossy")],
-                ["Final loss", f"{figure('site_loss'):.3f} of the same learners' at home"],
+                ["Final loss", f"{figure('site_loss'):.3f} of that with local learners"],
                 ["Merged share, with the relay killed every 20 rounds", percent(figure("site_merged_relay_kills"), 1)],
                 ["The relay's peak memory", f"{figure('relay_bytes_per_parameter'):.1f} bytes per parameter"]]),
             "The download lasts eight seconds, of which three go to opening connections and to their slow start. After "
@@ -345,8 +349,9 @@ def frameworks(figure: Figures) -> list[str]:
     pages = {"torchtitan": "torchtitan", "nanochat": "nanochat", "nnx": "Flax NNX"}
     return ["## How the recipes train",
             "Two learners share the batch of a tiny model for one pass of 600 steps, through a late join, a kill and a "
-            "resume. A learner that is alone keeps its half, and so takes more steps. Each row is one run.",
-            table(["Framework", "Loss, to training alone", "Documents trained once"],
+            "resume. While only one learner runs, it keeps its half of the batch size, and so takes more steps. "
+            "Each row is one run.",
+            table(["Framework", "Loss, relative to training without DiLoCo", "Documents trained once"],
                   ([f"[{title}]({name}.md)", f"{figure(f'loss_{name}', 'ratio'):.3f}",
                     percent(figure(f"items_once_{name}"), 1)] for name, title in pages.items())),
             figure.source("frameworks")]
