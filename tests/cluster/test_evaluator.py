@@ -22,7 +22,7 @@ time.sleep(3600)
 EVALUATE = """
 import argparse, os
 argparse.ArgumentParser().parse_args()
-os.execvp("diloco-worker", ["diloco-worker", "evaluate"])
+os.execvp("diloco-worker", ["diloco-worker", "evaluate", "--export", "out"])
 """
 
 
