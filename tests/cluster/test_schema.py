@@ -265,7 +265,7 @@ def values(schema, is_thorough):
     return [int(v) if isinstance(v, float) and v.is_integer() and abs(v) < 1e18 else v for v in tried]
 
 
-# A pool with a trainer of its own, since the built-in one refuses podsPerLearner, which the API server cannot know.
+# A pool with a trainer of its own, since the built-in one refuses podsPerLearner and an evaluator, which the API server cannot know.
 POOL = {"name": "a", "replicas": 1, "template": {"spec": {"containers": [{"name": "learner", "command": ["torchrun"]}]}}}
 
 
@@ -295,7 +295,7 @@ def every_field(checker, api):
         is_thorough = kind not in types or os.environ.get("SCHEMA_ALL") == "1"
         types.add(kind)
         for value in values(schema, is_thorough) or [True, "x"]:
-            job = put(least, path, value)
+            job = put(put(least, ("learners", "pools"), [POOL]) if path[0] == "evaluator" else least, path, value)
             status, answer = api.request("POST", api.jobs(query="?dryRun=All&fieldValidation=Strict"), job)
             if status not in (201, 400, 422):
                 raise AssertionError(f"{path} = {value!r}: {status} {answer}")
