@@ -76,6 +76,7 @@ class TrainerCallback(transformers.TrainerCallback):
         args.ignore_data_skip = True  # The job knows what was trained on before a checkpoint.
         is_trainers = lr_scheduler is not self._script_scheduler
         self._schedule = Schedule(trainer, self._plan, is_trainers)
+        model = trainer.model_wrapped if trainer.is_deepspeed_enabled else model
         self._driver = Driver(model, self._plan, trainer.callback_handler.callbacks, **{
             "data": self._source if self._share_data else False, "data_parallel": _data_parallel(trainer),
             "optimizer": optimizer, "scheduler": False if self._schedule.drives_rate else None,
@@ -261,8 +262,6 @@ def _calling_trainer():
 
 
 def _check_options(trainer):
-    if trainer.is_deepspeed_enabled:
-        raise Error("DeepSpeed keeps its own copy of the parameters, which would undo every merge: use DDP or FSDP2")
     if trainer.args.load_best_model_at_end:
         log.warning("load_best_model_at_end does not affect final/, which holds the job's last weights. Each learner "
                     "loads its own best checkpoint: call trainer.save_model() to keep it")

@@ -17,6 +17,7 @@ from ._data.feed import Feed
 from ._data.stream import Stream
 from ._exchange.shard_exchange import reshard
 from ._model import fsdp1, stages
+from ._optim import deepspeed
 from ._state import outcome
 from .member import Member, on_host
 from .shards import local
@@ -70,12 +71,12 @@ class Learner(BaseLearner, Member):
     When the job has ended, every learner holds the same final parameters, and `has_result` is True. It is False for one
     that has left before, and always True without a job.
 
-    model          a module, or a list of this rank's pipeline stages
+    model          a module, a DeepSpeed engine, or a list of this rank's pipeline stages
     data           the DataLoader that training reads, or its diloco.Sampler or diloco.Stream: the job trains on each
                    item once before any comes again. False: the script draws other batches on each learner
     optimizer      one, or several in any container. Their state comes from a running learner, a part at each of
-                   its steps, or from the file that was saved when the job was stopped. In long runs they step
-                   at a share of their rate, which the job's momentum makes up for
+                   its steps, or from the file that was saved when the job was stopped. They keep the script's
+                   rate, except that a fresh one ramps up, and that older jobs of merge rule 3 lower it in long runs
     scheduler      the learning-rate schedulers that continue where the job is, and end with its budget; default: those
                    that drive the model's parameters; False: schedulers and rates are left alone
     scaler         the gradient scalers; default: the script's GradScaler, if it has exactly one
@@ -99,6 +100,12 @@ class Learner(BaseLearner, Member):
                  data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None, state=None,
                  bounds=None):
         model = stages.as_module(model)
+        if library.in_job() and deepspeed.is_used(model, optimizer):
+            if masters:
+                raise library.Error("DeepSpeed has master weights of its own: leave out masters=")
+            owner = self._owner = deepspeed.masters_of(model, optimizer)
+            model, optimizer, data_parallel = owner.model, owner.optimizer, data_parallel or owner.data_parallel
+            scaler = owner.scaler if scaler is None else scaler
         self._shares = data_parallel or (data_parallel_size(model) if hasattr(model, "modules") else 1)
         given, data = data, None if data is False else data
         self._loader = _loader_of(data)
@@ -116,10 +123,11 @@ class Learner(BaseLearner, Member):
         if self.in_job and self.ended is None:
             self._exchange.is_training = True
             self._notice = Notice(has_peers=self.ranks.size > 1)
-            self._state.adapter.begin(self._family, [(entry.in_model, entry.tensor) for entry in self._exchange.tensors
-                                                     if not entry.is_buffer and not entry.is_absent],
-                                      is_late=self.info.tokens_all > 0)
-            known = {id(entry.in_model) for entry in self._exchange.tensors}
+            trained = [(entry.in_model, entry.tensor) for entry in self._exchange.tensors
+                       if not entry.is_buffer and not entry.is_absent]
+            with self._owner.in_groups():
+                self._state.adapter.begin(self._family, trained, is_late=self.info.tokens_all > 0)
+            known = {id(entry.in_module) for entry in self._exchange.tensors}
             self._frozen = [tensor for tensor in model.parameters() if id(tensor) not in known]
             # The first learner keeps the script's numbers. One that comes again draws others than before.
             if self.info.learner or self.info.tokens_all:
@@ -247,6 +255,7 @@ class Learner(BaseLearner, Member):
         self._state.adapter.scale = self.info.step_scale if self.ended is None else 1.0
         self._state.adapter.rare_rows.learners = self.info.learners_training if self.ended is None else 1
         self._exchange.transfers.check()
+        self._publish()
         self._progress.step(tokens, self.info.tokens_all)
         if self._epochs is not None:
             self._epochs.step(self._progress.tokens, self.ended is not None)
@@ -279,6 +288,7 @@ class Learner(BaseLearner, Member):
     def _undo_step(self):
         """`break` leaves only the inner loop of a script with epochs, which then takes one more step in each."""
         self._lead(lambda: self._link.call("restore"))
+        self._publish()
         self._copies.resume(is_final=True)
         self._steps_after_end += 1
         if self._steps_after_end == 1:
@@ -302,7 +312,7 @@ class Learner(BaseLearner, Member):
             raise library.Error("load_state_dict would replace the ensemble's parameters by older ones: call it before "
                                 "diloco.Learner(model)")
 
-        first = next((entry.in_model for entry in tensors if not entry.is_buffer and not entry.is_absent), None)
+        first = next((entry.in_module for entry in tensors if not entry.is_buffer and not entry.is_absent), None)
         owners = [module for module in model.modules() if any(own is first for own in module.parameters(recurse=False))]
         owners = [module for module in owners if not hasattr(module, "_c")]  # TorchScript modules take no hooks.
         self._loading = owners[0].register_load_state_dict_post_hook(loaded) if owners else None

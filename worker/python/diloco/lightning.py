@@ -10,6 +10,7 @@ except ImportError:  # Its older name.
 
 from ._core.job import manifest_settings, require_tokens
 from ._core.library import Error, Refused, in_job, log
+from ._optim import deepspeed
 from ._trainers import tokens as counting
 from ._trainers.driver import Driver
 from ._trainers.lightning_loop import FitLoop
@@ -49,6 +50,8 @@ class LightningCallback(pl.Callback):
     def on_fit_start(self, trainer, module):
         if self._loop is None:
             return
+        if deepspeed.is_used(trainer.strategy.model):
+            raise Error("DeepSpeed is not supported under Lightning: use its DDP or FSDP strategy")
         if trainer.ckpt_path and trainer.strategy.restore_checkpoint_after_setup:
             raise Error(f"with {type(trainer.strategy).__name__} Lightning would put {trainer.ckpt_path} in the place of "
                         "the ensemble's parameters: leave ckpt_path out, the job goes on by itself")

@@ -15,7 +15,9 @@ from ._model import fsdp1, stages, unsupported
 from ._model.description import Description
 from ._model.masks import watch_masks
 from ._model.unexchanged import Unexchanged
+from ._optim import deepspeed
 from ._optim.family import Family
+from ._optim.masters import Masters
 from ._optim.weight_copies import WeightCopies
 from ._state.training_state import TrainingState
 from .ranks import Ranks
@@ -29,6 +31,8 @@ def on_host():
 class Member(BaseMember):
     """Joins the job with a PyTorch model."""
 
+    _owner = Masters()  # A learner sets it before joining if its optimizer owns master weights.
+
     def __init__(self, model, role, *, group=None, data=None, optimizer=None, scheduler=None, scaler=None,
                  tokenizer=None, state=None, **which):
         super().__init__()
@@ -36,7 +40,9 @@ class Member(BaseMember):
         if not self.in_job:
             return
         model = stages.as_module(model)
-        unsupported.check_parallelism(model, optimizer)
+        unsupported.check_model(model)
+        if role != library.LEARNER and deepspeed.is_used(model):
+            raise library.Error("DeepSpeed is not supported in an evaluator: give it the model without an engine")
         self._sharded = [module for module in model.modules()
                          if hasattr(module, "reshard") and hasattr(module, "unshard")] + fsdp1.units(model)
         reshard(self._sharded)
@@ -49,16 +55,17 @@ class Member(BaseMember):
         in_place = unsupported.updated_in_place(optimizers) if is_learner else set(map(id, model.parameters()))
         choose = functools.partial(parameters.exchanged, model, in_place=in_place, ranks=self.ranks, **which)
         try:
-            with on_host():
+            with on_host(), self._owner.in_groups():
                 tensors = choose(all_buffers=job.exchanges_buffers())
                 stages.check_pipeline(model, {id(entry.in_model): entry.name for entry in tensors}, self.ranks)
                 self._has_stages = self.ranks.any(any(entry.is_absent for entry in tensors))
                 self._exchange = ShardExchange(tensors, self.ranks, self._sharded, self._copies)
                 if is_learner:
                     unsupported.check_optimizers(optimizers, tensors)
-                    self._has_masters = bool(which.get("masters"))  # Merges are written into these.
+                    self._has_masters = bool(which.get("masters") or self._owner.parts)  # Merges are written into these.
                     self._copies.add(() if self._has_masters else self._family.roots)
-                    self._state = TrainingState(tensors, self.ranks, self._family, scheduler, scaler, state or {})
+                    self._state = TrainingState(tensors, self.ranks, self._family, scheduler, scaler, state or {},
+                                                self._owner)
                     data.add_state(self._state.registry)
                 memory.check(self._exchange, self.ranks)
                 with self._copies.following((entry.in_model for entry in tensors), self._state and self._state.has_received):
@@ -66,10 +73,17 @@ class Member(BaseMember):
                     if is_learner:
                         self._begin_state()
                 self._copies.resume()
+                self._publish()
                 self._exchange.has_joined = True
         except BaseException:
             self.close()
             raise
+
+    def _publish(self):
+        """Pass on to the model what the exchange has written into an optimizer's master weights."""
+        if self._exchange.has_written:
+            self._exchange.has_written = False
+            self._owner.publish()
 
     def _join_any_version(self, join, choose):
         """A job that began with version 0.1 has no buffers in its layout, and a syncer of that version takes no model

@@ -14,6 +14,7 @@ from ._core.library import Error
 from ._core.tensors import NAME, checked_bounds, in_order_of_use, is_matrix, set_layers
 from ._model import fsdp1, stages
 from ._model.mirrors import BufferMirror, ParameterMirror
+from ._optim.masters import Master, parts_of
 from .shards import Box, Held, local
 
 # What wrappers put into the names of parameters. DDP's "module." is found by the wrapper's type, since a model may have
@@ -50,8 +51,14 @@ class Exchanged:
 
     @property
     def in_model(self):
-        """The parameter or buffer that the model computes with; under FSDP1 perhaps the flat one that contains it."""
+        """The parameter or buffer that the model computes with; under FSDP1 perhaps the flat one that contains it.
+        If the optimizer owns master weights, it is their flat shard."""
         return self.live.parameter if isinstance(self.live, Held) else self.live
+
+    @property
+    def in_module(self):
+        """Like `in_model`, but never an optimizer's shard."""
+        return self.tensor.original if isinstance(self.tensor, Master) else self.in_model
 
     @property
     def live(self):
@@ -89,7 +96,7 @@ def bare_names(model):
 
 
 def named_parameters(model):
-    """{bare name: parameter}, with tied ones under each of their names. Those inside FSDP1 are shards.Held."""
+    """{bare name: parameter}, with tied ones under each of their names. Those of FSDP1 and ZeRO are shards.Held."""
     bare, flattened, found = bare_names(model), fsdp1.originals(model), {}
     for prefix, module in model.named_modules(remove_duplicate=False):
         plain = {key: own for key, own in module._parameters.items() if own is not None and not fsdp1.is_flattened(own)}
@@ -98,7 +105,8 @@ def named_parameters(model):
             if found.setdefault(name, own) is not own:
                 raise Error(f"two modules in the list have a parameter {name}. Pipeline stages need the names of the whole "
                             "model; pass separate models in a torch.nn.ModuleList")
-    return found
+    parts = parts_of(model)
+    return {name: parts.get(id(own), own) for name, own in found.items()}
 
 
 def first_names(named):
@@ -155,6 +163,8 @@ def _buffers(model, wanted, all_buffers):
     for name, place in places.items():
         tensor = getattr(*place)
         fits = NAME.fullmatch(name) and tensor.numel() > 0 and tensor.dtype in BUFFER_TYPES and is_dense(tensor)
+        if name in wanted and id(tensor) in parts_of(model):
+            raise Error(f"buffers: {name} is a parameter that the optimizer shards: register it as a buffer instead")
         if name in wanted and not fits:
             raise Error(f"buffers: {name} cannot be exchanged. It needs real, dense values, and a name of at most 127 "
                         "letters, digits and . _ / -")
@@ -213,7 +223,7 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
     tensors = []
     for name, tensor in named.items():
         if tensor.numel() == 0:
-            raise Error(f"{name} has no elements here. Does another library keep them, as DeepSpeed does? Use FSDP2 "
+            raise Error(f"{name} has no elements here. Does another library keep them? Use FSDP2 "
                         "(fully_shard) for sharded models")
         master = masters.get(name)
         is_mirrored = master is None and tensor.dtype in HALF_TYPES and id(getattr(tensor, "parameter", tensor)) in in_place
@@ -255,7 +265,7 @@ def _with_absent(tensors, union):
 
 def appeared(model, tensors):
     """The name of a parameter that is trained and not among `tensors` (what `exchanged` found earlier), or None."""
-    known = {id(entry.in_model) for entry in tensors}
+    known = {id(entry.in_module) for entry in tensors}
     for name, tensor in model.named_parameters():
         if tensor.requires_grad and id(tensor) not in known:
             return bare_names(model)(name)

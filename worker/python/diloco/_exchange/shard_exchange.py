@@ -64,6 +64,7 @@ class ShardExchange(Tasks):
         self.on_device = self.device.keeps_base(4 * sum(box.count for box in self.holdings.boxes[ranks.rank]))
         self.is_training = False  # Another step follows what is written now.
         self.has_joined = False
+        self.has_written = False  # The same on all ranks. Whoever acts on it resets it.
         self._flights: dict[int, _Flight]
         self.transfers = Transfers()
 
@@ -193,6 +194,7 @@ class ShardExchange(Tasks):
         for entry in flight.entries:
             _forget_float8_scale(entry.in_model)
         device.publish(self._sharded)
+        self.has_written = True
         if staged is not None:
             device.release(staged, anchor)
         flight.staged = None

@@ -19,6 +19,7 @@ from .. import parameters
 from .._core import job
 from .._core.library import log
 from .._core.tensors import DTYPES, FILE, NO_SOURCE, RANK_MAX, SQUARED, TENSOR, bounds_record, record as _record
+from .._optim.masters import parts_of
 from ..ranks import Ranks
 from ..shards import local
 from . import adapter, fsdp1, pretrained, stages
@@ -148,7 +149,8 @@ class Description:
             yield self._tensors[i].name, self._tensors[i].tensor, i
 
     def _state_dict(self) -> dict[str, torch.Tensor]:
-        if fsdp1.units(self._model):  # Its own state_dict would gather the whole model.
+        # FSDP1's state_dict would gather the whole model, and ZeRO's has rounded or empty tensors.
+        if fsdp1.units(self._model) or parts_of(self._model):
             buffers = {name: getattr(*place) for name, place in parameters.persistent_buffers(self._model).items()}
             return {**parameters.named_parameters(self._model), **buffers}
         bare = parameters.bare_names(self._model)

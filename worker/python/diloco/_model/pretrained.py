@@ -22,6 +22,7 @@ import torch
 
 from .._core.library import log
 from .._data.loaders import is_a
+from .._optim.masters import parts_of
 from . import adapter
 from .fsdp1 import is_flattened
 from .unexchanged import raw
@@ -45,7 +46,8 @@ def has_own_format(model: Any) -> bool:
 
 
 def is_sharded(model: torch.nn.Module) -> bool:
-    return any(hasattr(tensor, "placements") or is_flattened(tensor) for tensor in model.parameters())
+    return bool(parts_of(model)) or any(hasattr(tensor, "placements") or is_flattened(tensor)
+                                        for tensor in model.parameters())
 
 
 def save_own_format(model: Any, tokenizer: Any, run: str | os.PathLike[str]) -> None:

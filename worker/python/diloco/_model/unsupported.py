@@ -9,24 +9,11 @@ from .._core.library import Error, log
 from ..parameters import Exchanged
 
 
-def _is_from(package: str, thing: object) -> bool:
-    return any(kind.__module__.partition(".")[0] == package for kind in type(thing).__mro__)
-
-
-def check_parallelism(model: torch.nn.Module, optimizer: Any) -> None:
-    """Raise an Error that names the library, if the model is distributed in a way that is not supported."""
+def check_model(model: torch.nn.Module) -> None:
+    """Raise an Error if `model` is no module."""
     if not isinstance(model, torch.nn.Module):
         raise Error(f"the model is a {type(model).__name__}: pass a torch.nn.Module, several in a ModuleList, or "
                     "a rank's pipeline stages as a list of modules")
-    # ZeRO marks the parameters that it manages, which shows it even when the engine is not passed.
-    if any(_is_from("deepspeed", thing) for thing in (model, optimizer) if not _is_plain_optimizer(thing)) or any(
-            hasattr(tensor, "ds_id") or hasattr(tensor, "_hp_mapping") for tensor in model.parameters()):
-        raise Error("DeepSpeed is not supported: ZeRO keeps its own copy of the weights and would overwrite every "
-                    "merged update. Use FSDP2 (fully_shard, or fsdp_version: 2 in Accelerate) or DDP")
-
-
-def _is_plain_optimizer(thing: object) -> bool:
-    return isinstance(thing, torch.optim.Optimizer) and not hasattr(thing, "optimizer")
 
 
 def updated_in_place(optimizers: list[Any]) -> set[int]:

@@ -16,6 +16,7 @@ from .._core import ramp
 from .._core.library import log
 from ..shards import local
 from . import family
+from .masters import Masters
 from .rare_rows import RareRows
 
 SILENT_STEPS_MAX = 16  # A gradient scaler skips some steps. Longer silence means that the hooks are bypassed.
@@ -40,12 +41,12 @@ def make_inert(holders: Iterable[dict[str, Any]]) -> None:
 class _Hooks:
     """Multiplies the rates of one optimizer by `factor()` around each of its steps."""
 
-    def __init__(self, optimizer: Any, factor: Callable[[], float]) -> None:
+    def __init__(self, optimizer: Any, factor: Callable[[], float], masters: Masters) -> None:
         self.applied, self.silent_steps, self._factor = 1.0, 0, factor
         self._ramp, self._ramp_steps = 1.0, ramp.STEPS
         self._optimizer, self._depth = optimizer, 0  # A subclass's step may call its base's, which has the hooks too.
         self._saved: list[tuple[dict[str, Any], Any, Any]] = []
-        self._handles = [optimizer.register_step_pre_hook(self._before), optimizer.register_step_post_hook(self._after)]
+        self._handles = masters.hook_step(optimizer, self._before, self._after)
 
     def reset(self) -> None:
         """Undo a step that raised an exception, and so never came to its second hook."""
@@ -116,12 +117,14 @@ class Adapter:
     """All hooks on a learner's optimizers. There are none before `begin` or `hold`.
 
     Attributes:
+        masters: The owner of the master weights, which knows where a step begins and ends.
         scale: The step scale that the job asks for.
         rare_rows: Lengthens the steps of sparse embeddings.
         declared: The objects in `state=`. One without rates, such as a moving average, only poses as an optimizer.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, masters: Masters | None = None) -> None:
+        self.masters = masters or Masters()
         self.scale = 1.0
         self.rare_rows = RareRows()
         self.declared: list[Any] = []
@@ -202,7 +205,7 @@ class Adapter:
     def _hook(self, optimizers: Iterable[Any]) -> None:
         for optimizer in optimizers:
             if id(optimizer) not in self._hooks:
-                self._hooks[id(optimizer)] = _Hooks(optimizer, self._factor_of(id(optimizer)))
+                self._hooks[id(optimizer)] = _Hooks(optimizer, self._factor_of(id(optimizer)), self.masters)
 
     def _unhook_idle(self) -> None:
         for key in self._hooks.keys() - self._scaled:

@@ -16,15 +16,15 @@ ELEMENTS_MAX = 1024  # Longer lists and tensors are tables of the script's, not 
 DEPTH_MAX = 8
 
 
-def instances(kind: type) -> list[Any]:
-    """Return the live instances of a class and its subclasses. An optimizer has no reference to its scheduler."""
-    kinds = [kind]
+def instances(*bases: type) -> list[Any]:
+    """Return the live instances of classes and their subclasses. An optimizer has no reference to its scheduler."""
+    kinds = list(bases)
     for known in kinds:
         kinds.extend(known.__subclasses__())
     is_frozen = gc.get_freeze_count() > 0  # The search skips what gc.freeze() has set aside.
     gc.unfreeze()
     try:
-        return [found for found in gc.get_referrers(*kinds) if issubclass(type(found), kind)]
+        return [found for found in gc.get_referrers(*kinds) if issubclass(type(found), bases)]
     finally:
         if is_frozen:
             gc.freeze()

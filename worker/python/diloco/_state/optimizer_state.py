@@ -11,6 +11,7 @@ import torch
 
 from .._core.library import log
 from .._optim import adapter, family, objects
+from .._optim.masters import Master
 from ..parameters import Exchanged
 from ..ranks import Ranks
 from ..shards import Box, Held, box_of, local
@@ -60,7 +61,7 @@ class StateTensor(SharedTensor):
 
 def _owner(optimizer: Any, entry: Exchanged) -> Any:
     """Return the key of the entry's state in this rank's optimizer: its master, its parameter, or None."""
-    if isinstance(entry.live, Held) and entry.live.box.count == 0:
+    if isinstance(entry.live, Held) and entry.live.box.count == 0 and not isinstance(entry.live, Master):
         return None  # It gets no gradient here, so its step count stands still.
     return next((owner for owner in (entry.tensor, entry.in_model) if optimizer.state.get(owner)), None)
 

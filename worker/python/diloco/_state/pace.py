@@ -14,6 +14,7 @@ from torch.optim import lr_scheduler
 
 from .._core.checks import decay_end
 from .._core.library import log
+from .._optim import deepspeed
 from .._optim.adapter import set_rates
 
 REPLAY_MAX = 10_000_000  # Scheduler steps.
@@ -42,6 +43,8 @@ class JobPace(NamedTuple):
 def position_of(scheduler: Any) -> int:
     if isinstance(scheduler, lr_scheduler.ChainedScheduler):
         return position_of(scheduler._schedulers[0])
+    if deepspeed.is_scheduler(scheduler):
+        return deepspeed.scheduler_position(scheduler)
     return int(getattr(scheduler, "last_epoch", 0))
 
 
@@ -69,7 +72,7 @@ def _length_of(scheduler: Any) -> int:
         given = getattr(scheduler.lr_lambdas[0], "keywords", {})
         phases = [given.get(f"num_{phase}_steps") for phase in ("warmup", "stable", "decay")]
         return int(given.get("num_training_steps") or (0 if None in phases else sum(filter(None, phases))))
-    return 0
+    return deepspeed.scheduler_length(scheduler) if deepspeed.is_scheduler(scheduler) else 0
 
 
 def _measured_length(scheduler: Any, limit: int) -> int:
@@ -90,7 +93,7 @@ def _decays_by_position(scheduler: Any, length: int) -> bool:
     if isinstance(scheduler, lr_scheduler.LambdaLR):
         with contextlib.suppress(LookupError, ValueError, ArithmeticError, AssertionError):  # It may end earlier.
             return any(factor(length // 2) != factor(length - 1) for factor in scheduler.lr_lambdas)
-    return _length_of(scheduler) > 0 or not isinstance(scheduler, _ENDLESS)
+    return _length_of(scheduler) > 0 or not (isinstance(scheduler, _ENDLESS) or deepspeed.only_warms_up(scheduler))
 
 
 class _Snapshot:
@@ -107,7 +110,7 @@ class _Snapshot:
 
 
 class Pace:
-    """Watches one of PyTorch's schedulers, from before it has taken over any state.
+    """Watches one of PyTorch's or DeepSpeed's schedulers, from before it has taken over any state.
 
     Args:
         is_alone: Whether no other scheduler changes the same rates.

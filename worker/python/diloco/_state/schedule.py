@@ -14,7 +14,7 @@ import torch
 from torch.optim import lr_scheduler
 
 from .._core.library import log
-from .._optim import objects
+from .._optim import deepspeed, objects
 from .._optim.adapter import Adapter, set_rates
 from .pace import REPLAY_MAX, JobPace, Pace, hold_at_end, position_of
 
@@ -27,7 +27,7 @@ _Scheduler = getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRSched
 
 def _find(parameters: set[int]) -> list[Any]:
     """Return the outermost schedulers that drive any of these parameters, in an order that all learners share."""
-    found = [scheduler for scheduler in objects.instances(_Scheduler)
+    found = [scheduler for scheduler in objects.instances(_Scheduler, *deepspeed.scheduler_classes())
              if any(id(tensor) in parameters
                     for group in getattr(getattr(scheduler, "optimizer", None), "param_groups", ())
                     for tensor in group["params"])]
@@ -138,14 +138,16 @@ class Schedule:
         """Find the schedulers. A script may create them after the learner, so the last chance is its first step."""
         if self._origin:
             return
-        found = self._given or _find(self._parameters)
+        with self._adapter.masters.in_groups():
+            found = self._given or _find(self._parameters)
         driven = objects.flatten([getattr(scheduler, "optimizer", None) for scheduler in found], "optimizer")
         if is_last_chance or self._given or (found and set(map(id, self._optimizers)) <= set(map(id, driven))):
             self._schedulers, self._optimizers = found, objects.flatten([self._optimizers, driven], "optimizer")
             self._start = [position_of(scheduler) for scheduler in found]
             owners = [id(getattr(scheduler, "optimizer", None)) for scheduler in found]
             self._paces = [Pace(scheduler, owners.count(id(scheduler.optimizer)) == 1) for scheduler in found
-                           if isinstance(scheduler, _Scheduler) and hasattr(scheduler, "optimizer")]
+                           if isinstance(scheduler, (_Scheduler, *deepspeed.scheduler_classes()))
+                           and hasattr(scheduler, "optimizer")]
             self._origin = hashlib.sha256(repr((self._rates(), self._states())).encode()).hexdigest()
 
     def _continue(self) -> None:

@@ -16,6 +16,7 @@ from .._exchange.devices import device_of
 from .._optim import objects
 from .._optim.adapter import Adapter
 from .._optim.family import Family, builtin_class, walk
+from .._optim.masters import Master, Masters
 from ..optimizer import examine
 from ..parameters import Exchanged
 from ..ranks import Ranks
@@ -44,8 +45,8 @@ class TrainingState(Handover):
     """The training state of one learner. All ranks call its methods together, except where the leader is named."""
 
     def __init__(self, tensors: list[Exchanged], ranks: Ranks, family: Family, scheduler: Any, scaler: Any,
-                 declared: Mapping[str, Any]) -> None:
-        self.adapter = Adapter()
+                 declared: Mapping[str, Any], masters: Masters) -> None:
+        self.adapter = Adapter(masters)
         self.epoch: int | None = None  # The one that Learner.epochs has yielded last.
         self._ranks, self._tensors = ranks, tensors
         order = {id(tensor): i for i, entry in enumerate(tensors) for tensor in (entry.in_model, entry.tensor)}
@@ -71,7 +72,9 @@ class TrainingState(Handover):
         moments = [entry for state in self._optimizers for entry in state.tensors]
         others = [entry for state in self._declared for entry in state.tensors]
         shared: list[SharedTensor] = [*moments, *others]
-        trained = [entry.in_model for entry in tensors if not entry.is_buffer and not entry.is_absent]
+        # The flat views that an owner of master weights keeps would pass for copies of a vector.
+        trained = [entry.in_module for entry in tensors if not entry.is_buffer and not entry.is_absent
+                   and not (isinstance(entry.tensor, Master) and len(entry.shape) < 2)]
         self._strays = StrayCopies(trained, [
             *(entry.tensor for entry in tensors), *(one for state in self._declared for one in state.originals()),
             *(value for root in family.roots for _, value in walk(root) if isinstance(value, torch.Tensor))])

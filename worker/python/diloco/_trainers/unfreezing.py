@@ -14,6 +14,8 @@ from typing import Any
 
 import torch
 
+from .._optim import deepspeed
+
 DEPTH_MAX = 4  # Calls between a hook and the write.
 _EARLY_HOOKS = ("on_init_end", "on_fit_start")
 _RESTORING = ("toggle_optimizer", "untoggle_optimizer", "toggled_optimizer")
@@ -52,8 +54,9 @@ def _instructions(code: types.CodeType) -> Iterator[dis.Instruction]:
 
 
 def candidates(model: torch.nn.Module) -> list[torch.Tensor]:
-    """Return the frozen parameters that can be exchanged. The base model of an adapter stays frozen."""
-    if any(hasattr(module, "peft_config") for module in model.modules()):
+    """Return the frozen parameters that can be exchanged. The base model of an adapter stays frozen, and so does
+    what ZeRO has no master weights for."""
+    if deepspeed.is_used(model) or any(hasattr(module, "peft_config") for module in model.modules()):
         return []
     return [tensor for tensor in model.parameters() if not tensor.requires_grad and tensor.dtype == torch.float32]
 
