@@ -38,7 +38,7 @@
 #   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      train with the wheel in a minimal Debian root, and after an install from git (root)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
-#   make test-compat       load exported weights in transformers, and train with torchtitan, nanochat and Flax NNX
+#   make test-compat       load exported weights in transformers, and train with torchtitan, nanochat, DeepSpeed and Flax NNX
 #   make sim               seeded simulations (SEEDS=100000)
 #   make sim-selftest      check that the simulations find planted faults and cover every transition
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")

@@ -17,6 +17,7 @@ install debootstrap          minimal Debian root for make test-install
 demo dict-gcide              40 MB of English text to train on
 pytorch python3-torch        learners of make demo-pytorch
 vision dataset-fashion-mnist  images of make experiment-long
+deepspeed python3-dev        headers for the optimizers that DeepSpeed compiles in make test-compat
 test libcunit1-dev           unit tests
 test pkg-config              reads the installed diloco.pc
 test g++                     checks that the public header is C++ too

@@ -3,7 +3,7 @@ import functools
 import os
 import time
 import types
-from unittest import mock
+from unittest import TestCase, mock
 
 from zero import config, connect, deepspeed
 
@@ -60,7 +60,8 @@ def weights(model):
 
 def moments(engine):
     if link := getattr(engine.optimizer, "_lazy_init_hp_params_optimizer_state", None):
-        link()  # ZeRO does that only in its first step.
+        engine.optimizer._hp_optimizer_states_linked = False  # ZeRO links once, after the first group's first step.
+        link()
     found = {f"{name}/{key}": deepspeed.utils.safe_get_full_optimizer_state(tensor, key).clone()
              for name, tensor in engine.module.named_parameters() if tensor.requires_grad
              for key in ("exp_avg", "exp_avg_sq")}
@@ -204,7 +205,7 @@ def test_stages_and_plain_pytorch_join_each_other(build):
 
 
 def test_schedulers_of_the_configuration_end_with_the_budget(build):
-    """They are three times too long for a job that gains a learner."""
+    """They are four times as long as each learner's share of the job."""
     for kind, more in (("WarmupDecayLR", {"warmup_max_lr": 0.01}), ("WarmupCosineLR", {})):
         scheduler = {"type": kind, "params": {"total_num_steps": 240, "warmup_num_steps": 4, **more}}
         with Job(build, 6 * 120) as job:
@@ -313,7 +314,11 @@ def test_other_setups_are_refused_before_joining(build):
         refused("stage 0", initialize(config(0, None)))
         refused("grad_accum_dtype", initialize(config(1, data_types={"grad_accum_dtype": "fp32"})))
         refused("optimizer Custom", initialize(config(2), Custom))
+        refused("16-bit master", initialize(config(2, None, bf16={
+            "enabled": True, "bf16_master_weights_and_grads": True, "bf16_optimizer_states": True})))
         engine = initialize(config(3))
+        with TestCase().assertRaisesRegex(TypeError, "a DataLoader or a diloco.Sampler is needed"):
+            diloco.Learner(engine, data=engine.deepspeed_io(torch.utils.data.TensorDataset(ROWS)))
         refused("evaluator", engine, diloco.Evaluator)
         refused("masters=", engine, masters={"gain": torch.ones(1)})
         refused("as a buffer", engine, buffers=["frozen.bias"])
@@ -333,7 +338,7 @@ def test_other_setups_are_refused_before_joining(build):
         engine.module.frozen.requires_grad_(True)
         refused("frozen.weight requires a gradient", engine)
         del engine.optimizer.grad_position
-        refused("'grad_position'): install DeepSpeed 0.", engine)
+        refused("'grad_position'): install deepspeed>=0.", engine)
 
     with Job(build) as job:
         job.train(attempts)

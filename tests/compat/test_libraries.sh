@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the Trainer's tests with older transformers, and the catalog of models: test_libraries.sh --build DIR.
+# Runs the Trainer's tests with older transformers, the catalog of models, and DeepSpeed: test_libraries.sh --build DIR.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export HF_HUB_OFFLINE=1
@@ -16,3 +16,5 @@ for release in "4.48.3 0.21.4" "4.57.6 0.22.1"; do
 done
 "$python" tests/compat/test_experts.py transformers
 "$(tests/pytorch.sh torchtitan==0.4.0)" tests/compat/test_experts.py torchtitan
+tests/deps.sh deepspeed
+"$(tests/pytorch.sh deepspeed==0.20.4)" tests/compat/test_deepspeed_zero.py "$@"

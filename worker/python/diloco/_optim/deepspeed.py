@@ -21,8 +21,8 @@ from ..shards import Box, Held
 from . import family, objects
 from .masters import Master, Masters
 
-OLDEST, NEWEST = (0, 16), (0, 20)  # tests/compat/test_libraries.sh runs both.
-_RANGE = "DeepSpeed {}.{} to {}.{}".format(*OLDEST, *NEWEST)
+OLDEST, TOO_NEW = (0, 20), (0, 21)  # tests/compat/test_libraries.sh pins the tested release.
+_RANGE = "deepspeed>={}.{},<{}.{}".format(*OLDEST, *TOO_NEW)
 _SCHEDULERS = ("WarmupLR", "WarmupCosineLR", "OneCycle", "LRRangeTest")  # WarmupDecayLR is a WarmupLR.
 _SCALER_STATE = ("cur_scale", "cur_iter", "last_overflow_iter", "cur_hysteresis")
 
@@ -173,7 +173,7 @@ def masters_of(model: torch.nn.Module, optimizer: Any) -> Masters:
     except AttributeError as error:
         raise Error(f"DeepSpeed {version} lacks a name that diloco needs ({error}): install {_RANGE}") from error
     _check_parts(masters)
-    if not OLDEST <= tuple(map(int, re.findall(r"\d+", version)[:2])) <= NEWEST:
+    if not OLDEST <= tuple(map(int, re.findall(r"\d+", version)[:2])) < TOO_NEW:
         log.warning("DeepSpeed %s is untested: diloco uses its private names, and is tested with %s", version, _RANGE)
     return masters
 
