@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the recipes for torchtitan, nanochat and Flax NNX, each with its own Python: bench_frameworks.py --build DIR.
+"""Runs the recipes for other frameworks, each with its own Python: bench_frameworks.py --build DIR.
 
 Their tests write build/results/frameworks.json, whose figures tests/compat/recipes.py defines."""
 import argparse
@@ -10,6 +10,7 @@ import sys
 TESTS = pathlib.Path(__file__).resolve().parents[1]
 ENVIRONMENTS = {"torchtitan": ["pytorch.sh", "torchtitan==0.4.0"],
                 "nanochat": ["pytorch.sh", "rustbpe==0.1.0", "tiktoken==0.11.0", "wandb==0.21.3"],
+                "deepspeed": ["pytorch.sh", "deepspeed==0.20.4"],
                 "nnx": ["jax.sh"]}
 
 

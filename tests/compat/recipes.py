@@ -14,6 +14,7 @@ import os
 import pathlib
 import random
 import re
+import statistics
 import subprocess
 import sys
 import time
@@ -32,6 +33,7 @@ VALIDATION = 512
 JOIN_AT, KILL_AT, STOP_AT = 0.05, 0.35, 0.65
 STEP_SECONDS = 0.1  # Exchanges overlap with steps, which a tiny model would not leave time for.
 SECONDS_MAX = 1800
+Outcome = collections.namedtuple("Outcome", "loss loss_alone once missed repeated")
 
 
 def documents(characters):
@@ -108,16 +110,24 @@ class RecipeJob(WarmJob):
         first = (self.folder / "first.0.seen").read_text().split()[0]
         check(self.seen()[first] == 1, "the job's first document came again")
 
-    def judge(self, name, training, loss, loss_alone):
+    def outcome(self, training, loss, loss_alone):
         seen = self.seen()
         check(set(seen) <= set(training), f"learners trained on unknown documents: {set(seen) - set(training)}")
-        once = sum(count == 1 for count in seen.values()) / len(training)
-        note(self.build, "frameworks", [
-            {"name": f"loss_{name}", "value": loss, "unit": "nats", "ratio": loss / loss_alone,
-             "ratio_to": "the framework alone"},
-            {"name": f"items_once_{name}", "value": once, "unit": "of the documents", "ratio": once,
-             "ratio_to": "one pass", "missed": len(training) - len(seen),
-             "repeated": sum(count > 1 for count in seen.values())}])
-        check(loss_alone < 2.5, f"the model has not learned: letter frequencies give 2.8, and it has {loss_alone}")
-        check(loss <= 1.02 * loss_alone, f"the export has a loss of {loss}, and the framework alone {loss_alone}")
-        check(once >= 0.99, f"of {len(training)} documents, {len(seen)} were trained on, and {once:.2%} exactly once")
+        once = sum(count == 1 for count in seen.values())
+        return Outcome(loss, loss_alone, once / len(training), len(training) - len(seen), len(seen) - once)
+
+    def judge(self, name, training, loss, loss_alone):
+        judge(self.build, name, [self.outcome(training, loss, loss_alone)])
+
+
+def judge(build, name, outcomes):
+    """Records and checks the mean of several runs."""
+    loss, loss_alone, once, missed, repeated = map(statistics.mean, zip(*outcomes))
+    note(build, "frameworks", [
+        {"name": f"loss_{name}", "value": loss, "unit": "nats", "ratio": loss / loss_alone,
+         "ratio_to": "the framework alone"},
+        {"name": f"items_once_{name}", "value": once, "unit": "of the documents", "ratio": once,
+         "ratio_to": "one pass", "missed": missed, "repeated": repeated}])
+    check(loss_alone < 2.5, f"the model has not learned: letter frequencies give 2.8, and it has {loss_alone}")
+    check(loss <= 1.02 * loss_alone, f"the export has a loss of {loss}, and the framework alone {loss_alone}")
+    check(once >= 0.99, f"{missed} documents were missed, and {once:.2%} were trained on exactly once")
