@@ -346,7 +346,7 @@ def autoscaling(figure: Figures) -> list[str]:
 
 
 def frameworks(figure: Figures) -> list[str]:
-    pages = {"torchtitan": "torchtitan", "nanochat": "nanochat", "nnx": "Flax NNX"}
+    pages = {"torchtitan": "torchtitan", "nanochat": "nanochat", "deepspeed": "DeepSpeed", "nnx": "Flax NNX"}
     return ["## How the recipes train",
             "Two learners share the batch of a tiny model for one pass of 600 steps, through a late join, a kill and a "
             "resume. While only one learner runs, it keeps its half of the batch size, and so takes more steps. "
