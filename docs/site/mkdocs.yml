@@ -32,6 +32,7 @@ nav: # reference.py generates docs/reference.
   - docs/pytorch.md
   - docs/pytorch-data.md
   - docs/trainers.md
+  - docs/deepspeed.md
   - docs/torchtitan.md
   - docs/nanochat.md
   - docs/jax.md
