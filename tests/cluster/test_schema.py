@@ -265,7 +265,7 @@ def values(schema, is_thorough):
     return [int(v) if isinstance(v, float) and v.is_integer() and abs(v) < 1e18 else v for v in tried]
 
 
-# A pool with a trainer of its own, since the built-in one refuses podsPerLearner and an evaluator, which the API server cannot know.
+# A pool with a script. The built-in trainer refuses podsPerLearner and an evaluator, which the API server cannot know.
 POOL = {"name": "a", "replicas": 1, "template": {"spec": {"containers": [{"name": "learner", "command": ["torchrun"]}]}}}
 
 

@@ -62,7 +62,7 @@ class Member(BaseMember):
                 self._exchange = ShardExchange(tensors, self.ranks, self._sharded, self._copies)
                 if is_learner:
                     unsupported.check_optimizers(optimizers, tensors)
-                    self._has_masters = bool(which.get("masters") or self._owner.parts)  # Merges are written into these.
+                    self._has_masters = bool(which.get("masters") or self._owner.parts)  # Merges go into these.
                     self._copies.add(() if self._has_masters else self._family.roots)
                     self._state = TrainingState(tensors, self.ranks, self._family, scheduler, scaler, state or {},
                                                 self._owner)
