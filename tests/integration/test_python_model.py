@@ -286,7 +286,7 @@ def test_bounds_hold_and_averaged_masks_are_reported(build):
         return lowest
 
     outer = {"type": "nesterov", "learningRate": 1, "momentum": 0.9}
-    with Job(build, 16, outerOptimizer=outer, quorum=2, **{**LOSSLESS, "interval": 2}) as job:
+    with Job(build, 24, outerOptimizer=outer, quorum=2, **{**LOSSLESS, "interval": 2}) as job:
         for number in (0, 1):
             job.fork_learner(f"learner{number}", number, functools.partial(train, number))
         lowest = [job.result(f"learner{number}.0") for number in (0, 1)]
