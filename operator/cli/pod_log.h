@@ -23,7 +23,7 @@ struct op_pod_log {                       /* All zero at first, except `file`. *
 /* Returns the query for what follows the last written line. It borrows `log` and `pod`. */
 struct op_log_query op_pod_log_resume(struct op_pod_log *log, const char *pod);
 
-/* Whether the learner's container in this pod has started, and so has a log. */
+/* Whether this pod runs a learner or an evaluator script whose container has started, and so has a log. */
 bool op_pod_has_log(const struct op_pod *pod);
 
 #endif

@@ -245,7 +245,7 @@ enum op_reason {
     OP_REASON_BAD_INPUT,        /* Exit code 2. */
     OP_REASON_REFUSED,          /* Exit code 3. */
     OP_REASON_CRASH_LOOP,       /* Restart budget used up. */
-    OP_REASON_EVALUATOR_FAILED, /* The job ended but its weights were not exported. */
+    OP_REASON_EVALUATOR_FAILED, /* As the result of a job: its weights were not exported. */
     OP_REASON_GANG_BROKEN,      /* Another pod of the same learner is gone. */
     OP_REASON_WAITING,          /* For learners, syncers, a backoff. */
     OP_REASON_TEMPLATE_CHANGED,

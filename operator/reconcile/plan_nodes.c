@@ -147,7 +147,7 @@ static bool is_retried(struct op_planner *planner, const struct op_slot *slot)
            has_healthy_learner(planner);
 }
 
-/* The count stays, so one more crash gives it up again. */
+/* Retries a slot that was given up. Its crash count stays, so one more crash gives it up again. */
 static void retry(struct op_planner *planner, struct op_slot *slot)
 {
     if (op_slot_is(slot, OP_SLOT_GIVEN_UP) && is_retried(planner, slot)) {
