@@ -21,7 +21,7 @@
 #define KEEPALIVE_NS (4 * DL_NS_PER_SECOND)
 
 struct member {
-    struct wk_stream stream;
+    struct dl_stream stream;
     bool may_read, may_write; /* The socket has not blocked since its last event. */
     bool has_ended;
     int64_t written_ns;
@@ -69,7 +69,7 @@ void sy_bond_free(struct sy_bond *bond)
         return;
     }
     for (uint32_t i = 0; i < atomic_load(&bond->added); i++) {
-        wk_stream_close(&bond->members[i]->stream);
+        dl_stream_close(&bond->members[i]->stream);
         free(bond->members[i]);
     }
     close(bond->epoll_fd);
@@ -86,7 +86,7 @@ static void make_room_for_early_pieces(int fd)
 }
 
 /* A new socket is writable, and that event wakes the bond's owner. */
-bool sy_bond_add(struct sy_bond *bond, struct wk_stream stream, const uint8_t *early, size_t size)
+bool sy_bond_add(struct sy_bond *bond, struct dl_stream stream, const uint8_t *early, size_t size)
 {
     pthread_mutex_lock(&bond->lock);
     uint32_t index = atomic_load(&bond->added);
@@ -109,7 +109,7 @@ bool sy_bond_add(struct sy_bond *bond, struct wk_stream stream, const uint8_t *e
     }
     pthread_mutex_unlock(&bond->lock);
     if (member == NULL) {
-        wk_stream_close(&stream);
+        dl_stream_close(&stream);
     }
     return member != NULL;
 }
@@ -126,7 +126,7 @@ static void flush(struct sy_bond *bond, struct member *member)
     struct dl_err ignored;
     while (member->written < member->out_bytes && member->may_write) {
         size_t sent = 0;
-        enum dl_rc rc = wk_stream_write(&member->stream, member->out + member->written,
+        enum dl_rc rc = dl_stream_write(&member->stream, member->out + member->written,
                                         member->out_bytes - member->written, &sent, &ignored);
         member->may_write = rc == DL_OK;
         member->written = rc == DL_OK ? member->written + sent : rc == DL_AGAIN ? member->written : member->out_bytes;
@@ -225,7 +225,7 @@ static bool advance(struct sy_bond *bond, struct member *member)
     }
     if (event == DL_WS_EVENT_MORE && member->may_read) {
         size_t got = 0;
-        enum dl_rc rc = wk_stream_read(&member->stream, NULL, 0, member->in, IN_BYTES, &got, &ignored);
+        enum dl_rc rc = dl_stream_read(&member->stream, NULL, 0, member->in, IN_BYTES, &got, &ignored);
         member->parsed = 0;
         member->in_bytes = rc == DL_OK ? got : 0;
         member->may_read = rc == DL_OK;

@@ -13,7 +13,7 @@
 #define SY_GATEWAY_BOND_H
 
 #include "common/clock.h"
-#include "worker/link/net/stream.h"
+#include "common/transport/stream.h"
 
 #define SY_BOND_HEADER "Diloco-Bond"
 #define SY_BOND_JOIN_HEADER "Diloco-Bond-Join"
@@ -28,13 +28,13 @@ void sy_bond_free(struct sy_bond *bond);     /* Closes its members. NULL is fine
 
 /* Takes over a stream whose upgrade is complete, and of which `size` bytes were read beyond that. False: the bond is
  * full, or there is no memory, and the stream is closed. Any thread. */
-bool sy_bond_add(struct sy_bond *bond, struct wk_stream stream, const uint8_t *early, size_t size);
+bool sy_bond_add(struct sy_bond *bond, struct dl_stream stream, const uint8_t *early, size_t size);
 
 /* Becomes readable when a call that said DL_AGAIN may proceed. Call sy_bond_turn then, and every few seconds. */
 int sy_bond_fd(const struct sy_bond *bond);
 void sy_bond_turn(struct sy_bond *bond, int64_t now_ns);
 
-/* As wk_stream_read and wk_stream_write. What is written may wait in the bond until a later turn. */
+/* As dl_stream_read and dl_stream_write. What is written may wait in the bond until a later turn. */
 DL_MUST_CHECK enum dl_rc sy_bond_read(struct sy_bond *bond, uint8_t *into, size_t size, size_t *got,
                                       struct dl_err *err);
 DL_MUST_CHECK enum dl_rc sy_bond_write(struct sy_bond *bond, const uint8_t *bytes, size_t size, size_t *sent,

@@ -203,12 +203,12 @@ static struct connection *find_bond(const struct sy_gateway *gateway, const char
 static bool join_bond(struct connection *connection, const struct sy_request *request)
 {
     struct sy_gateway *gateway = connection->gateway;
-    char accept[WK_WS_ACCEPT_BYTES], response[256];
+    char accept[DL_WS_ACCEPT_BYTES], response[256];
     pthread_mutex_lock(&gateway->lock);
     bool is_known = find_bond(gateway, request->bond) != NULL && gateway->member_count < SY_GATEWAY_MEMBERS_MAX &&
                     sy_side_reserve(&connection->client);
     pthread_mutex_unlock(&gateway->lock);
-    wk_ws_accept(request->key, accept);
+    dl_ws_accept(request->key, accept);
     snprintf(response, sizeof response,
              "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
              "Sec-WebSocket-Accept: %s\r\nSec-WebSocket-Protocol: " DL_WIRE_SUBPROTOCOL "\r\n" SY_BOND_HEADER

@@ -196,11 +196,11 @@ bool sy_side_reserve(struct sy_side *client)
 
 bool sy_side_hand_over(struct sy_side *client, struct sy_bond *bond)
 {
-    struct wk_stream stream = {.fd = client->spare_fd, .ssl = client->ssl};
+    struct dl_stream stream = {.fd = client->spare_fd, .ssl = client->ssl};
     client->ssl = NULL;
     client->spare_fd = -1;
     if (stream.ssl != NULL && SSL_set_fd(stream.ssl, stream.fd) != 1) {
-        wk_stream_close(&stream);
+        dl_stream_close(&stream);
         return false;
     }
     return sy_bond_add(bond, stream, (const uint8_t *)client->bytes, 0);

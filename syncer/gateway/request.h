@@ -3,8 +3,8 @@
 #define SY_GATEWAY_REQUEST_H
 
 #include "common/auth/credential.h"
+#include "common/transport/upgrade.h"
 #include "syncer/gateway/bond.h"
-#include "worker/link/net/upgrade.h"
 
 #define SY_REQUEST_HEAD_MAX 16384
 #define SY_REQUEST_FORWARD_MAX 2048
@@ -19,7 +19,7 @@ struct sy_request {
     /* The request asks for a bond with this id, or joins it (bond.h). Empty: neither. */
     char bond[SY_BOND_ID_BYTES];
     bool joins;
-    char key[WK_WS_KEY_BYTES];
+    char key[DL_WS_KEY_BYTES];
     char to_peer[SY_REQUEST_FORWARD_MAX]; /* The head for the gateway of the shard's own process. */
 };
 

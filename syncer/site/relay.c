@@ -13,7 +13,7 @@
 #include "common/mem.h"
 #include "common/os/thread.h"
 #include "syncer/net/listen.h"
-#include "syncer/site/passage.h"
+#include "syncer/site/connection.h"
 
 #define CONNECTIONS_MAX 2048 /* As at the gateway. Further learners connect directly. */
 #define FILES_WANTED ((rlim_t)CONNECTIONS_MAX * (SY_BOND_MEMBERS_MAX + 4))
@@ -45,7 +45,7 @@ static void *serve(void *argument)
     struct connection *connection = argument;
     struct sy_site_relay *relay = connection->relay;
     struct dl_err err;
-    if (sy_passage_run(&relay->site, connection->fd, &err) != DL_OK) {
+    if (sy_site_connection_run(&relay->site, connection->fd, &err) != DL_OK) {
         pthread_mutex_lock(&relay->lock);
         relay->failure = err;
         pthread_mutex_unlock(&relay->lock);
@@ -119,7 +119,7 @@ static enum dl_rc add_shards(struct sy_site_relay *relay, const struct sy_site_r
         shard->cache.bytes_max = options->cache_bytes_max / count;
         shard->gather.cache = &shard->cache;
         shard->route = (struct sy_route){.endpoint = endpoints[i], .tls = relay->client_tls, .token = relay->token};
-        rc = wk_proxy_find(endpoints[i].host, endpoints[i].tls, &shard->route.proxy, err);
+        rc = dl_proxy_find(endpoints[i].host, endpoints[i].tls, &shard->route.proxy, err);
         rc = rc == DL_OK ? dl_credential_server(relay->token, shard->route.server.fingerprint, err) : rc;
     }
     return rc;
@@ -161,9 +161,9 @@ enum dl_rc sy_site_relay_start(const struct sy_site_relay_options *options, stru
     pthread_mutex_init(&relay->lock, NULL);
     enum dl_rc rc = relay->site.cancel_fd >= 0 ? DL_OK : dl_err_errno(err, DL_EIO, errno, "open an eventfd");
     dl_secret_server_seed(relay->token, seed);
-    rc = rc == DL_OK && !options->is_plain ? wk_tls_server_new(seed, &relay->site.tls, err) : rc;
+    rc = rc == DL_OK && !options->is_plain ? dl_tls_server_new(seed, &relay->site.tls, err) : rc;
     explicit_bzero(seed, sizeof seed);
-    rc = rc == DL_OK ? wk_tls_new(options->ca_file, NULL, NULL, &relay->client_tls, err) : rc;
+    rc = rc == DL_OK ? dl_tls_new(options->ca_file, NULL, NULL, &relay->client_tls, err) : rc;
     rc = rc == DL_OK ? add_shards(relay, options, err) : rc;
     rc = rc == DL_OK ? sy_listen(options->listen, &relay->listener, relay->address, err) : rc;
     int error = rc == DL_OK ? dl_thread_start(&relay->acceptor, NULL, accept_all, relay) : 0;

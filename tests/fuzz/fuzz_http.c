@@ -1,10 +1,10 @@
 /* The HTTP head parser and its users. Every input goes to the parser itself, to the gateway and to the proxy client.
  * Its first byte also makes it a syncer's answer to an upgrade, a joiner's request for state, or a peer's answer. */
 #include "common/auth/ticket.h"
+#include "common/transport/proxy.h"
+#include "common/transport/upgrade.h"
 #include "syncer/gateway/request.h"
 #include "tests/fuzz/fuzz.h"
-#include "worker/link/net/proxy.h"
-#include "worker/link/net/upgrade.h"
 #include "worker/link/peers/serve_http.h"
 
 #define KEY "a key"
@@ -52,16 +52,16 @@ static void read_upgrade(const char *text, size_t size)
 {
     struct dl_err err;
     size_t used = 0;
-    enum dl_rc whole = wk_ws_response(text, size, false, "dGhlIHNhbXBsZSBub25jZQ==", &used, &err);
+    enum dl_rc whole = dl_ws_response(text, size, false, "dGhlIHNhbXBsZSBub25jZQ==", &used, &err);
     if (whole == DL_OK) {
         FUZZ_CHECK(used <= size);
         /* The answer alone, without the frames behind it, says the same; one byte less does not. */
         size_t again = 0;
-        FUZZ_CHECK(wk_ws_response(text, used, false, "dGhlIHNhbXBsZSBub25jZQ==", &again, &err) == DL_OK);
+        FUZZ_CHECK(dl_ws_response(text, used, false, "dGhlIHNhbXBsZSBub25jZQ==", &again, &err) == DL_OK);
         FUZZ_CHECK(again == used);
-        FUZZ_CHECK(wk_ws_response(text, used - 1, false, "dGhlIHNhbXBsZSBub25jZQ==", &again, &err) != DL_OK);
+        FUZZ_CHECK(dl_ws_response(text, used - 1, false, "dGhlIHNhbXBsZSBub25jZQ==", &again, &err) != DL_OK);
     }
-    (void)!wk_ws_response(text, size, true, "dGhlIHNhbXBsZSBub25jZQ==", &used, &err);
+    (void)!dl_ws_response(text, size, true, "dGhlIHNhbXBsZSBub25jZQ==", &used, &err);
 }
 
 /* A joiner that may have the state. What else it says is the input. */
@@ -87,7 +87,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     read_head(DL_HTTP_REQUEST, text, size);
     read_head(DL_HTTP_RESPONSE, text, size);
     read_at_gateway(text, size);
-    (void)!wk_proxy_answer(&(struct wk_proxy){0}, text, size, &(struct dl_err){0});
+    (void)!dl_proxy_answer(&(struct dl_proxy){0}, text, size, &(struct dl_err){0});
     if (data[0] % 3 == 0) {
         read_upgrade(text, size);
         return 0;

@@ -18,6 +18,7 @@ MAY = {
     "common/page": (BASE,),
     "common/status": (BASE, "common/spec", "common/text", "common/wire"),
     "common/text": (BASE,),
+    "common/transport": (BASE, "common/auth", "common/net", "common/os", "common/text", "common/wire"),
     "syncer": ("common", "syncer"),
     "syncer/core": ("common", "syncer/merge"),
     "syncer/merge": ("common",),
@@ -25,12 +26,9 @@ MAY = {
     "syncer/store": ("common", "syncer/core", "syncer/merge/stream.h"),
     "syncer/versions": ("common", "syncer/core", "syncer/merge", "syncer/store"),
     "syncer/net": ("common",),
-    "syncer/gateway": ("common", "syncer/net/listen.h", "worker/link/net/stream.h", "worker/link/net/upgrade.h"),
-    # The relay reaches the job as a learner does.
-    "syncer/site": ("common", "syncer/core/guard.h", "syncer/merge", "syncer/net/listen.h", "syncer/gateway/window.h",
-                    "syncer/gateway/bond.h", "worker/link/net/proxy.h",
-                    "worker/link/net/resolve.h", "worker/link/net/session.h", "worker/link/net/stream.h",
-                    "worker/link/net/upgrade.h"),
+    "syncer/gateway": ("common", "syncer/net/listen.h"),
+    "syncer/site": ("common", "syncer/net/listen.h", "syncer/gateway/window.h", "syncer/gateway/bond.h"),
+    "syncer/site/core": ("common", "syncer/core/guard.h", "syncer/merge"),
     "syncer/export": ("common", "syncer/store", "syncer/net/listen.h"),
     "syncer/failover": ("common", "syncer/core/gap.h", "syncer/store"),
     "syncer/backup": ("common", "syncer/store", "syncer/export"),
@@ -126,8 +124,7 @@ LINK_WRITERS = {
 }
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
-        "syncer/failover/election.c", "syncer/failover/record.c", "syncer/site/cache.c", "syncer/site/lane.c",
-        "syncer/site/gather.c", "syncer/site/screen.c",
+        "syncer/failover/election.c", "syncer/failover/record.c", "syncer/site/core",
         "operator/reconcile", "operator/render", "sim")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}

@@ -8,7 +8,7 @@
 #include "common/hash/rng.h"
 #include "common/mem.h"
 #include "syncer/gateway/bond.h"
-#include "syncer/site/widen.h"
+#include "syncer/site/dialer.h"
 #include "tests/unit/unit.h"
 
 #define BYTES (2u << 20)
@@ -32,7 +32,7 @@ static void add_member(void)
         int size = members % 2 == 0 ? 16384 : 20000;
         CU_ASSERT_EQUAL(setsockopt(fds[side], SOL_SOCKET, SO_SNDBUF, &size, sizeof size), 0);
         ends[side].fds[members] = fds[side];
-        CU_ASSERT_FATAL(sy_bond_add(ends[side].bond, (struct wk_stream){.fd = fds[side]}, stream, 0));
+        CU_ASSERT_FATAL(sy_bond_add(ends[side].bond, (struct dl_stream){.fd = fds[side]}, stream, 0));
     }
     members++;
 }
@@ -184,7 +184,7 @@ static void test_an_added_member_has_room_for_early_pieces(void)
     int fds[2];
     for (int i = 0; i < 2; i++) {
         fds[i] = socket(AF_INET, SOCK_STREAM, IPPROTO_TCP);
-        CU_ASSERT_FATAL(bond != NULL && sy_bond_add(bond, (struct wk_stream){.fd = fds[i]}, stream, 0));
+        CU_ASSERT_FATAL(bond != NULL && sy_bond_add(bond, (struct dl_stream){.fd = fds[i]}, stream, 0));
     }
     CU_ASSERT(option_of(fds[1], SO_RCVBUF) > 4 * option_of(fds[0], SO_RCVBUF));
     CU_ASSERT_EQUAL(option_of(fds[1], SO_RCVLOWAT), 1);
@@ -195,14 +195,14 @@ static void test_an_added_member_has_room_for_early_pieces(void)
 static int widened_at(uint64_t bytes_per_second, bool is_resumable)
 {
     const int64_t dialed_ns = DL_NS_PER_SECOND * 30 * 86400;
-    struct sy_widener widener = {0};
+    struct sy_bond_dialer dialer = {0};
     for (int second = 0; second < 3600; second++) {
         struct sy_link_reading reading = {.now_ns = dialed_ns + second * DL_NS_PER_SECOND,
                                           .dialed_ns = dialed_ns,
                                           .round_trip_ns = 100 * DL_NS_PER_MS,
                                           .delivered = (uint64_t)second * bytes_per_second,
                                           .is_resumable = is_resumable};
-        if (sy_widener_measure(&widener, reading)) {
+        if (sy_bond_dialer_measure(&dialer, reading)) {
             return second;
         }
     }

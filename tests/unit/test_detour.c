@@ -103,7 +103,7 @@ static void start_site(void)
     snprintf(url, sizeof url, "ws://%s/shards/0", address);
     const struct sy_site_relay_options options = {.listen = "127.0.0.1:0", .endpoints = url, .token = TOKEN};
     CU_ASSERT_EQUAL_FATAL(sy_site_relay_start(&options, &site.relay, &err), DL_OK);
-    CU_ASSERT_EQUAL_FATAL(wk_tls_new(NULL, NULL, NULL, &site.target.tls, &err), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(dl_tls_new(NULL, NULL, NULL, &site.target.tls, &err), DL_OK);
     begin();
     open_directly();
 }
@@ -120,7 +120,7 @@ static void stop_site(void)
 static void answer_as_syncer(void)
 {
     struct dl_http_head head;
-    char key[WK_WS_KEY_BYTES], joined[128];
+    char key[DL_WS_KEY_BYTES], joined[128];
     unsigned char digest[SHA_DIGEST_LENGTH], proof[32];
     if (site.has_answered || (site.accepted < 0 && sy_listen_accept(site.syncer, &site.accepted, &err) != DL_OK)) {
         return;

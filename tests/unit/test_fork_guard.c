@@ -1,5 +1,5 @@
 /* Forks while another thread checks a joiner's ticket, as when a DataLoader starts its workers
- * (worker/link/net/fork_guard.h). */
+ * (common/transport/fork_guard.h). */
 #include <openssl/hmac.h>
 #include <pthread.h>
 #include <stdatomic.h>

@@ -2,8 +2,8 @@
 #include <stdlib.h>
 
 #include "common/mem.h"
+#include "common/transport/proxy.h"
 #include "tests/unit/unit.h"
-#include "worker/link/net/proxy.h"
 
 static void forget(void)
 {
@@ -16,10 +16,10 @@ static void forget(void)
 
 static void check(const char *host, bool tls, const char *wanted)
 {
-    struct wk_proxy proxy;
+    struct dl_proxy proxy;
     struct dl_err err = {.text = ""};
     char is[600];
-    enum dl_rc rc = wk_proxy_find(host, tls, &proxy, &err);
+    enum dl_rc rc = dl_proxy_find(host, tls, &proxy, &err);
     snprintf(is, sizeof is, "%s%s%s%s%s", proxy.login, proxy.login[0] != 0 ? "@" : "", proxy.host,
              proxy.host[0] != 0 ? ":" : "", proxy.port);
     if (rc != DL_OK || strcmp(is, wanted) != 0) {
@@ -42,9 +42,9 @@ static void test_the_environment_names_it(void)
     setenv("https_proxy", "http://dom%5Cann:p%40ss%2f%3A%25%zz%00%4@gate:1", 1);
     check("far.example.org", true, "dom\\ann:p@ss/:%%zz%00%4@gate:1");
     setenv("http_proxy", "socks5://gate:1080", 1);
-    struct wk_proxy proxy;
+    struct dl_proxy proxy;
     struct dl_err err = {.text = ""};
-    CU_ASSERT_EQUAL(wk_proxy_find("far.example.org", false, &proxy, &err), DL_EINVAL);
+    CU_ASSERT_EQUAL(dl_proxy_find("far.example.org", false, &proxy, &err), DL_EINVAL);
     CU_ASSERT_PTR_NOT_NULL(strstr(err.text, "only http://HOST:PORT"));
 }
 
@@ -73,20 +73,20 @@ static void test_what_is_said(void)
 {
     char text[400];
     struct dl_err err = {.text = ""};
-    struct wk_proxy proxy = {.host = "gate", .port = "1", .login = "me:secret"};
-    CU_ASSERT_EQUAL(wk_proxy_request(&proxy, "::2", "7000", text, sizeof text, &err), DL_OK);
+    struct dl_proxy proxy = {.host = "gate", .port = "1", .login = "me:secret"};
+    CU_ASSERT_EQUAL(dl_proxy_request(&proxy, "::2", "7000", text, sizeof text, &err), DL_OK);
     CU_ASSERT_STRING_EQUAL(text, "CONNECT [::2]:7000 HTTP/1.1\r\nHost: [::2]:7000\r\n"
                                  "Proxy-Authorization: Basic bWU6c2VjcmV0\r\n\r\n");
-    CU_ASSERT_EQUAL(wk_proxy_request(&proxy, "a", "1", text, 20, &err), DL_EINVAL);
+    CU_ASSERT_EQUAL(dl_proxy_request(&proxy, "a", "1", text, 20, &err), DL_EINVAL);
     static const char fine[] = "HTTP/1.1 200 Connection established\r\nVia: x\r\n\r\n";
     for (size_t size = 0; size < sizeof fine - 1; size++) {
-        CU_ASSERT_EQUAL(wk_proxy_answer(&proxy, fine, size, &err), DL_AGAIN);
+        CU_ASSERT_EQUAL(dl_proxy_answer(&proxy, fine, size, &err), DL_AGAIN);
     }
-    CU_ASSERT_EQUAL(wk_proxy_answer(&proxy, fine, sizeof fine - 1, &err), DL_OK);
+    CU_ASSERT_EQUAL(dl_proxy_answer(&proxy, fine, sizeof fine - 1, &err), DL_OK);
     static const char refused[] = "HTTP/1.1 407 Proxy Authentication Required\r\n\r\n", odd[] = "\r\n\r\n";
-    CU_ASSERT_EQUAL(wk_proxy_answer(&proxy, refused, sizeof refused - 1, &err), DL_ENET);
+    CU_ASSERT_EQUAL(dl_proxy_answer(&proxy, refused, sizeof refused - 1, &err), DL_ENET);
     CU_ASSERT_PTR_NOT_NULL(strstr(err.text, "proxy gate:1 refuses: HTTP/1.1 407 Proxy"));
-    CU_ASSERT_EQUAL(wk_proxy_answer(&proxy, odd, sizeof odd - 1, &err), DL_ENET);
+    CU_ASSERT_EQUAL(dl_proxy_answer(&proxy, odd, sizeof odd - 1, &err), DL_ENET);
 }
 
 UNIT_MAIN("proxy", {"the environment names it", test_the_environment_names_it},

@@ -1,11 +1,11 @@
-/* Tests which pushes a site's relay adds up, and when (syncer/site/gather.h), in virtual time. */
+/* Tests which pushes a site's relay adds up, and when (syncer/site/core/gather.h), in virtual time. */
 #include <math.h>
 
 #include "common/hash/rng.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 #include "syncer/merge/sum.h"
-#include "syncer/site/gather.h"
+#include "syncer/site/core/gather.h"
 #include "tests/unit/unit.h"
 
 #define LEARNERS 4

@@ -1,10 +1,10 @@
-/* Tests the core of a site's relay (syncer/site/lane.h, cache.h) between a model of the syncer and of its learners.
+/* Tests the core of a site's relay (syncer/site/core/forwarder.h, cache.h) between a model of the syncer and of its learners.
  * A seed decides the order in which their messages travel. */
 #include "common/hash/rng.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 #include "common/wire/relay.h"
-#include "syncer/site/lane.h"
+#include "syncer/site/core/forwarder.h"
 #include "tests/unit/unit.h"
 
 #define FRAGMENTS 2
@@ -21,7 +21,7 @@ struct packet {
 STAILQ_HEAD(pipe, packet);
 
 struct learner {
-    struct sy_lane *lane;
+    struct sy_forwarder *forwarder;
     struct pipe up, down;                       /* Between the relay and the syncer. */
     struct dl_wire_update announced[FRAGMENTS]; /* The syncer's side; version 0: none. */
     struct dl_wire_update receiving[FRAGMENTS]; /* The learner's side. */
@@ -238,7 +238,7 @@ static void on_answer(struct learner *learner, const struct packet *packet)
 
 static void cut(struct learner *learner)
 {
-    sy_lane_free(dl_take(learner->lane));
+    sy_forwarder_free(dl_take(learner->forwarder));
     for (struct packet *packet; (packet = take(&learner->up)) != NULL || (packet = take(&learner->down)) != NULL;) {
         free(packet);
     }
@@ -248,13 +248,13 @@ static void cut(struct learner *learner)
 static enum dl_rc from_syncer(struct learner *learner)
 {
     struct sy_message_parts parts = encoded();
-    return sy_lane_receive(learner->lane, SY_TOWARD_LEARNER, parts.head, parts.head_bytes, &err);
+    return sy_forwarder_receive(learner->forwarder, SY_TOWARD_LEARNER, parts.head, parts.head_bytes, &err);
 }
 
 static void connect_with(struct learner *learner, uint32_t features)
 {
     cut(learner);
-    learner->lane = sy_lane_new(&gather, on_send, learner);
+    learner->forwarder = sy_forwarder_new(&gather, on_send, learner);
     message = (struct dl_wire_message){.type = DL_WIRE_WELCOME};
     struct dl_wire_welcome *welcome = &message.as.welcome;
     *welcome = (struct dl_wire_welcome){.epoch = world.epoch,
@@ -288,15 +288,15 @@ static enum dl_rc cross(struct learner *learner, const struct packet *packet)
         size_t bytes = packet->size - CHUNK_HEAD;
         *(bytes % dl_codec_block_bytes(DL_CODEC_NONE) == 0 ? &world.whole_bytes : &world.delta_bytes) += bytes;
     }
-    return sy_lane_receive(learner->lane, SY_TOWARD_LEARNER, packet->bytes, packet->size, &err);
+    return sy_forwarder_receive(learner->forwarder, SY_TOWARD_LEARNER, packet->bytes, packet->size, &err);
 }
 
 enum move { ANNOUNCE, DOWN = ANNOUNCE + FRAGMENTS, UP, TURN, MOVES };
 
-/* Returns whether anything happened. A lane that fails is replaced, as its learner reconnects. */
+/* Returns whether anything happened. A forwarder that fails is replaced, as its learner reconnects. */
 static bool step(struct learner *learner, uint32_t move)
 {
-    if (learner->lane == NULL) {
+    if (learner->forwarder == NULL) {
         return false;
     }
     if (move < DOWN) {
@@ -305,7 +305,7 @@ static bool step(struct learner *learner, uint32_t move)
     DL_AUTO_FREE struct packet *packet = move == TURN ? NULL : take(move == UP ? &learner->up : &learner->down);
     enum dl_rc rc = packet != NULL ? DL_OK : DL_AGAIN;
     if (move == TURN) {
-        rc = sy_lane_turn(learner->lane, true, &err);
+        rc = sy_forwarder_turn(learner->forwarder, true, &err);
     } else if (packet != NULL && move == UP) {
         on_answer(learner, packet);
     } else if (packet != NULL) {
@@ -339,7 +339,7 @@ static void settle(void)
         }
     }
     for (const struct learner *learner = world.learners; learner < world.learners + LEARNERS; learner++) {
-        CU_ASSERT(learner->lane == NULL || memcmp(learner->held, world.version, sizeof world.version) == 0);
+        CU_ASSERT(learner->forwarder == NULL || memcmp(learner->held, world.version, sizeof world.version) == 0);
     }
 }
 
@@ -480,7 +480,7 @@ static void test_a_version_from_before_a_rollback_is_never_completed(void)
     commit_all(); /* The same version numbers, with other data. */
     commit_all();
     replace(&world.learners[0]);
-    CU_ASSERT_EQUAL(sy_lane_turn(world.learners[1].lane, true, &err), DL_EGONE);
+    CU_ASSERT_EQUAL(sy_forwarder_turn(world.learners[1].forwarder, true, &err), DL_EGONE);
     for (uint32_t i = 1; i < LEARNERS; i++) {
         cut(&world.learners[i]);
     }
@@ -569,7 +569,8 @@ static void test_the_learner_sees_neither_the_feature_nor_the_session(void)
     begin(7, 50);
     struct learner *learner = &world.learners[0];
     CU_ASSERT(learner->welcome.features == DL_FEATURE_OPTIONS && learner->welcome.session == 0);
-    CU_ASSERT(sy_lane_terms(learner->lane).session == 7 && sy_lane_terms(learner->lane).timeout_ms == 9);
+    CU_ASSERT(sy_forwarder_terms(learner->forwarder).session == 7 &&
+              sy_forwarder_terms(learner->forwarder).timeout_ms == 9);
     static const uint32_t offered[][2] = {{0, 0}, {DL_FEATURES | 1u << 30, DL_FEATURES | DL_FEATURES_OF_RELAY}};
     for (size_t i = 0; i < DL_COUNT_OF(offered); i++) {
         message.type = DL_WIRE_HELLO;
@@ -579,7 +580,8 @@ static void test_the_learner_sees_neither_the_feature_nor_the_session(void)
                                                   .tensors_bytes = 7,
                                                   .features = offered[i][0]};
         struct sy_message_parts hello = encoded();
-        CU_ASSERT_EQUAL(sy_lane_receive(learner->lane, SY_TOWARD_SYNCER, hello.head, hello.head_bytes, &err), DL_OK);
+        CU_ASSERT_EQUAL(sy_forwarder_receive(learner->forwarder, SY_TOWARD_SYNCER, hello.head, hello.head_bytes, &err),
+                        DL_OK);
         CU_ASSERT(step(learner, UP) && world.features_asked == offered[i][1]);
     }
     connect_with(learner, DL_FEATURE_OPTIONS); /* An older syncer sends its updates itself. */
@@ -590,7 +592,7 @@ static void test_the_learner_sees_neither_the_feature_nor_the_session(void)
     end(DL_OK);
 }
 
-static void test_data_that_were_not_asked_for_or_damaged_end_the_lane(void)
+static void test_data_that_were_not_asked_for_or_damaged_end_the_forwarder(void)
 {
     begin(8, 50);
     struct learner *learner = &world.learners[0];
@@ -622,4 +624,5 @@ UNIT_MAIN(
     {"a version is fetched whole if its deltas do not fit", test_a_version_is_fetched_whole_if_its_deltas_do_not_fit},
     {"a delta of an earlier life is not served", test_a_delta_of_an_earlier_life_is_not_served},
     {"the learner sees neither the feature nor the session", test_the_learner_sees_neither_the_feature_nor_the_session},
-    {"data that were not asked for or damaged end the lane", test_data_that_were_not_asked_for_or_damaged_end_the_lane})
+    {"data that were not asked for or damaged end the forwarder",
+     test_data_that_were_not_asked_for_or_damaged_end_the_forwarder})

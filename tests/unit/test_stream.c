@@ -3,8 +3,8 @@
 #include <poll.h>
 
 #include "common/mem.h"
+#include "common/transport/stream.h"
 #include "tests/unit/unit.h"
-#include "worker/link/net/stream.h"
 
 static void test_partial_record(void)
 {
@@ -17,14 +17,14 @@ static void test_partial_record(void)
     CU_ASSERT_FATAL(bind(listener, generic, size) == 0 && listen(listener, 1) == 0);
     CU_ASSERT_FATAL(getsockname(listener, generic, &size) == 0 && connect(sender, generic, size) == 0);
     SSL_CTX *tls = SSL_CTX_new(TLS_client_method());
-    struct wk_stream stream = {.fd = accept(listener, NULL, NULL), .ssl = SSL_new(tls)};
+    struct dl_stream stream = {.fd = accept(listener, NULL, NULL), .ssl = SSL_new(tls)};
 
     /* As if OpenSSL held all but one byte of a record, of which it has returned nothing. */
-    wk_stream_wake_at(&stream, SSL3_RT_MAX_PLAIN_LENGTH - 1 + sizeof rest);
+    dl_stream_wake_at(&stream, SSL3_RT_MAX_PLAIN_LENGTH - 1 + sizeof rest);
     CU_ASSERT_EQUAL(write(sender, rest, sizeof rest), sizeof rest);
     struct pollfd readable = {.fd = stream.fd, .events = POLLIN};
     CU_ASSERT_EQUAL(poll(&readable, 1, 10000), 1);
-    wk_stream_close(&stream);
+    dl_stream_close(&stream);
     SSL_CTX_free(tls);
 }
 

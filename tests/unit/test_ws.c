@@ -7,9 +7,9 @@
 #include "common/hash/rng.h"
 #include "common/isa.h"
 #include "common/mem.h"
+#include "common/transport/upgrade.h"
 #include "common/wire/ws.h"
 #include "tests/unit/unit.h"
-#include "worker/link/net/upgrade.h"
 
 /* --- masks -------------------------------------------------------------------------------------------------------- */
 
@@ -142,7 +142,7 @@ static void parse(struct dl_ws_parser *parser, const uint8_t *bytes, size_t size
 
 static void listen_anew(struct dl_ws_parser *parser)
 {
-    *parser = (struct dl_ws_parser){.message_max = WK_WS_MESSAGE_MAX, .from_client = from_client};
+    *parser = (struct dl_ws_parser){.message_max = DL_WS_MESSAGE_MAX, .from_client = from_client};
     heard.size = heard.ends = heard.pings = heard.closes = heard.close_code = 0;
     heard.broken = false;
 }
@@ -432,8 +432,8 @@ static void test_endless_fragments_are_refused(void)
         }
         CU_ASSERT_TRUE(heard.broken);
         CU_ASSERT_EQUAL(parser.fault, DL_WS_CODE_TOO_LARGE);
-        CU_ASSERT(taken <= WK_WS_MESSAGE_MAX);
-        CU_ASSERT(taken > WK_WS_MESSAGE_MAX - sizeof bytes);
+        CU_ASSERT(taken <= DL_WS_MESSAGE_MAX);
+        CU_ASSERT(taken > DL_WS_MESSAGE_MAX - sizeof bytes);
     }
 }
 
@@ -471,18 +471,18 @@ static const char accepted[] = "HTTP/1.1 101 Switching Protocols\r\n"
 
 static void test_upgrade_request(void)
 {
-    char key[WK_WS_KEY_BYTES], out[1024];
-    wk_ws_key((const uint8_t *)"the sample nonce", key);
+    char key[DL_WS_KEY_BYTES], out[1024];
+    dl_ws_key((const uint8_t *)"the sample nonce", key);
     CU_ASSERT_STRING_EQUAL(key, rfc_key);
-    CU_ASSERT_EQUAL(wk_ws_request("syncer-0.demo", "8080", "", "s3cret", key, out, sizeof out, NULL), DL_OK);
+    CU_ASSERT_EQUAL(dl_ws_request("syncer-0.demo", "8080", "", "s3cret", key, out, sizeof out, NULL), DL_OK);
     CU_ASSERT_EQUAL(strncmp(out, "GET /v1/connect HTTP/1.1\r\nHost: syncer-0.demo:8080\r\n", 52), 0);
     CU_ASSERT_PTR_NOT_NULL(strstr(out, "\r\nAuthorization: Bearer s3cret\r\n\r\n"));
     CU_ASSERT_PTR_NOT_NULL(strstr(out, "\r\nSec-WebSocket-Protocol: diloco.v1\r\n"));
-    CU_ASSERT_EQUAL(wk_ws_request("::1", "1", "", NULL, key, out, sizeof out, NULL), DL_OK);
+    CU_ASSERT_EQUAL(dl_ws_request("::1", "1", "", NULL, key, out, sizeof out, NULL), DL_OK);
     CU_ASSERT_PTR_NOT_NULL(strstr(out, "Host: [::1]:1\r\n"));
     CU_ASSERT_PTR_NULL(strstr(out, "Authorization"));
-    CU_ASSERT_EQUAL(wk_ws_request("a", "1", "", "x\r\nEvil: 1", key, out, sizeof out, NULL), DL_EINVAL);
-    CU_ASSERT_EQUAL(wk_ws_request("a", "1", "", "x", key, out, 100, NULL), DL_EINVAL);
+    CU_ASSERT_EQUAL(dl_ws_request("a", "1", "", "x\r\nEvil: 1", key, out, sizeof out, NULL), DL_EINVAL);
+    CU_ASSERT_EQUAL(dl_ws_request("a", "1", "", "x", key, out, 100, NULL), DL_EINVAL);
 }
 
 static enum dl_rc answer(const char *bytes, size_t size, bool closed, struct dl_err *err)
@@ -490,7 +490,7 @@ static enum dl_rc answer(const char *bytes, size_t size, bool closed, struct dl_
     size_t used = 0;
     char *copy = malloc(size + 1); /* Exactly as large, so that reading beyond shows. */
     memcpy(copy, bytes, size);
-    enum dl_rc rc = wk_ws_response(copy, size, closed, rfc_key, &used, err);
+    enum dl_rc rc = dl_ws_response(copy, size, closed, rfc_key, &used, err);
     CU_ASSERT(rc != DL_OK || used == sizeof accepted - 4);
     free(copy);
     return rc;
@@ -547,10 +547,10 @@ static void test_upgrade_that_is_not_accepted(void)
         }
         expect_answer(text, DL_EPROTO, says[i]);
     }
-    char *endless = malloc(WK_WS_RESPONSE_MAX + 10);
-    memset(endless, 'a', WK_WS_RESPONSE_MAX + 10);
+    char *endless = malloc(DL_WS_RESPONSE_MAX + 10);
+    memset(endless, 'a', DL_WS_RESPONSE_MAX + 10);
     memcpy(endless, "HTTP/1.1 101", 12);
-    CU_ASSERT_EQUAL(answer(endless, WK_WS_RESPONSE_MAX, false, &err), DL_EPROTO);
+    CU_ASSERT_EQUAL(answer(endless, DL_WS_RESPONSE_MAX, false, &err), DL_EPROTO);
     free(endless);
 }
 

@@ -14,9 +14,9 @@
 
 #include "common/env.h"
 #include "common/mem.h"
+#include "common/transport/stream.h"
 #include "common/wire/table.h"
 #include "worker/link/diloco_internal.h"
-#include "worker/link/net/stream.h"
 
 #define JOIN_TIMEOUT_DEFAULT_S 1800.0
 #define UID_HOST_MAX 40
@@ -144,7 +144,7 @@ static int set_security(struct diloco *d, const struct diloco_options *options, 
         tls = tls || hub->endpoints[i].tls;
     }
     struct dl_err err;
-    if (tls && (wk_tls_new(options->ca_file, options->cert_file, options->key_file, &hub->tls, &err) != DL_OK ||
+    if (tls && (dl_tls_new(options->ca_file, options->cert_file, options->key_file, &hub->tls, &err) != DL_OK ||
                 (hub->token != NULL && dl_credential_server(hub->token, hub->syncer.fingerprint, &err) != DL_OK))) {
         return wk_from_err(error, &err);
     }
@@ -167,7 +167,7 @@ static int fill(struct diloco *d, const struct diloco_options *options, struct d
     }
     for (uint32_t i = 0; code == DILOCO_CONTINUE && i < d->hub.shards; i++) {
         const struct dl_endpoint *endpoint = &d->hub.endpoints[i];
-        if (wk_proxy_find(endpoint->host, endpoint->tls, &d->hub.proxies[i], &err) != DL_OK) {
+        if (dl_proxy_find(endpoint->host, endpoint->tls, &d->hub.proxies[i], &err) != DL_OK) {
             code = wk_from_err(error, &err);
         }
     }

@@ -39,12 +39,12 @@ static void close_socket(struct wk_channel *channel)
     if (channel->detour.is_taken && channel->state == WK_CHANNEL_OPEN) {
         wk_detour_on_break(&channel->detour, channel->now_ns);
     }
-    wk_resolve_free(dl_take(channel->resolve));
+    dl_resolve_free(dl_take(channel->resolve));
     if (channel->addresses != NULL) {
         freeaddrinfo(dl_take(channel->addresses));
     }
     channel->next_address = NULL;
-    wk_stream_close(&channel->stream);
+    dl_stream_close(&channel->stream);
     channel->state = WK_CHANNEL_CLOSED;
     channel->deaf = channel->more_input = channel->pong_due = false;
     channel->in_have = 0;
@@ -58,7 +58,7 @@ static void close_socket(struct wk_channel *channel)
 static void close_channel(struct wk_channel *channel)
 {
     close_socket(channel);
-    wk_net_session_end(&channel->session);
+    dl_net_session_end(&channel->session);
 }
 
 void wk_channel_fail(struct wk_channel *channel, const struct dl_err *err)
@@ -72,7 +72,7 @@ void wk_channel_fail(struct wk_channel *channel, const struct dl_err *err)
         wk_channel_connect_directly(channel);
         return;
     }
-    if (err->rc == DL_ENET && wk_net_session_on_cut(&channel->session)) {
+    if (err->rc == DL_ENET && dl_net_session_on_cut(&channel->session)) {
         bool was_lent = wk_outbox_is_lent(&channel->out);
         close_socket(channel);
         if (was_lent) {
@@ -99,10 +99,10 @@ static enum dl_rc on_message(void *context, const struct dl_wire_message *messag
     struct wk_hub *hub = channel->hub;
     wk_detour_on_message(&channel->detour, channel->now_ns, message->type);
     if (message->type == DL_WIRE_RESUME) {
-        return wk_net_session_on_resume(&channel->session, &message->as.resume, err);
+        return dl_net_session_on_resume(&channel->session, &message->as.resume, err);
     }
     if (message->type == DL_WIRE_WELCOME) {
-        wk_net_session_on_welcome(&channel->session, message->as.welcome.session);
+        dl_net_session_on_welcome(&channel->session, message->as.welcome.session);
     }
     pthread_mutex_lock(&hub->lock);
     wk_link_on_message(hub->link, channel->now_ns, channel->shard, message);
@@ -185,7 +185,7 @@ bool wk_channel_flush(struct wk_channel *channel)
         struct wk_outbox_parts parts;
         size_t sent = 0;
         wk_outbox_parts(&channel->out, &parts);
-        enum dl_rc rc = wk_stream_write_two(&channel->stream, parts.bytes[0], parts.sizes[0], parts.bytes[1],
+        enum dl_rc rc = dl_stream_write_two(&channel->stream, parts.bytes[0], parts.sizes[0], parts.bytes[1],
                                             parts.sizes[1], &sent, &channel->deaf_err);
         if (rc == DL_AGAIN) {
             return false;
@@ -279,13 +279,13 @@ static enum dl_rc ask_to_resume(struct wk_channel *channel, struct dl_err *err)
 static bool catch_up(struct wk_channel *channel)
 {
     static const uint8_t key[4] = {0};
-    struct wk_net_session *session = &channel->session;
-    if (session->state == WK_NET_SESSION_CUT) {
-        session->state = WK_NET_SESSION_RESUMING;
+    struct dl_net_session *session = &channel->session;
+    if (session->state == DL_NET_SESSION_CUT) {
+        session->state = DL_NET_SESSION_RESUMING;
         wk_channel_begin_connect(channel);
         return true;
     }
-    if (session->state == WK_NET_SESSION_RESUMING) {
+    if (session->state == DL_NET_SESSION_RESUMING) {
         return false;
     }
     size_t size = 0;
@@ -301,7 +301,7 @@ static bool catch_up(struct wk_channel *channel)
 
 bool wk_channel_has_unsent(const struct wk_channel *channel)
 {
-    return !wk_outbox_is_empty(&channel->out) || wk_net_session_is_behind(&channel->session);
+    return !wk_outbox_is_empty(&channel->out) || dl_net_session_is_behind(&channel->session);
 }
 
 /* --- acts -------------------------------------------------------------------------------------------------------- */
@@ -323,7 +323,7 @@ static bool do_act(struct wk_channel *channel)
     enum dl_rc rc = DL_OK;
     struct dl_err err;
     pthread_mutex_lock(&hub->lock);
-    if (wk_net_session_is_behind(&channel->session) && !wk_link_wants_close(hub->link, channel->shard)) {
+    if (dl_net_session_is_behind(&channel->session) && !wk_link_wants_close(hub->link, channel->shard)) {
         pthread_mutex_unlock(&hub->lock);
         return catch_up(channel);
     }
@@ -368,7 +368,7 @@ static enum dl_rc on_control(struct wk_channel *channel, struct dl_err *err)
         channel->pong_bytes = parser->control_bytes;
         channel->pong_due = true;
     } else if (parser->opcode == DL_WS_CLOSE) {
-        wk_net_session_end(&channel->session);
+        dl_net_session_end(&channel->session);
         int reason = parser->control_bytes > 2 ? (int)parser->control_bytes - 2 : 0;
         return dl_err_set(err, DL_ENET, "the syncer closed the connection (%u) %.*s", dl_ws_close_code(parser), reason,
                           (const char *)parser->control + 2);
@@ -387,7 +387,7 @@ static enum dl_rc feed(struct wk_channel *channel, uint8_t *bytes, size_t size, 
         case DL_WS_EVENT_MORE: return DL_OK;
         case DL_WS_EVENT_DATA: rc = wk_rx_bytes(&channel->rx, data, data_bytes, err); break;
         case DL_WS_EVENT_END:
-            channel->session.received += channel->session.state != WK_NET_SESSION_RESUMING;
+            channel->session.received += channel->session.state != DL_NET_SESSION_RESUMING;
             rc = wk_rx_end(&channel->rx, err);
             break;
         case DL_WS_EVENT_CONTROL: rc = on_control(channel, err); break;
@@ -430,7 +430,7 @@ static void set_alarm(struct wk_channel *channel, size_t total)
     bool is_fast = total >= FAST_BYTES && channel->now_ns - channel->read_ns < FAST_NS;
     size_t most = DL_MIN((size_t)WK_READ_BYTES, FAST_TIMES * total);
     channel->read_ns = channel->now_ns;
-    wk_stream_wake_at(&channel->stream, is_fast ? DL_MIN(next_placed(channel, &at), most) : 1);
+    dl_stream_wake_at(&channel->stream, is_fast ? DL_MIN(next_placed(channel, &at), most) : 1);
 }
 
 static void read_frames(struct wk_channel *channel)
@@ -444,7 +444,7 @@ static void read_frames(struct wk_channel *channel)
         size_t got = 0;
         size_t beside = direct == 0 ? WK_IN_BYTES : direct <= WK_READ_BYTES ? WK_IN_BESIDE_BYTES : 0;
         direct = DL_MIN(direct, (size_t)WK_READ_BYTES);
-        rc = wk_stream_read(&channel->stream, at, direct, channel->in, beside, &got, &err);
+        rc = dl_stream_read(&channel->stream, at, direct, channel->in, beside, &got, &err);
         if (rc != DL_OK) {
             break;
         }
@@ -474,7 +474,7 @@ static void note_route(struct wk_channel *channel)
 {
     struct wk_hub *hub = channel->hub;
     wk_detour_on_open(&channel->detour, channel->now_ns);
-    if (!channel->detour.is_taken && channel->session.state == WK_NET_SESSION_NONE) {
+    if (!channel->detour.is_taken && channel->session.state == DL_NET_SESSION_NONE) {
         struct dl_err note;
         dl_err_set(&note, DL_ENET, "shard %u: connected directly, since the site's relay at %s:%s does not work",
                    channel->shard, hub->relay.host, hub->relay.port);
@@ -507,9 +507,9 @@ void wk_channel_upgraded(struct wk_channel *channel, uint8_t *bytes, size_t size
     if (channel->hub->relay.host[0] != 0) {
         note_route(channel);
     }
-    channel->parser = (struct dl_ws_parser){.message_max = WK_WS_MESSAGE_MAX};
+    channel->parser = (struct dl_ws_parser){.message_max = DL_WS_MESSAGE_MAX};
     enum dl_rc rc = DL_OK;
-    if (channel->session.state != WK_NET_SESSION_RESUMING) {
+    if (channel->session.state != DL_NET_SESSION_RESUMING) {
         pthread_mutex_lock(&channel->hub->lock);
         wk_link_on_connected(channel->hub->link, channel->now_ns, channel->shard);
         pthread_mutex_unlock(&channel->hub->lock);
@@ -570,7 +570,7 @@ void wk_channel_service(struct wk_channel *channel, int64_t now_ns)
         if (channel->detour.is_taken) {
             wk_channel_fail(channel, &err);
         } else {
-            wk_stream_close(&channel->stream);
+            dl_stream_close(&channel->stream);
             wk_channel_try_next_address(channel, &err);
         }
     }

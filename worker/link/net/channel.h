@@ -6,15 +6,15 @@
 #include <poll.h>
 
 #include "common/hash/content.h"
+#include "common/transport/resolve.h"
+#include "common/transport/session.h"
+#include "common/transport/stream.h"
+#include "common/transport/upgrade.h"
 #include "common/wire/ws.h"
 #include "worker/link/net/detour.h"
 #include "worker/link/net/hub.h"
 #include "worker/link/net/outbox.h"
 #include "worker/link/net/receive.h"
-#include "worker/link/net/resolve.h"
-#include "worker/link/net/session.h"
-#include "worker/link/net/stream.h"
-#include "worker/link/net/upgrade.h"
 
 #define WK_IN_BYTES 16384       /* Receive buffer for everything but the data of chunks. */
 #define WK_IN_BESIDE_BYTES 4096 /* So much of it is used in a call that also receives a chunk's data. */
@@ -37,15 +37,15 @@ struct wk_channel {
     struct wk_hub *hub;
     uint32_t shard;
     enum wk_channel_state state;
-    struct wk_resolve *resolve;
+    struct dl_resolve *resolve;
     int resolve_fd;
     struct addrinfo *addresses, *next_address; /* Those left to try. */
     int64_t connect_by_ns;
-    struct wk_stream stream;
+    struct dl_stream stream;
     struct dl_err deaf_err;
     bool deaf;       /* The peer takes no more bytes; what it still said is read before giving up. */
     bool more_input; /* The read budget ended before the input did. */
-    char key[WK_WS_KEY_BYTES];
+    char key[DL_WS_KEY_BYTES];
     uint32_t features; /* What the answer to the upgrade offered. */
     struct dl_ws_parser parser;
     struct wk_rx rx;
@@ -60,7 +60,7 @@ struct wk_channel {
     size_t in_have; /* Only while upgrading. */
     uint8_t in[WK_IN_BYTES + 1];
     struct wk_outbox out;
-    struct wk_net_session session;
+    struct dl_net_session session;
     struct wk_detour detour;
     struct dl_endpoint endpoint;     /* The shard's, at the job or at the site's relay. */
     uint8_t pong[DL_WS_CONTROL_MAX]; /* Answers the last ping, between two frames. */

@@ -12,9 +12,9 @@
 
 #define RELAY_UNSENT_BYTES (128 * 1024)
 
-static const struct wk_proxy *proxy_of(const struct wk_channel *channel)
+static const struct dl_proxy *proxy_of(const struct wk_channel *channel)
 {
-    static const struct wk_proxy none;
+    static const struct dl_proxy none;
     return channel->detour.is_taken ? &none : &channel->hub->proxies[channel->shard];
 }
 
@@ -25,10 +25,10 @@ static void begin_upgrade(struct wk_channel *channel)
     for (size_t i = 0; i < sizeof nonce; i += 4) {
         wk_channel_mask_key(channel, nonce + i);
     }
-    wk_ws_key(nonce, channel->key);
+    dl_ws_key(nonce, channel->key);
     struct dl_err err;
     uint8_t *request = wk_outbox_space(&channel->out);
-    enum dl_rc rc = wk_ws_request(endpoint->host, endpoint->port, endpoint->path, channel->hub->token, channel->key,
+    enum dl_rc rc = dl_ws_request(endpoint->host, endpoint->port, endpoint->path, channel->hub->token, channel->key,
                                   (char *)request, channel->out.capacity, &err);
     if (rc != DL_OK) {
         wk_channel_fail(channel, &err);
@@ -45,7 +45,7 @@ static void begin_upgrade(struct wk_channel *channel)
 void wk_channel_secure(struct wk_channel *channel)
 {
     struct dl_err err;
-    enum dl_rc rc = wk_stream_handshake(&channel->stream, &err);
+    enum dl_rc rc = dl_stream_handshake(&channel->stream, &err);
     if (rc == DL_OK) {
         begin_upgrade(channel);
     } else if (rc != DL_AGAIN) {
@@ -60,7 +60,7 @@ static SSL_CTX *read_certificates(const struct wk_hub *hub)
     struct dl_err ignored;
     SSL_CTX *tls = NULL;
     bool has_files = hub->ca_file != NULL || hub->cert_file != NULL;
-    return has_files && wk_tls_new(hub->ca_file, hub->cert_file, hub->key_file, &tls, &ignored) == DL_OK ? tls : NULL;
+    return has_files && dl_tls_new(hub->ca_file, hub->cert_file, hub->key_file, &tls, &ignored) == DL_OK ? tls : NULL;
 }
 
 /* The syncer is at the other end: TLS and the upgrade are with it, whatever lies between. */
@@ -73,7 +73,7 @@ static void begin_secure(struct wk_channel *channel)
     SSL_CTX *renewed = endpoint->tls ? read_certificates(hub) : NULL;
     SSL_CTX *tls = renewed != NULL ? renewed : endpoint->tls ? hub->tls : NULL;
     const struct dl_expected_server *server = channel->detour.is_taken ? &hub->relay_key : &hub->syncer;
-    enum dl_rc rc = wk_stream_open(&channel->stream, channel->stream.fd, tls, endpoint->host, server, &err);
+    enum dl_rc rc = dl_stream_open(&channel->stream, channel->stream.fd, tls, endpoint->host, server, &err);
     SSL_CTX_free(renewed); /* The connection keeps it as long as it lasts. */
     if (rc != DL_OK) {
         wk_channel_fail(channel, &err);
@@ -89,9 +89,9 @@ static void begin_tunnel(struct wk_channel *channel)
     wk_outbox_clear(&channel->out); /* What was to be said to an address that did not answer. */
     channel->in_have = 0;
     char *request = (char *)wk_outbox_space(&channel->out);
-    enum dl_rc rc = wk_stream_open(&channel->stream, channel->stream.fd, NULL, endpoint->host, NULL, &err);
+    enum dl_rc rc = dl_stream_open(&channel->stream, channel->stream.fd, NULL, endpoint->host, NULL, &err);
     if (rc == DL_OK) {
-        rc = wk_proxy_request(proxy_of(channel), endpoint->host, endpoint->port, request, channel->out.capacity, &err);
+        rc = dl_proxy_request(proxy_of(channel), endpoint->host, endpoint->port, request, channel->out.capacity, &err);
     }
     if (rc != DL_OK) {
         wk_channel_fail(channel, &err);
@@ -107,10 +107,10 @@ void wk_channel_read_tunnel(struct wk_channel *channel)
     const struct dl_endpoint *endpoint = &channel->endpoint;
     struct dl_err err;
     size_t got = 0, space = WK_IN_BYTES - channel->in_have;
-    enum dl_rc rc = wk_stream_read(&channel->stream, NULL, 0, channel->in + channel->in_have, space, &got, &err);
+    enum dl_rc rc = dl_stream_read(&channel->stream, NULL, 0, channel->in + channel->in_have, space, &got, &err);
     if (rc == DL_OK) {
         channel->in_have += got; /* Nobody speaks behind the answer before we do. */
-        rc = wk_proxy_answer(proxy_of(channel), (const char *)channel->in, channel->in_have, &err);
+        rc = dl_proxy_answer(proxy_of(channel), (const char *)channel->in, channel->in_have, &err);
         if (rc == DL_AGAIN && channel->in_have == WK_IN_BYTES) {
             rc = dl_err_set(&err, DL_ENET, "the answer is too long");
         }
@@ -142,7 +142,7 @@ void wk_channel_connected(struct wk_channel *channel)
     const char *host, *port;
     struct dl_err err;
     next_hop(channel, &host, &port);
-    if (wk_stream_connected(&channel->stream, host, port, &err) != DL_OK) {
+    if (dl_stream_connected(&channel->stream, host, port, &err) != DL_OK) {
         wk_channel_try_next_address(channel, &err);
         return;
     }
@@ -167,7 +167,7 @@ void wk_channel_try_next_address(struct wk_channel *channel, const struct dl_err
     const char *host, *port;
     struct dl_err err = *last;
     next_hop(channel, &host, &port);
-    if (wk_stream_connect(&channel->stream, &channel->next_address, host, port, &err) != DL_OK) {
+    if (dl_stream_connect(&channel->stream, &channel->next_address, host, port, &err) != DL_OK) {
         wk_channel_fail(channel, &err);
         return;
     }
@@ -180,11 +180,11 @@ void wk_channel_try_next_address(struct wk_channel *channel, const struct dl_err
 void wk_channel_resolved(struct wk_channel *channel)
 {
     struct dl_err err;
-    enum dl_rc rc = wk_resolve_take(channel->resolve, &channel->addresses, &err);
+    enum dl_rc rc = dl_resolve_take(channel->resolve, &channel->addresses, &err);
     if (rc == DL_AGAIN) {
         return;
     }
-    wk_resolve_free(dl_take(channel->resolve));
+    dl_resolve_free(dl_take(channel->resolve));
     if (rc != DL_OK) {
         wk_channel_fail(channel, &err);
         return;
@@ -199,7 +199,7 @@ static void begin_resolve(struct wk_channel *channel)
     const char *host, *port;
     struct dl_err err;
     next_hop(channel, &host, &port);
-    if (wk_resolve_start(host, port, &channel->resolve, &channel->resolve_fd, &err) != DL_OK) {
+    if (dl_resolve_start(host, port, &channel->resolve, &channel->resolve_fd, &err) != DL_OK) {
         wk_channel_fail(channel, &err);
         return;
     }
@@ -218,7 +218,7 @@ void wk_channel_begin_connect(struct wk_channel *channel)
 {
     /* A learner has a session only with the syncer itself. */
     if (channel->hub->relay.host[0] == 0 || channel->now_ns < channel->detour.avoid_ns ||
-        channel->session.state != WK_NET_SESSION_NONE) {
+        channel->session.state != DL_NET_SESSION_NONE) {
         wk_channel_connect_directly(channel);
         return;
     }
@@ -246,7 +246,7 @@ void wk_channel_read_upgrade(struct wk_channel *channel)
     struct dl_err err, closed_err;
     size_t got = 0, used = 0;
     size_t space = WK_IN_BYTES - channel->in_have;
-    enum dl_rc rc = wk_stream_read(&channel->stream, NULL, 0, channel->in + channel->in_have, space, &got, &closed_err);
+    enum dl_rc rc = dl_stream_read(&channel->stream, NULL, 0, channel->in + channel->in_have, space, &got, &closed_err);
     if (rc == DL_AGAIN) {
         return;
     }
@@ -255,7 +255,7 @@ void wk_channel_read_upgrade(struct wk_channel *channel)
     if (rc != DL_OK && channel->in_have == 0) {
         err = closed_err; /* With TLS 1.3 this is where a client learns that its certificate was not accepted. */
     } else {
-        rc = wk_ws_response((const char *)channel->in, channel->in_have, closed, channel->key, &used, &err);
+        rc = dl_ws_response((const char *)channel->in, channel->in_have, closed, channel->key, &used, &err);
     }
     if (rc == DL_AGAIN) {
         return;
@@ -266,7 +266,7 @@ void wk_channel_read_upgrade(struct wk_channel *channel)
         wk_channel_fail(channel, &err);
         return;
     }
-    channel->features = wk_ws_offers_options((const char *)channel->in, used) ? DL_FEATURE_OPTIONS : 0;
+    channel->features = dl_ws_offers_options((const char *)channel->in, used) ? DL_FEATURE_OPTIONS : 0;
     if (channel->detour.is_taken) {
         on_relay_answer(channel, used);
     }

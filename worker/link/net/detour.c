@@ -41,11 +41,11 @@ void wk_detour_on_message(struct wk_detour *detour, int64_t now_ns, enum dl_wire
 
 static void end_probe(struct wk_probe *probe)
 {
-    wk_resolve_free(dl_take(probe->resolve));
+    dl_resolve_free(dl_take(probe->resolve));
     if (probe->addresses != NULL) {
         freeaddrinfo(dl_take(probe->addresses));
     }
-    wk_stream_close(&probe->stream);
+    dl_stream_close(&probe->stream);
     probe->next_address = NULL;
     probe->size = 0;
     probe->state = WK_PROBE_NONE;
@@ -78,7 +78,7 @@ void wk_detour_on_break(struct wk_detour *detour, int64_t now_ns)
 static enum dl_rc connect_next(struct wk_probe *probe, const struct dl_endpoint *to, struct dl_err *err)
 {
     probe->state = WK_PROBE_CONNECTING;
-    return wk_stream_connect(&probe->stream, &probe->next_address, to->host, to->port, err);
+    return dl_stream_connect(&probe->stream, &probe->next_address, to->host, to->port, err);
 }
 
 static enum dl_rc ask_to_upgrade(struct wk_probe *probe, const struct wk_relay_target *relay, struct dl_err *err)
@@ -87,26 +87,26 @@ static enum dl_rc ask_to_upgrade(struct wk_probe *probe, const struct wk_relay_t
     char path[sizeof relay->endpoint->path];
     size_t sent = 0;
     memcpy(nonce, &probe->end_ns, sizeof probe->end_ns);
-    wk_ws_key(nonce, probe->key);
+    dl_ws_key(nonce, probe->key);
     snprintf(path, sizeof path, "/shards/%u", relay->shard);
     probe->state = WK_PROBE_UPGRADING;
-    enum dl_rc rc = wk_ws_request(relay->endpoint->host, relay->endpoint->port, path, relay->token, probe->key,
+    enum dl_rc rc = dl_ws_request(relay->endpoint->host, relay->endpoint->port, path, relay->token, probe->key,
                                   probe->answer, sizeof probe->answer, err);
     /* An empty socket takes all of it. */
-    return rc == DL_OK ? wk_stream_write(&probe->stream, (uint8_t *)probe->answer, strlen(probe->answer), &sent, err)
+    return rc == DL_OK ? dl_stream_write(&probe->stream, (uint8_t *)probe->answer, strlen(probe->answer), &sent, err)
                        : rc;
 }
 
 static enum dl_rc read_answer(struct wk_probe *probe, struct dl_err *err)
 {
     size_t got = 0, used = 0;
-    enum dl_rc rc = wk_stream_read(&probe->stream, NULL, 0, (uint8_t *)probe->answer + probe->size,
+    enum dl_rc rc = dl_stream_read(&probe->stream, NULL, 0, (uint8_t *)probe->answer + probe->size,
                                    sizeof probe->answer - probe->size, &got, err);
     if (rc != DL_OK) {
         return rc;
     }
     probe->size += got;
-    rc = wk_ws_response(probe->answer, probe->size, probe->size == sizeof probe->answer, probe->key, &used, err);
+    rc = dl_ws_response(probe->answer, probe->size, probe->size == sizeof probe->answer, probe->key, &used, err);
     if (rc == DL_OK) {
         end_probe(probe);
         probe->state = WK_PROBE_PASSED;
@@ -123,22 +123,22 @@ static enum dl_rc step_probe(struct wk_probe *probe, const struct wk_relay_targe
     switch (probe->state) {
     case WK_PROBE_NONE:
         probe->state = WK_PROBE_RESOLVING;
-        return wk_resolve_start(to->host, to->port, &probe->resolve, &fd, err);
+        return dl_resolve_start(to->host, to->port, &probe->resolve, &fd, err);
     case WK_PROBE_RESOLVING:
-        rc = wk_resolve_take(probe->resolve, &probe->addresses, err);
+        rc = dl_resolve_take(probe->resolve, &probe->addresses, err);
         probe->next_address = probe->addresses;
         return rc == DL_OK ? connect_next(probe, to, err) : rc;
     case WK_PROBE_CONNECTING:
         if (poll(&(struct pollfd){.fd = probe->stream.fd, .events = POLLOUT}, 1, 0) <= 0) {
             return DL_AGAIN;
         }
-        if (wk_stream_connected(&probe->stream, to->host, to->port, err) != DL_OK) {
+        if (dl_stream_connected(&probe->stream, to->host, to->port, err) != DL_OK) {
             return connect_next(probe, to, err);
         }
         probe->state = WK_PROBE_SECURING;
-        return wk_stream_open(&probe->stream, probe->stream.fd, to->tls ? relay->tls : NULL, to->host, relay->key, err);
+        return dl_stream_open(&probe->stream, probe->stream.fd, to->tls ? relay->tls : NULL, to->host, relay->key, err);
     case WK_PROBE_SECURING:
-        rc = wk_stream_handshake(&probe->stream, err);
+        rc = dl_stream_handshake(&probe->stream, err);
         return rc == DL_OK ? ask_to_upgrade(probe, relay, err) : rc;
     case WK_PROBE_UPGRADING: return read_answer(probe, err);
     case WK_PROBE_PASSED: break;

@@ -6,9 +6,9 @@
 #define DL_WORKER_LINK_NET_DETOUR_H
 
 #include "common/net/endpoint.h"
-#include "worker/link/net/resolve.h"
-#include "worker/link/net/stream.h"
-#include "worker/link/net/upgrade.h"
+#include "common/transport/resolve.h"
+#include "common/transport/stream.h"
+#include "common/transport/upgrade.h"
 
 struct wk_relay_target { /* All borrowed. */
     const struct dl_endpoint *endpoint;
@@ -30,12 +30,12 @@ enum wk_probe_state {
 struct wk_probe {
     enum wk_probe_state state;
     int64_t end_ns; /* When it is given up, or its result is too old. */
-    struct wk_resolve *resolve;
+    struct dl_resolve *resolve;
     struct addrinfo *addresses, *next_address;
-    struct wk_stream stream;
-    char key[WK_WS_KEY_BYTES];
+    struct dl_stream stream;
+    char key[DL_WS_KEY_BYTES];
     size_t size;
-    char answer[WK_WS_RESPONSE_MAX];
+    char answer[DL_WS_RESPONSE_MAX];
 };
 
 struct wk_detour {

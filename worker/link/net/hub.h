@@ -10,9 +10,9 @@
 
 #include "common/auth/server_key.h"
 #include "common/net/endpoint.h"
+#include "common/transport/proxy.h"
 #include "worker/link/core/link.h"
 #include "worker/link/core/store.h"
-#include "worker/link/net/proxy.h"
 
 struct wk_serve;
 
@@ -31,7 +31,7 @@ struct wk_hub {
     /* Fixed while the network thread runs. */
     uint32_t shards;
     struct dl_endpoint endpoints[DL_SPEC_SHARDS_MAX];
-    struct wk_proxy proxies[DL_SPEC_SHARDS_MAX]; /* What each connection goes through, if anything. */
+    struct dl_proxy proxies[DL_SPEC_SHARDS_MAX]; /* What each connection goes through, if anything. */
     char *token;                                 /* NULL: none. */
     SSL_CTX *tls;                                /* NULL: no endpoint needs it. */
     /* What it was made from, which others may renew; NULL: no such file. Owned. */

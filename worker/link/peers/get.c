@@ -22,13 +22,13 @@ void wk_get_init(struct wk_get *get, SSL_CTX *tls, const struct dl_expected_serv
 
 void wk_get_close(struct wk_get *get)
 {
-    wk_resolve_free(dl_take(get->resolve));
+    dl_resolve_free(dl_take(get->resolve));
     if (get->addresses != NULL) {
         freeaddrinfo(dl_take(get->addresses));
     }
     get->next_address = NULL;
     if (get->stream.fd >= 0) {
-        wk_stream_close(&get->stream);
+        dl_stream_close(&get->stream);
     }
     get->state = WK_GET_IDLE;
 }
@@ -36,7 +36,7 @@ void wk_get_close(struct wk_get *get)
 static enum dl_rc start_connection(struct wk_get *get, struct dl_err *err)
 {
     wk_get_close(get);
-    enum dl_rc rc = wk_resolve_start(get->host, get->port, &get->resolve, &get->resolve_fd, err);
+    enum dl_rc rc = dl_resolve_start(get->host, get->port, &get->resolve, &get->resolve_fd, err);
     get->state = rc == DL_OK ? WK_GET_RESOLVING : WK_GET_IDLE;
     return rc;
 }
@@ -87,7 +87,7 @@ enum dl_rc wk_get_begin(struct wk_get *get, const char *address, const char *pat
 
 static enum dl_rc connect_next(struct wk_get *get, struct dl_err *err)
 {
-    enum dl_rc rc = wk_stream_connect(&get->stream, &get->next_address, get->host, get->port, err);
+    enum dl_rc rc = dl_stream_connect(&get->stream, &get->next_address, get->host, get->port, err);
     if (rc != DL_OK) {
         return rc;
     }
@@ -97,9 +97,9 @@ static enum dl_rc connect_next(struct wk_get *get, struct dl_err *err)
 
 static enum dl_rc resolved(struct wk_get *get, struct dl_err *err)
 {
-    enum dl_rc rc = wk_resolve_take(get->resolve, &get->addresses, err);
+    enum dl_rc rc = dl_resolve_take(get->resolve, &get->addresses, err);
     if (rc == DL_OK) {
-        wk_resolve_free(dl_take(get->resolve));
+        dl_resolve_free(dl_take(get->resolve));
         get->next_address = get->addresses;
         dl_err_set(err, DL_ENET, "no address to connect to");
         rc = connect_next(get, err);
@@ -109,12 +109,12 @@ static enum dl_rc resolved(struct wk_get *get, struct dl_err *err)
 
 static enum dl_rc connected(struct wk_get *get, struct dl_err *err)
 {
-    if (wk_stream_connected(&get->stream, get->host, get->port, err) != DL_OK) {
+    if (dl_stream_connected(&get->stream, get->host, get->port, err) != DL_OK) {
         return connect_next(get, err);
     }
     int fd = get->stream.fd;
     get->state = WK_GET_SECURING;
-    enum dl_rc rc = wk_stream_open(&get->stream, fd, get->tls, get->host, get->server, err);
+    enum dl_rc rc = dl_stream_open(&get->stream, fd, get->tls, get->host, get->server, err);
     return rc == DL_OK ? DL_AGAIN : rc;
 }
 
@@ -122,7 +122,7 @@ static enum dl_rc ask(struct wk_get *get, struct dl_err *err)
 {
     while (get->request_sent < get->request_bytes) {
         size_t sent = 0;
-        enum dl_rc rc = wk_stream_write(&get->stream, (const uint8_t *)get->request + get->request_sent,
+        enum dl_rc rc = dl_stream_write(&get->stream, (const uint8_t *)get->request + get->request_sent,
                                         get->request_bytes - get->request_sent, &sent, err);
         if (rc != DL_OK) {
             return rc;
@@ -177,7 +177,7 @@ static enum dl_rc take_rest(struct wk_get *get, const char *rest, size_t bytes, 
 static enum dl_rc read_head(struct wk_get *get, struct dl_err *err)
 {
     size_t got = 0;
-    enum dl_rc rc = wk_stream_read(&get->stream, (uint8_t *)get->head + get->head_have,
+    enum dl_rc rc = dl_stream_read(&get->stream, (uint8_t *)get->head + get->head_have,
                                    sizeof get->head - get->head_have, NULL, 0, &got, err);
     if (rc != DL_OK) {
         return rc;
@@ -213,7 +213,7 @@ static enum dl_rc read_body(struct wk_get *get, struct dl_err *err)
                               (unsigned long long)get->answer.length);
         }
         room = DL_MIN(room, get->answer.length - get->received);
-        enum dl_rc rc = wk_stream_read(&get->stream, at, (size_t)room, NULL, 0, &got, err);
+        enum dl_rc rc = dl_stream_read(&get->stream, at, (size_t)room, NULL, 0, &got, err);
         if (rc != DL_OK) {
             return rc;
         }
@@ -232,7 +232,7 @@ static enum dl_rc advance(struct wk_get *get, struct dl_err *err)
     case WK_GET_RESOLVING: return resolved(get, err);
     case WK_GET_CONNECTING: return connected(get, err);
     case WK_GET_SECURING: {
-        enum dl_rc rc = wk_stream_handshake(&get->stream, err);
+        enum dl_rc rc = dl_stream_handshake(&get->stream, err);
         get->state = rc == DL_OK ? WK_GET_ASKING : get->state;
         return rc == DL_OK ? DL_AGAIN : rc;
     }

@@ -3,8 +3,8 @@
 #ifndef DL_WORKER_LINK_PEERS_GET_H
 #define DL_WORKER_LINK_PEERS_GET_H
 
-#include "worker/link/net/resolve.h"
-#include "worker/link/net/stream.h"
+#include "common/transport/resolve.h"
+#include "common/transport/stream.h"
 #include "worker/link/peers/serve_http.h"
 
 enum wk_get_state {
@@ -25,8 +25,8 @@ typedef void wk_get_progress(void *context, uint64_t offset, uint64_t bytes);
 
 struct wk_get {
     enum wk_get_state state;
-    struct wk_stream stream;
-    struct wk_resolve *resolve;
+    struct dl_stream stream;
+    struct dl_resolve *resolve;
     int resolve_fd;
     struct addrinfo *addresses, *next_address;
     char host[256], port[8];

@@ -177,7 +177,7 @@ void wk_serve_fill(struct wk_serve *serve, const struct wk_offer *offers, uint64
 
 static void close_client(struct client *client)
 {
-    wk_stream_close(&client->stream);
+    dl_stream_close(&client->stream);
     client->state = CLIENT_FREE;
 }
 
@@ -292,7 +292,7 @@ static void read_request(struct wk_serve *serve, struct client *client, int64_t 
 {
     size_t got = 0;
     struct dl_err err;
-    enum dl_rc rc = wk_stream_read(&client->stream, (uint8_t *)client->in + client->in_have,
+    enum dl_rc rc = dl_stream_read(&client->stream, (uint8_t *)client->in + client->in_have,
                                    sizeof client->in - client->in_have, NULL, 0, &got, &err);
     if (rc == DL_AGAIN) {
         return;
@@ -340,7 +340,7 @@ static enum dl_rc write_some(struct client *client, const uint8_t *bytes, size_t
 {
     struct dl_err err;
     *sent = 0;
-    return size == 0 ? DL_OK : wk_stream_write(&client->stream, bytes, DL_MIN(size, PIECE_BYTES), sent, &err);
+    return size == 0 ? DL_OK : dl_stream_write(&client->stream, bytes, DL_MIN(size, PIECE_BYTES), sent, &err);
 }
 
 static void send_answer(struct wk_serve *serve, struct client *client, int64_t now_ns)
@@ -376,7 +376,7 @@ static void send_answer(struct wk_serve *serve, struct client *client, int64_t n
 static void secure(struct client *client, int64_t now_ns)
 {
     struct dl_err err;
-    enum dl_rc rc = wk_stream_handshake(&client->stream, &err);
+    enum dl_rc rc = dl_stream_handshake(&client->stream, &err);
     if (rc == DL_OK) {
         client->state = CLIENT_READING;
         client->since_ns = now_ns;
@@ -463,7 +463,7 @@ static void accept_client(struct wk_serve *serve, int64_t now_ns)
     }
     *client = (struct client){
         .begun_ns = now_ns, .since_ns = now_ns, .state = serve->tls == NULL ? CLIENT_READING : CLIENT_SECURING};
-    if (wk_stream_accept(&client->stream, fd, serve->tls, &err) != DL_OK) {
+    if (dl_stream_accept(&client->stream, fd, serve->tls, &err) != DL_OK) {
         close_client(client);
     }
 }
@@ -569,7 +569,7 @@ static enum dl_rc make_key(struct wk_serve *serve, struct dl_err *err)
         return dl_err_errno(err, DL_EIO, errno, "serve state: draw a key");
     }
     enum dl_rc rc = dl_server_key_fingerprint(seed, serve->fingerprint, err);
-    rc = rc == DL_OK ? wk_tls_server_new(seed, &serve->tls, err) : rc;
+    rc = rc == DL_OK ? dl_tls_server_new(seed, &serve->tls, err) : rc;
     explicit_bzero(seed, sizeof seed);
     return rc;
 }

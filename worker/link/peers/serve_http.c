@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "common/auth/ticket.h"
-#include "worker/link/net/fork_guard.h"
+#include "common/transport/fork_guard.h"
 
 #define DIGITS_MAX 18
 #define ID_DIGITS 16
@@ -74,7 +74,7 @@ int wk_http_request_parse(const char *text, size_t size, const char *key, uint64
         return 400; /* A body has no place here. */
     }
     out->close = head.closes;
-    WK_DELAY_FORKS();
+    DL_DELAY_FORKS();
     if (!dl_http_header(&head, "Authorization", authorization, sizeof authorization) || !take_text(&ticket, BEARER) ||
         !dl_ticket_check(key, ticket, &until)) {
         return 401; /* Before anything that would say what is there. */

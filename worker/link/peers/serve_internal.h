@@ -4,7 +4,7 @@
 
 #include <pthread.h>
 
-#include "worker/link/net/stream.h"
+#include "common/transport/stream.h"
 #include "worker/link/peers/serve.h"
 #include "worker/link/peers/serve_http.h"
 #include "worker/link/peers/window.h"
@@ -13,7 +13,7 @@ enum client_state { CLIENT_FREE, CLIENT_SECURING, CLIENT_READING, CLIENT_WAITING
 
 struct client {
     enum client_state state;
-    struct wk_stream stream;
+    struct dl_stream stream;
     int64_t begun_ns;
     int64_t since_ns;    /* When the last byte went either way. */
     bool is_known;       /* It has shown a ticket, */

@@ -1,26 +1,26 @@
-/* Describes a site's pushes to the guard (screen.h). */
-#include "syncer/site/screen.h"
+/* Describes a site's pushes to the guard (filter.h). */
+#include "syncer/site/core/filter.h"
 
 #include "syncer/merge/median.h"
 
 /* What is clipped fails already, so the job's limit for outliers makes no difference. */
 static const struct dl_sync_spec rules = {.trust = DL_TRUST_KNOWN, .merge.norm_limit = 20};
 
-enum dl_rc sy_screen_init(struct sy_screen *screen, const struct dl_layout *layout,
+enum dl_rc sy_filter_init(struct sy_filter *filter, const struct dl_layout *layout,
                           const struct dl_wire_welcome *welcome, struct dl_err *err)
 {
-    screen->layout = layout;
-    screen->shards = welcome->shards;
-    return sy_guard_init(&screen->guard, (layout->fragment_count + welcome->shards - 1) / welcome->shards,
+    filter->layout = layout;
+    filter->shards = welcome->shards;
+    return sy_guard_init(&filter->guard, (layout->fragment_count + welcome->shards - 1) / welcome->shards,
                          welcome->epoch, err);
 }
 
-void sy_screen_release(struct sy_screen *screen)
+void sy_filter_release(struct sy_filter *filter)
 {
-    sy_guard_release(&screen->guard);
+    sy_guard_release(&filter->guard);
 }
 
-void sy_screen_judge(struct sy_screen *screen, uint32_t fragment, struct sy_screened *pushes, uint32_t count,
+void sy_filter_judge(struct sy_filter *filter, uint32_t fragment, struct sy_filtered *pushes, uint32_t count,
                      const bool is_present[DL_SPEC_LEARNERS_MAX])
 {
     struct sy_direction directions[DL_SUMMANDS_MAX];
@@ -32,17 +32,17 @@ void sy_screen_judge(struct sy_screen *screen, uint32_t fragment, struct sy_scre
     uint32_t usual_steps = (uint32_t)sy_median(steps, count), passed = 0;
     for (uint32_t i = 0; i < count; i++) {
         const struct sy_push *push = &pushes[i].push;
-        sy_direction_take(push->codec, push->encoded, screen->layout, fragment, screen->guard.seed, &directions[i]);
+        sy_direction_take(push->codec, push->encoded, filter->layout, fragment, filter->guard.seed, &directions[i]);
         candidates[i] =
             (struct sy_candidate){.learner = push->learner,
                                   .steps = pushes[i].steps,
                                   .peer_steps = usual_steps,
                                   .norm = pushes[i].norm,
                                   .weight = push->weight,
-                                  .first_norm = sy_guard_first_norm(screen->layout->fragments[fragment].elements),
+                                  .first_norm = sy_guard_first_norm(filter->layout->fragments[fragment].elements),
                                   .direction = &directions[i]};
     }
-    sy_guard_judge(&screen->guard, fragment / screen->shards, candidates, count, is_present, &rules);
+    sy_guard_judge(&filter->guard, fragment / filter->shards, candidates, count, is_present, &rules);
     for (uint32_t i = 0; i < count; i++) {
         pushes[i].passes = candidates[i].finding == SY_GUARD_FINE && candidates[i].trimmed == 0 &&
                            candidates[i].weight == pushes[i].push.weight;
@@ -50,5 +50,5 @@ void sy_screen_judge(struct sy_screen *screen, uint32_t fragment, struct sy_scre
             candidates[passed++] = candidates[i];
         }
     }
-    sy_guard_remember(&screen->guard, fragment / screen->shards, candidates, passed);
+    sy_guard_remember(&filter->guard, fragment / filter->shards, candidates, passed);
 }

@@ -1,5 +1,5 @@
 /* Decides which held pushes make a sum, when, and on whose connection it goes (gather.h). */
-#include "syncer/site/gather.h"
+#include "syncer/site/core/gather.h"
 
 #include <inttypes.h>
 #include <math.h>
@@ -142,7 +142,7 @@ void sy_gather_release(struct sy_gather *gather)
     while (!LIST_EMPTY(&gather->senders)) {
         sy_gather_leave(LIST_FIRST(&gather->senders));
     }
-    sy_screen_release(&gather->screen);
+    sy_filter_release(&gather->filter);
     dl_layout_free(dl_take(gather->layout));
 }
 
@@ -161,7 +161,7 @@ static enum dl_rc begin_epoch(struct sy_gather *gather, const struct dl_wire_wel
     if (rc != DL_OK) {
         return rc;
     }
-    rc = layout->hash == welcome->layout_hash ? sy_screen_init(&gather->screen, layout, welcome, err)
+    rc = layout->hash == welcome->layout_hash ? sy_filter_init(&gather->filter, layout, welcome, err)
                                               : dl_err_set(err, DL_EINVAL, "the job has another layout");
     if (rc != DL_OK) {
         dl_layout_free(layout);
@@ -383,17 +383,17 @@ static struct sy_push push_of(const struct sy_hold *hold)
 }
 
 /* Leaves the pushes that pass in `holds`, and returns their number. The others go alone. */
-static uint32_t screen(struct sy_gather *gather, struct sy_hold **holds, uint32_t count)
+static uint32_t filter(struct sy_gather *gather, struct sy_hold **holds, uint32_t count)
 {
     bool is_present[DL_SPEC_LEARNERS_MAX] = {false};
-    struct sy_screened pushes[DL_SUMMANDS_MAX];
+    struct sy_filtered pushes[DL_SUMMANDS_MAX];
     for (const struct sy_sender *at = LIST_FIRST(&gather->senders); at != NULL; at = LIST_NEXT(at, others)) {
         is_present[at->learner] = true;
     }
     for (uint32_t i = 0; i < count; i++) {
-        pushes[i] = (struct sy_screened){push_of(holds[i]), holds[i]->head.facts.steps, sqrt(holds[i]->squares), false};
+        pushes[i] = (struct sy_filtered){push_of(holds[i]), holds[i]->head.facts.steps, sqrt(holds[i]->squares), false};
     }
-    sy_screen_judge(&gather->screen, holds[0]->head.fragment, pushes, count, is_present);
+    sy_filter_judge(&gather->filter, holds[0]->head.fragment, pushes, count, is_present);
     uint32_t passed = 0;
     for (uint32_t i = 0; i < count; i++) {
         holds[i]->is_alone = !pushes[i].passes;
@@ -419,7 +419,7 @@ static void make_group(struct sy_hold *first)
     struct sy_hold *holds[DL_SUMMANDS_MAX] = {first};
     struct sy_gather *gather = first->sender->gather;
     uint32_t count = goes_alone(first) ? 1 : collect(first, holds);
-    count = count > 1 ? screen(gather, holds, count) : count;
+    count = count > 1 ? filter(gather, holds, count) : count;
     gather->cache->changes++;
     struct sy_hold *carrier = count > 0 ? choose_carrier(holds, count) : NULL;
     struct group *group = count > 0 ? malloc(sizeof *group + (count > 1 ? carrier->chunk_bytes : 0)) : NULL;

@@ -1,5 +1,5 @@
 /* Looks up host names in a thread of its own, since getaddrinfo can neither be bounded nor cancelled. */
-#include "worker/link/net/resolve.h"
+#include "common/transport/resolve.h"
 
 #include <errno.h>
 #include <pthread.h>
@@ -14,7 +14,7 @@
 #include "common/mem.h"
 #include "common/os/thread.h"
 
-struct wk_resolve {
+struct dl_resolve {
     pthread_mutex_t lock;
     int holders; /* The asker and the thread; the last one releases. */
     bool done;
@@ -25,7 +25,7 @@ struct wk_resolve {
     char host[256], port[8];
 };
 
-static void release(struct wk_resolve *resolve)
+static void release(struct dl_resolve *resolve)
 {
     pthread_mutex_lock(&resolve->lock);
     bool last = --resolve->holders == 0;
@@ -43,7 +43,7 @@ static void release(struct wk_resolve *resolve)
     free(resolve);
 }
 
-static void look_up(struct wk_resolve *resolve, int flags)
+static void look_up(struct dl_resolve *resolve, int flags)
 {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_family = AF_UNSPEC, .ai_flags = flags};
     struct addrinfo *addresses = NULL;
@@ -67,7 +67,7 @@ static void *resolver_main(void *argument)
     return NULL;
 }
 
-static int start_thread(struct wk_resolve *resolve)
+static int start_thread(struct dl_resolve *resolve)
 {
     pthread_attr_t attributes;
     pthread_attr_init(&attributes);
@@ -82,9 +82,9 @@ static int start_thread(struct wk_resolve *resolve)
     return status;
 }
 
-enum dl_rc wk_resolve_start(const char *host, const char *port, struct wk_resolve **out, int *fd, struct dl_err *err)
+enum dl_rc dl_resolve_start(const char *host, const char *port, struct dl_resolve **out, int *fd, struct dl_err *err)
 {
-    struct wk_resolve *resolve = calloc(1, sizeof *resolve);
+    struct dl_resolve *resolve = calloc(1, sizeof *resolve);
     if (resolve == NULL) {
         return dl_err_set(err, DL_ENOMEM, "look up %s: no memory", host);
     }
@@ -116,7 +116,7 @@ enum dl_rc wk_resolve_start(const char *host, const char *port, struct wk_resolv
     return DL_OK;
 }
 
-enum dl_rc wk_resolve_take(struct wk_resolve *resolve, struct addrinfo **addresses, struct dl_err *err)
+enum dl_rc dl_resolve_take(struct dl_resolve *resolve, struct addrinfo **addresses, struct dl_err *err)
 {
     pthread_mutex_lock(&resolve->lock);
     enum dl_rc rc = DL_AGAIN;
@@ -132,7 +132,7 @@ enum dl_rc wk_resolve_take(struct wk_resolve *resolve, struct addrinfo **address
     return rc;
 }
 
-void wk_resolve_free(struct wk_resolve *resolve)
+void dl_resolve_free(struct dl_resolve *resolve)
 {
     if (resolve != NULL) {
         release(resolve);

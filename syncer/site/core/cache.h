@@ -5,8 +5,8 @@
  * do, so it can also serve the whole versions that a joiner is announced.
  *
  * Pure except for malloc; one thread at a time. No call touches more than about a chunk of data. */
-#ifndef DL_SYNCER_SITE_CACHE_H
-#define DL_SYNCER_SITE_CACHE_H
+#ifndef DL_SYNCER_SITE_CORE_CACHE_H
+#define DL_SYNCER_SITE_CORE_CACHE_H
 
 #include <sys/queue.h>
 

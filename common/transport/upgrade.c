@@ -1,5 +1,5 @@
 /* Writes the request that makes a connection a WebSocket, and reads the answer. */
-#include "worker/link/net/upgrade.h"
+#include "common/transport/upgrade.h"
 
 #include <ctype.h>
 #include <openssl/evp.h>
@@ -9,11 +9,11 @@
 
 #include "common/mem.h"
 #include "common/net/http.h"
-#include "worker/link/net/fork_guard.h"
+#include "common/transport/fork_guard.h"
 
 /* --- upgrade ----------------------------------------------------------------------------------------------------- */
 
-void wk_ws_key(const uint8_t nonce[16], char key[WK_WS_KEY_BYTES])
+void dl_ws_key(const uint8_t nonce[16], char key[DL_WS_KEY_BYTES])
 {
     EVP_EncodeBlock((unsigned char *)key, nonce, 16);
 }
@@ -28,7 +28,7 @@ static bool breaks_a_header(const char *text)
     return false;
 }
 
-enum dl_rc wk_ws_request(const char *host, const char *port, const char *path, const char *token, const char *key,
+enum dl_rc dl_ws_request(const char *host, const char *port, const char *path, const char *token, const char *key,
                          char *out, size_t out_bytes, struct dl_err *err)
 {
     if (breaks_a_header(host) || breaks_a_header(port) || (token != NULL && breaks_a_header(token))) {
@@ -36,7 +36,7 @@ enum dl_rc wk_ws_request(const char *host, const char *port, const char *path, c
     }
     bool is_v6 = strchr(host, ':') != NULL;
     int length = snprintf(out, out_bytes,
-                          "GET %s" WK_WS_PATH " HTTP/1.1\r\n"
+                          "GET %s" DL_WS_PATH " HTTP/1.1\r\n"
                           "Host: %s%s%s:%s\r\n"
                           "Upgrade: websocket\r\n"
                           "Connection: Upgrade\r\n"
@@ -54,20 +54,20 @@ enum dl_rc wk_ws_request(const char *host, const char *port, const char *path, c
     return DL_OK;
 }
 
-void wk_ws_accept(const char *key, char accept[WK_WS_ACCEPT_BYTES])
+void dl_ws_accept(const char *key, char accept[DL_WS_ACCEPT_BYTES])
 {
     char joined[128];
     snprintf(joined, sizeof joined, "%s258EAFA5-E914-47DA-95CA-C5AB0DC85B11", key);
     unsigned char digest[SHA_DIGEST_LENGTH];
-    WK_DELAY_FORKS();
+    DL_DELAY_FORKS();
     SHA1((const unsigned char *)joined, strlen(joined), digest);
     EVP_EncodeBlock((unsigned char *)accept, digest, sizeof digest);
 }
 
 static enum dl_rc check_accepted(const struct dl_http_head *head, const char *key, struct dl_err *err)
 {
-    char expected[WK_WS_ACCEPT_BYTES], value[32];
-    wk_ws_accept(key, expected);
+    char expected[DL_WS_ACCEPT_BYTES], value[32];
+    dl_ws_accept(key, expected);
     if (!dl_http_header(head, "Sec-WebSocket-Accept", value, sizeof value) || strcmp(value, expected) != 0) {
         return dl_err_set(err, DL_EPROTO, "upgrade: the answer does not belong to this request (Sec-WebSocket-Accept)");
     }
@@ -126,13 +126,13 @@ static enum dl_rc refused(const struct dl_http_head *head, size_t size, bool clo
                       meaning(status), line[0] == 0 ? "" : "; it says: ", line);
 }
 
-enum dl_rc wk_ws_response(const char *bytes, size_t size, bool closed, const char *key, size_t *used,
+enum dl_rc dl_ws_response(const char *bytes, size_t size, bool closed, const char *key, size_t *used,
                           struct dl_err *err)
 {
     struct dl_http_head head;
-    enum dl_rc rc = dl_http_parse(DL_HTTP_RESPONSE, bytes, DL_MIN(size, (size_t)WK_WS_RESPONSE_MAX), &head);
-    if (rc == DL_AGAIN && size >= WK_WS_RESPONSE_MAX) {
-        return dl_err_set(err, DL_EPROTO, "upgrade: the answer's header is longer than %d bytes", WK_WS_RESPONSE_MAX);
+    enum dl_rc rc = dl_http_parse(DL_HTTP_RESPONSE, bytes, DL_MIN(size, (size_t)DL_WS_RESPONSE_MAX), &head);
+    if (rc == DL_AGAIN && size >= DL_WS_RESPONSE_MAX) {
+        return dl_err_set(err, DL_EPROTO, "upgrade: the answer's header is longer than %d bytes", DL_WS_RESPONSE_MAX);
     }
     if (rc == DL_EPROTO || (size >= 5 && memcmp(bytes, "HTTP/", 5) != 0)) {
         return dl_err_set(err, DL_EPROTO, "upgrade: the answer is not HTTP");
@@ -147,7 +147,7 @@ enum dl_rc wk_ws_response(const char *bytes, size_t size, bool closed, const cha
     return rc;
 }
 
-bool wk_ws_offers_options(const char *bytes, size_t size)
+bool dl_ws_offers_options(const char *bytes, size_t size)
 {
     struct dl_http_head head;
     return dl_http_parse(DL_HTTP_RESPONSE, bytes, size, &head) == DL_OK &&

@@ -1,5 +1,5 @@
 /* Guarded scopes share a read-write lock, which fork() takes exclusively (see fork_guard.h). */
-#include "worker/link/net/fork_guard.h"
+#include "common/transport/fork_guard.h"
 
 #include <pthread.h>
 
@@ -28,13 +28,13 @@ static void install(void)
     (void)pthread_atfork(before_fork, in_parent, in_child);
 }
 
-bool wk_fork_guard_enter(void)
+bool dl_fork_guard_enter(void)
 {
     pthread_once(&once, install);
     return pthread_rwlock_rdlock(&lock) == 0;
 }
 
-void wk_fork_guard_leave(const bool *is_entered)
+void dl_fork_guard_leave(const bool *is_entered)
 {
     if (*is_entered) {
         pthread_rwlock_unlock(&lock);

@@ -1,5 +1,5 @@
 /* Shares updates among the learners of a site, and follows the model by its deltas (cache.h). */
-#include "syncer/site/cache.h"
+#include "syncer/site/core/cache.h"
 
 #include <assert.h>
 #include <inttypes.h>

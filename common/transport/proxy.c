@@ -1,5 +1,5 @@
 /* Reads the environment for a proxy, decides whether an address goes through it, and speaks CONNECT. */
-#include "worker/link/net/proxy.h"
+#include "common/transport/proxy.h"
 
 #include <arpa/inet.h>
 #include <netinet/in.h>
@@ -77,9 +77,9 @@ static bool is_direct(const char *host)
 
 /* --- finding it --- */
 
-enum dl_rc wk_proxy_find(const char *host, bool tls, struct wk_proxy *out, struct dl_err *err)
+enum dl_rc dl_proxy_find(const char *host, bool tls, struct dl_proxy *out, struct dl_err *err)
 {
-    *out = (struct wk_proxy){.host = ""};
+    *out = (struct dl_proxy){.host = ""};
     const char *text = tls ? variable("https_proxy", "HTTPS_PROXY") : variable("http_proxy", "HTTP_PROXY");
     text = text != NULL ? text : variable("all_proxy", "ALL_PROXY");
     if (text == NULL || is_direct(host)) {
@@ -115,10 +115,10 @@ enum dl_rc wk_proxy_find(const char *host, bool tls, struct wk_proxy *out, struc
 
 /* --- talking to it --- */
 
-enum dl_rc wk_proxy_request(const struct wk_proxy *proxy, const char *host, const char *port, char *out, size_t size,
+enum dl_rc dl_proxy_request(const struct dl_proxy *proxy, const char *host, const char *port, char *out, size_t size,
                             struct dl_err *err)
 {
-    char login[WK_PROXY_LOGIN_MAX * 4 / 3 + 8] = "";
+    char login[DL_PROXY_LOGIN_MAX * 4 / 3 + 8] = "";
     if (proxy->login[0] != 0) {
         EVP_EncodeBlock((unsigned char *)login, (const unsigned char *)proxy->login, (int)strlen(proxy->login));
     }
@@ -133,7 +133,7 @@ enum dl_rc wk_proxy_request(const struct wk_proxy *proxy, const char *host, cons
                             proxy->host);
 }
 
-enum dl_rc wk_proxy_answer(const struct wk_proxy *proxy, const char *bytes, size_t size, struct dl_err *err)
+enum dl_rc dl_proxy_answer(const struct dl_proxy *proxy, const char *bytes, size_t size, struct dl_err *err)
 {
     struct dl_http_head head;
     if (dl_http_parse(DL_HTTP_RESPONSE, bytes, size, &head) == DL_AGAIN) {

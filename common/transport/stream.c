@@ -1,5 +1,5 @@
 /* Moves bytes over a non-blocking socket, plain or with TLS. */
-#include "worker/link/net/stream.h"
+#include "common/transport/stream.h"
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -16,7 +16,7 @@
 #include "common/auth/system_ca.h"
 #include "common/mem.h"
 #include "common/net/socket.h"
-#include "worker/link/net/fork_guard.h"
+#include "common/transport/fork_guard.h"
 
 #define KEEPALIVE_IDLE_S 30
 #define KEEPALIVE_INTERVAL_S 10
@@ -35,7 +35,7 @@ static enum dl_rc tls_error(struct dl_err *err, enum dl_rc rc, const char *what)
     return dl_err_set(err, rc, "%s: %s", what, text);
 }
 
-enum dl_rc wk_tls_new(const char *ca_file, const char *cert_file, const char *key_file, SSL_CTX **out,
+enum dl_rc dl_tls_new(const char *ca_file, const char *cert_file, const char *key_file, SSL_CTX **out,
                       struct dl_err *err)
 {
     SSL_CTX *tls = SSL_CTX_new(TLS_client_method());
@@ -71,7 +71,7 @@ enum dl_rc wk_tls_new(const char *ca_file, const char *cert_file, const char *ke
     return DL_OK;
 }
 
-enum dl_rc wk_tls_server_new(const uint8_t seed[DL_SERVER_SEED_BYTES], SSL_CTX **out, struct dl_err *err)
+enum dl_rc dl_tls_server_new(const uint8_t seed[DL_SERVER_SEED_BYTES], SSL_CTX **out, struct dl_err *err)
 {
     SSL_CTX *tls = SSL_CTX_new(TLS_server_method());
     if (tls == NULL) {
@@ -95,10 +95,10 @@ static bool is_address(const char *host)
     return inet_pton(AF_INET, host, address) == 1 || inet_pton(AF_INET6, host, address) == 1;
 }
 
-static enum dl_rc begin_tls(struct wk_stream *stream, SSL_CTX *tls, const char *host,
+static enum dl_rc begin_tls(struct dl_stream *stream, SSL_CTX *tls, const char *host,
                             const struct dl_expected_server *server, struct dl_err *err)
 {
-    WK_DELAY_FORKS();
+    DL_DELAY_FORKS();
     stream->ssl = SSL_new(tls);
     if (stream->ssl == NULL || SSL_set_fd(stream->ssl, stream->fd) != 1 || !dl_server_key_expect(stream->ssl, server)) {
         return tls_error(err, DL_ENOMEM, "begin TLS");
@@ -116,7 +116,7 @@ static enum dl_rc begin_tls(struct wk_stream *stream, SSL_CTX *tls, const char *
     return DL_OK;
 }
 
-enum dl_rc wk_stream_connect(struct wk_stream *stream, struct addrinfo **next, const char *host, const char *port,
+enum dl_rc dl_stream_connect(struct dl_stream *stream, struct addrinfo **next, const char *host, const char *port,
                              struct dl_err *err)
 {
     while (*next != NULL) {
@@ -133,28 +133,28 @@ enum dl_rc wk_stream_connect(struct wk_stream *stream, struct addrinfo **next, c
             close(fd);
             continue;
         }
-        *stream = (struct wk_stream){.fd = fd};
+        *stream = (struct dl_stream){.fd = fd};
         return DL_OK; /* Also when it succeeded at once: the socket is writable then. */
     }
     return DL_ENET;
 }
 
-enum dl_rc wk_stream_connected(struct wk_stream *stream, const char *host, const char *port, struct dl_err *err)
+enum dl_rc dl_stream_connected(struct dl_stream *stream, const char *host, const char *port, struct dl_err *err)
 {
     int error = 0;
     socklen_t size = sizeof error;
     if (getsockopt(stream->fd, SOL_SOCKET, SO_ERROR, &error, &size) != 0 || error != 0) {
         error = error == 0 ? errno : error;
-        wk_stream_close(stream);
+        dl_stream_close(stream);
         return dl_err_errno(err, DL_ENET, error, "connect to %s:%s", host, port);
     }
     return DL_OK;
 }
 
-enum dl_rc wk_stream_open(struct wk_stream *stream, int fd, SSL_CTX *tls, const char *host,
+enum dl_rc dl_stream_open(struct dl_stream *stream, int fd, SSL_CTX *tls, const char *host,
                           const struct dl_expected_server *server, struct dl_err *err)
 {
-    *stream = (struct wk_stream){.fd = fd};
+    *stream = (struct dl_stream){.fd = fd};
     dl_socket_wish(fd, IPPROTO_TCP, TCP_NODELAY, 1);
     dl_socket_wish(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
     dl_socket_wish(fd, IPPROTO_TCP, TCP_KEEPIDLE, KEEPALIVE_IDLE_S);
@@ -163,13 +163,13 @@ enum dl_rc wk_stream_open(struct wk_stream *stream, int fd, SSL_CTX *tls, const 
     return tls == NULL ? DL_OK : begin_tls(stream, tls, host, server, err);
 }
 
-enum dl_rc wk_stream_accept(struct wk_stream *stream, int fd, SSL_CTX *tls, struct dl_err *err)
+enum dl_rc dl_stream_accept(struct dl_stream *stream, int fd, SSL_CTX *tls, struct dl_err *err)
 {
-    enum dl_rc rc = wk_stream_open(stream, fd, NULL, "", NULL, err);
+    enum dl_rc rc = dl_stream_open(stream, fd, NULL, "", NULL, err);
     if (rc != DL_OK || tls == NULL) {
         return rc;
     }
-    WK_DELAY_FORKS();
+    DL_DELAY_FORKS();
     stream->ssl = SSL_new(tls);
     if (stream->ssl == NULL || SSL_set_fd(stream->ssl, stream->fd) != 1) {
         return tls_error(err, DL_ENOMEM, "begin TLS");
@@ -178,21 +178,21 @@ enum dl_rc wk_stream_accept(struct wk_stream *stream, int fd, SSL_CTX *tls, stru
     return DL_OK;
 }
 
-void wk_stream_close(struct wk_stream *stream)
+void dl_stream_close(struct dl_stream *stream)
 {
     if (stream->ssl != NULL) {
-        WK_DELAY_FORKS();
+        DL_DELAY_FORKS();
         SSL_free(stream->ssl);
         ERR_clear_error();
     }
     if (stream->fd >= 0) {
         close(stream->fd);
     }
-    *stream = (struct wk_stream){.fd = -1};
+    *stream = (struct dl_stream){.fd = -1};
 }
 
 /* What a TLS call that did not succeed means. */
-static enum dl_rc tls_result(struct wk_stream *stream, int returned, const char *what, struct dl_err *err)
+static enum dl_rc tls_result(struct dl_stream *stream, int returned, const char *what, struct dl_err *err)
 {
     int system_error = errno;
     switch (SSL_get_error(stream->ssl, returned)) {
@@ -214,21 +214,21 @@ static enum dl_rc tls_result(struct wk_stream *stream, int returned, const char 
     return rc;
 }
 
-enum dl_rc wk_stream_handshake(struct wk_stream *stream, struct dl_err *err)
+enum dl_rc dl_stream_handshake(struct dl_stream *stream, struct dl_err *err)
 {
     if (stream->ssl == NULL) {
         return DL_OK;
     }
-    WK_DELAY_FORKS();
+    DL_DELAY_FORKS();
     stream->wants_write = false;
     ERR_clear_error();
     int returned = SSL_do_handshake(stream->ssl);
     return returned == 1 ? DL_OK : tls_result(stream, returned, "TLS handshake", err);
 }
 
-static enum dl_rc tls_read(struct wk_stream *stream, uint8_t *at, size_t bytes, size_t *got, struct dl_err *err)
+static enum dl_rc tls_read(struct dl_stream *stream, uint8_t *at, size_t bytes, size_t *got, struct dl_err *err)
 {
-    WK_DELAY_FORKS();
+    DL_DELAY_FORKS();
     stream->wants_write = false;
     ERR_clear_error();
     errno = 0;
@@ -236,7 +236,7 @@ static enum dl_rc tls_read(struct wk_stream *stream, uint8_t *at, size_t bytes, 
     return returned == 1 ? DL_OK : tls_result(stream, returned, "receive", err);
 }
 
-enum dl_rc wk_stream_read(struct wk_stream *stream, uint8_t *first, size_t first_bytes, uint8_t *second,
+enum dl_rc dl_stream_read(struct dl_stream *stream, uint8_t *first, size_t first_bytes, uint8_t *second,
                           size_t second_bytes, size_t *got, struct dl_err *err)
 {
     if (stream->ssl != NULL) {
@@ -257,7 +257,7 @@ enum dl_rc wk_stream_read(struct wk_stream *stream, uint8_t *first, size_t first
                          : dl_err_errno(err, DL_ENET, errno, "receive");
 }
 
-void wk_stream_wake_at(struct wk_stream *stream, size_t bytes)
+void dl_stream_wake_at(struct dl_stream *stream, size_t bytes)
 {
     if (stream->ssl != NULL) {
         /* OpenSSL may already hold the start of a record. Waiting for those bytes again would stall until a timeout. */
@@ -270,10 +270,10 @@ void wk_stream_wake_at(struct wk_stream *stream, size_t bytes)
     }
 }
 
-static enum dl_rc tls_write(struct wk_stream *stream, const uint8_t *bytes, size_t size, size_t *sent,
+static enum dl_rc tls_write(struct dl_stream *stream, const uint8_t *bytes, size_t size, size_t *sent,
                             struct dl_err *err)
 {
-    WK_DELAY_FORKS();
+    DL_DELAY_FORKS();
     stream->wants_write = false;
     ERR_clear_error();
     errno = 0;
@@ -281,7 +281,7 @@ static enum dl_rc tls_write(struct wk_stream *stream, const uint8_t *bytes, size
     return returned == 1 ? DL_OK : tls_result(stream, returned, "send", err);
 }
 
-enum dl_rc wk_stream_write_two(struct wk_stream *stream, const uint8_t *first, size_t first_bytes,
+enum dl_rc dl_stream_write_two(struct dl_stream *stream, const uint8_t *first, size_t first_bytes,
                                const uint8_t *second, size_t second_bytes, size_t *sent, struct dl_err *err)
 {
     if (stream->ssl != NULL) {
@@ -302,8 +302,8 @@ enum dl_rc wk_stream_write_two(struct wk_stream *stream, const uint8_t *first, s
     return dl_err_errno(err, DL_ENET, errno, "send");
 }
 
-enum dl_rc wk_stream_write(struct wk_stream *stream, const uint8_t *bytes, size_t size, size_t *sent,
+enum dl_rc dl_stream_write(struct dl_stream *stream, const uint8_t *bytes, size_t size, size_t *sent,
                            struct dl_err *err)
 {
-    return wk_stream_write_two(stream, bytes, size, NULL, 0, sent, err);
+    return dl_stream_write_two(stream, bytes, size, NULL, 0, sent, err);
 }

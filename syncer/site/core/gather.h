@@ -5,11 +5,11 @@
  * their steps. Whatever goes wrong later, the learners keep their work, as after any lost push.
  *
  * Pure except for malloc; one thread at a time. When another sender may be able to proceed, `cache->changes` grows. */
-#ifndef DL_SYNCER_SITE_GATHER_H
-#define DL_SYNCER_SITE_GATHER_H
+#ifndef DL_SYNCER_SITE_CORE_GATHER_H
+#define DL_SYNCER_SITE_CORE_GATHER_H
 
-#include "syncer/site/cache.h"
-#include "syncer/site/screen.h"
+#include "syncer/site/core/cache.h"
+#include "syncer/site/core/filter.h"
 
 struct sy_hold; /* Opaque. */
 
@@ -30,7 +30,7 @@ struct sy_gather { /* For one shard. Zeroed but for `cache`: empty. */
     int64_t now_ns; /* The shell sets it before each call. */
     uint64_t epoch;
     struct dl_layout *layout;
-    struct sy_screen screen;
+    struct sy_filter filter;
     LIST_HEAD(sy_sender_list, sy_sender) senders;
 };
 
