@@ -52,7 +52,7 @@ run_one() {
         [ -n "${CASE:-}" ] || echo "$took $(digest "$program") $((user + system))" > "$log_folder/unit-$name.passed"
     else
         printf '  FAIL %s (again: %s; log: %s)\n%s\n' "$name" "make unit ONLY=$name${SAN:+ SAN=$SAN}${CASE:+ CASE='$CASE'}" \
-            "$log" "$(grep -av '^\(case .*\)\?$' "$log" | tail -n 60)"
+            "$log" "$(grep -aE -m 20 '^Suite .* had failures|^ +[0-9]+\. .*:[0-9]+ ' "$log"; grep -av '^\(case .*\)\?$' "$log" | tail -n 60)"
         [ "$status" -lt 124 ] || echo "  FAIL $name timed out or crashed (status $status) in $(grep -a '^case ' "$log" | tail -n 1)"
         rm -f "$log_folder/unit-$name.passed"
     fi

@@ -349,7 +349,7 @@ static void test_scaling(void)
     struct world w;
     world_start(&w);
     put_job(&w, "\"learners\":{\"min\":1,\"max\":4,\"pools\":[{\"name\":\"p\",\"replicas\":3}]}");
-    UNTIL(&w, count_pods(&w, "learner") == 3);
+    UNTIL(&w, count_pods(&w, "learner") == 3 && contains(&w, JOB, "pool-replicas")); /* These come in any order. */
     cJSON *job = fake_api_get(w.rig.api, JOB);
     const cJSON *replicas = member(member(member(job, "spec"), "learners"), "replicas");
     CU_ASSERT(cJSON_IsNumber(replicas) && replicas->valueint == 3); /* The scale subresource reads it. */
