@@ -9,15 +9,16 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=$PWD/build/venv-compat
-torch_version=2.16.0 # The newest one that docs/pytorch-reference.md names.
-packages=(torch transformers accelerate lightning numpy torchvision datasets peft timm torchdata webdataset pytest)
+# The newest versions of worker/python/diloco/_libraries/versions.py.
+packages=(torch==2.16.0 transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6 datasets==5.2.0 peft==0.22.0
+    torchdata==0.11.0 webdataset==1.0.2 numpy torchvision timm pytest)
 has_all() { # has_all PYTHON
-    # A Python that the user names may have any PyTorch 2.
-    "$1" - "$([ -n "${PYTORCH:-}" ] || echo "$torch_version")" "${packages[@]}" 2> /dev/null << 'END'
+    # A Python that the user names may have any versions, from PyTorch 2 on.
+    "$1" - "${PYTORCH:-}" "${packages[@]}" 2> /dev/null << 'END'
 import importlib.metadata
 import sys
-assert all(importlib.metadata.version(name) for name in sys.argv[2:])
-assert sys.argv[1] in ("", importlib.metadata.version("torch").partition("+")[0])
+for name, _, pinned in (package.partition("==") for package in sys.argv[2:]):
+    assert pinned in ("", importlib.metadata.version(name).partition("+")[0]) or sys.argv[1]
 assert int(importlib.metadata.version("torch").split(".")[0]) >= 2
 END
 }
@@ -26,12 +27,12 @@ exec 9> build/venv-compat.lock # Tests run side by side, and one of them makes i
 flock 9
 python=${PYTORCH:-$venv/bin/python}
 if ! has_all "$python"; then
-    [ -z "${PYTORCH:-}" ] || { echo "pytorch.sh: PYTORCH=$PYTORCH lacks one of: ${packages[*]}, with torch 2" >&2; exit 1; }
+    [ -z "${PYTORCH:-}" ] || { echo "pytorch.sh: PYTORCH=$PYTORCH lacks one of: ${packages[*]%%=*}, with torch 2" >&2; exit 1; }
     echo "making $venv (${packages[*]} from PyPI)" >&2
     rm -rf "$venv"
     /usr/bin/python3 -m venv "$venv" >&2 # Unlike one from pyenv, Debian's is built with optimizations.
     # Compiling all modules takes as long as installing them, and few are ever imported.
-    "$venv/bin/pip" install --quiet --no-cache-dir --no-compile "torch==$torch_version" "${packages[@]}" >&2
+    "$venv/bin/pip" install --quiet --no-cache-dir --no-compile "${packages[@]}" >&2
     PYTHONDONTWRITEBYTECODE='' "$python" -c 'import torch._dynamo, torch.distributed.fsdp, torch.distributed.run' >&2
 fi
 if [ $# -gt 0 ]; then

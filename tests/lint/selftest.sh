@@ -164,6 +164,7 @@ planted_import() { # planted_import MODULE STATEMENT
         echo "$2" >> "$copy/imports/worker/python/diloco/$1" && "$here/python_layers.py" "$copy/imports"
 }
 expect GREEN "python layers without a fault" planted_import _core/job.py 'import json'
+expect RED "python layers: a private name of PyTorch" planted_import ranks.py 'dist._world'
 expect RED "python layers: the core imports PyTorch" planted_import _core/job.py 'import torch'
 expect RED "python layers: an import from a higher layer" planted_import _exchange/codec.py 'from .._state import pace'
 expect RED "python layers: a cycle inside a layer" planted_import _core/library.py 'from . import job'

@@ -16,10 +16,11 @@ from ._core.job import manifest_settings, planned_learners, require_tokens
 from ._core.library import Error, in_job, log
 from ._data import loaders
 from ._data.stream import Stream
+from ._libraries import transformers as internals
 from ._model import pretrained
 from ._model.description import exported_config
 from ._trainers import tokens as counting
-from ._trainers import older_trainer, trainer_folders
+from ._trainers import trainer_folders
 from ._trainers.driver import Driver
 from ._trainers.plan import Plan
 from ._trainers.trainer_schedule import Lengths, Schedule
@@ -78,7 +79,7 @@ class TrainerCallback(transformers.TrainerCallback):
         self._schedule = Schedule(trainer, self._plan, is_trainers)
         model = trainer.model_wrapped if trainer.is_deepspeed_enabled else model
         self._driver = Driver(model, self._plan, trainer.callback_handler.callbacks, **{
-            "data": self._source if self._share_data else False, "data_parallel": _data_parallel(trainer),
+            "data": self._source if self._share_data else False, "data_parallel": internals.data_parallel(trainer),
             "optimizer": optimizer, "scheduler": False if self._schedule.drives_rate else None,
             "tokenizer": processing_class, **self._others})
         self.learner = self._driver.learner
@@ -130,9 +131,9 @@ class TrainerCallback(transformers.TrainerCallback):
 
     def _attach(self, trainer):
         self._trainer, self._lengths, self._plan = trainer, Lengths(trainer), None
-        # Before transformers 5.2, the attribute is set only after on_init_end.
-        self._script_scheduler = None if getattr(trainer, "_created_lr_scheduler", False) else trainer.lr_scheduler
-        older_trainer.add_length_hook(trainer)
+        internals.check(trainer)
+        self._script_scheduler = internals.script_scheduler(trainer)
+        internals.add_length_hook(trainer)
         trainer_folders.separate(trainer)
         self._wrap_lengths(trainer)
         self._wrap_events(trainer)
@@ -153,7 +154,7 @@ class TrainerCallback(transformers.TrainerCallback):
                 if batch is None:
                     return Plan(steps)
                 batches = len(loader) / epoch_steps if epoch_steps else args.gradient_accumulation_steps
-                return Plan(steps, batch.tokens * batches * _data_parallel(trainer), batch.error)
+                return Plan(steps, batch.tokens * batches * internals.data_parallel(trainer), batch.error)
 
             self._plan, values = self._lengths.plan(lambda: compute(args, loader, *arguments, **options), make)
             return values
@@ -265,13 +266,6 @@ def _check_options(trainer):
     if trainer.args.load_best_model_at_end:
         log.warning("load_best_model_at_end does not affect final/, which holds the job's last weights. Each learner "
                     "loads its own best checkpoint: call trainer.save_model() to keep it")
-
-
-def _data_parallel(trainer):
-    args = trainer.args
-    if not hasattr(trainer, "get_total_train_batch_size"):  # Older versions have no tensor parallelism.
-        return args.world_size
-    return trainer.get_total_train_batch_size(args) // (trainer._train_batch_size * args.gradient_accumulation_steps)
 
 
 def save(model, processing_class, run):

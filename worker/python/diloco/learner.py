@@ -16,6 +16,7 @@ from ._core.progress import Progress
 from ._data.feed import Feed
 from ._data.stream import Stream
 from ._exchange.shard_exchange import reshard
+from ._libraries import pytorch
 from ._model import fsdp1, stages
 from ._optim import deepspeed
 from ._state import outcome
@@ -314,7 +315,7 @@ class Learner(BaseLearner, Member):
 
         first = next((entry.in_module for entry in tensors if not entry.is_buffer and not entry.is_absent), None)
         owners = [module for module in model.modules() if any(own is first for own in module.parameters(recurse=False))]
-        owners = [module for module in owners if not hasattr(module, "_c")]  # TorchScript modules take no hooks.
+        owners = [module for module in owners if not isinstance(module, torch.jit.ScriptModule)]  # These take no hooks.
         self._loading = owners[0].register_load_state_dict_post_hook(loaded) if owners else None
 
     def _may_load(self):
@@ -355,11 +356,8 @@ def data_parallel_size(model):
             return torch.distributed.get_world_size(module.process_group)
         if hasattr(module, "reshard") and hasattr(module, "unshard"):
             is_sharded = True
-            state = module._get_fsdp_state() if hasattr(module, "_get_fsdp_state") else None
-            groups = getattr(state, "_fsdp_param_groups", None) or [getattr(state, "_fsdp_param_group", None)]
-            mesh = getattr(groups[0], "mesh_info", None)
-            if mesh is not None:
-                return getattr(mesh, "shard_mesh_size", 1) * getattr(mesh, "replicate_mesh_size", 1)
+            if (size := pytorch.fsdp2_data_parallel(module)) is not None:
+                return size
     if is_sharded:
         library.log.warning("FSDP does not say how many processes train on data of their own, so tokens are counted as of "
                             "one: give Learner(data_parallel=...)")

@@ -10,6 +10,7 @@ except ImportError:  # Its older name.
 
 from ._core.job import manifest_settings, require_tokens
 from ._core.library import Error, Refused, in_job, log
+from ._libraries.lightning import restore_optimizers_now
 from ._optim import deepspeed
 from ._trainers import tokens as counting
 from ._trainers.driver import Driver
@@ -57,9 +58,7 @@ class LightningCallback(pl.Callback):
                         "the ensemble's parameters: leave ckpt_path out, the job goes on by itself")
         _check_averaging(trainer)
         # Lightning would load a checkpoint's optimizer state next, over the newer one that joining brings.
-        checkpoints = trainer._checkpoint_connector
-        checkpoints.restore_optimizers_and_schedulers()
-        checkpoints.restore_optimizers_and_schedulers = lambda: None
+        restore_optimizers_now(trainer)
         try:
             driver = self._join(trainer, module)
         except Refused as refusal:

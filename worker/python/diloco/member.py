@@ -11,6 +11,7 @@ from ._core import job, library
 from ._core.member import BaseMember
 from ._exchange import memory
 from ._exchange.shard_exchange import ShardExchange, reshard
+from ._libraries import pytorch
 from ._model import fsdp1, stages, unsupported
 from ._model.description import Description
 from ._model.masks import watch_masks
@@ -39,6 +40,7 @@ class Member(BaseMember):
         self._description = None
         if not self.in_job:
             return
+        pytorch.check()
         model = stages.as_module(model)
         unsupported.check_model(model)
         if role != library.LEARNER and deepspeed.is_used(model):

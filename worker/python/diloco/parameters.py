@@ -5,21 +5,18 @@ names of the bare model, and tied ones appear once. Frozen parameters are left o
 from __future__ import annotations
 
 import dataclasses
-import re
 
 import torch
 
 from ._core import library
 from ._core.library import Error
 from ._core.tensors import NAME, checked_bounds, in_order_of_use, is_matrix, set_layers
+from ._libraries import pytorch
 from ._model import fsdp1, stages
 from ._model.mirrors import BufferMirror, ParameterMirror
 from ._optim.masters import Master, parts_of
 from .shards import Box, Held, local
 
-# What wrappers put into the names of parameters. DDP's "module." is found by the wrapper's type, since a model may have
-# a part of that name.
-WRAPPED = re.compile(r"(?:^|(?<=\.))(?:_orig_mod|_fsdp_wrapped_module|_checkpoint_wrapped_module)\.")
 WINDOW_MAX, PATCH_MAX = 16, 32
 HALF_TYPES = (torch.bfloat16, torch.float16)
 BUFFER_TYPES = (*HALF_TYPES, torch.float32, torch.float64, torch.bool, torch.uint8, torch.int8, torch.int16, torch.int32,
@@ -81,7 +78,8 @@ class Exchanged:
 
 
 def bare_names(model):
-    """A function that takes wrappers' prefixes out of a parameter's name."""
+    """A function that takes wrappers' prefixes out of a parameter's name. DDP's "module." is found by the wrapper's
+    type, since a model may have a part of that name."""
     parallel = (torch.nn.parallel.DistributedDataParallel, torch.nn.DataParallel)
     wrappers = [prefix + "." if prefix else ""
                 for prefix, module in model.named_modules() if isinstance(module, parallel)]
@@ -90,7 +88,7 @@ def bare_names(model):
         for prefix in sorted(wrappers, key=len, reverse=True):  # Inner ones first: outer prefixes stay valid.
             if name.startswith(prefix + "module."):
                 name = prefix + name[len(prefix) + len("module."):]
-        return WRAPPED.sub("", name.partition(".")[2] if isinstance(model, stages.Stages) else name)
+        return pytorch.WRAPPED.sub("", name.partition(".")[2] if isinstance(model, stages.Stages) else name)
 
     return bare
 
@@ -99,7 +97,7 @@ def named_parameters(model):
     """{bare name: parameter}, with tied ones under each of their names. Those of FSDP1 and ZeRO are shards.Held."""
     bare, flattened, found = bare_names(model), fsdp1.originals(model), {}
     for prefix, module in model.named_modules(remove_duplicate=False):
-        plain = {key: own for key, own in module._parameters.items() if own is not None and not fsdp1.is_flattened(own)}
+        plain = {key: own for key, own in pytorch.own_parameters(module).items() if not pytorch.is_flattened(own)}
         for key, own in {**flattened.get(module, {}), **plain}.items():
             name = bare(f"{prefix}.{key}" if prefix else key)
             if found.setdefault(name, own) is not own:
@@ -151,14 +149,14 @@ def _places(model, keys_of):
 
 def persistent_buffers(model):
     """{bare name: (module, attribute)} for the buffers that are part of the state dict."""
-    return _places(model, lambda module: [key for key, _ in module._buffers.items()
-                                          if key not in module._non_persistent_buffers_set])
+    return _places(model, lambda module: [key for key, is_saved in pytorch.own_buffers(module).items() if is_saved])
 
 
 def _buffers(model, wanted, all_buffers):
     """The buffers and frozen parameters that are named in `wanted`, and with `all_buffers` each persistent buffer."""
     places = _places(model, lambda module: [
-        *module._buffers.keys(), *(key for key, own in module.named_parameters(recurse=False) if not own.requires_grad)])
+        *pytorch.own_buffers(module),
+        *(key for key, own in module.named_parameters(recurse=False) if not own.requires_grad)])
     persistent, found = persistent_buffers(model) if all_buffers else {}, []
     for name, place in places.items():
         tensor = getattr(*place)

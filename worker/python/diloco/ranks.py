@@ -2,7 +2,6 @@
 tensors over Gloo. For one that hangs they wait as long as in the program's own collectives."""
 from __future__ import annotations
 
-import contextlib
 import os
 
 import torch
@@ -10,6 +9,7 @@ import torch.distributed as dist
 
 from ._core.library import Error
 from ._core.orders import FAILED, PATIENCE, PLAN, READ, RESULT, TASK, WRITE, Order, Orders  # noqa: F401
+from ._libraries.pytorch import timeout_of
 from ._runtime.control import Control
 from ._runtime.network import gloo_address, gloo_interface
 
@@ -116,12 +116,3 @@ class Ranks(Orders):
         with self._together("compare its model with the others'"):
             dist.all_gather_object(everybody, thing, group=self._tables)
         return everybody
-
-
-def timeout_of(group):
-    """For how long the collectives of a process group wait."""
-    group = group or dist.group.WORLD
-    for device in ("cuda", "cpu"):
-        with contextlib.suppress(AttributeError, RuntimeError):  # Not public, and older versions have other names.
-            return group._get_backend(torch.device(device)).options._timeout
-    return dist.default_pg_timeout

@@ -20,6 +20,7 @@ import math
 import torch
 
 from ._core.library import Error
+from ._libraries.pytorch import LOCAL_TENSOR
 
 
 def floats(address, count):
@@ -145,7 +146,7 @@ def local(tensor):
     """This rank's part of a DTensor or a Held; any other tensor as it is."""
     if not hasattr(tensor, "to_local"):
         return tensor
-    own = None if torch.is_grad_enabled() else getattr(tensor, "_local_tensor", None)  # Saves making a view of it.
+    own = None if torch.is_grad_enabled() else getattr(tensor, LOCAL_TENSOR, None)  # Saves making a view of it.
     return tensor.to_local() if own is None else own
 
 

@@ -12,6 +12,7 @@ from torch.utils.data import BatchSampler, DistributedSampler, IterableDataset, 
 from .. import chance
 from .._core.job import admits_older_packages, planned_learners
 from .._core.resumable import has_state, override as override
+from .._libraries import pytorch, torchdata
 from .order import JobOrder, ScriptOrder, TorchOrder
 
 _CHOSEN_SEED_MAX = 1 << 32  # PyTorch seeds itself with a larger number.
@@ -65,7 +66,9 @@ def ignore_saved_position(loader: Any) -> None:
 
 def forget_iterator(loader: Any) -> None:
     """Make the next iteration over a DataLoader start fresh."""
-    vars(loader).update(_iterator=None, next_iter_state=None, _initial_iter_for_state_dict=False)
+    pytorch.forget_iterator(loader)
+    if is_a(loader, "torchdata", "StatefulDataLoader"):
+        torchdata.forget_position(loader)
 
 
 class _CountingSampler:

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import torch
-from torch.utils.data._utils.pin_memory import pin_memory
 
 from .. import chance
 from .._core.stream import Batch
+from .._libraries.pytorch import pin_memory
 from .stream_lanes import Block, LaneReader, Layout, Shares, packed
 from .stream_parts import Items
 from .stream_reader import check_empty
@@ -106,5 +106,4 @@ class Batcher:
             return values[mine[0]][0]
         with chance.seeded(chance.mixed(self._seed, mine[0].position, mine[0].start)):
             batch = self._items.collate([item for cut in mine for item in values[cut]])
-        pin: Callable[[Any], Any] = pin_memory
-        return pin(batch) if self._items.pins and torch.cuda.is_available() else batch
+        return pin_memory(batch) if self._items.pins and torch.cuda.is_available() else batch

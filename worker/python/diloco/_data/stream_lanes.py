@@ -24,10 +24,10 @@ from typing import Any, NamedTuple
 
 import torch
 from torch.utils.data import DataLoader, IterableDataset, get_worker_info
-from torch.utils.data._utils import worker as worker_module
 
 from .. import chance
 from .._core.bookmarks import Bookmarks, Place
+from .._libraries import pytorch
 from ..ranks import Ranks
 from . import fingerprint
 from .stream_parts import Items, unchanged
@@ -90,16 +90,6 @@ def packed(value: Any) -> bytes:
     return buffer.getvalue()
 
 
-@contextlib.contextmanager
-def _outside_worker() -> Iterator[None]:
-    """Hide the worker from datasets, which would split a lane again or shuffle it differently."""
-    info, worker_module._worker_info = worker_module._worker_info, None
-    try:
-        yield
-    finally:
-        worker_module._worker_info = info
-
-
 class _Lane:
     """One lane of every part, in the form in which a Reader opens parts. Its batches are lists of items."""
 
@@ -151,7 +141,7 @@ class _Rounds(IterableDataset[Any]):
         return reader
 
     def _read(self, reader: Reader, lane: int, position: int, collate: Callable[[list[Any]], Any]) -> list[Any]:
-        with _outside_worker():
+        with pytorch.outside_worker():  # Datasets would split a lane again, or shuffle it differently.
             items = reader.read(position)
         if items is END:
             return [lane, -1 - reader.place.batch, None, None]

@@ -1,7 +1,7 @@
 """Splits a loader over a stream into parts that can be opened independently.
 
 A part is a copy of the user's loader that is restricted to a few shards. Workers, transforms and collation stay the
-user's. This is the only module that knows the internals of Hugging Face datasets and WebDataset.
+user's.
 """
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ import dataclasses
 import os
 import sys
 import time
-from collections.abc import Iterator
 from typing import Any
 
 from torch.utils.data import DataLoader
 
 from .._core.resumable import BaseShards, Opened, clone as clone, has_state
+from .._libraries import datasets, webdataset
 from . import fingerprint
 from .loaders import forget_iterator, is_a
 
@@ -79,10 +79,11 @@ class _HuggingFace(Source):
     """A `datasets.IterableDataset`."""
 
     def __init__(self, dataset: Any) -> None:
+        datasets.check(dataset)
         super().__init__(dataset)
         # When an interleaved Parquet stream ends, datasets sleeps for seconds in case the interpreter exits while
         # Arrow's threads still run. That would stall training after every part, so it is done once, at exit.
-        if getattr(dataset._ex_iterable, "sleep_on_threads_shutdown", False) and self._has(
+        if getattr(next(datasets.steps(dataset)), "sleep_on_threads_shutdown", False) and self._has(
                 "InterleavedShardsExamplesIterable", "CyclingMultiSourcesExamplesIterable"):
             atexit.register(time.sleep, sys.modules["datasets"].config.SLEEP_TIME_ON_THREADS_SHUTDOWN)
 
@@ -98,21 +99,21 @@ class _HuggingFace(Source):
 
     def is_mixed(self) -> bool:
         return any(getattr(step, "stopping_strategy", None) in ("first_exhausted", "all_exhausted")
-                   for step in self._steps(self.dataset._ex_iterable))
+                   for step in datasets.steps(self.dataset))
 
     def unsplit(self) -> Split | None:
-        if (split := self.dataset._distributed) is None:
+        if (split := datasets.node_split(self.dataset)) is None:
             return None
-        if not all(getattr(step, "split_when_sharding", True) for step in self._steps(self.dataset._ex_iterable)):
+        if not all(getattr(step, "split_when_sharding", True) for step in datasets.steps(self.dataset)):
             raise NoItems("it calls skip() or take() after split_dataset_by_node. Call them before it")
         self.dataset = clone(self.dataset)
-        self.dataset._distributed = None
-        return split.rank, split.world_size
+        datasets.remove_node_split(self.dataset)
+        return split
 
     def content(self) -> object:
         return [(_file_names(getattr(step, "kwargs", None)),
                  step.generator.bit_generator.state if getattr(step, "generator", None) else None)
-                for step in self._steps(self.dataset._ex_iterable)
+                for step in datasets.steps(self.dataset)
                 if hasattr(step, "kwargs") or hasattr(step, "generator")]
 
     def can_restore_state(self) -> bool:
@@ -121,17 +122,11 @@ class _HuggingFace(Source):
     def part(self, count: int, index: int, epoch: int) -> Any:
         dataset = self.dataset.shard(count, index, contiguous=not self.is_whole())  # A whole one as workers split it.
         dataset.set_epoch(epoch)
-        for step in self._steps(dataset._ex_iterable):
-            step._sleep_on_threads_shutdown = False
+        datasets.skip_final_sleep(dataset)
         return dataset
 
     def _has(self, *names: str) -> bool:
-        return any(is_a(step, "datasets", *names) for step in self._steps(self.dataset._ex_iterable))
-
-    def _steps(self, step: Any) -> Iterator[Any]:
-        yield step
-        for inner in [step.ex_iterable] if hasattr(step, "ex_iterable") else getattr(step, "ex_iterables", ()):
-            yield from self._steps(inner)
+        return any(is_a(step, "datasets", *names) for step in datasets.steps(self.dataset))
 
 
 class _ShardList(Source):
@@ -176,6 +171,8 @@ class Parts:
                                                                              "IterableDatasetShard"):
             self._layers.append(loader)
             loader = loader.pipeline[0] if _is_pipeline(loader) else loader.dataset
+        if any(map(_is_pipeline, self._layers)):
+            webdataset.check()
         inner = next((layer for layer in self._layers if isinstance(layer, DataLoader)), None)
         self.workers: int = max(1, inner.num_workers) if inner is not None else 1
         self.batch_size: int = (inner.batch_size or 1) if inner is not None else 1
@@ -367,7 +364,7 @@ def _is_pipeline(value: object) -> bool:
 
 def _is_shuffle(stage: Any) -> bool:
     return is_a(stage, "webdataset", "detshuffle") or (
-        is_a(stage, "webdataset", "FilterFunction") and stage.f is sys.modules["webdataset.filters"]._shuffle
+        is_a(stage, "webdataset", "FilterFunction") and webdataset.is_shuffle_filter(stage)
         and bool(stage.args[0] if stage.args else True))
 
 

@@ -16,6 +16,7 @@ from typing import Any
 import torch
 
 from .._core.library import Error
+from .._libraries import pytorch
 
 DEVICE_SHARE_MAX = 0.1  # The base copy stays on a GPU if it takes at most this share of its memory.
 SPARES = 3  # Free host buffers that are kept when none of them fits.
@@ -110,13 +111,10 @@ class Device:
         if not sharded:
             return
         runtime = getattr(torch, self.device.type)
-        try:
-            contexts = {id(state._comm_ctx): state._comm_ctx for state in (one._get_fsdp_state() for one in sharded)}
-            for context in contexts.values():
-                for stream in (context.all_gather_copy_in_stream, context.all_gather_stream):
-                    stream.wait_stream(runtime.current_stream(self.device))
-        except AttributeError:  # The streams are private, and do not exist before the first forward pass.
+        if (streams := pytorch.fsdp2_gather_streams(sharded)) is None:
             runtime.synchronize(self.device)
+        for stream in streams or ():
+            stream.wait_stream(runtime.current_stream(self.device))
 
     def _allocate(self, size: int) -> torch.Tensor:
         memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)  # Unlike heap memory, it returns to the system.

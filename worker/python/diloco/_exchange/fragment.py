@@ -13,6 +13,7 @@ import torch
 
 from .. import shards
 from .._core import library
+from .._libraries import pytorch
 from ..parameters import Exchanged
 from . import codec as _codec
 from .orthogonal import Matrices
@@ -98,7 +99,7 @@ class Fragment:
     def read(self, out: torch.Tensor) -> None:
         """Copy the parameters into a flat array."""
         spans, places, others = self._spans.views(out)
-        _copy_each(places, spans)
+        pytorch.copy_each(places, spans)
         for _, strips, own in self._cuts(others, refreshes=True):
             dense = own.contiguous()
             for strip in strips:
@@ -110,11 +111,10 @@ class Fragment:
             others = self.share.cuts
         elif task.flags & library.REBASE:
             spans, corrections, others = self._spans.views(anchor)
-            if spans:
-                torch._foreach_add_(spans, corrections)
+            pytorch.add_each(spans, corrections)
         else:
             spans, merged, others = self._spans.views(base)
-            _copy_each(spans, merged)
+            pytorch.copy_each(spans, merged)
         for cut, strips, own in self._cuts(others, refreshes=bool(task.flags & (library.REBASE | library.MIX))):
             entry, dense = self._tensors[cut.tensor], own.contiguous()
             for strip in strips:
@@ -136,14 +136,6 @@ class Fragment:
 
     def _view(self, cut: shards.Cut, tensor: torch.Tensor) -> torch.Tensor:
         return self._boxes[cut.tensor].view(shards.local(tensor), cut.inner)
-
-
-def _copy_each(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
-    if targets and hasattr(torch, "_foreach_copy_"):  # From PyTorch 2.1 on.
-        torch._foreach_copy_(targets, sources)
-    else:
-        for target, source in zip(targets, sources):
-            target.copy_(source)
 
 
 def _apply(task: library.Task, role: int, strip: Strip, own: torch.Tensor, base: torch.Tensor,

@@ -23,6 +23,7 @@ import torch
 from .._core import library
 from .._core.library import Task
 from .._core.tasks import Run, Tasks
+from .._libraries import torchao
 from .._optim.weight_copies import WeightCopies
 from ..holdings import Holdings
 from ..parameters import Exchanged
@@ -192,7 +193,7 @@ class ShardExchange(Tasks):
             for entry in flight.entries:
                 entry.clamp()
         for entry in flight.entries:
-            _forget_float8_scale(entry.in_model)
+            torchao.forget_float8_scale(entry.in_model)
         device.publish(self._sharded)
         self.has_written = True
         if staged is not None:
@@ -210,10 +211,3 @@ def reshard(sharded: Sequence[Any]) -> None:
     """After a forward pass without a backward one, FSDP keeps whole tensors and would not see writes to the shards."""
     for module in sharded:
         module.reshard()
-
-
-def _forget_float8_scale(parameter: torch.Tensor | None) -> None:
-    """torchao precomputes float8 scales after the optimizer's step. Without one, all ranks compute it anew together."""
-    weight: Any = getattr(parameter, "_local_tensor", None)
-    if getattr(weight, "_precomputed_scale", None) is not None:
-        weight._precomputed_scale = None

@@ -17,6 +17,7 @@ from jax.experimental import multihost_utils
 from .._core.library import Error, Refused, in_job
 from .._core.notice import Notice
 from .._core.orders import Orders
+from .._libraries import jax as internals
 from .._runtime.control import Control, source_address
 from . import arrays
 
@@ -58,14 +59,11 @@ def initialize(**options: Any) -> None:
 
 def _has_others(options: dict[str, Any]) -> bool:
     """Return whether jax.distributed.initialize would look for other processes. Alone, it would raise."""
-    from jax._src.clusters import ClusterEnv  # No public function detects a cluster without joining it.
     if options.get("coordinator_address") or os.environ.get("JAX_COORDINATOR_ADDRESS"):
         return True
     if (method := options.get("cluster_detection_method")) is not None:
         return bool(method != "deactivate")
-    found = next((kind for kind in ClusterEnv._cluster_types if not kind.opt_in_only_method and kind.is_env_present()),
-                 None)
-    return found is not None and found.get_process_count() > 1
+    return internals.detected_processes() > 1
 
 
 def forward_notice(notice: Notice) -> None:
@@ -91,6 +89,7 @@ class Processes(Orders):
     """All processes create it together."""
 
     def __init__(self) -> None:
+        internals.check()
         self.rank, self.size = jax.process_index(), jax.process_count()
         if self.size == 1 and _launch():
             raise Error("this learner has several processes, which do not know each other yet: call "
@@ -116,8 +115,7 @@ def _gather(thing: Any) -> list[Any]:
 def _own_address() -> str:
     """Return the address by which this host reaches the others. On a TPU slice, process 0 need not be the coordinator;
     the coordinator's own host may know itself only by a loopback address."""
-    from jax._src.distributed import global_state  # No public function tells the coordinator.
-    host = (global_state.coordinator_address or socket.gethostname() + ":").rpartition(":")[0].strip("[]")
+    host = (internals.coordinator_address() or socket.gethostname() + ":").rpartition(":")[0].strip("[]")
     own = source_address(host)
     others = next(filter(None, _gather(own)), "")
     return own or source_address(others) or "127.0.0.1"

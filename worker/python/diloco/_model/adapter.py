@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import torch
 
 from .._data.loaders import is_a
+from .._libraries.versions import PEFT
 
 CONFIG, NAMES = "adapter_config.json", "adapter_tensors.json"
 
@@ -53,6 +54,7 @@ def names(model: Any, state: dict[str, torch.Tensor], trained: set[str]) -> Name
         ValueError: If renaming tensors does not give the trained adapter.
     """
     select, chosen = importlib.import_module("peft").get_peft_model_state_dict, _chosen(model)
+    PEFT.warn_if_untested()
     stand_ins = {name: torch.zeros((), device="cpu").expand(tensor.shape) for name, tensor in state.items()}
     by_place = {(tensor.data_ptr(), tensor.shape): name for name, tensor in stand_ins.items()}
     prefix = "" if is_a(model, "peft", "PeftModel") else "base_model.model."  # As after add_adapter of transformers.

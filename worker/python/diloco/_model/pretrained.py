@@ -22,9 +22,9 @@ import torch
 
 from .._core.library import log
 from .._data.loaders import is_a
+from .._libraries.pytorch import is_flattened
 from .._optim.masters import parts_of
 from . import adapter
-from .fsdp1 import is_flattened
 from .unexchanged import raw
 
 EXPORTED = "model.safetensors"

@@ -3,13 +3,13 @@
 Tensors are matched by name, so each rank has to use the names of the whole model."""
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
 import torch
 
 from .._core.library import Error
+from .._libraries import pytorch
 from .._optim import objects
 from ..ranks import Ranks
 
@@ -48,7 +48,7 @@ def union(ranks: Ranks, mine: Mapping[str, T]) -> dict[str, tuple[int, T]]:
 def check_pipeline(model: torch.nn.Module, names: Mapping[int, str], ranks: Ranks) -> None:
     """Raise an Error on all ranks if a stage of torch.distributed.pipelining is missing, or if two use one name: their
     tensors would pass for copies. `names` is by the id of a parameter."""
-    kind = getattr(sys.modules.get("torch.distributed.pipelining.stage"), "_PipelineStageBase", None)
+    kind = pytorch.pipeline_stage_class()
     modules = set(model.modules())
     mine = [(stage.stage_index, stage.num_stages, [names.get(id(tensor)) for tensor in stage.submod.parameters()])
             for stage in (objects.instances(kind) if kind else ()) if stage.submod in modules]

@@ -14,6 +14,7 @@ import torch
 
 from .._core import ramp
 from .._core.library import log
+from .._libraries.pytorch import takes_hooks
 from ..shards import local
 from . import family
 from .masters import Masters
@@ -145,14 +146,14 @@ class Adapter:
         self._devices = [local(parameter).device for parameter in self._parameters]
         groups = [group for optimizer in optimizers.leaves for group in optimizer.param_groups]
         held = {id(tensor) for group in groups for tensor in group["params"]}
-        if (all(map(_takes_hooks, optimizers.leaves)) and all(isinstance(group.get("lr"), _RATE) for group in groups)
+        if (all(map(takes_hooks, optimizers.leaves)) and all(isinstance(group.get("lr"), _RATE) for group in groups)
                 and all(any(id(form) in held for form in forms) for forms in trained)):
             self._scaled = set(map(id, optimizers.leaves))
             self._hook(optimizers.leaves)
         for optimizer in filter(_needs_ramp, optimizers.leaves if is_late else ()):
             self._hook([optimizer])
             self._hooks[id(optimizer)].begin_ramp()
-        for optimizer in filter(_takes_hooks, optimizers.leaves):
+        for optimizer in filter(takes_hooks, optimizers.leaves):
             if isinstance(optimizer, torch.optim.SparseAdam):
                 self._sparse_hooks += [optimizer.register_step_pre_hook(self.rare_rows.before),
                                        optimizer.register_step_post_hook(self.rare_rows.after)]
@@ -162,7 +163,7 @@ class Adapter:
     def hold(self, optimizers: Iterable[Any], is_held: Callable[[], bool]) -> None:
         """Until `release`, ask `is_held` before each step whether its rate must be zero. It may set the rates."""
         self._is_held = _uncompiled(is_held)
-        self._hook(filter(_takes_hooks, optimizers))
+        self._hook(filter(takes_hooks, optimizers))
 
     def release(self) -> None:
         self._is_held = None
@@ -232,12 +233,8 @@ class Adapter:
 
 def _needs_ramp(optimizer: Any) -> bool:
     """SGD's first steps are short by themselves. A captured CUDA graph would keep the factor for good."""
-    return (_takes_hooks(optimizer) and not isinstance(optimizer, torch.optim.SGD)
+    return (takes_hooks(optimizer) and not isinstance(optimizer, torch.optim.SGD)
             and all(isinstance(group.get("lr"), _RATE) and not group.get("capturable")
                     for group in optimizer.param_groups)
             and not any(isinstance(value, torch.Tensor) and local(value).any()
                         for state in optimizer.state.values() if isinstance(state, dict) for value in state.values()))
-
-
-def _takes_hooks(optimizer: Any) -> bool:
-    return hasattr(optimizer, "_optimizer_step_pre_hooks")

@@ -6,7 +6,6 @@ parameter's elements, so learners of any stage and size exchange the same tensor
 from __future__ import annotations
 
 import contextlib
-import re
 import sys
 import types
 from collections.abc import Callable, Iterator
@@ -15,14 +14,13 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from .._core.library import Error, log
+from .._core.library import Error
 from .._data.loaders import is_a
+from .._libraries.versions import DEEPSPEED
 from ..shards import Box, Held
 from . import family, objects
 from .masters import Master, Masters
 
-OLDEST, TOO_NEW = (0, 20), (0, 21)  # tests/compat/test_libraries.sh pins the tested release.
-_RANGE = "deepspeed>={}.{},<{}.{}".format(*OLDEST, *TOO_NEW)
 _SCHEDULERS = ("WarmupLR", "WarmupCosineLR", "OneCycle", "LRRangeTest")  # WarmupDecayLR is a WarmupLR.
 _SCALER_STATE = ("cur_scale", "cur_iter", "last_overflow_iter", "cur_hysteresis")
 
@@ -160,7 +158,6 @@ def masters_of(model: torch.nn.Module, optimizer: Any) -> Masters:
         Error: If the setup is not supported, or this version of DeepSpeed lacks a name that is needed.
     """
     given = objects.flatten(optimizer, "optimizer")
-    version = getattr(sys.modules.get("deepspeed"), "__version__", "of an unknown version")
     try:
         engine = _engine_of(model, given)
         if (obstacle := next(_obstacles(engine), None)) is not None:
@@ -171,10 +168,9 @@ def masters_of(model: torch.nn.Module, optimizer: Any) -> Masters:
         if any(one is not masters.optimizer and one is not engine.basic_optimizer for one in given):
             raise Error("optimizer= has one that DeepSpeed's engine does not step: pass only the engine's")
     except AttributeError as error:
-        raise Error(f"DeepSpeed {version} lacks a name that diloco needs ({error}): install {_RANGE}") from error
+        raise DEEPSPEED.lacks(error) from error
     _check_parts(masters)
-    if not OLDEST <= tuple(map(int, re.findall(r"\d+", version)[:2])) < TOO_NEW:
-        log.warning("DeepSpeed %s is untested: diloco uses its private names, and is tested with %s", version, _RANGE)
+    DEEPSPEED.warn_if_untested()
     return masters
 
 

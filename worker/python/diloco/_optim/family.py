@@ -10,6 +10,7 @@ from typing import Any
 import torch
 
 from .._data.loaders import is_a
+from .._libraries import lightning, versions
 from . import objects
 
 Path = tuple[Any, ...]  # Attribute names, keys and indices that lead from an optimizer to something that it holds.
@@ -113,8 +114,9 @@ class Family:
 
 def _outermost(given: Any) -> list[Any]:
     if is_a(given, "accelerate", "AcceleratedOptimizer"):
+        versions.ACCELERATE.warn_if_untested()
         return _outermost(given.optimizer)
-    if any(is_a(given, package, "LightningOptimizer", "_FabricOptimizer", "FabricOptimizer")
+    if any(is_a(given, package, *lightning.OPTIMIZER_WRAPPERS)
            for package in ("lightning", "pytorch_lightning", "lightning_fabric")):
         return _outermost(given.optimizer)
     if is_optimizer(given):

@@ -18,6 +18,7 @@ import torch
 
 from .. import chance
 from .._core.library import Error
+from .._libraries import pytorch
 from ..shards import local
 from . import adapter, family
 from .family import Path, has_modes
@@ -57,7 +58,7 @@ def _undone(optimizer: Any) -> Iterator[None]:
               for own in (local(tensor.detach()) for tensor in tensors)]
     gradients = [tensor.grad for tensor in parameters]
     for one in family.inside(optimizer):
-        vars(one).update(_optimizer_step_pre_hooks={}, _optimizer_step_post_hooks={})
+        pytorch.hide_hooks(one)
     try:
         with chance.seeded(0):
             yield

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 
 import torch.distributed as dist
 
+from .._libraries import pytorch
 from .control import resolve, source_address
 
 VARIABLE = "GLOO_SOCKET_IFNAME"
@@ -59,7 +60,7 @@ def _address_towards(members: Sequence[int]) -> str:
     """Return the address by which this host reaches the others, or an empty string if only loopback is in use.
 
     Every rank has reached the rendezvous host. Those on that host may have used loopback, so they ask the others."""
-    inner = store = dist.distributed_c10d._get_default_store()
+    inner = store = pytorch.default_store()
     while hasattr(inner, "underlying_store"):
         inner = inner.underlying_store
     own = source_address(getattr(inner, "host", os.environ.get("MASTER_ADDR", "")))

@@ -11,6 +11,7 @@ from typing import Any
 import torch
 
 from .._core import audit
+from .._libraries import pytorch
 
 
 def highest_rate(optimizers: Iterable[Any]) -> float | None:
@@ -23,7 +24,7 @@ def highest_rate(optimizers: Iterable[Any]) -> float | None:
 @functools.cache
 def watch_torch_save() -> None:
     """torch.save and safetensors open their files in native code, which raises no audit event in Python."""
-    _watch(torch.serialization, "_open_zipfile_writer", path_index=0)
+    _watch(torch.serialization, pytorch.FILE_WRITER, path_index=0)
     # The script may import it only when it saves. An unused installation may not fit this version of PyTorch.
     with contextlib.suppress(ImportError, AttributeError):
         _watch(importlib.import_module("safetensors.torch"), "serialize_file", path_index=1)

@@ -14,6 +14,7 @@ from torch.optim import lr_scheduler
 
 from .._core.checks import decay_end
 from .._core.library import log
+from .._libraries.pytorch import inner_schedulers, last_milestone
 from .._optim import deepspeed
 from .._optim.adapter import set_rates
 
@@ -42,7 +43,7 @@ class JobPace(NamedTuple):
 
 def position_of(scheduler: Any) -> int:
     if isinstance(scheduler, lr_scheduler.ChainedScheduler):
-        return position_of(scheduler._schedulers[0])
+        return position_of(inner_schedulers(scheduler)[0])
     if deepspeed.is_scheduler(scheduler):
         return deepspeed.scheduler_position(scheduler)
     return int(getattr(scheduler, "last_epoch", 0))
@@ -57,10 +58,10 @@ def hold_at_end(scheduler: Any) -> None:
 def _length_of(scheduler: Any) -> int:
     """Return the position at which a decay ends, or 0 if there is none or it is unknown."""
     if isinstance(scheduler, lr_scheduler.SequentialLR):
-        last = _length_of(scheduler._schedulers[-1])
-        return last and int(max(scheduler._milestones, default=0)) + last
+        last = _length_of(inner_schedulers(scheduler)[-1])
+        return last and last_milestone(scheduler) + last
     if isinstance(scheduler, lr_scheduler.ChainedScheduler):
-        return max(map(_length_of, scheduler._schedulers))
+        return max(map(_length_of, inner_schedulers(scheduler)))
     if isinstance(scheduler, lr_scheduler.OneCycleLR):
         return int(scheduler.total_steps) - 1
     if isinstance(scheduler, lr_scheduler.CosineAnnealingLR):
@@ -78,8 +79,8 @@ def _length_of(scheduler: Any) -> int:
 def _measured_length(scheduler: Any, limit: int) -> int:
     """Like `_length_of`, for a schedule that is a function of the step."""
     if isinstance(scheduler, lr_scheduler.SequentialLR):
-        last = _measured_length(scheduler._schedulers[-1], limit)
-        return last and int(max(scheduler._milestones, default=0)) + last
+        last = _measured_length(inner_schedulers(scheduler)[-1], limit)
+        return last and last_milestone(scheduler) + last
     if isinstance(scheduler, lr_scheduler.LambdaLR):
         return max(decay_end(factor, limit) for factor in {id(one): one for one in scheduler.lr_lambdas}.values())
     return 0
@@ -87,9 +88,9 @@ def _measured_length(scheduler: Any, limit: int) -> int:
 
 def _decays_by_position(scheduler: Any, length: int) -> bool:
     if isinstance(scheduler, lr_scheduler.SequentialLR):
-        return _decays_by_position(scheduler._schedulers[-1], length - max(scheduler._milestones, default=0))
+        return _decays_by_position(inner_schedulers(scheduler)[-1], length - last_milestone(scheduler))
     if isinstance(scheduler, lr_scheduler.ChainedScheduler):
-        return any(_decays_by_position(part, length) for part in scheduler._schedulers)
+        return any(_decays_by_position(part, length) for part in inner_schedulers(scheduler))
     if isinstance(scheduler, lr_scheduler.LambdaLR):
         with contextlib.suppress(LookupError, ValueError, ArithmeticError, AssertionError):  # It may end earlier.
             return any(factor(length // 2) != factor(length - 1) for factor in scheduler.lr_lambdas)

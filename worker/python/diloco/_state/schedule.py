@@ -14,6 +14,7 @@ import torch
 from torch.optim import lr_scheduler
 
 from .._core.library import log
+from .._libraries.pytorch import Scheduler
 from .._optim import deepspeed, objects
 from .._optim.adapter import Adapter, set_rates
 from .pace import REPLAY_MAX, JobPace, Pace, hold_at_end, position_of
@@ -21,13 +22,10 @@ from .pace import REPLAY_MAX, JobPace, Pace, hold_at_end, position_of
 SETTLED_STEPS = 50  # Earlier in a run, a warm-up can double the rate from one step to the next.
 WATCHED_STEPS = 2  # Enough to see a scheduler move, whether the script steps it before or after the learner.
 
-# Older versions of PyTorch lack this name.
-_Scheduler = getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRScheduler
-
 
 def _find(parameters: set[int]) -> list[Any]:
     """Return the outermost schedulers that drive any of these parameters, in an order that all learners share."""
-    found = [scheduler for scheduler in objects.instances(_Scheduler, *deepspeed.scheduler_classes())
+    found = [scheduler for scheduler in objects.instances(Scheduler, *deepspeed.scheduler_classes())
              if any(id(tensor) in parameters
                     for group in getattr(getattr(scheduler, "optimizer", None), "param_groups", ())
                     for tensor in group["params"])]
@@ -146,7 +144,7 @@ class Schedule:
             self._start = [position_of(scheduler) for scheduler in found]
             owners = [id(getattr(scheduler, "optimizer", None)) for scheduler in found]
             self._paces = [Pace(scheduler, owners.count(id(scheduler.optimizer)) == 1) for scheduler in found
-                           if isinstance(scheduler, (_Scheduler, *deepspeed.scheduler_classes()))
+                           if isinstance(scheduler, (Scheduler, *deepspeed.scheduler_classes()))
                            and hasattr(scheduler, "optimizer")]
             self._origin = hashlib.sha256(repr((self._rates(), self._states())).encode()).hexdigest()
 

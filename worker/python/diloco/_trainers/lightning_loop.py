@@ -1,6 +1,4 @@
-"""Gives Lightning's fit loop the job's data and length, before any hook reads them.
-
-This is the only module that knows the internals of Lightning's loops."""
+"""Gives Lightning's fit loop the job's data and length, before any hook reads them."""
 from __future__ import annotations
 
 import contextlib
@@ -16,6 +14,7 @@ from .._core.job import planned_learners
 from .._core.library import log
 from .._data import loaders
 from .._data.stream import Stream
+from .._libraries import lightning
 from .._state.pace import DRIFT_MAX, hold_at_end
 from .._state.schedule import WATCHED_STEPS
 from ..data import Sampler
@@ -39,6 +38,7 @@ class FitLoop:
     """
 
     def __init__(self, trainer: Any, data: Any, shares: bool, count: Callable[[Any], int]) -> None:
+        lightning.check(trainer)
         self._trainer, self._loop = trainer, trainer.fit_loop
         self._given, self._shares, self._count = data, shares, count
         self._script = trainer.max_steps, trainer.max_epochs
@@ -50,7 +50,7 @@ class FitLoop:
         self._is_planning = False
         self._epoch_steps = self._steps = self._position = self._accumulate = 0
         self._paused: list[Any] = []
-        self._wrap(self._loop._data_source, "dataloader", lambda request: self._attach(request()))
+        self._wrap(lightning.data_source(trainer), "dataloader", lambda request: self._attach(request()))
         self._wrap(self._loop, "setup_data", self._set_up)
         self._wrap(trainer.strategy, "setup", lambda original, *arguments: (self.plan(), original(*arguments))[1])
         for loop in (self._loop, self._loop.epoch_loop):
@@ -73,7 +73,7 @@ class FitLoop:
         trainer.__class__, self._is_planning = self._class, True
         try:
             with chance.preserved():
-                self._loop._combined_loader = None
+                lightning.forget_data(trainer)
                 self._loop.setup_data()
         except Exception:
             trainer.__class__ = lazy
@@ -103,7 +103,8 @@ class FitLoop:
         """Let this learner read its own data after all."""
         if isinstance(self.data, Sampler):
             self.data._detach()
-        self.data, self._shares, self._loop._combined_loader = None, False, None
+        self.data, self._shares = None, False
+        lightning.forget_data(self._trainer)
 
     def _scheduled_batches(self, accumulation: Callable[[int], int], epoch_batches: int) -> int:
         """Return the batches of the script's own run under a GradientAccumulationScheduler."""
@@ -137,7 +138,7 @@ class FitLoop:
         if self._shares and is_given:
             self.data = Sampler.of(self._given, trainer.accumulate_grad_batches)
         elif self._shares and is_lasting:
-            prepared = trainer._data_connector._prepare_dataloader(found, shuffle=True, mode=trainer.state.stage)
+            prepared = lightning.with_distributed_sampler(trainer, found)
             try:
                 self.data = Sampler._of(prepared, trainer.accumulate_grad_batches, True, self._batches_read(prepared))
             except (TypeError, ValueError) as error:
@@ -183,8 +184,7 @@ class FitLoop:
         if self._trainer.lr_scheduler_configs:
             driver.warn_of_length()
         self._expose(driver.plan.length)
-        if self._loop._combined_loader is not None:  # The loader was started outside the job's order.
-            iter(self._loop._data_fetcher)
+        lightning.restart_data(self._trainer)  # The loader was started outside the job's order.
 
     def start(self) -> None:
         """Call when training starts, after a checkpoint was restored. A late joiner counts from the job's step."""
@@ -197,7 +197,8 @@ class FitLoop:
             epoch_loop, is_automatic = loop.epoch_loop, self._trainer.lightning_module.automatic_optimization
             progress = (epoch_loop.automatic_optimization.optim_progress.optimizer.step if is_automatic
                         else epoch_loop.manual_optimization.optim_step_progress)
-            progress.total.completed = epoch_loop._batches_that_stepped = first
+            progress.total.completed = first
+            lightning.set_logged_step(self._trainer, first)
             epochs = loop.epoch_progress.current
             if self._epoch_steps and not loop.restarting:
                 epochs.ready = epochs.started = epochs.processed = epochs.completed = first // self._epoch_steps
@@ -274,13 +275,13 @@ class FitLoop:
 
     def _watch_stop(self, original: Callable[..., None], *arguments: Any) -> None:
         """Lightning decides whether to go on right after the end of a batch or of an epoch."""
-        trainer, loop, driver = self._trainer, self._loop, self.driver
+        trainer, driver = self._trainer, self.driver
         if driver is not None and driver.has_asked and trainer.should_stop:  # It would validate after every batch.
             trainer.should_stop = driver.stop()
         original(*arguments)
         if driver is None or driver.learner.ended is not None:
             return
-        if trainer.should_stop and loop._can_stop_early:
+        if trainer.should_stop and lightning.can_stop_early(trainer):
             trainer.should_stop = driver.stop()
         if driver.learner.ended is not None:
             self._end()

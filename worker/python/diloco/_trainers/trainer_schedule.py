@@ -7,8 +7,9 @@ from typing import Any
 
 from torch.optim.lr_scheduler import LambdaLR
 
+from .._libraries import pytorch
+from .._libraries.transformers import set_intervals, start_at
 from .._optim.adapter import set_rates
-from .older_trainer import set_intervals
 from .plan import Plan
 
 _LOOP_EPOCHS = 10**9
@@ -70,7 +71,7 @@ class Lengths:
             if self._epoch_steps:
                 self._epoch_offset = step / self._epoch_steps - state.global_step // self._epoch_steps
                 state.epoch = step / self._epoch_steps
-            state.global_step = trainer._globalstep_last_logged = trainer._initial_global_step = step
+            start_at(trainer, step)
 
     def correct_epoch(self) -> None:
         """Call after the Trainer has set the epoch from its own loop."""
@@ -106,8 +107,9 @@ class Schedule:
             self._rebuild()
         if self.drives_rate:
             scheduler = self._scheduler
-            scheduler._last_lr = [base * factor(0) for base, factor in zip(scheduler.base_lrs, scheduler.lr_lambdas)]
-            set_rates(scheduler.optimizer.param_groups, scheduler._last_lr)
+            rates = [base * factor(0) for base, factor in zip(scheduler.base_lrs, scheduler.lr_lambdas)]
+            pytorch.set_last_rates(scheduler, rates)
+            set_rates(scheduler.optimizer.param_groups, rates)
 
     def _rebuild(self) -> None:
         trainer, self._length = self._trainer, self._plan.length

@@ -1,4 +1,6 @@
-"""Supplies what the Trainer of transformers 4.48 lacks: its training loop computes lengths and intervals inline."""
+"""All use of the private names of transformers' Trainer.
+
+It also supplies what version 4.48 lacks, whose training loop computes lengths and intervals inline."""
 from __future__ import annotations
 
 import functools
@@ -7,6 +9,31 @@ import sys
 from typing import Any
 
 from transformers.trainer_utils import has_length
+
+from .versions import ACCELERATE, TRANSFORMERS
+
+
+def check(trainer: Any) -> None:
+    TRANSFORMERS.warn_if_untested()
+    ACCELERATE.warn_if_untested()
+    TRANSFORMERS.require(trainer, "_train_batch_size", "_created_lr_scheduler", "_globalstep_last_logged")
+
+
+def script_scheduler(trainer: Any) -> Any:
+    """Return the scheduler that the script has passed in. Before 5.2, the flag is set only after on_init_end."""
+    return None if getattr(trainer, "_created_lr_scheduler", False) else trainer.lr_scheduler
+
+
+def data_parallel(trainer: Any) -> int:
+    args = trainer.args
+    if not hasattr(trainer, "get_total_train_batch_size"):  # Older versions have no tensor parallelism.
+        return args.world_size
+    return trainer.get_total_train_batch_size(args) // (trainer._train_batch_size * args.gradient_accumulation_steps)
+
+
+def start_at(trainer: Any, step: int) -> None:
+    """Set the step, and those from which the Trainer averages the losses that it logs."""
+    trainer.state.global_step = trainer._globalstep_last_logged = trainer._initial_global_step = step
 
 
 def set_intervals(trainer: Any, length: int) -> None:
@@ -26,6 +53,7 @@ def add_length_hook(trainer: Any) -> None:
     scheduler. For that moment, `max_steps` is set to give the epochs that the hook asks for."""
     if hasattr(trainer, "set_initial_training_values"):
         return
+    TRANSFORMERS.require(trainer, "_inner_training_loop", "create_optimizer_and_scheduler", "num_tokens")
     loop, get_loader = trainer._inner_training_loop, trainer.get_train_dataloader
     create, count_tokens = trainer.create_optimizer_and_scheduler, trainer.num_tokens
 
