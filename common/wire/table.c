@@ -217,6 +217,10 @@ static const struct dl_wire_field heartbeat_options[] = {
     U64(heartbeat, down_offset_ns, 0, UINT64_MAX),
     COUNTER(heartbeat, exchange_ns),
     U8(heartbeat, main, 0, DL_MAIN_YES),
+    U8(heartbeat, has_loss, 0, 1),
+    F32(heartbeat, loss, 0),
+    U8(heartbeat, has_validation_loss, 0, 1),
+    F32(heartbeat, validation_loss, 0),
 };
 
 static const struct dl_wire_field goodbye_fields[] = {

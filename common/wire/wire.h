@@ -398,12 +398,14 @@ struct dl_wire_heartbeat {
     uint64_t sequence;
     uint64_t step;   /* Syncer to learner: the ensemble's step. */
     uint64_t tokens; /* Syncer to learner: trained by all. */
-    /* Optional fields. All but `sent_ns` and `main` are a learner's measurements. */
+    /* Optional fields. Those between `sent_ns` and `main` are a learner's measurements. */
     uint64_t sent_ns; /* The sender's clock, for dl_meter. */
     uint64_t down_bytes_per_second;
     int64_t down_offset_ns; /* dl_meter_offset_ns of the down-link. */
     uint64_t exchange_ns;   /* Training-thread time for one snapshot and one update. */
     uint8_t main;           /* Syncer to learner: enum dl_main */
+    uint8_t has_loss, has_validation_loss;
+    float loss, validation_loss; /* From shard 0: the mean over the learners, and the evaluator's last result. */
 };
 
 struct dl_wire_goodbye {

@@ -2,6 +2,7 @@
 #include "syncer/server/watchdog.h"
 
 #include <linux/sockios.h>
+#include <math.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
@@ -38,6 +39,14 @@ static bool socket_moves(struct sy_conn *conn)
     return moves;
 }
 
+static void add_losses(struct dl_wire_heartbeat *heartbeat, const struct sy_core_view *view)
+{
+    heartbeat->has_loss = (uint8_t)!isnan(view->loss);
+    heartbeat->loss = heartbeat->has_loss ? view->loss : 0;
+    heartbeat->has_validation_loss = view->evaluated;
+    heartbeat->validation_loss = view->evaluated ? (float)view->last_evaluation.loss : 0;
+}
+
 /* Shows the learner that the syncer lives, with the job's progress. */
 static void send_heartbeat(struct sy_conn *conn, const struct sy_core_view *view)
 {
@@ -48,6 +57,9 @@ static void send_heartbeat(struct sy_conn *conn, const struct sy_core_view *view
                                                       .tokens = view->tokens,
                                                       .main = (uint8_t)sy_core_main(conn->server->core, conn->member),
                                                       .sent_ns = (uint64_t)conn->server->now_ns};
+    if (conn->server->options->shard == 0) {
+        add_losses(&message.as.heartbeat, view);
+    }
     sy_conn_send(conn, &message);
 }
 

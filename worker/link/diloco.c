@@ -320,6 +320,8 @@ static void fill_info(struct diloco *d, struct diloco_info *into)
         .token_budget = view.token_budget,
         .learners = view.learners,
         .learners_training = view.learners_training,
+        .loss = view.loss,
+        .validation_loss = view.validation_loss,
         .job_steps = view.job_steps,
         .step_tokens = view.step_tokens,
         .run = view.run,

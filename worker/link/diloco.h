@@ -146,6 +146,9 @@ struct diloco_info {        /* After a step or a join. */
     uint64_t job_steps;
     uint32_t learners_training; /* Those that train now, at all sites, as last heard. */
     uint32_t reserved_too;
+    /* The mean of the learners' last losses, and the evaluator's last result, as of the last heartbeat. NaN: there is
+     * none yet, or the syncer is too old to tell. */
+    float loss, validation_loss;
 };
 
 DILOCO_API int diloco_open(const struct diloco_options *options, struct diloco **out, struct diloco_error *error);

@@ -170,8 +170,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
     case DL_WIRE_UPDATE: on_update(link, shard, &message->as.update); break;
     case DL_WIRE_HEARTBEAT:
         dl_meter_stamp(&link->in[shard].down, now_ns, message->as.heartbeat.sent_ns);
-        wk_job_on_main(link, shard, message->as.heartbeat.main);
-        wk_job_on_count(link, message->as.heartbeat.step, message->as.heartbeat.tokens);
+        wk_job_on_heartbeat(link, shard, &message->as.heartbeat);
         break;
     case DL_WIRE_STOP: on_stop(link, shard, &message->as.stop); break;
     case DL_WIRE_LEASE:

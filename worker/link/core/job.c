@@ -1,6 +1,7 @@
 /* Keeps what the syncers report about the job and about this learner's pushes. */
 #include "worker/link/core/job.h"
 
+#include <math.h>
 #include <string.h>
 
 #include "common/mem.h"
@@ -32,6 +33,16 @@ void wk_job_on_main(struct wk_link *link, uint32_t shard, uint8_t main)
 {
     if (shard == 0) {
         link->job.main = main;
+    }
+}
+
+void wk_job_on_heartbeat(struct wk_link *link, uint32_t shard, const struct dl_wire_heartbeat *heartbeat)
+{
+    wk_job_on_main(link, shard, heartbeat->main);
+    wk_job_on_count(link, heartbeat->step, heartbeat->tokens);
+    if (shard == 0) {
+        link->job.loss = heartbeat->has_loss ? heartbeat->loss : NAN;
+        link->job.validation_loss = heartbeat->has_validation_loss ? heartbeat->validation_loss : NAN;
     }
 }
 

@@ -5,6 +5,7 @@
 #include "worker/link/core/state.h"
 
 void wk_job_on_count(struct wk_link *link, uint64_t step, uint64_t tokens);
+void wk_job_on_heartbeat(struct wk_link *link, uint32_t shard, const struct dl_wire_heartbeat *heartbeat);
 void wk_job_on_marker(struct wk_link *link, const struct dl_wire_marker *marker);
 void wk_job_on_main(struct wk_link *link, uint32_t shard, uint8_t main); /* enum dl_main; shard 0 decides. */
 void wk_job_on_welcome(struct wk_link *link, uint32_t shard, const struct dl_wire_welcome *welcome);

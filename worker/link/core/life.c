@@ -61,7 +61,7 @@ enum dl_rc wk_link_new(const struct wk_link_config *config, struct wk_link **out
     link->shards = config->shards;
     link->data.batch = config->role == DL_ROLE_LEARNER ? config->batch : 0;
     link->data.wait_until_ns = -1;
-    link->boundary.loss = NAN;
+    link->boundary.loss = link->job.loss = link->job.validation_loss = NAN;
     link->identity.is_sharded = config->is_sharded;
     link->identity.is_plain = config->is_plain;
     link->identity.keep_missed = config->keep_missed && config->role == DL_ROLE_LEARNER;

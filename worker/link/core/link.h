@@ -300,6 +300,7 @@ struct wk_link_view {
     uint64_t step, tokens;
     uint64_t ensemble_step, tokens_all, token_budget, step_tokens, run, job_steps;
     uint32_t learners, learners_training;
+    float loss, validation_loss; /* The job's; NaN: unknown. */
     uint64_t updates_applied, pushes_sent;
     int64_t progress_ns; /* When the first state last moved in either direction; 0: never. */
     uint64_t last_round;

@@ -283,6 +283,7 @@ struct wk_job {
     uint64_t job_steps;  /* The job's count of steps, */
     uint32_t training;   /* and the learners that train. */
     int64_t progress_ns; /* As in struct wk_link_view. */
+    float loss, validation_loss;
 };
 
 struct wk_boundary {

@@ -54,6 +54,8 @@ void wk_link_view(const struct wk_link *link, struct wk_link_view *view)
         .token_budget = link->terms.token_budget,
         .learners = link->terms.learners,
         .learners_training = link->job.training,
+        .loss = link->job.loss,
+        .validation_loss = link->job.validation_loss,
         .job_steps = link->job.job_steps,
         .step_tokens = link->terms.step_tokens,
         .run = link->terms.run,

@@ -7,6 +7,7 @@ import ctypes
 import functools
 import importlib.util
 import logging
+import math
 import os
 import pathlib
 import re
@@ -93,7 +94,10 @@ class Info(ctypes.Structure):
                 ("step_tokens", ctypes.c_uint64), ("refused", ctypes.c_uint32), ("settings_changes", ctypes.c_uint32),
                 ("run", ctypes.c_uint64), ("step_scale", ctypes.c_double), ("is_main", ctypes.c_uint32),
                 ("reserved", ctypes.c_uint32), ("job_steps", ctypes.c_uint64), ("learners_training", ctypes.c_uint32),
-                ("reserved_too", ctypes.c_uint32)]
+                ("reserved_too", ctypes.c_uint32), ("loss", ctypes.c_float), ("validation_loss", ctypes.c_float)]
+
+    def __init__(self, *arguments, **fields):
+        super().__init__(*arguments, **{"loss": math.nan, "validation_loss": math.nan, **fields})
 
     @property
     def sharing_learners(self) -> int:

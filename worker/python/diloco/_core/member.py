@@ -4,6 +4,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import ctypes
+import math
 import signal
 import threading
 import weakref
@@ -170,7 +171,9 @@ class BaseMember:
     def metrics(self) -> dict[str, float]:
         """What is known since the last call, as a flat dict for any logger; empty without a job."""
         info = self.info
+        losses = {"diloco/loss": info.loss, "diloco/validation_loss": info.validation_loss}
         return {} if not self.in_job else {
+            **{name: loss for name, loss in losses.items() if not math.isnan(loss)},
             "diloco/learner": info.learner, "diloco/step": info.step, "diloco/progress": self.progress,
             "diloco/tokens_all": info.tokens_all, "diloco/updates": info.updates_total,
             "diloco/pushes": info.pushes_total, "diloco/refused_pushes": info.refused, "diloco/round": info.last_round,
