@@ -8,6 +8,7 @@
 #include "common/merged_share.h"
 #include "common/spec/rule.h"
 #include "common/tensor/codec.h"
+#include "common/wire/relay.h"
 #include "forecast/answer.h"
 
 #define NEVER_SECONDS 1e15
@@ -83,8 +84,12 @@ static void print_site_traffic(const struct sim_question *question)
     double each = gigabytes_an_hour(question, sync->interval);
     printf("%-22s %.4g GB an hour for each learner at another site, at interval %u\n", "between sites", each,
            sync->interval);
-    if (dl_sync_allows_sums(sync)) {
-        printf("%-22s the learners behind one relay count as one\n", "");
+    if (dl_sync_allows_sums(sync) && dl_sync_streams(sync) &&
+        question->plan.parameters >= (double)DL_RELAY_ELEMENTS_MIN * sync->fragments) {
+        printf("%-22s the learners behind one relay count as one, if they are equally fast\n", "");
+    }
+    if (question->spec->training.data.paths.count == 0) {
+        printf("%-22s a model with buffers needs more, and its learners share less\n", "");
     }
     if (sync->traffic_budget > 0) {
         printf("%-22s sync.trafficBudget pays for about %.0f of them; more lengthen the interval\n", "",

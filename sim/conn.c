@@ -72,10 +72,21 @@ static void occupy(const struct sim_world *world, struct sim_pipe *pipe, double 
     pipe->free_ns += pipe->bytes_per_second > 0 ? sim_ns(fmin(bytes / pipe->bytes_per_second, PACKET_SECONDS_MAX)) : 0;
 }
 
+static struct sim_pipe *pipe_of(struct sim_learner *learner, bool up)
+{
+    if (learner->site != NULL) {
+        return up ? &learner->site->up : &learner->site->down;
+    }
+    return up ? &learner->up : &learner->down;
+}
+
 /* Returns how long it takes until the packet has passed the link's bottleneck. */
 static int64_t serialize(struct sim_world *world, struct sim_learner *learner, bool up, const struct sim_packet *packet)
 {
-    struct sim_pipe *pipe = up ? &learner->up : &learner->down;
+    struct sim_pipe *pipe = pipe_of(learner, up);
+    if (learner->site != NULL && packet != NULL) {
+        (up ? world->counts.site_up : world->counts.site_down)[learner->site - world->sites] += packet->chunk_bytes;
+    }
     double bytes = packet == NULL ? 0 : (double)(packet->size + packet->chunk_bytes);
     world->counts.bytes += (uint64_t)bytes;
     world->counts.remote_bytes += learner->is_remote ? (uint64_t)bytes : 0;
@@ -85,7 +96,7 @@ static int64_t serialize(struct sim_world *world, struct sim_learner *learner, b
         bytes *= packet->chunk ? elements / (double)world->layout->padded_elements_max : 1;
         double segments = ceil(bytes / SEGMENT_BYTES);
         bytes += SEGMENT_HEADER_BYTES * segments;
-        occupy(world, up ? &learner->down : &learner->up, SEGMENT_HEADER_BYTES * ceil(segments / 2));
+        occupy(world, pipe_of(learner, !up), SEGMENT_HEADER_BYTES * ceil(segments / 2));
     }
     occupy(world, pipe, bytes);
     return pipe->free_ns - world->now_ns;
@@ -103,19 +114,28 @@ static int64_t arrival(struct sim_world *world, const struct sim_conn *conn, con
     return *clear_ns;
 }
 
-int64_t sim_chunk_ns(const struct sim_world *world, const struct sim_conn *conn, bool up)
+int64_t sim_chunk_ns(struct sim_world *world, const struct sim_conn *conn, bool up)
 {
-    const struct sim_learner *learner = &world->learners[conn->learner];
-    return DL_MAX(sim_ns(world->faults.chunk_seconds + learner->chunk_seconds),
-                  (up ? learner->up : learner->down).free_ns - world->now_ns);
+    struct sim_learner *learner = &world->learners[conn->learner];
+    int64_t free_ns = up && conn->relayed != NULL ? sim_relay_reads_ns(conn) : pipe_of(learner, up)->free_ns;
+    return DL_MAX(sim_ns(world->faults.chunk_seconds + learner->chunk_seconds), free_ns - world->now_ns);
+}
+
+int64_t sim_conn_cross(struct sim_world *world, uint32_t c, struct sim_packet *packet)
+{
+    struct sim_conn *conn = world->conns[c];
+    packet->number = ++conn->up_sent;
+    sim_at(world, arrival(world, conn, packet, &conn->up_clear_ns), SIM_UP, c, 0, 0, packet);
+    return pipe_of(&world->learners[conn->learner], true)->free_ns;
 }
 
 void sim_conn_up(struct sim_world *world, uint32_t c, struct sim_packet *packet)
 {
-    struct sim_conn *conn = world->conns[c];
-    if (packet != NULL) {
-        packet->number = ++conn->up_sent;
-        sim_at(world, arrival(world, conn, packet, &conn->up_clear_ns), SIM_UP, c, 0, 0, packet);
+    if (packet != NULL && world->conns[c]->has_relay) {
+        sim_relay_packet(world, c, true, packet);
+        free(packet);
+    } else if (packet != NULL) {
+        (void)sim_conn_cross(world, c, packet);
     }
 }
 
@@ -123,9 +143,18 @@ void sim_conn_down(struct sim_world *world, uint32_t c, struct sim_packet *packe
 {
     struct sim_conn *conn = world->conns[c];
     if (packet != NULL) {
-        packet->number = ++conn->down_sent;
-        sim_at(world, arrival(world, conn, packet, &conn->down_clear_ns), SIM_DOWN, c, 0, 0, packet);
+        packet->number = conn->has_relay ? 0 : ++conn->down_sent;
+        sim_at(world, arrival(world, conn, packet, &conn->down_clear_ns), conn->has_relay ? SIM_RELAY_DOWN : SIM_DOWN,
+               c, 0, 0, packet);
     }
+}
+
+void sim_conn_reset(struct sim_world *world, uint32_t c)
+{
+    struct sim_conn *conn = world->conns[c];
+    sim_relay_close(conn);
+    sim_at(world, world->now_ns + 1, SIM_LINK_LOST, c, 0, 0, NULL);
+    sim_at(world, arrival(world, conn, NULL, &conn->up_clear_ns), SIM_SYNCER_LOST, c, 0, 0, NULL);
 }
 
 void sim_conn_arrived(struct sim_world *world, uint32_t c, bool up, const struct sim_packet *packet)
@@ -146,8 +175,13 @@ void sim_conn_close(struct sim_world *world, uint32_t c, bool by_learner)
         return;
     }
     *mine = false;
+    if (by_learner && sim_relay_lingers(conn)) {
+        return;
+    }
     int64_t *clear_ns = by_learner ? &conn->up_clear_ns : &conn->down_clear_ns;
-    sim_at(world, arrival(world, conn, NULL, clear_ns), by_learner ? SIM_SYNCER_LOST : SIM_LINK_LOST, c, 0, 0, NULL);
+    /* A relay first passes on what has arrived. */
+    sim_at(world, arrival(world, conn, NULL, clear_ns) + conn->has_relay, by_learner ? SIM_SYNCER_LOST : SIM_LINK_LOST,
+           c, 0, 0, NULL);
 }
 
 /* What is sent from now on never arrives. One end or both notice; an end that does not has its timeout. */

@@ -26,7 +26,10 @@ static void result(struct sim_world *world, uint32_t shard, const struct sy_acti
         for (uint32_t k = 0; conn != NULL && *held != NULL && k < DL_COUNT_OF(conn->incoming); k++) {
             bool same = conn->incoming[k].used && conn->incoming[k].push.round == action->round &&
                         conn->incoming[k].push.fragment == action->fragment;
-            conn->incoming[k].kept = conn->incoming[k].kept && !same;
+            if (same && conn->incoming[k].kept) {
+                conn->incoming[k].kept = false;
+                sim_relayed_answer_push(world, c, &conn->incoming[k]);
+            }
         }
         sim_held_drop(held);
     }
@@ -97,6 +100,7 @@ static void carry_out(struct sim_world *world, uint32_t shard, const struct sy_a
         break;
     case SY_ACT_PEERS:
         if (conn != NULL) {
+            world->counts.peers_offered += action->as.peers.count;
             world->scratch.type = DL_WIRE_PEERS;
             world->scratch.as.peers = action->as.peers;
             sim_transmit(world, c, &world->scratch);

@@ -53,6 +53,7 @@ static void on_hello(struct sim_world *world, uint32_t c, const struct dl_wire_h
     }
     conn->member = member;
     conn->nonce = nonce;
+    conn->announces = (answer.as.welcome.features & DL_FEATURE_RELAY) != 0;
     syncer->member_conns[member] = c;
     syncer->next_admission = DL_MAX(syncer->next_admission, answer.as.welcome.admission + 1);
     answer.as.welcome.fragments_total = world->config.spec->sync.fragments;
@@ -88,6 +89,8 @@ static void on_push(struct sim_world *world, uint32_t c, const struct dl_wire_pu
         conn->incoming[k].kept = verdict == DL_VERDICT_ACCEPTED;
         conn->incoming[k].push = push;
         conn->incoming[k].received = 0;
+        conn->incoming[k].summand_count = 0;
+        sim_relayed_answer_push(world, c, &conn->incoming[k]);
         break;
     }
     if (verdict != DL_VERDICT_ACCEPTED) {
@@ -152,8 +155,12 @@ static void on_chunk(struct sim_world *world, uint32_t c, const struct sim_packe
         if (!kept || held == NULL) {
             return;
         }
-        held->complete = true;
         double norm = draw_norm(world, push.facts.steps);
+        if (push.is_held != 0) {
+            sim_relayed_on_sum(world, c, &conn->incoming[k], norm);
+            return;
+        }
+        held->complete = true;
         sy_core_on_push_received(syncer->core, world->now_ns, conn->member, push.round, push.fragment, intact,
                                  (struct sy_measured){.norm = norm});
         sim_syncer_settle(world, conn->shard);
@@ -236,7 +243,7 @@ void sim_syncer_packet(struct sim_world *world, uint32_t c, const struct sim_pac
         sy_core_on_heard(syncer->core, world->now_ns, conn->member);
         if (packet->chunk) {
             on_chunk(world, c, packet);
-        } else if (message != NULL) {
+        } else if (message != NULL && !sim_relayed_on_message(world, c, message)) {
             on_control(world, c, message);
         }
     }

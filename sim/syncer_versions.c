@@ -54,7 +54,7 @@ void sim_syncer_make(struct sim_world *world, uint32_t shard, const struct sy_ac
                              .round = seed ? 0 : action->round,
                              .codec = seed ? DL_CODEC_NONE : sy_core_delta_codec(syncer->core, action->fragment),
                              .cut = syncer->cut.id,
-                             .content = dl_hash64(parts, sizeof parts, 0)};
+                             .content = dl_hash64(parts, sizeof parts, world->rollbacks)};
     if (seed) {
         const struct sim_held *held = *sim_held_find(syncer, local, action->round, action->member);
         if (held == NULL || !held->complete) {

@@ -7,6 +7,8 @@
 #include "common/tensor/codec.h"
 #include "sim/state.h"
 
+#define SHARED_LINK_BLOCKS 64
+
 void sim_transmit_soon(struct sim_world *world, uint32_t c)
 {
     struct sim_conn *conn = world->conns[c];
@@ -82,6 +84,10 @@ static void begin_update(struct sim_world *world, uint32_t c, uint32_t local)
     conn->sending_base_copy = update->base_version != 0 && dl_wire_update_is_lossy(update) ? mirror->copy : 0;
     conn->sending_copy = dl_wire_update_is_lossy(update) ? (uint64_t)c << 32 | conn->transfers : 0;
     *mirror = (struct sim_mirror){conn->epoch, conn->sending_copy != 0 ? update->version : 0, conn->sending_copy};
+    conn->sending_transfer = update->transfer;
+    if (!sim_relayed_announce(world, conn, update)) {
+        sy_core_on_download(world->syncers[conn->shard].core, conn->member, SY_DOWNLOAD_SENT);
+    }
     sim_conn_down(world, c, sim_packet_encode(world, message));
 }
 
@@ -93,13 +99,17 @@ static void send_chunk(struct sim_world *world, uint32_t c)
         sim_fail(world, "no memory for a packet");
         return;
     }
-    uint64_t most = dl_wire_chunk_data_bytes(conn->sending_codec);
+    /* TCP interleaves the connections of a shared link, for which small chunks stand. */
+    uint64_t small = conn->sending_codec <= DL_CODEC_BF16
+                         ? DL_LEAF_BYTES
+                         : SHARED_LINK_BLOCKS * dl_codec_block_bytes(conn->sending_codec);
+    uint64_t most = world->learners[conn->learner].site != NULL ? small : dl_wire_chunk_data_bytes(conn->sending_codec);
     sy_core_on_progress(world->syncers[conn->shard].core, world->now_ns, conn->member,
                         conn->shard + conn->sending * world->config.spec->syncer.shards);
     packet->copy = conn->sending_copy;
     packet->base_copy = conn->sending_base_copy;
     packet->chunk = true;
-    packet->transfer = conn->transfers;
+    packet->transfer = conn->sending_transfer;
     packet->offset = conn->sending_offset;
     packet->chunk_bytes = (uint32_t)DL_MIN(most, conn->sending_bytes - conn->sending_offset);
     packet->content = conn->sending_content;
@@ -125,7 +135,7 @@ void sim_syncer_pump(struct sim_world *world, uint32_t c)
     uint32_t fragments = world->syncers[conn->shard].fragments;
     for (uint32_t k = 1; k <= fragments && wanted == SIM_NONE; k++) { /* In turn: on a slow link none is starved. */
         uint32_t i = (conn->last_sent + k) % fragments;
-        wanted = conn->wanted[i] ? i : SIM_NONE;
+        wanted = conn->wanted[i] && !conn->announced[i].is_open ? i : SIM_NONE;
     }
     if (conn->queue_count > 0) {
         sim_conn_down(world, c, conn->queue[0]);
@@ -136,7 +146,9 @@ void sim_syncer_pump(struct sim_world *world, uint32_t c)
         next_ns = world->now_ns + sim_chunk_ns(world, conn, false);
     } else if (wanted != SIM_NONE) {
         begin_update(world, c, wanted);
-    } else if (conn->has_farewell) {
+    } else if (sim_relayed_begin_supply(world, c)) {
+        /* Its chunks follow. */
+    } else if (conn->has_farewell && sim_relayed_is_settled(conn)) {
         conn->has_farewell = false;
         world->scratch.type = DL_WIRE_STOP;
         world->scratch.as.stop = conn->farewell;

@@ -31,6 +31,9 @@
 
 #define SIM_LEARNERS_MAX 64
 #define SIM_SHARDS_MAX 8
+#define SIM_SITES_MAX 2
+
+#define SIM_SITE_PARAMETERS (12 * 128 * 256) /* Few, because relays compute with real data. */
 
 struct sim_world; /* Opaque. */
 
@@ -39,10 +42,14 @@ struct sim_config {
     const struct dl_spec
         *spec; /* Borrowed. Its learners.replicas is the number of learners, learners.max at least that. */
     struct sim_faults faults;
-    bool is_prediction;    /* Nobody looks for mistakes: invariants are not checked, which takes half of the time. */
-    bool may_fail_over;    /* Syncers send failover records. */
-    uint64_t step_tokens;  /* A learner trains on so many a step. */
-    double copy_share;     /* Snapshots whose parameters are copied while the trainer goes on. */
+    bool is_prediction;   /* Nobody looks for mistakes: invariants are not checked, which takes half of the time. */
+    bool may_fail_over;   /* Syncers send failover records. */
+    uint64_t step_tokens; /* A learner trains on so many a step. */
+    double copy_share;    /* Snapshots whose parameters are copied while the trainer goes on. */
+    uint64_t sharded_learners; /* Bit n: learner n defers its snapshots and updates, as PyTorch and JAX do. */
+    uint64_t sites
+        [SIM_SITES_MAX];   /* Bit n: learner n is behind that site's relay. The model then has SIM_SITE_PARAMETERS. */
+    uint32_t buffers;      /* Tensors of 64 statistics that the model has; at most 12. */
     uint64_t old_learners; /* Bit n: learner n speaks protocol 6 without any feature. */
     uint64_t pass;         /* Positions in a pass over the data, which learners tell the syncer; 0: they do not. */
     bool finds_pass;       /* As in a stream, a learner knows `pass` only once it has taken the last position. */
@@ -102,6 +109,21 @@ void sim_world_set_bandwidth(struct sim_world *world, uint32_t learner, double u
 /* From its next HELLO on, it counts as a learner at another site. */
 void sim_world_set_remote(struct sim_world *world, uint32_t learner, bool is_remote);
 
+/* Its next step comes so much later, and it declares that pause. */
+void sim_world_pause(struct sim_world *world, uint32_t learner, double seconds);
+
+/* Limits the link that a site's learners share, in bytes per second in each direction. 0: no limit. */
+void sim_world_set_site_link(struct sim_world *world, uint32_t site, double bytes_per_second);
+void sim_world_set_relay_memory(struct sim_world *world, uint32_t site, uint64_t bytes); /* For each shard. */
+/* A relay that is down loses its cache, and its learners connect directly until it is up again. */
+void sim_world_set_relay(struct sim_world *world, uint32_t site, bool is_up);
+const char *sim_site_name(uint32_t site);
+
+/* The first notes the durable versions, which must exist. The second restarts all syncers and learners from them, so
+ * that later version numbers get other contents. Relays run on. The counts of tokens and data are not taken back. */
+void sim_world_mark(struct sim_world *world);
+void sim_world_roll_back(struct sim_world *world);
+
 struct sim_learner_view {
     bool alive;
     uint64_t step, tokens; /* Counted for this incarnation. */
@@ -131,7 +153,11 @@ struct sim_counts { /* What really happened. */
     uint64_t remote_bytes;            /* The part of them between sites. */
     uint64_t copies;                  /* Snapshots whose parameters were copied while the trainer went on. */
     uint64_t takeovers, stale_routes; /* The latter are connections to a replaced syncer that runs. */
-    uint64_t ahead;                   /* Steps that trained on data taken before the step before them. */
+    uint64_t peers_offered;           /* To joiners, as sources of their state. */
+    uint64_t deferred;                /* Snapshots and updates that ended in the background. */
+    uint64_t sums, cache_hits;        /* Sums of several pushes; updates that a relay did not have to fetch. */
+    uint64_t site_up[SIM_SITES_MAX], site_down[SIM_SITES_MAX]; /* Bytes of pushes and updates on each link. */
+    uint64_t ahead; /* Steps that trained on data taken before the step before them. */
 };
 const struct sim_counts *sim_world_counts(const struct sim_world *world);
 

@@ -1,5 +1,5 @@
-/* dl_net_session: the learner's side of a session that outlasts a cut connection (docs/protocol.md, "Resuming a session").
- * The link notices nothing of a cut that is resumed. Pure except for malloc; owned by the network thread.
+/* dl_net_session: the learner's side of a session that outlasts a cut connection (docs/protocol.md, "Resuming a
+ * session"). The link notices nothing of a cut that is resumed. Pure except for malloc; owned by the network thread.
  *
  *     none --WELCOME--> active --cut--> cut --connect--> resuming --RESUME--> active
  *

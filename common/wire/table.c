@@ -61,6 +61,7 @@ static const struct dl_wire_field hello_options[] = {
     U32(hello, features, 0, UINT32_MAX),
     U8(hello, quantized, 0, 1),
     U64(hello, cut_epoch, 0, UINT64_MAX),
+    U64(hello, relay, 0, UINT64_MAX),
 };
 
 static const struct dl_wire_field welcome_fields[] = {
@@ -221,6 +222,8 @@ static const struct dl_wire_field heartbeat_options[] = {
     F32(heartbeat, loss, 0),
     U8(heartbeat, has_validation_loss, 0, 1),
     F32(heartbeat, validation_loss, 0),
+    U8(heartbeat, is_paused, 0, 1),
+    COUNTER(heartbeat, relay_bytes_per_second),
 };
 
 static const struct dl_wire_field goodbye_fields[] = {
@@ -310,6 +313,7 @@ static const struct dl_wire_field held_fields[] = {
 static const struct dl_wire_field held_options[] = {
     U8(held, relayed, 0, DL_RELAYED_DONE),
     U64(held, offset, 0, BYTES_MAX),
+    U8(held, lacks_memory, 0, 1),
 };
 
 static const struct dl_wire_field recovered_fields[] = {

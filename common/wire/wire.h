@@ -235,6 +235,7 @@ struct dl_wire_hello {
     uint32_t features;  /* DL_FEATURE_* */
     uint8_t quantized;  /* 1: some version that it holds came with DL_UPDATE_QUANTIZED. */
     uint64_t cut_epoch; /* The epoch of the last connection that was lost in the middle of a transfer; 0: none was. */
+    uint64_t relay;     /* The random id of the site's relay that the connection passes; 0: none, or an older one. */
 };
 
 struct dl_wire_welcome {
@@ -394,6 +395,12 @@ struct dl_wire_evaluation {
     uint64_t parameter_hash; /* XOR over fragments of dl_hash64(fragment values, fragment index). */
 };
 
+/* The last of several chunks of an exact version may have waited for the syncer's disk, so it measures no link. */
+static inline bool dl_wire_chunk_may_have_waited(const struct dl_wire_update *update, uint64_t offset, uint32_t bytes)
+{
+    return offset > 0 && offset + bytes == update->bytes && (update->flags & DL_UPDATE_QUANTIZED) == 0;
+}
+
 struct dl_wire_heartbeat {
     uint64_t sequence;
     uint64_t step;   /* Syncer to learner: the ensemble's step. */
@@ -405,7 +412,9 @@ struct dl_wire_heartbeat {
     uint64_t exchange_ns;   /* Training-thread time for one snapshot and one update. */
     uint8_t main;           /* Syncer to learner: enum dl_main */
     uint8_t has_loss, has_validation_loss;
-    float loss, validation_loss; /* From shard 0: the mean over the learners, and the evaluator's last result. */
+    float loss, validation_loss;     /* From shard 0: the mean over the learners, and the evaluator's last result. */
+    uint8_t is_paused;               /* 1: the trainer is in a declared pause, so it cannot serve its state. */
+    uint64_t relay_bytes_per_second; /* Added by a relay: the down-link of all its learners together. */
 };
 
 struct dl_wire_goodbye {
@@ -483,6 +492,7 @@ struct dl_wire_held {
     /* Optional fields, for a relay's answer to an UPDATE (relay.h). */
     uint8_t relayed;
     uint64_t offset;
+    uint8_t lacks_memory; /* 1: the relay has recently passed data on for which it had no room. */
 };
 
 /* A joiner tells from whom it has taken over optimiser state. */

@@ -470,6 +470,15 @@ static void paint_learners(struct painter *p, uint32_t lines)
     }
 }
 
+static bool has_copies(const struct dl_sites *sites)
+{
+    bool has = false;
+    for (uint32_t i = 0; i < sites->count; i++) {
+        has |= sites->items[i].copies > 0;
+    }
+    return has;
+}
+
 static void paint_sites(struct painter *p)
 {
     const struct dl_sites *sites = &p->view->status.sites;
@@ -481,6 +490,7 @@ static void paint_sites(struct painter *p)
     style(p, DIM);
     put(p, "%-16s %8s %7s %9s %6s %7s %8s %6s %7s", "site", "learners", "invited", "bit/s up", "down", "rtt ms",
         "bytes up", "down", "merged");
+    put(p, "%s", has_copies(sites) ? "  copies" : "");
     if (shown < sites->count) {
         put(p, "  (%u of %u)", shown, sites->count);
     }
@@ -493,6 +503,9 @@ static void paint_sites(struct painter *p)
         put(p, "%-16s %8u %7s %9s %6s %7s %8s %6s", site->name, site->connected, cells.invited, cells.up, cells.down,
             cells.rtt, cells.sent, cells.received);
         paint_share(p, dl_merged_share(site->tokens_merged, site->tokens_lost), 7);
+        if (site->copies > 0) {
+            put(p, " %7.1f", site->copies);
+        }
         end_line(p);
     }
 }

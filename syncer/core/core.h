@@ -244,6 +244,14 @@ struct sy_measured {
 };
 void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t member, uint64_t round, uint32_t fragment,
                               bool intact, struct sy_measured measured);
+enum sy_download { /* What the shell reports of each update, so that a site's copies can be counted (sharing.h). */
+                   SY_DOWNLOAD_SENT,     /* Its data go to this learner alone. */
+                   SY_DOWNLOAD_SUPPLIED, /* A relay is sent data on this learner's connection. */
+                   SY_DOWNLOAD_RELAYED,  /* A relay has delivered it. */
+                   SY_DOWNLOAD_RELAYED_SHORT_OF_MEMORY,
+};
+void sy_core_on_download(struct sy_core *core, uint32_t member, enum sy_download what);
+
 /* A site's relay may send the weighted mean of several pushes for each of them (common/wire/relay.h). Such a sum is
  * merged for all of them or for none. In the second case those that are not at fault get DL_VERDICT_ABORTED. */
 bool sy_core_may_sum(const struct sy_core *core, uint32_t member);

@@ -19,6 +19,7 @@ void sy_core_on_heartbeat(struct sy_core *core, int64_t now_ns, uint32_t m, cons
 {
     sy_event(core, now_ns);
     assert(m < core->shard.slots);
+    sy_peers_heartbeat(&core->peers, m, heartbeat);
     if (sy_is_learner(&core->roster.members[m]) && sy_rules_of(&core->exchange, m)->keeps_work) {
         sy_links_heartbeat(&core->links, m, heartbeat);
         sy_settle(core);

@@ -1,6 +1,9 @@
 /* Collects the measurements of the learners' links, and runs the tuner when they change (links.h). */
 #include "syncer/core/links.h"
 
+#include <string.h>
+
+#include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/spec/rule.h"
 #include "common/wire/relay.h"
@@ -15,9 +18,17 @@
 #define OUTAGE_SECONDS_MAX 21600.0  /* Limits what a claimed step time can achieve. */
 #define EXCHANGE_SECONDS_MAX 3600.0 /* The same for the claimed time of a snapshot and an update. */
 #define DELIVERY_MARGIN 2.0
-#define FASTEST 64.0       /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
-#define MIRRORS_MAX 4      /* As long as the update stream can serve further learners. */
-#define SHARED_PUSHES 16.0 /* The length of that running mean. */
+#define FASTEST 64.0   /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
+#define MIRRORS_MAX 4  /* As long as the update stream can serve further learners. */
+#define SHARE_ROUNDS 4 /* Rounds of each fragment that a sy_share covers, */
+#define SHARE_TRANSFERS_MIN 32u /* and its least length. */
+#define SHARED_PUSHES 16.0      /* The length of that running mean. */
+
+/* Mirrors multiply a site's downloads, and each change to or from them costs a whole model. So a site gets them only
+ * once its link has been full for half of the rounds whose deltas are kept. A plan's `down_steps` include a reserve
+ * of 50 %, which the site uses first. */
+#define SITE_BACKLOG_ROUNDS (SY_STREAM_KEPT_MAX / 2.0)
+#define SITE_OVERLOAD 1.35
 
 /* Fragments with buffers are sent whole on the stream. */
 static bool stream_suits(const struct sy_links *links)
@@ -52,8 +63,10 @@ void sy_links_assign(struct sy_links *links, uint32_t m)
     links->members[m] = (struct sy_member_link){0};
 }
 
-void sy_links_connect(struct sy_links *links, uint32_t m)
+void sy_links_connect(struct sy_links *links, uint32_t m, uint64_t relay)
 {
+    const char *site = links->roster->members[m].site;
+    links->members[m].relay = (struct sy_relay_link){.key = dl_hash64(site, strlen(site), relay)};
     const struct dl_sync_spec *sync = &links->shard->spec->sync;
     struct sy_link_plan *plan = &links->members[m].plan;
     if (plan->stride == 0 || !sy_is_adaptive(&links->roster->members[m])) {
@@ -86,12 +99,30 @@ static void take_rate(struct sy_links *links, double *planned, double measured)
     }
 }
 
+static bool is_relayed(const struct sy_links *links, uint32_t m)
+{
+    const struct sy_member *member = &links->roster->members[m];
+    return sy_is_learner(member) && (member->features & DL_FEATURE_RELAY) != 0 && links->members[m].measured.may_stream;
+}
+
+static bool have_one_relay(const struct sy_links *links, uint32_t m, uint32_t other)
+{
+    return links->members[m].relay.key == links->members[other].relay.key && is_relayed(links, m) &&
+           is_relayed(links, other);
+}
+
 void sy_links_heartbeat(struct sy_links *links, uint32_t m, const struct dl_wire_heartbeat *heartbeat)
 {
     struct sy_member_link *link = &links->members[m];
     dl_meter_stamp(&link->up, links->shard->now_ns, heartbeat->sent_ns);
     take_rate(links, &link->measured.down_bytes_per_second, (double)heartbeat->down_bytes_per_second);
     (void)follow(&link->measured.exchange_seconds, fmin((double)heartbeat->exchange_ns / SY_NS, EXCHANGE_SECONDS_MAX));
+    for (uint32_t other = 0; heartbeat->relay_bytes_per_second > 0 && other < links->roster->end; other++) {
+        if (have_one_relay(links, m, other)) {
+            take_rate(links, &links->members[other].relay.down_bytes_per_second,
+                      (double)heartbeat->relay_bytes_per_second);
+        }
+    }
     if (heartbeat->down_offset_ns != 0) {
         double rtt = sy_seconds(heartbeat->down_offset_ns) + sy_seconds(dl_meter_offset_ns(&link->up));
         (void)follow(&link->measured.rtt_seconds, fmin(fmax(rtt, 0), links->shard->spec->sync.timeout_seconds));
@@ -111,8 +142,44 @@ void sy_links_push_ends(struct sy_links *links, uint32_t m, uint64_t sent_ns, ui
     }
 }
 
+static double share_window(const struct sy_links *links)
+{
+    return DL_MAX(SHARE_ROUNDS * links->shard->fragment_count, SHARE_TRANSFERS_MIN);
+}
+
+static void count_transfer(const struct sy_links *links, struct sy_share *share, double crossed)
+{
+    double kept = 1 - 1 / share_window(links);
+    *share = (struct sy_share){.transfers = kept * share->transfers + 1, .crossed = kept * share->crossed + crossed};
+}
+
+bool sy_links_is_measured(const struct sy_links *links, const struct sy_share *share)
+{
+    return share->transfers > share_window(links) / 2;
+}
+
+bool sy_links_announce(const struct sy_links *links)
+{
+    return links->work.elements >= (uint64_t)DL_RELAY_ELEMENTS_MIN * links->shard->fragment_count;
+}
+
+void sy_links_download(struct sy_links *links, uint32_t m, enum sy_download what)
+{
+    struct sy_relay_link *relay = &links->members[m].relay;
+    switch (what) {
+    case SY_DOWNLOAD_SENT: count_transfer(links, &relay->updates, 1); break;
+    case SY_DOWNLOAD_SUPPLIED: relay->updates.crossed++; break;
+    case SY_DOWNLOAD_RELAYED:
+    case SY_DOWNLOAD_RELAYED_SHORT_OF_MEMORY:
+        count_transfer(links, &relay->updates, 0);
+        relay->lacks_memory = what == SY_DOWNLOAD_RELAYED_SHORT_OF_MEMORY;
+        break;
+    }
+}
+
 void sy_links_push_shared(struct sy_links *links, uint32_t m, uint32_t summands)
 {
+    count_transfer(links, &links->members[m].relay.pushes, 1.0 / summands);
     double *shared = &links->members[m].measured.shared;
     *shared += (1 - 1.0 / summands - *shared) / SHARED_PUSHES;
 }
@@ -183,6 +250,62 @@ static double assumed_rate(const struct sy_links *links)
     return rate;
 }
 
+struct group { /* The learners that are planned together. Each array is in the order of the tuner's inputs. */
+    uint32_t count;
+    uint32_t members[DL_SPEC_LEARNERS_MAX];
+    uint32_t sharers[DL_SPEC_LEARNERS_MAX]; /* The learners that share its relay's deltas, with itself; 0: none do. */
+};
+
+/* The median of the measured rates of a relay's learners; 0: there is none. */
+static double typical_rate(const struct sy_links *links, uint32_t m, bool is_up)
+{
+    uint32_t count = 0;
+    for (uint32_t other = 0; other < links->roster->end; other++) {
+        const struct sy_link *link = &links->members[other].measured;
+        double rate = is_up ? link->up_bytes_per_second : link->down_bytes_per_second;
+        if (rate > 0 && have_one_relay(links, m, other)) {
+            links->shard->scratch[count++] = rate;
+        }
+    }
+    return count > 0 ? sy_select(links->shard->scratch, count, count / 2) : 0;
+}
+
+/* Gives the learners of input `k`'s relay the same link, and so the same codecs and turns, without which their pushes
+ * could not be added up. They are planned on the stream first, also if they have mirrors now. */
+static void share_link(struct sy_links *links, struct group *group, uint32_t k)
+{
+    uint32_t m = group->members[k], sharers = 0;
+    double down = 0;
+    for (uint32_t other = 0; other < links->roster->end; other++) {
+        if (have_one_relay(links, m, other)) {
+            sharers++;
+            down = fmax(down, links->members[other].relay.down_bytes_per_second);
+        }
+    }
+    double up = typical_rate(links, m, true);
+    down = down > 0 ? down : typical_rate(links, m, false);
+    for (uint32_t i = k; sharers > 1 && i < group->count; i++) {
+        if (have_one_relay(links, m, group->members[i])) {
+            struct sy_link *input = &links->inputs[i];
+            group->sharers[i] = sharers;
+            input->up_bytes_per_second = up;
+            input->down_bytes_per_second = down;
+            input->is_streaming = links->inputs[k].is_streaming;
+            input->may_mirror = false;
+        }
+    }
+}
+
+static void share_links(struct sy_links *links, struct group *group)
+{
+    bool shares = stream_suits(links) && sy_links_announce(links);
+    for (uint32_t k = 0; shares && k < group->count; k++) {
+        if (group->sharers[k] == 0 && is_relayed(links, group->members[k])) {
+            share_link(links, group, k);
+        }
+    }
+}
+
 /* Denies a mirror to the links that come too late for one. Returns whether there are any. */
 static bool ration_mirrors(struct sy_links *links, const uint32_t *members, uint32_t count, uint64_t mirrors)
 {
@@ -200,44 +323,43 @@ static bool ration_mirrors(struct sy_links *links, const uint32_t *members, uint
     return is_denied;
 }
 
+/* Whether a learner whose relay's link has this `load` on the stream is to have a mirror. */
+static bool site_needs_mirror(struct sy_links *links, uint32_t m, double load, uint32_t interval)
+{
+    int64_t *since_ns = &links->members[m].relay.overloaded_ns, now_ns = links->shard->now_ns;
+    *since_ns = load <= SITE_OVERLOAD ? 0 : *since_ns != 0 ? *since_ns : now_ns;
+    if (sy_links_has_mirror(links, m)) {
+        return load > 1;
+    }
+    return *since_ns != 0 && sy_seconds(now_ns - *since_ns) > SITE_BACKLOG_ROUNDS * interval * links->work.pace_seconds;
+}
+
 /* A link that cannot carry every delta at the job's interval would fall behind the stream for good, and then get whole
  * versions. So it gets a mirror after all, if one fits. Returns whether any does. */
-static bool add_mirrors(struct sy_links *links, const uint32_t *members, uint32_t count, uint32_t interval)
+static bool add_mirrors(struct sy_links *links, const struct group *group, uint32_t interval)
 {
     uint64_t mirrors = 0;
     for (uint32_t m = 0; m < links->roster->end; m++) {
         mirrors += sy_links_has_mirror(links, m);
     }
-    for (uint32_t k = 0; k < count; k++) {
+    for (uint32_t k = 0; k < group->count; k++) {
         const struct sy_link_plan *plan = &links->outputs[k];
-        mirrors += plan->down > DL_CODEC_BF16 && !plan->on_stream && !sy_links_has_mirror(links, members[k]);
+        mirrors += plan->down > DL_CODEC_BF16 && !plan->on_stream && !sy_links_has_mirror(links, group->members[k]);
     }
     bool is_added = false;
-    for (uint32_t k = 0; k < count && mirrors < links->mirrors_fit; k++) {
+    for (uint32_t k = 0; k < group->count; k++) {
         const struct sy_link_plan *plan = &links->outputs[k];
-        if (plan->on_stream && plan->is_slow && plan->busy_steps > interval) {
+        uint32_t m = group->members[k], sharers = group->sharers[k];
+        /* A mirror does nothing for a site whose pushes are the limit. */
+        double steps = sharers > 0 ? plan->down_steps : plan->busy_steps;
+        double load = plan->on_stream && plan->is_slow ? steps / interval : 0;
+        bool is_needed = sharers > 0 ? site_needs_mirror(links, m, load, interval) : load > 1;
+        if (is_needed && (sy_links_has_mirror(links, m) || mirrors++ < links->mirrors_fit)) {
             is_added = links->inputs[k].may_mirror = true;
-            mirrors++;
+            links->inputs[k].down_bytes_per_second /= DL_MAX(sharers, 1u);
         }
     }
     return is_added;
-}
-
-static bool is_relayed(const struct sy_links *links, uint32_t m)
-{
-    const struct sy_member *member = &links->roster->members[m];
-    return sy_is_learner(member) && (member->features & DL_FEATURE_RELAY) != 0 && links->members[m].measured.may_stream;
-}
-
-/* Learners behind a relay share the stream's deltas, while each mirror's updates would cross the link by themselves. */
-static bool relays_share(const struct sy_links *links)
-{
-    uint32_t count = 0;
-    for (uint32_t m = 0; m < links->roster->end; m++) {
-        count += is_relayed(links, m);
-    }
-    return count > 1 && stream_suits(links) &&
-           links->work.elements >= (uint64_t)DL_RELAY_ELEMENTS_MIN * links->shard->fragment_count;
 }
 
 /* Plans the learners that train, which set the job's pace, or those that are still joining. */
@@ -249,29 +371,32 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
     for (uint32_t m = 0; m < roster->end; m++) {
         mirrors += sy_links_has_mirror(links, m);
     }
-    double assumed = trained ? 0 : assumed_rate(links);
-    bool shares = relays_share(links);
-    uint32_t count = 0, members[DL_SPEC_LEARNERS_MAX];
+    struct group group = {0};
     for (uint32_t m = 0; m < roster->end; m++) {
         if (sy_is_learner(&roster->members[m]) && roster->members[m].trained == trained) {
-            struct sy_link *input = &links->inputs[count];
+            struct sy_link *input = &links->inputs[group.count];
             *input = links->members[m].measured;
             /* A learner that is on the stream stays there, since a mirror would begin with a whole fragment. */
             const struct sy_link_plan *plan = &links->members[m].plan;
-            bool is_settled = (trained && plan->on_stream && plan->is_slow) || (shares && is_relayed(links, m));
+            bool is_settled = trained && plan->on_stream && plan->is_slow;
             input->may_mirror = (mirrors < links->mirrors_max && !is_settled) || sy_links_has_mirror(links, m);
             input->is_streaming = trained && plan->on_stream && !plan->is_slow;
-            input->down_bytes_per_second = measured_rate(input) == 0 ? assumed : input->down_bytes_per_second;
             input->is_remote = roster->is_remote[roster->members[m].learner];
-            members[count++] = m;
+            group.members[group.count++] = m;
         }
+    }
+    share_links(links, &group);
+    const uint32_t count = group.count, *members = group.members;
+    double assumed = trained ? 0 : assumed_rate(links);
+    for (struct sy_link *input = links->inputs; input < links->inputs + count; input++) {
+        input->down_bytes_per_second = measured_rate(input) == 0 ? assumed : input->down_bytes_per_second;
     }
     struct sy_tuning tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
     if (ration_mirrors(links, members, count, mirrors)) {
         tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
     }
     uint32_t interval = trained ? tuning.interval : links->tuning.interval;
-    if (sy_roster_training(roster) > 0 && add_mirrors(links, members, count, interval)) {
+    if (sy_roster_training(roster) > 0 && add_mirrors(links, &group, interval)) {
         tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
     }
     for (uint32_t k = 0; k < count; k++) {

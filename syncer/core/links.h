@@ -6,7 +6,20 @@
 #include "syncer/core/load.h"
 #include "syncer/core/reports.h"
 
+struct sy_share { /* The part of a learner's recent transfers in one direction that crossed the link for it. */
+    double transfers, crossed; /* Both decay with each transfer. */
+};
+
+struct sy_relay_link {            /* What is known of the relay that a learner connects through. */
+    uint64_t key;                 /* Equal for the learners of one relay. */
+    double down_bytes_per_second; /* As the relay measures it for all of them; 0: it has not said. */
+    int64_t overloaded_ns;        /* Since when that link cannot carry the update stream; 0: it can. */
+    bool lacks_memory;
+    struct sy_share pushes, updates;
+};
+
 struct sy_member_link {
+    struct sy_relay_link relay;
     struct dl_meter up;
     struct sy_link measured; /* What `plan` is based on. */
     struct sy_link_plan plan;
@@ -36,12 +49,15 @@ static inline uint32_t sy_steady_interval(const struct sy_links *links)
 
 void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout, uint64_t mirror_bytes_max);
 void sy_links_assign(struct sy_links *links, uint32_t m);
-void sy_links_connect(struct sy_links *links, uint32_t m);
+void sy_links_connect(struct sy_links *links, uint32_t m, uint64_t relay); /* `relay` is that of HELLO. */
 void sy_links_heartbeat(struct sy_links *links, uint32_t m, const struct dl_wire_heartbeat *heartbeat);
 /* A push begins and ends to arrive. `sent_ns` is the learner's stamp on it, or 0. */
 void sy_links_push_begins(struct sy_links *links, uint32_t m, uint64_t sent_ns);
 void sy_links_push_ends(struct sy_links *links, uint32_t m, uint64_t sent_ns, uint64_t bytes);
 void sy_links_push_shared(struct sy_links *links, uint32_t m, uint32_t summands); /* 1: it came by itself. */
+void sy_links_download(struct sy_links *links, uint32_t m, enum sy_download what);
+bool sy_links_is_measured(const struct sy_links *links, const struct sy_share *share); /* It spans a few intervals. */
+bool sy_links_announce(const struct sy_links *links); /* The fragments are large enough for relays to share. */
 
 bool sy_links_span_sites(const struct sy_links *links); /* A learner at another site is connected. */
 void sy_links_invalidate(struct sy_links *links);       /* The plans are due at once. */

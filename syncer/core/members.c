@@ -182,7 +182,7 @@ enum dl_rc sy_core_on_hello(struct sy_core *core, int64_t now_ns, const struct d
     }
     sy_roster_connect(&core->roster, m, hello);
     sy_reports_connect(&core->reports, m);
-    sy_links_connect(&core->links, m);
+    sy_links_connect(&core->links, m, hello->relay);
     sy_warm_connect(&core->warmup, m);
     if (hello->role == DL_ROLE_LEARNER) {
         admit_learner(core, m, hello);

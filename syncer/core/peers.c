@@ -16,13 +16,24 @@ static bool is_reachable(const struct sy_roster *roster, const struct sy_member 
     return is_remote == roster->is_remote[peer->learner] && (!is_remote || strcmp(peer->site, asker->site) == 0);
 }
 
+void sy_peers_heartbeat(struct sy_peers *peers, uint32_t m, const struct dl_wire_heartbeat *heartbeat)
+{
+    peers->members[m].is_paused = heartbeat->is_paused != 0;
+    peers->members[m].paused_step = heartbeat->step;
+}
+
+static bool is_paused(const struct sy_peers *peers, uint32_t m)
+{
+    return peers->members[m].is_paused && peers->exchange->reports->members[m].step <= peers->members[m].paused_step;
+}
+
 /* The fragments whose newest version a peer has yet to apply, or UNFIT. */
 static uint32_t lag_of(const struct sy_peers *peers, uint32_t m, uint32_t asker)
 {
     const struct sy_exchange *exchange = peers->exchange;
     const struct sy_shard *shard = exchange->shard;
     const struct sy_member *member = &exchange->roster->members[m];
-    if (!sy_is_training(member) || peers->members[m].address[0] == 0 ||
+    if (!sy_is_training(member) || peers->members[m].address[0] == 0 || is_paused(peers, m) ||
         shard->now_ns - member->heard_ns >= sy_ns(shard->spec->sync.timeout_seconds * STALE_SHARE) ||
         !is_reachable(exchange->roster, member, &exchange->roster->members[asker])) {
         return UNFIT;
@@ -79,6 +90,7 @@ bool sy_peers_offer(struct sy_peers *peers, uint32_t m, const struct dl_wire_hel
 {
     struct sy_peer *peer = &peers->members[m];
     struct dl_wire_peers list = {0};
+    peer->is_paused = false;
     memcpy(peer->address, hello->serve, sizeof peer->address - 1);
     memcpy(peer->fingerprint, hello->serve_fingerprint, sizeof peer->fingerprint - 1);
     if (hello->recover != 0 && hello->role == DL_ROLE_LEARNER) {

@@ -19,6 +19,8 @@ struct sy_peer {
     char fingerprint[DL_FINGERPRINT_BYTES];
     bool recovered; /* It took over the state of learner `recovered_from`. */
     uint32_t recovered_from;
+    bool is_paused; /* Its last heartbeat said so, at `paused_step`. A later step ends the pause. */
+    uint64_t paused_step;
     uint8_t holds[DL_SPEC_FRAGMENTS_MAX]; /* enum sy_hold */
 };
 
@@ -30,6 +32,7 @@ struct sy_peers {
 
 /* Answers a HELLO's wish for peers. Returns whether its fragments are held back. */
 bool sy_peers_offer(struct sy_peers *peers, uint32_t m, const struct dl_wire_hello *hello);
+void sy_peers_heartbeat(struct sy_peers *peers, uint32_t m, const struct dl_wire_heartbeat *heartbeat);
 void sy_peers_list(const struct sy_peers *peers, uint32_t asker, struct dl_wire_peers *out);
 void sy_peers_committed(struct sy_peers *peers, uint32_t local); /* What joiners are fetching is outdated. */
 /* Both return false if the message changes nothing. */

@@ -159,7 +159,8 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     double up_steps = transfer_steps(work, plan.up, up);
     double round_trips = link->shared > 0 ? 2 : 1; /* A relay asks before it adds a push up. */
     plan.delay_steps = round_trips * link->rtt_seconds / work->step_seconds + (up_steps + down_steps) / work->fragments;
-    plan.busy_steps = fmin(fmax(up_steps, down_steps * (plan.on_stream ? LOAD_MAX / LOAD_STREAM : 1)), INTERVAL_MAX);
+    plan.down_steps = down_steps * (plan.on_stream ? LOAD_MAX / LOAD_STREAM : 1);
+    plan.busy_steps = fmin(fmax(up_steps, plan.down_steps), INTERVAL_MAX);
     plan.steps = plan.busy_steps / LOAD_MAX;
     plan.is_too_slow = plan.steps > (sync->tuned.interval ? SY_SLOWEST_INTERVALS : 1 / LOAD_MAX) * sync->interval;
     bool is_shortened = sync->rule >= DL_RULE_MEASURED && work->sync_seconds == 0 && work->interval < sync->interval;

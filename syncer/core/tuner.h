@@ -52,6 +52,7 @@ struct sy_link_plan {
     bool overlaps_warmup;   /* Waiting for warm-up rounds would cost it too much. */
     bool is_too_slow;       /* The link cannot carry the job. */
     double busy_steps;      /* Time that one exchange of all fragments fills the busier direction. */
+    double down_steps;      /* The same for updates alone. */
     double steps;           /* Shortest interval that the link carries with these codecs. */
     double delay_steps;     /* Round trip and transfer time of one exchange. */
 };

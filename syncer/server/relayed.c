@@ -101,6 +101,8 @@ enum dl_rc sy_relayed_on_answer(struct sy_conn *conn, const struct dl_wire_held 
                 ? DL_MIN(conn->more_ahead_bytes + 2 * announced->frames->bytes, MORE_AHEAD_BYTES_MAX)
                 : conn->more_ahead_bytes / 2;
         sy_server_progress(conn, answer->fragment);
+        sy_core_on_download(conn->server->core, conn->member,
+                            answer->lacks_memory != 0 ? SY_DOWNLOAD_RELAYED_SHORT_OF_MEMORY : SY_DOWNLOAD_RELAYED);
         sy_frames_drop(dl_take(announced->frames));
         conn->announced_count--;
         return DL_OK;

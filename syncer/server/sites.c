@@ -11,6 +11,7 @@
 #include "common/spec/settings.h"
 #include "common/spec/shared.h"
 #include "common/tape_db.h"
+#include "syncer/core/sharing.h"
 #include "syncer/failover/import.h"
 #include "syncer/server/access_state.h"
 #include "syncer/server/files.h"
@@ -179,6 +180,20 @@ const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TE
                      "site %s runs other code than the job's owner: compare the script and "
                      "the modules that it imports from its folder",
                      grant->site);
+        }
+    }
+    return out;
+}
+
+const char *sy_sites_traffic_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX])
+{
+    const struct dl_grants *grants = &server->sites->grants;
+    out[0] = 0;
+    for (uint32_t i = 0; i < grants->count && out[0] == 0; i++) {
+        enum sy_unshared cause = sy_core_sharing(server->core, grants->items[i].site).cause;
+        if (cause != SY_UNSHARED_NONE) {
+            snprintf(out, DL_WIRE_TEXT_MAX, "site %s causes more than one learner's traffic: %s", grants->items[i].site,
+                     sy_unshared_text(cause));
         }
     }
     return out;
@@ -398,6 +413,7 @@ struct dl_sites sy_sites_rows(const struct sy_server *server)
     for (uint32_t i = 0; is_whole && i < grants->count; i++) {
         struct dl_site part = {.is_remote = true, .invited = grants->items[i].learners};
         memcpy(part.name, grants->items[i].site, DL_SITE_NAME_MAX);
+        part.copies = sy_core_sharing(server->core, part.name).copies;
         is_whole = !dl_grant_is_active(&grants->items[i], dl_credential_now()) || dl_sites_add(&sites, &part);
     }
     if (!is_whole || (sites.count == 1 && !sites.items[0].is_remote)) {

@@ -31,6 +31,8 @@ void sy_sites_joined(struct sy_server *server, uint32_t learner, const char *tra
 /* Returns a warning about a connected site, or "": its invitation expires soon, its pushes are refused for their
  * direction, or its code is not the owner's. */
 const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX]);
+/* The same for a site whose learners do not share their transfers, which is less urgent. */
+const char *sy_sites_traffic_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX]);
 uint32_t sy_sites_connected(const struct sy_server *server); /* Remote learners. */
 void sy_sites_tick(struct sy_server *server);                /* Samples the traffic counters, for their rates. */
 /* Whether a remote site still has to learn that the job has ended. */

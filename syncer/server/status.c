@@ -235,6 +235,9 @@ static void write_warning(const struct sy_server *server, const struct sy_core_v
     if (out[0] == 0) {
         write_dissent(server, out);
     }
+    if (out[0] == 0) {
+        snprintf(out, DL_STATUS_WARNING_MAX, "%s", sy_sites_traffic_warning(server, text));
+    }
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)

@@ -230,6 +230,7 @@ static void begin_update(struct sy_conn *conn)
         return;
     }
     if (!sy_relayed_announce(conn, frames, &message.as.update)) {
+        sy_core_on_download(conn->server->core, conn->member, SY_DOWNLOAD_SENT);
         sy_weights_only_announce(conn, frames, &message.as.update);
         conn->sending = sy_frames_keep(frames);
         conn->sending_chunk = 0;
@@ -243,6 +244,7 @@ static void begin_transfer(struct sy_conn *conn)
     struct dl_wire_update supply;
     begin_update(conn);
     if (conn->first == NULL && conn->sending == NULL && sy_relayed_begin_supply(conn, &supply)) {
+        sy_core_on_download(conn->server->core, conn->member, SY_DOWNLOAD_SUPPLIED);
         sy_conn_send(conn, &(struct dl_wire_message){.type = DL_WIRE_UPDATE, .as.update = supply});
     }
 }

@@ -1,5 +1,5 @@
-/* The thread of one connection through the relay (connection.h). Only the forwarder needs the shard's lock, so the threads
- * encrypt and decrypt side by side. */
+/* The thread of one connection through the relay (connection.h). Only the forwarder needs the shard's lock, so the
+ * threads encrypt and decrypt side by side. */
 #include "syncer/site/connection.h"
 
 #include <openssl/crypto.h>

@@ -1,4 +1,4 @@
-/* sy_site_connection: runs one learner's connection to one shard through the relay: two WebSockets, with a forwarder between them. */
+/* sy_site_connection: one learner's connection to one shard through the relay: two WebSockets and a forwarder. */
 #ifndef DL_SYNCER_SITE_CONNECTION_H
 #define DL_SYNCER_SITE_CONNECTION_H
 

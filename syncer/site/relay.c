@@ -6,6 +6,7 @@
 #include <stdatomic.h>
 #include <string.h>
 #include <sys/eventfd.h>
+#include <sys/random.h>
 #include <sys/resource.h>
 
 #include "common/auth/credential.h"
@@ -118,6 +119,7 @@ static enum dl_rc add_shards(struct sy_site_relay *relay, const struct sy_site_r
         pthread_mutex_init(&shard->lock, NULL);
         shard->cache.bytes_max = options->cache_bytes_max / count;
         shard->gather.cache = &shard->cache;
+        (void)!getrandom(&shard->gather.relay, sizeof shard->gather.relay, 0);
         shard->route = (struct sy_route){.endpoint = endpoints[i], .tls = relay->client_tls, .token = relay->token};
         rc = dl_proxy_find(endpoints[i].host, endpoints[i].tls, &shard->route.proxy, err);
         rc = rc == DL_OK ? dl_credential_server(relay->token, shard->route.server.fingerprint, err) : rc;

@@ -50,7 +50,8 @@ MAY = {
                        "operator/chaos", "syncer/gateway/gateway.h", "syncer/site/relay.h"),
     "operator/submit": ("common", "operator/reconcile", "operator/render", "operator/process", "operator/run"),
     "operator/controller": ("common", "operator/reconcile", "operator/render", "operator/kube"),
-    "sim": ("common", "syncer/core", "syncer/failover/election.h", "worker/link/core", "worker/link/core/tape_pack.h"),
+    "sim": ("common", "syncer/core", "syncer/failover/election.h", "syncer/merge/sum.h", "syncer/site/core",
+            "worker/link/core"),
     "replay": ("common", "syncer/core", "syncer/merge", "syncer/store", "worker/link/core", "worker/train", "worker/data",
                "worker/model"),
     "forecast": ("common", "sim/plan", "sim/faults.h"),
@@ -91,6 +92,7 @@ ORDER = {
         "pace", "warmup", "grace", "cut", "ballot",
         "state", "admission", "momentum", "judge", "pulls", "closing", "flush", "seed", "finish", "settle",
         "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life", "coverage", "audit",
+        "sharing",
     ],
     "syncer/server": [
         "server", "seats", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",

@@ -28,6 +28,11 @@ LIBRARIES = "-lcunit -lcjson -lcurl -lssl -lcrypto -lyaml -lz -lm -lpthread".spl
 # only a learner can meet that breaks the protocol is not here, since simulated learners keep to it. Unit tests have
 # that.
 FAULTS = (
+    ("site_sim", "syncer/core/links.c", "a site keeps its mirrors after a congestion",
+     "input->may_mirror = false;", "input->may_mirror = ON && sy_links_has_mirror(links, group->members[i]);"),
+    ("site_sim", "syncer/core/links.c", "each learner of a site is planned for its own share of the link",
+     "group->sharers[i] = sharers;",
+     "if (ON) { input->may_mirror = sy_links_has_mirror(links, group->members[i]); continue; } group->sharers[i] = sharers;"),
     ("controller_sim", "operator/reconcile/failover_claims.c", "a lost syncer's claim is deleted before its replacement has weights",
      "        if (!is_left_behind(facts, claim)) {",
      "        if (ON && claim == facts->fallback && claim != facts->claim) { op_failover_add(plan, (struct op_failover_step){"

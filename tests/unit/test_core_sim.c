@@ -162,6 +162,7 @@ static bool play(uint64_t seed, struct schedule *schedule, struct sim_counts *su
                                 .step_tokens = STEP_TOKENS,
                                 .copy_share = 0.3,
                                 .note_share = 0.1,
+                                .sharded_learners = seed % 4 == 1 ? seed / 4 : 0,
                                 .pass = seed % 3 == 0 ? 40 + seed % 997 : 0,
                                 .may_break = may_break,
                                 .break_context = schedule};

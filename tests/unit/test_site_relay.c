@@ -1,5 +1,5 @@
-/* Tests the core of a site's relay (syncer/site/core/forwarder.h, cache.h) between a model of the syncer and of its learners.
- * A seed decides the order in which their messages travel. */
+/* Tests the core of a site's relay (syncer/site/core/forwarder.h, cache.h) between a model of the syncer and of its
+ * learners. A seed decides the order in which their messages travel. */
 #include "common/hash/rng.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"

@@ -209,7 +209,7 @@ static void fill(enum dl_wire_type type, bool high)
     case DL_WIRE_PEERS: fill_peers(&sent.as.peers, high); break;
     case DL_WIRE_HELD:
         sent.as.held =
-            (struct dl_wire_held){high ? DL_SPEC_FRAGMENTS_MAX - 1 : 0, counter, high ? UINT64_MAX : 0, 0, 0};
+            (struct dl_wire_held){high ? DL_SPEC_FRAGMENTS_MAX - 1 : 0, counter, high ? UINT64_MAX : 0, 0, 0, 0};
         break;
     case DL_WIRE_RECOVERED:
         sent.as.recovered = (struct dl_wire_recovered){.learner = high ? DL_SPEC_LEARNERS_MAX - 1 : 0,

@@ -484,6 +484,7 @@ int diloco_pause(struct diloco *d, double seconds, struct diloco_error *error)
     int64_t now_ns = dl_now_ns(), pause_ns = (int64_t)(DL_MIN(seconds, WK_TIMEOUT_MAX_S) * 1e9);
     wk_hang_declare(&d->watchdog.hang, view.step, pause_ns);
     wk_serve_pause(d->recovery.serve, now_ns, now_ns + pause_ns);
+    wk_link_on_pause(d->hub.link, now_ns + WK_SERVE_PAUSE_NS, now_ns + pause_ns);
     pthread_mutex_unlock(&d->hub.lock);
     return DILOCO_CONTINUE;
 }

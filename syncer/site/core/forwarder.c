@@ -36,6 +36,7 @@ struct sy_forwarder {
     size_t tensors_bytes;
     bool has_gathered, is_parting;
     struct dl_wire_goodbye goodbye;
+    struct dl_wire_update arriving; /* The last update whose data come over this connection. */
     struct dl_wire_message message;
 };
 
@@ -107,6 +108,7 @@ static enum dl_rc answer(struct sy_forwarder *forwarder, struct dl_wire_held hel
 {
     forwarder->message.type = DL_WIRE_HELD;
     forwarder->message.as.held = held;
+    forwarder->message.as.held.lacks_memory = forwarder->gather->now_ns < forwarder->gather->shortage_ns;
     return send_message(forwarder, SY_TOWARD_SYNCER, 0, err);
 }
 
@@ -138,6 +140,7 @@ static enum dl_rc begin_uncached(struct sy_forwarder *forwarder, struct delivery
                                  struct dl_wire_update supply, struct dl_err *err)
 {
     sy_cache_remove(forwarder->cache, &delivery->claim);
+    sy_gather_on_shortage(forwarder->gather);
     delivery->uncached_transfer = supply.transfer;
     delivery->uncached_bytes = supply.bytes;
     return supply.base_version == delivery->claim.update.base_version
@@ -183,6 +186,7 @@ static enum dl_rc on_hello(struct sy_forwarder *forwarder, size_t size, struct d
         memcpy(forwarder->tensors, hello->tensors, hello->tensors_bytes);
     }
     hello->features = (hello->features & DL_FEATURES) | DL_FEATURES_OF_RELAY;
+    hello->relay = forwarder->gather->relay;
     return send_message(forwarder, SY_TOWARD_SYNCER, size, err);
 }
 
@@ -193,6 +197,9 @@ static enum dl_rc on_welcome(struct sy_forwarder *forwarder, size_t size, struct
     forwarder->is_relayed = (welcome->features & DL_FEATURE_RELAY) != 0;
     forwarder->epoch = welcome->epoch;
     if (forwarder->is_relayed) {
+        if (welcome->epoch != forwarder->cache->epoch) {
+            forwarder->gather->down = (struct dl_meter){0}; /* The new process may have another clock. */
+        }
         sy_cache_on_welcome(forwarder->cache, welcome);
     }
     if (forwarder->is_relayed && (welcome->features & DL_FEATURE_SUMS) != 0) {
@@ -210,12 +217,37 @@ static enum dl_rc on_welcome(struct sy_forwarder *forwarder, size_t size, struct
     return send_message(forwarder, SY_TOWARD_LEARNER, size, err);
 }
 
+static enum dl_rc on_heartbeat(struct sy_forwarder *forwarder, enum sy_toward toward, size_t size, struct dl_err *err)
+{
+    struct dl_wire_heartbeat *heartbeat = &forwarder->message.as.heartbeat;
+    struct sy_gather *gather = forwarder->gather;
+    if (toward == SY_TOWARD_LEARNER) {
+        dl_meter_stamp(&gather->down, gather->now_ns, heartbeat->sent_ns);
+        return DL_AGAIN;
+    }
+    heartbeat->relay_bytes_per_second = (uint64_t)gather->down.bytes_per_second;
+    return send_message(forwarder, SY_TOWARD_SYNCER, size, err);
+}
+
+static void measure_chunk(struct sy_forwarder *forwarder, struct sy_chunk chunk)
+{
+    const struct dl_wire_update *update = &forwarder->arriving;
+    if (chunk.transfer == update->transfer) {
+        (void)dl_meter_transfer(&forwarder->gather->down, forwarder->gather->now_ns, update->sent_ns,
+                                dl_wire_chunk_may_have_waited(update, chunk.offset, chunk.bytes) ? 0 : chunk.bytes);
+    }
+}
+
 static enum dl_rc on_update(struct sy_forwarder *forwarder, struct dl_err *err)
 {
     const struct dl_wire_update *update = &forwarder->message.as.update;
     struct delivery *delivery = TAILQ_FIRST(&forwarder->deliveries);
     while (delivery != NULL && delivery->claim.update.fragment != update->fragment) {
         delivery = TAILQ_NEXT(delivery, others);
+    }
+    if (forwarder->is_relayed) {
+        dl_meter_stamp(&forwarder->gather->down, forwarder->gather->now_ns, update->sent_ns);
+        forwarder->arriving = update->relayed != DL_RELAYED_ANNOUNCED ? *update : forwarder->arriving;
     }
     if (!forwarder->is_relayed || (update->relayed == 0 && delivery == NULL)) {
         return DL_AGAIN;
@@ -245,6 +277,7 @@ static enum dl_rc on_chunk(struct sy_forwarder *forwarder, const uint8_t *messag
     const uint8_t *prefix = message + DL_WIRE_HEADER_BYTES, *data = message + CHUNK_HEAD_BYTES;
     uint32_t bytes = (uint32_t)(size - CHUNK_HEAD_BYTES);
     dl_wire_chunk_prefix(prefix, &transfer, &offset);
+    measure_chunk(forwarder, (struct sy_chunk){transfer, offset, data, bytes});
     for (struct delivery *at = TAILQ_FIRST(&forwarder->deliveries); at != NULL; at = TAILQ_NEXT(at, others)) {
         if (at->uncached_bytes > 0 && at->uncached_transfer == transfer) {
             return on_uncached_chunk(forwarder, at, (struct sy_message_parts){message, data, CHUNK_HEAD_BYTES, bytes},
@@ -309,7 +342,8 @@ static enum dl_rc inspect(struct sy_forwarder *forwarder, enum sy_toward toward,
                : gathers                   ? on_push_chunk(forwarder, message, size, err)
                                            : DL_AGAIN;
     }
-    if (!is_about_pushes &&
+    bool is_heartbeat = forwarder->is_relayed && header.type == DL_WIRE_HEARTBEAT;
+    if (!is_about_pushes && !is_heartbeat &&
         (toward == SY_TOWARD_SYNCER ? header.type != DL_WIRE_HELLO
                                     : header.type != DL_WIRE_WELCOME && header.type != DL_WIRE_UPDATE)) {
         return DL_AGAIN;
@@ -319,6 +353,7 @@ static enum dl_rc inspect(struct sy_forwarder *forwarder, enum sy_toward toward,
     rc = rc == DL_OK ? dl_wire_decode(header.type, payload, header.payload_bytes, &forwarder->message, err) : rc;
     return rc != DL_OK                      ? rc
            : is_about_pushes                ? on_push_message(forwarder, size, err)
+           : is_heartbeat                   ? on_heartbeat(forwarder, toward, size, err)
            : header.type == DL_WIRE_HELLO   ? on_hello(forwarder, size, err)
            : header.type == DL_WIRE_WELCOME ? on_welcome(forwarder, size, err)
                                             : on_update(forwarder, err);

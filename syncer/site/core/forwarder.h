@@ -1,10 +1,11 @@
 /* sy_forwarder: the messages of one learner and one shard on their way through a site's relay.
  *
  * Each learner keeps its own connection to the syncer, and its messages pass unchanged. Only the data of updates and
- * pushes differ (common/wire/relay.h): the first come from the cache, and the second are added to those of other forwarders.
- * The forwarder makes up no verdict or version, so its loss is that of a connection.
+ * pushes differ (common/wire/relay.h): the first come from the cache, and the second are added to those of other
+ * forwarders. The forwarder makes up no verdict or version, so its loss is that of a connection.
  *
- * Pure except for malloc. All forwarders of a shard are used by one thread at a time. After an error, free the forwarder. */
+ * Pure except for malloc. All forwarders of a shard are used by one thread at a time. After an error,
+ * free the forwarder. */
 #ifndef DL_SYNCER_SITE_CORE_FORWARDER_H
 #define DL_SYNCER_SITE_CORE_FORWARDER_H
 

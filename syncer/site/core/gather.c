@@ -15,6 +15,7 @@
 #define SLACK_NS 50e6     /* For the scheduler. */
 #define STEP_NS_MAX 3.6e12
 #define STEPS_IN_MEAN 4
+#define SHORTAGE_NS INT64_C(600000000000) /* Several intervals, even with long steps. */
 
 struct group { /* Pushes whose data go as one. The connection of `carrier` sends them. */
     struct sy_hold *carrier;
@@ -227,6 +228,11 @@ static bool has_room_for(const struct sy_cache *cache, uint64_t bytes)
     return cache->reserved + bytes <= cache->bytes_max / 2 && sy_cache_has_room(cache, bytes);
 }
 
+void sy_gather_on_shortage(struct sy_gather *gather)
+{
+    gather->shortage_ns = gather->now_ns + SHORTAGE_NS;
+}
+
 bool sy_gather_on_push(struct sy_sender *sender, const struct dl_wire_push *push)
 {
     struct sy_gather *gather = sender->gather;
@@ -240,8 +246,11 @@ bool sy_gather_on_push(struct sy_sender *sender, const struct dl_wire_push *push
         push->fragment < gather->layout->fragment_count ? &gather->layout->fragments[push->fragment] : NULL;
     if (earlier != NULL || sender->is_leaving || !has_company(sender) || push->facts.base_version == 0 ||
         fragment == NULL || !sy_sum_suits(fragment) ||
-        push->bytes != dl_codec_bytes((enum dl_codec)push->codec, fragment->padded_elements) ||
-        !has_room_for(gather->cache, push->bytes)) {
+        push->bytes != dl_codec_bytes((enum dl_codec)push->codec, fragment->padded_elements)) {
+        return false;
+    }
+    if (!has_room_for(gather->cache, push->bytes)) {
+        sy_gather_on_shortage(gather);
         return false;
     }
     struct sy_hold *hold = malloc(sizeof *hold);

@@ -8,6 +8,7 @@
 #ifndef DL_SYNCER_SITE_CORE_GATHER_H
 #define DL_SYNCER_SITE_CORE_GATHER_H
 
+#include "common/wire/meter.h"
 #include "syncer/site/core/cache.h"
 #include "syncer/site/core/filter.h"
 
@@ -25,9 +26,12 @@ struct sy_sender {            /* One learner's connection. Zeroed: its pushes pa
     TAILQ_HEAD(sy_hold_list, sy_hold) holds; /* Oldest first, and at most one per fragment. */
 };
 
-struct sy_gather { /* For one shard. Zeroed but for `cache`: empty. */
+struct sy_gather { /* For one shard. Zeroed but for `cache` and `relay`: empty. */
     struct sy_cache *cache;
-    int64_t now_ns; /* The shell sets it before each call. */
+    uint64_t relay;       /* As in HELLO. */
+    struct dl_meter down; /* Measures all connections together, since each learner sees only its share of the link. */
+    int64_t shortage_ns;  /* Until when the syncer is told that memory is short. */
+    int64_t now_ns;       /* The shell sets it before each call. */
     uint64_t epoch;
     struct dl_layout *layout;
     struct sy_filter filter;
@@ -35,6 +39,7 @@ struct sy_gather { /* For one shard. Zeroed but for `cache`: empty. */
 };
 
 void sy_gather_release(struct sy_gather *gather);
+void sy_gather_on_shortage(struct sy_gather *gather); /* A push or an update has found no room. */
 
 /* The syncer has granted DL_FEATURE_SUMS. `tensors` come from the learner's HELLO. Senders of other epochs leave. */
 DL_MUST_CHECK enum dl_rc sy_gather_join(struct sy_gather *gather, struct sy_sender *sender,

@@ -292,8 +292,7 @@ bool wk_link_on_chunk(struct wk_link *link, int64_t now_ns, uint32_t shard, bool
     assert(slot->state == WK_SLOT_RECEIVING);
     wk_update_on_chunk(link, in->placed_fragment, in->placed_slot, in->placed_bytes);
     bool last = slot->received == slot->update.bytes;
-    /* The last of several chunks of an exact version may have waited for the syncer's disk. */
-    bool was_held = last && slot->received > in->placed_bytes && (slot->update.flags & DL_UPDATE_QUANTIZED) == 0;
+    bool was_held = dl_wire_chunk_may_have_waited(&slot->update, slot->received - in->placed_bytes, in->placed_bytes);
     if (dl_meter_transfer(&in->down, now_ns, slot->update.sent_ns, was_held ? 0 : in->placed_bytes)) {
         wk_conn_set_report_due(link, shard, true);
     }

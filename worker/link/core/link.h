@@ -193,6 +193,8 @@ struct wk_step {
 void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, float loss);
 /* The trainer multiplies its learning rate by so many percent from now on. */
 void wk_link_on_step_scale(struct wk_link *link, uint8_t percent);
+/* The trainer cannot serve its state in this time, unless it takes a step sooner. Heartbeats tell the syncers. */
+void wk_link_on_pause(struct wk_link *link, int64_t from_ns, int64_t until_ns);
 /* A boundary without a step: while joining, and an evaluator's. */
 void wk_link_on_poll(struct wk_link *link, int64_t now_ns);
 void wk_link_next_step(struct wk_link *link, int64_t now_ns, struct wk_step *step);

@@ -209,8 +209,11 @@ static bool send_heartbeat(struct wk_link *link, int64_t now_ns, uint32_t shard,
         return false;
     }
     out->type = DL_WIRE_HEARTBEAT;
-    out->as.heartbeat = (struct dl_wire_heartbeat){
-        .sequence = ++sender->heartbeats, .step = link->boundary.step, .tokens = link->boundary.tokens};
+    out->as.heartbeat = (struct dl_wire_heartbeat){.sequence = ++sender->heartbeats,
+                                                   .step = link->boundary.step,
+                                                   .tokens = link->boundary.tokens,
+                                                   .is_paused = now_ns >= link->boundary.idle_from_ns &&
+                                                                now_ns < link->boundary.idle_until_ns};
     if (wk_is_adaptive(&link->conns[shard])) {
         struct dl_wire_heartbeat *report = &out->as.heartbeat;
         report->sent_ns = (uint64_t)now_ns;

@@ -303,6 +303,7 @@ struct wk_boundary {
     bool copy_due;                              /* A boundary has come since the copy of a WK_PUSH_COPYING began. */
     bool meta_due;                              /* META of this boundary has yet to be marked as due. */
     bool is_paused;                             /* By wk_budget_is_spent, during an outage. */
+    int64_t idle_from_ns, idle_until_ns;        /* The part of a declared pause in which no state is served. */
 };
 
 struct wk_wait { /* The trainer waits for at most `wait_ms` once its step reaches `by_step`. */

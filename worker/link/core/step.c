@@ -27,6 +27,7 @@ void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, floa
     link->boundary.step++;
     link->boundary.tokens += tokens;
     link->boundary.loss = loss;
+    link->boundary.idle_until_ns = 0;
     if (link->boundary.left_ns >= 0 && now_ns > link->boundary.left_ns) {
         link->boundary.step_ns = (uint64_t)(now_ns - link->boundary.left_ns);
         link->boundary.busy_ns += link->boundary.step_ns;
@@ -35,6 +36,12 @@ void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, floa
     wk_lease_boundary(link);
     link->boundary.meta_due = link->boundary.copy_due = true;
     wk_waits_on_boundary(link);
+}
+
+void wk_link_on_pause(struct wk_link *link, int64_t from_ns, int64_t until_ns)
+{
+    link->boundary.idle_from_ns = from_ns;
+    link->boundary.idle_until_ns = until_ns;
 }
 
 void wk_link_on_poll(struct wk_link *link, int64_t now_ns)
