@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
 """Streamed datasets on the job's ledger: learners train on different items, and a replacement resumes where merged work
 ended without reading the stream from its start."""
+import base64
 import collections
 import contextlib
 import itertools
 import os
 import pathlib
+import pickle
 import random
 import re
 import signal
@@ -13,6 +15,8 @@ import sqlite3
 import subprocess
 import sys
 import time
+import zlib
+from unittest import mock
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.warm import WarmJob
@@ -587,12 +591,48 @@ def test_ranks_whose_shares_end_at_different_steps(build):
         check(set(itertools.chain(*trained_by(job, "two"))) == set(range(20)), f"{trained_by(job, 'two')}")
 
 
-def test_a_site_loads_no_state_from_the_job(build):
+class PicklingPacker(NotedPacker):
+    def state_dict(self):
+        return {"pickle": pickle.dumps(self.at)}
+
+    def load_state_dict(self, state):
+        self.at = pickle.loads(state["pickle"])
+
+
+def test_a_site_loads_only_plain_states_from_the_job(build):
     """A loader may unpickle its state, and a job's owner must not run code at a site."""
+    check(set(range(0, 128, 2)) <= read_by_a_late_site(build, PicklingPacker), "the site has loaded a pickle")
+    check(not set(range(32, 64, 2)) & read_by_a_late_site(build, NotedPacker), "the site has reread the stream")
+
+
+def test_plain_states_reach_a_site_unchanged(_):
+    from diloco._data.bookmarks import Bookmarks, Place
+
+    def at_site(text):
+        with mock.patch.dict(os.environ, DILOCO_RESULT_FILE="result"):
+            (site := Bookmarks(None, "key")).receive(text)
+            return site.load(place)
+
+    def published(state):
+        (home := Bookmarks(None, "key")).publish(place, state)
+        return home.take_unsent()[1]
+
+    place = Place(1, 0, 1)
+    for state in (2**80, "é", {1: (2.5, [None, True]), (3, 4): {"dict": []}}, random.getstate(), torch.get_rng_state(),
+                  torch.zeros(0, 3), torch.tensor(7)):
+        check(repr(at_site(published(state))) == repr(state), f"{state!r} has changed")
+    for state in (b"x", {"deep": [(b"x",)]}, {b"key": 1}, bytearray(1), range(3)):
+        check(at_site(published(state)) is None, f"{state!r} counts as plain")
+    for forged in (b"[" * 10**5, b'{"eval": 1}', b'{"dict": 1}', b"{}", b'{"tensor": ["torch.load", [], []]}', b"\xff"):
+        text = base64.b64encode(base64.b64decode(published(b"x")) + zlib.compress(forged)).decode()
+        check(at_site(text) is None, f"{forged[:40]} was loaded")
+
+
+def read_by_a_late_site(build, packer):
     def make(**variables):
         del os.environ["DILOCO_RUN"]
         os.environ.update(variables)
-        return diloco.Shards(lambda index, count: NotedPacker(range(index, 10**8, count)), 32)
+        return diloco.Shards(lambda index, count: packer(range(index, 10**8, count)), 32)
 
     def counted():
         return sum(row["counted"] for row in ledger(job)[2])
@@ -605,7 +645,7 @@ def test_a_site_loads_no_state_from_the_job(build):
         start = counted()
         job.fork_learner("site", 0, lambda: train_on_numbers(lambda: make(DILOCO_RESULT_FILE="result")))
         job.until(lambda: counted() >= start + 32, "merged steps of the site")
-        check(set(range(0, 128, 2)) <= set(read_by("site", job.folder)), "the site has resumed from the job's state")
+        return set(read_by("site", job.folder))
 
 
 def test_identical_batches_are_reported(build):
@@ -637,5 +677,6 @@ if __name__ == "__main__":
           test_unequal_learners_train_each_item_once_through_resizes,
           test_a_job_that_counts_batches_keeps_its_ledger, test_learners_share_a_plain_stream,
           test_any_resumable_iterator_is_data, test_ranks_whose_shares_end_at_different_steps,
-          test_the_job_stores_the_state_of_an_iterator, test_a_site_loads_no_state_from_the_job,
+          test_the_job_stores_the_state_of_an_iterator, test_a_site_loads_only_plain_states_from_the_job,
+          test_plain_states_reach_a_site_unchanged,
           test_identical_batches_are_reported, test_a_part_that_ends_in_the_last_round_is_followed_by_a_leased_one])

@@ -3,6 +3,9 @@
 Readers, which may run in a DataLoader's workers, find them in a folder. Those that a reader publishes also go to the
 job, which stores them with the merged work, and from there into the folder of the learner that continues the stream.
 A missing or damaged bookmark only costs time.
+
+A published text is base64 of one zlib stream with the place and the file. If the state is plain data, a second stream
+has it as JSON. Sites read only that, and older learners only the first.
 """
 from __future__ import annotations
 
@@ -20,11 +23,12 @@ import uuid
 import zlib
 from typing import Any, NamedTuple
 
-from . import audit
+from . import audit, plain
 from .library import Error, log
 
 STATE_BYTES_MAX = 512 << 10  # Compressed. As text, it has to fit DILOCO_BOOKMARK_MAX.
 _EXPANDED_BYTES_MAX = 256 << 20
+_PLAIN_BYTES_MAX = 1 << 20  # Encoding a larger state would hold up the reader.
 _PLACE = struct.Struct("<3Q")
 _KEPT = 256  # The newest ones reach back further than any lease that can still be returned.
 
@@ -41,6 +45,11 @@ def default_folder() -> str | None:
     """Return a folder that outlives this process, if there is one."""
     kept = os.environ.get("DILOCO_RUN") or os.environ.get("DILOCO_STATE_DIR")
     return os.path.join(kept, "bookmarks") if kept else None
+
+
+def is_at_site() -> bool:
+    """Return whether this learner joined by invitation, so that neither it nor the job may run the other's code."""
+    return bool(os.environ.get("DILOCO_RESULT_FILE"))
 
 
 class _PlainUnpickler(pickle.Unpickler):
@@ -64,7 +73,7 @@ class Bookmarks:
         self._folder, self._is_strict = pathlib.Path(folder, key), is_strict
         self.number = int.from_bytes(hashlib.sha256(key.encode()).digest()[:8], "little") >> 2  # The job's key.
         self.unsent: tuple[int, str] | None = None  # The position and text of the last one published.
-        self._can_dump = self._can_write = self._has_fitted = True
+        self._can_dump = self._can_write = self._has_fitted = self._was_plain = True
         audit.share(self._folder)
 
     def beside(self, name: str) -> Bookmarks:
@@ -105,6 +114,10 @@ class Bookmarks:
             return
         packed = zlib.compress(_PLACE.pack(*place) + data, 1)
         if len(packed) <= STATE_BYTES_MAX and _PLACE.size + len(data) <= _EXPANDED_BYTES_MAX:
+            with contextlib.suppress(TypeError, ValueError, RecursionError):
+                if len(data) <= _PLAIN_BYTES_MAX and not is_at_site():
+                    both = packed + zlib.compress(plain.dumps(content, self._describe_tensor), 1)
+                    packed = both if len(both) <= STATE_BYTES_MAX else packed
             self.unsent = place.position, base64.b64encode(packed).decode()
             return
         text = (f"the state of the data iterator has {len(data) >> 10} KiB, or {len(packed) >> 10} KiB compressed, and "
@@ -123,8 +136,18 @@ class Bookmarks:
     def receive(self, text: str) -> None:
         """Write a bookmark that any learner has published to the folder."""
         with contextlib.suppress(ValueError, zlib.error, struct.error):
-            data = zlib.decompressobj().decompress(base64.b64decode(text), _EXPANDED_BYTES_MAX)
-            self._write(Place(*_PLACE.unpack_from(data)), data[_PLACE.size:])
+            first = zlib.decompressobj()
+            data = first.decompress(base64.b64decode(text), _EXPANDED_BYTES_MAX)
+            place = Place(*_PLACE.unpack_from(data))
+            if not is_at_site():
+                self._write(place, data[_PLACE.size:])
+            elif first.unused_data:
+                encoded = zlib.decompressobj().decompress(first.unused_data, 16 * _PLAIN_BYTES_MAX)
+                self.save(place, plain.loads(encoded, self._restore_tensor))
+            elif self._was_plain:
+                self._was_plain = False
+                log.warning("this learner rereads data, since a site takes a loader's state from the job only if it is "
+                            "small and plain: numbers, text, tensors, lists, tuples and dicts, but no bytes")
 
     def _write(self, place: Place, data: bytes) -> None:
         if not self._can_write:
@@ -150,6 +173,12 @@ class Bookmarks:
     def _dump(self, content: object) -> bytes:
         self._parse(data := pickle.dumps(content))
         return data
+
+    def _describe_tensor(self, value: Any) -> Any:
+        raise TypeError(f"{type(value).__name__} is not plain data")
+
+    def _restore_tensor(self, description: Any) -> Any:
+        raise TypeError("this framework's states hold no tensors")
 
     def _path(self, place: Place) -> pathlib.Path:
         return self._folder / "-".join(map(str, place))

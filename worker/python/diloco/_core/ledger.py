@@ -3,14 +3,13 @@ from __future__ import annotations
 
 import ctypes
 import json
-import os
 import threading
 import time
 import weakref
 from collections.abc import Callable
 from typing import Any
 
-from . import library
+from . import bookmarks, library
 
 _WAIT_SECONDS = 5.0  # For a lease that has been requested; as long as libdiloco waits for the first one.
 _POLL_SECONDS = 0.002
@@ -30,12 +29,6 @@ class JobOrder:
         if self._seed is None:
             return [position % self._items for position in range(first, first + count)]
         return list(library.shuffled(self._seed, self._items, first, count))
-
-
-def _is_at_site() -> bool:
-    """Return whether this learner joined by invitation. It then exchanges no iterator state with the job, because a
-    loader that unpickles a state could run the other side's code."""
-    return bool(os.environ.get("DILOCO_RESULT_FILE"))
 
 
 class Leases:
@@ -125,15 +118,13 @@ class Leases:
     def keep_bookmarks(self, unsent: dict[int, tuple[int, str]]) -> None:
         """Store positions and texts with the job, by their keys. Only the leader's call has an effect."""
         owner = self._owner()
-        if owner is not None and owner._link is not None and not _is_at_site():
+        if owner is not None and owner._link is not None and not bookmarks.is_at_site():
             for key, (position, text) in unsent.items():
                 owner._link.call("keep_bookmark", key, position, text.encode())
 
     def find_bookmarks(self, keys: list[int], position: int) -> list[str]:
         """Return the text of each key's nearest bookmark at or before `position`; empty if the job has none."""
         def work(link: library.Link) -> list[str]:
-            if _is_at_site():
-                return [""] * len(keys)
             texts, text = [], ctypes.create_string_buffer(_BOOKMARK_BYTES)
             try:
                 for key in keys:
