@@ -232,10 +232,11 @@ $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 
 # diloco-agent runs in users' images, so it is static and has no sanitizer. Only the images and the tests need it.
 AGENT := $(BUILD)/tools/diloco-agent
-$(AGENT): images/agent.c common/agent.h common/env.h common/exit_codes.h
+$(AGENT): images/agent.c images/recorder.c images/recorder.h common/agent.h common/env.h common/exit_codes.h \
+          worker/python/diloco/_core/artifacts.py worker/python/diloco/_core/uploader.py
 	@mkdir -p $(@D)
 	@echo "  LD   $@"
-	$(Q)$(CC) -std=gnu11 -I. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) -static-pie -s -o $@ $<
+	$(Q)$(CC) -std=gnu11 -I. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) -static-pie -s -o $@ $(filter %.c,$^)
 
 # There are some 300 test programs, and gold links each in a third of the time.
 TEST_LINKER := $(if $(shell command -v ld.gold),-fuse-ld=gold)

@@ -16,6 +16,9 @@
 /* Names a folder. A process that trains creates a file there, named after its pid, to get SIGTERM first. */
 #define DL_AGENT_TRAINERS "DILOCO_TRAINERS_DIR"
 
+/* Names a file that exists once the stored results are in DL_ENV_RESULTS. If they cannot be, it says why. */
+#define DL_AGENT_RESULTS_READY "DILOCO_RESULTS_READY"
+
 #define DL_AGENT_RUN "run"
 #define DL_AGENT_STOP "stop"
 

@@ -30,6 +30,10 @@
 /* At a remote site: the file in which libdiloco leaves the job's result (operator/reconcile/guest.h). */
 #define DL_ENV_RESULT_FILE "DILOCO_RESULT_FILE"
 
+#define DL_ENV_RESULTS "DILOCO_RESULTS_DIR" /* The folder whose files the job keeps. */
+/* Set for syncers that keep artifacts (artifacts.h), and for the scripts that store theirs there. */
+#define DL_ENV_ARTIFACTS "DILOCO_ARTIFACTS"
+
 /* A syncer's pod: which shard it is. */
 #define DL_ENV_SHARD "DILOCO_SHARD"
 /* A syncer's settings that are not flags, because a job may pin an older image, which would reject them. */

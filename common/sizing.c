@@ -1,6 +1,7 @@
 /* The model of a syncer's memory and disk (see sizing.h). */
 #include "common/sizing.h"
 
+#include "common/artifacts.h"
 #include "common/checkpoint_space.h"
 #include "common/mem.h"
 #include "common/spec/rule.h"
@@ -30,6 +31,7 @@
 #define DISK_HEADROOM_PERCENT 10 /* A file system keeps about 7 % for itself. */
 /* The earlier export, the new one, and the scratch file of a model that does not fit into the writer's memory. */
 #define EXPORT_COPIES 3
+#define STORED_MOMENTS 4 /* Adam's two of a planned stop, beside those of the previous one. */
 
 #define RELAY_BYTES_PER_PARAMETER 6 /* The model in float32, and the latest deltas. */
 #define TLS_SECONDS_PER_BYTE 2e-9   /* Measured on a 2 GHz Xeon. */
@@ -135,6 +137,8 @@ struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, u
     bool has_checkpoints = spec->syncer.checkpoint_seconds > 0;
     uint64_t kept = LIVE_COPIES + DL_CHECKPOINT_FREE_COPIES + (has_checkpoints ? DL_CHECKPOINTS_KEPT : 0u);
     uint64_t weights = parameters * sizeof(float);
+    uint64_t artifacts =
+        with_headroom(DL_ARTIFACTS_BYTES + STORED_MOMENTS * float_bytes(shard.elements), DISK_HEADROOM_PERCENT);
     return (struct dl_sizing){
         .memory_least = shard.resident + learners * shard.push,
         .memory_request =
@@ -142,10 +146,18 @@ struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, u
         .memory_mirrors = shard.mirrors,
         .volume_live = LIVE_COPIES * copy,
         .volume_least = (LIVE_COPIES + (has_checkpoints ? DL_CHECKPOINT_FREE_COPIES + CHECKPOINTS_LEAST : 0u)) * copy,
-        .volume_request = TAPE_BYTES + with_headroom(kept * copy, DISK_HEADROOM_PERCENT),
+        .volume_request = TAPE_BYTES + with_headroom(kept * copy, DISK_HEADROOM_PERCENT) + artifacts,
+        .volume_artifacts = artifacts,
         .weights = weights,
         .output_request = with_headroom(EXPORT_COPIES * weights + float_bytes(shard.fragment), DISK_HEADROOM_PERCENT),
     };
+}
+
+uint64_t dl_sizing_reserve(const struct dl_spec *spec, uint64_t parameters, uint64_t used)
+{
+    /* Checkpoints fill a small volume until DL_CHECKPOINT_FREE_COPIES are left, and logs must still fit then. */
+    uint64_t copy = copy_bytes(&spec->sync, shard_of(spec, parameters, 0).elements);
+    return TAPE_BYTES + DL_MAX(left_after(dl_sizing_of(spec, parameters, 0).volume_least, used), copy);
 }
 
 struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t parameters, double step_seconds)

@@ -9,21 +9,25 @@
 #include "common/spec/spec.h"
 
 /* Raise this with any change of the results. It keeps an upgraded operator from restarting syncers for them. */
-#define DL_SIZING_VERSION 2
+#define DL_SIZING_VERSION 3
 
-struct dl_sizing {           /* All in bytes, and for the shard with the most fragments. */
-    uint64_t memory_least;   /* The model's arrays, and one open round. */
-    uint64_t memory_request; /* What a syncer should be given, including its process and headroom. */
-    uint64_t memory_mirrors; /* The part of that request without which updates only get larger. */
-    uint64_t volume_live;    /* The versions that training cannot do without. */
-    uint64_t volume_least;   /* Those, and room for a few checkpoints if the job makes any. */
-    uint64_t volume_request; /* What holds all checkpoints that are kept, including headroom. */
-    uint64_t weights;        /* An export of the whole model. */
-    uint64_t output_request; /* Room to write it, beside an earlier one. */
+struct dl_sizing {             /* All in bytes, and for the shard with the most fragments. */
+    uint64_t memory_least;     /* The model's arrays, and one open round. */
+    uint64_t memory_request;   /* What a syncer should be given, including its process and headroom. */
+    uint64_t memory_mirrors;   /* The part of that request without which updates only get larger. */
+    uint64_t volume_live;      /* The versions that training cannot do without. */
+    uint64_t volume_least;     /* Those, and room for a few checkpoints if the job makes any. */
+    uint64_t volume_request;   /* What holds all checkpoints that are kept and the artifacts, including headroom. */
+    uint64_t volume_artifacts; /* The part of that request that is for artifacts. */
+    uint64_t weights;          /* An export of the whole model. */
+    uint64_t output_request;   /* Room to write it, beside an earlier one. */
 };
 
 /* `parameters` 0: the model is not known yet. `learners` 0: a request that does not depend on their number. */
 struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, uint32_t learners);
+
+/* The free bytes that artifacts must leave on a volume whose versions and checkpoints take `used`. */
+uint64_t dl_sizing_reserve(const struct dl_spec *spec, uint64_t parameters, uint64_t used);
 
 #define DL_SIZING_MEMORY_MAX "32Gi" /* The most that the operator gives a syncer by default. */
 #define DL_SIZING_VOLUME_MAX "500Gi"

@@ -2,10 +2,35 @@
 #ifndef DL_COMMON_STORAGE_NOTICES_H
 #define DL_COMMON_STORAGE_NOTICES_H
 
+#include <stdbool.h>
+#include <stdint.h>
+
 /* Prefixes of the `warning` in /status. */
 #define DL_WARNING_UPLOAD "checkpoint upload failed: "
 #define DL_WARNING_RESTORED "restored from the bucket: "
 #define DL_WARNING_FAILOVER "failed over: "
+#define DL_WARNING_STORAGE "job storage: "
+
+enum dl_keeping_phase {                  /* In order of progress. */
+                        DL_KEEPING_NONE, /* No learner offers its state. */
+                        DL_KEEPING_NO_ROOM,
+                        DL_KEEPING_READY,
+                        DL_KEEPING_STORING,
+                        DL_KEEPING_FAILED,
+                        DL_KEEPING_STORED,
+};
+struct dl_keeping { /* How far the learners' optimizer state is stored (syncer/artifacts/keeper.h). */
+    bool known;     /* The syncer keeps artifacts, and so stays after the job's end until it is stopped. */
+    enum dl_keeping_phase phase;
+    uint32_t learner;
+    uint64_t bytes, stored; /* This shard's share. */
+};
+/* Why a stop loses it. */
+#define DL_NO_ROOM_FOR_STATE "the syncers' volumes have no room for it: raise syncer.storage.size"
+#define DL_STATE_NOT_STORED "its upload failed or stalled: see `diloco logs --previous`"
+#define DL_NO_KEEPER                                                                                                   \
+    "no learner offers it to the syncers. Unless DILOCO_STATE_DIR keeps it, use the Python package and syncers of "    \
+    "0.4.0 or later"
 
 /* How far the upload before a planned stop is, in the order in which one shard's state overrides another's. */
 enum dl_final_upload {

@@ -35,6 +35,7 @@
 #include "common/agent.h"
 #include "common/env.h"
 #include "common/exit_codes.h"
+#include "images/recorder.h"
 
 #define TICK_MS 100
 #define IDLE_MS_MAX 600000 /* The operator assigns or deletes an idle pod long before. */
@@ -419,6 +420,9 @@ static int supervise(struct agent *agent, const char *port)
         agent->watched[i] = (struct pollfd){.fd = -1, .events = POLLIN};
     }
     agent->watched[SIGNALS].fd = watch_signals();
+    if (agent->watched[SIGNALS].fd >= 0) {
+        record(agent->command[0], agent->watched[SIGNALS].fd);
+    }
     if (agent->watched[SIGNALS].fd < 0 || prctl(PR_SET_CHILD_SUBREAPER, 1UL) != 0) {
         complain("cannot supervise", agent->command[0]);
         return EXIT_FAILURE;

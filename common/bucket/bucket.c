@@ -7,6 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "common/artifacts.h"
 #include "common/bucket/rclone.h"
 #include "common/bucket/url.h"
 #include "common/clock.h"
@@ -107,6 +108,16 @@ enum dl_rc dl_bucket_download(const struct dl_bucket *bucket, const char *path, 
     return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
 }
 
+enum dl_rc dl_bucket_sync_subfolders(const struct dl_bucket *bucket, const char *folder, const char *path,
+                                     struct dl_err *err)
+{
+    struct location from, to; /* A local script may append to a file meanwhile. */
+    const char *const words[] = {
+        "sync", "--include=/*/**", "--local-no-check-updated", local(folder, "", &from), remote(bucket, path, &to),
+        NULL};
+    return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
+}
+
 enum dl_rc dl_bucket_put(const struct dl_bucket *bucket, const char *file, const char *path, struct dl_err *err)
 {
     struct location from, to;
@@ -203,7 +214,8 @@ static enum dl_rc move_to_subfolder(const struct dl_bucket *bucket, const char *
 static enum dl_rc move_aside(const struct dl_bucket *bucket, const char *listing, uint64_t run, struct dl_err *err)
 {
     char name[NAME_MAX + 1];
-    enum dl_rc rc = DL_OK;
+    bool has_artifacts = listing != NULL && strstr(listing, DL_ARTIFACTS_FOLDER "/" DL_ARTIFACTS_RUN_FILE "\n") != NULL;
+    enum dl_rc rc = has_artifacts ? move_to_subfolder(bucket, DL_ARTIFACTS_FOLDER, run, err) : DL_OK;
     while (rc == DL_OK && (listing = next_file(listing, name)) != NULL) {
         rc = strcmp(name, DL_EXPORT_LABEL) != 0 ? move_to_subfolder(bucket, name, run, err) : DL_OK;
     }

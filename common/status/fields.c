@@ -11,6 +11,7 @@ const char *const dl_status_phase_names[] = {"Unreachable", "WaitingForLearners"
 const char *const dl_status_link_names[] = {"banned", "left", "lost", "connected", NULL};
 const char *const dl_stage_names[DL_STAGES + 1] = {"wait", "transfer", "merge", "commit", "held", "broadcast"};
 static const char *const upload_names[] = {"none", "done", "due", "running", "failed", NULL};
+static const char *const keeping_names[] = {"none", "noRoom", "ready", "storing", "failed", "stored", NULL};
 static const char *const leave_names[DL_LEAVE_KINDS + 1] = {"goodbye", "preempted", "lost", "superseded", "protocol"};
 static const char *const time_names[DL_TIME_KINDS + 1] = {"wait", "transfer", "grace", "merge", "commit", "total"};
 
@@ -154,6 +155,12 @@ const struct dl_record_field dl_job_record = DL_TABLE(
     DL_VALUE("residentBytes", resident_bytes, SUM, METRIC("process_resident_memory_bytes", "Resident memory.")),
     DL_VALUE("uptimeSeconds", uptime_seconds, SMALLEST,
              METRIC("diloco_uptime_seconds", "Time since the process started.")),
+    DL_GROUP("optimizerState", DL_FIELDS(
+        KNOWN(keeping.known),
+        DL_TYPED("phase", keeping.phase, ENUM, .names = keeping_names),
+        DL_VALUE("learner", keeping.learner),
+        DL_VALUE("bytes", keeping.bytes),
+        DL_VALUE("storedBytes", keeping.stored)), SHARD_ONLY, OPTIONAL),
     DL_TYPED("finalUpload", final_upload, ENUM, .names = upload_names, LARGEST, OPTIONAL),
     DL_TYPED("result", result, ENUM, .names = dl_stop_result_names, .preset = DL_STATUS_RESULT_NONE, OPTIONAL));
 #undef DL_RECORD

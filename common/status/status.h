@@ -154,6 +154,7 @@ struct dl_job_status {
     uint64_t parameters;            /* Size of the whole model; 0 until a learner has joined. */
     double uptime_seconds;
     enum dl_final_upload final_upload;
+    struct dl_keeping keeping;
     int result; /* enum dl_stop_result, or DL_STATUS_RESULT_NONE. */
     uint32_t learner_count, fragment_count;
     struct dl_learner_status *learners;   /* Ascending learner id; within one, newest admission first. */

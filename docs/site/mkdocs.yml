@@ -45,6 +45,7 @@ nav: # reference.py generates docs/reference.
   - docs/operations.md
   - docs/sites.md
   - docs/checkpoints.md
+  - docs/artifacts.md
 - Watch and fix:
   - docs/dashboard.md
   - docs/audit.md

@@ -14,6 +14,7 @@
 #include "operator/cli/phase.h"
 #include "operator/cli/pod_log.h"
 #include "operator/cli/saved_logs.h"
+#include "operator/cli/stored_logs.h"
 #include "operator/run/control.h"
 
 #define FILE_POLL_US 250000
@@ -24,17 +25,18 @@ static const char help[] =
     "usage: diloco logs [RUN|ddj/JOB] [options]\n"
     "\n"
     "Print a learner's output, and follow it through restarts until the job ends. RUN is a run folder (default:\n"
-    "the newest one in ./runs). In a cluster, the output of a pod is deleted with it; `diloco submit`\n"
-    "keeps a copy in ./runs, which is printed once the job has ended.\n"
+    "the newest one in ./runs). In a cluster, a job stores the end of each script's output, which is printed\n"
+    "once its pods are gone. That needs the permissions of `diloco export`.\n"
     "\n"
     "  --learner N   the learner's ID (default: 0, or in a cluster the lowest one that has a pod)\n"
     "  --rank N      one of its processes, or in a cluster one of its pods (default: 0)\n"
     "  --no-follow   print what is there, and exit\n"
+    "  --previous    in a cluster, print the stored ends of all its starts (default: the learner that failed last)\n"
     "\n" OP_CLUSTER_HELP;
 
 struct wanted {
     uint32_t learner, rank;
-    bool follows;
+    bool follows, is_previous;
     bool is_any; /* No learner was named. A rollout can leave a job without learner 0. */
 };
 
@@ -134,10 +136,34 @@ static enum dl_rc print_pod(struct op_cluster *cluster, const struct wanted *wan
     return rc == DL_ENOTFOUND || rc == DL_EINVAL ? DL_AGAIN : rc; /* The pod is gone, or its container is restarting. */
 }
 
-static enum dl_rc print_saved(const cJSON *job, const char *folder, const struct wanted *wanted, struct dl_err *err)
+static enum dl_rc print_stored(struct op_cluster *cluster, const struct wanted *wanted, bool prefers_crash,
+                               struct dl_err *err)
 {
-    enum dl_rc rc = follow_run(folder, wanted, err);
-    if (!op_saved_logs_reach(folder, dl_json_text(dl_json_member(job, "status"), "completionTime", ""))) {
+    const struct op_stored_logs_query query = {wanted->learner, wanted->rank, wanted->is_any, prefers_crash};
+    return op_stored_logs_print(cluster, query, err);
+}
+
+/* The copy of an attached `submit` is whole, but may end early. DL_AGAIN: there is neither that nor a stored log. */
+static enum dl_rc print_at_rest(struct op_cluster *cluster, const cJSON *job, const struct wanted *wanted,
+                                struct dl_err *err)
+{
+    char folder[OP_JOB_FOLDER_MAX];
+    bool has_copy =
+        op_saved_logs_are_of(op_job_folder(job, folder), dl_json_text(dl_json_member(job, "metadata"), "uid", ""));
+    if (has_copy && op_saved_logs_reach(folder, dl_json_text(dl_json_member(job, "status"), "completionTime", "")) &&
+        follow_run(folder, wanted, err) == DL_OK) {
+        return DL_OK;
+    }
+    enum dl_rc rc =
+        op_phase_has_scripts(job) ? print_stored(cluster, wanted, op_phase_is(job, "Failed"), err) : DL_ENOTFOUND;
+    if (rc == DL_OK) {
+        return DL_OK;
+    }
+    if (rc != DL_ENOTFOUND) {
+        fprintf(stderr, "warning: the stored logs cannot be read: %s\n", err->text);
+    }
+    rc = has_copy ? follow_run(folder, wanted, err) : DL_AGAIN;
+    if (rc == DL_OK) {
         fprintf(stderr,
                 "warning: this is the copy in %s, which ends where `diloco submit` detached. The job is now %s and its "
                 "pods are gone; `diloco status` says why\n",
@@ -155,10 +181,9 @@ static enum dl_rc follow_job(struct op_cluster *cluster, const struct wanted *wa
         enum dl_rc rc = op_cluster_job(cluster, &job, err);
         bool is_over = op_cluster_is_over(op_phase_of(job));
         bool may_be_saved = is_first && (is_over || (op_phase_is_at_rest(job) && !wanted->follows));
-        char folder[OP_JOB_FOLDER_MAX];
-        if (may_be_saved && op_saved_logs_are_of(op_job_folder(job, folder),
-                                                 dl_json_text(dl_json_member(job, "metadata"), "uid", ""))) {
-            return print_saved(job, folder, wanted, err);
+        enum dl_rc saved = may_be_saved ? print_at_rest(cluster, job, wanted, err) : DL_AGAIN;
+        if (saved != DL_AGAIN) {
+            return saved;
         }
         if (rc == DL_ENOTFOUND && !is_first) {
             return DL_OK;
@@ -201,6 +226,7 @@ int op_cmd_logs(int argc, char **argv)
         {"learner", .text = &learner},
         {"rank", .text = &rank},
         {"no-follow", .flag = &wanted.follows, .clears = true},
+        {"previous", .flag = &wanted.is_previous},
         {0},
     };
     const struct op_syntax syntax = {.command = "logs",
@@ -215,6 +241,7 @@ int op_cmd_logs(int argc, char **argv)
         return parsed.code;
     }
     wanted.is_any = learner == NULL;
+    wanted.follows = wanted.follows && !wanted.is_previous;
     learner = learner != NULL ? learner : "0";
     const char *wrong = !parse_index(learner, DL_SPEC_LEARNERS_MAX, &wanted.learner) ? learner
                         : !parse_index(rank, DL_SPEC_LEARNERS_MAX, &wanted.rank)     ? rank
@@ -228,7 +255,9 @@ int op_cmd_logs(int argc, char **argv)
     enum dl_rc rc = op_cluster_place_check(&place, job, &err);
     rc = rc == DL_OK && job != NULL ? op_cluster_open_at(&place, job, &cluster, &err) : rc;
     if (rc == DL_OK) {
-        rc = cluster != NULL ? follow_job(cluster, &wanted, &err) : follow_run(what, &wanted, &err);
+        rc = cluster == NULL      ? follow_run(what, &wanted, &err)
+             : wanted.is_previous ? print_stored(cluster, &wanted, true, &err)
+                                  : follow_job(cluster, &wanted, &err);
     }
     op_cluster_close(cluster);
     return rc == DL_OK ? DL_EXIT_OK : op_cli_fail("logs", &err);

@@ -425,6 +425,21 @@ static const char stop_help[] =
     "pods/portforward.\n"
     "\n" OP_CLUSTER_HELP;
 
+static void warn_of_state_loss(struct op_cluster *cluster)
+{
+    DL_AUTO_FREE char *text = NULL;
+    struct dl_job_status status;
+    struct dl_err ignored; /* The command itself reports a syncer that does not answer. */
+    dl_status_init(&status);
+    if (op_cluster_ask(cluster, "status", &text, &ignored) == DL_OK &&
+        dl_status_parse(text, strlen(text), &status, &ignored) == DL_OK && status.connected > status.remote &&
+        status.keeping.phase < DL_KEEPING_READY) {
+        fprintf(stderr, "warning: the job will not keep the optimizer state, because %s\n",
+                status.keeping.phase == DL_KEEPING_NO_ROOM ? DL_NO_ROOM_FOR_STATE : DL_NO_KEEPER);
+    }
+    dl_status_release(&status);
+}
+
 static int stop_job(const struct op_cluster_place *place, const char *job)
 {
     struct op_cluster *cluster = NULL;
@@ -432,6 +447,9 @@ static int stop_job(const struct op_cluster_place *place, const char *job)
     cJSON *object = NULL;
     enum dl_rc rc = op_cluster_open_at(place, job, &cluster, &err);
     rc = rc == DL_OK ? op_cluster_job(cluster, &object, &err) : rc;
+    if (rc == DL_OK && op_phase_has_scripts(object) && op_phase_is(object, "Running")) {
+        warn_of_state_loss(cluster);
+    }
     for (uint32_t shard = 0; rc == DL_OK && shard < op_cluster_shards(object); shard++) {
         DL_AUTO_FREE char *response = NULL;
         rc = op_cluster_command(cluster, shard, (struct dl_command){.verb = "stop"}, &response, &err);

@@ -311,17 +311,21 @@ static enum dl_rc require_state(const cJSON *job, struct dl_err *err)
     return op_phase_require_home(job, err);
 }
 
+enum dl_rc op_download_scratch(char out[PATH_MAX], struct dl_err *err)
+{
+    const char *temporary = getenv("TMPDIR");
+    return dl_folder_temporary(temporary != NULL && temporary[0] == '/' ? temporary : "/tmp", out, err);
+}
+
 enum dl_rc op_download_metadata(struct op_cluster *cluster, const char *checkpoint, struct sy_fetch_metadata *metadata,
                                 struct dl_err *err)
 {
     DL_AUTO_JSON cJSON *job = NULL;
     char secret[DL_SECRET_BYTES_MAX], folder[PATH_MAX];
-    const char *temporary = getenv("TMPDIR");
     enum dl_rc rc = op_cluster_job(cluster, &job, err);
     rc = rc == DL_OK ? require_state(job, err) : rc;
     rc = rc == DL_OK ? op_cluster_secret(cluster, secret, err) : rc;
-    rc = rc == DL_OK ? dl_folder_temporary(temporary != NULL && temporary[0] == '/' ? temporary : "/tmp", folder, err)
-                     : rc;
+    rc = rc == DL_OK ? op_download_scratch(folder, err) : rc;
     if (rc != DL_OK) {
         return err->rc = rc == DL_ENOTFOUND ? DL_EINVAL : rc;
     }

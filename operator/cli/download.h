@@ -21,8 +21,11 @@ struct op_download_options {
 DL_MUST_CHECK enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_options *options,
                                      struct dl_err *err);
 
-/* Reads checkpoints or the history from the first shard, in the same way. `checkpoint` may be NULL. DL_ENOTFOUND comes
- * only from the shard: it has no such checkpoint, or no state. */
+/* Creates a private folder, which the caller removes. */
+DL_MUST_CHECK enum dl_rc op_download_scratch(char out[PATH_MAX], struct dl_err *err);
+
+/* Reads checkpoints, logs or the history from the first shard, in the same way. `checkpoint` may be NULL.
+ * DL_ENOTFOUND comes only from the shard: it has no such checkpoint, or no state. */
 DL_MUST_CHECK enum dl_rc op_download_metadata(struct op_cluster *cluster, const char *checkpoint,
                                               struct sy_fetch_metadata *metadata, struct dl_err *err);
 

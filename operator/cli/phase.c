@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "operator/cli/cluster.h"
+#include "operator/render/objects.h"
 
 static const char *name_of(const cJSON *job)
 {
@@ -34,6 +35,17 @@ bool op_phase_is_current(const cJSON *job)
 static bool is_site(const cJSON *job)
 {
     return dl_json_text(dl_json_member(job, "spec"), "invitation", "")[0] != 0;
+}
+
+bool op_phase_has_scripts(const cJSON *job)
+{
+    const cJSON *pool;
+    bool has = false;
+    cJSON_ArrayForEach(pool, dl_json_member(dl_json_member(dl_json_member(job, "spec"), "learners"), "pools"))
+    {
+        has = has || op_template_has_command(dl_json_member(pool, "template"));
+    }
+    return has && !is_site(job);
 }
 
 enum dl_rc op_phase_require_home(const cJSON *job, struct dl_err *err)

@@ -10,6 +10,8 @@ const char *op_phase_of(const cJSON *job);
 bool op_phase_is(const cJSON *job, const char *phase);
 /* The job is over or suspended, so only its volumes are left to read. */
 bool op_phase_is_at_rest(const cJSON *job);
+/* Whether its own syncers serve learners that run a command of the user's. */
+bool op_phase_has_scripts(const cJSON *job);
 /* Whether the status describes the current spec. */
 bool op_phase_is_current(const cJSON *job);
 

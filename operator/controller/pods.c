@@ -100,6 +100,13 @@ static void order_finish(const struct turn *t)
     op_progress_order(t->c, t->job, order, t->now_ns);
 }
 
+static void order_keeping(const struct turn *t, uint32_t learner)
+{
+    char order[48];
+    snprintf(order, sizeof order, "keep-state?learner=%u", learner);
+    op_progress_order(t->c, t->job, order, t->now_ns);
+}
+
 static void tell_excluded(const struct turn *t)
 {
     for (uint32_t i = 0; i < t->wanted.pool_count; i++) {
@@ -165,10 +172,8 @@ void op_pods_carry_out(struct turn *t)
         give_tokens(t);
     }
     op_ends_tell(t);
-    if (t->plan.rollout.loses_state) {
-        op_job_event(t->c, t->job, true, "OptimizerStateLost", "Replace",
-                     "the only learner is replaced, and there is no room to start its successor beside it: the weights "
-                     "are kept, but the optimizer state only if DILOCO_STATE_DIR is on a volume");
+    if (t->plan.state_loss != NULL) {
+        op_progress_tell_state_loss(t->c, t->job, t->plan.state_loss);
     }
     tell_excluded(t);
     tell_fallbacks(t);
@@ -185,6 +190,7 @@ void op_pods_carry_out(struct turn *t)
         case OP_FORGET: remove_pods(t, change); break;
         case OP_STOP_JOB: op_progress_order(t->c, t->job, "stop", t->now_ns); break;
         case OP_UPLOAD: op_progress_order(t->c, t->job, "upload", t->now_ns); break;
+        case OP_KEEP_STATE: order_keeping(t, change->id); break;
         case OP_FINISH_JOB: order_finish(t); break;
         }
     }

@@ -2,6 +2,7 @@
 #include "operator/controller/progress.h"
 
 #include <curl/curl.h>
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,6 +22,7 @@
 #define POLL_BYTES_MAX (8u << 20)
 #define ORDER_NS (2 * OP_SECOND)
 #define ORDER_TIMEOUT_MS 3000L
+#define FIRST_POLLS 2 /* So many may fail before a stop goes ahead without word of the optimizer state. */
 #define URL_MAX 160
 
 /* --- asking --- */
@@ -101,7 +103,7 @@ void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_n
     const struct op_bucket *bucket = op_cache_bucket(c, job->uid);
     uint32_t ended = count_ended(job);
     if (job->progress->poll != NULL || bucket == NULL || now_ns < job->progress->poll_due_ns ||
-        (ended == job->wanted.shards && !is_uploading(job))) {
+        (ended == job->wanted.shards && !is_uploading(job) && !job->progress->keeping.known)) {
         return;
     }
     for (uint32_t i = 0; i < bucket->count; i++) {
@@ -128,7 +130,13 @@ void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_n
     }
 }
 
-static void take_shard(struct op_job *job, uint32_t shard, const struct dl_job_status *view)
+void op_progress_tell_state_loss(struct op_controller *c, struct op_job *job, const char *cause)
+{
+    op_job_event(c, job, true, "OptimizerStateLost", "Stop",
+                 "the job keeps its weights, but not the optimizer state, because %s", cause);
+}
+
+static void take_shard(struct op_controller *c, struct op_job *job, uint32_t shard, const struct dl_job_status *view)
 {
     struct op_shard *own = &job->progress->shards[shard];
     if (view->result != DL_STATUS_RESULT_NONE) {
@@ -138,6 +146,12 @@ static void take_shard(struct op_job *job, uint32_t shard, const struct dl_job_s
     bool is_older = job->has_bucket && view->final_upload == DL_FINAL_UPLOAD_NONE;
     own->upload = is_older ? DL_FINAL_UPLOAD_FAILED : job->has_bucket ? view->final_upload : DL_FINAL_UPLOAD_NONE;
     own->is_finishing = view->phase >= DL_STATUS_FINISHING;
+    if (shard == 0) {
+        if (view->keeping.phase == DL_KEEPING_FAILED && job->progress->keeping.phase != DL_KEEPING_FAILED) {
+            op_progress_tell_state_loss(c, job, DL_STATE_NOT_STORED);
+        }
+        job->progress->keeping = view->keeping;
+    }
 }
 
 /* A quorum in percent, and goodput, are of the learners wanted now; a syncer reads the job only when it starts. */
@@ -161,7 +175,9 @@ static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns
     struct dl_err err;
     uint32_t heard = op_poll_count_heard(job->progress->poll);
     job->progress->poll_failures = heard > 0 ? 0 : job->progress->poll_failures + 1;
-    if (heard > 0 && job->progress->is_late) {
+    bool is_current = job->progress->keeping.known && heard == job->progress->poll_shards; /* These do not restart. */
+    double loss = job->progress->view.loss;
+    if (heard > 0 && job->progress->is_late && !is_current) {
         job->progress->heard_ns = now_ns; /* Once a shard has ended, the view from before stays. */
     } else if (heard > 0 && op_poll_combine(job->progress->poll, &job->progress->view, &err) == DL_OK) {
         job->progress->heard_ns = now_ns;
@@ -169,6 +185,9 @@ static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns
         free(job->progress->view.fragments); /* The operator does not read the fragments. */
         job->progress->view.fragments = NULL;
         job->progress->view.fragment_count = 0;
+        if (count_ended(job) > 0 && isnan(job->progress->view.loss)) { /* The learners have left. */
+            job->progress->view.loss = loss;
+        }
     }
     if (heard > 0 && !job->progress->is_late) {
         tell_scale(c, job, now_ns);
@@ -200,7 +219,7 @@ static void after_poll(struct op_controller *c, struct op_job *job, const struct
     if (result->rc == DL_OK) {
         if (op_poll_take(poll, action->shard, result->body, result->size, op_loop_now_ns(c->loop), &err) == DL_OK) {
             read_relay(job, result);
-            take_shard(job, action->shard, op_poll_view(poll, action->shard, OP_POLL_ANY_TIME));
+            take_shard(c, job, action->shard, op_poll_view(poll, action->shard, OP_POLL_ANY_TIME));
         } else {
             dl_warn("status not understood job=%s shard=%u error=\"%s\"", job->key, action->shard, err.text);
         }
@@ -266,6 +285,16 @@ static void take_totals(struct op_job *job, const struct op_pod *pod, int64_t no
     cJSON_Delete(totals);
 }
 
+static bool awaits_first_answer(const struct op_job *job, const struct op_bucket *bucket)
+{
+    bool has_syncer = false;
+    for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
+        has_syncer = has_syncer || is_reachable(bucket->pods[i], job);
+    }
+    return has_syncer && !job->is_built_in && job->guest == NULL && count_ended(job) < job->wanted.shards &&
+           job->progress->heard_ns == 0 && job->progress->poll_failures < FIRST_POLLS;
+}
+
 void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_t now_ns, struct op_progress *out)
 {
     for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
@@ -277,7 +306,8 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_
             take_totals(job, pod, now_ns);
         }
     }
-    *out = (struct op_progress){.result = -1};
+    *out = (struct op_progress){
+        .result = -1, .keeping = job->progress->keeping, .is_keeping_unknown = awaits_first_answer(job, bucket)};
     bool has_state = job->progress->has_started_syncers && job->has_bucket;
     out->upload = has_state ? read_upload(job, bucket) : DL_FINAL_UPLOAD_NONE;
     int worst = DL_STOP_SUCCEEDED;
@@ -286,6 +316,7 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_
         const struct op_shard *shard = &job->progress->shards[i];
         out->finishing = out->finishing || shard->is_finishing || shard->result == DL_STOP_SUCCEEDED;
         out->succeeded = out->succeeded || shard->result == DL_STOP_SUCCEEDED;
+        out->stopped = out->stopped || shard->result == DL_STOP_REQUESTED;
         all = all && shard->result != DL_STATUS_RESULT_NONE;
         worst = DL_MAX(worst, shard->result);
     }
@@ -329,6 +360,7 @@ void op_progress_reset(struct op_job *job)
     }
     op_progress_drop_view(job);
     job->progress->heard_ns = 0;
+    job->progress->keeping = (struct dl_keeping){.known = false};
 }
 
 void op_progress_init(struct op_job *job, const cJSON *status)

@@ -38,11 +38,12 @@ struct op_job_progress {
     uint32_t poll_failures; /* Polls in a row that no shard answered. */
     char poll_error[200];   /* Why the last of them failed. */
     struct dl_job_status view;
-    uint32_t fragments;       /* Their number, since `view` drops them. */
-    int64_t order_due_ns;     /* When the syncers are next told to end the job. */
-    bool has_trained;         /* A round has been merged, so the volumes hold something worth keeping. */
-    bool has_volumes;         /* A syncer was scheduled, so its storage class can provide volumes. */
-    bool has_started_syncers; /* So rounds may have been merged without the operator seeing them. */
+    struct dl_keeping keeping; /* Shard 0's. */
+    uint32_t fragments;        /* Their number, since `view` drops them. */
+    int64_t order_due_ns;      /* When the syncers are next told to end the job. */
+    bool has_trained;          /* A round has been merged, so the volumes hold something worth keeping. */
+    bool has_volumes;          /* A syncer was scheduled, so its storage class can provide volumes. */
+    bool has_started_syncers;  /* So rounds may have been merged without the operator seeing them. */
 };
 
 struct op_pod_page {
@@ -76,6 +77,7 @@ void op_progress_init(struct op_job *job, const cJSON *status);
 void op_progress_restore(struct op_job *job, const cJSON *saved);
 /* Tells all syncers to end the job: "stop" or "finish". */
 void op_progress_order(struct op_controller *c, struct op_job *job, const char *name, int64_t now_ns);
+void op_progress_tell_state_loss(struct op_controller *c, struct op_job *job, const char *cause);
 void op_progress_release(struct op_controller *c);
 
 #endif

@@ -202,6 +202,7 @@ void op_children_apply(struct op_supervisor *s)
         case OP_KILL: kill_child(s, child); break;
         case OP_STOP_JOB: command_syncers(s, "stop", change->reason); break;
         case OP_FINISH_JOB: ask_to_finish(s, change->reason); break;
+        case OP_KEEP_STATE: break; /* Local learners write to the run folder. */
         case OP_UPLOAD: ask_for_upload(s); break;
         case OP_FORGET:
             if (child != NULL) {

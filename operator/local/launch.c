@@ -2,6 +2,7 @@
  * (common/env.h). diloco-worker and programs of the user's own are told the same. */
 #include "operator/local/launch.h"
 
+#include <errno.h>
 #include <netinet/in.h>
 #include <stdio.h>
 #include <string.h>
@@ -9,9 +10,11 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/artifacts.h"
 #include "common/clock.h"
 #include "common/env.h"
 #include "common/mem.h"
+#include "common/os/file.h"
 #include "operator/local/demand.h"
 #include "operator/local/endpoints.h"
 #include "operator/local/ranks.h"
@@ -199,6 +202,7 @@ static void advise_trainer(const struct op_supervisor *s, const struct op_child 
     if (op_launch_devices(s, child, devices)) {
         op_environment_set(environment, op_devices_variable(), "%s", devices);
     }
+    set_file(environment, DL_ENV_RESULTS, s, DL_ARTIFACTS_RESULTS);
     char library[OP_PATH_MAX];
     const char *worker = s->options->programs->worker, *slash = strrchr(worker, '/');
     snprintf(library, sizeof library, "%.*s/../lib/libdiloco.so", (int)(slash != NULL ? slash - worker : 0), worker);
@@ -297,6 +301,24 @@ enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_
     return rc;
 }
 
+/* Scripts write to RUN/results. The link lets exports and the bucket treat it like the results that a syncer stores. */
+static enum dl_rc prepare_results(const struct op_supervisor *s, struct dl_err *err)
+{
+    char path[OP_PATH_MAX], artifacts[OP_PATH_MAX], link[OP_PATH_MAX];
+    op_rundir_path(&s->dir, DL_ARTIFACTS_RESULTS, path);
+    op_rundir_path(&s->dir, "state/shard-0/" DL_ARTIFACTS_FOLDER, artifacts);
+    op_rundir_path(&s->dir, "state/shard-0/" DL_ARTIFACTS_FOLDER "/" DL_ARTIFACTS_RESULTS, link);
+    if (dl_make_folders(path, 0777) != 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "create %s", path);
+    }
+    unlink(link); /* The run folder may have moved. */
+    if (s->options->join == NULL && (dl_make_folders(artifacts, 0750) != 0 || symlink(path, link) != 0)) {
+        fprintf(stderr, "warning: exports and the bucket will lack %s, because the link %s cannot be created: %s\n",
+                path, link, strerror(errno));
+    }
+    return DL_OK;
+}
+
 enum dl_rc op_launch_prepare_trainer(struct op_supervisor *s, struct dl_err *err)
 {
     char run[OP_PATH_MAX + 16];
@@ -307,5 +329,6 @@ enum dl_rc op_launch_prepare_trainer(struct op_supervisor *s, struct dl_err *err
     }
     snprintf(run, sizeof run, DL_ENV_RUN "=%s", s->dir.path);
     enum dl_rc rc = op_trainer_save(s->options->trainer, &s->dir, err);
+    rc = rc == DL_OK ? prepare_results(s, err) : rc;
     return rc == DL_OK ? op_strays_guard((const char *const[]){run, NULL}, &s->launch->guard_fd, err) : rc;
 }

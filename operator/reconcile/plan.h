@@ -227,6 +227,9 @@ struct op_progress {
     int result;                  /* enum dl_stop_result once the job has ended, else -1. */
     bool succeeded;              /* Some shard has ended with success: so will the others, once they are told. */
     enum dl_final_upload upload; /* The shards' states combined. */
+    struct dl_keeping keeping;
+    bool is_keeping_unknown; /* The syncers may keep artifacts, and their first answer is still to come. */
+    bool stopped;            /* Some shard has ended on request. */
 };
 
 enum op_reason {
@@ -281,6 +284,7 @@ enum op_change_type {
     OP_STOP_JOB,   /* Ask the syncers to end the job (they tell the learners). Names no instance. */
     OP_FINISH_JOB, /* One shard has succeeded: tell the other syncers to finish as well. */
     OP_UPLOAD,     /* Ask the syncers for a last checkpoint in the bucket. */
+    OP_KEEP_STATE, /* Have the syncers ask this learner to store its optimizer state and leave. */
 };
 
 struct op_change {
@@ -319,7 +323,6 @@ struct op_plan_rollout {
     uint32_t outdated;
     enum op_rollout_wait wait;
     uint32_t awaited_id; /* The learner that it waits for; UINT32_MAX: none in particular. */
-    bool loses_state;    /* This plan stops the last learner that could pass on the optimizer state. */
 };
 
 struct op_plan {
@@ -328,8 +331,10 @@ struct op_plan {
     char message[OP_PLAN_TEXT_MAX];
     char unfinished[OP_PLAN_TEXT_MAX / 2]; /* Names a script whose work after training was cut short, or is empty. */
     bool is_evaluator_given_up;
-    bool is_uploading; /* The syncers stay for their last upload. */
-    bool is_resizing;  /* A learner is between two incarnations, and pending spare pods would take its nodes. */
+    const char *state_loss; /* Why this plan loses the optimizer state; NULL: it does not. */
+    bool is_keeping;        /* A learner stays to store it. */
+    bool is_uploading;      /* The syncers stay for their last upload. */
+    bool is_resizing;       /* A learner is between two incarnations, and pending spare pods would take its nodes. */
     uint32_t desired, running, connected, starting, terminating, waiting, given_up; /* Numbers of learners. */
     uint32_t crash_looping; /* Learners that are down after repeated crashes and will be tried again. */
     uint32_t given_up_id;   /* One of those given up, and why. */

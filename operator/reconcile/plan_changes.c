@@ -5,7 +5,7 @@
 #include "operator/reconcile/plan_slot.h"
 
 /* The other reasons cannot wait, or make way for the syncer itself. */
-static bool is_held(const struct op_wanted *wanted, const struct op_slot *slot, enum op_reason reason)
+bool op_wanted_holds(const struct op_wanted *wanted, const struct op_slot *slot, enum op_reason reason)
 {
     bool can_wait = reason == OP_REASON_SCALE_DOWN || reason == OP_REASON_RESIZE || reason == OP_REASON_SUSPENDED ||
                     reason == OP_REASON_TEMPLATE_CHANGED;
@@ -18,7 +18,7 @@ bool op_planner_add(struct op_planner *planner, enum op_change_type type, const 
     struct op_plan *plan = planner->plan;
     bool is_running = slot->kind == OP_LEARNER && slot->seen.current != NULL &&
                       slot->seen.current->state == OP_RUNNING && slot->seen.current->incarnation == incarnation;
-    if (is_running && (type == OP_STOP || type == OP_KILL) && is_held(planner->wanted, slot, reason)) {
+    if (is_running && (type == OP_STOP || type == OP_KILL) && op_wanted_holds(planner->wanted, slot, reason)) {
         return false;
     }
     if (plan->change_count == OP_PLAN_CHANGES_MAX) {

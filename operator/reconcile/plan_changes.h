@@ -15,4 +15,7 @@ bool op_planner_is_due(struct op_planner *planner, int64_t at_ns);
 /* Whether a node is on its way for this pending instance. If so, the planner is woken when it is overdue. */
 bool op_planner_awaits_node(struct op_planner *planner, const struct op_instance *instance);
 
+/* Whether this running learner has work or weights that forbid stopping it now. */
+bool op_wanted_holds(const struct op_wanted *wanted, const struct op_slot *slot, enum op_reason reason);
+
 #endif

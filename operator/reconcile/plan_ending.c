@@ -66,6 +66,19 @@ static void end_by_syncers(struct op_planner *planner)
     }
 }
 
+/* Syncers that keep artifacts do not exit, so their status has to tell what end_by_syncers sees in an exit. */
+static void end_by_status(struct op_planner *planner)
+{
+    if (planner->progress->succeeded) {
+        if (is_success_complete(planner)) {
+            op_planner_end(planner, OP_JOB_SUCCEEDED, OP_REASON_COMPLETED);
+        }
+    } else if (planner->progress->stopped) {
+        op_planner_end(planner, OP_JOB_STOPPED, OP_REASON_STOP_REQUESTED);
+        planner->ending.ask_syncers = true;
+    }
+}
+
 static void end_by_learners(struct op_planner *planner)
 {
     uint32_t existing = 0, given_up = 0;
@@ -128,6 +141,9 @@ void op_planner_decide_end(struct op_planner *planner)
         } else {
             op_planner_wake(planner, until_ns);
         }
+    }
+    if (!planner->ending.is_ending && planner->progress->keeping.known) {
+        end_by_status(planner);
     }
     if (!planner->ending.is_ending) {
         end_by_syncers(planner);

@@ -117,4 +117,10 @@ void op_planner_report(struct op_planner *planner, struct op_plan *plan)
         plan->reason = plan->connected < plan->desired ? OP_REASON_WAITING : OP_REASON_NONE;
         describe_learners(planner->wanted, plan);
     }
+    const struct dl_keeping *keeping = &planner->progress->keeping;
+    if (plan->is_keeping) {
+        snprintf(plan->message, sizeof plan->message, "learner %u is storing the optimizer state: %.0f%%",
+                 planner->keeping.id,
+                 keeping->bytes > 0 ? 100.0 * (double)keeping->stored / (double)keeping->bytes : 0);
+    }
 }

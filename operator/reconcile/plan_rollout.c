@@ -17,6 +17,7 @@
 #include "common/mem.h"
 #include "operator/reconcile/plan_backoff.h"
 #include "operator/reconcile/plan_changes.h"
+#include "operator/reconcile/plan_keeping.h"
 #include "operator/reconcile/plan_pools.h"
 #include "operator/reconcile/plan_slot.h"
 #include "operator/reconcile/plan_supply.h"
@@ -166,6 +167,12 @@ static struct op_slot *choose_outdated(struct op_planner *planner, uint32_t pool
     return victim;
 }
 
+static bool stop(struct op_planner *planner, struct op_slot *slot)
+{
+    return !op_keeping_holds(planner, slot, OP_REASON_TEMPLATE_CHANGED) &&
+           op_planner_withdraw(planner, slot, OP_REASON_TEMPLATE_CHANGED);
+}
+
 static void stop_wave(struct op_planner *planner, const struct survey *survey)
 {
     uint32_t pool = 0;
@@ -177,22 +184,20 @@ static void stop_wave(struct op_planner *planner, const struct survey *survey)
     uint32_t wave = DL_MAX(DL_MIN(DL_MIN(proven, spare), (proven + outdated) / WAVE_SHARE), 1u);
     for (uint32_t stopped = 1; stopped <= wave; stopped++) {
         struct op_slot *victim = choose_outdated(planner, pool);
-        if (victim == NULL || !op_planner_withdraw(planner, victim, OP_REASON_TEMPLATE_CHANGED)) {
+        if (victim == NULL || !stop(planner, victim)) {
             return;
         }
         op_backoff_reset(victim);
         planner->rollout.goals[pool] = proven + stopped;
-        planner->plan->rollout.loses_state = survey->connected == 1 && victim->seen.current->connected;
     }
 }
 
 static void stop_donor(struct op_planner *planner, const struct survey *survey, struct op_slot *donor)
 {
-    if (!op_planner_withdraw(planner, donor, OP_REASON_TEMPLATE_CHANGED)) {
+    if (!stop(planner, donor)) {
         return;
     }
     op_slot_retire(donor, OP_REASON_TEMPLATE_CHANGED);
-    planner->plan->rollout.loses_state = survey->connected == 1 && donor->seen.current->connected;
     for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
         if (survey->pools[pool].unplaced != NULL) {
             planner->rollout.goals[pool] = survey->pools[pool].proven + 1;

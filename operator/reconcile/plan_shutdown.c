@@ -4,6 +4,7 @@
 #include "common/mem.h"
 #include "operator/reconcile/plan_changes.h"
 #include "operator/reconcile/plan_ending.h"
+#include "operator/reconcile/plan_keeping.h"
 #include "operator/reconcile/plan_slot.h"
 
 #define SECOND INT64_C(1000000000)
@@ -19,7 +20,7 @@ static void ask(struct op_planner *planner, const struct op_slot *slot, bool kil
     }
     if (kill) {
         op_planner_add(planner, OP_KILL, slot, slot->seen.current->incarnation, reason);
-    } else if (slot->seen.current->state != OP_TERMINATING) {
+    } else if (slot->seen.current->state != OP_TERMINATING && !op_keeping_holds(planner, slot, reason)) {
         op_planner_add(planner, OP_STOP, slot, slot->seen.current->incarnation, reason);
     }
 }
@@ -85,6 +86,11 @@ static bool waits_for_upload(struct op_planner *planner, bool asks)
 
 static void stop_worker(struct op_planner *planner, const struct op_slot *slot, bool is_idle, int64_t due_ns)
 {
+    int64_t stored_ns = op_keeping_progress_ns(planner, slot);
+    if (stored_ns != 0) { /* The script's own time begins after that. */
+        due_ns += stored_ns - planner->ending.since_ns;
+        is_idle = false;
+    }
     bool is_late = planner->now_ns >= due_ns;
     if (is_late && !is_idle && slot->seen.current != NULL && slot->seen.current->state == OP_RUNNING) {
         op_planner_note_unfinished(planner, slot, true);
@@ -100,6 +106,14 @@ static bool is_evaluator_idle(const struct op_planner *planner)
     const struct op_slot *slot = &planner->evaluator;
     return planner->wanted->limits.linger_ns > 0 && slot->seen.current != NULL &&
            (!op_slot_is(slot, OP_SLOT_WANTED) || slot->seen.current->state != OP_RUNNING);
+}
+
+/* Whether the syncers have ended the job, and only stay for the scripts' artifacts. */
+static bool serves_scripts(const struct op_planner *planner)
+{
+    const struct op_progress *progress = planner->progress;
+    return !planner->ending.at_once &&
+           (progress->is_keeping_unknown || (progress->keeping.known && progress->result >= 0));
 }
 
 void op_planner_tear_down(struct op_planner *planner)
@@ -125,11 +139,12 @@ void op_planner_tear_down(struct op_planner *planner)
          * have come and taken the final parameters before anybody saw it connected. */
         const struct op_slot *slot = &planner->learners[i];
         bool has_time = planner->ending.outcome == OP_JOB_SUCCEEDED && planner->now_ns < ask_ns;
-        bool is_idle = op_slot_is(slot, OP_SLOT_FINISHED) || (slot->life.is_new && syncers == 0 && !has_time);
+        bool is_idle = op_slot_is(slot, OP_SLOT_FINISHED) ||
+                       (slot->life.is_new && (syncers == 0 || serves_scripts(planner)) && !has_time);
         stop_worker(planner, slot, is_idle, ask_learners_ns);
     }
     stop_worker(planner, &planner->evaluator, is_evaluator_idle(planner), DL_MAX(ask_ns, ask_learners_ns));
-    bool is_syncers_turn = (learners == 0 && !evaluator) || planner->now_ns >= ask_ns;
+    bool is_syncers_turn = (learners == 0 && !evaluator) || (planner->now_ns >= ask_ns && !serves_scripts(planner));
     bool has_result = planner->progress->result >= 0; /* Before that, the last rounds are still to be merged. */
     if (is_syncers_turn && !planner->ending.at_once && !kill && (has_result || planner->now_ns < ask_ns)) {
         is_syncers_turn = !waits_for_upload(planner, has_result);

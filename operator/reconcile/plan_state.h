@@ -152,6 +152,13 @@ struct op_upload {
     bool is_missed;   /* The bucket then lacked their last checkpoint. */
 };
 
+struct op_keeping { /* The learner that is being waited for, and the furthest that it has come. */
+    uint32_t id;
+    uint64_t incarnation, stored;
+    enum dl_keeping_phase phase;
+    int64_t progress_ns, seen_ns;
+};
+
 struct op_planner {
     /* The slots grow with what is wanted and seen. */
     uint32_t syncer_count, learner_count; /* plan_slot */
@@ -168,6 +175,7 @@ struct op_planner {
     char pool_names[DL_SPEC_POOLS_MAX][DL_SPEC_NAME_MAX]; /* plan_saved */
     struct op_quota quota;                                /* plan_quota */
     struct op_ending ending;                              /* plan_ending */
+    struct op_keeping keeping;                            /* plan_keeping */
     struct op_upload upload;                              /* plan_shutdown */
     /* All syncers were ready once: learners that run train on without them. */
     bool had_syncers; /* plan_report */

@@ -18,6 +18,9 @@ const char *op_warning_reason(const char *warning)
     if (strncmp(warning, DL_WARNING_UPLOAD, strlen(DL_WARNING_UPLOAD)) == 0) {
         return "BucketUnavailable";
     }
+    if (strncmp(warning, DL_WARNING_STORAGE, strlen(DL_WARNING_STORAGE)) == 0) {
+        return "NotStored";
+    }
     if (strncmp(warning, DL_WARNING_FAILOVER, strlen(DL_WARNING_FAILOVER)) == 0) {
         return "FailedOver";
     }

@@ -141,6 +141,7 @@ bool op_spec_has_gangs(const struct dl_spec *spec);
 
 /* Whether the job has its own model and all pools run the built-in trainer, and with it the built-in evaluator. */
 bool op_spec_is_built_in(const struct dl_spec *spec);
+bool op_template_has_command(const cJSON *template); /* Or arguments, in its container "learner". */
 
 /* A digest of all that syncers read at their start, so that a change restarts them. The number of learners is not part
  * of it, but their maximum is. 0: no memory. */

@@ -69,13 +69,16 @@ static enum dl_rc check_images(const cJSON *tree, const char *own, const char *w
     return DL_OK;
 }
 
+bool op_template_has_command(const cJSON *template)
+{
+    const cJSON *container = op_tree_named(dl_json_member(dl_json_member(template, "spec"), "containers"), "learner");
+    return dl_json_member(container, "command") != NULL || dl_json_member(container, "args") != NULL;
+}
+
 bool op_template_is_custom(const char *template_json)
 {
-    cJSON *tree = template_json != NULL ? cJSON_Parse(template_json) : NULL;
-    const cJSON *container = op_tree_named(dl_json_member(dl_json_member(tree, "spec"), "containers"), "learner");
-    bool is = dl_json_member(container, "command") != NULL || dl_json_member(container, "args") != NULL;
-    cJSON_Delete(tree);
-    return is;
+    DL_AUTO_JSON cJSON *tree = template_json != NULL ? cJSON_Parse(template_json) : NULL;
+    return op_template_has_command(tree);
 }
 
 bool op_spec_is_built_in(const struct dl_spec *spec)

@@ -39,6 +39,9 @@ void op_render_syncer_storage(const struct op_render *render, cJSON *spec, cJSON
     }
     op_render_variable(container, DL_ENV_EXPORT_LISTEN, OP_EXPORT_LISTEN, NULL);
     op_render_variable(container, DL_ENV_STATE_MARKER, JOB_FOLDER "/" OP_TRAINED_KEY, NULL);
+    if (!op_spec_is_built_in(render->spec)) {
+        op_render_variable(container, DL_ENV_ARTIFACTS, "1", NULL);
+    }
 }
 
 void op_render_output(const char *job, cJSON *spec, cJSON *container, bool is_read_only)

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/env.h"
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "operator/reconcile/admission.h"
@@ -137,6 +138,9 @@ void op_render_trainer(const struct op_render *render, cJSON *spec, cJSON *conta
     op_render_variable(container, "PYTHONUNBUFFERED", "1", NULL); /* `kubectl logs` shows output at once. */
     /* torch.compile calls getpass.getuser(), which raises an error for a user ID without a name. */
     op_render_variable(container, "USER", "diloco", NULL);
+    if (render->spec->invitation[0] == 0 && !op_spec_is_built_in(render->spec)) {
+        op_render_variable(container, DL_ENV_ARTIFACTS, "1", NULL);
+    }
     add_process_count(container);
     add_shared_memory(spec, container);
     add_home(render, spec, container);

@@ -7,6 +7,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/folder.h"
+#include "syncer/backup/mirror.h"
 #include "syncer/backup/restore.h"
 #include "syncer/backup/uploader.h"
 #include "syncer/export/serve.h"
@@ -140,6 +141,9 @@ enum dl_rc sy_backup_start(struct sy_backup *backup, struct dl_err *err)
     if (options->state_marker != NULL) {
         int fd = open(options->state_marker, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
         dl_cleanup_fd(&fd);
+    }
+    if (backup->restored != 0 && sy_mirror_restore(&backup->archive, err) != DL_OK) { /* Before scripts ask for them. */
+        dl_warn("results and logs will be restored later error=\"%s\"", err->text);
     }
     const struct sy_export_server_options serve = {.listen = options->export_listen,
                                                    .state_dir = options->state_dir,

@@ -7,6 +7,7 @@
 #include "common/lineage.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "syncer/backup/mirror.h"
 #include "syncer/export/export.h"
 #include "syncer/store/checkpoint.h"
 #include "syncer/store/store.h"
@@ -18,6 +19,7 @@
 #define RELEASE_NS (5 * DL_NS_PER_SECOND) /* Well within a pod's grace period. */
 #define SLOWEST_SHARD 3                   /* Another shard's upload may take this many times as long as ours. */
 #define REST_UPLOADS 3                    /* The rest after an upload, in multiples of its duration. */
+#define MIRROR_NS (60 * DL_NS_PER_SECOND)
 #define WEEK_SECONDS (7 * 86400.0)
 
 struct request {
@@ -40,6 +42,8 @@ struct sy_uploader {
     int64_t progress_ns;    /* When it came, or the last upload ended. */
     int64_t upload_ns;      /* How long that upload took. */
     int64_t lease_deadline_ns;
+    uint64_t mirror_digest;
+    int64_t mirror_due_ns;
     struct sy_uploader_status status;
     pthread_mutex_t lock;
     struct request wanted;               /* Guarded by `lock`. */
@@ -241,6 +245,24 @@ static enum dl_rc step(struct sy_uploader *uploader, struct dl_err *err)
     return rc == DL_OK ? prune(uploader, err) : rc;
 }
 
+/* After the last checkpoint, scripts may still write results, and the process may end at any moment. */
+static enum dl_rc mirror(struct sy_uploader *uploader, struct dl_err *err)
+{
+    const struct sy_archive *archive = uploader->archive;
+    int64_t begun_ns = dl_now_ns();
+    uint64_t before = uploader->mirror_digest;
+    bool is_due = begun_ns >= uploader->mirror_due_ns || uploader->status.final == DL_FINAL_UPLOAD_DONE;
+    if (archive->shard != 0 || !archive->writer.is_held || !is_due ||
+        uploader->status.final == DL_FINAL_UPLOAD_RUNNING) {
+        return DL_OK;
+    }
+    enum dl_rc rc = sy_mirror_update(archive, &uploader->mirror_digest, err);
+    if (uploader->mirror_digest != before) {
+        uploader->mirror_due_ns = dl_now_ns() + DL_MAX(MIRROR_NS, REST_UPLOADS * (dl_now_ns() - begun_ns));
+    }
+    return rc;
+}
+
 static void *run(void *argument)
 {
     struct sy_uploader *uploader = argument;
@@ -248,6 +270,7 @@ static void *run(void *argument)
     while (!uploader->is_stopping) {
         struct dl_err err = {.text = ""};
         enum dl_rc rc = step(uploader, &err);
+        rc = rc == DL_OK ? mirror(uploader, &err) : rc;
         bool has_failed = rc < 0 && !uploader->is_stopping;
         if (has_failed) {
             uploader->status.failures++;

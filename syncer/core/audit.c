@@ -244,10 +244,9 @@ void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job
     if (audit->lost[0] != 0) {
         /* Learners name what they have registered, and besides that only a copy of the weights that they have found. */
         const char *advice = strstr(audit->lost, "a copy of the weights") != NULL
-                                 ? "Pass such objects as Learner(state=...); if no other learner was running, set "
-                                   "DILOCO_STATE_DIR or run more learners"
-                                 : "A rollback or a restore always resets these. To keep them through other restarts, "
-                                   "set DILOCO_STATE_DIR or run more learners";
+                                 ? "Pass such objects as Learner(state=...)"
+                                 : "A rollback, a restore or a crash of all learners resets these. Learners that are "
+                                   "started by hand need DILOCO_STATE_DIR";
         WARN(out, DL_AUDIT_STATE, "learner %u joined the running job without: %s. %s", audit->lost_learner, audit->lost,
              advice);
     }

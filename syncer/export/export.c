@@ -15,6 +15,7 @@
 #include "common/tape_db.h"
 #include "common/tensor/layout.h"
 #include "common/tensor/safetensors.h"
+#include "syncer/export/artifacts.h"
 #include "syncer/export/described.h"
 #include "syncer/export/files.h"
 #include "syncer/export/tensors.h"
@@ -512,6 +513,9 @@ enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_
         rc = sy_export_retire_saved_weights(out->folder, err);
     }
     rc = rc == DL_OK ? dl_export_label_write(out->folder, &label, err) : rc;
+    rc = rc == DL_OK ? sy_export_artifacts(options->artifacts != NULL ? options->artifacts : options->dirs[0],
+                                           out->folder, label.run, err)
+                     : rc;
     close_all(job);
     free(job);
     return rc;

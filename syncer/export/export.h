@@ -35,6 +35,7 @@ struct sy_export_options {
     const char *out;              /* Folder that gets the weights and config.json; created when it is missing. */
     enum dl_export_policy policy; /* What happens if `out` holds another run's export. */
     uint64_t file_bytes_max;      /* A larger model is written as several files; 0: DL_SAFETENSORS_FILE_BYTES_MAX. */
+    const char *artifacts;        /* The folder that has the folder of artifacts; NULL: the first state folder. */
     /* Optional: puts each file into its state folder just before it is read. */
     enum dl_rc (*provide)(void *context, const struct sy_export_file *file, struct dl_err *err);
     void *context;

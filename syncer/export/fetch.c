@@ -14,6 +14,8 @@
 #include "common/os/folder.h"
 #include "common/os/stop_signals.h"
 #include "common/text/time_text.h"
+#include "syncer/artifacts/pack.h"
+#include "syncer/export/artifacts.h"
 #include "syncer/export/files.h"
 #include "syncer/export/transfer.h"
 
@@ -194,6 +196,19 @@ static enum dl_rc download(struct fetch *fetch, uint32_t shard, const char *name
     return DL_OK;
 }
 
+/* Extracts a pack into `parent`'s folder of artifacts. It is never resumed, since logs change all the time. */
+static enum dl_rc download_artifacts(struct fetch *fetch, const char *pack, const char *parent, struct dl_err *err)
+{
+    char path[PATH_MAX], folder[PATH_MAX];
+    unlink(dl_path_join(fetch->dirs[0], pack, path));
+    enum dl_rc rc = download(fetch, 0, pack, UINT64_MAX, path, err);
+    bool is_older_server = rc == DL_EIO && strstr(err->text, strerror(ENOENT)) != NULL;
+    rc = rc == DL_OK || is_older_server ? sy_pack_extract(path, dl_path_join(parent, DL_ARTIFACTS_FOLDER, folder), err)
+                                        : rc;
+    unlink(path);
+    return rc;
+}
+
 /* Removes the fragments' files from all shards' folders, except the one that is being read. */
 static void remove_fragments(const struct fetch *fetch)
 {
@@ -265,11 +280,13 @@ static enum dl_rc prepare_folder(struct fetch *fetch, uint32_t shard, struct dl_
 
 /* Opens all snapshots before any download, so that they are close in time. Only shard 0 knows checkpoints by name; the
  * others get the id that it returns. */
-static enum dl_rc open_snapshots(struct fetch *fetch, struct dl_err *err)
+static enum dl_rc open_snapshots(struct fetch *fetch, bool has_weights, struct dl_err *err)
 {
     const char *wanted = fetch->options->checkpoint != NULL ? fetch->options->checkpoint : "";
     for (; fetch->opened < fetch->options->shards; fetch->opened++) {
-        enum dl_rc rc = ask(fetch, fetch->opened, wanted, &(struct sy_transfer_request){.verb = SY_TRANSFER_OPEN}, err);
+        struct sy_transfer_request request = {.verb = SY_TRANSFER_OPEN,
+                                              .offset = has_weights ? 0 : SY_TRANSFER_NO_WEIGHTS};
+        enum dl_rc rc = ask(fetch, fetch->opened, wanted, &request, err);
         if (rc != DL_OK) {
             return rc;
         }
@@ -285,6 +302,7 @@ static enum dl_rc export_snapshots(struct fetch *fetch, struct sy_exported *out,
                                        .checkpoint = fetch->checkpoint[0] != 0 ? fetch->checkpoint : NULL,
                                        .out = fetch->options->out,
                                        .policy = fetch->options->policy,
+                                       .artifacts = fetch->scratch,
                                        .provide = download_fragment,
                                        .context = fetch};
     enum dl_rc rc = DL_OK;
@@ -295,6 +313,7 @@ static enum dl_rc export_snapshots(struct fetch *fetch, struct sy_exported *out,
         rc = prepare_folder(fetch, s, err);
         rc = rc == DL_OK ? download(fetch, s, TAPE_FILE, METADATA_BYTES_MAX, path, err) : rc;
     }
+    rc = rc == DL_OK ? download_artifacts(fetch, SY_PACK_ALL, fetch->scratch, err) : rc;
     return rc == DL_OK ? sy_export_weights(&export, out, err) : rc;
 }
 
@@ -340,7 +359,7 @@ enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_ex
     if (fetch == NULL || getrandom(&fetch->session, sizeof fetch->session, 0) < 0) {
         return dl_err_errno(err, DL_ENOMEM, errno, "starting the export");
     }
-    enum dl_rc rc = open_snapshots(fetch, err);
+    enum dl_rc rc = open_snapshots(fetch, true, err);
     if (rc == DL_OK && dl_make_folders(options->out, 0755) != 0) {
         rc = dl_err_errno(err, dl_file_rc(errno), errno, "creating %s", options->out);
     }
@@ -357,6 +376,9 @@ static enum dl_rc read_metadata(struct fetch *fetch, struct sy_fetch_metadata *m
     snprintf(metadata->checkpoint, sizeof metadata->checkpoint, "%.*s", SY_EXPORT_TEXT_MAX - 1, fetch->checkpoint);
     memcpy(fetch->dirs[0], fetch->scratch, sizeof fetch->scratch);
     enum dl_rc rc = dl_folder_reset(fetch->scratch, err);
+    if (rc == DL_OK && metadata->logs != NULL) {
+        return download_artifacts(fetch, SY_PACK_LOGS, metadata->logs, err);
+    }
     if (rc == DL_OK && metadata->wants_list) {
         rc = download(fetch, 0, TAPE_FILE, METADATA_BYTES_MAX, path, err);
         rc = rc == DL_OK ? sy_export_list(&folder, &metadata->list, &metadata->count, err) : rc;
@@ -377,7 +399,7 @@ enum dl_rc sy_fetch_metadata(const struct sy_fetch_options *options, struct sy_f
     if (fetch == NULL || getrandom(&fetch->session, sizeof fetch->session, 0) < 0) {
         return dl_err_errno(err, DL_ENOMEM, errno, "starting the download");
     }
-    enum dl_rc rc = open_snapshots(fetch, err);
+    enum dl_rc rc = open_snapshots(fetch, metadata->logs == NULL, err);
     rc = rc == DL_OK ? read_metadata(fetch, metadata, err) : rc;
     fetch_end(fetch, rc);
     return rc;
@@ -441,6 +463,7 @@ static enum dl_rc download_export(struct fetch *fetch, const struct dl_buf *file
         fprintf(stderr, "downloading %s\n", name);
         rc = download(fetch, 0, name, UINT64_MAX, from, err);
     }
+    rc = rc == DL_OK ? download_artifacts(fetch, SY_PACK_ALL, fetch->scratch, err) : rc;
     rc = rc == DL_OK ? ask_listing(fetch, stamp, err) : rc;
     if (rc == DL_OK && strcmp(stamp, fetch->stamp) != 0) {
         return dl_err_set(err, DL_EGONE, "the export was replaced during the download");
@@ -482,6 +505,7 @@ enum dl_rc sy_fetch_export(const struct sy_fetch_options *options, const char *j
     }
     rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, DL_EXPORT_EXCLUSIVE, path, err) : rc;
     rc = rc == DL_OK ? download_export(fetch, &files, err) : rc;
+    rc = rc == DL_OK ? sy_export_artifacts(fetch->scratch, options->out, label.run, err) : rc;
     fetch_end(fetch, rc);
     dl_buf_release(&files);
     return rc;

@@ -40,6 +40,7 @@ DL_MUST_CHECK enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options
 
 struct sy_fetch_metadata {
     bool wants_list, wants_history;
+    const char *logs; /* If set, only the stored logs are read, into a folder of artifacts below this one. */
     char checkpoint[SY_EXPORT_TEXT_MAX]; /* The id of `options->checkpoint`. */
     struct sy_export_checkpoint *list;   /* The caller frees it with sy_export_free. */
     uint32_t count;

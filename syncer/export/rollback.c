@@ -2,6 +2,8 @@
 #include "syncer/export/rollback.h"
 
 #include "common/mem.h"
+#include "common/os/folder.h"
+#include "syncer/artifacts/files.h"
 #include "syncer/store/store.h"
 
 enum dl_rc sy_rollback(const struct sy_export_options *options, bool is_check, char id[SY_EXPORT_TEXT_MAX],
@@ -28,7 +30,12 @@ enum dl_rc sy_rollback(const struct sy_export_options *options, bool is_check, c
         rc = sy_store_open(&open, &stores[s], err);
     }
     for (uint32_t s = 0; rc == DL_OK && !is_check && s < options->dir_count; s++) {
+        char artifacts[PATH_MAX], path[PATH_MAX]; /* The learners' optimizer state belongs to the later weights. */
+        dl_path_join(options->dirs[s], DL_ARTIFACTS_FOLDER, artifacts);
         rc = sy_store_roll_back(stores[s], number, layout, shards, err);
+        if (rc == DL_OK) {
+            dl_folder_remove(dl_path_join(artifacts, sy_area_names[SY_AREA_TRAINING], path));
+        }
     }
     for (uint32_t s = 0; s < options->dir_count; s++) {
         sy_store_close(stores[s]);

@@ -17,6 +17,7 @@
 #include "common/net/serve.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
+#include "syncer/artifacts/pack.h"
 #include "syncer/export/export.h"
 #include "syncer/export/snapshot.h"
 #include "syncer/export/transfer.h"
@@ -77,12 +78,16 @@ static enum dl_rc open_session(const struct sy_export_server_options *options,
     struct sy_snapshot_options snapshot = {.state_dir = options->state_dir, .out = slot->folder};
     enum dl_rc rc =
         request->name[0] != 0 ? sy_export_find(&lookup, true, &snapshot.checkpoint, slot->checkpoint, err) : DL_OK;
-    rc = rc == DL_OK ? sy_snapshot_make(&snapshot, err) : rc;
+    char from[PATH_MAX], to[PATH_MAX];
+    dl_path_join(options->state_dir, DL_ARTIFACTS_FOLDER, from);
+    dl_path_join(slot->folder, DL_ARTIFACTS_FOLDER, to);
+    rc = rc == DL_OK && request->offset != SY_TRANSFER_NO_WEIGHTS ? sy_snapshot_make(&snapshot, err) : rc;
+    rc = rc == DL_OK ? sy_artifacts_copy(from, to, SY_COPY_LINK_MISSING, err) : rc;
     if (rc != DL_OK) {
         close_session(slot);
         return rc;
     }
-    char from[PATH_MAX], to[PATH_MAX]; /* A young run has no history, and an export needs none. */
+    /* A young run has no history, and an export needs none. */
     (void)!link(dl_path_join(options->state_dir, SY_TRANSFER_HISTORY, from),
                 dl_path_join(slot->folder, SY_TRANSFER_HISTORY, to));
     slot->is_open = true;
@@ -95,6 +100,11 @@ static enum dl_rc read_chunk(const char *folder, const struct sy_transfer_reques
                              struct dl_err *err)
 {
     char path[PATH_MAX];
+    if (sy_pack_areas(request->name) != 0) {
+        *size = request->size;
+        return sy_pack_read(dl_path_join(folder, DL_ARTIFACTS_FOLDER, path), sy_pack_areas(request->name),
+                            request->offset, payload, size, err);
+    }
     DL_AUTO_FD int fd = open(dl_path_join(folder, request->name, path), O_RDONLY | O_CLOEXEC);
     ssize_t got = fd >= 0 ? pread(fd, payload, request->size, (off_t)request->offset) : -1;
     if (got < 0) {

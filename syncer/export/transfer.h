@@ -15,6 +15,7 @@
 #include "common/buf.h"
 
 #define SY_TRANSFER_HISTORY "history.json" /* The dashboard's data, which a snapshot may include. */
+#define SY_TRANSFER_NO_WEIGHTS 1 /* As the offset of OPEN: the snapshot has only artifacts (syncer/artifacts/pack.h). */
 #define SY_TRANSFER_PAGE "export"
 #define SY_TRANSFER_STAMP "# "
 #define SY_TRANSFER_QUERY_MAX 240

@@ -67,7 +67,10 @@ bool sy_server_is_over(struct sy_server *server)
         if (is_due && uploads) {
             sy_final_upload_request(server);
         }
-        return is_due && (!uploads || sy_final_upload_state(server) != DL_FINAL_UPLOAD_RUNNING);
+        /* Scripts still store their optimizer state and results. The operator limits their time. */
+        bool stays = server->artifacts != NULL && uploads && !server->lifetime->leaving &&
+                     server->ending->end.result != DL_STOP_TIMEOUT;
+        return is_due && !stays && (!uploads || sy_final_upload_state(server) != DL_FINAL_UPLOAD_RUNNING);
     }
     if (server->lifetime->leaving && server->ending->saved_ns == 0 && server->files->writes_pending == 0 &&
         sy_core_is_drained(server->core)) {

@@ -12,6 +12,7 @@
 #include "common/net/serve.h"
 #include "common/text/quantity.h"
 #include "syncer/server/access.h"
+#include "syncer/server/arguments.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/ending.h"
 #include "syncer/server/final_upload.h"
@@ -78,6 +79,16 @@ static struct sy_server *server_of(struct lws *wsi)
     return lws_context_user(lws_get_context(wsi));
 }
 
+struct body {
+    char *bytes;
+    size_t size;
+};
+
+static struct body text_body(char *text)
+{
+    return (struct body){text, text == NULL ? 0 : strlen(text)};
+}
+
 /* Small answers are not worth counting. */
 static bool is_long(const struct sy_http_session *session)
 {
@@ -100,14 +111,14 @@ static void drop_body(struct sy_server *server, struct sy_http_session *session)
 
 /* Whoever asks and does not read the answer makes the syncer keep it. When all of them are too long together, those who
  * have had theirs for longest lose it, and their connections. */
-static void take_body(struct sy_server *server, struct lws *wsi, struct sy_http_session *session, char *body)
+static void take_body(struct sy_server *server, struct lws *wsi, struct sy_http_session *session, struct body body)
 {
     drop_body(server, session);
     session->wsi = wsi;
-    session->body = body;
+    session->body = body.bytes;
     session->sent = 0;
-    session->size = body == NULL ? 0 : strlen(body);
-    if (body == NULL) {
+    session->size = body.size;
+    if (body.bytes == NULL) {
         return;
     }
     server->http->answers_pending++;
@@ -143,7 +154,7 @@ static bool add_careful_headers(struct lws *wsi, const char *policy, uint8_t **a
 /* Sends the headers of an answer; the body follows piece by piece. `body` is allocated with malloc and freed here.
  * NULL: no memory, the connection is closed. */
 static int answer_with_policy(struct lws *wsi, struct sy_http_session *session, unsigned status, const char *type,
-                              const char *policy, char *body)
+                              const char *policy, struct body body)
 {
     uint8_t header[LWS_PRE + HEADER_BYTES];
     uint8_t *start = header + LWS_PRE;
@@ -161,7 +172,7 @@ static int answer_with_policy(struct lws *wsi, struct sy_http_session *session, 
 
 static int answer(struct lws *wsi, struct sy_http_session *session, unsigned status, const char *type, char *body)
 {
-    return answer_with_policy(wsi, session, status, type, DL_PAGE_POLICY_NOTHING, body);
+    return answer_with_policy(wsi, session, status, type, DL_PAGE_POLICY_NOTHING, text_body(body));
 }
 
 static int answer_text(struct lws *wsi, struct sy_http_session *session, unsigned status, const char *text)
@@ -187,14 +198,6 @@ static int write_body(struct lws *wsi, struct sy_http_session *session)
     return lws_http_transaction_completed(wsi) ? -1 : 0;
 }
 
-/* Copies an argument of the request's query. One that is too long is cut, and refused later because it is not valid. */
-static void take_argument(struct lws *wsi, const char *name, char *out, int size)
-{
-    char value[4096] = ""; /* Room for a whole request: libwebsockets treats what does not fit as absent. */
-    const char *text = lws_get_urlarg_by_name(wsi, name, value, (int)sizeof value);
-    snprintf(out, (size_t)size, "%s", text == NULL ? "" : text);
-}
-
 /* The number that an argument holds; `otherwise` when there is none. False: it is something else. */
 static bool take_number(const char *text, uint64_t most, uint64_t otherwise, uint64_t *out)
 {
@@ -202,19 +205,11 @@ static bool take_number(const char *text, uint64_t most, uint64_t otherwise, uin
     return text[0] == 0 || dl_whole_parse(text, most, out);
 }
 
-static uint64_t number_argument(struct lws *wsi, const char *name, uint64_t most)
-{
-    char text[24];
-    uint64_t number = 0;
-    take_argument(wsi, name, text, sizeof text);
-    return take_number(text, most, 0, &number) ? number : 0;
-}
-
 static int get_invitations(struct sy_server *server, struct lws *wsi, struct sy_http_session *session)
 {
     char order[DL_GRANT_ORDER_BYTES];
     struct dl_grant grant;
-    take_argument(wsi, "order=", order, sizeof order);
+    sy_take_argument(wsi, "order=", order, sizeof order);
     if (!dl_grant_order_check(server->options->token, order, dl_credential_now(), &grant)) {
         return answer_text(wsi, session, HTTP_STATUS_FORBIDDEN, "the order's signature is wrong or has expired\n");
     }
@@ -228,9 +223,9 @@ static int get_for_site(struct sy_server *server, struct lws *wsi, struct sy_htt
 {
     char first[16];
     struct dl_err err;
-    struct sy_seat_claim claim = {.holder = number_argument(wsi, "holder=", UINT64_MAX),
-                                  .learners = (uint32_t)number_argument(wsi, "learners=", DL_GRANT_IDS_MAX),
-                                  .first = (uint32_t)number_argument(wsi, "first=", DL_GRANT_IDS_MAX)};
+    struct sy_seat_claim claim = {.holder = sy_number_argument(wsi, "holder=", UINT64_MAX),
+                                  .learners = (uint32_t)sy_number_argument(wsi, "learners=", DL_GRANT_IDS_MAX),
+                                  .first = (uint32_t)sy_number_argument(wsi, "first=", DL_GRANT_IDS_MAX)};
     if (sy_sites_poll(server, grant, &claim, &err) != DL_OK) {
         return answer_text(wsi, session, HTTP_STATUS_CONFLICT, err.text);
     }
@@ -261,7 +256,7 @@ static int get(struct sy_server *server, struct lws *wsi, struct sy_http_session
     }
     if (strcmp(path, "/") == 0) { /* The live page holds no data: its scripts show a credential when they ask. */
         return answer_with_policy(wsi, session, HTTP_STATUS_OK, DL_PAGE_TYPE, server->http->page_policy,
-                                  strdup(dl_page_html));
+                                  text_body(strdup(dl_page_html)));
     }
     if (strcmp(path, "/runs") == 0) { /* `diloco dashboard` has several; here is one, at /history. */
         return answer(wsi, session, HTTP_STATUS_OK, "application/json", strdup("{\"runs\":[]}"));
@@ -279,7 +274,7 @@ static int get(struct sy_server *server, struct lws *wsi, struct sy_http_session
         return get_for_site(server, wsi, session, grant, is_status);
     }
     char after[24];
-    take_argument(wsi, "after=", after, sizeof after);
+    sy_take_argument(wsi, "after=", after, sizeof after);
     if (page >= 0) {
         char *text = sy_pages[page].make == sy_past_whole && sy_past_is_recent(after) ? sy_past_recent(server)
                                                                                       : sy_pages[page].make(server);
@@ -346,6 +341,17 @@ static struct reply upload(struct sy_server *server, const struct sy_http_sessio
                : refused(dl_err_set(&err, DL_EINVAL, "the job has no bucket"), &err);
 }
 
+static struct reply keep_state(struct sy_server *server, const struct sy_http_session *session)
+{
+    struct dl_err err;
+    uint64_t learner = 0;
+    if (!dl_whole_parse(session->learner, DL_SPEC_LEARNERS_MAX - 1, &learner)) {
+        return refused(dl_err_set(&err, DL_EINVAL, "say which learner: POST /keep-state?learner=N"), &err);
+    }
+    sy_artifacts_ask_keeper(server, (uint32_t)learner);
+    return accepted("asked: see optimizerState in /status\n");
+}
+
 static struct reply scale(struct sy_server *server, const struct sy_http_session *session)
 {
     struct dl_err err;
@@ -408,8 +414,9 @@ static const struct sy_http_command {
     const char *path;
     struct reply (*run)(struct sy_server *server, const struct sy_http_session *session);
 } commands[] = {
-    {"/stop", stop},   {"/finish", finish}, {"/drain", drain},   {"/scale", scale}, {"/checkpoint", checkpoint},
-    {"/unpin", unpin}, {"/ban", ban},       {"/upload", upload},
+    {"/stop", stop},   {"/finish", finish},         {"/drain", drain},
+    {"/scale", scale}, {"/checkpoint", checkpoint}, {"/unpin", unpin},
+    {"/ban", ban},     {"/upload", upload},         {"/keep-state", keep_state},
 };
 
 static struct reply execute(struct sy_server *server, const struct sy_http_command *command,
@@ -463,8 +470,11 @@ static unsigned deny_command(const struct sy_server *server, struct lws *wsi, st
 
 static int on_post(struct sy_server *server, struct lws *wsi, struct sy_http_session *session, const char *path)
 {
-    char length[24] = "0";
     struct dl_err err;
+    if (strncmp(path, SY_ARTIFACTS_PATH, strlen(SY_ARTIFACTS_PATH)) == 0) {
+        sy_artifacts_on_request(server, wsi, path + strlen(SY_ARTIFACTS_PATH), &session->artifact);
+        return 0;
+    }
     for (size_t i = 0; i < DL_COUNT_OF(commands); i++) {
         session->command = strcmp(path, commands[i].path) == 0 ? &commands[i] : session->command;
     }
@@ -480,15 +490,14 @@ static int on_post(struct sy_server *server, struct lws *wsi, struct sy_http_ses
         dl_warn_few(&server->refusals, "command denied path=%s status=%u reason=\"%s\"", path, status, reason);
         return answer_text(wsi, session, status, reason);
     }
-    take_argument(wsi, "id=", session->id, sizeof session->id);
-    take_argument(wsi, "name=", session->name, sizeof session->name);
-    take_argument(wsi, "learners=", session->learners, sizeof session->learners);
-    take_argument(wsi, "learner=", session->learner, sizeof session->learner);
-    take_argument(wsi, "evaluator=", session->evaluator, sizeof session->evaluator);
-    take_argument(wsi, "generation=", session->generation, sizeof session->generation);
-    session->tokens = number_argument(wsi, "tokens=", UINT64_MAX);
-    lws_hdr_copy(wsi, length, sizeof length, WSI_TOKEN_HTTP_CONTENT_LENGTH);
-    return strtoull(length, NULL, 10) > 0 ? 0 : run_command(server, wsi, session); /* A body is read but not used. */
+    sy_take_argument(wsi, "id=", session->id, sizeof session->id);
+    sy_take_argument(wsi, "name=", session->name, sizeof session->name);
+    sy_take_argument(wsi, "learners=", session->learners, sizeof session->learners);
+    sy_take_argument(wsi, "learner=", session->learner, sizeof session->learner);
+    sy_take_argument(wsi, "evaluator=", session->evaluator, sizeof session->evaluator);
+    sy_take_argument(wsi, "generation=", session->generation, sizeof session->generation);
+    session->tokens = sy_number_argument(wsi, "tokens=", UINT64_MAX);
+    return sy_content_length(wsi) > 0 ? 0 : run_command(server, wsi, session); /* A body is read but not used. */
 }
 
 static int on_request(struct sy_server *server, struct lws *wsi, struct sy_http_session *session, const char *path)
@@ -556,6 +565,22 @@ static int on_upgrade(struct sy_server *server, struct lws *wsi, const char *to)
     return lws_return_http_status(wsi, status, text) != 0 ? -1 : 1;
 }
 
+static int on_writable(struct sy_server *server, struct lws *wsi, struct sy_http_session *session)
+{
+    struct sy_artifact_call *call = &session->artifact;
+    if (call->status == 0 || call->bytes_left > 0) {
+        return session->body == NULL ? 0 : write_body(wsi, session);
+    }
+    int result = answer_with_policy(wsi, session, call->status, "application/octet-stream", DL_PAGE_POLICY_NOTHING,
+                                    (struct body){dl_take(call->body), call->size});
+    sy_artifacts_end_call(server, call);
+    if (result != 0 || session->size > 0) {
+        return result;
+    }
+    drop_body(server, session); /* The client has its whole response, and may send the next request at once. */
+    return lws_http_transaction_completed(wsi) ? -1 : 0;
+}
+
 int sy_http_callback(struct lws *wsi, enum lws_callback_reasons reason, void *user, void *in, size_t size)
 {
     if (reason == LWS_CALLBACK_OPENSSL_PERFORM_CLIENT_CERT_VERIFICATION) {
@@ -573,11 +598,17 @@ int sy_http_callback(struct lws *wsi, enum lws_callback_reasons reason, void *us
         visitor_spoke(server, wsi);
         return on_request(server, wsi, session, in == NULL ? "" : (const char *)in);
     case LWS_CALLBACK_HTTP_BODY_COMPLETION: return session->command != NULL ? run_command(server, wsi, session) : 0;
-    case LWS_CALLBACK_HTTP_WRITEABLE: return session->body == NULL ? 0 : write_body(wsi, session);
+    case LWS_CALLBACK_HTTP_BODY:
+        if (session != NULL) {
+            sy_artifacts_on_body(server, &session->artifact, in, size);
+        }
+        return 0;
+    case LWS_CALLBACK_HTTP_WRITEABLE: return session == NULL ? 0 : on_writable(server, wsi, session);
     case LWS_CALLBACK_CLOSED_HTTP:
     case LWS_CALLBACK_HTTP_DROP_PROTOCOL:
         if (session != NULL) {
             drop_body(server, session);
+            sy_artifacts_end_call(server, &session->artifact);
         }
         return 0;
     default: return 0;

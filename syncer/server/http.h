@@ -3,6 +3,7 @@
 #define SY_SERVER_HTTP_H
 
 #include "common/auth/command.h"
+#include "syncer/server/artifacts.h"
 #include "syncer/server/http_state.h"
 #include "syncer/server/process.h"
 
@@ -12,6 +13,7 @@ struct sy_http_session { /* The state of an HTTP request. libwebsockets keeps on
     char *body;
     size_t size, sent;
     const struct sy_http_command *command; /* The command of a POST whose body is still coming. */
+    struct sy_artifact_call artifact;
     uint64_t tokens;
     char id[64], name[72], learners[16]; /* Arguments of the command. */
     char learner[16], evaluator[16], generation[24];

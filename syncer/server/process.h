@@ -81,6 +81,7 @@ struct sy_server {
     struct sy_admitted *admission;
     struct sy_replication *replication; /* NULL: the shard has no term. */
     struct sy_takeover *takeover;       /* NULL: this process does not replace a lost syncer. */
+    struct sy_artifacts *artifacts;     /* NULL: it keeps none. */
     struct sy_inbound *inbound;
     struct sy_dispatch *rounds;
     struct sy_ending *ending;

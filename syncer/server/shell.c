@@ -19,6 +19,7 @@
 #include "syncer/net/turn.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
+#include "syncer/server/artifacts.h"
 #include "syncer/server/audit.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
@@ -262,6 +263,7 @@ static int file_callback(struct lws *wsi, enum lws_callback_reasons reason, void
     } else if (reason == LWS_CALLBACK_EVENT_WAIT_CANCELLED && lws_get_vhost(wsi) == server->shell->vhost) {
         server->now_ns = dl_now_ns();
         sy_server_take_results(server);
+        sy_artifacts_take_results(server);
         sy_server_actions(server);
     }
     return 0;
@@ -513,6 +515,7 @@ static enum dl_rc start(struct sy_server *server, struct dl_err *err)
     rc = rc == DL_OK ? sy_backup_start(server->options->backup, err) : rc;
     rc = rc == DL_OK ? sy_http_open(server, limit_files(server), err) : rc;
     rc = rc == DL_OK ? start_lws(server, err) : rc;
+    rc = rc == DL_OK ? sy_artifacts_open(server, wake, err) : rc;
     if (rc == DL_OK) {
         rc = sy_pipeline_start(server->pipeline, wake, server->context, err);
     }
@@ -552,6 +555,7 @@ static void release(struct sy_server *server, bool has_run)
         sy_past_leave(server);
         sy_auditor_leave(server);
     }
+    sy_artifacts_stop(server);
     sy_sockets_stop(server);
     sy_health_stop(server);
     if (server->context != NULL) {
@@ -560,6 +564,7 @@ static void release(struct sy_server *server, bool has_run)
         /* Also closes the connections, and the descriptors that it has adopted. */
         lws_context_destroy(server->context);
     }
+    sy_artifacts_close(server);
     sy_sockets_close(server);
     sy_mirrors_free(server);
     sy_server_release_admission(server);

@@ -16,6 +16,7 @@
 #include "common/text/utf8.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
+#include "syncer/server/artifacts.h"
 #include "syncer/server/audit.h"
 #include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
@@ -185,6 +186,7 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
                              server->admission->parameters_waiting),
         .uptime_seconds = (double)(server->now_ns - server->started_ns) / 1e9,
         .final_upload = sy_final_upload_state(server),
+        .keeping = sy_artifacts_keeping(server),
         .result = view->phase == SY_ENDED ? (int)view->stop_result : DL_STATUS_RESULT_NONE,
     };
 }
@@ -205,7 +207,8 @@ void sy_status_warning(const struct sy_core_view *view, const char *other, const
 static const char *other_warning(const struct sy_server *server)
 {
     bool is_refusing = server->conns->refusal[0] != 0 && server->now_ns - server->conns->refusal_ns < REFUSAL_SHOWN_NS;
-    return is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
+    const char *warning = is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
+    return warning[0] != 0 ? warning : sy_artifacts_warning(server);
 }
 
 static void write_dissent(const struct sy_server *server, char out[DL_STATUS_WARNING_MAX])

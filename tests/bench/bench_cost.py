@@ -8,6 +8,7 @@ import concurrent.futures
 import contextlib
 import dataclasses
 import json
+import os
 import pathlib
 import resource
 import sqlite3
@@ -24,6 +25,7 @@ import bench_links as links  # noqa: E402
 from figures import note  # noqa: E402
 from lib import shaped, wan  # noqa: E402
 from lib.ensemble import Ensemble, check, manifest  # noqa: E402
+from lib.pods import KEEPS_ARTIFACTS, pod_environment  # noqa: E402
 from sleeping import cpu_seconds, peak_bytes, sleepers, start_tool  # noqa: E402
 
 Figures = list[dict[str, Any]]
@@ -208,7 +210,7 @@ def query(state: pathlib.Path, sql: str) -> int:
 
 
 def given(build: pathlib.Path, job: dict[str, Any], parameters: int) -> dict[str, int]:
-    """The volume is the one for the model, before the operator raises a small one to 20Gi."""
+    """The volume is the one for the model, without artifacts and before the operator raises a small one to 20Gi."""
     with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
         json.dump(job, file)
         file.flush()
@@ -233,8 +235,40 @@ def sizing(build: pathlib.Path) -> Figures:
     return found
 
 
+STORE_AND_LOAD = """
+import sys, time
+from diloco._core.stored_state import StoredState
+state, began = StoredState([(name, 4 * int(sys.argv[1])) for name in ("exp_avg", "exp_avg_sq")]), time.monotonic()
+state.save(lambda _: None, lambda: {"steps": 1}, 1, has_ended=True)
+stored = time.monotonic()
+assert state.load_position(1)["final"] and state.load_optimizers(lambda _: None)
+print(stored - began, time.monotonic() - stored)
+"""
+
+
+def state(build: pathlib.Path) -> Figures:
+    """Adam's moments go through the package's own code and TLS, while a learner keeps the syncer merging."""
+    def measure() -> list[float]:
+        with Ensemble(build, sizing_job(1, False), text=False, tls=True) as e:
+            syncer = e.start_syncer(timeout=60, prefix=KEEPS_ARTIFACTS).pid
+            start_tool(e, "learner", "weightless", 0, SIZING_PARAMETERS, 0.5)
+            e.wait(lambda: e.status()["step"] >= 52, 300, "two intervals", every=1)
+            usual = peak_bytes(syncer)
+            pathlib.Path(f"/proc/{syncer}/clear_refs").write_text("5")  # Resets the peak.
+            variables = {**os.environ, **pod_environment(e, 1), "PYTHONPATH": str(HERE.parents[1] / "worker/python")}
+            seconds = subprocess.check_output([sys.executable, "-c", STORE_AND_LOAD, str(SIZING_PARAMETERS)],
+                                              env=variables).split()
+            return [usual, peak_bytes(syncer), *(8 * SIZING_PARAMETERS / 1e6 / float(each) for each in seconds)]
+
+    usual, peak, *rates = map(statistics.mean, zip(*(measure() for _ in range(SEEDS))))
+    return [{"name": "state_store_memory", "value": peak / 1e9, "unit": "GB", "ratio": peak / usual,
+             "ratio_to": "its usual peak"},
+            *({"name": f"state_{name}_rate", "value": rate, "unit": "MB/s", "ratio": rate, "ratio_to": "one"}
+              for name, rate in zip(("store", "load"), rates))]
+
+
 def main() -> None:
-    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, billion, billion_tls, sizing)}
+    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, billion, billion_tls, sizing, state)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
     parser.add_argument("parts", nargs="*", default=list(parts), help=f"of {', '.join(parts)}")

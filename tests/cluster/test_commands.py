@@ -44,6 +44,7 @@ COMMANDS = {
     "status": (PHASES, JOB, set()),
     "top": (OVER, "", PHASES - OVER),
     "logs --no-follow": (TRAINED, "version", set()),
+    "logs --previous": (TRAINED, "version", set()),
     "checkpoint --list": (TRAINED, "kept", set()),
     "checkpoint": (LIVE, "checkpoint ", {"Finishing"}),
     "export --out ../weights": (TRAINED, "weights", set()),
@@ -167,7 +168,7 @@ def go_through_the_phases(me, elsewhere, out):
     me.expect("stop", 0, "stopping")
     me.check_commands("Stopped")
     me.expect("status", 0, "audit: ")
-    me.expect("logs", 0, "ends where `diloco submit` detached")
+    me.expect("logs", 0, "the end of logs/learner-")
     elsewhere.expect("submit --keep-code -- python3 train.py --broken", 1, "Failed: .*version 1b --broken")
     me.check_commands("Failed")
 

@@ -56,8 +56,8 @@ def test_check_sizes_a_custom_model(build):
               f"spec: {{training: {{tokenBudget: 1000000}}, learners: {{replicas: 4}}{more}}}}}"
         return diloco(build, "check", "-", "--parameters", parameters, text=job)
 
-    said = sizes("1B")  # 16 copies of 10 bytes per parameter with headroom, and 4.125 bits each way.
-    check("a volume of 164.0 GiB" in said and "0.516 GB up" in said and " enough " in said, said)
+    said = sizes("1B")  # 16 copies of 10 bytes per parameter, 16 for Adam and 1.375 GiB, with headroom.
+    check("a volume of 181.9 GiB" in said and "0.516 GB up" in said and " enough " in said, said)
     shards, fragments = map(int, re.search(r"shards: (\d+), sync.fragments: (\d+)", sizes("70B")).groups())
     for count, verdict in ((shards, " enough "), (shards - 1, " too few ")):
         said = sizes("70B", f", syncer: {{shards: {count}}}, sync: {{fragments: {fragments}}}")

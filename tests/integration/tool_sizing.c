@@ -15,7 +15,7 @@ int main(int argc, char **argv)
         return DL_EXIT_USAGE;
     }
     const struct dl_sizing needs = dl_sizing_of(spec, strtoull(argv[2], NULL, 10), spec->learners.replicas);
-    printf("%" PRIu64 " %" PRIu64 "\n", needs.memory_request, needs.volume_request);
+    printf("%" PRIu64 " %" PRIu64 "\n", needs.memory_request, needs.volume_request - needs.volume_artifacts);
     dl_spec_free(spec);
     return DL_EXIT_OK;
 }

@@ -29,16 +29,17 @@ MAY = {
     "syncer/gateway": ("common", "syncer/net/listen.h"),
     "syncer/site": ("common", "syncer/net/listen.h", "syncer/gateway/window.h", "syncer/gateway/bond.h"),
     "syncer/site/core": ("common", "syncer/core/guard.h", "syncer/merge"),
-    "syncer/export": ("common", "syncer/store", "syncer/net/listen.h"),
+    "syncer/artifacts": ("common",),
+    "syncer/export": ("common", "syncer/artifacts", "syncer/store", "syncer/net/listen.h"),
     "syncer/failover": ("common", "syncer/core/gap.h", "syncer/store"),
-    "syncer/backup": ("common", "syncer/store", "syncer/export"),
+    "syncer/backup": ("common", "syncer/artifacts", "syncer/store", "syncer/export"),
     "worker": ("common", "worker/link/diloco.h", "worker/train", "worker/data", "worker/model"),
     "worker/link": ("common",),
     "worker/link/core": ("common", "worker/link/diloco.h"),  # The header has what trainers and the core both see.
     "worker/link/net": ("common", "worker/link/core"),
     "worker/link/peers": ("common", "worker/link/core", "worker/link/net"),
     "operator": ("common", "operator", "syncer/site/relay.h"),
-    "operator/cli": ("common", "operator", "syncer/export/fetch.h"),
+    "operator/cli": ("common", "operator", "syncer/artifacts/files.h", "syncer/export/fetch.h"),
     "operator/kube": ("common",),
     "operator/reconcile": ("common",),
     "operator/render": ("common", "operator/reconcile"),
@@ -63,7 +64,8 @@ ORDER = {
     "operator/reconcile": [
         "size", "plan", "plan_state", "plan_slot", "plan_changes", "plan_ending", "plan_backoff", "plan_size",
         "plan_nodes", "plan_join", "plan_gang", "plan_supply", "plan_fallback", "plan_pools", "plan_scavenge",
-        "plan_quota", "plan_rollout", "plan_observe", "plan_shutdown", "plan_report", "plan_saved", "planner",
+        "plan_quota", "plan_keeping",
+        "plan_rollout", "plan_observe", "plan_shutdown", "plan_report", "plan_saved", "planner",
         "quantity", "admission", "agent", "poll", "labels", "claim", "outage", "replicas", "end_reasons", "pod",
         "pod_events", "pod_start", "storage_problem", "export", "syncer_set", "conditions", "problem", "guest", "failover",
     ],
@@ -99,7 +101,7 @@ ORDER = {
         "timer", "cpu", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
         "checkpoint", "final_upload", "history",
         "conn", "weights_only", "quantize", "relayed", "transmit", "sums", "resume",
-        "access", "admission", "watchdog", "replicate", "takeover",
+        "access", "admission", "watchdog", "replicate", "takeover", "arguments", "artifacts",
         "bookmarks", "inbound", "rounds", "reader", "ending",
         "status", "metrics", "pages", "http", "health",
         "state", "shell",
@@ -126,7 +128,7 @@ LINK_WRITERS = {
 }
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
-        "syncer/failover/election.c", "syncer/failover/record.c", "syncer/site/core",
+        "syncer/artifacts/keeper.c", "syncer/failover/election.c", "syncer/failover/record.c", "syncer/site/core",
         "operator/reconcile", "operator/render", "sim")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}

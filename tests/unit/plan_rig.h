@@ -19,9 +19,9 @@ struct world {
     uint32_t count;
     int64_t now;
     struct op_plan plan;
-    uint32_t starts, stops, kills, stop_jobs, finish_jobs, uploads; /* Counts of the last step. */
-    bool by_hand;                                                   /* Started instances stay OP_STARTING. */
-    bool is_loading;                                                /* Learners that are started do not join yet. */
+    uint32_t starts, stops, kills, stop_jobs, finish_jobs, uploads, keeps; /* Counts of the last step. */
+    bool by_hand;                                                          /* Started instances stay OP_STARTING. */
+    bool is_loading; /* Learners that are started do not join yet. */
 };
 
 static inline struct op_limits test_limits(void)
@@ -117,6 +117,10 @@ static inline void world_apply(struct world *w, const struct op_change *change)
         w->finish_jobs += change->type == OP_FINISH_JOB ? 1 : 0;
         return;
     }
+    if (change->type == OP_KEEP_STATE) {
+        w->keeps++;
+        return;
+    }
     if (change->type == OP_FORGET) {
         world_remove(w, change);
         return;
@@ -156,7 +160,7 @@ static inline void world_apply(struct world *w, const struct op_change *change)
 /* Plans and applies, until nothing is started any more. */
 static inline void world_step(struct world *w)
 {
-    w->starts = w->stops = w->kills = w->stop_jobs = w->finish_jobs = w->uploads = 0;
+    w->starts = w->stops = w->kills = w->stop_jobs = w->finish_jobs = w->uploads = w->keeps = 0;
     uint32_t before = 0;
     for (int i = 0; i < 100; i++) {
         before = w->starts;

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from . import _moved
 from ._core import last_words as _last_words, run_warnings as _run_warnings
 from ._core.library import Error, JobAbsent, JobFailed, Refused, in_job, log as _log
+from ._core.results import results_dir
 
 if TYPE_CHECKING:
     from ._data.sharded import Shards
@@ -15,7 +16,8 @@ if TYPE_CHECKING:
     from .evaluator import Evaluator
     from .learner import Learner
 
-__all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Shards", "Stream"]
+__all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Shards", "Stream",
+           "results_dir"]
 
 sys.meta_path.append(_moved.Finder())
 if in_job():

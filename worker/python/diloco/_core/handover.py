@@ -9,16 +9,19 @@ import ctypes
 import functools
 import hashlib
 import json
+import os
 import zlib
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Union
 
 from . import job, library
 from .library import Info, log
 from .orders import READ, WRITE
 from .registry import Registry
 from .state_files import StateFiles
+from .stored_state import StoredState
 
+Storage = Union[StateFiles, StoredState]
 REST_BYTES, REST_BYTES_PER_TENSOR = 1 << 15, 16  # The size of the last part.
 JSON_BYTES_MAX = 1 << 26
 WINDOW_BYTES = 0  # libdiloco chooses how much of the state is handed over per step.
@@ -57,7 +60,7 @@ class Handover(abc.ABC):
         self._is_trusted = self._is_under_way = False
         self._expendable, self._has_skipped = expendable, expendable > 0  # Until some of them arrive.
         self._failure: BaseException | None = None
-        self._files: StateFiles | None = None
+        self._files: Storage | None = None
 
     def begin(self, collected: bytes, info: Info) -> None:
         """Continue from what the leader has collected."""
@@ -73,6 +76,8 @@ class Handover(abc.ABC):
 
     def close(self) -> None:
         self._is_closed = True
+        if self._files is not None:
+            self._files.close()
 
     # --- the leader ---
 
@@ -157,13 +162,15 @@ class Handover(abc.ABC):
                         "or let DILOCO_JOB_FILE name the job's manifest as JSON")
         if (folder := job.training_state_folder()) is not None:
             self._files = StateFiles(folder, info.learner, self.parts)
+        elif os.environ.get("DILOCO_ARTIFACTS"):
+            self._files = StoredState(self.parts)
         if self._files is not None and not self._rest and info.tokens_all > 0:
             position = self._files.load_position(info.tokens_all) or {}
             if position.get("final") and self._has_file and not has_tensors:
                 has_tensors = self._files.load_optimizers(functools.partial(self._copy_now, WRITE))
             position.pop("optimizers", None)  # They count only together with their tensors.
             self._rest.update(position)
-        if folder is None and len(self.parts) > 1 and not has_tensors and info.tokens_all > 0:
+        if self._files is None and len(self.parts) > 1 and not has_tensors and info.tokens_all > 0:
             log.warning("the optimizer state starts fresh, since no running learner provided it. To keep it when all "
                         "learners stop, set DILOCO_STATE_DIR to a folder on a persistent volume")
         if not is_trusted:  # An untrusted peer must not choose this learner's rate.
@@ -171,9 +178,13 @@ class Handover(abc.ABC):
         has_skipped = has_tensors and self._has_skipped
         return json.dumps([self._rest, has_tensors, self._is_touched, is_trusted, has_skipped]).encode()
 
-    def save(self, info: Info) -> None:
-        """Save everything, because training ends."""
-        if self._files is None or not self._has_stepped:
-            return
-        if not self._has_file or self._files.save_optimizers(functools.partial(self._copy_now, READ)):
-            self._files.save_position(self._position, info.tokens_all, is_final=True)
+    @property
+    def should_leave(self) -> bool:
+        """Whether the job is about to stop, and wants this learner's state."""
+        return self._files is not None and self._files.should_leave
+
+    def save(self, info: Info, has_ended: bool = False) -> None:
+        """Save everything, because training ends. `has_ended`: it does for the whole job."""
+        if self._files is not None and self._has_stepped:
+            read = functools.partial(self._copy_now, READ) if self._has_file else None
+            self._files.save(read, self._position, info.tokens_all, has_ended)

@@ -20,6 +20,7 @@ from .progress import Progress
 REFUSED_MAX, REFUSED_MOST = 16, 512
 # A learner that has nothing left to train waits so long for the job to begin its end, and so long for the end itself.
 IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
+PLANNED_FLUSH_SECONDS = 60.0  # For the last pushes of the learner that stores its state before a suspension.
 VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
 
 
@@ -112,9 +113,11 @@ class BaseLearner(BaseMember):
         if used > 0:
             self._link.call("trained", used)
         result = self._link.call("step", tokens, loss, self.info)
-        if result == library.CONTINUE and (self._notice.is_heeded if self.ranks.size > 1 else self._notice.came):
+        has_notice = self._notice.is_heeded if self.ranks.size > 1 else self._notice.came
+        if result == library.CONTINUE and (has_notice or self._state.should_leave):
+            seconds = self._notice.flush_seconds if has_notice else PLANNED_FLUSH_SECONDS
             with contextlib.suppress(library.Error):  # Then not all could be sent in time.
-                self._link.call("leave", 1, self._notice.flush_seconds, b"terminated")
+                self._link.call("leave", 1, seconds, b"terminated")
             self._link.call("step", 0, math.nan, self.info)  # Says that this learner has left.
             result = library.LEFT
         return result
@@ -150,7 +153,7 @@ class BaseLearner(BaseMember):
 
     def _save_state(self) -> None:
         def save() -> tuple[int, bytes]:
-            self._state.save(self.info)
+            self._state.save(self.info, self.has_result)
             return library.CONTINUE, b""
 
         self._same(save)

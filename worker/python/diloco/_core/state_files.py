@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import hashlib
+import io
 import json
 import os
 import pathlib
@@ -49,12 +50,50 @@ def _batches(sizes: list[int]) -> Iterator[list[_Chunk]]:
         yield batch
 
 
+class DamagedError(OSError):
+    """The saved state cannot be used."""
+
+
+def layout_id(parts: list[tuple[str, int]]) -> str:
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
+
+
+def file_bytes(sizes: list[int]) -> int:
+    return sum(size + 4 for size in sizes if size)
+
+
+def serialize(sizes: list[int], read: Callable[[list[StateRange]], object]) -> Iterator[Any]:
+    """Yield the pieces of an optimizer file: each part, which `read` provides in chunks, and its CRC-32."""
+    crc = 0
+    for batch in _batches(sizes):
+        read([chunk.range for chunk in batch])
+        for chunk in batch:
+            yield chunk.data
+            crc = zlib.crc32(chunk.data, crc if chunk.range.offset else 0)
+            if chunk.ends_part:
+                yield crc.to_bytes(4, "little")
+
+
+def deserialize(file: io.BufferedIOBase, sizes: list[int], write: Callable[[list[StateRange]], object]) -> None:
+    """Pass each part of an optimizer file to `write` in chunks."""
+    crc = 0
+    for batch in _batches(sizes):
+        for chunk in batch:
+            is_whole = file.readinto(chunk.data) == len(chunk.data)
+            crc = zlib.crc32(chunk.data, crc if chunk.range.offset else 0)
+            if not is_whole or (chunk.ends_part and file.read(4) != crc.to_bytes(4, "little")):
+                raise DamagedError(f"part {chunk.range.state} is damaged")
+        write([chunk.range for chunk in batch])
+
+
 class StateFiles:
     """The files of learner number `learner`. `parts` has the name and size in bytes of each part of the state."""
 
+    should_leave = False  # Whoever stops this learner sends SIGTERM.
+
     def __init__(self, folder: pathlib.Path, learner: int, parts: list[tuple[str, int]]) -> None:
         self._position = folder / f"learner-{learner}.json"
-        self._optimizers = folder / f"optimizers-{hashlib.sha256(repr(parts).encode()).hexdigest()[:16]}.bin"
+        self._optimizers = folder / f"optimizers-{layout_id(parts)}.bin"
         self._sizes = [size for _, size in parts]
         self._due, self._cost, self._has_warned = 0.0, 0.0, False
         self._outdated = self._optimizers_id()
@@ -115,20 +154,22 @@ class StateFiles:
             is_final = False
         return {**newest, "final": is_final}
 
+    def save(self, read: Callable[[list[StateRange]], object] | None, capture: Callable[[], dict[str, Any]],
+             tokens: int, _has_ended: bool) -> None:
+        """Save everything, because training ends. `read` is None if there are no tensors."""
+        if read is None or self.save_optimizers(read):
+            self.save_position(capture, tokens, is_final=True)
+
+    def close(self) -> None:
+        """No file stays open."""
+
     def save_optimizers(self, read: Callable[[list[StateRange]], object]) -> bool:
-        """Write each part, which `read` provides in chunks, with its CRC-32. Return whether that worked."""
+        """Return whether the file is written, by this or another learner."""
         try:
             with job.replacing(self._optimizers) as file:
                 if file is None:
                     return True
-                crc = 0
-                for batch in _batches(self._sizes):
-                    read([chunk.range for chunk in batch])
-                    for chunk in batch:
-                        file.write(chunk.data)
-                        crc = zlib.crc32(chunk.data, crc if chunk.range.offset else 0)
-                        if chunk.ends_part:
-                            file.write(crc.to_bytes(4, "little"))
+                file.writelines(serialize(self._sizes, read))
         except OSError as error:
             log.warning("cannot save the optimizer state in %s, so it will start fresh: %s", self._optimizers, error)
             return False
@@ -138,14 +179,7 @@ class StateFiles:
         """Pass each saved part to `write` in chunks. Return whether all were there and intact."""
         try:
             with open(self._optimizers, "rb") as file:
-                crc = 0
-                for batch in _batches(self._sizes):
-                    for chunk in batch:
-                        is_whole = file.readinto(chunk.data) == len(chunk.data)
-                        crc = zlib.crc32(chunk.data, crc if chunk.range.offset else 0)
-                        if not is_whole or (chunk.ends_part and file.read(4) != crc.to_bytes(4, "little")):
-                            raise OSError(f"part {chunk.range.state} is damaged")
-                    write([chunk.range for chunk in batch])
+                deserialize(file, self._sizes, write)
         except OSError as error:
             log.warning("cannot load the optimizer state from %s, so it starts fresh: %s", self._optimizers, error)
             return False

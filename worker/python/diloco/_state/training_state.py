@@ -8,10 +8,9 @@ from typing import Any
 import torch
 
 from .._core import library
-from .._core.handover import Handover
+from .._core.handover import Handover, Storage
 from .._core.library import Error, Info, log
 from .._core.registry import Entry
-from .._core.state_files import StateFiles
 from .._exchange.devices import device_of
 from .._optim import objects
 from .._optim.adapter import Adapter
@@ -126,7 +125,7 @@ class TrainingState(Handover):
         return {"steps": self.steps, "epoch": self.epoch, "ranks": 0 if self._is_resized else self._ranks.size,
                 **self.registry.capture(is_late)}
 
-    def _save_position(self, files: StateFiles, tokens: int) -> None:
+    def _save_position(self, files: Storage, tokens: int) -> None:
         if self._late is None and files.is_due:
             self._late = LatePosition(self._position(is_late=True), tokens)
         if self._late is not None and self._late.has_arrived():

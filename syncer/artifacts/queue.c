@@ -1,0 +1,134 @@
+/* The thread that works through requests for artifacts (see queue.h). */
+#include "syncer/artifacts/queue.h"
+
+#include <pthread.h>
+#include <stdio.h>
+
+#include "common/mem.h"
+
+#define PENDING_BYTES_MAX (4 * (size_t)SY_ARTIFACT_CHUNK_MAX)
+#define SWEEP_SECONDS 60
+
+STAILQ_HEAD(tasks, sy_artifact_task);
+
+struct sy_artifact_queue {
+    char folder[PATH_MAX];
+    void (*wake)(void *);
+    void *context;
+    size_t pending_bytes;
+    pthread_t thread;
+    pthread_mutex_t lock; /* Guards the rest. */
+    pthread_cond_t changed;
+    struct tasks waiting, finished;
+    bool is_stopping;
+};
+
+static struct sy_artifact_task *pop(struct tasks *tasks)
+{
+    struct sy_artifact_task *task = STAILQ_FIRST(tasks);
+    if (task != NULL) {
+        STAILQ_REMOVE_HEAD(tasks, others);
+    }
+    return task;
+}
+
+static void *run(void *argument)
+{
+    struct sy_artifact_queue *queue = argument;
+    pthread_mutex_lock(&queue->lock);
+    while (!queue->is_stopping) {
+        if (STAILQ_EMPTY(&queue->waiting)) {
+            pthread_cond_timedwait(&queue->changed, &queue->lock,
+                                   &(struct timespec){.tv_sec = time(NULL) + SWEEP_SECONDS});
+        }
+        struct sy_artifact_task *task = pop(&queue->waiting);
+        pthread_mutex_unlock(&queue->lock);
+        sy_artifacts_sweep(queue->folder);
+        if (task != NULL) {
+            task->result.rc = sy_artifacts_execute(queue->folder, &task->request, &task->response, &task->result);
+        }
+        pthread_mutex_lock(&queue->lock);
+        if (task != NULL) {
+            STAILQ_INSERT_TAIL(&queue->finished, task, others);
+            queue->wake(queue->context);
+        }
+    }
+    pthread_mutex_unlock(&queue->lock);
+    return NULL;
+}
+
+enum dl_rc sy_artifact_queue_start(const char *folder, void (*wake)(void *), void *context,
+                                   struct sy_artifact_queue **out, struct dl_err *err)
+{
+    DL_AUTO_FREE struct sy_artifact_queue *queue = malloc(sizeof *queue);
+    if (queue == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "starting the store of artifacts: no memory");
+    }
+    *queue = (struct sy_artifact_queue){
+        .wake = wake, .context = context, .lock = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
+    snprintf(queue->folder, sizeof queue->folder, "%s", folder);
+    STAILQ_INIT(&queue->waiting);
+    STAILQ_INIT(&queue->finished);
+    int error = pthread_create(&queue->thread, NULL, run, queue);
+    if (error != 0) {
+        return dl_err_errno(err, DL_ENOMEM, error, "starting the store of artifacts");
+    }
+    *out = dl_take(queue);
+    return DL_OK;
+}
+
+void sy_artifact_queue_stop(struct sy_artifact_queue *queue)
+{
+    pthread_mutex_lock(&queue->lock);
+    queue->is_stopping = true;
+    pthread_cond_signal(&queue->changed);
+    pthread_mutex_unlock(&queue->lock);
+    pthread_join(queue->thread, NULL);
+}
+
+void sy_artifact_queue_free(struct sy_artifact_queue *queue)
+{
+    STAILQ_CONCAT(&queue->finished, &queue->waiting);
+    for (struct sy_artifact_task *task; (task = pop(&queue->finished)) != NULL;) {
+        sy_artifact_task_free(queue, task);
+    }
+    free(queue);
+}
+
+struct sy_artifact_task *sy_artifact_task_new(struct sy_artifact_queue *queue,
+                                              const struct sy_artifact_request *request)
+{
+    bool reads = request->verb == SY_ARTIFACT_READ || request->verb == SY_ARTIFACT_LIST;
+    size_t bytes = sizeof(struct sy_artifact_task) + request->body_size;
+    struct sy_artifact_task *task = queue->pending_bytes < PENDING_BYTES_MAX ? malloc(bytes) : NULL;
+    if (task != NULL) {
+        *task = (struct sy_artifact_task){.request = *request, .cost = bytes + (reads ? SY_ARTIFACT_CHUNK_MAX : 0)};
+        task->request.body = (char *)(task + 1);
+        dl_buf_init(&task->response, SY_ARTIFACT_CHUNK_MAX + 1);
+        queue->pending_bytes += task->cost;
+    }
+    return task;
+}
+
+void sy_artifact_task_free(struct sy_artifact_queue *queue, struct sy_artifact_task *task)
+{
+    queue->pending_bytes -= task->cost;
+    dl_buf_release(&task->response);
+    free(task);
+}
+
+void sy_artifact_queue_submit(struct sy_artifact_queue *queue, struct sy_artifact_task *task)
+{
+    pthread_mutex_lock(&queue->lock);
+    STAILQ_INSERT_TAIL(&queue->waiting, task, others);
+    pthread_cond_signal(&queue->changed);
+    pthread_mutex_unlock(&queue->lock);
+}
+
+struct sy_artifact_task *sy_artifact_queue_take(struct sy_artifact_queue *queue)
+{
+    pthread_mutex_lock(&queue->lock);
+    struct sy_artifact_task *task = pop(&queue->finished);
+    pthread_mutex_unlock(&queue->lock);
+    return task;
+}

@@ -1,0 +1,40 @@
+/* Runs requests for artifacts on a thread of their own, so that neither rounds nor the network wait for the disk.
+ *
+ * All functions are for the network thread. The memory of pending requests is limited. */
+#ifndef SY_ARTIFACTS_QUEUE_H
+#define SY_ARTIFACTS_QUEUE_H
+
+#include <sys/queue.h>
+
+#include "syncer/artifacts/store.h"
+
+struct sy_artifact_queue; /* Opaque. */
+
+struct sy_artifact_task {
+    STAILQ_ENTRY(sy_artifact_task) others;
+    struct sy_artifact_request request;
+    struct dl_buf response;
+    struct dl_err result;
+    size_t cost;
+    /* The submitter's notes. */
+    void *owner; /* NULL: nobody waits for it any more. */
+    uint32_t learner;
+};
+
+/* `wake` is called on the queue's thread after each task. */
+DL_MUST_CHECK enum dl_rc sy_artifact_queue_start(const char *folder, void (*wake)(void *), void *context,
+                                                 struct sy_artifact_queue **out, struct dl_err *err);
+/* Ends the thread. Submitted tasks stay valid until the queue is freed. */
+void sy_artifact_queue_stop(struct sy_artifact_queue *queue);
+void sy_artifact_queue_free(struct sy_artifact_queue *queue);
+
+/* Copies the request, and allocates its body for the caller to fill. NULL: too much is pending. */
+struct sy_artifact_task *sy_artifact_task_new(struct sy_artifact_queue *queue,
+                                              const struct sy_artifact_request *request);
+/* For a task that was never submitted, or has been taken back. */
+void sy_artifact_task_free(struct sy_artifact_queue *queue, struct sy_artifact_task *task);
+void sy_artifact_queue_submit(struct sy_artifact_queue *queue, struct sy_artifact_task *task);
+/* Returns a finished task, or NULL. */
+struct sy_artifact_task *sy_artifact_queue_take(struct sy_artifact_queue *queue);
+
+#endif

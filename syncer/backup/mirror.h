@@ -1,0 +1,15 @@
+/* Mirrors shard 0's results and logs (common/artifacts.h) to the bucket's artifacts/run-ID.
+ *
+ * A run writes only to its own folder. A state folder first takes in what its run or the nearest ancestor has there,
+ * so that a new volume never empties the mirror. Calls block; one thread at a time. */
+#ifndef SY_BACKUP_MIRROR_H
+#define SY_BACKUP_MIRROR_H
+
+#include "syncer/backup/archive.h"
+
+/* Downloads the files that the state folder lacks, unless that has been done. */
+DL_MUST_CHECK enum dl_rc sy_mirror_restore(const struct sy_archive *archive, struct dl_err *err);
+/* Uploads the changes since the files had `*digest`, which is 0 at first. Call while holding the lease. */
+DL_MUST_CHECK enum dl_rc sy_mirror_update(const struct sy_archive *archive, uint64_t *digest, struct dl_err *err);
+
+#endif

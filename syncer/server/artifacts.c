@@ -1,0 +1,289 @@
+/* Checks requests for artifacts, and passes them to the store's queue or the keeper (see artifacts.h). */
+#include "syncer/server/artifacts.h"
+
+#include <openssl/crypto.h>
+#include <openssl/err.h>
+#include <string.h>
+
+#include "common/mem.h"
+#include "common/os/folder.h"
+#include "common/sizing.h"
+#include "syncer/artifacts/keeper.h"
+#include "syncer/artifacts/queue.h"
+#include "syncer/server/access.h"
+#include "syncer/server/arguments.h"
+#include "syncer/server/fragments.h"
+#include "syncer/server/lifetime.h"
+
+#define OPTIMIZERS "training/optimizers-"
+#define CALL_SECONDS 120
+#define REFUSAL_SHOWN_NS (600 * DL_NS_PER_SECOND)
+
+struct sy_artifacts {
+    struct sy_artifact_queue *queue;
+    struct sy_keeper keeper;
+    char refusal[DL_ERR_TEXT_MAX];
+    int64_t refusal_ns;
+};
+
+enum dl_rc sy_artifacts_open(struct sy_server *server, void (*wake)(void *), struct dl_err *err)
+{
+    char folder[PATH_MAX];
+    if (!server->options->keeps_artifacts || server->store == NULL) {
+        return DL_OK;
+    }
+    DL_AUTO_FREE struct sy_artifacts *artifacts = calloc(1, sizeof *artifacts);
+    if (artifacts == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "starting: no memory");
+    }
+    dl_path_join(server->options->state_dir, DL_ARTIFACTS_FOLDER, folder);
+    enum dl_rc rc = sy_artifact_queue_start(folder, wake, server->context, &artifacts->queue, err);
+    server->artifacts = rc == DL_OK ? dl_take(artifacts) : NULL;
+    return rc;
+}
+
+void sy_artifacts_stop(struct sy_server *server)
+{
+    if (server->artifacts != NULL) {
+        sy_artifact_queue_stop(server->artifacts->queue);
+    }
+}
+
+void sy_artifacts_close(struct sy_server *server)
+{
+    if (server->artifacts != NULL) {
+        sy_artifact_queue_free(server->artifacts->queue);
+        free(dl_take(server->artifacts));
+    }
+}
+
+static uint64_t reserve_of(const struct sy_server *server)
+{
+    const struct dl_layout *layout = server->fragments->layout;
+    return dl_sizing_reserve(server->spec, layout != NULL ? layout->elements : 0, sy_store_bytes(server->store));
+}
+
+static void respond(struct sy_artifact_call *call, unsigned status, const char *text)
+{
+    call->status = status;
+    call->body = strdup(text);
+    call->size = strlen(text);
+}
+
+/* --- the keeper --- */
+
+/* Whether one of the job's own learners is connected that has this id, or with `is_other`, another one. */
+static bool has_learner(const struct sy_server *server, uint32_t id, bool is_other)
+{
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
+        if (conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER &&
+            conn->credential.holder != DL_HOLDER_SITE && (conn->learner != id) == is_other) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns the response, or NULL for an unknown verb. */
+static const char *tell_keeper(struct sy_server *server, struct lws *wsi, const char *verb, uint32_t learner)
+{
+    static const char *const orders[] = {"wait", "keep", "leave"};
+    struct sy_keeper *keeper = &server->artifacts->keeper;
+    const struct sy_applicant from = {.learner = learner,
+                                      .process = sy_number_argument(wsi, "upload=", UINT64_MAX),
+                                      .bytes = sy_number_argument(wsi, "size=", INT64_MAX)};
+    if (strcmp(verb, "offer") == 0) {
+        bool is_late = server->lifetime->ended || !has_learner(server, learner, false);
+        return orders[is_late ? SY_KEEPER_WAIT
+                              : sy_keeper_on_offer(keeper, from, has_learner(server, keeper->state.learner, false),
+                                                   dl_now_ns())];
+    }
+    if (strcmp(verb, "claim") == 0) {
+        bool is_last = sy_number_argument(wsi, "ended=", 1) == 1 || !has_learner(server, learner, true);
+        return sy_keeper_on_claim(keeper, from, is_last, dl_now_ns()) ? "store" : "wait";
+    }
+    if (strcmp(verb, "release") == 0) {
+        sy_keeper_on_release(keeper, from.process, sy_number_argument(wsi, "stored=", 1) == 1);
+        return "released";
+    }
+    return NULL;
+}
+
+void sy_artifacts_ask_keeper(struct sy_server *server, uint32_t learner)
+{
+    if (server->artifacts != NULL) {
+        sy_keeper_on_ask(&server->artifacts->keeper, learner, dl_now_ns());
+    }
+}
+
+struct dl_keeping sy_artifacts_keeping(const struct sy_server *server)
+{
+    if (server->artifacts == NULL) {
+        return (struct dl_keeping){.known = false};
+    }
+    return sy_keeper_view(&server->artifacts->keeper, sy_artifacts_room(server->options->state_dir, reserve_of(server)),
+                          dl_now_ns());
+}
+
+const char *sy_artifacts_warning(const struct sy_server *server)
+{
+    if (sy_artifacts_keeping(server).phase == DL_KEEPING_NO_ROOM) {
+        return DL_WARNING_STORAGE "a stop would lose the optimizer state, because " DL_NO_ROOM_FOR_STATE;
+    }
+    return server->artifacts != NULL && server->now_ns - server->artifacts->refusal_ns < REFUSAL_SHOWN_NS
+               ? server->artifacts->refusal
+               : "";
+}
+
+/* --- files --- */
+
+static void prepare_task(struct sy_server *server, enum sy_artifact_verb verb, uint32_t learner,
+                         struct sy_artifact_call *call)
+{
+    char hex[2 * SY_ARTIFACT_NAME_MAX - 1];
+    size_t length = 0;
+    struct sy_artifact_request request = {.verb = verb,
+                                          .version = sy_number_argument(call->wsi, "version=", UINT64_MAX),
+                                          .upload = sy_number_argument(call->wsi, "upload=", UINT64_MAX),
+                                          .offset = sy_number_argument(call->wsi, "offset=", INT64_MAX),
+                                          .size = sy_number_argument(call->wsi, "size=", INT64_MAX),
+                                          .reserve = reserve_of(server),
+                                          .body_size = call->bytes_left};
+    sy_take_argument(call->wsi, "name=", hex, sizeof hex);
+    if (OPENSSL_hexstr2buf_ex((unsigned char *)request.name, sizeof request.name - 1, &length, hex, 0) != 1 ||
+        strlen(request.name) != length || call->bytes_left > SY_ARTIFACT_CHUNK_MAX) {
+        ERR_clear_error();
+        respond(call, HTTP_STATUS_BAD_REQUEST, "the name must be text in hexadecimal, and a chunk at most 4 MiB");
+        return;
+    }
+    call->task = sy_artifact_task_new(server->artifacts->queue, &request);
+    if (call->task == NULL) {
+        respond(call, HTTP_STATUS_SERVICE_UNAVAILABLE, "the syncer is busy with other files");
+        return;
+    }
+    call->task->owner = call;
+    call->task->learner = learner;
+}
+
+static void dispatch(struct sy_server *server, const char *verb, const struct dl_credential *from,
+                     struct sy_artifact_call *call)
+{
+    static const char *const verbs[] = {"list", "read", "write", "remove"};
+    for (size_t i = 0; i < DL_COUNT_OF(verbs); i++) {
+        if (strcmp(verb, verbs[i]) == 0) {
+            prepare_task(server, (enum sy_artifact_verb)i, from->id, call);
+            return;
+        }
+    }
+    const char *text = from->holder == DL_HOLDER_LEARNER ? tell_keeper(server, call->wsi, verb, from->id) : NULL;
+    respond(call, text != NULL ? HTTP_STATUS_OK : HTTP_STATUS_BAD_REQUEST, text != NULL ? text : "unknown request");
+}
+
+/* A refusal too waits for the body, since clients read only after they have sent it. */
+static void on_whole(struct sy_server *server, struct sy_artifact_call *call)
+{
+    if (call->task != NULL) {
+        sy_artifact_queue_submit(server->artifacts->queue, call->task);
+    } else {
+        lws_callback_on_writable(call->wsi);
+    }
+}
+
+void sy_artifacts_on_request(struct sy_server *server, struct lws *wsi, const char *verb, struct sy_artifact_call *call)
+{
+    struct dl_credential from;
+    struct dl_err err;
+    sy_artifacts_end_call(server, call);
+    *call = (struct sy_artifact_call){.wsi = wsi, .bytes_left = sy_content_length(wsi)};
+    lws_set_timeout(wsi, PENDING_TIMEOUT_USER_REASON_BASE, CALL_SECONDS);
+    if (sy_access_check(server, wsi, &from, &err) != DL_OK) {
+        call->bytes_left = 0; /* A stranger's body is not waited for. */
+        respond(call, HTTP_STATUS_UNAUTHORIZED, err.text);
+    } else if ((from.holder != DL_HOLDER_LEARNER && from.holder != DL_HOLDER_EVALUATOR) ||
+               sy_access_withdrawn(server, &from) != NULL) {
+        respond(call, HTTP_STATUS_FORBIDDEN,
+                "only the job's own learners and evaluator may store files, unless they are banned");
+    } else if (server->is_electing) {
+        respond(call, HTTP_STATUS_SERVICE_UNAVAILABLE, SY_ELECTING_TEXT);
+    } else if (server->artifacts == NULL) {
+        respond(call, HTTP_STATUS_NOT_FOUND, "this syncer stores no files");
+    } else {
+        dispatch(server, verb, &from, call);
+    }
+    if (call->bytes_left == 0) {
+        on_whole(server, call);
+    }
+}
+
+void sy_artifacts_on_body(struct sy_server *server, struct sy_artifact_call *call, const void *bytes, size_t size)
+{
+    size = DL_MIN(size, call->bytes_left);
+    if (size == 0) {
+        return;
+    }
+    if (call->task != NULL) {
+        memcpy(call->task->request.body + call->task->request.body_size - call->bytes_left, bytes, size);
+    }
+    call->bytes_left -= size;
+    if (call->bytes_left == 0) {
+        on_whole(server, call);
+    }
+}
+
+void sy_artifacts_end_call(struct sy_server *server, struct sy_artifact_call *call)
+{
+    if (call->task != NULL && call->bytes_left > 0) {
+        sy_artifact_task_free(server->artifacts->queue, call->task);
+    } else if (call->task != NULL) {
+        call->task->owner = NULL;
+    }
+    free(call->body);
+    *call = (struct sy_artifact_call){0};
+}
+
+static void note_write(struct sy_server *server, const struct sy_artifact_task *task)
+{
+    struct sy_artifacts *artifacts = server->artifacts;
+    const struct sy_artifact_request *request = &task->request;
+    if (task->result.rc == DL_OK && strncmp(request->name, OPTIMIZERS, strlen(OPTIMIZERS)) == 0) {
+        const struct sy_applicant from = {.learner = task->learner, .process = request->upload, .bytes = request->size};
+        sy_keeper_on_progress(&artifacts->keeper, from, request->offset + request->body_size, server->now_ns);
+    } else if (task->result.rc == DL_EFULL || task->result.rc == DL_EINVAL) {
+        snprintf(artifacts->refusal, sizeof artifacts->refusal, DL_WARNING_STORAGE "%.100s was not stored: %.300s",
+                 task->result.rc == DL_EFULL ? request->name : "a file", task->result.text);
+        artifacts->refusal_ns = server->now_ns;
+    }
+}
+
+static void complete(struct sy_artifact_call *call, struct sy_artifact_task *task)
+{
+    enum dl_rc rc = task->response.failed ? dl_err_set(&task->result, DL_ENOMEM, "no memory") : task->result.rc;
+    unsigned status = rc == DL_OK       ? HTTP_STATUS_OK
+                      : rc == DL_EINVAL ? HTTP_STATUS_BAD_REQUEST
+                      : rc == DL_EGONE  ? HTTP_STATUS_GONE
+                      : rc == DL_EFULL  ? HTTP_STATUS_REQ_ENTITY_TOO_LARGE
+                                        : HTTP_STATUS_INTERNAL_SERVER_ERROR;
+    if (rc == DL_OK && task->response.size > 0) {
+        call->status = status;
+        call->size = task->response.size;
+        call->body = dl_take(task->response.data);
+    } else {
+        respond(call, status, rc == DL_OK ? "" : task->result.text);
+    }
+    call->task = NULL;
+    lws_callback_on_writable(call->wsi);
+}
+
+void sy_artifacts_take_results(struct sy_server *server)
+{
+    struct sy_artifact_task *task;
+    while (server->artifacts != NULL && (task = sy_artifact_queue_take(server->artifacts->queue)) != NULL) {
+        if (task->request.verb == SY_ARTIFACT_WRITE) {
+            note_write(server, task);
+        }
+        if (task->owner != NULL) {
+            complete(task->owner, task);
+        }
+        sy_artifact_task_free(server->artifacts->queue, task);
+    }
+}
