@@ -22,6 +22,7 @@
 #include "operator/kube/config.h"
 #include "operator/kube/lease.h"
 #include "operator/kube/serve.h"
+#include "operator/render/architecture.h"
 #include "operator/render/resources.h"
 
 #define RELEASE_MS 3000 /* At the end, for giving the lease back. */
@@ -202,6 +203,7 @@ static enum dl_rc take_arguments(struct program *p, struct op_client_options *cl
     p->options.render = (struct op_object_options){
         .syncer_image = a->syncer_image != NULL ? a->syncer_image : "diloco-syncer:" DL_VERSION,
         .worker_image = a->worker_image != NULL ? a->worker_image : "diloco-worker:" DL_VERSION,
+        .architectures = getenv(OP_ENV_ARCHITECTURES),
         .pull_policy = a->pull_policy,
         .pull_secrets = a->pull_secrets,
         .caps = caps,

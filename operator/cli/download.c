@@ -13,6 +13,7 @@
 #include "common/os/stop_signals.h"
 #include "operator/cli/phase.h"
 #include "operator/reconcile/admission.h"
+#include "operator/render/architecture.h"
 #include "operator/render/export_pod.h"
 
 #define ATTEMPTS 3                         /* The job may change its phase, and with it its pods, during a download. */
@@ -26,6 +27,7 @@ struct download {
     const char *job;
     uint32_t shards;
     uint64_t run;                              /* Names the export to copy from the output claim. */
+    const char *architecture;                  /* The only one of that image, or NULL. */
     uint64_t received_bytes;                   /* Each attempt counts from 0. */
     const char *image, *pull_secrets, *secret; /* Set if the job is gone, for the reader of its output claim. */
     struct source {
@@ -98,6 +100,7 @@ static enum dl_rc create_reader(const struct download *download, uint32_t shard,
                                   .node = node,
                                   .shard = shard,
                                   .shards = download->shards,
+                                  .architecture = download->architecture,
                                   .pull_secrets = download->pull_secrets};
     op_owned_name(OP_OWNED_SET, download->job, "", name);
     enum dl_rc rc = download->image == NULL
@@ -269,6 +272,7 @@ static enum dl_rc find_output(struct op_cluster *cluster, const char *job, cJSON
     const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(*claim, "metadata");
     const cJSON *annotations = cJSON_GetObjectItemCaseSensitive(metadata, "annotations");
     download->image = dl_json_text(annotations, OP_ANNOTATION_EXPORT_IMAGE, NULL);
+    download->architecture = dl_json_text(annotations, OP_ANNOTATION_ARCHITECTURE, NULL);
     download->pull_secrets = dl_json_text(annotations, OP_ANNOTATION_PULL_SECRETS, NULL);
     return download->image != NULL
                ? DL_OK

@@ -6,6 +6,7 @@
 
 #include "common/mem.h"
 #include "operator/reconcile/admission.h"
+#include "operator/render/architecture.h"
 #include "operator/render/objects_internal.h"
 
 static void append(cJSON *array, cJSON *item)
@@ -156,7 +157,8 @@ enum dl_rc op_render_export_pod(const struct op_render *render, uint32_t index, 
         } else {
             make_writer(render, readers, op_tree_object(pod, "spec"), container);
         }
-        rc = print(pod, out, err);
+        rc = op_architecture_constrain(render->options, op_tree_object(pod, "spec"), "spec.syncer.template", err);
+        rc = rc == DL_OK ? print(pod, out, err) : rc;
     }
     cJSON_Delete(pod);
     return rc;
@@ -204,6 +206,7 @@ enum dl_rc op_render_output_reader(const struct op_download_pod *pod, const char
     op_tree_text(op_tree_object(root, "metadata"), "name", pod->name);
     op_tree_text(container, "image", image);
     op_render_pull_secrets(spec, pod->pull_secrets);
+    op_architecture_select(spec, pod->architecture);
     op_render_output(pod->job, spec, container, true);
     op_tree_text(op_tree_object(op_render_volume(spec, "diloco-token"), "secret"), "secretName", pod->name);
     op_render_mount(container, "diloco-token", TOKEN_FOLDER, true);

@@ -30,6 +30,7 @@ struct op_download_pod { /* A reader that `diloco export` starts, and that the o
     const char *node; /* The node that the volume is attached to; "": none. */
     uint32_t shard, shards;
     const char *pull_secrets; /* For the reader of an output claim; may be NULL. */
+    const char *architecture; /* The only one of that reader's image, or NULL. */
     bool keeps_resources;     /* A LimitRange has rejected a reader's own, so it takes the syncer's. */
 };
 /* `set` is the syncers' StatefulSet as JSON. The caller frees `*out`. */

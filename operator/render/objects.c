@@ -10,6 +10,7 @@
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "operator/reconcile/guest.h"
+#include "operator/render/architecture.h"
 #include "operator/render/export_pod.h"
 #include "operator/render/objects_internal.h"
 
@@ -468,6 +469,10 @@ static enum dl_rc render(const struct op_render *how, enum op_owned owned, const
     case OP_OWNED_POLICY: render_policy(how, root); return DL_OK;
     case OP_OWNED_OUTPUT:
         op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_EXPORT_IMAGE, how->options->syncer_image);
+        if (op_architecture_only(how->options) != NULL) {
+            op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_ARCHITECTURE,
+                         op_architecture_only(how->options));
+        }
         if (how->options->pull_secrets != NULL) {
             op_tree_text(op_tree_object(metadata, "annotations"), OP_ANNOTATION_PULL_SECRETS,
                          how->options->pull_secrets);

@@ -55,8 +55,9 @@ DL_MUST_CHECK enum dl_rc op_platform_parse(const char *name, enum op_platform *o
 struct op_object_options {
     enum op_platform platform;
     const char *syncer_image, *worker_image;
-    const char *pull_policy;  /* NULL or empty: the cluster decides. */
-    const char *pull_secrets; /* Names for all pods, separated by commas; may be NULL. */
+    const char *architectures; /* Those that both images have, separated by commas; NULL or empty: unknown. */
+    const char *pull_policy;   /* NULL or empty: the cluster decides. */
+    const char *pull_secrets;  /* Names for all pods, separated by commas; may be NULL. */
     struct op_autosize_caps caps;
     const char *scavenge_priority_class; /* Given to pods of pools that scavenge; NULL or empty: none. */
 };

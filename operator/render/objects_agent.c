@@ -9,6 +9,7 @@
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "common/text/time_text.h"
+#include "operator/render/architecture.h"
 #include "operator/render/objects_internal.h"
 
 #define AGENT "diloco-agent"
@@ -16,14 +17,6 @@
 #define ORDER_VOLUME "diloco-order"
 #define ORDER_FOLDER "/etc/diloco/agent"
 #define ORDER_FILE "order"
-
-#if defined(__aarch64__)
-#define ARCHITECTURE "arm64"
-#elif defined(__x86_64__)
-#define ARCHITECTURE "amd64"
-#else
-#define ARCHITECTURE ""
-#endif
 
 /* The kubelet resolves $(NAME) and field references once, and a variable that the template sets must stay as it is. */
 static bool depends_on_size(const char *template_json)
@@ -40,61 +33,19 @@ static bool depends_on_size(const char *template_json)
 }
 
 /* A gang scheduler's group is for one incarnation. */
-static bool resizes_in_place(const struct dl_pool_spec *pool)
+static bool resizes_in_place(const struct op_pod_id *pod, const struct dl_pool_spec *pool)
 {
-    return pool->min_pods != 0 && pool->min_pods < pool->pods_per_learner && pool->gang.scheduler == DL_GANG_NONE &&
-           !depends_on_size(pool->template_json);
+    return pod->kind == OP_LEARNER && pool->min_pods != 0 && pool->min_pods < pool->pods_per_learner &&
+           pool->gang.scheduler == DL_GANG_NONE && !depends_on_size(pool->template_json);
 }
 
-static const char *const architecture_labels[] = {"kubernetes.io/arch", "beta.kubernetes.io/arch"};
-
-/* Whether a node selector term lists another architecture, or excludes ours. */
-static bool asks_for_another_architecture(const cJSON *term)
+/* A trainer in its own image must also run on an architecture that our images lack. */
+bool op_render_needs_agent(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
+                           const cJSON *spec, const cJSON *container)
 {
-    const cJSON *rule, *value;
-    bool does = false;
-    cJSON_ArrayForEach(rule, dl_json_member(term, "matchExpressions"))
-    {
-        const char *key = dl_json_text(rule, "key", "");
-        if (strcmp(key, architecture_labels[0]) != 0 && strcmp(key, architecture_labels[1]) != 0) {
-            continue;
-        }
-        bool excludes = strcmp(dl_json_text(rule, "operator", ""), "NotIn") == 0;
-        cJSON_ArrayForEach(value, dl_json_member(rule, "values"))
-        {
-            bool is_ours = cJSON_IsString(value) && strcmp(value->valuestring, ARCHITECTURE) == 0;
-            does = does || is_ours == excludes;
-        }
-    }
-    return does;
-}
-
-static bool may_run_on_another_architecture(const cJSON *spec)
-{
-    for (size_t i = 0; i < DL_COUNT_OF(architecture_labels); i++) {
-        const char *selected = dl_json_text(dl_json_member(spec, "nodeSelector"), architecture_labels[i], "");
-        if (selected[0] != 0) {
-            return strcmp(selected, ARCHITECTURE) != 0;
-        }
-    }
-    const cJSON *affinity = dl_json_member(dl_json_member(spec, "affinity"), "nodeAffinity"), *item;
-    const cJSON *required = dl_json_member(affinity, "requiredDuringSchedulingIgnoredDuringExecution");
-    bool may = false;
-    cJSON_ArrayForEach(item, dl_json_member(required, "nodeSelectorTerms"))
-    {
-        may = may || asks_for_another_architecture(item);
-    }
-    cJSON_ArrayForEach(item, dl_json_member(affinity, "preferredDuringSchedulingIgnoredDuringExecution"))
-    {
-        may = may || asks_for_another_architecture(dl_json_member(item, "preference"));
-    }
-    return may;
-}
-
-/* Our images may exist only for the operator's architecture, and a trainer in its own image must run without them. */
-static bool may_lack_our_images(const cJSON *spec)
-{
-    return may_run_on_another_architecture(spec) && op_render_package_container(spec) == NULL;
+    bool has_command = cJSON_GetArraySize(dl_json_member(container, "command")) > 0; /* An entrypoint is unknown. */
+    return has_command && (resizes_in_place(pod, pool) || op_render_package_container(spec) != NULL ||
+                           !op_architecture_may_lack_images(render->options, spec));
 }
 
 static void add_installer(const struct op_render *render, cJSON *spec, cJSON *learner)
@@ -150,13 +101,11 @@ void op_render_agent(const struct op_render *render, const struct op_pod_id *pod
                      cJSON *root, cJSON *container)
 {
     cJSON *spec = op_tree_object(root, "spec");
-    bool has_command = cJSON_GetArraySize(dl_json_member(container, "command")) > 0; /* An entrypoint is unknown. */
-    bool resizes = pod->kind == OP_LEARNER && resizes_in_place(pool);
-    if (!has_command || (!resizes && may_lack_our_images(spec))) {
+    if (!op_render_needs_agent(render, pod, pool, spec, container)) {
         return;
     }
     add_installer(render, spec, container);
-    if (resizes) {
+    if (resizes_in_place(pod, pool)) {
         follow_orders(render, pod, root, container);
     } else {
         wrap_command(container, (const char *const[]){AGENT_FOLDER "/" AGENT, "supervise"}, 2);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "operator/render/architecture.h"
 #include "operator/render/objects_internal.h"
 #include "operator/render/resources.h"
 
@@ -239,6 +240,9 @@ void op_render_spare(const struct op_render *render, const struct op_pod_id *pod
                      cJSON *root, cJSON *container)
 {
     cJSON *spec = op_tree_object(root, "spec");
+    if (op_render_needs_agent(render, pod, pool, spec, container)) { /* Its node must suit the pod that replaces it. */
+        op_architecture_select(spec, op_architecture_only(render->options));
+    }
     op_tree_set(container, "command", cJSON_CreateStringArray((const char *const[]){"sleep", "2147483647"}, 2));
     cJSON_DeleteItemFromObjectCaseSensitive(container, "args");
     op_render_drop_hooks(container);

@@ -59,6 +59,8 @@ void op_render_gang(const struct op_render *render, const struct op_pod_id *pod,
                     cJSON *root, cJSON *container);
 /* Writes the variables by which the pod finds the others, as NAME=VALUE words. */
 void op_render_rendezvous(const struct op_render *render, const struct op_pod_id *pod, char *out, size_t size);
+bool op_render_needs_agent(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
+                           const cJSON *spec, const cJSON *container);
 /* Puts the agent in front of the container's command, if it has one. */
 void op_render_agent(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
                      cJSON *root, cJSON *container);

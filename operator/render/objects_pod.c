@@ -13,6 +13,7 @@
 #include "common/text/json.h"
 #include "operator/reconcile/admission.h"
 #include "operator/reconcile/guest.h"
+#include "operator/render/architecture.h"
 #include "operator/render/objects_internal.h"
 #include "operator/render/resources.h"
 
@@ -434,12 +435,13 @@ enum dl_rc op_render_syncer_template(const struct op_render *render, cJSON *into
     op_render_syncer_placement(render, spec);
     add_syncer_container(render, spec);
     op_render_volume_group(render, spec);
+    rc = op_architecture_constrain(render->options, spec, where, err);
     static const char *const owned[] = {"metadata", "spec"};
     for (size_t i = 0; i < DL_COUNT_OF(owned); i++) {
         op_tree_set(into, owned[i], cJSON_DetachItemFromObjectCaseSensitive(tree, owned[i]));
     }
     cJSON_Delete(tree);
-    return DL_OK;
+    return rc;
 }
 
 /* --- learners and the evaluator --- */
@@ -644,11 +646,12 @@ enum dl_rc op_render_pod(const struct op_render *render, const struct op_pod_id 
         return rc;
     }
     cJSON *root = render_pod(render, pod, pool, from);
-    char *text = root != NULL ? cJSON_PrintUnformatted(root) : NULL;
+    rc = op_architecture_constrain(render->options, op_tree_object(root, "spec"), where, err);
+    char *text = rc == DL_OK && root != NULL ? cJSON_PrintUnformatted(root) : NULL;
     cJSON_Delete(root);
     cJSON_Delete(from);
     if (text == NULL) {
-        return dl_err_set(err, DL_ENOMEM, "no memory for a pod of job %s", render->spec->name);
+        return rc != DL_OK ? rc : dl_err_set(err, DL_ENOMEM, "no memory for a pod of job %s", render->spec->name);
     }
     *out = text;
     return DL_OK;

@@ -7,6 +7,7 @@
 
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "operator/render/architecture.h"
 #include "operator/render/objects_internal.h"
 #include "operator/submit/yaml_tree.h"
 
@@ -258,6 +259,13 @@ static enum dl_rc complete_pool(const struct op_submission *submission, cJSON *p
         if (!set_command(submission, container)) {
             return dl_err_set(err, DL_ENOMEM, "no memory for the command");
         }
+    }
+    if (submission->image == NULL && strcmp(dl_json_text(container, "image", ""), OP_DEFAULT_IMAGE) == 0 &&
+        !op_architecture_is_allowed(pod, "amd64")) {
+        return dl_err_set(err, DL_EINVAL,
+                          "pool %s selects another CPU architecture, but the default image " OP_DEFAULT_IMAGE
+                          " is for amd64: name an image for those nodes in the pool's template, or with --image",
+                          dl_json_text(pool, "name", ""));
     }
     if (submission->command != NULL || (has_code(pool) && submission->code.size > 0)) {
         add_code(submission, pod, container);
