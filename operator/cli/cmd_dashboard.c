@@ -20,12 +20,13 @@ static const char help[] =
     "several runs are overlaid. To view it from another machine, use ssh -L PORT:127.0.0.1:PORT HOST.\n"
     "\n"
     "  --no-open   print the URL without opening a browser\n"
-    "  --port N    port on 127.0.0.1 (default: any free port)\n"
+    "  --host IP   address to listen on (default 127.0.0.1; in a container, 0.0.0.0). The page has no TLS.\n"
+    "  --port N    port to listen on (default: any free port)\n"
     "\n" OP_CLUSTER_HELP;
 
 struct arguments {
     struct op_cluster_place place; /* For jobs in a cluster. */
-    const char *port;
+    const char *host, *port;
     bool is_quiet;
     uint32_t count;
     const char *what[OP_DASHBOARD_JOBS_MAX];
@@ -37,6 +38,7 @@ static int parse(int argc, char **argv, struct arguments *out)
     snprintf(usage, sizeof usage, "name runs or jobs, at most %d, and options (--help)", OP_DASHBOARD_JOBS_MAX);
     const struct dl_option options[] = {
         {"no-open", .flag = &out->is_quiet},
+        {"host", .text = &out->host},
         {"port", .text = &out->port},
         {0},
     };
@@ -108,7 +110,7 @@ static void serve(struct op_dashboard *dashboard, bool is_quiet)
 
 int op_cmd_dashboard(int argc, char **argv)
 {
-    struct arguments arguments = {.port = "0"};
+    struct arguments arguments = {.host = "127.0.0.1", .port = "0"};
     int code = parse(argc, argv, &arguments);
     if (code != OP_CLI_RUN) {
         return code;
@@ -130,7 +132,7 @@ int op_cmd_dashboard(int argc, char **argv)
     for (; rc == DL_OK && opened < count; opened++) {
         rc = open_job(&arguments, arguments.what[opened], &jobs[opened], &err);
     }
-    snprintf(address, sizeof address, "127.0.0.1:%.8s", arguments.port);
+    snprintf(address, sizeof address, "%.48s:%.8s", arguments.host, arguments.port);
     rc = rc == DL_OK ? op_dashboard_new(jobs, count, address, &dashboard, &err) : rc;
     if (rc == DL_OK) {
         serve(dashboard, arguments.is_quiet);

@@ -275,6 +275,9 @@ enum dl_rc op_dashboard_new(const struct op_dashboard_job *jobs, uint32_t count,
         return rc;
     }
     snprintf(dashboard->headers, sizeof dashboard->headers, CAREFUL_HEADERS "Content-Security-Policy: %s\r\n", policy);
+    if (address[0] == ':' || strncmp(address, "0.0.0.0:", strlen("0.0.0.0:")) == 0) {
+        address = "127.0.0.1:"; /* Not every browser opens the wildcard address. */
+    }
     snprintf(dashboard->address, sizeof dashboard->address, "http://%.*s:%u/#token=%s",
              (int)(strrchr(address, ':') - address), address, op_serve_port(dashboard->serve), dashboard->token);
     *out = dashboard;
