@@ -11,9 +11,10 @@
 #   make                   programs and library, in build/<variant>
 #   make deps              install the Debian packages for the build, the demo and the tests
 #   make install           install programs, library and header under $(DESTDIR)$(PREFIX)
-#   make wheel             the sdist and a self-contained wheel, in build/release/wheel
-#   make images            OCI archives in build/<variant>/images (IMAGE_PREFIX=localhost IMAGE_TAG=dev)
-#   make push              build the images, push them to REGISTRY=HOST/PATH and print the Helm command
+#   make wheel             the release build's wheels and the sdist, in build/release/wheel (ARCHS="amd64 arm64", or native)
+#   make push              push the release build's images to REGISTRY=HOST/PATH and print the Helm command (ARCHS, IMAGE_TAG)
+#   make release-images    those images as OCI archives, in build/release-images (ARCHS, IMAGE_TAG, IMAGE_PREFIX=localhost)
+#   make images            images of the local build for the test cluster, in build/<variant>/images (IMAGE_TAG=dev)
 #   make release           all release files of the last commit, in build/release-files
 #   make manifests         regenerate the CRD, the job reference and helm/install.yaml (HELM=path)
 #   make docs              the documentation site, in build/docs/site; fails on dead links
@@ -36,7 +37,7 @@
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
 #   make test-cluster-long  real Kueue and autoscalers, jobs that end badly, and diloco submit with a real registry (root; needs Go)
 #   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
-#   make test-install      train with the wheel in a minimal Debian root, and after an install from git (root)
+#   make test-install      the table of docs/install.md, in clean Debian roots (root; ONLY="wheel arm64" selects rows)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
 #   make test-compat       load exported weights in transformers, and train with torchtitan, nanochat, DeepSpeed and Flax NNX
 #   make sim               seeded simulations (SEEDS=100000)
@@ -44,7 +45,7 @@
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
 #
 # Measure; results go to build/results
-#   make bench             benchmarks (ONLY="merge start"; links, large, cost, elastic, jax and autoscale run only when named)
+#   make bench             benchmarks (ONLY="merge start"; links, large, cost, elastic, jax, autoscale and release run only when named)
 #   make bench-baseline    run the benchmarks and store the results as the baseline
 #   make results           regenerate docs/results.md and the README's results from the result files
 #   make bench-deps        install PyTorch for the comparisons (5.6 GB)
@@ -232,11 +233,12 @@ $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 
 # diloco-agent runs in users' images, so it is static and has no sanitizer. Only the images and the tests need it.
 AGENT := $(BUILD)/tools/diloco-agent
+AGENT_LINKING := -static-pie
 $(AGENT): images/agent.c images/recorder.c images/recorder.h common/agent.h common/env.h common/exit_codes.h \
           worker/python/diloco/_core/artifacts.py worker/python/diloco/_core/uploader.py
 	@mkdir -p $(@D)
 	@echo "  LD   $@"
-	$(Q)$(CC) -std=gnu11 -I. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) -static-pie -s -o $@ $(filter %.c,$^)
+	$(Q)$(CC) -std=gnu11 -I. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) $(AGENT_LINKING) -s -o $@ $(filter %.c,$^)
 
 # There are some 300 test programs, and gold links each in a third of the time.
 TEST_LINKER := $(if $(shell command -v ld.gold),-fuse-ld=gold)
@@ -395,9 +397,9 @@ test-compat bench-deps:
 	@$(if $(filter test-compat,$@),tests/deps.sh demo && tests/bench/bench_frameworks.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
-BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax frameworks autoscale regions
+BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax frameworks autoscale regions release
 # Only when they are named: they take ten minutes or more, or install torchft from PyPI.
-BENCH_LONG := links large cost elastic jax frameworks autoscale regions
+BENCH_LONG := links large cost elastic jax frameworks autoscale regions release
 BENCH_WANTED := $(if $(ONLY),$(ONLY),$(BENCH_BIN:$(BUILD)/bench/%=%) $(filter-out $(BENCH_LONG),$(BENCH_SCRIPTS)))
 BENCH_RUN := $(patsubst %,$(BUILD)/bench/%,$(filter-out $(BENCH_SCRIPTS),$(BENCH_WANTED)))
 bench bench-baseline:
@@ -448,15 +450,6 @@ IMAGE_TAG ?= dev
 images: programs library $(AGENT)
 	@images/build_oci.py --build $(BUILD) --prefix $(IMAGE_PREFIX) --tag $(IMAGE_TAG)
 
-# The tag is the version, which the chart expects, unless IMAGE_TAG is given.
-.PHONY: push
-push: export PUSH_TAG := $(if $(filter file,$(origin IMAGE_TAG)),,$(IMAGE_TAG))
-push:
-	@images/push.sh --check
-	@tests/deps.sh build push
-	@$(MAKE) --no-print-directory -s -j$$(nproc) all $(AGENT)
-	@images/push.sh $(BUILD)
-
 # The programs in the images are those of the address sanitizer's variant, unless SAN says otherwise.
 CLUSTER_SAN := $(or $(SAN),address)
 test-cluster:
@@ -470,6 +463,7 @@ test-cluster-long:
 	@tests/cluster/build_tools.sh --addons
 	@tests/cluster/build_tools.sh --autoscalers
 	@$(MAKE) --no-print-directory -j$$(nproc) IMAGE_TAG=test images
+	@$(MAKE) --no-print-directory release-images
 	@TEST_SECONDS=3600 tests/cluster/run.py --build $(BUILD) tests/cluster/long_*.py
 
 soak-cluster:

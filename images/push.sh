@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# For `make push`: builds the images from the programs in BUILD, pushes them to $REGISTRY, and prints the Helm command.
-# push.sh BUILD, or push.sh --check to validate only. skopeo uses the login of `skopeo login`, Docker or Podman.
+# For `make push`: builds the released images in FOLDER, pushes them to $REGISTRY, and prints the Helm command.
+# push.sh FOLDER, or push.sh --check to validate only. skopeo uses the login of `skopeo login`, Docker or Podman.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -19,10 +19,11 @@ tag=${PUSH_TAG:-$version}
 [ "$1" != --check ] || exit 0
 command -v skopeo > /dev/null || fail "skopeo is not installed"
 
-images/build_oci.py --build "$1" --out "$1/push" --prefix "$registry" --tag "$tag" > /dev/null
-names=(diloco-operator diloco-syncer diloco-worker)
+architectures=$(release/python.sh release/portable.py architectures)
+release/python.sh release/portable.py images "$1" "$registry" "$tag" > /dev/null
+names=(diloco-operator diloco-syncer diloco-worker diloco-client)
 for name in "${names[@]}"; do
-    skopeo copy --quiet --retry-times 3 "oci-archive:$1/push/$name.tar" "docker://$registry/$name:$tag" ||
+    skopeo copy --all --quiet --retry-times 3 "oci-archive:$1/$name.tar" "docker://$registry/$name:$tag" ||
         fail "$registry/$name:$tag was not pushed; skopeo's message is above.
 If the registry needs a login, run: skopeo login ${registry%%/*}
 If it creates no repository on a push, as Amazon ECR by default, create these first: ${names[*]/#/$registry/}"
@@ -31,9 +32,11 @@ done
 
 values="--set images.registry=$registry"
 [ "$tag" = "$version" ] || values+=" --set-string images.tag=$tag"
+# The operator reads the architectures from its image, but its own pod needs a selector.
+[[ $architectures == *' '* ]] || values+=" --set 'nodeSelector.kubernetes\.io/arch=$architectures'"
 cat << END
 
-The images run only on $(uname -m) nodes, like this machine. Install the operator with:
+The images run on ${architectures/ / and } nodes. Install the operator with:
 
     helm install diloco helm/diloco -n diloco-system --create-namespace $values
 

@@ -5,7 +5,7 @@ root=$(dirname "$0")/..
 version=$(cut -s -d '"' -f 2 "$root/common/version.h")
 
 install -D -m 644 -t "$2" "$root"/images/{start,requirements_hook}.py
-install -D -m 644 -s "$1" "$2/python/diloco/libdiloco.so"
+install -D -m 644 "$1" "$2/python/diloco/libdiloco.so"
 find "$root/worker/python" -path '*/python/diloco/*' -type f \( -name '*.py' -o -name py.typed \) -printf '%P\0' |
     tar -C "$root/worker/python" --null -T - -c | tar -C "$2/python" -x
 # With this, pip takes a requirement `diloco` as satisfied, and does not fetch some other package of that name.

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Makes the files of a release: build.sh BUILD, called by `make release`. They come from the last commit, so the tree has to be clean.
+# Makes the files of a release, for `make release`. They come from the last commit, so the tree has to be clean.
 set -euo pipefail
-build=$1
 cd "$(dirname "$0")/.."
 version=$(release/version.py)
 fail() {
@@ -12,8 +11,6 @@ fail() {
 grep -q "^## $version\b" CHANGELOG.md || fail "CHANGELOG.md says nothing about $version: add a heading '## $version' and what a user notices"
 
 out=build/release-files
-name=diloco-$version
-platform=$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m)
 when=$(git log -1 --format=%cI)
 pack() { # pack FILE FOLDER NAME: the same contents make the same bytes.
     tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="$when" -C "$2" -cf - "$3" | gzip -n9 > "$out/$1"
@@ -23,24 +20,24 @@ mkdir -p "$out"
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 
-make --no-print-directory install DESTDIR="$stage/$name-$platform" PREFIX= > /dev/null
-cp CHANGELOG.md README.md "$stage/$name-$platform/"
-pack "$name-$platform.tar.gz" "$stage" "$name-$platform"
+release/python.sh release/portable.py release "$stage" > /dev/null
+cp "$stage"/wheels/* "$out/"
+for folder in "$stage"/programs/*; do
+    cp CHANGELOG.md README.md "$folder/"
+    pack "${folder##*/}.tar.gz" "$stage/programs" "${folder##*/}"
+done
 
 mkdir "$stage/chart"
 cp -r helm/diloco "$stage/chart/"
 pack "diloco-chart-$version.tgz" "$stage/chart" diloco
 cp helm/install.yaml "$out/diloco-$version-install.yaml"
 
-images/build_oci.py --build "$build" --tag "$version" --out "$stage/images" > /dev/null
 for image in "$stage"/images/*.tar; do
-    program=$(basename "$image" .tar)
-    cp "$image" "$out/$program-$version-$platform.oci.tar"
-    cp "${image%.tar}.cdx.json" "$out/$program-$version-$platform.cdx.json"
+    cp "$image" "$out/$(basename "$image" .tar)-$version.oci.tar"
 done
-
-make --no-print-directory wheel > /dev/null
-cp "$build"/wheel/diloco-*.whl "$build/wheel/$name.tar.gz" "$out/"
+for bill in "$stage"/images/*.cdx.json; do
+    cp "$bill" "$out/$(basename "$bill" .cdx.json)-$version.cdx.json"
+done
 
 (cd "$out" && sha256sum -- * > SHA256SUMS)
 echo "release: $version in $out"

@@ -17,11 +17,11 @@ done
 case ${1:-} in
     --possible) exit ;;
     libllhttp)
-        name=llhttp-9.3.0 package=httptools==0.7.1 files='*/vendor/llhttp/*/*.[ch]' below=.
+        name=llhttp-9.3.0 package=httptools==0.7.1 files=('*/vendor/llhttp/*/*.[ch]' '*/vendor/llhttp/LICENSE*') below=.
         hash=abd72556974f8e7c74a259655924a717a2365b236c882c3f6f8a45fe94703ac9
         ;;
     libcjson)
-        name=cJSON-1.7.19 package=awscrt==0.38.3 files='*/aws-c-common/source/external/cJSON.[ch]' below=cjson
+        name=cJSON-1.7.19 package=awscrt==0.38.3 files=('*/aws-c-common/source/external/cJSON.[ch]') below=cjson
         hash=0c9ba8bcd504aec7a7fd1dadd7055e832ef5d9306896954c14ed36814a4a4e91
         ;;
     *)
@@ -42,7 +42,7 @@ if [ ! -d "$target" ]; then
         exit 1
     }
     mkdir -p "$work/files/$below"
-    tar -xzmf "$work"/*.tar.gz -C "$work/files/$below" --no-same-owner --transform 's|.*/||' --wildcards "$files"
+    tar -xzmf "$work"/*.tar.gz -C "$work/files/$below" --no-same-owner --transform 's|.*/||' --wildcards "${files[@]}"
     mv -T "$work/files" "$target"
 fi
 echo "$target"

@@ -1,6 +1,7 @@
 """Hatchling's build hook: compiles the C code with the Makefile and adds the result to the wheel.
 
-That wheel uses this machine's shared libraries. release/wheel.sh bundles them for other machines.
+That wheel uses this machine's shared libraries. The release build (portable.py) compiles beforehand, names the result
+in DILOCO_WHEEL_STAGE, and then bundles the libraries.
 """
 
 import os
@@ -35,7 +36,11 @@ class MakeHook(BuildHookInterface):  # type: ignore[misc, type-arg, unused-ignor
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._stage = Path(tempfile.mkdtemp(prefix="diloco-wheel-"))
         try:
-            _compile(self.root, self._stage)
+            if prebuilt := os.environ.get("DILOCO_WHEEL_STAGE"):
+                shutil.copytree(prebuilt, self._stage, dirs_exist_ok=True)
+                build_data["extra_metadata"] |= {str(self._stage / name): name for name in ("licenses", "sboms")}
+            else:
+                _compile(self.root, self._stage)
         except BaseException:
             shutil.rmtree(self._stage)
             raise
@@ -44,9 +49,8 @@ class MakeHook(BuildHookInterface):  # type: ignore[misc, type-arg, unused-ignor
         build_data["force_include"][str(self._stage / "bin")] = "_diloco_programs/bin"
         build_data["force_include"][str(self._stage / "libdiloco.so")] = f"{library_folder}/libdiloco.so"
         build_data["pure_python"] = False
-        build_data["tag"] = f"py3-none-linux_{platform.machine()}"  # ctypes needs no particular Python ABI.
-        if licenses := os.environ.get("DILOCO_WHEEL_LICENSES"):
-            build_data["extra_metadata"][licenses] = "licenses"
+        system = os.environ.get("DILOCO_WHEEL_PLATFORM") or f"linux_{platform.machine()}"
+        build_data["tag"] = f"py3-none-{system}"  # ctypes needs no particular Python ABI.
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         shutil.rmtree(self._stage)

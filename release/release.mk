@@ -1,22 +1,38 @@
 # Targets that install and package the project. Included by the top-level Makefile.
 
-.PHONY: stage-wheel test-install
+.PHONY: stage-wheel release-tools release-images push test-install
 
-release: all $(AGENT)
-	@release/build.sh $(BUILD)
+# The release build takes its compiler and libraries from release/packages.lock, and none from this machine.
+PORTABLE := release/python.sh release/portable.py
+# Released images are tagged with the version, which the chart expects, unless IMAGE_TAG is given.
+RELEASE_TAG = $(if $(filter file,$(origin IMAGE_TAG)),$(shell cut -s -d '"' -f 2 common/version.h),$(IMAGE_TAG))
 
-wheel:
-	@tests/deps.sh build wheel
-	@release/wheel.sh $(BUILD)/wheel
+release-tools:
+	@tests/deps.sh wheel release
+
+release: release-tools
+	@release/build.sh
+
+wheel: release-tools
+	@$(PORTABLE) wheels
+
+release-images: release-tools
+	@$(PORTABLE) images build/release-images "$(IMAGE_PREFIX)" "$(RELEASE_TAG)"
+
+push: export PUSH_TAG = $(RELEASE_TAG)
+push:
+	@images/push.sh --check
+	@tests/deps.sh wheel release push
+	@images/push.sh build/push
 
 # For release/hatch_build.py.
 stage-wheel: $(PROGRAMS) $(BUILD)/lib/libdiloco.so
 	$(Q)install -s -D -t "$(or $(STAGE),$(error STAGE=FOLDER is missing))/bin" $(PROGRAMS)
 	$(Q)install -s -t "$(STAGE)" $(BUILD)/lib/libdiloco.so
 
-test-install: wheel
+test-install:
 	@tests/deps.sh demo test install
-	@release/test_install.sh $(BUILD)/wheel/diloco-*.whl
+	@tests/install/run.py $(ONLY)
 
 INSTALL_ROOT = "$(DESTDIR)$(patsubst ~/%,$(HOME)/%,$(PREFIX))"
 install: all

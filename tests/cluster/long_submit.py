@@ -74,17 +74,20 @@ def environment(**more):
     return {**inherited, "PATH": f"{BUILD}/bin:/usr/bin:{os.environ['PATH']}", **more}
 
 
+def push_from_here(command, login):
+    return subprocess.check_output(command, cwd=ROOT, env=environment(**login), text=True)
+
+
 @contextlib.contextmanager
-def installed(server):
+def installed(server, run_push):
     """Runs the README's first two commands. Only the registry's address differs, and its login is added."""
     push, install = (
         [word.replace("registry.example.com", server.host) for word in printed(start)]
         for start in ("make push", "helm install")
     )
-    said = subprocess.run(
-        push, cwd=ROOT, env=environment(**server.environment), stdout=subprocess.PIPE, text=True, check=True
-    ).stdout
+    said = run_push(push, server.environment)
     check(shlex.join(install) in said, f"make push does not print the README's command: {said}")
+    install = shlex.split(re.search(r"helm install .*", said)[0])  # With one architecture, it has a node selector too.
     with Namespace("diloco-system", text=False) as system:
         system.apply(server.pull_secret)
         try:
@@ -101,7 +104,7 @@ class User:
     def __init__(self, namespace, folder):
         self.namespace, self.folder, self.processes = namespace, folder / "project", []
         self.folder.mkdir()
-        config = json.loads(kubectl("config", "view", "--raw", "--minify", "-o", "json").stdout)
+        config = json.loads(kubectl("config", "view", "--flatten", "--minify", "-o", "json").stdout)
         config["contexts"][0]["context"]["namespace"] = namespace.name
         (folder / "kubeconfig").write_text(json.dumps(config))
         self.environment = environment(KUBECONFIG=str(folder / "kubeconfig"))
@@ -361,15 +364,19 @@ SCENARIOS = (
 )
 
 
+def run_installed(scenarios, run_push):
+    with registry.running() as server, installed(server, run_push):
+        try:
+            kube.main(*(functools.wraps(scenario)(functools.partial(scenario, server)) for scenario in scenarios))
+        except SystemExit as end:  # Namespace would take it for a failure.
+            return end.code
+
+
 def main():
     check(kube.OWN_CLUSTER, "needs nodes that it can point to its registry")
     usage = kube.run(BUILD / "bin/diloco", "submit", "--help").stdout
     stock_image.make("docker.io/" + re.search(r"or (pytorch/pytorch:\S+)\)", usage)[1])
-    with registry.running() as server, installed(server):
-        try:
-            kube.main(*(functools.wraps(scenario)(functools.partial(scenario, server)) for scenario in SCENARIOS))
-        except SystemExit as end:  # Namespace would take it for a failure.
-            return end.code
+    return run_installed(SCENARIOS, push_from_here)
 
 
 if __name__ == "__main__":

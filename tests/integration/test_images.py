@@ -1,79 +1,106 @@
 #!/usr/bin/env python3
-"""Container images run as an ordinary user in a root that is read-only, and their bills of materials say where every
-file comes from."""
+"""The released images run as an ordinary user in a read-only root, their bills of materials say where every file comes
+from, and the release build refuses binaries that need too much."""
+
 import json
 import os
 import pathlib
 import stat
 import subprocess
 import sys
-import tarfile
 import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests" / "integration" / "lib"))
-from ensemble import check, main  # noqa: E402
+import image_root
+from ensemble import check, main
 
-OWN = {"etc/passwd", "etc/group", "etc/nsswitch.conf"}
-
-
-def unpack(path, folder):
-    """Writes the image's files to a folder. Returns its configuration, and {path: mode} of the files."""
-    with tarfile.open(path) as archive:
-        def blob(described):
-            return archive.extractfile("blobs/sha256/" + described["digest"].removeprefix("sha256:"))
-        manifest = json.load(blob(json.load(archive.extractfile("index.json"))["manifests"][0]))
-        files = {}
-        for layer in manifest["layers"]:
-            with tarfile.open(fileobj=blob(layer), mode="r:gz") as inner:
-                files.update({entry.name: entry.mode for entry in inner if entry.isfile()})
-                inner.extractall(folder)
-        return json.load(blob(manifest["config"]))["config"], files
+OWN = {"etc/passwd", "etc/group", "etc/nsswitch.conf", "etc/gitconfig"}
+PROGRAMS = {"diloco-operator": ["diloco-operator"], "diloco-worker": ["diloco-worker"],
+            "diloco-syncer": ["diloco-syncer", "diloco-export", "diloco-relay"],
+            "diloco-client": ["diloco", "diloco-export", "diloco-sim"]}
+JOB = """{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: a},
+          spec: {training: {tokenBudget: 9}}}"""
 
 
-def check_that_it_starts(root, name):
-    """With the image's files alone, which nobody can write to; and as the image's user, where this test is root."""
-    is_root, program = os.geteuid() == 0, f"/usr/bin/{name}"
-    script = f"mount --bind {root} {root} && mount -o remount,ro,bind {root} && ! touch {root}/x 2> /dev/null && " \
-             f"exec chroot {'--userspec=65532:65532' if is_root else ''} {root} {program} --version"
-    done = subprocess.run(["unshare", "-m" if is_root else "-rm", "sh", "-c", script], capture_output=True, text=True, check=False)
-    check(done.returncode == 0 and done.stdout.startswith(name), f"{program}: {done.returncode} {done.stdout}{done.stderr}")
-    return done.stdout
+def run(*command, code=0, **options):
+    done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    check(done.returncode == code, f"{command}: {done.returncode} {done.stdout[-3000:]}{done.stderr[-3000:]}")
+    return done.stdout + done.stderr
 
 
-def test_images_run_and_account_for_every_file(build):
+def check_bill(root, files, programs):
+    bill = json.loads(next(root.parent.glob(f"{root.name}-*.cdx.json")).read_text())
+    named = {item["value"].strip("/") for part in bill["components"] for item in part["properties"]}
+    package = {name for name in files if name.startswith("usr/share/diloco/") and ".libs/" not in name}
+    wanted = {f"usr/share/diloco/{name}"
+              for name in ("start.py", "python/diloco/learner.py", "python/diloco/libdiloco.so")}
+    check(wanted <= package if root.name == "diloco-worker" else not package, f"{root.name}: {sorted(package)}")
+    licenses = {name for name in files if name.startswith("usr/share/licenses/")}
+    others = set(files) - OWN - package - licenses - {f"usr/bin/{program}" for program in programs}
+    check(others == named, f"{root.name}: {others ^ named}")
+    unlicensed = {part["name"] for part in bill["components"]} - {name.split("/")[3] for name in licenses}
+    check(unlicensed <= {"libsqlite"}, f"{root.name} lacks the licenses of {unlicensed}")
+    check(any(part["purl"].startswith("pkg:deb/debian/libc6@") for part in bill["components"]), "no libc6 in the bill")
+
+
+def check_client(root, config):
+    """The repository belongs to another user than the image's, as a mounted folder may."""
+    work = root.with_name("project")
+    run("git", "init", work)
+    for name, text in {"job.yaml": JOB, "train.py": "", "local.py": "", ".gitignore": "local.py"}.items():
+        (work / name).write_text(text)
+    said = run(*image_root.command(root, config, work=work),
+               "submit", "job.yaml", "--dry-run", "--", "python3", "train.py")
+    check("DecoupledDiLoCoJob" in said and "leaving out local.py" in said, said)
+
+
+def test_images_run_and_account_for_every_file(_build):
     with tempfile.TemporaryDirectory(prefix="diloco-test-") as folder:
-        subprocess.run([ROOT / "images" / "build_oci.py", "--build", build, "--out", folder], check=True, stdout=subprocess.DEVNULL)
-        images = sorted(pathlib.Path(folder).glob("*.tar"))
-        check(len(images) == 3, f"images: {images}")
-        for image in images:
-            config, files = unpack(image, image.with_suffix(""))
-            check(config["User"] == "65532:65532", f"{image.name} runs as {config['User']}")
-            check(config["Entrypoint"] == [f"/usr/bin/{image.stem}"], f"{image.name} starts {config['Entrypoint']}")
-            programs = {image.stem, *(["diloco-export", "diloco-relay"] if image.stem == "diloco-syncer" else [])}
-            if image.stem != "diloco-operator":
-                version = check_that_it_starts(image.with_suffix(""), "rclone").split()[1].removesuffix("-DEV")
-                check(f"FROM rclone/rclone:{version.removeprefix('v')} " in (ROOT / "images/Dockerfile").read_text(),
-                      f"{image.name} has rclone {version}, and the Dockerfile another one")
+        run("release/python.sh", "release/portable.py", "images", folder, "localhost", "dev", cwd=ROOT,
+            env={**os.environ, "ARCHS": "native"})
+        for name, programs in PROGRAMS.items():
+            root = pathlib.Path(folder, name)
+            config, files = image_root.unpack(root.with_suffix(".tar"), root)
+            check(config["User"] == "65532:65532", f"{name} runs as {config['User']}")
+            check(config["Entrypoint"] == [f"/usr/bin/{programs[0]}"], f"{name} starts {config['Entrypoint']}")
             for program in programs:
-                check_that_it_starts(image.with_suffix(""), program)
-            if image.stem == "diloco-syncer":
-                programs.add("diloco-agent")
-                check(b"ld-linux" not in (image.with_suffix("") / "usr/bin/diloco-agent").read_bytes()[:4096], "the agent is not static")
-            writable = [name for name, mode in files.items() if mode & (stat.S_IWOTH | stat.S_ISUID | stat.S_ISGID)]
-            check(not writable, f"{image.name}: files that anybody can write to, or that give rights: {writable}")
-            bill = json.loads(image.with_suffix(".cdx.json").read_text())
-            named = {item["value"].strip("/") for part in bill["components"] for item in part.get("properties", ()) if item["name"] == "file"}
-            named |= {part["name"].strip("/") for part in bill["components"] if part["type"] == "file"}
-            package = {name for name in files if name.startswith("usr/share/diloco/")}
-            wanted = {f"usr/share/diloco/{name}" for name in ("start.py", "python/diloco/learner.py", "python/diloco/libdiloco.so")}
-            check(wanted <= package if image.stem == "diloco-worker" else not package, f"{image.name}: {sorted(package)}")
-            check(set(files) - OWN - package - {f"usr/bin/{program}" for program in programs} == named, f"{image.name}: {set(files) ^ named}")
-            if os.path.exists("/usr/bin/dpkg-query"):
-                check(any(part["name"] == "libc6" and part["purl"].startswith("pkg:deb/debian/libc6@") for part in bill["components"]),
-                      f"{image.name}: no libc6 among {[part['name'] for part in bill['components']]}")
+                option = "--help" if program == "diloco-sim" else "--version"
+                check("diloco" in run(*image_root.command(root, config, program), option), f"{program} says nothing")
+            if name == "diloco-operator":
+                check({f"DILOCO_IMAGE_ARCHITECTURES={cpu}" for cpu in ("amd64", "arm64")} & set(config["Env"]), config)
+            else:
+                version = run(*image_root.command(root, config, "rclone"), "version").split()[1].removesuffix("-DEV")
+                check(f"\nVERSION={version.removeprefix('v')}\n" in (ROOT / "images/rclone.sh").read_text(),
+                      f"{name} has rclone {version}, and the tests another one")
+            if name == "diloco-syncer":
+                check(b"ld-linux" not in (root / "usr/bin/diloco-agent").read_bytes()[:4096], "the agent is not static")
+                run(root / "usr/bin/diloco-agent", "supervise", "sh", "-c", "exit 7", code=7)
+            if name == "diloco-client":
+                check_client(root, config)
+            writable = [path for path, mode in files.items() if mode & (stat.S_IWOTH | stat.S_ISUID | stat.S_ISGID)]
+            check(not writable, f"{name}: files that anybody can write to, or that give rights: {writable}")
+            check_bill(root, files, [*programs, "diloco-agent"])
+    check_that_a_binary_that_needs_too_much_is_refused()  # As a short case, it could time out behind the build's lock.
 
 
-TESTS = [value for name, value in list(globals().items()) if name.startswith("test_")]
+def check_that_a_binary_that_needs_too_much_is_refused():
+    script = ("import sys, pathlib, binaries, packages\n"
+              "[wanted] = [one for one in packages.ARCHITECTURES if (one == packages.HOST) == (sys.argv[2] == 'own')]\n"
+              "binaries.check([pathlib.Path(sys.argv[1])], wanted, binaries.LIBC)")
+    rows = (("getpid", [], "own", None),
+            ("gettid", [], "own", "needs GLIBC_2.30"),
+            ("zlibVersion", ["-lz"], "own", "needs libz.so.1, which is not shipped"),
+            ("getpid", ["-Wl,-rpath,/build/lib"], "own", "searches '/build/lib'"),
+            ("getpid", [], "other", "is not for"))
+    with tempfile.TemporaryDirectory(prefix="diloco-test-") as folder:
+        for function, flags, architecture, problem in rows:
+            run("gcc", "-shared", "-fPIC", "-x", "c", "-", "-o", f"{folder}/a.so", *flags,
+                input=f"int {function}(void); int f(void) {{ return {function}(); }}")
+            said = run("./python.sh", "-c", script, f"{folder}/a.so", architecture, code=int(bool(problem)),
+                       cwd=ROOT / "release")
+            check(not problem or problem in said, said)
+
+
 if __name__ == "__main__":
-    main(TESTS)
+    main([value for name, value in list(globals().items()) if name.startswith("test_")])

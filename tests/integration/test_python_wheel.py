@@ -16,8 +16,8 @@ LOOK = """import importlib.metadata, json, diloco, diloco.library as library
 print(json.dumps([importlib.metadata.version("diloco"), library.load()._name, library.shuffled(0, 5, 0, 5)]))"""
 
 
-def output(command, **others):
-    done = subprocess.run(command, timeout=stretched(180), check=False, capture_output=True, text=True, **others)
+def output(command, seconds=180, **others):
+    done = subprocess.run(command, timeout=stretched(seconds), check=False, capture_output=True, text=True, **others)
     check(done.returncode == 0, f"{command}: {done.stdout[-2000:]} {done.stderr[-2000:]}")
     return done.stdout
 
@@ -25,8 +25,8 @@ def output(command, **others):
 def install(folder):
     """A new environment with the wheel, which sees the PyTorch of this one. Returns its Python."""
     outside = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "MFLAGS"))}
-    wheel = output(["make", "--no-print-directory", "wheel"], cwd=ROOT, env=outside).splitlines()[-1]
-    check("manylinux_2_34_" in wheel, f"{wheel} does not install on RHEL 9 and Ubuntu 22.04")
+    wheel = output(["make", "--no-print-directory", "wheel", "ARCHS=native"], 1500, cwd=ROOT, env=outside).splitlines()[-1]
+    check("manylinux_2_28_" in wheel, f"{wheel} does not install on RHEL 8")
     output([sys.executable, "-m", "venv", "--without-pip", folder])
     python = folder / "bin" / "python"
     places = pathlib.Path(output([python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))"]).strip())
@@ -41,7 +41,7 @@ def check_programs(build, venv, bare):
         check("diloco" in output([venv / "bin" / program.name, "--help"], env=bare), f"no help from {program.name}")
     libraries = output(["ldd", *venv.glob("lib/*/site-packages/_diloco_programs/bin/*")], env=bare).splitlines()
     outside = {line.split(".")[0].strip() for line in libraries if "=>" in line and str(venv) not in line}
-    check("libc" in outside and outside <= {"libc", "libm", "libz", "libresolv", "libgcc_s"}, f"{outside}")
+    check("libc" in outside and outside <= {"libc", "libm", "libdl", "libpthread", "librt", "libz", "libresolv", "libgcc_s"}, f"{outside}")
     check(output([venv / "bin" / "kubectl-diloco", "help"], env=bare).startswith("kubectl diloco"), "not the plugin")
     check("Parquet" in output([venv / "bin" / "diloco-convert", "--help"], env=bare), "no converter")
     check("goodput" in output([venv / "bin" / "diloco", "sim", "--help"], env=bare), "diloco-sim is not found")

@@ -28,6 +28,10 @@ spec:
   training: {tokenBudget: 9007199254740993}
   learners: {replicas: 3}
 """
+ARM = """{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: mine}, spec: {
+  training: {tokenBudget: 1000},
+  learners: {pools: [{name: grace, replicas: 1, template: {spec: {nodeSelector: {kubernetes.io/arch: arm64}}}}]}}}
+"""
 POOLS = JOB.replace(
     "{replicas: 3}",
     """
@@ -339,6 +343,7 @@ def test_bad_input_is_refused(build):
             "local.py": "",
             "local.txt": "",
             "pools.yaml": POOLS,
+            "arm.yaml": ARM,
             "team.yaml": JOB.replace("{name: mine}", "{name: mine, namespace: team}"),
         },
     ) as me:
@@ -359,6 +364,9 @@ def test_bad_input_is_refused(build):
         refused("job.yaml --data ./data -- python3 train.py", "not a path")
         refused("job.yaml --data a --data b -- python3 train.py", "once")
         refused("pools.yaml --data corpus -- python3 train.py", "pool b already mounts /data")
+        refused("arm.yaml -- python3 train.py", "pool grace selects another CPU architecture", "--image")
+        named = me.call("submit", "--dry-run", "arm.yaml", "--image", "for-arm", "--", "python3", "train.py")
+        check(named.returncode == 0, named.stderr)
         refused("team.yaml -n other -- python3 train.py", "namespace team")
         refused("job.yaml -- python3 train.py \udcff", "not UTF-8")
         me.render(command=["python3", "train.py", "local.txt"])
@@ -414,7 +422,7 @@ def test_a_failed_push_names_the_repositories(_build):
         root = Project(folder, Path(folder))
         programs = {
             "images/push.sh": (ROOT / "images/push.sh").read_text(),
-            "images/build_oci.py": "#!/bin/sh\n",
+            "release/python.sh": "#!/bin/sh\n",
             "skopeo": "#!/bin/sh\nexit 1\n",
         }
         root.write({**programs, "common/version.h": '"1"'})
@@ -424,7 +432,7 @@ def test_a_failed_push_names_the_repositories(_build):
         done = subprocess.run(
             [root.folder / "images/push.sh", folder], env=variables, capture_output=True, text=True, check=False
         )
-        named = [f"registry.invalid/ml/diloco-{name}" for name in ("operator", "syncer", "worker")]
+        named = [f"registry.invalid/ml/diloco-{name}" for name in ("operator", "syncer", "worker", "client")]
         check(done.returncode == 2 and f"create these first: {' '.join(named)}" in done.stderr, done.stderr)
 
 

@@ -30,9 +30,14 @@ def python():
 
 
 def build_wheel(folder):
+    """The wheel of `pip install .`, which uses this machine's libraries. The release build would take minutes."""
     # `make test-cluster` hands its settings on, and the wheel has its own.
     outside = [word for name in ("MAKEFLAGS", "MFLAGS", "MAKEOVERRIDES") for word in ("-u", name)]
-    return kube.run("env", *outside, ROOT / "release" / "wheel.sh", folder, timeout=300).stdout.split()[-1]
+    for old in folder.glob("*.whl"):
+        old.unlink()
+    kube.run("flock", ROOT / "build/wheel.lock", "env", *outside, "/usr/bin/python3", "-m", "pip", "wheel", "--no-deps",
+             "--wheel-dir", folder, ROOT, timeout=600)
+    return next(folder.glob("*.whl"))
 
 
 def make_image(reference, interpreter, user):
@@ -41,7 +46,7 @@ def make_image(reference, interpreter, user):
     folder.mkdir(exist_ok=True)
     wheel = build_wheel(folder)
     layer = build_oci.Layer()
-    for path, content in build_oci.FILES.items():
+    for path, content in build_oci.oci.FILES.items():
         layer.text(path, content)
     for source in (ROOT / "docs" / "examples").glob("*.py"):
         layer.file(f"app/{source.name}", source, 0o644)
