@@ -96,6 +96,7 @@ goals("plan_error_steady plan_error_kills plan_error_slow plan_error_larger", "<
       "diloco sim RUN: the larger error of goodput and tokens per second, to what was measured")
 goals("simulate_30_days_seconds", "<=", 1.0, "diloco sim: 30 days of 2.4 million chips with all methods, 2 to 16 learners, to a minute")
 goals("slowest_plan_seconds", "<=", 1.0, "diloco sim: the slowest of the largest plan and 60 random ones, to ten seconds")
+goals("release_merge release_encode", "<=", 1.05, "CPU time of the release build with its worst codec, to the local build's")
 goals("start_seconds", "<=", 1.0, "`diloco run` of the demo's job to the first inner step, to 1 s")
 goals("syncer_idle_mb", "<=", 1.0, "memory of a syncer with nobody connected, to 16 MB")
 goals("page_drawn", "<=", 1.0, "the dashboard with 64 learners and 30 days: from opening it to the first picture, to 1 s")
