@@ -92,7 +92,8 @@ enum dl_rc sy_mirror_update(const struct sy_archive *archive, uint64_t *digest, 
     char folder[PATH_MAX];
     SY_AUTO_ARTIFACTS list = {0};
     dl_path_join(archive->state_dir, DL_ARTIFACTS_FOLDER, folder);
-    enum dl_rc rc = sy_artifacts_list(folder, SY_AREAS_EXPORTED, &list, err);
+    enum dl_rc rc = archive->writer.own.term > 0 ? sy_mirror_restore(archive, err) : DL_OK; /* After a failover. */
+    rc = rc == DL_OK ? sy_artifacts_list(folder, SY_AREAS_EXPORTED, &list, err) : rc;
     if (rc == DL_OK && list.digest != *digest) {
         rc = sy_mirror_restore(archive, err);
         rc = rc == DL_OK ? upload(archive, folder, *digest == 0, err) : rc;

@@ -182,7 +182,7 @@ static void dispatch(struct sy_server *server, const char *verb, const struct dl
 /* A refusal too waits for the body, since clients read only after they have sent it. */
 static void on_whole(struct sy_server *server, struct sy_artifact_call *call)
 {
-    if (call->task != NULL) {
+    if (call->status == 0) {
         sy_artifact_queue_submit(server->artifacts->queue, call->task);
     } else {
         lws_callback_on_writable(call->wsi);

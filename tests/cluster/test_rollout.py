@@ -41,7 +41,7 @@ for epoch in learner.epochs(1):
 """
 
 
-def apply(namespace, name, first_line, replicas=3, server_side=True, **container):
+def apply(namespace, name, first_line, replicas=3, server_side=True, most=16, **container):
     container = {"name": "learner", "image": IMAGE, "command": ["python3", "-c", first_line + SCRIPT],
                  "env": [{"name": "PYTHONPATH", "value": "/package"}],
                  "volumeMounts": [{"name": "package", "mountPath": "/package", "readOnly": True}],
@@ -50,7 +50,7 @@ def apply(namespace, name, first_line, replicas=3, server_side=True, **container
                          "volumes": [{"name": "package", "persistentVolumeClaim": {"claimName": "package"}}]}}
     job = kube.job(name)
     job["spec"] = {"training": {"tokenBudget": 10**8}, "syncer": job["spec"]["syncer"],
-                   "learners": {"pools": [{"name": "p", "replicas": replicas, "template": template}]}}
+                   "learners": {"max": most, "pools": [{"name": "p", "replicas": replicas, "template": template}]}}
     namespace.apply(job, server_side=server_side)
 
 
@@ -110,6 +110,22 @@ def halt_and_revert(namespace):
     check(len(pods(namespace) & good) == 2, "the broken script did not cost exactly one learner")
 
 
+def replace_the_only_learner(namespace):
+    """There is no room for a successor, so the state has to go through the syncer."""
+    def reported():
+        pods = [pod["metadata"]["name"] for pod in namespace.running("only").values()]
+        logs = "".join(namespace.kubectl("logs", pod, ok=False).stdout for pod in pods)
+        return re.search(r"version 2: Adam (\d+), average (\d+)", logs)
+
+    apply(namespace, "only", "VERSION = 1", 1, most=1)
+    wait("it trains", 180, lambda: learners(namespace, "only").get("connected") and namespace.page("only")["step"] > 10)
+    apply(namespace, "only", "VERSION = 2", 1, most=1)
+    found = wait("the new script reports its state", 180, reported)
+    check(int(found[1]) == int(found[2]) > 10, found[0])
+    check("OptimizerStateLost" not in [reason for reason, *_ in namespace.events("only")], "a loss was reported")
+    namespace.kubectl("delete", "ddj", "only")
+
+
 def check_evictions(namespace, name):
     def is_reported():
         degraded = namespace.condition(name, "Degraded")
@@ -134,6 +150,7 @@ def scripts_are_rolled_out_and_evictions_reported():
         roll_out(namespace)
         halt_and_revert(namespace)
         namespace.kubectl("delete", "ddj", "mine")
+        replace_the_only_learner(namespace)
         for name in EVICTED:
             check_evictions(namespace, name)
 
