@@ -57,9 +57,9 @@ def build_wheel(tools: Toolchain) -> Path:
         shutil.unpack_archive(wheel, unpacked, "zip")
         binaries.check(unpacked.rglob("*"), tools.architecture, binaries.SYSTEM)
         WHEELS.mkdir(parents=True, exist_ok=True)
-        for old in WHEELS.glob(f"diloco-*_{tools.machine}.whl"):
+        for old in set(WHEELS.glob(f"diloco-*_{tools.machine}.whl")) - {WHEELS / wheel.name}:
             old.unlink()
-        return Path(shutil.move(wheel, WHEELS / wheel.name))
+        return Path(shutil.move(wheel, WHEELS / "partial")).replace(WHEELS / wheel.name)  # Someone may be reading it.
 
 
 def install(tools: Toolchain, folder: Path) -> None:
@@ -67,7 +67,7 @@ def install(tools: Toolchain, folder: Path) -> None:
     wheel = tools.build / "wheel"
     tools.make("install", f"DESTDIR={folder}", "PREFIX=")
     shutil.copytree(wheel / containers.BUNDLE, folder / "lib/diloco")
-    shutil.copytree(next(wheel.glob("*.dist-info/licenses")), folder / "share/licenses/diloco")
+    shutil.copytree(next(wheel.glob("*.dist-info/extra_metadata/licenses")), folder / "share/licenses/diloco")
     programs = {f"bin/{path.name}": path for path in (wheel / "_diloco_programs/bin").iterdir()}
     for name, source in {**programs, "lib/libdiloco.so.0": wheel / "diloco/libdiloco.so"}.items():
         run("patchelf", "--force-rpath", "--set-rpath", "$ORIGIN/../lib/diloco", shutil.copyfile(source, folder / name))
