@@ -7,7 +7,13 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from user import BUILT_IN_JOB, await_file, run
+from user import await_file, run
+
+# qemu is slow at floating point.
+JOB = """{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: arm}, spec: {
+  training: {tokenBudget: 2560, batchSequences: 2, data: {paths: [english.txt]},
+             model: {width: 32, layers: 1, heads: 2, sequenceLength: 16}},
+  sync: {fragments: 2, interval: 4}, syncer: {shards: 2, keepPushes: true}, learners: {replicas: 1}}}"""
 
 
 def programs(wheel, folder):
@@ -25,8 +31,7 @@ def check(folder, x86_wheel, arm_wheel, arm_root):
         assert run(f"{qemu} {arm / program.name} --help") == run(f"{program} --help") != "", program.name
     print(f"checked: {len(list(x86.iterdir()))} programs start")
 
-    job = BUILT_IN_JOB.replace("fragments: 2", "fragments: 2, interval: 4").replace("20000", "60000")
-    Path("job.yaml").write_text(job + "  syncer: {shards: 2, keepPushes: true}\n")
+    Path("job.yaml").write_text(JOB)
     Path("token").write_text("test-secret\n")
     syncers = [subprocess.Popen(f"{x86}/diloco-syncer --job job.yaml --shard {shard} --listen 127.0.0.1:0 --token-file "
                                 f"token --port-file port-{shard} --state-dir state-{shard}".split())
@@ -39,5 +44,6 @@ def check(folder, x86_wheel, arm_wheel, arm_root):
             syncer.terminate()
             syncer.wait(60)
     replay = json.loads(run(f"{qemu} {arm}/diloco-replay state-0 state-1 --threads 1 --json"))
-    assert replay["rounds"] >= 10, replay
-    print(f"checked: an arm64 learner trained with x86 syncers, and arm64 replayed {replay['rounds']} merges exactly")
+    rounds = replay["replayedRounds"]
+    assert rounds >= 10, replay
+    print(f"checked: an arm64 learner trained with x86 syncers, and arm64 replayed {rounds} merges exactly")
