@@ -17,7 +17,7 @@ done
 oldest=$(tests/pytorch.sh torch==2.6.0 torchvision==0.21.0 transformers==4.48.3 accelerate==1.3.0 peft==0.14.0 \
     datasets==3.2.0 lightning==2.5.0 webdataset==0.2.100 torchdata==0.10.1)
 "$oldest" tests/integration/test_python_libraries.py "$@"
-"$python" tests/compat/test_experts.py transformers
-"$(tests/pytorch.sh torchtitan==0.4.0)" tests/compat/test_experts.py torchtitan
+"$python" tests/compat/test_roles.py transformers
+"$(tests/pytorch.sh torchtitan==0.4.0)" tests/compat/test_roles.py torchtitan
 tests/deps.sh deepspeed
 "$(tests/pytorch.sh deepspeed==0.20.4)" tests/compat/test_deepspeed_zero.py "$@"

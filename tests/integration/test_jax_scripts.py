@@ -95,7 +95,8 @@ def load_nnx(folder):
 
 
 def normalized():
-    return nnx.Sequential(nnx.BatchNorm(4, rngs=nnx.Rngs(0)), nnx.Linear(4, 4, rngs=nnx.Rngs(0)))
+    return nnx.Sequential(nnx.BatchNorm(4, rngs=nnx.Rngs(0)), nnx.Linear(4, 4, rngs=nnx.Rngs(0)),
+                          nnx.Embed(4, 4, rngs=nnx.Rngs(0)))
 
 
 def averaged(params):
@@ -109,20 +110,23 @@ def averaged(params):
 
 def test_batch_statistics_are_averaged_however_they_are_passed(build):
     def as_version_0_3():
-        with mock.patch("diloco._jax.trees.statistics", return_value=frozenset()):
+        with mock.patch.multiple("diloco._jax.trees", statistics=lambda _: frozenset(), tables=lambda _: frozenset()):
             return averaged(ways["state"]())
 
     ways = {"module": normalized, "state": lambda: nnx.state(normalized()),
             "split": lambda: nnx.split(normalized(), nnx.Param, ...)[1:], "nested": lambda: {"model": normalized()},
-            "linen": lambda: linen.BatchNorm(use_running_average=False).init(jax.random.key(0), jnp.ones((2, 4)))}
+            "linen": lambda: linen.Sequential([linen.Embed(4, 4), linen.BatchNorm(use_running_average=False)]).init(
+                jax.random.key(0), jnp.ones(2, int))}
     for name, make in ways.items():
         with Job(build, learners=1, fragments=1) as job:
             job.start_jax(name, 0, lambda make=make: averaged(make()))
             check(job.result(f"{name}.0") == [False, True], name)
+            check("embeddings and heads: 1 " in job.log(f"{name}.0"), job.log(f"{name}.0"))
     with Job(build, learners=1, fragments=1) as job:
         for name, function in (("older", as_version_0_3), ("newer", lambda: averaged(ways["state"]()))):
             job.start_jax(name, 0, function)
-            check(job.result(f"{name}.0") == [], "a stored job has changed its roles")
+            check(job.result(f"{name}.0") == [] and "embeddings and" not in job.log(f"{name}.0"),
+                  "a stored job has changed its roles")
         check("batch statistics as weights" in job.log("newer.0"), job.log("newer.0"))
 
 

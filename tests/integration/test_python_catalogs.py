@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
-"""The package's guesses about schedules, optimizers and data. Rows come from the libraries' own lists."""
+"""The package's guesses about roles, schedules, optimizers and data. Rows come from the libraries' own lists."""
 import functools
 import inspect
 import warnings
 
+from lib import optimizer_rows, roles
 from lib.ensemble import check, main
 from lib.torch_jobs import LOSSLESS, Job, diloco, refusal, torch
 
 # isort: split
+import transformers
 from diloco._optim import family
 from diloco._state.pace import JobPace, Pace
 from torch.optim import lr_scheduler
@@ -88,6 +90,44 @@ def test_a_plain_subclass_costs_no_more_than_its_optimizer(build):
     check(len(rows) >= 13, f"{rows}")
 
 
+def test_an_optimizer_keeps_its_state_through_a_join_and_a_stop(build):
+    """tests/compat/test_optimizers.py has the whole catalogs."""
+    row = functools.partial(optimizer_rows.plain_loop, lambda model: torch.optim.NAdam(model.parameters()))
+    check(optimizer_rows.outcome(build, row) == ("passed", ""), "NAdam")
+
+
+def test_some_models_get_the_roles_of_their_configuration(build):
+    """tests/compat/test_roles.py has the whole catalogs."""
+    with Job(build) as job:
+        make = functools.partial(roles.causal_model, transformers)
+        check(job.call(lambda: roles.check_rows(["gpt2", "mixtral", "moshi"], make, 1)) == [], "a model was not built")
+
+
+class Padded(torch.nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.table, self.head = torch.nn.Embedding(9, 4), torch.nn.Linear(4, 8)
+        self.experts = torch.nn.Parameter(torch.ones(2, 2, 4, 4))
+
+    def get_output_embeddings(self):
+        return self.head
+
+
+def test_a_stored_job_keeps_its_roles(build):
+    def train(**options):
+        with diloco.Learner(Padded(), data=False, **options) as learner:
+            while learner.info.updates_total < 4:
+                learner.step(tokens=1)
+
+    as_version_0_3 = {"embeddings": ["table.weight"], "experts": {}}
+    for options, heads in (({}, "2 (table.weight, head.weight)"), (as_version_0_3, "1 (table.weight)")):
+        with Job(build, learners=1, **LOSSLESS) as job:
+            job.train(functools.partial(train, **options), "first")
+            job.train(train, "second")
+            log = job.log("second.0")
+            check(f"embeddings and heads: {heads}" in log and "stacks of experts: 1 (experts)" in log, log)
+
+
 def join_with(scale=1.0, text="a", kind=float):
     rows = [{"text": f"{text}{index}", "logp": kind(-30.0 * scale - index)} for index in range(8)]
     loader = torch.utils.data.DataLoader(rows, 2)
@@ -113,4 +153,6 @@ def test_floats_that_differ_by_rounding_are_the_same_data(build):
 
 if __name__ == "__main__":
     main([test_schedules_with_a_length_end_with_the_budget, test_a_plain_subclass_costs_no_more_than_its_optimizer,
+          test_an_optimizer_keeps_its_state_through_a_join_and_a_stop,
+          test_some_models_get_the_roles_of_their_configuration, test_a_stored_job_keeps_its_roles,
           test_floats_that_differ_by_rounding_are_the_same_data])

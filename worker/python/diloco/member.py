@@ -71,7 +71,7 @@ class Member(BaseMember):
                     data.add_state(self._state.registry)
                 memory.check(self._exchange, self.ranks)
                 with self._copies.following((entry.in_model for entry in tensors), self._state and self._state.has_received):
-                    self._join_any_version(functools.partial(self._join, model, role, data, tokenizer), choose)
+                    self._join_any_roles(functools.partial(self._join, model, role, data, tokenizer), choose)
                     if is_learner:
                         self._begin_state()
                 self._copies.resume()
@@ -86,6 +86,24 @@ class Member(BaseMember):
         if self._exchange.has_written:
             self._exchange.has_written = False
             self._owner.publish()
+
+    def _join_any_roles(self, join, choose):
+        """A job keeps the roles that it began with, and up to version 0.3 some heads passed for ordinary matrices."""
+        try:
+            self._join_any_version(join, choose)
+        except library.Refused as refusal:
+            if refusal.reason != "tensors":
+                raise
+            choose = functools.partial(choose, asks_model=False)
+            earlier = choose(all_buffers=job.exchanges_buffers())
+            if sum(entry.is_embedding for entry in earlier) == sum(entry.is_embedding for entry in self._exchange.tensors):
+                raise
+            self._close_link()
+            self._exchange = ShardExchange(earlier, self.ranks, self._sharded, self._copies)
+            try:
+                self._join_any_version(join, choose)
+            except library.Refused as second:
+                raise (refusal if second.reason == "tensors" else second) from None
 
     def _join_any_version(self, join, choose):
         """A job that began with version 0.1 has no buffers in its layout, and a syncer of that version takes no model

@@ -4,6 +4,7 @@ Learners of one job may wrap the same model differently (torch.compile, DDP, FSD
 names of the bare model, and tied ones appear once. Frozen parameters are left out: they are the same everywhere."""
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 
 import torch
@@ -115,7 +116,17 @@ def first_names(named):
     return names
 
 
-def embeddings_of(model, union):
+def _declared_heads(model):
+    """The layers that get_output_embeddings names. Their vocabulary may be padded unlike that of the inputs."""
+    heads = set()
+    for module in model.modules():
+        if hasattr(type(module), "get_output_embeddings"):
+            with contextlib.suppress(AttributeError, NotImplementedError, TypeError):  # It may have none.
+                heads.add(module.get_output_embeddings())
+    return heads
+
+
+def embeddings_of(model, union, asks_model=True):
     """Names of the weights of input embeddings and of the output head: a linear layer with an output for each word.
     `union` completes a dict by name with those of the other processes."""
     bare = bare_names(model)
@@ -123,7 +134,8 @@ def embeddings_of(model, union):
     words = union({name: layer.num_embeddings for name, layer in layers.items() if isinstance(layer, torch.nn.Embedding)})
     heads = union({name: None for name, layer in layers.items()
                    if isinstance(layer, torch.nn.Linear) and layer.out_features in words.values()})
-    return [*words, *list(heads)[-1:]]
+    declared = _declared_heads(model) if asks_model else ()
+    return [*words, *list(heads)[-1:], *(name for name, layer in layers.items() if layer in declared)]
 
 
 def experts_of(model: torch.nn.Module, named: dict[str, torch.Tensor]) -> dict[str, int]:
@@ -181,7 +193,7 @@ def is_dense(tensor):
 
 
 def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True, in_place=(), ranks=None,
-              experts=None, bounds=None):
+              experts=None, bounds=None, asks_model=True):
     """The tensors that the ensemble shares, in the order of the model.
 
     masters     {name: tensor}: float32 copies of parameters that have a lower precision, as the optimiser keeps them
@@ -190,6 +202,7 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
     experts     {name: count} for parameters that fuse several experts; default: see experts_of
     bounds      {name: (lowest, highest)} for parameters that must stay in a range
     all_buffers False: only the named buffers, which gives the layout of version 0.1
+    asks_model  False: the head is found by its size alone, which gives the roles of version 0.3
     in_place    ids of parameters that have no master weights anywhere, and so may have 16 bits
     ranks       all of them call this together, and get the tensors of all
 
@@ -205,7 +218,7 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
     everything = named_parameters(model)
     names = first_names(everything)
     heads = special if special is not None else {
-        names[id(everything[name])] for name in embeddings_of(model, union) if name in everything}
+        names[id(everything[name])] for name in embeddings_of(model, union, asks_model) if name in everything}
     named = {name: everything[name] for name in names.values() if everything[name].requires_grad}
     stacks = experts_of(model, named) if experts is None else {bare(name): count for name, count in experts.items()}
     ranges = {names.get(id(everything.get(bare(name))), bare(name)): checked_bounds(name, given)

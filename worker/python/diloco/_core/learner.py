@@ -14,6 +14,7 @@ from .audit import Audit
 from .checks import Checks, Data
 from .member import BaseMember
 from .progress import Progress
+from .tensors import roles_text
 
 # So many refused pushes in a row, and a learner is beyond help: where its parameters are not finite, and where they
 # are. After a resume, some are refused until the optimiser has found its pace again.
@@ -98,6 +99,7 @@ class BaseLearner(BaseMember):
 
     def _begin_audit(self, data: Any) -> None:
         """Call on the leader, with the script's `data` argument."""
+        library.announce(roles_text(self._exchange.tensors))
         note = functools.partial(self._link.call, "note")
         self._audit = Audit(self.info.learner, note)
         self._checks = Checks(Data.UNKNOWN if data is None else Data.SCRIPT if data is False else Data.JOB,

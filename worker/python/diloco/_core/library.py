@@ -11,6 +11,7 @@ import math
 import os
 import pathlib
 import re
+import sys
 
 CONTINUE, DONE, STOPPED, MISSED = 0, 1, 2, 3  # enum diloco_result
 LEFT = 100  # STOPPED, when it is this learner alone that has left.
@@ -215,6 +216,14 @@ FUNCTIONS = {
     "diloco_available_memory": [ctypes.POINTER(U64), ERROR],
     "diloco_close": [HANDLE],
 }
+
+
+def announce(text: str) -> None:
+    """Log a decision that every learner's log should have, also if the script has not configured logging."""
+    if log.isEnabledFor(logging.INFO) or log.level:
+        log.info("%s", text)
+    else:
+        print(f"diloco: {text}", file=sys.stderr, flush=True)
 
 
 def in_job():

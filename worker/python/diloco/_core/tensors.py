@@ -36,6 +36,18 @@ def is_matrix(role: int, shape: Sequence[int]) -> bool:
     return role == library.WEIGHT and shape[0] > 1 and math.prod(shape[1:]) > 1
 
 
+def roles_text(tensors: Sequence[Any]) -> str:
+    """Say how many tensors get each treatment, and name the first and the last of them."""
+    groups: dict[str, list[str]] = {}
+    for one in tensors:
+        kind = ("buffers" if one.is_buffer else "embeddings and heads" if one.role == library.EMBEDDING
+                else "stacks of experts" if one.experts else "matrices" if is_matrix(one.role, one.shape)
+                else "vectors")
+        groups.setdefault(kind, []).append(one.name)
+    return "; ".join(f"{kind}: {len(names)} ({', '.join(names if len(names) < 4 else [names[0], '...', names[-1]])})"
+                     for kind, names in groups.items())
+
+
 def in_order_of_use(tensors: list[Any]) -> list[Any]:
     """The order in which the built-in trainer has a Llama's tensors, so that both train in one ensemble:
     transformers names the norms of a block last. Tensors of other models stay where they are."""

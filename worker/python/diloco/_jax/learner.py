@@ -73,7 +73,7 @@ class JaxMember(BaseMember):
     def _declare(self, params: Any, declarations: dict[str, Any], optimizer: Any = None) -> None:
         exchanged, self._frozen = tensors.describe(trees.pytree(params), trees.kinds(params, optimizer), **declarations)
         self._as_declared = None  # The layout up to version 0.3, if it differs.
-        if trees.statistics(params):
+        if trees.statistics(params) or trees.tables(params):
             with contextlib.suppress(Error):
                 earlier = tensors.describe(params, **declarations)[0]
                 self._as_declared = earlier if earlier != exchanged else None
@@ -104,10 +104,12 @@ class JaxMember(BaseMember):
             if refusal.reason != "tensors" or self._as_declared is None:
                 raise
             self._close_link()
+            buffers = sum(one.is_buffer for one in self._exchange.tensors)
             self._exchange, self._as_declared = Exchange(self._as_declared, self._exchange.leaves, self.ranks), None
             self._join(role, data, is_busy)
-            library.log.warning("this job began with batch statistics as weights and keeps them so, which can make a "
-                                "variance negative. A new job averages them")
+            if sum(one.is_buffer for one in self._exchange.tensors) < buffers:
+                library.log.warning("this job began with batch statistics as weights and keeps them so, which can "
+                                    "make a variance negative. A new job averages them")
 
 
 class Learner(BaseLearner, JaxMember):

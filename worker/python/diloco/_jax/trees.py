@@ -37,7 +37,7 @@ def pytree(given: Any) -> Any:
 def kinds(params: Any, optimizer: Any = None) -> Kinds:
     """What the optimizer updates is trained, other parameters are frozen, and all other variables are averaged."""
     if not _is_module(params):
-        return Kinds(buffers=statistics(params))
+        return Kinds(tables(params), statistics(params))
     nnx = _nnx()
 
     def paths(tree: Any) -> frozenset[str]:
@@ -45,9 +45,15 @@ def kinds(params: Any, optimizer: Any = None) -> Kinds:
 
     everything, parameters = paths(pytree(params)), paths(nnx.state(params, nnx.Param))
     trained = paths(nnx.state(params, optimizer.wrt)) if _is_optimizer(optimizer) else parameters
-    tables = [node.embedding for _, node in nnx.iter_graph(params) if isinstance(node, nnx.Embed)]
-    embeddings = paths(nnx.state(params, lambda _, variable: any(variable is table for table in tables)))
+    held = [node.embedding for _, node in nnx.iter_graph(params) if isinstance(node, nnx.Embed)]
+    embeddings = paths(nnx.state(params, lambda _, variable: any(variable is table for table in held)))
     return Kinds(embeddings, everything - parameters - trained, parameters - trained)
+
+
+def tables(params: Any) -> frozenset[str]:
+    """Return the paths of a pytree's embedding tables. Without their modules, only Flax's name for them is left."""
+    return frozenset(path for path, leaf in ([] if _is_module(params) else named_leaves(params))
+                     if np.ndim(leaf) == 2 and path.removesuffix(".value").endswith(".embedding"))
 
 
 def statistics(params: Any) -> frozenset[str]:

@@ -14,6 +14,7 @@ import torch
 
 from .._core import ramp
 from .._core.library import log
+from .._libraries import bitsandbytes
 from .._libraries.pytorch import takes_hooks
 from ..shards import local
 from . import family
@@ -236,5 +237,6 @@ def _needs_ramp(optimizer: Any) -> bool:
     return (takes_hooks(optimizer) and not isinstance(optimizer, torch.optim.SGD)
             and all(isinstance(group.get("lr"), _RATE) and not group.get("capturable")
                     for group in optimizer.param_groups)
-            and not any(isinstance(value, torch.Tensor) and local(value).any()
-                        for state in optimizer.state.values() if isinstance(state, dict) for value in state.values()))
+            and not any(isinstance(value, torch.Tensor) and key not in bitsandbytes.CONSTANTS and local(value).any()
+                        for state in optimizer.state.values() if isinstance(state, dict)
+                        for key, value in state.items()))

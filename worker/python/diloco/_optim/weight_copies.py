@@ -18,7 +18,7 @@ import torch
 
 from .. import chance
 from .._core.library import Error
-from .._libraries import pytorch
+from .._libraries import bitsandbytes, pytorch
 from ..shards import local
 from . import adapter, family
 from .family import Path, has_modes
@@ -157,6 +157,7 @@ def _try(optimizer: Any, copies: Copies, share: float) -> _Trial:
 
     with _undone(optimizer):
         adapter.make_inert(_holders(optimizer))
+        bitsandbytes.stop_paging(family.inside(optimizer))
         if has_modes(optimizer):
             optimizer.train()
         run()
@@ -175,7 +176,7 @@ def _try(optimizer: Any, copies: Copies, share: float) -> _Trial:
 
 def _find(optimizer: Any) -> Copies | None:
     """Return the optimizer's copies of the weights, or None if it cannot take a step on its own."""
-    if family.is_builtin(optimizer):
+    if family.is_builtin(optimizer) or bitsandbytes.is_plain(optimizer):
         return []
     try:
         still = _try(optimizer, [], 0)  # Momentum may move the weights in any case.

@@ -10,6 +10,7 @@ from typing import Any
 import torch
 
 from .._core.library import log
+from .._libraries import bitsandbytes
 from .._optim import adapter, family, objects
 from .._optim.masters import Master
 from ..parameters import Exchanged
@@ -125,7 +126,9 @@ class OptimizerState:
 
     def reset(self, is_damaged: bool = False) -> None:
         """Let the optimizer start as it would without a job. `is_damaged`: `tensors` were partly overwritten."""
-        if is_damaged or (self._is_new and not self._starts_at_zero()):
+        if self._is_new and not is_damaged and bitsandbytes.is_plain(self.optimizer):
+            bitsandbytes.reset(self.optimizer)
+        elif is_damaged or (self._is_new and not self._starts_at_zero()):
             self.optimizer.state.clear()
         elif self._is_new:
             for state in self.optimizer.state.values():
@@ -209,6 +212,7 @@ class OptimizerState:
         before = [dict(holder) for holder in holders]
         gradients = {tensor: tensor.grad for group in groups for tensor in group["params"] if tensor.requires_grad}
         adapter.make_inert(groups)
+        bitsandbytes.stop_paging([one for one in members if not bitsandbytes.is_plain(one)])
         for tensor in gradients:
             zeros = torch.zeros_like(tensor)
             tensor.grad = zeros.to_sparse(1) if isinstance(self.optimizer, torch.optim.SparseAdam) else zeros
