@@ -32,6 +32,7 @@ def plain_loop(make, before, after):
 
     with diloco.Learner(model, data=False, optimizer=optimizer) as learner:
         before(optimizer)
+        closure()  # A hook may look at the gradients.
         optimizer.step(closure)
         after(learner, model, optimizer)
 

@@ -43,14 +43,14 @@ class StateTensor(SharedTensor):
         self.parameter = entry.name
         self._optimizer, self._owner, self.key = optimizer, _owner(optimizer, entry), key
         self._entry = entry
-        value = _part(entry, optimizer.state.get(self._owner, {}).get(key))
+        value = _part(entry, _values(optimizer, self._owner).get(key))
         self._local_shape = () if value is None else local(value).shape
 
     @property
     def local(self) -> torch.Tensor:
         """This rank's part. It is looked up on every use: optimizers replace their tensors, and have none for a
         parameter that never had a gradient."""
-        value = self._optimizer.state.get(self._owner, {}).get(self.key)
+        value = _values(self._optimizer, self._owner).get(self.key)
         found: torch.Tensor = (local(_part(self._entry, value)) if isinstance(value, torch.Tensor)
                                else torch.zeros(self._local_shape, device="cpu"))
         return found
@@ -67,6 +67,23 @@ def _owner(optimizer: Any, entry: Exchanged) -> Any:
     return next((owner for owner in (entry.tensor, entry.in_model) if optimizer.state.get(owner)), None)
 
 
+def _is_quantized(value: Any) -> bool:
+    """Return whether it consists of several tensors. Other subclasses act like the one that they wrap."""
+    return (hasattr(value, "__tensor_flatten__") and not hasattr(value, "to_local")
+            and len(value.__tensor_flatten__()[0]) > 1)
+
+
+def _values(optimizer: Any, owner: Any) -> dict[str, Any]:
+    """Return a parameter's state. A quantized tensor, such as torchao's, is replaced by its codes and scales."""
+    found = {}
+    for key, value in optimizer.state.get(owner, {}).items():
+        if _is_quantized(value):
+            found.update({f"{key}.{name}": getattr(value, name) for name in value.__tensor_flatten__()[0]})
+        else:
+            found[key] = value
+    return found
+
+
 def _part(entry: Exchanged, value: Any) -> Any:
     """Return the entry's part of a value of the state. Under FSDP1, moments are flat like their parameter."""
     is_flat = isinstance(entry.live, Held) and isinstance(value, torch.Tensor) and value.shape == entry.in_model.shape
@@ -77,13 +94,21 @@ def _is_scalar(value: Any) -> bool:
     return value is None or isinstance(value, (bool, int, float, str))
 
 
+def _numbers_only(optimizer: Any) -> dict[Any, dict[str, Any]]:
+    """Return a copy of a state that has no moments yet, only numbers such as the seeds from APOLLO's constructor."""
+    if all(isinstance(state, dict) and all(map(_is_scalar, state.values())) for state in optimizer.state.values()):
+        return {owner: dict(state) for owner, state in optimizer.state.items() if state}
+    return {}
+
+
 class OptimizerState:
     """The state that `optimizer` keeps for the exchanged `tensors`. All ranks create it together.
 
     `is_new`: it had no state before an optimizer that holds it was probed."""
 
     def __init__(self, optimizer: Any, tensors: list[Exchanged], ranks: Ranks, is_new: bool = False) -> None:
-        self.optimizer, self._is_new = optimizer, is_new or not any(optimizer.state.values())
+        self.optimizer, self._initial = optimizer, {} if is_new else _numbers_only(optimizer)
+        self._is_new = is_new or bool(self._initial) or not any(optimizer.state.values())
         self._origin, self._is_per_rank = self._settings(), False
         kind = type(optimizer).__name__
         if kind == "ZeroRedundancyOptimizer":
@@ -130,6 +155,7 @@ class OptimizerState:
             bitsandbytes.reset(self.optimizer)
         elif is_damaged or (self._is_new and not self._starts_at_zero()):
             self.optimizer.state.clear()
+            self.optimizer.state.update({owner: dict(state) for owner, state in self._initial.items()})
         elif self._is_new:
             for state in self.optimizer.state.values():
                 if "step" in state:
@@ -156,7 +182,7 @@ class OptimizerState:
         """Name a tensor that the optimizer has by now, but that is not among `tensors`."""
         handed = {(tensor.parameter, tensor.key) for tensor in self.tensors}
         for entry in entries:
-            for key, value in self.optimizer.state.get(_owner(self.optimizer, entry), {}).items():
+            for key, value in _values(self.optimizer, _owner(self.optimizer, entry)).items():
                 if isinstance(value, torch.Tensor) and value.numel() > 0 and (entry.name, key) not in handed:
                     return f"{key} of {entry.name}"
         elsewhere = {id(value) for one in family.inside(self.optimizer) for state in one.state.values()
@@ -168,8 +194,10 @@ class OptimizerState:
         """Fill `tensors` with those of all ranks. Return why the state cannot be handed over, or an empty string."""
         mine, with_scalars, obstacle = {}, set(), ""
         for index, entry in enumerate(entries):
-            for key, value in self.optimizer.state.get(self._owners.get(entry.name), {}).items():
-                if isinstance(value, torch.Tensor) and value.numel() > 0 and not value.is_complex():
+            for key, value in _values(self.optimizer, self._owners.get(entry.name)).items():
+                if hasattr(value, "to_local") and _is_quantized(local(value)):
+                    obstacle = f"{key} of {entry.name} is both quantized and sharded"
+                elif isinstance(value, torch.Tensor) and value.numel() > 0 and not value.is_complex():
                     part = _part(entry, value)
                     mine[index, key, tuple(part.shape)] = box_of(entry.name, part)
                 elif _is_scalar(value):
