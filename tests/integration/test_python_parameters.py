@@ -179,6 +179,9 @@ def test_roles_and_layers(_build):
     check({entry.name.split(".")[0]: entry.layer for entry in found} == {"scale": 0, "embed": 0, "blocks": 2, "head": 3}, "layers")
     named = [entry.name for entry in parameters.exchanged(model, embeddings=["head.weight"]) if entry.is_embedding]
     check(named == ["head.weight"], f"{named}")
+    for name in ("head.weight", "0.head.weight"):
+        found = parameters.exchanged(parameters.stages.as_module([model]), embeddings=[name])
+        check([entry.name for entry in found if entry.is_embedding] == named, f"{name} in a list of stages")
 
 
 def test_a_llama_is_ordered_as_in_the_built_in_trainer(_build):

@@ -89,7 +89,8 @@ def bare_names(model):
         for prefix in sorted(wrappers, key=len, reverse=True):  # Inner ones first: outer prefixes stay valid.
             if name.startswith(prefix + "module."):
                 name = prefix + name[len(prefix) + len("module."):]
-        return pytorch.WRAPPED.sub("", name.partition(".")[2] if isinstance(model, stages.Stages) else name)
+        stage, _, rest = name.partition(".")  # The names that a script passes have no number of a stage.
+        return pytorch.WRAPPED.sub("", rest if isinstance(model, stages.Stages) and stage.isdecimal() else name)
 
     return bare
 
