@@ -332,9 +332,19 @@ def test_other_setups_are_refused_before_joining(build):
                 ("expert", engine, "has_moe_layers", True), ("tensor", engine, "mpu", object()),
                 ("NVMe", zero, "offload_param", types.SimpleNamespace(device="nvme")),
                 ("ratio", zero, "offload_optimizer", types.SimpleNamespace(device="cpu", ratio=0.5)),
-                ("hpz", zero, "zero_hpz_partition_size", 2), ("quantized", zero, "zero_quantized_weights", True)):
+                ("hpz", zero, "zero_hpz_partition_size", 2), ("quantized", zero, "zero_quantized_weights", True),
+                ("zenflow", zero, "zenflow", object()), ("gradients", zero, "zero_quantized_gradients", True),
+                ("nontrainable", zero, "zero_quantized_nontrainable_weights", True),
+                ("sequence", engine, "dp_world_size", 2), ("give the engine an optimizer", engine, "optimizer", None),
+                ("deepcompile", engine._config, "compile_config", types.SimpleNamespace(deepcompile=True))):
             with mock.patch.dict(vars(owner), {name: value}):
                 refused(word, engine)
+        for kind in (deepspeed.PipelineEngine, deepspeed.DeepSpeedHybridEngine):
+            engine.__class__ = kind
+            refused(kind.__name__, engine)
+        engine.__class__ = deepspeed.DeepSpeedEngine
+        with mock.patch.dict(engine.module._parameters, gain=None):
+            refused("1 tensors outside the model", engine)
         engine.module.frozen.requires_grad_(True)
         refused("frozen.weight requires a gradient", engine)
         del engine.optimizer.grad_position
