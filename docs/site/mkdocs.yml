@@ -33,6 +33,7 @@ nav: # reference.py generates docs/reference.
   - docs/pytorch-data.md
   - docs/trainers.md
   - docs/deepspeed.md
+  - docs/trackers.md
   - docs/torchtitan.md
   - docs/nanochat.md
   - docs/jax.md

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the Trainer's tests with older transformers, the catalog of models, and DeepSpeed: test_libraries.sh --build DIR.
+# Tests the oldest supported libraries, the catalogs of models and optimizers, trackers, tools and DeepSpeed:
+# test_libraries.sh --build DIR.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export HF_HUB_OFFLINE=1
@@ -16,8 +17,29 @@ for release in "4.48.3 0.21.4" "4.57.6 0.22.1"; do
 done
 oldest=$(tests/pytorch.sh torch==2.6.0 torchvision==0.21.0 transformers==4.48.3 accelerate==1.3.0 peft==0.14.0 \
     datasets==3.2.0 lightning==2.5.0 webdataset==0.2.100 torchdata==0.10.1)
-"$oldest" tests/integration/test_python_libraries.py "$@"
+"$oldest" tests/integration/test_python_parallel.py "$@" the_export
+"$oldest" tests/integration/test_python_streams.py "$@" every_kind
+"$oldest" tests/integration/test_python_trainers.py "$@" lightning rates
+
+titan=$(tests/pytorch.sh torchtitan==0.4.0)
 "$python" tests/compat/test_roles.py transformers
-"$(tests/pytorch.sh torchtitan==0.4.0)" tests/compat/test_roles.py torchtitan
+"$titan" tests/compat/test_roles.py torchtitan
+"$titan" tests/compat/test_optimizers.py "$@" torchtitan
+"$(tests/pytorch.sh bitsandbytes==0.51.0 --no-deps schedulefree==1.4.1 torchao==0.18.0 galore-torch==1.0 tensorly scipy \
+    lomo-optim==0.1.1 grokadamw==0.1.2 apollo-torch==1.0.3 torch-optimi==0.3.3)" \
+    tests/compat/test_optimizers.py "$@" pytorch trainer paged
+
+"$(tests/pytorch.sh mlflow-skinny==3.19.0 wandb==0.32.0)" tests/compat/test_trackers.py "$@"
+"$(tests/pytorch.sh wandb==0.21.3 mlflow-skinny==2.20.4)" tests/compat/test_trackers.py "$@" trainer outside
+"$(tests/pytorch.sh llamafactory==0.9.5 kernels==0.12.1)" tests/compat/test_tools.py "$@" llamafactory
+# Axolotl's own requirements would bring another PyTorch and many GPU kernels.
+axolotl=$(tests/pytorch.sh axolotl==0.19.0 --no-deps transformers==5.16.1 huggingface_hub==1.17.0 peft==0.20.0 \
+    accelerate==1.13.0 datasets==4.8.4 trl==1.9.0 'kernels<0.17' bitsandbytes==0.50.2 torchao==0.17.0 \
+    axolotl-contribs-lgpl==0.0.7 axolotl-contribs-mit==0.0.6)
+"$axolotl" -m pip install --quiet --no-compile --no-warn-conflicts httpx kernels-data addict fire colorama numba \
+    evaluate==0.4.1 art python-dotenv posthog==6.7.11 wandb einops mistral-common==1.11.5 fastcore nvidia-ml-py \
+    sentencepiece scipy
+"$axolotl" tests/compat/test_tools.py "$@" axolotl
+
 tests/deps.sh deepspeed
 "$(tests/pytorch.sh deepspeed==0.20.4)" tests/compat/test_deepspeed_zero.py "$@"

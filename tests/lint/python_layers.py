@@ -11,7 +11,7 @@ import sys
 LAYERS = [
     "_core _moved",
     "_libraries",
-    "_runtime chance shards ranks holdings optimizer library",
+    "_runtime chance shards ranks holdings optimizer library tracker",
     "_jax jax",
     "_data data",
     "_optim",
@@ -19,7 +19,7 @@ LAYERS = [
     "_exchange",
     "_state",
     "member learner evaluator",
-    "_trainers huggingface lightning torchtitan to_dcp _selftest __init__",
+    "_trainers huggingface lightning torchtitan axolotl llamafactory to_dcp _selftest __init__",
 ]
 LEVELS = {name: level for level, names in enumerate(LAYERS) for name in names.split()}
 ADAPTERS = ("_libraries.", "_optim.deepspeed")

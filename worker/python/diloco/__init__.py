@@ -15,9 +15,10 @@ if TYPE_CHECKING:
     from .data import Sampler
     from .evaluator import Evaluator
     from .learner import Learner
+    from .tracker import Tracker
 
 __all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Shards", "Stream",
-           "results_dir"]
+           "Tracker", "results_dir"]
 
 sys.meta_path.append(_moved.Finder())
 if in_job():
@@ -26,7 +27,8 @@ _log.addFilter(_run_warnings.forward)
 
 # What needs PyTorch or another framework is imported on first use.
 _LATER = {"Evaluator": ".evaluator", "Learner": ".learner", "Sampler": ".data", "Stream": "._data.stream",
-          "Shards": "._data.sharded", "TrainerCallback": ".huggingface", "LightningCallback": ".lightning"}
+          "Shards": "._data.sharded", "TrainerCallback": ".huggingface", "LightningCallback": ".lightning",
+          "Tracker": ".tracker"}
 
 
 def __getattr__(name):

@@ -24,6 +24,7 @@ from ._trainers import trainer_folders
 from ._trainers.driver import Driver
 from ._trainers.plan import Plan
 from ._trainers.trainer_schedule import Lengths, Schedule
+from ._trainers.trainer_tracking import Tracking
 from .data import Sampler
 
 
@@ -36,6 +37,7 @@ class TrainerCallback(transformers.TrainerCallback):
     - early stopping ends the job
     - the Trainer's data are the job's: the ensemble trains on each item once before any comes again
     - the Trainer's learning rate follows the ensemble's progress, so a learner that joins late has that of the others
+    - W&B and MLflow get one run for the job
     - output_dir gets a folder for each learner
     - after `diloco run`, from_pretrained opens the run's folder `final`; `whole` for a model of which a part is frozen
 
@@ -51,7 +53,7 @@ class TrainerCallback(transformers.TrainerCallback):
             require_tokens("TrainerCallback", manifest_settings())
         self._share_data, self._count, self._stream, self._others = share_data, tokens, stream or {}, others
         self._tokens, self._losses = 0, []  # Those of the step that is being computed.
-        self._trainer = self._schedule = self._driver = self._plan = self._source = None
+        self._trainer = self._schedule = self._driver = self._plan = self._source = self._tracking = None
         self._is_training = False
 
     # --- the Trainer's events, in their order ---
@@ -91,6 +93,8 @@ class TrainerCallback(transformers.TrainerCallback):
             reorder = _reorder_stream if loaders.is_stream(train_dataloader) else _reorder
             reorder(train_dataloader, self.learner.info)
         self._tokens, self._losses, self._is_training = 0, [], True
+        if self._tracking is not None:
+            self._tracking.begin(self.learner)
         self._lengths.continue_at(self._driver.first_step)
         self._follow(state)
 
@@ -172,6 +176,11 @@ class TrainerCallback(transformers.TrainerCallback):
         def call(event, args, state, control, **options):
             if event == "on_train_begin" and self._plan is not None:
                 self._lengths.expose(self._plan.length)
+                self._tracking = self._tracking or Tracking(trainer)
+            elif event == "on_log" and self._tracking is not None:
+                self._tracking.log(options["logs"])
+            elif event == "on_train_end" and self._tracking is not None:
+                self._tracking.end()
             elif event == "on_step_end" and self._is_training:
                 self._lengths.correct_epoch()
             control = call_event(event, args, state, control, **options)

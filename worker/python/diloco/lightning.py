@@ -15,6 +15,7 @@ from ._optim import deepspeed
 from ._trainers import tokens as counting
 from ._trainers.driver import Driver
 from ._trainers.lightning_loop import FitLoop
+from .tracker import Tracker
 
 
 def count_tokens(batch):
@@ -35,10 +36,12 @@ class LightningCallback(pl.Callback):
     data        a diloco.Sampler or diloco.Stream with options of its own; default: the loader that Lightning trains on
     tokens      function: how many tokens a batch has
     share_data  False: the job does not assign data, and each learner reads for itself
+    report_to   "wandb" or "mlflow": logs the job and the module's metrics as one run there, as diloco.Tracker does
     others      as for diloco.Learner"""
 
-    def __init__(self, data=None, tokens=count_tokens, *, share_data=True, **others):
-        self.learner = self._loop = None
+    def __init__(self, data=None, tokens=count_tokens, *, share_data=True, report_to=None, **others):
+        self.learner = self._loop = self._tracker = None
+        self._report_to = report_to
         if tokens is count_tokens:
             require_tokens("LightningCallback", manifest_settings())
         self._data, self._count, self._share_data, self._others = data, tokens, share_data, others
@@ -57,6 +60,7 @@ class LightningCallback(pl.Callback):
             raise Error(f"with {type(trainer.strategy).__name__} Lightning would put {trainer.ckpt_path} in the place of "
                         "the ensemble's parameters: leave ckpt_path out, the job goes on by itself")
         _check_averaging(trainer)
+        _check_loggers(trainer, self._report_to)
         # Lightning would load a checkpoint's optimizer state next, over the newer one that joining brings.
         restore_optimizers_now(trainer)
         try:
@@ -72,6 +76,8 @@ class LightningCallback(pl.Callback):
         if self._count is count_tokens:
             require_tokens("LightningCallback", self.learner.settings)
         self._loop.begin(driver)
+        if self._report_to is not None:
+            self._tracker = Tracker(self.learner, self._report_to)
 
     def _join(self, trainer, module):
         return Driver(trainer.strategy.model, self._loop.plan(), [*trainer.callbacks, module],
@@ -99,6 +105,12 @@ class LightningCallback(pl.Callback):
         self._steps = trainer.global_step
         self._loop.step(self._tokens, sum(self._losses) / len(self._losses) if self._losses else None)
         self._tokens, self._losses = 0, []
+        if self._tracker is not None and trainer.log_every_n_steps and self.learner.steps % trainer.log_every_n_steps == 0:
+            self._tracker.log(trainer.logged_metrics)
+
+    def on_validation_end(self, trainer, module):
+        if self._tracker is not None and not trainer.sanity_checking:
+            self._tracker.log(trainer.logged_metrics)
 
     def on_fit_end(self, trainer, module):
         if self._loop is not None:
@@ -109,9 +121,22 @@ class LightningCallback(pl.Callback):
         self._unwrap()
 
     def _unwrap(self):
+        if self._tracker is not None:
+            self._tracker.close()
+            self._tracker = None
         if self._loop is not None:
             self._loop.close()
             self._loop = None
+
+
+def _check_loggers(trainer, report_to):
+    """Lightning starts a logger's run before any callback, when the main learner is not known yet."""
+    for service, kind in (("wandb", pl.loggers.WandbLogger), ("mlflow", pl.loggers.MLFlowLogger)):
+        if any(isinstance(logger, kind) for logger in trainer.loggers):
+            if report_to == service:
+                raise Error(f"report_to={service!r} takes the place of the {kind.__name__}: remove that logger")
+            log.warning("the %s starts a run in each learner. For one run of the job, replace it with "
+                        "diloco.LightningCallback(report_to=%r)", kind.__name__, service)
 
 
 def _check_averaging(trainer):

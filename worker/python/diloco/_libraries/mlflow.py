@@ -1,0 +1,74 @@
+"""A job's run in MLflow. The server chooses run ids, so learners find it by a tag."""
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import time
+from typing import Any
+
+import mlflow
+from mlflow.entities import Metric, Param
+
+from .versions import MLFLOW
+
+KEY_TAG, PARENT_TAG = "diloco.run", "mlflow.parentRunId"
+
+
+class Run:
+    """It is never the active run. A learner's own active run, with its parameters and artifacts, is nested below it.
+
+    `options` are those of MlflowClient.create_run."""
+
+    def __init__(self, options: dict[str, Any]) -> None:
+        MLFLOW.warn_if_untested()
+        self._options, self._id, self._nested = options, "", ""
+
+    def open(self, key: str, name: str) -> None:
+        client = mlflow.MlflowClient()
+        if self._find(key):
+            client.update_run(self._id, status="RUNNING")
+        else:
+            tags = {**self._options.get("tags", {}), KEY_TAG: key}
+            options = {"experiment_id": self._experiment(), "run_name": name, **self._options, "tags": tags}
+            self._id = client.create_run(**options).info.run_id
+            if (own := mlflow.active_run()) is not None:
+                mlflow.flush_async_logging()
+                params = client.get_run(own.info.run_id).data.params
+                client.log_batch(self._id, params=[Param(*pair) for pair in params.items()])
+        self._client = client
+
+    def log(self, metrics: dict[str, Any], tokens: int) -> None:
+        rows, now = [], int(1000 * time.time())
+        for name, value in metrics.items():
+            with contextlib.suppress(TypeError, ValueError, RuntimeError):  # MLflow's metrics are single numbers.
+                rows.append(Metric(re.sub(r"[^\w. /-]", "_", name), float(value), now, tokens))
+        self._client.log_batch(self._id, metrics=rows, synchronous=False)
+
+    def close(self, is_complete: bool) -> None:
+        mlflow.flush_async_logging()
+        if is_complete:
+            self._client.set_terminated(self._id)
+
+    def stand_by(self, key: str) -> None:
+        """Nest the active run, once the job's exists."""
+        own = mlflow.active_run()
+        if own is not None and own.info.run_id != self._nested and PARENT_TAG not in own.data.tags and self._find(key):
+            mlflow.set_tags({PARENT_TAG: self._id, "diloco.learner": os.environ.get("DILOCO_LEARNER", "")})
+            self._nested = own.info.run_id
+
+    def _find(self, key: str) -> bool:
+        if not self._id:
+            found = mlflow.MlflowClient().search_runs([self._experiment()], f"tags.`{KEY_TAG}` = '{key}'",
+                                                      order_by=["start_time ASC"], max_results=1)
+            self._id = found[0].info.run_id if found else ""
+        return bool(self._id)
+
+    def _experiment(self) -> str:
+        if "experiment_id" in self._options:
+            return self._options["experiment_id"]
+        if (own := mlflow.active_run()) is not None:
+            return own.info.experiment_id
+        if chosen := os.environ.get("MLFLOW_EXPERIMENT_ID"):  # mlflow.set_experiment sets this too.
+            return chosen
+        return mlflow.set_experiment(os.environ.get("MLFLOW_EXPERIMENT_NAME") or "Default").experiment_id
