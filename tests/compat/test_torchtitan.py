@@ -1,6 +1,7 @@
 """Runs `torchtitan.train` with recipes from diloco.torchtitan.configure: test_torchtitan.py --build DIR.
 
 torchtitan does not support CPUs, so its device module, attention kernel and gradient scaling are replaced."""
+import dataclasses
 import functools
 import json
 import os
@@ -10,11 +11,12 @@ from pathlib import Path
 from unittest import mock
 
 os.environ.update(TORCHDYNAMO_DISABLE="1", HF_HUB_OFFLINE="1")
-from recipes import ALPHABET, BATCH, LEARNERS, LENGTH, STEPS, VALIDATION, RecipeJob, documents, record
+import tracker_stores
+from recipes import ALPHABET, BATCH, LEARNERS, LENGTH, STEPS, VALIDATION, RecipeJob, documents, judge, record
 
 # isort: split
 from lib.ensemble import check, main
-from lib.torch_jobs import Job, check_close, torch
+from lib.torch_jobs import Job, check_close, diloco, torch
 
 # isort: split
 import grain
@@ -37,11 +39,14 @@ from torchtitan.components.loss import CrossEntropyLoss
 from torchtitan.components.optim.ema import EMA
 from torchtitan.models.common.attention.attention import VarlenInnerAttention
 from torchtitan.models.llama3 import flavors
+from torchtitan.models.qwen3 import flavors as qwen3
 from torchtitan.trainer import Trainer
 from torchtitan_recipes.tests.models.llama3 import llama3_debugmodel
+from torchtitan_recipes.tests.models.qwen3 import ParallelismConfig, qwen3_moe_debug
 
 WORDS = [*ALPHABET, "<s>", "</s>"]
 VOCABULARY, WIDTH, HEADS, RANKS, SHARDS = 32, 48, 2, 2, 60
+SEED, EXPERTS = 1, 0  # A test may change these for its forks.
 WHOLE = StateDictOptions(full_state_dict=True, strict=True)
 TRAINING, HELD_OUT = documents(LENGTH - 1)
 
@@ -53,14 +58,30 @@ def attention(_self, *projections, scale=None, **_):
     return result.transpose(1, 2).flatten(0, 1)
 
 
-def tiny(batch, path="training.jsonl"):
-    """The debug recipe with a smaller model, for `batch` documents per rank."""
+def dense():
     config = llama3_debugmodel(seq_len=LENGTH)
-    model, training = config.model, config.training
     rope = flavors.ComplexRoPE.Config(dim=WIDTH // HEADS, max_context_length=LENGTH)
-    model.layers = flavors._build_llama3_layers(n_layers=1, dim=WIDTH, n_heads=HEADS, hidden_dim=2 * WIDTH, rope=rope,
-                                                attn_backend="varlen",
-                                                enable_sp=config.parallelism.enable_sequence_parallel)
+    config.model.layers = flavors._build_llama3_layers(
+        n_layers=1, dim=WIDTH, n_heads=HEADS, hidden_dim=2 * WIDTH, rope=rope, attn_backend="varlen",
+        enable_sp=config.parallelism.enable_sequence_parallel)
+    return config
+
+
+def mixture():
+    config = qwen3_moe_debug(seq_len=LENGTH, parallelism=ParallelismConfig())
+    rope = qwen3.CosSinRoPE.Config(dim=WIDTH // HEADS, max_context_length=LENGTH, theta=1e4)
+    config.model.layers = qwen3._build_qwen3_moe_layers(
+        n_layers=1, dim=WIDTH, n_heads=HEADS, n_kv_heads=HEADS, head_dim=WIDTH // HEADS, moe_hidden_dim=WIDTH,
+        num_experts=EXPERTS, top_k=2, rope=rope, attn_backend="varlen", enable_ep=False,
+        enable_sp=config.parallelism.enable_sequence_parallel)
+    config.optim.lr_scheduler = dense().optim.lr_scheduler
+    return config
+
+
+def tiny(batch, path="training.jsonl"):
+    """A debug recipe with a smaller model, for `batch` documents per rank."""
+    config = mixture() if EXPERTS else dense()
+    model, training = config.model, config.training
     model.dim = model.tok_embeddings.embedding_dim = model.norm.normalized_shape = model.lm_head.in_features = WIDTH
     model.vocab_size = model.tok_embeddings.num_embeddings = model.lm_head.out_features = VOCABULARY
     config.loss, config.activation_remat = CrossEntropyLoss.Config(global_vocab_size=VOCABULARY), None
@@ -72,7 +93,7 @@ def tiny(batch, path="training.jsonl"):
     config.dataloader.shuffle, config.dataloader.max_num_documents = True, batch
     config.dataloader.read_options = grain.ReadOptions(num_threads=0, prefetch_buffer_size=0)
     config.hf_assets_path, config.metrics.log_freq = "tokenizer", 100
-    config.debug.seed, config.debug.enable_structured_logging = 1, False
+    config.debug.seed, config.debug.enable_structured_logging = SEED, False
     config.comm.train_timeout_seconds = 600
     config.checkpointer = CheckpointManager.Config()
     return config
@@ -94,6 +115,30 @@ def whole_stream():
     config.training.num_tokens_per_train_step = 2 * RANKS * LENGTH
     config.optim.ema, config.checkpointer = EMA.Config(decays=[0.9]), None
     return configure(config)
+
+
+def tracked():
+    config = sharded()
+    config.metrics.enable_wandb, config.metrics.log_freq = True, 1
+    return config
+
+
+def before_the_job():
+    """The first half of a schedule of 80 steps."""
+    config = tiny(2)
+    config.training.steps, config.optim.lr_scheduler.total_steps, config.optim.lr_scheduler.warmup_steps = 40, 80, 4
+    config.checkpointer.last_save_model_only = False
+    return configure(config, embeddings=["tok_embeddings.weight"])
+
+
+def continued():
+    config = before_the_job()
+    config.training.steps = 80
+    return config
+
+
+def continued_in_shards():
+    return dataclasses.replace(continued(), shards=SHARDS)
 
 
 def write_assets(folder):
@@ -123,6 +168,8 @@ def run(recipe):
         record("".join(WORDS[token] for token in row[1:]) for row in rows if WORDS[row[0]] == "<s>")
         seen.update(engine=engine, rate=engine.optim.lr_schedulers.get_host_lrs_per_scheduler()[0][0])
         seen.setdefault("first_step", engine.num_completed_steps)
+        with open(f"{os.environ.get('DILOCO_UID', 'alone')}.{os.environ.get('RANK', 0)}.steps", "a") as steps:
+            print(json.dumps([float(engine.optim.optimizers.optimizers[0].param_groups[0]["lr"]), rows]), file=steps)
         return forward_backward(engine, microbatch_groups=microbatch_groups, **options)
 
     prepare_cpu()
@@ -189,6 +236,80 @@ def test_a_disturbed_job_matches_torchtitan_alone(build):
         check(all(one["first_step"] > STEPS / 2 and one["rate"] < 0.0005 for one in learners), f"{learners}")
 
 
+def test_a_disturbed_mixture_of_experts_matches_torchtitan_alone(build):
+    outcomes = []
+    for seed in range(1, 4):
+        with mock.patch.dict(globals(), SEED=seed, EXPERTS=8), RecipeJob(build) as job:
+            write_assets(job.folder)
+            job.fork("alone", functools.partial(run, alone))
+            export, _ = job.train(functools.partial(run, sharded))
+            job.result("alone", 600)
+            check("stacks of experts: " in job.log("first.0"), job.log("first.0"))
+            losses = job.call(functools.partial(validate, export), 600)
+            outcomes.append(job.outcome(TRAINING, losses["export"], losses["alone"]))
+            print(f"seed {seed}: {outcomes[-1]}", flush=True)
+    judge(build, "torchtitan_moe", outcomes)
+
+
+def outside(recipe, saves=True):
+    del os.environ["DILOCO_JOB"]
+    if not saves:
+        Trainer.engine_cls.save_checkpoint = lambda *_, **__: False
+    return run(recipe)
+
+
+def steps_of(job, uid):
+    """Returns the rate of each step, and the documents of all steps and ranks."""
+    ranks = [list(map(json.loads, path.read_text().splitlines())) for path in job.folder.glob(f"{uid}.*.steps")]
+    return [rate for rate, _ in ranks[0]], [tuple(row) for step in zip(*ranks) for _, rows in step for row in rows]
+
+
+def test_a_run_continues_in_a_job(build):
+    """The job asks for two learners, so its schedule follows the tokens."""
+    with Job(build, 40 * RANKS * 2 * LENGTH) as job:
+        write_assets(job.folder)
+        job.train(functools.partial(outside, before_the_job), "before", RANKS)
+        job.train(functools.partial(outside, continued, saves=False), "reference", RANKS)
+        check(job.train(functools.partial(run, continued), "moved", RANKS)["first_step"] == 40, "the step count")
+        (rates, rows), (own_rates, own_rows) = steps_of(job, "reference"), steps_of(job, "moved")
+        check(len(rates) == 40 and set(own_rows[:len(rows)]) == set(rows), "the job has trained on other documents")
+        check(all(abs(own - rate) < 0.0005 for own, rate in zip(own_rates, rates)), f"{own_rates}, not {rates}")
+        check("embeddings and heads: 1 " in job.log("moved.0"), "configure has not passed its option on")
+
+
+def test_a_position_that_is_not_continued_is_reported(build):
+    def as_version_0_3(trainer, _first, join=diloco.torchtitan.Trainer._join):
+        return join(trainer, 0)
+
+    def briefly(job, uid, recipe):
+        job.fork_learner(uid, 0, functools.partial(run, recipe))
+        job.until(lambda: any(one["uid"] == uid and one["pushesMerged"] for one in job.status()["learners"]), "a push")
+        job.processes[f"{uid}.0"].terminate()
+        job.result(f"{uid}.0")
+        return job.log(f"{uid}.0")
+
+    for recipe, words in ((continued_in_shards, "the data start over"), (continued, "began at the start of the data")):
+        with Job(build, learners=1) as job:
+            write_assets(job.folder)
+            job.train(functools.partial(outside, before_the_job), "before")
+            with mock.patch.object(diloco.torchtitan.Trainer, "_join", as_version_0_3):
+                briefly(job, "older", recipe)
+            check(words in briefly(job, "newer", recipe).partition("Training starts")[0], job.log("newer.0"))
+
+
+def test_only_the_main_learner_logs_to_wandb(build):
+    with Job(build) as job, mock.patch.dict(os.environ, tracker_stores.OFFLINE):
+        write_assets(job.folder)
+        for number, name in enumerate(("first", "second")):
+            job.fork_learner(name, number, functools.partial(run, tracked))
+            job.until(lambda n=number: job.learner(n)["pushesMerged"] >= 4, "four pushes")
+        job.post("/finish")
+        job.result("first.0")
+        job.result("second.0")
+        (rows,) = job.call(tracker_stores.wandb_runs).values()
+        check({row["diloco/learner"] for row in rows} == {0} and "loss_metrics/global_avg_loss" in rows[0], f"{rows}")
+
+
 def test_learners_of_two_ranks_are_replaced_and_resumed(build):
     with RecipeJob(build) as job:
         write_assets(job.folder)
@@ -222,9 +343,10 @@ def test_configure_refuses_what_it_would_change(_build):
     mixed = tiny(1)
     mixed.dataloader.dataset = packing.ConcatThenSplitPackingConfig(dataset=dataset.DatasetMixConfig(
         datasets=(dataset.WeightedDataset(dataset=mixed.dataloader.dataset.dataset),)))
-    for config, words in ((mixed, "DatasetMixConfig"), (configure(mixed), "derive your trainer")):
+    for config, options, words in ((mixed, {}, "DatasetMixConfig"), (configure(mixed), {}, "derive your trainer"),
+                                   (tiny(1), {"expert": {}}, "no option expert")):
         try:
-            configure(config, shards=SHARDS)
+            configure(config, shards=SHARDS, **options)
         except (TypeError, ValueError) as error:
             check(words in str(error), f"{error}")
         else:
@@ -233,4 +355,6 @@ def test_configure_refuses_what_it_would_change(_build):
 
 if __name__ == "__main__":
     main([test_a_disturbed_job_matches_torchtitan_alone, test_learners_of_two_ranks_are_replaced_and_resumed,
+          test_a_disturbed_mixture_of_experts_matches_torchtitan_alone, test_a_run_continues_in_a_job,
+          test_a_position_that_is_not_continued_is_reported, test_only_the_main_learner_logs_to_wandb,
           test_learners_share_the_whole_stream, test_configure_refuses_what_it_would_change])

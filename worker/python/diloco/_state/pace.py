@@ -118,12 +118,14 @@ class Pace:
 
     Attributes:
         follows: Whether the scheduler follows the job.
+        start: The position at which the job began.
         has_warned: Whether it was found to miss the budget's end.
     """
 
     def __init__(self, scheduler: Any, is_alone: bool) -> None:
         self.scheduler, self.length = scheduler, _length_of(scheduler) if is_alone else 0
         self.follows = self._fits = self.has_warned = self._followed = False
+        self.start = 0
         self._may_measure = is_alone and not self.length
         self._planned = 0.0  # The job's length in scheduler steps, as measured when it began.
         self._first = self._last = _Snapshot(scheduler)
@@ -153,7 +155,7 @@ class Pace:
         if self.follows and self._move and not 0 <= move <= self._move:  # The script sets the position, as by step(n).
             self.length, self.follows = 0, False
         if self._move:
-            steps = job.steps * self._move
+            steps = self.start + job.steps * self._move
             if self._may_measure:
                 self._measure(steps)
             self._fits = self.length / STRETCH_MAX <= steps <= self.length * STRETCH_MAX
@@ -167,6 +169,9 @@ class Pace:
     @property
     def counts_epochs(self) -> bool:
         return not self._move and not isinstance(self.scheduler, lr_scheduler.ReduceLROnPlateau)
+
+    def position_at(self, progress: float, end: float) -> float:
+        return self.start + progress * (end - self.start)
 
     def move_to(self, position: int) -> None:
         """Step the scheduler to `position`, from an earlier state if that lies behind it."""
@@ -183,7 +188,7 @@ class Pace:
             self.length, self.follows = length, self._followed
 
     def _follow(self, progress: float) -> None:
-        target, position = progress * self.length, position_of(self.scheduler)
+        target, position = self.position_at(progress, self.length), position_of(self.scheduler)
         slack = (1 - progress) * max(SLACK * self.length, 2 * self._move)
         lowest, highest = round(target - slack), min(round(target + slack), self.length)
         if not lowest <= position <= highest:
@@ -207,7 +212,7 @@ class Pace:
         if self.length and not self.length / MISMATCH_MAX <= steps <= self.length * MISMATCH_MAX:
             self._warn("%s lasts %d steps, but the job's budget lasts about %.0f: make them equal, or %s", name,
                        self.length, float(f"{steps:.2g}"), _FIX)
-        elif not job.is_steady and (abs(position_of(self.scheduler) - job.progress * self._planned)
+        elif not job.is_steady and (abs(position_of(self.scheduler) - self.position_at(job.progress, self._planned))
                                     > max(DRIFT_MAX * self._planned, DRIFT_STEPS_MIN * self._move)):
             self._is_judged = True
             if _decays_by_position(self.scheduler, round(self._planned)):

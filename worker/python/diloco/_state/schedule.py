@@ -49,7 +49,7 @@ class Schedule:
         self._start: list[int] = []
         self._epoch: int | None = None
         self._at_epoch: list[int] = []  # The positions when that epoch began.
-        self._steps = 0
+        self._steps = self._job_start = 0
         self._paces: list[Pace] = []
         self.is_paced = False  # Whether a framework's callback moves the schedulers with the job.
         self._attach(is_last_chance=False)
@@ -62,6 +62,12 @@ class Schedule:
             self._continue()
         if is_late or self._is_pending or not self._origin:
             self._adapter.hold(self._optimizers, self._is_rate_unknown)
+
+    def start_at(self, position: int) -> None:
+        """Call before the first step if the job continues an earlier run: its budget is for the schedule's rest."""
+        self._job_start = position
+        for pace in self._paces:
+            pace.start = position
 
     def names(self) -> list[str]:
         return [type(scheduler).__name__ for scheduler in self._schedulers]
@@ -161,7 +167,8 @@ class Schedule:
             set_rates(self._groups(), self._received["rates"])
         elif len(self._received["positions"]) == len(self._schedulers):
             progress = self._at_start.progress
-            followers = {id(pace.scheduler): round(progress * pace.length) for pace in self._paces if pace.follows}
+            followers = {id(pace.scheduler): round(pace.position_at(progress, pace.length))
+                         for pace in self._paces if pace.follows}
             self._replay([followers.get(id(scheduler), position)
                           for scheduler, position in zip(self._schedulers, self._received["positions"])])
         else:
@@ -185,7 +192,7 @@ class Schedule:
         if not any(moves) and self._steps < WATCHED_STEPS:
             return
         self._is_late = False
-        self._replay([move * steps or self._epoch or 0 for move in moves])
+        self._replay([self._job_start + move * steps or self._epoch or 0 for move in moves])
         self._at_epoch = [position_of(pace.scheduler) for pace in self._paces]
         if not all(moves) and (self._epoch is None or not all(pace.counts_epochs for pace in self._paces)):
             log.warning("the learning rate scheduler %s starts over at about step %d: it does not advance with every "
