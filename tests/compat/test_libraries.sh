@@ -16,9 +16,8 @@ for release in "4.48.3 0.21.4" "4.57.6 0.22.1"; do
     PYTHONPATH=$packages "$python" tests/integration/test_python_adapters.py "$@"
 done
 oldest=$(tests/pytorch.sh torch==2.6.0 torchvision==0.21.0 transformers==4.48.3 accelerate==1.3.0 peft==0.14.0 \
-    datasets==3.2.0 lightning==2.5.0 webdataset==0.2.100 torchdata==0.10.1)
-"$oldest" tests/integration/test_python_parallel.py "$@" the_export
-"$oldest" tests/integration/test_python_streams.py "$@" every_kind
+    datasets==3.2.0 lightning==2.5.0 webdataset==0.2.111 torchdata==0.10.1)
+"$oldest" tests/compat/test_oldest.py "$@"
 "$oldest" tests/integration/test_python_trainers.py "$@" lightning rates
 
 titan=$(tests/pytorch.sh torchtitan==0.4.0)
