@@ -305,6 +305,7 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     if (is_trainer && child->kind == OP_LEARNER && !child->has_joined && !was_asked && child->end == OP_END_EXIT &&
         child->code == DL_EXIT_OK) {
         child->code = DL_EXIT_FAILED; /* Else it would be started for ever. */
+        child->is_absent_exit = true;
         snprintf(how, sizeof how, "ended without having joined the job");
     }
     bool is_clean = child->end == OP_END_EXIT && child->code == 0;
@@ -374,6 +375,11 @@ uint32_t op_children_observe(struct op_supervisor *s, const struct dl_job_status
             instance->behind = seen->behind;
             instance->step = seen->step;
             instance->tokens_per_second = seen->tokens_per_second;
+        }
+        /* The planner gives up a script with which nobody has joined. A site has no syncers that would tell. */
+        if (child->is_absent_exit && status->learner_count == 0 && s->demand->wanted.shards > 0) {
+            instance->is_absent = true;
+            instance->code = DL_EXIT_OK;
         }
     }
     return count;

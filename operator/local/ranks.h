@@ -31,6 +31,7 @@ struct op_child { /* A syncer, learner or evaluator, from its start until the pl
     int64_t connected_ns;     /* Learners: when the status last began to show it connected. */
     bool is_ready;            /* Syncers: their port is known. */
     bool is_connected;        /* Learners: as last seen in the status. */
+    bool is_absent_exit;      /* Learners: it ended with 0 without joining, which `code` counts as a crash. */
     bool has_joined;          /* Learners: it was connected once. */
     bool has_state;           /* Learners: it is known that they took over a peer's state. */
     bool was_told;            /* Syncers: to end the job. */

@@ -124,7 +124,8 @@ static const char *degraded_reason(const struct op_facts *facts)
 static const char *plan_message(const struct op_facts *facts, char out[OP_CONDITION_MESSAGE_MAX])
 {
     if (facts->plan->reason == OP_REASON_NOT_JOINED) {
-        return "the script " EXITED_ABSENT;
+        snprintf(out, OP_CONDITION_MESSAGE_MAX, "the script of learner %u " EXITED_ABSENT, facts->plan->absent_id);
+        return out;
     }
     if (facts->plan->reason != OP_REASON_SYNCER_FAILED) {
         return facts->plan->reason == OP_REASON_COMPLETED && gets_worse(facts) ? advice_of(facts, out)

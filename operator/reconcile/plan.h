@@ -40,7 +40,7 @@
  *   Scavenging   A pool asks for more learners in growing steps while each of them has a node or is promised one.
  *                Those that get none are withdrawn, and the pool backs off (plan_scavenge.c).
  *   Fallback     Another pool runs substitutes for replicas that get no node, until those train (plan_fallback.c).
- *   Joining      A learner that twice ends with 0 without having joined is given up. One that runs without joining is
+ *   Joining      A learner that ends with 0 without having joined is given up. One that runs without joining is
  *                reported, and later restarted (plan_join.c).
  *   Templates    An instance that has never run is replaced when its template changes. In a job that rolls,
  *                the others follow a few at a time (plan_rollout.c).

@@ -58,9 +58,20 @@ bool op_planner_observe_join(struct op_planner *planner, struct op_slot *slot, c
     return has_exited && !op_planner_is_due(planner, slot->join.exited_since_ns + CONFIRM_NS);
 }
 
+/* Whether the script may be right after all. Otherwise a second try would only train it alone again. */
+static bool deserves_another_try(const struct op_planner *planner, const struct op_instance *instance)
+{
+    bool deserves = instance->incarnation > 1;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        deserves = deserves || planner->learners[i].join.has_joined;
+    }
+    return deserves;
+}
+
 bool op_planner_counts_out(struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance)
 {
-    return is_absent_exit(planner, slot, instance) && ++slot->join.absent_exits >= EXITS_TO_GIVE_UP;
+    return is_absent_exit(planner, slot, instance) &&
+           (++slot->join.absent_exits >= EXITS_TO_GIVE_UP || !deserves_another_try(planner, instance));
 }
 
 void op_planner_restart_absent(struct op_planner *planner)

@@ -241,7 +241,7 @@ def a_script_that_never_joins_fails(server):
         said = exits(me.start(*printed("diloco submit")), 1)
         check(re.search("Failed: .*diloco.Learner", said) and "trained one epoch" in said, "the cause is not named")
         saved = (me.folder / "runs/mine-1/logs/learner-0.log").read_text()
-        check(saved == "trained one epoch\n" * 2, f"the output of both pods was not kept: {saved}")
+        check(saved == "trained one epoch\n", f"the script did not run once, with its output kept: {saved}")
 
 
 def the_notice_passes_a_wrapper(server):

@@ -69,6 +69,7 @@ def test_program_that_never_joins_ends_the_run(build):
     with Run(build, own_job(**ENDLESS), ["--", *PROGRAM, "idle"]) as run:
         run.exit(60, code=1)
         check("without having joined the job" in run.text(), "no word about what is missing")
+        check(all(e["starts"] == 1 for e in run.report()["learners"]), "the program was run again")
 
 
 def test_kill_scale_stop_and_resume(build):

@@ -45,7 +45,20 @@ static void test_a_script_that_exits_without_joining_fails_the_job(void)
     begin(&w);
     world_end(&w, OP_LEARNER, 0, OP_END_EXIT, 0);
     pass(&w, 20 * S, true, false);
-    CU_ASSERT(incarnation(&w) == 2 && says(&w, DL_CONDITION_DEGRADED, "learner 0 exited with 0"));
+    CU_ASSERT(w.plan.phase == OP_JOB_FAILED && says(&w, DL_CONDITION_FAILED, "learner 0 exited with 0"));
+    world_release(&w);
+}
+
+static void test_a_script_that_has_joined_before_gets_another_try(void)
+{
+    struct world w;
+    begin(&w);
+    pass(&w, S, true, true);
+    for (int i = 0; i < 2; i++) {
+        world_end(&w, OP_LEARNER, 0, OP_END_EXIT, 0);
+        pass(&w, 20 * S, true, false);
+    }
+    CU_ASSERT(incarnation(&w) == 3 && says(&w, DL_CONDITION_DEGRADED, "learner 0 exited with 0"));
     world_end(&w, OP_LEARNER, 0, OP_END_EXIT, 0);
     pass(&w, 20 * S, true, false);
     CU_ASSERT(w.plan.phase == OP_JOB_FAILED && says(&w, DL_CONDITION_FAILED, "diloco.Learner"));
@@ -97,6 +110,7 @@ static void test_a_learner_that_may_have_joined_is_left_alone(void)
 
 UNIT_MAIN("plan_join",
           {"a script that exits without joining fails the job", test_a_script_that_exits_without_joining_fails_the_job},
+          {"a script that has joined before gets another try", test_a_script_that_has_joined_before_gets_another_try},
           {"short lives that are reported late do not count", test_short_lives_that_are_reported_late_do_not_count},
           {"a blocked script is named and restarted after growing limits",
            test_a_blocked_script_is_named_and_restarted_after_growing_limits},
