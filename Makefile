@@ -242,10 +242,11 @@ $(AGENT): images/agent.c images/recorder.c images/recorder.h common/agent.h comm
 
 # There are some 300 test programs, and gold links each in a third of the time.
 TEST_LINKER := $(if $(shell command -v ld.gold),-fuse-ld=gold)
+TEST_LIBS := -lcunit
 define test_binary
 	@mkdir -p $(@D)
 	@echo "  LD   $@"
-	$(Q)$(CC) $(LDFLAGS_ALL) $(TEST_LINKER) -o $@ $< -Wl,--as-needed -Wl,--start-group $(ARCHIVES) -Wl,--end-group $(LIBS) -lcunit
+	$(Q)$(CC) $(LDFLAGS_ALL) $(TEST_LINKER) -o $@ $< -Wl,--as-needed -Wl,--start-group $(ARCHIVES) -Wl,--end-group $(LIBS) $(TEST_LIBS)
 endef
 define fuzz_binary
 	@mkdir -p $(@D)

@@ -76,7 +76,7 @@ class Toolchain:
         build, lib = self.build.relative_to(ROOT), self.prefix / "lib"
         launcher = "ccache " if shutil.which("ccache") else ""
         run("make", JOBS, f"BUILD={build}", f"CC={launcher}{self.tool('gcc')}", f"AR={self.tool('ar')}",
-            "PKG_CONFIG=false", "TEST_LINKER=", f"CFLAGS=-g0 -isystem {self.prefix}/include",
+            "PKG_CONFIG=false", "TEST_LINKER=", "TEST_LIBS=", f"CFLAGS=-g0 -isystem {self.prefix}/include",
             f"LDFLAGS=-s -L{lib} -Wl,-rpath-link,{lib}",
             *(build / word if isinstance(word, Path) else word for word in arguments))
 
