@@ -5,6 +5,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/slurm.h"
 #include "common/spec/recorded.h"
 #include "common/text/quantity.h"
 #include "operator/cli/cli.h"
@@ -12,6 +13,10 @@
 #include "operator/local/supervisor.h"
 
 #define PATHS_MAX 256
+#define GRACE_SECONDS_MAX 86400
+#define SLURM_GRACE_SECONDS 30 /* The default of its KillWait. */
+#define SLURM_FIRST_WAIT_SECONDS                                                                                       \
+    180 /* A queued task may start after the job has ended, and holds its GPUs meanwhile. */
 
 static const char help[] =
     "usage: diloco join FILE [options] [-- PROGRAM ARGS...]\n"
@@ -23,7 +28,10 @@ static const char help[] =
     "  --nproc N, MIN:MAX       processes per learner, with the environment variables that torchrun sets\n"
     "  --dir RUN                folder for logs (default: the next free runs/<job>-<n>); may be used again\n"
     "  --url URL                the job's address, if it differs from the invitation's\n"
-    "  --wait TIME              give up when the job is unreachable or stopped for this long (default: 1h)\n"
+    "  --wait TIME              give up when the job is unreachable or stopped for this long (default: 1h;\n"
+    "                           under Slurm, 3m until the job first answers)\n"
+    "  --grace TIME             time for a learner to push and save when it is stopped (default: 5s; under Slurm, "
+    "30s)\n"
     "  --no-tty                 print plain lines instead of the live view\n"
     "\n"
     "With the built-in trainer (each may be repeated):\n"
@@ -44,9 +52,23 @@ struct arguments {
     struct op_run_options run;
 };
 
+static int parse_times(const char *wait, const char *grace, struct op_join *join)
+{
+    if (!dl_seconds_parse(wait != NULL ? wait : "1h", &join->wait_seconds)) {
+        return op_cli_usage("join", "--wait '%s': use a time such as 90s or 2h", wait);
+    }
+    join->first_wait_seconds = wait == NULL && dl_is_under_slurm() ? SLURM_FIRST_WAIT_SECONDS : join->wait_seconds;
+    join->grace_seconds = dl_is_under_slurm() ? SLURM_GRACE_SECONDS : 0;
+    if (grace != NULL && (!dl_seconds_parse(grace, &join->grace_seconds) || join->grace_seconds < 1 ||
+                          join->grace_seconds > GRACE_SECONDS_MAX)) {
+        return op_cli_usage("join", "--grace '%s': use a time from 1s to 24h", grace);
+    }
+    return OP_CLI_RUN;
+}
+
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    const char *learners = "1", *ranks = NULL, *wait = "1h";
+    const char *learners = "1", *ranks = NULL, *wait = NULL, *grace = NULL;
     out->data.items = out->data_items;
     out->validation.items = out->validation_items;
     const struct dl_option options[] = {
@@ -55,6 +77,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         {"dir", .text = &out->run.dir},
         {"url", .text = &out->url},
         {"wait", .text = &wait},
+        {"grace", .text = &grace},
         {"no-tty", .flag = &out->run.plain},
         {"data", .text = (const char **)out->data_items, .count = &out->data.count, .count_max = PATHS_MAX},
         {"validation-data", .text = (const char **)out->validation_items, .count = &out->validation.count,
@@ -81,9 +104,6 @@ static int parse(int argc, char **argv, struct arguments *out)
     if (ranks != NULL && op_trainer_parse_ranks(ranks, &out->ranks, &err) != DL_OK) {
         return op_cli_usage("join", "%s", err.text);
     }
-    if (!dl_seconds_parse(wait, &out->join.wait_seconds)) {
-        return op_cli_usage("join", "--wait '%s': use a time such as 90s or 2h", wait);
-    }
     if (out->program == NULL && out->ranks.max > 0) {
         return op_cli_usage("join", "--nproc needs your own program, after --");
     }
@@ -91,7 +111,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         return op_cli_usage("join", "--data, --validation-data and --learner-arg are for the built-in trainer");
     }
     out->file = parsed.first;
-    return OP_CLI_RUN;
+    return parse_times(wait, grace, &out->join);
 }
 
 static enum dl_rc read_invitation(struct arguments *arguments, struct dl_spec **spec, struct dl_err *err)

@@ -70,6 +70,9 @@ void op_demand_init(struct op_supervisor *s, bool has_remote_learners)
         s->demand->wanted.limits.learner_crashes_max = UNPROVEN_CRASHES_MAX;
         s->demand->wanted.limits.linger_ns = s->spec->learners.after_training_seconds * DL_NS_PER_SECOND;
     }
+    if (options->join != NULL && options->join->grace_seconds > 0) {
+        s->demand->wanted.limits.grace_ns = (int64_t)(options->join->grace_seconds * 1e9);
+    }
     if (has_remote_learners) { /* A syncer that is asked to exit first lets remote learners finish. */
         s->demand->wanted.limits.grace_ns += (int64_t)(s->spec->sync.finish_seconds * 1e9);
     }

@@ -77,7 +77,7 @@ static enum dl_rc lease_ids(struct op_supervisor *s, struct dl_err *err)
     }
     s->first_id = (uint32_t)first;
     s->life = DL_MAX(s->life + 1, (uint32_t)dl_credential_now()); /* Orders the starts of an id across machines. */
-    s->guest->has_ids = true;
+    s->guest->has_ids = s->guest->has_answered = true;
     s->guest->may_be_displaced = false;
     s->guest->full = (struct dl_err){0};
     op_poller_set_page(s->poller, page(s, "status", join->learners, path));
@@ -216,14 +216,17 @@ static void wait_for_home(struct op_supervisor *s, struct op_progress *progress)
     if (s->guest->policy.state != OP_HOME_CONNECTED) {
         explain_wait(s, &why);
     }
+    s->guest->has_answered |= is_loading(&s->guest->policy);
+    const struct op_join *join = s->options->join;
+    double wait_seconds = s->guest->has_answered ? join->wait_seconds : join->first_wait_seconds;
     bool has_progress = is_loading(&s->guest->policy) && s->now_ns >= s->guest->progress_due_ns;
     if (why.rc != DL_OK && (why.rc != s->guest->waits_for || has_progress)) {
         s->guest->progress_due_ns = s->now_ns + PROGRESS_NS;
-        op_format_seconds(s->options->join->wait_seconds, limit, sizeof limit);
+        op_format_seconds(wait_seconds, limit, sizeof limit);
         op_events_add(&s->events, s->now_ns, "warning", "", "waiting up to %s: %s", limit, why.text);
     }
     s->guest->waits_for = why.rc != DL_OK || s->guest->policy.state == OP_HOME_CONNECTED ? why.rc : s->guest->waits_for;
-    if (why.rc == DL_OK || (double)s->guest->policy.silent_ns * 1e-9 < s->options->join->wait_seconds) {
+    if (why.rc == DL_OK || (double)s->guest->policy.silent_ns * 1e-9 < wait_seconds) {
         return;
     }
     if (s->guest->policy.is_stopped) {

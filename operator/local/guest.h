@@ -8,6 +8,7 @@
 struct op_local_guest {
     uint64_t holder; /* Identifies this machine's lease of learner ids. */
     bool has_ids;
+    bool has_answered;     /* The job was alive at some time since this process began. */
     bool may_be_displaced; /* Contact was lost, and not all learners have been seen connected since. */
     int64_t away_ns, lease_due_ns, progress_due_ns;
     enum dl_rc waits_for; /* The kind of the last warning about a wait. */

@@ -16,8 +16,10 @@ struct op_join { /* For `diloco join`: the job's syncers are elsewhere. */
     struct dl_invitation invitation;
     struct dl_spec *spec; /* That of the run's options, which gets the job's current settings. */
     uint32_t learners;
-    double wait_seconds; /* How long the job may be unreachable or stopped. */
-    bool needs_model;    /* The learners cannot provide the initial weights, so they start once the job has them. */
+    double wait_seconds;       /* How long the job may be unreachable or stopped. */
+    double first_wait_seconds; /* The same until it has first answered. */
+    double grace_seconds;      /* From a learner's SIGTERM to its SIGKILL; 0: as under `diloco run`. */
+    bool needs_model; /* The learners cannot provide the initial weights, so they start once the job has them. */
 };
 
 struct op_run_options {

@@ -7,10 +7,12 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "operator/process/srun.h"
+
 void op_ranks_signal(const struct op_child *child, int number)
 {
     for (uint32_t i = 0; i < child->rank_count; i++) {
-        if (child->ranks[i].pid != 0) {
+        if (child->ranks[i].pid != 0 && !op_srun_signal(child->ranks[i].pid, number)) {
             kill(child->ranks[i].pid, number);
         }
     }
@@ -20,6 +22,7 @@ void op_ranks_kill(const struct op_child *child)
 {
     for (uint32_t i = 0; i < child->rank_count; i++) {
         if (child->ranks[i].pid != 0) {
+            (void)op_srun_signal(child->ranks[i].pid, SIGKILL);
             kill(-child->ranks[i].pid, SIGKILL); /* What it has started, too. */
             kill(child->ranks[i].pid, SIGKILL);
         }

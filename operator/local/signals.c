@@ -10,6 +10,7 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/compat.h"
+#include "common/slurm.h"
 #include "operator/local/demand.h"
 #include "operator/local/watch.h"
 
@@ -41,7 +42,8 @@ enum dl_rc op_signals_open(struct op_supervisor *s, struct dl_err *err)
 void op_signals_interrupt(struct op_supervisor *s, int number)
 {
     int64_t now_ns = dl_now_ns();
-    if (number != SIGINT && s->signals->interrupts > 0 && now_ns - s->signals->interrupted_ns < SAME_SIGNAL_NS) {
+    bool is_same = now_ns - s->signals->interrupted_ns < SAME_SIGNAL_NS || dl_is_under_slurm();
+    if (number != SIGINT && s->signals->interrupts > 0 && is_same) {
         return;
     }
     s->signals->interrupted_ns = now_ns;

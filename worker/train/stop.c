@@ -14,6 +14,7 @@
 #include "common/exit_codes.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/slurm.h"
 
 static struct {
     atomic_bool asked, at_once;
@@ -39,6 +40,9 @@ static void *watch(void *context)
     uint64_t one = 1;
     ssize_t written = write(stop.wake_fd, &one, sizeof one);
     (void)written; /* An eventfd takes the first one always. */
+    if (dl_is_under_slurm()) {
+        sigdelset(&stop.signals, SIGTERM);
+    }
     struct timespec grace = {.tv_sec = stop.grace_ns / DL_NS_PER_SECOND, .tv_nsec = stop.grace_ns % DL_NS_PER_SECOND};
     number = sigtimedwait(&stop.signals, NULL, &grace);
     dl_warn("leaving at once because=%s", number > 0 ? "second_signal" : "grace_is_over");

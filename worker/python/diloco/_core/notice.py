@@ -29,6 +29,8 @@ class Notice:
     process. Programs that handle the signal themselves are left alone. So are processes that they fork: multiprocessing
     ends its workers by this signal, and waits for them.
 
+    Slurm signals every process of a job, and their launchers do so again. So there a second signal means nothing.
+
     With `has_peers`, the process may wait in a collective for a rank that is gone, and would never reach its next
     step. It then ends two step times after the signal."""
 
@@ -39,6 +41,7 @@ class Notice:
         except ValueError as error:
             raise Error(f"DILOCO_GRACE_SECONDS must be a number of seconds: {error}") from None
         self._came_at = self._stepped_at = self._step_seconds = 0.0
+        self._may_repeat = "SLURM_JOB_ID" in os.environ
         self._mask: Iterable[int] = ()
         self._replace(signal.SIG_DFL, self._note)
         # Python loses signals that come to a new process before it is complete, so they wait until then.
@@ -79,9 +82,10 @@ class Notice:
             time.sleep(POLL_SECONDS)
 
     def _note(self, number: int, _frame: object) -> None:
-        if self.came:
+        if not self.came:
+            self.came, self._came_at = True, time.monotonic()
+        elif not self._may_repeat:
             sys.exit(128 + number)
-        self.came, self._came_at = True, time.monotonic()
 
     def end(self) -> None:
         """The job is over, and the signal ends the process again."""
@@ -90,7 +94,8 @@ class Notice:
             if (other := signal.set_wakeup_fd(-1)) != self._writer.fileno():
                 signal.set_wakeup_fd(other)
             self._writer.close()
-        self._replace(self._note, signal.SIG_DFL)
+        if not (self.came and self._may_repeat):  # The script may still be saving.
+            self._replace(self._note, signal.SIG_DFL)
 
     def _is_installed(self) -> bool:
         return threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == self._note
@@ -102,6 +107,7 @@ class Notice:
         signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
 
     def _end_in_child(self) -> None:
+        self._may_repeat = False
         self.end()
         self._let()
 
