@@ -355,8 +355,9 @@ enum dl_rc op_supervise(const struct op_run_options *options, int *exit_code, st
         op_control_close(&run->control, &s->dir);
         bool lacks_weights = false;
         if (options->join != NULL) {
-            op_relay_stop(s);
+            op_relay_flush(s);
             rc = op_guest_finish(s, err);
+            op_relay_stop(s);
         } else {
             lacks_weights = !op_finish(s);
         }

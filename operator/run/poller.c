@@ -7,12 +7,14 @@
 
 #include "common/curl.h"
 #include "common/mem.h"
+#include "common/relay_offer.h"
 #include "operator/reconcile/poll.h"
 
 #define INTERVAL_DEFAULT_NS INT64_C(250000000)
 #define COMMAND_INTERVAL_NS INT64_C(200000000) /* Between two tries. */
 #define REMOTE_TIMEOUT_MS 15000L
 #define PAGE_BYTES 128
+#define QUERY_BYTES (PAGE_BYTES + sizeof DL_RELAY_OFFER_ARGUMENT + DL_RELAY_OFFER_BYTES)
 #define PROXY_BYTES_MAX 4096
 
 struct command { /* A POST to a shard. */
@@ -43,6 +45,7 @@ struct op_poller {
     struct shard *shards;
     struct op_poll *poll;
     char page[PAGE_BYTES];
+    char own_host[DL_RELAY_OFFER_BYTES], own_relay[DL_RELAY_OFFER_BYTES], site_relay[DL_RELAY_OFFER_BYTES];
     char site_token[DL_SECRET_BYTES_MAX]; /* Empty unless the job is remote. */
 };
 
@@ -317,7 +320,37 @@ static bool check_response(struct op_poller *poller, struct shard *shard, CURLco
         snprintf(error, sizeof error, "HTTP status %ld", status);
     }
     op_poll_set_error(poller->poll, (uint32_t)(shard - poller->shards), error);
+    char *host = NULL;
+    if (status == 200 && shard == poller->shards &&
+        curl_easy_getinfo(shard->easy, CURLINFO_LOCAL_IP, &host) == CURLE_OK && host != NULL) {
+        snprintf(poller->own_host, sizeof poller->own_host, "%s", host);
+    }
     return error[0] == 0;
+}
+
+static void take_site_relay(struct op_poller *poller, const char *status)
+{
+    size_t skipped = strlen(DL_RELAY_OFFER_ANSWER);
+    const char *relay = strncmp(status, DL_RELAY_OFFER_ANSWER, skipped) == 0 ? status + skipped : "";
+    snprintf(poller->site_relay, sizeof poller->site_relay, "%.*s", (int)strspn(relay, DL_RELAY_OFFER_CHARACTERS),
+             relay);
+}
+
+const char *op_poller_own_host(const struct op_poller *poller)
+{
+    return poller->own_host;
+}
+
+const char *op_poller_site_relay(const struct op_poller *poller)
+{
+    return poller->site_relay;
+}
+
+void op_poller_offer_relay(struct op_poller *poller, const char *address)
+{
+    bool is_global = address[strspn(address, DL_RELAY_OFFER_CHARACTERS)] == 0; /* It names no interface. */
+    snprintf(poller->own_relay, sizeof poller->own_relay, "%s", is_global ? address : "");
+    dl_relay_offer_encode(poller->own_relay);
 }
 
 static void take_answer(struct op_poller *poller, struct shard *shard, CURLcode code, int64_t now_ns)
@@ -333,12 +366,15 @@ static void take_answer(struct op_poller *poller, struct shard *shard, CURLcode 
     if (check_response(poller, shard, code)) { /* A failure to parse is kept as the shard's error. */
         (void)!op_poll_take(poller->poll, (uint32_t)(shard - poller->shards), body_of(shard), shard->body.size, now_ns,
                             &err);
+        if (shard == poller->shards) {
+            take_site_relay(poller, body_of(shard));
+        }
     }
 }
 
 static bool begin_request(struct shard *shard, const char *page)
 {
-    char url[sizeof shard->base + PAGE_BYTES];
+    char url[sizeof shard->base + QUERY_BYTES];
     snprintf(url, sizeof url, "%s/%s", shard->base, page);
     dl_buf_clear(&shard->body);
     shard->error[0] = 0;
@@ -347,8 +383,11 @@ static bool begin_request(struct shard *shard, const char *page)
 
 static void ask(struct op_poller *poller, struct shard *shard)
 {
-    shard->is_busy =
-        begin_request(shard, poller->page) && curl_multi_add_handle(poller->multi, shard->easy) == CURLM_OK;
+    char query[QUERY_BYTES];
+    bool offers = poller->own_relay[0] != 0 && strchr(poller->page, '?') != NULL;
+    snprintf(query, sizeof query, "%s%s%s", poller->page, offers ? "&" DL_RELAY_OFFER_ARGUMENT : "",
+             offers ? poller->own_relay : "");
+    shard->is_busy = begin_request(shard, query) && curl_multi_add_handle(poller->multi, shard->easy) == CURLM_OK;
 }
 
 char *op_poller_fetch(struct op_poller *poller, uint32_t index, const char *page)

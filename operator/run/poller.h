@@ -77,6 +77,10 @@ long op_poller_http_status(const struct op_poller *poller, uint32_t shard); /* 0
 
 /* What is polled instead of "status", such as "status?holder=1". */
 void op_poller_set_page(struct op_poller *poller, const char *page);
+/* For a remote job (common/relay_offer.h). Both texts are from shard 0's last answer, and empty if unknown. */
+const char *op_poller_own_host(const struct op_poller *poller); /* This machine's address on the way there. */
+const char *op_poller_site_relay(const struct op_poller *poller);
+void op_poller_offer_relay(struct op_poller *poller, const char *address);
 /* Reads one page and waits for it. The caller frees the text. NULL: see op_poller_error. */
 char *op_poller_fetch(struct op_poller *poller, uint32_t shard, const char *page);
 

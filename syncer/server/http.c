@@ -226,11 +226,13 @@ static int get_for_site(struct sy_server *server, struct lws *wsi, struct sy_htt
     struct sy_seat_claim claim = {.holder = sy_number_argument(wsi, "holder=", UINT64_MAX),
                                   .learners = (uint32_t)sy_number_argument(wsi, "learners=", DL_GRANT_IDS_MAX),
                                   .first = (uint32_t)sy_number_argument(wsi, "first=", DL_GRANT_IDS_MAX)};
+    sy_take_argument(wsi, DL_RELAY_OFFER_ARGUMENT, claim.relay, sizeof claim.relay);
     if (sy_sites_poll(server, grant, &claim, &err) != DL_OK) {
         return answer_text(wsi, session, HTTP_STATUS_CONFLICT, err.text);
     }
     snprintf(first, sizeof first, "%u\n", claim.first);
-    return answer(wsi, session, HTTP_STATUS_OK, "application/json", is_status ? sy_status_page(server) : strdup(first));
+    char *body = is_status ? sy_sites_name_relay(server, grant, sy_status_page(server)) : strdup(first);
+    return answer(wsi, session, HTTP_STATUS_OK, "application/json", body);
 }
 
 static int get(struct sy_server *server, struct lws *wsi, struct sy_http_session *session, const char *path)

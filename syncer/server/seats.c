@@ -1,6 +1,8 @@
 /* Leases the learner ids of invitations. */
 #include "syncer/server/seats.h"
 
+#include <string.h>
+
 static bool is_taken(const struct sy_seat *seat, const struct sy_seat_claim *claim, int64_t now_ns)
 {
     /* A learner without a lease belongs to whoever renews its id, or else to an operator. */
@@ -25,10 +27,33 @@ static uint32_t find_free(const struct sy_seat *seats, const struct dl_grant *gr
     return 0;
 }
 
+static void take_offer(struct sy_seat *seat, const char *relay, int64_t now_ns)
+{
+    relay = relay[strspn(relay, DL_RELAY_OFFER_CHARACTERS)] == 0 ? relay : "";
+    if (now_ns >= seat->until_ns || strcmp(seat->relay, relay) != 0) {
+        memcpy(seat->relay, relay, strlen(relay) + 1);
+        seat->offered_ns = now_ns;
+    }
+}
+
+const char *sy_seats_relay(const struct sy_seat seats[DL_GRANT_IDS_MAX], const struct dl_grant *grant, int64_t now_ns)
+{
+    const struct sy_seat *oldest = NULL;
+    for (uint32_t id = grant->first; dl_grant_covers(grant, id); id++) {
+        const struct sy_seat *seat = &seats[id];
+        if (seat->relay[0] != 0 && now_ns < seat->until_ns && !seat->is_banned &&
+            (oldest == NULL || seat->offered_ns < oldest->offered_ns)) {
+            oldest = seat;
+        }
+    }
+    return oldest != NULL ? oldest->relay : "";
+}
+
 enum dl_rc sy_seats_claim(struct sy_seat seats[DL_GRANT_IDS_MAX], const struct dl_grant *grant, uint32_t room,
                           int64_t now_ns, struct sy_seat_claim *claim, struct dl_err *err)
 {
     uint32_t in_job = 0, in_grant = 0;
+    dl_relay_offer_decode(claim->relay);
     for (uint32_t id = 0; id < DL_GRANT_IDS_MAX; id++) {
         bool taken = is_taken(&seats[id], claim, now_ns);
         in_job += taken;
@@ -49,6 +74,7 @@ enum dl_rc sy_seats_claim(struct sy_seat seats[DL_GRANT_IDS_MAX], const struct d
     }
     for (uint32_t id = grant->first; dl_grant_covers(grant, id); id++) {
         if (id >= first && id < first + claim->learners) {
+            take_offer(&seats[id], claim->relay, now_ns);
             seats[id].holder = claim->holder;
             seats[id].until_ns = now_ns + SY_SEAT_LEASE_NS;
         } else if (seats[id].holder == claim->holder) {

@@ -6,24 +6,31 @@
 #define SY_SERVER_SEATS_H
 
 #include "common/auth/grants.h"
+#include "common/relay_offer.h"
 
 #define SY_SEAT_LEASE_NS INT64_C(45000000000)
 
 struct sy_seat {
     uint64_t holder;
     int64_t until_ns;
-    bool is_connected, is_banned; /* Set by the caller before a claim. */
+    char relay[DL_RELAY_OFFER_BYTES]; /* What its holder offers, */
+    int64_t offered_ns;               /* and since when without a break. */
+    bool is_connected, is_banned;     /* Set by the caller before a claim. */
 };
 
 struct sy_seat_claim {
     uint64_t holder;
-    uint32_t learners; /* 0 releases the holder's ids. */
-    uint32_t first;    /* The ids that are being renewed; 0: any. */
+    uint32_t learners;                /* 0 releases the holder's ids. */
+    uint32_t first;                   /* The ids that are being renewed; 0: any. */
+    char relay[DL_RELAY_OFFER_BYTES]; /* The address of the machine's relay; empty: it offers none. */
 };
 
 /* Leases ids of `grant`, and sets `claim->first`. `room` is how many remote learners the job may have in all.
  * DL_EFULL: the invitation or the job is full. */
 DL_MUST_CHECK enum dl_rc sy_seats_claim(struct sy_seat seats[DL_GRANT_IDS_MAX], const struct dl_grant *grant,
                                         uint32_t room, int64_t now_ns, struct sy_seat_claim *claim, struct dl_err *err);
+
+/* The relay that has been offered for longest under a lease of `grant`; empty: none is. */
+const char *sy_seats_relay(const struct sy_seat seats[DL_GRANT_IDS_MAX], const struct dl_grant *grant, int64_t now_ns);
 
 #endif

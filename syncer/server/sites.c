@@ -309,6 +309,17 @@ enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
     return !is_operator && server->options->shard == 0 ? claim_seats(server, grant, claim, err) : DL_OK;
 }
 
+char *sy_sites_name_relay(const struct sy_server *server, const struct dl_grant *grant, char *status)
+{
+    char *named = NULL;
+    const char *relay = sy_seats_relay(server->sites->seats, grant, server->now_ns);
+    if (status == NULL || relay[0] == 0 || asprintf(&named, DL_RELAY_OFFER_ANSWER "%s\",%s", relay, status + 1) < 0) {
+        return status;
+    }
+    free(status);
+    return named;
+}
+
 uint32_t sy_sites_connected(const struct sy_server *server)
 {
     uint32_t remote = 0;

@@ -41,4 +41,7 @@ bool sy_sites_await_end(const struct sy_server *server);
 /* Returns one row per site, and none for a job without sites. The caller frees `items`. */
 struct dl_sites sy_sites_rows(const struct sy_server *server);
 
+/* Takes the text of a status, and returns it with the relay of the invitation's machines (common/relay_offer.h). */
+char *sy_sites_name_relay(const struct sy_server *server, const struct dl_grant *grant, char *status);
+
 #endif

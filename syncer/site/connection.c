@@ -30,6 +30,9 @@ struct sy_site_connection {
     LIST_ENTRY(sy_site_connection) others;
     struct sy_site_shard *shard;
     struct sy_forwarder *forwarder;
+    struct sy_upstream *upstream; /* NULL: the connection cannot be passed on. */
+    uint64_t choice;              /* That of sy_upstream_choose; 0: `syncer` leads to the job. */
+    struct sy_route upstream_route;
     int wake_fd;
     char key[DL_WS_KEY_BYTES];
     struct dl_net_session session;
@@ -224,6 +227,9 @@ static bool await_work(struct sy_site_connection *conn)
 
 static enum dl_rc turn(struct sy_site_connection *conn, struct dl_err *err)
 {
+    if (conn->upstream != NULL && sy_upstream_has_moved(conn->upstream, conn->choice)) {
+        return dl_err_set(err, DL_EGONE, "the site's relay has moved");
+    }
     int64_t now_ns = dl_now_ns();
     conn->window.behind_ns += takes_from_learner(conn) ? 0 : now_ns - conn->now_ns;
     conn->now_ns = now_ns;
@@ -290,24 +296,48 @@ static struct sy_site_shard *route(const struct sy_site *site, struct sy_site_co
 }
 
 /* The syncer was asked with the learner's key, so its answer is valid for the learner. */
-static void accept_upgrade(struct sy_site_connection *conn)
+static void accept_upgrade(struct sy_site_connection *conn, bool is_relay)
 {
     struct dl_address source;
     dl_buf_append(&conn->learner.out, conn->syncer.in, conn->syncer.parsed - strlen("\r\n"));
-    if (dl_address_of_socket(conn->syncer.stream.fd, &source)) {
+    if (!is_relay && dl_address_of_socket(conn->syncer.stream.fd, &source)) {
         dl_buf_printf(&conn->learner.out, DL_RELAY_SOURCE_HEADER ": %s\r\n", source.host);
     }
     dl_buf_puts(&conn->learner.out, "\r\n");
 }
 
-static enum dl_rc serve(const struct sy_site *site, struct sy_site_connection *conn, int fd, struct dl_err *err)
+/* Another relay removes the relays' features from WELCOME, so the forwarder then lets everything pass. */
+static enum dl_rc dial(const struct sy_site *site, struct sy_site_connection *conn, struct dl_err *err)
 {
-    conn->learner.deadline_ns = conn->syncer.deadline_ns = dl_now_ns() + OPEN_NS;
-    if (sy_websocket_accept(&conn->learner, fd, site->tls, err) != DL_OK) {
+    uint64_t choice = conn->upstream != NULL ? sy_upstream_choose(conn->upstream, &conn->upstream_route) : 0;
+    if (choice != 0) {
+        struct dl_endpoint *to = &conn->upstream_route.endpoint;
+        snprintf(to->path, sizeof to->path, "/shards/%u", (unsigned)(conn->shard - site->shards));
+        conn->syncer.deadline_ns = dl_now_ns() + SY_UPSTREAM_OPEN_NS;
+        if (sy_websocket_dial(&conn->syncer, &conn->upstream_route, conn->key, err) == DL_OK) {
+            conn->choice = choice;
+            return DL_OK;
+        }
+        sy_websocket_close(&conn->syncer);
+    }
+    conn->syncer.deadline_ns = dl_now_ns() + OPEN_NS;
+    enum dl_rc rc = sy_websocket_dial(&conn->syncer, &conn->shard->route, conn->key, err);
+    if (rc == DL_OK && choice != 0) {
+        sy_upstream_on_failure(conn->upstream, choice);
+    }
+    return rc;
+}
+
+static enum dl_rc serve(const struct sy_site *site, struct sy_site_connection *conn, struct sy_site_client client,
+                        struct dl_err *err)
+{
+    conn->learner.deadline_ns = dl_now_ns() + OPEN_NS;
+    if (sy_websocket_accept(&conn->learner, client.fd, client.tls, err) != DL_OK) {
         return DL_OK; /* Learners probe the port in this way. */
     }
     conn->shard = route(site, conn);
-    if (conn->shard == NULL || sy_websocket_dial(&conn->syncer, &conn->shard->route, conn->key, err) != DL_OK) {
+    conn->upstream = conn->shard != NULL && !client.is_relay ? conn->shard->upstream : NULL;
+    if (conn->shard == NULL || dial(site, conn, err) != DL_OK) {
         return DL_OK;
     }
     conn->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
@@ -315,24 +345,24 @@ static enum dl_rc serve(const struct sy_site *site, struct sy_site_connection *c
     if (conn->forwarder == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory or file descriptor for another connection");
     }
-    accept_upgrade(conn);
+    accept_upgrade(conn, client.is_relay);
     enum dl_rc rc = pump(conn, err);
     sy_websocket_finish(&conn->learner);
     sy_websocket_finish(&conn->syncer);
     return rc == DL_EPROTO || rc == DL_ECORRUPT || rc == DL_ENOMEM ? rc : DL_OK;
 }
 
-enum dl_rc sy_site_connection_run(const struct sy_site *site, int fd, struct dl_err *err)
+enum dl_rc sy_site_connection_run(const struct sy_site *site, struct sy_site_client client, struct dl_err *err)
 {
     DL_AUTO_FREE struct sy_site_connection *conn = calloc(1, sizeof *conn);
     if (conn == NULL) {
-        close(fd);
+        close(client.fd);
         return dl_err_set(err, DL_ENOMEM, "no memory for another connection");
     }
     conn->wake_fd = -1;
     sy_websocket_init(&conn->learner, SY_TOWARD_LEARNER, site->cancel_fd);
     sy_websocket_init(&conn->syncer, SY_TOWARD_SYNCER, site->cancel_fd);
-    enum dl_rc rc = serve(site, conn, fd, err);
+    enum dl_rc rc = serve(site, conn, client, err);
     sy_websocket_close(&conn->learner);
     sy_bond_dialer_stop(&conn->dialer);
     sy_websocket_close(&conn->syncer);

@@ -254,6 +254,12 @@ static enum dl_rc open_stream(struct sy_websocket *ws, const struct sy_route *ro
     return rc;
 }
 
+bool sy_websocket_is_near(struct sy_websocket *ws, const struct sy_route *route)
+{
+    struct dl_err ignored;
+    return open_stream(ws, route, &ignored) == DL_OK && ws->round_trip_ns < FAR_NS;
+}
+
 /* `header`, which may be NULL, gets the value `bond_id`. */
 static enum dl_rc upgrade(struct sy_websocket *ws, const struct sy_route *route, const char *key, const char *header,
                           struct dl_err *err)

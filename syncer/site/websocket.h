@@ -50,6 +50,8 @@ DL_MUST_CHECK enum dl_rc sy_websocket_accept(struct sy_websocket *ws, int fd, SS
 /* Connects, and upgrades with the Sec-WebSocket-Key `key`. */
 DL_MUST_CHECK enum dl_rc sy_websocket_dial(struct sy_websocket *ws, const struct sy_route *route, const char *key,
                                            struct dl_err *err);
+/* Connects without an upgrade. Returns whether the server has the expected key, and is on no long link. */
+bool sy_websocket_is_near(struct sy_websocket *ws, const struct sy_route *route);
 /* Connects, and gives the connection to the bond of `first`. */
 DL_MUST_CHECK enum dl_rc sy_websocket_join(struct sy_websocket *ws, const struct sy_route *route,
                                            const struct sy_websocket *first, struct dl_err *err);

@@ -147,6 +147,42 @@ def test_the_relay_resumes_a_session_that_is_cut(build):
         check_models(home, 2)
 
 
+def test_machines_find_one_relay_and_replace_it(build):
+    with Home(build, large_job(shards=2)) as home:
+        home.listen(*SCRIPT)
+        home.await_merge(0)
+        home.invite("lab", "--learners", 3)
+        for number, name in enumerate("abc", 500):
+            home.join("lab", *SCRIPT, name=name)
+            home.await_merge(number)
+        await_sums(home, 3)
+        check("relay is on this machine" in home.read("a.out"), "the first machine does not have the relay")
+        check("siteRelay" not in home.status(), "others see the site's address")
+        uids = [home.learner(number)["uid"] for number in (501, 502)]
+        home.processes["a"].terminate()
+        home.await_exit("a", 5, "has left")
+        await_sums(home, 2)
+        check([home.learner(number)["uid"] for number in (501, 502)] == uids, "a learner was restarted")
+        home.finish("b", "c")
+        check_models(home, 3)
+
+
+def test_a_machine_avoids_a_relay_without_the_sites_key(build):
+    """The first offer is the address of the gateway, which has the job's key."""
+    with Home(build, large_job(shards=1)) as home:
+        home.listen(*SCRIPT)
+        home.await_merge(0)
+        token = home.invite("lab", "--learners", 3)
+        impostor = Relay(home.address)
+        home.callback(impostor.close)
+        home.request(0, f"/status?holder=1&learners=1&first=500&relay={impostor.address}", token=token)
+        home.join("lab", "--learners", "2", *SCRIPT)
+        await_sums(home, 2)
+        check(0 < impostor.bytes < FRAGMENT_BYTES, f"{impostor.bytes} bytes have passed the impostor")
+        home.finish("lab")
+        check_models(home, 3)
+
+
 def test_a_lone_learner_has_no_relay_port(build):
     with Home(build, large_job(shards=1)) as home:
         home.listen(*SCRIPT)
@@ -161,4 +197,5 @@ def test_a_lone_learner_has_no_relay_port(build):
 if __name__ == "__main__":
     main([test_updates_and_joins_cross_the_link_once, test_a_site_pushes_one_sum_and_the_run_replays,
           test_learners_outlast_their_relay_and_return_to_it,
-          test_the_relay_resumes_a_session_that_is_cut, test_a_lone_learner_has_no_relay_port])
+          test_the_relay_resumes_a_session_that_is_cut, test_a_lone_learner_has_no_relay_port,
+          test_machines_find_one_relay_and_replace_it, test_a_machine_avoids_a_relay_without_the_sites_key])

@@ -113,6 +113,27 @@ static void test_seats(void)
     CU_ASSERT_EQUAL(claim(SY_SEAT_LEASE_NS, 9, renewal), 500);
 }
 
+static const char *offer(int64_t seconds, uint32_t machine, const char *address)
+{
+    struct sy_seat_claim wanted = {.holder = 1 + machine, .learners = 1, .first = 500 + machine};
+    snprintf(wanted.relay, sizeof wanted.relay, "%s", address);
+    dl_relay_offer_encode(wanted.relay);
+    CU_ASSERT_EQUAL(claim(seconds * RIG_SECOND, 9, wanted), 500 + machine);
+    return sy_seats_relay(seats, &lab, seconds * RIG_SECOND);
+}
+
+static void test_the_oldest_offer_is_the_sites_relay(void)
+{
+    memset(seats, 0, sizeof seats);
+    CU_ASSERT_STRING_EQUAL(offer(1, 0, "1\",\"a"), "");
+    CU_ASSERT_STRING_EQUAL(offer(2, 2, "[fd00::2]:7"), "[fd00::2]:7");
+    CU_ASSERT_STRING_EQUAL(offer(10, 1, "10.0.0.1:7"), "[fd00::2]:7");
+    CU_ASSERT_STRING_EQUAL(offer(48, 0, "10.0.0.9:7"), "10.0.0.1:7");  /* The first lease has run out, */
+    CU_ASSERT_STRING_EQUAL(offer(49, 2, "[fd00::2]:7"), "10.0.0.1:7"); /* and its machine is now the newest. */
+    CU_ASSERT_STRING_EQUAL(offer(50, 1, "10.0.0.1:8"), "10.0.0.9:7");  /* So is one that has restarted. */
+    CU_ASSERT_STRING_EQUAL(sy_seats_relay(seats, &(struct dl_grant){.first = 503, .learners = 2}, 0), "");
+}
+
 static void test_urls(void)
 {
     static const char *const wrong[] = {"",    "http://a", "a:0",  "a:65536", "a:", "a/b",
@@ -352,6 +373,7 @@ static void test_relayed_learners_stay_on_the_stream(void)
 UNIT_MAIN("sites", {"grants never overlap, and a revocation is final", test_grants},
           {"an invitation is renewed", test_renewal}, {"its expiry is announced", test_expiry_warning},
           {"a changed or old order is refused", test_orders}, {"machines share an invitation's ids", test_seats},
+          {"the oldest offer is the site's relay", test_the_oldest_offer_is_the_sites_relay},
           {"URLs are completed or refused", test_urls}, {"an invitation survives a mail", test_mailed_invitations},
           {"sites see no templates or buckets", test_shared_job},
           {"learners and shards add up to sites", test_site_rows},
