@@ -17,7 +17,8 @@
 #define AHEAD_BYTES (8u << 20)
 #define MORE_AHEAD_BYTES_MAX (UINT64_C(128) << 20)
 #define PROMPT_NS (2 * DL_NS_PER_SECOND)
-#define SLOW_BYTES_PER_SECOND 125e3 /* A relay is silent while another learner's connection brings the data. */
+#define PROMPT_BYTES_PER_SECOND 1.25e6 /* A large fragment takes many round trips, even on a fast link. */
+#define SLOW_BYTES_PER_SECOND 125e3    /* A relay is silent while another learner's connection brings the data. */
 
 static bool is_delta(const struct sy_frames *frames)
 {
@@ -96,8 +97,9 @@ enum dl_rc sy_relayed_on_answer(struct sy_conn *conn, const struct dl_wire_held 
     conn->relay_ns = conn->server->now_ns;
     sy_conn_wake(conn);
     if (answer->relayed == DL_RELAYED_DONE) {
+        int64_t prompt_ns = PROMPT_NS + (int64_t)(1e9 * (double)announced->frames->bytes / PROMPT_BYTES_PER_SECOND);
         conn->more_ahead_bytes =
-            conn->server->now_ns - announced->announced_ns < PROMPT_NS
+            conn->server->now_ns - announced->announced_ns < prompt_ns
                 ? DL_MIN(conn->more_ahead_bytes + 2 * announced->frames->bytes, MORE_AHEAD_BYTES_MAX)
                 : conn->more_ahead_bytes / 2;
         sy_server_progress(conn, answer->fragment);

@@ -2,11 +2,13 @@
 """Measures a site of four learners 100 ms from its job, with real TCP and TLS. Writes build/results/regions.json.
 
     traffic     bytes over the link, beside a site of one learner, and the relay's memory
-    throughput  the site's download of the model, beside iperf3 with eight streams for as many bytes (run it alone)
+    copies      the same for four machines, for a model with buffers, and 500 steps after a congestion
+throughput  the site's download of the model, beside iperf3 with eight streams for as many bytes (run it alone)
+long        the same at 400 ms
     kills       the site's merged share while its relay is killed again and again
     loss        the built-in trainer's final loss at the site, beside the same learners at home
 
-In the first three, learners sleep instead of computing, and the job has no sync warm-up. Other settings are the
+Except for the loss, learners sleep instead of computing, and the job has no sync warm-up. Other settings are the
 defaults."""
 from __future__ import annotations
 
@@ -35,16 +37,18 @@ from lib.sites import Home
 from sleeping import peak_bytes
 
 Figure = dict[str, Any]
-RTT_MS, LOSS = 100, 0.0001
+RTT_MS, LONG_RTT_MS, LOSS = 100, 400, 0.0001
 WIDTH, FRAGMENTS, LEARNERS = 256, 24, 4
 ROUNDS_BETWEEN_KILLS, KILL_PARAMETERS = 20, 2_000_000
+COPIES_PARAMETERS, COPIES_STEP_SECONDS, BUFFERS = 3_145_728, 0.3, 4
+NARROW = wan.Shape(up=4, down=4, rtt_ms=RTT_MS)  # About four times what that model needs.
 RELAY_ADDRESS = "127.0.0.1:7000"  # In the site's own network namespace.
 JOB = {"apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "regions"},
        "spec": {"training": {"tokenBudget": "1000G"}, "learners": {"replicas": 1, "max": 16}, "syncer": {"shards": 1},
                 "sync": {"warmup": {"steps": 0}}}}
 
 
-def learn(parameters: int, step_seconds: float) -> None:
+def learn(parameters: int, step_seconds: float, buffers: int) -> None:
     """Be a learner that moves one row of each matrix in a step."""
     library, handle, error = ctypes.CDLL(os.environ["DILOCO_LIBRARY"]), ctypes.c_void_p(), trainer.Error()
     token = pathlib.Path(os.environ["DILOCO_TOKEN_FILE"]).read_bytes().strip()
@@ -58,12 +62,18 @@ def learn(parameters: int, step_seconds: float) -> None:
         address = ctypes.c_void_p(matrix.buffer_info()[0])
         result = result or library.diloco_register(handle, b"block.%d.weight" % layer, address, 2, shape, 0, layer,
                                                    ctypes.byref(error))
+    biases = [(ctypes.c_float * 64)() for _ in range(buffers)]  # As the routers of a mixture of experts have.
+    for layer, bias in enumerate(biases):
+        result = result or library.diloco_register(handle, b"block.%d.bias" % layer, bias, 1, (ctypes.c_uint64 * 1)(64),
+                                                   2, layer, ctypes.byref(error))
     result = result or library.diloco_join(handle, None, ctypes.byref(error))
     while result == 0:
         time.sleep(step_seconds)
         for matrix in matrices:
             for i in range(WIDTH):
                 matrix[i] += 1e-5 * (1 + random.random())
+        for bias in biases:
+            bias[0] += 1e-4
         result = library.diloco_step(handle, ctypes.c_uint64(65536), ctypes.c_float(3), None, ctypes.byref(error))
     library.diloco_close(handle)
     sys.exit(error.text.decode() if result < 0 else 0)
@@ -125,6 +135,43 @@ def traffic(options: argparse.Namespace) -> list[Figure]:
                        "one byte per parameter")]
 
 
+def bytes_per_round(options: argparse.Namespace, machines: list[int], shape: wan.Shape, buffers: int = 0,
+                    is_congested: bool = False) -> dict[str, float]:
+    """Measure a site whose machines have so many learners each."""
+    program = [*sleeper(COPIES_PARAMETERS, COPIES_STEP_SECONDS), "--buffers", str(buffers)]
+    with Home(options.build, JOB) as home:
+        host = home.enter_context(wan.Host(shape))
+        home.listen(*program, host=wan.HUB)
+        await_pushes(home, range(1), 1)
+        home.invite("site", "--learners", sum(machines))
+        for number, learners in enumerate(machines):
+            home.join("site", "--learners", str(learners), *program, name=f"machine-{number}", prefix=host.prefix)
+        await_pushes(home, range(500, 500 + sum(machines)), 3 * FRAGMENTS)
+        if is_congested:
+            host.shape = wan.Shape(up=shape.up / 4, down=shape.down / 4, rtt_ms=shape.rtt_ms)
+            time.sleep(100 * COPIES_STEP_SECONDS)
+            host.shape = shape
+            time.sleep(500 * COPIES_STEP_SECONDS)
+        before, first = dict(host.bytes), home.status()["round"]
+        await_rounds(home, 3 * FRAGMENTS)
+        rounds = home.status()["round"] - first
+        return {way: (host.bytes[way] - before[way]) / rounds for way in before}
+
+
+def copies(options: argparse.Namespace) -> list[Figure]:
+    wide = wan.Shape(up=200, down=200, rtt_ms=RTT_MS)
+    lone = {shape: bytes_per_round(options, [1], shape) for shape in (wide, NARROW)}
+
+    def measure(name: str, machines: list[int], shape: wan.Shape, **situation: Any) -> Figure:
+        site = bytes_per_round(options, machines, shape, **situation)
+        print(f"{name}: {site}, and a lone learner {lone[shape]}", flush=True)
+        worse = max(site[way] / lone[shape][way] for way in site)
+        return figure(f"site_copies_{name}", worse, "a lone learner's bytes")
+
+    return [measure("machines", [1] * LEARNERS, wide), measure("buffers", [LEARNERS], wide, buffers=BUFFERS),
+            measure("congested", [LEARNERS], NARROW, is_congested=True)]
+
+
 def download_rate(host: wan.FarHost, size: int, begin: Callable[[], object]) -> float:
     """Return the Mbit/s from the first thousandth of `size` bytes to 98 % of them, so TCP's slow start counts."""
     before = host.count()["down"]
@@ -136,11 +183,11 @@ def download_rate(host: wan.FarHost, size: int, begin: Callable[[], object]) -> 
     return 8e-6 * size / (times[1] - times[0])
 
 
-def throughput(options: argparse.Namespace) -> list[Figure]:
+def downloads(options: argparse.Namespace, rtt_ms: int, losses: dict[str, float]) -> list[Figure]:
     program, size = sleeper(options.parameters, options.step_seconds), 4 * options.parameters
 
     def measure(home: Home, site: str, loss: float) -> tuple[float, float]:
-        with wan.FarHost(options.build, RTT_MS, loss) as host:
+        with wan.FarHost(options.build, rtt_ms, loss) as host:
             server = home.start("iperf3", ["iperf3", "--server", "--one-off", "--bind", wan.HUB, "--forceflush"])
             wait(lambda: "listening" in home.read("iperf3.out"), 10, "iperf3")
             client = [*host.prefix, "iperf3", "--client", wan.HUB, "--reverse", "--parallel", "8", "--bytes", str(size)]
@@ -160,11 +207,19 @@ def throughput(options: argparse.Namespace) -> list[Figure]:
     with Home(options.build, JOB) as home:
         home.listen(*program, host=wan.HUB)
         await_pushes(home, range(1), 1)
-        for name, loss in (("far_throughput", 0), ("far_throughput_lossy", LOSS)):
+        for name, loss in losses.items():
             pairs = [measure(home, f"site-{len(found)}-{seed}", loss) for seed in options.seeds]
             ours, theirs = (statistics.fmean(side) for side in zip(*pairs))
             found.append(figure(name, ours / theirs, "iperf3 with eight streams", value=ours, unit="Mbit/s"))
     return found
+
+
+def throughput(options: argparse.Namespace) -> list[Figure]:
+    return downloads(options, RTT_MS, {"far_throughput": 0, "far_throughput_lossy": LOSS})
+
+
+def long(options: argparse.Namespace) -> list[Figure]:
+    return downloads(options, LONG_RTT_MS, {"far_throughput_long": 0})
 
 
 def kills(options: argparse.Namespace) -> list[Figure]:
@@ -220,7 +275,7 @@ def loss(options: argparse.Namespace) -> list[Figure]:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (traffic, throughput, kills, loss)}
+    parts = {part.__name__: part for part in (traffic, copies, throughput, long, kills, loss)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--build", type=pathlib.Path, default="build/release")
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts)
@@ -228,9 +283,10 @@ def main() -> None:
     parser.add_argument("--parameters", type=int, default=100_000_000)
     parser.add_argument("--step-seconds", type=float, default=2, help="half for the kills, a quarter for the loss")
     parser.add_argument("--learn", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--buffers", type=int, default=0, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.learn:
-        learn(options.parameters, options.step_seconds)
+        learn(options.parameters, options.step_seconds, options.buffers)
     shaped.enter()
     for part in options.parts:
         figures.note(options.build, "regions", parts[part](options))

@@ -87,6 +87,9 @@ goals("sites_revoke_seconds", "<=", 5, "remote sites: seconds from `diloco revok
 goals("sites_merged_min", ">=", 0.95, "remote sites: share of the worst site's tokens that reached the model")
 goals("site_copies_up site_copies_down", "<=", 1.2, "bytes of a site of four learners, to those of a lone learner")
 goals("site_rejoin_copies", "<=", 0.05, "models that cross the link for a replacement")
+goals("site_copies_machines site_copies_buffers site_copies_congested", "<=", 1.25,
+      "bytes of a site of four learners in the worse direction, to those of a lone learner without buffers")
+goals("far_throughput_long", ">=", 0.75, "a site's download 400 ms away, to iperf3 with eight streams")
 goals("far_throughput far_throughput_lossy", ">=", 0.8, "a site's download 100 ms away, to iperf3 with eight streams")
 goals("site_loss", "<=", 1.01, "final loss of a site's learners, to the same learners at home")
 goals("site_merged_relay_kills", ">=", 0.97, "merged share of a site whose relay is killed every 20 rounds")
