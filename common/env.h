@@ -43,6 +43,7 @@
 #define DL_ENV_RESULT_TOTALS "DILOCO_RESULT_TOTALS" /* If set, --result-file gets a second line with totals as JSON. */
 #define DL_ENV_GATEWAY_LISTEN "DILOCO_GATEWAY_LISTEN" /* HOST:PORT of its gateway for remote sites. */
 #define DL_ENV_GATEWAY_SHARDS "DILOCO_GATEWAY_SHARDS" /* Where the gateway finds the shards, as in DL_ENV_ENDPOINTS. */
+#define DL_ENV_RELAY_PARTS "DILOCO_RELAY_PARTS"       /* diloco-relay: its pods' URLs; DILOCO_SHARD is this one. */
 #define DL_ENV_RELAY_LISTEN "DILOCO_RELAY_LISTEN"     /* diloco-relay: HOST:PORT for the site's learners. */
 /* Each shard's term, by commas. If it is set, syncers prepare for a failover (syncer/failover/election.h). */
 #define DL_ENV_TERMS "DILOCO_TERMS"

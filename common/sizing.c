@@ -176,6 +176,15 @@ struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t paramet
     return traffic;
 }
 
+/* Held pushes get half of the cache's limit, and the warm-up pulls all fragments at once. */
+uint64_t dl_sizing_relay(const struct dl_spec *spec, struct dl_relay_load load, uint32_t pods)
+{
+    const struct dl_traffic traffic = dl_sizing_traffic(spec, load.parameters, 0);
+    uint64_t cache = DL_MAX(traffic.relay_cache, 2 * traffic.up * load.learners);
+    uint32_t held = (load.shards + pods - 1) / pods;
+    return PROCESS_BYTES + (uint64_t)((double)cache * held / load.shards / DL_SIZING_RELAY_CACHE_SHARE);
+}
+
 bool dl_sizing_fits(const struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits)
 {
     const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);

@@ -42,6 +42,15 @@ struct dl_traffic {
 /* `step_seconds` 0: unknown, and the loads are 0. */
 struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t parameters, double step_seconds);
 
+#define DL_SIZING_RELAY_CACHE_SHARE                                                                                    \
+    0.45 /* The part of a relay pod's memory for its cache, which may briefly take twice this. */
+struct dl_relay_load {
+    uint64_t parameters;
+    uint32_t shards, learners; /* The job's shards, and the site's learners. */
+};
+/* The memory of each of `pods` relays that divide the shards among them. */
+uint64_t dl_sizing_relay(const struct dl_spec *spec, struct dl_relay_load load, uint32_t pods);
+
 struct dl_shard_limits {
     uint64_t memory, volume; /* Bytes. */
     double step_seconds;

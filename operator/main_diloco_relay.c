@@ -14,6 +14,7 @@
 #include "common/os/file.h"
 #include "common/os/machine.h"
 #include "common/os/stop_signals.h"
+#include "common/sizing.h"
 #include "common/version.h"
 #include "operator/kube/serve.h"
 #include "operator/run/home.h"
@@ -22,7 +23,6 @@
 #define TURN_MS 100
 #define RELOAD_NS DL_NS_PER_SECOND
 #define POLL_NS (2 * DL_NS_PER_SECOND)
-#define MEMORY_SHARE 0.45 /* For the cache, which may briefly take twice this. */
 
 static const char help[] =
     "usage: diloco-relay FOLDER ADDRESS\n"
@@ -60,12 +60,15 @@ static void start_site(struct relay *relay, const struct dl_invitation *invitati
     char ca[PATH_MAX];
     struct dl_err err;
     snprintf(ca, sizeof ca, "%s/" DL_INVITATION_KEY_CA, relay->folder);
-    const struct sy_site_relay_options options = {.listen = getenv(DL_ENV_RELAY_LISTEN),
-                                                  .endpoints = relay->guest.endpoints,
-                                                  .token = invitation->token,
-                                                  .ca_file = invitation->ca != NULL ? ca : NULL,
-                                                  .cache_bytes_max =
-                                                      (uint64_t)(MEMORY_SHARE * (double)dl_machine_memory())};
+    const char *parts = getenv(DL_ENV_RELAY_PARTS), *part = parts != NULL ? getenv(DL_ENV_SHARD) : NULL;
+    const struct sy_site_relay_options options = {
+        .listen = getenv(DL_ENV_RELAY_LISTEN),
+        .endpoints = relay->guest.endpoints,
+        .parts = parts,
+        .part = part != NULL ? (uint32_t)strtoul(part, NULL, 10) : 0,
+        .token = invitation->token,
+        .ca_file = invitation->ca != NULL ? ca : NULL,
+        .cache_bytes_max = (uint64_t)(DL_SIZING_RELAY_CACHE_SHARE * (double)dl_machine_memory())};
     if (options.listen == NULL || options.endpoints == NULL || invitation->learners < 2) {
         return;
     }

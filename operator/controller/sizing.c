@@ -7,6 +7,8 @@
 #include "operator/controller/life.h"
 #include "operator/reconcile/admission.h"
 
+#define RELAY_PARAMETERS_MAX (UINT64_C(1) << 44) /* A remote job may report any number. */
+
 /* An earlier version may have requested more memory than this one would. */
 static void inherit_memory(struct op_job *job)
 {
@@ -47,8 +49,35 @@ static uint64_t known_parameters(const struct op_job *job)
     return job->built_in_parameters != 0 ? job->built_in_parameters : DL_MAX(known, job->sizing->autosize.parameters);
 }
 
+static bool update_relay(struct turn *t, uint64_t reported)
+{
+    struct op_job *job = t->job;
+    struct dl_relay_load load = {.parameters = DL_MIN(reported, RELAY_PARAMETERS_MAX), .shards = 1};
+    bool grows = false;
+    if (job->guest->endpoints != NULL && reported != job->sizing->parameters_checked && op_sizing_parse(t)) {
+        for (const char *at = job->guest->endpoints; *at != 0 && load.shards < DL_SPEC_SHARDS_MAX; at++) {
+            load.shards += *at == ',';
+        }
+        load.learners = DL_MIN(job->guest->learners, t->spec->learners.max);
+        job->sizing->parameters_checked = reported;
+        grows = op_autosize_grow_relay(&job->sizing->autosize, &t->c->options.render.caps, t->spec, load);
+    }
+    if (grows) {
+        op_job_event(t->c, job, false, "SyncersSized", "Reconcile", "sizing the relay for %" PRIu64 " parameters",
+                     load.parameters);
+        job->sizing->syncer_violations = 0;
+        dl_spec_free(dl_take(t->spec));
+        (void)op_sizing_parse(t);
+    }
+    job->set.sized_for = job->sizing->autosize.parameters;
+    return grows;
+}
+
 bool op_sizing_update(struct turn *t, uint64_t reported)
 {
+    if (t->job->guest != NULL) {
+        return update_relay(t, reported);
+    }
     struct op_job *job = t->job;
     const struct op_autosize_caps *caps = &t->c->options.render.caps;
     job->sizing->parameters = reported != 0 ? reported : job->sizing->parameters;
@@ -105,6 +134,9 @@ void op_sizing_save(const struct op_job *job, struct dl_json_out *out)
     dl_json_put_u64(out, "sizedFor", autosize->parameters);
     dl_json_put_u64(out, "volumeGi", autosize->volume_gib);
     dl_json_put_u64(out, "outputGi", autosize->output_gib);
+    if (job->guest != NULL) {
+        dl_json_put_u64(out, "relayPods", autosize->relay_pods);
+    }
     if (!job->sizing->is_inherited) {
         dl_json_put_u64(out, "memoryMi", autosize->memory_mib);
     }
@@ -115,6 +147,7 @@ void op_sizing_restore(const struct op_controller *c, struct op_job *job, const 
     struct op_autosize *autosize = &job->sizing->autosize;
     job->sizing->is_inherited = job->life->has_phase && dl_json_member(saved, "memoryMi") == NULL;
     autosize->parameters = dl_json_u64(saved, "sizedFor", 0);
+    autosize->relay_pods = DL_MIN(dl_json_u32(saved, "relayPods", !job->life->has_phase), (uint32_t)DL_SPEC_SHARDS_MAX);
     autosize->memory_mib = dl_json_u64(saved, "memoryMi", 0);
     autosize->volume_gib = dl_json_u64(saved, "volumeGi", 0);
     autosize->output_gib = dl_json_u64(saved, "outputGi", autosize->volume_gib); /* They used to be the same. */

@@ -347,7 +347,7 @@ static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
 
 void op_syncers_maintain(struct turn *t)
 {
-    if (t->job->guest == NULL && op_sizing_update(t, t->job->progress->view.parameters)) {
+    if (op_sizing_update(t, t->job->progress->view.parameters)) {
         op_resize_check_again(t->job);
     }
     op_syncers_fail_over(t);

@@ -68,6 +68,24 @@ void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps 
     sizing->volume_gib = DL_MAX(sizing->volume_gib, gib);
 }
 
+bool op_autosize_grow_relay(struct op_autosize *sizing, const struct op_autosize_caps *caps, const struct dl_spec *spec,
+                            struct dl_relay_load load)
+{
+    if (!sizing->is_enabled || !sizing->omits_memory || sizing->relay_pods == 0 || load.learners < 2 ||
+        load.parameters <= DL_MAX(sizing->parameters, (uint64_t)INITIAL_PARAMETERS_MAX)) {
+        return false;
+    }
+    /* The model's size is the word of another job's owner, so this job's own size limits what that can cost. */
+    uint32_t most = DL_MIN(load.shards, spec->learners.max);
+    double needed = fmax((double)dl_sizing_relay(spec, load, most), caps->memory_bytes);
+    while ((double)dl_sizing_relay(spec, load, sizing->relay_pods) > needed) {
+        sizing->relay_pods++;
+    }
+    sizing->parameters = load.parameters;
+    sizing->memory_mib = dl_sizing_relay(spec, load, sizing->relay_pods) >> 20;
+    return true;
+}
+
 /* A request above a LimitRange's default limit is invalid, so the limit then rises with it. */
 static void request(cJSON *container, const char *resource, const char *amount, bool needs_limit)
 {
@@ -87,6 +105,7 @@ static void request_resources(const struct op_autosize *sizing, const struct op_
     char amount[32];
     uint64_t parameters = sizing->is_enabled ? sizing->parameters : 0;
     double memory = parameters != 0 ? (double)op_syncer_default_request_bytes(spec, parameters) : initial_memory(spec);
+    memory = spec->invitation[0] != 0 ? 0 : memory; /* A relay gets `memory_mib`. */
     bool is_sized = parameters != 0 || (double)sizing->memory_mib * MIB > memory;
     if (is_sized && (violations & OP_RANGE_MEMORY_TOO_SMALL) == 0) {
         memory = fmax(memory, (double)sizing->memory_mib * MIB);
@@ -103,9 +122,12 @@ static void request_resources(const struct op_autosize *sizing, const struct op_
 bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint32_t range_violations,
                        struct dl_spec *spec)
 {
-    if (sizing->initial_max == UINT64_MAX || (!sizing->is_enabled && sizing->memory_mib == 0)) {
+    bool is_relay = spec->invitation[0] != 0;
+    if ((is_relay ? sizing->parameters == 0 : sizing->initial_max == UINT64_MAX) ||
+        (!sizing->is_enabled && sizing->memory_mib == 0)) {
         return true;
     }
+    spec->syncer.shards = is_relay ? DL_MAX(sizing->relay_pods, 1u) : spec->syncer.shards;
     if (sizing->is_enabled && sizing->omits_volume &&
         (double)sizing->volume_gib * GIB > op_quantity(spec->syncer.storage_size)) {
         snprintf(spec->syncer.storage_size, sizeof spec->syncer.storage_size, "%" PRIu64 "Gi", sizing->volume_gib);
@@ -119,7 +141,7 @@ bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosiz
         return true;
     }
     cJSON *container = op_render_container(op_tree_object(template, "spec"), "syncer");
-    if (sizing->is_enabled && !op_spec_is_built_in(spec)) {
+    if (sizing->is_enabled && !is_relay && !op_spec_is_built_in(spec)) {
         snprintf(number, sizeof number, "%" PRIu64, DL_MAX(sizing->initial_max, sizing->parameters));
         op_render_variable(container, DL_ENV_PARAMETERS_MAX, number, NULL);
     }

@@ -11,7 +11,7 @@
 #ifndef OP_RENDER_AUTOSIZE_H
 #define OP_RENDER_AUTOSIZE_H
 
-#include "common/spec/spec.h"
+#include "common/sizing.h"
 #include "operator/reconcile/conditions.h"
 
 struct op_autosize_caps { /* For one shard. A `memory_bytes` of 0 turns sizing off. */
@@ -27,6 +27,8 @@ struct op_autosize {
     uint64_t parameters;  /* The model that the syncers are sized for; 0: they have their initial size. */
     /* What the job has been given, by this or an earlier version. It never gets less. 0: the default. */
     uint64_t memory_mib, volume_gib, output_gib;
+    uint32_t
+        relay_pods; /* For a job with an invitation. 0: it is older than their sizing, and its relay stays as it is. */
 };
 
 /* Call for every generation of the job, before op_autosize_apply changes that spec. */
@@ -37,8 +39,13 @@ bool op_autosize_is_due(const struct op_autosize *sizing, uint64_t parameters);
 void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps *caps, const struct dl_spec *spec,
                       uint64_t parameters);
 
+/* Both for the relay of a job with an invitation, which is split by shard if one pod may not hold it. Returns
+ * whether it has grown. */
+bool op_autosize_grow_relay(struct op_autosize *sizing, const struct op_autosize_caps *caps, const struct dl_spec *spec,
+                            struct dl_relay_load load);
+
 /* Completes the syncers' template and volume size in `spec`. `range_violations` is as in admission.h. Returns false
- * for lack of memory. */
+ * for lack of memory. A relay's pods become the spec's shards. */
 bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint32_t range_violations,
                        struct dl_spec *spec);
 

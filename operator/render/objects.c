@@ -368,7 +368,9 @@ static enum dl_rc render_set(const struct op_render *render, cJSON *root, uint32
     cJSON *spec = op_tree_object(root, "spec");
     op_owned_name(OP_OWNED_SERVICE, render->spec->name, render->job_uid, service);
     op_tree_text(spec, "serviceName", service);
-    op_tree_number(spec, "replicas", syncers);
+    /* The planner wants one relay pod, the one that reports. The others only hold shards. */
+    op_tree_number(spec, "replicas",
+                   render->spec->invitation[0] != 0 ? syncers * render->spec->syncer.shards : syncers);
     op_tree_text(spec, "podManagementPolicy", "Parallel");
     op_tree_number(spec, "revisionHistoryLimit", 2);
     /* Volumes outlive a suspension. They are deleted with the StatefulSet, which is deleted with the job. */

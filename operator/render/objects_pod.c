@@ -367,11 +367,15 @@ static void run_syncer(const struct op_render *render, cJSON *spec, cJSON *conta
     }
 }
 
-static void run_relay(cJSON *spec, cJSON *container)
+static void run_relay(const struct op_render *render, cJSON *spec, cJSON *container)
 {
     op_tree_set(container, "command", cJSON_CreateStringArray((const char *const[]){"/usr/bin/diloco-relay"}, 1));
     set_arguments(container, (const char *const[]){TOKEN_FOLDER, ":7001"}, 2);
     op_render_variable(container, DL_ENV_RELAY_LISTEN, "*:7000", NULL);
+    if (render->spec->syncer.shards > 1) {
+        op_render_variable(container, DL_ENV_SHARD, NULL, "metadata.labels['apps.kubernetes.io/pod-index']");
+        add_endpoints(render, container, DL_ENV_RELAY_PARTS, render->spec->syncer.shards);
+    }
     /* The ConfigMap is written from what the relay reports. */
     op_tree_bool(op_tree_object(op_render_volume(spec, "diloco-job"), "configMap"), "optional", true);
 }
@@ -385,7 +389,7 @@ static void add_syncer_container(const struct op_render *render, cJSON *spec)
     }
     complete_container(render, container, render->options->syncer_image, true);
     if (render->spec->invitation[0] != 0) {
-        run_relay(spec, container);
+        run_relay(render, spec, container);
     } else {
         run_syncer(render, spec, container);
     }

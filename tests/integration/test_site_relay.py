@@ -183,6 +183,25 @@ def test_a_machine_avoids_a_relay_without_the_sites_key(build):
         check_models(home, 3)
 
 
+def test_a_relay_is_split_by_shard(build):
+    """The first part has no memory for shard 1, so only the second can add its pushes up."""
+    with Home(build, large_job(shards=2)) as home:
+        home.listen(*SCRIPT)
+        home.await_merge(0)
+        home.invite("lab", "--learners", 2)
+        addresses = [free_address(), free_address()]
+        parts = "DILOCO_RELAY_PARTS=" + ",".join(f"wss://{address}" for address in addresses)
+        second, _ = (home.start_relay("lab", addresses[n], prefix=["env", parts, f"DILOCO_SHARD={n}"]) for n in (1, 0))
+        home.join("lab", "--learners", "2", *SCRIPT, prefix=["env", f"DILOCO_RELAY=wss://{addresses[0]}"])
+        await_sums(home, 2)
+        wait(lambda: rows(home, "SELECT 1 FROM participants WHERE sum > 0", 1), 90, "a sum for shard 1")
+        second.kill()
+        wait(lambda: "relay lacks memory" in home.status(1).get("warning", ""), 90, "the warning")
+        home.await_merge(500)
+        home.finish("lab")
+        check_models(home, 3)
+
+
 def test_a_lone_learner_has_no_relay_port(build):
     with Home(build, large_job(shards=1)) as home:
         home.listen(*SCRIPT)
@@ -198,4 +217,5 @@ if __name__ == "__main__":
     main([test_updates_and_joins_cross_the_link_once, test_a_site_pushes_one_sum_and_the_run_replays,
           test_learners_outlast_their_relay_and_return_to_it,
           test_the_relay_resumes_a_session_that_is_cut, test_a_lone_learner_has_no_relay_port,
-          test_machines_find_one_relay_and_replace_it, test_a_machine_avoids_a_relay_without_the_sites_key])
+          test_machines_find_one_relay_and_replace_it, test_a_machine_avoids_a_relay_without_the_sites_key,
+          test_a_relay_is_split_by_shard])

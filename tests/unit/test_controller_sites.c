@@ -83,7 +83,8 @@ static void test_remote_learners_count(void)
 #define RELAY_WITH(status, home, more)                                                                                 \
     "{" status ",\"parameters\":7000000000,\"relay\":{" more "\"home\":\"" home                                        \
     "\",\"error\":\"because\",\"job\":\"big\","                                                                        \
-    "\"endpoints\":\"wss://h:443/shards/0\",\"firstLearner\":500,\"learners\":2,\"hasCa\":true,\"manifest\":\""        \
+    "\"endpoints\":\"wss://h:443/shards/0,wss://h:443/shards/"                                                         \
+    "1\",\"firstLearner\":500,\"learners\":2,\"hasCa\":true,\"manifest\":\""                                           \
     "{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: big},"                               \
     " spec: {training: {tokenBudget: 424242, data: {paths: [/theirs]}}}}\"}}"
 #define TRAINING "\"phase\":\"Training\""
@@ -202,7 +203,36 @@ static void test_guest_hears_the_result_from_a_learner(void)
     world_stop(&w);
 }
 
+/* 7 B parameters need 87 GiB. */
+static void test_the_relay_is_sized_and_split(void)
+{
+    static const struct {
+        double cap_gib;
+        const char *memory;
+        size_t pods;
+    } rows[] = {{128, "89073Mi", 1}, {64, "44568Mi", 2}, {32, "32768Mi", 2}};
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        struct world w;
+        world_start(&w);
+        w.options.render.caps = (struct op_autosize_caps){.memory_bytes = rows[i].cap_gib * 0x1p30, .cores = 2};
+        restart_operator(&w);
+        w.syncer_says = RELAY(TRAINING, "connected");
+        put_job(&w, "\"invitation\":\"big-lab\",\"learners\":{\"replicas\":2}");
+        UNTIL(&w, contains(&w, SET, rows[i].memory) && contains(&w, JOB, "sizedFor\\\":7000000000"));
+        restart_operator(&w);
+        UNTIL(&w, count_pods(&w, "syncer") == rows[i].pods && count_pods(&w, "learner") == 2 &&
+                      says(&w, "phase", "Running"));
+        CU_ASSERT_EQUAL(contains(&w, SET, "wss://demo-syncer-1."), rows[i].pods > 1);
+        CU_ASSERT(contains(&w, SET, rows[i].memory) && !contains(&w, SET, "DILOCO_PARAMETERS_MAX"));
+        w.syncer_says = RELAY("\"phase\":\"Ended\",\"result\":\"succeeded\"", "connected");
+        w.workers_leave = true;
+        UNTIL(&w, says(&w, "phase", "Succeeded") && count_pods(&w, "demo") == 0);
+        world_stop(&w);
+    }
+}
+
 UNIT_MAIN("controller_sites",
+          {"the relay is sized for the model, and split by shard", test_the_relay_is_sized_and_split},
           {"a job is published as its spec says, and keeps its address", test_exposure_follows_the_spec},
           {"a rejected Ingress is named and blocks no training", test_rejected_exposure},
           {"remote learners count towards min and max", test_remote_learners_count},
