@@ -343,8 +343,9 @@ def test_other_setups_are_refused_before_joining(build):
             engine.__class__ = kind
             refused(kind.__name__, engine)
         engine.__class__ = deepspeed.DeepSpeedEngine
-        with mock.patch.dict(engine.module._parameters, gain=None):
-            refused("1 tensors outside the model", engine)
+        head, engine.module.head = engine.module.head, None  # Its weight is tied, so only its bias leaves.
+        refused("1 tensors outside the model", engine)
+        engine.module.head = head
         engine.module.frozen.requires_grad_(True)
         refused("frozen.weight requires a gradient", engine)
         del engine.optimizer.grad_position
