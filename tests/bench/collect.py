@@ -65,10 +65,10 @@ goals("jax_loss", "<=", 1.0, "four JAX learners: final loss, to data-parallel Op
 goals("jax_mixed_loss", "<=", 1.01, "two JAX and two PyTorch learners, one at half speed: final loss, to four PyTorch learners")
 goals("jax_stall", "<=", 1.2, "100 million parameters: a JAX learner's stall per exchange, to a PyTorch learner's")
 goals("jax_recompiles", "<=", 0, "programs that JAX learners compile after a fragment's first exchange in a codec")
-goals("loss_torchtitan loss_nanochat loss_nnx loss_deepspeed", "<=", 1.02,
+goals("loss_torchtitan loss_torchtitan_moe loss_nanochat loss_nnx loss_deepspeed", "<=", 1.02,
       "a recipe in a disturbed job: final loss, to the framework alone")
-goals("items_once_torchtitan items_once_nanochat items_once_nnx items_once_deepspeed", ">=", 0.99,
-      "share of one pass that this job trains on exactly once")
+goals("items_once_torchtitan items_once_torchtitan_moe items_once_nanochat items_once_nnx items_once_deepspeed",
+      ">=", 0.99, "share of one pass that this job trains on exactly once")
 for figure, bounds, meaning in (
         ("kept", (0.90, 0.92, 0.93), "share of the available machines' steps that reach the model"),
         ("speedup_ddp", (1.6, 1.05, 1.5), "time of DDP with restarts to a validation loss, to ours"),

@@ -347,13 +347,14 @@ def autoscaling(figure: Figures) -> list[str]:
 
 
 def frameworks(figure: Figures) -> list[str]:
-    pages = {"torchtitan": "torchtitan", "nanochat": "nanochat", "deepspeed": "DeepSpeed", "nnx": "Flax NNX"}
+    pages = {"torchtitan": "torchtitan", "torchtitan_moe": "torchtitan with 8 experts", "nanochat": "nanochat",
+             "deepspeed": "DeepSpeed", "nnx": "Flax NNX"}
     return ["## How the recipes train",
             "Two learners share the batch of a tiny model for one pass of 600 steps, through a late join, a kill and a "
             "resume. While only one learner runs, it keeps its half of the batch size, and so takes more steps. "
-            "Each row is one run.",
+            "The rows of DeepSpeed and the experts are means of three seeds, and the others one run.",
             table(["Framework", "Loss, relative to training without DiLoCo", "Documents trained once"],
-                  ([f"[{title}]({name}.md)", f"{figure(f'loss_{name}', 'ratio'):.3f}",
+                  ([f"[{title}]({name.removesuffix('_moe')}.md)", f"{figure(f'loss_{name}', 'ratio'):.3f}",
                     percent(figure(f"items_once_{name}"), 1)] for name, title in pages.items())),
             figure.source("frameworks")]
 
