@@ -56,7 +56,7 @@ def with_trainer(services):
     arguments = TrainingArguments("out", use_cpu=True, save_strategy="no", logging_steps=3, report_to=services,
                                   disable_tqdm=True)
     Trainer(Model(), arguments, train_dataset=DATA, callbacks=[diloco.TrainerCallback()]).train()
-    wandb.finish()  # A fork runs no exit handlers.
+    wandb.teardown()  # A fork runs no exit handlers, and this one waits for the files.
 
 
 def with_lightning(services):
