@@ -573,8 +573,9 @@ static int on_writable(struct sy_server *server, struct lws *wsi, struct sy_http
     if (call->status == 0 || call->bytes_left > 0) {
         return session->body == NULL ? 0 : write_body(wsi, session);
     }
+    char *bytes = dl_take(call->body);
     int result = answer_with_policy(wsi, session, call->status, "application/octet-stream", DL_PAGE_POLICY_NOTHING,
-                                    (struct body){dl_take(call->body), call->size});
+                                    (struct body){bytes, call->size});
     sy_artifacts_end_call(server, call);
     if (result != 0 || session->size > 0) {
         return result;

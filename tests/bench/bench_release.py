@@ -45,8 +45,8 @@ def main():
         for name, seconds in results[RELEASE][0].items():
             ratios[name].append(seconds / results[local][0][name])
     for name, values in sorted(ratios.items()):
-        print(f"{name:24} {statistics.median(values):.3f} of the local time ({min(values):.3f} to {max(values):.3f})")
-    worst = {group: max(statistics.median(ratios[name]) for name in names) for group, names in GROUPS.items()}
+        print(f"{name:24} {statistics.mean(values):.3f} of the local time ({min(values):.3f} to {max(values):.3f})")
+    worst = {group: max(statistics.mean(ratios[name]) for name in names) for group, names in GROUPS.items()}
     figures.note(local, "release", [{"name": f"release_{group}", "value": ratio, "unit": "times", "ratio": ratio,
                                      "ratio_to": "the local build's CPU time"} for group, ratio in worst.items()])
 
