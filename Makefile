@@ -273,7 +273,8 @@ $(BUILD)/bench/%: $(BUILD)/obj/tests/bench/bench_%.o $(ARCHIVES)
 $(BUILD)/tools/%: $(BUILD)/obj/tests/integration/tool_%.o $(ARCHIVES)
 	$(test_binary)
 
-.SECONDARY:
+# Keeps the objects that only pattern rules name. A bare .SECONDARY would skip a new source that is older than its archive.
+.SECONDARY: $(call objects,$(UNIT_SRC) $(FUZZ_SRC) $(BENCH_SRC) $(TOOL_SRC) tests/fuzz/replay.c tests/fuzz/assert.c)
 -include $(shell find $(BUILD)/obj -name '*.d' 2>/dev/null)
 
 # --- running -------------------------------------------------------------------------------------------------------------

@@ -33,6 +33,7 @@ test util-linux              unshare, for those namespaces
 test git                     lists the files that diloco submit ships
 test python3-pip              installs the requirements of a submitted job
 test procps                  process tables in integration tests
+test xz-utils                unpacks the stored runs of older releases
 test rclone                  object storage client
 test prometheus              answers the queries of the chart's boards
 test nginx                   a proxy that terminates TLS in front of a job
