@@ -43,7 +43,8 @@ def test_updates_and_joins_cross_the_link_once(build):
         home.ask("kill", "lab", "learner", 501)
         wait(lambda: home.learner(501)["uid"].endswith(".2"), 60, "the replacement")
         home.await_merge(501)
-        await_sums(home, 3)
+        for _ in range(6):  # So that the unshared pushes of the start and the end weigh little.
+            await_sums(home, 3)
         home.finish("lab")
         check_models(home, 4)
         status = json.loads(home.read("run/report.json"))["status"]
