@@ -274,6 +274,32 @@ def test_the_optimizer_file_of_an_earlier_stop_is_not_loaded(_build):
         check(waiting.load_position(1020)["final"], "the learner that was writing the file has finished")
 
 
+def test_a_second_stop_at_the_same_step_keeps_the_optimizer(_build):
+    """After a rollback, the last part of the file repeats, and in a deterministic run all of it does."""
+    def start(learner):
+        files = state_files.StateFiles(folder, learner, [("exp_avg", 8), ("empty", 0), ("optional/rest", 8)])
+        files.save_position(dict, 1000)
+        return files
+
+    def stop(files, moments):
+        files.save(lambda chunks: ctypes.memset(chunks[0].bytes, moments, 8), dict, 1000, True)
+        return files
+
+    with tempfile.TemporaryDirectory() as name:
+        folder = pathlib.Path(name)
+        for moments in (1, 2, 2):
+            check(stop(start(0), moments).load_position(1000)["final"], f"the file with moments {moments} is ignored")
+        waiting = start(0)
+        stop(start(1), 3)
+        (folder / "learner-1.json").unlink()
+        waiting.save_position(dict, 1000, is_final=True)
+        check(waiting.load_position(1000)["final"], "the file of another learner is ignored")
+        last_checksum = next(folder.glob("*.bin")).read_bytes()[-4:].hex()
+        for outdated, is_loaded in ((last_checksum, False), ("01234567", True)):  # As 0.3.0 wrote them.
+            (folder / "learner-0.json").write_text(json.dumps({"tokens": 1000, "final": True, "outdated": outdated}))
+            check(waiting.load_position(1000)["final"] == is_loaded, f"a position of 0.3.0 with {outdated}")
+
+
 def test_unsupported_setups_are_named(build):
     def attempts():
         torch.distributed.init_process_group("gloo")
@@ -347,4 +373,4 @@ if __name__ == "__main__":
           test_the_join_timeout_is_the_jobs, test_a_script_that_ends_early_keeps_its_state,
           test_settings_come_from_the_syncer, test_the_optimizer_file_of_an_earlier_stop_is_not_loaded,
           test_a_rollback_ignores_the_position_of_a_learner_that_left_early,
-          test_a_kill_loses_at_most_the_default_save_interval])
+          test_a_kill_loses_at_most_the_default_save_interval, test_a_second_stop_at_the_same_step_keeps_the_optimizer])

@@ -9,6 +9,7 @@ import contextlib
 import ctypes
 import hashlib
 import io
+import itertools
 import json
 import os
 import pathlib
@@ -23,6 +24,7 @@ from .library import StateRange, log
 INTERVAL_MIN = 0.1  # Seconds between two saves of the position.
 TIME_SHARE = 0.005  # On a slow file system the interval grows, so that saving takes this share of the time.
 CHUNK_BYTES = 32 << 20  # The last part, which cannot be divided, is always smaller than a chunk.
+ID_PARTS = 8  # Their checksums are read at each save of the position.
 AHEAD_MAX = 1.05  # A position further ahead of the job's tokens than this is from before a rollback.
 
 
@@ -95,15 +97,17 @@ class StateFiles:
         self._position = folder / f"learner-{learner}.json"
         self._optimizers = folder / f"optimizers-{layout_id(parts)}.bin"
         self._sizes = [size for _, size in parts]
+        checksums = [end - 4 for end in itertools.accumulate(file_bytes([size]) for size in self._sizes if size)]
+        self._id_offsets = checksums[:-1:len(checksums) // ID_PARTS + 1] + checksums[-1:]
         self._due, self._cost, self._has_warned = 0.0, 0.0, False
         self._outdated = self._optimizers_id()
 
     def _optimizers_id(self) -> str | None:
-        """Identify the optimizer file by the checksum of its last part, which has the step count."""
+        """Identify the optimizer file by the checksums of a few parts. That of the last part, which has the step count,
+        repeats if a run is rolled back and stopped at the same step. Positions of 0.3.0 have only that one."""
         try:
             with open(self._optimizers, "rb") as file:
-                file.seek(-4, os.SEEK_END)
-                return file.read().hex()
+                return "".join(os.pread(file.fileno(), 4, offset).hex() for offset in self._id_offsets)
         except OSError:
             return None
 
@@ -149,7 +153,7 @@ class StateFiles:
         if saved_ns < ahead_ns:  # After a rollback, what remains may be the file of a learner that left long before.
             return {**newest, "final": False} if newest["tokens"] * AHEAD_MAX >= tokens else None
         is_final = is_final or (self._position in found and found[self._position][1])
-        if is_final and outdated is not None and outdated == self._optimizers_id():
+        if is_final and outdated and (self._optimizers_id() or "").endswith(outdated):
             log.warning("the optimizer state in %s is from an earlier stop, so it is not loaded", self._optimizers)
             is_final = False
         return {**newest, "final": is_final}
@@ -173,6 +177,7 @@ class StateFiles:
         except OSError as error:
             log.warning("cannot save the optimizer state in %s, so it will start fresh: %s", self._optimizers, error)
             return False
+        self._outdated = None  # A deterministic run may write the same bytes again.
         return True
 
     def load_optimizers(self, write: Callable[[list[StateRange]], object]) -> bool:
