@@ -124,7 +124,7 @@ class Cluster(Backend):
     verb, job, name, place = "submit", "ddj/lora-1", "lora-1", ("-n", "backends")
 
     def __enter__(self):
-        self.enter_context(Release.serving("backends"))
+        self.enter_context(Release.serving("backends", **current_stack.CHART_VALUES))
         self.namespace = self.enter_context(current_stack.namespace("backends"))
         self.pools = {"pools": [{"name": "p", "template": current_stack.add_to({}, self.stack)}]}
         return self

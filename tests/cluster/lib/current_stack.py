@@ -13,7 +13,9 @@ sys.path.insert(0, str(ROOT / "images"))
 import build_oci
 
 IMAGE = "localhost/pytorch:current"
-RELEASE = ROOT / "build" / "release"  # The library in the test images needs a sanitizer's runtime.
+RELEASE = ROOT / "build" / "release"
+# Scripts get the package from the worker image. The one in the test image needs a sanitizer's runtime.
+CHART_VALUES = {"images.worker.repository": "plain/diloco-worker"}
 BASE_MODEL = """
 import sys, tokenizers, torch, transformers
 torch.manual_seed(0)
@@ -29,20 +31,23 @@ def prepare(name):
     """Returns the interpreter, the folders that pods need, and one that has a tiny `model` and `notes.txt`."""
     python, folders = trainer.python()
     outside = [word for variable in ("MAKEFLAGS", "MFLAGS", "MAKEOVERRIDES", "SAN") for word in ("-u", variable)]
-    kube.run("flock", ROOT / "build/wheel.lock", "env", *outside, "make", "-C", ROOT, "-j2", "all", timeout=900)
+    kube.run("flock", ROOT / "build/wheel.lock", "env", *outside, "make", "-C", ROOT, "-j2", "all",
+             "build/release/tools/diloco-agent", timeout=900)
     data = STATE / name
     shutil.rmtree(data, ignore_errors=True)
     data.mkdir()
     kube.run(python, "-c", BASE_MODEL, data / "model", timeout=300)
     (data / "notes.txt").write_text(kube.real_text(200))
-    shutil.copy(RELEASE / "lib/libdiloco.so", data)
+    kube.run(ROOT / "images/build_oci.py", "--build", RELEASE, "--out", data, "--prefix", f"{kube.IMAGE_PREFIX}/plain",
+             "--tag", kube.IMAGE_TAG, timeout=300)
+    nodes.import_image(data / "diloco-worker.tar")
     kube.run("chmod", "-R", "a+rX", data)
     layer = build_oci.Layer()
     layer.text("etc/passwd", "root:x:0:0:root:/root:/bin/sh\n")
     path = f"{os.path.dirname(python)}:/usr/bin:/bin"
     build_oci.write_image(data / "image.tar", IMAGE, [build_oci.Packed(layer, "base")], [], user="0:0", path=path)
     nodes.import_image(data / "image.tar")
-    variables = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "DILOCO_LIBRARY": str(data / "libdiloco.so")}
+    variables = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
     return SimpleNamespace(python=pathlib.Path(python), folders=sorted({*folders, str(data)}), data=data,
                            variables=variables)
 
