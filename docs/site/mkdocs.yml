@@ -28,6 +28,12 @@ nav: # reference.py generates docs/reference.
   - docs/quickstart.md
   - docs/architecture.md
   - docs/accelerators.md
+- Walkthroughs:
+  - docs/walkthroughs/lora.md
+  - docs/walkthroughs/spot.md
+  - docs/walkthroughs/recover.md
+  - docs/walkthroughs/region.md
+  - docs/walkthroughs/upgrade.md
 - Adapt your script:
   - docs/pytorch.md
   - docs/pytorch-data.md

@@ -30,11 +30,15 @@ def publish(home: Namespace) -> None:
     patch(home, syncer={"expose": {"type": "LoadBalancer", "host": None, "className": None}})
     wait("the job waits for an address", 60, lambda: home.condition(JOB, "Degraded")[1] == "AddressPending")
     wait("the Ingress is deleted", 30, lambda: not home.get("ingress", PUBLIC))
-    address = home.get("service", PUBLIC)["spec"]["clusterIP"]
+    assign_address(home, JOB)
+
+
+def assign_address(home: Namespace, job: str) -> None:
+    address = home.get("service", f"{job}-public")["spec"]["clusterIP"]
     kube.run("ip", "route", "replace", address, "dev", BRIDGE)  # For this machine. It is removed with the bridge.
-    home.kubectl("patch", "service", PUBLIC, "--subresource=status", "--type=merge", "-p",
+    home.kubectl("patch", "service", f"{job}-public", "--subresource=status", "--type=merge", "-p",
                  json.dumps({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}}))
-    wait("the status has the address", 60, lambda: progress(home, "url") == f"https://{address}")
+    wait("the status has the address", 60, lambda: home.job(job)["status"]["syncer"].get("url") == f"https://{address}")
 
 
 def invite(home: Namespace, site: str, learners: int, folder: pathlib.Path) -> pathlib.Path:

@@ -9,10 +9,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "cluster"))
 import test_storage
 from lib import kube, nodes
 from lib.kube import Namespace, Release, check, wait
+from lib.walkthrough import Page
 from stored_run import check_kept, commits, query, schema
 
 OLD_TREE = Path(os.environ["OLD_TREE"])
-JOB = "upgraded"
+JOB = "first"
 SYNCER = f"{JOB}-syncer-0"
 
 
@@ -119,5 +120,24 @@ def a_pinned_syncer_image_still_exports():
         check(test_storage.output_of(namespace) == final != early, "the claim lacks the final weights")
 
 
+def the_walkthrough():
+    with OldRelease("diloco", "diloco-system"), Namespace("team") as namespace, Page("upgrade", namespace) as page:
+        (page.folder / "job.yaml").write_text(page.blocks("yaml")[0])
+        page.run("kubectl apply")
+        wait("the job trains", 180, lambda: namespace.job(JOB).get("status", {}).get("syncer", {}).get("round", 0) > 8)
+        folder = state_folder(namespace)
+        committed, pods = both_learners_train(namespace, folder, set()), processes(namespace)
+        page.run("helm upgrade")
+        wait("the new operator has reconciled the job", 120,
+             lambda: is_new(namespace.get("statefulset", f"{JOB}-syncer")["spec"]["template"]))
+        page.run("kubectl get pods")
+        check(processes(namespace) == pods, "the upgrade restarted a pod")
+        page.run("kubectl delete pod")
+        wait("a new syncer", 120, lambda: is_new(pod := namespace.get("pod", SYNCER)) and kube.ready(pod))
+        both_learners_train(namespace, folder, committed)
+        wait("the job is ready", 60, lambda: namespace.condition(JOB, "Ready")[0] == "True")
+        page.run("kubectl get ddj")
+
+
 if __name__ == "__main__":
-    kube.main(upgrade_under_a_running_job, a_pinned_syncer_image_still_exports)
+    kube.main(upgrade_under_a_running_job, a_pinned_syncer_image_still_exports, the_walkthrough)

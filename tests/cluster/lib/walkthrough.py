@@ -1,0 +1,69 @@
+"""Runs the `console` blocks of a page in docs/walkthroughs, and compares the output with what the page shows."""
+import contextlib
+import json
+import os
+import pathlib
+import re
+import signal
+import subprocess
+import tempfile
+
+from lib import kube
+from lib.kube import check, wait
+from lib.settings import ROOT, tools
+
+
+def shape(line):
+    """What stays the same between runs: the words, without figures and padding."""
+    return re.sub(r"\S*\d\S*( \d+h\b)?", "#", line).split()
+
+
+class Page(contextlib.ExitStack):
+    """A reader's folder and shell. Each namespace is a kubeconfig context, and the first is the current one."""
+
+    def __init__(self, name, *namespaces):
+        super().__init__()
+        self.text = (ROOT / f"docs/walkthroughs/{name}.md").read_text()
+        self.steps = [step.splitlines() for step in re.split(r"(?m)^\$ ", "".join(self.blocks("console")))[1:]]
+        self.missing = []
+        self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()), "project")
+        self.folder.mkdir()
+        config = json.loads(kube.kubectl("config", "view", "--minify", "--flatten", "-o", "json").stdout)
+        current = config["contexts"][0]["context"]
+        config["contexts"] = [{"name": one.name, "context": current | {"namespace": one.name}} for one in namespaces]
+        config["current-context"] = namespaces[0].name
+        self.folder.with_name("kubeconfig").touch(0o600)
+        self.folder.with_name("kubeconfig").write_text(json.dumps(config))
+        self.environment = os.environ | {"KUBECONFIG": str(self.folder.with_name("kubeconfig")), "TAG": kube.IMAGE_TAG,
+                                         "PATH": f"{ROOT}/build/release/bin:{tools()}:{os.environ['PATH']}"}
+
+    def blocks(self, language):
+        return re.findall(rf"(?ms)^```{language}\n(.*?)^```$", self.text)
+
+    def run(self, start, detach_at=None):
+        """Runs the next command, which begins with `start`. Presses Ctrl-C once its output matches `detach_at`."""
+        command, *shown = self.steps.pop(0)
+        check(command.startswith(start) and ("^C" in shown) == bool(detach_at), f"the page's next step is {command}")
+        output = self.folder.with_name("output")
+        with output.open("w") as file:
+            process = subprocess.Popen(["bash", "-o", "pipefail", "-c", f"exec {command}"], env=self.environment,
+                                       cwd=ROOT if command.startswith("helm") else self.folder,
+                                       stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+        try:
+            if detach_at:
+                wait(detach_at, 300, lambda: process.poll() is not None or re.search(detach_at, output.read_text()))
+                process.send_signal(signal.SIGINT)
+            wait(command, 300, lambda: process.poll() is not None)
+        finally:
+            process.kill()
+            print(f"$ {command}\n{output.read_text()}", flush=True)
+        check(process.returncode == (5 if detach_at else 0), f"{command}: exit status {process.returncode}")
+        printed = [shape(line) for line in output.read_text().splitlines()]
+        self.missing += [line for line in shown if line not in ("...", "^C") and shape(line) not in printed]
+        return output.read_text()
+
+    def __exit__(self, kind, *details):
+        super().__exit__(kind, *details)
+        if not kind:
+            check(not self.steps, f"the test has not run {self.steps}")
+            check(not self.missing, f"the page shows lines that were not printed: {self.missing}")
