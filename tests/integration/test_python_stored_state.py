@@ -101,6 +101,7 @@ def test_only_one_learner_stores(build):
         check(not job.stripes(), "a learner stored although others train on")
         job.stop_job()
         ends = [job.result(f"pod-{learner}.0") for learner in (1, 2)]
+        job.until(lambda: job.keeping()["phase"] == "stored", "the status")  # Whoever ends first stores.
         final = json.loads((job.folder / "state-0/artifacts/training/final.json").read_text())
         check(len(job.stripes()) == 1 and final["steps"] == ends[job.keeping()["learner"] - 1][1]["steps"], final)
 
