@@ -8,7 +8,7 @@
 #include "common/hash/content.h"
 #include "common/mem.h"
 #include "common/spec/rule.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "replay/state.h"
 #include "syncer/merge/buffers.h"
 #include "syncer/merge/sum.h"
@@ -65,16 +65,25 @@ static enum dl_rc execute_pushes(struct sim_replay *replay, const struct sim_com
     return DL_OK;
 }
 
+bool sim_push_packing(const struct sim_push *push, const struct dl_fragment *fragment, struct dl_packing *out)
+{
+    if (push->codec > DL_CODEC_INT2) {
+        return false;
+    }
+    enum dl_codec codec = (enum dl_codec)push->codec;
+    *out = dl_packing_of_push(fragment, codec, push->encoded_bytes > dl_codec_bytes(codec, fragment->padded_elements));
+    return push->encoded_bytes == dl_packing_bytes(*out);
+}
+
 /* Sums of squares by slice, as the syncer measures them while it receives a push. */
-static void measure(struct sim_replay *replay, const struct sim_commit *commit, enum dl_codec codec,
-                    const struct sim_push *push, double *squares)
+static void measure(struct sim_replay *replay, const struct sim_commit *commit, struct dl_packed push, double *squares)
 {
     const struct dl_layout *layout = replay->record->layout;
     const struct dl_fragment *fragment = &layout->fragments[commit->fragment];
     for (uint32_t s = 0; s < fragment->slice_count; s++) {
         const struct dl_slice *slice = &layout->slices[fragment->first_slice + s];
-        squares[s] = dl_codec_sum_squares(codec, push->encoded + dl_codec_bytes(codec, slice->fragment_offset),
-                                          (slice->count + DL_BLOCK - 1) / DL_BLOCK, 0);
+        const struct dl_encoded part = dl_packed_at(push, slice->fragment_offset);
+        squares[s] = dl_codec_sum_squares(part.codec, part.bytes, (slice->count + DL_BLOCK - 1) / DL_BLOCK, 0);
     }
 }
 
@@ -89,14 +98,13 @@ static enum dl_rc prepare_input(struct sim_replay *replay, const struct sim_comm
 {
     const struct sim_push *push = &replay->record->pushes[commit->first_push + i];
     double *squares = replay->squares + (size_t)i * replay->slices_max;
-    enum dl_codec codec = (enum dl_codec)push->codec;
-    if (push->codec > DL_CODEC_INT2 ||
-        push->encoded_bytes != dl_codec_bytes(codec, sim_replay_padded(replay, commit->fragment))) {
+    struct dl_packing packing;
+    if (!sim_push_packing(push, &replay->record->layout->fragments[commit->fragment], &packing)) {
         return dl_err_set(err, DL_EINVAL,
                           "round %" PRIu64 ", fragment %u: learner %u's push does not have the size of its codec",
                           commit->round, commit->fragment, push->learner);
     }
-    measure(replay, commit, codec, push, squares);
+    measure(replay, commit, (struct dl_packed){packing, push->encoded}, squares);
     if (push->spread != NULL) {
         sy_sum_scale_squares(push->spread, squares);
     }
@@ -104,11 +112,12 @@ static enum dl_rc prepare_input(struct sim_replay *replay, const struct sim_comm
         sy_merge_weight(sync, push->facts.steps, push->facts.tokens, commit->version - 1 - push->facts.base_version);
     double norm = sy_norm_without_buffers(replay->record->layout, commit->fragment, squares);
     replay->inputs[i] = (struct sy_push){.learner = i,
-                                         .codec = codec,
+                                         .codec = packing.codec,
                                          .encoded = push->encoded,
                                          .weight = push->weight,
                                          .trimmed = push->trimmed,
                                          .sum_squares = squares,
+                                         .has_tail = packing.tail_codec != packing.codec,
                                          .skips_buffers = push->skips_buffers,
                                          .spread = push->spread};
     /* The syncer may have given the push less weight than the rules do (syncer/core/guard.h). The tape has that weight,
@@ -125,14 +134,15 @@ static enum dl_rc prepare_input(struct sim_replay *replay, const struct sim_comm
 }
 
 struct delta {
-    enum dl_codec codec;
+    struct dl_packing packing;
     uint8_t *bytes;
 };
 
 static void keep_delta(void *context, uint64_t offset, const uint8_t *encoded, size_t blocks)
 {
     const struct delta *delta = context;
-    memcpy(delta->bytes + dl_codec_bytes(delta->codec, offset), encoded, blocks * dl_codec_block_bytes(delta->codec));
+    memcpy(delta->bytes + dl_packing_offset(delta->packing, offset), encoded,
+           blocks * dl_codec_block_bytes(dl_packing_codec(delta->packing, offset)));
 }
 
 static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *commit, const struct dl_sync_spec *sync,
@@ -148,8 +158,10 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
         rc = prepare_input(replay, commit, sync, i, err);
     }
     rc = rc == DL_OK ? sim_replay_carry_residual(replay, index, err) : rc;
+    const struct dl_packing packing =
+        dl_packing_of_delta(&replay->record->layout->fragments[commit->fragment], commit->codec);
     if (rc == DL_OK && commit->codec != DL_CODEC_NONE) {
-        after->delta = malloc(dl_codec_bytes(commit->codec, elements));
+        after->delta = calloc(1, dl_packing_bytes(packing));
         rc = after->delta == NULL ? dl_err_set(err, DL_ENOMEM, "replay: no memory for a delta") : DL_OK;
     }
     if (rc != DL_OK) {
@@ -157,7 +169,7 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
     }
     memcpy(after->state, before->state, after->state_bytes);
     struct sy_outer_state outer = sy_outer_state_in(sync, elements, after->state, after->residual);
-    struct delta delta = {commit->codec, after->delta};
+    struct delta delta = {packing, after->delta};
     const struct sy_merge_job job = {.fragment = commit->fragment,
                                      .pushes = replay->inputs,
                                      .push_count = commit->push_count,
@@ -192,8 +204,7 @@ static enum dl_rc make_merged(struct sim_replay *replay, const struct sim_commit
     const struct dl_sync_spec *sync = &sim_record_spec(replay->record, commit->shard, commit->epoch)->sync;
     const struct sim_commit *before = sim_record_commit(replay->record, commit->fragment, commit->version - 1);
     bool may_be_quantized =
-        dl_sync_streams(sync) && replay->record->layout->fragments[commit->fragment].padded_weights ==
-                                     sim_replay_padded(replay, commit->fragment);
+        dl_sync_streams(sync) && replay->record->layout->fragments[commit->fragment].padded_weights > 0;
     if (before == NULL || commit->push_count == 0 || commit->codec == DL_CODEC_BF16 ||
         (commit->codec != DL_CODEC_NONE && !may_be_quantized)) {
         return dl_err_set(err, DL_EINVAL, "fragment %u, version %" PRIu64 ": the tape does not say what it was made of",

@@ -83,4 +83,7 @@ DL_MUST_CHECK enum dl_rc sim_replay_actor(struct sim_replay *replay, uint32_t in
                                           struct dl_err *err);
 void sim_replay_end_if_done(struct sim_replay *replay, uint32_t incarnation);
 
+/* Whether a push has a size that its codec allows. The size also shows whether it has a tail. */
+bool sim_push_packing(const struct sim_push *push, const struct dl_fragment *fragment, struct dl_packing *out);
+
 #endif

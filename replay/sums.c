@@ -18,8 +18,9 @@ static enum dl_rc add_sum(const struct dl_fragment *fragment, const struct dl_sy
         if (push->sum != first->sum) {
             continue;
         }
-        if (count == DL_SUMMANDS_MAX || push->codec > DL_CODEC_INT2 || push->codec != first->codec ||
-            push->encoded_bytes != dl_codec_bytes((enum dl_codec)push->codec, fragment->padded_elements) ||
+        struct dl_packing packing;
+        if (count == DL_SUMMANDS_MAX || !sim_push_packing(push, fragment, &packing) || push->codec != first->codec ||
+            push->encoded_bytes != first->encoded_bytes ||
             !sy_sum_is_possible(push->spread, fragment->slice_count, DL_SUMMANDS_MAX)) {
             return dl_err_set(err, DL_EINVAL, "learner %u's push does not fit its sum", push->learner);
         }
@@ -33,7 +34,7 @@ static enum dl_rc add_sum(const struct dl_fragment *fragment, const struct dl_sy
     }
     if (kept != NULL) {
         memcpy(sum, kept->encoded, kept->encoded_bytes);
-    } else {
+    } else { /* Only the built-in trainer is executed, and it has no buffers. */
         sy_sum_encode(summands, count, (struct sy_blocks){0, fragment->padded_elements / DL_BLOCK}, sum);
     }
     for (struct sim_push *push = first; push < end; push++) {

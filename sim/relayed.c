@@ -35,13 +35,17 @@ static struct dl_wire_update choose_supply(struct sim_world *world, struct sim_c
     struct dl_wire_update supply = conn->announced[local].update;
     uint64_t base = conn->announced[local].request.version;
     const struct sim_durable *delta = &syncer->deltas[local][(base + 1) % SY_STREAM_KEPT_MAX];
-    if (base != 0 && delta->version == base + 1 && delta->codec != DL_CODEC_NONE &&
+    bool can_follow = (world->config.lacks & DL_FEATURE_TAILS) == 0 ||
+                      !dl_fragment_has_buffers(&world->layout->fragments[supply.fragment]);
+    if (can_follow && base != 0 && delta->version == base + 1 && delta->codec != DL_CODEC_NONE &&
         delta->version + sy_core_deltas_kept(syncer->core, supply.fragment) > syncer->current[local].version) {
         supply.transfer = ++conn->transfers;
         supply.version = delta->version;
         supply.base_version = base;
         supply.codec = (uint8_t)delta->codec;
-        supply.bytes = dl_codec_bytes(delta->codec, world->layout->fragments[supply.fragment].padded_elements);
+        const struct dl_packing packing = dl_packing_of_delta(&world->layout->fragments[supply.fragment], delta->codec);
+        supply.bytes = dl_packing_bytes(packing);
+        supply.tail_blocks = (uint32_t)(packing.tail / DL_BLOCK);
         supply.content_hash = delta->content;
         supply.flags = DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT;
     }

@@ -69,8 +69,8 @@ static void on_push(struct sim_world *world, uint32_t c, const struct dl_wire_pu
     struct sim_syncer *syncer = &world->syncers[conn->shard];
     struct dl_wire_push push = *announced;
     sim_tape_announced(world, conn->shard, conn->nonce, &push);
-    uint64_t expected =
-        dl_codec_bytes((enum dl_codec)push.codec, world->layout->fragments[push.fragment].padded_elements);
+    uint64_t expected = dl_packing_bytes(
+        dl_packing_of_push(&world->layout->fragments[push.fragment], (enum dl_codec)push.codec, push.has_tail != 0));
     for (uint32_t k = 0; k < DL_COUNT_OF(conn->incoming); k++) {
         /* A learner that pushes a fragment anew has given up what it had not finished of it. */
         if (conn->incoming[k].used && conn->incoming[k].push.fragment == push.fragment) {

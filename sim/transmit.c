@@ -80,7 +80,7 @@ static void begin_update(struct sim_world *world, uint32_t c, uint32_t local)
     }
     conn->sending_codec = (enum dl_codec)update->codec;
     conn->sending_bytes = update->bytes =
-        dl_codec_bytes(conn->sending_codec, world->layout->fragments[fragment].padded_elements);
+        dl_packing_bytes(dl_wire_update_packing(update, world->layout->fragments[fragment].padded_elements));
     conn->sending_base_copy = update->base_version != 0 && dl_wire_update_is_lossy(update) ? mirror->copy : 0;
     conn->sending_copy = dl_wire_update_is_lossy(update) ? (uint64_t)c << 32 | conn->transfers : 0;
     *mirror = (struct sim_mirror){conn->epoch, conn->sending_copy != 0 ? update->version : 0, conn->sending_copy};

@@ -46,6 +46,7 @@ struct sim_config {
     bool may_fail_over;   /* Syncers send failover records. */
     uint64_t step_tokens; /* A learner trains on so many a step. */
     double copy_share;    /* Snapshots whose parameters are copied while the trainer goes on. */
+    uint32_t lacks;       /* The DL_FEATURE_* that no learner has. */
     uint64_t sharded_learners; /* Bit n: learner n defers its snapshots and updates, as PyTorch and JAX do. */
     uint64_t sites
         [SIM_SITES_MAX];   /* Bit n: learner n is behind that site's relay. The model then has SIM_SITE_PARAMETERS. */

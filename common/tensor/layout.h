@@ -70,6 +70,11 @@ struct dl_layout {
     uint64_t weights_hash;        /* The hash of the layout without the buffers; `hash` if there is no such layout. */
 };
 
+static inline bool dl_fragment_has_buffers(const struct dl_fragment *fragment)
+{
+    return fragment->padded_weights < fragment->padded_elements;
+}
+
 /* Elements of one tensor. */
 uint64_t dl_tensor_elements(const struct dl_tensor *tensor);
 

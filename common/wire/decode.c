@@ -209,8 +209,9 @@ static const char *cross_fault(const struct dl_wire_message *message)
         }
     }
     if (message->type == DL_WIRE_UPDATE && (message->as.update.flags & DL_UPDATE_QUANTIZED) == 0 &&
-        (message->as.update.codec > DL_CODEC_BF16 || message->as.update.base_version != 0)) {
-        return "only a quantized update has an integer codec or a base version";
+        (message->as.update.codec > DL_CODEC_BF16 || message->as.update.base_version != 0 ||
+         message->as.update.tail_blocks != 0)) {
+        return "only a quantized update has an integer codec, a base version or a tail";
     }
     if (message->type == DL_WIRE_TAPE) {
         const struct dl_wire_tape *tape = &message->as.tape;

@@ -129,7 +129,8 @@ static const struct dl_wire_field pull_fields[] = {
     FRAGMENT(pull),
     COUNTER(pull, version),
     U32(pull, flags, 0,
-        DL_PULL_SEED | DL_PULL_WARMUP | DL_PULL_FINAL | DL_PULL_MISSED | DL_PULL_ADAPTIVE | DL_PULL_ORTHOGONAL),
+        DL_PULL_SEED | DL_PULL_WARMUP | DL_PULL_FINAL | DL_PULL_MISSED | DL_PULL_ADAPTIVE | DL_PULL_ORTHOGONAL |
+            DL_PULL_TAIL),
     U32(pull, pull_within_steps, 0, DL_UNBOUNDED),
     U32(pull, update_within_steps, 0, DL_UNBOUNDED),
     U32(pull, wait_ms, 0, UINT32_MAX),
@@ -162,10 +163,8 @@ static const struct dl_wire_field push_fields[] = {
 };
 
 static const struct dl_wire_field push_options[] = {
-    COUNTER(push, sent_ns),
-    U8(push, step_scale, 0, 100),
-    U8(push, stage, 0, 1 + DL_STAGE_FINE_TUNING),
-    U8(push, is_held, 0, 1),
+    COUNTER(push, sent_ns),  U8(push, step_scale, 0, 100), U8(push, stage, 0, 1 + DL_STAGE_FINE_TUNING),
+    U8(push, is_held, 0, 1), U8(push, has_tail, 0, 1),
 };
 
 static const struct dl_wire_field push_none_fields[] = {
@@ -196,6 +195,7 @@ static const struct dl_wire_field update_options[] = {
     COUNTER(update, base_version),
     COUNTER(update, sent_ns),
     U8(update, relayed, 0, DL_RELAYED_SUPPLIED),
+    U32(update, tail_blocks, 0, UINT32_MAX),
 };
 
 static const struct dl_wire_field evaluation_fields[] = {

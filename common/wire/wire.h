@@ -57,6 +57,7 @@
 #include "common/hash/content.h"
 #include "common/spec/settings.h"
 #include "common/spec/spec.h"
+#include "common/tensor/packing.h"
 
 #define DL_WIRE_SUBPROTOCOL "diloco.v1"
 #define DL_WIRE_VERSION 6
@@ -94,9 +95,10 @@
 #define DL_FEATURE_FLUSH 64u      /* The syncer pulls every fragment of a learner that reports `is_leaving`. */
 #define DL_FEATURE_FAITHFUL 128u  /* The learner follows a PULL's `is_faithful`, and repeats its `stage` in PUSHes. */
 #define DL_FEATURE_BOOKMARKS 256u /* Shard 0 stores BOOKMARKs, and answers requests for them. */
+#define DL_FEATURE_TAILS 512u     /* Buffers may travel in a codec of their own (common/tensor/packing.h). */
 #define DL_FEATURES                                                                                                    \
     (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER |    \
-     DL_FEATURE_STREAM | DL_FEATURE_FLUSH | DL_FEATURE_FAITHFUL | DL_FEATURE_BOOKMARKS)
+     DL_FEATURE_STREAM | DL_FEATURE_FLUSH | DL_FEATURE_FAITHFUL | DL_FEATURE_BOOKMARKS | DL_FEATURE_TAILS)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -179,6 +181,7 @@ extern const char *const dl_stop_result_names[]; /* Ends with NULL. */
 #define DL_PULL_MISSED 8u      /* A push that missed an earlier round will do, and is better than to come late again. */
 #define DL_PULL_ADAPTIVE 16u   /* The rules of the adaptive exchange apply, with `codec` and `min_base`. */
 #define DL_PULL_ORTHOGONAL 32u /* With DL_PULL_ADAPTIVE: orthogonalize the matrices of the push. */
+#define DL_PULL_TAIL 64u       /* With DL_PULL_ADAPTIVE: send the buffers as a tail. */
 
 #define DL_UPDATE_REBASE 1u /* Keep the local progress, except for the push that was sent: it has been merged. */
 #define DL_UPDATE_RESET 2u  /* Discard the local progress. May repeat the version that the learner holds. */
@@ -349,6 +352,7 @@ struct dl_wire_push {
     uint8_t step_scale; /* The percent of its learning rate that the trainer applies; 0: all of it. */
     uint8_t stage;      /* That of the last PULL that had one, for the other shards. */
     uint8_t is_held;    /* 1: a relay keeps the data back, to add them to those of others (relay.h). */
+    uint8_t has_tail;   /* 1: as DL_PULL_TAIL asks. */
 };
 
 struct dl_wire_push_none {
@@ -379,12 +383,23 @@ struct dl_wire_update {
     uint64_t base_version; /* The bytes are a difference, to be added to the learner's copy of this version. */
     uint64_t sent_ns;      /* The sender's clock, for dl_meter. */
     uint8_t relayed;       /* See relay.h. */
+    uint32_t tail_blocks;  /* With DL_UPDATE_QUANTIZED: so many blocks of buffers come as a tail. */
 };
 
 /* Whether the receiver is left with a copy that only approximates the version. */
 static inline bool dl_wire_update_is_lossy(const struct dl_wire_update *update)
 {
     return (update->flags & (DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT)) == DL_UPDATE_QUANTIZED;
+}
+
+/* The packing of an update of a fragment with `padded_elements`, which must cover its tail. */
+static inline struct dl_packing dl_wire_update_packing(const struct dl_wire_update *update, uint64_t padded_elements)
+{
+    enum dl_codec codec = (enum dl_codec)update->codec;
+    bool follows_mirror = dl_wire_update_is_lossy(update) && update->base_version != 0;
+    uint64_t tail = (uint64_t)update->tail_blocks * DL_BLOCK;
+    return (struct dl_packing){codec, follows_mirror ? dl_buffer_codec(codec) : DL_CODEC_NONE, padded_elements - tail,
+                               tail};
 }
 
 struct dl_wire_evaluation {

@@ -106,6 +106,8 @@ void sy_exchange_close(struct sy_exchange *exchange, uint32_t local);
 void sy_exchange_abandon_late(struct sy_exchange *exchange, uint32_t local); /* No further round will open. */
 
 /* --- the update stream (stream.c) --- */
+/* Whether all of the fragment travels to and from a member in the buffers' codecs, for lack of a tail. */
+bool sy_exchange_as_buffers(const struct sy_exchange *exchange, uint32_t local, uint32_t m);
 enum dl_codec sy_stream_codec(const struct sy_exchange *exchange, uint32_t local); /* For the closed round. */
 void sy_stream_committed(struct sy_exchange *exchange, uint32_t local, enum dl_codec codec);
 /* The version on which the member is to get the next delta; 0: it needs another form of update. */

@@ -13,9 +13,15 @@ static const struct sy_answer *answer_of(const struct sy_exchange *exchange, uin
     return &exchange->rounds->at[local].answers[m];
 }
 
-static enum dl_codec codec_for(const struct sy_fragment *fragment, enum dl_codec codec)
+static enum dl_codec codec_for(const struct sy_exchange *exchange, uint32_t local, uint32_t m, enum dl_codec codec)
 {
-    return fragment->has_buffers ? sy_buffer_codec(codec) : codec;
+    return sy_exchange_as_buffers(exchange, local, m) ? dl_buffer_codec(codec) : codec;
+}
+
+static uint32_t tail_blocks(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
+{
+    uint64_t tail = dl_fragment_tail(&exchange->shard->fragments[local].shape);
+    return sy_knows_tails(&exchange->roster->members[m]) ? (uint32_t)(tail / DL_BLOCK) : 0;
 }
 
 /* A learner on a slow link takes part in every stride-th round, staggered over the fragments. If the others stop making
@@ -71,7 +77,8 @@ static bool wants_version(const struct sy_exchange *exchange, uint32_t local, ui
 static bool may_send_early(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
 {
     return answer_of(exchange, local, m)->state == SY_ANSWER_RECEIVED && !sy_exchange_gets_quantized(exchange, m) &&
-           (!plan_of(exchange, m)->on_stream || sy_stream_codec(exchange, local) == DL_CODEC_NONE);
+           (!plan_of(exchange, m)->on_stream || sy_stream_codec(exchange, local) == DL_CODEC_NONE ||
+            sy_exchange_as_buffers(exchange, local, m));
 }
 
 static bool is_up_to_date(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
@@ -84,8 +91,8 @@ static bool is_up_to_date(const struct sy_exchange *exchange, uint32_t local, ui
 static void pull(struct sy_exchange *exchange, uint32_t local, struct sy_queued *action)
 {
     struct sy_cycle *cycle = sy_cycle_of(exchange, local, action->member);
-    action->flags |= DL_PULL_ADAPTIVE;
-    action->codec = (uint8_t)codec_for(&exchange->shard->fragments[local], plan_of(exchange, action->member)->up);
+    action->flags |= DL_PULL_ADAPTIVE | (tail_blocks(exchange, local, action->member) > 0 ? DL_PULL_TAIL : 0);
+    action->codec = (uint8_t)codec_for(exchange, local, action->member, plan_of(exchange, action->member)->up);
     if (!sy_answer_has_push(answer_of(exchange, local, action->member))) {
         action->tokens = DL_MAX(cycle->min_base, UINT64_C(1));
         sy_cycle_step(cycle, SY_CYCLE_ON_PULL, 0);
@@ -124,6 +131,7 @@ static bool plan_update(struct sy_exchange *exchange, uint32_t m, uint64_t mirro
     bool is_lossy = sy_exchange_gets_quantized(exchange, m) && is_durable && !is_last;
     update->flags = cycle->must_reset || is_last ? DL_UPDATE_RESET : DL_UPDATE_REBASE;
     uint64_t base = is_durable ? sy_stream_base(exchange, local, m) : 0;
+    update->tail_blocks = base != 0 || is_lossy ? tail_blocks(exchange, local, m) : 0;
     if (base != 0) {
         update->flags |= DL_UPDATE_QUANTIZED | DL_UPDATE_EXACT;
         update->base_version = base;
@@ -140,9 +148,10 @@ static bool plan_update(struct sy_exchange *exchange, uint32_t m, uint64_t mirro
     update->content_hash = 0;
     if (has_base && down > DL_CODEC_BF16) {
         update->base_version = mirrored;
-        update->codec = (uint8_t)codec_for(fragment, down);
+        update->codec = (uint8_t)codec_for(exchange, local, m, down);
     } else {
-        update->codec = (uint8_t)(fragment->has_buffers ? DL_CODEC_NONE : DL_MIN(down, DL_CODEC_INT8));
+        update->codec =
+            (uint8_t)(sy_exchange_as_buffers(exchange, local, m) ? DL_CODEC_NONE : DL_MIN(down, DL_CODEC_INT8));
     }
     return true;
 }

@@ -30,10 +30,27 @@
 #define SITE_BACKLOG_ROUNDS (SY_STREAM_KEPT_MAX / 2.0)
 #define SITE_OVERLOAD 1.35
 
-/* Fragments with buffers are sent whole on the stream. */
+/* Buffers are sent whole on the stream. */
 static bool stream_suits(const struct sy_links *links)
 {
     return dl_sync_streams(&links->shard->spec->sync) && links->work.buffer_elements < links->work.elements / 4;
+}
+
+/* While a learner does not know tails, all are planned as if fragments with buffers held nothing else. */
+static void count_buffers(struct sy_links *links)
+{
+    bool has_tails = true;
+    for (uint32_t m = 0; m < links->roster->end; m++) {
+        has_tails &= !sy_is_learner(&links->roster->members[m]) || sy_knows_tails(&links->roster->members[m]);
+    }
+    links->work.buffer_elements = 0;
+    for (uint32_t i = 0; i < links->shard->fragment_count; i++) {
+        const struct dl_fragment *shape = &links->shard->fragments[i].shape;
+        if (dl_fragment_has_buffers(shape)) {
+            links->work.buffer_elements += shape->padded_elements - (has_tails ? shape->padded_weights : 0);
+        }
+    }
+    links->mirrors_max = stream_suits(links) ? DL_MIN(links->mirrors_fit, (uint64_t)MIRRORS_MAX) : links->mirrors_fit;
 }
 
 void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout, uint64_t mirror_bytes_max)
@@ -43,19 +60,14 @@ void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout,
     for (uint32_t p = 0; p < layout->fragment_count; p++) {
         all_elements += layout->fragments[p].padded_elements;
     }
-    links->work.elements = links->work.buffer_elements = 0;
+    links->work.elements = 0;
     for (uint32_t i = 0; i < shard->fragment_count; i++) {
-        uint64_t elements = layout->fragments[sy_fragment_index(shard, i)].padded_elements;
-        links->work.elements += elements;
-        links->work.buffer_elements += shard->fragments[i].has_buffers ? elements : 0;
+        links->work.elements += shard->fragments[i].shape.padded_elements;
     }
     links->work.budget_bytes_per_second =
         shard->spec->sync.traffic_budget * 1e9 / 3600 * (double)links->work.elements / (double)all_elements;
     links->mirrors_fit = mirror_bytes_max / DL_MAX(links->work.elements * sizeof(float), UINT64_C(1));
-    links->mirrors_max = links->mirrors_fit;
-    if (stream_suits(links)) {
-        links->mirrors_max = DL_MIN(links->mirrors_max, (uint64_t)MIRRORS_MAX);
-    }
+    count_buffers(links);
 }
 
 void sy_links_assign(struct sy_links *links, uint32_t m)
@@ -371,6 +383,7 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
     for (uint32_t m = 0; m < roster->end; m++) {
         mirrors += sy_links_has_mirror(links, m);
     }
+    count_buffers(links);
     struct group group = {0};
     for (uint32_t m = 0; m < roster->end; m++) {
         if (sy_is_learner(&roster->members[m]) && roster->members[m].trained == trained) {

@@ -65,6 +65,11 @@ static inline bool sy_is_adaptive(const struct sy_member *member)
     return (member->features & DL_FEATURE_ADAPTIVE) != 0;
 }
 
+static inline bool sy_knows_tails(const struct sy_member *member)
+{
+    return (member->features & DL_FEATURE_TAILS) != 0;
+}
+
 /* Whether the guard rejected the learner's last push. */
 static inline bool sy_is_rejected(const struct sy_roster *roster, const struct sy_member *member)
 {

@@ -8,12 +8,7 @@ void sy_shard_set_layout(struct sy_shard *shard, const struct dl_layout *layout)
     assert(layout->fragment_count <= shard->spec->sync.fragments);
     shard->fragment_count = dl_layout_shard_fragments(layout, shard->index, shard->spec->syncer.shards);
     for (uint32_t i = 0; i < shard->fragment_count; i++) {
-        const struct dl_fragment *fragment = &layout->fragments[sy_fragment_index(shard, i)];
-        bool has_buffers = false;
-        for (uint32_t s = 0; s < fragment->slice_count; s++) {
-            has_buffers |= dl_tensor_is_buffer(&layout->tensors[layout->slices[fragment->first_slice + s].tensor]);
-        }
-        shard->fragments[i].has_buffers = has_buffers;
+        shard->fragments[i].shape = layout->fragments[sy_fragment_index(shard, i)];
     }
     shard->has_matrices = false;
     for (uint32_t i = 0; i < layout->tensor_count; i++) {

@@ -17,7 +17,7 @@ struct sy_fragment {
     struct sy_squares squares;    /* As of its last merge, */
     double measured_steps;        /* when a learner had taken so many steps, */
     bool is_measured;             /* if this process has made one. */
-    bool has_buffers;
+    struct dl_fragment shape;
     bool is_final; /* Its last round is over. */
 };
 

@@ -27,10 +27,12 @@ static double crossed_share(const struct sy_links *links, const struct sy_share 
 static enum sy_unshared cause_of(const struct sy_links *links, uint32_t m, uint32_t first)
 {
     const struct sy_relay_link *relay = &links->members[m].relay;
+    bool lacks_tails = links->work.buffer_elements > 0 && !sy_knows_tails(&links->roster->members[m]);
     return relay->lacks_memory                                            ? SY_UNSHARED_MEMORY
            : (links->roster->members[m].features & DL_FEATURE_RELAY) == 0 ? SY_UNSHARED_DIRECT
            : relay->key != links->members[first].relay.key                ? SY_UNSHARED_RELAYS
            : sy_links_has_mirror(links, m)                                ? SY_UNSHARED_MIRRORS
+           : lacks_tails                                                  ? SY_UNSHARED_BUFFERS
                                                                           : SY_UNSHARED_UNEVEN;
 }
 
@@ -53,8 +55,7 @@ struct sy_sharing sy_core_sharing(const struct sy_core *core, const char *site)
     double avoidable = dl_sync_allows_sums(&core->shard.spec->sync) ? sharing.copies : down;
     bool is_costly = avoidable > USUAL_COPIES + USUAL_COPIES_PER_LEARNER * learners || cause == SY_UNSHARED_MEMORY;
     if (is_costly && learners > 1 && sy_links_announce(links) && !core->shard.finishing) {
-        double for_buffers = (learners - 1) * (double)links->work.buffer_elements / (double)links->work.elements;
-        sharing.cause = cause == SY_UNSHARED_UNEVEN && 2 * for_buffers > avoidable - 1 ? SY_UNSHARED_BUFFERS : cause;
+        sharing.cause = cause;
     }
     return sharing;
 }
@@ -65,7 +66,8 @@ const char *sy_unshared_text(enum sy_unshared cause)
     case SY_UNSHARED_NONE: break;
     case SY_UNSHARED_UNEVEN:
         return "its learners differ in speed, batch size or data, so their pushes cannot be added up";
-    case SY_UNSHARED_BUFFERS: return "pushes of fragments with buffers cannot be added up";
+    case SY_UNSHARED_BUFFERS:
+        return "its learners or its relay are too old to share fragments with buffers; upgrade them";
     case SY_UNSHARED_MIRRORS:
         return "its link is too slow for the shared updates; use a faster link or a longer sync.interval";
     case SY_UNSHARED_RELAYS:

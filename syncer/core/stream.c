@@ -4,17 +4,28 @@
  * the kept deltas one after the other, each once it has reported the one before. */
 #include "common/mem.h"
 #include "common/spec/rule.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "syncer/core/exchange.h"
 
 /* A chain takes a step per delta. A whole version is better than one of more than this share of the interval, if the
  * link carries it in fewer steps. A learner that is behind in one fragment usually is in all. */
 #define CHAIN_SHARE 3
 
-/* Buffers are statistics and counters, which must stay exact. The last step is finer, since nothing corrects it. */
+static bool has_only_buffers(const struct dl_fragment *shape)
+{
+    return dl_fragment_has_buffers(shape) && dl_fragment_tail(shape) == 0;
+}
+
+bool sy_exchange_as_buffers(const struct sy_exchange *exchange, uint32_t local, uint32_t m)
+{
+    const struct dl_fragment *shape = &exchange->shard->fragments[local].shape;
+    return sy_knows_tails(&exchange->roster->members[m]) ? has_only_buffers(shape) : dl_fragment_has_buffers(shape);
+}
+
+/* The last step is finer, since nothing corrects it. */
 enum dl_codec sy_stream_codec(const struct sy_exchange *exchange, uint32_t local)
 {
-    if (!dl_sync_streams(&exchange->shard->spec->sync) || exchange->shard->fragments[local].has_buffers) {
+    if (!dl_sync_streams(&exchange->shard->spec->sync) || has_only_buffers(&exchange->shard->fragments[local].shape)) {
         return DL_CODEC_NONE;
     }
     return exchange->rounds->at[local].final ? DL_CODEC_INT8 : exchange->links->tuning.stream;
@@ -27,7 +38,9 @@ static uint64_t exact_version(const struct sy_exchange *exchange, uint32_t local
     uint64_t version = cycle->sent_version; /* There is none if it came from a peer. */
     version = version > 0 ? version : exchange->reports->members[m].copies[local].version;
     bool is_known = !cycle->is_quantized && !cycle->must_reset && version >= cycle->floor;
-    return is_known && exchange->links->members[m].plan.on_stream ? version : 0;
+    return is_known && exchange->links->members[m].plan.on_stream && !sy_exchange_as_buffers(exchange, local, m)
+               ? version
+               : 0;
 }
 
 /* Whether every learner that is here or may return has reported the newest version. */
@@ -53,6 +66,13 @@ static void drop_delivered(struct sy_exchange *exchange)
     }
 }
 
+static uint16_t mean_block_bytes(const struct dl_fragment *shape, enum dl_codec codec)
+{
+    const struct dl_packing delta = dl_packing_of_delta(shape, codec);
+    return (uint16_t)(delta.tail == 0 ? dl_codec_block_bytes(codec)
+                                      : dl_packing_bytes(delta) / (shape->padded_elements / DL_BLOCK));
+}
+
 void sy_stream_committed(struct sy_exchange *exchange, uint32_t local, enum dl_codec codec)
 {
     struct sy_stream *stream = &exchange->streams[local];
@@ -71,7 +91,8 @@ void sy_stream_committed(struct sy_exchange *exchange, uint32_t local, enum dl_c
         }
     }
     /* Beyond the size of a whole version, that is cheaper to send. */
-    stream->block_bytes[version % SY_STREAM_KEPT_MAX] = (uint16_t)dl_codec_block_bytes(codec);
+    stream->block_bytes[version % SY_STREAM_KEPT_MAX] =
+        mean_block_bytes(&exchange->shard->fragments[local].shape, codec);
     size_t bytes = 0;
     for (stream->count = 0; stream->count < DL_MIN(version - oldest, (uint64_t)SY_STREAM_KEPT_MAX); stream->count++) {
         bytes += stream->block_bytes[(version - stream->count) % SY_STREAM_KEPT_MAX];

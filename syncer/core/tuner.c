@@ -7,7 +7,7 @@
 
 #include "common/mem.h"
 #include "common/spec/rule.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "common/wire/meter.h"
 #include "common/wire/relay.h"
 #include "syncer/merge/median.h"
@@ -28,7 +28,7 @@
 static double transfer_bytes(const struct sy_workload *work, enum dl_codec codec)
 {
     return (double)(dl_codec_bytes(codec, work->elements - work->buffer_elements) +
-                    dl_codec_bytes(sy_buffer_codec(codec), work->buffer_elements) +
+                    dl_codec_bytes(dl_buffer_codec(codec), work->buffer_elements) +
                     (uint64_t)work->fragments * DL_METER_OVERHEAD_BYTES);
 }
 
@@ -64,20 +64,20 @@ static enum dl_codec metered_codec(const struct sy_workload *work, uint32_t inte
 
 /* --- the update stream and the disk --- */
 
-/* Fragments with buffers are not quantized. */
+/* Buffers are not quantized. */
 static double stream_bytes(const struct sy_workload *work, enum dl_codec codec)
 {
     return transfer_bytes(work, codec) + (double)(dl_codec_bytes(DL_CODEC_NONE, work->buffer_elements) -
-                                                  dl_codec_bytes(sy_buffer_codec(codec), work->buffer_elements));
+                                                  dl_codec_bytes(dl_buffer_codec(codec), work->buffer_elements));
 }
 
 /* Written for one round of every fragment, over the share of the disk that it may fill. */
 static double disk_bytes(const struct dl_sync_spec *sync, const struct sy_workload *work, enum dl_codec codec)
 {
-    uint64_t whole = dl_sync_streams(sync) ? work->buffer_elements : work->elements;
-    return (double)(dl_codec_bytes(codec, work->elements - whole) +
-                    (1 + dl_outer_arrays(sync)) * whole * sizeof(float)) /
-           LOAD_DISK;
+    uint64_t delta = dl_codec_bytes(codec, work->elements - work->buffer_elements) +
+                     dl_codec_bytes(DL_CODEC_NONE, work->buffer_elements);
+    uint64_t whole = (1 + dl_outer_arrays(sync)) * work->elements * sizeof(float);
+    return (double)(dl_sync_streams(sync) ? delta : whole) / LOAD_DISK;
 }
 
 static double disk_steps(const struct dl_sync_spec *sync, const struct sy_workload *work, enum dl_codec codec)

@@ -14,7 +14,7 @@
 struct sy_workload {
     uint32_t fragments;
     uint64_t elements;        /* Padded, over all fragments. */
-    uint64_t buffer_elements; /* The part of them in fragments that hold buffers. */
+    uint64_t buffer_elements; /* The part of them that travels in the buffers' codecs. */
     double step_seconds;
     double sync_seconds; /* How long learners wait for a warm-up sync of all fragments. 0: unknown. */
     uint32_t interval;   /* sync.interval, or that of the current warm-up stage. */
@@ -77,11 +77,5 @@ double sy_tune_needed_bandwidth(const struct dl_sync_spec *sync, const struct sy
 
 /* The same for the syncer's disk. */
 double sy_tune_needed_disk(const struct dl_sync_spec *sync, const struct sy_workload *work);
-
-/* Buffers are statistics and counters, which coarse quantization would corrupt. Their fragments use 8 bits or more. */
-static inline enum dl_codec sy_buffer_codec(enum dl_codec codec)
-{
-    return codec > DL_CODEC_INT8 ? DL_CODEC_INT8 : codec;
-}
 
 #endif

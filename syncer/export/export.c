@@ -333,7 +333,7 @@ static enum dl_rc provide_file(void *context, uint32_t p, const struct sy_chain_
     const struct job *job = context;
     const struct sy_export_file file = {.shard = p % job->options->dir_count,
                                         .name = link->file,
-                                        .bytes = sy_chain_link_bytes(link, job->layout->fragments[p].padded_elements),
+                                        .bytes = sy_chain_link_bytes(link, &job->layout->fragments[p]),
                                         .total_bytes = job->total_bytes};
     return job->options->provide(job->options->context, &file, err);
 }
@@ -347,7 +347,7 @@ static void count_bytes(struct job *job)
         struct dl_err ignored;
         (void)!sy_chain_find(job->tapes[p % job->options->dir_count].db, p, job->versions[p], 0, &chain, &ignored);
         for (uint32_t i = 0; i < chain.count; i++) {
-            job->total_bytes += sy_chain_link_bytes(&chain.links[i], job->layout->fragments[p].padded_elements);
+            job->total_bytes += sy_chain_link_bytes(&chain.links[i], &job->layout->fragments[p]);
         }
     }
 }

@@ -53,15 +53,22 @@
 struct sy_push {
     uint32_t learner;
     enum dl_codec codec;
-    /* The encoded difference: dl_codec_bytes(codec, padded_elements of the fragment) bytes, with any alignment. */
-    const uint8_t *encoded;
-    double weight;  /* Finite and not negative; see sy_merge_weight. */
-    double trimmed; /* 0 .. 1: the share of the push's length that is not merged. */
+    const uint8_t *encoded; /* The difference, as dl_packing_of_push lays it out, with any alignment. */
+    double weight;          /* Finite and not negative; see sy_merge_weight. */
+    double trimmed;         /* 0 .. 1: the share of the push's length that is not merged. */
     /* One value per slice of the fragment, by dl_codec_sum_squares over its blocks; finite. */
     const double *sum_squares;
+    bool has_tail;
     bool skips_buffers; /* Only its weights are merged: see sy_buffers_accept. */
     const char *spread; /* `encoded` is a site's sum with this spread, which `sum_squares` include (sum.h). Or NULL. */
 };
+
+static inline struct dl_encoded sy_push_at(const struct sy_push *push, const struct dl_fragment *fragment,
+                                           uint64_t element)
+{
+    return dl_packed_at((struct dl_packed){dl_packing_of_push(fragment, push->codec, push->has_tail), push->encoded},
+                        element);
+}
 
 /* One merge. */
 struct sy_merge_job {
@@ -77,7 +84,7 @@ struct sy_merge_job {
     struct sy_outer_state *outer; /* Updated in place. */
     struct sy_momentum momentum;  /* From DL_RULE_ORTHOGONAL on. */
     /* With an integer codec the step is quantized, and `emit_delta` gets its encoded blocks as `emit` gets values. The
-     * fragment must have no buffers, and its padding is then stepped like parameters without a gradient. */
+     * buffers' blocks are float32 values. The weights' padding is stepped like parameters without a gradient. */
     enum dl_codec delta_codec;
     struct sy_stream_part *parts; /* Optional: gets the step of each slice, which it takes to repeat the delta. */
     void (*emit_delta)(void *context, uint64_t offset, const uint8_t *encoded, size_t blocks);

@@ -93,17 +93,20 @@ static void sum_pushes(const struct run *run, const struct tile *tile, float *va
     float taken[SY_GROUP_MAX];
     bool adds = false;
     for (uint32_t m = 0; m < run->job->push_count;) {
-        enum dl_codec codec = pushes[m].codec;
-        size_t at = (size_t)dl_codec_bytes(codec, tile->offset);
+        const struct sy_push *first = &pushes[m];
+        const struct dl_encoded part = sy_push_at(first, run->tiles->fragment, tile->offset);
         uint32_t count = 0;
-        for (; m < run->job->push_count && count < SY_GROUP_MAX && pushes[m].codec == codec; m++) {
+        for (; m < run->job->push_count && count < SY_GROUP_MAX && pushes[m].codec == first->codec &&
+               pushes[m].has_tail == first->has_tail;
+             m++) {
             if (factors[m] != 0.0f) {
-                sources[count] = pushes[m].encoded + at;
+                sources[count] = pushes[m].encoded + (part.bytes - first->encoded);
                 taken[count++] = factors[m];
             }
         }
         if (count > 0) {
-            run->kernels->accumulate[codec](values, sources, taken, count, tile->blocks, adds, adds ? NULL : ahead);
+            run->kernels->accumulate[part.codec](values, sources, taken, count, tile->blocks, adds,
+                                                 adds ? NULL : ahead);
             adds = true;
         }
     }
@@ -189,7 +192,10 @@ static void step(const struct run *run, const struct tile *part, float *values)
         sy_decay_correct(&part->plan->decay, run->job->theta + part->place, outer->compact_momentum + part->offset,
                          part->elements, values);
     }
-    if (run->job->delta_codec != DL_CODEC_NONE) {
+    if (run->job->delta_codec != DL_CODEC_NONE && part->plan->is_buffer) {
+        step_exact(run, part, NULL, NULL, values);
+        run->job->emit_delta(run->job->context, part->offset, (const uint8_t *)values, part->blocks);
+    } else if (run->job->delta_codec != DL_CODEC_NONE) {
         step_quantized(run, part, values);
     } else if (outer->compact_momentum != NULL) {
         _Alignas(64) float momentum[STRIP];

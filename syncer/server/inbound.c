@@ -211,9 +211,13 @@ static uint64_t expected_bytes(const struct sy_conn *conn, const struct dl_wire_
     const struct sy_held_fragment *state = &server->fragments->held[sy_local_index(server, push->fragment)];
     bool seed = state->pull_seed && state->pull_round == push->round;
     enum dl_codec codec = (enum dl_codec)push->codec;
-    return (seed ? codec == DL_CODEC_NONE : sy_core_accepts_codec(server->core, conn->member, codec))
-               ? dl_codec_bytes(codec, sy_conn_elements(conn, push->fragment))
-               : UINT64_MAX;
+    bool is_accepted = seed ? codec == DL_CODEC_NONE : sy_core_accepts_codec(server->core, conn->member, codec);
+    if (!is_accepted || (push->has_tail != 0 && (conn->features & DL_FEATURE_TAILS) == 0)) {
+        return UINT64_MAX;
+    }
+    const struct dl_fragment *fragment = &server->fragments->layout->fragments[push->fragment];
+    return push->has_tail != 0 ? dl_packing_bytes(dl_packing_of_push(fragment, codec, true))
+                               : dl_codec_bytes(codec, sy_conn_elements(conn, push->fragment));
 }
 
 /* Forgets transfers that the learner has given up. It may stop sending a push when that is refused or the fragment is

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "syncer/merge/buffers.h"
 #include "syncer/server/fragments.h"
 #include "syncer/server/socket.h"
@@ -45,7 +45,8 @@ struct sy_incoming *sy_incoming_new(struct sy_server *server, struct sy_conn *co
         return NULL;
     }
     struct sy_incoming *push = calloc(1, sizeof *push);
-    uint64_t padded_bytes = dl_codec_bytes((enum dl_codec)announced->codec, fragment->padded_elements);
+    uint64_t padded_bytes =
+        dl_packing_bytes(dl_packing_of_push(fragment, (enum dl_codec)announced->codec, announced->has_tail != 0));
     uint8_t *encoded = sy_buffers_take(server->buffers, padded_bytes);
     double *squares = calloc(fragment->slice_count, sizeof *squares);
     if (push == NULL || encoded == NULL || squares == NULL) {
@@ -63,6 +64,7 @@ struct sy_incoming *sy_incoming_new(struct sy_server *server, struct sy_conn *co
                                  .nonce = conn->nonce,
                                  .facts = announced->facts,
                                  .codec = (enum dl_codec)announced->codec,
+                                 .has_tail = announced->has_tail != 0,
                                  .intact = true,
                                  .is_weights_only = conn->is_weights_only,
                                  .begun_ns = server->now_ns,
@@ -120,9 +122,9 @@ void sy_incoming_measure(const struct sy_server *server, struct sy_incoming *pus
 {
     const struct dl_layout *layout = server->fragments->layout;
     const struct dl_fragment *fragment = &layout->fragments[push->fragment];
-    size_t block_bytes = dl_codec_block_bytes(push->codec);
-    uint64_t block = offset / block_bytes;
-    uint64_t end = block + bytes / block_bytes;
+    const struct dl_packed packed = {dl_packing_of_push(fragment, push->codec, push->has_tail), push->encoded};
+    uint64_t block = dl_packing_blocks_in(packed.packing, offset);
+    uint64_t end = dl_packing_blocks_in(packed.packing, offset + bytes);
     for (uint32_t i = 0; i < fragment->slice_count && block < end; i++) {
         const struct dl_slice *slice = &layout->slices[fragment->first_slice + i];
         uint64_t slice_end = slice->fragment_offset / DL_BLOCK + (slice->count + DL_BLOCK - 1) / DL_BLOCK;
@@ -130,8 +132,8 @@ void sy_incoming_measure(const struct sy_server *server, struct sy_incoming *pus
             continue;
         }
         uint64_t until = DL_MIN(end, slice_end);
-        push->slice_squares[i] = dl_codec_sum_squares(push->codec, push->encoded + block * block_bytes, until - block,
-                                                      push->slice_squares[i]);
+        const struct dl_encoded part = dl_packed_at(packed, block * DL_BLOCK);
+        push->slice_squares[i] = dl_codec_sum_squares(part.codec, part.bytes, until - block, push->slice_squares[i]);
         block = until;
     }
 }

@@ -21,6 +21,7 @@ struct sy_incoming {
     uint64_t nonce;
     struct dl_push_facts facts;
     enum dl_codec codec;
+    bool has_tail;
     bool complete, intact; /* All bytes are there; no checksum failed. */
     bool is_weights_only;  /* The zeros in place of its buffers are padding. */
     bool in_task;          /* The pipeline reads `encoded`, so the push must stay until its task is done. */

@@ -13,7 +13,7 @@
 #include "common/os/machine.h"
 #include "common/sizing.h"
 #include "common/spec/model_config.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "syncer/core/admission.h"
 #include "syncer/server/fragments.h"
 #include "syncer/server/incoming.h"
@@ -45,13 +45,13 @@ static uint64_t push_limit(const struct sy_server *server, uint64_t room, uint64
         uint64_t elements = server->fragments->layout->fragments[server->fragments->held[i].fragment].padded_elements;
         /* The first state, from one learner, comes without compression. */
         shard_bytes +=
-            dl_codec_bytes(sy_buffer_codec(server->spec->sync.compression), elements) * server->spec->learners.max +
+            dl_codec_bytes(dl_buffer_codec(server->spec->sync.compression), elements) * server->spec->learners.max +
             dl_codec_bytes(DL_CODEC_NONE, elements);
     }
     /* `room` is for fragments of the mean size, and the round of the largest must fill too. */
     uint64_t round =
         DL_MAX(server->spec->learners.replicas, 1u) *
-        dl_codec_bytes(sy_buffer_codec(server->spec->sync.compression), server->fragments->layout->padded_elements_max);
+        dl_codec_bytes(dl_buffer_codec(server->spec->sync.compression), server->fragments->layout->padded_elements_max);
     return DL_MIN(shard_bytes, DL_MAX(room, DL_MIN(round, available / 2)));
 }
 

@@ -69,34 +69,49 @@ struct sy_frames *sy_quantize_begin(struct sy_conn *conn, struct sy_frames *fram
     if (mirror != NULL) {
         mirror->version = 0;
     }
-    update->bytes = dl_codec_bytes((enum dl_codec)update->codec, frames->padded_elements);
+    update->bytes = dl_packing_bytes(dl_wire_update_packing(update, frames->padded_elements));
     conn->update = *update;
     conn->mirror = mirror;
     return frames;
 }
 
-uint8_t *sy_quantize_chunk(struct sy_conn *conn, size_t *size, bool *is_last)
+/* Encodes elements that have one codec and lie in one frame, and advances the mirror by them. */
+static void encode_part(const struct sy_conn *conn, enum dl_codec codec, uint64_t first, uint64_t count, uint8_t *out)
 {
-    /* Static because it is large. Only the network thread uses it. */
-    static uint8_t buffer[LWS_PRE + HEAD_BYTES + CHUNK_ELEMENTS * sizeof(float)];
     const struct sy_frames *frames = conn->sending;
-    enum dl_codec codec = (enum dl_codec)conn->update.codec;
-    uint64_t first = conn->sending_chunk * CHUNK_ELEMENTS;
-    uint64_t count = DL_MIN(frames->padded_elements - first, CHUNK_ELEMENTS);
     const float *values =
         sy_frames_values(frames) + first + first / frames->chunk_elements * sy_frames_gap_elements(frames);
     float *mirror = conn->mirror != NULL ? conn->mirror->values + first : NULL;
-    uint8_t *data = buffer + LWS_PRE + HEAD_BYTES;
     bool is_difference = conn->update.base_version != 0;
-    *is_last = first + count == frames->padded_elements;
-    const struct dl_encoder encoder = {.codec = codec};
-    dl_mirror_encode(encoder, values, is_difference ? mirror : NULL, count / DL_BLOCK, data);
+    dl_mirror_encode((struct dl_encoder){.codec = codec}, values, is_difference ? mirror : NULL, count / DL_BLOCK, out);
     if (mirror != NULL) {
-        dl_mirror_advance((struct dl_encoded){codec, data}, is_difference, count / DL_BLOCK, mirror);
+        dl_mirror_advance((struct dl_encoded){codec, out}, is_difference, count / DL_BLOCK, mirror);
+    }
+}
+
+uint8_t *sy_quantize_chunk(struct sy_conn *conn, size_t *size, bool *is_last)
+{
+    /* Static because it is large. Only the network thread uses it. The extra block is for the zeros behind a tail. */
+    static uint8_t buffer[LWS_PRE + HEAD_BYTES + (CHUNK_ELEMENTS + DL_BLOCK) * sizeof(float)];
+    const struct sy_frames *frames = conn->sending;
+    const struct dl_packing packing = dl_wire_update_packing(&conn->update, frames->padded_elements);
+    uint64_t first = conn->sending_chunk * CHUNK_ELEMENTS,
+             end = DL_MIN(first + CHUNK_ELEMENTS, frames->padded_elements);
+    uint64_t middle = DL_MIN(DL_MAX(packing.head, first), end), offset = dl_packing_offset(packing, first);
+    uint8_t *data = buffer + LWS_PRE + HEAD_BYTES;
+    encode_part(conn, packing.codec, first, middle - first, data);
+    if (middle < end) {
+        encode_part(conn, packing.tail_codec, middle, end - middle,
+                    data + (dl_packing_offset(packing, middle) - offset));
+    }
+    *is_last = end == frames->padded_elements;
+    if (conn->mirror != NULL) {
         conn->mirror->version = *is_last ? frames->version : 0;
     }
-    uint32_t bytes = (uint32_t)dl_codec_bytes(codec, count);
-    dl_wire_chunk_head(frames->transfer, dl_codec_bytes(codec, first), data, bytes, buffer + LWS_PRE);
+    uint32_t used = (uint32_t)(dl_packing_offset(packing, end) - offset);
+    uint32_t bytes = *is_last ? (uint32_t)(conn->update.bytes - offset) : used;
+    memset(data + used, 0, bytes - used);
+    dl_wire_chunk_head(frames->transfer, offset, data, bytes, buffer + LWS_PRE);
     *size = HEAD_BYTES + bytes;
     return buffer + LWS_PRE;
 }

@@ -78,11 +78,13 @@ bool sy_relayed_is_overdue(struct sy_conn *conn, int64_t now_ns, int64_t timeout
 }
 
 /* The delta on `base`, if it is kept and leads towards a whole version. Otherwise the announced data. */
-static struct sy_frames *choose_supply(const struct sy_held_fragment *fragment, struct sy_frames *announced,
-                                       uint64_t base)
+static struct sy_frames *choose_supply(const struct sy_conn *conn, struct sy_frames *announced, uint64_t base)
 {
+    const struct sy_held_fragment *fragment =
+        &conn->server->fragments->held[sy_local_index(conn->server, announced->fragment)];
     struct sy_frames *delta = fragment->deltas[(base + 1) % SY_STREAM_KEPT_MAX];
-    bool leads_on = base != 0 && base < announced->version && delta != NULL && delta->version == base + 1;
+    bool leads_on = base != 0 && base < announced->version && delta != NULL && delta->version == base + 1 &&
+                    (delta->tail == 0 || (conn->features & DL_FEATURE_TAILS) != 0);
     return leads_on && !is_delta(announced) ? delta : announced;
 }
 
@@ -109,7 +111,7 @@ enum dl_rc sy_relayed_on_answer(struct sy_conn *conn, const struct dl_wire_held 
         conn->announced_count--;
         return DL_OK;
     }
-    struct sy_frames *supply = choose_supply(&conn->server->fragments->held[local], announced->frames, answer->version);
+    struct sy_frames *supply = choose_supply(conn, announced->frames, answer->version);
     if (announced->is_supplied || announced->requests++ > 2 * SY_STREAM_KEPT_MAX || answer->offset >= supply->bytes ||
         answer->offset % supply->chunk_bytes != 0) {
         return dl_err_set(err, DL_EPROTO, "held: fragment %u is asked for too often, or from byte %" PRIu64,
@@ -146,6 +148,7 @@ bool sy_relayed_begin_supply(struct sy_conn *conn, struct dl_wire_update *update
         .base_version = is_delta(frames) ? frames->version - 1 : 0,
         .sent_ns = (uint64_t)conn->server->now_ns,
         .relayed = DL_RELAYED_SUPPLIED,
+        .tail_blocks = (uint32_t)(frames->tail / DL_BLOCK),
     };
     return true;
 }

@@ -55,6 +55,7 @@ static void describe_input(struct sy_task_push *input, struct sy_incoming *push)
     push->in_task = true;
     input->member = push->member;
     input->codec = push->codec;
+    input->has_tail = push->has_tail;
     input->encoded = push->encoded;
     input->slice_squares = push->slice_squares;
     input->who.admission = push->admission;

@@ -69,8 +69,9 @@ static enum dl_rc on_sum(struct sy_conn *conn, const struct dl_wire_sum *sum, st
         return DL_OK;
     }
     const struct dl_fragment *fragment = &conn->server->fragments->layout->fragments[own->fragment];
-    if (!sy_incoming_is_held(own->push) || own->fragment != sum->fragment || !sy_sum_suits(fragment) ||
-        sum->summands_bytes % DL_SUMMAND_BYTES != 0 || !sy_sum_is_possible(sum->spread, fragment->slice_count, count)) {
+    if (!sy_incoming_is_held(own->push) || own->fragment != sum->fragment ||
+        !sy_sum_suits(fragment, own->push->has_tail) || sum->summands_bytes % DL_SUMMAND_BYTES != 0 ||
+        !sy_sum_is_possible(sum->spread, fragment->slice_count, count)) {
         return dl_err_set(err, DL_EPROTO, "sum: it does not fit fragment %u, or its spread is not that of %u pushes",
                           own->fragment, count);
     }
@@ -118,7 +119,8 @@ static struct sy_incoming *find_summand(const struct sy_conn *conn, const struct
     }
     const struct sy_conn *other = push != NULL ? sy_conn_of_member(server, push->member) : NULL;
     return other != NULL && other != conn && other->admission == push->admission && have_one_credential(conn, other) &&
-                   push->codec == carrier->codec && push->facts.base_version == carrier->facts.base_version
+                   push->codec == carrier->codec && push->has_tail == carrier->has_tail &&
+                   push->facts.base_version == carrier->facts.base_version
                ? push
                : NULL;
 }

@@ -35,7 +35,8 @@ uint64_t sy_conn_elements(const struct sy_conn *conn, uint32_t fragment)
 
 static uint64_t bytes_for(const struct sy_conn *conn, const struct sy_frames *frames)
 {
-    return dl_codec_bytes(frames->codec, sy_conn_elements(conn, frames->fragment));
+    return conn->is_weights_only ? dl_codec_bytes(frames->codec, sy_conn_elements(conn, frames->fragment))
+                                 : frames->bytes;
 }
 
 static uint64_t hash_prefix(const struct sy_frames *frames, uint64_t bytes)

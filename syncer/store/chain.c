@@ -82,10 +82,10 @@ void sy_chain_release(struct sy_chain *chain)
     chain->count = 0;
 }
 
-uint64_t sy_chain_link_bytes(const struct sy_chain_link *link, uint64_t padded_elements)
+uint64_t sy_chain_link_bytes(const struct sy_chain_link *link, const struct dl_fragment *fragment)
 {
     return (link->codec == DL_CODEC_NONE ? SY_STORE_BLOCK_BYTES : SY_STORE_HEADER_BYTES) +
-           dl_codec_bytes(link->codec, padded_elements);
+           dl_packing_bytes(dl_packing_of_delta(fragment, link->codec));
 }
 
 /* `*read` counts the files that were intact. */

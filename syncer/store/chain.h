@@ -45,7 +45,7 @@ void sy_chain_release(struct sy_chain *chain);
 #define SY_AUTO_CHAIN __attribute__((cleanup(sy_chain_release))) struct sy_chain
 
 /* How much of a link's file the parameters take. A whole file has the optimizer's state after that. */
-uint64_t sy_chain_link_bytes(const struct sy_chain_link *link, uint64_t padded_elements);
+uint64_t sy_chain_link_bytes(const struct sy_chain_link *link, const struct dl_fragment *fragment);
 
 /* Reads and verifies a version. If the whole file is damaged, it begins with the one before. DL_ECORRUPT: a file is
  * missing or damaged, or the version is no longer kept. DL_EINVAL: the sizes differ. */

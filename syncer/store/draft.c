@@ -41,6 +41,13 @@ static bool is_delta(const struct sy_store_draft *draft)
     return draft->content.codec != DL_CODEC_NONE;
 }
 
+static uint32_t format_of(const struct sy_store_draft *draft)
+{
+    return draft->content.tail > 0 ? SY_STORE_TAILED_DELTA_FORMAT
+           : is_delta(draft)       ? SY_STORE_DELTA_FORMAT
+                                   : SY_STORE_FORMAT;
+}
+
 /* Small deltas would be mostly padding. */
 static uint64_t padded(const struct sy_store_draft *draft, uint64_t bytes)
 {
@@ -244,7 +251,7 @@ enum dl_rc sy_store_draft_seal(struct sy_store_draft *draft, struct dl_err *err)
     uint8_t *header = draft->stage;
     memset(header, 0, SY_STORE_BLOCK_BYTES);
     memcpy(header, sy_store_magic, sizeof sy_store_magic);
-    dl_le_put(header + 8, is_delta(draft) ? SY_STORE_DELTA_FORMAT : SY_STORE_FORMAT, 4);
+    dl_le_put(header + 8, format_of(draft), 4);
     dl_le_put(header + 12, content->fragment, 4);
     dl_le_put(header + 16, content->version, 8);
     dl_le_put(header + 24, content->round, 8);
@@ -254,6 +261,7 @@ enum dl_rc sy_store_draft_seal(struct sy_store_draft *draft, struct dl_err *err)
     dl_le_put(header + 56, sy_store_parameters_hash(draft), 8);
     dl_le_put(header + 64, dl_content_result(&draft->state_hash), 8);
     dl_le_put(header + SY_STORE_STEP_AT, content->codec, 4);
+    dl_le_put(header + SY_STORE_TAIL_AT, content->tail / DL_BLOCK, 8);
     enum dl_rc rc = is_delta(draft) ? write_parts(draft, header, err) : DL_OK;
     if (rc != DL_OK) {
         return rc;

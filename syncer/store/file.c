@@ -117,9 +117,9 @@ static enum dl_rc open_link(const struct sy_store_folder *folder, uint32_t fragm
         return dl_err_set(err, DL_ECORRUPT, "%s: the header is damaged", path);
     }
     uint32_t format = dl_le_u32(header + 8);
-    if (format != SY_STORE_FORMAT && format != SY_STORE_UNIFORM_DELTA_FORMAT && format != SY_STORE_DELTA_FORMAT) {
+    if (format < SY_STORE_FORMAT || format > SY_STORE_TAILED_DELTA_FORMAT) {
         return dl_err_set(err, DL_EUNSUPPORTED, "%s has format %" PRIu32 ", this program reads %d to %d", path, format,
-                          SY_STORE_FORMAT, SY_STORE_DELTA_FORMAT);
+                          SY_STORE_FORMAT, SY_STORE_TAILED_DELTA_FORMAT);
     }
     if (dl_le_u32(header + 12) != fragment || dl_le_get(header + 16, 8) != link->version ||
         dl_le_u32(header + SY_STORE_STEP_AT) != link->codec) {
@@ -213,11 +213,12 @@ static void apply_step(const struct sy_stream_step *step, const uint8_t *delta, 
 }
 
 /* Applies a delta part by part, with the steps that follow it in the file. */
-static enum dl_rc apply_parts(const struct sy_store_folder *folder, const struct opened *file, enum dl_codec codec,
-                              const uint8_t *delta, struct sy_chain_target *target, struct dl_err *err)
+static enum dl_rc apply_parts(const struct sy_store_folder *folder, const struct opened *file, struct dl_packed delta,
+                              struct sy_chain_target *target, struct dl_err *err)
 {
-    uint64_t blocks = target->parameters_bytes / sizeof(float) / DL_BLOCK, done = 0;
-    uint64_t count = DL_MIN((uint64_t)dl_le_u32(file->header + SY_STORE_STEP_AT + 4), blocks);
+    uint64_t blocks = delta.packing.head / DL_BLOCK, done = 0;
+    uint64_t count =
+        DL_MIN((uint64_t)dl_le_u32(file->header + SY_STORE_STEP_AT + 4), blocks + delta.packing.tail / DL_BLOCK);
     DL_AUTO_FREE uint8_t *table = malloc(count * SY_STORE_PART_BYTES + 1);
     if (table == NULL) {
         return dl_err_set(err, DL_ENOMEM, "reading %s: no memory", file->path);
@@ -229,12 +230,13 @@ static enum dl_rc apply_parts(const struct sy_store_folder *folder, const struct
     bool is_intact =
         dl_hash64(table, count * SY_STORE_PART_BYTES, 0) == dl_le_get(file->header + SY_STORE_STEP_AT + 8, 8);
     for (uint64_t i = 0; is_intact && i < count; i++) {
-        const struct sy_stream_step step = step_at(table + i * SY_STORE_PART_BYTES + 8, codec);
+        const struct sy_stream_step step = step_at(table + i * SY_STORE_PART_BYTES + 8, delta.packing.codec);
         uint64_t more = DL_MIN(dl_le_get(table + i * SY_STORE_PART_BYTES, 8), blocks - done);
-        apply_step(&step, delta, done * DL_BLOCK, more, target);
+        apply_step(&step, delta.bytes, done * DL_BLOCK, more, target);
         done += more;
     }
-    return done == blocks
+    dl_packed_advance(delta, true, delta.packing.head, delta.packing.tail, target->parameters);
+    return is_intact && done == blocks
                ? DL_OK
                : dl_err_set(err, DL_ECORRUPT, "%s: the delta's steps do not match their checksum", file->path);
 }
@@ -243,13 +245,19 @@ enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struc
                                struct sy_chain_target *target, uint64_t *hash, struct dl_err *err)
 {
     AUTO_OPENED file = {.fd = -1};
-    uint64_t elements = target->parameters_bytes / sizeof(float), bytes = dl_codec_bytes(link->codec, elements);
+    enum dl_rc rc = open_link(folder, target->fragment, link, &file, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    uint64_t elements = target->parameters_bytes / sizeof(float);
+    uint64_t tail = DL_MIN(dl_le_get(file.header + SY_STORE_TAIL_AT, 8), elements / DL_BLOCK) * DL_BLOCK;
+    const struct dl_packing packing = {link->codec, DL_CODEC_NONE, elements - tail, tail};
+    uint64_t bytes = dl_packing_bytes(packing);
     DL_AUTO_FREE uint8_t *delta = malloc(bytes);
     if (delta == NULL) {
         return dl_err_set(err, DL_ENOMEM, "reading %s/%s: no memory", folder->dir, link->file);
     }
-    enum dl_rc rc = open_link(folder, target->fragment, link, &file, err);
-    rc = rc == DL_OK ? check_sizes(&file, 0, bytes, err) : rc;
+    rc = check_sizes(&file, 0, bytes, err);
     rc = rc == DL_OK ? read_all(folder, file.fd, delta, bytes, file.path, err) : rc;
     if (rc != DL_OK) {
         return rc;
@@ -260,12 +268,12 @@ enum dl_rc sy_store_file_apply(const struct sy_store_folder *folder, const struc
         return dl_err_set(err, DL_ECORRUPT, "%s: the delta does not match its checksum", file.path);
     }
     if (target->state == NULL) {
-        dl_codec_decode_add(link->codec, delta, elements / DL_BLOCK, target->parameters);
+        dl_packed_advance((struct dl_packed){packing, delta}, true, 0, elements, target->parameters);
     } else if (dl_le_u32(file.header + 8) == SY_STORE_UNIFORM_DELTA_FORMAT) {
         const struct sy_stream_step step = step_at(file.header + SY_STORE_STEP_AT + 4, link->codec);
         apply_step(&step, delta, 0, elements / DL_BLOCK, target);
     } else {
-        rc = apply_parts(folder, &file, link->codec, delta, target, err);
+        rc = apply_parts(folder, &file, (struct dl_packed){packing, delta}, target, err);
     }
     if (target->state != NULL) {
         dl_le_put(steps_of(target), dl_le_get(steps_of(target), 8) + 1, 8);

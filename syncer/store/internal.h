@@ -123,9 +123,11 @@ DL_MUST_CHECK enum dl_rc sy_store_sync_dir(struct sy_store *store, struct dl_err
 /* --- file.c ------------------------------------------------------------------------------------------------------- */
 
 #define SY_STORE_FORMAT 3
+#define SY_STORE_TAILED_DELTA_FORMAT 6
 #define SY_STORE_DELTA_FORMAT 5
 #define SY_STORE_UNIFORM_DELTA_FORMAT 4 /* Only read. */
 #define SY_STORE_STEP_AT 72
+#define SY_STORE_TAIL_AT 88
 #define SY_STORE_PART_BYTES 20
 #define SY_STORE_HEADER_BYTES 128
 #define SY_STORE_HASH_AT (SY_STORE_HEADER_BYTES - 8)

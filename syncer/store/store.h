@@ -50,6 +50,7 @@
  * state, the parameters have 0 bytes but their hash, and after the hashes come codec u32, the number of parts u32 and
  * their XXH3 u64. The parts follow the delta, each as blocks u64 and the three float32 of sy_stream_step. Only the
  * momentum needs them, so exports leave them out. Format 4 has one step for all blocks, right after the codec.
+ * Format 6 is for deltas with a tail (common/tensor/packing.h), whose blocks u64 follow the parts' XXH3.
  *
  * Any thread may call these functions; calls are serialised inside. Does I/O. */
 #ifndef SY_STORE_STORE_H
@@ -185,6 +186,7 @@ struct sy_store_content { /* What a file that is begun will hold. */
     uint64_t version, round;
     uint64_t parameters_bytes, state_bytes;
     enum dl_codec codec;                /* With a codec, the file holds no parameters, and a delta as its state. */
+    uint64_t tail;                      /* The elements in the delta's tail. */
     const struct sy_stream_part *parts; /* The delta's steps; borrowed until the commit. */
     uint32_t part_count;
     bool hash_is_given; /* The parameters' hash is not computed from what is appended; sy_store_give_hash tells it. */

@@ -7,7 +7,7 @@
 
 #include "common/clock.h"
 #include "common/mem.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "syncer/versions/internal.h"
 
 #define RETRY_NS_MIN (250 * DL_NS_PER_MS)
@@ -78,9 +78,11 @@ static enum dl_rc keep_pushes(struct sy_pipeline *pipeline, const struct sy_task
     }
     for (uint32_t i = 0; i < task->input_count; i++) {
         const struct sy_task_push *input = &task->inputs[i];
+        const struct dl_packing packing =
+            dl_packing_of_push(&pipeline->layout->fragments[task->fragment], input->codec, input->has_tail);
         pushes[i] = (struct sy_store_kept_push){.nonce = input->who.nonce,
                                                 .codec = (uint32_t)input->codec,
-                                                .bytes = dl_codec_bytes(input->codec, current->padded),
+                                                .bytes = dl_packing_bytes(packing),
                                                 .encoded = input->encoded};
     }
     pushes[task->input_count] = (struct sy_store_kept_push){
@@ -186,6 +188,7 @@ static enum dl_rc write_delta(struct sy_pipeline *pipeline, const struct sy_task
                                              .version = task->version,
                                              .round = task->round,
                                              .codec = task->delta_codec,
+                                             .tail = task->delta->tail,
                                              .parts = task->parts,
                                              .part_count = pipeline->layout->fragments[task->fragment].slice_count,
                                              .state_bytes = task->delta->bytes,

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "common/wire/wire.h"
 
 #define HEAD_BYTES (DL_WIRE_HEADER_BYTES + DL_WIRE_CHUNK_PREFIX_BYTES)
@@ -22,6 +22,11 @@ static_assert(LWS_PRE + HEAD_BYTES <= LINE_BYTES, "a frame's head fits before it
 static bool is_delta(const struct sy_frames *frames)
 {
     return frames->codec >= DL_CODEC_INT8;
+}
+
+static struct dl_packing packing_of(const struct sy_frames *frames)
+{
+    return (struct dl_packing){frames->codec, DL_CODEC_NONE, frames->padded_elements - frames->tail, frames->tail};
 }
 
 static uint32_t data_of(const struct sy_frames *frames, uint32_t index)
@@ -64,7 +69,8 @@ enum dl_rc sy_frames_new(const struct sy_frames_options *options, uint64_t padde
     frames->codec = options->codec;
     frames->transfer = options->version * DL_SPEC_FRAGMENTS_MAX + options->fragment;
     frames->padded_elements = padded_elements;
-    frames->bytes = dl_codec_bytes(options->codec, padded_elements);
+    frames->tail = options->tail;
+    frames->bytes = dl_packing_bytes(packing_of(frames));
     uint64_t chunk_bytes = is_delta(frames) ? DL_WIRE_QUANTIZED_BLOCKS * dl_codec_block_bytes(options->codec)
                                             : dl_wire_chunk_data_bytes(options->codec);
     frames->chunk_bytes = (uint32_t)DL_MIN(frames->bytes, chunk_bytes);
@@ -82,6 +88,8 @@ enum dl_rc sy_frames_new(const struct sy_frames_options *options, uint64_t padde
         return dl_err_set(err, DL_ENOMEM, "a new version of fragment %u: no memory", options->fragment);
     }
     frames->data = (uint8_t *)(((uintptr_t)frames->memory + unit - 1) / unit * unit) + frames->lead;
+    uint64_t padding = frames->bytes - dl_packing_offset(packing_of(frames), padded_elements);
+    memset(frames->data + last - padding, 0, padding);
     atomic_init(&frames->references, 1);
     dl_content_begin(&frames->content);
     *out = frames;
@@ -119,7 +127,8 @@ void sy_frames_put(struct sy_frames *frames, uint64_t offset, const float *value
 
 void sy_frames_put_encoded(struct sy_frames *frames, uint64_t offset, const uint8_t *encoded, size_t blocks)
 {
-    uint64_t first = dl_codec_bytes(frames->codec, offset), bytes = blocks * dl_codec_block_bytes(frames->codec);
+    uint64_t first = dl_packing_offset(packing_of(frames), offset);
+    uint64_t bytes = dl_packing_offset(packing_of(frames), offset + blocks * DL_BLOCK) - first;
     for (uint64_t done = 0, room = 0; done < bytes; done += room) {
         uint8_t *to = sy_frames_data(frames, first + done, &room);
         memcpy(to, encoded + done, DL_MIN(room, bytes - done));

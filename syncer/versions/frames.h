@@ -42,7 +42,7 @@ struct sy_frames {
     uint32_t participants;
     enum dl_codec codec;
     uint64_t transfer;
-    uint64_t padded_elements;
+    uint64_t padded_elements, tail;
     uint64_t bytes;          /* Size of all encoded data. */
     uint64_t content_hash;   /* dl_content_hash of the encoded data; valid once all chunks are sealed. */
     uint64_t weights_hash;   /* The same without the buffers; 0 until the network thread needs it. */
@@ -65,6 +65,7 @@ struct sy_frames_options {
     uint64_t version, round;
     uint32_t participants;
     enum dl_codec codec;
+    uint64_t tail; /* The elements in a delta's tail (common/tensor/packing.h). */
 };
 
 /* Makes empty frames for `padded_elements` values; the memory is taken from `buffers`. The caller has

@@ -95,6 +95,7 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
                                                .weight = input->who.weight,
                                                .trimmed = input->who.trimmed,
                                                .sum_squares = input->slice_squares,
+                                               .has_tail = input->has_tail,
                                                .skips_buffers = input->who.skips_buffers,
                                                .spread = input->who.spread};
     }
@@ -209,6 +210,7 @@ static enum dl_rc allocate_version(struct sy_pipeline *pipeline, struct sy_task 
         return dl_err_set(&task->error, DL_ENOMEM, "a new version of fragment %u: no memory", task->fragment);
     }
     options.codec = task->delta_codec;
+    options.tail = dl_fragment_tail(&pipeline->layout->fragments[task->fragment]);
     return sy_frames_new(&options, current->padded, pipeline->options.buffers, &task->delta, &task->error);
 }
 

@@ -39,6 +39,7 @@ struct sy_task_push {
     struct sy_store_participant who;
     uint32_t member; /* The participant's slot in the core (sy_core). */
     enum dl_codec codec;
+    bool has_tail;
     const uint8_t *encoded;
     const double *slice_squares; /* Sums of squares of the decoded push, one for each slice of the fragment. */
 };

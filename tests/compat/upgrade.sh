@@ -14,6 +14,7 @@ oldest_data=74fa5fc
 oldest_programs=17278d8
 oldest_streams=66740dd
 oldest_failover=354e5bf4
+newest_without_tails=c0e8e441
 
 for commit in $oldest_data $oldest_programs; do
     tests/compat/old_tree.sh "$commit" > /dev/null
@@ -25,6 +26,8 @@ for part in "$@"; do
         runs)
             release/test_upgrade.py "$trees/$oldest_data/build/release/bin" "$build/bin" --learners-refused
             release/test_upgrade.py "$OLD_TREE/build/release/bin" "$build/bin"
+            tree=$(tests/compat/old_tree.sh $newest_without_tails)
+            TAILLESS_TREE=$tree /usr/bin/python3 tests/compat/test_mixed_buffers.py --build "$build"
             ;;
         pytorch)
             STREAM_TREE=$(tests/compat/old_tree.sh $oldest_streams)

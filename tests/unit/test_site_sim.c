@@ -18,7 +18,7 @@
 #define TOLERANCE 1.25
 
 struct shape {
-    uint32_t home, at_site, sites, shards, fragments, buffers;
+    uint32_t home, at_site, sites, shards, fragments, buffers, lacks;
     uint64_t sharded;
     double link; /* Times NEEDED. */
 };
@@ -71,6 +71,7 @@ static void start(struct job *job, struct shape shape, uint64_t seed, const stru
                                 .step_tokens = 128,
                                 .is_prediction = faults == NULL,
                                 .buffers = shape.buffers,
+                                .lacks = shape.lacks,
                                 .sharded_learners = shape.sharded,
                                 .may_break = may_break,
                                 .break_context = job};
@@ -141,9 +142,9 @@ static struct shape draw_shape(struct dl_rng *rng)
     shape.sites = below(rng, 4) == 0 ? 2 : 1;
     shape.shards = below(rng, 4) == 0 ? 2 : 1;
     shape.fragments = below(rng, 2) == 0 ? 4 : 6;
-    shape.buffers = below(rng, 4) == 0 && shape.fragments == 6 && shape.shards == 1;
+    shape.buffers = below(rng, 4) == 0 ? shape.fragments : 0;
     shape.sharded = below(rng, 2) == 0 ? UINT64_MAX : 0;
-    shape.link = 3 * pow(10, sim_uniform(rng, 0, 1.5)) * shape.shards * (shape.buffers > 0 ? 4 : 1);
+    shape.link = 3 * pow(10, sim_uniform(rng, 0, 1.5)) * shape.shards;
     return shape;
 }
 
@@ -263,9 +264,11 @@ static const struct shape four = {.home = 1, .at_site = 4, .sites = 1, .shards =
 
 static void test_a_site_costs_one_copy(void)
 {
-    for (uint64_t sharded = 0; sharded < 2; sharded++) {
+    for (uint32_t i = 0; i < 4; i++) {
         struct job job;
         struct shape shape = four;
+        uint64_t sharded = i % 2;
+        shape.buffers = i / 2 * shape.fragments;
         shape.sharded = sharded * UINT64_MAX;
         start(&job, shape, 1, NULL);
         (void)run(&job, 4);
@@ -307,6 +310,7 @@ static void test_the_cause_of_more_copies_is_named(void)
         struct job job;
         struct shape shape = four;
         shape.buffers = causes[i] == SY_UNSHARED_BUFFERS ? 3 : 0;
+        shape.lacks = DL_FEATURE_TAILS;
         shape.link = 1000;
         start(&job, shape, 1, NULL);
         sim_world_set_relay(job.world, 0, causes[i] != SY_UNSHARED_DIRECT);

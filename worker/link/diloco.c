@@ -10,6 +10,7 @@
 #include "common/mem.h"
 #include "common/os/compat.h"
 #include "common/wire/table.h"
+#include "worker/link/core/tasks.h"
 #include "worker/link/diloco_internal.h"
 #include "worker/link/net/channel.h"
 
@@ -396,7 +397,7 @@ static enum dl_rc make_link(struct diloco *d, struct dl_err *err)
         .recover = d->role == DILOCO_LEARNER && hub->token != NULL,
         .keep_missed = true,
         .is_sharded = d->shards.begin != NULL,
-        .is_plain = d->shards.begin != NULL && (d->shards.abilities & DILOCO_ORTHOGONALIZES) == 0,
+        .lacks = d->shards.begin != NULL ? wk_tasks_lacking(&d->shards) : 0,
         .absent_ms = d->incarnation == 0 ? ABSENT_MS : 0,
     };
     enum dl_rc rc = wk_link_new(&config, &hub->link, err);

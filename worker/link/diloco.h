@@ -265,6 +265,9 @@ DILOCO_API int diloco_orthogonalize_faithfully(float *values, const float *base,
 
 enum diloco_shards_ability {
     DILOCO_ORTHOGONALIZES = 1, /* `begin` follows a task's `side`. Without it, this learner's pushes get no momentum. */
+    /* The buffers of a fragment come in tasks of their own, with a `fragment` above the job's. Without it, a fragment
+     * with any buffer is pushed in 8 bits and updated in float32. */
+    DILOCO_SEPARATES_BUFFERS = 2,
 };
 
 /* For a model that is too large for one process. The trainer keeps the base copy and does the arithmetic wherever its

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "common/wire/relay.h"
 
 #define DELTA_BYTES_PER_BLOCK 544 /* Kept for learners that are behind: four deltas at 4 bits, or two at 8. */
@@ -19,7 +19,8 @@ static bool is_delta(const struct dl_wire_update *update)
 
 static uint64_t blocks_of(const struct dl_wire_update *update)
 {
-    return update->bytes / dl_codec_block_bytes((enum dl_codec)update->codec);
+    uint64_t head_bytes = update->bytes - update->tail_blocks * FLOAT_BLOCK_BYTES;
+    return head_bytes / dl_codec_block_bytes((enum dl_codec)update->codec) + update->tail_blocks;
 }
 
 /* --- blobs --- */
@@ -80,7 +81,7 @@ static void drop(struct sy_cache *cache, struct sy_blob *blob)
 static bool is_same(const struct dl_wire_update *held, const struct dl_wire_update *wanted)
 {
     return held->version == wanted->version && held->base_version == wanted->base_version &&
-           held->codec == wanted->codec && held->bytes == wanted->bytes &&
+           held->codec == wanted->codec && held->bytes == wanted->bytes && held->tail_blocks == wanted->tail_blocks &&
            ((held->content_hash == 0 && !is_delta(held)) || held->content_hash == wanted->content_hash);
 }
 
@@ -174,14 +175,13 @@ bool sy_cache_compute(struct sy_cache *cache)
     if (blob == NULL) {
         return false;
     }
-    enum dl_codec codec = (enum dl_codec)blob->delta->update.codec;
+    const struct dl_wire_update *update = &blob->delta->update;
+    const struct dl_packed delta = {dl_wire_update_packing(update, blocks_of(update) * DL_BLOCK), blob->delta->data};
     size_t bytes = DL_MIN(blob->update.bytes - blob->filled, (uint64_t)DL_WIRE_CHUNK_DATA_MAX);
-    uint8_t *at = blob->data + blob->filled;
     if (blob->base != NULL) {
-        memcpy(at, blob->base->data + blob->filled, bytes);
+        memcpy(blob->data + blob->filled, blob->base->data + blob->filled, bytes);
     }
-    dl_codec_decode_add(codec, blob->delta->data + dl_codec_bytes(codec, blob->filled / sizeof(float)),
-                        bytes / FLOAT_BLOCK_BYTES, (float *)(void *)at);
+    dl_packed_advance(delta, true, blob->filled / sizeof(float), bytes / sizeof(float), (float *)(void *)blob->data);
     blob->filled += bytes;
     if (is_complete(blob)) {
         end_computing(cache, blob);

@@ -2,9 +2,7 @@
 #include "syncer/site/core/filter.h"
 
 #include "syncer/merge/median.h"
-
-/* What is clipped fails already, so the job's limit for outliers makes no difference. */
-static const struct dl_sync_spec rules = {.trust = DL_TRUST_KNOWN, .merge.norm_limit = 20};
+#include "syncer/merge/sum.h"
 
 enum dl_rc sy_filter_init(struct sy_filter *filter, const struct dl_layout *layout,
                           const struct dl_wire_welcome *welcome, struct dl_err *err)
@@ -42,7 +40,8 @@ void sy_filter_judge(struct sy_filter *filter, uint32_t fragment, struct sy_filt
                                   .first_norm = sy_guard_first_norm(filter->layout->fragments[fragment].elements),
                                   .direction = &directions[i]};
     }
-    sy_guard_judge(&filter->guard, fragment / filter->shards, candidates, count, is_present, &rules);
+    /* What is clipped fails already, so the job's limit for outliers makes no difference. */
+    sy_guard_judge(&filter->guard, fragment / filter->shards, candidates, count, is_present, &sy_sum_rules);
     for (uint32_t i = 0; i < count; i++) {
         pushes[i].passes = candidates[i].finding == SY_GUARD_FINE && candidates[i].trimmed == 0 &&
                            candidates[i].weight == pushes[i].push.weight;

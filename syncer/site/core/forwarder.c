@@ -253,7 +253,8 @@ static enum dl_rc on_update(struct sy_forwarder *forwarder, struct dl_err *err)
         return DL_AGAIN;
     }
     if ((update->relayed == DL_RELAYED_SUPPLIED) != (delivery != NULL) || dl_wire_update_is_lossy(update) ||
-        update->bytes % dl_codec_block_bytes((enum dl_codec)update->codec) != 0) {
+        update->bytes % dl_codec_block_bytes((enum dl_codec)update->codec) != 0 ||
+        update->bytes <= update->tail_blocks * dl_codec_block_bytes(DL_CODEC_NONE)) {
         return dl_err_set(err, DL_EPROTO, "an update of fragment %u is malformed or out of turn", update->fragment);
     }
     if (delivery != NULL) {

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "syncer/merge/sum.h"
 
 #define SIMILAR 1.5       /* A learner whose steps take longer than this many times the first one's is not awaited. */
@@ -66,6 +66,12 @@ static struct sy_hold *hold_of_transfer(const struct sy_sender *sender, uint64_t
         hold = TAILQ_NEXT(hold, others);
     }
     return hold;
+}
+
+static struct dl_packing packing_of(const struct sy_gather *gather, const struct dl_wire_push *push)
+{
+    return dl_packing_of_push(&gather->layout->fragments[push->fragment], (enum dl_codec)push->codec,
+                              push->has_tail != 0);
 }
 
 static bool is_full(const struct sy_hold *hold)
@@ -245,8 +251,8 @@ bool sy_gather_on_push(struct sy_sender *sender, const struct dl_wire_push *push
     const struct dl_fragment *fragment =
         push->fragment < gather->layout->fragment_count ? &gather->layout->fragments[push->fragment] : NULL;
     if (earlier != NULL || sender->is_leaving || !has_company(sender) || push->facts.base_version == 0 ||
-        fragment == NULL || !sy_sum_suits(fragment) ||
-        push->bytes != dl_codec_bytes((enum dl_codec)push->codec, fragment->padded_elements)) {
+        fragment == NULL || !sy_sum_suits(fragment, push->has_tail != 0) ||
+        push->bytes != dl_packing_bytes(packing_of(gather, push))) {
         return false;
     }
     if (!has_room_for(gather->cache, push->bytes)) {
@@ -271,11 +277,23 @@ bool sy_gather_holds(const struct sy_sender *sender, uint64_t transfer)
     return hold_of_transfer(sender, transfer) != NULL;
 }
 
+/* As for the syncer's guard, the norm is that of the weights, and buffers only have to be finite. */
+static void measure(struct sy_hold *hold, struct sy_chunk chunk)
+{
+    const struct dl_packed push = {packing_of(hold->sender->gather, &hold->head), hold->data};
+    uint64_t first = dl_packing_blocks_in(push.packing, chunk.offset),
+             end = dl_packing_blocks_in(push.packing, hold->filled);
+    uint64_t middle = DL_MIN(DL_MAX(push.packing.head / DL_BLOCK, first), end);
+    const struct dl_encoded tail = dl_packed_at(push, middle * DL_BLOCK);
+    hold->squares = isfinite(dl_codec_sum_squares(tail.codec, tail.bytes, end - middle, 0))
+                        ? dl_codec_sum_squares(push.packing.codec, chunk.data, middle - first, hold->squares)
+                        : (double)NAN;
+}
+
 enum dl_rc sy_gather_on_chunk(struct sy_sender *sender, struct sy_chunk chunk, struct dl_err *err)
 {
     struct sy_hold *hold = hold_of_transfer(sender, chunk.transfer);
-    enum dl_codec codec = (enum dl_codec)hold->head.codec;
-    size_t block_bytes = dl_codec_block_bytes(codec);
+    size_t block_bytes = dl_codec_block_bytes((enum dl_codec)hold->head.codec);
     if (chunk.offset != hold->filled || chunk.bytes == 0 || chunk.bytes > hold->head.bytes - hold->filled ||
         chunk.bytes % block_bytes != 0) {
         return dl_err_set(err, DL_EPROTO, "a chunk of learner %u does not continue its push of fragment %u",
@@ -289,7 +307,7 @@ enum dl_rc sy_gather_on_chunk(struct sy_sender *sender, struct sy_chunk chunk, s
         return DL_OK;
     }
     memcpy(hold->data + chunk.offset, chunk.data, chunk.bytes);
-    hold->squares = dl_codec_sum_squares(codec, chunk.data, chunk.bytes / block_bytes, hold->squares);
+    measure(hold, chunk);
     hold->chunk_bytes = DL_MAX(hold->chunk_bytes, chunk.bytes);
     hold->filled_ns = sender->gather->now_ns;
     return DL_OK;
@@ -388,7 +406,8 @@ static struct sy_push push_of(const struct sy_hold *hold)
     return (struct sy_push){.learner = hold->sender->learner,
                             .codec = (enum dl_codec)hold->head.codec,
                             .encoded = hold->data,
-                            .weight = hold->answer.weight};
+                            .weight = hold->answer.weight,
+                            .has_tail = hold->head.has_tail != 0};
 }
 
 /* Leaves the pushes that pass in `holds`, and returns their number. The others go alone. */
@@ -462,19 +481,25 @@ static void begin_sum(const struct sy_gather *gather, struct group *group, struc
     }
     if (group->count > 1) {
         sy_sum_spread(gather->layout, sum->fragment, group->pushes, group->count, sum->spread);
+        sy_sum_buffers(gather->layout, sum->fragment, group->pushes, group->count, group->carrier->data);
     }
     group->has_begun = true;
 }
 
+/* The weights are added up as they are sent. The merged buffers are in the carrier's data already. */
 static struct sy_chunk next_chunk(struct group *group)
 {
     struct sy_hold *carrier = group->carrier;
-    size_t block_bytes = dl_codec_block_bytes((enum dl_codec)carrier->head.codec);
+    const struct dl_packing packing = packing_of(carrier->sender->gather, &carrier->head);
+    size_t block_bytes = dl_codec_block_bytes(packing.codec);
+    uint64_t head_bytes = dl_packing_offset(packing, packing.head);
+    bool adds = group->count > 1 && group->sent < head_bytes;
+    uint64_t left = (adds ? head_bytes : carrier->head.bytes) - group->sent;
     const struct sy_chunk chunk = {.transfer = carrier->head.transfer,
                                    .offset = group->sent,
-                                   .data = group->count > 1 ? group->chunk : carrier->data + group->sent,
-                                   .bytes = (uint32_t)DL_MIN(carrier->head.bytes - group->sent, carrier->chunk_bytes)};
-    if (group->count > 1) {
+                                   .data = adds ? group->chunk : carrier->data + group->sent,
+                                   .bytes = (uint32_t)DL_MIN(left, carrier->chunk_bytes)};
+    if (adds) {
         const struct sy_blocks blocks = {chunk.offset / block_bytes, chunk.bytes / block_bytes};
         sy_sum_encode(group->pushes, group->count, blocks, group->chunk);
     }

@@ -52,6 +52,9 @@ void wk_adaptive_plan_apply(struct wk_link *link, const struct dl_wire_update *u
     step->alpha = 0;
     step->quantized = (update->flags & DL_UPDATE_QUANTIZED) != 0;
     step->is_difference = update->base_version != 0;
+    step->has_tail = update->tail_blocks != 0;
+    step->tail_codec =
+        dl_wire_update_packing(update, link->terms.layout->fragments[update->fragment].padded_elements).tail_codec;
     wk_push_drop(link, update->fragment);
 }
 

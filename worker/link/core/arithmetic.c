@@ -7,7 +7,6 @@
 #include "common/copy.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
-#include "common/tensor/mirror.h"
 #include "common/widest.h"
 
 /* Handled at once where values are decoded for a second use: 8 KiB of float32 stay in the
@@ -73,9 +72,9 @@ static struct dl_encoded at_block(struct dl_encoded array, size_t offset)
     return array;
 }
 
-static void decode_piece(struct dl_encoded array, const struct piece *piece, float *values)
+/* `at` begins at the piece. */
+static void decode_piece(struct dl_encoded at, const struct piece *piece, float *values)
 {
-    struct dl_encoded at = at_block(array, piece->offset);
     dl_codec_decode(at.codec, at.bytes, piece->blocks, values);
 }
 
@@ -85,10 +84,10 @@ static void mix_piece(void *context, const struct piece *piece)
 {
     const struct wk_apply *apply = context;
     float fresh[PIECE_ELEMENTS], base[PIECE_ELEMENTS], pushed[PIECE_ELEMENTS];
-    decode_piece(apply->update, piece, fresh);
+    decode_piece(dl_packed_at(apply->update, piece->offset), piece, fresh);
     if (apply->rebase) {
-        decode_piece(apply->base, piece, base);
-        decode_piece(apply->push, piece, pushed);
+        decode_piece(at_block(apply->base, piece->offset), piece, base);
+        decode_piece(dl_packed_at(apply->push, piece->offset), piece, pushed);
     }
     for (size_t i = 0; i < piece->count; i++) {
         float now = piece->theta[i], next = fresh[i];
@@ -123,12 +122,12 @@ struct operands {              /* The decoded values of a piece. */
 };
 
 /* Returns a piece's values: float32 where it lies, anything else decoded into `room`. */
-static const float *values_of(struct dl_encoded array, const struct piece *piece, float *room)
+static const float *values_of(struct dl_encoded at, const struct piece *piece, float *room)
 {
-    if (array.codec == DL_CODEC_NONE) {
-        return (const float *)(const void *)array.bytes + piece->offset;
+    if (at.codec == DL_CODEC_NONE) {
+        return (const float *)(const void *)at.bytes;
     }
-    decode_piece(array, piece, room);
+    decode_piece(at, piece, room);
     return room;
 }
 
@@ -137,21 +136,21 @@ static const float *values_of(struct dl_encoded array, const struct piece *piece
 static struct dl_encoded merged_of(const struct wk_apply *apply, const struct piece *piece)
 {
     const struct dl_encoded original = {.codec = WK_ORIGINAL_CODEC, .bytes = apply->original};
-    return piece->is_matrix && apply->original != NULL ? original : apply->push;
+    return piece->is_matrix && apply->original != NULL ? at_block(original, piece->offset)
+                                                       : dl_packed_at(apply->push, piece->offset);
 }
 
 static void decode_operands(const struct wk_apply *apply, const struct piece *piece, struct operands *out)
 {
     static const float zeros[PIECE_ELEMENTS];
     if (apply->copy != NULL) {
-        float *fresh = apply->copy + piece->offset;
-        decode_piece(apply->base, piece, out->room[0]);
-        dl_mirror_advance(at_block(apply->update, piece->offset), apply->is_difference, piece->blocks, fresh);
+        decode_piece(at_block(apply->base, piece->offset), piece, out->room[0]);
+        dl_packed_advance(apply->update, apply->is_difference, piece->offset, piece->blocks * DL_BLOCK, apply->copy);
         out->base = out->room[0];
-        out->fresh = fresh;
+        out->fresh = apply->copy + piece->offset;
     } else {
-        out->base = values_of(apply->base, piece, out->room[0]);
-        out->fresh = values_of(apply->update, piece, out->room[1]);
+        out->base = values_of(at_block(apply->base, piece->offset), piece, out->room[0]);
+        out->fresh = values_of(dl_packed_at(apply->update, piece->offset), piece, out->room[1]);
     }
     out->merged = apply->rebase ? values_of(merged_of(apply, piece), piece, out->room[2]) : zeros;
 }
@@ -197,16 +196,18 @@ DL_WIDEST static void correct_directly(const struct wk_apply *apply, const struc
 {
     struct operands in;
     decode_operands(apply, piece, &in);
+    const struct dl_encoded update = dl_packed_at(apply->update, piece->offset);
+    const struct dl_encoded merged = apply->rebase ? merged_of(apply, piece) : update;
     float *theta = piece->theta;
     size_t at = 0;
     for (; at + DL_BLOCK <= piece->count; at += DL_BLOCK) {
         if (at + PIECE_ELEMENTS < piece->left) {
-            size_t next = piece->offset + at + PIECE_ELEMENTS;
-            prefetch_block((struct dl_encoded){DL_CODEC_NONE, (const uint8_t *)piece->theta}, at + PIECE_ELEMENTS);
-            prefetch_block(apply->base, next);
-            prefetch_block(apply->update, next);
+            size_t next = at + PIECE_ELEMENTS;
+            prefetch_block((struct dl_encoded){DL_CODEC_NONE, (const uint8_t *)piece->theta}, next);
+            prefetch_block(apply->base, piece->offset + next);
+            prefetch_block(update, next);
             if (apply->rebase) {
-                prefetch_block(merged_of(apply, piece), next);
+                prefetch_block(merged, next);
             }
         }
 #pragma GCC ivdep
@@ -255,47 +256,47 @@ void wk_fragment_rebase(const struct wk_stage *stage, uint32_t p, float *values,
 
 static void take_piece(void *context, const struct piece *piece)
 {
-    const struct wk_apply *apply = context;
-    dl_codec_decode_past(at_block(apply->update, piece->offset), piece->count, piece->theta);
+    const struct dl_encoded *from = context;
+    dl_codec_decode_past(at_block(*from, piece->offset), piece->count, piece->theta);
 }
 
 void wk_fragment_take(const struct wk_stage *stage, uint32_t p, float *values, struct dl_encoded from)
 {
-    struct wk_apply apply = {.update = from};
-    for_each_piece(stage, p, values, WHOLE_SLICES, take_piece, &apply);
+    for_each_piece(stage, p, values, WHOLE_SLICES, take_piece, &from);
 }
 
 struct snapshot {
     struct dl_encoded base;
-    struct dl_encoder encoder;
+    struct dl_packing packing;
     uint8_t *out;
-    bool pads_with_zeros;
+    const struct wk_stage *stage;
 };
 
 static void snapshot_piece(void *context, const struct piece *piece)
 {
     const struct snapshot *snapshot = context;
-    size_t block_bytes = dl_codec_block_bytes(snapshot->encoder.codec), whole = piece->count / DL_BLOCK;
+    const struct dl_encoder encoder = {dl_packing_codec(snapshot->packing, piece->offset),
+                                       snapshot->stage->fills_zeros};
+    size_t block_bytes = dl_codec_block_bytes(encoder.codec), whole = piece->count / DL_BLOCK;
     struct dl_encoded base = at_block(snapshot->base, piece->offset);
-    uint8_t *out = snapshot->out + piece->offset / DL_BLOCK * block_bytes;
-    dl_codec_encode_with(snapshot->encoder, base, piece->theta, whole, out);
+    uint8_t *out = snapshot->out + dl_packing_offset(snapshot->packing, piece->offset);
+    dl_codec_encode_with(encoder, base, piece->theta, whole, out);
     if (whole < piece->blocks) {
         /* The tensor ends inside this block: what follows it there is not ours to read. The padding takes the
          * base copy's values, so that its difference is zero. */
         float last[DL_BLOCK] = {0};
-        if (!snapshot->pads_with_zeros) {
+        if (!snapshot->stage->pads_with_zeros) {
             dl_codec_decode(base.codec, at_block(base, whole * DL_BLOCK).bytes, 1, last);
         }
         memcpy(last, piece->theta + whole * DL_BLOCK, (piece->count - whole * DL_BLOCK) * sizeof(float));
-        dl_codec_encode_with(snapshot->encoder, at_block(base, whole * DL_BLOCK), last, 1, out + whole * block_bytes);
+        dl_codec_encode_with(encoder, at_block(base, whole * DL_BLOCK), last, 1, out + whole * block_bytes);
     }
 }
 
 void wk_fragment_encode(const struct wk_stage *stage, uint32_t p, float *values, struct dl_encoded base,
-                        enum dl_codec codec, uint8_t *out)
+                        struct dl_packing packing, uint8_t *out)
 {
-    struct snapshot snapshot = {
-        .base = base, .encoder = {codec, stage->fills_zeros}, .out = out, .pads_with_zeros = stage->pads_with_zeros};
+    struct snapshot snapshot = {.base = base, .packing = packing, .out = out, .stage = stage};
     for_each_piece(stage, p, values, WHOLE_SLICES, snapshot_piece, &snapshot);
 }
 

@@ -5,14 +5,15 @@
 #ifndef DL_WORKER_LINK_CORE_ARITHMETIC_H
 #define DL_WORKER_LINK_CORE_ARITHMETIC_H
 
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "worker/link/core/stage.h"
 
 /* Its rounding error stays in the parameters and goes into the next push. */
 #define WK_ORIGINAL_CODEC DL_CODEC_BF16
 
 struct wk_apply {
-    struct dl_encoded update, base, push;
+    struct dl_packed update, push;
+    struct dl_encoded base;
     const uint8_t *original; /* If the push was orthogonalized: the outer gradient before that, in WK_ORIGINAL_CODEC. */
     float *copy;             /* The base copy, when a quantized update changes it in place. */
     float *correction;       /* What rebasing adds to the weights, if it was computed beforehand. */
@@ -25,7 +26,7 @@ struct wk_apply {
 void wk_fragment_copy(const struct wk_stage *stage, uint32_t fragment, float *values, float *out);
 /* Encodes base - parameters. */
 void wk_fragment_encode(const struct wk_stage *stage, uint32_t fragment, float *values, struct dl_encoded base,
-                        enum dl_codec codec, uint8_t *out);
+                        struct dl_packing packing, uint8_t *out);
 /* Overwrites the parameters. */
 void wk_fragment_take(const struct wk_stage *stage, uint32_t fragment, float *values, struct dl_encoded from);
 /* Applies an update of the basic exchange, with `rebase` or `alpha`. */

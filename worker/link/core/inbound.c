@@ -55,11 +55,16 @@ static void on_update(struct wk_link *link, uint32_t shard, const struct dl_wire
     if (fragment == NULL) {
         return;
     }
-    uint64_t padded = link->terms.layout->fragments[update->fragment].padded_elements;
-    if (update->bytes != dl_codec_bytes((enum dl_codec)update->codec, padded)) {
+    const struct dl_fragment *shape = &link->terms.layout->fragments[update->fragment];
+    bool may_have_tail = (link->conns[shard].features & DL_FEATURE_TAILS) != 0;
+    if (update->tail_blocks != 0 && (!may_have_tail || update->tail_blocks != dl_fragment_tail(shape) / DL_BLOCK)) {
+        wk_close(link, shard, "protocol error: update of fragment %u has an unexpected tail", update->fragment);
+        return;
+    }
+    uint64_t expected = dl_packing_bytes(dl_wire_update_packing(update, shape->padded_elements));
+    if (update->bytes != expected) {
         wk_close(link, shard, "protocol error: update of fragment %u has %llu bytes, %llu were expected",
-                 update->fragment, (unsigned long long)update->bytes,
-                 (unsigned long long)dl_codec_bytes((enum dl_codec)update->codec, padded));
+                 update->fragment, (unsigned long long)update->bytes, (unsigned long long)expected);
         return;
     }
     dl_meter_stamp(&link->in[shard].down, link->conns[shard].heard_ns, update->sent_ns);

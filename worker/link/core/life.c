@@ -63,7 +63,7 @@ enum dl_rc wk_link_new(const struct wk_link_config *config, struct wk_link **out
     link->data.wait_until_ns = -1;
     link->boundary.loss = link->job.loss = link->job.validation_loss = NAN;
     link->identity.is_sharded = config->is_sharded;
-    link->identity.is_plain = config->is_plain;
+    link->identity.lacks = config->lacks;
     link->identity.keep_missed = config->keep_missed && config->role == DL_ROLE_LEARNER;
     link->recover.state = config->recover && config->role == DL_ROLE_LEARNER ? WK_RECOVER_ASKING : WK_RECOVER_OFF;
     link->recover.since_ns = link->recover.welcomed_ns = INT64_MAX;

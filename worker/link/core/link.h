@@ -72,7 +72,7 @@ struct wk_link_config {
      * what the tape says. */
     bool keep_missed;
     bool is_sharded; /* The trainer keeps the base copy, so every seed needs WK_STEP_SEED. */
-    bool is_plain;   /* The trainer encodes its pushes itself, and cannot orthogonalize them. */
+    uint32_t lacks;  /* The DL_FEATURE_* that a trainer which encodes its pushes itself does not support. */
 };
 
 DL_MUST_CHECK enum dl_rc wk_link_new(const struct wk_link_config *config, struct wk_link **out, struct dl_err *err);
@@ -176,18 +176,27 @@ struct wk_step {
     enum wk_step_type type;
     uint32_t fragment, slot;
     enum dl_codec codec; /* APPLY: of the update. SNAPSHOT: to encode with. */
-    uint32_t side;       /* SNAPSHOT, ENCODE: orthogonalize in blocks of this size (orthogonal.h); 0: do not. */
-    bool is_faithful;    /* SNAPSHOT, ENCODE: the push is for DL_RULE_FAITHFUL. */
-    bool later;          /* SNAPSHOT, ENCODE, APPLY: the work may go on over this boundary. */
-    bool staged;         /* APPLY: the update was staged in the background; only the parameters remain to be changed. */
-    float alpha;         /* APPLY: parameters <- alpha * parameters + (1 - alpha) * new. */
-    bool rebase;         /* APPLY: first add what was trained since the fragment's last snapshot ... */
+    bool has_tail;       /* The buffers have a codec of their own: */
+    enum dl_codec tail_codec;
+    uint32_t side;    /* SNAPSHOT, ENCODE: orthogonalize in blocks of this size (orthogonal.h); 0: do not. */
+    bool is_faithful; /* SNAPSHOT, ENCODE: the push is for DL_RULE_FAITHFUL. */
+    bool later;       /* SNAPSHOT, ENCODE, APPLY: the work may go on over this boundary. */
+    bool staged;      /* APPLY: the update was staged in the background; only the parameters remain to be changed. */
+    float alpha;      /* APPLY: parameters <- alpha * parameters + (1 - alpha) * new. */
+    bool rebase;      /* APPLY: first add what was trained since the fragment's last snapshot ... */
     enum dl_codec push_codec; /* ... which is base - decoded push. */
-    bool keeps;               /* APPLY: the adaptive exchange keeps parameters - base, less the push if `rebase`. */
-    bool quantized;           /* APPLY: DL_UPDATE_QUANTIZED, ... */
-    bool is_difference;       /* ... to be added to the base copy. */
+    bool push_has_tail;
+    bool keeps;         /* APPLY: the adaptive exchange keeps parameters - base, less the push if `rebase`. */
+    bool quantized;     /* APPLY: DL_UPDATE_QUANTIZED, ... */
+    bool is_difference; /* ... to be added to the base copy. */
     int64_t until_ns;
 };
+
+static inline struct dl_packing wk_step_packing(const struct dl_layout *layout, const struct wk_step *step)
+{
+    return dl_packing_of(&layout->fragments[step->fragment], step->codec,
+                         step->has_tail ? step->tail_codec : step->codec);
+}
 
 /* A boundary: one more step of `tokens` tokens is done. */
 void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, float loss);

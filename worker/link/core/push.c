@@ -6,7 +6,7 @@
 
 #include "common/mem.h"
 #include "common/spec/table.h"
-#include "common/tensor/codec.h"
+#include "common/tensor/packing.h"
 #include "worker/link/core/deferred.h"
 #include "worker/link/core/ending.h"
 #include "worker/link/core/flush.h"
@@ -71,11 +71,22 @@ void wk_link_on_seed(struct wk_link *link, uint32_t p)
     wk_push_seed(link, p);
 }
 
+static void describe_encoding(const struct wk_push *push, struct wk_step *step)
+{
+    step->fragment = push->head.fragment;
+    step->codec = (enum dl_codec)push->head.codec;
+    step->has_tail = push->head.has_tail != 0;
+    step->tail_codec = dl_buffer_codec(step->codec);
+    step->side = push->side;
+    step->is_faithful = push->is_faithful;
+}
+
 static void begin_snapshot(struct wk_link *link, uint32_t p, uint64_t round, bool missed, struct wk_step *step)
 {
     struct wk_fragment *fragment = &link->fragments[p];
     bool adaptive = !missed && (fragment->pull.flags & DL_PULL_ADAPTIVE) != 0;
     enum dl_codec codec = adaptive ? (enum dl_codec)fragment->pull.codec : link->terms.compression;
+    bool has_tail = adaptive && (fragment->pull.flags & DL_PULL_TAIL) != 0;
     fragment->pulled = false;
     fragment->is_flushed = link->ending.leaving;
     fragment->push = (struct wk_push){
@@ -91,13 +102,11 @@ static void begin_snapshot(struct wk_link *link, uint32_t p, uint64_t round, boo
                  .codec = (uint8_t)codec,
                  .step_scale = link->boundary.scale_applied,
                  .stage = link->job.stage,
-                 .bytes = dl_codec_bytes(codec, link->terms.layout->fragments[p].padded_elements)},
+                 .has_tail = has_tail,
+                 .bytes = dl_packing_bytes(dl_packing_of_push(&link->terms.layout->fragments[p], codec, has_tail))},
     };
     step->type = WK_STEP_SNAPSHOT;
-    step->fragment = p;
-    step->codec = codec;
-    step->side = fragment->push.side;
-    step->is_faithful = fragment->push.is_faithful;
+    describe_encoding(&fragment->push, step);
 }
 
 /* The copy under way is encoded at the next boundary; earlier when an update comes, for that changes the base copy. */
@@ -111,10 +120,7 @@ bool wk_push_next_encode(struct wk_link *link, struct wk_step *step)
             step->later = !overtaken && wk_may_defer_push(link, p);
             fragment->push.state = WK_PUSH_SNAPSHOT;
             step->type = WK_STEP_ENCODE;
-            step->fragment = p;
-            step->codec = (enum dl_codec)fragment->push.head.codec;
-            step->side = fragment->push.side;
-            step->is_faithful = fragment->push.is_faithful;
+            describe_encoding(&fragment->push, step);
             return true;
         }
     }

@@ -56,7 +56,7 @@ static void make_hello(const struct wk_link *link, uint32_t shard, struct dl_wir
         held->version = wk_version_held(&link->fragments[p]);
         hello->quantized |= holds_quantized(&link->fragments[p]);
     }
-    hello->features = link->identity.is_plain ? DL_FEATURES & ~DL_FEATURE_ORTHOGONAL : DL_FEATURES;
+    hello->features = DL_FEATURES & ~link->identity.lacks;
     hello->tensors = link->identity.tensors_wire;
     hello->tensors_bytes = link->identity.tensors_bytes;
 }

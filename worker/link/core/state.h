@@ -253,7 +253,8 @@ struct wk_identity { /* From struct wk_link_config. */
     uint8_t *tensors_wire;
     uint32_t tensors_bytes;
     uint32_t absent_ms;
-    bool keep_missed, is_sharded, is_plain;
+    bool keep_missed, is_sharded;
+    uint32_t lacks;
 };
 
 struct wk_terms { /* From WELCOME. */

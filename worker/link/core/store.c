@@ -8,7 +8,6 @@
 #include <sys/mman.h>
 
 #include "common/mem.h"
-#include "common/tensor/mirror.h"
 #include "worker/link/core/arithmetic.h"
 #include "worker/link/core/orthogonal.h"
 #include "worker/link/core/tasks.h"
@@ -38,6 +37,7 @@ struct wk_store {
     bool defers_only_costly;
     bool has_deferred;           /* The last push or update was left for wk_store_complete. */
     struct diloco_shards shards; /* `begin` is NULL: the base copy is here. */
+    struct wk_under_way under_way[DL_SPEC_FRAGMENTS_MAX];
     bool hashes_updates;
     pthread_mutex_t lock; /* For `spares`, which all threads take from. */
     struct wk_memory spares[SPARES];
@@ -93,7 +93,11 @@ static bool is_sharded(const struct wk_store *store)
 
 static bool begin_task(struct wk_store *store, enum diloco_task_kind kind, const struct wk_step *step, uint8_t *bytes)
 {
-    return wk_tasks_begin(&store->shards, &store->stage, kind, step, bytes);
+    const struct wk_under_way tasks = wk_tasks_begin(&store->shards, &store->stage, kind, step, bytes);
+    if (tasks.count > 0) {
+        store->under_way[step->fragment] = tasks;
+    }
+    return tasks.count > 0;
 }
 
 static enum dl_rc fault_of(const struct wk_store *store, struct dl_err *err)
@@ -343,11 +347,13 @@ static struct wk_memory *slot_of(struct wk_store *store, const struct wk_step *s
 
 static struct wk_apply operands_of(struct wk_store *store, const struct wk_step *step)
 {
+    const struct dl_fragment *fragment = &store->layout->fragments[step->fragment];
     return (struct wk_apply){
         .is_difference = step->is_difference,
-        .update = {.codec = step->codec, .bytes = slot_of(store, step)->bytes},
+        .update = {wk_step_packing(store->layout, step), slot_of(store, step)->bytes},
         .base = base_of(store, step->fragment),
-        .push = {.codec = step->push_codec, .bytes = store->pushes[step->fragment].bytes},
+        .push = {dl_packing_of_push(fragment, step->push_codec, step->push_has_tail),
+                 store->pushes[step->fragment].bytes},
         .original = store->originals[step->fragment].bytes,
         .correction = step->staged ? floats_of(&store->scratch[step->fragment]) : NULL,
         .rebase = step->rebase,
@@ -362,7 +368,7 @@ static struct wk_step as_staged(const struct wk_step *step)
     struct wk_step staged = *step;
     staged.staged = true;
     staged.codec = step->quantized ? DL_CODEC_NONE : step->codec;
-    staged.quantized = staged.is_difference = false;
+    staged.quantized = staged.is_difference = staged.has_tail = false;
     return staged;
 }
 
@@ -377,7 +383,7 @@ static enum dl_rc stage_update(struct wk_store *store, const struct wk_step *ste
             return dl_err_set(err, DL_ENOMEM, "update fragment %u: no memory for its base copy", p);
         }
         dl_codec_decode_past(base_of(store, p), elements, floats_of(&fresh));
-        dl_mirror_advance(operands_of(store, step).update, step->is_difference, elements / DL_BLOCK, floats_of(&fresh));
+        dl_packed_advance(operands_of(store, step).update, step->is_difference, 0, elements, floats_of(&fresh));
         put_away(store, slot_of(store, step));
         *slot_of(store, step) = fresh;
     }
@@ -403,11 +409,10 @@ static void apply_here(struct wk_store *store, const struct wk_step *step)
             wk_stage_write(&store->stage, p, values);
         }
     } else if (step->quantized) {
-        dl_mirror_advance(apply.update, step->is_difference, store->layout->fragments[p].padded_elements / DL_BLOCK,
-                          copy);
+        dl_packed_advance(apply.update, step->is_difference, 0, store->layout->fragments[p].padded_elements, copy);
         take(store, p, apply.base);
     } else {
-        take(store, p, apply.update);
+        take(store, p, dl_packed_at(apply.update, 0));
     }
     if (!step->quantized) {
         exchange_base(store, p, step->codec, slot_of(store, step));
@@ -485,9 +490,10 @@ void wk_store_restore(struct wk_store *store)
 static enum dl_rc encode_here(struct wk_store *store, const struct wk_step *step, float *values, struct dl_err *err)
 {
     uint32_t p = step->fragment;
+    const struct dl_packing packing = wk_step_packing(store->layout, step);
     if (step->side == 0) {
         put_away(store, &store->originals[p]);
-        wk_fragment_encode(&store->stage, p, values, base_of(store, p), step->codec, store->pushes[p].bytes);
+        wk_fragment_encode(&store->stage, p, values, base_of(store, p), packing, store->pushes[p].bytes);
         return DL_OK;
     }
     uint64_t elements = store->layout->fragments[p].padded_elements;
@@ -500,7 +506,8 @@ static enum dl_rc encode_here(struct wk_store *store, const struct wk_step *step
         return dl_err_set(err, DL_ENOMEM, "push fragment %u: no memory for %llu bytes to orthogonalize it", p,
                           (unsigned long long)bytes);
     }
-    wk_fragment_encode(&store->stage, p, values, base_of(store, p), DL_CODEC_NONE, gradient.bytes);
+    wk_fragment_encode(&store->stage, p, values, base_of(store, p),
+                       dl_packing_of_push(&store->layout->fragments[p], DL_CODEC_NONE, false), gradient.bytes);
     dl_codec_encode(WK_ORIGINAL_CODEC, floats_of(&gradient), elements / DL_BLOCK, store->originals[p].bytes);
     const float *base = step->is_faithful ? floats_of(&store->bases[p].memory) : NULL;
     if (decodes_base) {
@@ -510,7 +517,9 @@ static enum dl_rc encode_here(struct wk_store *store, const struct wk_step *step
     wk_fragment_orthogonalize(store->layout, p, floats_of(&gradient), base, step->side,
                               floats_of(&gradient) + arrays * elements);
     dl_codec_encode_with((struct dl_encoder){step->codec, store->stage.fills_zeros}, (struct dl_encoded){0},
-                         floats_of(&gradient), elements / DL_BLOCK, store->pushes[p].bytes);
+                         floats_of(&gradient), packing.head / DL_BLOCK, store->pushes[p].bytes);
+    dl_codec_encode(packing.tail_codec, floats_of(&gradient) + packing.head, packing.tail / DL_BLOCK,
+                    store->pushes[p].bytes + dl_packing_offset(packing, packing.head));
     put_away(store, &gradient);
     return DL_OK;
 }
@@ -518,11 +527,13 @@ static enum dl_rc encode_here(struct wk_store *store, const struct wk_step *step
 static enum dl_rc encode(struct wk_store *store, const struct wk_step *step, float *values, struct dl_err *err)
 {
     uint32_t p = step->fragment;
-    uint64_t bytes = dl_codec_bytes(step->codec, store->layout->fragments[p].padded_elements);
+    const struct dl_packing packing = wk_step_packing(store->layout, step);
+    uint64_t bytes = dl_packing_bytes(packing);
     uint8_t *out = take_memory(store, &store->pushes[p], bytes);
     if (out == NULL) {
         return dl_err_set(err, DL_ENOMEM, "push fragment %u: no memory for %llu bytes", p, (unsigned long long)bytes);
     }
+    dl_packing_pad(packing, out);
     store->seeds[p] = false;
     if (is_sharded(store)) {
         store->has_deferred = begin_task(store, DILOCO_TASK_PUSH, step, out);
@@ -568,7 +579,7 @@ enum dl_rc wk_store_complete(struct wk_store *store, const struct wk_step *step,
 {
     uint32_t p = step->fragment;
     if (is_sharded(store)) {
-        return wk_tasks_wait(&store->shards, p, err);
+        return wk_tasks_wait(&store->shards, store->under_way[p], err);
     }
     if (step->type == WK_STEP_APPLY) {
         return stage_update(store, step, err);

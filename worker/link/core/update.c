@@ -143,6 +143,7 @@ bool wk_update_next_apply(struct wk_link *link, struct wk_step *step)
         /* Remembered: the push may become complete while the trainer is at it. */
         step->rebase = fragment->rebases = can_rebase(link, fragment, &slot->update);
         step->push_codec = (enum dl_codec)push->head.codec;
+        step->push_has_tail = push->head.has_tail != 0;
         fragment->keeps = false;
         if (slot->update.flags != 0) {
             wk_adaptive_plan_apply(link, &slot->update, step);

@@ -21,7 +21,7 @@ COPIED, COPYING = 0, 1  # enum diloco_copy
 PUSH, STAGE, APPLY, READ_BASE, RESTORE = range(5)  # enum diloco_task_kind
 SETTINGS_MAX, REFUSAL_MAX = 8192, 320  # DILOCO_SETTINGS_MAX, DILOCO_REFUSAL_MAX
 OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX, FAITHFUL = 1, 2, 4, 8, 16, 32  # enum diloco_task_flag
-ORTHOGONALIZES = 1  # enum diloco_shards_ability
+ORTHOGONALIZES, SEPARATES_BUFFERS = 1, 2  # enum diloco_shards_ability
 
 log = logging.getLogger("diloco")
 LEVELS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)  # By libdiloco's number for them.

@@ -25,7 +25,7 @@ class Tasks(abc.ABC):
     def callbacks(self) -> library.Shards:
         """Return the argument of diloco_use_shards, which must live as long as the link."""
         return library.Shards(struct_size=ctypes.sizeof(library.Shards), wait=library.Wait(self.guarded(self._wait)),
-                              abilities=library.ORTHOGONALIZES,
+                              abilities=library.ORTHOGONALIZES | library.SEPARATES_BUFFERS,
                               begin=library.Begin(self.guarded(lambda task: self.lead(task.contents))))
 
     def guarded(self, function: Callable[..., int]) -> Callable[..., int]:

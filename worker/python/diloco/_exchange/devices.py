@@ -21,6 +21,7 @@ from .._libraries import pytorch
 DEVICE_SHARE_MAX = 0.1  # The base copy stays on a GPU if it takes at most this share of its memory.
 SPARES = 3  # Free host buffers that are kept when none of them fits.
 SMALL_BYTES = 1 << 16
+TAIL_SHARE = 16  # An array that is so many times smaller than a fragment, as its statistics are, takes no room of one.
 POLL_SECONDS, CHECK_SECONDS, COPY_SECONDS_MAX = 0.0005, 2.0, 1800.0
 
 
@@ -39,7 +40,7 @@ class Device:
     def __init__(self, device: torch.device) -> None:
         self.device, self.is_host = device, device.type == "cpu"
         self._buffers: list[_Buffer] = []
-        self.floats_max = 0  # Every float32 buffer holds so many, so that it serves any fragment.
+        self.floats_max = 0  # A float32 buffer holds so many, so that it serves any fragment.
         self._ticket = 0  # Counts the asynchronous copies that have begun.
 
     def keeps_base(self, size: int) -> bool:
@@ -55,7 +56,8 @@ class Device:
             return torch.empty(0, dtype=dtype, device="cpu")
         done = self._done()
         free = [one for one in self._buffers if one.memory.dtype == dtype and not one.is_taken and one.ticket <= done]
-        need = max(count, self.floats_max if dtype == torch.float32 else SMALL_BYTES)
+        is_fragment = dtype == torch.float32 and count * TAIL_SHARE > self.floats_max
+        need = max(count, self.floats_max if is_fragment else SMALL_BYTES)
         # A push is kept until its update, so it must not occupy a much larger buffer.
         buffer = next((one for one in free if need <= one.count <= 2 * need), None)
         if buffer is None:

@@ -107,7 +107,8 @@ class ShardExchange(Tasks):
             self._write(task, flight)
             return library.COPIED
         least = OVERLAP_ELEMENTS_MIN // (ORTHOGONAL_COST if task.side else 1)
-        if self._ranks.size == 1 and self.device.is_host and flight.fragment.share.count < least:
+        is_small = self._ranks.size == 1 and self.device.is_host and flight.fragment.share.count < least
+        if is_small:
             task.flags &= ~library.OVERLAPS
         memory = (ctypes.c_uint8 * task.size).from_address(task.bytes) if self._ranks.is_leader else bytearray(1)
         data = torch.frombuffer(memory, dtype=torch.uint8)
@@ -115,7 +116,8 @@ class ShardExchange(Tasks):
         if task.flags & library.OVERLAPS:
             flight.job = self.transfers.add(job)
             return library.COPYING
-        self.transfers.finish()
+        if not is_small:  # Ranks must transfer in one order. A few buffers need not wait for another fragment.
+            self.transfers.finish()
         job()
         return library.COPIED
 

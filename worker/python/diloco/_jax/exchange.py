@@ -2,8 +2,7 @@
 from __future__ import annotations
 
 import dataclasses
-import itertools
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Any
 
 import jax
@@ -11,7 +10,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from .._core import library
-from .._core.arithmetic import BLOCK_BYTES
+from .._core.arithmetic import BLOCK_BYTES, FLOAT32, INT8
 from .._core.library import Task
 from .._core.orders import Orders
 from .._core.tasks import Run, Tasks
@@ -46,13 +45,17 @@ class Exchange(Tasks):
     def close(self) -> None:
         self.is_closed = True
 
-    def compile(self, codecs: Iterable[int]) -> None:
+    def compile(self, codecs: Sequence[int]) -> None:
         """Compile the programs of an exchange now, so that the first ones hold up no sync. Call it after joining."""
         with arrays.own_settings():
-            for flight, codec in itertools.product(self._flights.values(), codecs):
-                data, carried = self._push(flight, 0, codec)
-                programs.stage.lower(data, flight.base, carried, np.int32(0), ZERO, flight.layout, codec).compile()
-                jax.block_until_ready(carried)  # Only one fragment's arrays exist at a time.
+            for flight in self._flights.values():
+                is_buffer = flight.layout.pieces[0].tensor.is_buffer
+                for up, down in [(INT8, FLOAT32)] if is_buffer else [(codec, codec) for codec in codecs]:
+                    data, carried = self._push(flight, 0, up)
+                    if down != up:
+                        data = programs.read(self._operands(flight.layout), flight.base, ZERO, flight.layout, down)
+                    programs.stage.lower(data, flight.base, carried, np.int32(0), ZERO, flight.layout, down).compile()
+                    jax.block_until_ready(carried)  # Only one fragment's arrays exist at a time.
 
     def _plan(self, runs: list[Run]) -> _Flight:
         return _Flight(Layout(tuple(Piece(self.tensors[tensor], first, count) for tensor, first, count in runs), None))
@@ -80,6 +83,8 @@ class Exchange(Tasks):
     def _follow_leaves(self, flight: _Flight) -> None:
         """Keep the base copy on the largest mesh of its leaves, which a step may have moved."""
         meshes = [arrays.mesh_of(self.leaves[piece.tensor.index]) for piece in flight.layout.pieces]
+        if flight.layout.pieces[0].tensor.is_buffer:  # Buffers may lie on no mesh, but all processes need the update.
+            meshes.append(arrays.mesh_of(self.leaves[self.tensors[0].index]))
         mesh = max(meshes, key=lambda mesh: 0 if mesh is None else mesh.size)
         if mesh is not None and mesh != flight.layout.mesh:
             flight.layout = flight.layout._replace(mesh=mesh)
