@@ -3,7 +3,8 @@
  * A rising loss alone proves nothing: rate restarts, new data, curricula, GANs and reinforcement learning all raise it.
  * So a rise first only takes the outer momentum away. If the loss stays high without it, the momentum was not the
  * cause, and the new level becomes the reference. The model has diverged only if its loss is also above the
- * job's first, and the L2 norm of the weights exploded as the loss rose.
+ * job's first, and the L2 norm of the weights exploded as the loss rose. It stays diverged until the loss is halfway
+ * back from the first one to the reference.
  *
  * A loss that stays far above its best, without such an explosion, is a collapse. It fails no job, but it is reported,
  * and the last checkpoint before it is kept. New data (training.data.revision) sets a new best.
@@ -31,6 +32,7 @@ struct sy_divergence { /* All zero at first. It is saved with the job's totals. 
     double proven_tokens; /* Weights up to these tokens have since trained with a loss near the usual one. */
     double revision;      /* The data's revision; 0: `best` and `usual` are not set yet. */
     double rebase_syncs;  /* Until then the average still moves to the level of new data. */
+    bool was_plain;       /* It had diverged at the last merge. Not saved. */
 };
 
 struct sy_divergence_merge { /* What is known after one merge. */

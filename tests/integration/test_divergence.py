@@ -11,7 +11,8 @@ from lib.ensemble import TEXT, check, corpus, main, manifest
 from lib.patience import stretched
 
 STEP_TOKENS = 2 * 4 * 32
-INNER = {"learningRate": 0.02, "decaySteps": 2000}
+# Inner and outer learning rates. The latter ones grow the weights about 5.5 times, and 3 times counts as an explosion.
+SOUND, EXPLOSIVE = (0.02, 1), (0.05, 10)
 
 
 def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build, shards=1):
@@ -26,9 +27,10 @@ def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build, shard
             check(done.returncode == code, f"{arguments}: exit code {done.returncode}\n{done.stdout}{done.stderr}")
             return done.stdout + done.stderr
 
-        def train(steps, outer_rate, *arguments, code=0):
-            job = manifest(TEXT, training={"tokenBudget": steps * STEP_TOKENS, "innerOptimizer": INNER},
-                           sync={"outerOptimizer": {"learningRate": outer_rate}},
+        def train(steps, rates, *arguments, code=0):
+            inner = {"learningRate": rates[0], "decaySteps": 2000}
+            job = manifest(TEXT, training={"tokenBudget": steps * STEP_TOKENS, "innerOptimizer": inner},
+                           sync={"outerOptimizer": {"learningRate": rates[1]}},
                            syncer={"checkpointSeconds": 0.5, "shards": shards})
             (folder / "job.yaml").write_text(json.dumps(job))
             return diloco("run", "job.yaml", "--no-tty", *arguments, code=code)
@@ -36,14 +38,14 @@ def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build, shard
         def final_loss():
             return json.loads((folder / "run/final/evaluations.jsonl").read_text().splitlines()[-1])["loss"]
 
-        train(200, 1, "--dir", "run")
+        train(200, SOUND, "--dir", "run")
         before = final_loss()
-        output = train(1000, 10, "--resume", "run", code=1)
+        output = train(1000, EXPLOSIVE, "--resume", "run", code=1)
         named = re.search(r"the model has diverged: .* roll back to checkpoint ([\w.-]*\w)", output)
         check(named and "no checkpoint is older" not in output, output)
         check(json.loads((folder / "run/status.json").read_text())["tokens"] < 900 * STEP_TOKENS, "it trained on")
         check(re.search(rf"roll back: diloco run --resume \S*run --checkpoint {named[1]}$", output, re.M), output)
-        train(400, 1, "--resume", "run", "--checkpoint", named[1])
+        train(400, SOUND, "--resume", "run", "--checkpoint", named[1])
         check(final_loss() < before, f"the loss is {final_loss()} after the rollback, and was {before}")
 
 

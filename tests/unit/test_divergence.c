@@ -90,6 +90,20 @@ static void test_a_divergence_is_hopeless_unless_it_improves(void)
     CU_ASSERT(sy_divergence_is_plain(&improving) && !was_hopeless);
 }
 
+/* The dip comes during the trial, or after the rise could have been accepted. */
+static void test_a_dip_below_the_first_loss_ends_no_divergence(void)
+{
+    for (uint32_t before = 6; before <= 48; before += 6) {
+        struct sy_divergence state = {0};
+        const struct stage course[] = {{50, 1, 4},   {1, 7, 16},   {before, 7, 16}, {1, 3.5, 16},
+                                       {8, 3.5, 16}, {1, 4.5, 16}, {24, 4.5, 16}};
+        (void)follow(&state, 5, course, DL_COUNT_OF(course));
+        CU_ASSERT(was_hopeless && sy_divergence_is_plain(&state));
+        (void)follow(&state, 2.5, (const struct stage[]){{20, 2.5, 16}}, 1);
+        CU_ASSERT_FALSE(sy_divergence_is_plain(&state));
+    }
+}
+
 static void test_a_collapse_is_remembered_until_the_loss_returns(void)
 {
     struct sy_divergence state = {0};
@@ -117,6 +131,7 @@ static void test_intended_rises_are_no_collapse(void)
 
 UNIT_MAIN("divergence",
           {"a divergence is hopeless unless it improves", test_a_divergence_is_hopeless_unless_it_improves},
+          {"a dip below the first loss ends no divergence", test_a_dip_below_the_first_loss_ends_no_divergence},
           {"a collapse is remembered until the loss returns", test_a_collapse_is_remembered_until_the_loss_returns},
           {"intended rises are no collapse", test_intended_rises_are_no_collapse},
           {"only an explosion counts as diverged", test_only_an_explosion_counts_as_diverged},
