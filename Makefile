@@ -349,15 +349,21 @@ test-long: export TEST_SECONDS := 7200
 test-long: export UNIT_TIMEOUT_SECONDS := 7200
 test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
-	@$(MAKE) --no-print-directory test-compat demo-jax
+	@$(MAKE) --no-print-directory test-compat test-slurm demo-jax
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
 	@SIM_SEEDS=60 PASS_SEEDS=24 $(MAKE) --no-print-directory SAN=address unit ONLY="core_pace controller_sim guard_honest passes"
 	@SIM_SEEDS=2000 $(MAKE) --no-print-directory SAN=address unit ONLY=core_sim
-	@SIM_SEEDS=2000 $(MAKE) --no-print-directory unit ONLY=controller_edits
+	@SIM_SEEDS=2000 $(MAKE) --no-print-directory unit ONLY="controller_edits site_sim"
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)
 	@DILOCO_CLUSTER_SOURCE=1 SCHEMA_ALL=1 $(MAKE) --no-print-directory test-cluster
+
+.PHONY: test-slurm
+test-slurm:
+	@tests/deps.sh build test slurm
+	@$(MAKE) --no-print-directory -j$$(nproc) programs library
+	@/usr/bin/python3 tests/integration/long_slurm.py --build $(BUILD) $(CASE)
 
 test-quick:
 	@tests/deps.sh build test lint
@@ -374,7 +380,7 @@ fuzz: $(call chosen,$(FUZZ_BIN))
 endif
 
 SEEDS ?= 100000
-sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_edits
+sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_edits $(BUILD)/unit/site_sim
 sim sim-selftest: $(BUILD)/unit/core_sim $(BUILD)/unit/failover_sim $(BUILD)/unit/plan_seeds
 	@tests/sim/$(if $(filter sim,$@),seeds.py --seeds $(SEEDS),selftest.py) --build $(BUILD)
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that the project needs: deps.sh [GROUP...], groups build, demo, pytorch, test, fuzz,
-# lint, cache, page, sites, regions, vision, cluster, wheel, release, push, registry and install (default: those of
-# `make test-full`). Says what each missing one is for. Needs root or sudo only when something is missing. The
+# lint, cache, page, sites, regions, vision, cluster, slurm, wheel, release, push, registry and install (default: those
+# of `make test-full`). Says what each missing one is for. Needs root or sudo only when something is missing. The
 # group build is whatever release/check_build_deps.sh cannot compile against, so libraries from conda or
 # another prefix count too.
 set -euo pipefail
@@ -20,6 +20,10 @@ demo dict-gcide              40 MB of English text to train on
 pytorch python3-torch        learners of make demo-pytorch
 vision dataset-fashion-mnist  images of make experiment-long
 deepspeed python3-dev        headers for the optimizers that DeepSpeed compiles in make test-compat
+slurm slurmctld              the controller of make test-slurm
+slurm slurmd                 its nodes
+slurm slurm-client           sbatch and scancel
+slurm iproute2               their network namespace
 test libcunit1-dev           unit tests
 test pkg-config              reads the installed diloco.pc
 test g++                     checks that the public header is C++ too

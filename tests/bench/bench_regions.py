@@ -3,8 +3,8 @@
 
     traffic     bytes over the link, beside a site of one learner, and the relay's memory
     copies      the same for four machines, for a model with buffers, and 500 steps after a congestion
-throughput  the site's download of the model, beside iperf3 with eight streams for as many bytes (run it alone)
-long        the same at 400 ms
+    throughput  the site's download of the model, beside iperf3 with eight streams for as many bytes (run it alone)
+    long        the same at 400 ms
     kills       the site's merged share while its relay is killed again and again
     loss        the built-in trainer's final loss at the site, beside the same learners at home
 

@@ -24,7 +24,8 @@ def exported_hashes(home):
 
 
 def check_results(home, learners):
-    results, exported = [json.loads(path.read_text()) for path in home.folder.glob("*/buffers-*.json")], exported_hashes(home)
+    results = [json.loads(path.read_text()) for path in home.folder.glob("*/buffers-*.json")]
+    exported = exported_hashes(home)
     check([result["hashes"] for result in results] == [exported] * learners, "not all learners end with the export")
     errors = [result["error"] for result in results]
     check(min(errors) > 1e-5 and max(errors) < ERROR_MAX, f"the buffers were off by {errors}")

@@ -344,8 +344,8 @@ static void test_a_paused_learner_is_no_source(void)
     end(&job);
 }
 
-UNIT_MAIN("site_sim", {"seeds: costs return after faults", test_seeds},
+UNIT_MAIN("site_sim", {"seeds: faults, then costs return", test_seeds},
           {"a site costs one copy", test_a_site_costs_one_copy},
-          {"mirrors end with the congestion", test_mirrors_end_with_the_congestion},
+          {"congestion, then the mirrors end", test_mirrors_end_with_the_congestion},
           {"the cause of more copies is named", test_the_cause_of_more_copies_is_named},
           {"a paused learner is no source", test_a_paused_learner_is_no_source})
