@@ -15,6 +15,10 @@
 /* A shaper lets small transfers pass in a burst, which overstates the link. So estimates rise gradually. */
 #define RISE_GAIN 0.25
 #define RISE_MAX 1.5
+/* After a congestion the interval is long, so transfers are rare. A batch that is so much faster than the estimate
+ * therefore ends after this time. */
+#define RECOVERY_RATIO 3.0
+#define RECOVERY_SECONDS 30.0
 
 int64_t dl_meter_offset_ns(const struct dl_meter *meter)
 {
@@ -58,11 +62,13 @@ bool dl_meter_transfer(struct dl_meter *meter, int64_t now_ns, uint64_t sent_ns,
     /* The longest transfer is left out: a paused process says nothing about the link. */
     double busy = batch->seconds - batch->longest_seconds;
     double before = meter->bytes_per_second, enough = before > 0 ? BATCH_SECONDS : FIRST_BATCH_SECONDS;
-    bool is_long = batch->count >= BATCH_COUNT_MIN && busy >= enough;
-    if (!is_long && (batch->count < BATCH_COUNT || (double)(now_ns - batch->begun_ns) < enough * 1e9)) {
+    double elapsed = (double)(now_ns - batch->begun_ns) / 1e9, carried = batch->bytes - batch->longest_bytes;
+    bool has_recovered = before > 0 && elapsed >= RECOVERY_SECONDS && carried > RECOVERY_RATIO * before * busy;
+    bool is_long = batch->count >= BATCH_COUNT_MIN && (busy >= enough || has_recovered);
+    if (!is_long && (batch->count < BATCH_COUNT || elapsed < enough)) {
         return false;
     }
-    double rate = (batch->bytes - batch->longest_bytes) / busy;
+    double rate = carried / busy;
     meter->bytes_per_second =
         before > 0 && rate > before ? fmin(before + RISE_GAIN * (rate - before), RISE_MAX * before) : rate;
     *batch = (struct dl_meter_batch){0};

@@ -328,6 +328,19 @@ static void test_meter_ignores_clocks_idle_time_and_pauses(void)
     }
 }
 
+/* One transfer every 15 s, as a shard with few fragments has at a long interval. They take 2 s, and then 0.1 s. */
+static void test_meter_recovers_with_rare_transfers(void)
+{
+    struct dl_meter meter = {0};
+    for (int64_t i = 1; i <= 30; i++) {
+        int64_t sent_ns = 15 * i * SECOND;
+        dl_meter_stamp(&meter, sent_ns, (uint64_t)sent_ns);
+        (void)dl_meter_transfer(&meter, sent_ns + (i <= 15 ? 20 : 1) * SECOND / 10, (uint64_t)sent_ns, 100000);
+        CU_ASSERT(i != 15 || fabs(meter.bytes_per_second - 5e4) < 1e3);
+    }
+    CU_ASSERT(meter.bytes_per_second > 3e5 && meter.bytes_per_second < 1e6);
+}
+
 UNIT_MAIN("slow_links", {"any link", test_work_is_merged_at_full_pace_on_any_link},
           {"changing link", test_settings_follow_a_link_that_changes},
           {"cut and restart", test_work_survives_a_cut_and_a_syncer_restart},
@@ -339,4 +352,5 @@ UNIT_MAIN("slow_links", {"any link", test_work_is_merged_at_full_pace_on_any_lin
           {"tuner", test_tuner_respects_quorum_memory_and_buffers},
           {"only pretraining gets two bits on fast links", test_only_pretraining_gets_two_bits_on_fast_links},
           {"overlapped warm-up", test_warmup_overlaps_when_waiting_affords_few_syncs},
+          {"meter after a congestion", test_meter_recovers_with_rare_transfers},
           {"meter", test_meter_ignores_clocks_idle_time_and_pauses})
