@@ -224,7 +224,7 @@ static void test_an_absent_learner_is_waited_for_once(void)
     begin(1);
     pull(ALL);
     push(0x7);
-    CU_ASSERT(run(1.2) == 0 && run(0.2) == 0x7);
+    CU_ASSERT(run(2.2) == 0 && run(0.2) == 0x7);
     pull(ALL);
     push(0x7);
     CU_ASSERT_EQUAL(run(0), 0x7);

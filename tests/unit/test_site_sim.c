@@ -273,8 +273,7 @@ static void test_a_site_costs_one_copy(void)
         start(&job, shape, 1, NULL);
         (void)run(&job, 4);
         struct cost cost = run(&job, 10);
-        /* Deferred snapshots differ by up to two steps here, which is longer than a relay waits. */
-        CU_ASSERT(cost.up > 0.9 && cost.up < (sharded ? 1.5 : 1.1) && cost.down > 0.9 && cost.down < 1.1);
+        CU_ASSERT(cost.up > 0.9 && cost.up < 1.1 && cost.down > 0.9 && cost.down < 1.1);
         CU_ASSERT_DOUBLE_EQUAL(sharing(&job).copies, cost.up, 0.2);
         CU_ASSERT_EQUAL(sharing(&job).cause, SY_UNSHARED_NONE);
         CU_ASSERT_EQUAL(sim_world_counts(job.world)->deferred > 0, sharded);

@@ -10,7 +10,7 @@
 #include "syncer/merge/sum.h"
 
 #define SIMILAR 1.5       /* A learner whose steps take longer than this many times the first one's is not awaited. */
-#define WAIT_STEPS 1.25   /* Each answers a pull at its next step boundary. */
+#define WAIT_STEPS 2.25   /* Each takes its snapshot at its next step boundary, and may encode it during a step. */
 #define WARMUP_STEPS 0.25 /* There they are at their boundaries already, and everybody waits for the merge. */
 #define SLACK_NS 50e6     /* For the scheduler. */
 #define STEP_NS_MAX 3.6e12
