@@ -10,6 +10,7 @@ from lib.ensemble import check, main, wait
 from lib.sites import Home
 from oracle import safetensors_reader
 from test_site_relay import DELTA_BYTES, await_sums, large_job, rows
+from test_sites import free_address, get
 
 HERE = pathlib.Path(__file__).resolve().parent
 LEARNER = [sys.executable, str(HERE / "lib/buffer_learner.py")]
@@ -17,7 +18,13 @@ ERROR_MAX = 0.02  # A change of 1 is off by 0.004 in 8 bits, and by 0.07 in 4.
 
 
 def exported_hashes(home):
-    home.ask("export", "run", "--out", "exported")
+    """Through an export server, as on a cluster, which sends only the bytes of each file that are asked for."""
+    export, address = [f"{home.diloco}-export", "--token-file", "run/token"], free_address()
+    server = home.start("server", [*export, "--state-dir", "run/state/shard-0", "--shard", "0/1", "--serve", address])
+    wait(lambda: get(address, "/"), 30, "the export server")
+    home.start("export", [*export, "--from", address, "--out", "exported"])
+    home.await_exit("export", 0)
+    server.terminate()
     tensors, _ = safetensors_reader.read(home.folder / "exported/model.safetensors")
     check(all(values[0] > 1 for name, values in tensors.items() if name.endswith("mean")), "a buffer was never merged")
     return {name: hashlib.sha256(values.numpy().tobytes()).hexdigest() for name, values in tensors.items()}

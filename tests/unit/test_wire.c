@@ -126,6 +126,7 @@ static void fill_transfers(enum dl_wire_type type, bool high, uint64_t counter)
                                              0,
                                              0,
                                              0,
+                                             0,
                                              0};
     } else if (type == DL_WIRE_PUSH_NONE) {
         sent.as.push_none = (struct dl_wire_push_none){counter, fragment, high ? DL_VERDICT_COUNT - 1 : 0};
