@@ -81,7 +81,8 @@ static void test_a_sum_is_the_weighted_mean(void)
 
 static struct dl_slice slice = {.count = ELEMENTS};
 static struct dl_fragment fragment = {.slice_count = 1, .padded_elements = ELEMENTS};
-static const struct dl_layout layout = {.slices = &slice, .fragments = &fragment};
+static const struct dl_layout layout = {
+    .tensors = &(struct dl_tensor){.role = DL_TENSOR_WEIGHT}, .slices = &slice, .fragments = &fragment};
 
 static double spread_of(uint32_t count)
 {
