@@ -317,20 +317,24 @@ def regions(figure: Figures) -> list[str]:
     return ["## What a site costs",
             "Four learners share a relay, 100 ms from their job. TCP has Linux's default settings, and packets of "
             "9,000 bytes. For the loss, they train the text model for 400 steps. Otherwise they sleep, with 100 M "
-            "parameters, or 2 M for the kills, and the job has no sync warm-up. Loss and downloads are means of three "
-            "runs.",
+            "parameters, 3 M for the worse direction and 2 M for the kills, and the job has no sync warm-up. Loss and "
+            "downloads are means of three runs, and the worse direction of two.",
             table(["Figure", "Result"], [
                 ["Bytes up; down",
                  f"{figure('site_copies_up'):.2f}; {figure('site_copies_down'):.2f} of a lone learner's"],
+                *([f"The worse direction, {case}", f"{figure(f'site_copies_{name}'):.2f}"] for name, case in (
+                    ("machines", "with four machines"), ("buffers", "with buffers in 4 of 24 fragments"),
+                    ("congested", "500 steps after a congestion"))),
                 ["Model downloads over the link when a learner is replaced", f"{figure('site_rejoin_copies'):.2f}"],
                 ["Downloading the model", throughput("far_throughput")],
                 ["The same with 0.01 % packet loss", throughput("far_throughput_lossy")],
+                ["The same at 400 ms, without loss", throughput("far_throughput_long")],
                 ["Final loss", f"{figure('site_loss'):.3f} of that with local learners"],
                 ["Merged share, with the relay killed every 20 rounds", percent(figure("site_merged_relay_kills"), 1)],
                 ["The relay's peak memory", f"{figure('relay_bytes_per_parameter'):.1f} bytes per parameter"]]),
-            "The download lasts eight seconds, of which three go to opening connections and to their slow start. After "
-            "that the two cores are the limit, since they also put the model into each learner's memory. "
-            + figure.source("regions")]
+            "At 100 ms, the download lasts eight seconds, of which three go to opening connections and to their slow "
+            "start. After that the two cores are the limit, since they also put the model into each learner's "
+            "memory. " + figure.source("regions")]
 
 
 def autoscaling(figure: Figures) -> list[str]:
