@@ -42,7 +42,7 @@ bool sy_divergence_has_collapsed(const struct sy_divergence *state)
 bool sy_divergence_is_plain(const struct sy_divergence *state)
 {
     double halfway_back = fmin(state->first_loss, (state->first_loss + state->reference) / 2);
-    return state->growth >= GROWTH_MAX && state->loss > (state->was_plain ? halfway_back : state->first_loss);
+    return state->growth >= GROWTH_MAX && state->loss > (state->plain_syncs > 0 ? halfway_back : state->first_loss);
 }
 
 bool sy_divergence_is_hopeless(const struct sy_divergence *state, uint32_t fragments, struct sy_divergence_trial *trial)
@@ -93,8 +93,8 @@ void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergen
     state->high_syncs = is_high ? state->high_syncs + step : 0;
     state->growth = is_high && state->good_norm > 0 ? fmax(state->growth, merge->norm / state->good_norm) : 0;
     state->restraint = fmin(fmax(state->restraint + step / (is_high ? RESTRAIN_SYNCS : -ACCEPT_SYNCS), 0), 1);
-    state->was_plain = sy_divergence_is_plain(state);
-    if (state->high_syncs >= ACCEPT_SYNCS && !state->was_plain) {
+    state->plain_syncs = sy_divergence_is_plain(state) ? state->plain_syncs + step : 0;
+    if (state->high_syncs >= ACCEPT_SYNCS && state->plain_syncs == 0) {
         state->reference = state->loss;
     }
     if (is_near(state, merge, state->reference)) {

@@ -32,7 +32,7 @@ struct sy_divergence { /* All zero at first. It is saved with the job's totals. 
     double proven_tokens; /* Weights up to these tokens have since trained with a loss near the usual one. */
     double revision;      /* The data's revision; 0: `best` and `usual` are not set yet. */
     double rebase_syncs;  /* Until then the average still moves to the level of new data. */
-    bool was_plain;       /* It had diverged at the last merge. Not saved. */
+    double plain_syncs;   /* For which it has plainly diverged. */
 };
 
 struct sy_divergence_merge { /* What is known after one merge. */

@@ -241,6 +241,9 @@ static void visit(struct codec *codec, struct sy_failover_record *record)
         real(codec, &record->sync.outer.learning_rate);
         flag(codec, &record->sync.tuned.outer_rate);
     }
+    if (codec->out != NULL || *codec->at != 0) {
+        real(codec, &record->totals.divergence.plain_syncs);
+    }
 }
 
 void sy_failover_record_release(struct sy_failover_record *record)

@@ -7,7 +7,7 @@
 #include "syncer/store/internal.h"
 #include "syncer/store/sql.h"
 
-#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + 41)
+#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + 42)
 
 /* --- counters that have a name ------------------------------------------------------------------------------------ */
 
@@ -55,6 +55,7 @@ static uint32_t list(struct sy_store_totals *totals, struct counter counters[COU
     add(counters, &count, "divergence.", "proven_tokens", &totals->divergence.proven_tokens);
     add(counters, &count, "divergence.", "revision", &totals->divergence.revision);
     add(counters, &count, "divergence.", "rebase_syncs", &totals->divergence.rebase_syncs);
+    add(counters, &count, "divergence.", "plain_syncs", &totals->divergence.plain_syncs);
     for (uint32_t i = 0; i < SY_STORE_LEAVES; i++) {
         add(counters, &count, "leaves.", leave_names[i], &totals->leaves[i]);
     }

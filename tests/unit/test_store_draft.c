@@ -296,7 +296,7 @@ static void test_torn_file_is_named(void)
 static void test_other_formats(void)
 {
     struct dl_err err;
-    for (uint32_t format = 2; format <= 6; format += 4) {
+    for (uint32_t format = 2; format <= 7; format += 5) {
         new_dir();
         fill(2, 7);
         uint8_t header[128] = {0};
