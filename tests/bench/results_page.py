@@ -317,12 +317,13 @@ def regions(figure: Figures) -> list[str]:
     return ["## What a site costs",
             "Four learners share a relay, 100 ms from their job. TCP has Linux's default settings, and packets of "
             "9,000 bytes. For the loss, they train the text model for 400 steps. Otherwise they sleep, with 100 M "
-            "parameters, 3 M for the worse direction and 2 M for the kills, and the job has no sync warm-up. Loss and "
-            "downloads are means of three runs, and the worse direction of two.",
+            "parameters, 3 M for site copies and 2 M for the kills, and the job has no sync warm-up. Loss and "
+            "downloads are means of three runs, and site copies of two. Site copies are the site's bytes over a lone "
+            "learner's, in the direction where that ratio is higher.",
             table(["Figure", "Result"], [
                 ["Bytes up; down",
                  f"{figure('site_copies_up'):.2f}; {figure('site_copies_down'):.2f} of a lone learner's"],
-                *([f"The worse direction, {case}", f"{figure(f'site_copies_{name}'):.2f}"] for name, case in (
+                *([f"Site copies {case}", f"{figure(f'site_copies_{name}'):.2f}"] for name, case in (
                     ("machines", "with four machines"), ("buffers", "with buffers in 4 of 24 fragments"),
                     ("congested", "500 steps after a congestion"))),
                 ["Model downloads over the link when a learner is replaced", f"{figure('site_rejoin_copies'):.2f}"],

@@ -21,7 +21,7 @@ from .._libraries import pytorch
 DEVICE_SHARE_MAX = 0.1  # The base copy stays on a GPU if it takes at most this share of its memory.
 SPARES = 3  # Free host buffers that are kept when none of them fits.
 SMALL_BYTES = 1 << 16
-TAIL_SHARE = 16  # An array that is so many times smaller than a fragment, as its statistics are, takes no room of one.
+TAIL_SHARE = 16  # An array below 1/16 of the largest fragment gets a host buffer of its own size.
 POLL_SECONDS, CHECK_SECONDS, COPY_SECONDS_MAX = 0.0005, 2.0, 1800.0
 
 
