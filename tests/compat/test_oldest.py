@@ -2,6 +2,7 @@
 import functools
 import pathlib
 import sys
+import types
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "integration"))
 from lib.ensemble import check, main
@@ -26,15 +27,39 @@ def fsdp2():
     return parallel.whole(torch.distributed.fsdp.fully_shard(parallel.Model(), mesh=mesh))
 
 
-def test_fsdp1_continues_from_fsdp2(build):
+def start_transfers(operations, **_):
+    transfers = torch.distributed.batch_isend_irecv(operations)
+    return types.SimpleNamespace(wait=lambda: [transfer.wait() for transfer in transfers])
+
+
+def pipeline():
+    """PyTorch 2.6 waits only for the last transfer of a batch, which hangs with Gloo even without a learner. It also
+    sums the gradients of the two microbatches, which later versions average."""
+    parallel.pipelining.schedules._batch_p2p = start_transfers
+    stages, compute = parallel.pipeline()
+    for parameter in torch.nn.ModuleList(stages).parameters():
+        if parameter.requires_grad:
+            parameter.register_hook(lambda gradient: gradient / 2)
+    return stages, compute
+
+
+def check_continues(build, first, second):
     with Job(build, parallel.STEPS, learners=1, fragments=3, **LOSSLESS) as job:
-        job.train(functools.partial(parallel.train, fsdp2, preempted_at=parallel.STEPS // 2), "first", ranks=2)
-        job.train(functools.partial(parallel.train, parallel.fsdp1), ranks=2)
+        job.train(functools.partial(parallel.train, first, preempted_at=parallel.STEPS // 2), "first", ranks=2)
+        job.train(functools.partial(parallel.train, second), ranks=2)
         final, pushes = job.export(), parallel.read_tape(job.folder / "state-0").participants
         steps = sum(push.steps for push in pushes if push.fragment == 0)
         job.call(functools.partial(parallel.train, parallel.whole, steps))
         check_close(final, job.load("plain.0.pt"), "the export and the plain script", 1e-4)
         check("is untested" not in job.log("learner.0"), job.log("learner.0"))
+
+
+def test_fsdp1_continues_from_fsdp2(build):
+    check_continues(build, fsdp2, parallel.fsdp1)
+
+
+def test_a_pipeline_continues_from_expert_parallelism(build):
+    check_continues(build, parallel.experts, pipeline)
 
 
 def test_every_kind_of_stream_resumes(build):
@@ -43,4 +68,5 @@ def test_every_kind_of_stream_resumes(build):
 
 
 if __name__ == "__main__":
-    main([test_fsdp1_continues_from_fsdp2, test_every_kind_of_stream_resumes])
+    main([test_fsdp1_continues_from_fsdp2, test_a_pipeline_continues_from_expert_parallelism,
+          parallel.test_tensors_that_only_look_like_copies, test_every_kind_of_stream_resumes])
