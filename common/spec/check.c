@@ -192,10 +192,11 @@ static enum dl_rc check_learners(struct dl_spec *spec, bool has_replicas, struct
         return rc;
     }
     if (l->min > l->replicas || l->replicas > l->max) {
+        bool is_low = l->replicas < l->min;
         return dl_err_set(err, DL_EINVAL,
-                          "spec.learners: min %u <= replicas %u <= max %u does not hold; set spec.learners.%s, which "
-                          "has a default, to %u",
-                          l->min, l->replicas, l->max, l->min > l->replicas ? "min" : "max", l->replicas);
+                          "spec.learners: replicas is %u, but the %s is %u; set spec.learners.%s to %u or %s",
+                          l->replicas, is_low ? "minimum" : "maximum", is_low ? l->min : l->max, is_low ? "min" : "max",
+                          l->replicas, is_low ? "less" : "more");
     }
     for (uint32_t i = 0; i < l->pool_count; i++) {
         const struct dl_pool_spec *pool = &l->pools[i];
