@@ -18,6 +18,7 @@ enum dl_audit_topic {
     DL_AUDIT_STATE,
     DL_AUDIT_FILES,
     DL_AUDIT_MODEL,
+    DL_AUDIT_STAGE,
     DL_AUDIT_TOPICS
 };
 

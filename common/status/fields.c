@@ -128,6 +128,7 @@ const struct dl_record_field dl_job_record = DL_TABLE(
             DL_VALUE("zeroRate", audit.warnings[DL_AUDIT_ZERO_RATE], OPTIONAL),
             DL_VALUE("state", audit.warnings[DL_AUDIT_STATE], OPTIONAL),
             DL_VALUE("files", audit.warnings[DL_AUDIT_FILES], OPTIONAL),
+            DL_VALUE("stage", audit.warnings[DL_AUDIT_STAGE], OPTIONAL),
             DL_VALUE("model", audit.warnings[DL_AUDIT_MODEL], OPTIONAL)), OPTIONAL)), OPTIONAL),
     DL_GROUP("failover", DL_FIELDS(
         KNOWN(failover.known),

@@ -256,6 +256,11 @@ void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job
              "folder",
              audit->first_writer, audit->second_writer, audit->shared_name);
     }
+    if (job->is_stage_ambiguous) {
+        WARN(out, DL_AUDIT_STAGE,
+             "the weights look pretrained, so the job is treated as fine-tuning. Continued pretraining reaches a lower "
+             "loss with training.stage: pretraining. For fine-tuning, set training.stage: fine-tuning");
+    }
     summarize(job, out);
 }
 

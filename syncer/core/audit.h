@@ -51,6 +51,7 @@ struct sy_audit_job {
     uint64_t tokens, token_budget; /* Budget 0: none. */
     bool has_succeeded;
     bool is_stream; /* Its items are estimated from blocks. */
+    bool is_stage_ambiguous;
 };
 
 void sy_audit_on_join(struct sy_audit *audit, uint32_t learner, uint64_t nonce);

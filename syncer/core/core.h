@@ -418,6 +418,7 @@ struct sy_core_view {
     uint64_t job_steps;  /* See steps.h. */
     bool has_stage;      /* The merge rule tells pretraining from fine-tuning, */
     enum dl_stage stage; /* and this is in force. */
+    bool is_stage_ambiguous;
     uint64_t rounds_merged;
     uint64_t tokens;         /* Trained by all incarnations, as reported, each token once. */
     uint64_t tokens_merged;  /* Carried by merged pushes, averaged over the shard's fragments. */

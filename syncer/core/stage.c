@@ -1,8 +1,11 @@
 /* Decides between pretraining and fine-tuning (stage.h). */
 #include "syncer/core/stage.h"
 
+#include <math.h>
+
 /* Random weights may still be in a warm-up of their learning rate, the longest of which last about 8,000 steps. */
 #define RANDOM_STEPS 10000.0
+#define CONTINUED_STEPS_MIN 500.0 /* A shorter run from pretrained weights is assumed to be fine-tuning. */
 
 static uint64_t columns_of(const struct dl_tensor *matrix)
 {
@@ -59,6 +62,15 @@ static bool is_faithful(const struct sy_stage *stage)
 uint8_t sy_stage_announced(const struct sy_stage *stage)
 {
     return is_faithful(stage) && stage->is_decider ? (uint8_t)(1 + stage->decided) : 0;
+}
+
+bool sy_stage_is_ambiguous(const struct sy_stage *stage, double steps, double run_steps)
+{
+    const struct sy_shard *shard = stage->roster->shard;
+    bool is_fine_tuning =
+        stage->decided == DL_STAGE_FINE_TUNING || (stage->decided == DL_STAGE_AUTO && steps < SY_TRAINED_STEPS);
+    return is_fine_tuning && is_faithful(stage) && shard->spec->training.stage == DL_STAGE_AUTO &&
+           !stage->has_factors && fmax(steps, run_steps) >= CONTINUED_STEPS_MIN && sy_shard_squares(shard).trained > 0;
 }
 
 /* Takes the stage that most learners repeat. Returns false if all of them are too old for that. */

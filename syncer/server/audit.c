@@ -89,7 +89,8 @@ static struct sy_audit_job job_of(const struct sy_server *server, const struct s
     return (struct sy_audit_job){.tokens = view->tokens,
                                  .token_budget = server->spec->training.token_budget,
                                  .has_succeeded = view->phase == SY_ENDED && view->stop_result == DL_STOP_SUCCEEDED,
-                                 .is_stream = sy_coverage_block(sy_core_data_identity(server->core)) > 0};
+                                 .is_stream = sy_coverage_block(sy_core_data_identity(server->core)) > 0,
+                                 .is_stage_ambiguous = view->is_stage_ambiguous};
 }
 
 void sy_auditor_take(struct sy_conn *conn, const struct dl_tape_entry *entry)

@@ -344,6 +344,7 @@ def test_fine_tuning_resnet18(build):
             job.fork_learner(f"learner{number}", number, lambda: fit(
                 pretrained(), lambda model: nn.functional.cross_entropy(*classify(model, 16)), 2e-3, decay_steps=56))
         job.until(lambda: min(job.learner(number)["step"] for number in (0, 1)) >= 64, "64 steps each")
+        check("training.stage" in job.status()["audit"]["warnings"]["stage"], "a long job is not told of its stage")
         job.post("/finish")
         for number in (0, 1):
             job.result(f"learner{number}.0")

@@ -23,8 +23,8 @@ static void begin(void)
 static struct dl_audit verdict(uint64_t tokens)
 {
     struct dl_audit out;
-    sy_audit_judge(&audit, &(struct sy_audit_job){tokens, BUDGET, tokens >= BUDGET, false}, &(struct dl_coverage){0},
-                   &out);
+    sy_audit_judge(&audit, &(struct sy_audit_job){tokens, BUDGET, tokens >= BUDGET, false, false},
+                   &(struct dl_coverage){0}, &out);
     return out;
 }
 
@@ -275,7 +275,17 @@ static void test_missed_items_are_warned_of_when_the_job_has_succeeded(void)
     CU_ASSERT_EQUAL(sy_coverage_items("items=7 seed=1"), 7);
 }
 
-UNIT_MAIN("audit", {"the advice fits the lost state", test_the_advice_fits_the_lost_state},
+static void test_an_ambiguous_stage_names_its_field(void)
+{
+    struct dl_audit out;
+    begin();
+    sy_audit_judge(&audit, &(struct sy_audit_job){.is_stage_ambiguous = true}, &(struct dl_coverage){0}, &out);
+    CU_ASSERT_EQUAL(warned(out), 1u << DL_AUDIT_STAGE);
+    CU_ASSERT_PTR_NOT_NULL(strstr(out.warnings[DL_AUDIT_STAGE], "training.stage: pretraining"));
+}
+
+UNIT_MAIN("audit", {"an ambiguous stage names its field", test_an_ambiguous_stage_names_its_field},
+          {"the advice fits the lost state", test_the_advice_fits_the_lost_state},
           {"only a schedule that misses the budget is warned of",
            test_only_a_schedule_that_misses_the_budget_is_warned_of},
           {"a drift is warned of while the learner reports it", test_a_drift_is_warned_of_while_the_learner_reports_it},

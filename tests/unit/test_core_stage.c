@@ -1,4 +1,5 @@
 /* Tests the job's count of steps (syncer/core/steps.h), and how its stage is decided (syncer/core/stage.h). */
+#include "common/mem.h"
 #include "tests/unit/core_rig.h"
 
 #define MATRIX(tensor, rows, columns)                                                                                  \
@@ -140,6 +141,39 @@ static void test_a_declared_stage_wins(void)
     }
 }
 
+static void test_only_long_runs_from_pretrained_weights_are_ambiguous(void)
+{
+    struct sy_squares trained = slow, trained_fast = fast;
+    trained.trained = trained_fast.trained = 1;
+    const struct {
+        const struct dl_tensor *tensors;
+        struct sy_squares squares;
+        uint64_t run_steps;
+        enum dl_stage declared;
+        bool at_start, later;
+    } rows[] = {
+        {whole, trained, 1000, DL_STAGE_AUTO, true, true},
+        {whole, trained_fast, 1000, DL_STAGE_AUTO, true, false},
+        {whole, trained, 400, DL_STAGE_AUTO, false, false},
+        {whole, trained, 1000, DL_STAGE_PRETRAINING, false, false},
+        {whole, trained, 1000, DL_STAGE_FINE_TUNING, false, false},
+        {whole, slow, 1000, DL_STAGE_AUTO, false, false},
+        {adapters, trained, 1000, DL_STAGE_AUTO, false, false},
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        struct rig *rig = rig_spec();
+        rig->spec->training.stage = rows[i].declared;
+        rig->spec->training.token_budget = rows[i].run_steps * RIG_STEP_TOKENS;
+        struct job job = start(rig, rows[i].tensors, 4, 1, 1);
+        job.squares = rows[i].squares;
+        train(&job, 16);
+        CU_ASSERT_EQUAL(rig_view(rig).is_stage_ambiguous, rows[i].at_start);
+        train(&job, 240);
+        CU_ASSERT_EQUAL(rig_view(rig).is_stage_ambiguous, rows[i].later);
+        rig_free(rig);
+    }
+}
+
 static void test_other_shards_follow_most_learners(void)
 {
     struct job job = start(waiting_for_all(), decided_elsewhere, 2, 2, 3);
@@ -165,4 +199,6 @@ UNIT_MAIN("core_stage",
           {"steps do not depend on the number of learners", test_steps_do_not_depend_on_the_number_of_learners},
           {"the stage is decided once", test_the_stage_is_decided_once},
           {"a declared stage wins", test_a_declared_stage_wins},
+          {"only long runs from pretrained weights are ambiguous",
+           test_only_long_runs_from_pretrained_weights_are_ambiguous},
           {"other shards follow most learners", test_other_shards_follow_most_learners})
