@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import ctypes
 import functools
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 import torch
@@ -46,8 +46,9 @@ class Fragment:
 
     def encode(self, codec: int, values: torch.Tensor, message: torch.Tensor) -> None:
         encoded, loose = split_message(self.share, codec, message)
-        self._encode(codec, values[:self.share.whole_count], encoded)
-        loose.copy_(values[self.share.whole_count:])
+        whole, rest = values.split_with_sizes((self.share.whole_count, self.share.loose_count))
+        self._encode(codec, whole, encoded)
+        loose.copy_(rest)
 
     def subtract(self, base: torch.Tensor, values: torch.Tensor, task: library.Task,
                  original: torch.Tensor | None) -> None:
@@ -63,7 +64,7 @@ class Fragment:
         gets base - anchor, so that `write` needs one pass."""
         whole = self.share.whole_count
         encoded, loose = split_message(self.share, task.codec, update)
-        fresh, pushed = loose.view(2, self.share.loose_count)
+        fresh, pushed = loose.split_with_sizes((self.share.loose_count,) * 2)
         if task.flags & library.MERGED:
             assert push is not None
             self._decode(push.codec, split_message(self.share, push.codec, push.message)[0], anchor[:whole])
@@ -89,6 +90,8 @@ class Fragment:
                     torch.sub(strip.of_flat(self.base), strip.of_flat(anchor), out=strip.of_flat(anchor))
 
     def _add(self, codec: int, encoded: torch.Tensor) -> None:
+        if not self.share.whole_count:
+            return
         blocks = HOST_CHUNK_BLOCKS if self.base.device.type == "cpu" else _codec.CHUNK_BLOCKS
         parts = self.base[:self.share.whole_count].split(blocks * _codec.BLOCK)
         decoded = torch.empty_like(parts[0])
@@ -100,7 +103,7 @@ class Fragment:
         """Copy the parameters into a flat array."""
         spans, places, others = self._spans.views(out)
         pytorch.copy_each(places, spans)
-        for _, strips, own in self._cuts(others, refreshes=True):
+        for _, strips, own in self._cuts(others, lambda _: True):
             dense = own.contiguous()
             for strip in strips:
                 strip.of_flat(out).copy_(strip.of_cut(dense))
@@ -115,7 +118,7 @@ class Fragment:
         else:
             spans, merged, others = self._spans.views(base)
             pytorch.copy_each(spans, merged)
-        for cut, strips, own in self._cuts(others, refreshes=bool(task.flags & (library.REBASE | library.MIX))):
+        for cut, strips, own in self._cuts(others, lambda entry: not _overwrites(task, entry.role)):
             entry, dense = self._tensors[cut.tensor], own.contiguous()
             for strip in strips:
                 _apply(task, entry.role, strip, strip.of_cut(dense), base, anchor)
@@ -127,15 +130,20 @@ class Fragment:
                 entry.mirror.apply(functools.partial(self._view, cut), is_training)
 
     def _cuts(self, cuts: Sequence[CutStrips],
-              refreshes: bool) -> Iterator[tuple[shards.Cut, list[Strip], torch.Tensor]]:
+              is_read: Callable[[Exchanged], bool]) -> Iterator[tuple[shards.Cut, list[Strip], torch.Tensor]]:
         for cut, strips in cuts:
             entry = self._tensors[cut.tensor]
-            if refreshes and entry.mirror is not None:
+            if entry.mirror is not None and is_read(entry):
                 entry.mirror.refresh(functools.partial(self._view, cut))
             yield cut, strips, self._view(cut, entry.tensor)
 
     def _view(self, cut: shards.Cut, tensor: torch.Tensor) -> torch.Tensor:
         return self._boxes[cut.tensor].view(shards.local(tensor), cut.inner)
+
+
+def _overwrites(task: library.Task, role: int) -> bool:
+    """Return whether a tensor gets the base copy, whatever its own values are."""
+    return not task.flags & library.MIX and (not task.flags & library.REBASE or role == library.DISCRETE)
 
 
 def _apply(task: library.Task, role: int, strip: Strip, own: torch.Tensor, base: torch.Tensor,
@@ -147,7 +155,7 @@ def _apply(task: library.Task, role: int, strip: Strip, own: torch.Tensor, base:
         target = of(base) + (own - of(anchor)) if task.flags & library.MERGED else of(base)
         mixed = (own * task.alpha).add_(target * ctypes.c_float(1 - task.alpha).value)
         own.copy_(torch.where(target == own, own, mixed))  # Rounding would change a weight that nobody trains.
-    elif not task.flags & library.REBASE or role == library.DISCRETE:
+    elif _overwrites(task, role):
         own.copy_(of(base))
     elif role == library.BUFFER:
         fresh = of(base)

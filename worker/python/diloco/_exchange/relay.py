@@ -26,7 +26,8 @@ def message_bytes(share: Share, codec: int, loose_arrays: int = 1) -> int:
 def split_message(share: Share, codec: int, message: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
     """Return views of the encoded blocks and of the loose values."""
     size = message_bytes(share, codec, 0)
-    return message[:size], message[size:].view(torch.float32)
+    encoded, loose = message.split_with_sizes((size, message.numel() - size))
+    return encoded, loose.view(torch.float32)
 
 
 def _parts(share: Share, codec: int, message: torch.Tensor, only_owned: bool) -> list[torch.Tensor]:
@@ -36,9 +37,12 @@ def _parts(share: Share, codec: int, message: torch.Tensor, only_owned: bool) ->
     return [*whole, loose[:share.owned_loose_count] if only_owned else loose]
 
 
-def _pass_on(ranks: Ranks, replicas: Sequence[int], blocks: torch.Tensor) -> None:
-    """Give the first replica's `blocks` to the others."""
-    place, pieces = replicas.index(ranks.rank), blocks.split(CHAIN_PIECE_BYTES) if len(blocks) else ()
+def _pass_on(ranks: Ranks, replicas: Sequence[int], share: Share, codec: int, message: torch.Tensor) -> None:
+    """Give the whole blocks of the first replica's message to the others."""
+    if len(replicas) == 1 or not share.whole_count:
+        return
+    blocks = split_message(share, codec, message)[0]
+    place, pieces = replicas.index(ranks.rank), blocks.split(CHAIN_PIECE_BYTES)
     arriving = [ranks.receive(piece, replicas[place - 1], PARAMETERS_TAG) if place else None for piece in pieces]
     leaving = []
     for piece, arrival in zip(pieces, arriving):
@@ -62,7 +66,7 @@ class Follower:
     def scatter(self, codec: int, message: torch.Tensor, _fragment: torch.Tensor) -> None:
         parts = _parts(self._share, codec, message, only_owned=False)
         self._ranks.receive_all(parts if self._replicas[0] == self._ranks.rank else parts[-1:], 0)
-        _pass_on(self._ranks, self._replicas, split_message(self._share, codec, message)[0])
+        _pass_on(self._ranks, self._replicas, self._share, codec, message)
 
     def confirm(self) -> None:
         self._ranks.send_all([torch.zeros(1, dtype=torch.uint8, device="cpu")], 0)
@@ -87,9 +91,9 @@ class Leader:
             else:
                 for part, own in zip(parts, _parts(share, codec, message, only_owned=True)):
                     part.copy_(own)
-            if len(loose):
-                values.index_copy_(0, self._loose.places(rank)[:len(loose)], loose)
-        encoded = fragment.new_empty(len(self._loose.blocks), block_bytes)
+            if share.owned_loose_count:
+                values.index_copy_(0, self._loose.places(rank)[:share.owned_loose_count], loose)
+        encoded = fragment.new_empty(self._loose.blocks.numel(), block_bytes)
         native_encode(codec, values, encoded)
         fragment.view(-1, block_bytes).index_copy_(0, self._loose.blocks, encoded)
         if is_push:
@@ -107,13 +111,13 @@ class Leader:
                      if self._replicas[rank][0] == rank]
             if share.loose:
                 places = self._loose.places(rank)
-                parts.append(torch.cat([values[places], pushed[places]]))
+                parts.append(torch.cat([values.index_select(0, places), pushed.index_select(0, places)]))
             if rank > 0:
                 self._ranks.send_all(parts, rank)
             else:
                 for part, own in zip(parts, _parts(share, codec, message, only_owned=False)):
                     own.copy_(part)
-        _pass_on(self._ranks, self._replicas[0], split_message(self._shares[0], codec, message)[0])
+        _pass_on(self._ranks, self._replicas[0], self._shares[0], codec, message)
 
     def confirm(self) -> None:
         """Wait until all ranks have come this far."""
@@ -121,4 +125,4 @@ class Leader:
             self._ranks.receive_all([torch.zeros(1, dtype=torch.uint8, device="cpu")], rank)
 
     def _zeros(self) -> torch.Tensor:
-        return torch.zeros(len(self._loose.blocks) * BLOCK, dtype=torch.float32, device="cpu")
+        return torch.zeros(self._loose.blocks.numel() * BLOCK, dtype=torch.float32, device="cpu")

@@ -34,7 +34,7 @@ class BufferMirror:
 
     def encode(self, live: torch.Tensor) -> torch.Tensor:
         values = live.float().sqrt() if self.is_variance else live.float()
-        return values.masked_fill(~(values.abs() <= MAGNITUDE_MAX), 0)
+        return torch.where(values.abs() <= MAGNITUDE_MAX, values, 0.0)
 
     def decode(self, values: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
         if not self.is_discrete:
@@ -46,14 +46,18 @@ class BufferMirror:
         if (live := self.live) is None:
             return
         values, own = view(self.values), view(live).to(self.values.device)
-        values.copy_(torch.where(self._agrees(values, own, view) | ~own.isfinite(), values, self.encode(own)))
+        encoded = self.encode(own)
+        keep = self._agrees(values, own, encoded, view)
+        if not self.is_discrete:
+            keep |= ~own.isfinite()
+        values.copy_(torch.where(keep, values, encoded))
 
     def apply(self, view: Callable[[torch.Tensor], torch.Tensor], is_training: bool) -> None:
         # A rebased counter or index can be out of range, so a learner keeps its own until training ends.
         if (live := self.live) is None or (is_training and self.is_discrete):
             return
         values, own = view(self.values), view(live).to(self.values.device)
-        keep = self._agrees(values, own, view)
+        keep = self._agrees(values, own, self.encode(own), view)
         if is_training and not self.is_variance:  # The script may take the root or logarithm of a positive statistic.
             keep |= (values <= 0) & (own > 0).all()
         elif not is_training and self.is_variance:  # The export holds the square of the root, which can differ.
@@ -66,11 +70,10 @@ class BufferMirror:
             setattr(self._module, self._key, live)
         view(live).copy_(torch.where(keep, own, self.decode(values, own.dtype)))
 
-    def _agrees(self, values: torch.Tensor, own: torch.Tensor,
+    def _agrees(self, values: torch.Tensor, own: torch.Tensor, encoded: torch.Tensor,
                 view: Callable[[torch.Tensor], torch.Tensor]) -> torch.Tensor:
         """Return where mirror and model differ only by rounding. Leaving those elements alone keeps constants exact:
         large integers, float64, and any table that a bfloat16 broadcast would round."""
-        encoded = self.encode(own)
         is_rounded_constant = (own == view(self._initial)) & (values == encoded.bfloat16())
         return (values == encoded) | (self.decode(values, own.dtype) == own) | is_rounded_constant
 
