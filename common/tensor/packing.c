@@ -39,6 +39,11 @@ uint64_t dl_packing_offset(struct dl_packing packing, uint64_t element)
     return dl_codec_bytes(packing.codec, head) + dl_codec_bytes(packing.tail_codec, element - head);
 }
 
+uint64_t dl_packing_split(struct dl_packing packing, uint64_t first, uint64_t end)
+{
+    return DL_MIN(DL_MAX(packing.head, first), end);
+}
+
 uint64_t dl_packing_blocks_in(struct dl_packing packing, uint64_t bytes)
 {
     uint64_t head = DL_MIN(bytes, dl_codec_bytes(packing.codec, packing.head));
@@ -59,7 +64,7 @@ struct dl_encoded dl_packed_at(struct dl_packed packed, uint64_t element)
 
 void dl_packed_advance(struct dl_packed update, bool is_difference, uint64_t first, uint64_t count, float *copy)
 {
-    uint64_t end = first + count, middle = DL_MIN(DL_MAX(update.packing.head, first), end);
+    uint64_t end = first + count, middle = dl_packing_split(update.packing, first, end);
     dl_mirror_advance(dl_packed_at(update, first), is_difference, (middle - first) / DL_BLOCK, copy + first);
     if (middle < end) {
         dl_mirror_advance(dl_packed_at(update, middle), is_difference && !dl_packing_replaces_tail(update.packing),

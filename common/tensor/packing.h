@@ -42,6 +42,8 @@ uint64_t dl_packing_bytes(struct dl_packing packing);
 /* The codec and the byte offset of the block that begins at `element`. */
 enum dl_codec dl_packing_codec(struct dl_packing packing, uint64_t element);
 uint64_t dl_packing_offset(struct dl_packing packing, uint64_t element);
+/* The element at which the range from `first` to `end` passes from the head to the tail. Either part may be empty. */
+uint64_t dl_packing_split(struct dl_packing packing, uint64_t first, uint64_t end);
 /* The number of complete blocks in the first `bytes`. */
 uint64_t dl_packing_blocks_in(struct dl_packing packing, uint64_t bytes);
 /* Writes the zeros behind the tail. */

@@ -97,7 +97,7 @@ uint8_t *sy_quantize_chunk(struct sy_conn *conn, size_t *size, bool *is_last)
     const struct dl_packing packing = dl_wire_update_packing(&conn->update, frames->padded_elements);
     uint64_t first = conn->sending_chunk * CHUNK_ELEMENTS,
              end = DL_MIN(first + CHUNK_ELEMENTS, frames->padded_elements);
-    uint64_t middle = DL_MIN(DL_MAX(packing.head, first), end), offset = dl_packing_offset(packing, first);
+    uint64_t middle = dl_packing_split(packing, first, end), offset = dl_packing_offset(packing, first);
     uint8_t *data = buffer + LWS_PRE + HEAD_BYTES;
     encode_part(conn, packing.codec, first, middle - first, data);
     if (middle < end) {

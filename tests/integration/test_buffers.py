@@ -93,6 +93,21 @@ def test_updates_from_a_mirror(build, program=(*LEARNER, "c")):
         check_results(home, 2)
 
 
+def test_a_tail_of_several_chunks(build, kind=(*LEARNER, "c")):
+    """A chunk has up to 65,536 elements. The first job sends sums and deltas, and the second differences to mirrors."""
+    for sync in ({}, {"broadcastCompression": "int2", "outerOptimizer": {"type": "nesterov"}}):
+        with Home(build, steady_job(**sync)) as home:
+            start(home, [*kind, "0.1", "70000"], 2)
+            if sync:
+                wait(lambda: home.learner(500)["pushesMerged"] >= 8, 90, "the site's pushes")
+            else:
+                await_sums(home, 2)
+                await_sums(home, 2)
+            home.finish("lab")
+            check_results(home, 3)
+            home.ask("replay", "run", "--quiet", "--verify-only")
+
+
 def test_stored_runs_with_buffers_open_and_resume(build):
     """Each fixture is a stopped run of buffer_learner.py. Schema 11 stored whole versions, and 12 deltas with tails."""
     for schema in (11, 12):
@@ -108,5 +123,5 @@ def test_stored_runs_with_buffers_open_and_resume(build):
 
 
 if __name__ == "__main__":
-    main([test_a_site_shares_fragments_with_buffers, test_updates_from_a_mirror,
+    main([test_a_site_shares_fragments_with_buffers, test_updates_from_a_mirror, test_a_tail_of_several_chunks,
           test_stored_runs_with_buffers_open_and_resume])

@@ -283,7 +283,7 @@ static void measure(struct sy_hold *hold, struct sy_chunk chunk)
     const struct dl_packed push = {packing_of(hold->sender->gather, &hold->head), hold->data};
     uint64_t first = dl_packing_blocks_in(push.packing, chunk.offset),
              end = dl_packing_blocks_in(push.packing, hold->filled);
-    uint64_t middle = DL_MIN(DL_MAX(push.packing.head / DL_BLOCK, first), end);
+    uint64_t middle = dl_packing_split(push.packing, first * DL_BLOCK, end * DL_BLOCK) / DL_BLOCK;
     const struct dl_encoded tail = dl_packed_at(push, middle * DL_BLOCK);
     hold->squares = isfinite(dl_codec_sum_squares(tail.codec, tail.bytes, end - middle, 0))
                         ? dl_codec_sum_squares(push.packing.codec, chunk.data, middle - first, hold->squares)

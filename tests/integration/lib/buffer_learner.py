@@ -1,6 +1,6 @@
-"""A learner with a buffer in every fragment: buffer_learner.py c|pytorch [STEP_SECONDS]
+"""A learner with a buffer in every fragment: buffer_learner.py c|pytorch [STEP_SECONDS [FIRST_BUFFER_LENGTH]]
 
-Each step sets the buffers to a random multiple of PATTERN. Any mean of them is such a multiple too, so the distance
+Each step sets the buffers to a random multiple of a pattern. Any mean of them is such a multiple too, so the distance
 from one is the exchange's error. The learner ends by writing the largest error, and the hashes of its tensors."""
 import ctypes
 import hashlib
@@ -13,13 +13,12 @@ import time
 
 import trainer
 
-LAYERS, SIDE = 4, 256
-PATTERN = [1 - i % 97 / 97 for i in range(300)]
+LAYERS, SIDE, LENGTH = 4, 256, 300
 WEIGHT, BUFFER = 0, 2  # enum diloco_tensor_role
 ENV = os.environ
 
 
-def with_c():
+def with_c(patterns):
     library, handle, error = ctypes.CDLL(ENV["DILOCO_LIBRARY"]), ctypes.c_void_p(), trainer.Error()
 
     def call(name, *arguments):
@@ -34,9 +33,9 @@ def with_c():
                               learner=int(ENV["DILOCO_LEARNER"]), log=ctypes.cast(trainer.say, ctypes.c_void_p))
     call("open", ctypes.byref(options), ctypes.byref(handle))
     tensors = {}
-    for name, role, shape, first in (("weight", WEIGHT, [SIDE, SIDE], [0.25] * SIDE**2),
-                                     ("mean", BUFFER, [len(PATTERN)], PATTERN)):
-        for layer in range(LAYERS):
+    for name, role in (("weight", WEIGHT), ("mean", BUFFER)):
+        for layer, pattern in enumerate(patterns):
+            shape, first = ([SIDE, SIDE], [0.25] * SIDE**2) if role == WEIGHT else ([len(pattern)], pattern)
             values = tensors[f"{layer}.{name}"] = (ctypes.c_float * len(first))(*first)
             call("register", handle, f"{layer}.{name}".encode(), values, len(shape),
                  (ctypes.c_uint64 * len(shape))(*shape), role, 0)
@@ -47,14 +46,14 @@ def with_c():
     library.diloco_close(handle)
 
 
-def with_pytorch():
+def with_pytorch(patterns):
     import diloco
     import torch
 
     model = torch.nn.Sequential(*(torch.nn.Linear(SIDE, SIDE, bias=False) for _ in range(LAYERS)))
-    for layer in model:
+    for layer, pattern in zip(model, patterns):
         torch.nn.init.constant_(layer.weight, 0.25)
-        layer.register_buffer("mean", torch.tensor(PATTERN))
+        layer.register_buffer("mean", torch.tensor(pattern))
     tensors = {name: tensor.view(-1).numpy() for name, tensor in model.state_dict().items()}
     with diloco.Learner(model) as learner:
         yield tensors
@@ -62,14 +61,16 @@ def with_pytorch():
             yield tensors
 
 
-def main(kind, step_seconds="0.1"):
+def main(kind, step_seconds="0.1", first_length=LENGTH):
     error = 0
-    for tensors in {"c": with_c, "pytorch": with_pytorch}[kind]():
-        for layer in range(LAYERS):
+    patterns = [[1 - i % 97 / 97 for i in range(length)] for length in (int(first_length), *[LENGTH] * (LAYERS - 1))]
+    for tensors in {"c": with_c, "pytorch": with_pytorch}[kind](patterns):
+        for layer, pattern in enumerate(patterns):
             weight, mean, scale = tensors[f"{layer}.weight"], tensors[f"{layer}.mean"], random.uniform(1, 2)
-            error = max(error, abs(mean[0] - 1.5) - 0.5, *(abs(own - mean[0] * one) for own, one in zip(mean, PATTERN)))
-            for i, one in enumerate(PATTERN):
-                mean[i] = scale * one
+            first = mean[0]
+            error = max(error, abs(first - 1.5) - 0.5, *(abs(own - first * one) for own, one in zip(mean, pattern)))
+            mean[:] = [scale * one for one in pattern]
+            for i in range(LENGTH):
                 weight[i] += 1e-3 * (i % 7 - 2)
         time.sleep(float(step_seconds))
     hashes = {name: hashlib.sha256(bytes(values)).hexdigest() for name, values in tensors.items()}
