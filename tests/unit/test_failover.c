@@ -130,6 +130,28 @@ static void test_record_of_the_first_version_is_read(void)
     sy_failover_record_release(&got);
 }
 
+/* The syncers of state schemas 9 and 11 encoded these. Each ends where a later version has appended fields. */
+static void test_records_of_released_versions_are_read(void)
+{
+    static const char *const texts[] = {
+        "44c3bba1b4ca51dd1ba5614c8a73aedb3ef0fcb7207ee87e3e1a3b02df0cfaf2 "
+        "diloco-failover-1 0 1 7 5 0 2a 0 0 0 0 0 0 0 0 0 0 0 384 0 0 0 0 0 0 0 0 0 0 0 0 0 5 0 0 0 0 0 f 0 0 0 0"
+        " 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 = 0 0 0 0 = = =last 1 0 0 0 0 0 0 0 0 3fe0000000000000",
+        "4dcce5e10f8ada83448c22c8e32bf512f74d29e329affb264adcbf10fac9094f "
+        "diloco-failover-1 0 1 7 5 0 2a 0 0 0 0 0 0 0 0 0 0 0 384 0 0 0 0 0 0 0 0 0 0 0 0 0 5 0 0 0 0 0 f 0 0 0 0"
+        " 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 = 0 0 0 0 = = =last 1 0 0 0 0 0 0 0 0 3fe0000000000000 0 0 "
+        "0 0 0 0 4029000000000000 0 0"};
+    for (size_t i = 0; i < DL_COUNT_OF(texts); i++) {
+        struct sy_failover_record got = {0};
+        CU_ASSERT_EQUAL_FATAL(sy_failover_record_decode(texts[i], SECRET, &got, &err), DL_OK);
+        CU_ASSERT(got.totals.tokens == 900 && got.totals.stage == DL_STAGE_PRETRAINING);
+        CU_ASSERT(got.totals.divergence.restraint == 0.5 && got.totals.divergence.plain_syncs == 0);
+        CU_ASSERT(got.totals.job_steps == (i == 0 ? 0 : 12.5));
+        CU_ASSERT_STRING_EQUAL(got.invitations, "last");
+        sy_failover_record_release(&got);
+    }
+}
+
 static void test_record_of_the_largest_job_fits(void)
 {
     enum { LEASES = 3 * DL_SPEC_LEARNERS_MAX };
@@ -268,6 +290,7 @@ UNIT_MAIN("failover",
           {"a record survives the wire and cannot be changed", test_record_survives_the_wire_and_cannot_be_changed},
           {"a record has all totals", test_record_has_all_totals},
           {"a record of the first version is read", test_record_of_the_first_version_is_read},
+          {"records of released versions are read", test_records_of_released_versions_are_read},
           {"the record of the largest job fits", test_record_of_the_largest_job_fits},
           {"a later term beats a later serial", test_later_term_beats_later_serial},
           {"an import balances, and only a provisional folder is discarded",
