@@ -17,9 +17,12 @@ from typing import Any
 from lib.ensemble import Ensemble, check, merge
 from modes import SYNCHRONOUS, Mode
 
-# Scavengers are present for half of the tokens, which gives the paper's ideal times of 0.75 and 0.625.
-SCAVENGING = ((0.2, 0.45), (0.6, 0.85))
 HALFWAY = "halfway"  # The name of a checkpoint, and of its export.
+
+
+def export(ensemble: Ensemble, folder: str, *options: str) -> None:
+    subprocess.run([ensemble.bin / "diloco-export", "--state-dir", ensemble.folder / "state-0", *options,
+                    "--out", ensemble.folder / folder], check=True, stdout=subprocess.DEVNULL)
 
 
 def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None] = lambda _: None,
@@ -44,8 +47,7 @@ def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None]
         time.sleep(0.05 if 0.3 < progress < 0.5 else 0.5)
     check(status["tokens"] >= (1 if share == 1 else 0.9 * share) * status["tokenBudget"],
           f"the job ended early: {status['message']}")
-    subprocess.run([ensemble.bin / "diloco-export", "--state-dir", ensemble.folder / "state-0", "--checkpoint", HALFWAY,
-                    "--out", ensemble.folder / HALFWAY], check=True, stdout=subprocess.DEVNULL)
+    export(ensemble, HALFWAY, "--checkpoint", HALFWAY)
     return {"seconds": ended - first_step, "tokens": status["tokens"], "furthest_step": status["step"],
             "halfway_tokens": halfway_tokens, "stage": status.get("stage"),
             "syncs": status["round"] / len(status["fragments"]), "parameters": status["parameters"],
@@ -55,12 +57,12 @@ def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None]
 
 
 class Learners:
-    """Starts a mode's learners, and kills, adds and removes some as the job progresses."""
+    """Starts a mode's learners, and kills some as the job progresses."""
 
     def __init__(self, ensemble: Ensemble, mode: Mode) -> None:
         self.ensemble, self.mode = ensemble, mode
         self.count = ensemble.job["spec"]["learners"]["replicas"]
-        self.kills, self.is_scavenging = 0, False
+        self.kills = 0
         for learner in range(mode.in_pytorch):
             self.start_in_pytorch(learner)
         ensemble.wait(lambda: len(list(ensemble.folder.glob("ready-*"))) == mode.in_pytorch, 120, "PyTorch learners")
@@ -87,13 +89,6 @@ class Learners:
             self.ensemble.signal(f"learner-{learner}", signal.SIGKILL)
             self.ensemble.wait_exit(f"learner-{learner}", 10, code=None)
             self.start(learner)
-        if self.is_scavenging != any(begin <= progress < end for begin, end in SCAVENGING):
-            self.is_scavenging = not self.is_scavenging
-            for learner in range(self.count, self.count + self.mode.scavengers):
-                if self.is_scavenging:
-                    self.start(learner)
-                else:
-                    self.ensemble.signal(f"learner-{learner}", signal.SIGTERM)
 
 
 def final_loss(ensemble: Ensemble) -> float:

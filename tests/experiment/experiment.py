@@ -23,10 +23,11 @@ TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(TESTS / "integration"))
 import builtin_runs
 from lib.ensemble import merge
-from modes import BETAS, FLOORS, MODES, PLANS, RATES, Point, job_of
+from modes import BETAS, FLOORS, MODES, PLANS, RATES, TWO_BITS, Point, job_of
 
 Run = dict[str, Any]
 KEY = ("mode", "steps", "seed", "rate", "floor", "beta1", "changes")
+INT2_BYTES = 2.125 / 8  # Per parameter, with the scales.
 
 
 def key_of(run: Run) -> str:
@@ -138,22 +139,27 @@ class Experiment:
         baseline = self.row(mode.against, seeds) if mode.against else None
         runs = self.runs(name, seeds)
         losses = [run["loss"] for run in runs]
+        phases = mode.phases(runs[0]["steps"])
         # Data-parallel training is charged a bf16 ring all-reduce in every step.
-        all_reduce = 4 * (mode.learners - 1) * runs[0]["parameters"] * runs[0]["steps"]
+        all_reduce = 4 * runs[0]["parameters"] * sum((learners - 1) * steps for learners, steps in phases)
         row = {"name": f"val_loss_{name}", "value": mean(runs, "loss"), "unit": "nats", "method": mode.text,
                "spread": max(losses) - min(losses), **point_of(runs[0])._asdict(), "runs": runs,
                "traffic_saving": 1 if mode.together else all_reduce / mean(runs, "bytes"),
                "bytes_per_token": (all_reduce if mode.together else mean(runs, "bytes")) / mean(runs, "tokens"),
-               "syncs": runs[0]["steps"] if mode.together else mean(runs, "syncs"),
+               "syncs": round(sum(steps for _, steps in phases)) if mode.together else mean(runs, "syncs"),
                "tried": [{key: run[key] for key in (*Point._fields, "loss")} for run in self.search(name)]}
         row |= {key: mean(runs, key) for key in ("halfway", "accuracy", "expert_load_min", "expert_load_max")
                 if all(key in run for run in runs)}
+        if TWO_BITS.items() <= mode.sync.items():  # Each sync is a push and an update for every learner.
+            row["payload_saving"] = all_reduce / (2 * mode.learners * row["syncs"] * runs[0]["parameters"] * INT2_BYTES)
         if baseline:
             row |= {"ratio_to": baseline["name"], "ratio": row["value"] / baseline["value"]}
             if "halfway" in row and "halfway" in baseline:
                 row["halfway_ratio"] = row["halfway"] / baseline["halfway"]
-            if mode.scavengers:
-                row["time_ratio"] = mean(runs, "seconds") / mean(baseline["runs"], "seconds")
+        if mode.fixed_fleet:
+            fixed = self.row(mode.fixed_fleet, seeds)
+            row |= {"time_ratio": mean(runs, "seconds") / mean(fixed["runs"], "seconds"),
+                    "fixed_fleet_ratio": row["value"] / fixed["value"]}
         if name not in self.rows or seeds > len(self.rows[name]["runs"]):
             self.rows[name] = row
         return row

@@ -21,7 +21,14 @@ HELD_OUT = {"width": 256, "layers": 6, "heads": 8, "sequenceLength": 64, "ffnWid
 SYNCHRONOUS = {"mode": "synchronous", "quorum": "100%", "merge": {"method": "mean"}}
 PLAIN_STEP = {"outerOptimizer": {"type": "sgd"}}
 FIXED_BETA1: dict[str, Any] = {"searches_beta1": False}
+ENGLISH: dict[str, Any] = dict(example="english", steps=2000, rate=0.0025, beta1=0.9, pace=0.3, **FIXED_BETA1)
+CONTINUED = ENGLISH | dict(example="continued", steps=1000, rate=0.0025, pace=0.25)
 TWO_BITS = {"compression": "int2", "broadcastCompression": "int2"}
+SCAVENGING = ((0.2, 0.45), (0.6, 0.85))  # The shares of the tokens between which scavengers are present.
+
+
+def is_scavenging(progress: float) -> bool:
+    return any(begin <= progress < end for begin, end in SCAVENGING)
 
 
 class Point(NamedTuple):
@@ -44,6 +51,7 @@ class Mode:
     muon: bool = False
     outer_step: bool = False  # With `together`: that process is the only learner of a job with default settings.
     sync: dict[str, Any] = dataclasses.field(default_factory=dict)
+    stage: str = "auto"
     rate: float = 0.01  # Where the search starts.
     floor: float = 0.1
     beta1: float = 0.8  # The built-in trainer's default. pair() gives PyTorch tasks PyTorch's.
@@ -59,14 +67,20 @@ class Mode:
     kills: int = 0
     budget_factor: int = 1  # The budget is so many times the run, and the script calls finish().
     plain_of: str | None = None  # This row repeats that one with the plain outer step.
-    scavengers: int = 0  # Extra learners that come and go.
+    scavengers: int = 0  # Extra PyTorch learners that come and go. With `together`, the batch grows instead.
+    fixed_fleet: str | None = None  # The same row without scavengers.
+
+    def phases(self, steps: int) -> list[tuple[int, float]]:
+        """Return the learners and the steps without and with scavengers, for the tokens of `steps` without them."""
+        share, most = sum(end - begin for begin, end in SCAVENGING), self.learners + self.scavengers
+        return [(self.learners, steps * (1 - share)), (most, steps * share * self.learners / most)]
 
 
 def job_of(mode: Mode, steps: int, seed: int, point: Point) -> dict[str, Any]:
     training: dict[str, Any] = {
         "tokenBudget": steps * mode.learners * mode.batch * mode.model["sequenceLength"], "seed": seed, "threads": 1,
         "batchSequences": mode.batch * (mode.learners if mode.together else 1), "evaluationSeconds": 0,
-        "model": dict(mode.model),
+        "model": dict(mode.model), "stage": mode.stage,
         "data": {"paths": [DICTIONARY], "validationFraction": 0.01,
                  "validationSequences": 512},
         "innerOptimizer": {"learningRate": point.rate, "minLearningRateRatio": point.floor, "beta1": point.beta1,
@@ -130,6 +144,19 @@ MODES = {
     "low_traffic": variation("10,000 steps, 2 bits, interval 160, no sync warm-up", "data_parallel_10k",
                              "data_parallel_10k", steps=10000, floor=0,
                              sync={**TWO_BITS, "interval": 160, "warmup": {"steps": 0}}),
+    "payload_500": variation("10,000 steps, 2 bits, interval 96, no sync warm-up", "data_parallel_10k",
+                             "data_parallel_10k", steps=10000, floor=0,
+                             sync={**TWO_BITS, "interval": 96, "warmup": {"steps": 0}}),
+    "data_parallel_swings": Mode("Data-parallel, four times the batch for half of the tokens", None, together=True,
+                                 scavengers=12, **ENGLISH),
+    "scavenging": variation("16 learners for half of the tokens", "data_parallel_swings", "data_parallel_swings",
+                            scavengers=12, fixed_fleet="fixed_fleet", **ENGLISH),
+    "fixed_fleet": variation("the same with four learners throughout", "data_parallel_swings", "data_parallel_swings",
+                             **ENGLISH),
+    **pair("continued_data_parallel", "continued", "continued pretraining, 1 M parameters, 1,000 steps",
+           **CONTINUED),
+    "continued_declared": variation("the same with `training.stage: pretraining`", "continued_data_parallel",
+                                    "continued_data_parallel", stage="pretraining", **CONTINUED),
     **pair("moe_data_parallel", "moe_decoupled", "mixture of experts", example="moe", steps=300, rate=0.006, pace=0.08),
     **pair("vision_data_parallel", "vision_decoupled", "ViT", example="vit", steps=300, rate=0.0025, pace=0.04),
     **pair("resnet_data_parallel", "resnet_decoupled", "ResNet", example="resnet", steps=300, floor=0, pace=0.05),
@@ -137,8 +164,6 @@ MODES = {
            rate=0.0004, floor=0.6, pace=2, **FIXED_BETA1),
     **trio("lora", "distilgpt2 with LoRA", steps=60, rate=0.01, floor=0.3, pace=1, search_seeds=1, **FIXED_BETA1),
     "paced": variation("steps of 0.2 s", pace=0.2),
-    "scavenging_100": variation("100 % more learners at times", "paced", pace=0.2, scavengers=4),
-    "scavenging_300": variation("300 % more learners at times", "paced", pace=0.2, scavengers=12),
     "decoupled_slow": variation("one learner four times slower", "paced", pace=0.2, slowdown=4),
     "pytorch": variation("all learners in PyTorch", "paced", pace=0.2, in_pytorch=4),
     "half_pytorch": variation("two of four learners in PyTorch", "paced", pace=0.2, in_pytorch=2),
@@ -149,7 +174,7 @@ MODES = {
 QUICK = ["default", "plain_step", "default_beta1", "data_parallel_outer_step", "data_parallel_muon", "decoupled_muon",
          "plain_step_muon", "default_m8", "default_m16", "default_m32",
          *(task + kind for task in ("sgd", "early_finish", "fresh_head", "resnet_sgd") for kind in ("", "_plain"))]
-TWO_SEEDS = ["default_10k", "long_m16", "low_traffic"]
+TWO_SEEDS = ["default_10k", "long_m16", "low_traffic", "payload_500", "scavenging", "continued", "continued_declared"]
 THREE_SEEDS = [*QUICK, "default_long", "faults", "moe_decoupled", "vision_decoupled", "resnet_decoupled",
                "full_finetune", "lora", "lora_plain"]
 PLANS = {

@@ -1,11 +1,6 @@
 """Trains the simulator's tasks as ordinary PyTorch scripts, with usual optimizer settings, for pytorch_runs.py."""
 from __future__ import annotations
 
-import os
-import pathlib
-
-os.environ.setdefault("SIM_CACHE", str(pathlib.Path("build/simulator").resolve()))  # Learners run in other folders.
-
 import torch
 import torch._dynamo  # noqa: F401  Optimizers import it, which each forked learner would otherwise repeat.
 from simulator_tasks import TASKS

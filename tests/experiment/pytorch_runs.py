@@ -6,6 +6,7 @@ import importlib
 import json
 import multiprocessing
 import pathlib
+import signal
 import sys
 import time
 from collections.abc import Callable
@@ -16,9 +17,9 @@ from lib.warm import WarmJob  # Before torch.
 from safetensors.torch import load_file, save_file
 
 import diloco
-from builtin_runs import HALFWAY, watch
+from builtin_runs import HALFWAY, export, watch
 from lib.ensemble import TEXT, check, merge
-from modes import DICTIONARY, Mode
+from modes import DICTIONARY, Mode, is_scavenging
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "docs" / "examples"))
 
@@ -33,6 +34,8 @@ TASKS = {
     "fresh_head": ("panel", ["fresh_head"], 8, 1),
     "resnet_sgd": ("panel", ["resnet_sgd"], 32, 1),
     "finetune": ("full_finetune", ["distilbert/distilgpt2", TEXT], 1, 64),
+    "english": ("language", ["english"], 8, 32),
+    "continued": ("language", ["continued"], 8, 32),
 }
 
 
@@ -58,13 +61,15 @@ def trained(model: Any) -> dict[str, Any]:
     return {name: tensor.detach() for name, tensor in state.items() if id(tensor) in changing}
 
 
-def saving(learner: Any, model: Any, steps: int, folder: pathlib.Path) -> Any:
-    """Outside a job, save the model after so many steps."""
+def saving(learner: Any, model: Any, tokens: int, folder: pathlib.Path) -> Any:
+    """Outside a job, save the model after so many tokens."""
     step = learner.step
 
-    def step_and_save(*arguments: Any, **options: Any) -> bool:
-        goes_on = step(*arguments, **options)
-        if learner.steps == steps:
+    def step_and_save(size: int, *arguments: Any) -> bool:
+        nonlocal tokens
+        goes_on = step(size, *arguments)
+        tokens -= size
+        if tokens <= 0 and not folder.exists():
             folder.mkdir()
             save_file({name: tensor.clone() for name, tensor in trained(model).items()}, folder / "model.safetensors")
         return goes_on
@@ -86,6 +91,22 @@ def loading(learner: Any, model: Any, folder: pathlib.Path) -> Any:
     return learner
 
 
+def scavenging(ensemble: WarmJob, mode: Mode, train: Callable[[], Any]) -> Callable[[float], None]:
+    """Return a function of the job's progress that starts the mode's scavengers, and preempts them with a notice."""
+    present: list[str] = []
+
+    def on_progress(progress: float) -> None:
+        if not is_scavenging(progress):
+            while present:
+                ensemble.signal(f"{present.pop()}.0", signal.SIGTERM)
+        elif not present:
+            for learner in range(mode.learners, mode.learners + mode.scavengers):
+                present.append(f"scavenger-{len(ensemble.processes)}")
+                ensemble.fork_learner(present[-1], learner, train)
+
+    return on_progress
+
+
 def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], limit: float) -> dict[str, Any]:
     """Return the example's validation figures with the syncer's counts.
 
@@ -97,6 +118,8 @@ def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], li
     inner = training["innerOptimizer"]
     steps = inner["decaySteps"]
     tokens = steps * mode.learners * batch * item_tokens
+    if mode.together and mode.scavengers:
+        arguments = [*arguments, f"--swing={1 + mode.scavengers // mode.learners}"]
     ready = multiprocessing.get_context("fork").Barrier(processes)
 
     def run_script(learner: Callable[..., Any]) -> dict[str, Any]:
@@ -113,16 +136,24 @@ def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], li
             result["parameters"] = sum(weight.numel() for weight in model.parameters() if weight.requires_grad)
             ready.wait(limit)
             if mode.together:
-                return saving(join(model, **options), model, steps // 2, ensemble.folder / HALFWAY)
+                return saving(join(model, **options), model, tokens // 2, ensemble.folder / HALFWAY)
             return paced(join(model, **options), mode.pace)
 
         return run_script(join_together) | result
 
-    def evaluate_halfway() -> dict[str, Any]:
-        return run_script(lambda model, **options: loading(join(model, **options), model, ensemble.folder / HALFWAY))
+    def scavenge() -> dict[str, Any]:
+        return run_script(lambda model, **options: paced(join(model, **options), mode.pace))
+
+    def evaluate(folder: str) -> dict[str, Any]:
+        def load(model: Any, **options: Any) -> Any:
+            return loading(join(model, **options), model, ensemble.folder / folder)
+
+        return ensemble.call(lambda: run_script(load), limit)
 
     ensemble = WarmJob(build, tokens * mode.budget_factor, processes)
     ensemble.job["spec"]["sync"] = job["spec"]["sync"]  # Without the settings that tests get.
+    ensemble.job["spec"]["learners"]["max"] = job["spec"]["learners"]["max"]
+    ensemble.job["spec"]["training"]["stage"] = training["stage"]
     merge(ensemble.job["spec"], changes)
     ensemble.job_file.write_text(json.dumps(ensemble.job))
     with ensemble:
@@ -134,7 +165,9 @@ def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], li
         else:
             for learner in range(processes):
                 ensemble.fork_learner(f"learner-{learner}", learner, train)
-            counts = watch(ensemble, limit, share=1 / mode.budget_factor)
-            results = [ensemble.result(f"learner-{learner}.0", limit) for learner in range(processes)]
-            figures = next(result for result in results if "loss" in result) | counts
-        return figures | {"halfway": ensemble.call(evaluate_halfway, limit)["loss"]}
+            counts = watch(ensemble, limit, scavenging(ensemble, mode, scavenge), 1 / mode.budget_factor)
+            for learner in range(processes):
+                ensemble.wait_exit(f"learner-{learner}.0", limit)
+            export(ensemble, "exported")
+            figures = evaluate("exported") | counts
+        return figures | {"halfway": evaluate(HALFWAY)["loss"]}

@@ -14,7 +14,7 @@ import re
 import torch
 import torch.nn.functional as F
 
-CACHE = pathlib.Path(os.environ.get("SIM_CACHE", "build/simulator"))
+CACHE = pathlib.Path(os.environ.get("SIM_CACHE", "build/simulator")).resolve()  # Learners run in other folders.
 IMAGES = os.environ.get("FASHION_MNIST", "/usr/share/datasets/fashion-mnist")
 
 
