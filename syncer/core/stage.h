@@ -22,8 +22,8 @@ struct sy_stage {
 void sy_stage_set_layout(struct sy_stage *stage, const struct dl_layout *layout);
 enum dl_stage sy_stage_in_force(const struct sy_stage *stage);
 uint8_t sy_stage_announced(const struct sy_stage *stage); /* The `stage` of this shard's pulls. */
-/* Whether a job after `steps` of its `run_steps` (0: unknown) is treated as fine-tuning, but could be continued pretraining. The
- * measurements do not tell them apart, and either loses several percent with the other's outer step. */
+/* Whether a job after `steps` of its `run_steps` (0: unknown) is treated as fine-tuning, but could be continued
+ * pretraining. Measurements do not tell them apart, and either loses several percent with the other's outer step. */
 bool sy_stage_is_ambiguous(const struct sy_stage *stage, double steps, double run_steps);
 /* Call after a merge, whose pushes cover `interval` of the job's `steps`. */
 void sy_stage_update(struct sy_stage *stage, double steps, double interval);
