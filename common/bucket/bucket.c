@@ -137,8 +137,9 @@ enum dl_rc dl_bucket_read(const struct dl_bucket *bucket, const char *path, stru
     struct location at;
     const char *const words[] = {"cat", remote(bucket, path, &at), NULL};
     enum dl_rc rc = dl_rclone_run(bucket, words, REQUEST_NS, out, err);
-    /* rclone takes a missing file for a folder. On a file system, it fails if the file appears before it lists that. */
-    if (rc == DL_ENET && out->size == 0 && strstr(err->text, "not a directory") != NULL) {
+    /* rclone retries its copies, but not this command, which also fails if the object is written meanwhile. */
+    if (rc == DL_ENET) {
+        dl_buf_clear(out);
         rc = dl_rclone_run(bucket, words, REQUEST_NS, out, err);
     }
     return rc == DL_ENOTFOUND && out->size == 0 ? DL_OK : rc;

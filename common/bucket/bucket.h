@@ -42,7 +42,7 @@ DL_MUST_CHECK enum dl_rc dl_bucket_put(const struct dl_bucket *bucket, const cha
                                        struct dl_err *err);
 DL_MUST_CHECK enum dl_rc dl_bucket_get(const struct dl_bucket *bucket, const char *path, const char *file,
                                        struct dl_err *err);
-/* Appends a small object to `out`. A missing one is empty. */
+/* Reads a small object into the empty buffer `out`. A missing one is empty. */
 DL_MUST_CHECK enum dl_rc dl_bucket_read(const struct dl_bucket *bucket, const char *path, struct dl_buf *out,
                                         struct dl_err *err);
 DL_MUST_CHECK enum dl_rc dl_bucket_move(const struct dl_bucket *bucket, const char *from, const char *to,

@@ -19,6 +19,7 @@
 #define RELEASE_NS (5 * DL_NS_PER_SECOND) /* Well within a pod's grace period. */
 #define SLOWEST_SHARD 3                   /* Another shard's upload may take this many times as long as ours. */
 #define REST_UPLOADS 3                    /* The rest after an upload, in multiples of its duration. */
+#define FINAL_ATTEMPTS 3                  /* So many failed requests in a row end the final upload. */
 #define MIRROR_NS (60 * DL_NS_PER_SECOND)
 #define WEEK_SECONDS (7 * 86400.0)
 
@@ -41,6 +42,7 @@ struct sy_uploader {
     struct request request; /* The one that is being served. */
     int64_t progress_ns;    /* When it came, or the last upload ended. */
     int64_t upload_ns;      /* How long that upload took. */
+    uint32_t final_failures;
     int64_t lease_deadline_ns;
     uint64_t mirror_digest;
     int64_t mirror_due_ns;
@@ -92,6 +94,7 @@ static void take_request(struct sy_uploader *uploader)
         uploader->status.final = wanted.is_final ? DL_FINAL_UPLOAD_RUNNING : DL_FINAL_UPLOAD_DUE;
         uploader->status.final_checkpoint = uploader->archive->writer.own.final = wanted.checkpoint;
         uploader->progress_ns = dl_now_ns();
+        uploader->final_failures = 0;
         uploader->settled = UINT64_MAX;
     }
 }
@@ -162,9 +165,9 @@ static enum dl_rc upload(struct sy_uploader *uploader, uint64_t id, struct dl_er
     int64_t begun_ns = dl_now_ns();
     uint64_t bytes = 0;
     enum dl_rc rc = sy_archive_upload(uploader->archive, id, &bytes, err);
-    uploader->progress_ns = dl_now_ns();
-    uploader->upload_ns = uploader->progress_ns - begun_ns;
+    uploader->upload_ns = dl_now_ns() - begun_ns;
     if (rc == DL_OK) {
+        uploader->progress_ns = dl_now_ns();
         double gap = uploader->archive->spec->syncer.checkpoint_seconds;
         status->uploads++;
         status->rest_ns = REST_UPLOADS * uploader->upload_ns;
@@ -226,7 +229,9 @@ static enum dl_rc judge_final(struct sy_uploader *uploader, enum dl_rc rc, struc
     } else if (rc >= 0 && dl_now_ns() - uploader->progress_ns > patience_ns) {
         rc = dl_err_set(err, DL_ETIMEOUT, "the last checkpoint did not become complete: see the other shards' logs");
     }
-    status->final = rc < 0 ? DL_FINAL_UPLOAD_FAILED : status->final;
+    uploader->final_failures = rc < 0 ? uploader->final_failures + 1 : 0;
+    bool may_retry = rc == DL_ENET && uploader->final_failures < FINAL_ATTEMPTS;
+    status->final = rc < 0 && !may_retry ? DL_FINAL_UPLOAD_FAILED : status->final;
     return rc;
 }
 
@@ -279,7 +284,8 @@ static void *run(void *argument)
         snprintf(uploader->status.error, sizeof uploader->status.error, "%s", has_failed ? err.text : "");
         pause_ns = rc == DL_OK ? PAUSE_MIN_NS : DL_MIN(pause_ns * 3 / 2, PAUSE_MAX_NS);
         bool is_final = uploader->status.final == DL_FINAL_UPLOAD_RUNNING;
-        int64_t until_ns = dl_now_ns() + (is_final ? PAUSE_FINAL_NS : pause_ns);
+        int64_t until_ns =
+            dl_now_ns() + (is_final ? PAUSE_FINAL_NS + uploader->final_failures * PAUSE_MIN_NS : pause_ns);
         while (!publish(uploader) && !is_interrupted(uploader) && dl_now_ns() < until_ns) {
             usleep(SLEEP_US);
         }

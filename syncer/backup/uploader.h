@@ -29,7 +29,7 @@ DL_MUST_CHECK enum dl_rc sy_uploader_start(struct sy_archive *archive, struct sy
 void sy_uploader_status(struct sy_uploader *uploader, struct sy_uploader_status *out); /* Any thread. */
 /* Tells whether the model has diverged or collapsed, which is assumed until the first call. Any thread. */
 void sy_uploader_set_model_bad(struct sy_uploader *uploader, bool is_bad);
-/* Begins or cancels the upload before a planned stop, which fails at the first error. Shard 0 names a durable
+/* Begins or cancels the upload before a planned stop, which has only a few attempts. Shard 0 names a durable
  * checkpoint and announces it in the lease. The others pass 0, and take the checkpoint once their status names it. */
 void sy_uploader_set_final(struct sy_uploader *uploader, bool is_wanted, uint64_t checkpoint);
 /* Cancels a running upload, which the next process continues, and releases the lease. NULL is fine. */

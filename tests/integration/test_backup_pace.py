@@ -1,33 +1,24 @@
 #!/usr/bin/env python3
 """Backups keep their pace on a slow bucket, make room on a full volume, and are never overdue in silence."""
 import json
-import os
-import shutil
 
+from lib import folder_bucket
 from lib.ensemble import TEXT, Ensemble, check, main, manifest
 from test_durable import fault_library
 
 UPLOAD_SECONDS = 0.5
-SLOW_RCLONE = """#!/bin/sh
-case " $* " in *" copy "*) cut -d ' ' -f 1 /proc/uptime >> {log}; sleep {seconds} ;; esac
-exec {rclone} "$@"
-"""
 
 
 def slow_bucket_and_short_volume(e):
     """Return the prefix of a syncer that logs its uploads, and whose volume is full while the file `full` exists."""
-    (e.folder / "store/runs").mkdir(parents=True)
-    (e.folder / "rclone").write_text(SLOW_RCLONE.format(log=e.folder / "uploads.log", seconds=UPLOAD_SECONDS,
-                                                        rclone=shutil.which("rclone")))
-    (e.folder / "rclone").chmod(0o755)
-    return ["env", f"PATH={e.folder}:{os.environ['PATH']}", f"RCLONE_CONFIG={os.devnull}",
-            "RCLONE_CONFIG_HERE_TYPE=alias", f"RCLONE_CONFIG_HERE_REMOTE={e.folder}/store",
+    slow = f"cut -d ' ' -f 1 /proc/uptime >> {e.folder}/uploads.log; sleep {UPLOAD_SECONDS}"
+    return [*folder_bucket.prefix(e.folder, "copy", slow),
             f"LD_PRELOAD={fault_library(e.folder)}", "FAULT_MODE=short", f"FAULT_GATE={e.folder}/full"]
 
 
 def test_uploads_rest_and_a_full_volume_is_thinned_and_reported(build):
     job = manifest(TEXT, training={"tokenBudget": 10**9}, learners={"replicas": 1},
-                   syncer={"checkpointSeconds": 0.5}, bucket={"url": "rclone://here/runs"})
+                   syncer={"checkpointSeconds": 0.5}, bucket={"url": folder_bucket.URL})
     with Ensemble(build, job) as e:
         def listed():
             return json.loads(e.get("/checkpoints"))["checkpoints"]

@@ -60,7 +60,7 @@ static void test_a_file_that_appears_while_it_is_read(void)
     struct dl_buf out;
     CU_ASSERT_EQUAL_FATAL(dl_folder_temporary(P_tmpdir, folder, &err), DL_OK);
     write_file("rclone", "#!/bin/sh\n[ -e \"$0.ran\" ] && echo lease && exit\n: > \"$0.ran\"\n"
-                         "echo 'readdirent writer.json: not a directory' >&2\nexit 1\n");
+                         "echo part; echo 'readdirent writer.json: not a directory' >&2\nexit 1\n");
     setenv("PATH", folder, 1);
     unsetenv(DL_ENV_BUCKET_SECRET);
     dl_buf_init(&out, 1024);
