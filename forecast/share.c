@@ -78,25 +78,31 @@ static double gigabytes_an_hour(const struct sim_question *question, uint32_t in
     return bytes / 1e9 * 3600 / (interval * question->said[SIM_STEP]);
 }
 
+/* The precision with which %g prints `value` without an exponent. */
+static int digits_for(double value)
+{
+    return value < 1000 ? 4 : 1 + (int)fmin(log10(round(value)), 15);
+}
+
 static void print_site_traffic(const struct sim_question *question)
 {
     const struct dl_sync_spec *sync = &question->spec->sync;
     double each = gigabytes_an_hour(question, sync->interval);
-    printf("%-22s %.4g GB an hour for each learner at another site, at interval %u\n", "between sites", each,
-           sync->interval);
+    printf("%-22s %.*g GB an hour for each learner at another site, at interval %u\n", "between sites",
+           digits_for(each), each, sync->interval);
     if (dl_sync_allows_sums(sync) && dl_sync_streams(sync) &&
         question->plan.parameters >= (double)DL_RELAY_ELEMENTS_MIN * sync->fragments) {
         printf("%-22s the learners behind one relay count as one, if they are equally fast\n", "");
     }
     if (question->spec->training.data.paths.count == 0) {
-        printf("%-22s a model with buffers needs more, and its learners share less\n", "");
+        printf("%-22s a model's buffers add their own bytes\n", "");
     }
     if (sync->traffic_budget > 0) {
         printf("%-22s sync.trafficBudget pays for about %.0f of them; more lengthen the interval\n", "",
                floor(sync->traffic_budget / each));
     } else if (sync->warmup.steps != 0) {
-        printf("%-22s up to %.4g in the warm-up; sync.trafficBudget sets a limit\n", "",
-               gigabytes_an_hour(question, sync->warmup.interval));
+        double most = gigabytes_an_hour(question, sync->warmup.interval);
+        printf("%-22s up to %.*g in the warm-up; sync.trafficBudget sets a limit\n", "", digits_for(most), most);
     }
 }
 

@@ -118,11 +118,11 @@ def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> 
 
 
 def test_check_predicts_the_merged_share(build: str) -> None:
-    def predict(sync: dict[str, str], link: str) -> tuple[int, str]:
+    def predict(sync: dict[str, str], link: str, parameters: str = "1B") -> tuple[int, str]:
         job = manifest(TEXT)
         job["spec"]["sync"] = sync
         with Ensemble(build, job, text=False) as e:
-            options = ["--cluster", "--link", link, "--step", "2s", "--parameters", "1B"]
+            options = ["--cluster", "--link", link, "--step", "2s", "--parameters", parameters]
             text = subprocess.check_output([e.bin / "diloco", "check", e.job_file, *options], text=True, timeout=300)
         return int(re.findall(r"merged share +(\d+) %", text)[0]), text
 
@@ -130,6 +130,7 @@ def test_check_predicts_the_merged_share(build: str) -> None:
     check(share >= 95 and "tunes this itself" in text, text)
     check("77.34 GB an hour for each learner" in text, text)  # 4.125 bits each way, 75 times an hour.
     check("behind one relay count as one" in text, text)
+    check("between sites          77344 GB" in predict({}, "100G", "1000B")[1], "a large figure has an exponent")
     share, text = predict({"apply": "overwrite"}, "190M")
     check(share < 50 and "leave the sync settings out" in text, text)
     check("cannot carry the job" in predict({}, "1M")[1], "a link that is far too slow is named")
