@@ -93,17 +93,17 @@ def test_updates_from_a_mirror(build, program=(*LEARNER, "c")):
         check_results(home, 2)
 
 
-def test_a_tail_of_several_chunks(build, kind=(*LEARNER, "c")):
-    """A chunk has up to 65,536 elements. The first job sends sums and deltas, and the second differences to mirrors."""
-    for sync in ({}, {"broadcastCompression": "int2", "outerOptimizer": {"type": "nesterov"}}):
-        with Home(build, steady_job(**sync)) as home:
-            start(home, [*kind, "0.1", "70000"], 2)
-            if sync:
-                wait(lambda: home.learner(500)["pushesMerged"] >= 8, 90, "the site's pushes")
-            else:
-                await_sums(home, 2)
+def test_a_tail_of_several_chunks(build):
+    """A chunk has up to 65,536 elements. With one fragment, the long buffer is neither split nor without weights."""
+    mirrored = {"broadcastCompression": "int2", "outerOptimizer": {"type": "nesterov"}}
+    for sync, update in (({}, "=int4"), (mirrored, "+int2")):
+        with Home(build, steady_job(fragments=1, interval=8, **sync)) as home:
+            start(home, [*LEARNER, "c", "0.1", "70000"], 2)
+            wait(lambda: min(home.learner(number)["pushesMerged"] for number in (500, 501)) >= 4, 90, "the pushes")
+            if not sync:
                 await_sums(home, 2)
             home.finish("lab")
+            check(rows(home, f"SELECT 1 FROM entries WHERE kind = 'apply' AND text LIKE '% {update}'"), f"no {update}")
             check_results(home, 3)
             home.ask("replay", "run", "--quiet", "--verify-only")
 

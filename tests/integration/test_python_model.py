@@ -338,6 +338,13 @@ def test_fine_tuning_resnet18(build):
         logits, labels = classify(model, 64)
         return (logits.argmax(1) == labels).float().mean().item()
 
+    def misfit(state):
+        """The relative distance between the first layer's stored variances and those of a batch."""
+        model = pretrained()
+        model.load_state_dict(state, strict=False)
+        variances = classify(model.conv1, 64)[0].var((0, 2, 3))
+        return ((model.bn1.running_var - variances).norm() / variances.norm()).item()
+
     with Job(build, fragments=4) as job:
         before = job.call(lambda: accuracy({}), 600)  # This also downloads the model.
         for number in (0, 1):
@@ -351,9 +358,10 @@ def test_fine_tuning_resnet18(build):
         final = job.export(as_local_run=True)
         check_close(final, job.load("learner0.pt"), "the export", 1e-6)
         weights = {name: tensor for name, tensor in final.items() if "running" not in name}
-        after, without = job.call(lambda: (accuracy(final), accuracy(weights)))
-        print(f"accuracy {before:.0%} before, {after:.0%} after, {without:.0%} without the buffers")
-        check(after >= 0.9 > without and before <= 0.6, "the export classifies, and needs its buffers for that")
+        after, error, without = job.call(lambda: (accuracy(final), misfit(final), misfit(weights)))
+        print(f"accuracy {before:.0%} before, {after:.0%} after; variances off by {without:.0%} and {error:.1%}")
+        check(after >= 0.9 and before <= 0.6, "the export does not classify")
+        check(error < 0.1 and without > 0.9, "the exported statistics do not fit the data, or the pretrained ones do too")
 
 
 if __name__ == "__main__":

@@ -204,7 +204,9 @@ def check_merges_alone(e, made):
     result = replay(e, *folders, "--verify-only")
     # The version cannot be checked, nor what builds on it, until one whose predecessor's file is kept: the last.
     check(result["unverified"] == 3 and result["replayedRounds"] == made - 3, f"{result}, {made} rounds")
-    fragment, version, learner = rows(e, "select fragment, version, learner from participants where version > 3 limit 1")[0]
+    # The weight of a round's only push cancels out.
+    fragment, version, learner = rows(e, "select fragment, version, min(learner) from participants where version > 3 and "
+                                         "weight > 0 group by 1, 2 having count(distinct learner) > 1 limit 1")[0]
     folders = copies(e, "kept-weight")
     alter(folders[0], "update participants set weight = weight * 2 where fragment = ? and version = ? and learner = ?",
           fragment, version, learner)
