@@ -359,9 +359,9 @@ def test_fine_tuning_resnet18(build):
         check_close(final, job.load("learner0.pt"), "the export", 1e-6)
         weights = {name: tensor for name, tensor in final.items() if "running" not in name}
         after, error, without = job.call(lambda: (accuracy(final), misfit(final), misfit(weights)))
-        print(f"accuracy {before:.0%} before, {after:.0%} after; variances off by {without:.0%} and {error:.1%}")
+        print(f"accuracy {before:.0%} before, {after:.0%} after; misfit {without:.0%} and {error:.1%}")
         check(after >= 0.9 and before <= 0.6, "the export does not classify")
-        check(error < 0.1 and without > 0.9, "the exported statistics do not fit the data, or the pretrained ones do too")
+        check(error < 0.1 and without > 0.9, "the exported statistics do not fit, or the pretrained ones do too")
 
 
 if __name__ == "__main__":
