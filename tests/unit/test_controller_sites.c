@@ -22,12 +22,6 @@ static void test_exposure_follows_the_spec(void)
     CU_ASSERT(contains(&w, SERVICE, "\"k\":\"v\""));
     CU_ASSERT(contains(&w, SERVICE, "\"publishNotReadyAddresses\":true"));
     CU_ASSERT_FALSE(contains(&w, JOB_FILE, "expose")); /* Older learners would reject the field. */
-    CU_ASSERT_FALSE(contains(&w, SET, "DILOCO_CUSTOM_TRAINER"));
-    UNTIL(&w, contains(&w, JOB, "pool-replicas")); /* A pool may omit its replicas once the job has a number. */
-    fake_api_patch(w.rig.api, JOB,
-                   EDIT("\"learners\":{\"pools\":[{\"name\":\"default\",\"template\":{\"spec\":{\"containers\":"
-                        "[{\"name\":\"learner\",\"command\":[\"train\"]}]}}}]}"));
-    UNTIL(&w, contains(&w, SET, "DILOCO_CUSTOM_TRAINER"));
 
     op_controller_free(w.controller);
     fake_api_patch(w.rig.api, JOB, EDIT(EXPOSE("\"type\":\"Gateway\",\"gateway\":\"infra/edge\"")));
@@ -46,6 +40,22 @@ static void test_exposure_follows_the_spec(void)
     w.workers_leave = false;
     fake_api_patch(w.rig.api, JOB, EDIT("\"training\":{\"tokenBudget\":2000000000}"));
     UNTIL(&w, !says(&w, "phase", "Succeeded") && contains(&w, JOB, "\"url\":\"https://[2001:db8::1]\""));
+    world_stop(&w);
+}
+
+/* This edit may start a rollout, whose condition would hide that of the address in the test above. */
+static void test_syncers_hear_of_a_custom_trainer(void)
+{
+    struct world w;
+    world_start(&w);
+    put_job(&w, EXPOSE("\"type\":\"Ingress\",\"host\":\"h\""));
+    UNTIL(&w, contains(&w, SET, "DILOCO_GATEWAY_SHARDS"));
+    CU_ASSERT_FALSE(contains(&w, SET, "DILOCO_CUSTOM_TRAINER"));
+    UNTIL(&w, contains(&w, JOB, "pool-replicas")); /* A pool may omit its replicas once the job has a number. */
+    fake_api_patch(w.rig.api, JOB,
+                   EDIT("\"learners\":{\"pools\":[{\"name\":\"default\",\"template\":{\"spec\":{\"containers\":"
+                        "[{\"name\":\"learner\",\"command\":[\"train\"]}]}}}]}"));
+    UNTIL(&w, contains(&w, SET, "DILOCO_CUSTOM_TRAINER"));
     world_stop(&w);
 }
 
@@ -234,6 +244,7 @@ static void test_the_relay_is_sized_and_split(void)
 UNIT_MAIN("controller_sites",
           {"the relay is sized for the model, and split by shard", test_the_relay_is_sized_and_split},
           {"a job is published as its spec says, and keeps its address", test_exposure_follows_the_spec},
+          {"an exposed job's syncers hear of a custom trainer", test_syncers_hear_of_a_custom_trainer},
           {"a rejected Ingress is named and blocks no training", test_rejected_exposure},
           {"remote learners count towards min and max", test_remote_learners_count},
           {"a guest whose home is gone succeeds only if the budget was used", test_guest_misses_the_result},
