@@ -14,8 +14,8 @@ from lib.settings import ROOT, tools
 
 
 def shape(line):
-    """What stays the same between runs: the words, without figures and padding."""
-    return re.sub(r"\S*\d\S*( \d+h\b)?", "#", line).split()
+    """What stays the same between runs: the words, without figures and padding. A dash is an unmeasured figure."""
+    return re.sub(r"\S*\d\S*( \d+h\b)?|(?<!\S)-(?!\S)", "#", line).split()
 
 
 class Page(contextlib.ExitStack):
