@@ -14,8 +14,9 @@ from lib.settings import ROOT, tools
 
 
 def shape(line):
-    """What stays the same between runs: the words, without figures and padding. A dash is an unmeasured figure."""
-    return re.sub(r"\S*\d\S*( \d+h\b)?|(?<!\S)-(?!\S)", "#", line).split()
+    """What stays the same between runs: the words, without figures and padding."""
+    masked = re.sub(r"\S*\d\S*( \d+h\b)?", "#", line)
+    return re.sub(r"(?<=#) +- +(?=#)", " # ", masked).split()  # In a row of figures, a dash is one not yet measured.
 
 
 class Page(contextlib.ExitStack):
