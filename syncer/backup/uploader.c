@@ -40,8 +40,8 @@ struct sy_uploader {
     int64_t look_ns;        /* When to look at the bucket although nothing is new here. */
     uint64_t settled;       /* The newest of them when there was last nothing to do; UINT64_MAX: look again. */
     struct request request; /* The one that is being served. */
-    int64_t progress_ns;    /* When it came, or the last upload ended. */
-    int64_t upload_ns;      /* How long that upload took. */
+    int64_t progress_ns;    /* When it came, or the last upload succeeded. */
+    int64_t upload_ns;      /* How long the last attempt took. */
     uint32_t final_failures;
     int64_t lease_deadline_ns;
     uint64_t mirror_digest;
