@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from typing import Any
 from unittest import mock
 
+from lib import folder_bucket
 from lib.ensemble import TEXT, Ensemble, check, main, manifest, stretched, wait
 from lib.relay import Relay
 from lib.runs import URL, digests, small_job
@@ -98,9 +99,7 @@ class Job:
 def running(build: str, has_records: bool = True) -> Iterator[Job]:
     spec = manifest("", training={"tokenBudget": 10**9, "model": {"width": 16, "layers": 1}}, bucket={"url": URL},
                     syncer={"shards": 2, "checkpointSeconds": 0}, sync={"timeoutSeconds": 30, "finishSeconds": 5})
-    with Ensemble(build, spec) as e, mock.patch.dict(
-            os.environ, RCLONE_CONFIG=os.devnull, RCLONE_CONFIG_HERE_TYPE="alias",
-            RCLONE_CONFIG_HERE_REMOTE=str(e.folder / "store")):
+    with Ensemble(build, spec) as e, mock.patch.dict(os.environ, folder_bucket.variables(e.folder / "store")):
         spec["spec"]["training"]["data"]["paths"] = [str(e.folder / TEXT)]
         e.job_file.write_text(json.dumps(spec))
         job = Job(e, has_records)

@@ -9,10 +9,14 @@ exec {rclone} "$@"
 """
 
 
+def variables(store):
+    """Return the environment in which rclone's remote `here` is the folder `store`."""
+    return {"RCLONE_CONFIG": os.devnull, "RCLONE_CONFIG_HERE_TYPE": "alias", "RCLONE_CONFIG_HERE_REMOTE": str(store)}
+
+
 def prefix(folder, command, action):
     """Return the prefix of a syncer that runs the shell code `action` before each `rclone COMMAND`."""
     (folder / "store/runs").mkdir(parents=True)
     (folder / "rclone").write_text(WRAPPER.format(command=command, action=action, rclone=shutil.which("rclone")))
     (folder / "rclone").chmod(0o755)
-    return ["env", f"PATH={folder}:{os.environ['PATH']}", f"RCLONE_CONFIG={os.devnull}",
-            "RCLONE_CONFIG_HERE_TYPE=alias", f"RCLONE_CONFIG_HERE_REMOTE={folder}/store"]
+    return ["env", f"PATH={folder}:{os.environ['PATH']}", *map("=".join, variables(folder / "store").items())]

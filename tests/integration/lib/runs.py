@@ -8,6 +8,7 @@ import sqlite3
 import urllib.request
 from unittest import mock
 
+from lib import folder_bucket
 from lib.ensemble import TEXT, check, manifest, merge, stretched, wait
 from lib.sites import Home
 
@@ -41,8 +42,7 @@ class Runs(Home):
         self.job = job
         self.store = self.folder / "store"
         (self.store / "runs").mkdir(parents=True)
-        self.enter_context(mock.patch.dict(os.environ, RCLONE_CONFIG=os.devnull, RCLONE_CONFIG_HERE_TYPE="alias",
-                                           RCLONE_CONFIG_HERE_REMOTE=str(self.store),
+        self.enter_context(mock.patch.dict(os.environ, folder_bucket.variables(self.store),
                                            DILOCO_BUCKET_LEASE_SECONDS=str(lease_seconds)))
 
     def bucket(self, url=URL):
