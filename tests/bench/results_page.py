@@ -48,7 +48,8 @@ LINKS = {  # A row of bench_links.py: the run, its links, and its seeds.
 }
 LOSS_ROWS = ("default", "default_m8", "default_m16", "default_m32", "default_large", "default_long", "default_10k",
              "long_m16", "5m", "low_traffic", "faults", "sgd", "early_finish", "fresh_head", "resnet_sgd",
-             "moe_decoupled", "vision_decoupled", "resnet_decoupled", "full_finetune", "lora", "payload_500")
+             "moe_decoupled", "vision_decoupled", "resnet_decoupled", "full_finetune", "lora", "payload_500",
+             "scavenging", "continued")
 
 
 @dataclasses.dataclass
