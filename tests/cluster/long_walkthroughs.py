@@ -148,6 +148,7 @@ def region():
     def shares_its_link():
         site = next((one for one in west.page("wide-1")["sites"] if one["site"] == "east"), {})
         check(site.get("connected") == 2 and 0 < (site.get("copies") or 0) <= 1.25, str(site))
+        check(site["upBytesPerSecond"] and site["downBytesPerSecond"], f"its link is not measured yet: {site}")
         return True
 
     with with_corpus("west") as west, with_corpus("east") as east, Page("region", west, east) as page:
