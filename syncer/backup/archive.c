@@ -91,7 +91,9 @@ enum dl_rc sy_archive_list_own(struct sy_archive *archive, struct dl_err *err)
 enum dl_rc sy_archive_mark(const struct sy_archive *archive, uint64_t id, const char *mark, struct dl_err *err)
 {
     char path[SY_CATALOG_PATH_MAX];
-    return dl_bucket_touch(&archive->bucket, sy_catalog_path(&archive->catalog, id, archive->shard, mark, path), err);
+    sy_catalog_path(&archive->catalog, id, archive->shard, mark, path);
+    enum dl_rc rc = sy_writer_fence(&archive->writer, err); /* A listing or a transfer may have outlasted this term. */
+    return rc == DL_OK ? dl_bucket_touch(&archive->bucket, path, err) : rc;
 }
 
 static uint64_t bytes_of_files(const char *folder)
@@ -124,7 +126,6 @@ enum dl_rc sy_archive_upload(const struct sy_archive *archive, uint64_t id, uint
     enum dl_rc rc = sy_snapshot_make(&snapshot, err);
     rc = rc == DL_OK ? sy_archive_mark(archive, id, started, err) : rc;
     rc = rc == DL_OK ? dl_bucket_upload(&archive->bucket, folder, path, err) : rc;
-    rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc; /* The upload may have taken long. */
     rc = rc == DL_OK ? sy_archive_mark(archive, id, SY_MARK_DONE, err) : rc;
     if (rc == DL_OK) {
         *bytes = bytes_of_files(folder);

@@ -27,6 +27,7 @@ DL_MUST_CHECK enum dl_rc sy_archive_list(struct sy_archive *archive, struct dl_e
 /* The same for a shard that has state, which also finds out which checkpoints are in its lineage. DL_ECONFLICT: the
  * newest one is not. */
 DL_MUST_CHECK enum dl_rc sy_archive_list_own(struct sy_archive *archive, struct dl_err *err);
+/* DL_ECONFLICT: a later syncer has replaced this one. */
 DL_MUST_CHECK enum dl_rc sy_archive_mark(const struct sy_archive *archive, uint64_t id, const char *mark,
                                          struct dl_err *err);
 /* Uploads this shard's part of a checkpoint, which has `*bytes`. */

@@ -124,7 +124,8 @@ def check_old_syncer_changes_nothing(job: Job) -> None:
     job.ask_old("/checkpoint", "POST")
     job.ask_old("/upload", "POST")
     wait(lambda: "has been replaced" in json.loads(job.ask_old("/checkpoints"))["uploadError"], 60, "the fence")
-    check(digests(job.bucket / "checkpoints") == kept, "the old syncer changed the bucket")
+    changes = digests(job.bucket / "checkpoints").items() ^ kept.items()
+    check(not changes, f"the old syncer changed the bucket: {changes}")
     job.route(e.addresses[0])
     job.train()
 
