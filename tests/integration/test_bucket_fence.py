@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A syncer that is replaced during a request to its bucket begins no checkpoint there, and completes none."""
+"""A syncer that is replaced during a request to its bucket notices that before it writes the next marker."""
 import json
 
 from lib import folder_bucket
