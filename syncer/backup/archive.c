@@ -141,9 +141,10 @@ enum dl_rc sy_archive_delete(const struct sy_archive *archive, uint64_t id, stru
     /* The checkpoint stops being complete before it loses a file, and stays in the catalog until it has none. */
     static const char *const patterns[] = {"/shard-*" SY_MARK_DONE, "/shard-*/**", "/shard-*"};
     char path[SY_CATALOG_PATH_MAX];
-    enum dl_rc rc = sy_writer_fence(&archive->writer, err);
+    enum dl_rc rc = DL_OK;
     for (size_t i = 0; rc == DL_OK && i < DL_COUNT_OF(patterns); i++) {
-        rc = dl_bucket_delete(&archive->bucket, sy_catalog_folder(id, path), patterns[i], err);
+        rc = sy_writer_fence(&archive->writer, err);
+        rc = rc == DL_OK ? dl_bucket_delete(&archive->bucket, sy_catalog_folder(id, path), patterns[i], err) : rc;
     }
     return rc;
 }

@@ -82,6 +82,7 @@ static enum dl_rc upload(const struct sy_archive *archive, const char *folder, b
     rc = rc == DL_OK ? sy_artifacts_copy(folder, scratch, SY_COPY_LINK_MISSING, err) : rc;
     rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc;
     rc = rc == DL_OK ? dl_bucket_sync_subfolders(&archive->bucket, scratch, path, err) : rc;
+    rc = rc == DL_OK && is_first ? sy_writer_fence(&archive->writer, err) : rc;
     rc = rc == DL_OK && is_first ? dl_bucket_touch(&archive->bucket, marker, err) : rc;
     dl_folder_remove(scratch);
     return rc;

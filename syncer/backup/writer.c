@@ -159,8 +159,11 @@ enum dl_rc sy_writer_take(struct sy_writer *writer, struct dl_err *err)
     if (writer->shard != 0) {
         return writer->seen.job == writer->own.job ? DL_OK : DL_AGAIN;
     }
-    bool is_current = writer->is_held && writer->seen.job != 0 && writer->seen.final == writer->own.final;
-    enum dl_rc rc = is_current ? DL_OK : write_lease(writer, err);
+    if (writer->is_held && writer->seen.job != 0 && writer->seen.final == writer->own.final) {
+        return DL_OK;
+    }
+    enum dl_rc rc = sy_writer_look(writer, err); /* The lease may have changed hands since the caller's look. */
+    rc = rc == DL_OK ? write_lease(writer, err) : rc;
     writer->is_held = writer->is_held || rc == DL_OK;
     return rc;
 }

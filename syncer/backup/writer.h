@@ -45,7 +45,8 @@ DL_MUST_CHECK enum dl_rc sy_writer_fence(const struct sy_writer *writer, struct 
 /* Checks the fence and reads the lease. DL_OK: it is free or ours. DL_AGAIN: whether its holder is alive will show.
  * DL_ECONFLICT: it is. */
 DL_MUST_CHECK enum dl_rc sy_writer_look(struct sy_writer *writer, struct dl_err *err);
-/* Call after sy_writer_look returned DL_OK. Shard 0 writes the lease; the others get DL_AGAIN until it has. */
+/* Call after sy_writer_look returned DL_OK. Shard 0 looks again and writes the lease, unless it is up to date. The
+ * others get DL_AGAIN until it has. */
 DL_MUST_CHECK enum dl_rc sy_writer_take(struct sy_writer *writer, struct dl_err *err);
 /* Renews a held lease if that is due. Returns false if it has gone to somebody else. */
 bool sy_writer_renew(struct sy_writer *writer);

@@ -1,43 +1,90 @@
 #!/usr/bin/env python3
-"""A syncer that is replaced during a request to its bucket notices that before it writes the next marker."""
+"""A syncer that is replaced during a request to its bucket writes nothing there after that request."""
+import contextlib
 import json
 
 from lib import folder_bucket
-from lib.ensemble import TEXT, Ensemble, check, main, manifest
+from lib.ensemble import check, main
+from lib.folder_bucket import JOB_FOLDER
 
-TAKE_OVER = "if [ -d {0}/terms ]; then mv {0}/terms {0}/store/runs/test/; fi"
+TAKE_OVER = f"if [ -d successor ]; then cp -r successor/. {JOB_FOLDER} && rm -r successor; fi"
+# The long lease keeps its renewals, which would also notice the takeover, out of the test.
+ENVIRONMENT = ["DILOCO_TERMS=0", "DILOCO_BUCKET_LEASE_SECONDS=90"]
 
 
-def written_after_takeover(build, command):
-    """Publish a higher term during an upload's first `rclone COMMAND`, and return the checkpoint's names."""
-    job = manifest(TEXT, training={"tokenBudget": 10**9}, learners={"replicas": 1}, syncer={"checkpointSeconds": 0},
-                   bucket={"url": folder_bucket.URL})
-    with Ensemble(build, job) as e:
-        lease = e.folder / "store/runs/test/writer.json"
-        e.start_syncer(prefix=[*folder_bucket.prefix(e.folder, command, TAKE_OVER.format(e.folder)), "DILOCO_TERMS=0"])
-        e.start_learner(0, extra=["--step-seconds", "0.02"])
-        text = e.wait(lambda: e.status()["round"] > 0 and lease.exists() and lease.read_text(), 60, "the lease")
+@contextlib.contextmanager
+def takeover_during(build, command, is_failover=True, **bucket):
+    """Yield an idle job, its bucket folder, and the lease that a successor writes during the next `rclone COMMAND`.
+
+    The successor is the job's next syncer, or else another run.
+    """
+    with folder_bucket.running_job(build, command, TAKE_OVER, ENVIRONMENT, **bucket) as e:
         e.wait(lambda: e.metrics()["diloco_bucket_lag_seconds"] == 0, 60, "an idle uploader")
-        successor = json.loads(text) | {"term": 1}
-        (e.folder / "draft").mkdir()
-        (e.folder / f"draft/{int(successor['job']):x}-0.json").write_text(json.dumps(successor))
-        (e.folder / "draft").rename(e.folder / "terms")
+        folder, draft = e.folder / JOB_FOLDER, e.folder / "draft"
+        lease = json.loads((folder / "writer.json").read_text())
+        lease |= {"opening": 7, "term": 1} if is_failover else {"opening": 7, "job": 7}
+        (draft / "terms").mkdir(parents=True)
+        for name in ("writer.json", f"terms/{int(lease['job']):x}-0.json"):
+            (draft / name).write_text(json.dumps(lease))
+        draft.rename(e.folder / "successor")
+        yield e, folder, lease
+
+
+def is_fenced(e):
+    return "has been replaced" in e.log("syncer-0")
+
+
+def checkpoint_after_takeover(build, command):
+    with takeover_during(build, command) as (e, folder, _):
         e.post("/checkpoint")
-        e.wait(lambda: "has been replaced" in e.log("syncer-0"), 60, "the fence")
-        return [path.name for path in lease.parent.glob("checkpoints/*/*")]
+        e.wait(lambda: is_fenced(e), 60, "the fence")
+        return [path.name for path in folder.glob("checkpoints/*/*")]
 
 
 def test_a_takeover_during_the_listing_prevents_the_upload(build):
-    names = written_after_takeover(build, "lsf")
+    names = checkpoint_after_takeover(build, "lsf")
     check(not names, names)
 
 
 def test_a_takeover_during_the_upload_leaves_it_incomplete(build):
     for command in ("touch", "copy"):
-        names = written_after_takeover(build, command)
+        names = checkpoint_after_takeover(build, command)
         check(names and not any(name.endswith(".done") for name in names), f"{command}: {names}")
+
+
+def test_a_planned_stop_keeps_the_lease_that_was_taken_during_its_listing(build):
+    for is_failover in (True, False):
+        with takeover_during(build, "lsf", is_failover) as (e, folder, lease):
+            e.post("/upload")
+            e.wait(lambda: e.status()["finalUpload"] in ("done", "failed"), 60, "the end of the upload", every=0.2)
+            found = json.loads((folder / "writer.json").read_text())
+            check(found == lease, f"the lease {lease} was overwritten with {found}")
+            check(e.status()["finalUpload"] == "failed" and not list(folder.glob("checkpoints/*/*")), lease)
+
+
+def test_a_takeover_during_the_copy_of_results_leaves_it_unmarked(build):
+    with takeover_during(build, "sync") as (e, folder, _):
+        (e.folder / "state-0/artifacts/results").mkdir(parents=True, exist_ok=True)
+        (e.folder / "state-0/artifacts/results/score").write_text("1")
+        e.wait(lambda: is_fenced(e), 60, "the fence")
+        names = [path.name for path in folder.glob("artifacts/*/*")]
+        check(names == ["results"], names)
+
+
+def test_a_takeover_during_a_deletion_ends_it(build):
+    with takeover_during(build, "delete", keep=1) as (e, folder, _):
+        def is_fenced_after_a_checkpoint():
+            e.post("/checkpoint")
+            return is_fenced(e)
+
+        e.wait(is_fenced_after_a_checkpoint, 60, "the fence", every=1)
+        unmarked = [path for path in folder.glob("checkpoints/*/*/tape.db") if not list(path.parents[1].glob("*.done"))]
+        check(len(unmarked) == 1, list(folder.glob("checkpoints/*/*")))
 
 
 if __name__ == "__main__":
     main([test_a_takeover_during_the_listing_prevents_the_upload,
-          test_a_takeover_during_the_upload_leaves_it_incomplete])
+          test_a_takeover_during_the_upload_leaves_it_incomplete,
+          test_a_planned_stop_keeps_the_lease_that_was_taken_during_its_listing,
+          test_a_takeover_during_the_copy_of_results_leaves_it_unmarked,
+          test_a_takeover_during_a_deletion_ends_it])

@@ -3,22 +3,17 @@
 import signal
 
 from lib import folder_bucket
-from lib.ensemble import TEXT, Ensemble, check, main, manifest
+from lib.ensemble import check, main
 
 COMMANDS = ("cat", "lsf", "copyto", "touch", "copy")
-FAIL = 'read left < {0}; if [ "$left" -gt 0 ]; then echo $((left - 1)) > {0}; printf "{{"; exit 1; fi'
+FAIL = '''left=$(cat failures 2> /dev/null)
+if [ "${left:-0}" -gt 0 ]; then echo $((left - 1)) > failures; printf "{"; exit 1; fi'''
 
 
 def final_upload(build, command, failures):
     """Return the upload's outcome, the number of complete checkpoints, and whether all failures have happened."""
-    job = manifest(TEXT, training={"tokenBudget": 10**9}, learners={"replicas": 1}, syncer={"checkpointSeconds": 0},
-                   bucket={"url": folder_bucket.URL})
-    with Ensemble(build, job) as e:
+    with folder_bucket.running_job(build, command, FAIL) as e:
         left = e.folder / "failures"
-        left.write_text("0\n")
-        e.start_syncer(prefix=folder_bucket.prefix(e.folder, command, FAIL.format(left)))
-        e.start_learner(0, extra=["--step-seconds", "0.02"])
-        e.wait(lambda: e.status()["round"] > 0 and list(e.folder.glob("store/runs/*/writer.json")), 60, "the lease")
         e.signal("learner-0", signal.SIGTERM)
         e.wait_exit("learner-0", 30)
         left.write_text(f"{failures}\n")
