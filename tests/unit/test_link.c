@@ -151,6 +151,34 @@ static void test_backoff_grows_with_jitter_and_is_reset(void)
     end();
 }
 
+/* A syncer goes on sending after a message that ends the connection, and that fails before the link can close it. */
+static void test_the_first_reason_for_a_disconnect_is_reported(void)
+{
+    static const char *const reasons[] = {"has been replaced", "before WELCOME", "no WELCOME within", "cable"};
+    for (size_t i = 0; i < DL_COUNT_OF(reasons); i++) {
+        begin(1);
+        connect(0);
+        welcome(0, 1, 1);
+        in.as.welcome.term = 1;
+        say(0);
+        wk_link_on_disconnected(link_, now, 0, "reset");
+        now += SECOND;
+        connect(0);
+        if (i == 0) {
+            welcome(0, 1, 1);
+            say(0);
+        } else if (i == 1) {
+            pull(0, 0, 1, 1);
+        } else if (i == 2) {
+            now += 3600 * SECOND;
+            wk_link_tick(link_, now);
+        }
+        wk_link_on_disconnected(link_, now, 0, "cable");
+        CU_ASSERT_PTR_NOT_NULL(strstr(wk_link_trouble(link_), reasons[i]));
+        end();
+    }
+}
+
 static void test_hours_without_a_syncer_never_end_the_learner(void)
 {
     begin(1);
@@ -528,6 +556,7 @@ UNIT_MAIN("link", {"hello", test_hello_says_who_and_what_is_held},
           {"wrong shard", test_wrong_shard_or_count_is_final}, {"any id", test_any_id_asks_shard_0_first},
           {"refusals", test_temporary_refusal_is_retried_final_ones_are_not},
           {"backoff", test_backoff_grows_with_jitter_and_is_reset},
+          {"the first reason", test_the_first_reason_for_a_disconnect_is_reported},
           {"hours alone", test_hours_without_a_syncer_never_end_the_learner}, {"nobody is there", test_nobody_is_there},
           {"away at the end", test_a_learner_that_was_away_at_the_end_ends},
           {"timeouts", test_silence_and_a_slow_greeting_are_timeouts},

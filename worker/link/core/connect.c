@@ -70,7 +70,7 @@ void wk_link_on_disconnected(struct wk_link *link, int64_t now_ns, uint32_t shar
 {
     const struct wk_conn *conn = &link->conns[shard];
     if (conn->state != WK_CONN_IDLE && conn->state != WK_CONN_OVER) {
-        lose(link, now_ns, shard, why);
+        lose(link, now_ns, shard, conn->close_wanted ? conn->close_text : why);
     }
 }
 

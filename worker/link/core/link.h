@@ -118,7 +118,7 @@ bool wk_link_wants_close(const struct wk_link *link, uint32_t shard);
 bool wk_link_wants_memory(const struct wk_link *link, uint32_t shard);
 
 void wk_link_on_connected(struct wk_link *link, int64_t now_ns, uint32_t shard);
-/* Could not connect, or the connection is gone. `why` is for the log. */
+/* Could not connect, or the connection is gone. `why` is for the log, unless the link already had a reason to close. */
 void wk_link_on_disconnected(struct wk_link *link, int64_t now_ns, uint32_t shard, const char *why);
 /* The server answered that this learner must not join (wrong token or certificate): final. */
 void wk_link_on_denied(struct wk_link *link, int64_t now_ns, uint32_t shard, const char *why);

@@ -121,7 +121,7 @@ static enum dl_rc on_place(void *context, uint64_t transfer, uint64_t offset, ui
     enum wk_place place = wk_link_place(hub->link, channel->now_ns, channel->shard, transfer, offset, bytes, spot);
     pthread_mutex_unlock(&hub->lock);
     if (place == WK_PLACE_BROKEN) {
-        return dl_err_set(err, DL_EPROTO, "protocol error: a chunk that does not continue its transfer");
+        return dl_err_set(err, DL_EPROTO, "a chunk was refused"); /* The link logs its own reason. */
     }
     *data = NULL;
     if (place == WK_PLACE_SKIP) {
