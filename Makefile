@@ -256,6 +256,7 @@ endef
 # Allocations that fail: of all that is linked in.
 ALLOCATIONS := malloc calloc realloc aligned_alloc strdup strndup asprintf __asprintf_chk
 $(BUILD)/unit/kube_memory $(BUILD)/unit/memory: LDFLAGS_ALL += $(ALLOCATIONS:%=-Wl,--wrap=%)
+$(BUILD)/unit/peers: LDFLAGS_ALL += -Wl,--wrap=clock_gettime
 $(BUILD)/unit/%: $(BUILD)/obj/tests/unit/test_%.o $(ARCHIVES)
 	$(test_binary)
 $(BUILD)/unit/fuzz_%: $(BUILD)/obj/tests/fuzz/fuzz_%.o $(BUILD)/obj/tests/fuzz/replay.o $(BUILD)/obj/tests/fuzz/assert.o $(ARCHIVES)

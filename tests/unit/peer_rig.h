@@ -200,6 +200,7 @@ struct rig_relay { /* Forwards to `port`; at byte `at` of what comes back the fa
     uint64_t passed; /* Atomic. */
     unsigned connections;
     bool happened, stop; /* Atomics. */
+    bool is_delaying;    /* Atomic: it stalls or drips on the current connection. */
     const char *canned;  /* Instead of all that: this answer to whatever comes. */
     size_t canned_bytes;
     pthread_t thread;
@@ -231,6 +232,7 @@ static inline bool rig_send(int fd, const void *bytes, size_t size)
 /* Sends a byte now and then until the joiner has had enough. */
 static inline void rig_relay_drip(struct rig_relay *relay, int client, const char *bytes, size_t size)
 {
+    __atomic_store_n(&relay->is_delaying, true, __ATOMIC_RELEASE);
     for (size_t i = 0; i < size && !__atomic_load_n(&relay->stop, __ATOMIC_ACQUIRE); i++) {
         struct pollfd gone = {.fd = client, .events = POLLIN};
         if (!rig_send(client, bytes + i, 1) || poll(&gone, 1, 20) > 0) {
@@ -267,6 +269,7 @@ static inline bool rig_relay_down(struct rig_relay *relay, int client, char *byt
                 rig_relay_drip(relay, client, bytes + until, size - until);
             }
             while (relay->fault == RIG_STALL && !__atomic_load_n(&relay->stop, __ATOMIC_ACQUIRE)) {
+                __atomic_store_n(&relay->is_delaying, true, __ATOMIC_RELEASE);
                 struct pollfd gone = {.fd = client, .events = POLLIN};
                 if (poll(&gone, 1, 20) > 0) {
                     return false; /* The joiner has had enough. */
@@ -301,6 +304,7 @@ static inline void rig_relay_serve(struct rig_relay *relay, int client)
             on = got > 0 && rig_relay_down(relay, client, bytes, (size_t)got);
         }
     }
+    __atomic_store_n(&relay->is_delaying, false, __ATOMIC_RELEASE);
     if (upstream >= 0) {
         close(upstream);
     }

@@ -1,5 +1,6 @@
 /* Peer recovery: server and fetcher of a learner's state over loopback, with every fault; after each,
  * what was taken over is what the syncer holds. */
+#include "tests/unit/fault_clock.h"
 #include "tests/unit/peer_rig.h"
 #include "worker/link/peers/get.h"
 
@@ -38,6 +39,7 @@ static void start(enum dl_codec codec)
 
 static void finish(void)
 {
+    fault_clock_stop();
     rig_joiner_release(&joiner);
     rig_peer_release(&a);
     rig_peer_release(&b);
@@ -291,6 +293,24 @@ static void test_other_optimiser_state_is_left_alone(void)
 
 /* --- faults of the connection ------------------------------------------------------------------------------------ */
 
+/* Shortens the joiner's timeouts during the fault only. A healthy peer serves at a low priority, so it may take seconds
+ * to answer on a busy machine. */
+static void hurry_while(bool (*is_faulty)(void))
+{
+    rig_joiner_hurry(&joiner);
+    fault_clock_start(is_faulty);
+}
+
+static bool relay_delays(void)
+{
+    return __atomic_load_n(&relay.is_delaying, __ATOMIC_ACQUIRE);
+}
+
+static bool joiner_waits_for_a(void)
+{
+    return strstr(joiner.log, "learner 1 is no source of state") == NULL;
+}
+
 static void run_with(enum rig_fault fault, uint64_t at, const struct rig_peer *expected)
 {
     rig_relay_start(&relay, &a, fault, at, NULL, 0);
@@ -347,7 +367,7 @@ static void test_a_stalled_peer_is_given_up(void)
 {
     start(DL_CODEC_NONE);
     int64_t begun_ns = dl_now_ns();
-    rig_joiner_hurry(&joiner);
+    hurry_while(relay_delays);
     run_with(RIG_STALL, states_bytes() / 3, &a); /* The second connection goes on where the first one stalled. */
     CU_ASSERT(dl_now_ns() - begun_ns >= RIG_PROGRESS_NS);
     CU_ASSERT_EQUAL(joiner.report.bytes, states_bytes() + fragments_bytes());
@@ -360,7 +380,7 @@ static void test_a_peer_that_trickles_is_given_up(void)
     static const enum rig_fault faults[] = {RIG_DRIP, RIG_CRUMBS};
     for (size_t i = 0; i < DL_COUNT_OF(faults); i++) {
         start(DL_CODEC_NONE);
-        rig_joiner_hurry(&joiner);
+        hurry_while(relay_delays);
         run_with(faults[i], states_bytes() / 3, &b);
         finish();
     }
@@ -424,7 +444,7 @@ static void test_a_busy_peer_is_not_waited_for(void)
 {
     start(DL_CODEC_NONE);
     a.busy = true;
-    rig_joiner_hurry(&joiner);
+    hurry_while(joiner_waits_for_a);
     rig_join(&joiner, both, NULL, 2);
     rig_run(&joiner, both, 2, NULL);
     rig_check(&joiner, &b);
@@ -453,7 +473,6 @@ static void test_a_ticket_of_another_job_is_refused(void)
 {
     start(DL_CODEC_NONE);
     joiner.secret = "another-secret";
-    rig_joiner_hurry(&joiner); /* A fetcher that knows this token. */
     rig_join(&joiner, both, NULL, 2);
     rig_run(&joiner, both, 2, NULL);
     rig_check(&joiner, NULL);
@@ -466,7 +485,6 @@ static void test_a_ticket_of_another_job_is_refused(void)
 static void test_a_ticket_is_for_one_peer(void)
 {
     start(DL_CODEC_NONE);
-    rig_joiner_hurry(&joiner);
     const char *const addresses[] = {b.address};
     rig_join(&joiner, both, addresses, 1); /* As `a`, at the address of `b`. */
     rig_run(&joiner, both, 2, NULL);
@@ -481,7 +499,6 @@ static void test_a_ticket_is_for_one_peer(void)
 static void expect_useless(const char *canned, size_t bytes)
 {
     start(DL_CODEC_NONE);
-    rig_joiner_hurry(&joiner);
     rig_relay_start(&relay, NULL, RIG_PASS, 0, canned, bytes);
     const char *const addresses[] = {relay.address};
     rig_join(&joiner, both, addresses, 1);
