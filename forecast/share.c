@@ -125,7 +125,7 @@ static enum dl_rc print_share(struct sim_question *question, struct dl_err *err)
     if (!advice.is_tuned) {
         return print_margin(question, result.merged, err);
     }
-    printf("%-22s interval %u: %s\n", "exchange", advice.interval, advice.reason);
+    printf("%-22s interval %u within one site: %s\n", "exchange", advice.interval, advice.reason);
     return DL_OK;
 }
 

@@ -128,6 +128,7 @@ def test_check_predicts_the_merged_share(build: str) -> None:
 
     share, text = predict({}, "190M")
     check(share >= 95 and "tunes this itself" in text, text)
+    check("interval 12 within one site" in text and "another site, at interval 24" in text, text)
     check("77.34 GB an hour for each learner" in text, text)  # 4.125 bits each way, 75 times an hour.
     check("behind one relay count as one" in text, text)
     check("between sites          77344 GB" in predict({}, "100G", "1000B")[1], "a large figure has an exponent")
