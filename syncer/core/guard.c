@@ -285,7 +285,8 @@ static void clip_for_momentum(const struct sy_guard *guard, const struct baselin
 }
 
 /* Somebody has to be the first to push after a shared change. So an outlier of a size that training can produce is only
- * clipped until the others outvote it. That gives an attacker nothing: it could send the clipped push itself. */
+ * clipped until the others outvote it. That gives an attacker nothing: it could send the clipped push itself.
+ * A learner whose last push was rejected gets no such allowance, since each merge would postpone its restart. */
 static void judge_length(struct sy_guard *guard, uint32_t fragment, struct sy_candidate *pushes, uint32_t count,
                          const bool *is_present, const struct dl_sync_spec *sync)
 {
@@ -311,8 +312,8 @@ static void judge_length(struct sy_guard *guard, uint32_t fragment, struct sy_ca
     double plausible = sync->merge.norm_limit * fmax(state->peak, FIRST_SHARE * pushes[0].first_norm);
     for (uint32_t i = 0; i < count; i++) {
         struct sy_candidate *push = &pushes[i];
-        bool is_rejected = push->is_outlier &&
-                           (push->norm > plausible || sy_vote_is_outvoted(guard, fragment, push->learner, is_present));
+        bool is_rejected = push->is_outlier && (push->norm > plausible || guard->learners[push->learner].refused > 0 ||
+                                                sy_vote_is_outvoted(guard, fragment, push->learner, is_present));
         push->finding = is_rejected ? SY_GUARD_TOO_LONG : SY_GUARD_FINE;
     }
 }

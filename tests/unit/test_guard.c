@@ -489,6 +489,29 @@ static void test_an_outlier_is_clipped_until_it_is_outvoted(void)
     CU_ASSERT_EQUAL(push_together(0, 1, 1), 1);
 }
 
+/* The norms of a diverged learner scatter around the largest plausible one, which is 200 here. */
+static void test_a_rejected_learners_outliers_stay_rejected(void)
+{
+    static const enum dl_trust trusts[] = {DL_TRUST_KNOWN, DL_TRUST_FULL, DL_TRUST_OPEN};
+    for (size_t t = 0; t < DL_COUNT_OF(trusts); t++) {
+        for (uint32_t learners = 2; learners <= LEARNERS; learners++) {
+            start(learners);
+            world.trust = trusts[t];
+            train(learners, learners, 0.6, 50);
+            CU_ASSERT_EQUAL(push_together(0, 1, 300), 0);
+            CU_ASSERT_EQUAL(push_together(0, 1, 100), 0);
+            CU_ASSERT_EQUAL(world.guard.learners[0].refused, 2);
+            /* A normal push clears it. */
+            CU_ASSERT_EQUAL(push_together(0, 1, 1), 1);
+            CU_ASSERT(push_together(0, 1, 100) > 0);
+            /* So does a majority that follows it. */
+            CU_ASSERT_EQUAL(push_together(0, 1, 300), 0);
+            (void)push_together(1, learners, 300);
+            CU_ASSERT_EQUAL(push_together(0, 1, 300), 300);
+        }
+    }
+}
+
 static void test_a_burst_that_most_learners_have_had_is_not_clipped(void)
 {
     start(4);
@@ -638,6 +661,7 @@ UNIT_MAIN("guard", {"a settled loss", test_learners_of_a_settled_loss_lose_nothi
           {"a majority moves the baseline by any factor", test_a_majority_moves_the_baseline_by_any_factor},
           {"a minority cannot raise the baseline", test_a_minority_cannot_raise_the_baseline},
           {"an outlier is clipped until it is outvoted", test_an_outlier_is_clipped_until_it_is_outvoted},
+          {"a rejected learner's outliers stay rejected", test_a_rejected_learners_outliers_stay_rejected},
           {"a burst that most learners have had is not clipped",
            test_a_burst_that_most_learners_have_had_is_not_clipped},
           {"claimed steps do not steer the momentum", test_claimed_steps_do_not_steer_the_momentum},
