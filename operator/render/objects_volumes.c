@@ -71,9 +71,11 @@ static void redirect_mounts(cJSON *spec, const cJSON *volume, const char *name)
     }
 }
 
-/* The kubelet mounts a claim once, so a pod with two volumes for one claim waits forever for the second. */
-static void merge_claims(cJSON *spec)
+/* The kubelet mounts a claim once, so a pod with two volumes for one claim waits forever for the second. Returns whether
+ * there were such volumes. */
+static bool merge_claims(cJSON *spec)
 {
+    bool has_merged = false;
     cJSON *volumes = cJSON_GetObjectItemCaseSensitive(spec, "volumes"), *first;
     cJSON_ArrayForEach(first, volumes)
     {
@@ -85,9 +87,11 @@ static void merge_claims(cJSON *spec)
                 redirect_mounts(spec, other, dl_json_text(first, "name", ""));
                 cJSON_DeleteItemFromObjectCaseSensitive(op_tree_object(first, "persistentVolumeClaim"), "readOnly");
                 cJSON_Delete(cJSON_DetachItemViaPointer(volumes, other));
+                has_merged = true;
             }
         }
     }
+    return has_merged;
 }
 
 /* Returns a writable mount of a claim that the container also mounts read-only: results beside a dataset. */
@@ -146,14 +150,16 @@ static void replace_fs_group(cJSON *spec)
 
 void op_render_volume_group(const struct op_render *render, cJSON *spec)
 {
-    merge_claims(spec);
+    bool has_merged = merge_claims(spec);
     restrict_evaluator(spec);
     mark_read_only(spec);
     if (render->options->platform == OP_PLATFORM_OPENSHIFT ||
         dl_json_member(dl_json_member(spec, "securityContext"), "fsGroup") != NULL) {
         return;
     }
-    if (has_shared_claim(spec)) {
+    /* A template that names each claim once may rely on the group to write, as released manifests do. So only a second
+     * volume, as `diloco submit --data` adds it, gives up the group to protect the dataset. */
+    if (has_merged && has_shared_claim(spec)) {
         replace_fs_group(spec);
     } else { /* A new claim belongs to root, so a pod that mounts it for writing needs the group. */
         op_tree_number(op_tree_object(spec, "securityContext"), "fsGroup", USER_ID);

@@ -142,7 +142,6 @@ static void test_one_claim_holds_data_and_results(void)
     POOL("", "containers: [{name: learner, volumeMounts: [{mountPath: /data, name: " data                              \
              "}, {mountPath: /results, name: " out "}]}], volumes: [" volumes "]")
     static const char *const manifests[] = {
-        BOTH("a, readOnly: true", "a", TEAM("a", "")),
         BOTH("a", "b", TEAM("a", ", readOnly: true") ", " TEAM("b", "")),
         BOTH("b", "a", TEAM("a", "") ", " TEAM("b", ", readOnly: true")),
     };
@@ -160,6 +159,26 @@ static void test_one_claim_holds_data_and_results(void)
         cJSON_Delete(pod);
         cJSON_Delete(evaluator);
         dl_spec_free(spec);
+    }
+}
+
+/* Every way to mount one volume twice, with and without a further claim, for both trainers. */
+static void test_a_pod_that_names_each_claim_once_can_write_to_them(void)
+{
+    static const char *const access[] = {"", ", readOnly: true"}, *const commands[] = {"", "command: [x], "};
+    static const char *const others[][2] = {
+        {"", ""},
+        {", {name: o, mountPath: /o}", ", {name: o, persistentVolumeClaim: {claimName: other}}"},
+        {", {name: o, mountPath: /o}", ", {name: o, ephemeral: {volumeClaimTemplate: {}}}"}};
+    for (size_t i = 0; i < 8 * DL_COUNT_OF(others); i++) {
+        char manifest[1024];
+        snprintf(manifest, sizeof manifest,
+                 POOL("", "containers: [{name: learner, %svolumeMounts: [{name: a, mountPath: /data%s}, {name: a, "
+                          "mountPath: /results%s}%s]}], volumes: [" TEAM("a", "") "%s]"),
+                 commands[i % 2], access[i / 2 % 2], access[i / 4 % 2], others[i / 8][0], others[i / 8][1]);
+        cJSON *pod = learner_of(manifest, false);
+        CU_ASSERT(is_number(pod, "spec.securityContext.fsGroup", 65532));
+        cJSON_Delete(pod);
     }
 }
 
@@ -400,6 +419,8 @@ UNIT_MAIN("objects_platforms",
           {"avoided nodes restrict every term", test_avoided_nodes_restrict_every_term},
           {"no pod changes a read-only claim", test_no_pod_changes_a_read_only_claim},
           {"one claim holds data and results", test_one_claim_holds_data_and_results},
+          {"a pod that names each claim once can write to them",
+           test_a_pod_that_names_each_claim_once_can_write_to_them},
           {"requests follow claimed GPUs", test_requests_follow_claimed_gpus},
           {"a trainer gets the whole grace period", test_a_trainer_gets_the_whole_grace_period},
           {"Karpenter can provision for learners", test_karpenter_can_provision_for_learners},
