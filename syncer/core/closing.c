@@ -216,7 +216,7 @@ void sy_round_committed(struct sy_core *core, uint32_t local)
 
 void sy_round_broadcast(struct sy_core *core, uint32_t local)
 {
-    sy_peers_committed(&core->peers, local);
+    sy_holds_committed(&core->holds, local);
     sy_updates_committed(&core->exchange, local);
     sy_queue_add(&core->queue, &(struct sy_queued){.type = SY_ACT_BROADCAST,
                                                    .member = SY_NO_MEMBER,

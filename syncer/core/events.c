@@ -42,7 +42,7 @@ void sy_core_on_held(struct sy_core *core, int64_t now_ns, uint32_t m, uint32_t 
 {
     sy_event(core, now_ns);
     uint32_t local = sy_fragment_local(&core->shard, fragment);
-    if (local != UINT32_MAX && sy_is_learner(&core->roster.members[m]) && sy_peers_held(&core->peers, local, m, same)) {
+    if (local != UINT32_MAX && sy_is_learner(&core->roster.members[m]) && sy_holds_told(&core->holds, local, m, same)) {
         sy_settle(core);
     }
 }
@@ -51,6 +51,7 @@ void sy_core_on_recovered(struct sy_core *core, int64_t now_ns, uint32_t m, cons
 {
     sy_event(core, now_ns);
     if (sy_is_learner(&core->roster.members[m]) && sy_peers_recovered(&core->peers, m, recovered)) {
+        sy_holds_recovered(&core->holds, m);
         sy_settle(core);
     }
 }
@@ -162,14 +163,14 @@ bool sy_core_holds_back(const struct sy_core *core, uint32_t m, uint32_t fragmen
 {
     uint32_t local = sy_fragment_local(&core->shard, fragment);
     return m < core->shard.slots && local != UINT32_MAX &&
-           (core->peers.members[m].holds[local] == SY_HOLD_UNTOLD ||
+           (sy_holds_back(&core->holds, local, m) ||
             !sy_rules_of(&core->exchange, m)->wants_version(&core->exchange, local, m));
 }
 
 bool sy_core_may_send_early(const struct sy_core *core, uint32_t m, uint32_t fragment)
 {
     uint32_t local = sy_fragment_local(&core->shard, fragment);
-    return m >= core->shard.slots || (core->peers.members[m].holds[local] != SY_HOLD_UNTOLD &&
+    return m >= core->shard.slots || (!sy_holds_back(&core->holds, local, m) &&
                                       sy_rules_of(&core->exchange, m)->may_send_early(&core->exchange, local, m));
 }
 

@@ -5,7 +5,7 @@
 #include "syncer/core/state.h"
 
 /* The shell empties the queue after every event, and an event queues at most
- *   - for each connected member and fragment three SENDs, two PULLs, and the RESULT of a push that is decided,
+ *   - for each connected member and fragment four SENDs, two PULLs, and the RESULT of a push that is decided,
  *   - for each slot and fragment the RESULT of an older push that is dropped,
  *   - for each fragment a MERGE or SEED_STORE and a BROADCAST,
  *   - for each slot a STOP, a DISCONNECT, one LEASE more than it may hold, and two actions of a checkpoint,
@@ -14,7 +14,7 @@
 static size_t queue_capacity(const struct sy_core *core)
 {
     size_t connected = (size_t)core->roster.learners_max + SY_CORE_EVALUATORS_MAX, slots = core->shard.slots;
-    return core->shard.fragment_count * (6 * connected + slots + 2) + (5 + SY_LEASES_PER_HOLDER) * slots + 6 +
+    return core->shard.fragment_count * (7 * connected + slots + 2) + (5 + SY_LEASES_PER_HOLDER) * slots + 6 +
            SY_CORE_NOTES_MAX;
 }
 
@@ -44,6 +44,7 @@ static void lay_out(struct sy_core *core, struct arena *arena)
     TAKE(core->rounds.pushes_held, slots);
     TAKE(core->exchange.members, slots);
     TAKE(core->peers.members, slots);
+    TAKE(core->holds.members, slots);
     TAKE(core->claims.members, slots);
     TAKE(core->work.members, slots);
     TAKE(core->leases.members, slots);
@@ -88,6 +89,7 @@ static void connect_modules(struct sy_core *core)
     core->exchange =
         (struct sy_exchange){.shard = shard, .roster = roster, .reports = reports, .links = links, .rounds = rounds};
     core->peers = (struct sy_peers){.exchange = &core->exchange};
+    core->holds = (struct sy_holds){.exchange = &core->exchange};
     core->claims = (struct sy_claims){.shard = shard, .roster = roster, .reports = reports, .links = links};
     core->stall = (struct sy_stall){.shard = shard, .claims = claims, .guard = &core->guard};
     core->work = (struct sy_work){.shard = shard, .claims = claims, .exchange = &core->exchange, .stall = &core->stall};

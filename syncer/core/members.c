@@ -81,6 +81,7 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
     sy_pace_clear(&core->pace, m);
     sy_warm_assign(&core->warmup, m);
     core->peers.members[m] = (struct sy_peer){0};
+    sy_holds_assign(&core->holds, m);
     sy_batches_assign(&core->batches, m);
     core->conduct[m] = (struct sy_conduct){0};
     if (!is_learner) {
@@ -108,9 +109,10 @@ static void take_versions(struct sy_core *core, uint32_t m, const struct dl_wire
     bool holds_all = sy_reports_hello_copies(&core->reports, m, hello);
     sy_roster_set_trained(&core->roster, m, holds_all && hello->role == DL_ROLE_LEARNER);
     sy_work_reported(&core->work, m, hello->tokens, hello->fragments, hello->fragment_count);
-    /* Nobody gets a part of the initial weights before all of them are stored. */
-    bool may_send = !sy_peers_offer(&core->peers, m, hello) && sy_shard_is_seeded(&core->shard);
+    sy_holds_hello(&core->holds, m, sy_peers_offer(&core->peers, m, hello));
     for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
+        /* Nobody gets a part of the initial weights before all of them are stored. */
+        bool may_send = !sy_holds_back(&core->holds, i, m) && sy_shard_is_seeded(&core->shard);
         if (sy_exchange_hello(&core->exchange, i, m, hello->quantized != 0) && may_send) {
             sy_update_send(&core->exchange, i, m);
         }

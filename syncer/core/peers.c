@@ -1,4 +1,4 @@
-/* Ranks the peers that can serve a joiner, and holds its fragments back meanwhile (peers.h). */
+/* Ranks the peers that can serve a joiner (peers.h). */
 #include "syncer/core/peers.h"
 
 #include <inttypes.h>
@@ -97,29 +97,7 @@ bool sy_peers_offer(struct sy_peers *peers, uint32_t m, const struct dl_wire_hel
         sy_queue_add(peers->exchange->shard->queue, &(struct sy_queued){.type = SY_ACT_PEERS, .member = m});
         sy_peers_list(peers, m, &list);
     }
-    memset(peer->holds, list.count > 0 ? SY_HOLD_UNTOLD : SY_HOLD_NONE, sizeof peer->holds);
     return list.count > 0;
-}
-
-void sy_peers_committed(struct sy_peers *peers, uint32_t local)
-{
-    for (uint32_t m = 0; m < peers->exchange->roster->end; m++) {
-        uint8_t *hold = &peers->members[m].holds[local];
-        *hold = *hold == SY_HOLD_UNTOLD ? SY_HOLD_UNTOLD : SY_HOLD_NONE;
-    }
-}
-
-bool sy_peers_held(struct sy_peers *peers, uint32_t local, uint32_t m, bool same)
-{
-    uint8_t *hold = &peers->members[m].holds[local];
-    if (*hold == SY_HOLD_NONE) {
-        return false; /* The fragment was sent, or is on its way. */
-    }
-    *hold = same ? SY_HOLD_CLAIMED : SY_HOLD_NONE;
-    if (!same) {
-        sy_update_send(peers->exchange, local, m);
-    }
-    return true;
 }
 
 bool sy_peers_recovered(struct sy_peers *peers, uint32_t m, const struct dl_wire_recovered *recovered)

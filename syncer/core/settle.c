@@ -49,6 +49,7 @@ void sy_settle(struct sy_core *core)
         sy_lease_plan(&core->leases);
         sy_finish_check_budget(core);
         sy_stall_run(&core->stall);
+        sy_holds_run(&core->holds);
         sy_seed_run(core);
         sy_pulls_tune(core);
         sy_flush_run(core);
@@ -84,6 +85,7 @@ int64_t sy_core_next_deadline(const struct sy_core *core)
             sy_consider(shard, &deadline_ns, core->rounds.at[i].soften_ns);
         }
     }
+    sy_consider(shard, &deadline_ns, sy_holds_deadline(&core->holds));
     sy_consider(shard, &deadline_ns, sy_lease_deadline(&core->leases));
     sy_consider(shard, &deadline_ns, sy_warm_deadline(&core->warmup));
     sy_consider(shard, &deadline_ns, sy_seed_deadline(core));

@@ -6,6 +6,7 @@
 #include "syncer/core/ballot.h"
 #include "syncer/core/batches.h"
 #include "syncer/core/cut.h"
+#include "syncer/core/holds.h"
 #include "syncer/core/leases.h"
 #include "syncer/core/losses.h"
 #include "syncer/core/peers.h"
@@ -60,6 +61,7 @@ struct sy_core {
     struct sy_rounds rounds;
     struct sy_exchange exchange;
     struct sy_peers peers;
+    struct sy_holds holds;
     struct sy_claims claims;
     struct sy_stall stall;
     struct sy_work work;

@@ -89,7 +89,7 @@ ORDER = {
     "syncer/core": [
         "gap", "tuner", "load", "guard", "divergence", "ledger", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
-        "cycle", "exchange", "updates", "stream", "peers",
+        "cycle", "exchange", "updates", "stream", "peers", "holds",
         "claims", "stall", "work", "passes", "leases", "nans", "losses", "batches", "steps", "stage",
         "pace", "warmup", "grace", "cut", "ballot",
         "state", "admission", "momentum", "judge", "pulls", "closing", "flush", "seed", "finish", "settle",

@@ -52,6 +52,7 @@ static inline void make_tensors(struct dl_tensor *tensors)
 
 static uint32_t batch;               /* Sequences in a step that begin_as asks leases for. */
 static bool keep_missed, is_sharded; /* Options of the links that begin_as makes. */
+static bool recovers;
 
 static inline void begin_as(uint32_t shards, int32_t learner, enum dl_role role)
 {
@@ -67,6 +68,7 @@ static inline void begin_as(uint32_t shards, int32_t learner, enum dl_role role)
                                     .tensors = tensors,
                                     .tensor_count = TENSORS,
                                     .batch = batch,
+                                    .recover = recovers,
                                     .is_sharded = is_sharded,
                                     .keep_missed = keep_missed};
     CU_ASSERT_EQUAL_FATAL(wk_link_new(&config, &link_, NULL), DL_OK);

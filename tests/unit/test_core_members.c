@@ -115,6 +115,61 @@ static void test_a_joiner_is_told_of_peers_and_says_what_they_have(void)
     rig_free(rig);
 }
 
+/* Released learners say nothing more about the fragments that they have taken before the cut. */
+static void test_a_joiner_that_reconnects_has_only_what_it_lacks_held_back(void)
+{
+    struct rig *rig = rig_start(rig_spec());
+    seed_serving(rig, 3);
+    uint32_t member = join_asking(rig, 5);
+    held(rig, member, 0, true);
+    struct dl_wire_hello hello = rig_hello_of(rig, 5, 505);
+    hello.recover = 1;
+    hello.fragments[hello.fragment_count++] = (struct dl_wire_fragment){.fragment = 0, .version = 1};
+    CU_ASSERT_EQUAL_FATAL(rig_hello(rig, &hello, &member), DL_OK);
+    CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_SEND), 0);
+    for (uint32_t k = 0; k < rig->spec->sync.fragments; k++) {
+        struct dl_wire_pull pull = rig_open_round(rig, 3);
+        rig_merge_all(rig, 3, &pull);
+        CU_ASSERT_EQUAL(sy_core_holds_back(rig->core, member, pull.fragment), pull.fragment != 0);
+    }
+    rig_free(rig);
+}
+
+static void test_holds_end_at_a_deadline_that_reconnecting_does_not_extend(void)
+{
+    struct rig *rig = rig_spec();
+    rig->spec->sync.timeout_seconds = 1000;
+    rig->spec->sync.join_timeout_seconds = 100;
+    seed_serving(rig_start(rig), 3);
+    int64_t until_ns = rig->now_ns + 50 * RIG_SECOND;
+    (void)join_asking(rig, 5);
+    rig_tick(rig, 30 * RIG_SECOND);
+    uint32_t member = join_asking(rig, 5);
+    held(rig, member, 0, true); /* It never gets this one from the peer. */
+    CU_ASSERT_EQUAL(sy_core_next_deadline(rig->core), until_ns);
+    rig_tick(rig, until_ns - rig->now_ns - 1);
+    CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_SEND), 0);
+    rig_tick(rig, 1);
+    CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_SEND), rig->spec->sync.fragments);
+    rig_tick(rig, RIG_SECOND);
+    CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_SEND), 0);
+    (void)join_asking(rig, 5);
+    CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_SEND), rig->spec->sync.fragments);
+    rig_free(rig);
+}
+
+static void test_holds_end_when_the_joiner_has_recovered(void)
+{
+    struct rig *rig = rig_start(rig_spec());
+    seed_serving(rig, 3);
+    uint32_t member = join_asking(rig, 5);
+    held(rig, member, 0, true);
+    sy_core_on_recovered(rig->core, rig->now_ns, member, &(struct dl_wire_recovered){.learner = 2});
+    rig_event(rig);
+    CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_SEND), rig->spec->sync.fragments - 1);
+    rig_free(rig);
+}
+
 /* What is merged while a joiner's link is busy with optimiser state passes it by; then it gets the
  * last version, once. */
 static void test_a_joiner_that_has_not_spoken_is_sent_nothing(void)
@@ -699,6 +754,9 @@ static void test_the_last_loss_is_of_those_who_were_there(void)
 UNIT_MAIN("core_members", {"refusals", test_refusals}, {"full", test_full_is_refused_and_room_is_found_again},
           {"a joiner is told of peers", test_a_joiner_is_told_of_peers_and_says_what_they_have},
           {"sent nothing", test_a_joiner_that_has_not_spoken_is_sent_nothing},
+          {"a joiner reconnects", test_a_joiner_that_reconnects_has_only_what_it_lacks_held_back},
+          {"holds have a deadline", test_holds_end_at_a_deadline_that_reconnecting_does_not_extend},
+          {"holds end with recovery", test_holds_end_when_the_joiner_has_recovered},
           {"only healthy peers", test_only_healthy_peers_are_named},
           {"without a peer", test_without_a_peer_the_syncer_sends_at_once}, {"any free id", test_any_free_id},
           {"a well learner keeps its place", test_a_well_learner_keeps_its_place},
