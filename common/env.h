@@ -18,6 +18,7 @@
 #define DL_ENV_POOL "DILOCO_POOL"                   /* The pool of the job that the learner is of. */
 #define DL_ENV_SITE "DILOCO_SITE"                   /* Where it runs, for people: a zone, a data centre. */
 #define DL_ENV_UID "DILOCO_UID"                     /* Name of this one life of the learner, no other's. */
+#define DL_ENV_DATA_REVISION "DILOCO_DATA_REVISION" /* The training.data.revision that it was started for. */
 #define DL_ENV_SERVE_LISTEN "DILOCO_SERVE_LISTEN"   /* Where it serves its state to joiners: diloco.h. */
 #define DL_ENV_SERVE_ADDRESS "DILOCO_SERVE_ADDRESS" /* What joiners are told instead. */
 #define DL_ENV_THREADS "DILOCO_THREADS"             /* Compute threads that are this learner's share of the machine. */
