@@ -75,10 +75,35 @@ static bool describe_job(const struct sy_core *core, char *text, size_t size)
     return true;
 }
 
+/* A few fragments, or a learner with a long past, would hardly move the merged share. */
+static bool describe_overdue(const struct sy_core *core, char *text, size_t size)
+{
+    for (uint32_t m = 0; m < core->roster.end && !core->shard.finishing; m++) {
+        const struct sy_member *member = &core->roster.members[m];
+        const struct sy_link_plan *plan = &core->links.members[m].plan;
+        bool is_expected = sy_is_training(member) && !plan->is_slow && !plan->is_too_slow;
+        uint32_t count = 0;
+        for (uint32_t i = 0; is_expected && i < core->shard.fragment_count; i++) {
+            count += sy_work_is_overdue(&core->work, i, m) && !sy_answer_has_push(&core->rounds.at[i].answers[m]);
+        }
+        if (count > 0) {
+            snprintf(text, size,
+                     "learner %u trains, but has stopped pushing %u of this shard's %u fragments: restart it if this "
+                     "lasts",
+                     member->learner, count, core->shard.fragment_count);
+            return true;
+        }
+    }
+    return false;
+}
+
 bool sy_shortfall_text(const struct sy_core *core, char *text, size_t size)
 {
     struct sy_member_view worst = {0}, view;
     uint32_t count = 0, worst_member = 0;
+    if (describe_overdue(core, text, size)) {
+        return true;
+    }
     for (uint32_t m = 0; m < core->roster.end; m++) {
         if (sy_shortfall_remedy(core, m) == NULL || !sy_core_member(core, m, &view)) {
             continue;

@@ -6,6 +6,10 @@
 
 #include "common/mem.h"
 
+/* In rounds, and in intervals of the learner's own steps: twice what the slowest link that is planned for takes. Either
+ * alone would blame a learner for being much slower or much faster than the others. */
+#define OVERDUE (2 * SY_SLOWEST_INTERVALS)
+
 static uint64_t minus(uint64_t a, uint64_t b)
 {
     return a > b ? a - b : 0;
@@ -80,14 +84,30 @@ static uint64_t tokens_left_behind(const struct sy_work *work, uint32_t m)
     return sum;
 }
 
+bool sy_work_is_overdue(const struct sy_work *work, uint32_t local, uint32_t m)
+{
+    const struct sy_report *report = &work->claims->reports->members[m];
+    uint64_t rounds = minus(work->shard->fragments[local].version, report->copies[local].version);
+    uint64_t tokens = minus(report->tokens, work->members[m].fragments[local].retired);
+    return (double)rounds > OVERDUE && report->step_tokens > 0 &&
+           (double)tokens > OVERDUE * sy_steady_interval(work->claims->links) * (double)report->step_tokens;
+}
+
+static bool may_deliver(const struct sy_work *work, uint32_t m)
+{
+    const struct sy_member *member = &work->claims->roster->members[m];
+    int64_t away_ns = work->shard->now_ns - DL_MAX(member->left_ns, work->shard->started_ns);
+    return member->connected ||
+           (sy_roster_may_return(work->claims->roster, m) && away_ns < sy_links_outage_ns(work->claims->links, m));
+}
+
 /* Tokens that a later round may still merge, summed over the fragments. While merging has stopped, none is in sight. */
 static uint64_t pending_tokens(const struct sy_work *work, uint32_t m)
 {
-    const struct sy_roster *roster = work->claims->roster;
     if (work->shard->phase == SY_ENDED || work->stall->is_reported) {
         return 0;
     }
-    if (!roster->members[m].connected && !sy_roster_may_return(roster, m)) {
+    if (!may_deliver(work, m)) {
         return tokens_left_behind(work, m);
     }
     uint64_t sum = 0;
@@ -95,7 +115,9 @@ static uint64_t pending_tokens(const struct sy_work *work, uint32_t m)
         const struct sy_fragment_work *fragment = &work->members[m].fragments[i];
         bool is_applied =
             work->claims->reports->members[m].copies[i].version >= sy_cycle_of(work->exchange, i, m)->merged_into;
-        sum += minus(work->claims->members[m].tokens, fragment->retired + (is_applied ? 0 : fragment->last_merged));
+        if (!sy_work_is_overdue(work, i, m)) {
+            sum += minus(work->claims->members[m].tokens, fragment->retired + (is_applied ? 0 : fragment->last_merged));
+        }
     }
     return sum;
 }

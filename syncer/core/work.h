@@ -1,5 +1,6 @@
 /* sy_work: accounts for trained tokens. Each is merged, still pending at its learner, or lost. A token is lost when an
- * update overwrites it, its push is rejected or damped, or its process ends. Counts are means over the fragments. */
+ * update overwrites it, its push is rejected or damped, or its process ends. It also counts as lost while its push is
+ * overdue. Counts are means over the fragments. */
 #ifndef DL_SYNCER_CORE_WORK_H
 #define DL_SYNCER_CORE_WORK_H
 
@@ -38,6 +39,8 @@ void sy_work_reported(struct sy_work *work, uint32_t m, uint64_t tokens, const s
                       uint32_t count);
 uint64_t sy_work_reaching_model(const struct sy_participant *who, uint64_t current_version);
 void sy_work_merged(struct sy_work *work, uint32_t local, const struct sy_participant *who);
+/* Whether the learner has trained the fragment for many intervals, and many of its rounds have passed it by. */
+bool sy_work_is_overdue(const struct sy_work *work, uint32_t local, uint32_t m);
 void sy_work_of_member(const struct sy_work *work, uint32_t m, struct sy_member_view *view);
 uint64_t sy_work_lost(const struct sy_work *work);
 

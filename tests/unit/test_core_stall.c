@@ -156,7 +156,59 @@ static void test_a_slow_disk_or_cpu_is_named(void)
     dl_layout_free(layout);
 }
 
+static struct rig *start_two(void)
+{
+    struct rig *rig = rig_spec();
+    rig->spec->sync.grace.mode = DL_GRACE_NONE;
+    rig->spec->sync.quorum = (struct dl_count_or_percent){.value = 1};
+    rig_seed(rig_start(rig), 2);
+    return rig;
+}
+
+static uint64_t lost_by(const struct rig *rig, uint32_t member)
+{
+    struct sy_member_view view;
+    CU_ASSERT_FATAL(sy_core_member(rig->core, member, &view));
+    return view.tokens_lost;
+}
+
+/* Learner 0 makes all rounds, and learner 1 only trains. */
+static void run_without_pushes(struct rig *rig, uint32_t intervals)
+{
+    for (uint32_t k = 0; k < intervals * rig->spec->sync.fragments; k++) {
+        struct dl_wire_pull pull = rig_open_round(rig, 2);
+        rig_merge_all(rig, 1, &pull);
+    }
+}
+
+static void test_work_that_stays_pending_counts_as_lost(void)
+{
+    struct rig *rig = start_two();
+    run_without_pushes(rig, 7);
+    CU_ASSERT_EQUAL(lost_by(rig, 1), 0);
+    CU_ASSERT_PTR_NULL(rig_view(rig).degraded);
+    run_without_pushes(rig, 3);
+    CU_ASSERT_EQUAL(lost_by(rig, 1), rig->members[1].tokens);
+    CU_ASSERT(rig_view(rig).tokens_lost >= rig->members[1].tokens);
+    CU_ASSERT(is_degraded(rig, "LowMergedShare", "learner 1 trains, but has stopped pushing"));
+    rig_free(rig);
+}
+
+static void test_the_work_of_a_learner_that_stays_away_counts_as_lost(void)
+{
+    struct rig *rig = start_two();
+    run_without_pushes(rig, 1);
+    sy_core_on_leave(rig->core, rig->now_ns, 1, SY_LEAVE_LOST);
+    rig_tick(rig, sy_core_outage_ns(rig->core, 1) - 1);
+    CU_ASSERT_EQUAL(lost_by(rig, 1), 0);
+    rig_tick(rig, 1);
+    CU_ASSERT_EQUAL(lost_by(rig, 1), rig->members[1].tokens);
+    rig_free(rig);
+}
+
 UNIT_MAIN("core_stall", {"a failover hides no warning", test_a_failover_hides_no_warning},
+          {"work that stays pending", test_work_that_stays_pending_counts_as_lost},
+          {"a learner that stays away", test_the_work_of_a_learner_that_stays_away_counts_as_lost},
           {"a slow disk or CPU is named", test_a_slow_disk_or_cpu_is_named},
           {"the merged share falls while nothing merges", test_the_merged_share_falls_while_nothing_merges},
           {"a learner that never comes blocks nothing", test_a_learner_that_never_comes_blocks_nothing},
