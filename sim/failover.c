@@ -167,6 +167,9 @@ void sim_world_fail_over(struct sim_world *world, uint32_t shard, const struct s
             sim_conn_cut(world, c);
         }
     }
+    for (uint32_t n = 0; n < world->config.spec->learners.replicas; n++) {
+        sim_stages_begin(world, n, SIM_FAILOVER);
+    }
     sim_syncer_release(old);
     *old = world->syncers[shard];
     old->is_replaced = true;

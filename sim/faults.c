@@ -68,7 +68,7 @@ void sim_faults_draw(struct sim_faults *faults, struct dl_rng *rng)
 
 void sim_faults_heal(struct sim_faults *faults)
 {
-    faults->cut_mean_seconds = faults->block_mean_seconds = faults->kill_mean_seconds = 0;
+    faults->cut_mean_seconds = faults->block_mean_seconds = faults->kill_mean_seconds = faults->stage_cut_share = 0;
     faults->stall_mean_seconds = faults->crash_mean_seconds = faults->pause_mean_seconds = 0;
     faults->damage_share = faults->nan_share = faults->absurd_share = faults->full_disk_share = 0;
 }

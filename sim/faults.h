@@ -17,6 +17,7 @@ struct sim_faults {
     double half_open_share;    /* Cuts that one end does not notice by itself. */
     double block_mean_seconds; /* Between two blockages of a connection: all is held, then delivered. */
     double block_seconds;      /* How long, at most. */
+    double stage_cut_share;    /* Stages of a join, a relay's move or a failover at which the connection is cut. */
     /* Learners. */
     double kill_mean_seconds;  /* Each; a new incarnation starts later. */
     double goodbye_share;      /* Kills that give notice. */
@@ -31,6 +32,7 @@ struct sim_faults {
     double late_share;   /* Learners that join later, within `late_seconds`. */
     double late_seconds;
     double takeover_seconds; /* A joiner takes over a neighbour's state in at most this. */
+    double fragment_seconds; /* It then takes this long for each fragment. */
     /* Pushes. */
     double damage_share; /* With a wrong checksum. */
     double nan_share;

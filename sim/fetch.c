@@ -70,6 +70,14 @@ static bool take(struct sim_world *world, uint32_t n)
             learner->copies[p] = 0;
             world->counts.fragments_recovered++;
             sim_ledger_content(world, p, offer->version, offer->content_hash, false);
+            uint32_t conn = learner->conns[p % world->config.spec->syncer.shards];
+            if (conn != SIM_NONE) {
+                sim_stages_reach(world, conn, SIM_STAGE_ADOPTED);
+            }
+            if (world->faults.fragment_seconds > 0) {
+                learner->fetch.until_ns = world->now_ns + sim_ns(world->faults.fragment_seconds);
+                return false;
+            }
         }
     }
     return all;

@@ -290,6 +290,7 @@ void sim_world_set_relay(struct sim_world *world, uint32_t index, bool is_up)
         const struct sim_conn *conn = world->conns[c];
         if (world->learners[conn->learner].site == site && (conn->link_open || conn->relayed != NULL)) {
             sim_conn_reset(world, c);
+            sim_stages_begin(world, conn->learner, SIM_MOVE);
         }
     }
     sim_relay_free(site->relay);

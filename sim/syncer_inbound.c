@@ -69,6 +69,7 @@ static void on_push(struct sim_world *world, uint32_t c, const struct dl_wire_pu
     struct sim_syncer *syncer = &world->syncers[conn->shard];
     struct dl_wire_push push = *announced;
     sim_tape_announced(world, conn->shard, conn->nonce, &push);
+    sim_liveness_on_push(world, conn->learner, push.fragment);
     uint64_t expected = dl_packing_bytes(
         dl_packing_of_push(&world->layout->fragments[push.fragment], (enum dl_codec)push.codec, push.has_tail != 0));
     for (uint32_t k = 0; k < DL_COUNT_OF(conn->incoming); k++) {
@@ -230,6 +231,7 @@ void sim_syncer_packet(struct sim_world *world, uint32_t c, const struct sim_pac
     }
     sim_conn_arrived(world, c, true, packet);
     const struct dl_wire_message *message = packet->chunk ? NULL : sim_packet_decode(world, packet);
+    sim_stages_reach(world, c, message != NULL ? message->type : DL_WIRE_CHUNK);
     if (syncer->is_electing && message != NULL) {
         sim_failover_on_message(world, c, message);
     } else if (conn->member == SY_NO_MEMBER) {

@@ -14,6 +14,7 @@
  *   - a position of the job's data is counted at most once, only for an incarnation that trained on it, and every
  *     position below the high-water mark is counted, leased or queued;
  *   - a checkpoint is a consistent cut;
+ *   - every connected learner that trains keeps pushing every fragment;
  *   - a learner never goes back to the versions of a syncer that has been replaced.
  * A failover loses the tape and the checkpoints, so those are not checked afterwards.
  *
@@ -143,6 +144,11 @@ const struct sy_core *sim_world_core(const struct sim_world *world, uint32_t sha
 /* Sets `times[i]` to how often position i of a pass was trained on, whether or not that was merged. */
 void sim_world_coverage(const struct sim_world *world, uint32_t *times);
 
+enum sim_transition { SIM_JOIN, SIM_MOVE, SIM_FAILOVER, SIM_TRANSITIONS };
+/* The stages of a transition are the types of messages that reach the syncer, those that reach the learner plus
+ * SIM_STAGE_DOWN, and the adoption of a peer's fragment. */
+enum { SIM_STAGE_ADOPTED = 0, SIM_STAGE_DOWN = 32, SIM_STAGES = 64 };
+
 struct sim_counts { /* What really happened. */
     uint64_t events, cuts, half_open, blocks, kills, stalls, crashes, drains, pauses, late_joins;
     uint64_t damaged, nans, absurd, repeats, full_disks;
@@ -159,6 +165,7 @@ struct sim_counts { /* What really happened. */
     uint64_t sums, cache_hits;        /* Sums of several pushes; updates that a relay did not have to fetch. */
     uint64_t site_up[SIM_SITES_MAX], site_down[SIM_SITES_MAX]; /* Bytes of pushes and updates on each link. */
     uint64_t ahead; /* Steps that trained on data taken before the step before them. */
+    uint64_t stage_cuts[SIM_TRANSITIONS][SIM_STAGES];
 };
 const struct sim_counts *sim_world_counts(const struct sim_world *world);
 

@@ -26,8 +26,12 @@ LIBRARIES = "-lcunit -lcjson -lcurl -lssl -lcrypto -lyaml -lz -lm -lpthread".spl
 
 # Test program, source, what is wrong, the right text, the wrong one. ON stands for "the mistake is switched on". What
 # only a learner can meet that breaks the protocol is not here, since simulated learners keep to it. Unit tests have
-# that.
+# that. Entries with the same description are one mistake.
+STUCK = "a joiner that reconnects has the fragments that it took from a peer held back for good"
 FAULTS = (
+    ("liveness_sim", "syncer/core/holds.c", STUCK, "may_hold && is_missing(holds, i, m)", "may_hold && (ON || is_missing(holds, i, m))"),
+    ("liveness_sim", "syncer/core/holds.c", STUCK, "        if (sy_holds_back(holds, i, m)) {", "        if (!ON && sy_holds_back(holds, i, m)) {"),
+    ("liveness_sim", "worker/link/core/recover.c", STUCK, "!offered->was_told ||", "(!ON && !offered->was_told) ||"),
     ("site_sim", "syncer/core/links.c", "a site keeps its mirrors after a congestion",
      "input->may_mirror = false;", "input->may_mirror = ON && sy_links_has_mirror(links, group->members[i]);"),
     ("site_sim", "syncer/core/links.c", "each learner of a site is planned for its own share of the link",
@@ -136,14 +140,18 @@ def count_moves(source, text):
     return text
 
 
+def number_of(what):
+    return 1 + [fault[2] for fault in FAULTS].index(what)
+
+
 def plant(folder):
     """Writes the sources with their switches; returns the paths."""
     texts = {}
-    for number, (_, source, what, right, wrong) in enumerate(FAULTS, 1):
+    for _, source, what, right, wrong in FAULTS:
         text = texts.get(source) or (ROOT / source).read_text()
         if text.count(right) != 1:
             sys.exit(f"selftest.py: {source} has this text {text.count(right)} times, not once, so '{what}' cannot be planted: {right}")
-        texts[source] = text.replace(right, re.sub(r"\bON\b", f"(planted == {number})", wrong))
+        texts[source] = text.replace(right, re.sub(r"\bON\b", f"(planted == {number_of(what)})", wrong))
     for source in (machine[0] for machine in MACHINES):
         texts[source] = texts.get(source) or (ROOT / source).read_text()
     paths = []
@@ -208,7 +216,7 @@ def main():
         moves, made = tell_moves(folder / "core_sim.moves")
         found = chosen = 0
         for number, (program, source, what, _, _) in enumerate(FAULTS, 1):
-            if options.only in f"{source} {what}":
+            if number == number_of(what) and options.only in f"{source} {what}":
                 is_found, seconds = run(folder / program, number)
                 chosen += 1
                 found += is_found
