@@ -36,6 +36,7 @@ struct dl_audit {
     struct dl_coverage coverage;
     double final_rate; /* The latest learning rate over its peak; NaN: no learner reports it. */
     uint64_t zero_rate_steps, restarts, shared_files;
+    uint64_t moments_copied, moments_stored, moments_fresh; /* Joins, by the origin of their optimizer moments. */
     char summary[DL_AUDIT_TEXT_MAX];
     char warnings[DL_AUDIT_TOPICS][DL_AUDIT_TEXT_MAX]; /* Each with its fix; empty: none. */
 };

@@ -122,6 +122,9 @@ const struct dl_record_field dl_job_record = DL_TABLE(
         DL_VALUE("zeroRateSteps", audit.zero_rate_steps),
         DL_VALUE("restarts", audit.restarts),
         DL_VALUE("sharedFiles", audit.shared_files),
+        DL_VALUE("momentsCopied", audit.moments_copied, OPTIONAL),
+        DL_VALUE("momentsStored", audit.moments_stored, OPTIONAL),
+        DL_VALUE("momentsFresh", audit.moments_fresh, OPTIONAL),
         DL_GROUP("warnings", DL_FIELDS(
             DL_VALUE("data", audit.warnings[DL_AUDIT_DATA], OPTIONAL),
             DL_VALUE("rate", audit.warnings[DL_AUDIT_RATE], OPTIONAL),
@@ -200,7 +203,7 @@ const struct dl_record_field dl_learner_record = DL_TABLE(
              "Versions that a learner is behind, in the fragment where this is most.")),
     DL_VALUE("heardSecondsAgo", heard_seconds_ago, SMALLEST),
     DL_VALUE("pushesMerged", pushes_merged, SUM),
-    DL_VALUE("pushesRefused", pushes_refused, SHARD_ONLY),
+    DL_VALUE("pushesRefused", pushes_refused, SUM, SHARD_ONLY),
     DL_GROUP("refused", DL_FIELDS(DL_VALUE("inARow", refused), DL_VALUE("as", refused_as)), SHARD_ONLY, OPTIONAL),
     DL_VALUE("agreement", agreement, SHARD_ONLY,
              LEARNER_METRIC("diloco_learner_agreement_ratio", "Mean cosine between its pushes and the others'.")),
@@ -208,6 +211,10 @@ const struct dl_record_field dl_learner_record = DL_TABLE(
              "Time that a learner's steps were held up by synchronisation.")),
     DL_VALUE("serves", serves, SHARD_ONLY),
     DL_TYPED("stateFrom", state_from, INDEX, LARGEST, OPTIONAL),
+    DL_TYPED("moments", moments, ENUM, .names = dl_origin_names, LARGEST, OPTIONAL),
+    DL_TYPED("trainingState", essential, ENUM, .names = dl_origin_names, LARGEST, OPTIONAL),
+    DL_VALUE("lacksState", lacks_state, LARGEST, OPTIONAL),
+    DL_VALUE("paused", is_paused, LARGEST, OPTIONAL),
     DL_VALUE("shards", shards, SUM, .preset = 1, .only = DL_FORM_JOB));
 #undef DL_RECORD
 

@@ -80,7 +80,11 @@ struct dl_learner_status {
     bool is_standby;     /* A replacement syncer could start from its base copy. */
     double download;     /* The share of the model that it has been sent; 1 once it trains. */
     uint32_t state_from; /* Learner whose state it took over, plus 1; 0: nobody's. */
-    uint32_t shards;     /* Shards that list it. */
+    /* Where its optimizer moments came from, and its `state=` and schedule. */
+    enum dl_origin moments, essential;
+    bool lacks_state; /* It has not confirmed the job's `state=` and schedule, which may exist elsewhere. */
+    bool is_paused;   /* It is connected and takes no steps, as during an evaluation. */
+    uint32_t shards;  /* Shards that list it. */
 };
 
 struct dl_fragment_status {

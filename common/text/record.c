@@ -207,6 +207,8 @@ void dl_record_combine(const struct dl_record_field *table, void *all, const voi
         } else if (field.type == DL_RECORD_DOUBLE) {
             double *value = AT(double, all, field.offset);
             *value = combine_doubles(field.combine, *value, dl_record_number(&field, one), weight);
+        } else if (field.type == DL_RECORD_BOOL && field.combine == DL_LARGEST) {
+            *AT(bool, all, field.offset) |= *AT(bool, one, field.offset);
         } else if (field.combine != DL_KEEP) { /* Integers do not pass through double, which would round them. */
             uint64_t a = get_integer(&field, all), b = get_integer(&field, one);
             set_integer(&field, all,

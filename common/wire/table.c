@@ -30,6 +30,8 @@
     {"fragments", DL_WIRE_KIND_FRAGMENTS, AT(m, fragments), AT(m, fragment_count), 0, DL_SPEC_FRAGMENTS_MAX}
 #define BYTES(m, f, most) {#f, DL_WIRE_KIND_BYTES, AT(m, f), AT(m, f##_bytes), 0, most}
 #define TAPE(m) {"entries", DL_WIRE_KIND_TAPE, AT(m, entries), AT(m, count), 0, DL_WIRE_TAPE_MAX}
+#define HANDOVER(m) U8(m, handover.holding, 0, DL_HOLDING_HAS), U8(m, handover.moments, 0, DL_ORIGIN_SKIPPED), \
+    U8(m, handover.essential, 0, DL_ORIGIN_FRESH)
 #define FRAGMENT(m) U32(m, fragment, 0, DL_SPEC_FRAGMENTS_MAX - 1)
 #define CONTROL(name, fields) {name, fields, DL_COUNT_OF(fields), DL_WIRE_CONTROL_PAYLOAD_MAX, NULL, 0}
 #define EXTENDED(name, fields, options) \
@@ -62,6 +64,7 @@ static const struct dl_wire_field hello_options[] = {
     U8(hello, quantized, 0, 1),
     U64(hello, cut_epoch, 0, UINT64_MAX),
     U64(hello, relay, 0, UINT64_MAX),
+    HANDOVER(hello),
 };
 
 static const struct dl_wire_field welcome_fields[] = {
@@ -224,6 +227,8 @@ static const struct dl_wire_field heartbeat_options[] = {
     F32(heartbeat, validation_loss, 0),
     U8(heartbeat, is_paused, 0, 1),
     COUNTER(heartbeat, relay_bytes_per_second),
+    HANDOVER(heartbeat),
+    U8(heartbeat, asks_peers, 0, 1),
 };
 
 static const struct dl_wire_field goodbye_fields[] = {
@@ -304,6 +309,10 @@ static const struct dl_wire_field peers_fields[] = {
 };
 static_assert(DL_WIRE_PEERS_MAX == 4, "one PEER a place");
 
+static const struct dl_wire_field peers_options[] = {
+    U8(peers, outlook, 0, DL_OUTLOOK_READY),
+};
+
 static const struct dl_wire_field held_fields[] = {
     FRAGMENT(held),
     COUNTER(held, version),
@@ -375,7 +384,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_LEASE_REQUEST] = EXTENDED("lease_request", lease_request_fields, lease_request_options),
     [DL_WIRE_LEASE] = EXTENDED("lease", lease_fields, lease_options),
     [DL_WIRE_MARKER] = CONTROL("marker", marker_fields),
-    [DL_WIRE_PEERS] = CONTROL("peers", peers_fields),
+    [DL_WIRE_PEERS] = EXTENDED("peers", peers_fields, peers_options),
     [DL_WIRE_HELD] = EXTENDED("held", held_fields, held_options),
     [DL_WIRE_RECOVERED] = CONTROL("recovered", recovered_fields),
     [DL_WIRE_RECORD] = CONTROL("record", record_fields),

@@ -58,6 +58,7 @@
 #include "common/spec/settings.h"
 #include "common/spec/spec.h"
 #include "common/tensor/packing.h"
+#include "common/wire/handover.h"
 
 #define DL_WIRE_SUBPROTOCOL "diloco.v1"
 #define DL_WIRE_VERSION 6
@@ -96,9 +97,11 @@
 #define DL_FEATURE_FAITHFUL 128u  /* The learner follows a PULL's `is_faithful`, and repeats its `stage` in PUSHes. */
 #define DL_FEATURE_BOOKMARKS 256u /* Shard 0 stores BOOKMARKs, and answers requests for them. */
 #define DL_FEATURE_TAILS 512u     /* Buffers may travel in a codec of their own (common/tensor/packing.h). */
+#define DL_FEATURE_HANDOVER 1024u /* The learner confirms its state, and may ask for PEERS again (handover.h). */
 #define DL_FEATURES                                                                                                    \
     (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER |    \
-     DL_FEATURE_STREAM | DL_FEATURE_FLUSH | DL_FEATURE_FAITHFUL | DL_FEATURE_BOOKMARKS | DL_FEATURE_TAILS)
+     DL_FEATURE_STREAM | DL_FEATURE_FLUSH | DL_FEATURE_FAITHFUL | DL_FEATURE_BOOKMARKS | DL_FEATURE_TAILS |            \
+     DL_FEATURE_HANDOVER)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -239,6 +242,7 @@ struct dl_wire_hello {
     uint8_t quantized;  /* 1: some version that it holds came with DL_UPDATE_QUANTIZED. */
     uint64_t cut_epoch; /* The epoch of the last connection that was lost in the middle of a transfer; 0: none was. */
     uint64_t relay;     /* The random id of the site's relay that the connection passes; 0: none, or an older one. */
+    struct dl_handover handover;
 };
 
 struct dl_wire_welcome {
@@ -430,6 +434,8 @@ struct dl_wire_heartbeat {
     float loss, validation_loss;     /* From shard 0: the mean over the learners, and the evaluator's last result. */
     uint8_t is_paused;               /* 1: the trainer is in a declared pause, so it cannot serve its state. */
     uint64_t relay_bytes_per_second; /* Added by a relay: the down-link of all its learners together. */
+    struct dl_handover handover;
+    uint8_t asks_peers; /* 1: the learner has joined without a peer's state, and wants PEERS again. */
 };
 
 struct dl_wire_goodbye {
@@ -496,6 +502,7 @@ struct dl_wire_peer {
 struct dl_wire_peers {
     uint8_t count; /* 0: fragments come from the syncer. */
     struct dl_wire_peer peers[DL_WIRE_PEERS_MAX];
+    uint8_t outlook; /* Optional: enum dl_outlook */
 };
 
 /* Learner: a peer could give it this version, with this content hash of the fragment's UPDATE; version 0: nobody can.

@@ -19,7 +19,7 @@ spec:
     secretName: bucket-keys
   learners:
     pools:
-    - name: steady             # Keeps training, and keeps the optimizer state, when all spot nodes are preempted at once.
+    - name: steady             # Keeps training, state= and the schedule when all spot nodes are preempted at once.
       replicas: 1
       template:
         spec:

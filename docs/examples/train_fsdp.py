@@ -47,7 +47,7 @@ def main():
     dataset, folder = Text(*sys.argv[1:2]), sys.argv[2] if len(sys.argv) > 2 else None
     loader = DataLoader(dataset, batch_size=4, sampler=DistributedSampler(dataset), drop_last=True)
     optimizer = torch.optim.AdamW(model.parameters(), lr=0.003)
-    learner = diloco.Learner(model, data=loader)  # (+)
+    learner = diloco.Learner(model, data=loader, optimizer=optimizer)  # (+)
     for _ in learner.epochs(1):  # In place of range(1).
         for step, batch in enumerate(loader, 1):
             batch = batch.to(device)

@@ -421,6 +421,16 @@ static void note_joined(struct op_supervisor *s, const struct op_child *child, b
     }
 }
 
+static void note_state(struct op_supervisor *s, struct op_child *child, const struct dl_learner_status *seen)
+{
+    char text[DL_HANDOVER_TEXT_MAX];
+    dl_handover_text(seen->moments, seen->essential, (int32_t)seen->state_from - 1, text);
+    child->has_state = text[0] != 0;
+    if (child->has_state) {
+        op_events_add(&s->events, s->now_ns, "recovered", child->name, "%s", text);
+    }
+}
+
 void op_children_on_status(struct op_supervisor *s, const struct dl_job_status *status)
 {
     for (uint32_t i = 0; i < s->children->capacity; i++) {
@@ -429,10 +439,8 @@ void op_children_on_status(struct op_supervisor *s, const struct dl_job_status *
             continue;
         }
         const struct dl_learner_status *seen = dl_status_learner(status, child->id);
-        if (seen != NULL && seen->state_from > 0 && !child->has_state && strcmp(seen->uid, child->uid) == 0) {
-            child->has_state = true;
-            op_events_add(&s->events, s->now_ns, "recovered", child->name, "took over the state of learner %u",
-                          seen->state_from - 1);
+        if (seen != NULL && !child->has_state && strcmp(seen->uid, child->uid) == 0) {
+            note_state(s, child, seen);
         }
         bool is_connected = seen != NULL && seen->link == DL_LINK_CONNECTED && strcmp(seen->uid, child->uid) == 0;
         if (is_connected == child->is_connected) {

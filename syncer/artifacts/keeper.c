@@ -25,6 +25,14 @@ static void choose(struct sy_keeper *keeper, struct sy_applicant applicant, enum
 enum sy_keeper_order sy_keeper_on_offer(struct sy_keeper *keeper, struct sy_applicant from, bool is_keeper_connected,
                                         int64_t now_ns)
 {
+    if (from.lacks_state && keeper->state.phase == DL_KEEPING_STORED && keeper->process != from.process) {
+        return SY_KEEPER_LEAVE;
+    }
+    if (from.is_outranked) {
+        bool gives_way = keeper->process == from.process && keeper->state.phase == DL_KEEPING_READY;
+        *keeper = gives_way ? (struct sy_keeper){0} : *keeper;
+        return SY_KEEPER_WAIT;
+    }
     bool is_busy = is_live(keeper, DL_KEEPING_STORING, now_ns) ||
                    (is_live(keeper, DL_KEEPING_READY, now_ns) && is_keeper_connected);
     bool is_taken = is_awaited(keeper, now_ns) || (is_busy && keeper->state.learner != from.learner);
@@ -48,6 +56,7 @@ bool sy_keeper_on_claim(struct sy_keeper *keeper, struct sy_applicant from, bool
     bool is_keeper = keeper->process == from.process, is_storing = is_live(keeper, DL_KEEPING_STORING, now_ns);
     bool is_taken = is_storing || keeper->state.phase == DL_KEEPING_STORED || is_awaited(keeper, now_ns);
     bool is_granted = is_keeper ? is_last || is_storing || keeper->asked_ns != 0 : is_last && !is_taken;
+    is_granted = is_granted && !from.is_outranked;
     if (is_granted) {
         choose(keeper, from, DL_KEEPING_STORING, now_ns);
     } else if (is_keeper) {

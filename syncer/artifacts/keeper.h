@@ -2,7 +2,8 @@
  *
  * Learners that train offer themselves every few seconds, and the first stays the keeper while it does. Before a
  * suspension the operator asks it to leave. A learner that leaves claims the right to store, and gets it if it was
- * asked, or if nobody is left to hand the state over. Pure. */
+ * asked, or if no learner is left that holds the state. One that lacks the state never stores while another may have
+ * it, and is told to leave once that one has stored it, so that its next start loads the copy. Pure. */
 #ifndef SY_ARTIFACTS_KEEPER_H
 #define SY_ARTIFACTS_KEEPER_H
 
@@ -19,8 +20,10 @@ struct sy_keeper { /* Zeroed at first. */
 
 struct sy_applicant {
     uint32_t learner;
-    uint64_t process; /* Chosen at random by each process. */
-    uint64_t bytes;   /* Its state's share for this shard. */
+    uint64_t process;  /* Chosen at random by each process. */
+    uint64_t bytes;    /* Its state's share for this shard. */
+    bool lacks_state;  /* It trains without the job's state, */
+    bool is_outranked; /* and another learner has it or may. */
 };
 
 enum sy_keeper_order { SY_KEEPER_WAIT, SY_KEEPER_KEEP, SY_KEEPER_LEAVE };

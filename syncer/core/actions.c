@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "syncer/core/momentum.h"
+#include "syncer/core/peers_state.h"
 #include "syncer/core/state.h"
 
 static void describe_disconnect(const struct sy_core *core, enum sy_leave why, char *text, size_t size)
@@ -58,7 +59,9 @@ bool sy_core_next_action(struct sy_core *core, struct sy_action *action)
         action->as.stop.result = (uint8_t)core->shard.stop_result;
         memcpy(action->as.stop.text, core->shard.stop_text, sizeof action->as.stop.text);
         break;
-    case SY_ACT_PEERS: sy_peers_list(&core->peers, queued->member, &action->as.peers); break;
+    case SY_ACT_PEERS:
+        (queued->flags != 0 ? sy_peers_answer : sy_peers_list)(&core->peers, queued->member, &action->as.peers);
+        break;
     case SY_ACT_DISCONNECT:
         describe_disconnect(core, (enum sy_leave)queued->why, action->text, sizeof action->text);
         break;

@@ -45,6 +45,29 @@ void sy_audit_on_join(struct sy_audit *audit, uint32_t learner, uint64_t nonce)
     own->has_joined = true;
     own->nonce = nonce;
     own->steps = own->zero_steps = 0;
+    own->moments = DL_ORIGIN_NONE;
+}
+
+static uint64_t *count_of(struct sy_audit *audit, uint32_t moments)
+{
+    return moments == DL_ORIGIN_PEER     ? &audit->moments_copied
+           : moments == DL_ORIGIN_STORED ? &audit->moments_stored
+                                         : &audit->moments_fresh;
+}
+
+/* A process may correct itself, as when it discards what it has copied. */
+bool sy_audit_on_moments(struct sy_audit *audit, uint32_t learner, enum dl_origin moments)
+{
+    struct sy_audit_learner *own = &audit->learners[learner];
+    if (moments == DL_ORIGIN_NONE || moments == own->moments) {
+        return false;
+    }
+    if (own->moments != DL_ORIGIN_NONE && *count_of(audit, own->moments) > 0) {
+        --*count_of(audit, own->moments);
+    }
+    ++*count_of(audit, moments);
+    own->moments = moments;
+    return true;
 }
 
 /* The learner with the highest rate among those that reported last; NULL: none has reported. */
@@ -210,7 +233,7 @@ static void judge_zero_rate(const struct sy_audit *audit, struct dl_audit *out)
 static void summarize(const struct sy_audit_job *job, struct dl_audit *out)
 {
     const struct dl_coverage *coverage = &out->coverage;
-    char data[144] = "coverage not checked", rate[64] = "rate not reported";
+    char data[144] = "coverage not checked", rate[64] = "rate not reported", moments[64] = "";
     if (coverage->items > 0) {
         int length = snprintf(data, sizeof data, "%.2f passes over %s%" PRIu64 " items, ", coverage->passes,
                               job->is_stream ? "up to " : "", coverage->items);
@@ -226,8 +249,12 @@ static void summarize(const struct sy_audit_job *job, struct dl_audit *out)
         snprintf(rate, sizeof rate, "rate at %.0f %% of its peak, %" PRIu64 " steps at zero", 100 * out->final_rate,
                  out->zero_rate_steps);
     }
-    snprintf(out->summary, sizeof out->summary, "%s; %s; %" PRIu64 " restart%s", data, rate, out->restarts,
-             out->restarts == 1 ? "" : "s");
+    if (out->moments_fresh > 0) {
+        snprintf(moments, sizeof moments, "%" PRIu64 " start%s with fresh optimizer moments; ", out->moments_fresh,
+                 out->moments_fresh == 1 ? "" : "s");
+    }
+    (void)!snprintf(out->summary, sizeof out->summary, "%s; %s; %s%" PRIu64 " restart%s", data, rate, moments,
+                    out->restarts, out->restarts == 1 ? "" : "s");
 }
 
 void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job, const struct dl_coverage *coverage,
@@ -237,7 +264,10 @@ void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job
                              .coverage = *coverage,
                              .final_rate = NAN,
                              .restarts = audit->restarts,
-                             .shared_files = audit->shared_files};
+                             .shared_files = audit->shared_files,
+                             .moments_copied = audit->moments_copied,
+                             .moments_stored = audit->moments_stored,
+                             .moments_fresh = audit->moments_fresh};
     judge_data(job, out);
     judge_rate(audit, job, out);
     judge_zero_rate(audit, out);
@@ -245,8 +275,8 @@ void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job
         /* Learners name what they have registered, and besides that only a copy of the weights that they have found. */
         const char *advice = strstr(audit->lost, "a copy of the weights") != NULL
                                  ? "Pass such objects as Learner(state=...)"
-                                 : "A rollback, a restore or a crash of all learners resets these. Learners that are "
-                                   "started by hand need DILOCO_STATE_DIR";
+                                 : "A rollback, a restore, a crash of all learners, changed optimizers or unreachable "
+                                   "peers reset these. Starts by hand need DILOCO_STATE_DIR";
         WARN(out, DL_AUDIT_STATE, "learner %u joined the running job without: %s. %s", audit->lost_learner, audit->lost,
              advice);
     }
@@ -276,6 +306,9 @@ static const struct dl_record_field audit_record = DL_TABLE(
     DL_VALUE("pastZeroSteps", past_zero_steps),
     DL_VALUE("restarts", restarts),
     DL_VALUE("sharedFiles", shared_files),
+    DL_VALUE("momentsCopied", moments_copied),
+    DL_VALUE("momentsStored", moments_stored),
+    DL_VALUE("momentsFresh", moments_fresh),
     DL_VALUE("lost", lost),
     DL_VALUE("lostLearner", lost_learner),
     DL_VALUE("sharedName", shared_name),
@@ -289,6 +322,7 @@ static const struct dl_record_field learner_record = DL_TABLE(
     DL_VALUE("nonce", nonce),
     DL_VALUE("steps", steps),
     DL_VALUE("zeroSteps", zero_steps),
+    DL_VALUE("moments", moments),
     DL_VALUE("rate", rate),
     DL_VALUE("rateTokens", rate_tokens),
     DL_VALUE("paced", is_paced),

@@ -22,6 +22,7 @@ struct sy_audit_learner {
     bool has_joined;
     uint64_t nonce;             /* Its newest process. */
     uint64_t steps, zero_steps; /* That process's steps with a known rate, and those at rate zero. */
+    uint32_t moments;           /* enum dl_origin, as that process was counted. */
     double rate;
     uint64_t rate_tokens; /* The job's tokens when `rate` was reported. */
     bool is_paced;        /* Its schedule is known to follow the job. */
@@ -39,6 +40,7 @@ struct sy_audit {
     double peak_rate, middle_rate;
     uint64_t past_steps, past_zero_steps; /* Those of processes that were replaced. */
     uint64_t restarts, shared_files;
+    uint64_t moments_copied, moments_stored, moments_fresh;
     char lost[SY_AUDIT_NAME_MAX]; /* The names of state that was not carried over. */
     char shared_name[SY_AUDIT_NAME_MAX];
     uint32_t lost_learner, first_writer, second_writer;
@@ -55,6 +57,8 @@ struct sy_audit_job {
 };
 
 void sy_audit_on_join(struct sy_audit *audit, uint32_t learner, uint64_t nonce);
+/* The learner's newest process says where its optimizer moments came from. Returns whether that is news. */
+bool sy_audit_on_moments(struct sy_audit *audit, uint32_t learner, enum dl_origin moments);
 void sy_audit_on_entry(struct sy_audit *audit, const struct sy_audit_job *job, uint32_t learner,
                        const struct dl_tape_entry *entry);
 void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job, const struct dl_coverage *coverage,

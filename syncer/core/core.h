@@ -382,6 +382,9 @@ struct sy_member_view {
     uint64_t waited_ns;
     bool serves;                         /* Its state, to joiners. */
     int32_t recovered_from;              /* The learner whose state it took over when it joined; -1: none. */
+    struct dl_handover handover;         /* As it has confirmed it. */
+    bool holds_state, lacks_state;       /* See peers_state.h. */
+    bool is_paused;                      /* It takes no steps, whether it has declared that or not. */
     uint64_t tokens_merged, tokens_lost; /* Means over the fragments. The rest of `tokens` is still pending. */
     double up_bytes_per_second, down_bytes_per_second, rtt_seconds; /* 0: unknown. */
     double needed_bytes_per_second; /* The bandwidth that would carry sync.interval; 0: unknown. */

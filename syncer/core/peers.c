@@ -5,26 +5,42 @@
 #include <string.h>
 
 #include "common/mem.h"
+#include "syncer/core/peers_state.h"
 
 #define STALE_SHARE 0.5 /* A learner that was silent for this share of sync.timeoutSeconds may be gone. */
 #define UNFIT UINT32_MAX
 
 /* Sites accept no connections from outside, so trying a peer in another one would only run into a timeout. */
-static bool is_reachable(const struct sy_roster *roster, const struct sy_member *peer, const struct sy_member *asker)
+bool sy_peers_can_reach(const struct sy_peers *peers, uint32_t asker, uint32_t m)
 {
-    bool is_remote = roster->is_remote[asker->learner];
-    return is_remote == roster->is_remote[peer->learner] && (!is_remote || strcmp(peer->site, asker->site) == 0);
+    const struct sy_roster *roster = peers->exchange->roster;
+    const struct sy_member *from = &roster->members[asker], *to = &roster->members[m];
+    bool is_remote = roster->is_remote[from->learner];
+    return is_remote == roster->is_remote[to->learner] && (!is_remote || strcmp(to->site, from->site) == 0);
 }
 
 void sy_peers_heartbeat(struct sy_peers *peers, uint32_t m, const struct dl_wire_heartbeat *heartbeat)
 {
     peers->members[m].is_paused = heartbeat->is_paused != 0;
     peers->members[m].paused_step = heartbeat->step;
+    sy_peers_confirm(peers, m, heartbeat->handover);
+    if (heartbeat->asks_peers != 0 && sy_is_learner(&peers->exchange->roster->members[m])) {
+        sy_queue_add(peers->exchange->shard->queue, &(struct sy_queued){.type = SY_ACT_PEERS, .member = m, .flags = 1});
+    }
 }
 
-static bool is_paused(const struct sy_peers *peers, uint32_t m)
+bool sy_peers_is_paused(const struct sy_peers *peers, uint32_t m)
 {
     return peers->members[m].is_paused && peers->exchange->reports->members[m].step <= peers->members[m].paused_step;
+}
+
+bool sy_peers_can_serve(const struct sy_peers *peers, uint32_t asker, uint32_t m)
+{
+    const struct sy_shard *shard = peers->exchange->shard;
+    const struct sy_member *member = &peers->exchange->roster->members[m];
+    return sy_is_training(member) && peers->members[m].address[0] != 0 && !sy_peers_is_paused(peers, m) &&
+           shard->now_ns - member->heard_ns < sy_ns(shard->spec->sync.timeout_seconds * STALE_SHARE) &&
+           sy_peers_can_reach(peers, asker, m) && sy_peers_may_donate(peers, m);
 }
 
 /* The fragments whose newest version a peer has yet to apply, or UNFIT. */
@@ -32,10 +48,7 @@ static uint32_t lag_of(const struct sy_peers *peers, uint32_t m, uint32_t asker)
 {
     const struct sy_exchange *exchange = peers->exchange;
     const struct sy_shard *shard = exchange->shard;
-    const struct sy_member *member = &exchange->roster->members[m];
-    if (!sy_is_training(member) || peers->members[m].address[0] == 0 || is_paused(peers, m) ||
-        shard->now_ns - member->heard_ns >= sy_ns(shard->spec->sync.timeout_seconds * STALE_SHARE) ||
-        !is_reachable(exchange->roster, member, &exchange->roster->members[asker])) {
+    if (!sy_peers_can_serve(peers, asker, m)) {
         return UNFIT;
     }
     uint32_t lag = 0;
@@ -49,7 +62,7 @@ static uint32_t lag_of(const struct sy_peers *peers, uint32_t m, uint32_t asker)
     return lag;
 }
 
-static void describe(const struct sy_peers *peers, uint32_t m, struct dl_wire_peer *peer)
+void sy_peers_describe(const struct sy_peers *peers, uint32_t m, struct dl_wire_peer *peer)
 {
     const struct sy_member *member = &peers->exchange->roster->members[m];
     double step_seconds = fmax(peers->exchange->reports->members[m].step_seconds, 0);
@@ -82,7 +95,7 @@ void sy_peers_list(const struct sy_peers *peers, uint32_t asker, struct dl_wire_
         }
         out->count = (uint8_t)(last + 1);
         lags[at] = lag;
-        describe(peers, m, &out->peers[at]);
+        sy_peers_describe(peers, m, &out->peers[at]);
     }
 }
 
@@ -91,6 +104,7 @@ bool sy_peers_offer(struct sy_peers *peers, uint32_t m, const struct dl_wire_hel
     struct sy_peer *peer = &peers->members[m];
     struct dl_wire_peers list = {0};
     peer->is_paused = false;
+    sy_peers_confirm(peers, m, hello->handover);
     memcpy(peer->address, hello->serve, sizeof peer->address - 1);
     memcpy(peer->fingerprint, hello->serve_fingerprint, sizeof peer->fingerprint - 1);
     if (hello->recover != 0 && hello->role == DL_ROLE_LEARNER) {

@@ -10,6 +10,7 @@ struct sy_peer {
     char fingerprint[DL_FINGERPRINT_BYTES];
     bool recovered; /* It took over the state of learner `recovered_from`. */
     uint32_t recovered_from;
+    struct dl_handover handover;
     bool is_paused; /* Its last heartbeat said so, at `paused_step`. A later step ends the pause. */
     uint64_t paused_step;
 };
@@ -26,5 +27,11 @@ void sy_peers_heartbeat(struct sy_peers *peers, uint32_t m, const struct dl_wire
 void sy_peers_list(const struct sy_peers *peers, uint32_t asker, struct dl_wire_peers *out);
 /* Returns false if the message changes nothing. */
 bool sy_peers_recovered(struct sy_peers *peers, uint32_t m, const struct dl_wire_recovered *recovered);
+
+/* For peers_state.c. */
+bool sy_peers_can_reach(const struct sy_peers *peers, uint32_t asker, uint32_t m);
+bool sy_peers_can_serve(const struct sy_peers *peers, uint32_t asker, uint32_t m);
+bool sy_peers_is_paused(const struct sy_peers *peers, uint32_t m); /* It has declared that. */
+void sy_peers_describe(const struct sy_peers *peers, uint32_t m, struct dl_wire_peer *peer);
 
 #endif

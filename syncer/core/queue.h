@@ -10,7 +10,7 @@ struct sy_queued {   /* An action without its texts. */
     uint8_t type;    /* enum sy_action_type */
     uint8_t verdict; /* RESULT: enum dl_verdict */
     uint8_t why;     /* DISCONNECT: enum sy_leave */
-    uint8_t flags;   /* PULL; RESULT: whether the push is carried. */
+    uint8_t flags;   /* PULL; RESULT: whether the push is carried. PEERS: whether it was asked again. */
     uint8_t codec;   /* PULL */
     uint32_t member, fragment;
     uint32_t pull_within_steps, update_within_steps, wait_ms; /* PULL */

@@ -6,6 +6,7 @@
 
 #include "common/mem.h"
 #include "common/merged_share.h"
+#include "syncer/core/peers_state.h"
 #include "syncer/core/shortfall.h"
 #include "syncer/core/state.h"
 
@@ -52,6 +53,10 @@ bool sy_core_member(const struct sy_core *core, uint32_t m, struct sy_member_vie
         .trains = sy_is_training(member),
         .serves = peer->address[0] != 0,
         .recovered_from = peer->recovered ? (int32_t)peer->recovered_from : -1,
+        .handover = peer->handover,
+        .holds_state = sy_peers_holds_state(&core->peers, m),
+        .lacks_state = sy_peers_lacks_state(&core->peers, m, core->claims.tokens > 0),
+        .is_paused = sy_peers_is_idle(&core->peers, m),
         .up_bytes_per_second = link->measured.up_bytes_per_second,
         .down_bytes_per_second = link->measured.down_bytes_per_second,
         .rtt_seconds = link->measured.rtt_seconds,
@@ -62,6 +67,10 @@ bool sy_core_member(const struct sy_core *core, uint32_t m, struct sy_member_vie
     };
     if (sy_is_adaptive(member) && report->step_seconds > 0 && core->links.work.step_seconds > 0) {
         view->needed_bytes_per_second = sy_tune_needed_bandwidth(&core->shard.spec->sync, &core->links.work);
+    }
+    if (peer->recovered && (member->features & DL_FEATURE_HANDOVER) == 0) {
+        view->handover.moments = DL_ORIGIN_UNREPORTED;
+        view->handover.essential = DL_ORIGIN_PEER;
     }
     sy_work_of_member(&core->work, m, view);
     memcpy(view->uid, member->uid, sizeof view->uid);

@@ -72,16 +72,50 @@ static void respond(struct sy_artifact_call *call, unsigned status, const char *
 
 /* --- the keeper --- */
 
-/* Whether one of the job's own learners is connected that has this id, or with `is_other`, another one. */
-static bool has_learner(const struct sy_server *server, uint32_t id, bool is_other)
+static bool is_own_learner(const struct sy_conn *conn)
+{
+    return conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER && conn->credential.holder != DL_HOLDER_SITE;
+}
+
+static bool is_connected(const struct sy_server *server, uint32_t id)
 {
     for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
-        if (conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER &&
-            conn->credential.holder != DL_HOLDER_SITE && (conn->learner != id) == is_other) {
+        if (is_own_learner(conn) && conn->learner == id) {
             return true;
         }
     }
     return false;
+}
+
+static bool has_heir(const struct sy_server *server, uint32_t id)
+{
+    struct sy_member_view view;
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
+        if (is_own_learner(conn) && conn->learner != id && sy_core_member(server->core, conn->member, &view) &&
+            view.holds_state) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The request comes from the learner's newest process, which may have closed its connection already. */
+static struct sy_applicant applicant_of(const struct sy_server *server, struct lws *wsi, uint32_t learner)
+{
+    struct sy_applicant from = {.learner = learner,
+                                .process = sy_number_argument(wsi, "upload=", UINT64_MAX),
+                                .bytes = sy_number_argument(wsi, "size=", INT64_MAX)};
+    uint64_t newest = 0;
+    for (uint32_t m = 0; m < sy_core_members(server->core); m++) {
+        struct sy_member_view view;
+        if (sy_core_member(server->core, m, &view) && view.role == DL_ROLE_LEARNER && view.learner == learner &&
+            view.admission >= newest) {
+            newest = view.admission;
+            from.lacks_state = view.handover.holding == DL_HOLDING_LACKS;
+            from.is_outranked = view.lacks_state;
+        }
+    }
+    return from;
 }
 
 /* Returns the response, or NULL for an unknown verb. */
@@ -89,17 +123,15 @@ static const char *tell_keeper(struct sy_server *server, struct lws *wsi, const 
 {
     static const char *const orders[] = {"wait", "keep", "leave"};
     struct sy_keeper *keeper = &server->artifacts->keeper;
-    const struct sy_applicant from = {.learner = learner,
-                                      .process = sy_number_argument(wsi, "upload=", UINT64_MAX),
-                                      .bytes = sy_number_argument(wsi, "size=", INT64_MAX)};
+    const struct sy_applicant from = applicant_of(server, wsi, learner);
     if (strcmp(verb, "offer") == 0) {
-        bool is_late = server->lifetime->ended || !has_learner(server, learner, false);
-        return orders[is_late ? SY_KEEPER_WAIT
-                              : sy_keeper_on_offer(keeper, from, has_learner(server, keeper->state.learner, false),
-                                                   dl_now_ns())];
+        bool is_late = server->lifetime->ended || !is_connected(server, learner);
+        return orders[is_late
+                          ? SY_KEEPER_WAIT
+                          : sy_keeper_on_offer(keeper, from, is_connected(server, keeper->state.learner), dl_now_ns())];
     }
     if (strcmp(verb, "claim") == 0) {
-        bool is_last = sy_number_argument(wsi, "ended=", 1) == 1 || !has_learner(server, learner, true);
+        bool is_last = sy_number_argument(wsi, "ended=", 1) == 1 || !has_heir(server, learner);
         return sy_keeper_on_claim(keeper, from, is_last, dl_now_ns()) ? "store" : "wait";
     }
     if (strcmp(verb, "release") == 0) {
@@ -114,6 +146,12 @@ void sy_artifacts_ask_keeper(struct sy_server *server, uint32_t learner)
     if (server->artifacts != NULL) {
         sy_keeper_on_ask(&server->artifacts->keeper, learner, dl_now_ns());
     }
+}
+
+enum dl_keeping_phase sy_artifacts_keeping_phase(const struct sy_server *server)
+{
+    return server->artifacts == NULL ? DL_KEEPING_NONE
+                                     : sy_keeper_view(&server->artifacts->keeper, UINT64_MAX, server->now_ns).phase;
 }
 
 struct dl_keeping sy_artifacts_keeping(const struct sy_server *server)

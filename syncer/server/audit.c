@@ -84,6 +84,14 @@ void sy_auditor_joined(struct sy_conn *conn)
     }
 }
 
+void sy_auditor_confirmed(struct sy_conn *conn, struct dl_handover handover)
+{
+    if (is_audited(conn) &&
+        sy_audit_on_moments(&conn->server->audit->audit, conn->learner, (enum dl_origin)handover.moments)) {
+        conn->server->audit->is_unsaved = true;
+    }
+}
+
 static struct sy_audit_job job_of(const struct sy_server *server, const struct sy_core_view *view)
 {
     return (struct sy_audit_job){.tokens = view->tokens,

@@ -11,6 +11,7 @@ void sy_auditor_leave(struct sy_server *server); /* The process ends: saves at o
 void sy_auditor_close(struct sy_server *server);
 
 void sy_auditor_joined(struct sy_conn *conn);
+void sy_auditor_confirmed(struct sy_conn *conn, struct dl_handover handover);
 void sy_auditor_take(struct sy_conn *conn, const struct dl_tape_entry *entry);
 /* Call some times a second: logs new warnings, and saves what has changed. */
 void sy_auditor_tick(struct sy_server *server, const struct sy_core_view *view);

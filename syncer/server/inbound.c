@@ -16,6 +16,7 @@
 #include "syncer/core/admission.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
+#include "syncer/server/audit.h"
 #include "syncer/server/bookmarks.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
@@ -508,6 +509,7 @@ static enum dl_rc control(void *context, const struct dl_wire_message *message, 
         return DL_OK;
     case DL_WIRE_HEARTBEAT:
         sy_core_on_heartbeat(server->core, server->now_ns, conn->member, &message->as.heartbeat);
+        sy_auditor_confirmed(conn, message->as.heartbeat.handover);
         return DL_OK;
     case DL_WIRE_CHUNK:
     case DL_WIRE_WELCOME:

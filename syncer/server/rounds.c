@@ -17,6 +17,7 @@
 #include "syncer/core/momentum.h"
 #include "syncer/merge/buffers.h"
 #include "syncer/server/access.h"
+#include "syncer/server/artifacts.h"
 #include "syncer/server/checkpoint.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/cpu.h"
@@ -378,6 +379,10 @@ static void send_peers(const struct sy_action *action, struct sy_conn *conn)
     if (conn != NULL) {
         struct dl_wire_message message = {.type = DL_WIRE_PEERS};
         message.as.peers = action->as.peers;
+        bool is_storing = sy_artifacts_keeping_phase(conn->server) == DL_KEEPING_STORING;
+        if (message.as.peers.outlook == DL_OUTLOOK_NOBODY && is_storing && conn->credential.holder != DL_HOLDER_SITE) {
+            message.as.peers.outlook = DL_OUTLOOK_WAIT;
+        }
         for (uint32_t i = 0; i < action->as.peers.count; i++) {
             struct dl_wire_peer *peer = &message.as.peers.peers[i];
             char key[DL_TICKET_KEY_BYTES];

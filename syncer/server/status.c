@@ -66,6 +66,8 @@ static void add_learner(const struct sy_server *server, uint32_t member, const s
                         struct dl_job_status *status)
 {
     const struct sy_conn *conn = server->conns->by_member[member];
+    bool is_only_stored = view->handover.holding == DL_HOLDING_LACKS &&
+                          (status->keeping.phase == DL_KEEPING_STORING || status->keeping.phase == DL_KEEPING_STORED);
     struct dl_learner_status *learner = &status->learners[status->learner_count++];
     *learner = (struct dl_learner_status){
         .learner = view->learner,
@@ -98,6 +100,10 @@ static void add_learner(const struct sy_server *server, uint32_t member, const s
         .is_standby = conn != NULL && view->trains && sy_replicate_is_standby(conn),
         .download = !view->trains && conn != NULL ? download_share(server, conn) : 1,
         .state_from = (uint32_t)(view->recovered_from + 1),
+        .moments = (enum dl_origin)view->handover.moments,
+        .essential = (enum dl_origin)view->handover.essential,
+        .lacks_state = view->connected && (view->lacks_state || is_only_stored),
+        .is_paused = view->is_paused,
     };
     SET_TEXT(learner->uid, view->uid);
     SET_TEXT(learner->pool, view->pool);

@@ -81,6 +81,7 @@ void sy_tape_join(struct sy_conn *conn, const struct dl_wire_hello *hello, struc
 {
     struct sy_server *server = conn->server;
     sy_auditor_joined(conn);
+    sy_auditor_confirmed(conn, hello->handover);
     conn->incarnation = SY_STORE_NO_INCARNATION;
     if (conn->role != DL_ROLE_LEARNER || server->store == NULL) {
         return;

@@ -343,6 +343,7 @@ def test_settings_come_from_the_syncer(build):
             return [*seen, learner.settings["sync.trust"]]
 
     def joiner():
+        del os.environ["DILOCO_RUN"]  # The run's folder has the position too.
         model = linear()
         with diloco.Learner(model, optimizer=torch.optim.AdamW(model.parameters(), lr=0.001)) as learner:
             return learner.info.recovered_from, learner.steps

@@ -9,7 +9,8 @@
 
 #define S INT64_C(1000000000)
 
-static const struct sy_applicant first = {0, 10, 500}, second = {1, 11, 500}, restarted = {0, 12, 500};
+static const struct sy_applicant first = {.process = 10, .bytes = 500}, restarted = {.process = 12, .bytes = 500},
+                                 second = {.learner = 1, .process = 11, .bytes = 500};
 
 static void test_the_keeper_stays_while_it_offers(void)
 {

@@ -94,6 +94,11 @@ static const struct diloco_state_stream *stream_for(struct rig_model *model, uin
     return &streams[slot];
 }
 
+static void use_stream(const struct diloco_state_stream *stream)
+{
+    wk_fetch_use_stream(joiner.fetch, stream, wk_moments_policy(stream, joiner.model.registered, RIG_STATES, false));
+}
+
 static void start(bool donors_stream, bool joiner_streams)
 {
     reads = failing_read = 0;
@@ -103,7 +108,7 @@ static void start(bool donors_stream, bool joiner_streams)
         rig_peer_open(&donors[i]);
     }
     rig_joiner_start(&joiner, 50, DL_CODEC_NONE);
-    wk_fetch_use_stream(joiner.fetch, joiner_streams ? stream_for(&joiner.model, 2) : NULL);
+    use_stream(joiner_streams ? stream_for(&joiner.model, 2) : NULL);
 }
 
 static void boundaries(struct rig_joiner *unused)
@@ -148,6 +153,7 @@ static void test_expendable_parts_are_skipped_if_they_take_long(void)
         start(true, true);
         streams[2].expendable_parts = RIG_STATES - 1;
         streams[0].window_bytes = streams[2].window_bytes = is_long ? LIMIT : 4 * LIMIT;
+        use_stream(&streams[2]);
         uint64_t before = bytes_taken(0);
         rig_join(&joiner, both, (const char *const[]){donors[0].address}, 1);
         rig_run(&joiner, both, 1, boundaries);

@@ -10,6 +10,7 @@
 #include "common/mem.h"
 #include "common/os/compat.h"
 #include "common/wire/table.h"
+#include "worker/link/core/recover_handover.h"
 #include "worker/link/core/tasks.h"
 #include "worker/link/diloco_internal.h"
 #include "worker/link/net/channel.h"
@@ -302,8 +303,7 @@ static void remember(struct diloco *d)
     d->updates_before = view.updates_applied;
 }
 
-/* The caller's struct may be an older, shorter one. */
-static void fill_info(struct diloco *d, struct diloco_info *into)
+void wk_fill_info(struct diloco *d, struct diloco_info *into)
 {
     if (into == NULL) {
         return;
@@ -349,7 +349,7 @@ static int finish_call(struct diloco *d, int64_t until_ns, struct diloco_info *i
     struct dl_err err;
     bool done = false;
     enum dl_rc rc = boundary(d, until_ns, &done, &err);
-    fill_info(d, info);
+    wk_fill_info(d, info);
     wk_net_wake(&d->hub);
     if (rc == DL_ETIMEOUT) {
         struct wk_link_view view;
@@ -404,6 +404,7 @@ static enum dl_rc make_link(struct diloco *d, struct dl_err *err)
     if (rc != DL_OK) {
         return rc;
     }
+    wk_handover_confirm(hub->link, d->handover);
     if (d->is_paced) {
         wk_link_pace_data(hub->link, d->pass);
     }
@@ -446,6 +447,7 @@ int diloco_join(struct diloco *d, struct diloco_info *info, struct diloco_error 
         d->phase = WK_PHASE_JOINED;
         wk_recovery_joined(&d->recovery, &d->hub);
         if (d->role == DILOCO_LEARNER) {
+            wk_confirm_by_default(d);
             wk_watchdog_start(&d->watchdog, &d->hub);
         }
     }
@@ -462,7 +464,7 @@ int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_inf
     remember(d);
     int code;
     if (d->phase == WK_PHASE_OVER) {
-        fill_info(d, info);
+        wk_fill_info(d, info);
         code = end_of(d, error);
     } else {
         d->watchdog.trainer = dl_thread_id();
@@ -631,7 +633,7 @@ int diloco_poll(struct diloco *d, double timeout_seconds, struct diloco_info *in
     int code;
     for (;;) {
         if (d->phase == WK_PHASE_OVER) {
-            fill_info(d, info);
+            wk_fill_info(d, info);
             code = end_of(d, error);
             break;
         }

@@ -335,10 +335,10 @@ DILOCO_API int diloco_setting(struct diloco *d, const char *path, char *out, uin
 
 /* Declares optimiser state that a learner which joins later should take over, such as AdamW's moments and its step
  * count: any bytes. Optional, before diloco_join; every learner declares the same parts in the same order. `data` stays
- * the caller's until diloco_close; it is read inside diloco_step only, and written inside diloco_join only, when a
- * peer's is taken over (info.recovered_from >= 0). When that fails on the way it is filled with zeros. `data` is NULL
- * for state that read_state and write_state of diloco_use_memory copy. A last part whose name begins with
- * "optional/" is left untouched when the peer has all parts but that one. */
+ * the caller's until diloco_close; it is read inside diloco_step only, and written inside diloco_join and _seek_state
+ * only, when a peer's is taken over (info.recovered_from >= 0). When that fails on the way it is filled with zeros.
+ * `data` is NULL for state that read_state and write_state of diloco_use_memory copy. A last part whose name begins
+ * with "optional/" is left untouched when the peer has all parts but that one. */
 DILOCO_API int diloco_register_state(struct diloco *d, const char *name, void *data, uint64_t bytes,
                                      struct diloco_error *error);
 
@@ -365,7 +365,7 @@ struct diloco_state_stream {
     /* NULL, or `read` may leave its copy under way, and this waits for it. Called on any thread, while training goes
      * on. */
     int (*finish)(void *context);
-    /* Copies the ranges from their `bytes` into the state. Called inside diloco_join. */
+    /* Copies the ranges from their `bytes` into the state. Called inside diloco_join and _seek_state. */
     int (*write)(void *context, const struct diloco_state_range *ranges, uint32_t count);
     /* The first so many parts soon recover from a fresh start, as AdamW's moments do. A joiner leaves all of them
      * untouched if they would hold it up for more than three of the peer's steps, unless DILOCO_WAIT_FOR_STATE is 1.
@@ -386,6 +386,41 @@ DILOCO_API int diloco_begin_with(struct diloco *d, int (*fill)(void *context), v
 /* Connects to every shard and waits for the ensemble's current parameters, which replace the tensors' contents. The
  * very first learner's own contents become the ensemble's first state. */
 DILOCO_API int diloco_join(struct diloco *d, struct diloco_info *info, struct diloco_error *error);
+
+/* Essential state is all registered state that does not recover from a fresh start, such as a schedule or a moving
+ * average. The job does not stop its last holder on purpose until a successor has confirmed it. */
+enum diloco_holding {
+    DILOCO_STATE_UNTOLD = 0,  /* The trainer has no essential state. */
+    DILOCO_STATE_LOADING = 1, /* It is still joining, and misses nothing essential. Joiners are not sent to it. */
+    DILOCO_STATE_SEEKING = 2, /* The same, but it misses essential state. */
+    DILOCO_STATE_LACKING = 3, /* It trains without essential state that another learner has. */
+    DILOCO_STATE_HELD = 4,    /* It has the job's essential state, or there is none to be had. */
+};
+enum diloco_origin {
+    DILOCO_NOTHING = 0, /* There was nothing to take over. */
+    DILOCO_FROM_PEER = 1,
+    DILOCO_FROM_STORE = 2,
+    DILOCO_FRESH = 3,
+    DILOCO_SKIPPED = 4, /* The moments are fresh, because they are expendable parts that were too large. */
+};
+
+/* Tells the job what this learner holds, and where its optimizer moments and its essential state came from. Call it
+ * before diloco_join, and whenever that changes. `error->text` gets a sentence about the origins for the trainer's log,
+ * which may be empty. Optional: without it the library reports whether a peer's state was copied. */
+DILOCO_API int diloco_confirm_state(struct diloco *d, enum diloco_holding holding, enum diloco_origin moments,
+                                    enum diloco_origin essential, struct diloco_error *error);
+
+enum diloco_search {
+    DILOCO_STATE_FOUND = 0,     /* A peer's state was taken over: see info.recovered_from. */
+    DILOCO_STATE_AWAITED = 1,   /* Its holder is paused, away or storing it. Look for a stored copy, and call again. */
+    DILOCO_STATE_NOWHERE = 2,   /* No learner has state that fits, or there is no reason to wait for it. */
+    DILOCO_STATE_ELSEWHERE = 3, /* Its holders cannot be reached, the join timeout has passed, or the job ends. */
+};
+
+/* Between diloco_join and the first diloco_step: asks for peers again, and copies the registered state as the join
+ * does. It asks only if the learner is DILOCO_STATE_SEEKING, or DILOCO_WAIT_FOR_STATE is 1. Returns enum diloco_search,
+ * or an error. Optional. */
+DILOCO_API int diloco_seek_state(struct diloco *d, struct diloco_info *info, struct diloco_error *error);
 
 struct
     diloco_range { /* Positions first .. first + count - 1 of the job's data, to be trained on by this learner alone. */

@@ -31,6 +31,7 @@ struct diloco {
     struct wk_hub hub;
     struct wk_net *net;
     struct wk_recovery recovery;
+    struct dl_handover handover; /* As last confirmed. */
     struct dl_tensor *tensors;
     float **data;
     struct dl_bytes_view description; /* The caller's, until the join. */
@@ -51,6 +52,10 @@ int wk_set_error(struct diloco_error *error, int code, const char *fmt, ...) DL_
 int wk_from_err(struct diloco_error *error, const struct dl_err *err);
 /* Lets the network thread work, until something changes or the time has come. Called and returns with the lock held. */
 void wk_wait_until(struct wk_hub *hub, int64_t until_ns);
+/* `into` may be NULL, or an older and shorter struct. Lock held. */
+void wk_fill_info(struct diloco *d, struct diloco_info *into);
+/* Reports what a peer has given, unless the trainer confirms its state by itself. Lock held. */
+void wk_confirm_by_default(struct diloco *d);
 /* DL_ENOMEM: the library's base copy cannot fit into memory. Logs a warning if it fits only as bfloat16. */
 DL_MUST_CHECK enum dl_rc wk_check_capacity(const struct diloco *d, struct dl_err *err);
 

@@ -429,7 +429,5 @@ int diloco_stream_state(struct diloco *d, const struct diloco_state_stream *stre
                             "stream state: struct_size is %u, which is not sizeof(struct diloco_state_stream)",
                             stream->struct_size);
     }
-    const char *waits = getenv(DL_ENV_WAIT_FOR_STATE);
-    taken.expendable_parts = waits != NULL && strcmp(waits, "1") == 0 ? 0 : taken.expendable_parts;
     return wk_recovery_stream(&d->recovery, &taken, &err) == DL_OK ? DILOCO_CONTINUE : wk_from_err(error, &err);
 }

@@ -286,6 +286,33 @@ static enum dl_exit train(struct learner *l)
     }
 }
 
+/* The schedule follows from the job's tokens, so the moments are all that this trainer takes over. */
+static int take_moments(struct learner *l, struct diloco_error *error)
+{
+    int search = l->info.tokens_all > 0 ? DILOCO_STATE_AWAITED : DILOCO_STATE_NOWHERE;
+    while (search == DILOCO_STATE_AWAITED && !wk_stop_asked()) {
+        search = diloco_seek_state(l->session.diloco, &l->info, error);
+    }
+    if (search < 0) {
+        return search;
+    }
+    enum diloco_origin moments = l->info.tokens_all > 0 ? DILOCO_FRESH : DILOCO_NOTHING;
+    if (l->info.recovered_from >= 0) {
+        moments = wk_trainer_take_state(l->trainer) ? DILOCO_FROM_PEER : DILOCO_FRESH;
+    }
+    if (l->info.recovered_from >= 0 && moments == DILOCO_FRESH) {
+        dl_warn(
+            "the optimiser state of learner %d is thrown away, since no gradients can have made it: beginning with a "
+            "new one",
+            l->info.recovered_from);
+    }
+    int code = diloco_confirm_state(l->session.diloco, DILOCO_STATE_HELD, moments, DILOCO_NOTHING, error);
+    if (code == DILOCO_CONTINUE && error->text[0] != 0) {
+        dl_info("this learner %s", error->text);
+    }
+    return code;
+}
+
 static enum dl_exit run(struct learner *l)
 {
     struct dl_err err;
@@ -307,11 +334,9 @@ static enum dl_exit run(struct learner *l)
     if (l->begins_anew) {
         return DL_EXIT_OK;
     }
-    if (l->info.recovered_from >= 0 && !wk_trainer_take_state(l->trainer)) {
-        dl_warn(
-            "the optimiser state of learner %d is thrown away, since no gradients can have made it: beginning with a "
-            "new one",
-            l->info.recovered_from);
+    code = take_moments(l, &error);
+    if (code != DILOCO_CONTINUE) {
+        return ended(code, &error);
     }
     remember(l);
     struct wk_progress progress = progress_of(&l->info);

@@ -135,6 +135,9 @@ int wk_session_join(struct wk_session *session, enum diloco_role role, struct wk
     if (code == DILOCO_CONTINUE && source != NULL) {
         code = diloco_begin_with(session->diloco, first_weights, session, error);
     }
+    if (code == DILOCO_CONTINUE && role == DILOCO_LEARNER) {
+        code = diloco_confirm_state(session->diloco, DILOCO_STATE_LOADING, DILOCO_NOTHING, DILOCO_NOTHING, error);
+    }
     if (code != DILOCO_CONTINUE) {
         return code;
     }

@@ -16,6 +16,7 @@
 #include "worker/link/core/missed.h"
 #include "worker/link/core/notes.h"
 #include "worker/link/core/push.h"
+#include "worker/link/core/recover_handover.h"
 #include "worker/link/core/recover_internal.h"
 #include "worker/link/core/tape.h"
 #include "worker/link/core/update.h"
@@ -167,6 +168,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
         } else if (wk_failover_admits(link, shard, &message->as.welcome)) {
             wk_job_on_welcome(link, shard, &message->as.welcome);
             wk_on_welcome(link, now_ns, shard, &message->as.welcome);
+            wk_handover_on_welcome(link, shard);
         }
         break;
     case DL_WIRE_REFUSE: on_refuse(link, shard, &message->as.refuse); break;
@@ -185,7 +187,13 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
             wk_lease_received(link, now_ns, &message->as.lease);
         }
         break;
-    case DL_WIRE_PEERS: wk_recover_on_peers(link, now_ns, shard, &message->as.peers); break;
+    case DL_WIRE_PEERS:
+        if (message->as.peers.outlook == DL_OUTLOOK_NONE) {
+            wk_recover_on_peers(link, now_ns, shard, &message->as.peers);
+        } else {
+            wk_handover_on_peers(link, &message->as.peers);
+        }
+        break;
     case DL_WIRE_HELD:
         if (own_fragment(link, shard, message->as.held.fragment) != NULL) {
             wk_recover_on_held(link, &message->as.held);

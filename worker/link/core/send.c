@@ -13,6 +13,7 @@
 #include "worker/link/core/fragment.h"
 #include "worker/link/core/lease.h"
 #include "worker/link/core/push.h"
+#include "worker/link/core/recover_handover.h"
 #include "worker/link/core/recover_internal.h"
 #include "worker/link/core/tape.h"
 #include "worker/link/core/waits.h"
@@ -46,6 +47,7 @@ static void make_hello(const struct wk_link *link, uint32_t shard, struct dl_wir
     hello->step = link->boundary.step;
     hello->tokens = link->boundary.tokens;
     hello->recover = wk_recover_asks(link);
+    hello->handover = wk_handover_confirmed(link);
     memcpy(hello->serve, link->recover.serve, sizeof hello->serve);
     memcpy(hello->serve_fingerprint, link->recover.serve_fingerprint, sizeof hello->serve_fingerprint);
     hello->fragment_count = hello->quantized = 0;
@@ -201,11 +203,15 @@ static bool send_goodbye(struct wk_link *link, uint32_t shard, struct dl_wire_me
     return true;
 }
 
+static bool has_news(const struct wk_link *link, uint32_t shard)
+{
+    return link->conns[shard].report_due || wk_handover_is_due(link, shard);
+}
+
 static bool send_heartbeat(struct wk_link *link, int64_t now_ns, uint32_t shard, struct dl_wire_message *out)
 {
     struct wk_outgoing *sender = &link->out[shard];
-    if (!link->conns[shard].report_due &&
-        now_ns - sender->sent_ns < (int64_t)link->conns[shard].heartbeat_ms * WK_NS_PER_MS) {
+    if (!has_news(link, shard) && now_ns - sender->sent_ns < (int64_t)link->conns[shard].heartbeat_ms * WK_NS_PER_MS) {
         return false;
     }
     out->type = DL_WIRE_HEARTBEAT;
@@ -221,6 +227,7 @@ static bool send_heartbeat(struct wk_link *link, int64_t now_ns, uint32_t shard,
         report->down_offset_ns = dl_meter_offset_ns(&link->in[shard].down);
         report->exchange_ns = link->boundary.exchange_ns;
     }
+    wk_handover_fill(link, shard, &out->as.heartbeat);
     wk_conn_set_report_due(link, shard, false);
     return true;
 }
@@ -256,7 +263,7 @@ static enum wk_act_type send_when_ready(struct wk_link *link, int64_t now_ns, ui
     bool meta_first = !sender->meta_was_last;
     sender->meta_was_last = false;
     if (send_marker(link, shard, out) || wk_lease_send(link, now_ns, shard, out) ||
-        (link->conns[shard].report_due && send_heartbeat(link, now_ns, shard, out))) {
+        (has_news(link, shard) && send_heartbeat(link, now_ns, shard, out))) {
         return WK_ACT_SEND;
     }
     if (meta_first && send_meta(link, shard, out)) {

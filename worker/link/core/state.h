@@ -143,6 +143,16 @@ enum wk_recover_state {
     WK_RECOVER_OVER
 };
 
+struct wk_handover {
+    struct dl_handover confirmed;
+    bool is_due[DL_SPEC_SHARDS_MAX];
+    bool is_asking; /* Shard 0 has yet to answer. */
+    uint64_t rounds;
+    int64_t first_asked_ns, asked_ns;
+    int64_t failing_ns; /* Spent on peers that took steps and gave nothing. */
+    struct dl_wire_peers answer;
+};
+
 struct wk_recover {
     enum wk_recover_state state;
     int64_t since_ns;    /* The first PEERS; INT64_MAX: none yet. */
@@ -161,6 +171,7 @@ struct wk_recover {
     bool recovered_due[DL_SPEC_SHARDS_MAX]; /* RECOVERED is to be sent. */
     char serve[DL_WIRE_ADDRESS_MAX];        /* Where this learner serves its state; empty: it does not. */
     char serve_fingerprint[DL_FINGERPRINT_BYTES];
+    struct wk_handover handover;
 };
 
 struct wk_record { /* An entry of the tape on its way. */

@@ -58,9 +58,10 @@ struct wk_fetch *wk_fetch_new(struct wk_hub *hub, const struct wk_state *states,
     return fetch;
 }
 
-void wk_fetch_use_stream(struct wk_fetch *fetch, const struct diloco_state_stream *stream)
+void wk_fetch_use_stream(struct wk_fetch *fetch, const struct diloco_state_stream *stream, enum wk_moments moments)
 {
     fetch->stream = stream;
+    fetch->moments = moments;
     fetch->get.takes_windows = stream != NULL;
 }
 
@@ -81,6 +82,22 @@ void wk_fetch_free(struct wk_fetch *fetch)
 const struct dl_wire_recovered *wk_fetch_report(const struct wk_fetch *fetch)
 {
     return fetch->stage == STAGE_OVER && fetch->complete && fetch->state_count > 0 ? &fetch->report : NULL;
+}
+
+bool wk_fetch_has_skipped(const struct wk_fetch *fetch)
+{
+    return fetch->skipped > 0;
+}
+
+bool wk_fetch_found_other_state(const struct wk_fetch *fetch)
+{
+    return fetch->mismatches == fetch->late.count;
+}
+
+/* A learner that has joined holds all fragments, so it only wants the state. */
+static bool has_joined(const struct wk_fetch *fetch)
+{
+    return fetch->late.count > 0;
 }
 
 static void end(struct wk_fetch *fetch)
@@ -108,7 +125,9 @@ static void end(struct wk_fetch *fetch)
     enum dl_rc rc = report == NULL || fetch->tape == NULL
                         ? DL_OK
                         : wk_tape_unpack(fetch->hub->link, fetch->tape, fetch->tape_bytes, &err);
-    wk_link_on_recovered(fetch->hub->link, report);
+    if (report != NULL || !has_joined(fetch)) {
+        wk_link_on_recovered(fetch->hub->link, report);
+    }
     pthread_mutex_unlock(&fetch->hub->lock);
     if (rc != DL_OK) {
         say(fetch, 2, "%s: this run may not be replayed from here", err.text);
@@ -119,6 +138,9 @@ static void end(struct wk_fetch *fetch)
 
 static void tell_offers(struct wk_fetch *fetch)
 {
+    if (has_joined(fetch)) {
+        return;
+    }
     pthread_mutex_lock(&fetch->hub->lock);
     wk_link_tell_offers(fetch->hub->link);
     pthread_mutex_unlock(&fetch->hub->lock);
@@ -186,6 +208,21 @@ static void begin(struct wk_fetch *fetch, int64_t now_ns)
     fetch->begun_ns = now_ns;
 }
 
+static bool take_candidate(struct wk_fetch *fetch)
+{
+    if (has_joined(fetch)) {
+        bool any = fetch->late_tried < fetch->late.count;
+        if (any) {
+            fetch->peer = fetch->late.peers[fetch->late_tried++];
+        }
+        return any;
+    }
+    pthread_mutex_lock(&fetch->hub->lock);
+    bool any = wk_link_next_peer(fetch->hub->link, &fetch->peer);
+    pthread_mutex_unlock(&fetch->hub->lock);
+    return any;
+}
+
 static void pick(struct wk_fetch *fetch)
 {
     int64_t now_ns = dl_now_ns();
@@ -193,10 +230,7 @@ static void pick(struct wk_fetch *fetch)
         begin(fetch, now_ns);
     }
     bool late = !fetch->answered && now_ns - fetch->begun_ns >= WK_FETCH_MANIFEST_NS + fetch->allowance_ns;
-    pthread_mutex_lock(&fetch->hub->lock);
-    bool any = !late && wk_link_next_peer(fetch->hub->link, &fetch->peer);
-    pthread_mutex_unlock(&fetch->hub->lock);
-    if (!any) {
+    if (late || !take_candidate(fetch)) {
         end(fetch);
         return;
     }
@@ -267,9 +301,26 @@ static enum dl_rc check_manifest(const struct wk_fetch *fetch, const struct dl_l
 
 static void begin_fragments(struct wk_fetch *fetch)
 {
+    if (has_joined(fetch)) {
+        end(fetch);
+        return;
+    }
     tell_offers(fetch);
     fetch->stage = STAGE_FRAGMENTS;
     fetch->waiting_ns = dl_now_ns();
+}
+
+static void take_offers(struct wk_fetch *fetch, const struct dl_layout *layout)
+{
+    struct wk_offer offers[DL_SPEC_FRAGMENTS_MAX] = {0};
+    bool takes_fragments = fetch->stream == NULL && fetch->manifest.layout_hash == layout->hash;
+    for (uint32_t p = 0; takes_fragments && p < layout->fragment_count; p++) {
+        const struct wk_manifest_fragment *fragment = &fetch->manifest.fragments[p];
+        offers[p] = (struct wk_offer){fragment->version, fragment->round, fragment->hash};
+    }
+    pthread_mutex_lock(&fetch->hub->lock);
+    wk_link_on_offers(fetch->hub->link, offers);
+    pthread_mutex_unlock(&fetch->hub->lock);
 }
 
 static void take_manifest(struct wk_fetch *fetch)
@@ -285,17 +336,16 @@ static void take_manifest(struct wk_fetch *fetch)
         next_peer(fetch, &err);
         return;
     }
-    struct wk_offer offers[DL_SPEC_FRAGMENTS_MAX] = {0};
-    bool takes_fragments = fetch->stream == NULL && fetch->manifest.layout_hash == layout->hash;
-    for (uint32_t p = 0; takes_fragments && p < layout->fragment_count; p++) {
-        const struct wk_manifest_fragment *fragment = &fetch->manifest.fragments[p];
-        offers[p] = (struct wk_offer){fragment->version, fragment->round, fragment->hash};
-    }
-    pthread_mutex_lock(&hub->lock);
-    wk_link_on_offers(hub->link, offers);
-    pthread_mutex_unlock(&hub->lock);
-    uint64_t states_offset = wk_manifest_states_offset(&fetch->manifest);
     bool match = states_match(fetch);
+    if (!has_joined(fetch)) {
+        take_offers(fetch, layout);
+    } else if (!match) {
+        fetch->mismatches++;
+        (void)dl_err_set(&err, DL_EPROTO, "it has other optimizers or another state=");
+        next_peer(fetch, &err);
+        return;
+    }
+    uint64_t states_offset = wk_manifest_states_offset(&fetch->manifest);
     if (!match && !fetch->complete) {
         say(fetch, 2, "learner %u keeps other optimiser state (%u parts, here %u): not taken over", fetch->peer.learner,
             fetch->manifest.state_count, fetch->state_count);
@@ -307,6 +357,7 @@ static void take_manifest(struct wk_fetch *fetch)
     fetch->busy_ns = 0;
     fetch->state_bytes = wk_manifest_total(&fetch->manifest) - states_offset;
     fetch->done = 0;
+    fetch->skipped = fetch->complete ? fetch->skipped : 0;
     fetch->stage = STAGE_STATES;
     if (!match || fetch->complete || fetch->manifest.state_count == 0) {
         begin_fragments(fetch);
@@ -641,5 +692,19 @@ void wk_fetch_turn(struct wk_fetch *fetch)
     case STAGE_WINDOWS: get_windows(fetch); break;
     case STAGE_FRAGMENTS: get_fragments(fetch); break;
     case STAGE_OVER: break;
+    }
+}
+
+void wk_fetch_again(struct wk_fetch *fetch, const struct dl_wire_peers *peers)
+{
+    assert(peers->count > 0 && !fetch->complete);
+    wk_manifest_release(&fetch->manifest);
+    fetch->late = *peers;
+    fetch->late_tried = fetch->mismatches = 0;
+    fetch->begun_ns = 0;
+    fetch->answered = false;
+    fetch->stage = STAGE_PICK;
+    while (fetch->stage != STAGE_OVER) {
+        wk_fetch_turn(fetch);
     }
 }

@@ -15,7 +15,7 @@
 #define DL_WORKER_LINK_PEERS_FETCH_H
 
 #include "worker/link/net/hub.h"
-#include "worker/link/peers/snapshot.h"
+#include "worker/link/peers/moments.h"
 
 #define WK_FETCH_PROGRESS_NS (10 * INT64_C(1000000000))
 #define WK_FETCH_SECONDS_MAX 1800
@@ -30,11 +30,17 @@ struct wk_fetch; /* Opaque. */
 struct wk_fetch *wk_fetch_new(struct wk_hub *hub, const struct wk_state *states, uint32_t state_count,
                               int64_t progress_ns);
 /* Before the first turn: the trainer streams its state. `stream` is borrowed; NULL: it does not. */
-void wk_fetch_use_stream(struct wk_fetch *fetch, const struct diloco_state_stream *stream);
+void wk_fetch_use_stream(struct wk_fetch *fetch, const struct diloco_state_stream *stream, enum wk_moments moments);
 void wk_fetch_free(struct wk_fetch *fetch); /* NULL is fine. */
 
 /* WK_STEP_FETCH: goes on for about a tenth of a second at most. Takes the hub's lock where it needs it. */
 void wk_fetch_turn(struct wk_fetch *fetch);
+
+/* After the join: tries these peers for their optimizer state alone, and returns when that is over. */
+void wk_fetch_again(struct wk_fetch *fetch, const struct dl_wire_peers *peers);
+/* After wk_fetch_again: every peer has answered, with a state of other parts than this trainer's. */
+bool wk_fetch_found_other_state(const struct wk_fetch *fetch);
+bool wk_fetch_has_skipped(const struct wk_fetch *fetch); /* The state came without its expendable parts. */
 
 /* Returns from whom optimiser state was taken over; NULL: from nobody. */
 const struct dl_wire_recovered *wk_fetch_report(const struct wk_fetch *fetch);

@@ -23,6 +23,9 @@ struct wk_fetch {
     int64_t allowance_ns; /* Extra time for a peer to make a snapshot as large as this learner's state. */
     uint64_t bytes;
 
+    struct dl_wire_peers late; /* Those of wk_fetch_again. Count 0: the learner is still joining. */
+    uint32_t late_tried, mismatches;
+
     struct dl_wire_peer peer;
     struct dl_expected_server server; /* The key that this peer shows. */
     unsigned spent;                   /* So much of RETRY_BUDGET is used up. */
@@ -41,6 +44,7 @@ struct wk_fetch {
     uint64_t tape_bytes;
 
     const struct diloco_state_stream *stream; /* NULL: the trainer does not stream its state. */
+    enum wk_moments moments;
     struct wk_window window;
     uint32_t skipped;                     /* So many first parts are left as they are. */
     bool has_snapshot;                    /* Some of a snapshot was written, so that nothing may be skipped any more. */

@@ -7,8 +7,6 @@
 #include "common/os/machine.h"
 #include "worker/link/peers/fetch_internal.h"
 
-#define EXPENDABLE_WINDOWS_MAX 3 /* Each window takes one of the peer's steps. */
-
 static uint64_t limit_for(const struct wk_fetch *fetch, uint64_t room)
 {
     return wk_window_limit(fetch->stream, fetch->states, fetch->manifest.state_count, room);
@@ -18,8 +16,7 @@ static uint64_t limit_for(const struct wk_fetch *fetch, uint64_t room)
 static void skip_expendable_parts(struct wk_fetch *fetch)
 {
     uint32_t count = fetch->manifest.state_count, first = (uint32_t)fetch->stream->expendable_parts;
-    bool skips = !fetch->has_snapshot && first < count &&
-                 wk_window_of_part(fetch->states, count, limit_for(fetch, UINT64_MAX), first) > EXPENDABLE_WINDOWS_MAX;
+    bool skips = fetch->moments == WK_MOMENTS_SKIP && !fetch->has_snapshot && first < count;
     fetch->skipped = skips ? first : 0;
     if (!skips) {
         return;

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/env.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
 
@@ -152,17 +153,42 @@ enum dl_rc wk_recovery_serve(struct wk_recovery *recovery, struct wk_hub *hub,
     return rc;
 }
 
-enum dl_rc wk_recovery_fetch(struct wk_recovery *recovery, struct wk_hub *hub, struct dl_err *err)
+enum wk_moments wk_recovery_moments(const struct wk_recovery *recovery)
+{
+    const char *waits = getenv(DL_ENV_WAIT_FOR_STATE);
+    return wk_moments_policy(stream_of(recovery), recovery->states, recovery->state_count,
+                             waits != NULL && strcmp(waits, "1") == 0);
+}
+
+static enum dl_rc prepare_fetch(struct wk_recovery *recovery, struct wk_hub *hub, struct dl_err *err)
 {
     if (recovery->fetch == NULL) {
         recovery->fetch = wk_fetch_new(hub, recovery->states, recovery->state_count, 0);
         if (recovery->fetch == NULL) {
             return dl_err_set(err, DL_ENOMEM, "join: no memory to fetch a peer's state");
         }
-        wk_fetch_use_stream(recovery->fetch, stream_of(recovery));
+        wk_fetch_use_stream(recovery->fetch, stream_of(recovery), wk_recovery_moments(recovery));
     }
-    wk_fetch_turn(recovery->fetch);
     return DL_OK;
+}
+
+enum dl_rc wk_recovery_fetch(struct wk_recovery *recovery, struct wk_hub *hub, struct dl_err *err)
+{
+    enum dl_rc rc = prepare_fetch(recovery, hub, err);
+    if (rc == DL_OK) {
+        wk_fetch_turn(recovery->fetch);
+    }
+    return rc;
+}
+
+enum dl_rc wk_recovery_fetch_again(struct wk_recovery *recovery, struct wk_hub *hub, const struct dl_wire_peers *peers,
+                                   struct dl_err *err)
+{
+    enum dl_rc rc = prepare_fetch(recovery, hub, err);
+    if (rc == DL_OK) {
+        wk_fetch_again(recovery->fetch, peers);
+    }
+    return rc;
 }
 
 void wk_recovery_joined(struct wk_recovery *recovery, struct wk_hub *hub)

@@ -34,6 +34,10 @@ DL_MUST_CHECK enum dl_rc wk_recovery_serve(struct wk_recovery *recovery, struct 
 
 /* WK_STEP_FETCH; without the hub's lock. DL_ENOMEM. */
 DL_MUST_CHECK enum dl_rc wk_recovery_fetch(struct wk_recovery *recovery, struct wk_hub *hub, struct dl_err *err);
+/* After the join, as wk_fetch_again; without the hub's lock. DL_ENOMEM. */
+DL_MUST_CHECK enum dl_rc wk_recovery_fetch_again(struct wk_recovery *recovery, struct wk_hub *hub,
+                                                 const struct dl_wire_peers *peers, struct dl_err *err);
+enum wk_moments wk_recovery_moments(const struct wk_recovery *recovery); /* The policy for the registered state. */
 /* Joined: from now on there is something to serve. With the hub's lock. */
 void wk_recovery_joined(struct wk_recovery *recovery, struct wk_hub *hub);
 /* At a boundary, all updates applied: fills a snapshot or window if one is wanted. Lock held; let go while memory is

@@ -19,16 +19,18 @@ def _clear(optimizer):
 def examine(optimizer, ranks, giver):
     """Throws the state away, and begins with a new one, where no gradients can have made what learner `giver` handed
     over. Of Adam's moments this is known: with v of them the first one is at most
-    (1 - b1) / sqrt((1 - b2) (1 - b1^2 / b2)) * sqrt(v). Twice that is let pass, and what epsilon hides."""
+    (1 - b1) / sqrt((1 - b2) (1 - b1^2 / b2)) * sqrt(v). Twice that is let pass, and what epsilon hides.
+    Returns whether the state was kept."""
     if not isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW, torch.optim.RAdam)):
-        return  # Others use the same names for moments that have no such bound.
+        return True  # Others use the same names for moments that have no such bound.
     bad = torch.tensor([any(_is_bad(optimizer.state[parameter], group) for group in optimizer.param_groups
                             for parameter in group["params"] if parameter in optimizer.state)], dtype=torch.int64)
     if not ranks.gather(bad).any():
-        return
+        return True
     log.warning("the optimiser state of learner %d is thrown away, since no gradients can have made it: beginning with a new one",
                 giver)
     _clear(optimizer)
+    return False
 
 
 def _is_bad(state, group):

@@ -19,6 +19,9 @@ LEARNER, EVALUATOR = 0, 1  # enum diloco_role
 WEIGHT, EMBEDDING, BUFFER, DISCRETE = range(4)  # enum diloco_tensor_role
 COPIED, COPYING = 0, 1  # enum diloco_copy
 PUSH, STAGE, APPLY, READ_BASE, RESTORE = range(5)  # enum diloco_task_kind
+LOADING, SEEKING, LACKING, HELD = range(1, 5)  # enum diloco_holding
+NOTHING, FROM_PEER, FROM_STORE, FRESH, SKIPPED = range(5)  # enum diloco_origin
+FOUND, AWAITED, NOWHERE, ELSEWHERE = range(4)  # enum diloco_search
 SETTINGS_MAX, REFUSAL_MAX = 8192, 320  # DILOCO_SETTINGS_MAX, DILOCO_REFUSAL_MAX
 OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX, FAITHFUL = 1, 2, 4, 8, 16, 32  # enum diloco_task_flag
 ORTHOGONALIZES, SEPARATES_BUFFERS = 1, 2  # enum diloco_shards_ability
@@ -194,6 +197,8 @@ FUNCTIONS = {
     "diloco_register_state": [HANDLE, TEXT, ctypes.c_void_p, U64, ERROR],
     "diloco_stream_state": [HANDLE, ctypes.POINTER(StateStream), ERROR],
     "diloco_join": [HANDLE, INFO, ERROR],
+    "diloco_confirm_state": [HANDLE, ctypes.c_int, ctypes.c_int, ctypes.c_int, ERROR],
+    "diloco_seek_state": [HANDLE, INFO, ERROR],
     "diloco_data": [HANDLE, U64, ctypes.POINTER(Range), ERROR],
     "diloco_data_before": [HANDLE, TEXT, U32, ERROR],
     "diloco_keep_bookmark": [HANDLE, U64, U64, TEXT, ERROR],

@@ -75,8 +75,14 @@ class BaseMember:
         self._read_settings()
 
     def _begin_state(self) -> None:
-        collected = self._same(lambda: (library.CONTINUE, self._state.collect(self.info, self.settings)))[1]
+        changes = self.info.settings_changes
+        with _interruptible():
+            collected = self._same(lambda: (library.CONTINUE, self._state.collect(self.info, self.settings)))[1]
+        if self.info.settings_changes != changes:
+            self._read_settings()
         self._state.begin(collected, self.info)
+        if self.ranks.is_leader:
+            self._state.confirm(self.info)
 
     def _read_settings(self) -> None:
         words = self._same(lambda: (library.CONTINUE, self._link.settings()))[1]

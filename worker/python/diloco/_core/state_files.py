@@ -25,6 +25,7 @@ INTERVAL_MIN = 0.1  # Seconds between two saves of the position.
 TIME_SHARE = 0.005  # On a slow file system the interval grows, so that saving takes this share of the time.
 CHUNK_BYTES = 32 << 20  # The last part, which cannot be divided, is always smaller than a chunk.
 ID_PARTS = 8  # Their checksums are read at each save of the position.
+STEPS_BEHIND_MAX = 100  # Moments of this age still serve the learners that join a resumed job a little later.
 AHEAD_MAX = 1.05  # A position further ahead of the job's tokens than this is from before a rollback.
 
 
@@ -92,6 +93,7 @@ class StateFiles:
     """The files of learner number `learner`. `parts` has the name and size in bytes of each part of the state."""
 
     should_leave = False  # Whoever stops this learner sends SIGTERM.
+    warning = ""  # From load_position: why the optimizer file does not go with that position.
 
     def __init__(self, folder: pathlib.Path, learner: int, parts: list[tuple[str, int]]) -> None:
         self._position = folder / f"learner-{learner}.json"
@@ -154,7 +156,7 @@ class StateFiles:
             return {**newest, "final": False} if newest["tokens"] * AHEAD_MAX >= tokens else None
         is_final = is_final or (self._position in found and found[self._position][1])
         if is_final and outdated and (self._optimizers_id() or "").endswith(outdated):
-            log.warning("the optimizer state in %s is from an earlier stop, so it is not loaded", self._optimizers)
+            self.warning = f"the optimizer state in {self._optimizers} is from an earlier stop, so it is not loaded"
             is_final = False
         return {**newest, "final": is_final}
 

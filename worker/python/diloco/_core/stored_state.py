@@ -25,7 +25,6 @@ POSITION, FINAL, OPTIMIZERS = "training/position.json", "training/final.json", "
 OFFER_SECONDS = 1.0  # For the keeper. The others offer themselves more rarely.
 OTHERS_SECONDS = 5.0
 HURRIED_SECONDS = 2.0  # The patience of a preempted learner.
-STEPS_BEHIND_MAX = 100  # Moments of this age still serve the learners that join a resumed job a little later.
 Copy = Callable[[list[StateRange]], object]
 
 
@@ -87,7 +86,7 @@ class StoredState:
         self._position: dict[str, Any] | None = None  # For the thread to store.
         self._closed, self._due = threading.Event(), 0.0
         self._thread = threading.Thread(target=self._offer, name="diloco-keeper", daemon=True)
-        self.should_leave = False
+        self.should_leave, self.warning = False, ""
 
     def close(self) -> None:
         self._closed.set()
@@ -159,21 +158,22 @@ class StoredState:
     # --- on joining ---
 
     def load_position(self, _tokens: int) -> dict[str, Any] | None:
-        """A rollback removes these files, so they are never ahead of the job."""
+        """A rollback removes these files, so they are never ahead of the job. `overtaken` in the result says that the
+        optimizer file is recent enough, but a learner has trained on since."""
         try:
             final, latest = _read_json(self._clients[0], FINAL), _read_json(self._clients[0], POSITION)
         except (UnsupportedError, ValueError) as error:
-            log.warning("the optimizer state starts fresh: %s", error)
+            self.warning = f"the optimizer state starts fresh: {error}"
             return None
         except OSError as error:  # Training on would outdate the stored copy.
             raise Error(f"cannot read the stored training state, so this learner has to restart: {error}") from None
         self._stripes = final.pop("stripes", "")
         position = max(final, latest, key=lambda one: one.get("tokens", -1))
-        is_recent = bool(final) and abs(position["steps"] - final["steps"]) <= STEPS_BEHIND_MAX
+        is_recent = bool(final) and abs(position["steps"] - final["steps"]) <= state_files.STEPS_BEHIND_MAX
         if not is_recent and len(self._sizes) > 1:
-            log.warning("the optimizer state starts fresh, since no learner is running that has it, and the last one "
-                        "did not end in a planned stop or was rolled back")
-        return {**position, "final": is_recent} if position else None
+            self.warning = ("the optimizer state starts fresh, since no running learner provided it, and the last one "
+                            "did not end in a planned stop or was rolled back")
+        return {**position, "final": is_recent, "overtaken": position is not final} if position else None
 
     def load_optimizers(self, write: Copy) -> bool:
         try:

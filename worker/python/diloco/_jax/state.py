@@ -81,9 +81,11 @@ class State(Handover):
         self._arrived: dict[int, jax.Array] = {}
         self._late: tuple[dict[str, Any], list[jax.Array], int] | None = None
         self._has_counts = False
-        self.registry["opt_state"] = Entry(lambda: ["opt_state"] * bool(self._indices), lambda _: None, self._restore)
+        self._keeps_moments = self._expendable > 0
+        self.registry["opt_state"] = Entry(lambda: ["opt_state"] * bool(self._indices), lambda _: None, self._restore,
+                                           is_essential=len(parts) > self._expendable)
         self.registry["counts"] = Entry(lambda: ["the schedule"] * bool(self._counts), self._capture,
-                                        self._restore_counts)
+                                        self._restore_counts, is_essential=schedule_steps is None)
 
     @property
     def has_schedule(self) -> bool:
@@ -101,14 +103,14 @@ class State(Handover):
 
     def _position(self) -> dict[str, Any]:
         with arrays.own_settings():
-            return {"steps": self.steps, **self.registry.capture()}
+            return {**self._counters(), **self.registry.capture()}
 
     def _save_position(self, tokens: int) -> None:
         """Copies of the counts are read at a later step, so that none waits for the device."""
         if self._late is None and self._files is not None and self._files.is_due:
             with arrays.own_settings():
                 counts = [jnp.copy(self.leaves[index].addressable_data(0)) for index in self._counts]
-            self._late = {"steps": self.steps}, counts, tokens
+            self._late = self._counters(), counts, tokens
         if self._late is not None and self._files is not None and all(count.is_ready() for count in self._late[1]):
             (position, counts, tokens), self._late = self._late, None
             self._files.save_position(lambda: {**position, "counts": [*map(int, jax.device_get(counts))]}, tokens)
@@ -152,8 +154,11 @@ class State(Handover):
         arrived, self._arrived = self._arrived, {}
         if not self._has_tensors:
             return False
+        for index in self._indices[:self._expendable] if self._has_skipped else ():
+            arrived.pop(index, None)  # A transfer that failed may have left some.
         if any(jnp.issubdtype(leaf.dtype, jnp.floating) and jnp.isnan(leaf).any() for leaf in arrived.values()):
             log.warning("the optimizer state that arrived contains NaN, so it starts fresh")
+            self._has_moments = False
             return False
         for index, leaf in arrived.items():
             if self._is_trusted or index not in self._settings:  # An untrusted peer must not choose the rate.

@@ -85,35 +85,37 @@ class TrainingState(Handover):
         super().__init__([(entry.name, 4 * math.prod(entry.shape)) for entry in shared], groups, len(declared),
                          len(moments) if is_forgetful else 0)
         self._has_file = bool(self._optimizers or shared)
+        self._keeps_moments = bool(moments)
         self._is_resized = False
         self._late: LatePosition | None = None
         self.has_epochs = False
         self._own_steps = 0
         self._per_rank: set[int] = set()  # Optimizers for which only rank 0's own state has arrived.
-        self._fill_registry()
+        self._fill_registry(is_forgetful)
 
-    def _fill_registry(self) -> None:
+    def _fill_registry(self, is_forgetful: bool) -> None:
         def names(owners: Any) -> list[str]:
             return [type(owner).__name__ for owner in owners]
 
         self.registry["optimizers"] = Entry(
             lambda: names(state.optimizer for state in self._optimizers),
             lambda is_late: [] if is_late else [state.capture() for state in self._optimizers],
-            self._restore_optimizers)
+            self._restore_optimizers, is_essential=not is_forgetful)
         self.registry["scalers"] = Entry(
             lambda: names(self._scalers),
             lambda is_late: [scaler_state(one) if is_late else objects.plain(one.state_dict())
                              for one in self._scalers],
             lambda _: self._load_scalers(captures=False))
         if self.schedule is not None:
-            self.registry["schedule"] = Entry(self.schedule.names, self.schedule.capture, self._restore_schedule)
+            self.registry["schedule"] = Entry(self.schedule.names, self.schedule.capture, self._restore_schedule,
+                                              is_essential=True)
         for state in self._declared:
             self._add_declared(state)
 
     def _add_declared(self, state: Declared) -> None:
         self.registry[f"state/{state.name}"] = Entry(
             lambda: [state.name], state.capture,
-            lambda captured: state.restore(captured, self._has_tensors, self._is_under_way))
+            lambda captured: state.restore(captured, self._has_tensors, self._is_under_way), is_essential=True)
 
     # --- the leader ---
 
@@ -122,7 +124,7 @@ class TrainingState(Handover):
                            [floats(piece.bytes, piece.size // 4) for piece in ranges])
 
     def _position(self, is_late: bool = False) -> dict[str, Any]:
-        return {"steps": self.steps, "epoch": self.epoch, "ranks": 0 if self._is_resized else self._ranks.size,
+        return {**self._counters(), "epoch": self.epoch, "ranks": 0 if self._is_resized else self._ranks.size,
                 **self.registry.capture(is_late)}
 
     def _save_position(self, files: Storage, tokens: int) -> None:
@@ -137,7 +139,6 @@ class TrainingState(Handover):
     def begin(self, collected: bytes, info: Info) -> None:
         """Continue from what the leader has collected."""
         super().begin(collected, info)
-        has_tensors, is_touched = self._has_tensors, self._is_touched
         self._is_resized = self._rest.get("ranks", self._ranks.size) != self._ranks.size
         progress = min(info.tokens_all / info.token_budget, 1.0) if info.token_budget else 0.0
         self._at_start = self._pace(progress, 0, info)
@@ -152,15 +153,20 @@ class TrainingState(Handover):
         if self._ranks.is_leader:
             log.info("state that survives a restart: %s", ", ".join(["the step count", *self.registry.names]))
         for number, state in enumerate(self._optimizers):
-            if not has_tensors or self._has_skipped:
-                state.reset(is_damaged=is_touched and not has_tensors)
-            elif number in self._per_rank:
-                state.reset(is_damaged=True)
-            elif self._ranks.any(any(entry.local.isnan().any() for entry in state.tensors)):
-                log.warning("the state of %s contains NaN and starts fresh", type(state.optimizer).__name__)
-                state.reset(is_damaged=True)
-            elif info.recovered_from >= 0:
-                examine(state.optimizer, self._ranks, info.recovered_from)
+            self._has_moments &= self._accept(number, state, info)
+
+    def _accept(self, number: int, state: OptimizerState, info: Info) -> bool:
+        """Return whether an optimizer continues from what has arrived. Otherwise it is reset."""
+        if not self._has_tensors or self._has_skipped:
+            state.reset(is_damaged=self._is_damaged)
+        elif number in self._per_rank:
+            state.reset(is_damaged=True)
+        elif self._ranks.any(any(entry.local.isnan().any() for entry in state.tensors)):
+            log.warning("the state of %s contains NaN and starts fresh", type(state.optimizer).__name__)
+            state.reset(is_damaged=True)
+        else:
+            return info.recovered_from < 0 or examine(state.optimizer, self._ranks, info.recovered_from)
+        return False
 
     def _restore_optimizers(self, captured: Any) -> bool:
         self._per_rank = {number for number, own in enumerate(captured or ()) if own.get("per_rank")}
