@@ -53,6 +53,7 @@ def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None]
             "syncs": status["round"] / len(status["fragments"]), "parameters": status["parameters"],
             "bytes": status["bytesIn"] + status["bytesOut"], "merged": status["tokensMerged"] / status["tokens"],
             "verdicts": {name: count for name, count in status["verdicts"].items() if count},
+            "moments": {kind: status["audit"].get(f"moments{kind.title()}", 0) for kind in ("copied", "fresh")},
             "tuning": re.findall(r"tuned learner=0 (.*) up_mbit", ensemble.log("syncer-0"))}
 
 

@@ -23,6 +23,7 @@ PLAIN_STEP = {"outerOptimizer": {"type": "sgd"}}
 FIXED_BETA1: dict[str, Any] = {"searches_beta1": False}
 ENGLISH: dict[str, Any] = dict(example="english", steps=2000, rate=0.0025, beta1=0.9, pace=0.3, **FIXED_BETA1)
 CONTINUED = ENGLISH | dict(example="continued", steps=1000, rate=0.0025, pace=0.25)
+REPLACED = ENGLISH | dict(steps=1000, pace=0.1, replacements=19)
 TWO_BITS = {"compression": "int2", "broadcastCompression": "int2"}
 SCAVENGING = ((0.2, 0.45), (0.6, 0.85))  # The shares of the tokens between which scavengers are present.
 
@@ -65,6 +66,8 @@ class Mode:
     pace: float = 0.025
     slowdown: int = 1  # The last learner takes so many times `pace`.
     kills: int = 0
+    replacements: int = 0  # A PyTorch learner gets notice so many times, and is started again.
+    skips_moments: bool = False  # The size above which joiners skip optimizer moments is lowered below the model's.
     budget_factor: int = 1  # The budget is so many times the run, and the script calls finish().
     plain_of: str | None = None  # This row repeats that one with the plain outer step.
     scavengers: int = 0  # Extra PyTorch learners that come and go. With `together`, the batch grows instead.
@@ -153,6 +156,10 @@ MODES = {
                             scavengers=12, fixed_fleet="fixed_fleet", **ENGLISH),
     "fixed_fleet": variation("the same with four learners throughout", "data_parallel_swings", "data_parallel_swings",
                              **ENGLISH),
+    "copied_moments": Mode("Decoupled, 1,000 steps, a learner is replaced every 50", None,
+                           rate_of="data_parallel_swings", **REPLACED),
+    "fresh_moments": variation("the same with fresh optimizer moments", "copied_moments", "data_parallel_swings",
+                               skips_moments=True, **REPLACED),
     **pair("continued_data_parallel", "continued", "continued pretraining, 1 M parameters, 1,000 steps",
            **CONTINUED),
     "continued_declared": variation("the same with `training.stage: pretraining`", "continued_data_parallel",
@@ -174,7 +181,8 @@ MODES = {
 QUICK = ["default", "plain_step", "default_beta1", "data_parallel_outer_step", "data_parallel_muon", "decoupled_muon",
          "plain_step_muon", "default_m8", "default_m16", "default_m32",
          *(task + kind for task in ("sgd", "early_finish", "fresh_head", "resnet_sgd") for kind in ("", "_plain"))]
-TWO_SEEDS = ["default_10k", "long_m16", "low_traffic", "payload_500", "scavenging", "continued", "continued_declared"]
+TWO_SEEDS = ["default_10k", "long_m16", "low_traffic", "payload_500", "scavenging", "continued", "continued_declared",
+             "copied_moments", "fresh_moments"]
 THREE_SEEDS = [*QUICK, "default_long", "faults", "moe_decoupled", "vision_decoupled", "resnet_decoupled",
                "full_finetune", "lora", "lora_plain"]
 PLANS = {

@@ -18,11 +18,13 @@ from safetensors.torch import load_file, save_file
 
 import diloco
 from builtin_runs import HALFWAY, export, watch
+from diloco._core import handover
 from lib.ensemble import TEXT, check, merge
 from modes import DICTIONARY, Mode, is_scavenging
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "docs" / "examples"))
 
+SMALL_WINDOW_BYTES = 32 << 10  # Joiners then skip moments of over 128 KiB, and not 128 MiB.
 # The script, its arguments, the items in a learner's batch, and the tokens in an item (1 for an image).
 TASKS = {
     "moe": ("moe", [], 2, 128),
@@ -107,6 +109,22 @@ def scavenging(ensemble: WarmJob, mode: Mode, train: Callable[[], Any]) -> Calla
     return on_progress
 
 
+def replacing(ensemble: WarmJob, mode: Mode, train: Callable[[], Any]) -> Callable[[float], None]:
+    """Return a function of the job's progress that preempts the learners in turn, and starts their replacements."""
+    running, done = [f"learner-{learner}" for learner in range(mode.learners)], 0
+
+    def on_progress(progress: float) -> None:
+        nonlocal done
+        if done < min(mode.replacements, int(progress * (mode.replacements + 1))):
+            learner, done = done % mode.learners, done + 1
+            ensemble.signal(f"{running[learner]}.0", signal.SIGTERM)
+            ensemble.wait_exit(f"{running[learner]}.0", 60)
+            running[learner] = f"replacement-{done}"
+            ensemble.fork_learner(running[learner], learner, train)
+
+    return on_progress
+
+
 def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], limit: float) -> dict[str, Any]:
     """Return the example's validation figures with the syncer's counts.
 
@@ -124,6 +142,7 @@ def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], li
 
     def run_script(learner: Callable[..., Any]) -> dict[str, Any]:
         diloco.Learner = learner
+        handover.WINDOW_BYTES = SMALL_WINDOW_BYTES if mode.skips_moments else 0
         return example.main([*arguments, f"--batch={batch * mode.learners // processes}", f"--steps={steps}",
                              f"--rate={inner['learningRate']}", f"--floor={inner['minLearningRateRatio']}",
                              f"--beta1={inner['beta1']}", f"--seed={training['seed']}"])
@@ -141,7 +160,7 @@ def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], li
 
         return run_script(join_together) | result
 
-    def scavenge() -> dict[str, Any]:
+    def join_later() -> dict[str, Any]:
         return run_script(lambda model, **options: paced(join(model, **options), mode.pace))
 
     def evaluate(folder: str) -> dict[str, Any]:
@@ -165,7 +184,10 @@ def run(build: str, mode: Mode, job: dict[str, Any], changes: dict[str, Any], li
         else:
             for learner in range(processes):
                 ensemble.fork_learner(f"learner-{learner}", learner, train)
-            counts = watch(ensemble, limit, scavenging(ensemble, mode, scavenge), 1 / mode.budget_factor)
+            disturb = (replacing if mode.replacements else scavenging)(ensemble, mode, join_later)
+            counts = watch(ensemble, limit, disturb, 1 / mode.budget_factor)
+            starts = counts["moments"]["fresh" if mode.skips_moments else "copied"]
+            check(starts >= mode.replacements, f"not every replacement got the mode's moments: {counts['moments']}")
             for learner in range(processes):
                 ensemble.wait_exit(f"learner-{learner}.0", limit)
             export(ensemble, "exported")
