@@ -334,6 +334,10 @@ static const struct dl_wire_field recovered_fields[] = {
     COUNTER(recovered, ns),
 };
 
+static const struct dl_wire_field recovered_options[] = {
+    U8(recovered, has_skipped, 0, 1),
+};
+
 static const struct dl_wire_field record_fields[] = {
     U32(record, size, 0, DL_WIRE_RECORD_MAX),
     U32(record, offset, 0, DL_WIRE_RECORD_MAX),
@@ -386,7 +390,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_MARKER] = CONTROL("marker", marker_fields),
     [DL_WIRE_PEERS] = EXTENDED("peers", peers_fields, peers_options),
     [DL_WIRE_HELD] = EXTENDED("held", held_fields, held_options),
-    [DL_WIRE_RECOVERED] = CONTROL("recovered", recovered_fields),
+    [DL_WIRE_RECOVERED] = EXTENDED("recovered", recovered_fields, recovered_options),
     [DL_WIRE_RECORD] = CONTROL("record", record_fields),
     [DL_WIRE_RESUME] = CONTROL("resume", resume_fields),
     [DL_WIRE_BOOKMARK] = CONTROL("bookmark", bookmark_fields),

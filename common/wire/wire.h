@@ -525,6 +525,8 @@ struct dl_wire_recovered {
     uint64_t step;  /* The peer's t_m. */
     uint64_t bytes; /* Fetched from peers, fragments included. */
     uint64_t ns;    /* How long that took. */
+    /* Optional fields. */
+    uint8_t has_skipped; /* 1: it has left out the optimizer moments. */
 };
 
 /* A part of a shard's failover record (syncer/failover/record.h), which is opaque to learners. Parts come in order.

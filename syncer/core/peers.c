@@ -124,8 +124,8 @@ bool sy_peers_recovered(struct sy_peers *peers, uint32_t m, const struct dl_wire
     peer->recovered_from = recovered->learner;
     peers->recoveries++;
     sy_queue_note(peers->exchange->shard->queue, false,
-                  "state taken over learner=%u from=%u peer_step=%" PRIu64 " bytes=%" PRIu64 " seconds=%.2f",
+                  "state taken over learner=%u from=%u peer_step=%" PRIu64 " bytes=%" PRIu64 " seconds=%.2f%s",
                   peers->exchange->roster->members[m].learner, recovered->learner, recovered->step, recovered->bytes,
-                  sy_seconds((int64_t)recovered->ns));
+                  sy_seconds((int64_t)recovered->ns), recovered->has_skipped != 0 ? " moments=skipped" : "");
     return true;
 }

@@ -6,11 +6,13 @@ import functools
 import json
 import os
 import pathlib
+import re
 import signal
 import time
 
 from lib.ensemble import check, main
 from lib.pods import KEEPS_ARTIFACTS, pod_environment
+from lib.relay import Relay
 from lib.torch_jobs import Job, diloco, shard, torch
 
 # isort: split
@@ -122,7 +124,6 @@ def test_a_waiting_joiner_reads_what_the_holder_stores(build):
             start_waiting_heir(job)
             if is_asked:
                 job.post("/keep-state?learner=0")
-                job.until(lambda: job.keeper() == 0, "the keeper")
             else:
                 job.signal("old.0", signal.SIGTERM)
             (job.folder / "old.go").touch()
@@ -147,6 +148,31 @@ def test_a_joiner_waits_across_a_restart_of_the_syncer(build):
         (job.folder / "old.go").touch()
         check_continues(job.told("new", "joined"), 20)
         check(job.confirmed("new") == ("peer", "peer", None), job.row("new"))
+
+
+def test_a_joiner_waits_across_a_failover(build):
+    class Replaceable(Pods):
+        def start_syncers(self, term=0):
+            self.start_syncer(0, "127.0.0.1:0", extra=("--state-dir", self.folder / f"term-{term}"), prefix=(
+                *KEEPS_ARTIFACTS, f"DILOCO_TERMS={term}", f"DILOCO_STATE_MARKER={self.folder}/marker"))
+
+    def route(address):
+        job.addresses[0], name.target = address, ("127.0.0.1", int(address.rsplit(":", 1)[1]))
+        name.cut()
+
+    with Replaceable(build) as job, contextlib.closing(Relay(job.addresses[0])) as name:
+        job.endpoints = lambda: f"ws://{name.address}"
+        start_waiting_heir(job)
+        job.signal("syncer-0", signal.SIGKILL)
+        (job.folder / "syncer-0.log").unlink()
+        job.start_syncers(term=1)
+        route(job.addresses[0])
+        route(job.until(lambda: re.findall(r"listening address=(\S+).* state=/", job.log("syncer-0")), "election")[0])
+        job.until(lambda: job.row("new").get("lacksState") and job.row("old"), "the replacement knows both")
+        check(not (job.folder / "new.joined").exists(), "it has not waited")
+        (job.folder / "old.go").touch()
+        check_continues(job.told("new", "joined"), 20)
+        check(job.confirmed("new") == ("peer", "peer", None) and job.status()["failover"]["term"] == 1, job.status())
 
 
 def test_a_learner_that_cannot_reach_the_holder_gets_the_stored_state(build):
@@ -194,7 +220,9 @@ def test_every_view_says_which_moments_a_joiner_got(build):
             check(audit.get("momentsFresh" if is_fresh else "momentsCopied") == 1, audit)
             for said in (audit["summary"], job.until(lambda: job.log("new.0"), "its log")):
                 check(("with fresh optimizer moments" in said) == is_fresh, said)
-            check(f"learner=1 moments={moments} training_state=peer" in job.log("syncer-0"), job.log("syncer-0"))
+            log = job.log("syncer-0")
+            check(f"learner=1 moments={moments} training_state=peer" in log, log)
+            check(bool(re.search("state taken over .* moments=skipped", log)) == is_fresh, log)
 
 
 def test_learners_that_return_early_get_the_stored_moments(build):
@@ -223,7 +251,7 @@ def test_learners_that_return_early_get_the_stored_moments(build):
 
 if __name__ == "__main__":
     main([test_a_waiting_joiner_reads_what_the_holder_stores, test_a_joiner_waits_for_a_holder_that_evaluates,
-          test_a_joiner_waits_across_a_restart_of_the_syncer,
+          test_a_joiner_waits_across_a_restart_of_the_syncer, test_a_joiner_waits_across_a_failover,
           test_a_learner_that_cannot_reach_the_holder_gets_the_stored_state,
           test_a_state_of_another_shape_is_not_waited_for, test_every_view_says_which_moments_a_joiner_got,
           test_learners_that_return_early_get_the_stored_moments])

@@ -65,6 +65,25 @@ def test_without_a_server_the_syncer_gives_all(build):
         replace(e, 1, ["--serve-listen", "off"])
         e.wait(lambda: e.learner(1)["admission"] > 2 and e.learner(1)["pushesMerged"] > 0, 60, "a merged push")
         check("stateFrom" not in e.learner(1) and e.status()["recoveries"] == 0, f"nobody's state: {e.learner(1)}")
+        check(e.learner(1)["moments"] == "fresh" and "fresh optimizer moments" in e.log("learner-1"), e.learner(1))
+
+
+def test_a_replacement_waits_for_a_silent_peer_only_if_told_to(build):
+    job = manifest(TEXT, training={"tokenBudget": 10**9}, sync={"timeoutSeconds": 8, "heartbeatSeconds": 0.5})
+    with Ensemble(build, job) as e:
+        e.start_syncers()
+        e.start_learner(0, extra=PACED)
+        e.wait(lambda: e.status()["round"] >= 8, 60, "eight rounds")
+        e.signal("learner-0", signal.SIGSTOP)
+        e.wait(lambda: e.learner(0)["heardSecondsAgo"] > 4, 60, "its silence")
+        e.start_learner(1, extra=[*PACED, "--serve-listen", "off"])
+        e.wait(lambda: (e.learner(1) or {}).get("moments") == "fresh", 60, "a start without moments")
+        e.signal("learner-1", signal.SIGKILL)
+        e.start_learner(2, extra=PACED, prefix=("env", "DILOCO_WAIT_FOR_STATE=1"))
+        e.wait(lambda: (row := e.learner(2)) and row.get("download", 1) == 1, 60, "the weights")
+        e.signal("learner-0", signal.SIGCONT)
+        row = e.wait(lambda: "moments" in (row := e.learner(2)) and row, 60, "its confirmation")
+        check(row["moments"] == "peer" and row["stateFrom"] == 0 and "lacksState" not in row, row)
 
 
 def test_over_tls(build):
@@ -114,4 +133,5 @@ def test_peer_killed_in_mid_transfer(build):
 if __name__ == "__main__":
     enter()
     main([test_replacement_takes_moments_from_a_peer, test_without_a_server_the_syncer_gives_all, test_over_tls,
+          test_a_replacement_waits_for_a_silent_peer_only_if_told_to,
           test_over_a_shaped_link, test_peer_killed_in_mid_transfer])

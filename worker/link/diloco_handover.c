@@ -40,12 +40,13 @@ void wk_confirm_by_default(struct diloco *d)
 {
     struct wk_link_view view;
     wk_link_view(d->hub.link, &view);
-    bool has_peer = wk_recovery_report(&d->recovery) != NULL;
+    const struct dl_wire_recovered *report = wk_recovery_report(&d->recovery);
+    bool has_peer = report != NULL;
     if (d->handover.holding != DL_HOLDING_UNKNOWN || d->recovery.state_count == 0 ||
         (!has_peer && view.tokens_all == 0)) {
         return;
     }
-    bool has_skipped = has_peer && wk_fetch_has_skipped(d->recovery.fetch);
+    bool has_skipped = has_peer && report->has_skipped != 0;
     d->handover.moments = has_skipped ? DL_ORIGIN_SKIPPED : has_peer ? DL_ORIGIN_PEER : DL_ORIGIN_FRESH;
     d->handover.essential = has_skipped ? DL_ORIGIN_PEER : DL_ORIGIN_NONE;
     wk_handover_confirm(d->hub.link, d->handover);

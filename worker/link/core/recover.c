@@ -260,8 +260,9 @@ void wk_link_on_recovered(struct wk_link *link, const struct dl_wire_recovered *
     }
     recover->report = *report;
     wk_link_tape(link, "state", DL_TAPE_NO_FRAGMENT, report->nonce, report->step, report->learner, report->uid);
-    wk_note(link, 1, "state taken over from learner=%u uid=%s peer_step=%llu bytes=%llu seconds=%.2f", report->learner,
-            report->uid, (unsigned long long)report->step, (unsigned long long)report->bytes, (double)report->ns / 1e9);
+    wk_note(link, 1, "state taken over from learner=%u uid=%s peer_step=%llu bytes=%llu seconds=%.2f%s",
+            report->learner, report->uid, (unsigned long long)report->step, (unsigned long long)report->bytes,
+            (double)report->ns / 1e9, report->has_skipped != 0 ? " moments=skipped" : "");
 }
 
 /* --- small things ------------------------------------------------------------------------------------------------ */

@@ -84,11 +84,6 @@ const struct dl_wire_recovered *wk_fetch_report(const struct wk_fetch *fetch)
     return fetch->stage == STAGE_OVER && fetch->complete && fetch->state_count > 0 ? &fetch->report : NULL;
 }
 
-bool wk_fetch_has_skipped(const struct wk_fetch *fetch)
-{
-    return fetch->skipped > 0;
-}
-
 bool wk_fetch_found_other_state(const struct wk_fetch *fetch)
 {
     return fetch->mismatches == fetch->late.count;
@@ -357,14 +352,14 @@ static void take_manifest(struct wk_fetch *fetch)
     fetch->busy_ns = 0;
     fetch->state_bytes = wk_manifest_total(&fetch->manifest) - states_offset;
     fetch->done = 0;
-    fetch->skipped = fetch->complete ? fetch->skipped : 0;
+    fetch->skipped = 0;
     fetch->stage = STAGE_STATES;
     if (!match || fetch->complete || fetch->manifest.state_count == 0) {
         begin_fragments(fetch);
     } else if (fetch->manifest.window_limit > 0) {
         wk_fetch_windows_begin(fetch);
         if (fetch->skipped > 0) {
-            say(fetch, 1, "not waiting for the optimizer state of learner %u, which starts fresh", fetch->peer.learner);
+            say(fetch, 1, "not waiting for the optimizer state of learner %u, which is too large", fetch->peer.learner);
             tell_offers(fetch); /* The link is free for the weights. */
         }
     }
@@ -490,8 +485,10 @@ static void got_states(struct wk_fetch *fetch)
         (unsigned long long)fetch->state_bytes, elapsed(fetch));
     fetch->complete = true;
     fetch->tape_bytes = fetch->manifest.tape_bytes;
-    fetch->report = (struct dl_wire_recovered){
-        .learner = fetch->manifest.learner, .nonce = fetch->manifest.nonce, .step = fetch->manifest.step};
+    fetch->report = (struct dl_wire_recovered){.learner = fetch->manifest.learner,
+                                               .nonce = fetch->manifest.nonce,
+                                               .step = fetch->manifest.step,
+                                               .has_skipped = fetch->skipped > 0};
     memcpy(fetch->report.uid, fetch->manifest.uid, sizeof fetch->report.uid);
     begin_fragments(fetch);
 }

@@ -40,7 +40,6 @@ void wk_fetch_turn(struct wk_fetch *fetch);
 void wk_fetch_again(struct wk_fetch *fetch, const struct dl_wire_peers *peers);
 /* After wk_fetch_again: every peer has answered, with a state of other parts than this trainer's. */
 bool wk_fetch_found_other_state(const struct wk_fetch *fetch);
-bool wk_fetch_has_skipped(const struct wk_fetch *fetch); /* The state came without its expendable parts. */
 
 /* Returns from whom optimiser state was taken over; NULL: from nobody. */
 const struct dl_wire_recovered *wk_fetch_report(const struct wk_fetch *fetch);
