@@ -355,7 +355,7 @@ test-long:
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
 	@SIM_SEEDS=60 PASS_SEEDS=24 $(MAKE) --no-print-directory SAN=address unit ONLY="core_pace controller_sim guard_honest passes"
 	@SIM_SEEDS=2000 $(MAKE) --no-print-directory SAN=address unit ONLY=core_sim
-	@SIM_SEEDS=2000 $(MAKE) --no-print-directory unit ONLY="controller_edits site_sim liveness_sim"
+	@SIM_SEEDS=2000 $(MAKE) --no-print-directory unit ONLY="controller_edits controller_overlap site_sim liveness_sim"
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)
 	@DILOCO_CLUSTER_SOURCE=1 SCHEMA_ALL=1 $(MAKE) --no-print-directory test-cluster
@@ -381,7 +381,7 @@ fuzz: $(call chosen,$(FUZZ_BIN))
 endif
 
 SEEDS ?= 100000
-sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_edits $(BUILD)/unit/site_sim $(BUILD)/unit/liveness_sim
+sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_edits $(BUILD)/unit/controller_overlap $(BUILD)/unit/site_sim $(BUILD)/unit/liveness_sim
 sim sim-selftest: $(BUILD)/unit/core_sim $(BUILD)/unit/failover_sim $(BUILD)/unit/plan_seeds
 	@tests/sim/$(if $(filter sim,$@),seeds.py --seeds $(SEEDS),selftest.py) --build $(BUILD)
 

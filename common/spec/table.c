@@ -22,7 +22,7 @@ static const char *const weightings[] = {"tokens", "equal", NULL};
 static const char *const stages[] = {"auto", "pretraining", "fine-tuning", NULL};
 static const char *const outers[] = {"nesterov", "sgd", "adamw", "lion", NULL};
 static const char *const codecs[] = {"none", "bf16", "int8", "int4", "int2", NULL};
-static const char *const gangs[] = {"none", "kubernetes", "volcano", "coscheduling", "kueue", NULL};
+const char *const dl_gang_scheduler_names[] = {"none", "kubernetes", "volcano", "coscheduling", "kueue", NULL};
 static const char *const failovers[] = {"Auto", "Always", "Never", NULL};
 static const char *const updates[] = {"Auto", "RollingUpdate", "OnDelete", NULL};
 static const char *const exposures[] = {"None", "LoadBalancer", "Ingress", "Gateway", "ClusterIP", NULL};
@@ -356,7 +356,7 @@ const struct dl_field dl_pool_fields[] = {
      0, 0, DL_FIELD_ADDED, "Name of the pool that runs this pool's replicas while they get no nodes."},
     U32("fallback.max", fallback.max, "0", 0, DL_SPEC_LEARNERS_MAX, DL_FIELD_ADDED,
         "Most learners that the fallback pool takes at a time; 0: disabled."),
-    ENUM("gang.scheduler", gang.scheduler, gangs, "none", 0,
+    ENUM("gang.scheduler", gang.scheduler, dl_gang_scheduler_names, "none", 0,
          "Gang scheduler for the pods of a learner; none: pods are scheduled individually."),
     {"gang.queue", DL_FIELD_STRING, AT(gang.queue), sizeof(((struct dl_pool_spec *)0)->gang.queue), NULL, NULL, 0, 0, 0,
      "Name of the Volcano or Kueue queue."},

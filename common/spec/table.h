@@ -49,7 +49,8 @@ struct dl_field {
     const char *text; /* One line for people. */
 };
 
-extern const char *const dl_unit_names[]; /* By enum dl_budget_unit; ends with NULL. */
+extern const char *const dl_unit_names[];           /* By enum dl_budget_unit; ends with NULL. */
+extern const char *const dl_gang_scheduler_names[]; /* Likewise by enum dl_gang_scheduler. */
 extern const struct dl_field dl_spec_fields[];
 extern const size_t dl_spec_field_count;
 extern const struct dl_field dl_pool_fields[];

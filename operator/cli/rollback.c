@@ -10,6 +10,7 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/text/json.h"
+#include "common/text/time_text.h"
 #include "operator/cli/cluster_checkpoints.h"
 #include "operator/cli/phase.h"
 #include "operator/render/rollback_pod.h"
@@ -101,10 +102,11 @@ static enum dl_rc look_at_job(struct turn *t, struct dl_err *err)
 
 static enum dl_rc suspend(struct turn *t, struct dl_err *err)
 {
-    char patch[160];
+    char patch[256], now[DL_TIME_TEXT_MAX];
     snprintf(patch, sizeof patch,
-             "{\"metadata\":{\"annotations\":{\"" OP_ANNOTATION_ROLLBACK "\":\"%s\"}},\"spec\":{\"suspend\":true}}",
-             t->resumes ? RESUMES : STAYS);
+             "{\"metadata\":{\"annotations\":{\"" OP_ANNOTATION_ROLLBACK "\":\"%s\",\"" OP_ANNOTATION_ROLLED_BACK
+             "\":\"%s\"}},\"spec\":{\"suspend\":true}}",
+             t->resumes ? RESUMES : STAYS, dl_time_text(dl_wall_ns(), 0, now));
     return op_cluster_patch_job(t->cluster, patch, err);
 }
 

@@ -181,13 +181,15 @@ static enum dl_rc check_phase(struct resuming *r, struct dl_err *err)
 
 /* --- changing it --- */
 
-/* The code that is being replaced stays until the next change at least, for its pods and for a revert. */
+/* The code that is being replaced stays until the next change at least, for its pods and for a revert. So does
+ * that of the proven templates in the job's status, to which a failed rollout falls back. */
 static void retire_code(struct resuming *r)
 {
     cJSON *earlier = op_tree_array(r->resume.record, "earlierCode");
     DL_AUTO_JSON cJSON *both = cJSON_CreateArray();
     cJSON_AddItemReferenceToArray(both, op_tree_object(r->resume.stored, "spec"));
     cJSON_AddItemReferenceToArray(both, op_tree_object(r->wanted, "spec"));
+    cJSON_AddItemReferenceToArray(both, op_tree_object(r->found, "status"));
     DL_AUTO_FREE char *in_use = cJSON_PrintUnformatted(both);
     if (in_use != NULL) {
         op_submit_code_prune(r->cluster, earlier, r->uid, in_use);

@@ -86,7 +86,7 @@ bool op_assign(struct turn *t, const struct op_change *change)
         kept[count] = kept[rank];
         count += kept[rank] != NULL ? 1 : 0;
     }
-    if (count == 0 || op_start_needs_group(t, change) || !op_sizing_parse(t)) {
+    if (count == 0 || change->uses_proven || op_start_needs_group(t, change) || !op_sizing_parse(t)) {
         return false;
     }
     for (uint32_t rank = 0; rank < count; rank++) {

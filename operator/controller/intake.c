@@ -17,6 +17,7 @@
 #include "operator/controller/life.h"
 #include "operator/controller/owned.h"
 #include "operator/controller/progress.h"
+#include "operator/controller/proven.h"
 #include "operator/controller/resize.h"
 #include "operator/controller/saved.h"
 #include "operator/controller/sizing.h"
@@ -31,6 +32,7 @@ struct whole_job { /* One allocation holds a job and the state of its modules. *
     struct op_job job;
     struct op_job_life life;
     struct op_job_sizing sizing;
+    struct op_job_proven proven;
     struct op_job_token token;
     struct op_job_progress progress;
     struct op_job_resize resize;
@@ -48,6 +50,7 @@ struct whole_job { /* One allocation holds a job and the state of its modules. *
 static void job_free(struct op_job *job)
 {
     op_spares_release(job);
+    op_proven_release(job);
     op_progress_forget(job);
     op_planner_free(job->planner);
     op_failover_free(job->failover_core);
@@ -128,6 +131,7 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
         job->revisions[i] = op_pod_revision(spec, OP_LEARNER, i);
         job->gangs[i].scheduler = spec->learners.pools[i].gang.scheduler;
     }
+    op_proven_on_spec(c, job, spec);
     if (c->options.limits.expect_ns != 0) {
         job->wanted.limits = c->options.limits;
     }
@@ -204,6 +208,7 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
     *job = (struct op_job){.failover_core = failover,
                            .life = &whole->life,
                            .sizing = &whole->sizing,
+                           .proven = &whole->proven,
                            .token = &whole->token,
                            .progress = &whole->progress,
                            .resize = &whole->resize,
@@ -223,6 +228,7 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
     const cJSON *status = dl_json_member(object->json, "status");
     job->set.reported_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
     op_life_read(job, object->json);
+    op_proven_init(job);
     op_progress_init(job, status);
     op_owned_init(job);
     op_status_init(job, status);
@@ -253,12 +259,14 @@ void op_intake_on_job(struct op_controller *c, const struct op_object *object)
         }
     }
     snprintf(job->resource_version, sizeof job->resource_version, "%s", dl_json_text(metadata, "resourceVersion", ""));
-    if (!is_new && job->generation == generation && job->is_leaving == is_leaving) {
-        return; /* The spec is the same: most likely this is our own write of the status. */
-    }
-    if (is_new || job->generation != generation) {
+    bool is_edited = is_new || job->generation != generation;
+    if (is_edited) {
         job->generation = generation;
         read_spec(c, job, object);
+    }
+    bool is_annotated = op_proven_on_annotations(job, dl_json_member(metadata, "annotations"));
+    if (!is_edited && !is_annotated && job->is_leaving == is_leaving) {
+        return; /* Most likely this is our own write of the status. */
     }
     if (is_new) {
         op_saved_load_lasting(c, job);

@@ -50,6 +50,7 @@ struct op_job {
 
     struct op_job_life *life;
     struct op_job_sizing *sizing;
+    struct op_job_proven *proven;
     struct op_job_token *token;
     struct op_job_progress *progress;
     struct op_job_resize *resize;

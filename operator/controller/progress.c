@@ -306,8 +306,10 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_
             take_totals(job, pod, now_ns);
         }
     }
-    *out = (struct op_progress){
-        .result = -1, .keeping = job->progress->keeping, .is_keeping_unknown = awaits_first_answer(job, bucket)};
+    *out = (struct op_progress){.result = -1,
+                                .fragments = job->progress->fragments,
+                                .keeping = job->progress->keeping,
+                                .is_keeping_unknown = awaits_first_answer(job, bucket)};
     bool has_state = job->progress->has_started_syncers && job->has_bucket;
     out->upload = has_state ? read_upload(job, bucket) : DL_FINAL_UPLOAD_NONE;
     int worst = DL_STOP_SUCCEEDED;

@@ -20,6 +20,7 @@
 #include "operator/controller/owned.h"
 #include "operator/controller/pods.h"
 #include "operator/controller/progress.h"
+#include "operator/controller/proven.h"
 #include "operator/controller/saved.h"
 #include "operator/controller/spares.h"
 #include "operator/controller/status.h"
@@ -74,10 +75,12 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
             .is_idle = op_agent_is_in(&held->agent, pod->incarnation, OP_AGENT_IDLE),
             .pool = pod->kind == OP_LEARNER ? op_wanted_pool_index(&t->job->wanted, pod->pool) : 0,
         };
-        context.template_digest = t->job->pool_digests[context.pool];
+        bool is_proven = op_proven_matches(t->job, pod);
+        context.template_digest = (is_proven ? t->job->proven->pool_digests : t->job->pool_digests)[context.pool];
         op_pod_instance(pod, &context, instance);
         op_pod_events_apply(&held->events, instance);
         instance->is_edited = op_workers_is_edited(t->job, pod);
+        instance->has_proven_template = is_proven && instance->is_edited;
         op_pods_limit_start(t, held, instance);
         op_ends_observe(t, held, instance);
         if (context.learner != NULL) {
@@ -200,6 +203,7 @@ static bool plan(struct turn *t)
     t->wanted.endpoints_known = job->wanted.endpoints_known && !op_spares_are_leaving(t);
     t->wanted.needs_quota = lacks_syncers && job->admission->needs_quota;
     t->wanted.rolls = op_life_rolls(job);
+    t->wanted.acceptance = job->proven->acceptance;
     t->wanted.is_quota_full = strcmp(job->pod_problem.reason, "QuotaExceeded") == 0;
     t->wanted.holds_evaluator = job->is_built_in && job->owned->done[OP_OWNED_OUTPUT] == 0; /* It mounts that claim. */
     if (job->guest != NULL) {
@@ -274,6 +278,7 @@ static void turn_of_job(struct turn *t)
     op_pods_carry_out(t);
     op_agents_keep(t);
     op_spares_keep(t);
+    op_proven_follow(t, job->ends->last_failure);
     op_status_say(t);
     op_status_tell_advice(t);
     if (t->plan.next_ns != INT64_MAX) {

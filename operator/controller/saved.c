@@ -10,6 +10,7 @@
 #include "operator/controller/life.h"
 #include "operator/controller/owned.h"
 #include "operator/controller/progress.h"
+#include "operator/controller/proven.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/syncers.h"
 #include "operator/controller/token.h"
@@ -22,6 +23,7 @@ static void put_lasting(const struct op_job *job, struct dl_json_out *out)
     op_outage_save(&job->syncers->outage, out);
     op_owned_save(job, out);
     op_sizing_save(job, out);
+    op_proven_save(job, out);
     dl_json_put_u64(out, "tokenBudget", job->life->trained_budget.tokens);
     dl_json_put_u64(out, "roundBudget", job->life->trained_budget.rounds);
 }

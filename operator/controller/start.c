@@ -9,6 +9,7 @@
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/job.h"
+#include "operator/controller/proven.h"
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/spares.h"
@@ -42,7 +43,7 @@ static void hand_over_group(struct op_controller *c, struct op_job *job, const s
              "{\"metadata\":{\"ownerReferences\":[{\"apiVersion\":\"v1\",\"kind\":\"Pod\",\"name\":\"%s\",\"uid\":\"%"
              "s\"}]}}",
              pod, uid);
-    enum dl_gang_scheduler scheduler = job->gangs[change->pool].scheduler;
+    enum dl_gang_scheduler scheduler = op_proven_scheduler(job, change);
     struct op_resource resource = group_resource(op_group_kinds[scheduler].group, group_version(c, scheduler));
     struct op_ref ref = {.resource = &resource, .namespace = job->namespace, .name = action->name};
     op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
@@ -71,7 +72,7 @@ static void after_group(struct op_controller *c, struct op_job *job, const struc
                         const struct op_result *result)
 {
     const struct op_change *change = &action->change;
-    enum dl_gang_scheduler scheduler = job->gangs[change->pool].scheduler;
+    enum dl_gang_scheduler scheduler = op_proven_scheduler(job, change);
     if (job->planner == NULL) {
         return; /* The job is over. */
     }
@@ -108,7 +109,7 @@ static void after_first_pod(struct op_controller *c, struct op_job *job, const s
                             const struct op_result *result)
 {
     const struct op_change *change = &action->change;
-    enum dl_gang_scheduler scheduler = change->kind == OP_LEARNER ? job->gangs[change->pool].scheduler : DL_GANG_NONE;
+    enum dl_gang_scheduler scheduler = change->kind == OP_LEARNER ? op_proven_scheduler(job, change) : DL_GANG_NONE;
     cJSON *pod = scheduler != DL_GANG_NONE ? cJSON_ParseWithLength(result->body, result->size) : NULL;
     const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(pod, "metadata");
     const char *uid = dl_json_text(metadata, "uid", "");
@@ -163,6 +164,10 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         char what[OP_CHILD_NAME_MAX + 8];
         snprintf(what, sizeof what, "Pod %s", action->name);
         op_request_problem(result, what, &job->pod_problem);
+        if (job->planner != NULL &&
+            (result->rc == DL_EINVAL || (result->rc == DL_EDENIED && !op_result_is_quota(result)))) {
+            op_plan_on_start_rejected(job->planner, change);
+        }
     }
     op_start_refused(c, job, change);
 }
@@ -197,7 +202,7 @@ static void request_group(struct op_controller *c, struct op_job *job, const str
     op_group_name(job->name, change->id, change->incarnation, action->name);
     action->version = version;
     action->digest = job->revisions[change->pool];
-    struct op_resource resource = group_resource(op_group_kinds[job->gangs[change->pool].scheduler].group, version);
+    struct op_resource resource = group_resource(op_group_kinds[op_proven_scheduler(job, change)].group, version);
     struct op_ref ref = {.resource = &resource, .namespace = job->namespace, .name = action->name};
     op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
 }
@@ -217,13 +222,15 @@ static void tell_avoided(const struct turn *t, const struct op_render *render)
 bool op_start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod,
                   const struct op_pod *first_kept)
 {
-    struct dl_err err;
+    struct dl_err err = {0};
     DL_AUTO_FREE char *text = NULL;
     bool is_rendered = false;
     if (op_sizing_parse(t)) {
         uint32_t pool = change->kind == OP_EVALUATOR ? 0 : change->pool;
         const char *avoided[OP_SUSPECT_NODES_MAX];
+        struct dl_spec room;
         struct op_render render = op_workers_render(t, change->avoids_nodes, avoided);
+        render.spec = op_proven_spec(t, change, &room);
         render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_spares_kept_node(t, pod) : NULL;
         render.first_kept = first_kept;
         render.needs_new_node = change->needs_new_node;
@@ -237,6 +244,9 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
     if (!is_rendered) {
         op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);
         op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
+        if (err.rc == DL_EINVAL) {
+            op_plan_on_start_rejected(t->job->planner, change);
+        }
         return false;
     }
     request_pod(t->c, t->job, change, pod, text);
@@ -269,7 +279,9 @@ static void start_group(struct turn *t, const struct op_change *change, const ch
         start_pods(t, change); /* It says what is wrong with the spec. */
         return;
     }
-    struct op_render render = {.spec = t->spec, .job_uid = t->job->uid, .options = &t->c->options.render};
+    struct dl_spec room;
+    struct op_render render = {
+        .spec = op_proven_spec(t, change, &room), .job_uid = t->job->uid, .options = &t->c->options.render};
     if (op_render_group(&render, &pod, change->pool, version, &text, &err) == DL_OK) {
         request_group(t->c, t->job, change, version, text);
     } else {
@@ -280,13 +292,13 @@ static void start_group(struct turn *t, const struct op_change *change, const ch
 
 bool op_start_needs_group(const struct turn *t, const struct op_change *change)
 {
-    return op_start_first_pod(change).pods > 1 && op_group_kinds[t->job->gangs[change->pool].scheduler].group != NULL;
+    return op_start_first_pod(change).pods > 1 && op_group_kinds[op_proven_scheduler(t->job, change)].group != NULL;
 }
 
 void op_start(struct turn *t, const struct op_change *change)
 {
     if (op_start_needs_group(t, change)) {
-        start_group(t, change, group_version(t->c, t->job->gangs[change->pool].scheduler));
+        start_group(t, change, group_version(t->c, op_proven_scheduler(t->job, change)));
     } else {
         start_pods(t, change);
     }

@@ -19,6 +19,7 @@
 #include "operator/controller/life.h"
 #include "operator/controller/owned.h"
 #include "operator/controller/progress.h"
+#include "operator/controller/proven.h"
 #include "operator/controller/request.h"
 #include "operator/controller/resize.h"
 #include "operator/controller/saved.h"
@@ -160,7 +161,17 @@ static void find_problem(struct turn *t)
 /* While the syncers are well, a halted rollout explains more than the trouble of the learner that it waits for. */
 static void find_rollout_problem(struct turn *t)
 {
-    if (t->plan.rollout.wait == OP_ROLLOUT_FREE || t->wanted.is_status_stale || t->failover.reason[0] != 0) {
+    if (t->wanted.is_status_stale || t->failover.reason[0] != 0) {
+        return;
+    }
+    if (t->job->proven->halt.reason[0] != 0 && t->plan.phase == OP_JOB_RUNNING) {
+        /* The halt may last for weeks, and must not hide what keeps the proven template from training. */
+        bool has_worse =
+            t->problem.reason[0] != 0 && (t->plan.connected == 0 || t->job->progress->view.degraded[0] != 0);
+        t->problem = has_worse ? t->problem : t->job->proven->halt;
+        return;
+    }
+    if (t->plan.rollout.wait == OP_ROLLOUT_FREE) {
         return;
     }
     struct op_problem cause = {.reason = ""};

@@ -3,6 +3,7 @@
 
 #include "operator/controller/cache.h"
 #include "operator/controller/life.h"
+#include "operator/controller/proven.h"
 
 struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, const char *avoided[OP_SUSPECT_NODES_MAX])
 {
@@ -40,7 +41,7 @@ bool op_workers_is_edited(const struct op_job *job, const struct op_pod *pod)
         return op_life_rolls(job);
     }
     if (pod->kind == OP_EVALUATOR) {
-        return pod->revision != job->evaluator_revision;
+        return op_proven_has_evaluator(job) ? !op_proven_matches(job, pod) : pod->revision != job->evaluator_revision;
     }
     uint32_t pool = op_wanted_pool_index(&job->wanted, pod->pool);
     if (pool == OP_POOL_NONE || pod->revision != job->revisions[pool]) {

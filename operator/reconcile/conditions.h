@@ -37,7 +37,10 @@ struct op_pod_events; /* pod_events.h */
 void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *events, const char *name, bool is_extra,
                        int64_t now_ns, struct op_problem *worst);
 
-/* Sets `out` if the plan's rollout has halted. `cause` is the awaited learner's own problem, and may be empty. */
+/* Sets `out` if a trial has failed. `failure` describes how its pod failed, or why that was rejected. */
+void op_problem_of_halt(const struct op_halt *halt, const char *job, const char *failure, struct op_problem *out);
+/* Sets `out` if the plan's rollout cannot go on for now. `cause` is the awaited learner's own
+ * problem, and may be empty. */
 void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *cause, const char *last_failure,
                            struct op_problem *out);
 

@@ -24,11 +24,13 @@
     "diloco.dev/rank" /* A learner's pod: its place among those of its learner; 0 where it is alone. */
 #define OP_LABEL_PODS "diloco.dev/pods" /* The number of its learner's pods, where there are several. */
 #define OP_ANNOTATION_SPEC "diloco.dev/spec-hash"
-#define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash" /* On the StatefulSet (syncer_set.h), and on pods. */
-#define OP_ANNOTATION_REVISION "diloco.dev/revision"      /* On pods: see op_pod_revision. */
-#define OP_ANNOTATION_POOL_SUM "diloco.dev/pool-replicas" /* On the job: see replicas.h. */
-#define OP_ANNOTATION_TERMS "diloco.dev/terms"            /* On syncers' pods: see common/terms.h. */
-#define OP_ANNOTATION_CLAIMS "diloco.dev/claims"          /* On the StatefulSet, by shard: see claim.h. */
+#define OP_ANNOTATION_TEMPLATE "diloco.dev/template-hash"     /* On the StatefulSet (syncer_set.h), and on pods. */
+#define OP_ANNOTATION_REVISION "diloco.dev/revision"          /* On pods: see op_pod_revision. */
+#define OP_ANNOTATION_POOL_SUM "diloco.dev/pool-replicas"     /* On the job: see replicas.h. */
+#define OP_ANNOTATION_ACCEPT "diloco.dev/accept-edit"         /* On the job: each new value accepts its current edit. */
+#define OP_ANNOTATION_ROLLED_BACK "diloco.dev/rolled-back-at" /* On the job: when its last rollback began. */
+#define OP_ANNOTATION_TERMS "diloco.dev/terms"                /* On syncers' pods: see common/terms.h. */
+#define OP_ANNOTATION_CLAIMS "diloco.dev/claims"              /* On the StatefulSet, by shard: see claim.h. */
 #define OP_ANNOTATION_FALLBACKS "diloco.dev/fallback-claims"
 #define OP_ANNOTATION_KEEP_UNTIL "diloco.dev/keep-until" /* On a claim that a failover has left behind. */
 #define OP_LABEL_REVISION "controller-revision-hash"     /* On syncers' pods; the StatefulSet's own label. */

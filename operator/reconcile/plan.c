@@ -87,6 +87,16 @@ uint32_t op_wanted_pool_index(const struct op_wanted *wanted, const char *name)
     return OP_POOL_NONE;
 }
 
+void op_wanted_shape_pool(const struct dl_pool_spec *from, struct op_wanted_pool *pool)
+{
+    pool->gang_pending_ns = (int64_t)from->gang.pending_seconds * INT64_C(1000000000);
+    pool->sizes = (struct op_sizes){.min = from->min_pods != 0 ? from->min_pods : from->pods_per_learner,
+                                    .max = from->pods_per_learner,
+                                    .step = from->pods_step};
+    pool->is_queued = from->gang.scheduler == DL_GANG_KUEUE;
+    pool->is_all_or_none = from->gang.scheduler != DL_GANG_NONE;
+}
+
 void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct op_wanted *wanted)
 {
     *wanted = (struct op_wanted){.limits = op_limits_default};
@@ -115,11 +125,6 @@ void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct o
                 pool->fallback_max = from->fallback.max;
             }
         }
-        pool->gang_pending_ns = (int64_t)from->gang.pending_seconds * INT64_C(1000000000);
-        pool->sizes = (struct op_sizes){.min = from->min_pods != 0 ? from->min_pods : from->pods_per_learner,
-                                        .max = from->pods_per_learner,
-                                        .step = from->pods_step};
-        pool->is_queued = from->gang.scheduler == DL_GANG_KUEUE;
-        pool->is_all_or_none = from->gang.scheduler != DL_GANG_NONE;
+        op_wanted_shape_pool(from, pool);
     }
 }

@@ -42,8 +42,11 @@
  *   Fallback     Another pool runs substitutes for replicas that get no node, until those train (plan_fallback.c).
  *   Joining      A learner that ends with 0 without having joined is given up. One that runs without joining is
  *                reported, and later restarted (plan_join.c).
- *   Templates    An instance that has never run is replaced when its template changes. In a job that rolls,
+ *   Templates    An instance that has never run is replaced when its template changes. In a job that rolls, one learner
+ *                tries the new template while all other starts use the pool's proven one (plan_trial.h). If it passes,
  *                the others follow a few at a time (plan_rollout.c).
+ *   State        The last learner with the job's training state is not stopped on purpose before a successor or the
+ *                syncers have confirmed that they have it (plan_keeping.h).
  *   Quota        While a syncer lacks quota nothing else starts, and the evaluator and the learners are withdrawn one
  *                at a time, in the order of a scale-down.
  *   Hold         While learners have the only current copy of some weights, none that runs is stopped or resized, and
@@ -63,6 +66,7 @@
 #include "common/spec/spec.h"
 #include "common/storage_notices.h"
 #include "common/text/json.h"
+#include "operator/reconcile/evidence.h"
 #include "operator/reconcile/size.h"
 
 #define OP_PLAN_CHANGES_MAX 128 /* A plan with more to do gives the rest at the next call, which is then due at once. */
@@ -125,18 +129,23 @@ struct op_instance {
     bool is_watched; /* Learners: the syncers are heard, so `step` shows whether it trains. */
     uint64_t step;
     bool has_merged; /* Learners: a push of its current process has been merged. */
-    enum op_end end; /* How it ended (OP_ENDED), or how its last life ended before it was restarted in place. */
+    struct op_delivery delivery;
+    bool lacks_state; /* Learners: it has yet to confirm that it has the job's training state. */
+    bool is_paused;   /* Learners: its script is between steps for long, as in an evaluation. */
+    enum op_end end;  /* How it ended (OP_ENDED), or how its last life ended before it was restarted in place. */
     int code;
-    uint32_t restarts; /* Times that it was started again in its place, under the same incarnation. */
-    bool may_return;   /* With OP_ENDED: it can be started again in its place until it is removed. */
-    uint32_t pods;     /* A learner's pods; 0 and 1 mean the same. */
-    const char *node;  /* Borrowed; NULL: none. For an ended gang, the node of the pod that failed first. */
-    bool avoids_nodes; /* It was started with some nodes excluded. */
-    bool is_outdated;  /* It has never run, and its template has changed since it was created. */
-    bool is_edited;    /* An edit of the job has changed what it would be created from. */
-    bool is_rejected;  /* With OP_ENDED: its node ended it, and may do so to every replacement (end_reasons.h). */
-    uint32_t size;     /* A learner's pods, or its ranks on one machine. */
-    uint32_t room;     /* On a cluster: its pods and spare pods that have a node and can keep it. */
+    uint32_t restarts;        /* Times that it was started again in its place, under the same incarnation. */
+    bool may_return;          /* With OP_ENDED: it can be started again in its place until it is removed. */
+    uint32_t pods;            /* A learner's pods; 0 and 1 mean the same. */
+    const char *node;         /* Borrowed; NULL: none. For an ended gang, the node of the pod that failed first. */
+    bool avoids_nodes;        /* It was started with some nodes excluded. */
+    bool is_outdated;         /* It has never run, and its template has changed since it was created. */
+    bool is_edited;           /* An edit of the job has changed what it would be created from. */
+    bool has_proven_template; /* With `is_edited`: it was created from its pool's proven template. */
+    bool has_start_error;     /* With OP_END_STUCK: the kubelet reported an error, so it was not merely slow. */
+    bool is_rejected; /* With OP_ENDED: its node ended it, and may do so to every replacement (end_reasons.h). */
+    uint32_t size;    /* A learner's pods, or its ranks on one machine. */
+    uint32_t room;    /* On a cluster: its pods and spare pods that have a node and can keep it. */
     /* op_instances_join sets these, for learners of several pods. */
     uint32_t pods_seen, pods_up, pods_placed; /* Those observed; those not ended; those that have a node. */
     uint32_t pods_lost;
@@ -175,6 +184,10 @@ struct op_wanted_pool {
     struct op_sizes sizes;
     bool is_queued;      /* Kueue admits each incarnation anew, at one size. */
     bool is_all_or_none; /* A gang scheduler places its pods. */
+    /* The caller remembers each pool's proven template. With neither of these two, it knows none. */
+    bool is_proven;    /* That is the current template. */
+    bool has_proven;   /* That is an earlier template. */
+    bool has_new_data; /* With `has_proven`: the data revision has changed since, so losses are not comparable. */
 };
 
 enum op_stop_wish { OP_WISH_NONE, OP_WISH_STOP, OP_WISH_KILL };
@@ -194,9 +207,12 @@ struct op_wanted {
     bool keeps_syncers; /* With `suspend`: only learners stop. */
     uint32_t pool_count;
     struct op_wanted_pool pools[DL_SPEC_POOLS_MAX];
-    bool rolls;         /* Edits replace running learners. */
-    uint32_t quorum;    /* Learners that a round needs. */
-    bool is_quota_full; /* A quota has refused the last pod. */
+    struct op_wanted_pool proven_pools[DL_SPEC_POOLS_MAX]; /* With `has_proven`: the shape that it gives. */
+    bool rolls;                                            /* Edits replace running learners. */
+    uint64_t edit;                                         /* A digest of the pools' templates. */
+    uint64_t acceptance; /* The owner changes this to accept the current edit; 0: never done. */
+    uint32_t quorum;     /* Learners that a round needs. */
+    bool is_quota_full;  /* A quota has refused the last pod. */
     bool suspend;
     int64_t started_ns;   /* Start of the job; 0: the planner's first call. */
     int64_t deadline_ns;  /* Bound of the job's life from its start; 0: none. */
@@ -213,6 +229,9 @@ struct op_wanted {
     struct op_limits limits;
 };
 
+/* Sets what the pool's spec says about the pods of one learner. */
+void op_wanted_shape_pool(const struct dl_pool_spec *from, struct op_wanted_pool *pool);
+
 /* Wanted instances of a spec. Pools get their own replicas in order, as far as learners.replicas goes; what is left
  * goes to the last pool. So `learners.replicas` (the scale subresource) is always the sum, and the last pool is the one
  * that moves. */
@@ -220,6 +239,12 @@ void op_wanted_from_spec(const struct dl_spec *spec, uint32_t replicas, struct o
 
 /* Finds a pool by name. An unknown name gives OP_POOL_NONE. */
 uint32_t op_wanted_pool_index(const struct op_wanted *wanted, const char *name);
+
+/* Whether a start in this pool can use a proven template instead of the current one. */
+static inline bool op_wanted_has_proven(const struct op_wanted *wanted, uint32_t pool)
+{
+    return wanted->rolls && pool < wanted->pool_count && wanted->pools[pool].has_proven;
+}
 
 /* What the syncers say of the job as a whole. */
 struct op_progress {
@@ -230,6 +255,7 @@ struct op_progress {
     struct dl_keeping keeping;
     bool is_keeping_unknown; /* The syncers may keep artifacts, and their first answer is still to come. */
     bool stopped;            /* Some shard has ended on request. */
+    uint32_t fragments;      /* 0: unknown. */
 };
 
 enum op_reason {
@@ -295,6 +321,7 @@ struct op_change {
     enum op_reason reason;
     bool avoids_nodes;   /* With OP_START: exclude op_planner_avoided_nodes. */
     bool needs_new_node; /* With `avoids_nodes`: no other node has room, and the autoscaler accepts no node names. */
+    bool uses_proven;    /* With OP_START of a learner: from its pool's proven template. */
     uint32_t size;       /* With OP_START of a learner: its pods, or its ranks on one machine. */
 };
 
@@ -306,6 +333,7 @@ struct op_plan_pool {
     uint32_t size, shrunk;      /* The running learners' sizes added up; how many of them are below the full size. */
     uint32_t excluded;          /* Not 0: this call has excluded the sizes up to this one, */
     int64_t excluded_ns;        /* for so long. */
+    bool is_newly_proven;       /* Remember its current template as the proven one. */
 };
 
 enum op_absence { OP_ABSENCE_NONE, OP_ABSENCE_RUNS, OP_ABSENCE_EXITS }; /* What a learner does instead of joining. */
@@ -317,12 +345,22 @@ enum op_rollout_wait {
     OP_ROLLOUT_NO_ROOM,
     OP_ROLLOUT_NOT_TRAINING,
     OP_ROLLOUT_FAILING,
+    OP_ROLLOUT_NO_STORAGE, /* The next learner to go has the only copy of the state, and the syncers have no room. */
+};
+
+enum op_halt_cause { OP_HALT_NONE, OP_HALT_INVALID, OP_HALT_FAILS, OP_HALT_ABSENT, OP_HALT_REFUSED, OP_HALT_LOSS };
+
+struct op_halt { /* Why a trial has failed. */
+    enum op_halt_cause cause;
+    uint32_t learner;
+    double loss, others_loss; /* With OP_HALT_LOSS. */
 };
 
 struct op_plan_rollout {
     uint32_t outdated;
     enum op_rollout_wait wait;
     uint32_t awaited_id; /* The learner that it waits for; UINT32_MAX: none in particular. */
+    struct op_halt halt;
 };
 
 struct op_plan {
@@ -366,6 +404,9 @@ void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted 
 /* A planned start could not be made (no process, quota, 403): it is tried again after a backoff. */
 void op_plan_on_start_failed(struct op_planner *planner, const struct op_wanted *wanted, const struct op_change *start,
                              int64_t now_ns);
+
+/* The same for a start whose pod is invalid or forbidden. Call this in addition. */
+void op_plan_on_start_rejected(struct op_planner *planner, const struct op_change *start);
 
 /* An instance was seen and is gone again, maybe both between two calls. */
 void op_plan_on_gone(struct op_planner *planner, enum op_kind kind, uint32_t id, uint64_t incarnation, int64_t now_ns);

@@ -48,6 +48,7 @@ static void take_end(struct op_instance *sum, const struct op_instance *pod, boo
         sum->code = pod->code;
         sum->node = pod->node;
         sum->is_rejected = pod->is_rejected;
+        sum->has_start_error = pod->has_start_error;
         sum->since_ns = pod->since_ns;
     }
 }
@@ -107,6 +108,7 @@ static void conclude(struct op_instance *sum, const struct tally *tally, int64_t
         sum->code = tally->first_end.code;
         sum->node = tally->first_end.node;
         sum->is_rejected = tally->first_end.is_rejected;
+        sum->has_start_error = tally->first_end.has_start_error;
         sum->since_ns = tally->first_end.since_ns;
     } else {
         sum->state = state_of_living(tally, sum->pods_seen == sum->pods);
@@ -137,6 +139,9 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.is_outdated = sum.is_outdated || pod->is_outdated;
         sum.is_edited = sum.is_edited || pod->is_edited;
         sum.has_merged = sum.has_merged || pod->has_merged;
+        sum.delivery = pod->connected ? pod->delivery : sum.delivery;
+        sum.lacks_state = sum.lacks_state || pod->lacks_state;
+        sum.is_paused = sum.is_paused || pod->is_paused;
         sum.disrupted = sum.disrupted || pod->disrupted;
         sum.has_notice = sum.has_notice || pod->has_notice;
         sum.unschedulable = sum.unschedulable || (pod->state == OP_PENDING && pod->unschedulable);

@@ -14,6 +14,7 @@
 #include "operator/reconcile/plan_scavenge.h"
 #include "operator/reconcile/plan_size.h"
 #include "operator/reconcile/plan_slot.h"
+#include "operator/reconcile/plan_trial.h"
 
 /* Running out of memory or storage is a matter of the pod's limit, so it does not count against the node. */
 static void blame_node(struct op_planner *planner, const struct op_slot *slot, const struct op_instance *instance,
@@ -61,6 +62,12 @@ static bool take_final_exit(struct op_planner *planner, struct op_slot *slot, en
     return true;
 }
 
+/* Whether the instance's template is no longer started, so that its end says nothing about its replacement. */
+static bool is_superseded(const struct op_instance *instance)
+{
+    return instance->is_edited && !instance->has_proven_template;
+}
+
 /* Takes in the end of the slot's newest incarnation. */
 static void count_end(struct op_planner *planner, struct op_slot *slot, const struct op_instance *ended)
 {
@@ -77,9 +84,10 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, const st
         return;
     }
     op_backoff_on_interrupted(slot);
-    if (ended->is_edited) {
-        return; /* Its replacement has another template, of which this end says nothing. */
+    if (is_superseded(ended)) {
+        return;
     }
+    op_trial_on_end(slot, ended);
     if (op_planner_excludes_size(planner, slot, end, code)) {
         op_backoff_forget_crashes(slot);
         op_backoff_double(planner, &planner->wanted->limits, slot, true);
@@ -113,7 +121,7 @@ static void count_restarts(struct op_planner *planner, struct op_slot *slot, con
         planner->plan->restarts += more;
         op_backoff_on_failures(planner, slot, more, false);
     }
-    if (!instance->is_edited && !take_final_exit(planner, slot, instance->end, instance->code) &&
+    if (!is_superseded(instance) && !take_final_exit(planner, slot, instance->end, instance->code) &&
         op_end_is_crash(instance->end, instance->code)) {
         blame_node(planner, slot, instance, more);
         (void)op_backoff_on_crashes(planner, slot, more);

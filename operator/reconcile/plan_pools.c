@@ -11,6 +11,7 @@
 #include "operator/reconcile/plan_gang.h"
 #include "operator/reconcile/plan_join.h"
 #include "operator/reconcile/plan_slot.h"
+#include "operator/reconcile/plan_trial.h"
 
 uint32_t op_pool_count_members(const struct op_planner *planner, uint32_t pool)
 {
@@ -27,6 +28,7 @@ void op_slot_free_if_gone(struct op_slot *slot)
         op_slot_move(slot, OP_SLOT_FREE, OP_REASON_NONE);
         op_backoff_reset(slot);
         op_join_forget_exits(slot);
+        op_trial_forget(slot);
     }
 }
 
@@ -145,12 +147,30 @@ static bool releases_substitutes(const struct op_planner *planner, uint32_t pool
     return false;
 }
 
-/* Every plan has to choose the same one, or its replacement would be removed again. So speed does not count here. */
-static struct op_slot *choose_donor(struct op_planner *planner, const struct scaling *scaling)
+/* Whether the job needs all its learners, and has a place for one more during a rollout. */
+static bool needs_extra_learner(const struct op_planner *planner)
 {
     const struct op_wanted *wanted = planner->wanted;
     uint32_t desired = planner->plan->desired;
-    if (desired == 0 || desired > wanted->quorum || desired + wanted->remote_learners >= wanted->learners_max) {
+    return desired > 0 && desired <= wanted->quorum && desired + wanted->remote_learners < wanted->learners_max;
+}
+
+static const struct op_slot *find_trial(const struct op_planner *planner)
+{
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        if (op_slot_is_trial(planner, &planner->learners[i])) {
+            return &planner->learners[i];
+        }
+    }
+    return NULL;
+}
+
+/* Every plan has to choose the same one, or its replacement would be removed again. So speed does not count here. */
+static struct op_slot *choose_donor(struct op_planner *planner, const struct scaling *scaling)
+{
+    const struct op_slot *trial = find_trial(planner);
+    bool is_over = planner->trials.halt.cause != OP_HALT_NONE && (trial == NULL || !op_slot_is_staying(trial));
+    if (!needs_extra_learner(planner) || is_over) {
         return NULL;
     }
     struct op_slot *donor = NULL;
@@ -163,6 +183,16 @@ static struct op_slot *choose_donor(struct op_planner *planner, const struct sca
         }
     }
     return donor;
+}
+
+/* A trial may never train. So a donor that was lost is replaced by a learner with the proven template. */
+static void replace_donor(const struct op_planner *planner, struct scaling *scaling)
+{
+    const struct op_slot *trial = find_trial(planner);
+    if (scaling->donor == NULL && needs_extra_learner(planner) && trial != NULL && !op_slot_is_connected(trial) &&
+        planner->trials.halt.cause == OP_HALT_NONE && !planner->trials.starts_all) {
+        scaling->desired[trial->life.pool]++;
+    }
 }
 
 static struct op_slot *choose_victim(struct op_planner *planner, const struct scaling *scaling, uint32_t pool)
@@ -220,6 +250,7 @@ struct op_slot *op_planner_scale(struct op_planner *planner)
     }
     choose_sizes(planner, &scaling);
     scaling.donor = choose_donor(planner, &scaling);
+    replace_donor(planner, &scaling);
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
         if (slot == scaling.donor) {

@@ -1,12 +1,13 @@
 /* Replaces outdated learners in waves, one pool at a time.
  *
  * A learner is stopped before its replacement starts, so no spare GPU is needed, and the replacement copies the
- * optimizer state from a learner that stays. A pool's first wave is one learner. Later ones double, up to a quarter of
- * the pool. A wave waits until every up-to-date learner that has a node is proven: its pushes are merged, and it has
- * not crashed lately. So a broken template costs one learner.
+ * training state from a learner that stays. A pool's first wave is one learner, the trial (plan_trial.h). Later ones
+ * double, up to a quarter of the pool. A wave waits until every up-to-date learner that has a node is proven: the
+ * evidence is good, and it has not crashed lately.
  *
  * Learners without a node cannot all be waited for, since a pool may always have some, and any of them may get the node
- * that a wave has freed. Instead a wave of N sets the pool's goal to N more proven learners than it has.
+ * that a wave has freed. Instead a wave of N sets the pool's goal to N more proven learners than it has. Since pools
+ * may share nodes, N more in the whole job will do too.
  *
  * A job with no learner to spare starts the replacement first, beside a donor (plan_pools.h). The donor is stopped when
  * that one is proven, or has found no room. */
@@ -21,6 +22,7 @@
 #include "operator/reconcile/plan_pools.h"
 #include "operator/reconcile/plan_slot.h"
 #include "operator/reconcile/plan_supply.h"
+#include "operator/reconcile/plan_trial.h"
 
 #define WAVE_SHARE 4
 #define SLOW_NS INT64_C(1800000000000) /* A learner that runs for so long without a merge is reported. */
@@ -31,14 +33,18 @@ struct survey {
         const struct op_slot *unplaced; /* An up-to-date learner without a node. */
         const struct op_slot *refused;  /* One that the syncers refuse. It may be banned, whatever its template. */
     } pools[DL_SPEC_POOLS_MAX + 1];
-    uint32_t outdated, connected;
+    uint32_t outdated, connected, proven;
+    uint32_t pending, pending_outdated;
 };
 
 void op_rollout_on_edit(struct op_planner *planner)
 {
     planner->rollout.calm_since_ns = 0;
+    planner->rollout.job_goal = 0;
+    planner->rollout.leaver = (struct op_leaver){0};
     for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) { /* The proven learners may be outdated again. */
-        planner->rollout.goals[pool] = DL_MIN(planner->rollout.goals[pool], 1u);
+        planner->rollout.goals[pool] =
+            op_wanted_has_proven(planner->wanted, pool) ? 0 : DL_MIN(planner->rollout.goals[pool], 1u);
     }
 }
 
@@ -47,30 +53,12 @@ static bool has_lasted(struct op_planner *planner, int64_t since_ns)
     return since_ns != 0 && op_planner_is_due(planner, since_ns + planner->wanted->limits.settle_ns);
 }
 
-void op_rollout_replace_idle(struct op_planner *planner, struct op_slot *slot)
-{
-    if (!op_slot_is_staying(slot) || !(op_slot_is_outdated(slot) || slot->seen.current->is_outdated)) {
-        return;
-    }
-    const struct op_instance *current = slot->seen.current;
-    bool is_down = current->state != OP_RUNNING && (!slot->join.has_joined || current->restarts > 1);
-    bool is_idle = is_down || (slot->life.is_new && has_lasted(planner, slot->join.absent_since_ns));
-    if (current->is_outdated || slot->kind == OP_EVALUATOR || (planner->wanted->rolls && is_idle)) {
-        (void)op_planner_withdraw(planner, slot, OP_REASON_TEMPLATE_CHANGED);
-    }
-}
-
 /* --- what the rollout waits for --- */
 
 /* Keeps in `*since_ns` the time from which something has been true, or 0. */
 static void track(int64_t *since_ns, bool is_true, int64_t now_ns)
 {
     *since_ns = !is_true ? 0 : *since_ns != 0 ? *since_ns : now_ns;
-}
-
-static bool is_connected(const struct op_slot *slot)
-{
-    return op_slot_is_staying(slot) && slot->seen.current->state == OP_RUNNING && slot->seen.current->connected;
 }
 
 static bool is_replaceable(const struct op_slot *slot)
@@ -119,12 +107,18 @@ static void judge_updated(struct op_planner *planner, const struct op_slot *slot
     survey->pools[slot->life.pool].updated++;
     if (op_slot_is(slot, OP_SLOT_GIVEN_UP) && slot->life.reason == OP_REASON_REFUSED) {
         survey->pools[slot->life.pool].refused = slot;
+    } else if (op_slot_is_trial(planner, slot) && op_slot_is_staying(slot) && current->state == OP_PENDING &&
+               !current->avoids_nodes) {
+        survey->pools[slot->life.pool].unplaced = slot; /* Even after a failure, since it needs a node to be judged. */
     } else if (slot->join.absent_exits > 0) {
         wait_for(planner, slot, OP_ROLLOUT_NOT_TRAINING);
     } else if (op_slot_is(slot, OP_SLOT_GIVEN_UP) || slot->backoff.crashes > 0 || slot->backoff.failed_starts > 0) {
         wait_for(planner, slot, OP_ROLLOUT_FAILING);
-    } else if (has_lasted(planner, slot->training_since_ns)) {
+    } else if (slot->trial.verdict > OP_VERDICT_GOOD) {
+        wait_for(planner, slot, OP_ROLLOUT_NOT_TRAINING);
+    } else if (slot->trial.verdict == OP_VERDICT_GOOD && has_lasted(planner, slot->training_since_ns)) {
         survey->pools[slot->life.pool].proven++;
+        survey->proven++;
     } else if (is_unplaced(planner, slot)) {
         survey->pools[slot->life.pool].unplaced = slot;
     } else {
@@ -141,8 +135,11 @@ static void judge_pool(struct op_planner *planner, uint32_t pool, const struct s
     /* A scavenging pool removes a learner that finds no node, and adds another later. */
     bool tries_again = planner->wanted->pools[pool].scavenges && planner->scavenging[pool].last_failed;
     uint32_t goal = DL_MIN(planner->rollout.goals[pool], DL_MAX(survey->pools[pool].updated, tries_again ? 1u : 0u));
-    bool is_short = survey->pools[pool].proven < goal;
-    if (unplaced != NULL && (is_short || has_donor) && !lacks_room(planner, unplaced)) {
+    bool is_job_short = planner->rollout.job_goal == 0 || survey->proven < planner->rollout.job_goal;
+    bool is_short = survey->pools[pool].proven < goal && is_job_short;
+    bool is_awaited = is_short || has_donor || op_pool_awaits_trial(planner, pool);
+    if (unplaced != NULL && is_awaited &&
+        ((is_short && op_trial_has_reservation(planner)) || !lacks_room(planner, unplaced))) {
         wait_for(planner, unplaced, OP_ROLLOUT_STARTING);
     } else if (planner->plan->rollout.wait != OP_ROLLOUT_FREE) {
         return;
@@ -153,24 +150,133 @@ static void judge_pool(struct op_planner *planner, uint32_t pool, const struct s
     }
 }
 
+/* --- learners that go at once --- */
+
+/* A trial cannot pass while the learners that its rounds need are waiting for nodes that the edit has given up. */
+static bool starves_trial(const struct op_planner *planner)
+{
+    uint32_t connected = planner->wanted->remote_learners;
+    bool has_trial = false;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        const struct op_slot *slot = &planner->learners[i];
+        connected += op_slot_is_connected(slot);
+        has_trial = has_trial || (op_slot_is_connected(slot) && op_slot_is_trial(planner, slot));
+    }
+    return has_trial && connected < planner->wanted->quorum;
+}
+
+/* Whether an idle learner with the proven template should make way for the new one. */
+static bool yields(struct op_planner *planner, struct op_slot *slot)
+{
+    bool is_pending = slot->seen.current->state == OP_PENDING;
+    if (planner->trials.halt.cause != OP_HALT_NONE) {
+        return false;
+    }
+    if (is_pending && lacks_room(planner, slot) && starves_trial(planner)) {
+        op_trial_exempt(slot);
+    }
+    return slot->trial.is_exempt || planner->trials.starts_all || !op_pool_awaits_trial(planner, slot->life.pool) ||
+           (is_pending && op_trial_has_reservation(planner));
+}
+
+/* Whether it has a template that has failed: the one that halted the rollout, or that of an earlier edit. Learners that
+ * train well stay if their template passed its trial and failed only later. */
+static bool is_condemned(const struct op_planner *planner, const struct op_slot *slot)
+{
+    if (op_slot_is_outdated(slot)) {
+        return !slot->seen.current->has_proven_template && slot->seen.current->is_edited &&
+               slot->trial.verdict > OP_VERDICT_GOOD;
+    }
+    return planner->trials.halt.cause != OP_HALT_NONE && op_wanted_has_proven(planner->wanted, slot->life.pool) &&
+           (op_pool_awaits_trial(planner, slot->life.pool) || !slot->seen.current->has_merged);
+}
+
+void op_rollout_replace_idle(struct op_planner *planner, struct op_slot *slot)
+{
+    if (!op_slot_is_staying(slot)) {
+        return;
+    }
+    const struct op_instance *current = slot->seen.current;
+    bool is_down = current->state != OP_RUNNING && (!slot->join.has_joined || current->restarts > 1);
+    bool is_idle = is_down || (slot->life.is_new && has_lasted(planner, slot->join.absent_since_ns));
+    bool goes = current->is_outdated;
+    if (slot->kind == OP_EVALUATOR) {
+        goes = goes || current->is_edited;
+    } else if (planner->wanted->rolls && op_slot_is_outdated(slot) && is_idle) {
+        goes = goes || !op_wanted_has_proven(planner->wanted, slot->life.pool) ||
+               (current->is_edited && !current->has_proven_template) || yields(planner, slot);
+    }
+    if (goes) {
+        (void)op_planner_withdraw(planner, slot, OP_REASON_TEMPLATE_CHANGED);
+    } else if (slot->kind == OP_LEARNER && is_condemned(planner, slot)) {
+        (void)op_planner_hand_over(planner, slot, OP_REASON_TEMPLATE_CHANGED);
+    }
+}
+
 /* --- waves --- */
+
+/* A trial needs a node, so it takes the place of a learner that has one. Learners of earlier edits go first. */
+static bool is_replaced_before(const struct op_slot *a, const struct op_slot *b)
+{
+    const struct op_instance *one = a->seen.current, *other = b->seen.current;
+    if ((one->state == OP_PENDING) != (other->state == OP_PENDING)) {
+        return other->state == OP_PENDING;
+    }
+    if (one->has_proven_template != other->has_proven_template) {
+        return other->has_proven_template;
+    }
+    return op_slot_goes_before(a, b);
+}
 
 static struct op_slot *choose_outdated(struct op_planner *planner, uint32_t pool)
 {
     struct op_slot *victim = NULL;
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
-        if (is_replaceable(slot) && slot->life.pool == pool && (victim == NULL || op_slot_goes_before(slot, victim))) {
+        if (is_replaceable(slot) && slot->life.pool == pool && (victim == NULL || is_replaced_before(slot, victim))) {
             victim = slot;
         }
     }
     return victim;
 }
 
-static bool stop(struct op_planner *planner, struct op_slot *slot)
+/* Sets the goal for which a learner was stopped, once it has gone. One that stores the state leaves by itself. */
+static void follow_leaver(struct op_planner *planner)
 {
-    return !op_keeping_holds(planner, slot, OP_REASON_TEMPLATE_CHANGED) &&
-           op_planner_withdraw(planner, slot, OP_REASON_TEMPLATE_CHANGED);
+    struct op_leaver *leaver = &planner->rollout.leaver;
+    if (leaver->incarnation != 0 && planner->learners[leaver->id].life.counted >= leaver->incarnation) {
+        if (leaver->pool != OP_POOL_NONE) {
+            planner->rollout.goals[leaver->pool] = leaver->goal;
+            planner->rollout.job_goal = leaver->job_goal;
+        }
+        *leaver = (struct op_leaver){0};
+    }
+}
+
+/* Stops a learner so that `pool` gets `gain` more proven ones. Any pending pod may take the node that this frees, so
+ * before a trial the outdated ones are withdrawn. */
+static bool stop(struct op_planner *planner, const struct survey *survey, struct op_slot *slot, uint32_t pool,
+                 uint32_t gain)
+{
+    if (slot->seen.current->state == OP_PENDING) { /* It frees no node, so nothing can be expected in return. */
+        op_trial_exempt(slot);
+        return op_planner_withdraw(planner, slot, OP_REASON_TEMPLATE_CHANGED);
+    }
+    if (survey->pending > 0 && op_pool_awaits_trial(planner, pool)) {
+        op_trial_reserve_node(planner);
+        if (survey->pending_outdated > 0) {
+            op_planner_wake(planner, planner->now_ns);
+            return false;
+        }
+    }
+    planner->rollout.leaver = (struct op_leaver){.id = slot->id,
+                                                 .incarnation = slot->life.incarnation,
+                                                 .pool = pool,
+                                                 .goal = survey->pools[pool].proven + gain,
+                                                 .job_goal = survey->proven + gain};
+    bool is_stopped = op_planner_hand_over(planner, slot, OP_REASON_TEMPLATE_CHANGED);
+    follow_leaver(planner);
+    return is_stopped;
 }
 
 static void stop_wave(struct op_planner *planner, const struct survey *survey)
@@ -184,23 +290,30 @@ static void stop_wave(struct op_planner *planner, const struct survey *survey)
     uint32_t wave = DL_MAX(DL_MIN(DL_MIN(proven, spare), (proven + outdated) / WAVE_SHARE), 1u);
     for (uint32_t stopped = 1; stopped <= wave; stopped++) {
         struct op_slot *victim = choose_outdated(planner, pool);
-        if (victim == NULL || !stop(planner, victim)) {
+        if (victim == NULL || !stop(planner, survey, victim, pool, stopped)) {
             return;
         }
         op_backoff_reset(victim);
-        planner->rollout.goals[pool] = proven + stopped;
     }
 }
 
 static void stop_donor(struct op_planner *planner, const struct survey *survey, struct op_slot *donor)
 {
-    if (!stop(planner, donor)) {
-        return;
+    uint32_t pool = 0;
+    while (pool < OP_POOL_NONE && survey->pools[pool].unplaced == NULL) {
+        pool++;
     }
-    op_slot_retire(donor, OP_REASON_TEMPLATE_CHANGED);
+    if (stop(planner, survey, donor, pool, 1)) {
+        op_slot_retire(donor, OP_REASON_TEMPLATE_CHANGED);
+    }
+}
+
+/* A pool that awaits its trial keeps its goal while all its learners are away, or it would give up another one. */
+static void drop_goals(struct op_planner *planner)
+{
     for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
-        if (survey->pools[pool].unplaced != NULL) {
-            planner->rollout.goals[pool] = survey->pools[pool].proven + 1;
+        if (!op_pool_awaits_trial(planner, pool) || planner->trials.halt.cause != OP_HALT_NONE) {
+            planner->rollout.goals[pool] = 0;
         }
     }
 }
@@ -209,17 +322,24 @@ void op_planner_roll(struct op_planner *planner, struct op_slot *donor, bool may
 {
     struct survey survey = {0};
     bool is_any_leaving = false;
+    follow_leaver(planner);
     track(&planner->rollout.calm_since_ns, are_syncers_up(planner), planner->now_ns);
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
-        track(&slot->training_since_ns, is_connected(slot) && slot->seen.current->has_merged, planner->now_ns);
+        track(&slot->training_since_ns, op_slot_is_connected(slot) && slot->seen.current->has_merged, planner->now_ns);
         is_any_leaving = is_any_leaving || op_slot_is(slot, OP_SLOT_LEAVING);
-        survey.connected += is_connected(slot) ? 1 : 0;
+        survey.connected += op_slot_is_connected(slot) ? 1 : 0;
         survey.outdated += is_replaceable(slot) ? 1 : 0;
+        bool is_pending = op_slot_is_staying(slot) && slot->seen.current->state == OP_PENDING;
+        survey.pending += is_pending;
+        survey.pending_outdated += is_pending && op_slot_is_outdated(slot);
+        if (op_slot_is_trial(planner, slot) && op_slot_is_staying(slot) && !is_pending) {
+            planner->rollout.goals[slot->life.pool] = 0; /* The template fits, so if it is preempted, try again. */
+        }
         survey.pools[slot->life.pool].outdated += is_replaceable(slot) ? 1 : 0;
     }
-    if (!planner->wanted->rolls || survey.outdated == 0) {
-        memset(planner->rollout.goals, 0, sizeof planner->rollout.goals);
+    if (!planner->wanted->rolls || survey.outdated == 0 || planner->trials.halt.cause != OP_HALT_NONE) {
+        drop_goals(planner);
         return;
     }
     if (!may_start) {
@@ -227,8 +347,13 @@ void op_planner_roll(struct op_planner *planner, struct op_slot *donor, bool may
     }
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         const struct op_slot *slot = &planner->learners[i];
-        if (op_slot_is_kept(slot) && !is_replaceable(slot)) {
+        if (!op_slot_is_kept(slot) || is_replaceable(slot)) {
+            continue;
+        }
+        if (!op_slot_uses_proven(planner->wanted, slot)) {
             judge_updated(planner, slot, &survey);
+        } else if (op_slot_is_up(slot)) { /* Its next start may be the trial. */
+            wait_for(planner, NULL, OP_ROLLOUT_STARTING);
         }
     }
     if (is_any_leaving) { /* It still holds a node and a place that a replacement may need. */

@@ -1,6 +1,6 @@
 /* Saves and restores the part of the planner's memory that pods do not show: scavenged and lent counts, crash counts,
- * backoff, suspect nodes, excluded sizes and the decision to end. Pools and enums are stored by name, because the next
- * reader may be another version of the operator, or see an edited spec. */
+ * backoff, suspect nodes, excluded sizes, trials and the decision to end. Pools and enums are stored by name, because
+ * the next reader may be another version of the operator, or see an edited spec. */
 #include <string.h>
 
 #include "common/mem.h"
@@ -12,12 +12,26 @@
 #define SAVED_SLOTS_MAX 128 /* Per kind. Further instances get a new crash budget after a restart. */
 
 /* clang-format off */
+#define OPTIONAL .optional = DL_FORM_BOTH
+
 #define DL_RECORD struct op_slot
 static const struct dl_record_field slot_record = DL_TABLE(
     DL_VALUE("crashes", backoff.crashes), DL_VALUE("shortLives", backoff.short_lives),
     DL_VALUE("withdrawals", gang.withdrawals), DL_VALUE("nextStart", backoff.next_start_ns),
     DL_VALUE("failedStarts", backoff.failed_starts), DL_VALUE("failures", backoff.failures),
-    DL_VALUE("failed", backoff.failed_ns));
+    DL_VALUE("failed", backoff.failed_ns), DL_VALUE("updated", trial.is_updated, OPTIONAL),
+    DL_VALUE("banned", trial.is_banned, OPTIONAL), DL_VALUE("startErrors", trial.start_errors, OPTIONAL));
+#undef DL_RECORD
+
+static const char *const halt_names[] = {"none", "invalid", "fails", "absent", "refused", "loss", NULL};
+#define DL_RECORD struct op_trials
+static const struct dl_record_field trials_record = DL_TABLE(
+    DL_VALUE("edit", edit), DL_VALUE("acceptance", acceptance, OPTIONAL), DL_VALUE("accepted", is_accepted, OPTIONAL),
+    DL_VALUE("startsAll", starts_all, OPTIONAL), DL_VALUE("reservedUntil", reserved_until_ns, OPTIONAL),
+    DL_TYPED("halt", halt.cause, ENUM, .names = halt_names, OPTIONAL), DL_VALUE("learner", halt.learner, OPTIONAL),
+    DL_VALUE("loss", halt.loss, OPTIONAL), DL_VALUE("othersLoss", halt.others_loss, OPTIONAL),
+    DL_VALUE("hasEarlier", earlier.is_known, OPTIONAL), DL_VALUE("earlierLoss", earlier.typical, OPTIONAL),
+    DL_VALUE("earlierLimit", earlier.limit, OPTIONAL));
 #undef DL_RECORD
 
 #define DL_RECORD struct op_scavenging
@@ -61,6 +75,8 @@ void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted 
     memset(planner->fallbacks, 0, sizeof planner->fallbacks);
     memset(planner->size_records, 0, sizeof planner->size_records);
     memset(planner->rollout.goals, 0, sizeof planner->rollout.goals);
+    planner->rollout.leaver = (struct op_leaver){0};
+    memset(planner->trials.has_passed, 0, sizeof planner->trials.has_passed);
     for (uint32_t from = 0; from < DL_SPEC_POOLS_MAX; from++) {
         uint32_t to = op_wanted_pool_index(wanted, before.pool_names[from]);
         if (to != OP_POOL_NONE) {
@@ -68,6 +84,7 @@ void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted 
             planner->fallbacks[to] = before.fallbacks[from];
             planner->size_records[to] = before.size_records[from];
             planner->rollout.goals[to] = before.rollout.goals[from];
+            planner->trials.has_passed[to] = before.trials.has_passed[from];
         } else {
             orphans += before.scavenging[from].extra;
         }
@@ -151,6 +168,15 @@ static void save_rollout(const struct op_planner *planner, const struct op_wante
         }
     }
     dl_json_object_end(out);
+    dl_json_put_u64(out, "rolloutGoal", planner->rollout.job_goal);
+    dl_record_put_object(&trials_record, "trials", &planner->trials, DL_FORM_JOB, out);
+    dl_json_object_begin(out, "passed");
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        if (planner->trials.has_passed[i]) {
+            dl_json_put_bool(out, wanted->pools[i].name, true);
+        }
+    }
+    dl_json_object_end(out);
 }
 
 void op_planner_save(const struct op_planner *planner, const struct op_wanted *wanted, struct dl_json_out *out)
@@ -158,6 +184,7 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
     dl_json_put_u64(out, "spec", planner->generation);
     dl_json_put_bool(out, "hadSyncers", planner->had_syncers);
     dl_json_put_bool(out, "hadRemote", planner->ending.had_remote);
+    dl_json_put_bool(out, "hadKeeper", planner->naming.had_keeper);
     dl_json_put_bool(out, "suspended", planner->is_suspended);
     if (planner->upload.is_over) {
         dl_json_put_bool(out, "uploadMissed", planner->upload.is_missed);
@@ -244,10 +271,14 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     planner->generation = dl_json_u64(saved, "spec", 0);
     planner->had_syncers = dl_json_bool(saved, "hadSyncers", false);
     planner->ending.had_remote = dl_json_bool(saved, "hadRemote", false);
+    planner->naming.had_keeper = dl_json_bool(saved, "hadKeeper", false);
     planner->is_suspended = dl_json_bool(saved, "suspended", false);
     planner->upload.is_over = cJSON_HasObjectItem(saved, "uploadMissed");
     planner->upload.is_missed = dl_json_bool(saved, "uploadMissed", false);
+    planner->rollout.job_goal = dl_json_u32(saved, "rolloutGoal", 0);
+    dl_record_parse(&trials_record, dl_json_member(saved, "trials"), &planner->trials);
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        planner->trials.has_passed[i] = dl_json_bool(dl_json_member(saved, "passed"), wanted->pools[i].name, false);
         dl_record_parse(&scavenging_record, dl_json_member(pools, wanted->pools[i].name), &planner->scavenging[i]);
         planner->scavenging[i].has_grown = planner->scavenging[i].grown_ns != 0;
         planner->scavenging[i].step = DL_MIN(planner->scavenging[i].step, (uint32_t)DL_SPEC_LEARNERS_MAX);

@@ -15,9 +15,16 @@
 #include "common/mem.h"
 #include "operator/reconcile/plan_changes.h"
 #include "operator/reconcile/plan_ending.h"
+#include "operator/reconcile/plan_keeping.h"
 #include "operator/reconcile/plan_slot.h"
 
 #define MOVE_NS_MAX INT64_C(120000000000) /* Other learners make way for a resize for this long at most. */
+
+/* An edit may have changed the sizes, and a proven template keeps its own. */
+static const struct op_wanted_pool *pool_of(const struct op_wanted *wanted, const struct op_slot *slot)
+{
+    return &(op_slot_uses_proven(wanted, slot) ? wanted->proven_pools : wanted->pools)[slot->life.pool];
+}
 
 /* NULL: the slot is no learner of an elastic pool. */
 static const struct op_wanted_pool *elastic_pool(const struct op_wanted *wanted, const struct op_slot *slot)
@@ -25,7 +32,7 @@ static const struct op_wanted_pool *elastic_pool(const struct op_wanted *wanted,
     if (slot->kind != OP_LEARNER || slot->life.pool >= wanted->pool_count) {
         return NULL;
     }
-    const struct op_wanted_pool *pool = &wanted->pools[slot->life.pool];
+    const struct op_wanted_pool *pool = pool_of(wanted, slot);
     return pool->sizes.min < pool->sizes.max ? pool : NULL;
 }
 
@@ -38,7 +45,7 @@ static bool is_fixed(const struct op_wanted *wanted, const struct op_wanted_pool
 static uint32_t fit(const struct op_planner *planner, const struct op_slot *slot, uint32_t observed)
 {
     const struct op_wanted *wanted = planner->wanted;
-    return op_size_fit(wanted->pools[slot->life.pool].sizes, &planner->size_records[slot->life.pool],
+    return op_size_fit(pool_of(wanted, slot)->sizes, &planner->size_records[slot->life.pool],
                        wanted->rooms != NULL ? wanted->rooms[slot->id] : observed, planner->now_ns);
 }
 
@@ -50,7 +57,7 @@ bool op_planner_choose_size(const struct op_planner *planner, const struct op_sl
     }
     *size = fit(planner, slot, slot->size.room);
     if (*size == 0 && planner->wanted->rooms == NULL) {
-        *size = planner->wanted->pools[slot->life.pool].sizes.max; /* The scheduler will show how much of it fits. */
+        *size = pool_of(planner->wanted, slot)->sizes.max; /* The scheduler will show how much of it fits. */
         return true;
     }
     return *size > 0;
@@ -94,7 +101,7 @@ void op_planner_size_on_end(struct op_planner *planner, struct op_slot *slot, co
     if (elastic_pool(planner->wanted, slot) == NULL || planner->is_suspended) {
         return;
     }
-    if (is_fixed(planner->wanted, &planner->wanted->pools[slot->life.pool])) {
+    if (is_fixed(planner->wanted, pool_of(planner->wanted, slot))) {
         slot->size.room = 0;
         return;
     }
@@ -148,7 +155,7 @@ bool op_planner_size_on_withdrawal(struct op_planner *planner, struct op_slot *s
 
 static bool resize(struct op_planner *planner, struct op_slot *slot, uint32_t size)
 {
-    if (!op_planner_withdraw(planner, slot, OP_REASON_RESIZE)) {
+    if (!op_planner_hand_over(planner, slot, OP_REASON_RESIZE)) {
         return false;
     }
     slot->size.room = size;
@@ -229,9 +236,10 @@ void op_planner_resize(struct op_planner *planner, bool may_start)
         if (pool == NULL || current == NULL || !op_slot_is(slot, OP_SLOT_WANTED) || op_slot_is_closed(slot)) {
             continue;
         }
-        /* A resize would give the learner the new template out of turn. */
+        /* An outdated learner does not grow, because its spare pods would have the new template. */
         bool may_resize = !is_fixed(planner->wanted, pool) && !(planner->wanted->rolls && op_slot_is_outdated(slot));
-        if (current->state == OP_PENDING && may_start && may_resize) {
+        bool may_shrink = may_resize || (!is_fixed(planner->wanted, pool) && current->has_proven_template);
+        if (current->state == OP_PENDING && may_start && may_shrink) {
             start_small(planner, slot, pool);
         } else if (current->state == OP_RUNNING && current->connected) {
             grow(planner, slot, may_start && may_resize && !planner->wanted->is_status_stale);

@@ -69,6 +69,17 @@ static inline bool op_slot_is_staying(const struct op_slot *slot)
            !op_slot_is_closed(slot);
 }
 
+static inline bool op_slot_is_connected(const struct op_slot *slot)
+{
+    return op_slot_is_staying(slot) && slot->seen.current->state == OP_RUNNING && slot->seen.current->connected;
+}
+
+/* Whether a learner's newest or next incarnation has its pool's proven template instead of the current one. */
+static inline bool op_slot_uses_proven(const struct op_wanted *wanted, const struct op_slot *slot)
+{
+    return slot->kind == OP_LEARNER && op_wanted_has_proven(wanted, slot->life.pool) && !slot->trial.is_updated;
+}
+
 bool op_slot_is_up(const struct op_slot *slot); /* Whether it is observed alive, or was started and is expected. */
 uint32_t op_planner_count_ready_syncers(const struct op_planner *planner);
 uint32_t op_slots_up(const struct op_slot *slots, uint32_t count);

@@ -81,6 +81,17 @@ struct op_slot_size {
     bool keeps_pods;
 };
 
+struct op_slot_trial {
+    bool is_updated; /* Its newest incarnation has the current template. */
+    bool is_exempt;  /* Its next start may have the current template, even if another learner is the trial. */
+    bool is_banned; /* The syncers refused it with an earlier template too, so a refusal is not the template's fault. */
+    bool is_rejected;      /* The API server has rejected its pod. */
+    uint32_t start_errors; /* Incarnations in a row that the kubelet could not start. */
+    uint64_t process;      /* Identifies the process that the members below are about. */
+    struct op_evidence evidence;
+    enum op_verdict verdict;
+};
+
 /* A slot has room for one instance at a time: one shard's syncer, one learner id, or the evaluator. */
 struct op_slot {
     enum op_kind kind;
@@ -92,6 +103,7 @@ struct op_slot {
     struct op_slot_placement placement; /* plan_nodes */
     struct op_slot_gang gang;           /* plan_gang */
     struct op_slot_size size;           /* plan_size */
+    struct op_slot_trial trial;         /* plan_trial */
     /* Since when its pushes have been merged without interruption; 0: they are not. */
     int64_t training_since_ns; /* plan_rollout */
 };
@@ -118,9 +130,26 @@ struct op_suspect_node {
     int64_t last_crash_ns;
 };
 
+struct op_leaver { /* The learner that a rollout is stopping, and the goal that a pool gets for that. */
+    uint32_t id, pool, goal, job_goal;
+    uint64_t incarnation; /* 0: there is none. */
+};
+
 struct op_rollout {
+    struct op_leaver leaver;
     uint32_t goals[DL_SPEC_POOLS_MAX]; /* So many up-to-date learners must train in each pool before the next wave. */
+    uint32_t job_goal;                 /* Or so many in the whole job; 0: that does not count. */
     int64_t calm_since_ns;             /* Since when the spec is unchanged and all syncers are heard; 0: not so. */
+};
+
+struct op_trials {
+    uint64_t edit, acceptance; /* As in op_wanted, at the last plan. The next edit resets all but `earlier`. */
+    struct op_halt halt;
+    bool has_passed[DL_SPEC_POOLS_MAX]; /* A learner with the pool's current template has passed. */
+    bool is_accepted;                   /* The owner has waived the evidence. */
+    bool starts_all;                    /* The edit came while the job was suspended, so every start is a trial. */
+    int64_t reserved_until_ns;          /* Until then at most, a node is being freed for a trial. */
+    struct op_loss_range earlier;       /* The last known losses of learners with proven templates. */
 };
 
 struct op_quota {
@@ -156,7 +185,12 @@ struct op_keeping { /* The learner that is being waited for, and the furthest th
     uint32_t id;
     uint64_t incarnation, stored;
     enum dl_keeping_phase phase;
-    int64_t progress_ns, seen_ns;
+    int64_t since_ns, progress_ns, seen_ns;
+};
+
+struct op_naming {   /* The wait for the syncers to name a keeper. */
+    bool had_keeper; /* They have named one before, so the job has a state to keep. */
+    int64_t since_ns, hopeful_ns, seen_ns;
 };
 
 struct op_planner {
@@ -171,11 +205,13 @@ struct op_planner {
     struct op_fallback fallbacks[DL_SPEC_POOLS_MAX];       /* plan_fallback */
     struct op_size_record size_records[DL_SPEC_POOLS_MAX]; /* plan_size */
     struct op_rollout rollout;                             /* plan_rollout */
+    struct op_trials trials;                               /* plan_trial */
     /* The pools that all indexes here refer to. */
     char pool_names[DL_SPEC_POOLS_MAX][DL_SPEC_NAME_MAX]; /* plan_saved */
     struct op_quota quota;                                /* plan_quota */
     struct op_ending ending;                              /* plan_ending */
     struct op_keeping keeping;                            /* plan_keeping */
+    struct op_naming naming;                              /* plan_keeping */
     struct op_upload upload;                              /* plan_shutdown */
     /* All syncers were ready once: learners that run train on without them. */
     bool had_syncers; /* plan_report */

@@ -11,6 +11,7 @@
 #include "operator/reconcile/plan_fallback.h"
 #include "operator/reconcile/plan_gang.h"
 #include "operator/reconcile/plan_join.h"
+#include "operator/reconcile/plan_keeping.h"
 #include "operator/reconcile/plan_nodes.h"
 #include "operator/reconcile/plan_observe.h"
 #include "operator/reconcile/plan_pools.h"
@@ -21,6 +22,7 @@
 #include "operator/reconcile/plan_shutdown.h"
 #include "operator/reconcile/plan_size.h"
 #include "operator/reconcile/plan_slot.h"
+#include "operator/reconcile/plan_trial.h"
 
 enum dl_rc op_planner_new(struct op_planner **out, struct dl_err *err)
 {
@@ -56,6 +58,14 @@ void op_plan_on_start_failed(struct op_planner *planner, const struct op_wanted 
     op_slot_on_start_failed(slot);
     op_backoff_double(planner, &wanted->limits, slot, true);
     op_planner_size_on_refusal(planner, wanted, slot);
+}
+
+void op_plan_on_start_rejected(struct op_planner *planner, const struct op_change *start)
+{
+    struct op_slot *slot = op_planner_slot(planner, start->kind, start->id);
+    if (slot != NULL && slot->life.incarnation == start->incarnation) {
+        op_trial_on_rejection(slot);
+    }
 }
 
 void op_plan_on_gone(struct op_planner *planner, enum op_kind kind, uint32_t id, uint64_t incarnation, int64_t now_ns)
@@ -104,7 +114,7 @@ static void start(struct op_planner *planner, struct op_slot *slot)
     enum op_reason reason = slot->life.reason == OP_REASON_REPLACEMENT ? OP_REASON_REPLACEMENT : OP_REASON_WANTED;
     uint64_t incarnation = DL_MAX(slot->life.incarnation, planner->wanted->incarnation_base) + 1;
     uint32_t size = 0;
-    if (!op_planner_choose_size(planner, slot, &size) ||
+    if (!op_trial_choose(planner, slot) || !op_planner_choose_size(planner, slot, &size) ||
         !op_planner_add(planner, OP_START, slot, incarnation, reason)) {
         return;
     }
@@ -189,6 +199,7 @@ static void run(struct op_planner *planner)
     op_planner_roll(planner, donor, may_start && !op_planner_is_last(planner));
     op_planner_resize(planner, may_start && !op_planner_is_last(planner));
     run_evaluator(planner, may_start);
+    op_planner_prove_pools(planner);
 }
 
 void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, const struct op_progress *progress,
@@ -212,11 +223,14 @@ void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, co
     op_planner_follow_pools(planner, wanted);
     op_planner_make_slots(planner, wanted, instances, count);
     op_planner_observe(planner, instances, count);
-    if (planner->generation != wanted->generation || (planner->is_suspended && !wanted->suspend)) {
+    op_keeping_observe(planner);
+    bool is_accepted = op_trial_follow_spec(planner);
+    if (is_accepted || planner->generation != wanted->generation || (planner->is_suspended && !wanted->suspend)) {
         fresh_chances(planner);
         planner->generation = wanted->generation;
         planner->is_suspended = false;
     }
+    op_planner_judge_trials(planner);
     if (!planner->ending.is_over) {
         op_planner_decide_end(planner);
         if (wanted->holds_learners && (planner->ending.is_ending || wanted->suspend)) {

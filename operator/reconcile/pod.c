@@ -2,6 +2,7 @@
 #include "operator/reconcile/pod.h"
 
 #include <inttypes.h>
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -652,6 +653,12 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
     if (learner != NULL) {
         out->connected = learner->link == DL_LINK_CONNECTED;
         out->has_merged = learner->pushes_merged > 0;
+        out->delivery = (struct op_delivery){.merged = learner->pushes_merged,
+                                             .refused = learner->pushes_refused,
+                                             .has_loss = !isnan(learner->loss),
+                                             .loss = learner->loss};
+        out->lacks_state = learner->lacks_state;
+        out->is_paused = learner->is_paused;
         out->behind = learner->behind;
         out->tokens_per_second = learner->tokens_per_second;
     }

@@ -77,6 +77,7 @@ int64_t op_pod_start_judge(struct op_pod_start *start, const struct op_pod *pod,
     }
     instance->state = OP_ENDED;
     instance->end = OP_END_STUCK;
+    instance->has_start_error = start->failing_since_ns != 0;
     instance->since_ns = now_ns;
     instance->may_return = true;
     instance->room = 0;

@@ -38,6 +38,33 @@ void op_problem_add_risk(struct op_problem *problem)
                    has_cause ? cause.message : "a syncer has not stored them yet");
 }
 
+#define ACCEPT_COMMAND "kubectl annotate ddj/%s --overwrite " OP_ANNOTATION_ACCEPT "=$(date +%%s)"
+
+void op_problem_of_halt(const struct op_halt *halt, const char *job, const char *failure, struct op_problem *out)
+{
+    char why[OP_CONDITION_MESSAGE_MAX];
+    switch (halt->cause) {
+    case OP_HALT_NONE: return;
+    case OP_HALT_INVALID:
+    case OP_HALT_FAILS: snprintf(why, sizeof why, "%s", failure); break;
+    case OP_HALT_ABSENT:
+        snprintf(why, sizeof why, "learner %u does not join the job (see diloco logs)", halt->learner);
+        break;
+    case OP_HALT_REFUSED:
+        snprintf(why, sizeof why,
+                 "the syncers rejected the outer gradients of learner %u; check its learning rate. To go on "
+                 "regardless: " ACCEPT_COMMAND,
+                 halt->learner, job);
+        break;
+    case OP_HALT_LOSS:
+        snprintf(why, sizeof why,
+                 "learner %u had a loss of %.3g, and the others %.3g. If that is intended: " ACCEPT_COMMAND,
+                 halt->learner, halt->loss, halt->others_loss, job);
+        break;
+    }
+    op_problem_set(out, "RolloutHalted", "learners use the previous template; fix or revert the edit: %s", why);
+}
+
 void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *cause, const char *last_failure,
                            struct op_problem *out)
 {
@@ -45,6 +72,12 @@ void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *
     bool is_absent = plan->absence != OP_ABSENCE_NONE && plan->absent_id == rollout->awaited_id;
     char text[128];
     const char *why = text;
+    if (rollout->wait == OP_ROLLOUT_NO_STORAGE) {
+        op_problem_set(out, "RolloutHalted",
+                       "the last outdated learner has the only copy of the training state, and %s",
+                       DL_NO_ROOM_FOR_STATE);
+        return;
+    }
     if (rollout->wait == OP_ROLLOUT_FAILING && last_failure[0] != 0) {
         why = last_failure;
     } else if (cause->reason[0] != 0) {
@@ -53,7 +86,7 @@ void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *
         why = "there is no room for a new learner";
     } else if (is_absent || rollout->wait > OP_ROLLOUT_NO_ROOM) {
         snprintf(text, sizeof text, "learner %u %s (see diloco logs)", rollout->awaited_id,
-                 is_absent ? "does not join the job" : "has none of its work merged");
+                 is_absent ? "does not join the job" : "has none of its work merged, or too little");
     } else {
         return;
     }

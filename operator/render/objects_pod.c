@@ -465,6 +465,8 @@ static void describe_learner(cJSON *container, const struct dl_pool_spec *pool, 
 static void add_worker_variables(const struct op_render *render, cJSON *container)
 {
     const struct op_guest *guest = render->guest;
+    char revision[16];
+    snprintf(revision, sizeof revision, "%u", render->spec->training.data.revision);
     /* Variables from pod fields come first, so that others can refer to them. */
     op_render_variable(container, DL_ENV_UID, NULL, "metadata.uid");
     op_render_variable(container, DL_ENV_INCARNATION, NULL, "metadata.labels['" OP_LABEL_INCARNATION "']");
@@ -475,6 +477,7 @@ static void add_worker_variables(const struct op_render *render, cJSON *containe
         op_render_variable(container, DL_ENV_RESULT_FILE, TERMINATION_LOG, NULL);
     } else {
         add_endpoints(render, container, DL_ENV_ENDPOINTS, render->spec->syncer.shards);
+        op_render_variable(container, DL_ENV_DATA_REVISION, revision, NULL);
     }
     if (guest != NULL && guest->learners > 1) { /* The relay has the place of syncer 0. */
         add_endpoints(render, container, DL_ENV_RELAY, 1);

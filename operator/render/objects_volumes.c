@@ -71,8 +71,8 @@ static void redirect_mounts(cJSON *spec, const cJSON *volume, const char *name)
     }
 }
 
-/* The kubelet mounts a claim once, so a pod with two volumes for one claim waits forever for the second. Returns whether
- * there were such volumes. */
+/* The kubelet mounts a claim once, so a pod with two volumes for one claim waits forever for the second. Returns
+ * whether there were such volumes. */
 static bool merge_claims(cJSON *spec)
 {
     bool has_merged = false;

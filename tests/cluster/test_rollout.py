@@ -103,11 +103,15 @@ def halt_and_revert(namespace):
         return reason == "RolloutHalted" and "flash_atn" in message and learners(namespace, "mine")["restarts"] >= 2
 
     wait("the rollout halts, and says why", 180, is_halted)
+    victim = next(pod for pod in namespace.running("mine").values() if uid(pod) in good)
+    namespace.kubectl("delete", "pod", victim["metadata"]["name"])
+    wait("a deleted learner returns with the proven template", 120,
+         lambda: learners(namespace, "mine")["connected"] >= 2 and uid(victim) not in pods(namespace))
     print(namespace.kubectl("get", "ddj", "mine", "-o", "wide").stdout)
     apply(namespace, "mine", "VERSION = 2")
     wait("reverting repairs it", 120,
          lambda: is_whole(namespace) and namespace.condition("mine", "Degraded")[0] == "False")
-    check(len(pods(namespace) & good) == 2, "the broken script did not cost exactly one learner")
+    check(len(pods(namespace) & good) == 1, "the broken script and the deletion did not cost one learner each")
 
 
 def replace_the_only_learner(namespace):

@@ -1,62 +1,13 @@
 /* Rolls out edited templates with the real controller in virtual time. SIM_SEED=1 tells the story. */
 #include "tests/unit/unit.h"
-#include "tests/unit/virtual_cloud.h"
+#include "tests/unit/virtual_scripts.h"
 
 #define POOL(name, replicas, image)                                                                                    \
     "{'name':'" name "','replicas':" #replicas                                                                         \
     ",'template':{'spec':{'nodeSelector':{'group':'spot'},'containers':[{'name':'learner','image':'" image             \
     "','command':['train']}]}}}"
 
-static int banned;  /* A learner's id, or NONE. */
 static int weakest; /* The fewest learners that trained in pass(). */
-
-static bool has_image(const struct object *pod, const char *image)
-{
-    return pod != NULL && strcmp(dl_json_text(at(pod->json, "spec", "containers")->child, "image", ""), image) == 0;
-}
-
-static int count_with(const char *image)
-{
-    int count = 0;
-    EACH_PROCESS(it)
-    {
-        count += it->is_up && it->age >= world.join_seconds && has_image(pod_of(it), image);
-    }
-    return count;
-}
-
-/* The name of an image says how its learners fail. */
-static void run_images(void)
-{
-    EACH_OBJECT(pod, &op_res_pods)
-    {
-        if (has_image(pod, "too-large")) {
-            op_tree_text(at(pod->json, "spec", "nodeSelector"), "group", "on-demand");
-        }
-    }
-    run_cloud();
-    EACH_PROCESS(it)
-    {
-        struct object *pod = pod_of(it);
-        it->speedup = draw(3);
-        it->is_diverged = has_image(pod, "diverges");
-        it->is_spare = has_image(pod, "hangs");
-        if (it->is_up && (has_image(pod, "crashes") || (has_image(pod, "crashes-later") && it->age > 15))) {
-            end_process(it, "ImportError");
-        } else if (it->is_up && has_image(pod, "exits")) {
-            it->is_done = true;
-            end_process(it, "succeeded");
-        } else if (it->is_up && pod != NULL && (has_image(pod, "other-model") || it->learner == banned)) {
-            end_process(it, "");
-            it->is_done = it->is_reported = true;
-            PATCH_WITH(pod,
-                       "{'status':{'phase':'Failed','containerStatuses':[{'state':{'terminated':{'exitCode':3}}}]}}");
-        } else if (has_image(pod, "missing") && it->pause < FOR_GOOD / 2) {
-            it->pause = FOR_GOOD;
-            PATCH_WITH(pod, "{'status':{'containerStatuses':[{'state':{'waiting':{'reason':'ImagePullBackOff'}}}]}}");
-        }
-    }
-}
 
 static void pass(int seconds)
 {
@@ -72,10 +23,8 @@ static void begin(int replicas, int gpus, const char *pools)
                 &(struct world){
                     .shards = 1, .replicas = replicas, .budget = FOR_GOOD, .join_seconds = 10, .rolls_syncers = true});
     begin_cloud(KARPENTER, 20, 5);
-    world.run_more = run_images;
-    banned = NONE;
+    begin_scripts();
     cloud.groups[SPOT].quota = gpus;
-    cloud.groups[ON_DEMAND].quota = 0;
     create_job(32, pools);
     pass(120);
     weakest = count_with("old");
@@ -109,7 +58,7 @@ static void test_learners_are_replaced_a_few_at_a_time(void)
         begin(rows[i / 2].replicas, rows[i / 2].gpus, POOL("p", 0, "old"));
         int running = weakest;
         edit(rows[i / 2].pools);
-        WITHIN(10, learners_status("outdated") == running);
+        WITHIN(10, learners_status("outdated") == rows[i / 2].replicas);
         for (int turn = 0; turn < 20; turn++) {
             pass(37);
             if (i % 2 == 1) {
@@ -118,7 +67,7 @@ static void test_learners_are_replaced_a_few_at_a_time(void)
         }
         CU_ASSERT(count_with("new") == running && count_with("old") == 0 && learners_status("outdated") == 0);
         CU_ASSERT_EQUAL(weakest, rows[i / 2].weakest);
-        CU_ASSERT_EQUAL(*recorded("OptimizerStateLost"), weakest == 0);
+        CU_ASSERT(*recorded("OptimizerStateLost") == 0 && scripts.fresh_starts == 1);
         CU_ASSERT(*recorded("RolloutHalted") == 0 && (i % 2 == 1 || learners_status("restarts") == 0));
         end_world();
     }
@@ -138,7 +87,7 @@ static void test_a_quorum_and_unmerged_work_are_kept(void)
 static void test_a_banned_learner_halts_nothing(void)
 {
     begin(4, 4, POOL("p", 0, "old"));
-    banned = 1;
+    scripts.banned = 1;
     pass(60);
     edit(POOL("p", 0, "new"));
     WITHIN(600, count_with("new") == 3 && count_with("old") == 0);
@@ -171,41 +120,204 @@ static void test_scavenged_learners_are_rolled_too(void)
     }
 }
 
-static void check_halt(const char *image, const char *why, int replicas, bool reverts)
+#define BOTH(image) POOL("p", 2, image) "," POOL("q", 0, image)
+
+static void edit_both(const char *image)
 {
     char pools[1024];
-    unsigned failures = CU_get_number_of_failures();
-    begin(replicas, 4, POOL("p", 2, "old") "," POOL("q", 0, "old"));
-    snprintf(pools, sizeof pools, POOL("p", 2, "%s") "," POOL("q", 0, "%s"), image, image);
+    snprintf(pools, sizeof pools, BOTH("%s"), image, image);
     edit(pools);
-    WITHIN(2000, has_condition("Degraded", "RolloutHalted", why));
+}
+
+static void preempt_all(void)
+{
+    EACH_MACHINE(it)
+    {
+        take_away(it);
+    }
+}
+
+struct bad_template {
+    const char *image, *why;
+    bool keeps_trial; /* It may still be starting, so it is never stopped. */
+};
+
+static void check_halt(const struct bad_template *bad, int replicas, bool reverts)
+{
+    unsigned failures = CU_get_number_of_failures();
+    begin(replicas, 4, BOTH("old"));
+    edit_both(bad->image);
+    WITHIN(2000, has_condition("Degraded", "RolloutHalted", bad->why));
     pass(10);
     restart_operator();
     pass(UNIT_SEEDS(2100, 700)); /* Beyond the limit for joining, and a retry of those given up. */
-    int left = DL_MAX(replicas - 1, 1);
-    CU_ASSERT(weakest == left && learners_status("outdated") == left);
-    CU_ASSERT(has_condition("Degraded", "RolloutHalted", why));
-    edit(reverts ? POOL("p", 2, "old") "," POOL("q", 0, "old") : POOL("p", 2, "new") "," POOL("q", 0, "new"));
+    int left = DL_MAX(replicas - 1, 1), kept = bad->keeps_trial ? left : replicas;
+    WITHIN(1500, count_with("old") == kept && learners_status("outdated") == kept);
+    CU_ASSERT(weakest == left && count_with(bad->image) == 0 && scripts.fresh_starts == 1);
+    CU_ASSERT(has_condition("Degraded", "RolloutHalted", bad->why));
+    preempt_all();
+    pass(5);
+    WITHIN(200, count_with("old") == kept);
+    weakest = kept;
+    edit_both(reverts ? "old" : "new");
     WITHIN(600, count_with(reverts ? "old" : "new") == replicas && learners_status("outdated") == 0 &&
                     has_condition("Degraded", "AsWanted", ""));
-    CU_ASSERT_EQUAL(weakest, left);
+    CU_ASSERT(weakest >= left);
     if (CU_get_number_of_failures() > failures) {
-        printf("failed: %s with %d learners\n", image, replicas);
+        printf("failed: %s with %d learners\n", bad->image, replicas);
     }
     end_world();
 }
 
-static void test_a_template_that_cannot_train_costs_one_learner(void)
+static void test_a_template_that_cannot_train_costs_one_learner_at_most(void)
 {
-    static const char *const rows[][2] = {{"crashes", "ImportError"},      {"crashes-later", "ImportError"},
-                                          {"missing", "ImagePullBackOff"}, {"hangs", "does not join"},
-                                          {"exits", "does not join"},      {"diverges", "none of its work"},
-                                          {"other-model", "exit code 3"}};
+    static const struct bad_template rows[] = {
+        {"crashes", "ImportError", false},      {"crashes-later", "ImportError", false},
+        {"missing", "ImagePullBackOff", false}, {"hangs", "does not join", true},
+        {"exits", "does not join", false},      {"diverges", "rejected the outer gradients of learner", false},
+        {"other-model", "exit code 3", false},  {"invalid", "Pod demo-learner-", false},
+        {"worse", "had a loss of 4.", false},   {"leaks", "had a loss of 0.", false}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
-        check_halt(rows[i][0], rows[i][1], 4, i % 2 == 0);
-        check_halt(rows[i][0], rows[i][1], 1, i % 2 == 1);
+        check_halt(&rows[i], 4, i % 2 == 0);
+        check_halt(&rows[i], 1, i % 2 == 1);
     }
-    check_halt("too-large", "exceed limits", 4, true);
+    check_halt(&(struct bad_template){"too-large", "exceed limits", true}, 4, true);
+}
+
+/* Without a spare GPU, the trial has nobody beside it. */
+static void test_an_only_learner_returns_to_its_proven_template(void)
+{
+    static const char *const rows[][2] = {
+        {"crashes", "ImportError"}, {"diverges", "had a loss of"}, {"too-large", "exceed limits"}};
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        begin(1, 1, BOTH("old"));
+        edit_both(rows[i][0]);
+        WITHIN(300, count_with("old") == 0);
+        WITHIN(900, count_with("old") == 1 && has_condition("Degraded", "RolloutHalted", rows[i][1]));
+        pass(900);
+        CU_ASSERT(count_with("old") == 1 && count_with(rows[i][0]) == 0);
+        end_world();
+    }
+}
+
+static void test_a_slow_start_is_waited_for(void)
+{
+    begin(2, 2, POOL("p", 0, "old"));
+    edit(POOL("p", 0, "slow"));
+    WITHIN(3300, count_with("slow") == 2 && learners_status("outdated") == 0);
+    CU_ASSERT_EQUAL(learners_status("restarts"), 0);
+    end_world();
+}
+
+static void test_the_owner_accepts_another_loss(void)
+{
+    enum { AFTER_THE_HALT, WITH_THE_EDIT, BY_NEW_DATA, WAYS };
+    for (int way = 0; way < WAYS; way++) {
+        begin(3, 3, POOL("p", 0, "old"));
+        edit(POOL("p", 0, "high-loss"));
+        if (way == AFTER_THE_HALT) {
+            WITHIN(300,
+                   has_condition("Degraded", "RolloutHalted", "annotate ddj/demo --overwrite " OP_ANNOTATION_ACCEPT));
+            WITHIN(300, count_with("old") == 3);
+        }
+        if (way == BY_NEW_DATA) {
+            PATCH_WITH(job(), "{'spec':{'training':{'data':{'revision':2}}}}");
+        } else {
+            annotate(OP_ANNOTATION_ACCEPT);
+        }
+        pass(20);
+        restart_operator();
+        WITHIN(600, count_with("high-loss") == 3 && has_condition("Degraded", "AsWanted", ""));
+        pass(60);
+        edit(POOL("p", 0, "leaks")); /* The acceptance was for one edit. */
+        WITHIN(600, has_condition("Degraded", "RolloutHalted", "had a loss of"));
+        WITHIN(300, count_with("high-loss") == 3);
+        end_world();
+    }
+}
+
+#define SHAPED(name, group, more, image)                                                                               \
+    "{'name':'" name "'," more "'template':{'spec':{'nodeSelector':{'group':'" group                                   \
+    "'},'containers':[{'name':'learner','image':'" image "','command':['train']}]}}}"
+#define WITH_FALLBACK(image)                                                                                           \
+    SHAPED("f", "on-demand", "", image) "," SHAPED("p", "spot", "'fallback':{'pool':'f','max':4},", image)
+
+static void test_every_other_start_has_the_proven_template(void)
+{
+    enum start { CRASH, SCALE_UP, SCAVENGE, FALLBACK, SUSPENSION, RENAME, OTHER_SIZE, STARTS };
+    static const char *const edits[STARTS] = {
+        [SCAVENGE] = SHAPED("p", "spot", "'scavenge':{'max':5},", "crashes"),
+        [RENAME] = POOL("q", 0, "crashes"),
+        [OTHER_SIZE] = SHAPED("p", "spot", "'podsPerLearner':2,", "crashes"),
+    };
+    for (int i = 0; i < 2 * STARTS; i++) {
+        enum start start = (enum start)(i / 2);
+        int wanted = start == SCALE_UP || start == SCAVENGE ? 5 : 3;
+        begin(3, 8, edits[start] != NULL ? POOL("p", 0, "old") : WITH_FALLBACK("old"));
+        edit(edits[start] != NULL ? edits[start] : WITH_FALLBACK("crashes"));
+        pass(i % 2 == 0 ? 20 : 400); /* During the trial, and after it. */
+        restart_operator();
+        cloud.groups[ON_DEMAND].quota = 8;
+        if (start == SCALE_UP) {
+            PATCH_WITH(job(), "{'spec':{'learners':{'replicas':5}}}");
+        } else if (start == FALLBACK) {
+            set_stock(SPOT, 0);
+        } else if (start == SUSPENSION) {
+            suspend(true);
+            WITHIN(120, is_in("Suspended"));
+            restart_operator();
+            suspend(false);
+        } else if (start == CRASH) {
+            EACH_PROCESS(it)
+            {
+                if (it->is_up && runs(it, "old")) {
+                    exit_with(it, 1);
+                }
+            }
+        } else {
+            preempt_all();
+        }
+        pass(5);
+        WITHIN(1200, count_with("old") == wanted && has_condition("Degraded", "RolloutHalted", "ImportError"));
+        CU_ASSERT_EQUAL(count_training(start == FALLBACK ? "on-demand" : "spot"), wanted);
+        end_world();
+    }
+}
+
+/* The owner edits a job because its template has stopped working, and rounds need all learners. */
+static void test_a_fix_replaces_learners_that_cannot_run(void)
+{
+    begin(3, 3, POOL("p", 0, "old"));
+    PATCH_WITH(job(), "{'spec':{'sync':{'quorum':3}}}");
+    pass(60);
+    set_stock(SPOT, 0);
+    cloud.groups[ON_DEMAND].quota = 3;
+    edit(SHAPED("p", "on-demand", "", "new"));
+    WITHIN(600, count_with("new") == 3);
+    end_world();
+}
+
+static void test_code_that_the_owner_replaces_at_rest_does_not_run_again(void)
+{
+    enum { SUSPENDED, ROLLED_BACK, ROLLED_BACK_BY_0_4, WAYS };
+    for (int i = 0; i < 2 * WAYS; i++) {
+        bool is_broken = i % 2 == 1;
+        begin(3, 3, POOL("p", 0, "old"));
+        suspend(true);
+        if (i / 2 != SUSPENDED) {
+            annotate(i / 2 == ROLLED_BACK ? OP_ANNOTATION_ROLLED_BACK : "diloco.dev/rollback");
+        }
+        WITHIN(120, is_in("Suspended"));
+        PATCH_WITH(job(), "{'metadata':{'annotations':{'diloco.dev/rollback':null}}}");
+        stop_operator();
+        edit(is_broken ? POOL("p", 0, "crashes") : POOL("p", 0, "new"));
+        suspend(false);
+        start_operator();
+        bool falls_back = is_broken && i / 2 == SUSPENDED;
+        WITHIN(900, count_with("old") > 0 || count_with("new") == 3 || is_in("Failed"));
+        CU_ASSERT(count_with("old") > 0 ? falls_back : !falls_back && is_in("Failed") == is_broken);
+        end_world();
+    }
 }
 
 static void test_an_upgrade_restarts_nothing_and_older_jobs_opt_in(void)
@@ -258,7 +370,15 @@ UNIT_MAIN("controller_rollout", {"learners are replaced a few at a time", test_l
           {"a banned learner halts nothing", test_a_banned_learner_halts_nothing},
           {"scavenged learners are rolled too", test_scavenged_learners_are_rolled_too},
           {"a quorum and unmerged work are kept", test_a_quorum_and_unmerged_work_are_kept},
-          {"a template that cannot train costs one learner", test_a_template_that_cannot_train_costs_one_learner},
+          {"a template that cannot train costs one learner at most",
+           test_a_template_that_cannot_train_costs_one_learner_at_most},
+          {"an only learner returns to its proven template", test_an_only_learner_returns_to_its_proven_template},
+          {"a slow start is waited for", test_a_slow_start_is_waited_for},
+          {"the owner accepts another loss", test_the_owner_accepts_another_loss},
+          {"every other start has the proven template", test_every_other_start_has_the_proven_template},
+          {"a fix replaces learners that cannot run", test_a_fix_replaces_learners_that_cannot_run},
+          {"code that the owner replaces at rest does not run again",
+           test_code_that_the_owner_replaces_at_rest_does_not_run_again},
           {"an upgrade restarts nothing, and older jobs opt in",
            test_an_upgrade_restarts_nothing_and_older_jobs_opt_in},
           {"revisions are the same in every version", test_revisions_are_the_same_in_every_version})

@@ -86,11 +86,15 @@ static void test_a_stalled_upload_is_given_up(void)
     }
 }
 
-static void test_lack_of_room_is_reported_without_a_wait(void)
+static void test_lack_of_room_is_reported_and_halts_only_a_rollout(void)
 {
     for (enum stop stop = 0; stop < STOP; stop++) {
         struct world w;
         begin(&w, stop, DL_KEEPING_NO_ROOM);
+        if (stop == ROLL_OUT) {
+            CU_ASSERT(!pass(&w, 3600) && runs(&w, OP_LEARNER, 0) && w.plan.rollout.wait == OP_ROLLOUT_NO_STORAGE);
+            w.wanted.acceptance = 1;
+        }
         CU_ASSERT(pass(&w, 10) && !runs(&w, OP_LEARNER, 0));
         world_release(&w);
     }
@@ -108,6 +112,53 @@ static void test_nobody_is_asked_who_has_an_heir_or_unmerged_work(void)
     world_release(&w);
 }
 
+static void test_a_learner_without_the_state_is_no_heir(void)
+{
+    struct world w;
+    begin(&w, SCALE_TO_ZERO, DL_KEEPING_READY);
+    w.wanted.pools[0].replicas = w.progress.keeping.learner = 1;
+    world_get(&w, OP_LEARNER, 0)->lacks_state = true;
+    CU_ASSERT(!pass(&w, 60) && w.keeps > 0 && runs(&w, OP_LEARNER, 1));
+    world_get(&w, OP_LEARNER, 0)->lacks_state = false;
+    CU_ASSERT(!pass(&w, 5) && !runs(&w, OP_LEARNER, 1));
+    world_release(&w);
+}
+
+/* The keeper is named or not, as after a restart of the syncer. Only a rollout waits for more than an hour. */
+static void test_an_evaluation_is_waited_for(void)
+{
+    for (int i = 0; i < 2 * STOP; i++) {
+        struct world w;
+        begin(&w, (enum stop)(i / 2), DL_KEEPING_READY);
+        w.progress.keeping.phase = i % 2 == 0 ? DL_KEEPING_READY : DL_KEEPING_NONE;
+        world_get(&w, OP_LEARNER, 0)->is_paused = true;
+        if (i / 2 != ROLL_OUT) {
+            world_get(&w, OP_LEARNER, 1)->lacks_state = true;
+        }
+        CU_ASSERT(!pass(&w, 3500) && runs(&w, OP_LEARNER, 0));
+        CU_ASSERT(pass(&w, 300) == (i / 2 != ROLL_OUT) && runs(&w, OP_LEARNER, 0) == (i / 2 == ROLL_OUT));
+        world_release(&w);
+    }
+}
+
+static void test_an_only_learner_stores_the_state_before_it_grows(void)
+{
+    struct world w;
+    world_init(&w, 1, 1, 1);
+    w.wanted.evaluator = false;
+    w.wanted.pools[0].sizes = (struct op_sizes){.min = 1, .max = 2, .step = 1};
+    w.wanted.pools[0].gang_pending_ns = 600 * S;
+    w.progress.keeping = (struct dl_keeping){.known = true, .phase = DL_KEEPING_READY, .bytes = 1000};
+    pass(&w, 10);
+    struct op_instance *learner = world_get(&w, OP_LEARNER, 0);
+    uint64_t incarnation = learner->incarnation;
+    learner->size = 1;
+    learner->room = 2;
+    CU_ASSERT(!pass(&w, 100) && w.keeps > 0 && runs(&w, OP_LEARNER, 0));
+    CU_ASSERT_EQUAL(world_get(&w, OP_LEARNER, 0)->incarnation, incarnation);
+    world_release(&w);
+}
+
 static void test_one_stopped_shard_stops_the_others(void)
 {
     struct world w;
@@ -120,6 +171,10 @@ static void test_one_stopped_shard_stops_the_others(void)
 
 UNIT_MAIN("plan_keeping", {"an hour of progress is waited for", test_an_hour_of_progress_is_waited_for},
           {"a stalled upload is given up", test_a_stalled_upload_is_given_up},
-          {"lack of room is reported without a wait", test_lack_of_room_is_reported_without_a_wait},
+          {"lack of room is reported, and halts only a rollout",
+           test_lack_of_room_is_reported_and_halts_only_a_rollout},
+          {"a learner without the state is no heir", test_a_learner_without_the_state_is_no_heir},
+          {"an evaluation is waited for", test_an_evaluation_is_waited_for},
+          {"an only learner stores the state before it grows", test_an_only_learner_stores_the_state_before_it_grows},
           {"nobody is asked who has an heir or unmerged work", test_nobody_is_asked_who_has_an_heir_or_unmerged_work},
           {"one stopped shard stops the others", test_one_stopped_shard_stops_the_others})

@@ -60,6 +60,8 @@ static struct api {
     int reflector_count;
     struct op_timer *timer;
     bool is_down, is_slow, has_full_quota, tells;
+    void (*take_order)(const char *url);  /* Gets the orders to the syncers; NULL is fine. */
+    bool (*is_invalid)(const cJSON *pod); /* NULL: every pod is valid. */
     struct {
         char name[48];
         int count;
@@ -260,6 +262,9 @@ static enum dl_rc execute(struct call *call)
     if (object == NULL && (call->verb == CREATE || call->verb == APPLY)) {
         if (call->resource == &op_res_claims && api.has_full_quota) {
             return DL_EDENIED;
+        }
+        if (call->resource == &op_res_pods && api.is_invalid != NULL && api.is_invalid(call->body)) {
+            return DL_EINVAL;
         }
         tell("%s is created", call->name);
         create(call->resource, call->name, dl_take(call->body));
@@ -496,7 +501,11 @@ void op_timer_stop(struct op_loop *loop, struct op_timer *timer)
 
 enum dl_rc op_transfer_add(struct op_loop *loop, struct op_transfer *transfer, struct dl_err *err)
 {
-    return dl_err_set(err, DL_ENET, "simulated syncers need no orders");
+    char *url = NULL;
+    if (api.take_order != NULL && curl_easy_getinfo(transfer->easy, CURLINFO_EFFECTIVE_URL, &url) == CURLE_OK) {
+        api.take_order(url);
+    }
+    return dl_err_set(err, DL_ENET, "simulated syncers do not answer orders");
 }
 
 void op_transfer_remove(struct op_loop *loop, struct op_transfer *transfer)

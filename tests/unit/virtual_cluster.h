@@ -35,7 +35,6 @@ struct process { /* A pod's container on a node. It outlives its pod while the k
     int learner, rounds[SHARDS], terms[SHARDS]; /* A learner. */
     int unmerged;                               /* Seconds that it has trained since all shards last took its work. */
     int speedup;
-    bool is_diverged; /* Its pushes are refused. */
     struct process *syncers[SHARDS];
 };
 
@@ -65,6 +64,8 @@ static struct world {
     int longest_stopped;            /* and with one that the operator stopped on a healthy node. */
     int poll_seconds;               /* The operator's; 0: its default. */
     void (*run_more)(void);         /* Called every second; NULL is fine. */
+    void (*complete_status)(const struct process *syncer, cJSON *status); /* Likewise for each answer to a poll, */
+    void (*on_stop)(struct process *process);                             /* and when the operator deletes a pod. */
 } world;
 
 static struct op_controller *controller; /* NULL: the operator is down. */
@@ -134,6 +135,9 @@ void on_deletion_by_operator(const struct object *object)
     {
         if (it->pod_id == object->id && it->is_up && !is_leaving(object) && is_connected(it->node)) {
             world.longest_stopped = DL_MAX(world.longest_stopped, it->unmerged);
+            if (world.on_stop != NULL) {
+                world.on_stop(it);
+            }
         }
     }
 }
@@ -474,9 +478,11 @@ enum dl_rc ask_syncer(const char *pod, char *body, size_t size)
                                      json_of("{'learner':%d,'uid':'u%d','state':'connected','standby':true,'"
                                              "tokensPerSecond':%d,'step':%d,'pushesMerged':%d}",
                                              it->learner, it->pod_id,
-                                             it->age >= world.join_seconds ? 1 + it->speedup : 0, steps,
-                                             it->is_diverged ? 0 : steps));
+                                             it->age >= world.join_seconds ? 1 + it->speedup : 0, steps, steps));
             }
+        }
+        if (world.complete_status != NULL) {
+            world.complete_status(syncer, status);
         }
         bool fits = cJSON_PrintPreallocated(status, body, (int)size, false);
         cJSON_Delete(status);

@@ -1,0 +1,334 @@
+/* Remembers, saves and applies each pool's proven template (see proven.h). */
+#include "operator/controller/proven.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "common/hash/hash.h"
+#include "common/mem.h"
+#include "common/spec/table.h"
+#include "common/text/record.h"
+#include "operator/controller/life.h"
+#include "operator/controller/sizing.h"
+#include "operator/render/rollback_pod.h"
+
+#define SAVED_BYTES_MAX (256u << 10) /* For all templates. A job's whole object must stay below etcd's 1.5 MiB. */
+
+/* All that op_pod_revision and the sizes of a learner depend on, apart from the template itself. */
+/* clang-format off */
+#define DL_RECORD struct op_proven_template
+static const struct dl_record_field template_record = DL_TABLE(
+    DL_VALUE("pool", pool.name), DL_VALUE("replicas", pool.replicas), DL_VALUE("site", pool.site),
+    DL_VALUE("scavenges", pool.scavenge.enabled), DL_VALUE("pods", pool.pods_per_learner),
+    DL_VALUE("minPods", pool.min_pods), DL_VALUE("podsStep", pool.pods_step),
+    DL_TYPED("scheduler", pool.gang.scheduler, ENUM, .names = dl_gang_scheduler_names),
+    DL_VALUE("queue", pool.gang.queue), DL_VALUE("topologyKey", pool.gang.topology_key),
+    DL_VALUE("pendingSeconds", pool.gang.pending_seconds), DL_VALUE("dataRevision", data_revision));
+#undef DL_RECORD
+/* clang-format on */
+
+/* --- the templates --- */
+
+static struct op_proven_template *find(const struct op_job_proven *proven, const char *pool)
+{
+    for (uint32_t i = 0; i < proven->count; i++) {
+        if (strcmp(proven->templates[i].pool.name, pool) == 0) {
+            return &proven->templates[i];
+        }
+    }
+    return NULL;
+}
+
+static void drop(struct op_job_proven *proven, struct op_proven_template *template)
+{
+    free(template->pool.template_json);
+    memmove(template, template + 1, (size_t)(proven->templates + --proven->count - template) * sizeof *template);
+}
+
+/* Stores a copy for the pool that it names. Without memory, that pool keeps what it had. */
+static void store(struct op_job_proven *proven, struct op_proven_template template)
+{
+    const char *text = template.pool.template_json;
+    DL_AUTO_FREE char *copy = text != NULL ? strdup(text) : NULL;
+    if (text != NULL && copy == NULL) {
+        return;
+    }
+    struct op_proven_template *grown = realloc(proven->templates, (proven->count + 1) * sizeof *grown);
+    if (grown == NULL) {
+        return;
+    }
+    proven->templates = grown;
+    struct op_proven_template *place = find(proven, template.pool.name);
+    if (place != NULL) {
+        free(place->pool.template_json);
+    } else {
+        place = &proven->templates[proven->count++];
+    }
+    *place = template;
+    place->pool.template_json = dl_take(copy);
+}
+
+static void store_current(struct op_job_proven *proven, const struct dl_spec *spec, uint32_t pool)
+{
+    store(proven, (struct op_proven_template){spec->learners.pools[pool], spec->training.data.revision});
+}
+
+/* Writes a shallow copy of `spec` in which this pool has the template. The built-in trainer reads its data's paths from
+ * the job's current file, so it has the current revision of the data in any case. */
+static void apply(const struct op_proven_template *template, const struct dl_spec *spec, uint32_t pool,
+                  struct dl_spec *out)
+{
+    *out = *spec;
+    out->learners.pools[pool] = template->pool;
+    DL_AUTO_JSON cJSON *tree = template->pool.template_json != NULL ? cJSON_Parse(template->pool.template_json) : NULL;
+    if (op_template_has_command(tree)) {
+        out->training.data.revision = template->data_revision;
+    }
+}
+
+/* A pool that takes over another one's learners, as in a rename, also takes over its proven template. Of several such
+ * pools, that in the same position is the likeliest. */
+static void inherit(struct op_job *job, uint32_t heir)
+{
+    const struct op_wanted *wanted = &job->wanted;
+    const struct op_proven_template *source = NULL;
+    for (uint32_t i = 0; i < job->proven->count; i++) {
+        const struct op_proven_template *template = &job->proven->templates[i];
+        uint32_t pool = op_wanted_pool_index(wanted, template->pool.name);
+        bool has_shrunk = pool == OP_POOL_NONE || wanted->pools[pool].replicas < template->pool.replicas;
+        if (has_shrunk && (template->pool.replicas > 0) == (wanted->pools[heir].replicas > 0) &&
+            (source == NULL || i == heir)) {
+            source = template;
+        }
+    }
+    if (source != NULL) {
+        struct op_proven_template template = *source;
+        memcpy(template.pool.name, wanted->pools[heir].name, sizeof template.pool.name);
+        template.pool.replicas = 0;
+        store(job->proven, template);
+    }
+}
+
+static void describe_pool(const struct op_controller *c, struct op_job *job, const struct dl_spec *spec, uint32_t pool)
+{
+    struct op_job_proven *proven = job->proven;
+    struct op_wanted_pool *wanted = &job->wanted.pools[pool];
+    const struct op_proven_template *template = find(proven, wanted->name);
+    if (template == NULL) {
+        return;
+    }
+    struct dl_spec earlier;
+    apply(template, spec, pool, &earlier);
+    proven->revisions[pool] = op_pod_revision(&earlier, OP_LEARNER, pool);
+    wanted->is_proven = proven->revisions[pool] == job->revisions[pool];
+    wanted->has_proven = !wanted->is_proven;
+    wanted->has_new_data = earlier.training.data.revision != spec->training.data.revision;
+    if (wanted->is_proven) {
+        store_current(proven, spec, pool);
+    } else {
+        struct op_render render = {.spec = &earlier, .job_uid = job->uid, .options = &c->options.render};
+        proven->pool_digests[pool] = op_pool_digest(&render, pool);
+        proven->schedulers[pool] = template->pool.gang.scheduler;
+        proven->evaluator_revision =
+            pool == 0 ? op_pod_revision(&earlier, OP_EVALUATOR, 0) : proven->evaluator_revision;
+        op_wanted_shape_pool(&template->pool, &job->wanted.proven_pools[pool]);
+    }
+    find(proven, wanted->name)->pool.replicas = wanted->replicas;
+}
+
+void op_proven_on_spec(const struct op_controller *c, struct op_job *job, const struct dl_spec *spec)
+{
+    struct op_job_proven *proven = job->proven;
+    job->wanted.edit = 0;
+    for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
+        job->wanted.edit += job->revisions[i]; /* The order of the pools does not matter. */
+        if (find(proven, spec->learners.pools[i].name) == NULL) {
+            inherit(job, i);
+        }
+    }
+    for (uint32_t i = proven->count; i-- > 0;) {
+        if (op_wanted_pool_index(&job->wanted, proven->templates[i].pool.name) == OP_POOL_NONE) {
+            drop(proven, &proven->templates[i]);
+        }
+    }
+    for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
+        describe_pool(c, job, spec, i);
+    }
+    if (proven->edit != job->wanted.edit) {
+        proven->edit = job->wanted.edit;
+        proven->halt.reason[0] = 0;
+    }
+}
+
+void op_proven_release(struct op_job *job)
+{
+    while (job->proven->count > 0) {
+        drop(job->proven, job->proven->templates);
+    }
+    free(dl_take(job->proven->templates));
+}
+
+static void forget_unless_halted(struct op_job *job)
+{
+    if (job->proven->halt.reason[0] != 0) {
+        return;
+    }
+    op_proven_release(job);
+    for (struct op_wanted_pool *pool = job->wanted.pools; pool < job->wanted.pools + job->wanted.pool_count; pool++) {
+        pool->is_proven = pool->has_proven = pool->has_new_data = false;
+    }
+}
+
+/* --- the job --- */
+
+static uint64_t digest_of(const cJSON *annotations, const char *key)
+{
+    const char *value = dl_json_text(annotations, key, NULL);
+    return value != NULL ? dl_hash64(value, strlen(value), 0) | 1 : 0;
+}
+
+bool op_proven_on_annotations(struct op_job *job, const cJSON *annotations)
+{
+    struct op_job_proven *proven = job->proven;
+    uint64_t acceptance = proven->acceptance, rollback = digest_of(annotations, OP_ANNOTATION_ROLLED_BACK);
+    /* Commands of 0.4.0 annotate the job only while they roll it back. */
+    if ((rollback != 0 && rollback != proven->rollback) ||
+        (job->wanted.suspend && dl_json_member(annotations, OP_ANNOTATION_ROLLBACK) != NULL)) {
+        forget_unless_halted(job);
+    }
+    proven->rollback = rollback;
+    proven->acceptance = digest_of(annotations, OP_ANNOTATION_ACCEPT);
+    return proven->acceptance != acceptance;
+}
+
+static bool fits_status(const struct op_job_proven *proven)
+{
+    size_t size = 0;
+    for (uint32_t i = 0; i < proven->count; i++) {
+        size += proven->templates[i].pool.template_json != NULL ? strlen(proven->templates[i].pool.template_json) : 0;
+    }
+    return size <= SAVED_BYTES_MAX;
+}
+
+void op_proven_follow(struct turn *t, const char *failure)
+{
+    struct op_job *job = t->job;
+    struct op_job_proven *proven = job->proven;
+    if (op_job_is_over(t->plan.phase)) {
+        forget_unless_halted(job);
+        return;
+    }
+    if ((t->plan.rollout.halt.cause != OP_HALT_NONE) != (proven->halt.reason[0] != 0)) {
+        proven->halt.reason[0] = 0;
+        op_problem_of_halt(&t->plan.rollout.halt, job->name,
+                           t->plan.rollout.halt.cause == OP_HALT_INVALID ? job->pod_problem.message : failure,
+                           &proven->halt);
+        op_controller_wake(t->c, job->key, 0);
+    }
+    bool has_news = false;
+    for (uint32_t i = 0; i < job->wanted.pool_count; i++) {
+        if (t->plan.pools[i].is_newly_proven && op_sizing_parse(t)) {
+            store_current(proven, t->spec, i);
+            describe_pool(t->c, job, t->spec, i);
+            has_news = true;
+        }
+    }
+    if (has_news && !fits_status(proven)) {
+        op_job_event(
+            t->c, job, true, "Advice", "spec.learners.pools",
+            "the templates exceed %u KiB, so a rollout cannot fall back to them if the operator restarts; move "
+            "large texts into ConfigMaps",
+            SAVED_BYTES_MAX >> 10);
+    }
+}
+
+/* --- starts --- */
+
+bool op_proven_matches(const struct op_job *job, const struct op_pod *pod)
+{
+    uint32_t pool = pod->kind == OP_LEARNER ? op_wanted_pool_index(&job->wanted, pod->pool) : 0;
+    if (pod->kind == OP_SYNCER || pool == OP_POOL_NONE || !job->wanted.pools[pool].has_proven || !op_life_rolls(job)) {
+        return false;
+    }
+    return pod->kind == OP_LEARNER ? pod->revision == job->proven->revisions[pool]
+                                   : op_proven_has_evaluator(job) && pod->revision == job->proven->evaluator_revision;
+}
+
+bool op_proven_has_evaluator(const struct op_job *job)
+{
+    return job->proven->halt.reason[0] != 0 && job->wanted.pools[0].has_proven;
+}
+
+const struct dl_spec *op_proven_spec(const struct turn *t, const struct op_change *start, struct dl_spec *room)
+{
+    bool is_evaluator = start->kind == OP_EVALUATOR;
+    uint32_t pool = is_evaluator ? 0 : start->pool;
+    bool uses_proven = is_evaluator ? op_proven_has_evaluator(t->job) : start->uses_proven && pool != OP_POOL_NONE;
+    const struct op_proven_template *template =
+        uses_proven ? find(t->job->proven, t->job->wanted.pools[pool].name) : NULL;
+    if (template == NULL) {
+        return t->spec;
+    }
+    apply(template, t->spec, pool, room);
+    return room;
+}
+
+enum dl_gang_scheduler op_proven_scheduler(const struct op_job *job, const struct op_change *start)
+{
+    return start->uses_proven ? job->proven->schedulers[start->pool] : job->gangs[start->pool].scheduler;
+}
+
+/* --- restarts of the operator --- */
+
+void op_proven_save(const struct op_job *job, struct dl_json_out *out)
+{
+    const struct op_job_proven *proven = job->proven;
+    if (proven->count == 0 || !fits_status(proven)) {
+        return;
+    }
+    dl_json_object_begin(out, "proven");
+    dl_json_put_u64(out, "rollback", proven->rollback);
+    if (proven->halt.reason[0] != 0) {
+        dl_json_put_u64(out, "edit", proven->edit);
+        dl_json_put_text(out, "halt", proven->halt.message);
+    }
+    dl_json_array_begin(out, "pools");
+    for (uint32_t i = 0; i < job->wanted.pool_count; i++) {
+        const struct op_proven_template *template = find(proven, job->wanted.pools[i].name);
+        if (template != NULL) {
+            dl_json_object_begin(out, NULL);
+            dl_record_put(&template_record, template, DL_FORM_JOB, out);
+            dl_json_put_text(out, "template", template->pool.template_json);
+            dl_json_object_end(out);
+        }
+    }
+    dl_json_array_end(out);
+    dl_json_object_end(out);
+}
+
+void op_proven_init(struct op_job *job)
+{
+    struct dl_err ignored;
+    DL_AUTO_JSON cJSON *state = NULL;
+    const char *text = job->life->saved_state;
+    if (text == NULL || dl_json_parse(text, strlen(text), &state, &ignored) != DL_OK) {
+        return;
+    }
+    const cJSON *saved = dl_json_member(state, "proven"), *item;
+    job->proven->rollback = dl_json_u64(saved, "rollback", 0);
+    job->proven->edit = dl_json_u64(saved, "edit", 0);
+    if (dl_json_member(saved, "halt") != NULL) {
+        op_problem_set(&job->proven->halt, "RolloutHalted", "%s", dl_json_text(saved, "halt", ""));
+    }
+    cJSON_ArrayForEach(item, dl_json_member(saved, "pools"))
+    {
+        struct op_proven_template template = {.pool.template_json =
+                                                  cJSON_GetStringValue(dl_json_member(item, "template"))};
+        dl_record_parse(&template_record, item, &template);
+        const struct dl_pool_spec *pool = &template.pool;
+        if (job->proven->count < DL_SPEC_POOLS_MAX && pool->pods_per_learner - 1 < DL_SPEC_PODS_MAX &&
+            pool->min_pods <= pool->pods_per_learner && pool->pods_step > 0) {
+            store(job->proven, template);
+        }
+    }
+}

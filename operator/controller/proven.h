@@ -1,0 +1,50 @@
+/* Remembers each pool's proven template, from which learners start while an edited one is on trial
+ * (reconcile/plan_trial.h).
+ *
+ * The templates are saved in status.controllerState. Only the operator may write that, so whoever can edit ConfigMaps
+ * cannot make it create pods. They are forgotten when the job ends or is rolled back, because the owner may be
+ * replacing them for the damage that they did. They stay if the current templates have failed their trial.
+ *
+ * Called by the loop's thread. */
+#ifndef OP_CONTROLLER_PROVEN_H
+#define OP_CONTROLLER_PROVEN_H
+
+#include "operator/controller/job.h"
+#include "operator/controller/turn.h"
+
+struct op_proven_template {
+    struct dl_pool_spec pool; /* Owns its template_json. Its `replicas` follow the spec. */
+    uint32_t data_revision;
+};
+
+struct op_job_proven {
+    struct op_proven_template *templates; /* A pool may have none. */
+    uint32_t count;
+    /* As their namesakes in op_job, for pools whose proven template is not the current one. */
+    uint64_t pool_digests[OP_POOL_NONE + 1], revisions[OP_POOL_NONE + 1], evaluator_revision;
+    enum dl_gang_scheduler schedulers[OP_POOL_NONE + 1];
+    uint64_t edit;                 /* The value of op_wanted.edit that `halt` is about. */
+    uint64_t acceptance, rollback; /* Digests of the job's annotations; 0: it has none. */
+    struct op_problem halt;        /* Why the current templates have failed, if they have. */
+};
+
+/* Call for a new job, after op_life_read and before its spec is read. */
+void op_proven_init(struct op_job *job);
+void op_proven_release(struct op_job *job);
+/* Completes `job->wanted`. Call once that and the revisions have been set from the spec. */
+void op_proven_on_spec(const struct op_controller *c, struct op_job *job, const struct dl_spec *spec);
+/* Call for every change of the job, after its spec was read. Returns whether the job needs a new plan. */
+bool op_proven_on_annotations(struct op_job *job, const cJSON *annotations);
+/* Takes in the plan's verdicts. `failure` describes the last failure of a learner's pod. */
+void op_proven_follow(struct turn *t, const char *failure);
+void op_proven_save(const struct op_job *job, struct dl_json_out *out);
+
+/* Whether a learner's or the evaluator's pod was created from a proven template that is not the current one. */
+bool op_proven_matches(const struct op_job *job, const struct op_pod *pod);
+/* The evaluator gets an edit at once, and goes back only if its trial fails. */
+bool op_proven_has_evaluator(const struct op_job *job);
+/* Returns the spec from which a start is rendered, which may be written to `room`. Call after op_sizing_parse. */
+const struct dl_spec *op_proven_spec(const struct turn *t, const struct op_change *start, struct dl_spec *room);
+enum dl_gang_scheduler op_proven_scheduler(const struct op_job *job, const struct op_change *start);
+
+#endif

@@ -1,0 +1,35 @@
+/* Tries an edited template on one learner, while every other start uses the pool's proven template.
+ *
+ * A trial that passes (evidence.h) opens the way for the rest of its pool. One that fails halts the rollout: it is
+ * stopped, and all starts use proven templates until the next edit, or until the owner accepts this one. The new
+ * template becomes the proven one when the pool has no outdated learner left. */
+#ifndef OP_RECONCILE_PLAN_TRIAL_H
+#define OP_RECONCILE_PLAN_TRIAL_H
+
+#include "operator/reconcile/plan_state.h"
+
+/* Notices edits, and returns whether the owner has just accepted one. Call before slots get their fresh chance. */
+bool op_trial_follow_spec(struct op_planner *planner);
+/* Updates every learner's verdict, and halts the rollout if a trial has failed. Call before the job's end is decided:
+ * a failed trial must not fail the job. */
+void op_planner_judge_trials(struct op_planner *planner);
+/* Reports the pools whose template is now proven. Call last in a plan. */
+void op_planner_prove_pools(struct op_planner *planner);
+
+/* Chooses the template of the slot's next start (op_slot_uses_proven). False: the start has to wait. */
+bool op_trial_choose(struct op_planner *planner, struct op_slot *slot);
+void op_trial_on_end(struct op_slot *slot, const struct op_instance *ended);
+void op_trial_on_rejection(struct op_slot *slot); /* The API server has rejected its pod. */
+void op_trial_forget(struct op_slot *slot);
+/* Lets the slot's next start have the new template, even if there is a trial already. */
+void op_trial_exempt(struct op_slot *slot);
+/* Keeps pods of proven templates from taking the node that is being freed for a trial. */
+void op_trial_reserve_node(struct op_planner *planner);
+bool op_trial_has_reservation(struct op_planner *planner);
+
+/* Whether the pool has a new template, with which no learner has passed yet. */
+bool op_pool_awaits_trial(const struct op_planner *planner, uint32_t pool);
+/* Whether the slot runs, or is about to run, such a template. */
+bool op_slot_is_trial(const struct op_planner *planner, const struct op_slot *slot);
+
+#endif
