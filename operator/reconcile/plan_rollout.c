@@ -183,12 +183,12 @@ static bool yields(struct op_planner *planner, struct op_slot *slot)
  * train well stay if their template passed its trial and failed only later. */
 static bool is_condemned(const struct op_planner *planner, const struct op_slot *slot)
 {
-    if (op_slot_is_outdated(slot)) {
-        return !slot->seen.current->has_proven_template && slot->seen.current->is_edited &&
-               slot->trial.verdict > OP_VERDICT_GOOD;
+    const struct op_instance *current = slot->seen.current;
+    if (current->is_edited) {
+        return !current->has_proven_template && slot->trial.verdict > OP_VERDICT_GOOD;
     }
-    return planner->trials.halt.cause != OP_HALT_NONE && op_wanted_has_proven(planner->wanted, slot->life.pool) &&
-           (op_pool_awaits_trial(planner, slot->life.pool) || !slot->seen.current->has_merged);
+    return planner->trials.halt.cause != OP_HALT_NONE && op_wanted_has_proven(planner->wanted, current->pool) &&
+           (op_pool_awaits_trial(planner, current->pool) || !current->has_merged);
 }
 
 void op_rollout_replace_idle(struct op_planner *planner, struct op_slot *slot)

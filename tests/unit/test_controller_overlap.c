@@ -85,7 +85,7 @@ static void on_stop(struct process *process)
     }
     if (!is_reported) {
         FAULT("%s had the only copy of the state, and was stopped", process->name);
-    } else if (*recorded("SyncerFailover") + *recorded("SyncerNodeLost") == 0 && script_of(process)->paused > 0) {
+    } else if (script_of(process)->paused > 0) {
         FAULT("%s had the only copy of the state, and was stopped during a pause", process->name);
     }
     owner.reported_losses = *recorded("OptimizerStateLost");
