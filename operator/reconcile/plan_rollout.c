@@ -279,11 +279,20 @@ static bool stop(struct op_planner *planner, const struct survey *survey, struct
     return is_stopped;
 }
 
+/* A pool whose trial is waiting for a node gains nothing from a second one, if that frees no node either. */
+static bool has_wave(struct op_planner *planner, const struct survey *survey, uint32_t pool)
+{
+    const struct op_slot *victim = choose_outdated(planner, pool);
+    return victim != NULL && (victim->seen.current->state != OP_PENDING || survey->pools[pool].unplaced == NULL);
+}
+
 static void stop_wave(struct op_planner *planner, const struct survey *survey)
 {
     uint32_t pool = 0;
-    while (survey->pools[pool].outdated == 0) {
-        pool++;
+    while (!has_wave(planner, survey, pool)) {
+        if (pool++ == OP_POOL_NONE) {
+            return;
+        }
     }
     uint32_t proven = survey->pools[pool].proven, outdated = survey->pools[pool].outdated;
     uint32_t spare = survey->connected - DL_MIN(survey->connected, planner->wanted->quorum);

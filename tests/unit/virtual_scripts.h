@@ -23,6 +23,7 @@ static struct scripts {
     int patience; /* Seconds after which a joiner trains without the state. */
     int banned;   /* A learner's id, or NONE. */
     const struct process *keeper, *keepers_syncer;
+    int keeper_id; /* It stays known after the keeper has left. */
     enum dl_keeping_phase phase;
     int offered, stored, stored_age; /* Seconds of offering and of storing; steps since the stored copy, or NONE. */
     bool is_asked, has_no_room;
@@ -114,6 +115,7 @@ static void choose_keeper(void)
     {
         if (scripts.keeper == NULL && is_holder(it) && it->syncers[0] != NULL && ++scripts.offered > OFFER_SECONDS) {
             scripts.keeper = it;
+            scripts.keeper_id = it->learner;
             scripts.keepers_syncer = it->syncers[0];
             scripts.phase = scripts.has_no_room ? DL_KEEPING_NO_ROOM : DL_KEEPING_READY;
             scripts.offered = scripts.stored = 0;
@@ -227,7 +229,6 @@ static void describe_learner(const struct process *process, cJSON *row)
 static void complete_status(const struct process *syncer, cJSON *status)
 {
     static const char *const phases[] = {"none", "noRoom", "ready", "storing", "failed", "stored"};
-    static int keeper_id;
     cJSON *row = cJSON_GetArrayItem(dl_json_member(status, "learners"), 0);
     EACH_PROCESS(it)
     {
@@ -236,10 +237,9 @@ static void complete_status(const struct process *syncer, cJSON *status)
             row = row->next;
         }
     }
-    keeper_id = scripts.keeper != NULL ? scripts.keeper->learner : keeper_id;
     op_tree_set(status, "optimizerState",
-                json_of("{'phase':'%s','learner':%d,'bytes':%d,'storedBytes':%d}", phases[scripts.phase], keeper_id,
-                        STORE_SECONDS, scripts.stored));
+                json_of("{'phase':'%s','learner':%d,'bytes':%d,'storedBytes':%d}", phases[scripts.phase],
+                        scripts.keeper_id, STORE_SECONDS, scripts.stored));
 }
 
 static bool is_invalid(const cJSON *pod)
