@@ -70,7 +70,8 @@ def train_with_average(uid, environment, pauses=False):
 
 def test_successors_get_the_state_from_a_paused_learner_and_the_store(build):
     def start(uid, learner, **options):
-        job.start_jax(uid, learner, functools.partial(train_with_average, uid, pod_environment(job, learner), **options))
+        environment = pod_environment(job, learner)
+        job.start_jax(uid, learner, functools.partial(train_with_average, uid, environment, **options))
 
     def row(uid):
         return next((row for row in job.status()["learners"] if row["uid"] == uid), {})
