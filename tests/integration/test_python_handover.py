@@ -191,6 +191,20 @@ def test_a_learner_that_cannot_reach_the_holder_gets_the_stored_state(build):
             check(job.told("again", "joined") == left, f"{job.told('again', 'joined')}, and not {left}")
 
 
+def test_the_end_of_the_job_ends_the_wait(build):
+    with Pods(build) as job:
+        start_waiting_heir(job)
+        job.post("/stop")
+        check(job.told("new", "joined")["average"] == 0, "it had a source")
+        (job.folder / "old.go").touch()
+        left = job.result("old.0")
+        job.result("new.0")
+        final = json.loads((job.folder / "state-0/artifacts/training/final.json").read_text())
+        check(final["steps"] == left["schedule"], f"the learner without the state has stored: {final}")
+        job.start_pod("late", 2, environment={"DILOCO_ARTIFACTS": ""})  # It has neither a peer nor a store.
+        job.result("late.0")
+
+
 def test_a_state_of_another_shape_is_not_waited_for(build):
     def changed(environment):
         os.environ.update(environment)
@@ -253,5 +267,6 @@ if __name__ == "__main__":
     main([test_a_waiting_joiner_reads_what_the_holder_stores, test_a_joiner_waits_for_a_holder_that_evaluates,
           test_a_joiner_waits_across_a_restart_of_the_syncer, test_a_joiner_waits_across_a_failover,
           test_a_learner_that_cannot_reach_the_holder_gets_the_stored_state,
-          test_a_state_of_another_shape_is_not_waited_for, test_every_view_says_which_moments_a_joiner_got,
+          test_the_end_of_the_job_ends_the_wait, test_a_state_of_another_shape_is_not_waited_for,
+          test_every_view_says_which_moments_a_joiner_got,
           test_learners_that_return_early_get_the_stored_moments])

@@ -105,14 +105,14 @@ static int search_once(struct diloco *d, struct diloco_error *error)
 
 int diloco_seek_state(struct diloco *d, struct diloco_info *info, struct diloco_error *error)
 {
-    if (d == NULL || d->phase != WK_PHASE_JOINED || d->role != DILOCO_LEARNER) {
+    if (d == NULL || d->phase == WK_PHASE_OPEN || d->role != DILOCO_LEARNER) {
         return wk_set_error(error, DILOCO_EINVAL, "seek state: only for a learner that has joined");
     }
     if (wk_recovery_report(&d->recovery) != NULL) {
         return DILOCO_STATE_FOUND;
     }
     bool is_needed = d->handover.holding == DL_HOLDING_SEEKING || wk_recovery_moments(&d->recovery) == WK_MOMENTS_AWAIT;
-    if (!is_needed || d->recovery.state_count == 0 || d->hub.token == NULL) {
+    if (!is_needed || d->phase == WK_PHASE_OVER || d->recovery.state_count == 0 || d->hub.token == NULL) {
         return DILOCO_STATE_NOWHERE;
     }
     (void)diloco_pause(d, WK_TIMEOUT_MAX_S, NULL); /* The search has limits of its own, so this is no hang. */

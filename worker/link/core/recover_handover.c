@@ -85,6 +85,9 @@ bool wk_handover_is_due(const struct wk_link *link, uint32_t shard)
 
 void wk_handover_fill(struct wk_link *link, uint32_t shard, struct dl_wire_heartbeat *heartbeat)
 {
+    if (!is_understood(link, shard)) {
+        return; /* An older relay may pass a heartbeat on, and the syncer would not hear of later changes in time. */
+    }
     link->recover.handover.is_due[shard] = false;
     heartbeat->handover = link->recover.handover.confirmed;
     heartbeat->asks_peers = shard == 0 && link->recover.handover.is_asking;
