@@ -381,7 +381,7 @@ fuzz: $(call chosen,$(FUZZ_BIN))
 endif
 
 SEEDS ?= 100000
-sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_edits $(BUILD)/unit/controller_overlap $(BUILD)/unit/site_sim $(BUILD)/unit/liveness_sim
+sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_edits $(BUILD)/unit/controller_overlap $(BUILD)/unit/site_sim $(BUILD)/unit/liveness_sim $(BUILD)/unit/machines_sim
 sim sim-selftest: $(BUILD)/unit/core_sim $(BUILD)/unit/failover_sim $(BUILD)/unit/plan_seeds
 	@tests/sim/$(if $(filter sim,$@),seeds.py --seeds $(SEEDS),selftest.py) --build $(BUILD)
 

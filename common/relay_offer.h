@@ -1,11 +1,13 @@
 /* How the machines that share an invitation agree on one relay.
  *
- * Each adds `relay=ADDRESS` to the status requests that renew its learner ids. Shard 0 answers with the oldest offer of
- * that invitation, as the first member of the status. No other client sees it. */
+ * Each adds `relay=ADDRESS` to the status requests that renew its learner ids, and `failed=ADDRESS` while the relay that
+ * it was told does not work for it. Shard 0 answers with the oldest offer of that invitation that has not failed for
+ * this machine, as the first member of the status. No other client sees it. */
 #ifndef DL_COMMON_RELAY_OFFER_H
 #define DL_COMMON_RELAY_OFFER_H
 
 #define DL_RELAY_OFFER_ARGUMENT "relay="
+#define DL_RELAY_FAILED_ARGUMENT "failed="
 #define DL_RELAY_OFFER_ANSWER "{\"siteRelay\":\""
 #define DL_RELAY_OFFER_BYTES 56 /* [IPv6]:PORT, with the terminating zero. */
 #define DL_RELAY_OFFER_CHARACTERS "0123456789abcdef.:[]"

@@ -45,6 +45,15 @@ static void follow(struct op_supervisor *s)
                   is_own ? "this" : "another", chosen);
 }
 
+static void report_failure(struct op_supervisor *s)
+{
+    if (op_poller_report_relay(s->poller, sy_site_relay_is_failing(s->relay->site) ? s->relay->chosen : "")) {
+        op_events_add(&s->events, s->now_ns, "warning", "",
+                      "the relay at %s is unreachable from here, or over 10 ms away: asking the job for another one",
+                      s->relay->chosen);
+    }
+}
+
 void op_relay_start(struct op_supervisor *s)
 {
     const struct op_join *join = s->options->join;
@@ -76,6 +85,7 @@ void op_relay_turn(struct op_supervisor *s)
     }
     offer(s);
     follow(s);
+    report_failure(s);
     if (sy_site_relay_take_failure(s->relay->site, &err)) {
         op_events_add(&s->events, s->now_ns, "warning", "", "the relay has closed a connection: %s", err.text);
     }

@@ -14,7 +14,7 @@
 #define COMMAND_INTERVAL_NS INT64_C(200000000) /* Between two tries. */
 #define REMOTE_TIMEOUT_MS 15000L
 #define PAGE_BYTES 128
-#define QUERY_BYTES (PAGE_BYTES + sizeof DL_RELAY_OFFER_ARGUMENT + DL_RELAY_OFFER_BYTES)
+#define QUERY_BYTES (PAGE_BYTES + 2 * (sizeof DL_RELAY_FAILED_ARGUMENT + DL_RELAY_OFFER_BYTES))
 #define PROXY_BYTES_MAX 4096
 
 struct command { /* A POST to a shard. */
@@ -46,6 +46,7 @@ struct op_poller {
     struct op_poll *poll;
     char page[PAGE_BYTES];
     char own_host[DL_RELAY_OFFER_BYTES], own_relay[DL_RELAY_OFFER_BYTES], site_relay[DL_RELAY_OFFER_BYTES];
+    char failed_relay[DL_RELAY_OFFER_BYTES];
     char site_token[DL_SECRET_BYTES_MAX]; /* Empty unless the job is remote. */
 };
 
@@ -353,6 +354,15 @@ void op_poller_offer_relay(struct op_poller *poller, const char *address)
     dl_relay_offer_encode(poller->own_relay);
 }
 
+bool op_poller_report_relay(struct op_poller *poller, const char *address)
+{
+    bool is_news = address[0] != 0 && poller->failed_relay[0] == 0;
+    snprintf(poller->failed_relay, sizeof poller->failed_relay, "%s", address);
+    dl_relay_offer_encode(poller->failed_relay);
+    poller->shards[0].next_ns = is_news ? 0 : poller->shards[0].next_ns;
+    return is_news;
+}
+
 static void take_answer(struct op_poller *poller, struct shard *shard, CURLcode code, int64_t now_ns)
 {
     curl_multi_remove_handle(poller->multi, shard->easy);
@@ -384,9 +394,11 @@ static bool begin_request(struct shard *shard, const char *page)
 static void ask(struct op_poller *poller, struct shard *shard)
 {
     char query[QUERY_BYTES];
-    bool offers = poller->own_relay[0] != 0 && strchr(poller->page, '?') != NULL;
-    snprintf(query, sizeof query, "%s%s%s", poller->page, offers ? "&" DL_RELAY_OFFER_ARGUMENT : "",
-             offers ? poller->own_relay : "");
+    bool has_ids = strchr(poller->page, '?') != NULL;
+    bool offers = has_ids && poller->own_relay[0] != 0, reports = has_ids && poller->failed_relay[0] != 0;
+    snprintf(query, sizeof query, "%s%s%s%s%s", poller->page, offers ? "&" DL_RELAY_OFFER_ARGUMENT : "",
+             offers ? poller->own_relay : "", reports ? "&" DL_RELAY_FAILED_ARGUMENT : "",
+             reports ? poller->failed_relay : "");
     shard->is_busy = begin_request(shard, query) && curl_multi_add_handle(poller->multi, shard->easy) == CURLM_OK;
 }
 

@@ -81,6 +81,8 @@ void op_poller_set_page(struct op_poller *poller, const char *page);
 const char *op_poller_own_host(const struct op_poller *poller); /* This machine's address on the way there. */
 const char *op_poller_site_relay(const struct op_poller *poller);
 void op_poller_offer_relay(struct op_poller *poller, const char *address);
+/* Tells the job from now on that this relay does not work; empty: none fails. Returns whether none did before. */
+bool op_poller_report_relay(struct op_poller *poller, const char *address);
 /* Reads one page and waits for it. The caller frees the text. NULL: see op_poller_error. */
 char *op_poller_fetch(struct op_poller *poller, uint32_t shard, const char *page);
 

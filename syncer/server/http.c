@@ -227,11 +227,12 @@ static int get_for_site(struct sy_server *server, struct lws *wsi, struct sy_htt
                                   .learners = (uint32_t)sy_number_argument(wsi, "learners=", DL_GRANT_IDS_MAX),
                                   .first = (uint32_t)sy_number_argument(wsi, "first=", DL_GRANT_IDS_MAX)};
     sy_take_argument(wsi, DL_RELAY_OFFER_ARGUMENT, claim.relay, sizeof claim.relay);
+    sy_take_argument(wsi, DL_RELAY_FAILED_ARGUMENT, claim.failed, sizeof claim.failed);
     if (sy_sites_poll(server, grant, &claim, &err) != DL_OK) {
         return answer_text(wsi, session, HTTP_STATUS_CONFLICT, err.text);
     }
     snprintf(first, sizeof first, "%u\n", claim.first);
-    char *body = is_status ? sy_sites_name_relay(server, grant, sy_status_page(server)) : strdup(first);
+    char *body = is_status ? sy_sites_name_relay(server, grant, claim.first, sy_status_page(server)) : strdup(first);
     return answer(wsi, session, HTTP_STATUS_OK, "application/json", body);
 }
 

@@ -11,6 +11,7 @@
 #include "common/spec/settings.h"
 #include "common/spec/shared.h"
 #include "common/tape_db.h"
+#include "syncer/core/seats.h"
 #include "syncer/core/sharing.h"
 #include "syncer/failover/import.h"
 #include "syncer/server/access_state.h"
@@ -18,7 +19,6 @@
 #include "syncer/server/http_state.h"
 #include "syncer/server/lifetime.h"
 #include "syncer/server/process.h"
-#include "syncer/server/seats.h"
 
 #define HOME "home"                     /* The site of learners that name none. */
 #define POLL_NS (20 * DL_NS_PER_SECOND) /* A running site asks for the status at least this often. */
@@ -309,10 +309,10 @@ enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
     return !is_operator && server->options->shard == 0 ? claim_seats(server, grant, claim, err) : DL_OK;
 }
 
-char *sy_sites_name_relay(const struct sy_server *server, const struct dl_grant *grant, char *status)
+char *sy_sites_name_relay(const struct sy_server *server, const struct dl_grant *grant, uint32_t asker, char *status)
 {
     char *named = NULL;
-    const char *relay = sy_seats_relay(server->sites->seats, grant, server->now_ns);
+    const char *relay = sy_seats_relay(server->sites->seats, grant, asker, server->now_ns);
     if (status == NULL || relay[0] == 0 || asprintf(&named, DL_RELAY_OFFER_ANSWER "%s\",%s", relay, status + 1) < 0) {
         return status;
     }

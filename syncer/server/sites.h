@@ -5,7 +5,7 @@
 
 #include "common/status/sites.h"
 #include "common/wire/wire.h"
-#include "syncer/server/seats.h"
+#include "syncer/core/seats.h"
 
 #define SY_INVITATIONS_PATH "/invitations" /* GET with ?order=, on both ports. */
 
@@ -41,7 +41,7 @@ bool sy_sites_await_end(const struct sy_server *server);
 /* Returns one row per site, and none for a job without sites. The caller frees `items`. */
 struct dl_sites sy_sites_rows(const struct sy_server *server);
 
-/* Takes the text of a status, and returns it with the relay of the invitation's machines (common/relay_offer.h). */
-char *sy_sites_name_relay(const struct sy_server *server, const struct dl_grant *grant, char *status);
+/* Takes the text of a status, and returns it with the relay for the machine whose first id is `asker`. */
+char *sy_sites_name_relay(const struct sy_server *server, const struct dl_grant *grant, uint32_t asker, char *status);
 
 #endif

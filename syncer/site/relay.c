@@ -250,6 +250,11 @@ void sy_site_relay_follow(struct sy_site_relay *relay, const char *address)
     sy_upstream_set(relay->upstreams[0], is_valid ? &endpoint : NULL);
 }
 
+bool sy_site_relay_is_failing(struct sy_site_relay *relay)
+{
+    return sy_upstream_is_failing(relay->upstreams[0]);
+}
+
 static void await_none(const atomic_uint *running, int64_t limit_ns)
 {
     int64_t deadline_ns = dl_now_ns() + limit_ns;

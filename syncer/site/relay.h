@@ -36,6 +36,7 @@ DL_MUST_CHECK enum dl_rc sy_site_relay_offer(struct sy_site_relay *relay, const 
                                              char address[SY_SITE_ADDRESS_MAX], struct dl_err *err);
 /* Passes its own learners on to the relay at that address while it can be reached. Empty: it serves them itself. */
 void sy_site_relay_follow(struct sy_site_relay *relay, const char *address);
+bool sy_site_relay_is_failing(struct sy_site_relay *relay); /* The one that it follows does not work. */
 /* Waits up to `drain_ns` for the end of its own learners' connections. */
 void sy_site_relay_drain(struct sy_site_relay *relay, int64_t drain_ns);
 

@@ -7,24 +7,25 @@
 #include "common/auth/credential.h"
 #include "common/mem.h"
 #include "common/os/thread.h"
-
-#define UNDECIDED UINT64_MAX
-#define RETRY_NS (5 * DL_NS_PER_SECOND)
-#define DOUBLINGS_MAX 7u /* A relay may pass the probe and yet not work, and each return to it costs a reconnect. */
+#include "syncer/site/core/probe.h"
 
 struct sy_upstream {
     int cancel_fd;
     pthread_t prober;
-    /* Where connections belong: 0 or `number`. While it is UNDECIDED, those that work stay where they are. */
-    atomic_uint_least64_t choice;
-    pthread_mutex_t lock; /* Guards the rest, and changes of `choice`. */
+    atomic_uint_least64_t choice; /* A copy of the probe's, which connections read without the lock. */
+    pthread_mutex_t lock;         /* Guards the rest. */
     pthread_cond_t changed;
     struct sy_route route;
-    uint64_t number; /* Grows with every address. */
-    uint32_t failures;
-    int64_t probe_ns;
-    bool is_new, is_stopping;
+    struct sy_probe probe;
+    bool is_stopping;
 };
+
+/* Call with the lock, after changing the probe. */
+static void publish(struct sy_upstream *upstream)
+{
+    atomic_store(&upstream->choice, upstream->probe.choice);
+    pthread_cond_broadcast(&upstream->changed);
+}
 
 static bool is_reachable(const struct sy_route *route, int cancel_fd)
 {
@@ -43,16 +44,12 @@ static bool is_reachable(const struct sy_route *route, int cancel_fd)
 static void probe(struct sy_upstream *upstream)
 {
     const struct sy_route route = upstream->route;
-    uint64_t number = upstream->number;
+    uint64_t number = upstream->probe.number;
     pthread_mutex_unlock(&upstream->lock);
     bool has_passed = is_reachable(&route, upstream->cancel_fd);
     pthread_mutex_lock(&upstream->lock);
-    if (number == upstream->number) {
-        atomic_store(&upstream->choice, has_passed ? number : UNDECIDED);
-        upstream->probe_ns = dl_now_ns() + RETRY_NS;
-        upstream->is_new = false;
-        pthread_cond_broadcast(&upstream->changed);
-    }
+    sy_probe_on_result(&upstream->probe, dl_now_ns(), number, has_passed);
+    publish(upstream);
 }
 
 static void *keep_probing(void *argument)
@@ -60,11 +57,11 @@ static void *keep_probing(void *argument)
     struct sy_upstream *upstream = argument;
     pthread_mutex_lock(&upstream->lock);
     while (!upstream->is_stopping) {
-        if (atomic_load(&upstream->choice) != UNDECIDED) {
+        if (atomic_load(&upstream->choice) != SY_PROBE_UNDECIDED) {
             pthread_cond_wait(&upstream->changed, &upstream->lock);
-        } else if (dl_now_ns() < upstream->probe_ns) {
-            const struct timespec until = {upstream->probe_ns / DL_NS_PER_SECOND,
-                                           upstream->probe_ns % DL_NS_PER_SECOND};
+        } else if (dl_now_ns() < upstream->probe.due_ns) {
+            const struct timespec until = {upstream->probe.due_ns / DL_NS_PER_SECOND,
+                                           upstream->probe.due_ns % DL_NS_PER_SECOND};
             (void)pthread_cond_timedwait(&upstream->changed, &upstream->lock, &until);
         } else {
             probe(upstream);
@@ -126,41 +123,41 @@ void sy_upstream_set(struct sy_upstream *upstream, const struct dl_endpoint *rel
     pthread_mutex_lock(&upstream->lock);
     upstream->route.endpoint = relay != NULL ? *relay : (struct dl_endpoint){0};
     upstream->route.endpoint.tls = true;
-    upstream->number++;
-    upstream->failures = 0;
-    upstream->probe_ns = 0;
-    upstream->is_new = relay != NULL;
-    atomic_store(&upstream->choice, relay != NULL ? UNDECIDED : 0);
-    pthread_cond_broadcast(&upstream->changed);
+    sy_probe_on_address(&upstream->probe, relay != NULL);
+    publish(upstream);
     pthread_mutex_unlock(&upstream->lock);
 }
 
 uint64_t sy_upstream_choose(struct sy_upstream *upstream, struct sy_route *route)
 {
     pthread_mutex_lock(&upstream->lock);
-    while (upstream->is_new) {
+    while (upstream->probe.is_new) {
         pthread_cond_wait(&upstream->changed, &upstream->lock);
     }
     uint64_t choice = atomic_load(&upstream->choice);
     *route = upstream->route;
     pthread_mutex_unlock(&upstream->lock);
-    return choice != UNDECIDED ? choice : 0;
+    return choice != SY_PROBE_UNDECIDED ? choice : 0;
 }
 
 void sy_upstream_on_failure(struct sy_upstream *upstream, uint64_t choice)
 {
     pthread_mutex_lock(&upstream->lock);
-    if (atomic_load(&upstream->choice) == choice) {
-        atomic_store(&upstream->choice, UNDECIDED);
-        upstream->probe_ns = dl_now_ns() + (RETRY_NS << upstream->failures);
-        upstream->failures += upstream->failures < DOUBLINGS_MAX;
-        pthread_cond_broadcast(&upstream->changed);
-    }
+    sy_probe_on_failure(&upstream->probe, dl_now_ns(), choice);
+    publish(upstream);
     pthread_mutex_unlock(&upstream->lock);
+}
+
+bool sy_upstream_is_failing(struct sy_upstream *upstream)
+{
+    pthread_mutex_lock(&upstream->lock);
+    bool is_failing = sy_probe_is_failing(&upstream->probe);
+    pthread_mutex_unlock(&upstream->lock);
+    return is_failing;
 }
 
 bool sy_upstream_has_moved(const struct sy_upstream *upstream, uint64_t choice)
 {
     uint64_t now = atomic_load(&upstream->choice);
-    return now != UNDECIDED && now != choice;
+    return now != SY_PROBE_UNDECIDED && now != choice;
 }

@@ -22,6 +22,7 @@ void sy_upstream_set(struct sy_upstream *upstream, const struct dl_endpoint *rel
 uint64_t sy_upstream_choose(struct sy_upstream *upstream, struct sy_route *route);
 void sy_upstream_on_failure(struct sy_upstream *upstream,
                             uint64_t choice); /* The job answers, but that relay did not. */
+bool sy_upstream_is_failing(struct sy_upstream *upstream);
 bool sy_upstream_has_moved(const struct sy_upstream *upstream,
                            uint64_t choice); /* The connection should be made anew. */
 

@@ -184,6 +184,24 @@ def test_a_machine_avoids_a_relay_without_the_sites_key(build):
         check_models(home, 3)
 
 
+def test_machines_share_the_next_relay_if_the_oldest_is_unreachable(build):
+    with Home(build, large_job(shards=1)) as home:
+        home.listen(*SCRIPT)
+        home.await_merge(0)
+        token, nowhere = home.invite("lab", "--learners", 3), free_address()
+
+        def keep_offering():
+            return home.request(0, f"/status?holder=1&learners=1&first=500&relay={nowhere}", token=token)
+
+        keep_offering()
+        for name in "ab":
+            home.join("lab", *SCRIPT, name=name)
+        wait(lambda: keep_offering() and rows(home, "SELECT 1 FROM participants WHERE sum > 0"), 90, "a sum", 0.5)
+        for name in "ab":
+            check(f"the relay at {nowhere} is unreachable" in home.read(f"{name}.out"), f"{name} names no address")
+        home.finish("a", "b")
+
+
 def test_a_relay_is_split_by_shard(build):
     """The first part has no memory for shard 1, so only the second can add its pushes up."""
     with Home(build, large_job(shards=2)) as home:
@@ -219,4 +237,4 @@ if __name__ == "__main__":
           test_learners_outlast_their_relay_and_return_to_it,
           test_the_relay_resumes_a_session_that_is_cut, test_a_lone_learner_has_no_relay_port,
           test_machines_find_one_relay_and_replace_it, test_a_machine_avoids_a_relay_without_the_sites_key,
-          test_a_relay_is_split_by_shard])
+          test_machines_share_the_next_relay_if_the_oldest_is_unreachable, test_a_relay_is_split_by_shard])

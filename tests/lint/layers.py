@@ -87,7 +87,7 @@ ORDER = {
         "stage", "tasks", "arithmetic", "store",
     ],
     "syncer/core": [
-        "gap", "tuner", "load", "guard", "divergence", "ledger", "core",
+        "gap", "tuner", "load", "guard", "divergence", "ledger", "seats", "revisions", "abandoned", "core",
         "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
         "cycle", "exchange", "updates", "stream", "peers", "holds",
         "claims", "stall", "work", "passes", "leases", "nans", "losses", "batches", "steps", "stage",
@@ -97,9 +97,9 @@ ORDER = {
         "sharing",
     ],
     "syncer/server": [
-        "server", "seats", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
-        "timer", "cpu", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout", "sites",
-        "checkpoint", "final_upload", "history",
+        "server", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
+        "timer", "cpu", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout",
+        "site_code", "sites", "checkpoint", "final_upload", "history",
         "conn", "weights_only", "quantize", "relayed", "transmit", "sums", "resume",
         "access", "admission", "watchdog", "replicate", "takeover", "arguments", "artifacts",
         "bookmarks", "inbound", "rounds", "reader", "ending",

@@ -5,7 +5,7 @@
 #include "common/spec/shared.h"
 #include "common/status/sites.h"
 #include "common/wire/relay.h"
-#include "syncer/server/seats.h"
+#include "syncer/core/seats.h"
 #include "tests/unit/core_rig.h"
 #include "tests/unit/unit.h"
 
@@ -119,7 +119,7 @@ static const char *offer(int64_t seconds, uint32_t machine, const char *address)
     snprintf(wanted.relay, sizeof wanted.relay, "%s", address);
     dl_relay_offer_encode(wanted.relay);
     CU_ASSERT_EQUAL(claim(seconds * RIG_SECOND, 9, wanted), 500 + machine);
-    return sy_seats_relay(seats, &lab, seconds * RIG_SECOND);
+    return sy_seats_relay(seats, &lab, 500 + machine, seconds * RIG_SECOND);
 }
 
 static void test_the_oldest_offer_is_the_sites_relay(void)
@@ -131,7 +131,7 @@ static void test_the_oldest_offer_is_the_sites_relay(void)
     CU_ASSERT_STRING_EQUAL(offer(48, 0, "10.0.0.9:7"), "10.0.0.1:7");  /* The first lease has run out, */
     CU_ASSERT_STRING_EQUAL(offer(49, 2, "[fd00::2]:7"), "10.0.0.1:7"); /* and its machine is now the newest. */
     CU_ASSERT_STRING_EQUAL(offer(50, 1, "10.0.0.1:8"), "10.0.0.9:7");  /* So is one that has restarted. */
-    CU_ASSERT_STRING_EQUAL(sy_seats_relay(seats, &(struct dl_grant){.first = 503, .learners = 2}, 0), "");
+    CU_ASSERT_STRING_EQUAL(sy_seats_relay(seats, &(struct dl_grant){.first = 503, .learners = 2}, 0, 0), "");
 }
 
 static void test_urls(void)

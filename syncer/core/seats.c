@@ -1,7 +1,11 @@
-/* Leases the learner ids of invitations. */
-#include "syncer/server/seats.h"
+/* Leases the learner ids of invitations, and chooses each machine's relay (seats.h). */
+#include "syncer/core/seats.h"
 
 #include <string.h>
+
+/* A failure may have been a passing one, but each try costs the machine's learners a reconnect. */
+#define RETRY_NS INT64_C(600000000000)
+#define DOUBLINGS_MAX 5u
 
 static bool is_taken(const struct sy_seat *seat, const struct sy_seat_claim *claim, int64_t now_ns)
 {
@@ -27,21 +31,51 @@ static uint32_t find_free(const struct sy_seat *seats, const struct dl_grant *gr
     return 0;
 }
 
-static void take_offer(struct sy_seat *seat, const char *relay, int64_t now_ns)
+static bool has_failed(const struct sy_seat *asker, uint32_t id)
 {
+    return (asker->failed[id / 8] >> id % 8 & 1) != 0;
+}
+
+static void take_offer(struct sy_seat *seats, const struct dl_grant *grant, uint32_t id, const char *relay,
+                       int64_t now_ns)
+{
+    struct sy_seat *seat = &seats[id];
     relay = relay[strspn(relay, DL_RELAY_OFFER_CHARACTERS)] == 0 ? relay : "";
-    if (now_ns >= seat->until_ns || strcmp(seat->relay, relay) != 0) {
-        memcpy(seat->relay, relay, strlen(relay) + 1);
-        seat->offered_ns = now_ns;
+    if (now_ns < seat->until_ns && strcmp(seat->relay, relay) == 0) {
+        return;
+    }
+    *seat = (struct sy_seat){.offered_ns = now_ns, .is_connected = seat->is_connected, .is_banned = seat->is_banned};
+    memcpy(seat->relay, relay, strlen(relay) + 1);
+    for (uint32_t other = grant->first; dl_grant_covers(grant, other); other++) {
+        seats[other].failed[id / 8] &= (uint8_t) ~(1u << id % 8);
     }
 }
 
-const char *sy_seats_relay(const struct sy_seat seats[DL_GRANT_IDS_MAX], const struct dl_grant *grant, int64_t now_ns)
+static void take_failure(struct sy_seat *seats, const struct dl_grant *grant, const struct sy_seat_claim *claim,
+                         int64_t now_ns)
+{
+    struct sy_seat *asker = &seats[claim->first];
+    if (asker->retry_ns != 0 && now_ns >= asker->retry_ns) {
+        memset(asker->failed, 0, sizeof asker->failed);
+        asker->retry_ns = 0;
+        asker->retries += asker->retries < DOUBLINGS_MAX;
+    }
+    for (uint32_t id = grant->first; claim->failed[0] != 0 && dl_grant_covers(grant, id); id++) {
+        if (strcmp(seats[id].relay, claim->failed) == 0) {
+            asker->failed[id / 8] |= (uint8_t)(1u << id % 8);
+            asker->retry_ns = asker->retry_ns != 0 ? asker->retry_ns : now_ns + (RETRY_NS << asker->retries);
+        }
+    }
+}
+
+const char *sy_seats_relay(const struct sy_seat seats[DL_GRANT_IDS_MAX], const struct dl_grant *grant, uint32_t asker,
+                           int64_t now_ns)
 {
     const struct sy_seat *oldest = NULL;
     for (uint32_t id = grant->first; dl_grant_covers(grant, id); id++) {
         const struct sy_seat *seat = &seats[id];
-        if (seat->relay[0] != 0 && now_ns < seat->until_ns && !seat->is_banned &&
+        bool may_work = !dl_grant_covers(grant, asker) || !has_failed(&seats[asker], id);
+        if (seat->relay[0] != 0 && now_ns < seat->until_ns && !seat->is_banned && may_work &&
             (oldest == NULL || seat->offered_ns < oldest->offered_ns)) {
             oldest = seat;
         }
@@ -54,6 +88,7 @@ enum dl_rc sy_seats_claim(struct sy_seat seats[DL_GRANT_IDS_MAX], const struct d
 {
     uint32_t in_job = 0, in_grant = 0;
     dl_relay_offer_decode(claim->relay);
+    dl_relay_offer_decode(claim->failed);
     for (uint32_t id = 0; id < DL_GRANT_IDS_MAX; id++) {
         bool taken = is_taken(&seats[id], claim, now_ns);
         in_job += taken;
@@ -74,7 +109,7 @@ enum dl_rc sy_seats_claim(struct sy_seat seats[DL_GRANT_IDS_MAX], const struct d
     }
     for (uint32_t id = grant->first; dl_grant_covers(grant, id); id++) {
         if (id >= first && id < first + claim->learners) {
-            take_offer(&seats[id], claim->relay, now_ns);
+            take_offer(seats, grant, id, claim->relay, now_ns);
             seats[id].holder = claim->holder;
             seats[id].until_ns = now_ns + SY_SEAT_LEASE_NS;
         } else if (seats[id].holder == claim->holder) {
@@ -82,5 +117,8 @@ enum dl_rc sy_seats_claim(struct sy_seat seats[DL_GRANT_IDS_MAX], const struct d
         }
     }
     claim->first = first;
+    if (claim->learners > 0) {
+        take_failure(seats, grant, claim, now_ns);
+    }
     return DL_OK;
 }
