@@ -1,8 +1,8 @@
 /* How the machines that share an invitation agree on one relay.
  *
- * Each adds `relay=ADDRESS` to the status requests that renew its learner ids, and `failed=ADDRESS` while the relay that
- * it was told does not work for it. Shard 0 answers with the oldest offer of that invitation that has not failed for
- * this machine, as the first member of the status. No other client sees it. */
+ * Each adds `relay=ADDRESS` to the status requests that renew its learner ids, and `failed=ADDRESS` while the relay
+ * that it was told does not work for it. Shard 0 answers with the oldest offer of that invitation that has not failed
+ * for this machine, as the first member of the status. No other client sees it. */
 #ifndef DL_COMMON_RELAY_OFFER_H
 #define DL_COMMON_RELAY_OFFER_H
 

@@ -216,6 +216,7 @@ static enum dl_rc prepare(struct arguments *arguments, char token[DL_SECRET_BYTE
     arguments->options.threads = (uint32_t)threads;
     arguments->options.token = token;
     arguments->options.has_custom_trainer = getenv(DL_ENV_CUSTOM_TRAINER) != NULL;
+    arguments->options.begins_revision = getenv(DL_ENV_DATA_REVISION) != NULL;
     arguments->options.keeps_artifacts = getenv(DL_ENV_ARTIFACTS) != NULL;
     arguments->options.gateway_listen = getenv(DL_ENV_GATEWAY_LISTEN);
     arguments->options.gateway_shards = getenv(DL_ENV_GATEWAY_SHARDS);

@@ -3,6 +3,7 @@
 
 #include <inttypes.h>
 #include <openssl/crypto.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "common/buf.h"
@@ -33,6 +34,13 @@ bool dl_grant_expires_soon(const struct dl_grant *grant, uint64_t now)
 bool dl_grant_covers(const struct dl_grant *grant, uint32_t learner)
 {
     return learner >= grant->first && learner - grant->first < grant->learners;
+}
+
+bool dl_grant_is_named(const struct dl_grant *grant, const char *name)
+{
+    size_t digits = strspn(name, "0123456789");
+    return name[digits] == 0 && digits <= 4 ? dl_grant_covers(grant, (uint32_t)strtoul(name, NULL, 10))
+                                            : strcmp(grant->site, name) == 0;
 }
 
 const struct dl_grant *dl_grants_find(const struct dl_grants *grants, uint64_t serial)
@@ -119,7 +127,7 @@ enum dl_rc dl_grants_put(struct dl_grants *grants, const struct dl_grant *grant,
 
 static void write_grant(const struct dl_grant *grant, char out[LINE_BYTES])
 {
-    char active = grant->is_vouched ? 'v' : 'a';
+    char active = grant->accepts_code ? 'c' : grant->is_vouched ? 'v' : 'a';
     snprintf(out, LINE_BYTES, "%s.%" PRIu32 ".%" PRIu32 ".%" PRIu64 ".%" PRIu64 ".%c", grant->site, grant->first,
              grant->learners, grant->serial, grant->expires, grant->is_revoked ? 'r' : active);
 }
@@ -133,6 +141,7 @@ static size_t read_grant(const char *text, struct dl_grant *out)
                        &grant.first, &grant.learners, &grant.serial, &grant.expires, &state);
     grant.is_revoked = state == 'r';
     grant.is_vouched = state == 'v';
+    grant.accepts_code = state == 'c';
     write_grant(&grant, line);
     if (count != 6 || strncmp(text, line, strlen(line)) != 0 || !dl_site_name_is_valid(grant.site) ||
         grant.learners == 0 || grant.first + grant.learners > DL_GRANT_IDS_MAX) {

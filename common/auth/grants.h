@@ -22,7 +22,8 @@ struct dl_grant {
     uint64_t serial; /* dl_generation_now() at its creation. */
     uint64_t expires;
     bool is_revoked;
-    bool is_vouched; /* The owner has exempted its learners from the guard's direction check. */
+    bool is_vouched;   /* The owner has exempted its learners from the guard's direction check. */
+    bool accepts_code; /* Only in an order: its learners may run code that the owner has abandoned. */
 };
 
 struct dl_grants {
@@ -36,6 +37,7 @@ bool dl_grant_is_active(const struct dl_grant *grant, uint64_t now);
 /* Whether it is active, and has at most four days and at most half of its lifetime left. */
 bool dl_grant_expires_soon(const struct dl_grant *grant, uint64_t now);
 bool dl_grant_covers(const struct dl_grant *grant, uint32_t learner);
+bool dl_grant_is_named(const struct dl_grant *grant, const char *name); /* By its site, or by a learner id. */
 
 /* The grant with this serial number, and the newest one that covers this learner id. NULL: none. */
 const struct dl_grant *dl_grants_find(const struct dl_grants *grants, uint64_t serial);

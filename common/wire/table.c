@@ -65,6 +65,7 @@ static const struct dl_wire_field hello_options[] = {
     U64(hello, cut_epoch, 0, UINT64_MAX),
     U64(hello, relay, 0, UINT64_MAX),
     HANDOVER(hello),
+    U32(hello, data_revision, 0, UINT32_MAX),
 };
 
 static const struct dl_wire_field welcome_fields[] = {

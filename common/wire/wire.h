@@ -172,6 +172,8 @@ enum dl_refusal { /* Why a HELLO was refused. */
                   DL_REFUSE_REVISION = 12,
                   DL_REFUSE_DENIED = 13, /* Its credential is another's, or is banned. */
 };
+/* REFUSE's `fields` for a wait that lasts until a person acts, and so does not count against the join timeout. */
+#define DL_REFUSED_CODE "reason=abandoned_code"
 /* Whether trying again later can help (FULL, BUSY, REVISION), or not (the others). */
 bool dl_refusal_is_temporary(enum dl_refusal code);
 
@@ -243,6 +245,7 @@ struct dl_wire_hello {
     uint64_t cut_epoch; /* The epoch of the last connection that was lost in the middle of a transfer; 0: none was. */
     uint64_t relay;     /* The random id of the site's relay that the connection passes; 0: none, or an older one. */
     struct dl_handover handover;
+    uint32_t data_revision; /* The training.data.revision that the process was started for; 0: not said. */
 };
 
 struct dl_wire_welcome {

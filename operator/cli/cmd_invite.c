@@ -4,6 +4,7 @@
 
 #include "common/clock.h"
 #include "common/exit_codes.h"
+#include "common/grants_file.h"
 #include "common/mem.h"
 #include "common/text/quantity.h"
 #include "common/text/quote.h"
@@ -36,20 +37,25 @@ static const char list_help[] = "usage: diloco invitations [RUN|ddj/JOB]\n"
 static const char revoke_help[] =
     "usage: diloco revoke RUN|ddj/JOB SITE|LEARNER\n"
     "\n"
-    "Revoke all invitations of a site, or the one that covers a learner id, and disconnect their learners.\n" RIGHTS
+    "Revoke all invitations of a site, or the one that covers a learner id, and disconnect their learners.\n"
+    "The job may be running or stopped. In a cluster, a running job needs the permissions of `diloco invite`, and\n"
+    "a stopped one those of `diloco rollback`.\n"
     "\n" OP_CLUSTER_HELP;
 static const char vouch_help[] =
-    "usage: diloco vouch RUN|ddj/JOB SITE\n"
+    "usage: diloco vouch RUN|ddj/JOB SITE [--code]\n"
     "\n"
     "Merge a site's pushes even if their direction disagrees with the others', as it does when its data differs.\n"
     "Norms and NaN are still checked, but the site can then damage the model. This covers the site's active\n"
-    "invitations, until they are revoked.\n" RIGHTS "\n" OP_CLUSTER_HELP;
+    "invitations, until they are revoked.\n" RIGHTS "\n"
+    "  --code           instead, let the site train with code that you have abandoned in a rollback, until the\n"
+    "                   next rollback\n"
+    "\n" OP_CLUSTER_HELP;
 
 struct arguments {
     const char *run, *site, *out, *url, *ca;
     uint32_t learners;
     double seconds;
-    bool renews;
+    bool renews, accepts_code;
     struct op_cluster_place place;
 };
 
@@ -210,18 +216,17 @@ int op_cmd_invitations(int argc, char **argv)
 
 static enum dl_rc revoke_grants(const struct arguments *arguments, const struct op_inviter *job, struct dl_err *err)
 {
-    uint32_t learner = 0, count = 0;
+    uint32_t count = 0;
     enum dl_rc rc = DL_OK;
-    bool is_id = op_cli_count(arguments->site, DL_GRANT_IDS_MAX, &learner);
     for (uint32_t i = 0; i < job->grants.count; i++) {
         struct dl_grant grant = job->grants.items[i];
-        if (is_id ? !dl_grant_covers(&grant, learner) : strcmp(grant.site, arguments->site) != 0) {
+        if (!dl_grant_is_named(&grant, arguments->site)) {
             continue;
         }
         count++;
         grant.is_revoked = true;
         if (op_inviter_store(job, &grant, err) == DL_OK) {
-            printf("revoked: site %s, learners %u-%u\n", grant.site, grant.first, grant.first + grant.learners - 1);
+            dl_grant_print_revoked(&grant, stdout);
         } else {
             rc = dl_err_wrap(err, "not revoked on every shard, so repeat this command");
         }
@@ -233,7 +238,7 @@ static enum dl_rc revoke_grants(const struct arguments *arguments, const struct 
 
 static enum dl_rc vouch(const struct arguments *arguments, const struct op_inviter *job, struct dl_err *err)
 {
-    if (!job->takes_vouches) {
+    if (!job->takes_vouches && !arguments->accepts_code) {
         return dl_err_set(err, DL_EINVAL, "this job checks the direction of every learner, because %s",
                           job->spec->sync.trust == DL_TRUST_OPEN
                               ? "sync.trust is open"
@@ -245,42 +250,54 @@ static enum dl_rc vouch(const struct arguments *arguments, const struct op_invit
         if (strcmp(grant.site, arguments->site) != 0 || !dl_grant_is_active(&grant, dl_credential_now())) {
             continue;
         }
-        has_any = grant.is_vouched = true;
+        has_any = true;
+        *(arguments->accepts_code ? &grant.accepts_code : &grant.is_vouched) = true;
         if (op_inviter_store(job, &grant, err) != DL_OK) {
             return dl_err_wrap(err, "not stored on every shard, so repeat this command");
         }
-        printf("vouched: site %s, learners %u-%u\n", grant.site, grant.first, grant.first + grant.learners - 1);
+        printf("%s: site %s, learners %u-%u\n", arguments->accepts_code ? "code accepted" : "vouched", grant.site,
+               grant.first, grant.first + grant.learners - 1);
     }
     return has_any ? DL_OK
                    : dl_err_set(err, DL_ENOTFOUND, "site '%s' has no active invitation: see `diloco invitations`",
                                 arguments->site);
 }
 
-static int with_site(const char *command, const char *help, int argc, char **argv,
-                     enum dl_rc (*act)(const struct arguments *, const struct op_inviter *, struct dl_err *))
+/* Returns -1 to continue, or the exit status. */
+static int parse_site(struct op_syntax syntax, int argc, char **argv, struct arguments *arguments)
 {
-    struct arguments arguments = {0};
-    const struct op_syntax syntax = {.command = command,
-                                     .help = help,
-                                     .place = &arguments.place,
-                                     .operands_min = 2,
-                                     .operands_max = 2,
-                                     .usage = "name a run or ddj/JOB, and a site"};
+    syntax.place = &arguments->place;
+    syntax.operands_min = syntax.operands_max = 2;
+    syntax.usage = "name a run or ddj/JOB, and a site";
     struct op_parsed parsed;
     if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
         return parsed.code;
     }
-    arguments.run = parsed.first;
-    arguments.site = parsed.operands.items[1];
-    return with_job(command, &arguments, act);
+    arguments->run = parsed.first;
+    arguments->site = parsed.operands.items[1];
+    return -1;
 }
 
 int op_cmd_revoke(int argc, char **argv)
 {
-    return with_site("revoke", revoke_help, argc, argv, revoke_grants);
+    struct arguments arguments = {0};
+    struct dl_err err = {.text = ""};
+    int code = parse_site((struct op_syntax){.command = "revoke", .help = revoke_help}, argc, argv, &arguments);
+    if (code >= 0) {
+        return code;
+    }
+    enum dl_rc rc = op_inviter_revoke_at_rest(arguments.run, &arguments.place, arguments.site, &err);
+    if (rc == DL_AGAIN) {
+        return with_job("revoke", &arguments, revoke_grants);
+    }
+    return rc == DL_OK ? DL_EXIT_OK : op_cli_fail("revoke", &err);
 }
 
 int op_cmd_vouch(int argc, char **argv)
 {
-    return with_site("vouch", vouch_help, argc, argv, vouch);
+    struct arguments arguments = {0};
+    const struct dl_option options[] = {{"code", .flag = &arguments.accepts_code}, {0}};
+    int code = parse_site((struct op_syntax){.command = "vouch", .help = vouch_help, .options = options}, argc, argv,
+                          &arguments);
+    return code >= 0 ? code : with_job("vouch", &arguments, vouch);
 }

@@ -3,14 +3,18 @@
 
 #include <string.h>
 
+#include "common/clock.h"
+#include "common/grants_file.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/text/quote.h"
 #include "operator/cli/cli.h"
+#include "operator/cli/rollback.h"
 #include "operator/run/shards.h"
 
 #define CA_BYTES_MAX (DL_INVITATION_BYTES_MAX / 2)
-#define WITH_VOUCHES "grantsWithVouches" /* Only a job that takes vouches answers with this member. */
+#define POD_WAIT_NS (600 * DL_NS_PER_SECOND) /* A volume may have to be attached, or a node be started. */
+#define WITH_VOUCHES "grantsWithVouches"     /* Only a job that takes vouches answers with this member. */
 
 /* Sends an order to one shard, and reads its grants. The caller deletes `*response`. */
 static enum dl_rc send_order(const struct op_inviter *job, uint32_t shard, const struct dl_grant *grant,
@@ -87,6 +91,43 @@ void op_inviter_close(struct op_inviter *job)
     dl_spec_free(job->spec);
     free(job->manifest);
     op_cluster_close(job->cluster);
+}
+
+/* --- a job at rest --- */
+
+/* The run's lock keeps `diloco run --resume` out meanwhile. */
+static enum dl_rc revoke_in_folder(const char *run, const char *name, struct dl_err *err)
+{
+    struct op_rundir dir;
+    DL_AUTO_FD int lock = -1;
+    enum dl_rc rc = op_rundir_open(run, &dir, err);
+    rc = rc == DL_OK ? op_rundir_lock(&dir, &lock, err) : rc;
+    if (rc != DL_OK) {
+        return rc == DL_EEXISTS ? DL_AGAIN : rc;
+    }
+    for (uint32_t shard = 0; rc == DL_OK && shard < DL_SPEC_SHARDS_MAX; shard++) {
+        char folder[32], path[OP_PATH_MAX];
+        snprintf(folder, sizeof folder, "state/shard-%u", shard);
+        op_rundir_path(&dir, folder, path);
+        rc = dl_grants_revoke_stored(path, name, shard == 0 ? stdout : NULL, err);
+        rc = rc == DL_ENOTFOUND && shard > 0 ? DL_OK : rc;
+    }
+    return rc;
+}
+
+enum dl_rc op_inviter_revoke_at_rest(const char *run, const struct op_cluster_place *place, const char *name,
+                                     struct dl_err *err)
+{
+    struct op_cluster *cluster = NULL;
+    const char *job = op_cli_job(run);
+    enum dl_rc rc = op_cluster_place_check(place, job, err);
+    if (rc != DL_OK || job == NULL) {
+        return rc != DL_OK ? rc : revoke_in_folder(run, name, err);
+    }
+    rc = op_cluster_open_at(place, job, &cluster, err);
+    rc = rc == DL_OK ? op_rollback_revoke(cluster, name, POD_WAIT_NS, err) : rc;
+    op_cluster_close(cluster);
+    return rc;
 }
 
 /* --- invitations --- */

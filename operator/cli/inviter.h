@@ -24,6 +24,10 @@ struct op_inviter {
 /* `run` is a run's folder or ddj/JOB. Close `job` after a failure too. */
 DL_MUST_CHECK enum dl_rc op_inviter_open(const char *run, const struct op_cluster_place *place, struct op_inviter *job,
                                          struct dl_err *err);
+/* Revokes the invitations that `name` selects in the stored state of a job whose syncers do not run, and prints them.
+ * DL_AGAIN: they run. */
+DL_MUST_CHECK enum dl_rc op_inviter_revoke_at_rest(const char *run, const struct op_cluster_place *place,
+                                                   const char *name, struct dl_err *err);
 void op_inviter_close(struct op_inviter *job);
 
 struct op_invitation_request {

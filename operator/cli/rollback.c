@@ -28,6 +28,7 @@ struct turn {
     char job[DL_SPEC_NAME_MAX];
     char id[OP_CHECKPOINT_ID_BYTES];
     const char *checkpoint; /* As the pods get it. */
+    const char *revoked;    /* Not NULL: the pods revoke this site instead. */
     uint32_t shards;
     uint64_t generation; /* The suspended job's. */
     bool is_check;       /* The pods only find out whether their shards can go back. */
@@ -223,6 +224,7 @@ static enum dl_rc render(struct turn *t, uint32_t shard, const char *mark, char 
                                         .shards = t->shards,
                                         .is_check = t->is_check,
                                         .checkpoint = t->checkpoint,
+                                        .revoked = t->revoked,
                                         .mark = mark};
     return rc == DL_OK ? op_render_rollback(&pod, set, text, err) : rc;
 }
@@ -235,7 +237,11 @@ static enum dl_rc start_pod(struct turn *t, uint32_t shard, struct dl_err *err)
     char name[OP_CHILD_NAME_MAX], mark[sizeof((struct pod_state *)0)->mark];
     int64_t until_ns = dl_now_ns() + t->wanted->wait_ns;
     op_rollback_pod_name(t->job, shard, name);
-    snprintf(mark, sizeof mark, "%" PRIu64 "%s %.170s", t->generation, t->is_check ? " check" : "", t->checkpoint);
+    snprintf(mark, sizeof mark, "%" PRIu64 "%s %.170s", t->generation,
+             t->is_check          ? " check"
+             : t->revoked != NULL ? " revoke"
+                                  : "",
+             t->revoked != NULL ? t->revoked : t->checkpoint);
     enum dl_rc rc = render(t, shard, mark, &text, err);
     for (; rc == DL_OK; pause_shortly()) {
         struct pod_state there;
@@ -395,6 +401,40 @@ enum dl_rc op_rollback_run(struct op_cluster *cluster, struct op_rollback *rollb
     if (rc == DL_OK) {
         say(t.resumes ? "the job goes on"
                       : "the job stays suspended; to train on: diloco submit --resume JOB --continue");
+    }
+    return rc;
+}
+
+/* --- revoking --- */
+
+/* DL_AGAIN: the job's syncers run, or are about to. */
+static enum dl_rc look_at_resting_job(struct turn *t, struct dl_err *err)
+{
+    DL_AUTO_JSON cJSON *job = NULL;
+    enum dl_rc rc = op_cluster_job(t->cluster, &job, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    const cJSON *metadata = dl_json_member(job, "metadata"), *status = dl_json_member(job, "status");
+    const char *phase = dl_json_text(status, "phase", "");
+    snprintf(t->job, sizeof t->job, "%s", dl_json_text(metadata, "name", ""));
+    t->shards = op_cluster_shards(job);
+    t->generation = dl_json_u64(metadata, "generation", 0);
+    bool is_suspended = strcmp(phase, "Suspended") == 0 && dl_json_bool(dl_json_member(job, "spec"), "suspend", false);
+    return is_suspended || op_cluster_is_over(phase) ? op_phase_require_home(job, err) : DL_AGAIN;
+}
+
+enum dl_rc op_rollback_revoke(struct op_cluster *cluster, const char *site, int64_t wait_ns, struct dl_err *err)
+{
+    struct op_rollback wanted = {.wait_ns = wait_ns};
+    struct turn t = {.cluster = cluster, .wanted = &wanted, .revoked = site};
+    DL_AUTO_FREE char *words = NULL;
+    enum dl_rc rc = look_at_resting_job(&t, err);
+    rc = rc == DL_OK ? run_pods(&t, 0, t.shards, &words, err) : rc;
+    /* A syncer that has started meanwhile may have read the old file, so then it is asked too. */
+    rc = rc == DL_OK ? look_at_resting_job(&t, err) : rc;
+    if (rc == DL_OK && words != NULL) {
+        printf("%s", words);
     }
     return rc;
 }

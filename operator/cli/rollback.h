@@ -29,4 +29,9 @@ struct op_rollback {
 };
 DL_MUST_CHECK enum dl_rc op_rollback_run(struct op_cluster *cluster, struct op_rollback *rollback, struct dl_err *err);
 
+/* Revokes a site's invitations in a job that is suspended or over, with the same pods. The job stays as it is.
+ * DL_AGAIN: it is not at rest, so its syncers are to be asked. */
+DL_MUST_CHECK enum dl_rc op_rollback_revoke(struct op_cluster *cluster, const char *site, int64_t wait_ns,
+                                            struct dl_err *err);
+
 #endif

@@ -269,6 +269,7 @@ enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_
     struct op_process process = {.argv = (char *const *)command.argv};
     bool has_ranks = trainer != NULL && trainer->ranks.max > 0 && child->kind == OP_LEARNER;
     uint16_t port = has_ranks ? free_port() : 0;
+    op_environment_set(&environment, DL_ENV_DATA_REVISION, "%u", s->spec->training.data.revision);
     if (child->kind == OP_SYNCER) {
         syncer_command(s, child, &command);
         op_environment_set(&environment, DL_ENV_STATE_MARKER, "%s/shard-%u.started", s->dir.path, child->id);

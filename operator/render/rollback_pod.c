@@ -31,7 +31,9 @@ static void add_claim(const struct op_rollback_pod *pod, uint32_t number, const 
 static void set_command(const struct op_rollback_pod *pod, cJSON *container)
 {
     char shard[24];
-    const char *words[8] = {"/usr/bin/diloco-export", "--state-dir", FOLDER, "--roll-back", pod->checkpoint};
+    const char *words[8] = {"/usr/bin/diloco-export", "--state-dir", FOLDER,
+                            pod->revoked != NULL ? "--revoke" : "--roll-back",
+                            pod->revoked != NULL ? pod->revoked : pod->checkpoint};
     int count = 5;
     if (pod->shards > 1) {
         snprintf(shard, sizeof shard, "%u/%u", pod->shard, pod->shards);

@@ -21,6 +21,7 @@ struct op_rollback_pod {
     uint32_t shard, shards;
     bool is_check;          /* Only finds out whether the shard can go back, and prints the checkpoint's id. */
     const char *checkpoint; /* An id, a name, or "good". */
+    const char *revoked;    /* Not NULL: the pod revokes this site's invitations instead. */
     const char *mark;       /* Tells this rollback from others. */
 };
 

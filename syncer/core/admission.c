@@ -32,13 +32,22 @@ static uint64_t hash_words(const char *identity)
     return hash;
 }
 
+static enum sy_data_age age_of(const struct sy_core *core, const struct dl_wire_hello *hello)
+{
+    return core->shard.index != 0
+               ? SY_DATA_CURRENT
+               : sy_revisions_age(&core->admission.revisions, core->shard.spec->training.data.revision,
+                                  core->admission.data, hello);
+}
+
 /* A value of 0 means that the process does not say, which matches every job. */
 static void read_values(const struct sy_core *core, const struct dl_wire_hello *hello, uint64_t layout_hash,
                         uint64_t values[SY_SUBJECTS])
 {
     values[SY_SUBJECT_TENSORS] = layout_hash;
     values[SY_SUBJECT_FROZEN] = core->shard.index == 0 ? dl_data_identity_number(hello->trainer, "frozen", 16) : 0;
-    values[SY_SUBJECT_DATA] = core->shard.index == 0 ? hash_words(hello->data) : 0;
+    values[SY_SUBJECT_DATA] =
+        core->shard.index == 0 && age_of(core, hello) == SY_DATA_CURRENT ? hash_words(hello->data) : 0;
     char differences[1];
     if (values[SY_SUBJECT_DATA] != 0 && core->admission.data[0] != 0 &&
         !dl_data_identity_differs(core->admission.data, hello->data, differences, sizeof differences)) {
@@ -184,12 +193,17 @@ static enum dl_rc check_manifest(const struct sy_core *core, const struct sy_app
     if (data[0] == 0 || core->shard.index != 0) {
         return DL_OK;
     }
-    uint64_t revision = dl_data_identity_number(data, "revision", 10);
-    if (revision != 0 && revision != training->data.revision) {
+    /* Only the job's own learners are about to be replaced, and are needed until then. */
+    enum sy_data_age age = age_of(core, application->hello);
+    bool may_be_outdated = application->hello->role == DL_ROLE_LEARNER && !application->is_site;
+    if (age == SY_DATA_UNKNOWN || (age == SY_DATA_OUTDATED && !may_be_outdated)) {
+        const struct sy_revisions *revisions = &core->admission.revisions;
+        uint32_t stated = sy_revision_stated(application->hello);
         return deny(refuse, DL_REFUSE_REVISION,
-                    "this process has data of revision %" PRIu64 ", the job is at spec.training.data.revision %u: "
+                    "this process has data of revision %u, the job is at spec.training.data.revision %u: "
                     "start it again with the job's manifest",
-                    revision, training->data.revision);
+                    stated != 0 ? stated : revisions->earlier[sy_revisions_find(revisions, application->hello)].number,
+                    training->data.revision);
     }
     const struct {
         const char *word, *field;
@@ -284,6 +298,11 @@ enum dl_rc sy_core_on_application(struct sy_core *core, const struct sy_applicat
     if (outcomes[worst] >= UNDECIDED) {
         return deny_mismatch(core, application, worst, values[worst], outcomes[worst] == LOSES, refuse);
     }
+    if (hello->role == DL_ROLE_LEARNER && age_of(core, hello) == SY_DATA_NEXT) {
+        core->admission.has_next = true;
+        return deny(refuse, DL_REFUSE_BUSY, "the job is changing to revision %u of its data",
+                    core->shard.spec->training.data.revision);
+    }
     *ruling = (struct sy_ruling){0};
     for (enum sy_subject subject = SY_SUBJECT_TENSORS; subject < SY_SUBJECTS; subject++) {
         if (outcomes[subject] == REPLACES) {
@@ -311,9 +330,14 @@ static void settle(const struct sy_core *core, struct sy_ballot *ballot)
     ballot->is_settled = ballot->is_settled || (ballot->is_trained && is_confirmed);
 }
 
-void sy_admission_joined(struct sy_core *core, uint32_t learner, const struct dl_wire_hello *hello)
+void sy_admission_joined(struct sy_core *core, uint32_t member, const struct dl_wire_hello *hello)
 {
+    struct sy_revisions *revisions = &core->admission.revisions;
+    uint32_t learner = core->roster.members[member].learner;
     uint64_t values[SY_SUBJECTS];
+    bool is_outdated = age_of(core, hello) == SY_DATA_OUTDATED;
+    sy_lease_set_outdated(&core->leases, member,
+                          is_outdated ? &revisions->earlier[sy_revisions_find(revisions, hello)] : NULL, hello->data);
     read_values(core, hello, core->admission.ballots[SY_SUBJECT_TENSORS].value, values);
     for (size_t subject = 0; subject < SY_SUBJECTS; subject++) {
         struct sy_ballot *ballot = &core->admission.ballots[subject];
@@ -346,6 +370,21 @@ void sy_core_restore_admission(struct sy_core *core, uint64_t layout_hash, const
         ballot->value = values[subject];
         ballot->is_trained = ballot->is_settled = values[subject] != 0 && core->rounds.merged > 0;
     }
+}
+
+void sy_core_restore_revisions(struct sy_core *core, const struct sy_revisions *revisions)
+{
+    core->admission.revisions = *revisions;
+}
+
+bool sy_core_awaits_revision(const struct sy_core *core)
+{
+    return core->admission.has_next;
+}
+
+bool sy_core_has_outdated_data(const struct sy_core *core, uint32_t member)
+{
+    return member < core->shard.slots && core->leases.members[member].outdated != NULL;
 }
 
 const char *sy_core_data_identity(const struct sy_core *core)

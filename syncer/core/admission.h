@@ -10,6 +10,7 @@
  *
  * Tensors are settled once a version is stored. Frozen weights and data are settled once work was merged with them and
  * two learners, or half of the job, agree. Only shard 0 checks these two, since learners join it first.
+ * Learners with the data of an earlier revision have no say about the data (revisions.h).
  *
  * Part of sy_core: pure, and owned by its thread. */
 #ifndef DL_SYNCER_CORE_ADMISSION_H
@@ -18,7 +19,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "common/wire/wire.h"
+#include "syncer/core/revisions.h"
 
 struct sy_core;
 
@@ -46,12 +47,16 @@ DL_MUST_CHECK enum dl_rc sy_core_on_application(struct sy_core *core, const stru
                                                 struct sy_ruling *ruling, struct dl_wire_refuse *refuse);
 /* Call after totals and guard are restored. `layout_hash` is 0 and `data` empty if they were not stored. */
 void sy_core_restore_admission(struct sy_core *core, uint64_t layout_hash, const char *data);
+void sy_core_restore_revisions(struct sy_core *core, const struct sy_revisions *revisions);
+/* Whether a learner waits for the job's data revision to begin. The shell then restarts the core with that revision. */
+bool sy_core_awaits_revision(const struct sy_core *core);
+bool sy_core_has_outdated_data(const struct sy_core *core, uint32_t member);
 const char *sy_core_data_identity(const struct sy_core *core); /* Empty: unknown. */
 /* Whether the initial weights that `member` sends must be those drawn from the manifest's seed. */
 bool sy_core_expects_drawn_weights(const struct sy_core *core, uint32_t member);
 
 /* For the rest of the core: a learner has joined, or a push of it is merged. */
-void sy_admission_joined(struct sy_core *core, uint32_t learner, const struct dl_wire_hello *hello);
+void sy_admission_joined(struct sy_core *core, uint32_t member, const struct dl_wire_hello *hello);
 void sy_admission_merged(struct sy_core *core, uint32_t learner);
 
 #endif

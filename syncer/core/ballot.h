@@ -2,7 +2,7 @@
 #ifndef DL_SYNCER_CORE_BALLOT_H
 #define DL_SYNCER_CORE_BALLOT_H
 
-#include "common/wire/wire.h"
+#include "syncer/core/revisions.h"
 
 enum sy_subject { SY_SUBJECT_TENSORS, SY_SUBJECT_FROZEN, SY_SUBJECT_DATA, SY_SUBJECTS };
 
@@ -19,6 +19,8 @@ struct sy_ballot {
 struct sy_admission {
     struct sy_ballot ballots[SY_SUBJECTS];
     char data[DL_WIRE_DATA_MAX];
+    struct sy_revisions revisions;
+    bool has_next;    /* A learner with the job's revision has come, and waits for it to begin. */
     bool is_built_in; /* A built-in learner has come, so the manifest determines the initial weights. */
     bool has_custom;  /* Another kind of learner has come. */
 };

@@ -5,6 +5,7 @@
 
 #include "common/data_identity.h"
 #include "common/mem.h"
+#include "common/wire/table.h"
 
 static struct sy_holder *holder_of(struct sy_leases *leases, uint32_t m)
 {
@@ -68,6 +69,15 @@ void sy_lease_assign(struct sy_leases *leases, uint32_t m)
     leases->members[m] = (struct sy_lessee){.holder = SY_NO_HOLDER};
 }
 
+void sy_lease_set_outdated(struct sy_leases *leases, uint32_t m, struct sy_revision *outdated, const char *identity)
+{
+    if (outdated != NULL) {
+        sy_lease_assign(leases, m);
+    }
+    leases->members[m].outdated = outdated;
+    leases->members[m].outdated_span = DL_MIN(dl_data_identity_number(identity, "span", 10), (uint64_t)UINT32_MAX);
+}
+
 void sy_lease_admit(struct sy_leases *leases, uint32_t m)
 {
     const struct sy_member *member = &leases->roster->members[m];
@@ -75,7 +85,7 @@ void sy_lease_admit(struct sy_leases *leases, uint32_t m)
         return;
     }
     uint32_t h = sy_ledger_find(&leases->ledger, member->uid, member->nonce);
-    if (h != SY_NO_HOLDER) {
+    if (h != SY_NO_HOLDER && leases->members[m].outdated == NULL) {
         bind(leases, m, h);
     }
     for (uint32_t k = 0; k < leases->ledger.holders_end; k++) {
@@ -280,6 +290,20 @@ static void grant(struct sy_leases *leases, uint32_t m, uint32_t h, uint64_t bat
     queue_ledger(leases);
 }
 
+/* The learner keeps what it holds, and goes on with positions that nobody had before the revision ended. They are not
+ * recorded, so a restarted syncer hands them out again. */
+static void grant_outdated(struct sy_leases *leases, uint32_t m, const struct dl_wire_lease_request *request)
+{
+    struct sy_lessee *lessee = &leases->members[m];
+    uint64_t span = DL_MAX(lessee->outdated_span, UINT64_C(1));
+    uint64_t first = (lessee->outdated->positions + span - 1) / span * span;
+    uint64_t count = lessee->outdated_span > 0 ? span : lease_length(leases, request->batch);
+    if (request->want > 0 && request->last < DL_WIRE_COUNTER_MAX && first + count <= DL_WIRE_COUNTER_MAX) {
+        lessee->outdated->positions = first + count;
+        queue_lease(leases, m, request->last + 1, first, count, false);
+    }
+}
+
 void sy_lease_request(struct sy_leases *leases, uint32_t m, const struct dl_wire_lease_request *request)
 {
     const struct sy_member *member = &leases->roster->members[m];
@@ -288,6 +312,10 @@ void sy_lease_request(struct sy_leases *leases, uint32_t m, const struct dl_wire
     bool is_over =
         leases->shard->phase == SY_ENDED || (leases->shard->finishing && part_span(leases) == 0 && request->least == 0);
     if (!sy_is_learner(member) || leases->shard->index != 0 || is_over || leases->shard->draining) {
+        return;
+    }
+    if (leases->members[m].outdated != NULL) {
+        grant_outdated(leases, m, request);
         return;
     }
     struct sy_holder *holder = holder_of(leases, m);
@@ -400,7 +428,7 @@ void sy_lease_durable(struct sy_leases *leases, uint64_t serial)
 
 enum dl_verdict sy_lease_judge(const struct sy_leases *leases, uint32_t m, const struct dl_wire_push *push)
 {
-    return leases->shard->index != 0
+    return leases->shard->index != 0 || leases->members[m].outdated != NULL
                ? DL_VERDICT_ACCEPTED
                : sy_ledger_judge(&leases->ledger, leases->members[m].holder, push->facts.lease, push->facts.cursor);
 }

@@ -5,6 +5,7 @@
 #define DL_SYNCER_CORE_LEASES_H
 
 #include "syncer/core/passes.h"
+#include "syncer/core/revisions.h"
 #include "syncer/core/rounds.h"
 
 struct sy_lease_stop { /* A learner pauses before position `cursor` of `lease`. Lease 0: it does not. */
@@ -12,10 +13,12 @@ struct sy_lease_stop { /* A learner pauses before position `cursor` of `lease`. 
 };
 
 struct sy_lessee {
-    struct sy_lease_stop stop; /* Every LEASE carries it. */
-    uint64_t lost_lease;       /* It is yet to be told that this lease is revoked; 0: none. */
-    uint32_t holder;           /* Its number in the ledger; SY_NO_HOLDER: none. */
-    bool was_stinted;          /* The log has said that it got less data than it asked for. */
+    struct sy_lease_stop stop;    /* Every LEASE carries it. */
+    uint64_t lost_lease;          /* It is yet to be told that this lease is revoked; 0: none. */
+    struct sy_revision *outdated; /* The earlier revision whose data it has; NULL: it has the current one's. */
+    uint64_t outdated_span;
+    uint32_t holder;  /* Its number in the ledger; SY_NO_HOLDER: none. */
+    bool was_stinted; /* The log has said that it got less data than it asked for. */
 };
 
 struct sy_leases {
@@ -35,6 +38,8 @@ DL_MUST_CHECK enum dl_rc sy_lease_restore(struct sy_leases *leases, const struct
                                           struct dl_err *err);
 void sy_lease_start(struct sy_leases *leases); /* At the first event. */
 void sy_lease_assign(struct sy_leases *leases, uint32_t m);
+/* Call before sy_lease_admit. The leases of a learner with `outdated` data are in no ledger. `identity` is HELLO's. */
+void sy_lease_set_outdated(struct sy_leases *leases, uint32_t m, struct sy_revision *outdated, const char *identity);
 void sy_lease_admit(struct sy_leases *leases, uint32_t m);
 void sy_lease_leave(struct sy_leases *leases, uint32_t m, enum sy_leave why);
 void sy_lease_progress(struct sy_leases *leases, uint32_t m, const struct dl_wire_meta *meta); /* Before its reports. */

@@ -93,7 +93,7 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
 
 static void admit_learner(struct sy_core *core, uint32_t m, const struct dl_wire_hello *hello)
 {
-    sy_admission_joined(core, core->roster.members[m].learner, hello);
+    sy_admission_joined(core, m, hello);
     sy_lease_admit(&core->leases, m);
     sy_cut_joined(&core->cut, m);
     bool has_stepped = hello->step > core->reports.members[m].step;

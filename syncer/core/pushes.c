@@ -133,6 +133,9 @@ static void take_in(struct sy_core *core, uint32_t local, uint32_t m, const stru
                                             .sent_ns = sy_rules_of(&core->exchange, m)->keeps_work ? push->sent_ns : 0,
                                             .facts = push->facts,
                                             .announced_ns = core->shard.now_ns};
+    if (core->leases.members[m].outdated != NULL) { /* The ledger may have another lease of that number. */
+        answer->push.facts.lease = answer->push.facts.cursor = 0;
+    }
     answer->offered_step = DL_MAX(push->facts.step, core->reports.members[m].step);
     if (sy_round_is_open(round) || !sy_shard_is_seeded(&core->shard)) {
         sy_answer_move(&core->rounds, local, m, SY_ANSWER_ANNOUNCED);

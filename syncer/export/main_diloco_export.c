@@ -11,6 +11,7 @@
 #include "common/auth/credential.h"
 #include "common/bucket/bucket.h"
 #include "common/exit_codes.h"
+#include "common/grants_file.h"
 #include "common/mem.h"
 #include "common/os/stop_signals.h"
 #include "common/storage_notices.h"
@@ -27,6 +28,7 @@
 static const char help[] =
     "usage: diloco-export --state-dir DIR [--state-dir DIR ...] --out DIR [--checkpoint ID]\n"
     "       diloco-export --state-dir DIR [--state-dir DIR ...] --list | --roll-back ID [--check]\n"
+    "       diloco-export --state-dir DIR [--state-dir DIR ...] --revoke SITE|LEARNER\n"
     "       diloco-export --state-dir DIR --shard S/N --token-file FILE --serve HOST:PORT\n"
     "       diloco-export --exports DIR --token-file FILE --serve HOST:PORT\n"
     "       diloco-export --from HOST:PORT [--from HOST:PORT ...] --token-file FILE --out DIR [--checkpoint ID]\n"
@@ -46,6 +48,7 @@ static const char help[] =
     "  --check            only verify that the rollback is possible, and print the checkpoint's id\n"
     "  --shard S/N        the folder holds shard S (from 0) of N, and the others are on other machines;\n"
     "                     --check all of them before you roll one back\n"
+    "  --revoke SITE      revoke a site's invitations while no syncer runs, as `diloco revoke` does\n"
     "  --serve HOST:PORT  run an export server for the folder, until SIGTERM or an hour without requests\n"
     "  --exports DIR      serve the exports in this folder instead of a shard's state\n"
     "  --token-file FILE  the job's secret, for --serve and --from\n"
@@ -56,7 +59,7 @@ struct arguments {
     struct sy_export_options options;
     const char *servers[DL_SPEC_SHARDS_MAX];
     uint32_t server_count;
-    const char *back_to, *listen, *token_file, *upload, *exports;
+    const char *back_to, *revoked, *listen, *token_file, *upload, *exports;
     bool is_list, is_check;
     char secret[DL_SECRET_BYTES_MAX];
 };
@@ -186,6 +189,19 @@ static int roll_back(const struct sy_export_options *options, bool is_check)
     return DL_EXIT_OK;
 }
 
+static int revoke_site(const struct sy_export_options *options, const char *name)
+{
+    struct dl_err err;
+    for (uint32_t i = 0; i < options->dir_count; i++) {
+        enum dl_rc rc = dl_grants_revoke_stored(options->dirs[i], name, i == 0 ? stdout : NULL, &err);
+        /* An interrupted `diloco invite` may have reached only the first shards. */
+        if (rc != DL_OK && (rc != DL_ENOTFOUND || options->first_shard + i == 0)) {
+            return complain(&err);
+        }
+    }
+    return DL_EXIT_OK;
+}
+
 /* Reads "1/3". */
 static bool read_shard(const char *text, struct sy_export_options *options)
 {
@@ -200,6 +216,10 @@ static const char *find_conflict(const struct arguments *arguments)
     const struct sy_export_options *options = &arguments->options;
     bool is_rollback = arguments->back_to != NULL, is_server = arguments->listen != NULL;
     bool is_export = options->out != NULL, is_remote = arguments->server_count > 0;
+    if (arguments->revoked != NULL) {
+        bool has_more = is_remote || is_export || is_rollback || is_server || arguments->is_list || arguments->is_check;
+        return options->dir_count > 0 && !has_more ? NULL : "--revoke goes with --state-dir and --shard only";
+    }
     if (arguments->exports != NULL) {
         bool has_more = options->dir_count > 0 || is_remote || is_export || is_rollback || arguments->is_list;
         return is_server && arguments->token_file != NULL && !has_more
@@ -233,6 +253,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         {"out", .text = &out->options.out},
         {"list", .flag = &out->is_list},
         {"roll-back", .text = &out->back_to},
+        {"revoke", .text = &out->revoked},
         {"check", .flag = &out->is_check},
         {"shard", .text = &shard},
         {"from", .text = out->servers, .count = &out->server_count, .count_max = DL_SPEC_SHARDS_MAX},
@@ -273,6 +294,9 @@ int main(int argc, char **argv)
             return complain(&err);
         }
         dl_stop_signals_block(); /* Both sides of a transfer release their snapshots before they exit. */
+    }
+    if (arguments.revoked != NULL) {
+        return revoke_site(&arguments.options, arguments.revoked);
     }
     if (arguments.back_to != NULL) {
         arguments.options.checkpoint = arguments.back_to;

@@ -6,6 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "common/grants_file.h"
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
 #include "common/os/file.h"
@@ -66,7 +67,7 @@ enum dl_rc sy_import(const char *state_dir, struct dl_spec *spec, const struct s
     }
     rc = rc == DL_OK ? put_file(state_dir, PROVISIONAL_FILE, "", err) : rc;
     rc = rc == DL_OK ? put_file(state_dir, SY_GENERATIONS_FILE, record->generations, err) : rc;
-    rc = rc == DL_OK ? put_file(state_dir, SY_INVITATIONS_FILE, record->invitations, err) : rc;
+    rc = rc == DL_OK ? put_file(state_dir, DL_GRANTS_FILE, record->invitations, err) : rc;
     rc = rc == DL_OK ? write_tape(&options, record, terms, err) : rc;
     return rc == DL_OK ? DL_OK : dl_err_wrap(err, "taking over from the lost syncer");
 }
@@ -89,8 +90,8 @@ bool sy_import_is_confirmed(const char *state_dir)
 /* The next opening of the store removes the files of versions, since the new database does not name them. */
 enum dl_rc sy_import_discard(const char *state_dir, struct dl_err *err)
 {
-    static const char *const names[] = {"tape.db",           "tape.db-wal",       "tape.db-shm",
-                                        SY_GENERATIONS_FILE, SY_INVITATIONS_FILE, PROVISIONAL_FILE};
+    static const char *const names[] = {"tape.db",           "tape.db-wal",  "tape.db-shm",
+                                        SY_GENERATIONS_FILE, DL_GRANTS_FILE, PROVISIONAL_FILE};
     char path[PATH_MAX];
     bool is_provisional = access(dl_path_join(state_dir, PROVISIONAL_FILE, path), F_OK) == 0;
     enum dl_rc rc = DL_OK;

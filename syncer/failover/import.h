@@ -9,7 +9,6 @@
 
 /* Files of the state folder whose text is part of the record. */
 #define SY_GENERATIONS_FILE "generations"
-#define SY_INVITATIONS_FILE "invitations"
 
 /* Writes the record into an empty folder, and gives `spec` the job's merge rule. `terms` counts the failovers since the
  * record was written. Without a record, pass one that is zero except for its shard. */

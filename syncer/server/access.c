@@ -14,6 +14,7 @@
 #include "syncer/failover/import.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/files.h"
+#include "syncer/server/site_code.h"
 #include "syncer/server/sites.h"
 
 #define SCHEME "Bearer "
@@ -120,7 +121,7 @@ static bool admit_site(const struct sy_conn *conn, struct dl_wire_hello *hello, 
                                    "upgrade diloco, or ask the job's owner for a new invitation");
     }
     snprintf(hello->site, sizeof hello->site, "%s", grant->site);
-    return true;
+    return sy_site_code_admits(conn->server, grant, hello->trainer, refuse_with);
 }
 
 bool sy_access_hello(const struct sy_conn *conn, struct dl_wire_hello *hello, struct dl_wire_refuse *refuse_with)
@@ -192,7 +193,7 @@ void sy_access_joined(struct sy_conn *conn, const struct dl_wire_hello *hello)
         server->access->is_unsaved = true;
     }
     if (conn->role == DL_ROLE_LEARNER) {
-        sy_sites_joined(server, conn->learner, hello->trainer);
+        sy_site_code_joined(server, conn->learner, hello->trainer);
     }
 }
 

@@ -128,15 +128,57 @@ static enum dl_rc keep_tensors(struct sy_server *server, const struct dl_wire_he
     return is_stored ? sy_store_set_layout(server->store, &table, err) : rc;
 }
 
+static enum dl_rc read_histories(struct sy_server *server, const struct sy_revisions *revisions, struct dl_err *err)
+{
+    struct sy_admitted *kept = server->admission;
+    enum dl_rc rc =
+        sy_store_read_history(server->store, kept->data.revision, kept->data_before, sizeof kept->data_before, err);
+    return rc == DL_OK ? sy_store_read_history(server->store, revisions->earlier[0].number, kept->outdated_before,
+                                               sizeof kept->outdated_before, err)
+                       : rc;
+}
+
 enum dl_rc sy_server_restore_data(struct sy_server *server, struct dl_err *err)
 {
-    enum dl_rc rc =
-        sy_store_open_data(server->store, server->spec->training.data.revision, &server->admission->data, err);
-    if (rc == DL_OK) {
-        rc = sy_store_read_history(server->store, server->admission->data.revision, server->admission->data_before,
-                                   sizeof server->admission->data_before, err);
+    uint32_t wanted = server->spec->training.data.revision;
+    struct sy_revisions revisions;
+    struct sy_store_totals totals;
+    sy_store_get_totals(server->store, &totals);
+    enum dl_rc rc = sy_store_read_revisions(server->store, &revisions, err);
+    bool waits = rc == DL_OK && !server->options->begins_revision && totals.rounds_merged > 0 &&
+                 revisions.current != 0 && revisions.current < wanted;
+    if (waits) {
+        dl_info("data revision %u begins with its first learner, and revision %u goes on until then", wanted,
+                revisions.current);
     }
-    return rc;
+    rc = rc == DL_OK
+             ? sy_store_open_data(server->store, waits ? revisions.current : wanted, &server->admission->data, err)
+             : rc;
+    rc = rc == DL_OK ? sy_store_read_revisions(server->store, &revisions, err) : rc;
+    if (rc != DL_OK) {
+        return rc;
+    }
+    sy_core_restore_revisions(server->core, &revisions);
+    return read_histories(server, &revisions, err);
+}
+
+const char *sy_server_data_before(const struct sy_server *server, uint32_t member)
+{
+    return sy_core_has_outdated_data(server->core, member) ? server->admission->outdated_before
+                                                           : server->admission->data_before;
+}
+
+void sy_server_data_warning(const struct sy_server *server, char *out, size_t size)
+{
+    for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
+        if (conn->state == SY_CONN_JOINED && sy_core_has_outdated_data(server->core, conn->member)) {
+            snprintf(out, size,
+                     "learner %u still trains on earlier data than training.data.revision %u, and its position in "
+                     "them is not recorded: replace it",
+                     conn->learner, server->spec->training.data.revision);
+            return;
+        }
+    }
 }
 
 static void keep_data(struct sy_server *server)

@@ -2,8 +2,11 @@
 #include "syncer/server/ending.h"
 
 #include "common/clock.h"
+#include "common/log.h"
+#include "syncer/core/admission.h"
 #include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
+#include "syncer/server/fragments.h"
 #include "syncer/server/history.h"
 #include "syncer/server/http_state.h"
 #include "syncer/server/lifetime.h"
@@ -31,6 +34,7 @@ void sy_server_check_end(struct sy_server *server, const struct sy_core_view *vi
 void sy_server_leave(struct sy_server *server)
 {
     struct sy_core_view view;
+    server->ending->reopens = false;
     sy_core_view(server->core, server->now_ns, &view);
     sy_server_check_end(server, &view);
     if (server->lifetime->ended && !server->lifetime->leaving && sy_sites_await_end(server)) {
@@ -47,6 +51,16 @@ void sy_server_leave(struct sy_server *server)
     server->ending->leave_deadline_ns = server->now_ns + (int64_t)(server->spec->sync.finish_seconds * 1e9);
     sy_core_on_drain(server->core, server->now_ns);
     sy_server_actions(server);
+}
+
+void sy_server_check_revision(struct sy_server *server)
+{
+    if (sy_core_awaits_revision(server->core) && sy_has_weights(server) && !server->lifetime->leaving &&
+        !server->lifetime->ended) {
+        dl_info("reopening the state to begin data revision %u", server->spec->training.data.revision);
+        sy_server_leave(server);
+        server->ending->reopens = true;
+    }
 }
 
 /* Tells whether the loop is to end. Either the job has ended, all connections are closed, no learner that was just lost

@@ -74,7 +74,7 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
     welcome->layout_hash =
         conn->is_weights_only ? server->fragments->layout->weights_hash : server->fragments->layout->hash;
     welcome->run = server->options->shard == 0 ? server->run : 0;
-    memcpy(welcome->data_before, server->admission->data_before, sizeof welcome->data_before);
+    memcpy(welcome->data_before, sy_server_data_before(server, member), sizeof welcome->data_before);
     if (welcome->shard == 0 && (welcome->features & DL_FEATURE_SETTINGS) != 0) {
         dl_settings_write(server->spec, welcome->settings);
     }
@@ -102,14 +102,15 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
 
 /* Refuses a learner whose credential, tensors or data are the wrong ones. The status shows who that was,
  * and why, for a while, unless the learner only has to adopt the layout of the job's stream, or to wait until
- * the syncer is sized for its model. */
+ * the syncer is sized for its model or has begun its data revision. */
 static void refuse_other(struct sy_conn *conn, const struct dl_wire_hello *hello, const struct dl_wire_refuse *refuse)
 {
     struct sy_server *server = conn->server;
     bool adopts_layout = refuse->code == DL_REFUSE_DATA &&
                          dl_data_identity_differs_in_layout(sy_core_data_identity(server->core), hello->data);
     bool awaits_sizing = refuse->code == DL_REFUSE_BUSY && server->admission->parameters_waiting != 0;
-    if (!adopts_layout && !awaits_sizing) {
+    bool awaits_revision = refuse->code == DL_REFUSE_BUSY && sy_core_awaits_revision(server->core);
+    if (!adopts_layout && !awaits_sizing && !awaits_revision) {
         sy_conns_note_refusal(server, hello->uid, refuse->text);
     }
     sy_conn_refuse(conn, refuse);

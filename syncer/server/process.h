@@ -71,6 +71,7 @@ struct sy_server {
     struct sy_tls *tls;
     struct sy_sockets *sockets;
     struct sy_push_memory *incoming;
+    struct sy_site_code *site_code;
     struct sy_sites *sites;
     struct sy_checkpoints *checkpoints;
     struct sy_final_upload *final_upload;

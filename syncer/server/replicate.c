@@ -10,6 +10,7 @@
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
 #include "syncer/server/fragments.h"
+#include "syncer/server/site_code.h"
 #include "syncer/server/sites.h"
 #include "syncer/server/totals.h"
 #include "syncer/server/transmit.h"
@@ -26,7 +27,8 @@ struct sy_replication {
     char *origin;
     struct dl_buf text; /* The newest record; empty if it could not be built. */
     uint64_t serial;
-    uint64_t required; /* Every learner is to have at least this record, which has the last ban or invitation. */
+    uint64_t required;     /* Every learner is to have at least this record, which has the last ban or invitation. */
+    uint64_t code_changes; /* As of `origin`. */
     uint64_t access_changes, rounds; /* As of the newest record. */
     int64_t due_ns;
     bool is_from_learners;
@@ -121,13 +123,28 @@ static struct sy_conn *most_outdated(const struct sy_server *server, uint64_t se
     return oldest;
 }
 
+/* The abandoned code is the one part of the origin that changes while the syncer runs. */
+static void refresh_origin(struct sy_server *server)
+{
+    struct sy_replication *replication = server->replication;
+    struct dl_err err;
+    char *origin = NULL;
+    if (replication->code_changes != server->site_code->changes &&
+        sy_store_export_origin(server->store, &origin, &err) == DL_OK) {
+        free(replication->origin);
+        replication->origin = origin;
+        replication->code_changes = server->site_code->changes;
+    }
+}
+
 void sy_replicate_tick(struct sy_server *server, const struct sy_core_view *view)
 {
     struct sy_replication *replication = server->replication;
     if (replication == NULL || !sy_has_weights(server)) {
         return;
     }
-    uint64_t access_changes = server->access->bans + sy_sites_orders(server);
+    refresh_origin(server);
+    uint64_t access_changes = server->access->bans + sy_sites_orders(server) + replication->code_changes;
     bool is_urgent = replication->required == 0 || replication->access_changes != access_changes;
     bool is_due = server->now_ns >= replication->due_ns && view->rounds_merged != replication->rounds;
     if (is_urgent || is_due) {

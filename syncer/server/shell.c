@@ -41,6 +41,7 @@
 #include "syncer/server/replicate.h"
 #include "syncer/server/resume.h"
 #include "syncer/server/rounds.h"
+#include "syncer/server/site_code.h"
 #include "syncer/server/sites.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/state.h"
@@ -101,6 +102,7 @@ struct process {
     struct sy_final_upload final_upload;
     struct sy_transmit transmit;
     struct sy_admitted admission;
+    struct sy_site_code site_code;
     struct sy_inbound inbound;
     struct sy_dispatch rounds;
     struct sy_ending ending;
@@ -349,6 +351,8 @@ static void on_tick(lws_sorted_usec_list_t *timer)
             dl_warn("the learners with weights have left during the takeover, which begins anew after a restart");
             sy_server_leave(server);
         }
+        sy_server_check_revision(server);
+        sy_site_code_tick(server, view.tokens);
         sy_sites_tick(server);
         sy_tls_tick(server);
         sy_cpu_tick(server);
@@ -503,7 +507,7 @@ static void wake(void *context)
     lws_cancel_service(context);
 }
 
-static enum dl_rc start(struct sy_server *server, struct dl_err *err)
+static enum dl_rc start(struct sy_server *server, bool is_reopened, struct dl_err *err)
 {
     enum dl_rc rc = take_signals(server, err);
     if (rc == DL_OK) {
@@ -512,7 +516,7 @@ static enum dl_rc start(struct sy_server *server, struct dl_err *err)
     rc = rc == DL_OK ? start_gateway(server, err) : rc;
     rc = rc == DL_OK ? sy_backup_prepare(server->options->backup, err) : rc;
     rc = rc == DL_OK ? sy_server_open_state(server, err) : rc;
-    rc = rc == DL_OK ? sy_backup_start(server->options->backup, err) : rc;
+    rc = rc == DL_OK && !is_reopened ? sy_backup_start(server->options->backup, err) : rc; /* It runs on. */
     rc = rc == DL_OK ? sy_http_open(server, limit_files(server), err) : rc;
     rc = rc == DL_OK ? start_lws(server, err) : rc;
     rc = rc == DL_OK ? sy_artifacts_open(server, wake, err) : rc;
@@ -593,6 +597,7 @@ static struct sy_server *compose(struct process *process)
         .final_upload = &process->final_upload,
         .transmit = &process->transmit,
         .admission = &process->admission,
+        .site_code = &process->site_code,
         .inbound = &process->inbound,
         .rounds = &process->rounds,
         .ending = &process->ending,
@@ -604,8 +609,13 @@ static struct sy_server *compose(struct process *process)
     return &process->server;
 }
 
+struct reopening { /* What one run of the server leaves for the next one in this process. */
+    bool is_due;
+    char address[SY_ADDRESS_MAX], health_address[SY_ADDRESS_MAX];
+};
+
 static enum dl_rc serve(const struct sy_server_options *options, struct sy_takeover *takeover, bool is_electing,
-                        struct sy_server_end *end, struct dl_err *err)
+                        struct reopening *reopening, struct sy_server_end *end, struct dl_err *err)
 {
     DL_AUTO_FREE struct process *process = calloc(1, sizeof *process);
     if (process == NULL) {
@@ -619,7 +629,7 @@ static enum dl_rc serve(const struct sy_server_options *options, struct sy_takeo
     server->run_actions = sy_server_actions;
     server->shell->listen_fd = server->shell->signal_fd = -1;
     server->started_ns = dl_now_ns();
-    enum dl_rc rc = start(server, err);
+    enum dl_rc rc = start(server, reopening->is_due, err);
     bool has_run = rc == DL_OK;
     if (has_run) {
         loop(server);
@@ -628,6 +638,9 @@ static enum dl_rc serve(const struct sy_server_options *options, struct sy_takeo
             rc = err->rc;
         }
         *end = server->ending->end;
+        reopening->is_due = server->ending->reopens && end->is_saved;
+        memcpy(reopening->address, server->shell->address, sizeof reopening->address);
+        memcpy(reopening->health_address, server->shell->health_address, sizeof reopening->health_address);
         sy_server_save(server);
         sy_server_leave_status(server);
     }
@@ -635,19 +648,34 @@ static enum dl_rc serve(const struct sy_server_options *options, struct sy_takeo
     return rc;
 }
 
+/* A port that the system has chosen stays, since learners have its number. */
+static const char *same_port(const char *wanted, const char *bound)
+{
+    const char *port = wanted != NULL ? strrchr(wanted, ':') : NULL;
+    return port != NULL && strcmp(port, ":0") == 0 ? bound : wanted;
+}
+
 enum dl_rc sy_server_run(const struct sy_server_options *options, struct sy_server_end *end, struct dl_err *err)
 {
     struct sy_takeover *takeover = NULL;
+    struct reopening reopening = {0};
     enum dl_rc rc = sy_takeover_new(options, &takeover, err);
     end->is_saved = false;
     if (takeover != NULL) {
         struct sy_server_options stateless = *options;
         stateless.state_dir = NULL;
         stateless.backup = NULL;
-        rc = serve(&stateless, takeover, true, end, err);
+        rc = serve(&stateless, takeover, true, &reopening, end, err);
         rc = rc == DL_OK && !end->is_saved ? sy_takeover_import(takeover, err) : rc;
     }
-    rc = rc == DL_OK && !end->is_saved ? serve(options, takeover, false, end, err) : rc;
+    rc = rc == DL_OK && !end->is_saved ? serve(options, takeover, false, &reopening, end, err) : rc;
+    if (rc == DL_OK && reopening.is_due) {
+        struct sy_server_options again = *options;
+        again.begins_revision = true;
+        again.listen = same_port(options->listen, reopening.address);
+        again.health_listen = same_port(options->health_listen, reopening.health_address);
+        rc = serve(&again, takeover, false, &reopening, end, err);
+    }
     sy_takeover_free(takeover);
     return rc;
 }

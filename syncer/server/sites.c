@@ -4,21 +4,20 @@
 #include <string.h>
 
 #include "common/clock.h"
-#include "common/data_identity.h"
+#include "common/grants_file.h"
 #include "common/mem.h"
-#include "common/os/file.h"
 #include "common/spec/recorded.h"
 #include "common/spec/settings.h"
 #include "common/spec/shared.h"
 #include "common/tape_db.h"
 #include "syncer/core/seats.h"
 #include "syncer/core/sharing.h"
-#include "syncer/failover/import.h"
 #include "syncer/server/access_state.h"
 #include "syncer/server/files.h"
 #include "syncer/server/http_state.h"
 #include "syncer/server/lifetime.h"
 #include "syncer/server/process.h"
+#include "syncer/server/site_code.h"
 
 #define HOME "home"                     /* The site of learners that name none. */
 #define POLL_NS (20 * DL_NS_PER_SECOND) /* A running site asks for the status at least this often. */
@@ -39,7 +38,6 @@ struct sy_sites {
     } outdated[DL_GRANTS_MAX];
     struct sy_seat seats[DL_GRANT_IDS_MAX];
     int64_t next_poll_ns[DL_GRANT_IDS_MAX]; /* By a machine's first learner id: when its next request is overdue. */
-    uint64_t codes[DL_GRANT_IDS_MAX];       /* By learner id: the digest of its script; 0: unknown. */
     struct traffic_sample {
         int64_t at_ns;                    /* 0: the start of the process. */
         uint64_t bytes[DL_GRANT_IDS_MAX]; /* By learner id. */
@@ -85,9 +83,6 @@ bool sy_sites_is_outdated(const struct sy_server *server, const struct dl_grant 
 
 enum dl_rc sy_sites_open(struct sy_server *server, struct dl_err *err)
 {
-    char path[PATH_MAX];
-    DL_AUTO_FREE char *text = NULL;
-    size_t size = 0;
     server->sites = calloc(1, sizeof *server->sites);
     if (server->sites == NULL) {
         return dl_err_set(err, DL_ENOMEM, "starting: no memory for the invitations");
@@ -95,11 +90,10 @@ enum dl_rc sy_sites_open(struct sy_server *server, struct dl_err *err)
     if (server->store == NULL) {
         return DL_OK;
     }
-    snprintf(path, sizeof path, "%s/" SY_INVITATIONS_FILE, server->options->state_dir);
-    enum dl_rc rc = dl_file_read(path, DL_JSON_BYTES_MAX, &text, &size, err);
-    rc = rc == DL_OK ? dl_grants_parse(text, &server->sites->grants, err) : rc;
-    if (rc != DL_OK) {
-        return rc == DL_ENOTFOUND ? DL_OK : dl_err_wrap(err, "%s (removing it revokes all invitations)", path);
+    enum dl_rc rc = sy_site_code_open(server, err);
+    rc = rc == DL_OK ? dl_grants_load(server->options->state_dir, &server->sites->grants, err) : rc;
+    if (rc != DL_OK || server->sites->grants.count == 0) {
+        return rc;
     }
     struct dl_tape_db tape;
     if (dl_tape_db_open(&tape, server->options->state_dir, err) != DL_OK ||
@@ -128,31 +122,6 @@ bool sy_sites_is_vouched(const struct sy_server *server, const struct dl_credent
 
 /* --- warnings ----------------------------------------------------------------------------------------------------- */
 
-void sy_sites_joined(struct sy_server *server, uint32_t learner, const char *trainer)
-{
-    server->sites->codes[learner] = dl_data_identity_number(trainer, "code", 16);
-}
-
-static uint64_t code_of(const struct sy_conn *conn)
-{
-    bool is_learner = conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER;
-    return is_learner ? conn->server->sites->codes[conn->learner] : 0;
-}
-
-/* Whether the owner has learners whose code is known, and none of them runs this. */
-static bool is_foreign(const struct sy_server *server, uint64_t code)
-{
-    bool has_other = false;
-    for (const struct sy_conn *conn = server->conns->first; code != 0 && conn != NULL; conn = conn->next) {
-        uint64_t own = conn->credential.holder != DL_HOLDER_SITE ? code_of(conn) : 0;
-        if (own == code) {
-            return false;
-        }
-        has_other = has_other || own != 0;
-    }
-    return has_other;
-}
-
 const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX])
 {
     uint64_t now = dl_credential_now();
@@ -175,7 +144,7 @@ const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TE
                      "differs, run `diloco vouch RUN|ddj/JOB %s`",
                      grant->site, grant->site);
         }
-        if (grant != NULL && out[0] == 0 && is_foreign(server, code_of(conn))) {
+        if (grant != NULL && out[0] == 0 && sy_site_code_is_foreign(conn)) {
             snprintf(out, DL_WIRE_TEXT_MAX,
                      "site %s runs other code than the job's owner: compare the script and "
                      "the modules that it imports from its folder",
@@ -207,8 +176,7 @@ static enum dl_rc save(const struct sy_server *server, struct dl_err *err)
     if (text == NULL) {
         return dl_err_set(err, DL_ENOMEM, "no memory to save the invitations");
     }
-    return server->store != NULL ? sy_server_write_file(server->options->state_dir, SY_INVITATIONS_FILE, text, err)
-                                 : DL_OK;
+    return server->store != NULL ? sy_server_write_file(server->options->state_dir, DL_GRANTS_FILE, text, err) : DL_OK;
 }
 
 uint64_t sy_sites_orders(const struct sy_server *server)
@@ -224,6 +192,12 @@ void sy_sites_order(struct sy_server *server, const struct dl_grant *grant)
     }
     sites->last_order = (struct dl_err){0};
     sites->orders++;
+    if (grant->accepts_code) {
+        if (sy_site_code_accept(server, grant->serial, &sites->last_order) == DL_OK) {
+            dl_info("abandoned code accepted site=%s", grant->site);
+        }
+        return;
+    }
     if (dl_grants_put(&sites->grants, grant, dl_credential_now(), &sites->last_order) != DL_OK ||
         save(server, &sites->last_order) != DL_OK) {
         dl_error("invitation not stored site=%s error=\"%s\"", grant->site, sites->last_order.text);

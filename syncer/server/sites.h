@@ -27,7 +27,6 @@ char *sy_sites_invitations_json(const struct sy_server *server);
 /* Handles a site's request for the status or for learner ids. Holder 0 claims nothing. */
 DL_MUST_CHECK enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
                                        struct sy_seat_claim *claim, struct dl_err *err);
-void sy_sites_joined(struct sy_server *server, uint32_t learner, const char *trainer); /* As in its HELLO. */
 /* Returns a warning about a connected site, or "": its invitation expires soon, its pushes are refused for their
  * direction, or its code is not the owner's. */
 const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX]);

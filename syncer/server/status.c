@@ -242,6 +242,9 @@ static void write_warning(const struct sy_server *server, const struct sy_core_v
     int room = DL_STATUS_WARNING_MAX - 1 - (int)(strlen(site) + strlen(separator));
     (void)!snprintf(out, DL_STATUS_WARNING_MAX, "%s%s%.*s", site, separator, room, rest);
     if (out[0] == 0) {
+        sy_server_data_warning(server, out, DL_STATUS_WARNING_MAX);
+    }
+    if (out[0] == 0) {
         write_dissent(server, out);
     }
     if (out[0] == 0) {

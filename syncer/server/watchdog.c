@@ -14,6 +14,7 @@
 #include "syncer/server/conn.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/relayed.h"
+#include "syncer/server/site_code.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/sums.h"
 #include "syncer/server/tape.h"
@@ -125,7 +126,9 @@ void sy_conn_tick(struct sy_conn *conn, int64_t now_ns, const struct sy_core_vie
         sy_conn_end(conn, (int)why, LWS_CLOSE_STATUS_POLICY_VIOLATION, lapsed);
         return;
     }
-    if (sy_conn_awaits_push(conn) && now_ns - conn->transfer_ns > timeout_ns) {
+    if (sy_site_code_is_abandoned(conn)) {
+        sy_conn_end(conn, SY_LEAVE_LOST, LWS_CLOSE_STATUS_POLICY_VIOLATION, "the owner has abandoned its code");
+    } else if (sy_conn_awaits_push(conn) && now_ns - conn->transfer_ns > timeout_ns) {
         sy_conn_end(conn, SY_LEAVE_LOST, LWS_CLOSE_STATUS_POLICY_VIOLATION, "a push stands still");
     } else if (sy_relayed_is_overdue(conn, now_ns, PROXY_TIMEOUTS * timeout_ns) || sy_sums_are_overdue(conn, now_ns)) {
         sy_conn_end(conn, SY_LEAVE_LOST, LWS_CLOSE_STATUS_POLICY_VIOLATION, "its relay does not answer");

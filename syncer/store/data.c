@@ -100,6 +100,35 @@ enum dl_rc sy_store_keep_data(struct sy_store *store, const struct sy_store_data
     return rc;
 }
 
+static enum dl_rc read_revisions(struct sy_store *store, struct sy_revisions *out, struct dl_err *err)
+{
+    AUTO_STATEMENT *statement = NULL;
+    *out = (struct sy_revisions){0};
+    enum dl_rc rc = prepare(store,
+                            "SELECT revision, lead(first) OVER (ORDER BY revision) - first, identity FROM data"
+                            " ORDER BY revision DESC",
+                            &statement, err);
+    int code = SQLITE_DONE;
+    while (rc == DL_OK && out->count < SY_REVISIONS_MAX && (code = sqlite3_step(statement)) == SQLITE_ROW) {
+        struct sy_revision row = {.number = (uint32_t)column_u64(statement, 0), .positions = column_u64(statement, 1)};
+        snprintf(row.identity, sizeof row.identity, "%s", (const char *)sqlite3_column_text(statement, 2));
+        if (sqlite3_column_type(statement, 1) == SQLITE_NULL) {
+            out->current = row.identity[0] != 0 ? row.number : 0;
+        } else {
+            out->earlier[out->count++] = row;
+        }
+    }
+    return code == SQLITE_ROW || code == SQLITE_DONE ? rc : db_fail(store, "reading the data's revisions", err);
+}
+
+enum dl_rc sy_store_read_revisions(struct sy_store *store, struct sy_revisions *out, struct dl_err *err)
+{
+    pthread_mutex_lock(&store->lock);
+    enum dl_rc rc = read_revisions(store, out, err);
+    pthread_mutex_unlock(&store->lock);
+    return rc;
+}
+
 /* --- what was trained on before ---------------------------------------------------------------------------------- */
 
 /* Ranges as text: a learner notes them in the tape. Those beyond come in the next pass. */

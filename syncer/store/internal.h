@@ -248,4 +248,7 @@ DL_MUST_CHECK enum dl_rc sy_store_prune(struct sy_store *store, struct dl_err *e
 DL_MUST_CHECK enum dl_rc sy_store_ledger_count(struct sy_store *store, const struct sy_store_commit *commit,
                                                struct dl_err *err);
 
+/* abandoned.c: lists the owner's code whose work is newer than the checkpoint. Call with the lock held. */
+DL_MUST_CHECK enum dl_rc sy_store_abandon_code(struct sy_store *store, uint64_t checkpoint, struct dl_err *err);
+
 #endif

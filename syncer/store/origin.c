@@ -7,7 +7,7 @@
 static const char export_sql[] =
     "SELECT json_object("
     " 'meta', json((SELECT json_group_object(key, value) FROM (SELECT key, value FROM meta"
-    "  WHERE key IN ('warmup_steps', 'step_tokens', 'rolled_back', 'allows_different_data')"
+    "  WHERE key IN ('warmup_steps', 'step_tokens', 'rolled_back', 'allows_different_data', 'abandoned_code')"
     "  UNION SELECT kind, '1' FROM events WHERE kind = 'rolled_back'))),"
     " 'epochs', json((SELECT json_group_array(json_array(epoch, opened_ns))"
     "  FROM (SELECT * FROM epochs ORDER BY epoch DESC LIMIT 256))),"

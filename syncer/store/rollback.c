@@ -210,6 +210,7 @@ static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoin
     totals.first_evaluation.known = totals.last_evaluation.known = false;
     enum dl_rc rc = sy_store_db_check_epoch(store, err);
     rc = rc == DL_OK ? sy_store_note_ancestors(store, to->id, err) : rc;
+    rc = rc == DL_OK ? sy_store_abandon_code(store, to->id, err) : rc;
     rc = rc == DL_OK ? read_sums(store, &totals, err) : rc;
     rc = rc == DL_OK ? read_stage(store, to->id, &totals, err) : rc;
     if (rc == DL_OK) {

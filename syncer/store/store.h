@@ -64,9 +64,11 @@
 #include "common/err.h"
 #include "common/tensor/layout.h"
 #include "common/wire/wire.h"
+#include "syncer/core/abandoned.h"
 #include "syncer/core/divergence.h"
 #include "syncer/core/ledger.h"
 #include "syncer/core/momentum.h"
+#include "syncer/core/revisions.h"
 #include "syncer/merge/stream.h"
 
 #define SY_STORE_BLOCK_BYTES 4096
@@ -370,6 +372,8 @@ struct sy_store_data {
  * the older data is given up. DL_EINVAL: it is lower than the last one. For shard 0, before sy_store_read_ledger. */
 DL_MUST_CHECK enum dl_rc sy_store_open_data(struct sy_store *store, uint32_t revision, struct sy_store_data *out,
                                             struct dl_err *err);
+/* Reads the revisions that have begun. `current` is 0 if none has, or if nothing is known of its data. */
+DL_MUST_CHECK enum dl_rc sy_store_read_revisions(struct sy_store *store, struct sy_revisions *out, struct dl_err *err);
 /* Writes the identity that the first learner gave. */
 DL_MUST_CHECK enum dl_rc sy_store_keep_data(struct sy_store *store, const struct sy_store_data *data,
                                             struct dl_err *err);
@@ -382,6 +386,10 @@ DL_MUST_CHECK enum dl_rc sy_store_read_history(struct sy_store *store, uint32_t 
  * lease that they completed last, the queue, and the sums. The caller frees the arrays of `*state`. */
 DL_MUST_CHECK enum dl_rc sy_store_read_ledger(struct sy_store *store, uint32_t holders, struct sy_ledger_state *state,
                                               struct dl_err *err);
+
+DL_MUST_CHECK enum dl_rc sy_store_read_abandoned(struct sy_store *store, struct sy_abandoned *out, struct dl_err *err);
+DL_MUST_CHECK enum dl_rc sy_store_keep_abandoned(struct sy_store *store, const struct sy_abandoned *list,
+                                                 struct dl_err *err);
 
 struct sy_store_origin { /* What a replacement syncer's folder inherits besides totals, members and open leases. */
     const char *json;    /* From sy_store_export_origin; NULL: unknown. */

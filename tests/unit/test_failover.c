@@ -34,8 +34,9 @@ static struct sy_failover_record example(const struct dl_spec *spec)
     static struct sy_lease leases[] = {{.lease = 4, .state = SY_LEASE_COUNTED, .uid = "a", .nonce = 1},
                                        {.lease = 6, .first = 500, .count = 100, .counted = 20, .uid = "a", .nonce = 1}};
     static struct sy_range queued = {300, 100};
-    static char origin[] = "{\"meta\":{\"step_tokens\":\"64\"},\"epochs\":[[7,1800000000000000001]],"
-                           "\"data\":[[1,0,1,\"old\"],[2,200,7,\"\"]],\"dropped\":[[100,50]]}";
+    static char origin[] =
+        "{\"meta\":{\"step_tokens\":\"64\",\"abandoned_code\":\"abandoned=a1\"},\"epochs\":[[7,1800000000000000001]],"
+        "\"data\":[[1,0,1,\"old\"],[2,200,7,\"\"]],\"dropped\":[[100,50]]}";
     static char generations[] = "learner 3 1 2\n";
     return (struct sy_failover_record){.term = 1,
                                        .epoch = 7,
@@ -204,6 +205,11 @@ static void check_imported(const char *folder)
     sy_store_get_totals(store, &totals);
     CU_ASSERT(totals.tokens == 900 && sy_store_step_tokens(store) == 64);
     CU_ASSERT(totals.stage == DL_STAGE_PRETRAINING && totals.job_steps == 12.5 && totals.divergence.restraint == 0.5);
+    struct sy_abandoned code;
+    DL_AUTO_FREE char *origin = NULL; /* What the next failover would get. */
+    CU_ASSERT(sy_store_read_abandoned(store, &code, &err) == DL_OK &&
+              sy_abandoned_state(&code, 0xa1, 1) == SY_CODE_ABANDONED);
+    CU_ASSERT(sy_store_export_origin(store, &origin, &err) == DL_OK && strstr(origin, "abandoned=a1") != NULL);
     CU_ASSERT_EQUAL(sy_store_epoch(store), 7 + 2 * SY_STORE_EPOCH_GAP + 1);
     CU_ASSERT(sy_store_open_data(store, 2, &data, &err) == DL_OK && data.first == 200 &&
               strcmp(data.identity, "new") == 0);

@@ -1,4 +1,4 @@
-/* Tests what a joiner's link tells a syncer that holds its fragments back. */
+/* Tests a joiner's link while a syncer holds its fragments back, or lets it wait. */
 #include "tests/unit/link_rig.h"
 #include "worker/link/core/recover.h"
 
@@ -53,4 +53,22 @@ static void test_after_a_reconnect_it_releases_the_fragments_that_it_has(void)
     end();
 }
 
-UNIT_MAIN("link: recover", {"a reconnect", test_after_a_reconnect_it_releases_the_fragments_that_it_has})
+static void test_waiting_with_abandoned_code_does_not_use_up_the_join_timeout(void)
+{
+    for (int is_code = 0; is_code < 2; is_code++) {
+        struct wk_link_view view;
+        begin(1);
+        connect(0);
+        make_message(&in, DL_WIRE_REFUSE);
+        in.as.refuse = (struct dl_wire_refuse){.code = DL_REFUSE_BUSY};
+        snprintf(in.as.refuse.fields, sizeof in.as.refuse.fields, "%s", is_code ? DL_REFUSED_CODE : "reason=data");
+        now += SECOND;
+        say(0);
+        wk_link_view(link_, &view);
+        CU_ASSERT_EQUAL(view.progress_ns == now, is_code);
+        end();
+    }
+}
+
+UNIT_MAIN("link: recover", {"a reconnect", test_after_a_reconnect_it_releases_the_fragments_that_it_has},
+          {"abandoned code", test_waiting_with_abandoned_code_does_not_use_up_the_join_timeout})

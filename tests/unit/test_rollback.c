@@ -23,6 +23,7 @@ struct world {
     struct dl_err err;
     const char *checkpoints;  /* What a syncer answers; NULL: none does. */
     _Atomic bool has_numbers; /* Numbers of the template are still some in our pod. */
+    _Atomic bool revokes;     /* Our pod revokes site lab. */
     const char *pod_status;   /* A patch of our pods: how they fare. */
     const char *check_status; /* The same of those that only look; NULL: they find the checkpoint. */
 };
@@ -60,6 +61,8 @@ static bool play_cluster(void *context, struct fake_conn *conn, const struct fak
         cJSON *pod = fake_api_get(w->api, request->path);
         const cJSON *grace = cJSON_GetObjectItem(cJSON_GetObjectItem(pod, "spec"), "terminationGracePeriodSeconds");
         w->has_numbers = cJSON_IsNumber(grace);
+        DL_AUTO_FREE char *text = cJSON_PrintUnformatted(pod);
+        w->revokes = text != NULL && strstr(text, "\"/state\",\"--revoke\",\"lab\",\"--shard\"") != NULL;
         const char *status = !is_check(pod) ? w->pod_status : w->check_status != NULL ? w->check_status : DONE;
         cJSON_Delete(pod);
         (void)!fake_api_patch(w->api, request->path, status);
@@ -282,8 +285,28 @@ static void test_a_pod_that_is_there(void)
     }
 }
 
+static void test_a_site_is_revoked_in_a_job_at_rest(void)
+{
+    static const char *const phases[] = {"Suspended", "Stopped", "Failed", "Succeeded", "Running", "Pending"};
+    for (size_t i = 0; i < DL_COUNT_OF(phases); i++) {
+        struct world w;
+        char job[160];
+        bool is_at_rest = i < 4;
+        snprintf(job, sizeof job, "{\"spec\":{\"suspend\":%s,\"syncer\":{\"shards\":2}},\"status\":{\"phase\":\"%s\"}}",
+                 i == 0 ? "true" : "false", phases[i]);
+        world_start(&w, job);
+        CU_ASSERT_EQUAL(op_rollback_revoke(w.cluster, "lab", DL_NS_PER_SECOND, &w.err), is_at_rest ? DL_OK : DL_AGAIN);
+        CU_ASSERT_EQUAL(fake_api_requests(w.api, "POST", "/pods"), is_at_rest ? 2 : 0);
+        CU_ASSERT_EQUAL(w.revokes, is_at_rest);
+        CU_ASSERT_EQUAL(fake_api_requests(w.api, "PATCH", JOB), 0);
+        check_job(&w, i == 0);
+        world_stop(&w);
+    }
+}
+
 UNIT_MAIN("rollback", {"a job goes back and on", test_a_job_goes_back_and_on},
           {"a suspended job stays so", test_a_suspended_job_stays_so}, {"the pod", test_the_pod},
           {"what cannot work changes nothing", test_what_cannot_work_changes_nothing},
           {"a failure, and the same again", test_a_failure_and_the_same_again},
+          {"a site is revoked at rest", test_a_site_is_revoked_in_a_job_at_rest},
           {"all shards or none", test_all_shards_or_none}, {"a pod that is there", test_a_pod_that_is_there})

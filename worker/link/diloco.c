@@ -378,6 +378,7 @@ static enum dl_rc make_link(struct diloco *d, struct dl_err *err)
     uint64_t nonce = 0;
     ssize_t got = getrandom(&nonce, sizeof nonce, 0);
     assert(got == (ssize_t)sizeof nonce);
+    const char *revision = getenv(DL_ENV_DATA_REVISION);
     struct wk_link_config config = {
         .role = d->role == DILOCO_EVALUATOR ? DL_ROLE_EVALUATOR : DL_ROLE_LEARNER,
         .learner = d->learner,
@@ -387,6 +388,7 @@ static enum dl_rc make_link(struct diloco *d, struct dl_err *err)
         .job = d->job,
         .trainer = d->trainer,
         .data = d->data_identity,
+        .data_revision = revision != NULL ? (uint32_t)strtoul(revision, NULL, 10) : 0,
         .pool = getenv(DL_ENV_POOL),
         .site = getenv(DL_ENV_SITE),
         .shards = hub->shards,

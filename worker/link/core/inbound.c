@@ -25,9 +25,12 @@
 
 /* --- messages ---------------------------------------------------------------------------------------------------- */
 
-static void on_refuse(struct wk_link *link, uint32_t shard, const struct dl_wire_refuse *refuse)
+static void on_refuse(struct wk_link *link, int64_t now_ns, uint32_t shard, const struct dl_wire_refuse *refuse)
 {
     if (dl_refusal_is_temporary((enum dl_refusal)refuse->code)) {
+        if (strcmp(refuse->fields, DL_REFUSED_CODE) == 0) {
+            wk_job_on_progress(link, now_ns);
+        }
         wk_close(link, shard, "not admitted for now: %.200s", refuse->text);
         return;
     }
@@ -171,7 +174,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
             wk_handover_on_welcome(link, shard);
         }
         break;
-    case DL_WIRE_REFUSE: on_refuse(link, shard, &message->as.refuse); break;
+    case DL_WIRE_REFUSE: on_refuse(link, now_ns, shard, &message->as.refuse); break;
     case DL_WIRE_PULL: on_pull(link, shard, &message->as.pull); break;
     case DL_WIRE_RESULT: on_result(link, shard, &message->as.result); break;
     case DL_WIRE_UPDATE: on_update(link, shard, &message->as.update); break;

@@ -45,6 +45,7 @@ enum dl_rc wk_link_new(const struct wk_link_config *config, struct wk_link **out
     link->terms.learner = config->learner;
     link->identity.nonce = config->nonce;
     link->identity.incarnation = config->incarnation;
+    link->identity.data_revision = config->data_revision;
     link->identity.absent_ms = config->absent_ms;
     link->ending.begun_ns = -1;
     memcpy(link->identity.uid, config->uid, strlen(config->uid) + 1);

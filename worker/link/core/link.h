@@ -60,6 +60,7 @@ struct wk_link_config {
     const char *job;
     const char *trainer;     /* What computes; NULL: not said. */
     const char *data;        /* Identity of what it trains on; NULL: not said. */
+    uint32_t data_revision;  /* The revision that it was started for; 0: not said. */
     const char *pool, *site; /* Where it belongs, for people; NULL: not said. */
     uint32_t shards;
     struct dl_bytes_view description; /* Travels with the tensor table; may be empty. */

@@ -42,6 +42,7 @@ static void make_hello(const struct wk_link *link, uint32_t shard, struct dl_wir
     memcpy(hello->data, link->identity.data, sizeof hello->data);
     memcpy(hello->pool, link->identity.pool, sizeof hello->pool);
     memcpy(hello->site, link->identity.site, sizeof hello->site);
+    hello->data_revision = link->identity.data_revision;
     hello->shard = shard;
     hello->cut_epoch = link->conns[shard].cut_epoch;
     hello->step = link->boundary.step;

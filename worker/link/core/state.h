@@ -260,6 +260,7 @@ struct wk_identity { /* From struct wk_link_config. */
     char job[DL_SPEC_NAME_MAX], pool[DL_SPEC_NAME_MAX], site[DL_SPEC_NAME_MAX];
     char trainer[DL_WIRE_TRAINER_MAX];
     char data[DL_WIRE_DATA_MAX];
+    uint32_t data_revision;
     struct dl_tensor *tensors;
     uint32_t tensor_count;
     uint8_t *tensors_wire;
