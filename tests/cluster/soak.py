@@ -3,7 +3,7 @@ chart syncs: `make soak-cluster`.
 
 After each disruption the job must return to full size and merge rounds without help, keep every committed round of a
 volume that survives, and keep every pod that was not hit. The variables DISRUPTIONS (50) and SEED (1) choose the
-schedule, which begins with one of each kind.
+schedule, which begins with one of each kind. MODE=pytorch runs soak_pytorch.py instead.
 """
 import collections
 import contextlib
@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from typing import Any
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
+import soak_pytorch
 from lib import kube
 from lib.gitops import RenderedRelease
 from lib.kube import RESOURCE, Namespace, check, kubectl, uid, wait
@@ -190,6 +191,12 @@ class Soak:
 
 def soak() -> None:
     check(kube.OWN_CLUSTER, "needs nodes that it may drain and volumes that it can read")
+    mode = os.environ.get("MODE", "builtin")
+    check(mode in ("builtin", "pytorch"), f"MODE is {mode!r}: set it to builtin or pytorch")
+    if mode == "pytorch":
+        seeds = [int(seed) for seed in os.environ.get("SEED", "1 2 3").split()]
+        soak_pytorch.run(seeds, int(os.environ.get("DISRUPTIONS", "20")))
+        return
     with RenderedRelease("diloco", "diloco-system") as release, Namespace("soak", all_nodes=True) as namespace, \
             contextlib.ExitStack() as cleanup:
         for node in NODES:
