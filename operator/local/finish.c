@@ -199,7 +199,8 @@ bool op_finish(struct op_supervisor *s)
         sample = make_sample(s);
     }
     bool is_wanted = s->demand->wanted.wish != OP_WISH_KILL || s->plan.phase == OP_JOB_SUCCEEDED;
-    if (s->demand->has_any_joined && s->options->trainer != NULL && is_wanted) {
+    /* A short run may succeed before any poll has seen a learner. */
+    if ((s->demand->has_any_joined || s->plan.phase == OP_JOB_SUCCEEDED) && s->options->trainer != NULL && is_wanted) {
         lacks_weights = !export_weights(s);
     }
     if (s->plan.phase == OP_JOB_SUCCEEDED && !lacks_weights && s->spec->bucket.url[0] != 0) {
