@@ -235,7 +235,7 @@ $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 AGENT := $(BUILD)/tools/diloco-agent
 AGENT_LINKING := -static-pie
 $(AGENT): images/agent.c images/recorder.c images/recorder.h common/agent.h common/env.h common/exit_codes.h \
-          worker/python/diloco/_core/artifacts.py worker/python/diloco/_core/uploader.py
+          $(patsubst %,worker/python/diloco/_core/%.py,artifacts results_plan results_folder uploader)
 	@mkdir -p $(@D)
 	@echo "  LD   $@"
 	$(Q)$(CC) -std=gnu11 -I. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) $(AGENT_LINKING) -s -o $@ $(filter %.c,$^)

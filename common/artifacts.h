@@ -1,7 +1,7 @@
 /* The names and limits of a job's artifacts: the files that its syncers keep for its scripts.
  *
  *   results/PATH                  what scripts write to their results folder
- *   replaced/TIME/PATH            a result that one pod overwrote without having seen it
+ *   replaced/TIME/PATH            a result that a pod overwrote without having seen it, or that a rollback set aside
  *   logs/PROCESS.TIME.log         the end of one container's output
  *   crashes/PROCESS.TIME.log      the same for a container that failed
  *   training/...                  the optimizer state, striped over all shards. It is never exported.
@@ -14,11 +14,16 @@
 
 #define DL_ARTIFACTS_FOLDER "artifacts" /* In a state folder, an export and a bucket. */
 #define DL_ARTIFACTS_RUN_FILE ".run"    /* In an export's folder of artifacts: the id of their run. */
+/* Beside it, and in every other folder of artifacts: their index (syncer/artifacts/index.h). The line of a file begins
+ * with "F" and a tab, and ends with a tab and its name. */
+#define DL_ARTIFACTS_INDEX_FILE ".index"
 #define DL_ARTIFACTS_RESULTS "results"
 #define DL_ARTIFACTS_LOGS "logs"
 #define DL_ARTIFACTS_CRASHES "crashes"
-#define DL_ARTIFACTS_REFUSALS ".not-stored.txt" /* Ends the name of a list of results that were refused. */
+#define DL_ARTIFACTS_REFUSALS ".not-stored.txt" /* Ends the name of a list of refused results, from 0.4.0. */
 
+/* Results and replaced results each get this much more: two copies of the model in 16 bits. */
+#define DL_ARTIFACTS_BYTES_PER_PARAMETER 4
 #define DL_ARTIFACTS_RESULTS_BYTES (UINT64_C(1024) << 20)
 #define DL_ARTIFACTS_REPLACED_BYTES (UINT64_C(256) << 20)
 #define DL_ARTIFACTS_LOG_BYTES (UINT64_C(64) << 20) /* For logs, and again for crashes. */

@@ -1,6 +1,6 @@
 /* Copies the container's output to a file of limited size, and runs uploader.py beside the command (see recorder.h).
  *
- * The agent has no TLS, so the upload uses the image's Python. It brings the two modules along, because the image may
+ * The agent has no TLS, so the upload uses the image's Python. It brings its modules along, because the image may
  * have an older package, and a failed installation needs its log too. */
 #include "images/recorder.h"
 
@@ -29,9 +29,11 @@
 #define UPLOAD_SECONDS_MAX 900 /* The uploader gives up much sooner unless it advances. */
 #define EXIT_SIGNAL 128
 
-extern const char client_source[], uploader_source[];
+extern const char client_source[], plan_source[], folder_source[], uploader_source[];
 __asm__(".section .rodata\n"
         "client_source: .incbin \"worker/python/diloco/_core/artifacts.py\"\n.byte 0\n"
+        "plan_source: .incbin \"worker/python/diloco/_core/results_plan.py\"\n.byte 0\n"
+        "folder_source: .incbin \"worker/python/diloco/_core/results_folder.py\"\n.byte 0\n"
         "uploader_source: .incbin \"worker/python/diloco/_core/uploader.py\"\n.byte 0\n"
         ".previous\n");
 
@@ -84,7 +86,8 @@ static void name_log(char *out, size_t size)
 /* The folder outlives a restart of the container. TMPDIR may be shared between pods. */
 static bool prepare_folder(struct recorder *recorder)
 {
-    static const char *const subfolders[] = {"logs", "results", "diloco_agent"};
+    static const char *const subfolders[] = {"logs", "results", "signs", "diloco_agent"};
+    static const char *const signs[] = {"ready", "signs/partial", "signs/wanted", "signs/main", "signs/current"};
     const char *parent = getenv("TMPDIR"), *uid = getenv(DL_ENV_UID);
     bool is_usable = parent != NULL && parent[0] == '/' && access(parent, W_OK) == 0;
     snprintf(recorder->folder, sizeof recorder->folder, "%s/diloco-%s", is_usable ? parent : "/tmp",
@@ -97,10 +100,14 @@ static bool prepare_folder(struct recorder *recorder)
     for (size_t i = 0; i < sizeof subfolders / sizeof subfolders[0]; i++) {
         mkdirat(files, subfolders[i], 0777);
     }
-    unlinkat(files, "ready", 0);
+    for (size_t i = 0; i < sizeof signs / sizeof signs[0]; i++) {
+        unlinkat(files, signs[i], 0);
+    }
     name_log(recorder->log_name, sizeof recorder->log_name);
     recorder->log = openat(files, recorder->log_name, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
     return recorder->log >= 0 && write_file(files, "diloco_agent/artifacts.py", client_source) &&
+           write_file(files, "diloco_agent/results_plan.py", plan_source) &&
+           write_file(files, "diloco_agent/results_folder.py", folder_source) &&
            write_file(files, "diloco_agent/uploader.py", uploader_source);
 }
 

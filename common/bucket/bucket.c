@@ -1,10 +1,12 @@
 /* Maps each operation on a bucket to an rclone command (see bucket.h). */
 #include "common/bucket/bucket.h"
 
+#include <errno.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "common/artifacts.h"
@@ -12,18 +14,21 @@
 #include "common/bucket/url.h"
 #include "common/clock.h"
 #include "common/export_folder.h"
+#include "common/os/atomic_file.h"
 #include "common/os/folder.h"
 
 #define REQUEST_NS (300 * DL_NS_PER_SECOND)
 #define TRANSFER_NS (24 * 3600 * DL_NS_PER_SECOND) /* rclone itself gives up much sooner on a stalled connection. */
 #define FINAL "final"
 #define FINAL_LISTING_BYTES_MAX (4u << 20)
+#define RULES_BYTES_MAX ((size_t)256 << 20)
+#define RULES_FILE ".rules"
 #define REPLACED ".replaced-%" PRId64
 #define MODEL_FILE "/model.safetensors"
 #define MODEL_INDEX "/model.safetensors.index.json"
 
 struct location {
-    char text[PATH_MAX + 32];
+    char text[DL_BUCKET_PATH_MAX + PATH_MAX + 32];
 };
 
 static const char *remote(const struct dl_bucket *bucket, const char *path, struct location *out)
@@ -108,14 +113,78 @@ enum dl_rc dl_bucket_download(const struct dl_bucket *bucket, const char *path, 
     return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
 }
 
-enum dl_rc dl_bucket_sync_subfolders(const struct dl_bucket *bucket, const char *folder, const char *path,
-                                     struct dl_err *err)
+/* Appends a filter rule that matches only this file. */
+static void add_rule(struct dl_buf *rules, char sign, const char *name, size_t length)
 {
-    struct location from, to; /* A local script may append to a file meanwhile. */
-    const char *const words[] = {
-        "sync", "--include=/*/**", "--local-no-check-updated", local(folder, "", &from), remote(bucket, path, &to),
-        NULL};
-    return dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err);
+    dl_buf_printf(rules, "%c /", sign);
+    for (size_t i = 0; i < length; i++) { /* rclone trims its lines, so a space must not be the last character. */
+        dl_buf_printf(rules, name[i] == ' ' ? "[%c]" : strchr("\\*?[]{}", name[i]) != NULL ? "\\%c" : "%c", name[i]);
+    }
+    dl_buf_puts(rules, "\n");
+}
+
+/* Runs `verb` with filter rules, which pass through a file in `folder`. `second` may be NULL. */
+static enum dl_rc run_filtered(const struct dl_bucket *bucket, const char *verb, const char *first, const char *second,
+                               const char *folder, const struct dl_buf *rules, struct dl_err *err)
+{
+    struct location file;
+    local(folder, "/" RULES_FILE, &file);
+    const char *const words[] = {verb, "--filter-from", file.text, first, second, NULL};
+    enum dl_rc rc = rules->failed ? dl_err_set(err, DL_ENOMEM, "no memory")
+                                  : dl_atomic_file_put(file.text, rules->data, rules->size, err);
+    rc = rc == DL_OK ? dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err) : rc;
+    unlink(file.text);
+    return rc;
+}
+
+/* Deletes the files in the index at `path` that the local folder of artifacts no longer has. With `only_obstacles`, it
+ * takes only those whose name has become a folder or lies below a file, since some remotes cannot hold both. */
+static enum dl_rc delete_indexed(const struct dl_bucket *bucket, const char *folder, const char *path,
+                                 bool only_obstacles, struct dl_err *err)
+{
+    char own[PATH_MAX];
+    struct location at;
+    struct dl_buf index, rules;
+    dl_buf_init(&index, RULES_BYTES_MAX);
+    dl_buf_init(&rules, RULES_BYTES_MAX);
+    enum dl_rc rc = dl_bucket_read(bucket, dl_path_join(path, DL_ARTIFACTS_INDEX_FILE, own), &index, err);
+    char *rest = rc == DL_OK && index.size > 0 ? index.data : NULL;
+    for (const char *line; (line = strsep(&rest, "\n")) != NULL;) {
+        struct stat file;
+        const char *name = strncmp(line, "F\t", 2) == 0 ? strrchr(line, '\t') + 1 : NULL;
+        if (name != NULL && (lstat(dl_path_join(folder, name, own), &file) == 0
+                                 ? S_ISDIR(file.st_mode)
+                                 : errno == ENOTDIR || (errno == ENOENT && !only_obstacles))) {
+            add_rule(&rules, '+', name, strlen(name));
+        }
+    }
+    if (rules.size > 0) {
+        dl_buf_puts(&rules, "- **\n");
+        rc = run_filtered(bucket, "delete", remote(bucket, path, &at), NULL, folder, &rules, err);
+        const char *const words[] = {"rmdirs", "--leave-root", at.text, NULL};
+        rc = rc == DL_OK ? dl_rclone_run(bucket, words, REQUEST_NS, NULL, err) : rc;
+    }
+    dl_buf_release(&index);
+    dl_buf_release(&rules);
+    return rc;
+}
+
+enum dl_rc dl_bucket_sync_subfolders(const struct dl_bucket *bucket, const char *folder, const char *path,
+                                     const char *kept, struct dl_err *err)
+{
+    struct location from, to;
+    struct dl_buf rules;
+    dl_buf_init(&rules, RULES_BYTES_MAX);
+    for (size_t length; kept != NULL && (length = strcspn(kept, "\n")) > 0; kept += length + (kept[length] != 0)) {
+        add_rule(&rules, '-', kept, length);
+    }
+    dl_buf_puts(&rules, "+ /*/**\n- **\n");
+    enum dl_rc rc = delete_indexed(bucket, folder, path, true, err);
+    if (rc == DL_OK) {
+        rc = run_filtered(bucket, "sync", local(folder, "", &from), remote(bucket, path, &to), folder, &rules, err);
+    }
+    dl_buf_release(&rules);
+    return rc;
 }
 
 enum dl_rc dl_bucket_put(const struct dl_bucket *bucket, const char *file, const char *path, struct dl_err *err)
@@ -294,6 +363,7 @@ static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folde
                                  "--exclude=" MODEL_FILE,
                                  "--exclude=" MODEL_INDEX,
                                  "--exclude=/lost+found/**",
+                                 "--exclude=/" DL_ARTIFACTS_FOLDER "/**",
                                  "--exclude=/" DL_EXPORT_SUBFOLDER "*/**",
                                  from,
                                  to,
@@ -309,6 +379,27 @@ static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folde
     rc = rc == DL_OK ? upload_small_files(bucket, from, to, err) : rc;
     rc = rc == DL_OK ? dl_rclone_run(bucket, parts, TRANSFER_NS, NULL, err) : rc;
     return rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;
+}
+
+/* The index goes last, so that an interrupted upload still knows which files an earlier one put there. */
+static enum dl_rc upload_artifacts(const struct dl_bucket *bucket, const char *export, const char *final,
+                                   struct dl_err *err)
+{
+    char folder[PATH_MAX], path[PATH_MAX], index[PATH_MAX], target[PATH_MAX];
+    struct location from, to;
+    if (access(dl_path_join(export, DL_ARTIFACTS_FOLDER, folder), F_OK) != 0) {
+        return DL_OK;
+    }
+    dl_path_join(final, DL_ARTIFACTS_FOLDER, path);
+    const char *const words[] = {"copy", ("--exclude=/" DL_ARTIFACTS_INDEX_FILE), local(folder, "", &from),
+                                 remote(bucket, path, &to), NULL};
+    enum dl_rc rc = delete_indexed(bucket, folder, path, true, err);
+    rc = rc == DL_OK ? dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err) : rc;
+    if (rc != DL_OK || access(dl_path_join(folder, DL_ARTIFACTS_INDEX_FILE, index), F_OK) != 0) {
+        return rc;
+    }
+    rc = delete_indexed(bucket, folder, path, false, err);
+    return rc == DL_OK ? dl_bucket_put(bucket, index, dl_path_join(path, DL_ARTIFACTS_INDEX_FILE, target), err) : rc;
 }
 
 enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, const char *folder, struct dl_bucket_final *out,
@@ -328,6 +419,10 @@ enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, const char *folder
     }
     snprintf(out->url, sizeof out->url, "%s/%s", bucket.url, path);
     rc = rc == DL_OK ? upload_model(&bucket, folder, path, err) : rc;
+    /* They come second, so that a file which the bucket refuses does not keep the weights out. */
+    if (rc == DL_OK && (rc = upload_artifacts(&bucket, folder, path, err)) != DL_OK) {
+        return dl_err_wrap(err, "the weights are in %s, but not all results", out->url);
+    }
     return rc == DL_OK ? DL_OK : dl_err_wrap(err, "uploading to %s", out->url);
 }
 

@@ -1,4 +1,4 @@
-/* Walks and copies folders of artifacts (see files.h). */
+/* Walks folders of artifacts, and moves and removes their files (see files.h). */
 #include "syncer/artifacts/files.h"
 
 #include <errno.h>
@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "common/array.h"
-#include "common/clock.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
@@ -16,48 +15,16 @@
 
 #define COPY_BYTES 65536
 
-const char *const sy_area_names[SY_AREA_COUNT] = {DL_ARTIFACTS_RESULTS, "replaced", DL_ARTIFACTS_LOGS,
-                                                  DL_ARTIFACTS_CRASHES, "training"};
-
-static bool is_plain_path(const char *path)
-{
-    for (const char *at = path; *at != 0; at++) {
-        if ((unsigned char)*at < ' ' || *at == 0x7f) {
-            return false;
-        }
-    }
-    for (size_t length;; path += length + 1) {
-        length = strcspn(path, "/");
-        if (length <= 2 && strspn(path, ".") == length) {
-            return false;
-        }
-        if (path[length] == 0) {
-            return true;
-        }
-    }
-}
-
-enum dl_rc sy_artifact_area(const char *name, enum sy_area *out, struct dl_err *err)
-{
-    for (enum sy_area area = 0; area < SY_AREA_COUNT; area++) {
-        size_t length = strlen(sy_area_names[area]);
-        size_t most = area == SY_AREA_REPLACED ? SY_ARTIFACT_NAME_MAX - 1 : length + 1 + SY_ARTIFACT_PATH_MAX;
-        if (strncmp(name, sy_area_names[area], length) == 0 && name[length] == '/' && strlen(name) <= most &&
-            is_plain_path(name)) {
-            *out = area;
-            return DL_OK;
-        }
-    }
-    return dl_err_set(
-        err, DL_EINVAL,
-        "the path must stay within its folder, have at most %d bytes and no control characters: rename the file",
-        SY_ARTIFACT_PATH_MAX);
-}
-
 uint64_t sy_artifact_version(const struct stat *file)
 {
     const int64_t facts[] = {(int64_t)file->st_ino, file->st_size, file->st_mtim.tv_sec, file->st_mtim.tv_nsec};
     return dl_hash64(facts, sizeof facts, 0) | 1;
+}
+
+uint64_t sy_artifact_version_at(const char *path)
+{
+    struct stat file;
+    return lstat(path, &file) == 0 && S_ISREG(file.st_mode) ? sy_artifact_version(&file) : 0;
 }
 
 enum dl_rc sy_artifact_make_path(const char *folder, const char *name, char out[PATH_MAX], struct dl_err *err)
@@ -79,72 +46,45 @@ void sy_artifact_list_release(struct sy_artifact_list *list)
     *list = (struct sy_artifact_list){0};
 }
 
-static enum dl_rc add_file(struct sy_artifact_list *list, const char *name, const struct stat *file, struct dl_err *err)
+/* Cuts the last name from a path within `folder`. Returns false if it is the folder itself. */
+static bool go_up(const char *folder, char *path)
 {
-    enum sy_area area;
-    if (sy_artifact_area(name, &area, err) != DL_OK) {
-        return dl_err_wrap(err, "%.200s", name);
+    char *slash = strlen(path) > strlen(folder) ? strrchr(path, '/') : NULL;
+    if (slash != NULL) {
+        *slash = 0;
     }
-    if (!dl_array_reserve(list->items, list->capacity, list->count + 1)) {
-        return dl_err_set(err, DL_ENOMEM, "no memory for the list of artifacts");
-    }
-    struct sy_artifact *item = &list->items[list->count++];
-    snprintf(item->name, sizeof item->name, "%s", name);
-    item->size = (uint64_t)file->st_size;
-    item->version = sy_artifact_version(file);
-    item->modified_ns = file->st_mtim.tv_sec * DL_NS_PER_SECOND + file->st_mtim.tv_nsec;
-    list->bytes += item->size;
-    list->digest += dl_hash64(name, strlen(name), item->version);
-    return DL_OK;
+    return slash != NULL;
 }
 
-static enum dl_rc list_area(const char *folder, enum sy_area area, struct sy_artifact_list *list, struct dl_err *err)
-{
-    char root[PATH_MAX];
-    dl_path_join(folder, sy_area_names[area], root);
-    FTS *tree = fts_open((char *const[]){root, NULL}, FTS_PHYSICAL | FTS_COMFOLLOW | FTS_NOCHDIR, NULL);
-    if (tree == NULL) {
-        return dl_err_errno(err, DL_EIO, errno, "reading %s", root);
-    }
-    enum dl_rc rc = DL_OK;
-    uint32_t most = list->count + 2 * DL_ARTIFACTS_FILES_MAX; /* A restore adds to what an area has. */
-    for (const FTSENT *entry; rc == DL_OK && (entry = fts_read(tree)) != NULL;) {
-        bool has_failed = entry->fts_info == FTS_DNR || entry->fts_info == FTS_ERR || entry->fts_info == FTS_NS;
-        if (has_failed && entry->fts_errno != ENOENT) {
-            rc = dl_err_errno(err, DL_EIO, entry->fts_errno, "reading %s", entry->fts_path);
-        } else if (entry->fts_info == FTS_F) {
-            rc = list->count < most ? add_file(list, entry->fts_path + strlen(folder) + 1, entry->fts_statp, err)
-                                    : dl_err_set(err, DL_EFULL, "%s has over %d files", root, DL_ARTIFACTS_FILES_MAX);
-        }
-    }
-    fts_close(tree);
-    return rc;
-}
-
-static int by_name(const void *a, const void *b)
-{
-    return strcmp(((const struct sy_artifact *)a)->name, ((const struct sy_artifact *)b)->name);
-}
-
-enum dl_rc sy_artifacts_list(const char *folder, unsigned areas, struct sy_artifact_list *out, struct dl_err *err)
+enum dl_rc sy_artifact_sync_parents(const char *folder, char *path, struct dl_err *err)
 {
     enum dl_rc rc = DL_OK;
-    for (enum sy_area area = 0; rc == DL_OK && area < SY_AREA_COUNT; area++) {
-        rc = (areas >> area & 1) != 0 ? list_area(folder, area, out, err) : DL_OK;
-    }
-    if (out->items != NULL) {
-        qsort(out->items, out->count, sizeof *out->items, by_name);
+    while (rc == DL_OK && go_up(folder, path)) {
+        rc = dl_path_sync(path, err);
     }
     return rc;
 }
 
-static enum dl_rc copy_file(const char *from, const char *to, struct dl_err *err)
+enum dl_rc sy_artifact_remove(const char *folder, char *path, struct dl_err *err)
+{
+    if (unlink(path) != 0 && errno != ENOENT) {
+        return dl_err_errno(err, DL_EIO, errno, "removing %s", path);
+    }
+    while (go_up(folder, path) && strcmp(path, folder) != 0 && rmdir(path) == 0) {
+    }
+    return dl_path_sync(path, err); /* Or a crash could bring back what the index has as deleted. */
+}
+
+enum dl_rc sy_artifact_move(const char *from, const char *to, struct dl_err *err)
 {
     char bytes[COPY_BYTES];
     struct dl_atomic_file file = {.fd = -1};
-    DL_AUTO_FD int fd = open(from, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) { /* It may have been removed since it was listed. */
-        return errno == ENOENT ? DL_OK : dl_err_errno(err, dl_file_rc(errno), errno, "reading %s", from);
+    if (rename(from, to) == 0) {
+        return DL_OK;
+    }
+    DL_AUTO_FD int fd = errno == EXDEV ? open(from, O_RDONLY | O_CLOEXEC) : -1;
+    if (fd < 0) {
+        return dl_err_errno(err, errno == EISDIR ? DL_EEXISTS : dl_file_rc(errno), errno, "writing %s", to);
     }
     enum dl_rc rc = dl_atomic_file_open(&file, to, err);
     for (ssize_t got; rc == DL_OK && (got = dl_read_all(fd, bytes, sizeof bytes, DL_FILE_HERE)) != 0;) {
@@ -156,17 +96,74 @@ static enum dl_rc copy_file(const char *from, const char *to, struct dl_err *err
     return rc;
 }
 
-enum dl_rc sy_artifacts_copy(const char *from, const char *to, enum sy_copy_mode mode, struct dl_err *err)
+void sy_artifacts_walk(const char *root, enum sy_area area, sy_artifact_visitor *visit, void *context)
 {
-    SY_AUTO_ARTIFACTS list = {0};
-    enum dl_rc rc = sy_artifacts_list(from, SY_AREAS_EXPORTED, &list, err);
-    for (uint32_t i = 0; rc == DL_OK && i < list.count; i++) {
-        char source[PATH_MAX], target[PATH_MAX];
-        dl_path_join(from, list.items[i].name, source);
-        rc = sy_artifact_make_path(to, list.items[i].name, target, err);
-        if (rc == DL_OK && (mode == SY_COPY_REPLACE || (link(source, target) != 0 && errno != EEXIST))) {
-            rc = copy_file(source, target, err);
+    char name[PATH_MAX];
+    struct dl_err problem;
+    snprintf(name, sizeof name, "%s", root);
+    FTS *tree = fts_open((char *const[]){name, NULL}, FTS_PHYSICAL | FTS_COMFOLLOW | FTS_NOCHDIR, NULL);
+    if (tree == NULL) {
+        problem.rc = dl_err_errno(&problem, DL_EIO, errno, "reading it");
+        visit(context, sy_area_names[area], NULL, &problem);
+        return;
+    }
+    for (const FTSENT *entry; (entry = fts_read(tree)) != NULL;) {
+        enum sy_area found;
+        bool has_failed = entry->fts_info == FTS_DNR || entry->fts_info == FTS_ERR || entry->fts_info == FTS_NS;
+        if (has_failed ? entry->fts_errno == ENOENT
+                       : entry->fts_info == FTS_D || entry->fts_info == FTS_DP || entry->fts_level == 0) {
+            continue;
+        }
+        snprintf(name, sizeof name, "%s%s", sy_area_names[area], entry->fts_path + strlen(root));
+        enum dl_rc rc =
+            has_failed ? dl_err_errno(&problem, DL_EIO, entry->fts_errno, "reading it")
+            : entry->fts_info != FTS_F
+                ? dl_err_set(&problem, DL_EINVAL, "it is a link or a special file: copy its content instead")
+                : sy_artifact_area(name, &found, &problem);
+        visit(context, name, rc == DL_OK ? entry->fts_statp : NULL, &problem);
+    }
+    fts_close(tree);
+}
+
+struct listing {
+    struct sy_artifact_list *list;
+    struct dl_err failure;
+};
+
+static void add_file(void *context, const char *name, const struct stat *file, const struct dl_err *problem)
+{
+    struct listing *listing = context;
+    struct sy_artifact_list *list = listing->list;
+    if (file == NULL) {
+        listing->failure = problem->rc == DL_EIO ? *problem : listing->failure;
+    } else if (!dl_array_reserve(list->items, list->capacity, list->count + 1)) {
+        listing->failure.rc = dl_err_set(&listing->failure, DL_ENOMEM, "no memory");
+    } else {
+        struct sy_artifact *item = &list->items[list->count++];
+        snprintf(item->name, sizeof item->name, "%s", name);
+        item->size = (uint64_t)file->st_size;
+        item->version = sy_artifact_version(file);
+    }
+}
+
+static int by_name(const void *a, const void *b)
+{
+    return strcmp(((const struct sy_artifact *)a)->name, ((const struct sy_artifact *)b)->name);
+}
+
+enum dl_rc sy_artifacts_list(const char *folder, unsigned areas, struct sy_artifact_list *out, struct dl_err *err)
+{
+    char root[PATH_MAX];
+    struct listing listing = {.list = out};
+    for (enum sy_area area = 0; area < SY_AREA_COUNT; area++) {
+        if ((areas >> area & 1) != 0) {
+            sy_artifacts_walk(dl_path_join(folder, sy_area_names[area], root), area, add_file, &listing);
         }
     }
-    return rc;
+    if (out->items != NULL) {
+        qsort(out->items, out->count, sizeof *out->items, by_name);
+    }
+    return listing.failure.rc == DL_OK
+               ? DL_OK
+               : dl_err_set(err, listing.failure.rc, "listing %s: %s", folder, listing.failure.text);
 }

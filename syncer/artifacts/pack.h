@@ -11,6 +11,7 @@
 
 #define SY_PACK_ALL "artifacts.pack"
 #define SY_PACK_LOGS "logs.pack"
+#define SY_PACK_INDEX "artifacts.index" /* The index travels beside the pack, where older clients do not look. */
 
 /* The areas in the pack of this name; 0: it names no pack. */
 unsigned sy_pack_areas(const char *name);

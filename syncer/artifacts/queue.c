@@ -4,6 +4,7 @@
 #include <pthread.h>
 #include <stdio.h>
 
+#include "common/clock.h"
 #include "common/mem.h"
 
 #define PENDING_BYTES_MAX (4 * (size_t)SY_ARTIFACT_CHUNK_MAX)
@@ -12,7 +13,8 @@
 STAILQ_HEAD(tasks, sy_artifact_task);
 
 struct sy_artifact_queue {
-    char folder[PATH_MAX];
+    struct sy_folder folder;
+    uint64_t problems; /* The index's count when they were last described. */
     void (*wake)(void *);
     void *context;
     size_t pending_bytes;
@@ -32,6 +34,17 @@ static struct sy_artifact_task *pop(struct tasks *tasks)
     return task;
 }
 
+static void execute(struct sy_artifact_queue *queue, struct sy_artifact_task *task)
+{
+    const struct sy_index *index = &queue->folder.index;
+    task->result.rc = sy_artifacts_execute(&queue->folder, &task->request, &task->response, &task->result);
+    task->has_news = queue->problems != index->problems;
+    queue->problems = index->problems;
+    if (task->has_news) {
+        sy_artifacts_problem(index, task->problem, sizeof task->problem);
+    }
+}
+
 static void *run(void *argument)
 {
     struct sy_artifact_queue *queue = argument;
@@ -43,9 +56,9 @@ static void *run(void *argument)
         }
         struct sy_artifact_task *task = pop(&queue->waiting);
         pthread_mutex_unlock(&queue->lock);
-        sy_artifacts_sweep(queue->folder);
+        sy_artifacts_sweep(queue->folder.path);
         if (task != NULL) {
-            task->result.rc = sy_artifacts_execute(queue->folder, &task->request, &task->response, &task->result);
+            execute(queue, task);
         }
         pthread_mutex_lock(&queue->lock);
         if (task != NULL) {
@@ -66,11 +79,12 @@ enum dl_rc sy_artifact_queue_start(const char *folder, void (*wake)(void *), voi
     }
     *queue = (struct sy_artifact_queue){
         .wake = wake, .context = context, .lock = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
-    snprintf(queue->folder, sizeof queue->folder, "%s", folder);
+    sy_artifacts_start(&queue->folder, folder, dl_wall_ns());
     STAILQ_INIT(&queue->waiting);
     STAILQ_INIT(&queue->finished);
     int error = pthread_create(&queue->thread, NULL, run, queue);
     if (error != 0) {
+        sy_folder_release(&queue->folder);
         return dl_err_errno(err, DL_ENOMEM, error, "starting the store of artifacts");
     }
     *out = dl_take(queue);
@@ -92,19 +106,22 @@ void sy_artifact_queue_free(struct sy_artifact_queue *queue)
     for (struct sy_artifact_task *task; (task = pop(&queue->finished)) != NULL;) {
         sy_artifact_task_free(queue, task);
     }
+    sy_folder_release(&queue->folder);
     free(queue);
 }
 
 struct sy_artifact_task *sy_artifact_task_new(struct sy_artifact_queue *queue,
                                               const struct sy_artifact_request *request)
 {
-    bool reads = request->verb == SY_ARTIFACT_READ || request->verb == SY_ARTIFACT_LIST;
+    bool reads = request->verb == SY_ARTIFACT_READ || request->verb == SY_ARTIFACT_LIST ||
+                 (request->verb == SY_ARTIFACT_INDEX && request->offset == 0);
     size_t bytes = sizeof(struct sy_artifact_task) + request->body_size;
     struct sy_artifact_task *task = queue->pending_bytes < PENDING_BYTES_MAX ? malloc(bytes) : NULL;
     if (task != NULL) {
         *task = (struct sy_artifact_task){.request = *request, .cost = bytes + (reads ? SY_ARTIFACT_CHUNK_MAX : 0)};
         task->request.body = (char *)(task + 1);
-        dl_buf_init(&task->response, SY_ARTIFACT_CHUNK_MAX + 1);
+        dl_buf_init(&task->response,
+                    request->verb == SY_ARTIFACT_INDEX ? SY_ARTIFACT_INDEX_MAX : SY_ARTIFACT_CHUNK_MAX + 1);
         queue->pending_bytes += task->cost;
     }
     return task;

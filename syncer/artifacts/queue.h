@@ -15,13 +15,15 @@ struct sy_artifact_task {
     struct sy_artifact_request request;
     struct dl_buf response;
     struct dl_err result;
+    bool has_news; /* The lost and refused results have changed, and `problem` describes them. */
+    char problem[DL_ERR_TEXT_MAX];
     size_t cost;
     /* The submitter's notes. */
     void *owner; /* NULL: nobody waits for it any more. */
     uint32_t learner;
 };
 
-/* `wake` is called on the queue's thread after each task. */
+/* Brings the folder's index up to date before it returns. `wake` is called on the queue's thread after each task. */
 DL_MUST_CHECK enum dl_rc sy_artifact_queue_start(const char *folder, void (*wake)(void *), void *context,
                                                  struct sy_artifact_queue **out, struct dl_err *err);
 /* Ends the thread. Submitted tasks stay valid until the queue is freed. */

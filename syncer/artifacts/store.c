@@ -1,240 +1,73 @@
-/* Writes, reads and evicts artifacts (see store.h). */
+/* Parses and carries out the pods' requests, other than uploads (see store.h). */
 #include "syncer/artifacts/store.h"
 
 #include <errno.h>
 #include <inttypes.h>
-#include <stdio.h>
+#include <openssl/crypto.h>
+#include <openssl/err.h>
 #include <string.h>
-#include <sys/statvfs.h>
 
-#include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
+#include "common/text/quantity.h"
 
-#define UPLOADS ".uploads"
-#define ABANDONED_SECONDS 180 /* Clients give up after a minute without progress. */
 #define BLOCK_BYTES 16384
+#define ENTRIES_MAX (16 * DL_ARTIFACTS_FILES_MAX) /* Beyond these, pods cannot add entries without a file. */
 
-static const uint64_t area_bytes[SY_AREA_COUNT] = {DL_ARTIFACTS_RESULTS_BYTES, DL_ARTIFACTS_REPLACED_BYTES,
-                                                   DL_ARTIFACTS_LOG_BYTES, DL_ARTIFACTS_LOG_BYTES, INT64_MAX};
-
-static bool evicts(enum sy_area area)
+enum dl_rc sy_artifact_request_parse(const char *verb, sy_artifact_argument *get, void *context,
+                                     struct sy_artifact_request *out, struct dl_err *err)
 {
-    return area != SY_AREA_RESULTS && area != SY_AREA_TRAINING;
-}
-
-uint64_t sy_artifacts_room(const char *folder, uint64_t reserve)
-{
-    struct statvfs disk;
-    uint64_t available = statvfs(folder, &disk) == 0 ? (uint64_t)disk.f_bavail * disk.f_frsize : 0;
-    return available - DL_MIN(available, reserve);
-}
-
-void sy_artifacts_sweep(const char *folder)
-{
-    char path[PATH_MAX];
-    DL_AUTO_DIR DIR *uploads = opendir(dl_path_join(folder, UPLOADS, path));
-    for (const struct dirent *entry; uploads != NULL && (entry = readdir(uploads)) != NULL;) {
-        struct stat file;
-        if (fstatat(dirfd(uploads), entry->d_name, &file, 0) == 0 &&
-            dl_wall_ns() / DL_NS_PER_SECOND - file.st_mtim.tv_sec > ABANDONED_SECONDS) {
-            unlinkat(dirfd(uploads), entry->d_name, 0);
-        }
+    static const char *const verbs[] = {"list", "read", "write", "remove", "index", "recall", "report"};
+    const struct {
+        const char *key;
+        uint64_t *value, most;
+    } numbers[] = {{"version=", &out->version, UINT64_MAX},
+                   {"upload=", &out->upload, UINT64_MAX},
+                   {"offset=", &out->offset, INT64_MAX},
+                   {"size=", &out->size, INT64_MAX},
+                   {"session=", &out->session, UINT64_MAX},
+                   {"keep=", &out->keep, INT64_MAX},
+                   {"held=", &out->held_ns, INT64_MAX / 4 * 3},
+                   {"age=", &out->age_ns, INT64_MAX},
+                   {"freed=", &out->freed_bytes, INT64_MAX},
+                   {"files=", &out->freed_files, INT64_MAX},
+                   {"clears=", &out->clears, 1}};
+    char text[2 * SY_ARTIFACT_NAME_MAX - 1];
+    size_t length = 0, known = 0;
+    while (known < DL_COUNT_OF(verbs) && strcmp(verb, verbs[known]) != 0) {
+        known++;
     }
-}
-
-static uint64_t version_at(const char *path)
-{
-    struct stat file;
-    return stat(path, &file) == 0 && S_ISREG(file.st_mode) ? sy_artifact_version(&file) : 0;
-}
-
-/* Cuts the last name from a path within `folder`. Returns false if it is the folder itself. */
-static bool go_up(const char *folder, char *path)
-{
-    char *slash = strlen(path) > strlen(folder) ? strrchr(path, '/') : NULL;
-    if (slash != NULL) {
-        *slash = 0;
+    if (known == DL_COUNT_OF(verbs)) {
+        return dl_err_set(err, DL_ENOTFOUND, "unknown request");
     }
-    return slash != NULL;
-}
-
-/* Also removes the folders that this leaves empty. */
-static enum dl_rc remove_file(const char *folder, const char *name, struct dl_err *err)
-{
-    char path[PATH_MAX];
-    if (unlink(dl_path_join(folder, name, path)) != 0) {
-        return dl_err_errno(err, DL_EIO, errno, "removing %s", path);
+    *out = (struct sy_artifact_request){.verb = (enum sy_artifact_verb)known};
+    for (size_t i = 0; i < DL_COUNT_OF(numbers); i++) {
+        get(context, numbers[i].key, text, sizeof text);
+        *numbers[i].value = dl_whole_parse(text, numbers[i].most, numbers[i].value) ? *numbers[i].value : 0;
     }
-    while (go_up(folder, path) && strcmp(path, folder) != 0 && rmdir(path) == 0) {
+    get(context, "hash=", text, sizeof text);
+    sy_artifact_printable(text, out->hash, sizeof out->hash);
+    get(context, "writer=", text, sizeof text);
+    sy_artifact_printable(text, out->writer, sizeof out->writer);
+    get(context, "name=", text, sizeof text);
+    if (OPENSSL_hexstr2buf_ex((unsigned char *)out->name, sizeof out->name - 1, &length, text, 0) != 1 ||
+        strlen(out->name) != length) {
+        ERR_clear_error();
+        return dl_err_set(err, DL_EINVAL, "the name must be text in hexadecimal");
     }
     return DL_OK;
 }
 
-static enum dl_rc sync_parents(const char *folder, char *path, struct dl_err *err)
+void sy_artifacts_start(struct sy_folder *folder, const char *path, int64_t now_ns)
 {
-    enum dl_rc rc = DL_OK;
-    while (rc == DL_OK && go_up(folder, path)) {
-        rc = dl_path_sync(path, err);
+    struct dl_err ignored;
+    sy_folder_init(folder, path);
+    if (dl_make_folders(path, 0755) == 0 && sy_folder_lock(folder, now_ns, &ignored) == DL_OK) {
+        sy_folder_scan(folder);
+        (void)!sy_folder_save(folder, &ignored);
     }
-    return rc;
-}
-
-static int by_age(const void *a, const void *b)
-{
-    int64_t first_ns = ((const struct sy_artifact *)a)->modified_ns,
-            second_ns = ((const struct sy_artifact *)b)->modified_ns;
-    return (first_ns > second_ns) - (first_ns < second_ns);
-}
-
-/* Removes the oldest files other than `newest`, until the area is within its limits. */
-static enum dl_rc evict(const char *folder, enum sy_area area, const char *newest, struct dl_err *err)
-{
-    SY_AUTO_ARTIFACTS list = {0};
-    enum dl_rc rc = sy_artifacts_list(folder, 1u << area, &list, err);
-    if (list.items == NULL) {
-        return rc;
-    }
-    qsort(list.items, list.count, sizeof *list.items, by_age);
-    for (uint32_t i = 0, left = list.count; rc == DL_OK && i < list.count; i++) {
-        if ((list.bytes > area_bytes[area] || left > DL_ARTIFACTS_FILES_MAX) &&
-            strcmp(list.items[i].name, newest) != 0) {
-            rc = remove_file(folder, list.items[i].name, err);
-            list.bytes -= list.items[i].size;
-            left--;
-        }
-    }
-    return rc;
-}
-
-static enum dl_rc check_limits(const char *folder, enum sy_area area, const struct sy_artifact_request *request,
-                               struct dl_err *err)
-{
-    SY_AUTO_ARTIFACTS list = {0};
-    enum dl_rc rc = evicts(area) ? DL_OK : sy_artifacts_list(folder, 1u << area, &list, err);
-    uint64_t bytes = 0, files = 0;
-    for (uint32_t i = 0; i < list.count; i++) {
-        bool stays = strcmp(list.items[i].name, request->name) != 0;
-        bytes += stays ? list.items[i].size : 0;
-        files += stays ? 1 : 0;
-    }
-    if (rc == DL_OK &&
-        (request->size > area_bytes[area] - DL_MIN(bytes, area_bytes[area]) || files >= DL_ARTIFACTS_FILES_MAX)) {
-        return dl_err_set(err, DL_EFULL,
-                          "a job keeps up to %" PRIu64
-                          " MiB of %s in %d files: remove some, or write large ones to a volume",
-                          area_bytes[area] >> 20, sy_area_names[area], DL_ARTIFACTS_FILES_MAX);
-    }
-    return rc;
-}
-
-static bool have_same_content(const char *first_path, const char *second_path)
-{
-    char a[BLOCK_BYTES], b[BLOCK_BYTES];
-    DL_AUTO_FD int first = open(first_path, O_RDONLY | O_CLOEXEC);
-    DL_AUTO_FD int second = open(second_path, O_RDONLY | O_CLOEXEC);
-    for (ssize_t got = 1; got != 0;) {
-        got = dl_read_all(first, a, sizeof a, DL_FILE_HERE);
-        if (got < 0 || dl_read_all(second, b, sizeof b, DL_FILE_HERE) != got || memcmp(a, b, (size_t)got) != 0) {
-            return false;
-        }
-    }
-    return true;
-}
-
-/* Pods do not share a file system, so a writer may never have seen the result that it replaces. */
-static enum dl_rc keep_replaced(const char *folder, const char *name, const char *path, struct dl_err *err)
-{
-    char kept[SY_ARTIFACT_NAME_MAX], target[PATH_MAX];
-    snprintf(kept, sizeof kept, "%.16s/%" PRId64 "%.256s", sy_area_names[SY_AREA_REPLACED], dl_wall_ns(),
-             name + strlen(DL_ARTIFACTS_RESULTS));
-    enum dl_rc rc = sy_artifact_make_path(folder, kept, target, err);
-    if (rc == DL_OK && link(path, target) != 0 && rename(path, target) != 0) {
-        rc = dl_err_errno(err, dl_file_rc(errno), errno, "keeping the previous %s", name);
-    }
-    rc = rc == DL_OK ? sync_parents(folder, target, err) : rc;
-    return rc == DL_OK ? evict(folder, SY_AREA_REPLACED, kept, err) : rc;
-}
-
-static enum dl_rc commit(const char *folder, enum sy_area area, const struct sy_artifact_request *request,
-                         const char *upload, struct dl_err *err)
-{
-    char path[PATH_MAX];
-    uint64_t found = version_at(dl_path_join(folder, request->name, path));
-    enum dl_rc rc = request->offset > 0 ? check_limits(folder, area, request, err) : DL_OK; /* Others were quicker. */
-    if (rc == DL_OK && area == SY_AREA_RESULTS && found != 0 && found != request->version &&
-        !have_same_content(path, upload)) {
-        rc = keep_replaced(folder, request->name, path, err);
-    }
-    rc = rc == DL_OK ? sy_artifact_make_path(folder, request->name, path, err) : rc;
-    if (rc == DL_OK && rename(upload, path) != 0) {
-        rc = dl_err_errno(err, dl_file_rc(errno), errno, "writing %s", request->name);
-    }
-    rc = rc == DL_OK ? sync_parents(folder, path, err) : rc;
-    return rc == DL_OK && evicts(area) ? evict(folder, area, request->name, err) : rc;
-}
-
-static enum dl_rc check_room(const char *folder, uint64_t bytes, uint64_t reserve, struct dl_err *err)
-{
-    return bytes <= sy_artifacts_room(folder, reserve)
-               ? DL_OK
-               : dl_err_set(err, DL_EFULL,
-                            "the syncer's volume needs its free space for the weights: raise syncer.storage.size");
-}
-
-static enum dl_rc begin_upload(const char *folder, enum sy_area area, const struct sy_artifact_request *request,
-                               struct dl_err *err)
-{
-    char path[PATH_MAX];
-    struct stat file;
-    if (stat(dl_path_join(folder, request->name, path), &file) == 0 ? S_ISDIR(file.st_mode) : errno == ENOTDIR) {
-        return dl_err_set(err, DL_EINVAL, "a file and a folder would have the same name: rename one of them");
-    }
-    return check_limits(folder, area, request, err);
-}
-
-/* Each chunk is flushed, so that progress means durable bytes and the page cache holds none of them. */
-static enum dl_rc append_chunk(const char *upload, const struct sy_artifact_request *request, struct dl_err *err)
-{
-    DL_AUTO_FD int fd = open(upload, O_WRONLY | O_CLOEXEC | (request->offset == 0 ? O_CREAT | O_TRUNC : 0), 0644);
-    if (fd < 0 ? errno == ENOENT : (uint64_t)lseek(fd, 0, SEEK_END) < request->offset) {
-        return dl_err_set(err, DL_EGONE, "the upload has expired");
-    }
-    if (fd < 0 || dl_write_all(fd, request->body, request->body_size, (off_t)request->offset) < 0 ||
-        ftruncate(fd, (off_t)(request->offset + request->body_size)) != 0 || fdatasync(fd) != 0) {
-        return dl_err_errno(err, dl_file_rc(errno), errno, "writing to the syncer's volume");
-    }
-    (void)posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
-    return DL_OK;
-}
-
-static enum dl_rc write_chunk(const char *folder, enum sy_area area, const struct sy_artifact_request *request,
-                              struct dl_buf *response, struct dl_err *err)
-{
-    char name[sizeof UPLOADS + 24], upload[PATH_MAX], path[PATH_MAX];
-    if (area == SY_AREA_REPLACED || request->offset > request->size ||
-        request->body_size > request->size - request->offset) {
-        return dl_err_set(err, DL_EINVAL, "the chunk exceeds the file, or its folder is read-only");
-    }
-    bool is_last = request->offset + request->body_size == request->size;
-    /* Large files of training state have unique names, so an existing one means that its last chunk is repeated. */
-    dl_path_join(folder, request->name, path);
-    bool is_stored = area == SY_AREA_TRAINING && is_last && request->offset > 0 && version_at(path) != 0;
-    snprintf(name, sizeof name, UPLOADS "/%016" PRIx64, request->upload);
-    enum dl_rc rc = sy_artifact_make_path(folder, name, upload, err);
-    if (rc == DL_OK && !is_stored) {
-        rc = request->offset == 0 ? begin_upload(folder, area, request, err) : DL_OK;
-        rc = rc == DL_OK ? check_room(folder, request->size - request->offset, request->reserve, err) : rc;
-        rc = rc == DL_OK ? append_chunk(upload, request, err) : rc;
-        rc = rc == DL_OK && is_last ? commit(folder, area, request, upload, err) : rc;
-    }
-    if (rc != DL_OK) {
-        unlink(upload);
-    } else if (is_last) {
-        dl_buf_printf(response, "%" PRIu64, version_at(path));
-    }
-    return rc;
+    sy_folder_unlock(folder);
 }
 
 static enum dl_rc read_chunk(const char *path, const struct sy_artifact_request *request, struct dl_buf *response,
@@ -253,42 +86,144 @@ static enum dl_rc read_chunk(const char *path, const struct sy_artifact_request 
     return DL_OK;
 }
 
-static enum dl_rc list(const char *folder, const char *name, struct dl_buf *response, struct dl_err *err)
+static enum dl_rc list(const struct sy_folder *folder, enum sy_area area, struct dl_buf *response, struct dl_err *err)
 {
     SY_AUTO_ARTIFACTS files = {0};
-    unsigned areas = 0;
-    for (enum sy_area area = 0; area < SY_AREA_COUNT; area++) {
-        areas |= strcmp(name, sy_area_names[area]) == 0 ? 1u << area : 0;
-    }
-    enum dl_rc rc = areas != 0 ? sy_artifacts_list(folder, areas, &files, err)
-                               : dl_err_set(err, DL_EINVAL, "there is no such folder of artifacts");
-    for (uint32_t i = 0; rc == DL_OK && i < files.count; i++) {
+    enum dl_rc rc = area == SY_AREA_TRAINING ? sy_artifacts_list(folder->path, 1u << area, &files, err) : DL_OK;
+    for (uint32_t i = 0; i < files.count; i++) {
         const struct sy_artifact *item = &files.items[i];
         dl_buf_printf(response, "%" PRIu64 " %" PRIu64 " %s\n", item->version, item->size, item->name);
+    }
+    for (uint32_t i = 0; area != SY_AREA_TRAINING && i < folder->index.count; i++) {
+        const struct sy_entry *entry = &folder->index.entries[i];
+        if (sy_entry_is_file(entry) && sy_area_of(entry->name) == area) {
+            dl_buf_printf(response, "%" PRIu64 " %" PRIu64 " %s\n", entry->version, entry->size, entry->name);
+        }
     }
     return rc;
 }
 
-enum dl_rc sy_artifacts_execute(const char *folder, const struct sy_artifact_request *request, struct dl_buf *response,
-                                struct dl_err *err)
+static void send_index(const struct sy_folder *folder, const struct sy_artifact_request *request,
+                       struct dl_buf *response)
+{
+    const struct sy_index *index = &folder->index;
+    uint64_t since = request->session == folder->session && request->offset >= index->trimmed ? request->offset : 0;
+    dl_buf_printf(response, "%" PRIu64 " %" PRIu64 " %d\n", folder->session, index->serial, since == 0);
+    for (uint32_t i = 0; since < index->serial && i < index->count; i++) {
+        const struct sy_entry *entry = &index->entries[i];
+        if (entry->serial > since && (entry->kind != SY_ENTRY_FILE || sy_area_of(entry->name) == SY_AREA_RESULTS)) {
+            sy_entry_format(entry, response);
+        }
+    }
+}
+
+static enum dl_rc take_entries(struct sy_folder *folder, const struct sy_artifact_request *request, struct dl_err *err)
+{
+    DL_AUTO_FREE char *text = strndup(request->body_size > 0 ? request->body : "", request->body_size);
+    enum dl_rc rc = text != NULL ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory");
+    char *rest = text;
+    for (struct sy_entry entry; rc == DL_OK && sy_entry_parse_next(&rest, &entry);) {
+        if (folder->index.count >= ENTRIES_MAX && sy_index_slot(&folder->index, entry.kind, entry.name) == NULL) {
+            continue; /* The owner already gets thousands of warnings. */
+        }
+        if (request->verb == SY_ARTIFACT_REPORT) {
+            sy_index_refuse(&folder->index, &entry, request->now_ns);
+        } else if (entry.kind == SY_ENTRY_REFUSED || sy_area_of(entry.name) == SY_AREA_RESULTS) {
+            rc = sy_folder_recall(folder, &entry, err);
+        }
+    }
+    return rc;
+}
+
+static enum dl_rc remove_file(struct sy_folder *folder, const struct sy_artifact_request *request, struct dl_err *err)
+{
+    const struct sy_entry *known = sy_index_find(&folder->index, SY_ENTRY_FILE, request->name);
+    const struct sy_entry *lost = sy_index_find(&folder->index, SY_ENTRY_LOST, request->name);
+    bool has_seen = lost != NULL && request->session != 0 ? lost->stored_ns <= (int64_t)request->held_ns
+                                                          : known != NULL && known->version == request->version;
+    return has_seen ? sy_folder_remove(folder, known != NULL ? *known : *lost, 0, err) : DL_OK;
+}
+
+static enum dl_rc carry_out(struct sy_folder *folder, enum sy_area area, const struct sy_artifact_request *request,
+                            struct dl_buf *response, struct dl_err *err)
 {
     char path[PATH_MAX];
+    sy_folder_path(folder, request->name, path);
+    bool is_current = request->version != 0 && sy_artifact_version_at(path) == request->version;
+    switch (request->verb) {
+    case SY_ARTIFACT_LIST: return list(folder, area, response, err);
+    case SY_ARTIFACT_READ:
+        return is_current ? read_chunk(path, request, response, err)
+                          : dl_err_set(err, DL_EGONE, "the file was replaced or removed");
+    case SY_ARTIFACT_WRITE: return sy_artifacts_write(folder, area, request, response, err);
+    case SY_ARTIFACT_REMOVE:
+        return area != SY_AREA_TRAINING ? remove_file(folder, request, err)
+               : is_current             ? sy_artifact_remove(folder->path, path, err)
+                                        : DL_OK;
+    case SY_ARTIFACT_INDEX: send_index(folder, request, response); break;
+    case SY_ARTIFACT_RECALL:
+    case SY_ARTIFACT_REPORT: return take_entries(folder, request, err);
+    }
+    return DL_OK;
+}
+
+static enum dl_rc find_area(const struct sy_artifact_request *request, enum sy_area *out, struct dl_err *err)
+{
+    *out = SY_AREA_RESULTS;
+    if (request->verb != SY_ARTIFACT_LIST) {
+        return request->verb < SY_ARTIFACT_INDEX ? sy_artifact_area(request->name, out, err) : DL_OK;
+    }
+    while (*out < SY_AREA_COUNT && strcmp(request->name, sy_area_names[*out]) != 0) {
+        ++*out;
+    }
+    return *out < SY_AREA_COUNT ? DL_OK : dl_err_set(err, DL_EINVAL, "there is no such folder of artifacts");
+}
+
+enum dl_rc sy_artifacts_execute(struct sy_folder *folder, const struct sy_artifact_request *request,
+                                struct dl_buf *response, struct dl_err *err)
+{
     enum sy_area area;
-    if (request->verb == SY_ARTIFACT_LIST) {
-        return list(folder, request->name, response, err);
+    struct dl_err unsaved;
+    enum dl_rc rc = find_area(request, &area, err);
+    if (rc != DL_OK || area == SY_AREA_TRAINING) { /* The optimizer state has no index. */
+        return rc == DL_OK ? carry_out(folder, area, request, response, err) : rc;
     }
-    enum dl_rc rc = sy_artifact_area(request->name, &area, err);
-    if (rc != DL_OK) {
-        return rc;
+    uint64_t session = folder->session;
+    rc = sy_folder_lock(folder, request->now_ns, err);
+    if (rc == DL_OK && folder->session != session) {
+        sy_folder_scan(folder);
     }
-    if (request->verb == SY_ARTIFACT_WRITE) {
-        return write_chunk(folder, area, request, response, err);
+    if (rc == DL_OK && request->verb != SY_ARTIFACT_INDEX && request->session != 0 &&
+        request->session != folder->session) {
+        rc = dl_err_set(err, DL_EGONE, "the syncer has restarted or restored its results");
     }
-    bool is_current =
-        request->version != 0 && version_at(dl_path_join(folder, request->name, path)) == request->version;
-    if (request->verb == SY_ARTIFACT_REMOVE) {
-        return is_current ? remove_file(folder, request->name, err) : DL_OK;
+    rc = rc == DL_OK ? carry_out(folder, area, request, response, err) : rc;
+    /* A full volume must not keep pods from reading. */
+    bool only_reads =
+        request->verb == SY_ARTIFACT_LIST || request->verb == SY_ARTIFACT_READ || request->verb == SY_ARTIFACT_INDEX;
+    if (folder->session != 0 && sy_folder_save(folder, &unsaved) != DL_OK && rc == DL_OK && !only_reads) {
+        rc = dl_err_set(err, unsaved.rc, "%s", unsaved.text);
     }
-    return is_current ? read_chunk(path, request, response, err)
-                      : dl_err_set(err, DL_EGONE, "the file was replaced or removed");
+    sy_folder_unlock(folder);
+    return rc;
+}
+
+void sy_artifacts_problem(const struct sy_index *index, char *out, size_t size)
+{
+    char text[SY_ARTIFACT_NAME_MAX + 2 * SY_REASON_MAX] = "";
+    const struct sy_entry *newest = NULL;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < index->count; i++) {
+        const struct sy_entry *entry = &index->entries[i];
+        if (!entry->is_gone &&
+            (entry->kind == SY_ENTRY_LOST || (entry->kind == SY_ENTRY_REFUSED && entry->size == 0))) {
+            newest = newest == NULL || entry->serial > newest->serial ? entry : newest;
+            count++;
+        }
+    }
+    if (newest != NULL && sy_entry_describe(index, newest, text, sizeof text) && count > 1) {
+        snprintf(out, size, "%u results are lacking, which an export names. %s", count, text);
+    } else {
+        snprintf(out, size, "%s", text);
+    }
 }

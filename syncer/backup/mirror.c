@@ -1,17 +1,16 @@
 /* Copies artifacts between a state folder and the bucket, through the scratch folder (see mirror.h). */
 #include "syncer/backup/mirror.h"
 
-#include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <string.h>
 
+#include "common/clock.h"
 #include "common/export_folder.h"
 #include "common/lineage.h"
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
 #include "common/os/folder.h"
-#include "syncer/artifacts/files.h"
+#include "syncer/artifacts/copies.h"
 
 #define RESTORED_FILE DL_ARTIFACTS_FOLDER "/.restored"
 #define LISTING_BYTES_MAX (1u << 20)
@@ -56,11 +55,7 @@ enum dl_rc sy_mirror_restore(const struct sy_archive *archive, struct dl_err *er
         rc = dl_folder_reset(dl_path_join(archive->state_dir, SY_ARCHIVE_SCRATCH, scratch), err);
         rc = rc == DL_OK ? dl_bucket_download(&archive->bucket, folder_of(source, path), scratch, err) : rc;
         dl_path_join(archive->state_dir, DL_ARTIFACTS_FOLDER, path);
-        rc = rc == DL_OK ? sy_artifacts_copy(scratch, path, SY_COPY_LINK_MISSING, err) : rc;
-        DL_AUTO_FD int volume = open(scratch, O_RDONLY | O_CLOEXEC);
-        if (rc == DL_OK && (volume < 0 || syncfs(volume) != 0)) {
-            rc = dl_err_errno(err, DL_EIO, errno, "flushing %s", path);
-        }
+        rc = rc == DL_OK ? sy_artifacts_merge(path, scratch, dl_wall_ns(), err) : rc;
         dl_folder_remove(scratch);
     }
     rc = rc == DL_OK ? sy_artifact_make_path(archive->state_dir, RESTORED_FILE, path, err) : rc;
@@ -68,37 +63,60 @@ enum dl_rc sy_mirror_restore(const struct sy_archive *archive, struct dl_err *er
 }
 
 /* The mirror gets its DL_ARTIFACTS_RUN_FILE last, so that a restore prefers the ancestor's to an incomplete one. */
-static enum dl_rc upload(const struct sy_archive *archive, const char *folder, bool is_first, struct dl_err *err)
+static enum dl_rc upload(const struct sy_archive *archive, const char *scratch, const struct dl_buf *omitted,
+                         bool is_first, struct dl_err *err)
 {
-    char scratch[PATH_MAX], path[PATH_MAX], marker[PATH_MAX];
+    char folder[PATH_MAX], from[PATH_MAX], to[PATH_MAX];
     struct dl_tape_db tape = {0};
     uint64_t run = 0;
     enum dl_rc rc = dl_tape_db_open(&tape, archive->state_dir, err);
     rc = rc == DL_OK ? dl_lineage_run(&tape, &run, err) : rc;
     dl_tape_db_close(&tape);
-    dl_path_join(archive->state_dir, SY_ARCHIVE_SCRATCH, scratch);
-    dl_path_join(folder_of(run, path), DL_ARTIFACTS_RUN_FILE, marker);
-    rc = rc == DL_OK ? dl_folder_reset(scratch, err) : rc;
-    rc = rc == DL_OK ? sy_artifacts_copy(folder, scratch, SY_COPY_LINK_MISSING, err) : rc;
+    folder_of(run, folder);
     rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc;
-    rc = rc == DL_OK ? dl_bucket_sync_subfolders(&archive->bucket, scratch, path, err) : rc;
+    rc = rc == DL_OK ? dl_bucket_sync_subfolders(&archive->bucket, scratch, folder, omitted->data, err) : rc;
+    dl_path_join(scratch, DL_ARTIFACTS_INDEX_FILE, from);
+    rc = rc == DL_OK ? dl_bucket_put(&archive->bucket, from, dl_path_join(folder, DL_ARTIFACTS_INDEX_FILE, to), err)
+                     : rc;
     rc = rc == DL_OK && is_first ? sy_writer_fence(&archive->writer, err) : rc;
-    rc = rc == DL_OK && is_first ? dl_bucket_touch(&archive->bucket, marker, err) : rc;
-    dl_folder_remove(scratch);
-    return rc;
+    dl_path_join(folder, DL_ARTIFACTS_RUN_FILE, to);
+    return rc == DL_OK && is_first ? dl_bucket_touch(&archive->bucket, to, err) : rc;
+}
+
+/* Whether a script or an earlier start has left anything to mirror. */
+static bool has_artifacts(const char *path)
+{
+    SY_AUTO_FOLDER folder;
+    sy_folder_init(&folder, path);
+    if (sy_folder_lock(&folder, dl_wall_ns(), NULL) != DL_OK) {
+        return true;
+    }
+    if (folder.index.count == 0) {
+        sy_folder_scan(&folder);
+    }
+    return folder.index.count > 0;
 }
 
 enum dl_rc sy_mirror_update(const struct sy_archive *archive, uint64_t *digest, struct dl_err *err)
 {
-    char folder[PATH_MAX];
-    SY_AUTO_ARTIFACTS list = {0};
+    char folder[PATH_MAX], scratch[PATH_MAX];
+    struct dl_buf omitted;
+    struct sy_snapshot_of_artifacts snapshot = {.digest = *digest, .omitted = &omitted, .saves_index = true};
+    dl_buf_init(&omitted, SY_INDEX_BYTES_MAX);
     dl_path_join(archive->state_dir, DL_ARTIFACTS_FOLDER, folder);
-    enum dl_rc rc = archive->writer.own.term > 0 ? sy_mirror_restore(archive, err) : DL_OK; /* After a failover. */
-    rc = rc == DL_OK ? sy_artifacts_list(folder, SY_AREAS_EXPORTED, &list, err) : rc;
-    if (rc == DL_OK && list.digest != *digest) {
-        rc = sy_mirror_restore(archive, err);
-        rc = rc == DL_OK ? upload(archive, folder, *digest == 0, err) : rc;
-        *digest = rc == DL_OK ? list.digest : *digest;
+    bool restores = *digest == 0 && (archive->writer.own.term > 0 || has_artifacts(folder)); /* A term: a failover. */
+    enum dl_rc rc = restores ? sy_mirror_restore(archive, err) : DL_OK;
+    dl_folder_remove(dl_path_join(archive->state_dir, SY_ARCHIVE_SCRATCH, scratch));
+    if (rc == DL_OK && (restores || *digest != 0)) {
+        rc = sy_artifacts_snapshot(folder, scratch, &snapshot, dl_wall_ns(), err);
     }
+    if (rc == DL_OK && snapshot.digest != *digest) {
+        rc = omitted.failed ? dl_err_set(err, DL_ENOMEM, "no memory")
+                            : upload(archive, scratch, &omitted, *digest == 0, err);
+        /* What was left out is tried again, although the index may not change. */
+        *digest = rc == DL_OK ? snapshot.digest + (omitted.size > 0) : *digest;
+    }
+    dl_folder_remove(scratch);
+    dl_buf_release(&omitted);
     return rc == DL_OK ? DL_OK : dl_err_wrap(err, "results and logs");
 }

@@ -7,9 +7,9 @@
 
 #include "syncer/backup/archive.h"
 
-/* Downloads the files that the state folder lacks, unless that has been done. */
+/* Merges the bucket's files and index into the state folder, unless that has been done. */
 DL_MUST_CHECK enum dl_rc sy_mirror_restore(const struct sy_archive *archive, struct dl_err *err);
-/* Uploads the changes since the files had `*digest`, which is 0 at first. Call while holding the lease. */
+/* Uploads the changes since the index had `*digest`, which is 0 at first. Call while holding the lease. */
 DL_MUST_CHECK enum dl_rc sy_mirror_update(const struct sy_archive *archive, uint64_t *digest, struct dl_err *err);
 
 #endif

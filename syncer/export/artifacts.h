@@ -3,11 +3,11 @@
 #define SY_EXPORT_ARTIFACTS_H
 
 #include <stdint.h>
+#include <stdio.h>
 
-#include "common/err.h"
-
-/* Copies the artifacts below the folder `from` to the claimed export folder `out`. Those of another run move to its
- * subfolder. What cannot be included stays at its source, with a warning on standard error. */
-DL_MUST_CHECK enum dl_rc sy_export_artifacts(const char *from, const char *out, uint64_t run, struct dl_err *err);
+/* Makes the claimed export folder `out` hold exactly the artifacts below the folder `from`, apart from files that no
+ * export put there. Those of another run move to its subfolder. This never fails: each result that is lacking or was
+ * set aside is named in `warnings`. */
+void sy_export_artifacts(const char *from, const char *out, uint64_t run, FILE *warnings);
 
 #endif

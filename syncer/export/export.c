@@ -513,9 +513,10 @@ enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_
         rc = sy_export_retire_saved_weights(out->folder, err);
     }
     rc = rc == DL_OK ? dl_export_label_write(out->folder, &label, err) : rc;
-    rc = rc == DL_OK ? sy_export_artifacts(options->artifacts != NULL ? options->artifacts : options->dirs[0],
-                                           out->folder, label.run, err)
-                     : rc;
+    if (rc == DL_OK) {
+        sy_export_artifacts(options->artifacts != NULL ? options->artifacts : options->dirs[0], out->folder, label.run,
+                            stderr);
+    }
     close_all(job);
     free(job);
     return rc;

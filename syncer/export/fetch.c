@@ -196,16 +196,40 @@ static enum dl_rc download(struct fetch *fetch, uint32_t shard, const char *name
     return DL_OK;
 }
 
+/* Whether the server has no such file, as an older one may not. */
+static bool is_missing(enum dl_rc rc, const struct dl_err *err)
+{
+    return rc == DL_EIO && strstr(err->text, strerror(ENOENT)) != NULL;
+}
+
 /* Extracts a pack into `parent`'s folder of artifacts. It is never resumed, since logs change all the time. */
 static enum dl_rc download_artifacts(struct fetch *fetch, const char *pack, const char *parent, struct dl_err *err)
 {
     char path[PATH_MAX], folder[PATH_MAX];
     unlink(dl_path_join(fetch->dirs[0], pack, path));
     enum dl_rc rc = download(fetch, 0, pack, UINT64_MAX, path, err);
-    bool is_older_server = rc == DL_EIO && strstr(err->text, strerror(ENOENT)) != NULL;
-    rc = rc == DL_OK || is_older_server ? sy_pack_extract(path, dl_path_join(parent, DL_ARTIFACTS_FOLDER, folder), err)
-                                        : rc;
+    rc = rc == DL_OK || is_missing(rc, err)
+             ? sy_pack_extract(path, dl_path_join(parent, DL_ARTIFACTS_FOLDER, folder), err)
+             : rc;
     unlink(path);
+    return rc;
+}
+
+/* Only a failure of the connection fails the export, so that no result costs the weights. */
+static enum dl_rc download_results(struct fetch *fetch, struct dl_err *err)
+{
+    char path[PATH_MAX], folder[PATH_MAX], index[PATH_MAX];
+    dl_path_join(dl_path_join(fetch->scratch, DL_ARTIFACTS_FOLDER, folder), DL_ARTIFACTS_INDEX_FILE, index);
+    unlink(dl_path_join(fetch->dirs[0], SY_PACK_INDEX, path));
+    enum dl_rc rc = download_artifacts(fetch, SY_PACK_ALL, fetch->scratch, err);
+    rc = rc == DL_OK ? download(fetch, 0, SY_PACK_INDEX, METADATA_BYTES_MAX, path, err) : rc;
+    rc = rc == DL_OK ? sy_artifact_move(path, index, err) : is_missing(rc, err) ? DL_OK : rc;
+    unlink(path);
+    if (rc == DL_EIO || rc == DL_EFULL || rc == DL_ECORRUPT || rc == DL_EEXISTS || rc == DL_EDENIED) {
+        fprintf(stderr, "warning: the export lacks the job's results and logs: %s\n", err->text);
+        dl_folder_remove(folder);
+        return DL_OK;
+    }
     return rc;
 }
 
@@ -313,7 +337,7 @@ static enum dl_rc export_snapshots(struct fetch *fetch, struct sy_exported *out,
         rc = prepare_folder(fetch, s, err);
         rc = rc == DL_OK ? download(fetch, s, TAPE_FILE, METADATA_BYTES_MAX, path, err) : rc;
     }
-    rc = rc == DL_OK ? download_artifacts(fetch, SY_PACK_ALL, fetch->scratch, err) : rc;
+    rc = rc == DL_OK ? download_results(fetch, err) : rc;
     return rc == DL_OK ? sy_export_weights(&export, out, err) : rc;
 }
 
@@ -463,7 +487,7 @@ static enum dl_rc download_export(struct fetch *fetch, const struct dl_buf *file
         fprintf(stderr, "downloading %s\n", name);
         rc = download(fetch, 0, name, UINT64_MAX, from, err);
     }
-    rc = rc == DL_OK ? download_artifacts(fetch, SY_PACK_ALL, fetch->scratch, err) : rc;
+    rc = rc == DL_OK ? download_results(fetch, err) : rc;
     rc = rc == DL_OK ? ask_listing(fetch, stamp, err) : rc;
     if (rc == DL_OK && strcmp(stamp, fetch->stamp) != 0) {
         return dl_err_set(err, DL_EGONE, "the export was replaced during the download");
@@ -505,7 +529,9 @@ enum dl_rc sy_fetch_export(const struct sy_fetch_options *options, const char *j
     }
     rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, DL_EXPORT_EXCLUSIVE, path, err) : rc;
     rc = rc == DL_OK ? download_export(fetch, &files, err) : rc;
-    rc = rc == DL_OK ? sy_export_artifacts(fetch->scratch, options->out, label.run, err) : rc;
+    if (rc == DL_OK) {
+        sy_export_artifacts(fetch->scratch, options->out, label.run, stderr);
+    }
     fetch_end(fetch, rc);
     dl_buf_release(&files);
     return rc;

@@ -1,10 +1,30 @@
 /* Takes the state folders of all shards back to a checkpoint (see rollback.h). */
 #include "syncer/export/rollback.h"
 
+#include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/folder.h"
-#include "syncer/artifacts/files.h"
+#include "syncer/artifacts/copies.h"
 #include "syncer/store/store.h"
+
+/* The results and the learners' optimizer state belong to the later weights. */
+static enum dl_rc roll_back_artifacts(const struct sy_export_options *options, uint32_t s, uint64_t number,
+                                      const char *id, struct dl_err *err)
+{
+    char folder[PATH_MAX], path[PATH_MAX];
+    struct sy_export_checkpoint *all = NULL;
+    uint32_t count = 0;
+    dl_path_join(options->dirs[s], DL_ARTIFACTS_FOLDER, folder);
+    dl_folder_remove(dl_path_join(folder, sy_area_names[SY_AREA_TRAINING], path));
+    enum dl_rc rc = options->first_shard + s == 0 ? sy_export_list(options, &all, &count, err) : DL_OK;
+    for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
+        const struct sy_results_rollback rollback = {
+            .checkpoint_ns = all[i].wall_ns, .now_ns = dl_wall_ns(), .checkpoint = id, .warnings = stderr};
+        rc = all[i].id == number ? sy_artifacts_roll_back(folder, &rollback, err) : DL_OK;
+    }
+    sy_export_free(all, count);
+    return rc;
+}
 
 enum dl_rc sy_rollback(const struct sy_export_options *options, bool is_check, char id[SY_EXPORT_TEXT_MAX],
                        struct dl_err *err)
@@ -30,12 +50,8 @@ enum dl_rc sy_rollback(const struct sy_export_options *options, bool is_check, c
         rc = sy_store_open(&open, &stores[s], err);
     }
     for (uint32_t s = 0; rc == DL_OK && !is_check && s < options->dir_count; s++) {
-        char artifacts[PATH_MAX], path[PATH_MAX]; /* The learners' optimizer state belongs to the later weights. */
-        dl_path_join(options->dirs[s], DL_ARTIFACTS_FOLDER, artifacts);
         rc = sy_store_roll_back(stores[s], number, layout, shards, err);
-        if (rc == DL_OK) {
-            dl_folder_remove(dl_path_join(artifacts, sy_area_names[SY_AREA_TRAINING], path));
-        }
+        rc = rc == DL_OK ? roll_back_artifacts(options, s, number, id, err) : rc;
     }
     for (uint32_t s = 0; s < options->dir_count; s++) {
         sy_store_close(stores[s]);

@@ -17,6 +17,7 @@
 #include "common/net/serve.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
+#include "syncer/artifacts/copies.h"
 #include "syncer/artifacts/pack.h"
 #include "syncer/export/export.h"
 #include "syncer/export/snapshot.h"
@@ -82,7 +83,7 @@ static enum dl_rc open_session(const struct sy_export_server_options *options,
     dl_path_join(options->state_dir, DL_ARTIFACTS_FOLDER, from);
     dl_path_join(slot->folder, DL_ARTIFACTS_FOLDER, to);
     rc = rc == DL_OK && request->offset != SY_TRANSFER_NO_WEIGHTS ? sy_snapshot_make(&snapshot, err) : rc;
-    rc = rc == DL_OK ? sy_artifacts_copy(from, to, SY_COPY_LINK_MISSING, err) : rc;
+    rc = rc == DL_OK ? sy_artifacts_snapshot(from, to, &(struct sy_snapshot_of_artifacts){0}, dl_wall_ns(), err) : rc;
     if (rc != DL_OK) {
         close_session(slot);
         return rc;
@@ -105,7 +106,9 @@ static enum dl_rc read_chunk(const char *folder, const struct sy_transfer_reques
         return sy_pack_read(dl_path_join(folder, DL_ARTIFACTS_FOLDER, path), sy_pack_areas(request->name),
                             request->offset, payload, size, err);
     }
-    DL_AUTO_FD int fd = open(dl_path_join(folder, request->name, path), O_RDONLY | O_CLOEXEC);
+    const char *name =
+        strcmp(request->name, SY_PACK_INDEX) == 0 ? DL_ARTIFACTS_FOLDER "/" DL_ARTIFACTS_INDEX_FILE : request->name;
+    DL_AUTO_FD int fd = open(dl_path_join(folder, name, path), O_RDONLY | O_CLOEXEC);
     ssize_t got = fd >= 0 ? pread(fd, payload, request->size, (off_t)request->offset) : -1;
     if (got < 0) {
         return dl_err_errno(err, DL_EIO, errno, "reading %s", path);

@@ -1,19 +1,21 @@
 /* Checks requests for artifacts, and passes them to the store's queue or the keeper (see artifacts.h). */
 #include "syncer/server/artifacts.h"
 
-#include <openssl/crypto.h>
-#include <openssl/err.h>
 #include <string.h>
 
+#include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/os/folder.h"
 #include "common/sizing.h"
+#include "common/text/utf8.h"
 #include "syncer/artifacts/keeper.h"
+#include "syncer/artifacts/lead.h"
 #include "syncer/artifacts/queue.h"
 #include "syncer/server/access.h"
 #include "syncer/server/arguments.h"
 #include "syncer/server/fragments.h"
 #include "syncer/server/lifetime.h"
+#include "syncer/server/totals.h"
 
 #define OPTIMIZERS "training/optimizers-"
 #define CALL_SECONDS 120
@@ -22,6 +24,7 @@
 struct sy_artifacts {
     struct sy_artifact_queue *queue;
     struct sy_keeper keeper;
+    struct sy_lead lead;
     char refusal[DL_ERR_TEXT_MAX];
     int64_t refusal_ns;
 };
@@ -38,6 +41,7 @@ enum dl_rc sy_artifacts_open(struct sy_server *server, void (*wake)(void *), str
     }
     dl_path_join(server->options->state_dir, DL_ARTIFACTS_FOLDER, folder);
     enum dl_rc rc = sy_artifact_queue_start(folder, wake, server->context, &artifacts->queue, err);
+    artifacts->lead = server->epoch > 1 || server->takeover != NULL ? sy_lead_inherited(dl_now_ns()) : artifacts->lead;
     server->artifacts = rc == DL_OK ? dl_take(artifacts) : NULL;
     return rc;
 }
@@ -57,10 +61,14 @@ void sy_artifacts_close(struct sy_server *server)
     }
 }
 
+static uint64_t parameters_of(const struct sy_server *server)
+{
+    return server->fragments->layout != NULL ? server->fragments->layout->elements : 0;
+}
+
 static uint64_t reserve_of(const struct sy_server *server)
 {
-    const struct dl_layout *layout = server->fragments->layout;
-    return dl_sizing_reserve(server->spec, layout != NULL ? layout->elements : 0, sy_store_bytes(server->store));
+    return dl_sizing_reserve(server->spec, parameters_of(server), sy_store_bytes(server->store));
 }
 
 static void respond(struct sy_artifact_call *call, unsigned status, const char *text)
@@ -175,26 +183,39 @@ const char *sy_artifacts_warning(const struct sy_server *server)
 
 /* --- files --- */
 
-static void prepare_task(struct sy_server *server, enum sy_artifact_verb verb, uint32_t learner,
+static uint64_t pod_of(const char *writer)
+{
+    return dl_hash64(writer, strlen(writer), 0) | 1;
+}
+
+static const char *tell_lead(struct sy_lead *lead, struct lws *wsi)
+{
+    char writer[SY_WRITER_MAX];
+    sy_take_argument(wsi, "writer=", writer, sizeof writer);
+    bool is_renewal = sy_number_argument(wsi, "renewal=", 1) == 1;
+    if (sy_number_argument(wsi, "release=", 1) == 1) {
+        sy_lead_on_release(lead, pod_of(writer));
+        return "released";
+    }
+    return sy_lead_on_ask(lead, pod_of(writer), is_renewal, dl_now_ns()) ? "lead" : "wait";
+}
+
+static void get_argument(void *wsi, const char *key, char *out, int size)
+{
+    sy_take_argument(wsi, key, out, size);
+}
+
+static void prepare_task(struct sy_server *server, struct sy_artifact_request *request, uint32_t learner,
                          struct sy_artifact_call *call)
 {
-    char hex[2 * SY_ARTIFACT_NAME_MAX - 1];
-    size_t length = 0;
-    struct sy_artifact_request request = {.verb = verb,
-                                          .version = sy_number_argument(call->wsi, "version=", UINT64_MAX),
-                                          .upload = sy_number_argument(call->wsi, "upload=", UINT64_MAX),
-                                          .offset = sy_number_argument(call->wsi, "offset=", INT64_MAX),
-                                          .size = sy_number_argument(call->wsi, "size=", INT64_MAX),
-                                          .reserve = reserve_of(server),
-                                          .body_size = call->bytes_left};
-    sy_take_argument(call->wsi, "name=", hex, sizeof hex);
-    if (OPENSSL_hexstr2buf_ex((unsigned char *)request.name, sizeof request.name - 1, &length, hex, 0) != 1 ||
-        strlen(request.name) != length || call->bytes_left > SY_ARTIFACT_CHUNK_MAX) {
-        ERR_clear_error();
-        respond(call, HTTP_STATUS_BAD_REQUEST, "the name must be text in hexadecimal, and a chunk at most 4 MiB");
-        return;
-    }
-    call->task = sy_artifact_task_new(server->artifacts->queue, &request);
+    struct sy_store_totals totals;
+    sy_server_totals(server, &totals);
+    request->reserve = reserve_of(server);
+    request->parameters = parameters_of(server);
+    request->round = totals.rounds_merged;
+    request->now_ns = dl_wall_ns();
+    request->body_size = call->bytes_left;
+    call->task = sy_artifact_task_new(server->artifacts->queue, request);
     if (call->task == NULL) {
         respond(call, HTTP_STATUS_SERVICE_UNAVAILABLE, "the syncer is busy with other files");
         return;
@@ -206,14 +227,20 @@ static void prepare_task(struct sy_server *server, enum sy_artifact_verb verb, u
 static void dispatch(struct sy_server *server, const char *verb, const struct dl_credential *from,
                      struct sy_artifact_call *call)
 {
-    static const char *const verbs[] = {"list", "read", "write", "remove"};
-    for (size_t i = 0; i < DL_COUNT_OF(verbs); i++) {
-        if (strcmp(verb, verbs[i]) == 0) {
-            prepare_task(server, (enum sy_artifact_verb)i, from->id, call);
-            return;
-        }
+    struct sy_artifact_request request;
+    struct dl_err err;
+    enum dl_rc rc = sy_artifact_request_parse(verb, get_argument, call->wsi, &request, &err);
+    if (rc == DL_OK && call->bytes_left <= SY_ARTIFACT_CHUNK_MAX) {
+        prepare_task(server, &request, from->id, call);
+        return;
     }
-    const char *text = from->holder == DL_HOLDER_LEARNER ? tell_keeper(server, call->wsi, verb, from->id) : NULL;
+    if (rc != DL_ENOTFOUND) {
+        respond(call, HTTP_STATUS_BAD_REQUEST, rc == DL_OK ? "a chunk may have at most 4 MiB" : err.text);
+        return;
+    }
+    const char *text = from->holder != DL_HOLDER_LEARNER ? NULL
+                       : strcmp(verb, "lead") == 0       ? tell_lead(&server->artifacts->lead, call->wsi)
+                                                         : tell_keeper(server, call->wsi, verb, from->id);
     respond(call, text != NULL ? HTTP_STATUS_OK : HTTP_STATUS_BAD_REQUEST, text != NULL ? text : "unknown request");
 }
 
@@ -286,21 +313,33 @@ static void note_write(struct sy_server *server, const struct sy_artifact_task *
     if (task->result.rc == DL_OK && strncmp(request->name, OPTIMIZERS, strlen(OPTIMIZERS)) == 0) {
         const struct sy_applicant from = {.learner = task->learner, .process = request->upload, .bytes = request->size};
         sy_keeper_on_progress(&artifacts->keeper, from, request->offset + request->body_size, server->now_ns);
-    } else if (task->result.rc == DL_EFULL || task->result.rc == DL_EINVAL) {
+    } else if (task->result.rc == DL_OK && sy_area_of(request->name) == SY_AREA_RESULTS) {
+        sy_lead_on_write(&artifacts->lead, pod_of(request->writer), dl_now_ns());
+    } else if (request->session == 0 && (task->result.rc == DL_EFULL || task->result.rc == DL_EINVAL)) {
+        /* The other refusals come back as reports, which the index keeps. */
         snprintf(artifacts->refusal, sizeof artifacts->refusal, DL_WARNING_STORAGE "%.100s was not stored: %.300s",
                  task->result.rc == DL_EFULL ? request->name : "a file", task->result.text);
         artifacts->refusal_ns = server->now_ns;
     }
 }
 
+static void note_problem(struct sy_server *server, const char *problem)
+{
+    struct sy_artifacts *artifacts = server->artifacts;
+    snprintf(artifacts->refusal, sizeof artifacts->refusal, "%s%.480s", problem[0] != 0 ? DL_WARNING_STORAGE : "",
+             problem);
+    dl_utf8_mend(artifacts->refusal, strlen(artifacts->refusal));
+    artifacts->refusal_ns = server->now_ns;
+}
+
 static void complete(struct sy_artifact_call *call, struct sy_artifact_task *task)
 {
     enum dl_rc rc = task->response.failed ? dl_err_set(&task->result, DL_ENOMEM, "no memory") : task->result.rc;
-    unsigned status = rc == DL_OK       ? HTTP_STATUS_OK
-                      : rc == DL_EINVAL ? HTTP_STATUS_BAD_REQUEST
-                      : rc == DL_EGONE  ? HTTP_STATUS_GONE
-                      : rc == DL_EFULL  ? HTTP_STATUS_REQ_ENTITY_TOO_LARGE
-                                        : HTTP_STATUS_INTERNAL_SERVER_ERROR;
+    unsigned status = rc == DL_OK                             ? HTTP_STATUS_OK
+                      : rc == DL_EINVAL || rc == DL_ECONFLICT ? HTTP_STATUS_BAD_REQUEST
+                      : rc == DL_EGONE                        ? HTTP_STATUS_GONE
+                      : rc == DL_EFULL                        ? HTTP_STATUS_REQ_ENTITY_TOO_LARGE
+                                                              : HTTP_STATUS_INTERNAL_SERVER_ERROR;
     if (rc == DL_OK && task->response.size > 0) {
         call->status = status;
         call->size = task->response.size;
@@ -316,6 +355,9 @@ void sy_artifacts_take_results(struct sy_server *server)
 {
     struct sy_artifact_task *task;
     while (server->artifacts != NULL && (task = sy_artifact_queue_take(server->artifacts->queue)) != NULL) {
+        if (task->has_news) {
+            note_problem(server, task->problem);
+        }
         if (task->request.verb == SY_ARTIFACT_WRITE) {
             note_write(server, task);
         }

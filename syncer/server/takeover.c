@@ -166,9 +166,12 @@ void sy_takeover_on_seed(struct sy_server *server, const char *uid)
     sy_replicate_read_source(server);
     snprintf(takeover->warning, sizeof takeover->warning,
              DL_WARNING_FAILOVER "shard %u continues from a learner's weights. It has lost its outer momentum, guard "
-                                 "statistics, event tape and local checkpoints%s",
+                                 "statistics, event tape and local checkpoints%s%s",
              server->options->shard,
-             takeover->record.epoch != 0 ? "" : ", and also its counters, data position, bans and invitations");
+             takeover->record.epoch != 0 ? "" : ", and also its counters, data position, bans and invitations",
+             server->options->keeps_artifacts && server->options->shard == 0
+                 ? ". Logs and results come back only from the bucket and from running pods"
+                 : "");
     sy_store_note(server->store, "failover", takeover->election.winner.learner, 0, uid, 0, takeover->warning);
     dl_warn("%s term=%u uid=%s", takeover->warning, server->options->term, uid);
 }

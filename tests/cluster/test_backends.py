@@ -174,7 +174,9 @@ def go_through(me, data):
     me.call("export", "--out", "weights")
     for folder in (me.folder / "weights", me.folder / "runs/lora-1/final"):
         check(json.loads((folder / "lineage.json").read_text())["tokens"] >= BUDGET + 10_000, "the budget was not used")
-        notes = [json.loads(line) for line in (folder / "artifacts/results/adam.jsonl").read_text().splitlines()]
+        files = [*folder.glob("artifacts/replaced/*/adam.jsonl"), folder / "artifacts/results/adam.jsonl"]
+        check(len(files) == 2, f"the rollback did not set the notes of the abandoned training aside: {files}")
+        notes = [json.loads(line) for file in files for line in file.read_text().splitlines()]
         print(notes)
         check([when for when, *_ in notes] == ["begin", *["begin", "end"] * 3], "a start's results are missing")
         rolled_back, stopped, resumed, finished = (adam for _, *adam in notes[3:])

@@ -6,6 +6,7 @@ import os
 import pathlib
 import random
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -60,7 +61,8 @@ class Job(Ensemble):
 
 
 def tree(folder):
-    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*")
+            if path.is_file() and path.name != ".index"}
 
 
 def refusal(function, *arguments, **options):
@@ -132,7 +134,7 @@ def test_results_continue_in_the_next_pod_and_none_is_lost(build):
         wait(lambda: tree(job.stored / "results") == {"curve": b"a", "old": b""}, 60, "an upload while it runs")
         job.signal("syncer-0", signal.SIGKILL)
         job.wait_exit("syncer-0", 30, None)
-        (job.stored / "results/curve").unlink()  # As after a failover.
+        shutil.rmtree(job.stored)  # As after a failover.
         job.signal("a", signal.SIGTERM)
         job.start_syncer(prefix=KEEPS_ARTIFACTS)
         job.wait_exit("a", 90, 143)
@@ -157,26 +159,27 @@ def test_bad_paths_and_exceeded_limits_are_reported(build):
             for verb in ("write", "read", "remove"):
                 check("rename the file" in refusal(client.call, verb, name, version=1), f"{verb} {name!r}")
         check("hexadecimal" in refusal(write, "results/a\0b") and "read-only" in refusal(write, "replaced/x"), "taken")
-        check(all("same name" in refusal(write, name) for name in ("results/file/x", "results/folder")), "taken")
         check("at most 4 MiB" in refusal(client.call, "write", "results/x", bytes(5 << 20), size=5 << 20), "taken")
         check("expired" in refusal(client.call, "write", "results/x", b"x", upload=2, offset=1, size=2), "a hole")
         check("raise syncer.storage.size" in refusal(write, "training/optimizers-x", 1 << 60), "no limit")
         check(set(tree(job.stored)) == {"results/file", "results/folder/file"}, tree(job.stored))
 
+        write("results/file/x")
+        write("results/folder")
+        check(sorted(tree(job.stored / "results")) == ["file/x", "folder"] and job.texts("replaced/*/file") == ["x"]
+              and job.texts("replaced/*/folder/file") == ["x"], f"what was in the way is lost: {tree(job.stored)}")
+
         job.run_pod("pod", PREFIX + "(out / 'huge').open('wb').truncate(2 << 30)\n(out / 'link').symlink_to('/')\n"
                     "(out / 'small').touch()")
-        for text in (job.log("pod"), *job.texts("crashes/*.not-stored.txt")):
-            check(re.search(r"(?s)results/huge.*up to 1024 MiB.*results/link.*is a link", text), text)
-        wait(lambda: "results/huge was not stored" in job.status()["warning"], 30, "the warning")
+        wait(lambda: re.search("2 results are lacking.* was not stored", job.status()["warning"]), 30, "the warning")
         job.start_learner(0)
         job.wait_exit("learner-0", 120)
-        check("some results were not stored" in job.export("out"), "the export is silent")
+        for text in (job.log("pod"), job.export("out"), job.export("out", is_remote=False)):
+            check(re.search("results/huge.*up to 1024 MiB", text) and re.search("results/link.*is a link", text), text)
         check((job.folder / "out/artifacts/results/small").exists(), "one refusal cost another file")
 
         for name in ("logs/oldest", "crashes/older"):
-            client.write(name, io.BytesIO(), 0)
-            os.truncate(job.stored / name, 64 << 20)
-            os.utime(job.stored / name, (1, 1))
+            client.write(name, io.BytesIO(bytes(64 << 20)), 64 << 20)
         write("logs/new")
         check(not (job.stored / "logs/oldest").exists() and (job.stored / "crashes/older").exists(), "wrong eviction")
 
@@ -190,7 +193,8 @@ def test_only_the_owners_learners_have_access(build):
             check("own learners" in refusal(banned.list, "results"), "a ban does not hold")
         for holder in ("--admin", "--read-only"):
             with job.client(holder) as client:
-                for verb in ("list", "read", "write", "remove", "offer", "claim", "release"):
+                for verb in ("list", "read", "write", "remove", "index", "recall", "report", "lead",
+                             "offer", "claim", "release"):
                     check("own learners" in refusal(client.call, verb, "results/y", b"y", size=1), f"{holder} {verb}")
         job.token_file.write_text("secret-of-another-job")
         with job.client() as stranger:

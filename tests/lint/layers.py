@@ -129,6 +129,7 @@ LINK_WRITERS = {
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
         "syncer/artifacts/keeper.c", "syncer/failover/election.c", "syncer/failover/record.c", "syncer/site/core",
+        "syncer/artifacts/names.c", "syncer/artifacts/index.c", "syncer/artifacts/rules.c", "syncer/artifacts/lead.c",
         "operator/reconcile", "operator/render", "sim")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}

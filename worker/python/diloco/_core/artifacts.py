@@ -1,6 +1,6 @@
 """Reads and writes the files that a syncer keeps for its job (common/artifacts.h).
 
-diloco-agent embeds this module and uploader.py, so neither may import the rest of the package."""
+diloco-agent embeds this module, so it may not import the rest of the package."""
 from __future__ import annotations
 
 import hashlib
@@ -16,8 +16,10 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 CHUNK_BYTES = 4 << 20
+INDEX_BYTES_MAX = 64 << 20
 PATIENCE_SECONDS = 60.0
 PAUSE_SECONDS_MAX = 2.0
+BUSY, BUSY_SECONDS = "the syncer is busy with other files", 900.0  # So long, that answer does not use up the patience.
 SLOW_DISK = 6  # A syncer that has answered the handshake gets this many times the patience for a response.
 
 
@@ -83,16 +85,17 @@ class Client:
         connection.sock.settimeout(min(SLOW_DISK * self.patience, PATIENCE_SECONDS))
         return connection
 
-    def call(self, verb: str, name: str = "", body: bytes = b"", **numbers: int) -> bytes:
+    def call(self, verb: str, name: str = "", body: bytes = b"", **numbers: int | str) -> bytes:
         query = urllib.parse.urlencode({"name": os.fsencode(name).hex(), **numbers})
-        deadline, pause = time.monotonic() + self.patience, 0.01
+        began = time.monotonic()
+        deadline, pause = began + self.patience, 0.01
         while True:
             try:
                 connection = self._connection or self._connect()
                 connection.request("POST", f"/artifacts/{verb}?{query}", body,
                                    {"Authorization": f"Bearer {self._token}"})
                 response = connection.getresponse()
-                if response.length is None or response.length > CHUNK_BYTES:
+                if response.length is None or response.length > (INDEX_BYTES_MAX if verb == "index" else CHUNK_BYTES):
                     raise http.client.HTTPException("the response has no valid length")
                 status, data = response.status, response.read()
             except (OSError, http.client.HTTPException) as error:
@@ -107,8 +110,10 @@ class Client:
                 raise FileNotFoundError(text)
             if status < 500:
                 raise RefusedError(text)
+            if text == BUSY and time.monotonic() - began < BUSY_SECONDS:
+                deadline = time.monotonic() + pause + self.patience
             if time.monotonic() + pause >= deadline:
-                raise OSError(text)
+                raise (RefusedError if status == 500 else OSError)(text)  # Its volume fails on this file.
             time.sleep(pause * random.SystemRandom().uniform(0.5, 1))  # The script's generator is left alone.
             pause = min(2 * pause, PAUSE_SECONDS_MAX)
 

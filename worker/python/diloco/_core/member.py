@@ -15,6 +15,7 @@ from . import job, launcher, library
 from .code import code_word
 from .library import Error
 from .orders import FAILED, PATIENCE, READ, RESULT, WRITE
+from .results import MainGate
 from .tensors import registered_shape
 from .watchdog import Watchdog
 
@@ -49,7 +50,7 @@ class BaseMember:
     _state: Any = None  # A learner's Handover.
 
     def __init__(self) -> None:
-        self.info = library.Info()
+        self.info, self._gate = library.Info(), MainGate()
         self.ended: str | None = None  # Says why the job is over, once it is.
         self.in_job = library.in_job()
         self.has_result = not self.in_job  # Whether the model is what training was for, and worth saving.
@@ -131,6 +132,8 @@ class BaseMember:
         Afterwards all know `info` and `ended`."""
         def tell() -> tuple[int, bytes]:
             result = work()
+            if self.ended is None:
+                self.info.is_main = self._gate.admits(bool(self.info.is_main), result != library.CONTINUE)
             return result, b"" if result == library.CONTINUE else self._link.text().encode()
 
         changes = self.info.settings_changes

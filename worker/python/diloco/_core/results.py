@@ -1,6 +1,9 @@
-"""Finds the folder whose files a job keeps."""
+"""Finds the folder whose files a job keeps, and keeps a learner from being the main one until that is current.
+
+uploader.py explains the files through which this module talks to it."""
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import time
@@ -9,6 +12,8 @@ from pathlib import Path
 from .library import Error, in_job, log
 
 WAIT_SECONDS, POLL_SECONDS = 900, 0.1
+JOIN_SECONDS = 20.0  # Longer than the lease of a main learner that was lost (syncer/artifacts/lead.h).
+END_SECONDS = 300.0
 
 
 def _await_restore(ready: Path) -> None:
@@ -21,6 +26,55 @@ def _await_restore(ready: Path) -> None:
         time.sleep(POLL_SECONDS)
     if problem := ready.read_text():
         raise Error(f"results cannot be kept: {problem}")
+    with contextlib.suppress(FileNotFoundError):  # The sign goes when the large results are here.
+        partial = ready.parent / "signs" / "partial"
+        asked = max(partial.stat().st_mtime, time.time())
+        partial.with_name("wanted").touch()
+        while time.time() - max(partial.stat().st_mtime, asked) < WAIT_SECONDS:
+            time.sleep(POLL_SECONDS)
+        raise Error(f"the download of the job's earlier results has stalled for {WAIT_SECONDS} s: check that its "
+                    "first syncer runs")
+
+
+class MainGate:
+    """Delays the job's choice of this learner as its main one, until the pod has its predecessor's results."""
+
+    def __init__(self) -> None:
+        ready = os.environ.get("DILOCO_RESULTS_READY")
+        self._ready = Path(ready) if ready and Path(ready).with_name("signs").is_dir() else None
+        self._term, self._since, self._is_open, self._has_joined = "", 0.0, False, False
+
+    def _is_current(self, ready: Path) -> bool:
+        with contextlib.suppress(OSError):
+            if ready.read_text():  # Nothing is stored, so there is nothing to wait for.
+                return True
+            return (ready.parent / "signs" / "current").read_text() == self._term
+        return False
+
+    def admits(self, is_chosen: bool, is_over: bool) -> bool:
+        """Call with each answer of the job, up to the one that ends training. Only that and the first may wait."""
+        seconds, self._has_joined = END_SECONDS if is_over else 0.0 if self._has_joined else JOIN_SECONDS, True
+        if self._ready is None or (is_chosen and self._is_open) or not (is_chosen or self._term):
+            return is_chosen
+        sign = self._ready.parent / "signs" / "main"
+        if not is_chosen:
+            if not is_over:  # A learner that leaves may still save, so its term lasts as long as its process.
+                self._term, self._is_open = "", False
+                sign.unlink(missing_ok=True)
+            return False
+        if not self._term:
+            self._term, self._since = f"{os.getpid()} {time.monotonic_ns()}", time.monotonic()
+            with contextlib.suppress(OSError):  # On a full disk, the limit below applies.
+                sign.with_suffix(".new").write_text(self._term)
+                sign.with_suffix(".new").replace(sign)
+        deadline = time.monotonic() + seconds
+        while not (is_current := self._is_current(self._ready)) and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS / 4)
+        self._is_open = is_current or is_over or time.monotonic() - self._since > WAIT_SECONDS
+        if self._is_open and not is_current:
+            log.warning("this learner becomes the main one although its results folder is not current: what it "
+                        "overwrites moves to artifacts/replaced")
+        return self._is_open
 
 
 @functools.cache

@@ -1,0 +1,246 @@
+/* Makes an index agree with the files of its folder, and copies files that a script may be writing (see folder.h). */
+#include <errno.h>
+#include <openssl/evp.h>
+#include <signal.h>
+#include <string.h>
+
+#include "common/clock.h"
+#include "common/mem.h"
+#include "common/os/file.h"
+#include "common/os/folder.h"
+#include "syncer/artifacts/folder.h"
+
+#define BLOCK_BYTES 65536
+#define COPY_TRIES 3
+#define OPEN_STILL_NS (30 * DL_NS_PER_SECOND) /* A file that is open for writing is whole after so long at rest. */
+#define CHANGING "it keeps changing: write it under another name, and rename it"
+
+enum dl_rc sy_file_hash(int fd, uint64_t size, int copy, char out[SY_HASH_TEXT_MAX], struct dl_err *err)
+{
+    unsigned char bytes[BLOCK_BYTES];
+    EVP_MD_CTX *state = EVP_MD_CTX_new();
+    enum dl_rc rc = state != NULL && EVP_DigestInit_ex(state, EVP_sha256(), NULL) == 1
+                        ? DL_OK
+                        : dl_err_set(err, DL_ENOMEM, "no memory");
+    for (uint64_t offset = 0; rc == DL_OK && offset < size; offset += sizeof bytes) {
+        size_t count = DL_MIN(size - offset, sizeof bytes);
+        ssize_t got = dl_read_all(fd, bytes, count, (off_t)offset);
+        if (got != (ssize_t)count) {
+            rc = got < 0 ? dl_err_errno(err, DL_EIO, errno, "reading it") : dl_err_set(err, DL_ECONFLICT, CHANGING);
+        } else if (copy >= 0 && dl_write_all(copy, bytes, count, (off_t)offset) < 0) {
+            rc = dl_err_errno(err, dl_file_rc(errno), errno, "writing its copy");
+        } else {
+            EVP_DigestUpdate(state, bytes, count);
+        }
+    }
+    if (rc == DL_OK && copy >= 0 && fdatasync(copy) != 0) {
+        rc = dl_err_errno(err, dl_file_rc(errno), errno, "writing its copy");
+    }
+    if (rc == DL_OK && EVP_DigestFinal_ex(state, bytes, NULL) != 1) {
+        rc = dl_err_set(err, DL_EIO, "hashing has failed");
+    }
+    for (size_t i = 0; rc == DL_OK && i < SY_HASH_TEXT_MAX / 2; i++) {
+        snprintf(out + 2 * i, 3, "%02x", bytes[i]);
+    }
+    EVP_MD_CTX_free(state);
+    return rc;
+}
+
+static bool begins_with(int fd, const struct sy_entry *entry)
+{
+    char hash[SY_HASH_TEXT_MAX];
+    return sy_file_hash(fd, entry->size, -1, hash, NULL) == DL_OK && strcmp(hash, entry->hash) == 0;
+}
+
+/* Linux grants a read lease only if no process has the file open for writing. If one opens it during the lease, the
+ * signal for that must be one that is ignored. */
+static bool is_open_for_writing(int fd)
+{
+    if (fcntl(fd, F_SETSIG, SIGURG) != 0) {
+        return false;
+    }
+    if (fcntl(fd, F_SETLEASE, F_RDLCK) != 0) {
+        return errno == EAGAIN;
+    }
+    fcntl(fd, F_SETLEASE, F_UNLCK);
+    return false;
+}
+
+static int64_t modified_ns(const struct stat *file)
+{
+    return DL_MAX(file->st_mtim.tv_sec * DL_NS_PER_SECOND + file->st_mtim.tv_nsec, 1);
+}
+
+enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct dl_err *err)
+{
+    char path[PATH_MAX];
+    struct stat before, after;
+    const struct sy_entry *known = sy_index_find(&folder->index, SY_ENTRY_FILE, name);
+    DL_AUTO_FD int fd = open(sy_folder_path(folder, name, path), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
+    if (fd < 0 || fstat(fd, &before) != 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "reading it");
+    }
+    struct sy_entry found = {
+        .size = (uint64_t)before.st_size, .version = sy_artifact_version(&before), .writer = SY_WRITER_SCAN};
+    if (known != NULL && known->version == found.version) {
+        return DL_OK;
+    }
+    /* A save in progress must not replace a whole one. A log that only grows may be taken at any length. */
+    if (folder->is_live && known != NULL && folder->now_ns - modified_ns(&before) < OPEN_STILL_NS &&
+        is_open_for_writing(fd) && !begins_with(fd, known)) {
+        return dl_err_set(err, DL_ECONFLICT, CHANGING);
+    }
+    enum dl_rc rc = sy_file_hash(fd, found.size, -1, found.hash, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    if ((fstat(fd, &after) != 0 || sy_artifact_version(&after) != found.version) && !begins_with(fd, &found)) {
+        return dl_err_set(err, DL_ECONFLICT, CHANGING);
+    }
+    if (known != NULL && strcmp(known->hash, found.hash) == 0) { /* It has been copied or touched. */
+        struct sy_entry same = *known;
+        same.version = found.version;
+        sy_index_put(&folder->index, &same);
+        return DL_OK;
+    }
+    snprintf(found.name, sizeof found.name, "%s", name);
+    found.written_ns = DL_MIN(modified_ns(&before), folder->now_ns);
+    found.stored_ns = sy_index_next_time(&folder->index, name, found.written_ns);
+    found.born_ns = known != NULL ? known->born_ns : found.stored_ns;
+    sy_index_record(&folder->index, &found);
+    return DL_OK;
+}
+
+struct scan {
+    struct sy_folder *folder;
+    struct sy_index seen; /* Only the kinds and names of its entries count. */
+    uint32_t files, refusals;
+    bool is_partial; /* A part of the area could not be read. */
+};
+
+static void refuse(struct scan *scan, const char *name, const char *reason)
+{
+    struct sy_entry refusal = {.kind = SY_ENTRY_REFUSED, .writer = SY_WRITER_SCAN};
+    bool has_room = scan->refusals++ < DL_ARTIFACTS_FILES_MAX;
+    sy_artifact_printable(has_room ? name : "a further number of files", refusal.name, sizeof refusal.name);
+    sy_artifact_printable(has_room ? reason : "too many were refused to name them all", refusal.reason,
+                          sizeof refusal.reason);
+    sy_index_refuse(&scan->folder->index, &refusal, scan->folder->now_ns);
+    sy_index_put(&scan->seen, &refusal);
+}
+
+static void visit(void *context, const char *name, const struct stat *file, const struct dl_err *problem)
+{
+    struct scan *scan = context;
+    struct dl_err err;
+    struct sy_entry seen = {.kind = SY_ENTRY_FILE};
+    const struct sy_entry *known = sy_index_find(&scan->folder->index, SY_ENTRY_FILE, name);
+    enum dl_rc rc = DL_OK;
+    if (file == NULL) {
+        scan->is_partial = scan->is_partial || problem->rc == DL_EIO;
+        rc = dl_err_set(&err, problem->rc, "%s", problem->text);
+    } else if (++scan->files > SY_INDEX_FILES_MAX && known == NULL) {
+        rc = dl_err_set(&err, DL_EFULL, "the folder has over %d files: put them into an archive", SY_INDEX_FILES_MAX);
+    } else if (known == NULL || known->version != sy_artifact_version(file)) {
+        rc = sy_folder_observe(scan->folder, name, &err);
+    }
+    if (rc != DL_OK && rc != DL_ENOTFOUND) {
+        refuse(scan, name, err.text);
+    }
+    if (rc != DL_ENOTFOUND && (rc == DL_OK || known != NULL)) { /* Earlier copies of a refused file stay. */
+        snprintf(seen.name, sizeof seen.name, "%s", name);
+        sy_index_put(&scan->seen, &seen);
+    }
+}
+
+static void forget(struct sy_folder *folder, struct sy_entry entry)
+{
+    struct sy_index *index = &folder->index;
+    if (entry.kind == SY_ENTRY_REFUSED) {
+        entry.reason[0] = 0;
+        sy_index_refuse(index, &entry, folder->now_ns);
+        return;
+    }
+    struct sy_entry gone = entry;
+    gone.is_gone = true;
+    if (folder->is_live || sy_area_of(entry.name) != SY_AREA_RESULTS) {
+        gone.stored_ns = sy_index_next_time(index, entry.name, folder->now_ns);
+        sy_index_record(index, &gone);
+        return;
+    }
+    gone.stored_ns = 0; /* Any copy that a pod or the bucket has is welcome. */
+    sy_index_put(index, &gone);
+    const struct sy_entry *lost = sy_index_find(index, SY_ENTRY_LOST, entry.name);
+    if (lost == NULL || lost->stored_ns < entry.stored_ns) {
+        entry.kind = SY_ENTRY_LOST;
+        sy_index_put(index, &entry);
+    }
+}
+
+void sy_folder_scan(struct sy_folder *folder)
+{
+    char path[PATH_MAX];
+    struct scan scan = {.folder = folder};
+    unsigned partial = 0;
+    for (enum sy_area area = 0; area < SY_AREA_TRAINING; area++) {
+        scan.files = 0;
+        scan.is_partial = false;
+        sy_artifacts_walk(area == SY_AREA_RESULTS ? folder->results
+                                                  : dl_path_join(folder->path, sy_area_names[area], path),
+                          area, visit, &scan);
+        partial |= scan.is_partial ? 1u << area : 0;
+    }
+    if (folder->is_live && access(folder->results, F_OK) != 0) {
+        refuse(&scan, DL_ARTIFACTS_RESULTS, "the run's folder of results is not where it was");
+        partial |= 1u << SY_AREA_RESULTS;
+    }
+    folder->index.failed = folder->index.failed || scan.seen.failed;
+    for (uint32_t i = 0, count = folder->index.count; !folder->index.failed && i < count; i++) {
+        const struct sy_entry *entry = &folder->index.entries[i];
+        /* A snapshot lacks the files that were refused, and must keep saying so. */
+        bool is_own_refusal = entry->kind == SY_ENTRY_REFUSED && strcmp(entry->writer, SY_WRITER_SCAN) == 0 &&
+                              (folder->is_live || sy_index_slot(&scan.seen, SY_ENTRY_FILE, entry->name) != NULL);
+        bool is_expected =
+            entry->kind == SY_ENTRY_FILE ? (partial >> sy_area_of(entry->name) & 1) == 0 : is_own_refusal;
+        if (is_expected && !entry->is_gone && sy_index_slot(&scan.seen, entry->kind, entry->name) == NULL) {
+            forget(folder, *entry);
+        }
+    }
+    sy_index_release(&scan.seen);
+}
+
+static enum dl_rc copy_once(const char *from, const char *to, const struct sy_entry *entry, struct dl_err *err)
+{
+    char hash[SY_HASH_TEXT_MAX];
+    struct stat file;
+    unlink(to);
+    DL_AUTO_FD int source = open(from, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
+    DL_AUTO_FD int target = source >= 0 ? open(to, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0644) : -1;
+    if (target < 0 || fstat(source, &file) != 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "copying it");
+    }
+    enum dl_rc rc = sy_file_hash(source, entry->size, target, hash, err);
+    futimens(target, (const struct timespec[]){file.st_atim, file.st_mtim});
+    return rc == DL_OK && strcmp(hash, entry->hash) != 0 ? dl_err_set(err, DL_ECONFLICT, CHANGING) : rc;
+}
+
+enum dl_rc sy_folder_copy(struct sy_folder *folder, const char *name, const char *to, struct sy_entry *out,
+                          struct dl_err *err)
+{
+    char from[PATH_MAX];
+    enum dl_rc rc = DL_ECONFLICT;
+    for (int tries = 0; rc == DL_ECONFLICT && tries < COPY_TRIES; tries++) {
+        rc = sy_folder_observe(folder, name, err);
+        const struct sy_entry *entry = rc == DL_OK ? sy_index_find(&folder->index, SY_ENTRY_FILE, name) : NULL;
+        if (entry != NULL) {
+            *out = *entry;
+            rc = copy_once(sy_folder_path(folder, name, from), to, out, err);
+        } else if (rc == DL_OK) {
+            rc = dl_err_set(err, DL_ENOMEM, "no memory");
+        }
+    }
+    if (rc != DL_OK) {
+        unlink(to);
+    }
+    return rc;
+}

@@ -1,0 +1,253 @@
+/* Takes the chunks of an upload, and commits the file within the limits (see store.h). */
+#include <errno.h>
+#include <inttypes.h>
+#include <string.h>
+#include <sys/sendfile.h>
+#include <sys/statvfs.h>
+
+#include "common/clock.h"
+#include "common/mem.h"
+#include "common/os/file.h"
+#include "common/os/folder.h"
+#include "syncer/artifacts/store.h"
+
+#define UPLOADS ".uploads"
+#define ABANDONED_SECONDS 180 /* Clients give up after a minute without progress. */
+#define SEND_BYTES (UINT64_C(1) << 30)
+
+uint64_t sy_artifacts_room(const char *folder, uint64_t reserve)
+{
+    struct statvfs disk;
+    uint64_t available = statvfs(folder, &disk) == 0 ? (uint64_t)disk.f_bavail * disk.f_frsize : 0;
+    return available - DL_MIN(available, reserve);
+}
+
+void sy_artifacts_sweep(const char *folder)
+{
+    char path[PATH_MAX];
+    DL_AUTO_DIR DIR *uploads = opendir(dl_path_join(folder, UPLOADS, path));
+    for (const struct dirent *entry; uploads != NULL && (entry = readdir(uploads)) != NULL;) {
+        struct stat file;
+        if (fstatat(dirfd(uploads), entry->d_name, &file, 0) == 0 &&
+            dl_wall_ns() / DL_NS_PER_SECOND - file.st_mtim.tv_sec > ABANDONED_SECONDS) {
+            unlinkat(dirfd(uploads), entry->d_name, 0);
+        }
+    }
+}
+
+static uint64_t limit_of(enum sy_area area, uint64_t parameters)
+{
+    uint64_t model = DL_ARTIFACTS_BYTES_PER_PARAMETER * parameters;
+    return area == SY_AREA_RESULTS    ? DL_ARTIFACTS_RESULTS_BYTES + model
+           : area == SY_AREA_REPLACED ? DL_ARTIFACTS_REPLACED_BYTES + model
+           : area == SY_AREA_TRAINING ? INT64_MAX
+                                      : DL_ARTIFACTS_LOG_BYTES;
+}
+
+/* Removes the oldest files other than `but`, until the area has at most `bytes` and its number of files. */
+static enum dl_rc evict(struct sy_folder *folder, enum sy_area area, uint64_t bytes, const char *but,
+                        struct dl_err *err)
+{
+    const struct sy_index *index = &folder->index;
+    enum dl_rc rc = DL_OK;
+    for (const struct sy_entry *oldest; rc == DL_OK && !index->failed &&
+                                        (index->bytes[area] > bytes || index->files[area] > DL_ARTIFACTS_FILES_MAX) &&
+                                        (oldest = sy_index_oldest(index, area, but)) != NULL;) {
+        rc = sy_folder_remove(folder, *oldest, 0, err);
+    }
+    return rc;
+}
+
+static uint64_t left_after(uint64_t amount, uint64_t taken)
+{
+    return amount - DL_MIN(amount, taken);
+}
+
+static enum dl_rc check_limits(const struct sy_index *index, enum sy_area area,
+                               const struct sy_artifact_request *request, struct dl_err *err)
+{
+    uint64_t limit = limit_of(area, request->parameters), bytes = 0, files = 0;
+    if (area == SY_AREA_RESULTS) {
+        const struct sy_entry *known = sy_index_find(index, SY_ENTRY_FILE, request->name);
+        if (request->held_ns != 0 || (known != NULL && request->size <= known->size)) {
+            return DL_OK; /* So much was admitted before. */
+        }
+        bytes = left_after(index->bytes[area] - (known != NULL ? known->size : 0), request->freed_bytes);
+        files = known != NULL ? 0 : left_after(index->files[area], request->freed_files);
+    }
+    if (request->size > left_after(limit, bytes) || files >= DL_ARTIFACTS_FILES_MAX) {
+        return dl_err_set(err, DL_EFULL,
+                          "this job keeps up to %" PRIu64
+                          " MiB of %s in %d files: remove some, or write large ones to a volume",
+                          limit >> 20, sy_area_names[area], DL_ARTIFACTS_FILES_MAX);
+    }
+    return DL_OK;
+}
+
+/* What was set aside gives way to a current result, but only if that is enough. */
+static enum dl_rc make_room(struct sy_folder *folder, enum sy_area area, uint64_t bytes, uint64_t reserve,
+                            struct dl_err *err)
+{
+    uint64_t room = sy_artifacts_room(folder->path, reserve), lacking = left_after(bytes, room);
+    uint64_t spare = area == SY_AREA_RESULTS && room > 0 ? folder->index.bytes[SY_AREA_REPLACED] : 0;
+    if (lacking > spare) {
+        return dl_err_set(err, DL_EFULL,
+                          "the syncer's volume needs its free space for the weights: raise syncer.storage.size");
+    }
+    return lacking > 0 ? evict(folder, SY_AREA_REPLACED, spare - lacking, "", err) : DL_OK;
+}
+
+/* An append works on a copy, because exports and the bucket may be reading the stored file through a hard link. */
+static enum dl_rc copy_base(const struct sy_folder *folder, const struct sy_artifact_request *request, int upload,
+                            struct dl_err *err)
+{
+    char path[PATH_MAX];
+    struct stat file;
+    DL_AUTO_FD int base = open(sy_folder_path(folder, request->name, path), O_RDONLY | O_CLOEXEC);
+    if (base < 0 || fstat(base, &file) != 0 || sy_artifact_version(&file) != request->version ||
+        (uint64_t)file.st_size != request->keep) {
+        return dl_err_set(err, DL_EGONE, "the file was replaced or removed");
+    }
+    for (off_t done = 0; done < file.st_size;) {
+        size_t count = DL_MIN((uint64_t)(file.st_size - done), SEND_BYTES);
+        if (copy_file_range(base, &done, upload, NULL, count, 0) <= 0 && sendfile(upload, base, &done, count) <= 0) {
+            return dl_err_errno(err, dl_file_rc(errno), errno, "writing to the syncer's volume");
+        }
+    }
+    return DL_OK;
+}
+
+/* Each chunk is flushed, so that progress means durable bytes and the page cache holds none of them. */
+static enum dl_rc append_chunk(const struct sy_folder *folder, const char *upload,
+                               const struct sy_artifact_request *request, struct dl_err *err)
+{
+    bool is_first = request->offset == request->keep;
+    DL_AUTO_FD int fd = open(upload, O_WRONLY | O_CLOEXEC | (is_first ? O_CREAT | O_TRUNC : 0), 0644);
+    enum dl_rc rc = fd >= 0 && is_first && request->keep > 0 ? copy_base(folder, request, fd, err) : DL_OK;
+    if (rc != DL_OK) {
+        return rc;
+    }
+    if (fd < 0 ? errno == ENOENT : (uint64_t)lseek(fd, 0, SEEK_END) < request->offset) {
+        return dl_err_set(err, DL_EGONE, "the upload has expired");
+    }
+    if (fd < 0 || dl_write_all(fd, request->body, request->body_size, (off_t)request->offset) < 0 ||
+        ftruncate(fd, (off_t)(request->offset + request->body_size)) != 0 || fdatasync(fd) != 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "writing to the syncer's volume");
+    }
+    (void)posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+    return DL_OK;
+}
+
+/* Describes the uploaded file as a successor of the name's latest version, or as a lost one that is back. */
+static struct sy_entry entry_of(const struct sy_index *index, const struct sy_artifact_request *request)
+{
+    const struct sy_entry *lost = sy_index_find(index, SY_ENTRY_LOST, request->name);
+    const struct sy_entry *known = sy_index_find(index, SY_ENTRY_FILE, request->name);
+    if (request->held_ns != 0 && lost != NULL && strcmp(lost->hash, request->hash) == 0) {
+        return *lost;
+    }
+    struct sy_entry entry = {.size = request->size, .round = request->round};
+    memcpy(entry.name, request->name, sizeof entry.name);
+    memcpy(entry.hash, request->hash, sizeof entry.hash);
+    memcpy(entry.writer, request->writer, sizeof entry.writer);
+    if (request->held_ns != 0) {
+        entry.stored_ns = entry.written_ns = entry.born_ns = (int64_t)request->held_ns;
+        return entry;
+    }
+    entry.stored_ns = sy_index_next_time(index, entry.name, request->now_ns);
+    entry.written_ns = (int64_t)left_after((uint64_t)request->now_ns, request->age_ns);
+    entry.born_ns = lost != NULL ? lost->born_ns : known != NULL ? known->born_ns : entry.stored_ns;
+    return entry;
+}
+
+/* Pods do not share a file system, so a writer may never have seen the result that it replaces. */
+static enum dl_rc keep_unseen(struct sy_folder *folder, const struct sy_artifact_request *request, const char *hash,
+                              struct dl_err *err)
+{
+    char path[PATH_MAX];
+    const struct sy_entry *known = sy_index_find(&folder->index, SY_ENTRY_FILE, request->name);
+    if (known == NULL || known->size == 0 || known->version == request->version || request->held_ns != 0 ||
+        strcmp(known->hash, hash) == 0) {
+        return DL_OK;
+    }
+    return sy_folder_set_aside(folder, sy_folder_path(folder, known->name, path), *known,
+                               "a pod overwrote it without having seen it, or as its script died", err);
+}
+
+static enum dl_rc commit(struct sy_folder *folder, enum sy_area area, const struct sy_artifact_request *request,
+                         const char *upload, struct dl_err *err)
+{
+    struct sy_index *index = &folder->index;
+    struct sy_entry entry = entry_of(index, request);
+    uint64_t replaced = index->files[SY_AREA_REPLACED];
+    enum dl_rc rc = check_limits(index, area, request, err); /* Others may have been quicker. */
+    if (rc == DL_OK && entry.hash[0] == 0) {
+        DL_AUTO_FD int fd = open(upload, O_RDONLY | O_CLOEXEC);
+        rc = sy_file_hash(fd, entry.size, -1, entry.hash, err);
+    }
+    rc = rc == DL_OK && area == SY_AREA_RESULTS ? keep_unseen(folder, request, entry.hash, err) : rc;
+    rc = rc == DL_OK ? sy_folder_place(folder, upload, entry, request->clears != 0, err) : rc;
+    if (rc == DL_ECONFLICT && request->held_ns != 0) { /* It had been deleted to make way for that file. */
+        unlink(upload);
+        return sy_folder_remove(folder, entry, 0, err);
+    }
+    if (rc == DL_OK && index->files[SY_AREA_REPLACED] > replaced) {
+        char newest[SY_ARTIFACT_NAME_MAX] = "";
+        for (uint32_t i = index->count; newest[0] == 0 && i-- > 0;) {
+            if (sy_area_of(index->entries[i].name) == SY_AREA_REPLACED) {
+                memcpy(newest, index->entries[i].name, sizeof newest);
+            }
+        }
+        rc = evict(folder, SY_AREA_REPLACED, limit_of(SY_AREA_REPLACED, request->parameters), newest, err);
+    }
+    return rc == DL_OK && area != SY_AREA_RESULTS ? evict(folder, area, limit_of(area, 0), request->name, err) : rc;
+}
+
+static enum dl_rc commit_training(const char *folder, const char *name, const char *upload, struct dl_err *err)
+{
+    char path[PATH_MAX];
+    enum dl_rc rc = sy_artifact_make_path(folder, name, path, err);
+    rc = rc == DL_OK ? sy_artifact_move(upload, path, err) : rc;
+    return rc == DL_OK ? sy_artifact_sync_parents(folder, path, err) : rc;
+}
+
+enum dl_rc sy_artifacts_write(struct sy_folder *folder, enum sy_area area, const struct sy_artifact_request *request,
+                              struct dl_buf *response, struct dl_err *err)
+{
+    char name[sizeof UPLOADS + 24], upload[PATH_MAX], path[PATH_MAX];
+    if (area == SY_AREA_REPLACED || request->offset > request->size || request->offset < request->keep ||
+        request->body_size > request->size - request->offset) {
+        return dl_err_set(err, DL_EINVAL, "the chunk exceeds the file, or its folder is read-only");
+    }
+    bool is_first = request->offset == request->keep, is_last = request->offset + request->body_size == request->size;
+    const struct sy_entry *slot = sy_index_slot(&folder->index, SY_ENTRY_FILE, request->name);
+    /* Large files of training state have unique names, so an existing one means that its last chunk is repeated. */
+    sy_folder_path(folder, request->name, path);
+    bool is_stored = area == SY_AREA_TRAINING && is_last && !is_first && sy_artifact_version_at(path) != 0;
+    snprintf(name, sizeof name, UPLOADS "/%016" PRIx64, request->upload);
+    enum dl_rc rc = sy_artifact_make_path(folder->path, name, upload, err);
+    if (rc == DL_OK && request->held_ns != 0 && slot != NULL && slot->stored_ns >= (int64_t)request->held_ns) {
+        rc = dl_err_set(err, DL_EGONE, "another pod has stored it again, or has replaced it");
+    }
+    if (rc == DL_OK && !is_stored) {
+        rc = is_first ? check_limits(&folder->index, area, request, err) : DL_OK;
+        uint64_t needed = request->size - (is_first ? 0 : request->offset);
+        rc = rc == DL_OK ? make_room(folder, area, needed, request->reserve, err) : rc;
+        rc = rc == DL_OK ? append_chunk(folder, upload, request, err) : rc;
+    }
+    if (rc == DL_OK && !is_stored && is_last) {
+        rc = area == SY_AREA_TRAINING ? commit_training(folder->path, request->name, upload, err)
+                                      : commit(folder, area, request, upload, err);
+    }
+    if (rc != DL_OK) {
+        unlink(upload);
+    } else if (is_last) {
+        dl_buf_printf(response, "%" PRIu64, sy_artifact_version_at(path));
+        slot = sy_index_slot(&folder->index, SY_ENTRY_FILE, request->name);
+        if (request->session != 0 && slot != NULL) {
+            dl_buf_puts(response, "\n");
+            sy_entry_format(slot, response);
+        }
+    }
+    return rc;
+}

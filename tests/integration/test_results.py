@@ -1,0 +1,391 @@
+#!/usr/bin/env python3
+"""The results folder is right, or says what it lacks: real agents, syncers, runs, exports and buckets."""
+import contextlib
+import io
+import os
+import pathlib
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from unittest import mock
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "compat"))
+from lib.ensemble import check, main, stretched, wait
+from lib.pods import KEEPS_ARTIFACTS, pod_environment
+from lib.runs import Runs, small_job
+from stored_run import FIXTURES, SHARDS, call, unpack
+from test_artifacts import PACKAGE, PREFIX, Job, refusal, tree
+
+# isort: split
+from diloco._core import results_folder, results_plan
+
+MIB = 1 << 20
+# A script that runs each numbered file of Python that the test puts into its folder.
+OBEDIENT = PREFIX + """import itertools, pathlib
+for number in itertools.count():
+    order = pathlib.Path(os.environ["TMPDIR"], f"{os.environ['DILOCO_UID']}.{number}.py")
+    print("awaiting", number)
+    while not order.exists():
+        order.parent.stat()  # It ends with the test.
+        time.sleep(0.02)
+    exec(order.read_text())
+"""
+
+
+class Pods(Job):
+    def begin(self, name, learner=0):
+        self.start_pod(name, OBEDIENT, learner)
+        wait(lambda: "awaiting 0" in self.log(name), 60, f"the start of {name}")
+
+    def tell(self, name, code):
+        number = self.log(name).count("awaiting") - 1
+        (self.folder / "order").write_text(code)
+        (self.folder / "order").rename(self.folder / f"{name}.{number}.py")
+        wait(lambda: f"awaiting {number + 1}" in self.log(name), 60, code)
+
+    def results(self):
+        return tree(self.stored / "results")
+
+    def await_results(self, expected):
+        def is_there():
+            with contextlib.suppress(FileNotFoundError):
+                return self.results() == expected
+
+        wait(is_there, 90, f"the results {sorted(expected)}")
+
+    def train(self):
+        self.start_learner(0)
+        self.wait_exit("learner-0", 120)
+
+    def restart_syncer(self, meanwhile):
+        self.signal("syncer-0", signal.SIGKILL)
+        self.wait_exit("syncer-0", 30, None)
+        meanwhile()
+        self.start_syncer(prefix=(*KEEPS_ARTIFACTS, "DILOCO_EXPORT_LISTEN=127.0.0.1:0"))
+
+
+def run_locally(runs, name, script, spec):
+    """Run the job to the end of its budget, after a line of shell in the results folder. Return the output."""
+    runs.paced = []
+    runs.launch(name, "--", "sh", "-c", f'(cd "$DILOCO_RESULTS_DIR"; {script}); '
+                f"DILOCO_STEP_SECONDS=0.02 exec {runs.diloco}-worker learn",
+                **spec)
+    runs.await_exit(name, 0)
+    return runs.read(f"{name}.out")
+
+
+def short_job(tokens, **spec):
+    return {"training": {"tokenBudget": tokens}, "learners": {"replicas": 1}, **spec}
+
+
+def test_a_local_export_has_exactly_the_current_results(build):
+    with Runs(build, small_job(), lease_seconds=45) as runs:
+        said = run_locally(runs, "run", "echo 1 > eval; echo 1 > 'best [1]* '; echo 1 > edited; ln -s / link; "
+                           "echo 1 > \"$(printf 'a\\nb')\"; mkdir many; cd many; seq 50 | xargs touch",
+                           short_job(4000))
+        check("results/a\\x0ab was not stored" in said and "results/link was not stored" in said, said)
+        final, uploaded = runs.folder / "run/final/artifacts/results", runs.bucket() / "final/artifacts/results"
+        check(len(tree(final)) == 53 and tree(uploaded) == tree(final), "an odd name cost other results")
+        (final / "edited").write_text("the user's")
+        for folder in (final, uploaded):
+            (folder / "notes").write_text("the user's")
+        said = run_locally(runs, "run", "rm -r *; mkdir eval; echo 2 > eval/a; echo 2 > many", short_job(8000))
+        expected = {"eval/a": b"2\n", "many": b"2\n"}
+        check(tree(final) == {**expected, "edited": b"the user's", "notes": b"the user's"}, tree(final))
+        check(tree(uploaded) == tree(final) and "not stored" not in said, f"{tree(uploaded)} {said}")
+        check([tree(one) for one in runs.bucket().glob("artifacts/run-*/results")] == [expected], "the mirror differs")
+        shutil.copytree(runs.folder / "run", runs.folder / "copy", symlinks=True)
+        (runs.folder / "run").rename(runs.folder / "moved")
+        for name in ("copy", "moved"):
+            (runs.folder / name / "results/name").write_text(name)
+            runs.ask("export", name, "--out", f"{name}-out")
+            check(tree(runs.folder / f"{name}-out/artifacts/results") == {**expected, "name": name.encode()}, name)
+
+
+def test_a_file_that_is_saved_during_its_upload_stays_whole(build):
+    with Pods(build) as job:
+        job.begin("pod")
+        job.tell("pod", "(out / 'last').write_bytes(b'old')")
+        job.await_results({"last": b"old"})
+        job.tell("pod", "file = (out / 'last').open('wb', buffering=0); file.write(b'half'); (out / 'x').touch()")
+        job.await_results({"last": b"old", "x": b""})
+        job.tell("pod", "(out / 'x').unlink()")
+        job.await_results({"last": b"old"})  # Several passes have seen the save that is still open.
+        job.tell("pod", "file.close()")
+        job.await_results({"last": b"half"})
+
+        def is_under_way():
+            with contextlib.suppress(FileNotFoundError):
+                return any(one.stat().st_size > 0 for one in job.stored.glob(".uploads/*"))
+
+        job.tell("pod", f"(out / 'last').write_bytes(b'A' * {96 * MIB})")
+        wait(is_under_way, 60, "the upload", every=0.001)
+        job.signal("syncer-0", signal.SIGSTOP)
+        before = (job.stored / "results/last").stat().st_ino
+        job.tell("pod", f"(out / 'last').write_bytes(b'B' * {96 * MIB})")
+        job.signal("syncer-0", signal.SIGCONT)
+        wait(lambda: (job.stored / "results/last").stat().st_ino != before, 90, "a commit", every=0.001)
+        check(len(set((job.stored / "results/last").read_bytes())) == 1, "it is a mix of two saves")
+        job.tell("pod", "(out / 'y').touch()")
+        job.await_results({"last": b"B" * 96 * MIB, "y": b""})
+        (job.folder / "order").write_text("(out / 'last').write_bytes(b'cut'); os.kill(os.getpid(), 9)")
+        (job.folder / "order").rename(job.folder / f"pod.{job.log('pod').count('awaiting') - 1}.py")
+        job.wait_exit("pod", 90, 137)
+        check([one.stat().st_size for one in job.stored.glob("replaced/*/last")] == [96 * MIB], "a cut save won")
+
+
+def test_the_old_copy_stays_until_its_successor_is_stored(build):
+    with Pods(build) as job:
+        job.train()
+        job.run_pod("pod", PREFIX + "(out / 'best-1').write_text('1'); (out / 'log').write_text('2')")
+        job.run_pod("pod", PREFIX + "(out / 'best-2').open('wb').truncate(2 << 30); (out / 'best-1').unlink()\n"
+                    "(out / 'log').rename(out / ('n' * 250))")
+        said = job.export("out")
+        check(tree(job.folder / "out/artifacts/results") == {"best-1": b"1", "log": b"2"}, said)
+        check(all(f"results/{name} was not stored" in said for name in ("best-1", "best-2", "log", "n" * 250)), said)
+        job.run_pod("pod", PREFIX + "(out / 'best-2').write_text('3'); (out / ('n' * 250)).unlink()")
+        check("warning" not in (said := job.export("out")), said)
+        check(tree(job.folder / "out/artifacts/results") == {"best-2": b"3"}, tree(job.folder / "out/artifacts"))
+
+
+def test_pods_store_again_what_a_syncer_has_lost(build):
+    with Pods(build) as job:
+        job.train()
+        job.run_pod("gone", PREFIX + "for name in ('theirs', 'deleted', 'only-there'): (out / name).write_text('1')")
+        shutil.copytree(job.stored, job.folder / "older")
+        job.begin("pod")
+        job.run_pod("gone", PREFIX + "(out / 'only-there').write_text('2')")
+        job.tell("pod", "(out / 'best').write_text('0.87'); (out / 'deleted').unlink()")
+        current = {"theirs": b"1", "best": b"0.87"}
+        job.await_results({**current, "only-there": b"2"})
+        job.tell("pod", "(out / 'z').touch()")  # After this, the pod has saved all that it knows.
+        job.await_results({**current, "only-there": b"2", "z": b""})
+
+        def restore():
+            shutil.rmtree(job.stored)
+            (job.folder / "older").rename(job.stored)
+
+        for loss in (restore, lambda: shutil.rmtree(job.stored)):
+            job.restart_syncer(loss)
+            job.await_results({**current, "only-there": b"1", "z": b""})
+            wait(lambda: "results/only-there of round" in job.status()["warning"], 60, "the job's warning")
+            warnings = re.findall("warning: .*", job.export("out"))
+            check(len(warnings) == 1 and re.search("only-there of round [1-9].* was lost", warnings[0]), warnings)
+
+
+def test_a_rollback_sets_later_results_aside(build):
+    with Runs(build, small_job()) as runs:
+        runs.paced = []
+        runs.launch("run", "--", "env", "DILOCO_STEP_SECONDS=0.02", f"{runs.diloco}-worker", "learn",
+                    bucket={"url": ""})
+        runs.train("run")
+        results = runs.folder / "run/results"
+        (results / "100.pt").write_text("early")
+        runs.train("run")
+        runs.ask("checkpoint", "run", "--name", "early")
+        runs.train("run")
+        (results / "200.pt").write_text("late")
+        runs.stop("run")
+        runs.launch("run", "--checkpoint", "early", bucket={"url": ""})
+        runs.train("run")
+        runs.stop("run")
+        said = runs.read("run.out")
+        check(re.search(r"200.pt was set aside: it was written after checkpoint", said) and "100.pt" not in said, said)
+        check(tree(results) == {"100.pt": b"early"}, tree(results))
+        runs.ask("export", "run", "--out", "out")
+        check(list(tree(runs.folder / "out/artifacts/replaced").values()) == [b"late"], "it is not kept")
+    with Pods(build, tls=False) as job:
+        job.run_pod("before", PREFIX + "(out / '100.pt').write_text('early')")
+        job.start_learner(0, extra=("--step-seconds", "0.3"))
+        wait(lambda: job.status()["round"] > 0, 60, "a round")
+        job.post("/checkpoint?name=early")
+        wait(lambda: "early" in job.get("/checkpoints"), 60, "the checkpoint")
+        job.wait_exit("learner-0", 120)
+        job.run_pod("after", PREFIX + "(out / '200.pt').write_text('late')")
+        job.restart_syncer(lambda: call(job.bin / "diloco-export", "--state-dir", job.stored.parent,
+                                        "--roll-back", "early"))
+        job.run_pod("resumed", PREFIX + "assert os.listdir(out) == ['100.pt']")
+        check("200.pt was set aside" in job.export("out"), "the export is silent")
+
+
+def test_a_model_fits_and_only_what_is_needed_travels(build):
+    with Pods(build) as job, job.client() as client:
+        job.train()
+        limit = (1 << 30) + 4 * job.status()["parameters"]
+        client.call("write", "results/x", b"x", upload=1, size=limit)
+        check("keeps up to" in refusal(client.call, "write", "results/x", b"x", upload=1, size=limit + MIB), "no limit")
+
+        sent, plain_call = [], client.call
+
+        def counting_call(verb, name="", body=b"", **numbers):
+            answer = plain_call(verb, name, body, **numbers)
+            sent.append(len(body) if verb == "write" else len(answer) if verb == "read" else 0)
+            return answer
+
+        def traffic(function, *arguments):
+            sent.clear()
+            function(*arguments)
+            return sum(sent)
+
+        client.call = counting_call
+        writer, reader = (results_folder.Results(job.folder / name, client, name) for name in ("a", "b"))
+        for name in ("a", "b"):
+            (job.folder / name / "results").mkdir(parents=True)
+        with (job.folder / "a/results/log").open("ab", buffering=0) as log, (
+                job.folder / "b/results/log").open("ab", buffering=0) as other:
+            log.write(os.urandom(5 * MIB))
+            (job.folder / "a/results/small").write_text("x")
+            check(traffic(writer.flush, results_plan.Urgency.HANDOVER) == 5 * MIB + 1, sent)
+            check(traffic(reader.flush, results_plan.Urgency.HANDOVER) == 0, "an empty file replaced the log")
+            check(traffic(reader.fetch, MIB) == 1 and traffic(reader.fetch) == 5 * MIB, sent)
+            log.write(b"more")
+            check(traffic(writer.flush, results_plan.Urgency.HANDOVER) == traffic(reader.fetch) == 4, sent)
+            other.write(b"last")  # It has had the file open all along.
+            check(traffic(reader.flush, results_plan.Urgency.HANDOVER) == 4, sent)
+        check(job.results()["log"] == (job.folder / "a/results/log").read_bytes() + b"last", "the log is wrong")
+        check(not job.texts("replaced/*/*"), "something was set aside")
+
+
+def test_a_script_waits_for_large_results_only_if_it_asks(build):
+    """The agent's modules run as they are, apart from the size up to which every pod gets results."""
+    with Pods(build) as job:
+        job.run_pod("writer", PREFIX + "(out / 'small').write_text('x'); (out / 'large').write_text('x' * 100)")
+        pod = job.folder / "pod"
+        for name in ("results", "signs", "logs"):
+            (pod / name).mkdir(parents=True)
+        (pod / "logs/learner-0.1.2Z.log").touch()
+        variables = {**os.environ, **pod_environment(job), "PYTHONPATH": str(PACKAGE),
+                     "DILOCO_RESULTS_DIR": str(pod / "results"), "DILOCO_RESULTS_READY": str(pod / "ready")}
+        code = "from diloco._core import uploader; uploader.SMALL_BYTES = 10; uploader.main()"
+        with subprocess.Popen([sys.executable, "-c", code, pod, "learner-0.1.2Z.log"], env=variables,
+                              stdin=subprocess.PIPE) as uploader:
+            wait((pod / "ready").exists, 60, "the small results")
+            check(sorted(tree(pod / "results")) == ["small"], "it has downloaded all")
+            subprocess.run([sys.executable, "-c", PREFIX + "assert len(os.listdir(out)) == 2"], env=variables,
+                           timeout=stretched(60), check=True)
+            uploader.communicate(b"0")
+        check(len(job.results()) == 2, "a result was removed")
+
+
+def test_a_busy_syncer_does_not_use_up_a_downloads_patience(build):
+    with Pods(build, tls=False) as job, job.client() as client, contextlib.ExitStack() as others:
+        client.write("results/x", io.BytesIO(b"x"), 1)
+        host, port = job.endpoints().removeprefix("ws://").split(":")
+        token = pathlib.Path(pod_environment(job)["DILOCO_TOKEN_FILE"]).read_text().strip()
+        for _ in range(4):  # Uploads whose bodies do not arrive fill the queue.
+            others.enter_context(socket.create_connection((host, port))).sendall(
+                f"POST /artifacts/write?name={b'results/y'.hex()} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}"
+                f"\r\nContent-Length: {4 * MIB}\r\n\r\n".encode())
+        client.patience, pauses = 0.5, []
+
+        def pause(seconds):
+            pauses.append(seconds)
+            plain_sleep(seconds)
+            if sum(pauses) > 3 * client.patience:
+                others.close()
+
+        plain_sleep = time.sleep
+        with mock.patch.object(time, "sleep", pause):
+            for _ in range(100):  # The first ones may overtake the uploads.
+                check(list(client.list("results")) == ["results/x"], "a wrong answer")
+        check(sum(pauses) > 3 * client.patience, f"it was not refused for long: {pauses}")
+
+
+# --- version 0.4.0 ---
+
+
+@contextlib.contextmanager
+def earlier(build):
+    """Yield runs with the folders that tests/compat/stored_results.py has recorded, and the files of each area."""
+    with Runs(build, small_job(SHARDS), lease_seconds=45) as runs:
+        unpack(FIXTURES / "results-b0d51ec3.tar.xz", runs.folder)
+        files = {name: content for name, content in tree(runs.folder / "volume/artifacts").items() if "/" in name}
+        check({name.split("/")[0] for name in files} == {"results", "replaced", "logs", "crashes"}, files.keys())
+        yield runs, files
+
+
+def test_the_results_and_logs_of_an_earlier_version_open_whole(build):
+    with earlier(build) as (runs, files):
+        before = tree(runs.folder / "volume/artifacts")
+        call(f"{runs.diloco}-export", "--state-dir", "volume", "--out", "out", cwd=runs.folder)
+        check({**files, ".run": b""}.keys() == tree(runs.folder / "out/artifacts").keys(), "the export differs")
+        check(files.items() <= tree(runs.folder / "out/artifacts").items(), "the export differs")
+        check(not (runs.folder / "volume/artifacts/.index").exists(), "reading has migrated it")
+        with Pods(build) as job, job.client() as client:
+            job.restart_syncer(lambda: shutil.copytree(runs.folder / "volume/artifacts", job.stored,
+                                                       dirs_exist_ok=True))
+            job.run_pod("pod", "import diloco; diloco.results_dir()")
+            results = tree(runs.folder / "volume/artifacts/results")
+            check(tree(job.folder / "diloco-pod/results") == results, "a pod starts with other results")
+            check(before.items() <= tree(job.stored).items() and len(client.list("crashes")) == 2, "files are gone")
+
+        results = tree(runs.folder / "run/results")
+        (runs.folder / "run").rename(runs.folder / "resumed")
+        for name in ("restored", "resumed"):  # From the bucket, and from the run's own folder.
+            said = run_locally(runs, name, "rm best-1", short_job(10**4, **({"bucket": {"url": ""}} if name == "resumed"
+                                                                           else {})))
+            exported = tree(runs.folder / name / "final/artifacts/results")
+            check(exported.items() >= results.items() - {("best-1", results["best-1"])}, f"{name}: {exported}")
+            check("best-1" not in exported or "best-1 was already in the folder" in said, f"{name}: {said}")
+
+
+def test_a_pod_of_an_earlier_version_still_stores_files(build):
+    with earlier(build) as (runs, _), Pods(build) as job:
+        pod = runs.folder / "pod"  # It has the modules that its agent brought, and the files that it had stored.
+        variables = {**os.environ, **pod_environment(job)}
+
+        def run_uploader():
+            (pod / "logs/learner-0.log").write_text("output")
+            code = "import sys; sys.path.append(sys.argv[1]); from diloco_agent.uploader import main; main()"
+            subprocess.run([sys.executable, "-ISBc", code, pod, "learner-0.log"], env=variables, input=b"0",
+                           timeout=stretched(120), check=True)
+
+        run_uploader()
+        check(job.results() == tree(pod / "results") != {}, job.results())
+        job.restart_syncer((job.stored / ".index").unlink)  # As at an upgrade under this pod.
+        (pod / "results/eval.json").write_text("newer")
+        (pod / "results/best-1").rename(pod / "results/best-2")
+        run_uploader()
+        check(job.results() == tree(pod / "results") and not job.texts("replaced/*/*"), tree(job.stored))
+        job.run_pod("new", PREFIX + "assert (out / 'eval.json').read_text() == 'newer'")
+
+
+def test_a_pod_stores_files_on_a_syncer_of_an_earlier_version(build):
+    """Such a syncer knows neither the newer requests nor the newer arguments."""
+    with Pods(build) as job, job.client() as client:
+        plain_call = client.call
+
+        def older_call(verb, name="", body=b"", **numbers):
+            known = {key: numbers[key] for key in ("version", "upload", "offset", "size") if key in numbers}
+            return plain_call(verb if verb in ("list", "read", "write", "remove") else "newer", name, body, **known)
+
+        client.write("results/log", io.BytesIO(b"1"), 1)
+        client.write("results/old", io.BytesIO(b"1"), 1)
+        client.call, root = older_call, job.folder / "pod/results"
+        root.mkdir(parents=True)
+        pod = results_folder.Results(root.parent, client, "learner-0")
+        pod.fetch()
+        (root / "old").rename(root / "new")
+        for text in ("2", "3"):
+            with (root / "log").open("a") as file:
+                file.write(text)
+            pod.flush(results_plan.Urgency.ENDED)
+        check(pod.is_old_syncer and tree(job.stored) == {"results/log": b"123", "results/new": b"1"}, tree(job.stored))
+        job.restart_syncer(lambda: shutil.rmtree(job.stored))
+        pod.flush(results_plan.Urgency.ENDED)
+        check(job.results() == tree(root), "it does not store its files again")
+
+
+if __name__ == "__main__":
+    main([test_the_old_copy_stays_until_its_successor_is_stored, test_a_local_export_has_exactly_the_current_results,
+          test_a_file_that_is_saved_during_its_upload_stays_whole, test_pods_store_again_what_a_syncer_has_lost,
+          test_a_rollback_sets_later_results_aside, test_a_model_fits_and_only_what_is_needed_travels,
+          test_a_script_waits_for_large_results_only_if_it_asks,
+          test_a_busy_syncer_does_not_use_up_a_downloads_patience,
+          test_the_results_and_logs_of_an_earlier_version_open_whole,
+          test_a_pod_of_an_earlier_version_still_stores_files,
+          test_a_pod_stores_files_on_a_syncer_of_an_earlier_version])
