@@ -31,6 +31,8 @@
 #define DISK_HEADROOM_PERCENT 10 /* A file system keeps about 7 % for itself. */
 /* The earlier export, the new one, and the scratch file of a model that does not fit into the writer's memory. */
 #define EXPORT_COPIES 3
+#define EXPORT_RESULTS                                                                                                 \
+    2 /* The earlier export's and the downloaded ones. Copying them reuses the scratch file's room. */
 #define STORED_MOMENTS 4 /* Adam's two of a planned stop, beside those of the previous one. */
 
 #define RELAY_BYTES_PER_PARAMETER 6 /* The model in float32, and the latest deltas. */
@@ -137,6 +139,7 @@ struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, u
     bool has_checkpoints = spec->syncer.checkpoint_seconds > 0;
     uint64_t kept = LIVE_COPIES + DL_CHECKPOINT_FREE_COPIES + (has_checkpoints ? DL_CHECKPOINTS_KEPT : 0u);
     uint64_t weights = parameters * sizeof(float);
+    uint64_t results = DL_ARTIFACTS_BYTES_PER_PARAMETER * parameters;
     uint64_t artifacts =
         with_headroom(DL_ARTIFACTS_BYTES + STORED_MOMENTS * float_bytes(shard.elements), DISK_HEADROOM_PERCENT);
     return (struct dl_sizing){
@@ -148,8 +151,10 @@ struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, u
         .volume_least = (LIVE_COPIES + (has_checkpoints ? DL_CHECKPOINT_FREE_COPIES + CHECKPOINTS_LEAST : 0u)) * copy,
         .volume_request = TAPE_BYTES + with_headroom(kept * copy, DISK_HEADROOM_PERCENT) + artifacts,
         .volume_artifacts = artifacts,
+        .volume_results = with_headroom(results + results / 2, DISK_HEADROOM_PERCENT), /* One is being replaced. */
         .weights = weights,
-        .output_request = with_headroom(EXPORT_COPIES * weights + float_bytes(shard.fragment), DISK_HEADROOM_PERCENT),
+        .output_request = with_headroom(
+            EXPORT_COPIES * weights + EXPORT_RESULTS * results + float_bytes(shard.fragment), DISK_HEADROOM_PERCENT),
     };
 }
 

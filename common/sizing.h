@@ -9,7 +9,7 @@
 #include "common/spec/spec.h"
 
 /* Raise this with any change of the results. It keeps an upgraded operator from restarting syncers for them. */
-#define DL_SIZING_VERSION 3
+#define DL_SIZING_VERSION 4
 
 struct dl_sizing {             /* All in bytes, and for the shard with the most fragments. */
     uint64_t memory_least;     /* The model's arrays, and one open round. */
@@ -19,8 +19,9 @@ struct dl_sizing {             /* All in bytes, and for the shard with the most 
     uint64_t volume_least;     /* Those, and room for a few checkpoints if the job makes any. */
     uint64_t volume_request;   /* What holds all checkpoints that are kept and the artifacts, including headroom. */
     uint64_t volume_artifacts; /* The part of that request that is for artifacts. */
+    uint64_t volume_results;   /* What the operator adds, up to its limit, for results as large as the model. */
     uint64_t weights;          /* An export of the whole model. */
-    uint64_t output_request;   /* Room to write it, beside an earlier one. */
+    uint64_t output_request;   /* Room to write it and the results, beside an earlier one. */
 };
 
 /* `parameters` 0: the model is not known yet. `learners` 0: a request that does not depend on their number. */

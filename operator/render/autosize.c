@@ -62,7 +62,8 @@ void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps 
 {
     /* The learners are counted only now, so that scaling a job never restarts its syncers. */
     const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);
-    uint64_t gib = (uint64_t)fmin(gib_of(needs.volume_request), caps->volume_bytes / GIB);
+    uint64_t results = op_spec_is_built_in(spec) ? 0 : needs.volume_results;
+    uint64_t gib = (uint64_t)fmin(gib_of(needs.volume_request + results), caps->volume_bytes / GIB);
     sizing->parameters = parameters;
     sizing->memory_mib = DL_MAX(sizing->memory_mib, needs.memory_request >> 20);
     sizing->volume_gib = DL_MAX(sizing->volume_gib, gib);

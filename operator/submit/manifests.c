@@ -17,7 +17,6 @@
 #define WORK_PATH "/workdir"
 #define PROCESSES "PET_NPROC_PER_NODE"
 #define STORAGE "ephemeral-storage"
-#define STORAGE_REQUEST "4Gi" /* Several learners still fit on a node with a disk of 20 GiB. */
 
 cJSON *op_manifests_pools(const cJSON *job)
 {
@@ -195,7 +194,7 @@ static void request_storage(const cJSON *pool, cJSON *container)
     if (!is_queued &&
         dl_json_member(dl_json_member(dl_json_member(container, "resources"), "limits"), STORAGE) == NULL) {
         op_tree_text_if_missing(op_tree_object(op_tree_object(container, "resources"), "requests"), STORAGE,
-                                STORAGE_REQUEST);
+                                OP_STORAGE_REQUEST);
     }
 }
 

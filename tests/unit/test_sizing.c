@@ -167,7 +167,7 @@ static void test_only_what_is_omitted_is_filled_in(void)
 {
     struct given given = give((struct job){.parameters = 1e8});
     CU_ASSERT(given.memory > 1.2e9 && given.memory < 1.5e9 && given.limit == 0);
-    CU_ASSERT(given.cores == 0.2 && given.volume == 20 * 0x1p30 && given.output == given.volume);
+    CU_ASSERT(given.cores == 0.2 && given.volume == 21 * 0x1p30 && given.output == 20 * 0x1p30);
 
     uint32_t violations = op_range_violations("must be less than or equal to memory limit of 256Mi, "
                                               "maximum cpu usage per Container is 1, but limit is 2");
@@ -201,7 +201,7 @@ static void test_the_capacity_page_has_these_figures(void)
 {
     static const struct job examples[] = {
         {1e9, .shards = 1}, {8e9, .shards = 6}, {70e9, .shards = 8, .fragments = 384}};
-    static const char *const rows[] = {"Memory, at least", "Memory request", "Volume", "Output claim"};
+    static const char *const rows[] = {"Memory, at least", "Memory request", "Volume", "Added to that", "Output claim"};
     DL_AUTO_FREE char *page = NULL;
     size_t size = 0;
     struct dl_err err;
@@ -212,7 +212,7 @@ static void test_the_capacity_page_has_these_figures(void)
             struct dl_spec *spec = spec_of(examples[i]);
             const struct dl_sizing needs = dl_sizing_of(spec, (uint64_t)examples[i].parameters, 4);
             const uint64_t bytes[] = {needs.memory_least, needs.memory_request, needs.volume_request,
-                                      needs.output_request};
+                                      needs.volume_results, needs.output_request};
             snprintf(cells + strlen(cells), sizeof cells - strlen(cells), " %.0f GB |", (double)bytes[row] / 1e9);
             dl_spec_free(spec);
         }
@@ -225,9 +225,41 @@ static void test_the_capacity_page_has_these_figures(void)
     }
 }
 
+static double storage_of(const char *container, double parameters)
+{
+    char text[512];
+    snprintf(text, sizeof text,
+             "  learners: {replicas: 1, pools: [{name: p, template: {spec: {containers: [{name: learner, image: t, "
+             "command: [x], "
+             "%s}]}}}]}\n",
+             container);
+    struct dl_spec *spec = parse(text);
+    const struct op_render render = {
+        .spec = spec, .job_uid = "uid-1", .options = &options, .parameters = (uint64_t)parameters};
+    DL_AUTO_FREE char *rendered = NULL;
+    CU_ASSERT_EQUAL_FATAL(op_render_pod(&render, &(struct op_pod_id){.kind = OP_LEARNER}, 0, &rendered, NULL), DL_OK);
+    DL_AUTO_JSON cJSON *pod = cJSON_Parse(rendered);
+    dl_spec_free(spec);
+    return op_container_request(at(pod, "spec.containers.0"), "ephemeral-storage") / 0x1p30;
+}
+
+static void test_pods_and_volumes_have_room_for_a_saved_model(void)
+{
+#define SUBMITTED "resources: {requests: {ephemeral-storage: " OP_STORAGE_REQUEST "}}"
+    CU_ASSERT(storage_of(SUBMITTED, 0) == 4 && storage_of(SUBMITTED, 1e8) == 4 && storage_of(SUBMITTED, 8e9) == 34);
+    CU_ASSERT(storage_of(SUBMITTED ", env: [{name: DILOCO_RESULTS_DIR, value: /volume}]", 8e9) == 4);
+    CU_ASSERT(storage_of("resources: {requests: {ephemeral-storage: 5Gi}}", 8e9) == 5);
+    CU_ASSERT(storage_of("resources: {limits: {ephemeral-storage: 4Gi}}", 8e9) == 4);
+    const struct job job = {8e9, .shards = 6};
+    struct dl_spec *spec = spec_of(job);
+    CU_ASSERT(give(job).volume >= (double)dl_sizing_of(spec, 8000000000, 4).volume_request + 3 * 2 * job.parameters);
+    dl_spec_free(spec);
+}
+
 UNIT_MAIN("sizing", {"every job fits or gets advice that works", test_every_job_fits_or_gets_advice_that_works},
           {"more shards need less memory", test_more_shards_need_less_memory},
           {"pushes and mirrors stay within the memory", test_pushes_and_mirrors_stay_within_the_memory},
           {"only what is omitted is filled in", test_only_what_is_omitted_is_filled_in},
           {"the built-in model is known without sizing", test_the_built_in_model_is_known_without_sizing},
+          {"pods and volumes have room for a saved model", test_pods_and_volumes_have_room_for_a_saved_model},
           {"the capacity page has these figures", test_the_capacity_page_has_these_figures})
