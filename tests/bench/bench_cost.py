@@ -267,8 +267,39 @@ def state(build: pathlib.Path) -> Figures:
               for name, rate in zip(("store", "load"), rates))]
 
 
+STORE_FILES = """
+import pathlib, sys
+from diloco._core import artifacts, results_folder, results_plan
+pod = results_folder.Results(pathlib.Path(sys.argv[1]), artifacts.Client(), "learner-0")
+pod.flush(results_plan.Urgency.ENDED)
+assert len(pod.plan.held) == int(sys.argv[2])
+"""
+
+
+def results(build: pathlib.Path) -> Figures:
+    """A pod stores a folder of small files on an idle syncer. The figure is the syncer's CPU time per file."""
+    def measure(count: int) -> float:
+        with Ensemble(build, sizing_job(1, False), text=False, tls=True) as e:
+            threads = pathlib.Path(f"/proc/{e.start_syncer(prefix=KEEPS_ARTIFACTS).pid}/task")
+
+            def cpu_ns() -> int:
+                return sum(int(one.read_text().split()[0]) for one in threads.glob("*/schedstat"))
+
+            (e.folder / "pod/results").mkdir(parents=True)
+            for number in range(count):
+                (e.folder / f"pod/results/sample-{number}.txt").write_text(f"text {number}")
+            variables = {**os.environ, **pod_environment(e), "PYTHONPATH": str(HERE.parents[1] / "worker/python")}
+            before = cpu_ns()
+            subprocess.run([sys.executable, "-c", STORE_FILES, e.folder / "pod", str(count)], env=variables, check=True)
+            return (cpu_ns() - before) / count / 1e3
+
+    few, many = map(statistics.mean, zip(*((measure(400), measure(4000)) for _ in range(SEEDS))))
+    return [{"name": "results_growth", "value": many, "unit": "us", "ratio": many / few, "ratio_to": "400 files"}]
+
+
 def main() -> None:
-    parts = {part.__name__: part for part in (disk, traffic, memory, crowd, billion, billion_tls, sizing, state)}
+    parts = {part.__name__: part
+             for part in (disk, traffic, memory, crowd, billion, billion_tls, sizing, state, results)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
     parser.add_argument("parts", nargs="*", default=list(parts), help=f"of {', '.join(parts)}")

@@ -52,6 +52,7 @@ goals("cost_traffic_whole_run", ">=", 20, "bytes of a bf16 ring all-reduce, to o
 goals("cost_traffic_loss", "<=", 1.005, "final loss of that run, to float32")
 goals("cost_merged_1000", ">=", 0.95, "merged share with 1,000 learners")
 goals("state_store_memory", "<=", 1.2, "a syncer's peak while it stores an optimizer's state, over its usual peak")
+goals("results_growth", "<=", 1.5, "the syncer's CPU time per stored result at 4,000 files, over that at 400")
 goals("sizing_memory_min sizing_disk_min", ">=", 1.1, "what a syncer is given, over its measured peak")
 goals("sizing_memory_max sizing_disk_max", "<=", 1.8, "what a syncer is given, over its measured peak")
 goals("links_merged_min", ">=", 0.95, "slow links: share of the worst learner's tokens that reached the model")

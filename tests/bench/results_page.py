@@ -270,6 +270,8 @@ def cost(figure: Figures) -> list[str]:
              f"{figure('cost_memory_64'):.0f} MiB, {times('memory_64')} of that with 4"],
             ["The syncer's peak memory while it stores Adam's state for 200 M parameters (mean of three runs)",
              f"{figure('state_store_memory', 'ratio'):.2f} of its usual peak"],
+            ["The syncer's CPU time per stored result, with 4,000 small files (mean of three runs)",
+             f"{figure('results_growth'):.0f} µs, {figure('results_growth', 'ratio'):.2f} of that with 400"],
             ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)]]),
         "The first two rows are means of three seeds with the 68 k-parameter model, whose jobs filled both cores. The "
         "slow disk costs loss because it prevents the frequent merges of the sync warm-up. "
