@@ -30,7 +30,7 @@ JOB, SYNCER, IMAGE, LEARNERS = "soak", "soak-syncer-0", "localhost/pytorch:stock
 SCRIPT = pathlib.Path(__file__).with_name("lib") / "soak_script.py"
 LIKELY, UNLIKELY = 0.75 + 0.25 / 256, 0.25 / 256
 LOWEST_LOSS = -LIKELY * math.log(LIKELY) - 255 * UNLIKELY * math.log(UNLIKELY)
-LOSS_MAX = 1.05 * LOWEST_LOSS
+LOSS_MAX = 1.1 * LOWEST_LOSS  # The script alone reaches 1.05 of it, and over 10 at 100 times the rate.
 GAP_SECONDS_MAX = 30  # Between two events. A rollout takes about a minute, so most events meet another one.
 LAST_TOKENS = 100 * 2048  # Too few to repair a damaged model.
 SECOND_NODE = threading.Lock()  # One job at a time freezes it.
@@ -47,7 +47,7 @@ class Soak:
     def __init__(self, namespace: Namespace, release: Release, notes: pathlib.Path, seed: int) -> None:
         self.namespace, self.release, self.notes, self.seed = namespace, release, notes, seed
         self.began, self.edits = time.time(), 0
-        self.editing, self.stopping, self.volume = threading.Lock(), threading.Lock(), threading.Lock()
+        self.editing, self.stopping, self.volume = threading.RLock(), threading.Lock(), threading.Lock()
         self.excuses: list[float] = []  # When events began that may have cost the EMA.
         self.tally: collections.Counter[str] = collections.Counter()
 
@@ -155,14 +155,18 @@ class Soak:
             self.patch({"suspend": False})
 
     def rollback(self, draw: random.Random) -> None:
-        """A failover would take the checkpoint away, so the two take turns."""
-        with self.volume, self.stopping:
-            name = f"soak-{draw.getrandbits(24):x}"
-            wait("a checkpoint", 600, lambda: diloco("checkpoint", f"ddj/{JOB}", "-n", self.namespace.name,
-                                                     "--name", name), every=5)
-            time.sleep(draw.uniform(0, 10))
-            diloco("rollback", f"ddj/{JOB}", "-n", self.namespace.name, "--checkpoint", name)
-            self.excuses.append(time.time())
+        """A rollback discards the proven template, so its owner brings a good edit, and makes no other until that
+        trains. A failover would take the checkpoint away, so the two take turns."""
+        name, job = f"soak-{draw.getrandbits(24):x}", (f"ddj/{JOB}", "-n", self.namespace.name)
+        with contextlib.ExitStack() as held:
+            with self.volume, self.stopping:
+                wait("a checkpoint", 600, lambda: diloco("checkpoint", *job, "--name", name), every=5)
+                time.sleep(draw.uniform(0, 10))
+                held.enter_context(self.editing)
+                self.edit("good")
+                diloco("rollback", *job, "--checkpoint", name)
+                self.excuses.append(time.time())
+            wait("the edit trains", 600, self.is_whole, every=2)
 
     def move_syncer_to_second_node(self) -> Any:
         """Only that node may be frozen. Returns the pod."""

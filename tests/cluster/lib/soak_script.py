@@ -17,7 +17,7 @@ from typing import Any
 import torch
 
 VOCABULARY, WIDTH, ROWS, BATCH = 256, 64, 288_000, 2048
-RATE, STEP_SECONDS, TABLE_EVERY = 0.005, 0.25, 16
+RATE, STEP_SECONDS, TABLE_EVERY = 0.01, 0.25, 16
 NOTES = pathlib.Path("/notes")
 SUCCESSORS = torch.randperm(VOCABULARY, generator=torch.Generator().manual_seed(0))
 
