@@ -29,8 +29,9 @@ enum sy_keeper_order sy_keeper_on_offer(struct sy_keeper *keeper, struct sy_appl
         return SY_KEEPER_LEAVE;
     }
     if (from.is_outranked) {
-        bool gives_way = keeper->process == from.process && keeper->state.phase == DL_KEEPING_READY;
-        *keeper = gives_way ? (struct sy_keeper){0} : *keeper;
+        if (keeper->process == from.process && keeper->state.phase == DL_KEEPING_READY) {
+            *keeper = (struct sy_keeper){0};
+        }
         return SY_KEEPER_WAIT;
     }
     bool is_busy = is_live(keeper, DL_KEEPING_STORING, now_ns) ||

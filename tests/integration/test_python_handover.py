@@ -8,9 +8,13 @@ import os
 import pathlib
 import re
 import signal
+import sys
 import time
 
-from lib.ensemble import check, main
+from test_run import Run, wait  # Before lib.torch_jobs, which takes this folder off the path.
+
+# isort: split
+from lib.ensemble import check, main, manifest
 from lib.pods import KEEPS_ARTIFACTS, pod_environment
 from lib.relay import Relay
 from lib.torch_jobs import Job, diloco, shard, torch
@@ -263,10 +267,50 @@ def test_learners_that_return_early_get_the_stored_moments(build):
                 check_continues(job.told("late", "joined"), left["adam"] + 100, moments=False)
 
 
+def test_a_crash_soon_after_a_resume_falls_back_to_the_stored_state(build):
+    for in_folder in (False, True):
+        with Pods(build) as job:
+            options = {"environment": {"DILOCO_STATE_DIR": str(job.folder)} if in_folder else {}}
+            job.start_pod("before", 0, **options)
+            job.told("before", "trained")
+            left = job.stop_pod("before")
+            job.start_pod("crashes", 0, pause="declared", **options)
+            job.until(lambda: job.row("crashes").get("paused"), "its pause")
+            job.signal("crashes.0", signal.SIGKILL)
+            job.start_pod("again", 0, **options)
+            again = job.told("again", "joined")
+            check(again["average"] == again["adam"] == left["adam"] < again["schedule"], f"{again}, after {left}")
+
+
+RUN_SCRIPT = """
+import time, torch, diloco
+from diloco._core import handover
+handover.WINDOW_BYTES = 4 << 10
+model = torch.nn.Linear(64, 64)
+optimizer = torch.optim.AdamW(model.parameters())
+learner = diloco.Learner(model, data=False, optimizer=optimizer)
+while learner.step(tokens=1):
+    time.sleep(0.1)
+"""
+
+
+def test_diloco_run_says_that_moments_were_skipped(build):
+    job = manifest("unused", learners={"replicas": 2})
+    job["spec"]["training"] = {"tokenBudget": 10**9}
+    package = f"PYTHONPATH={pathlib.Path(diloco.__file__).parents[1]}"
+    with Run(build, job, ["--", "env", package, sys.executable, "-c", RUN_SCRIPT]) as run:
+        run.training(2)
+        run.ask("kill", "run", "learner", "1")
+        wait(lambda: run.has_event("fresh optimizer moments, since they are too large", "learner-1"), 120, "the event")
+        check(not run.has_event("took over the state"), "it promises more than the learner got")
+
+
 if __name__ == "__main__":
     main([test_a_waiting_joiner_reads_what_the_holder_stores, test_a_joiner_waits_for_a_holder_that_evaluates,
           test_a_joiner_waits_across_a_restart_of_the_syncer, test_a_joiner_waits_across_a_failover,
           test_a_learner_that_cannot_reach_the_holder_gets_the_stored_state,
           test_the_end_of_the_job_ends_the_wait, test_a_state_of_another_shape_is_not_waited_for,
           test_every_view_says_which_moments_a_joiner_got,
-          test_learners_that_return_early_get_the_stored_moments])
+          test_learners_that_return_early_get_the_stored_moments,
+          test_a_crash_soon_after_a_resume_falls_back_to_the_stored_state,
+          test_diloco_run_says_that_moments_were_skipped])
