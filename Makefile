@@ -353,6 +353,7 @@ test-long:
 	@$(MAKE) --no-print-directory test-compat test-slurm demo-jax
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
+	@RESULTS_SEEDS=2000 $(MAKE) --no-print-directory integration ONLY=results_seeds
 	@SIM_SEEDS=60 PASS_SEEDS=24 $(MAKE) --no-print-directory SAN=address unit ONLY="core_pace controller_sim guard_honest passes"
 	@SIM_SEEDS=2000 $(MAKE) --no-print-directory SAN=address unit ONLY=core_sim
 	@SIM_SEEDS=2000 $(MAKE) --no-print-directory unit ONLY="controller_edits controller_overlap site_sim liveness_sim"

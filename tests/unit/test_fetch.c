@@ -165,11 +165,11 @@ static void test_the_window_adapts_to_the_link(void)
 {
     static const struct {
         uint32_t chunks, outage_call, carried_pages_max;
-        uint32_t calls, failures; /* Two of the calls list the folder, and one reads the artifacts. */
+        uint32_t calls, failures; /* Two of the calls list the folder, and two read the artifacts. */
     } rows[] = {
-        {38, 0, 0, 3 + 3 * 4 + 2, 0},                          /* Four each of 1, 2 and 4 chunks, and then 8. */
-        {9, 2, 0, 3 + OUTAGE_CALLS + 3 * 4 + 2, OUTAGE_CALLS}, /* Four each of 1/4, 1/2 and 1 chunk, and then 2. */
-        {20, 0, 1, 3 + 21 + 2, 2},                             /* Two chunks are tried after 4, and after 8 more. */
+        {38, 0, 0, 4 + 3 * 4 + 2, 0},                          /* Four each of 1, 2 and 4 chunks, and then 8. */
+        {9, 2, 0, 4 + OUTAGE_CALLS + 3 * 4 + 2, OUTAGE_CALLS}, /* Four each of 1/4, 1/2 and 1 chunk, and then 2. */
+        {20, 0, 1, 4 + 21 + 2, 2},                             /* Two chunks are tried after 4, and after 8 more. */
     };
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
         struct world w;
