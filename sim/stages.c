@@ -5,6 +5,8 @@
 #include "sim/state.h"
 
 #define TRANSITION_NS (10 * SIM_SECOND) /* How long a transition lasts beyond its last sign. */
+/* A further reconnect would repair most of what a cut has broken, and so hide it. */
+#define LAST_CUT_SHARE 0.7
 
 static bool is_under_way(const struct sim_world *world, const struct sim_conn *conn, enum sim_transition transition)
 {
@@ -37,6 +39,7 @@ void sim_stages_reach(struct sim_world *world, uint32_t c, uint32_t stage)
         stages->reached[conn->shard] |= UINT64_C(1) << stage;
         if (sim_chance(world, world->faults.stage_cut_share)) {
             world->counts.stage_cuts[transition][stage]++;
+            stages->reached[conn->shard] |= sim_chance(world, LAST_CUT_SHARE) ? UINT64_MAX : 0;
             sim_conn_cut(world, c);
             return;
         }

@@ -48,8 +48,8 @@ static void start(struct run *run, uint64_t seed)
     config.faults.delay_seconds = sim_uniform(&run->rng, 0.001, 0.05);
     config.faults.notice_seconds = sim_uniform(&run->rng, 0, 0.3);
     config.faults.half_open_share = 0.1;
-    config.faults.fragment_seconds = sim_uniform(&run->rng, 0.1, 1);
-    config.faults.stage_cut_share = sim_uniform(&run->rng, 0.05, 0.3);
+    config.faults.fragment_seconds = sim_uniform(&run->rng, 0.5, 3); /* A reconnect fits between two. */
+    config.faults.stage_cut_share = sim_uniform(&run->rng, 0.03, 0.15);
     CU_ASSERT_EQUAL_FATAL(sim_world_new(&config, &run->world, &run->err), DL_OK);
 }
 
@@ -113,7 +113,10 @@ static void play(uint64_t seed, struct sim_counts *sum)
         disturb(&run);
         pass(&run, sim_uniform(&run.rng, 0, 10));
     }
-    pass(&run, 10);
+    for (uint32_t n = 2; n < 4; n++) { /* No later event makes these joiners reconnect. */
+        sim_world_kill(run.world, n, sim_uniform(&run.rng, 0, 2));
+    }
+    pass(&run, 20);
     sim_world_heal(run.world);
     pass(&run, CALM_SECONDS);
     check_merged(&run, seed);
