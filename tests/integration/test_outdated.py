@@ -17,7 +17,7 @@ sys.path.insert(0, str(HERE))
 from lib.ensemble import TEXT, Ensemble, check, main, manifest, wait  # noqa: E402
 from lib.sites import Home  # noqa: E402
 from test_site_returns import stop  # noqa: E402
-from test_sites import REFUSED, job  # noqa: E402
+from test_sites import REFUSED, free_address, job  # noqa: E402
 
 LEASER = [sys.executable, str(HERE / "lib/leaser.py")]
 TORCH = """
@@ -41,10 +41,17 @@ while True:
 class Rollout(Ensemble):
     """Plays the operator: an edit restarts the syncer, and each learner has the revision of its template."""
 
-    def __init__(self, build, program=LEASER, states_revision=True):
+    def __init__(self, build, program=LEASER, states_revision=True, is_pod=False):
         super().__init__(build, manifest(TEXT, training={"tokenBudget": 10**12, "data": {"leaseSequences": 16}},
-                                         sync={"timeoutSeconds": 30}, learners={"replicas": 1}))
+                                         sync={"timeoutSeconds": 30}, learners={"replicas": 1}), tls=is_pod)
         self.program, self.states_revision = program, states_revision
+        self.services = []
+        if is_pod:  # All that a syncer runs in a cluster has to survive the reopening of its state.
+            self.services = ["env", "DILOCO_TERMS=0", "DILOCO_ARTIFACTS=1", f"DILOCO_EXPORT_LISTEN={free_address()}",
+                             f"DILOCO_GATEWAY_LISTEN={free_address()}", "DILOCO_GATEWAY_SHARDS=wss://127.0.0.1:1"]
+
+    def start_syncer(self, shard=0):
+        return super().start_syncer(shard, prefix=self.services)
 
     def start_pod(self, name, learner, revision):
         variables = {"LIBRARY": self.bin.parent / "lib/libdiloco.so", "JOB": "test", "ENDPOINTS": self.endpoints(),
@@ -103,8 +110,8 @@ def roll_out(e):
     check(not e.rows("SELECT * FROM coverage_faults"), "the ledger does not balance")
 
 
-def test_an_old_learner_does_not_define_a_new_revision(build, states_revision=True):
-    with Rollout(build, states_revision=states_revision) as e:
+def test_an_old_learner_does_not_define_a_new_revision(build, **options):
+    with Rollout(build, **options) as e:
         roll_out(e)
         old = [at for name in ("old", "old-before", "old-after") for at in e.positions(name) if at != "unleased"]
         check(len(old) == len(set(old)) and "unleased" not in e.positions("old-after"), "old data was repeated")
@@ -118,6 +125,10 @@ def test_an_old_learner_does_not_define_a_new_revision(build, states_revision=Tr
 
 def test_nor_does_one_that_states_no_revision(build):
     test_an_old_learner_does_not_define_a_new_revision(build, states_revision=False)
+
+
+def test_nor_in_a_syncers_pod(build):
+    test_an_old_learner_does_not_define_a_new_revision(build, is_pod=True)
 
 
 def test_pytorch_learners_train_on_through_a_halted_rollout(build):
@@ -195,5 +206,6 @@ def test_a_site_is_revoked_while_the_job_is_stopped(build):
 
 if __name__ == "__main__":
     main([test_an_old_learner_does_not_define_a_new_revision, test_nor_does_one_that_states_no_revision,
-          test_pytorch_learners_train_on_through_a_halted_rollout, test_a_site_waits_with_abandoned_code,
+          test_nor_in_a_syncers_pod, test_pytorch_learners_train_on_through_a_halted_rollout,
+          test_a_site_waits_with_abandoned_code,
           test_a_rollback_or_a_change_alone_stops_no_site, test_a_site_is_revoked_while_the_job_is_stopped])
