@@ -39,7 +39,7 @@ bool dl_grant_covers(const struct dl_grant *grant, uint32_t learner)
 bool dl_grant_is_named(const struct dl_grant *grant, const char *name)
 {
     size_t digits = strspn(name, "0123456789");
-    return name[digits] == 0 && digits <= 4 ? dl_grant_covers(grant, (uint32_t)strtoul(name, NULL, 10))
+    return digits <= 4 && name[digits] == 0 ? dl_grant_covers(grant, (uint32_t)strtoul(name, NULL, 10))
                                             : strcmp(grant->site, name) == 0;
 }
 
