@@ -99,7 +99,7 @@ enum dl_rc sy_artifact_move(const char *from, const char *to, struct dl_err *err
 void sy_artifacts_walk(const char *root, enum sy_area area, sy_artifact_visitor *visit, void *context)
 {
     char name[PATH_MAX];
-    struct dl_err problem;
+    struct dl_err problem = {0};
     snprintf(name, sizeof name, "%s", root);
     FTS *tree = fts_open((char *const[]){name, NULL}, FTS_PHYSICAL | FTS_COMFOLLOW | FTS_NOCHDIR, NULL);
     if (tree == NULL) {

@@ -2,6 +2,7 @@
 """The results folder is right, or says what it lacks: real agents, syncers, runs, exports and buckets."""
 import contextlib
 import io
+import itertools
 import os
 import pathlib
 import re
@@ -246,7 +247,13 @@ def test_a_model_fits_and_only_what_is_needed_travels(build):
             check(traffic(writer.flush, results_plan.Urgency.HANDOVER) == traffic(reader.fetch) == 4, sent)
             other.write(b"last")  # It has had the file open all along.
             check(traffic(reader.flush, results_plan.Urgency.HANDOVER) == 4, sent)
-        check(job.results()["log"] == (job.folder / "a/results/log").read_bytes() + b"last", "the log is wrong")
+            check(job.results()["log"] == (job.folder / "a/results/log").read_bytes() + b"last", "the log is wrong")
+            (job.folder / "b/results/log").write_text("anew")
+            reader.flush(results_plan.Urgency.ENDED)
+            writer.fetch()
+            log.write(b", and on")
+            writer.flush(results_plan.Urgency.HANDOVER)
+        check(job.results()["log"] == b"anew, and on", "it writes to a file that was replaced")
         check(not job.texts("replaced/*/*"), "something was set aside")
 
 
@@ -276,10 +283,8 @@ def test_a_busy_syncer_does_not_use_up_a_downloads_patience(build):
         client.write("results/x", io.BytesIO(b"x"), 1)
         host, port = job.endpoints().removeprefix("ws://").split(":")
         token = pathlib.Path(pod_environment(job)["DILOCO_TOKEN_FILE"]).read_text().strip()
-        for _ in range(4):  # Uploads whose bodies do not arrive fill the queue.
-            others.enter_context(socket.create_connection((host, port))).sendall(
-                f"POST /artifacts/write?name={b'results/y'.hex()} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}"
-                f"\r\nContent-Length: {4 * MIB}\r\n\r\n".encode())
+        upload = (f"POST /artifacts/write?name={b'results/y'.hex()} HTTP/1.1\r\nHost: x\r\n"
+                  f"Authorization: Bearer {token}\r\nContent-Length: {4 * MIB}\r\n\r\n").encode()
         client.patience, pauses = 0.5, []
 
         def pause(seconds):
@@ -290,7 +295,9 @@ def test_a_busy_syncer_does_not_use_up_a_downloads_patience(build):
 
         plain_sleep = time.sleep
         with mock.patch.object(time, "sleep", pause):
-            for _ in range(100):  # The first ones may overtake the uploads.
+            for _ in itertools.takewhile(lambda _: not pauses, range(50)):
+                # Uploads whose bodies do not arrive fill the queue.
+                others.enter_context(socket.create_connection((host, port))).sendall(upload)
                 check(list(client.list("results")) == ["results/x"], "a wrong answer")
         check(sum(pauses) > 3 * client.patience, f"it was not refused for long: {pauses}")
 

@@ -6,7 +6,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hashlib
-import io
 import json
 import math
 import os
@@ -21,7 +20,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from .artifacts import CHUNK_BYTES, Client, RefusedError
-from .results_plan import FILE, LOST, REFUSED, Entry, Held, Plan, Stamp, Urgency
+from .results_plan import EMPTY, FILE, LOST, REFUSED, Entry, Held, Plan, Stamp, Urgency
 
 POLL_SECONDS = 10.0  # Shorter than the lease (syncer/artifacts/lead.h), so that a failover is noticed within it.
 CLOCK_TICK_SECONDS = 0.02  # Two writes within one tick of the kernel's clock leave the same stamp.
@@ -312,42 +311,56 @@ class Results:
         return entry.hash in ("", digest.hexdigest())
 
     def _download(self, entry: Entry, on_chunk: Callable[[], None]) -> None:
-        """What was appended is appended here too, because the script may have the file open."""
+        """A file that has only grown, or that the script has open, keeps its inode."""
         path, partial, held = self._folder / entry.name, self._folder / "download", self.plan.held.get(entry.name)
         with contextlib.ExitStack() as files:
             files.callback(partial.unlink, missing_ok=True)
             file = files.enter_context(partial.open("w+b"))
-            if held and held.stamp.size < entry.size and (entry.hash or held.stamp.size == 0):
-                own = files.enter_context(path.open("r+b"))
-                if self._receive(entry, held.stamp.size, digest := _hash(own, held.stamp.size), file, on_chunk):
-                    if stamp_of(os.fstat(own.fileno())) != held.stamp:
-                        raise ChangedError
-                    self._append(file, own, entry, held)
-                    self.plan.hold(entry.name, Held(stamp_of(os.fstat(own.fileno())), digest.hexdigest(), entry.stored))
+            own = files.enter_context(path.open("rb")) if held else None
+            if held and own and held.stamp.size < entry.size and (entry.hash or held.stamp.size == 0):
+                digest = _hash(own, held.stamp.size)
+                if self._receive(entry, held.stamp.size, digest, file, on_chunk):
+                    self._continue(file, entry, held, held.stamp.size, digest.hexdigest())
                     return
             if not self._receive(entry, 0, digest := hashlib.sha256(), file, on_chunk):
                 raise RefusedError("the stored copy is damaged")
+            if held and own and _is_open_for_writing(own):
+                self._continue(file, entry, held, 0, digest.hexdigest())
+                return
             if held and stamp_of(path.lstat()) != held.stamp:
                 raise ChangedError
-            path.parent.mkdir(parents=True, exist_ok=True)
-            for parent, _, files_in_it in () if path.is_symlink() else os.walk(path, topdown=False):
-                if files_in_it:  # Otherwise it is what a deleted folder has left.
-                    raise ChangedError
-                os.rmdir(parent)
+            self._make_way(path)
             stamp = stamp_of(os.fstat(file.fileno()))
             (os.replace if held else os.link)(partial, path)  # A link leaves a file that the script has just made.
             self.plan.hold(entry.name, Held(stamp, digest.hexdigest(), entry.stored))
 
-    def _append(self, source: BinaryIO, target: BinaryIO, entry: Entry, held: Held) -> None:
+    @staticmethod
+    def _make_way(path: Path) -> None:
+        """Create a file's folders, and remove the empty ones that have its name."""
+        path.parent.mkdir(parents=True, exist_ok=True)
+        for parent, _, files in () if path.is_symlink() else os.walk(path, topdown=False):
+            if files:
+                raise ChangedError
+            os.rmdir(parent)
+
+    def _continue(self, source: BinaryIO, entry: Entry, held: Held, offset: int, digest: str) -> None:
+        """Replace the pod's file from `offset` on."""
+        path = self._folder / entry.name
+        if stamp_of(path.lstat()) != held.stamp:
+            raise ChangedError
         source.seek(0)
         try:
-            with io.FileIO(target.fileno(), "r+", closefd=False) as raw, io.BufferedWriter(raw) as writer:
-                writer.seek(held.stamp.size)
-                shutil.copyfileobj(source, writer)
+            with path.open("r+b") as target:
+                target.truncate(offset)
+                target.seek(offset)
+                shutil.copyfileobj(source, target)
+            held = Held(held.stamp, digest, entry.stored)
         except OSError:  # Half of it would count as the script's change.
-            os.ftruncate(target.fileno(), held.stamp.size)
-            self.plan.hold(entry.name, held._replace(stamp=stamp_of(os.fstat(target.fileno()))))
+            os.truncate(path, offset)
+            held = held if offset > 0 else Held(held.stamp, EMPTY, 0)
             raise
+        finally:
+            self.plan.hold(entry.name, held._replace(stamp=stamp_of(path.lstat())))
 
     def _delete(self, name: str) -> None:
         path = self._folder / name
