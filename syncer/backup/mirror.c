@@ -75,10 +75,10 @@ static enum dl_rc upload(const struct sy_archive *archive, const char *scratch, 
     folder_of(run, folder);
     rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc;
     rc = rc == DL_OK ? dl_bucket_sync_subfolders(&archive->bucket, scratch, folder, omitted->data, err) : rc;
+    rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc; /* The copy may have taken long. */
     dl_path_join(scratch, DL_ARTIFACTS_INDEX_FILE, from);
     rc = rc == DL_OK ? dl_bucket_put(&archive->bucket, from, dl_path_join(folder, DL_ARTIFACTS_INDEX_FILE, to), err)
                      : rc;
-    rc = rc == DL_OK && is_first ? sy_writer_fence(&archive->writer, err) : rc;
     dl_path_join(folder, DL_ARTIFACTS_RUN_FILE, to);
     return rc == DL_OK && is_first ? dl_bucket_touch(&archive->bucket, to, err) : rc;
 }
