@@ -115,6 +115,13 @@ class Rig:
         self.under_hold(lambda: (self.apply(REBASE | MERGED), self.stage((30, 40), REBASE)))
         self.expect("a rebased update", self.weights, (10, 20))
 
+    def overtake_an_update(self):
+        """The next update arrives while the device may still be reading the base copy."""
+        later = torch.full((SIZE,), 80.0)
+        self.stage((70, 70))
+        self.under_hold(lambda: (self.apply(), self.begin(STAGE, 0, later)))
+        self.expect("an overtaken update", self.weights, (70, 70))
+
     def all_gather(self):
         """FSDP2 reads the weights on streams of its own, which the package may not be able to find."""
         gathered = torch.empty(SIZE, device="cuda")
@@ -152,7 +159,8 @@ def faults(place, module=None, old="", new=""):
     found = []
     for streams in (DEFAULT_STREAMS, SIDE_STREAMS):
         rig = Rig(streams)
-        for scenario in (rig.exchange_fragments, rig.all_gather, rig.serve_state, rig.read_losses):
+        for scenario in (rig.exchange_fragments, rig.overtake_an_update, rig.all_gather, rig.serve_state,
+                         rig.read_losses):
             scenario()
         found += rig.faults
     return found
@@ -170,6 +178,24 @@ def test_the_removal_of_any_wait_is_caught(build):
         check(not intact, f"with the base copy on the {place}: {intact}")
         missed = [old.strip() for (_, old, _), wrong in zip(mutants, found) if not wrong]
         check(not missed, f"with the base copy on the {place}, nothing goes wrong without {missed}")
+
+
+def test_a_base_copy_on_the_host_is_pinned(build):
+    def pinned_bytes(counts):
+        device, sizes = devices.Cuda(torch.device("cuda", 0)), []
+        allocate = device._allocate
+        device._allocate = lambda size: sizes.append(size) or allocate(size)
+        bases = [device.host_base(count, sum(counts)).fill_(number) for number, count in enumerate(counts)]
+        uploads = [device.upload(base) for base in bases if len(base)]
+        check(not device._buffers and all(size & size - 1 == 0 for size in sizes), f"staged or rounded up: {sizes}")
+        check([float(one.cpu().mean()) for one in uploads] == [n for n, count in enumerate(counts) if count], "overlap")
+        return sum(sizes) / (4 * sum(counts))
+
+    ratio, intact, unguarded = in_forks(build, [
+        functools.partial(pinned_bytes, [0, *[1025] * 24]), functools.partial(faults, "host"),
+        functools.partial(faults, "host", shard_exchange, "self.device.wait(flight.base_ticket)", "pass")])
+    check(1 <= ratio < 1.2, f"{ratio} times the base copy is pinned")
+    check(not intact and "an overtaken update" in unguarded, f"{intact}, and without the wait {unguarded}")
 
 
 # --- no wait is too many ---
@@ -330,7 +356,8 @@ def test_a_model_may_move_or_be_graphed_after_the_learner_is_created(build):
 
 
 if __name__ == "__main__":
-    main([test_the_removal_of_any_wait_is_caught, test_an_ordinary_step_waits_for_none_of_its_kernels,
+    main([test_a_base_copy_on_the_host_is_pinned,
+          test_the_removal_of_any_wait_is_caught, test_an_ordinary_step_waits_for_none_of_its_kernels,
           test_the_exchange_has_the_bits_of_the_host, test_the_self_test_passes_and_finds_faults,
           test_ranks_keep_their_seeds_and_may_offload_frozen_weights,
           test_a_model_may_move_or_be_graphed_after_the_learner_is_created,

@@ -4,6 +4,7 @@ import os
 import pathlib
 import sqlite3
 import types
+from unittest import mock
 
 from lib.ensemble import check, main
 from lib.merge_rule import use_rule_3
@@ -46,6 +47,29 @@ def test_tensor_operations_agree_with_the_library(build):
         orthogonal.orthogonalize(ours, 32)
         library.call("orthogonalize", theirs.data_ptr(), 1, 20, 50, 32)
         check(torch.allclose(ours / scale, theirs / scale, atol=1e-3), f"values of about {scale}")
+
+
+def test_batches_of_any_size_agree_with_the_library(build):
+    os.environ["DILOCO_LIBRARY"] = str(pathlib.Path(build).resolve() / "lib" / "libdiloco.so")
+    torch.manual_seed(0)
+    shapes = [(1, 64, 40), (1, 32, 40), (5, 64, 40), (1, 70, 40), (1, 96, 40), (3, 32, 40), (1, 50, 20), (1, 50, 20)]
+    for limit in (1, 32 * 40 * 2, 32 * 40 * 3 - 1, orthogonal.BATCH_ELEMENTS_MAX):
+        for is_faithful in (False, True):
+            bases = [torch.randn(shape) for shape in shapes]
+            ours = [torch.randn(base.shape) + 0.1 * base for base in bases]
+            ours[2][3] *= 0.01  # An idle expert, a block of zeros and a broken one share batches with the others.
+            ours[0][0, :32], ours[1][0, 0, 0] = 0, torch.inf
+            theirs = [one.clone() for one in ours]
+            with mock.patch.object(orthogonal, "BATCH_ELEMENTS_MAX", limit):
+                blocks = [block for one, base in zip(ours, bases)
+                          for block in orthogonal._blocks(one, 32, base if is_faithful else None)]
+                sizes = [sum(block.values.numel() for block in batch) for batch in orthogonal._batches(blocks)]
+                orthogonal._finish(blocks, [], None)
+            check(max(sizes) <= max(limit, 32 * 40) and (len(sizes) == 5 or limit < 10**6), f"{limit}: {sizes}")
+            for one, wanted, base in zip(ours, theirs, bases):
+                library.call("orthogonalize" + "_faithfully" * is_faithful, wanted.data_ptr(),
+                             *[base.data_ptr()] * is_faithful, *base.shape, 32)
+                check(torch.allclose(one, wanted, atol=1e-3), f"{limit}, {base.shape}: {(one - wanted).abs().max()}")
 
 
 def test_fused_experts_are_found_and_divided(_build):
@@ -154,6 +178,7 @@ def test_a_long_job_scales_the_steps_and_raises_the_gain(build):
 
 
 if __name__ == "__main__":
-    main([test_a_long_job_scales_the_steps_and_raises_the_gain, test_tensor_operations_agree_with_the_library,
+    main([test_a_long_job_scales_the_steps_and_raises_the_gain, test_batches_of_any_size_agree_with_the_library,
+          test_tensor_operations_agree_with_the_library,
           test_fused_experts_are_found_and_divided, test_only_the_step_itself_sees_the_scaled_rate,
           test_a_joiners_fresh_optimizer_is_ramped])

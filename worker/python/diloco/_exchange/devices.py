@@ -50,6 +50,11 @@ class Device:
             raise Error(f"DILOCO_BASE_COPY is {place!r}: set it to device or host, or leave it unset")
         return place == "device" if place else self._has_room(size)
 
+    def host_base(self, count: int, _total: int) -> torch.Tensor:
+        """Return host memory for one fragment of a base copy of `_total` elements. An `upload` may still be reading it
+        until its `ticket` is done."""
+        return torch.empty(count, dtype=torch.float32, device="cpu")
+
     def host(self, count: int, dtype: torch.dtype = torch.float32) -> torch.Tensor:
         """Return host memory, until `release`."""
         if count == 0:
@@ -142,6 +147,18 @@ class Cuda(Device):
         super().__init__(device)
         self._stream = torch.cuda.Stream(device)
         self._arrived = torch.empty(1, dtype=torch.int64, device="cpu", pin_memory=True).zero_()
+        self._slab = torch.empty(0, dtype=torch.float32, device="cpu")  # Pinned memory for further base copies.
+        self._bases: dict[int, torch.Tensor] = {}  # By address.
+
+    def host_base(self, count: int, total: int) -> torch.Tensor:
+        # PyTorch rounds pinned allocations up to a power of two, so fragments share slabs of such sizes.
+        if count > len(self._slab):
+            left = max(total - sum(map(len, self._bases.values())), 1)
+            self._slab = self._allocate(4 << max(left.bit_length() - 1, (count - 1).bit_length())).view(torch.float32)
+        base, self._slab = self._slab[:count], self._slab[count:]
+        if count:
+            self._bases[base.data_ptr()] = base
+        return base
 
     def download(self, tensor: torch.Tensor) -> torch.Tensor:
         out = self.host(len(tensor), tensor.dtype)
@@ -153,7 +170,8 @@ class Cuda(Device):
 
     def upload(self, tensor: torch.Tensor) -> torch.Tensor:
         # A copy from pageable memory would make the host wait for the stream.
-        is_pinned = any(buffer.address == tensor.data_ptr() for buffer in self._buffers)
+        address = tensor.data_ptr()
+        is_pinned = address in self._bases or any(buffer.address == address for buffer in self._buffers)
         pinned = tensor if is_pinned else self.host(len(tensor), tensor.dtype).copy_(tensor)
         with self._copying():
             out = torch.empty_like(tensor, device=self.device).copy_(pinned, non_blocking=True)

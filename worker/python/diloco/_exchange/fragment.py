@@ -32,12 +32,13 @@ class Push(NamedTuple):
 
 
 class Fragment:
-    """`share` of `tensors`, of which this rank holds `boxes`. The base copy is on `device`; None is host memory."""
+    """`share` of `tensors`, of which this rank holds `boxes`. The base copy is on `device`; None is host memory,
+    which the caller may provide as `base`."""
 
     def __init__(self, share: Share, tensors: Sequence[Exchanged], boxes: Sequence[shards.Box],
-                 device: torch.device | None) -> None:
+                 device: torch.device | None, base: torch.Tensor | None = None) -> None:
         self.share, self._tensors, self._boxes = share, tensors, boxes
-        self.base = torch.empty(share.count, dtype=torch.float32, device=device or "cpu")
+        self.base = torch.empty(share.count, dtype=torch.float32, device=device or "cpu") if base is None else base
         self.has_base = False
         self.has_buffers = any(tensors[cut.tensor].is_buffer for cut, _ in share.cuts)
         self._spans, self._matrices = Spans(share, tensors, boxes), Matrices(share, tensors)

@@ -2,11 +2,12 @@
 
 Each rank works on the blocks that it holds, so no rank talks to another. Host memory is handled by the library, with
 the built-in trainer's bits. An accelerator runs the same iteration as tensor operations, none of which reads a result
-on the host."""
+on the host. Blocks of one shape share their kernels, since launching those takes longer than running them."""
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 import torch
 
@@ -15,6 +16,15 @@ from .._core import arithmetic, library
 from .._core.arithmetic import CUBIC, IDLE_NORM, ITERATIONS, LINEAR, NORM_MIN, QUINTIC, Stack, block_count, stacks
 from ..parameters import Exchanged
 from .strips import Share, Strip
+
+BATCH_ELEMENTS_MAX = 1 << 25  # Bounds each temporary tensor to 128 MiB.
+
+
+class _Block(NamedTuple):
+    """The same rows of some matrices of a stack, with their base copy, and which of the matrices are idle experts."""
+    values: torch.Tensor
+    base: torch.Tensor | None
+    is_idle: torch.Tensor | None
 
 
 class Matrices:
@@ -29,54 +39,110 @@ class Matrices:
 
     def orthogonalize(self, flat: torch.Tensor, side: int, base: torch.Tensor | None) -> None:
         """Change the rank's array `flat` in place. `side` is the task's, and a faithful one has the `base` copy."""
+        blocks: list[_Block] = []
+        copies: list[tuple[Strip, torch.Tensor]] = []
         for strips, own in self._cuts:
             dense, held = _gather(strips, flat), None if base is None else _gather(strips, base)
             for stack in own:
                 values, shape = _matrices(dense, stack), (stack.count, stack.rows, stack.columns)
                 if flat.device.type != "cpu":
-                    orthogonalize(values, side, None if held is None else _matrices(held, stack))
+                    blocks += _blocks(values, side, None if held is None else _matrices(held, stack))
                 elif held is None:
                     library.call("orthogonalize", values.data_ptr(), *shape, side)
                 else:
                     library.call("orthogonalize_faithfully", values.data_ptr(), _matrices(held, stack).data_ptr(),
                                  *shape, side)
-            for strip in () if len(strips) == 1 else strips:
-                strip.of_flat(flat).copy_(strip.of_cut(dense))
+            copies += [(strip, dense) for strip in strips if len(strips) > 1]
+            if not blocks or sum(strip.count for strip, _ in copies) > BATCH_ELEMENTS_MAX:
+                _finish(blocks, copies, flat)
+        _finish(blocks, copies, flat)
 
 
 def orthogonalize(matrices: torch.Tensor, side: int, base: torch.Tensor | None = None) -> None:
     """Do what diloco_orthogonalize does to a stack of matrices, on any device; faithfully if `base` is given."""
-    _, rows, columns = matrices.shape
-    norms, count = _norms(matrices), block_count(rows, columns, side)
-    is_idle = norms < IDLE_NORM * norms.amax()
-    bases = [None] * count if base is None else base.tensor_split(count, dim=1)
-    for block, held in zip(matrices.tensor_split(count, dim=1), bases):
-        if min(block.shape[1:]) < 2:
-            continue
-        is_untouched = _is_negligible(block)
-        decay = 0.0 if held is None else _decay(block, held.masked_fill(is_untouched, 0))
-        rest, is_tall = block - decay, block.shape[1] > columns
-        norm = _norms(rest)
-        x = ((rest.mT if is_tall else rest) / norm).to(_product_type(matrices.device))
-        for _ in range(ITERATIONS):
-            gram = x @ x.mT
-            x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=CUBIC, alpha=QUINTIC), x, beta=LINEAR)
-        x = (x.mT if is_tall else x).float()
-        if held is not None:
-            x.masked_fill_(is_untouched, 0)
-        x *= norm / x.norm(dim=(1, 2), keepdim=True)
-        block.copy_(torch.where(is_idle | ~((norm > NORM_MIN) & (norm < 1 / NORM_MIN)), block, x.add_(decay)))
+    for batch in _batches(_blocks(matrices, side, base)):
+        _iterate(batch)
 
 
-def _is_negligible(matrices: torch.Tensor) -> torch.Tensor:
-    magnitudes = matrices.abs()
-    return magnitudes <= arithmetic.NEGLIGIBLE * magnitudes.amax(dim=(1, 2), keepdim=True)
+def _finish(blocks: list[_Block], copies: list[tuple[Strip, torch.Tensor]], flat: torch.Tensor) -> None:
+    """Orthogonalize the blocks, write back the strips that had to be copied for that, and empty both lists."""
+    for batch in _batches(blocks):
+        _iterate(batch)
+    for strip, dense in copies:
+        strip.of_flat(flat).copy_(strip.of_cut(dense))
+    blocks.clear()
+    copies.clear()
 
 
-def _decay(matrices: torch.Tensor, held: torch.Tensor) -> torch.Tensor:
-    """Return the part of each matrix that shrinks `held`, the base copy of the elements that it changes."""
-    share = (matrices * held).sum(dim=(1, 2), keepdim=True) / held.square().sum(dim=(1, 2), keepdim=True)
-    return held.mul_(share.nan_to_num_(0, 0, 0).clamp_(min=0))
+def _blocks(matrices: torch.Tensor, side: int, base: torch.Tensor | None) -> list[_Block]:
+    count, rows, columns = matrices.shape
+    is_idle = (norms := _norms(matrices)) < IDLE_NORM * norms.amax() if count > 1 else None
+    parts = block_count(rows, columns, side)
+    most = max(BATCH_ELEMENTS_MAX // max(-(-rows // parts) * columns, 1), 1)
+    blocks: list[_Block] = []
+    for some in (slice(first, first + most) for first in range(0, count, most)):
+        bases = [None] * parts if base is None else base[some].tensor_split(parts, dim=1)
+        blocks += [_Block(values, held, None if is_idle is None else is_idle[some])
+                   for values, held in zip(matrices[some].tensor_split(parts, dim=1), bases)
+                   if min(values.shape[1:]) >= 2]
+    return blocks
+
+
+def _batches(blocks: Sequence[_Block]) -> Iterator[list[_Block]]:
+    """Group blocks by shape. Only a single matrix's block can exceed the size limit."""
+    groups: dict[tuple[torch.Size, bool], list[_Block]] = {}
+    for block in blocks:
+        groups.setdefault((block.values.shape[1:], block.is_idle is None), []).append(block)
+    for group in groups.values():
+        batch: list[_Block] = []
+        elements = 0
+        for block in group:
+            if batch and elements + block.values.numel() > BATCH_ELEMENTS_MAX:
+                yield batch
+                batch, elements = [], 0
+            batch.append(block)
+            elements += block.values.numel()
+        yield batch
+
+
+def _iterate(batch: Sequence[_Block]) -> None:
+    places, bases, idle = zip(*batch)
+    rest, decay = torch.cat(places), None if bases[0] is None else torch.cat(bases)
+    if decay is not None:
+        is_untouched = rest.abs() <= arithmetic.NEGLIGIBLE * _largest(rest)
+        share = _decay_share(rest, decay.masked_fill_(is_untouched, 0))
+        rest.addcmul_(decay, share, value=-1)
+    largest = _largest(rest).clamp_(min=NORM_MIN)
+    length = rest.div_(largest).norm(dim=(1, 2), keepdim=True)
+    norm, is_tall = length * largest, rest.shape[1] > rest.shape[2]
+    x = torch.div(rest, length, out=torch.empty_like(rest, dtype=_product_type(rest.device)))
+    x = x.mT if is_tall else x
+    for _ in range(ITERATIONS):
+        gram = x @ x.mT
+        x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=CUBIC, alpha=QUINTIC), x, beta=LINEAR)
+    x = x.mT if is_tall else x
+    if decay is not None:
+        x.masked_fill_(is_untouched, 0)
+    scale = norm / torch.linalg.vector_norm(x, dim=(1, 2), keepdim=True, dtype=torch.float32)
+    result = torch.mul(x, scale, out=rest) if decay is None else decay.mul_(share).addcmul_(x, scale)
+    is_changed = (norm > NORM_MIN) & (norm < 1 / NORM_MIN)
+    if idle[0] is not None:
+        is_changed &= ~torch.cat(idle)
+    sizes = [len(place) for place in places]
+    for place, changes, new in zip(places, is_changed.split_with_sizes(sizes), result.split_with_sizes(sizes)):
+        torch.where(changes, new, place, out=place)
+
+
+def _decay_share(matrices: torch.Tensor, held: torch.Tensor) -> torch.Tensor:
+    """Return by which share each matrix shrinks `held`, the base copy of the elements that it changes."""
+    squares: torch.Tensor = held.norm(dim=(1, 2), keepdim=True).square_()
+    share = (matrices * held).sum(dim=(1, 2), keepdim=True) / squares
+    return share.nan_to_num_(0, 0, 0).clamp_(min=0)
+
+
+def _largest(matrices: torch.Tensor) -> torch.Tensor:
+    largest: torch.Tensor = torch.linalg.vector_norm(matrices, math.inf, dim=(1, 2), keepdim=True)
+    return largest
 
 
 def _matrices(dense: torch.Tensor, stack: Stack) -> torch.Tensor:
@@ -86,7 +152,7 @@ def _matrices(dense: torch.Tensor, stack: Stack) -> torch.Tensor:
 
 def _norms(matrices: torch.Tensor) -> torch.Tensor:
     """The library sums squares in double precision. In float32 they would leave its range unless they are scaled."""
-    largest = matrices.abs().amax(dim=(1, 2), keepdim=True).clamp_(min=NORM_MIN)
+    largest = _largest(matrices).clamp_(min=NORM_MIN)
     norms: torch.Tensor = (matrices / largest).norm(dim=(1, 2), keepdim=True) * largest
     return norms
 

@@ -46,6 +46,7 @@ class _Flight:
     relay: _relay.Leader | _relay.Follower
     entries: list[Exchanged]  # The tensors with a part in the fragment, on any rank.
     job: int = 0  # Its last job on the transfer thread.
+    base_ticket: int = 0  # The last upload of its base copy, which must not change before that is done.
     push: Push | None = None
     staged: torch.Tensor | None = None  # In host memory: the anchor, or the update if the device decodes it.
 
@@ -62,7 +63,8 @@ class ShardExchange(Tasks):
         self.tensors, self._sharded = tensors, sharded
         self.holdings = Holdings(tensors, ranks)
         self.device = devices.device_of([local(entry.tensor) for entry in tensors])
-        self.on_device = self.device.keeps_base(4 * sum(box.count for box in self.holdings.boxes[ranks.rank]))
+        self._elements = sum(box.count for box in self.holdings.boxes[ranks.rank])
+        self.on_device = self.device.keeps_base(4 * self._elements)
         self.is_training = False  # Another step follows what is written now.
         self.has_joined = False
         self.has_written = False  # The same on all ranks. Whoever acts on it resets it.
@@ -96,10 +98,11 @@ class ShardExchange(Tasks):
         shares = {one: Share(runs, held.shapes, boxes, held.owns[one]) for one, boxes in held.boxes.items()}
         self.device.floats_max = max(self.device.floats_max, shares[rank].count)
         home = self.device.device if self.on_device else None
+        base = None if self.on_device else self.device.host_base(shares[rank].count, self._elements)
         relay = (_relay.Follower(self._ranks, shares[rank], held.replicas[rank]) if rank
                  else _relay.Leader(self._ranks, [*shares.values()], held.replicas))
         entries = [self.tensors[index] for index in {run[0] for run in runs}]
-        return _Flight(Fragment(shares[rank], self.tensors, held.boxes[rank], home), relay, entries)
+        return _Flight(Fragment(shares[rank], self.tensors, held.boxes[rank], home, base), relay, entries)
 
     def _begin(self, task: Task, flight: _Flight) -> int:
         self.transfers.finish(flight.job)
@@ -135,7 +138,7 @@ class ShardExchange(Tasks):
         original = device.scratch(len(values), torch.bfloat16) if task.side else None
         is_early = self.on_device or (original is not None and not device.is_host)
         if is_push and is_early:
-            base = fragment.base if self.on_device else device.upload(fragment.base)
+            base = fragment.base if self.on_device else self._upload_base(flight)
             fragment.subtract(base, values, task, original)
         size = _relay.message_bytes(fragment.share, task.codec)
         if self.on_device:
@@ -171,6 +174,7 @@ class ShardExchange(Tasks):
         def job() -> None:
             flight.relay.scatter(task.codec, update, data)
             if not self.on_device:
+                self.device.wait(flight.base_ticket)
                 flight.fragment.stage(task, update, flight.push, staged)
                 self.device.release(update)
             if task.flags & library.OVERLAPS:
@@ -188,7 +192,7 @@ class ShardExchange(Tasks):
             elif task.flags & (library.REBASE | library.MERGED):
                 anchor = device.upload(staged)
         if not self.on_device and (fragment.has_buffers or not task.flags & library.REBASE):
-            base = device.upload(base)
+            base = self._upload_base(flight)
         reshard(self._sharded)
         with self.copies.following(entry.in_model for entry in flight.entries if self.has_joined):
             fragment.write(task, base, anchor, self.is_training)
@@ -202,6 +206,11 @@ class ShardExchange(Tasks):
             device.release(staged, anchor)
         flight.staged = None
         self._forget_push(flight)
+
+    def _upload_base(self, flight: _Flight) -> torch.Tensor:
+        base = self.device.upload(flight.fragment.base)
+        flight.base_ticket = self.device.ticket()
+        return base
 
     def _forget_push(self, flight: _Flight) -> None:
         if flight.push is not None:
