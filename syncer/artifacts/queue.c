@@ -8,7 +8,10 @@
 #include "common/mem.h"
 
 #define PENDING_BYTES_MAX (4 * (size_t)SY_ARTIFACT_CHUNK_MAX)
+#define READS_MAX 512  /* A volume of 125 MB/s serves them in 17 s, well within a client's timeout. */
+#define FINISHED_MAX 4 /* Each may hold a response. */
 #define SWEEP_SECONDS 60
+#define REMIND_SECONDS 2
 
 STAILQ_HEAD(tasks, sy_artifact_task);
 
@@ -17,11 +20,12 @@ struct sy_artifact_queue {
     uint64_t problems; /* The index's count when they were last described. */
     void (*wake)(void *);
     void *context;
-    size_t pending_bytes;
+    size_t pending_bytes, reads;
     pthread_t thread;
     pthread_mutex_t lock; /* Guards the rest. */
     pthread_cond_t changed;
     struct tasks waiting, finished;
+    size_t finished_count;
     bool is_stopping;
 };
 
@@ -45,24 +49,32 @@ static void execute(struct sy_artifact_queue *queue, struct sy_artifact_task *ta
     }
 }
 
+static bool has_work(const struct sy_artifact_queue *queue)
+{
+    return !STAILQ_EMPTY(&queue->waiting) && queue->finished_count < FINISHED_MAX;
+}
+
 static void *run(void *argument)
 {
     struct sy_artifact_queue *queue = argument;
     pthread_mutex_lock(&queue->lock);
     while (!queue->is_stopping) {
-        if (STAILQ_EMPTY(&queue->waiting)) {
-            pthread_cond_timedwait(&queue->changed, &queue->lock,
-                                   &(struct timespec){.tv_sec = time(NULL) + SWEEP_SECONDS});
+        if (!has_work(queue)) {
+            time_t seconds = queue->finished_count > 0 ? REMIND_SECONDS : SWEEP_SECONDS;
+            pthread_cond_timedwait(&queue->changed, &queue->lock, &(struct timespec){.tv_sec = time(NULL) + seconds});
         }
-        struct sy_artifact_task *task = pop(&queue->waiting);
+        struct sy_artifact_task *task = has_work(queue) ? pop(&queue->waiting) : NULL;
         pthread_mutex_unlock(&queue->lock);
         sy_artifacts_sweep(queue->folder.path);
-        if (task != NULL) {
+        if (task != NULL && !(task->cost == 0 && task->is_abandoned)) {
             execute(queue, task);
         }
         pthread_mutex_lock(&queue->lock);
         if (task != NULL) {
             STAILQ_INSERT_TAIL(&queue->finished, task, others);
+            queue->finished_count++;
+        }
+        if (queue->finished_count > 0) {
             queue->wake(queue->context);
         }
     }
@@ -116,13 +128,16 @@ struct sy_artifact_task *sy_artifact_task_new(struct sy_artifact_queue *queue,
     bool reads = request->verb == SY_ARTIFACT_READ || request->verb == SY_ARTIFACT_LIST ||
                  (request->verb == SY_ARTIFACT_INDEX && request->offset == 0);
     size_t bytes = sizeof(struct sy_artifact_task) + request->body_size;
-    struct sy_artifact_task *task = queue->pending_bytes < PENDING_BYTES_MAX ? malloc(bytes) : NULL;
+    size_t cost = reads && request->body_size == 0 ? 0 : bytes + (reads ? SY_ARTIFACT_CHUNK_MAX : 0);
+    bool has_room = cost == 0 ? queue->reads < READS_MAX : queue->pending_bytes < PENDING_BYTES_MAX;
+    struct sy_artifact_task *task = has_room ? malloc(bytes) : NULL;
     if (task != NULL) {
-        *task = (struct sy_artifact_task){.request = *request, .cost = bytes + (reads ? SY_ARTIFACT_CHUNK_MAX : 0)};
+        *task = (struct sy_artifact_task){.request = *request, .cost = cost};
         task->request.body = (char *)(task + 1);
         dl_buf_init(&task->response,
                     request->verb == SY_ARTIFACT_INDEX ? SY_ARTIFACT_INDEX_MAX : SY_ARTIFACT_CHUNK_MAX + 1);
-        queue->pending_bytes += task->cost;
+        queue->pending_bytes += cost;
+        queue->reads += cost == 0 ? 1 : 0;
     }
     return task;
 }
@@ -130,6 +145,7 @@ struct sy_artifact_task *sy_artifact_task_new(struct sy_artifact_queue *queue,
 void sy_artifact_task_free(struct sy_artifact_queue *queue, struct sy_artifact_task *task)
 {
     queue->pending_bytes -= task->cost;
+    queue->reads -= task->cost == 0 ? 1 : 0;
     dl_buf_release(&task->response);
     free(task);
 }
@@ -146,6 +162,9 @@ struct sy_artifact_task *sy_artifact_queue_take(struct sy_artifact_queue *queue)
 {
     pthread_mutex_lock(&queue->lock);
     struct sy_artifact_task *task = pop(&queue->finished);
+    if (task != NULL && queue->finished_count-- == FINISHED_MAX) {
+        pthread_cond_signal(&queue->changed);
+    }
     pthread_mutex_unlock(&queue->lock);
     return task;
 }

@@ -5,6 +5,7 @@
 
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "common/net/serve.h"
 #include "common/os/folder.h"
 #include "common/sizing.h"
 #include "common/text/utf8.h"
@@ -14,11 +15,14 @@
 #include "syncer/server/access.h"
 #include "syncer/server/arguments.h"
 #include "syncer/server/fragments.h"
+#include "syncer/server/http_state.h"
 #include "syncer/server/lifetime.h"
 #include "syncer/server/totals.h"
 
 #define OPTIMIZERS "training/optimizers-"
 #define CALL_SECONDS 120
+#define SENDING_BYTES_MAX (DL_SERVE_BYTES_MAX / 4)
+#define STUCK_NS (2 * DL_NS_PER_SECOND)
 #define REFUSAL_SHOWN_NS (600 * DL_NS_PER_SECOND)
 
 struct sy_artifacts {
@@ -27,6 +31,8 @@ struct sy_artifacts {
     struct sy_lead lead;
     char refusal[DL_ERR_TEXT_MAX];
     int64_t refusal_ns;
+    int64_t had_room_ns; /* When another response could last be taken. */
+    size_t stuck_bytes;  /* Unsent responses that are no longer waited for. */
 };
 
 enum dl_rc sy_artifacts_open(struct sy_server *server, void (*wake)(void *), struct dl_err *err)
@@ -301,6 +307,7 @@ void sy_artifacts_end_call(struct sy_server *server, struct sy_artifact_call *ca
         sy_artifact_task_free(server->artifacts->queue, call->task);
     } else if (call->task != NULL) {
         call->task->owner = NULL;
+        call->task->is_abandoned = true;
     }
     free(call->body);
     *call = (struct sy_artifact_call){0};
@@ -351,10 +358,31 @@ static void complete(struct sy_artifact_call *call, struct sy_artifact_task *tas
     lws_callback_on_writable(call->wsi);
 }
 
+/* A volume can be faster than the network, and http.c drops responses if too many are unsent. So the queue waits for
+ * those that are being sent, but not for clients that have stopped reading. */
+static size_t sending_bytes(struct sy_server *server)
+{
+    struct sy_artifacts *artifacts = server->artifacts;
+    size_t unsent = server->http->answer_bytes;
+    artifacts->stuck_bytes = DL_MIN(artifacts->stuck_bytes, unsent);
+    if (unsent - artifacts->stuck_bytes < SENDING_BYTES_MAX) {
+        artifacts->had_room_ns = server->now_ns;
+    } else if (server->now_ns - artifacts->had_room_ns >= STUCK_NS) {
+        artifacts->had_room_ns = server->now_ns;
+        artifacts->stuck_bytes = unsent;
+    }
+    return unsent - artifacts->stuck_bytes;
+}
+
 void sy_artifacts_take_results(struct sy_server *server)
 {
+    if (server->artifacts == NULL) {
+        return;
+    }
     struct sy_artifact_task *task;
-    while (server->artifacts != NULL && (task = sy_artifact_queue_take(server->artifacts->queue)) != NULL) {
+    size_t sending = sending_bytes(server);
+    while (sending < SENDING_BYTES_MAX && (task = sy_artifact_queue_take(server->artifacts->queue)) != NULL) {
+        sending += task->owner != NULL ? task->response.size : 0;
         if (task->has_news) {
             note_problem(server, task->problem);
         }

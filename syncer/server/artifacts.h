@@ -26,6 +26,7 @@ void sy_artifacts_on_request(struct sy_server *server, struct lws *wsi, const ch
 void sy_artifacts_on_body(struct sy_server *server, struct sy_artifact_call *call, const void *bytes, size_t size);
 /* The response has been taken, or the connection is gone. */
 void sy_artifacts_end_call(struct sy_server *server, struct sy_artifact_call *call);
+/* Call when the queue wakes the loop, and when a long response has been sent. */
 void sy_artifacts_take_results(struct sy_server *server);
 
 /* Asks that learner to leave and store its optimizer state. */

@@ -195,6 +195,9 @@ static int write_body(struct lws *wsi, struct sy_http_session *session)
         return 0;
     }
     drop_body(server_of(wsi), session);
+    if (is_long(session)) { /* Stored files may be waiting for that memory. */
+        lws_cancel_service(lws_get_context(wsi));
+    }
     return lws_http_transaction_completed(wsi) ? -1 : 0;
 }
 

@@ -299,6 +299,8 @@ def test_a_busy_syncer_does_not_use_up_a_downloads_patience(build):
                 # Uploads whose bodies do not arrive fill the queue.
                 others.enter_context(socket.create_connection((host, port))).sendall(upload)
                 check(list(client.list("results")) == ["results/x"], "a wrong answer")
+                check(not pauses, "a read was refused")
+                client.write("training/x", io.BytesIO(b"x"), 1)
         check(sum(pauses) > 3 * client.patience, f"it was not refused for long: {pauses}")
 
 

@@ -289,8 +289,8 @@ class Handover(abc.ABC):
         """Whether the job is about to stop, and wants this learner's state."""
         return self._files is not None and self._files.should_leave
 
-    def save(self, info: Info, has_ended: bool = False) -> None:
+    def save(self, info: Info, has_ended: bool, seconds_left: Callable[[], float]) -> None:
         """Save everything, because training ends. `has_ended`: it does for the whole job."""
         if self._files is not None and self._has_stepped:
             read = functools.partial(self._copy_now, READ) if self._has_file else None
-            self._files.save(read, self._position, info.tokens_all, has_ended)
+            self._files.save(read, self._position, info.tokens_all, has_ended, seconds_left)

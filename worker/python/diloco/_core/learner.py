@@ -155,7 +155,7 @@ class BaseLearner(BaseMember):
 
     def _save_state(self) -> None:
         def save() -> tuple[int, bytes]:
-            self._state.save(self.info, self.has_result)
+            self._state.save(self.info, self.has_result, self._notice.seconds_left)
             return library.CONTINUE, b""
 
         self._same(save)

@@ -1,6 +1,7 @@
 """The notice of a preemption, which reaches a learner as SIGTERM."""
 from __future__ import annotations
 
+import math
 import os
 import signal
 import socket
@@ -60,6 +61,12 @@ class Notice:
         """The time that is left for the last pushes."""
         passed = time.monotonic() - self._came_at if self.came else 0.0
         return max(FLUSH_SHARE * self._grace - passed, FLUSH_SECONDS_MIN)
+
+    def seconds_left(self) -> float:
+        """Return the time until the process is killed, which is infinite without a notice."""
+        if self.came:
+            return self._grace - (time.monotonic() - self._came_at)
+        return self._grace if self.is_heeded else math.inf
 
     def step(self, ranks: Any) -> None:
         """Call on all ranks before they tell the job of a step. Sets `is_heeded` if any of them has had notice."""

@@ -161,7 +161,7 @@ class StateFiles:
         return {**newest, "final": is_final}
 
     def save(self, read: Callable[[list[StateRange]], object] | None, capture: Callable[[], dict[str, Any]],
-             tokens: int, _has_ended: bool) -> None:
+             tokens: int, _has_ended: bool, _seconds_left: Callable[[], float] | None = None) -> None:
         """Save everything, because training ends. `read` is None if there are no tensors."""
         if read is None or self.save_optimizers(read):
             self.save_position(capture, tokens, is_final=True)

@@ -9,55 +9,33 @@ from __future__ import annotations
 
 import contextlib
 import io
-import itertools
 import json
+import math
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
-from . import state_files
-from .artifacts import CHUNK_BYTES, PATIENCE_SECONDS, Client, UnsupportedError, shard_count
+from . import state_files, stripes
+from .artifacts import PATIENCE_SECONDS, Client, UnsupportedError, shard_count
 from .library import Error, StateRange, log
 
 POSITION, FINAL, OPTIMIZERS = "training/position.json", "training/final.json", "training/optimizers-"
 OFFER_SECONDS = 1.0  # For the keeper. The others offer themselves more rarely.
 OTHERS_SECONDS = 5.0
 HURRIED_SECONDS = 2.0  # The patience of a preempted learner.
+RATE_MAX = 4e9  # Bytes per second. One thread copies and checksums no more, however fast the volumes are.
+SPEEDUP_MAX = 2  # An upload goes on while it could finish at this multiple of its rate so far.
 Copy = Callable[[list[StateRange]], object]
 
 
-def _share(size: int, shard: int, shards: int) -> int:
-    rounds, rest = divmod(size, shards * CHUNK_BYTES)
-    return rounds * CHUNK_BYTES + min(max(rest - shard * CHUNK_BYTES, 0), CHUNK_BYTES)
-
-
-def _chunks(pieces: Iterator[Any]) -> Iterator[bytes]:
-    pending = bytearray()
-    for piece in pieces:
-        pending += memoryview(piece)
-        while len(pending) >= CHUNK_BYTES:
-            yield bytes(pending[:CHUNK_BYTES])
-            del pending[:CHUNK_BYTES]
-    if pending:
-        yield bytes(pending)
-
-
-class _Stripes(io.RawIOBase):
-    """Reads the shards' chunks in turn."""
-
-    def __init__(self, stripes: list[Iterator[bytes]]) -> None:
-        self._stripes, self._chunk = itertools.cycle(stripes), io.BytesIO()
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        if count := self._chunk.readinto(buffer):
-            return count
-        self._chunk = io.BytesIO(next(next(self._stripes), b""))
-        return self._chunk.readinto(buffer)
+def check_time(size: int, sent: int, seconds: float, seconds_left: float) -> None:
+    """Raise TimeoutError if an upload cannot finish before the process is killed. `sent` bytes took `seconds`."""
+    rate = RATE_MAX if seconds < HURRIED_SECONDS else SPEEDUP_MAX * sent / seconds
+    if size - sent > rate * max(seconds_left, HURRIED_SECONDS):
+        raise TimeoutError(f"the grace period has {max(seconds_left, 0):.0f} s left, which is too little for "
+                           f"{(size - sent) / 1e6:.0f} MB: raise terminationGracePeriodSeconds, if the nodes allow it")
 
 
 def _write_json(client: Client, name: str, content: dict[str, Any]) -> None:
@@ -80,7 +58,7 @@ class StoredState:
         self._sizes, self._process = [size for _, size in parts], secrets.randbits(63) | 1
         self._prefix = f"{OPTIMIZERS}{state_files.layout_id(parts)}-"
         self._clients = [Client(shard) for shard in range(shard_count())]
-        self._shares = [_share(state_files.file_bytes(self._sizes), shard, len(self._clients))
+        self._shares = [stripes.share(state_files.file_bytes(self._sizes), shard, len(self._clients))
                         for shard in range(len(self._clients))]
         self._stripes = ""  # Their name, from load_position.
         self._position: dict[str, Any] | None = None  # For the thread to store.
@@ -119,7 +97,9 @@ class StoredState:
 
     # --- at a stop ---
 
-    def save(self, read: Copy | None, capture: Callable[[], dict[str, Any]], tokens: int, has_ended: bool) -> None:
+    def save(self, read: Copy | None, capture: Callable[[], dict[str, Any]], tokens: int, has_ended: bool,
+             seconds_left: Callable[[], float] = lambda: math.inf) -> None:
+        """`seconds_left` returns the time until a notice ends this process."""
         self.close()
         first = self._clients[0]
         first.patience = PATIENCE_SECONDS if has_ended or self.should_leave else HURRIED_SECONDS
@@ -127,22 +107,23 @@ class StoredState:
             if first.call("claim", upload=self._process, size=self._shares[0], ended=int(has_ended)) == b"store":
                 first.close()
                 first.patience = PATIENCE_SECONDS
-                self._store(read, {**capture(), "tokens": tokens})
+                self._store(read, {**capture(), "tokens": tokens}, seconds_left)
         except OSError as error:
             log.warning("cannot store the optimizer state, so a resumed job starts with a fresh one: %s", error)
 
-    def _store(self, read: Copy | None, position: dict[str, Any]) -> None:
+    def _store(self, read: Copy | None, position: dict[str, Any], seconds_left: Callable[[], float]) -> None:
         first, name, began = self._clients[0], f"{self._prefix}{self._process:x}", time.monotonic()
-        is_stored = False
+        size, is_stored = sum(self._shares), False
         try:
+            check_time(size, 0, 0, seconds_left())
             self._remove_stripes(but=_read_json(first, FINAL).get("stripes"))
-            for number, chunk in enumerate(_chunks(state_files.serialize(self._sizes, read)) if read else ()):
-                index, shard = divmod(number, len(self._clients))
-                self._clients[shard].call("write", name, chunk, upload=self._process, offset=index * CHUNK_BYTES,
-                                          size=self._shares[shard])
+            if read:
+                start = time.monotonic()
+                stripes.write(name, self._process, size, state_files.serialize(self._sizes, read),
+                              lambda sent: check_time(size, sent, time.monotonic() - start, seconds_left()))
             _write_json(first, FINAL, {**position, "stripes": name})
             is_stored = True
-            log.info("stored %.1f MB of training state in %.1f s", sum(self._shares) / 1e6, time.monotonic() - began)
+            log.info("stored %.1f MB of training state in %.1f s", size / 1e6, time.monotonic() - began)
         finally:
             with contextlib.suppress(OSError):  # The operator's wait has a limit, and the next stop tidies up.
                 if is_stored:
@@ -179,9 +160,8 @@ class StoredState:
         try:
             if not self._stripes.startswith(self._prefix):
                 raise state_files.DamagedError("the script has other optimizers or another state= now")
-            stripes = [client.read(self._stripes, stored) if (stored := client.list("training").get(self._stripes))
-                       else iter(()) for client in self._clients]
-            state_files.deserialize(io.BufferedReader(_Stripes(stripes)), self._sizes, write)
+            with io.BufferedReader(stripes.Reader(self._stripes)) as file:
+                state_files.deserialize(file, self._sizes, write)
         except state_files.DamagedError as error:
             log.warning("cannot load the stored optimizer state, so it starts fresh: %s", error)
             return False
