@@ -191,9 +191,9 @@ bool op_proven_on_annotations(struct op_job *job, const cJSON *annotations)
 {
     struct op_job_proven *proven = job->proven;
     uint64_t acceptance = proven->acceptance, rollback = digest_of(annotations, OP_ANNOTATION_ROLLED_BACK);
+    job->wanted.rolls_back = job->wanted.suspend && dl_json_member(annotations, OP_ANNOTATION_ROLLBACK) != NULL;
     /* Commands of 0.4.0 annotate the job only while they roll it back. */
-    if ((rollback != 0 && rollback != proven->rollback) ||
-        (job->wanted.suspend && dl_json_member(annotations, OP_ANNOTATION_ROLLBACK) != NULL)) {
+    if ((rollback != 0 && rollback != proven->rollback) || job->wanted.rolls_back) {
         forget_unless_halted(job);
     }
     proven->rollback = rollback;

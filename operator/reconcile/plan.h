@@ -214,6 +214,7 @@ struct op_wanted {
     uint32_t quorum;     /* Learners that a round needs. */
     bool is_quota_full;  /* A quota has refused the last pod. */
     bool suspend;
+    bool rolls_back;      /* With `suspend`: a rollback follows, which removes the stored optimizer state. */
     int64_t started_ns;   /* Start of the job; 0: the planner's first call. */
     int64_t deadline_ns;  /* Bound of the job's life from its start; 0: none. */
     bool endpoints_known; /* Learners have somewhere to connect to. */

@@ -92,7 +92,8 @@ bool op_keeping_holds(struct op_planner *planner, const struct op_slot *slot, en
     const struct op_keeping *wait = &planner->keeping;
     bool can_wait = reason == OP_REASON_TEMPLATE_CHANGED || reason == OP_REASON_RESIZE; /* It trains meanwhile. */
     bool is_planned = can_wait || reason == OP_REASON_SUSPENDED || reason == OP_REASON_SCALE_DOWN;
-    if (!is_planned || !is_running(slot) || has_heir(planner, slot) || op_wanted_holds(planner->wanted, slot, reason)) {
+    if (!is_planned || planner->wanted->rolls_back || !is_running(slot) || has_heir(planner, slot) ||
+        op_wanted_holds(planner->wanted, slot, reason)) {
         return false;
     }
     if (planner->progress->is_keeping_unknown) {
@@ -137,7 +138,7 @@ bool op_planner_hand_over(struct op_planner *planner, struct op_slot *slot, enum
 int64_t op_keeping_progress_ns(struct op_planner *planner, const struct op_slot *slot)
 {
     const struct op_keeping *wait = &planner->keeping;
-    if (planner->ending.at_once || !is_running(slot)) {
+    if (planner->ending.at_once || planner->wanted->rolls_back || !is_running(slot)) {
         return 0;
     }
     if (planner->progress->is_keeping_unknown) {

@@ -74,6 +74,21 @@ static void test_an_hour_of_progress_is_waited_for(void)
     }
 }
 
+static void test_a_rollback_waits_for_no_upload(void)
+{
+    for (int is_under_way = 0; is_under_way < 2; is_under_way++) {
+        struct world w;
+        begin(&w, SUSPEND, DL_KEEPING_READY);
+        if (is_under_way) {
+            pass(&w, 10);
+            upload(&w, 100);
+        }
+        w.wanted.rolls_back = true;
+        CU_ASSERT(!pass(&w, 5) && w.keeps == 0 && !runs(&w, OP_LEARNER, 0));
+        world_release(&w);
+    }
+}
+
 static void test_a_stalled_upload_is_given_up(void)
 {
     for (enum stop stop = 0; stop < STOP_COUNT; stop++) {
@@ -170,6 +185,7 @@ static void test_one_stopped_shard_stops_the_others(void)
 }
 
 UNIT_MAIN("plan_keeping", {"an hour of progress is waited for", test_an_hour_of_progress_is_waited_for},
+          {"a rollback waits for no upload", test_a_rollback_waits_for_no_upload},
           {"a stalled upload is given up", test_a_stalled_upload_is_given_up},
           {"lack of room is reported, and halts only a rollout",
            test_lack_of_room_is_reported_and_halts_only_a_rollout},
