@@ -33,7 +33,7 @@ import torch
 import warm_start
 from elastic_network import Network
 from elastic_systems import SYSTEMS
-from elastic_trace import LAN_GBITS, PARAMETERS, START, STEP, SYNCER_GBITS, TRACES
+from elastic_trace import JOIN, LAN_GBITS, PARAMETERS, START, STEP, SYNCER_GBITS, TRACES
 from figures import note
 
 RIVALS = ("ddp", "hsdp", "diloco")
@@ -121,6 +121,7 @@ def measure(options, run):
     model = elastic_trainer.make_model(run.seed)
     result = {"kept": kept if is_disturbed else None, "lost_steps": lost, "traffic": terabytes_per_hour,
               "final_loss": final and validation_loss(model, final), "crashes": system.crashes,
+              "join_seconds": JOIN if run.system == "ours" else None,
               "busy": busy, "load": os.getloadavg()[1], "wall_seconds": time.monotonic() - started}
     print(f"{run}: {json.dumps(result)}", flush=True)
     result["curve"] = sorted((at - began, validation_loss(model, weights))
@@ -157,6 +158,8 @@ def stored_result(options, run):
     """Returns None unless the run is stored and its times can be trusted."""
     path = options.stored / f"{run}.json"
     result = json.loads(path.read_text()) if path.exists() else None
+    if result and run.system == "ours" and result.get("join_seconds") != JOIN:
+        return None
     return result if result and "traffic" in result and result["busy"] <= options.busy_max else None
 
 
@@ -172,12 +175,13 @@ def figures(options):
         times = elastic_trace.seconds_to_same_loss(curves, options.seconds)[1]
         return times["theirs"] / times["ours"]
 
-    losses = []
+    losses, has_ours = [], False
     for trace, variant in itertools.product(TRACES, VARIANTS):
         suffix = "_".join(filter(None, (trace, variant)))
         found = {system: [stored_result(options, Run(trace, variant, system, seed)) for seed in options.all_seeds]
                  for system in SYSTEMS}
         found = {system: results for system, results in found.items() if all(results)}
+        has_ours |= "ours" in found
         for system in set(found) - {"undisturbed"}:
             name = "preempt_kept" if system == "ours" else f"preempt_kept_{system}"
             yield line(f"{name}_{suffix}", [result["kept"] for result in found[system]], "share", "available time")
@@ -203,6 +207,8 @@ def figures(options):
     yield from losses
     if len(losses) == len(TRACES):
         yield {**max(losses, key=lambda worst: worst["value"]), "name": "elastic_loss"}
+    if has_ours:
+        yield line("preempt_join_seconds", [JOIN], "s", "one")
 
 
 def main():

@@ -14,7 +14,7 @@ import elastic_trace
 import elastic_trainer
 import warm_start
 from elastic_network import SERVICES, address
-from elastic_trace import LAN_GBITS, NOTICE, PARAMETERS, START, STEP, STOP, TORCHFT_TIMEOUT
+from elastic_trace import JOIN, LAN_GBITS, NOTICE, PARAMETERS, START, STEP, STOP, SYNCER_GBITS, TORCHFT_TIMEOUT
 from safetensors.torch import load_file
 from torchft._torchft import LighthouseServer
 
@@ -130,8 +130,13 @@ class Ours(System):
                 del self.processes[machine]
             if machine not in self.processes:
                 self.start_machine(machine, **self.job, DILOCO_LEARNER=machine, DILOCO_INCARNATION=self.starts + 1,
-                                   DILOCO_UID=f"start-{self.starts + 1}",
+                                   DILOCO_UID=f"start-{self.starts + 1}", JOIN_DELAY=self.join_delay(machine),
                                    DILOCO_SITE=f"region-{self.trace.region_of(machine)}")
+
+    def join_delay(self, machine):
+        """Returns the wall-clock seconds by which a join outlasts the transfer of the weights on the emulated links."""
+        gbits = min(SYNCER_GBITS, self.run.wan_gbits) if self.trace.region_of(machine) else SYNCER_GBITS
+        return max(JOIN - 32 * PARAMETERS / (1e9 * gbits), 0) / self.options.speed
 
     def steps_in_status(self, field):
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -175,6 +175,7 @@ class Checkpoints:
 def train_ours(machine):
     handover.WINDOW_BYTES = 8 * count_parameters() // 32  # As many windows of optimizer state as a large model has.
     loader = DataLoader(text(), BATCH, sampler=DistributedSampler(text(), 1, 0, seed=machine.plan.seed), drop_last=True)
+    time.sleep(float(os.environ["JOIN_DELAY"]))
     with diloco.Learner(machine.model, data=loader, optimizer=machine.optimizer) as learner:
         for batch in loader:
             loss = machine.backward(machine.model, batch)

@@ -1,8 +1,11 @@
 /* sleepers COUNT PARAMETERS STEP-SECONDS: many learners in one process, which sleep instead of computing. A step moves
- * a 16th of the parameters in a direction that all share. Reads DILOCO_JOB, DILOCO_ENDPOINTS and DILOCO_TOKEN. */
+ * a 16th of the parameters in a direction that all share. Reads DILOCO_JOB, DILOCO_ENDPOINTS and DILOCO_TOKEN.
+ * The first learner prints the CPU time that all have spent on that mock training, for benchmarks to subtract. */
 #include <pthread.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "common/hash/rng.h"
@@ -17,6 +20,15 @@ struct sleeper {
     uint64_t each; /* Elements of a tensor. */
     double step_seconds;
 };
+
+static _Atomic int64_t training_ns;
+
+static int64_t thread_ns(void)
+{
+    struct timespec time;
+    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
+    return time.tv_sec * INT64_C(1000000000) + time.tv_nsec;
+}
 
 static void print(void *context, int level, const char *line)
 {
@@ -34,11 +46,16 @@ static int step(const struct sleeper *self, struct diloco *d, float *values, str
         left -= range.count;
     }
     usleep((useconds_t)(1e6 * self->step_seconds * (0.98 + 0.04 * (double)dl_rng_uniform(rng))));
+    int64_t began_ns = thread_ns();
     float size = 1e-5f * (1 + 0.2f * dl_rng_uniform(rng));
     for (uint64_t i = 0; i + LINE <= TENSORS * self->each; i += (uint64_t)LINE * STRIDE) {
         for (uint64_t k = i; k < i + LINE; k++) {
             values[k] += k % 2 == 0 ? size : -size;
         }
+    }
+    training_ns += thread_ns() - began_ns;
+    if (self->options.learner == 0) {
+        fprintf(stderr, "mock training: %.4f CPU s\n", 1e-9 * (double)training_ns);
     }
     return diloco_step(d, TOKENS, 1, &info, error);
 }
