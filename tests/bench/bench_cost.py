@@ -263,7 +263,7 @@ def state(build: pathlib.Path) -> Figures:
     usual, peak, *rates = map(statistics.mean, zip(*(measure() for _ in range(SEEDS))))
     return [{"name": "state_store_memory", "value": peak / 1e9, "unit": "GB", "ratio": peak / usual,
              "ratio_to": "its usual peak"},
-            *({"name": f"state_{name}_rate", "value": rate, "unit": "MB/s", "ratio": rate, "ratio_to": "one"}
+            *({"name": f"state_{name}_one_shard", "value": rate, "unit": "MB/s", "ratio": rate, "ratio_to": "one"}
               for name, rate in zip(("store", "load"), rates))]
 
 

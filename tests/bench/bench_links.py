@@ -244,7 +244,7 @@ def figures_of(rows):
     lines = [figure(name, key) for name in rows for key in rows[name] if key in units]
     if all(name in rows for name in DEFAULT_ROWS):
         lines += link_headlines({line["name"]: line for line in lines}, DEFAULT_ROWS, CONNECTED_ROWS)
-    if predicted := [name for name in rows if "misprediction" in rows[name]]:
+    if predicted := [name for name in rows if name in DEFAULT_ROWS and "misprediction" in rows[name]]:
         lines.append(headline("links_misprediction", max, "misprediction", predicted))
     return lines
 

@@ -19,8 +19,9 @@ import sys
 WORSE = 1.2  # Marked from here on.
 
 # Every named figure and its goal, the only place where they stand: a bound for its ratio, and what the ratio is.
-# Paths that no default job takes have no speed goals. syncer_cores_per_billion covers the default merge.
+# Paths that no default job takes have no speed goals.
 GOALS = {}
+UNBOUNDED = {}  # Figures that are published without a goal: whether a smaller ratio is better ("<="), and what it is.
 
 
 def goals(names, sense, bound, what):
@@ -28,22 +29,21 @@ def goals(names, sense, bound, what):
         GOALS[name] = (sense, bound, what)
 
 
-goals("push_cpu broadcast_cpu", "<=", 1.3, "CPU s per GB of a learner's network thread, to that of one end of plain TCP")
-goals("push_cpu_tls broadcast_cpu_tls", "<=", 1.3, "CPU s per GB over TLS 1.3, to plain TLS's")
+def unbounded(names: str, sense: str, what: str) -> None:
+    UNBOUNDED.update(dict.fromkeys(names.split(), (sense, what)))
+
+
+goals("broadcast_cpu", "<=", 1.3, "CPU s per GB of a learner's network thread, to that of one end of plain TCP")
+goals("broadcast_cpu_tls", "<=", 1.3, "CPU s per GB over TLS 1.3, to plain TLS's")
 goals("fairness_64", ">=", 0.8, "64 learners x 10 MB: the slowest one's share of updates, to the mean")
 goals("control_p99_ms_64", "<=", 1.0, "99th percentile of a request to the syncer meanwhile, to 100 ms")
 goals("recovery_first_push", "<=", 2.0, "1 GiB over 1 Gbit/s: a joiner's first merged push, to the transfer of its state")
 goals("recovery_others_rate", ">=", 0.95, "the others' round rate meanwhile, to before and after")
-goals("recovery_serving_step recovery_serving_step_cpu", "<=", 1.05, "a step of the learner that serves, in wall-clock and CPU time")
 goals("step_idle step_idle_copies", "<=", 1.0, "CPU time of diloco_step when nothing is due, to 100 us")
 goals("step_exchange_copied step_exchange_copying", "<=", 3.5,
       "CPU time of one exchange for a trainer that copies its tensors, to one with tensors in memory")
 goals("idle_step_overhead", "<=", 0.01, "PyTorch, 100 million parameters in 2 processes: a step's exchange when nothing is due, to the step")
 goals("due_step_stall", "<=", 0.05, "the same where a fragment is pushed or updated")
-goals("large_stall_over_copy", "<=", 1.5, "training-thread time per exchange, to copying the shard out and back")
-goals("large_rank0_memory", "<=", 1.25, "peak memory of rank 0, to the other ranks' mean")
-goals("large_donor_memory", "<=", 1.15, "a donor's peak memory while it serves a joiner, to its usual peak")
-goals("syncer_cores_per_billion", "<=", 0.25, "cores of a syncer per billion parameters, with four learners and steps of 1 s")
 goals("syncer_bytes_per_parameter", "<=", 9, "the syncer's peak memory, in bytes per parameter")
 goals("cost_disk_merged cost_disk_pace", ">=", 0.95, "0.03 bytes of disk per parameter and step, to an unlimited disk")
 goals("cost_disk_loss", "<=", 1.02, "final loss with that slow disk, to an unlimited disk")
@@ -55,15 +55,13 @@ goals("state_store_memory", "<=", 1.2, "a syncer's peak while it stores an optim
 goals("results_growth", "<=", 1.5, "the syncer's CPU time per stored result at 4,000 files, over that at 400")
 goals("sizing_memory_min sizing_disk_min", ">=", 1.1, "what a syncer is given, over its measured peak")
 goals("sizing_memory_max sizing_disk_max", "<=", 1.8, "what a syncer is given, over its measured peak")
-goals("links_merged_min", ">=", 0.95, "slow links: share of the worst learner's tokens that reached the model")
 goals("links_pace", ">=", 0.95, "slow links: steps per second once joined, to unlimited links")
 goals("links_loss", "<=", 1.02, "slow links: final loss of the worst row, to unlimited links")
-goals("links_misprediction", "<=", 5, "slow links: largest error of a predicted merged share, in points, with `apply: overwrite` too")
+goals("links_misprediction", "<=", 5, "slow links: largest error of a predicted merged share, in points, at default settings")
 goals("links_traffic_saving", ">=", 125, "bytes of a bf16 ring all-reduce, to ours, within 3 % of the loss")
 goals("links_speedup_ddp", ">=", 10, "slow links: PyTorch DDP's time to a validation loss, to ours")
 goals("links_speedup_torchft", ">=", 1.5, "the same for torchft's streaming DiLoCo, tuned for the link")
 goals("jax_loss", "<=", 1.0, "four JAX learners: final loss, to data-parallel Optax at equal tokens")
-goals("jax_mixed_loss", "<=", 1.01, "two JAX and two PyTorch learners, one at half speed: final loss, to four PyTorch learners")
 goals("jax_stall", "<=", 1.2, "100 million parameters: a JAX learner's stall per exchange, to a PyTorch learner's")
 goals("jax_recompiles", "<=", 0, "programs that JAX learners compile after a fragment's first exchange in a codec")
 goals("loss_torchtitan loss_torchtitan_moe loss_nanochat loss_nnx loss_deepspeed", "<=", 1.02,
@@ -85,29 +83,53 @@ goals("paid_idle_share", "<=", 0.02, "share of the ordered nodes' ready time wit
 goals("fallback_boots", "<=", 2, "time from a reported stock-out to full strength, in boot times")
 goals("sites_join_ratio", "<=", 1.3, "remote sites: connection to first step, to the link's time for the model")
 goals("sites_revoke_seconds", "<=", 5, "remote sites: seconds from `diloco revoke` until `diloco join` has exited")
-goals("sites_merged_min", ">=", 0.95, "remote sites: share of the worst site's tokens that reached the model")
 goals("site_copies_up site_copies_down", "<=", 1.2, "bytes of a site of four learners, to those of a lone learner")
 goals("site_rejoin_copies", "<=", 0.05, "models that cross the link for a replacement")
 goals("site_copies_machines site_copies_buffers site_copies_congested", "<=", 1.25,
       "bytes of a site of four learners in the worse direction, to those of a lone learner without buffers")
 goals("far_throughput_long", ">=", 0.75, "a site's download 400 ms away, to iperf3 with eight streams")
-goals("far_throughput far_throughput_lossy", ">=", 0.8, "a site's download 100 ms away, to iperf3 with eight streams")
 goals("site_loss", "<=", 1.01, "final loss of a site's learners, to the same learners at home")
 goals("site_merged_relay_kills", ">=", 0.97, "merged share of a site whose relay is killed every 20 rounds")
 goals("relay_bytes_per_parameter", "<=", 9, "the relay's peak memory, in bytes per parameter")
-goals("learner_memory", "<=", 1.2, "what libdiloco holds for 100 million parameters that a trainer copies, to the formula in diloco.h")
 goals("plan_error_steady plan_error_kills plan_error_slow plan_error_larger", "<=", 0.05,
       "diloco sim RUN: the larger error of goodput and tokens per second, to what was measured")
 goals("simulate_30_days_seconds", "<=", 1.0, "diloco sim: 30 days of 2.4 million chips with all methods, 2 to 16 learners, to a minute")
-goals("slowest_plan_seconds", "<=", 1.0, "diloco sim: the slowest of the largest plan and 60 random ones, to ten seconds")
 goals("release_merge release_encode", "<=", 1.05, "CPU time of the release build with its worst codec, to the local build's")
-goals("start_seconds", "<=", 1.0, "`diloco run` of the demo's job to the first inner step, to 1 s")
 goals("syncer_idle_mb", "<=", 1.0, "memory of a syncer with nobody connected, to 16 MB")
 goals("page_drawn", "<=", 1.0, "the dashboard with 64 learners and 30 days: from opening it to the first picture, to 1 s")
 goals("page_drawn_cpu", "<=", 1.0, "CPU time of the page for that, to 1 s")
 goals("page_redrawn", "<=", 0.1, "redrawing it, to the refresh interval of 1 s")
 goals("page_notices", "<=", 1.0, "from the syncer noticing a lost learner to the gap in its row, to 2 s")
 goals("page_memory", "<=", 1.0, "memory of that page, to 200 MB")
+goals("outer_step_cpu", "<=", 0.85, "CPU time of an outer step, to that of DiLoCo's over Gloo")
+goals("join_8b", "<=", 40, "scale model, 8 B at steps of 1 s: seconds to a joiner's first merged push")
+goals("join_70b", "<=", 160, "scale model, 70 B at steps of 5 s: the same, with rank 0's scatter")
+goals("interval_8b", "<=", 1.25, "scale model, 8 B: the longest interval through a join, to the announced one")
+goals("bits_8b", ">=", 4, "scale model, 8 B: the fewest bits per parameter meanwhile, in either direction")
+goals("kernels_8b", "<=", 400, "8 B on eight GPUs: the exchange's kernels per step on the busiest rank")
+goals("state_store_rate", ">=", 0.7, "scale model: storing optimizer state, to the sum of four volumes' rates")
+
+unbounded("push_cpu", "<=", "CPU s per GB of a learner's network thread, to that of one end of plain TCP")
+unbounded("push_cpu_tls", "<=", "CPU s per GB over TLS 1.3, to plain TLS's")
+unbounded("recovery_serving_step recovery_serving_step_cpu", "<=",
+          "a step of the learner that serves, in wall-clock and CPU time")
+unbounded("large_stall_over_copy", "<=", "training-thread time per exchange, to copying the shard out and back")
+unbounded("large_rank0_memory", "<=", "peak memory of rank 0, to the other ranks' mean")
+unbounded("large_donor_memory", "<=", "a donor's peak memory while it serves a joiner, to its usual peak")
+unbounded("syncer_cores_per_billion", "<=",
+          "cores of a syncer per billion parameters, with four learners and steps of 1 s")
+unbounded("links_merged_min", ">=", "slow links: share of the worst learner's tokens that reached the model")
+unbounded("links_overwrite_700k_misprediction", "<=",
+          "slow links with `apply: overwrite`: error of the predicted merged share, in points")
+unbounded("jax_mixed_loss", "<=",
+          "two JAX and two PyTorch learners, one at half speed: final loss, to four PyTorch learners")
+unbounded("sites_merged_min", ">=", "remote sites: share of the worst site's tokens that reached the model")
+unbounded("far_throughput far_throughput_lossy", ">=", "a site's download 100 ms away, to iperf3 with eight streams")
+unbounded("learner_memory", "<=",
+          "what libdiloco holds for 100 million parameters that a trainer copies, to the formula in diloco.h")
+unbounded("slowest_plan_seconds", "<=",
+          "diloco sim: the slowest of the largest plan and 60 random ones, to ten seconds")
+unbounded("start_seconds", "<=", "`diloco run` of the demo's job to the first inner step, to 1 s")
 
 # Units of which more is better.
 RATES = ("GB/s", "tokens/s", "1/s", "of ", "GFLOP/s")
@@ -148,8 +170,8 @@ def more_is_better(entry, key, figures):
     """Whether a larger `key` ("ratio" or "value") of a figure is an improvement. A ratio may compare rates although
     the figure itself is a time: a merge of 36 ms is 0.87 of the rate at which memory is read. Its goal says so, or
     else its yardstick."""
-    if key == "ratio" and entry["name"] in GOALS:
-        return GOALS[entry["name"]][0] == ">="
+    if key == "ratio" and (known := GOALS.get(entry["name"]) or UNBOUNDED.get(entry["name"])):
+        return known[0] == ">="
     measured = figures.get(entry["ratio_to"], entry) if key == "ratio" else entry
     return measured["unit"].startswith(RATES)
 

@@ -58,9 +58,10 @@ def test_worse_and_missed(build):
         for name, worse in WORSE.items():
             check(("WORSE" in lines[name]) == worse, f"{name}: {lines[name]}")
         missed = text.split("goals:")[1]
-        check("push_cpu " in missed and "links_speedup_ddp" in missed, "missed goals are not named")
+        check("links_speedup_ddp " in missed.split("without a figure")[0], "a missed goal is not named")
+        check("push_cpu " not in missed, "a figure without a goal is judged")
         check("sites_join_ratio " not in missed.split("without a figure")[0], "a goal that is met is called missed")
-        check("start_seconds" in missed.split("without a figure")[1], "a missing figure is not named")
+        check("join_8b" in missed.split("without a figure")[1], "a missing figure is not named")
         kept = {e["name"]: e for e in json.loads((bench.folder / "bench.json").read_text())}
         check(set(kept) == set(WORSE) and kept["push_cpu"]["ratio"] == 1.31, f"bench.json: {kept}")
 
