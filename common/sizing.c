@@ -1,6 +1,8 @@
 /* The model of a syncer's memory and disk (see sizing.h). */
 #include "common/sizing.h"
 
+#include <math.h>
+
 #include "common/artifacts.h"
 #include "common/checkpoint_space.h"
 #include "common/mem.h"
@@ -35,8 +37,9 @@
     2 /* The earlier export's and the downloaded ones. Copying them reuses the scratch file's room. */
 #define STORED_MOMENTS 4 /* Adam's two of a planned stop, beside those of the previous one. */
 
-#define RELAY_BYTES_PER_PARAMETER 6 /* The model in float32, and the latest deltas. */
-#define TLS_SECONDS_PER_BYTE 2e-9   /* Measured on a 2 GHz Xeon. */
+#define RELAY_BYTES_PER_PARAMETER 6                /* The model in float32, and the latest deltas. */
+#define TLS_SECONDS_PER_BYTE 2e-9                  /* Measured on a 2 GHz Xeon. */
+#define THREADS_PARAMETERS_MIN (UINT64_C(1) << 22) /* A smaller model crosses one thread in 30 ms. */
 
 static uint64_t with_headroom(uint64_t bytes, uint64_t percent)
 {
@@ -94,13 +97,14 @@ static struct shard shard_of(const struct dl_spec *spec, uint64_t parameters, ui
     uint64_t fragment = (parameters / fragments + DL_BLOCK - 1) / DL_BLOCK * DL_BLOCK;
     uint64_t held = (fragments + shards - 1) / shards, elements = held * fragment;
     uint64_t served = DL_MIN(learners, SERVED_LEARNERS);
-    enum dl_codec updates = dl_fast_update_codec(sync, sync->interval);
-    uint64_t push = dl_codec_bytes(dl_fast_push_codec(sync, sync->interval, updates), fragment);
+    /* Learners come and go, and the fewest have the longest interval and so the finest codec. */
+    const struct dl_exchange finest = dl_exchange_at(spec, sync->interval);
+    uint64_t push = dl_codec_bytes(finest.up, fragment);
     return (struct shard){
         .fragment = fragment,
         .elements = elements,
         .resident = dl_sizing_arrays(sync, elements, fragment) + SCRATCH_FRAGMENTS * float_bytes(fragment) +
-                    (dl_sync_streams(sync) ? dl_codec_bytes(updates, elements) : 0),
+                    (dl_sync_streams(sync) ? dl_codec_bytes(finest.down, elements) : 0),
         .push = push,
         .pushes = DL_MAX(held * DL_MAX(served, UINT64_C(1)), (uint64_t)DL_MAX(learners, PUSHES_MIN)) * push,
         .mirrors = needs_mirrors(sync) ? served * float_bytes(elements) : 0,
@@ -165,18 +169,27 @@ uint64_t dl_sizing_reserve(const struct dl_spec *spec, uint64_t parameters, uint
     return TAPE_BYTES + DL_MAX(left_after(dl_sizing_of(spec, parameters, 0).volume_least, used), copy);
 }
 
+uint32_t dl_sizing_learner_threads(uint64_t parameters, uint32_t shards, uint32_t processors)
+{
+    return parameters >= THREADS_PARAMETERS_MIN ? DL_MIN(DL_MIN(shards, processors), DL_SIZING_LEARNER_THREADS) : 1;
+}
+
 struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t parameters, double step_seconds)
 {
-    const struct dl_sync_spec *sync = &spec->sync;
-    enum dl_codec updates = dl_fast_update_codec(sync, sync->interval);
-    struct dl_traffic traffic = {.up = dl_codec_bytes(dl_fast_push_codec(sync, sync->interval, updates), parameters),
-                                 .down = dl_codec_bytes(updates, parameters),
-                                 .relay_cache = RELAY_BYTES_PER_PARAMETER * parameters};
+    const struct dl_exchange exchange = dl_expected_exchange(spec);
+    uint32_t shards = DL_MAX(spec->syncer.shards, 1u);
+    struct dl_traffic traffic = {.interval = exchange.interval,
+                                 .up = dl_codec_bytes(exchange.up, parameters),
+                                 .down = dl_codec_bytes(exchange.down, parameters),
+                                 .relay_cache = RELAY_BYTES_PER_PARAMETER * parameters,
+                                 .learner_threads = dl_sizing_learner_threads(parameters, shards, UINT32_MAX)};
     if (step_seconds > 0 && parameters > 0) {
         double share = (double)shard_of(spec, parameters, 0).elements / (double)parameters;
-        traffic.learner_load =
-            (double)(traffic.up + traffic.down) * TLS_SECONDS_PER_BYTE / (sync->interval * step_seconds);
-        traffic.shard_load = traffic.learner_load * share * DL_MAX(spec->learners.replicas, 1u);
+        uint32_t shards_of_thread = (shards + traffic.learner_threads - 1) / traffic.learner_threads;
+        traffic.learner_cores =
+            (double)(traffic.up + traffic.down) * TLS_SECONDS_PER_BYTE / (exchange.interval * step_seconds);
+        traffic.learner_load = traffic.learner_cores * fmin(share * shards_of_thread, 1);
+        traffic.shard_load = traffic.learner_cores * share * DL_MAX(spec->learners.replicas, 1u);
     }
     return traffic;
 }
@@ -184,8 +197,8 @@ struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t paramet
 /* Held pushes get half of the cache's limit, and the warm-up pulls all fragments at once. */
 uint64_t dl_sizing_relay(const struct dl_spec *spec, struct dl_relay_load load, uint32_t pods)
 {
-    const struct dl_traffic traffic = dl_sizing_traffic(spec, load.parameters, 0);
-    uint64_t cache = DL_MAX(traffic.relay_cache, 2 * traffic.up * load.learners);
+    uint64_t push = dl_codec_bytes(dl_exchange_at(spec, spec->sync.interval).up, load.parameters);
+    uint64_t cache = DL_MAX(RELAY_BYTES_PER_PARAMETER * load.parameters, 2 * push * load.learners);
     uint32_t held = (load.shards + pods - 1) / pods;
     return PROCESS_BYTES + (uint64_t)((double)cache * held / load.shards / DL_SIZING_RELAY_CACHE_SHARE);
 }

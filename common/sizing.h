@@ -32,12 +32,20 @@ uint64_t dl_sizing_reserve(const struct dl_spec *spec, uint64_t parameters, uint
 
 #define DL_SIZING_MEMORY_MAX "32Gi" /* The most that the operator gives a syncer by default. */
 #define DL_SIZING_VOLUME_MAX "500Gi"
-#define DL_SIZING_LOAD_MAX 0.7 /* A network thread needs slack, because pushes arrive unevenly. */
+/* A network thread needs slack, because pushes arrive unevenly. The tuner accepts the same load. */
+#define DL_SIZING_LOAD_MAX 0.7
+#define DL_SIZING_LEARNER_THREADS 8u
+
+/* The network threads of a learner. They divide the shards among them. */
+uint32_t dl_sizing_learner_threads(uint64_t parameters, uint32_t shards, uint32_t processors);
 
 struct dl_traffic {
+    uint32_t interval;
     uint64_t up, down;               /* Bytes of one learner in each interval, on a link that does not limit them. */
     uint64_t relay_cache;            /* Bytes that a site's relay keeps if it has room. */
-    double learner_load, shard_load; /* The busy share of a network thread with TLS. */
+    uint32_t learner_threads;        /* If it has a core for each. */
+    double learner_cores;            /* That TLS takes on all of them. */
+    double learner_load, shard_load; /* The share of the time that the busiest network thread spends on TLS. */
 };
 
 /* `step_seconds` 0: unknown, and the loads are 0. */

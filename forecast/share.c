@@ -71,10 +71,9 @@ static enum dl_rc print_margin(const struct sim_question *question, double merge
 /* The traffic of one learner in both directions, on a link that does not limit it. */
 static double gigabytes_an_hour(const struct sim_question *question, uint32_t interval)
 {
-    const struct dl_sync_spec *sync = &question->spec->sync;
-    enum dl_codec down = dl_fast_update_codec(sync, interval), up = dl_fast_push_codec(sync, interval, down);
-    double bytes =
-        question->plan.parameters / DL_BLOCK * (double)(dl_codec_block_bytes(up) + dl_codec_block_bytes(down));
+    const struct dl_exchange exchange = dl_exchange_at(question->spec, interval);
+    double bytes = question->plan.parameters / DL_BLOCK *
+                   (double)(dl_codec_block_bytes(exchange.up) + dl_codec_block_bytes(exchange.down));
     return bytes / 1e9 * 3600 / (interval * question->said[SIM_STEP]);
 }
 

@@ -150,3 +150,39 @@ enum dl_codec dl_fast_push_codec(const struct dl_sync_spec *sync, uint32_t inter
     bool is_open = dl_sync_streams(sync) && sync->tuned.compression;
     return is_open ? DL_MAX(dl_metered_codec(interval), updates) : sync->compression;
 }
+
+bool dl_sync_may_be_fine_tuning(const struct dl_sync_spec *sync, enum dl_stage stage)
+{
+    return sync->rule >= DL_RULE_MEASURED && stage != DL_STAGE_PRETRAINING;
+}
+
+uint32_t dl_codec_interval(uint32_t interval, bool may_be_fine_tuning)
+{
+    return may_be_fine_tuning ? UINT32_MAX : interval;
+}
+
+static bool is_built_in(const struct dl_spec *spec)
+{
+    return spec->training.data.paths.count > 0;
+}
+
+/* Where the stage is open, only the built-in trainer is known to start from random weights. */
+struct dl_exchange dl_exchange_at(const struct dl_spec *spec, uint32_t interval)
+{
+    const struct dl_training_spec *training = &spec->training;
+    bool is_from_scratch = training->stage == DL_STAGE_AUTO && is_built_in(spec) && training->initial_weights[0] == 0;
+    enum dl_stage stage = is_from_scratch ? DL_STAGE_PRETRAINING : training->stage;
+    uint32_t deciding = dl_codec_interval(interval, dl_sync_may_be_fine_tuning(&spec->sync, stage));
+    enum dl_codec down = dl_fast_update_codec(&spec->sync, deciding);
+    return (struct dl_exchange){.interval = interval,
+                                .up = dl_fast_push_codec(&spec->sync, deciding, down),
+                                .down = down,
+                                .metered = dl_metered_codec(deciding)};
+}
+
+/* A custom trainer's steps are unknown. */
+struct dl_exchange dl_expected_exchange(const struct dl_spec *spec)
+{
+    uint64_t steps = is_built_in(spec) ? dl_training_steps(&spec->training, spec->learners.replicas) : 0;
+    return dl_exchange_at(spec, DL_MAX(dl_sync_interval_in_run(&spec->sync, spec->learners.replicas, steps), 1u));
+}

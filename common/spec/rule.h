@@ -53,4 +53,18 @@ enum dl_codec dl_metered_codec(uint32_t interval);
 enum dl_codec dl_fast_update_codec(const struct dl_sync_spec *sync, uint32_t interval);
 enum dl_codec dl_fast_push_codec(const struct dl_sync_spec *sync, uint32_t interval, enum dl_codec updates);
 
+/* Fine-tuning always gets the codec of a long interval, so that is the one to pass to the three functions above. */
+bool dl_sync_may_be_fine_tuning(const struct dl_sync_spec *sync, enum dl_stage stage);
+uint32_t dl_codec_interval(uint32_t interval, bool may_be_fine_tuning);
+
+struct dl_exchange { /* What a job will do on fast links. Every prediction starts from this. */
+    uint32_t interval;
+    enum dl_codec up, down;
+    enum dl_codec metered; /* What both would be if the manifest left them open. */
+};
+
+/* After the warm-up, with learners.replicas learners at one site. */
+struct dl_exchange dl_expected_exchange(const struct dl_spec *spec);
+struct dl_exchange dl_exchange_at(const struct dl_spec *spec, uint32_t interval);
+
 #endif

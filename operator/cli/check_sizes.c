@@ -56,15 +56,16 @@ void op_check_print_sizes(const struct dl_spec *spec, uint64_t parameters, doubl
            (double)needs.weights / GIB);
     printf("%-22s %.1f GiB of memory for its full cache\n", "a site's relay", (double)traffic.relay_cache / GIB);
     printf("%-22s %.3g GB up and %.3g GB down every %u steps\n", "a learner's traffic", (double)traffic.up / 1e9,
-           (double)traffic.down / 1e9, spec->sync.interval);
+           (double)traffic.down / 1e9, traffic.interval);
     if (step_seconds > 0) {
-        printf("%-22s %.3g Gbit/s in all, network thread %.0f %% busy\n", "",
-               (double)(traffic.up + traffic.down) * 8e-9 / (spec->sync.interval * step_seconds),
-               100 * traffic.learner_load);
+        printf("%-22s %.3g Gbit/s in all, which takes %.1f cores for TLS\n", "",
+               (double)(traffic.up + traffic.down) * 8e-9 / (traffic.interval * step_seconds), traffic.learner_cores);
     }
     if (traffic.shard_load > DL_SIZING_LOAD_MAX || traffic.learner_load > DL_SIZING_LOAD_MAX) {
+        bool has_all_threads = traffic.learner_threads == DL_SIZING_LEARNER_THREADS;
         fflush(stdout);
         fprintf(stderr, "warning: a network thread is overloaded, so the predicted merged share may be too high: %s\n",
-                traffic.learner_load > DL_SIZING_LOAD_MAX ? "raise sync.interval or the batch size" : "add shards");
+                has_all_threads && traffic.learner_load > DL_SIZING_LOAD_MAX ? "raise sync.interval or the batch size"
+                                                                             : "add shards");
     }
 }

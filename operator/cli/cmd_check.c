@@ -28,9 +28,7 @@
 
 static uint32_t interval_of(const struct dl_spec *spec)
 {
-    bool is_built_in = spec->training.data.paths.count > 0; /* A custom trainer's steps are unknown. */
-    return dl_sync_interval_in_run(&spec->sync, spec->learners.replicas,
-                                   is_built_in ? dl_training_steps(&spec->training, spec->learners.replicas) : 0);
+    return dl_expected_exchange(spec).interval;
 }
 
 /* A small model gets fewer fragments (dl_layout_for_job). */
@@ -95,10 +93,10 @@ static void print_outer_step(const struct dl_spec *spec)
     } else {
         printf("%s at rate %g: a gain of %.3g\n", type, sync->outer.learning_rate, gain);
     }
-    enum dl_codec down = dl_fast_update_codec(sync, interval_of(spec));
-    double up_bits = bits_of(dl_fast_push_codec(sync, interval_of(spec), down));
-    printf("%-22s %.3g bits a parameter up and %.3g down in each exchange", "  its traffic", up_bits, bits_of(down));
-    double times = (up_bits + bits_of(down)) / (2 * bits_of(dl_metered_codec(interval_of(spec))));
+    const struct dl_exchange exchange = dl_expected_exchange(spec);
+    double up_bits = bits_of(exchange.up), down_bits = bits_of(exchange.down);
+    printf("%-22s %.3g bits a parameter up and %.3g down in each exchange", "  its traffic", up_bits, down_bits);
+    double times = (up_bits + down_bits) / (2 * bits_of(exchange.metered));
     if (times > 1) {
         printf(", %.2g times the default's", times);
     }

@@ -23,11 +23,10 @@ struct traffic {
     uint64_t up, down; /* Bytes of one exchange of a fragment on a fast link. The built-in model has no buffers. */
 };
 
-static struct traffic traffic_at(const struct dl_sync_spec *sync, uint32_t interval, uint64_t elements)
+static struct traffic traffic_at(const struct dl_spec *spec, uint32_t interval, uint64_t elements)
 {
-    enum dl_codec down = dl_fast_update_codec(sync, interval);
-    enum dl_codec up = dl_fast_push_codec(sync, interval, down);
-    return (struct traffic){dl_codec_bytes(up, elements), dl_codec_bytes(down, elements)};
+    const struct dl_exchange exchange = dl_exchange_at(spec, interval);
+    return (struct traffic){dl_codec_bytes(exchange.up, elements), dl_codec_bytes(exchange.down, elements)};
 }
 
 void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
@@ -42,8 +41,7 @@ void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
     if (training->token_budget > 0) {
         out->steps_per_learner = DL_MAX(dl_training_steps(training, spec->learners.replicas), UINT64_C(1));
     }
-    uint32_t interval =
-        DL_MAX(dl_sync_interval_in_run(&spec->sync, spec->learners.replicas, out->steps_per_learner), 1u);
+    uint32_t interval = dl_expected_exchange(spec).interval;
     /* Every fragment is synced once an interval; in the warm-up more often. */
     struct dl_warmup warmup;
     dl_warmup_plan(&spec->sync, dl_warmup_steps(spec), &warmup);
@@ -57,8 +55,8 @@ void op_estimate_make(const struct dl_spec *spec, struct op_estimate *out)
     out->evaluator_bytes = 2 * bytes;
     uint64_t fragments = DL_MAX(spec->sync.fragments, 1u);
     uint64_t blocks = (parameters / fragments + DL_BLOCK - 1) / DL_BLOCK;
-    struct traffic steady = traffic_at(&spec->sync, interval, blocks * DL_BLOCK);
-    struct traffic early = traffic_at(&spec->sync, spec->sync.warmup.interval, blocks * DL_BLOCK);
+    struct traffic steady = traffic_at(spec, interval, blocks * DL_BLOCK);
+    struct traffic early = traffic_at(spec, spec->sync.warmup.interval, blocks * DL_BLOCK);
     out->push_bytes = steady.up;
     out->sync_up_bytes = early.up * fragments;
     out->sync_down_bytes = early.down * fragments;

@@ -2,6 +2,7 @@
 #include "syncer/core/pulls.h"
 
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "syncer/core/momentum.h"
 
 #define BACKLOG_ROUNDS 3                      /* One is committed, one is merged, and one waits. */
@@ -171,8 +172,7 @@ void sy_pulls_tune(struct sy_core *core)
 {
     uint32_t interval = sy_warm_target(&core->warmup);
     if (sy_links_are_due(&core->links, interval)) {
-        bool may_be_fine_tuning =
-            core->shard.spec->sync.rule >= DL_RULE_MEASURED && sy_stage_in_force(&core->stage) != DL_STAGE_PRETRAINING;
+        bool may_be_fine_tuning = dl_sync_may_be_fine_tuning(&core->shard.spec->sync, sy_stage_in_force(&core->stage));
         sy_links_tune(&core->links, interval, sy_warm_sync_seconds(&core->warmup), may_be_fine_tuning);
         sy_exchange_replan(&core->exchange);
         sy_warm_estimate_run(&core->warmup);

@@ -7,6 +7,7 @@
 #include "common/os/file.h"
 #include "common/sizing.h"
 #include "common/spec/rule.h"
+#include "common/tensor/codec.h"
 #include "operator/reconcile/admission.h"
 #include "operator/render/autosize.h"
 #include "operator/render/resources.h"
@@ -225,6 +226,34 @@ static void test_the_capacity_page_has_these_figures(void)
     }
 }
 
+static void test_traffic_is_that_of_the_running_job(void)
+{
+    static const struct {
+        uint32_t learners;
+        enum dl_stage stage;
+        uint32_t interval;
+        enum dl_codec codec;
+    } rows[] = {{4, DL_STAGE_AUTO, 24, DL_CODEC_INT4},        {8, DL_STAGE_AUTO, 16, DL_CODEC_INT4},
+                {16, DL_STAGE_PRETRAINING, 8, DL_CODEC_INT4}, {32, DL_STAGE_PRETRAINING, 4, DL_CODEC_INT2},
+                {32, DL_STAGE_FINE_TUNING, 4, DL_CODEC_INT4}, {32, DL_STAGE_AUTO, 4, DL_CODEC_INT4}};
+    const uint64_t parameters = UINT64_C(24) << 28;
+    struct dl_spec *spec = spec_of((struct job){(double)parameters, .shards = 12});
+    snprintf(spec->training.initial_weights, sizeof spec->training.initial_weights, "base"); /* So the stage is open. */
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        spec->learners.replicas = rows[i].learners;
+        spec->training.stage = rows[i].stage;
+        const struct dl_traffic traffic = dl_sizing_traffic(spec, parameters, 1);
+        uint64_t bytes = dl_codec_bytes(rows[i].codec, parameters);
+        double cores = 2 * (double)bytes * 2e-9 / rows[i].interval;
+        CU_ASSERT(traffic.interval == rows[i].interval && traffic.up == bytes && traffic.down == bytes);
+        CU_ASSERT_DOUBLE_EQUAL(traffic.shard_load, cores * rows[i].learners / 12, 1e-9);
+        CU_ASSERT_DOUBLE_EQUAL(traffic.learner_load, cores * 2 / 12, 1e-9);
+    }
+    dl_spec_free(spec);
+    CU_ASSERT(dl_sizing_learner_threads((1 << 22) - 1, 12, 64) == 1 && dl_sizing_learner_threads(1 << 22, 12, 64) == 8);
+    CU_ASSERT(dl_sizing_learner_threads(parameters, 3, 64) == 3 && dl_sizing_learner_threads(parameters, 12, 2) == 2);
+}
+
 static double storage_of(const char *container, double parameters)
 {
     char text[512];
@@ -262,4 +291,5 @@ UNIT_MAIN("sizing", {"every job fits or gets advice that works", test_every_job_
           {"only what is omitted is filled in", test_only_what_is_omitted_is_filled_in},
           {"the built-in model is known without sizing", test_the_built_in_model_is_known_without_sizing},
           {"pods and volumes have room for a saved model", test_pods_and_volumes_have_room_for_a_saved_model},
+          {"traffic is that of the running job", test_traffic_is_that_of_the_running_job},
           {"the capacity page has these figures", test_the_capacity_page_has_these_figures})
