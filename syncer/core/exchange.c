@@ -25,7 +25,8 @@ bool sy_exchange_gets_quantized(const struct sy_exchange *exchange, uint32_t m)
 
 bool sy_exchange_is_slow(const struct sy_exchange *exchange, uint32_t m)
 {
-    return exchange->links->members[m].plan.is_slow || sy_exchange_gets_quantized(exchange, m);
+    const struct sy_link_plan *plan = &exchange->links->members[m].plan;
+    return plan->is_slow || plan->has_long_copies || sy_exchange_gets_quantized(exchange, m);
 }
 
 /* --- members --- */

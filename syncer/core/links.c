@@ -473,6 +473,7 @@ void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_second
     links->work.may_be_fine_tuning = may_be_fine_tuning;
     links->work.quorum = links->roster->quorum;
     links->work.cpu_interval = links->load.cpu_interval;
+    (void)follow(&links->work.shared_bytes_per_second, sy_load_shared_rate(&links->load, links->roster->connected));
     (void)follow(&links->work.disk_bytes_per_second, sy_load_disk_rate(&links->load));
     (void)plan_group(links, false);
     links->tuning = plan_group(links, true);

@@ -11,7 +11,8 @@
 #define DEMAND_IDLE 0.6
 #define DEMAND_SHORT 0.75
 #define DEMAND_SATURATED 0.9
-#define SATURATIONS_MIN 3 /* Joins and checkpoints cause short bursts. */
+#define PERIODS 3 /* An interval has so many. Rounds and checkpoints cause bursts that saturate single ones. */
+#define TLS_KEPT 0.95
 #define SHED 1.25
 #define RECOVER 1.1
 
@@ -31,14 +32,38 @@ double sy_load_disk_rate(const struct sy_load *load)
     return isfinite(best) ? best : 0;
 }
 
-void sy_load_cpu(struct sy_load *load, struct sy_cpu_use use, uint32_t interval, uint32_t interval_max)
+/* A connection has only one thread at a time. */
+double sy_load_shared_rate(const struct sy_load *load, uint32_t learners)
+{
+    if (learners == 0 || load->tls_seconds <= 0) {
+        return 0;
+    }
+    return load->tls_bytes / load->tls_seconds * DL_MIN(load->threads, learners) / (2.0 * learners);
+}
+
+void sy_load_cpu(struct sy_load *load, struct sy_cpu_use use, uint32_t interval, uint32_t interval_max,
+                 double step_seconds)
 {
     load->is_cpu_short = use.demand >= DEMAND_SHORT;
-    load->saturations = use.demand >= DEMAND_SATURATED && !use.is_starting ? load->saturations + 1 : 0;
-    if (load->saturations >= SATURATIONS_MIN) {
+    if (use.tls_bytes > 0) {
+        load->tls_bytes = TLS_KEPT * load->tls_bytes + use.tls_bytes;
+        load->tls_seconds = TLS_KEPT * load->tls_seconds + use.tls_seconds;
+    }
+    load->threads = use.threads;
+    load->demand_sum += use.demand - use.join_demand;
+    load->cores_sum += use.cores;
+    if (++load->samples < interval * step_seconds / PERIODS) {
+        return;
+    }
+    double demand = load->demand_sum / load->samples;
+    load->saturations = demand >= DEMAND_SATURATED && !use.is_starting ? load->saturations + 1 : 0;
+    if (load->saturations >= PERIODS) {
         load->cpu_interval = fmin(SHED * fmax(load->cpu_interval, interval), interval_max);
-        load->cores = use.cores;
-    } else if (use.demand < DEMAND_IDLE) {
+        load->cores = load->cores_sum / load->samples;
+        load->has_enough_cores = use.has_enough_cores;
+    } else if (demand < DEMAND_IDLE) {
         load->cpu_interval = load->cpu_interval < RECOVER ? 0 : load->cpu_interval / RECOVER;
     }
+    load->samples = 0;
+    load->demand_sum = load->cores_sum = 0;
 }

@@ -15,6 +15,13 @@ static double share_of(const struct sy_member_view *view)
     return dl_merged_share((double)view->tokens_merged, (double)view->tokens_lost);
 }
 
+/* The number of shards is fixed once a job has started. */
+static const char *cpu_remedy(const struct sy_load *load)
+{
+    return load->has_enough_cores ? "raise sync.interval or the tokens per step, or start a job with more syncer.shards"
+                                  : "give the syncer more CPU, or raise sync.interval";
+}
+
 const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t m)
 {
     const struct sy_member *member = &core->roster.members[m];
@@ -35,9 +42,11 @@ const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t m)
     if (core->work.members[m].offline_tokens > view.tokens_lost / 2) {
         return "it trained for too long without a connection, so check its network for outages";
     }
-    if (core->links.tuning.limit > SY_LIMIT_LINK) {
-        return core->links.tuning.limit == SY_LIMIT_DISK ? "give the syncer a faster volume"
-                                                         : "give the syncer more CPU";
+    if (core->links.tuning.limit == SY_LIMIT_DISK) {
+        return "give the syncer a faster volume";
+    }
+    if (core->links.tuning.limit == SY_LIMIT_CPU) {
+        return cpu_remedy(&core->links.load);
     }
     return sy_is_adaptive(member) ? "give it a faster link, or raise sync.interval"
                                   : "raise sync.interval, or leave the sync settings out so that they are tuned";
@@ -157,9 +166,17 @@ const char *sy_shortfall_syncer_text(const struct sy_core *core, char *text, siz
                  sync->interval);
         return DL_DEGRADED_DISK;
     }
-    snprintf(text, size,
-             "the syncer's CPU cannot carry the job: it gets %.2g cores and needs about %.2g for sync.interval %u; "
-             "raise its CPU request, or syncer.shards",
-             links->load.cores, links->load.cores * links->work.cpu_interval / sync->interval, sync->interval);
+    if (links->load.has_enough_cores) {
+        snprintf(
+            text, size,
+            "the syncer's network thread cannot carry the job at sync.interval %u, and more cores would not help: %s",
+            sync->interval, cpu_remedy(&links->load));
+    } else {
+        snprintf(
+            text, size,
+            "the syncer's CPU cannot carry the job: it gets %.2g cores and needs about %.2g for sync.interval %u; %s",
+            links->load.cores, links->load.cores * links->work.cpu_interval / sync->interval, sync->interval,
+            cpu_remedy(&links->load));
+    }
     return DL_DEGRADED_CPU;
 }

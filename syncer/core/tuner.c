@@ -6,20 +6,22 @@
 #include <math.h>
 
 #include "common/mem.h"
+#include "common/sizing.h"
 #include "common/spec/rule.h"
 #include "common/tensor/packing.h"
 #include "common/wire/meter.h"
 #include "common/wire/relay.h"
 #include "syncer/merge/median.h"
 
-#define LOAD_MAX 0.9      /* Share of a link that the exchange may fill. The rest absorbs variation. */
-#define LOAD_FINE 0.25    /* A finer codec is used while it fills no more than this. */
-#define NOISE_SECONDS 0.5 /* If the whole shard crosses a link faster, the measurement is mostly scheduling noise. */
-#define CYCLE_STEPS 3     /* Pull, push and update each wait for a step boundary. */
-#define LOAD_STREAM 0.6   /* Without a mirror, a learner needs the rest to catch up on deltas that it has missed. */
-#define LOAD_STAY 0.4     /* Leaving the stream costs a whole model and a mirror, so it has hysteresis. */
-#define LOAD_DISK 0.75    /* Snapshots get the rest. */
-#define LOAD_BUDGET 0.95  /* The rest of the traffic budget is for control messages and headers. */
+#define LOAD_MAX 0.9       /* Share of a link that the exchange may fill. The rest absorbs variation. */
+#define LOAD_FINE 0.25     /* A finer codec is used while it fills no more than this. */
+#define NOISE_SECONDS 0.5  /* If the whole shard crosses a link faster, the measurement is mostly scheduling noise. */
+#define CYCLE_STEPS 3      /* Pull, push and update each wait for a step boundary. */
+#define LOAD_STREAM 0.6    /* Without a mirror, a learner needs the rest to catch up on deltas that it has missed. */
+#define LOAD_STAY 0.4      /* Leaving the stream costs a whole model and a mirror, so it has hysteresis. */
+#define LOAD_DISK 0.75     /* Snapshots get the rest. */
+#define LOAD_BUDGET 0.95   /* The rest of the traffic budget is for control messages and headers. */
+#define SHARING_SPREAD 2.0 /* Threads are shared unevenly, so a transfer may get this much less than its part. */
 #define SIMILAR 1.5
 #define INTERVAL_MAX 4096
 #define BUDGET_INTERVAL_MAX (1 << 20) /* As for sync.interval. */
@@ -44,17 +46,32 @@ static double limiting_rate(const struct sy_workload *work, double rate, double 
     return transfer_bytes(work, DL_CODEC_NONE) > NOISE_SECONDS * rate ? rate : 0;
 }
 
-static enum dl_codec choose_codec(const struct sy_workload *work, double rate, double interval)
+/* Whether a transfer of `steps` at `rate` takes no more than `load` of the interval. Learners share the
+ * syncer's threads, so a rate that this explains says nothing against the link. The threads may then be as
+ * busy as sizing allows. */
+static bool is_carried(const struct sy_workload *work, double steps, double rate, double interval, double load)
 {
-    return transfer_steps(work, DL_CODEC_INT8, rate) <= LOAD_FINE * interval   ? DL_CODEC_INT8
-           : transfer_steps(work, DL_CODEC_INT4, rate) <= LOAD_FINE * interval ? DL_CODEC_INT4
-                                                                               : DL_CODEC_INT2;
+    double shared = work->shared_bytes_per_second;
+    bool is_shared =
+        shared > 0 && rate >= shared / SHARING_SPREAD && steps * rate / shared <= DL_SIZING_LOAD_MAX * interval;
+    return steps <= (is_shared ? LOAD_STREAM : load) * interval;
 }
 
-/* The interval that decides a fast link's codec. Fine-tuning always gets that of a long interval: 4 bits. */
+static bool carries_codec(const struct sy_workload *work, enum dl_codec codec, double rate, double interval)
+{
+    return is_carried(work, transfer_steps(work, codec, rate), rate, interval, LOAD_FINE);
+}
+
+static enum dl_codec choose_codec(const struct sy_workload *work, double rate, double interval)
+{
+    return carries_codec(work, DL_CODEC_INT8, rate, interval)   ? DL_CODEC_INT8
+           : carries_codec(work, DL_CODEC_INT4, rate, interval) ? DL_CODEC_INT4
+                                                                : DL_CODEC_INT2;
+}
+
 static uint32_t codec_interval(const struct sy_workload *work, uint32_t interval)
 {
-    return work->may_be_fine_tuning ? INTERVAL_MAX : interval;
+    return dl_codec_interval(interval, work->may_be_fine_tuning);
 }
 
 static enum dl_codec metered_codec(const struct sy_workload *work, uint32_t interval)
@@ -110,7 +127,7 @@ static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const str
     struct sy_link_plan stream = {.down = stream_codec(sync, work, DL_CODEC_INT4, UINT32_MAX), .on_stream = true};
     double load_max = link->is_streaming ? LOAD_STAY : LOAD_FINE;
     if (dl_sync_streams(sync) && link->may_stream &&
-        down_steps_of(work, &stream, down) <= load_max * DL_MAX(sync->interval, interval)) {
+        is_carried(work, down_steps_of(work, &stream, down), down, DL_MAX(sync->interval, interval), load_max)) {
         plan.on_stream = true;
         plan.down = stream_codec(sync, work, dl_fast_update_codec(sync, codec_interval(work, interval)), interval);
         plan.up = dl_fast_push_codec(sync, codec_interval(work, interval), plan.down);
@@ -122,8 +139,7 @@ static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const str
 static void plan_slow_updates(const struct dl_sync_spec *sync, const struct sy_workload *work,
                               const struct sy_link *link, uint32_t interval, double down, struct sy_link_plan *plan)
 {
-    if (sync->tuned.broadcast_compression &&
-        transfer_steps(work, plan->down, down) > LOAD_FINE * DL_MAX(sync->interval, interval)) {
+    if (sync->tuned.broadcast_compression && !carries_codec(work, plan->down, down, DL_MAX(sync->interval, interval))) {
         plan->down = choose_codec(work, down, interval);
         plan->is_slow = true;
     }
@@ -140,6 +156,7 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     double up = limiting_rate(work, link->up_bytes_per_second, link->down_bytes_per_second);
     double down = limiting_rate(work, link->down_bytes_per_second, link->up_bytes_per_second);
     struct sy_link_plan plan = plain_plan(sync, work, link, interval, down);
+    plan.has_long_copies = transfer_steps(work, DL_CODEC_NONE, down) > 1;
     double share = sync->warmup.wait_share;
     double wait = transfer_steps(work, plan.up, up) + down_steps_of(work, &plan, down);
     double disk = disk_steps(sync, work, stream_codec(sync, work, metered_codec(work, interval), interval));

@@ -21,6 +21,7 @@ struct sy_workload {
     uint32_t quorum;
     double disk_bytes_per_second;   /* 0: unlimited. */
     double cpu_interval;            /* The shortest interval that the syncer's CPU carries. */
+    double shared_bytes_per_second; /* What TLS leaves each transfer while all learners push and download; 0: any. */
     bool may_be_fine_tuning;        /* The merge rule has not found the job to be pretraining. */
     double pace_seconds;            /* The step time of the learners that make rounds due, which traffic follows. */
     double budget_bytes_per_second; /* This shard's share of sync.trafficBudget. 0: none. */
@@ -50,6 +51,7 @@ struct sy_link_plan {
     bool on_stream;         /* It gets the deltas that all share, and needs no mirror. */
     bool is_slow;           /* The link, not the spec, has decided the codec of its updates. */
     bool overlaps_warmup;   /* Waiting for warm-up rounds would cost it too much. */
+    bool has_long_copies;   /* The whole shard takes more than a step. */
     bool is_too_slow;       /* The link cannot carry the job. */
     double busy_steps;      /* Time that one exchange of all fragments fills the busier direction. */
     double down_steps;      /* The same for updates alone. */

@@ -19,9 +19,10 @@ void sy_updates_committed(struct sy_exchange *exchange, uint32_t local)
     for (uint32_t m = 0; m < exchange->roster->end; m++) {
         const struct sy_member *member = &exchange->roster->members[m];
         struct sy_cycle *cycle = sy_cycle_of(exchange, local, m);
-        /* Until its link is measured, a remote joiner must not lose time on second copies either. */
-        bool has_enough = (sy_exchange_is_slow(exchange, m) || exchange->roster->is_remote[member->learner]) &&
-                          cycle->sent_version > 0;
+        /* A joiner must not lose time on second copies, since it can catch up while it trains. A remote one's link
+         * counts as slow until it is measured. */
+        bool takes_long = sy_exchange_is_slow(exchange, m) || exchange->roster->is_remote[member->learner];
+        bool has_enough = takes_long && cycle->sent_version > 0;
         bool is_joining = fragment->made_round == 0 || (!member->trained && !has_enough);
         /* On a slow link the exact final version would hold up the other fragments' last rounds, so it waits. */
         bool is_merged =

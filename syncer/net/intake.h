@@ -14,7 +14,7 @@
  *
  * The network thread alone calls these functions. During a loan the connection's parser and receiver, and the memory
  * for the chunk, belong to the other thread; the network thread may still write to the socket. TLS connections are not
- * lent, since reading and writing change the same TLS state. */
+ * lent, since reading and writing change the same TLS state: see bulk.h. */
 #ifndef DL_SYNCER_NET_INTAKE_H
 #define DL_SYNCER_NET_INTAKE_H
 

@@ -38,7 +38,7 @@ struct sy_control {
     uint8_t bytes[];
 };
 
-/* The rest of a frame of which a plain socket took only the beginning. It is sent before anything else. */
+/* The rest of a frame of which the socket took only the beginning. It is sent before anything else. */
 struct sy_left {
     const uint8_t *at;
     size_t bytes;             /* 0: nothing is left. */
@@ -127,6 +127,7 @@ struct sy_conn {
     uint32_t wanted_count, offered_count, lacked_count, next_local; /* `next_local` is the fragment whose turn it is. */
     struct sy_frames *sending; /* The version that is being sent, from chunk `sending_chunk` on. */
     uint32_t sending_chunk;
+    bool is_catching_up;          /* The newest update that was begun is of a lacked fragment. */
     struct dl_wire_update update; /* How `sending` was announced. */
     struct sy_mirror *mirror;     /* The mirror that it advances, or NULL. */
     struct sy_frames **parked; /* All but the last chunk were sent; the last one waits until the version is durable. */
@@ -139,6 +140,8 @@ struct sy_conn {
     int64_t blocked_ns;          /* Since when data have waited for the socket to take more; 0: nothing waits. */
     uint64_t acked_bytes;        /* How much the peer's TCP had acknowledged when we last looked. */
     uint64_t turn_sent;          /* When it last sent a chunk: see sy_turn_may_send. */
+    bool is_in_batch;            /* Its socket takes more, and its chunks go out at the end of this turn of the loop. */
+    uint64_t batch_sent;         /* The number of the last batch that it was in. */
     uint64_t bytes_out;
     uint64_t heartbeats;
     int64_t heartbeat_ns;      /* When the last one was due. */

@@ -23,6 +23,7 @@ struct sy_counters {
     uint64_t connections, upgrades_denied, protocol_errors, slow_closed;
     uint64_t visitors_closed; /* Connections that were no WebSockets, closed because there were too many. */
     uint64_t bytes_in, bytes_out, messages_in, messages_out;
+    uint64_t join_bytes;          /* Sent to learners that have yet to receive some fragment for the first time. */
     uint64_t versions_skipped;    /* Versions that a slow reader never got, because a newer one came before its turn. */
     uint64_t push_memory_refused; /* Pushes that were refused because push_bytes_max was reached. */
     uint64_t refusals;            /* Connections that were refused before the core heard of them. */

@@ -1,12 +1,11 @@
 /* The network thread's reading of WebSocket connections. libwebsockets accepts and upgrades them; from then on the
  * syncer reads the sockets itself, so that the data of pushes go from the socket straight to their place. Other threads
- * help with these data (syncer/net/intake.h). */
+ * help with these data (syncer/net/intake.h and bulk.h). */
 #include "syncer/server/reader.h"
 
-#include <errno.h>
-#include <openssl/err.h>
 #include <openssl/ssl.h>
 #include <string.h>
+#include <sys/ioctl.h>
 
 #include "common/clock.h"
 #include "common/mem.h"
@@ -110,21 +109,6 @@ static void take_placed(struct sy_conn *conn, uint8_t *at, size_t bytes)
     }
 }
 
-/* Reads like sy_placed_read, but fills only one of the two places per call. */
-static enum dl_rc tls_read(struct sy_conn *conn, uint8_t *first, size_t first_bytes, uint8_t *second,
-                           size_t second_bytes, size_t *got)
-{
-    ERR_clear_error();
-    errno = 0;
-    bool skip = first_bytes == 0;
-    if (SSL_read_ex(conn->ssl, skip ? second : first, skip ? second_bytes : first_bytes, got) == 1) {
-        return DL_OK;
-    }
-    int why = SSL_get_error(conn->ssl, 0);
-    ERR_clear_error();
-    return why == SSL_ERROR_WANT_READ || why == SSL_ERROR_WANT_WRITE ? DL_AGAIN : DL_ENET;
-}
-
 /* Reads once and handles what came. `*more`: there may be more, as far as one can tell without asking the kernel. */
 static enum dl_rc read_once(struct sy_conn *conn, size_t *got, bool *more)
 {
@@ -135,7 +119,8 @@ static enum dl_rc read_once(struct sy_conn *conn, size_t *got, bool *more)
     size_t second = known == 0 ? SIDE_TAKEN : first == known && at != NULL ? SY_BESIDE_BYTES : 0;
     uint8_t *to = at == NULL ? side : at;
     enum dl_rc rc = conn->ssl == NULL ? sy_placed_read(conn->fd, to, first, side, second, got)
-                                      : tls_read(conn, to, first, side, second, got);
+                    : first > 0       ? sy_bulk_read(conn->ssl, to, first, got)
+                                      : sy_bulk_read(conn->ssl, side, second, got);
     if (rc != DL_OK) {
         return rc;
     }
@@ -160,9 +145,17 @@ static void take_beside(struct sy_conn *conn)
     take_frames(conn, conn->loan.beside, bytes);
 }
 
+/* The bytes that a batch can decrypt into their place, whether or not they have arrived. */
+static size_t next_in_batch(const struct sy_conn *conn)
+{
+    uint8_t *at = NULL;
+    size_t bytes = conn->ssl != NULL && conn->state == SY_CONN_JOINED ? next_placed(conn, &at) : 0;
+    return at != NULL && bytes > SSL3_RT_MAX_PLAIN_LENGTH && SSL_pending(conn->ssl) == 0 ? bytes : 0;
+}
+
 /* Reads from one connection until it has nothing more, its share of the turn is used up, or another thread receives
  * what comes next. What OpenSSL holds decrypted is always taken, since it wakes nobody later. */
-static enum dl_rc serve(struct sy_conn *conn)
+static enum dl_rc serve(struct sy_conn *conn, bool is_in_batch)
 {
     size_t total = 0;
     bool more = true, is_over = false;
@@ -172,7 +165,7 @@ static enum dl_rc serve(struct sy_conn *conn)
     sy_conn_heard(conn);
     take_beside(conn);
     while (rc == DL_OK && more && (!is_over || (conn->ssl != NULL && SSL_pending(conn->ssl) > 0)) &&
-           !sy_socket_lend(conn)) {
+           !sy_socket_lend(conn) && !(is_in_batch && next_in_batch(conn) > 0)) {
         size_t got = 0;
         rc = read_once(conn, &got, &more);
         total += got;
@@ -185,13 +178,63 @@ static enum dl_rc serve(struct sy_conn *conn)
     return rc;
 }
 
+/* A task of a batch. Its results are those of a loan. It leaves a chunk's last record to the network thread, because
+ * the end of a message is an event. */
+static uint64_t receive_data(void *context, int64_t until_ns)
+{
+    struct sy_conn *conn = context;
+    uint64_t total = 0;
+    uint8_t *at;
+    size_t left, got = 0;
+    while ((left = next_placed(conn, &at)) > SSL3_RT_MAX_PLAIN_LENGTH && (total == 0 || dl_now_ns() < until_ns) &&
+           (conn->loan.rc = sy_bulk_read(conn->ssl, at, left, &got)) == DL_OK) {
+        sy_placed_take(&conn->parser, &conn->receive, at, got);
+        total += got;
+    }
+    atomic_fetch_add_explicit(&conn->loan.bytes, total, memory_order_relaxed);
+    return total;
+}
+
+/* Returns whether any connection had bytes. The tasks come first, since a message may end another's transfer. */
+static bool serve_batch(struct sy_server *server)
+{
+    struct sy_conn *conns[SY_BULK_TASKS_MAX];
+    struct sy_bulk_task tasks[SY_BULK_TASKS_MAX];
+    uint32_t count = sy_sockets_next_batch(server->sockets, conns), task_count = 0;
+    for (uint32_t i = 0; i < count && count > 1; i++) {
+        int arrived = 0;
+        size_t bytes = next_in_batch(conns[i]);
+        if (bytes > 0 && ioctl(conns[i]->fd, FIONREAD, &arrived) == 0) {
+            tasks[task_count++] = (struct sy_bulk_task){conns[i], DL_MIN(bytes, (size_t)arrived)};
+        }
+    }
+    sy_bulk_run(sy_sockets_bulk(server->sockets), receive_data, tasks, task_count);
+    for (uint32_t i = 0; i < count; i++) {
+        server->now_ns = dl_now_ns();
+        if (sy_socket_hear(conns[i])) {
+            conns[i]->transfer_ns = server->now_ns;
+        }
+        if (conns[i]->is_read) {
+            sy_socket_served(conns[i], serve(conns[i], count > 1));
+        }
+    }
+    return count > 0;
+}
+
+static bool serve_next(struct sy_server *server)
+{
+    struct sy_conn *conn = sy_sockets_next(server->sockets);
+    if (conn != NULL) {
+        sy_socket_served(conn, serve(conn, false));
+    }
+    return conn != NULL;
+}
+
 void sy_sockets_ready(struct sy_server *server)
 {
     server->now_ns = dl_now_ns();
     int64_t until_ns = server->now_ns + TURN_NS;
-    struct sy_conn *conn;
-    while (server->now_ns < until_ns && (conn = sy_sockets_next(server->sockets)) != NULL) {
-        sy_socket_served(conn, serve(conn));
+    while (server->now_ns < until_ns && (server->options->is_secure ? serve_batch(server) : serve_next(server))) {
         server->now_ns = dl_now_ns();
     }
 }
@@ -202,7 +245,7 @@ void sy_socket_drain(struct sy_conn *conn)
     sy_socket_end_loan(conn);
     enum dl_rc rc = DL_OK;
     for (int i = 0; i < SY_DRAIN_SERVES && rc == DL_OK && conn->is_read && !server->lifetime->is_destroyed; i++) {
-        rc = serve(conn);
+        rc = serve(conn, false);
     }
     conn->is_read = conn->is_watched = false; /* Closing the descriptor also takes it out of the epoll set. */
 }

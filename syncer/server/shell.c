@@ -54,6 +54,7 @@
 #include "syncer/server/totals.h"
 #include "syncer/server/transmit.h"
 #include "syncer/server/watchdog.h"
+#include "syncer/server/writer.h"
 
 /* Buffer for HTTP requests, and for what comes before an upgrade is answered; everything later is read by reader.c. */
 #define RECEIVE_BYTES 16384
@@ -548,6 +549,7 @@ static void loop(struct sy_server *server)
         if (lws_service(server->context, 0) < 0) {
             dl_err_set(&server->fatal, DL_EIO, "the network loop failed");
         }
+        sy_write_batches(server);
     }
     sy_health_leave(server);
 }

@@ -2,6 +2,7 @@
  * threads. reader.c reads them. */
 #include "syncer/server/socket.h"
 
+#include <assert.h>
 #include <errno.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
@@ -16,6 +17,7 @@ struct sy_sockets {
     /* Set of all sockets that are read here. libwebsockets closes it once it has adopted it. */
     int epoll_fd;
     struct sy_intake *intake; /* NULL: the network thread receives everything. */
+    struct sy_bulk bulk;      /* For TLS. */
 };
 
 enum dl_rc sy_sockets_open(struct sy_server *server, int *fd, struct dl_err *err)
@@ -32,6 +34,7 @@ enum dl_rc sy_sockets_open(struct sy_server *server, int *fd, struct dl_err *err
     }
     *fd = sockets->epoll_fd;
     uint32_t threads = sy_server_threads(server->options);
+    sockets->bulk = (struct sy_bulk){.threads = DL_MIN(threads, (uint32_t)SY_BULK_THREADS_MAX)};
     if (threads == 1 || server->options->is_secure) {
         return DL_OK;
     }
@@ -54,6 +57,7 @@ void sy_sockets_close(struct sy_server *server)
 {
     if (server->sockets != NULL) {
         sy_intake_free(server->sockets->intake);
+        sy_bulk_release(&server->sockets->bulk);
     }
     free(dl_take(server->sockets));
 }
@@ -77,6 +81,9 @@ bool sy_socket_take(struct sy_conn *conn)
     }
     conn->fd = lws_get_socket_fd(conn->wsi);
     conn->ssl = lws_get_ssl(conn->wsi);
+    if (conn->ssl != NULL) { /* A write may stop after any record, and go on from a copy. */
+        SSL_set_mode(conn->ssl, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
+    }
     conn->loan.fd = conn->fd;
     conn->loan.parser = &conn->parser;
     conn->loan.receive = &conn->receive;
@@ -178,6 +185,22 @@ struct sy_conn *sy_sockets_next(struct sy_sockets *sockets)
         conn->is_lent = false;
     }
     return conn;
+}
+
+uint32_t sy_sockets_next_batch(struct sy_sockets *sockets, struct sy_conn *conns[SY_BULK_TASKS_MAX])
+{
+    assert(sockets->intake == NULL);
+    struct epoll_event events[SY_BULK_TASKS_MAX];
+    int count = epoll_wait(sockets->epoll_fd, events, (int)sy_bulk_batch_size(&sockets->bulk), 0);
+    for (int i = 0; i < count; i++) {
+        conns[i] = events[i].data.ptr;
+    }
+    return count > 0 ? (uint32_t)count : 0;
+}
+
+struct sy_bulk *sy_sockets_bulk(struct sy_sockets *sockets)
+{
+    return &sockets->bulk;
 }
 
 void sy_socket_drop_chunk(struct sy_conn *conn, const struct sy_transfer *transfer)

@@ -2,6 +2,7 @@
 #ifndef SY_SERVER_SOCKET_H
 #define SY_SERVER_SOCKET_H
 
+#include "syncer/net/bulk.h"
 #include "syncer/server/process.h"
 
 /* Starts the reading of connections. `*fd` is readable while some connection has bytes: libwebsockets'
@@ -23,6 +24,9 @@ void sy_socket_drop_chunk(struct sy_conn *conn, const struct sy_transfer *transf
 bool sy_socket_hear(struct sy_conn *conn);
 /* The next connection that has bytes, or NULL. Pass the result of reading it to sy_socket_served. */
 struct sy_conn *sy_sockets_next(struct sy_sockets *sockets);
+/* The same with TLS: returns the number of connections for one batch. */
+uint32_t sy_sockets_next_batch(struct sy_sockets *sockets, struct sy_conn *conns[SY_BULK_TASKS_MAX]);
+struct sy_bulk *sy_sockets_bulk(struct sy_sockets *sockets);
 void sy_socket_served(struct sy_conn *conn, enum dl_rc rc);
 /* Hands the rest of a chunk to a receiver thread (false: none takes it), and takes the socket back for good. */
 bool sy_socket_lend(struct sy_conn *conn);

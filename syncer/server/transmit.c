@@ -11,10 +11,8 @@
 #include "syncer/server/transmit.h"
 
 #include <assert.h>
-#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
 
 #include "common/log.h"
 #include "common/mem.h"
@@ -26,6 +24,7 @@
 #include "syncer/server/socket.h"
 #include "syncer/server/times.h"
 #include "syncer/server/weights_only.h"
+#include "syncer/server/writer.h"
 #include "syncer/versions/frames.h"
 
 /* What is sent to a suspended session waits for its next socket. */
@@ -111,11 +110,6 @@ void sy_conn_send_last(struct sy_conn *conn, const struct dl_wire_message *messa
     }
 }
 
-static bool sends_quantized(const struct sy_conn *conn)
-{
-    return dl_wire_update_is_lossy(&conn->update);
-}
-
 void sy_conn_want(struct sy_conn *conn, uint32_t local)
 {
     if (is_gone(conn) || conn->state != SY_CONN_JOINED) {
@@ -125,7 +119,8 @@ void sy_conn_want(struct sy_conn *conn, uint32_t local)
     /* If that version has just become durable it is not given up, since `is_held` is false by now. */
     give_up_held(conn, local);
     sy_conn_wake(conn);
-    if (frames != NULL && ((conn->sending == frames && !sends_quantized(conn)) || conn->parked[local] == frames)) {
+    if (frames != NULL &&
+        ((conn->sending == frames && !dl_wire_update_is_lossy(&conn->update)) || conn->parked[local] == frames)) {
         return;
     }
     if (conn->wanted[local]) {
@@ -205,6 +200,7 @@ static void begin_update(struct sy_conn *conn)
     if (sy_relayed_is_busy(conn)) {
         return;
     }
+    conn->is_catching_up = conn->lacked_count > 0;
     while (frames == NULL && conn->lacked_count > 0) {
         frames = take_turn(conn, newest_lacked(conn));
     }
@@ -249,77 +245,7 @@ static void begin_transfer(struct sy_conn *conn)
     }
 }
 
-/* --- writing to the socket ---------------------------------------------------------------------------------------- */
-
-/* Keeps the rest of a frame of which the socket took only the beginning; it is sent before anything else. A chunk's
- * rest is sent from where it lies, anything else is copied. */
-static bool keep_left(struct sy_conn *conn, const uint8_t *rest, size_t bytes, struct sy_frames *frames)
-{
-    assert(conn->left.bytes == 0);
-    if (frames != NULL) {
-        conn->left = (struct sy_left){.at = rest, .bytes = bytes, .frames = sy_frames_keep(frames)};
-        return true;
-    }
-    uint8_t *copy = malloc(bytes);
-    if (copy != NULL) {
-        memcpy(copy, rest, bytes);
-        conn->left = (struct sy_left){.at = copy, .bytes = bytes, .copy = copy};
-    }
-    return copy != NULL;
-}
-
-/* Sends as much of `size` bytes as the socket takes now; `*sent` says how much. Returns false when the
- * connection is broken. */
-static bool send_some(const struct sy_conn *conn, const uint8_t *bytes, size_t size, size_t *sent)
-{
-    ssize_t taken = send(conn->fd, bytes, size, MSG_NOSIGNAL | MSG_DONTWAIT);
-    *sent = taken < 0 ? 0 : (size_t)taken;
-    return taken >= 0 || errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR;
-}
-
-/* Sends more of what keep_left has kept. */
-static bool write_left(struct sy_conn *conn)
-{
-    size_t sent;
-    if (!send_some(conn, conn->left.at, conn->left.bytes, &sent)) {
-        return false;
-    }
-    if (sent > 0 && conn->left.frames != NULL) {
-        sy_server_progress(conn, conn->left.frames->fragment);
-    }
-    conn->left.at += sent;
-    conn->left.bytes -= sent;
-    if (conn->left.bytes == 0) {
-        sy_conn_release_left(conn);
-    }
-    return true;
-}
-
-/* Sends a WebSocket frame. Its header is written before `bytes`, where the caller leaves LWS_PRE bytes of room.
- * `frames` owns the bytes; NULL: they are only valid during the call. */
-static bool write_frame(struct sy_conn *conn, enum dl_ws_opcode opcode, uint8_t *bytes, size_t size,
-                        struct sy_frames *frames)
-{
-    uint8_t head[DL_WS_HEAD_MAX];
-    size_t length = dl_ws_head(opcode, size, NULL, head), sent;
-    static_assert(DL_WS_HEAD_MAX <= LWS_PRE, "room for a frame's head");
-    bytes -= length;
-    size += length;
-    memcpy(bytes, head, length);
-    if (conn->ssl != NULL) {
-        /* libwebsockets keeps what the socket does not take at once (one message at most), and sends it first. */
-        return lws_write(conn->wsi, bytes, size, LWS_WRITE_RAW) >= (int)size;
-    }
-    return send_some(conn, bytes, size, &sent) && (sent == size || keep_left(conn, bytes + sent, size - sent, frames));
-}
-
-static bool write_bytes(struct sy_conn *conn, uint8_t *bytes, size_t size, struct sy_frames *frames)
-{
-    sy_count_traffic(conn, (struct sy_traffic){.bytes_out = size});
-    conn->server->counters.messages_out++;
-    dl_backlog_add(&conn->session.backlog, bytes, size, NULL, 0);
-    return write_frame(conn, DL_WS_BINARY, bytes, size, frames);
-}
+/* --- a socket that takes more ------------------------------------------------------------------------------------- */
 
 /* After a cut: answers RESUME, and then sends the next message that the learner has not received. */
 static bool write_again(struct sy_conn *conn)
@@ -330,12 +256,12 @@ static bool write_again(struct sy_conn *conn)
         struct dl_wire_message message = {.type = DL_WIRE_RESUME, .as.resume = {session->id, session->received}};
         DL_AUTO_FREE struct sy_control *answer = encode(conn, &message);
         session->is_answer_due = false;
-        return answer != NULL && write_frame(conn, DL_WS_BINARY, answer->bytes + LWS_PRE, answer->size, NULL);
+        return answer != NULL && sy_write_frame(conn, DL_WS_BINARY, answer->bytes + LWS_PRE, answer->size, NULL);
     }
     size_t size = 0;
     uint8_t *bytes = dl_backlog_next(&session->backlog, &size);
     sy_count_traffic(conn, (struct sy_traffic){.bytes_out = size});
-    return write_frame(conn, DL_WS_BINARY, bytes, size, NULL);
+    return sy_write_frame(conn, DL_WS_BINARY, bytes, size, NULL);
 }
 
 static bool write_control(struct sy_conn *conn)
@@ -347,46 +273,8 @@ static bool write_control(struct sy_conn *conn)
     }
     conn->control_count--;
     conn->control_bytes -= control->size;
-    bool written = write_bytes(conn, control->bytes + LWS_PRE, control->size, NULL);
+    bool written = sy_write_message(conn, control->bytes + LWS_PRE, control->size, NULL);
     free(control);
-    return written;
-}
-
-/* Sends the next chunk. When the version is not durable yet its last chunk must wait; the version is parked, and
- * others have their turn. */
-static bool write_chunk(struct sy_conn *conn)
-{
-    size_t size;
-    struct sy_frames *frames = conn->sending;
-    bool quantized = sends_quantized(conn), is_last = conn->sending_chunk + 1 == frames->chunk_count;
-    uint8_t *frame =
-        quantized ? sy_quantize_chunk(conn, &size, &is_last) : sy_frames_chunk(frames, conn->sending_chunk, &size);
-    uint8_t *cut = sy_weights_only_last_chunk(conn, &size);
-    bool written = write_bytes(conn, cut != NULL ? cut : frame, size, quantized || cut != NULL ? NULL : frames);
-    sy_server_progress(conn, frames->fragment);
-    conn->sending_chunk++;
-    if (is_last || cut != NULL) {
-        sy_times_sent(conn->server, frames);
-        sy_frames_drop(dl_take(conn->sending));
-    } else if (frames->is_held && conn->sending_chunk == frames->chunk_count - 1) {
-        uint32_t local = sy_local_index(conn->server, frames->fragment);
-        conn->parked[local] = dl_take(conn->sending);
-        conn->parked_count++;
-        sy_times_parked(conn->server, local);
-    }
-    return written;
-}
-
-/* Deltas have small chunks, for the sake of slow links. One per turn of the event loop would starve a fast link while
- * pushes arrive, and it would be measured as slow. Chunks that are quantized here take long enough for one turn. */
-static bool write_chunks(struct sy_conn *conn)
-{
-    uint32_t count = sends_quantized(conn) ? 1 : DL_WIRE_CHUNK_DATA_MAX / conn->sending->chunk_bytes;
-    bool written = write_chunk(conn);
-    while (written && --count > 0 && conn->sending != NULL && conn->left.bytes == 0 && conn->first == NULL &&
-           !lws_send_pipe_choked(conn->wsi)) {
-        written = write_chunk(conn);
-    }
     return written;
 }
 
@@ -407,7 +295,7 @@ static bool write_last_chunk(struct sy_conn *conn, struct sy_frames **parked)
     struct sy_frames *frames = dl_take(*parked);
     conn->parked_count--;
     uint8_t *frame = sy_frames_chunk(frames, frames->chunk_count - 1, &size);
-    bool written = write_bytes(conn, frame, size, frames);
+    bool written = sy_write_message(conn, frame, size, frames);
     sy_times_sent(conn->server, frames);
     sy_frames_drop(frames);
     return written;
@@ -418,7 +306,7 @@ static bool write_pong(struct sy_conn *conn)
     uint8_t frame[LWS_PRE + DL_WS_CONTROL_MAX];
     memcpy(frame + LWS_PRE, conn->pong, conn->pong_bytes);
     conn->pong_due = false;
-    return write_frame(conn, DL_WS_PONG, frame + LWS_PRE, conn->pong_bytes, NULL);
+    return sy_write_frame(conn, DL_WS_PONG, frame + LWS_PRE, conn->pong_bytes, NULL);
 }
 
 /* Sends the close frame, after which nothing more is sent. What the peer still sends is read and dropped until its own
@@ -439,7 +327,7 @@ static bool write_close(struct sy_conn *conn)
     memcpy(frame + LWS_PRE + 2, conn->close_text, strlen(conn->close_text));
     conn->close_sent = true;
     lws_callback_on_writable(conn->wsi);
-    return write_frame(conn, DL_WS_CLOSE, frame + LWS_PRE, size, NULL);
+    return sy_write_frame(conn, DL_WS_CLOSE, frame + LWS_PRE, size, NULL);
 }
 
 static bool is_farewell_due(const struct sy_conn *conn)
@@ -462,7 +350,7 @@ bool sy_conn_writeable(struct sy_conn *conn)
     if (conn->left.bytes > 0 || conn->session.is_answer_due || conn->session.backlog.again != NULL) {
         conn->blocked_ns = conn->server->now_ns;
         lws_callback_on_writable(conn->wsi);
-        return conn->left.bytes > 0 ? write_left(conn) : write_again(conn);
+        return conn->left.bytes > 0 ? sy_write_left(conn) : write_again(conn);
     }
     if (conn->first == NULL && conn->sending == NULL && finished == NULL && conn->state == SY_CONN_JOINED) {
         begin_transfer(conn);
@@ -474,10 +362,10 @@ bool sy_conn_writeable(struct sy_conn *conn)
     } else if (finished != NULL && conn->state == SY_CONN_JOINED) {
         written = write_last_chunk(conn, finished);
     } else if (conn->sending != NULL && conn->state == SY_CONN_JOINED) {
-        written = write_chunks(conn);
+        written = sy_write_chunks(conn);
     } else if (is_farewell_due(conn)) {
         struct sy_control *control = dl_take(conn->farewell);
-        written = write_bytes(conn, control->bytes + LWS_PRE, control->size, NULL);
+        written = sy_write_message(conn, control->bytes + LWS_PRE, control->size, NULL);
         free(control);
     }
     if (!written) {

@@ -1,6 +1,7 @@
-/* weightless LEARNER PARAMETERS STEP-SECONDS: a learner that holds no weights, so that a syncer of a large
- * model can be measured on one machine. It sleeps instead of computing, pushes the same noise in every round and
- * ignores updates. Reads DILOCO_JOB, DILOCO_ENDPOINTS and DILOCO_TOKEN. */
+/* weightless LEARNER PARAMETERS STEP-SECONDS [SCATTER-SECONDS]: a learner that holds no weights, so that a syncer
+ * of a large model can be measured on one machine. It sleeps instead of computing, pushes the same noise in every
+ * round and ignores updates, except that each byte of a whole fragment takes SCATTER-SECONDS. Reads DILOCO_JOB,
+ * DILOCO_ENDPOINTS and DILOCO_TOKEN. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,6 +16,7 @@ enum { WIDTH = 2048, TOKENS = 65536, SEQUENCES = 8, NOISE_BLOCKS = 256, CODECS =
 /* Repeated to fill a fragment. */
 static uint8_t weights[CODECS][NOISE_BLOCKS * DILOCO_BLOCK * sizeof(float)];
 static uint8_t pushes[CODECS][sizeof weights[0]];
+static double scatter_seconds;
 static const size_t block_bytes[CODECS] = {1024, 512, 260, 132, 68};
 
 /* A third of a push is the same on all learners. */
@@ -45,6 +47,9 @@ static int begin(void *context, const struct diloco_task *task)
         for (uint64_t at = 0; at < task->size; at += period) {
             memcpy((uint8_t *)task->bytes + at, noise, DL_MIN(period, task->size - at));
         }
+    }
+    if (task->kind == DILOCO_TASK_STAGE && (task->flags & DILOCO_TASK_DIFFERENCE) == 0) {
+        usleep((useconds_t)(1e6 * scatter_seconds * (double)task->size));
     }
     return DILOCO_COPIED;
 }
@@ -81,10 +86,11 @@ static int join(struct diloco *d, uint64_t parameters, struct diloco_info *info,
 
 int main(int argc, char **argv)
 {
-    if (argc != 4) {
-        fprintf(stderr, "usage: weightless LEARNER PARAMETERS STEP-SECONDS\n");
+    if (argc != 4 && argc != 5) {
+        fprintf(stderr, "usage: weightless LEARNER PARAMETERS STEP-SECONDS [SCATTER-SECONDS]\n");
         return 2;
     }
+    scatter_seconds = argc == 5 ? strtod(argv[4], NULL) : 0;
     const struct diloco_options options = {.struct_size = sizeof options,
                                            .info_size = sizeof(struct diloco_info),
                                            .job = secure_getenv("DILOCO_JOB"),

@@ -98,9 +98,9 @@ ORDER = {
     ],
     "syncer/server": [
         "server", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
-        "timer", "cpu", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "incoming", "layout",
+        "timer", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "cpu", "incoming", "layout",
         "site_code", "sites", "checkpoint", "final_upload", "history",
-        "conn", "weights_only", "quantize", "relayed", "transmit", "sums", "resume",
+        "conn", "weights_only", "quantize", "relayed", "writer", "transmit", "sums", "resume",
         "access", "admission", "watchdog", "replicate", "takeover", "arguments", "artifacts",
         "bookmarks", "inbound", "rounds", "reader", "ending",
         "status", "metrics", "pages", "http", "health",

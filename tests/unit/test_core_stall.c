@@ -148,10 +148,17 @@ static void test_a_slow_disk_or_cpu_is_named(void)
     CU_ASSERT_TRUE(is_degraded(rig, "SyncerDiskTooSlow", "it writes 0.0001 MB/s and needs "));
     sy_core_on_write(rig->core, 100, RIG_MS);
     CU_ASSERT_FALSE(is_degraded(rig, "SyncerDiskTooSlow", ""));
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < 30; i++) {
         sy_core_on_cpu(rig->core, (struct sy_cpu_use){.demand = 1, .cores = 0.4});
     }
     CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow", "it gets 0.4 cores and needs about "));
+    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow", "give the syncer more CPU"));
+    for (int i = 0; i < 30; i++) {
+        sy_core_on_cpu(rig->core, (struct sy_cpu_use){.demand = 1, .cores = 4, .has_enough_cores = true});
+    }
+    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow",
+                               "more cores would not help: raise sync.interval or the tokens per step, or start a job "
+                               "with more syncer.shards"));
     rig_free(rig);
     dl_layout_free(layout);
 }

@@ -161,8 +161,28 @@ static void test_a_backlog_pauses_input_while_it_is_applied(void)
     columns = 100;
 }
 
+static void test_a_download_goes_on_into_the_room_of_an_applied_fragment(void)
+{
+    is_sharded = true;
+    columns = WK_BACKLOG_BYTES / 4 / 100;
+    begin(1);
+    join(1);
+    update(0, 0, 2, 1);
+    update(0, 1, 2, 2);
+    CU_ASSERT_EQUAL_FATAL(next_step(), WK_STEP_APPLY);
+    announce(0, 2, 2, 3);
+    CU_ASSERT_FALSE(wk_link_pauses_input(link_, now));
+    CU_ASSERT_EQUAL_FATAL(deliver(0, 2), WK_PLACE_STORE);
+    CU_ASSERT_TRUE(wk_link_pauses_input(link_, now));
+    end();
+    is_sharded = false;
+    columns = 100;
+}
+
 UNIT_MAIN("link_deferred", {"an update counts once it is placed", test_an_update_counts_once_it_is_placed},
           {"nothing overtakes deferred work", test_nothing_overtakes_deferred_work},
           {"the thread sends only complete pushes", test_the_thread_sends_only_complete_pushes},
           {"a sharded learner reads its base copy for a seed", test_a_sharded_learner_reads_its_base_copy_for_a_seed},
+          {"a download goes on into the room of an applied fragment",
+           test_a_download_goes_on_into_the_room_of_an_applied_fragment},
           {"a backlog pauses input while it is applied", test_a_backlog_pauses_input_while_it_is_applied})

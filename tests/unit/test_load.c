@@ -1,4 +1,6 @@
 /* Tests that the tuner tells the syncer's disk and CPU from the learners' links. */
+#include "common/sizing.h"
+#include "common/spec/rule.h"
 #include "common/spec/spec.h"
 #include "syncer/core/links.h"
 #include "syncer/core/load.h"
@@ -76,18 +78,84 @@ static void test_load_is_shed_and_taken_up_again(void)
 {
     struct sy_load load = {0};
     for (int second = 0; second < 60; second++) {
-        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 1, .cores = 1, .is_starting = true}, 24, 96);
+        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 1, .cores = 1, .is_starting = true}, 24, 96, 0.1);
     }
     CU_ASSERT(load.is_cpu_short && load.cpu_interval == 0);
     for (int second = 0; second < 60; second++) {
-        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 1, .cores = 0.5}, 24, 96);
+        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 1, .cores = 0.5}, 24, 96, 0.1);
         CU_ASSERT(load.is_cpu_short && (load.cpu_interval > 24) == (second >= 2));
     }
     CU_ASSERT_EQUAL(load.cpu_interval, 96);
     for (int second = 0; second < 60; second++) {
-        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 0.1, .cores = 0.1}, 24, 96);
+        sy_load_cpu(&load, (struct sy_cpu_use){.demand = 0.1, .cores = 0.1}, 24, 96, 0.1);
     }
     CU_ASSERT(!load.is_cpu_short && load.cpu_interval == 0);
+}
+
+/* Returns the seconds until load is shed, or 0 if it is not within ten intervals of 24 steps. */
+static int seconds_until_shed(double step_seconds, int busy_seconds, double join_demand)
+{
+    struct sy_load load = {0};
+    int cycle = (int)(24 * step_seconds);
+    for (int second = 0; second < 10 * cycle; second++) {
+        bool is_busy = second % cycle < busy_seconds;
+        const struct sy_cpu_use use = {.demand = is_busy ? 1 : 0.2, .join_demand = is_busy ? join_demand : 0};
+        sy_load_cpu(&load, use, 24, 96, step_seconds);
+        CU_ASSERT_EQUAL(load.is_cpu_short, is_busy);
+        if (load.cpu_interval > 0) {
+            return second + 1;
+        }
+    }
+    return 0;
+}
+
+static void test_load_is_judged_over_an_interval_and_without_joins(void)
+{
+    for (int step_seconds = 1; step_seconds <= 30; step_seconds++) {
+        int cycle = 24 * step_seconds;
+        CU_ASSERT_EQUAL(seconds_until_shed(step_seconds, cycle, 0), cycle);
+        CU_ASSERT_EQUAL(seconds_until_shed(step_seconds, (int)(DL_SIZING_LOAD_MAX * cycle) + 1, 0), 0);
+        CU_ASSERT_EQUAL(seconds_until_shed(step_seconds, cycle, 1 - DL_SIZING_LOAD_MAX), 0);
+    }
+}
+
+/* The learners' transfers take turns on the syncer's threads, so each measures only its part of them. */
+static void test_the_tuner_accepts_the_load_that_sizing_recommends(void)
+{
+    static const struct dl_shard_limits limits = {
+        .memory = UINT64_C(32) << 30, .volume = UINT64_C(500) << 30, .step_seconds = 1};
+    static struct sy_link links[16];
+    static struct sy_link_plan plans[16];
+    struct dl_spec *spec = NULL;
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, sizeof text - 1, "job", &spec, NULL, NULL), DL_OK);
+    for (uint32_t learners = 2; learners <= 16; learners *= 2) {
+        for (uint64_t parameters = 2000000000; parameters <= 8000000000; parameters *= 2) {
+            struct dl_spec sized = *spec;
+            sized.learners.replicas = learners;
+            CU_ASSERT_FATAL(dl_sizing_choose_shards(&sized, parameters, &limits));
+            const struct dl_exchange expected = dl_expected_exchange(&sized);
+            const struct sy_load load = {.tls_bytes = 1e9, .tls_seconds = 2, .threads = 1};
+            struct sy_workload work = {.fragments = 2,
+                                       .elements = parameters / sized.syncer.shards / DL_BLOCK * DL_BLOCK,
+                                       .step_seconds = 1,
+                                       .interval = expected.interval,
+                                       .may_be_fine_tuning = true,
+                                       .shared_bytes_per_second = sy_load_shared_rate(&load, learners)};
+            for (uint32_t i = 0; i < learners; i++) { /* Half of the time, the other direction is idle. */
+                links[i] = (struct sy_link){.down_bytes_per_second = 1.5 * work.shared_bytes_per_second,
+                                            .may_stream = true,
+                                            .may_mirror = true};
+            }
+            struct sy_tuning tuning = sy_tune(&sized.sync, &work, links, learners, plans);
+            CU_ASSERT(tuning.interval == expected.interval && plans[0].on_stream);
+            CU_ASSERT(plans[0].up == expected.up && plans[0].down == expected.down);
+            work.shared_bytes_per_second *= 4; /* Now the links are to blame. */
+            (void)sy_tune(&sized.sync, &work, links, learners, plans);
+            bool is_light = dl_sizing_traffic(&sized, parameters, 1).shard_load < 0.5;
+            CU_ASSERT(is_light || plans[0].up == DL_CODEC_INT2);
+        }
+    }
+    dl_spec_free(spec);
 }
 
 static void test_a_dip_in_bandwidth_makes_no_mirror(void)
@@ -115,7 +183,7 @@ static void test_a_dip_in_bandwidth_makes_no_mirror(void)
 static double rate_after(struct sy_links *links, int seconds, double demand, uint64_t reported)
 {
     for (int second = 0; second < seconds; second++) {
-        sy_load_cpu(&links->load, (struct sy_cpu_use){.demand = demand, .cores = 1}, 4, 96);
+        sy_load_cpu(&links->load, (struct sy_cpu_use){.demand = demand, .cores = 1}, 4, 96, 0.1);
         sy_links_heartbeat(links, 0, &(struct dl_wire_heartbeat){.down_bytes_per_second = reported});
     }
     return links->members[0].measured.down_bytes_per_second;
@@ -135,6 +203,8 @@ static void test_links_do_not_slow_down_while_load_is_shed(void)
 
 UNIT_MAIN("load", {"a dip in bandwidth makes no mirror", test_a_dip_in_bandwidth_makes_no_mirror},
           {"links do not slow down while load is shed", test_links_do_not_slow_down_while_load_is_shed},
+          {"load is judged over an interval and without joins", test_load_is_judged_over_an_interval_and_without_joins},
+          {"the tuner accepts the load that sizing recommends", test_the_tuner_accepts_the_load_that_sizing_recommends},
           {"the limit is named", test_the_limit_is_named},
           {"a stretched warm-up gets four bits", test_a_stretched_warm_up_gets_four_bits},
           {"one delayed write is no slow disk", test_one_delayed_write_is_no_slow_disk},

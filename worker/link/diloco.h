@@ -29,7 +29,7 @@
  * and exits with code 4 (struct diloco_watchdog). Otherwise the library installs no signal handler and never prints
  * (pass `log` to see what it has to say).
  *
- * Thread rule: all calls on one handle from one thread at a time. Each handle starts a thread for the network, one for
+ * Thread rule: all calls on one handle from one thread at a time. Each handle starts threads for the network, one for
  * that background work, one that detects hangs, and one at low priority that serves its state to joiners. */
 #ifndef DILOCO_H
 #define DILOCO_H

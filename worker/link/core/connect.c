@@ -109,41 +109,59 @@ void wk_link_next_act(struct wk_link *link, int64_t now_ns, uint32_t shard, stru
     }
 }
 
+void wk_link_tick_shard(struct wk_link *link, int64_t now_ns, uint32_t shard)
+{
+    const struct wk_conn *conn = &link->conns[shard];
+    bool greeting = conn->state == WK_CONN_CONNECTING || conn->state == WK_CONN_GREETING;
+    if (greeting && now_ns - conn->since_ns >= (int64_t)WK_GREETING_MS * WK_NS_PER_MS) {
+        wk_close(link, shard, "no WELCOME within %d s of connecting", WK_GREETING_MS / 1000);
+    }
+    if (conn->state == WK_CONN_READY && now_ns - conn->heard_ns >= (int64_t)conn->timeout_ms * WK_NS_PER_MS) {
+        wk_close(link, shard, "nothing was heard for %u ms", conn->timeout_ms);
+    }
+}
+
 void wk_link_tick(struct wk_link *link, int64_t now_ns)
 {
     for (uint32_t i = 0; i < link->shards; i++) {
-        const struct wk_conn *conn = &link->conns[i];
-        bool greeting = conn->state == WK_CONN_CONNECTING || conn->state == WK_CONN_GREETING;
-        if (greeting && now_ns - conn->since_ns >= (int64_t)WK_GREETING_MS * WK_NS_PER_MS) {
-            wk_close(link, i, "no WELCOME within %d s of connecting", WK_GREETING_MS / 1000);
-        }
-        if (conn->state == WK_CONN_READY && now_ns - conn->heard_ns >= (int64_t)conn->timeout_ms * WK_NS_PER_MS) {
-            wk_close(link, i, "nothing was heard for %u ms", conn->timeout_ms);
-        }
+        wk_link_tick_shard(link, now_ns, i);
     }
+}
+
+int64_t wk_link_shard_deadline(const struct wk_link *link, uint32_t shard)
+{
+    const struct wk_conn *conn = &link->conns[shard];
+    int64_t at_ns = INT64_MAX;
+    switch (conn->state) {
+    case WK_CONN_IDLE: at_ns = may_connect(link, shard) ? conn->retry_ns : INT64_MAX; break;
+    case WK_CONN_CONNECTING:
+    case WK_CONN_GREETING: at_ns = conn->since_ns + (int64_t)WK_GREETING_MS * WK_NS_PER_MS; break;
+    case WK_CONN_READY:
+        at_ns = conn->heard_ns + (int64_t)conn->timeout_ms * WK_NS_PER_MS;
+        if (!link->out[shard].goodbye_sent) {
+            at_ns = DL_MIN(at_ns, link->out[shard].sent_ns + (int64_t)conn->heartbeat_ms * WK_NS_PER_MS);
+        }
+        break;
+    case WK_CONN_OVER:
+    case WK_CONN_STATES: break;
+    }
+    return shard == 0 ? DL_MIN(at_ns, wk_lease_deadline(link)) : at_ns; /* Shard 0 leases the data. */
 }
 
 int64_t wk_link_deadline(const struct wk_link *link)
 {
     int64_t deadline_ns = INT64_MAX;
     for (uint32_t i = 0; i < link->shards; i++) {
-        const struct wk_conn *conn = &link->conns[i];
-        int64_t at_ns = INT64_MAX;
-        switch (conn->state) {
-        case WK_CONN_IDLE: at_ns = may_connect(link, i) ? conn->retry_ns : INT64_MAX; break;
-        case WK_CONN_CONNECTING:
-        case WK_CONN_GREETING: at_ns = conn->since_ns + (int64_t)WK_GREETING_MS * WK_NS_PER_MS; break;
-        case WK_CONN_READY:
-            at_ns = DL_MIN(link->out[i].sent_ns + (int64_t)conn->heartbeat_ms * WK_NS_PER_MS,
-                           conn->heard_ns + (int64_t)conn->timeout_ms * WK_NS_PER_MS);
-            if (link->out[i].goodbye_sent) {
-                at_ns = conn->heard_ns + (int64_t)conn->timeout_ms * WK_NS_PER_MS;
-            }
-            break;
-        case WK_CONN_OVER:
-        case WK_CONN_STATES: break;
-        }
-        deadline_ns = DL_MIN(deadline_ns, at_ns);
+        deadline_ns = DL_MIN(deadline_ns, wk_link_shard_deadline(link, i));
     }
-    return DL_MIN(deadline_ns, wk_lease_deadline(link));
+    return deadline_ns;
+}
+
+uint64_t wk_link_parameters(const struct wk_link *link)
+{
+    uint64_t parameters = 0;
+    for (uint32_t i = 0; i < link->identity.tensor_count; i++) {
+        parameters += dl_tensor_elements(&link->identity.tensors[i]);
+    }
+    return parameters;
 }

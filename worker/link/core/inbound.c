@@ -226,21 +226,23 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
 /* --- chunks that come in ----------------------------------------------------------------------------------------- */
 
 /* At a join and at the end all fragments come at once, and the process that relays for a sharded model has no room for
- * them. Input pauses only while the trainer is exchanging, so a long step never keeps the syncer waiting. */
+ * them. It has room for one from each shard, so whatever is applied lets as much arrive, and the two overlap. Input
+ * pauses only while the trainer is exchanging, so a long step never keeps the syncer waiting. */
 bool wk_link_pauses_input(struct wk_link *link, int64_t now_ns)
 {
-    uint64_t backlog = 0;
+    uint64_t backlog = 0, room = WK_BACKLOG_BYTES;
     bool is_exchanging = link->boundary.work == WK_STEP_APPLY || link->boundary.work == WK_STEP_SNAPSHOT;
     for (uint32_t p = 0; link->identity.is_sharded && is_exchanging && p < wk_fragment_count(link); p++) {
         for (uint32_t i = 0; i < WK_SLOTS; i++) {
             const struct wk_slot *slot = &link->fragments[p].slots[i];
             backlog += slot->state == WK_SLOT_COMPLETE ? slot->update.bytes : 0;
+            room += slot->state == WK_SLOT_RECEIVING ? slot->update.bytes - slot->received : 0;
         }
     }
-    for (uint32_t i = 0; backlog >= WK_BACKLOG_BYTES && i < link->shards; i++) {
+    for (uint32_t i = 0; backlog >= room && i < link->shards; i++) {
         wk_link_on_heard(link, now_ns, i);
     }
-    return backlog >= WK_BACKLOG_BYTES;
+    return backlog >= room;
 }
 
 static const struct wk_slot *slot_of_transfer(struct wk_link *link, uint32_t shard, uint64_t transfer, uint32_t *p_out,

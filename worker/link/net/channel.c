@@ -7,6 +7,7 @@
 #include <string.h>
 #include <sys/random.h>
 
+#include "common/clock.h"
 #include "common/mem.h"
 #include "common/net/socket.h"
 #include "worker/link/core/connect.h"
@@ -19,6 +20,13 @@
 #define CHUNK_HEAD_BYTES (DL_WIRE_HEADER_BYTES + DL_WIRE_CHUNK_PREFIX_BYTES)
 static_assert(DL_WIRE_CONTROL_PAYLOAD_MAX >= TLS_RECORD_BYTES, "a record's data fits the send buffer");
 
+/* Tells the trainer, and later the other network threads, that the link has changed. Call under the lock. */
+static void announce(struct wk_channel *channel)
+{
+    channel->has_news = true;
+    pthread_cond_broadcast(&channel->hub->changed);
+}
+
 /* --- ending ------------------------------------------------------------------------------------------------------ */
 
 /* The memory of the chunk that was lent may change again. */
@@ -30,7 +38,7 @@ static void give_back(struct wk_channel *channel)
     if (seed >= 0) {
         wk_store_seed_sent(hub->store, (uint32_t)seed);
     }
-    pthread_cond_broadcast(&hub->changed);
+    announce(channel);
     pthread_mutex_unlock(&hub->lock);
 }
 
@@ -87,7 +95,7 @@ void wk_channel_fail(struct wk_channel *channel, const struct dl_err *err)
     } else {
         wk_link_on_disconnected(hub->link, channel->now_ns, channel->shard, err->text);
     }
-    pthread_cond_broadcast(&hub->changed);
+    announce(channel);
     pthread_mutex_unlock(&hub->lock);
 }
 
@@ -106,7 +114,7 @@ static enum dl_rc on_message(void *context, const struct dl_wire_message *messag
     }
     pthread_mutex_lock(&hub->lock);
     wk_link_on_message(hub->link, channel->now_ns, channel->shard, message);
-    pthread_cond_broadcast(&hub->changed);
+    announce(channel);
     pthread_mutex_unlock(&hub->lock);
     return DL_OK;
 }
@@ -159,7 +167,7 @@ static enum dl_rc on_chunk(void *context, struct dl_leaves *leaves, bool intact,
         bool whole = !channel->spot.has_hash || dl_content_result(content) == content_hash;
         pthread_mutex_lock(&hub->lock);
         wk_link_on_update(hub->link, channel->now_ns, channel->shard, whole);
-        pthread_cond_broadcast(&hub->changed);
+        announce(channel);
         pthread_mutex_unlock(&hub->lock);
     }
     return DL_OK;
@@ -301,7 +309,7 @@ static bool catch_up(struct wk_channel *channel)
 
 bool wk_channel_has_unsent(const struct wk_channel *channel)
 {
-    return !wk_outbox_is_empty(&channel->out) || dl_net_session_is_behind(&channel->session);
+    return !wk_outbox_is_empty(&channel->out) || channel->more_output || dl_net_session_is_behind(&channel->session);
 }
 
 /* --- acts -------------------------------------------------------------------------------------------------------- */
@@ -329,12 +337,13 @@ static bool do_act(struct wk_channel *channel)
     }
     wk_link_next_act(hub->link, channel->now_ns, channel->shard, &channel->act);
     if (channel->act.type == WK_ACT_SEND) {
+        channel->has_news = true;
         /* Encoded under the lock: the message is the link's. */
         rc =
             dl_wire_encode_for(channel->features, channel->act.message, wk_outbox_space(&channel->out) + DL_WS_HEAD_MAX,
                                channel->out.capacity - DL_WS_HEAD_MAX, &bytes, &err);
     } else if (channel->act.type == WK_ACT_CLOSE) {
-        pthread_cond_broadcast(&hub->changed); /* A wait ends with its connection. */
+        announce(channel); /* A wait ends with its connection. */
     }
     pthread_mutex_unlock(&hub->lock);
     switch (channel->act.type) {
@@ -438,7 +447,8 @@ static void read_frames(struct wk_channel *channel)
     struct dl_err err;
     enum dl_rc rc = DL_OK;
     size_t total = 0;
-    while (rc == DL_OK && total < WK_READ_BUDGET) {
+    int64_t until_ns = dl_now_ns() + WK_TURN_NS;
+    while (rc == DL_OK && total < WK_READ_BUDGET && dl_now_ns() < until_ns) {
         uint8_t *at = NULL;
         size_t direct = next_placed(channel, &at);
         size_t got = 0;
@@ -577,7 +587,8 @@ void wk_channel_service(struct wk_channel *channel, int64_t now_ns)
     if (channel->detour.probe_ns <= now_ns) {
         return_to_relay(channel);
     }
-    for (;;) {
+    channel->more_output = false;
+    for (int64_t until_ns = dl_now_ns() + WK_TURN_NS;;) {
         if (channel->deaf) {
             hear_out(channel);
         }
@@ -586,6 +597,10 @@ void wk_channel_service(struct wk_channel *channel, int64_t now_ns)
         }
         if (channel->deaf) {
             continue;
+        }
+        if (dl_now_ns() >= until_ns) { /* A syncer that reads as fast as this writes must still be heard. */
+            channel->more_output = true;
+            return;
         }
         if (channel->pong_due && wk_outbox_is_empty(&channel->out)) {
             channel->pong_due = false;
@@ -647,7 +662,8 @@ void wk_channel_ready(struct wk_channel *channel, int64_t now_ns, short revents)
 
 int64_t wk_channel_deadline(const struct wk_channel *channel)
 {
-    return channel->more_input ? INT64_MIN : DL_MIN(channel->connect_by_ns, channel->detour.probe_ns);
+    return channel->more_input || channel->more_output ? INT64_MIN
+                                                       : DL_MIN(channel->connect_by_ns, channel->detour.probe_ns);
 }
 
 /* --- life -------------------------------------------------------------------------------------------------------- */

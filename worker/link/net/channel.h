@@ -1,5 +1,5 @@
 /* wk_channel: one connection to a syncer shard, from looking up its name to exchanging messages. Does what the link's
- * acts say and reports what happens. Owned by the network thread. */
+ * acts say and reports what happens. Owned by one network thread. */
 #ifndef DL_WORKER_LINK_NET_CHANNEL_H
 #define DL_WORKER_LINK_NET_CHANNEL_H
 
@@ -20,8 +20,9 @@
 #define WK_IN_BESIDE_BYTES 4096 /* So much of it is used in a call that also receives a chunk's data. */
 /* Read in one call: few calls, and hashed while it is still in the second-level cache. */
 #define WK_READ_BYTES (512u << 10)
-#define WK_READ_BUDGET (8u << 20) /* Bytes taken from one connection before the others have their turn. */
-#define WK_CONNECT_SECONDS 10     /* Given to one address. */
+#define WK_READ_BUDGET (8u << 20)    /* Bytes taken from one connection before the others have their turn. */
+#define WK_TURN_NS INT64_C(10000000) /* Reading and writing each also end after so long. */
+#define WK_CONNECT_SECONDS 10        /* Given to one address. */
 
 enum wk_channel_state {
     WK_CHANNEL_CLOSED,
@@ -43,8 +44,10 @@ struct wk_channel {
     int64_t connect_by_ns;
     struct dl_stream stream;
     struct dl_err deaf_err;
-    bool deaf;       /* The peer takes no more bytes; what it still said is read before giving up. */
-    bool more_input; /* The read budget ended before the input did. */
+    bool deaf;        /* The peer takes no more bytes; what it still said is read before giving up. */
+    bool more_input;  /* The read budget ended before the input did. */
+    bool more_output; /* The same for writing. */
+    bool has_news;    /* It has told the link something that may concern other connections. Its thread clears this. */
     char key[DL_WS_KEY_BYTES];
     uint32_t features; /* What the answer to the upgrade offered. */
     struct dl_ws_parser parser;

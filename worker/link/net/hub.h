@@ -1,4 +1,4 @@
-/* wk_hub: what the trainer's thread and the network thread share. They meet here at step
+/* wk_hub: what the trainer's thread and the network threads share. They meet here at step
  * boundaries, and nowhere else. */
 #ifndef DL_WORKER_LINK_NET_HUB_H
 #define DL_WORKER_LINK_NET_HUB_H
@@ -23,7 +23,7 @@ struct wk_hub {
     struct wk_store *store; /* See its thread rule. */
     bool stop;              /* (lock) The network thread is to end. */
     uint32_t unsent;        /* (lock) Connections with bytes that have yet to be written. */
-    int wake_fd;            /* eventfd: written when the network thread has something to do. */
+    int wake_fd;            /* eventfd: each write wakes all network threads. Nobody reads it. */
     uint64_t bytes_sent, bytes_received; /* Relaxed atomics. */
     uint64_t
         socket_inodes[DL_SPEC_SHARDS_MAX]; /* (lock) Updates reach a hung trainer too, so the watchdog ignores these. */
