@@ -45,7 +45,7 @@
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
 #
 # Measure; results go to build/results
-#   make bench             benchmarks (ONLY="merge start"; links, large, cost, elastic, jax, autoscale and release run only when named)
+#   make bench             benchmarks (ONLY="merge start"; links, large, cost, elastic, jax, autoscale, scale and release run only when named)
 #   make bench-baseline    run the benchmarks and store the results as the baseline
 #   make results           regenerate docs/results.md and the README's results from the result files
 #   make bench-deps        install PyTorch for the comparisons (5.6 GB)
@@ -317,7 +317,7 @@ demo-sites:
 	/usr/bin/python3 tests/bench/bench_sites.py --build $(BUILD)
 
 # Under the thread sanitizer: the programs that have threads.
-THREADED := adamw blas bond diloco diloco_memory diloco_refused diloco_trouble example gemm generate intake jobs kernels link_io local merge merge_bits model model_steps peers pool push serve server server_loop train
+THREADED := adamw blas bond bulk diloco diloco_memory diloco_refused diloco_trouble example gemm generate intake jobs kernels link_io local merge merge_bits model model_steps peers pool push serve server server_loop train
 ifeq ($(SAN),thread)
   UNIT_BIN := $(filter $(THREADED:%=$(BUILD)/unit/%),$(UNIT_BIN))
 endif
@@ -407,9 +407,9 @@ test-compat bench-deps:
 	@$(if $(filter test-compat,$@),tests/deps.sh demo && tests/bench/bench_frameworks.py --build $(BUILD))
 
 # One that fails is named, and the others go on. Those in Python run the real programs.
-BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax frameworks autoscale regions release
+BENCH_SCRIPTS := syncer recovery pytorch sim plan page links large sites cost elastic jax frameworks autoscale regions release scale
 # Only when they are named: they take ten minutes or more, or install torchft from PyPI.
-BENCH_LONG := links large cost elastic jax frameworks autoscale regions release
+BENCH_LONG := links large cost elastic jax frameworks autoscale regions release scale
 BENCH_WANTED := $(if $(ONLY),$(ONLY),$(BENCH_BIN:$(BUILD)/bench/%=%) $(filter-out $(BENCH_LONG),$(BENCH_SCRIPTS)))
 BENCH_RUN := $(patsubst %,$(BUILD)/bench/%,$(filter-out $(BENCH_SCRIPTS),$(BENCH_WANTED)))
 bench bench-baseline:
