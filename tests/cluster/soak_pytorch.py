@@ -32,6 +32,7 @@ LIKELY, UNLIKELY = 0.75 + 0.25 / 256, 0.25 / 256
 LOWEST_LOSS = -LIKELY * math.log(LIKELY) - 255 * UNLIKELY * math.log(UNLIKELY)
 LOSS_MAX = 1.1 * LOWEST_LOSS  # The script alone reaches 1.05 of it, and over 10 at 100 times the rate.
 GAP_SECONDS_MAX = 30  # Between two events. A rollout takes about a minute, so most events meet another one.
+START_SECONDS_MAX = 60  # After half of the events, a learner gets so long to join before that gap begins.
 LAST_TOKENS = 100 * 2048  # Too few to repair a damaged model.
 SECOND_NODE = threading.Lock()  # One job at a time freezes it.
 
@@ -219,7 +220,8 @@ class Soak:
                           for excuse in self.excuses), f"the EMA was lost without a cause: {start}; {self.excuses}")
         skipped = sum("too large" in " ".join(start["said"]) for start in starts)
         check(skipped > 0, "no joiner has skipped the moments, so the model is not above the threshold")
-        self.say(f"{len(starts)} starts; {skipped} skipped the moments, and {losses} began a new EMA with a cause")
+        edits = collections.Counter(start["edit"].rpartition("-")[0] for start in starts)
+        self.say(f"starts: {dict(edits)}; {skipped} skipped the moments, and {losses} began a new EMA with a cause")
 
     def check_export(self) -> None:
         self.patch({"training": {"tokenBudget": self.namespace.page(JOB)["tokens"] + LAST_TOKENS}})
@@ -232,6 +234,12 @@ class Soak:
         self.say(f"the export has a loss of {loss:.3f} and its EMA {ema}; the lowest possible is {LOWEST_LOSS:.3f}")
         check(max(loss, ema["loss"]) <= LOSS_MAX, f"the loss is above {LOSS_MAX:.3f}")
         check(ema["averaged"] > self.starts()[-1]["averaged"] / 2, f"the result is of another EMA: {ema}")
+
+    def await_start(self) -> None:
+        """On a busy machine, events by the clock alone would stop every new learner before it has trained."""
+        known, deadline = len(self.starts()), time.monotonic() + START_SECONDS_MAX
+        while len(self.starts()) == known and time.monotonic() < deadline:
+            time.sleep(1)
 
     def run(self, count: int) -> None:
         """The schedule has each kind once before any comes again."""
@@ -250,6 +258,8 @@ class Soak:
                 self.say(f"{number}/{count} {event.__name__}, with {sum(not one.done() for one in events)} under way")
                 self.tally[event.__name__] += 1
                 events.append(pool.submit(event, random.Random(draw.random())))
+                if draw.random() < 0.5 or self.tally[event.__name__] == 1 and event == self.hot_edit:
+                    self.await_start()
                 time.sleep(draw.uniform(0, GAP_SECONDS_MAX))
                 for one in filter(concurrent.futures.Future.done, events):
                     one.result()
