@@ -21,7 +21,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "worker" / 
 from diloco._core import artifacts, stored_state, stripes  # noqa: E402
 
 SHARDS, CHUNK = 3, artifacts.CHUNK_BYTES
-CALL = artifacts.Client.call
+REQUEST = artifacts.Client.request
 
 
 @contextlib.contextmanager
@@ -47,29 +47,29 @@ def load(name):
 
 
 def test_all_shards_work_at_once(build):
-    def together(client, verb, *arguments, **numbers):
+    def together(client, verb, name, body, numbers, *turn):
         if verb in ("read", "write") and numbers["offset"] == 0:
             barrier.wait()
-        return CALL(client, verb, *arguments, **numbers)
+        return REQUEST(client, verb, name, body, numbers, *turn)
 
-    def refuse(client, *arguments, **numbers):
+    def refuse(client, *arguments):
         if client._url.netloc in e.endpoints().split(",")[1]:
             raise artifacts.RefusedError("no room")
-        return CALL(client, *arguments, **numbers)
+        return REQUEST(client, *arguments)
 
-    data, barrier = random.Random(0).randbytes(4 * CHUNK + 5), threading.Barrier(SHARDS, timeout=stretched(30))
+    data, barrier = random.Random(0).randbytes(7 * CHUNK + 5), threading.Barrier(SHARDS, timeout=stretched(30))
     with syncers(build) as e:
         for size in (1, CHUNK - 1, CHUNK, CHUNK + 1, SHARDS * CHUNK):
             store(size, data[:size])
             check(load(size) == data[:size], f"{size} bytes came back changed")
-        with mock.patch.object(artifacts.Client, "call", together):
+        with mock.patch.object(artifacts.Client, "request", together):
             store("all", data)
             check(load("all") == data, "the file came back changed")
         with mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("at interpreter shutdown")):
             store("late", data)
         check(load("late") == data, "the file came back changed after an upload without threads")
-        for work in (lambda: store("refused", 4 * data), lambda: load("all")):
-            with mock.patch.object(artifacts.Client, "call", refuse), contextlib.suppress(artifacts.RefusedError):
+        for work in (lambda: store("refused", 2 * data), lambda: load("all")):
+            with mock.patch.object(artifacts.Client, "request", refuse), contextlib.suppress(artifacts.RefusedError):
                 work()
                 check(False, "a shard's failure went unnoticed")
         (e.folder / "state-1/artifacts/training/all").unlink()
@@ -115,12 +115,12 @@ def test_nothing_is_uploaded_that_a_notice_leaves_no_time_for(build):
             sizes.extend(one.size for one in ranges)
             ctypes.memset(ranges[0].bytes, steps, 1)
 
-        def call(client, verb, *arguments, **numbers):
-            return b"store" if verb == "claim" else CALL(client, verb, *arguments, **numbers)
+        def call(client, verb, *arguments):
+            return b"store" if verb == "claim" else REQUEST(client, verb, *arguments)
 
         sizes, state = [], stored_state.StoredState([("moments", size)])
         clock = mock.Mock(monotonic=itertools.count(0, seconds_per_call).__next__)
-        with mock.patch.object(stored_state, "time", clock), mock.patch.object(artifacts.Client, "call", call):
+        with mock.patch.object(stored_state, "time", clock), mock.patch.object(artifacts.Client, "request", call):
             state.save(read, lambda: {"steps": steps}, 1, False, lambda: seconds_left)
         return sum(sizes), state.load_position(1)["steps"]
 

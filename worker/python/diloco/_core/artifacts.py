@@ -11,7 +11,7 @@ import secrets
 import ssl
 import time
 import urllib.parse
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -86,14 +86,23 @@ class Client:
         return connection
 
     def call(self, verb: str, name: str = "", body: bytes = b"", **numbers: int | str) -> bytes:
+        return self.request(verb, name, body, numbers)
+
+    def request(self, verb: str, name: str, body: bytes | memoryview, numbers: dict[str, int | str],
+                await_turn: Callable[[], None] | None = None) -> bytes:
+        """The body's last byte, without which the syncer does nothing, is sent once `await_turn` has returned."""
         query = urllib.parse.urlencode({"name": os.fsencode(name).hex(), **numbers})
         began = time.monotonic()
         deadline, pause = began + self.patience, 0.01
         while True:
             try:
                 connection = self._connection or self._connect()
-                connection.request("POST", f"/artifacts/{verb}?{query}", body,
-                                   {"Authorization": f"Bearer {self._token}"})
+                connection.request("POST", f"/artifacts/{verb}?{query}", body[:-1] if await_turn else body,
+                                   {"Authorization": f"Bearer {self._token}", "Content-Length": str(len(body))})
+                if await_turn:
+                    await_turn()
+                    deadline, await_turn = time.monotonic() + self.patience, None
+                    connection.send(body[-1:])
                 response = connection.getresponse()
                 if response.length is None or response.length > (INDEX_BYTES_MAX if verb == "index" else CHUNK_BYTES):
                     raise http.client.HTTPException("the response has no valid length")
