@@ -308,6 +308,7 @@ static void test_code_that_the_owner_replaces_at_rest_does_not_run_again(void)
             annotate(i / 2 == ROLLED_BACK ? OP_ANNOTATION_ROLLED_BACK : "diloco.dev/rollback");
         }
         WITHIN(120, is_in("Suspended"));
+        CU_ASSERT_EQUAL(scripts.stored > 0, i / 2 != ROLLED_BACK_BY_0_4); /* Only that one is still to roll back. */
         PATCH_WITH(job(), "{'metadata':{'annotations':{'diloco.dev/rollback':null}}}");
         stop_operator();
         edit(is_broken ? POOL("p", 0, "crashes") : POOL("p", 0, "new"));
