@@ -138,14 +138,19 @@ def figure(name: str, values: list[float], unit: str) -> dict[str, Any]:
             "ratio_to": "1"}
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
-    build = parser.parse_args().build
+def build_costs(build: pathlib.Path) -> pathlib.Path:
     library = (build / "bench/scale_costs.so").resolve()
     library.parent.mkdir(exist_ok=True)
     subprocess.run(["cc", "-D_GNU_SOURCE", "-shared", "-fPIC", "-O1", "-o", library,
                     pathlib.Path(__file__).with_name("scale_costs.c")], check=True)
+    return library
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
+    build = parser.parse_args().build
+    library = build_costs(build)
     for model in MODELS:
         advice = advise(build, model)
         with ThreadPoolExecutor(REPEATS) as pool:  # The processes mostly sleep.

@@ -14,7 +14,7 @@ with_reno() {
 run() {
     local python=/usr/bin/python3 command=("$build/bench/$1")
     case $1 in
-        pytorch | syncer) python=$(tests/pytorch.sh) || return ;;
+        pytorch | syncer | scale) python=$(tests/pytorch.sh) || return ;;
         jax) python=$(tests/jax.sh) || return ;;
         links | large | elastic)
             python=$(tests/pytorch.sh torchft==0.2.0 opentelemetry-exporter-otlp-proto-http==1.45.3) || return ;;
@@ -22,6 +22,7 @@ run() {
     [ -e "tests/bench/bench_$1.c" ] || command=("$python" "tests/bench/bench_$1.py" --build "$build")
     case $1 in
         syncer) with_reno "${command[@]}" ;;
+        scale) "$python" tests/bench/scale_device.py --build "$build" && "${command[@]}" ;;
         *) "${command[@]}" ;;
     esac
 }
