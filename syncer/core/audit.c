@@ -253,8 +253,8 @@ static void summarize(const struct sy_audit_job *job, struct dl_audit *out)
         snprintf(moments, sizeof moments, "%" PRIu64 " start%s with fresh optimizer moments; ", out->moments_fresh,
                  out->moments_fresh == 1 ? "" : "s");
     }
-    (void)!snprintf(out->summary, sizeof out->summary, "%s; %s; %s%" PRIu64 " restart%s", data, rate, moments,
-                    out->restarts, out->restarts == 1 ? "" : "s");
+    snprintf(out->summary, sizeof out->summary, "%.116s; %.52s; %.52s%" PRIu64 " restart%s", data, rate, moments,
+             out->restarts, out->restarts == 1 ? "" : "s");
 }
 
 void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job, const struct dl_coverage *coverage,
