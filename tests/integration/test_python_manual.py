@@ -77,9 +77,17 @@ def wait_for_tokens(run: Run, count: int) -> None:
 def test_quickstart(build: str) -> None:
     page = "docs/quickstart.md"
     run = prepare(build, page, commands(page)[0])
-    (run.folder / "train.py").write_text(printed(page, r"^```python\n([^`]+)```")[0])
+    script, load_model = printed(page, r"^```python\n([^`]+)```")
+    (run.folder / "train.py").write_text(script)
+    (run.folder / "text.txt").unlink()
+    subprocess.run(printed(page, r"^    (python3 .* > text\.txt)$")[0], shell=True, cwd=run.folder, check=True,
+                   timeout=stretched(60))
     with run:
         run.exit(180)
+        check(run.has_event("killed", "learner-1"), f"learner 1 was not killed: {run.events()}")
+        shown = subprocess.check_output([sys.executable, "-c", load_model], cwd=run.folder, text=True,
+                                        timeout=stretched(120))
+        check(float(shown.removeprefix("loss")) < 3, f"the page's last program prints {shown}")
         weights = load_file(run.dir / "final/model.safetensors")
         text = np.frombuffer((run.folder / "text.txt").read_bytes()[:5000], np.uint8)
         logits = weights["0.weight"][text[:-1]] @ weights["1.weight"].T + weights["1.bias"]
