@@ -19,6 +19,7 @@ from test_storage import KEYS, s3_server
 
 GPU, CAPACITY = "nvidia.com/gpu", "karpenter.sh/capacity-type"
 SMALL = {"requests": {"cpu": "20m", "memory": "256Mi"}}
+READERS_CLAIMS = ("corpus", trainer.MACHINE)  # These exist before a walkthrough begins.
 UNTRAINED = 5.5  # The loss of a uniform guess among 256 bytes.
 LOSS_OF_ADAPTER = """
 import sys, torch, transformers
@@ -100,6 +101,7 @@ def lora():
         page.run("kubectl delete")
         wait("only the output stays", 60, lambda: not team.get("pvc", "state-lora-1-syncer-0"))
         check(team.get("pvc", "lora-1-output"), "the output claim is gone")
+        page.clean_up(*READERS_CLAIMS)
 
 
 def spot():
@@ -124,6 +126,7 @@ def spot():
         check(list(bucket.glob("team/*/spot-1/checkpoints/*/*.done")), "the bucket has no checkpoint")
         page.run("diloco export")
         check(losses(page, LOSS_OF_EXPORT, "weights")[0] < 0.6 * UNTRAINED, "the model is poorly trained")
+        page.clean_up(*READERS_CLAIMS)
 
 
 def recover():
@@ -142,6 +145,7 @@ def recover():
         script.write_text(script.read_text().replace("1e3", "1e-3"))
         page.run("diloco submit --resume")
         check(losses(page, LOSS_OF_EXPORT, "runs/night-1/final")[0] < 0.6 * UNTRAINED, "the model is still damaged")
+        page.clean_up(*READERS_CLAIMS)
 
 
 def region():
@@ -162,6 +166,7 @@ def region():
         page.run("diloco submit", detach_at=training(3))
         wait("the site causes one learner's traffic", 300, shares_its_link, every=2)
         page.run("diloco status")
+        page.clean_up(*READERS_CLAIMS)
 
 
 if __name__ == "__main__":

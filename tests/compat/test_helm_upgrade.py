@@ -137,6 +137,7 @@ def the_walkthrough():
         both_learners_train(namespace, folder, committed)
         wait("the job is ready", 60, lambda: namespace.condition(JOB, "Ready")[0] == "True")
         page.run("kubectl get ddj")
+        page.clean_up()
 
 
 if __name__ == "__main__":

@@ -27,6 +27,7 @@ class Page(contextlib.ExitStack):
         self.text = (ROOT / f"docs/walkthroughs/{name}.md").read_text()
         self.steps = [step.splitlines() for step in re.split(r"(?m)^\$ ", "".join(self.blocks("console")))[1:]]
         self.missing = []
+        self.namespaces = namespaces
         self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()), "project")
         self.folder.mkdir()
         config = json.loads(kube.kubectl("config", "view", "--minify", "--flatten", "-o", "json").stdout)
@@ -62,6 +63,19 @@ class Page(contextlib.ExitStack):
         printed = [shape(line) for line in output.read_text().splitlines()]
         self.missing += [line for line in shown if line not in ("...", "^C") and shape(line) not in printed]
         return output.read_text()
+
+    def clean_up(self, *kept_claims: str) -> None:
+        """Runs the page's remaining commands, and waits until no pod, Service or claim is left but `kept_claims`."""
+        def nothing_is_left() -> bool:
+            left = {(kind, item["metadata"]["name"]) for namespace in self.namespaces
+                    for kind in ("pods", "service", "pvc") for item in namespace.list(kind)}
+            left -= {("pvc", name) for name in kept_claims}
+            check(not left, f"the page leaves {sorted(left)}")
+            return True
+
+        while self.steps:
+            self.run("kubectl delete")
+        wait("nothing billable is left", 300, nothing_is_left, every=2)
 
     def __exit__(self, kind, *details):
         super().__exit__(kind, *details)
