@@ -37,7 +37,7 @@
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
 #   make test-cluster-long  real Kueue and autoscalers, jobs that end badly, and diloco submit with a real registry (root; needs Go)
 #   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
-#   make test-install      the table of docs/install.md, in clean Debian roots (root; ONLY="wheel arm64" selects rows)
+#   make test-install      tests/install/README.md, in clean Debian roots (root; ONLY="wheel arm64" selects rows)
 #   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
 #   make test-compat       load exported weights in transformers, and train with torchtitan, nanochat, DeepSpeed and Flax NNX
 #   make sim               seeded simulations (SEEDS=100000)

@@ -1050,7 +1050,7 @@ spec:
                     maxLength: 255
                     default: ""
                   keep:
-                    description: "Number of complete checkpoints kept in the bucket. From 5 on, a long run keeps up to 12 to reach back."
+                    description: "Complete checkpoints kept in the bucket. If it is 5 to 11, a long run adds older ones, up to 12 in all."
                     type: integer
                     format: int64
                     minimum: 1

@@ -305,7 +305,7 @@ const struct dl_field dl_spec_fields[] = {
          "Secret whose keys become environment variables for rclone, such as AWS_ACCESS_KEY_ID; empty: the pod's "
          "workload identity. Local runs use their own environment."),
     U32("bucket.keep", bucket.keep, "5", 1, 1000, DL_FIELD_ADDED,
-        "Number of complete checkpoints kept in the bucket. From 5 on, a long run keeps up to 12 to reach back."),
+        "Complete checkpoints kept in the bucket. If it is 5 to 11, a long run adds older ones, up to 12 in all."),
 
     {"evaluator.command", DL_FIELD_PATHS, AT(evaluator.command), 0, NULL, NULL, 0, DL_SPEC_PATHS_MAX,
      DL_FIELD_ADDED | DL_FIELD_COMMAND,

@@ -8,6 +8,9 @@
 # `diloco submit` sets the image, the code and the command of both pools, and --gpus changes the GPUs per learner. To use
 # `kubectl apply` instead, add your own image and volumes, as in pytorch.yaml.
 #
+# A model with billions of parameters needs syncer.shards, which cannot change later. Above 17 M parameters with AdamW, a replacement
+# starts with fresh optimizer moments, even beside the on-demand learner. See docs/large-models.md.
+#
 # EC2 gives 120 s of notice, and Karpenter then drains the node. The toleration matters only if your NodePool taints its spot nodes.
 # With managed node groups, use the label eks.amazonaws.com/capacityType and the value SPOT in both pools.
 apiVersion: diloco.dev/v1alpha1

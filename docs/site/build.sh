@@ -13,7 +13,7 @@ if ! cmp -s docs/site/requirements.txt "$work/installed.txt"; then
 fi
 python3 docs/site/stage.py . "$work/pages"
 python3 docs/site/reference.py "${1:-build/release}/bin" "$work/pages/docs/reference"
-cp docs/site/iframe-worker.js "$work/pages/"
+cp docs/site/iframe-worker.js docs/site/extra.css "$work/pages/"
 if ! NO_MKDOCS_2_WARNING=1 "$work/venv/bin/mkdocs" build --strict --config-file docs/site/mkdocs.yml > "$work/log.txt" 2>&1; then
     grep -v '^INFO' "$work/log.txt" >&2
     exit 1

@@ -7,10 +7,11 @@ use_directory_urls: false
 theme:
   name: material
   font: false
-  features: [navigation.sections, navigation.top, search.highlight, search.suggest, content.code.copy, toc.follow]
+  features: [navigation.sections, navigation.top, search.highlight, search.suggest, content.code.copy, toc.follow, toc.integrate]
   palette: {primary: blue grey}
   icon: {logo: material/call-merge}
 plugins: [search, offline]
+extra_css: [extra.css]
 extra:
   polyfills: [iframe-worker.js]
   generator: false
@@ -44,6 +45,7 @@ nav: # reference.py generates docs/reference.
   - docs/nanochat.md
   - docs/jax.md
   - docs/nnx.md
+  - docs/c-trainer.md
   - docs/built-in-trainer.md
   - docs/data.md
 - Run a job:
@@ -58,6 +60,7 @@ nav: # reference.py generates docs/reference.
   - docs/audit.md
   - docs/troubleshooting.md
 - Plan:
+  - docs/large-models.md
   - docs/capacity-planning.md
   - docs/slow-links.md
   - docs/failures.md
@@ -86,6 +89,7 @@ nav: # reference.py generates docs/reference.
   - docs/releasing.md
   - tests/README.md
   - tests/cluster/README.md
+  - tests/install/README.md
   - tests/bench/README.md
   - tests/bench/goals.md
   - docs/experiments.md

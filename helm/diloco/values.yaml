@@ -2,7 +2,7 @@
 
 # Where the three images come from. They are named registry/repository:tag, or registry/repository@digest.
 images:
-  registry: ""        # e.g. registry.example.com/ml; empty: as the nodes have them (air-gapped sites, see docs/kubernetes.md)
+  registry: ""        # e.g. registry.example.com/ml; empty: the images must already be on every node
   tag: ""             # empty: the chart's appVersion
   pullPolicy: IfNotPresent
   pullSecrets: []     # like imagePullSecrets, but for the operator's pods only

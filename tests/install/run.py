@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the table of docs/install.md as a new user would: run.py [ROW...], for `make test-install`.
+"""Runs the table of README.md as a new user would: run.py [ROW...], for `make test-install`.
 
 Needs root, x86-64 and micromamba. The clean systems get the last commit, and the wheels come from the working tree.
 Each row's output is in build/log/install-ROW.log.
