@@ -51,13 +51,15 @@ LOSS_ROWS = ("default", "default_m8", "default_m16", "default_m32", "default_lar
              "long_m16", "5m", "low_traffic", "faults", "sgd", "early_finish", "fresh_head", "resnet_sgd",
              "moe_decoupled", "vision_decoupled", "resnet_decoupled", "full_finetune", "lora", "payload_500",
              "scavenging", "continued")
+HELD_OUT = ("5m", "full_finetune")
+NOT_AGAINST_DATA_PARALLEL = ("faults",)
 
 
 @dataclasses.dataclass
 class Section:
     name: str  # Names the plot.
     title: str
-    headline: str  # Also goes into the README.
+    headline: str
     axis: str
     bars: list[tuple[str, float, bool]]  # Label, value, and whether it is this project.
     blocks: list[str]
@@ -449,6 +451,33 @@ def wrapped(text: str, indent: str = "") -> str:
     return textwrap.fill(text, 140, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
+def readme_results(figure: Figures, experiments: pathlib.Path) -> list[str]:
+    """Return the README's bullets. Each states its conditions, and gives a range where there are several cases."""
+    def span(values: Sequence[float]) -> str:
+        return f"{100 * min(values):.0f} to {percent(max(values))}"
+
+    def kept(system: str) -> str:
+        return span([figure(name) for case in cases if figure.has(name := f"preempt_kept_{system}{case}")])
+
+    cases = [trace + suffix for suffix in VARIANTS for trace in TRACES if figure.has(f"preempt_kept_{trace}{suffix}")]
+    rows = {row["name"].removeprefix("val_loss_"): row for row in json.loads(experiments.read_text(encoding="utf-8"))}
+    others = [rows[name] for name in LOSS_ROWS if name in rows and name not in HELD_OUT + NOT_AGAINST_DATA_PARALLEL]
+    best, worst = (pick(others, key=lambda row: row["ratio"]) for pick in (min, max))
+    return [
+        "**[Loss](docs/quality.md).** Two tasks were held out from tuning, and each ran only once. At equal tokens, "
+        f"pretraining of 5 M parameters ends {gap(rows['5m'])} the loss of tuned data-parallel training, and a short "
+        f"fine-tuning of distilgpt2 {gap(rows['full_finetune'])} it. The other tasks range from {gap(best)} to "
+        f"{gap(worst)}.",
+        f"**[Preemptions](docs/results.md#what-preemptions-cost).** In {len(cases)} emulated scenarios on six spot "
+        f"machines, {kept('')} of the available work reaches the model. With torchft's DiLoCo it is {kept('diloco_')}, "
+        f"with its HSDP {kept('hsdp_')}, and with DDP and restarts {kept('ddp_')}. The model is small, with the "
+        "timing of 8 B parameters"
+        + ("." if figure.has("preempt_join_seconds") else ", and our learners join faster than real ones would."),
+        "**[Slow links](docs/results.md#what-bandwidth-a-job-needs).** In one run at an emulated 700 kbit/s, a model "
+        f"of 87 k parameters reached the same loss {figure('links_speedup_ddp'):.0f} times sooner than with DDP in "
+        "bf16."]
+
+
 def generate(root: pathlib.Path) -> dict[str, str]:
     """Return the text of each generated file."""
     figure = Figures(root / "tests/bench/baseline.json")
@@ -460,14 +489,12 @@ def generate(root: pathlib.Path) -> dict[str, str]:
             "of the bytes of a bf16 ring all-reduce at every step, with each byte counted once. The "
             "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each. They also list the "
             "[goals that are missed](../tests/bench/goals.md)."]
-    bullets = []
     for section in sections:
         page += [f"## {section.title}", section.headline.partition("** ")[2],
                  *([image(section, "results")] if section.bars else []), *section.blocks]
-        link = f"docs/results.md#{section.title.lower().replace(' ', '-')}"
-        bullets.append(wrapped("- " + re.sub(r"\*\*(.+?)\.\*\*", rf"**[\1]({link}).**", section.headline), "  "))
     page += [*scale(figure), *syncer(figure), *regions(figure), *autoscaling(figure), *frameworks(figure)]
-    block = "\n".join(["", image(sections[0], "docs/results"), "", *bullets, "", ""])
+    bullets = [wrapped(f"- {text}", "  ") for text in readme_results(figure, root / "tests/experiment/results.json")]
+    block = "\n".join(["", *bullets, "", image(sections[0], "docs/results"), "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:
         sys.exit("results: README.md lacks the marks around its results")
