@@ -30,6 +30,7 @@ class Model:
     name: str
     parameters: float
     step_seconds: float  # A run takes 1 s for it, and everything else is shortened alike.
+    runs_at_once: int  # The processes mostly sleep, but must never wait for one of two real cores.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -46,7 +47,7 @@ class Run:
     codecs: set[str]
 
 
-MODELS = Model("8b", 8e9, 1), Model("70b", 70e9, 5)
+MODELS = Model("8b", 8e9, 1, runs_at_once=3), Model("70b", 70e9, 5, runs_at_once=1)
 
 
 def check(build: pathlib.Path, job: dict[str, Any], model: Model) -> str:
@@ -153,7 +154,7 @@ def main() -> None:
     library = build_costs(build)
     for model in MODELS:
         advice = advise(build, model)
-        with ThreadPoolExecutor(REPEATS) as pool:  # The processes mostly sleep.
+        with ThreadPoolExecutor(model.runs_at_once) as pool:
             started = [pool.submit(measure, build, model, advice, library) for _ in range(REPEATS)]
         runs = [run.result() for run in started]
         figures = [figure(f"join_{model.name}", [run.join_seconds for run in runs], "s"),

@@ -15,7 +15,7 @@ STALL, STORAGE = 6.3, 30  # An asynchronous checkpoint: the pause in training; i
 TORCHFT_TIMEOUT = 5  # On top of the step that a failure discards.
 NOTICE = 120
 LAN_GBITS, SYNCER_GBITS = 100, 42  # Per machine; for six syncers, whose network threads carry 7 each.
-JOIN = 36  # Our joiner's time in the scale model, where TLS and the scatter limit it, and not its link.
+JOIN = 23  # Our joiner's time in the scale model, where TLS and the scatter limit it, and not its link.
 ROUND_TRIP = 0.1  # Between two regions.
 AVAILABLE_MIN = 0.5
 
