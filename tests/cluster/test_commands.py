@@ -56,7 +56,7 @@ COMMANDS = {
     "invite --site lab --url https://127.0.0.1 --out ../lab": (LIVE, "", {"Pending", "Finishing"}),
     "invitations": (LIVE, "lab", {"Pending", "Finishing"}),
     "vouch lab": (LIVE, "", {"Pending", "Finishing"}),
-    "revoke lab": (LIVE, "", {"Pending", "Finishing"}),
+    "revoke lab": (TRAINED, "revoked: site lab", {"Pending", "Finishing"}),
     "chaos --yes": (set(), "", PHASES - OVER),
     **dict.fromkeys(["kill learner 0", "generate", "replay", "run"], (set(), "", set())),
 }
