@@ -88,7 +88,7 @@ def a_custom_trainer_fails_resumes_and_outlives_its_ttl():
         await_rounds(namespace)
         volumes = [volume_of(namespace, f"state-{JOB}-syncer-0")]
         early = download(namespace)
-        patch(namespace, learners={"pools": custom_pools("--no-such-option")})
+        patch(namespace, learners={"pools": custom_pools("--no-such-option"), "updateStrategy": "OnDelete"})
         namespace.kubectl("delete", "pods", "-l", "diloco.dev/role=learner", "--wait=false")
         await_phase(namespace, "Failed")
         failed, tokens = download(namespace), progress(namespace, "tokens")
