@@ -24,9 +24,10 @@ while learner.step(tokens=1):
         print("wrote", lines)
         if not (out / "best").exists():
             (out / "best").write_text(me)
-        for old in out.glob("last-*"):
-            old.unlink()
-        (out / f"last-{me}").touch()
+        if not (out / f"last-{me}").exists():
+            for old in out.glob("last-*"):
+                old.unlink()
+            (out / f"last-{me}").touch()
     if os.path.exists(os.environ["TMPDIR"] + "/finish"):
         learner.finish()
     time.sleep(0.05)
@@ -63,6 +64,7 @@ def test_the_next_main_learner_continues_the_results(build):
         (job.folder / "leave").touch()
         job.wait_exit("a", 60)
         wait(lambda: "b 1\n" in (stored / "results/metrics").read_text(), 90, "the lines of the second main learner")
+        wait(lambda: [path.name for path in stored.glob("results/last-*")] == ["last-b"], 60, "its deletion")
 
         pod = job.processes["b"].pid  # Its node is lost.
         for child in pathlib.Path(f"/proc/{pod}/task/{pod}/children").read_text().split():
@@ -77,7 +79,8 @@ def test_the_next_main_learner_continues_the_results(build):
         first = [*(f"a {number + 1}" for number in range(job.log("a").count("wrote"))), "a goodbye", "b 1"]
         check(lines[:len(first)] == first and lines[:len(kept)] == kept and lines[-1] == "c final", lines)
         check((stored / "results/best").read_text() == "a", "the best one was replaced")
-        check(not (stored / "results/last-a").exists() and not (stored / "replaced").exists(), "stale files are left")
+        check(not (stored / "results/last-a").exists(), "a deleted file has come back")
+        check(not (stored / "replaced").exists(), f"files were set aside: {list(stored.glob('replaced/**/*'))}")
 
 
 if __name__ == "__main__":
