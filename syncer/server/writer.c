@@ -170,7 +170,9 @@ static bool fits_batch(const struct sy_conn *conn)
     if (conn->left.bytes > 0) {
         return conn->left.frames != NULL;
     }
-    return conn->sending != NULL && conn->first == NULL && !sends_quantized(conn) && !conn->is_weights_only;
+    bool is_resuming = conn->session.is_answer_due || conn->session.backlog.again != NULL;
+    return conn->sending != NULL && conn->first == NULL && !is_resuming && !sends_quantized(conn) &&
+           !conn->is_weights_only;
 }
 
 static bool join_batch(struct sy_conn *conn)
