@@ -333,8 +333,9 @@ def scale(figure: Figures) -> list[str]:
     return ["## What to expect at 8 B and 70 B",
             "**These figures come from a model, and no GPU ran.** The scale model runs the real syncers and library "
             "with fewer parameters, and makes each byte as much slower. Merging and the learners' arithmetic are free "
-            "in it. It has eight learners, default settings and the sizes that `diloco check` recommends. Times and "
-            "rates are means of three runs.",
+            "in it. It has eight learners, default settings and the sizes that `diloco check` recommends. It assumes "
+            "eight cores for a learner and two for a syncer. The job declares pretraining, and its budget of 560 steps "
+            "per learner shortens the warm-up. Times and rates are means of three runs.",
             table(["Scale model", "8 B, steps of 1 s", "70 B, steps of 5 s"], (
                 [label, *(cell(f"{name}_{size}", form) for size in ("8b", "70b"))] for label, name, form in (
                     ("A joiner's time to its first merged push", "join", "{:.0f} s"),
