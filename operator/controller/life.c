@@ -63,6 +63,7 @@ void op_life_restore(struct op_job *job, const cJSON *saved)
                                                    .rounds = dl_json_u64(saved, "roundBudget", job->budget.rounds)};
     job->life->fails_over_by_default = dl_json_bool(saved, "failoverByDefault", !job->life->has_phase);
     job->life->rolls_by_default = dl_json_bool(saved, "rollsByDefault", !job->life->has_phase);
+    job->life->tried_edit = dl_json_u64(saved, "triedEdit", 0);
     job->life->ended_digest =
         job->generation == job->life->ended_generation ? job->spec_digest : dl_json_u64(saved, "endedSpec", 0);
     op_life_skip_unchanged(job);

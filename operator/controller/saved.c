@@ -66,6 +66,7 @@ char *op_saved_write(const struct op_job *job)
     dl_json_object_begin(&out, NULL);
     op_planner_save(job->planner, &job->wanted, &out);
     put_lasting(job, &out);
+    dl_json_put_u64(&out, "triedEdit", job->life->tried_edit);
     dl_json_put_u64(&out, "parameters", job->sizing->parameters);
     dl_json_put_text(&out, "keyId", job->token->key_id);
     dl_json_put_u64(&out, "limitRange", job->sizing->syncer_violations);

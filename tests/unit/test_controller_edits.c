@@ -321,6 +321,29 @@ static void test_an_edited_job_settles_as_a_new_one(void)
     }
 }
 
+static void test_only_a_fix_resumes_a_failing_job_across_a_restart(void)
+{
+    for (int is_fixed = 0; is_fixed < 2; is_fixed++) {
+        begin_world(1, &(struct world){.shards = 1, .replicas = 1, .budget = FOR_GOOD, .run_more = run_more});
+        create_job(4, "{'name':'p'," PLAIN_TEMPLATE "}");
+        is_crashing = true;
+        for (int turn = 0; turn < SETTLE_SECONDS_MAX * TURNS_PER_SECOND && !is_in(OP_JOB_FINISHING); turn++) {
+            pass_turn(turn);
+        }
+        is_crashing = false;
+        EXPECT(is_in(OP_JOB_FINISHING));
+        stop_operator();
+        if (is_fixed) {
+            PATCH_WITH(job(), "{'spec':{'learners':{'pools':[{'name':'p','template':{'spec':{'containers':["
+                              "{'name':'learner','image':'fixed','command':['train']}]}}}]}}}");
+        }
+        start_operator();
+        pass_seconds(900);
+        EXPECT(is_in(is_fixed ? OP_JOB_RUNNING : OP_JOB_FAILED));
+        end_world();
+    }
+}
+
 static void test_an_ingress_goes_whenever_the_operator_was_restarted(void)
 {
     for (int turns = 1; turns < 12; turns++) {
@@ -342,6 +365,7 @@ static void test_an_ingress_goes_whenever_the_operator_was_restarted(void)
 }
 
 UNIT_MAIN("controller_edits",
+          {"only a fix resumes a failing job across a restart", test_only_a_fix_resumes_a_failing_job_across_a_restart},
           {"an Ingress goes whenever the operator was restarted",
            test_an_ingress_goes_whenever_the_operator_was_restarted},
           {"a job is edited, then settles as a new one", test_an_edited_job_settles_as_a_new_one})
