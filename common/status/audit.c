@@ -1,17 +1,12 @@
 /* Makes the text of an audit safe to show. */
 #include "common/status/audit.h"
 
-static void make_plain(char *text)
-{
-    for (; *text != 0; text++) {
-        *text = (char)(*text >= ' ' && *text <= '~' ? *text : '?');
-    }
-}
+#include "common/status/warnings.h"
 
 void dl_audit_make_plain(struct dl_audit *audit)
 {
-    make_plain(audit->summary);
+    dl_text_make_plain(audit->summary, false);
     for (int topic = 0; topic < DL_AUDIT_TOPICS; topic++) {
-        make_plain(audit->warnings[topic]);
+        dl_text_make_plain(audit->warnings[topic], false);
     }
 }

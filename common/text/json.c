@@ -140,6 +140,11 @@ const char *dl_json_text(const cJSON *object, const char *key, const char *other
     return cJSON_IsString(item) ? item->valuestring : otherwise;
 }
 
+bool dl_json_is(const cJSON *object, const char *key, const char *text)
+{
+    return strcmp(dl_json_text(object, key, ""), text) == 0;
+}
+
 /* --- writing --- */
 
 void dl_json_out_init(struct dl_json_out *out)

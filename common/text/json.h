@@ -40,6 +40,8 @@ bool dl_json_bool(const cJSON *object, const char *key, bool otherwise);
 const char *dl_json_text(const cJSON *object, const char *key, const char *otherwise);
 /* The same for an element of an array. */
 double dl_json_number(const cJSON *item, double otherwise);
+/* Whether `key` has this text. A missing member counts as empty. */
+bool dl_json_is(const cJSON *object, const char *key, const char *text);
 
 /* A text being written. Errors (no memory) stick: check once, with dl_json_finish. */
 struct dl_json_out {

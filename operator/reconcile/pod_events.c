@@ -8,11 +8,6 @@
 #include "common/mem.h"
 #include "common/text/time_text.h"
 
-static bool is(const cJSON *event, const char *key, const char *value)
-{
-    return strcmp(dl_json_text(event, key, ""), value) == 0;
-}
-
 /* Reporters use either the older fields of an Event or the newer ones. */
 static int64_t time_of(const cJSON *event)
 {
@@ -31,16 +26,17 @@ static bool is_from(const cJSON *event, const char *part)
 /* Karpenter's consolidation simulates pending pods too, and reports one that fits a booting node as a failure. */
 static bool is_promise(const cJSON *event, const char *message)
 {
-    return is(event, "reason", "TriggeredScaleUp") || is(event, "reason", "Nominated") ||
-           (is(event, "reason", "FailedScheduling") && strstr(message, "would schedule against uninitialized") != NULL);
+    return dl_json_is(event, "reason", "TriggeredScaleUp") || dl_json_is(event, "reason", "Nominated") ||
+           (dl_json_is(event, "reason", "FailedScheduling") &&
+            strstr(message, "would schedule against uninitialized") != NULL);
 }
 
 /* Managed builds of Karpenter have other names, but the same wording. */
 static bool is_refusal(const cJSON *event, const char *message)
 {
     static const char karpenter[] = "Failed to schedule pod";
-    return is(event, "reason", "NotTriggerScaleUp") || is(event, "reason", "FailedScaleUp") ||
-           (is(event, "reason", "FailedScheduling") && strncmp(message, karpenter, strlen(karpenter)) == 0);
+    return dl_json_is(event, "reason", "NotTriggerScaleUp") || dl_json_is(event, "reason", "FailedScaleUp") ||
+           (dl_json_is(event, "reason", "FailedScheduling") && strncmp(message, karpenter, strlen(karpenter)) == 0);
 }
 
 static void add_promise(struct op_pod_events *events, int64_t at_ns)
@@ -76,9 +72,9 @@ static bool add_kubelets(struct op_pod_events *events, const cJSON *event, int64
 {
     const char *path = dl_json_text(dl_json_member(event, "involvedObject"), "fieldPath", "");
     uint64_t container = dl_hash64(path, strlen(path), 0);
-    bool is_warning = is(event, "type", "Warning");
-    bool begins_pull = is(event, "reason", "Pulling");
-    bool ends_pull = is(event, "reason", "Pulled") || (is_warning && is(event, "reason", "Failed"));
+    bool is_warning = dl_json_is(event, "type", "Warning");
+    bool begins_pull = dl_json_is(event, "reason", "Pulling");
+    bool ends_pull = dl_json_is(event, "reason", "Pulled") || (is_warning && dl_json_is(event, "reason", "Failed"));
     if (begins_pull && at_ns >= events->pulling_ns) {
         events->pulling_ns = at_ns;
         events->pulling_container = container;
@@ -88,7 +84,7 @@ static bool add_kubelets(struct op_pod_events *events, const cJSON *event, int64
         events->pulled_container = container;
     }
     /* An eviction is final, and the warnings that follow are its effects. */
-    if (is_warning && !is_evicted(events) && (at_ns >= events->warning_ns || is(event, "reason", "Evicted"))) {
+    if (is_warning && !is_evicted(events) && (at_ns >= events->warning_ns || dl_json_is(event, "reason", "Evicted"))) {
         events->warning_ns = at_ns;
         snprintf(events->warning_reason, sizeof events->warning_reason, "%s", dl_json_text(event, "reason", ""));
         snprintf(events->warning, sizeof events->warning, "%s", dl_json_text(event, "message", ""));

@@ -14,30 +14,25 @@ struct labels {
     bool is_partial; /* The node may have any others. */
 };
 
-static bool is(const cJSON *object, const char *key, const char *text)
-{
-    return strcmp(dl_json_text(object, key, ""), text) == 0;
-}
-
 /* `value` NULL: the node lacks the label. */
 static bool meets_rule(const cJSON *rule, const char *value)
 {
     const cJSON *values = dl_json_member(rule, "values"), *item;
     const char *bound = cJSON_GetStringValue(cJSON_GetArrayItem(values, 0));
-    if (is(rule, "operator", "Exists") || is(rule, "operator", "DoesNotExist")) {
-        return (value != NULL) == is(rule, "operator", "Exists");
+    if (dl_json_is(rule, "operator", "Exists") || dl_json_is(rule, "operator", "DoesNotExist")) {
+        return (value != NULL) == dl_json_is(rule, "operator", "Exists");
     }
-    if (is(rule, "operator", "Gt") || is(rule, "operator", "Lt")) {
+    if (dl_json_is(rule, "operator", "Gt") || dl_json_is(rule, "operator", "Lt")) {
         long long own = strtoll(value != NULL ? value : "", NULL, 10),
                   other = strtoll(bound != NULL ? bound : "", NULL, 10);
-        return value != NULL && (is(rule, "operator", "Gt") ? own > other : own < other);
+        return value != NULL && (dl_json_is(rule, "operator", "Gt") ? own > other : own < other);
     }
     bool is_listed = false;
     cJSON_ArrayForEach(item, values)
     {
         is_listed = is_listed || (value != NULL && cJSON_IsString(item) && strcmp(item->valuestring, value) == 0);
     }
-    return is_listed == is(rule, "operator", "In");
+    return is_listed == dl_json_is(rule, "operator", "In");
 }
 
 static bool meets_term(const cJSON *term, struct labels labels, const char *name)
@@ -80,8 +75,9 @@ static bool tolerates(const cJSON *pod_spec, const char *key, const char *value,
     const cJSON *item;
     cJSON_ArrayForEach(item, dl_json_member(pod_spec, "tolerations"))
     {
-        if ((is(item, "key", "") || is(item, "key", key)) && (is(item, "effect", "") || is(item, "effect", effect)) &&
-            (is(item, "operator", "Exists") || is(item, "value", value))) {
+        if ((dl_json_is(item, "key", "") || dl_json_is(item, "key", key)) &&
+            (dl_json_is(item, "effect", "") || dl_json_is(item, "effect", effect)) &&
+            (dl_json_is(item, "operator", "Exists") || dl_json_is(item, "value", value))) {
             return true;
         }
     }
@@ -96,7 +92,7 @@ bool op_node_admits(const cJSON *node, const cJSON *pod_spec)
                           dl_json_text(metadata, "name", ""));
     cJSON_ArrayForEach(taint, dl_json_member(spec, "taints"))
     {
-        admits = admits && (is(taint, "effect", "PreferNoSchedule") ||
+        admits = admits && (dl_json_is(taint, "effect", "PreferNoSchedule") ||
                             tolerates(pod_spec, dl_json_text(taint, "key", ""), dl_json_text(taint, "value", ""),
                                       dl_json_text(taint, "effect", "")));
     }
@@ -110,8 +106,8 @@ static bool may_join(const cJSON *guest, bool scavenges, const cJSON *host)
     const cJSON *labels = dl_json_member(host, "nodeSelector");
     bool may = selects(guest, (struct labels){labels, true}, "");
     for (const struct op_spot_label *spot = op_spot_labels; spot < op_spot_labels + op_spot_label_count; spot++) {
-        may = may && (!spot->is_always_tainted || !is(labels, spot->key, spot->value) || scavenges ||
-                      is(dl_json_member(guest, "nodeSelector"), spot->key, spot->value) ||
+        may = may && (!spot->is_always_tainted || !dl_json_is(labels, spot->key, spot->value) || scavenges ||
+                      dl_json_is(dl_json_member(guest, "nodeSelector"), spot->key, spot->value) ||
                       tolerates(guest, spot->key, spot->value, "NoSchedule"));
     }
     return may;

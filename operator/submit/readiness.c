@@ -39,11 +39,6 @@ static const char *name_of(const cJSON *object)
     return dl_json_text(dl_json_member(object, "metadata"), "name", "");
 }
 
-static bool is(const cJSON *object, const char *key, const char *value)
-{
-    return strcmp(dl_json_text(object, key, ""), value) == 0;
-}
-
 /* `*out` stays NULL if the list cannot be read. Only a failure to get any answer is returned. */
 static enum dl_rc read_list(const struct survey *s, const struct op_resource *resource, cJSON **out, struct dl_err *err)
 {
@@ -117,8 +112,8 @@ static void size_for_model(struct dl_spec *spec, const struct op_readiness *want
 static bool is_default(const cJSON *class)
 {
     const cJSON *annotations = dl_json_member(dl_json_member(class, "metadata"), "annotations");
-    return is(annotations, "storageclass.kubernetes.io/is-default-class", "true") ||
-           is(annotations, "storageclass.beta.kubernetes.io/is-default-class", "true");
+    return dl_json_is(annotations, "storageclass.kubernetes.io/is-default-class", "true") ||
+           dl_json_is(annotations, "storageclass.beta.kubernetes.io/is-default-class", "true");
 }
 
 static const char *created_at(const cJSON *object)
@@ -148,8 +143,8 @@ static int count_free_volumes(const struct survey *s)
     {
         const cJSON *spec = dl_json_member(volume, "spec");
         double bytes = op_quantity(dl_json_text(dl_json_member(spec, "capacity"), "storage", "0"));
-        count += is(dl_json_member(volume, "status"), "phase", "Available") && is(spec, "storageClassName", s->class) &&
-                 bytes >= s->first.volume;
+        count += dl_json_is(dl_json_member(volume, "status"), "phase", "Available") &&
+                 dl_json_is(spec, "storageClassName", s->class) && bytes >= s->first.volume;
     }
     return list != NULL ? count : -1;
 }
@@ -180,7 +175,7 @@ static enum dl_rc explain_missing_class(const struct survey *s, const cJSON *lis
 
 static void check_provisioner(const struct survey *s, const cJSON *class)
 {
-    int count = is(class, "provisioner", "kubernetes.io/no-provisioner") ? count_free_volumes(s) : -1;
+    int count = dl_json_is(class, "provisioner", "kubernetes.io/no-provisioner") ? count_free_volumes(s) : -1;
     if (count >= 0 && (uint32_t)count < s->first.count) {
         fprintf(stderr,
                 "warning: storage class %s creates no volumes, and has %d free ones of %.3g GiB or more. The job waits "
@@ -188,7 +183,7 @@ static void check_provisioner(const struct survey *s, const cJSON *class)
                 s->class, count, s->first.volume / 0x1p30, s->first.count);
     }
     /* EKS creates the class gp2, but installs no driver for it. */
-    if ((is(class, "provisioner", "kubernetes.io/aws-ebs") || is(class, "provisioner", EBS_DRIVER)) &&
+    if ((dl_json_is(class, "provisioner", "kubernetes.io/aws-ebs") || dl_json_is(class, "provisioner", EBS_DRIVER)) &&
         look_up(s, &drivers, EBS_DRIVER) == DL_ENOTFOUND) {
         fprintf(stderr, "warning: storage class %s creates no volumes until the Amazon EBS CSI driver is installed\n",
                 s->class);

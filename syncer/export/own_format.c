@@ -1,12 +1,12 @@
 /* Writes the files of weights that a model's own library reads (see own_format.h). */
 #include "syncer/export/own_format.h"
 
-#include <ctype.h>
 #include <string.h>
 
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/folder.h"
+#include "common/status/warnings.h"
 #include "common/tensor/safetensors_internal.h"
 #include "syncer/export/files.h"
 #include "syncer/export/renaming.h"
@@ -73,9 +73,7 @@ void sy_own_format_write(const struct dl_description *model, struct dl_described
     struct dl_err err;
     cJSON *root = NULL;
     if (sy_renaming_parse(file, &root, &err) != DL_OK || write_files(model, root, &target, &err) != DL_OK) {
-        for (char *at = err.text; *at != 0; at++) { /* The text may be a learner's. */
-            *at = iscntrl((unsigned char)*at) ? (char)' ' : *at;
-        }
+        dl_text_make_plain(err.text, false); /* The text may be a learner's. */
         dl_warn("the model's own library cannot open this export: %s. Load model.safetensors as its state dict, or "
                 "call save_pretrained in the training script",
                 err.text);
