@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 value: -10
 preemptionPolicy: Never
@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
     pod-security.kubernetes.io/enforce: restricted
 ---
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   podSelector:
@@ -80,7 +80,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   maxUnavailable: 1
@@ -101,7 +101,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 automountServiceAccountToken: false
 ---
@@ -115,7 +115,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   group: diloco.dev
@@ -1482,7 +1482,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 rules:
   - apiGroups: [diloco.dev]
@@ -1528,7 +1528,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [""]
@@ -1544,7 +1544,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -1562,7 +1562,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -1579,7 +1579,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-jobs}
 subjects:
@@ -1597,7 +1597,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-nodes}
 subjects:
@@ -1616,7 +1616,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -1644,7 +1644,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: diloco-operator-lease}
 subjects:
@@ -1663,7 +1663,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   selector:
@@ -1683,7 +1683,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   replicas: 2
@@ -1698,7 +1698,7 @@ spec:
         app.kubernetes.io/name: diloco
         app.kubernetes.io/instance: diloco
         app.kubernetes.io/component: operator
-        app.kubernetes.io/version: "0.4.0"
+        app.kubernetes.io/version: "0.5.0"
         app.kubernetes.io/part-of: diloco
       annotations:
         kubectl.kubernetes.io/default-container: operator
@@ -1714,7 +1714,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: diloco-operator:0.4.0
+        image: diloco-operator:0.5.0
         imagePullPolicy: IfNotPresent
         args:
         - --leader-elect
@@ -1722,8 +1722,8 @@ spec:
         - --lease-name=diloco-operator
         - --metrics-listen=:8080
         - --health-listen=:8081
-        - --syncer-image=diloco-syncer:0.4.0
-        - --worker-image=diloco-worker:0.4.0
+        - --syncer-image=diloco-syncer:0.5.0
+        - --worker-image=diloco-worker:0.5.0
         - --image-pull-policy=IfNotPresent
         - --syncer-memory-max=32Gi
         - --syncer-cpu-max=2
@@ -1780,7 +1780,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 ---
 # Source: diloco/templates/podpolicy.yaml
@@ -1792,7 +1792,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1848,7 +1848,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1917,7 +1917,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-objects
@@ -1932,7 +1932,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-pods
