@@ -2,6 +2,7 @@
 settings, and no committed round is lost while its pods are replaced one by one. Run by upgrade.sh."""
 import json
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from lib.walkthrough import Page
 from stored_run import check_kept, commits, query, schema
 
 OLD_TREE = Path(os.environ["OLD_TREE"])
+SCHEMA = int(re.search(r"DL_TAPE_SCHEMA (\d+)", (kube.ROOT / "common/tape_schema.h").read_text())[1])
 JOB = "first"
 SYNCER = f"{JOB}-syncer-0"
 
@@ -82,12 +84,12 @@ def upgrade_under_a_running_job():
         namespace.kubectl("delete", "pod", namespace.running(JOB)[1]["metadata"]["name"])
         wait("a new learner", 120, lambda: is_new(namespace.running(JOB).get(1)))
         committed = both_learners_train(namespace, folder, committed)
-        check(schema(folder) == old_schema, "the syncer was replaced too")
+        check(schema(folder) == old_schema and not is_new(namespace.get("pod", SYNCER)), "the syncer was replaced too")
 
         namespace.kubectl("delete", "pod", SYNCER)
         wait("a new syncer", 120, lambda: is_new(pod := namespace.get("pod", SYNCER)) and kube.ready(pod))
         committed = both_learners_train(namespace, folder, committed)
-        check(schema(folder) > old_schema, "the state was not migrated")
+        check(schema(folder) == SCHEMA, "the state was not migrated")
         check(not is_new(namespace.running(JOB)[0]), "the old learner did not survive")
         check(len(query(folder, "SELECT * FROM specs")) == 1, "the new syncer runs with other settings")
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Learners, relays and syncers of $TAILLESS_TREE, which send buffers in their fragment's codec, mix with current ones.
+"""Learners, relays and syncers of $OLD_TREE mix with current ones in a job with buffers.
 
-upgrade.sh runs it."""
+upgrade.sh runs it with the last release, and with the last version that sent buffers in their fragment's codec."""
 import os
 import sys
 from pathlib import Path
@@ -14,7 +14,7 @@ from test_buffers import LEARNER, check_results, steady_job
 
 def train(build, old):
     """`old` names the parts that are of the earlier version."""
-    syncer, relay, learners = (Path(f"{os.environ['TAILLESS_TREE']}/build/release" if part in old else build).resolve()
+    syncer, relay, learners = (Path(f"{os.environ['OLD_TREE']}/build/release" if part in old else build).resolve()
                                for part in ("syncer", "relay", "learners"))
     with Home(syncer, steady_job()) as home:
         home.listen("--", *LEARNER, "c")

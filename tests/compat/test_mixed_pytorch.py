@@ -1,6 +1,6 @@
-"""PyTorch learners with the package and library of $OLD_TREE or $STREAM_TREE train beside current ones.
+"""PyTorch learners with the package and library of earlier versions train beside current ones.
 
-upgrade.sh runs it. $STREAM_TREE is the first version with streams.
+upgrade.sh runs it. $OLD_TREE is the oldest version, $STREAM_TREE the first with streams, and $RELEASE_TREE the last.
 """
 import json
 import os
@@ -15,12 +15,13 @@ from ensemble import TEXT, Ensemble, check, main, manifest, wait
 from stored_run import call
 
 
-def train(build, order, model, *environment, refusal=None):
-    old = Path(os.environ["STREAM_TREE" if model == "stream" else "OLD_TREE"])
-    versions = {"old": (old, old / "build" / "release"), "new": (HERE.parents[1], Path(build).resolve())}
+def train(build, order, model, *environment, refusal=None, syncer="new"):
+    old, last = (Path(os.environ[name]) for name in ("STREAM_TREE" if model == "stream" else "OLD_TREE", "RELEASE_TREE"))
+    versions = {"old": (old, old / "build" / "release"), "last": (last, last / "build" / "release"),
+                "new": (HERE.parents[1], Path(build).resolve())}
     job = manifest(TEXT)
     job["spec"] |= {"training": {"tokenBudget": 10**9}, "sync": {"fragments": 2, "warmup": {"steps": 50}}}
-    with Ensemble(build, job, text=False) as ensemble:
+    with Ensemble(versions[syncer][1], job, text=False) as ensemble:
         ensemble.start_syncers()
         for number, version in enumerate(order):
             tree, built = versions[version.split("-")[0]]
@@ -83,7 +84,13 @@ def test_the_refusal_for_a_newer_ledger_names_the_remedy(build):
         train(build, ("new", "old"), loader, "DILOCO_LEDGER=0.1")
 
 
+def test_the_last_release(build):
+    for model in ("batchnorm", "stream", "seeded"):
+        train(build, ("last", "new"), model, syncer="last")
+        train(build, ("new", "last"), model)
+
+
 if __name__ == "__main__":
     main([test_new_joins_old_with_buffers, test_old_joins_new, test_old_joins_new_with_buffers,
           test_the_refusal_for_named_buffers_names_the_remedy, test_a_stream_that_old_learners_began,
-          test_the_refusal_for_a_newer_ledger_names_the_remedy])
+          test_the_refusal_for_a_newer_ledger_names_the_remedy, test_the_last_release])
