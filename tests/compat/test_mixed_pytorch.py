@@ -16,7 +16,7 @@ from stored_run import call
 
 
 def train(build, order, model, *environment, refusal=None, syncer="new"):
-    old, last = (Path(os.environ[name]) for name in ("STREAM_TREE" if model == "stream" else "OLD_TREE", "RELEASE_TREE"))
+    old, last = Path(os.environ["STREAM_TREE" if model == "stream" else "OLD_TREE"]), Path(os.environ["RELEASE_TREE"])
     versions = {"old": (old, old / "build" / "release"), "last": (last, last / "build" / "release"),
                 "new": (HERE.parents[1], Path(build).resolve())}
     job = manifest(TEXT)

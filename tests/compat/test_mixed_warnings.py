@@ -24,7 +24,8 @@ def train(build, syncer, relay):
         wait(lambda: all(home.learner(number)["pushesMerged"] >= 8 for number in (0, 500)), 90, "merged pushes")
         status = home.status()
         home.finish("lab")
-        joins = query(state(home.folder / "run"), "SELECT learner FROM events WHERE kind = 'join' AND learner IN (0, 500)")
+        joins = query(state(home.folder / "run"),
+                      "SELECT learner FROM events WHERE kind = 'join' AND learner IN (0, 500)")
         check(joins == [(0,), (500,)], f"a learner had to reconnect: {joins}")
         return [warning["text"] for warning in status.get("learnerWarnings", [])]
 
