@@ -21,9 +21,7 @@
 #include "operator/local/outcome.h"
 #include "operator/local/ranks.h"
 #include "operator/process/strays.h"
-
-#define LAST_WORDS_LINES 10
-#define REASON_BYTES 384
+#include "operator/run/last_words.h"
 
 static struct op_child *free_place(struct op_supervisor *s)
 {
@@ -233,29 +231,25 @@ static const char *message_of(const char *line)
     return *at != 0 ? at + 1 : NULL;
 }
 
-/* Why a process ended, as far as it said so; may be empty. */
-static void find_reason(const struct op_supervisor *s, const struct op_child *child, char out[REASON_BYTES])
+/* Why a process ended, as far as it said so; may be empty. Only a custom trainer has output. */
+static void find_reason(const struct op_supervisor *s, const struct op_child *child, struct op_last_words *out)
 {
-    char log[OP_PATH_MAX], line[REASON_BYTES];
+    char log[OP_PATH_MAX], line[OP_LAST_ERROR_MAX];
     op_launch_log(s, child, child->failed_rank, log);
     if (runs_trainer(s, child)) {
-        op_log_tail(log, child->ranks[child->failed_rank].log_from, 1, out, REASON_BYTES);
+        op_last_words_read(log, child->ranks[child->failed_rank].log_from, out);
         return;
     }
     op_log_last_complaint(log, line, sizeof line);
     const char *message = message_of(line);
-    snprintf(out, REASON_BYTES, "%s", message != NULL ? message : "");
+    snprintf(out->error, sizeof out->error, "%s", message != NULL ? message : "");
 }
 
 /* What a crashed program of the user's own wrote last, such as the end of a Python traceback, becomes events. Learners
  * that fail alike are shown once. */
-static void note_crash(struct op_supervisor *s, const struct op_child *child, const char *cause)
+static void note_crash(struct op_supervisor *s, const struct op_child *child, const char *cause, char *words)
 {
-    char log[OP_PATH_MAX], words[OP_LAST_WORDS_MAX] = "", text[DL_ERR_TEXT_MAX];
-    if (runs_trainer(s, child)) {
-        op_launch_log(s, child, child->failed_rank, log);
-        op_log_tail(log, child->ranks[child->failed_rank].log_from, LAST_WORDS_LINES, words, sizeof words);
-    }
+    char text[DL_ERR_TEXT_MAX];
     snprintf(text, sizeof text, "%.31s %s", child->name, cause);
     const struct op_crash crash = {.text = text,
                                    .output = words,
@@ -315,10 +309,12 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     if (child->kind == OP_LEARNER) {
         s->children->tallies[child->id].ended_itself = is_clean && !was_asked;
     }
-    char reason[REASON_BYTES] = "", cause[sizeof how + 2 + REASON_BYTES];
+    struct op_last_words words = {0};
+    const char *reason = words.error;
+    char cause[sizeof how + 2 + sizeof words.error];
     bool is_crash = op_end_is_crash(child->end, child->code);
     if (is_crash) {
-        find_reason(s, child, reason);
+        find_reason(s, child, &words);
     }
     snprintf(cause, sizeof cause, "%s%s%s", how, reason[0] != 0 ? ": " : "", reason);
     if (child->kind == OP_LEARNER && !was_asked && !is_clean) {
@@ -331,7 +327,7 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     op_events_add(&s->events, s->now_ns, "exited", child->name, "%s (pid %d)%s%s", how, (int)child->pid,
                   is_told ? ": " : "", is_told ? reason : "");
     if (is_crash) {
-        note_crash(s, child, cause);
+        note_crash(s, child, cause, words.output);
     }
 }
 

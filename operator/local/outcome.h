@@ -4,8 +4,7 @@
 
 #include "operator/local/context.h"
 #include "operator/reconcile/outcome.h"
-
-#define OP_LAST_WORDS_MAX 4096
+#include "operator/run/last_words.h"
 
 struct op_local_outcome {
     struct op_progress progress;

@@ -68,5 +68,14 @@ def test_warnings_reach_the_terminal_once(build):
         check("warning: first" in run.text(), run.text())
 
 
+def test_later_output_does_not_hide_the_exception(build):
+    script = "import atexit, diloco; atexit.register(print, 'a library cleans up'); raise OSError('first\\nsecond')"
+    with Run(build, own_job(**ENDLESS), ["--", "env", f"PYTHONPATH={PACKAGE}", sys.executable, "-c", script]) as run:
+        run.exit(90, 1)
+        outcome = run.status()["outcome"]
+        check(outcome["error"].endswith(": OSError: first second"), outcome)
+        check(outcome["output"].startswith("Traceback") and outcome["output"].endswith("first\nsecond"), outcome)
+
+
 if __name__ == "__main__":
     main([value for name, value in list(globals().items()) if name.startswith("test_")])

@@ -15,6 +15,7 @@
 #include "operator/run/checkpoints.h"
 #include "operator/run/control.h"
 #include "operator/run/estimate.h"
+#include "operator/run/last_words.h"
 #include "operator/run/rundir.h"
 #include "operator/view/pace.h"
 #include "operator/view/render.h"
@@ -598,7 +599,37 @@ static void test_stages_of_the_warmup(void)
     CU_ASSERT_DOUBLE_EQUAL(ratio, 0.8, 0.02);
 }
 
-UNIT_MAIN("local", {"stages of the warm-up", test_stages_of_the_warmup},
+static void test_last_words(void)
+{
+#define RAISED "diloco: uncaught exception: "
+    static const struct {
+        const char *command, *error, *output;
+    } rows[] = {
+        {"true", "", ""},
+        {"printf 'a\\nno such option\\n\\n'", "no such option", "a\nno such option"},
+        {"seq 12", "12", "3\n4\n5\n6\n7\n8\n9\n10\n11\n12"},
+        {"printf 'line 3\\nE: x\\ny\\n\\n" RAISED "E: x y\\nleaked semaphores\\n'", "E: x y", "line 3\nE: x\ny"},
+        {"printf '[rank1]: E\\n[rank1]: " RAISED "E\\nF\\n" RAISED "F\\n'; seq 5000", "E", "[rank1]: E"},
+        {"printf '" RAISED "E'", "E", ""},
+        {"printf '%05000d\\nend' 0", "end", "end"},
+    };
+    struct op_last_words words;
+    enter_folder();
+    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+        char command[256];
+        snprintf(command, sizeof command, "(echo '" RAISED "of the last start'; %s) > log", rows[i].command);
+        CU_ASSERT_EQUAL(system(command), 0);
+        op_last_words_read("log", sizeof RAISED "of the last start", &words);
+        CU_ASSERT_STRING_EQUAL(words.error, rows[i].error);
+        CU_ASSERT_STRING_EQUAL(words.output, rows[i].output);
+    }
+    CU_ASSERT_EQUAL(system("printf 'E: %05000d' 0 > log"), 0);
+    op_last_words_read("log", 0, &words);
+    CU_ASSERT(strncmp(words.error, "E: 000", 6) == 0 && strlen(words.output) == sizeof words.output - 1);
+    leave_folder();
+}
+
+UNIT_MAIN("local", {"last words", test_last_words}, {"stages of the warm-up", test_stages_of_the_warmup},
           {"which checkpoint is meant", test_which_checkpoint_is_meant},
           {"pace before and after", test_pace_before_and_after},
           {"pace forgets the oldest", test_pace_forgets_the_oldest}, {"formats", test_formats},

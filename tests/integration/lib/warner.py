@@ -3,6 +3,7 @@
 It trains until its job ends. With the argument `crash` or `usage` it fails once it has trained for some seconds, and
 any other argument is one more warning."""
 
+import atexit
 import ctypes
 import logging
 import sys
@@ -30,6 +31,7 @@ while link.call("step", 100, 1.0, None) == library.CONTINUE:
         print("warner.py: error: no such option", file=sys.stderr)
         sys.exit(2)
     if ending == "crash" and step == 150:
+        atexit.register(print, "a library cleans up", file=sys.stderr)
         raise KeyError("labels")
     weights[step % len(weights)] += 0.01
     time.sleep(0.05)

@@ -1,7 +1,8 @@
-"""Why this program ended, for the job's events on a cluster.
+"""Why this program ended, for the job's outcome.
 
 Kubernetes keeps the end of a container's log, but torchrun writes so much after the reason that the reason is not in
-it. So the first exception that ends a process is also written where Kubernetes looks first."""
+it. So the first exception that ends a process is also written where Kubernetes looks first. For `diloco run`,
+which reads the log, a line marks that exception."""
 from __future__ import annotations
 
 import contextlib
@@ -14,13 +15,18 @@ from .library import Refused
 
 TERMINATION_LOG = "/dev/termination-log"  # Kubernetes makes it for each container, and takes at most 4 KiB.
 BYTES_MAX = 2000
+MARK = "diloco: uncaught exception: "  # As in operator/run/last_words.c.
 EXIT_REFUSED = 3  # As in common/exit_codes.h.
+
+
+def summarize(kind: type[BaseException], error: BaseException) -> str:
+    """Return the exception as one line."""
+    return " ".join("".join(traceback.format_exception_only(kind, error)).split())
 
 
 def describe(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> bytes:
     """Return the innermost frames that fit, and the exception as the last line, which the operator quotes."""
-    words = " ".join("".join(traceback.format_exception_only(kind, error)).split())
-    text = words.encode(errors="replace")[:BYTES_MAX // 2] + b"\n"
+    text = summarize(kind, error).encode(errors="replace")[:BYTES_MAX // 2] + b"\n"
     for frame in reversed(traceback.format_tb(trace)):
         if len(longer := frame.encode(errors="replace") + text) > BYTES_MAX:
             break
@@ -38,6 +44,9 @@ def keep(path=TERMINATION_LOG):
                 with open(path, "ab") as file:
                     file.write(describe(kind, error, trace))
         show(kind, error, trace)
+        if os.environ.get("DILOCO_RUN"):
+            with contextlib.suppress(OSError, ValueError):  # The stream may be closed.
+                print(MARK + summarize(kind, error)[:BYTES_MAX // 2], file=sys.stderr, flush=True)
         # `diloco run` and the operator, which set this variable, would restart the process after Python's usual code.
         if isinstance(error, Refused) and os.environ.get("DILOCO_INCARNATION"):
             sys.exit(EXIT_REFUSED)
