@@ -10,7 +10,7 @@ import pathlib
 
 import torch
 from peft import LoraConfig, get_peft_model
-from transformers import AutoModelForCausalLM, AutoTokenizer, Trainer, TrainingArguments
+from transformers import AutoModelForCausalLM, AutoTokenizer, Trainer, TrainingArguments, default_data_collator
 
 import diloco  # (+)
 
@@ -34,6 +34,7 @@ def main() -> None:
                                logging_steps=20, save_strategy="no", disable_tqdm=True, report_to=[]),
         train_dataset=items[HELD_OUT:],
         eval_dataset=items[:HELD_OUT],
+        data_collator=default_data_collator,
         processing_class=tokenizer,
         callbacks=[job],  # (+)
     )

@@ -23,7 +23,7 @@ transformers.LlamaForCausalLM(transformers.LlamaConfig(
     vocab_size=128, hidden_size=32, intermediate_size=64, num_hidden_layers=2, num_attention_heads=2,
     initializer_range=0.1)).save_pretrained(sys.argv[1])
 letters = tokenizers.Tokenizer(tokenizers.models.BPE({chr(code): code for code in range(128)}, []))
-transformers.PreTrainedTokenizerFast(tokenizer_object=letters, pad_token="~").save_pretrained(sys.argv[1])
+transformers.PreTrainedTokenizerFast(tokenizer_object=letters).save_pretrained(sys.argv[1])  # No padding, as in Llama.
 """
 
 
