@@ -9,7 +9,8 @@
 # `kubectl apply` instead, add your own image and volumes, as in pytorch.yaml.
 #
 # The operator chooses the syncers' shards, memory and volumes for your model. Above 17 M parameters with AdamW, a replacement starts
-# with fresh optimizer moments, even beside the on-demand learner. See docs/large-models.md.
+# with fresh optimizer moments, even beside the on-demand learner. For billions of parameters, also request host memory for the
+# learners, and check the syncers for all 13 learners, since the operator counts only `replicas`. See docs/large-models.md.
 #
 # New EKS clusters have no default storage class. Install the EBS CSI driver, and mark a class as the default or name it in
 # syncer.storage.storageClassName. It need not allow expansion.

@@ -1,16 +1,14 @@
-# A model that one pod cannot hold: each learner consists of two pods with eight GPUs each, and torchrun starts a process on every GPU.
-# The operator gives the pods what torchrun reads, so that the command needs no arguments for it. If one pod fails, the learner's two
-# pods are replaced, and the other learners train on. The program is docs/examples/train_fsdp.py, and docs/pytorch-reference.md
-# has the Dockerfile. The claims training-data and weights have to be there, for many nodes (ReadWriteMany).
+# A model that one node cannot hold: each learner consists of two pods with eight GPUs each, and torchrun starts a process on every GPU.
+# The operator sets torchrun's variables, and sizes the syncers for the model. If one pod fails, the learner's two pods are replaced,
+# and the other learners keep training. The program is docs/examples/train_fsdp.py, and docs/pytorch-reference.md has the Dockerfile.
+# The claims training-data and weights must exist, and be mountable on several nodes. The pods of a learner need a fast network
+# between them: see docs/networks.md.
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob
 metadata: {name: sharded}
 spec:
   training:
     tokenBudget: 200000000000
-  syncer:
-    shards: 4
-    storage: {size: 500Gi, storageClassName: ssd}
   learners:
     min: 2
     max: 8

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""An ordinary PyTorch program that also trains as a learner of an ensemble. Run it alone, as it is:
+"""An ordinary PyTorch program that also trains as a learner of a job. Run it alone, as it is:
 
     python3 by_hand.py 500          # steps
 
@@ -11,7 +11,7 @@ The lines marked with (*) make it a learner where DILOCO_JOB is set, and do noth
     python3 by_hand.py & python3 by_hand.py & wait
     diloco-export --state-dir state --out final           # model.safetensors, with the model's names
 
-Start as many as you like, kill some, start others: each goes on from the ensemble's parameters. On a cluster the
+Start as many as you like, kill some, start others: each continues from the merged weights. On a cluster the
 operator sets these variables (docs/kubernetes.md, crds/samples/pytorch.yaml)."""
 import sys
 from collections.abc import Iterator
@@ -50,7 +50,7 @@ def batches() -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
 def main() -> None:
     torch.set_num_threads(1)
     model = Model()
-    learner = diloco.Learner(model, data=False)  # (*) Takes over the ensemble's parameters.
+    learner = diloco.Learner(model, data=False)  # (*) Loads the job's weights.
     optimizer = torch.optim.AdamW(model.parameters(), lr=0.004, betas=(0.8, 0.95))
     for step, (inputs, targets) in enumerate(batches()):
         loss = torch.nn.functional.cross_entropy(model(inputs).flatten(0, 1), targets.flatten())

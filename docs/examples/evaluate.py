@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the validation loss of the ensemble's model while train.py trains it:
+"""Measures the validation loss of the merged model while train.py trains it:
 
     diloco run train.yaml --evaluator "python3 evaluate.py" -- python3 train.py"""
 import sys

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Goes on training a language model from Hugging Face on your text. Run it alone, or as the learners of an ensemble:
+"""Fine-tunes a language model from Hugging Face on your text. Run it alone, or as the learners of a job:
 
     python3 finetune.py HuggingFaceTB/SmolLM2-135M-Instruct notes.txt
     diloco run finetune.yaml -- python3 finetune.py HuggingFaceTB/SmolLM2-135M-Instruct notes.txt
 
-The lines marked with (+) were added for the ensemble. Alone they do nothing."""
+The lines marked with (+) make it a learner. Outside a job they do nothing."""
 import argparse
 import pathlib
 

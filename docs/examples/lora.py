@@ -3,7 +3,7 @@
 
     diloco run lora.yaml -- python3 lora.py HuggingFaceTB/SmolLM2-135M-Instruct notes.txt
 
-Learner 0 saves the merged adapter for peft.AutoPeftModelForCausalLM.from_pretrained."""
+The main learner saves the merged adapter for peft.AutoPeftModelForCausalLM.from_pretrained."""
 from __future__ import annotations
 
 import pathlib

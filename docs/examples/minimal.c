@@ -1,4 +1,4 @@
-/* The smallest trainer that joins an ensemble: fits y = w x + b by gradient descent, a little of it on each learner.
+/* The smallest trainer that joins a job: fits y = w x + b by gradient descent, a little of it on each learner.
  *
  *     cc minimal.c $(pkg-config --cflags --libs diloco) -o minimal
  *     ./minimal demo ws://127.0.0.1:7700 "$(cat token)"
@@ -37,7 +37,7 @@ int main(int argc, char **argv)
         result = diloco_register(d, "b", b, 1, shape, DILOCO_WEIGHT, 1, &error);
     }
     if (result == DILOCO_CONTINUE) {
-        result = diloco_join(d, &info, &error); /* w and b are the ensemble's now. */
+        result = diloco_join(d, &info, &error); /* w and b are the job's now. */
     }
     unsigned int seed = 1;
     while (result == DILOCO_CONTINUE) {

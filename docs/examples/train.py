@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""An ordinary training loop. Run it alone, or as the learners of an ensemble:
+"""An ordinary training loop. Run it alone, or as the learners of a job:
 
     python3 train.py
     diloco run train.yaml --evaluator "python3 evaluate.py" -- python3 train.py
 
-The lines marked with (+) were added for the ensemble. Alone they do nothing."""
+The lines marked with (+) make it a learner. Outside a job they do nothing."""
 import sys
 
 import torch

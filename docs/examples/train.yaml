@@ -1,4 +1,4 @@
-# The job of the examples train.py, train_fsdp.py and train_trainer.py. Model, data and optimiser are the program's own.
+# The job of the examples train.py, train_fsdp.py and train_trainer.py. Model, data and optimizer are the program's own.
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob
 metadata: {name: train}

@@ -1,12 +1,11 @@
 #!/usr/bin/env python3
-"""A model that is cut over several processes with FSDP2. Run it alone, or as the learners of an ensemble, two processes
-each:
+"""A model that is sharded with FSDP2. Run it alone, or as the learners of a job, with two ranks each:
 
     torchrun --nproc-per-node 2 train_fsdp.py
     diloco run --nproc 2 train.yaml -- python3 train_fsdp.py
 
 Arguments: a text file, and a folder for the trained weights. crds/samples/sharded.yaml starts it on a cluster.
-The lines marked with (+) were added for the ensemble. Alone they do nothing."""
+The lines marked with (+) make it a learner. Outside a job they do nothing."""
 import os
 import sys
 
@@ -24,8 +23,8 @@ from train import Model
 
 
 def save(model, folder):
-    """Puts the model together again and writes it to a file. All learners end with the same weights, so that it does
-    not matter whose file stays."""
+    """Gathers the model on rank 0 and saves it. All learners end with the same weights, so it does not matter whose
+    file stays. The job's export has them too, so omit the folder for a large model."""
     whole = get_model_state_dict(model, options=StateDictOptions(full_state_dict=True, cpu_offload=True))
     if dist.get_rank() == 0:
         part = os.path.join(folder, f"model.{os.uname().nodename}")
@@ -39,7 +38,7 @@ def main():
         torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
     dist.init_process_group("nccl" if device == "cuda" else "gloo")
     mesh = init_device_mesh(device, (dist.get_world_size(),))
-    torch.manual_seed(1)  # All processes cut the same model.
+    torch.manual_seed(1)  # All ranks shard the same model.
     model = Model().to(device)
     for block in model.blocks:
         fully_shard(block, mesh=mesh)

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""A small Llama with the Trainer of Hugging Face's transformers. Run it alone, or as the learners of an ensemble:
+"""A small Llama with the Trainer of Hugging Face's transformers. Run it alone, or as the learners of a job:
 
     python3 train_trainer.py
     diloco run train.yaml -- python3 train_trainer.py
 
-The lines marked with (+) were added for the ensemble. Alone they do nothing."""
+The lines marked with (+) make it a learner. Outside a job they do nothing."""
 import sys
 
 import torch
