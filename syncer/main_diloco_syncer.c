@@ -256,11 +256,14 @@ static void leave_result(const char *path, const char *word, const char *detail)
 }
 
 /* The operator may have last heard this syncer long before the end, as after an outage. The caller frees the text. A
- * failed job has none, because the operator quotes the last line as its error. */
-static char *write_totals(const struct sy_server_end *end)
+ * failed job has its cause in place of the totals, because the operator quotes the last line as its error. */
+static char *write_detail(const struct sy_server_end *end)
 {
-    if (getenv(DL_ENV_RESULT_TOTALS) == NULL || end->result == DL_STOP_FAILED || end->result == DL_STOP_TIMEOUT) {
+    if (getenv(DL_ENV_RESULT_TOTALS) == NULL) {
         return NULL;
+    }
+    if (end->result == DL_STOP_FAILED || end->result == DL_STOP_TIMEOUT) {
+        return strdup(end->message);
     }
     struct dl_json_out out;
     dl_json_out_init(&out);
@@ -299,8 +302,8 @@ int main(int argc, char **argv)
     if (rc != DL_OK) {
         dl_error("the syncer cannot go on error=\"%s\"", err.text);
     } else if (!end.is_saved) {
-        DL_AUTO_FREE char *totals = write_totals(&end);
-        leave_result(arguments.result_file, dl_status_result_name((int)end.result), totals != NULL ? totals : "");
+        DL_AUTO_FREE char *detail = write_detail(&end);
+        leave_result(arguments.result_file, dl_status_result_name((int)end.result), detail != NULL ? detail : "");
     }
     code = exit_code(rc, &end);
     const char *refusal = sy_backup_refusal(arguments.options.backup);

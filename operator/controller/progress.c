@@ -281,6 +281,22 @@ static void take_totals(struct op_job *job, const struct op_pod *pod, int64_t no
     cJSON_Delete(totals);
 }
 
+/* A failing syncer exits at once, often before a poll. The line after its result has the cause. */
+static void take_failure(struct op_job *job, const struct op_held_pod *held)
+{
+    const char *cause = held->output != NULL ? strchr(held->output, '\n') : NULL;
+    if (cause != NULL && job->progress->failure[0] == 0) {
+        snprintf(job->progress->failure, sizeof job->progress->failure, "%.*s",
+                 (int)DL_MIN(strcspn(cause + 1, "\n"), sizeof job->progress->failure - 1), cause + 1);
+    }
+}
+
+const char *op_progress_failure(const struct op_job *job)
+{
+    const struct dl_job_status *view = &job->progress->view;
+    return view->phase == DL_STATUS_ENDED && view->message[0] != 0 ? view->message : job->progress->failure;
+}
+
 static bool awaits_first_answer(const struct op_job *job, const struct op_bucket *bucket)
 {
     bool has_syncer = false;
@@ -300,6 +316,7 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_
         if (result != DL_STATUS_RESULT_NONE && pod->id < job->wanted.shards) {
             job->progress->shards[pod->id].result = result;
             take_totals(job, pod, now_ns);
+            take_failure(job, bucket->pods[i]);
         }
     }
     *out = (struct op_progress){.result = DL_STOP_SUCCEEDED,
@@ -349,6 +366,7 @@ void op_progress_reset(struct op_job *job)
         job->progress->shards[i] = (struct op_shard){.result = DL_STATUS_RESULT_NONE};
     }
     op_progress_drop_view(job);
+    job->progress->failure[0] = 0;
     job->progress->heard_ns = 0;
     job->progress->keeping = (struct dl_keeping){.known = false};
 }
@@ -374,6 +392,7 @@ void op_progress_restore(struct op_job *job, const cJSON *saved)
 {
     job->progress->view.parameters =
         dl_json_u64(saved, "parameters", 0); /* A syncer that runs out of memory cannot tell us. */
+    snprintf(job->progress->failure, sizeof job->progress->failure, "%s", dl_json_text(saved, "syncerError", ""));
 }
 
 /* --- telling --- */

@@ -68,6 +68,9 @@ char *op_saved_write(const struct op_job *job)
     put_lasting(job, &out);
     dl_json_put_u64(&out, "triedEdit", job->life->tried_edit);
     dl_json_put_u64(&out, "parameters", job->sizing->parameters);
+    if (op_progress_failure(job)[0] != 0) {
+        dl_json_put_text(&out, "syncerError", op_progress_failure(job));
+    }
     dl_json_put_text(&out, "keyId", job->token->key_id);
     dl_json_put_u64(&out, "limitRange", job->sizing->syncer_violations);
     if (job->guest != NULL && op_guest_is_paused(job->guest)) {

@@ -389,7 +389,7 @@ void op_status_say(struct turn *t)
         .evaluator_failure = job->ends->evaluator_failure[0] != 0 ? job->ends->evaluator_failure : NULL,
         .crash = job->ends->last_words,
         .crash_output = job->ends->last_output,
-        .syncer_error = job->progress->view.phase == DL_STATUS_ENDED ? job->progress->view.message : NULL,
+        .syncer_error = op_progress_failure(job),
         .outcome = &job->ends->outcome,
         .learners_min = job->learners_min,
         .active = (t->bucket != NULL ? t->bucket->count - kept : 0) + (t->spares != NULL ? t->spares->count : 0),

@@ -131,9 +131,12 @@ static const char *plan_message(const struct op_facts *facts, char out[OP_CONDIT
         return facts->plan->reason == OP_REASON_COMPLETED && gets_worse(facts) ? advice_of(facts, out)
                                                                                : facts->plan->message;
     }
-    /* A syncer may exit before its last status is read. */
-    return has_stopped_merging(facts) || gets_worse(facts)
-               ? advice_of(facts, out)
+    if (has_stopped_merging(facts) || gets_worse(facts)) {
+        return advice_of(facts, out);
+    }
+    /* A syncer may exit before its last status is read, and one of 0.4.0 or earlier leaves no cause. */
+    return facts->syncer_error != NULL && facts->syncer_error[0] != 0
+               ? facts->syncer_error
                : "a syncer ended the job because the training did not reach the model";
 }
 

@@ -28,6 +28,7 @@ void sy_server_check_end(struct sy_server *server, const struct sy_core_view *vi
                                                      .tokens_merged = view->tokens_merged,
                                                      .tokens_lost = view->tokens_lost,
                                                      .loss = (double)view->loss};
+        snprintf(server->ending->end.message, sizeof server->ending->end.message, "%s", view->message);
     }
 }
 

@@ -64,6 +64,7 @@ struct sy_server_end {
     enum dl_stop_result result; /* How the job ended, when it is over. */
     uint64_t tokens, step, rounds, tokens_merged, tokens_lost; /* At that moment. */
     double loss;
+    char message[DL_WIRE_TEXT_MAX]; /* Why the job ended. */
 };
 
 /* Runs until the job ends or the process is asked to end. DL_EINVAL: the arguments, the address (in use, or not of this

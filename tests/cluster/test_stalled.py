@@ -17,7 +17,7 @@ def a_job_that_stops_merging_fails() -> None:
         wait("the job's end", 180, lambda: namespace.phase(JOB) in ("Succeeded", "Failed"))
         status, reason, message = namespace.condition(JOB, "Failed")
         check((status, reason) == ("True", "SyncerFailed"), f"{namespace.job(JOB)['status']}")
-        check("merging has stopped" in message or "did not reach the model" in message, message)
+        check("merging has stopped" in message, message)
         check("MERGED" in namespace.kubectl("get", "ddj", JOB).stdout, "kubectl get has no column for the merged share")
 
 

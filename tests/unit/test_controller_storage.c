@@ -55,6 +55,32 @@ static void test_success_waits_for_the_export(void)
     world_stop(&w);
 }
 
+static void test_a_failure_between_two_polls_keeps_its_cause(void)
+{
+    static const struct {
+        const char *status, *message;
+    } rows[] = {
+        {POD_ENDED("Running", "\"exitCode\":1,\"message\":\"failed\\nthe model gives NaN\""), "the model gives NaN"},
+        {POD_ENDED("Running", "\"exitCode\":1,\"message\":\"failed\\n\""), /* As from a syncer of 0.4.0. */
+         "a syncer ended the job because the training did not reach the model"},
+    };
+    for (size_t i = 0; i < 2 * DL_COUNT_OF(rows); i++) {
+        struct world w;
+        start_training(&w, CUSTOM_LEARNER);
+        w.syncer_says = NULL;
+        fake_api_patch(w.rig.api, PODS "/demo-syncer-0", rows[i / 2].status);
+        UNTIL(&w, says(&w, "phase", "Finishing"));
+        if (i % 2 == 1) {
+            fake_api_remove(w.rig.api, PODS "/demo-syncer-0");
+            restart_operator(&w);
+        }
+        w.workers_leave = true;
+        UNTIL(&w, says(&w, "Failed", "True/SyncerFailed"));
+        CU_ASSERT(says(&w, "message", rows[i / 2].message));
+        world_stop(&w);
+    }
+}
+
 static void test_success_needs_no_evaluator(void)
 {
     static const char *const fates[] = {
@@ -308,6 +334,7 @@ static void test_export_steps(void)
 }
 
 UNIT_MAIN("controller_storage",
+          {"a failure between two polls keeps its cause", test_a_failure_between_two_polls_keeps_its_cause},
           {"a raised budget continues a finished job", test_raised_budget_continues_a_finished_job},
           {"a suspension waits for the upload", test_suspension_waits_for_the_upload},
           {"a job neither succeeds nor expires before its export", test_success_waits_for_the_export},
