@@ -26,6 +26,7 @@ RELEASE_TREE=$(tests/compat/old_tree.sh $last_release)
 export RELEASE_TREE
 
 on_cluster() { # on_cluster TREE TEST
+    [ ! -e "$1/images/agent.c" ] || make --no-print-directory -C "$1" SAN= DEBUG= build/release/tools/diloco-agent
     (cd "$1" && images/build_oci.py --tag old --out build/old-images)
     OLD_TREE=$1 KUBECONFIG='' tests/cluster/run.py --build "$build" "tests/compat/$2"
 }
