@@ -16,7 +16,7 @@ sys.path.insert(0, str(ROOT / "tests/integration"))
 from lib import made_up_history as served  # noqa: E402
 from lib.browser import Browser  # noqa: E402
 
-WIDTH, SCALE = 1160, 1.15
+WIDTH, SCALE = 1160, 1
 BYTES_MAX = 300_000  # Both pictures together: people load them with the README.
 
 
