@@ -76,7 +76,7 @@ class Tracker:
     def __enter__(self) -> Tracker:
         return self
 
-    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+    def __exit__(self, _kind: object = None, error: BaseException | None = None, *_: object) -> None:
         self._end(error is not None and not (isinstance(error, SystemExit) and error.code in (None, 0, 143)))
 
     # --- the script's thread ---
