@@ -12,7 +12,7 @@
 set -u
 cd "$(dirname "$0")/.." || exit 2
 tier=${1:-}
-steps=(pytorch build build-unit integration unit)
+steps=(pytorch build build-unit integration untimed unit)
 case $tier in
     basic) ;;
     full) own_steps=(cluster integration-full) self_test=(lint-selftest) ;;
@@ -21,7 +21,7 @@ case $tier in
 esac
 if [ "$tier" != basic ]; then
     steps+=(tools build-address build-sanitized "${own_steps[@]}" unit-address unit-thread)
-    steps+=(untimed untimed-address untimed-thread lint "${self_test[@]}")
+    steps+=(untimed-address untimed-thread lint "${self_test[@]}")
 fi
 # The last test must start early enough for its estimate to be off, and for the cluster to be taken down.
 deadline=$(($(date +%s) + ${CI_MINUTES:-55} * 60 - 120))
@@ -45,7 +45,7 @@ perform() {
         build-sanitized) run SAN=address unit-programs && run SAN=thread unit-programs ;;
         integration) INTEGRATION_JOBS=${INTEGRATION_JOBS:-3} TIER=basic run integration ;;
         integration-full) INTEGRATION_JOBS=${INTEGRATION_JOBS:-4} TIER=full run integration ;;
-        unit) UNIT_JOBS=${UNIT_JOBS:-3} run unit ;; # Many wait for timers.
+        unit) UNIT_JOBS=${UNIT_JOBS:-4} run unit ;; # Many wait for timers.
         cluster) run test-cluster ;;
         cluster-job) run test-cluster ONLY="$(tests/ci/plan.py always cluster)" ;;
         compatibility) INTEGRATION_JOBS=3 TIER=full run integration ONLY="$(tests/ci/plan.py always integration)" ;;
@@ -89,11 +89,11 @@ if [ "$tier" = basic ]; then
     lane 0 pytorch
     tests/deps.sh demo test || exit 1
     in_order build
-    lane 5 build-unit
+    lane 5 build-unit untimed
     unit_programs=$!
     in_order integration
     wait "$unit_programs"
-    in_order unit
+    UNIT_PART=timed in_order unit
 else
     [ "$tier" = full ] || export UNIT_TIMEOUT_SECONDS=2400
     tests/deps.sh cache || exit 1
