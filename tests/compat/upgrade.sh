@@ -47,6 +47,7 @@ for part in "$@"; do
             STREAM_TREE=$(tests/compat/old_tree.sh $oldest_streams)
             export STREAM_TREE
             "$(tests/pytorch.sh)" tests/compat/test_mixed_pytorch.py --build "$build"
+            "$(tests/pytorch.sh)" tests/compat/test_stored_optimizer.py --build "$build"
             ;;
         cluster)
             make --no-print-directory IMAGE_TAG=test images
