@@ -2,8 +2,8 @@
  * one fragment (its push and its update), for tensors in memory and for a trainer that copies them by itself, at
  * once or while it trains on.
  *
- * A learner trains nothing, but makes many more steps than there are exchanges: the median step is one in which nothing
- * is due, and what all steps took beyond that, divided by the updates, is what an exchange costs the trainer. Times are
+ * A learner trains nothing. An idle step is the median of those without a push or an update, and what all steps took
+ * beyond that, divided by the updates, is what an exchange costs the trainer. Times are
  * processor time of the trainer's thread, so that other work on the machine does not count.
  */
 #include "tests/bench/syncer_rig.h"
@@ -13,6 +13,7 @@
 #define COLUMNS 4000 /* 12.5 million parameters a fragment. */
 #define UPDATES (8 * FRAGMENTS)
 #define STEPS_MAX 100000
+#define IDLE_STEPS_MIN 16
 #define PAUSE_US 3000
 
 enum way { IN_MEMORY, COPIED, COPYING };
@@ -132,18 +133,23 @@ static struct cost measure(const char *program, enum way way)
     rig_must(diloco_join(d, &info, &error), &error);
     uint64_t from = info.updates_total + FRAGMENTS; /* The first exchange of each takes its memory. */
     uint64_t bytes = 0;
-    uint32_t steps = 0;
+    uint32_t steps = 0, idle_steps = 0;
     double sum = 0;
     while (info.updates_total < from + UPDATES && steps < STEPS_MAX) {
         usleep(PAUSE_US);
+        uint64_t exchanges = info.pushes_total + info.updates_total;
         double start = now_of_thread();
         rig_must(diloco_step(d, 32, 1.0f, &info, &error), &error);
         if (info.updates_total < from) {
             bytes = copier.bytes;
             continue;
         }
-        seconds[steps] = now_of_thread() - start;
-        sum += seconds[steps++];
+        double took = now_of_thread() - start;
+        sum += took;
+        steps++;
+        if (info.pushes_total + info.updates_total == exchanges) {
+            seconds[idle_steps++] = took;
+        }
     }
     bytes = copier.bytes - bytes;
     memory_mb = rig_memory_mb(getpid(), "VmRSS:") - memory_mb - FRAGMENTS * (double)rig_fragment_bytes(&setup) * 1e-6;
@@ -153,7 +159,10 @@ static struct cost measure(const char *program, enum way way)
         free(copier.tensors[p]);
     }
     rig_stop(&rig);
-    struct bench_stats stats = bench_stats_of(seconds, steps);
+    if (idle_steps < IDLE_STEPS_MIN) {
+        rig_fail("bench: too few steps were idle");
+    }
+    struct bench_stats stats = bench_stats_of(seconds, idle_steps);
     return (struct cost){.idle_us = stats.median * 1e6,
                          .exchange_ms = (sum - stats.median * steps) / updates * 1e3,
                          .exchange_mb = (double)bytes * 1e-6 / updates,
