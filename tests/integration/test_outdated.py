@@ -146,6 +146,11 @@ def exported_damage(home):
     return max(map(abs, struct.unpack("256f", data[-1024:])[::64]))
 
 
+def await_damage(home):
+    """The site's first merges may be of other fragments than the one that is read."""
+    wait(lambda: exported_damage(home) > 0, 60, "the site's work in the export")
+
+
 @contextlib.contextmanager
 def damaged_run(build):
     """Yields a stopped run whose checkpoint `sound` lies before the work of code a1, with which a site waits."""
@@ -156,7 +161,7 @@ def damaged_run(build):
         home.invite("lab")
         home.join("lab", "--", *LEASER, "code=a1", "damage")
         home.await_merge(500)
-        check(exported_damage(home) > 0, "the site did no damage")
+        await_damage(home)
         stop(home)
         yield home
 
@@ -178,7 +183,7 @@ def test_a_site_waits_with_abandoned_code(build):
         check("code accepted: site lab" in home.ask("vouch", "run", "lab", "--code"), "the confirmation")
         check("vouched" not in home.ask("invitations", "run"), "accepting its code vouched for its pushes")
         home.await_merge(500)
-        check(exported_damage(home) > 0, "the accepted site's work is not in the export")
+        await_damage(home)
 
 
 def test_a_rollback_or_a_change_alone_stops_no_site(build):

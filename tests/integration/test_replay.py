@@ -312,8 +312,9 @@ def test_what_cannot_be_executed_says_why(build):
             with sqlite3.connect(folder / "tape.db") as base:
                 base.execute("update entries set b = b + 1 where kind = 'data'")
         run = replay(e, *other, code=1)
-        check(run["difference"]["round"] == min(rows(e, "select min(round) from commits where round > 0", s)[0][0]
-                                                for s in range(2)), f"other data: {run}")
+        # Shards number their rounds separately, so the earliest commit need not have the lowest round.
+        _, first = min(row for s in range(2) for row in rows(e, "select wall_ns, round from commits where round > 0", s))
+        check(run["difference"]["round"] == first, f"other data: {run}")
 
 
 def test_faulty_run_replays_to_the_bit(build):
