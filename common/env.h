@@ -41,7 +41,7 @@
 #define DL_ENV_EXPORT_LISTEN "DILOCO_EXPORT_LISTEN" /* HOST:PORT on which it serves its weights for export. */
 #define DL_ENV_STATE_MARKER "DILOCO_STATE_MARKER"   /* A file outside the state folder that exists once it had state. */
 #define DL_ENV_CUSTOM_TRAINER "DILOCO_CUSTOM_TRAINER" /* Set if the job's own learners run a program of the user's. */
-#define DL_ENV_RESULT_TOTALS "DILOCO_RESULT_TOTALS" /* If set, --result-file gets a second line with totals as JSON. */
+#define DL_ENV_RESULT_TOTALS "DILOCO_RESULT_TOTALS"   /* If set, --result-file also gets the totals, or a failure. */
 #define DL_ENV_GATEWAY_LISTEN "DILOCO_GATEWAY_LISTEN" /* HOST:PORT of its gateway for remote sites. */
 #define DL_ENV_GATEWAY_SHARDS "DILOCO_GATEWAY_SHARDS" /* Where the gateway finds the shards, as in DL_ENV_ENDPOINTS. */
 #define DL_ENV_RELAY_PARTS "DILOCO_RELAY_PARTS"       /* diloco-relay: its pods' URLs; DILOCO_SHARD is this one. */
