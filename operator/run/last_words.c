@@ -10,28 +10,14 @@
 #define SEARCH_BYTES (64 * 1024)
 #define OUTPUT_LINES 10
 
-/* Returns the start of the last lines of `text`, as many as fit into `bytes`. A longer last line is returned too. */
-static const char *last_lines(const char *text, int count, size_t bytes)
+/* Copies as many of the last `lines` lines as fit. If even the last one does not, it copies its beginning. */
+static void copy_last_lines(char *out, size_t bytes, const char *text, uint32_t lines)
 {
-    const char *end = text + strlen(text), *start = end;
-    for (const char *limit = end; count > 0; count--) {
-        const char *newline = memrchr(text, '\n', (size_t)(limit - text));
-        const char *line = newline != NULL ? newline + 1 : text;
-        if (limit != end && (size_t)(end - line) >= bytes) {
-            break;
-        }
-        start = line;
-        if (newline == NULL) {
-            break;
-        }
-        limit = newline;
+    size_t size = strlen(text), start = op_log_lines_start(text, size, lines);
+    while (size - start >= bytes && lines > 1) {
+        start = op_log_lines_start(text, size, --lines);
     }
-    return start;
-}
-
-static void copy(char *out, size_t bytes, const char *text)
-{
-    snprintf(out, bytes, "%.*s", (int)bytes - 1, text);
+    snprintf(out, bytes, "%.*s", (int)bytes - 1, text + start);
 }
 
 void op_last_words_read(const char *log, int64_t from, struct op_last_words *out)
@@ -40,15 +26,15 @@ void op_last_words_read(const char *log, int64_t from, struct op_last_words *out
     op_log_tail(log, from, UINT32_MAX, tail, sizeof tail);
     char *mark = strstr(tail, MARK);
     if (mark == NULL) {
-        copy(out->error, sizeof out->error, last_lines(tail, 1, sizeof out->error));
+        copy_last_lines(out->error, sizeof out->error, tail, 1);
     } else {
         mark[strcspn(mark, "\n")] = 0;
-        copy(out->error, sizeof out->error, mark + strlen(MARK));
+        copy_last_lines(out->error, sizeof out->error, mark + strlen(MARK), 1);
         char *end = memrchr(tail, '\n', (size_t)(mark - tail)); /* PyTorch puts the rank before each line. */
         while (end != NULL && end > tail && end[-1] == '\n') {
             end--;
         }
         *(end != NULL ? end : tail) = 0;
     }
-    copy(out->output, sizeof out->output, last_lines(tail, OUTPUT_LINES, sizeof out->output));
+    copy_last_lines(out->output, sizeof out->output, tail, OUTPUT_LINES);
 }

@@ -343,6 +343,18 @@ void op_log_make_plain(char *text)
     *to = 0;
 }
 
+size_t op_log_lines_start(const char *text, size_t size, uint32_t lines)
+{
+    size_t start = size;
+    for (uint32_t breaks = 0; start > 0; start--) {
+        breaks += text[start - 1] == '\n' ? 1 : 0;
+        if (breaks == lines) {
+            break;
+        }
+    }
+    return start;
+}
+
 void op_log_tail(const char *path, int64_t from, uint32_t lines, char *out, size_t out_bytes)
 {
     out[0] = 0;
@@ -357,13 +369,7 @@ void op_log_tail(const char *path, int64_t from, uint32_t lines, char *out, size
         end--;
     }
     out[end] = 0;
-    size_t start = end;
-    for (uint32_t breaks = 0; start > 0; start--) {
-        breaks += out[start - 1] == '\n' ? 1 : 0;
-        if (breaks == lines) {
-            break;
-        }
-    }
+    size_t start = op_log_lines_start(out, end, lines);
     if (start == 0 && is_cut) { /* The first line lacks its beginning. */
         start = strcspn(out, "\n");
         start += out[start] != 0 ? 1 : 0;

@@ -75,6 +75,9 @@ void op_log_make_plain(char *text);
 /* Keeps a log that others append to bounded: beyond `most` bytes its content moves to <path>.1 and it starts anew. */
 void op_log_bound(const char *path, int64_t most);
 
+/* Returns the offset at which the last `lines` lines of a text begin. */
+size_t op_log_lines_start(const char *text, size_t size, uint32_t lines);
+
 /* The last `lines` lines of a log that were written behind its byte `from`, as far as they fit, without what steers a
  * terminal; "" when there are none. */
 void op_log_tail(const char *path, int64_t from, uint32_t lines, char *out, size_t out_bytes);
