@@ -7,6 +7,7 @@ A fixture holds the run, its manifest, and what the programs that wrote it answe
 """
 import contextlib
 import json
+import re
 import sqlite3
 import subprocess
 import sys
@@ -19,6 +20,8 @@ from ensemble import TEXT, check, corpus, wait
 from patience import stretched
 
 FIXTURES = Path(__file__).resolve().parent / "fixtures"
+HEADER = (FIXTURES.parents[2] / "common" / "tape_schema.h").read_text()
+OLDEST, CURRENT = (int(re.search(rf"#define DL_TAPE_SCHEMA{name} (\d+)", HEADER)[1]) for name in ("_OLDEST", ""))
 SHARDS = 2
 CORPUS_KILOBYTES = 40
 # Most fields are omitted on purpose, so that resuming with this manifest exposes a changed default.

@@ -2,7 +2,6 @@
 settings, and no committed round is lost while its pods are replaced one by one. Run by upgrade.sh."""
 import json
 import os
-import re
 import sys
 from pathlib import Path
 
@@ -11,10 +10,9 @@ import test_storage
 from lib import kube, nodes
 from lib.kube import Namespace, Release, check, wait
 from lib.walkthrough import Page
-from stored_run import check_kept, commits, query, schema
+from stored_run import CURRENT, check_kept, commits, query, schema
 
 OLD_TREE = Path(os.environ["OLD_TREE"])
-SCHEMA = int(re.search(r"DL_TAPE_SCHEMA (\d+)", (kube.ROOT / "common/tape_schema.h").read_text())[1])
 JOB = "first"
 SYNCER = f"{JOB}-syncer-0"
 
@@ -89,7 +87,7 @@ def upgrade_under_a_running_job():
         namespace.kubectl("delete", "pod", SYNCER)
         wait("a new syncer", 120, lambda: is_new(pod := namespace.get("pod", SYNCER)) and kube.ready(pod))
         committed = both_learners_train(namespace, folder, committed)
-        check(schema(folder) == SCHEMA, "the state was not migrated")
+        check(schema(folder) == CURRENT, "the state was not migrated")
         check(not is_new(namespace.running(JOB)[0]), "the old learner did not survive")
         check(len(query(folder, "SELECT * FROM specs")) == 1, "the new syncer runs with other settings")
 

@@ -17,10 +17,7 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS / "integration" / "lib"), str(TESTS / "compat")]
 from ensemble import check, main, merge, wait
-from stored_run import FIXTURES, SHARDS, call, check_kept, commits, query, schema, state, unpack
-
-HEADER = (TESTS.parent / "common" / "tape_schema.h").read_text()
-OLDEST, CURRENT = (int(re.search(rf"#define DL_TAPE_SCHEMA{name} (\d+)", HEADER)[1]) for name in ("_OLDEST", ""))
+from stored_run import CURRENT, FIXTURES, OLDEST, SHARDS, call, check_kept, commits, query, schema, state, unpack
 
 
 def stored_runs(newest=CURRENT):

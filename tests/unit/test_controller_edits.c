@@ -224,6 +224,14 @@ static void edit_one_target(struct target target)
     }
 }
 
+static void await_phase(enum op_job_phase phase)
+{
+    for (int turn = 0; turn < SETTLE_SECONDS_MAX * TURNS_PER_SECOND && !is_in(phase); turn++) {
+        pass_turn(turn);
+    }
+    EXPECT(is_in(phase));
+}
+
 static void reach(enum op_job_phase phase)
 {
     is_crashing = phase == OP_JOB_FAILED;
@@ -237,10 +245,7 @@ static void reach(enum op_job_phase phase)
             end_process(it, "stopped");
         }
     }
-    for (int turn = 0; turn < SETTLE_SECONDS_MAX * TURNS_PER_SECOND && !is_in(phase); turn++) {
-        pass_turn(turn);
-    }
-    EXPECT(is_in(phase));
+    await_phase(phase);
     is_crashing = false;
 }
 
@@ -327,11 +332,8 @@ static void test_only_a_fix_resumes_a_failing_job_across_a_restart(void)
         begin_world(1, &(struct world){.shards = 1, .replicas = 1, .budget = FOR_GOOD, .run_more = run_more});
         create_job(4, "{'name':'p'," PLAIN_TEMPLATE "}");
         is_crashing = true;
-        for (int turn = 0; turn < SETTLE_SECONDS_MAX * TURNS_PER_SECOND && !is_in(OP_JOB_FINISHING); turn++) {
-            pass_turn(turn);
-        }
+        await_phase(OP_JOB_FINISHING);
         is_crashing = false;
-        EXPECT(is_in(OP_JOB_FINISHING));
         stop_operator();
         if (is_fixed) {
             PATCH_WITH(job(), "{'spec':{'learners':{'pools':[{'name':'p','template':{'spec':{'containers':["
