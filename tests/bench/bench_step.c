@@ -3,8 +3,8 @@
  * once or while it trains on.
  *
  * A learner trains nothing. An idle step is the median of those without a push or an update, and what all steps took
- * beyond that, divided by the updates, is what an exchange costs the trainer. Times are
- * processor time of the trainer's thread, so that other work on the machine does not count.
+ * beyond that, divided by the updates, is what an exchange costs the trainer. Times are processor time of the
+ * trainer's thread, so that other work on the machine does not count.
  */
 #include "tests/bench/syncer_rig.h"
 
@@ -160,7 +160,7 @@ static struct cost measure(const char *program, enum way way)
     }
     rig_stop(&rig);
     if (idle_steps < IDLE_STEPS_MIN) {
-        rig_fail("bench: too few steps were idle");
+        rig_fail("bench: too few steps were idle to take their median: lower PAUSE_US");
     }
     struct bench_stats stats = bench_stats_of(seconds, idle_steps);
     return (struct cost){.idle_us = stats.median * 1e6,
