@@ -56,7 +56,7 @@ def main():
     drawn, worked, noticed = [], [], []
     with made_up.Server(history) as server, Browser() as browser:
         for _ in range(options.turns):
-            page = browser.open(f"{server.address}#token={made_up.TOKEN}")
+            page = browser.open(f"{server.address}#token={made_up.TOKEN}", frame_delay_ms=0)
             page.wait(DRAWN, 60)
             drawn.append(page.value(DRAWN) / 1000)
             worked.append(page_process(browser)[0])

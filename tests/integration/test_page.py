@@ -14,11 +14,11 @@ from lib import made_up_history as made_up  # noqa: E402
 from lib import views  # noqa: E402
 from lib.browser import Browser  # noqa: E402
 from lib.ensemble import TEXT, Ensemble, check, main, manifest  # noqa: E402
+from lib.views import READY  # noqa: E402
 
 PACED = ("--step-seconds", "0.05")  # Learners that leave room for the browser.
 Served = collections.namedtuple("Served", "address")
 
-READY = "!document.getElementById('page').hidden && document.getElementById('job').textContent !== ''"
 # What the row of a learner looks like at a time: the colour near the upper edge of its bar, which a gap leaves empty.
 COLOUR = """(() => {
   const chart = charts[0], row = chart.rows.find(row => row.learner.learner === %d), ratio = devicePixelRatio;
@@ -72,7 +72,7 @@ def test_a_page_of_several_syncers_says_whose_rounds_it_shows(build):
             ensemble.start_learner(learner, extra=PACED)
         for shard, address in enumerate(ensemble.addresses):
             with opened(Served(f"http://{address}/"), token=ensemble.token) as page:
-                page.wait("state.history?.recentRounds.round.length > 5", 60, "some rounds")
+                page.wait(f"{READY} && state.history.recentRounds.round.length > 5", 60, "some rounds")
                 said = page.value("document.getElementById('shards').innerText")
                 check("2 syncers" in said and f"those of syncer {shard}" in said, f"syncer {shard} says: {said}")
                 shown = set(page.value("state.history.recentRounds.fragment"))

@@ -23,6 +23,7 @@ FLAGS = ("--headless", "--disable-gpu", "--disable-background-networking", "--di
          "--disable-extensions", "--disable-dev-shm-usage", "--no-first-run", "--no-default-browser-check", "--hide-scrollbars",
          "--remote-debugging-pipe")
 ANSWER_SECONDS = 20
+FRAME_DELAY_MS = 200  # As on a busy machine, so that a test which reads the page before it is drawn always fails.
 
 
 class Browser:
@@ -95,7 +96,8 @@ class Browser:
     def close(self, page):
         self.ask("Target.disposeBrowserContext", browserContextId=page.context)
 
-    def open(self, address, width=1200, height=900, scale=1, dark=False, phone=False, still=False):
+    def open(self, address, width=1200, height=900, scale=1, dark=False, phone=False, still=False,
+             frame_delay_ms=FRAME_DELAY_MS):
         """Opens a page of the given size in a window of its own, which shares nothing with others. `still`: as for
         people who want no movement."""
         context = self.ask("Target.createBrowserContext")["browserContextId"]
@@ -108,6 +110,9 @@ class Browser:
         page.ask("Emulation.setEmulatedMedia", features=[
             {"name": "prefers-color-scheme", "value": "dark" if dark else "light"},
             {"name": "prefers-reduced-motion", "value": "reduce" if still else "no-preference"}])
+        if frame_delay_ms:
+            page.ask("Page.addScriptToEvaluateOnNewDocument",
+                     source=f"window.requestAnimationFrame = draw => setTimeout(draw, {frame_delay_ms})")
         page.ask("Page.navigate", url=address)
         return page
 

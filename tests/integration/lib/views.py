@@ -9,6 +9,9 @@ import urllib.request
 
 from lib.ensemble import check, stretched
 
+# The page is unhidden when its first answer arrives, and filled in with the next frame.
+READY = "!document.getElementById('page').hidden && document.getElementById('job').textContent !== ''"
+
 
 def squeezed(text):
     """Views wrap their lines, and Markdown escapes its own characters."""
@@ -75,12 +78,12 @@ def check_conditions(status):
 
 def check_page(page, record):
     """`page` is the dashboard in a browser."""
-    page.wait("!byId('page').hidden && byId('heard').textContent !== ''", 60, "the page")
-    text = page.value("byId('page').innerText")
+    page.wait(READY, 60, "the page")
+    text, is_bare = page.value("[byId('page').innerText, byId('page').className === 'bare']")
     shows("the page", text, title(record), *(cause(record) if record["failed"] or record["degraded"] else []))
     looks_failed = page.value("byId('heard').className === 'failed' && !byId('outcome').hidden")
     check(looks_failed == record["failed"], f"the page of {record}:\n{text}")
     check(record["phase"] == "Succeeded" or page.value("byId('heard').textContent") != "finished", text)
-    if page.value("byId('page').className") != "bare":
+    if not is_bare:
         losses = [one[key] for one in record["lost"] for key in ("node", "cause")]
         shows("the page", text, *losses, *(one["text"] for one in record["warnings"]))
