@@ -1,8 +1,8 @@
 # A model that one node cannot hold: each learner consists of two pods with eight GPUs each, and torchrun starts a process on every GPU.
 # The operator sets torchrun's variables, and sizes the syncers for the model. If one pod fails, the learner's two pods are replaced,
 # and the other learners keep training. The program is docs/examples/train_fsdp.py, and docs/pytorch-reference.md has the Dockerfile.
-# The claims training-data and weights must exist, and be mountable on several nodes. The pods of a learner need a fast network
-# between them: see docs/networks.md.
+# The claim training-data must exist, and be mountable on several nodes. The pods of a learner need a fast network between them:
+# see docs/networks.md. Download the trained model with `kubectl diloco export ddj/sharded --out weights`.
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob
 metadata: {name: sharded}
@@ -24,18 +24,15 @@ spec:
           containers:
           - name: learner
             image: registry.example.com/team/trainer:1
-            command: [torchrun, /app/train_fsdp.py, /data/text.txt, /weights]
+            command: [torchrun, /app/train_fsdp.py, /data/text.txt]
             resources:
               limits: {nvidia.com/gpu: "8", memory: 900Gi}
             volumeMounts:
             - {name: data, mountPath: /data, readOnly: true}
-            - {name: weights, mountPath: /weights}
             - {name: shm, mountPath: /dev/shm}
           volumes:
           - name: data
             persistentVolumeClaim: {claimName: training-data, readOnly: true}
-          - name: weights
-            persistentVolumeClaim: {claimName: weights}
           - name: shm
             emptyDir: {medium: Memory, sizeLimit: 64Gi}
           tolerations:

@@ -4,7 +4,7 @@
     torchrun --nproc-per-node 2 train_fsdp.py
     diloco run --nproc 2 train.yaml -- python3 train_fsdp.py
 
-Arguments: a text file, and a folder for the trained weights. crds/samples/sharded.yaml starts it on a cluster.
+Arguments: a text file, and optionally a folder for the weights. crds/samples/sharded.yaml starts it on a cluster.
 The lines marked with (+) make it a learner. Outside a job they do nothing."""
 import os
 import sys

@@ -32,7 +32,8 @@ def nodes_with_gpus(count):
 
 
 def sample(folders):
-    """The sample, with sizes that fit this machine and PyTorch from it. All else is as the user has it."""
+    """The sample, with sizes that fit this machine, PyTorch from it, and the script's optional folder for the weights.
+    All else is as the user has it."""
     job = json.loads(kubectl("create", "--dry-run=client", "-o", "json", "-f", SAMPLE).stdout)
     pool = job["spec"]["learners"]["pools"][0]
     merge(job["spec"], {"syncer": {"shards": 1, "storage": {"size": "1Gi", "storageClassName": STORAGE_CLASS},
@@ -44,7 +45,10 @@ def sample(folders):
     container["env"] = [{"name": "OMP_NUM_THREADS", "value": "1"}]
     container["volumeMounts"] += [{"name": trainer.MACHINE, "mountPath": path, "subPath": path.strip("/"), "readOnly": True}
                                   for path in sorted(folders)]
-    pool["template"]["spec"]["volumes"].append({"name": trainer.MACHINE, "persistentVolumeClaim": {"claimName": trainer.MACHINE}})
+    container["command"].append("/weights")
+    container["volumeMounts"].append({"name": "weights", "mountPath": "/weights"})
+    pool["template"]["spec"]["volumes"] += [{"name": claim, "persistentVolumeClaim": {"claimName": claim}}
+                                            for claim in (trainer.MACHINE, "weights")]
     return job
 
 
