@@ -116,6 +116,15 @@ def test_a_failed_job_says_why(_build):
         check(page.value("document.title").startswith("Failed"), "the tab does not say so")
 
 
+def test_the_title_follows_the_job_in_a_background_tab(_build):
+    history = made_up.make(learners=2, seconds=60, kills=0, late=0)
+    history["tokenBudget"] = 4 * history["intervals"]["tokens"][-1]
+    with made_up.Server(history) as server, opened(server, frame_delay_ms=10**9) as page:
+        page.wait("document.title === '25 % demo'", 20)
+        server.runs = [{**history, "now": history["now"] + 1, "ended": True, "result": "failed"}]
+        page.wait("document.title === 'Failed: demo'", 20)
+
+
 def test_the_learning_rate_lies_under_the_loss_if_it_is_known(_build):
     history = made_up.make(learners=2, seconds=60, kills=0, late=0)
     older = {**history, "intervals": {name: column for name, column in history["intervals"].items() if name != "learningRate"}}
@@ -233,6 +242,7 @@ if __name__ == "__main__":
     with Browser() as BROWSER:
         main([test_a_real_run_shows_who_was_lost_and_who_came, test_a_page_of_several_syncers_says_whose_rounds_it_shows,
               test_a_failure_is_a_gap_in_one_row_and_a_newcomer_a_row, test_a_failed_job_says_why,
+              test_the_title_follows_the_job_in_a_background_tab,
               test_the_learning_rate_lies_under_the_loss_if_it_is_known,
               test_a_wrong_token_shows_nothing_but_a_field_for_the_token, test_a_syncer_that_is_away_is_told_and_the_page_goes_on,
               test_runs_are_laid_over_each_other, test_a_screen_reader_finds_every_chart_and_control,
