@@ -16,6 +16,7 @@ from lib.settings import ROOT, tools
 def shape(line):
     """What stays the same between runs: the words, without figures and padding."""
     masked = re.sub(r"\S*\d\S*( \d+h\b)?", "#", line)
+    masked = re.sub(r"^ *# +Warmup", "# Training", masked)  # Progress is printed by the clock, in either phase.
     return re.sub(r"(?<=#) +- +(?=#)", " # ", masked).split()  # In a row of figures, a dash is one not yet measured.
 
 
@@ -42,8 +43,9 @@ class Page(contextlib.ExitStack):
     def blocks(self, language):
         return re.findall(rf"(?ms)^```{language}\n(.*?)^```$", self.text)
 
-    def run(self, start, detach_at=None):
-        """Runs the next command, which begins with `start`. Presses Ctrl-C once its output matches `detach_at`."""
+    def run(self, start, detach_at=None, alternative=None):
+        """Runs the next command, which begins with `start`. Presses Ctrl-C once its output matches `detach_at`.
+        `alternative` is a text that the page says the command may print instead."""
         command, *shown = self.steps.pop(0)
         check(command.startswith(start) and ("^C" in shown) == bool(detach_at), f"the page's next step is {command}")
         output = self.folder.with_name("output")
@@ -61,7 +63,9 @@ class Page(contextlib.ExitStack):
             print(f"$ {command}\n{output.read_text()}", flush=True)
         check(process.returncode == (5 if detach_at else 0), f"{command}: exit status {process.returncode}")
         printed = [shape(line) for line in output.read_text().splitlines()]
-        self.missing += [line for line in shown if line not in ("...", "^C") and shape(line) not in printed]
+        check(not alternative or f"`{alternative}`" in self.text, f"the page does not mention `{alternative}`")
+        if not alternative or alternative not in output.read_text():
+            self.missing += [line for line in shown if line not in ("...", "^C") and shape(line) not in printed]
         return output.read_text()
 
     def clean_up(self, *kept_claims: str) -> None:
