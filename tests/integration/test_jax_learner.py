@@ -176,7 +176,8 @@ def test_restarts_continue_on_another_mesh(build):
         job.start_jax("second", 0, functools.partial(nnx_learner, 10**9, axis=0), devices=4)
         job.until(lambda: job.learner(0)["uid"] == "second", "the second start", 300)
         trained(20)
-        with mock.patch.dict(os.environ, DILOCO_WAIT_FOR_STATE="1"):  # The third would wait for the joiner's return.
+        # Only the joiner gets this variable. With it, a later learner would wait 240 s for a peer that has left.
+        with mock.patch.dict(os.environ, DILOCO_WAIT_FOR_STATE="1"):
             job.start_jax("joiner", 1, functools.partial(nnx_learner, 10, fetches=False), processes=2)
         first, last = job.result("joiner.0", 300)
         check(last["adam"] > left["adam"] + 15 and first["schedule"] > left["schedule"] + 15,

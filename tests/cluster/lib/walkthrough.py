@@ -16,7 +16,7 @@ from lib.settings import ROOT, tools
 def shape(line):
     """What stays the same between runs: the words, without figures and padding."""
     masked = re.sub(r"\S*\d\S*( \d+h\b)?", "#", line)
-    masked = re.sub(r"^ *# +Warmup", "# Training", masked)  # Progress is printed by the clock, in either phase.
+    masked = re.sub(r"^ *# +Warmup", "# Training", masked)  # A periodic progress line can show either phase.
     return re.sub(r"(?<=#) +- +(?=#)", " # ", masked).split()  # In a row of figures, a dash is one not yet measured.
 
 
