@@ -4,7 +4,6 @@
 #include "operator/controller/cache.h"
 #include "operator/controller/life.h"
 #include "operator/controller/proven.h"
-#include "operator/controller/sizing.h"
 
 struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, const char *avoided[OP_SUSPECT_NODES_MAX])
 {
@@ -13,7 +12,6 @@ struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, cons
                                .options = &t->c->options.render,
                                .avoided_nodes = avoided,
                                .guest = t->job->guest,
-                               .parameters = t->job->sizing->parameters,
                                .range_violations = t->job->workers->violations};
     bool can_avoid = avoids_nodes && render.options->platform != OP_PLATFORM_AUTOPILOT;
     uint32_t count = can_avoid ? op_planner_avoided_nodes(t->job->planner, avoided) : 0;

@@ -65,7 +65,6 @@ struct op_object_options {
 struct op_guest; /* guest.h */
 
 /* What `diloco submit` requests for a learner. Several of them still fit on a node with a disk of 20 GiB. */
-#define OP_STORAGE_REQUEST_GIB 4
 #define OP_STORAGE_REQUEST "4Gi"
 
 struct op_render {
@@ -81,7 +80,6 @@ struct op_render {
     const char *kept_node;           /* For a learner's pod: the node that it prefers; NULL: none. */
     const struct op_pod *first_kept; /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */
     const struct op_guest *guest;    /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
-    uint64_t parameters;             /* For a learner's pod: the model's size; 0: unknown. */
     uint32_t claim;                  /* For the reader of an export: the number of its shard's claim. */
     bool has_trained;                /* For OP_OWNED_SPEC: a round has been merged. */
     bool is_provisional;             /* For OP_OWNED_SPEC: the syncers may still be replaced. */

@@ -1,11 +1,9 @@
 /* Renders the environment that a custom trainer needs in its container: resources for its accelerators,
  * torchrun's process count, shared memory, a user name and writable caches. Whatever the template sets wins. */
-#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "common/artifacts.h"
 #include "common/env.h"
 #include "common/mem.h"
 #include "common/text/json.h"
@@ -135,21 +133,6 @@ static void add_home(const struct op_render *render, cJSON *spec, cJSON *contain
     }
 }
 
-/* The results folder is on the node's disk. Any other request than that of `diloco submit` is the user's own. */
-static void add_room_for_results(const struct op_render *render, cJSON *container)
-{
-    char amount[24];
-    const cJSON *resources = dl_json_member(container, "resources");
-    cJSON *requests = cJSON_GetObjectItemCaseSensitive(resources, "requests");
-    uint64_t gib = (DL_ARTIFACTS_BYTES_PER_PARAMETER * render->parameters + (UINT64_C(1) << 29)) >> 30;
-    if (strcmp(dl_json_text(requests, "ephemeral-storage", ""), OP_STORAGE_REQUEST) == 0 &&
-        dl_json_member(dl_json_member(resources, "limits"), "ephemeral-storage") == NULL &&
-        op_tree_named(op_tree_array(container, "env"), DL_ENV_RESULTS) == NULL) {
-        snprintf(amount, sizeof amount, "%" PRIu64 "Gi", OP_STORAGE_REQUEST_GIB + gib);
-        op_tree_text(requests, "ephemeral-storage", amount);
-    }
-}
-
 void op_render_trainer(const struct op_render *render, cJSON *spec, cJSON *container)
 {
     op_render_variable(container, "PYTHONUNBUFFERED", "1", NULL); /* `kubectl logs` shows output at once. */
@@ -157,7 +140,6 @@ void op_render_trainer(const struct op_render *render, cJSON *spec, cJSON *conta
     op_render_variable(container, "USER", "diloco", NULL);
     if (render->spec->invitation[0] == 0 && !op_spec_is_built_in(render->spec)) {
         op_render_variable(container, DL_ENV_ARTIFACTS, "1", NULL);
-        add_room_for_results(render, container);
     }
     add_process_count(container);
     add_shared_memory(spec, container);

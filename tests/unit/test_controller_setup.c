@@ -307,6 +307,29 @@ static void test_no_learner_starts_while_the_syncer_is_blocked(void)
     end();
 }
 
+static void test_a_replacement_requests_what_the_first_pod_did(void)
+{
+    for (uint64_t billions = 1; billions < 70; billions *= 4) {
+        begin(billions * BILLION, "");
+        PATCH_WITH(job(),
+                   "{'spec':{'learners':{'pools':[{'name':'p','template':{'spec':{'containers':[{'name':'learner',"
+                   "'image':'i','command':['t'],'resources':{'requests':{'ephemeral-storage':'4Gi'}}}]}}}]}}}");
+        for (int preemptions = 0; preemptions < 2; preemptions++) {
+            pass(120);
+            CU_ASSERT_EQUAL(count_pods("learner"), 4);
+            EACH_OBJECT(pod, &op_res_pods)
+            {
+                if (has_role(pod, "learner")) {
+                    const cJSON *container = at(pod->json, "spec", "containers")->child;
+                    CU_ASSERT(op_container_request(container, "ephemeral-storage") == 4 * GIB);
+                    delete_object(pod, false);
+                }
+            }
+        }
+        end();
+    }
+}
+
 /* --- an unchanged manifest --- */
 
 static void test_replacing_an_unchanged_manifest_changes_nothing(void)
@@ -352,4 +375,5 @@ UNIT_MAIN("controller_setup",
           {"stored jobs and claims stay", test_stored_jobs_and_claims_stay},
           {"a checkpoint in the bucket decides", test_a_checkpoint_in_the_bucket_decides},
           {"no learner starts while the syncer is blocked", test_no_learner_starts_while_the_syncer_is_blocked},
+          {"a replacement requests what the first pod did", test_a_replacement_requests_what_the_first_pod_did},
           {"replacing an unchanged manifest changes nothing", test_replacing_an_unchanged_manifest_changes_nothing})

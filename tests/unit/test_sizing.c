@@ -254,31 +254,8 @@ static void test_traffic_is_that_of_the_running_job(void)
     CU_ASSERT(dl_sizing_learner_threads(parameters, 3, 64) == 3 && dl_sizing_learner_threads(parameters, 12, 2) == 2);
 }
 
-static double storage_of(const char *container, double parameters)
+static void test_volumes_have_room_for_a_saved_model(void)
 {
-    char text[512];
-    snprintf(text, sizeof text,
-             "  learners: {replicas: 1, pools: [{name: p, template: {spec: {containers: [{name: learner, image: t, "
-             "command: [x], "
-             "%s}]}}}]}\n",
-             container);
-    struct dl_spec *spec = parse(text);
-    const struct op_render render = {
-        .spec = spec, .job_uid = "uid-1", .options = &options, .parameters = (uint64_t)parameters};
-    DL_AUTO_FREE char *rendered = NULL;
-    CU_ASSERT_EQUAL_FATAL(op_render_pod(&render, &(struct op_pod_id){.kind = OP_LEARNER}, 0, &rendered, NULL), DL_OK);
-    DL_AUTO_JSON cJSON *pod = cJSON_Parse(rendered);
-    dl_spec_free(spec);
-    return op_container_request(at(pod, "spec.containers.0"), "ephemeral-storage") / 0x1p30;
-}
-
-static void test_pods_and_volumes_have_room_for_a_saved_model(void)
-{
-#define SUBMITTED "resources: {requests: {ephemeral-storage: " OP_STORAGE_REQUEST "}}"
-    CU_ASSERT(storage_of(SUBMITTED, 0) == 4 && storage_of(SUBMITTED, 1e8) == 4 && storage_of(SUBMITTED, 8e9) == 34);
-    CU_ASSERT(storage_of(SUBMITTED ", env: [{name: DILOCO_RESULTS_DIR, value: /volume}]", 8e9) == 4);
-    CU_ASSERT(storage_of("resources: {requests: {ephemeral-storage: 5Gi}}", 8e9) == 5);
-    CU_ASSERT(storage_of("resources: {limits: {ephemeral-storage: 4Gi}}", 8e9) == 4);
     const struct job job = {8e9, .shards = 6};
     struct dl_spec *spec = spec_of(job);
     CU_ASSERT(give(job).volume >= (double)dl_sizing_of(spec, 8000000000, 4).volume_request + 3 * 2 * job.parameters);
@@ -290,6 +267,6 @@ UNIT_MAIN("sizing", {"every job fits or gets advice that works", test_every_job_
           {"pushes and mirrors stay within the memory", test_pushes_and_mirrors_stay_within_the_memory},
           {"only what is omitted is filled in", test_only_what_is_omitted_is_filled_in},
           {"the built-in model is known without sizing", test_the_built_in_model_is_known_without_sizing},
-          {"pods and volumes have room for a saved model", test_pods_and_volumes_have_room_for_a_saved_model},
+          {"volumes have room for a saved model", test_volumes_have_room_for_a_saved_model},
           {"traffic is that of the running job", test_traffic_is_that_of_the_running_job},
           {"the capacity page has these figures", test_the_capacity_page_has_these_figures})
