@@ -13,26 +13,19 @@
 #include "operator/controller/owned.h"
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
-#include "operator/kube/api.h"
 #include "operator/reconcile/admission.h"
 
 #define DRY_RUN_NS (2 * OP_SECOND) /* Before the first one, and between those that decide whether learners go. */
-#define DOUBLINGS_MAX 4u
+#define DRY_RUN_MAX_NS (32 * OP_SECOND)
 
 /* Touches the StatefulSet, so that its controller does not wait out the backoff of its failed attempts. */
 static void wake_set(struct op_controller *c, struct op_job *job)
 {
-    char text[128];
-    struct dl_err err;
-    struct op_pending *action = op_request_new(c, job, NULL);
-    if (action == NULL) {
-        return;
-    }
+    char text[128], name[OP_CHILD_NAME_MAX];
     snprintf(text, sizeof text, "{\"metadata\":{\"annotations\":{\"" OP_ANNOTATION_ADMITTED "\":\"%" PRId64 "\"}}}",
              dl_wall_ns() / OP_SECOND);
-    op_owned_name(OP_OWNED_SET, job->name, job->uid, action->name);
-    struct op_ref ref = {.resource = &op_res_stateful_sets, .namespace = job->namespace, .name = action->name};
-    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+    op_owned_name(OP_OWNED_SET, job->name, job->uid, name);
+    op_request(c, job, OP_PATCH, &op_res_stateful_sets, name, text, (struct op_pending){0});
 }
 
 static void after_dry_run(struct op_controller *c, struct op_job *job, const struct op_pending *action,
@@ -40,40 +33,22 @@ static void after_dry_run(struct op_controller *c, struct op_job *job, const str
 {
     bool is_void = op_sizing_learn(job, false, action, result); /* The pod will be rendered differently. */
     struct op_job_admission *admission = job->admission;
-    if (admission->due_ns != INT64_MAX) {
-        return; /* The pod has appeared meanwhile. */
-    }
-    if (is_void) {
-        admission->due_ns = op_loop_now_ns(c->loop) + DRY_RUN_NS;
-        op_controller_wake(c, job->key, 0);
+    struct op_retry *retry = &job->retries[OP_RETRY_ADMISSION];
+    if (is_void || admission->generation == 0) { /* Or it has appeared meanwhile. */
         return;
     }
     bool exceeds_quota = op_result_is_quota(result);
     admission->holds_starts = admission->holds_starts || exceeds_quota;
     admission->needs_quota = exceeds_quota && op_quota_can_fit(result->message);
     if (result->rc == DL_EDENIED || result->rc == DL_EINVAL) {
-        op_request_problem(result, "a syncer's pod", &admission->problem);
-    } else if (result->rc == DL_OK && admission->problem.reason[0] != 0) {
-        admission->problem.reason[0] = 0;
+        op_request_problem(result, "a syncer's pod", &retry->problem);
+    } else if (result->rc == DL_OK && retry->problem.reason[0] != 0) {
+        retry->problem.reason[0] = 0;
         wake_set(c, job);
     }
     bool withdraws = admission->needs_quota && op_cache_bucket(c, job->uid) != NULL;
-    admission->attempts = withdraws ? 0 : admission->attempts + 1;
-    admission->due_ns = op_loop_now_ns(c->loop) + (DRY_RUN_NS << DL_MIN(admission->attempts, DOUBLINGS_MAX));
-    op_controller_wake(c, job->key, 0);
-}
-
-static bool send_dry_run(struct op_controller *c, struct op_job *job, const char *pod)
-{
-    struct dl_err err;
-    struct op_pending *action = op_request_new(c, job, after_dry_run);
-    if (action == NULL) {
-        return false;
-    }
-    action->known_violations = job->sizing->syncer_violations;
-    op_request_settle(action, op_api_dry_run_pod(c->client, job->namespace, pod, op_request_reply_to(action), &err),
-                      &err);
-    return true;
+    retry->attempts = withdraws ? 0 : DL_MAX(retry->attempts, 1u);
+    op_retry_back_off(c, retry, DRY_RUN_NS, DRY_RUN_MAX_NS);
 }
 
 static void dry_run(struct turn *t)
@@ -85,9 +60,11 @@ static void dry_run(struct turn *t)
                                      .job_uid = job->uid,
                                      .options = &t->c->options.render,
                                      .range_violations = job->sizing->syncer_violations};
-    job->admission->due_ns = INT64_MAX;
-    if (op_render_syncer_pod(&render, &text, &err) != DL_OK || !send_dry_run(t->c, job, text)) {
-        job->admission->due_ns = t->now_ns + DRY_RUN_NS;
+    if (op_render_syncer_pod(&render, &text, &err) == DL_OK) {
+        op_request(t->c, job, OP_DRY_RUN, &op_res_pods, "", text,
+                   (struct op_pending){.done = after_dry_run,
+                                       .retry = OP_RETRY_ADMISSION,
+                                       .known_violations = render.range_violations});
     }
 }
 
@@ -95,23 +72,22 @@ void op_admission_check(struct turn *t, uint32_t syncers)
 {
     struct op_job *job = t->job;
     struct op_job_admission *admission = job->admission;
+    struct op_retry *retry = &job->retries[OP_RETRY_ADMISSION];
     if (syncers >= t->plan.syncers_wanted || job->owned->done[OP_OWNED_SET] == 0) {
         *admission = (struct op_job_admission){0};
+        op_retry_reset(retry);
         return;
     }
-    if (admission->due_ns == INT64_MAX) {
+    if (retry->pending > 0) {
         return;
     }
     if (admission->generation != job->generation) { /* The pod is newly missing, or an edit may have fixed it. */
         admission->generation = job->generation;
-        admission->attempts = 0;
+        retry->attempts = 0;
         admission->needs_quota = false;
-        admission->due_ns = t->now_ns + DRY_RUN_NS;
+        retry->due_ns = t->now_ns + DRY_RUN_NS;
     }
-    if (t->now_ns >= admission->due_ns && op_sizing_parse(t)) {
+    if (op_retry_take(t->c, job, OP_RETRY_ADMISSION, DRY_RUN_NS) && op_sizing_parse(t)) {
         dry_run(t);
-    }
-    if (admission->due_ns != INT64_MAX) {
-        op_controller_wake(t->c, job->key, admission->due_ns);
     }
 }

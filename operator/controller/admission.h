@@ -8,12 +8,9 @@
 
 /* Dry runs of a syncer's pod while the StatefulSet has too few. All zero while it has enough. */
 struct op_job_admission {
-    int64_t due_ns;     /* Monotonic; INT64_MAX: an answer is awaited. */
     int64_t generation; /* The job's, at the last one. */
-    uint32_t attempts;
-    bool holds_starts; /* One exceeded a quota, so other pods must not take what becomes free. */
-    bool needs_quota;  /* The last one would fit if other pods left. */
-    struct op_problem problem;
+    bool holds_starts;  /* One exceeded a quota, so other pods must not take what becomes free. */
+    bool needs_quota;   /* The last one would fit if other pods left. */
 };
 
 /* Looks for the cause while the job's `syncers` pods are fewer than planned. */

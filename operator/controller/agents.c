@@ -96,12 +96,8 @@ bool op_agents_release(struct turn *t, struct op_held_pod *held, bool is_stuck)
         return true;
     }
     DL_AUTO_FREE char *patch = op_render_stop_order(&held->pod, is_stuck ? 1 : held->pod.grace_seconds);
-    struct op_pending *action = patch != NULL ? op_request_new(t->c, t->job, after_release) : NULL;
-    if (action == NULL) {
-        return false;
-    }
     held->orders.released = held->pod.incarnation;
-    op_request_patch_pod(action, t->job->namespace, held->name, patch);
+    op_request(t->c, t->job, OP_PATCH, &op_res_pods, held->name, patch, (struct op_pending){.done = after_release});
     return true;
 }
 

@@ -61,14 +61,8 @@ static void assign(struct turn *t, const struct op_change *change, const struct 
     struct op_pod_id as = op_start_first_pod(change);
     as.rank = held->orders.rank;
     DL_AUTO_FREE char *patch = op_render_run_order(render, &held->pod, &as, t->wall_ns);
-    struct op_pending *action = patch != NULL ? op_request_new(t->c, t->job, after_assignment) : NULL;
-    if (action == NULL) {
-        held->orders = (struct op_agent_orders){.has_failed = true};
-        op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);
-        return;
-    }
-    op_request_note_change(action, t->job, change);
-    op_request_patch_pod(action, t->job->namespace, held->name, patch);
+    op_request(t->c, t->job, OP_PATCH, &op_res_pods, held->name, patch,
+               (struct op_pending){.done = after_assignment, .change = *change});
 }
 
 bool op_assign(struct turn *t, const struct op_change *change)

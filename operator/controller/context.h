@@ -19,6 +19,14 @@
 /* While so many requests wait to be sent, no job is looked at, so that the next look sees the newest state. */
 #define OP_BACKLOG_MAX 32
 
+/* Paces one kind of request: it is sent once, again after a wait, and its refusal is remembered (request.h). */
+struct op_retry {
+    uint32_t pending;  /* Requests under way. */
+    uint32_t attempts; /* The wait doubles with each. */
+    int64_t due_ns;    /* Monotonic; nothing is sent earlier. */
+    struct op_problem problem;
+};
+
 struct op_controller {
     struct op_client *client;
     struct op_loop *loop;

@@ -4,7 +4,6 @@
 #include <stdio.h>
 
 #include "operator/controller/request.h"
-#include "operator/kube/api.h"
 
 static void after_delete(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                          const struct op_result *result)
@@ -24,7 +23,6 @@ static void after_delete(struct op_controller *c, struct op_job *job, const stru
 void op_deletion_ask(struct op_controller *c, struct op_job *job, struct op_held_pod *pod, bool is_stuck)
 {
     int64_t now_ns = op_loop_now_ns(c->loop);
-    struct dl_err err = {.text = "no memory"};
     bool is_asked = pod->deleted_ns != 0 && now_ns - pod->deleted_ns < OP_ASK_AGAIN_NS;
     /* A pod that has ended is removed at once. One that is leaving already only has to be waited for. */
     bool has_ended = pod->pod.phase == OP_POD_SUCCEEDED || pod->pod.phase == OP_POD_FAILED;
@@ -35,16 +33,11 @@ void op_deletion_ask(struct op_controller *c, struct op_job *job, struct op_held
         op_controller_wake(c, job->key, pod->deleted_ns + OP_ASK_AGAIN_NS);
         return;
     }
-    struct op_pending *action = op_request_new(c, job, after_delete);
-    if (action == NULL) {
-        return;
-    }
     pod->deleted_ns = now_ns;
-    snprintf(action->name, sizeof action->name, "%s", pod->name);
-    struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = pod->name};
     struct op_delete_options options = {.uid = pod->pod.uid,
                                         .grace_seconds = has_ended || pod->is_forced ? 0 : (is_stuck ? 1 : -1)};
-    op_request_settle(action, op_api_delete(c->client, &ref, &options, op_request_reply_to(action), &err), &err);
+    op_request(c, job, OP_DELETE, &op_res_pods, pod->name, NULL,
+               (struct op_pending){.done = after_delete, .deletion = &options});
 }
 
 /* A syncer may only move with its volume when its machine is known to be off. A node that is merely unreachable may

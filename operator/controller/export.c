@@ -12,7 +12,6 @@
 #include "operator/controller/progress.h"
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
-#include "operator/kube/api.h"
 #include "operator/render/export_pod.h"
 
 #define POLL_NS OP_SECOND /* Exports are rare, so a job looks at its export pods instead of being woken by them. */
@@ -32,20 +31,8 @@ static void after_export_pod(struct op_controller *c, struct op_job *job, const 
     char key[OP_KEY_MAX];
     bool is_ours = op_key_write(key, job->namespace, action->name) && op_map_get(&c->cache->export_pods, key) != NULL;
     if (result->rc != DL_OK && !(result->rc == DL_EEXISTS && is_ours) && !op_sizing_learn(job, true, action, result)) {
-        op_request_problem(result, action->name, &job->export->problem);
-        job->export->due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
-    }
-}
-
-static void request(struct op_controller *c, struct op_job *job, const char *name, const char *text)
-{
-    struct dl_err err;
-    struct op_pending *action = op_request_new(c, job, after_export_pod);
-    if (action != NULL) {
-        action->known_violations = job->sizing->export_violations;
-        snprintf(action->name, sizeof action->name, "%s", name);
-        struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
-        op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+        op_request_problem(result, action->name, &job->retries[OP_RETRY_EXPORT].problem);
+        job->retries[OP_RETRY_EXPORT].due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
     }
 }
 
@@ -62,11 +49,12 @@ static void create_pod(struct turn *t, uint32_t index, const struct op_pod *cons
                                      .range_violations =
                                          job->sizing->syncer_violations | job->sizing->export_violations};
     op_export_pod_name(job->name, index, job->wanted.shards, name);
-    job->export->due_ns = t->now_ns + POLL_NS;
+    job->retries[OP_RETRY_EXPORT].due_ns = t->now_ns + POLL_NS;
     if (op_render_export_pod(&render, index, (uint64_t)job->generation, pods, &text, &err) == DL_OK) {
-        request(t->c, job, name, text);
+        op_request(t->c, job, OP_CREATE, &op_res_pods, name, text,
+                   (struct op_pending){.done = after_export_pod, .known_violations = job->sizing->export_violations});
     } else {
-        op_problem_set(&job->export->problem, "InvalidSpec", "%s", err.text);
+        op_problem_set(&job->retries[OP_RETRY_EXPORT].problem, "InvalidSpec", "%s", err.text);
     }
 }
 
@@ -77,7 +65,8 @@ static void note_problem(struct turn *t, const struct op_held_pod *held)
     if (held->pod.phase == OP_POD_FAILED) {
         char text[OP_CONDITION_MESSAGE_MAX];
         op_cache_write_end(held, text, sizeof text);
-        op_problem_set(&t->job->export->problem, "ExportFailed", "%s (the volumes are kept and it is retried)", text);
+        op_problem_set(&t->job->retries[OP_RETRY_EXPORT].problem, "ExportFailed",
+                       "%s (the volumes are kept and it is retried)", text);
     }
     op_problem_of_pod(&held->pod, &held->events, held->name, false, t->wall_ns, &t->problem);
     op_deletion_note_stranded(t, held);
@@ -110,7 +99,7 @@ bool op_export_advance(struct turn *t)
         }
         return true;
     }
-    bool may_create = t->now_ns >= job->export->due_ns;
+    bool may_create = t->now_ns >= job->retries[OP_RETRY_EXPORT].due_ns;
     for (uint32_t i = 0; i < shards; i++) { /* A reader must mount the claim on which a failover settles. */
         may_create = may_create && !op_term_is_trial(op_failover_term(job->failover_core, i));
     }
@@ -126,14 +115,14 @@ bool op_export_advance(struct turn *t)
             create_pod(t, i, pods);
         }
     }
-    t->problem = t->problem.reason[0] != 0 ? t->problem : job->export->problem;
+    t->problem = t->problem.reason[0] != 0 ? t->problem : job->retries[OP_RETRY_EXPORT].problem;
     op_controller_wake(t->c, job->key, t->now_ns + POLL_NS);
     return false;
 }
 
 void op_export_remove(struct turn *t)
 {
-    t->job->export->problem.reason[0] = 0;
+    t->job->retries[OP_RETRY_EXPORT].problem.reason[0] = 0;
     for (uint32_t i = 0; t->c->cache->export_pods.count > 0 && i <= t->job->wanted.shards; i++) {
         struct op_held_pod *held = find_pod(t, i);
         if (held != NULL) {

@@ -8,8 +8,6 @@
 #include "operator/controller/turn.h"
 
 struct op_job_export {
-    int64_t due_ns; /* Monotonic; no export pod is created earlier. */
-    struct op_problem problem;
     char note[OP_POD_MESSAGE_MAX]; /* Where the weights went, if not to their usual place. */
 };
 

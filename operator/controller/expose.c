@@ -10,9 +10,8 @@
 #include "operator/controller/context.h"
 #include "operator/controller/owned.h"
 #include "operator/controller/request.h"
-#include "operator/kube/api.h"
 
-#define ROUTE_DOUBLINGS_MAX 6u /* The route is read after 1, 2, 4 ... 64 seconds. */
+#define ROUTE_WAIT_MAX_NS (64 * OP_SECOND)
 
 /* Returns the condition with which a Gateway rejects the current generation of a route, or NULL. */
 static const cJSON *rejection_of(const cJSON *route)
@@ -42,9 +41,9 @@ static void after_route(struct op_controller *c, struct op_job *job, const struc
     struct dl_err err;
     if (result->rc == DL_OK && dl_json_parse(result->body, result->size, &route, &err) == DL_OK) {
         const cJSON *rejection = rejection_of(route);
-        job->expose->route_problem.reason[0] = 0;
+        job->retries[OP_RETRY_ROUTE].problem.reason[0] = 0;
         if (rejection != NULL) {
-            op_problem_set(&job->expose->route_problem, "ExposeFailed",
+            op_problem_set(&job->retries[OP_RETRY_ROUTE].problem, "ExposeFailed",
                            "the Gateway rejects HTTPRoute %s%s: %.48s: %.140s (check spec.syncer.expose, and that "
                            "the Gateway's allowedRoutes admit this namespace)",
                            job->name, op_owned_kinds[OP_OWNED_ROUTE].suffix, dl_json_text(rejection, "reason", ""),
@@ -55,29 +54,7 @@ static void after_route(struct op_controller *c, struct op_job *job, const struc
                 result->rc == DL_OK ? err.text : result->err.text);
     }
     cJSON_Delete(route);
-    job->expose->route_due_ns =
-        op_loop_now_ns(c->loop) + (OP_SECOND << DL_MIN(job->expose->route_reads, ROUTE_DOUBLINGS_MAX));
-    job->expose->route_reads++;
-    op_controller_wake(c, job->key, 0);
-}
-
-static bool read_route(struct op_controller *c, struct op_job *job)
-{
-    struct dl_err err;
-    struct op_pending *action = op_request_new(c, job, after_route);
-    if (action == NULL) {
-        return false;
-    }
-    op_owned_name(OP_OWNED_ROUTE, job->name, job->uid, action->name);
-    struct op_ref ref = {.resource = &op_res_http_routes, .namespace = job->namespace, .name = action->name};
-    op_request_settle(action, op_api_get(c->client, &ref, op_request_reply_to(action), &err), &err);
-    return true;
-}
-
-void op_expose_on_spec(struct op_job *job)
-{
-    job->expose->route_reads = 0;
-    job->expose->route_due_ns = 0;
+    op_retry_back_off(c, &job->retries[OP_RETRY_ROUTE], OP_SECOND, ROUTE_WAIT_MAX_NS);
 }
 
 /* Routes are polled, because most clusters have no Gateway API to watch. */
@@ -85,17 +62,12 @@ void op_expose_check_route(struct turn *t)
 {
     struct op_job *job = t->job;
     if (!op_owned_exposes(t, OP_OWNED_ROUTE) || job->owned->done[OP_OWNED_ROUTE] == 0) {
-        job->expose->route_problem.reason[0] = 0;
-        return;
-    }
-    if (t->now_ns >= job->expose->route_due_ns) {
-        job->expose->route_due_ns = INT64_MAX;
-        if (!read_route(t->c, job)) {
-            job->expose->route_due_ns = t->now_ns + OP_SECOND;
-        }
-    }
-    if (job->expose->route_due_ns != INT64_MAX) {
-        op_controller_wake(t->c, job->key, job->expose->route_due_ns);
+        job->retries[OP_RETRY_ROUTE].problem.reason[0] = 0;
+    } else if (op_retry_take(t->c, job, OP_RETRY_ROUTE, OP_SECOND)) {
+        char name[OP_CHILD_NAME_MAX];
+        op_owned_name(OP_OWNED_ROUTE, job->name, job->uid, name);
+        op_request(t->c, job, OP_GET, &op_res_http_routes, name, NULL,
+                   (struct op_pending){.done = after_route, .retry = OP_RETRY_ROUTE});
     }
 }
 
@@ -105,8 +77,8 @@ bool op_expose_write_url(struct turn *t, char out[OP_URL_MAX])
     if (!op_owned_exposes(t, OP_OWNED_PUBLIC)) {
         return false;
     }
-    if (job->expose->route_problem.reason[0] != 0) {
-        t->problem = t->problem.reason[0] != 0 ? t->problem : job->expose->route_problem;
+    if (job->retries[OP_RETRY_ROUTE].problem.reason[0] != 0) {
+        t->problem = t->problem.reason[0] != 0 ? t->problem : job->retries[OP_RETRY_ROUTE].problem;
         return false;
     }
     const char *address = op_map_get(&t->c->cache->addresses, job->key);

@@ -9,13 +9,6 @@
 
 #define OP_URL_MAX (DL_SPEC_TEXT_MAX + 16)
 
-struct op_job_expose {
-    int64_t route_due_ns; /* Monotonic; when the HTTPRoute's status is next read. INT64_MAX: it is being read. */
-    uint32_t route_reads; /* Since the spec changed. */
-    struct op_problem route_problem;
-};
-
-void op_expose_on_spec(struct op_job *job);
 /* Reads the status of the job's HTTPRoute now and then. */
 void op_expose_check_route(struct turn *t);
 /* False: the job has no public address. Sets `t->problem` while a load balancer is pending, or a Gateway

@@ -13,7 +13,6 @@
 #include "operator/controller/admission.h"
 #include "operator/controller/ends.h"
 #include "operator/controller/export.h"
-#include "operator/controller/expose.h"
 #include "operator/controller/life.h"
 #include "operator/controller/owned.h"
 #include "operator/controller/progress.h"
@@ -43,7 +42,6 @@ struct whole_job { /* One allocation holds a job and the state of its modules. *
     struct op_job_resize resize;
     struct op_job_owned owned;
     struct op_job_setup setup;
-    struct op_job_expose expose;
     struct op_job_admission admission;
     struct op_job_workers workers;
     struct op_job_spares spares;
@@ -149,7 +147,7 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     job->wanted.limits.linger_ns = job->is_built_in ? 0 : spec->learners.after_training_seconds * OP_SECOND;
     job->wanted.limits.retry_ns = OP_CLUSTER_RETRY_NS;
     job->expose_type = spec->syncer.expose.type;
-    op_expose_on_spec(job);
+    op_retry_reset(&job->retries[OP_RETRY_ROUTE]);
     memcpy(job->expose_host, spec->syncer.expose.host, sizeof job->expose_host);
     job->replicas = spec->learners.replicas;
     job->learners_min = spec->learners.min;
@@ -232,7 +230,6 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
                            .resize = &whole->resize,
                            .owned = &whole->owned,
                            .setup = &whole->setup,
-                           .expose = &whole->expose,
                            .admission = &whole->admission,
                            .workers = &whole->workers,
                            .spares = &whole->spares,

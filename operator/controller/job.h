@@ -13,6 +13,21 @@ struct op_budget { /* 0: no limit. */
     uint64_t tokens, rounds;
 };
 
+enum op_retry_kind {
+    OP_RETRY_NONE,
+    OP_RETRY_OWNED,
+    OP_RETRY_REPLICAS,
+    OP_RETRY_SHAPE,
+    OP_RETRY_SETUP,
+    OP_RETRY_ADMISSION, /* Refusals up to here keep the job from running, and the status reports the first. */
+    OP_RETRY_FAILOVER,
+    OP_RETRY_RESIZE,
+    OP_RETRY_ROUTE,
+    OP_RETRY_EXPORT,
+    OP_RETRY_GENERATION,
+    OP_RETRY_COUNT
+};
+
 struct op_job {
     char key[OP_KEY_MAX];
     char namespace[DL_SPEC_NAME_MAX], name[DL_SPEC_NAME_MAX], uid[OP_POD_UID_MAX];
@@ -48,6 +63,7 @@ struct op_job {
 
     /* Any module may report that the spec is invalid, or that the server has refused a request about a pod. */
     struct op_problem spec_problem, pod_problem;
+    struct op_retry retries[OP_RETRY_COUNT];
 
     struct op_job_life *life;
     struct op_job_shape *shape;
@@ -58,7 +74,6 @@ struct op_job {
     struct op_job_resize *resize;
     struct op_job_owned *owned;
     struct op_job_setup *setup;
-    struct op_job_expose *expose;
     struct op_job_admission *admission;
     struct op_job_workers *workers;
     struct op_job_spares *spares;

@@ -9,7 +9,6 @@
 #include "common/mem.h"
 #include "common/text/time_text.h"
 #include "operator/controller/request.h"
-#include "operator/kube/api.h"
 
 /* Returns a number above every incarnation that an earlier process may have given, whose pods may be gone. A learner
  * gets less than one incarnation a second, so the seconds of the job's life are above all of them. */
@@ -76,9 +75,8 @@ char *op_life_take_saved(struct op_job *job)
 
 void op_life_on_spec(struct op_job *job, const cJSON *object)
 {
-    job->life->problem.reason[0] = 0;
+    op_retry_reset(&job->retries[OP_RETRY_REPLICAS]);
     job->life->replicas = op_replicas_decide(object);
-    job->life->fill_due_ns = 0;
 }
 
 void op_life_skip_unchanged(struct op_job *job)
@@ -167,36 +165,25 @@ static void after_fill(struct op_controller *c, struct op_job *job, const struct
                        const struct op_result *result)
 {
     struct op_job_life *life = job->life;
-    life->is_filling = false;
-    life->problem.reason[0] = 0;
+    struct op_retry *retry = &job->retries[OP_RETRY_REPLICAS];
+    op_retry_reset(retry);
     if (result->rc == DL_OK || result->rc == DL_ENOTFOUND) {
         life->replicas.step = action->generation == job->generation ? OP_REPLICAS_KEEP : life->replicas.step;
     } else if (result->rc == DL_ECONFLICT) { /* The watch will show the newer version. */
-        life->fill_due_ns = op_loop_now_ns(c->loop) + OP_SECOND / 4;
+        retry->due_ns = op_loop_now_ns(c->loop) + OP_SECOND / 4;
     } else {
-        op_request_problem(result, "spec.learners.replicas", &life->problem);
-        life->fill_due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
+        op_request_problem(result, "spec.learners.replicas", &retry->problem);
+        retry->due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
     }
-    op_controller_wake(c, job->key, 0);
 }
 
 void op_life_fill_replicas(struct op_controller *c, struct op_job *job)
 {
     const struct op_replicas replicas = job->life->replicas;
-    if (replicas.step == OP_REPLICAS_KEEP || job->life->is_filling) {
-        return;
-    }
-    if (op_loop_now_ns(c->loop) < job->life->fill_due_ns) {
-        op_controller_wake(c, job->key, job->life->fill_due_ns);
+    if (replicas.step == OP_REPLICAS_KEEP || !op_retry_take(c, job, OP_RETRY_REPLICAS, OP_ASK_AGAIN_NS)) {
         return;
     }
     char text[320], sum[16] = "null", spec[64] = "";
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, job, after_fill);
-    if (action == NULL) {
-        return;
-    }
-    job->life->is_filling = true;
     if (replicas.step == OP_REPLICAS_DERIVE) {
         snprintf(sum, sizeof sum, "\"%u\"", replicas.pool_sum);
         snprintf(spec, sizeof spec, ",\"spec\":{\"learners\":{\"replicas\":%u}}", replicas.pool_sum);
@@ -206,8 +193,8 @@ void op_life_fill_replicas(struct op_controller *c, struct op_job *job)
              "{\"metadata\":{\"uid\":\"%s\",\"resourceVersion\":\"%s\",\"annotations\":{\"" OP_ANNOTATION_POOL_SUM
              "\":%s}}%s}",
              job->uid, job->resource_version, sum, spec);
-    struct op_ref ref = {.resource = &op_res_jobs, .namespace = job->namespace, .name = job->name};
-    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+    op_request(c, job, OP_PATCH, &op_res_jobs, job->name, text,
+               (struct op_pending){.done = after_fill, .retry = OP_RETRY_REPLICAS});
 }
 
 static void after_end(struct op_controller *c, struct op_job *job, const struct op_pending *action,
@@ -222,14 +209,9 @@ static void after_end(struct op_controller *c, struct op_job *job, const struct 
 
 void op_life_delete_job(struct op_controller *c, struct op_job *job)
 {
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, job, after_end);
-    if (action == NULL) {
-        return;
-    }
     job->life->is_deleting = true;
     op_job_event(c, job, false, "Expired", "Delete", "deleted %" PRId64 " s after its end", job->ttl_seconds);
-    struct op_ref ref = {.resource = &op_res_jobs, .namespace = job->namespace, .name = job->name};
     struct op_delete_options options = {.uid = job->uid, .grace_seconds = -1, .propagation = "Background"};
-    op_request_settle(action, op_api_delete(c->client, &ref, &options, op_request_reply_to(action), &err), &err);
+    op_request(c, job, OP_DELETE, &op_res_jobs, job->name, NULL,
+               (struct op_pending){.done = after_end, .deletion = &options});
 }

@@ -21,9 +21,7 @@ struct op_job_life {
     bool rolls_by_default;           /* The same for rolling updates. */
     uint64_t incarnation_base;
     struct op_replicas replicas; /* What is still to be written. */
-    int64_t fill_due_ns;
-    bool is_filling, is_deleting; /* learners.replicas is being written into the spec; its ttl has passed. */
-    struct op_problem problem;    /* The server has refused to write learners.replicas. */
+    bool is_deleting;            /* Its ttl has passed. */
     /* From the status of an earlier process. */
     int64_t told_generation; /* The generation that it reported as running; 0: none. */
     uint64_t reported_rounds;

@@ -14,7 +14,6 @@
 #include "operator/controller/resize.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/token.h"
-#include "operator/kube/api.h"
 
 #define PART_BACKOFF_FIRST_NS OP_SECOND
 #define PART_BACKOFF_MAX_NS (60 * OP_SECOND)
@@ -61,8 +60,8 @@ static void forget_refusal(struct op_job *job, enum op_owned owned)
 {
     job->owned->refused &= ~(1u << owned);
     if (job->owned->refused == 0) {
-        job->owned->failures = 0;
-        job->owned->problem.reason[0] = 0;
+        job->retries[OP_RETRY_OWNED].attempts = 0;
+        job->retries[OP_RETRY_OWNED].problem.reason[0] = 0;
     }
 }
 
@@ -73,7 +72,6 @@ static void after_owned(struct op_controller *c, struct op_job *job, const struc
     bool is_stale = job->owned->sent[owned] != action->digest;
     job->owned->sent[owned] = 0;
     if (is_stale) {
-        op_controller_wake(c, job->key, 0);
         return;
     }
     bool is_deletion = action->digest == OP_OWNED_DELETED;
@@ -91,7 +89,6 @@ static void after_owned(struct op_controller *c, struct op_job *job, const struc
         job->owned->done[owned] = action->digest;
         job->owned->has_set = job->owned->has_set || owned == OP_OWNED_SET;
         forget_refusal(job, owned);
-        op_controller_wake(c, job->key, 0);
         return;
     }
     if (result->rc == DL_ENET || result->rc == DL_ETIMEOUT) { /* The request may have taken effect all the same. */
@@ -100,54 +97,36 @@ static void after_owned(struct op_controller *c, struct op_job *job, const struc
     }
     char what[OP_CHILD_NAME_MAX + 32];
     snprintf(what, sizeof what, "%s %s", op_owned_kinds[owned].kind, action->name);
-    op_request_problem(result, what, &job->owned->problem);
+    op_request_problem(result, what, &job->retries[OP_RETRY_OWNED].problem);
     if (owned >= OP_OWNED_PUBLIC &&
         ((result->rc == DL_EDENIED && !op_result_is_quota(result)) || result->rc == DL_ENOTFOUND)) {
-        op_problem_set(&job->owned->problem, "ExposeFailed", "%s was rejected (%s): %s", what,
+        op_problem_set(&job->retries[OP_RETRY_OWNED].problem, "ExposeFailed", "%s was rejected (%s): %s", what,
                        result->rc == DL_ENOTFOUND ? "install the Gateway API" : "see the chart's value exposeTypes",
                        op_request_text(result));
     }
-    int64_t wait_ns = PART_BACKOFF_FIRST_NS << DL_MIN(job->owned->failures, 6u);
-    job->owned->failures++;
     job->owned->refused |= 1u << owned;
     job->owned->hash = 0;
-    job->owned->due_ns = op_loop_now_ns(c->loop) + DL_MIN(wait_ns, PART_BACKOFF_MAX_NS);
-    op_controller_wake(c, job->key, 0); /* The refusal belongs into the job's status. */
-    op_controller_wake(c, job->key, job->owned->due_ns);
+    op_retry_back_off(c, &job->retries[OP_RETRY_OWNED], PART_BACKOFF_FIRST_NS, PART_BACKOFF_MAX_NS);
 }
 
 static void request(struct op_controller *c, struct op_job *job, enum op_owned owned, const char *text, uint64_t digest)
 {
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, job, after_owned);
-    if (action == NULL) {
-        return; /* No memory: the next turn of the job tries again. */
-    }
-    action->owned = owned;
-    action->digest = digest;
-    op_owned_name(owned, job->name, job->uid, action->name);
+    char name[OP_CHILD_NAME_MAX];
+    op_owned_name(owned, job->name, job->uid, name);
     job->owned->sent[owned] = digest;
-    struct op_ref ref = {.resource = resource_of(owned), .namespace = job->namespace, .name = action->name};
-    enum dl_rc rc = digest == OP_OWNED_DELETED ? op_api_delete(c->client, &ref, NULL, op_request_reply_to(action), &err)
-                    : owned == OP_OWNED_TOKEN  ? op_api_create(c->client, &ref, text, op_request_reply_to(action), &err)
-                                               : op_api_apply(c->client, &ref, text, op_request_reply_to(action), &err);
-    op_request_settle(action, rc, &err);
+    enum op_verb verb = digest == OP_OWNED_DELETED ? OP_DELETE
+                        : digest == OP_OWNED_HELD  ? OP_PATCH
+                        : owned == OP_OWNED_TOKEN  ? OP_CREATE
+                                                   : OP_APPLY;
+    op_request(c, job, verb, resource_of(owned), name, text,
+               (struct op_pending){.done = after_owned, .retry = OP_RETRY_OWNED, .owned = owned, .digest = digest});
 }
 
 /* Server-side apply would keep the defaulted `rollingUpdate`, which OnDelete forbids, so this is a merge patch. */
 static void hold_set(struct op_controller *c, struct op_job *job)
 {
     static const char text[] = "{\"spec\":{\"updateStrategy\":{\"type\":\"OnDelete\",\"rollingUpdate\":null}}}";
-    struct dl_err err;
-    struct op_pending *action = op_request_new(c, job, after_owned);
-    if (action == NULL) {
-        return;
-    }
-    action->owned = OP_OWNED_SET;
-    action->digest = job->owned->sent[OP_OWNED_SET] = OP_OWNED_HELD;
-    op_owned_name(OP_OWNED_SET, job->name, job->uid, action->name);
-    struct op_ref ref = {.resource = &op_res_stateful_sets, .namespace = job->namespace, .name = action->name};
-    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+    request(c, job, OP_OWNED_SET, text, OP_OWNED_HELD);
 }
 
 bool op_owned_exposes(const struct turn *t, enum op_owned owned)
@@ -323,8 +302,8 @@ void op_owned_keep(struct turn *t)
     if (!needs_parts(t)) {
         return;
     }
-    if (t->now_ns < job->owned->due_ns) {
-        op_controller_wake(t->c, job->key, job->owned->due_ns);
+    if (t->now_ns < job->retries[OP_RETRY_OWNED].due_ns) {
+        op_controller_wake(t->c, job->key, job->retries[OP_RETRY_OWNED].due_ns);
         return;
     }
     if (job->owned->applied_ns != 0 && t->now_ns - job->owned->applied_ns >= OP_RESYNC_NS) {
@@ -368,9 +347,8 @@ void op_owned_init(struct op_job *job)
 
 void op_owned_on_spec(struct op_job *job)
 {
-    job->owned->due_ns = 0;
-    job->owned->failures = job->owned->refused = 0;
-    job->owned->problem.reason[0] = 0;
+    op_retry_reset(&job->retries[OP_RETRY_OWNED]);
+    job->owned->refused = 0;
 }
 
 void op_owned_renew_token(struct op_job *job)

@@ -16,12 +16,11 @@ struct op_job_owned {
     uint64_t hash;                 /* What the objects were last rendered from; 0: render them again. */
     uint64_t done[OP_OWNED_COUNT]; /* Digest of the object that the server has. */
     uint64_t sent[OP_OWNED_COUNT]; /* Digest of the object that is being sent; 0: none. */
-    int64_t due_ns, applied_ns;    /* Monotonic. */
+    int64_t applied_ns;            /* Monotonic. */
     int64_t first_turn_ns;         /* When this process first looked after them. */
-    uint32_t failures, refused;    /* Failures in a row; a bit for each object that was refused. */
+    uint32_t refused;              /* A bit for each object that was refused. */
     uint32_t exposed;              /* A bit for each object of spec.syncer.expose that was created and not deleted. */
     uint32_t announced, recorded;  /* Likewise for those about to be created, and those that the status records. */
-    struct op_problem problem;     /* What the server refused. */
     bool has_set;                  /* The StatefulSet was created, by this process or an earlier one. */
 };
 

@@ -19,7 +19,6 @@
 #include "operator/controller/spares.h"
 #include "operator/controller/start.h"
 #include "operator/controller/token.h"
-#include "operator/kube/api.h"
 
 static void after_token(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                         const struct op_result *result)
@@ -33,19 +32,6 @@ static void after_token(struct op_controller *c, struct op_job *job, const struc
     snprintf(what, sizeof what, "Secret %s", action->name);
     op_request_problem(result, what, &job->pod_problem);
     op_controller_wake(c, job->key, held->token_ns);
-}
-
-static void send_token(struct op_controller *c, struct op_job *job, struct op_held_pod *pod, const char *text)
-{
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, job, after_token);
-    if (action == NULL) {
-        return; /* The next turn tries again. */
-    }
-    pod->token_ns = INT64_MAX;
-    snprintf(action->name, sizeof action->name, "%s", pod->name);
-    struct op_ref ref = {.resource = &op_res_secrets, .namespace = job->namespace, .name = pod->name};
-    op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
 }
 
 /* Gives each pod of learners and the evaluator that waits to start a token of its own. The pod comes first, so that its
@@ -71,7 +57,9 @@ static void give_tokens(struct turn *t)
         }
         struct op_render render = {.spec = t->spec, .job_uid = t->job->uid, .options = &t->c->options.render};
         if (op_render_credential(&render, held->name, pod->uid, token, &text, &err) == DL_OK) {
-            send_token(t->c, t->job, held, text);
+            held->token_ns = INT64_MAX;
+            op_request(t->c, t->job, OP_CREATE, &op_res_secrets, held->name, text,
+                       (struct op_pending){.done = after_token});
         }
     }
 }

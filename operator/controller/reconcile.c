@@ -273,7 +273,7 @@ static void turn_of_job(struct turn *t)
     }
     op_token_fetch_key(t->c);
     if (t->c->key->state == OP_KEY_UNKNOWN) {
-        op_controller_wake(t->c, job->key, DL_MAX(t->c->key->due_ns, t->now_ns + OP_SECOND));
+        op_controller_wake(t->c, job->key, DL_MAX(t->c->key->retry.due_ns, t->now_ns + OP_SECOND));
     }
     op_progress_observe(t); /* Again, since a syncer's last words may have brought its rounds. */
     op_export_before_end(t);

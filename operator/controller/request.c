@@ -5,31 +5,37 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/mem.h"
 #include "operator/reconcile/admission.h"
 
-struct op_pending *op_request_new(struct op_controller *c, const struct op_job *job, op_answer_fn *done)
+static void note_sender(struct op_pending *action, struct op_controller *c, const struct op_job *job)
 {
-    struct op_pending *action = calloc(1, sizeof *action);
-    if (action == NULL) {
-        return NULL;
-    }
     action->controller = c;
-    action->done = done;
     if (job != NULL) {
         snprintf(action->job_key, sizeof action->job_key, "%s", job->key);
         snprintf(action->job_uid, sizeof action->job_uid, "%s", job->uid);
         action->generation = job->generation;
+        if (action->change.incarnation != 0 && action->change.pool != OP_POOL_NONE) {
+            memcpy(action->pool, job->wanted.pools[action->change.pool].name, sizeof action->pool);
+        }
     }
-    LIST_INSERT_HEAD(&c->actions, action, all);
+}
+
+static struct op_pending *hold(const struct op_pending *notes)
+{
+    struct op_pending *action = malloc(sizeof *action);
+    if (action != NULL) {
+        *action = *notes;
+        LIST_INSERT_HEAD(&notes->controller->actions, action, all);
+    }
     return action;
 }
 
-void op_request_note_change(struct op_pending *action, const struct op_job *job, const struct op_change *change)
+struct op_pending *op_request_new(struct op_controller *c, const struct op_job *job, op_answer_fn *done)
 {
-    action->change = *change;
-    if (change->pool != OP_POOL_NONE) {
-        memcpy(action->pool, job->wanted.pools[change->pool].name, sizeof action->pool);
-    }
+    struct op_pending notes = {.done = done};
+    note_sender(&notes, c, job);
+    return hold(&notes);
 }
 
 void op_request_free(struct op_pending *action)
@@ -49,40 +55,96 @@ void op_request_release(struct op_controller *c)
     }
 }
 
-struct op_reply_to op_request_reply_to(struct op_pending *action)
+static void answer(struct op_pending *action, const struct op_result *result)
 {
-    return (struct op_reply_to){.done = op_request_done, .context = action, .id = &action->id};
-}
-
-void op_request_done(void *context, const struct op_result *result)
-{
-    struct op_pending *action = context;
     struct op_job *job = op_job_find(action->controller, action->job_key);
-    bool is_wanted = action->job_key[0] == 0 || (job != NULL && strcmp(job->uid, action->job_uid) == 0);
+    if (action->job_key[0] != 0 && (job == NULL || strcmp(job->uid, action->job_uid) != 0)) {
+        return;
+    }
     if (job != NULL && action->pool[0] != 0) {
         action->change.pool = op_wanted_pool_index(&job->wanted, action->pool);
     }
-    if (is_wanted && action->done != NULL) {
+    /* A job that has left the watch and returned has not counted its earlier requests. */
+    if (job != NULL && action->retry != OP_RETRY_NONE && job->retries[action->retry].pending > 0) {
+        job->retries[action->retry].pending--;
+        op_controller_wake(action->controller, job->key, 0);
+    }
+    if (action->done != NULL) {
         action->done(action->controller, job, action, result);
     }
+}
+
+static void on_result(void *action, const struct op_result *result)
+{
+    answer(action, result);
     op_request_free(action);
+}
+
+struct op_reply_to op_request_reply_to(struct op_pending *action)
+{
+    return (struct op_reply_to){.done = on_result, .context = action, .id = &action->id};
 }
 
 void op_request_settle(struct op_pending *action, enum dl_rc rc, const struct dl_err *err)
 {
     if (rc != DL_OK) {
         struct op_result result = {.rc = rc, .body = "", .reason = "", .message = err->text, .err = *err};
-        op_request_done(action, &result);
+        on_result(action, &result);
     }
 }
 
-void op_request_patch_pod(struct op_pending *action, const char *namespace, const char *name, const char *patch)
+void op_request(struct op_controller *c, struct op_job *job, enum op_verb verb, const struct op_resource *resource,
+                const char *name, const char *text, struct op_pending notes)
 {
+    note_sender(&notes, c, job);
+    snprintf(notes.name, sizeof notes.name, "%s", name);
+    if (job != NULL && notes.retry != OP_RETRY_NONE) {
+        job->retries[notes.retry].pending++;
+    }
+    struct op_pending *action = text != NULL || verb <= OP_DELETE ? hold(&notes) : NULL;
+    if (action == NULL) {
+        answer(&notes, &(struct op_result){.rc = DL_ENOMEM, .body = "", .reason = "", .message = "no memory"});
+        return;
+    }
+    const struct op_ref ref = {resource, job != NULL ? job->namespace : c->options.key_namespace, name,
+                               verb == OP_PATCH_STATUS ? "status" : NULL};
+    struct op_reply_to to = op_request_reply_to(action);
     struct dl_err err;
-    struct op_client *client = action->controller->client;
-    snprintf(action->name, sizeof action->name, "%s", name);
-    struct op_ref ref = {.resource = &op_res_pods, .namespace = namespace, .name = action->name};
-    op_request_settle(action, op_api_merge_patch(client, &ref, patch, op_request_reply_to(action), &err), &err);
+    enum dl_rc rc = DL_OK;
+    switch (verb) {
+    case OP_GET: rc = op_api_get(c->client, &ref, to, &err); break;
+    case OP_DELETE: rc = op_api_delete(c->client, &ref, notes.deletion, to, &err); break;
+    case OP_CREATE: rc = op_api_create(c->client, &ref, text, to, &err); break;
+    case OP_DRY_RUN: rc = op_api_dry_run_pod(c->client, ref.namespace, text, to, &err); break;
+    case OP_APPLY: rc = op_api_apply(c->client, &ref, text, to, &err); break;
+    case OP_PATCH:
+    case OP_PATCH_STATUS: rc = op_api_merge_patch(c->client, &ref, text, to, &err); break;
+    }
+    op_request_settle(action, rc, &err);
+}
+
+bool op_retry_take(struct op_controller *c, struct op_job *job, enum op_retry_kind kind, int64_t wait_ns)
+{
+    struct op_retry *retry = &job->retries[kind];
+    if (retry->pending > 0) {
+        return false;
+    }
+    bool is_due = op_loop_now_ns(c->loop) >= retry->due_ns;
+    retry->due_ns = is_due ? op_loop_now_ns(c->loop) + wait_ns : retry->due_ns;
+    op_controller_wake(c, job->key, retry->due_ns);
+    return is_due;
+}
+
+void op_retry_back_off(const struct op_controller *c, struct op_retry *retry, int64_t first_ns, int64_t max_ns)
+{
+    int64_t wait_ns = first_ns << retry->attempts;
+    retry->attempts += wait_ns < max_ns ? 1 : 0;
+    retry->due_ns = op_loop_now_ns(c->loop) + DL_MIN(wait_ns, max_ns);
+}
+
+void op_retry_reset(struct op_retry *retry)
+{
+    *retry = (struct op_retry){.pending = retry->pending};
 }
 
 static enum op_refusal refusal_of(const struct op_result *result)

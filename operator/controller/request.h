@@ -18,14 +18,16 @@ struct op_pending {
     LIST_ENTRY(op_pending) all;
     struct op_controller *controller;
     uint64_t id;
-    op_answer_fn *done; /* NULL: the answer does not matter. */
+    op_answer_fn *done;                       /* NULL: the answer does not matter. */
+    enum op_retry_kind retry;                 /* Counts the request until its answer, which wakes the job. */
+    const struct op_delete_options *deletion; /* For OP_DELETE; only read while it is sent. May be NULL. */
     char job_key[OP_KEY_MAX], job_uid[OP_POD_UID_MAX];
     int64_t generation; /* The job's, when the request was made. */
     /* The sender's notes for `done`. */
     char name[OP_CHILD_NAME_MAX]; /* Name of the object that it is about. */
     enum op_owned owned;
     uint64_t digest;
-    struct op_change change; /* Set by op_request_note_change. */
+    struct op_change change; /* A start. `done` gets its pool's index as of the answer, or OP_POOL_NONE. */
     char pool[DL_SPEC_NAME_MAX];
     const char *version;       /* Tried for a PodGroup. */
     uint32_t rank;             /* The created pod's place among those of its learner. */
@@ -36,16 +38,26 @@ struct op_pending {
     char problem[OP_CONDITION_REASON_MAX];
 };
 
+enum op_verb { OP_GET, OP_DELETE, OP_CREATE, OP_DRY_RUN, OP_APPLY, OP_PATCH, OP_PATCH_STATUS };
+
+/* Sends a request about an object in the job's namespace, or without a job in the operator's. `notes.done` is also
+ * called if it cannot be sent, as when `text` is NULL for lack of memory. */
+void op_request(struct op_controller *c, struct op_job *job, enum op_verb verb, const struct op_resource *resource,
+                const char *name, const char *text, struct op_pending notes);
+
+/* Whether to send now. The next time is then `wait_ns` later, and the job is woken for it. */
+bool op_retry_take(struct op_controller *c, struct op_job *job, enum op_retry_kind kind, int64_t wait_ns);
+/* Waits for `first_ns`, doubled for each earlier attempt, but at most for `max_ns`. */
+void op_retry_back_off(const struct op_controller *c, struct op_retry *retry, int64_t first_ns, int64_t max_ns);
+void op_retry_reset(struct op_retry *retry); /* Forgets the wait and the refusal. */
+
+/* The steps of op_request, for polls of pods. */
 struct op_pending *op_request_new(struct op_controller *c, const struct op_job *job, op_answer_fn *done);
-/* Notes the start that the request belongs to. `done` gets its pool's index as of the answer, or OP_POOL_NONE. */
-void op_request_note_change(struct op_pending *action, const struct op_job *job, const struct op_change *change);
 void op_request_free(struct op_pending *action);
 void op_request_release(struct op_controller *c);
 struct op_reply_to op_request_reply_to(struct op_pending *action);
-void op_request_done(void *context, const struct op_result *result);
 /* A request that could not be sent is treated like one that the server has answered with an error. */
 void op_request_settle(struct op_pending *action, enum dl_rc rc, const struct dl_err *err);
-void op_request_patch_pod(struct op_pending *action, const char *namespace, const char *name, const char *patch);
 const char *op_request_text(const struct op_result *result);
 /* Words the answer that rejects the object `what`. */
 void op_request_problem(const struct op_result *result, const char *what, struct op_problem *out);

@@ -7,7 +7,6 @@
 #include "operator/controller/context.h"
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
-#include "operator/kube/api.h"
 #include "operator/reconcile/quantity.h"
 
 #define RESIZE_RETRY_NS (60 * OP_SECOND)
@@ -16,41 +15,31 @@ static void after_resize(struct op_controller *c, struct op_job *job, const stru
                          const struct op_result *result)
 {
     struct op_job_resize *resize = job->resize;
-    resize->pending--;
+    struct op_retry *retry = &job->retries[OP_RETRY_RESIZE];
     /* The output claim may be an earlier job's, and larger. */
     bool is_done = result->rc == DL_OK ||
                    (action->owned == OP_OWNED_OUTPUT && strstr(result->message, "can not be less than") != NULL);
     if (!is_done) {
-        resize->retry_ns = op_loop_now_ns(c->loop) + RESIZE_RETRY_NS;
+        retry->due_ns = op_loop_now_ns(c->loop) + RESIZE_RETRY_NS;
     }
     if (!is_done && result->rc != DL_ENOTFOUND) { /* A missing claim is expanded once it exists. */
         resize->refused++;
-        op_problem_set(&resize->problem, "VolumeResizeFailed",
+        op_problem_set(&retry->problem, "VolumeResizeFailed",
                        "claim %s keeps its size: %.200s (use a storage class with allowVolumeExpansion, or restore "
                        "spec.syncer.storage.size)",
                        action->name, result->message[0] != 0 ? result->message : result->err.text);
-    } else if (resize->pending == 0 && resize->refused == 0) {
-        resize->problem.reason[0] = 0;
+    } else if (retry->pending == 0 && resize->refused == 0) {
+        retry->problem.reason[0] = 0;
     }
-    op_controller_wake(c, job->key, 0);
 }
 
 static void expand(struct op_controller *c, struct op_job *job, enum op_owned owned, const char *claim,
                    const char *size)
 {
     char text[128];
-    struct dl_err err;
-    struct op_pending *action = op_request_new(c, job, after_resize);
-    if (action == NULL) {
-        job->resize->generation = 0; /* The next turn tries again. */
-        return;
-    }
-    job->resize->pending++;
-    action->owned = owned;
-    snprintf(action->name, sizeof action->name, "%s", claim);
     snprintf(text, sizeof text, "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"%s\"}}}}", size);
-    struct op_ref ref = {.resource = &op_res_claims, .namespace = job->namespace, .name = action->name};
-    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+    op_request(c, job, OP_PATCH, &op_res_claims, claim, text,
+               (struct op_pending){.done = after_resize, .retry = OP_RETRY_RESIZE, .owned = owned});
 }
 
 void op_resize_check_again(struct op_job *job)
@@ -82,28 +71,29 @@ void op_resize_claims(struct turn *t)
 {
     struct op_job *job = t->job;
     struct op_job_resize *resize = job->resize;
+    struct op_retry *retry = &job->retries[OP_RETRY_RESIZE];
     const struct op_observed_set *set = job->set.observed;
-    if (t->now_ns < resize->retry_ns) {
-        op_controller_wake(t->c, job->key, resize->retry_ns);
+    if (t->now_ns < retry->due_ns) {
+        op_controller_wake(t->c, job->key, retry->due_ns);
     }
-    bool is_due = resize->generation != job->generation || (resize->retry_ns != 0 && t->now_ns >= resize->retry_ns);
-    if (set == NULL || job->guest != NULL || !is_due || resize->pending > 0 || !op_sizing_parse(t)) {
+    bool is_due = resize->generation != job->generation || (retry->due_ns != 0 && t->now_ns >= retry->due_ns);
+    if (set == NULL || job->guest != NULL || !is_due || retry->pending > 0 || !op_sizing_parse(t)) {
         return;
     }
     const char *size = t->spec->syncer.storage_size;
     bool is_other_class = strcmp(t->spec->syncer.storage_class, set->storage_class) != 0;
     resize->generation = job->generation;
-    resize->retry_ns = 0;
+    retry->due_ns = 0;
     resize->refused = 0;
     resize->is_needed =
         is_other_class || op_quantity(size) != op_quantity(set->size) || was_expanded(t, op_quantity(size));
     if (!resize->is_needed) {
-        resize->problem.reason[0] = 0;
+        retry->problem.reason[0] = 0;
         return;
     }
     if (is_other_class) {
         op_problem_set(
-            &resize->problem, "VolumeResizeFailed",
+            &retry->problem, "VolumeResizeFailed",
             "existing claims cannot change their storage class (set spec.syncer.storage.storageClassName back to '%s')",
             set->storage_class);
         return;

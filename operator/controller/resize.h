@@ -10,10 +10,8 @@
 
 struct op_job_resize {
     int64_t generation; /* The generation for which requests were last sent. */
-    int64_t retry_ns;   /* Monotonic; 0: none of them has failed. */
-    uint32_t pending, refused;
+    uint32_t refused;
     bool is_needed; /* The spec's storage differs from the StatefulSet's claim template. */
-    struct op_problem problem;
 };
 
 /* Compares the claims with the spec again. */

@@ -14,7 +14,6 @@
 #include "operator/controller/resize.h"
 #include "operator/controller/shape.h"
 #include "operator/controller/sizing.h"
-#include "operator/kube/api.h"
 #include "operator/reconcile/quantity.h"
 #include "operator/reconcile/storage_problem.h"
 
@@ -150,6 +149,7 @@ static uint64_t limits_digest(const struct turn *t)
 static void finish(struct turn *t, uint64_t parameters)
 {
     *t->job->setup = (struct op_job_setup){.stage = OP_SETUP_DONE};
+    op_retry_reset(&t->job->retries[OP_RETRY_SETUP]);
     if (parameters != 0) {
         op_sizing_grow(t, parameters);
         op_resize_check_again(t->job);
@@ -238,36 +238,31 @@ static void await_model(struct turn *t)
 static void after_delete(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                          const struct op_result *result)
 {
+    (void)c;
     bool is_gone = result->rc == DL_OK || result->rc == DL_ENOTFOUND || result->rc == DL_ECONFLICT;
     if (job->setup->stage != OP_SETUP_REPLACING) {
         return;
     }
-    job->setup->problem.reason[0] = 0;
+    job->retries[OP_RETRY_SETUP].problem.reason[0] = 0;
     if (!is_gone) {
         char what[OP_CHILD_NAME_MAX + 32];
         snprintf(what, sizeof what, "deleting StatefulSet %s", action->name);
-        op_request_problem(result, what, &job->setup->problem);
+        op_request_problem(result, what, &job->retries[OP_RETRY_SETUP].problem);
     }
-    op_controller_wake(c, job->key, 0);
 }
 
 static void delete_set(struct turn *t)
 {
     struct op_job *job = t->job;
     /* An apply that is still under way could create it again. */
-    bool is_due = t->now_ns >= job->setup->delete_due_ns && job->owned->sent[OP_OWNED_SET] == 0;
-    struct op_pending *action = is_due ? op_request_new(t->c, job, after_delete) : NULL;
-    if (action != NULL) {
-        struct dl_err err;
-        job->setup->delete_due_ns = t->now_ns + OP_ASK_AGAIN_NS;
-        op_owned_name(OP_OWNED_SET, job->name, job->uid, action->name);
-        const struct op_ref ref = {
-            .resource = &op_res_stateful_sets, .namespace = job->namespace, .name = action->name};
+    if (job->owned->sent[OP_OWNED_SET] == 0 && op_retry_take(t->c, job, OP_RETRY_SETUP, OP_ASK_AGAIN_NS)) {
+        char name[OP_CHILD_NAME_MAX];
+        op_owned_name(OP_OWNED_SET, job->name, job->uid, name);
         const struct op_delete_options options = {
             .uid = job->set.observed->uid, .grace_seconds = -1, .propagation = "Background"};
-        op_request_settle(action, op_api_delete(t->c->client, &ref, &options, op_request_reply_to(action), &err), &err);
+        op_request(t->c, job, OP_DELETE, &op_res_stateful_sets, name, NULL,
+                   (struct op_pending){.done = after_delete, .retry = OP_RETRY_SETUP, .deletion = &options});
     }
-    op_controller_wake(t->c, job->key, DL_MAX(job->setup->delete_due_ns, t->now_ns + OP_SECOND));
 }
 
 static void replace(struct turn *t)

@@ -24,13 +24,12 @@ enum op_setup_stage { OP_SETUP_DONE, OP_SETUP_OPEN, OP_SETUP_HELD, OP_SETUP_REPL
 
 struct op_job_setup {
     enum op_setup_stage stage;
-    struct op_problem problem; /* Why it is held, or what the server has refused. */
+    struct op_problem problem; /* Why it is held. */
     uint64_t held_for;         /* A digest of the spec and the limits that could not hold the model. */
     int64_t quiet_ns;          /* Monotonic; until then, the previous operator's apply may bring the first set back. */
     uint64_t parameters;       /* The rest is for OP_SETUP_REPLACING. */
     bool is_recorded;          /* The watch has shown this stage in the status. */
     bool is_drained;           /* The last plan has found no pod. */
-    int64_t delete_due_ns;     /* Monotonic; the StatefulSet's deletion is not sent again earlier. */
 };
 
 /* Call for a new job, after op_life_read. It also initializes the job's shape. */

@@ -3,7 +3,6 @@
 
 #include "common/mem.h"
 #include "operator/controller/request.h"
-#include "operator/kube/api.h"
 
 void op_shape_init(struct op_job *job, const cJSON *saved, bool is_new)
 {
@@ -20,8 +19,7 @@ void op_shape_on_spec(struct op_job *job, const cJSON *object)
     shape->lacks_fragments = dl_json_member(dl_json_member(spec, "sync"), "fragments") == NULL;
     /* Without a status, the operator cannot have written them yet. */
     shape->is_ours = shape->is_ours && (shape->lacks_shards || dl_json_member(object, "status") != NULL);
-    shape->due_ns = 0;
-    shape->problem.reason[0] = 0;
+    op_retry_reset(&job->retries[OP_RETRY_SHAPE]);
 }
 
 static bool misses_shards(const struct op_job_shape *shape)
@@ -56,9 +54,9 @@ void op_shape_choose(struct op_job *job, uint32_t shards, uint32_t fragments)
 static void after_publish(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                           const struct op_result *result)
 {
+    (void)c;
     if (result->rc != DL_OK && action->generation == job->generation) {
-        op_request_problem(result, "spec.syncer.shards", &job->shape->problem);
-        op_controller_wake(c, job->key, 0);
+        op_request_problem(result, "spec.syncer.shards", &job->retries[OP_RETRY_SHAPE].problem);
     }
 }
 
@@ -95,18 +93,11 @@ bool op_shape_publish(struct op_controller *c, struct op_job *job)
     if (!misses_shards(shape) && !misses_fragments(shape)) {
         return true;
     }
-    if (op_loop_now_ns(c->loop) >= shape->due_ns) {
-        shape->due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
+    if (op_retry_take(c, job, OP_RETRY_SHAPE, OP_ASK_AGAIN_NS)) {
         DL_AUTO_FREE char *text = write_patch(job);
-        struct op_pending *action = text != NULL ? op_request_new(c, job, after_publish) : NULL;
-        if (action != NULL) {
-            struct dl_err err;
-            const struct op_ref ref = {.resource = &op_res_jobs, .namespace = job->namespace, .name = job->name};
-            op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err),
-                              &err);
-        }
+        op_request(c, job, OP_PATCH, &op_res_jobs, job->name, text,
+                   (struct op_pending){.done = after_publish, .retry = OP_RETRY_SHAPE});
     }
-    op_controller_wake(c, job->key, shape->due_ns);
     return false;
 }
 

@@ -14,8 +14,6 @@ struct op_job_shape {
     bool is_ours;                       /* The job began without syncer.shards, under an operator that chooses them. */
     uint32_t shards, fragments;         /* 0: the spec's value, or its default. */
     bool lacks_shards, lacks_fragments; /* The current spec omits them. */
-    int64_t due_ns;                     /* Monotonic; they are not written again earlier. */
-    struct op_problem problem;          /* The server has refused to write them. */
 };
 
 /* `saved` is status.controllerState, or NULL. `is_new`: the job has yet to be sized for the first time. */

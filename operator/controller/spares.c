@@ -16,7 +16,6 @@
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/workers.h"
-#include "operator/kube/api.h"
 
 #define SPARE_BACKOFF_NS (30 * OP_SECOND)
 #define CREATE_AGAIN_NS (2 * OP_SECOND) /* Time for the watch to show new spares. */
@@ -173,17 +172,6 @@ static void after_spare(struct op_controller *c, struct op_job *job, const struc
     }
 }
 
-static void request(struct op_controller *c, struct op_job *job, const struct op_pod_id *pod, const char *text)
-{
-    struct dl_err err;
-    struct op_pending *action = op_request_new(c, job, after_spare);
-    if (action != NULL) {
-        op_pod_name(job->name, pod, action->name);
-        struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
-        op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
-    }
-}
-
 static bool create_spare(struct turn *t, const struct op_pod_id *pod, uint32_t pool)
 {
     struct dl_err err;
@@ -197,7 +185,9 @@ static bool create_spare(struct turn *t, const struct op_pod_id *pod, uint32_t p
         op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);
         return false;
     }
-    request(t->c, t->job, pod, text);
+    char name[OP_CHILD_NAME_MAX];
+    op_pod_name(t->job->name, pod, name);
+    op_request(t->c, t->job, OP_CREATE, &op_res_pods, name, text, (struct op_pending){.done = after_spare});
     return true;
 }
 

@@ -14,7 +14,6 @@
 #include "operator/controller/sizing.h"
 #include "operator/controller/spares.h"
 #include "operator/controller/workers.h"
-#include "operator/kube/api.h"
 
 static void go_on(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version);
 
@@ -32,21 +31,15 @@ static struct op_resource group_resource(const char *group, const char *version)
 static void hand_over_group(struct op_controller *c, struct op_job *job, const struct op_change *change,
                             const char *pod, const char *uid)
 {
-    char text[512];
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, job, NULL);
-    if (action == NULL) {
-        return; /* The group stays until the job is deleted. */
-    }
-    op_group_name(job->name, change->id, change->incarnation, action->name);
+    char text[512], name[OP_CHILD_NAME_MAX];
+    op_group_name(job->name, change->id, change->incarnation, name);
     snprintf(text, sizeof text,
              "{\"metadata\":{\"ownerReferences\":[{\"apiVersion\":\"v1\",\"kind\":\"Pod\",\"name\":\"%s\",\"uid\":\"%"
              "s\"}]}}",
              pod, uid);
     enum dl_gang_scheduler scheduler = op_proven_scheduler(job, change);
     struct op_resource resource = group_resource(op_group_kinds[scheduler].group, group_version(c, scheduler));
-    struct op_ref ref = {.resource = &resource, .namespace = job->namespace, .name = action->name};
-    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
+    op_request(c, job, OP_PATCH, &resource, name, text, (struct op_pending){0});
 }
 
 void op_start_refused(struct op_controller *c, struct op_job *job, const struct op_change *change)
@@ -172,41 +165,6 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
     op_start_refused(c, job, change);
 }
 
-static void request_pod(struct op_controller *c, struct op_job *job, const struct op_change *change,
-                        const struct op_pod_id *pod, const char *text)
-{
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, job, after_start);
-    if (action == NULL) {
-        op_plan_on_start_failed(job->planner, &job->wanted, change, dl_wall_ns());
-        return;
-    }
-    op_request_note_change(action, job, change);
-    action->rank = pod->rank;
-    action->known_violations = job->workers->violations;
-    op_pod_name(job->name, pod, action->name);
-    struct op_ref ref = {.resource = &op_res_pods, .namespace = job->namespace, .name = action->name};
-    op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
-}
-
-static void request_group(struct op_controller *c, struct op_job *job, const struct op_change *change,
-                          const char *version, const char *text)
-{
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, job, after_group);
-    if (action == NULL) {
-        op_plan_on_start_failed(job->planner, &job->wanted, change, dl_wall_ns());
-        return;
-    }
-    op_request_note_change(action, job, change);
-    op_group_name(job->name, change->id, change->incarnation, action->name);
-    action->version = version;
-    action->digest = job->revisions[change->pool];
-    struct op_resource resource = group_resource(op_group_kinds[op_proven_scheduler(job, change)].group, version);
-    struct op_ref ref = {.resource = &resource, .namespace = job->namespace, .name = action->name};
-    op_request_settle(action, op_api_create(c->client, &ref, text, op_request_reply_to(action), &err), &err);
-}
-
 static void tell_avoided(const struct turn *t, const struct op_render *render)
 {
     for (uint32_t i = 0; i < render->avoided_count; i++) {
@@ -249,7 +207,13 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
         }
         return false;
     }
-    request_pod(t->c, t->job, change, pod, text);
+    char name[OP_CHILD_NAME_MAX];
+    op_pod_name(t->job->name, pod, name);
+    op_request(t->c, t->job, OP_CREATE, &op_res_pods, name, text,
+               (struct op_pending){.done = after_start,
+                                   .change = *change,
+                                   .rank = pod->rank,
+                                   .known_violations = t->job->workers->violations});
     return true;
 }
 
@@ -283,7 +247,14 @@ static void start_group(struct turn *t, const struct op_change *change, const ch
     struct op_render render = {
         .spec = op_proven_spec(t, change, &room), .job_uid = t->job->uid, .options = &t->c->options.render};
     if (op_render_group(&render, &pod, change->pool, version, &text, &err) == DL_OK) {
-        request_group(t->c, t->job, change, version, text);
+        char name[OP_CHILD_NAME_MAX];
+        op_group_name(t->job->name, change->id, change->incarnation, name);
+        struct op_resource resource =
+            group_resource(op_group_kinds[op_proven_scheduler(t->job, change)].group, version);
+        op_request(
+            t->c, t->job, OP_CREATE, &resource, name, text,
+            (struct op_pending){
+                .done = after_group, .change = *change, .version = version, .digest = t->job->revisions[change->pool]});
     } else {
         op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);
         op_plan_on_start_failed(t->job->planner, &t->job->wanted, change, t->wall_ns);

@@ -8,7 +8,6 @@
 #include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
-#include "operator/controller/admission.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/deletion.h"
@@ -20,14 +19,12 @@
 #include "operator/controller/progress.h"
 #include "operator/controller/proven.h"
 #include "operator/controller/request.h"
-#include "operator/controller/resize.h"
 #include "operator/controller/saved.h"
 #include "operator/controller/setup.h"
 #include "operator/controller/shape.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/syncers.h"
 #include "operator/controller/token.h"
-#include "operator/kube/api.h"
 #include "operator/kube/queue.h"
 #include "operator/reconcile/storage_problem.h"
 
@@ -91,6 +88,12 @@ static void take_warning(struct turn *t, const char *warning)
     }
 }
 
+static bool take(struct turn *t, const struct op_problem *problem)
+{
+    t->problem = problem->reason[0] != 0 ? *problem : t->problem;
+    return problem->reason[0] != 0;
+}
+
 static void find_problem(struct turn *t)
 {
     struct op_job *job = t->job;
@@ -105,14 +108,16 @@ static void find_problem(struct turn *t)
                        secret);
         return;
     }
-    const struct op_problem *refused[] = {&job->spec_problem,       &t->c->key->problem,  &job->owned->problem,
-                                          &job->life->problem,      &job->shape->problem, &job->setup->problem,
-                                          &job->admission->problem, &job->pod_problem};
-    for (size_t i = 0; i < DL_COUNT_OF(refused); i++) {
-        if (refused[i]->reason[0] != 0) {
-            t->problem = *refused[i];
+    if (take(t, &job->spec_problem) || take(t, &t->c->key->retry.problem)) {
+        return;
+    }
+    for (int kind = OP_RETRY_OWNED; kind <= OP_RETRY_ADMISSION; kind++) {
+        if (take(t, &job->retries[kind].problem)) {
             return;
         }
+    }
+    if (take(t, &job->setup->problem) || take(t, &job->pod_problem)) {
+        return;
     }
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         const struct op_held_pod *held = t->bucket->pods[i];
@@ -153,8 +158,8 @@ static void find_problem(struct turn *t)
         job->progress->view.warning[0] != 0) {
         take_warning(t, job->progress->view.warning);
     }
-    if (t->problem.reason[0] == 0) {
-        t->problem = job->resize->problem.reason[0] != 0 ? job->resize->problem : job->sizing->problem;
+    if (t->problem.reason[0] == 0 && !take(t, &job->retries[OP_RETRY_RESIZE].problem)) {
+        t->problem = job->sizing->problem;
     }
 }
 
@@ -250,24 +255,6 @@ static void after_status(struct op_controller *c, struct op_job *job, const stru
     }
 }
 
-static void request(struct op_controller *c, struct op_job *job, const char *text, enum op_job_phase phase,
-                    const char *problem, uint64_t digest)
-{
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, job, after_status);
-    if (action == NULL) {
-        return;
-    }
-    action->phase = phase;
-    action->saved_objects = op_owned_to_save(job);
-    action->digest = digest;
-    snprintf(action->problem, sizeof action->problem, "%s", problem);
-    job->status->is_writing = true;
-    struct op_ref ref = {
-        .resource = &op_res_jobs, .namespace = job->namespace, .name = job->name, .subresource = "status"};
-    op_request_settle(action, op_api_merge_patch(c->client, &ref, text, op_request_reply_to(action), &err), &err);
-}
-
 /* Writes the status: at once when the phase or the problem is new, else at most every 5 s, so that thousands of jobs do
  * not flood the API server. With many jobs mere progress is written less often still. */
 static void write_status(struct turn *t, const struct op_facts *facts)
@@ -310,7 +297,11 @@ static void write_status(struct turn *t, const struct op_facts *facts)
     tell_changes(t, phase);
     job->status->written_ns = t->now_ns;
     job->status->truths = truths;
-    request(t->c, job, text, phase, t->problem.reason, digest);
+    job->status->is_writing = true;
+    struct op_pending notes = {
+        .done = after_status, .phase = phase, .saved_objects = op_owned_to_save(job), .digest = digest};
+    memcpy(notes.problem, t->problem.reason, sizeof notes.problem);
+    op_request(t->c, job, OP_PATCH_STATUS, &op_res_jobs, job->name, text, notes);
 }
 
 /* Describes how the job ended. For a failure it quotes the pod that caused it, since its log is gone by then. */

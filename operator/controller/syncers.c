@@ -172,27 +172,33 @@ void op_syncers_restore(struct op_job *job, const cJSON *saved)
 
 /* --- applying --- */
 
+static bool is_about_pod(int step)
+{
+    return step == OP_STEP_CREATE_POD || step == OP_STEP_ADOPT_POD;
+}
+
 static void after_step(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                        const struct op_result *result)
 {
     /* These three mean that the object has changed meanwhile, which the watch will show. */
     bool is_outdated = result->rc == DL_EEXISTS || result->rc == DL_ENOTFOUND || result->rc == DL_ECONFLICT;
-    job->syncers->pending--;
     if (result->rc == DL_OK) {
-        job->syncers->refusal.reason[0] = 0;
+        job->retries[OP_RETRY_FAILOVER].problem.reason[0] = 0;
     } else if (!is_outdated) {
-        op_request_problem(result, action->name, &job->syncers->refusal);
-        job->syncers->due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
+        char what[OP_CHILD_NAME_MAX + 8];
+        snprintf(what, sizeof what, "%s %s", is_about_pod((int)action->digest) ? "Pod" : "Claim", action->name);
+        op_request_problem(result, what, &job->retries[OP_RETRY_FAILOVER].problem);
+        job->retries[OP_RETRY_FAILOVER].due_ns = op_loop_now_ns(c->loop) + OP_ASK_AGAIN_NS;
     }
-    op_controller_wake(c, job->key, 0);
 }
 
-static enum dl_rc create(struct turn *t, const struct op_failover_step *step, const struct op_ref *ref,
-                         struct op_reply_to to, struct dl_err *err)
+static void create(struct turn *t, const struct op_failover_step *step, const struct op_ref *ref,
+                   struct op_pending notes)
 {
     DL_AUTO_FREE char *text = NULL;
+    struct dl_err err;
     if (!op_sizing_parse(t)) {
-        return dl_err_set(err, DL_EINVAL, "%s", t->job->spec_problem.message);
+        return;
     }
     const struct op_render render = {.spec = t->spec,
                                      .job_uid = t->job->uid,
@@ -200,21 +206,27 @@ static enum dl_rc create(struct turn *t, const struct op_failover_step *step, co
                                      .set = &t->job->set,
                                      .range_violations = t->job->sizing->syncer_violations};
     enum dl_rc rc = step->type == OP_STEP_CREATE_POD
-                        ? op_render_direct_syncer(&render, step->shard, step->number, &text, err)
-                        : op_render_state_claim(&render, step->shard, step->number, &text, err);
-    return rc == DL_OK ? op_api_create(t->c->client, ref, text, to, err) : rc;
+                        ? op_render_direct_syncer(&render, step->shard, step->number, &text, &err)
+                        : op_render_state_claim(&render, step->shard, step->number, &text, &err);
+    if (rc == DL_OK) {
+        op_request(t->c, t->job, OP_CREATE, ref->resource, ref->name, text, notes);
+    } else {
+        op_problem_of_refusal(OP_REFUSED_INVALID, ref->name, err.text, &t->job->retries[OP_RETRY_FAILOVER].problem);
+    }
 }
 
 /* Every change names the object's uid, so that a late or repeated request cannot hit its successor. */
-static enum dl_rc change(struct turn *t, const struct op_failover_step *step, const struct op_ref *ref,
-                         struct op_reply_to to, struct dl_err *err)
+static void change(struct turn *t, const struct op_failover_step *step, const struct op_ref *ref,
+                   struct op_pending notes)
 {
     char text[512], until[DL_TIME_TEXT_MAX];
     if (step->type == OP_STEP_DELETE_CLAIM) {
         const struct op_delete_options options = {
             .uid = step->claim->uid, .resource_version = step->claim->resource_version, .grace_seconds = -1};
         op_job_event(t->c, t->job, false, "ClaimDeleted", ref->name, "claim %s is no longer needed", ref->name);
-        return op_api_delete(t->c->client, ref, &options, to, err);
+        notes.deletion = &options;
+        op_request(t->c, t->job, OP_DELETE, ref->resource, ref->name, NULL, notes);
+        return;
     }
     if (step->type == OP_STEP_KEEP_CLAIM) {
         dl_time_text(t->wall_ns + OP_KEEP_CLAIM_NS, 0, until);
@@ -231,35 +243,23 @@ static enum dl_rc change(struct turn *t, const struct op_failover_step *step, co
                  "\",\"kind\":\"" DL_SPEC_KIND "\",\"name\":\"%s\",\"uid\":\"%s\",\"controller\":true}]}}",
                  step->pod->uid, t->job->name, t->job->uid);
     }
-    return op_api_merge_patch(t->c->client, ref, text, to, err);
+    op_request(t->c, t->job, OP_PATCH, ref->resource, ref->name, text, notes);
 }
 
 static void request(struct turn *t, const struct op_failover_step *step)
 {
     struct op_job *job = t->job;
     char name[OP_CHILD_NAME_MAX];
-    struct dl_err err;
-    bool is_pod = step->type == OP_STEP_CREATE_POD || step->type == OP_STEP_ADOPT_POD;
-    struct op_pending *action = op_request_new(t->c, job, after_step);
-    if (action == NULL) {
-        return;
-    }
+    bool is_pod = is_about_pod((int)step->type);
     if (is_pod) {
         op_pod_name(job->name, &(struct op_pod_id){.kind = OP_SYNCER, .id = step->shard}, name);
     } else {
         op_state_claim_name(job->name, step->shard, step->claim != NULL ? step->claim->number : step->number, name);
     }
-    snprintf(action->name, sizeof action->name, "%s %.88s", is_pod ? "Pod" : "Claim", name);
-    const struct op_ref ref = {
-        .resource = is_pod ? &op_res_pods : &op_res_claims, .namespace = job->namespace, .name = name};
-    const struct op_reply_to to = {.done = op_request_done, .context = action, .id = &action->id};
+    const struct op_ref ref = {.resource = is_pod ? &op_res_pods : &op_res_claims, .name = name};
     bool is_new = step->type == OP_STEP_CREATE_POD || step->type == OP_STEP_CREATE_CLAIM;
-    job->syncers->pending++;
-    enum dl_rc rc = is_new ? create(t, step, &ref, to, &err) : change(t, step, &ref, to, &err);
-    if (rc != DL_OK) {
-        op_request_done(action,
-                        &(struct op_result){.rc = rc, .body = "", .reason = "", .message = err.text, .err = err});
-    }
+    (is_new ? create : change)(
+        t, step, &ref, (struct op_pending){.done = after_step, .retry = OP_RETRY_FAILOVER, .digest = step->type});
 }
 
 static void delete_pod(struct turn *t, const struct op_failover_step *step)
@@ -274,7 +274,7 @@ static void delete_pod(struct turn *t, const struct op_failover_step *step)
 
 static void carry_out(struct turn *t, const struct op_failover_plan *plan)
 {
-    struct op_job_syncers *state = t->job->syncers;
+    struct op_retry *retry = &t->job->retries[OP_RETRY_FAILOVER];
     const struct op_failover_step *requests[OP_FAILOVER_STEPS_MAX];
     uint32_t count = 0;
     uint64_t digest = 0;
@@ -292,10 +292,10 @@ static void carry_out(struct turn *t, const struct op_failover_plan *plan)
         }
     }
     if (count == 0) {
-        state->refusal.reason[0] = 0;
-    } else if (state->pending == 0 && (digest != state->sent || t->now_ns >= state->due_ns)) {
-        state->sent = digest;
-        state->due_ns = t->now_ns + AGAIN_NS;
+        retry->problem.reason[0] = 0;
+    } else if (retry->pending == 0 && (digest != t->job->syncers->sent || t->now_ns >= retry->due_ns)) {
+        t->job->syncers->sent = digest;
+        retry->due_ns = t->now_ns + AGAIN_NS;
         for (uint32_t i = 0; i < count; i++) {
             request(t, requests[i]);
         }
@@ -315,8 +315,8 @@ void op_syncers_fail_over(struct turn *t)
     op_failover_plan(job->failover_core, &sight.seen, &plan);
     op_failover_record(job->failover_core, &sight.seen, &job->set);
     carry_out(t, &plan);
-    bool is_refused = job->syncers->refusal.reason[0] != 0;
-    t->failover = is_refused ? job->syncers->refusal : plan.problem;
+    bool is_refused = job->retries[OP_RETRY_FAILOVER].problem.reason[0] != 0;
+    t->failover = is_refused ? job->retries[OP_RETRY_FAILOVER].problem : plan.problem;
     t->lacks_weights = plan.lacks_weights;
     t->is_failover_underway = plan.is_underway && !is_refused;
     if (plan.is_urgent || t->risk != OP_RISK_NONE || t->wanted.holds_work) {

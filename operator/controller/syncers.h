@@ -11,10 +11,7 @@
 #include "operator/kube/api.h"
 
 struct op_job_syncers {
-    uint32_t pending;          /* Requests under way. */
-    int64_t due_ns;            /* Monotonic; the same requests are not sent again earlier. */
-    uint64_t sent;             /* A digest of the last ones. */
-    struct op_problem refusal; /* Why the server refused one. */
+    uint64_t sent; /* A digest of the last requests. */
     struct op_outage outage;
 };
 

@@ -12,7 +12,6 @@
 #include "common/log.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/request.h"
-#include "operator/kube/api.h"
 
 #define KEY_AGAIN_NS (2 * OP_SECOND)
 
@@ -31,32 +30,17 @@ static op_answer_fn after_get, after_create;
 
 static void ask(struct op_controller *c, bool creates)
 {
-    struct dl_err err = {.text = "no memory"};
-    struct op_pending *action = op_request_new(c, NULL, creates ? after_create : after_get);
-    struct op_ref ref = {
-        .resource = &op_res_secrets, .namespace = c->options.key_namespace, .name = c->options.key_name};
-    if (action == NULL) {
-        return;
-    }
-    struct op_reply_to to = {.done = op_request_done, .context = action, .id = &action->id};
-    enum dl_rc rc;
-    if (!creates) {
-        rc = op_api_get(c->client, &ref, to, &err);
-    } else {
-        char coded[64], text[512];
+    char coded[64], text[512] = "";
+    if (creates) {
         EVP_EncodeBlock((unsigned char *)coded, c->key->bytes, sizeof c->key->bytes);
         snprintf(text, sizeof text,
                  "{\"apiVersion\":\"v1\",\"kind\":\"Secret\",\"metadata\":{\"name\":\"%s\",\"namespace\":\"%s\","
                  "\"labels\":{\"app.kubernetes.io/part-of\":\"diloco\"}},\"data\":{\"key\":\"%s\"}}",
                  c->options.key_name, c->options.key_namespace, coded);
-        rc = op_api_create(c->client, &ref, text, to, &err);
-    }
-    if (rc != DL_OK) {
-        dl_warn("token key error=\"%s\"", err.text);
-        op_request_free(action);
-        return;
     }
     c->key->state = OP_KEY_ASKED;
+    op_request(c, NULL, creates ? OP_CREATE : OP_GET, &op_res_secrets, c->options.key_name, text,
+               (struct op_pending){.done = creates ? after_create : after_get});
 }
 
 static void wake_all(struct op_controller *c)
@@ -93,7 +77,7 @@ static bool take_key(struct op_controller *c, const char *body, size_t size)
 static void take_answer(struct op_controller *c, bool creates, const struct op_result *result)
 {
     c->key->state = OP_KEY_UNKNOWN;
-    c->key->due_ns = op_loop_now_ns(c->loop) + KEY_AGAIN_NS;
+    c->key->retry.due_ns = op_loop_now_ns(c->loop) + KEY_AGAIN_NS;
     if (!creates && result->rc == DL_ENOTFOUND) {
         if (make_key(c)) {
             ask(c, true);
@@ -107,14 +91,14 @@ static void take_answer(struct op_controller *c, bool creates, const struct op_r
     bool is_known = result->rc == DL_OK && (creates || take_key(c, result->body, result->size));
     if (is_known) {
         c->key->state = OP_KEY_KNOWN;
-        c->key->problem.reason[0] = 0;
+        c->key->retry.problem.reason[0] = 0;
     } else { /* Jobs wait: a substitute key would lock new learners out of running jobs. */
         op_problem_set(
-            &c->key->problem, "KeyUnavailable",
+            &c->key->retry.problem, "KeyUnavailable",
             "no pod can start without the signing key in Secret %s/%s: %s (the operator needs get and create on it)",
             c->options.key_namespace, c->options.key_name,
             result->rc == DL_OK ? "its entry 'key' must hold 32 bytes" : result->err.text);
-        dl_warn("token key error=\"%s\"", c->key->problem.message);
+        dl_warn("token key error=\"%s\"", c->key->retry.problem.message);
     }
     wake_all(c);
 }
@@ -141,8 +125,8 @@ void op_token_fetch_key(struct op_controller *c)
         c->key->state = make_key(c) ? OP_KEY_KNOWN : OP_KEY_UNKNOWN;
     }
     if (c->key->state == OP_KEY_UNKNOWN && c->options.key_namespace != NULL &&
-        op_loop_now_ns(c->loop) >= c->key->due_ns) {
-        c->key->due_ns = op_loop_now_ns(c->loop) + KEY_AGAIN_NS;
+        op_loop_now_ns(c->loop) >= c->key->retry.due_ns) {
+        c->key->retry.due_ns = op_loop_now_ns(c->loop) + KEY_AGAIN_NS;
         ask(c, false);
     }
 }

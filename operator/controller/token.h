@@ -15,8 +15,7 @@
 struct op_key {
     enum { OP_KEY_UNKNOWN, OP_KEY_ASKED, OP_KEY_KNOWN } state;
     unsigned char bytes[OP_TOKEN_KEY_BYTES];
-    int64_t due_ns;
-    struct op_problem problem;
+    struct op_retry retry;
 };
 
 struct op_job_token {

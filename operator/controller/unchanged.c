@@ -7,7 +7,6 @@
 #include "operator/controller/setup.h"
 #include "operator/controller/shape.h"
 #include "operator/controller/status.h"
-#include "operator/kube/api.h"
 
 bool op_unchanged_on_status(struct op_job *job, const cJSON *status)
 {
@@ -15,7 +14,8 @@ bool op_unchanged_on_status(struct op_job *job, const cJSON *status)
     if (generation == job->unchanged->observed_generation) {
         return false;
     }
-    *job->unchanged = (struct op_job_unchanged){.observed_generation = generation};
+    job->unchanged->observed_generation = generation;
+    op_retry_reset(&job->retries[OP_RETRY_GENERATION]);
     return job->life->is_settled;
 }
 
@@ -25,14 +25,7 @@ static void write_generation(struct turn *t)
     struct op_job *job = t->job;
     DL_AUTO_FREE char *text =
         op_status_patch_generation(&job->status->conditions, job->life->ended_generation, job->resource_version);
-    struct op_pending *action = text != NULL ? op_request_new(t->c, job, NULL) : NULL;
-    if (action != NULL) {
-        struct dl_err err;
-        const struct op_ref ref = {
-            .resource = &op_res_jobs, .namespace = job->namespace, .name = job->name, .subresource = "status"};
-        op_request_settle(action, op_api_merge_patch(t->c->client, &ref, text, op_request_reply_to(action), &err),
-                          &err);
-    }
+    op_request(t->c, job, OP_PATCH_STATUS, &op_res_jobs, job->name, text, (struct op_pending){0});
 }
 
 /* The spec is written only after the status. A new operator would take two unreported generations for an edit. */
@@ -40,11 +33,9 @@ void op_unchanged_keep(struct turn *t)
 {
     struct op_job *job = t->job;
     if (job->unchanged->observed_generation < job->life->ended_generation) {
-        if (t->now_ns >= job->unchanged->due_ns) {
-            job->unchanged->due_ns = t->now_ns + OP_ASK_AGAIN_NS;
+        if (op_retry_take(t->c, job, OP_RETRY_GENERATION, OP_ASK_AGAIN_NS)) {
             write_generation(t);
         }
-        op_controller_wake(t->c, job->key, job->unchanged->due_ns);
     } else if (job->setup->stage == OP_SETUP_DONE) {
         (void)op_shape_publish(t->c, job);
     }

@@ -11,7 +11,6 @@
 
 struct op_job_unchanged {
     int64_t observed_generation; /* In the status, as the watch last showed it. */
-    int64_t due_ns;              /* Monotonic; it is not written again earlier. */
 };
 
 /* Takes in each version of the status. Returns whether the job has waited for it. */
